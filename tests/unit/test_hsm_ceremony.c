@@ -3,8 +3,9 @@
  * The ceremony with two HSMs (SoftHSMv2, one token folder each): key sets travel from the first to the second, to
  * nobody else, are replaced and retired.
  */
-#include "../../server/hsm/p11/ceremony.h"
+#include "../../server/hsm/p11/signed.h"
 #include "builtin_kit.h"
+#include "hsm.pb-c.h"
 #include "hsm_kit.h"
 #include "pki.h"
 
@@ -60,7 +61,8 @@ static void a_swapped_transport_key_is_refused(void **state)
     assert_string_not_equal(shown, others);
     /* another key than the operator saw, though a server signed it */
     assert_int_equal(km_hsm_sponsor(&a.conf, &party_a, &other, shown, a.so_pin, &grant, message), KM_ERR_DENIED);
-    assert_non_null(strstr(message, others));
+    assert_non_null(strstr(message, "fingerprint"));
+    assert_null(strstr(message, others)); /* or it is typed next */
     /* any byte of the request */
     for (size_t i = 0; i < request.len; i += 13) {
         request.data[i] ^= 1;
@@ -72,6 +74,32 @@ static void a_swapped_transport_key_is_refused(void **state)
     free(other.data);
     assert_int_equal(km_hsm_request(&b.conf, &client, &other, others, message), KM_ERR_IDENTITY);
     free(request.data);
+}
+
+/* What is wrapped under the exponent 1 can be read by anybody, and the modulus is the one that the operator saw. */
+static void a_swapped_exponent_is_refused(void **state)
+{
+    static const char purpose[] = "keymoot hsm request v1";
+    ProtobufCBinaryData request = {0, NULL}, body = {0, NULL}, forged = {0, NULL}, grant = {0, NULL};
+    char shown[KM_HSM_FINGERPRINT_LEN];
+    struct km_tls *thief = NULL;
+    struct km_identity who;
+    Kmh__TransportKey *key;
+    (void)state;
+
+    GOOD(km_hsm_request(&b.conf, &party_b, &request, shown, message));
+    GOOD(km_signed_party(&b.conf, &party_b, &thief, message));
+    GOOD(km_signed_read(thief, purpose, &request, &who, &body, message));
+    key = kmh__transport_key__unpack(NULL, body.len, body.data);
+    key->exponent.data[0] = 0; /* of 01 00 01 */
+    GOOD(km_signed_make(thief, purpose, &key->base, &forged, message));
+    assert_int_equal(km_hsm_sponsor(&a.conf, &party_a, &forged, shown, a.so_pin, &grant, message), KM_ERR_CORRUPT);
+    assert_non_null(strstr(message, "exponent"));
+    kmh__transport_key__free_unpacked(key, NULL);
+    km_tls_unref(thief);
+    free(request.data);
+    free(body.data);
+    free(forged.data);
 }
 
 static void check_signs(struct km_backend *at, const Kml__Object *public, const Kml__Object *private)
@@ -166,8 +194,8 @@ static void what_unfinished_joins_left_is_found_and_removed(void **state)
     (void)state;
 
     GOOD(km_hsm_orphans(&b.conf, &orphans, &n, message)); /* of the swapped keys above */
-    assert_int_equal(n, 2);
-    assert_int_equal(found, 2);
+    assert_int_equal(n, 3);
+    assert_int_equal(found, 3);
     GOOD(km_hsm_orphans(&b.conf, &orphans, &n, message));
     assert_int_equal(n, 0);
     GOOD(km_hsm_orphans(&a.conf, &orphans, &n, message));
@@ -241,6 +269,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_first_key_set_is_made_once),
         cmocka_unit_test(a_swapped_transport_key_is_refused),
+        cmocka_unit_test(a_swapped_exponent_is_refused),
         cmocka_unit_test(a_key_made_in_one_hsm_works_in_the_other),
         cmocka_unit_test(records_move_to_a_new_set_and_the_old_one_goes),
         cmocka_unit_test(what_unfinished_joins_left_is_found_and_removed),

@@ -17,6 +17,8 @@
 #include <string.h>
 
 #define RSA_BITS 3072
+#define EXPONENT "\x01\x00\x01"
+#define EXPONENT_LEN (sizeof(EXPONENT) - 1)
 #define WRAPPED_MAX 1024
 
 #define REQUEST "keymoot hsm request v1"
@@ -56,7 +58,7 @@ static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session, bo
     km_attrs_bool(&public, CKA_ENCRYPT, false);
     km_attrs_bool(&public, CKA_VERIFY, false);
     km_attrs_ulong(&public, CKA_MODULUS_BITS, &text.bits);
-    km_attrs_bytes(&public, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3);
+    km_attrs_bytes(&public, CKA_PUBLIC_EXPONENT, EXPONENT, EXPONENT_LEN);
     name_transport(library->conf, &text, &private);
     km_attrs_bool(&private, CKA_TOKEN, is_token);
     km_attrs_bool(&private, CKA_PRIVATE, true);
@@ -190,6 +192,17 @@ enum km_err km_hsm_request(const struct km_hsm_conf *conf, const struct km_hsm_p
     return err;
 }
 
+/* The fingerprint is of the modulus alone, so the exponent is nobody's choice: 1 would leave the key sets readable. */
+static bool is_transport_key(const Kmh__TransportKey *key)
+{
+    size_t zeros = 0;
+
+    while (zeros < key->exponent.len && key->exponent.data[zeros] == 0)
+        zeros++;
+    return key->modulus.len >= RSA_BITS / 8 && key->exponent.len == zeros + EXPONENT_LEN &&
+           memcmp(key->exponent.data + zeros, EXPONENT, EXPONENT_LEN) == 0;
+}
+
 static enum km_err read_request(struct km_tls *self, const ProtobufCBinaryData *request, struct km_identity *ret_who,
                                 Kmh__TransportKey **ret, char *message)
 {
@@ -198,13 +211,16 @@ static enum km_err read_request(struct km_tls *self, const ProtobufCBinaryData *
 
     if (err != KM_OK)
         return err;
-    *ret = kmh__transport_key__unpack(NULL, body.len, body.data);
+    Kmh__TransportKey *key = kmh__transport_key__unpack(NULL, body.len, body.data);
     free(body.data);
-    if (*ret && (*ret)->modulus.len >= RSA_BITS / 8 && (*ret)->exponent.len > 0)
+    if (key && is_transport_key(key)) {
+        *ret = key;
         return KM_OK;
-    if (*ret)
-        kmh__transport_key__free_unpacked(*ret, NULL);
-    return km_ceremony_fail(KM_ERR_CORRUPT, message, "the request has no transport key of %d bits", RSA_BITS);
+    }
+    if (key)
+        kmh__transport_key__free_unpacked(key, NULL);
+    return km_ceremony_fail(KM_ERR_CORRUPT, message,
+                            "the request has no transport key of %d bits and the exponent 65537", RSA_BITS);
 }
 
 enum km_err km_hsm_request_read(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
@@ -376,9 +392,8 @@ enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf, const struct km_hsm_p
     km_signed_fingerprint(&key->modulus, actual);
     if (!km_signed_is_same(fingerprint, actual)) {
         err = km_ceremony_fail(KM_ERR_DENIED, ret_message,
-                               "the request's transport key has the fingerprint %s, not the one that you gave: do not "
-                               "go on before you know why",
-                               actual);
+                               "the request's transport key has another fingerprint than the one that you gave: do not "
+                               "go on before you know why");
         goto out;
     }
     err = check_so_pin(conf, so_pin, ret_message);
