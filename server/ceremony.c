@@ -20,6 +20,7 @@
 #include <unistd.h>
 
 #define FILE_MAX (1024 * 1024)
+#define LATE_RECORD_S 10 /* after its request's deadline: other HSMs that are slow to prove the key, an election */
 
 struct work {
     const struct km_ceremony *ask;
@@ -323,27 +324,28 @@ static int status(struct work *w)
     return EXIT_SUCCESS;
 }
 
-struct known {
-    uint8_t (*ids)[16];
+/* --- orphans --- */
+
+struct ids {
+    uint8_t (*list)[16];
     size_t n, cap;
+    bool is_sorted;
     bool is_short; /* of memory */
-    bool removes;
 };
 
-static void note_key(void *arg, const Kmw__KeyInfo *key)
+static void ids_add(struct ids *ids, const uint8_t id[16])
 {
-    struct known *known = arg;
-    if (known->n == known->cap) {
-        size_t cap = known->cap ? 2 * known->cap : 1024;
-        void *more = realloc(known->ids, cap * sizeof(known->ids[0]));
-        known->is_short |= !more;
+    if (ids->n == ids->cap) {
+        size_t cap = ids->cap ? 2 * ids->cap : 1024;
+        void *more = realloc(ids->list, cap * sizeof(ids->list[0]));
+        ids->is_short |= !more;
         if (!more)
             return;
-        known->ids = more;
-        known->cap = cap;
+        ids->list = more;
+        ids->cap = cap;
     }
-    if (key->id.len == sizeof(known->ids[0]))
-        memcpy(known->ids[known->n++], key->id.data, sizeof(known->ids[0]));
+    memcpy(ids->list[ids->n++], id, sizeof(ids->list[0]));
+    ids->is_sorted = false;
 }
 
 static int compare(const void *a, const void *b)
@@ -351,37 +353,88 @@ static int compare(const void *a, const void *b)
     return memcmp(a, b, 16);
 }
 
+static bool ids_have(struct ids *ids, const uint8_t id[16])
+{
+    if (ids->n == 0)
+        return false;
+    if (!ids->is_sorted)
+        qsort(ids->list, ids->n, sizeof(ids->list[0]), compare);
+    ids->is_sorted = true;
+    return bsearch(id, ids->list, ids->n, sizeof(ids->list[0]), compare);
+}
+
+/* A new key is in its HSM before its record is in the log. So the first look only names suspects, and an orphan is one
+ * of them that still has no record when the request that made it is long over. */
+struct search {
+    struct ids recorded, suspects;
+    bool is_first, removes;
+    unsigned n_orphans;
+};
+
+static void note_key(void *arg, const Kmw__KeyInfo *key)
+{
+    struct ids *recorded = arg;
+    if (key->id.len == sizeof(recorded->list[0]))
+        ids_add(recorded, key->id.data);
+}
+
 static bool is_known(void *arg, const uint8_t id[16])
 {
-    const struct known *known = arg;
-    return known->n > 0 && bsearch(id, known->ids, known->n, sizeof(known->ids[0]), compare);
+    struct search *search = arg;
+    if (ids_have(&search->recorded, id))
+        return true;
+    if (!search->is_first)
+        return !ids_have(&search->suspects, id);
+    ids_add(&search->suspects, id);
+    return false;
 }
 
 static bool on_orphan(void *arg, const char *text)
 {
-    const struct known *known = arg;
-    printf("%s%s\n", text, known->removes ? ": removed" : "");
-    return known->removes;
+    const struct search *search = arg;
+    if (search->is_first)
+        return false;
+    printf("%s%s\n", text, search->removes ? ": removed" : "");
+    return search->removes;
+}
+
+static int look(struct work *w, struct search *search)
+{
+    const struct km_hsm_orphans ask = {is_known, on_orphan, search};
+    if (!each_key(w, note_key, &search->recorded))
+        return EXIT_FAILURE;
+    if (search->recorded.is_short || search->suspects.is_short)
+        return failed("out of memory");
+    return km_hsm_orphans(&w->conf.hsm.conf, &ask, &search->n_orphans, w->message) ? failed("%s", w->message)
+                                                                                   : EXIT_SUCCESS;
+}
+
+static int look_again(struct work *w, struct search *search)
+{
+    unsigned seconds = w->conf.request_deadline_ms / 1000 + LATE_RECORD_S;
+    if (search->suspects.n > 0) {
+        printf("Waiting %u s, since a key without a record may be one that is just being made.\n", seconds);
+        fflush(stdout);
+        sleep(seconds);
+    }
+    search->is_first = false;
+    return look(w, search);
 }
 
 static int orphans(struct work *w)
 {
-    struct known known = {.removes = w->ask->is_final};
-    const struct km_hsm_orphans ask = {is_known, on_orphan, &known};
-    unsigned n = 0;
-    bool is_good = each_key(w, note_key, &known) && !known.is_short;
-    if (is_good && known.n > 0)
-        qsort(known.ids, known.n, sizeof(known.ids[0]), compare);
-    enum km_err err = is_good ? km_hsm_orphans(&w->conf.hsm.conf, &ask, &n, w->message) : KM_ERR_NET;
-    free(known.ids);
-    if (!is_good)
-        return EXIT_FAILURE;
-    if (err)
-        return failed("%s", w->message);
-    if (n == 0)
+    struct search search = {.is_first = true, .removes = w->ask->is_final};
+    int code = look(w, &search);
+    if (code == EXIT_SUCCESS && search.n_orphans > 0)
+        code = look_again(w, &search);
+    free(search.recorded.list);
+    free(search.suspects.list);
+    if (code != EXIT_SUCCESS)
+        return code;
+    if (search.n_orphans == 0)
         printf("The token %s holds nothing that no record needs.\n", w->conf.hsm.token);
-    else if (!known.removes)
-        printf("%u in all; --remove destroys them.\n", n);
+    else if (!search.removes)
+        printf("%u in all; --remove destroys them.\n", search.n_orphans);
     return EXIT_SUCCESS;
 }
 

@@ -67,7 +67,7 @@ enum km_err km_hsm_init(const struct km_hsm_conf *conf, char *ret_message)
 
 /* --- what is left over --- */
 
-#define ORPHANS_MAX 4096 /* looked at in one run */
+#define OBJECTS_USUAL 4096
 #define ID_LEN 16
 
 /* A line about an object that is an orphan, or false. Only what keymoot makes is looked at: native keys have an id of
@@ -96,31 +96,40 @@ static bool is_orphan(struct km_library *library, CK_SESSION_HANDLE session, CK_
     return true;
 }
 
+/* The caller frees `*ret`, also on failure. */
+static CK_RV find_token_objects(struct km_library *library, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE **ret,
+                                CK_ULONG *ret_n)
+{
+    struct km_attrs attrs = {.n = 0};
+
+    km_attrs_bool(&attrs, CKA_TOKEN, true);
+    for (CK_ULONG max = OBJECTS_USUAL;; max *= 4) {
+        *ret = calloc(max, sizeof(**ret));
+        CK_RV rv = *ret ? km_object_find(library, session, attrs.list, attrs.n, *ret, max, ret_n) : CKR_HOST_MEMORY;
+        if (rv != CKR_OK || *ret_n < max)
+            return rv;
+        free(*ret);
+    }
+}
+
 enum km_err km_hsm_orphans(const struct km_hsm_conf *conf, const struct km_hsm_orphans *orphans, unsigned *ret_n,
                            char *ret_message)
 {
-    CK_OBJECT_HANDLE *objects = calloc(ORPHANS_MAX, sizeof(*objects));
+    CK_OBJECT_HANDLE *objects = NULL;
     struct km_library library;
     struct km_keysets sets;
-    struct km_attrs attrs = {.n = 0};
     CK_SESSION_HANDLE session;
     CK_ULONG n = 0;
     char text[160];
-    enum km_err err = KM_ERR_NOMEM;
+    enum km_err err = km_ceremony_open(conf, &library, &sets, ret_message);
     CK_RV rv;
 
     *ret_n = 0;
-    if (!objects)
-        return km_ceremony_fail(err, ret_message, "%s", km_err_text(err));
-    err = km_ceremony_open(conf, &library, &sets, ret_message);
-    if (err != KM_OK) {
-        free(objects);
+    if (err != KM_OK)
         return err;
-    }
     rv = km_session_take(&library, &session);
     if (rv == CKR_OK) {
-        km_attrs_bool(&attrs, CKA_TOKEN, true);
-        rv = km_object_find(&library, session, attrs.list, attrs.n, objects, ORPHANS_MAX, &n);
+        rv = find_token_objects(&library, session, &objects, &n);
         for (CK_ULONG i = 0; i < n && rv == CKR_OK; i++) {
             if (!is_orphan(&library, session, objects[i], orphans, text, sizeof(text)))
                 continue;
