@@ -136,7 +136,10 @@ enum km_err km_library_open(const struct km_hsm_conf *conf, struct km_library *r
     if (rv != CKR_OK && rv != CKR_CRYPTOKI_ALREADY_INITIALIZED)
         return fail(KM_ERR_IO, ret_message, "the HSM's library does not start: %s", km_fault_text(rv));
     ret->is_initialized = true;
-    return find_slot(ret, ret_message);
+    err = find_slot(ret, ret_message);
+    if (err == KM_OK && km_token_trouble(&ret->token))
+        return fail(KM_ERR_IO, ret_message, "%s", km_token_trouble(&ret->token));
+    return err;
 }
 
 void km_library_close(struct km_library *library)
@@ -147,6 +150,17 @@ void km_library_close(struct km_library *library)
         dlclose(library->handle);
     pthread_mutex_destroy(&library->lock);
     memset(library, 0, sizeof(*library));
+}
+
+const char *km_token_trouble(const CK_TOKEN_INFO *info)
+{
+    if ((info->flags & CKF_ERROR_STATE) != 0)
+        return "the HSM failed its self-test";
+    if ((info->flags & CKF_USER_PIN_LOCKED) != 0)
+        return "the HSM's PIN is locked";
+    if ((info->flags & CKF_WRITE_PROTECTED) != 0)
+        return "the HSM is read-only";
+    return NULL;
 }
 
 enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source, char *ret_message)

@@ -88,9 +88,10 @@ bool km_p11_set(struct km_p11 *p11, unsigned number, struct km_keyset *ret)
 
 /* --- health --- */
 
-/* A session key goes on signing in SoftHSMv2 when its token is gone, so it proves nothing; these do. */
-bool km_p11_is_well(struct km_p11 *p11)
+/* A session key goes on signing in SoftHSMv2 when its token is gone, so it proves nothing; these do. NULL: none. */
+static const char *find_trouble(struct km_p11 *p11)
 {
+    static const char *const sick = "the HSM does not answer as it should";
     uint8_t tag[KM_TAG_LEN], known[KM_TAG_LEN];
     const struct km_keyset *newest;
     struct km_keyset set;
@@ -102,8 +103,16 @@ bool km_p11_is_well(struct km_p11 *p11)
         set = *newest;
     memcpy(known, p11->known_answer, sizeof(known));
     pthread_rwlock_unlock(&p11->lock);
-    return newest && p11->library.f->C_GetTokenInfo(p11->library.slot, &info) == CKR_OK &&
-           ask(p11, &set, tag) == CKR_OK && memcmp(tag, known, sizeof(tag)) == 0;
+    if (!newest || p11->library.f->C_GetTokenInfo(p11->library.slot, &info) != CKR_OK)
+        return sick;
+    if (km_token_trouble(&info))
+        return km_token_trouble(&info);
+    return ask(p11, &set, tag) == CKR_OK && memcmp(tag, known, sizeof(tag)) == 0 ? NULL : sick;
+}
+
+bool km_p11_is_well(struct km_p11 *p11)
+{
+    return !find_trouble(p11);
 }
 
 CK_RV km_p11_name_full(const struct km_p11 *p11, CK_RV rv)
@@ -166,12 +175,14 @@ static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct
 {
     const CK_TOKEN_INFO *token = &p11->library.token;
     const struct km_keyset *newest;
+    const char *trouble;
     char firmware[16];
 
     (void)call;
     km_p11_bury(p11);
-    if (!km_p11_is_well(p11)) {
-        km_backend_set_reason("the HSM does not answer as it should");
+    trouble = find_trouble(p11);
+    if (trouble) {
+        km_backend_set_reason("%s", trouble);
         *ret_rv = CKR_DEVICE_ERROR;
         return KM_BE_GONE;
     }

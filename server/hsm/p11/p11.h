@@ -62,7 +62,7 @@ enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *wh
 /* A general error of a call that has nothing but a key to go wrong with: a TPM may have no place left for another key,
  * and its library no name for that. Then it is CKR_DEVICE_MEMORY, for which a new process helps. */
 CK_RV km_p11_name_full(const struct km_p11 *p11, CK_RV rv);
-/* Token there, key set there, and it computes what it should. */
+/* Token there and neither locked nor read-only, key set there, and it computes what it should. */
 bool km_p11_is_well(struct km_p11 *p11);
 /* A copy of the set (0: the newest). Unknown ones are looked for, at most once a second. False: there is none. */
 bool km_p11_set(struct km_p11 *p11, unsigned number, struct km_keyset *ret);
