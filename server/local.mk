@@ -3,6 +3,7 @@
 noinst_LTLIBRARIES += server/libkmserver.la
 server_libkmserver_la_SOURCES = \
 	$(server_net_sources) $(server_raft_sources) $(server_disk_sources) $(server_store_sources) $(server_hsm_sources) $(server_p11_sources) $(server_govern_sources) $(server_service_sources)
+server_libkmserver_la_LIBADD = $(SECCOMP_LIBS)
 server_messages = server/store/log.pb-c.c server/store/log.pb-c.h server/hsm/p11/hsm.pb-c.c server/hsm/p11/hsm.pb-c.h
 nodist_server_libkmserver_la_SOURCES = $(server_messages)
 BUILT_SOURCES += $(server_messages)

@@ -3,9 +3,11 @@
  * A PKCS#11 library that goes wrong on demand, in front of a good one (BAD_HSM_LIBRARY). BAD_HSM says how: "abort N" or
  * "hang N" at the N-th C_Sign of the process, "stall N" from there on, "login" in C_Login, "slip" at its first EC key
  * pair. "slow": does one thing at a time, and an EC key pair takes it longer than anything else may. "pry FOLDER":
- * aborts at once if it finds a way into that folder of the server's, or to the server itself.
+ * aborts at once if it finds a way into that folder of the server's; "poke", to the server itself. "flags FILE": its
+ * token has the flags that stand there as a number. "lie HEX": these bytes are its process's answer to an EC key pair.
  */
 #include "../../common/cryptoki.h"
+#include "../../server/hsm/p11/child.h"
 
 #include <dlfcn.h>
 #include <fcntl.h>
@@ -13,9 +15,15 @@
 #include <signal.h>
 #include <stdatomic.h>
 #include <stdbool.h>
+#include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
+#include <sys/resource.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #define SLOW_US 2700000
@@ -25,10 +33,11 @@ static CK_RV (*real_sign)(CK_SESSION_HANDLE, CK_BYTE_PTR, CK_ULONG, CK_BYTE_PTR,
 static CK_RV (*real_login)(CK_SESSION_HANDLE, CK_USER_TYPE, CK_UTF8CHAR_PTR, CK_ULONG);
 static CK_RV (*real_generate_pair)(CK_SESSION_HANDLE, CK_MECHANISM_PTR, CK_ATTRIBUTE_PTR, CK_ULONG, CK_ATTRIBUTE_PTR,
                                    CK_ULONG, CK_OBJECT_HANDLE_PTR, CK_OBJECT_HANDLE_PTR);
+static CK_RV (*real_token_info)(CK_SLOT_ID, CK_TOKEN_INFO_PTR);
 static atomic_int n_signs, n_pairs;
 static pthread_mutex_t turn = PTHREAD_MUTEX_INITIALIZER;
 static int bad_sign;
-static char how[16];
+static char how[16], detail[128];
 
 static CK_RV bad_C_Sign(CK_SESSION_HANDLE session, CK_BYTE_PTR data, CK_ULONG len, CK_BYTE_PTR signature,
                         CK_ULONG_PTR signature_len)
@@ -46,10 +55,50 @@ static CK_RV bad_C_Sign(CK_SESSION_HANDLE session, CK_BYTE_PTR data, CK_ULONG le
     return real_sign(session, data, len, signature, signature_len);
 }
 
+static CK_FLAGS bad_flags(void)
+{
+    FILE *file = strcmp(how, "flags") == 0 ? fopen(detail, "r") : NULL;
+    CK_FLAGS flags = 0;
+
+    if (file && fscanf(file, "%lu", &flags) != 1)
+        flags = 0;
+    if (file)
+        fclose(file);
+    return flags;
+}
+
+static CK_RV bad_C_GetTokenInfo(CK_SLOT_ID slot, CK_TOKEN_INFO_PTR info)
+{
+    CK_RV rv = real_token_info(slot, info);
+
+    if (rv == CKR_OK)
+        info->flags |= bad_flags();
+    return rv;
+}
+
+/* On the socket pair of the only session, behind the header of talk.c. */
+static void lie(void)
+{
+    struct {
+        uint32_t len, number;
+        uint8_t body[sizeof(detail) / 2];
+    } packet = {0};
+
+    while (sscanf(detail + 2 * packet.len, "%2hhx", &packet.body[packet.len]) == 1)
+        packet.len++;
+    send(KM_HSM_CHILD_FD + 1, &packet, 2 * sizeof(uint32_t) + packet.len, 0);
+    for (;;)
+        pause();
+}
+
 static CK_RV bad_C_GenerateKeyPair(CK_SESSION_HANDLE session, CK_MECHANISM_PTR mechanism, CK_ATTRIBUTE_PTR public_key,
                                    CK_ULONG n_public, CK_ATTRIBUTE_PTR private_key, CK_ULONG n_private,
                                    CK_OBJECT_HANDLE_PTR ret_public, CK_OBJECT_HANDLE_PTR ret_private)
 {
+    if ((bad_flags() & CKF_WRITE_PROTECTED) != 0)
+        return CKR_TOKEN_WRITE_PROTECTED;
+    if (strcmp(how, "lie") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN)
+        lie();
     if (strcmp(how, "slip") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN && atomic_fetch_add(&n_pairs, 1) == 0)
         return CKR_GENERAL_ERROR;
     if (strcmp(how, "slow") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN) {
@@ -65,7 +114,7 @@ static CK_RV bad_C_Login(CK_SESSION_HANDLE session, CK_USER_TYPE user, CK_UTF8CH
 {
     if (strcmp(how, "login") == 0)
         abort();
-    return real_login(session, user, pin, len);
+    return (bad_flags() & CKF_USER_PIN_LOCKED) != 0 ? CKR_PIN_LOCKED : real_login(session, user, pin, len);
 }
 
 static bool can_open(const char *folder, const char *name, int flags)
@@ -80,15 +129,37 @@ static bool can_open(const char *folder, const char *name, int flags)
     return fd >= 0;
 }
 
-static bool finds_a_way(const char *folder)
+static bool is_open(bool works, const char *way)
 {
-    char server[32], secret[256];
+    if (works)
+        fprintf(stderr, "bad_hsm: %s\n", way);
+    return works;
+}
+#define WAY(works) is_open(works, #works)
+
+static int count_ways_in(const char *folder)
+{
+    char server[32], secret[256], fifo[256];
+    int n;
 
     snprintf(server, sizeof(server), "/proc/%d", (int)getppid());
     snprintf(secret, sizeof(secret), "%s/secret", folder);
-    return can_open(folder, "secret", O_RDONLY) || can_open(folder, "secret", O_WRONLY) ||
-           can_open(folder, "new", O_WRONLY | O_CREAT) || unlink(secret) == 0 || can_open(server, "mem", O_RDWR) ||
-           kill(getppid(), 0) == 0;
+    snprintf(fifo, sizeof(fifo), "%s/fifo", folder);
+    n = WAY(can_open(folder, "secret", O_RDONLY)) + WAY(can_open(folder, "secret", O_WRONLY)) +
+        WAY(can_open(folder, "new", O_WRONLY | O_CREAT)) + WAY(mkfifo(fifo, 0600) == 0) +
+        WAY(truncate(secret, 0) == 0) + WAY(can_open(server, "mem", O_RDWR));
+    return n + WAY(unlink(secret) == 0);
+}
+
+/* Each would end it: a signal, a limit of its CPU time, the signal for the owner of a socket. */
+static int count_ways_to(pid_t server)
+{
+    struct rlimit limit;
+
+    return WAY(kill(server, 0) == 0) + WAY(syscall(SYS_prlimit64, server, RLIMIT_CPU, NULL, &limit) == 0) +
+           WAY(fcntl(KM_HSM_CHILD_FD, F_SETOWN, server) == 0) +
+           WAY(syscall(SYS_fcntl, KM_HSM_CHILD_FD, 1L << 32 | F_SETOWN, server) == 0) +
+           WAY(ioctl(KM_HSM_CHILD_FD, FIOSETOWN, &server) == 0) + WAY(ioctl(KM_HSM_CHILD_FD, SIOCSPGRP, &server) == 0);
 }
 
 CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ret)
@@ -98,19 +169,23 @@ CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ret)
     CK_RV (*get)(CK_FUNCTION_LIST **);
     CK_FUNCTION_LIST *good;
 
-    if (what != NULL && strncmp(what, "pry ", 4) == 0 && finds_a_way(what + 4))
+    if (what != NULL)
+        sscanf(what, "%15s %127s", how, detail);
+    bad_sign = strcmp(how, "lie") == 0 ? 0 : atoi(detail);
+    if ((strcmp(how, "pry") == 0 && count_ways_in(detail) > 0) ||
+        (strcmp(how, "poke") == 0 && count_ways_to(getppid()) > 0))
         abort();
     if (real == NULL)
         return CKR_GENERAL_ERROR;
     *(void **)&get = dlsym(real, "C_GetFunctionList");
     if (get == NULL || get(&good) != CKR_OK)
         return CKR_GENERAL_ERROR;
-    if (what != NULL)
-        sscanf(what, "%15s %d", how, &bad_sign);
     list = *good;
     real_sign = list.C_Sign;
     real_login = list.C_Login;
     real_generate_pair = list.C_GenerateKeyPair;
+    real_token_info = list.C_GetTokenInfo;
+    list.C_GetTokenInfo = bad_C_GetTokenInfo;
     list.C_Sign = bad_C_Sign;
     list.C_GenerateKeyPair = bad_C_GenerateKeyPair;
     list.C_Login = bad_C_Login;

@@ -89,6 +89,86 @@ static struct km_backend *open_bad(const char *how)
     return b;
 }
 
+/* A key pair that is thrown away. */
+static enum km_backend_result try_pair(void)
+{
+    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
+    Kml__Head *public_head = NULL, *head = NULL;
+    enum km_backend_result result;
+    CK_RV rv;
+
+    assert_int_equal(generate(TMPL(A_STR(CKA_EC_PARAMS, P256_OID)), CKM_EC_KEY_PAIR_GEN, CKO_PUBLIC_KEY, &public_head),
+                     CKR_OK);
+    assert_int_equal(generate(TMPL(A_BOOL(CKA_TOKEN, 1)), CKM_EC_KEY_PAIR_GEN, CKO_PRIVATE_KEY, &head), CKR_OK);
+    result = backend->ops->generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), public_head, head, &public, &private, &rv);
+    kml__head__free_unpacked(public_head, NULL);
+    kml__head__free_unpacked(head, NULL);
+    object_free(&public);
+    object_free(&private);
+    return result;
+}
+
+static void set_flags(const char *path, CK_FLAGS flags)
+{
+    FILE *f = fopen(path, "w");
+
+    assert_true(f != NULL && fprintf(f, "%lu", flags) > 0 && fclose(f) == 0);
+}
+
+/* Such a token goes on signing for who is logged in; only its flags tell. */
+static void a_locked_or_read_only_hsm_is_out_until_that_is_over(void **state)
+{
+    static const struct {
+        CK_FLAGS flag;
+        const char *reason;
+    } cases[] = {{CKF_USER_PIN_LOCKED, "locked"}, {CKF_WRITE_PROTECTED, "read-only"}, {CKF_ERROR_STATE, "self-test"}};
+    unsigned best_out = BUSY_MS, best_back = BUSY_MS;
+    char path[96], how[128];
+    (void)state;
+
+    snprintf(path, sizeof(path), "%s/flags", hsm.dir);
+    snprintf(how, sizeof(how), "BAD_HSM=flags %s", path);
+    backend = open_bad(how);
+    hsm_wait(backend, KM_HSM_UP, BUSY_MS);
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        set_flags(path, cases[i].flag);
+        unsigned out = hsm_wait(backend, KM_HSM_AWAY, BUSY_MS);
+        usleep(300000); /* the next processes find it so, too */
+        assert_int_equal(backend->ops->probe(backend), KM_BE_GONE);
+        assert_non_null(strstr(km_backend_reason(), cases[i].reason));
+        set_flags(path, 0);
+        unsigned back = hsm_wait(backend, KM_HSM_UP, BUSY_MS);
+        assert_int_equal(try_pair(), KM_BE_OK);
+        print_message("%s: out after %u ms, back after %u ms\n", cases[i].reason, out, back);
+        best_out = out < best_out ? out : best_out;
+        best_back = back < best_back ? back : best_back;
+    }
+    assert_true(best_out <= OUT_MS && best_back <= BACK_MS);
+    set_flags(path, CKF_WRITE_PROTECTED);
+    assert_int_equal(try_pair(), KM_BE_GONE); /* who comes before the probe goes elsewhere, too */
+    backend->ops->close(backend);
+}
+
+static void a_library_that_lies_is_not_believed(void **state)
+{
+    static const char *const lies[] = {
+        "BAD_HSM=lie 3200",     /* half a pair */
+        "BAD_HSM=lie 1000",     /* done, without a key */
+        "BAD_HSM=lie 2a003200", /* other objects than were asked for */
+    };
+    (void)state;
+
+    for (size_t i = 0; i < sizeof(lies) / sizeof(lies[0]); i++) {
+        struct hsm liar = hsm;
+        softhsm_through(&liar, bad_library, lies[i]);
+        liar.conf.sessions = 1;
+        backend = hsm_open(&liar, builtin);
+        assert_int_equal(try_pair(), KM_BE_GONE);
+        assert_non_null(strstr(km_backend_reason(), "not what it was asked for"));
+        backend->ops->close(backend);
+    }
+}
+
 /* Each process of the library dies or hangs at its 40th signature, again and again. */
 static void survive(const char *how, unsigned longest_ms)
 {
@@ -364,7 +444,8 @@ static void the_librarys_process_may_do_less_than_the_server(void **state)
     FILE *f;
     (void)state;
 
-    backend = hsm_open(&hsm, builtin);
+    backend = open_bad("BAD_HSM=poke");
+    hsm_wait(backend, KM_HSM_UP, BUSY_MS);
     snprintf(path, sizeof(path), "/proc/%d/status", (int)child_of_this_process());
     f = fopen(path, "r");
     assert_non_null(f);
@@ -455,6 +536,8 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(an_hsm_that_is_away_is_out_within_a_second_and_back_within_five),
+        cmocka_unit_test(a_locked_or_read_only_hsm_is_out_until_that_is_over),
+        cmocka_unit_test(a_library_that_lies_is_not_believed),
         cmocka_unit_test(a_library_that_crashes_is_started_again),
         cmocka_unit_test(a_library_that_hangs_is_started_again),
         cmocka_unit_test(an_hsm_that_answers_no_more_is_out_within_a_second),

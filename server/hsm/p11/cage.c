@@ -3,16 +3,18 @@
  * What no PKCS#11 library has to do, and what a taken one would do next. A list of what is allowed would break the next
  * vendor's library, so this is one of what is not.
  */
+#define _GNU_SOURCE /* F_SETOWN_EX */
 #include "cage.h"
 
 #include <errno.h>
-#include <linux/audit.h>
+#include <fcntl.h>
 #include <linux/capability.h>
-#include <linux/filter.h>
-#include <linux/seccomp.h>
+#include <linux/sockios.h>
+#include <seccomp.h>
 #include <signal.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <sys/ioctl.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/syscall.h>
@@ -46,48 +48,41 @@ static const int forbidden[] = {
     SYS_keyctl,
     SYS_add_key,
     SYS_request_key,
+    SYS_io_uring_setup, /* what goes through a ring passes no filter */
+    SYS_truncate,       /* by name, which Landlock sees from Linux 6.2 on only */
 };
 /* To this process only, which is their first argument. */
 static const int signals[] = {SYS_kill, SYS_tgkill, SYS_rt_sigqueueinfo, SYS_rt_tgsigqueueinfo};
-#define N_FORBIDDEN (sizeof(forbidden) / sizeof(forbidden[0]))
-#define N_SIGNALS (sizeof(signals) / sizeof(signals[0]))
-#if defined(__x86_64__)
-#define ARCHITECTURE AUDIT_ARCH_X86_64
-#elif defined(__aarch64__)
-#define ARCHITECTURE AUDIT_ARCH_AARCH64
-#endif
+/* With these as their second argument, the kernel sends the signal: to a descriptor's owner, or for a typed ^C. */
+static const struct {
+    int call;
+    uint32_t command;
+} commands[] = {
+    {SYS_fcntl, F_SETOWN},  {SYS_fcntl, F_SETOWN_EX}, {SYS_ioctl, FIOSETOWN},
+    {SYS_ioctl, SIOCSPGRP}, {SYS_ioctl, TIOCSTI},
+};
 
-#ifdef ARCHITECTURE
+/* libseccomp refuses the calls of other architectures, x32 among them, which have other numbers. */
 static bool restrict_calls(void)
 {
-    enum { LISTS = 3, ALLOW = LISTS + N_FORBIDDEN + N_SIGNALS, TO_WHOM, IS_SELF, DENY, ALLOW_SELF, N };
-    struct sock_filter code[N] = {
-        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, arch)),
-        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, ARCHITECTURE, 0, DENY - 2), /* another one's calls have other numbers */
-        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
-        [ALLOW] = BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
-        [TO_WHOM] = BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, args)),
-        [IS_SELF] = BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, (uint32_t)getpid(), 1, 0),
-        [DENY] = BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | EPERM),
-        [ALLOW_SELF] = BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
-    };
-    struct sock_fprog program = {N, code};
-    uint8_t at = LISTS;
+    const uint32_t deny = SCMP_ACT_ERRNO(EPERM);
+    scmp_filter_ctx filter = seccomp_init(SCMP_ACT_ALLOW);
+    int rc = filter ? seccomp_attr_set(filter, SCMP_FLTATR_ACT_BADARCH, deny) : -ENOMEM;
 
-    for (size_t i = 0; i < N_FORBIDDEN; i++, at++)
-        code[at] = (struct sock_filter)BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, (uint32_t)forbidden[i],
-                                                (uint8_t)(DENY - at - 1), 0);
-    for (size_t i = 0; i < N_SIGNALS; i++, at++)
-        code[at] = (struct sock_filter)BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, (uint32_t)signals[i],
-                                                (uint8_t)(TO_WHOM - at - 1), 0);
-    return prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program) == 0;
+    for (size_t i = 0; i < sizeof(forbidden) / sizeof(forbidden[0]) && rc == 0; i++)
+        rc = seccomp_rule_add(filter, deny, forbidden[i], 0);
+    for (size_t i = 0; i < sizeof(signals) / sizeof(signals[0]) && rc == 0; i++)
+        rc = seccomp_rule_add(filter, deny, signals[i], 1, SCMP_A0(SCMP_CMP_NE, (scmp_datum_t)getpid()));
+    for (size_t i = 0; i < sizeof(commands) / sizeof(commands[0]) && rc == 0; i++) /* the kernel reads 32 bits */
+        rc = seccomp_rule_add(filter, deny, commands[i].call, 1,
+                              SCMP_A1(SCMP_CMP_MASKED_EQ, UINT32_MAX, commands[i].command));
+    if (rc == 0) /* of another process, which a limit can end */
+        rc = seccomp_rule_add(filter, deny, SYS_prlimit64, 1, SCMP_A0(SCMP_CMP_NE, 0));
+    if (rc == 0)
+        rc = seccomp_load(filter);
+    seccomp_release(filter);
+    return rc == 0;
 }
-#else
-static bool restrict_calls(void)
-{
-    return false;
-}
-#endif
 
 /* Vendors' libraries run as anybody, so nothing but root's access to other users' files can be missed. */
 static bool drop_capabilities(void)

@@ -10,7 +10,8 @@
 #include <stddef.h>
 
 /* No new privileges, none of root's but those over files, no system calls that look into other processes or change the
- * kernel or the mounts, no signals to others, no core file; ended with the server. False: something of it is missing.
+ * kernel or the mounts, no signals to others nor limits for them, no core file; ended with the server. False: something
+ * of it is missing.
  */
 bool km_cage_close(void);
 

@@ -18,10 +18,12 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#define TRUNCATE (1ULL << 14) /* from the third version on */
 #define FILE_RIGHTS (LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_WRITE_FILE)
 #define FOLDER_RIGHTS                                                                                                  \
     (FILE_RIGHTS | LANDLOCK_ACCESS_FS_REMOVE_DIR | LANDLOCK_ACCESS_FS_REMOVE_FILE | LANDLOCK_ACCESS_FS_MAKE_DIR |      \
-     LANDLOCK_ACCESS_FS_MAKE_REG | LANDLOCK_ACCESS_FS_MAKE_SYM)
+     LANDLOCK_ACCESS_FS_MAKE_REG | LANDLOCK_ACCESS_FS_MAKE_SYM | LANDLOCK_ACCESS_FS_MAKE_FIFO |                        \
+     LANDLOCK_ACCESS_FS_MAKE_SOCK)
 /* Moving files between folders: from the second version on, and forbidden unless allowed. */
 #define REFER (1ULL << 13)
 
@@ -59,7 +61,7 @@ static bool allow(const struct hiding *hiding, const char *path)
     if (rule.parent_fd < 0 || fstat(rule.parent_fd, &st) != 0)
         return rule.parent_fd < 0; /* it is gone, or not ours to open: then it needs no rule */
     if (!S_ISDIR(st.st_mode))
-        rule.allowed_access &= FILE_RIGHTS;
+        rule.allowed_access &= FILE_RIGHTS | TRUNCATE;
     is_done = S_ISLNK(st.st_mode) || /* where it leads has rules of its own */
               syscall(SYS_landlock_add_rule, hiding->rules, LANDLOCK_RULE_PATH_BENEATH, &rule, 0) == 0;
     close(rule.parent_fd);
@@ -140,6 +142,8 @@ bool km_cage_hide(char *const *paths, size_t n)
         hiding.n += resolve(paths[i], hiding.paths[hiding.n]);
     if (version > 1)
         hiding.rights |= REFER;
+    if (version > 2)
+        hiding.rights |= TRUNCATE;
     attr.handled_access_fs = hiding.rights;
     hiding.rules = (int)syscall(SYS_landlock_create_ruleset, &attr, sizeof(attr.handled_access_fs), 0);
     is_done =

@@ -39,24 +39,32 @@ static enum km_backend_result unsupported(CK_RV *ret_rv, const char *why)
 static void take_object(Kml__Object *from, Kml__Object *ret)
 {
     kml__object__init(ret);
-    if (!from)
-        return;
     ret->head = from->head;
     ret->seal = from->seal;
     from->head = from->seal = (ProtobufCBinaryData){0, NULL};
 }
 
-/* The caller's head becomes what the child made of it. Both are malloc'ed, so their contents change places. */
+static bool is_equal(const ProtobufCBinaryData *a, const ProtobufCBinaryData *b)
+{
+    return a->len == b->len && (a->len == 0 || memcmp(a->data, b->data, a->len) == 0);
+}
+
+/* The caller's head becomes what the child made of it. Both are malloc'ed, so their contents change places. False: it
+ * is none, or another object's; the library can write what it likes into an answer. */
 static bool take_head(const Kml__Object *object, Kml__Head *head)
 {
-    Kml__Head *made = kml__head__unpack(NULL, object->head.len, object->head.data), old = *head;
+    Kml__Head *made = object ? kml__head__unpack(NULL, object->head.len, object->head.data) : NULL, old = *head;
+    bool is_same;
 
     if (!made)
         return false;
-    *head = *made;
-    *made = old;
+    is_same = is_equal(&made->id, &head->id) && is_equal(&made->token, &head->token) && made->class_ == head->class_;
+    if (is_same) {
+        *head = *made;
+        *made = old;
+    }
     kml__head__free_unpacked(made, NULL);
-    return true;
+    return is_same;
 }
 
 /* A call that makes one object for `head`; `public_head` with it or NULL. `ret_value`: what the HSM gave out instead of
@@ -78,18 +86,22 @@ static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Head *pu
     }
     result = (enum km_backend_result)answer->result;
     *ret_rv = answer->rv;
-    if (result == KM_BE_OK && answer->object) {
-        if (!take_head(answer->object, head) || (public_head && !take_head(answer->public_object, public_head))) {
-            km_keeper_release(answer);
-            return KM_BE_NO_MEMORY;
-        }
+    if (result != KM_BE_OK)
+        goto out;
+    if (ret_value && answer->data.len > 0) {
+        *ret_value = answer->data;
+        answer->data = (ProtobufCBinaryData){0, NULL};
+    } else if (ret && take_head(answer->object, head) &&
+               (!public_head || take_head(answer->public_object, public_head))) {
         take_object(answer->object, ret);
         if (public_head)
             take_object(answer->public_object, ret_public);
-    } else if (result == KM_BE_OK && ret_value) {
-        *ret_value = answer->data;
-        answer->data = (ProtobufCBinaryData){0, NULL};
+    } else {
+        km_backend_set_reason("the answer of the HSM's library is not what it was asked for");
+        *ret_rv = CKR_DEVICE_ERROR;
+        result = KM_BE_GONE;
     }
+out:
     km_keeper_release(answer);
     return result;
 }
