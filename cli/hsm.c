@@ -16,7 +16,7 @@ static const struct deed {
     const char *in, *in_help; /* the operand; NULL: none */
     bool needs_in;
     const char *out_help; /* --out; NULL: no such option */
-    bool takes_fingerprint, takes_so_pin;
+    bool checks_request, takes_so_pin;
     const char *final, *final_help; /* a flag; NULL: none */
     const char *text, *example;
 } deeds[] = {
@@ -38,7 +38,7 @@ static const struct deed {
      .in_help = "from `keymoot hsm join` on the other server",
      .needs_in = true,
      .out_help = "where the grant goes; NAME.grant unless told",
-     .takes_fingerprint = true,
+     .checks_request = true,
      .takes_so_pin = true,
      .text = "It asks for the fingerprint that the other server shows. A request of another HSM has another one, and "
              "is refused.",
@@ -60,12 +60,12 @@ static const struct deed {
 
 enum cli_exit cli_hsm(const struct cli_command *self, int argc, char **argv)
 {
-    const char *config = NULL, *in = "", *out = "", *fingerprint = "", *so_pin = "";
+    const char *config = NULL, *in = "", *out = "", *fingerprint = "", *attestation = "", *anchor = "", *so_pin = "";
     bool is_final = false;
     const struct deed *deed = deeds;
     while (strcmp(deed->name, self->name) != 0)
         deed++;
-    struct cli_option options[8] = {
+    struct cli_option options[10] = {
         {"config", CLI_TEXT, &config, "FILE", .help = "the server's server.conf", .is_required = true},
     };
     size_t n = 1;
@@ -74,10 +74,16 @@ enum cli_exit cli_hsm(const struct cli_command *self, int argc, char **argv)
             (struct cli_option){NULL, CLI_TEXT, &in, deed->in, .help = deed->in_help, .is_required = deed->needs_in};
     if (deed->out_help)
         options[n++] = (struct cli_option){"out", CLI_TEXT, &out, "FILE", .help = deed->out_help};
-    if (deed->takes_fingerprint)
+    if (deed->checks_request) {
         options[n++] =
             (struct cli_option){"fingerprint", CLI_TEXT, &fingerprint, "DIGITS",
                                 .help = "what the other server showed, for scripts; otherwise it is asked for"};
+        options[n++] = (struct cli_option){"attestation", CLI_TEXT, &attestation, "FILE",
+                                           .help = "the other HSM's certificates for its transport key, PEM or PKCS#7"};
+        options[n++] =
+            (struct cli_option){"trust-anchor", CLI_TEXT, &anchor, "FILE",
+                                .help = "the certificate that they have to lead to: its maker's, or its own"};
+    }
     if (deed->takes_so_pin)
         options[n++] = (struct cli_option){"so-pin", CLI_TEXT, &so_pin, "SOURCE", .help = SO_PIN_HELP};
     if (deed->final)
@@ -86,16 +92,9 @@ enum cli_exit cli_hsm(const struct cli_command *self, int argc, char **argv)
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     if (code != CLI_GO)
         return code;
-    char *arguments[] = {"keymootd",
-                         "--hsm",
-                         (char *)deed->name,
-                         (char *)config,
-                         (char *)in,
-                         (char *)out,
-                         (char *)fingerprint,
-                         (char *)so_pin,
-                         is_final ? "final" : "",
-                         NULL};
+    char *arguments[] = {"keymootd",     "--hsm",        (char *)deed->name,      (char *)config,
+                         (char *)in,     (char *)out,    (char *)fingerprint,     (char *)attestation,
+                         (char *)anchor, (char *)so_pin, is_final ? "final" : "", NULL};
     cli_become_daemon(arguments);
     return CLI_FAILED;
 }

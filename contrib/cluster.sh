@@ -62,10 +62,13 @@ ${cluster_hsm_extra:-}
 END
 }
 
+# cluster_hsm_request DIR NAME FILE: NAME's HSM asks for the key sets; prints the fingerprint.
+cluster_hsm_request() { "$bin/keymoot" hsm join --config "$1/$2/server.conf" --out "$3" | sed -nE 's/^ +([0-9]{5}(-[0-9]{5}){7})$/\1/p'; }
+
 # cluster_hsm_join DIR SPONSOR NAME: the key sets of SPONSOR's HSM go to NAME's, as an operator would do it with two terminals.
 cluster_hsm_join() {
     local dir=$1 sponsor=$2 name=$3 fingerprint
-    fingerprint=$("$bin/keymoot" hsm join --config "$dir/$name/server.conf" --out "$dir/$name.request" | sed -nE 's/^ +([0-9]{5}(-[0-9]{5}){7})$/\1/p') || return 1
+    fingerprint=$(cluster_hsm_request "$dir" "$name" "$dir/$name.request") || return 1
     "$bin/keymoot" hsm sponsor --config "$dir/$sponsor/server.conf" --so-pin "file:$dir/$sponsor/hsm/so-pin" --fingerprint "$fingerprint" --out "$dir/$name.grant" "$dir/$name.request" >/dev/null || return 1
     "$bin/keymoot" hsm join --config "$dir/$name/server.conf" "$dir/$name.grant"
 }

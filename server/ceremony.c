@@ -257,16 +257,33 @@ static const char *so_pin(struct work *w)
     return w->asks_so_pin;
 }
 
+/* Who asks. False: it was said what is wrong with the request or its attestation. */
+static bool check_request(struct work *w, const ProtobufCBinaryData *asked, char ret_name[KM_NAME_MAX + 1])
+{
+    struct km_hsm_attestation files = {{0, NULL}, {0, NULL}}, *attestation = w->ask->attestation ? &files : NULL;
+    char fingerprint[KM_HSM_FINGERPRINT_LEN];
+    bool is_good =
+        !attestation || (read_file(w->ask->attestation, &files.chain) && read_file(w->ask->anchor, &files.anchors));
+    if (is_good &&
+        km_hsm_request_read(&w->conf.hsm.conf, &w->party, asked, attestation, ret_name, fingerprint, w->message)) {
+        failed("%s: %s", w->ask->in, w->message);
+        is_good = false;
+    }
+    if (is_good && attestation)
+        printf("The transport key is attested by %s.\n", w->message);
+    free(files.chain.data);
+    free(files.anchors.data);
+    return is_good;
+}
+
 static int sponsor(struct work *w)
 {
-    char name[KM_NAME_MAX + 1], theirs[KM_HSM_FINGERPRINT_LEN], typed[KM_HSM_FINGERPRINT_LEN], usual[KM_NAME_MAX + 16];
+    char name[KM_NAME_MAX + 1], typed[KM_HSM_FINGERPRINT_LEN], usual[KM_NAME_MAX + 16];
     ProtobufCBinaryData asked = {0, NULL}, grant = {0, NULL};
     int code = EXIT_FAILURE;
-    if (!read_file(w->ask->in, &asked))
-        return EXIT_FAILURE;
-    if (km_hsm_request_read(&w->conf.hsm.conf, &w->party, &asked, name, theirs, w->message))
-        failed("%s: %s", w->ask->in, w->message);
-    else if (ask_fingerprint(w, name, typed)) {
+    if (!w->ask->attestation != !w->ask->anchor)
+        return failed("--attestation and --trust-anchor go together");
+    if (read_file(w->ask->in, &asked) && check_request(w, &asked, name) && ask_fingerprint(w, name, typed)) {
         snprintf(usual, sizeof(usual), "%s.grant", name);
         const char *path = w->ask->out ? w->ask->out : usual;
         if (km_hsm_sponsor(&w->conf.hsm.conf, &w->party, &asked, typed, so_pin(w), &grant, w->message))
@@ -466,14 +483,14 @@ int km_ceremony_run(const struct km_ceremony *ceremony)
 
 int km_ceremony_main(int argc, char **argv)
 {
-    enum { COMMAND, CONFIG, IN, OUT, FINGERPRINT, SO_PIN, IS_FINAL, N };
+    enum { COMMAND, CONFIG, IN, OUT, FINGERPRINT, ATTESTATION, ANCHOR, SO_PIN, IS_FINAL, N };
     const char *given[N] = {NULL};
     for (int i = 0; i < argc && i < N; i++)
         given[i] = argv[i][0] ? argv[i] : NULL;
     if (argc != N || !given[COMMAND] || !given[CONFIG])
         return failed("keymootd --hsm is for the command `keymoot hsm`");
-    const struct km_ceremony ceremony = {
-        given[COMMAND], given[CONFIG],          given[IN], given[OUT], given[FINGERPRINT],
-        given[SO_PIN],  given[IS_FINAL] != NULL};
+    const struct km_ceremony ceremony = {given[COMMAND], given[CONFIG],      given[IN],
+                                         given[OUT],     given[FINGERPRINT], given[ATTESTATION],
+                                         given[ANCHOR],  given[SO_PIN],      given[IS_FINAL] != NULL};
     return km_ceremony_run(&ceremony);
 }

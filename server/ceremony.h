@@ -13,6 +13,8 @@ struct km_ceremony {
     const char *config;      /* server.conf */
     const char *in, *out;    /* files of the ceremony; NULL: none */
     const char *fingerprint; /* as the operator read it at the other server; NULL: asked for */
+    const char *attestation; /* a file with the certificates of the transport key; NULL: none */
+    const char *anchor;      /* and one with those that it has to lead to */
     const char *so_pin;      /* file:/path or credential:NAME; NULL: none */
     bool is_final;           /* join: these key sets can never leave this HSM; orphans: remove them */
 };

@@ -31,7 +31,7 @@ static void bring_sets(struct hsm *from, struct hsm *to, bool can_sponsor, unsig
     unsigned n = 0;
 
     GOOD(km_hsm_request(&to->conf, &party_b, &request, shown, message));
-    GOOD(km_hsm_request_read(&from->conf, &party_a, &request, name, read, message));
+    GOOD(km_hsm_request_read(&from->conf, &party_a, &request, NULL, name, read, message));
     assert_string_equal(name, "b");
     assert_string_equal(shown, read);
     GOOD(km_hsm_sponsor(&from->conf, &party_a, &request, shown, from->so_pin, &grant, message));

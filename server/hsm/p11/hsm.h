@@ -143,11 +143,18 @@ enum km_err km_hsm_init(const struct km_hsm_conf *conf, char *ret_message) KM_CH
 enum km_err km_hsm_request(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
                            ProtobufCBinaryData *ret_request, char ret_fingerprint[KM_HSM_FINGERPRINT_LEN],
                            char *ret_message) KM_CHECKED;
+/* Two files of X.509 certificates, in PEM or as PKCS#7 in DER: what the new HSM says of its transport key, and whom the
+ * operator believes. */
+struct km_hsm_attestation {
+    ProtobufCBinaryData chain, anchors;
+};
 /* Reads a request: who made it (its certificate must be a server's of this cluster), and the fingerprint to compare.
- * Needs no HSM. `ret_name` has KM_NAME_MAX + 1 bytes. */
+ * Needs no HSM. `ret_name` has KM_NAME_MAX + 1 bytes. With an `attestation` (NULL: none), that has to be for the
+ * request's key, and `ret_message` names who issued it. */
 enum km_err km_hsm_request_read(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
-                                const ProtobufCBinaryData *request, char *ret_name,
-                                char ret_fingerprint[KM_HSM_FINGERPRINT_LEN], char *ret_message) KM_CHECKED;
+                                const ProtobufCBinaryData *request, const struct km_hsm_attestation *attestation,
+                                char *ret_name, char ret_fingerprint[KM_HSM_FINGERPRINT_LEN],
+                                char *ret_message) KM_CHECKED;
 /* The sponsor: wraps every key set to the request's transport key. `fingerprint`: what the operator read at the new
  * server; KM_ERR_DENIED when the request has another one. `ret_grant`: malloc'ed, no secret in the clear. */
 enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf, const struct km_hsm_party *party,

@@ -10,6 +10,7 @@
  */
 #include "signed.h"
 
+#include "attest.h"
 #include "hsm.pb-c.h"
 
 #include <stdio.h>
@@ -224,8 +225,8 @@ static enum km_err read_request(struct km_tls *self, const ProtobufCBinaryData *
 }
 
 enum km_err km_hsm_request_read(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
-                                const ProtobufCBinaryData *request, char *ret_name,
-                                char ret_fingerprint[KM_HSM_FINGERPRINT_LEN], char *ret_message)
+                                const ProtobufCBinaryData *request, const struct km_hsm_attestation *attestation,
+                                char *ret_name, char ret_fingerprint[KM_HSM_FINGERPRINT_LEN], char *ret_message)
 {
     struct km_tls *self = NULL;
     Kmh__TransportKey *key = NULL;
@@ -235,11 +236,14 @@ enum km_err km_hsm_request_read(const struct km_hsm_conf *conf, const struct km_
     if (err != KM_OK)
         return err;
     err = read_request(self, request, &who, &key, ret_message);
+    if (err == KM_OK && attestation)
+        err = km_attestation_check(attestation, key, ret_message);
     if (err == KM_OK) {
         snprintf(ret_name, KM_NAME_MAX + 1, "%s", who.name);
         km_signed_fingerprint(&key->modulus, ret_fingerprint);
-        kmh__transport_key__free_unpacked(key, NULL);
     }
+    if (key)
+        kmh__transport_key__free_unpacked(key, NULL);
     km_tls_unref(self);
     return err;
 }
