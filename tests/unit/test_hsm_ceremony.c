@@ -130,6 +130,7 @@ static void a_key_made_in_one_hsm_works_in_the_other(void **state)
 static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, moved = KML__OBJECT__INIT;
+    Kml__Object next_public = KML__OBJECT__INIT, next = KML__OBJECT__INIT;
     struct km_backend *at_a, *at_b;
     struct km_hsm_status status;
     Kml__Head *head;
@@ -156,7 +157,13 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
     usleep(1100000);
     check_signs(at_b, &public, &moved);
     assert_int_equal(km_hsm_retire(at_a, 3), KM_BE_ARG); /* else nothing would be left */
+    km_hsm_use_set(at_a, 1); /* as a server that has not heard yet that all have the new one */
     assert_int_equal(km_hsm_retire(at_a, 2), KM_BE_OK);
+    backend = at_a;
+    make_ec(P256_OID, 10, &next_public, &next);
+    assert_int_equal(km_hsm_set_of(&next), 2);
+    object_free(&next_public);
+    object_free(&next);
     at_a->ops->close(at_a);
     at_b->ops->close(at_b);
 

@@ -483,7 +483,11 @@ static enum km_backend_result about(struct km_backend *backend, Kmh__Call__Op op
 
 enum km_backend_result km_hsm_retire(struct km_backend *backend, unsigned newest)
 {
-    return about(backend, KMH__CALL__OP__RETIRE, NULL, newest);
+    enum km_backend_result result = about(backend, KMH__CALL__OP__RETIRE, NULL, newest);
+
+    if (result == KM_BE_OK)
+        km_hsm_use_set(backend, newest);
+    return result;
 }
 
 enum km_backend_result km_hsm_prove(struct km_backend *backend, const Kml__Object *object)
