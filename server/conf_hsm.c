@@ -62,7 +62,7 @@ const char *km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const cha
     if (!strcmp(name, "cache"))
         return number(&hsm->conf.cache, value, 16, 1000000, "a number of keys from 16 on");
     if (!strcmp(name, "sessions"))
-        return number(&hsm->conf.sessions, value, 1, 1024, "a number from 1 to 1024");
+        return number(&hsm->conf.sessions, value, 1, KM_HSM_SESSIONS_MAX, "a number from 1 to 256");
     if (!strcmp(name, "prove"))
         return number(&hsm->prove, value, 1, 32, "a number of HSMs from 1 to 32, this one included");
     if (!strcmp(name, "unsupported")) {
@@ -141,9 +141,7 @@ const char *km_conf_hsm_limits(const struct km_conf_hsm *hsm)
     if (hsm->conf.quirks.mode == KM_HSM_NATIVE)
         return "native mode: a new key exists once the HSMs have cloned it; the HSMs must do that among themselves, "
                "and are all of one family\n";
-    return hsm->keeps_unsupported ? "wrap mode: keys that a program may read or take out, and types that the HSM does "
-                                    "not wrap, are kept by the built-in back end "
+    return hsm->keeps_unsupported ? "wrap mode: keys that the HSM does not wrap are kept by the built-in back end "
                                     "(unsupported = builtin)\n"
-                                  : "wrap mode: keys that a program may read or take out, and types that the HSM does "
-                                    "not wrap, are refused (unsupported = refuse)\n";
+                                  : "wrap mode: keys that the HSM does not wrap are refused (unsupported = refuse)\n";
 }

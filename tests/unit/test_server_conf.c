@@ -80,6 +80,7 @@ static void mistakes_are_named(void **state)
         {"[hsm]\nlibrary = libhsm.so\n", "absolute path"},
         {"[hsm]\npin = 1234\n", "file:/path"},
         {"[hsm]\nlibrary = /l.so\ntoken = t\npin = file:/p\npreset = abacus\n", "softhsm"},
+        {"[hsm]\nsessions = 257\n", "from 1 to 256"},
         {"[hsm]\nprove = 0\n", "from 1 to 32"},
     };
     struct km_server_conf conf;

@@ -26,12 +26,11 @@
 #include <unistd.h>
 
 #define SESSIONS 16
-#define SESSIONS_MAX 256
-#define PAIRS_MAX (SESSIONS_MAX + 2)
-#define QUEUE 64                    /* uses that wait for a library which computes itself: RSA-4096 takes it 8 ms */
-#define BUSY_MAX (2 * SESSIONS_MAX) /* calls to a process that has just ended may still be on their way back */
-#define OPEN_MS 15000               /* loading a vendor's library and reaching its HSM */
-#define PROBE_MS 250                /* between two questions after its health */
+#define PAIRS_MAX (KM_HSM_SESSIONS_MAX + 2)
+#define QUEUE 64 /* uses that wait for a library which computes itself: RSA-4096 takes it 8 ms */
+#define BUSY_MAX (2 * KM_HSM_SESSIONS_MAX) /* calls to a process that has just ended may still be on their way back */
+#define OPEN_MS 15000                      /* loading a vendor's library and reaching its HSM */
+#define PROBE_MS 250                       /* between two questions after its health */
 #define SLOW_MS 700  /* an answer that takes longer takes the server out of key use; with PROBE_MS below a second */
 #define HUNG_MS 1500 /* and this much longer ends the process */
 #define CALL_MS 2000
@@ -59,7 +58,7 @@ struct km_keeper {
     struct km_hsm_status status;
     struct offer *offers;
     size_t n_offers;
-    struct km_talk idle[SESSIONS_MAX];
+    struct km_talk idle[KM_HSM_SESSIONS_MAX];
     size_t n_idle;
     int busy[BUSY_MAX]; /* descriptors that callers have now; closed under the lock only */
     size_t n_busy;
@@ -174,7 +173,7 @@ static void kill_child(struct km_keeper *keeper)
 static void end(struct km_keeper *keeper)
 {
     struct timespec tick = {0, 5000000};
-    struct km_talk closed[SESSIONS_MAX];
+    struct km_talk closed[KM_HSM_SESSIONS_MAX];
     size_t n;
 
     pthread_mutex_lock(&keeper->lock);
@@ -649,8 +648,8 @@ enum km_err km_keeper_new(const struct km_hsm_conf *conf, struct km_keeper **ret
     }
     keeper->conf = (struct km_hsm_conf){.token = keeper->copy->token, .sessions = conf->sessions};
     keeper->conf.program = conf->program ? strdup(conf->program) : NULL;
-    if (keeper->conf.sessions == 0 || keeper->conf.sessions > SESSIONS_MAX)
-        keeper->conf.sessions = keeper->conf.sessions == 0 ? SESSIONS : SESSIONS_MAX;
+    if (keeper->conf.sessions == 0 || keeper->conf.sessions > KM_HSM_SESSIONS_MAX)
+        keeper->conf.sessions = keeper->conf.sessions == 0 ? SESSIONS : KM_HSM_SESSIONS_MAX;
     keeper->copy->hands = count_hands(conf->quirks.is_software, keeper->conf.sessions);
     km_talk_init(&keeper->control, -1);
     snprintf(keeper->status.reason, sizeof(keeper->status.reason), "it is being reached for the first time");
