@@ -35,3 +35,24 @@ wait_said() {
     done
     return 1
 }
+
+# A claim of both modes: a private key comes by C_CreateObject, and an AES key by C_UnwrapKey.
+imported_keys_enter_the_hsms() {
+    local name value
+    cd "$scratch"
+    openssl genrsa -out 51.pem 2048
+    openssl pkey -in 51.pem -pubout -outform DER -out 51.der
+    p11_user --write-object 51.pem --type privkey --id 51 --label imported --sensitive --usage-sign >/dev/null
+    p11_user --keypairgen --key-type RSA:2048 --id 53 --usage-wrap --usage-decrypt >/dev/null
+    p11_user --read-object --type pubkey --id 53 --output-file 53.der
+    openssl rand -out value 32
+    value=$(od -An -v -tx1 value | tr -d ' \n')
+    openssl pkeyutl -encrypt -pubin -inkey 53.der -in value -out wrapped
+    p11_user --unwrap --mechanism RSA-PKCS --id 53 --input-file wrapped --key-type AES:32 --application-id 52 --application-label imported --sensitive >said 2>&1 || fail "$(cat said)"
+    [ "$(keys shared --label imported | grep -c '"backend":"hsm"')" = 2 ] || fail "key list: $(keys shared --label imported)"
+    for name in a b c; do
+        sign_at "$name" 51 SHA256-RSA-PKCS
+        KEYMOOT_CONF=$(near "$name") p11_user --encrypt --id 52 --mechanism AES-ECB --input-file wrapped --output-file cipher >said 2>&1 || fail "$(cat said)"
+        openssl enc -aes-256-ecb -nopad -K "$value" -in wrapped | cmp - cipher
+    done
+}

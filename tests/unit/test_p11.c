@@ -432,6 +432,42 @@ static void an_extractable_key_leaves_the_hsm_wrapped_and_comes_back(void **stat
     object_free(&unwraps_there);
 }
 
+static void an_unwrapped_key_that_may_not_sign_has_its_public_half(void **state)
+{
+    Kml__Object wraps = KML__OBJECT__INIT, unwraps = KML__OBJECT__INIT, public = KML__OBJECT__INIT,
+                private = KML__OBJECT__INIT, back = KML__OBJECT__INIT;
+    Kmw__Mechanism none = KMW__MECHANISM__INIT;
+    ProtobufCBinaryData wrapped = {0, NULL};
+    CK_RV rv = CKR_OK;
+    (void)state;
+
+    new_kek(backend, CKA_WRAP, &wraps);
+    new_kek(backend, CKA_UNWRAP, &unwraps);
+    make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)),
+                  TMPL(A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)), &public, &private);
+    assert_int_equal(backend->ops->wrap(backend, &wraps, &private, km_mech(CKM_AES_KEY_WRAP_KWP), &none, &wrapped.data,
+                                        &wrapped.len, &rv),
+                     KM_BE_OK);
+    unwrap_at(backend, &unwraps, CKM_AES_KEY_WRAP_KWP, &none, &wrapped,
+              TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC), A_BOOL(CKA_SIGN, 0),
+                   A_BOOL(CKA_DERIVE, 1), A_BOOL(CKA_TOKEN, 1)),
+              &back);
+    Kml__Head *before = head_of(&private), *after = head_of(&back);
+    const Kml__Attr *info = km_head_find(before, CKA_PUBLIC_KEY_INFO);
+    assert_true(info->value.len > 0);
+    assert_memory_equal(info->value.data, km_head_find(after, CKA_PUBLIC_KEY_INFO)->value.data, info->value.len);
+    assert_int_equal(km_hsm_prove(backend, &back), KM_BE_OK);
+    assert_int_not_equal(hsm_sign(backend, &back, CKM_ECDSA, &rv), KM_BE_OK);
+    kml__head__free_unpacked(before, NULL);
+    kml__head__free_unpacked(after, NULL);
+    free(wrapped.data);
+    object_free(&wraps);
+    object_free(&unwraps);
+    object_free(&public);
+    object_free(&private);
+    object_free(&back);
+}
+
 /* RSA_AES_KEY_WRAP, by which clouds take keys in; SoftHSMv2 has only its parts. */
 static void keys_go_from_the_hsm_to_the_holder_of_an_rsa_key(void **state)
 {
@@ -669,41 +705,69 @@ static void a_native_key_works_where_the_hsms_cloned_it(void **state)
     softhsm_remove(&second);
 }
 
+static int open_in(enum km_hsm_mode mode)
+{
+    char message[KM_HSM_MESSAGE_MAX] = "";
+
+    softhsm_make(&hsm);
+    hsm.conf.quirks.mode = mode;
+    if (km_hsm_init(&hsm.conf, message) != KM_OK)
+        fail_msg("%s", message);
+    backend = hsm_open(&hsm, builtin);
+    return 0;
+}
+
+static int open_wrapping(void **state)
+{
+    (void)state;
+    return open_in(KM_HSM_WRAP);
+}
+
+static int open_native(void **state)
+{
+    (void)state;
+    return open_in(KM_HSM_NATIVE);
+}
+
+static int close_hsm(void **state)
+{
+    (void)state;
+    backend->ops->close(backend);
+    softhsm_remove(&hsm);
+    return 0;
+}
+
 int main(int argc, char **argv)
 {
+    const struct CMUnitTest of_both_modes[] = {
+        cmocka_unit_test(secret_keys_compute_what_they_do_elsewhere),
+        cmocka_unit_test(the_hsm_unwraps_what_others_wrapped),
+        cmocka_unit_test(an_extractable_key_leaves_the_hsm_wrapped_and_comes_back),
+        cmocka_unit_test(an_unwrapped_key_that_may_not_sign_has_its_public_half),
+        cmocka_unit_test(keys_go_from_the_hsm_to_the_holder_of_an_rsa_key),
+        cmocka_unit_test(a_key_of_the_hsm_wraps_keys_from_outside),
+    };
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(keys_are_made_in_the_hsm_and_sign),
         cmocka_unit_test(no_byte_of_a_record_can_change),
-        cmocka_unit_test(secret_keys_compute_what_they_do_elsewhere),
         cmocka_unit_test(imported_keys_sign_in_the_hsm),
         cmocka_unit_test(a_new_head_gets_a_new_tag_and_the_old_one_fits_no_more),
         cmocka_unit_test(equal_secrets_have_the_same_material),
         cmocka_unit_test(ecdh_gives_the_same_secret_as_elsewhere),
-        cmocka_unit_test(the_hsm_unwraps_what_others_wrapped),
-        cmocka_unit_test(an_extractable_key_leaves_the_hsm_wrapped_and_comes_back),
-        cmocka_unit_test(keys_go_from_the_hsm_to_the_holder_of_an_rsa_key),
-        cmocka_unit_test(a_key_of_the_hsm_wraps_keys_from_outside),
         cmocka_unit_test(data_encrypted_by_a_key_of_the_hsm_is_a_new_key),
         cmocka_unit_test(a_key_that_was_extractable_can_never_leave_again),
         cmocka_unit_test(what_the_hsm_cannot_keep_is_refused_with_a_reason),
         cmocka_unit_test(a_native_key_works_where_the_hsms_cloned_it),
     };
     int code = hsm_begin(argv), failed;
-    char message[KM_HSM_MESSAGE_MAX] = "";
 
     (void)argc;
     if (code >= 0)
         return code;
-    softhsm_make(&hsm);
-    if (km_hsm_init(&hsm.conf, message) != KM_OK) {
-        puts(message);
-        return 1;
-    }
     builtin = open_with(7);
-    backend = hsm_open(&hsm, builtin);
-    failed = cmocka_run_group_tests(tests, NULL, NULL);
-    backend->ops->close(backend);
+    failed = cmocka_run_group_tests(tests, open_wrapping, close_hsm);
+    failed += cmocka_run_group_tests(of_both_modes, open_wrapping, close_hsm);
+    failed += cmocka_run_group_tests(of_both_modes, open_native, close_hsm);
     builtin->ops->close(builtin);
-    softhsm_remove(&hsm);
     return failed;
 }

@@ -229,37 +229,36 @@ static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
     return rv;
 }
 
-/* The HSM forgets how long a secret is; its record tells. */
-static CK_RV describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
-                             const Kml__Object *record, Kml__Head *head)
+static CK_RV describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, CK_ULONG len,
+                             Kml__Head *head)
 {
-    Kmh__Seal *seal = km_record_read(record);
-    CK_ULONG len = seal ? seal->key.len - SEMIBLOCK : 0;
-
-    if (!seal)
-        return CKR_HOST_MEMORY;
-    kmh__seal__free_unpacked(seal, NULL);
+    if (len == 0) {
+        km_backend_set_reason("the HSM does not tell how long the unwrapped key is: the template needs CKA_VALUE_LEN");
+        return CKR_TEMPLATE_INCOMPLETE;
+    }
     if (km_head_ulong(head, CKA_VALUE_LEN, len) != len)
         return CKR_TEMPLATE_INCONSISTENT;
     return km_head_put_ulong(head, CKA_VALUE_LEN, len) == KM_OK ? km_p11_describe_secret(p11, session, key, head)
                                                                 : CKR_HOST_MEMORY;
 }
 
-static CK_RV unwrap_into_record(struct km_p11 *p11, CK_SESSION_HANDLE session, unsigned set_number,
-                                CK_OBJECT_HANDLE key, Kml__Head *head, Kml__Object *ret)
+/* The HSM forgets how long a secret is; a first record of it tells. */
+static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
+                              CK_OBJECT_HANDLE key, Kml__Head *head)
 {
     Kml__Object first = KML__OBJECT__INIT;
-    struct km_keyset set;
+    Kmh__Seal *seal;
     CK_RV rv;
 
-    if (!km_p11_set(p11, set_number, &set))
-        return CKR_WRAPPING_KEY_HANDLE_INVALID;
-    rv = km_p11_keep(p11, session, &set, head, key, &first);
-    if (rv == CKR_OK)
-        rv = head->class_ == CKO_PRIVATE_KEY ? describe_private(p11, session, key, head)
-                                             : describe_secret(p11, session, key, &first, head);
-    if (rv == CKR_OK) /* and once more, with what the head says now */
-        rv = km_p11_keep(p11, session, &set, head, key, ret);
+    if (head->class_ == CKO_PRIVATE_KEY)
+        return describe_private(p11, session, key, head);
+    rv = km_p11_keep(p11, session, set, head, key, &first);
+    if (rv != CKR_OK)
+        return rv;
+    seal = km_record_read(&first);
+    rv = seal ? describe_secret(p11, session, key, seal->key.len - SEMIBLOCK, head) : CKR_HOST_MEMORY;
+    if (seal)
+        kmh__seal__free_unpacked(seal, NULL);
     free(first.head.data);
     free(first.seal.data);
     return rv;
@@ -288,35 +287,106 @@ static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session, struc
     return rv;
 }
 
-static CK_RV unwrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_mech *mech,
-                    const struct km_loaded *with, Kmh__Call *call, struct km_answer *ret)
+/* One C_UnwrapKey of a program. */
+struct unwrapping {
+    const struct km_mech *mech;
+    const struct km_loaded *with;
+    Kmh__Call *call;
+};
+
+static CK_RV bring_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct unwrapping *u,
+                           enum km_key_fate fate, CK_OBJECT_HANDLE *ret)
 {
-    bool is_readable = km_p11_is_readable(call->head);
-    bool is_ec = call->head->class_ == CKO_PRIVATE_KEY && call->head->key_type != CKK_RSA;
-    CK_OBJECT_HANDLE key = KM_NO_OBJECT;
+    const ProtobufCBinaryData *wrapped = &u->call->data;
     struct km_attrs attrs = {.n = 0};
     struct km_key_text text;
     struct km_plan plan;
-    CK_RV rv = km_p11_plan(p11->library.conf, mech, call->param, false, &plan);
+    CK_RV rv = km_p11_plan(p11->library.conf, u->mech, u->call->param, false, &plan);
 
     if (rv != CKR_OK)
         return rv;
-    km_key_template(p11->library.conf, call->head, false,
-                    is_readable ? KM_KF_READ
-                    : is_ec     ? KM_KF_ASKED
-                                : KM_KF_WRAPPED,
-                    &text, &attrs);
-    rv = mech->scheme == KM_MS_RSA_AES_WRAP
-             ? unwrap_rsa_aes(p11, session, &plan, with, &call->data, &attrs, &key)
-             : p11->library.f->C_UnwrapKey(session, &plan.mechanism, with->handle, call->data.data, call->data.len,
-                                           attrs.list, attrs.n, &key);
-    if (km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11))
-        rv = CKR_WRAPPED_KEY_INVALID;
+    km_key_template(p11->library.conf, u->call->head, fate == KM_KF_STAYS /* token */, fate, &text, &attrs);
+    rv = u->mech->scheme == KM_MS_RSA_AES_WRAP
+             ? unwrap_rsa_aes(p11, session, &plan, u->with, wrapped, &attrs, ret)
+             : p11->library.f->C_UnwrapKey(session, &plan.mechanism, u->with->handle, wrapped->data, wrapped->len,
+                                           attrs.list, attrs.n, ret);
+    return km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11) ? CKR_WRAPPED_KEY_INVALID : rv;
+}
+
+static bool is_over_curve(const Kml__Head *head)
+{
+    return head->class_ == CKO_PRIVATE_KEY && head->key_type != CKK_RSA;
+}
+
+/* Bytes of a secret that stays in the HSM: what that says; where it has forgotten, what follows from the wrapped key,
+ * or else the template's word. 0: nobody tells. */
+static CK_ULONG native_len(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct unwrapping *u,
+                           CK_OBJECT_HANDLE key)
+{
+    bool is_aes = u->call->head->key_type == CKK_AES; /* needs no padding */
+    CK_ULONG len = 0;
+    CK_ATTRIBUTE attr = {CKA_VALUE_LEN, &len, sizeof(len)};
+
+    if (p11->library.f->C_GetAttributeValue(session, key, &attr, 1) == CKR_OK && len > 0)
+        return len;
+    if (u->mech->scheme == KM_MS_KW || (u->mech->scheme == KM_MS_KWP && is_aes))
+        return u->call->data.len - SEMIBLOCK;
+    if (u->mech->scheme == KM_MS_RSA_AES_WRAP && is_aes)
+        return u->call->data.len - u->with->len - SEMIBLOCK;
+    return km_head_ulong(u->call->head, CKA_VALUE_LEN, 0);
+}
+
+static CK_RV describe_native(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct unwrapping *u,
+                             CK_OBJECT_HANDLE key)
+{
+    struct guest signer = {KM_NO_OBJECT, NULL};
+    Kml__Head *head = u->call->head;
+    CK_RV rv;
+
+    if (head->class_ != CKO_PRIVATE_KEY)
+        return describe_secret(p11, session, key, native_len(p11, session, u, key), head);
+    if (!is_over_curve(head) || km_head_bool(head, CKA_SIGN, false))
+        return describe_private(p11, session, key, head);
+    rv = bring_wrapped(p11, session, u, KM_KF_ASKED, &signer.handle); /* the one that stays may not sign */
     if (rv == CKR_OK)
-        rv = is_readable ? read_value(p11, session, key, &ret->message.data)
-                         : unwrap_into_record(p11, session, call->number, key, call->head, &ret->object);
-    if (key != KM_NO_OBJECT)
-        p11->library.f->C_DestroyObject(session, key);
+        rv = describe_private(p11, session, signer.handle, head);
+    release(p11, session, &signer);
+    return rv;
+}
+
+static CK_RV unwrap_into_record(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct unwrapping *u,
+                                CK_OBJECT_HANDLE key, Kml__Object *ret)
+{
+    struct km_keyset set;
+    CK_RV rv;
+
+    if (!km_p11_set(p11, u->call->number, &set))
+        return CKR_WRAPPING_KEY_HANDLE_INVALID;
+    rv = km_p11_is_native(p11) ? describe_native(p11, session, u, key)
+                               : describe_wrapped(p11, session, &set, key, u->call->head);
+    return rv == CKR_OK ? km_p11_keep(p11, session, &set, u->call->head, key, ret) : rv;
+}
+
+static enum km_key_fate fate_of(const struct km_p11 *p11, const Kml__Head *head)
+{
+    if (km_p11_is_readable(head))
+        return KM_KF_READ;
+    if (km_p11_is_native(p11))
+        return KM_KF_STAYS;
+    return is_over_curve(head) ? KM_KF_ASKED : KM_KF_WRAPPED;
+}
+
+static CK_RV unwrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct unwrapping *u, struct km_answer *ret)
+{
+    enum km_key_fate fate = fate_of(p11, u->call->head);
+    struct guest key = {KM_NO_OBJECT, NULL};
+    CK_RV rv = bring_wrapped(p11, session, u, fate, &key.handle);
+
+    if (rv == CKR_OK)
+        rv = fate == KM_KF_READ ? read_value(p11, session, key.handle, &ret->message.data)
+                                : unwrap_into_record(p11, session, u, key.handle, &ret->object);
+    if (fate != KM_KF_STAYS || rv != CKR_OK)
+        release(p11, session, &key);
     return rv;
 }
 
@@ -333,8 +403,6 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Call *call, struct
     if (!mech || !call->object || !call->head || !call->param)
         return KM_BE_ARG;
     why = km_p11_is_readable(call->head) ? NULL : km_p11_obstacle(p11, call->head);
-    if (!why && km_p11_is_native(p11))
-        why = "an HSM in native mode unwraps no keys";
     if (why)
         return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, ret_rv);
     result = km_p11_load(p11, call->object, &with, ret_rv);
@@ -342,7 +410,7 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Call *call, struct
         return result;
     rv = km_session_take(&p11->library, &session);
     if (rv == CKR_OK) {
-        rv = unwrap(p11, session, mech, with, call, ret);
+        rv = unwrap(p11, session, &(struct unwrapping){mech, with, call}, ret);
         km_session_give(&p11->library, session, rv);
     }
     km_loaded_release(with);
