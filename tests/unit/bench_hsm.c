@@ -17,6 +17,7 @@
 
 #define SAMPLES_MAX 4000000
 #define THREADS_MAX 16
+#define TURNS 15 /* of one thread: a machine changes its speed by more than is measured here */
 
 static struct hsm hsm;
 static struct km_library library;
@@ -82,10 +83,10 @@ static int compare(const void *a, const void *b)
 }
 
 /* Returns signatures per second; the median in `ret_us`. */
-static double measure(struct run *run, int n_threads, double *ret_us)
+static double measure(struct run *run, int n_threads, double span_s, double *ret_us)
 {
     pthread_t threads[THREADS_MAX];
-    struct timespec t = {(time_t)seconds, (long)((seconds - (double)(time_t)seconds) * 1e9)};
+    struct timespec t = {(time_t)span_s, (long)((span_s - (double)(time_t)span_s) * 1e9)};
     uint64_t start;
     double took;
 
@@ -104,6 +105,33 @@ static double measure(struct run *run, int n_threads, double *ret_us)
     return (double)run->n / took;
 }
 
+struct turn {
+    double here, there; /* per second */
+    double here_us, there_us;
+};
+
+static int compare_costs(const void *a, const void *b)
+{
+    const struct turn *x = a, *y = b;
+    double more = (x->there_us - x->here_us) - (y->there_us - y->here_us);
+
+    return more < 0 ? -1 : more > 0;
+}
+
+/* Both sides in turn; returns the turn whose difference is the median. */
+static struct turn take_turns(struct run sides[2], int n_threads)
+{
+    size_t n = n_threads == 1 ? TURNS : 1;
+    struct turn turns[TURNS];
+
+    for (size_t i = 0; i < n; i++) {
+        turns[i].here = measure(&sides[0], n_threads, seconds / (double)n, &turns[i].here_us);
+        turns[i].there = measure(&sides[1], n_threads, seconds / (double)n, &turns[i].there_us);
+    }
+    qsort(turns, n, sizeof(turns[0]), compare_costs);
+    return turns[n / 2];
+}
+
 static CK_OBJECT_HANDLE make_here(CK_MECHANISM_TYPE type)
 {
     static const CK_ULONG bits = 2048;
@@ -119,6 +147,7 @@ static CK_OBJECT_HANDLE make_here(CK_MECHANISM_TYPE type)
         km_attrs_bytes(&public, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3);
     }
     km_attrs_bool(&private, CKA_SIGN, true);
+    km_attrs_bool(&private, CKA_PRIVATE, !hsm.conf.quirks.encrypts_private); /* as the back end loads its own */
     assert_int_equal(km_session_take(&library, &session), CKR_OK); /* which keeps its objects as long as it is open */
     assert_int_equal(
         library.f->C_GenerateKeyPair(session, &mechanism, public.list, public.n, private.list, private.n, &a, &b),
@@ -204,16 +233,15 @@ int main(int argc, char **argv)
     measure_way(ns);
     for (size_t i = 0; i < 2; i++) {
         for (size_t j = 0; j < 2; j++) {
-            double here_us, there_us;
             runs[i][0].ns = runs[i][1].ns = ns;
-            double here = measure(&runs[i][0], threads[j], &here_us),
-                   there = measure(&runs[i][1], threads[j], &there_us);
+            struct turn t = take_turns(runs[i], threads[j]);
             printf("%-8s %2d threads: in process %6.0f/s, median %6.1f us; behind the back end %6.0f/s, %6.1f us: %.2f "
                    "x, %+.1f us\n",
-                   runs[i][0].name, threads[j], here, here_us, there, there_us, there / here, there_us - here_us);
+                   runs[i][0].name, threads[j], t.here, t.here_us, t.there, t.there_us, t.there / t.here,
+                   t.there_us - t.here_us);
             if (threads[j] == 1)
                 printf("%-8s a bare socket pair with as much work at its other end: %+.1f us\n", runs[i][0].name,
-                       measure_bare(here_us, ns));
+                       measure_bare(t.here_us, ns));
         }
     }
     free(ns);
