@@ -52,7 +52,7 @@ server_p11_sources = \
 	server/hsm/p11/hsm.h server/hsm/p11/presets.def server/hsm/p11/presets.c server/hsm/p11/fault.def server/hsm/p11/library.c \
 	server/hsm/p11/library.h server/hsm/p11/keyset.c server/hsm/p11/keyset.h server/hsm/p11/p11.c server/hsm/p11/p11.h \
 	server/hsm/p11/record.c server/hsm/p11/key.c server/hsm/p11/make.c server/hsm/p11/wrap.c server/hsm/p11/recover.c server/hsm/p11/use.c \
-	server/hsm/p11/attest.c server/hsm/p11/attest.h \
+	server/hsm/p11/attest.c server/hsm/p11/attest.h server/hsm/p11/tray.c server/hsm/p11/tray.h \
 	server/hsm/p11/ceremony.c server/hsm/p11/ceremony.h server/hsm/p11/signed.c server/hsm/p11/signed.h server/hsm/p11/transport.c server/hsm/p11/talk.c server/hsm/p11/talk.h \
 	server/hsm/p11/child.c server/hsm/p11/child.h server/hsm/p11/cage.c server/hsm/p11/cage.h server/hsm/p11/hide.c server/hsm/p11/keeper.c server/hsm/p11/keeper.h server/hsm/p11/post.c server/hsm/p11/post.h server/hsm/p11/hsm.c
 

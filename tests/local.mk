@@ -7,7 +7,7 @@ unit_programs =
 if HAVE_TEST_LIBS
 unit_programs += tests/unit/test_attr tests/unit/test_mech tests/unit/test_template tests/unit/test_builtin \
 	tests/unit/test_builtin_ec tests/unit/test_builtin_pqc tests/unit/test_builtin_rsa tests/unit/test_builtin_secret tests/unit/test_builtin_symmetric \
-	tests/unit/test_keycache tests/unit/test_master_key
+	tests/unit/test_keycache tests/unit/test_master_key tests/unit/test_tray
 endif
 tests_unit_test_attr_SOURCES = tests/unit/test_attr.c tests/unit/unit.h
 tests_unit_test_attr_LDADD = $(unit_libs)
@@ -28,6 +28,8 @@ tests_unit_test_builtin_secret_SOURCES = tests/unit/test_builtin_secret.c $(buil
 tests_unit_test_builtin_secret_LDADD = $(unit_libs)
 tests_unit_test_builtin_symmetric_SOURCES = tests/unit/test_builtin_symmetric.c $(builtin_kit)
 tests_unit_test_builtin_symmetric_LDADD = $(unit_libs)
+tests_unit_test_tray_SOURCES = tests/unit/test_tray.c tests/unit/unit.h
+tests_unit_test_tray_LDADD = $(unit_libs)
 tests_unit_test_keycache_SOURCES = tests/unit/test_keycache.c tests/unit/unit.h
 tests_unit_test_keycache_LDADD = $(unit_libs)
 tests_unit_test_master_key_SOURCES = tests/unit/test_master_key.c tests/unit/unit.h

@@ -25,7 +25,6 @@ static atomic_uint n_active; /* workers that have a call now */
 struct worker {
     struct km_p11 *p11;
     struct km_talk talk;
-    bool is_hand; /* shares its pair: a question wakes one that sleeps there, so none has to look for it */
     pthread_t thread;
 };
 
@@ -60,7 +59,7 @@ static void *serve(void *arg)
 {
     struct worker *worker = arg;
     struct km_answer reply;
-    bool goes_on = true, is_last;
+    bool goes_on = true;
 
     while (goes_on) {
         Kmh__Call *call = next_call(&worker->talk);
@@ -71,8 +70,7 @@ static void *serve(void *arg)
         wipe_secrets(call);
         kmh__call__free_unpacked(call, NULL);
         goes_on = answer(&worker->talk, &reply);
-        is_last = atomic_fetch_sub(&n_active, 1) == 1;
-        km_talk_hurry(&worker->talk, is_last && !worker->is_hand);
+        km_talk_hurry(&worker->talk, atomic_fetch_sub(&n_active, 1) == 1);
     }
     return NULL;
 }
@@ -146,8 +144,9 @@ static struct worker *hire(const struct km_talk *control, unsigned n_pairs, unsi
 
     for (unsigned i = 0; workers && i < n; i++) {
         int last = KM_HSM_CHILD_FD + (int)n_pairs - 1;
-        workers[i].is_hand = i >= n_pairs - 1;
         km_talk_init(&workers[i].talk, i < n_pairs ? KM_HSM_CHILD_FD + (int)i : fcntl(last, F_DUPFD_CLOEXEC, last));
+        if (i > 0 && i < n_pairs - 1)
+            km_trays_init(&workers[i].talk.trays, last + 1, i, true /* child */);
     }
     if (workers)
         workers[0].talk = *control;
@@ -220,7 +219,7 @@ int km_hsm_child(char **argv)
     }
     signal(SIGPIPE, SIG_IGN);
     signal(SIGINT, SIG_IGN); /* of a terminal, for the server */
-    closefrom((int)(KM_HSM_CHILD_FD + n));
+    closefrom((int)(KM_HSM_CHILD_FD + n + 1));
     if (!km_cage_close())
         km_log(KM_LOG_WARN, "the process of the HSM's library is not restricted as it should be");
     return run((unsigned)n);

@@ -2,7 +2,8 @@
  *
  * The child process of a server in which an HSM's library runs: what it crashes or overwrites is not the server's. It
  * is the same program, started as `PROGRAM --hsm-child N`, with N socket pairs from descriptor 3 on. The first one is
- * the server's keeper thread's, the last one the post's.
+ * the server's keeper thread's, the last one the post's. Those in between have trays (tray.h), whose memory is the
+ * descriptor behind them all.
  */
 #ifndef KM_HSM_P11_CHILD_H
 #define KM_HSM_P11_CHILD_H

@@ -106,7 +106,7 @@ static int spawn(struct km_keeper *keeper, const int *theirs, unsigned n)
     posix_spawn_file_actions_t actions;
     int high = KM_HSM_CHILD_FD, rc;
 
-    snprintf(number, sizeof(number), "%u", n);
+    snprintf(number, sizeof(number), "%u", n - 1); /* pairs; then comes the memory of their trays */
     for (unsigned i = 0; i < n; i++)
         high = theirs[i] >= high ? theirs[i] + 1 : high;
     posix_spawn_file_actions_init(&actions);
@@ -126,16 +126,21 @@ static int spawn(struct km_keeper *keeper, const int *theirs, unsigned n)
 /* With `n` pairs for one call at a time each, and the post's. */
 static enum km_err start(struct km_keeper *keeper, struct km_talk *talks, unsigned n, char *message)
 {
-    int theirs[PAIRS_MAX], pair[2], rc = 0;
+    int theirs[PAIRS_MAX + 1], pair[2], memory = km_trays_make(n), rc = 0;
     unsigned made = 0;
 
-    for (; made <= n; made++) {
+    for (; memory >= 0 && made <= n; made++) {
         if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair) != 0)
             break;
         km_talk_init(&talks[made], pair[0]);
+        if (made > 0 && made < n)
+            km_trays_init(&talks[made].trays, memory, made, false /* child */);
         theirs[made] = pair[1];
     }
-    rc = made > n ? spawn(keeper, theirs, made) : errno;
+    theirs[made] = memory;
+    rc = made > n ? spawn(keeper, theirs, made + 1) : errno;
+    if (memory >= 0)
+        close(memory);
     for (unsigned i = 0; i < made; i++)
         close(theirs[i]);
     if (rc == 0) {

@@ -14,16 +14,15 @@
 #include <string.h>
 #include <sys/socket.h>
 #include <sys/time.h>
-#include <time.h>
 #include <unistd.h>
 
 #define HEADER sizeof(struct header)
 #define BUFFER_MIN KM_PACKET_MAX
 #define BUFFER_KEPT (1u << 20)
 #define PACKET_MAX 65536        /* after the first one, which fits into BUFFER_MIN */
-#define LOOK_NS 150000          /* as long as a P-256 signature takes, and to spare */
-#define SLEEPS 100              /* receives */
 #define MESSAGE_MAX (80u << 20) /* over the longest message that a program may have signed */
+
+_Static_assert(KM_TRAY_MAX <= BUFFER_MIN, "a message from a tray fits into every buffer");
 
 struct header {
     uint32_t len, number;
@@ -38,6 +37,7 @@ void km_talk_fini(struct km_talk *talk)
 {
     if (talk->fd >= 0)
         close(talk->fd);
+    km_trays_fini(&talk->trays);
     free(talk->buffer);
     *talk = (struct km_talk){.fd = -1};
 }
@@ -102,6 +102,8 @@ enum km_err km_talk_send(struct km_talk *talk, const ProtobufCMessage *message)
         return err;
     memcpy(talk->buffer, &header, HEADER);
     protobuf_c_message_pack(message, talk->buffer + HEADER);
+    if (km_trays_put(&talk->trays, talk->buffer, HEADER + len))
+        done = HEADER + len;
     while (done < HEADER + len && err == KM_OK) {
         size_t left = HEADER + len - done, max = done == 0 ? BUFFER_MIN : PACKET_MAX;
         ssize_t n = send(talk->fd, talk->buffer + done, left < max ? left : max, MSG_NOSIGNAL);
@@ -119,28 +121,6 @@ void km_talk_hurry(struct km_talk *talk, bool is_alone)
     talk->is_alone = is_alone;
 }
 
-/* Who sleeps is woken late, so a message that is due is looked for instead: a P-256 signature costs 10 us more than in
- * this process, not 30. Where that was in vain, the call is a slow one or the other side needs this core: then it is
- * not tried for a while. */
-static ssize_t look(struct km_talk *talk)
-{
-    struct timespec start, now;
-    ssize_t n;
-
-    if (!talk->is_alone || talk->sleeps > 0) {
-        talk->sleeps -= talk->sleeps > 0;
-        return -1;
-    }
-    clock_gettime(CLOCK_MONOTONIC, &start);
-    do {
-        n = recv(talk->fd, talk->buffer, talk->size, MSG_DONTWAIT);
-        clock_gettime(CLOCK_MONOTONIC, &now);
-    } while (n < 0 && (now.tv_sec - start.tv_sec) * 1000000000 + now.tv_nsec - start.tv_nsec < LOOK_NS);
-    if (n < 0)
-        talk->sleeps = SLEEPS;
-    return n;
-}
-
 static enum km_err fill(struct km_talk *talk, size_t *ret_used)
 {
     struct header header = {0, 0};
@@ -148,8 +128,8 @@ static enum km_err fill(struct km_talk *talk, size_t *ret_used)
 
     *ret_used = 0;
     while (err == KM_OK && (*ret_used < HEADER || *ret_used < HEADER + header.len)) {
-        ssize_t n = *ret_used == 0 ? look(talk) : -1;
-        if (n < 0)
+        ssize_t n = *ret_used == 0 && talk->is_alone ? (ssize_t)km_trays_watch(&talk->trays, talk->buffer) : 0;
+        if (n == 0)
             n = recv(talk->fd, talk->buffer + *ret_used, talk->size - *ret_used, 0);
         if (n < 0 && errno == EINTR)
             continue;

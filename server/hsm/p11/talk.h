@@ -8,6 +8,7 @@
 #define KM_HSM_P11_TALK_H
 
 #include "../../../common/err.h"
+#include "tray.h"
 
 #include <protobuf-c/protobuf-c.h>
 
@@ -20,9 +21,9 @@ struct km_talk {
     unsigned patience; /* ms that a receive waits; set by km_talk_patience */
     uint8_t *buffer;   /* wiped after each message */
     size_t size;
-    uint32_t number; /* of the last message that came; what is sent has the same */
-    bool is_alone;   /* km_talk_hurry */
-    unsigned sleeps; /* receives that go to sleep at once, since looking did not pay lately */
+    uint32_t number;       /* of the last message that came; what is sent has the same */
+    bool is_alone;         /* km_talk_hurry */
+    struct km_trays trays; /* none until km_trays_init; ended with the rest */
 };
 
 /* Takes `fd`. */
@@ -32,7 +33,7 @@ void km_talk_fini(struct km_talk *talk);
 void km_talk_patience(struct km_talk *talk, unsigned ms);
 /* Errors: KM_ERR_CLOSED (the other side has gone), KM_ERR_TOO_LARGE, KM_ERR_NOMEM. */
 enum km_err km_talk_send(struct km_talk *talk, const ProtobufCMessage *message) KM_CHECKED;
-/* Whether the next receives may look for their message for a moment before they sleep. For who has nobody else to leave
+/* Whether the next receives may watch their tray for a moment before they sleep. For who has nobody else to leave
  * the core to: the only call under way. */
 void km_talk_hurry(struct km_talk *talk, bool is_alone);
 /* A message, malloc'ed (protobuf_c_message_free_unpacked). Errors: KM_ERR_TIMEOUT, KM_ERR_CLOSED, KM_ERR_PROTO,
