@@ -326,8 +326,9 @@ dist_check_SCRIPTS += tests/cluster/test-dev.sh tests/cluster/test-daemon.sh
 TESTS += tests/cluster/test-dev.sh tests/cluster/test-daemon.sh
 
 # --- suites of their own
+# GCC 12's TSan takes what lies before a loaded module's thread-local block for its size, if the block begins 16 bytes into a page.
 AM_TESTS_ENVIRONMENT = $(if $(FUZZ_SECONDS),FUZZ_SECONDS='$(FUZZ_SECONDS)'; export FUZZ_SECONDS;) KEYMOOT_BUILD='$(abs_top_builddir)'; export KEYMOOT_BUILD; CC='$(CC)'; export CC; \
-	TSAN_OPTIONS="suppressions=$(abs_srcdir)/tests/tsan.supp $$TSAN_OPTIONS"; export TSAN_OPTIONS; \
+	TSAN_OPTIONS="suppressions=$(abs_srcdir)/tests/tsan.supp intercept_tls_get_addr=0 $$TSAN_OPTIONS"; export TSAN_OPTIONS; \
 	UBSAN_OPTIONS="print_stacktrace=1 $$UBSAN_OPTIONS"; export UBSAN_OPTIONS;
 EXTRA_DIST += tests/tsan.supp
 # A test that hangs is ended and fails; it does not take the whole run with it.
