@@ -149,8 +149,10 @@ static bool has_failed(const struct witness *one)
     return at != 0 && km_now_ms() - at < FAILED_MS;
 }
 
+/* A server that is down costs ASK_MS, so it is asked last; and, while `is_early`, not as long as others may still get
+ * there. */
 static void go_round(struct km_witnesses *w, const struct km_member *members, size_t n,
-                     const ProtobufCBinaryData *object, unsigned enough, struct km_witness_count *ret)
+                     const ProtobufCBinaryData *object, unsigned enough, bool is_early, struct km_witness_count *ret)
 {
     struct witness *ones[MEMBERS_MAX] = {NULL};
     memset(ret, 0, sizeof(*ret));
@@ -166,13 +168,13 @@ static void go_round(struct km_witnesses *w, const struct km_member *members, si
             ret->unable += !ones[i]->has_none;
             ones[i] = NULL;
         }
-        if (ones[i] && !has_failed(ones[i]) && ret->able < enough) {
+        if (ones[i] && members[i].is_up && !has_failed(ones[i]) && ret->able < enough) {
             ask(ones[i], &members[i], object, ret);
             ones[i] = NULL;
         }
     }
     for (size_t i = 0; i < n && ret->able < enough; i++)
-        if (ones[i])
+        if (ones[i] && (members[i].is_up || !is_early || ret->unable == 0))
             ask(ones[i], &members[i], object, ret);
 }
 
@@ -189,7 +191,7 @@ void km_witnesses_ask(struct km_witnesses *w, const ProtobufCBinaryData *object,
     km_replica_status(w->replica, &status, members, MEMBERS_MAX);
     size_t n = status.n_members < MEMBERS_MAX ? status.n_members : MEMBERS_MAX;
     for (;;) {
-        go_round(w, members, n, object, enough, ret);
+        go_round(w, members, n, object, enough, km_now_ms() < end - wait_ms / 2, ret);
         if (ret->able >= enough || ret->unable == 0 || km_now_ms() >= end)
             break;
         nanosleep(&pause, NULL);
