@@ -216,3 +216,8 @@ void km_head_drop(Kml__Head *head, CK_ATTRIBUTE_TYPE type)
     head->n_attrs--;
     memmove(head->attrs + i, head->attrs + i + 1, (head->n_attrs - i) * sizeof(head->attrs[0]));
 }
+
+bool km_bytes_are_equal(const ProtobufCBinaryData *a, const ProtobufCBinaryData *b)
+{
+    return a->len == b->len && (a->len == 0 || memcmp(a->data, b->data, a->len) == 0);
+}

@@ -53,4 +53,7 @@ void km_head_drop(Kml__Head *head, CK_ATTRIBUTE_TYPE type);
 /* One attribute of its own, malloc'ed (kml__attr__free_unpacked), or NULL when memory is short. */
 Kml__Attr *km_attr_new(CK_ATTRIBUTE_TYPE type, const void *value, size_t len);
 
+/* Whether two fields have the same length and bytes. Not in constant time, so not for secrets. */
+bool km_bytes_are_equal(const ProtobufCBinaryData *a, const ProtobufCBinaryData *b);
+
 #endif

@@ -49,11 +49,6 @@ static bool is_keyed(const Kml__Object *object)
     return object->seal.len > KM_SEAL_OVERHEAD;
 }
 
-static bool is_same(const ProtobufCBinaryData *a, const ProtobufCBinaryData *b)
-{
-    return a->len == b->len && memcmp(a->data, b->data, a->len) == 0;
-}
-
 static struct shard *shard_of(struct km_keycache *cache, uint32_t hash)
 {
     return &cache->shards[hash % SHARDS];
@@ -83,7 +78,8 @@ static struct km_loaded *find(struct km_keycache *cache, struct shard *shard, ui
 {
     struct km_loaded *key = *bucket_of(cache, shard, hash);
 
-    while (key && !(is_same(&key->record.seal, &object->seal) && is_same(&key->record.head, &object->head)))
+    while (key && !(km_bytes_are_equal(&key->record.seal, &object->seal) &&
+                    km_bytes_are_equal(&key->record.head, &object->head)))
         key = key->next;
     return key;
 }

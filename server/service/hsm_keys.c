@@ -6,6 +6,7 @@
 #include "call.h"
 
 #include "../../common/log.h"
+#include "../hsm/head.h"
 #include "../hsm/p11/hsm.h"
 #include "../hsm/router.h"
 
@@ -59,7 +60,7 @@ static bool is_taken(const Kml__Object *object, const ProtobufCBinaryData *ids, 
     Kml__Head *head = kml__head__unpack(NULL, object->head.len, object->head.data);
     bool is_taken = !head; /* who it is cannot be said, so it is left alone */
     for (size_t i = 0; i < n_ids && !is_taken; i++)
-        is_taken = ids[i].len == head->id.len && !memcmp(ids[i].data, head->id.data, head->id.len);
+        is_taken = km_bytes_are_equal(&ids[i], &head->id);
     if (head)
         kml__head__free_unpacked(head, NULL);
     return is_taken;

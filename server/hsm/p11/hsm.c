@@ -44,11 +44,6 @@ static void take_object(Kml__Object *from, Kml__Object *ret)
     from->head = from->seal = (ProtobufCBinaryData){0, NULL};
 }
 
-static bool is_equal(const ProtobufCBinaryData *a, const ProtobufCBinaryData *b)
-{
-    return a->len == b->len && (a->len == 0 || memcmp(a->data, b->data, a->len) == 0);
-}
-
 /* The caller's head becomes what the child made of it. Both are malloc'ed, so their contents change places. False: it
  * is none, or another object's; the library can write what it likes into an answer. */
 static bool take_head(const Kml__Object *object, Kml__Head *head)
@@ -58,7 +53,8 @@ static bool take_head(const Kml__Object *object, Kml__Head *head)
 
     if (!made)
         return false;
-    is_same = is_equal(&made->id, &head->id) && is_equal(&made->token, &head->token) && made->class_ == head->class_;
+    is_same = km_bytes_are_equal(&made->id, &head->id) && km_bytes_are_equal(&made->token, &head->token) &&
+              made->class_ == head->class_;
     if (is_same) {
         *head = *made;
         *made = old;

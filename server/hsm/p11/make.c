@@ -396,8 +396,7 @@ enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct
     if (result != KM_BE_OK)
         return result;
     is_native = seal->form == KMH__SEAL__FORM__NATIVE;
-    if (is_native &&
-        (seal->key.len != call->head->id.len || memcmp(seal->key.data, call->head->id.data, seal->key.len) != 0))
+    if (is_native && !km_bytes_are_equal(&seal->key, &call->head->id))
         result = km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode copies no keys", ret_rv);
     else if (is_native || km_record_kek(old, false) == km_record_kek(call->head, false))
         rv = tag_anew(p11, &set, seal, call->head, &ret->object);
