@@ -264,6 +264,10 @@ tests_lineage_explore_LDADD = $(CRYPTO_LIBS) -ldl
 dist_check_SCRIPTS += tests/lineage/run
 TESTS += tests/lineage/run
 
+# --- security: a hostile certificate holder against real servers. The whole directory is distributed.
+EXTRA_DIST += tests/security
+TESTS += tests/security/run
+
 # --- programs that the shell tests use: built by `make`, so that a test can be run by hand at once
 noinst_PROGRAMS += tests/bench/keymoot-bench tests/cluster/relay tests/cluster/lost_reply tests/cluster/stranger \
 	tests/cluster/load tests/cluster/explain tests/cluster/wire tests/cluster/last_use
