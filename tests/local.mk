@@ -172,6 +172,7 @@ tests_unit_test_remote_LDADD = $(module_libs)
 net_libs = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(UV_LIBS) $(CMOCKA_LIBS) -lpthread
 if HAVE_TEST_LIBS
 unit_programs += tests/unit/test_channel tests/unit/test_sp tests/unit/test_front tests/unit/test_client tests/unit/test_batch tests/unit/test_peers tests/unit/test_gate
+unit_programs += tests/unit/test_decode
 endif
 tests_unit_test_channel_SOURCES = tests/unit/test_channel.c tests/unit/pki.c tests/unit/pki.h
 tests_unit_test_channel_LDADD = $(net_libs)
@@ -182,6 +183,8 @@ tests_unit_test_client_SOURCES = tests/unit/test_client.c $(net_kit)
 tests_unit_test_client_LDADD = $(net_libs)
 tests_unit_test_batch_SOURCES = tests/unit/test_batch.c $(net_kit)
 tests_unit_test_batch_LDADD = $(net_libs)
+tests_unit_test_decode_SOURCES = tests/unit/test_decode.c
+tests_unit_test_decode_LDADD = $(net_libs)
 tests_unit_test_gate_SOURCES = tests/unit/test_gate.c
 tests_unit_test_gate_LDADD = $(net_libs)
 tests_unit_test_peers_SOURCES = tests/unit/test_peers.c $(net_kit)

@@ -36,6 +36,8 @@ void km_arena_init(struct km_arena *arena)
     arena->allocator = (ProtobufCAllocator){.alloc = allocate, .free = keep, .allocator_data = arena};
     arena->blocks = NULL;
     arena->used = 0;
+    arena->size = 0;
+    arena->is_over_limit = false;
 }
 
 void km_arena_fini(struct km_arena *arena)
@@ -47,8 +49,7 @@ void km_arena_fini(struct km_arena *arena)
         free(block);
     }
     km_wipe(arena->first, arena->blocks ? sizeof(arena->first) : used);
-    arena->blocks = NULL;
-    arena->used = 0;
+    km_arena_init(arena);
 }
 
 void *km_arena_alloc(struct km_arena *arena, size_t size)
@@ -60,9 +61,15 @@ void *km_arena_alloc(struct km_arena *arena, size_t size)
     size_t room = (arena->blocks ? arena->blocks->size : sizeof(arena->first)) - arena->used;
     if (size > room) {
         size_t want = size > BLOCK / 2 ? size : BLOCK;
+        if (want > KM_ARENA_MAX - arena->size) {
+            arena->is_over_limit = true;
+            return NULL;
+        }
+
         struct km_arena_block *block = malloc(sizeof(*block) + want);
         if (!block)
             return NULL;
+        arena->size += want;
         block->size = want;
         block->next = arena->blocks;
         arena->blocks = block;

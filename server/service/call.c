@@ -47,6 +47,11 @@ enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, 
 enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what)
 {
     char reason[KM_SERVICE_REASON_MAX];
+    if (err == KM_ERR_NOMEM && call->arena.is_over_limit) {
+        snprintf(reason, sizeof(reason), "%s: over the limit of %u MiB of memory per request", what,
+                 KM_ARENA_MAX >> 20);
+        return km_call_rv(call, CKR_DEVICE_MEMORY, reason);
+    }
     snprintf(reason, sizeof(reason), "%s: %s", what, km_err_text(err));
     switch (err) {
     case KM_ERR_UNDECIDED:

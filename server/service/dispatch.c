@@ -10,6 +10,7 @@
 
 #include "../../common/client.h"
 #include "../../common/clock.h"
+#include "../../common/message.h"
 
 #include <string.h>
 #include <time.h>
@@ -29,6 +30,11 @@ static const struct km_op_row unknown = {.name = "unknown"};
 bool km_dispatch_decode(struct km_call *call, const uint8_t *data, size_t len)
 {
     call->row = &unknown;
+    const char *reason = km_message_check(&kmw__request__descriptor, data, len);
+    if (reason) {
+        km_call_rv(call, reason == km_message_unknown_field ? CKR_FUNCTION_NOT_SUPPORTED : CKR_DEVICE_ERROR, reason);
+        return false;
+    }
     call->in = kmw__request__unpack(&call->arena.allocator, len, data);
     if (!call->in) {
         km_call_rv(call, CKR_DEVICE_ERROR, "malformed request");

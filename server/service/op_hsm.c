@@ -7,6 +7,7 @@
 #include "operations.h"
 
 #include "../../common/log.h"
+#include "../../common/message.h"
 #include "../hsm/p11/hsm.h"
 #include "../hsm/router.h"
 
@@ -71,8 +72,9 @@ enum km_flow km_op_hsm_prove(struct km_call *call)
             return km_call_rv(call, CKR_DEVICE_ERROR, "its HSM is away");
         if (call->patience < KM_PATIENCE_COMPUTE)
             return KM_FLOW_COMPUTE;
-        Kml__Object *object = kml__object__unpack(&call->arena.allocator, packed->len, packed->data);
-        if (!object)
+        Kml__Object *object =
+            km_message_decode(&kml__object__descriptor, &call->arena.allocator, packed->data, packed->len);
+        if (!object || km_message_check(&kml__head__descriptor, object->head.data, object->head.len))
             return km_call_rv(call, CKR_ARGUMENTS_BAD, "not an object");
         enum km_backend_result result = km_hsm_prove(hsm, object);
         if (result == KM_BE_ELSEWHERE) /* who asked decides whether to ask again */

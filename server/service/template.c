@@ -8,6 +8,7 @@
 #include "template.h"
 
 #include "../../common/cert.h"
+#include "../../common/message.h"
 #include "../../common/secret.h"
 #include "../hsm/head.h"
 #include "../hsm/pubkey.h"
@@ -62,7 +63,7 @@ static CK_RV no_memory(const char **ret_reason)
  * yet. */
 static bool is_nested_valid(const ProtobufCBinaryData *value)
 {
-    Kmw__Template *t = kmw__template__unpack(NULL, value->len, value->data);
+    Kmw__Template *t = km_message_decode(&kmw__template__descriptor, NULL, value->data, value->len);
     bool is_valid = t && t->n_attrs <= KM_ATTRS_MAX;
 
     for (size_t i = 0; is_valid && i < t->n_attrs; i++) {

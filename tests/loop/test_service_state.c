@@ -158,7 +158,7 @@ static void programs_change_no_states_and_officers_use_no_keys(void **state)
     make_aes(&key, false);
     ASK_RV(&app, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true, CKR_FUNCTION_REJECTED);
     ASK_RV(&officer, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_FUNCTION_REJECTED);
-    ASK_RV(&officer, req_state(&key, (Kmw__KeyState)9, false), true, CKR_ARGUMENTS_BAD);
+    ASK_RV(&officer, req_state(&key, (Kmw__KeyState)9, false), true, CKR_DEVICE_ERROR);
     key.id_bytes[3] ^= 1;
     ASK_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true, CKR_OBJECT_HANDLE_INVALID);
     key.id_bytes[3] ^= 1;
