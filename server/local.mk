@@ -33,7 +33,7 @@ server_disk_sources = \
 server_raft_sources = \
 	server/raft/codec.c server/raft/codec.h server/raft/io.c server/raft/io.h server/raft/io_election.c server/raft/io_message.c \
 	server/raft/io_private.h server/raft/io_snapshot.c server/raft/lease.c server/raft/lease.h \
-	server/raft/link.h server/raft/peer.c server/raft/peer.h server/raft/replica.c server/raft/replica.h server/raft/replica_claim.c \
+	server/raft/link.h server/raft/plant.h server/raft/peer.c server/raft/peer.h server/raft/replica.c server/raft/replica.h server/raft/replica_claim.c \
 	server/raft/replica_member.c server/raft/replica_peer.c server/raft/replica_private.h server/raft/replica_propose.c \
 	server/raft/replica_read.c server/raft/replica_status.c server/raft/replica_wait.c server/raft/transfer.c server/raft/transfer.h server/raft/world_uv.c \
 	server/raft/world_uv.h

@@ -299,12 +299,15 @@ tests_cluster_last_use_LDADD = -lpthread -ldl
 noinst_PROGRAMS += tests/sim/sim
 tests_sim_sim_SOURCES = tests/sim/check.c tests/sim/client.c tests/sim/client.h tests/sim/service.c tests/sim/disk.c tests/sim/env.c tests/sim/fault.c tests/sim/fault.h tests/sim/scene.c tests/sim/files.c tests/sim/folder.c tests/sim/net.c \
 	tests/sim/plants.def tests/sim/server.c tests/sim/sim.c tests/sim/sim.h
+# Only the simulator's own copy of server/raft contains the planted bugs (server/raft/plant.h).
+tests_sim_sim_SOURCES += $(server_raft_sources)
+tests_sim_sim_CPPFLAGS = $(AM_CPPFLAGS) -DKM_SIMULATOR
 tests_sim_sim_LDADD = $(unit_libs)
 # the real storage layer meets the simulator's files and clock (files.c)
 tests_sim_sim_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=open,--wrap=openat,--wrap=close,--wrap=read,--wrap=write,--wrap=pread,--wrap=pwrite,--wrap=ftruncate \
 	-Wl,--wrap=fsync,--wrap=fdatasync,--wrap=faccessat,--wrap=renameat,--wrap=flock,--wrap=clock_gettime,--wrap=_exit,--wrap=km_crc32c
-dist_check_SCRIPTS += tests/sim/hundred-seeds tests/sim/run
-TESTS += tests/sim/hundred-seeds
+dist_check_SCRIPTS += tests/sim/hundred-seeds tests/sim/no-planted-bugs tests/sim/run
+TESTS += tests/sim/hundred-seeds tests/sim/no-planted-bugs
 # make check-sim SEED=n replays one seed with its trace; without SEED, SEEDS (500) of them, each a minute of simulated time
 .PHONY: check-sim check-sim-scenes check-sim-planted check-sim-nightly
 check-sim: all

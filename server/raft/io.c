@@ -88,7 +88,7 @@ static int io_load(struct raft_io *raft_io, raft_term *term, raft_id *voted_for,
 {
     struct km_io *io = km_io_self(raft_io);
 
-    if (starts_as_sole_voter(io) && !(io->plants & KM_IO_PLANT_M)) {
+    if (starts_as_sole_voter(io) && !KM_PLANTED(KM_IO_PLANT_M)) {
         io->state.term++;
         io->state.voted_for = 0;
         io->disk->ops->set_term(io->disk, io->state.term);
@@ -285,11 +285,6 @@ struct raft_io *km_io_raft(struct km_io *io)
 struct km_claim km_io_claim(const struct km_io *io)
 {
     return (struct km_claim){io->id, io->term, io->vote, io->stored_term == io->term ? io->stored : 0};
-}
-
-void km_io_set_plants(struct km_io *io, unsigned plants)
-{
-    io->plants = plants;
 }
 
 enum km_err km_io_new(struct km_world *world, struct km_disk *disk, struct km_disk_state *state,

@@ -28,22 +28,6 @@ struct km_io_events {
     void (*after)(void *arg);
 };
 
-/* Rules that the simulator can leave out to show that it notices. */
-enum km_io_plant {
-    KM_IO_PLANT_A = 1,         /* InstallSnapshot with libraft's wrong last_term */
-    KM_IO_PLANT_B = 2,         /* AppendEntries are not split at membership entries */
-    KM_IO_PLANT_N = 16,        /* entries that were compacted away are taken again */
-    KM_IO_PLANT_O = 32,        /* the commit index may go back */
-    KM_IO_PLANT_Q = 64,        /* a membership entry hides that the one before it is committed */
-    KM_IO_PLANT_M = 8,         /* a sole voter leads in the term that it finds */
-    KM_IO_PLANT_C = 128,       /* an InstallSnapshot is not held while an own snapshot is written */
-    KM_IO_PLANT_E = 1024,      /* a snapshot is read and sent whenever libraft asks */
-    KM_IO_PLANT_T = 2048,      /* a refused candidate does not learn the newer term */
-    KM_IO_PLANT_U = 4096,      /* a server that waits for a snapshot may hear nothing meanwhile */
-    KM_IO_PLANT_PATIENT = 256, /* a snapshot's receiver that is gone is waited for */
-    KM_IO_PLANT_HASTY = 512,   /* a vote is given although the leader was just heard */
-};
-
 /* `state` is what the disk's load found; taken, and handed to libraft by raft_start. Errors: KM_ERR_NOMEM. */
 enum km_err km_io_new(struct km_world *world, struct km_disk *disk, struct km_disk_state *state,
                       const struct km_io_events *events, void *arg, struct km_io **ret) KM_CHECKED;
@@ -54,7 +38,6 @@ struct raft_io *km_io_raft(struct km_io *io);
 raft_index km_io_configuration(const struct km_disk_state *state, struct raft_configuration *ret);
 /* What is durable now; `id` is this server's. */
 struct km_claim km_io_claim(const struct km_io *io);
-void km_io_set_plants(struct km_io *io, unsigned plants);
 /* After raft_close's callback, or if raft was never initialised. */
 void km_io_free(struct km_io *io);
 

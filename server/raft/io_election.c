@@ -27,7 +27,7 @@ void km_io_renew_sole_term(struct km_io *io)
     struct raft_message m = {.type = RAFT_REQUEST_VOTE, .server_id = io->id, .server_address = ""};
 
     if (raft->state != RAFT_FOLLOWER || raft->current_term == io->sole_term ||
-        !km_io_is_sole_voter(io, &raft->configuration) || (io->plants & KM_IO_PLANT_M))
+        !km_io_is_sole_voter(io, &raft->configuration) || KM_PLANTED(KM_IO_PLANT_M))
         return;
     io->sole_term = raft->current_term + 1;
     m.request_vote =
@@ -41,7 +41,7 @@ void km_io_renew_sole_term(struct km_io *io)
 void km_io_forget_silent_leader(struct km_io *io)
 {
     struct raft *raft = km_io_core(io);
-    raft_time silence = io->plants & KM_IO_PLANT_HASTY ? 0 : raft->election_timeout;
+    raft_time silence = KM_PLANTED(KM_IO_PLANT_HASTY) ? 0 : raft->election_timeout;
 
     if (raft->state == RAFT_FOLLOWER && io->raft_io.time(&io->raft_io) >= raft->election_timer_start + silence)
         raft->follower_state.current_leader.id = 0;

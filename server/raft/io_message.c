@@ -35,7 +35,7 @@ int km_io_send(struct raft_io *raft_io, struct raft_io_send *req, const struct r
     switch (m.type) {
     case RAFT_APPEND_ENTRIES:
         do {
-            n = io->plants & KM_IO_PLANT_B ? m.append_entries.n_entries : km_codec_part(&m.append_entries, first);
+            n = KM_PLANTED(KM_IO_PLANT_B) ? m.append_entries.n_entries : km_codec_part(&m.append_entries, first);
             km_io_send_part(io, &m, first, n, 0);
             first += n;
         } while (first < m.append_entries.n_entries);
@@ -57,8 +57,7 @@ int km_io_send(struct raft_io *raft_io, struct raft_io_send *req, const struct r
         km_io_send_part(io, &m, 0, 0, 0);
         break;
     case RAFT_REQUEST_VOTE_RESULT:
-        if (!m.request_vote_result.vote_granted && m.request_vote_result.term < io->term &&
-            !(io->plants & KM_IO_PLANT_T))
+        if (!m.request_vote_result.vote_granted && m.request_vote_result.term < io->term && !KM_PLANTED(KM_IO_PLANT_T))
             m.request_vote_result.term = io->term;
         km_io_send_part(io, &m, 0, 0, 0);
         break;
@@ -79,7 +78,7 @@ static void skip_compacted(struct km_io *io, struct raft_append_entries *args)
     raft_index covered = trail->snapshot.index;
     unsigned n;
 
-    if (args->prev_log_index >= covered || args->prev_log_index > trail->offset || (io->plants & KM_IO_PLANT_N))
+    if (args->prev_log_index >= covered || args->prev_log_index > trail->offset || KM_PLANTED(KM_IO_PLANT_N))
         return;
     n = covered - args->prev_log_index < args->n_entries ? (unsigned)(covered - args->prev_log_index) : args->n_entries;
     args->prev_log_index = covered;
@@ -98,8 +97,7 @@ static void keep_commit_index(struct km_io *io, struct raft_append_entries *args
 {
     raft_index commit = km_io_core(io)->commit_index;
 
-    if (args->prev_log_index + args->n_entries < commit && args->leader_commit > commit &&
-        !(io->plants & KM_IO_PLANT_O))
+    if (args->prev_log_index + args->n_entries < commit && args->leader_commit > commit && !KM_PLANTED(KM_IO_PLANT_O))
         args->leader_commit = commit;
 }
 
@@ -110,7 +108,7 @@ static void commit_before_change(struct km_io *io, const struct raft_message *me
     struct raft_message m = *message;
 
     if (m.append_entries.n_entries == 0 || m.append_entries.entries[0].type != RAFT_CHANGE ||
-        m.append_entries.prev_log_index == 0 || (io->plants & KM_IO_PLANT_Q))
+        m.append_entries.prev_log_index == 0 || KM_PLANTED(KM_IO_PLANT_Q))
         return;
     m.append_entries.entries = NULL;
     m.append_entries.n_entries = 0;
@@ -144,7 +142,7 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
         break;
     case RAFT_INSTALL_SNAPSHOT:
         /* libraft would leak it while another one is installed; its sender does not send it again for a long time */
-        if (km_io_core(io)->snapshot.installing || (io->own_puts > 0 && !(io->plants & KM_IO_PLANT_C))) {
+        if (km_io_core(io)->snapshot.installing || (io->own_puts > 0 && !KM_PLANTED(KM_IO_PLANT_C))) {
             if (io->has_held)
                 km_codec_drop(&io->held);
             io->held = m;

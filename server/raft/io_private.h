@@ -45,6 +45,7 @@
 #include "io.h"
 #include "peer.h"
 #include "transfer.h"
+#include "plant.h"
 
 #define KM_IO_GETS_MAX 8 /* reads of the snapshot that wait; more are answered with a void one */
 
@@ -55,7 +56,6 @@ struct km_io {
     struct km_disk_state state;
     const struct km_io_events *events;
     void *arg;
-    unsigned plants;
     raft_id id, vote;
     raft_term term;
     raft_index stored; /* last entry on the disk */

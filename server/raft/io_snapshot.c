@@ -58,7 +58,7 @@ static void start_get(struct km_io *io)
     uint64_t now_us = io->world->boottime_us(io->world);
 
     if (io->n_gets == 0 || io->is_getting || io->is_closing || io->sending.stage != KM_SENDING_NONE ||
-        (io->last_get_us != 0 && now_us < io->last_get_us + GET_PAUSE_US && !(io->plants & KM_IO_PLANT_E)))
+        (io->last_get_us != 0 && now_us < io->last_get_us + GET_PAUSE_US && !KM_PLANTED(KM_IO_PLANT_E)))
         return;
     io->is_getting = true;
     io->last_get_us = now_us;
@@ -91,7 +91,7 @@ static bool is_member(const struct raft *raft, raft_id id)
 static bool is_wanted(struct km_io *io)
 {
     return is_member(km_io_core(io), io->sending.to) &&
-           (io->sending.stage != KM_SENDING_PIECES || (io->plants & KM_IO_PLANT_PATIENT) ||
+           (io->sending.stage != KM_SENDING_PIECES || KM_PLANTED(KM_IO_PLANT_PATIENT) ||
             io->events->hears(io->arg, io->sending.to));
 }
 
@@ -117,9 +117,9 @@ bool km_io_send_snapshot(struct km_io *io, struct raft_io_send *req, struct raft
         return false;
     /* Others would wait for it: a server that is gone, and one that would refuse it from an earlier leadership. */
     if (message->install_snapshot.term != km_io_core(io)->current_term ||
-        (!io->events->hears(io->arg, message->server_id) && !(io->plants & KM_IO_PLANT_PATIENT)))
+        (!io->events->hears(io->arg, message->server_id) && !KM_PLANTED(KM_IO_PLANT_PATIENT)))
         return false;
-    if (message->install_snapshot.last_index == io->got_index && !(io->plants & KM_IO_PLANT_A))
+    if (message->install_snapshot.last_index == io->got_index && !KM_PLANTED(KM_IO_PLANT_A))
         message->install_snapshot.last_term = io->got_term;
     if (io->events->level(io->arg) < PIECES_LEVEL) { /* there are servers that know no pieces */
         km_io_send_part(io, message, 0, 0, 0);
@@ -160,7 +160,7 @@ void km_io_snapshot_tick(struct km_io *io)
 
     km_sending_tick(&io->sending, io->world->boottime_us(io->world));
     look_at_sending(io);
-    if (is_leader && io->n_gets > 0 && !(io->plants & KM_IO_PLANT_U))
+    if (is_leader && io->n_gets > 0 && !KM_PLANTED(KM_IO_PLANT_U))
         send_heartbeats(io);
     /* most likely for the server that is installing it; a second copy would stop that one for as long as the first */
     if (io->sending.stage != KM_SENDING_NONE || (!is_leader && !io->is_getting))
@@ -201,7 +201,7 @@ void km_io_on_piece_answer(struct km_io *io, uint64_t id, const struct km_peer_n
 
 void km_io_on_link_lost(struct km_io *io, uint64_t id)
 {
-    if (io->sending.stage == KM_SENDING_WAITS && io->sending.to == id && !(io->plants & KM_IO_PLANT_PATIENT))
+    if (io->sending.stage == KM_SENDING_WAITS && io->sending.to == id && !KM_PLANTED(KM_IO_PLANT_PATIENT))
         km_sending_end(&io->sending);
 }
 

@@ -45,6 +45,7 @@
  * process's socket is worthless when it is read.
  */
 #include "lease.h"
+#include "plant.h"
 
 #include <assert.h>
 #include <string.h>
@@ -112,14 +113,14 @@ static uint64_t lease_end_us(const struct km_lease *lease, uint64_t now_us)
     }
     if (n == 0)
         return 0;
-    if (lease->plants & KM_LEASE_PLANT_NO_MAJORITY)
+    if (KM_PLANTED(KM_LEASE_PLANT_NO_MAJORITY))
         return echoed[0] + lease->span_us;
-    return echoed[n / 2] == 0 ? 0 : echoed[n / 2] + (lease->plants & KM_LEASE_PLANT_LONG ? 2 : 1) * lease->span_us;
+    return echoed[n / 2] == 0 ? 0 : echoed[n / 2] + (KM_PLANTED(KM_LEASE_PLANT_LONG) ? 2 : 1) * lease->span_us;
 }
 
 static bool has_barrier(const struct km_lease *lease)
 {
-    return lease->has_barrier || (lease->plants & KM_LEASE_PLANT_NO_BARRIER);
+    return lease->has_barrier || KM_PLANTED(KM_LEASE_PLANT_NO_BARRIER);
 }
 
 bool km_lease_is_leading(const struct km_lease *lease, uint64_t now_us)
@@ -155,7 +156,7 @@ void km_lease_set_members(struct km_lease *lease, const uint64_t *ids, const boo
         if (!lease->members[i].is_member)
             lease->left_us = now_us;
         if (lease->members[i].is_member ||
-            (lease->members[i].grant_end_us > now_us && !(lease->plants & KM_LEASE_PLANT_REMOVED)))
+            (lease->members[i].grant_end_us > now_us && !KM_PLANTED(KM_LEASE_PLANT_REMOVED)))
             lease->members[kept++] = lease->members[i];
     }
     lease->n_members = kept;
@@ -193,7 +194,7 @@ void km_lease_set_barrier(struct km_lease *lease, uint64_t now_us)
 
 void km_lease_drop(struct km_lease *lease)
 {
-    if (lease->plants & KM_LEASE_PLANT_KEPT)
+    if (KM_PLANTED(KM_LEASE_PLANT_KEPT))
         return;
     lease->is_dropped = true;
     if (lease->is_leader)
@@ -275,11 +276,11 @@ void km_lease_on_grant(struct km_lease *lease, uint64_t term, uint64_t commit, u
 
     if (lease->is_leader || term != lease->term || echo_us == 0 || echo_us > now_us || duration_us > lease->span_us)
         return;
-    if (lease->plants & KM_LEASE_PLANT_OWN_CLOCK)
+    if (KM_PLANTED(KM_LEASE_PLANT_OWN_CLOCK))
         until_us = now_us + duration_us;
     if (until_us <= now_us)
         return;
-    if (commit <= applied || (lease->plants & KM_LEASE_PLANT_NO_COVER)) {
+    if (commit <= applied || KM_PLANTED(KM_LEASE_PLANT_NO_COVER)) {
         if (until_us > atomic_load_explicit(&lease->fresh_until_us, memory_order_relaxed))
             set_fresh_until(lease, until_us);
         return;
@@ -316,13 +317,13 @@ void km_lease_wait_init(const struct km_lease *lease, uint64_t index, uint64_t n
     uint64_t election_us = lease->elected_us + lease->span_us + margin_us(lease);
 
     ret->index = index;
-    ret->horizon_us = lease->plants & (KM_LEASE_PLANT_NO_HORIZON | KM_LEASE_PLANT_NO_SETTLE) ? 0 : election_us;
+    ret->horizon_us = KM_PLANTED(KM_LEASE_PLANT_NO_HORIZON) || KM_PLANTED(KM_LEASE_PLANT_NO_SETTLE) ? 0 : election_us;
     ret->n = 0;
-    if (lease->plants & KM_LEASE_PLANT_NO_GRACE)
+    if (KM_PLANTED(KM_LEASE_PLANT_NO_GRACE))
         grace_us = 0;
     if (grace_us != 0 && lease->left_us != 0)
         ret->horizon_us = later(ret->horizon_us, lease->left_us + lease->span_us + margin_us(lease) + grace_us);
-    for (size_t i = 0; i < lease->n_members && !(lease->plants & KM_LEASE_PLANT_NO_SETTLE); i++) {
+    for (size_t i = 0; i < lease->n_members && !KM_PLANTED(KM_LEASE_PLANT_NO_SETTLE); i++) {
         const struct km_lease_member *member = &lease->members[i];
         uint64_t until_us = grace_us == 0 ? member->grant_end_us : later(member->grant_end_us, election_us) + grace_us;
 

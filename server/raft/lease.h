@@ -43,21 +43,6 @@ struct km_lease {
         uint64_t commit, until_us;
     } pending[KM_LEASE_PENDING_MAX]; /* grants whose commit index is not applied yet, by commit index */
     size_t n_pending;
-    unsigned plants; /* simulator only: rules left out on purpose (enum km_lease_plant) */
-};
-
-/* Rules that the simulator can leave out to show that it notices. */
-enum km_lease_plant {
-    KM_LEASE_PLANT_NO_MAJORITY = 1, /* the lease runs from any one echo */
-    KM_LEASE_PLANT_NO_SETTLE = 2,   /* a revocation does not wait for older grants */
-    KM_LEASE_PLANT_NO_HORIZON = 4,  /* a new leader does not wait for grants of its predecessors */
-    KM_LEASE_PLANT_NO_COVER = 8,    /* a grant counts before its commit index is applied */
-    KM_LEASE_PLANT_NO_BARRIER = 16, /* the lease counts before a barrier of the own term */
-    KM_LEASE_PLANT_OWN_CLOCK = 32,  /* a grant runs from its arrival, not from the stamp it echoes */
-    KM_LEASE_PLANT_NO_GRACE = 64,   /* a revocation does not wait for servers that use keys without a quorum */
-    KM_LEASE_PLANT_LONG = 512,      /* a lease of twice its span */
-    KM_LEASE_PLANT_REMOVED = 128,   /* grants of members that were removed are forgotten */
-    KM_LEASE_PLANT_KEPT = 256,      /* a lease is not dropped when the leadership is handed over */
 };
 
 /* `now_us` 0: the first start of all, before which nobody can have left. */

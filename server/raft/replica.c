@@ -42,7 +42,7 @@ void km_replica_fatal(struct km_replica *replica, const char *why)
 bool km_replica_is_ready(const struct km_replica *replica)
 {
     return atomic_load(&replica->is_leader) ||
-           ((replica->plants & KM_REPLICA_PLANT_NO_BARRIER) && replica->seen_state == RAFT_LEADER);
+           (KM_PLANTED(KM_REPLICA_PLANT_NO_BARRIER) && replica->seen_state == RAFT_LEADER);
 }
 
 uint64_t km_replica_leader(struct km_replica *replica)
@@ -121,7 +121,7 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
      * the next event. */
     if (replica->raft.configuration_uncommitted_index != 0 &&
         replica->raft.configuration_uncommitted_index <= replica->raft.last_applied &&
-        !(replica->plants & KM_REPLICA_PLANT_BUG_L))
+        !KM_PLANTED(KM_REPLICA_PLANT_BUG_L))
         return RAFT_BUSY;
     err = km_store_image(replica->store, &parts, &n);
     if (err != KM_OK || n > UINT_MAX) {
@@ -628,16 +628,4 @@ bool km_replica_post(struct km_replica *replica, struct km_request *request)
     if (is_open)
         replica->world->wake(replica->world);
     return is_open;
-}
-
-void km_replica_set_plants(struct km_replica *replica, unsigned replica_plants, unsigned lease_plants,
-                           unsigned io_plants)
-{
-    replica->plants = replica_plants;
-    if (replica_plants & KM_REPLICA_PLANT_OLD_ANSWERS)
-        replica->next_id = 0;
-    if (replica_plants & KM_REPLICA_PLANT_BUG_G)
-        raft_set_install_snapshot_timeout(&replica->raft, 30000);
-    replica->lease.plants = lease_plants;
-    km_io_set_plants(replica->io, io_plants);
 }

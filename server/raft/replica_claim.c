@@ -82,7 +82,7 @@ static bool learn(struct km_replica *replica, uint64_t epoch, const struct km_cl
 {
     struct km_claim *known = find(replica, claim->id);
 
-    if (known && is_older(claim, known) && !(replica->plants & KM_REPLICA_PLANT_NO_MEMORY)) {
+    if (known && is_older(claim, known) && !KM_PLANTED(KM_REPLICA_PLANT_NO_MEMORY)) {
         send(replica, claim->id, KM_PEER_CLAIM_ANSWER, epoch, KM_ERR_CORRUPT, known);
         return false;
     }
@@ -122,7 +122,7 @@ bool km_claims_detach(struct km_replica *replica, uint64_t from, uint64_t epoch,
     claim.term = km_get_uint(&r, 8);
     claim.vote = km_get_uint(&r, 8);
     claim.last = km_get_uint(&r, 8);
-    return (replica->plants & KM_REPLICA_PLANT_SLOW_MEMORY) || learn(replica, epoch, &claim);
+    return KM_PLANTED(KM_REPLICA_PLANT_SLOW_MEMORY) || learn(replica, epoch, &claim);
 }
 
 void km_claims_on_claim(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
@@ -196,7 +196,7 @@ bool km_claims_are_answered(struct km_replica *replica)
             continue;
         n_voters++;
         n_answered +=
-            configuration->servers[i].id == replica->conf.id || (replica->plants & KM_REPLICA_PLANT_NO_MEMORY) ||
+            configuration->servers[i].id == replica->conf.id || KM_PLANTED(KM_REPLICA_PLANT_NO_MEMORY) ||
             (peer && (peer->has_answered || (peer->first_heard_us != 0 && now_us > peer->first_heard_us + SILENT_US)));
     }
     return n_answered > n_voters / 2 || n_voters == 0;

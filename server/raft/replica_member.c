@@ -150,7 +150,7 @@ static void step(struct km_member_change *c, uint64_t now_us)
         return;
     }
     if ((c->operation == KM_MEMBER_REMOVE || c->operation == KM_MEMBER_DEMOTE) && c->id == replica->conf.id && server &&
-        !(replica->plants & KM_REPLICA_PLANT_BUG_P)) {
+        !KM_PLANTED(KM_REPLICA_PLANT_BUG_P)) {
         leave(c, now_us); /* one that was forwarded is answered NOT_LEADER then, and asked of the next leader */
         return;
     }

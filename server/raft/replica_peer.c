@@ -115,7 +115,7 @@ void km_replica_link_members(struct km_replica *replica)
     /* Those of the last committed configuration too: a change that was never committed must not shut its members
      * out. */
     n = 0;
-    if (!(replica->plants & KM_REPLICA_PLANT_SHUT_OUT))
+    if (!KM_PLANTED(KM_REPLICA_PLANT_SHUT_OUT))
         name_peers(replica, &replica->raft.configuration_committed);
     name_peers(replica, &replica->learned);
     name_peers(replica, configuration);
@@ -125,7 +125,7 @@ void km_replica_link_members(struct km_replica *replica)
             configuration_has(&replica->learned, replica->peers[i].id) ||
             replica->peers[i].farewell_until_us > now_us || !is_member ||
             (configuration_has(&replica->raft.configuration_committed, replica->peers[i].id) &&
-             !(replica->plants & KM_REPLICA_PLANT_SHUT_OUT)))
+             !KM_PLANTED(KM_REPLICA_PLANT_SHUT_OUT)))
             replica->peers[kept++] = replica->peers[i];
     replica->n_peers = kept;
 
@@ -259,7 +259,7 @@ static void tell_members(struct km_replica *replica, struct km_replica_peer *pee
     struct raft_buffer buf;
 
     if ((peer->told_us != 0 && now_us < peer->told_us + 1000 * (uint64_t)replica->conf.election_ms) ||
-        replica->raft.configuration_committed.n == 0 || (replica->plants & KM_REPLICA_PLANT_NO_GOSSIP))
+        replica->raft.configuration_committed.n == 0 || KM_PLANTED(KM_REPLICA_PLANT_NO_GOSSIP))
         return;
     peer->told_us = now_us;
     if (raft_configuration_encode(&replica->raft.configuration_committed, &buf) != 0)

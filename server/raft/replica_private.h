@@ -13,6 +13,7 @@
 #include "lease.h"
 #include "peer.h"
 #include "replica.h"
+#include "plant.h"
 
 #include <pthread.h>
 #include <stdatomic.h>
@@ -213,29 +214,7 @@ struct km_replica {
     bool is_inbox_closed;
     struct km_replica_status status;
     struct km_member status_members[KM_REPLICA_MEMBERS_MAX];
-
-    unsigned plants; /* simulator only (enum km_replica_plant) */
 };
-
-/* Rules that the simulator can leave out to show that it notices. */
-enum km_replica_plant {
-    KM_REPLICA_PLANT_NO_ORIGIN = 1,      /* exactly-once is forgotten */
-    KM_REPLICA_PLANT_NO_BARRIER = 2,     /* proposals and reads before the own term's barrier */
-    KM_REPLICA_PLANT_STALE_READ = 4,     /* reads answered by a leader without a lease */
-    KM_REPLICA_PLANT_BUG_L = 8,          /* own snapshots whenever libraft wants one (bug L of io_private.h) */
-    KM_REPLICA_PLANT_SHUT_OUT = 16,      /* members of the committed configuration are shut out by one that is not */
-    KM_REPLICA_PLANT_NO_ROUND = 64,      /* a strict read is answered by the lease */
-    KM_REPLICA_PLANT_NO_GOSSIP = 32,     /* a server that missed changes is not told of newer members */
-    KM_REPLICA_PLANT_BUG_S = 128,        /* elections want room on the disks too (bug S of io_private.h) */
-    KM_REPLICA_PLANT_EARLY_READ = 512,   /* a read does not wait until the leader's commit index is applied here */
-    KM_REPLICA_PLANT_BUG_G = 4096,       /* a lost snapshot is sent again after 30 s (bug G of io_private.h) */
-    KM_REPLICA_PLANT_NO_MEMORY = 8192,   /* servers do not remember each other's disks */
-    KM_REPLICA_PLANT_SLOW_MEMORY = 256,  /* ... or only what is said once a second */
-    KM_REPLICA_PLANT_OLD_ANSWERS = 1024, /* each life of a server numbers its questions from 1 */
-    KM_REPLICA_PLANT_BUG_P = 2048,       /* a leader removes itself (bug P of io_private.h) */
-};
-void km_replica_set_plants(struct km_replica *replica, unsigned replica_plants, unsigned lease_plants,
-                           unsigned io_plants);
 
 /* replica.c */
 uint64_t km_replica_now_us(const struct km_replica *replica);

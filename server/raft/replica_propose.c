@@ -173,7 +173,7 @@ static void propose(struct km_proposal *p)
     }
     p->command->version = KM_LOG_VERSION;
     p->command->time_ms = km_replica_cluster_time_ms(replica);
-    if ((replica->plants & KM_REPLICA_PLANT_NO_ORIGIN) && p->command->origin) {
+    if (KM_PLANTED(KM_REPLICA_PLANT_NO_ORIGIN) && p->command->origin) {
         kml__origin__free_unpacked(p->command->origin, NULL);
         p->command->origin = NULL;
     }
@@ -193,7 +193,7 @@ static void propose(struct km_proposal *p)
     p->state = KM_PROPOSAL_IN_RAFT;
     raft_set_capacity_threshold(&replica->raft, KM_REPLICA_RESERVE_KIB);
     rv = raft_apply(&replica->raft, &p->apply, &buf, 1, on_applied);
-    if (!(replica->plants & KM_REPLICA_PLANT_BUG_S))
+    if (!KM_PLANTED(KM_REPLICA_PLANT_BUG_S))
         raft_set_capacity_threshold(&replica->raft, 0); /* barriers and members go into the reserve */
     if (rv == 0)
         return;

@@ -50,10 +50,9 @@ static bool may_answer(struct km_replica *replica, uint64_t since_us)
 {
     if (replica->raft.state != RAFT_LEADER || !km_replica_is_ready(replica))
         return false;
-    if (since_us != 0 && !(replica->plants & KM_REPLICA_PLANT_NO_ROUND))
+    if (since_us != 0 && !KM_PLANTED(KM_REPLICA_PLANT_NO_ROUND))
         return replica->round_term == replica->raft.current_term && replica->confirmed_us >= since_us;
-    return km_lease_is_leading(&replica->lease, km_replica_now_us(replica)) ||
-           (replica->plants & KM_REPLICA_PLANT_STALE_READ);
+    return km_lease_is_leading(&replica->lease, km_replica_now_us(replica)) || KM_PLANTED(KM_REPLICA_PLANT_STALE_READ);
 }
 
 static void answer(struct km_replica *replica, uint64_t to, uint64_t id, enum km_err err)
@@ -173,7 +172,7 @@ static void fire_applied(struct km_replica *replica)
 
     for (read = TAILQ_FIRST(&replica->indexed); read; read = next) {
         next = TAILQ_NEXT(read, link);
-        if (read->index <= replica->raft.last_applied || (replica->plants & KM_REPLICA_PLANT_EARLY_READ))
+        if (read->index <= replica->raft.last_applied || KM_PLANTED(KM_REPLICA_PLANT_EARLY_READ))
             finish(replica, &replica->indexed, read, KM_OK);
     }
 }

@@ -208,7 +208,16 @@ void server_boot(struct node *node, bool is_first)
         refuse(node, s.message);
         return;
     }
-    km_replica_set_plants(life->replica, sim.plants.replica, sim.plants.lease, sim.plants.io);
+
+    if (km_is_planted(KM_REPLICA_PLANT_OLD_ANSWERS))
+        life->replica->next_id = 0;
+    if (km_is_planted(KM_REPLICA_PLANT_BUG_G))
+        raft_set_install_snapshot_timeout(&life->replica->raft, 30000);
+}
+
+bool km_is_planted(enum km_plant bug)
+{
+    return bug == sim.plants.replica || bug == sim.plants.lease || bug == sim.plants.io;
 }
 
 void server_crash(struct node *node, bool is_reboot)

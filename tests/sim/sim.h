@@ -25,7 +25,7 @@
 struct plants {
     const char *name, *claim;
     const char *scene; /* that leads to it; NULL: any weather does */
-    unsigned replica, lease, io;
+    enum km_plant replica, lease, io;
     bool forget_vote;  /* a crash forgets the vote of the current term */
     bool late_vote;    /* a vote is durable a moment after it was given */
     bool torn_install; /* a crash can take the log and leave the old snapshot */
