@@ -41,6 +41,7 @@ enum km_mech_param {
     KM_MP_HANDLE,
     KM_MP_BIT, /* CK_OBJECT_HANDLE, CK_EXTRACT_PARAMS */
     KM_MP_RSA_AES,
+    KM_MP_COUNT
 };
 
 /* What the message is put through before the key: */
@@ -128,6 +129,13 @@ enum km_hash_index {
     KM_HASHES
 };
 extern const struct km_hash km_hashes[KM_HASHES];
+/* The hash that OpenSSL calls `md`, or NULL. */
+const struct km_hash *km_hash_by_name(const char *md);
+/* The hash that `id` selects in a derivation of `scheme`, or NULL. `id` is a CKD_*_KDF (ECDH), a
+ * digest mechanism (HKDF), a CKM_*_KEY_DERIVATION (HASH), a CKP_* (PBKDF2) or a CKM_*_HMAC. */
+const struct km_hash *km_kdf_hash(enum km_mech_scheme scheme, CK_ULONG id);
+/* Whether the cipher needs a dozen or more AES operations per block: CFB8 and key wrap. */
+bool km_mech_is_slow_cipher(const struct km_mech *mech);
 /* Whether keys of `type` work with the mechanism. */
 bool km_mech_takes(const struct km_mech *mech, CK_KEY_TYPE type);
 /* Whether a secret key of `type` may be `len` bytes long; false also for types that are none of ours. */

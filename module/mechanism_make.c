@@ -58,6 +58,7 @@ CK_RV km_read_hkdf(const struct km_mech *mech, const void *p, Kmw__Mechanism *pa
                    hkdf->ulSaltType == CKF_HKDF_SALT_KEY,
                CKR_MECHANISM_PARAM_INVALID);
     param->hash = hkdf->prfHashMechanism;
+    param->kdf = hkdf->bExtract ? hkdf->ulSaltType : 0;
     param->extracts = hkdf->bExtract;
     param->expands = hkdf->bExpand;
     if (hkdf->bExtract && has_salt)

@@ -6,6 +6,7 @@
 #include "op_make.h"
 
 #include "../../common/clock.h"
+#include "../../common/mech_param.h"
 #include "../hsm/head.h"
 
 #define KEYS_MAX 16 /* that one SP 800-108 derivation makes */
@@ -103,6 +104,13 @@ enum km_flow km_op_key_derive(struct km_call *call)
         flow = make_heads(call, &d, base, other, heads, &d.data_len);
     if (flow != KM_FLOW_GO)
         return flow;
+    const char *reason = NULL;
+    size_t output_len = d.data_len;
+    for (size_t i = 0; i < in->n_templates; i++)
+        output_len += km_head_ulong(heads[i], CKA_VALUE_LEN, 0);
+    rv = km_mech_check_work(d.mech, d.param, output_len, &reason);
+    if (rv != CKR_OK)
+        return km_call_rv(call, rv, reason);
     d.base = &base->object;
     d.other = other ? &other->object : NULL;
     d.is_whole = km_lineage_wants_whole(km_make_level(call), base->head, other ? other->head : NULL, d.mech);

@@ -7,6 +7,7 @@
 #include "operations.h"
 #include "template.h"
 
+#include "../../common/mech_param.h"
 #include "../hsm/head.h"
 
 /* What both halves of a template need: rules, owner, token. The head becomes the call's. */
@@ -69,7 +70,9 @@ static enum km_flow find_mech(struct km_call *call, const Kmw__Mechanism *asked,
     if (!*ret || !((*ret)->flags & flag))
         return km_call_rv(call, CKR_MECHANISM_INVALID, "no mechanism that makes such keys");
     call->audit_mechanism = (*ret)->name;
-    return KM_FLOW_GO;
+    const char *reason = NULL;
+    CK_RV rv = km_mech_check_param(*ret, flag, asked, &reason);
+    return rv == CKR_OK ? KM_FLOW_GO : km_call_rv(call, rv, reason);
 }
 
 /* CKM_PKCS5_PBKD2 generates a key that whoever knows the password can make again. */
@@ -78,7 +81,10 @@ static enum km_flow make_from_password(struct km_call *call, const struct km_mec
 {
     struct km_backend *backend = call->service->backend;
     struct km_derivation d = {.mech = mech, .param = call->in->key_generate->mechanism};
-    CK_RV rv = CKR_OK;
+    const char *reason = NULL;
+    CK_RV rv = km_mech_check_work(mech, d.param, km_head_ulong(head, CKA_VALUE_LEN, 0), &reason);
+    if (rv != CKR_OK)
+        return km_call_rv(call, rv, reason);
     enum km_backend_result result = backend->ops->derive(backend, &d, &head, 1, ret, &rv);
     if (result != KM_BE_OK)
         return km_call_backend(call, result, rv, true);

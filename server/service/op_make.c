@@ -8,6 +8,7 @@
 
 #include "../../common/clock.h"
 
+#include "../../common/mech_param.h"
 #include "../hsm/head.h"
 
 enum km_level km_make_level(const struct km_call *call)
@@ -21,7 +22,9 @@ enum km_flow km_make_mech(struct km_call *call, const Kmw__Mechanism *asked, CK_
     if (!*ret || !((*ret)->flags & flag))
         return km_call_rv(call, CKR_MECHANISM_INVALID, "no mechanism that does this");
     call->audit_mechanism = (*ret)->name;
-    return KM_FLOW_GO;
+    const char *reason = NULL;
+    CK_RV rv = km_mech_check_param(*ret, flag, asked, &reason);
+    return rv == CKR_OK ? KM_FLOW_GO : km_call_rv(call, rv, reason);
 }
 
 enum km_flow km_make_source(struct km_call *call, const Kmw__Key *key, CK_RV missing, const struct km_mech *mech,

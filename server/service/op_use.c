@@ -7,6 +7,7 @@
 #include "template.h"
 
 #include "../../common/clock.h"
+#include "../../common/mech_param.h"
 #include "../hsm/head.h"
 #include "../hsm/p11/hsm.h"
 #include "../hsm/router.h"
@@ -115,6 +116,11 @@ enum km_flow km_op_use(struct km_call *call)
         return km_call_rv(call, CKR_MECHANISM_INVALID, "no such mechanism or operation");
     call->audit_operation = names[use->operation];
     call->audit_mechanism = mech->name;
+    rv = km_mech_check_param(mech, km_mech_use_function(use->operation), use->mechanism, &reason);
+    if (rv == CKR_OK)
+        rv = km_mech_check_use(mech, use, &reason);
+    if (rv != CKR_OK)
+        return km_call_rv(call, rv, reason);
     enum km_flow flow = km_held_get(call, use->key, CKR_KEY_HANDLE_INVALID, held);
     if (flow != KM_FLOW_GO)
         return flow;

@@ -273,7 +273,7 @@ static void hkdf_derives_keys_and_data(void **state)
     assert_int_equal(derive(CKM_HKDF_DERIVE, &p, sizeof(p), middle, 42, &key), CKR_MECHANISM_PARAM_INVALID);
     p.bExtract = CK_TRUE;
     p.prfHashMechanism = CKM_AES_CBC;
-    assert_int_equal(derive(CKM_HKDF_DERIVE, &p, sizeof(p), base, 0, &key), CKR_TEMPLATE_INCOMPLETE);
+    assert_int_equal(derive(CKM_HKDF_DERIVE, &p, sizeof(p), base, 0, &key), CKR_MECHANISM_PARAM_INVALID);
     assert_int_equal(derive(CKM_HKDF_DERIVE, &p, sizeof(p), base, 16, &key), CKR_MECHANISM_PARAM_INVALID);
     OK(C_GenerateKey(s, &gen, g, 2, &key));
     p.prfHashMechanism = CKM_SHA3_256;
