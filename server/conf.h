@@ -22,7 +22,7 @@ struct km_server_conf {
     int log_level; /* enum km_log_level */
     int audit;     /* enum km_audit_class */
     unsigned election_ms, heartbeat_ms;
-    unsigned workers; /* 0: number of cores + 2 */
+    unsigned workers; /* 0: 2 * (number of cores + 2) */
     unsigned changers, queue_max;
     unsigned request_deadline_ms;
     unsigned login_max_age_min;

@@ -59,8 +59,8 @@ server_p11_sources = \
 server_govern_sources = \
 	server/govern/access.c server/govern/access.h server/govern/audit.c server/govern/audit.h \
 	server/govern/audit_event.c server/govern/audit_event.h server/govern/audit_file.c server/govern/audit_file.h \
-	server/thread.c server/thread.h server/conf.c server/conf.h server/conf_hsm.c server/conf_hsm.h server/govern/gate.c server/govern/home.c server/govern/home.h \
-	server/govern/label.c server/govern/label.h server/govern/level.c server/govern/level.h server/govern/limits.c server/govern/limits.h server/govern/login.c server/govern/login.h
+	server/quota.c server/quota.h server/thread.c server/thread.h server/conf.c server/conf.h server/conf_hsm.c server/conf_hsm.h server/govern/gate.c server/govern/home.c server/govern/home.h \
+	server/govern/label.c server/govern/label.h server/govern/level.c server/govern/level.h server/govern/login.c server/govern/login.h
 
 server_service_sources = \
 	server/service/service.h server/service/template.h server/service/template.c \
@@ -71,8 +71,8 @@ server_service_sources = \
 	server/service/op_wrap.c server/service/op_hsm.c server/service/hsm_keys.c server/service/mover.c server/service/mover.h \
 	server/service/witness.c server/service/witness.h \
 	server/service/op_admin.c server/service/op_key.c server/service/op_login.c server/service/op_object.c server/service/op_state.c \
-	server/service/op_token.c server/service/op_use.c server/service/operations.h server/service/crew.c \
-	server/service/crew.h server/service/service.c server/service/steward.c
+	server/service/op_token.c server/service/op_use.c server/service/operations.h server/service/scheduler.c \
+	server/service/scheduler.h server/service/thread_pool.c server/service/thread_pool.h server/service/service.c server/service/steward.c
 
 # server/ itself: the parts put together. Not in the library: main is the program's.
 sbin_PROGRAMS += keymootd

@@ -344,10 +344,21 @@ static enum km_err start_replica(struct km_server *server, bool is_first_start, 
                             &server->replica, m.text, m.len);
 }
 
+/* One identity gets half of a pool, and can use every core with it. With an HSM, key generation
+ * leaves half of the sessions to other work. */
+static unsigned keygen_threads(const struct km_server_conf *conf, unsigned cores)
+{
+    unsigned sessions = conf->hsm.conf.sessions ? conf->hsm.conf.sessions : KM_HSM_SESSIONS;
+
+    if (conf->hsm.is_there && sessions / 2 < 2 * cores)
+        return sessions < 4 ? 2 : sessions / 2;
+    return 2 * cores;
+}
+
 static enum km_err start_service(struct km_server *server, struct message m)
 {
     const struct km_server_conf *conf = server->conf;
-    unsigned cores = (unsigned)sysconf(_SC_NPROCESSORS_ONLN), usual = cores + 2;
+    unsigned cores = (unsigned)sysconf(_SC_NPROCESSORS_ONLN), usual = 2 * (cores + 2);
     if (conf->hsm.is_there && usual < HSM_WORKERS)
         usual = HSM_WORKERS;
     struct km_service_conf service = {.cluster = conf->cluster,
@@ -355,6 +366,7 @@ static enum km_err start_service(struct km_server *server, struct message m)
                                       .model = conf->model,
                                       .workers = conf->workers ? conf->workers : usual,
                                       .changers = conf->changers,
+                                      .keygen_threads = keygen_threads(conf, cores),
                                       .queue_max = conf->queue_max,
                                       .request_deadline_ms = conf->request_deadline_ms,
                                       .login_max_age_ms = conf->login_max_age_min * 60000,
@@ -367,7 +379,8 @@ static enum km_err start_service(struct km_server *server, struct message m)
                                   .handshake_ms = conf->handshake_ms,
                                   .strangers_max = conf->strangers_max,
                                   .strangers_per_source = conf->strangers_per_source,
-                                  .connections_max = conf->connections_max};
+                                  .connections_max = conf->connections_max,
+                                  .buffer_bytes_max = KM_FRONT_BUFFER_BYTES};
     enum km_err err = km_service_new(&service, server->store, server->replica, server->backend, server->audit,
                                      conf->access, &server->service);
     if (err) {

@@ -5,21 +5,37 @@
  */
 #include "front.h"
 
+#include "../../common/client.h"
 #include "../../common/clock.h"
+#include "../../common/cryptoki.h"
 #include "../../common/secret.h"
 #include "../../common/sp.h"
+#include "../quota.h"
 #include "gate.h"
 
+#include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
+#include <sys/resource.h>
 #include <time.h>
 
-#define MEMORY_MAX (256u * 1024 * 1024) /* bytes of all requests and replies that travel in parts */
-#define HANDSHAKE_FRAMES_MAX 4u         /* two, or three after a HelloRetryRequest */
-#define REFUSAL_MS 300                  /* time for an alert to reach the one refused */
-#define PART_MS 30000                   /* between two parts of one message */
-#define FAST_MAX 512u                   /* connections that keep their memory between messages: 17 MB */
+#define HANDSHAKE_FRAMES_MAX 4u /* two, or three after a HelloRetryRequest */
+#define REFUSAL_MS 300          /* time for an alert to reach the one refused */
+#define PART_MS 30000           /* between two parts of one message */
+#define FAST_MAX 512u           /* connections that keep their memory between messages: 17 MB */
+
+/* For administrators, and as much again for other servers. */
+#define BUFFER_RESERVE (128u * 1024 * 1024)
+#define CONNECTION_RESERVE 1024u
+
+#define OWN_DESCRIPTORS 1024u /* for the database, the audit log, peers and HSM sessions */
+
+static const char connections_full[] =
+    "this identity's share of the connections is full; close some, or raise connections_max and the open file limit";
+static const char buffers_full[] =
+    "this identity's share of the message buffers is full; exchange fewer large messages at once";
 
 struct km_front {
     atomic_int refs; /* the owner, and each conn */
@@ -31,7 +47,8 @@ struct km_front {
     struct km_tls *tls;
     struct km_gate gate;
     struct km_quiet quiet;
-    atomic_size_t memory; /* held by whole and rest of all conns */
+    struct km_quota *connections;
+    struct km_quota *buffers; /* bytes of `whole` and `rest` of all conns */
     atomic_uint n_known;
     atomic_ullong accepted, authenticated, refused_tls, refused_limit, timed_out, malformed, requests;
 };
@@ -49,31 +66,50 @@ static void unref_front(struct km_front *front)
         return;
     km_gate_fini(&front->gate);
     km_quiet_fini(&front->quiet);
+    km_quota_free(front->connections);
+    km_quota_free(front->buffers);
     km_tls_unref(front->tls);
     pthread_mutex_destroy(&front->tls_lock);
     free((char *)(uintptr_t)front->conf.address);
     free(front);
 }
 
-static void drop_buffer(struct km_front *front, uint8_t **buffer, size_t used, size_t cap)
+/* Allocates `size` bytes at the identity's expense. NULL: over its share, or out of memory. */
+static uint8_t *new_buffer(struct km_gate_conn *conn, size_t size)
 {
+    struct km_front *front = conn->owner;
+
+    if (!km_quota_acquire(front->buffers, &conn->identity, size))
+        return NULL;
+
+    uint8_t *buffer = malloc(size);
+    if (!buffer)
+        km_quota_release(front->buffers, &conn->identity, size);
+    return buffer;
+}
+
+static void drop_buffer(struct km_gate_conn *conn, uint8_t **buffer, size_t used, size_t size)
+{
+    struct km_front *front = conn->owner;
+
     if (!*buffer)
         return;
+
     km_wipe(*buffer, used);
     free(*buffer);
     *buffer = NULL;
-    atomic_fetch_sub(&front->memory, cap);
+    km_quota_release(front->buffers, &conn->identity, size);
 }
 
-static void drop_whole(struct km_front *front, struct km_gate_conn *conn)
+static void drop_whole(struct km_gate_conn *conn)
 {
-    drop_buffer(front, &conn->whole, conn->whole_len, conn->whole_cap);
+    drop_buffer(conn, &conn->whole, conn->whole_len, conn->whole_cap);
     conn->whole_len = conn->whole_cap = 0;
 }
 
-static void drop_rest(struct km_front *front, struct km_gate_conn *conn)
+static void drop_rest(struct km_gate_conn *conn)
 {
-    drop_buffer(front, &conn->rest, conn->rest_len, conn->rest_len);
+    drop_buffer(conn, &conn->rest, conn->rest_len, conn->rest_len);
     conn->rest_len = conn->rest_at = 0;
 }
 
@@ -82,11 +118,13 @@ static void unref_conn(struct km_gate_conn *conn)
     struct km_front *front = conn->owner;
     if (atomic_fetch_sub(&conn->refs, 1) != 1)
         return;
-    if (conn->is_known)
+    if (conn->is_admitted) {
         atomic_fetch_sub(&front->n_known, 1);
+        km_quota_release(front->connections, &conn->identity, 1);
+    }
     km_channel_free(conn->channel);
-    drop_whole(front, conn);
-    drop_rest(front, conn);
+    drop_whole(conn);
+    drop_rest(conn);
     km_pipe_unref(conn->pipe);
     free(conn);
     unref_front(front);
@@ -97,14 +135,6 @@ static void shut(struct km_gate_conn *conn)
 {
     conn->is_closing = true;
     km_pipe_close(conn->pipe);
-}
-
-static bool reserve_memory(struct km_front *front, size_t size)
-{
-    if (atomic_fetch_add(&front->memory, size) + size <= MEMORY_MAX)
-        return true;
-    atomic_fetch_sub(&front->memory, size);
-    return false;
 }
 
 /* --- answers */
@@ -128,39 +158,77 @@ static void answer_rest(struct km_gate_conn *conn, const struct km_pipe_header *
     conn->rest_at += len;
     km_gate_watch(&front->gate, conn, has_more ? km_now_ms() + PART_MS : 0);
     if (!has_more)
-        drop_rest(front, conn); /* before the conn is another's */
+        drop_rest(conn); /* before the conn is another's */
     if (is_sealed)
         km_pipe_send(conn->pipe, header, frame, frame_len);
+}
+
+/* Ends the current request with a reply of at most KM_PART_MAX bytes. */
+static void send_short_reply(struct km_gate_conn *conn, const struct km_pipe_header *header, const uint8_t *data,
+                             size_t len)
+{
+    const uint8_t *frame;
+    size_t frame_len;
+    bool is_sealed = seal(conn, data, len, false /* has_more */, &frame, &frame_len);
+
+    drop_whole(conn); /* only now: `data` may lie in it */
+    if (is_sealed)
+        km_pipe_send(conn->pipe, header, frame, frame_len);
+}
+
+static void count_refusal(struct km_gate_conn *conn, const char *reason)
+{
+    struct km_front *front = conn->owner;
+
+    atomic_fetch_add(&front->refused_limit, 1);
+    km_quiet_log(&front->quiet, KM_LOG_WARN, "refused %s %s: %s", conn->text, conn->identity.uri, reason);
+}
+
+/* Ends the current request with a Reply that names the limit it exceeded. */
+static void send_refusal(struct km_gate_conn *conn, const struct km_pipe_header *header, Kmw__Reply__Verdict verdict,
+                         const char *reason)
+{
+    Kmw__Reply reply = KMW__REPLY__INIT;
+    uint8_t packed[256];
+
+    reply.version = KM_WIRE_VERSION;
+    reply.verdict = verdict;
+    reply.rv = CKR_DEVICE_MEMORY;
+    reply.reason = (char *)(uintptr_t)reason;
+    assert(kmw__reply__get_packed_size(&reply) <= sizeof(packed));
+
+    count_refusal(conn, reason);
+    conn->refusal = NULL;
+    send_short_reply(conn, header, packed, kmw__reply__pack(&reply, packed));
+}
+
+static void send_long_reply(struct km_gate_conn *conn, const struct km_pipe_header *header, const uint8_t *data,
+                            size_t len)
+{
+    conn->rest = new_buffer(conn, len);
+    if (!conn->rest) { /* not BUSY, because the request has been executed */
+        send_refusal(conn, header, KMW__REPLY__VERDICT__UNDECIDED, buffers_full);
+        return;
+    }
+
+    memcpy(conn->rest, data, len);
+    conn->rest_len = len;
+    conn->rest_at = 0;
+    drop_whole(conn);
+    answer_rest(conn, header);
 }
 
 void km_front_reply(struct km_front_request *request, const uint8_t *data, size_t len)
 {
     struct km_gate_conn *conn = request->conn;
-    struct km_front *front = conn->owner;
-    if (len <= KM_PART_MAX) {
-        const uint8_t *frame;
-        size_t frame_len;
-        bool is_sealed = seal(conn, data, len, false /* has_more */, &frame, &frame_len);
-        drop_whole(front, conn); /* only now: `data` may lie in it */
-        if (is_sealed)
-            km_pipe_send(conn->pipe, &request->header, frame, frame_len);
-        goto out;
-    }
-    conn->rest = len <= KM_MESSAGE_MAX && reserve_memory(front, len) ? malloc(len) : NULL;
-    if (!conn->rest) {
-        if (len <= KM_MESSAGE_MAX)
-            atomic_fetch_sub(&front->memory, len);
-        km_quiet_log(&front->quiet, KM_LOG_WARN, "reply of %zu bytes to %s dropped: over the memory limit", len,
-                     conn->text);
-        shut(conn);
-        goto out;
-    }
-    memcpy(conn->rest, data, len);
-    conn->rest_len = len;
-    conn->rest_at = 0;
-    drop_whole(front, conn);
-    answer_rest(conn, &request->header);
-out:
+
+    if (len <= KM_PART_MAX)
+        send_short_reply(conn, &request->header, data, len);
+    else if (len <= KM_MESSAGE_MAX)
+        send_long_reply(conn, &request->header, data, len);
+    else
+        send_refusal(conn, &request->header, KMW__REPLY__VERDICT__ANSWER, "the reply exceeds the message size limit");
+
     unref_conn(conn);
     free(request);
 }
@@ -170,7 +238,7 @@ out:
 static void count_malformed(struct km_gate_conn *conn, const char *why)
 {
     struct km_front *front = conn->owner;
-    const struct km_identity *peer = conn->is_known ? km_channel_peer(conn->channel) : NULL;
+    const struct km_identity *peer = conn->is_known ? &conn->identity : NULL;
     atomic_fetch_add(&front->malformed, 1);
     km_quiet_log(&front->quiet, KM_LOG_WARN, "closed %s %s: %s", conn->text, peer ? peer->uri : "(unknown)", why);
 }
@@ -212,6 +280,26 @@ static enum km_err new_channel(struct km_front *front, struct km_channel **ret)
     return err;
 }
 
+/* Charges an authenticated connection to its identity, unless that is done already. Beyond the
+ * identity's share, the connection keeps the deadline and the limits of an unauthenticated one,
+ * which leaves time to tell the client why its request is refused. */
+static bool admit(struct km_gate_conn *conn)
+{
+    struct km_front *front = conn->owner;
+
+    if (conn->is_admitted)
+        return true;
+    if (!km_quota_acquire(front->connections, &conn->identity, 1))
+        return false;
+
+    conn->is_admitted = true;
+    if (atomic_fetch_add(&front->n_known, 1) < FAST_MAX)
+        km_channel_keep_memory(conn->channel);
+    atomic_fetch_add(&front->authenticated, 1);
+    km_gate_know(&front->gate, conn);
+    return true;
+}
+
 static void on_handshake(struct km_gate_conn *conn, const struct km_pipe_header *header, const uint8_t *body,
                          size_t body_len)
 {
@@ -235,19 +323,12 @@ static void on_handshake(struct km_gate_conn *conn, const struct km_pipe_header 
     if (conn->n_handshakes == 1)
         km_gate_hear(&front->gate, conn);
     if (is_done) {
-        unsigned n_known = atomic_fetch_add(&front->n_known, 1);
         conn->is_known = true;
-        if (n_known < FAST_MAX)
-            km_channel_keep_memory(conn->channel);
-        if (n_known >= front->conf.connections_max) {
-            atomic_fetch_add(&front->refused_limit, 1);
-            km_quiet_log(&front->quiet, KM_LOG_WARN, "refused %s: %s: more than %u connections", conn->text,
-                         km_channel_peer(conn->channel)->uri, front->conf.connections_max);
-            shut(conn);
-            return;
+        conn->identity = *km_channel_peer(conn->channel);
+        if (!admit(conn)) {
+            count_refusal(conn, connections_full);
+            km_gate_demote(&front->gate, conn);
         }
-        atomic_fetch_add(&front->authenticated, 1);
-        km_gate_know(&front->gate, conn);
     }
     km_pipe_send(conn->pipe, header, frame, len);
 }
@@ -255,23 +336,16 @@ static void on_handshake(struct km_gate_conn *conn, const struct km_pipe_header 
 /* Adds a part to conn->whole. */
 static bool collect(struct km_gate_conn *conn, const uint8_t *data, size_t len)
 {
-    struct km_front *front = conn->owner;
-    if (conn->whole_len + len > KM_MESSAGE_MAX)
-        return false;
     if (conn->whole_len + len > conn->whole_cap) { /* no realloc: it would leave a copy that nobody wipes */
-        size_t cap = 2 * conn->whole_len + KM_PART_MAX;
-        uint8_t *whole;
-        if (!reserve_memory(front, cap))
+        size_t cap = MIN(2 * conn->whole_len + len, KM_MESSAGE_MAX);
+        uint8_t *whole = new_buffer(conn, cap);
+        if (!whole)
             return false;
-        whole = malloc(cap);
-        if (!whole) {
-            atomic_fetch_sub(&front->memory, cap);
-            return false;
-        }
+
         size_t have = conn->whole_len;
         if (have > 0)
             memcpy(whole, conn->whole, have);
-        drop_whole(front, conn);
+        drop_whole(conn);
         conn->whole = whole;
         conn->whole_len = have;
         conn->whole_cap = cap;
@@ -292,14 +366,48 @@ static void hand_over(struct km_gate_conn *conn, const struct km_pipe_header *he
     *request = (struct km_front_request){conn, *header};
     atomic_fetch_add(&conn->refs, 1);
     atomic_fetch_add_explicit(&front->requests, 1, memory_order_relaxed);
-    front->on_request(front->arg, request, km_channel_peer(conn->channel), data, len);
+    front->on_request(front->arg, request, &conn->identity, data, len);
+}
+
+bool km_front_is_backlogged(const struct km_front_request *request)
+{
+    return km_pipe_is_backlogged(request->conn->pipe);
+}
+
+/* Takes one part of a request. The client expects a reply only after its last part, so a refused
+ * request is read to its end and discarded. */
+static void on_request_part(struct km_gate_conn *conn, const struct km_pipe_header *header, const uint8_t *data,
+                            size_t len, bool has_more)
+{
+    struct km_front *front = conn->owner;
+    bool is_multipart = has_more || conn->whole || conn->refusal;
+
+    if (!admit(conn))
+        conn->refusal = connections_full;
+    if (is_multipart && !conn->refusal && !collect(conn, data, len)) {
+        conn->refusal = buffers_full;
+        drop_whole(conn);
+    }
+
+    if (is_multipart && conn->is_admitted)
+        km_gate_watch(&front->gate, conn, has_more ? km_now_ms() + PART_MS : 0);
+
+    if (has_more) {
+        if (seal(conn, NULL, 0, false /* has_more */, &data, &len))
+            km_pipe_send(conn->pipe, header, data, len);
+    } else if (conn->refusal) {
+        send_refusal(conn, header, KMW__REPLY__VERDICT__BUSY, conn->refusal);
+    } else if (conn->whole) {
+        hand_over(conn, header, conn->whole, conn->whole_len);
+    } else {
+        hand_over(conn, header, data, len);
+    }
 }
 
 static void on_data(struct km_gate_conn *conn, const struct km_pipe_header *header, const uint8_t *body,
                     size_t body_len)
 {
-    struct km_front *front = conn->owner;
-    const struct km_identity *peer = km_channel_peer(conn->channel);
+    const struct km_identity *peer = &conn->identity;
     const uint8_t *data;
     size_t len;
     bool has_more;
@@ -315,18 +423,10 @@ static void on_data(struct km_gate_conn *conn, const struct km_pipe_header *head
         answer_rest(conn, header);
     else if (len == 0)
         refuse_malformed(conn, "an empty message");
-    else if ((has_more || conn->whole) && !collect(conn, data, len))
+    else if (conn->whole_len + len > KM_MESSAGE_MAX)
         refuse_malformed(conn, "a message over the size limit");
-    else if (has_more) {
-        km_gate_watch(&front->gate, conn, km_now_ms() + PART_MS);
-        if (seal(conn, NULL, 0, false /* has_more */, &data, &len))
-            km_pipe_send(conn->pipe, header, data, len);
-    } else if (conn->whole) {
-        km_gate_watch(&front->gate, conn, 0);
-        hand_over(conn, header, conn->whole, conn->whole_len);
-    } else {
-        hand_over(conn, header, data, len);
-    }
+    else
+        on_request_part(conn, header, data, len, has_more);
 }
 
 static void on_message(void *arg, const struct km_pipe_header *header, const uint8_t *body, size_t len)
@@ -400,6 +500,24 @@ static void on_tick(void *arg)
 
 /* --- open, close */
 
+/* The quota of connections, reduced if necessary so that the process cannot run out of descriptors. */
+static struct km_quota *new_connection_quota(const struct km_front_conf *conf)
+{
+    struct rlimit files;
+
+    if (getrlimit(RLIMIT_NOFILE, &files) != 0)
+        files.rlim_cur = RLIM_INFINITY;
+
+    rlim_t usable = files.rlim_cur - MIN(files.rlim_cur / 2, OWN_DESCRIPTORS + conf->strangers_max);
+    rlim_t reserve = MIN(usable / 16, CONNECTION_RESERVE);
+    rlim_t capacity = MIN(usable - (KM_QUOTA_CLASSES - 1) * reserve, conf->connections_max);
+
+    if (capacity < conf->connections_max)
+        km_log(KM_LOG_INFO, "connections_max is reduced to %u by the limit of %u open files (ulimit -n)",
+               (unsigned)capacity, (unsigned)files.rlim_cur);
+    return km_quota_new((size_t)capacity, (size_t)reserve);
+}
+
 enum km_err km_front_open(const struct km_front_conf *conf, struct km_tls *tls, km_front_handler on_request, void *arg,
                           struct km_front **ret, char *ret_message, size_t message_len)
 {
@@ -417,9 +535,11 @@ enum km_err km_front_open(const struct km_front_conf *conf, struct km_tls *tls, 
     pthread_mutex_init(&front->tls_lock, NULL);
     km_gate_init(&front->gate, conf->strangers_max, conf->strangers_per_source);
     km_quiet_init(&front->quiet);
+    front->connections = new_connection_quota(conf);
+    front->buffers = km_quota_new(conf->buffer_bytes_max, BUFFER_RESERVE);
     static const struct km_pipe_events events = {on_open, on_message, on_end, on_tick};
     enum km_err err = KM_ERR_NOMEM;
-    if (!front->conf.address)
+    if (!front->conf.address || !front->connections || !front->buffers)
         snprintf(ret_message, message_len, "out of memory");
     else
         err = km_listener_open(&(struct km_listener_conf){.address = conf->address,

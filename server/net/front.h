@@ -8,6 +8,9 @@
 
 #include "../../common/channel.h"
 
+/* Lets two identities each exchange messages of KM_MESSAGE_MAX at the same time. */
+#define KM_FRONT_BUFFER_BYTES (640u * 1024 * 1024)
+
 struct km_front;
 struct km_front_request; /* one message in work; holds its pipe */
 
@@ -16,7 +19,8 @@ struct km_front_conf {
     unsigned handshake_ms;         /* 5000 */
     unsigned strangers_max;        /* unauthenticated connections in all: 256 */
     unsigned strangers_per_source; /* and per source address: 32 */
-    unsigned connections_max;      /* authenticated ones: 65536 */
+    unsigned connections_max;      /* of all applications: 65536, or as RLIMIT_NOFILE allows */
+    size_t buffer_bytes_max;       /* for their messages of several parts: KM_FRONT_BUFFER_BYTES */
 };
 
 /* Called on a thread that other connections wait for: must not block. `data` is borrowed until km_front_reply.
@@ -28,7 +32,11 @@ typedef void (*km_front_handler)(void *arg, struct km_front_request *request, co
 enum km_err km_front_open(const struct km_front_conf *conf, struct km_tls *tls, km_front_handler on_request, void *arg,
                           struct km_front **ret, char *ret_message, size_t message_len) KM_CHECKED;
 
-/* Answers and frees `request`. `data` is borrowed. The client may be gone; that is not an error. [any thread] */
+/* Whether many other connections are waiting for the handler's thread. Only during the handler's call. */
+bool km_front_is_backlogged(const struct km_front_request *request);
+
+/* Answers and frees `request`. `data` is borrowed. The client may be gone; that is not an error. A reply
+ * that exceeds a limit is replaced by one that names the limit. [any thread] */
 void km_front_reply(struct km_front_request *request, const uint8_t *data, size_t len);
 
 /* New connections use `tls` from now on (SIGHUP). [any thread] */

@@ -137,6 +137,13 @@ void km_gate_hear(struct km_gate *gate, struct km_gate_conn *conn)
     pthread_mutex_unlock(&gate->lock);
 }
 
+void km_gate_demote(struct km_gate *gate, struct km_gate_conn *conn)
+{
+    pthread_mutex_lock(&gate->lock);
+    conn->has_spoken = false;
+    pthread_mutex_unlock(&gate->lock);
+}
+
 void km_gate_know(struct km_gate *gate, struct km_gate_conn *conn)
 {
     pthread_mutex_lock(&gate->lock);

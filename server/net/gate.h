@@ -26,6 +26,9 @@ struct km_gate_conn {
 
     /* Belong to whoever has the pipe's message in work: one at a time. */
     bool is_closing, is_known;
+    struct km_identity identity; /* valid once is_known */
+    bool is_admitted;            /* charged to the identity's share of the connections */
+    const char *refusal;         /* why the current request is being discarded; NULL: it is not */
     unsigned n_handshakes;
     struct km_channel *channel;
     uint8_t *whole; /* the parts of a request so far */
@@ -59,6 +62,8 @@ struct km_gate_conn *km_gate_remove(struct km_gate *gate, uint32_t id);
 
 /* A stranger has said something that makes sense. */
 void km_gate_hear(struct km_gate *gate, struct km_gate_conn *conn);
+/* Undoes km_gate_hear, so that `conn` is among the first to be evicted. */
+void km_gate_demote(struct km_gate *gate, struct km_gate_conn *conn);
 /* No stranger any more. */
 void km_gate_know(struct km_gate *gate, struct km_gate_conn *conn);
 /* Expects something of `conn` until `deadline` (0: no more). */

@@ -62,6 +62,7 @@ struct km_pipe {
     const struct km_listener *listener; /* there until on_end */
     const char *malformed;
     bool is_greeted;
+    bool is_backlogged;
     uint8_t *in;
     size_t in_len, in_cap;
 
@@ -312,6 +313,11 @@ static int wait_for_events(struct desk *desk, struct epoll_event *events)
     return epoll_wait(desk->epoll, events, EVENTS_MAX, -1);
 }
 
+bool km_pipe_is_backlogged(const struct km_pipe *pipe)
+{
+    return pipe->is_backlogged;
+}
+
 static void *sit(void *arg)
 {
     struct desk *desk = arg;
@@ -319,9 +325,11 @@ static void *sit(void *arg)
     for (;;) {
         int n = wait_for_events(desk, events);
         for (int i = 0; i < n; i++) {
-            if (!events[i].data.ptr)
+            struct km_pipe *pipe = events[i].data.ptr;
+            if (!pipe)
                 return NULL;
-            attend(desk, events[i].data.ptr, events[i].events);
+            pipe->is_backlogged = n == EVENTS_MAX;
+            attend(desk, pipe, events[i].events);
         }
     }
 }

@@ -68,6 +68,8 @@ void km_listener_close(struct km_listener *listener);
 
 /* Answers the message in work. `frame` stays borrowed until the pipe's next event. Never blocks. [any thread] */
 void km_pipe_send(struct km_pipe *pipe, const struct km_pipe_header *header, const uint8_t *frame, size_t len);
+/* Whether 64 or more pipes were waiting when this pipe's thread last polled. Only during on_message. */
+bool km_pipe_is_backlogged(const struct km_pipe *pipe);
 /* Ends the connection; on_end follows. [any thread] */
 void km_pipe_close(struct km_pipe *pipe);
 /* Gives the reference back. [any thread] */

@@ -10,11 +10,10 @@
 
 #include "../govern/access.h"
 #include "../govern/audit.h"
-#include "../govern/limits.h"
 #include "../govern/login.h"
 #include "arena.h"
 #include "heads.h"
-#include "crew.h"
+#include "scheduler.h"
 
 #include <stdatomic.h>
 
@@ -75,10 +74,9 @@ struct km_service {
     struct km_backend *backend;
     struct km_audit *audit;
     const struct km_access *access;
-    struct km_limits *limits;
     struct km_gate *gate;
     struct km_heads *heads;
-    struct km_crew *workers, *changers;
+    struct km_scheduler *scheduler;
     struct km_steward *steward;
     struct km_witnesses *witnesses; /* NULL, as `mover`: this server has no HSM */
     struct km_mover *mover;
@@ -91,13 +89,12 @@ struct km_service {
 struct km_cleanup;
 struct km_batch;
 struct km_call {
-    struct km_work work; /* first: the crews hand it back */
+    struct km_job job; /* first: the scheduler hands it back */
     struct km_service *service;
     const struct km_op_row *row;
     struct km_front_request *request; /* NULL: km_service_call, or one of a batch */
     const struct km_identity *identity;
     size_t request_len;
-    bool is_counted; /* in the limits */
     Kmw__Request *in;
     int64_t deadline_ms; /* km_now_ms */
     enum km_patience patience;

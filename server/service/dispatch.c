@@ -161,7 +161,8 @@ enum km_flow km_dispatch(struct km_call *call)
     static enum km_flow (*const steps[])(struct km_call * call) = {check_identity, check_service, reach_index, prepare,
                                                                    find_token,     replay,        check_ticket};
     if (km_now_ms() >= call->deadline_ms)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "waited too long for a thread");
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the deadline passed while this identity's share of the threads was in use");
     if (call->rest)
         return call->rest(call);
     for (size_t i = 0; i < sizeof(steps) / sizeof(steps[0]); i++) {

@@ -70,15 +70,9 @@ static bool begin(struct km_call *rider, const ProtobufCBinaryData *message)
 
 static void leave(struct km_batch *batch, struct km_call *rider)
 {
-    struct km_limits *limits = rider->service->limits;
-    const char *uri = rider->identity->uri;
     rider->batch = batch;
-    rider->is_counted = km_limits_enter(limits, uri, rider->request_len);
-    if (rider->is_counted && rider->leave(rider))
-        return;
-    if (rider->is_counted)
-        km_limits_leave(limits, uri, rider->request_len);
-    km_batch_gather(batch);
+    if (!rider->leave(rider))
+        km_batch_gather(batch);
 }
 
 enum km_flow km_op_batch(struct km_call *call)

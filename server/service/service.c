@@ -16,9 +16,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define IDENTITY_REQUESTS_MAX 1024              /* waiting requests of one identity: a quarter of the queue */
-#define IDENTITY_BYTES_MAX (256u * 1024 * 1024) /* and their bytes (design D4) */
-
 struct km_call *km_call_new(struct km_service *service, const struct km_identity *identity, size_t len)
 {
     struct km_call *call = malloc(sizeof(*call));
@@ -63,8 +60,6 @@ void km_call_pack(struct km_call *call)
 void km_call_finish(struct km_call *call)
 {
     km_dispatch_finish(call);
-    if (call->is_counted)
-        km_limits_leave(call->service->limits, call->identity->uri, call->request_len);
     km_call_pack(call);
     if (call->batch) { /* which frees it */
         km_batch_gather(call->batch);
@@ -85,43 +80,46 @@ static void reset(struct km_call *call)
     call->audit_object = NULL;
 }
 
-static void hand_on(struct km_call *call, enum km_flow flow)
+/* Continues the call on a pool thread, where it may do what `patience` allows. */
+static void schedule(struct km_call *call, enum km_patience patience);
+
+static void run_call(struct km_job *job)
 {
-    struct km_service *service = call->service;
+    struct km_call *call = (struct km_call *)job;
+    enum km_flow flow = km_dispatch(call);
+
+    assert(flow != KM_FLOW_GO);
+    if (flow == KM_FLOW_LATER)
+        return;
+    if (flow == KM_FLOW_ANSWER) {
+        km_call_finish(call);
+        return;
+    }
+
     if (!call->rest)
         reset(call);
-    if (!call->is_counted)
-        call->is_counted = km_limits_enter(service->limits, call->identity->uri, call->request_len);
-    if (!call->is_counted)
-        km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "this identity has too many requests waiting here");
-    else if (flow == KM_FLOW_COMPUTE && call->leave && call->leave(call))
+
+    /* The HSM's asynchronous queue is short; what does not fit there is scheduled by identity. */
+    if (flow == KM_FLOW_COMPUTE && call->leave && call->leave(call))
         return;
-    else if (km_crew_put(flow == KM_FLOW_COMPUTE ? service->workers : service->changers, &call->work))
-        return;
-    else
-        km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "too many requests wait here");
-    km_call_finish(call);
+    schedule(call, flow == KM_FLOW_COMPUTE ? KM_PATIENCE_COMPUTE : KM_PATIENCE_WAIT);
 }
 
-static void go_on(struct km_call *call, enum km_patience patience)
+static void schedule(struct km_call *call, enum km_patience patience)
 {
     call->patience = patience;
-    enum km_flow flow = km_dispatch(call);
-    assert(flow != KM_FLOW_GO);
-    if (flow == KM_FLOW_ANSWER)
+    call->job = (struct km_job){
+        .kind = patience == KM_PATIENCE_WAIT ? km_job_kind_of_waiting(call->in) : KM_JOB_COMPUTE,
+        .identity = call->identity,
+        .bytes = sizeof(*call) + call->arena.size,
+        .run = run_call,
+    };
+
+    const char *refusal = km_scheduler_submit(call->service->scheduler, &call->job);
+    if (refusal) {
+        km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, refusal);
         km_call_finish(call);
-    else if (flow != KM_FLOW_LATER)
-        hand_on(call, flow);
-}
-
-static void work(struct km_work *work)
-{
-    go_on((struct km_call *)(void *)work, KM_PATIENCE_COMPUTE);
-}
-
-static void work_and_wait(struct km_work *work)
-{
-    go_on((struct km_call *)(void *)work, KM_PATIENCE_WAIT);
+    }
 }
 
 void km_service_on_request(void *arg, struct km_front_request *request, const struct km_identity *identity,
@@ -134,10 +132,15 @@ void km_service_on_request(void *arg, struct km_front_request *request, const st
         return;
     }
     call->request = request;
-    if (km_dispatch_decode(call, data, len))
-        go_on(call, KM_PATIENCE_NONE);
-    else
+
+    /* An I/O thread serves connections in turn, which favours the identity that has the most. Once
+     * it falls behind, it therefore leaves even quick requests to the scheduler. */
+    if (!km_dispatch_decode(call, data, len))
         km_call_finish(call);
+    else if (km_front_is_backlogged(request))
+        schedule(call, KM_PATIENCE_NONE);
+    else
+        run_call(&call->job);
 }
 
 void km_service_call(struct km_service *service, const struct km_identity *identity, const uint8_t *data, size_t len,
@@ -177,14 +180,16 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->access = access;
     service->is_backend_ok = true;
     service->abreast = km_listener_threads();
-    service->limits = km_limits_new(IDENTITY_REQUESTS_MAX, IDENTITY_BYTES_MAX);
     service->gate = km_gate_new();
     service->heads = km_heads_new();
-    if (!service->limits || !service->gate || !service->heads)
+    if (!service->gate || !service->heads)
         goto out;
-    err = km_crew_new("km-worker", conf->workers, conf->queue_max, work, &service->workers);
-    if (!err)
-        err = km_crew_new("km-changer", conf->changers, conf->queue_max, work_and_wait, &service->changers);
+    const unsigned threads[KM_JOB_KINDS] = {
+        [KM_JOB_COMPUTE] = conf->workers,
+        [KM_JOB_BLOCKING] = conf->changers,
+        [KM_JOB_KEYGEN] = conf->keygen_threads ? conf->keygen_threads : conf->workers,
+    };
+    err = km_scheduler_new(threads, conf->queue_max, &service->scheduler);
     if (!err)
         err = km_steward_start(service, &service->steward);
     if (!err && km_router_hsm(backend))
@@ -207,13 +212,11 @@ void km_service_free(struct km_service *service)
         return;
     km_mover_stop(service->mover);
     km_steward_stop(service->steward);
-    km_crew_close(service->workers);
-    km_crew_close(service->changers);
+    km_scheduler_free(service->scheduler);
     if (service->backend && km_router_hsm(service->backend))
         km_hsm_settle(km_router_hsm(service->backend));
     km_witnesses_free(service->witnesses);
     km_gate_free(service->gate);
     km_heads_free(service->heads);
-    km_limits_free(service->limits);
     free(service);
 }

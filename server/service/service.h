@@ -24,8 +24,9 @@ struct km_service_conf {
     const char *cluster;
     uint64_t server_id;
     const char *model;              /* of every token: "keymoot", or "DEV" */
-    unsigned workers;               /* threads for slow uses: number of cores + 2 */
+    unsigned workers;               /* threads for slow uses */
     unsigned changers;              /* threads that wait for the log: 64 */
+    unsigned keygen_threads;        /* threads for slow key generation; 0: as many as `workers` */
     unsigned queue_max;             /* waiting requests before BUSY: 4096 */
     unsigned request_deadline_ms;   /* 5000 */
     unsigned login_max_age_ms;      /* tickets: 12 h */

@@ -165,6 +165,12 @@ static void on_request(void *arg, struct km_front_request *request, const struct
 
 void kit_server_start(struct kit_server *server, const char *name, int port)
 {
+    kit_server_start_limited(server, name, port, 2000, KM_FRONT_BUFFER_BYTES);
+}
+
+void kit_server_start_limited(struct kit_server *server, const char *name, int port, unsigned connections_max,
+                              size_t buffer_bytes_max)
+{
     char address[32], message[256] = "";
     memset(server, 0, sizeof(*server));
     snprintf(address, sizeof(address), "127.0.0.1:%d", port);
@@ -176,7 +182,8 @@ void kit_server_start(struct kit_server *server, const char *name, int port)
         .handshake_ms = 1000,
         .strangers_max = 64,
         .strangers_per_source = 32,
-        .connections_max = 1000,
+        .connections_max = connections_max,
+        .buffer_bytes_max = buffer_bytes_max,
     };
     struct km_tls *tls = pki_tls(&kit.pki, name, &kit.pki, true);
     enum km_err err = km_front_open(&conf, tls, on_request, server, &server->front, message, sizeof(message));

@@ -38,6 +38,9 @@ struct kit_server {
 };
 int kit_free_port(void);
 void kit_server_start(struct kit_server *server, const char *name, int port);
+/* The same with these two limits of struct km_front_conf. */
+void kit_server_start_limited(struct kit_server *server, const char *name, int port, unsigned connections_max,
+                              size_t buffer_bytes_max);
 void kit_server_stop(struct kit_server *server);
 /* Asserts who asked last. */
 void kit_assert_identity(struct kit_server *server, const char *uri);

@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * [access]: who may create tokens and who sees which; and the limits per identity.
+ * [access]: who may create tokens and who sees which.
  */
 #include "unit.h"
 
 #include "../../server/govern/access.h"
 #include "../../server/govern/level.h"
-#include "../../server/govern/limits.h"
 
 #include <string.h>
 
@@ -67,31 +66,12 @@ static void a_token_has_its_level_or_the_default(void **state)
     km_labels_free(NULL);
 }
 
-static void one_identity_fills_its_own_share_only(void **state)
-{
-    (void)state;
-    struct km_limits *limits = km_limits_new(2, 100);
-    assert_true(km_limits_enter(limits, "a", 60));
-    assert_false(km_limits_enter(limits, "a", 60));
-    assert_true(km_limits_enter(limits, "a", 40));
-    assert_false(km_limits_enter(limits, "a", 0));
-    assert_true(km_limits_enter(limits, "b", 100));
-    assert_false(km_limits_enter(limits, "c", 101));
-    km_limits_leave(limits, "a", 60);
-    assert_true(km_limits_enter(limits, "a", 10));
-    km_limits_leave(limits, "a", 40);
-    km_limits_leave(limits, "a", 10);
-    km_limits_leave(limits, "b", 100);
-    km_limits_free(limits);
-}
-
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(grants_hold_for_whom_they_name),
         cmocka_unit_test(what_is_no_grant_is_refused),
         cmocka_unit_test(a_token_has_its_level_or_the_default),
-        cmocka_unit_test(one_identity_fills_its_own_share_only),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

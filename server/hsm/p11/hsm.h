@@ -14,6 +14,7 @@
 #include "../backend.h"
 
 #define KM_HSM_MESSAGE_MAX 512    /* bytes of a message to a person */
+#define KM_HSM_SESSIONS 16        /* the default of km_hsm_conf.sessions */
 #define KM_HSM_SESSIONS_MAX 256   /* of km_hsm_conf.sessions */
 #define KM_HSM_FINGERPRINT_LEN 48 /* with the end: eight groups of five digits */
 

@@ -25,7 +25,6 @@
 #include <time.h>
 #include <unistd.h>
 
-#define SESSIONS 16
 #define PAIRS_MAX (KM_HSM_SESSIONS_MAX + 2)
 #define QUEUE 64 /* uses that wait for a library which computes itself: RSA-4096 takes it 8 ms */
 #define BUSY_MAX (2 * KM_HSM_SESSIONS_MAX) /* calls to a process that has just ended may still be on their way back */
@@ -654,7 +653,7 @@ enum km_err km_keeper_new(const struct km_hsm_conf *conf, struct km_keeper **ret
     keeper->conf = (struct km_hsm_conf){.token = keeper->copy->token, .sessions = conf->sessions};
     keeper->conf.program = conf->program ? strdup(conf->program) : NULL;
     if (keeper->conf.sessions == 0 || keeper->conf.sessions > KM_HSM_SESSIONS_MAX)
-        keeper->conf.sessions = keeper->conf.sessions == 0 ? SESSIONS : KM_HSM_SESSIONS_MAX;
+        keeper->conf.sessions = keeper->conf.sessions == 0 ? KM_HSM_SESSIONS : KM_HSM_SESSIONS_MAX;
     keeper->copy->hands = count_hands(conf->quirks.is_software, keeper->conf.sessions);
     km_talk_init(&keeper->control, -1);
     snprintf(keeper->status.reason, sizeof(keeper->status.reason), "it is being reached for the first time");
