@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The gate before PIN attempts: a list of (identity, token) pairs that have an attempt under way. Others of the same
- * pair wait, but only a few at once, since each of them holds a thread.
+ * pair wait, on threads from their own identity's share.
  */
 #include "login.h"
 
@@ -13,8 +13,6 @@
 #include <string.h>
 #include <time.h>
 
-#define WAITERS_MAX 16 /* of all pairs together: far fewer than there are threads */
-
 struct pass {
     struct pass *next;
     uint8_t token[KM_ID_LEN];
@@ -25,7 +23,6 @@ struct km_gate {
     pthread_mutex_t lock;
     pthread_cond_t is_moved;
     struct pass *inside;
-    unsigned waiters;
 };
 
 struct km_gate *km_gate_new(void)
@@ -72,14 +69,8 @@ enum km_err km_gate_enter(struct km_gate *gate, const char *identity, const uint
     memcpy(pass->token, token, KM_ID_LEN);
     pthread_mutex_lock(&gate->lock);
     while (!err && *find(gate, identity, token)) {
-        if (gate->waiters >= WAITERS_MAX) {
-            err = KM_ERR_BUSY;
-            break;
-        }
-        gate->waiters++;
         if (pthread_cond_timedwait(&gate->is_moved, &gate->lock, &until))
             err = KM_ERR_BUSY;
-        gate->waiters--;
     }
     if (!err) {
         pass->next = gate->inside;

@@ -64,8 +64,8 @@ const char *km_ticket_check(const struct km_ticket *ticket, const struct km_toke
 struct km_gate;
 struct km_gate *km_gate_new(void);
 void km_gate_free(struct km_gate *gate);
-/* Waits for its turn until `deadline_ms` (CLOCK_MONOTONIC). Errors: KM_ERR_BUSY (its time is over, or too many wait
- * already), KM_ERR_NOMEM. */
+/* Waits for its turn until `deadline_ms` (CLOCK_MONOTONIC). Errors: KM_ERR_BUSY (the deadline passed),
+ * KM_ERR_NOMEM. */
 enum km_err km_gate_enter(struct km_gate *gate, const char *identity, const uint8_t token[KM_ID_LEN],
                           int64_t deadline_ms) KM_CHECKED;
 void km_gate_leave(struct km_gate *gate, const char *identity, const uint8_t token[KM_ID_LEN]);

@@ -29,6 +29,14 @@ void km_quiet_fini(struct km_quiet *quiet);
 void km_quiet_log(struct km_quiet *quiet, enum km_log_level level, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
+/* km_log for a message that requests can provoke. Each call site has its own rate limit, and reports
+ * the number of suppressed lines with its next line. Any thread. */
+#define KM_LOG_LIMITED(level, ...)                                                                                     \
+    do {                                                                                                               \
+        static struct km_quiet limiter = {.lock = PTHREAD_MUTEX_INITIALIZER};                                          \
+        km_quiet_log(&limiter, level, __VA_ARGS__);                                                                    \
+    } while (0)
+
 /* Says how many were held back, if the second is over. Call it now and then. */
 void km_quiet_flush(struct km_quiet *quiet);
 

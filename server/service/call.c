@@ -6,7 +6,7 @@
 #include "call.h"
 
 #include "../../common/clock.h"
-#include "../../common/log.h"
+#include "../net/quiet.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -87,8 +87,8 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
     case KM_BE_BAD_RECORD:
         if (!is_stored)
             return km_call_rv(call, CKR_KEY_HANDLE_INVALID, "the session object's seal does not fit");
-        km_log(KM_LOG_ERROR, "%s: %s", call->row->name,
-               why[0] ? why : "a stored key's seal does not fit its record, or the master key is another one");
+        KM_LOG_LIMITED(KM_LOG_ERROR, "%s: %s", call->row->name,
+                       why[0] ? why : "a stored key's seal does not fit its record, or the master key is another one");
         return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, "this server cannot open the key");
     case KM_BE_ELSEWHERE:
         call->out.lacks_hsm = true;

@@ -5,7 +5,7 @@
  */
 #include "call.h"
 
-#include "../../common/log.h"
+#include "../net/quiet.h"
 #include "../hsm/head.h"
 #include "../hsm/p11/hsm.h"
 #include "../hsm/router.h"
@@ -42,8 +42,9 @@ static void clear(struct km_service *service, const Kml__Object *object)
 {
     struct km_backend *hsm = km_router_hsm(service->backend);
     if (hsm && km_hsm_destroy(hsm, object) != KM_BE_OK)
-        km_log(KM_LOG_WARN, "a key that is gone stays in this server's HSM until `keymoot hsm orphans --remove`: %s",
-               km_backend_reason());
+        KM_LOG_LIMITED(KM_LOG_WARN,
+                       "a key that is gone stays in this server's HSM until `keymoot hsm orphans --remove`: %s",
+                       km_backend_reason());
 }
 
 void km_hsm_clear_gone(struct km_service *service, const struct km_object *object)

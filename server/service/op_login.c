@@ -6,7 +6,7 @@
 #include "operations.h"
 
 #include "../../common/clock.h"
-#include "../../common/log.h"
+#include "../net/quiet.h"
 #include "../hsm/head.h"
 
 #include <openssl/crypto.h>
@@ -60,7 +60,8 @@ static void forget_failures(struct km_call *call, uint64_t user_type)
     enum km_err err =
         propose_attempt(call, user_type, id, true /* good */, left < GOOD_WAIT_MS ? left : GOOD_WAIT_MS, &result);
     if (err)
-        km_log(KM_LOG_WARN, "login: failed attempts of %s stay counted: %s", call->identity->uri, km_err_text(err));
+        KM_LOG_LIMITED(KM_LOG_WARN, "login: failed attempts of %s stay counted: %s", call->identity->uri,
+                       km_err_text(err));
     else
         kml__result__free_unpacked(result, NULL);
 }

@@ -1,0 +1,237 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The scheduler with its real thread pools and quotas. Jobs block until the test lets them finish.
+ */
+#include "unit.h"
+
+#include "../../common/cryptoki.h"
+#include "../../server/service/scheduler.h"
+
+#include <semaphore.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+#define THREADS 8
+#define QUEUE_MAX 256
+#define TIMEOUT_S 60
+#define MIB ((size_t)1024 * 1024)
+
+struct caller {
+    struct km_identity identity;
+    sem_t started;
+    sem_t may_finish;
+    unsigned n_accepted;
+    unsigned n_awaited;
+};
+
+struct blocking_job {
+    struct km_job job;
+    struct caller *caller;
+};
+
+static struct km_scheduler *scheduler;
+static struct caller callers[16];
+static unsigned n_callers;
+
+static struct caller *new_caller(const char *role)
+{
+    struct caller *caller = &callers[n_callers++];
+    char uri[KM_IDENTITY_MAX];
+
+    memset(caller, 0, sizeof(*caller));
+    snprintf(uri, sizeof(uri), "spiffe://c1/%s/n%u", role, n_callers);
+    assert_int_equal(km_identity_parse(uri, &caller->identity), KM_OK);
+    sem_init(&caller->started, 0, 0);
+    sem_init(&caller->may_finish, 0, 0);
+    return caller;
+}
+
+static void block(struct km_job *job)
+{
+    struct caller *caller = ((struct blocking_job *)job)->caller;
+
+    free(job);
+    sem_post(&caller->started);
+    sem_wait(&caller->may_finish);
+}
+
+/* Returns the reason for a refusal, or "". */
+static const char *submit(struct caller *caller, enum km_job_kind kind, size_t bytes)
+{
+    struct blocking_job *job = malloc(sizeof(*job));
+
+    job->job = (struct km_job){.kind = kind, .identity = &caller->identity, .bytes = bytes, .run = block};
+    job->caller = caller;
+
+    const char *refusal = km_scheduler_submit(scheduler, &job->job);
+    if (refusal) {
+        free(job);
+        return refusal;
+    }
+    caller->n_accepted++;
+    return "";
+}
+
+static void await_starts(struct caller *caller, unsigned n)
+{
+    struct timespec deadline = {.tv_sec = time(NULL) + TIMEOUT_S};
+
+    for (unsigned i = 0; i < n; i++)
+        assert_int_equal(sem_timedwait(&caller->started, &deadline), 0);
+    caller->n_awaited += n;
+}
+
+/* A new identity submits jobs until it is refused. Returns when `n_running` of them have started. */
+static struct caller *flood(const char *role, enum km_job_kind kind, unsigned n_running)
+{
+    struct caller *caller = new_caller(role);
+
+    while (submit(caller, kind, 1)[0] == 0)
+        assert_true(caller->n_accepted <= QUEUE_MAX);
+    await_starts(caller, n_running);
+    return caller;
+}
+
+/* Four clients take every thread of the applications. Returns the one that has the most. */
+static struct caller *occupy_all_threads(enum km_job_kind kind)
+{
+    struct caller *first = flood("client", kind, 4);
+
+    flood("client", kind, 2);
+    flood("client", kind, 1);
+    flood("client", kind, 1);
+    return first;
+}
+
+static void assert_served(const char *role, enum km_job_kind kind)
+{
+    struct caller *caller = new_caller(role);
+
+    assert_string_equal(submit(caller, kind, 1), "");
+    await_starts(caller, 1);
+}
+
+static int start(void **state)
+{
+    static const unsigned threads[KM_JOB_KINDS] = {THREADS, THREADS, THREADS};
+
+    (void)state;
+    n_callers = 0;
+    return km_scheduler_new(threads, QUEUE_MAX, &scheduler);
+}
+
+/* Also checks that every accepted job runs. */
+static int stop(void **state)
+{
+    (void)state;
+    for (unsigned i = 0; i < n_callers; i++)
+        for (unsigned k = 0; k < callers[i].n_accepted; k++)
+            sem_post(&callers[i].may_finish);
+    km_scheduler_free(scheduler);
+
+    for (unsigned i = 0; i < n_callers; i++)
+        await_starts(&callers[i], callers[i].n_accepted - callers[i].n_awaited);
+    return 0;
+}
+
+static void one_identity_gets_half_of_the_threads_and_the_queue(void **state)
+{
+    struct caller *hostile = flood("client", KM_JOB_BLOCKING, THREADS / 2);
+
+    (void)state;
+    assert_int_equal(hostile->n_accepted, QUEUE_MAX / 2);
+    assert_non_null(strstr(submit(hostile, KM_JOB_BLOCKING, 1), "queue_max"));
+
+    for (int i = 0; i < THREADS / 2; i++)
+        assert_served("client", KM_JOB_BLOCKING);
+    assert_int_equal(sem_trywait(&hostile->started), -1);
+}
+
+static void a_new_identity_does_not_wait_behind_a_backlog(void **state)
+{
+    struct caller *hostile = occupy_all_threads(KM_JOB_BLOCKING);
+    struct caller *victim = new_caller("client");
+
+    (void)state;
+    assert_string_equal(submit(victim, KM_JOB_BLOCKING, 1), "");
+    sem_post(&hostile->may_finish);
+    await_starts(victim, 1);
+}
+
+static void identities_take_turns_on_the_last_thread(void **state)
+{
+    (void)state;
+    for (int i = 0; i < THREADS - 1; i++)
+        assert_served("client", KM_JOB_BLOCKING);
+
+    struct caller *first = flood("client", KM_JOB_BLOCKING, 1);
+    struct caller *second = flood("client", KM_JOB_BLOCKING, 0);
+    for (int round = 0; round < 3; round++) {
+        sem_post(&first->may_finish);
+        await_starts(second, 1);
+        sem_post(&second->may_finish);
+        await_starts(first, 1);
+    }
+}
+
+static void administrators_and_servers_have_reserves(void **state)
+{
+    (void)state;
+    occupy_all_threads(KM_JOB_BLOCKING);
+    while (flood("auditor", KM_JOB_BLOCKING, 0)->n_accepted > 0)
+        continue; /* until the applications' queue is full */
+    flood("operator", KM_JOB_BLOCKING, 4);
+
+    assert_served("operator", KM_JOB_BLOCKING);
+    assert_served("officer", KM_JOB_BLOCKING);
+    assert_served("server", KM_JOB_BLOCKING);
+}
+
+static void queued_memory_is_limited_per_identity(void **state)
+{
+    struct caller *hostile = new_caller("client");
+
+    (void)state;
+    for (int i = 0; i < 4; i++)
+        assert_string_equal(submit(hostile, KM_JOB_COMPUTE, 64 * MIB), "");
+
+    assert_non_null(strstr(submit(hostile, KM_JOB_COMPUTE, 64 * MIB), "memory for queued requests"));
+    assert_string_equal(submit(new_caller("client"), KM_JOB_COMPUTE, 64 * MIB), "");
+}
+
+static void rsa_key_generation_does_not_delay_other_work(void **state)
+{
+    Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
+    Kmw__KeyPairGenerate generate = KMW__KEY_PAIR_GENERATE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    (void)state;
+    generate.mechanism = &mechanism;
+    request.op_case = KMW__REQUEST__OP_KEY_PAIR_GENERATE;
+    request.key_pair_generate = &generate;
+
+    mechanism.type = CKM_RSA_PKCS_KEY_PAIR_GEN;
+    occupy_all_threads(km_job_kind_of_waiting(&request));
+
+    mechanism.type = CKM_EC_KEY_PAIR_GEN;
+    assert_served("client", km_job_kind_of_waiting(&request));
+    assert_served("client", KM_JOB_COMPUTE);
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, start, stop)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(one_identity_gets_half_of_the_threads_and_the_queue),
+        TEST(a_new_identity_does_not_wait_behind_a_backlog),
+        TEST(identities_take_turns_on_the_last_thread),
+        TEST(administrators_and_servers_have_reserves),
+        TEST(queued_memory_is_limited_per_identity),
+        TEST(rsa_key_generation_does_not_delay_other_work),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
