@@ -13,19 +13,6 @@
 
 #define MEMBER_FORM "<name> <zone> <client host:port> <peer host:port>"
 
-static bool is_name(const char *text)
-{
-    size_t len = strlen(text);
-    return len > 0 && len <= KM_NAME_MAX && strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789.-_") == len;
-}
-
-static bool is_address(const char *text)
-{
-    const char *colon = strrchr(text, ':');
-    return colon && colon != text && strlen(text) < 256 && !strpbrk(text, " \t;") && colon[1] &&
-           strspn(colon + 1, "0123456789") == strlen(colon + 1) && atol(colon + 1) >= 1 && atol(colon + 1) <= 65535;
-}
-
 /* id = name zone host:port host:port */
 static const char *each_member(void *target, const char *name, const char *value)
 {
@@ -40,8 +27,8 @@ static const char *each_member(void *target, const char *name, const char *value
     if (sscanf(value, "%64s %64s %255s %255s %c", member.name, member.zone, member.address, member.peer_address,
                &excess) != 4)
         return MEMBER_FORM;
-    if (!is_name(member.name) || !is_name(member.zone) || !is_address(member.address) ||
-        !is_address(member.peer_address))
+    if (!km_member_is_name(member.name) || !km_member_is_name(member.zone) || !km_member_is_address(member.address) ||
+        !km_member_is_address(member.peer_address))
         return MEMBER_FORM;
     size_t at = 0;
     while (at < conf->n_members && conf->members[at].id < member.id)
@@ -144,18 +131,18 @@ static const struct km_conf_row rows[] = {
 static const char *check(const struct km_server_conf *conf, const char **ret_expected)
 {
     *ret_expected = "1 to 64 of a-z 0-9 . - _";
-    if (!is_name(conf->cluster))
+    if (!km_member_is_name(conf->cluster))
         return "cluster";
-    if (!is_name(conf->name))
+    if (!km_member_is_name(conf->name))
         return "name";
-    if (!is_name(conf->zone))
+    if (!km_member_is_name(conf->zone))
         return "zone";
     *ret_expected = "<host>:<port>";
-    if (!is_address(conf->address))
+    if (!km_member_is_address(conf->address))
         return "address";
-    if (!is_address(conf->peer_address))
+    if (!km_member_is_address(conf->peer_address))
         return "peer_address";
-    if (conf->web_address && !is_address(conf->web_address))
+    if (conf->web_address && !km_member_is_address(conf->web_address))
         return "web_address";
     *ret_expected = "another address than `address`";
     if (!strcmp(conf->address, conf->peer_address))

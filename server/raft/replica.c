@@ -77,26 +77,33 @@ bool km_replica_is_leader(const struct km_replica *replica)
 
 /* --- the state machine --- */
 
+static void stop_at_entry(struct km_replica *replica, const struct raft_buffer *buf, enum km_err err)
+{
+    const char *cause = km_err_text(err);
+    const char *remedy = "";
+    char why[320];
+
+    if (km_store_check(replica->store, buf->base, buf->len, &cause) != KM_OK)
+        remedy = "; if a newer release wrote it, install that release; "
+                 "otherwise stop all servers and run `keymoot recover` on one to skip the entry";
+
+    snprintf(why, sizeof(why), "entry %llu of the log cannot be applied: %s%s", replica->raft.last_applied + 1, cause,
+             remedy);
+    km_replica_fatal(replica, why);
+}
+
 static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buf, void **result)
 {
     struct km_replica *replica = fsm->data;
     struct km_applied *applied = calloc(1, sizeof(*applied));
     enum km_err err = KM_ERR_NOMEM;
-    char why[160];
 
     *result = NULL;
     if (applied)
         err = km_store_apply(replica->store, replica->raft.last_applied + 1, buf->base, buf->len, &applied->result);
     if (err != KM_OK) {
-        if (err == KM_ERR_VERSION)
-            snprintf(why, sizeof(why),
-                     "entry %llu of the log is of a newer release (this one knows feature level %d): install that",
-                     replica->raft.last_applied + 1, KM_FEATURE_LEVEL);
-        else
-            snprintf(why, sizeof(why), "entry %llu of the log cannot be applied: %s", replica->raft.last_applied + 1,
-                     km_err_text(err));
         free(applied);
-        km_replica_fatal(replica, why);
+        stop_at_entry(replica, buf, err);
         return RAFT_SHUTDOWN; /* nothing is applied any more */
     }
     applied->next = replica->applied_results;

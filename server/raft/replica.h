@@ -50,7 +50,11 @@ struct km_member {
     uint32_t feature_level;       /* highest that it knows; 0: it has not told this server */
     char trouble[KM_TROUBLE_MAX]; /* why it is not up, as far as this server knows */
 };
-/* Errors: KM_ERR_ARG when a part is empty, too long or has a ';'. `ret` has room for KM_MEMBER_PACKED_MAX bytes. */
+/* True for a valid name of a server, zone or cluster: 1 to 64 of [a-z0-9.-_]. */
+bool km_member_is_name(const char *text);
+/* True for "host:port" in at most 255 printable ASCII characters, without blanks and ';'. */
+bool km_member_is_address(const char *text);
+/* Errors: KM_ERR_ARG when a name or an address is not valid. `ret` has room for KM_MEMBER_PACKED_MAX bytes. */
 #define KM_MEMBER_PACKED_MAX 700
 enum km_err km_member_pack(const struct km_member *member, char *ret) KM_CHECKED;
 enum km_err km_member_unpack(const char *packed, struct km_member *ret) KM_CHECKED;
@@ -82,6 +86,7 @@ typedef void (*km_propose_cb)(void *arg, enum km_err err, uint64_t index, const 
  * (destroy, replace, PIN change, token init, key state) once every older grant has been superseded or has run out.
  * KM_ERR_NOT_LEADER/CLOSED/BUSY: surely not proposed. KM_ERR_UNDECIDED: may still happen. KM_ERR_VERSION: of a higher
  * feature level than the cluster's (or, for FeatureLevel itself, not announced by every member): surely not proposed.
+ * KM_ERR_TOO_LARGE (over KM_COMMAND_MAX), KM_ERR_ARG (km_store_check refuses it): surely not proposed.
  */
 void km_replica_propose(struct km_replica *replica, Kml__Command *command, km_propose_cb cb, void *arg);
 
@@ -113,7 +118,8 @@ enum km_err km_replica_wait(struct km_replica *replica, uint64_t index, unsigned
 /* [worker] Members. add: joins as spare, catches up as standby, becomes a voter unless member->role is RAFT_STANDBY.
  * assign: makes a member a voter (RAFT_VOTER) or a standby (RAFT_STANDBY); a leader hands over first, as when it is
  * removed. Forwarded to the leader when this is not it. Only after the leader's own barrier. Errors: KM_ERR_EXISTS,
- * KM_ERR_NOT_FOUND, KM_ERR_NOT_LEADER, KM_ERR_BUSY (another change is under way), KM_ERR_TIMEOUT. */
+ * KM_ERR_NOT_FOUND, KM_ERR_NOT_LEADER, KM_ERR_BUSY (another change is under way), KM_ERR_DENIED (the only voter),
+ * KM_ERR_TIMEOUT. */
 enum km_err km_replica_add(struct km_replica *replica, const struct km_member *member, unsigned deadline_ms) KM_CHECKED;
 enum km_err km_replica_assign(struct km_replica *replica, uint64_t id, int role, unsigned deadline_ms) KM_CHECKED;
 enum km_err km_replica_remove(struct km_replica *replica, uint64_t id, unsigned deadline_ms) KM_CHECKED;

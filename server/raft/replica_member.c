@@ -103,12 +103,27 @@ static void on_left(struct raft_transfer *req)
     (void)req; /* whoever leads now, km_changes_run goes on from there */
 }
 
+static bool has_other_voter(const struct km_replica *replica)
+{
+    const struct raft_configuration *configuration = &replica->raft.configuration;
+
+    for (unsigned i = 0; i < configuration->n; i++)
+        if (configuration->servers[i].role == RAFT_VOTER && configuration->servers[i].id != replica->conf.id)
+            return true;
+    return false;
+}
+
 /* This server leads and is to be removed: the next leader does that. A handover that fails ends in a new term all the
  * same, since the lease is gone for the rest of this one. */
 static void leave(struct km_member_change *c, uint64_t now_us)
 {
     struct km_replica *replica = c->replica;
     struct raft *raft = &replica->raft;
+
+    if (!has_other_voter(replica)) {
+        finish(c, KM_ERR_DENIED);
+        return;
+    }
 
     c->retry_us = now_us + RETRY_US;
     if (replica->leaving_term != raft->current_term) {
@@ -119,7 +134,7 @@ static void leave(struct km_member_change *c, uint64_t now_us)
         replica->leaving_term = raft->current_term;
         if (raft_transfer(raft, &replica->leaving, 0, on_left) != 0) {
             km_io_step_down(replica->io);
-            finish(c, KM_ERR_DENIED); /* the only voter */
+            finish(c, KM_ERR_NOT_LEADER);
         }
     } else if (raft->leader_state.transferee == 0) {
         km_io_step_down(replica->io);
@@ -215,7 +230,8 @@ void km_changes_on_ask(struct km_replica *replica, uint64_t from, const struct k
         goto refuse;
     memcpy(c->address, note->bytes, note->len);
     refusal.err = KM_ERR_ARG;
-    if (does_add((enum km_member_operation)note->code) && km_member_unpack(c->address, &member) != KM_OK)
+    if (does_add((enum km_member_operation)note->code) &&
+        (km_member_unpack(c->address, &member) != KM_OK || km_member_pack(&member, c->address) != KM_OK))
         goto refuse;
     c->operation = (enum km_member_operation)note->code;
     c->id = note->index;

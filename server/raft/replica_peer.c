@@ -6,6 +6,7 @@
  */
 #include "replica_private.h"
 
+#include "../../common/identity.h"
 #include "../../common/log.h"
 #include "codec.h"
 #include "../disk/disk_full.h"
@@ -18,14 +19,37 @@
 
 /* --- members --- */
 
+bool km_member_is_name(const char *text)
+{
+    size_t len = strlen(text);
+
+    return len > 0 && len <= KM_NAME_MAX && strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789.-_") == len;
+}
+
+bool km_member_is_address(const char *text)
+{
+    const char *colon = strrchr(text, ':');
+    if (!colon || colon == text || strlen(text) >= sizeof(((struct km_member *)0)->address))
+        return false;
+
+    for (const char *c = text; c < colon; c++)
+        if (*c <= ' ' || *c > '~' || *c == ';')
+            return false;
+
+    const char *digits = colon + 1;
+    unsigned long port = strtoul(digits, NULL, 10);
+    return strspn(digits, "0123456789") == strlen(digits) && port >= 1 && port <= 65535;
+}
+
 enum km_err km_member_pack(const struct km_member *member, char *ret)
 {
-    const char *parts[] = {member->name, member->zone, member->address, member->peer_address};
+    if (!km_member_is_name(member->name) || !km_member_is_name(member->zone))
+        return KM_ERR_ARG;
+    if (!km_member_is_address(member->address) || !km_member_is_address(member->peer_address))
+        return KM_ERR_ARG;
 
-    for (size_t i = 0; i < 4; i++)
-        if (parts[i][0] == 0 || strchr(parts[i], ';'))
-            return KM_ERR_ARG;
-    snprintf(ret, KM_MEMBER_PACKED_MAX, "%s;%s;%s;%s", parts[0], parts[1], parts[2], parts[3]);
+    snprintf(ret, KM_MEMBER_PACKED_MAX, "%s;%s;%s;%s", member->name, member->zone, member->address,
+             member->peer_address);
     return KM_OK;
 }
 

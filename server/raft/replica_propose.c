@@ -161,6 +161,32 @@ static bool is_level_fit(const struct km_replica *replica, const Kml__Command *c
     return true;
 }
 
+/* Packs a command for the log or for the leader, unless applying it would stop a server. Every
+ * proposal passes through here. The caller frees `ret->base` with raft_free. */
+static enum km_err encode_checked(const struct km_replica *replica, Kml__Command *command, struct raft_buffer *ret)
+{
+    const char *cause = NULL;
+
+    command->version = KM_LOG_VERSION;
+    size_t len = kml__command__get_packed_size(command);
+    if (len > KM_COMMAND_MAX)
+        return KM_ERR_TOO_LARGE;
+
+    uint8_t *packed = raft_malloc(len);
+    if (!packed)
+        return KM_ERR_NOMEM;
+    kml__command__pack(command, packed);
+
+    if (km_store_check(replica->store, packed, len, &cause) != KM_OK) {
+        km_log(KM_LOG_WARN, "raft: refused to propose an invalid command: %s", cause);
+        raft_free(packed);
+        return KM_ERR_ARG;
+    }
+
+    *ret = (struct raft_buffer){.base = packed, .len = len};
+    return KM_OK;
+}
+
 static void propose(struct km_proposal *p)
 {
     struct km_replica *replica = p->replica;
@@ -171,23 +197,18 @@ static void propose(struct km_proposal *p)
         finish(p, KM_ERR_VERSION);
         return;
     }
-    p->command->version = KM_LOG_VERSION;
     p->command->time_ms = km_replica_cluster_time_ms(replica);
     if (KM_PLANTED(KM_REPLICA_PLANT_NO_ORIGIN) && p->command->origin) {
         kml__origin__free_unpacked(p->command->origin, NULL);
         p->command->origin = NULL;
     }
-    buf.len = kml__command__get_packed_size(p->command);
-    if (buf.len > KM_COMMAND_MAX) {
-        finish(p, KM_ERR_TOO_LARGE);
+
+    enum km_err err = encode_checked(replica, p->command, &buf);
+    if (err) {
+        finish(p, err);
         return;
     }
-    buf.base = raft_malloc(buf.len);
-    if (!buf.base) {
-        finish(p, KM_ERR_NOMEM);
-        return;
-    }
-    kml__command__pack(p->command, buf.base);
+
     p->apply.data = p;
     p->term = replica->raft.current_term;
     p->state = KM_PROPOSAL_IN_RAFT;
@@ -244,21 +265,22 @@ static void forward(struct km_proposal *p, uint64_t leader)
         finish(p, KM_ERR_VERSION);
         return;
     }
-    size_t len = kml__command__get_packed_size(p->command);
-    uint8_t *packed = len <= KM_COMMAND_MAX ? malloc(len + 1) : NULL;
-    struct km_peer_note note = {.id = ++replica->next_id, .code = p->does_settle, .bytes = packed, .len = len};
 
-    if (!packed) {
-        finish(p, len <= KM_COMMAND_MAX ? KM_ERR_NOMEM : KM_ERR_TOO_LARGE);
+    /* The leader checks again, unless it runs an older release. */
+    struct raft_buffer buf;
+    enum km_err err = encode_checked(replica, p->command, &buf);
+    if (err) {
+        finish(p, err);
         return;
     }
-    kml__command__pack(p->command, packed);
+
+    struct km_peer_note note = {.id = ++replica->next_id, .code = p->does_settle, .bytes = buf.base, .len = buf.len};
     p->forward_id = note.id;
     p->leader = leader;
     p->term = replica->raft.current_term;
     p->state = KM_PROPOSAL_FORWARDED;
     km_replica_note(replica, leader, KM_PEER_PROPOSE, &note);
-    free(packed);
+    raft_free(buf.base);
 }
 
 void km_proposals_on_answer(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)

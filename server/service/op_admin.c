@@ -115,7 +115,7 @@ enum km_flow km_op_cluster_add(struct km_call *call)
     member.id = server->id;
     member.role = strcmp(server->role, role_text(RAFT_STANDBY)) == 0 ? RAFT_STANDBY : RAFT_VOTER;
     if (km_member_pack(&member, packed))
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a server's name, zone or address is empty or has a ';'");
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "invalid server: names are of a-z 0-9 . - _, addresses host:port");
     return member_result(call, km_replica_add(call->service->replica, &member, step_ms(call)), "adding the server");
 }
 

@@ -2,7 +2,12 @@
  *
  * Applying commands: time, exactly-once, then the handler of the kind (command.def). Everything here is a function of
  * the state and the command (design D10). A handler decides first and changes afterwards, so a refused command has
- * changed nothing but time and the client that asked. Loop thread, under the store's write lock.
+ * changed nothing but time and the client that asked.
+ *
+ * Only km_command_decode can find that a command cannot be applied; handlers have no way to report an error. The same
+ * function runs before a command is proposed, so such a command never enters the log.
+ *
+ * Loop thread, under the store's write lock.
  */
 #include "store_state.h"
 
@@ -10,7 +15,7 @@
 #include <string.h>
 
 #define KM_COMMAND(NAME, member, type, level)                                                                          \
-    static enum km_err run_##member(struct km_state *state, const Kml__Command *command, struct km_outcome *ret)       \
+    static bool run_##member(struct km_state *state, const Kml__Command *command, struct km_outcome *ret)              \
     {                                                                                                                  \
         return km_apply_##member(state, command->member, ret);                                                         \
     }
@@ -20,7 +25,7 @@
 struct row {
     Kml__Command__BodyCase body;
     uint32_t level;
-    enum km_err (*run)(struct km_state *state, const Kml__Command *command, struct km_outcome *ret);
+    bool (*run)(struct km_state *state, const Kml__Command *command, struct km_outcome *ret);
 };
 
 static const struct row rows[] = {
@@ -43,11 +48,75 @@ uint32_t km_command_level(const Kml__Command *command)
     return row ? row->level : UINT32_MAX;
 }
 
-enum km_err km_refuse(struct km_outcome *outcome, uint64_t rv, const char *reason)
+static bool head_has_unknown(const Kml__Object *object)
+{
+    Kml__Head *head = kml__head__unpack(&km_need_allocator, object->head.len, object->head.data);
+    if (!head)
+        return false; /* the handler refuses it */
+
+    bool has_unknown = km_has_unknown(&head->base);
+    kml__head__free_unpacked(head, &km_need_allocator);
+    return has_unknown;
+}
+
+static bool any_head_has_unknown(const Kml__Command *command)
+{
+    if (command->body_case == KML__COMMAND__BODY_OBJECT_REPLACE)
+        return command->object_replace->object && head_has_unknown(command->object_replace->object);
+
+    if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE)
+        for (size_t i = 0; i < command->object_create->n_objects; i++)
+            if (head_has_unknown(command->object_create->objects[i]))
+                return true;
+    return false;
+}
+
+/* Why this release does not understand the command at the given feature level, or NULL. */
+static const char *version_fault(const Kml__Command *command, uint32_t feature_level)
+{
+    if (command->version != KM_LOG_VERSION)
+        return "unknown format version";
+    if (km_has_unknown(&command->base))
+        return "unknown kind of command, or unknown field";
+    if (any_head_has_unknown(command))
+        return "unknown field in an object";
+    if (row_of(command) && km_command_level(command) > feature_level)
+        return "command above the cluster's feature level";
+    if (command->body_case == KML__COMMAND__BODY_FEATURE_LEVEL && command->feature_level->level > KM_FEATURE_LEVEL)
+        return "unknown feature level";
+    return NULL;
+}
+
+enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_level, Kml__Command **ret,
+                              const char **ret_cause)
+{
+    if (len > KM_COMMAND_MAX) {
+        *ret_cause = "command too large";
+        return KM_ERR_CORRUPT;
+    }
+
+    Kml__Command *command = kml__command__unpack(&km_need_allocator, len, data);
+    if (!command) {
+        *ret_cause = "malformed command";
+        return KM_ERR_CORRUPT;
+    }
+
+    const char *fault = version_fault(command, feature_level);
+    if (fault || !row_of(command)) {
+        kml__command__free_unpacked(command, &km_need_allocator);
+        *ret_cause = fault ? fault : "empty command";
+        return fault ? KM_ERR_VERSION : KM_ERR_CORRUPT;
+    }
+
+    *ret = command;
+    return KM_OK;
+}
+
+bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *reason)
 {
     outcome->rv = rv;
     outcome->reason = reason;
-    return KM_OK;
+    return false;
 }
 
 void km_outcome_add_id(struct km_outcome *outcome, const uint8_t id[KM_ID_LEN])
@@ -120,12 +189,9 @@ static bool is_answered(struct km_state *state, const Kml__Origin *origin, Kml__
     return true;
 }
 
-enum km_err km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command, Kml__Result **ret)
+void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command, Kml__Result **ret)
 {
     struct km_outcome outcome = {.rv = CKR_OK};
-    const struct row *row = row_of(command);
-    if (!row || row->level > state->feature_level)
-        return KM_ERR_VERSION;
     state->index = index;
     if (command->time_ms > state->time_ms)
         state->time_ms = command->time_ms;
@@ -133,14 +199,11 @@ enum km_err km_command_apply(struct km_state *state, uint64_t index, const Kml__
         km_begun_put(state, state->time_ms);
     km_client_expire(state);
     if (command->origin && is_answered(state, command->origin, ret))
-        return KM_OK;
-    enum km_err err = row->run(state, command, &outcome);
-    if (err)
-        return err;
+        return;
+    row_of(command)->run(state, command, &outcome);
     *ret = result_new(&outcome);
     /* CKR_FUNCTION_REJECTED: the thing to change was not as the command expected it. Nothing was done, so nothing is
      * kept, and the same change may be proposed again against what is there now. */
     if (command->origin && outcome.rv != CKR_FUNCTION_REJECTED)
         keep_result(state, command->origin, *ret);
-    return KM_OK;
 }

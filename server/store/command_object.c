@@ -29,18 +29,15 @@ static bool is_new(const struct km_state *state, const struct creation *creation
     return !km_record_find(state, id, KM_ID_LEN);
 }
 
-static enum km_err create_prepare(const struct km_state *state, const Kml__Object *object, struct creation *creation,
-                                  struct km_outcome *ret)
+static bool create_prepare(const struct km_state *state, const Kml__Object *object, struct creation *creation,
+                           struct km_outcome *ret)
 {
     struct km_record *record;
     const char *reason;
     uint64_t instance;
     if (object->status)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "new object in a state");
-    enum km_err err = km_record_new(object, &record, &instance, &reason);
-    if (err)
-        return err;
-    if (!record)
+    if (km_record_new(object, &record, &instance, &reason) != KM_OK || !record)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, reason);
     creation->records[creation->n++] = record;
     if (record->object.version != 1)
@@ -48,7 +45,7 @@ static enum km_err create_prepare(const struct km_state *state, const Kml__Objec
     if (!is_new(state, creation, record->object.id))
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "object id is not new");
     creation->tokens[creation->n - 1] = expect_home(state, record, instance, ret);
-    return KM_OK;
+    return creation->tokens[creation->n - 1] != NULL;
 }
 
 static void object_changed(struct km_state *state, struct km_token_state *token, const uint8_t *id,
@@ -84,21 +81,21 @@ static struct km_record *in_state_of(struct km_record *record, const struct km_o
     return stated;
 }
 
-enum km_err km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *body, struct km_outcome *ret)
+bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *body, struct km_outcome *ret)
 {
     struct creation creation = {.n = 0};
-    enum km_err err = KM_OK;
+    bool is_valid = true;
     if (body->n_objects == 0 || body->n_objects > KM_OBJECTS_PER_COMMAND)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "no object, or too many at once");
     if (body->source.len > 0 && !is_active(state, &body->source)) /* a copy would be */
         return km_refuse(ret, CKR_FUNCTION_REJECTED,
                          "the key was suspended, revoked or destroyed while it was being copied");
-    for (size_t i = 0; i < body->n_objects && !err && ret->rv == CKR_OK; i++)
-        err = create_prepare(state, body->objects[i], &creation, ret);
-    if (err || ret->rv != CKR_OK) {
+    for (size_t i = 0; i < body->n_objects && is_valid; i++)
+        is_valid = create_prepare(state, body->objects[i], &creation, ret);
+    if (!is_valid) {
         for (size_t i = 0; i < creation.n; i++)
             km_object_unref(&creation.records[i]->object);
-        return err;
+        return false;
     }
     for (size_t i = 0; i < creation.n; i++) {
         const struct km_object *kin = km_kin_worst(creation.tokens[i], creation.records[i]->object.material);
@@ -109,12 +106,12 @@ enum km_err km_apply_object_create(struct km_state *state, const Kml__ObjectCrea
         object_changed(state, creation.tokens[i], creation.records[i]->object.id, ret);
     }
     ret->companion = body->companion;
-    return KM_OK;
+    return true;
 }
 
 /* Checks the new version against the one that is there. */
-static enum km_err replace_check(const struct km_object *old, const struct km_object *object, uint64_t expect_version,
-                                 struct km_outcome *ret)
+static bool replace_check(const struct km_object *old, const struct km_object *object, uint64_t expect_version,
+                          struct km_outcome *ret)
 {
     if (old->version != expect_version || object->version != expect_version + 1)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "object was changed meanwhile");
@@ -122,10 +119,10 @@ static enum km_err replace_check(const struct km_object *old, const struct km_ob
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "object belongs to another token");
     if (old->class != object->class || old->key_type != object->key_type)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "class and key type of an object never change");
-    return KM_OK;
+    return true;
 }
 
-enum km_err km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *body, struct km_outcome *ret)
+bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *body, struct km_outcome *ret)
 {
     struct km_record *record = NULL;
     struct km_token_state *token = NULL;
@@ -135,28 +132,23 @@ enum km_err km_apply_object_replace(struct km_state *state, const Kml__ObjectRep
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "no object");
     if (body->object->status)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "an object's state is changed by itself");
-    enum km_err err = km_record_new(body->object, &record, &instance, &reason);
-    if (err)
-        return err;
-    if (!record)
+    if (km_record_new(body->object, &record, &instance, &reason) != KM_OK || !record)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, reason);
     struct km_record *old = km_record_find(state, record->object.id, KM_ID_LEN);
     if (!old)
-        err = km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
-    else
-        err = replace_check(&old->object, &record->object, body->expect_version, ret);
-    if (!err && ret->rv == CKR_OK)
+        km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
+    else if (replace_check(&old->object, &record->object, body->expect_version, ret))
         token = expect_home(state, record, instance, ret);
     if (!token) {
         km_object_unref(&record->object);
-        return err;
+        return false;
     }
     if (old->object.state != KML__KEY_STATUS__STATE__ACTIVE) /* new attributes do not bring a key back */
         record = in_state_of(record, &old->object);
     km_record_drop(state, token, old);
     km_record_add(state, token, record);
     object_changed(state, token, record->object.id, ret);
-    return KM_OK;
+    return true;
 }
 
 /* SP 800-57 part 1 rev. 5, 7: a suspension ends, the other states are left for a worse one only. */
@@ -165,7 +157,7 @@ static bool may_become(Kml__KeyStatus__State now, Kml__KeyStatus__State next)
     return now <= KML__KEY_STATUS__STATE__SUSPENDED || next >= now;
 }
 
-enum km_err km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struct km_outcome *ret)
+bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struct km_outcome *ret)
 {
     struct km_token_state *token = km_token_find(state, body->token.data, body->token.len);
     struct km_record *records[KM_OBJECTS_PER_COMMAND];
@@ -194,10 +186,10 @@ enum km_err km_apply_key_state(struct km_state *state, const Kml__KeyState *body
         km_record_add(state, token, record);
         object_changed(state, token, record->object.id, ret);
     }
-    return KM_OK;
+    return true;
 }
 
-enum km_err km_apply_object_destroy(struct km_state *state, const Kml__ObjectDestroy *body, struct km_outcome *ret)
+bool km_apply_object_destroy(struct km_state *state, const Kml__ObjectDestroy *body, struct km_outcome *ret)
 {
     struct km_token_state *token = km_token_find(state, body->token.data, body->token.len);
     struct km_record *record = km_record_find(state, body->id.data, body->id.len);
@@ -205,5 +197,5 @@ enum km_err km_apply_object_destroy(struct km_state *state, const Kml__ObjectDes
         return km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
     km_record_drop(state, token, record);
     object_changed(state, token, body->id.data, ret);
-    return KM_OK;
+    return true;
 }

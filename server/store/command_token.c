@@ -12,24 +12,22 @@ struct km_token_state *km_expect_token(const struct km_state *state, const Proto
                                        struct km_outcome *ret)
 {
     struct km_token_state *token = km_token_find(state, id->data, id->len);
-    enum km_err err = KM_OK;
     if (!token)
-        err = km_refuse(ret, CKR_TOKEN_NOT_PRESENT, "no such token");
+        km_refuse(ret, CKR_TOKEN_NOT_PRESENT, "no such token");
     else if (token->token.instance != instance)
-        err = km_refuse(ret, CKR_FUNCTION_REJECTED, "token was initialised meanwhile");
+        km_refuse(ret, CKR_FUNCTION_REJECTED, "token was initialised meanwhile");
     else
         return token;
-    assert(err == KM_OK);
     return NULL;
 }
 
-enum km_err km_apply_client_register(struct km_state *state, const Kml__ClientRegister *body, struct km_outcome *ret)
+bool km_apply_client_register(struct km_state *state, const Kml__ClientRegister *body, struct km_outcome *ret)
 {
     if (!km_text_fits(body->identity, KM_STORE_IDENTITY_MAX))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "identity empty or too long");
     /* the index of the entry is a number that no other client has or will have */
     ret->session = km_client_add(state, state->index, body->identity)->session;
-    return KM_OK;
+    return true;
 }
 
 static void set_text(char *to, size_t size, const char *from)
@@ -40,7 +38,7 @@ static void set_text(char *to, size_t size, const char *from)
     memcpy(to, from, len);
 }
 
-static enum km_err token_create(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
+static bool token_create(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
 {
     if (body->slot != state->next_slot)
         return km_refuse(ret, CKR_SLOT_ID_INVALID, "slot is no longer the free one");
@@ -62,15 +60,15 @@ static enum km_err token_create(struct km_state *state, const Kml__TokenInit *bo
     set_text(token->token.owner, sizeof(token->token.owner), body->owner);
     km_token_add(state, token);
     km_outcome_add_id(ret, token->token.id);
-    return KM_OK;
+    return true;
 }
 
 /* The token keeps id, slot and serial number; everything in it goes. */
-static enum km_err token_init_again(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
+static bool token_init_again(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
 {
     struct km_token_state *token = km_expect_token(state, &body->id, body->expect_instance, ret);
     if (!token)
-        return KM_OK;
+        return false;
     if (body->slot != token->token.slot)
         return km_refuse(ret, CKR_SLOT_ID_INVALID, "token is in another slot");
     if (body->so->generation != 0 && body->so->generation != token->token.so_generation + 1)
@@ -88,10 +86,10 @@ static enum km_err token_init_again(struct km_state *state, const Kml__TokenInit
     set_text(token->token.owner, sizeof(token->token.owner), body->owner);
     km_token_hash_in(state, token);
     km_outcome_add_id(ret, token->token.id);
-    return KM_OK;
+    return true;
 }
 
-enum km_err km_apply_token_init(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
+bool km_apply_token_init(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
 {
     if (!body->so || body->so->verifier.len != KM_VERIFIER_LEN)
         return km_refuse(ret, CKR_PIN_INVALID, "SO PIN without a verifier");
@@ -102,11 +100,11 @@ enum km_err km_apply_token_init(struct km_state *state, const Kml__TokenInit *bo
     return body->expect_instance == 0 ? token_create(state, body, ret) : token_init_again(state, body, ret);
 }
 
-enum km_err km_apply_token_set(struct km_state *state, const Kml__TokenSet *body, struct km_outcome *ret)
+bool km_apply_token_set(struct km_state *state, const Kml__TokenSet *body, struct km_outcome *ret)
 {
     struct km_token_state *token = km_expect_token(state, &body->token, body->expect_instance, ret);
     if (!token)
-        return KM_OK;
+        return false;
     if (body->grace_ms > KM_GRACE_MAX_MS)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "a grace of more than a day");
     if (body->is_strict && body->grace_ms != 0)
@@ -121,7 +119,7 @@ enum km_err km_apply_token_set(struct km_state *state, const Kml__TokenSet *body
     token->token.version++;
     km_token_hash_in(state, token);
     km_outcome_add_id(ret, token->token.id);
-    return KM_OK;
+    return true;
 }
 
 static void forget_attempts(struct km_state *state, struct km_token_state *token, uint64_t user_type)
@@ -136,29 +134,27 @@ static uint64_t *expect_generation(struct km_token_state *token, uint64_t user_t
                                    struct km_outcome *ret)
 {
     uint64_t *found = NULL;
-    enum km_err err = KM_OK;
     if (user_type == CKU_SO)
         found = &token->token.so_generation;
     else if (user_type == CKU_USER)
         found = &token->token.user_generation;
     if (!found)
-        err = km_refuse(ret, CKR_USER_TYPE_INVALID, "no PIN of this user type");
+        km_refuse(ret, CKR_USER_TYPE_INVALID, "no PIN of this user type");
     else if (*found != generation)
-        err = km_refuse(ret, CKR_FUNCTION_REJECTED, "PIN was changed meanwhile");
+        km_refuse(ret, CKR_FUNCTION_REJECTED, "PIN was changed meanwhile");
     else
         return found;
-    assert(err == KM_OK);
     return NULL;
 }
 
-enum km_err km_apply_pin_change(struct km_state *state, const Kml__PinChange *body, struct km_outcome *ret)
+bool km_apply_pin_change(struct km_state *state, const Kml__PinChange *body, struct km_outcome *ret)
 {
     struct km_token_state *token = km_expect_token(state, &body->token, body->expect_instance, ret);
     if (!token)
-        return KM_OK;
+        return false;
     uint64_t *generation = expect_generation(token, body->user_type, body->expect_generation, ret);
     if (!generation)
-        return KM_OK;
+        return false;
     if (body->verifier.len != KM_VERIFIER_LEN)
         return km_refuse(ret, CKR_PIN_INVALID, "PIN without a verifier");
     km_token_hash_out(state, token);
@@ -170,7 +166,7 @@ enum km_err km_apply_pin_change(struct km_state *state, const Kml__PinChange *bo
     km_token_hash_in(state, token);
     forget_attempts(state, token, body->user_type);
     km_outcome_add_id(ret, token->token.id);
-    return KM_OK;
+    return true;
 }
 
 static void token_changed(struct km_state *state, struct km_token_state *token)
@@ -198,18 +194,18 @@ static void attempts_replace(struct km_state *state, struct km_token_state *toke
     token_changed(state, token);
 }
 
-static enum km_err attempt_failed(struct km_outcome *ret)
+static bool attempt_failed(struct km_outcome *ret)
 {
     if (ret->failed >= KM_PIN_TRIES)
         return km_refuse(ret, CKR_PIN_LOCKED, "PIN locked for this identity after too many failed attempts");
     return km_refuse(ret, CKR_PIN_INCORRECT, "PIN incorrect");
 }
 
-enum km_err km_apply_pin_attempt(struct km_state *state, const Kml__PinAttempt *body, struct km_outcome *ret)
+bool km_apply_pin_attempt(struct km_state *state, const Kml__PinAttempt *body, struct km_outcome *ret)
 {
     struct km_token_state *token = km_expect_token(state, &body->token, body->expect_instance, ret);
     if (!token || !expect_generation(token, body->user_type, body->expect_generation, ret))
-        return KM_OK;
+        return false;
     if (body->attempt.len != KM_ATTEMPT_LEN)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "PIN attempt without an id");
     if (!km_text_fits(body->identity, KM_STORE_IDENTITY_MAX))
@@ -230,17 +226,15 @@ enum km_err km_apply_pin_attempt(struct km_state *state, const Kml__PinAttempt *
         km_attempts_drop(state, token, old);
         token_changed(state, token);
     }
-    return KM_OK;
+    return true;
 }
 
-enum km_err km_apply_feature_level(struct km_state *state, const Kml__FeatureLevel *body, struct km_outcome *ret)
+bool km_apply_feature_level(struct km_state *state, const Kml__FeatureLevel *body, struct km_outcome *ret)
 {
-    if (body->level > KM_FEATURE_LEVEL)
-        return KM_ERR_VERSION;
     if (body->level < state->feature_level)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "feature level never falls");
     state->feature_level = body->level;
-    return KM_OK;
+    return true;
 }
 
 static struct km_sum keep_sum(struct km_state *state)
@@ -280,12 +274,12 @@ void km_begun_put(struct km_state *state, uint64_t begun_ms)
     km_sum_add(&state->sum, &sum);
 }
 
-enum km_err km_apply_keep(struct km_state *state, const Kml__Keep *body, struct km_outcome *ret)
+bool km_apply_keep(struct km_state *state, const Kml__Keep *body, struct km_outcome *ret)
 {
     if (body->voters > KM_KEEP_VOTERS_MAX || (body->voters == 0) != (body->patience_s == 0))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "voters to keep: 1 to 9 and how long to wait, or 0 and 0");
     km_keep_put(state, body->voters, body->patience_s);
-    return KM_OK;
+    return true;
 }
 
 static struct km_sum audit_sum(struct km_state *state, const struct km_audit_head *head)
@@ -347,7 +341,7 @@ void km_audit_forget(struct km_state *state)
     state->n_audit_heads = 0;
 }
 
-enum km_err km_apply_audit_head(struct km_state *state, const Kml__AuditHead *body, struct km_outcome *ret)
+bool km_apply_audit_head(struct km_state *state, const Kml__AuditHead *body, struct km_outcome *ret)
 {
     size_t i = audit_position(state, body->server);
     if (body->hash.len != KM_DIGEST_LEN)
@@ -356,11 +350,11 @@ enum km_err km_apply_audit_head(struct km_state *state, const Kml__AuditHead *bo
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "audit head is not newer than the last one");
     if (!km_audit_put(state, body->server, body->sequence, body->hash.data))
         return km_refuse(ret, CKR_DEVICE_MEMORY, "too many servers with audit heads");
-    return KM_OK;
+    return true;
 }
 
-enum km_err km_apply_tick(struct km_state *state, const Kml__Tick *body, struct km_outcome *ret)
+bool km_apply_tick(struct km_state *state, const Kml__Tick *body, struct km_outcome *ret)
 {
     (void)state, (void)body, (void)ret; /* time has moved on already */
-    return KM_OK;
+    return true;
 }

@@ -66,27 +66,37 @@ void km_store_free(struct km_store *store)
     free(store);
 }
 
+enum km_err km_store_check(const struct km_store *store, const uint8_t *data, size_t len, const char **ret_cause)
+{
+    Kml__Command *command = NULL;
+
+    enum km_err err = km_command_decode(data, len, km_store_feature_level(store), &command, ret_cause);
+    if (err)
+        return err;
+
+    kml__command__free_unpacked(command, &km_need_allocator);
+    return KM_OK;
+}
+
 enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t *data, size_t len, Kml__Result **ret)
 {
-    if (index <= store->state->index || len > KM_COMMAND_MAX)
+    Kml__Command *command = NULL;
+    const char *cause = NULL;
+
+    if (index <= store->state->index)
         return KM_ERR_CORRUPT;
-    Kml__Command *command = kml__command__unpack(&km_need_allocator, len, data);
-    if (!command)
-        return KM_ERR_CORRUPT;
-    enum km_err err = KM_ERR_VERSION;
-    if (command->version != KM_LOG_VERSION || km_has_unknown(&command->base))
-        goto out;
-    err = KM_ERR_CORRUPT;
-    if (command->body_case == KML__COMMAND__BODY__NOT_SET)
-        goto out;
+    enum km_err err = km_command_decode(data, len, km_store_feature_level(store), &command, &cause);
+    if (err)
+        return err;
+
     pthread_rwlock_wrlock(&store->lock);
-    err = km_command_apply(store->state, index, command, ret);
+    km_command_apply(store->state, index, command, ret);
     publish(store);
     tell_gone(store);
     pthread_rwlock_unlock(&store->lock);
-out:
+
     kml__command__free_unpacked(command, &km_need_allocator);
-    return err;
+    return KM_OK;
 }
 
 enum km_err km_store_image(struct km_store *store, struct km_part **ret, size_t *ret_n)
@@ -261,6 +271,8 @@ uint64_t km_store_wait_ms(struct km_store *store, const Kml__Command *command)
         id = command->pin_change->token;
         break;
     case KML__COMMAND__BODY_OBJECT_REPLACE:
+        if (!command->object_replace->object)
+            break;
         head = kml__head__unpack(&km_need_allocator, command->object_replace->object->head.len,
                                  command->object_replace->object->head.data);
         if (head)

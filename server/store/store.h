@@ -79,6 +79,12 @@ struct km_store;
 struct km_store *km_store_new(void);
 void km_store_free(struct km_store *store);
 
+/* Checks the packed command in `data` as km_store_apply does, without applying it. A command that
+ * passes can be applied now and after any further commands, although its result may be a refusal.
+ * Any thread. Errors, with a static text in `*ret_cause`: KM_ERR_VERSION, KM_ERR_CORRUPT. */
+enum km_err km_store_check(const struct km_store *store, const uint8_t *data, size_t len,
+                           const char **ret_cause) KM_CHECKED;
+
 /* Applies the command in `data` (packed kml.Command) as log entry `index` and hands out what it answered
  * (freed by the caller with kml__result__free_unpacked(result, NULL); never NULL on success). A command that is refused
  * (wrong version, PIN locked, unknown client ...) is a success here whose result carries the refusal as CK_RV. What a
@@ -87,8 +93,8 @@ void km_store_free(struct km_store *store);
  * CKR_TOKEN_NOT_PRESENT; CKR_SLOT_ID_INVALID (the free slot was taken meanwhile); CKR_OBJECT_HANDLE_INVALID;
  * CKR_DEVICE_ERROR (the origin: unknown or expired client, number outside the window, another hash; not executed);
  * CKR_ARGUMENTS_BAD and others for malformed bodies (a bug of the proposer). A ClientRegister carries no origin. Errors
- * (the server must stop): KM_ERR_VERSION (unknown kind, version above the feature level), KM_ERR_CORRUPT (not a
- * command, index not above the last one). */
+ * (the store is unchanged; a server must stop): KM_ERR_VERSION (unknown kind, version above the feature level),
+ * KM_ERR_CORRUPT (not a command, index not above the last one). */
 enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t *data, size_t len,
                            Kml__Result **ret) KM_CHECKED;
 

@@ -12,7 +12,7 @@
 #include <string.h>
 
 /* Field numbers of log.proto that are written here one by one. */
-enum { CLIENT_RESULTS = 5, CLIENT_RESULT_RESULT = 3, TAG_MAX = 10 + 1 };
+enum { CLIENT_RESULTS = 5, CLIENT_RESULT_RESULT = 3, TAG_MAX = 10 + 10 };
 
 struct writer {
     uint8_t *data;
@@ -49,8 +49,10 @@ static void put(struct writer *w, const void *data, size_t len)
 /* Tag and length of a field of `len` bytes that the caller puts next. */
 static void put_tag(struct writer *w, unsigned field, size_t len)
 {
-    uint8_t head[TAG_MAX] = {(uint8_t)(field << 3 | KM_WIRE_BYTES)};
-    put(w, head, 1 + km_put_varint(head + 1, len));
+    uint8_t head[TAG_MAX];
+    size_t tag_len = km_put_varint(head, field << 3 | KM_WIRE_BYTES);
+
+    put(w, head, tag_len + km_put_varint(head + tag_len, len));
 }
 
 static void put_bytes(struct writer *w, unsigned field, const void *data, size_t len)

@@ -234,8 +234,9 @@ void km_client_free_all(struct km_state *state);
 /* --- command.c, command_*.c: one handler per row of command.def
  * ----------------------------------------------------------------- */
 
+/* A handler returns false if it refused the command; `ret` then says why. It cannot fail. */
 #define KM_COMMAND(NAME, member, type, level)                                                                          \
-    enum km_err km_apply_##member(struct km_state *state, const Kml__##type *body, struct km_outcome *ret) KM_CHECKED;
+    bool km_apply_##member(struct km_state *state, const Kml__##type *body, struct km_outcome *ret);
 #include "command.def"
 #undef KM_COMMAND
 
@@ -246,12 +247,15 @@ void km_keep_put(struct km_state *state, uint32_t voters, uint32_t patience_s);
 void km_begun_put(struct km_state *state, uint64_t begun_ms);
 bool km_audit_put(struct km_state *state, uint64_t server, uint64_t sequence, const uint8_t hash[KM_DIGEST_LEN]);
 
-/* Applies one decoded command to the state. */
-enum km_err km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command,
-                             Kml__Result **ret) KM_CHECKED;
+/* Decodes a packed command and checks that it can be applied at `feature_level` or any later one.
+ * The caller frees `*ret`. Errors and `ret_cause`: as km_store_check. */
+enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_level, Kml__Command **ret,
+                              const char **ret_cause) KM_CHECKED;
+/* Applies a command that km_command_decode returned. The caller frees `*ret`. */
+void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command, Kml__Result **ret);
 
-/* Sets the refusal and returns KM_OK: a refused command is applied like any other. */
-enum km_err km_refuse(struct km_outcome *outcome, uint64_t rv, const char *reason) KM_CHECKED;
+/* Sets the refusal and returns false. A refused command is applied like any other. */
+bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *reason);
 /* Checks that the token is there and at `instance`; NULL with the refusal otherwise. */
 struct km_token_state *km_expect_token(const struct km_state *state, const ProtobufCBinaryData *id, uint64_t instance,
                                        struct km_outcome *ret);
