@@ -74,6 +74,11 @@ static const char *each_hsm(void *target, const char *name, const char *value)
         .section = "default", .key = #name, .kind = KM_CONF_UINT, .offset = AT(name), .min = low, .max = high,         \
         .init = text                                                                                                   \
     }
+#define QUOTA(name, high, text)                                                                                        \
+    {                                                                                                                  \
+        .section = "limits", .key = #name, .kind = KM_CONF_UINT, .offset = AT(quota.name), .min = 1, .max = high,      \
+        .init = text                                                                                                   \
+    }
 static const struct km_conf_row rows[] = {
     TEXT(cluster),
     TEXT(name),
@@ -119,6 +124,10 @@ static const struct km_conf_row rows[] = {
     NUMBER(strangers_max, 1, 65536, "256"),
     NUMBER(strangers_per_source, 1, 65536, "32"),
     NUMBER(handshake_ms, 100, 60000, "5000"),
+    QUOTA(tokens_per_identity, 4096, "64"),
+    QUOTA(objects_per_identity, 100000000, "250000"),
+    QUOTA(mib_per_identity, 65536, "192"),
+    QUOTA(mib_total, 65536, "900"), /* leaves a margin below KM_CODEC_SNAPSHOT_MAX */
     {.section = "members", .kind = KM_CONF_SECTION, .each = each_member},
     {.section = "access", .kind = KM_CONF_SECTION, .each = each_access},
     {.section = "lineage", .kind = KM_CONF_SECTION, .each = each_lineage},
@@ -193,6 +202,7 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret, ch
 {
     enum km_err err = KM_ERR_NOMEM;
     memset(ret, 0, sizeof(*ret));
+    kml__quota__init(&ret->quota);
     ret->access = km_access_new();
     ret->levels = km_levels_new();
     ret->homes = km_homes_new();

@@ -339,7 +339,8 @@ static enum km_err start_replica(struct km_server *server, bool is_first_start, 
                                       .snapshot_trailing = 8192,
                                       .skip_boot_wait = is_first_start,
                                       .peers = conf->members,
-                                      .n_peers = conf->n_members};
+                                      .n_peers = conf->n_members,
+                                      .quota = &conf->quota};
     return km_replica_start(&replica, server->world, server->disk, server->link, server->store, on_fatal, server,
                             &server->replica, m.text, m.len);
 }

@@ -329,7 +329,7 @@ check-sim-nightly: all
 # a rolling upgrade from the release before and back: the last commit of the feature level before this one
 # (three folders deep: "../../common" must not lead from there to the headers of this build)
 .PHONY: check-upgrade
-release_before = e24c02c
+release_before = 14f2038
 check-upgrade: all
 	$(srcdir)/tests/cluster/build-old $(release_before) $(abs_top_builddir)/release-before/src/tree || test $$? = 77
 	test ! -x release-before/src/tree/build/keymootd || KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/cluster/upgrade $(abs_top_builddir)/release-before/src/tree/build/keymootd

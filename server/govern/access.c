@@ -5,6 +5,8 @@
  */
 #include "access.h"
 
+#include "../store/store.h"
+
 #include <stdlib.h>
 #include <string.h>
 
@@ -14,7 +16,7 @@ struct grant {
     struct grant *next;
     char name[KM_NAME_MAX + 1]; /* "*": every client */
     bool may_create;
-    char label[LABEL_MAX + 1]; /* "": none; "*": every token */
+    char label[LABEL_MAX + 1]; /* with may_create, "": any that is not reserved; without, "*": every token */
 };
 
 struct km_access {
@@ -45,22 +47,29 @@ static bool is_name(const char *name)
     return len > 0 && len <= KM_NAME_MAX && strspn(name, "abcdefghijklmnopqrstuvwxyz0123456789.-_") == len;
 }
 
+/* The length of LABEL if the word is `prefix` and a valid LABEL, else 0. */
+static size_t label_len_after(const char *prefix, const char *word, size_t len)
+{
+    size_t prefix_len = strlen(prefix);
+
+    if (len <= prefix_len || len - prefix_len > LABEL_MAX || strncmp(word, prefix, prefix_len) != 0)
+        return 0;
+    return len - prefix_len;
+}
+
 /* One word, without the blanks around it. */
 static const char *add_word(struct km_access *access, const char *name, const char *word, size_t len)
 {
-    static const char token[] = "token:";
-    const size_t prefix = sizeof(token) - 1;
-    bool is_create = len == 6 && !strncmp(word, "create", 6);
-    bool is_token = len > prefix && len - prefix <= LABEL_MAX && !strncmp(word, token, prefix);
-    if (!is_create && !is_token)
-        return "a comma-separated list of create, token:LABEL (1 to 32 bytes) and token:*";
+    bool is_create = !strncmp(word, "create", strlen("create"));
+    size_t label_len = label_len_after(is_create ? "create:" : "token:", word, len);
+    if (label_len == 0 && !(is_create && len == strlen("create")))
+        return "a comma-separated list of create, create:LABEL, token:LABEL (1 to 32 bytes) and token:*";
     struct grant *g = calloc(1, sizeof(*g));
     if (!g)
         return "more memory";
     strcpy(g->name, name);
     g->may_create = is_create;
-    if (is_token)
-        memcpy(g->label, word + prefix, len - prefix);
+    memcpy(g->label, word + len - label_len, label_len);
     g->next = access->grants;
     access->grants = g;
     return NULL;
@@ -99,6 +108,32 @@ bool km_access_may_create(const struct km_access *access, const struct km_identi
     return false;
 }
 
+bool km_access_may_label(const struct km_access *access, const struct km_identity *who, const char *label,
+                         const char *old_label)
+{
+    bool may_take_any = false;
+    bool is_reserved = false;
+
+    if (who->role != KM_ROLE_CLIENT)
+        return false;
+    if (old_label && km_token_label_equal(label, old_label))
+        return true;
+
+    for (const struct grant *g = access->grants; g; g = g->next) {
+        if (!g->may_create)
+            continue;
+
+        if (!g->label[0]) {
+            may_take_any |= is_for(g, who);
+        } else if (km_token_label_equal(g->label, label)) {
+            if (is_for(g, who))
+                return true;
+            is_reserved = true;
+        }
+    }
+    return may_take_any && !is_reserved;
+}
+
 bool km_access_sees(const struct km_access *access, const struct km_identity *who, const char *label, const char *owner)
 {
     if (who->role != KM_ROLE_CLIENT)
@@ -106,7 +141,7 @@ bool km_access_sees(const struct km_access *access, const struct km_identity *wh
     if (!strcmp(who->uri, owner))
         return true;
     for (const struct grant *g = access->grants; g; g = g->next)
-        if (g->label[0] && is_for(g, who) && (!strcmp(g->label, "*") || !strcmp(g->label, label)))
+        if (!g->may_create && is_for(g, who) && (!strcmp(g->label, "*") || !strcmp(g->label, label)))
             return true;
     return false;
 }

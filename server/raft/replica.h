@@ -37,6 +37,7 @@ struct km_replica_conf {
     bool skip_boot_wait;           /* the first start after a bootstrap: no vote was ever given */
     const struct km_member *peers; /* a server that joins: whom to let in until it finds itself in a configuration */
     size_t n_peers;
+    const Kml__Quota *quota; /* borrowed; put into clients' commands while this server leads. NULL: no limits */
 };
 
 #define KM_TROUBLE_MAX 160

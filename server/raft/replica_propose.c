@@ -203,7 +203,12 @@ static void propose(struct km_proposal *p)
         p->command->origin = NULL;
     }
 
-    enum km_err err = encode_checked(replica, p->command, &buf);
+    Kml__Command command = *p->command;
+    command.quota = NULL;
+    if (command.origin && km_store_feature_level(replica->store) >= KM_LEVEL_QUOTAS)
+        command.quota = (Kml__Quota *)(uintptr_t)replica->conf.quota;
+
+    enum km_err err = encode_checked(replica, &command, &buf);
     if (err) {
         finish(p, err);
         return;

@@ -161,6 +161,8 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body, uint
     Kml__Command command = KML__COMMAND__INIT;
     Kml__Pin so = KML__PIN__INIT;
     uint8_t verifier[32];
+    if (!km_access_may_label(call->service->access, call->identity, in->label, instance > 1 ? call->token.label : NULL))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "this identity may not use this label: server.conf [access]");
     struct km_pin_of of = {body->id.data, instance, CKU_SO, generation};
     enum km_err err = km_pin_verifier(call->service->backend, &of, in->so_pin.data, in->so_pin.len, verifier);
     if (err)

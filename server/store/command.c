@@ -45,11 +45,19 @@ static const struct row *row_of(const Kml__Command *command)
 uint32_t km_command_level(const Kml__Command *command)
 {
     const struct row *row = row_of(command);
-    return row ? row->level : UINT32_MAX;
+
+    if (!row)
+        return UINT32_MAX;
+    if (command->quota && row->level < KM_LEVEL_QUOTAS)
+        return KM_LEVEL_QUOTAS;
+    return row->level;
 }
 
-static bool head_has_unknown(const Kml__Object *object)
+static bool object_has_unknown(const Kml__Object *object)
 {
+    if (object->charged_to.len > 0) /* defined in snapshots only */
+        return true;
+
     Kml__Head *head = kml__head__unpack(&km_need_allocator, object->head.len, object->head.data);
     if (!head)
         return false; /* the handler refuses it */
@@ -59,14 +67,14 @@ static bool head_has_unknown(const Kml__Object *object)
     return has_unknown;
 }
 
-static bool any_head_has_unknown(const Kml__Command *command)
+static bool any_object_has_unknown(const Kml__Command *command)
 {
     if (command->body_case == KML__COMMAND__BODY_OBJECT_REPLACE)
-        return command->object_replace->object && head_has_unknown(command->object_replace->object);
+        return command->object_replace->object && object_has_unknown(command->object_replace->object);
 
     if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE)
         for (size_t i = 0; i < command->object_create->n_objects; i++)
-            if (head_has_unknown(command->object_create->objects[i]))
+            if (object_has_unknown(command->object_create->objects[i]))
                 return true;
     return false;
 }
@@ -78,7 +86,7 @@ static const char *version_fault(const Kml__Command *command, uint32_t feature_l
         return "unknown format version";
     if (km_has_unknown(&command->base))
         return "unknown kind of command, or unknown field";
-    if (any_head_has_unknown(command))
+    if (any_object_has_unknown(command))
         return "unknown field in an object";
     if (row_of(command) && km_command_level(command) > feature_level)
         return "command above the cluster's feature level";
@@ -165,6 +173,9 @@ static void keep_result(struct km_state *state, const Kml__Origin *origin, const
     kml__result__pack(result, packed);
     km_client_keep(state, client, origin->number, origin->hash.data, packed, len);
     free(packed);
+
+    if (state->feature_level >= KM_LEVEL_QUOTAS)
+        km_client_trim(state, origin->identity);
 }
 
 /* True if the command is answered without being executed. */
@@ -200,7 +211,11 @@ void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command
     km_client_expire(state);
     if (command->origin && is_answered(state, command->origin, ret))
         return;
+
+    state->command = command;
     row_of(command)->run(state, command, &outcome);
+    state->command = NULL;
+
     *ret = result_new(&outcome);
     /* CKR_FUNCTION_REJECTED: the thing to change was not as the command expected it. Nothing was done, so nothing is
      * kept, and the same change may be proposed again against what is there now. */

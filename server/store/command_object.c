@@ -63,19 +63,12 @@ static bool is_active(const struct km_state *state, const ProtobufCBinaryData *i
     return record && record->object.state == KML__KEY_STATUS__STATE__ACTIVE;
 }
 
-static Kml__KeyStatus status_of(const struct km_object *object)
+/* `record` (taken) in the given state; it is active so far. */
+static struct km_record *in_state(struct km_record *record, Kml__KeyStatus status)
 {
-    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
-    status.state = object->state;
-    status.may_process = object->may_process;
-    status.since_ms = object->state_ms;
-    return status;
-}
+    if (status.state == KML__KEY_STATUS__STATE__ACTIVE)
+        return record;
 
-/* `record` (taken) in another state. */
-static struct km_record *in_state_of(struct km_record *record, const struct km_object *other)
-{
-    const Kml__KeyStatus status = status_of(other);
     struct km_record *stated = km_record_with(record, &status);
     km_object_unref(&record->object);
     return stated;
@@ -92,16 +85,15 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
                          "the key was suspended, revoked or destroyed while it was being copied");
     for (size_t i = 0; i < body->n_objects && is_valid; i++)
         is_valid = create_prepare(state, body->objects[i], &creation, ret);
-    if (!is_valid) {
+    if (!is_valid || !km_quota_allows_objects(state, creation.records, creation.n, NULL, ret)) {
         for (size_t i = 0; i < creation.n; i++)
             km_object_unref(&creation.records[i]->object);
         return false;
     }
     for (size_t i = 0; i < creation.n; i++) {
-        const struct km_object *kin = km_kin_worst(creation.tokens[i], creation.records[i]->object.material);
-        if (kin && kin->state != KML__KEY_STATUS__STATE__ACTIVE &&
-            state->feature_level >= 3) /* unwrapping a revoked key does not bring it back */
-            creation.records[i] = in_state_of(creation.records[i], kin);
+        Kml__KeyStatus status = km_material_status(creation.tokens[i], creation.records[i]->object.material);
+        if (state->feature_level >= 3) /* unwrapping a revoked key does not bring it back */
+            creation.records[i] = in_state(creation.records[i], status);
         km_record_add(state, creation.tokens[i], creation.records[i]);
         object_changed(state, creation.tokens[i], creation.records[i]->object.id, ret);
     }
@@ -122,6 +114,32 @@ static bool replace_check(const struct km_object *old, const struct km_object *o
     return true;
 }
 
+/* A client that enlarges an object is charged for all of it from then on; otherwise it could use up
+ * the quota of the object's creator. Other changes pass even if a quota is full. May replace `*record`. */
+static bool charge_replacement(struct km_state *state, const struct km_record *old, struct km_record **record,
+                               struct km_outcome *ret)
+{
+    if (state->feature_level < KM_LEVEL_QUOTAS)
+        return true;
+
+    const Kml__Origin *origin = state->command->origin;
+    struct km_charge before = km_record_charge(old);
+    struct km_charge after = km_record_charge(*record);
+    bool is_enlarged = origin && after.bytes > before.bytes;
+
+    ProtobufCBinaryData identity = before.identity;
+    if (is_enlarged)
+        identity = (ProtobufCBinaryData){strlen(origin->identity), (uint8_t *)origin->identity};
+
+    if (km_bytes_cmp(identity, after.identity) != 0) {
+        struct km_record *charged = km_record_charged_to(*record, identity);
+        km_object_unref(&(*record)->object);
+        *record = charged;
+    }
+
+    return !is_enlarged || km_quota_allows_objects(state, record, 1, old, ret);
+}
+
 bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *body, struct km_outcome *ret)
 {
     struct km_record *record = NULL;
@@ -139,12 +157,11 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
         km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
     else if (replace_check(&old->object, &record->object, body->expect_version, ret))
         token = expect_home(state, record, instance, ret);
-    if (!token) {
+    if (!token || !charge_replacement(state, old, &record, ret)) {
         km_object_unref(&record->object);
         return false;
     }
-    if (old->object.state != KML__KEY_STATUS__STATE__ACTIVE) /* new attributes do not bring a key back */
-        record = in_state_of(record, &old->object);
+    record = in_state(record, km_object_status(&old->object)); /* new attributes do not bring a key back */
     km_record_drop(state, token, old);
     km_record_add(state, token, record);
     object_changed(state, token, record->object.id, ret);
@@ -155,6 +172,24 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
 static bool may_become(Kml__KeyStatus__State now, Kml__KeyStatus__State next)
 {
     return now <= KML__KEY_STATUS__STATE__SUSPENDED || next >= now;
+}
+
+/* A key's new state supersedes the tombstone of its material. This is how a key that was destroyed
+ * while suspended is resumed. */
+static void supersede_tombstone(struct km_state *state, struct km_token_state *token, const struct km_object *key)
+{
+    struct km_tombstone *tombstone = km_tombstone_find(token, key->material);
+
+    if (tombstone && may_become(tombstone->status.state, key->state))
+        km_tombstone_drop(state, token, tombstone);
+}
+
+static void leave_tombstone(struct km_state *state, struct km_token_state *token, const struct km_object *key)
+{
+    Kml__KeyStatus status = km_material_status(token, key->material);
+
+    if (state->feature_level >= KM_LEVEL_QUOTAS && status.state != KML__KEY_STATUS__STATE__ACTIVE)
+        km_tombstone_put(state, token, key->material, &status);
 }
 
 bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struct km_outcome *ret)
@@ -182,6 +217,7 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         bool is_same = status.state == records[i]->object.state;
         status.since_ms = is_same ? records[i]->object.state_ms : state->time_ms;
         struct km_record *record = km_record_with(records[i], &status);
+        supersede_tombstone(state, token, &record->object);
         km_record_drop(state, token, records[i]);
         km_record_add(state, token, record);
         object_changed(state, token, record->object.id, ret);
@@ -195,6 +231,7 @@ bool km_apply_object_destroy(struct km_state *state, const Kml__ObjectDestroy *b
     struct km_record *record = km_record_find(state, body->id.data, body->id.len);
     if (!token || !record || memcmp(record->object.token, token->token.id, KM_ID_LEN) != 0)
         return km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
+    leave_tombstone(state, token, &record->object);
     km_record_drop(state, token, record);
     object_changed(state, token, body->id.data, ret);
     return true;

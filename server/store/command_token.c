@@ -38,6 +38,29 @@ static void set_text(char *to, size_t size, const char *from)
     memcpy(to, from, len);
 }
 
+/* Without its padding, so that the settings for a label apply to every token that appears to have it. */
+static void set_label(const struct km_state *state, struct km_token *token, const char *label)
+{
+    set_text(token->label, sizeof(token->label), label);
+    if (state->feature_level >= KM_LEVEL_QUOTAS)
+        token->label[km_token_label_len(label)] = '\0';
+}
+
+/* True if no token other than `self` (may be NULL) has the label; else false with the refusal. */
+static bool is_label_free(const struct km_state *state, const char *label, const struct km_token_state *self,
+                          struct km_outcome *ret)
+{
+    const struct km_token_state *token = NULL;
+
+    if (state->feature_level < KM_LEVEL_QUOTAS)
+        return true;
+
+    while ((token = km_token_next(state, token)))
+        if (token != self && km_token_label_equal(token->token.label, label))
+            return km_refuse(ret, CKR_ARGUMENTS_BAD, "another token has this label; choose a different one");
+    return true;
+}
+
 static bool token_create(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
 {
     if (body->slot != state->next_slot)
@@ -48,6 +71,8 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "serial number empty or too long");
     if (state->n_tokens >= KM_TOKENS_MAX)
         return km_refuse(ret, CKR_DEVICE_MEMORY, "too many tokens");
+    if (!is_label_free(state, body->label, NULL, ret) || !km_quota_allows_token(state, body->owner, ret))
+        return false;
     struct km_token_state *token = km_need(sizeof(*token));
     memcpy(token->token.id, body->id.data, KM_ID_LEN);
     token->token.slot = state->next_slot++;
@@ -55,7 +80,7 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
     token->token.version = 1;
     token->token.so_generation = 1;
     memcpy(token->token.so_verifier, body->so->verifier.data, KM_VERIFIER_LEN);
-    set_text(token->token.label, sizeof(token->token.label), body->label);
+    set_label(state, &token->token, body->label);
     set_text(token->token.serial, sizeof(token->token.serial), body->serial);
     set_text(token->token.owner, sizeof(token->token.owner), body->owner);
     km_token_add(state, token);
@@ -73,6 +98,8 @@ static bool token_init_again(struct km_state *state, const Kml__TokenInit *body,
         return km_refuse(ret, CKR_SLOT_ID_INVALID, "token is in another slot");
     if (body->so->generation != 0 && body->so->generation != token->token.so_generation + 1)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "SO PIN was changed meanwhile");
+    if (!is_label_free(state, body->label, token, ret))
+        return false;
     km_token_hash_out(state, token);
     km_token_clear(state, token);
     token->token.instance++;
@@ -82,7 +109,7 @@ static bool token_init_again(struct km_state *state, const Kml__TokenInit *body,
     token->token.has_user_pin = false;
     memset(token->token.user_verifier, 0, sizeof(token->token.user_verifier));
     memcpy(token->token.so_verifier, body->so->verifier.data, KM_VERIFIER_LEN);
-    set_text(token->token.label, sizeof(token->token.label), body->label);
+    set_label(state, &token->token, body->label);
     set_text(token->token.owner, sizeof(token->token.owner), body->owner);
     km_token_hash_in(state, token);
     km_outcome_add_id(ret, token->token.id);

@@ -20,11 +20,13 @@
 
 #define KM_LOG_VERSION 1
 #define KM_SNAPSHOT_VERSION 1
-#define KM_FEATURE_LEVEL 3 /* highest that this program knows */
+#define KM_FEATURE_LEVEL 4 /* highest that this program knows */
+#define KM_LEVEL_QUOTAS 4  /* the level that brings quotas, unique token labels and tombstones */
 #define KM_ID_LEN 16
-#define KM_CLIENT_WINDOW 64          /* results kept per registered client */
-#define KM_CLIENTS_MAX 65536         /* registered clients in all */
-#define KM_CLIENTS_PER_IDENTITY 8192 /* the longest idle one of the identity makes room */
+#define KM_CLIENT_WINDOW 64                              /* results kept per registered client */
+#define KM_CLIENTS_MAX 65536                             /* registered clients in all */
+#define KM_CLIENTS_PER_IDENTITY 8192                     /* the longest idle one of the identity makes room */
+#define KM_RESULT_BYTES_PER_IDENTITY (16u * 1024 * 1024) /* of kept results; likewise */
 #define KM_CLIENT_TTL_MS (60u * 60 * 1000)
 #define KM_PIN_TRIES 10 /* failed attempts of one identity at one PIN before it is locked out */
 #define KM_KEEP_VOTERS_MAX 9
@@ -72,6 +74,11 @@ struct km_token {
     uint64_t grace_ms, wait_ms; /* use goes on for so long without a quorum; revocations wait for so long */
     uint64_t begun_ms;          /* logins from before are another history's; set by km_store_token */
 };
+
+/* The length of a token label without trailing blanks, which are padding (PKCS#11 v3.2 3.2). */
+size_t km_token_label_len(const char *label);
+/* True if two token labels differ at most in trailing blanks. */
+bool km_token_label_equal(const char *a, const char *b);
 
 struct km_store;
 
@@ -182,7 +189,7 @@ size_t km_store_find(struct km_store *store, const uint8_t token[KM_ID_LEN], Kml
  * Returns how many there are; references to at most `max` of them go to `ret`. */
 size_t km_store_kin(struct km_store *store, const struct km_object *of, const Kml__KeyStatus *but,
                     const struct km_object **ret, size_t max);
-/* False if the token has a key of this material that is suspended or revoked. */
+/* False if a key of this material is suspended or revoked on the token, or was when it was destroyed. */
 bool km_store_is_in_use(struct km_store *store, const uint8_t token[KM_ID_LEN], struct km_material material);
 
 /* The first result of the change `session`/`number` if it was applied: KM_OK and the result (caller frees),

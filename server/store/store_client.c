@@ -13,6 +13,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#define RESULT_OVERHEAD 64 /* bytes charged for the number, hash and framing of a kept result */
+
 static int cmp_u64(uint64_t a, uint64_t b)
 {
     return (a > b) - (a < b);
@@ -150,22 +152,44 @@ static struct km_client *longest_idle_of(const struct km_holder *holder)
     return KM_TREE_OF(km_tree_first(holder->idle), struct km_client, by_holder_idle);
 }
 
-/* An identity over its own limit, or one that finds the table full, gives up its own longest idle client; only one that
- * has none takes another's place. */
+static void find_largest(void *arg, struct km_tree_node *node)
+{
+    const struct km_holder **largest = arg;
+    const struct km_holder *holder = KM_TREE_OF(node, struct km_holder, node);
+
+    if (!*largest || holder->n > (*largest)->n)
+        *largest = holder;
+}
+
+/* The client that makes room in a full table for a new one of `holder` (NULL: its first). The identity
+ * with the most clients loses one, so identities with few, such as operators, keep theirs. */
+static struct km_client *choose_eviction(const struct km_state *state, const struct km_holder *holder)
+{
+    if (state->feature_level >= KM_LEVEL_QUOTAS)
+        km_tree_each(state->holders, find_largest, &holder);
+    return holder ? longest_idle_of(holder) : longest_idle(state->idle);
+}
+
 struct km_client *km_client_add(struct km_state *state, uint64_t session, const char *identity)
 {
     const struct km_holder *holder = holder_find(state, identity);
-    if (holder && (holder->n >= KM_CLIENTS_PER_IDENTITY || state->n_clients >= KM_CLIENTS_MAX))
+    if (holder && holder->n >= KM_CLIENTS_PER_IDENTITY)
         km_client_drop(state, longest_idle_of(holder));
     else if (state->n_clients >= KM_CLIENTS_MAX)
-        km_client_drop(state, longest_idle(state->idle));
+        km_client_drop(state, choose_eviction(state, holder));
     return client_insert(state, session, identity, state->time_ms, 0 /* floor */);
+}
+
+static void result_free(struct km_client *client, struct km_client_result *result)
+{
+    client->holder->result_bytes -= result->len + RESULT_OVERHEAD;
+    free(result);
 }
 
 static void client_free(struct km_client *client)
 {
     for (size_t i = 0; i < client->n; i++)
-        free(client->results[i]);
+        result_free(client, client->results[i]);
     free(client->results);
     free(client);
 }
@@ -182,6 +206,14 @@ void km_client_drop(struct km_state *state, struct km_client *client)
         return;
     km_tree_remove(&state->holders, &holder->node, cmp_holder);
     holder_free(holder);
+}
+
+void km_client_trim(struct km_state *state, const char *identity)
+{
+    const struct km_holder *holder;
+
+    while ((holder = holder_find(state, identity)) && holder->result_bytes > KM_RESULT_BYTES_PER_IDENTITY)
+        km_client_drop(state, longest_idle_of(holder));
 }
 
 void km_client_expire(struct km_state *state)
@@ -226,7 +258,7 @@ static void drop_results(struct km_state *state, struct km_client *client, size_
 {
     for (size_t i = 0; i < n; i++) {
         digest_sub(state, client, result_sum(state, client, client->results[i]));
-        free(client->results[i]);
+        result_free(client, client->results[i]);
     }
     client->n -= n;
     memmove(client->results, client->results + n, client->n * sizeof(client->results[0]));
@@ -312,6 +344,7 @@ void km_client_keep(struct km_state *state, struct km_client *client, uint64_t n
         set_floor(state, client, oldest);
     }
     *result_room(client, number) = result;
+    client->holder->result_bytes += len + RESULT_OVERHEAD;
     digest_add(state, client, result_sum(state, client, result));
 }
 

@@ -54,18 +54,31 @@ static const struct km_record *next_kin(const struct km_token_state *token, stru
     return is_kin ? record : NULL;
 }
 
-const struct km_object *km_kin_worst(const struct km_token_state *token, struct km_material material)
+static bool is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b)
 {
-    const struct km_record *record = next_kin(token, material, NULL);
-    return record ? &record->object : NULL;
+    if (a->state != b->state)
+        return a->state > b->state;
+    return !a->may_process && b->may_process;
+}
+
+Kml__KeyStatus km_material_status(const struct km_token_state *token, struct km_material material)
+{
+    const struct km_record *worst = next_kin(token, material, NULL);
+    const struct km_tombstone *tombstone = km_tombstone_find(token, material);
+    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+
+    if (worst)
+        status = km_object_status(&worst->object);
+    if (tombstone && is_stricter(&tombstone->status, &status))
+        status = tombstone->status;
+    return status;
 }
 
 bool km_store_is_in_use(struct km_store *store, const uint8_t token_id[KM_ID_LEN], struct km_material material)
 {
     pthread_rwlock_rdlock(&store->lock);
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
-    const struct km_object *worst = token ? km_kin_worst(token, material) : NULL;
-    bool is_in_use = !worst || worst->state == KML__KEY_STATUS__STATE__ACTIVE;
+    bool is_in_use = !token || km_material_status(token, material).state == KML__KEY_STATUS__STATE__ACTIVE;
     pthread_rwlock_unlock(&store->lock);
     return is_in_use;
 }

@@ -16,18 +16,21 @@
 #include <string.h>
 
 #define MATERIAL_LEN 16
-#define FIND_STEP 512 /* candidates looked at under one hold of the lock: the loop thread waits that long at most */
+#define NUMBERS_CHARGE 64 /* bytes charged for the numeric fields, key state and framing of an object */
+#define FIND_STEP 512     /* candidates looked at under one hold of the lock: the loop thread waits that long at most */
 
 /* --- bytes of a packed head --- */
 
 enum {
     HEAD_ATTRS = 8,
+    HEAD_OWNER = 9,
     HEAD_MATERIAL = 120,
     ATTR_TYPE = 1,
     ATTR_VALUE = 2,
     OBJECT_HEAD = 1,
     OBJECT_SEAL = 2,
     OBJECT_STATUS = 70,
+    OBJECT_CHARGED_TO = 71,
     TAG_MAX = 2 + 10
 };
 
@@ -90,6 +93,24 @@ struct km_material km_material_of(uint64_t class, const uint8_t *head, size_t he
         if (value == CKA_PUBLIC_KEY_INFO)
             return material_of(&bytes);
     return (struct km_material){NULL, 0};
+}
+
+struct km_charge km_record_charge(const struct km_record *record)
+{
+    const struct km_object *object = &record->object;
+    struct km_charge charge = {record->charged_to, object->seal_len + NUMBERS_CHARGE};
+    struct cursor head = {object->head, object->head + object->head_len};
+    struct cursor bytes;
+    uint64_t number;
+    uint64_t len;
+
+    for (const uint8_t *start = head.at; take_field(&head, &number, &bytes, &len); start = head.at) {
+        if (bytes.at)
+            charge.bytes += (uint64_t)(head.at - start);
+        if (number == HEAD_OWNER && charge.identity.len == 0)
+            charge.identity = (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)bytes.at};
+    }
+    return charge;
 }
 
 static uint64_t hash_value(const uint8_t *data, size_t len)
@@ -175,14 +196,16 @@ static size_t put_field(uint8_t out[TAG_MAX], unsigned field, size_t len)
 
 /* A record with head, seal and status (NULL: active) in the form that a snapshot has. */
 static struct km_record *new_record(const uint8_t *head, size_t head_len, const uint8_t *seal, size_t seal_len,
-                                    const Kml__KeyStatus *status)
+                                    const Kml__KeyStatus *status, ProtobufCBinaryData charged_to)
 {
+    uint8_t charged_tag[TAG_MAX];
     uint8_t before[TAG_MAX], inner[TAG_MAX], between[TAG_MAX], last[TAG_MAX];
     size_t status_len = status ? kml__key_status__get_packed_size(status) : 0;
     size_t head_at = put_field(inner, OBJECT_HEAD, head_len);
     size_t seal_at = seal_len ? put_field(between, OBJECT_SEAL, seal_len) : 0;
     size_t status_at = status ? put_field(last, OBJECT_STATUS, status_len) : 0;
-    size_t len = head_at + head_len + seal_at + seal_len + status_at + status_len;
+    size_t charged_at = charged_to.len ? put_field(charged_tag, OBJECT_CHARGED_TO, charged_to.len) : 0;
+    size_t len = head_at + head_len + seal_at + seal_len + status_at + status_len + charged_at + charged_to.len;
     size_t at = put_field(before, KM_SNAPSHOT_OBJECTS, len);
     struct km_record *record = km_need(sizeof(*record) + at + len);
     record->len = at + len;
@@ -205,17 +228,24 @@ static struct km_record *new_record(const uint8_t *head, size_t head_len, const 
         record->object.may_process = status->may_process;
         record->object.state_ms = status->since_ms;
     }
+    at += status_at + status_len;
+    if (charged_to.len) {
+        memcpy(record->bytes + at, charged_tag, charged_at);
+        record->charged_to.data = memcpy(record->bytes + at + charged_at, charged_to.data, charged_to.len);
+        record->charged_to.len = charged_to.len;
+    }
     atomic_init(&record->refs, 1);
     atomic_init(&record->is_gone, false);
     return record;
 }
 
-struct km_record *km_record_with(const struct km_record *old, const Kml__KeyStatus *status)
+static struct km_record *copy_record(const struct km_record *old, const Kml__KeyStatus *status,
+                                     ProtobufCBinaryData charged_to)
 {
     const struct km_object *from = &old->object;
     bool is_active = status->state == KML__KEY_STATUS__STATE__ACTIVE;
     struct km_record *record =
-        new_record(from->head, from->head_len, from->seal, from->seal_len, is_active ? NULL : status);
+        new_record(from->head, from->head_len, from->seal, from->seal_len, is_active ? NULL : status, charged_to);
     struct km_object *object = &record->object;
     memcpy(object->id, from->id, KM_ID_LEN);
     memcpy(object->token, from->token, KM_ID_LEN);
@@ -231,8 +261,29 @@ struct km_record *km_record_with(const struct km_record *old, const Kml__KeyStat
     return record;
 }
 
-/* A state that a key can have been brought into. */
-static bool is_status_good(const Kml__KeyStatus *status)
+struct km_record *km_record_with(const struct km_record *record, const Kml__KeyStatus *status)
+{
+    return copy_record(record, status, record->charged_to);
+}
+
+Kml__KeyStatus km_object_status(const struct km_object *object)
+{
+    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+
+    status.state = object->state;
+    status.may_process = object->may_process;
+    status.since_ms = object->state_ms;
+    return status;
+}
+
+struct km_record *km_record_charged_to(const struct km_record *record, ProtobufCBinaryData identity)
+{
+    const Kml__KeyStatus status = km_object_status(&record->object);
+
+    return copy_record(record, &status, identity);
+}
+
+bool km_status_is_valid(const Kml__KeyStatus *status)
 {
     return !status ||
            (status->state > KML__KEY_STATUS__STATE__ACTIVE && status->state <= KML__KEY_STATUS__STATE__COMPROMISED);
@@ -253,10 +304,10 @@ enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint6
         err = KM_ERR_VERSION;
         goto out;
     }
-    *ret_reason = is_status_good(from->status) ? head_fault(head, packed) : "object in a state that there is not";
+    *ret_reason = km_status_is_valid(from->status) ? head_fault(head, packed) : "object in a state that there is not";
     if (*ret_reason)
         goto out;
-    record = new_record(packed->data, packed->len, seal->data, seal->len, from->status);
+    record = new_record(packed->data, packed->len, seal->data, seal->len, from->status, from->charged_to);
     memcpy(record->object.id, head->id.data, KM_ID_LEN);
     memcpy(record->object.token, head->token.data, KM_ID_LEN);
     record->object.version = head->version;
@@ -380,6 +431,8 @@ static struct km_sum record_sum(struct km_state *state, const struct km_record *
         km_hash_u64(state, record->object.may_process);
         km_hash_u64(state, record->object.state_ms);
     }
+    if (record->charged_to.len > 0)
+        km_hash_bytes(state, record->charged_to.data, record->charged_to.len);
     return km_hash_end(state);
 }
 
@@ -397,6 +450,7 @@ void km_record_add(struct km_state *state, struct km_token_state *token, struct 
     if (record->has_label)
         km_tree_insert(&token->by_label, &record->by_label, cmp_label);
     km_kin_add(token, record);
+    km_usage_add(state, record);
     state->n_objects++;
     token->token.objects++;
 }
@@ -417,6 +471,7 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
     if (record->has_label)
         km_tree_remove(&token->by_label, &record->by_label, cmp_label);
     km_kin_drop(token, record);
+    km_usage_remove(state, record);
     state->n_objects--;
     token->token.objects--;
     km_record_leave(state, record);

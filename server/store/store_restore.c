@@ -63,6 +63,19 @@ static bool take_attempts(struct km_state *state, struct km_token_state *token, 
     return true;
 }
 
+static bool take_tombstone(struct km_state *state, struct km_token_state *token, const Kml__Tombstone *from)
+{
+    const struct km_material material = {from->material.data, from->material.len};
+
+    if (material.len == 0 || km_tombstone_find(token, material))
+        return false;
+    if (!from->status || !km_status_is_valid(from->status))
+        return false;
+
+    km_tombstone_put(state, token, material, from->status);
+    return true;
+}
+
 static bool fill_token(struct km_token *token, const Kml__Token *from)
 {
     if (from->id.len != KM_ID_LEN || !from->so || from->so->verifier.len != KM_VERIFIER_LEN || !from->user)
@@ -109,6 +122,9 @@ static enum km_err take_token(struct reader *r, const uint8_t *data, size_t len)
     km_token_add(r->state, token);
     for (size_t i = 0; i < from->n_attempts; i++)
         if (!take_attempts(r->state, token, from->attempts[i]))
+            goto out;
+    for (size_t i = 0; i < from->n_tombstones; i++)
+        if (!take_tombstone(r->state, token, from->tombstones[i]))
             goto out;
     err = KM_OK;
 out:

@@ -109,6 +109,13 @@ static void list_attempts(void *arg, struct km_tree_node *node)
     list->pointers[list->n++] = message;
 }
 
+static void list_tombstone(void *arg, struct km_tree_node *node)
+{
+    Kml__Token *message = arg;
+
+    message->tombstones[message->n_tombstones++] = &KM_TREE_OF(node, struct km_tombstone, node)->message;
+}
+
 static void put_token(void *arg, struct km_tree_node *node)
 {
     struct writer *w = arg;
@@ -121,11 +128,15 @@ static void put_token(void *arg, struct km_tree_node *node)
     km_tree_each(state->attempts, count_node, &n);
     list.messages = calloc(n + 1, sizeof(*list.messages));
     list.pointers = calloc(n + 1, sizeof(*list.pointers));
-    if (!list.messages || !list.pointers) {
+    size_t n_tombstones = 0;
+    km_tree_each(state->tombstones, count_node, &n_tombstones);
+    message.tombstones = calloc(n_tombstones + 1, sizeof(*message.tombstones));
+    if (!list.messages || !list.pointers || !message.tombstones) {
         w->has_failed = true;
         goto out;
     }
     km_tree_each(state->attempts, list_attempts, &list);
+    km_tree_each(state->tombstones, list_tombstone, &message);
     message.id = (ProtobufCBinaryData){KM_ID_LEN, token->id};
     message.slot = token->slot;
     message.label = token->label;
@@ -146,6 +157,7 @@ static void put_token(void *arg, struct km_tree_node *node)
     message.wait_ms = token->wait_ms;
     put_message(w, KM_SNAPSHOT_TOKENS, &message.base);
 out:
+    free(message.tombstones);
     free(list.messages);
     free(list.pointers);
 }

@@ -89,6 +89,7 @@ void km_state_free(struct km_state *state)
     }
     km_tree_drain(&state->tokens, free_token, NULL);
     km_client_free_all(state);
+    km_usage_free_all(state);
     free(state->audit_heads);
     EVP_MD_CTX_free(state->hash);
     EVP_MD_free(state->sha256);
@@ -206,6 +207,13 @@ bool km_has_unknown(const ProtobufCMessage *message)
             return true;
     }
     return false;
+}
+
+int km_bytes_cmp(ProtobufCBinaryData a, ProtobufCBinaryData b)
+{
+    if (a.len != b.len)
+        return a.len < b.len ? -1 : 1;
+    return a.len > 0 ? memcmp(a.data, b.data, a.len) : 0;
 }
 
 bool km_text_fits(const char *text, size_t len_max)

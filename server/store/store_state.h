@@ -40,7 +40,8 @@ struct km_record {
     struct km_tree_node by_class;  /* km_token_state.classes[] */
     struct km_tree_node by_cka_id; /* km_token_state.by_cka_id */
     struct km_tree_node by_label;
-    struct km_tree_node by_kin; /* km_token_state.by_kin */
+    struct km_tree_node by_kin;     /* km_token_state.by_kin */
+    ProtobufCBinaryData charged_to; /* within `bytes`; see kml.Object */
     size_t len;
     uint8_t bytes[]; /* a field `objects` of kml.Snapshot */
 };
@@ -60,14 +61,23 @@ struct km_attempts {
                [KM_ATTEMPT_LEN]; /* of the counted ones, newest first; only the newest below feature level 2 */
 };
 
+/* See kml.Tombstone. The pointers in `message` lead to the members after it. */
+struct km_tombstone {
+    struct km_tree_node node;
+    Kml__Tombstone message;
+    Kml__KeyStatus status;
+    uint8_t material[];
+};
+
 struct km_token_state {
     struct km_tree_node by_id, by_slot;
     struct km_token token;
     struct km_tree_node *attempts;
+    struct km_tree_node *tombstones;
     struct km_class *classes;
     size_t n_classes;
     struct km_tree_node *by_cka_id, *by_label, *by_kin;
-    struct km_sum sum; /* of its objects and attempts, so that initialising it again need not hash them */
+    struct km_sum sum; /* of its objects, attempts and tombstones, so that initialising it again need not hash them */
 };
 
 struct km_client_result {
@@ -82,6 +92,7 @@ struct km_holder {
     struct km_tree_node node;
     struct km_tree_node *idle;
     size_t n;
+    size_t result_bytes; /* kept for all its clients */
     char *identity;
 };
 
@@ -111,7 +122,10 @@ struct km_state {
     size_t n_tokens;
     struct km_tree_node *objects;
     size_t n_objects;
-    struct km_tree_node *gone; /* records that somebody wants to hear of (keeps_gone) */
+    struct km_tree_node *usage;  /* by identity; derived from the objects (store_quota.c) */
+    uint64_t object_bytes;       /* of all identities */
+    const Kml__Command *command; /* the one being applied, else NULL */
+    struct km_tree_node *gone;   /* records that somebody wants to hear of (keeps_gone) */
     bool keeps_gone;
     struct km_tree_node *clients, *idle, *holders;
     size_t n_clients;
@@ -122,10 +136,11 @@ struct km_state {
     EVP_MD_CTX *hash;
 };
 
-/* What a handler answered; becomes a kml.Result. `reason` is a literal. */
+/* What a handler answered; becomes a kml.Result. `reason` is a literal or `reason_buffer`. */
 struct km_outcome {
     uint64_t rv;
     const char *reason;
+    char reason_buffer[160];
     uint8_t ids[KM_OBJECTS_PER_COMMAND][KM_ID_LEN];
     size_t n_ids;
     uint64_t session;
@@ -159,12 +174,16 @@ void km_sum_sub(struct km_sum *sum, const struct km_sum *term);
 
 /* True if `message` or a message inside it has fields that this program does not know. */
 bool km_has_unknown(const ProtobufCMessage *message);
+/* Orders byte strings by length, then by content; the result is like that of memcmp. */
+int km_bytes_cmp(ProtobufCBinaryData a, ProtobufCBinaryData b);
 /* True if `text` has 1 to `len_max` bytes. */
 bool km_text_fits(const char *text, size_t len_max);
 
 /* --- store_token.c --- */
 
 struct km_token_state *km_token_find(const struct km_state *state, const uint8_t *id, size_t id_len);
+/* The token after `token` in slot order (NULL: the first), or NULL. */
+const struct km_token_state *km_token_next(const struct km_state *state, const struct km_token_state *token);
 /* Adds a token (taken) whose id and slot are new. */
 void km_token_add(struct km_state *state, struct km_token_state *token);
 /* The token's own record leaves the digest before it is changed and enters it again afterwards. */
@@ -180,7 +199,7 @@ void km_attempts_add(struct km_state *state, struct km_token_state *token, struc
 void km_attempts_drop(struct km_state *state, struct km_token_state *token, struct km_attempts *attempts);
 /* Frees a token that is in no tree, without touching objects that are in the state's. */
 void km_token_free(struct km_token_state *token);
-/* Removes every object and every attempt. */
+/* Removes every object, attempt and tombstone. */
 void km_token_clear(struct km_state *state, struct km_token_state *token);
 
 /* --- store_object.c --- */
@@ -189,8 +208,23 @@ void km_token_clear(struct km_state *state, struct km_token_state *token);
  * KM_ERR_VERSION when the head has unknown fields. The caller frees with km_object_unref(&(*ret)->object). */
 enum km_err km_record_new(const Kml__Object *object, struct km_record **ret, uint64_t *ret_instance,
                           const char **ret_reason) KM_CHECKED;
+/* True for NULL (active) and for the states in which a key is out of use. */
+bool km_status_is_valid(const Kml__KeyStatus *status);
 /* The same object in another state; what is not active has a `since_ms`. */
 struct km_record *km_record_with(const struct km_record *record, const Kml__KeyStatus *status);
+/* A copy of the record that counts against the quota of `identity`. The caller frees it. */
+struct km_record *km_record_charged_to(const struct km_record *record, ProtobufCBinaryData identity);
+/* The key state of an object as a message. */
+Kml__KeyStatus km_object_status(const struct km_object *object);
+
+/* What an object costs, and whom. `identity` is borrowed from the record and has no terminator. */
+struct km_charge {
+    ProtobufCBinaryData identity;
+    uint64_t bytes;
+};
+/* The record's charge. Its version and key state do not affect it, so a full quota never prevents
+ * restricting or revoking a key. */
+struct km_charge km_record_charge(const struct km_record *record);
 struct km_record *km_record_find(const struct km_state *state, const uint8_t *id, size_t id_len);
 /* Adds a record (taken) with a new id, or removes one and gives up the store's reference. */
 void km_record_add(struct km_state *state, struct km_token_state *token, struct km_record *record);
@@ -204,8 +238,35 @@ int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b)
 /* A record enters and leaves its token's kin, if it has any. */
 void km_kin_add(struct km_token_state *token, struct km_record *record);
 void km_kin_drop(struct km_token_state *token, struct km_record *record);
-/* The key of this material that is in the worst state, or NULL: there is none. */
-const struct km_object *km_kin_worst(const struct km_token_state *token, struct km_material material);
+/* The most restrictive state among the token's keys and tombstones of this material; active if there are none. */
+Kml__KeyStatus km_material_status(const struct km_token_state *token, struct km_material material);
+
+/* --- store_tombstone.c --- */
+
+/* The token's tombstone for this material (borrowed), or NULL. */
+struct km_tombstone *km_tombstone_find(const struct km_token_state *token, struct km_material material);
+/* Adds or replaces the tombstone for `material`, which is not empty. Copies its arguments. */
+void km_tombstone_put(struct km_state *state, struct km_token_state *token, struct km_material material,
+                      const Kml__KeyStatus *status);
+/* Removes and frees a tombstone. */
+void km_tombstone_drop(struct km_state *state, struct km_token_state *token, struct km_tombstone *tombstone);
+/* Frees all tombstones of the token. The caller updates the digest. */
+void km_tombstone_free_all(struct km_token_state *token);
+
+/* --- store_quota.c --- */
+
+/* Counts a record that enters the state. */
+void km_usage_add(struct km_state *state, const struct km_record *record);
+/* Reverses km_usage_add. */
+void km_usage_remove(struct km_state *state, const struct km_record *record);
+/* Frees all counters. */
+void km_usage_free_all(struct km_state *state);
+/* True if the current command's quota allows `owner` another token; else false with the refusal. */
+bool km_quota_allows_token(const struct km_state *state, const char *owner, struct km_outcome *ret);
+/* True if the current command's quota allows storing `n` records in place of `old` (may be NULL);
+ * else false with the refusal. The state is the same afterwards. */
+bool km_quota_allows_objects(struct km_state *state, struct km_record *const *records, size_t n,
+                             const struct km_record *old, struct km_outcome *ret);
 
 /* --- store_client.c --- */
 
@@ -225,6 +286,8 @@ void km_client_touch(struct km_state *state, struct km_client *client, uint64_t 
 /* Keeps a packed result; the oldest one makes room. */
 void km_client_keep(struct km_state *state, struct km_client *client, uint64_t number, const uint8_t *hash,
                     const uint8_t *packed, size_t len);
+/* Drops the identity's longest idle clients until its results fit KM_RESULT_BYTES_PER_IDENTITY. */
+void km_client_trim(struct km_state *state, const char *identity);
 /* Drops the clients that have been idle for longer than KM_CLIENT_TTL_MS. */
 void km_client_expire(struct km_state *state);
 /* A client as it stood in a snapshot. False if the state cannot have held it. */

@@ -39,6 +39,33 @@ struct km_token_state *km_token_find(const struct km_state *state, const uint8_t
     return KM_TREE_OF(km_tree_find(state->tokens, &probe.by_id, cmp_id), struct km_token_state, by_id);
 }
 
+const struct km_token_state *km_token_next(const struct km_state *state, const struct km_token_state *token)
+{
+    struct km_tree_node *node;
+
+    if (token)
+        node = km_tree_above(state->slots, &token->by_slot, false /* inclusive */, cmp_slot);
+    else
+        node = km_tree_first(state->slots);
+    return KM_TREE_OF(node, struct km_token_state, by_slot);
+}
+
+size_t km_token_label_len(const char *label)
+{
+    size_t len = strlen(label);
+
+    while (len > 0 && label[len - 1] == ' ')
+        len--;
+    return len;
+}
+
+bool km_token_label_equal(const char *a, const char *b)
+{
+    size_t len = km_token_label_len(a);
+
+    return len == km_token_label_len(b) && memcmp(a, b, len) == 0;
+}
+
 static struct km_sum token_sum(struct km_state *state, const struct km_token *token)
 {
     km_hash_begin(state, 'T');
@@ -145,6 +172,7 @@ void km_token_free(struct km_token_state *token)
     if (!token)
         return;
     km_tree_drain(&token->attempts, free_attempts, NULL);
+    km_tombstone_free_all(token);
     free(token->classes);
     free(token);
 }
@@ -155,6 +183,7 @@ static void forget_record(void *arg, struct km_tree_node *node)
     struct km_record *record = KM_TREE_OF(node, struct km_record, by_class);
     km_tree_remove(&state->objects, &record->by_id, km_record_cmp_id);
     state->n_objects--;
+    km_usage_remove(state, record);
     km_record_leave(state, record);
 }
 
@@ -163,6 +192,7 @@ void km_token_clear(struct km_state *state, struct km_token_state *token)
     km_sum_sub(&state->sum, &token->sum);
     token->sum = (struct km_sum){{0}};
     km_tree_drain(&token->attempts, free_attempts, NULL);
+    km_tombstone_free_all(token);
     token->by_cka_id = NULL;
     token->by_label = NULL;
     token->by_kin = NULL;

@@ -1,0 +1,148 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Quotas on tokens, objects and bytes. The limits come with each command (kml.Quota) and are checked
+ * when it is applied, so they are exact however many requests and servers are involved. Usage is
+ * derived from the objects and is therefore in neither snapshot nor digest.
+ *
+ * Loop thread, under the store's write lock.
+ */
+#include "store_state.h"
+
+#include <assert.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define MIB (1024 * 1024)
+
+/* What one identity stores. Exists while `objects` is not 0. */
+struct usage {
+    struct km_tree_node node;
+    ProtobufCBinaryData identity; /* points to `name` */
+    uint64_t objects;
+    uint64_t bytes;
+    uint8_t name[];
+};
+
+static int cmp_usage(const struct km_tree_node *a, const struct km_tree_node *b)
+{
+    return km_bytes_cmp(KM_TREE_OF(a, struct usage, node)->identity, KM_TREE_OF(b, struct usage, node)->identity);
+}
+
+static struct usage *usage_find(const struct km_state *state, ProtobufCBinaryData identity)
+{
+    const struct usage probe = {.identity = identity};
+
+    return KM_TREE_OF(km_tree_find(state->usage, &probe.node, cmp_usage), struct usage, node);
+}
+
+void km_usage_add(struct km_state *state, const struct km_record *record)
+{
+    struct km_charge charge = km_record_charge(record);
+    struct usage *usage = usage_find(state, charge.identity);
+
+    if (!usage) {
+        usage = km_need(sizeof(*usage) + charge.identity.len);
+        usage->identity = (ProtobufCBinaryData){charge.identity.len, usage->name};
+        if (charge.identity.len > 0)
+            memcpy(usage->name, charge.identity.data, charge.identity.len);
+        km_tree_insert(&state->usage, &usage->node, cmp_usage);
+    }
+
+    usage->objects++;
+    usage->bytes += charge.bytes;
+    state->object_bytes += charge.bytes;
+}
+
+void km_usage_remove(struct km_state *state, const struct km_record *record)
+{
+    struct km_charge charge = km_record_charge(record);
+    struct usage *usage = usage_find(state, charge.identity);
+
+    assert(usage && usage->bytes >= charge.bytes);
+    usage->objects--;
+    usage->bytes -= charge.bytes;
+    state->object_bytes -= charge.bytes;
+
+    if (usage->objects == 0) {
+        km_tree_remove(&state->usage, &usage->node, cmp_usage);
+        free(usage);
+    }
+}
+
+static void free_usage(void *arg, struct km_tree_node *node)
+{
+    (void)arg;
+    free(KM_TREE_OF(node, struct usage, node));
+}
+
+void km_usage_free_all(struct km_state *state)
+{
+    km_tree_drain(&state->usage, free_usage, NULL);
+}
+
+static bool is_within(uint64_t used, uint32_t limit, const char *name, struct km_outcome *ret)
+{
+    if (limit == 0 || used <= limit)
+        return true;
+
+    snprintf(ret->reason_buffer, sizeof(ret->reason_buffer),
+             "quota exceeded: %s = %" PRIu32 "; raise it under [limits] in server.conf", name, limit);
+    return km_refuse(ret, CKR_DEVICE_MEMORY, ret->reason_buffer);
+}
+
+bool km_quota_allows_token(const struct km_state *state, const char *owner, struct km_outcome *ret)
+{
+    const Kml__Quota *quota = state->command->quota;
+    const struct km_token_state *token = NULL;
+    uint64_t owned = 0;
+
+    if (!quota)
+        return true;
+
+    while ((token = km_token_next(state, token)))
+        if (strcmp(token->token.owner, owner) == 0)
+            owned++;
+    return is_within(owned + 1, quota->tokens_per_identity, "tokens_per_identity", ret);
+}
+
+static uint64_t round_up_to_mib(uint64_t bytes)
+{
+    return (bytes + MIB - 1) / MIB;
+}
+
+static bool is_usage_within(const struct km_state *state, ProtobufCBinaryData identity, struct km_outcome *ret)
+{
+    const Kml__Quota *quota = state->command->quota;
+    const struct usage *usage = usage_find(state, identity);
+
+    assert(usage);
+    return is_within(usage->objects, quota->objects_per_identity, "objects_per_identity", ret) &&
+           is_within(round_up_to_mib(usage->bytes), quota->mib_per_identity, "mib_per_identity", ret) &&
+           is_within(round_up_to_mib(state->object_bytes), quota->mib_total, "mib_total", ret);
+}
+
+bool km_quota_allows_objects(struct km_state *state, struct km_record *const *records, size_t n,
+                             const struct km_record *old, struct km_outcome *ret)
+{
+    bool is_allowed = true;
+
+    if (!state->command->quota)
+        return true;
+
+    /* Count as if the change were made, compare, and undo. */
+    for (size_t i = 0; i < n; i++)
+        km_usage_add(state, records[i]);
+    if (old)
+        km_usage_remove(state, old);
+
+    for (size_t i = 0; i < n && is_allowed; i++)
+        is_allowed = is_usage_within(state, km_record_charge(records[i]).identity, ret);
+
+    if (old)
+        km_usage_add(state, old);
+    for (size_t i = 0; i < n; i++)
+        km_usage_remove(state, records[i]);
+    return is_allowed;
+}
