@@ -235,7 +235,9 @@ enum cli_exit cli_recover(const struct cli_command *self, int argc, char **argv)
         options,
         "For the day when most servers are lost for good. It shows what this server has, says what could be lost, and "
         "asks before it\n"
-        "changes anything. Afterwards the server is a cluster of one, to which others are added.",
+        "changes anything. Afterwards the server is a cluster of one, to which others are added.\n"
+        "It also shows each log entry that cannot be applied and asks whether to skip it. Scripts give the answers on\n"
+        "the standard input: \"skip INDEX\" for each such entry, then the cluster's name.",
         "--config /etc/keymoot/server.conf"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     if (code != CLI_GO)

@@ -220,18 +220,71 @@ static uint8_t *read_input(size_t *ret_len)
     return data;
 }
 
-static bool ask_for(const char *cluster)
+/* True if the next line of the standard input is `expected`. */
+static bool read_answer(const char *expected)
 {
     char line[KM_NAME_MAX + 3] = "";
+
+    fflush(stdout);
+    if (!fgets(line, sizeof(line), stdin))
+        return false;
+
+    line[strcspn(line, "\n")] = '\0';
+    return strcmp(line, expected) == 0;
+}
+
+/* A km_rescue_skip_cb. `arg` is the highest index confirmed so far, since the log is read twice. */
+static bool ask_to_skip(void *arg, const struct km_rescue_entry *entry)
+{
+    uint64_t *confirmed = arg;
+    char answer[32];
+
+    if (entry->index <= *confirmed)
+        return true;
+
+    snprintf(answer, sizeof(answer), "skip %llu", (unsigned long long)entry->index);
+    printf("Entry %llu of the log cannot be applied.\n"
+           "  kind:   %s (%zu bytes)\n"
+           "  origin: %s\n"
+           "  cause:  %s\n"
+           "If a newer release wrote it, install that release instead. Skipping discards this change\n"
+           "and keeps the later entries. To skip it, type \"%s\": ",
+           (unsigned long long)entry->index, entry->kind, entry->len, entry->origin, entry->cause, answer);
+    if (!read_answer(answer))
+        return false;
+
+    *confirmed = entry->index;
+    return true;
+}
+
+static bool ask_for(const char *cluster)
+{
     printf("Changes that only the lost servers had are gone for good. They must never be started again with their old "
            "data: switch them off, or wipe "
            "them.\nOther survivors join again with empty folders under new numbers. Of several survivors, take the one "
            "with the highest index.\n"
            "To go on, type the cluster's name (%s): ",
            cluster);
-    fflush(stdout);
-    return fgets(line, sizeof(line), stdin) && strcspn(line, "\n") == strlen(cluster) &&
-           strncmp(line, cluster, strlen(cluster)) == 0;
+    return read_answer(cluster);
+}
+
+/* Errors: as km_rescue_recover; KM_ERR_DENIED if the operator declines. */
+static enum km_err recover(struct daemon *daemon, char *ret_message, size_t message_len)
+{
+    struct km_rescue_report what;
+    uint64_t confirmed = 0;
+
+    enum km_err err = km_rescue_recover(&daemon->conf, &daemon->loop, false /* is_confirmed */, ask_to_skip, &confirmed,
+                                        &what, ret_message, message_len);
+    if (err)
+        return err;
+
+    print_report(&what);
+    if (!ask_for(daemon->conf.cluster))
+        return KM_ERR_DENIED;
+
+    return km_rescue_recover(&daemon->conf, &daemon->loop, true /* is_confirmed */, ask_to_skip, &confirmed, &what,
+                             ret_message, message_len);
 }
 
 static int rescue(struct daemon *daemon, bool is_restore)
@@ -247,18 +300,14 @@ static int rescue(struct daemon *daemon, bool is_restore)
         err = data ? km_rescue_restore(conf, &daemon->loop, data, len, &what, message, sizeof(message)) : KM_ERR_NOMEM;
         free(data);
     } else {
-        err = km_rescue_recover(conf, &daemon->loop, false, &what, message, sizeof(message));
-        if (!err) {
-            print_report(&what);
-            if (!ask_for(conf->cluster)) {
-                puts("\nnothing was changed");
-                return EXIT_FAILURE;
-            }
-            err = km_rescue_recover(conf, &daemon->loop, true, &what, message, sizeof(message));
-        }
+        err = recover(daemon, message, sizeof(message));
     }
     uv_run(&daemon->loop, UV_RUN_DEFAULT);
     uv_loop_close(&daemon->loop);
+    if (err == KM_ERR_DENIED && !is_restore) {
+        puts("\nnothing was changed");
+        return EXIT_FAILURE;
+    }
     if (err) {
         fprintf(stderr, "keymootd: %s\n", message[0] ? message : km_err_text(err));
         return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;

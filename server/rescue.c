@@ -47,7 +47,8 @@ static void close_disk(struct km_disk *disk, uv_loop_t *loop)
 static enum km_err report(struct km_store *store, struct km_rescue_report *ret)
 {
     struct km_token *tokens = NULL;
-    *ret = (struct km_rescue_report){.index = km_store_index(store), .time_ms = km_store_time_ms(store)};
+    ret->index = km_store_index(store);
+    ret->time_ms = km_store_time_ms(store);
     enum km_err err = km_store_tokens(store, &tokens, &ret->tokens);
     for (size_t i = 0; !err && i < ret->tokens; i++)
         ret->objects += tokens[i].objects;
@@ -59,7 +60,7 @@ static enum km_err report(struct km_store *store, struct km_rescue_report *ret)
 static enum km_err note(const struct km_server_conf *conf, const char *operation, const struct km_rescue_report *what,
                         struct message m)
 {
-    char dir[PATH_LEN], reason[160];
+    char dir[PATH_LEN], reason[200];
     struct km_audit *audit = NULL;
     part_of(conf, "audit", dir);
     enum km_err err = km_audit_open(dir, conf->id, KM_AUDIT_EACH, &audit, m.text, m.len);
@@ -67,6 +68,10 @@ static enum km_err note(const struct km_server_conf *conf, const char *operation
         return err;
     snprintf(reason, sizeof(reason), "state of index %llu with %zu tokens and %llu objects",
              (unsigned long long)what->index, what->tokens, (unsigned long long)what->objects);
+    if (what->n_skipped > 0)
+        snprintf(reason + strlen(reason), sizeof(reason) - strlen(reason),
+                 "; skipped entries: %zu, from index %llu to %llu", what->n_skipped,
+                 (unsigned long long)what->first_skipped, (unsigned long long)what->last_skipped);
     err = km_audit_write(audit, &(struct km_audit_event){.utc_ms = km_utc_ms(),
                                                          .who = "operator at the server's machine",
                                                          .operation = operation,
@@ -143,6 +148,7 @@ enum km_err km_rescue_restore(const struct km_server_conf *conf, uv_loop_t *loop
     struct message m = {ret_message, message_len};
     struct km_store *store = km_store_new();
     bool is_member = false;
+    *ret = (struct km_rescue_report){0};
     ret_message[0] = 0;
     for (size_t i = 0; i < conf->n_members; i++)
         is_member |= conf->members[i].id == conf->id;
@@ -170,10 +176,64 @@ out:
     return err;
 }
 
+struct replay {
+    struct km_store *store;
+    km_rescue_skip_cb may_skip;
+    void *arg;
+    struct km_rescue_report *report;
+};
+
+/* Fills in kind and origin as far as the entry can be decoded. Its content is not trusted. */
+static void describe_entry(const struct raft_buffer *buf, struct km_rescue_entry *entry)
+{
+    entry->kind = "unknown";
+    snprintf(entry->origin, sizeof(entry->origin), "not recorded");
+
+    Kml__Command *command = kml__command__unpack(NULL, buf->len, buf->base);
+    if (!command)
+        return;
+
+    const ProtobufCFieldDescriptor *body =
+        protobuf_c_message_descriptor_get_field(&kml__command__descriptor, command->body_case);
+    if (body)
+        entry->kind = body->name;
+
+    if (command->origin)
+        snprintf(entry->origin, sizeof(entry->origin), "%s", command->origin->identity);
+    for (char *c = entry->origin; *c; c++)
+        if (*c < ' ' || *c > '~')
+            *c = '?';
+
+    kml__command__free_unpacked(command, NULL);
+}
+
+static enum km_err replay_entry(const struct replay *replay, uint64_t index, const struct raft_buffer *buf)
+{
+    struct km_rescue_entry entry = {.index = index, .len = buf->len};
+
+    if (km_store_check(replay->store, buf->base, buf->len, &entry.cause) == KM_OK) {
+        Kml__Result *result = NULL;
+        enum km_err err = km_store_apply(replay->store, index, buf->base, buf->len, &result);
+        if (!err)
+            kml__result__free_unpacked(result, NULL);
+        return err;
+    }
+
+    describe_entry(buf, &entry);
+    if (!replay->may_skip(replay->arg, &entry))
+        return KM_ERR_DENIED;
+
+    if (replay->report->n_skipped++ == 0)
+        replay->report->first_skipped = index;
+    replay->report->last_skipped = index;
+    return KM_OK;
+}
+
 /* Everything that the folder has, entries included of which nobody knows whether a majority had them. */
-static enum km_err read_folder(const struct km_server_conf *conf, uv_loop_t *loop, struct km_store *store,
+static enum km_err read_folder(const struct km_server_conf *conf, uv_loop_t *loop, const struct replay *replay,
                                struct message m)
 {
+    struct km_store *store = replay->store;
     struct km_disk_state state = {0};
     struct km_disk *disk = NULL;
     char dir[PATH_LEN];
@@ -186,10 +246,8 @@ static enum km_err read_folder(const struct km_server_conf *conf, uv_loop_t *loo
         err = km_store_restore(store, state.snapshot->bufs[0].base, state.snapshot->bufs[0].len);
     for (size_t i = 0; i < state.n_entries; i++) {
         const struct raft_entry *entry = &state.entries[i];
-        Kml__Result *result = NULL;
-        if (!err && entry->type == RAFT_COMMAND && state.start_index + i > km_store_index(store) &&
-            !(err = km_store_apply(store, state.start_index + i, entry->buf.base, entry->buf.len, &result)))
-            kml__result__free_unpacked(result, NULL);
+        if (!err && entry->type == RAFT_COMMAND && state.start_index + i > km_store_index(store))
+            err = replay_entry(replay, state.start_index + i, &entry->buf);
         raft_free(entry->buf.base);
     }
     raft_free(state.entries);
@@ -206,16 +264,19 @@ static enum km_err read_folder(const struct km_server_conf *conf, uv_loop_t *loo
 }
 
 enum km_err km_rescue_recover(const struct km_server_conf *conf, uv_loop_t *loop, bool is_confirmed,
-                              struct km_rescue_report *ret, char *ret_message, size_t message_len)
+                              km_rescue_skip_cb may_skip, void *arg, struct km_rescue_report *ret, char *ret_message,
+                              size_t message_len)
 {
     struct message m = {ret_message, message_len};
     struct km_store *store = km_store_new();
     struct km_member self = {.id = conf->id};
     char old[PATH_LEN], aside[PATH_LEN];
+    const struct replay replay = {store, may_skip, arg, ret};
+    *ret = (struct km_rescue_report){0};
     ret_message[0] = 0;
     if (!store)
         return KM_ERR_NOMEM;
-    enum km_err err = read_folder(conf, loop, store, m);
+    enum km_err err = read_folder(conf, loop, &replay, m);
     if (!err)
         err = report(store, ret);
     if (err || !is_confirmed)
