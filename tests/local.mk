@@ -115,6 +115,9 @@ tests_fuzz_fuzz_store_SOURCES = tests/fuzz/fuzz_store.c tests/unit/store_fixture
 tests_fuzz_fuzz_store_LDADD = $(store_libs)
 tests_unit_test_store_client_SOURCES = tests/unit/test_store_client.c tests/unit/store_fixture.c
 tests_unit_test_store_client_LDADD = $(store_libs)
+unit_programs += tests/unit/test_store_quota
+tests_unit_test_store_quota_SOURCES = tests/unit/test_store_quota.c tests/unit/store_fixture.c
+tests_unit_test_store_quota_LDADD = $(store_libs)
 tests_unit_test_store_find_SOURCES = tests/unit/test_store_find.c tests/unit/store_fixture.c
 tests_unit_test_store_find_LDADD = $(store_libs)
 tests_unit_test_store_memory_SOURCES = tests/unit/test_store_memory.c tests/unit/store_fixture.c
@@ -198,7 +201,7 @@ tests_unit_test_sp_LDADD = $(net_libs) -lnng
 
 # --- server/service: operations over a real replica in this process; server/govern
 if HAVE_TEST_LIBS
-unit_programs += tests/loop/test_service_token tests/loop/test_service_object tests/loop/test_service_state tests/unit/test_audit tests/unit/test_login \
+unit_programs += tests/loop/test_service_token tests/loop/test_service_object tests/loop/test_service_log tests/loop/test_service_state tests/unit/test_audit tests/unit/test_login \
 	tests/unit/test_access tests/unit/test_server_conf
 endif
 server_kit = tests/loop/server_kit.c tests/loop/server_kit.h tests/unit/unit.h
@@ -208,6 +211,8 @@ tests_loop_test_service_object_SOURCES = tests/loop/test_service_object.c $(serv
 tests_loop_test_service_object_LDADD = $(unit_libs)
 tests_loop_test_service_state_SOURCES = tests/loop/test_service_state.c $(server_kit)
 tests_loop_test_service_state_LDADD = $(unit_libs)
+tests_loop_test_service_log_SOURCES = tests/loop/test_service_log.c $(server_kit)
+tests_loop_test_service_log_LDADD = $(unit_libs)
 tests_unit_test_audit_SOURCES = tests/unit/test_audit.c tests/unit/unit.h
 tests_unit_test_audit_LDADD = $(unit_libs)
 tests_unit_test_login_SOURCES = tests/unit/test_login.c tests/unit/unit.h
@@ -334,6 +339,13 @@ check-upgrade: all
 	$(srcdir)/tests/cluster/build-old $(release_before) $(abs_top_builddir)/release-before/src/tree || test $$? = 77
 	test ! -x release-before/src/tree/build/keymootd || KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/cluster/upgrade $(abs_top_builddir)/release-before/src/tree/build/keymootd
 dist_check_SCRIPTS += tests/cluster/upgrade tests/cluster/build-old
+
+# --- recovery from a log entry that cannot be applied
+check_PROGRAMS += tests/cluster/poison_log
+tests_cluster_poison_log_SOURCES = tests/cluster/poison_log.c
+tests_cluster_poison_log_LDADD = $(unit_libs)
+dist_check_SCRIPTS += tests/cluster/test-bad-entry.sh
+TESTS += tests/cluster/test-bad-entry.sh
 
 # --- keymootd --dev, from outside
 dist_check_SCRIPTS += tests/cluster/test-dev.sh tests/cluster/test-daemon.sh

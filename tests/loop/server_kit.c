@@ -154,11 +154,17 @@ int kit_setup(void **state)
     assert_int_equal(km_audit_open(dir, 1, KM_AUDIT_BATCHED, &kit.audit, message, sizeof(message)), KM_OK);
     kit.access = km_access_new();
     assert_null(km_access_add(kit.access, "app", "create"));
-    assert_null(km_access_add(kit.access, "friend", "token:shared"));
+    assert_null(km_access_add(kit.access, "friend", "token:shared, token:attempts, token:tickets"));
+    assert_null(km_access_add(kit.access, "holder", "create:reserved"));
     assert_int_equal(km_service_new(&conf, kit_store, kit.replica, kit.backend, kit.audit, kit.access, &kit_service),
                      KM_OK);
     assert_int_equal(km_replica_sync(kit.replica, 5000), KM_OK);
     return 0;
+}
+
+struct km_replica *kit_replica(void)
+{
+    return kit.replica;
 }
 
 static int remove_one(const char *path, const struct stat *st, int type, struct FTW *ftw)

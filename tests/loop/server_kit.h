@@ -29,6 +29,8 @@ extern atomic_int kit_forgotten; /* keys that the back end was told to forget */
 extern atomic_bool kit_is_short; /* the back end has no memory for new objects */
 int kit_setup(void **state);
 int kit_teardown(void **state);
+/* The server's replica, borrowed until kit_teardown. */
+struct km_replica *kit_replica(void);
 
 /* Who asks, and what a module would remember. */
 struct asker {

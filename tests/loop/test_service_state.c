@@ -384,6 +384,66 @@ static void many_copies_do_not_save_a_key(void **state)
     ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
 }
 
+static void destroying_a_key_does_not_clear_its_state(void **state)
+{
+    struct kept wrapping;
+    struct kept key;
+    struct kept session;
+    uint8_t wrapped[64];
+    (void)state;
+
+    make_wrapping_key(&wrapping);
+    make_aes(&key, true);
+    size_t len = wrap(&wrapping, &key, wrapped);
+
+    set_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false);
+    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    unwrap(&wrapping, wrapped, len, false /* on_token */, &session);
+    MAY_ENCRYPT(&session, CKR_KEY_FUNCTION_NOT_PERMITTED);
+    unwrap(&wrapping, wrapped, len, true /* on_token */, &key);
+    MAY_ENCRYPT(&key, CKR_KEY_FUNCTION_NOT_PERMITTED);
+
+    set_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false);
+    MAY_ENCRYPT(&key, CKR_OK);
+    MAY_ENCRYPT(&session, CKR_OK);
+
+    set_state(&key, KMW__KEY_STATE__KEY_COMPROMISED, false);
+    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    MAY_ENCRYPT(&session, CKR_KEY_FUNCTION_NOT_PERMITTED);
+    unwrap(&wrapping, wrapped, len, true /* on_token */, &key);
+    MAY_ENCRYPT(&key, CKR_KEY_FUNCTION_NOT_PERMITTED);
+    ASK_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false), true, CKR_ACTION_PROHIBITED);
+}
+
+static void import_fixed_value(CK_KEY_TYPE type, struct kept *ret)
+{
+    Kmw__Template *t = t_new();
+
+    t_ulong(t, CKA_CLASS, CKO_SECRET_KEY);
+    t_ulong(t, CKA_KEY_TYPE, type);
+    t_bool(t, CKA_TOKEN, true);
+    t_bool(t, CKA_SIGN, true);
+    t_bytes(t, CKA_VALUE, "the same value under either type", 32);
+    keep(ret, ask(&app, req_create(t), true), 0);
+}
+
+static void a_revoked_key_does_not_return_under_another_type(void **state)
+{
+    struct kept key;
+    (void)state;
+
+    import_fixed_value(CKK_GENERIC_SECRET, &key);
+    ASK_RV(&app, req_sign(&key.id, CKM_SHA256_HMAC, NULL), false, CKR_OK);
+    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+
+    import_fixed_value(CKK_AES, &key);
+    set_state(&key, KMW__KEY_STATE__KEY_COMPROMISED, false);
+    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+
+    import_fixed_value(CKK_GENERIC_SECRET, &key);
+    ASK_RV(&app, req_sign(&key.id, CKM_SHA256_HMAC, NULL), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -396,6 +456,8 @@ int main(void)
         cmocka_unit_test(every_copy_of_a_secret_key_goes_out_of_use_with_it),
         cmocka_unit_test(a_revoked_key_does_not_come_back_out_of_a_file),
         cmocka_unit_test(many_copies_do_not_save_a_key),
+        cmocka_unit_test(destroying_a_key_does_not_clear_its_state),
+        cmocka_unit_test(a_revoked_key_does_not_return_under_another_type),
     };
     return cmocka_run_group_tests(tests, setup, kit_teardown);
 }

@@ -183,7 +183,7 @@ static uint32_t failed(struct asker *a)
 static void an_attempt_counts_once_and_another_pin_counts_again(void **state)
 {
     (void)state;
-    make_token(&app, "shared");
+    make_token(&app, "attempts");
     memcpy(friend.token, app.token, 16);
     assert_int_equal(login_attempt(&app, CKU_USER, "wrong 1", 1), CKR_PIN_INCORRECT);
     assert_int_equal(rv_of(ask_again(&app)), CKR_PIN_INCORRECT);
@@ -211,9 +211,9 @@ static void tickets_hold_for_one_identity_and_one_token(void **state)
 {
     (void)state;
     uint8_t other[16];
-    make_token(&app, "shared");
+    make_token(&app, "other");
     memcpy(other, app.token, 16);
-    make_token(&app, "shared");
+    make_token(&app, "tickets");
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
     struct asker thief = friend, forger = app, wrong_token = app;
     memcpy(thief.token, app.token, 16);
@@ -243,7 +243,7 @@ static void tickets_hold_for_one_identity_and_one_token(void **state)
 static void who_changes_its_pin_stays_logged_in(void **state)
 {
     (void)state;
-    make_token(&app, "shared");
+    make_token(&app, "new pin");
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
     ASK_RV(&app, req_pin_set(CKU_USER, "wrong", "next pin", 1), true, CKR_PIN_INCORRECT);
     assert_int_equal(failed(&app), 1);
@@ -267,7 +267,7 @@ static void a_late_duplicate_is_not_tried_at_the_next_pin(void **state)
 {
     (void)state;
     struct km_token token;
-    make_token(&app, "shared");
+    make_token(&app, "late");
     assert_true(km_store_token(kit_store, app.token, &token));
     app.user_pin = token.user_generation;
     assert_int_equal(login_attempt(&app, CKU_USER, USER_PIN, 1), CKR_OK);
@@ -284,6 +284,23 @@ static void a_late_duplicate_is_not_tried_at_the_next_pin(void **state)
     app.user_pin = 0;
 }
 
+static void a_label_cannot_be_taken_over(void **state)
+{
+    struct asker holder;
+    (void)state;
+
+    asker_init(&holder, "client/holder");
+    make_token(&app, "taken");
+    uint64_t own_slot = slot_of(app.token);
+    uint64_t free_slot = km_store_free_slot(kit_store);
+
+    ASK_RV(&app, req_token_init(free_slot, SO_PIN, "taken "), true, CKR_ARGUMENTS_BAD);
+    ASK_RV(&app, req_token_init(free_slot, SO_PIN, "reserved "), true, CKR_ARGUMENTS_BAD);
+    ASK_RV(&app, req_token_init(own_slot, SO_PIN, "reserved"), true, CKR_ARGUMENTS_BAD);
+    ASK_RV(&holder, req_token_init(free_slot, SO_PIN, "unreserved"), true, CKR_ARGUMENTS_BAD);
+    ASK_RV(&holder, req_token_init(free_slot, SO_PIN, "reserved"), true, CKR_OK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -298,6 +315,7 @@ int main(void)
         cmocka_unit_test(tickets_hold_for_one_identity_and_one_token),
         cmocka_unit_test(who_changes_its_pin_stays_logged_in),
         cmocka_unit_test(a_late_duplicate_is_not_tried_at_the_next_pin),
+        cmocka_unit_test(a_label_cannot_be_taken_over),
     };
     return cmocka_run_group_tests(tests, setup, kit_teardown);
 }

@@ -4,6 +4,7 @@
  */
 #include "store_fixture.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -67,11 +68,15 @@ static enum km_err apply_packed(struct fixture *f, Kml__Command *command, Kml__R
         command->version = KM_LOG_VERSION;
     if (!command->time_ms)
         command->time_ms = f->time_ms;
+    command->quota = f->quota;
     size_t len = kml__command__get_packed_size(command);
     uint8_t *packed = malloc(len + 1);
     assert_non_null(packed);
     kml__command__pack(command, packed);
+    const char *cause = NULL;
+    enum km_err predicted = km_store_check(f->store, packed, len, &cause);
     enum km_err err = km_store_apply(f->store, ++f->index, packed, len, ret);
+    assert_int_equal(err, predicted);
     free(packed);
     return err;
 }
@@ -112,6 +117,26 @@ uint64_t rv_of(Kml__Result *result)
     return rv;
 }
 
+void raise_feature_level(struct fixture *f, uint32_t level)
+{
+    Kml__Command command = KML__COMMAND__INIT;
+    Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
+    command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
+    command.feature_level = &body;
+    body.level = level;
+    assert_int_equal(rv_of(apply(f, &command, (struct asker){0})), CKR_OK);
+}
+
+void reload_from_snapshot(struct fixture *f)
+{
+    uint8_t *data = NULL;
+    size_t len = 0;
+
+    assert_int_equal(km_store_snapshot(f->store, &data, &len), KM_OK);
+    assert_int_equal(km_store_restore(f->store, data, len), KM_OK);
+    free(data);
+}
+
 uint64_t client_register(struct fixture *f, const char *identity)
 {
     Kml__ClientRegister body = KML__CLIENT_REGISTER__INIT;
@@ -134,9 +159,11 @@ Kml__Result *token_init(struct fixture *f, uint64_t id, uint64_t slot, uint64_t 
     so.verifier = hash_data(0x50);
     body.id = id_data(id);
     body.slot = slot;
-    body.label = (char[]){"label"};
+    char label[33];
+    snprintf(label, sizeof(label), "label %llu", (unsigned long long)id);
+    body.label = f->label ? (char *)(size_t)f->label : label;
     body.serial = (char[]){"serial"};
-    body.owner = (char[]){ALICE};
+    body.owner = (char *)(size_t)(asker.identity ? asker.identity : ALICE);
     body.so = &so;
     body.expect_instance = expect_instance;
     command.body_case = KML__COMMAND__BODY_TOKEN_INIT;
@@ -213,7 +240,7 @@ ProtobufCBinaryData head_of(const struct thing *thing)
     head.class_ = thing->class;
     head.key_type = thing->key_type;
     head.is_private = thing->is_private;
-    head.owner = (char[]){ALICE};
+    head.owner = (char *)(size_t)(thing->owner ? thing->owner : ALICE);
     head.backend = (char[]){"builtin"};
     if (thing->material)
         head.material = (ProtobufCBinaryData){16, (uint8_t *)(size_t)thing->material};
@@ -264,7 +291,7 @@ Kml__Result *object_create(struct fixture *f, const struct thing *things, size_t
     return result;
 }
 
-Kml__Result *object_replace(struct fixture *f, const struct thing *thing, uint64_t expect_version)
+static Kml__Result *replace(struct fixture *f, const struct thing *thing, uint64_t expect_version, struct asker asker)
 {
     Kml__ObjectReplace body = KML__OBJECT_REPLACE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
@@ -274,9 +301,19 @@ Kml__Result *object_replace(struct fixture *f, const struct thing *thing, uint64
     body.expect_version = expect_version;
     command.body_case = KML__COMMAND__BODY_OBJECT_REPLACE;
     command.object_replace = &body;
-    Kml__Result *result = apply(f, &command, (struct asker){0});
+    Kml__Result *result = apply(f, &command, asker);
     free(object.head.data);
     return result;
+}
+
+Kml__Result *object_replace(struct fixture *f, const struct thing *thing, uint64_t expect_version)
+{
+    return replace(f, thing, expect_version, (struct asker){0});
+}
+
+Kml__Result *object_replace_as(struct fixture *f, const struct thing *thing, struct asker asker)
+{
+    return replace(f, thing, thing->version - 1, asker);
 }
 
 Kml__Result *object_destroy(struct fixture *f, uint64_t token, uint64_t id)

@@ -15,6 +15,8 @@
 struct fixture {
     struct km_store *store;
     uint64_t index, time_ms;
+    Kml__Quota *quota; /* put into every command; may be NULL */
+    const char *label; /* for token_init; NULL: one made from the id */
 };
 
 /* Who asks: all zero for nobody. `hash` is what the SHA-256 is filled with. */
@@ -42,6 +44,11 @@ enum km_err apply_error(struct fixture *f, Kml__Command *command);
 /* Frees the result and returns its CK_RV. */
 uint64_t rv_of(Kml__Result *result);
 
+/* Applies a FeatureLevel command, which must succeed. */
+void raise_feature_level(struct fixture *f, uint32_t level);
+/* Restores the store from its own snapshot, which must succeed. */
+void reload_from_snapshot(struct fixture *f);
+
 uint64_t client_register(struct fixture *f, const char *identity);
 Kml__Result *token_init(struct fixture *f, uint64_t id, uint64_t slot, uint64_t expect_instance, struct asker asker);
 Kml__Result *pin_change(struct fixture *f, uint64_t token, uint64_t user_type, uint64_t instance, uint64_t generation);
@@ -57,11 +64,14 @@ struct thing {
     const char *cka_id, *label; /* NULL: without */
     const char *seal;           /* NULL: none */
     const char *material;       /* 16 bytes; NULL: none */
+    const char *owner;          /* NULL: ALICE */
 };
 /* Packs the head; freed with free. */
 ProtobufCBinaryData head_of(const struct thing *thing);
 Kml__Result *object_create(struct fixture *f, const struct thing *things, size_t n, struct asker asker);
 Kml__Result *object_replace(struct fixture *f, const struct thing *thing, uint64_t expect_version);
+/* Replaces the version before that of `thing` on behalf of a client. */
+Kml__Result *object_replace_as(struct fixture *f, const struct thing *thing, struct asker asker);
 Kml__Result *object_destroy(struct fixture *f, uint64_t token, uint64_t id);
 
 /* The digest of the store; static storage. */

@@ -52,7 +52,7 @@ static void a_new_token_takes_the_free_slot(void **state)
     assert_int_equal(token.so_generation, 1);
     assert_int_equal(token.user_generation, 0);
     assert_false(token.has_user_pin);
-    assert_string_equal(token.label, "label");
+    assert_string_equal(token.label, "label 1");
     assert_string_equal(token.serial, "serial");
     assert_string_equal(token.owner, ALICE);
     assert_memory_equal(token.so_verifier, hash_data(0x50).data, 32);
@@ -214,16 +214,6 @@ static void failed_attempts_count_once_each_and_lock(void **state)
     assert_int_equal(rv_of(pin_attempt(f, 1, BOB, 100, false, 2)), CKR_PIN_INCORRECT);
 }
 
-static void raise_feature_level(struct fixture *f, uint32_t level)
-{
-    Kml__Command command = KML__COMMAND__INIT;
-    Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
-    command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
-    command.feature_level = &body;
-    body.level = level;
-    assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_OK);
-}
-
 static void a_failed_attempt_counts_once_when_others_came_before_its_retry(void **state)
 {
     struct fixture *f = *state;
@@ -333,6 +323,66 @@ static void a_key_that_comes_again_is_in_the_state_of_its_kin_from_level_3_on(vo
     key.material = "another material";
     assert_int_equal(rv_of(object_create(f, &key, 1, nobody)), CKR_OK);
     assert_int_equal(state_of(f, other), KML__KEY_STATUS__STATE__ACTIVE);
+}
+
+static void a_destroyed_key_keeps_its_state_across_snapshots(void **state)
+{
+    struct fixture *f = *state;
+    struct thing key = {
+        .id = 100, .token = 1, .instance = 1, .version = 1, .class = CKO_SECRET_KEY, .material = "0123456789abcdef"};
+    const struct km_material material = {(const uint8_t *)key.material, 16};
+
+    raise_feature_level(f, KM_LEVEL_QUOTAS);
+    rv_of(token_init(f, 1, 1, 0, nobody));
+    rv_of(object_create(f, &key, 1, nobody));
+    suspend(f, 1, key.id);
+    assert_int_equal(rv_of(object_destroy(f, 1, key.id)), CKR_OK);
+
+    reload_from_snapshot(f);
+    assert_false(km_store_is_in_use(f->store, id_of(1), material));
+    key.id++;
+    rv_of(object_create(f, &key, 1, nobody));
+    assert_int_equal(state_of(f, key.id), KML__KEY_STATUS__STATE__SUSPENDED);
+
+    assert_int_equal(rv_of(token_init(f, 1, 1, 1, nobody)), CKR_OK);
+    reload_from_snapshot(f);
+    assert_true(km_store_is_in_use(f->store, id_of(1), material));
+}
+
+static void token_labels_are_unique(void **state)
+{
+    struct fixture *f = *state;
+
+    raise_feature_level(f, KM_LEVEL_QUOTAS);
+    assert_int_equal(rv_of(token_init(f, 1, 1, 0, nobody)), CKR_OK);
+    assert_int_equal(rv_of(token_init(f, 2, 2, 0, nobody)), CKR_OK);
+
+    f->label = "label 1  ";
+    assert_int_equal(rv_of(token_init(f, 3, 3, 0, nobody)), CKR_ARGUMENTS_BAD);
+    assert_int_equal(rv_of(token_init(f, 2, 2, 1, nobody)), CKR_ARGUMENTS_BAD);
+    assert_int_equal(rv_of(token_init(f, 1, 1, 1, nobody)), CKR_OK);
+
+    struct km_token token = token_of(f, 1);
+    assert_string_equal(token.label, "label 1");
+}
+
+static void a_snapshot_after_cluster_keep_can_be_restored(void **state)
+{
+    struct fixture *f = *state;
+    Kml__Keep body = KML__KEEP__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    uint32_t wait_s = 0;
+
+    body.voters = 3;
+    body.patience_s = UINT32_MAX;
+    command.body_case = KML__COMMAND__BODY_KEEP;
+    command.keep = &body;
+    raise_feature_level(f, 2);
+    assert_int_equal(rv_of(apply(f, &command, nobody)), CKR_OK);
+
+    reload_from_snapshot(f);
+    assert_int_equal(km_store_keep(f->store, &wait_s), 3);
+    assert_int_equal(wait_s, UINT32_MAX);
 }
 
 /* --- objects --- */
@@ -656,6 +706,9 @@ int main(void)
         TEST(sealed_objects_that_leave_are_handed_out_once),
         TEST(creation_is_all_or_nothing),
         TEST(a_replacement_must_follow_the_version_it_knew),
+        TEST(a_destroyed_key_keeps_its_state_across_snapshots),
+        TEST(token_labels_are_unique),
+        TEST(a_snapshot_after_cluster_keep_can_be_restored),
         TEST(heads_are_checked),
         TEST(audit_heads_only_go_forward),
         TEST(the_feature_level_is_bounded),
