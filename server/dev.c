@@ -90,17 +90,25 @@ static int make_dir(struct dev *dev, const char *asked)
     return 0;
 }
 
-/* A port of the loopback that is free now. */
-static unsigned free_port(void)
+/* Reserves a loopback port for the life of the process; returns 0 on failure. The socket stays
+ * bound so that the kernel assigns the port to no other socket before the server listens on it. */
+static unsigned reserve_port(void)
 {
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr = {htonl(INADDR_LOOPBACK)}};
     socklen_t len = sizeof(address);
+    int on = 1;
+
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    bool is_ok = fd >= 0 && bind(fd, (struct sockaddr *)&address, len) == 0 &&
-                 getsockname(fd, (struct sockaddr *)&address, &len) == 0;
-    if (fd >= 0)
+    if (fd < 0)
+        return 0;
+
+    if (bind(fd, (struct sockaddr *)&address, len) != 0 ||
+        setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)) != 0 ||
+        getsockname(fd, (struct sockaddr *)&address, &len) != 0) {
         close(fd);
-    return is_ok ? ntohs(address.sin_port) : 0;
+        return 0;
+    }
+    return ntohs(address.sin_port);
 }
 
 static bool write_file(struct dev *dev, const char *name, const char *format, ...)
@@ -273,8 +281,8 @@ int km_dev_run(const struct km_dev_options *options)
     static struct dev dev;
     static const char *const names[] = {"server/dev", "client/app", "operator/ops"};
     signal(SIGPIPE, SIG_IGN);
-    dev.port = options->port ? options->port : free_port();
-    dev.peer_port = free_port();
+    dev.port = options->port ? options->port : reserve_port();
+    dev.peer_port = reserve_port();
     if (!dev.port || !dev.peer_port)
         return fail("127.0.0.1", "no free port");
     if (make_dir(&dev, options->dir))

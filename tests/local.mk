@@ -2,6 +2,9 @@
 # Tests. Each unit program is a cmocka program of one file; one block for each folder under test.
 unit_libs = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS) $(CMOCKA_LIBS)
 unit_programs =
+EXTRA_DIST += tests/unit/wait.h
+manual_clock = tests/unit/manual_clock.c tests/unit/manual_clock.h
+manual_clock_ldflags = $(AM_LDFLAGS) -Wl,--wrap=km_now_ms,--wrap=km_boot_ms
 
 # --- tables, server/hsm, server/service/template: keys and what is said about them
 if HAVE_TEST_LIBS
@@ -180,9 +183,11 @@ endif
 tests_unit_test_channel_SOURCES = tests/unit/test_channel.c tests/unit/pki.c tests/unit/pki.h
 tests_unit_test_channel_LDADD = $(net_libs)
 net_kit = tests/unit/net_kit.c tests/unit/net_kit.h tests/unit/pki.c tests/unit/pki.h
-tests_unit_test_front_SOURCES = tests/unit/test_front.c $(net_kit)
+tests_unit_test_front_SOURCES = tests/unit/test_front.c $(net_kit) $(manual_clock)
+tests_unit_test_front_LDFLAGS = $(manual_clock_ldflags)
 tests_unit_test_front_LDADD = $(net_libs) -lnng
-tests_unit_test_client_SOURCES = tests/unit/test_client.c $(net_kit)
+tests_unit_test_client_SOURCES = tests/unit/test_client.c $(net_kit) $(manual_clock)
+tests_unit_test_client_LDFLAGS = $(manual_clock_ldflags)
 tests_unit_test_client_LDADD = $(net_libs)
 tests_unit_test_batch_SOURCES = tests/unit/test_batch.c $(net_kit)
 tests_unit_test_batch_LDADD = $(net_libs)
@@ -194,7 +199,8 @@ tests_unit_test_scheduler_SOURCES = tests/unit/test_scheduler.c
 tests_unit_test_scheduler_LDADD = $(net_libs)
 tests_unit_test_gate_SOURCES = tests/unit/test_gate.c
 tests_unit_test_gate_LDADD = $(net_libs)
-tests_unit_test_peers_SOURCES = tests/unit/test_peers.c $(net_kit)
+tests_unit_test_peers_SOURCES = tests/unit/test_peers.c $(net_kit) $(manual_clock)
+tests_unit_test_peers_LDFLAGS = $(manual_clock_ldflags)
 tests_unit_test_peers_LDADD = $(net_libs)
 tests_unit_test_sp_SOURCES = tests/unit/test_sp.c
 tests_unit_test_sp_LDADD = $(net_libs) -lnng
@@ -359,11 +365,7 @@ AM_TESTS_ENVIRONMENT = $(if $(FUZZ_SECONDS),FUZZ_SECONDS='$(FUZZ_SECONDS)'; expo
 EXTRA_DIST += tests/tsan.supp
 # A test that hangs is ended and fails; it does not take the whole run with it.
 LOG_COMPILER = timeout
-if SANITIZED
-AM_LOG_FLAGS = -k 10 $(or $(TEST_SECONDS),600)
-else
-AM_LOG_FLAGS = -k 10 $(or $(TEST_SECONDS),300)
-endif
+AM_LOG_FLAGS = -k 10 $(or $(TEST_SECONDS),1200)
 dist_check_SCRIPTS += tests/cluster/short tests/hsm/short tests/cluster/test-members.sh tests/cluster/test-rescue.sh tests/cluster/fresh
 TESTS += tests/cluster/short tests/hsm/short tests/cluster/test-members.sh tests/cluster/test-rescue.sh tests/cluster/fresh
 

@@ -3,6 +3,8 @@
  * last_use MODULE TOKEN PIN LABEL THREADS: signs with the P-256 key LABEL until SIGTERM and says, in a line of JSON,
  * when the last call that succeeded had begun (microseconds of CLOCK_MONOTONIC, which all processes share). So whoever
  * revoked the key can compare: nothing that began later may have succeeded. last_use now: that clock.
+ *
+ * A thread prints "thread NUMBER CK_RV" to standard error whenever its result changes.
  */
 #include "../../common/cryptoki.h"
 
@@ -67,12 +69,16 @@ static void *use(void *arg)
         fprintf(stderr, "last_use: no key '%s'\n", label);
         exit(1);
     }
+    CK_RV previous_rv = CKR_CANCEL;
     while (!is_over) {
         uint64_t began = now_us();
         rv = sign(session, key);
         uint64_t took = now_us() - began;
         if (took > tally->longest_us)
             tally->longest_us = took;
+        if (rv != previous_rv)
+            fprintf(stderr, "thread %td 0x%lx\n", tally - tallies, rv);
+        previous_rv = rv;
         if (rv == CKR_OK) {
             tally->ok++;
             tally->last_ok_us = began;

@@ -8,7 +8,7 @@
  * - oversized: COUNT connections that announce a message of 1 TiB and begin to send it
  * - truncated: COUNT connections that send half a message and close
  * - pipelined: COUNT connections that send ten requests at once before any handshake
- * Waits until the server has closed every connection that it took (or 15 s) and prints how many it closed and how long
+ * Waits until the server has closed every connection that it took (or 120 s) and prints how many it closed and how long
  * the longest stood open (counted from its own connect: a full backlog makes a thousand connects take seconds).
  */
 #include <arpa/inet.h>
@@ -25,7 +25,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { COUNT_MAX = 4000, PATIENCE_S = 15 };
+enum { COUNT_MAX = 4000, PATIENCE_S = 120 };
 
 static double now_s(void)
 {

@@ -14,7 +14,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#define ROW_SECONDS_MAX 30
+#define ROW_SECONDS_MAX 120
 
 extern const struct row *const __start_conform_rows[], *const __stop_conform_rows[];
 

@@ -484,8 +484,7 @@ static void make_keys(CK_SESSION_HANDLE s)
     CK_BYTE der[67];
     CK_ATTRIBUTE read = {CKA_EC_POINT, der, sizeof(der)};
 
-    for (int i = 0; i < 10 && rv != CKR_OK; i++) /* takes longer than the service's deadline now and then */
-        rv = C_GenerateKeyPair(s, &rsa, rsa_public, COUNT(rsa_public), rsa_private, COUNT(rsa_private), &one, &two);
+    rv = C_GenerateKeyPair(s, &rsa, rsa_public, COUNT(rsa_public), rsa_private, COUNT(rsa_private), &one, &two);
     assert(rv == CKR_OK);
     assert(C_GenerateKey(s, &aes, cipher, COUNT(cipher), &one) == CKR_OK);
     assert(C_GenerateKey(s, &generic, mac, COUNT(mac), &one) == CKR_OK);

@@ -116,25 +116,42 @@ static bool signs_with(const ProtobufCBinaryData *sealed)
     return is_signed;
 }
 
-int main(int argc, char **argv)
+/* A damaged key set number makes the client try other servers until its timeout expires. */
+enum { SHORT_TIMEOUT_MS = 500, LONG_TIMEOUT_MS = 60000 };
+
+static void reconnect(unsigned timeout_ms)
 {
     struct km_client_conf conf;
+    char message[512];
+
+    need(km_client_conf_read(getenv("KEYMOOT_CONF"), &conf, message, sizeof(message)) == KM_OK, message);
+    conf.deadline_ms = timeout_ms;
+
+    km_client_free(client);
+    need(km_client_new(&conf, &client, message, sizeof(message)) == KM_OK, message);
+}
+
+int main(int argc, char **argv)
+{
     char message[512];
     need(argc == 3 && getenv("KEYMOOT_CONF"), "usage: KEYMOOT_CONF=FILE tamper LABEL PIN");
     /* hundreds of refusals are what is wanted */
     need(km_log_open("tamper", "none", KM_LOG_ERROR) == KM_OK, "out of memory");
-    need(km_client_conf_read(getenv("KEYMOOT_CONF"), &conf, message, sizeof(message)) == KM_OK, message);
-    need(km_client_new(&conf, &client, message, sizeof(message)) == KM_OK, message);
+    reconnect(LONG_TIMEOUT_MS);
     find_token(argv[1]);
     log_in(argv[2]);
     const ProtobufCBinaryData *sealed = make_key();
     need(signs_with(sealed), "the untouched key does not sign");
+
+    reconnect(SHORT_TIMEOUT_MS);
     for (size_t i = 0; i < sealed->len; i++) {
         sealed->data[i] ^= (uint8_t)(1u << i % 8);
         snprintf(message, sizeof(message), "byte %zu of %zu can be changed and the key still signs", i, sealed->len);
         need(!signs_with(sealed), message);
         sealed->data[i] ^= (uint8_t)(1u << i % 8);
     }
+
+    reconnect(LONG_TIMEOUT_MS);
     need(signs_with(sealed), "the untouched key no longer signs");
     printf("%zu bytes\n", sealed->len);
     km_client_free(client);

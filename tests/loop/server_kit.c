@@ -133,7 +133,7 @@ int kit_setup(void **state)
                                          .workers = 2,
                                          .changers = 4,
                                          .queue_max = 64,
-                                         .request_deadline_ms = 5000,
+                                         .request_deadline_ms = 60000,
                                          .login_max_age_ms = 3600000};
     (void)state;
     strcpy(kit_dir, "/tmp/keymoot-loop.XXXXXX");

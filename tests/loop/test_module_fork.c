@@ -3,6 +3,7 @@
  * Forks, threads, and a library that is loaded and unloaded again and again, with real sockets.
  */
 #include "loop.h"
+#include "../unit/wait.h"
 
 #include <dirent.h>
 #include <dlfcn.h>
@@ -110,7 +111,7 @@ static CK_RV in_child(CK_RV (*run)(void))
     assert_int_equal(pipe(ends), 0);
     pid = fork();
     if (pid == 0) {
-        alarm(60);
+        alarm(WAIT_TIMEOUT_S);
         rv = run();
         if (write(ends[1], &rv, sizeof(rv)) != sizeof(rv))
             _exit(1);
@@ -311,7 +312,9 @@ static CK_RV load_and_unload(void)
         if (i == 0)
             fds = count_fds();
     }
-    return count_fds() <= fds && count_threads() == tasks ? CKR_OK : CKR_GENERAL_ERROR;
+    while (count_threads() != tasks) /* /proc lists a joined thread a moment longer; see the alarm */
+        usleep(1000);
+    return count_fds() <= fds ? CKR_OK : CKR_GENERAL_ERROR;
 }
 
 static void twenty_rounds_of_loading_leave_nothing_behind(void **state)

@@ -3,6 +3,7 @@
  * Objects and keys through the service, over a real replica; and every change asked twice, as after a lost reply.
  */
 #include "server_kit.h"
+#include "../unit/wait.h"
 
 #include <unistd.h>
 
@@ -363,11 +364,9 @@ static void halves_of_a_pair_may_live_apart(void **state)
     }
 }
 
-static void forgotten_within_a_second(int n)
+static void wait_until_forgotten(int n)
 {
-    for (int i = 0; i < 100 && atomic_load(&kit_forgotten) < n; i++)
-        usleep(10000);
-    assert_true(atomic_load(&kit_forgotten) >= n);
+    WAIT_UNTIL(atomic_load(&kit_forgotten) >= n);
 }
 
 static void a_key_that_left_is_not_kept_in_memory(void **state)
@@ -376,15 +375,15 @@ static void a_key_that_left_is_not_kept_in_memory(void **state)
     struct kept key;
     make_aes(&key, true, false);
     ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
-    forgotten_within_a_second(atomic_load(&kit_forgotten));
+    wait_until_forgotten(atomic_load(&kit_forgotten));
     int before = atomic_load(&kit_forgotten);
     Kmw__Template *label = t_new();
     t_bytes(label, CKA_LABEL, "other", 5);
     ASK_RV(&app, req_set(&key.id, label), true, CKR_OK);
-    forgotten_within_a_second(before + 2); /* by the steward, and by the change itself, which held the old version */
+    wait_until_forgotten(before + 2); /* by the steward, and by the change itself, which held the old version */
     ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
     ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
-    forgotten_within_a_second(before + 4);
+    wait_until_forgotten(before + 4);
 }
 
 static void every_change_happens_once(void **state)

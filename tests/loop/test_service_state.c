@@ -3,6 +3,7 @@
  * The states of keys through the service: who may change them, and that each use stops that the state forbids.
  */
 #include "server_kit.h"
+#include "../unit/wait.h"
 
 #include <pthread.h>
 #include <unistd.h>
@@ -16,8 +17,7 @@ static int setup(void **state)
     asker_init(&officer, "officer/eve");
     make_token(&app, "shared");
     memcpy(officer.token, app.token, 16);
-    for (int i = 0; i < 500 && km_store_feature_level(kit_store) < KM_FEATURE_LEVEL; i++)
-        usleep(10000); /* the server raises it by itself, a moment after it began to lead */
+    WAIT_UNTIL(km_store_feature_level(kit_store) == KM_FEATURE_LEVEL); /* raised by the new leader */
     return rc != 0 ? rc : login(&app, CKU_USER, USER_PIN) == CKR_OK ? 0 : -1;
 }
 

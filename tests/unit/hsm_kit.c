@@ -108,7 +108,7 @@ void softhsm_through(struct hsm *hsm, const char *library, const char *variable)
     hsm->environment[2] = variable;
 }
 
-unsigned hsm_wait(struct km_backend *backend, enum km_hsm_state state, unsigned ms)
+void hsm_wait(struct km_backend *backend, enum km_hsm_state state)
 {
     int64_t start = km_now_ms();
     struct km_hsm_status status;
@@ -116,9 +116,9 @@ unsigned hsm_wait(struct km_backend *backend, enum km_hsm_state state, unsigned 
     for (;;) {
         km_hsm_status(backend, &status);
         if (status.state == state)
-            return (unsigned)(km_now_ms() - start);
-        if (km_now_ms() - start > ms)
-            fail_msg("state %d instead of %d after %u ms: %s", status.state, state, ms, status.reason);
+            return;
+        if (km_now_ms() - start > WAIT_TIMEOUT_MS)
+            fail_msg("state %d instead of %d: %s", status.state, state, status.reason);
         usleep(2000);
     }
 }
@@ -130,6 +130,6 @@ struct km_backend *hsm_open(const struct hsm *hsm, struct km_backend *builtin)
 
     if (km_hsm_open(&hsm->conf, builtin, &backend, message, sizeof(message)) != KM_OK)
         fail_msg("%s", message);
-    hsm_wait(backend, KM_HSM_UP, 15000);
+    hsm_wait(backend, KM_HSM_UP);
     return backend;
 }

@@ -8,6 +8,7 @@
 
 #include "../../server/hsm/p11/child.h"
 #include "../../server/hsm/p11/hsm.h"
+#include "wait.h"
 
 struct hsm {
     char dir[64], pin[96], so_pin[96], variable[112];
@@ -25,8 +26,8 @@ void softhsm_remove(struct hsm *hsm);
 void softhsm_through(struct hsm *hsm, const char *library, const char *variable);
 /* Opens the back end and waits until the HSM is up. */
 struct km_backend *hsm_open(const struct hsm *hsm, struct km_backend *builtin);
-/* Waits for a state, at most `ms`; returns how long it took, or fails the test. */
-unsigned hsm_wait(struct km_backend *backend, enum km_hsm_state state, unsigned ms);
+/* Waits until the HSM is in `state`; fails the test after WAIT_TIMEOUT_MS. */
+void hsm_wait(struct km_backend *backend, enum km_hsm_state state);
 /* One signature over a fixed digest, which is thrown away. */
 enum km_backend_result hsm_sign(struct km_backend *backend, const Kml__Object *key, CK_MECHANISM_TYPE type,
                                 CK_RV *ret_rv);

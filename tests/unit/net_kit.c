@@ -50,7 +50,9 @@ int kit_free_port(void)
     int fd = socket(AF_INET, SOCK_STREAM, 0);
     assert(bind(fd, (struct sockaddr *)&addr, sizeof(addr)) == 0);
     assert(getsockname(fd, (struct sockaddr *)&addr, &len) == 0);
-    close(fd);
+
+    /* The socket stays bound, which keeps the port from being assigned again. */
+    assert(setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)) == 0);
     return ntohs(addr.sin_port);
 }
 
@@ -133,6 +135,8 @@ static void *reply_late(void *arg)
 {
     struct late *late = arg;
     usleep((useconds_t)atomic_load(&late->server->delay_ms) * 1000);
+    while (late->server->holds_replies)
+        usleep(1000);
     reply_to(late->server, late->request, late->data, late->len);
     atomic_fetch_sub(&late->server->n_late, 1);
     free(late->data);
@@ -150,7 +154,7 @@ static void on_request(void *arg, struct km_front_request *request, const struct
     strcpy(server->last_identity, identity->uri);
     pthread_mutex_unlock(&identity_lock);
     atomic_fetch_add(&server->n_calls, 1);
-    if (atomic_load(&server->delay_ms) == 0) {
+    if (atomic_load(&server->delay_ms) == 0 && !server->holds_replies) {
         reply_to(server, request, data, len);
         return;
     }
@@ -179,7 +183,7 @@ void kit_server_start_limited(struct kit_server *server, const char *name, int p
     server->index = 42;
     struct km_front_conf conf = {
         .address = address,
-        .handshake_ms = 1000,
+        .handshake_ms = WAIT_TIMEOUT_MS,
         .strangers_max = 64,
         .strangers_per_source = 32,
         .connections_max = connections_max,
@@ -197,6 +201,7 @@ void kit_server_stop(struct kit_server *server)
 {
     km_front_close(server->front);
     server->front = NULL;
+    server->holds_replies = false;
     while (atomic_load(&server->n_late) > 0) /* they answer into the void */
         usleep(1000);
 }
@@ -215,6 +220,11 @@ void kit_assert_identity(struct kit_server *server, const char *uri)
 
 struct km_client *kit_client(const char *who, struct kit_server *servers, size_t n)
 {
+    return kit_client_with_timeout(who, servers, n, WAIT_TIMEOUT_MS);
+}
+
+struct km_client *kit_client_with_timeout(const char *who, struct kit_server *servers, size_t n, unsigned timeout_ms)
+{
     char cert[160], key[160], message[256] = "";
     struct pki *pki = strcmp(who, "foreign") == 0 ? &kit.foreign : &kit.pki;
     struct km_client *client = NULL;
@@ -224,9 +234,9 @@ struct km_client *kit_client(const char *who, struct kit_server *servers, size_t
         .key = strdup(pki_path(pki, who, "key", key)),
         .ca = strdup(kit.pki.ca_path),
         .zone = strdup("a"),
-        .deadline_ms = 2000,
-        .connect_deadline_ms = 500,
-        .attempt_deadline_ms = 800,
+        .deadline_ms = timeout_ms,
+        .connect_deadline_ms = timeout_ms / 2,
+        .attempt_deadline_ms = timeout_ms / 2,
         .n_servers = n,
     };
     for (size_t i = 0; i < n; i++) {
@@ -313,8 +323,8 @@ void kit_raw_open(struct kit_raw *raw, const char *who, const char *server, int 
         assert(km_channel_handshake(raw->channel, in, in_len, &out, &out_len, &is_done) == KM_OK);
         if (is_done)
             break;
-        assert(km_sp_exchange(&raw->sp, out, out_len, KM_FRAME_MAX, km_now_ms() + 2000, &in, &in_len, &is_sent) ==
-               KM_OK);
+        assert(km_sp_exchange(&raw->sp, out, out_len, KM_FRAME_MAX, km_now_ms() + WAIT_TIMEOUT_MS, &in, &in_len,
+                              &is_sent) == KM_OK);
     }
 }
 

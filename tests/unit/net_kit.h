@@ -10,6 +10,7 @@
 #include "../../common/sp.h"
 #include "../../server/net/front.h"
 #include "pki.h"
+#include "wait.h"
 
 #include <pthread.h>
 #include <stdatomic.h>
@@ -25,8 +26,9 @@ struct kit_server {
     struct km_front *front;
     int port;
     char name[16];
-    atomic_int delay_ms; /* > 0: answers that much later, on another thread */
-    atomic_int verdict;  /* Kmw__Reply__Verdict of the answers to come */
+    atomic_int delay_ms;       /* > 0: answers that much later, on another thread */
+    atomic_int verdict;        /* Kmw__Reply__Verdict of the answers to come */
+    atomic_bool holds_replies; /* replies are withheld until this is cleared */
     atomic_bool lacks_hsm;
     atomic_int n_calls;
     atomic_int abreast; /* as Reply.abreast */
@@ -36,6 +38,7 @@ struct kit_server {
     uint64_t index;
     char last_identity[KM_IDENTITY_MAX]; /* under a lock: kit_assert_identity */
 };
+/* Returns a loopback port that stays reserved for this process, also while no server listens. */
 int kit_free_port(void);
 void kit_server_start(struct kit_server *server, const char *name, int port);
 /* The same with these two limits of struct km_front_conf. */
@@ -45,8 +48,10 @@ void kit_server_stop(struct kit_server *server);
 /* Asserts who asked last. */
 void kit_assert_identity(struct kit_server *server, const char *uri);
 
-/* A client with the certificate `who` for `n` servers; deadlines: call 2000 ms, connect 500 ms, attempt 800 ms. */
+/* A client with the certificate `who` for `n` servers, with timeouts that only a hang reaches. */
 struct km_client *kit_client(const char *who, struct kit_server *servers, size_t n);
+/* The same with a timeout for each call, of which one attempt may use half. The caller frees it. */
+struct km_client *kit_client_with_timeout(const char *who, struct kit_server *servers, size_t n, unsigned timeout_ms);
 /* Calls that check what comes back. */
 enum km_err kit_random(struct km_client *client, size_t len);
 enum km_err kit_echo(struct km_client *client, size_t len);

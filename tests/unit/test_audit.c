@@ -5,6 +5,7 @@
  */
 #define _GNU_SOURCE /* nftw */
 #include "unit.h"
+#include "wait.h"
 
 #include "../../server/govern/audit_file.h"
 #include "../../common/log.h"
@@ -155,15 +156,11 @@ static void a_log_that_cannot_be_written_goes_out_of_service_and_comes_back(void
     tiny.rlim_max = old.rlim_max;
     assert_int_equal(setrlimit(RLIMIT_FSIZE, &tiny), 0);
     put(audit, 10, 0);
-    for (unsigned i = 0; i < 200 && km_audit_is_ok(audit); i++)
-        nanosleep(&(struct timespec){0, 10000000}, NULL);
-    assert_false(km_audit_is_ok(audit));
+    WAIT_UNTIL(!km_audit_is_ok(audit));
     const struct km_audit_event event = {.operation = "use.sign", .outcome = "answer"};
     assert_int_equal(km_audit_write(audit, &event), KM_ERR_IO);
     assert_int_equal(setrlimit(RLIMIT_FSIZE, &old), 0);
-    for (unsigned i = 0; i < 200 && !km_audit_is_ok(audit); i++)
-        nanosleep(&(struct timespec){0, 10000000}, NULL);
-    assert_true(km_audit_is_ok(audit));
+    WAIT_UNTIL(km_audit_is_ok(audit));
     put(audit, 1, 0);
     km_audit_close(audit);
     assert_int_equal(verified(), 11);

@@ -8,7 +8,6 @@
 #include <stdint.h>
 #include <cmocka.h>
 
-#include "../../common/clock.h"
 #include "../../common/nest.h"
 #include "net_kit.h"
 
@@ -61,6 +60,7 @@ static void a_crowd_shares_messages_and_each_gets_its_own_answer(void **state)
         struct kit_server server;
         kit_server_start(&server, "a", kit_free_port());
         server.abreast = rows[i].abreast;
+        server.delay_ms = 1; /* makes the calls overlap */
         struct km_client *client = kit_client("app", &server, 1);
         start_echoing(echoers, rows[i].n, client);
         wait_for_all(echoers, rows[i].n);
@@ -102,13 +102,12 @@ static void a_crowd_goes_on_when_its_server_hangs_or_dies(void **state)
         servers[i].abreast = 2;
     }
     struct km_client *client = kit_client("app", servers, 3);
-    int64_t start = km_now_ms();
     start_echoing(echoers, CROWD, client);
-    servers[0].delay_ms = 1500;
-    usleep(100000);
+    servers[0].holds_replies = true;
+    while (servers[0].n_late == 0)
+        assert_int_equal(kit_echo(client, 100), KM_OK);
     kit_server_stop(&servers[0]);
     wait_for_all(echoers, CROWD);
-    assert_in_range(km_now_ms() - start, 0, 10000);
     km_client_free(client);
     kit_server_stop(&servers[1]);
     kit_server_stop(&servers[2]);

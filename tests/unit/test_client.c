@@ -8,11 +8,14 @@
 #include "../../common/clock.h"
 #include "../../common/log.h"
 #include "../../common/pace.h"
+#include "../../common/pool.h"
 #include "net_kit.h"
+#include "manual_clock.h"
 
 #include <dirent.h>
 #include <errno.h>
 #include <netinet/in.h>
+#include <poll.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -22,11 +25,83 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+/* Times on the manual clock. */
+enum {
+    CALL_TIMEOUT_MS = 2000,
+    HEDGE_USE_MS = 150, /* the longest delay before a second server is asked (common/pace.c) */
+    HEDGE_CHANGE_MS = 250,
+    BACKOFF_MAX_MS = 2000, /* the longest time that a server is avoided (common/pool.c) */
+};
+
+/* A call on its own thread, so that the test can drive the servers and the clock meanwhile. */
+struct call {
+    struct km_client *client;
+    Kmw__Change *change;
+    uint32_t deadline_ms;
+    pthread_t thread;
+    enum km_err result;
+    atomic_bool is_done;
+};
+
+static void *call_run(void *arg)
+{
+    struct call *call = arg;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Random random = KMW__RANDOM__INIT;
+    Kmw__Reply *reply = NULL;
+
+    random.len = 32;
+    request.op_case = KMW__REQUEST__OP_RANDOM;
+    request.random = &random;
+    request.change = call->change;
+    request.deadline_ms = call->deadline_ms;
+
+    call->result = km_client_call(call->client, &request, true /* retryable */, &reply);
+    assert_int_equal(request.deadline_ms, call->deadline_ms);
+    kmw__reply__free_unpacked(reply, NULL);
+    call->is_done = true;
+    return NULL;
+}
+
+static void call_start(struct call *call)
+{
+    call->is_done = false;
+    assert_int_equal(pthread_create(&call->thread, NULL, call_run, call), 0);
+}
+
+static enum km_err call_finish(struct call *call)
+{
+    pthread_join(call->thread, NULL);
+    return call->result;
+}
+
+/* Advances the clock until the call gives up. */
+static enum km_err call_expire(struct call *call)
+{
+    while (!call->is_done) {
+        manual_clock_advance(CALL_TIMEOUT_MS);
+        usleep(10000);
+    }
+    return call_finish(call);
+}
+
+static void wait_for_connection(int listener)
+{
+    struct pollfd pending = {.fd = listener, .events = POLLIN};
+
+    assert_int_equal(poll(&pending, 1, WAIT_TIMEOUT_MS), 1);
+}
+
 static void start_three(struct kit_server servers[3])
 {
     static const char *const names[] = {"a", "b", "c"};
     for (int i = 0; i < 3; i++)
         kit_server_start(&servers[i], names[i], kit_free_port());
+}
+
+static int total_calls(struct kit_server servers[3])
+{
+    return servers[0].n_calls + servers[1].n_calls + servers[2].n_calls;
 }
 
 static void stop_three(struct kit_server servers[3])
@@ -40,37 +115,41 @@ static void the_own_zone_is_asked_and_others_when_it_cannot(void **state)
     (void)state;
     struct kit_server servers[3];
     start_three(servers);
-    struct km_client *client = kit_client("app", servers, 3);
-    for (int i = 0; i < 50 && servers[0].n_calls == 0; i++) { /* a busy machine may greet later than others are raced */
-        assert_int_equal(kit_random(client, 32), KM_OK);
-        usleep(20000);
-    }
-    servers[0].n_calls = 0;
+    struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
+    struct call call = {.client = client};
+
     for (int i = 0; i < 20; i++)
         assert_int_equal(kit_random(client, 32), KM_OK);
     assert_int_equal(servers[0].n_calls, 20);
 
     servers[0].verdict = KMW__REPLY__VERDICT__ELSEWHERE;
-    assert_int_equal(kit_random(client, 32), KM_OK);
-    assert_int_equal(servers[0].n_calls, 21);
     for (int i = 0; i < 10; i++)
         assert_int_equal(kit_random(client, 32), KM_OK);
-    int n_calls = servers[0].n_calls;
-    assert_in_range(n_calls, 21, 26); /* asked last for a moment: not each time */
-    usleep(100000);
-    servers[0].verdict = KMW__REPLY__VERDICT__ANSWER;
-    assert_int_equal(kit_random(client, 32), KM_OK);
-    assert_int_equal(servers[0].n_calls, n_calls + 1);
+    assert_int_equal(servers[0].n_calls, 21); /* asked once, then avoided */
 
+    servers[0].verdict = KMW__REPLY__VERDICT__ANSWER;
+    manual_clock_advance(100);
+    assert_int_equal(kit_random(client, 32), KM_OK);
+    assert_int_equal(servers[0].n_calls, 22);
+
+    /* Busy servers are asked repeatedly, with pauses of 5, 10, 20 and 40 ms. */
     for (int i = 0; i < 3; i++)
         servers[i].verdict = KMW__REPLY__VERDICT__BUSY;
-    int64_t start = km_now_ms();
-    assert_int_equal(kit_random(client, 32), KM_ERR_TIMEOUT);
-    assert_in_range(km_now_ms() - start, 1900, 4000);
-    assert_in_range(servers[1].n_calls, 3, 1000); /* tried again and again, but not in a busy loop */
+    uint64_t start_ms = km_utc_ms();
+    call_start(&call);
+    WAIT_UNTIL(servers[0].n_calls >= 22 + 5);
+    assert_true(km_utc_ms() - start_ms >= 50);
+    manual_clock_advance(CALL_TIMEOUT_MS);
+    assert_int_equal(call_finish(&call), KM_ERR_TIMEOUT);
+
     for (int i = 0; i < 3; i++)
         servers[i].verdict = KMW__REPLY__VERDICT__UNDECIDED;
-    assert_int_equal(kit_random(client, 32), KM_ERR_UNDECIDED);
+    servers[0].n_calls = 0;
+    call_start(&call);
+    WAIT_UNTIL(servers[0].n_calls >= 3);
+    manual_clock_advance(CALL_TIMEOUT_MS);
+    assert_int_equal(call_finish(&call), KM_ERR_UNDECIDED);
+
     km_client_free(client);
     stop_three(servers);
 }
@@ -80,24 +159,22 @@ static void a_dead_server_costs_nothing_and_all_dead_end_at_the_deadline(void **
     (void)state;
     struct kit_server servers[3];
     start_three(servers);
-    struct km_client *client = kit_client("app", servers, 3);
+    struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
+    struct call call = {.client = client};
+
     assert_int_equal(kit_random(client, 32), KM_OK);
     kit_server_stop(&servers[0]);
-    for (int i = 0; i < 100; i++) {
-        int64_t start = km_now_ms();
+    for (int i = 0; i < 100; i++)
         assert_int_equal(kit_random(client, 32), KM_OK);
-        assert_true(km_now_ms() - start < 450);
-    }
+
     kit_server_stop(&servers[1]);
     kit_server_stop(&servers[2]);
-    int64_t start = km_now_ms();
-    assert_int_equal(kit_random(client, 32), KM_ERR_TIMEOUT);
-    assert_in_range(km_now_ms() - start, 1900, 4000);
-    int port = servers[2].port;
-    kit_server_start(&servers[2], "c", port);
-    start = km_now_ms();
-    assert_int_equal(kit_random(client, 32), KM_OK); /* the same client, when they are back */
-    assert_true(km_now_ms() - start < 1500);
+    call_start(&call);
+    assert_int_equal(call_expire(&call), KM_ERR_TIMEOUT);
+
+    kit_server_start(&servers[2], "c", servers[2].port);
+    assert_int_equal(kit_random(client, 32), KM_OK);
+
     km_client_free(client);
     kit_server_stop(&servers[2]);
 }
@@ -113,19 +190,17 @@ static void an_outage_does_not_fill_the_programs_log(void **state)
     strcpy(server.name, "a"); /* as the client knows it: it gives up at once */
     struct km_client *client = kit_client("app", &server, 1);
     assert_int_equal(km_log_open("t", path, KM_LOG_ERROR), KM_OK);
-    int64_t start = km_now_ms();
     for (int i = 0; i < 20; i++)
         assert_int_equal(kit_random(client, 32), KM_ERR_TLS);
-    usleep(1000000);
+    manual_clock_advance(1000);
     assert_int_equal(kit_random(client, 32), KM_ERR_TLS);
-    int64_t seconds = (km_now_ms() - start) / 1000;
     assert_int_equal(km_log_open("t", "stderr", KM_LOG_INFO), KM_OK);
     ssize_t n = read(fd, text, sizeof(text) - 1);
     assert_true(n > 0);
     text[n] = '\0';
     for (const char *p = text; (p = strchr(p, '\n')) != NULL; p++)
         n_lines++;
-    assert_in_range(n_lines, 2, seconds + 1);
+    assert_int_equal(n_lines, 2);
     assert_non_null(strstr(text, "random: no server answered: a ("));
     assert_non_null(strstr(text, "more calls failed since the last line like this): a ("));
     close(fd);
@@ -155,15 +230,14 @@ static void a_server_that_does_not_greet_is_raced(void **state)
     struct kit_server servers[2];
     int fd = start_stopped(&servers[0], "a");
     kit_server_start(&servers[1], "b", kit_free_port());
-    int64_t best = INT64_MAX; /* of several: the machine may be busy */
-    for (int i = 0; i < 5; i++) {
-        struct km_client *client = kit_client("app", servers, 2);
-        int64_t start = km_now_ms();
-        assert_int_equal(kit_random(client, 32), KM_OK);
-        best = km_now_ms() - start < best ? km_now_ms() - start : best;
-        km_client_free(client);
-    }
-    assert_in_range(best, 25, 200);
+    struct call call = {.client = kit_client("app", servers, 2)};
+
+    call_start(&call);
+    wait_for_connection(fd);
+    manual_clock_advance(KM_RACE_MS);
+    assert_int_equal(call_finish(&call), KM_OK);
+
+    km_client_free(call.client);
     kit_server_stop(&servers[1]);
     close(fd);
 }
@@ -173,24 +247,26 @@ static void a_late_reply_is_asked_of_a_second_server_and_the_first_one_comes_bac
     (void)state;
     struct kit_server servers[3];
     start_three(servers);
-    struct km_client *client = kit_client("app", servers, 3);
-    for (int i = 0; i < 300; i++)
-        assert_int_equal(kit_random(client, 32), KM_OK);
-    servers[0].delay_ms = 1500;
-    int n_calls = servers[0].n_calls;
-    for (int i = 0; i < 30; i++) {
-        int64_t start = km_now_ms();
-        assert_int_equal(kit_random(client, 32), KM_OK);
-        assert_in_range(km_now_ms() - start, 0, 750); /* the attempt's deadline is 800 */
+    struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
+    struct call call = {.client = client};
+
+    servers[0].holds_replies = true;
+    for (int i = 1; i <= 4; i++) {
+        call_start(&call);
+        WAIT_UNTIL(servers[0].n_late == i);
+        manual_clock_advance(HEDGE_USE_MS);
+        assert_int_equal(call_finish(&call), KM_OK);
     }
-    assert_in_range(servers[0].n_calls - n_calls, 1, 15); /* avoided after some, tried again now and then */
-    servers[0].delay_ms = 0;
-    n_calls = servers[0].n_calls;
-    for (int i = 0; i < 500 && servers[0].n_calls < n_calls + 20; i++) {
-        assert_int_equal(kit_random(client, 32), KM_OK);
-        usleep(10000);
-    }
-    assert_true(servers[0].n_calls >= n_calls + 20);
+
+    /* After four late replies the server is avoided for a while. */
+    assert_int_equal(kit_random(client, 32), KM_OK);
+    assert_int_equal(servers[0].n_calls, 4);
+
+    servers[0].holds_replies = false;
+    manual_clock_advance(BACKOFF_MAX_MS);
+    assert_int_equal(kit_random(client, 32), KM_OK);
+    assert_int_equal(servers[0].n_calls, 5);
+
     km_client_free(client);
     stop_three(servers);
 }
@@ -203,16 +279,17 @@ static void who_looks_for_a_second_server_hears_the_first_one(void **state)
     kit_server_start(&servers[0], "a", kit_free_port());
     int fd = start_stopped(&servers[1], "b");
     struct km_client *client = kit_client("app", servers, 2);
-    for (int i = 0; i < 300; i++)
-        assert_int_equal(kit_random(client, 32), KM_OK);
-    servers[0].delay_ms = 60;
-    int64_t best = INT64_MAX; /* of several: the machine may be busy */
-    for (int i = 0; i < 5; i++) {
-        int64_t start = km_now_ms();
-        assert_int_equal(kit_random(client, 32), KM_OK);
-        best = km_now_ms() - start < best ? km_now_ms() - start : best;
-    }
-    assert_in_range(best, 55, 200); /* the second one is given 250 ms to greet */
+    struct call call = {.client = client};
+
+    servers[0].holds_replies = true;
+    call_start(&call);
+    WAIT_UNTIL(servers[0].n_late == 1);
+    manual_clock_advance(HEDGE_USE_MS);
+    wait_for_connection(fd);
+
+    servers[0].holds_replies = false;
+    assert_int_equal(call_finish(&call), KM_OK);
+
     km_client_free(client);
     kit_server_stop(&servers[0]);
     close(fd);
@@ -223,32 +300,19 @@ static void a_late_change_is_asked_of_a_second_server_too(void **state)
     (void)state;
     struct kit_server servers[3];
     start_three(servers);
-    int64_t best = INT64_MAX;
-    servers[0].delay_ms = 1500;
-    for (int i = 0; i < 5; i++) {
-        struct km_client *client = kit_client("app", servers, 3);
-        Kmw__Request request = KMW__REQUEST__INIT;
-        Kmw__Random random = KMW__RANDOM__INIT;
-        Kmw__Change change = KMW__CHANGE__INIT;
-        Kmw__Reply *reply = NULL;
-        request.op_case = KMW__REQUEST__OP_RANDOM;
-        request.random = &random;
-        request.change = &change;
-        int64_t start = km_now_ms();
-        assert_int_equal(km_client_call(client, &request, true, &reply), KM_OK);
-        best = km_now_ms() - start < best ? km_now_ms() - start : best;
-        kmw__reply__free_unpacked(reply, NULL);
-        km_client_free(client);
-    }
-    assert_in_range(best, 0, 500); /* the attempt's deadline is 800 */
-    stop_three(servers);
-}
+    struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
+    struct call call = {.client = client};
 
-static void *answer_soon(void *arg)
-{
-    usleep(150000);
-    ((struct kit_server *)arg)->verdict = KMW__REPLY__VERDICT__ANSWER;
-    return NULL;
+    Kmw__Change change = KMW__CHANGE__INIT;
+    call.change = &change;
+    servers[0].holds_replies = true;
+    call_start(&call);
+    WAIT_UNTIL(servers[0].n_late == 1);
+    manual_clock_advance(HEDGE_CHANGE_MS);
+    assert_int_equal(call_finish(&call), KM_OK);
+
+    km_client_free(client);
+    stop_three(servers);
 }
 
 /* A leader is stopped: the others have no lease at first, and then they do. */
@@ -256,18 +320,20 @@ static void a_server_that_was_of_no_use_is_asked_again_while_another_one_hangs(v
 {
     (void)state;
     struct kit_server servers[3];
-    pthread_t thread;
     start_three(servers);
-    struct km_client *client = kit_client("app", servers, 3);
-    for (int i = 0; i < 300; i++)
-        assert_int_equal(kit_random(client, 32), KM_OK);
-    servers[0].verdict = servers[2].verdict = KMW__REPLY__VERDICT__ELSEWHERE;
-    servers[1].delay_ms = 1500;
-    assert_int_equal(pthread_create(&thread, NULL, answer_soon, &servers[0]), 0);
-    int64_t start = km_now_ms();
-    assert_int_equal(kit_random(client, 32), KM_OK);
-    assert_in_range(km_now_ms() - start, 100, 750); /* the attempt's deadline is 800 */
-    pthread_join(thread, NULL);
+    struct km_client *client = kit_client("app", servers, 2);
+    struct call call = {.client = client};
+
+    servers[0].verdict = KMW__REPLY__VERDICT__ELSEWHERE;
+    servers[1].holds_replies = true;
+    call_start(&call);
+    WAIT_UNTIL(servers[1].n_late == 1);
+
+    servers[0].verdict = KMW__REPLY__VERDICT__ANSWER;
+    manual_clock_advance(HEDGE_USE_MS);
+    assert_int_equal(call_finish(&call), KM_OK);
+    assert_int_equal(servers[0].n_calls, 2);
+
     km_client_free(client);
     stop_three(servers);
 }
@@ -289,9 +355,7 @@ static void nobody_waits_for_the_list_of_what_an_hsm_does(void **state)
     list.of_hsm = request.needs_hsm = true;
     request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
     request.token_list = &list;
-    int64_t start = km_now_ms();
     assert_int_equal(km_client_call(client, &request, true, &reply), KM_ERR_NET);
-    assert_in_range(km_now_ms() - start, 0, 1000); /* the call's deadline is 2000 */
     assert_int_equal(servers[0].n_calls + servers[1].n_calls, 2);
     km_client_free(client);
     kit_server_stop(&servers[0]);
@@ -307,7 +371,7 @@ static void hardly_any_request_is_sent_twice_when_all_is_well(void **state)
     struct km_client *client = kit_client("app", servers, 3);
     for (int i = 0; i < CALLS; i++)
         assert_int_equal(kit_random(client, 32), KM_OK);
-    int n = servers[0].n_calls + servers[1].n_calls + servers[2].n_calls;
+    int n = total_calls(servers);
     print_message("   %d requests for %d calls\n", n, CALLS);
     assert_in_range(n, CALLS, CALLS + CALLS / KM_PACE_BUDGET + 256);
     km_client_free(client);
@@ -319,21 +383,18 @@ static void a_request_that_takes_long_is_left_where_it_is(void **state)
 {
     (void)state;
     struct kit_server servers[3];
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__Random random = KMW__RANDOM__INIT;
-    Kmw__Reply *reply = NULL;
     start_three(servers);
-    struct km_client *client = kit_client("app", servers, 3);
-    servers[0].delay_ms = 1300; /* longer than one attempt's deadline, shorter than the call's */
-    random.len = 32;
-    request.op_case = KMW__REQUEST__OP_RANDOM;
-    request.random = &random;
-    request.deadline_ms = UINT32_MAX;
-    int64_t start = km_now_ms();
-    assert_int_equal(km_client_call(client, &request, true, &reply), KM_OK);
-    assert_in_range(km_now_ms() - start, 1300, 3000);
-    assert_int_equal(request.deadline_ms, UINT32_MAX);
-    kmw__reply__free_unpacked(reply, NULL);
+    struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
+    struct call call = {.client = client};
+
+    call.deadline_ms = UINT32_MAX;
+    servers[0].delay_ms = CALL_TIMEOUT_MS * 3 / 4; /* longer than one attempt may usually take */
+    call_start(&call);
+    WAIT_UNTIL(servers[0].n_calls == 1);
+    manual_clock_advance(servers[0].delay_ms);
+    assert_int_equal(call_finish(&call), KM_OK);
+    assert_int_equal(servers[1].n_calls + servers[2].n_calls, 0);
+
     km_client_free(client);
     stop_three(servers);
 }
@@ -358,7 +419,7 @@ static bool in_child(struct km_client *client, int (*what)(struct km_client *))
     int status;
     pid_t pid = fork();
     if (pid == 0) {
-        alarm(20);
+        alarm(WAIT_TIMEOUT_S);
         _exit(what(client));
     }
     assert_int_equal(waitpid(pid, &status, 0), pid);
@@ -462,7 +523,9 @@ static void many_threads_share_a_client(void **state)
     for (int i = 0; i < SHARERS; i++)
         pthread_create(&threads[i], NULL, caller, client);
     for (int i = 0; i < 10; i++) {
-        usleep(50000);
+        int target = total_calls(servers) + 200;
+        WAIT_UNTIL(total_calls(servers) >= target);
+        manual_clock_advance(50);
         if (i % 3 == 1)
             km_client_disconnect(client);
         servers[0].verdict = i % 2 == 0 ? KMW__REPLY__VERDICT__ELSEWHERE : KMW__REPLY__VERDICT__ANSWER;
@@ -471,7 +534,7 @@ static void many_threads_share_a_client(void **state)
     for (int i = 0; i < SHARERS; i++)
         pthread_join(threads[i], NULL);
     km_front_counts(servers[0].front, &counts);
-    assert_true(counts.accepted <= SHARERS * 6);
+    assert_true(counts.accepted <= SHARERS * 15); /* at most one per clock step and disconnect */
     km_client_free(client);
     stop_three(servers);
 }
@@ -565,21 +628,21 @@ int main(void)
 {
     signal(SIGPIPE, SIG_DFL); /* as a host has it: one signal from us and this program is gone */
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_own_zone_is_asked_and_others_when_it_cannot),
-        cmocka_unit_test(a_dead_server_costs_nothing_and_all_dead_end_at_the_deadline),
-        cmocka_unit_test(an_outage_does_not_fill_the_programs_log),
-        cmocka_unit_test(a_server_that_does_not_greet_is_raced),
-        cmocka_unit_test(a_late_reply_is_asked_of_a_second_server_and_the_first_one_comes_back),
-        cmocka_unit_test(who_looks_for_a_second_server_hears_the_first_one),
-        cmocka_unit_test(a_late_change_is_asked_of_a_second_server_too),
-        cmocka_unit_test(a_server_that_was_of_no_use_is_asked_again_while_another_one_hangs),
-        cmocka_unit_test(nobody_waits_for_the_list_of_what_an_hsm_does),
+        MANUAL_CLOCK_TEST(the_own_zone_is_asked_and_others_when_it_cannot),
+        MANUAL_CLOCK_TEST(a_dead_server_costs_nothing_and_all_dead_end_at_the_deadline),
+        MANUAL_CLOCK_TEST(an_outage_does_not_fill_the_programs_log),
+        MANUAL_CLOCK_TEST(a_server_that_does_not_greet_is_raced),
+        MANUAL_CLOCK_TEST(a_late_reply_is_asked_of_a_second_server_and_the_first_one_comes_back),
+        MANUAL_CLOCK_TEST(who_looks_for_a_second_server_hears_the_first_one),
+        MANUAL_CLOCK_TEST(a_late_change_is_asked_of_a_second_server_too),
+        MANUAL_CLOCK_TEST(a_server_that_was_of_no_use_is_asked_again_while_another_one_hangs),
+        MANUAL_CLOCK_TEST(nobody_waits_for_the_list_of_what_an_hsm_does),
         cmocka_unit_test(hardly_any_request_is_sent_twice_when_all_is_well),
-        cmocka_unit_test(a_request_that_takes_long_is_left_where_it_is),
-        cmocka_unit_test(a_child_goes_on_and_the_parent_is_not_disturbed),
-        cmocka_unit_test(many_threads_share_a_client),
-        cmocka_unit_test(a_renewed_certificate_is_taken_and_a_broken_one_is_not),
-        cmocka_unit_test(another_servers_certificate_at_an_address_is_refused),
+        MANUAL_CLOCK_TEST(a_request_that_takes_long_is_left_where_it_is),
+        MANUAL_CLOCK_TEST(a_child_goes_on_and_the_parent_is_not_disturbed),
+        MANUAL_CLOCK_TEST(many_threads_share_a_client),
+        MANUAL_CLOCK_TEST(a_renewed_certificate_is_taken_and_a_broken_one_is_not),
+        MANUAL_CLOCK_TEST(another_servers_certificate_at_an_address_is_refused),
         cmocka_unit_test(client_conf_is_read_or_its_mistake_is_named),
     };
     return cmocka_run_group_tests(tests, kit_init, kit_fini);

@@ -6,6 +6,7 @@
  */
 #define _GNU_SOURCE /* unshare, F_SETPIPE_SZ */
 #include "unit.h"
+#include "wait.h"
 
 #include "../../server/disk/disk_writer.h"
 #include "disk_kit.h"
@@ -135,7 +136,7 @@ static void every_acknowledged_entry_survives_kill_9(void **state)
         }
         close(fds[1]);
         struct pollfd first_ack = {.fd = fds[0], .events = POLLIN};
-        assert_int_equal(poll(&first_ack, 1, 20000), 1);
+        assert_int_equal(poll(&first_ack, 1, WAIT_TIMEOUT_MS), 1);
         usleep((useconds_t)(kit_random() % 100000)); /* the random moment, not a wait for anything */
         assert_int_equal(kill(pid, SIGKILL), 0);
         assert_int_equal(waitpid(pid, &status, 0), pid);

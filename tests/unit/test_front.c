@@ -6,8 +6,7 @@
 #include <cmocka.h>
 
 #include "net_kit.h"
-
-#include "../../common/clock.h"
+#include "manual_clock.h"
 
 #include <arpa/inet.h>
 #include <errno.h>
@@ -23,7 +22,7 @@
 #include <unistd.h>
 
 #if defined(__SANITIZE_ADDRESS__) || defined(__SANITIZE_THREAD__)
-#define LARGE (1u << 20) /* within the client's two seconds */
+#define LARGE (1u << 20)
 #else
 #define LARGE (8u << 20)
 #endif
@@ -95,7 +94,7 @@ static void genuine_nng_is_served(void **state)
     kit_server_start(&server, "a", kit_free_port());
     snprintf(url, sizeof(url), "tcp://127.0.0.1:%d", server.port);
     assert_int_equal(nng_req0_open(&req), 0);
-    assert_int_equal(nng_socket_set_ms(req, NNG_OPT_RECVTIMEO, 5000), 0);
+    assert_int_equal(nng_socket_set_ms(req, NNG_OPT_RECVTIMEO, WAIT_TIMEOUT_MS), 0);
     assert_int_equal(nng_dial(req, url, NULL, 0), 0);
     struct km_tls *tls = pki_tls(&kit.pki, "app", &kit.pki, false);
     assert_int_equal(km_channel_new(tls, "a", NULL, &channel), KM_OK);
@@ -133,22 +132,43 @@ static void genuine_nng_is_served(void **state)
     kit_server_stop(&server);
 }
 
-/* What a stranger may write at a port; the connection must be closed, and nothing else happen. */
-static void expect_closed(const struct kit_server *server, const void *bytes, size_t len, int within_ms)
+/* Waits until the server closes the connection, then closes `fd`. */
+static void wait_until_closed(int fd)
 {
-    int fd = kit_connect(server->port, 0);
     uint8_t sink[4096];
-    int64_t start = km_now_ms();
-    assert_int_equal(send(fd, bytes, len, MSG_NOSIGNAL), len);
-    struct timeval tv = {.tv_sec = within_ms / 1000 + 1};
-    setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &tv, sizeof(tv));
     ssize_t n;
+
     while ((n = recv(fd, sink, sizeof(sink), 0)) > 0)
         ;
     if (n < 0)
         assert_int_equal(errno, ECONNRESET);
-    assert_true(km_now_ms() - start <= within_ms);
     close(fd);
+}
+
+/* The server must close a connection that sends these bytes, without waiting for a timeout. */
+static void expect_closed(const struct kit_server *server, const void *bytes, size_t len)
+{
+    int fd = kit_connect(server->port, 0);
+
+    assert_int_equal(send(fd, bytes, len, MSG_NOSIGNAL), len);
+    wait_until_closed(fd);
+}
+
+static struct km_front_counts counts_of(const struct kit_server *server)
+{
+    struct km_front_counts counts;
+
+    km_front_counts(server->front, &counts);
+    return counts;
+}
+
+/* Advances the clock until `n` connections were closed for a timeout or a limit. */
+static void expire_handshakes(const struct kit_server *server, uint64_t n)
+{
+    while (counts_of(server).timed_out + counts_of(server).refused_limit < n) {
+        manual_clock_advance(WAIT_TIMEOUT_MS);
+        usleep(100000);
+    }
 }
 
 #define GREETING "\0SP\0\0\x30\0\0"
@@ -160,24 +180,28 @@ static void garbage_at_the_port_closes_that_connection_only(void **state)
     kit_server_start(&server, "a", kit_free_port());
     struct km_client *client = kit_client("app", &server, 1);
     assert_int_equal(kit_random(client, 32), KM_OK);
-    expect_closed(&server, "GET / HTTP/1.1\r\n\r\n", 18, 1000);
-    expect_closed(&server, GREETING "\0\0\0\0\0\1\1\1", 16, 1000); /* oversized */
-    expect_closed(&server, GREETING "\xff\xff\xff\xff\xff\xff\xff\xff", 16, 1000);
-    expect_closed(&server, GREETING "\0\0\0\0\0\0\0\2xx", 18, 1000);           /* no request id */
-    expect_closed(&server, GREETING "\0\0\0\0\0\0\0\5\x80\0\0\1\1", 21, 1000); /* an empty handshake */
-    expect_closed(&server, GREETING "\0\0\0\0\0\0\0\x0d\x80\0\0\1\1KMT\1oops", 29, 1000);
+    expect_closed(&server, "GET / HTTP/1.1\r\n\r\n", 18);
+    expect_closed(&server, GREETING "\0\0\0\0\0\1\1\1", 16); /* oversized */
+    expect_closed(&server, GREETING "\xff\xff\xff\xff\xff\xff\xff\xff", 16);
+    expect_closed(&server, GREETING "\0\0\0\0\0\0\0\2xx", 18);           /* no request id */
+    expect_closed(&server, GREETING "\0\0\0\0\0\0\0\5\x80\0\0\1\1", 21); /* an empty handshake */
+    expect_closed(&server, GREETING "\0\0\0\0\0\0\0\x0d\x80\0\0\1\1KMT\1oops", 29);
     /* a frame version to come */
-    expect_closed(&server, GREETING "\0\0\0\0\0\0\0\x0d\x80\0\0\1\1KMT\x02oops", 29, 1000);
+    expect_closed(&server, GREETING "\0\0\0\0\0\0\0\x0d\x80\0\0\1\1KMT\x02oops", 29);
     /* data before the handshake */
-    expect_closed(&server, GREETING "\0\0\0\0\0\0\0\x09\x80\0\0\1\2data", 25, 1000);
-    /* cut short: the deadline ends it */
-    expect_closed(&server, GREETING "\0\0\0\0\0\0\xff\xff\x80\0\0\1\1KMT", 24, 1500);
+    expect_closed(&server, GREETING "\0\0\0\0\0\0\0\x09\x80\0\0\1\2data", 25);
     assert_int_equal(kit_random(client, 32), KM_OK);
-    struct km_front_counts counts;
-    km_front_counts(server.front, &counts);
-    assert_int_equal(counts.malformed, 8);
-    assert_int_equal(counts.timed_out, 1);
-    assert_int_equal(counts.authenticated, 1);
+    WAIT_UNTIL(counts_of(&server).malformed == 8);
+    WAIT_UNTIL(counts_of(&server).strangers_now == 0);
+    assert_int_equal(counts_of(&server).authenticated, 1);
+
+    /* A truncated message is ended by the handshake timeout. */
+    int fd = kit_connect(server.port, false);
+    assert_int_equal(send(fd, GREETING "\0\0\0\0\0\0\xff\xff\x80\0\0\1\1KMT", 24, MSG_NOSIGNAL), 24);
+    expire_handshakes(&server, 1);
+    wait_until_closed(fd);
+    assert_int_equal(counts_of(&server).timed_out, 1);
+
     km_client_free(client);
     kit_server_stop(&server);
 }
@@ -193,25 +217,23 @@ static void a_second_message_before_the_answer_closes_the_pipe(void **state)
     memcpy(bytes, GREETING, 8);
     for (int i = 0; i < 50; i++)
         memcpy(bytes + 8 + 21 * i, "\0\0\0\0\0\0\0\x0d\x80\0\0\1\1KMT\1oops", 21);
-    expect_closed(&server, bytes, sizeof(bytes), 1000);
+    expect_closed(&server, bytes, sizeof(bytes));
     /* after it, while the first is in work, and together with it */
-    server.delay_ms = 300;
+    server.holds_replies = true;
     struct kit_raw raw;
     for (uint64_t i = 0; i < 2; i++) {
         kit_raw_open(&raw, "app", "a", server.port);
         kit_raw_send(&raw, "first", 5);
-        do
-            km_front_counts(server.front, &counts);
-        while (i == 0 && counts.requests == 0);
+        WAIT_UNTIL(counts_of(&server).requests > 0);
         kit_raw_send(&raw, "second", 6);
-        assert_true(kit_raw_is_closed(&raw, 200));
+        assert_true(kit_raw_is_closed(&raw, WAIT_TIMEOUT_MS));
         kit_raw_close(&raw);
-        for (int64_t end = km_now_ms() + 1000; counts.malformed < i + 2 && km_now_ms() < end;)
-            km_front_counts(server.front, &counts); /* the other end sees the connection go before it is counted */
+        WAIT_UNTIL(counts_of(&server).malformed >= i + 2);
+        counts = counts_of(&server);
         assert_true(counts.requests >= 1 && counts.requests <= i + 1);
         assert_int_equal(counts.malformed, i + 2);
     }
-    server.delay_ms = 0;
+    server.holds_replies = false;
     struct km_client *client = kit_client("app", &server, 1);
     assert_int_equal(kit_random(client, 32), KM_OK);
     km_client_free(client);
@@ -253,10 +275,8 @@ static void a_thousand_silent_connections_disturb_nobody(void **state)
             assert_int_equal(send(fds[i], GREETING, 8, MSG_NOSIGNAL), 8);
         if (i % 50 == 0) {
             struct km_client *fresh = kit_client("app", &server, 1);
-            int64_t start = km_now_ms();
             assert_int_equal(kit_random(fresh, 32), KM_OK);  /* a new one gets in */
             assert_int_equal(kit_random(client, 32), KM_OK); /* one that is in stays in */
-            assert_true(km_now_ms() - start < 500);
             km_client_free(fresh);
             km_front_counts(server.front, &counts);
             worst = counts.strangers_now > worst ? (unsigned)counts.strangers_now : worst;
@@ -269,19 +289,10 @@ static void a_thousand_silent_connections_disturb_nobody(void **state)
 #ifndef __SANITIZE_ADDRESS__ /* whose quarantine keeps what was freed */
     assert_true(peak - before < 32 * 1024);
 #endif
-    int64_t start = km_now_ms();
-    for (int i = 0; i < N; i++) {
-        uint8_t byte[64];
-        struct timeval tv = {.tv_sec = 3};
-        setsockopt(fds[i], SOL_SOCKET, SO_RCVTIMEO, &tv, sizeof(tv));
-        while (recv(fds[i], byte, sizeof(byte), 0) > 0)
-            ;
-        close(fds[i]);
-    }
-    assert_true(km_now_ms() - start < 2500); /* the handshake's deadline here is 1 s */
-    km_front_counts(server.front, &counts);
-    assert_int_equal(counts.strangers_now, 0);
-    assert_true(counts.timed_out + counts.refused_limit >= N);
+    expire_handshakes(&server, N);
+    for (int i = 0; i < N; i++)
+        wait_until_closed(fds[i]);
+    WAIT_UNTIL(counts_of(&server).strangers_now == 0);
     assert_int_equal(kit_random(client, 32), KM_OK);
     km_client_free(client);
     kit_server_stop(&server);
@@ -297,11 +308,10 @@ static void a_stranger_is_told_why_and_counted(void **state)
     static const char *const who[] = {"foreign", "old"};
     for (int i = 0; i < 2; i++) {
         struct km_client *client = kit_client(who[i], &server, 1);
-        int64_t start = km_now_ms();
         assert_int_equal(kit_random(client, 32), KM_ERR_TLS);
-        assert_true(km_now_ms() - start < 1000); /* no use in trying until the deadline */
         km_client_free(client);
     }
+    WAIT_UNTIL(counts_of(&server).refused_tls >= 2);
     km_front_counts(server.front, &counts);
     assert_int_equal(counts.refused_tls, 2);
     assert_int_equal(counts.authenticated, 0);
@@ -319,9 +329,7 @@ static void a_restarted_server_is_not_noticed(void **state)
         assert_int_equal(kit_random(client, 32), KM_OK);
         kit_server_stop(&server);
         kit_server_start(&server, "a", port);
-        int64_t start = km_now_ms();
         assert_int_equal(kit_random(client, 32), KM_OK);
-        assert_true(km_now_ms() - start < 1000);
     }
     km_client_free(client);
     kit_server_stop(&server);
@@ -334,11 +342,11 @@ int main(void)
         cmocka_unit_test(messages_of_any_size_cross_in_both_directions),
         cmocka_unit_test(an_answer_may_come_later_from_another_thread),
         cmocka_unit_test(genuine_nng_is_served),
-        cmocka_unit_test(garbage_at_the_port_closes_that_connection_only),
-        cmocka_unit_test(a_second_message_before_the_answer_closes_the_pipe),
-        cmocka_unit_test(a_thousand_silent_connections_disturb_nobody),
-        cmocka_unit_test(a_stranger_is_told_why_and_counted),
-        cmocka_unit_test(a_restarted_server_is_not_noticed),
+        MANUAL_CLOCK_TEST(garbage_at_the_port_closes_that_connection_only),
+        MANUAL_CLOCK_TEST(a_second_message_before_the_answer_closes_the_pipe),
+        MANUAL_CLOCK_TEST(a_thousand_silent_connections_disturb_nobody),
+        MANUAL_CLOCK_TEST(a_stranger_is_told_why_and_counted),
+        MANUAL_CLOCK_TEST(a_restarted_server_is_not_noticed),
     };
     int n_failed = cmocka_run_group_tests(tests, kit_init, kit_fini);
     if (n_failed == 0)

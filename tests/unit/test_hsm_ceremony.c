@@ -154,7 +154,7 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
     assert_int_equal(km_hsm_prove(at_b, &moved), KM_BE_ELSEWHERE); /* it has not got the set yet */
     assert_non_null(strstr(km_backend_reason(), "no key set 2"));
     bring_sets(&a, &b, false, 1); /* while its server runs */
-    usleep(1100000);
+    WAIT_UNTIL(km_hsm_prove(at_b, &moved) == KM_BE_OK);
     check_signs(at_b, &public, &moved);
     assert_int_equal(km_hsm_retire(at_a, 3), KM_BE_ARG); /* else nothing would be left */
     km_hsm_use_set(at_a, 1); /* as a server that has not heard yet that all have the new one */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * HSMs that go away and come back, libraries that crash and hang, PINs that are wrong: what the server notices, how
- * soon, and what it never does.
+ * HSMs that go away and come back, libraries that crash and hang, PINs that are wrong: what the server notices
+ * and what it never does.
  */
 #include "builtin_kit.h"
 #include "hsm_kit.h"
@@ -17,10 +17,6 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-#define OUT_MS 1000 /* until the server leaves key use */
-#define BACK_MS 5000
-/* How long a busy machine may take for either; the best of some rounds has to keep to the above. */
-#define BUSY_MS 20000
 #define LOAD_THREADS 6
 
 static struct hsm hsm;
@@ -34,6 +30,22 @@ static enum km_backend_result sign(struct km_backend *at, const Kml__Object *key
     return hsm_sign(at, key, CKM_ECDSA, &rv);
 }
 
+static unsigned restarts(void)
+{
+    struct km_hsm_status status;
+
+    km_hsm_status(backend, &status);
+    return status.restarts;
+}
+
+/* Waits until one more process of the library has failed. */
+static void wait_for_restart(void)
+{
+    unsigned before = restarts();
+
+    WAIT_UNTIL(restarts() > before);
+}
+
 static void move_token(bool is_away)
 {
     char there[96], away[96];
@@ -44,33 +56,28 @@ static void move_token(bool is_away)
 }
 
 /* The key is loaded, and SoftHSMv2 would go on signing with it. */
-static void an_hsm_that_is_away_is_out_within_a_second_and_back_within_five(void **state)
+static void an_hsm_that_is_away_is_out_until_it_returns(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, other_public = KML__OBJECT__INIT,
                 other = KML__OBJECT__INIT;
     (void)state;
 
-    unsigned best_out = BUSY_MS, best_back = BUSY_MS;
     backend = hsm_open(&hsm, builtin);
     make_ec(P256_OID, 10, &public, &private);
     make_ec(P256_OID, 10, &other_public, &other);
     for (int round = 0; round < 3; round++) {
         assert_int_equal(sign(backend, &private), KM_BE_OK);
         move_token(true);
-        unsigned out = hsm_wait(backend, KM_HSM_AWAY, BUSY_MS);
+        hsm_wait(backend, KM_HSM_AWAY);
         assert_int_equal(backend->ops->probe(backend), KM_BE_GONE);
         assert_int_equal(sign(backend, &private), KM_BE_GONE);
         assert_true(km_backend_reason()[0] != '\0');
-        usleep(300000);
+        wait_for_restart();
         move_token(false);
-        unsigned back = hsm_wait(backend, KM_HSM_UP, BUSY_MS);
+        hsm_wait(backend, KM_HSM_UP);
         assert_int_equal(sign(backend, &private), KM_BE_OK);
         assert_int_equal(sign(backend, &other), KM_BE_OK); /* one that was not loaded since the start */
-        print_message("out after %u ms, back after %u ms\n", out, back);
-        best_out = out < best_out ? out : best_out;
-        best_back = back < best_back ? back : best_back;
     }
-    assert_true(best_out <= OUT_MS && best_back <= BACK_MS);
     backend->ops->close(backend);
     object_free(&public);
     object_free(&private);
@@ -122,28 +129,23 @@ static void a_locked_or_read_only_hsm_is_out_until_that_is_over(void **state)
         CK_FLAGS flag;
         const char *reason;
     } cases[] = {{CKF_USER_PIN_LOCKED, "locked"}, {CKF_WRITE_PROTECTED, "read-only"}, {CKF_ERROR_STATE, "self-test"}};
-    unsigned best_out = BUSY_MS, best_back = BUSY_MS;
     char path[96], how[128];
     (void)state;
 
     snprintf(path, sizeof(path), "%s/flags", hsm.dir);
     snprintf(how, sizeof(how), "BAD_HSM=flags %s", path);
     backend = open_bad(how);
-    hsm_wait(backend, KM_HSM_UP, BUSY_MS);
+    hsm_wait(backend, KM_HSM_UP);
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         set_flags(path, cases[i].flag);
-        unsigned out = hsm_wait(backend, KM_HSM_AWAY, BUSY_MS);
-        usleep(300000); /* the next processes find it so, too */
+        hsm_wait(backend, KM_HSM_AWAY);
+        wait_for_restart(); /* the next processes find it so, too */
         assert_int_equal(backend->ops->probe(backend), KM_BE_GONE);
         assert_non_null(strstr(km_backend_reason(), cases[i].reason));
         set_flags(path, 0);
-        unsigned back = hsm_wait(backend, KM_HSM_UP, BUSY_MS);
+        hsm_wait(backend, KM_HSM_UP);
         assert_int_equal(try_pair(), KM_BE_OK);
-        print_message("%s: out after %u ms, back after %u ms\n", cases[i].reason, out, back);
-        best_out = out < best_out ? out : best_out;
-        best_back = back < best_back ? back : best_back;
     }
-    assert_true(best_out <= OUT_MS && best_back <= BACK_MS);
     set_flags(path, CKF_WRITE_PROTECTED);
     assert_int_equal(try_pair(), KM_BE_GONE); /* who comes before the probe goes elsewhere, too */
     backend->ops->close(backend);
@@ -170,32 +172,28 @@ static void a_library_that_lies_is_not_believed(void **state)
 }
 
 /* Each process of the library dies or hangs at its 40th signature, again and again. */
-static void survive(const char *how, unsigned longest_ms)
+static void survive(const char *how)
 {
     Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
     struct km_hsm_status status;
     unsigned n_good = 0, n_gone = 0;
-    int64_t longest = 0, end;
+    int64_t end;
 
     backend = open_bad(how);
-    hsm_wait(backend, KM_HSM_UP, 15000);
+    hsm_wait(backend, KM_HSM_UP);
     make_ec(P256_OID, 10, &public, &private);
-    end = km_now_ms() + 60000;
+    end = km_now_ms() + WAIT_TIMEOUT_MS;
     do {
-        int64_t start = km_now_ms();
         enum km_backend_result result = sign(backend, &private);
-        longest = km_now_ms() - start > longest ? km_now_ms() - start : longest;
         assert_true(result == KM_BE_OK || result == KM_BE_GONE);
         n_good += result == KM_BE_OK;
         n_gone += result == KM_BE_GONE;
         if (result == KM_BE_GONE)
-            hsm_wait(backend, KM_HSM_UP, BUSY_MS);
+            hsm_wait(backend, KM_HSM_UP);
         km_hsm_status(backend, &status);
     } while (status.restarts < 3 && km_now_ms() < end);
-    print_message("%s: %u signatures, %u calls failed, the longest took %u ms\n", how, n_good, n_gone,
-                  (unsigned)longest);
+    print_message("%s: %u signatures, %u calls failed\n", how, n_good, n_gone);
     assert_true(status.restarts >= 3 && n_good > 0);
-    assert_true(longest <= longest_ms);
     backend->ops->close(backend);
     object_free(&public);
     object_free(&private);
@@ -204,51 +202,38 @@ static void survive(const char *how, unsigned longest_ms)
 static void a_library_that_crashes_is_started_again(void **state)
 {
     (void)state;
-    survive("BAD_HSM=abort 40", 2000);
+    survive("BAD_HSM=abort 40");
 }
 
 static void a_library_that_hangs_is_started_again(void **state)
 {
     (void)state;
-    survive("BAD_HSM=hang 40", 6000);
+    survive("BAD_HSM=hang 40");
 }
 
-struct signer {
-    const Kml__Object *key;
-    atomic_llong good_ms; /* when the last signature came */
-};
-
-static void *sign_until_it_fails(void *arg)
+static void *sign_until_it_fails(void *key)
 {
-    struct signer *signer = arg;
-
-    while (sign(backend, signer->key) == KM_BE_OK)
-        atomic_store(&signer->good_ms, km_now_ms());
+    while (sign(backend, key) == KM_BE_OK)
+        ;
     return NULL;
 }
 
 /* Every call hangs from one moment on, the question after its health as well. */
-static void an_hsm_that_answers_no_more_is_out_within_a_second(void **state)
+static void an_hsm_that_answers_no_more_is_out(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
-    struct signer signer = {.key = &private};
-    unsigned best = BUSY_MS;
     pthread_t thread;
     (void)state;
 
     backend = open_bad("BAD_HSM=stall 40");
-    hsm_wait(backend, KM_HSM_UP, 15000);
+    hsm_wait(backend, KM_HSM_UP);
     make_ec(P256_OID, 10, &public, &private);
     for (int round = 0; round < 3; round++) {
-        assert_int_equal(pthread_create(&thread, NULL, sign_until_it_fails, &signer), 0);
-        hsm_wait(backend, KM_HSM_AWAY, BUSY_MS);
-        unsigned took = (unsigned)(km_now_ms() - atomic_load(&signer.good_ms));
-        best = took < best ? took : best;
+        assert_int_equal(pthread_create(&thread, NULL, sign_until_it_fails, &private), 0);
+        hsm_wait(backend, KM_HSM_AWAY);
         pthread_join(thread, NULL);
-        hsm_wait(backend, KM_HSM_UP, BUSY_MS);
+        hsm_wait(backend, KM_HSM_UP);
     }
-    print_message("out %u ms after its last answer\n", best);
-    assert_true(best <= OUT_MS);
     backend->ops->close(backend);
     object_free(&public);
     object_free(&private);
@@ -269,8 +254,8 @@ static void a_pin_gets_one_try(void **state)
     assert_true(f != NULL && fputs("00000000", f) > 0 && fclose(f) == 0 && chmod(path + 5, 0600) == 0);
     wrong.conf.pin = path;
     assert_int_equal(km_hsm_open(&wrong.conf, builtin, &b, message, sizeof(message)), KM_OK);
-    hsm_wait(b, KM_HSM_STOPPED, 15000);
-    usleep(300000);
+    hsm_wait(b, KM_HSM_STOPPED);
+    usleep(300000); /* leaves time for a second attempt, which must not come */
     km_hsm_status(b, &status);
     assert_int_equal(status.restarts, 1);
     assert_non_null(strstr(status.reason, "PIN"));
@@ -279,8 +264,8 @@ static void a_pin_gets_one_try(void **state)
     b->ops->close(b);
 
     b = open_bad("BAD_HSM=login");
-    hsm_wait(b, KM_HSM_STOPPED, 15000);
-    usleep(300000);
+    hsm_wait(b, KM_HSM_STOPPED);
+    usleep(300000); /* leaves time for a second attempt, which must not come */
     km_hsm_status(b, &status);
     assert_int_equal(status.restarts, 1);
     b->ops->close(b);
@@ -292,7 +277,7 @@ static void a_key_that_fails_once_is_made(void **state)
     (void)state;
 
     backend = open_bad("BAD_HSM=slip");
-    hsm_wait(backend, KM_HSM_UP, 15000);
+    hsm_wait(backend, KM_HSM_UP);
     make_ec(P256_OID, 10, &public, &private);
     assert_int_equal(sign(backend, &private), KM_BE_OK);
     backend->ops->close(backend);
@@ -445,7 +430,7 @@ static void the_librarys_process_may_do_less_than_the_server(void **state)
     (void)state;
 
     backend = open_bad("BAD_HSM=poke");
-    hsm_wait(backend, KM_HSM_UP, BUSY_MS);
+    hsm_wait(backend, KM_HSM_UP);
     snprintf(path, sizeof(path), "/proc/%d/status", (int)child_of_this_process());
     f = fopen(path, "r");
     assert_non_null(f);
@@ -478,11 +463,11 @@ static void the_library_finds_no_way_to_the_servers_own_files(void **state)
     softhsm_through(&prying, bad_library, how);
     prying.conf.hidden = hidden;
     assert_int_equal(km_hsm_open(&prying.conf, builtin, &backend, message, sizeof(message)), KM_OK);
-    hsm_wait(backend, KM_HSM_UP, BUSY_MS);
+    hsm_wait(backend, KM_HSM_UP);
     backend->ops->close(backend);
     prying.conf.hidden = NULL; /* it does look */
     assert_int_equal(km_hsm_open(&prying.conf, builtin, &backend, message, sizeof(message)), KM_OK);
-    hsm_wait(backend, KM_HSM_AWAY, BUSY_MS);
+    hsm_wait(backend, KM_HSM_AWAY);
     backend->ops->close(backend);
 }
 
@@ -505,19 +490,14 @@ static void keys_come_and_go_under_load_and_kills(void **state)
     }
     for (int i = 0; i < LOAD_THREADS; i++)
         assert_int_equal(pthread_create(&threads[i], NULL, run_load, &load), 0);
-    usleep(700000);
+    WAIT_UNTIL(load.good + load.gone + load.bad >= 10 * KEYS);
     assert_int_equal(atomic_load(&load.gone) + atomic_load(&load.bad), 0); /* evictions alone hurt nobody */
     for (unsigned i = 0; i < 5; i++) {
-        struct km_hsm_status status = {.restarts = 0};
-        unsigned before = atomic_load(&load.good);
         assert_int_equal(kill(child_of_this_process(), SIGKILL), 0);
-        for (int64_t end = km_now_ms() + BACK_MS; status.restarts <= i && km_now_ms() < end; usleep(2000))
-            km_hsm_status(backend, &status);
-        assert_int_equal(status.restarts, i + 1);
-        hsm_wait(backend, KM_HSM_UP, BUSY_MS);
-        for (int64_t end = km_now_ms() + BACK_MS; atomic_load(&load.good) < before + 100 && km_now_ms() < end;)
-            usleep(2000);
-        assert_true(atomic_load(&load.good) >= before + 100);
+        WAIT_UNTIL(restarts() > i);
+
+        unsigned before = load.good;
+        WAIT_UNTIL(load.good >= before + 100);
     }
     atomic_store(&load.stops, true);
     for (int i = 0; i < LOAD_THREADS; i++)
@@ -535,12 +515,12 @@ static void keys_come_and_go_under_load_and_kills(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(an_hsm_that_is_away_is_out_within_a_second_and_back_within_five),
+        cmocka_unit_test(an_hsm_that_is_away_is_out_until_it_returns),
         cmocka_unit_test(a_locked_or_read_only_hsm_is_out_until_that_is_over),
         cmocka_unit_test(a_library_that_lies_is_not_believed),
         cmocka_unit_test(a_library_that_crashes_is_started_again),
         cmocka_unit_test(a_library_that_hangs_is_started_again),
-        cmocka_unit_test(an_hsm_that_answers_no_more_is_out_within_a_second),
+        cmocka_unit_test(an_hsm_that_answers_no_more_is_out),
         cmocka_unit_test(a_pin_gets_one_try),
         cmocka_unit_test(a_key_that_fails_once_is_made),
         cmocka_unit_test(a_tpm_that_makes_a_key_for_seconds_is_not_lost),

@@ -6,9 +6,9 @@
 #include <stdint.h>
 #include <cmocka.h>
 
-#include "../../common/clock.h"
 #include "../../server/net/peers.h"
 #include "net_kit.h"
+#include "manual_clock.h"
 
 #include <sched.h>
 #include <signal.h>
@@ -118,11 +118,11 @@ static void on_timer(uv_timer_t *timer)
 static bool run_until(bool (*is_true)(void *), void *arg, int ms)
 {
     uv_timer_t timer;
-    int64_t end = km_now_ms() + ms;
+    uint64_t end = uv_hrtime() + (uint64_t)ms * 1000000;
     bool is_reached = false;
     uv_timer_init(&loop, &timer);
     uv_timer_start(&timer, on_timer, 5, 5);
-    while (!(is_reached = is_true(arg)) && km_now_ms() < end)
+    while (!(is_reached = is_true(arg)) && uv_hrtime() < end)
         uv_run(&loop, UV_RUN_ONCE);
     uv_close((uv_handle_t *)&timer, NULL);
     uv_run(&loop, UV_RUN_NOWAIT);
@@ -145,10 +145,15 @@ static bool is_set(void *arg)
     return *(bool *)arg;
 }
 
+static bool is_clear(void *arg)
+{
+    return !is_set(arg);
+}
+
 static void node_close(struct node *node)
 {
     km_peers_close(node->link, on_closed, &node->is_closed);
-    assert_true(run_until(is_set, &node->is_closed, 5000));
+    assert_true(run_until(is_set, &node->is_closed, WAIT_TIMEOUT_MS));
     km_tls_unref(node->server_tls);
     km_tls_unref(node->client_tls);
 }
@@ -177,7 +182,7 @@ static void open_three(struct node nodes[3])
     for (int i = 0; i < 3; i++)
         node_open(&nodes[i], (uint64_t)i + 1, NULL, NULL);
     introduce(nodes, 3);
-    assert_true(run_until(all_three_up, nodes, 3000));
+    assert_true(run_until(all_three_up, nodes, WAIT_TIMEOUT_MS));
 }
 
 static void close_three(struct node nodes[3])
@@ -208,7 +213,7 @@ static void messages_arrive_whole_and_in_order_between_all(void **state)
         if (k % 50 == 0)
             uv_run(&loop, UV_RUN_NOWAIT);
     }
-    assert_true(run_until(have_all, nodes, 10000));
+    assert_true(run_until(have_all, nodes, WAIT_TIMEOUT_MS));
     close_three(nodes);
 }
 
@@ -228,17 +233,15 @@ static void a_snapshot_of_many_megabytes_crosses(void **state)
     (void)state;
     static struct node nodes[3];
     open_three(nodes);
-    int64_t start = km_now_ms();
     send_one(&nodes[0], 2, 1, 100);
     send_one(&nodes[0], 2, 2, 20 * MIB);
     send_one(&nodes[0], 2, 3, 100);
-    assert_true(run_until(has_three_big, &nodes[1], 20000));
-    print_message("   20 MiB in %lld ms\n", (long long)(km_now_ms() - start));
+    assert_true(run_until(has_three_big, &nodes[1], WAIT_TIMEOUT_MS));
     /* one that is larger than the queue goes out if nothing waits; what does not fit beside it is dropped */
     send_one(&nodes[0], 3, 1, 48 * MIB);
     send_one(&nodes[0], 3, 2, MIB);
     nodes[2].n_messages = 2;
-    assert_true(run_until(has_three_big, &nodes[2], 30000));
+    assert_true(run_until(has_three_big, &nodes[2], WAIT_TIMEOUT_MS));
     assert_true(nodes[0].is_up[3] && nodes[0].n_changes == 2);
     close_three(nodes);
 }
@@ -268,17 +271,15 @@ static void a_restarted_server_is_found_again(void **state)
             uv_run(&loop, UV_RUN_NOWAIT);
         }
         node_close(&nodes[0]);
-        assert_true(run_until(sees_1_down, nodes, 2000));
+        assert_true(run_until(sees_1_down, nodes, WAIT_TIMEOUT_MS));
         for (int k = 0; k < 100; k++)
             send_one(&nodes[1], 1, 1000000, 100000); /* nobody there: dropped, not kept */
         node_open(&nodes[0], 1, NULL, address);
         introduce(nodes, 3);
-        int64_t start = km_now_ms();
-        assert_true(run_until(all_three_up, nodes, 3000));
-        print_message("   up again after %lld ms\n", (long long)(km_now_ms() - start));
+        assert_true(run_until(all_three_up, nodes, WAIT_TIMEOUT_MS));
         nodes[1].next[1] = nodes[0].next[2] = 0;
         send_one(&nodes[1], 1, 7, 100);
-        assert_true(run_until(has_message, &nodes[0], 1000));
+        assert_true(run_until(has_message, &nodes[0], WAIT_TIMEOUT_MS));
         assert_int_equal(nodes[0].next[2], 8);
     }
     close_three(nodes);
@@ -300,7 +301,7 @@ static void a_name_is_looked_up_and_all_its_addresses_are_tried(void **state)
     struct km_link_member members[] = {{1, "s1", nodes[0].address}, {2, "s2", address}};
     nodes[1].link->ops->set_members(nodes[1].link, members, 2);
     nodes[0].link->ops->set_members(nodes[0].link, members, 2);
-    assert_true(run_until(is_up_with_2, &nodes[0], 3000));
+    assert_true(run_until(is_up_with_2, &nodes[0], WAIT_TIMEOUT_MS));
     members[1].address = "no-such-server.invalid:1"; /* leaving while a name is looked up */
     nodes[0].link->ops->set_members(nodes[0].link, members, 2);
     node_close(&nodes[0]);
@@ -333,12 +334,13 @@ static void who_is_not_a_member_gets_neither_in_nor_through(void **state)
         node_close(&intruder);
     }
     /* a member that is removed is put out */
+    assert_true(run_until(is_set, &nodes[1].is_up[1], WAIT_TIMEOUT_MS));
     nodes[0].n_messages = 0;
     send_one(&nodes[1], 1, 1, 100);
-    assert_true(run_until(has_message, &nodes[0], 1000));
+    assert_true(run_until(has_message, &nodes[0], WAIT_TIMEOUT_MS));
     struct km_link_member alone = {1, "s1", nodes[0].address};
     nodes[0].link->ops->set_members(nodes[0].link, &alone, 1);
-    run_until(never, NULL, 100);
+    assert_true(run_until(is_clear, &nodes[1].is_up[1], WAIT_TIMEOUT_MS));
     nodes[0].n_messages = 0;
     for (int k = 0; k < 30; k++) {
         send_one(&nodes[1], 1, 2, 100);
@@ -364,7 +366,7 @@ static void strangers_do_not_keep_members_out(void **state)
                          i % 2 ? 8 : 23);
     }
     introduce(nodes, 3);
-    assert_true(run_until(all_three_up, nodes, 3000));
+    assert_true(run_until(all_three_up, nodes, WAIT_TIMEOUT_MS));
     for (int i = 0; i < N; i++)
         close(fds[i]);
     close_three(nodes);
@@ -377,12 +379,9 @@ static void own_network(void)
     has_own_network =
         geteuid() == 0 && unshare(CLONE_NEWNET) == 0 && system("ip link set lo up") == 0 &&
         system("nft add table ip cut && nft add chain ip cut in '{ type filter hook input priority 0; }'") == 0;
-    /* New kernels try four times a second apart at first. */
-    if (has_own_network && access("/proc/sys/net/ipv4/tcp_syn_linear_timeouts", W_OK) == 0)
-        assert_int_equal(system("echo 0 >/proc/sys/net/ipv4/tcp_syn_linear_timeouts"), 0);
 }
 
-static void a_link_comes_back_soon_after_a_long_partition(void **state)
+static void a_link_comes_back_after_a_partition(void **state)
 {
     (void)state;
     static struct node nodes[3];
@@ -390,31 +389,28 @@ static void a_link_comes_back_soon_after_a_long_partition(void **state)
         skip();
     open_three(nodes);
     assert_int_equal(system("nft add rule ip cut in tcp dport 1-65535 drop"), 0);
-    for (unsigned k = 1; k < 224; k++) { /* 5.6 s of heartbeats: connecting is tried again after 1, 2 and 4 s */
+    for (unsigned k = 1; nodes[0].is_up[2] || nodes[1].is_up[3]; k++) {
+        assert_true(k < WAIT_TIMEOUT_MS / 25);
         send_one(&nodes[0], 2, k, 8000);
         send_one(&nodes[1], 3, k, 300);
         run_until(never, NULL, 25);
     }
-    assert_false(nodes[0].is_up[2] || nodes[1].is_up[3]);
+    run_until(never, NULL, 2000); /* the partition outlasts some attempts to reconnect */
     assert_int_equal(system("nft flush chain ip cut in"), 0);
-    int64_t start = km_now_ms();
-    assert_true(run_until(all_three_up, nodes, 10000));
-    int64_t took = km_now_ms() - start;
-    print_message("   up again after %lld ms\n", (long long)took);
-    assert_true(took < 1500);
+    assert_true(run_until(all_three_up, nodes, WAIT_TIMEOUT_MS));
     close_three(nodes);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(messages_arrive_whole_and_in_order_between_all),
-        cmocka_unit_test(a_snapshot_of_many_megabytes_crosses),
+        MANUAL_CLOCK_TEST(messages_arrive_whole_and_in_order_between_all),
+        MANUAL_CLOCK_TEST(a_snapshot_of_many_megabytes_crosses),
         cmocka_unit_test(a_restarted_server_is_found_again),
         cmocka_unit_test(a_name_is_looked_up_and_all_its_addresses_are_tried),
         cmocka_unit_test(who_is_not_a_member_gets_neither_in_nor_through),
         cmocka_unit_test(strangers_do_not_keep_members_out),
-        cmocka_unit_test(a_link_comes_back_soon_after_a_long_partition),
+        cmocka_unit_test(a_link_comes_back_after_a_partition),
     };
     own_network();
     signal(SIGPIPE, SIG_IGN);

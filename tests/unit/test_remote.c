@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "fake_client.h"
+#include "wait.h"
 
 #include "../../module/process.h"
 
@@ -337,7 +338,7 @@ static CK_RV opens_and_lists(void)
     CK_SESSION_HANDLE s = 0;
     CK_RV rv = C_OpenSession(FAKE_SLOT, CKF_SERIAL_SESSION, NULL, NULL, &s);
 
-    alarm(10);
+    alarm(WAIT_TIMEOUT_S);
     for (CK_SESSION_HANDLE h = 1; h < s; h++)
         C_CloseSession(h);
     return rv != CKR_OK ? rv : C_CloseAllSessions(FAKE_SLOT);

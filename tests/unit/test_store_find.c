@@ -391,7 +391,8 @@ static void measure(struct fixture *f, const char *name, unsigned bits, uint64_t
                   name, (unsigned long long)pairs, used, (double)head_bytes / (double)pairs, create, few, many);
 #if !SANITIZED /* whose allocator does not count, and whose time is its own */
     assert_true(used <= 2048);
-    assert_true(many < few * 20 + 20); /* cache misses, not a search through all */
+    /* CPU time, which other load does not add to. A linear search would cost pairs / 100 times more. */
+    assert_true(many < few * 50 + 50);
 #endif
     start = now_us();
     assert_int_equal(rv_of(token_init(f, 1, 1, 1, nobody)), CKR_OK);

@@ -7,6 +7,7 @@
 #include "../../server/hsm/p11/talk.h"
 #include "hsm.pb-c.h"
 #include "unit.h"
+#include "wait.h"
 
 #include "../../common/clock.h"
 
@@ -16,8 +17,6 @@
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
-
-#define BUSY_MS 20000 /* until two threads of a busy machine have met */
 
 static struct km_talk ends[2];
 static int memory;
@@ -34,7 +33,7 @@ static int open_ends(void **state)
         km_talk_init(&ends[i], pair[i]);
         km_trays_init(&ends[i].trays, memory, 0, i == 1);
         km_talk_hurry(&ends[i], true);
-        km_talk_patience(&ends[i], BUSY_MS);
+        km_talk_patience(&ends[i], WAIT_TIMEOUT_MS);
     }
     stops = false;
     return 0;
@@ -123,8 +122,9 @@ static void the_other_end_is_not_believed(void **state)
 
     assert_int_equal(ftruncate(memory, 0), -1);
     assert_int_equal(pthread_create(&thread, NULL, scribble, ends[1].trays.out), 0);
-    for (int64_t end = km_now_ms() + BUSY_MS; len == 0 && km_now_ms() < end;) {
+    for (int64_t end = km_now_ms() + WAIT_TIMEOUT_MS; len == 0 && km_now_ms() < end;) {
         assert_false(km_trays_put(trays, message, 1)); /* nobody watches there */
+        trays->skips = 0;
         len = km_trays_watch(trays, message);
     }
     stops = true;

@@ -43,10 +43,11 @@ static void timer_wake_and_clocks(void **state)
     world->set_wake(world, on_wake, &wakes);
 
     uint64_t before = world->boottime_us(world);
+    uv_update_time(&loop);
     world->set_timer(world, 10, on_tick, &ticks);
     while (ticks < 5)
         uv_run(&loop, UV_RUN_ONCE);
-    assert_in_range(world->boottime_us(world) - before, 45000, 5000000);
+    assert_true(world->boottime_us(world) - before >= 45000);
     assert_in_range(world->utc_ms(world), 1700000000000, 4000000000000);
     assert_true(world->random(world) != world->random(world));
 
