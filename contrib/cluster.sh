@@ -132,6 +132,14 @@ cluster_start() {
     setsid $(cluster_in "$name") "$bin/keymootd" --config "$dir/$name/server.conf" </dev/null >>"$dir/$name/out" 2>&1 &
     echo $! >"$dir/$name/pid"
     disown
+    # cluster_pid recognizes the process only once it has executed keymootd.
+    until cluster_has_ended $! || grep -qsx keymootd "/proc/$!/comm"; do sleep 0.01; done
+    until cluster_has_ended $! || cluster_is_up "$dir" "$name"; do sleep 0.01; done
+}
+
+# cluster_has_ended PID: all threads have exited, so the process holds no port or lock any more.
+cluster_has_ended() {
+    [ ! -e "/proc/$1" ] || [ "$(grep -csE '^(State:.Z|Threads:.1$)' "/proc/$1/status")" = 2 ]
 }
 
 # cluster_pid DIR NAME: its pid if it runs and is a keymootd.
@@ -147,17 +155,17 @@ cluster_status() { "$bin/keymoot" cluster status --config "$1/operator.conf" --j
 
 # cluster_leader DIR: the leader's name, or nothing.
 cluster_leader() {
-    cluster_status "$1" | tr -d ' \n' | tr '{' '\n' | sed -n '/"leader":true/s/.*"name":"\([^"]*\)".*/\1/p' | head -1
+    cluster_status "$1" | tr -d ' \n' | tr '{' '\n' | sed -n '/"leader":true/s/.*"name":"\([^"]*\)".*/\1/p' | sed -n 1p
 }
 
 # cluster_wait DIR [SECONDS]: waits until a leader answers.
 cluster_wait() {
-    local end=$(($(date +%s) + ${2:-20}))
+    local end=$(($(date +%s) + ${2:-120}))
     while [ "$(date +%s)" -le "$end" ]; do
         [ -z "$(cluster_leader "$1")" ] || return 0
         sleep 0.1
     done
-    cluster_die "no leader within ${2:-20} s; see $1/*/log"
+    cluster_die "no leader within ${2:-120} s; see $1/*/log"
 }
 
 # cluster_kill DIR NAME SIGNAL: to that server only; returns once it is gone (KILL, TERM).
@@ -167,11 +175,11 @@ cluster_kill() {
     kill -"$3" "$pid"
     case $3 in
     KILL | TERM)
-        for i in $(seq 1 100); do
-            cluster_is_up "$1" "$2" || return 0
+        for i in $(seq 1 600); do
+            ! cluster_has_ended "$pid" || return 0
             sleep 0.1
         done
-        cluster_die "server $2 (pid $pid) did not end within 10 s of $3"
+        cluster_die "server $2 (pid $pid) did not end within 60 s of $3"
         ;;
     esac
 }

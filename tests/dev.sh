@@ -7,13 +7,14 @@ dev_start() {
     : >"$scratch/out"
     "$build/keymootd" --dev --dir "$scratch/dev" >"$scratch/out" 2>"$scratch/log" &
     KEYMOOT_SERVER_PID=$!
-    for _ in $(seq 300); do
+    for _ in $(seq 1200); do
         ! grep -q '^export KEYMOOT_MODULE=' "$scratch/out" || break
         kill -0 "$KEYMOOT_SERVER_PID" 2>/dev/null || { cat "$scratch/log" >&2; echo "$1: keymootd --dev ended at once" >&2; exit 1; }
         sleep 0.1
     done
-    grep -q '^export KEYMOOT_MODULE=' "$scratch/out" || { cat "$scratch/log" >&2; echo "$1: keymootd --dev was not ready in 30 s" >&2; exit 1; }
+    grep -q '^export KEYMOOT_MODULE=' "$scratch/out" || { cat "$scratch/log" >&2; echo "$1: keymootd --dev was not ready in 120 s" >&2; exit 1; }
     eval "$(grep '^export ' "$scratch/out")"
+    sed -i 's/^\[servers\]/deadline_ms = 60000\nconnect_deadline_ms = 30000\nattempt_deadline_ms = 30000\n&/' "$KEYMOOT_CONF"
     read -r KEYMOOT_TOKEN KEYMOOT_PIN KEYMOOT_SO_PIN < <(sed -n 's/^# token "\([^"]*\)", user PIN \([^,]*\), SO PIN \([^,]*\),.*/\1 \2 \3/p' "$scratch/out")
     KEYMOOT_MODULE=$build/.libs/keymoot-pkcs11.so
     export KEYMOOT_TOKEN KEYMOOT_PIN KEYMOOT_SO_PIN KEYMOOT_MODULE KEYMOOT_SERVER_PID

@@ -7,9 +7,6 @@ build=${KEYMOOT_BUILD:-${abs_top_builddir:-$src/build}}
 bin=$build
 module=$build/.libs/keymoot-pkcs11.so
 bench=$build/tests/bench/keymoot-bench
-# Ports from here on: each test has its offset, each build its hundred unless KEYMOOT_TEST_PORT says which.
-#   tests/cluster/run 0 (1-9, 21-29, 51-59), tests/cli/test_members.sh 10, test_drill.sh 15, test-daemon.sh 30 (19-21, 69-71, 31, 81), tests/cluster/test-rescue.sh 41 (42-44, 92-94), tests/cluster/test-members.sh 33 (34-39, 84-89), tests/lineage/run 40 (41, 91), tests/loop/run 45, test-dev.sh 46, tests/hsm/* 46 (47-49, 97-99)
-test_port=${KEYMOOT_TEST_PORT:-$((7700 + $(echo "$build" | cksum | cut -d' ' -f1) % 200 * 100))}
 # A module that is built with ASan needs its runtime in the host before everything else; the host's own leaks and errors are
 # not ours (pkcs11-tool 0.23 reads freed memory when it shows a public key); the module is built to stop at its own.
 host_preload=$(ldd "$module" 2>/dev/null | awk '/libasan/ {print $3}')
@@ -19,6 +16,27 @@ host_preload=$(ldd "$module" 2>/dev/null | awk '/libasan/ {print $3}')
 scratch=$(mktemp -d "${TMPDIR:-/tmp}/keymoot-test.XXXXXX")
 PIN=24681357 SO_PIN=13572468
 passed=0 failed=0 skipped=0
+
+# These timeouts detect hangs and are not latency limits. See also conf_with_timeout.
+wait_timeout_s=120
+cluster_client_extra="deadline_ms = 60000"
+
+# Sets $test_port to the first of 100 ports that no other test uses, from KEYMOOT_TEST_PORT on and
+# below the ephemeral range. The lock is held until the test and all its children have exited.
+reserve_ports() {
+    local lock
+    for test_port in $(seq "${KEYMOOT_TEST_PORT:-20000}" 100 32600); do
+        mkdir -p -m 755 "/tmp/keymoot-test-ports.$test_port"
+        exec {lock}<"/tmp/keymoot-test-ports.$test_port"
+        if flock -n $lock && [ -z "$(ss -Hltn "sport >= $test_port and sport < $test_port")" ]; then
+            return 0
+        fi
+        exec {lock}<&-
+    done
+    echo "no block of 100 free ports below 32700: set KEYMOOT_TEST_PORT lower" >&2
+    exit 1
+}
+reserve_ports
 
 # sanitizer_says FILE...: what sanitizers found in servers that wrote these; nothing: false.
 sanitizer_says() {
@@ -30,6 +48,7 @@ sanitizer_says() {
 clean_up() {
     local rc=$?
     set +e
+    loads_kill
     [ ! -f "$scratch/c/size" ] || cluster_stop "$scratch/c"
     type test_clean_up >/dev/null 2>&1 && test_clean_up
     if [ -f "$scratch/c/size" ] && sanitizer_says "$scratch"/c/*/out; then
@@ -60,6 +79,59 @@ note() { printf '    %s\n' "$*"; }
 fail() { printf '    FAILED: %s\n' "$*"; return 1; }
 skip() { printf '    skipped: %s\n' "$*"; return 77; }
 
+not() { ! "$@"; }
+
+# contains [OPTION...] PATTERN: `grep -q` for pipelines. It reads all its input, so that the writer
+# cannot fail with SIGPIPE.
+contains() { grep -c "$@" >/dev/null; }
+
+# prints PATTERN COMMAND...: the command's output matches.
+prints() { "${@:2}" | contains -- "$1"; }
+
+# wait_until COMMAND...: polls until the command succeeds. On a timeout, shows its last output and fails.
+wait_until() {
+    local wait_end=$((SECONDS + wait_timeout_s))
+    local wait_output=$scratch/wait.$BASHPID
+
+    until "$@" >"$wait_output" 2>&1; do
+        if [ $SECONDS -ge $wait_end ]; then
+            tail -n 20 "$wait_output" >&2
+            fail "timed out after $wait_timeout_s s waiting for: $*" >&2
+            return 1
+        fi
+        sleep 0.05
+    done
+}
+
+is_listening() { prints . ss -Hltn "sport = $1"; }
+
+# conf_with_timeout MS: prints the path of a client.conf for calls that are expected to time out.
+conf_with_timeout() {
+    sed "s/^deadline_ms = .*/deadline_ms = $1/" "$scratch/c/client.conf" >"$scratch/timeout-$1.conf"
+    echo "$scratch/timeout-$1.conf"
+}
+
+# Prints the name of the leader of $scratch/c; waits if an election is in progress.
+current_leader() {
+    local found
+    has_leader() { found=$(cluster_leader "$scratch/c") && [ -n "$found" ]; }
+    wait_until has_leader && echo "$found"
+}
+another_leads() { [ "$(current_leader)" != "$1" ]; }
+
+# member NAME FIELD: prints a field of that server's status.
+member() { cluster_status "$scratch/c" | tr -d ' \n' | tr '{' '\n' | grep "\"name\":\"$1\"" | json "$2"; }
+# wait_member NAME FIELD VALUE
+wait_member() { wait_until prints "^$3\$" member "$1" "$2"; }
+
+# Starts the servers of $scratch/c that are not running and waits until all are connected.
+start_all_servers() {
+    local name
+    for name in $(cluster_names "$scratch/c"); do cluster_start "$scratch/c" "$name"; done
+    cluster_wait "$scratch/c" || return
+    for name in $(cluster_names "$scratch/c"); do wait_member "$name" up true || return; done
+}
+
 claims() {
     local claim rc start
     for claim in "$@"; do
@@ -69,6 +141,7 @@ claims() {
         set +e
         (set -e; "$claim")
         rc=$?
+        loads_kill
         set -e
         case $rc in
         0) passed=$((passed + 1)); echo "PASS $claim ($(($(date +%s) - start)) s)" ;;
@@ -90,65 +163,97 @@ free_slot() { p11 --list-slots 2>/dev/null | sed -n '/^Slot/{s/.*(\(0x[0-9a-f]*\
 new_cluster() {
     cluster_make "$scratch/c" "$1" "$2"
     [ -z "${cluster_hsms:-}" ] || cluster_hsm_ceremony "$scratch/c" >/dev/null
+    start_all_servers
     local name
-    for name in $(cluster_names "$scratch/c"); do cluster_start "$scratch/c" "$name"; done
-    cluster_wait "$scratch/c" 30
+    for name in ${cluster_hsms:-}; do wait_until grep -q ' is in use' "$scratch/c/$name/log"; done
     export KEYMOOT_CONF=$scratch/c/client.conf
     p11 --slot "$(free_slot)" --init-token --label shared --so-pin "$SO_PIN" >/dev/null
     p11 --token-label shared --login --login-type so --so-pin "$SO_PIN" --init-pin --new-pin "$PIN" >/dev/null
 }
 
 # json FIELD: the number or string of a field of the one-line JSON on standard input.
-json() { sed -n "s/.*\"$1\":\"\{0,1\}\([^,\"}]*\).*/\1/p" | head -1; }
+json() { sed -n "s/.*\"$1\":\"\{0,1\}\([^,\"}]*\).*/\1/p" | sed -n 1p; }
 
-# load_start OP THREADS SECONDS: keymoot-bench in the background; load_end waits for it and leaves its JSON in $load.
-# Not for $(...): a subshell cannot wait for its parent's child, and would take a running load for a failed one.
+# --- Background load. `load_name=NAME load_...` addresses a second one. ---
+load_name=load
+
+# load_start OP THREADS [OPTION...]: runs keymoot-bench until load_stop.
 load_start() {
-    "$bench" --module "$module" --token shared --pin "$PIN" --op "$1" --threads "$2" --seconds "$3" --name keymoot \
-        >"$scratch/load.json" 2>"$scratch/load.progress" &
-    load_pid=$!
+    : >"$scratch/$load_name.progress"
+    "$bench" --module "$module" --token shared --pin "$PIN" --op "$1" --threads "$2" --seconds 3600 \
+        --name keymoot "${@:3}" >"$scratch/$load_name.json" 2>"$scratch/$load_name.progress" &
+    echo $! >"$scratch/$load_name.load-pid"
 }
-load_calls() { sed -n 's/^progress //p' "$scratch/load.progress" | tail -1; }
-# load_wait_rate CALLS: waits until at least that many calls were made, so that what follows hits running load.
-load_wait_rate() {
-    local i calls
-    for i in $(seq 1 100); do
-        calls=$(load_calls || true)
-        [ "${calls:-0}" -lt "$1" ] || return 0
-        kill -0 "$load_pid" 2>/dev/null || return 1
-        sleep 0.1
-    done
-    fail "the load made only $(load_calls) calls in 10 s, wanted $1"
-}
-load_end() {
-    wait "$load_pid" || { grep -av ^progress "$scratch/load.progress"; fail "the load did not run"; return 1; }
-    load=$(cat "$scratch/load.json")
+load_pid() { cat "$scratch/$load_name.load-pid"; }
+load_calls() { awk '$1 == "progress" {calls = $2} END {print calls + 0}' "$scratch/$load_name.progress"; }
+load_reached_or_ended() { [ "$(load_calls)" -ge "$1" ] || ! kill -0 "$(load_pid)"; }
+load_failure() {
+    grep -av ^progress "$scratch/$load_name.progress" | tail -n 20 || true
+    fail "$load_name: $*"
 }
 
-# everybody_has_it: waits until the last change is on all servers of $scratch/c, not only on most. One that was started again reads its keys first: until then
-# the cluster cannot lose another.
-everybody_has_it() {
-    for _ in $(seq 1 200); do
-        [ "$(cluster_status "$scratch/c" | grep -o '"applied": *[0-9]*' | sort -u | wc -l)" -ne 1 ] || return 0
-        sleep 0.05
+# load_wait_calls N: waits until N more calls have completed.
+load_wait_calls() {
+    local target=$(($(load_calls) + $1))
+    wait_until load_reached_or_ended $target && [ "$(load_calls)" -ge $target ] ||
+        load_failure "made $(load_calls) of $target calls"
+}
+
+# Ends the load after its calls in progress and leaves its JSON in $load. Not for use in $(...).
+load_stop() {
+    local pid
+    pid=$(load_pid)
+    rm "$scratch/$load_name.load-pid"
+    kill -TERM "$pid" && wait "$pid" || load_failure "ended abnormally" || return
+    load=$(cat "$scratch/$load_name.json")
+}
+
+# Checks that the load still makes progress, ends it, and checks that no call failed.
+load_stop_without_errors() {
+    load_wait_calls 20 && load_stop || return
+    note "$load_name: $(json calls <<<"$load") calls, longest $(json longest_ms <<<"$load") ms"
+    [ "$(json errors <<<"$load")" = 0 ] || load_failure "calls failed: $load"
+}
+
+# Kills the loads that a failed claim left running.
+loads_kill() {
+    local file
+    for file in "$scratch"/*.load-pid; do
+        [ -e "$file" ] || continue
+        kill -KILL "$(cat "$file")" 2>/dev/null || true
+        rm "$file"
     done
-    fail "the servers do not catch up"
+}
+
+# changes_start THREADS: a load named "changes" that creates keys and records which were acknowledged.
+changes_start() {
+    rm -f "$scratch/acked"
+    load_name=changes load_start keep "$1" --acked "$scratch/acked"
+    load_name=changes load_wait_calls 20
+}
+changes_verify() {
+    "$bench" --module "$module" --token shared --pin "$PIN" --verify "$scratch/acked" ||
+        fail "acknowledged changes were lost or duplicated"
+}
+
+# everybody_has_it: waits until all servers of $scratch/c, not only a majority, have applied the last change.
+everybody_has_it() { wait_until applied_indexes_are_equal; }
+applied_indexes_are_equal() {
+    [ "$(cluster_status "$scratch/c" | grep -o '"applied": *[0-9]*' | sort -u | wc -l)" -eq 1 ]
 }
 
 # A claim about the cluster in $scratch/c at rest.
-stores_are_equal_on_all_servers() {
-    local name digests i
-    for i in $(seq 1 50); do
-        digests=$(for name in $(cluster_names "$scratch/c"); do
-            cluster_is_up "$scratch/c" "$name" || continue
-            sed "/^\[servers\]/,\$d" "$scratch/c/operator.conf" >"$scratch/one.conf"
-            { echo "[servers]"; grep "^$name = " "$scratch/c/operator.conf"; } >>"$scratch/one.conf"
-            "$bin/keymoot" cluster status --config "$scratch/one.conf" --json | tr -d ' \n' | json digest | grep . || echo "$name has none yet"
-        done | sort -u | wc -l)
-        [ "$digests" -eq 1 ] && return 0
-        sleep 0.1
+stores_are_equal_on_all_servers() { wait_until store_digests_are_equal; }
+store_digests_are_equal() { [ "$(store_digests | sort -u | wc -l)" -eq 1 ]; }
+store_digests() {
+    local name
+    for name in $(cluster_names "$scratch/c"); do
+        cluster_is_up "$scratch/c" "$name" || continue
+        sed '/^\[servers\]/q' "$scratch/c/operator.conf" >"$scratch/one.conf"
+        grep "^$name = " "$scratch/c/operator.conf" >>"$scratch/one.conf"
+        "$bin/keymoot" cluster status --config "$scratch/one.conf" --json | tr -d ' \n' | json digest | grep . ||
+            echo "$name has none yet"
     done
-    fail "$digests different digests of the store at rest"
 }
 
 # issue_expired ROLE NAME [END]: $scratch/NAME.crt and .key, a certificate of the cluster's authority that ended years ago, or ends at END (YYYYMMDDHHMMSSZ).

@@ -401,11 +401,12 @@ check-hsm: all
 	ROUNDS=$(or $(ROUNDS),1000) KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/hsm/run all
 bench: all tests/unit/bench_hsm
 	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/bench/run
+	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/bench/recovery
 
 dist_check_SCRIPTS += tests/cluster/explain.sh
 TESTS += tests/cluster/explain.sh
 EXTRA_DIST += docs/faults.md tests/cluster/faults tests/cluster/faults.def tests/cluster/faults_page.sh tests/cluster/fault_kinds.sh tests/cluster/bad_host.c
-EXTRA_DIST += tests/lib.sh tests/run tests/bench/run tests/hsm/run tests/hsm/native tests/hsm/shared tests/hsm/tpm tests/hsm/hsm.sh tests/cluster/run tests/hosts/run tests/hosts/hosts.sh \
+EXTRA_DIST += tests/lib.sh tests/run tests/debian13 tests/bench/run tests/hsm/run tests/hsm/native tests/hsm/shared tests/hsm/tpm tests/hsm/hsm.sh tests/cluster/run tests/hosts/run tests/hosts/hosts.sh \
 	tests/hosts/openssl.sh tests/hosts/nginx.sh tests/hosts/apache.sh tests/hosts/postgresql.sh tests/hosts/openssh.sh tests/hosts/java.sh \
 	tests/hosts/Host.java tests/hosts/pkcs11-tool.sh tests/hosts/gnutls.sh contrib/hosts/README.md contrib/hosts/snippet contrib/hosts/uri-pem \
 	contrib/cluster.sh contrib/quickstart
@@ -477,4 +478,4 @@ tests_bench_lookup_LDADD = -ldl
 .PHONY: check-keys
 check-keys: all
 	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/bench/keys
-EXTRA_DIST += tests/bench/keys
+EXTRA_DIST += tests/bench/keys tests/bench/gaps tests/bench/recovery tests/cluster/signers.sh

@@ -3,7 +3,7 @@
 # The command line with a running cluster: status, tokens, and servers that come and go.
 . "$(dirname "$0")/../lib.sh"
 
-port=$((test_port + 10))
+port=$test_port
 keymoot=$bin/keymoot
 c=$scratch/c
 level=$(sed -n 's/^#define KM_FEATURE_LEVEL \([0-9]*\).*/\1/p' "$(dirname "$0")/../../server/store/store.h")
@@ -17,28 +17,14 @@ says() {
     grep -qF -- "$text" "$scratch/said" || { cat "$scratch/said"; fail "keymoot $* does not say: $text"; }
 }
 
-# member NAME FIELD: of a server, from the status.
-member() { cluster_status "$c" | tr -d ' \n' | tr '{' '\n' | grep "\"name\":\"$1\"" | json "$2"; }
-
-# wait_member NAME FIELD VALUE
-wait_member() {
-    local i
-    for i in $(seq 1 100); do
-        [ "$(member "$1" "$2")" != "$3" ] || return 0
-        sleep 0.1
-    done
-    cluster_status "$c"
-    fail "$2 of server $1 is not $3 after 10 s"
-}
-
 the_status_names_every_server_and_the_leader() {
-    says 0 "cluster quickstart, leader $(cluster_leader "$c")," cluster status
+    says 0 "cluster quickstart, leader $(current_leader)," cluster status
     grep -q 'ID NAME ZONE ROLE  *LEADER UP  *APPLIED LEVEL HSM  *ADDRESS  *PEER ADDRESS' "$scratch/said"
     grep -qE "^ 2 b +b +voter +(yes|no) +yes +[0-9]+ +$level none +127.0.0.1:$((port + 2)) +127.0.0.1:$((port + 52))$" "$scratch/said"
     cluster_status "$c" >"$scratch/json"
     [ "$(tr -d ' \n' <"$scratch/json" | grep -oE '"role":"voter"' | wc -l)" = 3 ]
     [ "$(tr -d ' \n' <"$scratch/json" | grep -oE '"leader":true' | wc -l)" = 1 ]
-    tr -d ' \n' <"$scratch/json" | grep -qE '^\{"cluster":"quickstart","term":[0-9]+,"commit_index":[0-9]+,"leader_id":[123],"answered_by":[123],"fresh":true,"feature_level":[0-9]+,"digest":"[0-9a-f]{64}","keep_voters":0,"keep_patience_s":0,"servers":\[\{"id":1,.*\}\]\}$'
+    tr -d ' \n' <"$scratch/json" | contains -E '^\{"cluster":"quickstart","term":[0-9]+,"commit_index":[0-9]+,"leader_id":[123],"answered_by":[123],"fresh":true,"feature_level":[0-9]+,"digest":"[0-9a-f]{64}","keep_voters":0,"keep_patience_s":0,"servers":\[\{"id":1,.*\}\]\}$'
 }
 
 a_new_cluster_begins_at_the_feature_level_of_its_servers() {
@@ -70,27 +56,28 @@ a_server_joins_and_repeating_it_does_no_harm() {
     # shellcheck disable=SC2086
     says 0 "server d (4) is a voter" cluster add $d
     wait_member d up true
-    [ "$(member d role)" = voter ]
+    wait_member d role voter
     says 4 "a member already" cluster add --id 4 --name e --zone d --address 127.0.0.1:1 --peer 127.0.0.1:2
 }
 
 a_follower_and_then_the_leader_leave() {
     local leader follower
     says 4 "the cluster has no server 9" cluster remove --id 9
-    leader=$(cluster_leader "$c")
+    leader=$(current_leader)
     follower=$([ "$leader" = a ] && echo b || echo a)
     says 0 "is no member any more" cluster remove --id "$(member "$follower" id)"
-    [ -z "$(member "$follower" id)" ]
+    wait_until not prints . member "$follower" id
     says 0 "is no member any more" cluster remove --id "$(member "$leader" id)"
-    cluster_wait "$c" 20
-    [ -z "$(member "$leader" id)" ]
+    cluster_wait "$c"
+    wait_until not prints . member "$leader" id
     [ "$(cluster_status "$c" | grep -c '"role": "voter"')" = 2 ]
 }
 
+# These tests name the leader, so a stall of the machine must not cause an election.
+cluster_extra="election_ms = 2000"
 cluster_make "$c" 3 "$port"
-for name in $(cluster_names "$c"); do cluster_start "$c" "$name"; done
-cluster_wait "$c" 30
-for name in $(cluster_names "$c"); do wait_member "$name" up true; done
+start_all_servers
+wait_until prints "feature level $level" "$keymoot" cluster status --config "$c/operator.conf"
 claims the_status_names_every_server_and_the_leader a_new_cluster_begins_at_the_feature_level_of_its_servers administration_is_for_operators \
     tokens_are_listed_as_programs_see_them a_server_joins_and_repeating_it_does_no_harm \
     a_follower_and_then_the_leader_leave

@@ -61,7 +61,7 @@ host_on() {
 }
 host_seen() {
     local n
-    n=$(tail -c +2049 "$c/$1/bad_host" | tr -d '\0' | head -1)
+    n=$(tail -c +2049 "$c/$1/bad_host" | tr -d '\0' | sed -n 1p)
     [ "${n:-0}" -gt 0 ] && echo "$n calls hit$(cluster_is_up "$c" "$1" || echo ", $(last_words "$1")")"
 }
 host_off() {
@@ -255,7 +255,7 @@ files_on() {
     missing) rm "$file" ;;
     older) rm -rf "$data" && mv "$c/$1/older/data" "$data" ;;
     reverted) rm -rf "$data" "$data-mark" && mv "$c/$1/older/data" "$c/$1/older/data-mark" "$c/$1" ;; # as a disk's snapshot does
-    foreign) cp "$c/$(cluster_names "$c" | grep -v "$1" | head -1)/data/${3:-raft/raft.db}" "$file" ;;
+    foreign) cp "$c/$(cluster_names "$c" | grep -v "$1" | sed -n 1p)/data/${3:-raft/raft.db}" "$file" ;;
     esac
     cluster_start "$c" "$1"
 }

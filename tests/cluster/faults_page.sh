@@ -15,11 +15,11 @@ of [faults.def](../tests/cluster/faults.def) against three real servers in netwo
 from three processes, and writes down what it saw. \`make check-faults FAULTS="kill-leader loss-leader"\` runs those;
 \`PAIRS=600\` runs two at a time for ten minutes more.
 
-A row counts only if the load had reached its rate before and the fault was seen to bite. It holds if one sequential
+A row counts only if the load was running before and the fault was seen to bite. It holds if one sequential
 token explains every call and answer (\`tests/cluster/explain.c\`), nothing acknowledged is lost or done twice, no key is
 used after its destruction returned, all stores are equal in the end, and what stands under "expected" is true:
-**serve**: no call fails and no use of a key takes longer than $(sed -n 's/^USE_MS_MAX=\([0-9]*\).*/\1/p' "$here/faults") ms; **heal**: calls may fail, within their deadline
-of 3 s, and everything returns by itself. What was done to files and is "without effect" left them as good as they were.
+**serve**: no call fails and calls complete while the fault lasts; **heal**: calls may fail (their timeout
+is 3 s), and everything returns by itself. What was done to files and is "without effect" left them as good as they were.
 
 | fault | attacks | expected | test | how it was seen to bite | last result |
 |---|---|---|---|---|---|

@@ -4,7 +4,7 @@
 set -euo pipefail
 # shellcheck source=tests/lib.sh
 . "$(dirname "$0")/../lib.sh"
-port=$((test_port + 30))
+port=$test_port
 c=$scratch/c
 conf=$c/a/server.conf
 test_clean_up() { [ -z "${notify_pid:-}" ] || kill "$notify_pid" 2>/dev/null || true; }
@@ -13,7 +13,7 @@ test_clean_up() { [ -z "${notify_pid:-}" ] || kill "$notify_pid" 2>/dev/null || 
 refused() {
     local code=$1 text=$2 rc=0
     shift 2
-    timeout 10 "$bin/keymootd" "$@" >"$scratch/said" 2>&1 || rc=$?
+    timeout 120 "$bin/keymootd" "$@" >"$scratch/said" 2>&1 || rc=$?
     [ "$rc" = "$code" ] || fail "exit code $rc, not $code: $(cat "$scratch/said")"
     grep -q -- "$text" "$scratch/said" || fail "does not say '$text': $(cat "$scratch/said")"
 }
@@ -41,7 +41,7 @@ a_server_that_cannot_start_says_why() {
     refused 1 "$scratch/none" --config "$scratch/changed.conf"
     refused 1 'already' --config "$conf" --init
     cluster_start "$c" a
-    cluster_wait "$c" 10
+    cluster_wait "$c"
     with 's/^log = .*/log = stderr/'
     refused 1 'in use' --config "$scratch/changed.conf"
     cluster_kill "$c" a TERM
@@ -51,32 +51,29 @@ readiness_reload_and_stop_are_told() {
     perl -MIO::Socket::UNIX -e 'my $s = IO::Socket::UNIX->new(Type => SOCK_DGRAM, Local => $ARGV[0]) or die; $| = 1; while (1) { $s->recv(my $m, 4096); print "$m\n" }' \
         "$scratch/notify" >"$scratch/told" &
     notify_pid=$!
-    for _ in $(seq 1 50); do [ ! -S "$scratch/notify" ] || break; sleep 0.05; done
+    wait_until test -S "$scratch/notify"
     NOTIFY_SOCKET=$scratch/notify cluster_start "$c" a
-    cluster_wait "$c" 10
-    grep -qx 'READY=1' "$scratch/told" || fail "not told that it is ready"
+    cluster_wait "$c"
+    wait_until grep -qx 'READY=1' "$scratch/told"
     cp "$c/pki/a.crt" "$scratch/a.crt"
     echo junk >"$c/pki/a.crt"
     kill -HUP "$(cluster_pid "$c" a)"
-    for _ in $(seq 1 50); do ! grep -q 'going on as before' "$c/a/log" || break; sleep 0.05; done
+    wait_until grep -q 'going on as before' "$c/a/log"
     grep -q 'reload: .*a.crt' "$c/a/log" || fail "a broken certificate is not named"
-    cluster_wait "$c" 5
+    cluster_wait "$c"
     cp "$scratch/a.crt" "$c/pki/a.crt"
     sed -i 's/^log_level = .*/log_level = debug/' "$conf"
     kill -HUP "$(cluster_pid "$c" a)"
-    for _ in $(seq 1 50); do ! grep -q 'read again' "$c/a/log" || break; sleep 0.05; done
-    grep -q 'read again' "$c/a/log" || fail "good certificates were not taken"
-    kill -TERM "$(cluster_pid "$c" a)"
-    for _ in $(seq 1 100); do cluster_is_up "$c" a || break; sleep 0.05; done
-    ! cluster_is_up "$c" a || fail "did not stop"
-    grep -qx 'STOPPING=1' "$scratch/told" || fail "not told that it stops"
-    tail -n 1 "$c/a/log" | grep -q 'stopped$' || fail "did not stop cleanly"
+    wait_until grep -q 'read again' "$c/a/log"
+    cluster_kill "$c" a TERM
+    wait_until grep -qx 'STOPPING=1' "$scratch/told"
+    tail -n 1 "$c/a/log" | contains 'stopped$' || fail "did not stop cleanly"
     kill "$notify_pid"
 }
 
 # page PORT PATH: what is served there, with the status first.
 page() {
-    perl -MHTTP::Tiny -e 'my $r = HTTP::Tiny->new(timeout => 5)->get("http://127.0.0.1:$ARGV[0]$ARGV[1]"); print "$r->{status}\n$r->{content}"' "$1" "$2"
+    perl -MHTTP::Tiny -e 'my $r = HTTP::Tiny->new(timeout => 60)->get("http://127.0.0.1:$ARGV[0]$ARGV[1]"); print "$r->{status}\n$r->{content}"' "$1" "$2"
 }
 
 monitoring_hears_whether_keys_can_be_used() {
@@ -84,16 +81,17 @@ monitoring_hears_whether_keys_can_be_used() {
     echo "web_address = 127.0.0.1:$web" >"$scratch/web"
     sed -i "1r $scratch/web" "$conf"
     cluster_start "$c" a
-    cluster_wait "$c" 10
-    [ "$(page "$web" /health | tr '\n' ' ')" = "200 ok " ] || fail "not well: $(page "$web" /health)"
+    cluster_wait "$c"
+    is_healthy() { [ "$(page "$web" /health | tr '\n' ' ')" = "200 ok " ]; }
+    wait_until is_healthy
+    wait_until prints '^keymoot_in_service 1$' page "$web" /metrics
     said=$(page "$web" /metrics)
-    grep -qx 'keymoot_in_service 1' <<<"$said" || fail "does not say that it is in service: $said"
     grep -qx 'keymoot_requests_total{operation="cluster.status",outcome="done"} [1-9].*' <<<"$said" || fail "no request was counted: $said"
     cluster_kill "$c" a TERM
-    cluster_make "$alone" 3 "$((port - 12))" >/dev/null
+    cluster_make "$alone" 3 "$((port + 10))" >/dev/null
     sed -i "1r $scratch/web" "$alone/a/server.conf"
     cluster_start "$alone" a
-    for _ in $(seq 1 100); do ! page "$web" /health | grep -q 'majority' || break; sleep 0.05; done
+    wait_until prints 'missing b, c' page "$web" /health
     said=$(page "$web" /health)
     cluster_stop "$alone"
     [ "${said%%$'\n'*}" = 503 ] && grep -q 'missing b, c' <<<"$said" || fail "one server of three says: $said"

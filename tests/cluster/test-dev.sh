@@ -11,14 +11,15 @@ trap '[ -z "$pid" ] || kill "$pid" 2>/dev/null || true; rm -rf "$scratch"' EXIT
 die() { echo "FAILED: $*"; [ ! -f "$scratch/out" ] || cat "$scratch/out"; exit 1; }
 
 start() {
+    : >"$scratch/out"
     "$build/keymootd" --dev "$@" >"$scratch/out" 2>&1 &
     pid=$!
-    for _ in $(seq 1 100); do
+    for _ in $(seq 1 2400); do
         ! grep -q '^export KEYMOOT_MODULE=' "$scratch/out" || return 0
         kill -0 "$pid" 2>/dev/null || die "it ended"
         sleep 0.05
     done
-    die "not ready within 5 s"
+    die "not ready within 120 s"
 }
 stop() { # SIGNAL
     kill -"$1" "$pid"
@@ -26,9 +27,7 @@ stop() { # SIGNAL
     pid=
 }
 
-begun=$(date +%s%N)
 start
-ms=$((($(date +%s%N) - begun) / 1000000))
 grep -q 'for development only' "$scratch/out" || die "does not say what it is for"
 conf=$(sed -n 's/^export KEYMOOT_CONF=//p' "$scratch/out")
 pin=$(sed -n 's/.*user PIN \([0-9]*\).*/\1/p' "$scratch/out")
@@ -56,4 +55,4 @@ mkdir "$scratch/full" && touch "$scratch/full/raft.db"
 start --dir "$scratch/new"
 stop INT
 [ ! -e "$scratch/new" ] || die "--dir: its folder is still there"
-echo "PASS keymootd --dev (ready in $ms ms)"
+echo "PASS keymootd --dev"

@@ -4,7 +4,7 @@
 command -v pkcs11-tool >/dev/null || { echo "skipped: no pkcs11-tool (opensc)"; exit 77; }
 . "$(dirname "$0")/../lib.sh"
 
-port=$((test_port + 41))
+port=$test_port
 c=$scratch/c
 keymoot=$bin/keymoot
 export KEYMOOTD=$bin/keymootd
@@ -38,10 +38,9 @@ a_backup_opens_for_a_quorum_of_custodians_only() {
 a_cluster_comes_back_from_its_backup() {
     local name
     for name in a b c; do { share carol; share bob; } | restore "$name" 2>/dev/null | grep 'tokens: 1,'; done
-    for name in a b c; do cluster_start "$c" "$name"; done
-    cluster_wait "$c" 30
+    start_all_servers
     signs
-    grep -q '"op":"cluster.restore"' "$c"/a/data/audit/*.jsonl
+    wait_until grep -q '"op":"cluster.restore"' "$c"/a/data/audit/*.jsonl
     p11_user --keypairgen --key-type EC:prime256v1 --label new-key --id 02 >/dev/null 2>&1 || fail "no key can be made"
 }
 
@@ -55,10 +54,10 @@ one_survivor_carries_on() {
     grep -q 'nothing was changed' "$scratch/said"
     echo quickstart | "$keymoot" recover --config "$c/c/server.conf" | grep 'tokens: 1,'
     cluster_start "$c" c
-    cluster_wait "$c" 30
+    cluster_wait "$c"
     signs
-    p11_user --list-objects --type privkey 2>/dev/null | grep -q new-key || fail "the newer key is lost"
-    grep -q '"op":"cluster.recover"' "$c"/c/data/audit/*.jsonl
+    p11_user --list-objects --type privkey 2>/dev/null | contains new-key || fail "the newer key is lost"
+    wait_until grep -q '"op":"cluster.recover"' "$c"/c/data/audit/*.jsonl
     sed -i 's/^id = 1$/id = 11/; s/^1 = /11 = /' "$c/a/server.conf"
     "$keymoot" cluster init --join --config "$c/a/server.conf" >/dev/null
     cluster_start "$c" a

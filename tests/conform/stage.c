@@ -272,7 +272,7 @@ CK_RV in_child(CK_RV (*work)(void *), void *argument)
     if (pid < 0)
         row_skip("no fork");
     if (pid == 0) {
-        alarm(10);
+        alarm(60);
         current = &(struct result){0};
         rv = setjmp(row_end) == 0 ? work(argument) : current->got != CKR_OK ? current->got : CKR_GENERAL_ERROR;
         _exit(write(ends[1], &rv, sizeof(rv)) == (ssize_t)sizeof(rv) ? 0 : 1);

@@ -30,7 +30,7 @@ END
         snip "apache-$way.conf" KEY=rsa DIR="$scratch/etc" LISTEN="127.0.0.1:$((web + 3))" | grep -v '^SSLCryptoDevice'
     } >"$d/httpd.conf"
     "with_$way" "$scratch/etc" /usr/sbin/apache2 -f "$d/httpd.conf" -k start >"$d/start.log" 2>&1 || { cat "$d/start.log" "$d/error.log"; fail "Apache did not start"; }
-    wait_for 15 apache_answers || { apache_answers; cat "$d/error.log" >&2; fail "Apache did not answer within 15 s"; }
+    wait_until apache_answers || { apache_answers; cat "$d/error.log" >&2; fail "Apache did not answer"; }
 }
 apache_stop() { [ ! -s "$scratch/apache/httpd.pid" ] || stop_pid "$(cat "$scratch/apache/httpd.pid")" TERM; }
 apache_answers() { https $((web + 2)) "$scratch/etc/ec.crt" && https $((web + 3)) "$scratch/etc/rsa.crt"; }
@@ -39,7 +39,7 @@ apache_answers() { https $((web + 2)) "$scratch/etc/ec.crt" && https $((web + 3)
 apache_story() {
     apache_start "$1"
     kill -USR1 "$(cat "$scratch/apache/httpd.pid")" # graceful
-    sleep 1
+    wait_until prints '^2$' grep -c 'resuming normal operations' "$scratch/apache/error.log"
     loops_begin
     loop one apache_answers
     loop two apache_answers

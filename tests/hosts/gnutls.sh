@@ -5,7 +5,7 @@ gnutls=$scratch/gnutls
 
 # gnutls_as COMMAND...: as www-data, in whose list the module is.
 gnutls_as() {
-    as www-data env XDG_CONFIG_HOME="$gnutls/config" HOME="$gnutls" KEYMOOT_CONF="$gnutls/etc/client.conf" GNUTLS_PIN="$PIN" timeout 30 "$@"
+    as www-data env XDG_CONFIG_HOME="$gnutls/config" HOME="$gnutls" KEYMOOT_CONF="$gnutls/etc/client.conf" GNUTLS_PIN="$PIN" timeout 120 "$@"
 }
 gnutls_prepare() {
     [ ! -d "$gnutls" ] || return 0
@@ -41,7 +41,7 @@ gnutls_server_loses_no_handshake_when_the_leader_dies() {
     commands=$(snip gnutls-serv.sh PORT=$gnutls_port KEY=ec DIR="$gnutls/etc")
     as www-data env XDG_CONFIG_HOME="$gnutls/config" HOME="$gnutls" KEYMOOT_CONF="$gnutls/etc/client.conf" GNUTLS_PIN="$PIN" \
         bash -euc "echo \$\$ >$gnutls/pid; exec ${commands}" >"$gnutls/log" 2>&1 &
-    wait_for 10 https $gnutls_port "$gnutls/etc/ec.crt" || { cat "$gnutls/log"; fail "gnutls-serv did not answer"; }
+    wait_until https $gnutls_port "$gnutls/etc/ec.crt" || { cat "$gnutls/log"; fail "gnutls-serv did not answer"; }
     loops_begin
     loop one https $gnutls_port "$gnutls/etc/ec.crt"
     loop two https $gnutls_port "$gnutls/etc/ec.crt"

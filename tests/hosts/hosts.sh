@@ -2,7 +2,7 @@
 # What the tests of host programs share. Configurations and command lines are the blocks of contrib/hosts/README.md.
 
 data=$src/README.md
-port=${KEYMOOT_TEST_PORT:-7800}
+port=$test_port
 web=$((port + 90))
 
 # snip NAME [WORD=VALUE]...: a block of the README.
@@ -50,31 +50,20 @@ needs() { [ -x "$(PATH=$PATH:/usr/sbin command -v "$2")" ] || skip "$1 is not in
 https() {
     local said
     said=$(printf 'GET / HTTP/1.0\r\n\r\n' |
-        timeout 15 openssl s_client -quiet -connect "127.0.0.1:$1" -CAfile "$2" -verify_return_error -verify_hostname localhost 2>&1) || true
+        timeout 120 openssl s_client -quiet -connect "127.0.0.1:$1" -CAfile "$2" -verify_return_error -verify_hostname localhost 2>&1) || true
     grep -q '^HTTP/1' <<<"$said" || { echo "$said"; return 1; }
-}
-# wait_for SECONDS COMMAND...
-wait_for() {
-    local end=$(($(date +%s) + $1))
-    shift
-    until "$@" >/dev/null 2>&1; do
-        [ "$(date +%s)" -lt "$end" ] || return 1
-        sleep 0.1
-    done
 }
 # stop_pid PID SIGNAL: ends a program that a test started.
 stop_pid() {
     kill -"$2" "$1" 2>/dev/null || return 0
-    wait_for 5 eval "! kill -0 $1" || kill -KILL "$1" 2>/dev/null || true
+    wait_until cluster_has_ended "$1" || kill -KILL "$1" 2>/dev/null || true
 }
 
 # --- calls in loops, and the leader killed in the middle of them ---
 
 loop_pids=()
 loops_begin() {
-    local name
-    for name in $(cluster_names "$scratch/c"); do cluster_start "$scratch/c" "$name"; done # what a failed story left dead
-    cluster_wait "$scratch/c"
+    start_all_servers # a failed test may have left one dead
     rm -f "$scratch"/loop* "$scratch"/failed.* "$scratch/stop"
     loop_pids=()
     trap loops_abort EXIT
@@ -103,8 +92,7 @@ good_so_far() { cat "$scratch"/loop.*.count 2>/dev/null | awk '{n += $1} END {pr
 bad_so_far() { cat "$scratch"/loop.*.count 2>/dev/null | awk '{n += $2} END {print n + 0}'; }
 has_good() { [ "$(good_so_far)" -ge "$1" ]; }
 # good_calls N: waits until the loops have made N good calls. The time is for a machine that does much else, not for the calls.
-good_calls() { wait_for 120 has_good "$1" || { show_failed; fail "only $(good_so_far) good calls in two minutes, wanted $1"; }; }
-another_leads() { local now; now=$(cluster_leader "$scratch/c"); [ -n "$now" ] && [ "$now" != "$1" ]; }
+good_calls() { wait_until has_good "$1" || { show_failed; fail "only $(good_so_far) good calls in two minutes, wanted $1"; }; }
 show_failed() { cat "$scratch"/failed.* 2>/dev/null | sed -n 1,40p; }
 
 # leader_dies CALLS [BROKEN]: waits for so many good calls, kills the leader with -9, waits for as many under the next one, and ends the
@@ -112,11 +100,11 @@ show_failed() { cat "$scratch"/failed.* 2>/dev/null | sed -n 1,40p; }
 leader_dies() {
     local min=$1 broken=${2:-0} before leader pid
     good_calls "$min"
-    leader=$(cluster_leader "$scratch/c")
+    leader=$(current_leader)
     before=$(good_so_far)
     cluster_kill "$scratch/c" "$leader" KILL
-    wait_for 20 another_leads "$leader" || fail "no other leader within 20 s: the kill did not bite"
-    good_calls $((before + min))
+    wait_until another_leads "$leader" || fail "no other leader: the kill did not bite"
+    good_calls $(($(good_so_far) + min))
     : >"$scratch/stop"
     for pid in "${loop_pids[@]}"; do wait "$pid" || { show_failed; fail "a loop ended with $?"; }; done
     trap - EXIT

@@ -21,7 +21,7 @@ END
         echo "}"
     } >"$d/nginx.conf"
     "with_$way" "$scratch/etc" nginx -c "$d/nginx.conf" -e "$d/error.log" 2>"$d/start.log" &
-    wait_for 15 https "$web" "$scratch/etc/ec.crt" || { cat "$d/start.log" "$d/error.log" >&2; fail "nginx did not answer within 15 s"; }
+    wait_until https "$web" "$scratch/etc/ec.crt" || { cat "$d/start.log" "$d/error.log" >&2; fail "nginx did not answer"; }
     nginx_pid=$(cat "$d/nginx.pid")
 }
 nginx_stop() { [ ! -s "$scratch/nginx/nginx.pid" ] || stop_pid "$(cat "$scratch/nginx/nginx.pid")" QUIT; }
@@ -31,7 +31,7 @@ nginx_stop() { [ ! -s "$scratch/nginx/nginx.pid" ] || stop_pid "$(cat "$scratch/
 nginx_handshakes() {
     local key at=$web
     for key in ec rsa; do
-        printf 'GET / HTTP/1.0\r\n\r\n' | timeout 15 openssl s_client -brief -connect "127.0.0.1:$at" -CAfile "$scratch/etc/$key.crt" -verify_return_error 2>&1 |
+        printf 'GET / HTTP/1.0\r\n\r\n' | timeout 120 openssl s_client -brief -connect "127.0.0.1:$at" -CAfile "$scratch/etc/$key.crt" -verify_return_error 2>&1 |
             tee /dev/stderr | awk '/CONNECTION ESTABLISHED/ {up = 1} /Verification: OK/ {ok = 1} END {exit !(up && ok)}' || return 1
         at=$((web + 1))
     done
@@ -39,18 +39,20 @@ nginx_handshakes() {
 
 # nginx_story WAY DAEMON
 nginx_story() {
-    local broken
+    local broken old_workers pid
     nginx_start "$@"
-    wait_for 15 https $((web + 1)) "$scratch/etc/rsa.crt" || fail "nginx did not answer with its RSA key within 15 s"
+    wait_until https $((web + 1)) "$scratch/etc/rsa.crt" || fail "nginx did not answer with its RSA key"
     loops_begin
     loop one nginx_handshakes
     loop two nginx_handshakes
     good_calls 10
+    old_workers=$(pgrep -P "$nginx_pid")
     kill -HUP "$nginx_pid"
-    good_calls 30
+    for pid in $old_workers; do wait_until test ! -e "/proc/$pid"; done
+    good_calls $(($(good_so_far) + 20))
     [ "$(bad_so_far)" -eq 0 ] || { show_failed; fail "$(bad_so_far) calls failed by the reload"; }
     kill -KILL "$(pgrep -o -P "$nginx_pid")"
-    good_calls 50
+    good_calls $(($(good_so_far) + 20))
     # A worker's death breaks the connections that it held, at most one of each loop: those are nginx's.
     broken=$(bad_so_far)
     [ "$broken" -le 2 ] || { show_failed; fail "$broken calls failed by a killed worker"; }

@@ -21,7 +21,7 @@ ssh_start() {
     printf '%s\n' "$(unit keymoot-hostkey.service Environment)" >"$ssh/agent.env"
     env $(cat "$ssh/agent.env") $(unit keymoot-hostkey.service ExecStart) >"$ssh/agent.log" 2>&1 &
     echo $! >"$ssh/agent.pid"
-    timeout 20 env $(cat "$ssh/agent.env") bash -c "$(unit keymoot-hostkey.service ExecStartPost)" >>"$ssh/agent.log" 2>&1 || { cat "$ssh/agent.log"; fail "the agent did not take the host key"; }
+    timeout 120 env $(cat "$ssh/agent.env") bash -c "$(unit keymoot-hostkey.service ExecStartPost)" >>"$ssh/agent.log" 2>&1 || { cat "$ssh/agent.log"; fail "the agent did not take the host key"; }
     {
         snip sshd_config DIR="$ssh/etc"
         cat <<END
@@ -58,7 +58,7 @@ ssh_stop() {
 }
 # ssh_to HOST: module (the client loads it) or agent.
 ssh_to() {
-    [ "$(timeout 20 env KEYMOOT_CONF="$scratch/etc/client.conf" SSH_ASKPASS="$scratch/etc/askpass" SSH_ASKPASS_REQUIRE=force \
+    [ "$(timeout 120 env KEYMOOT_CONF="$scratch/etc/client.conf" SSH_ASKPASS="$scratch/etc/askpass" SSH_ASKPASS_REQUIRE=force \
         SSH_AUTH_SOCK="$([ "$1" = module ] || echo "$ssh/user-agent.sock")" ssh -F "$ssh/ssh_config" "$1" echo hello)" = hello ]
 }
 
@@ -66,7 +66,7 @@ openssh_client_and_host_key_lose_no_connection() {
     needs openssh-server sshd
     needs openssh-client ssh
     ssh_start
-    wait_for 10 ssh_to module || { ssh_to module || true; cat "$ssh/sshd.log" "$ssh/agent.log"; fail "no connection"; }
+    wait_until ssh_to module || { ssh_to module || true; cat "$ssh/sshd.log" "$ssh/agent.log"; fail "no connection"; }
     loops_begin
     loop one ssh_to module
     loop two ssh_to module
@@ -81,7 +81,7 @@ openssh_agent_signs_with_each_key_and_loses_no_connection() {
     rm -f "$ssh/user-agent.sock"
     "${agent[@]}" ssh-agent -D -P "$module" -a "$ssh/user-agent.sock" >/dev/null 2>&1 &
     echo $! >"$ssh/user-agent.pid"
-    wait_for 5 test -S "$ssh/user-agent.sock"
+    wait_until test -S "$ssh/user-agent.sock"
     "${agent[@]}" bash -euc "$(snip ssh-add.sh)" </dev/null
     "${agent[@]}" ssh-add -l | grep ECDSA >/dev/null
     for key in ecdsa ssh-rsa; do

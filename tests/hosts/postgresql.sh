@@ -33,7 +33,7 @@ pg_stop() { [ ! -s "$pg/data/postmaster.pid" ] || pg_ctl -m immediate stop || tr
 # pg_ask WAY: a connection with both keys in the cluster.
 pg_ask() {
     local way=$1 dir=$scratch/etc answer
-    answer=$(PGSERVICEFILE=$dir/pg_service.conf PGCONNECT_TIMEOUT=15 "with_$way" "$dir" \
+    answer=$(PGSERVICEFILE=$dir/pg_service.conf PGCONNECT_TIMEOUT=120 "with_$way" "$dir" \
         psql service=keymoot -Atc "select version, client_dn from pg_stat_ssl where pid = pg_backend_pid()")
     [ "$answer" = "TLSv1.3|/CN=localhost" ] || { echo "answer: $answer"; return 1; }
 }
@@ -43,7 +43,7 @@ postgresql_story() {
     snip "$2" DIR="$scratch/etc" KEY=rsa PORT=$pg_port CLIENT_USER=postgres >"$scratch/etc/pg_service.conf"
     cp "$scratch/etc/ec.crt" "$scratch/etc/server-ca.crt" # the server's certificate signed itself
     pg_start
-    wait_for 10 pg_ask "$1" || pg_ask "$1" || { tail -20 "$pg/log"; fail "no connection"; }
+    wait_until pg_ask "$1" || pg_ask "$1" || { tail -20 "$pg/log"; fail "no connection"; }
     pg_ctl reload
     loops_begin
     loop one pg_ask "$1"

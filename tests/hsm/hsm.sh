@@ -22,19 +22,13 @@ make_key() { # ID [TYPE]
 }
 # said NAME TEXT: how often the server's log says it
 said() { grep -c "$2" "$c/$1/log" || true; }
-# wait_said NAME TEXT COUNT SINCE_MS MAX_MS: until the log says it more often than COUNT; prints how long after SINCE_MS it did by the log's clock
-wait_said() {
-    local end=$(($4 + $5 + 3000)) line
-    while [ "$(date +%s%3N)" -lt "$end" ]; do
-        if [ "$(said "$1" "$2")" -gt "$3" ]; then
-            line=$(grep "$2" "$c/$1/log" | tail -1 | cut -d' ' -f1)
-            echo $(($(date -d "$line" +%s%3N) - $4))
-            return 0
-        fi
-        sleep 0.02
-    done
-    return 1
-}
+# wait_said NAME TEXT COUNT: waits until the log says it more often than COUNT
+wait_said() { wait_until said_more_than "$@"; }
+said_more_than() { [ "$(said "$1" "$2")" -gt "$3" ]; }
+
+# wait_hsm NAME STATE: waits until the server's log last reported its HSM as "in use" or "away"
+wait_hsm() { wait_until prints "is $2" hsm_last_state "$1"; }
+hsm_last_state() { grep -oE 'the HSM [^ ]+ is (in use|away)' "$c/$1/log" | tail -n 1; }
 
 # A claim of both modes: a private key comes by C_CreateObject, and an AES key by C_UnwrapKey.
 imported_keys_enter_the_hsms() {
