@@ -133,8 +133,11 @@ cluster_start() {
     echo $! >"$dir/$name/pid"
     disown
     # cluster_pid recognizes the process only once it has executed keymootd.
-    until cluster_has_ended $! || grep -qsx keymootd "/proc/$!/comm"; do sleep 0.01; done
-    until cluster_has_ended $! || cluster_is_up "$dir" "$name"; do sleep 0.01; done
+    for _ in $(seq 1000); do
+        if cluster_has_ended $!; then break; fi
+        if grep -qsx keymootd "/proc/$!/comm" && cluster_is_up "$dir" "$name"; then break; fi
+        sleep 0.01
+    done
 }
 
 # cluster_has_ended PID: all threads have exited, so the process holds no port or lock any more.

@@ -583,5 +583,7 @@ int main(int argc, char **argv)
         (void)F->C_DestroyObject(session, objects[i].handle);
     (void)F->C_Finalize(NULL);
     EVP_PKEY_free(my_pair);
-    return n_leaks > 0 ? 1 : done + 1 < (rounds < 4 ? rounds : 4) ? 2 : 0;
+    if (n_leaks > 0)
+        return 1;
+    return done + 1 < rounds ? 2 : 0;
 }
