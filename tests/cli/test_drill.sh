@@ -6,7 +6,7 @@
 port=$test_port
 c=$scratch/c
 export KEYMOOT_MODULE=$module
-program="--config $c/operator.conf --program $c/client.conf --token shared --pin-file $scratch/pin --seconds 1"
+program="--config $c/operator.conf --program $c/client.conf --token shared --pin-file $scratch/pin --seconds 5"
 no_latency_limits="--use-ms 120000 --change-ms 120000"
 
 # drill ANSWER NAME OPTION...: with what is typed at its question; leaves what it said in $scratch/said, its report in $scratch/report.
@@ -74,7 +74,7 @@ a_cluster_that_would_not_survive_is_left_alone() {
 }
 
 # These tests name the leader, so a stall of the machine must not cause an election.
-cluster_extra="election_ms = 2000"
+cluster_extra="election_ms = 1000"
 new_cluster 3 "$port"
 "$bench" --module "$module" --token shared --pin "$PIN" --setup
 echo "$PIN" >"$scratch/pin"
