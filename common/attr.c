@@ -69,6 +69,17 @@ const struct km_attr_row *km_attr_rows(size_t *ret_n)
     return table;
 }
 
+const char *km_attr_name(CK_ATTRIBUTE_TYPE type)
+{
+    size_t n;
+    const struct km_attr_row *all = km_attr_rows(&n);
+
+    for (size_t i = 0; i < n; i++)
+        if (all[i].type == type)
+            return all[i].name;
+    return NULL;
+}
+
 uint64_t km_attr_get_u64(const uint8_t *p)
 {
     uint64_t v = 0;

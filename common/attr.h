@@ -67,6 +67,8 @@ struct km_attr_row {
 const struct km_attr_row *km_attr_row(CK_ATTRIBUTE_TYPE type, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type);
 /* The kind of `type` in any class; KM_ATTR_BYTES for types that the table does not know. */
 enum km_attr_kind km_attr_kind(CK_ATTRIBUTE_TYPE type);
+/* The name of `type`, such as "CKA_LABEL" (static), or NULL if the table does not have it. */
+const char *km_attr_name(CK_ATTRIBUTE_TYPE type);
 /* All rows, for those who walk them. */
 const struct km_attr_row *km_attr_rows(size_t *ret_n);
 

@@ -2,7 +2,7 @@
 # keymootd. Everything but main is a library, so that tests link the same code.
 noinst_LTLIBRARIES += server/libkmserver.la
 server_libkmserver_la_SOURCES = \
-	$(server_net_sources) $(server_raft_sources) $(server_disk_sources) $(server_store_sources) $(server_hsm_sources) $(server_p11_sources) $(server_govern_sources) $(server_service_sources)
+	$(server_net_sources) $(server_raft_sources) $(server_disk_sources) $(server_store_sources) $(server_hsm_sources) $(server_p11_sources) $(server_govern_sources) $(server_policy_sources) $(server_service_sources)
 server_libkmserver_la_LIBADD = $(SECCOMP_LIBS)
 server_messages = server/store/log.pb-c.c server/store/log.pb-c.h server/hsm/p11/hsm.pb-c.c server/hsm/p11/hsm.pb-c.h
 nodist_server_libkmserver_la_SOURCES = $(server_messages)
@@ -59,20 +59,33 @@ server_p11_sources = \
 server_govern_sources = \
 	server/govern/access.c server/govern/access.h server/govern/audit.c server/govern/audit.h \
 	server/govern/audit_event.c server/govern/audit_event.h server/govern/audit_file.c server/govern/audit_file.h \
-	server/quota.c server/quota.h server/thread.c server/thread.h server/conf.c server/conf.h server/conf_hsm.c server/conf_hsm.h server/govern/gate.c server/govern/home.c server/govern/home.h \
+	server/quota.c server/quota.h server/thread.c server/thread.h server/conf.c server/conf.h server/conf_hsm.c server/conf_hsm.h server/govern/pin_lock.c server/govern/pin_lock.h server/govern/home.c server/govern/home.h \
 	server/govern/label.c server/govern/label.h server/govern/level.c server/govern/level.h server/govern/login.c server/govern/login.h
 
+server_policy_sources = \
+	server/policy/actions.def server/policy/lineage.c server/policy/lineage.h \
+	server/policy/policy.c server/policy/policy.h server/policy/rules.h \
+	server/policy/separation.c
+
 server_service_sources = \
-	server/service/service.h server/service/template.h server/service/template.c \
-	server/service/template_change.c server/service/template_rules.h \
-	server/service/arena.c server/service/arena.h server/service/heads.c server/service/heads.h server/service/call.c server/service/call.h \
-	server/service/change.c server/service/dispatch.c server/service/dispatch.def server/service/held.c server/service/keep.c server/service/op_backup.c server/service/op_batch.c server/service/keep.h \
-	server/service/lineage.c server/service/lineage.h server/service/op_derive.c server/service/op_encapsulate.c server/service/op_make.c server/service/op_make.h \
-	server/service/op_wrap.c server/service/op_hsm.c server/service/hsm_keys.c server/service/mover.c server/service/mover.h \
-	server/service/witness.c server/service/witness.h \
-	server/service/op_admin.c server/service/op_key.c server/service/op_login.c server/service/op_object.c server/service/op_state.c \
-	server/service/op_token.c server/service/op_use.c server/service/operations.h server/service/scheduler.c \
-	server/service/scheduler.h server/service/thread_pool.c server/service/thread_pool.h server/service/service.c server/service/steward.c
+	server/service/arena.c server/service/arena.h server/service/call.c \
+	server/service/call.h server/service/call_audit.c server/service/call_audit.h \
+	server/service/change.c server/service/change.h server/service/dispatch.def \
+	server/service/draft.c server/service/draft.h server/service/heads.c \
+	server/service/heads.h server/service/hsm_keys.c server/service/keep.c \
+	server/service/keep.h server/service/mover.c server/service/mover.h \
+	server/service/op_admin.c server/service/op_backup.c server/service/op_batch.c \
+	server/service/op_derive.c server/service/op_encapsulate.c server/service/op_hsm.c \
+	server/service/op_key.c server/service/op_login.c server/service/op_object.c \
+	server/service/op_state.c server/service/op_token.c server/service/op_use.c \
+	server/service/op_wrap.c server/service/operations.h server/service/pipeline.c \
+	server/service/pipeline.h server/service/reply.c server/service/reply.h \
+	server/service/resolve.c server/service/resolve.h server/service/scheduler.c \
+	server/service/scheduler.h server/service/search.c server/service/search.h \
+	server/service/service.c server/service/service.h server/service/steward.c \
+	server/service/template.c server/service/template.h server/service/template_change.c \
+	server/service/template_rules.h server/service/thread_pool.c server/service/thread_pool.h \
+	server/service/witness.c server/service/witness.h
 
 # server/ itself: the parts put together. Not in the library: main is the program's.
 sbin_PROGRAMS += keymootd

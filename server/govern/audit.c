@@ -41,6 +41,7 @@ struct km_audit {
     bool is_closing;
     struct buffer waiting, work;
     uint64_t taken, durable; /* records that were put in, and that are on the disk, since the start */
+    uint64_t awaited;        /* the newest record that a thread waits for */
     struct km_audit_refusals refusals;
     int64_t refusals_ms;
     struct km_audit_chain head; /* durable */
@@ -64,7 +65,7 @@ static void wait_until(struct km_audit *audit, pthread_cond_t *cond, int64_t unt
 static bool put_record(struct km_audit *audit, const char *json, uint32_t len)
 {
     struct buffer *b = &audit->waiting;
-    if (b->len + sizeof(len) + len > b->cap) {
+    while (b->len + sizeof(len) + len > b->cap) {
         size_t cap = b->cap ? 2 * b->cap : 64 * 1024;
         uint8_t *data = cap <= QUEUE_MAX ? realloc(b->data, cap) : NULL;
         if (!data)
@@ -225,10 +226,10 @@ static void *run(void *arg)
             wait_until(audit, &audit->has_work, km_now_ms() + 1000);
             continue;
         }
-        if (audit->class == KM_AUDIT_BATCHED && !audit->is_closing) {
-            for (int64_t end = km_now_ms() + gather_ms(audit); km_now_ms() < end && !audit->is_closing;)
-                wait_until(audit, &audit->is_durable, end);
-        }
+        int64_t end = km_now_ms() + gather_ms(audit);
+        while (km_now_ms() < end && audit->awaited <= audit->durable && !audit->is_closing)
+            wait_until(audit, &audit->has_work, end);
+
         struct buffer empty = audit->work;
         int64_t begun_ms = km_now_ms();
         audit->work = audit->waiting;
@@ -409,7 +410,7 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
     /* before the lock, which all threads want */
     uint32_t len = (uint32_t)km_audit_event_json(audit->server_id, event, 1, json);
     pthread_mutex_lock(&audit->lock);
-    if (is_refusal(event) && !km_audit_refusals_note(&audit->refusals, event))
+    if (!event->is_mandatory && is_refusal(event) && !km_audit_refusals_note(&audit->refusals, event))
         goto out;
     bool was_empty = audit->waiting.n == 0;
     if (!put_record(audit, json, len)) {
@@ -418,10 +419,14 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
     }
     uint64_t mine = audit->taken;
     int64_t until = km_now_ms() + WAIT_MAX_MS;
-    if (was_empty)
+    bool waits =
+        event->wait == KM_AUDIT_WAIT_ALWAYS || (event->wait == KM_AUDIT_WAIT_BY_CLASS && audit->class == KM_AUDIT_EACH);
+    if (was_empty || waits)
         pthread_cond_signal(&audit->has_work);
-    if (audit->class == KM_AUDIT_BATCHED)
+    if (!waits)
         goto out;
+
+    audit->awaited = mine;
     while (audit->durable < mine && km_now_ms() < until && !audit->is_failed)
         wait_until(audit, &audit->is_durable, until);
     if (audit->durable < mine)

@@ -2,7 +2,7 @@
  *
  * Audit: this server's append-only log of who did what, each record chained to the one before by a SHA-256 (design
  * D14). JSON lines in files of data_dir/audit, named after the sequence number of their first record; PROTOCOL.md gives
- * the format. One writer thread commits groups. Never a PIN, a secret or a plaintext: an event has no field for one.
+ * the format. One writer thread commits groups. Never a PIN, a secret or a plaintext.
  *
  * Threads: all functions on any thread; open and close on one.
  */
@@ -10,6 +10,7 @@
 #define KM_GOVERN_AUDIT_H
 
 #include "../../common/err.h"
+#include "../../common/wire.pb-c.h"
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -25,21 +26,48 @@ enum km_audit_class {
     KM_AUDIT_EACH,    /* durable before the reply */
 };
 
+/* Whether km_audit_write waits until the record is on disk. */
+enum km_audit_wait {
+    KM_AUDIT_WAIT_BY_CLASS,
+    KM_AUDIT_WAIT_ALWAYS, /* before a change is proposed */
+    KM_AUDIT_WAIT_NEVER,  /* a refusal on a thread that must not block */
+};
+
+/* An object that a request involves. */
+struct km_audit_object {
+    const char *role; /* "key", "other", "target", "copy" or "new" */
+    uint8_t id[16];
+    const Kmw__Template *attributes; /* as requested, or NULL; secret values are never written */
+};
+
+/* An argument of a request. */
+struct km_audit_arg {
+    const char *name;
+    const char *text; /* NULL: the value is `number` */
+    uint64_t number;
+};
+
 /* One thing that was asked. Strings and ids are borrowed for the call; NULL: not known. */
 struct km_audit_event {
     uint64_t utc_ms;
-    const char *who;       /* identity from the certificate */
-    const char *program;   /* claimed */
-    uint32_t uid;          /* claimed */
-    const char *operation; /* "use.sign" */
-    const uint8_t *token;  /* 16 bytes */
-    const char *user;      /* "user", "so" or NULL */
-    const uint8_t *object; /* 16 bytes */
+    const char *who;                       /* identity from the certificate */
+    const char *program;                   /* claimed */
+    uint32_t uid;                          /* claimed */
+    const char *operation;                 /* "use.sign" */
+    const uint8_t *token;                  /* 16 bytes */
+    const char *user;                      /* "user", "so" or NULL */
+    const struct km_audit_object *objects; /* the principal one first */
+    size_t n_objects;
+    const struct km_audit_arg *args;
+    size_t n_args;
     const char *mechanism;
     uint64_t session, number; /* of the change; 0: none */
-    const char *outcome;      /* "answer", "elsewhere", "undecided", "busy" */
+    const char *outcome;      /* "answer", "elsewhere", "undecided", "busy", "proposed" */
     uint64_t rv;
+    const char *rule; /* the policy rule that denied the request */
     const char *reason;
+    bool is_mandatory; /* exempt from the rate limit on refusals */
+    enum km_audit_wait wait;
 };
 
 struct km_audit;
@@ -58,9 +86,9 @@ bool km_audit_is_each(const struct km_audit *audit);
 /* False within 2 s of the log having become unwritable; then no key may be used here. A few loads. */
 bool km_audit_is_ok(const struct km_audit *audit);
 
-/* Takes one record; with class each, waits until it is durable. Refusals (outcome answer with an rv other than CKR_OK,
- * or another outcome) of one kind beyond KM_AUDIT_DENIALS_PER_S are only counted; the count is written as one record
- * each second. Errors: KM_ERR_IO (the log is out of service), KM_ERR_BUSY (too much waits already). */
+/* Takes one record, and waits until it is durable if event->wait says so. Refusals (outcome answer with an rv other
+ * than CKR_OK, or another outcome) of one kind beyond KM_AUDIT_DENIALS_PER_S are only counted; the count is written as
+ * one record each second. Errors: KM_ERR_IO (the log is out of service), KM_ERR_BUSY (too much waits already). */
 enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *event) KM_CHECKED;
 
 /* The last durable record: its number (0: none) and hash. */

@@ -5,11 +5,14 @@
  */
 #include "audit_event.h"
 
+#include "../../common/attr.h"
+
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
-#define TEXT_MAX 256 /* bytes of one text that are kept */
+#define TEXT_MAX 256  /* bytes of one text that are kept */
+#define VALUE_MAX 128 /* bytes of one attribute value that are kept */
 #define ID_LEN 16
 
 struct out {
@@ -26,7 +29,9 @@ static void put(struct out *out, const char *text, size_t len)
 
 static void put_name(struct out *out, const char *name)
 {
-    put(out, ",\"", 2);
+    if (out->at[-1] != '{')
+        put(out, ",", 1);
+    put(out, "\"", 1);
     put(out, name, strlen(name));
     put(out, "\":", 2);
 }
@@ -42,15 +47,14 @@ static void put_number(struct out *out, const char *name, uint64_t value)
     put(out, digits + at, sizeof(digits) - at);
 }
 
-static void put_text(struct out *out, const char *name, const char *value)
+static void put_string(struct out *out, const char *name, const char *value, size_t len)
 {
-    if (!value || !*value)
-        return;
     put_name(out, name);
     put(out, "\"", 1);
-    for (size_t i = 0; value[i] && i < TEXT_MAX; i++) {
+    for (size_t i = 0; i < len; i++) {
         unsigned char c = (unsigned char)value[i];
         char text[8];
+
         if (c >= 0x20 && c < 0x7f && c != '"' && c != '\\')
             put(out, &value[i], 1);
         else
@@ -59,17 +63,91 @@ static void put_text(struct out *out, const char *name, const char *value)
     put(out, "\"", 1);
 }
 
-static void put_id(struct out *out, const char *name, const uint8_t *id)
+static void put_text(struct out *out, const char *name, const char *value)
+{
+    if (value && *value)
+        put_string(out, name, value, strnlen(value, TEXT_MAX));
+}
+
+static void put_hex(struct out *out, const char *name, const uint8_t *data, size_t len)
 {
     static const char digits[] = "0123456789abcdef";
-    char hex[2 * ID_LEN + 1] = {0};
-    if (!id)
-        return;
-    for (size_t i = 0; i < ID_LEN; i++) {
-        hex[2 * i] = digits[id[i] >> 4];
-        hex[2 * i + 1] = digits[id[i] & 15];
+
+    put_name(out, name);
+    put(out, "\"", 1);
+    for (size_t i = 0; i < len; i++) {
+        put(out, &digits[data[i] >> 4], 1);
+        put(out, &digits[data[i] & 15], 1);
     }
-    put_text(out, name, hex);
+    put(out, "\"", 1);
+}
+
+/* Byte strings may be secret, so only those that name or describe an object are written. */
+static void put_attribute(struct out *out, const char *name, const Kmw__Attr *attr)
+{
+    const ProtobufCBinaryData *value = &attr->value;
+    enum km_attr_kind kind = km_attr_kind(attr->type);
+    size_t len = value->len < VALUE_MAX ? value->len : VALUE_MAX;
+
+    if (kind == KM_ATTR_BOOL && len == 1)
+        put_number(out, name, value->data[0]);
+    else if (kind == KM_ATTR_ULONG && len == 8)
+        put_number(out, name, km_attr_get_u64(value->data));
+    else if (kind == KM_ATTR_DATE || attr->type == CKA_LABEL)
+        put_string(out, name, (const char *)value->data, len);
+    else if (kind == KM_ATTR_MECHANISMS || attr->type == CKA_ID || attr->type == CKA_EC_PARAMS)
+        put_hex(out, name, value->data, len);
+    else
+        put_text(out, name, "omitted");
+}
+
+static void put_attributes(struct out *out, const Kmw__Template *template)
+{
+    put_name(out, "attributes");
+    put(out, "{", 1);
+    for (size_t i = 0; i < template->n_attrs; i++) {
+        const Kmw__Attr *attr = template->attrs[i];
+        const char *name = km_attr_name(attr->type);
+        bool is_duplicate = km_attr_find(template->attrs, i, attr->type) != NULL;
+
+        if (name && !is_duplicate)
+            put_attribute(out, name, attr);
+    }
+    put(out, "}", 1);
+}
+
+static void put_objects(struct out *out, const struct km_audit_object *objects, size_t n)
+{
+    if (n == 0)
+        return;
+
+    put_hex(out, "object", objects[0].id, ID_LEN);
+    put_name(out, "objects");
+    for (size_t i = 0; i < n; i++) {
+        put(out, i == 0 ? "[{" : ",{", 2);
+        put_text(out, "role", objects[i].role);
+        put_hex(out, "id", objects[i].id, ID_LEN);
+        if (objects[i].attributes)
+            put_attributes(out, objects[i].attributes);
+        put(out, "}", 1);
+    }
+    put(out, "]", 1);
+}
+
+static void put_args(struct out *out, const struct km_audit_arg *args, size_t n)
+{
+    if (n == 0)
+        return;
+
+    put_name(out, "args");
+    put(out, "{", 1);
+    for (size_t i = 0; i < n; i++) {
+        if (args[i].text)
+            put_text(out, args[i].name, args[i].text);
+        else
+            put_number(out, args[i].name, args[i].number);
+    }
+    put(out, "}", 1);
 }
 
 size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *event, uint64_t count, char *ret)
@@ -84,8 +162,10 @@ size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *even
     put_text(&out, "program", event->program);
     if (event->program)
         put_number(&out, "uid", event->uid);
-    put_id(&out, "token", event->token);
-    put_id(&out, "object", event->object);
+    if (event->token)
+        put_hex(&out, "token", event->token, ID_LEN);
+    put_objects(&out, event->objects, event->n_objects);
+    put_args(&out, event->args, event->n_args);
     put_text(&out, "mechanism", event->mechanism);
     if (event->session) {
         put_number(&out, "session", event->session);
@@ -93,6 +173,7 @@ size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *even
     }
     put_text(&out, "outcome", event->outcome);
     put_number(&out, "rv", event->rv);
+    put_text(&out, "rule", event->rule);
     put_text(&out, "reason", event->reason);
     if (count > 1)
         put_number(&out, "count", count);

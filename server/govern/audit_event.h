@@ -7,7 +7,8 @@
 
 #include "audit.h"
 
-#define KM_AUDIT_BODY_MAX 3072 /* bytes of an event as JSON at most; longer texts are cut */
+/* Bytes of an event as JSON. The longest one has the attributes of 16 derived keys. */
+#define KM_AUDIT_BODY_MAX (63 * 1024)
 
 /* Writes `event` of server `server_id` as JSON fields without braces to `ret` (KM_AUDIT_BODY_MAX bytes); `count` > 1:
  * that many alike. Returns the length. Stateless. */

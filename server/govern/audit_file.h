@@ -10,7 +10,7 @@
 
 #include <stdio.h>
 
-#define KM_AUDIT_LINE_MAX 4096 /* bytes of one line at most */
+#define KM_AUDIT_LINE_MAX (64 * 1024) /* bytes of one line at most */
 
 /* The end of a chain so far. Zeroed: before the first record. */
 struct km_audit_chain {

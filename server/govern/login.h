@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Login: PIN verifiers, tickets, and one attempt at a time (design D13). A verifier is an HMAC of the PIN under a key
+ * Login: PIN verifiers and tickets. A verifier is an HMAC of the PIN under a key
  * that only back ends hold, so neither log nor snapshot helps to guess it. A ticket says that somebody knew the PIN; no
  * server stores it, each checks it against the store on every use, so it ends with the PIN's generation or the token's
  * instance.
@@ -59,15 +59,5 @@ enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size
  * tells that the ticket knows of a newer token or PIN than this store. */
 const char *km_ticket_check(const struct km_ticket *ticket, const struct km_token *token, const char *identity,
                             uint64_t utc_ms, bool *ret_is_ahead);
-
-/* One unanswered attempt per (identity, token) at a time. */
-struct km_gate;
-struct km_gate *km_gate_new(void);
-void km_gate_free(struct km_gate *gate);
-/* Waits for its turn until `deadline_ms` (CLOCK_MONOTONIC). Errors: KM_ERR_BUSY (the deadline passed),
- * KM_ERR_NOMEM. */
-enum km_err km_gate_enter(struct km_gate *gate, const char *identity, const uint8_t token[KM_ID_LEN],
-                          int64_t deadline_ms) KM_CHECKED;
-void km_gate_leave(struct km_gate *gate, const char *identity, const uint8_t token[KM_ID_LEN]);
 
 #endif

@@ -125,6 +125,13 @@ const Kml__Attr *km_head_find(const Kml__Head *head, CK_ATTRIBUTE_TYPE type)
     return i < head->n_attrs && head->attrs[i]->type == type ? head->attrs[i] : NULL;
 }
 
+const ProtobufCBinaryData *km_head_value(const Kml__Head *head, CK_ATTRIBUTE_TYPE type)
+{
+    const Kml__Attr *attr = km_head_find(head, type);
+
+    return attr ? &attr->value : NULL;
+}
+
 bool km_attr_is(const Kml__Attr *attr, const ProtobufCBinaryData *value)
 {
     return attr && attr->value.len == value->len &&

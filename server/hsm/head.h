@@ -33,6 +33,8 @@ enum km_err km_head_pack(const Kml__Head *head, ProtobufCBinaryData *ret) KM_CHE
 
 /* The attribute, borrowed, or NULL. */
 const Kml__Attr *km_head_find(const Kml__Head *head, CK_ATTRIBUTE_TYPE type);
+/* The attribute's value, borrowed, or NULL if the object has no such attribute. */
+const ProtobufCBinaryData *km_head_value(const Kml__Head *head, CK_ATTRIBUTE_TYPE type);
 /* Whether there is the attribute (NULL: not), with just this value. */
 bool km_attr_is(const Kml__Attr *attr, const ProtobufCBinaryData *value);
 bool km_head_bool(const Kml__Head *head, CK_ATTRIBUTE_TYPE type, bool absent);

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the operations share: answers, memory that ends with the call, token and ticket of the request. Each answer is
+ * What the operations share: answers, memory that ends with the call, access to the policy. Each answer is
  * made in one place, so that the same trouble always looks the same to a client.
  */
 #include "call.h"
 
 #include "../../common/clock.h"
 #include "../net/quiet.h"
+#include "template.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -72,21 +73,36 @@ enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what
     }
 }
 
-enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result, CK_RV rv, bool is_stored)
+enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decision)
+{
+    call->rule = decision->rule;
+    return km_call_rv(call, decision->rv, decision->reason);
+}
+
+static bool has_session_key(const struct km_call *call)
+{
+    for (size_t i = 0; i < KM_KEY_ROLES; i++)
+        if (call->keys[i] && !call->keys[i]->stored)
+            return true;
+    return false;
+}
+
+enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result, CK_RV rv)
 {
     const char *why = km_backend_reason();
     switch (result) {
+    case KM_BE_OK:
+        return KM_FLOW_GO;
     case KM_BE_ARG:
-        return km_call_rv(call, rv,
-                          rv == CKR_SIGNATURE_INVALID ? NULL
-                          : why[0]                    ? why
-                                                      : "the back end refuses the input");
+        if (rv == CKR_SIGNATURE_INVALID)
+            return km_call_rv(call, rv, NULL);
+        return km_call_rv(call, rv, why[0] ? why : "the back end refuses the input");
     case KM_BE_UNSUPPORTED:
         return km_call_rv(call, rv != CKR_OK ? rv : CKR_MECHANISM_INVALID,
                           why[0] ? why : "the back end cannot do that");
     case KM_BE_BAD_RECORD:
-        if (!is_stored)
-            return km_call_rv(call, CKR_KEY_HANDLE_INVALID, "the session object's seal does not fit");
+        if (has_session_key(call))
+            return km_call_rv(call, CKR_KEY_HANDLE_INVALID, "the back end cannot load the session key");
         KM_LOG_LIMITED(KM_LOG_ERROR, "%s: %s", call->row->name,
                        why[0] ? why : "a stored key's seal does not fit its record, or the master key is another one");
         return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, "this server cannot open the key");
@@ -116,6 +132,24 @@ bool km_service_lacks_majority(struct km_service *service, char ret_reason[KM_SE
     else
         snprintf(ret_reason, KM_SERVICE_REASON_MAX, "this server may be out of date");
     return is_lost;
+}
+
+const char *km_service_fault(struct km_service *service)
+{
+    if (!km_audit_is_ok(service->audit))
+        return "this server cannot write its audit log";
+    return service->is_backend_ok ? NULL : "this server's back end is away";
+}
+
+bool km_service_is_well(struct km_service *service, char ret_reason[KM_SERVICE_REASON_MAX])
+{
+    bool is_fresh = km_replica_is_fresh(service->replica);
+    const char *why = is_fresh ? km_service_fault(service) : NULL;
+    if (is_fresh)
+        snprintf(ret_reason, KM_SERVICE_REASON_MAX, "%s", why ? why : "ok");
+    else
+        (void)km_service_lacks_majority(service, ret_reason);
+    return is_fresh && !why;
 }
 
 enum km_flow km_call_not_fresh(struct km_call *call)
@@ -156,7 +190,7 @@ enum km_flow km_call_confirm(struct km_call *call)
 
 bool km_call_is_in_grace(const struct km_call *call)
 {
-    return call->row->kind == KM_KIND_USE && call->has_token && call->token.grace_ms != 0 &&
+    return call->has_token && call->row->kind == KM_KIND_USE && call->token.grace_ms != 0 &&
            km_replica_was_fresh(call->service->replica, call->token.grace_ms);
 }
 
@@ -176,7 +210,7 @@ enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)
 
 struct km_cleanup {
     struct km_cleanup *next;
-    enum { FREE_BYTES, FREE_HEAD, UNREF_HEAD, UNREF_OBJECT, FREE_CALL } kind;
+    enum { FREE_BYTES, FREE_MESSAGE, UNREF_HEAD, UNREF_OBJECT, FREE_CALL } kind;
     void *data;
     size_t len;
 };
@@ -202,8 +236,8 @@ void km_forget_gone(struct km_service *service, const struct km_object *object)
 
 static void clean(const struct km_call *call, int kind, void *data, size_t len)
 {
-    if (kind == FREE_HEAD) {
-        kml__head__free_unpacked(data, NULL);
+    if (kind == FREE_MESSAGE) {
+        protobuf_c_message_free_unpacked(data, NULL);
     } else if (kind == UNREF_HEAD) {
         km_shared_head_unref(data);
     } else if (kind == UNREF_OBJECT) {
@@ -239,7 +273,12 @@ bool km_call_own(struct km_call *call, void *data, size_t len)
 
 bool km_call_own_head(struct km_call *call, Kml__Head *head)
 {
-    return add_cleanup(call, FREE_HEAD, head, 0);
+    return add_cleanup(call, FREE_MESSAGE, head, 0);
+}
+
+bool km_call_own_result(struct km_call *call, Kml__Result *result)
+{
+    return add_cleanup(call, FREE_MESSAGE, result, 0);
 }
 
 bool km_call_own_call(struct km_call *call, struct km_call *other)
@@ -262,9 +301,64 @@ void km_call_clean(struct km_call *call)
     for (struct km_cleanup *c = call->cleanups; c; c = c->next)
         clean(call, c->kind, c->data, c->len);
     call->cleanups = NULL;
+
+    km_template_secrets_free(call->secrets, call->n_secrets);
+    call->secrets = NULL;
+    call->n_secrets = 0;
 }
 
-/* --- token and ticket --- */
+void km_call_reset(struct km_call *call)
+{
+    size_t start = offsetof(struct km_call, action);
+
+    km_call_clean(call);
+    memset((char *)call + start, 0, offsetof(struct km_call, out) - start);
+    kmw__reply__init(&call->out);
+
+    call->action = call->row->action;
+    call->is_audited = call->row->flags & KM_ROW_AUDITED;
+}
+
+enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result result, CK_RV rv,
+                                  const Kml__Object *records)
+{
+    bool is_owned = true;
+
+    KM_STEP(km_call_backend(call, result, rv));
+    for (size_t i = 0; i < call->n_drafts; i++) {
+        is_owned &= km_call_own(call, records[i].head.data, records[i].head.len);
+        is_owned &= km_call_own(call, records[i].seal.data, records[i].seal.len);
+    }
+    return is_owned ? KM_FLOW_GO : km_call_err(call, KM_ERR_NOMEM, "making the object");
+}
+
+enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message, ProtobufCBinaryData *ret)
+{
+    ret->len = protobuf_c_message_get_packed_size(message);
+    ret->data = km_call_alloc(call, ret->len, 1);
+    if (!ret->data)
+        return km_call_err(call, KM_ERR_NOMEM, "encoding the object");
+
+    protobuf_c_message_pack(message, ret->data);
+    return KM_FLOW_GO;
+}
+
+enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed, Kml__Object *ret_record,
+                                   const Kml__Head **ret_head)
+{
+    Kml__Object *record = kml__object__unpack(&call->arena.allocator, packed->len, packed->data);
+    Kml__Head *head = record ? kml__head__unpack(&call->arena.allocator, record->head.len, record->head.data) : NULL;
+    if (!head)
+        return km_call_err(call, KM_ERR_NOMEM, "decoding the object");
+
+    kml__object__init(ret_record);
+    ret_record->head = record->head;
+    ret_record->seal = record->seal;
+    *ret_head = head;
+    return KM_FLOW_GO;
+}
+
+/* --- login, keys and policy --- */
 
 bool km_call_is_user(const struct km_call *call)
 {
@@ -276,57 +370,28 @@ bool km_call_is_so(const struct km_call *call)
     return call->has_ticket && call->ticket.user_type == CKU_SO;
 }
 
-bool km_call_sees(const struct km_call *call, const struct km_token *token)
+void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Key *key, CK_RV invalid)
 {
-    if (call->identity->role != KM_ROLE_CLIENT) /* who else may ask for an operation stands in dispatch.def */
-        return true;
-    return km_access_sees(call->service->access, call->identity, token->label, token->owner);
+    call->named[role].key = key;
+    call->named[role].invalid = invalid;
 }
 
-enum km_flow km_call_find_token(struct km_call *call)
+struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request)
 {
-    const ProtobufCBinaryData *id = &call->in->token;
-    if (id->len != KM_ID_LEN)
-        return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the request names no token");
-    for (bool is_synced = false;; is_synced = true) {
-        call->has_token =
-            km_store_token(call->service->store, id->data, &call->token) && km_call_sees(call, &call->token);
-        if (call->has_token)
-            return KM_FLOW_GO;
-        if (is_synced)
-            return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "there is no such token for this identity");
-        enum km_flow flow = km_call_sync(call);
-        if (flow != KM_FLOW_GO)
-            return flow;
-    }
+    const struct km_policy policy = {.access = call->service->access, .levels = call->service->conf.levels};
+
+    request->identity = call->identity;
+    if (!request->token && call->has_token)
+        request->token = &call->token;
+    if (call->has_ticket)
+        request->login = km_call_is_so(call) ? KM_LOGIN_SO : KM_LOGIN_USER;
+
+    return km_policy_decide(&policy, request, km_utc_ms());
 }
 
-enum km_flow km_call_check_ticket(struct km_call *call)
+bool km_call_may(const struct km_call *call, enum km_action action, const struct km_policy_object *object)
 {
-    const ProtobufCBinaryData *data = &call->in->ticket;
-    if (data->len == 0)
-        return call->row->ticket == KM_TICKET_SO ? km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "the SO is not logged in")
-                                                 : KM_FLOW_GO;
-    enum km_err err = km_ticket_open(call->service->backend, data->data, data->len, &call->ticket);
-    if (err == KM_ERR_DENIED)
-        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "the ticket is not one of this cluster's");
-    if (err)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, "this server's back end is away");
-    for (bool is_synced = false;; is_synced = true) {
-        bool is_ahead;
-        const char *why = km_ticket_check(&call->ticket, &call->token, call->identity->uri, km_utc_ms(), &is_ahead);
-        if (!why)
-            break;
-        if (!is_ahead || is_synced)
-            return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, why);
-        enum km_flow flow = km_call_sync(call);
-        if (flow != KM_FLOW_GO)
-            return flow;
-        if (!km_store_token(call->service->store, call->token.id, &call->token))
-            return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the token is gone");
-    }
-    if (call->row->ticket == KM_TICKET_SO && call->ticket.user_type != CKU_SO)
-        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "only the SO may do that");
-    call->has_ticket = true;
-    return KM_FLOW_GO;
+    struct km_policy_request request = {.action = action, .key = object};
+
+    return km_call_decide(call, &request).rv == CKR_OK;
 }

@@ -1,33 +1,45 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Changes: each is named by (session, number), and its content by a keyed hash. What was applied once is answered from
- * its first result, whichever server is asked (design D9). Runs on threads that may wait.
+ * its first result, whichever server is asked. Runs on threads that may wait.
  */
-#include "call.h"
+#include "change.h"
 
-#include <openssl/sha.h>
+#include "call_audit.h"
+#include "pipeline.h"
+
 #include <stdlib.h>
 #include <string.h>
 
-enum km_flow km_change_hash(struct km_call *call)
+/* A proposal occupies its thread for at least this long, whatever the request's deadline. Otherwise short
+ * deadlines would let one identity fill the log's queue beyond its share of threads. */
+#define PROPOSAL_WAIT_MIN_MS 1000
+
+/* The hash is keyed because a request may contain a PIN. A PinSet is answered with a new ticket, so its
+ * hash covers the old one: a replay with a later ticket is a different request. */
+static enum km_flow hash_request(struct km_call *call)
 {
-    const ProtobufCMessage *op =
-        (const ProtobufCMessage *)(const void *)call->in->token_init; /* any member of the union */
-    size_t len = protobuf_c_message_get_packed_size(op), at = 1 + sizeof(uint32_t) + KM_ID_LEN;
-    uint8_t *data = km_call_alloc(call, at + len, 1);
+    struct km_backend *backend = call->service->backend;
+    const ProtobufCMessage *op = (const void *)call->in->token_init; /* any member of the union */
+    uint32_t op_case = (uint32_t)call->in->op_case;
+    size_t header_len = 1 + sizeof(op_case) + KM_ID_LEN;
+    size_t ticket_len = op_case == KMW__REQUEST__OP_PIN_SET ? call->in->ticket.len : 0;
+    size_t len = header_len + protobuf_c_message_get_packed_size(op) + ticket_len;
+
+    uint8_t *data = km_call_alloc(call, len, 1);
     if (!data)
         return km_call_err(call, KM_ERR_NOMEM, "hashing the request");
-    uint32_t op_case = (uint32_t)call->in->op_case;
+
     data[0] = 'C';
     for (size_t i = 0; i < sizeof(op_case); i++)
         data[1 + i] = (uint8_t)(op_case >> (8 * i));
-    if (call->in->token.len == KM_ID_LEN)
-        memcpy(data + 1 + sizeof(op_case), call->in->token.data, KM_ID_LEN);
-    protobuf_c_message_pack(op, data + at);
-    struct km_backend *backend = call->service->backend;
-    if (backend->ops->mac(backend, "pin", data, at + len, call->hash) != KM_BE_OK)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, "this server's back end is away");
-    return KM_FLOW_GO;
+    if (call->has_token)
+        memcpy(data + 1 + sizeof(op_case), call->token.id, KM_ID_LEN);
+    protobuf_c_message_pack(op, data + header_len);
+    if (ticket_len > 0)
+        memcpy(data + len - ticket_len, call->in->ticket.data, ticket_len);
+
+    return km_call_backend(call, backend->ops->mac(backend, "pin", data, len, call->hash), CKR_OK);
 }
 
 /* The store's refusals have two that mean something to the exactly-once machinery and nothing to a program:
@@ -40,30 +52,17 @@ static enum km_flow answer(struct km_call *call, const Kml__Result *result)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
     if (result->rv == CKR_DEVICE_ERROR)
         return km_call_rv(call, CKR_FUNCTION_REJECTED, result->reason);
-    return result->rv == CKR_OK ? call->row->reply(call, result) : km_call_rv(call, result->rv, result->reason);
-}
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
 
-/* Whether the change took something away that older grants of other servers may still let through. */
-static bool does_revoke(const struct km_call *call)
-{
-    switch (call->in->op_case) {
-    case KMW__REQUEST__OP_TOKEN_INIT:
-    case KMW__REQUEST__OP_PIN_INIT:
-    case KMW__REQUEST__OP_PIN_SET:
-    case KMW__REQUEST__OP_OBJECT_DESTROY:
-    case KMW__REQUEST__OP_OBJECT_SET:
-    case KMW__REQUEST__OP_KEY_STATE:
-    case KMW__REQUEST__OP_TOKEN_SET:
-        return true;
-    default:
-        return false;
-    }
+    call->is_committed = true;
+    return call->row->functions->reply ? call->row->functions->reply(call, result) : km_call_done(call);
 }
 
 /* A first proposer that fell after the commit may not have waited for the older grants to run out. */
 static enum km_flow settle(struct km_call *call)
 {
-    if (!does_revoke(call))
+    if (!(call->row->flags & KM_ROW_REVOKES))
         return KM_FLOW_GO;
     enum km_err err =
         km_replica_settle(call->service->replica, call->has_token ? call->token.id : NULL, km_call_left_ms(call));
@@ -72,33 +71,39 @@ static enum km_flow settle(struct km_call *call)
                : KM_FLOW_GO;
 }
 
+static enum km_err find_result(struct km_call *call, Kml__Result **ret)
+{
+    const Kmw__Change *change = call->in->change;
+
+    return km_store_result(call->service->store, change->session, change->number, call->identity->uri, call->hash, ret);
+}
+
 enum km_flow km_change_replay(struct km_call *call)
 {
     Kml__Result *result = NULL;
-    const Kmw__Change *change = call->in->change;
-    if (!change)
+
+    if (!call->in->change)
         return KM_FLOW_GO;
-    enum km_err err = km_store_result(call->service->store, change->session, change->number, call->identity->uri,
-                                      call->hash, &result);
+    KM_STEP(hash_request(call));
+
+    enum km_err err = find_result(call, &result);
     if (err == KM_ERR_DENIED) { /* the session may be newer than this store */
-        enum km_flow flow = km_call_sync(call);
-        if (flow != KM_FLOW_GO)
-            return flow;
-        err = km_store_result(call->service->store, change->session, change->number, call->identity->uri, call->hash,
-                              &result);
+        KM_STEP(km_call_sync(call));
+        err = find_result(call, &result);
     }
     if (err == KM_ERR_NOT_FOUND)
         return KM_FLOW_GO;
     if (err == KM_ERR_DENIED)
         return km_call_rv(call, CKR_FUNCTION_REJECTED,
                           "this change's session is unknown or expired, or its number was used otherwise");
-    if (err)
-        return km_call_err(call, err, "looking up the change");
-    enum km_flow flow = result->rv == CKR_OK ? settle(call) : KM_FLOW_GO;
-    if (flow == KM_FLOW_GO)
-        flow = answer(call, result);
-    kml__result__free_unpacked(result, NULL);
-    return flow;
+    if (err || !km_call_own_result(call, result))
+        return km_call_err(call, err ? err : KM_ERR_NOMEM, "looking up the change");
+
+    call->is_replay = true;
+    km_call_audit_number(call, "replay", 1);
+    if (result->rv == CKR_OK)
+        KM_STEP(settle(call));
+    return answer(call, result);
 }
 
 Kml__Command *km_command_dup(const Kml__Command *command)
@@ -113,44 +118,81 @@ Kml__Command *km_command_dup(const Kml__Command *command)
     return copy;
 }
 
-enum km_err km_change_plain(struct km_service *service, Kml__Command *command, unsigned deadline_ms, Kml__Result **ret)
+enum km_err km_change_plain(struct km_service *service, Kml__Command *command, unsigned timeout_ms, Kml__Result **ret)
 {
     uint64_t index;
     command->version = KM_LOG_VERSION;
     Kml__Command *own = km_command_dup(command);
-    return own ? km_replica_change(service->replica, own, deadline_ms, &index, ret) : KM_ERR_NOMEM;
+    return own ? km_replica_change(service->replica, own, timeout_ms, &index, ret) : KM_ERR_NOMEM;
+}
+
+static enum km_flow submit(struct km_call *call, Kml__Command *command, const Kml__Result **ret)
+{
+    unsigned timeout_ms = km_call_left_ms(call);
+    Kml__Result *result = NULL;
+
+    if (timeout_ms < PROPOSAL_WAIT_MIN_MS)
+        timeout_ms = PROPOSAL_WAIT_MIN_MS;
+
+    enum km_err err = km_change_plain(call->service, command, timeout_ms, &result);
+    if (!err && !km_call_own_result(call, result))
+        err = KM_ERR_UNDECIDED;
+    if (err)
+        return km_call_err(call, err, "writing the change");
+
+    *ret = result;
+    return KM_FLOW_GO;
+}
+
+enum km_flow km_change_propose(struct km_call *call, Kml__Command *command, const Kml__Result **ret)
+{
+    KM_STEP(km_call_audit_proposal(call, command));
+    return submit(call, command, ret);
+}
+
+/* The steps before a numbered change is submitted. If one fails, nothing has reached the log. */
+static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *command)
+{
+    const Kmw__Change *change = call->in->change;
+
+    if (!change || change->session == 0 || change->number == 0)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a change requires a client session and a number");
+    if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE)
+        KM_STEP(km_hsm_check_new(call, command->object_create));
+
+    KM_STEP(km_call_audit_proposal(call, command));
+    if (km_pipeline_recheck(call) == KM_FLOW_GO)
+        return KM_FLOW_GO;
+
+    /* An earlier attempt at this very change may be what ended the login. The retry finds out. */
+    if (call->out.rv == CKR_USER_NOT_LOGGED_IN)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the login ended during the request");
+    return KM_FLOW_ANSWER;
 }
 
 enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
 {
-    const Kmw__Change *change = call->in->change;
+    bool creates_objects = command->body_case == KML__COMMAND__BODY_OBJECT_CREATE;
+    Kml__Command numbered = *command;
     Kml__Origin origin = KML__ORIGIN__INIT;
-    Kml__Result *result = NULL;
-    if (!change || change->session == 0 || change->number == 0)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a change without session and number");
-    if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE) {
-        enum km_flow proven = km_hsm_check_new(call, command->object_create);
-        if (proven != KM_FLOW_GO) {
+    const Kml__Result *result = NULL;
+
+    if (prepare_commit(call, command) != KM_FLOW_GO) {
+        if (creates_objects)
             km_hsm_clear_away(call->service, command->object_create, NULL, 0);
-            return proven;
-        }
+        return KM_FLOW_ANSWER;
     }
-    origin.session = change->session;
-    origin.number = change->number;
-    origin.acked = change->acked;
+
+    origin.session = call->in->change->session;
+    origin.number = call->in->change->number;
+    origin.acked = call->in->change->acked;
     origin.hash = (ProtobufCBinaryData){sizeof(call->hash), call->hash};
     origin.identity = (char *)(uintptr_t)call->identity->uri;
-    command->origin = &origin;
-    enum km_err err = km_change_plain(call->service, command, km_call_left_ms(call), &result);
-    command->origin = NULL;
-    if (err == KM_ERR_VERSION)
-        return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED,
-                          "a server of this cluster is older than this: upgrade them all first");
-    if (err)
-        return km_call_err(call, err, "writing the change");
-    if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE) /* refused, or a retry came first with another key */
+    numbered.origin = &origin;
+    KM_STEP(submit(call, &numbered, &result));
+
+    /* The store may have refused the objects, or taken those of an earlier attempt. */
+    if (creates_objects)
         km_hsm_clear_away(call->service, command->object_create, result->ids, result->n_ids);
-    enum km_flow flow = answer(call, result);
-    kml__result__free_unpacked(result, NULL);
-    return flow;
+    return answer(call, result);
 }

@@ -22,9 +22,7 @@ enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *bod
         ProtobufCBinaryData packed;
         if (!km_seal_is_hsm(&body->objects[i]->seal))
             continue;
-        enum km_flow flow = km_seal_pack(call, body->objects[i], &packed);
-        if (flow != KM_FLOW_GO)
-            return flow;
+        KM_STEP(km_call_encode(call, &body->objects[i]->base, &packed));
         km_witnesses_ask(service->witnesses, &packed, service->conf.prove - 1, km_call_left_ms(call) / 4 * 3, &count);
         if (count.able + 1 < service->conf.prove && count.unable > 0) {
             char why[KM_SERVICE_REASON_MAX];

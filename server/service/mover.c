@@ -6,7 +6,8 @@
  */
 #include "mover.h"
 
-#include "call.h"
+#include "call_audit.h"
+#include "change.h"
 
 #include "../../common/clock.h"
 #include "../../common/log.h"
@@ -86,6 +87,23 @@ static bool is_proven(struct km_mover *mover, const Kml__Object *object)
     return count.able + 1 >= service->conf.prove || count.unable == 0;
 }
 
+static bool audit(struct km_mover *mover, const struct km_object *object, const Kml__Object *rewrapped)
+{
+    struct km_audit_object key = {.role = "key"};
+    const struct km_audit_arg key_set = {.name = "key_set", .number = km_hsm_set_of(rewrapped)};
+    const struct km_audit_event event = {
+        .operation = "key.rewrap",
+        .token = object->token,
+        .objects = &key,
+        .n_objects = 1,
+        .args = &key_set,
+        .n_args = 1,
+    };
+
+    memcpy(key.id, object->id, KM_ID_LEN);
+    return km_service_audit_proposal(mover->service, event) == KM_OK;
+}
+
 static enum km_backend_result move(struct km_mover *mover, const struct km_object *object, const Kml__Object *old)
 {
     Kml__Object made = KML__OBJECT__INIT;
@@ -94,7 +112,8 @@ static enum km_backend_result move(struct km_mover *mover, const struct km_objec
         return KM_BE_NO_MEMORY;
     head->version++;
     enum km_backend_result result = km_hsm_rewrap(mover->hsm, old, head, &made);
-    if (result == KM_BE_OK && (!is_proven(mover, &made) || !propose(mover, &made, object->version)))
+    if (result == KM_BE_OK &&
+        (!is_proven(mover, &made) || !audit(mover, object, &made) || !propose(mover, &made, object->version)))
         result = KM_BE_GONE;
     free(made.head.data);
     free(made.seal.data);

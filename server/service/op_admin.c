@@ -30,7 +30,7 @@ static void put_member(Kmw__Server *server, struct km_member *member)
     server->trouble = member->trouble;
 }
 
-enum km_flow km_op_cluster_status(struct km_call *call)
+static enum km_flow execute_status(struct km_call *call)
 {
     struct km_service *service = call->service;
     struct km_replica_status status;
@@ -66,6 +66,8 @@ enum km_flow km_op_cluster_status(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
+const struct km_op km_op_cluster_status = {.execute = execute_status};
+
 /* The answer is to reach the operator before he gives up: he shows how far it is, and asks again. */
 static unsigned step_ms(const struct km_call *call)
 {
@@ -77,6 +79,7 @@ static enum km_flow member_result(struct km_call *call, enum km_err err, const c
 {
     switch (err) {
     case KM_OK:
+        call->is_committed = true;
         return km_call_done(call);
     case KM_ERR_EXISTS:
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a server of this id or name is a member already");
@@ -102,12 +105,27 @@ static bool copy_text(char *to, size_t size, const char *from)
     return true;
 }
 
-enum km_flow km_op_cluster_add(struct km_call *call)
+static enum km_flow parse_add(struct km_call *call)
+{
+    const Kmw__Server *server = call->in->cluster_add->server;
+    if (!server)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no server");
+
+    km_call_audit_number(call, "id", server->id);
+    km_call_audit_text(call, "name", server->name);
+    km_call_audit_text(call, "zone", server->zone);
+    km_call_audit_text(call, "address", server->address);
+    km_call_audit_text(call, "peer_address", server->peer_address);
+    km_call_audit_text(call, "role", server->role);
+    return KM_FLOW_GO;
+}
+
+static enum km_flow execute_add(struct km_call *call)
 {
     const Kmw__Server *server = call->in->cluster_add->server;
     struct km_member member = {0};
     char packed[KM_MEMBER_PACKED_MAX];
-    if (!server || server->id == 0 || !copy_text(member.name, sizeof(member.name), server->name) ||
+    if (server->id == 0 || !copy_text(member.name, sizeof(member.name), server->name) ||
         !copy_text(member.zone, sizeof(member.zone), server->zone) ||
         !copy_text(member.address, sizeof(member.address), server->address) ||
         !copy_text(member.peer_address, sizeof(member.peer_address), server->peer_address))
@@ -116,38 +134,69 @@ enum km_flow km_op_cluster_add(struct km_call *call)
     member.role = strcmp(server->role, role_text(RAFT_STANDBY)) == 0 ? RAFT_STANDBY : RAFT_VOTER;
     if (km_member_pack(&member, packed))
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "invalid server: names are of a-z 0-9 . - _, addresses host:port");
+
+    KM_STEP(km_call_audit_proposal(call, NULL));
     return member_result(call, km_replica_add(call->service->replica, &member, step_ms(call)), "adding the server");
 }
 
-enum km_flow km_op_cluster_remove(struct km_call *call)
+const struct km_op km_op_cluster_add = {.parse = parse_add, .execute = execute_add};
+
+static enum km_flow parse_remove(struct km_call *call)
 {
+    km_call_audit_number(call, "id", call->in->cluster_remove->id);
+    return KM_FLOW_GO;
+}
+
+static enum km_flow execute_remove(struct km_call *call)
+{
+    KM_STEP(km_call_audit_proposal(call, NULL));
     return member_result(call, km_replica_remove(call->service->replica, call->in->cluster_remove->id, step_ms(call)),
                          "removing the server");
 }
 
-enum km_flow km_op_cluster_assign(struct km_call *call)
+const struct km_op km_op_cluster_remove = {.parse = parse_remove, .execute = execute_remove};
+
+static enum km_flow parse_assign(struct km_call *call)
+{
+    km_call_audit_number(call, "id", call->in->cluster_assign->id);
+    km_call_audit_text(call, "role", call->in->cluster_assign->role);
+    return KM_FLOW_GO;
+}
+
+static enum km_flow execute_assign(struct km_call *call)
 {
     const Kmw__ClusterAssign *in = call->in->cluster_assign;
     int role = strcmp(in->role, role_text(RAFT_VOTER)) == 0 ? RAFT_VOTER : RAFT_STANDBY;
     if (strcmp(in->role, role_text(role)) != 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a server's role is voter or standby");
+
+    KM_STEP(km_call_audit_proposal(call, NULL));
     return member_result(call, km_replica_assign(call->service->replica, in->id, role, step_ms(call)),
                          "changing the server's role");
 }
 
-/* Proposes a command that no client's change stands behind. */
-static enum km_flow run_command(struct km_call *call, Kml__Command *command, const char *what)
+const struct km_op km_op_cluster_assign = {.parse = parse_assign, .execute = execute_assign};
+
+static enum km_flow run_command(struct km_call *call, Kml__Command *command)
 {
-    Kml__Result *result = NULL;
-    enum km_err err = km_change_plain(call->service, command, km_call_left_ms(call), &result);
-    if (err)
-        return km_call_err(call, err, what);
-    enum km_flow flow = result->rv == CKR_OK ? km_call_done(call) : km_call_rv(call, CKR_ARGUMENTS_BAD, result->reason);
-    kml__result__free_unpacked(result, NULL);
-    return flow;
+    const Kml__Result *result = NULL;
+
+    KM_STEP(km_change_propose(call, command, &result));
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, result->reason);
+
+    call->is_committed = true;
+    return km_call_done(call);
 }
 
-enum km_flow km_op_cluster_keep(struct km_call *call)
+static enum km_flow parse_keep(struct km_call *call)
+{
+    km_call_audit_number(call, "voters", call->in->cluster_keep->voters);
+    km_call_audit_number(call, "timeout_s", call->in->cluster_keep->patience_s);
+    return KM_FLOW_GO;
+}
+
+static enum km_flow execute_keep(struct km_call *call)
 {
     Kml__Keep body = KML__KEEP__INIT;
     Kml__Command command = KML__COMMAND__INIT;
@@ -155,10 +204,12 @@ enum km_flow km_op_cluster_keep(struct km_call *call)
     body.patience_s = call->in->cluster_keep->patience_s;
     command.body_case = KML__COMMAND__BODY_KEEP;
     command.keep = &body;
-    return run_command(call, &command, "writing how many voters to keep");
+    return run_command(call, &command);
 }
 
-enum km_flow km_op_server_list(struct km_call *call)
+const struct km_op km_op_cluster_keep = {.parse = parse_keep, .execute = execute_keep};
+
+static enum km_flow execute_server_list(struct km_call *call)
 {
     struct km_replica_status status;
     Kmw__ServerListReply *out = km_call_alloc(call, 1, sizeof(*out));
@@ -182,12 +233,22 @@ enum km_flow km_op_server_list(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-enum km_flow km_op_cluster_upgrade(struct km_call *call)
+const struct km_op km_op_server_list = {.execute = execute_server_list};
+
+static enum km_flow parse_upgrade(struct km_call *call)
+{
+    km_call_audit_number(call, "level", call->in->cluster_upgrade->level);
+    return KM_FLOW_GO;
+}
+
+static enum km_flow execute_upgrade(struct km_call *call)
 {
     Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     body.level = call->in->cluster_upgrade->level;
     command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
     command.feature_level = &body;
-    return run_command(call, &command, "raising the feature level");
+    return run_command(call, &command);
 }
+
+const struct km_op km_op_cluster_upgrade = {.parse = parse_upgrade, .execute = execute_upgrade};

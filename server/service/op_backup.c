@@ -26,7 +26,16 @@ static void forget_copy(void)
     copy.len = 0;
 }
 
-enum km_flow km_op_backup(struct km_call *call)
+static enum km_flow parse_backup(struct km_call *call)
+{
+    const Kmw__Backup *in = call->in->backup;
+
+    km_call_audit_number(call, "index", in->index);
+    km_call_audit_number(call, "offset", in->offset);
+    return KM_FLOW_GO;
+}
+
+static enum km_flow execute_backup(struct km_call *call)
 {
     const Kmw__Backup *in = call->in->backup;
     Kmw__BackupReply *out = km_call_alloc(call, 1, sizeof(*out));
@@ -39,9 +48,11 @@ enum km_flow km_op_backup(struct km_call *call)
     if (in->index == 0) {
         forget_copy();
         err = km_store_copy(call->service->store, &copy.data, &copy.len, &copy.index);
-    } else if (!copy.data || in->index != copy.index || in->offset >= copy.len) {
+    } else if (!copy.data || in->index != copy.index) {
         err = KM_ERR_NOT_FOUND;
     }
+    if (!err && in->offset >= copy.len)
+        err = KM_ERR_ARG;
     if (!err) {
         out->index = copy.index;
         out->len = copy.len;
@@ -55,9 +66,13 @@ enum km_flow km_op_backup(struct km_call *call)
     if (err == KM_ERR_NOT_FOUND)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "another backup has begun, or another server was asked: begin again");
+    if (err == KM_ERR_ARG)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the backup offset is beyond the end of the snapshot");
     if (err)
         return km_call_err(call, err, "copying the state");
     call->out.result_case = KMW__REPLY__RESULT_BACKUP;
     call->out.backup = out;
     return km_call_rv(call, CKR_OK, NULL);
 }
+
+const struct km_op km_op_backup = {.parse = parse_backup, .execute = execute_backup};

@@ -8,6 +8,7 @@
 #include "operations.h"
 
 #include "../../common/client.h"
+#include "pipeline.h"
 
 #include <string.h>
 
@@ -58,11 +59,11 @@ void km_batch_gather(struct km_batch *batch)
 /* True: an HSM can do it. */
 static bool begin(struct km_call *rider, const ProtobufCBinaryData *message)
 {
-    if (!km_dispatch_decode(rider, message->data, message->len) || rider->in->op_case != KMW__REQUEST__OP_USE)
+    if (!km_pipeline_decode(rider, message->data, message->len) || rider->in->op_case != KMW__REQUEST__OP_USE)
         return false;
-    enum km_flow flow = km_dispatch(rider);
+    enum km_flow flow = km_pipeline_run(rider);
     if (flow == KM_FLOW_ANSWER) {
-        km_dispatch_finish(rider);
+        km_pipeline_finish(rider);
         km_call_pack(rider);
     }
     return flow == KM_FLOW_COMPUTE && rider->leave;
@@ -75,7 +76,7 @@ static void leave(struct km_batch *batch, struct km_call *rider)
         km_batch_gather(batch);
 }
 
-enum km_flow km_op_batch(struct km_call *call)
+static enum km_flow execute_batch(struct km_call *call)
 {
     const Kmw__Batch *in = call->in->batch;
     struct km_batch *batch = km_call_alloc(call, 1, sizeof(*batch));
@@ -105,3 +106,5 @@ enum km_flow km_op_batch(struct km_call *call)
     km_batch_gather(batch);
     return KM_FLOW_LATER;
 }
+
+const struct km_op km_op_batch = {.execute = execute_batch};

@@ -61,7 +61,7 @@ static enum km_flow reply_status(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-enum km_flow km_op_hsm_prove(struct km_call *call)
+static enum km_flow execute_prove(struct km_call *call)
 {
     const ProtobufCBinaryData *packed = &call->in->hsm_prove->object;
     struct km_backend *hsm = km_router_hsm(call->service->backend);
@@ -79,13 +79,14 @@ enum km_flow km_op_hsm_prove(struct km_call *call)
         enum km_backend_result result = km_hsm_prove(hsm, object);
         if (result == KM_BE_ELSEWHERE) /* who asked decides whether to ask again */
             return km_call_rv(call, CKR_KEY_HANDLE_INVALID, km_backend_reason());
-        if (result != KM_BE_OK)
-            return km_call_backend(call, result, CKR_OK, true);
+        KM_STEP(km_call_backend(call, result, CKR_OK));
     }
     return reply_status(call);
 }
 
-enum km_flow km_op_hsm_retire(struct km_call *call)
+const struct km_op km_op_hsm_prove = {.execute = execute_prove};
+
+static enum km_flow execute_retire(struct km_call *call)
 {
     struct km_service *service = call->service;
     struct km_backend *hsm = km_router_hsm(service->backend);
@@ -103,6 +104,12 @@ enum km_flow km_op_hsm_retire(struct km_call *call)
              status.newest_set);
     if (left > 0)
         return km_call_rv(call, CKR_ACTION_PROHIBITED, why);
+
+    km_call_audit_number(call, "kept_key_set", status.newest_set);
+    KM_STEP(km_call_audit_proposal(call, NULL));
     enum km_backend_result result = km_hsm_retire(hsm, status.newest_set);
+    call->is_committed = result == KM_BE_OK;
     return result == KM_BE_OK ? reply_status(call) : km_call_rv(call, CKR_DEVICE_ERROR, km_backend_reason());
 }
+
+const struct km_op km_op_hsm_retire = {.execute = execute_retire};

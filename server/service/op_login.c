@@ -1,19 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Login and PINs (design D13). A right PIN costs no log entry; a wrong one is committed before it is answered, so that
- * no crash, and no other server, gives the guesser a free try.
+ * Logins and PINs. A correct PIN needs no log entry. A wrong one is counted in the log, and until that has
+ * succeeded this server compares no further PIN of the same identity for the token. Neither short
+ * deadlines nor an unwritable log therefore give more than one uncounted guess per server.
  */
 #include "operations.h"
 
 #include "../../common/clock.h"
 #include "../net/quiet.h"
-#include "../hsm/head.h"
 
 #include <openssl/crypto.h>
 #include <openssl/rand.h>
 #include <string.h>
-
-#define GOOD_WAIT_MS 1000 /* a right PIN waits no longer than this for the failures before it to be forgotten */
 
 static struct km_pin_of pin_of(const struct km_token *token, uint64_t user_type)
 {
@@ -21,49 +19,49 @@ static struct km_pin_of pin_of(const struct km_token *token, uint64_t user_type)
                               user_type == CKU_SO ? token->so_generation : token->user_generation};
 }
 
-static enum km_err propose_attempt(struct km_call *call, uint64_t user_type, uint8_t id[KM_ATTEMPT_LEN], bool is_good,
-                                   unsigned deadline_ms, Kml__Result **ret)
+static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure *attempt, bool is_good,
+                                    const Kml__Result **ret)
 {
     Kml__PinAttempt body = KML__PIN_ATTEMPT__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
-    body.user_type = user_type;
+    body.user_type = attempt->user_type;
     body.identity = (char *)(uintptr_t)call->identity->uri;
-    body.attempt = (ProtobufCBinaryData){KM_ATTEMPT_LEN, id};
+    body.attempt = (ProtobufCBinaryData){KM_ATTEMPT_LEN, attempt->attempt};
     body.is_good = is_good;
-    body.expect_instance = call->token.instance;
-    body.expect_generation = pin_of(&call->token, user_type).generation;
+    body.expect_instance = attempt->instance;
+    body.expect_generation = attempt->generation;
+
     command.body_case = KML__COMMAND__BODY_PIN_ATTEMPT;
     command.pin_attempt = &body;
-    return km_change_plain(call->service, &command, deadline_ms, ret);
+    return km_change_propose(call, &command, ret);
 }
 
-static enum km_flow fail(struct km_call *call, uint64_t user_type, uint8_t id[KM_ATTEMPT_LEN])
+/* The failure stays pending unless the store has counted it, or has another PIN by now. */
+static enum km_flow count_failure(struct km_call *call, struct km_pin_failure *failure, const Kml__Result **ret)
 {
-    Kml__Result *result = NULL;
-    enum km_err err = propose_attempt(call, user_type, id, false /* good */, km_call_left_ms(call), &result);
-    if (err)
-        return km_call_err(call, err, "counting the failed attempt");
-    enum km_flow flow = result->rv == CKR_FUNCTION_REJECTED
-                            ? km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason)
-                            : km_call_rv(call, result->rv != CKR_OK ? result->rv : CKR_PIN_INCORRECT, result->reason);
-    kml__result__free_unpacked(result, NULL);
-    return flow;
+    failure->is_pending = true;
+    KM_STEP(propose_attempt(call, failure, false /* is_good */, ret));
+
+    CK_RV rv = (*ret)->rv;
+    if (rv != CKR_PIN_INCORRECT && rv != CKR_PIN_LOCKED && rv != CKR_FUNCTION_REJECTED)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, (*ret)->reason);
+
+    failure->is_pending = false;
+    return KM_FLOW_GO;
 }
 
-/* A right PIN is right whether or not this can be written; if it cannot, the failures stay counted. */
-static void forget_failures(struct km_call *call, uint64_t user_type)
+/* The login succeeds even if this cannot be written. */
+static void reset_failures(struct km_call *call, struct km_pin_failure *attempt)
 {
-    Kml__Result *result = NULL;
-    uint8_t id[KM_ATTEMPT_LEN] = {0};
-    unsigned left = km_call_left_ms(call);
-    enum km_err err =
-        propose_attempt(call, user_type, id, true /* good */, left < GOOD_WAIT_MS ? left : GOOD_WAIT_MS, &result);
-    if (err)
-        KM_LOG_LIMITED(KM_LOG_WARN, "login: failed attempts of %s stay counted: %s", call->identity->uri,
-                       km_err_text(err));
-    else
-        kml__result__free_unpacked(result, NULL);
+    const Kml__Result *result = NULL;
+    int64_t deadline_ms = call->deadline_ms;
+
+    call->deadline_ms = km_now_ms(); /* wait no longer than any proposal must */
+    if (propose_attempt(call, attempt, true /* is_good */, &result) != KM_FLOW_GO)
+        KM_LOG_LIMITED(KM_LOG_WARN, "login: failed attempts of %s stay counted: %s", call->identity->uri, call->reason);
+    call->deadline_ms = deadline_ms;
 }
 
 /* How a failed attempt that was counted as number `failed` is answered. */
@@ -74,70 +72,95 @@ static enum km_flow answer_failed(struct km_call *call, uint32_t failed)
                : km_call_rv(call, CKR_PIN_LOCKED, "PIN locked for this identity after too many failed attempts");
 }
 
-/* Inside the gate: the only attempt of this identity at this token here. `is_synced`: what the store says is the
- * cluster's state, not an older one. */
-static enum km_flow prove_by(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
-                             const ProtobufCBinaryData *attempt, uint64_t generation, bool is_synced)
+static uint32_t failures_of(struct km_call *call, uint64_t user_type)
 {
-    struct km_service *service = call->service;
-    uint8_t last[KM_ATTEMPT_LEN], id[KM_ATTEMPT_LEN], verifier[32] = {0};
+    uint8_t last[KM_ATTEMPT_LEN];
+
+    return km_store_pin_failed(call->service->store, call->token.id, user_type, call->identity->uri, last);
+}
+
+/* Brings the failure count and call->token up to date for a comparison. */
+static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, uint64_t generation,
+                                    struct km_pin_failure *failure)
+{
     uint64_t instance = call->token.instance;
-    if (!km_store_token(service->store, call->token.id, &call->token) || call->token.instance != instance)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the token was initialised meanwhile");
+    const Kml__Result *result = NULL;
+
+    if (failure->is_pending)
+        KM_STEP(count_failure(call, failure, &result));
+    if (failures_of(call, user_type) >= KM_PIN_TRIES) /* the SO may just have set a new PIN */
+        KM_STEP(km_call_sync(call));
+
+    if (!km_store_token(call->service->store, call->token.id, &call->token) || call->token.instance != instance)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the token was initialised during the request");
     if (user_type == CKU_USER && !call->token.has_user_pin)
         return km_call_rv(call, CKR_USER_PIN_NOT_INITIALIZED, "the token has no user PIN yet");
-    struct km_pin_of of = pin_of(&call->token, user_type);
-    if (generation > of.generation)
+
+    uint64_t current = pin_of(&call->token, user_type).generation;
+    if (generation > current)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "this server does not know the newest PIN yet");
-    if (generation != 0 && generation != of.generation) /* a late duplicate, or a program that has to look again */
+    if (generation != 0 && generation != current)
         return km_call_rv(call, CKR_PIN_EXPIRED, "the PIN was changed since this was asked; it was not tried");
+
+    return KM_FLOW_GO;
+}
+
+static enum km_flow try_pin(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
+                            const ProtobufCBinaryData *attempt, struct km_pin_failure *failure)
+{
+    struct km_service *service = call->service;
+    struct km_pin_of of = pin_of(&call->token, user_type);
+    const uint8_t *expected = user_type == CKU_SO ? call->token.so_verifier : call->token.user_verifier;
+    uint8_t verifier[32] = {0};
+
+    *failure = (struct km_pin_failure){.user_type = user_type, .instance = of.instance, .generation = of.generation};
     enum km_err err = km_pin_verifier(service->backend, &of, pin->data, pin->len, verifier);
-    bool is_right =
-        !err && !CRYPTO_memcmp(verifier, user_type == CKU_SO ? call->token.so_verifier : call->token.user_verifier,
-                               sizeof(verifier));
+    bool is_right = !err && CRYPTO_memcmp(verifier, expected, sizeof(verifier)) == 0;
     if (!err || err == KM_ERR_TOO_LARGE)
-        err = km_pin_attempt_id(service->backend, attempt->data, attempt->len, verifier, id);
+        err = km_pin_attempt_id(service->backend, attempt->data, attempt->len, verifier, failure->attempt);
     km_wipe(verifier, sizeof(verifier));
     if (err)
         return km_call_err(call, err, "checking the PIN");
-    uint32_t counted = km_store_pin_counted(service->store, call->token.id, user_type, call->identity->uri, id);
-    if (counted > 0 && !is_right) /* a retry: its first answer was lost */
+
+    uint32_t counted =
+        km_store_pin_counted(service->store, call->token.id, user_type, call->identity->uri, failure->attempt);
+    if (counted > 0 && !is_right) /* a retry after a lost reply */
         return answer_failed(call, counted);
-    uint32_t failed = km_store_pin_failed(service->store, call->token.id, user_type, call->identity->uri, last);
-    if (failed >= KM_PIN_TRIES) {
-        enum km_flow flow = is_synced ? KM_FLOW_GO : km_call_sync(call); /* the SO may have set a new PIN meanwhile */
-        if (flow != KM_FLOW_GO)
-            return flow;
-        return is_synced ? answer_failed(call, failed)
-                         : prove_by(call, user_type, pin, attempt, generation, true /* synced */);
-    }
-    if (!is_right)
-        return fail(call, user_type, id);
-    if (failed > 0)
-        forget_failures(call, user_type);
-    return KM_FLOW_GO;
+
+    uint32_t failed = failures_of(call, user_type);
+    if (failed >= KM_PIN_TRIES)
+        return answer_failed(call, failed);
+    if (is_right && failed > 0)
+        reset_failures(call, failure);
+    if (is_right)
+        return KM_FLOW_GO;
+
+    const Kml__Result *result = NULL;
+    KM_STEP(count_failure(call, failure, &result));
+    if (result->rv == CKR_FUNCTION_REJECTED)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
+    return km_call_rv(call, result->rv, result->reason);
 }
 
 enum km_flow km_pin_prove(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
                           const ProtobufCBinaryData *attempt, uint64_t generation)
 {
+    struct km_pin_locks *locks = call->service->pin_locks;
+    struct km_pin_failure failure;
+
     if (call->patience < KM_PATIENCE_WAIT)
         return KM_FLOW_WAIT;
-    enum km_err err = km_gate_enter(call->service->gate, call->identity->uri, call->token.id, call->deadline_ms);
-    if (err)
-        return km_call_err(call, err, "waiting for another attempt of this identity");
-    enum km_flow flow = prove_by(call, user_type, pin, attempt, generation, false /* synced */);
-    km_gate_leave(call->service->gate, call->identity->uri, call->token.id);
-    return flow;
-}
 
-enum km_flow km_prove_context(struct km_call *call, const Kml__Head *head, const Kmw__Use *use)
-{
-    if (!km_head_bool(head, CKA_ALWAYS_AUTHENTICATE, false))
-        return KM_FLOW_GO;
-    if (!use || use->context_pin.len == 0)
-        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "this key wants the PIN with each use");
-    return km_pin_prove(call, CKU_USER, &use->context_pin, &use->attempt, use->generation);
+    enum km_err err = km_pin_lock(locks, call->identity->uri, call->token.id, call->deadline_ms, &failure);
+    if (err)
+        return km_call_err(call, err, "waiting for another PIN attempt of this identity");
+
+    enum km_flow flow = prepare_attempt(call, user_type, generation, &failure);
+    if (flow == KM_FLOW_GO)
+        flow = try_pin(call, user_type, pin, attempt, &failure);
+
+    km_pin_unlock(locks, call->identity->uri, call->token.id, &failure);
+    return flow;
 }
 
 /* --- tickets --- */
@@ -176,24 +199,36 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type, uint6
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-enum km_flow km_op_login(struct km_call *call)
+static enum km_flow check_user_type(struct km_call *call, uint64_t user_type)
+{
+    if (user_type != CKU_USER && user_type != CKU_SO)
+        return km_call_rv(call, CKR_USER_TYPE_INVALID, "the user type must be CKU_USER or CKU_SO");
+    return KM_FLOW_GO;
+}
+
+static enum km_flow parse_login(struct km_call *call)
+{
+    if (call->in->login->user_type == CKU_SO)
+        call->action = KM_ACTION_LOGIN_SO;
+    return check_user_type(call, call->in->login->user_type);
+}
+
+static enum km_flow execute_login(struct km_call *call)
 {
     const Kmw__Login *in = call->in->login;
-    if (in->user_type != CKU_USER && in->user_type != CKU_SO)
-        return km_call_rv(call, CKR_USER_TYPE_INVALID, "a login is the user's or the SO's");
-    call->audit_operation = in->user_type == CKU_SO ? "login.so" : "login.user";
-    enum km_flow flow = km_pin_prove(call, in->user_type, &in->pin, &in->attempt, in->generation);
-    if (flow != KM_FLOW_GO)
-        return flow;
+
+    KM_STEP(km_pin_prove(call, in->user_type, &in->pin, &in->attempt, in->generation));
     return reply_ticket(call, in->user_type, 0);
 }
 
-enum km_flow km_op_ticket_renew(struct km_call *call)
+const struct km_op km_op_login = {.parse = parse_login, .execute = execute_login};
+
+static enum km_flow execute_renew(struct km_call *call)
 {
-    if (!call->has_ticket)
-        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "no ticket to renew");
     return reply_ticket(call, call->ticket.user_type, call->ticket.epoch);
 }
+
+const struct km_op km_op_ticket_renew = {.execute = execute_renew};
 
 /* --- PINs --- */
 
@@ -203,8 +238,6 @@ static enum km_flow change_pin(struct km_call *call, uint64_t user_type, const P
     Kml__Command command = KML__COMMAND__INIT;
     uint8_t verifier[32];
     struct km_pin_of of = pin_of(&call->token, user_type);
-    if (pin->len < KM_PIN_LEN_MIN || pin->len > KM_PIN_LEN_MAX)
-        return km_call_rv(call, CKR_PIN_LEN_RANGE, "a PIN has 4 to 255 bytes");
     body.expect_instance = of.instance;
     body.expect_generation = of.generation++;
     enum km_err err = km_pin_verifier(call->service->backend, &of, pin->data, pin->len, verifier);
@@ -218,37 +251,61 @@ static enum km_flow change_pin(struct km_call *call, uint64_t user_type, const P
     return km_change_commit(call, &command);
 }
 
-enum km_flow km_op_pin_init(struct km_call *call)
+enum km_flow km_pin_check_len(struct km_call *call, const ProtobufCBinaryData *pin)
+{
+    if (pin->len < KM_PIN_LEN_MIN || pin->len > KM_PIN_LEN_MAX)
+        return km_call_rv(call, CKR_PIN_LEN_RANGE, "a PIN has 4 to 255 bytes");
+    return KM_FLOW_GO;
+}
+
+static enum km_flow parse_pin_init(struct km_call *call)
+{
+    return km_pin_check_len(call, &call->in->pin_init->pin);
+}
+
+static enum km_flow execute_pin_init(struct km_call *call)
 {
     return change_pin(call, CKU_USER, &call->in->pin_init->pin);
 }
 
-enum km_flow km_op_pin_set(struct km_call *call)
+const struct km_op km_op_pin_init = {.parse = parse_pin_init, .execute = execute_pin_init};
+
+static enum km_flow parse_pin_set(struct km_call *call)
 {
     const Kmw__PinSet *in = call->in->pin_set;
-    if (in->user_type != CKU_USER && in->user_type != CKU_SO)
-        return km_call_rv(call, CKR_USER_TYPE_INVALID, "a PIN is the user's or the SO's");
-    if (in->new_pin.len < KM_PIN_LEN_MIN || in->new_pin.len > KM_PIN_LEN_MAX)
-        return km_call_rv(call, CKR_PIN_LEN_RANGE, "a PIN has 4 to 255 bytes");
-    enum km_flow flow = km_pin_prove(call, in->user_type, &in->old_pin, &in->attempt, in->generation);
-    return flow == KM_FLOW_GO ? change_pin(call, in->user_type, &in->new_pin) : flow;
+
+    KM_STEP(check_user_type(call, in->user_type));
+    km_call_audit_text(call, "user_type", in->user_type == CKU_SO ? "so" : "user");
+    return km_pin_check_len(call, &in->new_pin);
 }
 
-/* The login that changed its own PIN goes on: its ticket ended with the old PIN, so it gets one for the new. Its
- * session keys end all the same: what was sealed under the old PIN is no good under the new one. */
-enum km_flow km_reply_pin(struct km_call *call, const Kml__Result *result)
+static enum km_flow execute_pin_set(struct km_call *call)
 {
-    const ProtobufCBinaryData *data = &call->in->ticket;
-    struct km_ticket old;
-    (void)result;
-    if (call->in->op_case != KMW__REQUEST__OP_PIN_SET ||
-        !km_store_token(call->service->store, call->token.id, &call->token) ||
-        km_ticket_open(call->service->backend, data->data, data->len, &old))
-        return km_call_done(call);
-    struct km_pin_of of = pin_of(&call->token, call->in->pin_set->user_type);
-    if (memcmp(old.token, of.token, KM_ID_LEN) || strcmp(old.identity, call->identity->uri) ||
-        old.instance != of.instance || old.user_type != of.user_type || old.generation + 1 != of.generation ||
-        km_utc_ms() >= old.expires_ms)
-        return km_call_done(call);
-    return reply_ticket(call, of.user_type, 0);
+    const Kmw__PinSet *in = call->in->pin_set;
+
+    KM_STEP(km_pin_prove(call, in->user_type, &in->old_pin, &in->attempt, in->generation));
+    return change_pin(call, in->user_type, &in->new_pin);
 }
+
+/* A login that changes its own PIN gets a ticket for the new one. The change's hash covers the old ticket,
+ * so the generation after it is the one that this change set. Private session keys end with the old PIN. */
+static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *result)
+{
+    struct km_ticket next = call->ticket;
+    bool is_ahead;
+
+    (void)result;
+    next.generation++;
+    if (next.user_type != call->in->pin_set->user_type ||
+        !km_store_token(call->service->store, call->token.id, &call->token) ||
+        km_ticket_check(&next, &call->token, call->identity->uri, km_utc_ms(), &is_ahead))
+        return km_call_done(call);
+
+    return reply_ticket(call, next.user_type, 0);
+}
+
+const struct km_op km_op_pin_set = {
+    .parse = parse_pin_set,
+    .execute = execute_pin_set,
+    .reply = reply_pin_set,
+};

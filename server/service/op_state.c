@@ -10,9 +10,10 @@
 #include "operations.h"
 
 #include "../../common/attr.h"
-#include "../../common/client.h"
+#include "../../common/clock.h"
 #include "../hsm/head.h"
 #include "../hsm/p11/hsm.h"
+#include "search.h"
 
 #include <string.h>
 
@@ -25,21 +26,21 @@ static bool is_key(uint64_t class)
 
 static ProtobufCBinaryData value_of(const Kml__Head *head, CK_ATTRIBUTE_TYPE type)
 {
-    const Kml__Attr *attr = km_head_find(head, type);
-    return attr ? attr->value : (ProtobufCBinaryData){0, NULL};
+    const ProtobufCBinaryData *value = km_head_value(head, type);
+
+    return value ? *value : (ProtobufCBinaryData){0, NULL};
 }
 
-/* Adds a key to the reply; `object` becomes the call's. */
-static enum km_flow put_key(struct km_call *call, const struct km_object *object)
+static enum km_flow put_key(struct km_call *call, const struct km_resolved_object *key)
 {
+    const struct km_object *object = key->stored;
+    const Kml__Head *head = key->facts.head;
     Kmw__KeyListReply *out = call->out.key_list;
+
     Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
-    if (!km_call_keep(call, object) || !info)
+    if (!info)
         return km_call_err(call, KM_ERR_NOMEM, "listing the keys");
-    Kml__Head *head = km_head_unpack(call, object->head, object->head_len);
-    if (!head)
-        return km_call_err(call, KM_ERR_NOMEM, "listing the keys");
-    Kml__Object record = km_object_record(object);
+
     kmw__key_info__init(info);
     info->id = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)object->id};
     info->class_ = object->class;
@@ -49,174 +50,177 @@ static enum km_flow put_key(struct km_call *call, const struct km_object *object
     info->state = (Kmw__KeyState)object->state;
     info->may_process = object->may_process;
     info->backend = object->seal_len ? head->backend : (char *)(uintptr_t) ""; /* public keys are in no back end */
-    info->key_set = km_hsm_set_of(&record);
+    info->key_set = km_hsm_set_of(&key->record);
     info->since_ms = object->state_ms ? object->state_ms : head->created_ms;
     out->keys[out->n_keys++] = info;
     return KM_FLOW_GO;
 }
 
-static enum km_flow begin_list(struct km_call *call, size_t max)
+static enum km_flow reply_page(struct km_call *call, const struct km_page *page)
 {
     Kmw__KeyListReply *out = km_call_alloc(call, 1, sizeof(*out));
-    Kmw__KeyInfo **keys = km_call_alloc(call, max + 1, sizeof(*keys));
+    Kmw__KeyInfo **keys = km_call_alloc(call, page->n_objects, sizeof(*keys));
     if (!out || !keys)
         return km_call_err(call, KM_ERR_NOMEM, "listing the keys");
+
     kmw__key_list_reply__init(out);
     out->keys = keys;
+    if (page->has_more)
+        out->next = page->objects[page->n_objects - 1].facts.head->id;
     call->out.result_case = KMW__REPLY__RESULT_KEY_LIST;
     call->out.key_list = out;
-    return KM_FLOW_GO;
+
+    for (size_t i = 0; i < page->n_objects; i++)
+        if (is_key(page->objects[i].stored->class))
+            KM_STEP(put_key(call, &page->objects[i]));
+    return km_call_rv(call, CKR_OK, NULL);
 }
 
-enum km_flow km_op_key_list(struct km_call *call)
+static enum km_flow execute_list(struct km_call *call)
 {
-    static const Kmw__Template all = KMW__TEMPLATE__INIT;
     const Kmw__KeyList *in = call->in->key_list;
-    const Kmw__Template *template = in->template_ ? in->template_ : &all;
-    const struct km_object *found[KM_FIND_PAGE_MAX];
-    bool has_more;
-    if (template->n_attrs > KM_ATTRS_MAX || (in->after.len != 0 && in->after.len != KM_ID_LEN))
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "too many attributes, or a malformed place to go on from");
-    Kml__Attr **attrs = km_store_template(call, template);
-    enum km_flow flow =
-        attrs ? begin_list(call, KM_FIND_PAGE_MAX) : km_call_err(call, KM_ERR_NOMEM, "listing the keys");
-    if (flow != KM_FLOW_GO)
-        return flow;
-    size_t n = km_store_find(call->service->store, call->token.id, attrs, template->n_attrs, true /* private */,
-                             in->after.len ? in->after.data : NULL, found, KM_FIND_PAGE_MAX, &has_more);
-    if (has_more) { /* of the objects, some of which are no keys */
-        uint8_t *next = km_call_alloc(call, KM_ID_LEN, 1);
-        if (next)
-            memcpy(next, found[n - 1]->id, KM_ID_LEN);
-        call->out.key_list->next = (ProtobufCBinaryData){next ? KM_ID_LEN : 0, next};
-    }
-    for (size_t i = 0; i < n; i++) {
-        if (flow == KM_FLOW_GO && is_key(found[i]->class))
-            flow = put_key(call, found[i]);
-        else
-            km_object_unref(found[i]);
-    }
-    return flow == KM_FLOW_GO ? km_call_rv(call, CKR_OK, NULL) : flow;
+    struct km_page page;
+
+    KM_STEP(km_search(call, in->template_, &in->after, 0, &page));
+    return reply_page(call, &page);
 }
+
+const struct km_op km_op_key_list = {.execute = execute_list};
 
 /* --- changing --- */
 
-static enum km_flow find_named(struct km_call *call, const ProtobufCBinaryData *id, const struct km_object **ret)
+static enum km_flow parse_state(struct km_call *call)
 {
-    const struct km_object *object = id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
-    if (!object)
-        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "there is no such key");
-    if (!km_call_keep(call, object))
-        return km_call_err(call, KM_ERR_NOMEM, "finding the key");
-    if (memcmp(object->token, call->token.id, KM_ID_LEN) || !is_key(object->class))
-        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "there is no such key on this token");
-    call->audit_object = object->id;
-    *ret = object;
+    static const enum km_action actions[] = {
+        [KMW__KEY_STATE__KEY_ACTIVE] = KM_ACTION_KEY_RESUME,
+        [KMW__KEY_STATE__KEY_SUSPENDED] = KM_ACTION_KEY_SUSPEND,
+        [KMW__KEY_STATE__KEY_DEACTIVATED] = KM_ACTION_KEY_RETIRE,
+        [KMW__KEY_STATE__KEY_COMPROMISED] = KM_ACTION_KEY_REVOKE,
+    };
+    const Kmw__KeySetState *in = call->in->key_state;
+
+    if ((unsigned)in->state >= sizeof(actions) / sizeof(actions[0]))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "unknown key state");
+    call->action = actions[in->state];
+
+    if (in->n_ids == 0 || in->n_ids > KM_OBJECTS_PER_COMMAND)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a state change names 1 to 64 keys");
+    call->listed_ids = in->ids;
+    call->n_listed = in->n_ids;
+
+    km_call_audit_number(call, "may_process", in->may_process);
     return KM_FLOW_GO;
 }
 
-/* One command of the change, without the client's number: it may be repeated. */
-static enum km_flow commit_part(struct km_call *call, Kml__Command *command)
+static enum km_flow prepare_state(struct km_call *call)
 {
-    Kml__Result *result = NULL;
-    enum km_err err = km_change_plain(call->service, command, km_call_left_ms(call), &result);
-    if (err)
-        return km_call_err(call, err, "writing the change");
-    enum km_flow flow = result->rv == CKR_OK ? km_call_sync(call) : km_call_rv(call, result->rv, result->reason);
-    kml__result__free_unpacked(result, NULL);
-    return flow;
+    for (size_t i = 0; i < call->n_listed; i++)
+        if (!is_key(call->listed[i].stored->class))
+            return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the object is not a key");
+    return KM_FLOW_GO;
 }
 
-/* Everything with the key's secret or public key goes with it: its other half, which SP 800-57 (7.3) wants suspended at
- * the same time, and copies, however they were made. Copies that come in meanwhile get the state of the worst that is
- * there (km_apply_object_create), so this ends. */
-static enum km_flow change_kin(struct km_call *call, Kml__Command *command, const struct km_object *key)
+/* Gives the state in `command` to every key with the same secret or public key as `key`: its copies, and
+ * the other half of its pair (SP 800-57 part 1, 7.3). */
+static enum km_flow change_copies(struct km_call *call, Kml__Command command, const struct km_object *key)
 {
-    const struct km_object *kin[KM_OBJECTS_PER_COMMAND];
+    const struct km_object *copies[KM_OBJECTS_PER_COMMAND];
+    uint8_t id_bytes[KM_OBJECTS_PER_COMMAND][KM_ID_LEN];
     ProtobufCBinaryData ids[KM_OBJECTS_PER_COMMAND];
-    Kml__KeyState *body = command->key_state;
-    enum km_flow flow = KM_FLOW_GO;
-    size_t n;
-    while (flow == KM_FLOW_GO &&
-           (n = km_store_kin(call->service->store, key, body->status, kin, KM_OBJECTS_PER_COMMAND)) > 0) {
-        body->n_ids = n < KM_OBJECTS_PER_COMMAND ? n : KM_OBJECTS_PER_COMMAND;
-        body->ids = ids;
-        for (size_t i = 0; i < body->n_ids; i++)
-            ids[i] = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)kin[i]->id};
-        flow = commit_part(call, command);
-        for (size_t i = 0; i < body->n_ids; i++)
-            km_object_unref(kin[i]);
+    Kml__KeyState body = *command.key_state;
+
+    command.key_state = &body;
+    body.ids = ids;
+    for (;;) {
+        const Kml__Result *result = NULL;
+        size_t n = km_store_kin(call->service->store, key, body.status, copies, KM_OBJECTS_PER_COMMAND);
+        if (n == 0)
+            return KM_FLOW_GO;
+
+        body.n_ids = n < KM_OBJECTS_PER_COMMAND ? n : KM_OBJECTS_PER_COMMAND;
+        for (size_t i = 0; i < body.n_ids; i++) {
+            ids[i] = (ProtobufCBinaryData){KM_ID_LEN, memcpy(id_bytes[i], copies[i]->id, KM_ID_LEN)};
+            km_object_unref(copies[i]);
+        }
+
+        /* The application may destroy a copy meanwhile. That must not stop a revocation. */
+        KM_STEP(km_change_propose(call, &command, &result));
+        if (result->rv != CKR_OK && result->rv != CKR_OBJECT_HANDLE_INVALID)
+            return km_call_rv(call, result->rv, result->reason);
+        if (km_now_ms() >= call->deadline_ms)
+            return km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED,
+                                   "some copies of the key may be left; repeat the request");
     }
-    return flow;
 }
 
-enum km_flow km_op_key_state(struct km_call *call)
+static enum km_flow execute_state(struct km_call *call)
 {
-    static const char *const deeds[] = {
-        [KMW__KEY_STATE__KEY_ACTIVE] = "key.resume",
-        [KMW__KEY_STATE__KEY_SUSPENDED] = "key.suspend",
-        [KMW__KEY_STATE__KEY_DEACTIVATED] = "key.retire",
-        [KMW__KEY_STATE__KEY_COMPROMISED] = "key.revoke",
-    };
     const Kmw__KeySetState *in = call->in->key_state;
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
     Kml__Command command = KML__COMMAND__INIT;
-    if ((unsigned)in->state >= sizeof(deeds) / sizeof(deeds[0]))
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "no such state");
-    call->audit_operation = deeds[in->state];
+    const Kml__Result *result = NULL;
+
     status.state = (Kml__KeyStatus__State)in->state;
     status.may_process = in->may_process && in->state != KMW__KEY_STATE__KEY_ACTIVE;
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
     body.status = &status;
+    body.ids = call->listed_ids;
+    body.n_ids = call->n_listed;
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &body;
-    enum km_flow flow = km_call_sync(call); /* a key that was made a moment ago is there */
-    for (size_t i = 0; i < in->n_ids && flow == KM_FLOW_GO; i++) {
-        const struct km_object *key = NULL;
-        flow = find_named(call, &in->ids[i], &key);
-        if (flow == KM_FLOW_GO)
-            flow = change_kin(call, &command, key);
-    }
-    body.ids = in->ids;
-    body.n_ids = in->n_ids;
-    return flow == KM_FLOW_GO ? km_change_commit(call, &command) : flow;
+
+    /* The named keys go first. New copies then inherit their state, so the rest is finite. */
+    KM_STEP(km_change_propose(call, &command, &result));
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
+
+    for (size_t i = 0; i < call->n_listed; i++)
+        KM_STEP(change_copies(call, command, call->listed[i].stored));
+
+    /* Only now may a retry find the change complete. */
+    return km_change_commit(call, &command);
 }
 
-static bool is_listed(const Kmw__KeyListReply *list, const struct km_object *key)
+/* Adds `key` to the page unless it is there already. Takes the reference. */
+static enum km_flow add_to_page(struct km_call *call, const struct km_object *key, struct km_page *page)
 {
-    for (size_t i = 0; i < list->n_keys; i++)
-        if (!memcmp(list->keys[i]->id.data, key->id, KM_ID_LEN))
-            return true;
-    return false;
+    bool is_new = true;
+
+    for (size_t i = 0; i < page->n_objects; i++)
+        is_new &= memcmp(page->objects[i].stored->id, key->id, KM_ID_LEN) != 0;
+    if (is_new)
+        return km_page_add(call, page, KM_FIND_PAGE_MAX, key);
+
+    km_object_unref(key);
+    return KM_FLOW_GO;
 }
 
-/* Lists the key (taken) and its kin; what is more than a page is only hinted at. */
-static enum km_flow put_with_kin(struct km_call *call, const struct km_object *key)
+/* Lists the changed keys and their copies, as far as one page goes. */
+static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
 {
-    Kmw__KeyListReply *out = call->out.key_list;
-    const struct km_object *kin[KM_FIND_PAGE_MAX + 1] = {key};
-    size_t n = 1 + km_store_kin(call->service->store, key, NULL, kin + 1, KM_FIND_PAGE_MAX);
-    enum km_flow flow = KM_FLOW_GO;
-    for (size_t i = 0; i < n && i <= KM_FIND_PAGE_MAX; i++) {
-        if (flow == KM_FLOW_GO && out->n_keys < KM_FIND_PAGE_MAX && !is_listed(out, kin[i]))
-            flow = put_key(call, kin[i]);
-        else
-            km_object_unref(kin[i]);
-    }
-    if (out->n_keys == KM_FIND_PAGE_MAX)
-        out->next = out->keys[KM_FIND_PAGE_MAX - 1]->id;
-    return flow;
-}
+    struct km_store *store = call->service->store;
+    struct km_page page = {0};
+    bool has_failed = false;
 
-enum km_flow km_reply_key_state(struct km_call *call, const Kml__Result *result)
-{
-    enum km_flow flow = begin_list(call, KM_FIND_PAGE_MAX);
-    for (size_t i = 0; i < result->n_ids && flow == KM_FLOW_GO; i++) {
+    for (size_t i = 0; i < result->n_ids; i++) {
         const ProtobufCBinaryData *id = &result->ids[i];
-        const struct km_object *object = id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
-        if (object) /* else it was destroyed meanwhile */
-            flow = put_with_kin(call, object);
+        const struct km_object *keys[KM_FIND_PAGE_MAX + 2];
+
+        keys[0] = id->len == KM_ID_LEN ? km_store_object(store, id->data) : NULL;
+        if (!keys[0]) /* destroyed since */
+            continue;
+
+        size_t n = 1 + km_store_kin(store, keys[0], NULL, keys + 1, KM_FIND_PAGE_MAX + 1);
+        for (size_t j = 0; j < n && j < KM_FIND_PAGE_MAX + 2; j++)
+            has_failed |= add_to_page(call, keys[j], &page) != KM_FLOW_GO;
     }
-    return flow == KM_FLOW_GO ? km_call_rv(call, CKR_OK, NULL) : flow;
+    return has_failed ? KM_FLOW_ANSWER : reply_page(call, &page);
 }
+
+const struct km_op km_op_key_state = {
+    .parse = parse_state,
+    .prepare = prepare_state,
+    .execute = execute_state,
+    .reply = reply_state,
+};

@@ -54,6 +54,13 @@ static void put_info(struct km_call *call, const struct km_token *token, Kmw__To
     info->in_hsm = !strcmp(km_home_of(call->service, token->label), "hsm");
 }
 
+static bool is_visible(const struct km_call *call, const struct km_token *token)
+{
+    struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = token};
+
+    return km_call_decide(call, &request).rv == CKR_OK;
+}
+
 /* All tokens; the memory is the call's. */
 static enum km_flow read_tokens(struct km_call *call, struct km_token **ret, size_t *ret_n)
 {
@@ -92,13 +99,11 @@ static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenLi
     return true;
 }
 
-enum km_flow km_op_token_list(struct km_call *call)
+static enum km_flow execute_list(struct km_call *call)
 {
     struct km_token *tokens = NULL;
     size_t n = 0;
-    enum km_flow flow = read_tokens(call, &tokens, &n);
-    if (flow != KM_FLOW_GO)
-        return flow;
+    KM_STEP(read_tokens(call, &tokens, &n));
     Kmw__TokenListReply *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__TokenInfo **list = km_call_alloc(call, n + 1, sizeof(*list));
     Kmw__TokenInfo *infos = km_call_alloc(call, n + 1, sizeof(*infos));
@@ -107,53 +112,57 @@ enum km_flow km_op_token_list(struct km_call *call)
     kmw__token_list_reply__init(out);
     out->tokens = list;
     for (size_t i = 0; i < n; i++) {
-        if (!km_call_sees(call, &tokens[i]))
+        if (!is_visible(call, &tokens[i]))
             continue;
         put_info(call, &tokens[i], &infos[out->n_tokens]);
         list[out->n_tokens] = &infos[out->n_tokens];
         out->n_tokens++;
     }
-    if (km_access_may_create(call->service->access, call->identity))
+    if (km_call_may(call, KM_ACTION_TOKEN_CREATE, NULL))
         out->free_slot = km_store_free_slot(call->service->store);
     struct km_backend *backend = call->service->backend;
     bool of_hsm = call->in->token_list->of_hsm;
     if (of_hsm && !km_router_hsm(backend))
-        return km_call_backend(call, KM_BE_ELSEWHERE, CKR_OK, true);
+        return km_call_backend(call, KM_BE_ELSEWHERE, CKR_OK);
     if (!put_mechanisms(call, of_hsm ? km_router_hsm_offers : backend->ops->offers, out))
         return km_call_err(call, KM_ERR_NOMEM, "listing the mechanisms");
     if (out->n_mechanisms == 0) /* the HSM was not there since this server started */
-        return km_call_backend(call, KM_BE_ELSEWHERE, CKR_OK, true);
+        return km_call_backend(call, KM_BE_ELSEWHERE, CKR_OK);
     call->out.result_case = KMW__REPLY__RESULT_TOKEN_LIST;
     call->out.token_list = out;
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-enum km_flow km_op_client_register(struct km_call *call)
+const struct km_op km_op_token_list = {.execute = execute_list};
+
+static enum km_flow execute_register(struct km_call *call)
 {
     Kml__ClientRegister body = KML__CLIENT_REGISTER__INIT;
     Kml__Command command = KML__COMMAND__INIT;
-    Kml__Result *result = NULL;
+    const Kml__Result *result = NULL;
     Kmw__ClientRegisterReply *out = km_call_alloc(call, 1, sizeof(*out));
     if (!out)
         return km_call_err(call, KM_ERR_NOMEM, "registering");
     body.identity = (char *)(uintptr_t)call->identity->uri;
     command.body_case = KML__COMMAND__BODY_CLIENT_REGISTER;
     command.client_register = &body;
-    enum km_err err = km_change_plain(call->service, &command, km_call_left_ms(call), &result);
-    if (err)
-        return km_call_err(call, err, "registering");
-    enum km_flow flow = km_call_rv(call, result->rv, result->reason);
-    if (result->rv == CKR_OK) {
-        kmw__client_register_reply__init(out);
-        out->session = result->session;
-        out->window = KM_CLIENT_WINDOW;
-        out->ttl_ms = KM_CLIENT_TTL_MS;
-        call->out.result_case = KMW__REPLY__RESULT_CLIENT_REGISTER;
-        call->out.client_register = out;
-    }
-    kml__result__free_unpacked(result, NULL);
-    return flow;
+    KM_STEP(km_change_propose(call, &command, &result));
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
+
+    call->is_committed = true;
+    km_call_audit_number(call, "session", result->session);
+
+    kmw__client_register_reply__init(out);
+    out->session = result->session;
+    out->window = KM_CLIENT_WINDOW;
+    out->ttl_ms = KM_CLIENT_TTL_MS;
+    call->out.result_case = KMW__REPLY__RESULT_CLIENT_REGISTER;
+    call->out.client_register = out;
+    return km_call_rv(call, CKR_OK, NULL);
 }
+
+const struct km_op km_op_client_register = {.execute = execute_register};
 
 static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body, uint64_t instance, uint64_t generation)
 {
@@ -182,8 +191,6 @@ static enum km_flow init_new(struct km_call *call)
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
     uint8_t id[KM_ID_LEN];
     char serial[17];
-    if (!km_access_may_create(call->service->access, call->identity))
-        return km_call_rv(call, CKR_SLOT_ID_INVALID, "this identity may not create tokens: server.conf [access]");
     if (RAND_bytes(id, sizeof(id)) != 1)
         return km_call_err(call, KM_ERR_CRYPTO, "making the token");
     for (size_t i = 0; i < 8; i++)
@@ -201,9 +208,10 @@ static enum km_flow init_again(struct km_call *call)
     const Kmw__Change *change = call->in->change;
     uint64_t attempt[2] = {change ? change->session : 0, change ? change->number : 0};
     const ProtobufCBinaryData attempt_id = {sizeof(attempt), (uint8_t *)attempt};
-    enum km_flow flow = km_pin_prove(call, CKU_SO, &call->in->token_init->so_pin, &attempt_id, 0);
-    if (flow != KM_FLOW_GO)
-        return flow;
+
+    KM_STEP(km_pin_prove(call, CKU_SO, &call->in->token_init->so_pin, &attempt_id, 0));
+    km_call_audit_number(call, "destroyed_objects", call->token.objects);
+
     body.id = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
     body.serial = call->token.serial;
     body.owner = call->token.owner;
@@ -211,35 +219,48 @@ static enum km_flow init_again(struct km_call *call)
     return commit_init(call, &body, call->token.instance + 1, call->token.so_generation + 1);
 }
 
-enum km_flow km_op_token_init(struct km_call *call)
+static enum km_flow parse_init(struct km_call *call)
 {
     const Kmw__TokenInit *in = call->in->token_init;
-    struct km_token *tokens = NULL;
-    size_t n = 0;
-    if (in->so_pin.len < KM_PIN_LEN_MIN || in->so_pin.len > KM_PIN_LEN_MAX)
-        return km_call_rv(call, CKR_PIN_LEN_RANGE, "a PIN has 4 to 255 bytes");
+
+    km_call_audit_number(call, "slot", in->slot);
+    km_call_audit_text(call, "label", in->label);
+
+    KM_STEP(km_pin_check_len(call, &in->so_pin));
     if (strlen(in->label) > LABEL_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a token's label has at most 32 bytes");
-    enum km_flow flow = km_call_sync(call);
-    if (flow == KM_FLOW_GO)
-        flow = read_tokens(call, &tokens, &n);
-    if (flow != KM_FLOW_GO)
-        return flow;
-    for (size_t i = 0; i < n; i++) {
-        if (tokens[i].slot != in->slot)
-            continue;
-        if (!km_access_sees(call->service->access, call->identity, tokens[i].label, tokens[i].owner))
-            break;
-        call->token = tokens[i];
-        call->has_token = true;
-        return init_again(call);
-    }
-    if (in->slot != km_store_free_slot(call->service->store))
-        return km_call_rv(call, CKR_SLOT_ID_INVALID, "no such slot for this identity");
-    return init_new(call);
+    return KM_FLOW_GO;
 }
 
-enum km_flow km_reply_token(struct km_call *call, const Kml__Result *result)
+/* C_InitToken names a slot: that of an existing token, or the free one. */
+static enum km_flow prepare_init(struct km_call *call)
+{
+    uint64_t slot = call->in->token_init->slot;
+    struct km_token *tokens = NULL;
+    size_t n = 0;
+
+    KM_STEP(km_call_sync(call));
+    KM_STEP(read_tokens(call, &tokens, &n));
+    for (size_t i = 0; i < n; i++) {
+        if (tokens[i].slot == slot && is_visible(call, &tokens[i])) {
+            call->token = tokens[i];
+            call->has_token = true;
+            return KM_FLOW_GO;
+        }
+    }
+
+    if (slot != km_store_free_slot(call->service->store))
+        return km_call_rv(call, CKR_SLOT_ID_INVALID, "no such slot for this identity");
+    call->action = KM_ACTION_TOKEN_CREATE;
+    return KM_FLOW_GO;
+}
+
+static enum km_flow execute_init(struct km_call *call)
+{
+    return call->action == KM_ACTION_TOKEN_CREATE ? init_new(call) : init_again(call);
+}
+
+static enum km_flow reply_token(struct km_call *call, const Kml__Result *result)
 {
     Kmw__TokenInitReply *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__TokenInfo *info = km_call_alloc(call, 1, sizeof(*info));
@@ -249,6 +270,10 @@ enum km_flow km_reply_token(struct km_call *call, const Kml__Result *result)
                       km_store_token(call->service->store, result->ids[0].data, &call->token);
     if (!call->has_token)
         return km_call_err(call, KM_ERR_CORRUPT, "reading the new token");
+    if (call->is_replay && !is_visible(call, &call->token))
+        return km_call_rv(call, CKR_TOKEN_NOT_PRESENT,
+                          "the change was made, but this identity no longer has access to the token");
+
     put_info(call, &call->token, info);
     kmw__token_init_reply__init(out);
     out->token = info;
@@ -257,21 +282,14 @@ enum km_flow km_reply_token(struct km_call *call, const Kml__Result *result)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-/* --- freshness --- */
+const struct km_op km_op_token_init = {
+    .parse = parse_init,
+    .prepare = prepare_init,
+    .execute = execute_init,
+    .reply = reply_token,
+};
 
-enum km_flow km_op_token_set(struct km_call *call)
-{
-    const Kmw__TokenSet *in = call->in->token_set;
-    Kml__TokenSet body = KML__TOKEN_SET__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
-    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
-    body.expect_instance = call->token.instance;
-    body.is_strict = in->is_strict;
-    body.grace_ms = in->grace_ms;
-    command.body_case = KML__COMMAND__BODY_TOKEN_SET;
-    command.token_set = &body;
-    return km_change_commit(call, &command);
-}
+/* --- freshness --- */
 
 /* Every server has the new settings now, or has stopped using the token: revocations need not wait for a longer old
  * grace any more. */
@@ -294,8 +312,35 @@ static void settle_grace(struct km_call *call)
         kml__result__free_unpacked(result, NULL); /* else they wait longer than they need to, until it is set again */
 }
 
-enum km_flow km_reply_token_set(struct km_call *call, const Kml__Result *result)
+static enum km_flow reply_token_set(struct km_call *call, const Kml__Result *result)
 {
     settle_grace(call);
-    return km_reply_token(call, result);
+    return reply_token(call, result);
 }
+
+static enum km_flow parse_set(struct km_call *call)
+{
+    km_call_audit_number(call, "strict", call->in->token_set->is_strict);
+    km_call_audit_number(call, "grace_ms", call->in->token_set->grace_ms);
+    return KM_FLOW_GO;
+}
+
+static enum km_flow execute_set(struct km_call *call)
+{
+    const Kmw__TokenSet *in = call->in->token_set;
+    Kml__TokenSet body = KML__TOKEN_SET__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.expect_instance = call->token.instance;
+    body.is_strict = in->is_strict;
+    body.grace_ms = in->grace_ms;
+    command.body_case = KML__COMMAND__BODY_TOKEN_SET;
+    command.token_set = &body;
+    return km_change_commit(call, &command);
+}
+
+const struct km_op km_op_token_set = {
+    .parse = parse_set,
+    .execute = execute_set,
+    .reply = reply_token_set,
+};

@@ -3,11 +3,9 @@
  * Using a key: the operation that programs wait for. Quick ones run in the network callback; what computes long goes to
  * a worker; a key that is not known here yet, or a PIN that travels with the use, needs a thread that may wait.
  */
-#include "op_make.h"
-#include "template.h"
+#include "operations.h"
 
 #include "../../common/clock.h"
-#include "../../common/mech_param.h"
 #include "../hsm/head.h"
 #include "../hsm/p11/hsm.h"
 #include "../hsm/router.h"
@@ -15,26 +13,17 @@
 #define QUIET_MS 1000           /* without quick uses, before others may take their threads */
 #define RANDOM_MAX (64u * 1024) /* bytes of one request */
 
-static const char *const names[] = {
-    [KMW__USE__OPERATION__SIGN] = "use.sign",
-    [KMW__USE__OPERATION__VERIFY] = "use.verify",
-    [KMW__USE__OPERATION__ENCRYPT] = "use.encrypt",
-    [KMW__USE__OPERATION__DECRYPT] = "use.decrypt",
-    [KMW__USE__OPERATION__SIGN_RECOVER] = "use.sign-recover",
-};
-
-static Kmw__Use deed_of(const struct km_call *call)
+static Kmw__Use backend_request(const struct km_call *call)
 {
-    Kmw__Use deed = *call->in->use;
-    if (deed.operation == KMW__USE__OPERATION__SIGN_RECOVER) /* permitted by another attribute, but the same */
-        deed.operation = KMW__USE__OPERATION__SIGN;
-    return deed;
+    Kmw__Use use = *call->in->use;
+    if (use.operation == KMW__USE__OPERATION__SIGN_RECOVER) /* permitted by another attribute, but the same */
+        use.operation = KMW__USE__OPERATION__SIGN;
+    return use;
 }
 
 static enum km_flow reply_use(struct km_call *call, enum km_backend_result result, uint8_t *data, size_t len, CK_RV rv)
 {
-    if (result != KM_BE_OK)
-        return km_call_backend(call, result, rv, call->used->stored != NULL);
+    KM_STEP(km_call_backend(call, result, rv));
     return km_reply_bytes(call, data, len);
 }
 
@@ -42,12 +31,12 @@ static enum km_flow reply_use(struct km_call *call, enum km_backend_result resul
 static enum km_flow use_key(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
-    Kmw__Use deed = deed_of(call);
+    Kmw__Use use = backend_request(call);
     uint8_t *data = NULL;
     size_t len = 0;
     CK_RV rv = CKR_OK;
     enum km_backend_result result =
-        backend->ops->use(backend, &call->used->object, km_mech(deed.mechanism->type), &deed, &data, &len, &rv);
+        backend->ops->use(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, &use, &data, &len, &rv);
     return reply_use(call, result, data, len, rv);
 }
 
@@ -69,13 +58,12 @@ static void on_used(struct km_hsm_later *base, enum km_backend_result result, ui
 static bool leave_to_hsm(struct km_call *call)
 {
     struct km_backend *hsm = km_router_hsm(call->service->backend);
-    Kmw__Use deed = deed_of(call);
+    Kmw__Use use = backend_request(call);
     struct later *later = km_call_alloc(call, 1, sizeof(*later));
     if (!later)
         return false;
     *later = (struct later){{on_used}, call};
-    if (km_hsm_use_later(hsm, &call->used->object, km_mech(deed.mechanism->type), &deed, call->batch != NULL,
-                         &later->base))
+    if (km_hsm_use_later(hsm, &call->keys[KM_KEY_MAIN]->record, call->mech, &use, call->batch != NULL, &later->base))
         return true;
     if (call->batch || call->out.abreast == 0 || !km_hsm_is_soon(hsm))
         return false;
@@ -103,43 +91,33 @@ static bool may_stay(struct km_service *service, enum km_pace pace)
     return pace == KM_PACE_QUICK || (pace == KM_PACE_STEADY && now > quick + QUIET_MS);
 }
 
-enum km_flow km_op_use(struct km_call *call)
+static enum km_flow parse_use(struct km_call *call)
+{
+    static const enum km_action actions[] = {
+        [KMW__USE__OPERATION__SIGN] = KM_ACTION_SIGN,
+        [KMW__USE__OPERATION__VERIFY] = KM_ACTION_VERIFY,
+        [KMW__USE__OPERATION__ENCRYPT] = KM_ACTION_ENCRYPT,
+        [KMW__USE__OPERATION__DECRYPT] = KM_ACTION_DECRYPT,
+        [KMW__USE__OPERATION__SIGN_RECOVER] = KM_ACTION_SIGN_RECOVER,
+    };
+    const Kmw__Use *use = call->in->use;
+
+    if ((unsigned)use->operation >= sizeof(actions) / sizeof(actions[0]))
+        return km_call_rv(call, CKR_MECHANISM_INVALID, "unknown cryptographic operation");
+
+    call->action = actions[use->operation];
+    call->param = use->mechanism;
+    km_call_name_key(call, KM_KEY_MAIN, use->key, CKR_KEY_HANDLE_INVALID);
+    return KM_FLOW_GO;
+}
+
+static enum km_flow execute_use(struct km_call *call)
 {
     const Kmw__Use *use = call->in->use;
-    const struct km_mech *mech = use->mechanism ? km_mech(use->mechanism->type) : NULL;
-    struct km_held *held = km_call_alloc(call, 1, sizeof(*held));
-    const char *reason = NULL;
-    CK_RV rv = CKR_OK;
-    if (!held)
-        return km_call_err(call, KM_ERR_NOMEM, "using the key");
-    if (!mech || (unsigned)use->operation >= sizeof(names) / sizeof(names[0]))
-        return km_call_rv(call, CKR_MECHANISM_INVALID, "no such mechanism or operation");
-    call->audit_operation = names[use->operation];
-    call->audit_mechanism = mech->name;
-    rv = km_mech_check_param(mech, km_mech_use_function(use->operation), use->mechanism, &reason);
-    if (rv == CKR_OK)
-        rv = km_mech_check_use(mech, use, &reason);
-    if (rv != CKR_OK)
-        return km_call_rv(call, rv, reason);
-    enum km_flow flow = km_held_get(call, use->key, CKR_KEY_HANDLE_INVALID, held);
-    if (flow != KM_FLOW_GO)
-        return flow;
-    rv = km_template_may_use(held->head, mech, use->operation, km_utc_ms(), &reason);
-    if (rv == CKR_OK)
-        rv = km_lineage_may_sign_raw(km_make_level(call), held->head, mech, &reason);
-    if (rv != CKR_OK)
-        return km_call_rv(call, rv, reason);
-    flow = km_state_check(
-        call, held, use->operation != KMW__USE__OPERATION__VERIFY && use->operation != KMW__USE__OPERATION__DECRYPT,
-        CKR_KEY_FUNCTION_NOT_PERMITTED);
-    if (flow == KM_FLOW_GO)
-        flow = km_prove_context(call, held->head, use);
-    if (flow != KM_FLOW_GO)
-        return flow;
-    call->used = held;
-    enum km_pace pace = km_mech_pace(mech, held->head, use->operation, use->data.len);
+    const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
+    enum km_pace pace = km_mech_pace(call->mech, key->facts.head, use->operation, use->data.len);
     struct km_backend *hsm = km_router_hsm(call->service->backend);
-    bool is_hsm = km_seal_is_hsm(&held->object.seal);
+    bool is_hsm = km_seal_is_hsm(&key->record.seal);
     if (may_share(call, hsm, is_hsm, pace))
         call->out.abreast = call->service->abreast;
     if (call->patience >= KM_PATIENCE_COMPUTE || (!is_hsm && may_stay(call->service, pace)))
@@ -150,22 +128,31 @@ enum km_flow km_op_use(struct km_call *call)
     return KM_FLOW_COMPUTE;
 }
 
-enum km_flow km_op_random(struct km_call *call)
+const struct km_op km_op_use = {.parse = parse_use, .execute = execute_use};
+
+static enum km_flow parse_random(struct km_call *call)
+{
+    if (call->in->random->len > RANDOM_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a request may ask for at most 65536 random bytes");
+    return KM_FLOW_GO;
+}
+
+static enum km_flow execute_random(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
     size_t len = call->in->random->len;
     Kmw__RandomReply *out = km_call_alloc(call, 1, sizeof(*out));
-    uint8_t *data = len <= RANDOM_MAX ? km_call_alloc(call, len, 1) : NULL;
-    if (len > RANDOM_MAX)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "more random bytes than one request may ask for");
+    uint8_t *data = km_call_alloc(call, len, 1);
     if (!out || !data)
         return km_call_err(call, KM_ERR_NOMEM, "making random bytes");
-    enum km_backend_result result = backend->ops->random(backend, data, len);
-    if (result != KM_BE_OK)
-        return km_call_backend(call, result, CKR_OK, true);
+
+    KM_STEP(km_call_backend(call, backend->ops->random(backend, data, len), CKR_OK));
+
     kmw__random_reply__init(out);
     out->data = (ProtobufCBinaryData){len, data};
     call->out.result_case = KMW__REPLY__RESULT_RANDOM;
     call->out.random = out;
     return km_call_rv(call, CKR_OK, NULL);
 }
+
+const struct km_op km_op_random = {.parse = parse_random, .execute = execute_random};

@@ -1,78 +1,68 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_WrapKey and C_UnwrapKey, also those with authentication (PKCS#11 v3.2 5.18.4 to 5.18.7). Which key may go out under
- * which other one, and what may come in again, is lineage.c's to say.
+ * C_WrapKey, C_UnwrapKey and their authenticated forms (PKCS#11 v3.2 5.18.4 to 5.18.7).
  */
-#include "op_make.h"
+#include "operations.h"
 
-#include "../hsm/head.h"
-
-enum km_flow km_op_key_wrap(struct km_call *call)
+static enum km_flow parse_wrap(struct km_call *call)
 {
     const Kmw__KeyWrap *in = call->in->key_wrap;
+
+    call->param = in->mechanism;
+    km_call_name_key(call, KM_KEY_MAIN, in->wrapping_key, CKR_WRAPPING_KEY_HANDLE_INVALID);
+    km_call_name_key(call, KM_KEY_TARGET, in->key, CKR_KEY_HANDLE_INVALID);
+
+    /* Checking a client's public key, or waiting for an HSM, takes too long for an I/O thread. */
+    return call->patience < KM_PATIENCE_COMPUTE ? KM_FLOW_COMPUTE : KM_FLOW_GO;
+}
+
+static enum km_flow execute_wrap(struct km_call *call)
+{
     struct km_backend *backend = call->service->backend;
-    struct km_held *with = km_call_alloc(call, 1, sizeof(*with)), *key = km_call_alloc(call, 1, sizeof(*key));
-    const struct km_mech *mech;
-    const char *reason = NULL;
+    const Kml__Object *wrapping_key = &call->keys[KM_KEY_MAIN]->record;
+    const Kml__Object *key = &call->keys[KM_KEY_TARGET]->record;
     uint8_t *data = NULL;
     size_t len = 0;
     CK_RV rv = CKR_OK;
-    if (!with || !key)
-        return km_call_err(call, KM_ERR_NOMEM, "wrapping");
-    enum km_flow flow = km_make_mech(call, in->mechanism, CKF_WRAP, &mech);
-    if (flow == KM_FLOW_GO)
-        flow = km_make_source(call, in->wrapping_key, CKR_WRAPPING_KEY_HANDLE_INVALID, mech, CKF_WRAP, with);
-    if (flow == KM_FLOW_GO)
-        flow = km_held_get(call, in->key, CKR_KEY_HANDLE_INVALID, key);
-    if (flow == KM_FLOW_GO)
-        flow = km_state_check(call, key, true /* makes_new */, CKR_KEY_NOT_WRAPPABLE);
-    if (flow != KM_FLOW_GO)
-        return flow;
-    rv = km_lineage_may_wrap(km_make_level(call), with->head, key->head, mech, in->mechanism, &reason);
-    if (rv != CKR_OK)
-        return km_call_rv(call, rv, reason);
-    call->used = key;
+
     enum km_backend_result result =
-        backend->ops->wrap(backend, &with->object, &key->object, mech, in->mechanism, &data, &len, &rv);
-    if (result != KM_BE_OK)
-        return km_call_backend(call, result, rv, key->stored != NULL);
-    flow = km_reply_bytes(call, data, len);
-    enum km_flow check = km_make_check(call, with, CKR_WRAPPING_KEY_HANDLE_INVALID);
-    return check == KM_FLOW_GO ? flow : check;
+        backend->ops->wrap(backend, wrapping_key, key, call->mech, call->param, &data, &len, &rv);
+    KM_STEP(km_call_backend(call, result, rv));
+    return km_reply_bytes(call, data, len);
 }
 
-enum km_flow km_op_key_unwrap(struct km_call *call)
+const struct km_op km_op_key_wrap = {.parse = parse_wrap, .execute = execute_wrap};
+
+static enum km_flow parse_unwrap(struct km_call *call)
 {
     const Kmw__KeyUnwrap *in = call->in->key_unwrap;
-    struct km_backend *backend = call->service->backend;
-    struct km_held *with = km_call_alloc(call, 1, sizeof(*with));
-    enum km_level level = km_make_level(call);
-    const struct km_mech *mech;
-    const char *reason = NULL;
-    Kml__Head *head = NULL;
-    Kml__Object object = KML__OBJECT__INIT;
-    CK_RV rv = CKR_OK;
-    if (!with)
-        return km_call_err(call, KM_ERR_NOMEM, "unwrapping");
-    enum km_flow flow = km_make_mech(call, in->mechanism, CKF_UNWRAP, &mech);
-    if (flow == KM_FLOW_GO)
-        flow = km_make_source(call, in->unwrapping_key, CKR_UNWRAPPING_KEY_HANDLE_INVALID, mech, CKF_UNWRAP, with);
-    if (flow != KM_FLOW_GO)
-        return flow;
-    rv = km_lineage_may_unwrap(level, with->head, mech, in->mechanism, &reason);
-    if (rv != CKR_OK)
-        return km_call_rv(call, rv, reason);
-    flow = km_make_head(call, in->template_, with, CKA_UNWRAP_TEMPLATE, KM_TP_UNWRAP, mech, 0, &head);
-    if (flow != KM_FLOW_GO)
-        return flow;
-    bool is_open = !in->template_ || !km_attr_find(in->template_->attrs, in->template_->n_attrs, CKA_SENSITIVE);
-    rv = km_lineage_become(level, with->head, is_open, head, &reason);
-    if (rv != CKR_OK)
-        return km_call_rv(call, rv, reason);
-    call->used = with;
-    enum km_backend_result result =
-        backend->ops->unwrap(backend, &with->object, mech, in->mechanism, &in->wrapped, head, &object, &rv);
-    if (result != KM_BE_OK)
-        return km_call_backend(call, result, rv, with->stored != NULL);
-    return km_make_answer(call, &head, &object, 1);
+
+    call->param = in->mechanism;
+    km_call_name_key(call, KM_KEY_MAIN, in->unwrapping_key, CKR_UNWRAPPING_KEY_HANDLE_INVALID);
+    return KM_FLOW_GO;
 }
+
+static enum km_flow prepare_unwrap(struct km_call *call)
+{
+    return km_draft_from_keys(call, call->in->key_unwrap->template_, CKA_UNWRAP_TEMPLATE, KM_TP_UNWRAP, CKO_SECRET_KEY);
+}
+
+static enum km_flow execute_unwrap(struct km_call *call)
+{
+    struct km_backend *backend = call->service->backend;
+    Kml__Object record = KML__OBJECT__INIT;
+    CK_RV rv = CKR_OK;
+
+    enum km_backend_result result =
+        backend->ops->unwrap(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param,
+                             &call->in->key_unwrap->wrapped, call->drafts[0], &record, &rv);
+    KM_STEP(km_call_take_records(call, result, rv, &record));
+    return km_drafts_publish(call, &record);
+}
+
+const struct km_op km_op_key_unwrap = {
+    .parse = parse_unwrap,
+    .prepare = prepare_unwrap,
+    .execute = execute_unwrap,
+    .reply = km_reply_result,
+};

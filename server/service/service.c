@@ -4,8 +4,8 @@
  * that is not far enough, and sends the reply. Invariant: each call is answered exactly once and then freed, with
  * everything in it wiped.
  */
-#include "call.h"
 #include "mover.h"
+#include "pipeline.h"
 
 #include "../../common/log.h"
 #include "../hsm/p11/hsm.h"
@@ -59,7 +59,7 @@ void km_call_pack(struct km_call *call)
 
 void km_call_finish(struct km_call *call)
 {
-    km_dispatch_finish(call);
+    km_pipeline_finish(call);
     km_call_pack(call);
     if (call->batch) { /* which frees it */
         km_batch_gather(call->batch);
@@ -69,24 +69,13 @@ void km_call_finish(struct km_call *call)
     km_call_free(call);
 }
 
-/* Tries again from the start: what the first try left goes, the decoded request stays. */
-static void reset(struct km_call *call)
-{
-    km_call_clean(call);
-    kmw__reply__init(&call->out);
-    call->has_token = call->has_ticket = call->is_conflict = call->is_degraded = false;
-    call->is_audited = call->row->is_audited;
-    call->used = NULL;
-    call->audit_object = NULL;
-}
-
 /* Continues the call on a pool thread, where it may do what `patience` allows. */
 static void schedule(struct km_call *call, enum km_patience patience);
 
 static void run_call(struct km_job *job)
 {
     struct km_call *call = (struct km_call *)job;
-    enum km_flow flow = km_dispatch(call);
+    enum km_flow flow = km_pipeline_run(call);
 
     assert(flow != KM_FLOW_GO);
     if (flow == KM_FLOW_LATER)
@@ -95,9 +84,6 @@ static void run_call(struct km_job *job)
         km_call_finish(call);
         return;
     }
-
-    if (!call->rest)
-        reset(call);
 
     /* The HSM's asynchronous queue is short; what does not fit there is scheduled by identity. */
     if (flow == KM_FLOW_COMPUTE && call->leave && call->leave(call))
@@ -117,6 +103,7 @@ static void schedule(struct km_call *call, enum km_patience patience)
 
     const char *refusal = km_scheduler_submit(call->service->scheduler, &call->job);
     if (refusal) {
+        call->patience = KM_PATIENCE_NONE; /* this may still be an I/O thread */
         km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, refusal);
         km_call_finish(call);
     }
@@ -135,7 +122,7 @@ void km_service_on_request(void *arg, struct km_front_request *request, const st
 
     /* An I/O thread serves connections in turn, which favours the identity that has the most. Once
      * it falls behind, it therefore leaves even quick requests to the scheduler. */
-    if (!km_dispatch_decode(call, data, len))
+    if (!km_pipeline_decode(call, data, len))
         km_call_finish(call);
     else if (km_front_is_backlogged(request))
         schedule(call, KM_PATIENCE_NONE);
@@ -151,12 +138,12 @@ void km_service_call(struct km_service *service, const struct km_identity *ident
     *ret_len = 0;
     if (!call)
         return;
-    if (km_dispatch_decode(call, data, len)) {
+    if (km_pipeline_decode(call, data, len)) {
         call->patience = KM_PATIENCE_WAIT;
-        enum km_flow flow = km_dispatch(call);
+        enum km_flow flow = km_pipeline_run(call);
         assert(flow == KM_FLOW_ANSWER);
     }
-    km_dispatch_finish(call);
+    km_pipeline_finish(call);
     if (pack_reply(call) && (*ret = malloc(call->packed_len ? call->packed_len : 1))) {
         memcpy(*ret, call->packed, call->packed_len);
         *ret_len = call->packed_len;
@@ -180,9 +167,9 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->access = access;
     service->is_backend_ok = true;
     service->abreast = km_listener_threads();
-    service->gate = km_gate_new();
+    service->pin_locks = km_pin_locks_new();
     service->heads = km_heads_new();
-    if (!service->gate || !service->heads)
+    if (!service->pin_locks || !service->heads)
         goto out;
     const unsigned threads[KM_JOB_KINDS] = {
         [KM_JOB_COMPUTE] = conf->workers,
@@ -216,7 +203,7 @@ void km_service_free(struct km_service *service)
     if (service->backend && km_router_hsm(service->backend))
         km_hsm_settle(km_router_hsm(service->backend));
     km_witnesses_free(service->witnesses);
-    km_gate_free(service->gate);
+    km_pin_locks_free(service->pin_locks);
     km_heads_free(service->heads);
     free(service);
 }

@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The operations: dispatch (dispatch.def: operation -> handler, who may ask, whether it uses, reads or changes) checks
- * identity, ticket, freshness and limits, calls the handler, audits, checks freshness again, and answers. Uses run in
- * the network's callback or on a worker; changes always on a worker.
+ * The service answers requests. pipeline.c has the route that each one takes, dispatch.def the operations.
  */
 #ifndef KM_SERVICE_SERVICE_H
 #define KM_SERVICE_SERVICE_H

@@ -5,7 +5,8 @@
  * leads, moves the cluster's time on in idle times, so that forgotten clients expire. A thread of its own, so that a
  * back end that hangs delays nothing but these.
  */
-#include "call.h"
+#include "call_audit.h"
+#include "change.h"
 #include "keep.h"
 
 #include "../../common/clock.h"
@@ -99,7 +100,15 @@ static void keep_voters(struct km_steward *steward)
     if (!km_keep_next(&steward->keep, voters, patience_s, members, status.n_members, status.commit_index, km_now_ms(),
                       &id, &role))
         return;
-    enum km_err err = km_replica_assign(replica, id, role, CHANGE_MS);
+
+    const struct km_audit_arg args[] = {
+        {.name = "id", .number = id},
+        {.name = "role", .text = role == RAFT_VOTER ? "voter" : "standby"},
+    };
+    const struct km_audit_event event = {.operation = "cluster.assign", .args = args, .n_args = 2};
+    enum km_err err = km_service_audit_proposal(steward->service, event);
+    if (!err)
+        err = km_replica_assign(replica, id, role, CHANGE_MS);
     km_log(KM_LOG_WARN, "to keep %u voters, server %llu becomes a %s: %s", voters, (unsigned long long)id,
            role == RAFT_VOTER ? "voter" : "standby, since it has been gone for long", err ? km_err_text(err) : "done");
 }

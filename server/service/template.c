@@ -12,7 +12,7 @@
 #include "../../common/secret.h"
 #include "../hsm/head.h"
 #include "../hsm/pubkey.h"
-#include "lineage.h"
+#include "../policy/lineage.h"
 #include "template_rules.h"
 
 #include <assert.h>
@@ -36,17 +36,12 @@ struct building {
 CK_RV km_template_refuse(const char **ret_reason, CK_RV rv, CK_ATTRIBUTE_TYPE type, const char *why)
 {
     static _Thread_local char line[160];
-    const struct km_attr_row *rows;
-    size_t n;
+    const char *name = km_attr_name(type);
 
-    rows = km_attr_rows(&n);
-    snprintf(line, sizeof(line), "attribute 0x%lx %s", type, why);
-    for (size_t i = 0; i < n; i++) {
-        if (rows[i].type != type)
-            continue;
-        snprintf(line, sizeof(line), "%s %s", rows[i].name, why);
-        break;
-    }
+    if (name)
+        snprintf(line, sizeof(line), "%s %s", name, why);
+    else
+        snprintf(line, sizeof(line), "attribute 0x%lx %s", type, why);
     *ret_reason = line;
     return rv;
 }
@@ -141,7 +136,7 @@ static CK_RV take_attr(struct building *b, const Kmw__Attr *attr)
 }
 
 /* Required attributes and defaults, from the table. Who asks for a wrapping key gets nothing but that, unless he asks
- * for it: one that can decrypt too wraps nothing sensitive (lineage.c). */
+ * for it: one that can decrypt too wraps nothing sensitive (policy/separation.c). */
 static CK_RV fill(struct building *b)
 {
     static const uint8_t zeros[8];
@@ -304,25 +299,18 @@ static CK_RV check_request(struct building *b, const struct km_mech *mech)
     }
 }
 
-static const ProtobufCBinaryData *value_of(const Kml__Head *head, CK_ATTRIBUTE_TYPE type)
-{
-    const Kml__Attr *attr = km_head_find(head, type);
-
-    return attr ? &attr->value : NULL;
-}
-
 static CK_RV complete_certificate(struct building *b)
 {
     Kml__Head *head = b->head;
     struct km_cert cert = {
         .type = head->key_type,
         .category = km_head_ulong(head, CKA_CERTIFICATE_CATEGORY, 0),
-        .value = value_of(head, CKA_VALUE),
-        .url = value_of(head, CKA_URL),
-        .hash_of_subject = value_of(head, CKA_HASH_OF_SUBJECT_PUBLIC_KEY),
-        .hash_of_issuer = value_of(head, CKA_HASH_OF_ISSUER_PUBLIC_KEY),
-        .check_value = value_of(head, CKA_CHECK_VALUE),
-        .public_key_info = value_of(head, CKA_PUBLIC_KEY_INFO),
+        .value = km_head_value(head, CKA_VALUE),
+        .url = km_head_value(head, CKA_URL),
+        .hash_of_subject = km_head_value(head, CKA_HASH_OF_SUBJECT_PUBLIC_KEY),
+        .hash_of_issuer = km_head_value(head, CKA_HASH_OF_ISSUER_PUBLIC_KEY),
+        .check_value = km_head_value(head, CKA_CHECK_VALUE),
+        .public_key_info = km_head_value(head, CKA_PUBLIC_KEY_INFO),
     };
     struct km_cert_facts facts;
     CK_ATTRIBUTE_TYPE type;

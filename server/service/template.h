@@ -41,32 +41,11 @@ void km_template_secrets_free(Kml__Attr **secrets, size_t n);
 CK_RV km_template_take_secrets(Kml__Head *head, Kml__Attr ***ret, size_t *ret_n);
 
 /* The head of a copy: fresh id, version 1, changed as `t` says (PKCS#11 v3.2 5.7.2); an empty template is fine. The
- * seal is made by backend reseal. A session copy of a sensitive or unextractable token key is CKR_ACTION_PROHIBITED
- * (design D5). Ancestors: the caller. */
+ * seal is made by backend reseal. Ancestors: the caller. */
 CK_RV km_template_copy(const Kml__Head *old, const Kmw__Template *t, bool is_so, Kml__Head **ret_head,
                        const char **ret_reason);
 /* The head after C_SetAttributeValue: same id, version + 1. An object with a seal must be resealed. */
 CK_RV km_template_set(const Kml__Head *old, const Kmw__Template *t, bool is_so, Kml__Head **ret_head,
                       const char **ret_reason);
-/* May C_DestroyObject? CKR_OK or CKR_ACTION_PROHIBITED. */
-CK_RV km_template_destroy(const Kml__Head *old, const char **ret_reason);
-
-/* May this key do this now: class and CKA_SIGN ..., CKA_ALLOWED_MECHANISMS, key type, mechanism's flags, CKA_START_DATE
- * and CKA_END_DATE (`now_ms`: cluster time, UTC; the dates bound making signatures and ciphertext, old ones may still
- * be verified and decrypted after the end). Errors: CKR_KEY_FUNCTION_NOT_PERMITTED, CKR_KEY_TYPE_INCONSISTENT,
- * CKR_MECHANISM_INVALID. */
-CK_RV km_template_may_use(const Kml__Head *head, const struct km_mech *mech, Kmw__Use__Operation op, uint64_t now_ms,
-                          const char **ret_reason);
-
-/* The same for what makes a key from a key: `flag` is CKF_WRAP, CKF_UNWRAP, CKF_DERIVE, CKF_ENCAPSULATE or
- * CKF_DECAPSULATE. */
-CK_RV km_template_may_make(const Kml__Head *head, const struct km_mech *mech, CK_FLAGS flag, uint64_t now_ms,
-                           const char **ret_reason);
-
-/* False for secret attributes of a sensitive or unextractable key. True says nothing about whether the object has the
- * attribute. */
-bool km_template_is_readable(const Kml__Head *head, CK_ATTRIBUTE_TYPE type);
-/* True if objects like this one have `type` and its value lives in the seal (backend reveal shows it). */
-bool km_template_is_secret(const Kml__Head *head, CK_ATTRIBUTE_TYPE type);
 
 #endif

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Templates at random against km_template_new, _copy, _set and _may_use: nothing may crash, leak (under ASan) or break
+ * Templates at random against km_template_new, _copy and _set: nothing may crash, leak (under ASan) or break
  * what every head promises. The generator is seeded: `fuzz_template [seed [milliseconds]]`; a failure prints the seed
  * of its round, which is then the first.
  */
@@ -187,18 +187,15 @@ static bool one_round(void)
     static const CK_MECHANISM_TYPE mechs[] = {CKM_RSA_PKCS_KEY_PAIR_GEN, CKM_EC_KEY_PAIR_GEN, CKM_AES_KEY_GEN,
                                               CKM_GENERIC_SECRET_KEY_GEN};
     bool is_creation = next(2);
-    const struct km_mech *mech = km_mech(mechs[next(4)]), *used;
-    const struct km_mech *all;
+    const struct km_mech *mech = km_mech(mechs[next(4)]);
     Kmw__Template *t = template_new(is_creation);
     Kml__Head *head = NULL;
     Kml__Attr **secrets = NULL;
     const char *reason = NULL;
-    size_t n = 0, n_mechs;
+    size_t n = 0;
     CK_RV rv = km_template_new(t, is_creation ? KM_TP_CREATE : KM_TP_GENERATE, mech, CKO_PUBLIC_KEY + next(3), false,
                                &head, &secrets, &n, &reason);
 
-    all = km_mechs(&n_mechs);
-    used = &all[next((uint32_t)n_mechs)];
     kmw__template__free_unpacked(t, NULL);
     if (rv != CKR_OK) {
         CHECK(head == NULL && secrets == NULL && reason != NULL);
@@ -206,7 +203,6 @@ static bool one_round(void)
     }
     check_promises(head);
     CHECK(n == 0 || head->class_ == CKO_PRIVATE_KEY || head->class_ == CKO_SECRET_KEY);
-    km_template_may_use(head, used, (Kmw__Use__Operation)next(5), (uint64_t)next(1u << 31) * 1000, &reason);
     for (int i = 0; i < 4; i++)
         change(head, i % 2);
     km_template_secrets_free(secrets, n);

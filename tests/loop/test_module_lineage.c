@@ -271,18 +271,15 @@ static void no_part_of_a_secret_can_be_derived(void **state)
                  after = {CKM_CONCATENATE_DATA_AND_BASE, &data, sizeof(data)},
                  before = {CKM_CONCATENATE_BASE_AND_DATA, &data, sizeof(data)},
                  extract = {CKM_EXTRACT_KEY_FROM_KEY, &bit, sizeof(bit)};
-    CK_BBOOL sensitive = 0;
-    CK_ATTRIBUTE get = {CKA_SENSITIVE, &sensitive, 1};
     (void)state;
 
     RV(C_DeriveKey(s, &extract, base, t, 4, &key), CKR_KEY_FUNCTION_NOT_PERMITTED);
-    RV(C_DeriveKey(s, &before, base, t, 4, &key), CKR_KEY_SIZE_RANGE);
+    RV(C_DeriveKey(s, &before, base, t, 4, &key), CKR_KEY_FUNCTION_NOT_PERMITTED);
     len = 33; /* the data and one byte more */
-    RV(C_DeriveKey(s, &after, base, t, 4, &key), CKR_KEY_SIZE_RANGE);
-    RV(C_DeriveKey(s, &xor_one, base, t, 3, &key), CKR_KEY_SIZE_RANGE);
-    OK(C_DeriveKey(s, &xor, base, t, 3, &key)); /* as secret as its base, whatever the template says */
-    OK(C_GetAttributeValue(s, key, &get, 1));
-    assert_true(sensitive);
+    RV(C_DeriveKey(s, &after, base, t, 4, &key), CKR_KEY_FUNCTION_NOT_PERMITTED);
+    RV(C_DeriveKey(s, &xor_one, base, t, 3, &key), CKR_KEY_FUNCTION_NOT_PERMITTED);
+    RV(C_DeriveKey(s, &xor, base, t, 3, &key), CKR_KEY_FUNCTION_NOT_PERMITTED);
+    OK(C_DeriveKey(s, &xor, KEY(32, false, {CKA_DERIVE, &yes, 1}), t, 3, &key));
     RV(C_DeriveKey(s,
                    &(CK_MECHANISM){CKM_CONCATENATE_BASE_AND_KEY, &(CK_OBJECT_HANDLE){999999}, sizeof(CK_OBJECT_HANDLE)},
                    base, t, 3, &key),

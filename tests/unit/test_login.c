@@ -5,7 +5,7 @@
 #include "unit.h"
 
 #include "../../common/clock.h"
-#include "../../server/govern/login.h"
+#include "../../server/govern/pin_lock.h"
 
 #include <pthread.h>
 #include <string.h>
@@ -95,28 +95,36 @@ static void a_ticket_comes_back_as_it_went(void **state)
     assert_true(is_ahead);
 }
 
-static void *leave(void *gate)
+static const struct km_pin_failure no_failure;
+
+static void *unlock(void *locks)
 {
-    km_gate_leave(gate, "a", token);
+    km_pin_unlock(locks, "a", token, &(struct km_pin_failure){.is_pending = true, .generation = 7});
     return NULL;
 }
 
 static void one_attempt_at_a_time(void **state)
 {
-    struct km_gate *gate = km_gate_new();
+    struct km_pin_locks *locks = km_pin_locks_new();
+    struct km_pin_failure failure;
     pthread_t thread;
     (void)state;
-    assert_int_equal(km_gate_enter(gate, "a", token, km_now_ms()), KM_OK);
-    assert_int_equal(km_gate_enter(gate, "a", token, km_now_ms() + 20), KM_ERR_BUSY);
-    assert_int_equal(km_gate_enter(gate, "b", token, km_now_ms()), KM_OK);
-    assert_int_equal(km_gate_enter(gate, "a", other_token, km_now_ms()), KM_OK);
-    pthread_create(&thread, NULL, leave, gate);
-    assert_int_equal(km_gate_enter(gate, "a", token, km_now_ms() + 10000), KM_OK);
+
+    assert_int_equal(km_pin_lock(locks, "a", token, km_now_ms(), &failure), KM_OK);
+    assert_int_equal(km_pin_lock(locks, "a", token, km_now_ms() + 20, &failure), KM_ERR_BUSY);
+    assert_int_equal(km_pin_lock(locks, "b", token, km_now_ms(), &failure), KM_OK);
+    assert_int_equal(km_pin_lock(locks, "a", other_token, km_now_ms(), &failure), KM_OK);
+    assert_false(failure.is_pending);
+
+    pthread_create(&thread, NULL, unlock, locks);
+    assert_int_equal(km_pin_lock(locks, "a", token, km_now_ms() + 60000, &failure), KM_OK);
     pthread_join(thread, NULL);
-    km_gate_leave(gate, "a", token);
-    km_gate_leave(gate, "b", token);
-    km_gate_leave(gate, "a", other_token);
-    km_gate_free(gate);
+    assert_true(failure.is_pending && failure.generation == 7);
+
+    km_pin_unlock(locks, "a", token, &no_failure);
+    km_pin_unlock(locks, "b", token, &no_failure);
+    km_pin_unlock(locks, "a", other_token, &no_failure);
+    km_pin_locks_free(locks);
 }
 
 int main(void)

@@ -4,6 +4,8 @@
  */
 #include "tmpl.h"
 
+#include "../../server/policy/policy.h"
+
 #include <string.h>
 
 #define EC_PRIVATE                                                                                                     \
@@ -23,6 +25,30 @@ static bool yes(const Kml__Head *head, CK_ATTRIBUTE_TYPE type)
     return km_head_bool(head, type, false);
 }
 
+/* What the policy says to a logged-in user about `head`. `draft` and `mech` may be NULL. */
+static CK_RV decide(enum km_action action, const Kml__Head *head, Kml__Head *draft, const struct km_mech *mech,
+                    uint64_t now_ms)
+{
+    const struct km_policy_request request = {
+        .identity = &(struct km_identity){.role = KM_ROLE_CLIENT},
+        .action = action,
+        .login = KM_LOGIN_USER,
+        .mech = mech,
+        .key = &(struct km_policy_object){.head = head},
+        .drafts = &draft,
+        .n_drafts = draft != NULL,
+    };
+    struct km_decision decision = km_policy_decide(&(struct km_policy){0}, &request, now_ms);
+
+    assert_true(decision.rv == CKR_OK || (decision.rule && decision.reason));
+    return decision.rv;
+}
+
+static bool is_readable(const Kml__Head *head)
+{
+    return decide(KM_ACTION_OBJECT_EXPORT, head, NULL, NULL, 0) == CKR_OK;
+}
+
 static CK_RV set(const Kml__Head *head, Kmw__Template *t, bool is_so, Kml__Head **ret)
 {
     Kml__Head *changed = NULL;
@@ -32,6 +58,8 @@ static CK_RV set(const Kml__Head *head, Kmw__Template *t, bool is_so, Kml__Head 
     kmw__template__free_unpacked(t, NULL);
     assert_true((rv == CKR_OK) == (changed != NULL));
     assert_true(rv == CKR_OK || reason != NULL);
+    if (rv == CKR_OK)
+        rv = decide(KM_ACTION_OBJECT_SET, head, changed, NULL, 0);
     if (ret != NULL)
         *ret = changed;
     else if (changed != NULL)
@@ -48,6 +76,8 @@ static CK_RV copy(const Kml__Head *head, Kmw__Template *t, Kml__Head **ret)
     kmw__template__free_unpacked(t, NULL);
     assert_true((rv == CKR_OK) == (copied != NULL));
     assert_true(rv == CKR_OK || reason != NULL);
+    if (rv == CKR_OK)
+        rv = decide(KM_ACTION_OBJECT_COPY, head, copied, NULL, 0);
     if (ret != NULL)
         *ret = copied;
     else if (copied != NULL)
@@ -84,8 +114,7 @@ static void a_generated_private_key_is_sensitive_by_default(void **state)
     assert_int_equal(km_head_ulong(head, CKA_CLASS, 0), CKO_PRIVATE_KEY);
     assert_int_equal(km_head_ulong(head, CKA_KEY_TYPE, 0), CKK_EC);
     assert_int_equal(km_head_find(head, CKA_UNIQUE_ID)->value.len, 32);
-    assert_false(km_template_is_readable(head, CKA_VALUE));
-    assert_true(km_template_is_readable(head, CKA_LABEL));
+    assert_false(is_readable(head));
     for (size_t i = 1; i < head->n_attrs; i++)
         assert_true(head->attrs[i - 1]->type < head->attrs[i]->type);
     kml__head__free_unpacked(head, NULL);
@@ -98,9 +127,9 @@ static void secret_keys_are_readable_by_default_in_sessions_only(void **state)
     (void)state;
 
     assert_true(!yes(session, CKA_SENSITIVE) && yes(session, CKA_EXTRACTABLE) && !yes(session, CKA_ALWAYS_SENSITIVE));
-    assert_true(km_template_is_readable(session, CKA_VALUE) && session->is_session);
+    assert_true(is_readable(session) && session->is_session);
     assert_true(yes(token, CKA_SENSITIVE) && !yes(token, CKA_EXTRACTABLE) && yes(token, CKA_ALWAYS_SENSITIVE));
-    assert_false(km_template_is_readable(token, CKA_VALUE));
+    assert_false(is_readable(token));
     assert_true(yes(token, CKA_ENCRYPT) && yes(token, CKA_DECRYPT) && !yes(token, CKA_SIGN) && !yes(token, CKA_WRAP));
     kml__head__free_unpacked(session, NULL);
     kml__head__free_unpacked(token, NULL);
@@ -193,7 +222,7 @@ static void values_of_private_data_are_for_the_seal(void **state)
     assert_int_equal(n, 1);
     assert_memory_equal(secrets[0]->value.data, "secret", 6);
     assert_null(km_head_find(head, CKA_VALUE));
-    assert_true(km_template_is_secret(head, CKA_VALUE) && km_template_is_readable(head, CKA_VALUE));
+    assert_true(is_readable(head));
     km_template_secrets_free(secrets, n);
     assert_int_equal(set(head, TMPL(A_STR(CKA_VALUE, "another")), false, &changed), CKR_OK);
     assert_int_equal(km_template_take_secrets(changed, &secrets, &n), CKR_OK);
@@ -346,7 +375,6 @@ static void what_is_not_for_changing_is_refused(void **state)
     Kml__Head *head = created(TMPL(AES_KEY)),
               *fixed =
                   created(TMPL(DATA, A_BOOL(CKA_MODIFIABLE, 0), A_BOOL(CKA_COPYABLE, 0), A_BOOL(CKA_DESTROYABLE, 0)));
-    const char *reason = NULL;
     (void)state;
 
     assert_int_equal(set(head, TMPL(A_BOOL(CKA_TOKEN, 1)), false, NULL), CKR_ATTRIBUTE_READ_ONLY);
@@ -357,8 +385,8 @@ static void what_is_not_for_changing_is_refused(void **state)
                      CKR_TEMPLATE_INCONSISTENT);
     assert_int_equal(set(fixed, TMPL(A_STR(CKA_LABEL, "x")), false, NULL), CKR_ACTION_PROHIBITED);
     assert_int_equal(copy(fixed, TMPL(A_STR(CKA_LABEL, "x")), NULL), CKR_ACTION_PROHIBITED);
-    assert_int_equal(km_template_destroy(fixed, &reason), CKR_ACTION_PROHIBITED);
-    assert_int_equal(km_template_destroy(head, &reason), CKR_OK);
+    assert_int_equal(decide(KM_ACTION_OBJECT_DESTROY, fixed, NULL, NULL, 0), CKR_ACTION_PROHIBITED);
+    assert_int_equal(decide(KM_ACTION_OBJECT_DESTROY, head, NULL, NULL, 0), CKR_OK);
     kml__head__free_unpacked(head, NULL);
     kml__head__free_unpacked(fixed, NULL);
 }
@@ -397,13 +425,11 @@ static void copies_are_new_objects(void **state)
     kml__head__free_unpacked(token, NULL);
 }
 
-static CK_RV may(const Kml__Head *head, CK_MECHANISM_TYPE type, Kmw__Use__Operation op, uint64_t now)
+static CK_RV may(const Kml__Head *head, CK_MECHANISM_TYPE type, enum km_action action, uint64_t now)
 {
-    const char *reason = NULL;
-    CK_RV rv = km_template_may_use(head, km_mech(type), op, now, &reason);
-
-    assert_true(rv == CKR_OK || reason != NULL);
-    return rv;
+    if (!(km_mech(type)->flags & km_action_function(action)))
+        return CKR_MECHANISM_INVALID;
+    return decide(action, head, NULL, km_mech(type), now);
 }
 
 static void a_key_is_used_only_for_what_it_is_for(void **state)
@@ -415,17 +441,16 @@ static void a_key_is_used_only_for_what_it_is_for(void **state)
     (void)state;
 
     rsa = made(TMPL(A_ULONG(CKA_MODULUS_BITS, 2048)), CKM_RSA_PKCS_KEY_PAIR_GEN, CKO_PUBLIC_KEY);
-    assert_int_equal(may(ec, CKM_ECDSA, KMW__USE__OPERATION__SIGN, now), CKR_OK);
-    assert_int_equal(may(ec, CKM_ECDSA_SHA384, KMW__USE__OPERATION__SIGN, now), CKR_MECHANISM_INVALID);
-    assert_int_equal(may(ec, CKM_ECDSA, KMW__USE__OPERATION__VERIFY, now), CKR_KEY_TYPE_INCONSISTENT);
-    assert_int_equal(may(ec, CKM_ECDSA, KMW__USE__OPERATION__ENCRYPT, now), CKR_MECHANISM_INVALID);
-    assert_int_equal(may(ec, CKM_RSA_PKCS, KMW__USE__OPERATION__SIGN, now), CKR_KEY_TYPE_INCONSISTENT);
-    assert_int_equal(may(ec, CKM_ECDSA_SHA1, KMW__USE__OPERATION__SIGN, now), CKR_MECHANISM_INVALID);
-    assert_int_equal(may(aes, CKM_AES_GCM, KMW__USE__OPERATION__ENCRYPT, now), CKR_OK);
-    assert_int_equal(may(aes, CKM_AES_GCM, KMW__USE__OPERATION__DECRYPT, now), CKR_KEY_FUNCTION_NOT_PERMITTED);
-    assert_int_equal(may(rsa, CKM_RSA_PKCS, KMW__USE__OPERATION__ENCRYPT, now), CKR_OK);
-    assert_int_equal(may(rsa, CKM_RSA_PKCS, KMW__USE__OPERATION__SIGN, now), CKR_KEY_TYPE_INCONSISTENT);
-    assert_int_equal(may(rsa, CKM_RSA_PKCS, (Kmw__Use__Operation)77, now), CKR_MECHANISM_INVALID);
+    assert_int_equal(may(ec, CKM_ECDSA, KM_ACTION_SIGN, now), CKR_OK);
+    assert_int_equal(may(ec, CKM_ECDSA_SHA384, KM_ACTION_SIGN, now), CKR_MECHANISM_INVALID);
+    assert_int_equal(may(ec, CKM_ECDSA, KM_ACTION_VERIFY, now), CKR_KEY_TYPE_INCONSISTENT);
+    assert_int_equal(may(ec, CKM_ECDSA, KM_ACTION_ENCRYPT, now), CKR_MECHANISM_INVALID);
+    assert_int_equal(may(ec, CKM_RSA_PKCS, KM_ACTION_SIGN, now), CKR_KEY_TYPE_INCONSISTENT);
+    assert_int_equal(may(ec, CKM_ECDSA_SHA1, KM_ACTION_SIGN, now), CKR_MECHANISM_INVALID);
+    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, now), CKR_OK);
+    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_DECRYPT, now), CKR_KEY_FUNCTION_NOT_PERMITTED);
+    assert_int_equal(may(rsa, CKM_RSA_PKCS, KM_ACTION_ENCRYPT, now), CKR_OK);
+    assert_int_equal(may(rsa, CKM_RSA_PKCS, KM_ACTION_SIGN, now), CKR_KEY_TYPE_INCONSISTENT);
     kml__head__free_unpacked(ec, NULL);
     kml__head__free_unpacked(aes, NULL);
     kml__head__free_unpacked(rsa, NULL);
@@ -436,13 +461,12 @@ static void dates_bound_what_is_made(void **state)
     Kml__Head *aes = created(TMPL(AES_KEY, A_STR(CKA_START_DATE, "20261122"), A_STR(CKA_END_DATE, "20261123")));
     (void)state;
 
-    assert_int_equal(may(aes, CKM_AES_GCM, KMW__USE__OPERATION__ENCRYPT, NOV_22_2026 - 1),
+    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 - 1), CKR_KEY_FUNCTION_NOT_PERMITTED);
+    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026), CKR_OK);
+    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 + 2 * DAY_MS - 1), CKR_OK);
+    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 + 2 * DAY_MS),
                      CKR_KEY_FUNCTION_NOT_PERMITTED);
-    assert_int_equal(may(aes, CKM_AES_GCM, KMW__USE__OPERATION__ENCRYPT, NOV_22_2026), CKR_OK);
-    assert_int_equal(may(aes, CKM_AES_GCM, KMW__USE__OPERATION__ENCRYPT, NOV_22_2026 + 2 * DAY_MS - 1), CKR_OK);
-    assert_int_equal(may(aes, CKM_AES_GCM, KMW__USE__OPERATION__ENCRYPT, NOV_22_2026 + 2 * DAY_MS),
-                     CKR_KEY_FUNCTION_NOT_PERMITTED);
-    assert_int_equal(may(aes, CKM_AES_GCM, KMW__USE__OPERATION__DECRYPT, NOV_22_2026 + 2 * DAY_MS), CKR_OK);
+    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_DECRYPT, NOV_22_2026 + 2 * DAY_MS), CKR_OK);
     kml__head__free_unpacked(aes, NULL);
 }
 

@@ -1,0 +1,243 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Records a key's lineage and answers questions about it. Nothing here allows or denies a request;
+ * the rules are in separation.c. No state; any thread.
+ */
+#include "lineage.h"
+
+#include "../../common/attr.h"
+#include "../hsm/pubkey.h"
+
+#include <stdlib.h>
+
+#define STRONGEST 256
+
+static const struct {
+    CK_ATTRIBUTE_TYPE type;
+    uint32_t bit;
+    unsigned kind; /* roles of one kind are one role at level strict */
+} roles[] = {
+    {CKA_ENCRYPT, KM_ROLE_ENCRYPTS, 0},
+    {CKA_DECRYPT, KM_ROLE_DECRYPTS, 0},
+    {CKA_SIGN, KM_ROLE_SIGNS, 1},
+    {CKA_SIGN_RECOVER, KM_ROLE_SIGNS, 1},
+    {CKA_VERIFY, KM_ROLE_VERIFIES, 1},
+    {CKA_VERIFY_RECOVER, KM_ROLE_VERIFIES, 1},
+    {CKA_WRAP, KM_ROLE_WRAPS, 2},
+    {CKA_UNWRAP, KM_ROLE_UNWRAPS, 2},
+    {CKA_DERIVE, KM_ROLE_DERIVES, 3},
+    {CKA_ENCAPSULATE, KM_ROLE_ENCAPSULATES, 4},
+    {CKA_DECAPSULATE, KM_ROLE_DECAPSULATES, 4},
+};
+#define ROLES (sizeof(roles) / sizeof(roles[0]))
+
+uint32_t km_lineage_role(CK_ATTRIBUTE_TYPE type)
+{
+    for (size_t i = 0; i < ROLES; i++)
+        if (roles[i].type == type)
+            return roles[i].bit;
+    return 0;
+}
+
+uint32_t km_lineage_roles(const Kml__Head *head)
+{
+    uint32_t bits = 0;
+
+    for (size_t i = 0; i < ROLES; i++)
+        if (km_head_bool(head, roles[i].type, false))
+            bits |= roles[i].bit;
+    return bits;
+}
+
+uint32_t km_lineage_denied_roles(const Kml__Head *head)
+{
+    uint32_t possible = 0;
+
+    for (size_t i = 0; i < ROLES; i++)
+        if (km_head_find(head, roles[i].type))
+            possible |= roles[i].bit;
+    return possible & ~km_lineage_roles(head);
+}
+
+Kmw__Template *km_lineage_template(const Kml__Head *head, CK_ATTRIBUTE_TYPE type)
+{
+    static const uint8_t empty[1];
+    const ProtobufCBinaryData *value = km_head_value(head, type);
+
+    if (!value || value->len == 0)
+        return kmw__template__unpack(NULL, 0, empty);
+    return kmw__template__unpack(NULL, value->len, value->data);
+}
+
+/* --- new keys --- */
+
+/* An unwrapped key may have every role but wrapping, unless CKA_UNWRAP_TEMPLATE says otherwise. */
+static enum km_err read_unwrap_template(const Kml__Head *head, uint32_t *ret)
+{
+    Kmw__Template *imposed = km_lineage_template(head, CKA_UNWRAP_TEMPLATE);
+    if (!imposed)
+        return KM_ERR_NOMEM;
+
+    *ret = ~(uint32_t)KM_ROLES_WRAPPING;
+    for (size_t i = 0; i < imposed->n_attrs; i++) {
+        const Kmw__Attr *attr = imposed->attrs[i];
+        uint32_t bit = km_lineage_role(attr->type);
+        bool is_true = attr->value.len == 1 && attr->value.data[0] != 0;
+
+        *ret = is_true ? *ret | bit : *ret & ~bit;
+    }
+
+    kmw__template__free_unpacked(imposed, NULL);
+    return KM_OK;
+}
+
+enum km_err km_lineage_begin(Kml__Head *head, Kml__Lineage__Origin origin)
+{
+    Kml__Lineage *lineage = head->lineage ? head->lineage : malloc(sizeof(*lineage));
+
+    if (!lineage)
+        return KM_ERR_NOMEM;
+    kml__lineage__init(lineage);
+    head->lineage = lineage;
+    lineage->origin = origin;
+    lineage->roles = km_lineage_roles(head);
+    lineage->was_sensitive = km_head_bool(head, CKA_SENSITIVE, false);
+    lineage->may_unwrap_oaep = km_attr_allows(km_head_value(head, CKA_ALLOWED_MECHANISMS), CKM_RSA_PKCS_OAEP);
+    return read_unwrap_template(head, &lineage->unwrap_roles);
+}
+
+/* With a public key anybody can encrypt, and check signatures: that it may do so here says nothing. */
+void km_lineage_pair(Kml__Head *public_head, Kml__Head *head)
+{
+    Kml__Lineage *pair = head->lineage, *other = public_head->lineage;
+
+    pair->roles |= other->roles & (KM_ROLE_WRAPS | KM_ROLE_ENCAPSULATES);
+    other->roles = pair->roles;
+    other->was_sensitive = pair->was_sensitive;
+    other->unwrap_roles = pair->unwrap_roles;
+    other->may_unwrap_oaep = pair->may_unwrap_oaep;
+}
+
+/* --- strength --- */
+
+static unsigned rsa_strength(const Kml__Head *head)
+{
+    static const struct {
+        size_t bytes;
+        unsigned strength;
+    } table[] = {{1024, 200}, {768, 176}, {512, 152}, {384, 128}, {256, 112}};
+    const Kml__Attr *modulus = km_head_find(head, CKA_MODULUS);
+
+    for (size_t i = 0; modulus && i < sizeof(table) / sizeof(table[0]); i++)
+        if (modulus->value.len >= table[i].bytes)
+            return table[i].strength;
+    return 0;
+}
+
+unsigned km_lineage_strength(const Kml__Head *head)
+{
+    const struct km_domain *domain;
+    size_t bits;
+
+    if (head->class_ != CKO_SECRET_KEY && head->key_type == CKK_RSA)
+        return rsa_strength(head);
+    if (head->class_ == CKO_SECRET_KEY) {
+        bits = km_head_ulong(head, CKA_VALUE_LEN, 0) * 8;
+    } else {
+        domain = km_head_domain(head);
+        /* Of lattice keys the sets 1, 2, 3 are as strong as AES with 128, 192, 256 bits. */
+        bits = !domain            ? 0
+               : domain->set == 0 ? (domain->bits + 1) / 2
+               : domain->set <= 3 ? 64 + 64 * domain->set
+                                  : STRONGEST;
+    }
+    return bits < STRONGEST ? (unsigned)bits : STRONGEST;
+}
+
+/* --- classification --- */
+
+bool km_lineage_is_kek(const Kml__Head *head)
+{
+    const Kml__Lineage *lineage = head->lineage;
+
+    return lineage && lineage->origin == KML__LINEAGE__ORIGIN__GENERATED && lineage->was_sensitive &&
+           (lineage->roles & KM_ROLES_WRAPPING) != 0 && (lineage->roles & ~(uint32_t)KM_ROLES_WRAPPING) == 0;
+}
+
+bool km_lineage_is_protected(const Kml__Head *head)
+{
+    return km_head_has_secret(head) && !km_head_is_readable(head);
+}
+
+bool km_lineage_has_one_purpose(const Kml__Head *head)
+{
+    unsigned kinds = 0;
+
+    for (size_t i = 0; i < ROLES; i++)
+        if (km_head_bool(head, roles[i].type, false))
+            kinds |= 1u << roles[i].kind;
+    return (kinds & (kinds - 1)) == 0;
+}
+
+bool km_lineage_has_fixed_dates(const Kml__Head *head)
+{
+    const ProtobufCBinaryData *start = km_head_value(head, CKA_START_DATE);
+    const ProtobufCBinaryData *end = km_head_value(head, CKA_END_DATE);
+    bool has_dates = (start && start->len > 0) || (end && end->len > 0);
+
+    return has_dates && head->class_ != CKO_CERTIFICATE && !km_head_bool(head, CKA_MODIFIABLE, true);
+}
+
+bool km_lineage_keeps_bytes(const struct km_mech *mech)
+{
+    switch (mech->scheme) {
+    case KM_MS_CONCAT_KEY:
+    case KM_MS_CONCAT_DATA:
+    case KM_MS_DATA_CONCAT:
+    case KM_MS_XOR:
+    case KM_MS_EXTRACT:
+        return true;
+    default:
+        return false;
+    }
+}
+
+/* --- inheritance --- */
+
+/* True if either source key has this value for a Boolean attribute. */
+static bool any_has(const Kml__Head *base, const Kml__Head *other, CK_ATTRIBUTE_TYPE type, bool value)
+{
+    return km_head_bool(base, type, false) == value || (other && km_head_bool(other, type, false) == value);
+}
+
+enum km_err km_lineage_inherit(enum km_level level, const Kml__Head *base, const Kml__Head *other,
+                               const struct km_mech *mech, Kml__Head *head)
+{
+    if (head->class_ != CKO_SECRET_KEY)
+        return KM_OK;
+
+    bool is_sensitive = km_head_bool(head, CKA_SENSITIVE, false);
+    bool is_extractable = km_head_bool(head, CKA_EXTRACTABLE, true);
+    bool needs_trusted = km_head_bool(head, CKA_WRAP_WITH_TRUSTED, false);
+
+    if (km_lineage_keeps_bytes(mech)) {
+        is_sensitive |= any_has(base, other, CKA_SENSITIVE, true);
+        is_extractable &= !any_has(base, other, CKA_EXTRACTABLE, false);
+        needs_trusted |= any_has(base, other, CKA_WRAP_WITH_TRUSTED, true);
+    }
+    if (level == KM_LEVEL_STRICT)
+        is_sensitive |= km_lineage_is_protected(base) || (other && km_lineage_is_protected(other));
+
+    /* The sender knows a decapsulated key (PKCS#11 v3.2 5.18.9). */
+    bool has_history = mech->scheme != KM_MS_KEM;
+    bool was_sensitive = has_history && is_sensitive && !any_has(base, other, CKA_ALWAYS_SENSITIVE, false);
+    bool was_unextractable = has_history && !is_extractable && !any_has(base, other, CKA_NEVER_EXTRACTABLE, false);
+
+    if (km_head_put_bool(head, CKA_SENSITIVE, is_sensitive) ||
+        km_head_put_bool(head, CKA_EXTRACTABLE, is_extractable) ||
+        km_head_put_bool(head, CKA_WRAP_WITH_TRUSTED, needs_trusted) ||
+        km_head_put_bool(head, CKA_ALWAYS_SENSITIVE, was_sensitive) ||
+        km_head_put_bool(head, CKA_NEVER_EXTRACTABLE, was_unextractable))
+        return KM_ERR_NOMEM;
+    return KM_OK;
+}

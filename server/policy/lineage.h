@@ -1,0 +1,63 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A key's lineage is its origin and the uses that it had when it was created. It stays in the key's
+ * metadata for life, and copies inherit it. No state; any thread.
+ */
+#ifndef KM_POLICY_LINEAGE_H
+#define KM_POLICY_LINEAGE_H
+
+#include "../../common/mech.h"
+#include "../../common/wire.pb-c.h"
+#include "../govern/level.h"
+#include "../hsm/head.h"
+
+/* Bits of Lineage.roles. */
+enum km_role_bit {
+    KM_ROLE_ENCRYPTS = 1 << 0,
+    KM_ROLE_DECRYPTS = 1 << 1,
+    KM_ROLE_SIGNS = 1 << 2,
+    KM_ROLE_VERIFIES = 1 << 3,
+    KM_ROLE_WRAPS = 1 << 4,
+    KM_ROLE_UNWRAPS = 1 << 5,
+    KM_ROLE_DERIVES = 1 << 6,
+    KM_ROLE_ENCAPSULATES = 1 << 7,
+    KM_ROLE_DECAPSULATES = 1 << 8,
+    KM_ROLES_WRAPPING = KM_ROLE_WRAPS | KM_ROLE_UNWRAPS,
+    KM_ROLES_ALL = (1 << 9) - 1,
+};
+
+/* The role that an attribute (CKA_SIGN ...) gives, or 0. */
+uint32_t km_lineage_role(CK_ATTRIBUTE_TYPE type);
+/* Bits of security (SP 800-57 part 1, table 2; SP 800-56B, table 4) of the key that `head` describes; 0: unknown. */
+unsigned km_lineage_strength(const Kml__Head *head);
+
+/* Writes the lineage of a new key into its head, from its attributes. Errors: KM_ERR_NOMEM. */
+enum km_err km_lineage_begin(Kml__Head *head, Kml__Lineage__Origin origin) KM_CHECKED;
+/* Gives both keys of a new pair the lineage of the pair: what either can do. */
+void km_lineage_pair(Kml__Head *public_head, Kml__Head *head);
+
+/* Gives the derived key `head` the protection that it inherits from `base` and `other` (NULL: none).
+ * Errors: KM_ERR_NOMEM. PKCS#11 v3.2 6.44. */
+enum km_err km_lineage_inherit(enum km_level level, const Kml__Head *base, const Kml__Head *other,
+                               const struct km_mech *mech, Kml__Head *head) KM_CHECKED;
+
+/* Returns the km_role_bit values that the key's attributes permit now. */
+uint32_t km_lineage_roles(const Kml__Head *head);
+/* Returns the km_role_bit values that a key of this class could have, but this one does not. */
+uint32_t km_lineage_denied_roles(const Kml__Head *head);
+/* True for a key-encryption key: generated here, always sensitive, and only ever for wrapping. */
+bool km_lineage_is_kek(const Kml__Head *head);
+/* True for a private or secret key that is sensitive or unextractable. */
+bool km_lineage_is_protected(const Kml__Head *head);
+/* True if the key is for at most one of encryption, signing, wrapping, derivation and encapsulation. */
+bool km_lineage_has_one_purpose(const Kml__Head *head);
+/* True for a key with a start or end date that C_SetAttributeValue cannot change. */
+bool km_lineage_has_fixed_dates(const Kml__Head *head);
+/* True if the derivation is not one-way: its result contains bytes of the base key. */
+bool km_lineage_keeps_bytes(const struct km_mech *mech);
+
+/* Decodes a template attribute such as CKA_UNWRAP_TEMPLATE; empty if the key has none. The caller frees
+ * it with kmw__template__free_unpacked. NULL: out of memory. */
+Kmw__Template *km_lineage_template(const Kml__Head *head, CK_ATTRIBUTE_TYPE type);
+
+#endif

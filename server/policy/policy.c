@@ -1,0 +1,265 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The authorization rules: certificate roles, token access, logins, object attributes and key states.
+ * The key separation rules are in separation.c. The first rule that denies decides. No state; any thread.
+ */
+#include "rules.h"
+
+#include "../../common/attr.h"
+#include "lineage.h"
+
+#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
+
+#define CLIENT (1u << KM_ROLE_CLIENT)
+#define OPERATOR (1u << KM_ROLE_OPERATOR)
+#define OFFICER (1u << KM_ROLE_OFFICER)
+#define SERVER (1u << KM_ROLE_SERVER)
+
+static const struct {
+    const char *name;
+    unsigned roles;
+    CK_FLAGS function;
+} actions[] = {
+#define KM_ACTION(id, name, roles, function) {name, roles, function},
+#include "actions.def"
+#undef KM_ACTION
+};
+
+/* What each cryptographic action requires of its key. */
+static const struct key_usage {
+    enum km_action action;
+    CK_ATTRIBUTE_TYPE attribute;
+    CK_OBJECT_CLASS pair_class; /* the half of a key pair that does it; secret keys do both */
+    bool applies_protection;    /* as opposed to processing data that was protected earlier */
+    CK_RV wrong_type;
+} usages[] = {
+    {KM_ACTION_SIGN, CKA_SIGN, CKO_PRIVATE_KEY, true, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_SIGN_RECOVER, CKA_SIGN_RECOVER, CKO_PRIVATE_KEY, true, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_VERIFY, CKA_VERIFY, CKO_PUBLIC_KEY, false, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_ENCRYPT, CKA_ENCRYPT, CKO_PUBLIC_KEY, true, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_DECRYPT, CKA_DECRYPT, CKO_PRIVATE_KEY, false, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_DERIVE, CKA_DERIVE, CKO_PRIVATE_KEY, true, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_WRAP, CKA_WRAP, CKO_PUBLIC_KEY, true, CKR_WRAPPING_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_UNWRAP, CKA_UNWRAP, CKO_PRIVATE_KEY, false, CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_ENCAPSULATE, CKA_ENCAPSULATE, CKO_PUBLIC_KEY, true, CKR_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_DECAPSULATE, CKA_DECAPSULATE, CKO_PRIVATE_KEY, false, CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT},
+};
+
+const char *km_action_name(enum km_action action)
+{
+    return actions[action].name;
+}
+
+CK_FLAGS km_action_function(enum km_action action)
+{
+    return actions[action].function;
+}
+
+static const struct key_usage *usage_of(enum km_action action)
+{
+    for (size_t i = 0; i < COUNT(usages); i++)
+        if (usages[i].action == action)
+            return &usages[i];
+    return NULL;
+}
+
+/* --- the caller --- */
+
+static struct km_decision check_role(const struct km_policy_request *request)
+{
+    if (actions[request->action].roles & (1u << request->identity->role))
+        return KM_ALLOW;
+    return KM_DENY(CKR_FUNCTION_REJECTED, "role", "SECURITY.md lists what each role may do");
+}
+
+static struct km_decision check_token_access(const struct km_policy *policy, const struct km_policy_request *request)
+{
+    const struct km_identity *identity = request->identity;
+    const struct km_token *token = request->token;
+
+    if (request->action == KM_ACTION_TOKEN_CREATE && !km_access_may_create(policy->access, identity))
+        return KM_DENY(CKR_SLOT_ID_INVALID, "access",
+                       "this identity may not create tokens; see [access] in server.conf");
+
+    /* Administrators see every token, but their roles cannot use its keys. */
+    if (token && identity->role == KM_ROLE_CLIENT &&
+        !km_access_sees(policy->access, identity, token->label, token->owner))
+        return KM_DENY(CKR_TOKEN_NOT_PRESENT, "access", "there is no such token for this identity");
+
+    return KM_ALLOW;
+}
+
+static bool is_private(const struct km_policy_object *object)
+{
+    return object && object->head->is_private;
+}
+
+static struct km_decision check_login(const struct km_policy_request *request)
+{
+    if (request->action == KM_ACTION_PIN_INIT && request->login != KM_LOGIN_SO)
+        return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login", "setting the user PIN requires an SO login");
+    if (request->action == KM_ACTION_LOGIN_RENEW && request->login == KM_LOGIN_NONE)
+        return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login", "there is no login to renew");
+
+    bool needs_user = is_private(request->key) || is_private(request->other) || is_private(request->target);
+    for (size_t i = 0; i < request->n_drafts; i++)
+        needs_user |= request->drafts[i]->is_private;
+
+    if (needs_user && request->identity->role == KM_ROLE_CLIENT && request->login != KM_LOGIN_USER)
+        return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login", "private objects require a user login");
+
+    return KM_ALLOW;
+}
+
+/* --- keys --- */
+
+static struct km_decision check_state(const struct km_policy_object *key, bool applies_protection, CK_RV rv)
+{
+    static const char *const reasons[] = {
+        [KML__KEY_STATUS__STATE__SUSPENDED] = "the key is suspended (`keymoot key list` shows since when)",
+        [KML__KEY_STATUS__STATE__DEACTIVATED] = "the key is revoked: retired (`keymoot key list` shows since when)",
+        [KML__KEY_STATUS__STATE__COMPROMISED] = "the key is revoked: compromised (`keymoot key list` shows since when)",
+    };
+
+    if (key->state == KML__KEY_STATUS__STATE__ACTIVE || (key->may_process && !applies_protection))
+        return KM_ALLOW;
+    if (key->head->is_session)
+        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-state",
+                       "the session key equals, or was made from, a token key that is suspended or revoked");
+    return KM_DENY(rv, "key-state", reasons[key->state]);
+}
+
+static struct km_decision check_usage(const struct km_policy_object *key, const struct key_usage *usage,
+                                      const struct km_mech *mech, uint64_t now_ms)
+{
+    const Kml__Head *head = key->head;
+    bool is_right_type = mech->key_type == KM_KEY_TYPE_ANY || km_mech_takes(mech, head->key_type);
+    bool is_right_class = head->class_ == usage->pair_class || head->class_ == CKO_SECRET_KEY;
+
+    if (!is_right_type || !is_right_class)
+        return KM_DENY(usage->wrong_type, "key-type", "the mechanism does not take this type of key");
+    if (!km_head_bool(head, usage->attribute, false))
+        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-usage", "the key's attributes do not permit this use");
+    if (!km_attr_allows(km_head_value(head, CKA_ALLOWED_MECHANISMS), mech->type))
+        return KM_DENY(CKR_MECHANISM_INVALID, "allowed-mechanisms",
+                       "the mechanism is not in the key's CKA_ALLOWED_MECHANISMS");
+    if (!km_attr_is_within(km_head_value(head, CKA_START_DATE), km_head_value(head, CKA_END_DATE), now_ms,
+                           usage->applies_protection))
+        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-dates",
+                       "today is not within the key's CKA_START_DATE and CKA_END_DATE");
+
+    return check_state(key, usage->applies_protection, CKR_KEY_FUNCTION_NOT_PERMITTED);
+}
+
+/* PKCS#11 v3.2 5.18.4 */
+static struct km_decision check_wrap(const Kml__Head *wrapping_key, const struct km_policy_object *target)
+{
+    const Kml__Head *head = target->head;
+
+    KM_REQUIRE(check_state(target, true /* applies_protection */, CKR_KEY_NOT_WRAPPABLE));
+    if (!km_head_has_secret(head))
+        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "key-type", "only private and secret keys can be wrapped");
+    if (!km_head_bool(head, CKA_EXTRACTABLE, false))
+        return KM_DENY(CKR_KEY_UNEXTRACTABLE, "extractable", "the key's CKA_EXTRACTABLE is false");
+    if (km_head_bool(head, CKA_WRAP_WITH_TRUSTED, false) && !km_head_bool(wrapping_key, CKA_TRUSTED, false))
+        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "wrap-with-trusted", "the key requires a wrapping key with CKA_TRUSTED");
+
+    Kmw__Template *required = km_lineage_template(wrapping_key, CKA_WRAP_TEMPLATE);
+    if (!required)
+        return KM_DENY(CKR_HOST_MEMORY, "wrap-template", "out of memory");
+
+    bool is_match = true;
+    for (size_t i = 0; i < required->n_attrs; i++)
+        is_match &= km_attr_is(km_head_find(head, required->attrs[i]->type), &required->attrs[i]->value);
+    kmw__template__free_unpacked(required, NULL);
+
+    if (!is_match)
+        return KM_DENY(CKR_KEY_HANDLE_INVALID, "wrap-template",
+                       "the key does not match the wrapping key's CKA_WRAP_TEMPLATE");
+    return KM_ALLOW;
+}
+
+/* --- objects --- */
+
+static bool keeps_attribute(const Kml__Head *source, const Kml__Head *copy, CK_ATTRIBUTE_TYPE type)
+{
+    const ProtobufCBinaryData *value = km_head_value(source, type);
+
+    return !value || value->len == 0 || km_attr_is(km_head_find(copy, type), value);
+}
+
+static struct km_decision check_copy(const struct km_policy_object *source, const Kml__Head *copy)
+{
+    const Kml__Head *head = source->head;
+
+    KM_REQUIRE(check_state(source, true /* applies_protection */, CKR_ACTION_PROHIBITED));
+    if (!km_head_bool(head, CKA_COPYABLE, true))
+        return KM_DENY(CKR_ACTION_PROHIBITED, "copyable", "the object's CKA_COPYABLE is false");
+    if (!head->is_session && copy->is_session && km_lineage_is_protected(head))
+        return KM_DENY(CKR_ACTION_PROHIBITED, "session-copy",
+                       "a sensitive token key cannot be copied to a session; use the token key");
+
+    bool keeps_dates = keeps_attribute(head, copy, CKA_START_DATE) && keeps_attribute(head, copy, CKA_END_DATE) &&
+                       keeps_attribute(head, copy, CKA_MODIFIABLE);
+    if (km_lineage_has_fixed_dates(head) && !keeps_dates)
+        return KM_DENY(CKR_ACTION_PROHIBITED, "key-dates",
+                       "a copy of an unmodifiable key must keep its validity dates and stay unmodifiable");
+
+    return KM_ALLOW;
+}
+
+static struct km_decision check_object(const struct km_policy_request *request)
+{
+    const struct km_policy_object *object = request->key;
+
+    switch (request->action) {
+    case KM_ACTION_WRAP:
+        return check_wrap(object->head, request->target);
+
+    case KM_ACTION_OBJECT_COPY:
+        return check_copy(object, request->drafts[0]);
+
+    case KM_ACTION_OBJECT_SET:
+        if (!km_head_bool(object->head, CKA_MODIFIABLE, true))
+            return KM_DENY(CKR_ACTION_PROHIBITED, "modifiable", "the object's CKA_MODIFIABLE is false");
+        return KM_ALLOW;
+
+    case KM_ACTION_OBJECT_DESTROY:
+        if (!km_head_bool(object->head, CKA_DESTROYABLE, true))
+            return KM_DENY(CKR_ACTION_PROHIBITED, "destroyable", "the object's CKA_DESTROYABLE is false");
+        return KM_ALLOW;
+
+    case KM_ACTION_OBJECT_EXPORT:
+        if (km_lineage_is_protected(object->head))
+            return KM_DENY(CKR_ATTRIBUTE_SENSITIVE, "sensitive", "the key is sensitive or unextractable");
+        return check_state(object, true /* applies_protection */, CKR_KEY_FUNCTION_NOT_PERMITTED);
+
+    default:
+        return KM_ALLOW;
+    }
+}
+
+struct km_decision km_policy_decide(const struct km_policy *policy, const struct km_policy_request *request,
+                                    uint64_t now_ms)
+{
+    KM_REQUIRE(check_role(request));
+    if (request->is_preliminary)
+        return KM_ALLOW;
+
+    KM_REQUIRE(check_token_access(policy, request));
+    KM_REQUIRE(check_login(request));
+
+    const struct key_usage *usage = usage_of(request->action);
+    if (usage)
+        KM_REQUIRE(check_usage(request->key, usage, request->mech, now_ms));
+    if (usage && request->other)
+        KM_REQUIRE(check_usage(request->other, usage, request->mech, now_ms));
+
+    KM_REQUIRE(check_object(request));
+    if (request->token)
+        KM_REQUIRE(km_separation_decide(km_levels_of(policy->levels, request->token->label), request));
+
+    struct km_decision decision = KM_ALLOW;
+    decision.needs_pin = usage && km_head_bool(request->key->head, CKA_ALWAYS_AUTHENTICATE, false);
+    return decision;
+}

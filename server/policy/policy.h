@@ -1,0 +1,75 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The authorization decision. km_policy_decide is the only function that allows or denies a request.
+ * It is pure: it reads no clock and no store, and changes nothing. Any thread.
+ */
+#ifndef KM_POLICY_POLICY_H
+#define KM_POLICY_POLICY_H
+
+#include "../../common/identity.h"
+#include "../../common/mech.h"
+#include "../../common/wire.pb-c.h"
+#include "../govern/access.h"
+#include "../govern/level.h"
+#include "../store/store.h"
+
+enum km_action {
+#define KM_ACTION(id, ...) KM_ACTION_##id,
+#include "actions.def"
+#undef KM_ACTION
+};
+
+enum km_login { KM_LOGIN_NONE, KM_LOGIN_USER, KM_LOGIN_SO };
+
+/* The configured rules. Both are borrowed. */
+struct km_policy {
+    const struct km_access *access; /* [access] */
+    const struct km_labels *levels; /* [lineage]; NULL: the default level */
+};
+
+/* An existing object whose authenticity has been established. */
+struct km_policy_object {
+    const Kml__Head *head;
+    Kml__KeyStatus__State state; /* session objects: active only while their source keys are */
+    bool may_process;            /* may verify, decrypt and unwrap although not active */
+};
+
+/* The facts that a decision rests on. All pointers are borrowed; NULL where the action has none. */
+struct km_policy_request {
+    const struct km_identity *identity;
+    enum km_action action;
+    bool is_preliminary; /* only identity and action are known; a full decision must follow */
+
+    const struct km_token *token;
+    enum km_login login;
+
+    const struct km_mech *mech;
+    const Kmw__Mechanism *param; /* validated */
+
+    const struct km_policy_object *key;    /* the key that is used, or the object acted on */
+    const struct km_policy_object *other;  /* the second key of a derivation */
+    const struct km_policy_object *target; /* the key to be wrapped */
+
+    Kml__Head *const *drafts; /* the objects as they would be after the request */
+    size_t n_drafts;
+};
+
+struct km_decision {
+    CK_RV rv;           /* CKR_OK: allowed; otherwise the error for the application */
+    const char *rule;   /* denied: the rule's name for the audit log (static) */
+    const char *reason; /* denied: cause and remedy (static) */
+    bool needs_pin;     /* allowed only if the request proves the user PIN */
+};
+
+/* Decides `request` at the time `now_ms` (UTC, milliseconds). Cannot fail; lack of memory denies
+ * with CKR_HOST_MEMORY. PKCS#11 v3.2 section 4 and 5.18; NIST SP 800-57 part 1 section 7. */
+struct km_decision km_policy_decide(const struct km_policy *policy, const struct km_policy_request *request,
+                                    uint64_t now_ms);
+
+/* Returns the action's name in the audit log, such as "use.sign" (static). */
+const char *km_action_name(enum km_action action);
+
+/* Returns the CKF_ flag that a mechanism needs for the action, or 0 if it takes no mechanism. */
+CK_FLAGS km_action_function(enum km_action action);
+
+#endif

@@ -1,0 +1,308 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Key separation: the rules that keep a protected (sensitive or unextractable) key secret from an
+ * application that may use it. A key-encryption key (KEK) is a key that was generated in the cluster,
+ * has always been sensitive, and could never do anything but wrap and unwrap.
+ *
+ *  1. A sensitive key is wrapped only under a KEK of at least its strength, or under a public key that
+ *     the SO marked CKA_TRUSTED. The application neither knows a KEK nor can decrypt with it.
+ *  2. A KEK is never wrapped, so its value never reaches an object with other attributes.
+ *  3. A KEK uses only authenticated mechanisms with IVs that the caller does not choose. This excludes
+ *     padding oracles (Bardou et al., CRYPTO 2012), truncated or spliced blobs, and key stream reuse.
+ *     The same holds for a key that cannot decrypt and whose CKA_UNWRAP_TEMPLATE protects its results.
+ *  4. What a KEK unwraps is sensitive and is never a KEK. A wrapped key carries no attributes, so a
+ *     restricted key is wrapped only if the KEK's CKA_UNWRAP_TEMPLATE restores the restrictions.
+ *  5. Only one-way derivations take a protected key. The others allow an attacker to isolate a few
+ *     bytes of it and search them exhaustively.
+ *  6. Where derived keys must be protected, the caller cannot choose their length: keys of 1, 2, 3 ...
+ *     bytes would reveal the output one byte at a time.
+ *
+ * Level off applies none of these rules. No state; any thread.
+ */
+#include "rules.h"
+
+#include "../../common/attr.h"
+#include "lineage.h"
+
+#define TAG_BITS_MIN 96        /* SP 800-38D 5.2.1.2 and appendix C */
+#define DERIVED_LEN_DEFAULT 32 /* bytes; rule 6, where no template fixes the length */
+
+/* A rule about one key of a request. `imposed` is the template that the key imposes on new keys. */
+typedef struct km_decision template_rule(enum km_level level, const struct km_policy_request *request,
+                                         const Kml__Head *key, const Kmw__Template *imposed);
+
+static struct km_decision apply(template_rule *rule, enum km_level level, const struct km_policy_request *request,
+                                const struct km_policy_object *key, CK_ATTRIBUTE_TYPE template_type)
+{
+    if (!key)
+        return KM_ALLOW;
+
+    Kmw__Template *imposed = km_lineage_template(key->head, template_type);
+    if (!imposed)
+        return KM_DENY(CKR_HOST_MEMORY, "lineage", "out of memory");
+
+    struct km_decision decision = rule(level, request, key->head, imposed);
+    kmw__template__free_unpacked(imposed, NULL);
+    return decision;
+}
+
+static bool imposes_protection(const Kmw__Template *imposed)
+{
+    return km_attr_bool(imposed->attrs, imposed->n_attrs, CKA_SENSITIVE, false) ||
+           !km_attr_bool(imposed->attrs, imposed->n_attrs, CKA_EXTRACTABLE, true);
+}
+
+/* --- wrapping and unwrapping --- */
+
+static bool is_authenticated(const struct km_policy_request *request)
+{
+    switch (request->mech->scheme) {
+    case KM_MS_KW:
+    case KM_MS_KWP:
+        return request->param->iv.len == 0;
+    case KM_MS_OAEP:
+    case KM_MS_RSA_AES_WRAP:
+        return true;
+    case KM_MS_GCM:
+    case KM_MS_CCM:
+        return request->param->makes_iv || request->action == KM_ACTION_UNWRAP;
+    default:
+        return false;
+    }
+}
+
+/* Rule 3. */
+static struct km_decision check_wrapping_mechanism(const struct km_policy_request *request,
+                                                   const Kmw__Template *imposed, CK_RV rv)
+{
+    const Kml__Head *key = request->key->head;
+    bool has_tag = request->mech->scheme == KM_MS_GCM || request->mech->scheme == KM_MS_CCM;
+    bool protects_results = imposes_protection(imposed) && !km_head_bool(key, CKA_DECRYPT, false);
+
+    if (has_tag && request->param->tag_bits < TAG_BITS_MIN)
+        return KM_DENY(CKR_MECHANISM_PARAM_INVALID, "lineage.mechanism",
+                       "key wrapping requires a tag of at least 96 bits");
+    if ((km_lineage_is_kek(key) || protects_results) && !is_authenticated(request))
+        return KM_DENY(rv, "lineage.mechanism",
+                       "a key that protects sensitive keys requires an authenticated mechanism without a chosen IV; "
+                       "use CKM_AES_KEY_WRAP_KWP or CKM_RSA_PKCS_OAEP");
+    return KM_ALLOW;
+}
+
+/* True if `key` has no value for the attribute, or `imposed` has the same one. */
+static bool restores(const Kmw__Template *imposed, const Kml__Head *key, CK_ATTRIBUTE_TYPE type)
+{
+    const ProtobufCBinaryData *value = km_head_value(key, type);
+    const Kmw__Attr *restored = km_attr_find(imposed->attrs, imposed->n_attrs, type);
+
+    return !value || value->len == 0 || (restored && km_bytes_are_equal(value, &restored->value));
+}
+
+/* Rule 4. */
+static struct km_decision check_restrictions_survive(const Kml__Head *key, const Kmw__Template *imposed)
+{
+#define LOSES(what)                                                                                                    \
+    KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.restrictions",                                                             \
+            "unwrapping would drop the key's " what                                                                    \
+            "; use a wrapping key whose CKA_UNWRAP_TEMPLATE sets the same, or a trusted public key")
+
+    if (!restores(imposed, key, CKA_ALLOWED_MECHANISMS))
+        return LOSES("CKA_ALLOWED_MECHANISMS");
+    if (km_head_bool(key, CKA_ALWAYS_AUTHENTICATE, false) && !restores(imposed, key, CKA_ALWAYS_AUTHENTICATE))
+        return LOSES("CKA_ALWAYS_AUTHENTICATE");
+    if (km_head_bool(key, CKA_WRAP_WITH_TRUSTED, false) && !restores(imposed, key, CKA_WRAP_WITH_TRUSTED))
+        return LOSES("CKA_WRAP_WITH_TRUSTED");
+
+    bool restores_dates = restores(imposed, key, CKA_START_DATE) && restores(imposed, key, CKA_END_DATE) &&
+                          restores(imposed, key, CKA_MODIFIABLE);
+    if (km_lineage_has_fixed_dates(key) && !restores_dates)
+        return LOSES("validity dates and CKA_MODIFIABLE");
+#undef LOSES
+
+    /* Templates do not nest, so no wrapping key can restore these. */
+    if (!restores(imposed, key, CKA_DERIVE_TEMPLATE) || !restores(imposed, key, CKA_UNWRAP_TEMPLATE) ||
+        !restores(imposed, key, CKA_WRAP_TEMPLATE))
+        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.restrictions",
+                       "unwrapping would drop the key's derive, wrap or unwrap template; use a trusted public key");
+
+    return KM_ALLOW;
+}
+
+static struct km_decision check_wrap(enum km_level level, const struct km_policy_request *request,
+                                     const Kml__Head *wrapping_key, const Kmw__Template *imposed)
+{
+    const Kml__Head *key = request->target->head;
+    unsigned strength = km_lineage_strength(key);
+
+    KM_REQUIRE(check_wrapping_mechanism(request, imposed, CKR_KEY_NOT_WRAPPABLE));
+    if (!km_lineage_is_protected(key))
+        return KM_ALLOW;
+
+    if (km_lineage_is_kek(key))
+        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.wrap",
+                       "a key that wraps sensitive keys cannot be wrapped itself");
+    if (wrapping_key->class_ == CKO_PUBLIC_KEY && km_head_bool(wrapping_key, CKA_TRUSTED, false))
+        return KM_ALLOW;
+
+    if (!km_lineage_is_kek(wrapping_key))
+        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.wrap",
+                       "a sensitive key requires a wrapping key that was generated on the token, sensitive, and for "
+                       "wrapping only");
+    if (strength == 0 || km_lineage_strength(wrapping_key) < strength)
+        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.strength", "the wrapping key is weaker than the key");
+
+    /* OAEP alone would unwrap the temporary AES key, which then decrypts the rest. */
+    if (request->mech->scheme == KM_MS_RSA_AES_WRAP && wrapping_key->lineage->may_unwrap_oaep)
+        return KM_DENY(
+            CKR_KEY_NOT_WRAPPABLE, "lineage.mechanism",
+            "CKM_RSA_AES_KEY_WRAP requires a private key whose CKA_ALLOWED_MECHANISMS excludes CKM_RSA_PKCS_OAEP");
+
+    uint32_t gained = wrapping_key->lineage->unwrap_roles & km_lineage_denied_roles(key);
+    if (level == KM_LEVEL_STRICT && gained != 0)
+        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.roles",
+                       "the wrapping key's CKA_UNWRAP_TEMPLATE must forbid every use that the key does not have");
+
+    return check_restrictions_survive(key, imposed);
+}
+
+static struct km_decision check_unwrap(enum km_level level, const struct km_policy_request *request,
+                                       const Kml__Head *key, const Kmw__Template *imposed)
+{
+    const Kml__Head *result = request->drafts[0];
+
+    KM_REQUIRE(check_wrapping_mechanism(request, imposed, CKR_KEY_FUNCTION_NOT_PERMITTED));
+
+    /* Success or failure tells whether the padding was valid (Bleichenbacher, CRYPTO 1998). */
+    if (request->mech->scheme == KM_MS_PKCS1 && !km_head_bool(key, CKA_DECRYPT, false))
+        return KM_DENY(
+            CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
+            "unwrapping with CKM_RSA_PKCS amounts to decryption and requires CKA_DECRYPT; use CKM_RSA_PKCS_OAEP");
+
+    if (!km_lineage_is_kek(key))
+        return KM_ALLOW;
+    if (!km_head_bool(result, CKA_SENSITIVE, false))
+        return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.unwrap",
+                       "this key unwraps only into sensitive keys; set CKA_SENSITIVE");
+
+    uint32_t controlled = level == KM_LEVEL_STRICT ? KM_ROLES_ALL : KM_ROLES_WRAPPING;
+    if (km_lineage_roles(result) & controlled & ~key->lineage->unwrap_roles)
+        return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.roles",
+                       "the unwrapping key's CKA_UNWRAP_TEMPLATE does not grant the new key this use");
+
+    return KM_ALLOW;
+}
+
+/* --- derivation --- */
+
+/* Bytes per input block of the hash function in a CKM_SHA..._KEY_DERIVATION mechanism. */
+static size_t hash_block_len(const struct km_mech *mech)
+{
+    switch (mech->type) {
+    case CKM_SHA1_KEY_DERIVATION:
+    case CKM_SHA224_KEY_DERIVATION:
+    case CKM_SHA256_KEY_DERIVATION:
+        return 64;
+    case CKM_SHA3_512_KEY_DERIVATION:
+        return 72;
+    case CKM_SHA3_384_KEY_DERIVATION:
+        return 104;
+    default:
+        return 128; /* at least */
+    }
+}
+
+/* Rule 6: the only length to which the output may be truncated. */
+static CK_ULONG derived_len(enum km_level level, const Kml__Head *base, const Kmw__Template *imposed)
+{
+    /* A derived or unwrapped base can be made again with any other template. */
+    bool is_repeatable = base->lineage && (base->lineage->origin == KML__LINEAGE__ORIGIN__DERIVED ||
+                                           base->lineage->origin == KML__LINEAGE__ORIGIN__UNWRAPPED);
+
+    if (level == KM_LEVEL_STRICT && is_repeatable)
+        return DERIVED_LEN_DEFAULT;
+    return km_attr_ulong(imposed->attrs, imposed->n_attrs, CKA_VALUE_LEN, DERIVED_LEN_DEFAULT);
+}
+
+static struct km_decision check_derive(enum km_level level, const struct km_policy_request *request,
+                                       const Kml__Head *base, const Kmw__Template *imposed)
+{
+    const struct km_mech *mech = request->mech;
+
+    if (!km_lineage_is_protected(base))
+        return KM_ALLOW;
+    if (km_lineage_keeps_bytes(mech))
+        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
+                       "CONCATENATE, XOR and EXTRACT can reveal a sensitive or unextractable key; use CKM_HKDF_DERIVE");
+
+    /* HMAC replaces a key longer than a block by its hash (RFC 2104), so the hash is as good as the key. */
+    if (mech->scheme == KM_MS_HASH && km_head_ulong(base, CKA_VALUE_LEN, 0) > hash_block_len(mech))
+        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
+                       "the hash of a sensitive key this long is an equivalent HMAC key; use CKM_HKDF_DERIVE");
+
+    if (level != KM_LEVEL_STRICT && !imposes_protection(imposed))
+        return KM_ALLOW;
+
+    for (size_t i = 0; i < request->n_drafts; i++) {
+        CK_ULONG len = km_head_ulong(request->drafts[i], CKA_VALUE_LEN, 0);
+
+        if (!km_lineage_is_protected(request->drafts[i]))
+            return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
+                           "only sensitive keys can be derived from this key");
+        if (len != 0 && len != derived_len(level, base, imposed))
+            return KM_DENY(
+                CKR_KEY_SIZE_RANGE, "lineage.length",
+                "a sensitive derived key must have 32 bytes, unless its base key was generated or imported with "
+                "another CKA_VALUE_LEN in CKA_DERIVE_TEMPLATE");
+    }
+    return KM_ALLOW;
+}
+
+/* --- other rules --- */
+
+static struct km_decision check_signature(const struct km_policy_request *request)
+{
+    if (request->mech->scheme != KM_MS_RAW || km_head_bool(request->key->head, CKA_DECRYPT, false))
+        return KM_ALLOW;
+    return KM_DENY(
+        CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
+        "a raw RSA signature amounts to decryption and requires CKA_DECRYPT; use CKM_RSA_PKCS or CKM_RSA_PKCS_PSS");
+}
+
+static struct km_decision check_single_purpose(const struct km_policy_request *request)
+{
+    /* These can only remove uses, and must work on keys from before the level was raised. */
+    if (request->action == KM_ACTION_OBJECT_SET || request->action == KM_ACTION_OBJECT_COPY)
+        return KM_ALLOW;
+
+    for (size_t i = 0; i < request->n_drafts; i++)
+        if (km_head_has_secret(request->drafts[i]) && !km_lineage_has_one_purpose(request->drafts[i]))
+            return KM_DENY(
+                CKR_TEMPLATE_INCONSISTENT, "lineage.roles",
+                "keys of this token have one purpose: encryption, signing, wrapping, derivation or encapsulation");
+    return KM_ALLOW;
+}
+
+struct km_decision km_separation_decide(enum km_level level, const struct km_policy_request *request)
+{
+    if (level == KM_LEVEL_OFF)
+        return KM_ALLOW;
+    if (level == KM_LEVEL_STRICT)
+        KM_REQUIRE(check_single_purpose(request));
+
+    switch (request->action) {
+    case KM_ACTION_SIGN:
+    case KM_ACTION_SIGN_RECOVER:
+        return check_signature(request);
+    case KM_ACTION_WRAP:
+        return apply(check_wrap, level, request, request->key, CKA_UNWRAP_TEMPLATE);
+    case KM_ACTION_UNWRAP:
+        return apply(check_unwrap, level, request, request->key, CKA_UNWRAP_TEMPLATE);
+    case KM_ACTION_DECAPSULATE:
+        return apply(check_derive, level, request, request->key, CKA_DECAPSULATE_TEMPLATE);
+    case KM_ACTION_DERIVE:
+        KM_REQUIRE(apply(check_derive, level, request, request->key, CKA_DERIVE_TEMPLATE));
+        return apply(check_derive, level, request, request->other, CKA_DERIVE_TEMPLATE);
+    default:
+        return KM_ALLOW;
+    }
+}

@@ -1,0 +1,187 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Builds audit events from calls. A change has a durable "proposed" record before it can commit, so
+ * neither a short deadline nor a crash leaves it unrecorded. Runs on the call's thread.
+ */
+#include "call_audit.h"
+
+#include "../../common/clock.h"
+
+#include <assert.h>
+#include <string.h>
+
+/* A state change names up to one command's worth of keys, and proposes as many of their copies. */
+#define OBJECTS_MAX (2 * KM_OBJECTS_PER_COMMAND)
+
+struct record {
+    struct km_audit_event event;
+    struct km_audit_object objects[OBJECTS_MAX];
+};
+
+static void add_arg(struct km_call *call, struct km_audit_arg arg)
+{
+    assert(call->n_args < KM_CALL_ARGS_MAX);
+    call->args[call->n_args++] = arg;
+}
+
+void km_call_audit_number(struct km_call *call, const char *name, uint64_t value)
+{
+    add_arg(call, (struct km_audit_arg){.name = name, .number = value});
+}
+
+void km_call_audit_text(struct km_call *call, const char *name, const char *value)
+{
+    add_arg(call, (struct km_audit_arg){.name = name, .text = value});
+}
+
+static void add_object(struct record *record, const char *role, const ProtobufCBinaryData *id,
+                       const Kmw__Template *attributes)
+{
+    if (id->len != KM_ID_LEN)
+        return;
+
+    assert(record->event.n_objects < OBJECTS_MAX);
+    struct km_audit_object *object = &record->objects[record->event.n_objects++];
+    *object = (struct km_audit_object){.role = role, .attributes = attributes};
+    memcpy(object->id, id->data, KM_ID_LEN);
+}
+
+static void add_named_keys(struct record *record, const struct km_call *call)
+{
+    static const char *const roles[] = {[KM_KEY_MAIN] = "key", [KM_KEY_OTHER] = "other", [KM_KEY_TARGET] = "target"};
+    const Kmw__Template *changes = call->action == KM_ACTION_OBJECT_SET ? call->templates[0] : NULL;
+
+    for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
+        if (call->keys[role])
+            add_object(record, roles[role], &call->keys[role]->facts.head->id, changes);
+        else if (call->named[role].key)
+            add_object(record, roles[role], &call->named[role].key->id, NULL);
+    }
+
+    for (size_t i = 0; i < call->n_listed; i++)
+        add_object(record, "key", &call->listed_ids[i], NULL);
+}
+
+/* The reply has the final word on ids: a retry gets the objects of the first attempt. */
+static void add_new_objects(struct record *record, const struct km_call *call)
+{
+    bool creates = call->n_drafts > 0 || call->is_replay;
+
+    if (!creates || call->action == KM_ACTION_OBJECT_SET)
+        return;
+
+    if (call->out.result_case == KMW__REPLY__RESULT_OBJECTS) {
+        for (size_t i = 0; i < call->out.objects->n_objects && i < KM_DRAFTS_MAX; i++)
+            add_object(record, "new", &call->out.objects->objects[i]->id, call->templates[i]);
+    } else if (call->is_proposed) {
+        for (size_t i = 0; i < call->n_drafts; i++)
+            add_object(record, "new", &call->drafts[i]->id, call->templates[i]);
+    }
+}
+
+static void describe(const struct km_call *call, struct record *ret)
+{
+    struct km_audit_event *event = &ret->event;
+
+    *event = (struct km_audit_event){
+        .utc_ms = km_utc_ms(),
+        .who = call->identity->uri,
+        .operation = "malformed",
+        .objects = ret->objects,
+        .args = call->args,
+        .n_args = call->n_args,
+    };
+    if (!call->row)
+        return;
+
+    event->operation = call->is_authenticated ? km_action_name(call->action) : call->row->name;
+    event->program = call->in->program;
+    event->uid = call->in->uid;
+
+    if (call->has_token)
+        event->token = call->token.id;
+    else if ((call->row->flags & KM_ROW_TOKEN) && call->in->token.len == KM_ID_LEN)
+        event->token = call->in->token.data;
+    if (call->has_ticket)
+        event->user = km_call_is_so(call) ? "so" : "user";
+    if (call->mech)
+        event->mechanism = call->mech->name;
+    if (call->row->kind == KM_KIND_CHANGE && call->in->change) {
+        event->session = call->in->change->session;
+        event->number = call->in->change->number;
+    }
+
+    add_named_keys(ret, call);
+    add_new_objects(ret, call);
+}
+
+static enum km_err write_proposal(struct km_service *service, struct km_audit_event *event)
+{
+    event->outcome = "proposed";
+    event->is_mandatory = true;
+    event->wait = KM_AUDIT_WAIT_ALWAYS;
+    return km_audit_write(service->audit, event);
+}
+
+enum km_err km_service_audit_proposal(struct km_service *service, struct km_audit_event event)
+{
+    event.utc_ms = km_utc_ms();
+    event.who = "system";
+    return write_proposal(service, &event);
+}
+
+/* Adds what the command does beyond what the request names. */
+static void describe_command(struct record *record, const struct km_call *call, const Kml__Command *command)
+{
+    if (command->body_case == KML__COMMAND__BODY_TOKEN_INIT)
+        record->event.token = command->token_init->id.data;
+
+    if (command->body_case == KML__COMMAND__BODY_PIN_ATTEMPT)
+        record->event.operation = command->pin_attempt->is_good ? "pin.reset-failures" : "pin.count-failure";
+
+    if (command->body_case == KML__COMMAND__BODY_KEY_STATE && command->key_state->ids != call->listed_ids)
+        for (size_t i = 0; i < command->key_state->n_ids; i++)
+            add_object(record, "copy", &command->key_state->ids[i], NULL);
+}
+
+enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command)
+{
+    struct record record;
+
+    call->is_proposed = true;
+    describe(call, &record);
+    if (command)
+        describe_command(&record, call, command);
+
+    enum km_err err = write_proposal(call->service, &record.event);
+    if (err)
+        return km_call_err(call, err == KM_ERR_BUSY ? KM_ERR_BUSY : KM_ERR_CLOSED, "writing the audit log");
+    return KM_FLOW_GO;
+}
+
+enum km_err km_call_audit_outcome(struct km_call *call, bool is_withheld)
+{
+    static const char *const outcomes[] = {
+        [KMW__REPLY__VERDICT__ANSWER] = "answer",
+        [KMW__REPLY__VERDICT__ELSEWHERE] = "elsewhere",
+        [KMW__REPLY__VERDICT__UNDECIDED] = "undecided",
+        [KMW__REPLY__VERDICT__BUSY] = "busy",
+    };
+    struct record record;
+    struct km_audit_event *event = &record.event;
+
+    if (!call->is_audited && !call->rule && call->is_authenticated)
+        return KM_OK;
+
+    describe(call, &record);
+    event->outcome = outcomes[call->out.verdict];
+    event->rv = call->out.rv;
+    event->rule = call->rule;
+    event->reason = call->reason;
+    event->is_mandatory = call->is_proposed || is_withheld;
+    event->wait = call->patience == KM_PATIENCE_WAIT ? KM_AUDIT_WAIT_BY_CLASS : KM_AUDIT_WAIT_NEVER;
+
+    if (call->reason[0] == '\0' && km_call_is_in_grace(call) && !km_replica_is_fresh(call->service->replica))
+        event->reason = "without a majority, in the token's grace";
+    return km_audit_write(call->service->audit, event);
+}

@@ -1,0 +1,30 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The audit records of a call. Keys, mechanism and new objects are taken from the call itself;
+ * an operation only adds its other arguments.
+ */
+#ifndef KM_SERVICE_CALL_AUDIT_H
+#define KM_SERVICE_CALL_AUDIT_H
+
+#include "call.h"
+
+/* Adds a numeric argument to the call's records; at most KM_CALL_ARGS_MAX in all. `name` is static. */
+void km_call_audit_number(struct km_call *call, const char *name, uint64_t value);
+
+/* Adds a text argument, which is borrowed until the call ends and must not be a secret. */
+void km_call_audit_text(struct km_call *call, const char *name, const char *value);
+
+/* Records that the call is about to change something, and blocks until the record is on disk.
+ * `command` is the log command, or NULL for a change without one. Errors: ELSEWHERE or BUSY if the
+ * record cannot be written; the change must not be made then. */
+enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command);
+
+/* Records call->out, if the operation is audited or was denied. `is_withheld`: it replaces a result that
+ * failed the recheck. Errors: as km_audit_write. */
+enum km_err km_call_audit_outcome(struct km_call *call, bool is_withheld) KM_CHECKED;
+
+/* Records a change that the server is about to propose by itself, and blocks until the record is on
+ * disk. `event` needs only the operation and its details. Errors: as km_audit_write. */
+enum km_err km_service_audit_proposal(struct km_service *service, struct km_audit_event event) KM_CHECKED;
+
+#endif

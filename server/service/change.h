@@ -1,0 +1,30 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Writes to the replicated log. Commands are borrowed. All functions but km_command_dup block.
+ */
+#ifndef KM_SERVICE_CHANGE_H
+#define KM_SERVICE_CHANGE_H
+
+#include "call.h"
+
+/* Answers a change that was already applied with its first result; otherwise KM_FLOW_GO. Errors:
+ * CKR_FUNCTION_REJECTED for an unknown client session or a reused number. Raft dissertation 6.3. */
+enum km_flow km_change_replay(struct km_call *call);
+
+/* Rechecks the call, proposes `command` exactly once under the request's change number, and answers
+ * through the operation's `reply` function. Errors: the store's refusals; UNDECIDED on a timeout. */
+enum km_flow km_change_commit(struct km_call *call, Kml__Command *command);
+
+/* Audits and proposes a command that is safe to repeat. On KM_FLOW_GO, `*ret` is the store's result,
+ * possibly a refusal, which the call owns. Errors: UNDECIDED on a timeout, ELSEWHERE, BUSY. */
+enum km_flow km_change_propose(struct km_call *call, Kml__Command *command, const Kml__Result **ret);
+
+/* Proposes the server's own bookkeeping, without an audit record, and waits up to `timeout_ms`. The caller
+ * frees `*ret` with kml__result__free_unpacked. Errors: as km_replica_change. */
+enum km_err km_change_plain(struct km_service *service, Kml__Command *command, unsigned timeout_ms,
+                            Kml__Result **ret) KM_CHECKED;
+
+/* Returns a deep copy for km_replica_propose to take. NULL: out of memory. */
+Kml__Command *km_command_dup(const Kml__Command *command);
+
+#endif

@@ -1,0 +1,287 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Builds the metadata of new and changed objects from templates, and publishes the finished objects.
+ * Runs on the call's thread.
+ */
+#include "draft.h"
+
+#include "../../common/clock.h"
+#include "../govern/home.h"
+#include "../hsm/router.h"
+#include "../policy/lineage.h"
+#include "change.h"
+#include "reply.h"
+
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define SESSION_OBJECT_AGE_MS (7ull * 24 * 3600 * 1000)
+#define ANCESTORS_MAX 16
+
+static const Kmw__Template *or_empty(const Kmw__Template *template)
+{
+    static const Kmw__Template empty = KMW__TEMPLATE__INIT;
+
+    return template ? template : &empty;
+}
+
+static enum km_flow check_memory(struct km_call *call, enum km_err err)
+{
+    return err ? km_call_err(call, err, "making the object") : KM_FLOW_GO;
+}
+
+/* --- ancestors --- */
+
+static enum km_err add_ancestor(Kml__Head *head, const ProtobufCBinaryData *id, uint64_t revised)
+{
+    size_t n = head->n_ancestors;
+    for (size_t i = 0; i < n; i++)
+        if (head->ancestors[i].len == id->len && !memcmp(head->ancestors[i].data, id->data, id->len))
+            return KM_OK;
+    if (n >= ANCESTORS_MAX)
+        return KM_ERR_ARG;
+    ProtobufCBinaryData *more = realloc(head->ancestors, (n + 1) * sizeof(*more));
+    if (!more)
+        return KM_ERR_NOMEM;
+    head->ancestors = more;
+    uint64_t *numbers = realloc(head->ancestors_revised, (n + 1) * sizeof(*numbers));
+    if (!numbers)
+        return KM_ERR_NOMEM;
+    head->ancestors_revised = numbers;
+    more[n] = (ProtobufCBinaryData){0, NULL};
+    numbers[n] = revised;
+    enum km_err err = km_head_bytes(&more[n], id->data, id->len);
+    if (!err)
+        head->n_ancestors = head->n_ancestors_revised = n + 1;
+    return err;
+}
+
+/* A session object is valid only while the token keys that it was made from are. */
+static enum km_flow add_ancestors(struct km_call *call, Kml__Head *head, const struct km_resolved_object *source)
+{
+    enum km_err err = KM_OK;
+
+    if (!source || !head->is_session)
+        return KM_FLOW_GO;
+
+    const Kml__Head *parent = source->facts.head;
+    if (source->stored)
+        err = add_ancestor(head, &parent->id, parent->revised);
+    for (size_t i = 0; i < parent->n_ancestors && !err; i++)
+        err = add_ancestor(head, &parent->ancestors[i], parent->ancestors_revised[i]);
+
+    if (err == KM_ERR_ARG)
+        return km_call_rv(call, CKR_FUNCTION_FAILED, "a session key can descend from at most 16 token keys");
+    return check_memory(call, err);
+}
+
+/* --- drafting --- */
+
+const char *km_home_of(const struct km_service *service, const char *label)
+{
+    return km_homes_of(service->conf.homes, label, km_router_hsm(service->backend) != NULL);
+}
+
+/* Takes `head`. */
+static enum km_flow append(struct km_call *call, Kml__Head *head, const Kmw__Template *template)
+{
+    if (!km_call_own_head(call, head))
+        return check_memory(call, KM_ERR_NOMEM);
+
+    assert(call->n_drafts < KM_DRAFTS_MAX);
+    call->templates[call->n_drafts] = template;
+    call->drafts[call->n_drafts++] = head;
+
+    /* Ask the back end for the fingerprint by which copies of a secret key are recognized. */
+    if (head->class_ == CKO_SECRET_KEY && head->material.len == 0 && km_store_feature_level(call->service->store) >= 3)
+        return check_memory(call, km_head_bytes(&head->material, "", KM_MATERIAL_WANTED));
+    return KM_FLOW_GO;
+}
+
+/* Binds a new object to the call's token, identity, login and keys. */
+static enum km_flow bind_to_call(struct km_call *call, Kml__Head *head)
+{
+    KM_STEP(check_memory(call, km_head_bytes(&head->token, call->token.id, KM_ID_LEN)));
+    KM_STEP(check_memory(call, km_head_string(&head->owner, call->identity->uri)));
+    head->token_instance = call->token.instance;
+    head->created_ms = km_store_time_ms(call->service->store);
+
+    if (head->is_session) {
+        head->login_epoch = head->is_private ? call->ticket.epoch : 0;
+        head->expires_ms = km_utc_ms() + SESSION_OBJECT_AGE_MS;
+    }
+
+    KM_STEP(add_ancestors(call, head, call->keys[KM_KEY_MAIN]));
+    return add_ancestors(call, head, call->keys[KM_KEY_OTHER]);
+}
+
+enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template, enum km_template_phase phase,
+                          CK_OBJECT_CLASS class)
+{
+    Kml__Head *head = NULL;
+    const char *reason = NULL;
+
+    assert(call->n_secrets == 0);
+    CK_RV rv = km_template_new(or_empty(template), phase, call->mech, class, km_call_is_so(call), &head, &call->secrets,
+                               &call->n_secrets, &reason);
+    if (rv != CKR_OK)
+        return km_call_rv(call, rv, reason);
+    KM_STEP(append(call, head, template));
+
+    const ProtobufCBinaryData *value = km_head_value(head, CKA_VALUE);
+    if (phase != KM_TP_CREATE && (call->n_secrets > 0 || (value && value->len > 0)))
+        return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
+                          "CKA_VALUE is the result of this operation and cannot be given");
+
+    /* An HSM adds nothing to a key that applications may read. */
+    const char *backend = km_lineage_is_protected(head) ? km_home_of(call->service, call->token.label) : "builtin";
+    KM_STEP(check_memory(call, km_head_string(&head->backend, backend)));
+    return bind_to_call(call, head);
+}
+
+/* Adds the attributes that `key` imposes to `merged`, which has room for KM_ATTRS_MAX. */
+static enum km_flow impose(struct km_call *call, const struct km_resolved_object *key, CK_ATTRIBUTE_TYPE type,
+                           Kmw__Template *merged)
+{
+    const ProtobufCBinaryData *packed = key ? km_head_value(key->facts.head, type) : NULL;
+    if (!packed || packed->len == 0)
+        return KM_FLOW_GO;
+
+    Kmw__Template *imposed = kmw__template__unpack(&call->arena.allocator, packed->len, packed->data);
+    if (!imposed)
+        return check_memory(call, KM_ERR_NOMEM);
+
+    for (size_t i = 0; i < imposed->n_attrs; i++) {
+        const Kmw__Attr *given = km_attr_find(merged->attrs, merged->n_attrs, imposed->attrs[i]->type);
+
+        if (!given && merged->n_attrs < KM_ATTRS_MAX)
+            merged->attrs[merged->n_attrs++] = imposed->attrs[i];
+        else if (!given || !km_bytes_are_equal(&given->value, &imposed->attrs[i]->value))
+            return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT, "the template contradicts the one that the key imposes");
+    }
+    return KM_FLOW_GO;
+}
+
+/* Derived data (CKM_HKDF_DATA) has no CKA_VALUE_LEN, but its template gives the length that way. */
+static enum km_flow read_data_len(struct km_call *call, const ProtobufCBinaryData *value)
+{
+    if (value->len != 8 || km_attr_get_u64(value->data) > KM_ATTR_VALUE_MAX)
+        return km_call_rv(call, CKR_ATTRIBUTE_VALUE_INVALID, "CKA_VALUE_LEN has a malformed value");
+
+    call->data_len = km_attr_get_u64(value->data);
+    return KM_FLOW_GO;
+}
+
+static enum km_flow inherit(struct km_call *call, const Kmw__Template *template, Kml__Head *head)
+{
+    enum km_level level = km_levels_of(call->service->conf.levels, call->token.label);
+    const Kml__Head *source = call->keys[KM_KEY_MAIN]->facts.head;
+    const struct km_resolved_object *other = call->keys[KM_KEY_OTHER];
+
+    if (call->action != KM_ACTION_UNWRAP)
+        return check_memory(call,
+                            km_lineage_inherit(level, source, other ? other->facts.head : NULL, call->mech, head));
+
+    /* The policy requires what a KEK unwraps to be sensitive, so that is the default. */
+    if (level != KM_LEVEL_OFF && km_lineage_is_kek(source) &&
+        !km_attr_find(template->attrs, template->n_attrs, CKA_SENSITIVE))
+        return check_memory(call, km_head_put_bool(head, CKA_SENSITIVE, true));
+    return KM_FLOW_GO;
+}
+
+enum km_flow km_draft_from_keys(struct km_call *call, const Kmw__Template *template, CK_ATTRIBUTE_TYPE imposed,
+                                enum km_template_phase phase, CK_OBJECT_CLASS class)
+{
+    template = or_empty(template);
+    if (template->n_attrs > KM_ATTRS_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a template has at most 128 attributes");
+
+    Kmw__Template *merged = km_call_alloc(call, 1, sizeof(*merged));
+    Kmw__Attr **attrs = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*attrs));
+    if (!merged || !attrs)
+        return check_memory(call, KM_ERR_NOMEM);
+    kmw__template__init(merged);
+    merged->attrs = attrs;
+
+    for (size_t i = 0; i < template->n_attrs; i++) {
+        if (class == CKO_DATA && template->attrs[i]->type == CKA_VALUE_LEN)
+            KM_STEP(read_data_len(call, &template->attrs[i]->value));
+        else
+            attrs[merged->n_attrs++] = template->attrs[i];
+    }
+
+    /* The second key counts as well: HKDF-Extract with it as the salt computes what HKDF-Expand would. */
+    KM_STEP(impose(call, call->keys[KM_KEY_MAIN], imposed, merged));
+    KM_STEP(impose(call, call->keys[KM_KEY_OTHER], imposed, merged));
+
+    KM_STEP(km_draft_new(call, merged, phase, class));
+    return inherit(call, template, call->drafts[call->n_drafts - 1]);
+}
+
+typedef CK_RV change_fn(const Kml__Head *old, const Kmw__Template *template, bool is_so, Kml__Head **ret_head,
+                        const char **ret_reason);
+
+static enum km_flow draft_changed(struct km_call *call, change_fn *change, const Kmw__Template *template)
+{
+    Kml__Head *head = NULL;
+    const char *reason = NULL;
+
+    CK_RV rv = change(call->keys[KM_KEY_MAIN]->facts.head, or_empty(template), km_call_is_so(call), &head, &reason);
+    if (rv != CKR_OK)
+        return km_call_rv(call, rv, reason);
+    KM_STEP(append(call, head, template));
+
+    if (km_template_take_secrets(head, &call->secrets, &call->n_secrets) != CKR_OK)
+        return check_memory(call, KM_ERR_NOMEM);
+    return KM_FLOW_GO;
+}
+
+enum km_flow km_draft_copy(struct km_call *call, const Kmw__Template *template)
+{
+    KM_STEP(draft_changed(call, km_template_copy, template));
+    return bind_to_call(call, call->drafts[0]);
+}
+
+enum km_flow km_draft_update(struct km_call *call, const Kmw__Template *template)
+{
+    return draft_changed(call, km_template_set, template);
+}
+
+/* --- publishing --- */
+
+static enum km_flow commit(struct km_call *call, Kml__Object *records)
+{
+    Kml__Object *stored[KM_DRAFTS_MAX];
+    Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    /* The session half of a key pair travels in the result, so that a retry gets the same pair. */
+    body.objects = stored;
+    for (size_t i = 0; i < call->n_drafts; i++) {
+        if (call->drafts[i]->is_session)
+            KM_STEP(km_call_encode(call, &records[i].base, &body.companion));
+        else
+            stored[body.n_objects++] = &records[i];
+    }
+
+    const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
+    if (call->action == KM_ACTION_OBJECT_COPY && source->stored && km_store_feature_level(call->service->store) >= 2)
+        body.source = source->facts.head->id;
+
+    command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
+    command.object_create = &body;
+    return km_change_commit(call, &command);
+}
+
+enum km_flow km_drafts_publish(struct km_call *call, Kml__Object *records)
+{
+    for (size_t i = 0; i < call->n_drafts; i++)
+        if (!call->drafts[i]->is_session)
+            return commit(call, records);
+
+    KM_STEP(km_reply_objects(call, call->n_drafts));
+    for (size_t i = 0; i < call->n_drafts; i++)
+        KM_STEP(km_reply_session_object(call, call->drafts[i], &records[i]));
+    return km_call_rv(call, CKR_OK, NULL);
+}

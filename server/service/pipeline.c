@@ -1,0 +1,397 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The request pipeline. Any certificate holder can send any bytes, so every request takes this route:
+ *
+ *   decode        bounded and strict
+ *   authenticate  the certificate, and whether its role may ask for the operation at all
+ *   validate      the operation's fields and the mechanism's parameters
+ *   synchronize   this server has a lease and is as up to date as the request requires
+ *   resolve       token, login and keys are looked up and verified; new objects are drafted
+ *   authorize     km_policy_decide, on everything that was resolved
+ *   execute       the operation's handler
+ *   recheck       nothing was revoked in the meantime
+ *   audit         the outcome that the client will get
+ *
+ * No stage before authorize uses a key or changes anything. A stage that must block on a thread that
+ * may not returns KM_FLOW_WAIT, and the request starts again on another thread.
+ */
+#include "pipeline.h"
+
+#include "../../common/client.h"
+#include "../../common/clock.h"
+#include "../../common/mech_param.h"
+#include "../../common/message.h"
+#include "../hsm/head.h"
+#include "operations.h"
+
+#include <string.h>
+#include <time.h>
+
+#define SET_ATTEMPTS_MAX 5 /* of C_SetAttributeValue, while others change the same object */
+
+#define TOKEN KM_ROW_TOKEN
+#define SESSION (KM_ROW_TOKEN | KM_ROW_TICKET)
+#define AUDITED KM_ROW_AUDITED
+#define REVOKES KM_ROW_REVOKES
+static const struct km_op_row rows[] = {
+#define KM_OP(op, name, action, kind, flags, functions)                                                                \
+    {KMW__REQUEST__OP_##op, name, KM_ACTION_##action, KM_KIND_##kind, flags, &functions},
+#include "dispatch.def"
+#undef KM_OP
+};
+
+/* --- decode --- */
+
+static enum km_flow decode(struct km_call *call, const uint8_t *data, size_t len)
+{
+    const char *fault = km_message_check(&kmw__request__descriptor, data, len);
+    if (fault)
+        return km_call_rv(call, fault == km_message_unknown_field ? CKR_FUNCTION_NOT_SUPPORTED : CKR_DEVICE_ERROR,
+                          fault);
+
+    call->in = kmw__request__unpack(&call->arena.allocator, len, data);
+    if (!call->in)
+        return km_call_rv(call, CKR_DEVICE_ERROR, "malformed request");
+    if (call->in->version != KM_WIRE_VERSION)
+        return km_call_rv(call, CKR_DEVICE_ERROR, "this server does not know the request's protocol version");
+
+    for (size_t i = 0; i < KM_N_OPS; i++)
+        if (rows[i].op == call->in->op_case)
+            call->row = &rows[i];
+    if (!call->row)
+        return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED, "this server does not know the operation");
+
+    unsigned timeout_ms = call->service->conf.request_deadline_ms;
+    if (call->in->deadline_ms > 0 && call->in->deadline_ms < timeout_ms)
+        timeout_ms = call->in->deadline_ms;
+    call->deadline_ms = km_now_ms() + timeout_ms;
+
+    return KM_FLOW_GO;
+}
+
+bool km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len)
+{
+    return decode(call, data, len) == KM_FLOW_GO;
+}
+
+/* --- authenticate --- */
+
+static enum km_flow authenticate(struct km_call *call)
+{
+    const struct km_identity *identity = call->identity;
+
+    if (strcmp(identity->cluster, call->service->conf.cluster) != 0)
+        return km_call_rv(call, CKR_DEVICE_ERROR, "the certificate is another cluster's");
+    if (identity->not_after != 0 && (long long)time(NULL) > identity->not_after)
+        return km_call_rv(call, CKR_DEVICE_ERROR, "the client's certificate has expired");
+
+    struct km_policy_request request = {.action = call->action, .is_preliminary = true};
+    struct km_decision decision = km_call_decide(call, &request);
+    call->is_authenticated = decision.rv == CKR_OK;
+    if (call->is_authenticated)
+        return KM_FLOW_GO;
+
+    char reason[KM_SERVICE_REASON_MAX];
+    snprintf(reason, sizeof(reason), "%s is not for a certificate of role %s; %s", call->row->name,
+             km_role_text(identity->role), decision.reason);
+    decision.reason = reason;
+    return km_call_deny(call, &decision);
+}
+
+/* --- validate --- */
+
+static enum km_flow validate(struct km_call *call)
+{
+    if (call->row->functions->parse)
+        KM_STEP(call->row->functions->parse(call));
+
+    CK_FLAGS function = km_action_function(call->action);
+    if (function == 0)
+        return KM_FLOW_GO;
+
+    call->mech = call->param ? km_mech(call->param->type) : NULL;
+    if (!call->mech || !(call->mech->flags & function))
+        return km_call_rv(call, CKR_MECHANISM_INVALID, "the mechanism is unknown or does not support this operation");
+
+    const char *reason = NULL;
+    CK_RV rv = km_mech_check_param(call->mech, function, call->param, &reason);
+    if (rv == CKR_OK && call->row->op == KMW__REQUEST__OP_USE)
+        rv = km_mech_check_use(call->mech, call->in->use, &reason);
+    if (rv != CKR_OK)
+        return km_call_rv(call, rv, reason);
+
+    if (call->param->other)
+        km_call_name_key(call, KM_KEY_OTHER, call->param->other, CKR_KEY_HANDLE_INVALID);
+    return KM_FLOW_GO;
+}
+
+/* --- synchronize --- */
+
+static enum km_flow check_lease(struct km_call *call)
+{
+    struct km_replica *replica = call->service->replica;
+
+    /* Without a lease, only a token's grace period permits key use. resolve_token checks its length. */
+    call->is_degraded = !km_replica_is_fresh(replica);
+    if (call->is_degraded && (call->row->kind != KM_KIND_USE || !km_replica_was_fresh(replica, KM_GRACE_MAX_MS)))
+        return km_call_not_fresh(call);
+
+    return KM_FLOW_GO;
+}
+
+static enum km_flow synchronize(struct km_call *call)
+{
+    struct km_service *service = call->service;
+    enum km_op_kind kind = call->row->kind;
+
+    if (kind == KM_KIND_LOCAL)
+        return KM_FLOW_GO;
+    KM_STEP(check_lease(call));
+
+    const char *fault = call->is_audited ? km_service_fault(service) : NULL;
+    if (fault)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, fault);
+
+    bool will_block = kind != KM_KIND_USE || (call->is_audited && km_audit_is_each(service->audit));
+    if (will_block && call->patience < KM_PATIENCE_WAIT)
+        return KM_FLOW_WAIT;
+
+    /* Wait for the leader's index, never for one that the client names. */
+    if (kind == KM_KIND_READ || call->in->min_index > km_store_index(service->store))
+        KM_STEP(km_call_sync(call));
+    if (call->in->min_index > km_store_index(service->store))
+        return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE,
+                               "the request's min_index is beyond the cluster's log");
+
+    return KM_FLOW_GO;
+}
+
+/* --- resolve --- */
+
+static enum km_flow resolve_token(struct km_call *call)
+{
+    if (call->row->flags & KM_ROW_TOKEN)
+        KM_STEP(km_resolve_token(call));
+
+    if (call->is_degraded && !km_call_is_in_grace(call))
+        return km_call_not_fresh(call);
+    if (call->has_token && call->token.is_strict && call->patience < KM_PATIENCE_WAIT)
+        return KM_FLOW_WAIT; /* the recheck will block */
+
+    return KM_FLOW_GO;
+}
+
+/* The cost of a key derivation depends on the lengths of the new keys. */
+static enum km_flow check_work(struct km_call *call)
+{
+    size_t output_len = call->data_len;
+    const char *reason = NULL;
+
+    for (size_t i = 0; i < call->n_drafts; i++) {
+        CK_ULONG len = km_head_ulong(call->drafts[i], CKA_VALUE_LEN, 0);
+
+        output_len += len < KM_ATTR_VALUE_MAX ? len : KM_ATTR_VALUE_MAX;
+    }
+
+    CK_RV rv = km_mech_check_work(call->mech, call->param, output_len, &reason);
+    return rv == CKR_OK ? KM_FLOW_GO : km_call_rv(call, rv, reason);
+}
+
+static enum km_flow resolve(struct km_call *call)
+{
+    const char *login_fault = NULL;
+
+    KM_STEP(resolve_token(call));
+    if (call->row->flags & KM_ROW_TICKET)
+        KM_STEP(km_resolve_login(call, &login_fault));
+
+    /* A retried change gets its first result, even if that change ended the login or destroyed the key. */
+    if (call->row->kind == KM_KIND_CHANGE)
+        KM_STEP(km_change_replay(call));
+    if (login_fault)
+        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, login_fault);
+
+    KM_STEP(km_resolve_keys(call));
+    if (call->row->functions->prepare)
+        KM_STEP(call->row->functions->prepare(call));
+
+    return call->mech ? check_work(call) : KM_FLOW_GO;
+}
+
+/* --- authorize --- */
+
+static const struct km_policy_object *facts_of(const struct km_resolved_object *object)
+{
+    return object ? &object->facts : NULL;
+}
+
+/* CKA_ALWAYS_AUTHENTICATE (PKCS#11 v3.2 5.6.8). Only a Use request can carry the PIN. */
+static enum km_flow prove_context_pin(struct km_call *call)
+{
+    if (call->row->op != KMW__REQUEST__OP_USE || call->in->use->context_pin.len == 0)
+        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN,
+                          "the key has CKA_ALWAYS_AUTHENTICATE and requires the PIN for each use");
+
+    const Kmw__Use *use = call->in->use;
+    return km_pin_prove(call, CKU_USER, &use->context_pin, &use->attempt, use->generation);
+}
+
+static enum km_flow authorize_key(struct km_call *call, const struct km_resolved_object *key)
+{
+    struct km_policy_request request = {
+        .action = call->action,
+        .mech = call->mech,
+        .param = call->param,
+        .key = facts_of(key),
+        .other = facts_of(call->keys[KM_KEY_OTHER]),
+        .target = facts_of(call->keys[KM_KEY_TARGET]),
+        .drafts = call->drafts,
+        .n_drafts = call->n_drafts,
+    };
+    struct km_decision decision = km_call_decide(call, &request);
+
+    if (decision.rv != CKR_OK)
+        return km_call_deny(call, &decision);
+    return decision.needs_pin ? prove_context_pin(call) : KM_FLOW_GO;
+}
+
+static enum km_flow authorize(struct km_call *call)
+{
+    if (call->n_listed == 0)
+        return authorize_key(call, call->keys[KM_KEY_MAIN]);
+
+    for (size_t i = 0; i < call->n_listed; i++)
+        KM_STEP(authorize_key(call, &call->listed[i]));
+    return KM_FLOW_GO;
+}
+
+/* --- execute --- */
+
+static enum km_flow check_deadline(struct km_call *call)
+{
+    if (km_now_ms() < call->deadline_ms)
+        return KM_FLOW_GO;
+    return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                           "the deadline passed while this identity's share of the threads was in use");
+}
+
+static enum km_flow run_stages(struct km_call *call)
+{
+    km_call_reset(call);
+
+    KM_STEP(authenticate(call));
+    KM_STEP(validate(call));
+    KM_STEP(check_deadline(call));
+    KM_STEP(synchronize(call));
+    KM_STEP(resolve(call));
+    KM_STEP(authorize(call));
+
+    call->is_executed = true;
+    return call->row->functions->execute(call);
+}
+
+enum km_flow km_pipeline_run(struct km_call *call)
+{
+    if (call->rest) { /* the handler began on another thread */
+        KM_STEP(check_deadline(call));
+        return call->rest(call);
+    }
+
+    for (int attempt = 1;; attempt++) {
+        bool may_retry = call->row->op == KMW__REQUEST__OP_OBJECT_SET && attempt < SET_ATTEMPTS_MAX;
+        enum km_flow flow = run_stages(call);
+
+        if (flow != KM_FLOW_ANSWER || !may_retry || !call->is_conflict)
+            return flow;
+    }
+}
+
+/* --- recheck --- */
+
+/* True if the result depends on the secret of an existing object. */
+static bool uses_secrets(const struct km_call *call)
+{
+    return call->keys[KM_KEY_MAIN] &&
+           (call->mech || call->action == KM_ACTION_OBJECT_EXPORT || call->action == KM_ACTION_OBJECT_COPY);
+}
+
+/* The lease comes first: it vouches for what is read from the store afterwards. */
+static enum km_flow recheck_locally(struct km_call *call)
+{
+    bool has_lease = km_replica_is_fresh(call->service->replica);
+
+    if (call->has_token)
+        KM_STEP(km_resolve_login_again(call));
+    if (!has_lease && !km_call_is_in_grace(call))
+        return km_call_not_fresh(call);
+
+    return uses_secrets(call) ? km_resolve_keys_again(call) : KM_FLOW_GO;
+}
+
+enum km_flow km_pipeline_recheck(struct km_call *call)
+{
+    if (call->row->kind == KM_KIND_USE || uses_secrets(call))
+        KM_STEP(km_call_confirm(call));
+    return recheck_locally(call);
+}
+
+/* An error such as CKR_SIGNATURE_INVALID is a result of the key, too. A committed change stands. */
+static bool needs_recheck(const struct km_call *call)
+{
+    if (!call->is_executed || call->is_committed || call->row->kind == KM_KIND_LOCAL)
+        return false;
+    return call->out.verdict == KMW__REPLY__VERDICT__ANSWER && (call->out.rv == CKR_OK || uses_secrets(call));
+}
+
+/* --- audit --- */
+
+static void audit(struct km_call *call, bool is_withheld)
+{
+    enum km_err err = km_call_audit_outcome(call, is_withheld);
+    if (!err || !call->is_audited)
+        return;
+
+    /* No result leaves without its record. The retry of a change is audited where it is answered. */
+    if (call->is_committed)
+        km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED, "done, but this server cannot write its audit log");
+    else if (needs_recheck(call))
+        km_call_err(call, err == KM_ERR_BUSY ? KM_ERR_BUSY : KM_ERR_CLOSED, "writing the audit log");
+}
+
+static void count(const struct km_call *call)
+{
+    bool is_answered = call->out.verdict == KMW__REPLY__VERDICT__ANSWER;
+    int outcome = is_answered ? call->out.rv != CKR_OK : 2;
+
+    atomic_fetch_add_explicit(&call->service->tally[call->row - rows][outcome], 1, memory_order_relaxed);
+}
+
+void km_pipeline_finish(struct km_call *call)
+{
+    struct km_service *service = call->service;
+    bool is_withheld = needs_recheck(call) && km_pipeline_recheck(call) != KM_FLOW_GO;
+
+    audit(call, is_withheld);
+
+    /* If the record waited for the disk, check again. A second record then corrects the first. */
+    if (!is_withheld && km_audit_is_each(service->audit) && needs_recheck(call) && recheck_locally(call) != KM_FLOW_GO)
+        audit(call, true /* is_withheld */);
+
+    if (call->has_token && km_store_token(service->store, call->token.id, &call->token))
+        call->out.token_version = call->token.version;
+    call->out.version = KM_WIRE_VERSION;
+    call->out.index = km_store_index(service->store);
+    call->out.members = km_replica_members_index(service->replica);
+
+    if (call->row)
+        count(call);
+}
+
+bool km_service_tally(const struct km_service *service, unsigned i, struct km_tally *ret)
+{
+    if (i >= KM_N_OPS)
+        return false;
+
+    *ret = (struct km_tally){rows[i].name, service->tally[i][0], service->tally[i][1], service->tally[i][2]};
+    return true;
+}

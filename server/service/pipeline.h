@@ -1,0 +1,25 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The request pipeline. A call is decoded, run until it has a result, and finished, in that order.
+ * pipeline.c describes the stages. One thread at a time works on a call.
+ */
+#ifndef KM_SERVICE_PIPELINE_H
+#define KM_SERVICE_PIPELINE_H
+
+#include "call.h"
+
+/* Decodes the `len` bytes of a request into the call's memory. False: call->out has the error. */
+bool km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len);
+
+/* Runs the stages up to and including execution. Never returns KM_FLOW_GO. After KM_FLOW_COMPUTE or
+ * KM_FLOW_WAIT, call it again on a thread of that kind. */
+enum km_flow km_pipeline_run(struct km_call *call);
+
+/* Checks that the lease, login and keys that authorized the call are still valid. Blocks for strict
+ * tokens. Runs before a change is proposed and before any other result is released. */
+enum km_flow km_pipeline_recheck(struct km_call *call);
+
+/* Rechecks and audits the result in call->out, which may replace it by an error. */
+void km_pipeline_finish(struct km_call *call);
+
+#endif

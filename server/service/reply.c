@@ -1,0 +1,119 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Converts objects to their wire form. Runs on the call's thread.
+ */
+#include "reply.h"
+
+#include "../../common/attr.h"
+#include "../hsm/head.h"
+#include "resolve.h"
+
+#include <string.h>
+
+enum km_flow km_reply_objects(struct km_call *call, size_t n)
+{
+    Kmw__ObjectsReply *reply = km_call_alloc(call, 1, sizeof(*reply));
+    Kmw__Object **objects = km_call_alloc(call, n, sizeof(*objects));
+    if (!reply || !objects)
+        return km_call_err(call, KM_ERR_NOMEM, "making the reply");
+
+    kmw__objects_reply__init(reply);
+    reply->objects = objects;
+    call->out.result_case = KMW__REPLY__RESULT_OBJECTS;
+    call->out.objects = reply;
+    return KM_FLOW_GO;
+}
+
+static void add_attribute(Kmw__Object *out, Kmw__Attr *storage, uint64_t type, ProtobufCBinaryData value)
+{
+    Kmw__Attr *attr = &storage[out->n_attrs];
+
+    kmw__attr__init(attr);
+    attr->type = type;
+    attr->value = value;
+    out->attrs[out->n_attrs++] = attr;
+}
+
+enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object *object, const Kmw__Template *secrets)
+{
+    const Kml__Head *head = object->head;
+    size_t n_secrets = secrets ? secrets->n_attrs : 0;
+    size_t n_attrs = head->n_attrs + n_secrets + 1;
+
+    Kmw__Object *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__Attr **list = km_call_alloc(call, n_attrs, sizeof(*list));
+    Kmw__Attr *storage = km_call_alloc(call, n_attrs, sizeof(*storage));
+    if (!out || !list || !storage)
+        return km_call_err(call, KM_ERR_NOMEM, "making the reply");
+
+    kmw__object__init(out);
+    out->id = head->id;
+    out->version = head->version;
+    out->state = (Kmw__KeyState)object->state;
+    out->may_process = object->may_process;
+    out->attrs = list;
+
+    for (size_t i = 0; i < head->n_attrs; i++)
+        add_attribute(out, storage, head->attrs[i]->type, head->attrs[i]->value);
+    for (size_t i = 0; i < n_secrets; i++)
+        add_attribute(out, storage, secrets->attrs[i]->type, secrets->attrs[i]->value);
+    if (km_head_has_secret(head)) {
+        add_attribute(out, storage, CKA_KEYMOOT_BACKEND,
+                      (ProtobufCBinaryData){strlen(head->backend), (uint8_t *)head->backend});
+        out->needs_hsm = strcmp(head->backend, "hsm") == 0;
+    }
+
+    call->out.objects->objects[call->out.objects->n_objects++] = out;
+    return KM_FLOW_GO;
+}
+
+enum km_flow km_reply_session_object(struct km_call *call, const Kml__Head *head, const Kml__Object *record)
+{
+    const struct km_policy_object object = {.head = head};
+    Kmw__ObjectsReply *reply = call->out.objects;
+
+    KM_STEP(km_reply_object(call, &object, NULL));
+    if (record->seal.len == 0)
+        return KM_FLOW_GO;
+    return km_session_object_encode(call, record, &reply->objects[reply->n_objects - 1]->sealed);
+}
+
+static enum km_flow reply_if_visible(struct km_call *call, const struct km_resolved_object *object)
+{
+    if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &object->facts))
+        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN,
+                          "the change was made, but the login has ended; log in and find the object");
+
+    if (object->stored)
+        return km_reply_object(call, &object->facts, NULL);
+    return km_reply_session_object(call, object->facts.head, &object->record);
+}
+
+enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
+{
+    struct km_resolved_object companion = {0}; /* the session half of a key pair */
+    bool has_companion = result->companion.len > 0;
+
+    if (has_companion)
+        KM_STEP(km_call_decode_object(call, &result->companion, &companion.record, &companion.facts.head));
+    KM_STEP(km_reply_objects(call, result->n_ids + 1));
+
+    /* The public key comes first. */
+    if (has_companion && companion.facts.head->class_ == CKO_PUBLIC_KEY)
+        KM_STEP(reply_if_visible(call, &companion));
+
+    for (size_t i = 0; i < result->n_ids; i++) {
+        const ProtobufCBinaryData *id = &result->ids[i];
+        const struct km_object *stored = id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
+        struct km_resolved_object object;
+
+        if (!stored)
+            continue;
+        KM_STEP(km_resolve_stored(call, stored, &object));
+        KM_STEP(reply_if_visible(call, &object));
+    }
+
+    if (has_companion && companion.facts.head->class_ == CKO_PRIVATE_KEY)
+        KM_STEP(reply_if_visible(call, &companion));
+    return km_call_rv(call, CKR_OK, NULL);
+}

@@ -1,0 +1,329 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Resolves tokens, logins and keys. An object has one of three sources:
+ *
+ *   - a token object comes from the replicated store;
+ *   - a session object is a blob that ends in an HMAC, which is verified before any of it is decoded;
+ *   - a public session key is a template, which is treated like a C_CreateObject without SO rights.
+ *
+ * No other code turns a client's bytes into an object. Runs on the call's thread.
+ */
+#include "resolve.h"
+
+#include "../../common/clock.h"
+#include "../hsm/head.h"
+#include "template.h"
+
+#include <openssl/crypto.h>
+#include <string.h>
+
+#define TAG_LEN 32
+
+/* --- token and login --- */
+
+enum km_flow km_resolve_token(struct km_call *call)
+{
+    struct km_store *store = call->service->store;
+    const ProtobufCBinaryData *id = &call->in->token;
+
+    if (id->len != KM_ID_LEN)
+        return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the request names no token");
+
+    for (bool is_synced = false;; is_synced = true) {
+        struct km_policy_request request = {.action = KM_ACTION_TOKEN_SEE, .token = &call->token};
+        struct km_decision decision = {.rv = CKR_TOKEN_NOT_PRESENT};
+
+        if (km_store_token(store, id->data, &call->token))
+            decision = km_call_decide(call, &request);
+        if (decision.rv == CKR_OK)
+            break;
+
+        if (is_synced) {
+            call->rule = decision.rule;
+            return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "there is no such token for this identity");
+        }
+        KM_STEP(km_call_sync(call));
+    }
+
+    call->has_token = true;
+    return KM_FLOW_GO;
+}
+
+static const char *ticket_fault(const struct km_call *call, bool *ret_is_ahead)
+{
+    return km_ticket_check(&call->ticket, &call->token, call->identity->uri, km_utc_ms(), ret_is_ahead);
+}
+
+enum km_flow km_resolve_login(struct km_call *call, const char **ret_fault)
+{
+    const ProtobufCBinaryData *data = &call->in->ticket;
+    bool is_ahead;
+
+    if (data->len == 0)
+        return KM_FLOW_GO;
+
+    enum km_err err = km_ticket_open(call->service->backend, data->data, data->len, &call->ticket);
+    if (err == KM_ERR_DENIED) {
+        *ret_fault = "the ticket was not issued by this cluster; log in again";
+        return KM_FLOW_GO;
+    }
+    if (err)
+        return km_call_err(call, err, "verifying the ticket");
+
+    *ret_fault = ticket_fault(call, &is_ahead);
+    if (*ret_fault && is_ahead) {
+        KM_STEP(km_call_sync(call));
+        KM_STEP(km_resolve_token(call));
+        *ret_fault = ticket_fault(call, &is_ahead);
+    }
+
+    call->has_ticket = !*ret_fault;
+    return KM_FLOW_GO;
+}
+
+enum km_flow km_resolve_login_again(struct km_call *call)
+{
+    bool is_ahead;
+
+    if (!km_store_token(call->service->store, call->token.id, &call->token))
+        return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the token no longer exists");
+    if (call->has_ticket && ticket_fault(call, &is_ahead))
+        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "the login ended during the request");
+    return KM_FLOW_GO;
+}
+
+/* --- token objects --- */
+
+enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object, struct km_resolved_object *ret)
+{
+    *ret = (struct km_resolved_object){0};
+    if (!km_call_keep(call, object))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the object");
+
+    struct km_shared_head *shared = km_heads_get(call->service->heads, object->head, object->head_len);
+    if (!shared || !km_call_share(call, shared))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the object");
+
+    ret->facts = (struct km_policy_object){km_shared_head(shared), object->state, object->may_process};
+    ret->stored = object;
+    ret->record = km_object_record(object);
+    return KM_FLOW_GO;
+}
+
+/* Returns a reference to the object `id` of the call's token, or NULL. */
+static const struct km_object *find_in_token(struct km_call *call, const ProtobufCBinaryData *id)
+{
+    const struct km_object *object = id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
+
+    if (object && memcmp(object->token, call->token.id, KM_ID_LEN) == 0)
+        return object;
+    km_object_unref(object);
+    return NULL;
+}
+
+static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *id, CK_RV invalid,
+                               struct km_resolved_object *ret)
+{
+    const struct km_object *object = find_in_token(call, id);
+    if (!object) {
+        KM_STEP(km_call_sync(call));
+        object = find_in_token(call, id);
+    }
+
+    if (object) {
+        KM_STEP(km_resolve_stored(call, object, ret));
+
+        struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE, .key = &ret->facts};
+        struct km_decision decision = km_call_decide(call, &request);
+        if (decision.rv == CKR_OK)
+            return KM_FLOW_GO;
+        call->rule = decision.rule;
+    }
+    return km_call_rv(call, invalid, "there is no such object, or this login may not see it");
+}
+
+/* --- session objects --- */
+
+/* The tag is the last field of a blob and covers every byte before its value. */
+static enum km_flow compute_tag(struct km_call *call, const ProtobufCBinaryData *blob, uint8_t ret[TAG_LEN])
+{
+    struct km_backend *backend = call->service->backend;
+
+    return km_call_backend(call, backend->ops->mac(backend, "session", blob->data, blob->len - TAG_LEN, ret), CKR_OK);
+}
+
+enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *object, ProtobufCBinaryData *ret)
+{
+    uint8_t placeholder[TAG_LEN] = {0};
+    Kml__Object tagged = *object;
+
+    tagged.tag = (ProtobufCBinaryData){TAG_LEN, placeholder};
+    KM_STEP(km_call_encode(call, &tagged.base, ret));
+    return compute_tag(call, ret, ret->data + ret->len - TAG_LEN);
+}
+
+static const char *session_fault(const struct km_call *call, const Kml__Head *head)
+{
+    if (memcmp(head->token.data, call->token.id, KM_ID_LEN) != 0 || head->token_instance != call->token.instance)
+        return "the session object belongs to another token, or to one that was initialised again";
+    if (strcmp(head->owner, call->identity->uri) != 0)
+        return "the session object belongs to another identity";
+    if (head->is_private && (!km_call_is_user(call) || head->login_epoch != call->ticket.epoch))
+        return "the session object belongs to another login";
+    if (km_utc_ms() >= head->expires_ms)
+        return "the session object has expired";
+    return NULL;
+}
+
+/* Checks that an authentic session object is still valid, and sets its state from the token keys that it
+ * was made from or is equal to. */
+static enum km_flow check_session(struct km_call *call, struct km_resolved_object *object, CK_RV invalid)
+{
+    const Kml__Head *head = object->facts.head;
+    const char *fault = session_fault(call, head);
+    if (fault)
+        return km_call_rv(call, invalid, fault);
+
+    struct km_material material = km_material_of(head->class_, object->record.head.data, object->record.head.len);
+    bool is_active = km_store_is_in_use(call->service->store, call->token.id, material);
+
+    for (size_t i = 0; i < head->n_ancestors; i++) {
+        const struct km_object *stored = find_in_token(call, &head->ancestors[i]);
+        struct km_resolved_object ancestor;
+
+        if (!stored)
+            return km_call_rv(call, invalid, "a key that the session object was made from has been destroyed");
+        KM_STEP(km_resolve_stored(call, stored, &ancestor));
+        if (ancestor.facts.head->revised != head->ancestors_revised[i])
+            return km_call_rv(call, invalid, "a key that the session object was made from has been changed");
+        is_active &= stored->state == KML__KEY_STATUS__STATE__ACTIVE;
+    }
+
+    object->facts.state = is_active ? KML__KEY_STATUS__STATE__ACTIVE : KML__KEY_STATUS__STATE__SUSPENDED;
+    return KM_FLOW_GO;
+}
+
+static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryData *blob, CK_RV invalid,
+                                    struct km_resolved_object *ret)
+{
+    static const char forged[] = "the session object was not issued by this cluster";
+    uint8_t tag[TAG_LEN];
+
+    if (blob->len <= TAG_LEN || blob->len > KM_COMMAND_MAX)
+        return km_call_rv(call, invalid, forged);
+    KM_STEP(compute_tag(call, blob, tag));
+    if (CRYPTO_memcmp(tag, blob->data + blob->len - TAG_LEN, TAG_LEN) != 0)
+        return km_call_rv(call, invalid, forged);
+
+    KM_STEP(km_call_decode_object(call, blob, &ret->record, &ret->facts.head));
+    return check_session(call, ret, invalid);
+}
+
+static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template *template, CK_RV invalid,
+                                       struct km_resolved_object *ret)
+{
+    Kml__Head *head = NULL;
+    Kml__Attr **secrets = NULL;
+    size_t n_secrets = 0;
+    const char *reason = NULL;
+
+    if (km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CKO_DATA) != CKO_PUBLIC_KEY ||
+        km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, false))
+        return km_call_rv(call, invalid, "only a public session key can be sent as a template");
+
+    if (km_template_new(template, KM_TP_CREATE, NULL, 0, false /* is_so */, &head, &secrets, &n_secrets, &reason) !=
+        CKR_OK)
+        return km_call_rv(call, invalid, reason);
+    km_template_secrets_free(secrets, n_secrets);
+    if (!km_call_own_head(call, head))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the public key");
+
+    kml__object__init(&ret->record);
+    KM_STEP(km_call_encode(call, &head->base, &ret->record.head));
+
+    struct km_material material = km_material_of(head->class_, ret->record.head.data, ret->record.head.len);
+    if (!km_store_is_in_use(call->service->store, call->token.id, material))
+        ret->facts.state = KML__KEY_STATUS__STATE__SUSPENDED;
+    ret->facts.head = head;
+    return KM_FLOW_GO;
+}
+
+/* --- the keys of a request --- */
+
+static enum km_flow resolve_key(struct km_call *call, enum km_key_role role, struct km_resolved_object *ret)
+{
+    const Kmw__Key *key = call->named[role].key;
+    CK_RV invalid = call->named[role].invalid;
+    bool takes_public_key =
+        role == KM_KEY_MAIN && (call->action == KM_ACTION_WRAP || call->action == KM_ACTION_ENCAPSULATE);
+
+    if (!key)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no object");
+    if (key->public_key && (!takes_public_key || key->sealed.len > 0))
+        return km_call_rv(call, invalid, "this key cannot be sent as a template");
+
+    if (key->public_key)
+        return resolve_public_key(call, key->public_key, invalid, ret);
+    if (key->sealed.len > 0)
+        return resolve_session(call, &key->sealed, invalid, ret);
+    return resolve_id(call, &key->id, invalid, ret);
+}
+
+enum km_flow km_resolve_keys(struct km_call *call)
+{
+    struct km_resolved_object *objects = km_call_alloc(call, call->n_listed + KM_KEY_ROLES, sizeof(*objects));
+    if (!objects)
+        return km_call_err(call, KM_ERR_NOMEM, "looking up the keys");
+
+    for (size_t i = 0; i < call->n_listed; i++)
+        KM_STEP(resolve_id(call, &call->listed_ids[i], CKR_OBJECT_HANDLE_INVALID, &objects[i]));
+    call->listed = objects;
+
+    for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
+        struct km_resolved_object *object = &objects[call->n_listed + role];
+
+        if (call->named[role].invalid == CKR_OK) /* not named */
+            continue;
+        KM_STEP(resolve_key(call, role, object));
+        call->keys[role] = object;
+    }
+    return KM_FLOW_GO;
+}
+
+static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_object *key, CK_RV invalid)
+{
+    struct km_resolved_object now = *key;
+
+    if (key->stored) {
+        const struct km_object *stored = find_in_token(call, &key->facts.head->id);
+        if (!stored)
+            return km_call_rv(call, invalid, "the key was destroyed during the request");
+        KM_STEP(km_resolve_stored(call, stored, &now));
+    } else if (key->record.seal.len > 0) {
+        KM_STEP(check_session(call, &now, invalid));
+    }
+
+    if (now.facts.head->version != key->facts.head->version || now.facts.state != key->facts.state ||
+        now.facts.may_process != key->facts.may_process)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the key was changed, suspended or revoked during the request");
+    return KM_FLOW_GO;
+}
+
+enum km_flow km_resolve_keys_again(struct km_call *call)
+{
+    struct km_backend *backend = call->service->backend;
+
+    for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
+        const struct km_resolved_object *key = call->keys[role];
+
+        if (!key || recheck_key(call, key, call->named[role].invalid) == KM_FLOW_GO)
+            continue;
+
+        /* The back end may have cached this session key after its ancestor was evicted. */
+        if (!key->stored)
+            backend->ops->forget(backend, &key->record);
+        return KM_FLOW_ANSWER;
+    }
+    return KM_FLOW_GO;
+}

@@ -1,0 +1,149 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Searches a token. The store matches plain attributes; this file applies the policy, compares sealed
+ * data values, and bounds the size of a page. Runs on a thread that may block.
+ */
+#include "search.h"
+
+#include "../../common/attr.h"
+#include "../../common/clock.h"
+#include "../hsm/head.h"
+#include "resolve.h"
+
+#include <openssl/crypto.h>
+#include <string.h>
+
+struct query {
+    Kml__Attr storage[KM_ATTRS_MAX];
+    Kml__Attr *attrs[KM_ATTRS_MAX]; /* what the store matches */
+    size_t n_attrs;
+    const ProtobufCBinaryData *value; /* CKA_VALUE, if it may be sealed; otherwise NULL */
+    size_t max;
+};
+
+enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max, const struct km_object *object)
+{
+    if (page->n_objects == max || page->bytes >= KM_PAGE_BYTES) {
+        page->has_more = true;
+        km_object_unref(object);
+        return KM_FLOW_GO;
+    }
+
+    KM_STEP(km_resolve_stored(call, object, &page->objects[page->n_objects]));
+    page->n_objects++;
+    page->bytes += object->head_len;
+    return KM_FLOW_GO;
+}
+
+static void build_query(const struct km_call *call, const Kmw__Template *template, struct query *query)
+{
+    bool may_be_sealed =
+        km_call_is_user(call) && km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CKO_DATA) == CKO_DATA;
+
+    for (size_t i = 0; i < template->n_attrs; i++) {
+        const Kmw__Attr *wanted = template->attrs[i];
+        Kml__Attr *attr = &query->storage[i];
+
+        if (may_be_sealed && !query->value && wanted->type == CKA_VALUE && wanted->value.len > 0) {
+            query->value = &wanted->value;
+            continue;
+        }
+
+        kml__attr__init(attr);
+        attr->type = wanted->type;
+        attr->value = wanted->value;
+        query->attrs[query->n_attrs++] = attr;
+    }
+}
+
+static bool has_sealed_value(struct km_call *call, const struct km_object *object, const ProtobufCBinaryData *value,
+                             struct km_arena *scratch)
+{
+    struct km_backend *backend = call->service->backend;
+    Kml__Object record = km_object_record(object);
+    struct km_secret packed = KM_SECRET_EMPTY;
+
+    if (backend->ops->reveal(backend, &record, &packed) != KM_BE_OK)
+        return false;
+    Kmw__Template *secrets = kmw__template__unpack(&scratch->allocator, packed.len, packed.data);
+    km_secret_free(&packed);
+
+    const Kmw__Attr *sealed = secrets ? km_attr_find(secrets->attrs, secrets->n_attrs, CKA_VALUE) : NULL;
+    return sealed && sealed->value.len == value->len && CRYPTO_memcmp(sealed->value.data, value->data, value->len) == 0;
+}
+
+static bool is_match(struct km_call *call, const struct query *query, const struct km_object *object,
+                     const Kml__Head *head, struct km_arena *scratch)
+{
+    const struct km_policy_object facts = {head, object->state, object->may_process};
+
+    if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &facts))
+        return false;
+    if (!query->value)
+        return true;
+    if (object->class != CKO_DATA || object->seal_len == 0)
+        return km_attr_is(km_head_find(head, CKA_VALUE), query->value);
+
+    return km_call_may(call, KM_ACTION_OBJECT_EXPORT, &facts) && has_sealed_value(call, object, query->value, scratch);
+}
+
+/* Takes the reference. A candidate that is not added leaves nothing in the call's memory. */
+static enum km_flow consider(struct km_call *call, const struct query *query, const struct km_object *object,
+                             struct km_page *page)
+{
+    struct km_arena scratch;
+
+    km_arena_init(&scratch);
+    const Kml__Head *head = kml__head__unpack(&scratch.allocator, object->head_len, object->head);
+    bool is_decoded = head != NULL;
+    bool matches = is_decoded && is_match(call, query, object, head, &scratch);
+    km_arena_fini(&scratch);
+
+    if (matches)
+        return km_page_add(call, page, query->max, object);
+
+    km_object_unref(object);
+    return is_decoded ? KM_FLOW_GO : km_call_err(call, KM_ERR_NOMEM, "searching");
+}
+
+static enum km_flow scan(struct km_call *call, const struct query *query, const uint8_t *after, struct km_page *page)
+{
+    /* Only a shortcut: the policy would hide private objects from this caller anyway. */
+    bool skips_private = call->identity->role == KM_ROLE_CLIENT && !km_call_is_user(call);
+    const struct km_object *candidates[KM_FIND_PAGE_MAX];
+    uint8_t cursor[KM_ID_LEN];
+    enum km_flow flow = KM_FLOW_GO;
+
+    for (bool has_candidates = true; has_candidates && !page->has_more && flow == KM_FLOW_GO; after = cursor) {
+        if (km_now_ms() >= call->deadline_ms)
+            return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                                   "the search exceeded its deadline; add CKA_LABEL or CKA_ID to the template");
+
+        size_t n = km_store_find(call->service->store, call->token.id, query->attrs, query->n_attrs, !skips_private,
+                                 after, candidates, query->max, &has_candidates);
+        for (size_t i = 0; i < n; i++) {
+            memcpy(cursor, candidates[i]->id, KM_ID_LEN);
+            if (flow == KM_FLOW_GO && !page->has_more)
+                flow = consider(call, query, candidates[i], page);
+            else
+                km_object_unref(candidates[i]);
+        }
+    }
+    return flow;
+}
+
+enum km_flow km_search(struct km_call *call, const Kmw__Template *template, const ProtobufCBinaryData *after,
+                       size_t max, struct km_page *ret)
+{
+    struct query query = {.max = max > 0 && max < KM_FIND_PAGE_MAX ? max : KM_FIND_PAGE_MAX};
+
+    memset(ret, 0, sizeof(*ret));
+    if (template && template->n_attrs > KM_ATTRS_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a template has at most 128 attributes");
+    if (after->len != 0 && after->len != KM_ID_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "invalid pagination cursor");
+
+    if (template)
+        build_query(call, template, &query);
+    return scan(call, &query, after->len > 0 ? after->data : NULL, ret);
+}
