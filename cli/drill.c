@@ -23,9 +23,10 @@
 #define COMMAND_MAX 4096
 #define BEFORE_S 2 /* of calm load on either side of the fault */
 #define AFTER_S 2
-#define OUTAGE_MS 5000 /* unless told: from the end of a fault that is an outage to the first success */
-#define RETURN_S 60    /* for the cluster to be whole again */
-#define CALLS_MIN 100  /* signatures before the fault, or it would show nothing */
+#define BEFORE_MAX_S 30 /* if signatures are slow */
+#define OUTAGE_MS 5000  /* unless told: from the end of a fault that is an outage to the first success */
+#define RETURN_S 60     /* for the cluster to be whole again */
+#define CALLS_MIN 100   /* signatures before the fault, or it would show nothing */
 
 enum victims {
     VICTIM_LEADER,
@@ -344,9 +345,11 @@ static enum cli_exit carry_out(const struct drill *drill, struct km_client *clie
         return code;
     result.start_ns = load_now_ns();
     pass(BEFORE_S, "load before the fault");
+    for (unsigned s = BEFORE_S; s < BEFORE_MAX_S && drill_load_calls(load, DRILL_USE) < CALLS_MIN; s++)
+        pass(1, "waiting for enough signatures");
     if (drill_load_calls(load, DRILL_USE) < CALLS_MIN) {
         km_log(KM_LOG_ERROR, "drill: only %lu signatures in %d s: too few to see anything; nothing was done",
-               drill_load_calls(load, DRILL_USE), BEFORE_S);
+               drill_load_calls(load, DRILL_USE), BEFORE_MAX_S);
         drill_load_stop(load);
         drill_load_free(load);
         return CLI_FAILED;
