@@ -1,0 +1,274 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * No operation gets around the policy. The linker routes km_policy_decide through this file, which denies
+ * a valid request for every operation of the wire protocol.
+ */
+#include "server_kit.h"
+
+#include "../../server/service/call.h"
+#include "../unit/wait.h"
+
+#include <stdlib.h>
+
+#define DENIED CKR_VENDOR_DEFINED /* nothing else returns this */
+
+static enum {
+    DENY_NOTHING,
+    DENY_EVERYTHING,
+    DENY_AFTER_RESOLVING, /* the role check and the lookups pass, so only the last decision protects */
+    DENY_VISIBILITY,
+} mode;
+
+static struct asker app;
+static struct asker admin;
+static struct asker server;
+static Kmw__Reply *created; /* an AES key with every use */
+
+struct km_decision __real_km_policy_decide(const struct km_policy *policy, const struct km_policy_request *request,
+                                           uint64_t now_ms);
+struct km_decision __wrap_km_policy_decide(const struct km_policy *policy, const struct km_policy_request *request,
+                                           uint64_t now_ms);
+
+struct km_decision __wrap_km_policy_decide(const struct km_policy *policy, const struct km_policy_request *request,
+                                           uint64_t now_ms)
+{
+    bool is_lookup = request->action == KM_ACTION_TOKEN_SEE || request->action == KM_ACTION_OBJECT_SEE;
+
+    if (mode == DENY_EVERYTHING || (mode == DENY_AFTER_RESOLVING && !is_lookup && !request->is_preliminary) ||
+        (mode == DENY_VISIBILITY && request->action == KM_ACTION_OBJECT_SEE))
+        return (struct km_decision){.rv = DENIED, .rule = "deny-all", .reason = "denied by the test"};
+    return __real_km_policy_decide(policy, request, now_ms);
+}
+
+static Kmw__Template *aes_template(void)
+{
+    static const CK_ATTRIBUTE_TYPE flags[] = {CKA_TOKEN, CKA_EXTRACTABLE, CKA_ENCRYPT,
+                                              CKA_WRAP,  CKA_UNWRAP,      CKA_DERIVE};
+    Kmw__Template *template = t_new();
+
+    t_ulong(template, CKA_CLASS, CKO_SECRET_KEY);
+    t_ulong(template, CKA_KEY_TYPE, CKK_AES);
+    t_ulong(template, CKA_VALUE_LEN, 32);
+    t_bool(template, CKA_SENSITIVE, false);
+    for (size_t i = 0; i < sizeof(flags) / sizeof(flags[0]); i++)
+        t_bool(template, flags[i], true);
+    return template;
+}
+
+static int setup(void **state)
+{
+    kit_setup(state);
+    asker_init(&app, "client/app");
+    asker_init(&admin, "operator/ops");
+    asker_init(&server, "server/a");
+
+    make_token(&app, "shared");
+    memcpy(admin.token, app.token, KM_ID_LEN);
+    assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
+
+    created = ask(&app, req_generate(CKM_AES_KEY_GEN, aes_template()), true);
+    assert_int_equal(created->rv, CKR_OK);
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    kmw__reply__free_unpacked(created, NULL);
+    return kit_teardown(state);
+}
+
+/* Returns a valid request for the operation in `request`, whose body is empty. NULL: not in this build. */
+static Kmw__Request *make_valid(Kmw__Request *request)
+{
+    static Kmw__Key key = KMW__KEY__INIT;
+    static Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
+    static Kmw__Server member = KMW__SERVER__INIT;
+    static Kmw__Template *template;
+
+    key.id = created->objects->objects[0]->id;
+    template = aes_template();
+
+    switch (request->op_case) {
+    case KMW__REQUEST__OP_TOKEN_INIT:
+        return req_token_init(km_store_free_slot(kit_store) - 1, SO_PIN, "shared");
+    case KMW__REQUEST__OP_PIN_INIT:
+        return req_pin_init("another pin");
+    case KMW__REQUEST__OP_PIN_SET:
+        return req_pin_set(CKU_USER, USER_PIN, "another pin", 1);
+    case KMW__REQUEST__OP_OBJECT_CREATE:
+        t_bytes(template, CKA_VALUE, (uint8_t[32]){1}, 32);
+        return req_create(template);
+    case KMW__REQUEST__OP_OBJECT_COPY:
+        return req_copy(&key.id, NULL, t_new());
+    case KMW__REQUEST__OP_OBJECT_DESTROY:
+        return req_destroy(&key.id);
+    case KMW__REQUEST__OP_OBJECT_SET:
+        return req_set(&key.id, t_new());
+    case KMW__REQUEST__OP_OBJECT_GET:
+        return req_get(&key.id, NULL, true /* with_secrets */);
+    case KMW__REQUEST__OP_KEY_GENERATE:
+        return req_generate(CKM_AES_KEY_GEN, template);
+    case KMW__REQUEST__OP_USE:
+        return req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL);
+
+    case KMW__REQUEST__OP_KEY_PAIR_GENERATE:
+        template = t_new();
+        t_bytes(template, CKA_EC_PARAMS, "\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07", 10);
+        return req_pair(template, t_new());
+
+    case KMW__REQUEST__OP_KEY_DERIVE:
+        mechanism.type = CKM_SHA256_KEY_DERIVATION;
+        request->key_derive->base_key = &key;
+        request->key_derive->mechanism = &mechanism;
+        request->key_derive->templates = &template;
+        request->key_derive->n_templates = 1;
+        return request;
+
+    case KMW__REQUEST__OP_KEY_WRAP:
+        mechanism.type = CKM_AES_ECB;
+        request->key_wrap->wrapping_key = &key;
+        request->key_wrap->key = &key;
+        request->key_wrap->mechanism = &mechanism;
+        return request;
+
+    case KMW__REQUEST__OP_KEY_UNWRAP:
+        mechanism.type = CKM_AES_ECB;
+        request->key_unwrap->unwrapping_key = &key;
+        request->key_unwrap->mechanism = &mechanism;
+        request->key_unwrap->template_ = template;
+        return request;
+
+    case KMW__REQUEST__OP_KEY_ENCAPSULATE:
+        mechanism.type = CKM_ML_KEM;
+        request->key_encapsulate->public_key = &key;
+        request->key_encapsulate->mechanism = &mechanism;
+        return km_mech(CKM_ML_KEM) ? request : NULL;
+
+    case KMW__REQUEST__OP_KEY_DECAPSULATE:
+        mechanism.type = CKM_ML_KEM;
+        request->key_decapsulate->private_key = &key;
+        request->key_decapsulate->mechanism = &mechanism;
+        return km_mech(CKM_ML_KEM) ? request : NULL;
+
+    case KMW__REQUEST__OP_KEY_STATE:
+        request->key_state->ids = &key.id;
+        request->key_state->n_ids = 1;
+        request->key_state->state = KMW__KEY_STATE__KEY_COMPROMISED;
+        return request;
+
+    case KMW__REQUEST__OP_CLUSTER_ADD:
+        request->cluster_add->server = &member;
+        return request;
+
+    default:
+        return request;
+    }
+}
+
+/* Sends the operation in `field` under the first role that may ask for it. Returns how many were denied. */
+static size_t expect_denial(const ProtobufCFieldDescriptor *field)
+{
+    const ProtobufCMessageDescriptor *descriptor = field->descriptor;
+    struct asker *askers[] = {&app, &admin, &server};
+    Kmw__Request empty = KMW__REQUEST__INIT;
+    void *body = malloc(descriptor->sizeof_message);
+    CK_RV rv = CKR_FUNCTION_REJECTED;
+
+    protobuf_c_message_init(descriptor, body);
+    empty.op_case = (Kmw__Request__OpCase)field->id;
+    empty.token_list = body; /* any member of the union */
+
+    Kmw__Request *request = make_valid(&empty);
+    for (size_t i = 0; request && i < 3 && rv == CKR_FUNCTION_REJECTED; i++)
+        rv = rv_of(ask(askers[i], request, true /* is_change */));
+    free(body);
+
+    if (request && rv != DENIED)
+        fail_msg("%s returned 0x%lx", field->name, rv);
+    return request != NULL;
+}
+
+static size_t count_records(const char *text)
+{
+    char path[128];
+    char line[4096];
+    size_t n = 0;
+
+    snprintf(path, sizeof(path), "%s/audit/%020d.jsonl", kit_dir, 1);
+    FILE *file = fopen(path, "r");
+    assert_non_null(file);
+
+    while (fgets(line, sizeof(line), file))
+        n += strstr(line, text) != NULL;
+    fclose(file);
+    return n;
+}
+
+static uint64_t token_version(void)
+{
+    struct km_token token;
+
+    assert_true(km_store_token(kit_store, app.token, &token));
+    return token.version;
+}
+
+static void expect_all_denied(void)
+{
+    static struct km_backend_ops keyless; /* any key operation would call a null pointer */
+    const struct km_backend_ops *real = kit_service->backend->ops;
+    size_t denials = count_records("deny-all");
+    size_t proposals = count_records("proposed");
+    uint64_t version = token_version();
+
+    keyless = (struct km_backend_ops){.mac = real->mac, .probe = real->probe, .forget = real->forget};
+    kit_service->backend->ops = &keyless;
+    for (unsigned i = 0; i < kmw__request__descriptor.n_fields; i++)
+        if (kmw__request__descriptor.fields[i].flags & PROTOBUF_C_FIELD_FLAG_ONEOF)
+            denials += expect_denial(&kmw__request__descriptor.fields[i]);
+    kit_service->backend->ops = real;
+
+    WAIT_UNTIL(count_records("deny-all") == denials);
+    assert_int_equal(count_records("proposed"), proposals);
+    assert_int_equal(token_version(), version);
+
+    mode = DENY_NOTHING;
+    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &created->objects->objects[0]->id, NULL), false, CKR_OK);
+}
+
+static void under_deny_all_no_operation_uses_a_key_or_changes_an_object(void **state)
+{
+    (void)state;
+
+    mode = DENY_EVERYTHING;
+    expect_all_denied();
+}
+
+static void the_last_decision_alone_stops_every_operation(void **state)
+{
+    (void)state;
+
+    mode = DENY_AFTER_RESOLVING;
+    expect_all_denied();
+}
+
+static void searches_show_only_what_the_policy_allows(void **state)
+{
+    (void)state;
+
+    mode = DENY_NOTHING;
+    assert_int_equal(count_objects(&app), 1);
+
+    mode = DENY_VISIBILITY;
+    assert_int_equal(count_objects(&app), 0);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(under_deny_all_no_operation_uses_a_key_or_changes_an_object),
+        cmocka_unit_test(the_last_decision_alone_stops_every_operation),
+        cmocka_unit_test(searches_show_only_what_the_policy_allows),
+    };
+
+    return cmocka_run_group_tests(tests, setup, teardown);
+}
