@@ -67,7 +67,7 @@ struct km_symmetric_job {
 CK_RV km_symmetric_run(struct km_symmetric_job *job);
 
 /* GCM's tags (SP 800-38D 5.2.1.2). Those of 32 and 64 bits are for programs that know what they do; keys are not
- * wrapped with them (server/service/lineage.c). */
+ * wrapped with them (server/policy/separation.c). */
 bool km_symmetric_is_gcm_tag(uint64_t bits);
 
 /* --- between the files of this folder --- */

@@ -80,6 +80,9 @@ static struct km_decision check_token_access(const struct km_policy *policy, con
     if (request->action == KM_ACTION_TOKEN_CREATE && !km_access_may_create(policy->access, identity))
         return KM_DENY(CKR_SLOT_ID_INVALID, "access",
                        "this identity may not create tokens; see [access] in server.conf");
+    if (request->label && !km_access_may_label(policy->access, identity, request->label, token ? token->label : NULL))
+        return KM_DENY(CKR_ARGUMENTS_BAD, "access",
+                       "this identity may not use this label; see [access] in server.conf");
 
     /* Administrators see every token, but their roles cannot use its keys. */
     if (token && identity->role == KM_ROLE_CLIENT &&

@@ -42,6 +42,7 @@ struct km_policy_request {
 
     const struct km_token *token;
     enum km_login login;
+    const char *label; /* that the token is to get */
 
     const struct km_mech *mech;
     const Kmw__Mechanism *param; /* validated */

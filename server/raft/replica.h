@@ -113,8 +113,6 @@ enum km_err km_replica_sync(struct km_replica *replica, unsigned deadline_ms) KM
 void km_replica_confirm(struct km_replica *replica, km_propose_cb cb, void *arg);
 /* [worker] The same, waiting. */
 enum km_err km_replica_sync_strict(struct km_replica *replica, unsigned deadline_ms) KM_CHECKED;
-/* [worker] Waits until `index` is applied here. Errors: KM_ERR_TIMEOUT, KM_ERR_CLOSED. */
-enum km_err km_replica_wait(struct km_replica *replica, uint64_t index, unsigned deadline_ms) KM_CHECKED;
 
 /* [worker] Members. add: joins as spare, catches up as standby, becomes a voter unless member->role is RAFT_STANDBY.
  * assign: makes a member a voter (RAFT_VOTER) or a standby (RAFT_STANDBY); a leader hands over first, as when it is

@@ -150,19 +150,6 @@ enum km_err km_replica_settle(struct km_replica *replica, const uint8_t token[KM
     return wait_for(w, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 
-enum km_err km_replica_wait(struct km_replica *replica, uint64_t index, unsigned deadline_ms)
-{
-    struct waiter *w;
-
-    if (atomic_load(&replica->applied) >= index)
-        return KM_OK;
-    w = waiter_new();
-    if (!w)
-        return KM_ERR_NOMEM;
-    km_read_index(replica, index, on_done, w);
-    return wait_for(w, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
-}
-
 enum km_err km_replica_add(struct km_replica *replica, const struct km_member *member, unsigned deadline_ms)
 {
     char packed[KM_MEMBER_PACKED_MAX];

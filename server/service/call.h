@@ -124,7 +124,6 @@ struct km_call {
     const struct km_op_row *row;      /* NULL: the request could not be decoded */
     struct km_front_request *request; /* NULL: km_service_call, or one of a batch */
     const struct km_identity *identity;
-    size_t request_len;
     Kmw__Request *in;
     int64_t deadline_ms; /* km_now_ms */
     enum km_patience patience;
@@ -136,6 +135,7 @@ struct km_call {
     /* km_call_reset clears everything from here to `out`. Set by the operation's `parse` function: */
     enum km_action action;
     const Kmw__Mechanism *param;
+    const char *label; /* that a token is to get */
     struct {
         const Kmw__Key *key;
         CK_RV invalid; /* CKR_OK: the operation has no key in this role */
@@ -238,7 +238,7 @@ Kml__Object km_object_record(const struct km_object *object);
 void km_forget_gone(struct km_service *service, const struct km_object *object);
 
 /* A call for one request; NULL: out of memory. `identity` is borrowed. */
-struct km_call *km_call_new(struct km_service *service, const struct km_identity *identity, size_t len);
+struct km_call *km_call_new(struct km_service *service, const struct km_identity *identity);
 /* Frees it with everything in it wiped. */
 void km_call_free(struct km_call *call);
 /* The reply as `packed`, which is the call's. */

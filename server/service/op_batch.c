@@ -91,7 +91,7 @@ static enum km_flow execute_batch(struct km_call *call)
         return km_call_err(call, KM_ERR_NOMEM, "answering a batch");
     batch->call = call;
     for (size_t i = 0; i < in->n_messages; i++) {
-        struct km_call *rider = km_call_new(call->service, call->identity, in->messages[i].len);
+        struct km_call *rider = km_call_new(call->service, call->identity);
         if (!rider || !km_call_own_call(call, rider))
             return km_call_err(call, KM_ERR_NOMEM, "answering a batch");
         batch->riders[i] = rider;

@@ -170,8 +170,6 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body, uint
     Kml__Command command = KML__COMMAND__INIT;
     Kml__Pin so = KML__PIN__INIT;
     uint8_t verifier[32];
-    if (!km_access_may_label(call->service->access, call->identity, in->label, instance > 1 ? call->token.label : NULL))
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "this identity may not use this label: server.conf [access]");
     struct km_pin_of of = {body->id.data, instance, CKU_SO, generation};
     enum km_err err = km_pin_verifier(call->service->backend, &of, in->so_pin.data, in->so_pin.len, verifier);
     if (err)
@@ -223,6 +221,7 @@ static enum km_flow parse_init(struct km_call *call)
 {
     const Kmw__TokenInit *in = call->in->token_init;
 
+    call->label = in->label;
     km_call_audit_number(call, "slot", in->slot);
     km_call_audit_text(call, "label", in->label);
 

@@ -240,6 +240,7 @@ static enum km_flow authorize_key(struct km_call *call, const struct km_resolved
 {
     struct km_policy_request request = {
         .action = call->action,
+        .label = call->label,
         .mech = call->mech,
         .param = call->param,
         .key = facts_of(key),

@@ -16,7 +16,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-struct km_call *km_call_new(struct km_service *service, const struct km_identity *identity, size_t len)
+struct km_call *km_call_new(struct km_service *service, const struct km_identity *identity)
 {
     struct km_call *call = malloc(sizeof(*call));
     if (!call)
@@ -26,7 +26,6 @@ struct km_call *km_call_new(struct km_service *service, const struct km_identity
     kmw__reply__init(&call->out);
     call->service = service;
     call->identity = identity;
-    call->request_len = len;
     return call;
 }
 
@@ -113,7 +112,7 @@ void km_service_on_request(void *arg, struct km_front_request *request, const st
                            const uint8_t *data, size_t len)
 {
     struct km_service *service = arg;
-    struct km_call *call = km_call_new(service, identity, len);
+    struct km_call *call = km_call_new(service, identity);
     if (!call) {
         km_front_reply(request, NULL, 0); /* an empty reply is no Reply of any version: the client goes elsewhere */
         return;
@@ -133,7 +132,7 @@ void km_service_on_request(void *arg, struct km_front_request *request, const st
 void km_service_call(struct km_service *service, const struct km_identity *identity, const uint8_t *data, size_t len,
                      uint8_t **ret, size_t *ret_len)
 {
-    struct km_call *call = km_call_new(service, identity, len);
+    struct km_call *call = km_call_new(service, identity);
     *ret = NULL;
     *ret_len = 0;
     if (!call)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The known attacks on the separation of keys, each by name, and what lineage lets through (server/service/lineage.c
+ * The known attacks on the separation of keys, each by name, and what lineage lets through (server/policy/separation.c
  * has the rules; tests/lineage looks for attacks that nobody has a name for). The token has the level `lineage`.
  */
 #include "loop.h"
