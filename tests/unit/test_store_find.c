@@ -94,14 +94,14 @@ static size_t find(struct fixture *f, uint64_t token, const struct template *t, 
 }
 
 static const struct thing things[] = {
-    {10, 1, 1, 1, CKO_PRIVATE_KEY, CKK_EC, true, "a", "web", "s", NULL},
-    {11, 1, 1, 1, CKO_PUBLIC_KEY, CKK_EC, false, "a", "web", NULL, NULL},
-    {12, 1, 1, 1, CKO_PRIVATE_KEY, CKK_RSA, true, "b", "web", "s", NULL},
-    {13, 1, 1, 1, CKO_PUBLIC_KEY, CKK_RSA, false, "b", "web", NULL, NULL},
-    {14, 1, 1, 1, CKO_SECRET_KEY, CKK_AES, true, NULL, "aes", "s", NULL},
-    {15, 1, 1, 1, CKO_SECRET_KEY, CKK_AES, true, "", "", "s", NULL},
-    {16, 1, 1, 1, CKO_DATA, 0, false, NULL, NULL, NULL, NULL},
-    {9, 2, 1, 1, CKO_PUBLIC_KEY, CKK_EC, false, "a", "web", NULL, NULL},
+    {10, 1, 1, 1, CKO_PRIVATE_KEY, CKK_EC, true, "a", "web", "s", NULL, NULL},
+    {11, 1, 1, 1, CKO_PUBLIC_KEY, CKK_EC, false, "a", "web", NULL, NULL, NULL},
+    {12, 1, 1, 1, CKO_PRIVATE_KEY, CKK_RSA, true, "b", "web", "s", NULL, NULL},
+    {13, 1, 1, 1, CKO_PUBLIC_KEY, CKK_RSA, false, "b", "web", NULL, NULL, NULL},
+    {14, 1, 1, 1, CKO_SECRET_KEY, CKK_AES, true, NULL, "aes", "s", NULL, NULL},
+    {15, 1, 1, 1, CKO_SECRET_KEY, CKK_AES, true, "", "", "s", NULL, NULL},
+    {16, 1, 1, 1, CKO_DATA, 0, false, NULL, NULL, NULL, NULL, NULL},
+    {9, 2, 1, 1, CKO_PUBLIC_KEY, CKK_EC, false, "a", "web", NULL, NULL, NULL},
 };
 
 static void objects_are_found_by_every_index(void **state)
