@@ -18,7 +18,6 @@
 #define PARTS_MAX 64   /* data parameters of SP 800-108 */
 #define DATA_MAX 65536 /* bytes of a label, salt or KDF input; the following are bytes too */
 #define AAD_MAX (1024u * 1024)
-#define GCM_IV_MAX 128 /* OpenSSL's limit */
 #define PSS_SALT_MAX 512
 #define POINT_MAX 512
 #define PASSWORD_MAX 4096
@@ -339,7 +338,7 @@ static const struct kind {
     [KM_MP_IV8]      = {check_wrap_iv, {ANY(iv)}},
     [KM_MP_IV4]      = {check_wrap_iv, {ANY(iv)}},
     [KM_MP_CTR]      = {NULL, {EXACT(iv, 16), RANGE(counter_bits, 1, 128)}},
-    [KM_MP_GCM]      = {check_gcm, {RANGE(iv, 1, GCM_IV_MAX), UP_TO(aad, AAD_MAX), ANY(tag_bits),
+    [KM_MP_GCM]      = {check_gcm, {RANGE(iv, 1, KM_GCM_IV_MAX), UP_TO(aad, AAD_MAX), ANY(tag_bits),
                                     ANY(makes_iv)}},
     [KM_MP_CCM]      = {check_ccm, {RANGE(iv, 7, 13), UP_TO(aad, AAD_MAX), RANGE(tag_bits, 32, 128),
                                     UP_TO(data_len, KM_SYMMETRIC_LEN_MAX), ANY(makes_iv)}},

@@ -98,6 +98,16 @@ static EVP_PKEY *build_ec(OSSL_LIB_CTX *libctx, const struct km_domain *domain, 
     return pkey;
 }
 
+bool km_ec_point_is_valid(const struct km_domain *domain, const uint8_t *point)
+{
+    EVP_PKEY *pkey = build_ec(NULL, domain, point);
+    bool is_valid = pkey != NULL;
+
+    EVP_PKEY_free(pkey);
+    ERR_clear_error();
+    return is_valid;
+}
+
 CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct km_attr_source *from, EVP_PKEY **ret)
 {
     const ProtobufCBinaryData *params, *value;

@@ -28,5 +28,8 @@ const uint8_t *km_public_value(const struct km_domain *domain, const uint8_t *va
 
 /* Bytes of a signature or of an RSA block by the public attributes of a key; 0: they do not tell. */
 size_t km_pubkey_block_len(CK_KEY_TYPE key_type, const struct km_attr_source *from);
+/* Whether the uncompressed `point` (`domain->public_len` bytes) is a valid public key on a CKK_EC
+ * curve (SP 800-56A 5.6.2.3.3). */
+bool km_ec_point_is_valid(const struct km_domain *domain, const uint8_t *point);
 
 #endif

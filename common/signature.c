@@ -57,8 +57,6 @@ CK_RV km_signature_check_param(const struct km_domain *domain, const struct km_m
 {
     bool is_eddsa = domain->key_type == CKK_EC_EDWARDS;
 
-    if (param->context.len > KM_CONTEXT_MAX || param->hedge > CKH_DETERMINISTIC_REQUIRED)
-        return CKR_MECHANISM_PARAM_INVALID;
     if (is_eddsa && !HAS_VARIANTS && (param->is_prehashed || param->context.len > 0))
         return CKR_MECHANISM_PARAM_INVALID;
     if (mech->scheme == KM_MS_PREHASH && !shake_of(mech) && !hash_of(mech, param))

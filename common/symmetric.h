@@ -16,6 +16,7 @@
 #include <stdint.h>
 
 #define KM_BLOCK 16
+#define KM_GCM_IV_MAX 128               /* bytes; OpenSSL's limit */
 #define KM_AES_SIZES 3                  /* 128, 192, 256 bits */
 #define KM_SYMMETRIC_LEN_MAX (1u << 30) /* bytes of one call */
 #define KM_SYMMETRIC_GROWTH 32          /* bytes that a result may be longer than its input */
@@ -50,7 +51,7 @@ void km_symmetric_close(struct km_symmetric *algorithms);
 struct km_symmetric_job {
     const struct km_symmetric *algorithms;
     const struct km_mech *mech;
-    const Kmw__Mechanism *m;
+    const Kmw__Mechanism *m; /* validated by the caller (mech_param.h) */
     const uint8_t *key;
     size_t key_len;
     const uint8_t *in;

@@ -5,8 +5,7 @@
  */
 #include "symmetric.h"
 
-#define GCM_IV_MAX 128 /* OpenSSL's limit */
-#define USUAL_IV 12    /* OpenSSL's default for GCM, and ChaCha20-Poly1305's only one */
+#define USUAL_IV 12 /* OpenSSL's default for GCM, and ChaCha20-Poly1305's only one */
 #define TAG 16
 
 struct aead {
@@ -79,8 +78,6 @@ CK_RV km_symmetric_gcm(struct km_symmetric_job *job)
 {
     struct aead a = {.cipher = km_symmetric_aes(job, KM_AES_GCM), .tag_len = job->m->tag_bits / 8};
 
-    if (job->m->iv.len == 0 || job->m->iv.len > GCM_IV_MAX || !km_symmetric_is_gcm_tag(job->m->tag_bits))
-        return CKR_MECHANISM_PARAM_INVALID;
     if (!a.cipher)
         return CKR_KEY_SIZE_RANGE;
     return run(job, &a);
@@ -90,14 +87,10 @@ CK_RV km_symmetric_gcm(struct km_symmetric_job *job)
 CK_RV km_symmetric_ccm(struct km_symmetric_job *job)
 {
     struct aead a = {.cipher = km_symmetric_aes(job, KM_AES_CCM), .tag_len = job->m->tag_bits / 8, .is_ccm = true};
-    size_t nonce_len = job->m->iv.len, len_len = 15 - nonce_len;
 
-    if (nonce_len < 7 || nonce_len > 13 || job->m->tag_bits % 16 != 0 || a.tag_len < 4 || a.tag_len > TAG)
-        return CKR_MECHANISM_PARAM_INVALID;
     if (!a.cipher)
         return CKR_KEY_SIZE_RANGE;
-    if (job->len != job->m->data_len + (job->is_encrypt ? 0 : a.tag_len) ||
-        (len_len < 4 && job->m->data_len >> (8 * len_len) != 0))
+    if (job->len != job->m->data_len + (job->is_encrypt ? 0 : a.tag_len))
         return km_symmetric_bad_length(job);
     return run(job, &a);
 }
@@ -108,7 +101,5 @@ CK_RV km_symmetric_chacha20_poly1305(struct km_symmetric_job *job)
 
     if (job->key_len != 32)
         return CKR_KEY_SIZE_RANGE;
-    if (job->m->iv.len != USUAL_IV)
-        return CKR_MECHANISM_PARAM_INVALID;
     return run(job, &a);
 }

@@ -35,8 +35,6 @@ CK_RV km_symmetric_cbc(struct km_symmetric_job *job)
 {
     bool is_padded = job->mech->scheme == KM_MS_CBC_PAD && !job->is_part;
 
-    if (job->m->iv.len != KM_BLOCK)
-        return CKR_MECHANISM_PARAM_INVALID;
     if ((!is_padded || !job->is_encrypt) && job->len % KM_BLOCK != 0)
         return km_symmetric_bad_length(job);
     if (is_padded && !job->is_encrypt && job->len == 0)
@@ -48,8 +46,6 @@ CK_RV km_symmetric_cbc(struct km_symmetric_job *job)
  * means; this is NSS's and OpenSSL's. */
 CK_RV km_symmetric_cts(struct km_symmetric_job *job)
 {
-    if (job->m->iv.len != KM_BLOCK)
-        return CKR_MECHANISM_PARAM_INVALID;
     if (job->len < KM_BLOCK)
         return km_symmetric_bad_length(job);
     return run(job, KM_AES_CTS, job->m->iv.data, false);
@@ -61,15 +57,11 @@ CK_RV km_symmetric_feedback(struct km_symmetric_job *job)
                             : job->mech->scheme == KM_MS_CFB8 ? KM_AES_CFB8
                                                               : KM_AES_CFB128;
 
-    if (job->m->iv.len != KM_BLOCK)
-        return CKR_MECHANISM_PARAM_INVALID;
     return run(job, mode, job->m->iv.data, false);
 }
 
 CK_RV km_symmetric_xts(struct km_symmetric_job *job)
 {
-    if (job->m->iv.len != KM_BLOCK)
-        return CKR_MECHANISM_PARAM_INVALID;
     if (job->len < KM_BLOCK || job->len > XTS_LEN_MAX)
         return km_symmetric_bad_length(job);
     return run(job, KM_AES_XTS, job->m->iv.data, false);

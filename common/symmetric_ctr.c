@@ -8,7 +8,6 @@
 #include <string.h>
 
 #define CHACHA_BLOCK 64
-#define CHACHA_IV 16 /* OpenSSL's: counter, little endian, and nonce */
 
 /* Blocks until the counter's low `bits` are all zero again, at most `most`. */
 static size_t blocks_to_wrap(const uint8_t counter[KM_BLOCK], unsigned bits, size_t most)
@@ -45,8 +44,6 @@ CK_RV km_symmetric_ctr(struct km_symmetric_job *job)
     size_t blocks = (job->len + KM_BLOCK - 1) / KM_BLOCK, done = 0;
     uint8_t counter[KM_BLOCK];
 
-    if (job->m->iv.len != KM_BLOCK || bits == 0 || bits > 128)
-        return CKR_MECHANISM_PARAM_INVALID;
     if (!cipher)
         return CKR_KEY_SIZE_RANGE;
     if (bits < 32 && blocks > (size_t)1 << bits)
@@ -83,8 +80,6 @@ CK_RV km_symmetric_chacha20(struct km_symmetric_job *job)
 
     if (job->key_len != 32)
         return CKR_KEY_SIZE_RANGE;
-    if (iv->len != CHACHA_IV || (bits != 32 && bits != 64))
-        return CKR_MECHANISM_PARAM_INVALID;
     first = little_endian(iv->data, bits / 8);
     if (blocks > 0 && blocks - 1 > (bits == 32 ? UINT32_MAX : UINT64_MAX) - first)
         return km_symmetric_bad_length(job);

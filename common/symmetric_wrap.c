@@ -31,8 +31,6 @@ static CK_RV run(struct km_symmetric_job *job, enum km_aes_mode mode, const uint
 
     if (!cipher)
         return CKR_KEY_SIZE_RANGE;
-    if (job->m->iv.len != 0 && job->m->iv.len != (mode == KM_AES_KWP ? 4 : 8))
-        return CKR_MECHANISM_PARAM_INVALID;
     EVP_CIPHER_CTX_set_flags(job->ctx, EVP_CIPHER_CTX_FLAG_WRAP_ALLOW);
     if (EVP_CipherInit_ex2(job->ctx, cipher, job->key, iv, job->is_encrypt, NULL) != 1)
         return CKR_FUNCTION_FAILED;

@@ -13,7 +13,7 @@
 
 #include <stdlib.h>
 
-#define IV_MAX 256
+#define IV_MAX KM_GCM_IV_MAX
 #define RANDOM_BITS_MIN 64
 
 static CK_RV read_gcm(const void *p, struct km_message_param *ret)

@@ -16,6 +16,13 @@ tests_unit_test_attr_SOURCES = tests/unit/test_attr.c tests/unit/unit.h
 tests_unit_test_attr_LDADD = $(unit_libs)
 tests_unit_test_mech_SOURCES = tests/unit/test_mech.c tests/unit/unit.h
 tests_unit_test_mech_LDADD = $(unit_libs)
+if HAVE_TEST_LIBS
+unit_programs += tests/unit/test_mech_param tests/unit/test_backend_input
+endif
+tests_unit_test_mech_param_SOURCES = tests/unit/test_mech_param.c tests/unit/unit.h
+tests_unit_test_mech_param_LDADD = $(unit_libs)
+tests_unit_test_backend_input_SOURCES = tests/unit/test_backend_input.c $(hsm_kit)
+tests_unit_test_backend_input_LDADD = $(unit_libs)
 tests_unit_test_template_SOURCES = tests/unit/test_template.c tests/unit/tmpl.h
 tests_unit_test_template_LDADD = $(unit_libs)
 builtin_kit = tests/unit/builtin_kit.c tests/unit/builtin_kit.h tests/unit/tmpl.h

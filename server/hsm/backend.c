@@ -28,3 +28,16 @@ void km_backend_set_reason(const char *format, ...)
     vsnprintf(reason, sizeof(reason), format, args);
     va_end(args);
 }
+
+bool km_unwrap_is_malleable(const struct km_mech *mech)
+{
+    return mech->scheme == KM_MS_PKCS1 || mech->scheme == KM_MS_ECB || mech->scheme == KM_MS_CBC ||
+           mech->scheme == KM_MS_CBC_PAD;
+}
+
+CK_RV km_unwrap_refusal(void)
+{
+    km_backend_set_reason("the wrapped key does not decrypt to a key that matches the template; "
+                          "check the unwrapping key, CKA_KEY_TYPE and CKA_VALUE_LEN");
+    return CKR_WRAPPED_KEY_INVALID;
+}

@@ -3,6 +3,8 @@
  * What does cryptography with keys: the only place where key material is plaintext (design D11). A dozen functions; the
  * built-in implementation is builtin.c (OpenSSL); HSMs through their PKCS#11 library come behind the same interface.
  *
+ * Mechanism parameters and Use messages must have passed the checks of common/mech_param.h.
+ *
  * Threads: all functions on any thread, also at once. A call may take as long as the HSM takes.
  */
 #ifndef KM_HSM_BACKEND_H
@@ -35,6 +37,12 @@ enum km_backend_result {
  * nothing to add to the result. Good until the thread's next call. Back ends set it; NULL clears it. */
 const char *km_backend_reason(void);
 void km_backend_set_reason(const char *format, ...) __attribute__((format(printf, 1, 2)));
+
+/* Whether `mech` unwraps ciphertexts that an attacker has altered. Its failures must then not tell
+ * bad padding from a bad key (Bleichenbacher, CRYPTO 1998; Vaudenay, EUROCRYPT 2002). */
+bool km_unwrap_is_malleable(const struct km_mech *mech);
+/* Sets the one reason for all such failures and returns CKR_WRAPPED_KEY_INVALID. */
+CK_RV km_unwrap_refusal(void);
 
 struct km_backend;
 
@@ -123,8 +131,7 @@ enum km_pace {
     KM_PACE_STEADY, /* well below a millisecond: private RSA operations of the usual sizes */
     KM_PACE_SLOW,   /* longer, or nobody knows */
 };
-enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Head *head, Kmw__Use__Operation operation,
-                          size_t data_len);
+enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Head *head, const Kmw__Use *use);
 
 /* The built-in back end. `master_key` is 32 bytes, taken. AES-256-GCM with a key derived per seal: HKDF-SHA-256 (master
  * key, fresh 256-bit salt), head as associated data. Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO. */

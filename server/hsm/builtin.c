@@ -24,8 +24,10 @@
 #define PURPOSES_MAX 8
 #define IDLE_MACS 8
 #define RANDOM_MAX 65536
-#define SLOW_LEN 65536     /* bytes of data that take about as long as a private RSA operation */
-#define STEADY_RSA_LEN 256 /* bytes of the longest modulus whose private operation is KM_PACE_STEADY */
+#define SLOW_LEN 65536       /* bytes of data that take about as long as a private RSA operation */
+#define SLOW_CIPHER_LEN 4096 /* the same for CFB8 and key wrap */
+#define QUICK_RSA_LEN 512    /* bytes of the longest modulus whose public operation is KM_PACE_QUICK */
+#define STEADY_RSA_LEN 256   /* bytes of the longest modulus whose private operation is KM_PACE_STEADY */
 
 struct purpose {
     char *name;
@@ -293,22 +295,6 @@ static km_use_fn *use_fn(const struct km_mech *mech, Kmw__Use__Operation operati
     }
 }
 
-static CK_FLAGS flag_of(Kmw__Use__Operation operation)
-{
-    switch (operation) {
-    case KMW__USE__OPERATION__SIGN:
-        return CKF_SIGN;
-    case KMW__USE__OPERATION__VERIFY:
-        return CKF_VERIFY;
-    case KMW__USE__OPERATION__ENCRYPT:
-        return CKF_ENCRYPT;
-    case KMW__USE__OPERATION__DECRYPT:
-        return CKF_DECRYPT;
-    default:
-        return 0;
-    }
-}
-
 CK_RV km_builtin_apply(struct km_backend *backend, struct km_loaded *key, const struct km_mech *mech,
                        const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
 {
@@ -329,8 +315,6 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
     enum km_err err;
     CK_RV rv;
 
-    if ((mech->flags & flag_of(use->operation)) == 0 || !use->mechanism)
-        return answer(CKR_MECHANISM_INVALID, ret_rv);
     err = load(b, object, &key);
     if (err != KM_OK) {
         *ret_rv = km_err_rv(err);
@@ -540,17 +524,20 @@ enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **re
 }
 
 /* P-256 and Ed25519 have fast code of their own in OpenSSL; other curves take longer than RSA-2048. */
-enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Head *head, Kmw__Use__Operation operation,
-                          size_t data_len)
+enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Head *head, const Kmw__Use *use)
 {
-    bool is_private = operation != KMW__USE__OPERATION__VERIFY && operation != KMW__USE__OPERATION__ENCRYPT;
+    bool is_private = use->operation != KMW__USE__OPERATION__VERIFY && use->operation != KMW__USE__OPERATION__ENCRYPT;
     const struct km_domain *domain = km_key_type_is_pair(mech->key_type) ? km_head_domain(head) : NULL;
+    size_t len = use->data.len + use->mechanism->aad.len + use->mechanism->label.len;
 
-    if (data_len > SLOW_LEN)
+    if (len > (km_mech_is_slow_cipher(mech) ? SLOW_CIPHER_LEN : SLOW_LEN))
         return KM_PACE_SLOW;
-    if (is_private && mech->key_type == CKK_RSA) {
+    if (mech->key_type == CKK_RSA) {
         const Kml__Attr *modulus = km_head_find(head, CKA_MODULUS);
-        return modulus && modulus->value.len <= STEADY_RSA_LEN ? KM_PACE_STEADY : KM_PACE_SLOW;
+
+        if (!modulus || modulus->value.len > (is_private ? STEADY_RSA_LEN : QUICK_RSA_LEN))
+            return KM_PACE_SLOW;
+        return is_private ? KM_PACE_STEADY : KM_PACE_QUICK;
     }
     if (domain && strcmp(domain->name, "prime256v1") != 0 && strcmp(domain->name, "ED25519") != 0)
         return KM_PACE_SLOW;

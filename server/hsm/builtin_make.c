@@ -16,9 +16,7 @@
 #include <string.h>
 
 #define BLOCK 16
-#define IV_LEN_MIN 12 /* of IVs that are made here */
-#define IV_LEN_MAX 13
-#define WRAPPED_MAX 65536
+#define WRAPPED_MAX 16384 /* bytes; an ML-DSA-87 key has about 5000 */
 
 static enum km_backend_result answer(CK_RV rv, CK_RV *ret_rv)
 {
@@ -220,12 +218,10 @@ static CK_RV wrap_with_new_iv(struct km_backend *backend, struct km_loaded *with
                               size_t *ret_len)
 {
     Kmw__Mechanism with_iv = *param;
-    uint8_t iv[IV_LEN_MAX], *text = NULL, *both;
+    uint8_t iv[KM_GENERATED_IV_MAX], *text = NULL, *both;
     size_t iv_len = param->iv.len, len = 0;
     CK_RV rv;
 
-    if (iv_len < IV_LEN_MIN || iv_len > IV_LEN_MAX)
-        return CKR_MECHANISM_PARAM_INVALID;
     if (RAND_bytes(iv, (int)iv_len) != 1)
         return CKR_FUNCTION_FAILED;
     with_iv.iv = (ProtobufCBinaryData){iv_len, iv};
@@ -336,8 +332,10 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
     enum km_backend_result result;
     CK_RV rv;
 
-    if (wrapped->len == 0 || wrapped->len > WRAPPED_MAX)
+    if (wrapped->len == 0 || wrapped->len > WRAPPED_MAX) {
+        km_backend_set_reason("a wrapped key must be 1 to %d bytes", WRAPPED_MAX);
         return answer(CKR_WRAPPED_KEY_LEN_RANGE, ret_rv);
+    }
     result = km_builtin_load(backend, with, &key, ret_rv);
     if (result != KM_BE_OK)
         return result;
@@ -345,8 +343,13 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
         rv = unwrap_rsa_aes(backend, key, param, wrapped, &bytes);
     else
         rv = decrypt(backend, key, mech, param, wrapped->data, wrapped->len, &bytes);
+
+    bool was_decrypted = rv != CKR_WRAPPED_KEY_LEN_RANGE; /* the ciphertext's length is public */
     if (rv == CKR_OK)
         rv = km_key_take(km_builtin_crypto(backend), head, &bytes, pads_with_zeros(mech), &sealed);
+    if (rv != CKR_OK && was_decrypted && km_unwrap_is_malleable(mech))
+        rv = km_unwrap_refusal();
+
     result = rv == CKR_OK ? km_builtin_object(backend, head, &sealed, ret, ret_rv) : answer(rv, ret_rv);
     km_secret_free(&sealed);
     km_secret_free(&bytes);

@@ -151,16 +151,11 @@ CK_RV km_crypto_message(const struct km_crypto *crypto, const struct km_mech *me
                         uint8_t buffer[EVP_MAX_MD_SIZE], const uint8_t **ret_data, size_t *ret_len)
 {
     unsigned len = 0;
-    size_t digest_len = 0;
 
     *ret_data = use->data.data;
     *ret_len = use->data.len;
-    if (mech->digest == CK_UNAVAILABLE_INFORMATION)
-        return use->data_is_digest ? CKR_ARGUMENTS_BAD : CKR_OK;
-    if (use->data_is_digest) {
-        km_mech_md(mech->digest, &digest_len);
-        return use->data.len == digest_len ? CKR_OK : CKR_DATA_LEN_RANGE;
-    }
+    if (mech->digest == CK_UNAVAILABLE_INFORMATION || use->data_is_digest)
+        return CKR_OK;
     if (EVP_Digest(use->data.data, use->data.len, buffer, &len, crypto->md[km_crypto_hash(mech->digest)], NULL) != 1)
         return CKR_FUNCTION_FAILED;
     *ret_data = buffer;

@@ -24,6 +24,8 @@
 
 /* OSSL_PKEY_PARAM_ML_KEM_SEED and ..._ML_DSA_SEED, which OpenSSL 3.0 does not name */
 #define KM_PKEY_PARAM_SEED "seed"
+#define KM_RSA_BITS_MIN 2048 /* of a private key's modulus */
+#define KM_RSA_BITS_MAX 4096
 #define KM_IDLE_MAX 16 /* ready OpenSSL contexts that a loaded key keeps */
 
 /* Algorithms. Constant after open; any thread. */
@@ -82,7 +84,7 @@ EVP_PKEY_CTX *km_loaded_take_ctx(struct km_loaded *key, uint64_t kind);
 void km_loaded_give_ctx(struct km_loaded *key, uint64_t kind, EVP_PKEY_CTX *ctx);
 
 /* The message as the key gets it: hashed, if the mechanism hashes and the client did not. `*ret_data` points into `use`
- * or `buffer`. Errors: CKR_DATA_LEN_RANGE, CKR_ARGUMENTS_BAD, CKR_FUNCTION_FAILED. */
+ * or `buffer`. Errors: CKR_FUNCTION_FAILED. */
 CK_RV km_crypto_message(const struct km_crypto *crypto, const struct km_mech *mech, const Kmw__Use *use,
                         uint8_t buffer[EVP_MAX_MD_SIZE], const uint8_t **ret_data, size_t *ret_len);
 
@@ -111,6 +113,14 @@ CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Head *public_head, Kml__Head *
  * CKR_ATTRIBUTE_VALUE_INVALID, CKR_KEY_SIZE_RANGE, CKR_CURVE_NOT_SUPPORTED, CKR_DOMAIN_PARAMS_INVALID,
  * CKR_FUNCTION_FAILED. */
 CK_RV km_pair_build(const Kml__Head *head, Kml__Attr *const *secrets, size_t n, EVP_PKEY **ret);
+/* Whether an RSA or EC key pair from a client is consistent: the factors are primes, the point
+ * belongs to the scalar. False also for NULL and for numbers too long to check in bounded time. */
+bool km_pair_is_valid(EVP_PKEY *pkey);
+/* A number for a secret value: OpenSSL uses its constant-time code for it and wipes its copies.
+ * Free with BN_clear_free. NULL: out of memory. */
+BIGNUM *km_secret_bn_new(void);
+/* The same, holding the big-endian `value`. */
+BIGNUM *km_secret_bn_decode(const ProtobufCBinaryData *value);
 /* The CKK_EC key with the private value `d`; NULL when `d` is not in 1 .. order-1. */
 EVP_PKEY *km_ec_from_scalar(const struct km_domain *domain, const BIGNUM *d);
 /* Completes a secret key's head: CKA_VALUE_LEN, CKA_CHECK_VALUE. Errors: CKR_ATTRIBUTE_VALUE_INVALID (they are there

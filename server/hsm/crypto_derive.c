@@ -12,7 +12,6 @@
 
 #include <string.h>
 
-#define BLOCK 16
 #define POINT_MAX 256
 
 struct job {
@@ -83,12 +82,8 @@ out:
 
 CK_RV km_ecdh_finish(const struct km_secret *z, const Kmw__Mechanism *param, struct km_secret *ret)
 {
-    const char *md = km_kdf_md(KM_MS_ECDH, param->kdf);
-
-    if (!md)
-        return CKR_MECHANISM_PARAM_INVALID;
-    if (md[0] != '\0')
-        return km_kdf_x963(md, z, &param->shared_data, ret);
+    if (param->kdf != CKD_NULL)
+        return km_kdf_x963(km_kdf_hash(KM_MS_ECDH, param->kdf)->md, z, &param->shared_data, ret);
     if (ret->len > z->len)
         return CKR_KEY_SIZE_RANGE;
     memcpy(ret->data, z->data + z->len - ret->len, ret->len);
@@ -110,17 +105,16 @@ static CK_RV hkdf(const struct job *job, struct km_secret *ret)
 {
     ProtobufCBinaryData salt = job->param->salt;
     struct km_secret whole = KM_SECRET_EMPTY;
-    const char *md = km_kdf_md(KM_MS_HKDF, job->param->hash);
-    int size = md ? EVP_MD_get_size(EVP_get_digestbyname(md)) : 0;
+    size_t size = km_kdf_hash(KM_MS_HKDF, job->param->hash)->len;
     CK_RV rv;
 
     if (job->other)
         salt = (ProtobufCBinaryData){job->other->raw.len, job->other->raw.data};
-    if (job->param->expands || size <= 0 || ret->len == (size_t)size)
+    if (job->param->expands || ret->len == size)
         return km_kdf_hkdf(job->param, &job->base->raw, &salt, ret);
-    if (ret->len > (size_t)size)
+    if (ret->len > size)
         return CKR_KEY_SIZE_RANGE;
-    if (km_secret_new(&whole, (size_t)size) != KM_OK)
+    if (km_secret_new(&whole, size) != KM_OK)
         return CKR_DEVICE_MEMORY;
     rv = km_kdf_hkdf(job->param, &job->base->raw, &salt, &whole);
     if (rv == CKR_OK)
@@ -144,19 +138,26 @@ static size_t append(struct km_secret *ret, size_t at, const uint8_t *from, size
     return at + n;
 }
 
+/* What is joined to the base key. The result's length and its bytes must come from the same operand. */
+static ProtobufCBinaryData operand_of(const struct job *job)
+{
+    if (job->mech->scheme == KM_MS_CONCAT_KEY)
+        return (ProtobufCBinaryData){job->other->raw.len, job->other->raw.data};
+    return job->param->shared_data;
+}
+
 static CK_RV concatenate(const struct job *job, struct km_secret *ret)
 {
     const struct km_secret *base = &job->base->raw;
-    const ProtobufCBinaryData *data = &job->param->shared_data;
+    ProtobufCBinaryData operand = operand_of(job);
+    bool is_prefix = job->mech->scheme == KM_MS_DATA_CONCAT;
     size_t at = 0;
 
-    if (job->mech->scheme == KM_MS_DATA_CONCAT)
-        at = append(ret, at, data->data, data->len);
+    if (is_prefix)
+        at = append(ret, at, operand.data, operand.len);
     at = append(ret, at, base->data, base->len);
-    if (job->mech->scheme == KM_MS_CONCAT_DATA)
-        at = append(ret, at, data->data, data->len);
-    if (job->mech->scheme == KM_MS_CONCAT_KEY)
-        at = append(ret, at, job->other->raw.data, job->other->raw.len);
+    if (!is_prefix)
+        at = append(ret, at, operand.data, operand.len);
     return at == ret->len ? CKR_OK : CKR_KEY_SIZE_RANGE;
 }
 
@@ -203,9 +204,6 @@ static CK_RV encrypt_data(const struct job *job, struct km_secret *ret)
 
     if (job->base->key_type != CKK_AES)
         return CKR_KEY_TYPE_INCONSISTENT;
-    if (data->len % BLOCK != 0 || data->len == 0 || data->len > KM_DERIVED_MAX ||
-        (has_iv && job->param->iv.len != BLOCK))
-        return CKR_MECHANISM_PARAM_INVALID;
     if (ret->len > data->len)
         return CKR_KEY_SIZE_RANGE;
     if (km_secret_new(&text, data->len) != KM_OK)
@@ -228,7 +226,7 @@ static CK_RV encrypt_data(const struct job *job, struct km_secret *ret)
 
 static CK_RV hash(const struct job *job, struct km_secret *ret)
 {
-    const char *md = km_kdf_md(KM_MS_HASH, job->mech->type);
+    const char *md = km_kdf_hash(KM_MS_HASH, job->mech->type)->md;
     uint8_t digest[EVP_MAX_MD_SIZE];
     size_t len = 0;
     bool is_done = EVP_Q_digest(NULL, md, NULL, job->base->raw.data, job->base->raw.len, digest, &len) == 1;
@@ -257,18 +255,13 @@ static CK_RV shake(const struct job *job, struct km_secret *ret)
 
 static size_t md_len(const struct job *job, CK_ULONG id)
 {
-    const char *md = km_kdf_md(job->mech->scheme, id);
-    const EVP_MD *found = md && md[0] != '\0' ? EVP_get_digestbyname(md) : NULL;
-
-    return found ? (size_t)EVP_MD_get_size(found) : 0;
+    return km_kdf_hash(job->mech->scheme, id)->len;
 }
 
 static size_t natural_ecdh(const struct job *job)
 {
-    size_t len = md_len(job, job->param->kdf);
-
     if (job->param->kdf != CKD_NULL)
-        return len;
+        return md_len(job, job->param->kdf);
     return EVP_PKEY_is_a(job->base->pkey, "EC")     ? (size_t)(EVP_PKEY_get_bits(job->base->pkey) + 7) / 8
            : EVP_PKEY_is_a(job->base->pkey, "X448") ? 56
                                                     : 32;
@@ -281,7 +274,7 @@ static size_t natural_hkdf(const struct job *job)
 
 static size_t natural_concatenation(const struct job *job)
 {
-    return job->base->raw.len + (job->other ? job->other->raw.len : job->param->shared_data.len);
+    return job->base->raw.len + operand_of(job).len;
 }
 
 static size_t natural_xor(const struct job *job)
@@ -308,32 +301,31 @@ static size_t natural_none(const struct job *job)
 }
 
 /* The base's length, where all of it must be in the result. */
-static size_t whole_xor(const struct job *job)
+static size_t whole_base(const struct job *job)
 {
     return job->base->raw.len;
 }
 
 static const struct scheme {
     enum km_mech_scheme scheme;
-    bool takes_pair;  /* a private key and not a secret one */
-    bool takes_other; /* must have a second key */
+    bool takes_pair; /* a private key and not a secret one */
     size_t (*natural)(const struct job *job);
     size_t (*whole)(const struct job *job); /* NULL: a one-way function */
     CK_RV (*run)(const struct job *job, struct km_secret *ret);
 } schemes[] = {
-    {KM_MS_ECDH, true, false, natural_ecdh, NULL, ecdh},
-    {KM_MS_HKDF, false, false, natural_hkdf, NULL, hkdf},
-    {KM_MS_SP800_COUNTER, false, false, natural_none, NULL, sp800_108},
-    {KM_MS_SP800_FEEDBACK, false, false, natural_none, NULL, sp800_108},
-    {KM_MS_SP800_DOUBLE, false, false, natural_none, NULL, sp800_108},
-    {KM_MS_CONCAT_KEY, false, true, natural_concatenation, natural_concatenation, concatenate},
-    {KM_MS_CONCAT_DATA, false, false, natural_concatenation, natural_concatenation, concatenate},
-    {KM_MS_DATA_CONCAT, false, false, natural_concatenation, natural_concatenation, concatenate},
-    {KM_MS_XOR, false, false, natural_xor, whole_xor, xor_data},
-    {KM_MS_EXTRACT, false, false, natural_none, natural_concatenation, extract},
-    {KM_MS_ENCRYPT_DATA, false, false, natural_data, NULL, encrypt_data},
-    {KM_MS_HASH, false, false, natural_hash, NULL, hash},
-    {KM_MS_SHAKE, false, false, natural_none, NULL, shake},
+    {KM_MS_ECDH, true, natural_ecdh, NULL, ecdh},
+    {KM_MS_HKDF, false, natural_hkdf, NULL, hkdf},
+    {KM_MS_SP800_COUNTER, false, natural_none, NULL, sp800_108},
+    {KM_MS_SP800_FEEDBACK, false, natural_none, NULL, sp800_108},
+    {KM_MS_SP800_DOUBLE, false, natural_none, NULL, sp800_108},
+    {KM_MS_CONCAT_KEY, false, natural_concatenation, natural_concatenation, concatenate},
+    {KM_MS_CONCAT_DATA, false, natural_concatenation, natural_concatenation, concatenate},
+    {KM_MS_DATA_CONCAT, false, natural_concatenation, natural_concatenation, concatenate},
+    {KM_MS_XOR, false, natural_xor, whole_base, xor_data},
+    {KM_MS_EXTRACT, false, natural_none, whole_base, extract},
+    {KM_MS_ENCRYPT_DATA, false, natural_data, NULL, encrypt_data},
+    {KM_MS_HASH, false, natural_hash, NULL, hash},
+    {KM_MS_SHAKE, false, natural_none, NULL, shake},
 };
 
 static bool is_agreement_key(const EVP_PKEY *pkey)
@@ -359,10 +351,8 @@ CK_RV km_derive(const struct km_loaded *base, const struct km_loaded *other, con
         return CKR_MECHANISM_INVALID;
     if (scheme->takes_pair ? !is_agreement_key(base->pkey) : base->raw.len == 0)
         return CKR_KEY_TYPE_INCONSISTENT;
-    if ((other && other->raw.len == 0) || (scheme->takes_other && !other))
+    if (other && other->raw.len == 0)
         return CKR_KEY_TYPE_INCONSISTENT;
-    if (mech->scheme == KM_MS_ECDH && !km_kdf_md(KM_MS_ECDH, param->kdf))
-        return CKR_MECHANISM_PARAM_INVALID;
     if (len == 0)
         len = scheme->natural(&job);
     if (len == 0)

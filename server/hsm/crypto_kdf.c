@@ -12,40 +12,6 @@
 #include <string.h>
 
 #define PRF_MAX EVP_MAX_MD_SIZE
-#define ITERATIONS_MAX 10000000u
-
-static const struct {
-    CK_ULONG kdf, hmac, digest, derivation, prf;
-    const char *md;
-} hashes[] = {
-    {CKD_SHA1_KDF, CKM_SHA_1_HMAC, CKM_SHA_1, CKM_SHA1_KEY_DERIVATION, CKP_PKCS5_PBKD2_HMAC_SHA1, "SHA1"},
-    {CKD_SHA224_KDF, CKM_SHA224_HMAC, CKM_SHA224, CKM_SHA224_KEY_DERIVATION, CKP_PKCS5_PBKD2_HMAC_SHA224, "SHA224"},
-    {CKD_SHA256_KDF, CKM_SHA256_HMAC, CKM_SHA256, CKM_SHA256_KEY_DERIVATION, CKP_PKCS5_PBKD2_HMAC_SHA256, "SHA256"},
-    {CKD_SHA384_KDF, CKM_SHA384_HMAC, CKM_SHA384, CKM_SHA384_KEY_DERIVATION, CKP_PKCS5_PBKD2_HMAC_SHA384, "SHA384"},
-    {CKD_SHA512_KDF, CKM_SHA512_HMAC, CKM_SHA512, CKM_SHA512_KEY_DERIVATION, CKP_PKCS5_PBKD2_HMAC_SHA512, "SHA512"},
-    {CKD_SHA3_224_KDF, CKM_SHA3_224_HMAC, CKM_SHA3_224, CKM_SHA3_224_KEY_DERIVATION, 0, "SHA3-224"},
-    {CKD_SHA3_256_KDF, CKM_SHA3_256_HMAC, CKM_SHA3_256, CKM_SHA3_256_KEY_DERIVATION, 0, "SHA3-256"},
-    {CKD_SHA3_384_KDF, CKM_SHA3_384_HMAC, CKM_SHA3_384, CKM_SHA3_384_KEY_DERIVATION, 0, "SHA3-384"},
-    {CKD_SHA3_512_KDF, CKM_SHA3_512_HMAC, CKM_SHA3_512, CKM_SHA3_512_KEY_DERIVATION, 0, "SHA3-512"},
-    {CK_UNAVAILABLE_INFORMATION, 0, 0, 0, CKP_PKCS5_PBKD2_HMAC_SHA512_224, "SHA512-224"},
-    {CK_UNAVAILABLE_INFORMATION, 0, 0, 0, CKP_PKCS5_PBKD2_HMAC_SHA512_256, "SHA512-256"},
-};
-
-const char *km_kdf_md(enum km_mech_scheme scheme, CK_ULONG id)
-{
-    if (scheme == KM_MS_ECDH && id == CKD_NULL)
-        return "";
-    for (size_t i = 0; id != 0 && i < sizeof(hashes) / sizeof(hashes[0]); i++) {
-        CK_ULONG mine = scheme == KM_MS_ECDH     ? hashes[i].kdf
-                        : scheme == KM_MS_HKDF   ? hashes[i].digest
-                        : scheme == KM_MS_HASH   ? hashes[i].derivation
-                        : scheme == KM_MS_PBKDF2 ? hashes[i].prf
-                                                 : hashes[i].hmac;
-        if (mine == id)
-            return hashes[i].md;
-    }
-    return NULL;
-}
 
 static CK_RV run(const char *kdf, OSSL_PARAM *params, struct km_secret *ret)
 {
@@ -81,14 +47,12 @@ CK_RV km_kdf_x963(const char *md, const struct km_secret *z, const ProtobufCBina
 CK_RV km_kdf_hkdf(const Kmw__Mechanism *param, const struct km_secret *key, const ProtobufCBinaryData *salt,
                   struct km_secret *ret)
 {
-    const char *md = km_kdf_md(KM_MS_HKDF, param->hash);
+    const char *md = km_kdf_hash(KM_MS_HKDF, param->hash)->md;
     int mode = !param->expands    ? EVP_KDF_HKDF_MODE_EXTRACT_ONLY
                : !param->extracts ? EVP_KDF_HKDF_MODE_EXPAND_ONLY
                                   : EVP_KDF_HKDF_MODE_EXTRACT_AND_EXPAND;
     OSSL_PARAM params[6], *p = params;
 
-    if (!md || (!param->extracts && !param->expands))
-        return CKR_MECHANISM_PARAM_INVALID;
     *p++ = text(OSSL_KDF_PARAM_DIGEST, md);
     *p++ = OSSL_PARAM_construct_int(OSSL_KDF_PARAM_MODE, &mode);
     *p++ = bytes(OSSL_KDF_PARAM_KEY, key->data, key->len);
@@ -102,18 +66,16 @@ CK_RV km_kdf_hkdf(const Kmw__Mechanism *param, const struct km_secret *key, cons
 
 CK_RV km_kdf_pbkdf2(const Kmw__Mechanism *param, struct km_secret *ret)
 {
-    const char *md = km_kdf_md(KM_MS_PBKDF2, param->kdf);
+    const char *md = km_kdf_hash(KM_MS_PBKDF2, param->kdf)->md;
     uint64_t iterations = param->iterations;
     int lenient = 1; /* short salts and few iterations are the program's decision */
-    OSSL_PARAM params[] = {text(OSSL_KDF_PARAM_DIGEST, md ? md : ""),
+    OSSL_PARAM params[] = {text(OSSL_KDF_PARAM_DIGEST, md),
                            bytes(OSSL_KDF_PARAM_PASSWORD, param->password.data, param->password.len),
                            bytes(OSSL_KDF_PARAM_SALT, param->salt.data, param->salt.len),
                            OSSL_PARAM_construct_uint64(OSSL_KDF_PARAM_ITER, &iterations),
                            OSSL_PARAM_construct_int(OSSL_KDF_PARAM_PKCS5, &lenient),
                            OSSL_PARAM_construct_end()};
 
-    if (!md || iterations == 0 || iterations > ITERATIONS_MAX)
-        return CKR_MECHANISM_PARAM_INVALID;
     return run("PBKDF2", params, ret);
 }
 
@@ -139,15 +101,6 @@ static bool feed_number(EVP_MAC_CTX *ctx, uint64_t value, unsigned bits, bool is
     for (unsigned i = 0; i < len; i++)
         out[is_little_endian ? i : len - 1 - i] = (uint8_t)(value >> (8 * i));
     return EVP_MAC_update(ctx, out, len) == 1;
-}
-
-static bool is_part_good(const Kmw__KdfPart *part)
-{
-    if (part->type == CK_SP800_108_BYTE_ARRAY)
-        return true;
-    if (part->type == CK_SP800_108_ITERATION_VARIABLE && part->bits == 0)
-        return true;
-    return part->bits >= 8 && part->bits <= 64 && part->bits % 8 == 0;
 }
 
 struct sp800 {
@@ -198,8 +151,8 @@ static EVP_MAC_CTX *prf_keyed(CK_ULONG type, const struct km_secret *key)
 {
     static const char *const ciphers[] = {"AES-128-CBC", "AES-192-CBC", "AES-256-CBC"};
     bool is_cmac = type == CKM_AES_CMAC;
-    const char *md = km_kdf_md(KM_MS_SP800_COUNTER, type);
-    EVP_MAC *mac = md || is_cmac ? EVP_MAC_fetch(NULL, is_cmac ? "CMAC" : "HMAC", NULL) : NULL;
+    const char *md = is_cmac ? NULL : km_kdf_hash(KM_MS_SP800_COUNTER, type)->md;
+    EVP_MAC *mac = EVP_MAC_fetch(NULL, is_cmac ? "CMAC" : "HMAC", NULL);
     EVP_MAC_CTX *ctx = NULL;
     OSSL_PARAM params[2] = {OSSL_PARAM_construct_end(), OSSL_PARAM_construct_end()};
 
@@ -214,27 +167,6 @@ static EVP_MAC_CTX *prf_keyed(CK_ULONG type, const struct km_secret *key)
 out:
     EVP_MAC_free(mac);
     return ctx;
-}
-
-/* A counter that is too narrow would come again. */
-static CK_RV check_parts(const struct sp800 *s, size_t blocks)
-{
-    bool is_counter = s->mech->scheme == KM_MS_SP800_COUNTER;
-    unsigned variables = 0;
-
-    for (size_t k = 0; k < s->param->n_parts; k++) {
-        const Kmw__KdfPart *part = s->param->parts[k];
-        bool counts =
-            part->type == CK_SP800_108_COUNTER || (part->type == CK_SP800_108_ITERATION_VARIABLE && is_counter);
-        if (part->type < CK_SP800_108_ITERATION_VARIABLE || part->type > CK_SP800_108_BYTE_ARRAY || !is_part_good(part))
-            return CKR_MECHANISM_PARAM_INVALID;
-        if (counts && (part->bits == 0 || (part->bits < 32 && blocks >= (size_t)1 << part->bits)))
-            return CKR_MECHANISM_PARAM_INVALID;
-        if (part->type == CK_SP800_108_COUNTER && is_counter)
-            return CKR_MECHANISM_PARAM_INVALID;
-        variables += part->type == CK_SP800_108_ITERATION_VARIABLE;
-    }
-    return variables == 1 ? CKR_OK : CKR_MECHANISM_PARAM_INVALID;
 }
 
 static bool fill(const struct sp800 *s, struct km_secret *ret)
@@ -275,10 +207,8 @@ CK_RV km_kdf_sp800_108(const struct km_mech *mech, const Kmw__Mechanism *param, 
 
     if (s.keyed) {
         s.prf_len = EVP_MAC_CTX_get_mac_size(s.keyed);
-        rv = check_parts(&s, ret->len / s.prf_len + 1);
-    }
-    if (rv == CKR_OK)
         rv = fill(&s, ret) ? CKR_OK : CKR_FUNCTION_FAILED;
+    }
     EVP_MAC_CTX_free(s.keyed);
     ERR_clear_error();
     return rv;

@@ -6,6 +6,7 @@
 #include "crypto_make.h"
 
 #include "../../common/attr.h"
+#include "backend.h"
 #include "head.h"
 #include "pubkey.h"
 
@@ -68,21 +69,34 @@ static CK_RV take_secret(const struct km_crypto *crypto, Kml__Head *head, const 
 static CK_RV check_pair(EVP_PKEY *pkey, const Kml__Head *head)
 {
     const struct km_domain *domain = km_domain_of_pkey(pkey);
-    bool is_rsa = EVP_PKEY_is_a(pkey, "RSA"), is_good = true;
-    EVP_PKEY_CTX *ctx;
+    bool is_rsa = EVP_PKEY_is_a(pkey, "RSA");
 
     if (!is_rsa && !domain)
         return EVP_PKEY_is_a(pkey, "EC") ? CKR_CURVE_NOT_SUPPORTED : CKR_WRAPPED_KEY_INVALID;
     if ((is_rsa ? CKK_RSA : domain->key_type) != head->key_type)
         return CKR_WRAPPED_KEY_INVALID;
-    if (is_rsa && (EVP_PKEY_get_bits(pkey) < 2048 || EVP_PKEY_get_bits(pkey) > 4096))
+    if (is_rsa && (EVP_PKEY_get_bits(pkey) < KM_RSA_BITS_MIN || EVP_PKEY_get_bits(pkey) > KM_RSA_BITS_MAX))
         return CKR_WRAPPED_KEY_LEN_RANGE;
-    if (is_rsa || domain->key_type == CKK_EC) { /* of others the public half was made from the private one just now */
-        ctx = EVP_PKEY_CTX_new_from_pkey(NULL, pkey, NULL);
-        is_good = ctx && EVP_PKEY_check(ctx) == 1;
-        EVP_PKEY_CTX_free(ctx);
+    if (!is_rsa && domain->key_type != CKK_EC) /* the public key was just computed from the private key */
+        return CKR_OK;
+    return km_pair_is_valid(pkey) ? CKR_OK : CKR_WRAPPED_KEY_INVALID;
+}
+
+/* To decode a DSA or DH key OpenSSL computes g^x mod p, with numbers as long as the client likes. */
+static EVP_PKEY *decode_private(const PKCS8_PRIV_KEY_INFO *info)
+{
+    const ASN1_OBJECT *algorithm = NULL;
+    int type;
+
+    if (PKCS8_pkey_get0(&algorithm, NULL, NULL, NULL, info) != 1)
+        return NULL;
+
+    type = EVP_PKEY_type(OBJ_obj2nid(algorithm));
+    if (type == EVP_PKEY_DSA || type == EVP_PKEY_DH || type == EVP_PKEY_DHX) {
+        km_backend_set_reason("the wrapped key is a DSA or DH key, which is not supported");
+        return NULL;
     }
-    return is_good ? CKR_OK : CKR_WRAPPED_KEY_INVALID;
+    return EVP_PKCS82PKEY(info);
 }
 
 /* SoftHSMv2 fills up the last semiblock before it wraps. */
@@ -100,7 +114,7 @@ static CK_RV take_private(Kml__Head *head, const struct km_secret *bytes, bool i
 {
     const unsigned char *p = bytes->data;
     PKCS8_PRIV_KEY_INFO *info = d2i_PKCS8_PRIV_KEY_INFO(NULL, &p, (long)bytes->len);
-    EVP_PKEY *pkey = info ? EVP_PKCS82PKEY(info) : NULL;
+    EVP_PKEY *pkey = info ? decode_private(info) : NULL;
     CK_RV rv = CKR_WRAPPED_KEY_INVALID;
 
     if (pkey && (is_padded || is_filled(p, bytes->data + bytes->len)))

@@ -11,8 +11,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define GMAC_BITS_MIN 96 /* shorter tags are for texts only: a MAC can be tried as often as one likes */
-
 static CK_RV compute(EVP_MAC_CTX *ready, const struct km_loaded *key, const ProtobufCBinaryData *data,
                      uint8_t mac[EVP_MAX_MD_SIZE], size_t *ret_len)
 {
@@ -39,8 +37,6 @@ static CK_RV gmac(const struct km_crypto *crypto, const struct km_loaded *key, c
                                    .out = mac};
     CK_RV rv;
 
-    if (m.aad.len != 0 || m.tag_bits < GMAC_BITS_MIN)
-        return CKR_MECHANISM_PARAM_INVALID;
     m.aad = use->data;
     rv = km_symmetric_run(&job);
     *ret_len = job.out_len;
@@ -66,19 +62,6 @@ static CK_RV compute_any(const struct km_crypto *crypto, const struct km_loaded 
     }
 }
 
-/* The length that the mechanism's parameter asks for. */
-static CK_RV cut(const struct km_mech *mech, const Kmw__Use *use, size_t *len)
-{
-    size_t wanted = use->mechanism->mac_len;
-
-    if (mech->param != KM_MP_MAC_LEN)
-        return CKR_OK;
-    if (wanted == 0 || wanted > *len)
-        return CKR_MECHANISM_PARAM_INVALID;
-    *len = wanted;
-    return CKR_OK;
-}
-
 static CK_RV compare(const uint8_t *mac, size_t len, const ProtobufCBinaryData *signature)
 {
     if (signature->len != len)
@@ -93,13 +76,11 @@ CK_RV km_mac_use(const struct km_crypto *crypto, struct km_loaded *key, const st
     size_t len = 0;
     CK_RV rv;
 
-    if (use->data_is_digest)
-        return CKR_ARGUMENTS_BAD;
     if (use->operation != KMW__USE__OPERATION__SIGN && use->operation != KMW__USE__OPERATION__VERIFY)
         return CKR_KEY_FUNCTION_NOT_PERMITTED;
     rv = compute_any(crypto, key, mech, use, mac, &len);
-    if (rv == CKR_OK)
-        rv = cut(mech, use, &len);
+    if (mech->param == KM_MP_MAC_LEN)
+        len = use->mechanism->mac_len;
     if (rv == CKR_OK && use->operation == KMW__USE__OPERATION__VERIFY) {
         rv = compare(mac, len, &use->signature);
     } else if (rv == CKR_OK) {

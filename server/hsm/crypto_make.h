@@ -28,9 +28,6 @@ CK_RV km_kdf_hkdf(const Kmw__Mechanism *param, const struct km_secret *key, cons
 CK_RV km_kdf_sp800_108(const struct km_mech *mech, const Kmw__Mechanism *param, const struct km_secret *key,
                        const size_t *lens, size_t n, struct km_secret *ret);
 CK_RV km_kdf_pbkdf2(const Kmw__Mechanism *param, struct km_secret *ret);
-/* OpenSSL's name of the hash behind CKD_..., CKM_SHA..._HMAC, CKM_SHA..._KEY_DERIVATION or a digest mechanism, or NULL.
- * CKD_NULL: "". */
-const char *km_kdf_md(enum km_mech_scheme scheme, CK_ULONG id);
 
 /* What a wrapping mechanism is applied to: the value of a secret key, PKCS#8 of a private one. Errors:
  * CKR_KEY_NOT_WRAPPABLE, CKR_DEVICE_MEMORY. */

@@ -15,7 +15,6 @@
 
 #define INFO_MAX 1024 /* bytes of the longest modulus; longer than any DigestInfo */
 #define PKCS1_OVERHEAD 11
-#define LABEL_MAX 65536
 
 size_t km_digest_info(const struct km_hash *hash, uint8_t info[KM_DIGEST_INFO_MAX])
 {
@@ -67,14 +66,8 @@ static CK_RV read_setup(const struct km_loaded *key, const struct km_mech *mech,
         return CKR_OK;
     s->hash = km_crypto_hash(m->hash);
     s->mgf = mgf_hash(m->mgf);
-    if (s->hash < 0 || s->mgf < 0)
-        return CKR_MECHANISM_PARAM_INVALID;
     if (mech->scheme == KM_MS_OAEP)
-        return m->label.len <= LABEL_MAX ? CKR_OK : CKR_MECHANISM_PARAM_INVALID;
-    if (mech->digest != CK_UNAVAILABLE_INFORMATION && mech->digest != m->hash)
-        return CKR_MECHANISM_PARAM_INVALID;
-    if (use->operation == KMW__USE__OPERATION__SIGN && m->hash == CKM_SHA_1) /* checked, not made: mech.def */
-        return CKR_MECHANISM_PARAM_INVALID;
+        return CKR_OK;
     km_mech_md(m->hash, &digest_len);
     if (m->salt_len > key->len || digest_len + m->salt_len + 2 > key->len)
         return CKR_MECHANISM_PARAM_INVALID;

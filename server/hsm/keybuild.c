@@ -6,6 +6,7 @@
  */
 #include "crypto.h"
 
+#include "backend.h"
 #include "head.h"
 #include "pubkey.h"
 
@@ -17,10 +18,9 @@
 
 #include <stdlib.h>
 
-#define BITS_MIN 2048
-#define BITS_MAX 4096
 #define EXPONENT_BITS_MAX 64
-#define WITNESSES_MAX 100
+#define PRIME_BITS_MAX 2304 /* half the longest modulus, and room for unbalanced primes */
+#define WITNESSES_MAX 40    /* each one factors a valid key with probability 1/2 or more */
 #define POINT_LEN_MAX (1 + 2 * 66)
 
 struct rsa_numbers {
@@ -48,17 +48,31 @@ static const ProtobufCBinaryData *secret_of(Kml__Attr *const *secrets, size_t n,
     return NULL;
 }
 
+BIGNUM *km_secret_bn_new(void)
+{
+    BIGNUM *number = BN_secure_new();
+
+    if (number)
+        BN_set_flags(number, BN_FLG_CONSTTIME);
+    return number;
+}
+
+BIGNUM *km_secret_bn_decode(const ProtobufCBinaryData *value)
+{
+    BIGNUM *number = km_secret_bn_new();
+
+    if (number && BN_bin2bn(value->data, (int)value->len, number))
+        return number;
+
+    BN_clear_free(number);
+    return NULL;
+}
+
 static BIGNUM *secret_number(Kml__Attr *const *secrets, size_t n, CK_ATTRIBUTE_TYPE type)
 {
     const ProtobufCBinaryData *value = secret_of(secrets, n, type);
-    BIGNUM *number = value ? BN_secure_new() : NULL;
 
-    if (!number || !BN_bin2bn(value->data, (int)value->len, number)) {
-        BN_clear_free(number);
-        return NULL;
-    }
-    BN_set_flags(number, BN_FLG_CONSTTIME);
-    return number;
+    return value ? km_secret_bn_decode(value) : NULL;
 }
 
 static BIGNUM *public_number(const Kml__Head *head, CK_ATTRIBUTE_TYPE type)
@@ -71,7 +85,11 @@ static BIGNUM *public_number(const Kml__Head *head, CK_ATTRIBUTE_TYPE type)
 /* SP 800-56B, appendix C.1: n, e, d to p and q. */
 static bool find_primes(struct rsa_numbers *r, BN_CTX *ctx)
 {
-    BIGNUM *k = BN_new(), *g = BN_new(), *x = BN_new(), *y = BN_new(), *minus = BN_new();
+    BIGNUM *k = km_secret_bn_new();
+    BIGNUM *g = km_secret_bn_new();
+    BIGNUM *x = km_secret_bn_new();
+    BIGNUM *y = km_secret_bn_new();
+    BIGNUM *minus = BN_new();
     int t = 0;
     bool is_found = false;
 
@@ -84,7 +102,7 @@ static bool find_primes(struct rsa_numbers *r, BN_CTX *ctx)
         t++;
     }
     for (int i = 0; i < WITNESSES_MAX && !is_found; i++) {
-        if (!BN_priv_rand_range(g, r->n) || !BN_mod_exp(y, g, k, r->n, ctx))
+        if (!BN_priv_rand_range(g, r->n) || !BN_mod_exp_mont_consttime(y, g, k, r->n, ctx, NULL))
             goto out;
         if (BN_is_zero(y) || BN_is_one(y) || BN_cmp(y, minus) == 0)
             continue;
@@ -98,10 +116,12 @@ static bool find_primes(struct rsa_numbers *r, BN_CTX *ctx)
             if (BN_cmp(x, minus) == 0 || !BN_copy(y, x))
                 break;
         }
+        if (!is_found && BN_cmp(x, minus) != 0) /* g^(de-1) is not 1: d does not belong to n and e */
+            goto out;
     }
     if (is_found) {
-        r->p = BN_secure_new();
-        r->q = BN_secure_new();
+        r->p = km_secret_bn_new();
+        r->q = km_secret_bn_new();
         is_found =
             r->p && r->q && BN_sub_word(y, 1) && BN_gcd(r->p, y, r->n, ctx) && BN_div(r->q, NULL, r->n, r->p, ctx);
     }
@@ -116,24 +136,24 @@ out:
 
 static bool find_crt(struct rsa_numbers *r, BN_CTX *ctx)
 {
-    BIGNUM *minus = BN_secure_new();
+    BIGNUM *minus = km_secret_bn_new();
     bool is_found;
 
-    r->dp = BN_secure_new();
-    r->dq = BN_secure_new();
-    is_found = minus && r->dp && r->dq && BN_sub(minus, r->p, BN_value_one()) && !BN_is_zero(minus) &&
+    r->dp = km_secret_bn_new();
+    r->dq = km_secret_bn_new();
+    r->qinv = km_secret_bn_new();
+    is_found = minus && r->dp && r->dq && r->qinv && BN_sub(minus, r->p, BN_value_one()) && !BN_is_zero(minus) &&
                BN_mod(r->dp, r->d, minus, ctx) && BN_sub(minus, r->q, BN_value_one()) && !BN_is_zero(minus) &&
-               BN_mod(r->dq, r->d, minus, ctx);
-    if (is_found)
-        r->qinv = BN_mod_inverse(NULL, r->q, r->p, ctx);
+               BN_mod(r->dq, r->d, minus, ctx) && BN_mod_inverse(r->qinv, r->q, r->p, ctx);
     BN_clear_free(minus);
-    return is_found && r->qinv;
+    return is_found;
 }
 
 static bool is_product(const struct rsa_numbers *r, BN_CTX *ctx)
 {
     BIGNUM *product = BN_new();
-    bool is_one = product && BN_mul(product, r->p, r->q, ctx) && BN_cmp(product, r->n) == 0;
+    bool is_one = product && BN_num_bits(r->p) <= PRIME_BITS_MAX && BN_num_bits(r->q) <= PRIME_BITS_MAX &&
+                  BN_mul(product, r->p, r->q, ctx) && BN_cmp(product, r->n) == 0;
 
     BN_clear_free(product);
     return is_one;
@@ -157,12 +177,49 @@ static EVP_PKEY *rsa_from(const struct rsa_numbers *r)
     return pkey;
 }
 
-/* Whole check of the pair: for RSA that the factors are primes, for EC that the point belongs to the scalar. */
-static bool is_sound(EVP_PKEY *pkey)
+/* EVP_PKEY_check tests the factors for primality, in cubic time, before it multiplies them. */
+static bool has_bounded_numbers(const EVP_PKEY *pkey)
 {
-    EVP_PKEY_CTX *ctx = pkey ? EVP_PKEY_CTX_new_from_pkey(NULL, pkey, NULL) : NULL;
-    bool is_good = ctx && EVP_PKEY_check(ctx) == 1;
+    static const struct {
+        const char *name;
+        int bits_max;
+    } limits[] = {
+        {OSSL_PKEY_PARAM_RSA_E, EXPONENT_BITS_MAX},
+        {OSSL_PKEY_PARAM_RSA_D, KM_RSA_BITS_MAX},
+        {OSSL_PKEY_PARAM_RSA_FACTOR1, PRIME_BITS_MAX},
+        {OSSL_PKEY_PARAM_RSA_FACTOR2, PRIME_BITS_MAX},
+        {OSSL_PKEY_PARAM_RSA_FACTOR3, 0}, /* must be absent: a seal holds two primes */
+    };
+    bool is_bounded = true;
 
+    for (size_t i = 0; i < sizeof(limits) / sizeof(limits[0]) && is_bounded; i++) {
+        BIGNUM *number = NULL;
+
+        if (EVP_PKEY_get_bn_param(pkey, limits[i].name, &number) == 1)
+            is_bounded = !BN_is_zero(number) && BN_num_bits(number) <= limits[i].bits_max;
+        else
+            is_bounded = limits[i].bits_max == 0;
+        BN_clear_free(number);
+    }
+    return is_bounded;
+}
+
+bool km_pair_is_valid(EVP_PKEY *pkey)
+{
+    EVP_PKEY_CTX *ctx;
+    bool is_good;
+
+    if (!pkey)
+        return false;
+    if (EVP_PKEY_is_a(pkey, "RSA") && !has_bounded_numbers(pkey)) {
+        km_backend_set_reason(
+            "an RSA key must have two primes of at most %d bits and a public exponent of at most %d bits",
+            PRIME_BITS_MAX, EXPONENT_BITS_MAX);
+        return false;
+    }
+
+    ctx = EVP_PKEY_CTX_new_from_pkey(NULL, pkey, NULL);
+    is_good = ctx && EVP_PKEY_check(ctx) == 1;
     EVP_PKEY_CTX_free(ctx);
     return is_good;
 }
@@ -183,7 +240,7 @@ static CK_RV build_rsa(const Kml__Head *head, Kml__Attr *const *secrets, size_t 
         rv = !ctx ? CKR_HOST_MEMORY : CKR_TEMPLATE_INCOMPLETE;
         goto out;
     }
-    if (BN_num_bits(r.n) < BITS_MIN || BN_num_bits(r.n) > BITS_MAX) {
+    if (BN_num_bits(r.n) < KM_RSA_BITS_MIN || BN_num_bits(r.n) > KM_RSA_BITS_MAX) {
         rv = CKR_KEY_SIZE_RANGE;
         goto out;
     }
@@ -201,7 +258,7 @@ static CK_RV build_rsa(const Kml__Head *head, Kml__Attr *const *secrets, size_t 
     if (!is_product(&r, ctx) || !find_crt(&r, ctx))
         goto out;
     pkey = rsa_from(&r);
-    if (!is_sound(pkey))
+    if (!km_pair_is_valid(pkey))
         goto out;
     *ret = pkey;
     pkey = NULL;
@@ -254,7 +311,7 @@ static CK_RV build_ec(const struct km_domain *domain, Kml__Attr *const *secrets,
         return CKR_TEMPLATE_INCOMPLETE;
     pkey = km_ec_from_scalar(domain, d);
     BN_clear_free(d);
-    if (!is_sound(pkey)) {
+    if (!km_pair_is_valid(pkey)) {
         EVP_PKEY_free(pkey);
         return CKR_ATTRIBUTE_VALUE_INVALID;
     }

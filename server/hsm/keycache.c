@@ -194,6 +194,8 @@ void km_keycache_put(struct km_keycache *cache, const Kml__Object *object, struc
     struct shard *shard;
     uint32_t hash;
 
+    if (object->head.len + object->seal.len > KM_KEYCACHE_RECORD_MAX)
+        return;
     if (!is_keyed(object) || !remember(key, object))
         return;
     hash = hash_of(object);

@@ -9,6 +9,8 @@
 
 #include "crypto.h"
 
+#define KM_KEYCACHE_RECORD_MAX 16384 /* bytes of head and seal; a larger key is unsealed for each use */
+
 struct km_keycache;
 
 /* About `capacity` keys; of secret keys, which take a locked page each, an eighth of it. NULL: no memory. */

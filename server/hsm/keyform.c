@@ -160,7 +160,7 @@ static BIGNUM *number_in(const Kmw__Template *t, CK_ATTRIBUTE_TYPE type)
 {
     const Kmw__Attr *attr = km_attr_find(t->attrs, t->n_attrs, type);
 
-    return attr ? BN_bin2bn(attr->value.data, (int)attr->value.len, NULL) : NULL;
+    return attr ? km_secret_bn_decode(&attr->value) : NULL;
 }
 
 static EVP_PKEY *load_rsa(const Kml__Head *head, const Kmw__Template *t)

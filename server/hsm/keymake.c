@@ -53,13 +53,12 @@ static EVP_PKEY *generate_named(const char *type, const char *group)
 static EVP_PKEY *generate_with_extra_bits(const struct km_domain *domain)
 {
     EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(domain->name));
-    BIGNUM *c = BN_secure_new(), *d = BN_secure_new(), *n = BN_new();
+    BIGNUM *c = km_secret_bn_new(), *d = km_secret_bn_new(), *n = BN_new();
     BN_CTX *ctx = BN_CTX_secure_new();
     EVP_PKEY *pkey = NULL;
 
     if (group && c && d && n && ctx && EC_GROUP_get_order(group, n, ctx) == 1 &&
         BN_priv_rand(c, BN_num_bits(n) + 64, BN_RAND_TOP_ANY, BN_RAND_BOTTOM_ANY) == 1 && BN_sub_word(n, 1) == 1) {
-        BN_set_flags(c, BN_FLG_CONSTTIME);
         if (BN_mod(d, c, n, ctx) == 1 && BN_add_word(d, 1) == 1)
             pkey = km_ec_from_scalar(domain, d);
     }

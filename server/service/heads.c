@@ -12,6 +12,7 @@
 #include <string.h>
 
 #define PLACES 1024u
+#define CACHED_LEN_MAX 16384 /* bytes; a larger head is unpacked for each use */
 
 struct km_shared_head {
     atomic_uint refs;
@@ -57,7 +58,6 @@ Kml__Head *km_shared_head(const struct km_shared_head *shared)
     return shared->head;
 }
 
-/* Two references: the place's and the caller's. */
 static struct km_shared_head *unpack(const uint8_t *packed, size_t len)
 {
     struct km_shared_head *shared = malloc(sizeof(*shared) + len);
@@ -66,7 +66,7 @@ static struct km_shared_head *unpack(const uint8_t *packed, size_t len)
         free(shared);
         return NULL;
     }
-    atomic_init(&shared->refs, 2);
+    atomic_init(&shared->refs, 1);
     shared->head = head;
     shared->len = len;
     memcpy(shared->packed, packed, len);
@@ -94,6 +94,10 @@ struct km_shared_head *km_heads_get(struct km_heads *heads, const uint8_t *packe
     pthread_mutex_unlock(&place->lock);
     if (is_there || !(shared = unpack(packed, len)))
         return is_there ? shared : NULL;
+    if (len > CACHED_LEN_MAX)
+        return shared;
+
+    atomic_fetch_add(&shared->refs, 1); /* for the cache */
     pthread_mutex_lock(&place->lock);
     old = place->shared;
     place->shared = shared;

@@ -5,6 +5,7 @@
  * pair. "slow": does one thing at a time, and an EC key pair takes it longer than anything else may. "pry FOLDER":
  * aborts at once if it finds a way into that folder of the server's; "poke", to the server itself. "flags FILE": its
  * token has the flags that stand there as a number. "lie HEX": these bytes are its process's answer to an EC key pair.
+ * "full": has no room for a key pair until the last unwrapped key is destroyed.
  */
 #include "../../common/cryptoki.h"
 #include "../../server/hsm/p11/child.h"
@@ -34,6 +35,8 @@ static CK_RV (*real_login)(CK_SESSION_HANDLE, CK_USER_TYPE, CK_UTF8CHAR_PTR, CK_
 static CK_RV (*real_generate_pair)(CK_SESSION_HANDLE, CK_MECHANISM_PTR, CK_ATTRIBUTE_PTR, CK_ULONG, CK_ATTRIBUTE_PTR,
                                    CK_ULONG, CK_OBJECT_HANDLE_PTR, CK_OBJECT_HANDLE_PTR);
 static CK_RV (*real_token_info)(CK_SLOT_ID, CK_TOKEN_INFO_PTR);
+static CK_FUNCTION_LIST *good;
+static atomic_ulong last_unwrapped;
 static atomic_int n_signs, n_pairs;
 static pthread_mutex_t turn = PTHREAD_MUTEX_INITIALIZER;
 static int bad_sign;
@@ -91,12 +94,32 @@ static void lie(void)
         pause();
 }
 
+static CK_RV bad_C_UnwrapKey(CK_SESSION_HANDLE session, CK_MECHANISM_PTR mechanism, CK_OBJECT_HANDLE with,
+                             CK_BYTE_PTR wrapped, CK_ULONG len, CK_ATTRIBUTE_PTR attrs, CK_ULONG n,
+                             CK_OBJECT_HANDLE_PTR ret)
+{
+    CK_RV rv = good->C_UnwrapKey(session, mechanism, with, wrapped, len, attrs, n, ret);
+
+    if (rv == CKR_OK)
+        last_unwrapped = *ret;
+    return rv;
+}
+
+static bool is_full(CK_SESSION_HANDLE session)
+{
+    CK_ULONG size;
+
+    return strcmp(how, "full") == 0 && good->C_GetObjectSize(session, last_unwrapped, &size) == CKR_OK;
+}
+
 static CK_RV bad_C_GenerateKeyPair(CK_SESSION_HANDLE session, CK_MECHANISM_PTR mechanism, CK_ATTRIBUTE_PTR public_key,
                                    CK_ULONG n_public, CK_ATTRIBUTE_PTR private_key, CK_ULONG n_private,
                                    CK_OBJECT_HANDLE_PTR ret_public, CK_OBJECT_HANDLE_PTR ret_private)
 {
     if ((bad_flags() & CKF_WRITE_PROTECTED) != 0)
         return CKR_TOKEN_WRITE_PROTECTED;
+    if (is_full(session))
+        return CKR_DEVICE_MEMORY;
     if (strcmp(how, "lie") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN)
         lie();
     if (strcmp(how, "slip") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN && atomic_fetch_add(&n_pairs, 1) == 0)
@@ -167,7 +190,6 @@ CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ret)
     const char *library = getenv("BAD_HSM_LIBRARY"), *what = getenv("BAD_HSM");
     void *real = library != NULL ? dlopen(library, RTLD_NOW | RTLD_LOCAL) : NULL;
     CK_RV (*get)(CK_FUNCTION_LIST **);
-    CK_FUNCTION_LIST *good;
 
     if (what != NULL)
         sscanf(what, "%15s %127s", how, detail);
@@ -188,6 +210,7 @@ CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ret)
     list.C_GetTokenInfo = bad_C_GetTokenInfo;
     list.C_Sign = bad_C_Sign;
     list.C_GenerateKeyPair = bad_C_GenerateKeyPair;
+    list.C_UnwrapKey = bad_C_UnwrapKey;
     list.C_Login = bad_C_Login;
     *ret = &list;
     return CKR_OK;

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "builtin_kit.h"
 
+#include "../../common/mech_param.h"
+
 #include <openssl/bn.h>
 #include <openssl/ec.h>
 #include <openssl/rsa.h>
@@ -82,18 +84,27 @@ CK_RV use_key(const Kml__Object *object, struct call *c)
 {
     Kmw__Use use = KMW__USE__INIT;
     enum km_backend_result result;
-    CK_RV rv = CKR_GENERAL_ERROR;
+    const char *reason;
+    CK_RV rv;
 
     c->mechanism.base.descriptor = &kmw__mechanism__descriptor;
     c->mechanism.type = c->type;
     use.operation = c->op;
     use.mechanism = &c->mechanism;
     use.data = c->data;
-    use.signature = c->signature;
+    if (c->op == VERIFY)
+        use.signature = c->signature;
     use.data_is_digest = c->data_is_digest;
     use.is_part = c->is_part;
     c->out = NULL;
     c->out_len = 0;
+
+    rv = km_mech_check_param(km_mech(c->type), km_mech_use_function(c->op), &c->mechanism, &reason);
+    if (rv == CKR_OK)
+        rv = km_mech_check_use(km_mech(c->type), &use, &reason);
+    if (rv != CKR_OK)
+        return rv;
+
     result = backend->ops->use(backend, object, km_mech(c->type), &use, &c->out, &c->out_len, &rv);
     if (result == KM_BE_BAD_RECORD)
         return CKR_DEVICE_ERROR;

@@ -43,7 +43,7 @@ void make_ec(const char *oid, size_t len, Kml__Object *public, Kml__Object *priv
 void make_rsa(CK_ULONG bits, Kml__Object *public, Kml__Object *private);
 /* C_CreateObject with a secret; frees the template. */
 CK_RV import(Kmw__Template *t, Kml__Object *ret);
-/* One use; `out` is the caller's to free. CKR_DEVICE_ERROR: the record is bad. */
+/* One use, validated as the server does; `out` is the caller's to free. CKR_DEVICE_ERROR: the record is bad. */
 CK_RV use_key(const Kml__Object *object, struct call *c);
 /* The key of CKA_PUBLIC_KEY_INFO. */
 EVP_PKEY *public_of(const Kml__Object *object);

@@ -138,6 +138,15 @@ static void one_key_signs_on_many_threads(void **state)
     object_free(&private);
 }
 
+static enum km_pace pace_of(CK_MECHANISM_TYPE type, const Kml__Head *head, Kmw__Use__Operation operation,
+                            size_t data_len, size_t aad_len)
+{
+    Kmw__Mechanism param = {.aad.len = aad_len};
+    Kmw__Use use = {.operation = operation, .mechanism = &param, .data.len = data_len};
+
+    return km_mech_pace(km_mech(type), head, &use);
+}
+
 static void long_operations_are_known(void **state)
 {
     static const struct {
@@ -162,7 +171,7 @@ static void long_operations_are_known(void **state)
         assert_int_equal(
             generate(TMPL(A_BYTES(CKA_EC_PARAMS, rows[i].oid, rows[i].oid_len)), rows[i].make, CKO_PUBLIC_KEY, &head),
             CKR_OK);
-        assert_int_equal(km_mech_pace(km_mech(rows[i].use), head, SIGN, 32), rows[i].pace);
+        assert_int_equal(pace_of(rows[i].use, head, SIGN, 32, 0), rows[i].pace);
         kml__head__free_unpacked(head, NULL);
     }
     attr.type = CKA_MODULUS;
@@ -170,11 +179,14 @@ static void long_operations_are_known(void **state)
     rsa.backend = "builtin";
     rsa.attrs = attrs;
     rsa.n_attrs = 1;
-    assert_int_equal(km_mech_pace(km_mech(CKM_RSA_PKCS), &rsa, DECRYPT, 256), KM_PACE_STEADY);
-    assert_int_equal(km_mech_pace(km_mech(CKM_RSA_PKCS), &rsa, VERIFY, 32), KM_PACE_QUICK);
+    assert_int_equal(pace_of(CKM_RSA_PKCS, &rsa, DECRYPT, 256, 0), KM_PACE_STEADY);
+    assert_int_equal(pace_of(CKM_RSA_PKCS, &rsa, VERIFY, 32, 0), KM_PACE_QUICK);
     attr.value.len = 512;
-    assert_int_equal(km_mech_pace(km_mech(CKM_RSA_PKCS), &rsa, SIGN, 32), KM_PACE_SLOW);
-    assert_int_equal(km_mech_pace(km_mech(CKM_SHA256_HMAC), &rsa, SIGN, 1 << 20), KM_PACE_SLOW);
+    assert_int_equal(pace_of(CKM_RSA_PKCS, &rsa, SIGN, 32, 0), KM_PACE_SLOW);
+    assert_int_equal(pace_of(CKM_SHA256_HMAC, &rsa, SIGN, 1 << 20, 0), KM_PACE_SLOW);
+    assert_int_equal(pace_of(CKM_AES_GCM, &rsa, ENCRYPT, 16384, 16), KM_PACE_QUICK);
+    assert_int_equal(pace_of(CKM_AES_GCM, &rsa, ENCRYPT, 16, 1 << 20), KM_PACE_SLOW);
+    assert_int_equal(pace_of(CKM_AES_CFB8, &rsa, ENCRYPT, 16384, 0), KM_PACE_SLOW);
 }
 
 static double us_per_use(const Kml__Object *object, CK_MECHANISM_TYPE type, int rounds)

@@ -63,7 +63,7 @@ static void known_answers_there_and_back(void **state)
         c.mechanism.aad = BYTES(aad, from_hex(rows[i].aad, aad));
         c.mechanism.tag_bits = rows[i].tag_bits;
         c.mechanism.counter_bits = rows[i].counter_bits;
-        c.mechanism.data_len = text_len;
+        c.mechanism.data_len = c.type == CKM_AES_CCM ? text_len : 0;
         c.data = BYTES(text, text_len);
         assert_int_equal(use_key(&object, &c), CKR_OK);
         assert_int_equal(c.out_len, result_len);

@@ -512,10 +512,31 @@ static void keys_come_and_go_under_load_and_kills(void **state)
     }
 }
 
+static void cached_keys_make_room_for_new_ones(void **state)
+{
+    struct hsm full = hsm;
+    (void)state;
+
+    softhsm_through(&full, bad_library, "BAD_HSM=full");
+    backend = hsm_open(&full, builtin);
+
+    for (int i = 0; i < 2; i++) {
+        Kml__Object public = KML__OBJECT__INIT;
+        Kml__Object private = KML__OBJECT__INIT;
+
+        make_ec(P256_OID, 10, &public, &private);
+        assert_int_equal(sign(backend, &private), KM_BE_OK);
+        object_free(&public);
+        object_free(&private);
+    }
+    backend->ops->close(backend);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(an_hsm_that_is_away_is_out_until_it_returns),
+        cmocka_unit_test(cached_keys_make_room_for_new_ones),
         cmocka_unit_test(a_locked_or_read_only_hsm_is_out_until_that_is_over),
         cmocka_unit_test(a_library_that_lies_is_not_believed),
         cmocka_unit_test(a_library_that_crashes_is_started_again),

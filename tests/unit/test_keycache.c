@@ -98,6 +98,22 @@ static void locked_memory_is_not_hoarded(void **state)
     km_keycache_free(cache);
 }
 
+static void large_records_are_not_kept(void **state)
+{
+    static uint8_t head[KM_KEYCACHE_RECORD_MAX];
+    struct km_keycache *cache = km_keycache_new(64);
+    struct km_loaded *key = km_loaded_new(CKO_SECRET_KEY, CKK_AES);
+    struct record r;
+    (void)state;
+
+    record(&r, 1)->head = (ProtobufCBinaryData){sizeof(head), head};
+    km_keycache_put(cache, &r.object, key);
+    assert_int_equal(km_keycache_count(cache), 0);
+
+    km_loaded_release(key);
+    km_keycache_free(cache);
+}
+
 /* A session key made from the object whose id is full of `ancestor`. */
 static void put_descendant(struct km_keycache *cache, unsigned number, uint8_t ancestor)
 {
@@ -164,7 +180,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(only_the_same_bytes_hit),         cmocka_unit_test(the_oldest_go_first),
         cmocka_unit_test(locked_memory_is_not_hoarded),    cmocka_unit_test(descendants_go_with_their_ancestor),
-        cmocka_unit_test(what_is_held_outlives_its_place),
+        cmocka_unit_test(what_is_held_outlives_its_place), cmocka_unit_test(large_records_are_not_kept),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -121,6 +121,7 @@ static void secret_keys_compute_what_they_do_elsewhere(void **state)
     import_at(backend, TMPL(SECRET(CKK_AES, "0123456789abcdef0123456789abcdef")), &there);
     for (c.op = ENCRYPT; c.op <= DECRYPT; c.op++) {
         c.type = CKM_AES_CBC;
+        c.mechanism.counter_bits = 0;
         compare(&here, &there, c);
         c.type = CKM_AES_CTR;
         c.mechanism.counter_bits = 128;
@@ -128,6 +129,7 @@ static void secret_keys_compute_what_they_do_elsewhere(void **state)
     }
     c.op = ENCRYPT;
     c.type = CKM_AES_CBC_PAD;
+    c.mechanism.counter_bits = 0;
     compare(&here, &there, c);
     c.is_part = true;
     compare(&here, &there, c);

@@ -76,6 +76,10 @@ static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Head *pu
     call->head = head;
     call->number = atomic_load(&h->set);
     answer = km_keeper_call(h->keeper, call);
+    if (answer && answer->result == KM_BE_NO_SPACE) { /* the child process has emptied its key cache since */
+        km_keeper_release(answer);
+        answer = km_keeper_call(h->keeper, call);
+    }
     if (!answer) {
         *ret_rv = CKR_DEVICE_ERROR;
         return KM_BE_GONE;
@@ -310,19 +314,32 @@ static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Ob
     return result;
 }
 
+/* Whether the HSM may have decrypted the wrapped key before it refused it. */
+static bool may_depend_on_plaintext(enum km_backend_result result, CK_RV rv)
+{
+    return result == KM_BE_ARG || result == KM_BE_DENIED || rv == CKR_KEY_NOT_WRAPPABLE;
+}
+
 static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__Object *with,
                                          const struct km_mech *mech, const Kmw__Mechanism *param,
                                          const ProtobufCBinaryData *wrapped, Kml__Head *head, Kml__Object *ret,
                                          CK_RV *ret_rv)
 {
     Kmh__Call call = KMH__CALL__INIT;
+    enum km_backend_result result;
 
     call.op = KMH__CALL__OP__UNWRAP;
     call.mechanism = mech->type;
     call.object = (Kml__Object *)(uintptr_t)with;
     call.param = (Kmw__Mechanism *)(uintptr_t)param;
     call.data = *wrapped;
-    return make_from_key(of(backend), &call, head, ret, ret_rv);
+    result = make_from_key(of(backend), &call, head, ret, ret_rv);
+
+    if (!km_unwrap_is_malleable(mech) || !may_depend_on_plaintext(result, *ret_rv))
+        return result;
+
+    *ret_rv = km_unwrap_refusal();
+    return KM_BE_ARG;
 }
 
 static enum km_backend_result hsm_encapsulate(struct km_backend *backend, const Kml__Object *public_key,

@@ -475,9 +475,14 @@ static void give(struct km_keeper *keeper, struct km_talk *talk, unsigned genera
 /* How long the HSM may take. */
 static unsigned patience(const Kmh__Call *call)
 {
-    size_t len = call->use ? call->use->data.len : 0;
+    Kmh__Call__Op op = call->op;
 
-    return call->op == KMH__CALL__OP__GENERATE ? GENERATE_MS : CALL_MS + (unsigned)(len / BYTES_PER_MS);
+    /* Checking a client's RSA key takes about as long as generating one. */
+    if (op == KMH__CALL__OP__GENERATE || op == KMH__CALL__OP__IMPORT || op == KMH__CALL__OP__UNWRAP)
+        return GENERATE_MS;
+    if (!call->use)
+        return CALL_MS;
+    return CALL_MS + (unsigned)((call->use->data.len + call->use->mechanism->aad.len) / BYTES_PER_MS);
 }
 
 static void explain(enum km_err err, const Kmh__Answer *answer)

@@ -198,28 +198,51 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
 
 /* --- sessions --- */
 
-CK_RV km_session_take(struct km_library *library, CK_SESSION_HANDLE *ret)
+static CK_RV pool_take(struct km_library *library, struct km_session_pool *pool, CK_SESSION_HANDLE *ret)
 {
     bool is_there;
 
     pthread_mutex_lock(&library->lock);
-    is_there = library->n_idle > 0;
+    is_there = pool->n_idle > 0;
     if (is_there)
-        *ret = library->idle[--library->n_idle];
+        *ret = pool->idle[--pool->n_idle];
     pthread_mutex_unlock(&library->lock);
     if (is_there)
         return CKR_OK;
     return library->f->C_OpenSession(library->slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, ret);
 }
 
+static void pool_give(struct km_library *library, struct km_session_pool *pool, CK_SESSION_HANDLE session)
+{
+    pthread_mutex_lock(&library->lock);
+    if (pool->n_idle < KM_SESSIONS_MAX)
+        pool->idle[pool->n_idle++] = session;
+    pthread_mutex_unlock(&library->lock);
+}
+
+CK_RV km_session_take(struct km_library *library, CK_SESSION_HANDLE *ret)
+{
+    return pool_take(library, &library->sessions, ret);
+}
+
 void km_session_give(struct km_library *library, CK_SESSION_HANDLE session, CK_RV last)
 {
-    if (km_fault_of(last) == KM_FAULT_STALE_SESSION || last == CKR_BUFFER_TOO_SMALL)
-        return;
-    pthread_mutex_lock(&library->lock);
-    if (library->n_idle < KM_SESSIONS_MAX)
-        library->idle[library->n_idle++] = session;
-    pthread_mutex_unlock(&library->lock);
+    if (km_fault_of(last) != KM_FAULT_STALE_SESSION)
+        pool_give(library, &library->sessions, session);
+}
+
+CK_RV km_operation_session_take(struct km_library *library, CK_SESSION_HANDLE *ret)
+{
+    return pool_take(library, &library->operation_sessions, ret);
+}
+
+/* PKCS#11 says that a failure ends the operation, but libraries return early on bad arguments. */
+void km_operation_session_give(struct km_library *library, CK_SESSION_HANDLE session, CK_RV last)
+{
+    if (last == CKR_OK || last == CKR_SIGNATURE_INVALID)
+        pool_give(library, &library->operation_sessions, session);
+    else if (last != CKR_SESSION_HANDLE_INVALID && last != CKR_SESSION_CLOSED) /* handles may be reused */
+        library->f->C_CloseSession(session);
 }
 
 /* --- objects --- */

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * An HSM's PKCS#11 library in this process: one token, logged in, and its sessions. Sessions are never closed while the
- * library is open: each owns the session objects that it made, and closing one is slow where there are many (12 ms at
- * 20,000 in SoftHSMv2). Any thread may call; a session belongs to one thread at a time, since a library may crash
- * otherwise.
+ * An HSM's PKCS#11 library in this process: one token, logged in, and its sessions. Any thread may call; a session
+ * belongs to one thread at a time, since a library may crash otherwise.
+ *
+ * There are two pools. Ordinary sessions own the session objects that they made, so they are never closed. Operation
+ * sessions process clients' data and own nothing, so one can be closed if a failure may have left its operation active.
  */
 #ifndef KM_HSM_P11_LIBRARY_H
 #define KM_HSM_P11_LIBRARY_H
@@ -32,6 +33,11 @@ enum km_fault km_fault_of(CK_RV rv);
 /* "CKR_..." of those in fault.def, else the number; a thread's own buffer. */
 const char *km_fault_text(CK_RV rv);
 
+struct km_session_pool {
+    CK_SESSION_HANDLE idle[KM_SESSIONS_MAX];
+    size_t n_idle;
+};
+
 struct km_library {
     const struct km_hsm_conf *conf;
     void *handle;
@@ -39,9 +45,9 @@ struct km_library {
     CK_SLOT_ID slot;
     CK_TOKEN_INFO token;
     bool is_initialized;
-    pthread_mutex_t lock; /* of the idle sessions */
-    CK_SESSION_HANDLE idle[KM_SESSIONS_MAX];
-    size_t n_idle;
+    pthread_mutex_t lock; /* of both pools */
+    struct km_session_pool sessions;
+    struct km_session_pool operation_sessions;
 };
 
 /* Loads the library, initialises it and finds the token. `conf` must live as long. Sets the library's environment in
@@ -58,8 +64,12 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
 
 /* A read-write session that no other thread has. */
 CK_RV km_session_take(struct km_library *library, CK_SESSION_HANDLE *ret);
-/* Gives it back, unless `last` says that an operation may be left open in it: then it stays open and unused. */
+/* Gives it back, unless `last` says that the session is no longer usable. */
 void km_session_give(struct km_library *library, CK_SESSION_HANDLE session, CK_RV last);
+/* A session for one C_Sign, C_Verify, C_Encrypt or C_Decrypt. It must not create objects. */
+CK_RV km_operation_session_take(struct km_library *library, CK_SESSION_HANDLE *ret);
+/* Gives it back, or closes it if the operation failed with `last`. */
+void km_operation_session_give(struct km_library *library, CK_SESSION_HANDLE session, CK_RV last);
 
 /* Up to `max` objects that have all attributes of the template. */
 CK_RV km_object_find(struct km_library *library, CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs, CK_ULONG n,

@@ -498,8 +498,11 @@ static CK_RV agree(struct km_p11 *p11, const struct km_loaded *base, const struc
 
     if (!base->domain)
         return CKR_KEY_TYPE_INCONSISTENT;
-    if (!point)
+    /* Not every HSM checks this, and points of other curves reveal the private key (SP 800-56A 5.6.2.3). */
+    if (!point || (base->key_type == CKK_EC && !km_ec_point_is_valid(base->domain, point))) {
+        km_backend_set_reason("%s: public_data must be an uncompressed point on the key's curve", mech->name);
         return CKR_MECHANISM_PARAM_INVALID;
+    }
     ecdh.ulPublicDataLen = base->domain->public_len;
     if (km_secret_new(ret, base->domain->secret_len) != KM_OK)
         return CKR_DEVICE_MEMORY;
@@ -516,9 +519,6 @@ static CK_RV encrypt_data(struct km_p11 *p11, const struct km_loaded *base, cons
 
     if (base->key_type != CKK_AES)
         return CKR_KEY_TYPE_INCONSISTENT;
-    if (data->len == 0 || data->len % sizeof(cbc.iv) != 0 || data->len > KM_DERIVED_MAX ||
-        param->iv.len != (is_cbc ? sizeof(cbc.iv) : 0))
-        return CKR_MECHANISM_PARAM_INVALID;
     if (is_cbc)
         memcpy(cbc.iv, param->iv.data, sizeof(cbc.iv));
     if (km_secret_new(ret, data->len) != KM_OK)

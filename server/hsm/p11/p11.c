@@ -384,6 +384,10 @@ void km_p11_call(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret)
         return;
     }
     ret->message.result = (p11->library.conf->quirks.is_tpm ? call_tpm : ops[call->op])(p11, call, ret, &rv);
+    if (ret->message.result == KM_BE_NO_SPACE) { /* one client's cached keys must not keep the HSM full */
+        km_keycache_age(p11->cache, 0);
+        km_p11_bury(p11);
+    }
     ret->message.rv = rv;
     ret->message.reason = (char *)(uintptr_t)km_backend_reason(); /* this thread's, until its next call */
     if (ret->object.head.len > 0)

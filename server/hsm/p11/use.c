@@ -81,10 +81,8 @@ CK_RV km_p11_plan(const struct km_hsm_conf *conf, const struct km_mech *mech, co
         m->ulParameterLen = sizeof(ret->param.oaep);
         return CKR_OK;
     case KM_MS_CTR:
-        if (param->iv.len != sizeof(ret->param.ctr.cb))
-            return CKR_MECHANISM_PARAM_INVALID;
         ret->param.ctr.ulCounterBits = param->counter_bits;
-        memcpy(ret->param.ctr.cb, param->iv.data, param->iv.len);
+        memcpy(ret->param.ctr.cb, param->iv.data, sizeof(ret->param.ctr.cb));
         m->ulParameterLen = sizeof(ret->param.ctr);
         return CKR_OK;
     case KM_MS_GCM:
@@ -186,18 +184,16 @@ static CK_RV apply(struct km_p11 *p11, const struct km_loaded *key, const struct
     size_t len;
     CK_RV rv = km_p11_plan(p11->library.conf, mech, use->mechanism, use->is_part, &plan);
 
-    if (mech->scheme == KM_MS_PSS && use->operation == KMW__USE__OPERATION__SIGN && use->mechanism->hash == CKM_SHA_1)
-        return CKR_MECHANISM_PARAM_INVALID; /* checked, not made: mech.def */
     if (rv == CKR_OK)
         rv = make_input(p11, key, mech, use, buffer, &data, &len);
     if (rv != CKR_OK)
         return rv;
     out_len = OUT_EXTRA + (use->operation == KMW__USE__OPERATION__SIGN ? 0 : len);
     out = malloc(out_len);
-    rv = out ? km_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
+    rv = out ? km_operation_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
     if (rv == CKR_OK) {
         rv = run(p11, session, key->handle, &plan, use, len > 0 ? data : nothing, len, out, &out_len);
-        km_session_give(&p11->library, session, rv);
+        km_operation_session_give(&p11->library, session, rv);
     }
     if (rv == CKR_OK && out_len > 0)
         *ret = (ProtobufCBinaryData){out_len, out};

@@ -12,8 +12,9 @@
 #include <stdlib.h>
 
 #define WRAPPED_MAX 16384
-#define VALUE_MAX 4096 /* bytes of a value that is read */
-#define SEMIBLOCK 8    /* wrapped keys are longer by it */
+#define UNWRAP_MAX 2560 /* bytes; RSA-4096 needs 2400. Longer numbers could keep the HSM busy for minutes */
+#define VALUE_MAX 4096  /* bytes of a value that is read */
+#define SEMIBLOCK 8     /* wrapped keys are longer by it */
 
 /* A key that is in the HSM for one operation: a loaded one, or one made for it. */
 struct guest {
@@ -189,6 +190,8 @@ static CK_RV read_value(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT
     CK_ATTRIBUTE value = {CKA_VALUE, malloc(VALUE_MAX), VALUE_MAX};
     CK_RV rv = value.pValue ? p11->library.f->C_GetAttributeValue(session, key, &value, 1) : CKR_HOST_MEMORY;
 
+    if (rv == CKR_OK && value.ulValueLen == 0)
+        rv = CKR_WRAPPED_KEY_INVALID;
     if (rv == CKR_OK)
         *ret = (ProtobufCBinaryData){value.ulValueLen, value.pValue};
     else
@@ -214,10 +217,14 @@ static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
         rv = km_p11_copy_attr(p11, session, key, CKA_EC_PARAMS, &public);
         domain = km_head_domain(&public);
         if (rv == CKR_OK)
-            rv = domain ? km_p11_ec_point(p11, session, key, domain, &public) : CKR_CURVE_NOT_SUPPORTED;
+            rv = domain && domain->key_type == CKK_EC ? km_p11_ec_point(p11, session, key, domain, &public)
+                                                      : CKR_CURVE_NOT_SUPPORTED;
     }
     if (rv == CKR_OK)
         rv = km_pubkey_load(&public, &pkey);
+    if (rv == CKR_OK && head->key_type == CKK_RSA &&
+        (EVP_PKEY_get_bits(pkey) < KM_RSA_BITS_MIN || EVP_PKEY_get_bits(pkey) > KM_RSA_BITS_MAX))
+        rv = CKR_WRAPPED_KEY_LEN_RANGE;
     if (rv == CKR_OK)
         rv = km_pubkey_describe(pkey, head);
     EVP_PKEY_free(pkey);
@@ -238,6 +245,8 @@ static CK_RV describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
     }
     if (km_head_ulong(head, CKA_VALUE_LEN, len) != len)
         return CKR_TEMPLATE_INCONSISTENT;
+    if (!km_secret_len_is_good(head->key_type, len))
+        return CKR_WRAPPED_KEY_LEN_RANGE;
     return km_head_put_ulong(head, CKA_VALUE_LEN, len) == KM_OK ? km_p11_describe_secret(p11, session, key, head)
                                                                 : CKR_HOST_MEMORY;
 }
@@ -274,8 +283,6 @@ static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session, struc
     struct km_attrs between = {.n = 0};
     CK_RV rv;
 
-    if (wrapped->len <= with->len)
-        return CKR_WRAPPED_KEY_LEN_RANGE;
     describe_temporary(&between, false);
     rv = f->C_UnwrapKey(session, &oaep->mechanism, with->handle, wrapped->data, with->len, between.list, between.n,
                         &temporary);
@@ -294,6 +301,17 @@ struct unwrapping {
     Kmh__Call *call;
 };
 
+static CK_RV check_wrapped_len(const struct unwrapping *u)
+{
+    size_t rsa_len = u->mech->scheme == KM_MS_RSA_AES_WRAP ? u->with->len : 0;
+
+    if (u->call->data.len > rsa_len && u->call->data.len <= rsa_len + UNWRAP_MAX)
+        return CKR_OK;
+
+    km_backend_set_reason("a wrapped key for an HSM must be %zu to %zu bytes", rsa_len + 1, rsa_len + UNWRAP_MAX);
+    return CKR_WRAPPED_KEY_LEN_RANGE;
+}
+
 static CK_RV bring_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct unwrapping *u,
                            enum km_key_fate fate, CK_OBJECT_HANDLE *ret)
 {
@@ -303,6 +321,8 @@ static CK_RV bring_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, const 
     struct km_plan plan;
     CK_RV rv = km_p11_plan(p11->library.conf, u->mech, u->call->param, false, &plan);
 
+    if (rv == CKR_OK)
+        rv = check_wrapped_len(u);
     if (rv != CKR_OK)
         return rv;
     km_key_template(p11->library.conf, u->call->head, fate == KM_KF_STAYS /* token */, fate, &text, &attrs);

@@ -1,0 +1,559 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Hostile data and keys against the built-in back end and SoftHSMv2. After each test the HSM must
+ * still work in its first process.
+ */
+#include "builtin_kit.h"
+#include "hsm_kit.h"
+
+#include "../../common/mech_param.h"
+
+#include <openssl/x509.h>
+#include <stdio.h>
+
+#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
+#define SECRET(type) A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, type)
+#define PRIVATE(type) A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_BOOL(CKA_SIGN, 1), A_ULONG(CKA_KEY_TYPE, type)
+#define READABLE(yes) A_BOOL(CKA_SENSITIVE, !(yes)), A_BOOL(CKA_EXTRACTABLE, yes)
+#define ALL_USES A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_DECRYPT, 1), A_BOOL(CKA_UNWRAP, 1), A_BOOL(CKA_DERIVE, 1)
+
+static struct hsm hsm;
+static struct km_backend *builtin;
+static Kml__Object aes, hmac, rsa, rsa_public, ec, ec_public;
+static Kml__Object aes_twin; /* the value of `aes` in the built-in back end */
+static uint8_t filler[20000];
+static const size_t lengths[] = {0, 1, 8, 15, 16, 24, 32, 40, 255, 256, 257, 264, 2048, 5000, 20000};
+
+/* --- fixture --- */
+
+static void import_secret(CK_KEY_TYPE type, Kml__Object *ret)
+{
+    assert_int_equal(import(TMPL(SECRET(type), A_BYTES(CKA_VALUE, filler, 32), READABLE(false), ALL_USES,
+                                 A_BOOL(CKA_ENCRYPT, 1), A_BOOL(CKA_VERIFY, 1), A_BOOL(CKA_WRAP, 1)),
+                            ret),
+                     CKR_OK);
+}
+
+static void generate_pair(CK_MECHANISM_TYPE type, Kmw__Template *template, Kml__Object *ret_public, Kml__Object *ret)
+{
+    Kml__Head *public_head = NULL;
+    Kml__Head *head = NULL;
+    CK_RV rv;
+
+    assert_int_equal(generate(template, type, CKO_PUBLIC_KEY, &public_head), CKR_OK);
+    assert_int_equal(generate(TMPL(ALL_USES), type, CKO_PRIVATE_KEY, &head), CKR_OK);
+    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_head, head, ret_public, ret, &rv), KM_BE_OK);
+
+    kml__head__free_unpacked(public_head, NULL);
+    kml__head__free_unpacked(head, NULL);
+}
+
+static int create_keys(void **state)
+{
+    (void)state;
+
+    import_secret(CKK_AES, &aes);
+    import_secret(CKK_GENERIC_SECRET, &hmac);
+    generate_pair(CKM_RSA_PKCS_KEY_PAIR_GEN, TMPL(A_ULONG(CKA_MODULUS_BITS, 2048)), &rsa_public, &rsa);
+    generate_pair(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)), &ec_public, &ec);
+    return 0;
+}
+
+static int free_keys(void **state)
+{
+    Kml__Object *keys[] = {&aes, &hmac, &rsa, &rsa_public, &ec, &ec_public};
+    (void)state;
+
+    for (size_t i = 0; i < COUNT(keys); i++)
+        object_free(keys[i]);
+    return 0;
+}
+
+static int open_hsm(void **state)
+{
+    char message[KM_HSM_MESSAGE_MAX];
+
+    softhsm_make(&hsm);
+    if (km_hsm_init(&hsm.conf, message) != KM_OK)
+        fail_msg("%s", message);
+
+    backend = hsm_open(&hsm, builtin);
+    return create_keys(state);
+}
+
+static int close_hsm(void **state)
+{
+    struct km_hsm_status status;
+
+    km_hsm_status(backend, &status);
+    backend->ops->close(backend);
+    softhsm_remove(&hsm);
+
+    assert_int_equal(status.restarts, 0);
+    return free_keys(state);
+}
+
+/* The request cost nobody but its sender: it got an answer, and the back end still accepts keys. */
+static void assert_harmless(enum km_backend_result result, const struct km_mech *mech, size_t len)
+{
+    Kml__Object next;
+
+    if (result != KM_BE_OK && result != KM_BE_ARG && result != KM_BE_UNSUPPORTED)
+        fail_msg("%s with %zu bytes: result %d: %s", mech->name, len, result, km_backend_reason());
+
+    import_secret(CKK_AES, &next);
+    object_free(&next);
+}
+
+/* Valid for the mechanisms that SoftHSMv2 has. */
+static Kmw__Mechanism param_for(const struct km_mech *mech)
+{
+    Kmw__Mechanism param = KMW__MECHANISM__INIT;
+
+    if (mech->param == KM_MP_IV16 || mech->param == KM_MP_CTR || mech->param == KM_MP_GCM)
+        param.iv = BYTES(filler, 16);
+    if (mech->param == KM_MP_CTR)
+        param.counter_bits = 1;
+    if (mech->param == KM_MP_GCM)
+        param.tag_bits = 128;
+    if (mech->param == KM_MP_RSA_AES)
+        param.bits = 256;
+    if (mech->param == KM_MP_OAEP || mech->param == KM_MP_RSA_AES) {
+        param.hash = CKM_SHA_1;
+        param.mgf = CKG_MGF1_SHA1;
+    }
+    if (mech->param == KM_MP_PSS) {
+        param.hash = CKM_SHA256;
+        param.mgf = CKG_MGF1_SHA256;
+    }
+    return param;
+}
+
+static const Kml__Object *key_for(const struct km_mech *mech)
+{
+    if (mech->key_type == CKK_RSA)
+        return &rsa;
+    if (mech->key_type == CKK_EC)
+        return &ec;
+    return mech->key_type == CKK_AES ? &aes : &hmac;
+}
+
+struct outcome {
+    CK_RV rv;
+    char reason[256];
+};
+
+/* Frees `template`. Signs with the result if it is an RSA key, which an HSM may accept unchecked. */
+static struct outcome unwrap(CK_MECHANISM_TYPE type, ProtobufCBinaryData wrapped, Kmw__Template *template)
+{
+    const struct km_mech *mech = km_mech(type);
+    Kmw__Mechanism param = param_for(mech);
+    Kml__Object object = KML__OBJECT__INIT;
+    Kml__Head *head = NULL;
+    struct outcome outcome;
+    enum km_backend_result result;
+
+    assert_int_equal(new_head(template, KM_TP_UNWRAP, 0, 0, &head, NULL, NULL), CKR_OK);
+    km_backend_set_reason(NULL);
+    result = backend->ops->unwrap(backend, key_for(mech), mech, &param, &wrapped, head, &object, &outcome.rv);
+    snprintf(outcome.reason, sizeof(outcome.reason), "%s", km_backend_reason());
+    assert_harmless(result, mech, wrapped.len);
+    if (result == KM_BE_OK && head->key_type == CKK_RSA)
+        assert_harmless(hsm_sign(backend, &object, CKM_RSA_PKCS, &(CK_RV){0}), mech, wrapped.len);
+
+    kml__head__free_unpacked(head, NULL);
+    object_free(&object);
+    return outcome;
+}
+
+/* Encrypts `plaintext` by the mechanism `by` and unwraps the result by `type`. */
+static struct outcome unwrap_plaintext(CK_MECHANISM_TYPE by, CK_MECHANISM_TYPE type, ProtobufCBinaryData plaintext,
+                                       Kmw__Template *template)
+{
+    struct call call = {.type = by, .op = ENCRYPT, .data = plaintext, .mechanism = param_for(km_mech(by))};
+    struct km_backend *tested = backend;
+    struct outcome outcome;
+
+    backend = builtin;
+    assert_int_equal(use_key(km_mech(by)->key_type == CKK_RSA ? &rsa_public : &aes_twin, &call), CKR_OK);
+    backend = tested;
+
+    outcome = unwrap(type, BYTES(call.out, call.out_len), template);
+    free(call.out);
+    return outcome;
+}
+
+static CK_RV unwrap_value(ProtobufCBinaryData value, Kmw__Template *template)
+{
+    return unwrap_plaintext(CKM_AES_KEY_WRAP_KWP, CKM_AES_KEY_WRAP_KWP, value, template).rv;
+}
+
+static CK_RV derive(const struct km_derivation *derivation, CK_ULONG len)
+{
+    Kml__Object object = KML__OBJECT__INIT;
+    Kml__Head *head = NULL;
+    CK_RV rv;
+
+    assert_int_equal(new_head(TMPL(SECRET(CKK_GENERIC_SECRET), A_ULONG(CKA_VALUE_LEN, len)), KM_TP_DERIVE,
+                              derivation->mech->type, CKO_SECRET_KEY, &head, NULL, NULL),
+                     CKR_OK);
+    km_backend_set_reason(NULL);
+    (void)backend->ops->derive(backend, derivation, &head, 1, &object, &rv);
+
+    kml__head__free_unpacked(head, NULL);
+    object_free(&object);
+    return rv;
+}
+
+/* --- both back ends --- */
+
+/* Skips km_mech_check_use, so that the empty signature reaches the HSM. */
+static void use_with_every_length(const struct km_mech *mech, Kmw__Use__Operation operation)
+{
+    Kmw__Mechanism param = param_for(mech);
+    Kmw__Use use = KMW__USE__INIT;
+    bool is_public = operation == VERIFY || operation == ENCRYPT;
+    const char *reason;
+
+    if (km_mech_check_param(mech, km_mech_use_function(operation), &param, &reason) != CKR_OK)
+        return;
+    if (is_public && (mech->key_type == CKK_RSA || mech->key_type == CKK_EC))
+        return;
+
+    use.operation = operation;
+    use.mechanism = &param;
+    for (size_t i = 0; i < COUNT(lengths); i++) {
+        uint8_t *out = NULL;
+        size_t out_len;
+        CK_RV rv;
+
+        use.data = BYTES(filler, lengths[i]);
+        if (operation == VERIFY)
+            use.signature = use.data;
+        assert_harmless(backend->ops->use(backend, key_for(mech), mech, &use, &out, &out_len, &rv), mech, lengths[i]);
+        free(out);
+    }
+}
+
+static void data_of_any_length_is_harmless(void **state)
+{
+    size_t n;
+    const struct km_mech *mechs = km_mechs(&n);
+    (void)state;
+
+    for (size_t i = 0; i < n; i++)
+        for (Kmw__Use__Operation operation = SIGN; operation <= DECRYPT; operation++)
+            use_with_every_length(&mechs[i], operation);
+}
+
+static void wrapped_keys_of_any_length_are_harmless(void **state)
+{
+    size_t n;
+    const struct km_mech *mechs = km_mechs(&n);
+    const char *reason;
+    (void)state;
+
+    for (size_t i = 0; i < n; i++) {
+        Kmw__Mechanism param = param_for(&mechs[i]);
+
+        if (km_mech_check_param(&mechs[i], CKF_UNWRAP, &param, &reason) != CKR_OK)
+            continue;
+        for (size_t k = 0; k < COUNT(lengths); k++)
+            unwrap(mechs[i].type, BYTES(filler, lengths[k]), TMPL(SECRET(CKK_AES), READABLE(false)));
+    }
+}
+
+static void plaintext_that_is_no_key_is_refused(void **state)
+{
+    static const size_t wrong[] = {1, 8, 40, 2048, 5000, 20000};
+    (void)state;
+
+    for (size_t i = 0; i < COUNT(wrong); i++) {
+        ProtobufCBinaryData value = BYTES(filler, wrong[i]);
+
+        assert_int_not_equal(unwrap_value(value, TMPL(SECRET(CKK_AES), READABLE(true))), CKR_OK);
+        assert_int_not_equal(unwrap_value(value, TMPL(SECRET(CKK_AES), READABLE(false))), CKR_OK);
+        assert_int_not_equal(unwrap_value(value, TMPL(PRIVATE(CKK_RSA))), CKR_OK);
+        assert_int_not_equal(unwrap_value(value, TMPL(PRIVATE(CKK_EC))), CKR_OK);
+    }
+}
+
+static ProtobufCBinaryData take_pkcs8(EVP_PKEY *pkey)
+{
+    PKCS8_PRIV_KEY_INFO *info = EVP_PKEY2PKCS8(pkey);
+    uint8_t *der = NULL;
+    int len = i2d_PKCS8_PRIV_KEY_INFO(info, &der);
+
+    assert_true(len > 0);
+    PKCS8_PRIV_KEY_INFO_free(info);
+    EVP_PKEY_free(pkey);
+    return BYTES(der, (size_t)len);
+}
+
+static EVP_PKEY *generate_rsa(int bits, const char *exponent_hex)
+{
+    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_name(NULL, "RSA", NULL);
+    EVP_PKEY *pkey = NULL;
+    BIGNUM *exponent = NULL;
+
+    assert_true(BN_hex2bn(&exponent, exponent_hex) > 0);
+    assert_int_equal(EVP_PKEY_keygen_init(ctx), 1);
+    assert_int_equal(EVP_PKEY_CTX_set_rsa_keygen_bits(ctx, bits), 1);
+    assert_int_equal(EVP_PKEY_CTX_set1_rsa_keygen_pubexp(ctx, exponent), 1);
+    assert_int_equal(EVP_PKEY_generate(ctx, &pkey), 1);
+
+    BN_free(exponent);
+    EVP_PKEY_CTX_free(ctx);
+    return pkey;
+}
+
+static void unsupported_private_keys_are_refused(void **state)
+{
+    static const CK_KEY_TYPE types[] = {CKK_RSA, CKK_EC, CKK_EC_EDWARDS, CKK_EC_MONTGOMERY};
+    EVP_PKEY *keys[] = {generate_rsa(1024, "10001"), generate_rsa(2048, "10000000000000001"), EVP_EC_gen("P-224")};
+    (void)state;
+
+    for (size_t i = 0; i < COUNT(keys); i++) {
+        ProtobufCBinaryData der = take_pkcs8(keys[i]);
+
+        for (size_t k = 0; k < COUNT(types); k++)
+            assert_int_not_equal(unwrap_value(der, TMPL(PRIVATE(types[k]))), CKR_OK);
+        OPENSSL_free(der.data);
+    }
+}
+
+static void damaged_private_keys_are_harmless(void **state)
+{
+    ProtobufCBinaryData der = take_pkcs8(EVP_EC_gen("P-256"));
+    ProtobufCBinaryData edwards = take_pkcs8(EVP_PKEY_Q_keygen(NULL, NULL, "ED25519"));
+    (void)state;
+
+    assert_int_equal(unwrap_value(der, TMPL(PRIVATE(CKK_EC))), CKR_OK);
+    for (size_t i = 0; i < der.len; i++) {
+        der.data[i] ^= 1;
+        unwrap_value(der, TMPL(PRIVATE(CKK_EC)));
+        der.data[i] ^= 1;
+    }
+
+    memset(der.data + 36, 0, 32); /* the scalar */
+    assert_int_not_equal(unwrap_value(der, TMPL(PRIVATE(CKK_EC))), CKR_OK);
+    assert_int_not_equal(unwrap_value(edwards, TMPL(PRIVATE(CKK_EC))), CKR_OK);
+    unwrap_value(edwards, TMPL(PRIVATE(CKK_EC_EDWARDS)));
+
+    OPENSSL_free(der.data);
+    OPENSSL_free(edwards.data);
+}
+
+static void rsa_keys_with_a_zero_or_one_are_harmless(void **state)
+{
+    ProtobufCBinaryData der = take_pkcs8(generate_rsa(2048, "10001"));
+    const uint8_t *number = der.data + 33; /* the modulus; the other numbers follow it */
+    (void)state;
+
+    assert_int_equal(unwrap_value(der, TMPL(PRIVATE(CKK_RSA))), CKR_OK);
+    while (number < der.data + der.len) {
+        uint8_t *copy = OPENSSL_memdup(der.data, der.len);
+        long len;
+        int tag;
+        int class;
+
+        assert_int_equal(ASN1_get_object(&number, &len, &tag, &class, der.data + der.len - number), 0);
+        memset(copy + (number - der.data), 0, (size_t)len);
+        unwrap_value(BYTES(copy, der.len), TMPL(PRIVATE(CKK_RSA)));
+
+        number += len;
+        copy[number - der.data - 1] = 1;
+        unwrap_value(BYTES(copy, der.len), TMPL(PRIVATE(CKK_RSA)));
+        OPENSSL_free(copy);
+    }
+    OPENSSL_free(der.data);
+}
+
+static void wrap_by_every_mechanism(const Kml__Object *key, size_t len)
+{
+    size_t n;
+    const struct km_mech *mechs = km_mechs(&n);
+
+    for (const struct km_mech *mech = mechs; mech < mechs + n; mech++) {
+        const Kml__Object *with = mech->key_type == CKK_RSA ? &rsa_public : &aes;
+        Kmw__Mechanism param = param_for(mech);
+        ProtobufCBinaryData out = {0, NULL};
+        const char *reason;
+        CK_RV rv;
+
+        if (km_mech_check_param(mech, CKF_WRAP, &param, &reason) != CKR_OK)
+            continue;
+        assert_harmless(backend->ops->wrap(backend, with, key, mech, &param, &out.data, &out.len, &rv), mech, len);
+        free(out.data);
+    }
+}
+
+static void wrapping_and_deriving_any_length_is_harmless(void **state)
+{
+    Kmw__Mechanism param = KMW__MECHANISM__INIT;
+    struct km_derivation derivation = {.base = &aes, .mech = km_mech(CKM_AES_ECB_ENCRYPT_DATA), .param = &param};
+    (void)state;
+
+    for (size_t len = 8; len <= KM_GENERIC_SECRET_MAX; len *= 2) {
+        Kml__Object key;
+
+        assert_int_equal(import(TMPL(SECRET(CKK_GENERIC_SECRET), A_BYTES(CKA_VALUE, filler, len),
+                                     A_BOOL(CKA_SENSITIVE, 1), A_BOOL(CKA_EXTRACTABLE, 1)),
+                                &key),
+                         CKR_OK);
+        wrap_by_every_mechanism(&key, len);
+        object_free(&key);
+
+        param.shared_data = BYTES(filler, 16 * len);
+        assert_int_equal(derive(&derivation, len), CKR_OK);
+    }
+}
+
+static void assert_same_refusal(struct outcome a, struct outcome b)
+{
+    assert_int_not_equal(a.rv, CKR_OK);
+    assert_int_equal(a.rv, b.rv);
+    assert_string_equal(a.reason, b.reason);
+}
+
+static void bad_padding_is_refused_like_a_bad_key(void **state)
+{
+    static const struct {
+        CK_MECHANISM_TYPE padded;
+        CK_MECHANISM_TYPE raw;
+    } rows[] = {{CKM_RSA_PKCS, CKM_RSA_X_509}, {CKM_AES_CBC_PAD, CKM_AES_CBC}};
+    static const size_t wrong[] = {0, 7, 16, 40};
+    (void)state;
+
+    for (size_t i = 0; i < COUNT(rows); i++) {
+        CK_MECHANISM_TYPE type = rows[i].padded;
+        /* A private key, since implicit rejection may yield a secret key of the right length. */
+        struct outcome bad_padding = unwrap_plaintext(rows[i].raw, type, BYTES(filler, 48), TMPL(PRIVATE(CKK_EC)));
+
+        for (size_t k = 0; k < COUNT(wrong); k++) {
+            ProtobufCBinaryData value = BYTES(filler, wrong[k]);
+
+            assert_same_refusal(bad_padding, unwrap_plaintext(type, type, value, TMPL(PRIVATE(CKK_EC))));
+            for (int is_readable = 0; is_readable < 2; is_readable++) {
+                Kmw__Template *template = TMPL(SECRET(CKK_AES), A_ULONG(CKA_VALUE_LEN, 32), READABLE(is_readable));
+
+                assert_same_refusal(bad_padding, unwrap_plaintext(type, type, value, template));
+            }
+        }
+    }
+}
+
+static void authenticated_unwrapping_never_truncates(void **state)
+{
+    static const CK_MECHANISM_TYPE types[] = {CKM_AES_KEY_WRAP, CKM_AES_KEY_WRAP_KWP, CKM_RSA_PKCS_OAEP,
+                                              CKM_AES_KEY_WRAP_PKCS7, CKM_AES_GCM};
+    size_t n = backend == builtin ? COUNT(types) : 3; /* SoftHSMv2 has the first three */
+    (void)state;
+
+    for (size_t i = 0; i < n; i++) {
+        for (CK_ULONG len = 1; len <= 32; len++) {
+            for (int is_readable = 0; is_readable < 2; is_readable++) {
+                Kmw__Template *template =
+                    TMPL(SECRET(CKK_GENERIC_SECRET), A_ULONG(CKA_VALUE_LEN, len), READABLE(is_readable));
+                struct outcome outcome = unwrap_plaintext(types[i], types[i], BYTES(filler, 32), template);
+
+                assert_int_equal(outcome.rv, len == 32 ? CKR_OK : CKR_TEMPLATE_INCONSISTENT);
+            }
+        }
+    }
+}
+
+/* SoftHSMv2 would refuse the point as well; the reason shows that it was never asked. */
+static void ecdh_refuses_a_point_off_the_curve(void **state)
+{
+    Kml__Head *peer = head_of(&ec_public);
+    Kmw__Mechanism param = KMW__MECHANISM__INIT;
+    struct km_derivation derivation = {.base = &ec, .mech = km_mech(CKM_ECDH1_DERIVE), .param = &param};
+    (void)state;
+
+    param.kdf = CKD_NULL;
+    param.public_data = km_head_find(peer, CKA_EC_POINT)->value;
+    assert_int_equal(derive(&derivation, 32), CKR_OK);
+
+    param.public_data.data[param.public_data.len - 1] ^= 1;
+    assert_int_equal(derive(&derivation, 32), CKR_MECHANISM_PARAM_INVALID);
+    if (backend != builtin)
+        assert_non_null(strstr(km_backend_reason(), "curve"));
+    kml__head__free_unpacked(peer, NULL);
+}
+
+/* --- the built-in back end --- */
+
+static void a_stray_key_does_not_truncate_a_concatenation(void **state)
+{
+    Kmw__Mechanism param = KMW__MECHANISM__INIT;
+    struct km_derivation derivation = {
+        .base = &aes, .other = &aes, .mech = km_mech(CKM_CONCATENATE_DATA_AND_BASE), .param = &param, .is_whole = true};
+    (void)state;
+
+    param.shared_data = BYTES(filler, 63);
+    assert_int_equal(derive(&derivation, 32 + 32), CKR_KEY_SIZE_RANGE);
+    assert_int_equal(derive(&derivation, 63 + 32), CKR_OK);
+}
+
+/* Decoding this would compute g^x mod p with numbers of 40,000 bits. */
+static void a_huge_dsa_key_is_not_decoded(void **state)
+{
+    static const char *const headers[] = {
+        "30823aba0201003082272806072a8648ce3804013082271b0282138801", /* ... id-dsa, p */
+        "0201030282138801",                                           /* q, g */
+        "048213870282138301",                                         /* x */
+    };
+    static const size_t number_lens[] = {4999, 4999, 4994};
+    uint8_t der[16000];
+    size_t len = 0;
+    struct outcome outcome;
+    (void)state;
+
+    memset(der, 0xff, sizeof(der));
+    for (size_t i = 0; i < COUNT(headers); i++)
+        len += unhex(headers[i], der + len) + number_lens[i];
+
+    outcome = unwrap_plaintext(CKM_AES_KEY_WRAP_KWP, CKM_AES_KEY_WRAP_KWP, BYTES(der, len), TMPL(PRIVATE(CKK_RSA)));
+    assert_int_equal(outcome.rv, CKR_WRAPPED_KEY_INVALID);
+    assert_non_null(strstr(outcome.reason, "DSA"));
+}
+
+#define OF_BOTH(set_up, tear_down)                                                                                     \
+    cmocka_unit_test_setup_teardown(data_of_any_length_is_harmless, set_up, tear_down),                                \
+        cmocka_unit_test_setup_teardown(wrapped_keys_of_any_length_are_harmless, set_up, tear_down),                   \
+        cmocka_unit_test_setup_teardown(plaintext_that_is_no_key_is_refused, set_up, tear_down),                       \
+        cmocka_unit_test_setup_teardown(unsupported_private_keys_are_refused, set_up, tear_down),                      \
+        cmocka_unit_test_setup_teardown(damaged_private_keys_are_harmless, set_up, tear_down),                         \
+        cmocka_unit_test_setup_teardown(rsa_keys_with_a_zero_or_one_are_harmless, set_up, tear_down),                  \
+        cmocka_unit_test_setup_teardown(wrapping_and_deriving_any_length_is_harmless, set_up, tear_down),              \
+        cmocka_unit_test_setup_teardown(bad_padding_is_refused_like_a_bad_key, set_up, tear_down),                     \
+        cmocka_unit_test_setup_teardown(authenticated_unwrapping_never_truncates, set_up, tear_down),                  \
+        cmocka_unit_test_setup_teardown(ecdh_refuses_a_point_off_the_curve, set_up, tear_down)
+
+int main(int argc, char **argv)
+{
+    const struct CMUnitTest builtin_tests[] = {
+        OF_BOTH(NULL, NULL),
+        cmocka_unit_test(a_stray_key_does_not_truncate_a_concatenation),
+        cmocka_unit_test(a_huge_dsa_key_is_not_decoded),
+    };
+    const struct CMUnitTest hsm_tests[] = {OF_BOTH(open_hsm, close_hsm)};
+    int code = hsm_begin(argv);
+    int failed;
+
+    (void)argc;
+    if (code >= 0)
+        return code;
+
+    memset(filler, 0xff, sizeof(filler));
+    backend = builtin = open_with(7);
+    import_secret(CKK_AES, &aes_twin);
+
+    failed = cmocka_run_group_tests(builtin_tests, create_keys, free_keys);
+    failed += cmocka_run_group_tests(hsm_tests, NULL, NULL);
+
+    object_free(&aes_twin);
+    builtin->ops->close(builtin);
+    return failed;
+}
