@@ -1,14 +1,128 @@
 # SPDX-License-Identifier: Apache-2.0
 """Who can reach a token and its private objects."""
 
-from fixture import SecurityTest
+from fixture import SecurityTest, ck, mechanism, outcome, reference, wait_until, wire
 
 
-class Access(SecurityTest):
+class PrivateObjects(SecurityTest):
+    def setUp(self):
+        self.cluster = self.start_cluster()
+        self.user = self.cluster.new_token()
+        self.key = self.user.generate_aes(LABEL=b"private")
+
+    def assert_key_is_out_of_reach(self, attacker, expected=None):
+        self.assert_refused(attacker.encrypt(self.key), expected or "KEY_HANDLE_INVALID")
+        for operation in (attacker.get, attacker.set, attacker.copy, attacker.destroy):
+            self.assert_refused(operation(self.key), expected or "OBJECT_HANDLE_INVALID")
+        self.assertFalse(attacker.find(LABEL=b"private").objects.objects)
+
+        user = self.user
+        self.assertTrue(user.find(LABEL=b"private").objects.objects)
+        for operation in (user.encrypt, user.get, user.set, user.copy, user.destroy):
+            self.assert_ok(operation(self.key))
+
     def test_a_private_key_needs_a_login(self):
-        for hsm in (False, True):
-            user = self.start_cluster(hsm=hsm).new_token()
-            key = user.generate_aes()
+        self.assert_key_is_out_of_reach(self.user.without_login())
 
-            self.assert_ok(user.encrypt(key))
-            self.assert_refused(user.without_login().encrypt(key), "KEY_HANDLE_INVALID")
+    def test_the_so_cannot_reach_a_private_key(self):
+        self.assert_key_is_out_of_reach(self.user.as_so())
+
+    def test_a_key_cannot_be_reached_through_another_token(self):
+        self.assert_key_is_out_of_reach(self.cluster.new_token("second"))
+
+    def test_a_client_without_a_grant_does_not_see_the_token(self):
+        attacker = self.cluster.connect("client/nobody", self.user.token)
+
+        self.assertFalse(attacker.list_tokens().tokens)
+        self.assert_key_is_out_of_reach(attacker, "TOKEN_NOT_PRESENT")
+
+    def test_a_ticket_is_bound_to_its_identity(self):
+        attacker = self.cluster.connect("client/other", self.user.token, self.user.ticket)
+        self.assert_key_is_out_of_reach(attacker, "USER_NOT_LOGGED_IN")
+
+    def test_a_ticket_is_bound_to_its_token(self):
+        attacker = self.cluster.new_token("second")
+        attacker.token = self.user.token
+        self.assert_key_is_out_of_reach(attacker, "USER_NOT_LOGGED_IN")
+
+    def test_creating_a_private_object_needs_a_login(self):
+        data = {"CLASS": ck.CKO_DATA, "TOKEN": True, "PRIVATE": True}
+
+        self.assert_refused(self.user.without_login().create(**data), "USER_NOT_LOGGED_IN")
+        self.assert_ok(self.user.create(**data))
+
+
+class Tokens(SecurityTest):
+    def setUp(self):
+        self.cluster = self.start_cluster()
+        self.owner = self.cluster.new_token()
+        self.rival = self.cluster.connect("client/rival")
+
+    def test_creating_a_token_needs_a_grant(self):
+        slot = self.owner.list_tokens().free_slot
+        other = self.cluster.connect("client/other")
+
+        self.assert_refused(other.init_token("new", slot), "SLOT_ID_INVALID")
+        self.assert_ok(self.rival.init_token("new", slot))
+
+    def test_reinitialising_a_token_needs_access_and_the_so_pin(self):
+        slot = self.owner.token.slot
+
+        self.assert_refused(self.rival.init_token("new", slot), "SLOT_ID_INVALID")
+        self.assert_refused(self.owner.init_token("new", slot, b"wrong"), "PIN_INCORRECT")
+        self.assert_ok(self.owner.init_token("new", slot))
+
+    def test_a_label_cannot_be_taken_twice(self):
+        own = self.assert_ok(self.rival.init_token("own")).token_init.token
+
+        self.assert_refused(self.rival.init_token("shared"), "ARGUMENTS_BAD", "label")
+        self.assert_refused(self.rival.init_token("shared", own.slot), "ARGUMENTS_BAD", "label")
+        self.assert_ok(self.rival.init_token("own", own.slot))
+
+    def test_padding_does_not_make_a_label_distinct(self):
+        # PKCS#11 pads labels with spaces, so an application cannot tell these two apart.
+        self.assert_refused(self.rival.init_token("shared "), "ARGUMENTS_BAD", "label")
+        self.assert_ok(self.rival.init_token("shared 2"))
+
+    def test_a_label_cannot_control_the_operators_terminal(self):
+        self.assert_ok(self.rival.init_token("\x1b[2Jhostile"))
+
+        listing = self.cluster.keymoot("token", "list").stdout
+        self.assertIn("hostile", listing)
+        self.assertNotIn("\x1b", listing)
+
+
+class Batches(SecurityTest):
+    def setUp(self):
+        self.user = self.start_cluster().new_token()
+        _, key = self.user.generate_ec()
+        self.use = wire.Use(key=reference(key), mechanism=mechanism("ECDSA"), data=bytes(32))
+        self.valid = self.encode(use=self.use)
+
+        # A batch is served only from keys that are already loaded.
+        self.assert_ok(self.user.sign(key))
+
+    def encode(self, **fields):
+        return self.user.request(**fields).SerializeToString()
+
+    def test_each_request_of_a_batch_is_checked(self):
+        hostile = [
+            self.encode(use=self.use, ticket=None),
+            self.encode(backup={}),
+            self.encode(random={"len": 1}),
+            self.encode(batch={"messages": [self.valid]}),
+            b"\xff",
+        ]
+
+        def first_request_is_served():
+            batch = self.assert_ok(self.user.call(batch={"messages": [self.valid, *hostile]})).batch
+            first, *rest = [outcome(wire.Reply.FromString(reply)) for reply in batch.messages]
+            self.assertEqual(len(rest), len(hostile))
+            self.assertNotIn("OK", rest)
+            return first == "OK"
+
+        wait_until(first_request_is_served, "the valid request is not BUSY")
+
+    def test_a_batch_has_at_most_eight_requests(self):
+        self.assert_ok(self.user.call(batch={"messages": [self.valid] * 8}))
+        self.assert_refused(self.user.call(batch={"messages": [self.valid] * 9}), "DEVICE_ERROR")
