@@ -21,6 +21,7 @@
 #include <string.h>
 
 #define SNAPSHOT_SHARE 4                /* a snapshot waits for as many entries as a fourth of the objects */
+#define LOG_BYTES_TARGET (32u << 20)    /* of commands between snapshots, and of those kept behind one */
 #define HEARD_US 1000000                /* in which a server that gets a snapshot is heard */
 #define TRANSFER_TYPE (RAFT_CHANGE + 1) /* libraft's membership.h; the only one that raft.h does not name */
 
@@ -106,10 +107,39 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buf, void *
         stop_at_entry(replica, buf, err);
         return RAFT_SHUTDOWN; /* nothing is applied any more */
     }
+    replica->log_commands++;
+    replica->log_bytes += buf->len;
     applied->next = replica->applied_results;
     replica->applied_results = applied;
     *result = applied;
     return 0;
+}
+
+/* Keeps fewer entries behind the snapshot that is being taken if recent commands were large. */
+static void pace_trailing(struct km_replica *replica)
+{
+    _Static_assert(LOG_BYTES_TARGET >= KM_COMMAND_MAX, "to the disk, 0 entries means an installed snapshot");
+    uint64_t entries = replica->conf.snapshot_trailing;
+
+    if (replica->log_bytes > LOG_BYTES_TARGET) {
+        uint64_t fitting = replica->log_commands * LOG_BYTES_TARGET / replica->log_bytes;
+        if (fitting < entries)
+            entries = fitting;
+    }
+    raft_set_snapshot_trailing(&replica->raft, (unsigned)entries);
+}
+
+/* Each snapshot writes every object anew, so a large store waits for more changes between two. Bytes
+ * count as well: the log is in memory too, and refused commands are in it although no quota covers them. */
+static void pace_snapshots(struct km_replica *replica)
+{
+    size_t entries = km_store_objects(replica->store) / SNAPSHOT_SHARE;
+
+    if (entries < replica->conf.snapshot_threshold)
+        entries = replica->conf.snapshot_threshold;
+    if (replica->log_bytes > LOG_BYTES_TARGET + km_store_bytes(replica->store))
+        entries = 1;
+    raft_set_snapshot_threshold(&replica->raft, (unsigned)entries);
 }
 
 /* The disk copies the parts on its own thread; meanwhile the store keeps them alive. */
@@ -135,6 +165,12 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
         km_log(KM_LOG_WARN, "raft: no snapshot: %s", km_err_text(err));
         return RAFT_NOMEM; /* tried again at the next event */
     }
+
+    pace_trailing(replica);
+    replica->log_commands = 0;
+    replica->log_bytes = 0;
+    pace_snapshots(replica);
+
     *bufs = (struct raft_buffer *)parts;
     *n_bufs = (unsigned)n;
     return 0;
@@ -385,16 +421,6 @@ static void note_late_tick(struct km_replica *replica)
         km_log(KM_LOG_WARN, "raft: nothing was done for %llu ms: this machine is too busy, or was stopped",
                (unsigned long long)gap_ms);
     replica->ticked_us = now_us;
-}
-
-/* Each snapshot writes every object anew, so a store with many waits for more changes between two. */
-static void pace_snapshots(struct km_replica *replica)
-{
-    size_t entries = km_store_objects(replica->store) / SNAPSHOT_SHARE;
-
-    raft_set_snapshot_threshold(&replica->raft, entries > replica->conf.snapshot_threshold
-                                                    ? (unsigned)entries
-                                                    : replica->conf.snapshot_threshold);
 }
 
 static void on_tick(void *arg)

@@ -148,8 +148,10 @@ struct km_replica {
     struct raft_fsm fsm;
     bool is_started; /* raft_start was called: the boot wait is over */
     uint64_t boot_end_us;
-    uint64_t ticked_us;  /* when the last tick came */
-    uint64_t lacking_us; /* since when the majority is missing; 0: it is not */
+    uint64_t ticked_us;    /* when the last tick came */
+    uint64_t log_commands; /* applied since the last snapshot */
+    uint64_t log_bytes;    /* their size */
+    uint64_t lacking_us;   /* since when the majority is missing; 0: it is not */
     bool is_lack_told;
     struct km_applied *applied_results;
 

@@ -109,6 +109,11 @@ size_t km_store_objects(const struct km_store *store)
     return store->state->n_objects;
 }
 
+uint64_t km_store_bytes(const struct km_store *store)
+{
+    return store->state->object_bytes;
+}
+
 static enum km_err join(struct km_part *parts, size_t n, uint8_t **ret, size_t *ret_len)
 {
     size_t len = 0;

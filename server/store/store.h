@@ -126,6 +126,8 @@ enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t
 
 /* How many objects all tokens have together; loop thread. */
 size_t km_store_objects(const struct km_store *store);
+/* The size of those objects in bytes, as quotas count it; loop thread. */
+uint64_t km_store_bytes(const struct km_store *store);
 
 /* Any thread: km_store_snapshot's bytes and the index that they are of. Errors: KM_ERR_NOMEM. */
 enum km_err km_store_copy(struct km_store *store, uint8_t **ret, size_t *ret_len, uint64_t *ret_index) KM_CHECKED;

@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Quotas across servers, and requests that must not damage or inflate the log."""
+
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+from fixture import SecurityTest, ck, made, mechanism, outcome, wait_until
+
+DATA = {"CLASS": ck.CKO_DATA, "TOKEN": True, "PRIVATE": False}
+
+LARGE_FIELDS = ["LABEL", "ID", "SUBJECT", "ISSUER", "SERIAL_NUMBER", "VALUE", "URL"]
+CERTIFICATE_448_KIB = {
+    "CLASS": ck.CKO_CERTIFICATE,
+    "CERTIFICATE_TYPE": ck.CKC_X_509,
+    "TOKEN": True,
+} | dict.fromkeys(LARGE_FIELDS, bytes(65536))
+
+
+class StoredState(SecurityTest):
+    def test_a_quota_is_exact_across_servers(self):
+        cluster = self.start_cluster(size=3, sections="[limits]\nobjects_per_identity = 25\n")
+        user = cluster.new_token()
+        clients = [cluster.connect(token=user.token, server=s) for s in cluster.servers * 2]
+
+        def create_ten(client):
+            return Counter(outcome(client.create(**DATA)) for _ in range(10))
+
+        with ThreadPoolExecutor(len(clients)) as pool:
+            outcomes = sum(pool.map(create_ten, clients), Counter())
+        self.assertEqual(outcomes, {"OK": 25, "DEVICE_MEMORY": 35})
+
+        cluster.restart()
+        refusal = user.clone().create(**DATA)
+        self.assert_refused(refusal, "DEVICE_MEMORY", "objects_per_identity = 25")
+        self.assert_ok(cluster.connect("client/other", user.token).create(**DATA))
+
+    def test_large_commands_do_not_pile_up_in_the_log(self):
+        cluster = self.start_cluster()
+        user = cluster.new_token()
+        key = user.generate_aes()
+
+        for _ in range(460):  # about 200 MiB
+            self.assert_ok(user.destroy(made(user.create(**CERTIFICATE_448_KIB))))
+
+        cluster.restart()
+        self.assert_ok(user.clone().encrypt(key))
+        database = cluster.servers[0].directory / "data/raft/raft.db"
+        self.assertLess(database.stat().st_size >> 20, 170)
+
+    def test_a_destroyed_private_key_stays_revoked(self):
+        for hsm in (False, True):
+            cluster = self.start_cluster(hsm=hsm)
+            user = cluster.new_token()
+            wrapping_key = user.generate_aes(WRAP=True, UNWRAP=True)
+            public, private = user.generate_ec(EXTRACTABLE=True)
+            padded = mechanism("AES_KEY_WRAP_KWP")
+            wrapped = self.assert_ok(user.wrap(wrapping_key, private, padded)).use.data
+
+            self.assert_ok(cluster.operator(user.token).set_state("KEY_COMPROMISED", private))
+            self.assert_ok(user.destroy(private))
+            self.assert_ok(user.destroy(public))
+
+            attributes = {"CLASS": ck.CKO_PRIVATE_KEY, "KEY_TYPE": ck.CKK_EC, "SIGN": True}
+            for on_token in (False, True):
+                key = made(user.unwrap(wrapping_key, wrapped, padded, TOKEN=on_token, **attributes))
+                self.assert_refused(user.sign(key), "KEY_FUNCTION_NOT_PERMITTED", "revoked")
+
+    def test_refusing_to_remove_the_only_voter_costs_no_election(self):
+        cluster = self.start_cluster()
+        operator = cluster.operator()
+        cluster.leader()
+        term = cluster.status().term
+
+        self.assert_refused(operator.call(cluster_remove={"id": 1}), "ARGUMENTS_BAD", "only voter")
+
+        committed = cluster.status().commit_index
+        cluster.new_token()
+        wait_until(lambda: cluster.status().commit_index > committed, "the status is up to date")
+        self.assertEqual(cluster.status().term, term)
