@@ -279,7 +279,6 @@ void km_settle(struct km_replica *replica, const uint8_t *token, km_propose_cb c
 void km_proposal_free(struct km_proposal *proposal);
 
 /* replica_read.c */
-void km_read_index(struct km_replica *replica, uint64_t index, km_propose_cb cb, void *arg); /* [any] */
 void km_reads_add(struct km_replica *replica, struct km_read *read);
 void km_reads_run(struct km_replica *replica);
 void km_reads_fail(struct km_replica *replica);

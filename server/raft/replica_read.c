@@ -265,7 +265,7 @@ void km_reads_fail(struct km_replica *replica)
             finish(replica, lists[i], TAILQ_FIRST(lists[i]), KM_ERR_CLOSED);
 }
 
-static void post_read(struct km_replica *replica, uint64_t index, bool is_strict, km_propose_cb cb, void *arg)
+static void post_read(struct km_replica *replica, bool is_strict, km_propose_cb cb, void *arg)
 {
     struct km_request *request = calloc(1, sizeof(*request));
     struct km_read *read = calloc(1, sizeof(*read));
@@ -276,7 +276,6 @@ static void post_read(struct km_replica *replica, uint64_t index, bool is_strict
         cb(arg, KM_ERR_NOMEM, 0, NULL);
         return;
     }
-    read->index = index;
     read->is_strict = is_strict;
     read->cb = cb;
     read->arg = arg;
@@ -290,15 +289,10 @@ static void post_read(struct km_replica *replica, uint64_t index, bool is_strict
 
 void km_replica_read(struct km_replica *replica, km_propose_cb cb, void *arg)
 {
-    post_read(replica, 0, false /* is_strict */, cb, arg);
+    post_read(replica, false /* is_strict */, cb, arg);
 }
 
 void km_replica_confirm(struct km_replica *replica, km_propose_cb cb, void *arg)
 {
-    post_read(replica, 0, true /* is_strict */, cb, arg);
-}
-
-void km_read_index(struct km_replica *replica, uint64_t index, km_propose_cb cb, void *arg)
-{
-    post_read(replica, index, false /* is_strict */, cb, arg);
+    post_read(replica, true /* is_strict */, cb, arg);
 }

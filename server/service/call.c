@@ -15,8 +15,9 @@
 
 unsigned km_call_left_ms(const struct km_call *call)
 {
-    int64_t now = km_now_ms();
-    return now < call->deadline_ms ? (unsigned)(call->deadline_ms - now) : 1;
+    int64_t left_ms = call->deadline_ms - km_now_ms();
+
+    return left_ms > KM_CALL_WAIT_MIN_MS ? (unsigned)left_ms : KM_CALL_WAIT_MIN_MS;
 }
 
 /* --- answers --- */

@@ -19,6 +19,7 @@
 
 #define KM_DRAFTS_MAX 16 /* objects that one request creates: the keys of an SP 800-108 derivation */
 #define KM_CALL_ARGS_MAX 8
+#define KM_CALL_WAIT_MIN_MS 1000
 
 /* How a call continues. A function that fails puts the error into call->out and returns KM_FLOW_ANSWER. */
 enum km_flow {
@@ -182,7 +183,9 @@ struct km_call {
     struct km_arena arena;
 };
 
-/* Milliseconds that are left of the call, at least 1. */
+/* Returns how many milliseconds the call may wait for other servers: until its deadline, but at least
+ * KM_CALL_WAIT_MIN_MS. An abandoned wait stays queued in the replica, so short deadlines would
+ * otherwise let an identity queue more than its share of threads. */
 unsigned km_call_left_ms(const struct km_call *call);
 
 /* The answer `rv`, with a line for the client's log (NULL: none; copied). Returns KM_FLOW_ANSWER. */

@@ -11,10 +11,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* A proposal occupies its thread for at least this long, whatever the request's deadline. Otherwise short
- * deadlines would let one identity fill the log's queue beyond its share of threads. */
-#define PROPOSAL_WAIT_MIN_MS 1000
-
 /* The hash is keyed because a request may contain a PIN. A PinSet is answered with a new ticket, so its
  * hash covers the old one: a replay with a later ticket is a different request. */
 static enum km_flow hash_request(struct km_call *call)
@@ -128,13 +124,9 @@ enum km_err km_change_plain(struct km_service *service, Kml__Command *command, u
 
 static enum km_flow submit(struct km_call *call, Kml__Command *command, const Kml__Result **ret)
 {
-    unsigned timeout_ms = km_call_left_ms(call);
     Kml__Result *result = NULL;
 
-    if (timeout_ms < PROPOSAL_WAIT_MIN_MS)
-        timeout_ms = PROPOSAL_WAIT_MIN_MS;
-
-    enum km_err err = km_change_plain(call->service, command, timeout_ms, &result);
+    enum km_err err = km_change_plain(call->service, command, km_call_left_ms(call), &result);
     if (!err && !km_call_own_result(call, result))
         err = KM_ERR_UNDECIDED;
     if (err)

@@ -58,7 +58,7 @@ static void reset_failures(struct km_call *call, struct km_pin_failure *attempt)
     const Kml__Result *result = NULL;
     int64_t deadline_ms = call->deadline_ms;
 
-    call->deadline_ms = km_now_ms(); /* wait no longer than any proposal must */
+    call->deadline_ms = km_now_ms(); /* wait only KM_CALL_WAIT_MIN_MS */
     if (propose_attempt(call, attempt, true /* is_good */, &result) != KM_FLOW_GO)
         KM_LOG_LIMITED(KM_LOG_WARN, "login: failed attempts of %s stay counted: %s", call->identity->uri, call->reason);
     call->deadline_ms = deadline_ms;
