@@ -34,14 +34,12 @@ static void move_all(struct km_reads *from, struct km_reads *to, uint64_t index)
 
 void km_reads_add(struct km_replica *replica, struct km_read *read)
 {
-    struct km_reads *list = read->index != 0 ? &replica->indexed : &replica->reads;
-
     if (read->deadline_us == 0)
         read->deadline_us = km_replica_now_us(replica) + KM_REPLICA_WAIT_MS * 1000;
     read->since_us = km_replica_now_us(replica);
-    TAILQ_INSERT_TAIL(list, read, link);
+    TAILQ_INSERT_TAIL(&replica->reads, read, link);
     if (++replica->n_reads > KM_REPLICA_READS_MAX)
-        finish(replica, list, read, KM_ERR_BUSY);
+        finish(replica, &replica->reads, read, KM_ERR_BUSY);
 }
 
 /* True if this server's commit index now is the cluster's: by its lease, or (`since_us` not 0) by a round that began
