@@ -89,6 +89,19 @@ static struct km_decision check_wrapping_mechanism(const struct km_policy_reques
     return KM_ALLOW;
 }
 
+/* XTS uses the halves of its key separately, so another key unwrapped as XTS could be attacked one half
+ * at a time. A KEK therefore handles either XTS keys or all others. */
+static struct km_decision check_xts(const Kml__Head *key, const Kmw__Template *imposed, CK_RV rv)
+{
+    bool is_for_xts = km_attr_ulong(imposed->attrs, imposed->n_attrs, CKA_KEY_TYPE, CKK_AES) == CKK_AES_XTS;
+
+    if (is_for_xts == (key->key_type == CKK_AES_XTS))
+        return KM_ALLOW;
+    return KM_DENY(
+        rv, "lineage.xts",
+        "XTS keys, and no others, require a wrapping key whose CKA_UNWRAP_TEMPLATE sets CKA_KEY_TYPE to CKK_AES_XTS");
+}
+
 /* True if `key` has no value for the attribute, or `imposed` has the same one. */
 static bool restores(const Kmw__Template *imposed, const Kml__Head *key, CK_ATTRIBUTE_TYPE type)
 {
@@ -135,6 +148,8 @@ static struct km_decision check_wrap(enum km_level level, const struct km_policy
     unsigned strength = km_lineage_strength(key);
 
     KM_REQUIRE(check_wrapping_mechanism(request, imposed, CKR_KEY_NOT_WRAPPABLE));
+    if (wrapping_key->class_ == CKO_SECRET_KEY && km_lineage_is_kek(wrapping_key))
+        KM_REQUIRE(check_xts(key, imposed, CKR_KEY_NOT_WRAPPABLE));
     if (!km_lineage_is_protected(key))
         return KM_ALLOW;
 
@@ -180,6 +195,8 @@ static struct km_decision check_unwrap(enum km_level level, const struct km_poli
 
     if (!km_lineage_is_kek(key))
         return KM_ALLOW;
+    if (key->class_ == CKO_SECRET_KEY) /* an RSA KEK is too weak to have wrapped a key this long */
+        KM_REQUIRE(check_xts(result, imposed, CKR_TEMPLATE_INCONSISTENT));
     if (!km_head_bool(result, CKA_SENSITIVE, false))
         return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.unwrap",
                        "this key unwraps only into sensitive keys; set CKA_SENSITIVE");

@@ -103,3 +103,18 @@ class Separation(SecurityTest):
 
         self.assert_ok(user.set(key, DECRYPT=False))
         self.assert_refused(user.wrap(kek, key), "KEY_NOT_WRAPPABLE")
+
+    def test_unwrapping_does_not_split_a_key_into_xts_halves(self):
+        xts = {"KEY_TYPE": ck.CKK_AES_XTS}
+        kek = self.user.generate_aes(WRAP=True, UNWRAP=True)
+        xts_kek = self.user.generate_aes(WRAP=True, UNWRAP=True, UNWRAP_TEMPLATE=template(**xts))
+        key = self.user.generate_aes(EXTRACTABLE=True)
+        xts_key = self.user.import_secret(os.urandom(32), EXTRACTABLE=True, **xts)
+
+        wrapped = self.assert_ok(self.user.wrap(xts_kek, xts_key)).use.data
+        self.assert_ok(self.user.unwrap(xts_kek, wrapped, **xts))
+
+        wrapped = self.assert_ok(self.user.wrap(kek, key)).use.data
+        self.assert_refused(self.user.unwrap(kek, wrapped, **xts), "TEMPLATE_INCONSISTENT")
+        self.assert_refused(self.user.wrap(xts_kek, key), "KEY_NOT_WRAPPABLE")
+        self.assert_refused(self.user.wrap(kek, xts_key), "KEY_NOT_WRAPPABLE")
