@@ -52,7 +52,6 @@ struct km_derivation {
                                         the salt; NULL: none */
     const struct km_mech *mech;
     const Kmw__Mechanism *param;
-    bool is_whole;   /* refuse a result that has not every byte of the base in it */
     size_t data_len; /* a data object's wish, which it has no attribute for; 0: none */
 };
 

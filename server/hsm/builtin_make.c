@@ -118,7 +118,7 @@ enum km_backend_result km_builtin_derive(struct km_backend *backend, const struc
     if (result == KM_BE_OK && d->other)
         result = km_builtin_load(backend, d->other, &other, ret_rv);
     if (result == KM_BE_OK && base)
-        result = answer(km_derive(base, other, d->mech, d->param, d->is_whole, lens, n, &bytes), ret_rv);
+        result = answer(km_derive(base, other, d->mech, d->param, lens, n, &bytes), ret_rv);
     if (result == KM_BE_OK)
         result = share_out(backend, &bytes, lens, heads, n, ret, ret_rv);
     km_secret_free(&bytes);

@@ -20,7 +20,6 @@ struct job {
     const Kmw__Mechanism *param;
     const size_t *lens;
     size_t n;
-    bool is_whole;
 };
 
 /* --- one function for each scheme: fills `ret`, which has the length that was asked for or that comes by itself --- */
@@ -300,32 +299,25 @@ static size_t natural_none(const struct job *job)
     return 0;
 }
 
-/* The base's length, where all of it must be in the result. */
-static size_t whole_base(const struct job *job)
-{
-    return job->base->raw.len;
-}
-
 static const struct scheme {
     enum km_mech_scheme scheme;
     bool takes_pair; /* a private key and not a secret one */
     size_t (*natural)(const struct job *job);
-    size_t (*whole)(const struct job *job); /* NULL: a one-way function */
     CK_RV (*run)(const struct job *job, struct km_secret *ret);
 } schemes[] = {
-    {KM_MS_ECDH, true, natural_ecdh, NULL, ecdh},
-    {KM_MS_HKDF, false, natural_hkdf, NULL, hkdf},
-    {KM_MS_SP800_COUNTER, false, natural_none, NULL, sp800_108},
-    {KM_MS_SP800_FEEDBACK, false, natural_none, NULL, sp800_108},
-    {KM_MS_SP800_DOUBLE, false, natural_none, NULL, sp800_108},
-    {KM_MS_CONCAT_KEY, false, natural_concatenation, natural_concatenation, concatenate},
-    {KM_MS_CONCAT_DATA, false, natural_concatenation, natural_concatenation, concatenate},
-    {KM_MS_DATA_CONCAT, false, natural_concatenation, natural_concatenation, concatenate},
-    {KM_MS_XOR, false, natural_xor, whole_base, xor_data},
-    {KM_MS_EXTRACT, false, natural_none, whole_base, extract},
-    {KM_MS_ENCRYPT_DATA, false, natural_data, NULL, encrypt_data},
-    {KM_MS_HASH, false, natural_hash, NULL, hash},
-    {KM_MS_SHAKE, false, natural_none, NULL, shake},
+    {KM_MS_ECDH, true, natural_ecdh, ecdh},
+    {KM_MS_HKDF, false, natural_hkdf, hkdf},
+    {KM_MS_SP800_COUNTER, false, natural_none, sp800_108},
+    {KM_MS_SP800_FEEDBACK, false, natural_none, sp800_108},
+    {KM_MS_SP800_DOUBLE, false, natural_none, sp800_108},
+    {KM_MS_CONCAT_KEY, false, natural_concatenation, concatenate},
+    {KM_MS_CONCAT_DATA, false, natural_concatenation, concatenate},
+    {KM_MS_DATA_CONCAT, false, natural_concatenation, concatenate},
+    {KM_MS_XOR, false, natural_xor, xor_data},
+    {KM_MS_EXTRACT, false, natural_none, extract},
+    {KM_MS_ENCRYPT_DATA, false, natural_data, encrypt_data},
+    {KM_MS_HASH, false, natural_hash, hash},
+    {KM_MS_SHAKE, false, natural_none, shake},
 };
 
 static bool is_agreement_key(const EVP_PKEY *pkey)
@@ -334,9 +326,9 @@ static bool is_agreement_key(const EVP_PKEY *pkey)
 }
 
 CK_RV km_derive(const struct km_loaded *base, const struct km_loaded *other, const struct km_mech *mech,
-                const Kmw__Mechanism *param, bool is_whole, const size_t *lens, size_t n, struct km_secret *ret)
+                const Kmw__Mechanism *param, const size_t *lens, size_t n, struct km_secret *ret)
 {
-    struct job job = {base, other, mech, param, lens, n, is_whole};
+    struct job job = {base, other, mech, param, lens, n};
     const struct scheme *scheme = NULL;
     struct km_secret out = KM_SECRET_EMPTY;
     size_t len = 0;
@@ -357,7 +349,7 @@ CK_RV km_derive(const struct km_loaded *base, const struct km_loaded *other, con
         len = scheme->natural(&job);
     if (len == 0)
         return CKR_TEMPLATE_INCOMPLETE;
-    if (len > KM_DERIVED_MAX || (is_whole && scheme->whole && len != scheme->whole(&job)))
+    if (len > KM_DERIVED_MAX)
         return CKR_KEY_SIZE_RANGE;
     if (km_secret_new(&out, len) != KM_OK)
         return CKR_DEVICE_MEMORY;

@@ -10,11 +10,11 @@
 #include "crypto.h"
 
 /* Derives the bytes of `n` keys, one behind the other, which are `lens` long; 0: as many as come by themselves. More
- * than one key is for SP 800-108. `other`: the second key (CONCATENATE), the salt (HKDF), or NULL. `is_whole`: every
- * byte of the base must go into the result. Errors: CKR_KEY_TYPE_INCONSISTENT, CKR_KEY_SIZE_RANGE,
- * CKR_MECHANISM_PARAM_INVALID, CKR_TEMPLATE_INCOMPLETE (a length is needed), CKR_DEVICE_MEMORY, CKR_FUNCTION_FAILED. */
+ * than one key is for SP 800-108. `other`: the second key (CONCATENATE), the salt (HKDF), or NULL. Errors:
+ * CKR_KEY_TYPE_INCONSISTENT, CKR_KEY_SIZE_RANGE, CKR_MECHANISM_PARAM_INVALID, CKR_TEMPLATE_INCOMPLETE (a length is
+ * needed), CKR_DEVICE_MEMORY, CKR_FUNCTION_FAILED. */
 CK_RV km_derive(const struct km_loaded *base, const struct km_loaded *other, const struct km_mech *mech,
-                const Kmw__Mechanism *param, bool is_whole, const size_t *lens, size_t n, struct km_secret *ret);
+                const Kmw__Mechanism *param, const size_t *lens, size_t n, struct km_secret *ret);
 
 /* What an agreed secret `z` makes by the parameter's function: fills `ret`; without one (CKD_NULL) from the end of `z`.
  * Errors as above. */
