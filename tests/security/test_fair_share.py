@@ -5,7 +5,7 @@ import os
 import resource
 import select
 
-from fixture import USER_PIN, SecurityTest, ck, is_ok, mechanism, reference, template
+from fixture import USER_PIN, SecurityTest, ck, is_ok, mechanism, reference, template, wait_until
 
 MIB = 1024 * 1024
 
@@ -66,17 +66,21 @@ class FairShare(SecurityTest):
     def test_many_connections_do_not_bypass_the_share_of_the_queue(self):
         _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-        user = self.start(queue_max=16)
+        user = self.start(queue_max=16, workers=2)
         _, key = user.generate_rsa()
 
         # RSA-2048 normally runs on the I/O threads. Give each of them 80 requests.
         io_threads = min(max(2 * os.cpu_count(), 4), 32)
         flood = [user.clone() for _ in range(80 * io_threads)]
         use = {"key": reference(key), "mechanism": mechanism("SHA256_RSA_PKCS"), "data": b"text"}
-        send_at_once(self.server, flood, lambda client: client.request(use=use))
 
-        refusals = [reply for client in flood if not is_ok(reply := client.receive())]
-        self.assertTrue(0 < len(refusals) < len(flood), f"{len(refusals)} refusals")
+        def send_flood():
+            send_at_once(self.server, flood, lambda client: client.request(use=use))
+            return [reply for client in flood if not is_ok(reply := client.receive())]
+
+        # The queue fills only while the I/O threads are ahead of the workers.
+        refusals = wait_until(send_flood, "the queue overflows")
+        self.assertLess(len(refusals), len(flood))
         for reply in refusals:
             self.assert_refused(reply, "BUSY", "queue_max")
 

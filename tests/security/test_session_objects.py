@@ -133,7 +133,7 @@ class Forgeries(SecurityTest):
             return user.call(key_decapsulate=body)
 
         ciphertext = self.assert_ok(encapsulate(public)).objects.ciphertext
-        self.assert_verifies("decapsulate", private, decapsulate)
+        self.assert_verifies("decapsulate", private, decapsulate, "UNWRAPPING_KEY_HANDLE_INVALID")
 
         head = invented_head(
             user,
