@@ -488,12 +488,12 @@ static void a_stray_key_does_not_truncate_a_concatenation(void **state)
 {
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
     struct km_derivation derivation = {
-        .base = &aes, .other = &aes, .mech = km_mech(CKM_CONCATENATE_DATA_AND_BASE), .param = &param, .is_whole = true};
+        .base = &aes, .other = &aes, .mech = km_mech(CKM_CONCATENATE_DATA_AND_BASE), .param = &param};
     (void)state;
 
     param.shared_data = BYTES(filler, 63);
-    assert_int_equal(derive(&derivation, 32 + 32), CKR_KEY_SIZE_RANGE);
     assert_int_equal(derive(&derivation, 63 + 32), CKR_OK);
+    assert_int_equal(derive(&derivation, 63 + 32 + 1), CKR_KEY_SIZE_RANGE);
 }
 
 /* Decoding this would compute g^x mod p with numbers of 40,000 bits. */
