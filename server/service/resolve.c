@@ -107,6 +107,11 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
     ret->facts = (struct km_policy_object){km_shared_head(shared), object->state, object->may_process};
     ret->stored = object;
     ret->record = km_object_record(object);
+
+    /* Revoking many copies takes several log entries. The first one stops them all. */
+    if (object->state == KML__KEY_STATUS__STATE__ACTIVE &&
+        !km_store_is_in_use(call->service->store, object->token, object->material))
+        ret->facts.state = KML__KEY_STATUS__STATE__SUSPENDED;
     return KM_FLOW_GO;
 }
 
@@ -196,7 +201,7 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
         KM_STEP(km_resolve_stored(call, stored, &ancestor));
         if (ancestor.facts.head->revised != head->ancestors_revised[i])
             return km_call_rv(call, invalid, "a key that the session object was made from has been changed");
-        is_active &= stored->state == KML__KEY_STATUS__STATE__ACTIVE;
+        is_active &= ancestor.facts.state == KML__KEY_STATUS__STATE__ACTIVE;
     }
 
     object->facts.state = is_active ? KML__KEY_STATUS__STATE__ACTIVE : KML__KEY_STATUS__STATE__SUSPENDED;

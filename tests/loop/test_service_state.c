@@ -3,6 +3,7 @@
  * The states of keys through the service: who may change them, and that each use stops that the state forbids.
  */
 #include "server_kit.h"
+#include "../../server/service/change.h"
 #include "../unit/wait.h"
 
 #include <pthread.h>
@@ -444,6 +445,35 @@ static void a_revoked_key_does_not_return_under_another_type(void **state)
     ASK_RV(&app, req_sign(&key.id, CKM_SHA256_HMAC, NULL), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
 }
 
+static void an_interrupted_revocation_stops_the_copies_that_it_did_not_reach(void **state)
+{
+    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+    Kml__KeyState body = KML__KEY_STATE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Result *result = NULL;
+    struct kept key;
+    struct kept copy;
+    (void)state;
+
+    make_aes(&key, false /* is_open */);
+    keep(&copy, ask(&app, req_copy(&key.id, NULL, t_new()), true), 0);
+    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &copy.id, NULL), false, CKR_OK);
+
+    /* Only the first of the revocation's log entries. */
+    status.state = KML__KEY_STATUS__STATE__COMPROMISED;
+    body.token = (ProtobufCBinaryData){KM_ID_LEN, app.token};
+    body.status = &status;
+    body.ids = &key.id;
+    body.n_ids = 1;
+    command.body_case = KML__COMMAND__BODY_KEY_STATE;
+    command.key_state = &body;
+    assert_int_equal(km_change_plain(kit_service, &command, 60000, &result), KM_OK);
+    kml__result__free_unpacked(result, NULL);
+
+    ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &copy.id, NULL), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -458,6 +488,7 @@ int main(void)
         cmocka_unit_test(many_copies_do_not_save_a_key),
         cmocka_unit_test(destroying_a_key_does_not_clear_its_state),
         cmocka_unit_test(a_revoked_key_does_not_return_under_another_type),
+        cmocka_unit_test(an_interrupted_revocation_stops_the_copies_that_it_did_not_reach),
     };
     return cmocka_run_group_tests(tests, setup, kit_teardown);
 }
