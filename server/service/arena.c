@@ -14,6 +14,13 @@
 #define BLOCK 16384
 #define ALIGN 16
 
+/* ASan cannot see an overflow within a block, so test builds give each allocation its own. */
+#if defined(__SANITIZE_ADDRESS__) || defined(KM_FUZZING)
+#define SHARES_BLOCKS false
+#else
+#define SHARES_BLOCKS true
+#endif
+
 struct km_arena_block {
     struct km_arena_block *next;
     size_t size;
@@ -56,11 +63,12 @@ void *km_arena_alloc(struct km_arena *arena, size_t size)
 {
     if (size > SIZE_MAX / 2)
         return NULL;
-    size = (size + ALIGN - 1) & ~(size_t)(ALIGN - 1);
+    if (SHARES_BLOCKS)
+        size = (size + ALIGN - 1) & ~(size_t)(ALIGN - 1);
     unsigned char *data = arena->blocks ? arena->blocks->data : arena->first;
     size_t room = (arena->blocks ? arena->blocks->size : sizeof(arena->first)) - arena->used;
-    if (size > room) {
-        size_t want = size > BLOCK / 2 ? size : BLOCK;
+    if (size > room || !SHARES_BLOCKS) {
+        size_t want = size > BLOCK / 2 || !SHARES_BLOCKS ? size : BLOCK;
         if (want > KM_ARENA_MAX - arena->size) {
             arena->is_over_limit = true;
             return NULL;
