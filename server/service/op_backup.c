@@ -61,8 +61,11 @@ static enum km_flow read_piece(struct km_call *call, Kmw__BackupReply *out)
     }
 
     copy->used_ms = km_now_ms();
-    if (in->offset >= copy->len)
+    if (in->offset >= copy->len) {
+        if (in->index == 0) /* the client has not learned the index, so it cannot continue */
+            discard(copy);
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the backup offset is beyond the end of the snapshot");
+    }
 
     size_t left = copy->len - in->offset;
     out->index = copy->index;
