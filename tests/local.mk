@@ -53,10 +53,6 @@ tests_unit_test_p11_LDADD = $(unit_libs)
 tests_unit_test_hsm_faults_SOURCES = tests/unit/test_hsm_faults.c $(hsm_kit)
 tests_unit_test_hsm_faults_LDADD = $(unit_libs)
 EXTRA_tests_unit_test_hsm_faults_DEPENDENCIES = tests/unit/bad_hsm.la
-check_PROGRAMS += tests/fuzz/fuzz_hsm
-TESTS += tests/fuzz/fuzz_hsm
-tests_fuzz_fuzz_hsm_SOURCES = tests/fuzz/fuzz_hsm.c tests/fuzz/fuzz_main.c tests/fuzz/fuzz.h tests/unit/pki.c tests/unit/pki.h
-tests_fuzz_fuzz_hsm_LDADD = $(unit_libs)
 EXTRA_PROGRAMS += tests/unit/bench_hsm
 tests_unit_bench_hsm_SOURCES = tests/unit/bench_hsm.c $(hsm_kit)
 tests_unit_bench_hsm_LDADD = $(unit_libs)
@@ -75,10 +71,6 @@ tests_unit_test_hsm_presets_LDADD = $(unit_libs)
 EXTRA_tests_unit_test_hsm_presets_DEPENDENCIES = tests/unit/strict_hsm.la
 tests_unit_test_hsm_ceremony_SOURCES = tests/unit/test_hsm_ceremony.c $(hsm_kit) tests/unit/pki.c tests/unit/pki.h
 tests_unit_test_hsm_ceremony_LDADD = $(unit_libs)
-check_PROGRAMS += tests/fuzz/fuzz_template
-TESTS += tests/fuzz/fuzz_template
-tests_fuzz_fuzz_template_SOURCES = tests/fuzz/fuzz_template.c
-tests_fuzz_fuzz_template_LDADD = $(unit_libs)
 
 # --- common/: needs no server
 dist_check_SCRIPTS += tests/unit/cryptoki-headers
@@ -96,19 +88,7 @@ tests_unit_test_conf_LDADD = $(common_libs)
 tests_unit_test_identity_SOURCES = tests/unit/test_identity.c
 tests_unit_test_identity_LDADD = $(common_libs)
 
-# --- fuzz: a harness for each decoder, on mutated seeds for a few seconds
-fuzz_programs = tests/fuzz/fuzz_conf tests/fuzz/fuzz_identity tests/fuzz/fuzz_wire tests/fuzz/fuzz_channel
-fuzz_libs = common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS)
-tests_fuzz_fuzz_conf_SOURCES = tests/fuzz/fuzz_conf.c tests/fuzz/fuzz_main.c tests/fuzz/fuzz.h
-tests_fuzz_fuzz_conf_LDADD = $(fuzz_libs)
-tests_fuzz_fuzz_identity_SOURCES = tests/fuzz/fuzz_identity.c tests/fuzz/fuzz_main.c
-tests_fuzz_fuzz_identity_LDADD = $(fuzz_libs)
-tests_fuzz_fuzz_wire_SOURCES = tests/fuzz/fuzz_wire.c tests/fuzz/fuzz_main.c
-tests_fuzz_fuzz_wire_LDADD = $(fuzz_libs)
-tests_fuzz_fuzz_channel_SOURCES = tests/fuzz/fuzz_channel.c tests/fuzz/fuzz_main.c tests/unit/pki.c tests/unit/pki.h
-tests_fuzz_fuzz_channel_LDADD = $(fuzz_libs)
-check_PROGRAMS += $(fuzz_programs)
-TESTS += $(fuzz_programs)
+include tests/fuzz/local.mk
 
 # --- the command line: without a cluster, and with a running one
 TESTS += tests/cli/test_cli.sh tests/cli/test_members.sh tests/cli/test_drill.sh
@@ -117,12 +97,10 @@ dist_check_SCRIPTS += tests/cli/test_cli.sh tests/cli/test_members.sh tests/cli/
 # --- server/store
 store_libs = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(CMOCKA_LIBS) -lpthread
 if HAVE_TEST_LIBS
-unit_programs += tests/unit/test_store tests/unit/test_store_client tests/unit/test_store_find tests/unit/test_store_memory tests/unit/test_store_snapshot tests/fuzz/fuzz_store
+unit_programs += tests/unit/test_store tests/unit/test_store_client tests/unit/test_store_find tests/unit/test_store_memory tests/unit/test_store_snapshot
 endif
 tests_unit_test_store_SOURCES = tests/unit/test_store.c tests/unit/store_fixture.c tests/unit/store_fixture.h
 tests_unit_test_store_LDADD = $(store_libs)
-tests_fuzz_fuzz_store_SOURCES = tests/fuzz/fuzz_store.c tests/unit/store_fixture.c
-tests_fuzz_fuzz_store_LDADD = $(store_libs)
 tests_unit_test_store_client_SOURCES = tests/unit/test_store_client.c tests/unit/store_fixture.c
 tests_unit_test_store_client_LDADD = $(store_libs)
 unit_programs += tests/unit/test_store_quota
@@ -369,7 +347,7 @@ TESTS += tests/cluster/test-dev.sh tests/cluster/test-daemon.sh
 
 # --- suites of their own
 # GCC 12's TSan takes what lies before a loaded module's thread-local block for its size, if the block begins 16 bytes into a page.
-AM_TESTS_ENVIRONMENT = $(if $(FUZZ_SECONDS),FUZZ_SECONDS='$(FUZZ_SECONDS)'; export FUZZ_SECONDS;) KEYMOOT_BUILD='$(abs_top_builddir)'; export KEYMOOT_BUILD; CC='$(CC)'; export CC; \
+AM_TESTS_ENVIRONMENT = KEYMOOT_BUILD='$(abs_top_builddir)'; export KEYMOOT_BUILD; CC='$(CC)'; export CC; \
 	TSAN_OPTIONS="suppressions=$(abs_srcdir)/tests/tsan.supp intercept_tls_get_addr=0 $$TSAN_OPTIONS"; export TSAN_OPTIONS; \
 	UBSAN_OPTIONS="print_stacktrace=1 $$UBSAN_OPTIONS"; export UBSAN_OPTIONS;
 EXTRA_DIST += tests/tsan.supp
@@ -456,27 +434,6 @@ tests_loop_test_module_attr_SOURCES = tests/loop/test_module_attr.c tests/loop/a
 tests_loop_test_module_attr_LDADD = $(loop_libs)
 tests_loop_test_module_object_SOURCES = tests/loop/test_module_object.c $(loop_kit)
 tests_loop_test_module_object_LDADD = $(loop_libs)
-
-# --- the module's whole surface under any calls, before an honest server and before one that lies; strangers on its socket
-surface = tests/fuzz/surface.c tests/fuzz/surface.h tests/fuzz/surface_args.c tests/fuzz/surface_args.h tests/fuzz/surface_later.c tests/fuzz/surface_wire.c tests/fuzz/fuzz_main.c tests/fuzz/fuzz.h $(server_kit)
-surface_libs = module/libkmmodule.la $(unit_libs)
-surface_programs = tests/fuzz/fuzz_sp
-if HAVE_TEST_LIBS
-surface_programs += tests/fuzz/fuzz_module tests/fuzz/fuzz_hostile
-endif
-tests_fuzz_fuzz_module_SOURCES = tests/fuzz/fuzz_module.c $(surface)
-tests_fuzz_fuzz_module_LDADD = $(surface_libs)
-tests_fuzz_fuzz_hostile_SOURCES = tests/fuzz/fuzz_hostile.c $(surface)
-tests_fuzz_fuzz_hostile_LDADD = $(surface_libs)
-tests_fuzz_fuzz_sp_SOURCES = tests/fuzz/fuzz_sp.c tests/fuzz/fuzz_main.c
-tests_fuzz_fuzz_sp_LDADD = $(fuzz_libs)
-tests/fuzz/surface.$(OBJEXT): tests/conform/rv.inc
-check_PROGRAMS += $(surface_programs)
-TESTS += $(surface_programs)
-# a minute each
-.PHONY: check-fuzz
-check-fuzz:
-	$(MAKE) check TESTS='tests/fuzz/fuzz_module tests/fuzz/fuzz_hostile' FUZZ_SECONDS=$(or $(FUZZ_SECONDS),60)
 
 # --- a token with a hundred thousand keys: `make check-keys`, KEYS of them
 noinst_PROGRAMS += tests/bench/fill tests/bench/lookup

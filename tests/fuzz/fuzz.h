@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A harness for one decoder: seeds, and one function that must survive any bytes. fuzz_main.c turns it into a program
- * for `make check`; with -DKM_LIBFUZZER and clang -fsanitize=fuzzer it is a libFuzzer target as it stands.
+ * The interface between a fuzz harness and fuzz_main.c. See README.md.
  */
 #ifndef KM_TESTS_FUZZ_H
 #define KM_TESTS_FUZZ_H
@@ -11,9 +10,32 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#define ARRAY_LEN(array) (sizeof(array) / sizeof((array)[0]))
+
+/* --- defined by each harness --- */
+
+/* Passes well-formed (and nearly well-formed) inputs to `add`, which borrows them. Called once,
+ * before any input is run, so it may also initialise the harness. */
+void fuzz_seeds(void (*add)(const void *data, size_t len));
+
+/* Runs one input, which may be any bytes. Returns 0, or aborts if a check fails. */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len);
 
-/* Hands well-formed (and nearly well-formed) inputs to `add`, which copies them. Called once. */
-void fuzz_seeds(void (*add)(const void *data, size_t len));
+/* --- available to harnesses --- */
+
+/* Prints one line and aborts. */
+void fuzz_fail(const char *format, ...) __attribute__((noreturn, format(printf, 1, 2)));
+
+/* Returns a malloc'ed copy of exactly `len` bytes, so that ASan sees a read past its end. */
+uint8_t *fuzz_copy(const void *data, size_t len);
+
+/* Returns the next number of the SplitMix64 sequence and advances `state`. */
+uint64_t fuzz_random(uint64_t *state);
+
+/* Returns the path of a temporary directory, which is removed when the process exits normally. */
+const char *fuzz_directory(void);
+
+/* libFuzzer's own mutation of bytes, in place. Returns the new length, at most `len_max`. */
+size_t LLVMFuzzerMutate(uint8_t *data, size_t len, size_t len_max);
 
 #endif

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Templates at random against km_template_new, _copy and _set: nothing may crash, leak (under ASan) or break
- * what every head promises. The generator is seeded: `fuzz_template [seed [milliseconds]]`; a failure prints the seed
- * of its round, which is then the first.
+ * Templates against km_template_new, _copy and _set: the resulting metadata must keep its invariants. The
+ * input is the sequence of choices that the template generator makes.
  */
+#include "fuzz.h"
+
 #include "../../common/attr.h"
 #include "../../server/hsm/head.h"
 #include "../../server/service/template.h"
@@ -11,27 +12,22 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 
-static uint64_t seed;
+#define SEEDS 32
+#define SEED_LEN 256
 
-static uint32_t next(uint32_t below) /* xorshift64* */
+static const uint8_t *input;
+static size_t input_len;
+
+/* The next choice; 0 once the input is used up. */
+static uint32_t next(uint32_t below)
 {
-    seed ^= seed >> 12;
-    seed ^= seed << 25;
-    seed ^= seed >> 27;
-    return (uint32_t)((seed * UINT64_C(2685821657736338717)) >> 33) % below;
+    uint32_t value = 0;
+
+    for (uint32_t range = below - 1; range > 0 && input_len > 0; range >>= 8, input_len--)
+        value = value << 8 | *input++;
+    return value % below;
 }
-
-#define CHECK(claim)                                                                                                   \
-    do {                                                                                                               \
-        if (!(claim)) {                                                                                                \
-            fprintf(stderr, "fuzz_template: %s does not hold, seed %llu\n", #claim, (unsigned long long)round_seed);   \
-            abort();                                                                                                   \
-        }                                                                                                              \
-    } while (0)
-
-static uint64_t round_seed;
 
 static const uint8_t oids[3][10] = {{0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07},
                                     {0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x22},
@@ -79,8 +75,7 @@ static size_t value_for(CK_ATTRIBUTE_TYPE type, uint8_t *to)
         memcpy(to, oids[i], 10);
         return i == 0 ? 10 : 7;
     }
-    for (size_t i = 0; i < 300; i++)
-        to[i] = (uint8_t)next(256);
+    memset(to, (int)next(256), 300);
     to[0] = type == CKA_EC_POINT ? 4 : to[0];
     return type == CKA_EC_POINT ? 65 : type == CKA_MODULUS ? 256 : type == CKA_PUBLIC_EXPONENT ? 3 : next(300);
 }
@@ -129,23 +124,23 @@ static void check_promises(const Kml__Head *head)
 {
     bool has_secret = head->class_ == CKO_PRIVATE_KEY || head->class_ == CKO_SECRET_KEY;
 
-    CHECK(head->id.len == KM_OBJECT_ID_LEN);
-    CHECK(km_head_ulong(head, CKA_CLASS, 99) == head->class_);
-    CHECK(head->is_session == !km_head_bool(head, CKA_TOKEN, true));
-    CHECK(head->is_private == km_head_bool(head, CKA_PRIVATE, !head->is_private));
+    assert(head->id.len == KM_OBJECT_ID_LEN);
+    assert(km_head_ulong(head, CKA_CLASS, 99) == head->class_);
+    assert(head->is_session == !km_head_bool(head, CKA_TOKEN, true));
+    assert(head->is_private == km_head_bool(head, CKA_PRIVATE, !head->is_private));
     for (size_t i = 0; i < head->n_attrs; i++) {
         const Kml__Attr *attr = head->attrs[i];
         const struct km_attr_row *row = km_attr_row(attr->type, head->class_, head->key_type);
-        CHECK(i == 0 || head->attrs[i - 1]->type < attr->type);
-        CHECK(row != NULL && (row->flags & KM_AF_SECRET) == 0);
-        CHECK(km_attr_is_valid(attr->type, attr->value.data, attr->value.len));
+        assert(i == 0 || head->attrs[i - 1]->type < attr->type);
+        assert(row != NULL && (row->flags & KM_AF_SECRET) == 0);
+        assert(km_attr_is_valid(attr->type, attr->value.data, attr->value.len));
     }
     if (has_secret) {
-        CHECK(km_head_find(head, CKA_SENSITIVE) != NULL && km_head_find(head, CKA_EXTRACTABLE) != NULL);
-        CHECK(!km_head_bool(head, CKA_ALWAYS_SENSITIVE, true) || km_head_bool(head, CKA_SENSITIVE, false));
-        CHECK(!km_head_bool(head, CKA_NEVER_EXTRACTABLE, true) || !km_head_bool(head, CKA_EXTRACTABLE, true));
+        assert(km_head_find(head, CKA_SENSITIVE) != NULL && km_head_find(head, CKA_EXTRACTABLE) != NULL);
+        assert(!km_head_bool(head, CKA_ALWAYS_SENSITIVE, true) || km_head_bool(head, CKA_SENSITIVE, false));
+        assert(!km_head_bool(head, CKA_NEVER_EXTRACTABLE, true) || !km_head_bool(head, CKA_EXTRACTABLE, true));
     }
-    CHECK(!km_head_bool(head, CKA_TRUSTED, false));
+    assert(!km_head_bool(head, CKA_TRUSTED, false));
 }
 
 /* No one-way attribute went the wrong way. */
@@ -155,9 +150,9 @@ static void check_narrower(const Kml__Head *old, const Kml__Head *new)
         CK_ATTRIBUTE_TYPE type = old->attrs[i]->type;
         const struct km_attr_row *row = km_attr_row(type, old->class_, old->key_type);
         bool was = km_head_bool(old, type, false), is = km_head_bool(new, type, false);
-        CHECK((row->flags & KM_AF_UP) == 0 || !was || is);
-        CHECK((row->flags & KM_AF_DOWN) == 0 || was || !is);
-        CHECK((row->flags & (KM_AF_SET | KM_AF_COPY)) != 0 || type == CKA_UNIQUE_ID || was == is);
+        assert((row->flags & KM_AF_UP) == 0 || !was || is);
+        assert((row->flags & KM_AF_DOWN) == 0 || was || !is);
+        assert((row->flags & (KM_AF_SET | KM_AF_COPY)) != 0 || type == CKA_UNIQUE_ID || was == is);
     }
 }
 
@@ -174,10 +169,10 @@ static void change(const Kml__Head *head, bool is_copy)
         check_narrower(head, changed);
         if (is_copy && !head->is_session && changed->is_session &&
             (head->class_ == CKO_PRIVATE_KEY || head->class_ == CKO_SECRET_KEY))
-            CHECK(!km_head_bool(head, CKA_SENSITIVE, true) && km_head_bool(head, CKA_EXTRACTABLE, false));
+            assert(!km_head_bool(head, CKA_SENSITIVE, true) && km_head_bool(head, CKA_EXTRACTABLE, false));
         kml__head__free_unpacked(changed, NULL);
     } else {
-        CHECK(changed == NULL && reason != NULL);
+        assert(changed == NULL && reason != NULL);
     }
     kmw__template__free_unpacked(t, NULL);
 }
@@ -198,11 +193,11 @@ static bool one_round(void)
 
     kmw__template__free_unpacked(t, NULL);
     if (rv != CKR_OK) {
-        CHECK(head == NULL && secrets == NULL && reason != NULL);
+        assert(head == NULL && secrets == NULL && reason != NULL);
         return false;
     }
     check_promises(head);
-    CHECK(n == 0 || head->class_ == CKO_PRIVATE_KEY || head->class_ == CKO_SECRET_KEY);
+    assert(n == 0 || head->class_ == CKO_PRIVATE_KEY || head->class_ == CKO_SECRET_KEY);
     for (int i = 0; i < 4; i++)
         change(head, i % 2);
     km_template_secrets_free(secrets, n);
@@ -210,22 +205,35 @@ static bool one_round(void)
     return true;
 }
 
-int main(int argc, char **argv)
+static bool makes_object(const uint8_t *data, size_t len)
 {
-    uint64_t start = argc > 1 ? strtoull(argv[1], NULL, 0) : 1, rounds = 0, taken = 0;
-    long milliseconds = argc > 2 ? strtol(argv[2], NULL, 0) : 2000;
-    struct timespec begin, now;
+    input = data;
+    input_len = len;
+    return one_round();
+}
 
-    clock_gettime(CLOCK_MONOTONIC, &begin);
-    do {
-        for (int i = 0; i < 100; i++, rounds++) {
-            round_seed = start + rounds;
-            seed = round_seed * UINT64_C(0x9e3779b97f4a7c15) + 1;
-            taken += one_round();
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+{
+    makes_object(data, len);
+    return 0;
+}
+
+/* The seeds are the first inputs of a fixed sequence that yield a valid object. */
+void fuzz_seeds(void (*add)(const void *data, size_t len))
+{
+    uint64_t state = 1;
+    unsigned found = 0;
+
+    for (unsigned tries = 0; found < SEEDS; tries++) {
+        uint8_t seed[SEED_LEN];
+
+        assert(tries < 1000 * SEEDS);
+        for (size_t i = 0; i < sizeof(seed); i++)
+            seed[i] = (uint8_t)fuzz_random(&state);
+
+        if (makes_object(seed, sizeof(seed))) {
+            add(seed, sizeof(seed));
+            found++;
         }
-        clock_gettime(CLOCK_MONOTONIC, &now);
-    } while ((now.tv_sec - begin.tv_sec) * 1000 + (now.tv_nsec - begin.tv_nsec) / 1000000 < milliseconds);
-    printf("%llu templates from seed %llu, %llu made an object\n", (unsigned long long)rounds,
-           (unsigned long long)start, (unsigned long long)taken);
-    return taken > rounds / 100 ? 0 : 1; /* else the generator misses the point */
+    }
 }

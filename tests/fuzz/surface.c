@@ -520,14 +520,14 @@ void surface_start(void)
     assert(C_CloseSession(s) == CKR_OK);
 }
 
-/* What bytes mean depends on the draws before them, so the seeds are simply different, and long enough for all calls of
- * a run. */
+/* What bytes mean depends on the draws before them, so the seeds are simply different. libFuzzer
+ * lengthens them as needed. */
 void surface_seeds(void (*add)(const void *data, size_t len))
 {
-    static uint8_t seed[8192];
+    static uint8_t seed[1024];
     uint32_t x = 12345;
 
-    for (unsigned i = 0; i < 32; i++) {
+    for (unsigned i = 0; i < 64; i++) {
         for (size_t k = 0; k < sizeof(seed); k++) {
             x = x * 1664525u + 1013904223u;
             seed[k] = (uint8_t)(x >> 24);

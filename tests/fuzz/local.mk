@@ -1,0 +1,73 @@
+# SPDX-License-Identifier: Apache-2.0
+# Fuzz harnesses; see README.md. An ordinary build makes programs that only replay inputs.
+fuzz_programs = tests/fuzz/fuzz_service tests/fuzz/fuzz_store tests/fuzz/fuzz_template \
+	tests/fuzz/fuzz_peer tests/fuzz/fuzz_backup tests/fuzz/fuzz_hsm tests/fuzz/fuzz_conf \
+	tests/fuzz/fuzz_identity tests/fuzz/fuzz_wire tests/fuzz/fuzz_channel tests/fuzz/fuzz_sp \
+	tests/fuzz/fuzz_module tests/fuzz/fuzz_hostile
+if HAVE_TEST_LIBS
+check_PROGRAMS += $(fuzz_programs)
+TESTS += tests/fuzz/run
+endif
+dist_check_SCRIPTS += tests/fuzz/run
+EXTRA_DIST += tests/fuzz/README.md tests/fuzz/fuzz.proto tests/fuzz/no-coverage.txt \
+	tests/fuzz/corpus tests/fuzz/regressions tests/fuzz/reverts
+
+.PHONY: fuzz fuzz-merge fuzz-coverage fuzz-reverts
+fuzz fuzz-merge fuzz-coverage fuzz-reverts:
+	+KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/fuzz/run $(@:fuzz-%=%)
+
+fuzz_generated = tests/fuzz/fuzz.pb-c.c tests/fuzz/fuzz.pb-c.h tests/fuzz/constants.inc
+BUILT_SOURCES += $(fuzz_generated)
+CLEANFILES += $(fuzz_generated)
+tests/fuzz/fuzz.pb-c.c: tests/fuzz/$(am__dirstamp)
+tests/fuzz/constants.inc: common/cryptoki_const.h common/cryptoki_mech.h
+	$(AM_V_GEN)mkdir -p $(@D) && sed -n 's/^#define \(CK[A-Z0-9_]*\) .*/{"\1", \1},/p' $^ >$@
+.PHONY: built-sources
+built-sources: $(BUILT_SOURCES)
+
+fuzz_main = tests/fuzz/fuzz_main.c tests/fuzz/fuzz.h
+fuzz_mutator = tests/fuzz/message.c tests/fuzz/message.h tests/fuzz/mutator.c tests/fuzz/mutator.h \
+	tests/fuzz/variables.c tests/fuzz/variables.h
+fuzz_libs = common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS)
+
+tests_fuzz_fuzz_service_SOURCES = tests/fuzz/fuzz_service.c tests/fuzz/fuzz_service.h \
+	tests/fuzz/service_replica.c tests/fuzz/service_replica.h tests/fuzz/service_seeds.c \
+	tests/fuzz/service_server.c tests/fuzz/service_server.h $(fuzz_mutator) $(fuzz_main)
+nodist_tests_fuzz_fuzz_service_SOURCES = tests/fuzz/fuzz.pb-c.c
+tests_fuzz_fuzz_service_LDADD = $(unit_libs)
+tests_fuzz_fuzz_service_LDFLAGS = $(AM_LDFLAGS) \
+	-Wl,--wrap=km_utc_ms,--wrap=km_now_ms,--wrap=pthread_cond_timedwait,--wrap=EVP_PKEY_generate \
+	-Wl,--wrap=pthread_create,--wrap=pthread_join,--wrap=fsync,--wrap=km_front_reply,--wrap=km_front_is_backlogged \
+	-Wl,--wrap=km_replica_is_fresh,--wrap=km_audit_write,--wrap=malloc,--wrap=calloc
+
+tests_fuzz_fuzz_store_SOURCES = tests/fuzz/fuzz_store.c $(fuzz_mutator) $(fuzz_main)
+nodist_tests_fuzz_fuzz_store_SOURCES = tests/fuzz/fuzz.pb-c.c
+tests_fuzz_fuzz_store_LDADD = $(unit_libs)
+
+tests_fuzz_fuzz_template_SOURCES = tests/fuzz/fuzz_template.c $(fuzz_main)
+tests_fuzz_fuzz_template_LDADD = $(unit_libs)
+tests_fuzz_fuzz_peer_SOURCES = tests/fuzz/fuzz_peer.c $(fuzz_main)
+tests_fuzz_fuzz_peer_LDADD = $(unit_libs)
+tests_fuzz_fuzz_backup_SOURCES = tests/fuzz/fuzz_backup.c cli/backup.c cli/file.c $(fuzz_main)
+tests_fuzz_fuzz_backup_LDADD = $(fuzz_libs) $(GFSHARE_LIBS)
+tests_fuzz_fuzz_hsm_SOURCES = tests/fuzz/fuzz_hsm.c tests/unit/pki.c $(fuzz_main)
+tests_fuzz_fuzz_hsm_LDADD = $(unit_libs)
+tests_fuzz_fuzz_conf_SOURCES = tests/fuzz/fuzz_conf.c $(fuzz_main)
+tests_fuzz_fuzz_conf_LDADD = $(fuzz_libs)
+tests_fuzz_fuzz_identity_SOURCES = tests/fuzz/fuzz_identity.c $(fuzz_main)
+tests_fuzz_fuzz_identity_LDADD = $(fuzz_libs)
+tests_fuzz_fuzz_wire_SOURCES = tests/fuzz/fuzz_wire.c $(fuzz_main)
+tests_fuzz_fuzz_wire_LDADD = $(fuzz_libs)
+tests_fuzz_fuzz_channel_SOURCES = tests/fuzz/fuzz_channel.c tests/unit/pki.c $(fuzz_main)
+tests_fuzz_fuzz_channel_LDADD = $(fuzz_libs)
+tests_fuzz_fuzz_sp_SOURCES = tests/fuzz/fuzz_sp.c $(fuzz_main)
+tests_fuzz_fuzz_sp_LDADD = $(fuzz_libs)
+
+# The module's C_* functions, against an honest server and against one that tampers with replies.
+fuzz_surface = tests/fuzz/surface.c tests/fuzz/surface.h tests/fuzz/surface_args.c \
+	tests/fuzz/surface_args.h tests/fuzz/surface_later.c tests/fuzz/surface_wire.c $(server_kit)
+tests/fuzz/surface.$(OBJEXT): tests/conform/rv.inc
+tests_fuzz_fuzz_module_SOURCES = tests/fuzz/fuzz_module.c $(fuzz_surface) $(fuzz_main)
+tests_fuzz_fuzz_module_LDADD = module/libkmmodule.la $(unit_libs)
+tests_fuzz_fuzz_hostile_SOURCES = tests/fuzz/fuzz_hostile.c $(fuzz_surface) $(fuzz_main)
+tests_fuzz_fuzz_hostile_LDADD = module/libkmmodule.la $(unit_libs)

@@ -1,0 +1,633 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The initial state of fuzz_service and its seeds, in the text form of message.h. Seeds are ordinary
+ * use of the service, not attacks. Each request is sent while its seed is built and must succeed
+ * unless it is marked MAY_FAIL, so a protocol change cannot silently make the seeds useless.
+ */
+#include "fuzz_service.h"
+
+#include "../../common/attr.h"
+#include "../../common/client.h"
+#include "../../common/log.h"
+#include "../../common/mech.h"
+#include "../../server/store/store.h"
+#include "variables.h"
+
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define TEXT_MAX 2048
+#define TAG_MAX 1024
+
+#define P256 "CKA_EC_PARAMS: <06082a8648ce3d030107> "
+#define ED25519 "CKA_EC_PARAMS: <06032b6570> "
+#define X25519 "CKA_EC_PARAMS: <06032b656e> "
+#define AES "CKA_CLASS: CKO_SECRET_KEY CKA_KEY_TYPE: CKK_AES "
+#define GENERIC "CKA_CLASS: CKO_SECRET_KEY CKA_KEY_TYPE: CKK_GENERIC_SECRET "
+#define RSA_PUBLIC "CKA_KEY_TYPE: CKK_RSA CKA_MODULUS: $data.rsa_n CKA_PUBLIC_EXPONENT: <010001> "
+#define READABLE "CKA_SENSITIVE: 0 CKA_EXTRACTABLE: 1 "
+#define ALL_USES "CKA_ENCRYPT: 1 CKA_DECRYPT: 1 CKA_SIGN: 1 CKA_VERIFY: 1 CKA_DERIVE: 1 CKA_WRAP: 1 CKA_UNWRAP: 1 "
+
+/* The sender of a request, and the fields that precede the operation. */
+struct sender {
+    Kmf__Step__Identity identity;
+    const char *envelope;
+};
+
+static const struct sender client = {KMF__STEP__IDENTITY__OWNER, ""};
+static const struct sender no_login = {KMF__STEP__IDENTITY__OWNER, "token: $token.main"};
+static const struct sender user = {KMF__STEP__IDENTITY__OWNER, "token: $token.main ticket: $ticket.user"};
+static const struct sender so = {KMF__STEP__IDENTITY__OWNER, "token: $token.main ticket: $ticket.so"};
+static const struct sender grantee = {KMF__STEP__IDENTITY__GRANTEE, ""};
+static const struct sender admin = {KMF__STEP__IDENTITY__OPERATOR, ""};
+static const struct sender officer = {KMF__STEP__IDENTITY__OFFICER, "token: $token.main"};
+static const struct sender peer = {KMF__STEP__IDENTITY__SERVER, ""};
+
+enum flags {
+    PLAIN = 0,
+    CHANGE = 1 << 0, /* the request carries a kmw.Change */
+    MAY_FAIL = 1 << 1,
+    LAST = 1 << 2,    /* the request ends its seed */
+    STALLED = 1 << 3, /* the change commits during the next request */
+};
+
+static void (*add_seed)(const void *data, size_t len); /* NULL while the initial state is built */
+static Kmf__Step *steps[STEPS_MAX];
+static Kmf__Script seed = KMF__SCRIPT__INIT;
+static const Kmw__Reply *last_reply;
+static bool has_seed[TAG_MAX]; /* by the operation's field number */
+static unsigned n_refused;
+
+/* --- building seeds --- */
+
+static void add_script(const Kmf__Script *script)
+{
+    uint8_t *packed = scratch_alloc(kmf__script__get_packed_size(script));
+
+    add_seed(packed, kmf__script__pack(script, packed));
+}
+
+/* Adds seeds in which every identity sends `step`, and in which it meets each fault and is resent. */
+static void add_variants(const Kmf__Step *step)
+{
+    Kmf__Script script = KMF__SCRIPT__INIT;
+    Kmf__Step copies[STEPS_MAX];
+    Kmf__Step *pointers[STEPS_MAX];
+
+    script.steps = pointers;
+    script.n_steps = kmf__step__identity__descriptor.n_values;
+    script.uses_threads = true;
+    for (size_t i = 0; i < script.n_steps; i++) {
+        copies[i] = *step;
+        copies[i].identity = i;
+        pointers[i] = &copies[i];
+    }
+    add_script(&script);
+
+    script.n_steps = 2;
+    script.uses_threads = false;
+    copies[0] = *step;
+    copies[1] = *step;
+    copies[1].resend = 1;
+    for (unsigned fault = 1; fault <= KMF__STEP__FAULT__NO_MEMORY; fault++) {
+        copies[0].fault = fault;
+        copies[0].fault_after = fault == KMF__STEP__FAULT__LOST_LEASE || fault == KMF__STEP__FAULT__NO_MEMORY;
+        add_script(&script);
+    }
+}
+
+static void end_seed(void)
+{
+    script_end();
+    seed.steps = steps;
+    add_script(&seed);
+
+    while (seed.n_steps > 0)
+        kmf__step__free_unpacked(steps[--seed.n_steps], NULL);
+}
+
+static void add_step(Kmf__Step *step)
+{
+    Kmw__Request *request = kmw__request__unpack(NULL, step->request.len, step->request.data);
+
+    assert(request && request->op_case < TAG_MAX && seed.n_steps < STEPS_MAX);
+    if (!has_seed[request->op_case])
+        add_variants(step);
+    has_seed[request->op_case] = true;
+    kmw__request__free_unpacked(request, NULL);
+
+    if (seed.n_steps == 0)
+        script_begin(&seed);
+    steps[seed.n_steps++] = step;
+}
+
+/* Sends a request and appends it to the current seed. */
+__attribute__((format(printf, 3, 4))) static void ask(struct sender sender, unsigned flags, const char *format, ...)
+{
+    char operation[TEXT_MAX];
+    char text[2 * TEXT_MAX];
+    va_list args;
+
+    va_start(args, format);
+    vsnprintf(operation, sizeof(operation), format, args);
+    va_end(args);
+    snprintf(text, sizeof(text), "request { version: %d %s %s }", KM_WIRE_VERSION, sender.envelope, operation);
+
+    ProtobufCBinaryData packed = message_encode(message_from_text(&kmf__step__descriptor, text));
+    Kmf__Step *step = kmf__step__unpack(NULL, packed.len, packed.data);
+    step->identity = sender.identity;
+    step->is_change = (flags & CHANGE) != 0;
+    if (flags & STALLED)
+        step->fault = KMF__STEP__FAULT__STALLED_LOG;
+    if (add_seed)
+        add_step(step);
+
+    last_reply = script_step(step);
+    bool is_ok = last_reply->verdict == KMW__REPLY__VERDICT__ANSWER && last_reply->rv == CKR_OK;
+    if (!is_ok && !(flags & (MAY_FAIL | STALLED))) {
+        fprintf(stderr, "%s\n  -> rv %#" PRIx64 " %s\n", operation, last_reply->rv, last_reply->reason);
+        n_refused++;
+    }
+
+    if (!add_seed)
+        kmf__step__free_unpacked(step, NULL);
+    if (flags & LAST)
+        end_seed();
+}
+
+/* --- the initial state --- */
+
+/* Gives a permanent name to the value of the variable `recent`. */
+static void keep(const char *name, const char *recent)
+{
+    assert(n_refused == 0);
+    variable_define(name, *variable_get(scratch_copy(recent, strlen(recent))));
+}
+
+/* Gives a permanent name to an attribute of the first object in the last reply. */
+static void keep_attribute(const char *name, CK_ATTRIBUTE_TYPE type)
+{
+    assert(n_refused == 0);
+    const Kmw__Object *object = last_reply->objects->objects[0];
+
+    variable_define(name, km_attr_find(object->attrs, object->n_attrs, type)->value);
+}
+
+static void create_tokens(void)
+{
+    for (unsigned identity = 0; identity <= KMF__STEP__IDENTITY__OFFICER; identity++)
+        ask((struct sender){identity, ""}, PLAIN, "client_register { }");
+
+    ask(client, CHANGE, "token_init { slot: 1 so_pin: 'so-secret' label: 'main' }");
+    keep("$token.main", "$token.0");
+    ask(grantee, CHANGE, "token_init { slot: 2 so_pin: 'so-secret' label: 'other' }");
+    keep("$token.other", "$token.0");
+
+    ask(no_login, PLAIN, "login { user_type: CKU_SO pin: 'so-secret' attempt: 16 }");
+    keep("$ticket.so", "$ticket.0");
+    ask(so, CHANGE, "pin_init { pin: 'user-secret' }");
+    ask(no_login, PLAIN, "login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
+    keep("$ticket.user", "$ticket.0");
+    ask(grantee, PLAIN, "token: $token.main login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
+    keep("$ticket.grantee", "$ticket.0");
+}
+
+/* Most keys are session objects, because each input pays for restoring the token objects. */
+static void create_objects(void)
+{
+    static const struct {
+        const char *name;
+        const char *template;
+    } objects[] = {
+        {"$id.data", "CKA_CLASS: CKO_DATA CKA_LABEL: 'data' CKA_VALUE: 8"},
+        {"$id.aes", AES ALL_USES READABLE "CKA_ID: 'aes' CKA_VALUE: 32"},
+        {"$id.unextractable", AES ALL_USES "CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 0 CKA_VALUE: '" UNEXTRACTABLE_MARKER "'"},
+        {"$id.extractable",
+         AES "CKA_DERIVE: 1 CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 1 CKA_VALUE: '" EXTRACTABLE_MARKER "'"},
+        {"$blob.unextractable",
+         GENERIC "CKA_DERIVE: 1 CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 0 CKA_VALUE: '" UNEXTRACTABLE_MARKER "'"},
+        {"$blob.aes", AES ALL_USES "CKA_PRIVATE: 0 CKA_VALUE: 16"},
+        {"$blob.generic", GENERIC "CKA_DERIVE: 1 CKA_VALUE: 48"},
+        {"$blob.xts", "CKA_CLASS: CKO_SECRET_KEY CKA_KEY_TYPE: CKK_AES_XTS CKA_VALUE: 64"},
+        {"$blob.chacha20", "CKA_CLASS: CKO_SECRET_KEY CKA_KEY_TYPE: CKK_CHACHA20 CKA_VALUE: 32"},
+        {"$blob.x25519", "CKA_CLASS: CKO_PRIVATE_KEY CKA_KEY_TYPE: CKK_EC_MONTGOMERY " X25519 READABLE "CKA_VALUE: 32"},
+    };
+
+    for (size_t i = 0; i < ARRAY_LEN(objects); i++) {
+        bool is_stored = !strncmp(objects[i].name, "$id.", 4);
+
+        ask(user, is_stored ? CHANGE : PLAIN, "object_create { template { CKA_TOKEN: %d %s } }", is_stored,
+            objects[i].template);
+        keep(objects[i].name, is_stored ? "$id.0" : "$blob.0");
+    }
+
+    ask(user, PLAIN, "object_copy { source { id: $id.aes } template { CKA_TOKEN: 0 } }");
+    keep("$blob.copy", "$blob.0");
+
+    ask(user, CHANGE,
+        "key_generate { mechanism { type: CKM_AES_KEY_GEN } template { CKA_TOKEN: 1 "
+        "CKA_VALUE_LEN: 32 CKA_ENCRYPT: 0 CKA_DECRYPT: 0 CKA_WRAP: 1 CKA_UNWRAP: 1 } }");
+    keep("$id.kek", "$id.0");
+    ask(user, PLAIN,
+        "key_wrap { wrapping_key { id: $id.kek } key { id: $id.extractable } "
+        "mechanism { type: CKM_AES_KEY_WRAP_KWP } }");
+    keep("$data.wrapped", "$data.0");
+
+    variable_define("$data.large", (ProtobufCBinaryData){KM_ATTR_VALUE_MAX, scratch_alloc(KM_ATTR_VALUE_MAX)});
+    variable_define("$data.too_large",
+                    (ProtobufCBinaryData){KM_ATTR_VALUE_MAX + 16, scratch_alloc(KM_ATTR_VALUE_MAX + 16)});
+}
+
+static void generate_pair(unsigned flags, const char *mechanism, const char *public, const char *private)
+{
+    bool is_stored = flags & CHANGE;
+
+    ask(user, flags,
+        "key_pair_generate { mechanism { type: %s } "
+        "public_template { CKA_TOKEN: %d %s } private_template { CKA_TOKEN: %d %s } }",
+        mechanism, is_stored, public, is_stored, private);
+}
+
+static void create_pairs(void)
+{
+    generate_pair(CHANGE, "CKM_EC_KEY_PAIR_GEN", P256, READABLE "CKA_DERIVE: 1");
+    keep("$id.ec", "$id.0");
+    keep("$id.ec_public", "$id.1");
+    keep_attribute("$data.ec_point", CKA_EC_POINT);
+
+    generate_pair(CHANGE, "CKM_RSA_PKCS_KEY_PAIR_GEN",
+                  "CKA_MODULUS_BITS: 2048 CKA_ENCRYPT: 1 CKA_VERIFY: 1 CKA_WRAP: 1",
+                  READABLE "CKA_DECRYPT: 1 CKA_SIGN: 1 CKA_UNWRAP: 1 CKA_SIGN_RECOVER: 1");
+    keep("$id.rsa", "$id.0");
+    keep("$id.rsa_public", "$id.1");
+
+    ask(user, PLAIN, "object_get { key { id: $id.rsa } with_secrets: 1 }");
+    keep_attribute("$data.rsa_n", CKA_MODULUS);
+    keep_attribute("$data.rsa_d", CKA_PRIVATE_EXPONENT);
+    keep_attribute("$data.rsa_p", CKA_PRIME_1);
+    keep_attribute("$data.rsa_q", CKA_PRIME_2);
+}
+
+/* --- operations --- */
+
+static void seed_tokens(void)
+{
+    ask(client, LAST, "program: 'fuzz' uid: 1000 min_index: 1 deadline_ms: 100 token_list { }");
+    ask(client, LAST, "client_register { }");
+    ask(client, LAST, "random { len: 16 }");
+    ask(client, LAST, "server_list { }");
+    ask(user, LAST, "ticket_renew { }");
+    ask(so, CHANGE | LAST, "pin_init { pin: 'new-secret' }");
+    ask(client, CHANGE | LAST, "token_init { slot: 1 so_pin: 'so-secret' label: 'renamed' }");
+
+    ask(no_login, MAY_FAIL, "login { user_type: CKU_USER pin: 'mistyped' attempt: 'first attempt id' }");
+    ask(client, PLAIN, "token_list { }");
+    ask(no_login, LAST, "login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
+
+    for (int i = 0; i < STEPS_MAX - 1; i++)
+        ask(no_login, MAY_FAIL, "login { user_type: CKU_USER pin: 'mistyped' attempt: '%016d' }", i);
+    ask(client, LAST, "token_list { }");
+
+    ask(user, CHANGE, "pin_set { user_type: CKU_USER old_pin: 'user-secret' new_pin: 'new-secret' attempt: 16 }");
+    ask(no_login, LAST, "ticket: $ticket.0 ticket_renew { }");
+
+    ask(client, CHANGE, "token_init { slot: 3 so_pin: 'so-secret' label: 'new' }");
+    ask(client, PLAIN, "token: $token.0 login { user_type: CKU_SO pin: 'so-secret' attempt: 16 }");
+    ask(client, CHANGE | LAST, "token: $token.0 ticket: $ticket.0 pin_init { pin: 'user-secret' }");
+}
+
+static void seed_objects(void)
+{
+    static const char *const templates[] = {
+        "CKA_CLASS: CKO_DATA CKA_VALUE: 8",
+        "CKA_CLASS: CKO_DATA CKA_PRIVATE: 1 CKA_VALUE: 8",
+        "CKA_CLASS: CKO_CERTIFICATE CKA_CERTIFICATE_TYPE: CKC_X_509 CKA_SUBJECT: <3000> CKA_VALUE: 32",
+        AES "CKA_VALUE: 24 CKA_START_DATE: '20200101' CKA_END_DATE: '20400101' CKA_ALLOWED_MECHANISMS: CKM_AES_GCM",
+        "CKA_CLASS: CKO_PUBLIC_KEY " RSA_PUBLIC,
+        "CKA_CLASS: CKO_PUBLIC_KEY CKA_KEY_TYPE: CKK_EC " P256 "CKA_EC_POINT: $data.ec_point",
+        "CKA_CLASS: CKO_PUBLIC_KEY CKA_KEY_TYPE: CKK_EC_MONTGOMERY " X25519 "CKA_EC_POINT: 32",
+        "CKA_CLASS: CKO_PRIVATE_KEY CKA_KEY_TYPE: CKK_EC " P256 READABLE "CKA_VALUE: 32",
+        "CKA_CLASS: CKO_PRIVATE_KEY CKA_KEY_TYPE: CKK_EC_EDWARDS " ED25519 READABLE "CKA_VALUE: 32",
+    };
+
+    ask(user, LAST, "object_get { key { id: $id.aes } with_secrets: 1 }");
+    ask(user, LAST, "object_get { key { sealed: $blob.copy } with_secrets: 1 }");
+    ask(user, CHANGE | LAST, "object_set { key { id: $id.aes } template { CKA_SIGN: 0 } }");
+    ask(user, CHANGE | LAST, "object_set { key { id: $id.data } template { CKA_VALUE: 4 } }");
+    ask(user, LAST, "object_set { key { sealed: $blob.generic } template { CKA_SENSITIVE: 1 } }");
+    ask(no_login, CHANGE | LAST, "object_copy { source { sealed: $blob.aes } template { CKA_TOKEN: 1 } }");
+    ask(user, CHANGE | LAST, "object_copy { source { id: $id.data } template { CKA_PRIVATE: 1 } }");
+    ask(user, LAST, "object_copy { source { sealed: $blob.copy } template { CKA_LABEL: 'copy' } }");
+    ask(user, CHANGE | LAST, "object_destroy { id: $id.aes }");
+
+    ask(user, PLAIN, "object_find { template { CKA_CLASS: CKO_SECRET_KEY } max: 2 }");
+    ask(user, LAST, "object_find { template { } after: $id.0 max: 2 }");
+    ask(grantee, LAST, "token: $token.main ticket: $ticket.grantee object_find { template { CKA_ID: 'aes' } max: 8 }");
+
+    for (size_t i = 0; i < ARRAY_LEN(templates); i++) {
+        ask(user, CHANGE, "object_create { template { CKA_TOKEN: 1 %s } }", templates[i]);
+        ask(user, CHANGE, "object_set { key { id: $id.0 } template { CKA_LABEL: 'renamed' } }");
+        ask(user, CHANGE, "object_copy { source { id: $id.0 } template { CKA_LABEL: 'copy' } }");
+        ask(user, PLAIN, "object_get { key { id: $id.0 } with_secrets: 1 }");
+        ask(user, CHANGE | LAST, "object_destroy { id: $id.1 }");
+    }
+
+    ask(user, LAST,
+        "object_create { template { CKA_CLASS: CKO_PRIVATE_KEY " RSA_PUBLIC
+        "CKA_PRIVATE_EXPONENT: $data.rsa_d CKA_PRIME_1: $data.rsa_p CKA_PRIME_2: $data.rsa_q } }");
+}
+
+static void wrap(unsigned flags, const char *with, const char *key, const char *mechanism)
+{
+    ask(user, flags, "key_wrap { wrapping_key { %s } key { %s } mechanism { type: %s } }", with, key, mechanism);
+}
+
+/* Unwraps the result of the last wrap. */
+static void unwrap(unsigned flags, const char *with, const char *mechanism, const char *template)
+{
+    ask(user, flags, "key_unwrap { unwrapping_key { %s } mechanism { type: %s } wrapped: $data.0 template { %s } }",
+        with, mechanism, template);
+}
+
+static void derive(unsigned flags, const char *base, const char *mechanism, const char *template)
+{
+    ask(user, flags, "key_derive { base_key { %s } mechanism { type: %s } templates { %s } }", base, mechanism,
+        template);
+}
+
+static void use(unsigned flags, const char *operation, const char *key, const char *mechanism, const char *data)
+{
+    ask(user, flags, "use { operation: %s key { %s } mechanism { type: %s } data: %s }", operation, key, mechanism,
+        data);
+}
+
+static void seed_uses(void)
+{
+    use(LAST, "SIGN", "id: $id.unextractable", "CKM_AES_CMAC", "16");
+    use(LAST, "SIGN", "id: $id.ec", "CKM_ECDSA_SHA256", "32 data_is_digest: 1");
+    use(LAST, "SIGN_RECOVER", "id: $id.rsa", "CKM_RSA_PKCS", "32");
+    use(LAST, "ENCRYPT", "sealed: $blob.copy", "CKM_AES_CBC_PAD iv: 16", "32 is_part: 1");
+
+    generate_pair(CHANGE, "CKM_EC_KEY_PAIR_GEN", P256, "CKA_ALWAYS_AUTHENTICATE: 1");
+    use(LAST, "SIGN", "id: $id.0", "CKM_ECDSA", "32 context_pin: 'user-secret' attempt: 16");
+
+    ask(client, LAST,
+        "batch { messages { version: %d %s "
+        "use { key { id: $id.aes } mechanism { type: CKM_AES_CMAC } data: 16 } } }",
+        KM_WIRE_VERSION, user.envelope);
+
+    /* Changes that race with another request for the same key. */
+    ask(user, CHANGE | STALLED, "object_destroy { id: $id.aes }");
+    use(MAY_FAIL | LAST, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
+    ask(user, CHANGE | STALLED, "object_set { key { id: $id.aes } template { CKA_SIGN: 0 } }");
+    ask(user, CHANGE | MAY_FAIL | LAST, "object_set { key { id: $id.aes } template { CKA_LABEL: 'new' } }");
+}
+
+static void seed_wrapping(void)
+{
+    const char *kwp = "CKM_AES_KEY_WRAP_KWP";
+    const char *oaep = "CKM_RSA_PKCS_OAEP hash: CKM_SHA256 mgf: CKG_MGF1_SHA256";
+
+    ask(user, CHANGE,
+        "key_unwrap { unwrapping_key { id: $id.kek } mechanism { type: %s } "
+        "wrapped: $data.wrapped template { CKA_TOKEN: 1 " AES "} }",
+        kwp);
+    ask(user, LAST, "object_get { key { id: $id.0 } with_secrets: 1 }");
+
+    wrap(LAST, "id: $id.kek", "id: $id.extractable", "CKM_AES_GCM iv: 12 tag_bits: 128 makes_iv: 1");
+    wrap(PLAIN, "public_key { CKA_CLASS: CKO_PUBLIC_KEY " RSA_PUBLIC "CKA_WRAP: 1 }", "id: $id.aes", oaep);
+    use(LAST, "DECRYPT", "id: $id.rsa", oaep, "$data.0");
+
+    wrap(PLAIN, "id: $id.aes", "id: $id.ec", kwp);
+    unwrap(LAST, "id: $id.aes", kwp, "CKA_CLASS: CKO_PRIVATE_KEY CKA_KEY_TYPE: CKK_EC");
+    wrap(PLAIN, "id: $id.aes", "id: $id.rsa", kwp);
+    unwrap(LAST, "id: $id.aes", kwp, "CKA_CLASS: CKO_PRIVATE_KEY CKA_KEY_TYPE: CKK_RSA");
+
+    ask(so, CHANGE, "object_set { key { id: $id.rsa_public } template { CKA_TRUSTED: 1 } }");
+    wrap(LAST, "id: $id.rsa_public", "id: $id.extractable", oaep);
+
+    ask(user, PLAIN,
+        "key_generate { mechanism { type: CKM_AES_KEY_GEN } template { CKA_VALUE_LEN: 32 "
+        "CKA_SENSITIVE: 1 CKA_ENCRYPT: 0 CKA_DECRYPT: 0 CKA_WRAP: 1 CKA_UNWRAP: 1 "
+        "CKA_WRAP_TEMPLATE { CKA_KEY_TYPE: CKK_AES } CKA_UNWRAP_TEMPLATE { CKA_SIGN: 0 } } }");
+    wrap(PLAIN, "sealed: $blob.0", "id: $id.extractable", kwp);
+    unwrap(LAST, "sealed: $blob.0", kwp, AES);
+}
+
+static void seed_derivation(void)
+{
+    derive(CHANGE | LAST, "id: $id.unextractable", "CKM_SHA256_KEY_DERIVATION", AES "CKA_TOKEN: 1 CKA_VALUE_LEN: 32");
+    derive(LAST, "sealed: $blob.x25519", "CKM_ECDH1_DERIVE kdf: CKD_NULL public_data: 32", GENERIC);
+    derive(LAST, "sealed: $blob.generic",
+           "CKM_HKDF_DERIVE hash: CKM_SHA256 extracts: 1 kdf: CKF_HKDF_SALT_KEY other { id: $id.aes }", GENERIC);
+
+    ask(user, PLAIN,
+        "object_create { template { " GENERIC "CKA_VALUE: 20 CKA_DERIVE: 1 "
+        "CKA_DERIVE_TEMPLATE { CKA_SENSITIVE: 1 CKA_VALUE_LEN: 32 } } }");
+    derive(LAST, "sealed: $blob.0", "CKM_SHA256_KEY_DERIVATION", AES);
+
+    /* ML-KEM needs OpenSSL 3.5. */
+    generate_pair(CHANGE | MAY_FAIL, "CKM_ML_KEM_KEY_PAIR_GEN", "CKA_PARAMETER_SET: CKP_ML_KEM_512", "");
+    ask(user, MAY_FAIL,
+        "key_encapsulate { public_key { id: $id.1 } mechanism { type: CKM_ML_KEM } "
+        "template { " GENERIC "} }");
+    ask(user, MAY_FAIL | LAST,
+        "key_decapsulate { private_key { id: $id.1 } mechanism { type: CKM_ML_KEM } "
+        "ciphertext: $data.0 template { " GENERIC "} }");
+}
+
+static void seed_administration(void)
+{
+    ask(admin, LAST, "cluster_status { }");
+    ask(admin, LAST, "backup { }");
+    ask(admin, LAST, "cluster_keep { voters: 3 patience_s: 600 }");
+    ask(admin, LAST, "cluster_upgrade { level: %d }", KM_FEATURE_LEVEL);
+    ask(officer, LAST, "key_list { template { CKA_TOKEN: 1 } }");
+
+    /* There is no HSM, and the new server never answers. */
+    ask(admin, MAY_FAIL | LAST, "hsm_retire { }");
+    ask(peer, MAY_FAIL | LAST, "hsm_prove { object: $blob.aes }");
+    ask(admin, MAY_FAIL,
+        "cluster_add { server { id: 2 name: 'b' zone: 'b' role: 'standby' "
+        "address: '127.0.0.1:3' peer_address: '127.0.0.1:4' } }");
+    ask(admin, MAY_FAIL, "cluster_assign { id: 2 role: 'voter' }");
+    ask(admin, MAY_FAIL | LAST, "cluster_remove { id: 2 }");
+
+    ask(officer, CHANGE, "key_state { ids: $id.aes state: KEY_SUSPENDED }");
+    use(MAY_FAIL, "SIGN", "sealed: $blob.copy", "CKM_AES_CMAC", "16");
+    ask(officer, CHANGE | LAST, "key_state { ids: $id.aes state: KEY_ACTIVE }");
+
+    ask(officer, CHANGE, "key_state { ids: $id.aes ids: $id.ec state: KEY_DEACTIVATED may_process: 1 }");
+    use(PLAIN, "DECRYPT", "id: $id.aes", "CKM_AES_ECB", "16");
+    ask(user, CHANGE | LAST, "object_destroy { id: $id.aes }");
+
+    ask(officer, CHANGE, "token_set { is_strict: 1 }");
+    use(LAST, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
+    ask(officer, CHANGE, "token_set { grace_ms: 5000 }");
+    use(PLAIN, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
+    ask(officer, CHANGE | LAST, "token_set { }");
+}
+
+/* --- mechanisms --- */
+
+static const char *parameters_of(const struct km_mech *mech)
+{
+    static const char *const parameters[] = {
+        [KM_MP_OAEP] = "hash: CKM_SHA256 mgf: CKG_MGF1_SHA256 label: 4",
+        [KM_MP_PSS] = "hash: CKM_SHA256 mgf: CKG_MGF1_SHA256 salt_len: 32",
+        [KM_MP_HASH_CONTEXT] = "hash: CKM_SHA256",
+        [KM_MP_IV16] = "iv: 16",
+        [KM_MP_CTR] = "iv: 16 counter_bits: 32",
+        [KM_MP_GCM] = "iv: 12 tag_bits: 128",
+        [KM_MP_CCM] = "iv: 12 aad: 4 tag_bits: 128 data_len: 32",
+        [KM_MP_CHACHA20] = "iv: 16 counter_bits: 32",
+        [KM_MP_CHACHA20_POLY1305] = "iv: 12 aad: 4 tag_bits: 128",
+        [KM_MP_MAC_LEN] = "mac_len: 16",
+        [KM_MP_ECDH] = "kdf: CKD_SHA256_KDF shared_data: 4 public_data: $data.ec_point",
+        [KM_MP_HKDF] = "hash: CKM_SHA256 extracts: 1 expands: 1 kdf: CKF_HKDF_SALT_DATA salt: 8 shared_data: 4",
+        [KM_MP_SP800] = "kdf: CKM_SHA256_HMAC parts { type: CK_SP800_108_ITERATION_VARIABLE } "
+                        "parts { type: CK_SP800_108_BYTE_ARRAY data: 4 }",
+        [KM_MP_SP800_FEEDBACK] = "kdf: CKM_SHA256_HMAC salt: 32 parts { type: CK_SP800_108_ITERATION_VARIABLE } "
+                                 "parts { type: CK_SP800_108_COUNTER bits: 8 }",
+        [KM_MP_PBKDF2] = "kdf: CKP_PKCS5_PBKD2_HMAC_SHA256 iterations: 2 password: 8 salt: 8",
+        [KM_MP_STRING] = "shared_data: 32",
+        [KM_MP_CBC_DATA] = "iv: 16 shared_data: 32",
+        [KM_MP_HANDLE] = "other { sealed: $blob.aes }",
+        [KM_MP_BIT] = "bits: 8",
+        [KM_MP_RSA_AES] = "bits: 256 hash: CKM_SHA256 mgf: CKG_MGF1_SHA256",
+    };
+
+    if (mech->scheme == KM_MS_SP800_COUNTER)
+        return "kdf: CKM_AES_CMAC parts { type: CK_SP800_108_ITERATION_VARIABLE bits: 32 } "
+               "parts { type: CK_SP800_108_DKM_LENGTH bits: 32 method: CK_SP800_108_DKM_LENGTH_SUM_OF_KEYS }";
+    return mech->param < ARRAY_LEN(parameters) && parameters[mech->param] ? parameters[mech->param] : "";
+}
+
+/* The keys for one family of mechanisms. */
+struct family {
+    CK_KEY_TYPE key_type;
+    const char *private;
+    const char *public;
+    const char *domain;    /* public template for key pair generation */
+    const char *generator; /* set if the initial state has no such key */
+    unsigned flags;
+};
+
+static const struct family *family_of(const struct km_mech *mech)
+{
+    static const struct family families[] = {
+        {CKK_RSA, "id: $id.rsa", "id: $id.rsa_public", "CKA_MODULUS_BITS: 2048", NULL, PLAIN},
+        {CKK_EC, "id: $id.ec", "id: $id.ec_public", P256, NULL, PLAIN},
+        {CKK_EC_EDWARDS, "id: $id.0", "id: $id.1", ED25519, "CKM_EC_EDWARDS_KEY_PAIR_GEN", PLAIN},
+        {CKK_EC_MONTGOMERY, NULL, NULL, X25519, NULL, PLAIN},
+        {CKK_ML_KEM, NULL, NULL, "CKA_PARAMETER_SET: CKP_ML_KEM_512", NULL, MAY_FAIL},
+        {CKK_ML_DSA, "id: $id.0", "id: $id.1", "CKA_PARAMETER_SET: CKP_ML_DSA_44", "CKM_ML_DSA_KEY_PAIR_GEN", MAY_FAIL},
+        {CKK_SLH_DSA, "id: $id.0", "id: $id.1", "CKA_PARAMETER_SET: CKP_SLH_DSA_SHA2_128F", "CKM_SLH_DSA_KEY_PAIR_GEN",
+         MAY_FAIL},
+        {CKK_AES, "id: $id.aes", "id: $id.aes", NULL, NULL, PLAIN},
+        {CKK_AES_XTS, "sealed: $blob.xts", "sealed: $blob.xts", NULL, NULL, PLAIN},
+        {CKK_CHACHA20, "sealed: $blob.chacha20", "sealed: $blob.chacha20", NULL, NULL, PLAIN},
+    };
+    static const struct family generic = {.private = "sealed: $blob.generic", .public = "sealed: $blob.generic"};
+    CK_KEY_TYPE key_type = mech->key_type;
+
+    if (mech->scheme == KM_MS_ECDH)
+        key_type = CKK_EC;
+    if (mech->scheme == KM_MS_SP800_COUNTER)
+        key_type = CKK_AES;
+
+    for (size_t i = 0; i < ARRAY_LEN(families); i++)
+        if (families[i].key_type == key_type)
+            return &families[i];
+    return &generic;
+}
+
+static void seed_mechanism(const struct km_mech *mech)
+{
+    const struct family *family = family_of(mech);
+    unsigned flags = family->flags;
+    char mechanism[TEXT_MAX / 4];
+
+    snprintf(mechanism, sizeof(mechanism), "%lu %s", mech->type, parameters_of(mech));
+
+    if (mech->flags & CKF_GENERATE)
+        ask(user, LAST, "key_generate { mechanism { type: %s } template { CKA_KEY_TYPE: %lu CKA_VALUE_LEN: 32 } }",
+            mechanism, mech->key_type);
+
+    /* RSA generation is disabled in service_server.c. */
+    if (mech->flags & CKF_GENERATE_KEY_PAIR)
+        generate_pair((mech->key_type == CKK_RSA ? MAY_FAIL : flags) | LAST, mechanism, family->domain, "");
+
+    if (mech->flags & CKF_SIGN) {
+        if (family->generator)
+            generate_pair(flags | CHANGE, family->generator, family->domain, "");
+        use(flags, "SIGN", family->private, mechanism, "32");
+        use(flags | LAST, "VERIFY", family->public, mechanism, "32 signature: $data.0");
+    }
+
+    if (mech->flags & CKF_ENCRYPT) {
+        use(PLAIN, "ENCRYPT", family->public, mechanism, "32");
+        use(LAST, "DECRYPT", family->private, mechanism, "$data.0");
+    }
+
+    if (mech->flags & CKF_WRAP) {
+        wrap(PLAIN, family->public, "id: $id.aes", mechanism);
+        unwrap(mech->scheme == KM_MS_PKCS1 ? MAY_FAIL : PLAIN, family->private, mechanism, AES);
+        ask(user, MAY_FAIL | LAST, "object_get { key { sealed: $blob.0 } with_secrets: 1 }");
+    }
+
+    if (mech->type == CKM_HKDF_DATA) {
+        derive(LAST, family->private, mechanism, "CKA_CLASS: CKO_DATA CKA_VALUE_LEN: 16");
+    } else if (mech->flags & CKF_DERIVE) {
+        derive(PLAIN, family->private, mechanism, GENERIC READABLE "CKA_VALUE_LEN: 16");
+        ask(user, LAST, "object_get { key { sealed: $blob.0 } with_secrets: 1 }");
+    }
+}
+
+static void seed_mechanisms(void)
+{
+    size_t n;
+    const struct km_mech *mechs = km_mechs(&n);
+
+    /* Variants that differ only in the hash are left to the mutator. */
+    for (size_t i = 0; i < n; i++)
+        if (!mechs[i].md || !strcmp(mechs[i].md, "SHA256"))
+            seed_mechanism(&mechs[i]);
+}
+
+static void check_seeds(void)
+{
+    if (n_refused > 0)
+        fuzz_fail("the server refused the %u requests above; update service_seeds.c", n_refused);
+
+    for (unsigned i = 0; i < kmw__request__descriptor.n_fields; i++) {
+        const ProtobufCFieldDescriptor *field = &kmw__request__descriptor.fields[i];
+
+        if ((field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF) && (field->id >= TAG_MAX || !has_seed[field->id]))
+            fuzz_fail("operation %s has no seed; add one to service_seeds.c", field->name);
+    }
+}
+
+void fuzz_seeds(void (*add)(const void *data, size_t len))
+{
+    assert(km_log_open("fuzz_service", "none", KM_LOG_ERROR) == KM_OK);
+
+    script_begin(&seed);
+    create_tokens();
+    create_objects();
+    create_pairs();
+    script_save();
+    script_end();
+
+    add_seed = add;
+    seed_tokens();
+    seed_objects();
+    seed_uses();
+    seed_wrapping();
+    seed_derivation();
+    seed_administration();
+    seed_mechanisms();
+    check_seeds();
+}

@@ -1,0 +1,266 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Builds a new server for each input. The linker's --wrap option (local.mk) replaces the functions
+ * that would make a run slow or unrepeatable, so the server's code needs no test hooks.
+ */
+#define OPENSSL_SUPPRESS_DEPRECATED /* the alternative to RAND_METHOD is a whole provider */
+#include "service_server.h"
+
+#include "../../common/clock.h"
+#include "../../server/govern/access.h"
+#include "../../server/govern/audit.h"
+#include "../../server/govern/level.h"
+#include "../../server/service/service.h"
+#include "fuzz.h"
+#include "service_replica.h"
+
+#include <errno.h>
+#include <openssl/rand.h>
+#include <pthread.h>
+#include <semaphore.h>
+#include <stdatomic.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+/* Declares __wrap_name and __real_name with the type of `name`, so that a mismatch is an error. */
+#define WRAP(name) __typeof__(name) __wrap_##name, __real_##name
+
+static struct {
+    struct km_store *store;
+    struct km_backend *backend;
+    struct km_audit *audit;
+    struct km_access *access;
+    struct km_labels *levels;
+    struct km_service *service;
+    bool uses_threads;
+} server;
+
+static struct snapshot saved;
+static uint64_t random_state;
+
+static _Atomic Kmf__Step__Fault current_fault;
+static atomic_llong calls_until_fault;
+static atomic_uint lease_checks;           /* during the current request */
+static _Thread_local bool serves_requests; /* as opposed to running periodic jobs */
+
+static ProtobufCBinaryData reply;
+static sem_t has_reply;
+
+/* --- time, randomness, threads and I/O --- */
+
+WRAP(km_utc_ms);
+uint64_t __wrap_km_utc_ms(void)
+{
+    return replica_utc_ms();
+}
+
+/* Stands still in the far future: no deadline passes, and periodic jobs sleep. */
+WRAP(km_now_ms);
+int64_t __wrap_km_now_ms(void)
+{
+    return INT64_C(1) << 40;
+}
+
+/* What the replica has not done at once it will not do during this request, so waits time out. */
+WRAP(pthread_cond_timedwait);
+int __wrap_pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, const struct timespec *deadline)
+{
+    return serves_requests ? ETIMEDOUT : __real_pthread_cond_timedwait(condition, mutex, deadline);
+}
+
+static int random_bytes(unsigned char *ret, int len)
+{
+    for (int i = 0; i < len; i++)
+        ret[i] = (uint8_t)fuzz_random(&random_state);
+    return 1;
+}
+
+/* RSA key generation takes as long as a hundred inputs, so it works only for the initial state. */
+WRAP(EVP_PKEY_generate);
+int __wrap_EVP_PKEY_generate(EVP_PKEY_CTX *context, EVP_PKEY **ret)
+{
+    if (saved.data && EVP_PKEY_CTX_is_a(context, "RSA"))
+        return 0;
+    return __real_EVP_PKEY_generate(context, ret);
+}
+
+/* km_service_call needs no threads, and starting them costs more than most requests. */
+WRAP(pthread_create);
+int __wrap_pthread_create(pthread_t *ret, const pthread_attr_t *attributes, void *(*run)(void *), void *arg)
+{
+    if (!server.store || server.uses_threads)
+        return __real_pthread_create(ret, attributes, run, arg);
+
+    *ret = pthread_self();
+    return 0;
+}
+
+WRAP(pthread_join);
+int __wrap_pthread_join(pthread_t thread, void **ret)
+{
+    return pthread_equal(thread, pthread_self()) ? 0 : __real_pthread_join(thread, ret);
+}
+
+WRAP(fsync);
+int __wrap_fsync(int fd)
+{
+    (void)fd;
+    return 0;
+}
+
+WRAP(km_front_is_backlogged);
+bool __wrap_km_front_is_backlogged(const struct km_front_request *request)
+{
+    (void)request;
+    return server_has_fault(KMF__STEP__FAULT__UNREAD_REPLIES);
+}
+
+WRAP(km_front_reply);
+void __wrap_km_front_reply(struct km_front_request *request, const uint8_t *data, size_t len)
+{
+    (void)request;
+    current_fault = KMF__STEP__FAULT__NONE;
+    reply = (ProtobufCBinaryData){len, fuzz_copy(data, len)};
+    sem_post(&has_reply);
+}
+
+/* --- faults --- */
+
+bool server_has_fault(Kmf__Step__Fault fault)
+{
+    if (fault != current_fault || replica_is_running())
+        return false;
+
+    /* A single allocation fails, so that an ignored failure has consequences. Other faults last. */
+    long long remaining = calls_until_fault--;
+    return fault == KMF__STEP__FAULT__NO_MEMORY ? remaining == 0 : remaining <= 0;
+}
+
+WRAP(km_replica_is_fresh);
+bool __wrap_km_replica_is_fresh(const struct km_replica *replica)
+{
+    serves_requests = true;
+
+    /* Commit what an earlier step left stalled, so that the state changes in mid-request. */
+    if (lease_checks++ > 0 && current_fault != KMF__STEP__FAULT__STALLED_LOG)
+        replica_run();
+    return !server_has_fault(KMF__STEP__FAULT__LOST_LEASE) && __real_km_replica_is_fresh(replica);
+}
+
+WRAP(km_audit_write);
+enum km_err __wrap_km_audit_write(struct km_audit *audit, const struct km_audit_event *event)
+{
+    struct km_audit_event queued = *event;
+
+    queued.wait = KM_AUDIT_WAIT_BY_CLASS; /* there is no writer to wait for */
+    return server_has_fault(KMF__STEP__FAULT__AUDIT_ERROR) ? KM_ERR_IO : __real_km_audit_write(audit, &queued);
+}
+
+WRAP(malloc);
+void *__wrap_malloc(size_t size)
+{
+    return server_has_fault(KMF__STEP__FAULT__NO_MEMORY) ? NULL : __real_malloc(size);
+}
+
+WRAP(calloc);
+void *__wrap_calloc(size_t n, size_t size)
+{
+    return server_has_fault(KMF__STEP__FAULT__NO_MEMORY) ? NULL : __real_calloc(n, size);
+}
+
+/* --- the server --- */
+
+static void configure(const Kmf__Script *script)
+{
+    server.access = km_access_new();
+    assert(!km_access_add(server.access, "owner", "create"));
+    assert(!km_access_add(server.access, "grantee", "create, token:main"));
+
+    server.levels = km_levels_new();
+    if (script->separation == KMF__SCRIPT__SEPARATION__STRICT)
+        assert(!km_labels_add(server.levels, "default", "strict"));
+    if (script->separation == KMF__SCRIPT__SEPARATION__OFF)
+        assert(!km_labels_add(server.levels, "default", "off"));
+}
+
+void server_start(const Kmf__Script *script)
+{
+    static const RAND_METHOD random_method = {.bytes = random_bytes};
+    struct km_secret master_key = KM_SECRET_EMPTY;
+    char message[256];
+
+    /* An input must not draw the ids and keys of the initial state again. */
+    random_state = saved.data ? 2 : 1;
+    assert(RAND_set_rand_method(&random_method) == 1);
+    sem_init(&has_reply, 0, 0);
+    configure(script);
+
+    server.store = km_store_new();
+    struct km_replica *replica = replica_start(server.store, &saved);
+
+    assert(km_secret_new(&master_key, 32) == KM_OK);
+    memcpy(master_key.data, MASTER_KEY, master_key.len);
+    assert(km_builtin_open(&master_key, &server.backend) == KM_OK);
+
+    /* The audit log gets no writer thread: records are formatted and queued, but never written. */
+    if (km_audit_open(fuzz_directory(), 1, KM_AUDIT_BATCHED, &server.audit, message, sizeof(message)))
+        fuzz_fail("cannot open the audit log: %s", message);
+
+    const struct km_service_conf conf = {
+        .cluster = "fuzz",
+        .server_id = 1,
+        .model = "keymoot",
+        .workers = 1,
+        .changers = 1,
+        .queue_max = 64,
+        .request_deadline_ms = 5000,
+        .login_max_age_ms = 3600 * 1000,
+        .levels = server.levels,
+    };
+    server.uses_threads = script->uses_threads;
+    assert(km_service_new(&conf, server.store, replica, server.backend, server.audit, server.access, &server.service) ==
+           KM_OK);
+}
+
+void server_save(void)
+{
+    assert(km_store_copy(server.store, &saved.data, &saved.len, &saved.index) == KM_OK);
+}
+
+void server_stop(void)
+{
+    replica_run();
+    km_service_free(server.service);
+    replica_stop();
+
+    km_audit_close(server.audit);
+    server.backend->ops->close(server.backend);
+    km_store_free(server.store);
+    km_labels_free(server.levels);
+    km_access_free(server.access);
+    sem_destroy(&has_reply);
+    memset(&server, 0, sizeof(server));
+}
+
+ProtobufCBinaryData server_call(const struct km_identity *identity, ProtobufCBinaryData request, const Kmf__Step *step)
+{
+    if (step->wait_minutes > 0)
+        replica_advance((step->wait_minutes & UINT16_MAX) * UINT64_C(60000));
+
+    lease_checks = 0;
+    calls_until_fault = step->fault_after;
+    current_fault = step->fault;
+
+    if (server.uses_threads) {
+        /* The service only passes the request's handle to the wrappers above. */
+        km_service_on_request(server.service, (struct km_front_request *)&reply, identity, request.data, request.len);
+        while (sem_wait(&has_reply) != 0)
+            continue;
+    } else {
+        km_service_call(server.service, identity, request.data, request.len, &reply.data, &reply.len);
+    }
+
+    current_fault = KMF__STEP__FAULT__NONE;
+    return reply;
+}
