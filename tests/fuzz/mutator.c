@@ -282,6 +282,49 @@ static void graft(struct node *root, struct node *other)
     }
 }
 
+/* Chooses one of the keys, templates and mechanisms below `message`; `*count` counts them. */
+static void pick_argument(struct node *message, unsigned *count, struct node **ret)
+{
+    bool is_argument = message->type == &kmw__key__descriptor || message->type == &kmw__template__descriptor ||
+                       message->type == &kmw__mechanism__descriptor;
+
+    if (is_argument && one_in(++*count))
+        *ret = message;
+    for (struct node *child = message->children; child; child = child->next)
+        pick_argument(child, count, ret);
+}
+
+static void replace_key(struct node *key)
+{
+    const char *text = one_in(2) ? "id: $id.0" : "sealed: $blob.0";
+
+    key->children = message_from_text(key->type, text)->children;
+    use_variable(key->children);
+}
+
+/* Changes a key, template or mechanism in a way that usually passes validation and so reaches the
+ * policy. False if there is none. */
+static bool mutate_argument(struct node *root)
+{
+    struct node *argument = NULL;
+    unsigned count = 0;
+
+    pick_argument(root, &count, &argument);
+    if (!argument)
+        return false;
+
+    struct node *child = pick_child(argument);
+    if (argument->type == &kmw__key__descriptor)
+        replace_key(argument);
+    else if (!child || one_in(3))
+        add_field(argument);
+    else if (message_is_attribute(child) && child->children && child->children->next)
+        mutate_field(child, child->children->next);
+    else
+        mutate_field(argument, child);
+    return true;
+}
+
 /* Forges the session objects that `message` refers to; false if there are none. An authenticated
  * value is refused in the same way after any one edit, so coverage cannot lead to a forgery step
  * by step. Each of its fields is therefore kept, changed or removed in a single mutation. */
@@ -341,7 +384,9 @@ size_t LLVMFuzzerCustomMutator(uint8_t *data, size_t len, size_t len_max, unsign
     scratch_reset();
 
     struct node *root = decode_input(data, len);
-    if (!one_in(6) || !forge(root))
+    bool is_mutated = (one_in(8) && forge(root)) || (one_in(2) && mutate_argument(root));
+
+    if (!is_mutated)
         mutate_message(root);
     return encode_input(root, data, len_max);
 }

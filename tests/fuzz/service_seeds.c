@@ -87,11 +87,11 @@ static void add_variants(const Kmf__Step *step)
     add_script(&script);
 
     script.n_steps = 2;
-    script.uses_threads = false;
     copies[0] = *step;
     copies[1] = *step;
     copies[1].resend = 1;
-    for (unsigned fault = 1; fault <= KMF__STEP__FAULT__NO_MEMORY; fault++) {
+    for (unsigned fault = 1; fault < kmf__step__fault__descriptor.n_values; fault++) {
+        script.uses_threads = fault == KMF__STEP__FAULT__UNREAD_REPLIES;
         copies[0].fault = fault;
         copies[0].fault_after = fault == KMF__STEP__FAULT__LOST_LEASE || fault == KMF__STEP__FAULT__NO_MEMORY;
         add_script(&script);
@@ -268,6 +268,12 @@ static void create_pairs(void)
     keep_attribute("$data.rsa_d", CKA_PRIVATE_EXPONENT);
     keep_attribute("$data.rsa_p", CKA_PRIME_1);
     keep_attribute("$data.rsa_q", CKA_PRIME_2);
+
+    generate_pair(CHANGE, "CKM_RSA_PKCS_KEY_PAIR_GEN",
+                  "CKA_MODULUS_BITS: 2048 CKA_PUBLIC_EXPONENT: <010001> CKA_WRAP: 1",
+                  "CKA_SIGN: 0 CKA_DECRYPT: 0 CKA_UNWRAP: 1");
+    keep("$id.rsa_kek", "$id.0");
+    keep("$id.rsa_kek_public", "$id.1");
 }
 
 /* --- operations --- */
@@ -326,6 +332,13 @@ static void seed_objects(void)
     ask(user, LAST, "object_find { template { } after: $id.0 max: 2 }");
     ask(grantee, LAST, "token: $token.main ticket: $ticket.grantee object_find { template { CKA_ID: 'aes' } max: 8 }");
 
+    ask(user, CHANGE, "object_create { template { CKA_TOKEN: 1 CKA_CLASS: CKO_DATA CKA_PRIVATE: 1 CKA_VALUE: 8 } }");
+    ask(user, LAST, "object_find { template { CKA_VALUE: 8 } max: 8 }");
+
+    ask(user, CHANGE | LAST,
+        "key_pair_generate { mechanism { type: CKM_EC_KEY_PAIR_GEN } "
+        "public_template { CKA_TOKEN: 0 " P256 "} private_template { CKA_TOKEN: 1 } }");
+
     for (size_t i = 0; i < ARRAY_LEN(templates); i++) {
         ask(user, CHANGE, "object_create { template { CKA_TOKEN: 1 %s } }", templates[i]);
         ask(user, CHANGE, "object_set { key { id: $id.0 } template { CKA_LABEL: 'renamed' } }");
@@ -377,12 +390,53 @@ static void seed_uses(void)
         "batch { messages { version: %d %s "
         "use { key { id: $id.aes } mechanism { type: CKM_AES_CMAC } data: 16 } } }",
         KM_WIRE_VERSION, user.envelope);
+}
 
-    /* Changes that race with another request for the same key. */
-    ask(user, CHANGE | STALLED, "object_destroy { id: $id.aes }");
-    use(MAY_FAIL | LAST, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
+/* Changes that commit in the middle of another request. */
+static void seed_races(void)
+{
+    static const struct {
+        const struct sender *sender;
+        const char *request;
+    } changes[] = {
+        {&user, "object_destroy { id: $id.aes }"},
+        {&user, "object_set { key { id: $id.aes } template { CKA_SIGN: 0 } }"},
+        {&officer, "key_state { ids: $id.aes state: KEY_COMPROMISED }"},
+        {&so, "pin_init { pin: 'new-secret' }"},
+    };
+
+    for (size_t i = 0; i < ARRAY_LEN(changes); i++) {
+        ask(*changes[i].sender, CHANGE | STALLED, "%s", changes[i].request);
+        use(MAY_FAIL | LAST, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
+        ask(*changes[i].sender, CHANGE | STALLED, "%s", changes[i].request);
+        use(MAY_FAIL | LAST, "SIGN", "sealed: $blob.copy", "CKM_AES_CMAC", "16");
+    }
+
     ask(user, CHANGE | STALLED, "object_set { key { id: $id.aes } template { CKA_SIGN: 0 } }");
     ask(user, CHANGE | MAY_FAIL | LAST, "object_set { key { id: $id.aes } template { CKA_LABEL: 'new' } }");
+}
+
+static void seed_restrictions(void)
+{
+    static const char *const restrictions[] = {
+        "CKA_COPYABLE: 0 CKA_DESTROYABLE: 0",
+        "CKA_MODIFIABLE: 0 CKA_START_DATE: '20200101' CKA_END_DATE: '20300101'",
+        "CKA_ALLOWED_MECHANISMS: CKM_AES_ECB",
+        "CKA_WRAP_WITH_TRUSTED: 1",
+        "CKA_DERIVE_TEMPLATE { CKA_SENSITIVE: 1 }",
+    };
+
+    for (size_t i = 0; i < ARRAY_LEN(restrictions); i++) {
+        ask(user, CHANGE,
+            "object_create { template { " AES "CKA_TOKEN: 1 CKA_VALUE: 16 "
+            "CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 1 %s } }",
+            restrictions[i]);
+        use(PLAIN, "ENCRYPT", "id: $id.0", "CKM_AES_ECB", "16");
+        wrap(MAY_FAIL, "id: $id.kek", "id: $id.0", "CKM_AES_KEY_WRAP");
+        ask(user, CHANGE | MAY_FAIL, "object_copy { source { id: $id.0 } template { CKA_END_DATE: '20350101' } }");
+        ask(user, CHANGE | MAY_FAIL, "object_set { key { id: $id.0 } template { CKA_EXTRACTABLE: 0 } }");
+        ask(user, CHANGE | MAY_FAIL | LAST, "object_destroy { id: $id.0 }");
+    }
 }
 
 static void seed_wrapping(void)
@@ -405,6 +459,10 @@ static void seed_wrapping(void)
     wrap(PLAIN, "id: $id.aes", "id: $id.rsa", kwp);
     unwrap(LAST, "id: $id.aes", kwp, "CKA_CLASS: CKO_PRIVATE_KEY CKA_KEY_TYPE: CKK_RSA");
 
+    ask(user, PLAIN, "object_create { template { " GENERIC "CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 1 CKA_VALUE: 14 } }");
+    wrap(PLAIN, "id: $id.rsa_kek_public", "sealed: $blob.0", oaep);
+    unwrap(LAST, "id: $id.rsa_kek", oaep, GENERIC "CKA_SENSITIVE: 1");
+
     ask(so, CHANGE, "object_set { key { id: $id.rsa_public } template { CKA_TRUSTED: 1 } }");
     wrap(LAST, "id: $id.rsa_public", "id: $id.extractable", oaep);
 
@@ -424,9 +482,14 @@ static void seed_derivation(void)
            "CKM_HKDF_DERIVE hash: CKM_SHA256 extracts: 1 kdf: CKF_HKDF_SALT_KEY other { id: $id.aes }", GENERIC);
 
     ask(user, PLAIN,
-        "object_create { template { " GENERIC "CKA_VALUE: 20 CKA_DERIVE: 1 "
+        "object_create { template { " GENERIC "CKA_VALUE: 20 CKA_SENSITIVE: 1 CKA_DERIVE: 1 "
         "CKA_DERIVE_TEMPLATE { CKA_SENSITIVE: 1 CKA_VALUE_LEN: 32 } } }");
     derive(LAST, "sealed: $blob.0", "CKM_SHA256_KEY_DERIVATION", AES);
+
+    ask(user, LAST,
+        "key_derive { base_key { id: $id.unextractable } mechanism { type: CKM_SP800_108_COUNTER_KDF "
+        "kdf: CKM_AES_CMAC parts { type: CK_SP800_108_ITERATION_VARIABLE bits: 8 } } "
+        "templates { " AES "CKA_VALUE_LEN: 16 } templates { " GENERIC "CKA_VALUE_LEN: 32 } }");
 
     /* ML-KEM needs OpenSSL 3.5. */
     generate_pair(CHANGE | MAY_FAIL, "CKM_ML_KEM_KEY_PAIR_GEN", "CKA_PARAMETER_SET: CKP_ML_KEM_512", "");
@@ -518,7 +581,8 @@ struct family {
 static const struct family *family_of(const struct km_mech *mech)
 {
     static const struct family families[] = {
-        {CKK_RSA, "id: $id.rsa", "id: $id.rsa_public", "CKA_MODULUS_BITS: 2048", NULL, PLAIN},
+        {CKK_RSA, "id: $id.rsa", "id: $id.rsa_public", "CKA_MODULUS_BITS: 2048 CKA_PUBLIC_EXPONENT: <010001>", NULL,
+         PLAIN},
         {CKK_EC, "id: $id.ec", "id: $id.ec_public", P256, NULL, PLAIN},
         {CKK_EC_EDWARDS, "id: $id.0", "id: $id.1", ED25519, "CKM_EC_EDWARDS_KEY_PAIR_GEN", PLAIN},
         {CKK_EC_MONTGOMERY, NULL, NULL, X25519, NULL, PLAIN},
@@ -625,6 +689,8 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     seed_tokens();
     seed_objects();
     seed_uses();
+    seed_races();
+    seed_restrictions();
     seed_wrapping();
     seed_derivation();
     seed_administration();

@@ -29,6 +29,8 @@
 static struct {
     struct km_store *store;
     struct km_backend *backend;
+    const struct km_backend_ops *builtin_ops;
+    struct km_backend_ops failing_ops;
     struct km_audit *audit;
     struct km_access *access;
     struct km_labels *levels;
@@ -169,6 +171,15 @@ void *__wrap_calloc(size_t n, size_t size)
     return server_has_fault(KMF__STEP__FAULT__NO_MEMORY) ? NULL : __real_calloc(n, size);
 }
 
+/* PINs, tickets and session objects are all verified through the back end's MAC. */
+static enum km_backend_result failing_mac(struct km_backend *backend, const char *purpose, const uint8_t *data,
+                                          size_t len, uint8_t ret[32])
+{
+    if (server_has_fault(KMF__STEP__FAULT__BACKEND_ERROR))
+        return KM_BE_GONE;
+    return server.builtin_ops->mac(backend, purpose, data, len, ret);
+}
+
 /* --- the server --- */
 
 static void configure(const Kmf__Script *script)
@@ -202,6 +213,10 @@ void server_start(const Kmf__Script *script)
     assert(km_secret_new(&master_key, 32) == KM_OK);
     memcpy(master_key.data, MASTER_KEY, master_key.len);
     assert(km_builtin_open(&master_key, &server.backend) == KM_OK);
+    server.builtin_ops = server.backend->ops;
+    server.failing_ops = *server.builtin_ops;
+    server.failing_ops.mac = failing_mac;
+    server.backend->ops = &server.failing_ops;
 
     /* The audit log gets no writer thread: records are formatted and queued, but never written. */
     if (km_audit_open(fuzz_directory(), 1, KM_AUDIT_BATCHED, &server.audit, message, sizeof(message)))
@@ -230,7 +245,12 @@ void server_save(void)
 
 void server_stop(void)
 {
+    char reason[KM_SERVICE_REASON_MAX];
+
     replica_run();
+    if (!km_service_is_well(server.service, reason))
+        fuzz_fail("the server is out of service: %s", reason);
+
     km_service_free(server.service);
     replica_stop();
 
