@@ -159,7 +159,7 @@ enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *co
     return KM_FLOW_GO;
 }
 
-enum km_err km_call_audit_outcome(struct km_call *call, bool is_withheld)
+enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
 {
     static const char *const outcomes[] = {
         [KMW__REPLY__VERDICT__ANSWER] = "answer",
@@ -178,7 +178,7 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_withheld)
     event->rv = call->out.rv;
     event->rule = call->rule;
     event->reason = call->reason;
-    event->is_mandatory = call->is_proposed || is_withheld;
+    event->is_mandatory = is_mandatory;
     event->wait = call->patience == KM_PATIENCE_WAIT ? KM_AUDIT_WAIT_BY_CLASS : KM_AUDIT_WAIT_NEVER;
 
     if (call->reason[0] == '\0' && km_call_is_in_grace(call) && !km_replica_is_fresh(call->service->replica))

@@ -19,9 +19,9 @@ void km_call_audit_text(struct km_call *call, const char *name, const char *valu
  * record cannot be written; the change must not be made then. */
 enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command);
 
-/* Records call->out, if the operation is audited or was denied. `is_withheld`: it replaces a result that
- * failed the recheck. Errors: as km_audit_write. */
-enum km_err km_call_audit_outcome(struct km_call *call, bool is_withheld) KM_CHECKED;
+/* Records call->out, if the operation is audited or was denied. `is_mandatory`: exempt from the rate
+ * limit on refusals. Errors: as km_audit_write. */
+enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory) KM_CHECKED;
 
 /* Records a change that the server is about to propose by itself, and blocks until the record is on
  * disk. `event` needs only the operation and its details. Errors: as km_audit_write. */

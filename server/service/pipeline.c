@@ -348,7 +348,10 @@ static bool needs_recheck(const struct km_call *call)
 
 static void audit(struct km_call *call, bool is_withheld)
 {
-    enum km_err err = km_call_audit_outcome(call, is_withheld);
+    /* A use that ends in an error is still a use; only refusals are rate-limited. */
+    bool is_mandatory = is_withheld || call->is_proposed || (call->is_executed && uses_secrets(call));
+
+    enum km_err err = km_call_audit_outcome(call, is_mandatory);
     if (!err || !call->is_audited)
         return;
 

@@ -85,6 +85,16 @@ class Records(SecurityTest):
         self.assertEqual(record["rv"], ck.CKR_FUNCTION_REJECTED)
         self.assertIn("rule", record)
 
+    def test_every_failed_key_use_is_recorded(self):
+        key = self.user.generate_aes(VERIFY=True)
+        for _ in range(50):
+            reply = self.user.use("VERIFY", key, mechanism("AES_CMAC"), b"", signature=bytes(16))
+            self.assert_refused(reply, "SIGNATURE_INVALID")
+
+        records = self.cluster.final_audit_records("use.verify")
+        answers = [objects_of(record) for record in records if record["outcome"] == "answer"]
+        self.assertEqual(answers, [{("key", key.id)}] * 50)
+
     def test_a_client_cannot_inject_a_record(self):
         injection = '"}\n{"op":"forged","x":"\\'
         self.assert_ok(self.user.submit(self.user.login_request(USER_PIN, program=injection)))
