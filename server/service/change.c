@@ -38,9 +38,8 @@ static enum km_flow hash_request(struct km_call *call)
     return km_call_backend(call, backend->ops->mac(backend, "pin", data, len, call->hash), CKR_OK);
 }
 
-/* The store's refusals have two that mean something to the exactly-once machinery and nothing to a program:
- * CKR_DEVICE_ERROR, the change's session is not good (the client is told by CKR_FUNCTION_REJECTED, see wire.proto), and
- * CKR_FUNCTION_REJECTED, the thing to change is not as the command expected. */
+/* Two of the store's refusals are translated. CKR_FUNCTION_REJECTED is a conflict with another change, so
+ * the client should retry. CKR_DEVICE_ERROR is an invalid client session, so it must register again. */
 static enum km_flow answer(struct km_call *call, const Kml__Result *result)
 {
     call->is_conflict = result->rv == CKR_FUNCTION_REJECTED;
@@ -55,7 +54,7 @@ static enum km_flow answer(struct km_call *call, const Kml__Result *result)
     return call->row->functions->reply ? call->row->functions->reply(call, result) : km_call_done(call);
 }
 
-/* A first proposer that fell after the commit may not have waited for the older grants to run out. */
+/* The server that proposed the change may have crashed before the other servers' old leases expired. */
 static enum km_flow settle(struct km_call *call)
 {
     if (!(call->row->flags & KM_ROW_REVOKES))

@@ -15,14 +15,14 @@
 struct km_batch {
     struct km_call *call;
     struct km_call *riders[KM_BATCH_MAX]; /* the call's; no reply: it was not begun */
-    atomic_uint n_away;                   /* that an HSM has, and one for who sends them there */
+    atomic_uint n_away;                   /* requests pending in the HSM, plus one while submitting */
 };
 
 static const Kmw__Reply not_here = {
     PROTOBUF_C_MESSAGE_INIT(&kmw__reply__descriptor),
     .version = KM_WIRE_VERSION,
     .verdict = KMW__REPLY__VERDICT__BUSY,
-    .reason = (char *)(uintptr_t) "not among several",
+    .reason = (char *)(uintptr_t) "this request cannot run in a batch; send it alone",
 };
 
 static enum km_flow answer(struct km_batch *batch)
