@@ -64,6 +64,8 @@ Kmw__Template *km_lineage_template(const Kml__Head *head, CK_ATTRIBUTE_TYPE type
     static const uint8_t empty[1];
     const ProtobufCBinaryData *value = km_head_value(head, type);
 
+    if (!value && type == CKA_UNWRAP_TEMPLATE && head->lineage)
+        value = &head->lineage->unwrap_template;
     if (!value || value->len == 0)
         return kmw__template__unpack(NULL, 0, empty);
     return kmw__template__unpack(NULL, value->len, value->data);
@@ -78,15 +80,19 @@ static enum km_err read_unwrap_template(const Kml__Head *head, uint32_t *ret)
     if (!imposed)
         return KM_ERR_NOMEM;
 
-    *ret = ~(uint32_t)KM_ROLES_WRAPPING;
+    uint32_t granted = 0;
+    uint32_t denied = KM_ROLES_WRAPPING;
     for (size_t i = 0; i < imposed->n_attrs; i++) {
         const Kmw__Attr *attr = imposed->attrs[i];
-        uint32_t bit = km_lineage_role(attr->type);
-        bool is_true = attr->value.len == 1 && attr->value.data[0] != 0;
 
-        *ret = is_true ? *ret | bit : *ret & ~bit;
+        /* The recovering variants share a role with CKA_SIGN and CKA_VERIFY, which they must not cancel. */
+        if (attr->value.len == 1 && attr->value.data[0] != 0)
+            granted |= km_lineage_role(attr->type);
+        else if (attr->type != CKA_SIGN_RECOVER && attr->type != CKA_VERIFY_RECOVER)
+            denied |= km_lineage_role(attr->type);
     }
 
+    *ret = granted | ~denied;
     kmw__template__free_unpacked(imposed, NULL);
     return KM_OK;
 }
@@ -116,6 +122,15 @@ void km_lineage_pair(Kml__Head *public_head, Kml__Head *head)
     other->was_sensitive = pair->was_sensitive;
     other->unwrap_roles = pair->unwrap_roles;
     other->may_unwrap_oaep = pair->may_unwrap_oaep;
+}
+
+enum km_err km_lineage_share_template(Kml__Head *public_head, const Kml__Head *head)
+{
+    const ProtobufCBinaryData *imposed = km_head_value(head, CKA_UNWRAP_TEMPLATE);
+
+    if (!imposed || !km_lineage_is_kek(head))
+        return KM_OK;
+    return km_head_bytes(&public_head->lineage->unwrap_template, imposed->data, imposed->len);
 }
 
 /* --- strength --- */
@@ -167,6 +182,12 @@ bool km_lineage_is_kek(const Kml__Head *head)
 bool km_lineage_is_protected(const Kml__Head *head)
 {
     return km_head_has_secret(head) && !km_head_is_readable(head);
+}
+
+bool km_lineage_unwraps_sensitive(enum km_level level, const Kml__Head *head)
+{
+    return (level != KM_LEVEL_OFF && km_lineage_is_kek(head)) ||
+           (level == KM_LEVEL_STRICT && km_lineage_is_protected(head));
 }
 
 bool km_lineage_has_one_purpose(const Kml__Head *head)

@@ -35,6 +35,9 @@ unsigned km_lineage_strength(const Kml__Head *head);
 enum km_err km_lineage_begin(Kml__Head *head, Kml__Lineage__Origin origin) KM_CHECKED;
 /* Gives both keys of a new pair the lineage of the pair: what either can do. */
 void km_lineage_pair(Kml__Head *public_head, Kml__Head *head);
+/* Copies a KEK pair's CKA_UNWRAP_TEMPLATE into the public key's lineage, for decisions about wrapping.
+ * Requires feature level 4. Errors: KM_ERR_NOMEM. */
+enum km_err km_lineage_share_template(Kml__Head *public_head, const Kml__Head *head) KM_CHECKED;
 
 /* Gives the derived key `head` the protection that it inherits from `base` and `other` (NULL: none).
  * Errors: KM_ERR_NOMEM. PKCS#11 v3.2 6.44. */
@@ -49,6 +52,8 @@ uint32_t km_lineage_denied_roles(const Kml__Head *head);
 bool km_lineage_is_kek(const Kml__Head *head);
 /* True for a private or secret key that is sensitive or unextractable. */
 bool km_lineage_is_protected(const Kml__Head *head);
+/* True if at this level everything that the key unwraps must be sensitive. */
+bool km_lineage_unwraps_sensitive(enum km_level level, const Kml__Head *head);
 /* True if the key is for at most one of encryption, signing, wrapping, derivation and encapsulation. */
 bool km_lineage_has_one_purpose(const Kml__Head *head);
 /* True for a key with a start or end date that C_SetAttributeValue cannot change. */

@@ -16,6 +16,8 @@
  *     bytes of it and search them exhaustively.
  *  6. Where derived keys must be protected, the caller cannot choose their length: keys of 1, 2, 3 ...
  *     bytes would reveal the output one byte at a time.
+ *  7. At level strict, a derived or unwrapped key makes further keys only if its source fixes that purpose.
+ *     Otherwise the same value, made again as a cipher or MAC key, would compute those keys in the clear.
  *
  * Level off applies none of these rules. No state; any thread.
  */
@@ -52,6 +54,37 @@ static bool imposes_protection(const Kmw__Template *imposed)
            !km_attr_bool(imposed->attrs, imposed->n_attrs, CKA_EXTRACTABLE, true);
 }
 
+static bool has_origin(const Kml__Head *key, Kml__Lineage__Origin origin)
+{
+    return key->lineage && key->lineage->origin == origin;
+}
+
+/* True if the application can make the key again with other templates, so that its own bind nothing. */
+static bool is_repeatable(const Kml__Head *key)
+{
+    return has_origin(key, KML__LINEAGE__ORIGIN__DERIVED) || has_origin(key, KML__LINEAGE__ORIGIN__UNWRAPPED);
+}
+
+/* Rule 7. Keys have one purpose at this level, so a template that sets one use excludes the others. */
+static struct km_decision check_purpose_is_fixed(const Kml__Head *source, const Kmw__Template *imposed,
+                                                 const Kml__Head *result)
+{
+    static const CK_ATTRIBUTE_TYPE uses[] = {CKA_DERIVE, CKA_WRAP, CKA_UNWRAP};
+    bool makes_keys = false;
+    bool is_fixed = km_lineage_is_kek(source) && !(source->lineage->unwrap_roles & km_lineage_denied_roles(result));
+
+    for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++) {
+        makes_keys |= km_head_bool(result, uses[i], false);
+        is_fixed |= km_attr_bool(imposed->attrs, imposed->n_attrs, uses[i], false);
+    }
+
+    if (!makes_keys || (is_fixed && !is_repeatable(source)))
+        return KM_ALLOW;
+    return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.roles",
+                   "the new key may derive, wrap or unwrap only if its source key was generated or imported with that "
+                   "use in its derive or unwrap template");
+}
+
 /* --- wrapping and unwrapping --- */
 
 static bool is_authenticated(const struct km_policy_request *request)
@@ -71,26 +104,42 @@ static bool is_authenticated(const struct km_policy_request *request)
     }
 }
 
+/* OAEP alone would unwrap the temporary AES key of CKM_RSA_AES_KEY_WRAP, which then decrypts the rest. */
+static struct km_decision check_rsa_aes(const struct km_policy_request *request, CK_RV rv)
+{
+    const Kml__Lineage *lineage = request->key->head->lineage;
+
+    if (request->mech->scheme != KM_MS_RSA_AES_WRAP || (lineage && !lineage->may_unwrap_oaep))
+        return KM_ALLOW;
+    return KM_DENY(rv, "lineage.mechanism",
+                   "for sensitive keys, CKM_RSA_AES_KEY_WRAP requires a private key (or imported public key) whose "
+                   "CKA_ALLOWED_MECHANISMS excludes CKM_RSA_PKCS_OAEP");
+}
+
 /* Rule 3. */
-static struct km_decision check_wrapping_mechanism(const struct km_policy_request *request,
+static struct km_decision check_wrapping_mechanism(enum km_level level, const struct km_policy_request *request,
                                                    const Kmw__Template *imposed, CK_RV rv)
 {
     const Kml__Head *key = request->key->head;
     bool has_tag = request->mech->scheme == KM_MS_GCM || request->mech->scheme == KM_MS_CCM;
-    bool protects_results = imposes_protection(imposed) && !km_head_bool(key, CKA_DECRYPT, false);
+    bool protects_results = km_lineage_unwraps_sensitive(level, key) ||
+                            (imposes_protection(imposed) && !km_head_bool(key, CKA_DECRYPT, false));
 
     if (has_tag && request->param->tag_bits < TAG_BITS_MIN)
         return KM_DENY(CKR_MECHANISM_PARAM_INVALID, "lineage.mechanism",
                        "key wrapping requires a tag of at least 96 bits");
-    if ((km_lineage_is_kek(key) || protects_results) && !is_authenticated(request))
+    if (!protects_results)
+        return KM_ALLOW;
+
+    if (!is_authenticated(request))
         return KM_DENY(rv, "lineage.mechanism",
                        "a key that protects sensitive keys requires an authenticated mechanism without a chosen IV; "
                        "use CKM_AES_KEY_WRAP_KWP or CKM_RSA_PKCS_OAEP");
-    return KM_ALLOW;
+    return check_rsa_aes(request, rv);
 }
 
-/* XTS uses the halves of its key separately, so another key unwrapped as XTS could be attacked one half
- * at a time. A KEK therefore handles either XTS keys or all others. */
+/* XTS uses the halves of its key separately, so another key made again as XTS could be attacked one half
+ * at a time. A source key therefore handles either XTS keys or all others. */
 static struct km_decision check_xts(const Kml__Head *key, const Kmw__Template *imposed, CK_RV rv)
 {
     bool is_for_xts = km_attr_ulong(imposed->attrs, imposed->n_attrs, CKA_KEY_TYPE, CKK_AES) == CKK_AES_XTS;
@@ -99,7 +148,12 @@ static struct km_decision check_xts(const Kml__Head *key, const Kmw__Template *i
         return KM_ALLOW;
     return KM_DENY(
         rv, "lineage.xts",
-        "XTS keys, and no others, require a wrapping key whose CKA_UNWRAP_TEMPLATE sets CKA_KEY_TYPE to CKK_AES_XTS");
+        "XTS keys, and no others, require a wrapping or base key whose unwrap or derive template sets CKK_AES_XTS");
+}
+
+static bool unwraps_private(const Kmw__Template *imposed)
+{
+    return km_attr_bool(imposed->attrs, imposed->n_attrs, CKA_PRIVATE, true);
 }
 
 /* True if `key` has no value for the attribute, or `imposed` has the same one. */
@@ -119,6 +173,8 @@ static struct km_decision check_restrictions_survive(const Kml__Head *key, const
             "unwrapping would drop the key's " what                                                                    \
             "; use a wrapping key whose CKA_UNWRAP_TEMPLATE sets the same, or a trusted public key")
 
+    if (key->is_private && !unwraps_private(imposed))
+        return LOSES("CKA_PRIVATE");
     if (!restores(imposed, key, CKA_ALLOWED_MECHANISMS))
         return LOSES("CKA_ALLOWED_MECHANISMS");
     if (km_head_bool(key, CKA_ALWAYS_AUTHENTICATE, false) && !restores(imposed, key, CKA_ALWAYS_AUTHENTICATE))
@@ -147,8 +203,8 @@ static struct km_decision check_wrap(enum km_level level, const struct km_policy
     const Kml__Head *key = request->target->head;
     unsigned strength = km_lineage_strength(key);
 
-    KM_REQUIRE(check_wrapping_mechanism(request, imposed, CKR_KEY_NOT_WRAPPABLE));
-    if (wrapping_key->class_ == CKO_SECRET_KEY && km_lineage_is_kek(wrapping_key))
+    KM_REQUIRE(check_wrapping_mechanism(level, request, imposed, CKR_KEY_NOT_WRAPPABLE));
+    if (km_lineage_is_kek(wrapping_key))
         KM_REQUIRE(check_xts(key, imposed, CKR_KEY_NOT_WRAPPABLE));
     if (!km_lineage_is_protected(key))
         return KM_ALLOW;
@@ -156,7 +212,11 @@ static struct km_decision check_wrap(enum km_level level, const struct km_policy
     if (km_lineage_is_kek(key))
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.wrap",
                        "a key that wraps sensitive keys cannot be wrapped itself");
-    if (wrapping_key->class_ == CKO_PUBLIC_KEY && km_head_bool(wrapping_key, CKA_TRUSTED, false))
+    KM_REQUIRE(check_rsa_aes(request, CKR_KEY_NOT_WRAPPABLE));
+
+    /* The SO vouches for the private key, unless that is on this token and can do more than unwrap. */
+    bool is_trusted = wrapping_key->class_ == CKO_PUBLIC_KEY && km_head_bool(wrapping_key, CKA_TRUSTED, false);
+    if (is_trusted && (km_lineage_is_kek(wrapping_key) || !has_origin(wrapping_key, KML__LINEAGE__ORIGIN__GENERATED)))
         return KM_ALLOW;
 
     if (!km_lineage_is_kek(wrapping_key))
@@ -165,12 +225,6 @@ static struct km_decision check_wrap(enum km_level level, const struct km_policy
                        "wrapping only");
     if (strength == 0 || km_lineage_strength(wrapping_key) < strength)
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.strength", "the wrapping key is weaker than the key");
-
-    /* OAEP alone would unwrap the temporary AES key, which then decrypts the rest. */
-    if (request->mech->scheme == KM_MS_RSA_AES_WRAP && wrapping_key->lineage->may_unwrap_oaep)
-        return KM_DENY(
-            CKR_KEY_NOT_WRAPPABLE, "lineage.mechanism",
-            "CKM_RSA_AES_KEY_WRAP requires a private key whose CKA_ALLOWED_MECHANISMS excludes CKM_RSA_PKCS_OAEP");
 
     uint32_t gained = wrapping_key->lineage->unwrap_roles & km_lineage_denied_roles(key);
     if (level == KM_LEVEL_STRICT && gained != 0)
@@ -185,7 +239,7 @@ static struct km_decision check_unwrap(enum km_level level, const struct km_poli
 {
     const Kml__Head *result = request->drafts[0];
 
-    KM_REQUIRE(check_wrapping_mechanism(request, imposed, CKR_KEY_FUNCTION_NOT_PERMITTED));
+    KM_REQUIRE(check_wrapping_mechanism(level, request, imposed, CKR_KEY_FUNCTION_NOT_PERMITTED));
 
     /* Success or failure tells whether the padding was valid (Bleichenbacher, CRYPTO 1998). */
     if (request->mech->scheme == KM_MS_PKCS1 && !km_head_bool(key, CKA_DECRYPT, false))
@@ -193,13 +247,20 @@ static struct km_decision check_unwrap(enum km_level level, const struct km_poli
             CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
             "unwrapping with CKM_RSA_PKCS amounts to decryption and requires CKA_DECRYPT; use CKM_RSA_PKCS_OAEP");
 
-    if (!km_lineage_is_kek(key))
+    if (!km_lineage_unwraps_sensitive(level, key))
         return KM_ALLOW;
-    if (key->class_ == CKO_SECRET_KEY) /* an RSA KEK is too weak to have wrapped a key this long */
-        KM_REQUIRE(check_xts(result, imposed, CKR_TEMPLATE_INCONSISTENT));
     if (!km_head_bool(result, CKA_SENSITIVE, false))
         return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.unwrap",
                        "this key unwraps only into sensitive keys; set CKA_SENSITIVE");
+    if (level == KM_LEVEL_STRICT)
+        KM_REQUIRE(check_purpose_is_fixed(key, imposed, result));
+
+    if (!km_lineage_is_kek(key))
+        return KM_ALLOW;
+    if (!result->is_private && unwraps_private(imposed))
+        return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.unwrap",
+                       "this key unwraps only into private objects; set CKA_PRIVATE");
+    KM_REQUIRE(check_xts(result, imposed, CKR_TEMPLATE_INCONSISTENT));
 
     uint32_t controlled = level == KM_LEVEL_STRICT ? KM_ROLES_ALL : KM_ROLES_WRAPPING;
     if (km_lineage_roles(result) & controlled & ~key->lineage->unwrap_roles)
@@ -231,11 +292,7 @@ static size_t hash_block_len(const struct km_mech *mech)
 /* Rule 6: the only length to which the output may be truncated. */
 static CK_ULONG derived_len(enum km_level level, const Kml__Head *base, const Kmw__Template *imposed)
 {
-    /* A derived or unwrapped base can be made again with any other template. */
-    bool is_repeatable = base->lineage && (base->lineage->origin == KML__LINEAGE__ORIGIN__DERIVED ||
-                                           base->lineage->origin == KML__LINEAGE__ORIGIN__UNWRAPPED);
-
-    if (level == KM_LEVEL_STRICT && is_repeatable)
+    if (level == KM_LEVEL_STRICT && is_repeatable(base))
         return DERIVED_LEN_DEFAULT;
     return km_attr_ulong(imposed->attrs, imposed->n_attrs, CKA_VALUE_LEN, DERIVED_LEN_DEFAULT);
 }
@@ -265,6 +322,10 @@ static struct km_decision check_derive(enum km_level level, const struct km_poli
         if (!km_lineage_is_protected(request->drafts[i]))
             return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
                            "only sensitive keys can be derived from this key");
+        if (level == KM_LEVEL_STRICT)
+            KM_REQUIRE(check_purpose_is_fixed(base, imposed, request->drafts[i]));
+        KM_REQUIRE(check_xts(request->drafts[i], imposed, CKR_TEMPLATE_INCONSISTENT));
+
         if (len != 0 && len != derived_len(level, base, imposed))
             return KM_DENY(
                 CKR_KEY_SIZE_RANGE, "lineage.length",

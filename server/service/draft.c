@@ -183,9 +183,8 @@ static enum km_flow inherit(struct km_call *call, const Kmw__Template *template,
         return check_memory(call,
                             km_lineage_inherit(level, source, other ? other->facts.head : NULL, call->mech, head));
 
-    /* The policy requires what a KEK unwraps to be sensitive, so that is the default. */
-    if (level != KM_LEVEL_OFF && km_lineage_is_kek(source) &&
-        !km_attr_find(template->attrs, template->n_attrs, CKA_SENSITIVE))
+    /* Where the policy requires a sensitive key, that is the default. */
+    if (km_lineage_unwraps_sensitive(level, source) && !km_attr_find(template->attrs, template->n_attrs, CKA_SENSITIVE))
         return check_memory(call, km_head_put_bool(head, CKA_SENSITIVE, true));
     return KM_FLOW_GO;
 }

@@ -55,6 +55,10 @@ static enum km_flow prepare_pair(struct km_call *call)
     KM_STEP(km_draft_new(call, in->public_template, KM_TP_GENERATE, CKO_PUBLIC_KEY));
     KM_STEP(km_draft_new(call, in->private_template, KM_TP_GENERATE, CKO_PRIVATE_KEY));
     km_lineage_pair(call->drafts[0], call->drafts[1]);
+
+    if (km_store_feature_level(call->service->store) >= 4 &&
+        km_lineage_share_template(call->drafts[0], call->drafts[1]) != KM_OK)
+        return km_call_err(call, KM_ERR_NOMEM, "making the key pair");
     return KM_FLOW_GO;
 }
 

@@ -7,6 +7,8 @@ from fixture import SecurityTest, attribute, ck, made, mechanism, reference, tem
 
 DERIVE_ONLY = {"DERIVE": True, "ENCRYPT": False, "DECRYPT": False, "SIGN": False, "VERIFY": False}
 HKDF = mechanism("HKDF_DERIVE", hash=ck.CKM_SHA256, expands=True, shared_data=b"info")
+OAEP = mechanism("RSA_PKCS_OAEP", hash=ck.CKM_SHA256, mgf=ck.CKG_MGF1_SHA256)
+RSA_AES = mechanism("RSA_AES_KEY_WRAP", hash=ck.CKM_SHA256, mgf=ck.CKG_MGF1_SHA256, bits=256)
 
 
 class Separation(SecurityTest):
@@ -43,7 +45,8 @@ class Separation(SecurityTest):
     def test_a_derived_base_cannot_choose_the_length_at_level_strict(self):
         user = self.cluster.new_token("strict")
         short = template(VALUE_LEN=16)
-        generated = user.generate_aes(**DERIVE_ONLY, DERIVE_TEMPLATE=short)
+        intermediates = template(VALUE_LEN=16, DERIVE=True)
+        generated = user.generate_aes(**DERIVE_ONLY, DERIVE_TEMPLATE=intermediates)
         derived = made(user.derive(generated, HKDF, **DERIVE_ONLY, DERIVE_TEMPLATE=short))
 
         self.assert_refused(user.derive(derived, HKDF), "KEY_SIZE_RANGE")
@@ -118,3 +121,81 @@ class Separation(SecurityTest):
         self.assert_refused(self.user.unwrap(kek, wrapped, **xts), "TEMPLATE_INCONSISTENT")
         self.assert_refused(self.user.wrap(xts_kek, key), "KEY_NOT_WRAPPABLE")
         self.assert_refused(self.user.wrap(kek, xts_key), "KEY_NOT_WRAPPABLE")
+
+    def trusted_pair(self, **private):
+        public, private = self.user.generate_rsa({"WRAP": True}, UNWRAP=True, **private)
+        self.assert_ok(self.user.as_so().set(public, TRUSTED=True))
+        return public, private
+
+    def test_oaep_cannot_unwrap_the_temporary_key_of_rsa_aes_key_wrap(self):
+        key = self.user.generate_aes(EXTRACTABLE=True)
+
+        public, private = self.trusted_pair(ALLOWED_MECHANISMS=ck.CKM_RSA_AES_KEY_WRAP)
+        wrapped = self.assert_ok(self.user.wrap(public, key, RSA_AES)).use.data
+        self.assert_ok(self.user.unwrap(private, wrapped, RSA_AES))
+        self.assert_refused(self.user.unwrap(private, wrapped[:256], OAEP), "MECHANISM_INVALID")
+
+        public, private = self.trusted_pair()
+        self.assert_refused(self.user.wrap(public, key, RSA_AES), "KEY_NOT_WRAPPABLE")
+        reply = self.user.unwrap(private, wrapped, RSA_AES)
+        self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED")
+
+    def test_a_trusted_pair_that_can_decrypt_wraps_no_sensitive_key(self):
+        key = self.user.generate_aes(EXTRACTABLE=True)
+
+        self.assert_ok(self.user.wrap(self.trusted_pair()[0], key, OAEP))
+        reply = self.user.wrap(self.trusted_pair(DECRYPT=True)[0], key, OAEP)
+        self.assert_refused(reply, "KEY_NOT_WRAPPABLE")
+
+    def test_an_rsa_kek_restores_restrictions_by_its_private_keys_template(self):
+        restriction = {"ALLOWED_MECHANISMS": ck.CKM_SHA256_HMAC, "KEY_TYPE": ck.CKK_GENERIC_SECRET}
+        key = self.user.import_secret(os.urandom(14), EXTRACTABLE=True, **restriction)
+
+        def wrap(**private):
+            public, _ = self.user.generate_rsa({"WRAP": True}, UNWRAP=True, **private)
+            return self.user.wrap(public, key, OAEP)
+
+        self.assert_ok(wrap(UNWRAP_TEMPLATE=template(**restriction)))
+        self.assert_refused(wrap(), "KEY_NOT_WRAPPABLE")
+
+    def test_a_private_key_does_not_come_back_as_a_public_object(self):
+        key = self.user.generate_aes(EXTRACTABLE=True)
+        kek = self.user.generate_aes(WRAP=True, UNWRAP=True)
+        wrapped = self.assert_ok(self.user.wrap(kek, key)).use.data
+        self.assert_refused(self.user.unwrap(kek, wrapped, PRIVATE=False), "TEMPLATE_INCONSISTENT")
+
+        kek = self.user.generate_aes(WRAP=True, UNWRAP_TEMPLATE=template(PRIVATE=False))
+        self.assert_ok(self.user.wrap(kek, self.user.generate_aes(EXTRACTABLE=True, PRIVATE=False)))
+        self.assert_refused(self.user.wrap(kek, key), "KEY_NOT_WRAPPABLE")
+
+    def test_an_intermediate_key_cannot_be_derived_again_as_a_mac_key_at_level_strict(self):
+        user = self.cluster.new_token("strict")
+
+        root = user.generate_aes(**DERIVE_ONLY)
+        self.assert_ok(user.derive(root, HKDF, SIGN=True))
+        self.assert_refused(user.derive(root, HKDF, **DERIVE_ONLY), "TEMPLATE_INCONSISTENT")
+
+        root = user.generate_aes(**DERIVE_ONLY, DERIVE_TEMPLATE=template(DERIVE=True))
+        self.assert_ok(user.derive(made(user.derive(root, HKDF, **DERIVE_ONLY)), HKDF))
+        self.assert_refused(user.derive(root, HKDF, SIGN=True), "TEMPLATE_INCONSISTENT")
+
+    def test_an_imported_key_unwraps_only_sensitive_data_keys_at_level_strict(self):
+        user = self.cluster.new_token("strict")
+        key = user.import_secret(os.urandom(32), WRAP=True, UNWRAP=True)
+        wrapped = self.assert_ok(user.wrap(key, user.generate_aes(TOKEN=False))).use.data
+
+        self.assert_ok(user.unwrap(key, wrapped))
+        for attributes in ({"SENSITIVE": False}, DERIVE_ONLY):
+            self.assert_refused(user.unwrap(key, wrapped, **attributes), "TEMPLATE_INCONSISTENT")
+
+    def test_a_signing_key_can_be_unwrapped_again_at_level_strict(self):
+        user = self.cluster.new_token("strict")
+        kwp = mechanism("AES_KEY_WRAP_KWP")
+        signers = template(
+            SIGN=True, SIGN_RECOVER=False, DECRYPT=False, DERIVE=False, DECAPSULATE=False
+        )
+        kek = user.generate_aes(WRAP=True, UNWRAP=True, UNWRAP_TEMPLATE=signers)
+
+        wrapped = self.assert_ok(user.wrap(kek, user.generate_ec(EXTRACTABLE=True)[1], kwp)).use.data
+        key = made(user.unwrap(kek, wrapped, kwp, CLASS=ck.CKO_PRIVATE_KEY, KEY_TYPE=ck.CKK_EC))
+        self.assert_ok(user.sign(key))
