@@ -28,7 +28,7 @@ reserve_ports() {
     for test_port in $(seq "${KEYMOOT_TEST_PORT:-20000}" 100 32600); do
         mkdir -p -m 755 "/tmp/keymoot-test-ports.$test_port"
         exec {lock}<"/tmp/keymoot-test-ports.$test_port"
-        if flock -n $lock && [ -z "$(ss -Hltn "sport >= $test_port and sport < $test_port")" ]; then
+        if flock -n $lock && [ -z "$(ss -Hltn "sport >= $test_port and sport < $((test_port + 100))")" ]; then
             return 0
         fi
         exec {lock}<&-
