@@ -88,6 +88,46 @@ static bool has_session_key(const struct km_call *call)
     return false;
 }
 
+/* Depends on `rv` alone, so that the text tells an attacker no more than the return value. */
+static const char *refusal_reason(CK_RV rv)
+{
+    switch (rv) {
+    case CKR_DATA_LEN_RANGE:
+        return "the length of the data does not fit the mechanism and the key";
+    case CKR_DATA_INVALID:
+        return "the data is not valid input for the mechanism and the key";
+    case CKR_ENCRYPTED_DATA_LEN_RANGE:
+        return "the length of the ciphertext does not fit the mechanism and the key";
+    case CKR_ENCRYPTED_DATA_INVALID:
+    case CKR_AEAD_DECRYPT_FAILED:
+        return "the ciphertext is damaged, or was made with another key or other parameters";
+    case CKR_SIGNATURE_LEN_RANGE:
+        return "the length of the signature does not fit the mechanism and the key";
+    case CKR_WRAPPED_KEY_LEN_RANGE:
+        return "the length of the wrapped key does not fit the mechanism or the key type";
+    case CKR_WRAPPED_KEY_INVALID:
+        return "the wrapped key is damaged, or does not fit the unwrapping key, parameters or template";
+    case CKR_KEY_SIZE_RANGE:
+        return "the mechanism does not support a key of this size";
+    case CKR_KEY_TYPE_INCONSISTENT:
+        return "the mechanism does not support a key of this type";
+    case CKR_KEY_NOT_WRAPPABLE:
+        return "the key cannot be wrapped with this mechanism and wrapping key";
+    case CKR_MECHANISM_PARAM_INVALID:
+        return "a parameter of the mechanism is invalid or does not fit the key";
+    case CKR_CURVE_NOT_SUPPORTED:
+        return "the curve is not supported for this key type and operation";
+    case CKR_ATTRIBUTE_VALUE_INVALID:
+        return "an attribute has a value that is invalid for this key type";
+    case CKR_TEMPLATE_INCOMPLETE:
+        return "the template lacks an attribute that the key type or mechanism requires";
+    case CKR_TEMPLATE_INCONSISTENT:
+        return "the template contradicts itself, the mechanism or the resulting key";
+    default:
+        return "the back end refuses the input";
+    }
+}
+
 enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result, CK_RV rv)
 {
     const char *why = km_backend_reason();
@@ -97,7 +137,7 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
     case KM_BE_ARG:
         if (rv == CKR_SIGNATURE_INVALID)
             return km_call_rv(call, rv, NULL);
-        return km_call_rv(call, rv, why[0] ? why : "the back end refuses the input");
+        return km_call_rv(call, rv, why[0] ? why : refusal_reason(rv));
     case KM_BE_UNSUPPORTED:
         return km_call_rv(call, rv != CKR_OK ? rv : CKR_MECHANISM_INVALID,
                           why[0] ? why : "the back end cannot do that");
