@@ -482,6 +482,81 @@ static void ecdh_refuses_a_point_off_the_curve(void **state)
     kml__head__free_unpacked(peer, NULL);
 }
 
+enum route { BY_UNWRAP, BY_DERIVE, BY_RESEAL, ROUTE_COUNT };
+
+/* The fingerprint of a key that is made from `input` with `aes`. Frees `template`. */
+static void fingerprint_by(enum route route, ProtobufCBinaryData input, Kmw__Template *template,
+                           uint8_t ret[KM_MATERIAL_LEN])
+{
+    const struct km_mech *kwp = km_mech(CKM_AES_KEY_WRAP_KWP);
+    Kmw__Mechanism param = KMW__MECHANISM__INIT;
+    struct km_derivation derivation = {.base = &aes, .mech = km_mech(CKM_AES_ECB_ENCRYPT_DATA), .param = &param};
+    Kml__Object old = KML__OBJECT__INIT;
+    Kml__Object key = KML__OBJECT__INIT;
+    Kml__Head *head = NULL;
+    CK_RV rv;
+
+    assert_int_equal(new_head(template, KM_TP_UNWRAP, 0, 0, &head, NULL, NULL), CKR_OK);
+    if (route == BY_RESEAL) /* a key from before there were fingerprints */
+        assert_int_equal(backend->ops->unwrap(backend, &aes, kwp, &param, &input, head, &old, &rv), KM_BE_OK);
+
+    assert_int_equal(km_head_bytes(&head->material, "", KM_MATERIAL_WANTED), KM_OK);
+    if (route == BY_RESEAL) {
+        assert_int_equal(backend->ops->reseal(backend, &old, head, &key), KM_BE_OK);
+    } else if (route == BY_UNWRAP) {
+        assert_int_equal(backend->ops->unwrap(backend, &aes, kwp, &param, &input, head, &key, &rv), KM_BE_OK);
+    } else {
+        param.shared_data = input;
+        assert_int_equal(backend->ops->derive(backend, &derivation, &head, 1, &key, &rv), KM_BE_OK);
+    }
+    kml__head__free_unpacked(head, NULL);
+
+    head = head_of(&key);
+    assert_int_equal(head->material.len, KM_MATERIAL_LEN);
+    memcpy(ret, head->material.data, KM_MATERIAL_LEN);
+
+    kml__head__free_unpacked(head, NULL);
+    object_free(&old);
+    object_free(&key);
+}
+
+/* Otherwise a revoked key could be brought back. */
+static void the_fingerprint_depends_on_the_secret_alone(void **state)
+{
+    static const CK_KEY_TYPE types[] = {CKK_AES, CKK_GENERIC_SECRET, CKK_SHA256_HMAC};
+    struct call value = {.type = CKM_AES_ECB, .op = ENCRYPT, .mechanism = KMW__MECHANISM__INIT};
+    struct call wrap = {.type = CKM_AES_KEY_WRAP_KWP, .op = ENCRYPT, .mechanism = KMW__MECHANISM__INIT};
+    struct km_backend *tested = backend;
+    uint8_t expected[KM_MATERIAL_LEN];
+    uint8_t found[KM_MATERIAL_LEN];
+    (void)state;
+
+    backend = builtin;
+    value.data = BYTES(filler, 32);
+    assert_int_equal(use_key(&aes_twin, &value), CKR_OK);
+    wrap.data = BYTES(value.out, value.out_len);
+    assert_int_equal(use_key(&aes_twin, &wrap), CKR_OK);
+    backend = tested;
+
+    fingerprint_by(BY_UNWRAP, BYTES(wrap.out, wrap.out_len), TMPL(SECRET(CKK_AES), READABLE(false)), expected);
+    for (enum route route = 0; route < ROUTE_COUNT; route++) {
+        ProtobufCBinaryData input = route == BY_DERIVE ? value.data : BYTES(wrap.out, wrap.out_len);
+
+        for (size_t i = 0; i < COUNT(types); i++) {
+            for (int flags = 0; flags < 4; flags++) {
+                Kmw__Template *template = TMPL(SECRET(types[i]), A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_SENSITIVE, 1),
+                                               A_BOOL(CKA_EXTRACTABLE, flags % 2), A_BOOL(CKA_TOKEN, flags / 2));
+
+                fingerprint_by(route, input, template, found);
+                assert_memory_equal(found, expected, KM_MATERIAL_LEN);
+            }
+        }
+    }
+
+    free(value.out);
+    free(wrap.out);
+}
+
 /* --- the built-in back end --- */
 
 static void a_stray_key_does_not_truncate_a_concatenation(void **state)
@@ -529,6 +604,7 @@ static void a_huge_dsa_key_is_not_decoded(void **state)
         cmocka_unit_test_setup_teardown(wrapping_and_deriving_any_length_is_harmless, set_up, tear_down),              \
         cmocka_unit_test_setup_teardown(bad_padding_is_refused_like_a_bad_key, set_up, tear_down),                     \
         cmocka_unit_test_setup_teardown(authenticated_unwrapping_never_truncates, set_up, tear_down),                  \
+        cmocka_unit_test_setup_teardown(the_fingerprint_depends_on_the_secret_alone, set_up, tear_down),               \
         cmocka_unit_test_setup_teardown(ecdh_refuses_a_point_off_the_curve, set_up, tear_down)
 
 int main(int argc, char **argv)

@@ -51,6 +51,13 @@ const char *km_p11_obstacle(const struct km_p11 *p11, const Kml__Head *head)
 
 /* --- a key in the HSM becomes a record --- */
 
+/* Equal secrets wrap equally under one KEK, so all fingerprints come from KM_KR_SECRET, even if the
+ * record uses another. It is the stricter KEK: what it unwraps is unextractable. */
+static bool needs_wrap_for_fingerprint(const Kml__Head *head)
+{
+    return head->material.len == KM_MATERIAL_WANTED && km_record_kek(head, false) == KM_KR_SECRET_OPEN;
+}
+
 CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
                   CK_OBJECT_HANDLE key, Kml__Object *ret)
 {
@@ -64,6 +71,16 @@ CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
         return km_record_make(p11, session, set, head, KMH__SEAL__FORM__NATIVE, &head->id, ret);
     if (kek == KM_NO_OBJECT) /* of an old set, which keeps no extractable keys */
         return CKR_KEY_NOT_WRAPPABLE;
+
+    if (needs_wrap_for_fingerprint(head)) {
+        rv = p11->library.f->C_WrapKey(session, &mechanism, set->keys[KM_KR_SECRET], key, wrapped, &len);
+        if (rv != CKR_OK)
+            return rv;
+        if (!km_record_put_material(p11, head, &(ProtobufCBinaryData){len, wrapped}))
+            return CKR_HOST_MEMORY;
+        len = sizeof(wrapped);
+    }
+
     rv = p11->library.f->C_WrapKey(session, &mechanism, kek, key, wrapped, &len);
     return rv != CKR_OK ? rv
                         : km_record_make(p11, session, set, head, KMH__SEAL__FORM__RFC5649,
@@ -398,9 +415,10 @@ enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct
     is_native = seal->form == KMH__SEAL__FORM__NATIVE;
     if (is_native && !km_bytes_are_equal(&seal->key, &call->head->id))
         result = km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode copies no keys", ret_rv);
-    else if (is_native || km_record_kek(old, false) == km_record_kek(call->head, false))
+    else if (is_native ||
+             (km_record_kek(old, false) == km_record_kek(call->head, false) && !needs_wrap_for_fingerprint(call->head)))
         rv = tag_anew(p11, &set, seal, call->head, &ret->object);
-    else /* it was extractable, and is no more */
+    else /* the old record is extractable, so its key can be wrapped again */
         rv = move(p11, &set, &set, old, seal, call->head, &ret->object);
     kmh__seal__free_unpacked(seal, NULL);
     kml__head__free_unpacked(old, NULL);

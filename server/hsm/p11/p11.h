@@ -69,6 +69,9 @@ bool km_p11_set(struct km_p11 *p11, unsigned number, struct km_keyset *ret);
 
 /* record.c. The tag is 32 bytes, made in the HSM. */
 #define KM_P11_FORMAT 2
+/* Sets the fingerprint of `head`, if it asks for one, to a hash of `key`: the secret wrapped under
+ * KM_KR_SECRET, or its id in native mode. False if hashing or allocation fails. */
+bool km_record_put_material(struct km_p11 *p11, Kml__Head *head, const ProtobufCBinaryData *key);
 /* Makes the record of a key that is wrapped (or a token object's id): packs the head. `ret` is malloc'ed. */
 CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
                      Kmh__Seal__Form form, const ProtobufCBinaryData *key, Kml__Object *ret);

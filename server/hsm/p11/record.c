@@ -41,8 +41,7 @@ static CK_RV make_tag(struct km_p11 *p11, CK_SESSION_HANDLE session, const struc
     return km_keyset_mac(&p11->library, session, set, text, sizeof(text), ret);
 }
 
-/* An HSM shows no secret, but wraps equal ones equally under the same key set. */
-static bool put_material(struct km_p11 *p11, Kml__Head *head, const ProtobufCBinaryData *key)
+bool km_record_put_material(struct km_p11 *p11, Kml__Head *head, const ProtobufCBinaryData *key)
 {
     uint8_t hash[HASH_LEN];
 
@@ -65,7 +64,7 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
     len = kmh__seal__get_packed_size(&seal);
     object.seal.len = 1 + KM_TAG_LEN + len;
     object.seal.data = malloc(object.seal.len);
-    if (object.seal.data && km_head_string(&head->backend, "hsm") == KM_OK && put_material(p11, head, key) &&
+    if (object.seal.data && km_head_string(&head->backend, "hsm") == KM_OK && km_record_put_material(p11, head, key) &&
         km_head_pack(head, &object.head) == KM_OK) {
         object.seal.data[0] = KM_P11_FORMAT;
         kmh__seal__pack(&seal, object.seal.data + 1 + KM_TAG_LEN);
