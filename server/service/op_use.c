@@ -57,6 +57,9 @@ static void on_used(struct km_hsm_later *base, enum km_backend_result result, ui
  * threads that listen. */
 static bool leave_to_hsm(struct km_call *call)
 {
+    if (km_hsm_may_be_slow(&call->keys[KM_KEY_MAIN]->record, call->mech))
+        return false;
+
     struct km_backend *hsm = km_router_hsm(call->service->backend);
     Kmw__Use use = backend_request(call);
     struct later *later = km_call_alloc(call, 1, sizeof(*later));

@@ -98,6 +98,9 @@ void km_hsm_use_set(struct km_backend *backend, unsigned set);
 unsigned km_hsm_set_of(const Kml__Object *object);
 /* Whether the key is an object in the HSMs (native mode) and not in its record. */
 bool km_hsm_is_native(const Kml__Object *object);
+/* Whether this uses an RSA key that was unwrapped in the HSM. Its primes could not be checked, so a
+ * use can take hundreds of times as long as usual: run it on a worker, not by km_hsm_use_later. */
+bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech);
 /* Loads the key and uses it once: the record is good and this HSM can serve it. KM_BE_ELSEWHERE: this HSM has not got
  * the set (yet) or, in native mode, the key. */
 enum km_backend_result km_hsm_prove(struct km_backend *backend, const Kml__Object *object);

@@ -482,6 +482,8 @@ static unsigned patience(const Kmh__Call *call)
         return GENERATE_MS;
     if (!call->use)
         return CALL_MS;
+    if (km_hsm_may_be_slow(call->object, km_mech(call->mechanism)))
+        return GENERATE_MS;
     return CALL_MS + (unsigned)((call->use->data.len + call->use->mechanism->aad.len) / BYTES_PER_MS);
 }
 

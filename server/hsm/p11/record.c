@@ -108,6 +108,20 @@ bool km_hsm_is_native(const Kml__Object *object)
     return is_native;
 }
 
+bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech)
+{
+    if (!mech || mech->key_type != CKK_RSA)
+        return false;
+
+    Kml__Head *head = kml__head__unpack(NULL, object->head.len, object->head.data);
+    if (!head)
+        return false;
+
+    bool is_unwrapped = head->lineage && head->lineage->origin == KML__LINEAGE__ORIGIN__UNWRAPPED;
+    kml__head__free_unpacked(head, NULL);
+    return is_unwrapped;
+}
+
 /* Names the key by its id, as `keymoot` shows it. */
 static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_result result, const char *why,
                                      unsigned set)
