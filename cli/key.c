@@ -25,6 +25,7 @@ static const struct cli_column columns[] = {
     {"BACK END", "backend", SCOLS_JSON_STRING, false},
     {"KEY SET", "key_set", SCOLS_JSON_NUMBER, true},
     {"OBJECT", "object", SCOLS_JSON_STRING, false},
+    {"FINGERPRINT", "fingerprint", SCOLS_JSON_STRING, false},
 };
 
 static const struct {
@@ -53,7 +54,7 @@ static const char *const states[] = {
 
 /* --- finding --- */
 
-static bool read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len)
+bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len)
 {
     size_t len = strlen(text);
     if (len == 0 || len % 2 != 0 || len / 2 > max || strspn(text, "0123456789abcdefABCDEF") != len)
@@ -70,7 +71,7 @@ static bool read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len
 static bool put_choice(const struct key_choice *choice, Kmw__Template *template, Kmw__Attr *attrs, uint8_t id[ID_MAX])
 {
     size_t len = 0;
-    if (choice->id && !read_hex(choice->id, id, ID_MAX, &len)) {
+    if (choice->id && !key_read_hex(choice->id, id, ID_MAX, &len)) {
         km_log(KM_LOG_ERROR, "--id takes the key's CKA_ID in hexadecimal, not '%s'", choice->id);
         return false;
     }
@@ -121,6 +122,20 @@ void key_list_free(struct key_list *list)
     *list = (struct key_list){0};
 }
 
+enum cli_exit key_find_token(struct km_client *client, const char *label, uint8_t ret[16])
+{
+    Kmw__Reply *tokens = NULL;
+    Kmw__TokenInfo *token = NULL;
+
+    enum cli_exit code = cluster_find_token(client, label, &tokens, &token);
+    if (code != CLI_OK)
+        return code;
+
+    memcpy(ret, token->id.data, 16);
+    kmw__reply__free_unpacked(tokens, NULL);
+    return CLI_OK;
+}
+
 enum cli_exit key_find(struct km_client *client, const struct key_choice *choice, uint8_t ret_token[16],
                        struct key_list *ret)
 {
@@ -132,13 +147,9 @@ enum cli_exit key_find(struct km_client *client, const struct key_choice *choice
     template.attrs = pointers;
     if (!put_choice(choice, &template, attrs, id))
         return CLI_USAGE;
-    Kmw__Reply *tokens = NULL;
-    Kmw__TokenInfo *token = NULL;
-    enum cli_exit code = cluster_find_token(client, choice->token, &tokens, &token);
+    enum cli_exit code = key_find_token(client, choice->token, ret_token);
     if (code != CLI_OK)
         return code;
-    memcpy(ret_token, token->id.data, 16);
-    kmw__reply__free_unpacked(tokens, NULL);
     list.template_ = &template;
     request.op_case = KMW__REQUEST__OP_KEY_LIST;
     request.key_list = &list;
@@ -217,6 +228,7 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
         else
             cli_table_cell(table, "%s", "");
         hex_cell(table, &key->id);
+        hex_cell(table, &key->fingerprint);
     }
     if (n > 0)
         cli_table_print(table, false /* bare */);

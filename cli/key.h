@@ -9,10 +9,11 @@
 
 /* What a person says about a key; NULL: nothing. */
 struct key_choice {
-    const char *token;  /* label */
-    const char *label;  /* CKA_LABEL */
-    const char *id;     /* CKA_ID in hexadecimal */
-    const char *object; /* CKA_UNIQUE_ID */
+    const char *token;       /* label */
+    const char *label;       /* CKA_LABEL */
+    const char *id;          /* CKA_ID in hexadecimal */
+    const char *object;      /* CKA_UNIQUE_ID */
+    const char *fingerprint; /* in hexadecimal; only for state changes */
 };
 #define KEY_CHOICE_OPTIONS(choice)                                                                                     \
     {"token", CLI_TEXT, &(choice)->token, "LABEL", .help = "the token's label", .is_required = true},                  \
@@ -33,6 +34,12 @@ struct key_list {
 enum cli_exit key_find(struct km_client *client, const struct key_choice *choice, uint8_t ret_token[16],
                        struct key_list *ret);
 void key_list_free(struct key_list *list);
+
+/* Looks up the id of the token with this label. Errors: those of cluster_find_token. */
+enum cli_exit key_find_token(struct km_client *client, const char *label, uint8_t ret[16]);
+
+/* Decodes 1 to `max` bytes of hexadecimal. Returns false, without logging, for any other text. */
+bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len);
 
 /* Prints them as a table, or as JSON. */
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json);

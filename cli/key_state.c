@@ -5,10 +5,12 @@
  */
 #include "key.h"
 
+#include "../common/cryptoki.h"
 #include "../common/log.h"
 
 #include <string.h>
 
+#define FINGERPRINT_LEN 16
 #define KEYS_MAX 64 /* of one change */
 #define STATE_TEXT                                                                                                     \
     "Everything on the token that holds the same key changes with it: the other half of a pair, and copies, however "  \
@@ -17,31 +19,68 @@
     "their sessions "                                                                                                  \
     "stop, too. It needs an operator's or an officer's certificate."
 
-/* CKA_ID and kind the same: the halves of one pair, or one secret key. Others are named one by one. */
-static bool are_one(const struct key_list *list)
+static bool is_equal(ProtobufCBinaryData a, ProtobufCBinaryData b)
 {
-    for (size_t i = 1; i < list->n; i++) {
-        const ProtobufCBinaryData *first = &list->keys[0]->cka_id, *id = &list->keys[i]->cka_id;
-        if (list->keys[i]->key_type != list->keys[0]->key_type || id->len != first->len ||
-            (id->len > 0 && memcmp(id->data, first->data, id->len) != 0))
-            return false;
-    }
-    return list->n <= KEYS_MAX;
+    return a.len == b.len && (a.len == 0 || memcmp(a.data, b.data, a.len) == 0);
 }
 
-static enum cli_exit change(struct km_client *client, uint8_t token[16], const struct key_list *list,
-                            Kmw__KeyState state, bool may_process, bool is_json)
+static bool is_one_key(const struct key_list *list)
 {
-    ProtobufCBinaryData ids[KEYS_MAX];
-    Kmw__KeySetState body = KMW__KEY_SET_STATE__INIT;
+    const Kmw__KeyInfo *first = list->keys[0];
+
+    for (size_t i = 1; i < list->n; i++)
+        if (!is_equal(list->keys[i]->fingerprint, first->fingerprint))
+            return false;
+    if (first->fingerprint.len > 0 || list->n == 1)
+        return true;
+
+    /* Servers of earlier releases send no fingerprints. Accept what looks like one pair. */
+    const Kmw__KeyInfo *second = list->keys[1];
+    return list->n == 2 && first->class_ != second->class_ && first->key_type == second->key_type &&
+           is_equal(first->cka_id, second->cka_id);
+}
+
+static bool has_only_public_keys(const struct key_list *list)
+{
+    for (size_t i = 0; i < list->n; i++)
+        if (list->keys[i]->class_ != CKO_PUBLIC_KEY)
+            return false;
+    return true;
+}
+
+/* Refuses a selection that a client may have steered to another key. */
+static enum cli_exit check_selection(const struct key_choice *choice, const struct key_list *list, bool is_json)
+{
+    const char *fault = NULL;
+
+    if (list->n == 0) {
+        km_log(KM_LOG_ERROR,
+               "token '%s' has no such key; `keymoot key list` shows what it has, and "
+               "--fingerprint names a key even if its objects change",
+               choice->token);
+        return CLI_REFUSED;
+    }
+
+    if (!is_one_key(list))
+        fault = "this names more than one key";
+    else if (!choice->object && has_only_public_keys(list))
+        fault = "this names only a public key";
+    if (!fault)
+        return CLI_OK;
+
+    key_print(list->keys, list->n, is_json);
+    km_log(KM_LOG_ERROR,
+           "%s, so nothing was changed; choose with --fingerprint or --object. Go by the private or "
+           "secret key in `keymoot key list`: a client needs no PIN to label a public key",
+           fault);
+    return CLI_REFUSED;
+}
+
+static enum cli_exit change(struct km_client *client, uint8_t token[16], Kmw__KeySetState body, bool is_json)
+{
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
-    for (size_t i = 0; i < list->n; i++)
-        ids[i] = list->keys[i]->id;
-    body.ids = ids;
-    body.n_ids = list->n;
-    body.state = state;
-    body.may_process = may_process;
+
     request.op_case = KMW__REQUEST__OP_KEY_STATE;
     request.key_state = &body;
     request.token = (ProtobufCBinaryData){16, token};
@@ -54,42 +93,90 @@ static enum cli_exit change(struct km_client *client, uint8_t token[16], const s
         if (!is_json && done->n_keys > 0)
             printf("%s%zu object%s with this key changed\n", done->next.len > 0 ? "more than " : "", done->n_keys,
                    done->n_keys == 1 ? "" : "s");
+
+        /* A mistyped fingerprint must not look like a successful revocation. */
+        if (done->n_keys == 0 && body.n_ids == 0 && body.state != KMW__KEY_STATE__KEY_ACTIVE) {
+            km_log(KM_LOG_ERROR, "the state is recorded, but no object on the token has this fingerprint now; "
+                                 "check it against `keymoot key list`");
+            code = CLI_FAILED;
+        }
     }
     kmw__reply__free_unpacked(reply, NULL);
-    return CLI_OK;
+    return code;
+}
+
+static enum cli_exit change_by_attributes(struct km_client *client, const struct key_choice *choice,
+                                          Kmw__KeySetState body, bool is_json)
+{
+    ProtobufCBinaryData ids[KEYS_MAX];
+    struct key_list list = {0};
+    uint8_t token[16];
+
+    enum cli_exit code = key_find(client, choice, token, &list);
+    if (code == CLI_OK)
+        code = check_selection(choice, &list, is_json);
+
+    if (code == CLI_OK) {
+        body.fingerprint = list.keys[0]->fingerprint;
+        body.ids = ids;
+        for (size_t i = 0; i < list.n && i < KEYS_MAX; i++)
+            ids[body.n_ids++] = list.keys[i]->id;
+        code = change(client, token, body, is_json);
+    }
+
+    key_list_free(&list);
+    return code;
+}
+
+static enum cli_exit change_by_fingerprint(struct km_client *client, const struct key_choice *choice,
+                                           Kmw__KeySetState body, bool is_json)
+{
+    uint8_t fingerprint[FINGERPRINT_LEN];
+    uint8_t token[16];
+    size_t len = 0;
+
+    if (!key_read_hex(choice->fingerprint, fingerprint, sizeof(fingerprint), &len) || len != sizeof(fingerprint)) {
+        km_log(KM_LOG_ERROR, "--fingerprint takes 32 hexadecimal digits, not '%s'", choice->fingerprint);
+        return CLI_USAGE;
+    }
+    body.fingerprint = (ProtobufCBinaryData){len, fingerprint};
+
+    enum cli_exit code = key_find_token(client, choice->token, token);
+    return code == CLI_OK ? change(client, token, body, is_json) : code;
 }
 
 static enum cli_exit run(const struct key_choice *choice, const char *config, unsigned deadline_s, Kmw__KeyState state,
                          bool may_process, bool is_json)
 {
+    Kmw__KeySetState body = KMW__KEY_SET_STATE__INIT;
     struct km_client *client = NULL;
-    struct key_list list = {0};
-    uint8_t token[16];
-    if (!choice->id && !choice->label && !choice->object) {
-        km_log(KM_LOG_ERROR, "which key? --id, --label or --object names it; `keymoot key list` shows them");
+    bool has_attributes = choice->id || choice->label || choice->object;
+
+    if (has_attributes == (choice->fingerprint != NULL)) {
+        km_log(KM_LOG_ERROR, "which key? --id, --label or --object names it, or --fingerprint alone; "
+                             "`keymoot key list` shows them");
         return CLI_USAGE;
     }
+
     enum cli_exit code = cluster_open(config, deadline_s, &client);
     if (code != CLI_OK)
         return code;
-    code = key_find(client, choice, token, &list);
-    if (code == CLI_OK && list.n == 0) {
-        km_log(KM_LOG_ERROR, "token '%s' has no such key; `keymoot key list` shows what it has", choice->token);
-        code = CLI_REFUSED;
-    } else if (code == CLI_OK && !are_one(&list)) {
-        km_log(KM_LOG_ERROR, "this names more than one key; --id or --object tells them apart");
-        code = CLI_REFUSED;
-    }
-    if (code == CLI_OK)
-        code = change(client, token, &list, state, may_process, is_json);
-    key_list_free(&list);
+
+    body.state = state;
+    body.may_process = may_process;
+    if (has_attributes)
+        code = change_by_attributes(client, choice, body, is_json);
+    else
+        code = change_by_fingerprint(client, choice, body, is_json);
+
     km_client_free(client);
     return code;
 }
 
 #define STATE_OPTIONS                                                                                                  \
-    KEY_CHOICE_OPTIONS(&choice), CLUSTER_CONFIG_OPTION(&config), CLUSTER_TIMEOUT_OPTION(&deadline_s),                  \
-        CLI_JSON_OPTION(&is_json)
+    KEY_CHOICE_OPTIONS(&choice),                                                                                       \
+        {"fingerprint", CLI_TEXT, &choice.fingerprint, "HEX", .help = "the key's fingerprint, from `key list`"},       \
+        CLUSTER_CONFIG_OPTION(&config), CLUSTER_TIMEOUT_OPTION(&deadline_s), CLI_JSON_OPTION(&is_json)
 #define PROCESS_OPTION                                                                                                 \
     {                                                                                                                  \
         "process", CLI_FLAG, &may_process, NULL,                                                                       \

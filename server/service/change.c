@@ -128,6 +128,8 @@ static enum km_flow submit(struct km_call *call, Kml__Command *command, const Km
     enum km_err err = km_change_plain(call->service, command, km_call_left_ms(call), &result);
     if (!err && !km_call_own_result(call, result))
         err = KM_ERR_UNDECIDED;
+    if (err == KM_ERR_TOO_LARGE)
+        return km_call_err(call, err, "writing the change (at most 1 MiB; use fewer or smaller attributes)");
     if (err)
         return km_call_err(call, err, "writing the change");
 

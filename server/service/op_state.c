@@ -13,8 +13,10 @@
 #include "../../common/clock.h"
 #include "../hsm/head.h"
 #include "../hsm/p11/hsm.h"
+#include "resolve.h"
 #include "search.h"
 
+#include <stdio.h>
 #include <string.h>
 
 /* --- listing --- */
@@ -31,6 +33,11 @@ static ProtobufCBinaryData value_of(const Kml__Head *head, CK_ATTRIBUTE_TYPE typ
     return value ? *value : (ProtobufCBinaryData){0, NULL};
 }
 
+static ProtobufCBinaryData fingerprint_of(const struct km_object *key)
+{
+    return (ProtobufCBinaryData){key->material.len, (uint8_t *)(uintptr_t)key->material.data};
+}
+
 static enum km_flow put_key(struct km_call *call, const struct km_resolved_object *key)
 {
     const struct km_object *object = key->stored;
@@ -43,6 +50,7 @@ static enum km_flow put_key(struct km_call *call, const struct km_resolved_objec
 
     kmw__key_info__init(info);
     info->id = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)object->id};
+    info->fingerprint = fingerprint_of(object);
     info->class_ = object->class;
     info->key_type = object->key_type;
     info->label = value_of(head, CKA_LABEL);
@@ -89,6 +97,21 @@ const struct km_op km_op_key_list = {.execute = execute_list};
 
 /* --- changing --- */
 
+static enum km_flow parse_fingerprint(struct km_call *call, const ProtobufCBinaryData *fingerprint)
+{
+    if (fingerprint->len != KM_FINGERPRINT_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a key's fingerprint has 16 bytes");
+
+    char *text = km_call_alloc(call, 2 * KM_FINGERPRINT_LEN + 1, 1);
+    if (!text)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the fingerprint");
+
+    for (size_t i = 0; i < KM_FINGERPRINT_LEN; i++)
+        snprintf(text + 2 * i, 3, "%02x", fingerprint->data[i]);
+    km_call_audit_text(call, "fingerprint", text);
+    return KM_FLOW_GO;
+}
+
 static enum km_flow parse_state(struct km_call *call)
 {
     static const enum km_action actions[] = {
@@ -102,13 +125,15 @@ static enum km_flow parse_state(struct km_call *call)
     if ((unsigned)in->state >= sizeof(actions) / sizeof(actions[0]))
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "unknown key state");
     call->action = actions[in->state];
+    km_call_audit_number(call, "may_process", in->may_process);
+
+    if (in->fingerprint.len > 0)
+        return parse_fingerprint(call, &in->fingerprint);
 
     if (in->n_ids == 0 || in->n_ids > KM_OBJECTS_PER_COMMAND)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a state change names 1 to 64 keys");
     call->listed_ids = in->ids;
     call->n_listed = in->n_ids;
-
-    km_call_audit_number(call, "may_process", in->may_process);
     return KM_FLOW_GO;
 }
 
@@ -120,9 +145,9 @@ static enum km_flow prepare_state(struct km_call *call)
     return KM_FLOW_GO;
 }
 
-/* Gives the state in `command` to every key with the same secret or public key as `key`: its copies, and
- * the other half of its pair (SP 800-57 part 1, 7.3). */
-static enum km_flow change_copies(struct km_call *call, Kml__Command command, const struct km_object *key)
+/* Gives the state in `command` to every object with this material: copies, and both halves of a pair
+ * (SP 800-57 part 1, 7.3). Clients choose how many there are, so each log entry takes a bounded number. */
+static enum km_flow change_copies(struct km_call *call, Kml__Command command, struct km_material material)
 {
     const struct km_object *copies[KM_OBJECTS_PER_COMMAND];
     uint8_t id_bytes[KM_OBJECTS_PER_COMMAND][KM_ID_LEN];
@@ -133,7 +158,8 @@ static enum km_flow change_copies(struct km_call *call, Kml__Command command, co
     body.ids = ids;
     for (;;) {
         const Kml__Result *result = NULL;
-        size_t n = km_store_kin(call->service->store, key, body.status, copies, KM_OBJECTS_PER_COMMAND);
+        size_t n =
+            km_store_kin(call->service->store, call->token.id, material, body.status, copies, KM_OBJECTS_PER_COMMAND);
         if (n == 0)
             return KM_FLOW_GO;
 
@@ -153,6 +179,37 @@ static enum km_flow change_copies(struct km_call *call, Kml__Command command, co
     }
 }
 
+/* Names the request's material in `body`, so that destroying objects cannot make the command fail. */
+static enum km_flow name_materials(struct km_call *call, Kml__KeyState *body)
+{
+    body->fingerprints = km_call_alloc(call, call->n_listed + 1, sizeof(*body->fingerprints));
+    if (!body->fingerprints)
+        return km_call_err(call, KM_ERR_NOMEM, "changing the key's state");
+
+    if (call->n_listed == 0)
+        body->fingerprints[body->n_fingerprints++] = call->in->key_state->fingerprint;
+    for (size_t i = 0; i < call->n_listed; i++)
+        if (call->listed[i].stored->material.len > 0)
+            body->fingerprints[body->n_fingerprints++] = fingerprint_of(call->listed[i].stored);
+    return KM_FLOW_GO;
+}
+
+/* Below feature level 4 the log can name only objects, so one of them stands for the material. */
+static enum km_flow name_one_copy(struct km_call *call, struct km_material material, Kml__KeyState *body)
+{
+    const struct km_object *stored = NULL;
+    struct km_resolved_object key;
+
+    KM_STEP(km_call_sync(call));
+    if (km_store_kin(call->service->store, call->token.id, material, NULL, &stored, 1) == 0)
+        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the token has no key with this fingerprint");
+    KM_STEP(km_resolve_stored(call, stored, &key));
+
+    body->ids = (ProtobufCBinaryData *)(uintptr_t)&key.facts.head->id;
+    body->n_ids = 1;
+    return KM_FLOW_GO;
+}
+
 static enum km_flow execute_state(struct km_call *call)
 {
     const Kmw__KeySetState *in = call->in->key_state;
@@ -170,13 +227,20 @@ static enum km_flow execute_state(struct km_call *call)
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &body;
 
+    struct km_material named = km_material_from(in->fingerprint);
+    if (km_store_feature_level(call->service->store) >= KM_LEVEL_QUOTAS)
+        KM_STEP(name_materials(call, &body));
+    else if (named.len > 0)
+        KM_STEP(name_one_copy(call, named, &body));
+
     /* The named keys go first. New copies then inherit their state, so the rest is finite. */
     KM_STEP(km_change_propose(call, &command, &result));
     if (result->rv != CKR_OK)
         return km_call_rv(call, result->rv, result->reason);
 
+    KM_STEP(change_copies(call, command, named));
     for (size_t i = 0; i < call->n_listed; i++)
-        KM_STEP(change_copies(call, command, call->listed[i].stored));
+        KM_STEP(change_copies(call, command, call->listed[i].stored->material));
 
     /* Only now may a retry find the change complete. */
     return km_change_commit(call, &command);
@@ -196,26 +260,35 @@ static enum km_flow add_to_page(struct km_call *call, const struct km_object *ke
     return KM_FLOW_GO;
 }
 
+static enum km_flow add_copies_to_page(struct km_call *call, struct km_material material, struct km_page *page)
+{
+    const struct km_object *keys[KM_FIND_PAGE_MAX + 1];
+    size_t n = km_store_kin(call->service->store, call->token.id, material, NULL, keys, KM_FIND_PAGE_MAX + 1);
+    bool has_failed = false;
+
+    for (size_t i = 0; i < n && i <= KM_FIND_PAGE_MAX; i++)
+        has_failed |= add_to_page(call, keys[i], page) != KM_FLOW_GO;
+    return has_failed ? KM_FLOW_ANSWER : KM_FLOW_GO;
+}
+
 /* Lists the changed keys and their copies, as far as one page goes. */
 static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
 {
-    struct km_store *store = call->service->store;
     struct km_page page = {0};
-    bool has_failed = false;
+
+    KM_STEP(add_copies_to_page(call, km_material_from(call->in->key_state->fingerprint), &page));
 
     for (size_t i = 0; i < result->n_ids; i++) {
         const ProtobufCBinaryData *id = &result->ids[i];
-        const struct km_object *keys[KM_FIND_PAGE_MAX + 2];
-
-        keys[0] = id->len == KM_ID_LEN ? km_store_object(store, id->data) : NULL;
-        if (!keys[0]) /* destroyed since */
+        const struct km_object *key = id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
+        if (!key) /* destroyed since */
             continue;
 
-        size_t n = 1 + km_store_kin(store, keys[0], NULL, keys + 1, KM_FIND_PAGE_MAX + 1);
-        for (size_t j = 0; j < n && j < KM_FIND_PAGE_MAX + 2; j++)
-            has_failed |= add_to_page(call, keys[j], &page) != KM_FLOW_GO;
+        struct km_material material = key->material;
+        KM_STEP(add_to_page(call, key, &page));
+        KM_STEP(add_copies_to_page(call, material, &page));
     }
-    return has_failed ? KM_FLOW_ANSWER : reply_page(call, &page);
+    return reply_page(call, &page);
 }
 
 const struct km_op km_op_key_state = {

@@ -228,6 +228,9 @@ static enum km_flow parse_init(struct km_call *call)
     KM_STEP(km_pin_check_len(call, &in->so_pin));
     if (strlen(in->label) > LABEL_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a token's label has at most 32 bytes");
+    for (const char *c = in->label; *c; c++)
+        if ((unsigned char)*c < ' ' || *c == 0x7f)
+            return km_call_rv(call, CKR_ARGUMENTS_BAD, "a token's label must not contain control characters");
     return KM_FLOW_GO;
 }
 

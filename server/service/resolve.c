@@ -144,6 +144,9 @@ static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *
             return KM_FLOW_GO;
         call->rule = decision.rule;
     }
+
+    if (call->in->op_case == KMW__REQUEST__OP_KEY_STATE) /* operators and officers do not log in */
+        return km_call_rv(call, invalid, "the token has no such object; name the key by its fingerprint");
     return km_call_rv(call, invalid, "there is no such object, or this login may not see it");
 }
 

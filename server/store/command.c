@@ -44,6 +44,9 @@ static const struct row *row_of(const Kml__Command *command)
 
 uint32_t km_command_level(const Kml__Command *command)
 {
+    if (command->body_case == KML__COMMAND__BODY_KEY_STATE && command->key_state->n_fingerprints > 0)
+        return KM_LEVEL_QUOTAS;
+
     const struct row *row = row_of(command);
 
     if (!row)

@@ -192,6 +192,36 @@ static void leave_tombstone(struct km_state *state, struct km_token_state *token
         km_tombstone_put(state, token, key->material, &status);
 }
 
+static bool check_materials(const struct km_token_state *token, const Kml__KeyState *body, struct km_outcome *ret)
+{
+    for (size_t i = 0; i < body->n_fingerprints; i++) {
+        struct km_material material = km_material_from(body->fingerprints[i]);
+
+        if (material.len == 0)
+            return km_refuse(ret, CKR_ARGUMENTS_BAD, "a key's fingerprint has 16 bytes");
+        if (!may_become(km_material_status(token, material).state, body->status->state))
+            return km_refuse(ret, CKR_ACTION_PROHIBITED, "a revoked key does not come back");
+    }
+    return true;
+}
+
+/* Records the state in tombstones, so that it holds whichever objects have the material. */
+static void change_materials(struct km_state *state, struct km_token_state *token, const Kml__KeyState *body)
+{
+    for (size_t i = 0; i < body->n_fingerprints; i++) {
+        struct km_material material = km_material_from(body->fingerprints[i]);
+        struct km_tombstone *tombstone = km_tombstone_find(token, material);
+        Kml__KeyStatus before = km_material_status(token, material);
+        Kml__KeyStatus status = *body->status;
+
+        status.since_ms = status.state == before.state ? before.since_ms : state->time_ms;
+        if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
+            km_tombstone_put(state, token, material, &status);
+        else if (tombstone)
+            km_tombstone_drop(state, token, tombstone);
+    }
+}
+
 bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struct km_outcome *ret)
 {
     struct km_token_state *token = km_token_find(state, body->token.data, body->token.len);
@@ -200,10 +230,15 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         return km_refuse(ret, CKR_TOKEN_NOT_PRESENT, "no such token");
     if (!body->status || (unsigned)body->status->state > KML__KEY_STATUS__STATE__COMPROMISED)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "no such state");
-    if (body->n_ids == 0 || body->n_ids > KM_OBJECTS_PER_COMMAND)
+    if (body->n_ids + body->n_fingerprints == 0 || body->n_ids > KM_OBJECTS_PER_COMMAND)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "no key, or too many at once");
+    if (!check_materials(token, body, ret))
+        return false;
+
     for (size_t i = 0; i < body->n_ids; i++) {
         records[i] = km_record_find(state, body->ids[i].data, body->ids[i].len);
+        if (!records[i] && body->n_fingerprints > 0)
+            continue;
         if (!records[i] || memcmp(records[i]->object.token, token->token.id, KM_ID_LEN) != 0)
             return km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such key");
         if (!may_become(records[i]->object.state, body->status->state))
@@ -213,6 +248,9 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
                 return km_refuse(ret, CKR_ARGUMENTS_BAD, "the same key twice");
     }
     for (size_t i = 0; i < body->n_ids; i++) {
+        if (!records[i])
+            continue;
+
         Kml__KeyStatus status = *body->status;
         bool is_same = status.state == records[i]->object.state;
         status.since_ms = is_same ? records[i]->object.state_ms : state->time_ms;
@@ -222,6 +260,8 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         km_record_add(state, token, record);
         object_changed(state, token, record->object.id, ret);
     }
+
+    change_materials(state, token, body);
     return true;
 }
 

@@ -34,13 +34,17 @@
 #define KM_OBJECTS_PER_COMMAND 64
 #define KM_GRACE_MAX_MS (24ull * 3600 * 1000)
 
-/* What a key has in common with every other object that has the same secret or the same public key: `material` of its
- * head, or its CKA_PUBLIC_KEY_INFO. Borrowed from the packed head; length 0: not known, or no key. */
+#define KM_FINGERPRINT_LEN 16
+
+/* The fingerprint that all objects with the same secret or public key share: the truncated SHA-256 of
+ * the head's `material` or CKA_PUBLIC_KEY_INFO. Length 0: not known, or not a key. */
 struct km_material {
-    const uint8_t *data;
+    uint8_t data[KM_FINGERPRINT_LEN];
     size_t len;
 };
 struct km_material km_material_of(uint64_t class, const uint8_t *head, size_t head_len);
+/* Copies a fingerprint from a message. The result has length 0 unless it has KM_FINGERPRINT_LEN bytes. */
+struct km_material km_material_from(ProtobufCBinaryData fingerprint);
 
 /* One immutable version of an object. */
 struct km_object {
@@ -187,10 +191,10 @@ size_t km_store_take_gone(struct km_store *store, const struct km_object **ret, 
 size_t km_store_find(struct km_store *store, const uint8_t token[KM_ID_LEN], Kml__Attr *const *template, size_t n,
                      bool with_private, const uint8_t *after, const struct km_object **ret, size_t max, bool *ret_more);
 
-/* The keys of the same token with the material of `of`, itself included, but those in the state `but` (NULL: all).
+/* The keys of the token with this material, except those in the state `but` (NULL: all).
  * Returns how many there are; references to at most `max` of them go to `ret`. */
-size_t km_store_kin(struct km_store *store, const struct km_object *of, const Kml__KeyStatus *but,
-                    const struct km_object **ret, size_t max);
+size_t km_store_kin(struct km_store *store, const uint8_t token[KM_ID_LEN], struct km_material material,
+                    const Kml__KeyStatus *but, const struct km_object **ret, size_t max);
 /* False if a key of this material is suspended or revoked on the token, or was when it was destroyed. */
 bool km_store_is_in_use(struct km_store *store, const uint8_t token[KM_ID_LEN], struct km_material material);
 

@@ -83,14 +83,14 @@ bool km_store_is_in_use(struct km_store *store, const uint8_t token_id[KM_ID_LEN
     return is_in_use;
 }
 
-size_t km_store_kin(struct km_store *store, const struct km_object *of, const Kml__KeyStatus *but,
-                    const struct km_object **ret, size_t max)
+size_t km_store_kin(struct km_store *store, const uint8_t token_id[KM_ID_LEN], struct km_material material,
+                    const Kml__KeyStatus *but, const struct km_object **ret, size_t max)
 {
     size_t n = 0;
     pthread_rwlock_rdlock(&store->lock);
-    const struct km_token_state *token = km_token_find(store->state, of->token, KM_ID_LEN);
+    const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
     const struct km_record *record = NULL;
-    while (token && (record = next_kin(token, of->material, record))) {
+    while (token && (record = next_kin(token, material, record))) {
         if (but && record->object.state == but->state && record->object.may_process == (but->may_process != 0))
             continue;
         if (n < max) {

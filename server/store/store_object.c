@@ -79,7 +79,24 @@ static bool take_attr(struct cursor *head, uint64_t *ret_type, struct cursor *re
 
 static struct km_material material_of(const struct cursor *bytes)
 {
-    return (struct km_material){bytes->at, (size_t)(bytes->end - bytes->at)};
+    uint8_t digest[KM_DIGEST_LEN];
+
+    if (bytes->at == bytes->end)
+        return (struct km_material){.len = 0};
+
+    km_need_sha256(bytes->at, (size_t)(bytes->end - bytes->at), digest);
+    return km_material_from((ProtobufCBinaryData){KM_FINGERPRINT_LEN, digest});
+}
+
+struct km_material km_material_from(ProtobufCBinaryData fingerprint)
+{
+    struct km_material material = {.len = 0};
+
+    if (fingerprint.len == KM_FINGERPRINT_LEN) {
+        memcpy(material.data, fingerprint.data, KM_FINGERPRINT_LEN);
+        material.len = KM_FINGERPRINT_LEN;
+    }
+    return material;
 }
 
 struct km_material km_material_of(uint64_t class, const uint8_t *head, size_t head_len)
@@ -92,7 +109,7 @@ struct km_material km_material_of(uint64_t class, const uint8_t *head, size_t he
     while ((class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY) && take_attr(&c, &value, &bytes))
         if (value == CKA_PUBLIC_KEY_INFO)
             return material_of(&bytes);
-    return (struct km_material){NULL, 0};
+    return (struct km_material){.len = 0};
 }
 
 struct km_charge km_record_charge(const struct km_record *record)

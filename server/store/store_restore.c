@@ -65,7 +65,7 @@ static bool take_attempts(struct km_state *state, struct km_token_state *token, 
 
 static bool take_tombstone(struct km_state *state, struct km_token_state *token, const Kml__Tombstone *from)
 {
-    const struct km_material material = {from->material.data, from->material.len};
+    const struct km_material material = km_material_from(from->material);
 
     if (material.len == 0 || km_tombstone_find(token, material))
         return false;

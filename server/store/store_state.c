@@ -104,6 +104,11 @@ static void need_crypto(int ok)
     abort();
 }
 
+void km_need_sha256(const void *data, size_t len, uint8_t ret[KM_DIGEST_LEN])
+{
+    need_crypto(EVP_Digest(data, len, ret, NULL, EVP_sha256(), NULL));
+}
+
 static void put_u64(uint8_t out[8], uint64_t value)
 {
     for (int i = 0; i < 8; i++)

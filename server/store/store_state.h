@@ -158,6 +158,8 @@ char *km_need_text(const char *text);
 /* The same for protobuf-c, so that "malformed" and "out of memory" cannot be mixed up. Results can be freed with
  * NULL. */
 extern ProtobufCAllocator km_need_allocator;
+/* Hashes `len` bytes, on any thread; ends the process if that fails. */
+void km_need_sha256(const void *data, size_t len, uint8_t ret[KM_DIGEST_LEN]);
 
 struct km_state *km_state_new(void);
 void km_state_free(struct km_state *state);

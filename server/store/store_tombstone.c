@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tombstones keep the state of keys that were destroyed while suspended or revoked, so that importing
+ * Tombstones keep the state of suspended or revoked material apart from its objects, so that importing
  * or unwrapping the same material does not make it usable again. A token has at most one for each
  * material that an operator or officer took out of use; clients cannot multiply them.
  *

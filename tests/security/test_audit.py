@@ -98,7 +98,7 @@ class Records(SecurityTest):
     def test_a_client_cannot_inject_a_record(self):
         injection = '"}\n{"op":"forged","x":"\\'
         self.assert_ok(self.user.submit(self.user.login_request(USER_PIN, program=injection)))
-        self.assert_ok(self.user.init_token(injection))
+        self.assert_refused(self.user.init_token(injection), "ARGUMENTS_BAD")
 
         self.assertEqual(self.last_record("login.user")["program"], injection)
         self.assertEqual(self.cluster.final_audit_records("forged"), [])

@@ -17,6 +17,12 @@ CERTIFICATE_448_KIB = {
 
 
 class StoredState(SecurityTest):
+    def test_a_token_label_has_no_control_characters(self):
+        client = self.start_cluster().connect()
+
+        for label in ("a\x1b[2J", "a\nb", "a\x7f"):
+            self.assert_refused(client.init_token(label), "ARGUMENTS_BAD", "control characters")
+
     def test_a_quota_is_exact_across_servers(self):
         cluster = self.start_cluster(size=3, sections="[limits]\nobjects_per_identity = 25\n")
         user = cluster.new_token()

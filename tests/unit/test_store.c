@@ -330,11 +330,14 @@ static void a_destroyed_key_keeps_its_state_across_snapshots(void **state)
     struct fixture *f = *state;
     struct thing key = {
         .id = 100, .token = 1, .instance = 1, .version = 1, .class = CKO_SECRET_KEY, .material = "0123456789abcdef"};
-    const struct km_material material = {(const uint8_t *)key.material, 16};
 
     raise_feature_level(f, KM_LEVEL_QUOTAS);
     rv_of(token_init(f, 1, 1, 0, nobody));
     rv_of(object_create(f, &key, 1, nobody));
+    const struct km_object *stored = km_store_object(f->store, id_of(key.id));
+    const struct km_material material = stored->material;
+    km_object_unref(stored);
+
     suspend(f, 1, key.id);
     assert_int_equal(rv_of(object_destroy(f, 1, key.id)), CKR_OK);
 
