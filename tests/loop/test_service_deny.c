@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * No operation gets around the policy. The linker routes km_policy_decide through this file, which denies
- * a valid request for every operation of the wire protocol.
+ * a valid request for every operation of the wire protocol, or suspends the key right after a decision.
  */
 #include "server_kit.h"
 
@@ -17,12 +17,26 @@ static enum {
     DENY_EVERYTHING,
     DENY_AFTER_RESOLVING, /* the role check and the lookups pass, so only the last decision protects */
     DENY_VISIBILITY,
+    SUSPEND_AFTER_DECIDING,
 } mode;
 
 static struct asker app;
 static struct asker admin;
 static struct asker server;
 static Kmw__Reply *created; /* an AES key with every use */
+
+static void set_key_state(Kmw__KeyState state)
+{
+    Kmw__KeySetState body = KMW__KEY_SET_STATE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+
+    body.ids = &created->objects->objects[0]->id;
+    body.n_ids = 1;
+    body.state = state;
+    request.op_case = KMW__REQUEST__OP_KEY_STATE;
+    request.key_state = &body;
+    ASK_RV(&admin, &request, true /* is_change */, CKR_OK);
+}
 
 struct km_decision __real_km_policy_decide(const struct km_policy *policy, const struct km_policy_request *request,
                                            uint64_t now_ms);
@@ -34,6 +48,11 @@ struct km_decision __wrap_km_policy_decide(const struct km_policy *policy, const
 {
     bool is_lookup = request->action == KM_ACTION_TOKEN_SEE || request->action == KM_ACTION_OBJECT_SEE;
 
+    if (mode == SUSPEND_AFTER_DECIDING && !is_lookup && !request->is_preliminary) {
+        mode = DENY_NOTHING;
+        set_key_state(KMW__KEY_STATE__KEY_SUSPENDED); /* `request` still has the old state */
+    }
+
     if (mode == DENY_EVERYTHING || (mode == DENY_AFTER_RESOLVING && !is_lookup && !request->is_preliminary) ||
         (mode == DENY_VISIBILITY && request->action == KM_ACTION_OBJECT_SEE))
         return (struct km_decision){.rv = DENIED, .rule = "deny-all", .reason = "denied by the test"};
@@ -42,7 +61,7 @@ struct km_decision __wrap_km_policy_decide(const struct km_policy *policy, const
 
 static Kmw__Template *aes_template(void)
 {
-    static const CK_ATTRIBUTE_TYPE flags[] = {CKA_TOKEN, CKA_EXTRACTABLE, CKA_ENCRYPT,
+    static const CK_ATTRIBUTE_TYPE flags[] = {CKA_TOKEN, CKA_EXTRACTABLE, CKA_ENCRYPT, CKA_DECRYPT,
                                               CKA_WRAP,  CKA_UNWRAP,      CKA_DERIVE};
     Kmw__Template *template = t_new();
 
@@ -262,12 +281,48 @@ static void searches_show_only_what_the_policy_allows(void **state)
     assert_int_equal(count_objects(&app), 0);
 }
 
+static void expect_withheld(Kmw__Request *request)
+{
+    size_t records = count_records("revoked during the request");
+
+    mode = SUSPEND_AFTER_DECIDING;
+    Kmw__Reply *reply = ask(&app, request, true /* is_change, needed or not */);
+    assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__BUSY);
+    assert_int_equal(reply->result_case, KMW__REPLY__RESULT__NOT_SET);
+    kmw__reply__free_unpacked(reply, NULL);
+
+    WAIT_UNTIL(count_records("revoked during the request") == records + 1);
+    assert_int_equal(count_objects(&app), 1);
+    set_key_state(KMW__KEY_STATE__KEY_ACTIVE);
+}
+
+static void a_result_is_withheld_if_its_key_is_suspended_after_the_decision(void **state)
+{
+    const ProtobufCBinaryData *id = &created->objects->objects[0]->id;
+    Kmw__KeyDerive derive = KMW__KEY_DERIVE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    (void)state;
+
+    expect_withheld(req_crypt(KMW__USE__OPERATION__ENCRYPT, id, NULL));
+    expect_withheld(req_crypt(KMW__USE__OPERATION__DECRYPT, id, NULL)); /* bad padding is a result, too */
+    expect_withheld(req_get(id, NULL, true /* with_secrets */));
+    expect_withheld(req_copy(id, NULL, t_new()));
+
+    request.op_case = KMW__REQUEST__OP_KEY_DERIVE;
+    request.key_derive = &derive;
+    expect_withheld(make_valid(&request));
+
+    derive.templates[0] = t_new(); /* a session key */
+    expect_withheld(&request);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(under_deny_all_no_operation_uses_a_key_or_changes_an_object),
         cmocka_unit_test(the_last_decision_alone_stops_every_operation),
         cmocka_unit_test(searches_show_only_what_the_policy_allows),
+        cmocka_unit_test(a_result_is_withheld_if_its_key_is_suspended_after_the_decision),
     };
 
     return cmocka_run_group_tests(tests, setup, teardown);
