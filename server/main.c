@@ -314,7 +314,7 @@ static int rescue(struct daemon *daemon, bool is_restore)
     }
     if (is_restore)
         print_report(&what);
-    printf("%s: made for server %u (%s), one of %zu; start it\n", conf->data_dir, conf->id, conf->name,
+    printf("%s: ready for server %u (%s) in a cluster of %zu; start keymootd\n", conf->data_dir, conf->id, conf->name,
            is_restore ? conf->n_members : 1);
     return EXIT_SUCCESS;
 }

@@ -15,6 +15,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 #include <sys/stat.h>
 #include <time.h>
 
@@ -276,13 +277,21 @@ enum km_err km_rescue_recover(const struct km_server_conf *conf, uv_loop_t *loop
     ret_message[0] = 0;
     if (!store)
         return KM_ERR_NOMEM;
-    enum km_err err = read_folder(conf, loop, &replay, m);
+
+    enum km_err err = KM_ERR_EXISTS;
+    part_of(conf, "raft", old);
+    part_of(conf, "raft.before-recover", aside);
+    if (access(aside, F_OK) == 0) {
+        snprintf(ret_message, message_len,
+                 "%s holds the state from before an earlier recovery; move it to a safe place and try again", aside);
+        goto out;
+    }
+
+    err = read_folder(conf, loop, &replay, m);
     if (!err)
         err = report(store, ret);
     if (err || !is_confirmed)
         goto out;
-    part_of(conf, "raft", old);
-    part_of(conf, "raft.before-recover", aside);
     if (rename(old, aside)) {
         snprintf(ret_message, message_len, "%s: %s", aside, strerror(errno));
         err = KM_ERR_EXISTS;
