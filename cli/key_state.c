@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot key suspend, resume, revoke: they return once no server of the cluster uses the key otherwise than it now
- * may.
+ * keymoot key suspend, resume and revoke. They return once the new state is in effect on every server.
  */
 #include "key.h"
 
@@ -94,8 +93,8 @@ static enum cli_exit change(struct km_client *client, uint8_t token[16], Kmw__Ke
             printf("%s%zu object%s with this key changed\n", done->next.len > 0 ? "more than " : "", done->n_keys,
                    done->n_keys == 1 ? "" : "s");
 
-        /* A mistyped fingerprint must not look like a successful revocation. */
-        if (done->n_keys == 0 && body.n_ids == 0 && body.state != KMW__KEY_STATE__KEY_ACTIVE) {
+        /* A mistyped fingerprint must not look like a success. */
+        if (done->n_keys == 0 && body.n_ids == 0) {
             km_log(KM_LOG_ERROR, "the state is recorded, but no object on the token has this fingerprint now; "
                                  "check it against `keymoot key list`");
             code = CLI_FAILED;
@@ -219,7 +218,7 @@ enum cli_exit cli_key_revoke(const struct cli_command *self, int argc, char **ar
     const struct cli_option options[] = {
         STATE_OPTIONS,
         PROCESS_OPTION,
-        {"retired", CLI_FLAG, &is_retired, NULL, .help = "its time is over; unless told, it counts as compromised"},
+        {"retired", CLI_FLAG, &is_retired, NULL, .help = "mark the key as retired instead of compromised"},
         {0},
     };
     const struct cli_usage usage = {options, "This is for good. " STATE_TEXT, "--token web --label tls"};
