@@ -204,6 +204,10 @@ static void learn(const Kmw__Reply *reply, struct client *client)
     case KMW__REPLY__RESULT_USE:
         variable_push("data", reply->use->data);
         break;
+    case KMW__REPLY__RESULT_KEY_LIST:
+        if (reply->key_list->n_keys > 0)
+            variable_push("data", reply->key_list->keys[0]->fingerprint);
+        break;
     case KMW__REPLY__RESULT_OBJECTS:
         learn_objects(reply->objects);
         break;

@@ -463,8 +463,10 @@ static void seed_wrapping(void)
     wrap(PLAIN, "id: $id.rsa_kek_public", "sealed: $blob.0", oaep);
     unwrap(LAST, "id: $id.rsa_kek", oaep, GENERIC "CKA_SENSITIVE: 1");
 
-    ask(so, CHANGE, "object_set { key { id: $id.rsa_public } template { CKA_TRUSTED: 1 } }");
-    wrap(LAST, "id: $id.rsa_public", "id: $id.extractable", oaep);
+    ask(so, CHANGE,
+        "object_create { template { CKA_CLASS: CKO_PUBLIC_KEY " RSA_PUBLIC
+        "CKA_TOKEN: 1 CKA_WRAP: 1 CKA_TRUSTED: 1 } }");
+    wrap(LAST, "id: $id.0", "id: $id.extractable", oaep);
 
     ask(user, PLAIN,
         "key_generate { mechanism { type: CKM_AES_KEY_GEN } template { CKA_VALUE_LEN: 32 "
@@ -525,6 +527,9 @@ static void seed_administration(void)
     ask(officer, CHANGE, "key_state { ids: $id.aes ids: $id.ec state: KEY_DEACTIVATED may_process: 1 }");
     use(PLAIN, "DECRYPT", "id: $id.aes", "CKM_AES_ECB", "16");
     ask(user, CHANGE | LAST, "object_destroy { id: $id.aes }");
+
+    ask(officer, PLAIN, "key_list { template { CKA_ID: 'aes' } }");
+    ask(officer, CHANGE | LAST, "key_state { fingerprint: $data.0 state: KEY_SUSPENDED }");
 
     ask(officer, CHANGE, "token_set { is_strict: 1 }");
     use(LAST, "SIGN", "id: $id.aes", "CKM_AES_CMAC", "16");
