@@ -4,7 +4,7 @@
  */
 #include "unit.h"
 
-#include "../../common/cryptoki.h"
+#include "../../common/attr.h"
 #include "../../server/service/scheduler.h"
 
 #include <semaphore.h>
@@ -220,6 +220,35 @@ static void rsa_key_generation_does_not_delay_other_work(void **state)
     assert_served("client", KM_JOB_COMPUTE);
 }
 
+static void slow_unwraps_and_imports_share_the_key_generation_threads(void **state)
+{
+    uint8_t class[8] = {CKO_SECRET_KEY};
+    Kmw__Attr attr = {.type = CKA_CLASS, .value = {sizeof(class), class}};
+    Kmw__Attr *attrs[] = {&attr};
+    Kmw__Template template = {.n_attrs = 1, .attrs = attrs};
+    Kmw__Mechanism mechanism = {.type = CKM_RSA_PKCS_OAEP};
+    Kmw__KeyUnwrap unwrap_body = {.mechanism = &mechanism, .template_ = &template};
+    Kmw__ObjectCreate create_body = {.template_ = &template};
+    Kmw__Request unwrap = {.op_case = KMW__REQUEST__OP_KEY_UNWRAP, .key_unwrap = &unwrap_body};
+    Kmw__Request create = {.op_case = KMW__REQUEST__OP_OBJECT_CREATE, .object_create = &create_body};
+
+    (void)state;
+    assert_int_equal(km_job_kind_of_waiting(&unwrap), KM_JOB_KEYGEN);
+    mechanism.type = CKM_RSA_AES_KEY_WRAP;
+    assert_int_equal(km_job_kind_of_waiting(&unwrap), KM_JOB_KEYGEN);
+
+    mechanism.type = CKM_AES_KEY_WRAP_KWP;
+    assert_int_equal(km_job_kind_of_waiting(&unwrap), KM_JOB_BLOCKING);
+    assert_int_equal(km_job_kind_of_waiting(&create), KM_JOB_BLOCKING);
+
+    class[0] = CKO_PRIVATE_KEY;
+    assert_int_equal(km_job_kind_of_waiting(&unwrap), KM_JOB_KEYGEN);
+    assert_int_equal(km_job_kind_of_waiting(&create), KM_JOB_KEYGEN);
+
+    unwrap_body.template_ = NULL;
+    assert_int_equal(km_job_kind_of_waiting(&unwrap), KM_JOB_KEYGEN);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, start, stop)
 
 int main(void)
@@ -231,6 +260,7 @@ int main(void)
         TEST(administrators_and_servers_have_reserves),
         TEST(queued_memory_is_limited_per_identity),
         TEST(rsa_key_generation_does_not_delay_other_work),
+        cmocka_unit_test(slow_unwraps_and_imports_share_the_key_generation_threads),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
