@@ -113,8 +113,8 @@ CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Head *public_head, Kml__Head *
  * CKR_ATTRIBUTE_VALUE_INVALID, CKR_KEY_SIZE_RANGE, CKR_CURVE_NOT_SUPPORTED, CKR_DOMAIN_PARAMS_INVALID,
  * CKR_FUNCTION_FAILED. */
 CK_RV km_pair_build(const Kml__Head *head, Kml__Attr *const *secrets, size_t n, EVP_PKEY **ret);
-/* Whether an RSA or EC key pair from a client is consistent: the factors are primes, the point
- * belongs to the scalar. False also for NULL and for numbers too long to check in bounded time. */
+/* Whether a key pair from a client is consistent: RSA factors are primes, the public key
+ * belongs to the secret. False also for NULL and for numbers too long to check in bounded time. */
 bool km_pair_is_valid(EVP_PKEY *pkey);
 /* A number for a secret value: OpenSSL uses its constant-time code for it and wipes its copies.
  * Free with BN_clear_free. NULL: out of memory. */

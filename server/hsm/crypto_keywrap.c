@@ -10,6 +10,7 @@
 #include "head.h"
 #include "pubkey.h"
 
+#include <openssl/core_names.h>
 #include <openssl/err.h>
 #include <openssl/x509.h>
 
@@ -77,9 +78,25 @@ static CK_RV check_pair(EVP_PKEY *pkey, const Kml__Head *head)
         return CKR_WRAPPED_KEY_INVALID;
     if (is_rsa && (EVP_PKEY_get_bits(pkey) < KM_RSA_BITS_MIN || EVP_PKEY_get_bits(pkey) > KM_RSA_BITS_MAX))
         return CKR_WRAPPED_KEY_LEN_RANGE;
-    if (!is_rsa && domain->key_type != CKK_EC) /* the public key was just computed from the private key */
-        return CKR_OK;
     return km_pair_is_valid(pkey) ? CKR_OK : CKR_WRAPPED_KEY_INVALID;
+}
+
+/* OpenSSL remembers how a key was encoded, and its fingerprint must not depend on that. Replaces
+ * a checked key by the same key with a named curve and an uncompressed point. */
+static CK_RV normalize_ec(EVP_PKEY **pkey)
+{
+    BIGNUM *scalar = km_secret_bn_new();
+    EVP_PKEY *normalized = NULL;
+
+    if (scalar && EVP_PKEY_get_bn_param(*pkey, OSSL_PKEY_PARAM_PRIV_KEY, &scalar) == 1)
+        normalized = km_ec_from_scalar(km_domain_of_pkey(*pkey), scalar);
+    BN_clear_free(scalar);
+    if (!normalized)
+        return CKR_FUNCTION_FAILED;
+
+    EVP_PKEY_free(*pkey);
+    *pkey = normalized;
+    return CKR_OK;
 }
 
 /* To decode a DSA or DH key OpenSSL computes g^x mod p, with numbers as long as the client likes. */
@@ -119,6 +136,8 @@ static CK_RV take_private(Kml__Head *head, const struct km_secret *bytes, bool i
 
     if (pkey && (is_padded || is_filled(p, bytes->data + bytes->len)))
         rv = check_pair(pkey, head);
+    if (rv == CKR_OK && head->key_type == CKK_EC)
+        rv = normalize_ec(&pkey);
     if (rv == CKR_OK)
         rv = km_pubkey_describe(pkey, head);
     if (rv == CKR_OK)

@@ -344,7 +344,7 @@ static EVP_PKEY *build_from_seed(const struct km_domain *domain, const ProtobufC
     return pkey;
 }
 
-/* The public part follows from the secret one. */
+/* An ML-KEM or SLH-DSA private key contains its public key, which may be that of another key. */
 static CK_RV build_raw(const struct km_domain *domain, Kml__Attr *const *secrets, size_t n, EVP_PKEY **ret)
 {
     const ProtobufCBinaryData *value = secret_of(secrets, n, CKA_VALUE), *seed = secret_of(secrets, n, CKA_SEED);
@@ -355,7 +355,13 @@ static CK_RV build_raw(const struct km_domain *domain, Kml__Attr *const *secrets
         *ret = build_from_seed(domain, seed, value);
     else if (value->len == domain->secret_len)
         *ret = EVP_PKEY_new_raw_private_key_ex(NULL, domain->name, NULL, value->data, value->len);
-    return *ret ? CKR_OK : CKR_ATTRIBUTE_VALUE_INVALID;
+
+    if (km_pair_is_valid(*ret))
+        return CKR_OK;
+
+    EVP_PKEY_free(*ret);
+    *ret = NULL;
+    return CKR_ATTRIBUTE_VALUE_INVALID;
 }
 
 CK_RV km_pair_build(const Kml__Head *head, Kml__Attr *const *secrets, size_t n, EVP_PKEY **ret)

@@ -3,20 +3,14 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import SecurityTest, ck, made, mechanism
-
-
-def der(tag, body):
-    length = bytes([len(body)]) if len(body) < 128 else b"\x82" + len(body).to_bytes(2, "big")
-    return bytes([tag]) + length + body
+from fixture import SecurityTest, ck, made, mechanism, pkcs8
 
 
 def slow_rsa_key():
-    """PKCS#8 with a modulus of 2048 bits and a first "prime" of 11,840 bits."""
-    numbers = [0, 2**2048 - 1157, 65537, 3, 2**11840 - 3, 3, 2**5920 - 1, 1, 1]
-    key = b"".join(der(2, n.to_bytes(n.bit_length() // 8 + 1, "big")) for n in numbers)
-    version_and_algorithm = bytes.fromhex("020100300d06092a864886f70d0101010500")
-    return der(0x30, version_and_algorithm + der(4, der(0x30, key)))
+    """PKCS#8 with a first "prime" of 10,240 bits. It signs correctly: OpenSSL falls back on d."""
+    p, q = 2**1024 - 105, 2**1024 - 179
+    d = pow(pkcs8.RSA_EXPONENT, -1, (p - 1) * (q - 1))
+    return pkcs8.rsa_key(p * q, d, 2**10240 - 3, 3, dp=2**5120 - 1)
 
 
 class HsmInput(SecurityTest):
@@ -52,12 +46,7 @@ class HsmInput(SecurityTest):
         self.assert_refused(reply, "SIGNATURE_LEN_RANGE")
 
     def test_a_slow_rsa_key_does_not_restart_the_hsm(self):
-        kwp = mechanism("AES_KEY_WRAP_KWP")
-        readable = self.user.import_secret(bytes(32), SENSITIVE=False, EXTRACTABLE=True)
-        wrapped = self.assert_ok(self.user.encrypt(readable, kwp, slow_rsa_key())).use.data
-        kek = self.user.import_secret(bytes(32), UNWRAP=True)
-        attributes = dict(CLASS=ck.CKO_PRIVATE_KEY, KEY_TYPE=ck.CKK_RSA, SIGN=True, TOKEN=True)
-        key = made(self.user.unwrap(kek, wrapped, kwp, **attributes))
+        key = made(pkcs8.unwrap(self.user, slow_rsa_key(), ck.CKK_RSA, SIGN=True))
         self.assertTrue(key.needs_hsm)
 
         clients = [self.user.clone() for _ in range(16)]

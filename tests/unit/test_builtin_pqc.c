@@ -175,6 +175,33 @@ static void keys_that_do_not_fit_together_are_refused(void **state)
     object_free(&private);
 }
 
+static void a_public_key_with_another_secret_is_refused(void **state)
+{
+    (void)state;
+
+    for (size_t i = 0; i < ROWS; i++) {
+        Kml__Object public = KML__OBJECT__INIT;
+        Kml__Object private = KML__OBJECT__INIT;
+        Kml__Object forged = KML__OBJECT__INIT;
+
+        make(&rows[i], &public, &private);
+        Kmw__Template *secrets = reveal(&private);
+        ProtobufCBinaryData value = km_attr_find(secrets->attrs, secrets->n_attrs, CKA_VALUE)->value;
+
+        /* The secret comes first, except in ML-DSA (FIPS 204, algorithm 24). */
+        memset(value.data + (rows[i].key_type == CKK_ML_DSA ? 128 : 0), 0, 15);
+        Kmw__Template *template =
+            TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, rows[i].key_type),
+                 A_ULONG(CKA_PARAMETER_SET, rows[i].set), A_BYTES(CKA_VALUE, value.data, value.len));
+        if (import(template, &forged) != CKR_ATTRIBUTE_VALUE_INVALID)
+            fail_msg("a forged %s key was not refused", rows[i].name);
+
+        kmw__template__free_unpacked(secrets, NULL);
+        object_free(&public);
+        object_free(&private);
+    }
+}
+
 /* OpenSSL's judgement, with a context; `encoding` 0: `message` is what algorithm 2 or 4 of FIPS 204 made of it. */
 static bool is_good(const Kml__Object *public, const void *message, size_t len, const char *context, int encoding,
                     const uint8_t *signature, size_t signature_len)
@@ -344,6 +371,7 @@ int main(void)
 #else
         cmocka_unit_test(every_parameter_set_makes_keys_that_come_in_again),
         cmocka_unit_test(keys_that_do_not_fit_together_are_refused),
+        cmocka_unit_test(a_public_key_with_another_secret_is_refused),
         cmocka_unit_test(ml_dsa_and_slh_dsa_sign_for_openssl),
         cmocka_unit_test(prehashed_signatures_are_of_the_marked_hash),
 #endif

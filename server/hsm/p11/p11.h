@@ -82,8 +82,8 @@ Kmh__Seal *km_record_read(const Kml__Object *object);
 enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *object, Kmh__Seal **ret,
                                       struct km_keyset *ret_set, CK_RV *ret_rv);
 
-/* key.c. What becomes of a key in the HSM: used there; wrapped, then destroyed; the same after it has signed (an EC
- * key's public half follows from that); read, then destroyed. */
+/* key.c. What becomes of a key in the HSM: used there; wrapped, then destroyed; the same after it has signed (which
+ * proves its public key); read, then destroyed. */
 enum km_key_fate { KM_KF_STAYS, KM_KF_WRAPPED, KM_KF_ASKED, KM_KF_READ };
 struct km_key_text {
     CK_ULONG class, key_type, len;
@@ -142,8 +142,10 @@ void km_p11_secrets_free(Kmw__Template *t);
 /* wrap.c. Whether keys leave an HSM by this mechanism, provided that it offers it. */
 bool km_p11_wraps_by(const struct km_mech *mech);
 /* recover.c. CKA_EC_POINT (bare) of an EC private key that may sign, into `ret`. */
-CK_RV km_p11_ec_point(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
-                      const struct km_domain *domain, Kml__Head *ret);
+CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_domain *domain, Kml__Head *ret);
+/* Pairwise consistency test: `key`, which must be allowed to sign, signs a random message, and
+ * `public_key` verifies it. Errors: CKR_WRAPPED_KEY_INVALID, CKR_HOST_MEMORY, the HSM's. */
+CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *public_key);
 
 /* Destroys the keys that were dropped since; not under any lock. */
 void km_p11_bury(struct km_p11 *p11);

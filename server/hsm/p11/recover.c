@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The public half of an EC private key that entered the HSM wrapped: PKCS#11 has no way to ask for it, but a signature
- * leaves two keys that can have made it (SEC 1 v2 4.1.6), and a second signature leaves one.
+ * Proves the public key of a private key that entered the HSM wrapped. For EC, PKCS#11 has no way to
+ * ask for it, but a signature leaves two candidates (SEC 1 v2 4.1.6), and a second one leaves one.
+ * For RSA, the HSM reports whatever the wrapped key claimed, so a signature has to confirm it.
  */
 #include "p11.h"
 
@@ -44,20 +45,61 @@ static bool recover(const EC_GROUP *group, size_t half, struct proof *proof, BN_
     return is_done;
 }
 
-static CK_RV sign(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, size_t len, struct proof *ret)
+/* Fills `ret_challenge` with random bytes and signs them. The signature must have `len` bytes. */
+static CK_RV sign_challenge(struct km_p11 *p11, CK_OBJECT_HANDLE key, CK_MECHANISM_TYPE type,
+                            uint8_t ret_challenge[DIGEST_LEN], uint8_t *ret_signature, size_t len)
 {
-    CK_MECHANISM mechanism = {CKM_ECDSA, NULL, 0};
-    CK_ULONG there = sizeof(ret->signature);
-    CK_RV rv = RAND_bytes(ret->digest, DIGEST_LEN) == 1 ? p11->library.f->C_SignInit(session, &mechanism, key)
-                                                        : CKR_FUNCTION_FAILED;
+    CK_MECHANISM mechanism = {type, NULL, 0};
+    CK_ULONG actual_len = len;
+    CK_SESSION_HANDLE session;
 
+    if (RAND_bytes(ret_challenge, DIGEST_LEN) != 1)
+        return CKR_FUNCTION_FAILED;
+
+    CK_RV rv = km_operation_session_take(&p11->library, &session);
+    if (rv != CKR_OK)
+        return rv;
+
+    rv = p11->library.f->C_SignInit(session, &mechanism, key);
     if (rv == CKR_OK)
-        rv = p11->library.f->C_Sign(session, ret->digest, DIGEST_LEN, ret->signature, &there);
-    return rv == CKR_OK && there != len ? CKR_DEVICE_ERROR : rv;
+        rv = p11->library.f->C_Sign(session, ret_challenge, DIGEST_LEN, ret_signature, &actual_len);
+    km_operation_session_give(&p11->library, session, rv);
+
+    bool has_wrong_len = rv == CKR_BUFFER_TOO_SMALL || (rv == CKR_OK && actual_len != len);
+    if (has_wrong_len || (km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11))) {
+        km_backend_set_reason("the wrapped private key is invalid: the HSM cannot sign with it");
+        return CKR_WRAPPED_KEY_INVALID;
+    }
+    return rv;
 }
 
-CK_RV km_p11_ec_point(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
-                      const struct km_domain *domain, Kml__Head *ret)
+CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *public_key)
+{
+    uint8_t challenge[DIGEST_LEN];
+    uint8_t signature[KM_RSA_BITS_MAX / 8];
+    size_t len = (size_t)EVP_PKEY_get_size(public_key);
+
+    if (len > sizeof(signature))
+        return CKR_WRAPPED_KEY_INVALID;
+
+    CK_RV rv = sign_challenge(p11, key, CKM_RSA_PKCS, challenge, signature, len);
+    if (rv != CKR_OK)
+        return rv;
+
+    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(NULL, public_key, NULL);
+    if (!ctx || EVP_PKEY_verify_init(ctx) != 1) {
+        rv = CKR_HOST_MEMORY;
+    } else if (EVP_PKEY_verify(ctx, signature, len, challenge, sizeof(challenge)) != 1) {
+        km_backend_set_reason("the wrapped RSA key is invalid: its private numbers do not match its public key");
+        rv = CKR_WRAPPED_KEY_INVALID;
+    }
+
+    EVP_PKEY_CTX_free(ctx);
+    ERR_clear_error();
+    return rv;
+}
+
+CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_domain *domain, Kml__Head *ret)
 {
     EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(domain->name));
     BN_CTX *ctx = BN_CTX_new();
@@ -67,7 +109,7 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_H
     CK_RV rv = group && ctx ? CKR_OK : CKR_HOST_MEMORY;
 
     for (int i = 0; i < 2 && rv == CKR_OK; i++) {
-        rv = sign(p11, session, key, domain->signature_len, &proofs[i]);
+        rv = sign_challenge(p11, key, CKM_ECDSA, proofs[i].digest, proofs[i].signature, domain->signature_len);
         if (rv == CKR_OK && !recover(group, domain->signature_len / 2, &proofs[i], ctx))
             rv = CKR_FUNCTION_FAILED;
     }

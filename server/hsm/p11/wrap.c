@@ -199,7 +199,7 @@ static CK_RV read_value(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT
     return rv;
 }
 
-/* The public half: what the HSM tells, or what follows from signatures. What the template said of it must be true. */
+/* Adds the public key, which signatures by `key` must prove. The template must not contradict it. */
 static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, Kml__Head *head)
 {
     Kml__Head public = KML__HEAD__INIT;
@@ -217,7 +217,7 @@ static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
         rv = km_p11_copy_attr(p11, session, key, CKA_EC_PARAMS, &public);
         domain = km_head_domain(&public);
         if (rv == CKR_OK)
-            rv = domain && domain->key_type == CKK_EC ? km_p11_ec_point(p11, session, key, domain, &public)
+            rv = domain && domain->key_type == CKK_EC ? km_p11_ec_point(p11, key, domain, &public)
                                                       : CKR_CURVE_NOT_SUPPORTED;
     }
     if (rv == CKR_OK)
@@ -225,6 +225,8 @@ static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
     if (rv == CKR_OK && head->key_type == CKK_RSA &&
         (EVP_PKEY_get_bits(pkey) < KM_RSA_BITS_MIN || EVP_PKEY_get_bits(pkey) > KM_RSA_BITS_MAX))
         rv = CKR_WRAPPED_KEY_LEN_RANGE;
+    if (rv == CKR_OK && head->key_type == CKK_RSA)
+        rv = km_p11_check_rsa_pair(p11, key, pkey);
     if (rv == CKR_OK)
         rv = km_pubkey_describe(pkey, head);
     EVP_PKEY_free(pkey);
@@ -333,11 +335,6 @@ static CK_RV bring_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, const 
     return km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11) ? CKR_WRAPPED_KEY_INVALID : rv;
 }
 
-static bool is_over_curve(const Kml__Head *head)
-{
-    return head->class_ == CKO_PRIVATE_KEY && head->key_type != CKK_RSA;
-}
-
 /* Bytes of a secret that stays in the HSM: what that says; where it has forgotten, what follows from the wrapped key,
  * or else the template's word. 0: nobody tells. */
 static CK_ULONG native_len(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct unwrapping *u,
@@ -365,7 +362,7 @@ static CK_RV describe_native(struct km_p11 *p11, CK_SESSION_HANDLE session, cons
 
     if (head->class_ != CKO_PRIVATE_KEY)
         return describe_secret(p11, session, key, native_len(p11, session, u, key), head);
-    if (!is_over_curve(head) || km_head_bool(head, CKA_SIGN, false))
+    if (km_head_bool(head, CKA_SIGN, false))
         return describe_private(p11, session, key, head);
     rv = bring_wrapped(p11, session, u, KM_KF_ASKED, &signer.handle); /* the one that stays may not sign */
     if (rv == CKR_OK)
@@ -393,7 +390,7 @@ static enum km_key_fate fate_of(const struct km_p11 *p11, const Kml__Head *head)
         return KM_KF_READ;
     if (km_p11_is_native(p11))
         return KM_KF_STAYS;
-    return is_over_curve(head) ? KM_KF_ASKED : KM_KF_WRAPPED;
+    return head->class_ == CKO_PRIVATE_KEY ? KM_KF_ASKED : KM_KF_WRAPPED;
 }
 
 static CK_RV unwrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct unwrapping *u, struct km_answer *ret)
