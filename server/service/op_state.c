@@ -145,11 +145,34 @@ static enum km_flow prepare_state(struct km_call *call)
     return KM_FLOW_GO;
 }
 
+/* Sets body->ids, stored in `id_bytes`, to the next copies that lack body->status. Applying the command
+ * copies and hashes each of them on the Raft thread, so their size is bounded as well as their number. */
+static void select_copies(struct km_call *call, struct km_material material, struct km_copy_cursor *cursor,
+                          uint8_t id_bytes[KM_OBJECTS_PER_COMMAND][KM_ID_LEN], Kml__KeyState *body)
+{
+    size_t bytes = 0;
+
+    body->n_ids = 0;
+    while (body->n_ids < KM_OBJECTS_PER_COMMAND && bytes < KM_COMMAND_MAX) {
+        const struct km_object *copy = km_store_next_copy(call->service->store, call->token.id, material, cursor);
+        if (!copy)
+            return;
+
+        if (copy->state != body->status->state || copy->may_process != (body->status->may_process != 0)) {
+            uint8_t *id = memcpy(id_bytes[body->n_ids], copy->id, KM_ID_LEN);
+
+            body->ids[body->n_ids++] = (ProtobufCBinaryData){KM_ID_LEN, id};
+            bytes += copy->head_len + copy->seal_len;
+        }
+        km_object_unref(copy);
+    }
+}
+
 /* Gives the state in `command` to every object with this material: copies, and both halves of a pair
  * (SP 800-57 part 1, 7.3). Clients choose how many there are, so each log entry takes a bounded number. */
 static enum km_flow change_copies(struct km_call *call, Kml__Command command, struct km_material material)
 {
-    const struct km_object *copies[KM_OBJECTS_PER_COMMAND];
+    struct km_copy_cursor cursor = {0};
     uint8_t id_bytes[KM_OBJECTS_PER_COMMAND][KM_ID_LEN];
     ProtobufCBinaryData ids[KM_OBJECTS_PER_COMMAND];
     Kml__KeyState body = *command.key_state;
@@ -158,16 +181,14 @@ static enum km_flow change_copies(struct km_call *call, Kml__Command command, st
     body.ids = ids;
     for (;;) {
         const Kml__Result *result = NULL;
-        size_t n =
-            km_store_kin(call->service->store, call->token.id, material, body.status, copies, KM_OBJECTS_PER_COMMAND);
-        if (n == 0)
-            return KM_FLOW_GO;
 
-        body.n_ids = n < KM_OBJECTS_PER_COMMAND ? n : KM_OBJECTS_PER_COMMAND;
-        for (size_t i = 0; i < body.n_ids; i++) {
-            ids[i] = (ProtobufCBinaryData){KM_ID_LEN, memcpy(id_bytes[i], copies[i]->id, KM_ID_LEN)};
-            km_object_unref(copies[i]);
+        select_copies(call, material, &cursor, id_bytes, &body);
+        if (body.n_ids == 0) { /* a refused command or a new copy may have left some behind the cursor */
+            cursor = (struct km_copy_cursor){0};
+            select_copies(call, material, &cursor, id_bytes, &body);
         }
+        if (body.n_ids == 0)
+            return KM_FLOW_GO;
 
         /* The application may destroy a copy meanwhile. That must not stop a revocation. */
         KM_STEP(km_change_propose(call, &command, &result));
@@ -197,11 +218,12 @@ static enum km_flow name_materials(struct km_call *call, Kml__KeyState *body)
 /* Below feature level 4 the log can name only objects, so one of them stands for the material. */
 static enum km_flow name_one_copy(struct km_call *call, struct km_material material, Kml__KeyState *body)
 {
-    const struct km_object *stored = NULL;
+    struct km_copy_cursor cursor = {0};
     struct km_resolved_object key;
 
     KM_STEP(km_call_sync(call));
-    if (km_store_kin(call->service->store, call->token.id, material, NULL, &stored, 1) == 0)
+    const struct km_object *stored = km_store_next_copy(call->service->store, call->token.id, material, &cursor);
+    if (!stored)
         return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the token has no key with this fingerprint");
     KM_STEP(km_resolve_stored(call, stored, &key));
 
@@ -262,13 +284,12 @@ static enum km_flow add_to_page(struct km_call *call, const struct km_object *ke
 
 static enum km_flow add_copies_to_page(struct km_call *call, struct km_material material, struct km_page *page)
 {
-    const struct km_object *keys[KM_FIND_PAGE_MAX + 1];
-    size_t n = km_store_kin(call->service->store, call->token.id, material, NULL, keys, KM_FIND_PAGE_MAX + 1);
-    bool has_failed = false;
+    struct km_copy_cursor cursor = {0};
+    const struct km_object *key;
 
-    for (size_t i = 0; i < n && i <= KM_FIND_PAGE_MAX; i++)
-        has_failed |= add_to_page(call, keys[i], page) != KM_FLOW_GO;
-    return has_failed ? KM_FLOW_ANSWER : KM_FLOW_GO;
+    while (!page->has_more && (key = km_store_next_copy(call->service->store, call->token.id, material, &cursor)))
+        KM_STEP(add_to_page(call, key, page));
+    return KM_FLOW_GO;
 }
 
 /* Lists the changed keys and their copies, as far as one page goes. */

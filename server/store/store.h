@@ -191,10 +191,16 @@ size_t km_store_take_gone(struct km_store *store, const struct km_object **ret, 
 size_t km_store_find(struct km_store *store, const uint8_t token[KM_ID_LEN], Kml__Attr *const *template, size_t n,
                      bool with_private, const uint8_t *after, const struct km_object **ret, size_t max, bool *ret_more);
 
-/* The keys of the token with this material, except those in the state `but` (NULL: all).
- * Returns how many there are; references to at most `max` of them go to `ret`. */
-size_t km_store_kin(struct km_store *store, const uint8_t token[KM_ID_LEN], struct km_material material,
-                    const Kml__KeyStatus *but, const struct km_object **ret, size_t max);
+/* A position among the keys with one material. Zeroed: before the first. */
+struct km_copy_cursor {
+    bool is_started;
+    Kml__KeyStatus__State state;
+    uint8_t id[KM_ID_LEN];
+};
+/* Returns a reference to the token's next key with this material and advances `cursor`; NULL at the
+ * end. The order is by state, active keys last, so a key whose state changes may be seen twice or missed. */
+const struct km_object *km_store_next_copy(struct km_store *store, const uint8_t token[KM_ID_LEN],
+                                           struct km_material material, struct km_copy_cursor *cursor);
 /* False if a key of this material is suspended or revoked on the token, or was when it was destroyed. */
 bool km_store_is_in_use(struct km_store *store, const uint8_t token[KM_ID_LEN], struct km_material material);
 

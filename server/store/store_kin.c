@@ -83,22 +83,27 @@ bool km_store_is_in_use(struct km_store *store, const uint8_t token_id[KM_ID_LEN
     return is_in_use;
 }
 
-size_t km_store_kin(struct km_store *store, const uint8_t token_id[KM_ID_LEN], struct km_material material,
-                    const Kml__KeyStatus *but, const struct km_object **ret, size_t max)
+const struct km_object *km_store_next_copy(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
+                                           struct km_material material, struct km_copy_cursor *cursor)
 {
-    size_t n = 0;
+    struct km_record last = {.object = {.state = cursor->state, .material = material}};
+
+    memcpy(last.object.id, cursor->id, KM_ID_LEN);
+
     pthread_rwlock_rdlock(&store->lock);
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
     const struct km_record *record = NULL;
-    while (token && (record = next_kin(token, material, record))) {
-        if (but && record->object.state == but->state && record->object.may_process == (but->may_process != 0))
-            continue;
-        if (n < max) {
-            atomic_fetch_add_explicit(&((struct km_record *)(size_t)record)->refs, 1, memory_order_relaxed);
-            ret[n] = &record->object;
-        }
-        n++;
-    }
+    if (token)
+        record = next_kin(token, material, cursor->is_started ? &last : NULL);
+    if (record)
+        atomic_fetch_add_explicit(&((struct km_record *)(size_t)record)->refs, 1, memory_order_relaxed);
     pthread_rwlock_unlock(&store->lock);
-    return n;
+
+    if (!record)
+        return NULL;
+
+    cursor->is_started = true;
+    cursor->state = record->object.state;
+    memcpy(cursor->id, record->object.id, KM_ID_LEN);
+    return &record->object;
 }

@@ -17,7 +17,7 @@
 
 #define MATERIAL_LEN 16
 #define NUMBERS_CHARGE 64 /* bytes charged for the numeric fields, key state and framing of an object */
-#define FIND_STEP 512     /* candidates looked at under one hold of the lock: the loop thread waits that long at most */
+#define FIND_BATCH 64     /* candidates fetched under one hold of the lock */
 
 /* --- bytes of a packed head --- */
 
@@ -508,8 +508,8 @@ const struct km_object *km_store_object(struct km_store *store, const uint8_t id
 
 /* A search: the index that it walks (the most selective that the template names) and how far it has come. */
 struct search {
-    Kml__Attr *const *template;
-    size_t n;
+    const Kml__Attr *wanted[KM_ATTRS_MAX]; /* sorted by type, each type once */
+    size_t n_wanted;
     bool with_private;
     enum { ALL, BY_CLASS, BY_LABEL, BY_CKA_ID, BY_ID } index;
     uint64_t class;
@@ -535,8 +535,6 @@ static void search_init(struct search *search, Kml__Attr *const *template, size_
                         const uint8_t *after)
 {
     memset(search, 0, sizeof(*search));
-    search->template = template;
-    search->n = n;
     search->with_private = with_private;
     if (after) {
         memcpy(search->at.object.id, after, KM_ID_LEN);
@@ -622,13 +620,31 @@ static struct km_record *next_candidate(struct search *search, const struct km_s
     return record;
 }
 
-static bool has_attr(const struct km_record *record, const Kml__Attr *wanted)
+/* Adds a condition to the search. Returns false if no object can meet all conditions. */
+static bool add_wanted(struct search *search, const Kml__Attr *attr)
 {
-    struct cursor head = {record->object.head, record->object.head + record->object.head_len}, value;
+    size_t at = 0;
+
+    while (at < search->n_wanted && search->wanted[at]->type < attr->type)
+        at++;
+    if (at < search->n_wanted && search->wanted[at]->type == attr->type)
+        return km_bytes_cmp(search->wanted[at]->value, attr->value) == 0;
+    if (search->n_wanted == KM_ATTRS_MAX)
+        return false;
+
+    for (size_t i = search->n_wanted++; i > at; i--)
+        search->wanted[i] = search->wanted[i - 1];
+    search->wanted[at] = attr;
+    return true;
+}
+
+/* Advances `head`, whose attributes are sorted, past the wanted type. True if the value is equal. */
+static bool take_wanted(struct cursor *head, const Kml__Attr *wanted)
+{
+    struct cursor value;
     uint64_t type;
-    while (take_attr(&head, &type, &value)) {
-        if (type > wanted->type) /* sorted */
-            return false;
+
+    while (take_attr(head, &type, &value) && type <= wanted->type) {
         if (type == wanted->type)
             return (size_t)(value.end - value.at) == wanted->value.len &&
                    (wanted->value.len == 0 || memcmp(value.at, wanted->value.data, wanted->value.len) == 0);
@@ -636,40 +652,62 @@ static bool has_attr(const struct km_record *record, const Kml__Attr *wanted)
     return false;
 }
 
-static bool matches(const struct search *search, const struct km_record *record)
+/* Reads the object at most once, whatever the template. */
+static bool matches(const struct search *search, const struct km_object *object)
 {
-    if (record->object.is_private && !search->with_private)
+    struct cursor head = {object->head, object->head + object->head_len};
+
+    if (object->is_private && !search->with_private)
         return false;
-    for (size_t i = 0; i < search->n; i++)
-        if (!has_attr(record, search->template[i]))
+    for (size_t i = 0; i < search->n_wanted; i++)
+        if (!take_wanted(&head, search->wanted[i]))
             return false;
     return true;
+}
+
+/* Takes references to the next candidates. Raft waits for the lock, so no attribute is read here. */
+static size_t fetch_candidates(struct km_store *store, const uint8_t token_id[KM_ID_LEN], struct search *search,
+                               const struct km_object *ret[FIND_BATCH])
+{
+    struct km_record *record;
+    size_t n = 0;
+
+    pthread_rwlock_rdlock(&store->lock);
+    const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
+    while (token && n < FIND_BATCH && (record = next_candidate(search, store->state, token))) {
+        atomic_fetch_add_explicit(&record->refs, 1, memory_order_relaxed);
+        ret[n++] = &record->object;
+    }
+    pthread_rwlock_unlock(&store->lock);
+    return n;
 }
 
 size_t km_store_find(struct km_store *store, const uint8_t token_id[KM_ID_LEN], Kml__Attr *const *template, size_t n,
                      bool with_private, const uint8_t *after, const struct km_object **ret, size_t max, bool *ret_more)
 {
+    const struct km_object *candidates[FIND_BATCH];
     struct search search;
-    struct km_record *record = NULL;
+    size_t n_candidates;
     size_t found = 0;
-    search_init(&search, template, n, with_private, after);
+
     *ret_more = false;
+    search_init(&search, template, n, with_private, after);
+    for (size_t i = 0; i < n; i++)
+        if (!add_wanted(&search, template[i]))
+            return 0;
+
     do {
-        pthread_rwlock_rdlock(&store->lock);
-        const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
-        unsigned steps = FIND_STEP;
-        record = NULL;
-        while (token && !*ret_more && steps-- && (record = next_candidate(&search, store->state, token))) {
-            if (!matches(&search, record))
-                continue;
-            if (found == max) {
-                *ret_more = true;
-                break;
+        n_candidates = fetch_candidates(store, token_id, &search, candidates);
+        for (size_t i = 0; i < n_candidates; i++) {
+            bool is_match = !*ret_more && matches(&search, candidates[i]);
+
+            if (is_match && found < max) {
+                ret[found++] = candidates[i];
+            } else {
+                *ret_more |= is_match;
+                km_object_unref(candidates[i]);
             }
-            atomic_fetch_add_explicit(&record->refs, 1, memory_order_relaxed);
-            ret[found++] = &record->object;
         }
-        pthread_rwlock_unlock(&store->lock);
-    } while (record && !*ret_more);
+    } while (n_candidates == FIND_BATCH && !*ret_more);
     return found;
 }
