@@ -5,11 +5,14 @@
  */
 #include "quota.h"
 
+#include "../common/clock.h"
+
 #include <assert.h>
 #include <pthread.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/queue.h>
 
 #define BUCKETS 256
 
@@ -19,8 +22,18 @@ struct account {
     char uri[KM_IDENTITY_MAX];
 };
 
+/* A thread in km_quota_acquire_wait; on its stack. */
+struct waiter {
+    TAILQ_ENTRY(waiter) link;
+    const struct km_identity *identity;
+    size_t amount;
+    bool is_charged;
+};
+
 struct km_quota {
     pthread_mutex_t lock;
+    pthread_cond_t waiter_charged;
+    TAILQ_HEAD(, waiter) waiters; /* oldest first */
     size_t available[KM_QUOTA_CLASSES];
     struct account *buckets[BUCKETS];
 };
@@ -50,7 +63,14 @@ struct km_quota *km_quota_new(size_t capacity, size_t reserve)
     if (!quota)
         return NULL;
 
+    pthread_condattr_t attr;
+    pthread_condattr_init(&attr);
+    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
+    pthread_cond_init(&quota->waiter_charged, &attr);
+    pthread_condattr_destroy(&attr);
+
     pthread_mutex_init(&quota->lock, NULL);
+    TAILQ_INIT(&quota->waiters);
     for (int i = 0; i < KM_QUOTA_CLASSES; i++)
         quota->available[i] = i == KM_QUOTA_APPLICATIONS ? capacity : reserve;
     return quota;
@@ -63,6 +83,7 @@ void km_quota_free(struct km_quota *quota)
 
     for (size_t i = 0; i < BUCKETS; i++)
         assert(!quota->buckets[i]);
+    pthread_cond_destroy(&quota->waiter_charged);
     pthread_mutex_destroy(&quota->lock);
     free(quota);
 }
@@ -112,6 +133,36 @@ bool km_quota_acquire(struct km_quota *quota, const struct km_identity *identity
     return is_charged;
 }
 
+bool km_quota_acquire_wait(struct km_quota *quota, const struct km_identity *identity, size_t amount,
+                           unsigned timeout_ms)
+{
+    struct timespec deadline = km_clock_after(CLOCK_MONOTONIC, timeout_ms);
+    struct waiter waiter = {.identity = identity, .amount = amount};
+    int rc = 0;
+
+    pthread_mutex_lock(&quota->lock);
+    waiter.is_charged = amount == 0 || charge(quota, identity, amount);
+
+    TAILQ_INSERT_TAIL(&quota->waiters, &waiter, link);
+    while (!waiter.is_charged && rc == 0)
+        rc = pthread_cond_timedwait(&quota->waiter_charged, &quota->lock, &deadline);
+    TAILQ_REMOVE(&quota->waiters, &waiter, link);
+
+    pthread_mutex_unlock(&quota->lock);
+    return waiter.is_charged;
+}
+
+/* The releasing thread does this, so that a new caller cannot take the units first. */
+static void charge_waiters(struct km_quota *quota)
+{
+    for (struct waiter *waiter = TAILQ_FIRST(&quota->waiters); waiter; waiter = TAILQ_NEXT(waiter, link)) {
+        if (!waiter->is_charged && charge(quota, waiter->identity, waiter->amount)) {
+            waiter->is_charged = true;
+            pthread_cond_broadcast(&quota->waiter_charged);
+        }
+    }
+}
+
 void km_quota_release(struct km_quota *quota, const struct km_identity *identity, size_t amount)
 {
     if (amount == 0)
@@ -128,5 +179,7 @@ void km_quota_release(struct km_quota *quota, const struct km_identity *identity
         *link = account->next;
         free(account);
     }
+
+    charge_waiters(quota);
     pthread_mutex_unlock(&quota->lock);
 }

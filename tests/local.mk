@@ -193,7 +193,7 @@ tests_unit_test_sp_LDADD = $(net_libs) -lnng
 # --- server/service: operations over a real replica in this process; server/govern
 if HAVE_TEST_LIBS
 unit_programs += tests/loop/test_service_token tests/loop/test_service_object tests/loop/test_service_log tests/loop/test_service_state tests/loop/test_service_deny tests/unit/test_audit tests/unit/test_login \
-	tests/unit/test_access tests/unit/test_server_conf
+	tests/loop/test_service_work tests/unit/test_access tests/unit/test_server_conf
 endif
 server_kit = tests/loop/server_kit.c tests/loop/server_kit.h tests/unit/unit.h
 tests_loop_test_service_token_SOURCES = tests/loop/test_service_token.c $(server_kit)
@@ -207,6 +207,10 @@ tests_loop_test_service_deny_LDADD = $(unit_libs)
 tests_loop_test_service_deny_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=km_policy_decide
 tests_loop_test_service_log_SOURCES = tests/loop/test_service_log.c $(server_kit)
 tests_loop_test_service_log_LDADD = $(unit_libs)
+tests_loop_test_service_work_SOURCES = tests/loop/test_service_work.c $(server_kit)
+tests_loop_test_service_work_LDADD = $(unit_libs)
+tests_loop_test_service_work_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=pthread_rwlock_rdlock,--wrap=pthread_rwlock_unlock \
+	-Wl,--wrap=memcmp,--wrap=km_tree_above,--wrap=km_replica_change
 tests_unit_test_audit_SOURCES = tests/unit/test_audit.c tests/unit/unit.h
 tests_unit_test_audit_LDADD = $(unit_libs)
 tests_unit_test_login_SOURCES = tests/unit/test_login.c tests/unit/unit.h

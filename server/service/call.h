@@ -108,6 +108,7 @@ struct km_service {
     struct km_pin_locks *pin_locks;
     struct km_heads *heads;
     struct km_scheduler *scheduler;
+    struct km_quota *uncommitted; /* bytes of changes that are being replicated */
     struct km_steward *steward;
     struct km_witnesses *witnesses; /* NULL, as `mover`: this server has no HSM */
     struct km_mover *mover;

@@ -5,11 +5,16 @@
  */
 #include "change.h"
 
+#include "../quota.h"
 #include "call_audit.h"
 #include "pipeline.h"
 
 #include <stdlib.h>
 #include <string.h>
+
+/* The most that one command counts towards KM_UNCOMMITTED_BYTES. An identity can have one such command
+ * in progress, and two identities that do still leave room for small ones. */
+#define CHARGE_MAX (KM_UNCOMMITTED_BYTES / 8 * 3)
 
 /* The hash is keyed because a request may contain a PIN. A PinSet is answered with a new ticket, so its
  * hash covers the old one: a replay with a later ticket is a different request. */
@@ -143,8 +148,24 @@ enum km_flow km_change_propose(struct km_call *call, Kml__Command *command, cons
     return submit(call, command, ret);
 }
 
-/* The steps before a numbered change is submitted. If one fails, nothing has reached the log. */
-static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *command)
+/* Waits until the identity's share has room for `command`. Sets `*ret_charge` only on success. */
+static enum km_flow reserve_bytes(struct km_call *call, const Kml__Command *command, size_t *ret_charge)
+{
+    size_t size = kml__command__get_packed_size(command);
+    size_t charge = size < CHARGE_MAX ? size : CHARGE_MAX;
+
+    if (!km_quota_acquire_wait(call->service->uncommitted, call->identity, charge, km_call_left_ms(call)))
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "over this identity's share of 1 MiB of uncommitted changes; "
+                               "write fewer large objects at a time");
+
+    *ret_charge = charge;
+    return KM_FLOW_GO;
+}
+
+/* The steps before a numbered change is submitted. If one fails, nothing has reached the log.
+ * The caller releases `*charge` in either case. */
+static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *command, size_t *charge)
 {
     const Kmw__Change *change = call->in->change;
 
@@ -153,6 +174,7 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
     if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE)
         KM_STEP(km_hsm_check_new(call, command->object_create));
 
+    KM_STEP(reserve_bytes(call, command, charge));
     KM_STEP(km_call_audit_proposal(call, command));
     if (km_pipeline_recheck(call) == KM_FLOW_GO)
         return KM_FLOW_GO;
@@ -169,8 +191,10 @@ enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
     Kml__Command numbered = *command;
     Kml__Origin origin = KML__ORIGIN__INIT;
     const Kml__Result *result = NULL;
+    size_t charge = 0;
 
-    if (prepare_commit(call, command) != KM_FLOW_GO) {
+    if (prepare_commit(call, command, &charge) != KM_FLOW_GO) {
+        km_quota_release(call->service->uncommitted, call->identity, charge);
         if (creates_objects)
             km_hsm_clear_away(call->service, command->object_create, NULL, 0);
         return KM_FLOW_ANSWER;
@@ -182,7 +206,10 @@ enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
     origin.hash = (ProtobufCBinaryData){sizeof(call->hash), call->hash};
     origin.identity = (char *)(uintptr_t)call->identity->uri;
     numbered.origin = &origin;
-    KM_STEP(submit(call, &numbered, &result));
+
+    enum km_flow flow = submit(call, &numbered, &result);
+    km_quota_release(call->service->uncommitted, call->identity, charge);
+    KM_STEP(flow);
 
     /* The store may have refused the objects, or taken those of an earlier attempt. */
     if (creates_objects)

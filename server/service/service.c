@@ -4,6 +4,7 @@
  * that is not far enough, and sends the reply. Invariant: each call is answered exactly once and then freed, with
  * everything in it wiped.
  */
+#include "change.h"
 #include "mover.h"
 #include "pipeline.h"
 
@@ -11,6 +12,7 @@
 #include "../hsm/p11/hsm.h"
 #include "../hsm/router.h"
 #include "../net/pipe.h"
+#include "../quota.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -168,7 +170,8 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->abreast = km_listener_threads();
     service->pin_locks = km_pin_locks_new();
     service->heads = km_heads_new();
-    if (!service->pin_locks || !service->heads)
+    service->uncommitted = km_quota_new(KM_UNCOMMITTED_BYTES, KM_UNCOMMITTED_BYTES);
+    if (!service->pin_locks || !service->heads || !service->uncommitted)
         goto out;
     const unsigned threads[KM_JOB_KINDS] = {
         [KM_JOB_COMPUTE] = conf->workers,
@@ -203,6 +206,7 @@ void km_service_free(struct km_service *service)
         km_hsm_settle(km_router_hsm(service->backend));
     km_witnesses_free(service->witnesses);
     km_pin_locks_free(service->pin_locks);
+    km_quota_free(service->uncommitted);
     km_heads_free(service->heads);
     free(service);
 }

@@ -4,7 +4,7 @@
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import SecurityTest, ck, made, mechanism, outcome, wait_until
+from fixture import SecurityTest, ck, made, mechanism, outcome, template, wait_until
 
 DATA = {"CLASS": ck.CKO_DATA, "TOKEN": True, "PRIVATE": False}
 
@@ -52,6 +52,15 @@ class StoredState(SecurityTest):
         self.assert_ok(user.clone().encrypt(key))
         database = cluster.servers[0].directory / "data/raft/raft.db"
         self.assertLess(database.stat().st_size >> 20, 170)
+
+    def test_large_changes_from_many_threads_wait_and_succeed(self):
+        user = self.start_cluster(request_deadline_ms=60000, election_ms=5000).new_token()
+        clients = [user.clone() for _ in range(32)]
+        body = {"template": template(**CERTIFICATE_448_KIB)}
+
+        with ThreadPoolExecutor(len(clients)) as pool:
+            for reply in pool.map(lambda client: client.call_once(object_create=body), clients):
+                self.assert_ok(reply)
 
     def test_a_destroyed_private_key_stays_revoked(self):
         for hsm in (False, True):
