@@ -156,7 +156,7 @@ static enum km_flow reserve_bytes(struct km_call *call, const Kml__Command *comm
 
     if (!km_quota_acquire_wait(call->service->uncommitted, call->identity, charge, km_call_left_ms(call)))
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "over this identity's share of 1 MiB of uncommitted changes; "
+                               "over this identity's share of 256 KiB of uncommitted changes; "
                                "write fewer large objects at a time");
 
     *ret_charge = charge;

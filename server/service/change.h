@@ -9,7 +9,7 @@
 
 /* Bytes of changes that a server replicates at a time for each class of identities. Heartbeats and
  * lease renewals queue behind them. */
-#define KM_UNCOMMITTED_BYTES (1024u * 1024)
+#define KM_UNCOMMITTED_BYTES (256u * 1024)
 
 /* Answers a change that was already applied with its first result; otherwise KM_FLOW_GO. Errors:
  * CKR_FUNCTION_REJECTED for an unknown client session or a reused number. Raft dissertation 6.3. */
