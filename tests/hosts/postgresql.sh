@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # PostgreSQL: each connection is a process that starts the module anew and signs once; the client's key is in the cluster too.
-pg_bin=$(ls -d /usr/lib/postgresql/*/bin 2>/dev/null | sort -V | tail -1)
+pg_bin=$(ls -d /usr/lib/postgresql/*/bin 2>/dev/null | sort -V | tail -1) || pg_bin= # not installed
 pg_port=$((web + 4))
 pg=$scratch/postgresql
 
