@@ -85,9 +85,9 @@ class Tokens(SecurityTest):
         self.assert_ok(self.rival.init_token("shared 2"))
 
     def test_a_label_cannot_control_the_operators_terminal(self):
-        self.assert_ok(self.rival.init_token("\x1b[2Jhostile"))
+        self.cluster.new_token("labels").generate_aes(LABEL=b"\x1b[2Jhostile")
 
-        listing = self.cluster.keymoot("token", "list").stdout
+        listing = self.cluster.keymoot("key", "list", "--token", "labels").stdout
         self.assertIn("hostile", listing)
         self.assertNotIn("\x1b", listing)
 
