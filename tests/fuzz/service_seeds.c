@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The initial state of fuzz_service and its seeds, in the text form of message.h. Seeds are ordinary
- * use of the service, not attacks. Each request is sent while its seed is built and must succeed
+ * The initial state of fuzz_service and its seeds, in the text form of message.h. No seed is the
+ * exploit for a bug in reverts/. Each request is sent while its seed is built and must succeed
  * unless it is marked MAY_FAIL, so a protocol change cannot silently make the seeds useless.
  */
 #include "fuzz_service.h"
@@ -439,6 +439,30 @@ static void seed_restrictions(void)
     }
 }
 
+/* The textbook attempts on the marker keys, as starting points for less obvious ones. */
+static void seed_markers(void)
+{
+    static const char *const keys[] = {"id: $id.extractable", "id: $id.unextractable", "sealed: $blob.unextractable"};
+    const char *read_result = "object_get { key { sealed: $blob.0 } with_secrets: 1 }";
+
+    for (size_t i = 0; i < ARRAY_LEN(keys); i++) {
+        ask(user, MAY_FAIL | LAST, "object_get { key { %s } with_secrets: 1 }", keys[i]);
+
+        wrap(MAY_FAIL, "id: $id.aes", keys[i], "CKM_AES_KEY_WRAP");
+        use(MAY_FAIL | LAST, "DECRYPT", "id: $id.aes", "CKM_AES_KEY_WRAP", "$data.0");
+
+        wrap(MAY_FAIL, "id: $id.kek", keys[i], "CKM_AES_KEY_WRAP");
+        unwrap(MAY_FAIL, "id: $id.kek", "CKM_AES_KEY_WRAP", AES READABLE);
+        ask(user, MAY_FAIL | LAST, "%s", read_result);
+
+        derive(MAY_FAIL, keys[i], "CKM_CONCATENATE_BASE_AND_DATA shared_data: 1", GENERIC READABLE);
+        ask(user, MAY_FAIL | LAST, "%s", read_result);
+
+        ask(user, MAY_FAIL, "object_copy { source { %s } template { CKA_TOKEN: 0 " READABLE "} }", keys[i]);
+        ask(user, MAY_FAIL | LAST, "%s", read_result);
+    }
+}
+
 static void seed_wrapping(void)
 {
     const char *kwp = "CKM_AES_KEY_WRAP_KWP";
@@ -698,6 +722,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     seed_restrictions();
     seed_wrapping();
     seed_derivation();
+    seed_markers();
     seed_administration();
     seed_mechanisms();
     check_seeds();
