@@ -8,10 +8,6 @@
 #include "../loop/server_kit.h"
 
 #include <stdlib.h>
-#include <unistd.h>
-
-#define RETRY_US 10000
-#define ATTEMPTS_MAX 3000
 
 struct km_client {
     int unused;
@@ -52,24 +48,6 @@ void km_client_free(struct km_client *c)
     (void)c;
 }
 
-/* The server loses its lease whenever the process stalls. Like the real client, ask again then. */
-static void call_service(const uint8_t *request, size_t len, uint8_t **ret, size_t *ret_len)
-{
-    for (int attempt = 1;; attempt++) {
-        km_service_call(kit_service, &who, request, len, ret, ret_len);
-
-        Kmw__Reply *reply = kmw__reply__unpack(NULL, *ret_len, *ret);
-        assert(reply != NULL);
-        bool is_unavailable = reply->verdict == KMW__REPLY__VERDICT__ELSEWHERE && !reply->lacks_hsm;
-        kmw__reply__free_unpacked(reply, NULL);
-        if (!is_unavailable || attempt == ATTEMPTS_MAX)
-            return;
-
-        free(*ret);
-        usleep(RETRY_US);
-    }
-}
-
 enum km_err km_client_call(struct km_client *c, Kmw__Request *request, bool is_retryable, Kmw__Reply **ret)
 {
     size_t len, reply_len;
@@ -84,7 +62,7 @@ enum km_err km_client_call(struct km_client *c, Kmw__Request *request, bool is_r
     packed = malloc(len + 1);
     assert(packed != NULL);
     kmw__request__pack(request, packed);
-    call_service(packed, len, &reply, &reply_len);
+    kit_call(&who, packed, len, &reply, &reply_len);
     free(packed);
     assert(reply != NULL);
     if (surface_tampers != NULL)

@@ -8,6 +8,7 @@
 
 #include "../../server/disk/disk_sqlite.h"
 #include "../../server/raft/world_uv.h"
+#include "../unit/wait.h"
 
 #include <ftw.h>
 #include <pthread.h>
@@ -191,11 +192,28 @@ int kit_teardown(void **state)
 static uint8_t last_request[65536];
 static size_t last_len;
 
+void kit_call(const struct km_identity *identity, const uint8_t *data, size_t len, uint8_t **ret, size_t *ret_len)
+{
+    for (;;) {
+        km_service_call(kit_service, identity, data, len, ret, ret_len);
+
+        Kmw__Reply *reply = kmw__reply__unpack(NULL, *ret_len, *ret);
+        assert_non_null(reply);
+        bool had_lease = strstr(reply->reason, "may be out of date") == NULL;
+        kmw__reply__free_unpacked(reply, NULL);
+        if (had_lease)
+            return;
+
+        free(*ret);
+        WAIT_UNTIL(km_replica_is_fresh(kit.replica));
+    }
+}
+
 Kmw__Reply *ask_bytes(struct asker *a, const uint8_t *data, size_t len)
 {
     uint8_t *packed;
     size_t packed_len;
-    km_service_call(kit_service, &a->who, data, len, &packed, &packed_len);
+    kit_call(&a->who, data, len, &packed, &packed_len);
     assert_non_null(packed);
     Kmw__Reply *reply = kmw__reply__unpack(NULL, packed_len, packed);
     free(packed);

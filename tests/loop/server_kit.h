@@ -31,6 +31,9 @@ int kit_setup(void **state);
 int kit_teardown(void **state);
 /* The server's replica, borrowed until kit_teardown. */
 struct km_replica *kit_replica(void);
+/* As km_service_call. The server loses its lease whenever the process stalls; this then waits for the
+ * lease and repeats the request, as a client does. */
+void kit_call(const struct km_identity *identity, const uint8_t *data, size_t len, uint8_t **ret, size_t *ret_len);
 
 /* Who asks, and what a module would remember. */
 struct asker {
