@@ -53,7 +53,7 @@ server_p11_sources = \
 	server/hsm/p11/library.h server/hsm/p11/keyset.c server/hsm/p11/keyset.h server/hsm/p11/p11.c server/hsm/p11/p11.h \
 	server/hsm/p11/record.c server/hsm/p11/key.c server/hsm/p11/make.c server/hsm/p11/wrap.c server/hsm/p11/recover.c server/hsm/p11/use.c \
 	server/hsm/p11/attest.c server/hsm/p11/attest.h server/hsm/p11/tray.c server/hsm/p11/tray.h \
-	server/hsm/p11/ceremony.c server/hsm/p11/ceremony.h server/hsm/p11/signed.c server/hsm/p11/signed.h server/hsm/p11/transport.c server/hsm/p11/talk.c server/hsm/p11/talk.h \
+	server/hsm/p11/ceremony.c server/hsm/p11/ceremony.h server/hsm/p11/orphans.c server/hsm/p11/signed.c server/hsm/p11/signed.h server/hsm/p11/transport.c server/hsm/p11/talk.c server/hsm/p11/talk.h \
 	server/hsm/p11/child.c server/hsm/p11/child.h server/hsm/p11/cage.c server/hsm/p11/cage.h server/hsm/p11/hide.c server/hsm/p11/keeper.c server/hsm/p11/keeper.h server/hsm/p11/post.c server/hsm/p11/post.h server/hsm/p11/hsm.c
 
 server_govern_sources = \
@@ -89,6 +89,6 @@ server_service_sources = \
 
 # server/ itself: the parts put together. Not in the library: main is the program's.
 sbin_PROGRAMS += keymootd
-keymootd_SOURCES = server/main.c server/rescue.c server/rescue.h server/ceremony.c server/ceremony.h server/dev.c server/dev.h server/dev_pki.c server/dev_token.c server/server.c server/server.h server/metrics.c server/metrics.h
+keymootd_SOURCES = server/main.c server/rescue.c server/rescue.h server/ceremony.c server/ceremony.h server/orphans.c server/orphans.h server/dev.c server/dev.h server/dev_pki.c server/dev_token.c server/server.c server/server.h server/metrics.c server/metrics.h
 keymootd_LDADD = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS)
 EXTRA_DIST += conf/server.conf
