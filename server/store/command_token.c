@@ -264,26 +264,6 @@ bool km_apply_feature_level(struct km_state *state, const Kml__FeatureLevel *bod
     return true;
 }
 
-static struct km_sum keep_sum(struct km_state *state)
-{
-    km_hash_begin(state, 'K');
-    km_hash_u64(state, state->keep_voters);
-    km_hash_u64(state, state->keep_patience_s);
-    return km_hash_end(state);
-}
-
-void km_keep_put(struct km_state *state, uint32_t voters, uint32_t patience_s)
-{
-    struct km_sum sum = keep_sum(state);
-    if (state->keep_voters)
-        km_sum_sub(&state->sum, &sum);
-    state->keep_voters = voters;
-    state->keep_patience_s = patience_s;
-    sum = keep_sum(state);
-    if (state->keep_voters)
-        km_sum_add(&state->sum, &sum);
-}
-
 static struct km_sum begun_sum(struct km_state *state)
 {
     km_hash_begin(state, 'B');
@@ -299,14 +279,6 @@ void km_begun_put(struct km_state *state, uint64_t begun_ms)
     state->begun_ms = begun_ms;
     sum = begun_sum(state);
     km_sum_add(&state->sum, &sum);
-}
-
-bool km_apply_keep(struct km_state *state, const Kml__Keep *body, struct km_outcome *ret)
-{
-    if (body->voters > KM_KEEP_VOTERS_MAX || (body->voters == 0) != (body->patience_s == 0))
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "voters to keep: 1 to 9 and how long to wait, or 0 and 0");
-    km_keep_put(state, body->voters, body->patience_s);
-    return true;
 }
 
 static struct km_sum audit_sum(struct km_state *state, const struct km_audit_head *head)

@@ -17,8 +17,7 @@ static void publish(struct km_store *store)
     atomic_store_explicit(&store->time_ms, store->state->time_ms, memory_order_relaxed);
     atomic_store_explicit(&store->next_slot, store->state->next_slot, memory_order_relaxed);
     atomic_store_explicit(&store->feature_level, store->state->feature_level, memory_order_relaxed);
-    atomic_store_explicit(&store->keep_voters, store->state->keep_voters, memory_order_relaxed);
-    atomic_store_explicit(&store->keep_patience_s, store->state->keep_patience_s, memory_order_relaxed);
+    atomic_store(&store->cluster_version, store->state->cluster_version);
     atomic_store_explicit(&store->index, store->state->index, memory_order_release);
 }
 
@@ -175,6 +174,7 @@ enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t
     pthread_rwlock_wrlock(&store->lock);
     struct km_state *old = store->state;
     store->state = state;
+    state->cluster_version = old->cluster_version + 1;
     state->keeps_gone = old->keeps_gone;
     state->gone = old->gone;
     old->gone = NULL;
@@ -230,12 +230,6 @@ uint64_t km_store_time_ms(const struct km_store *store)
 uint32_t km_store_feature_level(const struct km_store *store)
 {
     return atomic_load_explicit(&store->feature_level, memory_order_relaxed);
-}
-
-uint32_t km_store_keep(const struct km_store *store, uint32_t *ret_patience_s)
-{
-    *ret_patience_s = atomic_load_explicit(&store->keep_patience_s, memory_order_relaxed);
-    return atomic_load_explicit(&store->keep_voters, memory_order_relaxed);
 }
 
 uint64_t km_store_free_slot(const struct km_store *store)

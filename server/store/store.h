@@ -154,7 +154,13 @@ uint32_t km_store_feature_level(const struct km_store *store);
 uint32_t km_command_level(const Kml__Command *command);
 /* How many voters the cluster was told to keep (0: not told), and how long one may be gone until a standby takes its
  * place. */
-uint32_t km_store_keep(const struct km_store *store, uint32_t *ret_patience_s);
+uint32_t km_store_keep(struct km_store *store, uint32_t *ret_patience_s);
+/* Returns a copy of the cluster-wide record, never NULL. The caller frees it with
+ * kml__cluster_state__free_unpacked(cluster, NULL). */
+Kml__ClusterState *km_store_cluster(struct km_store *store);
+/* A counter, local to this process, that grows whenever that record may have changed. Lock-free. A
+ * caller that caches the record reads the counter first. */
+uint64_t km_store_cluster_version(const struct km_store *store);
 /* True for a store that no command was applied to, since it is new or since km_store_begin_anew. */
 bool km_store_begins(struct km_store *store);
 uint64_t km_store_free_slot(const struct km_store *store);

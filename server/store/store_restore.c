@@ -192,19 +192,17 @@ static enum km_err take_audit_head(struct reader *r, const uint8_t *data, size_t
     return err;
 }
 
-static enum km_err take_keep(struct reader *r, const uint8_t *data, size_t len)
+static enum km_err take_cluster(struct reader *r, const uint8_t *data, size_t len)
 {
     ProtobufCMessage *message;
-    enum km_err err = unpack(&kml__keep__descriptor, data, len, &message);
+
+    enum km_err err = unpack(&kml__cluster_state__descriptor, data, len, &message);
     if (err)
         return err;
-    const Kml__Keep *from = (const Kml__Keep *)message;
-    if (from->voters > 0 && from->voters <= KM_KEEP_VOTERS_MAX)
-        km_keep_put(r->state, from->voters, from->patience_s);
-    else
-        err = KM_ERR_CORRUPT;
+
+    km_cluster_put(r->state, (const Kml__ClusterState *)message);
     protobuf_c_message_free_unpacked(message, &km_need_allocator);
-    return err;
+    return KM_OK;
 }
 
 static enum km_err take_digest(struct reader *r, const uint8_t *data, size_t len)
@@ -254,8 +252,8 @@ static enum km_err take_record(struct reader *r, uint64_t field, const uint8_t *
         return take_audit_head(r, data, len);
     case KM_SNAPSHOT_DIGEST:
         return take_digest(r, data, len);
-    case KM_SNAPSHOT_KEEP:
-        return take_keep(r, data, len);
+    case KM_SNAPSHOT_CLUSTER:
+        return take_cluster(r, data, len);
     default:
         return KM_ERR_CORRUPT;
     }
@@ -271,7 +269,7 @@ static enum km_err take_fields(struct reader *r, const uint8_t *at, const uint8_
         if (!km_take_varint(&at, end, &tag) || !km_take_varint(&at, end, &value))
             return KM_ERR_CORRUPT;
         uint64_t field = tag >> 3;
-        if (field > KM_SNAPSHOT_DIGEST && field != KM_SNAPSHOT_KEEP && field != KM_SNAPSHOT_BEGUN)
+        if (field > KM_SNAPSHOT_CLUSTER && field != KM_SNAPSHOT_BEGUN)
             return KM_ERR_VERSION;
         bool is_list = field >= KM_SNAPSHOT_TOKENS && field <= KM_SNAPSHOT_AUDIT_HEADS;
         if ((last == 0) != (field == KM_SNAPSHOT_VERSION_FIELD) || field < last || (field == last && !is_list))

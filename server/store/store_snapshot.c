@@ -268,12 +268,8 @@ enum km_err km_snapshot_encode(struct km_state *state, struct km_part **ret, siz
     km_tree_each(state->clients, put_client, &after);
     put_audit_heads(&after);
     put_bytes(&after, KM_SNAPSHOT_DIGEST, digest, sizeof(digest));
-    if (state->keep_voters) {
-        Kml__Keep keep = KML__KEEP__INIT;
-        keep.voters = state->keep_voters;
-        keep.patience_s = state->keep_patience_s;
-        put_message(&after, KM_SNAPSHOT_KEEP, &keep.base);
-    }
+    if (state->cluster_packed.len > 0)
+        put_bytes(&after, KM_SNAPSHOT_CLUSTER, state->cluster_packed.data, state->cluster_packed.len);
     put_scalars(&after, &last);
     if (!list.parts || before.has_failed || after.has_failed) {
         free(list.parts);

@@ -59,7 +59,8 @@ struct km_state *km_state_new(void)
     state->next_slot = 1; /* 0 means "none" on the wire */
     state->sha256 = EVP_MD_fetch(NULL, "SHA256", NULL);
     state->hash = EVP_MD_CTX_new();
-    if (!state->sha256 || !state->hash) {
+    state->cluster = kml__cluster_state__unpack(NULL, 0, NULL);
+    if (!state->sha256 || !state->hash || !state->cluster) {
         km_state_free(state);
         return NULL;
     }
@@ -90,6 +91,8 @@ void km_state_free(struct km_state *state)
     km_tree_drain(&state->tokens, free_token, NULL);
     km_client_free_all(state);
     km_usage_free_all(state);
+    kml__cluster_state__free_unpacked(state->cluster, NULL);
+    free(state->cluster_packed.data);
     free(state->audit_heads);
     EVP_MD_CTX_free(state->hash);
     EVP_MD_free(state->sha256);

@@ -116,8 +116,10 @@ struct km_audit_head {
 struct km_state {
     uint64_t index, time_ms, next_slot;
     uint32_t feature_level;
-    uint32_t keep_voters, keep_patience_s; /* see kml.Keep */
-    uint64_t begun_ms;                     /* see kml.Snapshot */
+    Kml__ClusterState *cluster; /* never NULL; changed only by km_cluster_put */
+    ProtobufCBinaryData cluster_packed;
+    uint64_t cluster_version;
+    uint64_t begun_ms; /* see kml.Snapshot */
     struct km_tree_node *tokens, *slots;
     size_t n_tokens;
     struct km_tree_node *objects;
@@ -180,6 +182,12 @@ bool km_has_unknown(const ProtobufCMessage *message);
 int km_bytes_cmp(ProtobufCBinaryData a, ProtobufCBinaryData b);
 /* True if `text` has 1 to `len_max` bytes. */
 bool km_text_fits(const char *text, size_t len_max);
+
+/* --- store_cluster.c --- */
+
+/* Replaces state->cluster with a deep copy of `cluster`, which may point into the old record. Such
+ * pointers are invalid afterwards. */
+void km_cluster_put(struct km_state *state, const Kml__ClusterState *cluster);
 
 /* --- store_token.c --- */
 
@@ -307,8 +315,7 @@ void km_client_free_all(struct km_state *state);
 
 /* A server's audit head enters the state, in the place of its last one. False if there are too many servers. */
 void km_audit_forget(struct km_state *state); /* all heads */
-void km_keep_put(struct km_state *state, uint32_t voters, uint32_t patience_s);
-#define KM_BEGUN_SOON 1 /* a `begun_ms`: with the next command */
+#define KM_BEGUN_SOON 1                       /* a `begun_ms`: with the next command */
 void km_begun_put(struct km_state *state, uint64_t begun_ms);
 bool km_audit_put(struct km_state *state, uint64_t server, uint64_t sequence, const uint8_t hash[KM_DIGEST_LEN]);
 
@@ -337,7 +344,8 @@ struct km_store {
     pthread_rwlock_t lock; /* writers first: the loop thread must not wait for a stream of readers */
     struct km_state *state;
     _Atomic uint64_t index, time_ms, next_slot;
-    _Atomic uint32_t feature_level, keep_voters, keep_patience_s;
+    _Atomic uint32_t feature_level;
+    _Atomic uint64_t cluster_version;
     void (*on_gone)(void *arg); /* with its argument under the lock */
     void *on_gone_arg;
 };
