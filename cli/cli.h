@@ -6,6 +6,7 @@
 #ifndef KM_CLI_CLI_H
 #define KM_CLI_CLI_H
 
+#include "../common/confirm.h"
 #include "../common/err.h"
 
 #include <stdbool.h>
@@ -24,7 +25,7 @@ enum cli_exit {
 #define CLI_EXIT_ROW(name, number, text) CLI_##name = number,
     CLI_EXITS(CLI_EXIT_ROW)
 #undef CLI_EXIT_ROW
-        CLI_GO = -1, /* cli_parse only: the command may begin */
+        CLI_GO = -1, /* not an exit code: the command may proceed */
 };
 
 struct cli_command {
@@ -55,6 +56,12 @@ struct cli_option {
     {                                                                                                                  \
         "json", CLI_FLAG, target, NULL, .help = "print JSON"                                                           \
     }
+/* The two options of a destructive command; `target` points to a struct km_confirm_options. */
+/* clang-format off */
+#define CLI_CONFIRM_OPTIONS(target) \
+    {"yes", CLI_FLAG, &(target)->yes, NULL, .help = "do not ask for confirmation"}, \
+    {"dry-run", CLI_FLAG, &(target)->dry_run, NULL, .help = "show what would be done and change nothing"}
+/* clang-format on */
 struct cli_usage {
     const struct cli_option *options; /* ended by one with target NULL */
     const char *text;                 /* what the summary leaves out; may be NULL */
@@ -64,6 +71,9 @@ struct cli_usage {
 /* Reads `argv` (without the command's own words) into the options' targets. Prints --help itself. Returns CLI_GO, or
  * the code to exit with. */
 enum cli_exit cli_parse(const struct cli_command *self, const struct cli_usage *usage, int argc, char **argv);
+
+/* km_confirm for a subcommand. Returns CLI_GO if it may proceed, or the code to exit with. */
+enum cli_exit cli_confirm(const struct km_confirm_options *options, const char *question);
 
 /* --- output --- */
 

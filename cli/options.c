@@ -175,3 +175,10 @@ enum cli_exit cli_parse(const struct cli_command *self, const struct cli_usage *
     }
     return CLI_GO;
 }
+
+enum cli_exit cli_confirm(const struct km_confirm_options *options, const char *question)
+{
+    static const enum cli_exit codes[] = {[KM_CONFIRMED] = CLI_GO, [KM_DRY_RUN] = CLI_OK, [KM_DECLINED] = CLI_FAILED};
+
+    return codes[km_confirm(options, question)];
+}
