@@ -19,46 +19,75 @@ static const struct cli_column columns[] = {
     {"ROLE", "role", SCOLS_JSON_STRING, false},
     {"LEADER", "leader", SCOLS_JSON_BOOLEAN, false},
     {"UP", "up", SCOLS_JSON_BOOLEAN, false},
+    {"SERVING", "serving", SCOLS_JSON_BOOLEAN, false},
     {"APPLIED", "applied", SCOLS_JSON_NUMBER, true},
     {"LEVEL", "feature_level", SCOLS_JSON_NUMBER, true},
     {"HSM", "hsm", SCOLS_JSON_STRING, false},
     {"ADDRESS", "address", SCOLS_JSON_STRING, false},
     {"PEER ADDRESS", "peer_address", SCOLS_JSON_STRING, false},
+    {NULL, "problem", SCOLS_JSON_STRING, false}, /* JSON only; must be last */
 };
 
-/* Each server knows its own HSM only. Reasons go to `reasons`, since they make the table too wide; NULL: into it. */
-static void add_hsm(struct cli_table *table, const char *config, const Kmw__Server *server, FILE *reasons)
+static const char *absence_reason(const Kmw__Server *server)
 {
-    Kmw__Reply *reply = server->is_up ? cluster_ask_server(config, server) : NULL;
-    const Kmw__HsmStatus *hsm = reply ? reply->cluster_status->hsm : NULL;
-    if (!reply)
-        cli_table_cell(table, "?");
-    else if (!hsm)
-        cli_table_cell(table, "none");
-    else
-        cli_table_cell(table, "%s%s%s", hsm->state, hsm->reason[0] != '\0' && !reasons ? ": " : "",
-                       !reasons ? hsm->reason : "");
-    if (hsm && hsm->reason[0] != '\0' && reasons)
-        fprintf(reasons, "HSM of %s: %s: %s\n", server->name, hsm->state, hsm->reason);
-    if (reply)
-        kmw__reply__free_unpacked(reply, NULL);
+    return server->trouble[0] != '\0' ? server->trouble : "not heard of";
 }
 
+static void add_hsm(struct cli_table *table, const char *name, const Kmw__HsmStatus *hsm, FILE *reasons)
+{
+    if (!hsm) {
+        cli_table_cell(table, "none");
+    } else if (hsm->reason[0] == '\0') {
+        cli_table_cell(table, "%s", hsm->state);
+    } else if (reasons) {
+        cli_table_cell(table, "%s", hsm->state);
+        fprintf(reasons, "HSM of %s: %s: %s\n", name, hsm->state, hsm->reason);
+    } else {
+        cli_table_cell(table, "%s: %s", hsm->state, hsm->reason);
+    }
+}
+
+/* `own` is the status that `server` itself reported, or NULL if it did not answer. */
+static void add_row(struct cli_table *table, const Kmw__Server *server, const Kmw__ClusterStatusReply *own,
+                    FILE *reasons)
+{
+    const char *problem = own ? own->problem : "no answer at its client address";
+
+    if (!server->is_up)
+        problem = absence_reason(server);
+
+    cli_table_cell(table, "%" PRIu64, server->id);
+    cli_table_cell(table, "%s", server->name);
+    cli_table_cell(table, "%s", server->zone);
+    cli_table_cell(table, "%s", server->role);
+    cli_table_cell(table, "%s", server->is_leader ? "yes" : "no");
+    cli_table_cell(table, "%s", server->is_up ? "yes" : "no");
+    cli_table_cell(table, "%s", problem[0] == '\0' ? "yes" : "no");
+    cli_table_cell(table, "%" PRIu64, server->applied);
+    cli_table_cell(table, "%u", server->feature_level);
+    if (own)
+        add_hsm(table, server->name, own->hsm, reasons);
+    else
+        cli_table_cell(table, "?");
+    cli_table_cell(table, "%s", server->address);
+    cli_table_cell(table, "%s", server->peer_address);
+
+    if (!reasons)
+        cli_table_cell(table, "%s", problem);
+    else if (server->is_up && problem[0] != '\0')
+        fprintf(reasons, "not serving: %s: %s\n", server->name, problem);
+}
+
+/* Asks each server about itself. Explanations would make the table too wide, so they go to `reasons`;
+ * for JSON, `reasons` is NULL and they go into the table. */
 static void fill(struct cli_table *table, const char *config, const Kmw__ClusterStatusReply *status, FILE *reasons)
 {
     for (size_t i = 0; i < status->n_servers; i++) {
-        const Kmw__Server *s = status->servers[i];
-        cli_table_cell(table, "%" PRIu64, s->id);
-        cli_table_cell(table, "%s", s->name);
-        cli_table_cell(table, "%s", s->zone);
-        cli_table_cell(table, "%s", s->role);
-        cli_table_cell(table, "%s", s->is_leader ? "yes" : "no");
-        cli_table_cell(table, "%s", s->is_up ? "yes" : "no");
-        cli_table_cell(table, "%" PRIu64, s->applied);
-        cli_table_cell(table, "%u", s->feature_level);
-        add_hsm(table, config, s, reasons);
-        cli_table_cell(table, "%s", s->address);
-        cli_table_cell(table, "%s", s->peer_address);
+        const Kmw__Server *server = status->servers[i];
+        Kmw__Reply *reply = server->is_up ? cluster_ask_server(config, server) : NULL;
+
+        add_row(table, server, reply ? reply->cluster_status : NULL, reasons);
+        kmw__reply__free_unpacked(reply, NULL);
     }
 }
 
@@ -99,7 +128,7 @@ static void print_missing(const Kmw__ClusterStatusReply *status)
         n_up += is_voter && s->is_up;
         n_missing += !s->is_up;
         if (!s->is_up)
-            printf("missing: %s: %s\n", s->name, s->trouble[0] != '\0' ? s->trouble : "not heard of");
+            printf("missing: %s: %s\n", s->name, absence_reason(s));
     }
     if (2 * n_up <= n_voters && n_missing > 0)
         printf("The MAJORITY IS LOST: until %zu more voter%s back, nothing can be changed, and keys are used only in "
@@ -152,7 +181,8 @@ enum cli_exit cli_cluster_status(const struct cli_command *self, int argc, char 
         goto out;
     if ((code = cluster_ask_status(client, config, &reply)) != CLI_OK)
         goto out;
-    struct cli_table *table = cli_table_new("servers", columns, sizeof(columns) / sizeof(columns[0]), is_json);
+    size_t n_columns = sizeof(columns) / sizeof(columns[0]) - (is_json ? 0 : 1);
+    struct cli_table *table = cli_table_new("servers", columns, n_columns, is_json);
     char *reasons = NULL;
     size_t reasons_len = 0;
     FILE *stream = is_json ? NULL : open_memstream(&reasons, &reasons_len);

@@ -40,7 +40,8 @@ static enum km_flow execute_status(struct km_call *call)
     Kmw__Server *servers = km_call_alloc(call, MEMBERS_MAX, sizeof(*servers));
     Kmw__Server **list = km_call_alloc(call, MEMBERS_MAX, sizeof(*list));
     uint8_t *digest = km_call_alloc(call, 32, 1);
-    if (!out || !members || !servers || !list || !digest)
+    char *problem = km_call_alloc(call, KM_SERVICE_REASON_MAX, 1);
+    if (!out || !members || !servers || !list || !digest || !problem)
         return km_call_err(call, KM_ERR_NOMEM, "reading the state");
     km_replica_status(service->replica, &status, members, MEMBERS_MAX);
     km_store_digest(service->store, digest, &digest_index);
@@ -55,6 +56,8 @@ static enum km_flow execute_status(struct km_call *call)
     out->keep_voters = km_store_keep(service->store, &out->keep_patience_s);
     out->digest = (ProtobufCBinaryData){32, digest};
     out->hsm = km_hsm_report(call);
+    if (!km_service_is_well(service, problem))
+        out->problem = problem;
     out->servers = list;
     out->n_servers = status.n_members < MEMBERS_MAX ? status.n_members : MEMBERS_MAX;
     for (size_t i = 0; i < out->n_servers; i++) {
