@@ -274,9 +274,9 @@ tests_lineage_explore_LDADD = $(CRYPTO_LIBS) -ldl
 dist_check_SCRIPTS += tests/lineage/run
 TESTS += tests/lineage/run
 
-# --- security: a hostile certificate holder against real servers. The whole directory is distributed.
-EXTRA_DIST += tests/security
-TESTS += tests/security/run
+# --- hostile certificate holders and operator mistakes, against real servers. Whole directories are distributed.
+EXTRA_DIST += tests/fixture tests/security tests/admin
+TESTS += tests/security/run tests/admin/run
 
 # --- programs that the shell tests use: built by `make`, so that a test can be run by hand at once
 noinst_PROGRAMS += tests/bench/keymoot-bench tests/cluster/relay tests/cluster/lost_reply tests/cluster/stranger \

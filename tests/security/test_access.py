@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Who can reach a token and its private objects."""
 
-from fixture import SecurityTest, ck, mechanism, outcome, reference, wait_until, wire
+from fixture import ClusterTest, ck, mechanism, outcome, reference, wait_until, wire
 
 
-class PrivateObjects(SecurityTest):
+class PrivateObjects(ClusterTest):
     def setUp(self):
         self.cluster = self.start_cluster()
         self.user = self.cluster.new_token()
@@ -52,7 +52,7 @@ class PrivateObjects(SecurityTest):
         self.assert_ok(self.user.create(**data))
 
 
-class Tokens(SecurityTest):
+class Tokens(ClusterTest):
     def setUp(self):
         self.cluster = self.start_cluster()
         self.owner = self.cluster.new_token()
@@ -92,7 +92,7 @@ class Tokens(SecurityTest):
         self.assertNotIn("\x1b", listing)
 
 
-class Batches(SecurityTest):
+class Batches(ClusterTest):
     def setUp(self):
         self.user = self.start_cluster().new_token()
         _, key = self.user.generate_ec()

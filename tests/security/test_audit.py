@@ -3,14 +3,14 @@
 
 import json
 
-from fixture import SO_PIN, USER_PIN, SecurityTest, ck, is_ok, made, mechanism, reference
+from fixture import SO_PIN, USER_PIN, ClusterTest, ck, is_ok, made, mechanism, reference
 
 
 def objects_of(record):
     return {(obj["role"], bytes.fromhex(obj["id"])) for obj in record.get("objects", [])}
 
 
-class Records(SecurityTest):
+class Records(ClusterTest):
     def setUp(self):
         self.cluster = self.start_cluster()
         self.user = self.cluster.new_token()
@@ -116,7 +116,7 @@ class Records(SecurityTest):
             self.assertFalse(secret in content or secret.hex().encode() in content, secret)
 
 
-class ShortDeadlines(SecurityTest):
+class ShortDeadlines(ClusterTest):
     def test_a_short_deadline_does_not_hide_a_destruction(self):
         cluster = self.start_cluster(size=3)
         user = cluster.new_token(server=cluster.leader())

@@ -6,7 +6,7 @@ These tests use the default limits. test_fair_share.py tests how the limits are 
 
 import contextlib
 
-from fixture import USER_PIN, SecurityTest, ck, is_ok, made, mechanism, wire
+from fixture import USER_PIN, ClusterTest, ck, is_ok, made, mechanism, wire
 
 LARGE_VALUE = bytes(64 * 1024)
 
@@ -22,7 +22,7 @@ def create_large_objects(client, count):
     return [made(client.create(**attributes)).id for _ in range(count)]
 
 
-class Exhaustion(SecurityTest):
+class Exhaustion(ClusterTest):
     def setUp(self):
         self.cluster = self.start_cluster()
         self.user = self.cluster.new_token()
@@ -133,7 +133,7 @@ class Exhaustion(SecurityTest):
         self.assert_ok(self.user.init_token("another"))
 
 
-class Waiting(SecurityTest):
+class Waiting(ClusterTest):
     def test_an_unreachable_min_index_is_refused_without_waiting(self):
         cluster = self.start_cluster()
         user = cluster.new_token()

@@ -5,7 +5,7 @@ import os
 import resource
 import select
 
-from fixture import USER_PIN, SecurityTest, ck, is_ok, mechanism, reference, template, wait_until
+from fixture import USER_PIN, ClusterTest, ck, is_ok, mechanism, reference, template, wait_until
 
 MIB = 1024 * 1024
 
@@ -37,7 +37,7 @@ def pbkdf2_request(client, iterations):
     return client.request(key_generate={"mechanism": mech, "template": attributes}, change=None)
 
 
-class FairShare(SecurityTest):
+class FairShare(ClusterTest):
     def start(self, **settings):
         # A pause of the server must not outlast its lease.
         self.cluster = self.start_cluster(request_deadline_ms=60000, election_ms=5000, **settings)

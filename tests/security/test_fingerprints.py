@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A private key's public key, and so its fingerprint, follows from its secret alone."""
 
-from fixture import SecurityTest, attribute, ck, made, mechanism, outcome, pkcs8
+from fixture import ClusterTest, attribute, ck, made, mechanism, outcome, pkcs8
 
 P256_POINT_LEN = 65
 
@@ -10,7 +10,7 @@ def new_ec_pem():
     return pkcs8.openssl("ecparam -name prime256v1 -genkey -noout")
 
 
-class BuiltinFingerprints(SecurityTest):
+class BuiltinFingerprints(ClusterTest):
     hsm = False
 
     def setUp(self):

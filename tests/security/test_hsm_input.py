@@ -3,7 +3,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import SecurityTest, ck, made, mechanism, pkcs8
+from fixture import ClusterTest, ck, made, mechanism, pkcs8
 
 
 def slow_rsa_key():
@@ -13,7 +13,7 @@ def slow_rsa_key():
     return pkcs8.rsa_key(p * q, d, 2**10240 - 3, 3, dp=2**5120 - 1)
 
 
-class HsmInput(SecurityTest):
+class HsmInput(ClusterTest):
     def setUp(self):
         self.cluster = self.start_cluster(hsm=True)
         self.user = self.cluster.new_token()

@@ -3,7 +3,7 @@
 
 import os
 
-from fixture import SecurityTest, attribute, ck, made, mechanism, reference, template
+from fixture import ClusterTest, attribute, ck, made, mechanism, reference, template
 
 DERIVE_ONLY = {"DERIVE": True, "ENCRYPT": False, "DECRYPT": False, "SIGN": False, "VERIFY": False}
 READABLE = {"SENSITIVE": False, "EXTRACTABLE": True}
@@ -11,7 +11,7 @@ READABLE = {"SENSITIVE": False, "EXTRACTABLE": True}
 HKDF = mechanism("HKDF_DERIVE", hash=ck.CKM_SHA256, expands=True, shared_data=b"info")
 
 
-class Derivation(SecurityTest):
+class Derivation(ClusterTest):
     def setUp(self):
         self.cluster = self.start_cluster()
 
@@ -106,7 +106,7 @@ class Derivation(SecurityTest):
         self.assert_refused(hash_key_of(65), "KEY_FUNCTION_NOT_PERMITTED")
 
 
-class Wrapping(SecurityTest):
+class Wrapping(ClusterTest):
     def setUp(self):
         self.user = self.start_cluster().new_token()
         self.kek = self.user.generate_aes(WRAP=True, UNWRAP=True, EXTRACTABLE=True)
@@ -149,7 +149,7 @@ class Wrapping(SecurityTest):
         self.assert_refused(reply, "TEMPLATE_INCONSISTENT")
 
 
-class PaddingOracle(SecurityTest):
+class PaddingOracle(ClusterTest):
     def unwrap_with_good_and_bad_padding(self, user):
         public, private = user.generate_rsa(UNWRAP=True, SIGN=True, DECRYPT=False)
         modulus = int.from_bytes(attribute(public, "MODULUS"), "big")

@@ -3,10 +3,10 @@
 
 import json
 
-from fixture import SecurityTest, made
+from fixture import ClusterTest, made
 
 
-class KeySelection(SecurityTest):
+class KeySelection(ClusterTest):
     def setUp(self):
         self.cluster = self.start_cluster()
         self.user = self.cluster.new_token()

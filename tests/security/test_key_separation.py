@@ -3,7 +3,7 @@
 
 import os
 
-from fixture import SecurityTest, attribute, ck, made, mechanism, reference, template
+from fixture import ClusterTest, attribute, ck, made, mechanism, reference, template
 
 DERIVE_ONLY = {"DERIVE": True, "ENCRYPT": False, "DECRYPT": False, "SIGN": False, "VERIFY": False}
 HKDF = mechanism("HKDF_DERIVE", hash=ck.CKM_SHA256, expands=True, shared_data=b"info")
@@ -11,7 +11,7 @@ OAEP = mechanism("RSA_PKCS_OAEP", hash=ck.CKM_SHA256, mgf=ck.CKG_MGF1_SHA256)
 RSA_AES = mechanism("RSA_AES_KEY_WRAP", hash=ck.CKM_SHA256, mgf=ck.CKG_MGF1_SHA256, bits=256)
 
 
-class Separation(SecurityTest):
+class Separation(ClusterTest):
     def setUp(self):
         self.cluster = self.start_cluster()
         self.user = self.cluster.new_token()

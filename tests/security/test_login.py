@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """PINs, tickets, and replays of changes."""
 
-from fixture import SO_PIN, USER_PIN, SecurityTest, ck, is_ok, made, outcome, single_bit_errors
+from fixture import SO_PIN, USER_PIN, ClusterTest, ck, is_ok, made, outcome, single_bit_errors
 from fixture import template, wait_until
 
 PIN_ATTEMPTS_MAX = 10
 
 
-class Logins(SecurityTest):
+class Logins(ClusterTest):
     def setUp(self):
         self.cluster = self.start_cluster()
         self.user = self.cluster.new_token()
@@ -91,7 +91,7 @@ class Logins(SecurityTest):
         self.assert_refused(self.other.submit(request), "FUNCTION_REJECTED")
 
 
-class PendingAttempts(SecurityTest):
+class PendingAttempts(ClusterTest):
     def test_a_wrong_pin_counts_before_it_is_committed(self):
         # The leader's lease has to outlast the second for which it waits for a commit.
         cluster = self.start_cluster(size=3, election_ms=3000)

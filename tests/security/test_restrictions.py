@@ -3,13 +3,13 @@
 
 import os
 
-from fixture import USER_PIN, SecurityTest, ck, is_ok, made, mechanism, template
+from fixture import USER_PIN, ClusterTest, ck, is_ok, made, mechanism, template
 
 PAST = b"20000101"
 FUTURE = b"29990101"
 
 
-class Restrictions(SecurityTest):
+class Restrictions(ClusterTest):
     def setUp(self):
         self.cluster = self.start_cluster()
         self.user = self.cluster.new_token()

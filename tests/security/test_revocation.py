@@ -4,10 +4,10 @@
 Pausing the HSM's process holds a request between the server's first check and its last.
 """
 
-from fixture import SecurityTest, ck, is_ok, mechanism, reference, template
+from fixture import ClusterTest, ck, is_ok, mechanism, reference, template
 
 
-class RevocationInFlight(SecurityTest):
+class RevocationInFlight(ClusterTest):
     def setUp(self):
         self.cluster = self.start_cluster(hsm=True)
         self.user = self.cluster.new_token()

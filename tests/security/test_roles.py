@@ -3,7 +3,7 @@
 
 import os
 
-from fixture import SO_PIN, USER_PIN, SecurityTest, ck, outcome, wire
+from fixture import SO_PIN, USER_PIN, ClusterTest, ck, outcome, wire
 
 # Deliberately not read from the server's table: widening that table must fail a test.
 PERMITTED = {
@@ -23,7 +23,7 @@ PERMITTED = {
 OPERATIONS = [field.name for field in wire.Request.DESCRIPTOR.oneofs_by_name["op"].fields]
 
 
-class Roles(SecurityTest):
+class Roles(ClusterTest):
     def setUp(self):
         self.cluster = self.start_cluster()
         self.user = self.cluster.new_token()

@@ -3,7 +3,7 @@
 
 import os
 
-from fixture import SecurityTest, attribute, ck, log, made, mechanism, reference, template, wire
+from fixture import ClusterTest, attribute, ck, log, made, mechanism, reference, template, wire
 from fixture import single_bit_errors
 
 # Field 999 with the varint value 1.
@@ -45,7 +45,7 @@ def invented_head(client, **attributes):
     return head.SerializeToString()
 
 
-class Forgeries(SecurityTest):
+class Forgeries(ClusterTest):
     hsm = False
 
     def setUp(self):
@@ -182,7 +182,7 @@ class ForgeriesWithHsm(Forgeries):
     test_key_encapsulation_verifies_the_seal = None
 
 
-class SessionObjects(SecurityTest):
+class SessionObjects(ClusterTest):
     def setUp(self):
         self.cluster = self.start_cluster()
         self.user = self.cluster.new_token()

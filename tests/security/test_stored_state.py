@@ -4,7 +4,7 @@
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import SecurityTest, ck, made, mechanism, outcome, template, wait_until
+from fixture import ClusterTest, ck, made, mechanism, outcome, template, wait_until
 
 DATA = {"CLASS": ck.CKO_DATA, "TOKEN": True, "PRIVATE": False}
 
@@ -16,7 +16,7 @@ CERTIFICATE_448_KIB = {
 } | dict.fromkeys(LARGE_FIELDS, bytes(65536))
 
 
-class StoredState(SecurityTest):
+class StoredState(ClusterTest):
     def test_a_token_label_has_no_control_characters(self):
         client = self.start_cluster().connect()
 
