@@ -326,14 +326,19 @@ check-sim-planted: all
 check-sim-nightly: all
 	tests/sim/sim --seconds 52 --jobs $$(nproc) --first $$(date +%s)0000 --for $(or $(FOR),28800)
 
-# a rolling upgrade from the release before and back: the last commit of the feature level before this one
-# (three folders deep: "../../common" must not lead from there to the headers of this build)
-.PHONY: check-upgrade
-release_before = 14f2038
+# A rolling upgrade and downgrade. Nothing is released yet, so the older server is this source,
+# limited to the previous feature level. It is built three directories deep so that an include of
+# "../../common" cannot reach the generated headers of this build.
+.PHONY: check-upgrade generated-sources
+old_build = $(abs_top_builddir)/upgrade/old/build
+generated-sources: $(BUILT_SOURCES)
 check-upgrade: all
-	$(srcdir)/tests/cluster/build-old $(release_before) $(abs_top_builddir)/release-before/src/tree || test $$? = 77
-	test ! -x release-before/src/tree/build/keymootd || KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/cluster/upgrade $(abs_top_builddir)/release-before/src/tree/build/keymootd
-dist_check_SCRIPTS += tests/cluster/upgrade tests/cluster/build-old
+	mkdir -p '$(old_build)'
+	cd '$(old_build)' && '$(abs_top_srcdir)/configure' -q CC='$(CC)' CFLAGS='$(CFLAGS)' CPPFLAGS=-DKM_FEATURE_LEVEL=3
+	$(MAKE) -C '$(old_build)' generated-sources
+	$(MAKE) -C '$(old_build)' keymootd
+	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/cluster/upgrade '$(old_build)/keymootd'
+dist_check_SCRIPTS += tests/cluster/upgrade
 
 # --- recovery from a log entry that cannot be applied
 check_PROGRAMS += tests/cluster/poison_log

@@ -17,7 +17,7 @@
 #include <unistd.h>
 
 #define FIRST_LINE "keymoot data folder"
-#define FORMAT_VERSION 1
+#define FORMAT_VERSION 2
 #define FILE_MAX 1024
 
 #define FAIL(error, ...) (snprintf(ret_message, message_len, __VA_ARGS__), (error))
@@ -128,6 +128,11 @@ enum km_err km_folder_read_identity(int dir_fd, const char *dir, struct km_folde
     struct km_folder_identity identity = {0};
     if (sscanf(text, FIRST_LINE " %d", &version) == 1 && version > FORMAT_VERSION)
         return FAIL(KM_ERR_VERSION, KM_FOLDER_IDENTITY ": format %d: written by a newer keymoot", version);
+    if (version > 0 && version < FORMAT_VERSION)
+        return FAIL(KM_ERR_VERSION,
+                    "%s: data format %d is from a development version and cannot be upgraded; run the version that "
+                    "wrote it, or create a new cluster in another directory",
+                    dir, version);
     int fields =
         sscanf(text, FIRST_LINE " %d cluster %64s server %llu name %64s instance %32s state initialised crc %8x",
                &version, identity.cluster, &id, identity.name, instance, &crc);

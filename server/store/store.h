@@ -20,8 +20,10 @@
 
 #define KM_LOG_VERSION 1
 #define KM_SNAPSHOT_VERSION 1
+#ifndef KM_FEATURE_LEVEL   /* the rolling-upgrade test builds a server with a lower one */
 #define KM_FEATURE_LEVEL 4 /* highest that this program knows */
-#define KM_LEVEL_QUOTAS 4  /* the level that brings quotas, unique token labels and tombstones */
+#endif
+#define KM_LEVEL_QUOTAS 4 /* the level that brings quotas, unique token labels and tombstones */
 #define KM_ID_LEN 16
 #define KM_CLIENT_WINDOW 64                              /* results kept per registered client */
 #define KM_CLIENTS_MAX 65536                             /* registered clients in all */
