@@ -8,6 +8,7 @@
 #include "cli.h"
 
 #include "../common/log.h"
+#include "../common/sanitize.h"
 
 #include <libsmartcols.h>
 #include <stdarg.h>
@@ -53,6 +54,7 @@ void cli_table_cell(struct cli_table *t, const char *format, ...)
     va_start(args, format);
     need(vasprintf(&text, format, args) >= 0);
     va_end(args);
+    km_sanitize_text(text);
     need(scols_line_refer_data(t->line, t->n_filled++, text) == 0);
 }
 
@@ -87,14 +89,17 @@ void cli_table_free(struct cli_table *t)
 
 void cli_json_text(const char *text)
 {
+    char *copy = strdup(text);
+
+    need(copy != NULL);
+    km_sanitize_text(copy);
+
     putchar('"');
-    for (const unsigned char *p = (const unsigned char *)text; *p != '\0'; p++) {
-        if (*p == '"' || *p == '\\')
-            printf("\\%c", *p);
-        else if (*p < 0x20)
-            printf("\\u%04x", *p);
-        else
-            putchar(*p);
+    for (const char *c = copy; *c != '\0'; c++) {
+        if (*c == '"' || *c == '\\')
+            putchar('\\');
+        putchar(*c);
     }
     putchar('"');
+    free(copy);
 }

@@ -12,6 +12,7 @@
 #include "clock.h"
 #include "log.h"
 #include "secret.h"
+#include "sanitize.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -77,6 +78,10 @@ static enum km_err unpack(const uint8_t *data, size_t len, Kmw__Reply **ret)
     if (reply->version != KM_WIRE_VERSION) {
         kmw__reply__free_unpacked(reply, NULL);
         return KM_ERR_VERSION;
+    }
+    if (km_sanitize_message(&reply->base) != KM_OK) {
+        kmw__reply__free_unpacked(reply, NULL);
+        return KM_ERR_PROTO;
     }
     *ret = reply;
     return KM_OK;

@@ -10,6 +10,7 @@
 #include "clock.h"
 #include "forks.h"
 #include "secret.h"
+#include "sanitize.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -150,7 +151,8 @@ enum km_err km_batch_pack(const struct km_rider *leader, uint8_t **ret, size_t *
 static Kmw__Reply *unpack(const ProtobufCBinaryData *message)
 {
     Kmw__Reply *reply = kmw__reply__unpack(NULL, message->len, message->data);
-    if (reply && reply->version == KM_WIRE_VERSION && reply->verdict == KMW__REPLY__VERDICT__ANSWER)
+    if (reply && reply->version == KM_WIRE_VERSION && reply->verdict == KMW__REPLY__VERDICT__ANSWER &&
+        km_sanitize_message(&reply->base) == KM_OK)
         return reply;
     kmw__reply__free_unpacked(reply, NULL);
     return NULL;

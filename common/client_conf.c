@@ -6,15 +6,11 @@
 
 #include "conf.h"
 #include "log.h"
+#include "sanitize.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-
-static bool is_name(const char *text, size_t len)
-{
-    return len > 0 && len <= KM_NAME_MAX && strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789.-_") >= len;
-}
 
 /* name = zone host:port */
 static const char *each_server(void *target, const char *name, const char *value)
@@ -23,19 +19,18 @@ static const char *each_server(void *target, const char *name, const char *value
     struct km_client_server *server = &conf->servers[conf->n_servers];
     size_t zone_len = strcspn(value, " \t");
     const char *address = value + zone_len + strspn(value + zone_len, " \t");
-    const char *colon = strrchr(address, ':');
     if (conf->n_servers == KM_SERVERS_MAX)
         return "at most 32 servers";
-    if (!is_name(name, strlen(name)))
-        return "a server's name: 1 to 64 of a-z 0-9 . - _";
-    if (!is_name(value, zone_len))
-        return "<zone> <host>:<port>, the zone 1 to 64 of a-z 0-9 . - _";
-    if (!colon || colon == address || strlen(address) >= sizeof(server->address) || strpbrk(address, " \t") ||
-        colon[1] == '\0' || strspn(colon + 1, "0123456789") != strlen(colon + 1) || atol(colon + 1) < 1 ||
-        atol(colon + 1) > 65535)
-        return "<zone> <host>:<port>";
-    snprintf(server->name, sizeof(server->name), "%s", name);
+    if (!km_is_name(name))
+        return "a server's name: " KM_NAME_SYNTAX;
+
     snprintf(server->zone, sizeof(server->zone), "%.*s", (int)zone_len, value);
+    if (zone_len > KM_NAME_MAX || !km_is_name(server->zone))
+        return "<zone> <host>:<port>, the zone " KM_NAME_SYNTAX;
+    if (!km_is_address(address))
+        return "<zone> <host>:<port>";
+
+    snprintf(server->name, sizeof(server->name), "%s", name);
     snprintf(server->address, sizeof(server->address), "%s", address);
     conf->n_servers++;
     return NULL;

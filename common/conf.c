@@ -6,6 +6,7 @@
  * order, and NCONF is asked for the values. OpenSSL's own configuration is not touched. Any thread.
  */
 #include "conf.h"
+#include "sanitize.h"
 
 #include <assert.h>
 #include <errno.h>
@@ -49,10 +50,7 @@ static enum km_err fail(struct reader *r, unsigned line, const char *section, co
 {
     char shown[FOUND_MAX + 4];
     snprintf(shown, sizeof(shown), "%.*s%s", FOUND_MAX, found, strlen(found) > FOUND_MAX ? "..." : "");
-    for (char *p = shown; *p != '\0'; p++) {
-        if ((unsigned char)*p < 0x20 || *p == 0x7f)
-            *p = '?';
-    }
+    km_sanitize_text(shown);
     snprintf(r->message, r->message_len, "%s:%u: [%s]%s%s: found %s, expected %s", r->path, line, section,
              key[0] != '\0' ? " " : "", key, shown, expected);
     return KM_ERR_CONF;

@@ -5,6 +5,7 @@
  * state; any thread.
  */
 #include "identity.h"
+#include "sanitize.h"
 
 #include <openssl/err.h>
 #include <openssl/x509v3.h>
@@ -40,18 +41,15 @@ enum km_err km_role_parse(const char *text, enum km_role *ret)
 /* Takes the name at `*text` up to `end` into `ret` and moves behind `end`. */
 static bool take_name(const char **text, char end, char ret[KM_NAME_MAX + 1])
 {
-    size_t n = 0;
-    for (const char *p = *text; *p != end; p++, n++) {
-        bool is_allowed = (*p >= 'a' && *p <= 'z') || (*p >= '0' && *p <= '9') || *p == '.' || *p == '-' || *p == '_';
-        if (!is_allowed || n == KM_NAME_MAX)
-            return false;
-    }
-    if (n == 0)
+    const char *stop = strchr(*text, end);
+    if (!stop || stop - *text > KM_NAME_MAX)
         return false;
+
+    size_t n = (size_t)(stop - *text);
     memcpy(ret, *text, n);
     ret[n] = '\0';
     *text += n + (end != '\0');
-    return strcmp(ret, ".") != 0 && strcmp(ret, "..") != 0; /* SPIFFE-ID 2.2: no relative path segments */
+    return km_is_name(ret);
 }
 
 enum km_err km_identity_parse(const char *uri, struct km_identity *ret)

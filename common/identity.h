@@ -30,7 +30,7 @@ struct km_identity {
     long long not_after;       /* seconds since 1970; 0 when it did not come from a certificate */
 };
 
-/* Reads `uri`. Names are 1 to KM_NAME_MAX of [a-z0-9.-_]. Errors: KM_ERR_IDENTITY. */
+/* Reads `uri`. Names must pass km_is_name. Errors: KM_ERR_IDENTITY. */
 enum km_err km_identity_parse(const char *uri, struct km_identity *ret) KM_CHECKED;
 
 /* Reads the identity in `cert`. Errors: KM_ERR_IDENTITY when there is not exactly one URI SAN of the right form. */

@@ -8,6 +8,7 @@ common_libkmcommon_la_SOURCES = \
 	common/symmetric_aead.c common/symmetric_aes.c common/symmetric_ctr.c common/symmetric_wrap.c \
 	common/mech_param.c common/mech_param.h \
 	common/confirm.c common/confirm.h common/hex.c common/hex.h \
+	common/sanitize.c common/sanitize.h \
 	common/domain.c common/domain.def common/domain.h \
 	common/pubkey.c common/pubkey.h common/signature.c common/signature.h \
 	common/ask.c common/ask.h common/batch.c common/batch.h common/pace.c common/pace.h common/channel.c common/client.c common/client_conf.c common/nest.c common/nest.h common/pool.c common/pool.h \

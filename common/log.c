@@ -6,6 +6,7 @@
  * replaced ones stay in a list, since another thread may still be reading them. Any thread.
  */
 #include "log.h"
+#include "sanitize.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -116,17 +117,6 @@ static int put_time(char *out, size_t len)
                     second / 60 % 60, second % 60, now.tv_nsec / 1000000);
 }
 
-/* Control characters (those of ISO 6429's upper half too, in UTF-8) could move a terminal's cursor or forge a line. */
-static void tame(char *text)
-{
-    for (unsigned char *p = (unsigned char *)text; *p != 0; p++) {
-        if (*p < 0x20 || *p == 0x7f)
-            *p = '?';
-        else if (*p == 0xc2 && p[1] >= 0x80 && p[1] <= 0x9f)
-            p[0] = p[1] = '?';
-    }
-}
-
 /* Logging never fails its caller: what cannot be written is lost. */
 static void write_whole(int fd, const char *line, size_t len)
 {
@@ -188,9 +178,9 @@ void km_log(enum km_log_level level, const char *format, ...)
     va_end(args);
     if (n < 0)
         goto out;
-    tame(p);
     if (n >= end - p)
         memcpy(end - 4, "...", 4);
+    km_sanitize_text(p);
     p += strlen(p);
 
     if (target->sink == SINK_SYSLOG)

@@ -6,6 +6,7 @@
 #include "conf.h"
 
 #include "../common/conf.h"
+#include "../common/sanitize.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -27,8 +28,8 @@ static const char *each_member(void *target, const char *name, const char *value
     if (sscanf(value, "%64s %64s %255s %255s %c", member.name, member.zone, member.address, member.peer_address,
                &excess) != 4)
         return MEMBER_FORM;
-    if (!km_member_is_name(member.name) || !km_member_is_name(member.zone) || !km_member_is_address(member.address) ||
-        !km_member_is_address(member.peer_address))
+    if (!km_is_name(member.name) || !km_is_name(member.zone) || !km_is_address(member.address) ||
+        !km_is_address(member.peer_address))
         return MEMBER_FORM;
     size_t at = 0;
     while (at < conf->n_members && conf->members[at].id < member.id)
@@ -139,19 +140,19 @@ static const struct km_conf_row rows[] = {
 /* NULL, or the key that does not fit and, in `ret_expected`, what would. */
 static const char *check(const struct km_server_conf *conf, const char **ret_expected)
 {
-    *ret_expected = "1 to 64 of a-z 0-9 . - _";
-    if (!km_member_is_name(conf->cluster))
+    *ret_expected = KM_NAME_SYNTAX;
+    if (!km_is_name(conf->cluster))
         return "cluster";
-    if (!km_member_is_name(conf->name))
+    if (!km_is_name(conf->name))
         return "name";
-    if (!km_member_is_name(conf->zone))
+    if (!km_is_name(conf->zone))
         return "zone";
     *ret_expected = "<host>:<port>";
-    if (!km_member_is_address(conf->address))
+    if (!km_is_address(conf->address))
         return "address";
-    if (!km_member_is_address(conf->peer_address))
+    if (!km_is_address(conf->peer_address))
         return "peer_address";
-    if (conf->web_address && !km_member_is_address(conf->web_address))
+    if (conf->web_address && !km_is_address(conf->web_address))
         return "web_address";
     *ret_expected = "another address than `address`";
     if (!strcmp(conf->address, conf->peer_address))

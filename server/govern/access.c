@@ -6,6 +6,7 @@
 #include "access.h"
 
 #include "../store/store.h"
+#include "../../common/sanitize.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -41,10 +42,7 @@ void km_access_free(struct km_access *access)
 
 static bool is_name(const char *name)
 {
-    if (!strcmp(name, "*"))
-        return true;
-    size_t len = strlen(name);
-    return len > 0 && len <= KM_NAME_MAX && strspn(name, "abcdefghijklmnopqrstuvwxyz0123456789.-_") == len;
+    return strcmp(name, "*") == 0 || km_is_name(name);
 }
 
 /* The length of LABEL if the word is `prefix` and a valid LABEL, else 0. */

@@ -51,10 +51,6 @@ struct km_member {
     uint32_t feature_level;       /* highest that it knows; 0: it has not told this server */
     char trouble[KM_TROUBLE_MAX]; /* why it is not up, as far as this server knows */
 };
-/* True for a valid name of a server, zone or cluster: 1 to 64 of [a-z0-9.-_]. */
-bool km_member_is_name(const char *text);
-/* True for "host:port" in at most 255 printable ASCII characters, without blanks and ';'. */
-bool km_member_is_address(const char *text);
 /* Errors: KM_ERR_ARG when a name or an address is not valid. `ret` has room for KM_MEMBER_PACKED_MAX bytes. */
 #define KM_MEMBER_PACKED_MAX 700
 enum km_err km_member_pack(const struct km_member *member, char *ret) KM_CHECKED;

@@ -8,6 +8,7 @@
 
 #include "../../common/identity.h"
 #include "../../common/log.h"
+#include "../../common/sanitize.h"
 #include "codec.h"
 #include "../disk/disk_full.h"
 
@@ -19,33 +20,15 @@
 
 /* --- members --- */
 
-bool km_member_is_name(const char *text)
+static bool has_valid_syntax(const struct km_member *member)
 {
-    size_t len = strlen(text);
-
-    return len > 0 && len <= KM_NAME_MAX && strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789.-_") == len;
-}
-
-bool km_member_is_address(const char *text)
-{
-    const char *colon = strrchr(text, ':');
-    if (!colon || colon == text || strlen(text) >= sizeof(((struct km_member *)0)->address))
-        return false;
-
-    for (const char *c = text; c < colon; c++)
-        if (*c <= ' ' || *c > '~' || *c == ';')
-            return false;
-
-    const char *digits = colon + 1;
-    unsigned long port = strtoul(digits, NULL, 10);
-    return strspn(digits, "0123456789") == strlen(digits) && port >= 1 && port <= 65535;
+    return km_is_name(member->name) && km_is_name(member->zone) && km_is_address(member->address) &&
+           km_is_address(member->peer_address);
 }
 
 enum km_err km_member_pack(const struct km_member *member, char *ret)
 {
-    if (!km_member_is_name(member->name) || !km_member_is_name(member->zone))
-        return KM_ERR_ARG;
-    if (!km_member_is_address(member->address) || !km_member_is_address(member->peer_address))
+    if (!has_valid_syntax(member))
         return KM_ERR_ARG;
 
     snprintf(ret, KM_MEMBER_PACKED_MAX, "%s;%s;%s;%s", member->name, member->zone, member->address,
@@ -69,6 +52,9 @@ enum km_err km_member_unpack(const char *packed, struct km_member *ret)
         memcpy(parts[i], packed, len);
         packed += len + 1;
     }
+    if (!has_valid_syntax(&member))
+        return KM_ERR_ARG;
+
     *ret = member;
     return KM_OK;
 }

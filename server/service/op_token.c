@@ -6,6 +6,7 @@
 #include "operations.h"
 
 #include "../hsm/router.h"
+#include "../../common/sanitize.h"
 
 #include <openssl/rand.h>
 #include <stdlib.h>
@@ -228,9 +229,8 @@ static enum km_flow parse_init(struct km_call *call)
     KM_STEP(km_pin_check_len(call, &in->so_pin));
     if (strlen(in->label) > LABEL_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a token's label has at most 32 bytes");
-    for (const char *c = in->label; *c; c++)
-        if ((unsigned char)*c < ' ' || *c == 0x7f)
-            return km_call_rv(call, CKR_ARGUMENTS_BAD, "a token's label must not contain control characters");
+    if (!km_is_printable(in->label))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a token's label must be UTF-8 without control characters");
     return KM_FLOW_GO;
 }
 
