@@ -108,6 +108,8 @@ enum km_err km_identity_of(X509 *cert, struct km_identity *ret)
     text[len] = '\0';
     if (km_identity_parse(text, &id) != KM_OK || !expiry_of(cert, &id.not_after))
         goto out;
+    if (X509_pubkey_digest(cert, EVP_sha256(), id.tls_key, NULL) != 1)
+        goto out;
     *ret = id;
     err = KM_OK;
 out:

@@ -8,9 +8,11 @@
 #include "err.h"
 
 #include <openssl/x509.h>
+#include <stdint.h>
 
 #define KM_NAME_MAX 64      /* bytes of a cluster's, role's or member's name, without the end */
 #define KM_IDENTITY_MAX 224 /* bytes of a whole URI, with the end */
+#define KM_TLS_KEY_LEN 32   /* bytes of the fingerprint of a certificate's key */
 
 /* role, its word in the URI */
 #define KM_ROLES(X)                                                                                                    \
@@ -26,8 +28,9 @@ struct km_identity {
     char cluster[KM_NAME_MAX + 1];
     enum km_role role;
     char name[KM_NAME_MAX + 1];
-    char uri[KM_IDENTITY_MAX]; /* the whole, as it stands in the certificate */
-    long long not_after;       /* seconds since 1970; 0 when it did not come from a certificate */
+    char uri[KM_IDENTITY_MAX];       /* the whole, as it stands in the certificate */
+    long long not_after;             /* seconds since 1970; 0 when it did not come from a certificate */
+    uint8_t tls_key[KM_TLS_KEY_LEN]; /* SHA-256 of the subjectPublicKey; zero likewise */
 };
 
 /* Reads `uri`. Names must pass km_is_name. Errors: KM_ERR_IDENTITY. */

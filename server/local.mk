@@ -19,6 +19,7 @@ server_net_sources = \
 server_store_sources = \
 	server/store/command.c server/store/command.def server/store/command_object.c server/store/command_token.c server/store/store.c \
 	server/store/store.h server/store/store_bytes.h server/store/store_client.c server/store/store_cluster.c server/store/store_kin.c server/store/store_object.c \
+	server/store/store_members.c server/store/store_members.h \
 	server/store/store_restore.c server/store/store_snapshot.c server/store/store_state.c server/store/store_state.h \
 	server/store/store_quota.c server/store/store_token.c server/store/store_tombstone.c server/store/store_tree.c server/store/store_tree.h
 

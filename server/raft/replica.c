@@ -269,6 +269,8 @@ static void start_barrier(struct km_replica *replica)
         return;
     if (does_begin(replica))
         km_proposals_found(replica);
+    if (!km_store_history(replica->store, (uint8_t[KM_HISTORY_LEN]){0}))
+        km_proposals_begin_history(replica, NULL);
     replica->barrier.data = replica;
     replica->barrier_term = replica->raft.current_term;
     /* else at the next tick */

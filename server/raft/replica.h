@@ -11,7 +11,7 @@
 
 #include "../disk/disk.h"
 #include "link.h"
-#include "../store/store.h"
+#include "../store/store_members.h"
 
 struct km_replica;
 

@@ -271,6 +271,11 @@ void km_proposals_run(struct km_replica *replica);
 /* The first leader's first entry: a new cluster begins at the feature level of its founders, a restored one at the time
  * of this. */
 void km_proposals_found(struct km_replica *replica);
+/* Appends a copy of `command` to the log of this leader, without waiting for its barrier. `cb` may be
+ * NULL; its argument is the replica. */
+void km_proposals_submit(struct km_replica *replica, Kml__Command *command, km_propose_cb cb);
+/* Submits a random history id. */
+void km_proposals_begin_history(struct km_replica *replica, km_propose_cb cb);
 void km_proposals_fail(struct km_replica *replica);
 void km_proposals_on_ask(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
 void km_proposals_on_answer(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);

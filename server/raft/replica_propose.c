@@ -8,6 +8,7 @@
 #include "replica_private.h"
 
 #include "../../common/log.h"
+#include "io_private.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -236,28 +237,47 @@ static void ignore_answer(void *arg, enum km_err err, uint64_t index, const Kml_
     (void)arg, (void)err, (void)index, (void)result;
 }
 
+void km_proposals_submit(struct km_replica *replica, Kml__Command *command, km_propose_cb cb)
+{
+    struct km_proposal *p = km_io_must(calloc(1, sizeof(*p)));
+    uint8_t *packed = km_io_must(malloc(kml__command__get_packed_size(command)));
+
+    p->command = km_io_must(kml__command__unpack(NULL, kml__command__pack(command, packed), packed));
+    free(packed);
+
+    p->cb = cb ? cb : ignore_answer;
+    p->arg = replica;
+    p->replica = replica;
+    TAILQ_INSERT_TAIL(&replica->proposals, p, link);
+    replica->n_proposals++;
+    propose(p); /* its deadline has passed, so it is neither retried nor forwarded */
+}
+
 void km_proposals_found(struct km_replica *replica)
 {
-    struct km_proposal *p = calloc(1, sizeof(*p));
-    Kml__Command *command = malloc(sizeof(*command));
-    Kml__FeatureLevel *body = malloc(sizeof(*body));
+    Kml__Command command = KML__COMMAND__INIT;
+    Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
 
-    if (!p || !command || !body) {
-        free(p);
-        free(command);
-        free(body);
-        return; /* `keymoot cluster upgrade` can still raise it */
-    }
-    kml__command__init(command);
-    kml__feature_level__init(body);
-    /* restored: as it was */
-    body->level = km_store_index(replica->store) == 0 ? KM_FEATURE_LEVEL : km_store_feature_level(replica->store);
-    command->body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
-    command->feature_level = body;
-    p->command = command;
-    p->cb = ignore_answer;
-    km_proposals_add(replica, p);
-    propose(p);
+    /* A restored cluster keeps its level. */
+    body.level = km_store_index(replica->store) == 0 ? KM_FEATURE_LEVEL : km_store_feature_level(replica->store);
+    command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
+    command.feature_level = &body;
+    km_proposals_submit(replica, &command, NULL);
+}
+
+void km_proposals_begin_history(struct km_replica *replica, km_propose_cb cb)
+{
+    Kml__Command command = KML__COMMAND__INIT;
+    Kml__HistoryBegin body = KML__HISTORY_BEGIN__INIT;
+    uint64_t id[KM_HISTORY_LEN / sizeof(uint64_t)];
+
+    for (size_t i = 0; i < sizeof(id) / sizeof(id[0]); i++)
+        id[i] = replica->world->random(replica->world);
+
+    body.history = (ProtobufCBinaryData){sizeof(id), (uint8_t *)id};
+    command.body_case = KML__COMMAND__BODY_HISTORY_BEGIN;
+    command.history_begin = &body;
+    km_proposals_submit(replica, &command, cb);
 }
 
 /* --- at a follower --- */

@@ -151,6 +151,7 @@ enum km_err km_store_copy(struct km_store *store, uint8_t **ret, size_t *ret_len
 void km_store_begin_anew(struct km_store *store, bool forget_audit)
 {
     pthread_rwlock_wrlock(&store->lock);
+    km_history_end(store->state);
     store->state->index += KM_INDEX_JUMP;
     if (store->state->feature_level >= 3)
         km_begun_put(store->state, KM_BEGUN_SOON);

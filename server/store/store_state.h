@@ -189,6 +189,12 @@ bool km_text_fits(const char *text, size_t len_max);
  * pointers are invalid afterwards. */
 void km_cluster_put(struct km_state *state, const Kml__ClusterState *cluster);
 
+/* --- store_members.c --- */
+
+/* For restore and recover: clears the history id and the member keys, and derives the next history's
+ * origin from the state. */
+void km_history_end(struct km_state *state);
+
 /* --- store_token.c --- */
 
 struct km_token_state *km_token_find(const struct km_state *state, const uint8_t *id, size_t id_len);

@@ -1,0 +1,245 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The history id and the servers' public keys. Within a history, no command changes the id or a member
+ * key once it is set. Nothing undoes a removal, not even a restore.
+ */
+#include "store_members.h"
+
+#include "store_bytes.h"
+#include "store_state.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+/* --- the history --- */
+
+bool km_apply_history_begin(struct km_state *state, const Kml__HistoryBegin *body, struct km_outcome *ret)
+{
+    Kml__ClusterState cluster = *state->cluster;
+
+    if (body->history.len != KM_HISTORY_LEN)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a history id has 16 bytes");
+    if (cluster.history.len == KM_HISTORY_LEN)
+        return true;
+
+    cluster.history = body->history;
+    km_cluster_put(state, &cluster);
+    return true;
+}
+
+void km_history_end(struct km_state *state)
+{
+    Kml__ClusterState cluster = *state->cluster;
+    Kml__ServerRecord *records = km_need((cluster.n_servers + 1) * sizeof(*records));
+    uint8_t digest[KM_DIGEST_LEN];
+
+    km_state_digest(state, digest);
+    cluster.origin = (ProtobufCBinaryData){KM_HISTORY_LEN, digest};
+    cluster.history.len = 0;
+
+    cluster.servers = km_need((cluster.n_servers + 1) * sizeof(*cluster.servers));
+    for (size_t i = 0; i < cluster.n_servers; i++) {
+        records[i] = *state->cluster->servers[i];
+        records[i].id = 0;
+        records[i].member_key.len = 0;
+        cluster.servers[i] = &records[i];
+    }
+
+    km_cluster_put(state, &cluster);
+    free(cluster.servers);
+    free(records);
+}
+
+bool km_store_history(struct km_store *store, uint8_t ret[KM_HISTORY_LEN])
+{
+    memset(ret, 0, KM_HISTORY_LEN);
+
+    pthread_rwlock_rdlock(&store->lock);
+    ProtobufCBinaryData history = store->state->cluster->history;
+    if (history.len == KM_HISTORY_LEN)
+        memcpy(ret, history.data, KM_HISTORY_LEN);
+    pthread_rwlock_unlock(&store->lock);
+
+    return history.len == KM_HISTORY_LEN;
+}
+
+/* --- server records --- */
+
+const Kml__ServerRecord *km_server_record(const Kml__ClusterState *cluster, uint64_t id)
+{
+    for (size_t i = 0; i < cluster->n_servers && id != 0; i++)
+        if (cluster->servers[i]->id == id)
+            return cluster->servers[i];
+    return NULL;
+}
+
+/* A member inherits the keys that its name had before a restore, so that its removal revokes them too. */
+static const Kml__ServerRecord *find_inherited(const Kml__ClusterState *cluster, const char *name)
+{
+    for (size_t i = 0; i < cluster->n_servers; i++) {
+        const Kml__ServerRecord *record = cluster->servers[i];
+
+        if (record->id == 0 && !record->is_removed && strcmp(record->name, name) == 0)
+            return record;
+    }
+    return NULL;
+}
+
+/* Replaces `old` with `record`, or appends `record` if `old` is NULL. */
+static void put_record(struct km_state *state, const Kml__ServerRecord *old, Kml__ServerRecord *record)
+{
+    Kml__ClusterState cluster = *state->cluster;
+    Kml__ServerRecord **list = km_need((cluster.n_servers + 1) * sizeof(*list));
+
+    for (size_t i = 0; i < cluster.n_servers; i++)
+        list[i] = cluster.servers[i] == old ? record : cluster.servers[i];
+    if (!old)
+        list[cluster.n_servers++] = record;
+
+    cluster.servers = list;
+    km_cluster_put(state, &cluster);
+    free(list);
+}
+
+/* Writes `key`, then the other keys of `old`, to `ret`. Returns the length in bytes. */
+static size_t move_to_front(ProtobufCBinaryData old, const uint8_t *key, uint8_t ret[KM_TLS_KEYS_MAX][KM_TLS_KEY_LEN])
+{
+    size_t n = 0;
+
+    memcpy(ret[n++], key, KM_TLS_KEY_LEN);
+    for (size_t at = 0; at + KM_TLS_KEY_LEN <= old.len && n < KM_TLS_KEYS_MAX; at += KM_TLS_KEY_LEN)
+        if (memcmp(old.data + at, key, KM_TLS_KEY_LEN) != 0)
+            memcpy(ret[n++], old.data + at, KM_TLS_KEY_LEN);
+
+    return n * KM_TLS_KEY_LEN;
+}
+
+bool km_apply_server_bind(struct km_state *state, const Kml__ServerBind *body, struct km_outcome *ret)
+{
+    const Kml__ServerRecord *old = km_server_record(state->cluster, body->id);
+    Kml__ServerRecord record = KML__SERVER_RECORD__INIT;
+    uint8_t keys[KM_TLS_KEYS_MAX][KM_TLS_KEY_LEN];
+    bool has_keys = body->member_key.len > 0 || body->tls_key.len > 0;
+
+    if (!old)
+        old = find_inherited(state->cluster, body->name);
+    if (old)
+        record = *old;
+
+    if (body->id == 0 || body->name[0] == '\0' || strlen(body->name) > KM_NAME_MAX)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a server needs an id and a name");
+    if (has_keys && (body->member_key.len != KM_MEMBER_KEY_LEN || body->tls_key.len != KM_TLS_KEY_LEN))
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a server's keys have 32 bytes each");
+    if (old && (old->is_removed || strcmp(old->name, body->name) != 0))
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the id belonged to another server");
+    if (has_keys && record.member_key.len == KM_MEMBER_KEY_LEN &&
+        memcmp(record.member_key.data, body->member_key.data, KM_MEMBER_KEY_LEN) != 0)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the server is bound to another member key");
+
+    record.id = body->id;
+    record.name = body->name;
+    record.address = body->address;
+    record.is_voter = body->is_voter;
+    if (has_keys) {
+        record.member_key = body->member_key;
+        record.tls_keys.len = move_to_front(record.tls_keys, body->tls_key.data, keys);
+        record.tls_keys.data = (uint8_t *)keys;
+    }
+
+    put_record(state, old, &record);
+    return true;
+}
+
+bool km_apply_server_revoke(struct km_state *state, const Kml__ServerRevoke *body, struct km_outcome *ret)
+{
+    const Kml__ServerRecord *old = km_server_record(state->cluster, body->id);
+    if (!old)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "no server has this id");
+
+    Kml__ServerRecord record = *old;
+    record.is_removed = true;
+    put_record(state, old, &record);
+    return true;
+}
+
+bool km_apply_server_notice(struct km_state *state, const Kml__ServerNotice *body, struct km_outcome *ret)
+{
+    const Kml__ServerRecord *old = km_server_record(state->cluster, body->id);
+
+    if (!old || !old->is_removed)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "no server of this id was removed");
+    if (body->notice.len > KM_NOTICE_MAX)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a revocation notice has at most 16 KiB");
+    if (old->notice.len > 0)
+        return true;
+
+    Kml__ServerRecord record = *old;
+    record.notice = body->notice;
+    put_record(state, old, &record);
+    return true;
+}
+
+/* --- before the log is applied --- */
+
+/* A damaged snapshot is reported later, when it is restored. */
+static void preview_snapshot(struct km_state *state, ProtobufCBinaryData snapshot)
+{
+    if (snapshot.len < sizeof(km_snapshot_magic))
+        return;
+
+    const uint8_t *at = snapshot.data + sizeof(km_snapshot_magic);
+    const uint8_t *end = snapshot.data + snapshot.len;
+    uint64_t tag;
+    uint64_t value;
+
+    while (km_take_varint(&at, end, &tag) && km_take_varint(&at, end, &value)) {
+        if ((tag & 7) == KM_WIRE_VARINT)
+            continue;
+        if (value > (uint64_t)(end - at))
+            return;
+
+        if (tag >> 3 == KM_SNAPSHOT_CLUSTER) {
+            Kml__ClusterState *cluster = kml__cluster_state__unpack(&km_need_allocator, value, at);
+            if (cluster)
+                km_cluster_put(state, cluster);
+            kml__cluster_state__free_unpacked(cluster, &km_need_allocator);
+        }
+        at += value;
+    }
+}
+
+Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot, const ProtobufCBinaryData *commands, size_t n)
+{
+    struct km_store *store = km_store_new();
+    if (!store)
+        return NULL;
+
+    struct km_state *state = store->state;
+    preview_snapshot(state, snapshot);
+    bool is_committed = state->cluster->history.len > 0;
+
+    for (size_t i = 0; i < n; i++) {
+        Kml__Command *command = kml__command__unpack(&km_need_allocator, commands[i].len, commands[i].data);
+        struct km_outcome outcome = {0};
+
+        if (!command)
+            continue;
+
+        /* A leader binds servers only after it has applied the history id, and revokes a server only
+         * after its removal is committed. So these entries are true even if they never commit. */
+        if (command->body_case == KML__COMMAND__BODY_HISTORY_BEGIN)
+            km_apply_history_begin(state, command->history_begin, &outcome);
+        else if (command->body_case == KML__COMMAND__BODY_SERVER_BIND)
+            is_committed |= km_apply_server_bind(state, command->server_bind, &outcome);
+        else if (command->body_case == KML__COMMAND__BODY_SERVER_REVOKE)
+            km_apply_server_revoke(state, command->server_revoke, &outcome);
+        kml__command__free_unpacked(command, &km_need_allocator);
+    }
+
+    Kml__ClusterState *cluster = km_store_cluster(store);
+    if (!is_committed)
+        cluster->history.len = 0;
+
+    km_store_free(store);
+    return cluster;
+}
