@@ -54,6 +54,11 @@ struct km_secret km_secret_take(struct km_secret *from)
     return taken;
 }
 
+bool km_secret_equal(const struct km_secret *a, const struct km_secret *b)
+{
+    return a->len == b->len && CRYPTO_memcmp(a->data, b->data, a->len) == 0;
+}
+
 void km_secret_free(struct km_secret *secret)
 {
     if (!secret->data)

@@ -8,6 +8,7 @@
 
 #include "err.h"
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -28,6 +29,9 @@ void km_secret_shrink(struct km_secret *secret, size_t len);
 
 /* Moves the secret out of `from`, which is empty afterwards. */
 struct km_secret km_secret_take(struct km_secret *from);
+
+/* True if both have the same content. The time taken depends only on their lengths. */
+bool km_secret_equal(const struct km_secret *a, const struct km_secret *b);
 
 /* Wipes and frees; `secret` is empty afterwards. Freeing an empty secret is fine. */
 void km_secret_free(struct km_secret *secret);

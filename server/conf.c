@@ -100,6 +100,7 @@ static const struct km_conf_row rows[] = {
     PATH(key),
     PATH(ca),
     TEXT(master_key),
+    {.section = "default", .key = "next_master_key", .kind = KM_CONF_STRING, .offset = AT(next_master_key)},
     {.section = "default", .key = "log", .kind = KM_CONF_STRING, .offset = AT(log), .init = "stderr"},
     {.section = "default",
      .key = "log_level",
@@ -187,15 +188,17 @@ static enum km_err check_whole(const char *path, struct km_server_conf *conf, ch
     return KM_ERR_CONF;
 }
 
-/* "<dir>-mark" */
-static char *beside(const char *dir)
+/* Returns `path` without trailing slashes and with `suffix` appended, malloc'ed; or NULL. */
+static char *with_suffix(const char *path, const char *suffix)
 {
-    size_t len = strlen(dir);
-    char *ret = malloc(len + sizeof("-mark"));
-    while (len > 1 && dir[len - 1] == '/')
+    size_t len = strlen(path);
+    size_t size = len + strlen(suffix) + 1;
+    char *ret = malloc(size);
+
+    while (len > 1 && path[len - 1] == '/')
         len--;
     if (ret)
-        snprintf(ret, len + sizeof("-mark"), "%.*s-mark", (int)len, dir);
+        snprintf(ret, size, "%.*s%s", (int)len, path, suffix);
     return ret;
 }
 
@@ -210,7 +213,9 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret, ch
     snprintf(ret_message, message_len, "%s", km_err_text(err));
     if (ret->access && ret->levels && ret->homes)
         err = km_conf_read(path, rows, ret, ret_message, message_len);
-    if (!err && !ret->mark_dir && !(ret->mark_dir = beside(ret->data_dir)))
+    if (!err && !ret->mark_dir && !(ret->mark_dir = with_suffix(ret->data_dir, "-mark")))
+        err = KM_ERR_NOMEM;
+    if (!err && !ret->next_master_key && !(ret->next_master_key = with_suffix(ret->master_key, ".next")))
         err = KM_ERR_NOMEM;
     if (!err)
         err = check_whole(path, ret, ret_message, message_len);

@@ -17,6 +17,7 @@ struct km_server_conf {
     char *web_address; /* NULL: none */
     char *data_dir, *mark_dir;
     char *certificate, *key, *ca, *master_key;
+    char *next_master_key; /* never NULL; the file exists only around a rotation */
     char *log;
     unsigned id;
     int log_level; /* enum km_log_level */

@@ -20,6 +20,7 @@ server_store_sources = \
 	server/store/command.c server/store/command.def server/store/command_object.c server/store/command_token.c server/store/store.c \
 	server/store/store.h server/store/store_bytes.h server/store/store_client.c server/store/store_cluster.c server/store/store_kin.c server/store/store_object.c \
 	server/store/store_members.c server/store/store_members.h \
+	server/store/command_master_key.c server/store/seal_format.h \
 	server/store/store_restore.c server/store/store_snapshot.c server/store/store_state.c server/store/store_state.h \
 	server/store/store_quota.c server/store/store_token.c server/store/store_tombstone.c server/store/store_tree.c server/store/store_tree.h
 
@@ -42,6 +43,7 @@ server_raft_sources = \
 server_hsm_sources = \
 	server/hsm/backend.c server/hsm/backend.h server/hsm/head.c server/hsm/head.h server/hsm/pubkey.c server/hsm/pubkey.h \
 	server/hsm/router.c server/hsm/router.h \
+	server/hsm/keyring.c server/hsm/keyring.h \
 	server/hsm/builtin.c server/hsm/builtin.h server/hsm/builtin_make.c server/hsm/crypto_derive.c \
 	server/hsm/crypto_kdf.c server/hsm/crypto_keywrap.c server/hsm/crypto_make.h server/hsm/crypto.c server/hsm/crypto.h server/hsm/crypto_cipher.c \
 	server/hsm/crypto_ec.c server/hsm/crypto_message.c \

@@ -6,7 +6,6 @@
 #include "login.h"
 
 #include <assert.h>
-#include <openssl/crypto.h>
 #include <string.h>
 
 #define TICKET_VERSION 1
@@ -89,17 +88,14 @@ enum km_err km_ticket_mint(struct km_backend *backend, const struct km_ticket *t
 
 enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size_t len, struct km_ticket *ret)
 {
-    uint8_t expected[MAC_LEN];
     if (len < TICKET_HEAD + MAC_LEN || len > KM_TICKET_MAX || data[0] != TICKET_VERSION)
         return KM_ERR_DENIED;
     size_t identity_len = data[TICKET_HEAD - 1];
     if (len != TICKET_HEAD + identity_len + MAC_LEN || identity_len >= sizeof(ret->identity))
         return KM_ERR_DENIED;
-    enum km_err err = mac(backend, "ticket", data, len - MAC_LEN, expected);
+    enum km_err err = km_backend_verify_mac(backend, "ticket", data, len - MAC_LEN, data + len - MAC_LEN);
     if (err)
         return err;
-    if (CRYPTO_memcmp(expected, data + len - MAC_LEN, MAC_LEN))
-        return KM_ERR_DENIED;
     const uint8_t *at = data + 1;
     memset(ret, 0, sizeof(*ret));
     memcpy(ret->token, at, KM_ID_LEN);

@@ -5,6 +5,7 @@
  */
 #include "backend.h"
 
+#include <openssl/crypto.h>
 #include <stdarg.h>
 #include <stdio.h>
 
@@ -40,4 +41,18 @@ CK_RV km_unwrap_refusal(void)
     km_backend_set_reason("the wrapped key does not decrypt to a key that matches the template; "
                           "check the unwrapping key, CKA_KEY_TYPE and CKA_VALUE_LEN");
     return CKR_WRAPPED_KEY_INVALID;
+}
+
+enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpose, const uint8_t *data, size_t len,
+                                  const uint8_t mac[32])
+{
+    uint8_t expected[32];
+
+    if (backend->ops->mac(backend, purpose, data, len, expected) != KM_BE_OK)
+        return KM_ERR_CLOSED;
+    if (CRYPTO_memcmp(expected, mac, sizeof(expected)) == 0)
+        return KM_OK;
+
+    enum km_err err = km_keyring_verify_old(backend->keyring, purpose, data, len, mac);
+    return err == KM_ERR_CRYPTO ? KM_ERR_CLOSED : err;
 }

@@ -14,6 +14,7 @@
 #include "../../common/secret.h"
 #include "../../common/wire.pb-c.h"
 #include "../store/log.pb-c.h"
+#include "keyring.h"
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -122,7 +123,13 @@ struct km_backend_ops {
 };
 struct km_backend {
     const struct km_backend_ops *ops;
+    struct km_keyring *keyring; /* owned by the built-in back end; NULL in an HSM's back end */
 };
+
+/* Checks a "ticket" or "session" MAC in constant time. One made under an old master key is valid until
+ * that key is retired. Errors: KM_ERR_DENIED (not ours), KM_ERR_CLOSED (the back end failed). */
+enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpose, const uint8_t *data, size_t len,
+                                  const uint8_t mac[32]) KM_CHECKED;
 
 /* How long a use takes with such a key where this machine computes, and so which thread does it (op_use.c). */
 enum km_pace {

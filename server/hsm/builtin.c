@@ -2,46 +2,32 @@
  *
  * The built-in back end: keys sealed under a master key, used in memory with OpenSSL. What comes in as an object is
  * believed only after its seal was checked against its head, or found in the cache with the very same bytes. Any
- * thread, all at once; the only locks are the cache's and those of a key's idle contexts.
+ * thread, all at once; the only locks are those of the keyring, the cache and a key's idle contexts.
  */
 #include "builtin.h"
 
 #include "head.h"
 #include "keycache.h"
 #include "pubkey.h"
-#include "seal.h"
 
 #include <openssl/err.h>
 #include <openssl/rand.h>
 
-#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
-#define MASTER_KEY_LEN 32
 #define CACHE_KEYS 4096
 #define CACHE_IDLE_S 600 /* plaintext of a key that nobody uses goes */
-#define PURPOSES_MAX 8
-#define IDLE_MACS 8
 #define RANDOM_MAX 65536
 #define SLOW_LEN 65536       /* bytes of data that take about as long as a private RSA operation */
 #define SLOW_CIPHER_LEN 4096 /* the same for CFB8 and key wrap */
 #define QUICK_RSA_LEN 512    /* bytes of the longest modulus whose public operation is KM_PACE_QUICK */
 #define STEADY_RSA_LEN 256   /* bytes of the longest modulus whose private operation is KM_PACE_STEADY */
 
-struct purpose {
-    char *name;
-    EVP_MAC_CTX *idle[IDLE_MACS]; /* keyed, for the next uses */
-};
-
 struct builtin {
     struct km_backend base;
-    struct km_secret master_key;
     struct km_crypto crypto;
     struct km_keycache *cache;
-    pthread_mutex_t lock; /* of `purposes`, which are only ever added */
-    struct purpose purposes[PURPOSES_MAX];
-    size_t n_purposes;
 };
 
 static struct builtin *of(struct km_backend *backend)
@@ -104,7 +90,7 @@ static enum km_err make_object(struct builtin *b, const Kml__Head *head, const s
     enum km_err err = pack_head(b, head, secret, &object.head);
 
     if (err == KM_OK && secret)
-        err = km_seal(&b->crypto, &b->master_key, &object.head, secret, &object.seal);
+        err = km_keyring_seal(b->base.keyring, &object.head, secret, &object.seal);
     if (err == KM_OK)
         *ret = object;
     else
@@ -114,12 +100,12 @@ static enum km_err make_object(struct builtin *b, const Kml__Head *head, const s
 
 static enum km_err unseal(struct builtin *b, const Kml__Object *object, struct km_secret *ret)
 {
-    enum km_err err = km_unseal(&b->crypto, &b->master_key, &object->head, &object->seal, ret);
+    enum km_err err = km_keyring_unseal(b->base.keyring, &object->head, &object->seal, ret);
 
     if (err != KM_ERR_NOMEM)
         return err;
     km_keycache_age(b->cache, 0); /* locked memory may all be in the cache */
-    return km_unseal(&b->crypto, &b->master_key, &object->head, &object->seal, ret);
+    return km_keyring_unseal(b->base.keyring, &object->head, &object->seal, ret);
 }
 
 static enum km_err load_sealed(struct builtin *b, const Kml__Object *object, const Kml__Head *head,
@@ -344,87 +330,10 @@ static void builtin_forget(struct km_backend *backend, const Kml__Object *object
         kml__head__free_unpacked(head, NULL);
 }
 
-/* An HMAC context keyed for `purpose`; the caller frees it. */
-static EVP_MAC_CTX *keyed_for(struct builtin *b, const char *purpose)
-{
-    uint8_t key[32];
-    char info[128];
-    EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(b->crypto.hmac[km_crypto_hash(CKM_SHA256)]);
-    int len = snprintf(info, sizeof(info), "keymoot mac v1 %s", purpose);
-
-    assert(len > 0 && (size_t)len < sizeof(info)); /* purposes are our own words */
-    if (ctx && (km_seal_derive(&b->crypto, &b->master_key, "keymoot", 7, info, key, sizeof(key)) != KM_OK ||
-                EVP_MAC_init(ctx, key, sizeof(key), NULL) != 1)) {
-        EVP_MAC_CTX_free(ctx);
-        ctx = NULL;
-    }
-    km_wipe(key, sizeof(key));
-    return ctx;
-}
-
-/* With the lock; NULL: there are too many. */
-static struct purpose *find_purpose(struct builtin *b, const char *name)
-{
-    size_t i = 0;
-
-    while (i < b->n_purposes && strcmp(b->purposes[i].name, name) != 0)
-        i++;
-    if (i == PURPOSES_MAX)
-        return NULL;
-    if (i == b->n_purposes) {
-        b->purposes[i].name = strdup(name);
-        if (!b->purposes[i].name)
-            return NULL;
-        b->n_purposes++;
-    }
-    return &b->purposes[i];
-}
-
-/* Keyed for `purpose`, from earlier uses if there is one: tickets are checked with every request. */
-static EVP_MAC_CTX *take_mac(struct builtin *b, const char *purpose)
-{
-    EVP_MAC_CTX *ctx = NULL;
-    struct purpose *p;
-
-    pthread_mutex_lock(&b->lock);
-    p = find_purpose(b, purpose);
-    for (int i = 0; p && i < IDLE_MACS && !ctx; i++) {
-        ctx = p->idle[i];
-        p->idle[i] = NULL;
-    }
-    pthread_mutex_unlock(&b->lock);
-    return ctx ? ctx : keyed_for(b, purpose);
-}
-
-/* For the next use, without anything of the last one in it but the key. */
-static void give_mac(struct builtin *b, const char *purpose, EVP_MAC_CTX *ctx)
-{
-    bool is_good = ctx && EVP_MAC_init(ctx, NULL, 0, NULL) == 1;
-    struct purpose *p;
-
-    pthread_mutex_lock(&b->lock);
-    p = is_good ? find_purpose(b, purpose) : NULL;
-    for (int i = 0; p && i < IDLE_MACS && ctx; i++) {
-        if (p->idle[i])
-            continue;
-        p->idle[i] = ctx;
-        ctx = NULL;
-    }
-    pthread_mutex_unlock(&b->lock);
-    EVP_MAC_CTX_free(ctx);
-}
-
 static enum km_backend_result builtin_mac(struct km_backend *backend, const char *purpose, const uint8_t *data,
                                           size_t len, uint8_t ret[32])
 {
-    EVP_MAC_CTX *ctx = take_mac(of(backend), purpose);
-    size_t n = 0;
-    bool is_done =
-        ctx && (len == 0 || EVP_MAC_update(ctx, data, len) == 1) && EVP_MAC_final(ctx, ret, &n, 32) == 1 && n == 32;
-
-    give_mac(of(backend), purpose, ctx);
-    km_err_forget();
-    return is_done ? KM_BE_OK : KM_BE_GONE;
+    return result_of(km_keyring_mac(backend->keyring, purpose, data, len, ret));
 }
 
 static enum km_backend_result builtin_random(struct km_backend *backend, uint8_t *ret, size_t len)
@@ -455,15 +364,9 @@ static void builtin_close(struct km_backend *backend)
 
     if (!b)
         return;
-    for (size_t i = 0; i < b->n_purposes; i++) {
-        free(b->purposes[i].name);
-        for (int k = 0; k < IDLE_MACS; k++)
-            EVP_MAC_CTX_free(b->purposes[i].idle[k]);
-    }
+    km_keyring_free(b->base.keyring);
     km_keycache_free(b->cache);
     km_crypto_close(&b->crypto);
-    km_secret_free(&b->master_key);
-    pthread_mutex_destroy(&b->lock);
     free(b);
 }
 
@@ -502,14 +405,13 @@ enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **re
     struct builtin *b;
     enum km_err err;
 
-    if (master_key->len != MASTER_KEY_LEN)
-        return KM_ERR_ARG;
     b = calloc(1, sizeof(*b));
     if (!b)
         return KM_ERR_NOMEM;
     b->base.ops = &builtin_ops;
-    pthread_mutex_init(&b->lock, NULL);
     err = km_crypto_open(&b->crypto);
+    if (err == KM_OK)
+        err = km_keyring_new(&b->crypto, master_key, &b->base.keyring);
     if (err == KM_OK) {
         b->cache = km_keycache_new(CACHE_KEYS);
         err = b->cache ? KM_OK : KM_ERR_NOMEM;
@@ -518,7 +420,7 @@ enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **re
         builtin_close(&b->base);
         return err;
     }
-    b->master_key = km_secret_take(master_key);
+    km_secret_free(master_key);
     *ret = &b->base;
     return KM_OK;
 }

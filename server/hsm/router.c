@@ -293,6 +293,7 @@ enum km_err km_router_open(struct km_backend *builtin, const struct km_router_co
         return KM_ERR_NOMEM;
     }
     r->base.ops = &router_ops;
+    r->base.keyring = builtin->keyring;
     r->builtin = builtin;
     r->hsm = conf->hsm;
     r->keeps_unsupported = conf->keeps_unsupported;

@@ -30,7 +30,7 @@ bool km_router_hsm_offers(struct km_backend *router, const struct km_mech *mech,
 /* Whether only a server with an HSM can use the key with this seal: its first byte is the seal's format. */
 static inline bool km_seal_is_hsm(const ProtobufCBinaryData *seal)
 {
-    return seal->len > 0 && seal->data[0] != 1 /* the built-in back end's (seal.c) */;
+    return seal->len > 0 && seal->data[0] != KM_SEAL_FORMAT;
 }
 
 #endif

@@ -13,7 +13,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define FORMAT 1
 #define TAG_LEN 16
 #define KEY_LEN 32
 #define IV_LEN 12
@@ -36,20 +35,19 @@ enum km_err km_seal_derive(const struct km_crypto *crypto, const struct km_secre
     return is_done ? KM_OK : KM_ERR_CRYPTO;
 }
 
-/* A GCM context keyed for this salt that has seen the associated data. */
-static EVP_CIPHER_CTX *start(const struct km_crypto *crypto, const struct km_secret *master_key, const uint8_t *salt,
+/* A GCM context keyed for the salt in `header` that has seen the associated data. */
+static EVP_CIPHER_CTX *start(const struct km_crypto *crypto, const struct km_secret *master_key, const uint8_t *header,
                              const ProtobufCBinaryData *head, bool is_seal)
 {
-    static const uint8_t format = FORMAT;
     uint8_t derived[KEY_LEN + IV_LEN];
     EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
     int n;
     bool is_ready =
         ctx && head->len > 0 && head->len <= INT32_MAX &&
-        km_seal_derive(crypto, master_key, salt, KM_SEAL_SALT_LEN, "keymoot seal v1", derived, sizeof(derived)) ==
+        km_seal_derive(crypto, master_key, header + 1, KM_SEAL_SALT_LEN, "keymoot seal v1", derived, sizeof(derived)) ==
             KM_OK &&
         EVP_CipherInit_ex2(ctx, crypto->symmetric.aes[KM_AES_GCM][2], derived, derived + KEY_LEN, is_seal, NULL) == 1 &&
-        EVP_CipherUpdate(ctx, NULL, &n, &format, 1) == 1 &&
+        EVP_CipherUpdate(ctx, NULL, &n, header, KM_SEAL_HEADER_LEN) == 1 &&
         EVP_CipherUpdate(ctx, NULL, &n, head->data, (int)head->len) == 1;
 
     km_wipe(derived, sizeof(derived));
@@ -59,8 +57,8 @@ static EVP_CIPHER_CTX *start(const struct km_crypto *crypto, const struct km_sec
     return NULL;
 }
 
-enum km_err km_seal(const struct km_crypto *crypto, const struct km_secret *master_key, const ProtobufCBinaryData *head,
-                    const struct km_secret *secret, ProtobufCBinaryData *ret)
+enum km_err km_seal(const struct km_crypto *crypto, const struct km_master_key *master_key,
+                    const ProtobufCBinaryData *head, const struct km_secret *secret, ProtobufCBinaryData *ret)
 {
     size_t len = KM_SEAL_OVERHEAD + secret->len;
     uint8_t *seal = malloc(len), *text;
@@ -70,11 +68,12 @@ enum km_err km_seal(const struct km_crypto *crypto, const struct km_secret *mast
 
     if (!seal)
         return KM_ERR_NOMEM;
-    seal[0] = FORMAT;
-    text = seal + 1 + KM_SEAL_SALT_LEN;
+    seal[0] = KM_SEAL_FORMAT;
+    memcpy(seal + KM_SEAL_CHECK_OFFSET, master_key->check, KM_MASTER_CHECK_LEN);
+    text = seal + KM_SEAL_HEADER_LEN;
     if (secret->len == 0 || secret->len > SECRET_MAX || RAND_bytes(seal + 1, KM_SEAL_SALT_LEN) != 1)
         goto out;
-    ctx = start(crypto, master_key, seal + 1, head, true);
+    ctx = start(crypto, &master_key->secret, seal, head, true);
     if (!ctx || EVP_CipherUpdate(ctx, text, &n, secret->data, (int)secret->len) != 1 ||
         EVP_CipherFinal_ex(ctx, text + n, &last) != 1 ||
         EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_GET_TAG, TAG_LEN, text + secret->len) != 1)
@@ -90,7 +89,7 @@ out:
     return err;
 }
 
-enum km_err km_unseal(const struct km_crypto *crypto, const struct km_secret *master_key,
+enum km_err km_unseal(const struct km_crypto *crypto, const struct km_master_key *master_key,
                       const ProtobufCBinaryData *head, const ProtobufCBinaryData *seal, struct km_secret *ret)
 {
     struct km_secret secret = KM_SECRET_EMPTY;
@@ -100,15 +99,15 @@ enum km_err km_unseal(const struct km_crypto *crypto, const struct km_secret *ma
     int n = 0, last = 0;
     enum km_err err = KM_OK;
 
-    if (seal->len <= KM_SEAL_OVERHEAD || seal->len > KM_SEAL_OVERHEAD + SECRET_MAX || seal->data[0] != FORMAT ||
+    if (seal->len <= KM_SEAL_OVERHEAD || seal->len > KM_SEAL_OVERHEAD + SECRET_MAX || seal->data[0] != KM_SEAL_FORMAT ||
         head->len == 0)
         return KM_ERR_CORRUPT;
-    text = seal->data + 1 + KM_SEAL_SALT_LEN;
+    text = seal->data + KM_SEAL_HEADER_LEN;
     len = seal->len - KM_SEAL_OVERHEAD;
     err = km_secret_new(&secret, len);
     if (err != KM_OK)
         return err;
-    ctx = start(crypto, master_key, seal->data + 1, head, false);
+    ctx = start(crypto, &master_key->secret, seal->data, head, false);
     if (!ctx || EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_SET_TAG, TAG_LEN, text + len) != 1 ||
         EVP_CipherUpdate(ctx, secret.data, &n, text, (int)len) != 1)
         err = KM_ERR_CRYPTO;

@@ -72,6 +72,7 @@ static bool does_revoke(const Kml__Command *command)
 {
     return command->body_case == KML__COMMAND__BODY_TOKEN_INIT || command->body_case == KML__COMMAND__BODY_PIN_CHANGE ||
            (command->body_case == KML__COMMAND__BODY_OBJECT_REPLACE && !command->object_replace->skips_lease_wait) ||
+           command->body_case == KML__COMMAND__BODY_MASTER_KEY_UPDATE ||
            command->body_case == KML__COMMAND__BODY_OBJECT_DESTROY ||
            command->body_case == KML__COMMAND__BODY_KEY_STATE || command->body_case == KML__COMMAND__BODY_TOKEN_SET;
 }

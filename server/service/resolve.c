@@ -14,7 +14,6 @@
 #include "../hsm/head.h"
 #include "template.h"
 
-#include <openssl/crypto.h>
 #include <string.h>
 
 #define TAG_LEN 32
@@ -64,7 +63,7 @@ enum km_flow km_resolve_login(struct km_call *call, const char **ret_fault)
 
     enum km_err err = km_ticket_open(call->service->backend, data->data, data->len, &call->ticket);
     if (err == KM_ERR_DENIED) {
-        *ret_fault = "the ticket was not issued by this cluster; log in again";
+        *ret_fault = "the ticket was not issued by this cluster, or its master key was retired; log in again";
         return KM_FLOW_GO;
     }
     if (err)
@@ -214,14 +213,17 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
 static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryData *blob, CK_RV invalid,
                                     struct km_resolved_object *ret)
 {
-    static const char forged[] = "the session object was not issued by this cluster";
-    uint8_t tag[TAG_LEN];
+    static const char forged[] = "the session object was not issued by this cluster, or its master key was retired";
 
     if (blob->len <= TAG_LEN || blob->len > KM_COMMAND_MAX)
         return km_call_rv(call, invalid, forged);
-    KM_STEP(compute_tag(call, blob, tag));
-    if (CRYPTO_memcmp(tag, blob->data + blob->len - TAG_LEN, TAG_LEN) != 0)
+
+    size_t len = blob->len - TAG_LEN;
+    enum km_err err = km_backend_verify_mac(call->service->backend, "session", blob->data, len, blob->data + len);
+    if (err == KM_ERR_DENIED)
         return km_call_rv(call, invalid, forged);
+    if (err)
+        return km_call_err(call, err, "verifying the session object");
 
     KM_STEP(km_call_decode_object(call, blob, &ret->record, &ret->facts.head));
     return check_session(call, ret, invalid);

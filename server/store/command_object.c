@@ -37,6 +37,8 @@ static bool create_prepare(const struct km_state *state, const Kml__Object *obje
     uint64_t instance;
     if (object->status)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "new object in a state");
+    if (!km_expect_master_key(state, object, ret))
+        return false;
     if (km_record_new(object, &record, &instance, &reason) != KM_OK || !record)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, reason);
     creation->records[creation->n++] = record;
@@ -150,6 +152,8 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "no object");
     if (body->object->status)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "an object's state is changed by itself");
+    if (!km_expect_master_key(state, body->object, ret))
+        return false;
     if (km_record_new(body->object, &record, &instance, &reason) != KM_OK || !record)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, reason);
     struct km_record *old = km_record_find(state, record->object.id, KM_ID_LEN);

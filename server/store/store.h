@@ -167,6 +167,13 @@ uint64_t km_store_cluster_version(const struct km_store *store);
 bool km_store_begins(struct km_store *store);
 uint64_t km_store_free_slot(const struct km_store *store);
 
+/* Returns the master key's part of `cluster` (borrowed), or an empty one; never NULL. */
+const Kml__MasterKeyState *km_cluster_master_key(const Kml__ClusterState *cluster);
+/* True if the latest report of `server` names the key with the 16-byte value `check`. */
+bool km_master_key_is_reported(const Kml__MasterKeyState *keys, uint64_t server, const uint8_t *check);
+/* Returns the former master key with this check value (borrowed), retired or not; or NULL. */
+const Kml__OldMasterKey *km_master_key_find_old(const Kml__MasterKeyState *keys, ProtobufCBinaryData check);
+
 /* The token; false if there is none. */
 bool km_store_token(struct km_store *store, const uint8_t id[KM_ID_LEN], struct km_token *ret);
 /* How long servers without a quorum may go on with what `command` revokes; 0: not at all. */

@@ -337,6 +337,8 @@ bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *reason);
 /* Checks that the token is there and at `instance`; NULL with the refusal otherwise. */
 struct km_token_state *km_expect_token(const struct km_state *state, const ProtobufCBinaryData *id, uint64_t instance,
                                        struct km_outcome *ret);
+/* False, with the refusal, if `object` is sealed under any master key but the current one. */
+bool km_expect_master_key(const struct km_state *state, const Kml__Object *object, struct km_outcome *ret);
 void km_outcome_add_id(struct km_outcome *outcome, const uint8_t id[KM_ID_LEN]);
 
 /* --- store_snapshot.c, store_restore.c --- */

@@ -1,0 +1,160 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Handlers for the master key's state. Two rules keep every record readable: new records must be
+ * sealed under the current master key, and an old key is dropped only when no record needs it.
+ * Loop thread, under the store's write lock.
+ */
+#include "seal_format.h"
+#include "store_state.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+
+#define REPORTS_MAX 64
+
+const Kml__MasterKeyState *km_cluster_master_key(const Kml__ClusterState *cluster)
+{
+    static const Kml__MasterKeyState none = KML__MASTER_KEY_STATE__INIT;
+
+    return cluster->master_key ? cluster->master_key : &none;
+}
+
+bool km_master_key_is_reported(const Kml__MasterKeyState *keys, uint64_t server, const uint8_t *check)
+{
+    for (size_t i = 0; i < keys->n_reports; i++)
+        if (keys->reports[i]->server == server)
+            return km_master_check_is(keys->reports[i]->check, check);
+    return false;
+}
+
+const Kml__OldMasterKey *km_master_key_find_old(const Kml__MasterKeyState *keys, ProtobufCBinaryData check)
+{
+    for (size_t i = 0; i < keys->n_old_keys; i++)
+        if (km_bytes_cmp(keys->old_keys[i]->check, check) == 0)
+            return keys->old_keys[i];
+    return NULL;
+}
+
+bool km_expect_master_key(const struct km_state *state, const Kml__Object *object, struct km_outcome *ret)
+{
+    ProtobufCBinaryData current = km_cluster_master_key(state->cluster)->check;
+
+    if (current.len > 0 && km_seal_is_outdated(object->seal.data, object->seal.len, current))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the object is not sealed under the current master key");
+    return true;
+}
+
+static void put_keys(struct km_state *state, Kml__MasterKeyState *keys)
+{
+    Kml__ClusterState cluster = *state->cluster;
+
+    cluster.master_key = keys;
+    km_cluster_put(state, &cluster);
+}
+
+bool km_apply_master_key_report(struct km_state *state, const Kml__MasterKeyReport *body, struct km_outcome *ret)
+{
+    Kml__MasterKeyState keys = *km_cluster_master_key(state->cluster);
+    Kml__MasterKeyReport report = *body;
+    Kml__MasterKeyReport *reports[REPORTS_MAX] = {&report};
+    size_t n_reports = 1;
+    size_t n_equal = 1;
+
+    if (body->check.len != KM_MASTER_CHECK_LEN)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a master key's check value has 16 bytes");
+    if (body->quorum > 0 && keys.check.len > 0) /* the majority was faster */
+        return true;
+
+    for (size_t i = 0; i < keys.n_reports && n_reports < REPORTS_MAX; i++) {
+        if (keys.reports[i]->server == body->server)
+            continue;
+        reports[n_reports++] = keys.reports[i];
+        n_equal += km_master_check_is(keys.reports[i]->check, body->check.data);
+    }
+    keys.reports = reports;
+    keys.n_reports = n_reports;
+
+    if (body->quorum > 0 && n_equal >= body->quorum) {
+        keys.check = body->check;
+        keys.n_reports = 0;
+    }
+
+    put_keys(state, &keys);
+    return true;
+}
+
+static bool check_members(const Kml__MasterKeyState *keys, const Kml__MasterKeyUpdate *body, struct km_outcome *ret)
+{
+    for (size_t i = 0; i < body->n_members; i++) {
+        if (km_master_key_is_reported(keys, body->members[i], body->state->check.data))
+            continue;
+
+        snprintf(ret->reason_buffer, sizeof(ret->reason_buffer),
+                 "server %" PRIu64 " has not confirmed that it has the new master key", body->members[i]);
+        return km_refuse(ret, CKR_ACTION_PROHIBITED, ret->reason_buffer);
+    }
+    return true;
+}
+
+static bool holds_key(const Kml__MasterKeyState *keys, ProtobufCBinaryData check)
+{
+    const Kml__OldMasterKey *old = km_master_key_find_old(keys, check);
+
+    return km_bytes_cmp(keys->check, check) == 0 || (old && old->sealed.len > 0);
+}
+
+static bool drops_a_key(const Kml__MasterKeyState *before, const Kml__MasterKeyState *after)
+{
+    for (size_t i = 0; i < before->n_old_keys; i++)
+        if (before->old_keys[i]->sealed.len > 0 && !holds_key(after, before->old_keys[i]->check))
+            return true;
+    return !holds_key(after, before->check);
+}
+
+struct search {
+    ProtobufCBinaryData current;
+    bool has_outdated;
+};
+
+static void search_record(void *arg, struct km_tree_node *node)
+{
+    struct search *search = arg;
+    const struct km_object *object = &KM_TREE_OF(node, struct km_record, by_id)->object;
+
+    search->has_outdated |= km_seal_is_outdated(object->seal, object->seal_len, search->current);
+}
+
+static bool has_outdated_records(const struct km_state *state, ProtobufCBinaryData current)
+{
+    struct search search = {.current = current};
+
+    km_tree_each(state->objects, search_record, &search);
+    return search.has_outdated;
+}
+
+bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpdate *body, struct km_outcome *ret)
+{
+    const Kml__MasterKeyState *before = km_cluster_master_key(state->cluster);
+
+    if (!body->state || body->state->check.len != KM_MASTER_CHECK_LEN)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a master key's check value has 16 bytes");
+    if (before->check.len == 0 || body->state->version != before->version)
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the master key's state changed in the meantime");
+
+    Kml__MasterKeyState after = *body->state;
+    bool is_switch = !km_master_check_is(before->check, after.check.data);
+    if (is_switch && !check_members(before, body, ret))
+        return false;
+
+    bool may_have_outdated = is_switch || before->is_resealing;
+    if (may_have_outdated && (!after.is_resealing || drops_a_key(before, &after)) &&
+        has_outdated_records(state, after.check))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "records are still sealed under an old master key; see `keymoot master-key status`");
+
+    after.version++;
+    after.reports = before->reports;
+    after.n_reports = is_switch ? 0 : before->n_reports;
+    put_keys(state, &after);
+    return true;
+}
