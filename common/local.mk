@@ -10,6 +10,7 @@ common_libkmcommon_la_SOURCES = \
 	common/confirm.c common/confirm.h common/hex.c common/hex.h \
 	common/sanitize.c common/sanitize.h \
 	common/domain.c common/domain.def common/domain.h \
+	common/file.c common/file.h \
 	common/pubkey.c common/pubkey.h common/signature.c common/signature.h \
 	common/ask.c common/ask.h common/batch.c common/batch.h common/pace.c common/pace.h common/channel.c common/client.c common/client_conf.c common/nest.c common/nest.h common/pool.c common/pool.h \
 	common/clock.c common/clock.h common/forks.c common/forks.h common/sp.c common/sp.h common/tls.c common/tls.h \
