@@ -296,6 +296,12 @@ noinst_DATA = tests/cluster/bad_host.so
 tests/cluster/bad_host.so: tests/cluster/bad_host.c
 	$(AM_V_CC)mkdir -p tests/cluster && $(CC) $(AM_CFLAGS) $(CFLAGS) -fPIC -shared -o $@ $(srcdir)/tests/cluster/bad_host.c -ldl
 CLEANFILES += tests/cluster/bad_host.so
+# Preloaded into commands. It precedes a sanitizer's runtime, so it is built without the usual flags.
+noinst_DATA += tests/admin/interrupt_write.so
+tests/admin/interrupt_write.so: tests/admin/interrupt_write.c
+	$(AM_V_CC)mkdir -p tests/admin && $(CC) -Wall -Wextra -fPIC -shared -o $@ $(srcdir)/tests/admin/interrupt_write.c -ldl
+CLEANFILES += tests/admin/interrupt_write.so
+EXTRA_DIST += tests/admin/interrupt_write.c
 tests_cluster_last_use_SOURCES = tests/cluster/last_use.c
 tests_cluster_last_use_LDADD = -lpthread -ldl
 
