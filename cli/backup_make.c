@@ -221,7 +221,15 @@ enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
     if (backup_write(out, &head, &key, payload, 4 + master_len + len) == KM_OK) {
         printf("%s: cluster %s up to index %" PRIu64 "; any %u of %u shares restore it%s\n", out, head.cluster,
                head.index, quorum, n, master_len > 0 ? "" : ", with the master key, which is NOT in it");
-        code = CLI_OK;
+        Kmw__BackupDone done = KMW__BACKUP_DONE__INIT;
+        Kmw__Request request = KMW__REQUEST__INIT;
+        Kmw__Reply *reply = NULL;
+
+        done.index = head.index;
+        request.op_case = KMW__REQUEST__OP_BACKUP_DONE;
+        request.backup_done = &done;
+        code = cluster_ask(client, &request, NULL, &reply);
+        kmw__reply__free_unpacked(reply, NULL);
     }
     for (unsigned i = 0; i < n; i++)
         OPENSSL_free(list[i].sealed.data);

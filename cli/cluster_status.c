@@ -4,6 +4,7 @@
  */
 #include "cluster.h"
 
+#include "../common/clock.h"
 #include "../common/log.h"
 
 #include <inttypes.h>
@@ -91,6 +92,42 @@ static void fill(struct cli_table *table, const char *config, const Kmw__Cluster
     }
 }
 
+static uint64_t backup_age_s(const Kmw__ClusterStatusReply *status)
+{
+    uint64_t now_ms = (uint64_t)km_utc_ms();
+
+    return now_ms > status->backup_time_ms ? (now_ms - status->backup_time_ms) / 1000 : 0;
+}
+
+static void print_backup_json(const Kmw__ClusterStatusReply *status)
+{
+    if (status->backup_index == 0)
+        printf("   \"last_backup\": null,\n");
+    else
+        printf("   \"last_backup\": {\"index\": %" PRIu64 ", \"time_ms\": %" PRIu64 ", \"age_s\": %" PRIu64 "},\n",
+               status->backup_index, status->backup_time_ms, backup_age_s(status));
+    printf("   \"keys_since_backup\": %" PRIu64 ",\n", status->keys_since_backup);
+}
+
+static void print_backup(const Kmw__ClusterStatusReply *status)
+{
+    uint64_t minutes = backup_age_s(status) / 60;
+
+    if (status->backup_index == 0) {
+        printf("last backup: none; keys without a backup: %" PRIu64 "\n", status->keys_since_backup);
+        return;
+    }
+
+    printf("last backup: ");
+    if (minutes >= 48 * 60)
+        printf("%" PRIu64 " days", minutes / (24 * 60));
+    else if (minutes >= 2 * 60)
+        printf("%" PRIu64 " hours", minutes / 60);
+    else
+        printf("%" PRIu64 " min", minutes);
+    printf(" ago (index %" PRIu64 "); newer keys: %" PRIu64 "\n", status->backup_index, status->keys_since_backup);
+}
+
 static void print_json(const Kmw__ClusterStatusReply *status, struct cli_table *table)
 {
     printf("{\n   \"cluster\": ");
@@ -107,6 +144,7 @@ static void print_json(const Kmw__ClusterStatusReply *status, struct cli_table *
         printf("%02x", status->digest.data[i]);
     printf("\",\n");
     printf("   \"keep_voters\": %u,\n   \"keep_patience_s\": %u,\n", status->keep_voters, status->keep_patience_s);
+    print_backup_json(status);
     cli_table_print_member(table);
     printf("\n}\n");
 }
@@ -142,6 +180,7 @@ static void print_people(const Kmw__ClusterStatusReply *status, struct cli_table
 {
     printf("cluster %s, leader %s, term %" PRIu64 ", commit index %" PRIu64 ", feature level %u\n", status->cluster,
            name_of(status, status->leader), status->term, status->commit_index, status->feature_level);
+    print_backup(status);
     if (status->keep_voters > 0)
         printf("keeps %u voters: a standby takes the place of one that is gone for %u s\n", status->keep_voters,
                status->keep_patience_s);

@@ -62,7 +62,7 @@ static bool read_value(struct reader *in, unsigned wire_type, uint64_t *ret_numb
         return read_varint(in, ret_number);
     case PROTOBUF_C_WIRE_TYPE_LENGTH_PREFIXED:
         return read_varint(in, &len) && read_bytes(in, len, ret_bytes);
-    default: /* our .proto files have neither fixed-width numbers nor groups */
+    default: /* no request has fixed-width numbers or groups */
         return false;
     }
 }

@@ -17,6 +17,7 @@ server_net_sources = \
 
 # the state machine: no clock, no randomness, no I/O
 server_store_sources = \
+	server/store/store_backup.c \
 	server/store/command.c server/store/command.def server/store/command_object.c server/store/command_token.c server/store/store.c \
 	server/store/store.h server/store/store_bytes.h server/store/store_client.c server/store/store_cluster.c server/store/store_kin.c server/store/store_object.c \
 	server/store/store_members.c server/store/store_members.h \

@@ -54,6 +54,7 @@ static enum km_flow execute_status(struct km_call *call)
     out->is_fresh = status.is_fresh;
     out->feature_level = km_store_feature_level(service->store);
     out->keep_voters = km_store_keep(service->store, &out->keep_patience_s);
+    out->keys_since_backup = km_store_keys_since_backup(service->store, &out->backup_index, &out->backup_time_ms);
     out->digest = (ProtobufCBinaryData){32, digest};
     out->hsm = km_hsm_report(call);
     if (!km_service_is_well(service, problem))
@@ -211,6 +212,30 @@ static enum km_flow execute_keep(struct km_call *call)
 }
 
 const struct km_op km_op_cluster_keep = {.parse = parse_keep, .execute = execute_keep};
+
+static enum km_flow parse_backup_done(struct km_call *call)
+{
+    km_call_audit_number(call, "index", call->in->backup_done->index);
+    if (call->in->backup_done->n_key_sets > KM_BACKUP_KEY_SETS_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the backup names too many key sets");
+    return KM_FLOW_GO;
+}
+
+static enum km_flow execute_backup_done(struct km_call *call)
+{
+    const Kmw__BackupDone *in = call->in->backup_done;
+    Kml__BackupRecord body = KML__BACKUP_RECORD__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.index = in->index;
+    body.key_sets = in->key_sets;
+    body.n_key_sets = in->n_key_sets;
+    command.body_case = KML__COMMAND__BODY_BACKUP_RECORD;
+    command.backup_record = &body;
+    return run_command(call, &command);
+}
+
+const struct km_op km_op_backup_done = {.parse = parse_backup_done, .execute = execute_backup_done};
 
 static enum km_flow execute_server_list(struct km_call *call)
 {

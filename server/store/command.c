@@ -58,7 +58,7 @@ uint32_t km_command_level(const Kml__Command *command)
 
 static bool object_has_unknown(const Kml__Object *object)
 {
-    if (object->charged_to.len > 0) /* defined in snapshots only */
+    if (object->charged_to.len > 0 || object->created_index != 0) /* defined in snapshots only */
         return true;
 
     Kml__Head *head = kml__head__unpack(&km_need_allocator, object->head.len, object->head.data);

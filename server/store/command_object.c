@@ -42,6 +42,7 @@ static bool create_prepare(const struct km_state *state, const Kml__Object *obje
     if (km_record_new(object, &record, &instance, &reason) != KM_OK || !record)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, reason);
     creation->records[creation->n++] = record;
+    km_record_set_created(record, state->index);
     if (record->object.version != 1)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "new object whose version is not 1");
     if (!is_new(state, creation, record->object.id))
@@ -165,6 +166,7 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
         km_object_unref(&record->object);
         return false;
     }
+    km_record_set_created(record, old->created_index);
     record = in_state(record, km_object_status(&old->object)); /* new attributes do not bring a key back */
     km_record_drop(state, token, old);
     km_record_add(state, token, record);

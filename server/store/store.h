@@ -143,6 +143,14 @@ enum km_err km_store_copy(struct km_store *store, uint8_t **ret, size_t *ret_len
 #define KM_INDEX_JUMP (UINT64_C(1) << 32)
 void km_store_begin_anew(struct km_store *store, bool forget_audit);
 
+#define KM_BACKUP_KEY_SETS_MAX 64
+
+/* Makes `backup` (copied) the last backup of a state that was just restored from it. */
+void km_store_set_backup(struct km_store *store, const Kml__BackupRecord *backup);
+/* Returns how many private and secret keys are newer than the last backup, with that backup's index
+ * and UTC time; both are 0 if there is none. Any thread. */
+uint64_t km_store_keys_since_backup(struct km_store *store, uint64_t *ret_index, uint64_t *ret_time_ms);
+
 /* SHA-256 over the whole state; equal on all servers at equal index. Kept up incrementally or computed on demand; any
  * thread. */
 void km_store_digest(struct km_store *store, uint8_t ret[32], uint64_t *ret_index);

@@ -10,7 +10,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { KM_WIRE_VARINT = 0, KM_WIRE_BYTES = 2 };
+enum { KM_WIRE_VARINT = 0, KM_WIRE_FIXED64 = 1, KM_WIRE_BYTES = 2 };
 
 static const char km_snapshot_magic[6] __attribute__((unused)) = {'K', 'M', 'S', 'N', 'A', 'P'};
 

@@ -12,6 +12,7 @@
 #include "../../common/attr.h"
 
 #include <assert.h>
+#include <endian.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -31,6 +32,8 @@ enum {
     OBJECT_SEAL = 2,
     OBJECT_STATUS = 70,
     OBJECT_CHARGED_TO = 71,
+    OBJECT_CREATED_INDEX = 72,
+    CREATED_INDEX_LEN = 2 + 8, /* tag and value */
     TAG_MAX = 2 + 10
 };
 
@@ -222,7 +225,8 @@ static struct km_record *new_record(const uint8_t *head, size_t head_len, const 
     size_t seal_at = seal_len ? put_field(between, OBJECT_SEAL, seal_len) : 0;
     size_t status_at = status ? put_field(last, OBJECT_STATUS, status_len) : 0;
     size_t charged_at = charged_to.len ? put_field(charged_tag, OBJECT_CHARGED_TO, charged_to.len) : 0;
-    size_t len = head_at + head_len + seal_at + seal_len + status_at + status_len + charged_at + charged_to.len;
+    size_t len = head_at + head_len + seal_at + seal_len + status_at + status_len + charged_at + charged_to.len +
+                 CREATED_INDEX_LEN;
     size_t at = put_field(before, KM_SNAPSHOT_OBJECTS, len);
     struct km_record *record = km_need(sizeof(*record) + at + len);
     record->len = at + len;
@@ -256,6 +260,16 @@ static struct km_record *new_record(const uint8_t *head, size_t head_len, const 
     return record;
 }
 
+void km_record_set_created(struct km_record *record, uint64_t index)
+{
+    uint8_t *field = record->bytes + record->len - CREATED_INDEX_LEN;
+    uint64_t value = htole64(index);
+
+    field += km_put_varint(field, OBJECT_CREATED_INDEX << 3 | KM_WIRE_FIXED64);
+    memcpy(field, &value, sizeof(value));
+    record->created_index = index;
+}
+
 static struct km_record *copy_record(const struct km_record *old, const Kml__KeyStatus *status,
                                      ProtobufCBinaryData charged_to)
 {
@@ -275,6 +289,7 @@ static struct km_record *copy_record(const struct km_record *old, const Kml__Key
     record->has_label = old->has_label;
     record->cka_id_hash = old->cka_id_hash;
     record->label_hash = old->label_hash;
+    km_record_set_created(record, old->created_index);
     return record;
 }
 
@@ -325,6 +340,7 @@ enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint6
     if (*ret_reason)
         goto out;
     record = new_record(packed->data, packed->len, seal->data, seal->len, from->status, from->charged_to);
+    km_record_set_created(record, from->created_index);
     memcpy(record->object.id, head->id.data, KM_ID_LEN);
     memcpy(record->object.token, head->token.data, KM_ID_LEN);
     record->object.version = head->version;
@@ -443,6 +459,7 @@ static struct km_sum record_sum(struct km_state *state, const struct km_record *
     km_hash_begin(state, 'O');
     km_hash_bytes(state, record->object.head, record->object.head_len);
     km_hash_bytes(state, record->object.seal, record->object.seal_len);
+    km_hash_u64(state, record->created_index);
     if (record->object.state != KML__KEY_STATUS__STATE__ACTIVE) { /* else as before feature level 2 */
         km_hash_u64(state, record->object.state);
         km_hash_u64(state, record->object.may_process);

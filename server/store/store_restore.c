@@ -308,6 +308,7 @@ enum km_err km_snapshot_decode(const uint8_t *data, size_t len, struct km_state 
     err = KM_ERR_CORRUPT;
     if (memcmp(digest, r.digest, sizeof(digest)) != 0 || r.state->next_slot == 0)
         goto out;
+    km_backup_recount(r.state);
     *ret = r.state;
     r.state = NULL;
     err = KM_OK;

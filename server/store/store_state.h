@@ -36,6 +36,7 @@ struct km_record {
     atomic_bool is_gone;
     bool has_cka_id, has_label;
     uint64_t cka_id_hash, label_hash;
+    uint64_t created_index;
     struct km_tree_node by_id;     /* km_state.objects; its `left` links those in km_state.gone */
     struct km_tree_node by_class;  /* km_token_state.classes[] */
     struct km_tree_node by_cka_id; /* km_token_state.by_cka_id */
@@ -126,6 +127,7 @@ struct km_state {
     size_t n_objects;
     struct km_tree_node *usage;  /* by identity; derived from the objects (store_quota.c) */
     uint64_t object_bytes;       /* of all identities */
+    uint64_t keys_since_backup;  /* derived from the objects (store_backup.c) */
     const Kml__Command *command; /* the one being applied, else NULL */
     struct km_tree_node *gone;   /* records that somebody wants to hear of (keeps_gone) */
     bool keeps_gone;
@@ -224,6 +226,8 @@ void km_token_clear(struct km_state *state, struct km_token_state *token);
  * KM_ERR_VERSION when the head has unknown fields. The caller frees with km_object_unref(&(*ret)->object). */
 enum km_err km_record_new(const Kml__Object *object, struct km_record **ret, uint64_t *ret_instance,
                           const char **ret_reason) KM_CHECKED;
+/* Sets the log index at which the object was created. The record must not be in the store yet. */
+void km_record_set_created(struct km_record *record, uint64_t index);
 /* True for NULL (active) and for the states in which a key is out of use. */
 bool km_status_is_valid(const Kml__KeyStatus *status);
 /* The same object in another state; what is not active has a `since_ms`. */
@@ -248,6 +252,13 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
 /* Gives up the store's reference to a record that is in no tree any more. */
 void km_record_leave(struct km_state *state, struct km_record *record);
 int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b);
+
+/* --- store_backup.c --- */
+
+/* True for a private or secret key that was created after the last backup. */
+bool km_record_needs_backup(const struct km_state *state, const struct km_record *record);
+/* Recomputes state->keys_since_backup. Visits every object. */
+void km_backup_recount(struct km_state *state);
 
 /* --- store_kin.c --- */
 

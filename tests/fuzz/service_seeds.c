@@ -531,6 +531,7 @@ static void seed_administration(void)
 {
     ask(admin, LAST, "cluster_status { }");
     ask(admin, LAST, "backup { }");
+    ask(admin, LAST, "backup_done { index: 1 key_sets: 1 }");
     ask(admin, LAST, "cluster_keep { voters: 3 patience_s: 600 }");
     ask(admin, LAST, "cluster_upgrade { level: %d }", KM_FEATURE_LEVEL);
     ask(officer, LAST, "key_list { template { CKA_TOKEN: 1 } }");
