@@ -8,6 +8,7 @@
 #include "../common/conf.h"
 #include "../common/sanitize.h"
 
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -202,6 +203,31 @@ static char *with_suffix(const char *path, const char *suffix)
     return ret;
 }
 
+/* Skips paths that are NULL. False: out of memory. */
+static bool copy_paths(char **to, const char *const *paths, size_t n)
+{
+    for (size_t i = 0; i < n; i++)
+        if (paths[i] && !(*to++ = strdup(paths[i])))
+            return false;
+    return true;
+}
+
+/* Done here, so that every command that opens the HSM gets the same sandbox. False: out of memory. */
+static bool list_protected_paths(const char *conf_path, struct km_server_conf *conf)
+{
+    char master_key[PATH_MAX];
+    const char *hidden[] = {
+        conf->data_dir,
+        conf->mark_dir,
+        conf->key,
+        km_source_path(conf->master_key, master_key) ? master_key : NULL,
+    };
+    const char *read_only[] = {conf_path, conf->certificate, conf->ca, conf->log[0] == '/' ? conf->log : NULL};
+
+    return copy_paths(conf->hsm.hidden, hidden, sizeof(hidden) / sizeof(hidden[0])) &&
+           copy_paths(conf->hsm.read_only, read_only, sizeof(read_only) / sizeof(read_only[0]));
+}
+
 enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret, char *ret_message, size_t message_len)
 {
     enum km_err err = KM_ERR_NOMEM;
@@ -216,6 +242,8 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret, ch
     if (!err && !ret->mark_dir && !(ret->mark_dir = with_suffix(ret->data_dir, "-mark")))
         err = KM_ERR_NOMEM;
     if (!err && !ret->next_master_key && !(ret->next_master_key = with_suffix(ret->master_key, ".next")))
+        err = KM_ERR_NOMEM;
+    if (!err && !list_protected_paths(path, ret))
         err = KM_ERR_NOMEM;
     if (!err)
         err = check_whole(path, ret, ret_message, message_len);

@@ -69,6 +69,10 @@ const char *km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const cha
         hsm->keeps_unsupported = !strcmp(value, "builtin");
         return hsm->keeps_unsupported || !strcmp(value, "refuse") ? NULL : "refuse or builtin";
     }
+    if (!strcmp(name, "sandbox")) {
+        hsm->conf.is_sandbox_optional = !strcmp(value, "optional");
+        return hsm->conf.is_sandbox_optional || !strcmp(value, "required") ? NULL : "required or optional";
+    }
     if (!strncmp(name, ENVIRONMENT, strlen(ENVIRONMENT)))
         return append(hsm->environment, name + strlen(ENVIRONMENT), value);
     const char *expected = km_hsm_quirk_set(&scratch, name, value);
@@ -118,6 +122,8 @@ bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, char *ret_m
     hsm->conf.token = hsm->token;
     hsm->conf.pin = hsm->pin;
     hsm->conf.environment = (const char *const *)hsm->environment;
+    hsm->conf.hidden = (const char *const *)hsm->hidden;
+    hsm->conf.read_only = (const char *const *)hsm->read_only;
     return true;
 }
 
@@ -126,6 +132,8 @@ void km_conf_hsm_fini(struct km_conf_hsm *hsm)
     for (size_t i = 0; i < KM_HSM_SETTINGS_MAX; i++) {
         free(hsm->environment[i]);
         free(hsm->quirks[i]);
+        free(hsm->hidden[i]);
+        free(hsm->read_only[i]);
     }
     free(hsm->library);
     free(hsm->token);

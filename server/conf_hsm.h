@@ -17,6 +17,8 @@ struct km_conf_hsm {
     char *library, *token, *pin, *preset;
     char *environment[KM_HSM_SETTINGS_MAX + 1];
     char *quirks[KM_HSM_SETTINGS_MAX + 1]; /* "name=value" */
+    char *hidden[KM_HSM_SETTINGS_MAX + 1]; /* for the sandbox; filled by km_server_conf_read */
+    char *read_only[KM_HSM_SETTINGS_MAX + 1];
 };
 
 /* Takes in one line of the section. Returns NULL, or what was expected instead (static text). */

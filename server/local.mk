@@ -58,7 +58,10 @@ server_p11_sources = \
 	server/hsm/p11/record.c server/hsm/p11/key.c server/hsm/p11/make.c server/hsm/p11/wrap.c server/hsm/p11/recover.c server/hsm/p11/use.c \
 	server/hsm/p11/attest.c server/hsm/p11/attest.h server/hsm/p11/tray.c server/hsm/p11/tray.h \
 	server/hsm/p11/ceremony.c server/hsm/p11/ceremony.h server/hsm/p11/orphans.c server/hsm/p11/signed.c server/hsm/p11/signed.h server/hsm/p11/transport.c server/hsm/p11/talk.c server/hsm/p11/talk.h \
-	server/hsm/p11/child.c server/hsm/p11/child.h server/hsm/p11/cage.c server/hsm/p11/cage.h server/hsm/p11/hide.c server/hsm/p11/keeper.c server/hsm/p11/keeper.h server/hsm/p11/post.c server/hsm/p11/post.h server/hsm/p11/hsm.c
+	server/hsm/p11/child.c server/hsm/p11/child.h server/hsm/p11/child_spawn.c server/hsm/p11/child_spawn.h \
+	server/hsm/p11/sandbox.c server/hsm/p11/sandbox.h server/hsm/p11/sandbox_files.c \
+	server/hsm/p11/proxy.c server/hsm/p11/proxy.h server/hsm/p11/proxy_child.c \
+	server/hsm/p11/keeper.c server/hsm/p11/keeper.h server/hsm/p11/post.c server/hsm/p11/post.h server/hsm/p11/hsm.c
 
 server_govern_sources = \
 	server/govern/access.c server/govern/access.h server/govern/audit.c server/govern/audit.h \

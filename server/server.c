@@ -251,21 +251,6 @@ out:
     return err;
 }
 
-/* The library of an HSM runs as this user, and needs nothing of these. */
-static enum km_err open_hsm(const struct km_server_conf *conf, struct km_backend *builtin, struct km_backend **ret,
-                            struct message m)
-{
-    char raft[DIR_MAX + 16], audit[DIR_MAX + 16], master_key[PATH_MAX];
-    const char *hidden[] = {raft, audit, conf->key, NULL, NULL};
-    struct km_hsm_conf hsm = conf->hsm.conf;
-    part_of(conf, "raft", raft);
-    part_of(conf, "audit", audit);
-    if (km_source_path(conf->master_key, master_key))
-        hidden[3] = master_key;
-    hsm.hidden = hidden;
-    return km_hsm_open(&hsm, builtin, ret, m.text, m.len);
-}
-
 static enum km_err start_backend(struct km_server *server, struct message m)
 {
     struct km_secret master = KM_SECRET_EMPTY;
@@ -281,7 +266,7 @@ static enum km_err start_backend(struct km_server *server, struct message m)
         return err;
     }
     if (server->conf->hsm.is_there)
-        err = open_hsm(server->conf, builtin, &router.hsm, m);
+        err = km_hsm_open(&server->conf->hsm.conf, builtin, &router.hsm, m.text, m.len);
     if (err) {
         builtin->ops->close(builtin);
         return err;

@@ -196,12 +196,12 @@ static enum km_err read_passphrase(const char *path, const char *cluster, struct
 
 bool km_source_path(const char *source, char *ret)
 {
-    const char *path = strchr(source, '/');
+    const char *colon = strchr(source, ':');
     char message[PATH_MAX];
 
     if (strncmp(source, "credential:", 11) == 0)
         return credential_path(source + 11, ret, message, sizeof(message)) == KM_OK;
-    return path && snprintf(ret, PATH_MAX, "%s", path) < PATH_MAX;
+    return colon && snprintf(ret, PATH_MAX, "%s", colon + 1) < PATH_MAX;
 }
 
 /* A line from the terminal, not shown while it is typed. */

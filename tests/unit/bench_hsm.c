@@ -6,6 +6,7 @@
 #include "builtin_kit.h"
 #include "hsm_kit.h"
 
+#include "../../server/hsm/p11/sandbox.h"
 #include "../../server/hsm/p11/library.h"
 
 #include <pthread.h>
@@ -221,6 +222,7 @@ int main(int argc, char **argv)
     make_ec(P256_OID, 10, &public, &ec);
     object_free(&public);
     make_rsa(2048, &public, &rsa);
+    assert_int_equal(km_sandbox_enter(&hsm.conf, message), KM_OK); /* to load the library into this process */
     assert_int_equal(km_library_open(&hsm.conf, &library, message), KM_OK);
     assert_int_equal(km_library_login(&library, CKU_USER, hsm.conf.pin, message), KM_OK);
     struct run runs[][2] = {

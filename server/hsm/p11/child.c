@@ -5,8 +5,9 @@
  */
 #include "child.h"
 
-#include "cage.h"
 #include "p11.h"
+#include "proxy.h"
+#include "sandbox.h"
 #include "talk.h"
 
 #include "../../../common/log.h"
@@ -90,16 +91,34 @@ static bool reply_opened(struct km_talk *talk, enum km_err err, char *message)
     return answer(talk, &reply);
 }
 
-static void read_conf(const Kmh__Conf *from, const char **environment, struct km_hsm_conf *ret)
+/* Copies a list to `*storage`, ends it with NULL, and advances `*storage`. */
+static const char **copy_list(const char ***storage, char *const *items, size_t n)
 {
-    for (size_t i = 0; i < from->n_environment; i++)
-        environment[i] = from->environment[i];
+    const char **list = *storage;
+
+    for (size_t i = 0; i < n; i++)
+        list[i] = items[i];
+    list[n] = NULL;
+
+    *storage += n + 1;
+    return list;
+}
+
+/* `ret` points into `from` and into the result, which the caller frees. NULL: out of memory. */
+static const char **read_conf(const Kmh__Conf *from, struct km_hsm_conf *ret)
+{
+    const char **lists = calloc(from->n_environment + from->n_hidden + from->n_read_only + 3, sizeof(*lists));
+    const char **next = lists;
+
+    if (!lists)
+        return NULL;
+
     *ret = (struct km_hsm_conf){
         .cluster = from->cluster,
         .library = from->library,
         .token = from->token,
         .pin = from->pin,
-        .environment = environment,
+        .is_sandbox_optional = from->is_sandbox_optional,
         .quirks = {.mode = (int)from->mode,
                    .wrap_mechanism = from->wrap_mechanism,
                    .oaep_hash = from->oaep_hash,
@@ -112,6 +131,20 @@ static void read_conf(const Kmh__Conf *from, const char **environment, struct km
                    .is_tpm = from->is_tpm},
         .cache = from->cache,
     };
+    ret->environment = copy_list(&next, from->environment, from->n_environment);
+    ret->hidden = copy_list(&next, from->hidden, from->n_hidden);
+    ret->read_only = copy_list(&next, from->read_only, from->n_read_only);
+    return lists;
+}
+
+static void serve_proxy(struct km_talk *parent, const struct km_hsm_conf *conf)
+{
+    char message[KM_HSM_MESSAGE_MAX];
+    struct km_library library;
+    enum km_err err = km_library_load(conf, &library, message);
+
+    if (reply_opened(parent, err, message) && !err)
+        km_proxy_serve(parent, library.f);
 }
 
 /* Two calls: if the process dies in the second one, the server knows that a PIN was on its way. */
@@ -173,7 +206,8 @@ static void work(struct km_p11 *p11, struct worker *workers, unsigned n)
 static int run(unsigned n_pairs)
 {
     struct km_talk control;
-    const char **environment = NULL;
+    char message[KM_HSM_MESSAGE_MAX];
+    const char **lists = NULL;
     struct km_hsm_conf conf;
     struct km_p11 *p11 = NULL;
     struct worker *workers;
@@ -182,12 +216,16 @@ static int run(unsigned n_pairs)
     km_talk_init(&control, KM_HSM_CHILD_FD);
     first = next_call(&control);
     if (first && first->conf)
-        environment = calloc(first->conf->n_environment + 1, sizeof(*environment));
-    if (environment) {
-        read_conf(first->conf, environment, &conf);
-        if (!km_cage_hide(first->conf->hidden, first->conf->n_hidden))
-            km_log(KM_LOG_WARN, "this kernel does not keep the HSM's library away from the server's own files");
-        p11 = open_hsm(&control, &conf);
+        lists = read_conf(first->conf, &conf);
+    if (lists) {
+        enum km_err err = km_sandbox_enter(&conf, message);
+
+        if (err)
+            reply_opened(&control, err, message);
+        else if (first->conf->is_proxy)
+            serve_proxy(&control, &conf);
+        else
+            p11 = open_hsm(&control, &conf);
     }
     if (p11) {
         unsigned n = n_pairs - 1 + first->conf->hands;
@@ -198,8 +236,10 @@ static int run(unsigned n_pairs)
         for (unsigned i = 0; workers && i < n; i++)
             km_talk_fini(&workers[i].talk);
         free(workers);
+    } else {
+        km_talk_fini(&control);
     }
-    free(environment);
+    free(lists);
     if (first)
         kmh__call__free_unpacked(first, NULL);
     return p11 ? EXIT_SUCCESS : EXIT_FAILURE;
@@ -219,8 +259,5 @@ int km_hsm_child(char **argv)
     }
     signal(SIGPIPE, SIG_IGN);
     signal(SIGINT, SIG_IGN); /* of a terminal, for the server */
-    closefrom((int)(KM_HSM_CHILD_FD + n + 1));
-    if (!km_cage_close())
-        km_log(KM_LOG_WARN, "the process of the HSM's library is not restricted as it should be");
     return run((unsigned)n);
 }

@@ -49,11 +49,12 @@ struct km_hsm_conf {
     const char *pin;                /* the user PIN: "file:/path" or "credential:NAME" */
     const char *const *environment; /* "NAME=value" for the library, ended by NULL; NULL: none */
     struct km_hsm_quirks quirks;
-    unsigned cache;            /* loaded keys that are kept in the HSM; 0: 4096 */
-    unsigned sessions;         /* uses of keys at once, and as many calls of other kinds; 0: 16 */
-    const char *const *hidden; /* the server's own files and folders, which the library must not touch: absolute paths,
-                                  ended by NULL; NULL: none */
-    const char *program;       /* what the child process executes; NULL: this program */
+    unsigned cache;               /* loaded keys that are kept in the HSM; 0: 4096 */
+    unsigned sessions;            /* uses of keys at once, and as many calls of other kinds; 0: 16 */
+    const char *const *hidden;    /* paths that the library can neither read nor change, ended by NULL; NULL: none */
+    const char *const *read_only; /* likewise, paths that it cannot change */
+    bool is_sandbox_optional;     /* load the library even if the kernel lacks a part of the sandbox */
+    const char *program;          /* what the child process executes; NULL: this program */
 };
 
 /* The quirks of an HSM family ("softhsm", "luna", ...). Errors: KM_ERR_NOT_FOUND. */
@@ -129,7 +130,7 @@ enum km_backend_result km_hsm_rewrap(struct km_backend *backend, const Kml__Obje
                                      Kml__Object *ret);
 
 /* --- the ceremony --- */
-/* Each function opens the library in this process, logs in and closes it again, and may run beside a running server.
+/* Each function opens the library in a sandbox, logs in and closes it again, and may run beside a running server.
  * All errors come with a message for the operator in `ret_message` (KM_HSM_MESSAGE_MAX bytes): KM_ERR_CONF (library,
  * token, PIN), KM_ERR_EXISTS, KM_ERR_NOT_FOUND, KM_ERR_DENIED, KM_ERR_UNSUPPORTED (the HSM cannot), KM_ERR_CORRUPT (a
  * file is not what it should be), KM_ERR_IO (the HSM fails). `so_pin`: a source like `conf->pin`; needed where

@@ -6,7 +6,7 @@
  */
 #include "keeper.h"
 
-#include "child.h"
+#include "child_spawn.h"
 #include "post.h"
 #include "talk.h"
 
@@ -16,7 +16,6 @@
 #include <errno.h>
 #include <pthread.h>
 #include <signal.h>
-#include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -39,8 +38,6 @@
 #define BACK_OFF_MIN_MS 50
 #define BACK_OFF_MAX_MS 1000
 #define END_MS 500 /* for C_Finalize */
-
-extern char **environ;
 
 struct offer {
     CK_MECHANISM_TYPE type;
@@ -96,29 +93,14 @@ static void set_state(struct km_keeper *keeper, enum km_hsm_state state, const c
 
 /* --- the child process --- */
 
-/* Descriptors go to their places by way of numbers above all of them, since they may stand in each other's. */
-static int spawn(struct km_keeper *keeper, const int *theirs, unsigned n)
+/* The last of the `n` descriptors is the shared memory. */
+static int spawn(struct km_keeper *keeper, const int *fds, unsigned n)
 {
-    const char *program = keeper->conf.program ? keeper->conf.program : "/proc/self/exe";
-    char number[16];
-    char *argv[] = {(char *)"keymootd", (char *)KM_HSM_CHILD, number, NULL};
-    posix_spawn_file_actions_t actions;
-    int high = KM_HSM_CHILD_FD, rc;
-
-    snprintf(number, sizeof(number), "%u", n - 1); /* pairs; then comes the memory of their trays */
-    for (unsigned i = 0; i < n; i++)
-        high = theirs[i] >= high ? theirs[i] + 1 : high;
-    posix_spawn_file_actions_init(&actions);
-    for (unsigned i = 0; i < n; i++)
-        posix_spawn_file_actions_adddup2(&actions, theirs[i], high + (int)i);
-    for (unsigned i = 0; i < n; i++)
-        posix_spawn_file_actions_adddup2(&actions, high + (int)i, KM_HSM_CHILD_FD + (int)i);
     pthread_mutex_lock(&keeper->lock);
-    rc = keeper->stops ? ECANCELED : posix_spawn(&keeper->pid, program, &actions, NULL, argv, environ);
+    int rc = keeper->stops ? ECANCELED : km_child_spawn(keeper->conf.program, fds, n, n - 1, &keeper->pid);
     if (rc != 0)
         keeper->pid = 0;
     pthread_mutex_unlock(&keeper->lock);
-    posix_spawn_file_actions_destroy(&actions);
     return rc;
 }
 
@@ -597,44 +579,6 @@ bool km_keeper_offers(struct km_keeper *keeper, CK_MECHANISM_TYPE type, CK_MECHA
 
 /* --- opening and closing --- */
 
-/* A message copies itself: packed and unpacked, every text in it is ours. */
-static Kmh__Conf *copy_conf(const struct km_hsm_conf *conf)
-{
-    Kmh__Conf message = KMH__CONF__INIT, *copy = NULL;
-    size_t len;
-    uint8_t *packed;
-
-    message.cluster = (char *)(uintptr_t)conf->cluster;
-    message.library = (char *)(uintptr_t)conf->library;
-    message.token = (char *)(uintptr_t)conf->token;
-    message.pin = (char *)(uintptr_t)conf->pin;
-    message.environment = (char **)(uintptr_t)conf->environment;
-    while (conf->environment && conf->environment[message.n_environment])
-        message.n_environment++;
-    message.hidden = (char **)(uintptr_t)conf->hidden;
-    while (conf->hidden && conf->hidden[message.n_hidden])
-        message.n_hidden++;
-    message.mode = (uint32_t)conf->quirks.mode;
-    message.wrap_mechanism = conf->quirks.wrap_mechanism;
-    message.oaep_hash = conf->quirks.oaep_hash;
-    message.wants_value_len = conf->quirks.wants_value_len;
-    message.has_unwrap_template = conf->quirks.has_unwrap_template;
-    message.has_trusted = conf->quirks.has_trusted;
-    message.encrypts_private = conf->quirks.encrypts_private;
-    message.mac = (uint32_t)conf->quirks.mac;
-    message.clones_by_export = conf->quirks.clones_by_export;
-    message.is_tpm = conf->quirks.is_tpm;
-    message.cache = conf->cache;
-    len = kmh__conf__get_packed_size(&message);
-    packed = malloc(len > 0 ? len : 1);
-    if (packed) {
-        kmh__conf__pack(&message, packed);
-        copy = kmh__conf__unpack(NULL, len, packed);
-    }
-    free(packed);
-    return copy;
-}
-
 /* A device gets as many uses as it does at once, so that an answer that is late means a device that hangs. A library
  * that computes itself is quick, and gets more than it has threads for: who has finished one takes the next without a
  * sleep. More threads than keep the cores busy would only take turns; 16 on two cores cost 15 us for each signature. */
@@ -652,7 +596,7 @@ enum km_err km_keeper_new(const struct km_hsm_conf *conf, struct km_keeper **ret
 
     if (!keeper)
         return KM_ERR_NOMEM;
-    keeper->copy = copy_conf(conf);
+    keeper->copy = km_child_conf(conf);
     if (!keeper->copy) {
         free(keeper);
         return KM_ERR_NOMEM;

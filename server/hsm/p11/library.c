@@ -5,6 +5,9 @@
  */
 #include "library.h"
 
+#include "proxy.h"
+#include "sandbox.h"
+
 #include <assert.h>
 #include <dlfcn.h>
 #include <stdarg.h>
@@ -56,9 +59,11 @@ static enum km_err fail(enum km_err err, char *message, const char *format, ...)
 
 /* --- opening --- */
 
-static enum km_err load(const struct km_hsm_conf *conf, struct km_library *library, char *message)
+enum km_err km_library_load(const struct km_hsm_conf *conf, struct km_library *library, char *message)
 {
     CK_RV (*get)(CK_FUNCTION_LIST **);
+
+    assert(km_sandbox_is_entered());
 
     for (const char *const *pair = conf->environment; pair && *pair; pair++) {
         const char *value = strchr(*pair, '=');
@@ -129,7 +134,10 @@ enum km_err km_library_open(const struct km_hsm_conf *conf, struct km_library *r
     memset(ret, 0, sizeof(*ret));
     ret->conf = conf;
     pthread_mutex_init(&ret->lock, NULL);
-    err = load(conf, ret, ret_message);
+    if (km_sandbox_is_entered())
+        err = km_library_load(conf, ret, ret_message);
+    else
+        err = km_proxy_open(conf, &ret->f, ret_message);
     if (err != KM_OK)
         return err;
     rv = ret->f->C_Initialize(&args);
@@ -148,6 +156,8 @@ void km_library_close(struct km_library *library)
         library->f->C_Finalize(NULL);
     if (library->handle)
         dlclose(library->handle);
+    else if (library->f)
+        km_proxy_close();
     pthread_mutex_destroy(&library->lock);
     memset(library, 0, sizeof(*library));
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * An HSM's PKCS#11 library in this process: one token, logged in, and its sessions. Any thread may call; a session
+ * An HSM's PKCS#11 library: one token, logged in, and its sessions. Any thread may call; a session
  * belongs to one thread at a time, since a library may crash otherwise.
  *
  * There are two pools. Ordinary sessions own the session objects that they made, so they are never closed. Operation
@@ -50,9 +50,14 @@ struct km_library {
     struct km_session_pool operation_sessions;
 };
 
-/* Loads the library, initialises it and finds the token. `conf` must live as long. Sets the library's environment in
- * this process. `ret_message`: KM_HSM_MESSAGE_MAX bytes. Errors: KM_ERR_CONF (no such library), KM_ERR_NOT_FOUND (no
- * such token), KM_ERR_IO (the HSM does not answer, or km_token_trouble). Closing a half-opened one is fine. */
+/* Sets the library's environment, loads it into this process, which must be in the sandbox, and sets `handle` and
+ * `f`. `message` has KM_HSM_MESSAGE_MAX bytes. Errors: KM_ERR_CONF. */
+enum km_err km_library_load(const struct km_hsm_conf *conf, struct km_library *library, char *message) KM_CHECKED;
+
+/* Loads the library, initialises it and finds the token. Outside the sandbox, a sandboxed child loads it, and the
+ * restrictions of km_proxy_open apply. `conf` must live as long. `ret_message`: KM_HSM_MESSAGE_MAX bytes. Errors:
+ * KM_ERR_CONF (no such library), KM_ERR_NOT_FOUND (no such token), KM_ERR_IO (the HSM does not answer, or
+ * km_token_trouble). Closing a half-opened one is fine. */
 enum km_err km_library_open(const struct km_hsm_conf *conf, struct km_library *ret, char *ret_message) KM_CHECKED;
 void km_library_close(struct km_library *library);
 /* Why a token that says this of itself is not to be used now (PKCS#11 v3.2 3.2), as static text; NULL: it is. */
