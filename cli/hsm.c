@@ -50,12 +50,6 @@ static const struct deed {
              "are used; `keymoot hsm "
              "status`\nshows how far it is. It may be stopped at any moment and goes on when it runs again.",
      .example = "--config /etc/keymoot/server.conf"},
-    {.name = "orphans",
-     .final = "remove",
-     .final_help = "destroys them",
-     .text =
-         "Keys of changes that never came about, and what is left of joins that were given up. The server has to run.",
-     .example = "--config /etc/keymoot/server.conf"},
 };
 
 enum cli_exit cli_hsm(const struct cli_command *self, int argc, char **argv)

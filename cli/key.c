@@ -202,6 +202,20 @@ static void label_cell(struct cli_table *table, const ProtobufCBinaryData *label
     cli_table_cell(table, "%s", text);
 }
 
+void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id, const ProtobufCBinaryData *label,
+                    uint64_t class, uint64_t key_type)
+{
+    static const char *const classes[] = {
+        [CKO_DATA] = "data",           [CKO_CERTIFICATE] = "certificate", [CKO_PUBLIC_KEY] = "public",
+        [CKO_PRIVATE_KEY] = "private", [CKO_SECRET_KEY] = "secret",
+    };
+
+    hex_cell(table, id);
+    label_cell(table, label);
+    cli_table_cell(table, "%s", class <= CKO_SECRET_KEY ? classes[class] : "other");
+    cli_table_cell(table, "%s", class == CKO_CERTIFICATE ? "" : type_name(key_type));
+}
+
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
 {
     struct cli_table *table = cli_table_new("keys", columns, sizeof(columns) / sizeof(columns[0]), is_json);
@@ -213,13 +227,7 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
         char date[32] = "";
         if (gmtime_r(&since, &utc))
             strftime(date, sizeof(date), "%Y-%m-%dT%H:%M:%SZ", &utc);
-        hex_cell(table, &key->cka_id);
-        label_cell(table, &key->label);
-        cli_table_cell(table, "%s",
-                       key->class_ == CKO_PUBLIC_KEY    ? "public"
-                       : key->class_ == CKO_PRIVATE_KEY ? "private"
-                                                        : "secret");
-        cli_table_cell(table, "%s", type_name(key->key_type));
+        key_name_cells(table, &key->cka_id, &key->label, key->class_, key->key_type);
         cli_table_cell(table, "%s%s", state, key->may_process ? ", may process" : "");
         cli_table_cell(table, "%s", date);
         cli_table_cell(table, "%s", key->backend);

@@ -41,6 +41,10 @@ enum cli_exit key_find_token(struct km_client *client, const char *label, uint8_
 /* Decodes 1 to `max` bytes of hexadecimal. Returns false, without logging, for any other text. */
 bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len);
 
+/* Adds the cells ID, LABEL, CLASS and TYPE of an object to `table`. */
+void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id, const ProtobufCBinaryData *label,
+                    uint64_t class, uint64_t key_type);
+
 /* Prints them as a table, or as JSON. */
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json);
 

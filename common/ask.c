@@ -162,6 +162,7 @@ static enum km_outcome judge(struct km_ask *ask, unsigned server, Kmw__Reply *re
     switch ((int)reply->verdict) {
     case KMW__REPLY__VERDICT__ANSWER:
         km_pool_praise(ask->pool, server);
+        ask->keyless &= ~(1u << server);
         return KM_ASK_ANSWERED;
     case KMW__REPLY__VERDICT__UNDECIDED:
         ask->may_be_done = true;
@@ -175,7 +176,9 @@ static enum km_outcome judge(struct km_ask *ask, unsigned server, Kmw__Reply *re
     case KMW__REPLY__VERDICT__ELSEWHERE:
         km_tries_note(&ask->tries, server, KM_ERR_NOT_FRESH, "sent us elsewhere: %s", reply->reason);
         ask->needs_hsm |= reply->lacks_hsm;
-        if (reply->lacks_hsm) {
+        if (reply->lacks_key) {
+            ask->keyless |= 1u << server;
+        } else if (reply->lacks_hsm) {
             ask->hsmless |= 1u << server;
             km_pool_note_no_hsm(ask->pool, server);
         } else {
@@ -240,7 +243,7 @@ static struct km_conn *second_conn(struct km_ask *ask, const struct km_conn *fir
     unsigned order[KM_SERVERS_MAX];
     size_t n = ask->n_servers;
     uint32_t asked = ask->asked;
-    km_pool_order(ask->pool, ask->needs_hsm, order);
+    km_pool_order(ask->pool, ask->needs_hsm, ask->keyless, order);
     for (size_t k = 0; k < 2 * n && km_sp_is_quiet(&first->sp); k++) {
         unsigned server = order[k % n];
         bool was_asked = asked & (1u << server);

@@ -29,6 +29,7 @@ struct km_ask {
     uint32_t heard;   /* of these, those that answered anything, */
     uint32_t alone;   /* and those that said that they have lost the majority, */
     uint32_t hsmless; /* or that they have no HSM now */
+    uint32_t keyless; /* servers whose HSM is known to lack the request's key */
     unsigned abreast; /* Reply.abreast, and what else can be on the way; set with ANSWERED */
     struct km_tries tries;
 };

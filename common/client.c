@@ -11,6 +11,7 @@
 
 #include "clock.h"
 #include "forks.h"
+#include "key_routes.h"
 #include "log.h"
 #include "secret.h"
 
@@ -43,6 +44,7 @@ struct km_client {
     /* the process in which a thread asks for a newer one; a forked child has no such thread */
     _Atomic pid_t learner;
     struct km_pace pace;
+    struct km_key_routes routes;
     char program[PROGRAM_MAX];
     struct stat stamps[N_FILES]; /* of the files that pool's certificates came from */
 };
@@ -197,7 +199,7 @@ static enum km_outcome go_round(struct km_client *client, struct km_ask *call, K
 {
     size_t n = client->conf.n_servers;
     unsigned order[KM_SERVERS_MAX];
-    km_pool_order(client->pool, call->needs_hsm, order);
+    km_pool_order(client->pool, call->needs_hsm, call->keyless, order);
     call->asked = call->heard = call->alone = call->hsmless = 0;
     for (size_t k = 0; k < n; k++) {
         if (call->asked & (1u << order[k]))
@@ -406,7 +408,7 @@ static enum km_outcome ask_alone(struct km_client *client, struct km_ask *call, 
 static bool may_ride(const struct km_ask *call, const Kmw__Request *request)
 {
     return request->op_case == KMW__REQUEST__OP_USE && call->is_retryable && call->len <= KM_RIDER_MAX &&
-           request->deadline_ms == 0 && request->use->context_pin.len == 0;
+           request->deadline_ms == 0 && request->use->context_pin.len == 0 && call->keyless == 0;
 }
 
 /* Asks every server once for all of them. */
@@ -486,7 +488,13 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
     call.kind = kind_of(request, call.len);
     call.deadline =
         km_now_ms() + (is_aside && client->conf.deadline_ms > LEARN_MS ? LEARN_MS : client->conf.deadline_ms);
+
+    uint32_t keyless = km_key_routes_get(&client->routes, request);
+    call.keyless = keyless;
     outcome = ask(client, &call, request, &reply);
+    if (call.keyless != keyless)
+        km_key_routes_put(&client->routes, request, call.keyless);
+
     km_wipe(call.bytes, call.len);
     free(call.bytes);
     if (outcome == KM_ASK_ANSWERED) {

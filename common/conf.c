@@ -39,6 +39,7 @@ struct reader {
     struct entry *entries; /* in file order */
     size_t n_entries;
     CONF *conf;
+    bool ignores_unknown;
 };
 
 static const char default_section[] = "default";
@@ -433,6 +434,8 @@ static enum km_err set_given(struct reader *r)
             ;
         if (!is_header)
             row = find_row(r->rows, e->section, e->name);
+        if ((!row || !row->section) && r->ignores_unknown)
+            continue;
         if (!row || !row->section)
             return fail_unknown(r, e);
         if (is_header)
@@ -462,11 +465,15 @@ static void clear(const struct km_conf_row *rows, void *target)
         memset((char *)target + rows->offset, 0, field_size(rows->kind));
 }
 
-enum km_err km_conf_read(const char *path, const struct km_conf_row *rows, void *target, char *ret_message,
-                         size_t message_len)
+static enum km_err read_file(const char *path, const struct km_conf_row *rows, bool ignores_unknown, void *target,
+                             char *ret_message, size_t message_len)
 {
-    struct reader r = {
-        .path = path, .rows = rows, .target = target, .message = ret_message, .message_len = message_len};
+    struct reader r = {.path = path,
+                       .rows = rows,
+                       .target = target,
+                       .message = ret_message,
+                       .message_len = message_len,
+                       .ignores_unknown = ignores_unknown};
     enum km_err err;
     clear(rows, target);
     snprintf(ret_message, message_len, "%s: %s", path, km_err_text(KM_ERR_NOMEM));
@@ -488,6 +495,18 @@ out:
     free(r.entries);
     free(r.text);
     return err;
+}
+
+enum km_err km_conf_read(const char *path, const struct km_conf_row *rows, void *target, char *ret_message,
+                         size_t message_len)
+{
+    return read_file(path, rows, false /* ignores_unknown */, target, ret_message, message_len);
+}
+
+enum km_err km_conf_read_subset(const char *path, const struct km_conf_row *rows, void *target, char *ret_message,
+                                size_t message_len)
+{
+    return read_file(path, rows, true /* ignores_unknown */, target, ret_message, message_len);
 }
 
 void km_conf_fini(const struct km_conf_row *rows, void *target)

@@ -39,6 +39,10 @@ struct km_conf_row {
 enum km_err km_conf_read(const char *path, const struct km_conf_row *rows, void *target, char *ret_message,
                          size_t message_len) KM_CHECKED;
 
+/* As km_conf_read, but ignores the sections and keys that `rows` does not name. */
+enum km_err km_conf_read_subset(const char *path, const struct km_conf_row *rows, void *target, char *ret_message,
+                                size_t message_len) KM_CHECKED;
+
 /* Frees the strings that the table's rows put into `target` and zeroes them. Sections are the caller's. */
 void km_conf_fini(const struct km_conf_row *rows, void *target);
 

@@ -12,7 +12,7 @@ common_libkmcommon_la_SOURCES = \
 	common/domain.c common/domain.def common/domain.h \
 	common/file.c common/file.h \
 	common/pubkey.c common/pubkey.h common/signature.c common/signature.h \
-	common/ask.c common/ask.h common/batch.c common/batch.h common/pace.c common/pace.h common/channel.c common/client.c common/client_conf.c common/nest.c common/nest.h common/pool.c common/pool.h \
+	common/ask.c common/ask.h common/batch.c common/batch.h common/pace.c common/pace.h common/key_routes.c common/key_routes.h common/channel.c common/client.c common/client_conf.c common/nest.c common/nest.h common/pool.c common/pool.h \
 	common/clock.c common/clock.h common/forks.c common/forks.h common/sp.c common/sp.h common/tls.c common/tls.h \
 	common/conf.c common/identity.c common/log.c common/message.c common/message.h common/secret.c \
 	common/err.c common/err.h common/identity.h common/log.h common/mech.h common/secret.h

@@ -195,9 +195,9 @@ void km_pool_note_no_hsm(struct km_pool *pool, unsigned server)
     atomic_store(&pool->servers[server].no_hsm_until, km_now_ms() + NO_HSM_MS);
 }
 
-void km_pool_order(struct km_pool *pool, bool needs_hsm, unsigned *ret)
+void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t keyless, unsigned *ret)
 {
-    enum { NEAR, FAR, AVOIDED, N_CLASSES };
+    enum { NEAR, FAR, AVOIDED, KEYLESS, N_CLASSES };
     const struct km_client_conf *conf = pool->conf;
     /* processes start at different servers */
     unsigned n = (unsigned)conf->n_servers, at = 0, turn = (unsigned)km_forks_pid();
@@ -208,6 +208,8 @@ void km_pool_order(struct km_pool *pool, bool needs_hsm, unsigned *ret)
         bool lacks_hsm = needs_hsm && atomic_load_explicit(&pool->servers[i].no_hsm_until, memory_order_relaxed) > now;
         bool is_avoided = lacks_hsm || atomic_load_explicit(&pool->servers[i].avoid_until, memory_order_relaxed) > now;
         class[i] = is_avoided ? AVOIDED : is_near ? NEAR : FAR;
+        if (keyless & (1u << i))
+            class[i] = KEYLESS;
     }
     for (unsigned char c = 0; c < N_CLASSES; c++) {
         for (unsigned k = 0; k < n; k++) {

@@ -51,8 +51,9 @@ void km_tries_note(struct km_tries *tries, unsigned server, enum km_err err, con
     __attribute__((format(printf, 4, 5)));
 
 /* The order in which to ask: own zone first, servers to be avoided last, and if the request needs an HSM those that
- * lately had none with them. `ret` has room for all servers. */
-void km_pool_order(struct km_pool *pool, bool needs_hsm, unsigned *ret);
+ * lately had none with them. The servers in the bit set `keyless` come after all others. `ret` has room for all
+ * servers. */
+void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t keyless, unsigned *ret);
 /* `server` has no HSM that works now; it is asked again a second later, since it may come back. */
 void km_pool_note_no_hsm(struct km_pool *pool, unsigned server);
 /* `server` was no good: avoid it for `ms`, or (0) for a time that doubles with each failure in a row. */

@@ -9,7 +9,6 @@
 #include "../common/client.h"
 #include "../common/cryptoki.h"
 #include "../common/log.h"
-#include "orphans.h"
 #include "service/witness.h"
 
 #include <ctype.h>
@@ -294,18 +293,12 @@ static int status(struct work *w)
     return EXIT_SUCCESS;
 }
 
-static int orphans(struct work *w)
-{
-    return km_orphans_run(&w->conf, w->ask->is_final);
-}
-
 int km_ceremony_run(const struct km_ceremony *ceremony)
 {
     static const struct {
         const char *name;
         int (*run)(struct work *w);
-    } commands[] = {{"init", init},     {"join", join},     {"sponsor", sponsor},
-                    {"rotate", rotate}, {"status", status}, {"orphans", orphans}};
+    } commands[] = {{"init", init}, {"join", join}, {"sponsor", sponsor}, {"rotate", rotate}, {"status", status}};
     struct work w = {.ask = ceremony};
     char message[1024];
     size_t i = 0;

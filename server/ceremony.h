@@ -9,14 +9,14 @@
 #include <stdbool.h>
 
 struct km_ceremony {
-    const char *command;     /* init, join, sponsor, rotate, retire, status, orphans */
+    const char *command;     /* init, join, sponsor, rotate, retire, status */
     const char *config;      /* server.conf */
     const char *in, *out;    /* files of the ceremony; NULL: none */
     const char *fingerprint; /* as the operator read it at the other server; NULL: asked for */
     const char *attestation; /* a file with the certificates of the transport key; NULL: none */
     const char *anchor;      /* and one with those that it has to lead to */
     const char *so_pin;      /* file:/path or credential:NAME; NULL: none */
-    bool is_final;           /* join: these key sets can never leave this HSM; orphans: remove them */
+    bool is_final;           /* join: these key sets can never leave this HSM */
 };
 
 /* Talks to the operator on stdin and stdout; errors are one line on stderr. Returns the exit code. */

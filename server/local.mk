@@ -53,11 +53,12 @@ server_hsm_sources = \
 
 # HSMs through their PKCS#11 library
 server_p11_sources = \
+	server/hsm/p11/adopt.c server/hsm/p11/adopt.h server/hsm/p11/identify.c server/hsm/p11/objects.c server/hsm/p11/objects.h \
 	server/hsm/p11/hsm.h server/hsm/p11/presets.def server/hsm/p11/presets.c server/hsm/p11/fault.def server/hsm/p11/library.c \
 	server/hsm/p11/library.h server/hsm/p11/keyset.c server/hsm/p11/keyset.h server/hsm/p11/p11.c server/hsm/p11/p11.h \
 	server/hsm/p11/record.c server/hsm/p11/key.c server/hsm/p11/make.c server/hsm/p11/wrap.c server/hsm/p11/recover.c server/hsm/p11/use.c \
 	server/hsm/p11/attest.c server/hsm/p11/attest.h server/hsm/p11/tray.c server/hsm/p11/tray.h \
-	server/hsm/p11/ceremony.c server/hsm/p11/ceremony.h server/hsm/p11/orphans.c server/hsm/p11/signed.c server/hsm/p11/signed.h server/hsm/p11/transport.c server/hsm/p11/talk.c server/hsm/p11/talk.h \
+	server/hsm/p11/ceremony.c server/hsm/p11/ceremony.h server/hsm/p11/signed.c server/hsm/p11/signed.h server/hsm/p11/transport.c server/hsm/p11/talk.c server/hsm/p11/talk.h \
 	server/hsm/p11/child.c server/hsm/p11/child.h server/hsm/p11/child_spawn.c server/hsm/p11/child_spawn.h \
 	server/hsm/p11/sandbox.c server/hsm/p11/sandbox.h server/hsm/p11/sandbox_files.c \
 	server/hsm/p11/proxy.c server/hsm/p11/proxy.h server/hsm/p11/proxy_child.c \
@@ -83,6 +84,7 @@ server_service_sources = \
 	server/service/keep.h server/service/mover.c server/service/mover.h \
 	server/service/op_admin.c server/service/op_backup.c server/service/op_batch.c \
 	server/service/op_derive.c server/service/op_encapsulate.c server/service/op_hsm.c \
+	server/service/hsm_objects.h server/service/op_hsm_adopt.c server/service/op_hsm_objects.c \
 	server/service/op_key.c server/service/op_login.c server/service/op_object.c \
 	server/service/op_state.c server/service/op_token.c server/service/op_use.c \
 	server/service/op_wrap.c server/service/operations.h server/service/pipeline.c \
@@ -97,6 +99,6 @@ server_service_sources = \
 
 # server/ itself: the parts put together. Not in the library: main is the program's.
 sbin_PROGRAMS += keymootd
-keymootd_SOURCES = server/main.c server/rescue.c server/rescue.h server/ceremony.c server/ceremony.h server/orphans.c server/orphans.h server/dev.c server/dev.h server/dev_pki.c server/dev_token.c server/server.c server/server.h server/metrics.c server/metrics.h
+keymootd_SOURCES = server/main.c server/rescue.c server/rescue.h server/ceremony.c server/ceremony.h server/dev.c server/dev.h server/dev_pki.c server/dev_token.c server/server.c server/server.h server/metrics.c server/metrics.h
 keymootd_LDADD = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS)
 EXTRA_DIST += conf/server.conf

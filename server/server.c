@@ -349,6 +349,7 @@ static enum km_err start_service(struct km_server *server, struct message m)
         usual = HSM_WORKERS;
     struct km_service_conf service = {.cluster = conf->cluster,
                                       .server_id = conf->id,
+                                      .server_name = conf->name,
                                       .model = conf->model,
                                       .workers = conf->workers ? conf->workers : usual,
                                       .changers = conf->changers,

@@ -394,6 +394,7 @@ check-faults: all
 .PHONY: check-hosts check-cluster check-hsm bench
 check-hosts: all
 	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/hosts/run
+	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/hosts/adopted
 check-cluster: all
 	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/cluster/run all
 	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/cluster/fresh all
@@ -413,7 +414,7 @@ TESTS += tests/cluster/explain.sh
 EXTRA_DIST += docs/faults.md tests/cluster/faults tests/cluster/faults.def tests/cluster/faults_page.sh tests/cluster/fault_kinds.sh tests/cluster/bad_host.c
 EXTRA_DIST += tests/lib.sh tests/run tests/debian13 tests/bench/run tests/hsm/run tests/hsm/native tests/hsm/shared tests/hsm/tpm tests/hsm/hsm.sh tests/cluster/run tests/hosts/run tests/hosts/hosts.sh \
 	tests/hosts/openssl.sh tests/hosts/nginx.sh tests/hosts/apache.sh tests/hosts/postgresql.sh tests/hosts/openssh.sh tests/hosts/java.sh \
-	tests/hosts/Host.java tests/hosts/pkcs11-tool.sh tests/hosts/gnutls.sh contrib/hosts/README.md contrib/hosts/snippet contrib/hosts/uri-pem \
+	tests/hosts/adopted tests/hosts/Host.java tests/hosts/pkcs11-tool.sh tests/hosts/gnutls.sh contrib/hosts/README.md contrib/hosts/snippet contrib/hosts/uri-pem \
 	contrib/cluster.sh contrib/quickstart
 
 # --- the standard's functions, row by row, against any module; tests/conform/run has keymoot and SoftHSMv2

@@ -30,7 +30,7 @@ enum km_backend_result {
     KM_BE_NO_SPACE,    /* the HSM is full */
     KM_BE_NO_MEMORY,   /* this server has none left; another one may */
     KM_BE_ELSEWHERE,   /* not here, perhaps at another server: a class of back end, a key set or a key that this one has
-                          not got */
+                          not got. For a missing key, `rv` is CKR_KEY_HANDLE_INVALID */
     KM_BE_DENIED,      /* the HSM's own policy refuses it */
 };
 

@@ -6,6 +6,7 @@
 #include "head.h"
 
 #include "../../common/attr.h"
+#include "../../common/hex.h"
 
 #include <openssl/rand.h>
 
@@ -38,23 +39,20 @@ enum km_err km_head_string(char **field, const char *value)
     return KM_OK;
 }
 
+enum km_err km_head_set_id(Kml__Head *head, const uint8_t id[KM_OBJECT_ID_LEN])
+{
+    char hex[KM_HEX_SIZE(KM_OBJECT_ID_LEN)];
+
+    km_hex_encode(id, KM_OBJECT_ID_LEN, hex, sizeof(hex));
+    enum km_err err = km_head_bytes(&head->id, id, KM_OBJECT_ID_LEN);
+    return err ? err : km_head_put(head, CKA_UNIQUE_ID, hex, strlen(hex));
+}
+
 enum km_err km_head_fresh_id(Kml__Head *head)
 {
-    static const char digits[] = "0123456789abcdef";
     uint8_t id[KM_OBJECT_ID_LEN];
-    char hex[2 * KM_OBJECT_ID_LEN];
-    enum km_err err;
 
-    if (RAND_bytes(id, sizeof(id)) != 1)
-        return KM_ERR_CRYPTO;
-    for (size_t i = 0; i < sizeof(id); i++) {
-        hex[2 * i] = digits[id[i] >> 4];
-        hex[2 * i + 1] = digits[id[i] & 15];
-    }
-    err = km_head_bytes(&head->id, id, sizeof(id));
-    if (err == KM_OK)
-        err = km_head_put(head, CKA_UNIQUE_ID, hex, sizeof(hex));
-    return err;
+    return RAND_bytes(id, sizeof(id)) == 1 ? km_head_set_id(head, id) : KM_ERR_CRYPTO;
 }
 
 enum km_err km_head_new(Kml__Head **ret)

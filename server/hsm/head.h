@@ -24,6 +24,8 @@ enum km_err km_head_new(Kml__Head **ret) KM_CHECKED;
 enum km_err km_head_dup(const Kml__Head *head, Kml__Head **ret) KM_CHECKED;
 /* Gives `head` a fresh random id and CKA_UNIQUE_ID (the id in hex). Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO. */
 enum km_err km_head_fresh_id(Kml__Head *head) KM_CHECKED;
+/* The same with a given id. Errors: KM_ERR_NOMEM. */
+enum km_err km_head_set_id(Kml__Head *head, const uint8_t id[KM_OBJECT_ID_LEN]) KM_CHECKED;
 /* Replaces a malloc'ed bytes field (token, ...) by a copy of `data`. Errors: KM_ERR_NOMEM. */
 enum km_err km_head_bytes(ProtobufCBinaryData *field, const void *data, size_t len) KM_CHECKED;
 /* Replaces a malloc'ed string field (owner, backend) by a copy. Errors: KM_ERR_NOMEM. */

@@ -186,7 +186,11 @@ bool km_lineage_is_protected(const Kml__Head *head)
 
 bool km_lineage_unwraps_sensitive(enum km_level level, const Kml__Head *head)
 {
-    return (level != KM_LEVEL_OFF && km_lineage_is_kek(head)) ||
+    /* An adopted key that cannot decrypt may have wrapped sensitive keys before it was adopted. */
+    bool is_adopted_kek = head->lineage && head->lineage->origin == KML__LINEAGE__ORIGIN__ADOPTED &&
+                          !km_head_bool(head, CKA_DECRYPT, false);
+
+    return (level != KM_LEVEL_OFF && (km_lineage_is_kek(head) || is_adopted_kek)) ||
            (level == KM_LEVEL_STRICT && km_lineage_is_protected(head));
 }
 

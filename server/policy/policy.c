@@ -14,6 +14,7 @@
 #define OPERATOR (1u << KM_ROLE_OPERATOR)
 #define OFFICER (1u << KM_ROLE_OFFICER)
 #define SERVER (1u << KM_ROLE_SERVER)
+#define SELF (1u << 31)
 
 static const struct {
     const char *name;
@@ -68,6 +69,8 @@ static const struct key_usage *usage_of(enum km_action action)
 static struct km_decision check_role(const struct km_policy_request *request)
 {
     if (actions[request->action].roles & (1u << request->identity->role))
+        return KM_ALLOW;
+    if ((actions[request->action].roles & SELF) && request->is_self)
         return KM_ALLOW;
     return KM_DENY(CKR_FUNCTION_REJECTED, "role", "SECURITY.md lists what each role may do");
 }

@@ -37,6 +37,7 @@ struct km_policy_object {
 /* The facts that a decision rests on. All pointers are borrowed; NULL where the action has none. */
 struct km_policy_request {
     const struct km_identity *identity;
+    bool is_self; /* the identity is the deciding server's own */
     enum km_action action;
     bool is_preliminary; /* only identity and action are known; a full decision must follow */
 

@@ -148,7 +148,8 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
                        why[0] ? why : "a stored key's seal does not fit its record, or the master key is another one");
         return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, "this server cannot open the key");
     case KM_BE_ELSEWHERE:
-        call->out.lacks_hsm = true;
+        call->out.lacks_key = rv == CKR_KEY_HANDLE_INVALID;
+        call->out.lacks_hsm = !call->out.lacks_key;
         return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE,
                                why[0] ? why : "this server has no HSM that works now");
     case KM_BE_DENIED:
@@ -420,8 +421,10 @@ void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Ke
 struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request)
 {
     const struct km_policy policy = {.access = call->service->access, .levels = call->service->conf.levels};
+    const char *self = call->service->conf.server_name;
 
     request->identity = call->identity;
+    request->is_self = self && call->identity->role == KM_ROLE_SERVER && strcmp(call->identity->name, self) == 0;
     if (!request->token && call->has_token)
         request->token = &call->token;
     if (call->has_ticket)

@@ -10,6 +10,7 @@
 #include "../hsm/router.h"
 #include "../policy/lineage.h"
 #include "change.h"
+#include "hsm_objects.h"
 #include "reply.h"
 
 #include <assert.h>
@@ -137,6 +138,8 @@ enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template, e
     /* An HSM adds nothing to a key that applications may read. */
     const char *backend = km_lineage_is_protected(head) ? km_home_of(call->service, call->token.label) : "builtin";
     KM_STEP(check_memory(call, km_head_string(&head->backend, backend)));
+    if (phase != KM_TP_ADOPT && km_lineage_is_protected(head))
+        KM_STEP(check_memory(call, km_hsm_mark_draft(call->service, head)));
     return bind_to_call(call, head);
 }
 
@@ -262,6 +265,9 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
             KM_STEP(km_call_encode(call, &records[i].base, &body.companion));
         else
             stored[body.n_objects++] = &records[i];
+
+        if (body.mark_index == 0 && call->drafts[i]->mark && km_hsm_is_native(&records[i]))
+            body.mark_index = call->drafts[i]->mark->index;
     }
 
     const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];

@@ -58,6 +58,8 @@ static enum km_flow put_key(struct km_call *call, const struct km_resolved_objec
     info->state = (Kmw__KeyState)object->state;
     info->may_process = object->may_process;
     info->backend = object->seal_len ? head->backend : (char *)(uintptr_t) ""; /* public keys are in no back end */
+    if (km_hsm_is_adopted(&key->record))
+        info->backend = (char *)(uintptr_t) "adopted";
     info->key_set = km_hsm_set_of(&key->record);
     info->since_ms = object->state_ms ? object->state_ms : head->created_ms;
     out->keys[out->n_keys++] = info;

@@ -106,7 +106,8 @@ static const Kml__Attr *secret_of(const struct building *b, CK_ATTRIBUTE_TYPE ty
 static CK_RV take_attr(struct building *b, const Kmw__Attr *attr)
 {
     const struct km_attr_row *row = km_attr_row(attr->type, b->head->class_, b->head->key_type);
-    bool is_created = b->phase == KM_TP_CREATE || b->head->class_ == CKO_DATA; /* CKM_HKDF_DATA derives data */
+    /* CKM_HKDF_DATA derives data */
+    bool is_created = b->phase == KM_TP_CREATE || b->phase == KM_TP_ADOPT || b->head->class_ == CKO_DATA;
     unsigned flag = is_created ? KM_AF_CREATE : KM_AF_GENERATE;
     const Kml__Attr *there;
 
@@ -198,10 +199,9 @@ static CK_RV put_origin(struct building *b, const struct km_mech *mech)
 {
     Kml__Head *head = b->head;
     static const Kml__Lineage__Origin origins[] = {
-        [KM_TP_CREATE] = KML__LINEAGE__ORIGIN__IMPORTED,
-        [KM_TP_GENERATE] = KML__LINEAGE__ORIGIN__GENERATED,
-        [KM_TP_UNWRAP] = KML__LINEAGE__ORIGIN__UNWRAPPED,
-        [KM_TP_DERIVE] = KML__LINEAGE__ORIGIN__DERIVED,
+        [KM_TP_CREATE] = KML__LINEAGE__ORIGIN__IMPORTED,  [KM_TP_GENERATE] = KML__LINEAGE__ORIGIN__GENERATED,
+        [KM_TP_UNWRAP] = KML__LINEAGE__ORIGIN__UNWRAPPED, [KM_TP_DERIVE] = KML__LINEAGE__ORIGIN__DERIVED,
+        [KM_TP_ADOPT] = KML__LINEAGE__ORIGIN__ADOPTED,
     };
     bool is_generated = b->phase == KM_TP_GENERATE;
     bool is_sensitive = km_head_bool(head, CKA_SENSITIVE, !head->is_session);

@@ -18,7 +18,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum km_template_phase { KM_TP_CREATE, KM_TP_GENERATE, KM_TP_UNWRAP, KM_TP_DERIVE };
+enum km_template_phase { KM_TP_CREATE, KM_TP_GENERATE, KM_TP_UNWRAP, KM_TP_DERIVE, KM_TP_ADOPT };
 
 /* Makes the head of a new object: attributes of the template, defaults, CKA_UNIQUE_ID and a random id, version 1.
  * Secret attributes go to

@@ -134,6 +134,7 @@ static void ask(struct witness *one, const struct km_member *member, const Proto
         note_able(ret, reply->hsm_prove);
     } else if (!one->has_none) {
         ret->unable++;
+        ret->keyless += !err && reply->rv == CKR_KEY_HANDLE_INVALID;
         snprintf(ret->why, sizeof(ret->why), "%.32s: %.120s", member->name,
                  err       ? km_err_text(err)
                  : is_told ? reply->hsm_prove->reason
@@ -197,4 +198,19 @@ void km_witnesses_ask(struct km_witnesses *w, const ProtobufCBinaryData *object,
         nanosleep(&pause, NULL);
     }
     free(members);
+}
+
+enum km_holding km_witness_holds(struct km_witnesses *w, const struct km_member *member,
+                                 const ProtobufCBinaryData *object)
+{
+    struct witness *one = witness_of(w, member);
+    struct km_witness_count count = {0};
+
+    if (!one || (!member->is_up && has_failed(one)))
+        return KM_HOLDING_UNKNOWN;
+
+    ask(one, member, object, &count);
+    if (count.able > 0)
+        return KM_HOLDING_YES;
+    return count.unable == count.keyless ? KM_HOLDING_NO : KM_HOLDING_UNKNOWN;
 }

@@ -27,14 +27,20 @@ void km_witnesses_free(struct km_witnesses *witnesses);
 
 /* What all the others say. Waits for their answers; any thread that may. */
 struct km_witness_count {
-    unsigned able;   /* HSMs that work, and can use the key if there is one */
-    unsigned unable; /* HSMs that do not, and servers that did not answer; not those that are known to have none */
-    unsigned set;    /* newest key set that every HSM that answered has; 0: none answered */
-    char why[160];   /* what the last one that was not able said */
+    unsigned able;    /* HSMs that work, and can use the key if there is one */
+    unsigned unable;  /* HSMs that do not, and servers that did not answer; not those that are known to have none */
+    unsigned keyless; /* of those, working HSMs that lack the key */
+    unsigned set;     /* newest key set that every HSM that answered has; 0: none answered */
+    char why[160];    /* what the last one that was not able said */
 };
 /* `object`: packed kml.Object, or len 0. Asks one after another until `enough` are able; those that are not are asked
  * again for `wait_ms`, since HSMs may yet clone the key to them, or come back. */
 void km_witnesses_ask(struct km_witnesses *witnesses, const ProtobufCBinaryData *object, unsigned enough,
                       unsigned wait_ms, struct km_witness_count *ret);
+
+enum km_holding { KM_HOLDING_UNKNOWN, KM_HOLDING_NO, KM_HOLDING_YES };
+/* Asks another member once whether its HSM can use the packed kml.Object. Blocks. */
+enum km_holding km_witness_holds(struct km_witnesses *witnesses, const struct km_member *member,
+                                 const ProtobufCBinaryData *object);
 
 #endif

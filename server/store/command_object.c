@@ -77,17 +77,47 @@ static struct km_record *in_state(struct km_record *record, Kml__KeyStatus statu
     return stated;
 }
 
+static bool check_adoption(const struct km_state *state, const struct creation *creation, struct km_outcome *ret)
+{
+    for (size_t i = 0; i < creation->n; i++) {
+        struct km_key_claim claim;
+
+        if (km_key_claim_find(state, creation->records[i]->object.material, &claim))
+            return km_refuse(ret, CKR_FUNCTION_REJECTED, "the key was adopted, imported or revoked meanwhile");
+    }
+    return true;
+}
+
+bool km_apply_creation_fence(struct km_state *state, const Kml__CreationFence *body, struct km_outcome *ret)
+{
+    Kml__ClusterState cluster = *state->cluster;
+
+    if (body->index > state->index)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the creation fence is beyond the log");
+
+    if (body->index > cluster.creation_fence) {
+        cluster.creation_fence = body->index;
+        km_cluster_put(state, &cluster);
+    }
+    return true;
+}
+
 bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *body, struct km_outcome *ret)
 {
     struct creation creation = {.n = 0};
     bool is_valid = true;
     if (body->n_objects == 0 || body->n_objects > KM_OBJECTS_PER_COMMAND)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "no object, or too many at once");
+    if (body->mark_index > 0 && body->mark_index <= state->cluster->creation_fence)
+        return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                         "orphans were removed from an HSM while the key was being created");
     if (body->source.len > 0 && !is_active(state, &body->source)) /* a copy would be */
         return km_refuse(ret, CKR_FUNCTION_REJECTED,
                          "the key was suspended, revoked or destroyed while it was being copied");
     for (size_t i = 0; i < body->n_objects && is_valid; i++)
         is_valid = create_prepare(state, body->objects[i], &creation, ret);
+    if (is_valid && body->is_adoption)
+        is_valid = check_adoption(state, &creation, ret);
     if (!is_valid || !km_quota_allows_objects(state, creation.records, creation.n, NULL, ret)) {
         for (size_t i = 0; i < creation.n; i++)
             km_object_unref(&creation.records[i]->object);

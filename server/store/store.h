@@ -227,6 +227,16 @@ const struct km_object *km_store_next_copy(struct km_store *store, const uint8_t
 /* False if a key of this material is suspended or revoked on the token, or was when it was destroyed. */
 bool km_store_is_in_use(struct km_store *store, const uint8_t token[KM_ID_LEN], struct km_material material);
 
+/* A token that has a key, or has taken it out of use. */
+struct km_key_claim {
+    struct km_token token;
+    bool is_revoked;       /* or suspended; the object itself may be gone */
+    uint8_t id[KM_ID_LEN]; /* of the private or secret key, unless `is_revoked` */
+};
+/* Searches all tokens for this material, preferring one that has revoked it. Active public keys do
+ * not count, since anyone can import them. Returns false if no token has a claim. */
+bool km_store_key_claim(struct km_store *store, struct km_material material, struct km_key_claim *ret);
+
 /* The first result of the change `session`/`number` if it was applied: KM_OK and the result (caller frees),
  * KM_ERR_NOT_FOUND if not applied yet (go and propose), KM_ERR_DENIED if the session is unknown, expired or another
  * identity's, or the number is below the window or the hash differs (never execute). */

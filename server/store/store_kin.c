@@ -107,3 +107,34 @@ const struct km_object *km_store_next_copy(struct km_store *store, const uint8_t
     memcpy(cursor->id, record->object.id, KM_ID_LEN);
     return &record->object;
 }
+
+bool km_key_claim_find(const struct km_state *state, struct km_material material, struct km_key_claim *ret)
+{
+    bool is_found = false;
+
+    for (const struct km_token_state *token = km_token_next(state, NULL); token; token = km_token_next(state, token)) {
+        if (km_material_status(token, material).state != KML__KEY_STATUS__STATE__ACTIVE) {
+            *ret = (struct km_key_claim){.token = token->token, .is_revoked = true};
+            return true;
+        }
+
+        const struct km_record *record = next_kin(token, material, NULL);
+        while (record && record->object.class == CKO_PUBLIC_KEY)
+            record = next_kin(token, material, record);
+
+        if (record && !is_found) {
+            *ret = (struct km_key_claim){.token = token->token};
+            memcpy(ret->id, record->object.id, KM_ID_LEN);
+            is_found = true;
+        }
+    }
+    return is_found;
+}
+
+bool km_store_key_claim(struct km_store *store, struct km_material material, struct km_key_claim *ret)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    bool is_found = km_key_claim_find(store->state, material, ret);
+    pthread_rwlock_unlock(&store->lock);
+    return is_found;
+}

@@ -78,7 +78,7 @@ struct km_token_state {
     struct km_class *classes;
     size_t n_classes;
     struct km_tree_node *by_cka_id, *by_label, *by_kin;
-    struct km_sum sum; /* of its objects, attempts and tombstones, so that initialising it again need not hash them */
+    struct km_sum sum; /* of its objects and attempts, so that initialising it again need not hash them */
 };
 
 struct km_client_result {
@@ -217,7 +217,7 @@ void km_attempts_add(struct km_state *state, struct km_token_state *token, struc
 void km_attempts_drop(struct km_state *state, struct km_token_state *token, struct km_attempts *attempts);
 /* Frees a token that is in no tree, without touching objects that are in the state's. */
 void km_token_free(struct km_token_state *token);
-/* Removes every object, attempt and tombstone. */
+/* Removes every object and attempt. Tombstones stay, since the keys may still exist in an HSM. */
 void km_token_clear(struct km_state *state, struct km_token_state *token);
 
 /* --- store_object.c --- */
@@ -267,6 +267,8 @@ void km_kin_add(struct km_token_state *token, struct km_record *record);
 void km_kin_drop(struct km_token_state *token, struct km_record *record);
 /* The most restrictive state among the token's keys and tombstones of this material; active if there are none. */
 Kml__KeyStatus km_material_status(const struct km_token_state *token, struct km_material material);
+/* km_store_key_claim for a caller that holds the lock. */
+bool km_key_claim_find(const struct km_state *state, struct km_material material, struct km_key_claim *ret);
 
 /* --- store_tombstone.c --- */
 

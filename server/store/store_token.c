@@ -192,7 +192,6 @@ void km_token_clear(struct km_state *state, struct km_token_state *token)
     km_sum_sub(&state->sum, &token->sum);
     token->sum = (struct km_sum){{0}};
     km_tree_drain(&token->attempts, free_attempts, NULL);
-    km_tombstone_free_all(token);
     token->by_cka_id = NULL;
     token->by_label = NULL;
     token->by_kin = NULL;

@@ -53,7 +53,6 @@ void km_tombstone_put(struct km_state *state, struct km_token_state *token, stru
 
     struct km_sum sum = tombstone_sum(state, token, tombstone);
     km_sum_add(&state->sum, &sum);
-    km_sum_add(&token->sum, &sum);
     km_tree_insert(&token->tombstones, &tombstone->node, cmp_tombstone);
 }
 
@@ -62,7 +61,6 @@ void km_tombstone_drop(struct km_state *state, struct km_token_state *token, str
     struct km_sum sum = tombstone_sum(state, token, tombstone);
 
     km_sum_sub(&state->sum, &sum);
-    km_sum_sub(&token->sum, &sum);
     km_tree_remove(&token->tombstones, &tombstone->node, cmp_tombstone);
     free(tombstone);
 }

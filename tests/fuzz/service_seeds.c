@@ -539,6 +539,9 @@ static void seed_administration(void)
     /* There is no HSM, and the new server never answers. */
     ask(admin, MAY_FAIL | LAST, "hsm_retire { }");
     ask(peer, MAY_FAIL | LAST, "hsm_prove { object: $blob.aes }");
+    ask(peer, MAY_FAIL, "hsm_list { }");
+    ask(peer, MAY_FAIL, "token: $token.main hsm_adopt { object { handle: 1 cka_label: 'key' } }");
+    ask(peer, MAY_FAIL | LAST, "hsm_remove { object { handle: 1 cka_label: 'key' } }");
     ask(admin, MAY_FAIL,
         "cluster_add { server { id: 2 name: 'b' zone: 'b' role: 'standby' "
         "address: '127.0.0.1:3' peer_address: '127.0.0.1:4' } }");

@@ -81,6 +81,13 @@ static void answer_all(struct kit_server *server, const Kmw__Batch *in, Kmw__Bat
     atomic_fetch_add(&server->n_batched, (int)in->n_messages);
 }
 
+static bool lacks_key(struct kit_server *server, const Kmw__Request *request)
+{
+    const Kmw__Key *key = request->op_case == KMW__REQUEST__OP_USE ? request->use->key : NULL;
+
+    return server->missing_key && key && key->id.len > 0 && key->id.data[0] == server->missing_key;
+}
+
 /* The packed reply; the caller frees it. */
 static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t len, int verdict, size_t *ret_len)
 {
@@ -101,6 +108,9 @@ static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t le
         random.data = (ProtobufCBinaryData){in->random->len, bytes};
         out.result_case = KMW__REPLY__RESULT_RANDOM;
         out.random = &random;
+    } else if (in != NULL && lacks_key(server, in)) {
+        out.verdict = KMW__REPLY__VERDICT__ELSEWHERE;
+        out.lacks_key = true;
     } else if (in != NULL && in->op_case == KMW__REQUEST__OP_USE) {
         use.data = in->use->data;
         out.result_case = KMW__REPLY__RESULT_USE;

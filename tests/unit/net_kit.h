@@ -30,6 +30,7 @@ struct kit_server {
     atomic_int verdict;        /* Kmw__Reply__Verdict of the answers to come */
     atomic_bool holds_replies; /* replies are withheld until this is cleared */
     atomic_bool lacks_hsm;
+    atomic_int missing_key; /* its HSM lacks the keys whose id begins with this byte; 0: none */
     atomic_int n_calls;
     atomic_int abreast; /* as Reply.abreast */
     atomic_int n_batched;

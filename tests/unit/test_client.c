@@ -362,6 +362,49 @@ static void nobody_waits_for_the_list_of_what_an_hsm_does(void **state)
     kit_server_stop(&servers[1]);
 }
 
+static void use_hsm_key(struct km_client *client, uint8_t first_byte)
+{
+    uint8_t id[16] = {first_byte};
+    Kmw__Key key = KMW__KEY__INIT;
+    Kmw__Use use = KMW__USE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    key.id = (ProtobufCBinaryData){sizeof(id), id};
+    use.key = &key;
+    request.op_case = KMW__REQUEST__OP_USE;
+    request.use = &use;
+    request.needs_hsm = true;
+    assert_int_equal(km_client_call(client, &request, true, &reply), KM_OK);
+    kmw__reply__free_unpacked(reply, NULL);
+}
+
+static void a_server_that_lacks_one_key_is_skipped_for_that_key_only(void **state)
+{
+    struct kit_server servers[3];
+    (void)state;
+
+    start_three(servers);
+    struct km_client *client = kit_client("app", servers, 3);
+    servers[0].missing_key = 1;
+
+    for (int i = 0; i < 10; i++) {
+        use_hsm_key(client, 1);
+        use_hsm_key(client, 2);
+    }
+    assert_int_equal(servers[0].n_calls, 11);
+    assert_int_equal(total_calls(servers), 21);
+
+    /* The key is copied to the nearest server. */
+    servers[0].missing_key = 0;
+    manual_clock_advance(10000);
+    use_hsm_key(client, 1);
+    assert_int_equal(servers[0].n_calls, 12);
+
+    km_client_free(client);
+    stop_three(servers);
+}
+
 static void hardly_any_request_is_sent_twice_when_all_is_well(void **state)
 {
     enum { CALLS = 3000 };
@@ -637,6 +680,7 @@ int main(void)
         MANUAL_CLOCK_TEST(a_late_change_is_asked_of_a_second_server_too),
         MANUAL_CLOCK_TEST(a_server_that_was_of_no_use_is_asked_again_while_another_one_hangs),
         MANUAL_CLOCK_TEST(nobody_waits_for_the_list_of_what_an_hsm_does),
+        MANUAL_CLOCK_TEST(a_server_that_lacks_one_key_is_skipped_for_that_key_only),
         cmocka_unit_test(hardly_any_request_is_sent_twice_when_all_is_well),
         MANUAL_CLOCK_TEST(a_request_that_takes_long_is_left_where_it_is),
         MANUAL_CLOCK_TEST(a_child_goes_on_and_the_parent_is_not_disturbed),

@@ -6,6 +6,7 @@
 #include "../../server/hsm/p11/signed.h"
 #include "builtin_kit.h"
 #include "hsm.pb-c.h"
+#include "../../server/hsm/p11/objects.h"
 #include "hsm_kit.h"
 #include "pki.h"
 
@@ -180,46 +181,38 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
     object_free(&moved);
 }
 
-static bool never(void *arg, const uint8_t id[16])
+static size_t count_transport_keys(const struct hsm *hsm)
 {
-    (void)arg;
-    (void)id;
-    return false;
+    struct km_backend *opened = hsm_open(hsm, NULL);
+    Kmw__HsmListReply *page = NULL;
+    size_t n = 0;
+
+    assert_int_equal(km_hsm_list(opened, 0, NULL, &page), KM_BE_OK);
+    for (size_t i = 0; i < page->n_objects; i++)
+        n += km_creator_of(hsm->conf.cluster, page->objects[i], NULL) == KM_CREATOR_TRANSPORT;
+
+    kmw__hsm_list_reply__free_unpacked(page, NULL);
+    opened->ops->close(opened);
+    return n;
 }
 
-static bool remove_it(void *arg, const char *text)
+static void transport_keys_of_unfinished_joins_are_recognized(void **state)
 {
-    assert_non_null(strstr(text, "transport key"));
-    ++*(unsigned *)arg;
-    return true;
-}
-
-static void what_unfinished_joins_left_is_found_and_removed(void **state)
-{
-    unsigned found = 0, n = 0;
-    struct km_hsm_orphans orphans = {never, remove_it, &found};
     (void)state;
 
-    GOOD(km_hsm_orphans(&b.conf, &orphans, &n, message)); /* of the swapped keys above */
-    assert_int_equal(n, 3);
-    assert_int_equal(found, 3);
-    GOOD(km_hsm_orphans(&b.conf, &orphans, &n, message));
-    assert_int_equal(n, 0);
-    GOOD(km_hsm_orphans(&a.conf, &orphans, &n, message));
-    assert_int_equal(n, 0);
+    assert_true(count_transport_keys(&b) > 0); /* of the swapped keys above */
+    assert_int_equal(count_transport_keys(&a), 0);
 }
 
 static void a_rotation_without_the_so_leaves_nothing(void **state)
 {
-    unsigned set = 0, found = 0, n = 0;
-    struct km_hsm_orphans orphans = {never, remove_it, &found};
+    unsigned set = 0;
     (void)state;
 
     assert_int_equal(km_hsm_rotate(&a.conf, NULL, &set, message), KM_ERR_CONF);
     assert_non_null(strstr(message, "--so-pin"));
     assert_int_equal(km_hsm_rotate(&a.conf, a.pin, &set, message), KM_ERR_DENIED); /* the user's PIN */
-    GOOD(km_hsm_orphans(&a.conf, &orphans, &n, message));
-    assert_int_equal(n, 0);
+    assert_int_equal(count_transport_keys(&a), 0);
 }
 
 /* Sets of before there were KEKs for extractable keys. */
@@ -279,7 +272,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_swapped_exponent_is_refused),
         cmocka_unit_test(a_key_made_in_one_hsm_works_in_the_other),
         cmocka_unit_test(records_move_to_a_new_set_and_the_old_one_goes),
-        cmocka_unit_test(what_unfinished_joins_left_is_found_and_removed),
+        cmocka_unit_test(transport_keys_of_unfinished_joins_are_recognized),
         cmocka_unit_test(a_rotation_without_the_so_leaves_nothing),
         cmocka_unit_test(an_old_key_set_keeps_all_but_extractable_keys),
     };

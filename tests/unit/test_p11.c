@@ -642,7 +642,7 @@ static void what_the_hsm_cannot_keep_is_refused_with_a_reason(void **state)
            "may read");
     refuse(CKM_GENERIC_SECRET_KEY_GEN, NULL, TMPL(A_ULONG(CKA_VALUE_LEN, 20), A_BOOL(CKA_TOKEN, 1)), "multiple of 8");
     /* and it says so before anybody tries */
-    assert_false(backend->ops->offers(backend, km_mech(CKM_EDDSA), &info));
+    assert_true(backend->ops->offers(backend, km_mech(CKM_EDDSA), &info)); /* for adopted keys */
     assert_false(backend->ops->offers(backend, km_mech(CKM_EC_EDWARDS_KEY_PAIR_GEN), &info));
     assert_true(backend->ops->offers(backend, km_mech(CKM_ECDSA_SHA256), &info));
     assert_int_equal(info.flags & (CKF_SIGN | CKF_VERIFY), CKF_SIGN | CKF_VERIFY);
@@ -652,19 +652,6 @@ static void what_the_hsm_cannot_keep_is_refused_with_a_reason(void **state)
 
 /* --- native mode --- */
 
-static bool know_none(void *arg, const uint8_t id[16])
-{
-    (void)arg;
-    (void)id;
-    return false;
-}
-
-static bool note_key(void *arg, const char *text)
-{
-    *(bool *)arg |= strstr(text, "which no record names") != NULL;
-    return true;
-}
-
 /* SoftHSMv2 does not clone: copying the token's folder stands in for it. */
 static void a_native_key_works_where_the_hsms_cloned_it(void **state)
 {
@@ -672,9 +659,6 @@ static void a_native_key_works_where_the_hsms_cloned_it(void **state)
     struct km_backend *wrapping = backend, *other;
     char message[KM_HSM_MESSAGE_MAX] = "", command[256];
     struct hsm first, second;
-    bool has_found = false;
-    struct km_hsm_orphans orphans = {know_none, note_key, &has_found};
-    unsigned n = 0;
     (void)state;
 
     softhsm_make(&first);
@@ -697,10 +681,6 @@ static void a_native_key_works_where_the_hsms_cloned_it(void **state)
     backend->ops->close(backend);
     other->ops->close(other);
     backend = wrapping;
-    assert_int_equal(km_hsm_orphans(&first.conf, &orphans, &n, message), KM_OK);
-    assert_true(has_found && n == 1);
-    assert_int_equal(km_hsm_orphans(&first.conf, &orphans, &n, message), KM_OK);
-    assert_int_equal(n, 0);
     object_free(&public);
     object_free(&private);
     softhsm_remove(&first);

@@ -349,7 +349,7 @@ static void a_destroyed_key_keeps_its_state_across_snapshots(void **state)
 
     assert_int_equal(rv_of(token_init(f, 1, 1, 1, nobody)), CKR_OK);
     reload_from_snapshot(f);
-    assert_true(km_store_is_in_use(f->store, id_of(1), material));
+    assert_false(km_store_is_in_use(f->store, id_of(1), material));
 }
 
 static void token_labels_are_unique(void **state)

@@ -7,6 +7,7 @@
 
 #include "../head.h"
 #include "keeper.h"
+#include "objects.h"
 #include "talk.h"
 
 #include <stdatomic.h>
@@ -441,6 +442,76 @@ static const struct km_backend_ops ops = {
     .random = hsm_random,
     .probe = hsm_probe,
 };
+
+/* --- token objects (objects.h) --- */
+
+/* Makes a call whose answer is a packed message of `type` (NULL: none). */
+static enum km_backend_result query(struct km_backend *backend, const Kmh__Call *call,
+                                    const ProtobufCMessageDescriptor *type, ProtobufCAllocator *allocator, void **ret)
+{
+    Kmh__Answer *answer = km_keeper_call(of(backend)->keeper, call);
+    enum km_backend_result result = answer ? (enum km_backend_result)answer->result : KM_BE_GONE;
+
+    if (result == KM_BE_OK && type) {
+        *ret = protobuf_c_message_unpack(type, allocator, answer->data.len, answer->data.data);
+        if (!*ret)
+            result = KM_BE_NO_MEMORY;
+    }
+
+    km_keeper_release(answer);
+    return result;
+}
+
+enum km_backend_result km_hsm_list(struct km_backend *backend, uint64_t after, ProtobufCAllocator *allocator,
+                                   Kmw__HsmListReply **ret)
+{
+    Kmh__Call call = KMH__CALL__INIT;
+    Kmw__HsmObject cursor = KMW__HSM_OBJECT__INIT;
+    void *page = NULL;
+
+    cursor.handle = after;
+    call.op = KMH__CALL__OP__LIST;
+    call.token_object = &cursor;
+
+    enum km_backend_result result = query(backend, &call, &kmw__hsm_list_reply__descriptor, allocator, &page);
+    *ret = page;
+    return result;
+}
+
+enum km_backend_result km_hsm_describe(struct km_backend *backend, const Kmw__HsmAdopt *request,
+                                       ProtobufCAllocator *allocator, Kmh__Description **ret)
+{
+    Kmh__Call call = KMH__CALL__INIT;
+    void *description = NULL;
+
+    call.op = KMH__CALL__OP__DESCRIBE;
+    call.token_object = request->object;
+    call.data = request->public_key;
+
+    enum km_backend_result result = query(backend, &call, &kmh__description__descriptor, allocator, &description);
+    *ret = description;
+    return result;
+}
+
+enum km_backend_result km_hsm_adopt(struct km_backend *backend, Kml__Head *head, const ProtobufCBinaryData *locator,
+                                    Kml__Object *ret)
+{
+    Kmh__Call call = KMH__CALL__INIT;
+    CK_RV rv;
+
+    call.op = KMH__CALL__OP__ADOPT;
+    call.data = *locator;
+    return make(of(backend), &call, NULL, head, NULL, ret, NULL, &rv);
+}
+
+enum km_backend_result km_hsm_remove(struct km_backend *backend, Kmw__HsmObject *object)
+{
+    Kmh__Call call = KMH__CALL__INIT;
+
+    call.op = KMH__CALL__OP__REMOVE;
+    call.token_object = object;
+    return query(backend, &call, NULL, NULL, NULL);
+}
 
 /* --- what only HSMs have --- */
 

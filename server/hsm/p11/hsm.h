@@ -99,6 +99,8 @@ void km_hsm_use_set(struct km_backend *backend, unsigned set);
 unsigned km_hsm_set_of(const Kml__Object *object);
 /* Whether the key is an object in the HSMs (native mode) and not in its record. */
 bool km_hsm_is_native(const Kml__Object *object);
+/* Whether the record refers to an object that `keymoot hsm adopt` found. Some HSMs may not have it. */
+bool km_hsm_is_adopted(const Kml__Object *object);
 /* Whether this uses an RSA key that was unwrapped in the HSM. Its primes could not be checked, so a
  * use can take hundreds of times as long as usual: run it on a worker, not by km_hsm_use_later. */
 bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech);
@@ -176,16 +178,5 @@ enum km_err km_hsm_join(const struct km_hsm_conf *conf, const struct km_hsm_part
  * the first: request, sponsor, join. */
 enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, unsigned *ret_set,
                           char *ret_message) KM_CHECKED;
-
-/* Objects in the HSM that keymoot made and nobody needs: native keys whose record `is_known` does not know, transport
- * keys of finished or given up joins. Each is handed to `found` (text for a person); when that says true, it is
- * destroyed. `ret_n`: how many were found. */
-struct km_hsm_orphans {
-    bool (*is_known)(void *arg, const uint8_t id[16]); /* of a token object's head */
-    bool (*found)(void *arg, const char *text);
-    void *arg;
-};
-enum km_err km_hsm_orphans(const struct km_hsm_conf *conf, const struct km_hsm_orphans *orphans, unsigned *ret_n,
-                           char *ret_message) KM_CHECKED;
 
 #endif

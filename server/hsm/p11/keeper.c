@@ -462,6 +462,8 @@ static unsigned patience(const Kmh__Call *call)
     /* Checking a client's RSA key takes about as long as generating one. */
     if (op == KMH__CALL__OP__GENERATE || op == KMH__CALL__OP__IMPORT || op == KMH__CALL__OP__UNWRAP)
         return GENERATE_MS;
+    if (op == KMH__CALL__OP__LIST || op == KMH__CALL__OP__DESCRIBE) /* these search the whole token */
+        return GENERATE_MS;
     if (!call->use)
         return CALL_MS;
     if (km_hsm_may_be_slow(call->object, km_mech(call->mechanism)))

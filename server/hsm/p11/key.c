@@ -8,6 +8,7 @@
 
 #include "../head.h"
 #include "../pubkey.h"
+#include "adopt.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -41,8 +42,7 @@ void km_key_template(const struct km_hsm_conf *conf, const Kml__Head *head, bool
     km_attrs_bool(ret, CKA_TOKEN, is_token);
     if (is_token) {
         km_attrs_bytes(ret, CKA_ID, head->id.data, head->id.len);
-        km_attrs_bytes(ret, CKA_LABEL, text->label,
-                       (size_t)snprintf(text->label, sizeof(text->label), "keymoot %s key", conf->cluster));
+        km_attrs_bytes(ret, CKA_LABEL, text->label, km_native_label(conf->cluster, head->mark, text->label));
     }
     km_attrs_bool(ret, CKA_PRIVATE, is_token || fate != KM_KF_STAYS || !conf->quirks.encrypts_private);
     km_attrs_bool(ret, CKA_SENSITIVE, fate != KM_KF_READ);
@@ -149,6 +149,8 @@ static CK_RV fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__H
         return rv;
     if (seal->form == KMH__SEAL__FORM__NATIVE)
         rv = find_native(p11, session, head, &seal->key, ret);
+    else if (seal->form == KMH__SEAL__FORM__ADOPTED)
+        rv = km_adopted_find(p11, session, head, &seal->key, ret);
     else
         rv = km_p11_unwrap_key(p11, session, set, head, &seal->key, false, ret);
     km_session_give(&p11->library, session, rv);
@@ -175,7 +177,7 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struc
 
     (void)ret;
     *ret_rv = CKR_ARGUMENTS_BAD;
-    if (!call->object)
+    if (!call->object || !km_hsm_is_native(call->object))
         return KM_BE_ARG;
     km_keycache_forget(p11->cache, call->object);
     result = km_record_open(p11, call->object, &seal, &set, ret_rv);
@@ -208,7 +210,7 @@ static struct km_loaded *describe(struct km_p11 *p11, const Kml__Head *head, con
     key->len = key->domain ? key->domain->secret_len : modulus ? modulus->value.len : 0;
     key->has_ancestors = head->n_ancestors > 0;
     key->handle = handle;
-    key->on_gone = seal->form == KMH__SEAL__FORM__NATIVE ? NULL : on_gone; /* token objects stay */
+    key->on_gone = seal->form == KMH__SEAL__FORM__RFC5649 ? on_gone : NULL; /* token objects stay */
     key->arg = p11;
     return key;
 }
@@ -240,6 +242,7 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
     }
     if (rv == CKR_OK && handle == KM_NO_OBJECT) {
         km_backend_set_reason("this HSM has not got the key (yet)");
+        *ret_rv = CKR_KEY_HANDLE_INVALID;
         result = KM_BE_ELSEWHERE;
     } else if (rv != CKR_OK) {
         result = km_p11_judge(p11, rv, "loading a key", KM_BE_BAD_RECORD, ret_rv);

@@ -399,7 +399,8 @@ static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Call *call
 
 enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
 {
-    const char *why = call->head ? km_p11_obstacle(p11, call->head) : NULL;
+    bool is_adopted = call->object && km_hsm_is_adopted(call->object);
+    const char *why = call->head && !is_adopted ? km_p11_obstacle(p11, call->head) : NULL;
     enum km_backend_result result;
     Kmh__Seal *seal = NULL;
     struct km_keyset set;
@@ -415,7 +416,7 @@ enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct
     is_native = seal->form == KMH__SEAL__FORM__NATIVE;
     if (is_native && !km_bytes_are_equal(&seal->key, &call->head->id))
         result = km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode copies no keys", ret_rv);
-    else if (is_native ||
+    else if (is_native || is_adopted ||
              (km_record_kek(old, false) == km_record_kek(call->head, false) && !needs_wrap_for_fingerprint(call->head)))
         rv = tag_anew(p11, &set, seal, call->head, &ret->object);
     else /* the old record is extractable, so its key can be wrapped again */
@@ -436,12 +437,12 @@ enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Call *call, struct
     if (result != KM_BE_OK)
         return result;
     if (!km_p11_set(p11, call->number, &to) ||
-        (!km_p11_is_native(p11) && from.keys[km_record_kek(old, true)] == KM_NO_OBJECT)) {
+        (seal->form == KMH__SEAL__FORM__RFC5649 && from.keys[km_record_kek(old, true)] == KM_NO_OBJECT)) {
         km_backend_set_reason("records of key set %u are moved by the HSM where the newer one was made", from.number);
         result = KM_BE_ELSEWHERE;
     } else {
-        rv = seal->form == KMH__SEAL__FORM__NATIVE ? tag_anew(p11, &to, seal, call->head, &ret->object)
-                                                   : move(p11, &from, &to, old, seal, call->head, &ret->object);
+        rv = seal->form != KMH__SEAL__FORM__RFC5649 ? tag_anew(p11, &to, seal, call->head, &ret->object)
+                                                    : move(p11, &from, &to, old, seal, call->head, &ret->object);
         result = km_p11_judge(p11, rv, "moving a key to another key set", KM_BE_BAD_RECORD, ret_rv);
     }
     kmh__seal__free_unpacked(seal, NULL);
@@ -507,7 +508,7 @@ static CK_RV derive_there(struct km_p11 *p11, const struct km_loaded *base, CK_M
 }
 
 /* The shared secret, out of the HSM: every key derivation function is computed here. */
-static CK_RV agree(struct km_p11 *p11, const struct km_loaded *base, const struct km_mech *mech,
+CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded *base, const struct km_mech *mech,
                    const Kmw__Mechanism *param, struct km_secret *ret)
 {
     const uint8_t *point =
@@ -579,7 +580,7 @@ enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Call *call, struct
     result = km_p11_load(p11, call->object, &base, ret_rv);
     if (result != KM_BE_OK)
         return result;
-    rv = (mech->scheme == KM_MS_ECDH ? agree : encrypt_data)(p11, base, mech, call->param, &made);
+    rv = (mech->scheme == KM_MS_ECDH ? km_p11_agree : encrypt_data)(p11, base, mech, call->param, &made);
     km_loaded_release(base);
     result = km_p11_judge(p11, rv, "deriving a key", KM_BE_ARG, ret_rv);
     if (result == KM_BE_OK) {

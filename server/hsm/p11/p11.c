@@ -10,6 +10,7 @@
 
 #include "../head.h"
 #include "../pubkey.h"
+#include "adopt.h"
 
 #include <openssl/rand.h>
 
@@ -297,7 +298,8 @@ enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct 
 {
     static Kmw__Mechanism plain = KMW__MECHANISM__INIT;
     Kml__Head *head = call->object ? kml__head__unpack(NULL, call->object->head.len, call->object->head.data) : NULL;
-    const struct km_mech *mech = head ? signing_mech(head) : NULL;
+    /* Loading an adopted key proves it. */
+    const struct km_mech *mech = head && !km_hsm_is_adopted(call->object) ? signing_mech(head) : NULL;
     struct km_loaded *key = NULL;
     enum km_backend_result result;
     Kmw__Use use = KMW__USE__INIT;
@@ -328,6 +330,8 @@ enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct 
 /* --- the table --- */
 
 static km_p11_op *const ops[] = {
+    [KMH__CALL__OP__LIST] = km_p11_list,     [KMH__CALL__OP__DESCRIBE] = km_p11_describe,
+    [KMH__CALL__OP__ADOPT] = km_p11_adopt,   [KMH__CALL__OP__REMOVE] = km_p11_remove,
     [KMH__CALL__OP__STATUS] = status,        [KMH__CALL__OP__OFFERS] = km_p11_offers,
     [KMH__CALL__OP__USE] = km_p11_use,       [KMH__CALL__OP__GENERATE] = km_p11_generate,
     [KMH__CALL__OP__IMPORT] = km_p11_import, [KMH__CALL__OP__RESEAL] = km_p11_reseal,
@@ -388,6 +392,8 @@ void km_p11_call(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret)
         km_keycache_age(p11->cache, 0);
         km_p11_bury(p11);
     }
+    if (call->object && km_fault_of(rv) == KM_FAULT_STALE_KEY) /* a new copy has another handle */
+        km_keycache_forget(p11->cache, call->object);
     ret->message.rv = rv;
     ret->message.reason = (char *)(uintptr_t)km_backend_reason(); /* this thread's, until its next call */
     if (ret->object.head.len > 0)

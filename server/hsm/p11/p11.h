@@ -17,6 +17,7 @@
 #include "../keycache.h"
 #include "hsm.pb-c.h"
 #include "keyset.h"
+#include "objects.h"
 
 struct km_p11 {
     struct km_library library;
@@ -87,7 +88,7 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
 enum km_key_fate { KM_KF_STAYS, KM_KF_WRAPPED, KM_KF_ASKED, KM_KF_READ };
 struct km_key_text {
     CK_ULONG class, key_type, len;
-    char label[96];
+    char label[KM_NATIVE_LABEL_SIZE];
 };
 /* What the HSM's key may do, as the head says. The template points into `text` and `head`. Token objects (native mode)
  * are found by the head's id. */
@@ -136,6 +137,9 @@ CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_
                        Kml__Head *head);
 /* CKA_CHECK_VALUE, unless the template said that none is wanted. */
 CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, Kml__Head *head);
+/* ECDH between `base` and the point in `param`, without a KDF. The caller frees `ret`, also on failure. */
+CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded *base, const struct km_mech *mech,
+                   const Kmw__Mechanism *param, struct km_secret *ret);
 /* Unpacks what km_key_import makes; km_p11_secrets_free wipes it. */
 void km_p11_secrets_free(Kmw__Template *t);
 

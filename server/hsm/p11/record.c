@@ -98,14 +98,23 @@ unsigned km_hsm_set_of(const Kml__Object *object)
     return set;
 }
 
-bool km_hsm_is_native(const Kml__Object *object)
+static bool has_form(const Kml__Object *object, Kmh__Seal__Form form)
 {
     Kmh__Seal *seal = km_record_read(object);
-    bool is_native = seal && seal->form == KMH__SEAL__FORM__NATIVE;
+    bool is_match = seal && seal->form == form;
 
-    if (seal)
-        kmh__seal__free_unpacked(seal, NULL);
-    return is_native;
+    kmh__seal__free_unpacked(seal, NULL);
+    return is_match;
+}
+
+bool km_hsm_is_native(const Kml__Object *object)
+{
+    return has_form(object, KMH__SEAL__FORM__NATIVE);
+}
+
+bool km_hsm_is_adopted(const Kml__Object *object)
+{
+    return has_form(object, KMH__SEAL__FORM__ADOPTED);
 }
 
 bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech)

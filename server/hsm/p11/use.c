@@ -247,7 +247,7 @@ static bool can_keep(struct km_p11 *p11, const struct km_mech *mech)
     static const char *const oids[] = {"\x06\x03\x2b\x65\x70", "\x06\x03\x2b\x65\x6e"};
 
     for (size_t i = 0; i < sizeof(doubtful) / sizeof(doubtful[0]); i++)
-        if (mech->key_type == doubtful[i])
+        if (mech->key_type == doubtful[i] && !(mech->flags & CKF_SIGN)) /* adopted keys need no wrapping */
             return km_p11_can_make(p11, mech, (const uint8_t *)oids[i], 5);
     return true;
 }

@@ -1,0 +1,27 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Relates the token objects of this server's HSM to the store. Any thread.
+ */
+#ifndef KM_SERVICE_HSM_OBJECTS_H
+#define KM_SERVICE_HSM_OBJECTS_H
+
+#include "../hsm/p11/objects.h"
+#include "call.h"
+
+/* In native mode, gives the draft of a new key its kml.CreationMark. Errors: KM_ERR_NOMEM. */
+enum km_err km_hsm_mark_draft(struct km_service *service, Kml__Head *head) KM_CHECKED;
+
+/* Classifies a listed object. A native key younger than `min_age_s` seconds is no orphan. */
+Kmw__HsmObject__Kind km_hsm_object_kind(struct km_service *service, const Kmw__HsmObject *object, uint32_t min_age_s);
+
+/* Checks that the request names an object, and adds its names to the audit records. Errors:
+ * CKR_ARGUMENTS_BAD. */
+enum km_flow km_call_name_hsm_object(struct km_call *call, const Kmw__HsmObject *object);
+
+/* Errors: CKR_FUNCTION_FAILED if this server has no HSM. */
+enum km_flow km_call_require_hsm(struct km_call *call);
+
+/* As km_call_backend, for a request that no other server can answer: a failure keeps its reason. */
+enum km_flow km_call_own_hsm(struct km_call *call, enum km_backend_result result);
+
+#endif
