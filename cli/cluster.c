@@ -83,7 +83,11 @@ enum cli_exit cluster_open(const char *config, unsigned deadline_s, struct km_cl
         return code;
     if (deadline_s != 0)
         conf.deadline_ms = conf.attempt_deadline_ms = deadline_s * 1000;
-    return open_conf(config, &conf, ret);
+
+    code = open_conf(config, &conf, ret);
+    if (code == CLI_OK)
+        km_client_check_servers(*ret);
+    return code;
 }
 
 /* To the caller's buffer, or to the log. */
@@ -157,6 +161,7 @@ enum cli_exit cluster_change(struct km_client *client, Kmw__Request *request, Km
     if (code != CLI_OK)
         return code;
     change.session = reply->client_register ? reply->client_register->session : 0;
+    change.history = reply->history;
     change.number = 1;
     kmw__reply__free_unpacked(reply, NULL);
     request->change = &change;
@@ -365,6 +370,14 @@ const Kmw__Server *cluster_find(const Kmw__ClusterStatusReply *status, uint64_t 
             return status->servers[i];
     }
     return NULL;
+}
+
+const Kmw__Server *cluster_find_any(const Kmw__ClusterStatusReply *status, uint64_t id)
+{
+    for (size_t i = 0; i < status->n_removed; i++)
+        if (status->removed[i]->id == id)
+            return status->removed[i];
+    return cluster_find(status, id);
 }
 
 unsigned cluster_common_level(const Kmw__ClusterStatusReply *status)

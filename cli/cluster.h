@@ -76,8 +76,16 @@ enum cli_exit cluster_settle(struct km_client *client, const char *config, Kmw__
                              cluster_standing_fn standing, const void *arg);
 #define CLUSTER_STEP_S 8 /* for cluster_open: one request of several */
 
-/* Removes server `id` and says so. CLI_OK, or the code to exit with. */
-enum cli_exit cluster_remove(struct km_client *client, const char *config, unsigned id, unsigned deadline_s);
+/* Prints what the removal of `server`, a present or removed member in `status`, would do. */
+void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Server *server);
+
+/* Removes `server` or completes its removal, publishes the revocation of its keys and prints the lines for
+ * client.conf. CLI_OK, or the code to exit with. */
+enum cli_exit cluster_remove(struct km_client *client, const char *config, const Kmw__Server *server,
+                             unsigned deadline_s);
+
+/* Like cluster_find, but also finds removed servers. */
+const Kmw__Server *cluster_find_any(const Kmw__ClusterStatusReply *status, uint64_t id);
 
 /* The server with `id` in a status, or NULL. */
 const Kmw__Server *cluster_find(const Kmw__ClusterStatusReply *status, uint64_t id);

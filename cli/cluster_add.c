@@ -180,18 +180,13 @@ static enum cli_exit replace(struct km_client *client, const char *config, const
                              unsigned deadline_s)
 {
     bool is_same = strcmp(old->name, new->name) == 0;
-    enum cli_exit code = is_same ? cluster_remove(client, config, (unsigned)old->id, deadline_s) : CLI_OK;
+    enum cli_exit code = is_same ? cluster_remove(client, config, old, deadline_s) : CLI_OK;
     if (code == CLI_OK)
         code = add(client, config, new, deadline_s);
     if (code == CLI_OK && !is_same)
-        code = cluster_remove(client, config, (unsigned)old->id, deadline_s);
+        code = cluster_remove(client, config, old, deadline_s);
     if (code != CLI_OK)
-        fprintf(stderr,
-                "to go on: `keymoot cluster add --id %" PRIu64
-                " --name %s --zone %s --address %s --peer %s%s`, then `keymoot cluster remove --id %" PRIu64
-                "` if that is still there\n",
-                new->id, new->name, new->zone, new->address, new->peer_address,
-                strcmp(new->role, "standby") == 0 ? " --standby" : "", old->id);
+        fprintf(stderr, "the replacement is not complete; repeat this command to continue\n");
     return code;
 }
 
@@ -199,6 +194,7 @@ enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char
 {
     const char *config = NULL, *name = NULL, *zone = NULL, *address = NULL, *peer = NULL;
     unsigned id = 0, by = 0, deadline_s = DEADLINE_S;
+    struct km_confirm_options confirm = {0};
     const struct cli_option options[] = {
         {"id", CLI_NUMBER, &id, "ID", .help = "the server that goes", .is_required = true, .min = 1, .max = UINT_MAX},
         {"by", CLI_NUMBER, &by, "ID", .help = "number of the new one, never used before", .is_required = true, .min = 1,
@@ -207,16 +203,18 @@ enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char
         {"zone", CLI_TEXT, &zone, "ZONE", .help = "where it stands, likewise"},
         {"address", CLI_TEXT, &address, "HOST:PORT", .help = "where programs reach it, likewise"},
         {"peer", CLI_TEXT, &peer, "HOST:PORT", .help = "where the other servers reach it, likewise"},
+        CLI_CONFIRM_OPTIONS(&confirm),
         {"timeout", CLI_NUMBER, &deadline_s, "SECONDS", .help = "how long to wait for each step: 60 unless told",
          .min = 1, .max = 86400},
         CLUSTER_CONFIG_OPTION(&config),
         {0},
     };
-    const struct cli_usage usage = {options,
-                                    "For a server that is lost, or whose disk was refused. First, on the new server's "
-                                    "machine, with the new id in\nserver.conf and an empty data folder: `keymoot "
-                                    "cluster init --join`, then start keymootd.",
-                                    "--id 3 --by 4"};
+    const struct cli_usage usage = {
+        options,
+        "For a server that is lost, or whose disk was refused. First, on the new server's "
+        "machine, with the new id in\nserver.conf, a certificate with a new key and an empty data directory: `keymoot "
+        "cluster init --join`, then start keymootd.",
+        "--id 3 --by 4"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     if (code != CLI_GO)
         return code;
@@ -227,17 +225,22 @@ enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char
         (code = name ? cluster_ask_status(client, config, &reply) : ask_until_gone(client, config, id, &reply)) !=
             CLI_OK)
         goto out;
-    const Kmw__Server *old = cluster_find(reply->cluster_status, id);
+    const Kmw__Server *old = cluster_find_any(reply->cluster_status, id);
     code = CLI_REFUSED;
     if (!old) {
         km_log(KM_LOG_ERROR, "the cluster has no server %u; `keymoot cluster status` shows what it has", id);
         goto out;
     }
-    if (cluster_find(reply->cluster_status, by)) {
-        km_log(KM_LOG_ERROR, "server %u is a member already: a new server needs a new number", by);
+
+    /* A member with the new id and name is left from an interrupted run. */
+    const Kmw__Server *taken = cluster_find_any(reply->cluster_status, by);
+    if (taken && (taken == old || taken->is_revoked || strcmp(taken->name, name ? name : old->name) != 0)) {
+        km_log(KM_LOG_ERROR, "server %u is or was a member already: a new server needs a new number", by);
         goto out;
     }
-    Kmw__Server new = *old;
+
+    Kmw__Server new = KMW__SERVER__INIT;
+    new.role = old->role;
     new.id = by;
     new.name = name ? (char *)name : old->name;
     new.zone = zone ? (char *)zone : old->zone;
@@ -253,7 +256,13 @@ enum cli_exit cli_cluster_replace(const struct cli_command *self, int argc, char
         km_log(KM_LOG_ERROR, "server %s (%u) is up: stop it first, or give the new one another --name", old->name, id);
         goto out;
     }
-    code = replace(client, config, old, &new, deadline_s);
+
+    cluster_print_removal(reply->cluster_status, old);
+    printf("To add: server %s (%u), %s at %s, peer address %s\n", new.name, by, new.role, new.address,
+           new.peer_address);
+    code = cli_confirm(&confirm, "Replace this server?");
+    if (code == CLI_GO)
+        code = replace(client, config, old, &new, deadline_s);
 out:
     if (reply)
         kmw__reply__free_unpacked(reply, NULL);

@@ -1,63 +1,182 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot cluster remove: a server leaves for good; its number is never used again. Like add, it goes on until the
- * cluster says so.
+ * keymoot cluster remove. The server leaves the configuration, the leader revokes its keys, and this
+ * command signs the revocation for clients. Repeating the command completes the missing steps.
  */
 #include "cluster.h"
 
+#include "../common/clock.h"
+#include "../common/hex.h"
 #include "../common/log.h"
+#include "../common/revocation.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+static void print_keys(const Kmw__Server *server)
+{
+    char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
+
+    for (size_t at = 0; at + KM_TLS_KEY_LEN <= server->tls_keys.len; at += KM_TLS_KEY_LEN)
+        printf("%s = %s\n", km_hex_encode(server->tls_keys.data + at, KM_TLS_KEY_LEN, hex, sizeof(hex)), server->name);
+}
+
+void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Server *server)
+{
+    size_t n_voters = 0;
+    size_t n_up = 0;
+
+    for (size_t i = 0; i < status->n_servers; i++) {
+        if (status->servers[i] != server && strcmp(status->servers[i]->role, "voter") == 0) {
+            n_voters++;
+            n_up += status->servers[i]->is_up;
+        }
+    }
+
+    printf("%s: server %s (%" PRIu64 "), %s at %s\n",
+           cluster_find(status, server->id) ? "To remove" : "Already removed", server->name, server->id, server->role,
+           server->address);
+    printf("Other voters: %zu, of which %zu up%s\n", n_voters, n_up, 2 * n_up > n_voters ? "" : ": NOT A MAJORITY");
+
+    if (server->tls_keys.len == 0)
+        printf("It never connected, so the cluster knows no certificate key to revoke.\n");
+    else
+        printf("Certificate keys to revoke for good (a successor needs a new key):\n");
+    print_keys(server);
+}
 
 static enum cluster_standing standing(const Kmw__ClusterStatusReply *status, const void *arg)
 {
-    return !cluster_find(status, *(const unsigned *)arg) ? CLUSTER_DONE : CLUSTER_NOT_BEGUN;
+    const Kmw__Server *server = arg;
+
+    return cluster_find(status, server->id) ? CLUSTER_NOT_BEGUN : CLUSTER_DONE;
 }
 
-enum cli_exit cluster_remove(struct km_client *client, const char *config, unsigned id, unsigned deadline_s)
+/* Waits for a status in which the server's list of keys is final. */
+static enum cli_exit wait_for_revocation(struct km_client *client, const char *config, uint64_t id, unsigned deadline_s,
+                                         Kmw__Reply **ret)
 {
-    Kmw__ClusterRemove remove = KMW__CLUSTER_REMOVE__INIT;
+    const struct timespec pause = {.tv_nsec = 100 * 1000 * 1000};
+    const int64_t end_ms = km_boot_ms() + (int64_t)deadline_s * 1000;
+
+    while (km_boot_ms() < end_ms) {
+        Kmw__Reply *reply = NULL;
+        enum cli_exit code = cluster_ask_status(client, config, &reply);
+        if (code != CLI_OK)
+            return code;
+
+        const Kmw__Server *server = cluster_find_any(reply->cluster_status, id);
+        if (reply->cluster_status->is_fresh && (!server || server->is_revoked)) {
+            *ret = reply;
+            return CLI_OK;
+        }
+
+        kmw__reply__free_unpacked(reply, NULL);
+        nanosleep(&pause, NULL);
+    }
+    return CLI_UNREACHABLE;
+}
+
+static enum cli_exit publish_notice(struct km_client *client, Kmw__Request *request, const char *name,
+                                    ProtobufCBinaryData tls_keys)
+{
+    ProtobufCBinaryData *notice = &request->cluster_remove->notice;
+    struct km_tls *tls = km_client_tls(client);
+    Kmw__Reply *reply = NULL;
+    enum cli_exit code = CLI_FAILED;
+
+    /* Accepting the notice here tests it, and keeps the request away from the removed server. */
+    enum km_err err = tls ? km_revocation_sign(tls, name, tls_keys, notice) : KM_ERR_NOMEM;
+    if (!err)
+        err = km_revocation_accept(tls, *notice);
+
+    if (err)
+        km_log(KM_LOG_ERROR, "cannot sign the revocation with the operator's key: %s", km_err_text(err));
+    else
+        code = cluster_ask(client, request, NULL, &reply);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    free(notice->data);
+    km_tls_unref(tls);
+    return code;
+}
+
+enum cli_exit cluster_remove(struct km_client *client, const char *config, const Kmw__Server *server,
+                             unsigned deadline_s)
+{
+    Kmw__ClusterRemove body = KMW__CLUSTER_REMOVE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
-    remove.id = id;
+    Kmw__Reply *reply = NULL;
+
+    body.id = server->id;
     request.op_case = KMW__REQUEST__OP_CLUSTER_REMOVE;
-    request.cluster_remove = &remove;
-    enum cli_exit code = cluster_settle(client, config, &request, deadline_s, standing, &id);
-    if (code == CLI_OK)
-        printf("server %u is no member any more\n", id);
+    request.cluster_remove = &body;
+    enum cli_exit code = cluster_settle(client, config, &request, deadline_s, standing, server);
+    if (code != CLI_OK)
+        return code;
+    printf("server %" PRIu64 " is no member any more\n", server->id);
+
+    code = wait_for_revocation(client, config, server->id, deadline_s, &reply);
+    const Kmw__Server *removed = reply ? cluster_find_any(reply->cluster_status, server->id) : NULL;
+    if (removed && removed->tls_keys.len > 0) {
+        code = publish_notice(client, &request, server->name, removed->tls_keys);
+        printf("Add these lines to every client.conf, so that new processes refuse it without asking the cluster:\n"
+               "[revoked]\n");
+        print_keys(removed);
+    }
+
+    if (code != CLI_OK)
+        km_log(KM_LOG_ERROR, "applications still accept server %s; repeat this command", server->name);
+    kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
 enum cli_exit cli_cluster_remove(const struct cli_command *self, int argc, char **argv)
 {
     const char *config = NULL;
-    unsigned id = 0, deadline_s = CLUSTER_SETTLE_S;
+    unsigned id = 0;
+    unsigned deadline_s = CLUSTER_SETTLE_S;
+    struct km_confirm_options confirm = {0};
     const struct cli_option options[] = {
         CLUSTER_MEMBER_OPTION(&id),
+        CLI_CONFIRM_OPTIONS(&confirm),
         CLUSTER_SETTLE_OPTION(&deadline_s),
         CLUSTER_CONFIG_OPTION(&config),
         {0},
     };
     const struct cli_usage usage = {options,
-                                    "The server stops once it knows. It cannot come back: a new one joins under a new "
-                                    "number. It needs an operator's certificate.",
+                                    "The server stops. Its id and its certificates' keys can never be used again.\n"
+                                    "Requires an operator's certificate. Repeat the command if it is interrupted.",
                                     "--id 4"};
+    struct km_client *client = NULL;
+    Kmw__Reply *reply = NULL;
+
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     if (code != CLI_GO)
         return code;
 
-    struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL;
-    if ((code = cluster_open(config, deadline_s < CLUSTER_STEP_S ? deadline_s : CLUSTER_STEP_S, &client)) != CLI_OK)
-        return code;
-    if ((code = cluster_ask_status(client, config, &reply)) != CLI_OK)
+    code = cluster_open(config, deadline_s < CLUSTER_STEP_S ? deadline_s : CLUSTER_STEP_S, &client);
+    if (code == CLI_OK)
+        code = cluster_ask_status(client, config, &reply);
+    if (code != CLI_OK)
         goto out;
-    if (!cluster_find(reply->cluster_status, id)) {
+
+    const Kmw__Server *server = cluster_find_any(reply->cluster_status, id);
+    if (!server) {
         km_log(KM_LOG_ERROR, "the cluster has no server %u; `keymoot cluster status` shows what it has", id);
         code = CLI_REFUSED;
         goto out;
     }
-    code = cluster_remove(client, config, id, deadline_s);
+
+    cluster_print_removal(reply->cluster_status, server);
+    code = cli_confirm(&confirm, "Remove this server?");
+    if (code == CLI_GO)
+        code = cluster_remove(client, config, server, deadline_s);
+
 out:
-    if (reply)
-        kmw__reply__free_unpacked(reply, NULL);
+    kmw__reply__free_unpacked(reply, NULL);
     km_client_free(client);
     return code;
 }

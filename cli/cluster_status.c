@@ -5,6 +5,7 @@
 #include "cluster.h"
 
 #include "../common/clock.h"
+#include "../common/hex.h"
 #include "../common/log.h"
 
 #include <inttypes.h>
@@ -128,6 +129,29 @@ static void print_backup(const Kmw__ClusterStatusReply *status)
     printf(" ago (index %" PRIu64 "); newer keys: %" PRIu64 "\n", status->backup_index, status->keys_since_backup);
 }
 
+static void print_history(const Kmw__ClusterStatusReply *status, bool is_json)
+{
+    char hex[KM_HEX_SIZE(16)];
+
+    km_hex_encode(status->history.data, status->history.len, hex, sizeof(hex));
+    if (is_json)
+        printf("   \"history\": \"%s\",\n", hex);
+    else if (hex[0] != '\0')
+        printf("history %s\n", hex);
+}
+
+static void print_unfinished_removals(const Kmw__ClusterStatusReply *status)
+{
+    for (size_t i = 0; i < status->n_removed; i++) {
+        const Kmw__Server *server = status->removed[i];
+
+        if (server->tls_keys.len > 0 && !server->has_notice)
+            printf("applications still accept the removed server %s: repeat `keymoot cluster remove --id %" PRIu64
+                   "`\n\n",
+                   server->name, server->id);
+    }
+}
+
 static void print_json(const Kmw__ClusterStatusReply *status, struct cli_table *table)
 {
     printf("{\n   \"cluster\": ");
@@ -143,6 +167,7 @@ static void print_json(const Kmw__ClusterStatusReply *status, struct cli_table *
     for (size_t i = 0; i < status->digest.len; i++)
         printf("%02x", status->digest.data[i]);
     printf("\",\n");
+    print_history(status, true /* is_json */);
     printf("   \"keep_voters\": %u,\n   \"keep_patience_s\": %u,\n", status->keep_voters, status->keep_patience_s);
     print_backup_json(status);
     cli_table_print_member(table);
@@ -181,12 +206,14 @@ static void print_people(const Kmw__ClusterStatusReply *status, struct cli_table
     printf("cluster %s, leader %s, term %" PRIu64 ", commit index %" PRIu64 ", feature level %u\n", status->cluster,
            name_of(status, status->leader), status->term, status->commit_index, status->feature_level);
     print_backup(status);
+    print_history(status, false /* is_json */);
     if (status->keep_voters > 0)
         printf("keeps %u voters: a standby takes the place of one that is gone for %u s\n", status->keep_voters,
                status->keep_patience_s);
     printf("answered by %s, which is %s\n\n", name_of(status, status->answered_by),
            status->is_fresh ? "fresh" : "NOT fresh: this may be out of date, and it serves no keys now");
     print_missing(status);
+    print_unfinished_removals(status);
     if (reasons[0] != '\0')
         printf("%s\n", reasons);
     cli_table_print(table, false /* bare */);

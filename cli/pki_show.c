@@ -5,6 +5,7 @@
 #include "cli.h"
 #include "pki.h"
 
+#include "../common/hex.h"
 #include "../common/log.h"
 
 #include <errno.h>
@@ -20,6 +21,7 @@ struct facts {
     long days_left, ignored;
     const char *kind;
     bool is_identity;
+    char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)]; /* for [revoked] in client.conf */
 };
 
 static void read_facts(X509 *cert, struct facts *f)
@@ -28,6 +30,8 @@ static void read_facts(X509 *cert, struct facts *f)
     unsigned char digest[EVP_MAX_MD_SIZE];
     unsigned len = 0;
     f->is_identity = km_identity_of(cert, &id) == KM_OK;
+    if (f->is_identity)
+        km_hex_encode(id.tls_key, sizeof(id.tls_key), f->key, sizeof(f->key));
     f->kind = X509_check_ca(cert) == 1 ? "authority" : f->is_identity ? km_role_text(id.role) : "none";
     char cluster[KM_NAME_MAX + 1] = "?";
     X509_NAME_get_text_by_NID(X509_get_subject_name(cert), NID_organizationName, cluster, sizeof(cluster));
@@ -61,6 +65,7 @@ static const struct cli_column machine[] = {
     {"", "not_before", SCOLS_JSON_STRING, false}, {"", "not_after", SCOLS_JSON_STRING, false},
     {"", "days_left", SCOLS_JSON_NUMBER, false},  {"", "issuer", SCOLS_JSON_STRING, false},
     {"", "serial", SCOLS_JSON_STRING, false},     {"", "sha256", SCOLS_JSON_STRING, false},
+    {"", "key", SCOLS_JSON_STRING, false},
 };
 
 static void put_pair(struct cli_table *table, const char *name, const char *value)
@@ -83,6 +88,8 @@ static void show_for_people(const struct facts *f)
     put_pair(table, "issuer", f->issuer ? f->issuer : "?");
     put_pair(table, "serial", f->serial ? f->serial : "?");
     put_pair(table, "sha256", f->sha256);
+    if (f->is_identity)
+        put_pair(table, "key", f->key);
     cli_table_print(table, true /* bare */);
     cli_table_free(table);
 }
@@ -97,6 +104,7 @@ static void add_for_machine(struct cli_table *table, const struct facts *f)
     cli_table_cell(table, "%s", f->issuer ? f->issuer : "?");
     cli_table_cell(table, "%s", f->serial ? f->serial : "?");
     cli_table_cell(table, "%s", f->sha256);
+    cli_table_cell(table, "%s", f->key);
 }
 
 enum cli_exit cli_pki_show(const struct cli_command *self, int argc, char **argv)

@@ -155,6 +155,8 @@ static const char *why_broken(const struct km_conn *conn, enum km_err err)
 static enum km_outcome judge(struct km_ask *ask, unsigned server, Kmw__Reply *reply)
 {
     enum km_outcome outcome = KM_ASK_GO_ON;
+    if (reply->resets_index)
+        atomic_store(ask->index, reply->index);
     raise_index(ask, reply->index);
     ask->heard |= 1u << server;
     if (reply->lacks_majority)
@@ -226,6 +228,8 @@ static enum km_outcome take_reply(struct km_ask *ask, struct km_conn *conn, int6
     if (err != KM_OK)
         return give_up_on(ask, conn, err, true /* is_sent */, ret_is_broken);
     unsigned server = conn->server;
+    ask->server = server;
+    memcpy(&ask->server_key, km_channel_peer(conn->channel)->tls_key, sizeof(ask->server_key));
     ask->abreast = reply->abreast * (1 + conn->way_us / BATCH_US);
     km_pool_put(ask->pool, conn);
     enum km_outcome outcome = judge(ask, server, reply);

@@ -6,6 +6,7 @@
  */
 #include "tls.h"
 
+#include "revocation.h"
 #include "secret.h"
 
 #include <assert.h>
@@ -62,6 +63,8 @@ enum km_err km_channel_accept(struct km_channel *channel, X509 *cert)
         return refuse(channel, KM_ERR_IDENTITY, "not a server's certificate");
     if (!channel->tls->is_server && strcmp(id.name, channel->expect) != 0)
         return refuse(channel, KM_ERR_IDENTITY, "certificate of another server than the one asked for");
+    if (!channel->tls->is_server && km_is_revoked(id.name, id.tls_key))
+        return refuse(channel, KM_ERR_IDENTITY, "revoked certificate of a removed server; a successor needs a new key");
     channel->peer = id;
     return KM_OK;
 }

@@ -6,12 +6,11 @@
  * inherited (pool.h).
  */
 #define _GNU_SOURCE /* program_invocation_short_name */
-#include "ask.h"
-#include "batch.h"
+#include "client_private.h"
 
+#include "batch.h"
 #include "clock.h"
 #include "forks.h"
-#include "key_routes.h"
 #include "log.h"
 #include "secret.h"
 
@@ -27,27 +26,9 @@
 
 #define PAUSE_FIRST_MS 5 /* after a round in which no server helped; doubles */
 #define PAUSE_MAX_MS 50
-#define LINE_MS 100                /* in line at most: those in front are late, and have asked a second server */
-#define LEARN_MS 500               /* for the list of servers, which waits for better times if nobody has it */
-#define GONE_MS (24 * 3600 * 1000) /* a server that is no member any more is asked last for so long */
-#define PROGRAM_MAX 64
+#define LINE_MS 100           /* in line at most: those in front are late, and have asked a second server */
+#define LEARN_MS 500          /* for the list of servers, which waits for better times if nobody has it */
 #define WAY_BYTES_PER_MS 8192 /* there and back, of a long message on a busy machine */
-
-enum { N_FILES = 3 }; /* certificate, key, CA */
-
-struct km_client {
-    struct km_client_conf conf;
-    struct km_pool *pool;
-    _Atomic uint64_t index, members; /* `members`: of the newest list of servers that was taken */
-    _Atomic int64_t told_ms;         /* when a failed call was last logged */
-    _Atomic unsigned n_untold;       /* those since then */
-    /* the process in which a thread asks for a newer one; a forked child has no such thread */
-    _Atomic pid_t learner;
-    struct km_pace pace;
-    struct km_key_routes routes;
-    char program[PROGRAM_MAX];
-    struct stat stamps[N_FILES]; /* of the files that pool's certificates came from */
-};
 
 /* --- life */
 
@@ -94,6 +75,7 @@ enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret, c
     km_pace_init(&client->pace);
     /* the pool borrows it there; taken over at the end, so that a failure leaves the caller's alone */
     client->conf = *conf;
+    client->membership.n_configured = conf->n_servers;
     err = km_pool_new(&client->conf, tls, &client->pool);
     if (err != KM_OK) {
         snprintf(ret_message, message_len, "out of memory");
@@ -146,6 +128,11 @@ void km_client_free(struct km_client *client)
     km_pool_free(client->pool);
     km_client_conf_fini(&client->conf);
     free(client);
+}
+
+struct km_tls *km_client_tls(struct km_client *client)
+{
+    return km_pool_tls(client->pool);
 }
 
 uint64_t km_client_index(const struct km_client *client)
@@ -321,71 +308,41 @@ static enum km_err pack(struct km_client *client, struct km_ask *call, Kmw__Requ
     return !call->bytes ? KM_ERR_NOMEM : KM_OK;
 }
 
-/* --- the servers of today */
-
-static int find_server(const struct km_client_conf *conf, const char *name, const char *address)
-{
-    for (size_t i = 0; i < conf->n_servers; i++)
-        if (strcmp(conf->servers[i].name, name) == 0 && strcmp(conf->servers[i].address, address) == 0)
-            return (int)i;
-    return -1;
-}
-
-/* Connections know their server by its place, so new ones come behind the others and none ever leaves. One thread at a
- * time. */
-static void add_server(struct km_client_conf *conf, const Kmw__Server *from)
-{
-    size_t n = conf->n_servers;
-    struct km_client_server *server = &conf->servers[n < KM_SERVERS_MAX ? n : 0];
-    if (n == KM_SERVERS_MAX || from->name[0] == '\0' || strlen(from->name) >= sizeof(server->name) ||
-        strlen(from->zone) >= sizeof(server->zone) || strlen(from->address) >= sizeof(server->address)) {
-        km_log(KM_LOG_WARN, "server %.64s of the cluster is not taken note of: %zu are known", from->name, n);
-        return;
-    }
-    strcpy(server->name, from->name);
-    strcpy(server->zone, from->zone);
-    strcpy(server->address, from->address);
-    conf->n_servers = n + 1;
-    km_log(KM_LOG_INFO, "the cluster has a server %s at %s now", server->name, server->address);
-}
-
-static void take_servers(struct km_client *client, const Kmw__ServerListReply *list)
-{
-    struct km_client_conf *conf = &client->conf;
-    bool is_there[KM_SERVERS_MAX] = {false};
-    for (size_t i = 0; i < list->n_servers; i++) {
-        if (find_server(conf, list->servers[i]->name, list->servers[i]->address) < 0)
-            add_server(conf, list->servers[i]);
-        int at = find_server(conf, list->servers[i]->name, list->servers[i]->address);
-        if (at >= 0)
-            is_there[at] = true;
-    }
-    for (size_t i = 0; i < conf->n_servers; i++)
-        if (!is_there[i])
-            km_pool_avoid(client->pool, (unsigned)i, GONE_MS);
-}
-
-/* A reply told of other members than those that are known here. */
-static void learn(struct km_client *client, uint64_t members)
+Kmw__Reply *km_client_fetch_list(struct km_client *client, unsigned server, bool may_wait)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__ServerList list = KMW__SERVER_LIST__INIT;
+    Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Reply *reply = NULL;
-    pid_t learner = atomic_load(&client->learner), self = km_forks_pid();
-    /* The list has one writer. Those who come meanwhile go on with the servers that they know. */
-    if (members <= atomic_load(&client->members) || learner == self ||
-        !atomic_compare_exchange_strong(&client->learner, &learner, self))
-        return;
+    struct km_ask call = {.pool = client->pool, .pace = &client->pace, .index = &client->index, .is_retryable = true};
+
     request.op_case = KMW__REQUEST__OP_SERVER_LIST;
-    request.server_list = &list;
-    enum km_err err = km_client_call(client, &request, true /* retryable */, &reply);
-    if (err == KM_OK && reply->result_case == KMW__REPLY__RESULT_SERVER_LIST)
-        take_servers(client, reply->server_list);
-    if (err == KM_OK) {
-        atomic_store(&client->members, members);
-        kmw__reply__free_unpacked(reply, NULL);
+    request.server_list = &body;
+    if (pack(client, &call, &request) != KM_OK)
+        return NULL;
+
+    call.kind = kind_of(&request, call.len);
+    call.deadline = km_now_ms() + (may_wait || call.attempt_ms < LEARN_MS ? call.attempt_ms : LEARN_MS);
+    if (may_wait)
+        call.tries.n[server] = KM_TRIES_UNHURRIED;
+
+    (void)visit(client, &call, server, -1 /* no second server */, &reply);
+    free(call.bytes);
+    return reply;
+}
+
+static bool carries_pin(const Kmw__Request *request)
+{
+    switch (request->op_case) {
+    case KMW__REQUEST__OP_TOKEN_INIT:
+    case KMW__REQUEST__OP_PIN_INIT:
+    case KMW__REQUEST__OP_PIN_SET:
+    case KMW__REQUEST__OP_LOGIN:
+        return true;
+    case KMW__REQUEST__OP_USE:
+        return request->use->context_pin.len > 0;
+    default:
+        return false;
     }
-    atomic_store(&client->learner, 0);
 }
 
 /* Until it is answered or that is hopeless. */
@@ -465,8 +422,9 @@ static enum km_outcome ask(struct km_client *client, struct km_ask *call, const 
 
 enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable, Kmw__Reply **ret)
 {
-    /* our own question, after the caller's was answered */
-    bool is_aside = request->op_case == KMW__REQUEST__OP_SERVER_LIST;
+    if (carries_pin(request))
+        km_client_check_servers(client);
+
     bool is_in_log = request->change || request->op_case == KMW__REQUEST__OP_CLIENT_REGISTER ||
                      request->op_case == KMW__REQUEST__OP_LOGIN;
     struct km_ask call = {.pool = client->pool,
@@ -486,8 +444,7 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
     if (err != KM_OK)
         return err;
     call.kind = kind_of(request, call.len);
-    call.deadline =
-        km_now_ms() + (is_aside && client->conf.deadline_ms > LEARN_MS ? LEARN_MS : client->conf.deadline_ms);
+    call.deadline = km_now_ms() + client->conf.deadline_ms;
 
     uint32_t keyless = km_key_routes_get(&client->routes, request);
     call.keyless = keyless;
@@ -504,11 +461,12 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
                 break;
             }
         }
-        learn(client, reply->members);
+        if (call.heard) /* not if the reply came in another thread's batch */
+            km_client_learn(client, &call, reply->members);
         *ret = reply;
         return KM_OK;
     }
-    log_failure(client, &call, request, client->conf.is_quiet || is_aside || is_unknown(&call, request));
+    log_failure(client, &call, request, client->conf.is_quiet || is_unknown(&call, request));
     if (call.may_be_done)
         return KM_ERR_UNDECIDED;
     if (is_lost(&call, request))

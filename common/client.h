@@ -72,6 +72,14 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
  * their addresses. Servers that are new are asked like configured ones from then on, those that are gone come last.
  * Forked children inherit it; client.conf is only the start. */
 
+/* Fetches revocations from a majority of the configured servers, and from at least two, unless that was
+ * done within the last second. Makes do with fewer if no more answer. km_client_call does this before it
+ * sends a PIN, and before its deadline begins. */
+void km_client_check_servers(struct km_client *client);
+
+/* Returns a new reference to the client's certificates (km_tls_unref), or NULL if out of memory. */
+struct km_tls *km_client_tls(struct km_client *client);
+
 /* The highest log index seen so far. */
 uint64_t km_client_index(const struct km_client *client);
 

@@ -5,7 +5,9 @@
 #include "client.h"
 
 #include "conf.h"
+#include "hex.h"
 #include "log.h"
+#include "revocation.h"
 #include "sanitize.h"
 
 #include <stdio.h>
@@ -36,6 +38,18 @@ static const char *each_server(void *target, const char *name, const char *value
     return NULL;
 }
 
+/* fingerprint = name */
+static const char *each_revoked(void *target, const char *fingerprint, const char *name)
+{
+    uint8_t key[KM_TLS_KEY_LEN];
+
+    (void)target; /* revocations hold for the whole process */
+    if (strlen(fingerprint) != 2 * sizeof(key) || !km_hex_decode(fingerprint, key, sizeof(key)) || !km_is_name(name))
+        return "<64 hexadecimal digits> = <server name>, as printed by `keymoot cluster remove`";
+
+    return km_revoke(name, (ProtobufCBinaryData){sizeof(key), key}) == KM_OK ? NULL : "enough memory";
+}
+
 #define AT(field) offsetof(struct km_client_conf, field)
 /* one row, one line */
 /* clang-format off */
@@ -52,6 +66,7 @@ static const struct km_conf_row rows[] = {
     {.section = "default", .key = "connect_deadline_ms", .kind = KM_CONF_UINT, .offset = AT(connect_deadline_ms), .min = 10, .max = 60000, .init = "1000"},
     {.section = "default", .key = "attempt_deadline_ms", .kind = KM_CONF_UINT, .offset = AT(attempt_deadline_ms), .min = 10, .max = 600000, .init = "3000"},
     {.section = "servers", .kind = KM_CONF_SECTION, .is_required = true, .each = each_server},
+    {.section = "revoked", .kind = KM_CONF_SECTION, .each = each_revoked},
     {0},
 };
 /* clang-format on */

@@ -9,6 +9,7 @@ common_libkmcommon_la_SOURCES = \
 	common/mech_param.c common/mech_param.h \
 	common/confirm.c common/confirm.h common/hex.c common/hex.h \
 	common/sanitize.c common/sanitize.h \
+	common/client_private.h common/client_servers.c common/revocation.c common/revocation.h \
 	common/domain.c common/domain.def common/domain.h \
 	common/file.c common/file.h \
 	common/pubkey.c common/pubkey.h common/signature.c common/signature.h \

@@ -8,6 +8,7 @@
 #include "clock.h"
 #include "forks.h"
 #include "log.h"
+#include "revocation.h"
 
 #include <assert.h>
 #include <netdb.h>
@@ -156,6 +157,18 @@ void km_pool_set_tls(struct km_pool *pool, struct km_tls *tls)
     km_tls_unref(old);
 }
 
+struct km_tls *km_pool_tls(struct km_pool *pool)
+{
+    struct km_nest *nest = km_nest_enter(&pool->nest);
+    if (!nest)
+        return NULL;
+
+    pthread_mutex_lock(&nest->lock);
+    struct km_tls *tls = km_tls_ref(pool->tls);
+    pthread_mutex_unlock(&nest->lock);
+    return tls;
+}
+
 /* --- what is known about servers */
 
 void km_tries_note(struct km_tries *tries, unsigned server, enum km_err err, const char *format, ...)
@@ -223,11 +236,11 @@ void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t keyless, unsig
 
 /* --- connections */
 
-static bool is_aged(const struct km_conn *conn, int64_t now)
+static bool is_expired_or_revoked(const struct km_conn *conn, int64_t now)
 {
     const struct km_identity *peer = km_channel_peer(conn->channel);
     return now - conn->born_ms > (KM_CHANNEL_AGE_MAX_S - AGE_MARGIN_S) * 1000LL || !peer ||
-           peer->not_after < (long long)time(NULL);
+           peer->not_after < (long long)time(NULL) || km_is_revoked(peer->name, peer->tls_key);
 }
 
 /* A reply that nobody waits for any more, and that has not come yet. */
@@ -266,7 +279,7 @@ struct km_conn *km_pool_take(struct km_pool *pool, unsigned server)
             nest->n_idle[server]--;
         }
         pthread_mutex_unlock(&nest->lock);
-        if (!conn || (!is_aged(conn, now) && settle(conn, now)))
+        if (!conn || (!is_expired_or_revoked(conn, now) && settle(conn, now)))
             return conn;
         km_conn_free(conn);
     }
@@ -494,7 +507,8 @@ enum km_err km_pool_dial(struct km_pool *pool, unsigned first, int second, int64
 {
     /* A stopped server must not hold up a call that others can answer; one that is only far away gets more time with
      * each try. */
-    int64_t patience = km_now_ms() + ((int64_t)HASTE_MS << (tries->n[first] < 6 ? tries->n[first] : 6));
+    int64_t patience = km_now_ms() + ((int64_t)HASTE_MS
+                                      << (tries->n[first] < KM_TRIES_UNHURRIED ? tries->n[first] : KM_TRIES_UNHURRIED));
     if (pool->conf->n_servers > 1 && patience < deadline)
         deadline = patience;
     struct lane lanes[2] = {{.server = first}, {.server = second >= 0 ? (unsigned)second : 0}};

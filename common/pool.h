@@ -14,7 +14,8 @@
 
 #include <stdatomic.h>
 
-#define KM_RACE_MS 30 /* a server that has not greeted by then is raced by the next one */
+#define KM_RACE_MS 30        /* a server that has not greeted by then is raced by the next one */
+#define KM_TRIES_UNHURRIED 6 /* the time to connect doubles with each try, this many times */
 
 /* Why each server was of no use to one call, for its one line in the log. */
 struct km_tries {
@@ -45,6 +46,8 @@ void km_pool_free(struct km_pool *pool);
 
 /* New connections use `tls` from now on; tickets made with the old certificate are forgotten. */
 void km_pool_set_tls(struct km_pool *pool, struct km_tls *tls);
+/* Returns a new reference to the certificates in use, or NULL if out of memory. */
+struct km_tls *km_pool_tls(struct km_pool *pool);
 
 /* Notes in `tries` that `server` was of no use, and why. */
 void km_tries_note(struct km_tries *tries, unsigned server, enum km_err err, const char *format, ...)

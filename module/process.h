@@ -50,6 +50,7 @@ struct km_token {
     bool has_asked;          /* for them */
     struct km_login login;
     unsigned n_sessions, n_read_write;
+    uint64_t history;   /* that `version` belongs to */
     uint64_t version;   /* newest Reply.token_version */
     int64_t version_ms; /* when a server confirmed it */
 };

@@ -23,6 +23,7 @@ static struct {
     pthread_mutex_t lock;
     pthread_cond_t changed;
     uint64_t session; /* 0: not registered in this process */
+    uint64_t history; /* in which `session` was registered */
     uint32_t window;
     int64_t ttl_ms, used_ms;
     uint64_t next, acked;
@@ -78,13 +79,18 @@ static enum km_log_level level_of(CK_RV rv, bool is_change)
     }
 }
 
-static void note_version(struct km_token *token, uint64_t version)
+/* Token versions repeat after a restore. An offset per history keeps objects that were cached before it
+ * from passing as current. */
+static void note_version(struct km_token *token, Kmw__Reply *reply)
 {
-    if (!token || version == 0)
+    if (!token || reply->token_version == 0)
         return;
+    reply->token_version += reply->history / 2;
+
     km_lock();
-    if (version >= token->version) {
-        token->version = version;
+    if (reply->token_version >= token->version || reply->history != token->history) {
+        token->history = reply->history;
+        token->version = reply->token_version;
         token->version_ms = km_boot_ms();
     }
     km_unlock();
@@ -107,7 +113,7 @@ static CK_RV send_request(struct km_token *token, Kmw__Request *request, Kmw__Re
 
     if (err != KM_OK)
         return km_err_rv(err); /* the client has logged why */
-    note_version(token, reply->token_version);
+    note_version(token, reply);
     rv = sane_rv(reply->rv);
     if (rv != CKR_OK && reply->reason && reply->reason[0] != '\0')
         km_log(level_of(rv, request->change != NULL), "refused with 0x%lx: %s", rv, reply->reason);
@@ -223,6 +229,7 @@ static CK_RV register_client(struct km_token *token)
     if (rv == CKR_OK) {
         uint32_t window = reply->client_register->window;
         changes.session = reply->client_register->session;
+        changes.history = reply->history;
         changes.window = window < 1 ? 1 : window > WINDOW_MAX ? WINDOW_MAX : window;
         changes.ttl_ms = (int64_t)reply->client_register->ttl_ms;
         changes.used_ms = km_boot_ms();
@@ -276,6 +283,7 @@ static CK_RV begin_change(Kmw__Change *change)
         }
     }
     change->session = changes.session;
+    change->history = changes.history;
     change->number = changes.next++;
     change->acked = changes.acked;
     changes.used_ms = km_boot_ms();
@@ -286,7 +294,7 @@ static CK_RV begin_change(Kmw__Change *change)
 static void end_change(const Kmw__Change *change, CK_RV rv)
 {
     pthread_mutex_lock(&changes.lock);
-    if (change->session == changes.session) {
+    if (change->session == changes.session && change->history == changes.history) {
         changes.is_done[change->number % WINDOW_MAX] = true;
         while (changes.acked + 1 < changes.next && changes.is_done[(changes.acked + 1) % WINDOW_MAX])
             changes.is_done[++changes.acked % WINDOW_MAX] = false;

@@ -13,7 +13,7 @@ EXTRA_DIST += server/store/log.proto server/hsm/p11/hsm.proto
 server_net_sources = \
 	server/net/front.c server/net/front.h server/net/gate.c server/net/gate.h \
 	server/net/pipe.c server/net/pipe.h server/net/quiet.c server/net/quiet.h \
-	server/net/peer_in.c server/net/peer_out.c server/net/peers.c server/net/peers.h server/net/peers_impl.h server/net/web.c server/net/web.h
+	server/net/hello.c server/net/hello.h server/net/peer_in.c server/net/peer_out.c server/net/peers.c server/net/peers.h server/net/peers_impl.h server/net/web.c server/net/web.h
 
 # the state machine: no clock, no randomness, no I/O
 server_store_sources = \
@@ -37,6 +37,7 @@ server_raft_sources = \
 	server/raft/codec.c server/raft/codec.h server/raft/io.c server/raft/io.h server/raft/io_election.c server/raft/io_message.c \
 	server/raft/io_private.h server/raft/io_snapshot.c server/raft/lease.c server/raft/lease.h \
 	server/raft/link.h server/raft/plant.h server/raft/peer.c server/raft/peer.h server/raft/replica.c server/raft/replica.h server/raft/replica_claim.c \
+	server/raft/replica_keys.c \
 	server/raft/replica_member.c server/raft/replica_peer.c server/raft/replica_private.h server/raft/replica_propose.c \
 	server/raft/replica_read.c server/raft/replica_status.c server/raft/replica_wait.c server/raft/transfer.c server/raft/transfer.h server/raft/world_uv.c \
 	server/raft/world_uv.h

@@ -10,6 +10,7 @@
 #include "govern/audit.h"
 #include "hsm/router.h"
 #include "metrics.h"
+#include "net/hello.h"
 #include "net/peers.h"
 #include "disk/disk_full.h"
 #include "disk/disk_sqlite.h"
@@ -298,6 +299,22 @@ static enum km_err start_state(struct km_server *server, struct message m)
     return err;
 }
 
+static enum km_err start_link(struct km_server *server, struct message m)
+{
+    const struct km_server_conf *conf = server->conf;
+    char dir[DIR_MAX + 16];
+    EVP_PKEY *member_key = NULL;
+
+    part_of(conf, "raft", dir);
+    enum km_err err = km_member_key_open(dir, &member_key, m.text, m.len);
+    if (!err)
+        err = km_peers_open(server->loop, conf->id, member_key, conf->peer_address, server->server_tls,
+                            server->client_tls, &server->link, m.text, m.len);
+
+    EVP_PKEY_free(member_key);
+    return err;
+}
+
 static enum km_err start_replica(struct km_server *server, bool is_first_start, struct message m)
 {
     const struct km_server_conf *conf = server->conf;
@@ -312,8 +329,7 @@ static enum km_err start_replica(struct km_server *server, bool is_first_start, 
         snprintf(m.text, m.len, "name, zone or addresses are too long");
         return err;
     }
-    err = km_peers_open(server->loop, conf->id, conf->peer_address, server->server_tls, server->client_tls,
-                        &server->link, m.text, m.len);
+    err = start_link(server, m);
     if (err)
         return err;
     struct km_replica_conf replica = {.id = conf->id,
@@ -444,8 +460,16 @@ enum km_err km_server_reload(struct km_server *server, char *ret_message, size_t
     enum km_err err = start_tls(server->conf, &server_tls, &client_tls, m);
     if (err)
         return err;
+
+    err = km_peers_set_tls(server->link, server_tls, client_tls);
+    if (err) {
+        snprintf(m.text, m.len, "cannot sign the new certificate's key with the member key");
+        km_tls_unref(server_tls);
+        km_tls_unref(client_tls);
+        return err;
+    }
+
     km_front_set_tls(server->front, server_tls);
-    km_peers_set_tls(server->link, server_tls, client_tls);
     km_tls_unref(server->server_tls);
     km_tls_unref(server->client_tls);
     server->server_tls = server_tls;

@@ -355,6 +355,10 @@ dist_check_SCRIPTS += tests/cluster/upgrade
 check_PROGRAMS += tests/cluster/poison_log
 tests_cluster_poison_log_SOURCES = tests/cluster/poison_log.c
 tests_cluster_poison_log_LDADD = $(unit_libs)
+
+check_PROGRAMS += tests/admin/application
+tests_admin_application_SOURCES = tests/admin/application.c
+tests_admin_application_LDADD = -ldl
 dist_check_SCRIPTS += tests/cluster/test-bad-entry.sh
 TESTS += tests/cluster/test-bad-entry.sh
 

@@ -33,7 +33,8 @@ struct guest {
 
     bool is_known;  /* its hello named the member that its certificate names */
     bool is_closed; /* by us: nothing more is taken */
-    uint64_t id;
+    bool is_mutual; /* it has sent a message, so it accepted our hello too */
+    struct km_hello hello;
     int64_t since_ms, heard_ms;
     long long not_after; /* of its certificate; 0: not known yet */
     char name[KM_NAME_MAX + 1];
@@ -51,15 +52,6 @@ static void guest_close(struct guest *g)
 {
     g->is_closed = true;
     km_pipe_close(g->pipe);
-}
-
-/* Whether `id` is a member that goes by `name`. With the lock. */
-static bool is_member(const struct peers *p, uint64_t id, const char *name)
-{
-    for (size_t i = 0; i < p->n_members; i++)
-        if (p->members[i].id == id && !strcmp(p->members[i].name, name))
-            return true;
-    return false;
 }
 
 /* --- connections come and go */
@@ -136,47 +128,70 @@ static void on_tick(void *arg)
 static void tell_wrong_id(struct peers *p, const struct guest *g)
 {
     char why[100];
-    int len = snprintf(why, sizeof(why), "it says that it is server %llu: which id is in its server.conf?",
-                       (unsigned long long)g->id);
+    int len = snprintf(why, sizeof(why), WRONG_ID_FORMAT, (unsigned long long)g->hello.id);
     for (size_t i = 0; i < p->n_members; i++)
         if (!strcmp(p->members[i].name, g->name))
             (void)!km_peers_post(p, EVENT_TROUBLE, p->members[i].id, (const uint8_t *)why, (size_t)len + 1);
 }
 
-/* The first message: who speaks, which must be the member that the certificate names. With the lock. */
-static bool guest_hello(struct guest *g, const uint8_t *data, size_t len)
+/* Answers a hello or a ping. With the lock. */
+static bool acknowledge(struct guest *g, const struct km_pipe_header *header, enum km_hello_verdict verdict)
+{
+    struct km_hello hello = g->owner->hello;
+    uint8_t bytes[KM_HELLO_LEN];
+    const uint8_t *frame;
+    size_t len;
+
+    hello.verdict = verdict;
+    km_hello_encode(&hello, bytes);
+    if (km_channel_seal(g->channel, bytes, sizeof(bytes), false /* whole */, &frame, &len) != KM_OK)
+        return false;
+
+    km_pipe_send(g->pipe, header, frame, len);
+    return true;
+}
+
+/* With the lock. */
+static void report_refusal(struct peers *p, const struct guest *g, enum km_hello_verdict verdict)
+{
+    char why[KM_TROUBLE_MAX];
+
+    snprintf(why, sizeof(why), "refused: %s", km_hello_reason(verdict));
+    km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: server %s as id %llu: %s", g->name,
+                 (unsigned long long)g->hello.id, why);
+
+    if (verdict == KM_HELLO_NOT_MEMBER) {
+        tell_wrong_id(p, g);
+        return;
+    }
+    for (size_t i = 0; i < p->n_members; i++)
+        if (p->members[i].id == g->hello.id && strcmp(p->members[i].name, g->name) == 0)
+            (void)!km_peers_post(p, EVENT_MISMATCH, g->hello.id, (const uint8_t *)why, strlen(why) + 1);
+}
+
+/* Handles the first message. With the lock. */
+static bool guest_hello(struct guest *g, const struct km_pipe_header *header, const uint8_t *data, size_t len)
 {
     struct peers *p = g->owner;
-    struct km_reader r = {data, len, false};
-    if (len != HELLO_LEN || km_get_uint(&r, 1) != HELLO_VERSION) {
-        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: %s: hello of an unknown form", g->name);
+
+    if (!km_hello_decode(data, len, km_channel_peer(g->channel), &g->hello) || !km_hello_verify(&g->hello)) {
+        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: %s: hello with an unknown format or a bad signature",
+                     g->name);
         return false;
     }
-    g->id = km_get_uint(&r, 8);
-    if (!is_member(p, g->id, g->name)) {
-        km_quiet_log(&p->quiet, KM_LOG_WARN,
-                     "peer listener: server %s as id %llu is not a member of this cluster: refused", g->name,
-                     (unsigned long long)g->id);
-        tell_wrong_id(p, g);
+
+    enum km_hello_verdict verdict = km_peers_judge(p, g->name, &g->hello);
+    if (verdict != KM_HELLO_ACCEPTED)
+        report_refusal(p, g, verdict);
+    if (!acknowledge(g, header, verdict) || verdict != KM_HELLO_ACCEPTED)
         return false;
-    }
+
     for (struct guest *other = p->guests; other; other = other->next)
-        if (other != g && other->is_known && other->id == g->id) {
+        if (other != g && other->is_known && other->hello.id == g->hello.id) {
             other->is_known = false; /* what is still under way on its last connection would come out of order */
             guest_close(other);
         }
     g->is_known = true;
-    return true;
-}
-
-/* An empty frame: "I am here". */
-static bool acknowledge(struct guest *g, const struct km_pipe_header *header)
-{
-    const uint8_t *frame;
-    size_t len;
-    if (km_channel_seal(g->channel, NULL, 0, false /* whole */, &frame, &len) != KM_OK)
-        return false;
-    km_pipe_send(g->pipe, header, frame, len);
     return true;
 }
 
@@ -214,14 +229,15 @@ static bool take_messages(struct guest *g, const struct km_pipe_header *header)
     struct km_reader r = {g->buffer, g->len, false};
     while (r.len >= LEN_LEN) {
         size_t n = km_get_uint(&r, LEN_LEN);
-        if (n == 0 || n > (g->is_known ? (size_t)KM_LINK_MESSAGE_MAX : (size_t)HELLO_LEN))
+        if (n == 0 || n > (g->is_known ? (size_t)KM_LINK_MESSAGE_MAX : (size_t)KM_HELLO_LEN))
             return false;
         const uint8_t *body = km_get(&r, n);
         if (!body)
             break;
         taken = g->len - r.len;
-        if (!g->is_known ? !guest_hello(g, body, n) || !acknowledge(g, header)
-                         : !km_peers_post(g->owner, EVENT_MESSAGE, g->id, body, n))
+        g->is_mutual = g->is_known;
+        if (!g->is_known ? !guest_hello(g, header, body, n)
+                         : !km_peers_post(g->owner, EVENT_MESSAGE, g->hello.id, body, n))
             return false;
     }
     drop_front(g, taken);
@@ -238,12 +254,15 @@ static bool guest_data(struct guest *g, const struct km_pipe_header *header, con
         km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: closed: %s", km_channel_reason(g->channel));
         return false;
     }
-    if (len == 0)
-        return has_more && acknowledge(g, header);
-    if (!append(g, out, len))
+    if (len > 0 && !append(g, out, len))
         return false;
+
+    bool is_good;
     pthread_mutex_lock(&p->lock);
-    bool is_good = g->is_closed || take_messages(g, header);
+    if (len == 0)
+        is_good = has_more && g->is_known && acknowledge(g, header, KM_HELLO_ACCEPTED);
+    else
+        is_good = g->is_closed || take_messages(g, header);
     pthread_mutex_unlock(&p->lock);
     return is_good;
 }
@@ -294,7 +313,7 @@ void km_guests_check(struct peers *p)
 {
     pthread_mutex_lock(&p->lock);
     for (struct guest *g = p->guests; g; g = g->next)
-        if (g->is_known && !is_member(p, g->id, g->name))
+        if (g->is_known && km_peers_judge(p, g->name, &g->hello) != KM_HELLO_ACCEPTED)
             guest_close(g);
     pthread_mutex_unlock(&p->lock);
 }
@@ -304,10 +323,23 @@ int64_t km_guests_heard_ms(struct peers *p, uint64_t id)
     int64_t heard_ms = 0;
     pthread_mutex_lock(&p->lock);
     for (const struct guest *g = p->guests; g; g = g->next)
-        if (g->is_known && g->id == id)
+        if (g->is_known && g->hello.id == id)
             heard_ms = g->heard_ms;
     pthread_mutex_unlock(&p->lock);
     return heard_ms;
+}
+
+bool km_guests_keys(struct peers *p, uint64_t id, struct km_link_keys *ret)
+{
+    pthread_mutex_lock(&p->lock);
+    const struct guest *g = p->guests;
+    while (g && !(g->is_mutual && !g->is_closed && g->hello.id == id))
+        g = g->next;
+    if (g)
+        *ret = g->hello.keys;
+    pthread_mutex_unlock(&p->lock);
+
+    return g != NULL;
 }
 
 enum km_err km_guests_open(struct peers *p, const char *address, char *ret_message, size_t message_len)

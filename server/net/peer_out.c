@@ -71,7 +71,7 @@ struct peer {
     int64_t asked_ms; /* since when an answer is owed; 0: none is. Not when we last heard: this loop may have slept
                           itself */
     unsigned pause_ms;
-    char last_reason[160];
+    char last_reason[KM_TROUBLE_MAX];
     struct out *head, **tail;
     size_t queued;
 
@@ -162,8 +162,8 @@ static void on_ended(uv_handle_t *tcp)
 {
     struct peer *peer = tcp->data;
     bool was_up = peer->state == UP, was_connected = peer->state != DIALLING;
-    if (peer->state == GREETING)
-        log_trouble(peer, "it refuses the cluster's servers: does its [members] name them as they are now?");
+    if (peer->state == GREETING && peer->asked_ms)
+        log_trouble(peer, "it did not answer the hello; see its log");
     if (!was_connected && !peer->is_leaving && km_boot_ms() > peer->gone_since_ms + DIAL_MS)
         log_trouble(peer, "no connection: does it run, and is this its address?");
     unsigned pause_max = was_connected ? PAUSE_REFUSED_MAX_MS : PAUSE_MAX_MS;
@@ -250,15 +250,52 @@ static bool pump(struct peer *peer)
 /* The first thing on an authenticated connection: who speaks. */
 static bool say_hello(struct peer *peer)
 {
-    uint8_t hello[HELLO_LEN];
-    struct km_writer w = {hello, 0};
-    km_put_uint(&w, HELLO_VERSION, 1);
-    km_put_uint(&w, peer->owner->self, 8);
+    uint8_t hello[KM_HELLO_LEN];
+
+    km_hello_encode(&peer->owner->hello, hello);
     drop_queue(peer);
     return enqueue(peer, hello, sizeof(hello)) == KM_OK && pump(peer);
 }
 
 /* --- what the other end answers; false: hang up */
+
+/* Judges the hello in an answer. Pings are answered with one too, since a server may learn its history
+ * after it has connected. */
+static bool take_hello(struct peer *peer, const uint8_t *data, size_t len)
+{
+    struct km_hello hello;
+    char why[KM_TROUBLE_MAX];
+
+    if (!km_hello_decode(data, len, km_channel_peer(peer->channel), &hello) ||
+        (peer->state == GREETING && !km_hello_verify(&hello))) {
+        log_trouble(peer, "its hello has an unknown format or a bad signature");
+        return false;
+    }
+    if (hello.id != peer->id) {
+        snprintf(why, sizeof(why), WRONG_ID_FORMAT, (unsigned long long)hello.id);
+        log_trouble(peer, why);
+        return false;
+    }
+
+    enum km_hello_verdict verdict = km_peers_judge(peer->owner, peer->name, &hello);
+    if (verdict == KM_HELLO_ACCEPTED && hello.verdict == KM_HELLO_ACCEPTED)
+        return true;
+    if (verdict == KM_HELLO_ACCEPTED && hello.verdict == KM_HELLO_NOT_MEMBER) {
+        log_trouble(peer, "it refuses the cluster's servers: does its [members] name them as they are now?");
+        return false;
+    }
+
+    if (verdict == KM_HELLO_ACCEPTED)
+        snprintf(why, sizeof(why), "it refuses this server: %s", km_hello_reason(hello.verdict));
+    else
+        snprintf(why, sizeof(why), "refused: %s", km_hello_reason(verdict));
+    log_trouble(peer, why);
+
+    bool is_excluded =
+        verdict == KM_HELLO_OTHER_ORIGIN || verdict == KM_HELLO_OTHER_HISTORY || hello.verdict == KM_HELLO_OTHER_KEY;
+    km_peers_tell_mismatch(peer->owner, peer->id, why, is_excluded);
+    return false;
+}
 
 static bool take_answer(struct peer *peer, const uint8_t *in, size_t in_len)
 {
@@ -268,7 +305,8 @@ static bool take_answer(struct peer *peer, const uint8_t *in, size_t in_len)
     peer->asked_ms = 0;
     peer->unheard = 0;
     if (peer->state != HANDSHAKING) { /* to a ping, or to our hello */
-        if (km_channel_open(peer->channel, in, in_len, &frame, &len, &has_more) != KM_OK)
+        if (km_channel_open(peer->channel, in, in_len, &frame, &len, &has_more) != KM_OK ||
+            !take_hello(peer, frame, len))
             return false;
         if (peer->state == UP)
             return true;
@@ -501,6 +539,12 @@ void km_dialled_send(struct peers *p, uint64_t id, const uint8_t *data, size_t l
     while (peer && peer->id != id)
         peer = peer->next;
     if (peer && peer->state == UP && enqueue(peer, data, len) == KM_OK && !pump(peer))
+        hang_up(peer);
+}
+
+void km_dialled_reconnect(struct peers *p)
+{
+    for (struct peer *peer = p->peers; peer; peer = peer->next)
         hang_up(peer);
 }
 

@@ -4,7 +4,7 @@
  * connection only; what comes back on it are handshake frames and answers to pings. What the others send arrives at the
  * listener. Inside the TLS channel flows a stream of messages, each behind its length (32 bits, little endian), cut
  * into frames as they come: small messages that wait together leave together. An empty frame that says "more" is a
- * ping; it and the hello are answered by an empty frame.
+ * ping; it and the hello are answered by the listener's own hello.
  *
  * Threads: what we dial is the loop's. The listener has threads of its own, so that no stranger's handshake holds up
  * the loop; they decrypt, queue and wake it. Nothing waits for the loop while holding the lock.
@@ -12,6 +12,7 @@
 #include "peers_impl.h"
 
 #include "../../common/log.h"
+#include "../../common/revocation.h"
 
 #include <assert.h>
 #include <stdio.h>
@@ -49,6 +50,32 @@ void km_peers_tell_trouble(struct peers *p, uint64_t id, const char *why)
         p->events->on_trouble(p->arg, id, why);
 }
 
+void km_peers_tell_mismatch(struct peers *p, uint64_t id, const char *why, bool is_excluded)
+{
+    if (p->events && !p->is_closing && p->events->on_mismatch)
+        p->events->on_mismatch(p->arg, id, why, is_excluded);
+}
+
+enum km_hello_verdict km_peers_judge(const struct peers *p, const char *name, const struct km_hello *hello)
+{
+    enum km_hello_verdict verdict = km_hello_compare(&p->hello.history, &hello->history);
+    const struct member *member = NULL;
+
+    for (size_t i = 0; i < p->n_members; i++)
+        if (p->members[i].id == hello->id && strcmp(p->members[i].name, name) == 0)
+            member = &p->members[i];
+
+    if (km_is_revoked(name, hello->keys.tls_key))
+        return KM_HELLO_REVOKED;
+    if (verdict != KM_HELLO_ACCEPTED)
+        return verdict;
+    if (!member)
+        return KM_HELLO_NOT_MEMBER;
+    if (member->is_bound && memcmp(member->member_key, hello->keys.member_key, KM_MEMBER_KEY_LEN) != 0)
+        return KM_HELLO_OTHER_KEY;
+    return KM_HELLO_ACCEPTED;
+}
+
 static void on_async(uv_async_t *async)
 {
     struct peers *p = async->data;
@@ -62,6 +89,8 @@ static void on_async(uv_async_t *async)
         next = e->next;
         if (e->kind == EVENT_TROUBLE)
             km_peers_tell_trouble(p, e->id, (const char *)e->data);
+        else if (e->kind == EVENT_MISMATCH)
+            km_peers_tell_mismatch(p, e->id, (const char *)e->data, false /* is_excluded */);
         else if (p->events && !p->is_closing)
             p->events->on_message(p->arg, e->id, e->data, e->len);
         free(e);
@@ -93,6 +122,9 @@ static void link_set_members(struct km_link *link, const struct km_link_member *
     for (size_t i = 0; i < n; i++) {
         copy[i].id = members[i].id;
         snprintf(copy[i].name, sizeof(copy[i].name), "%s", members[i].name);
+        copy[i].is_bound = members[i].member_key != NULL;
+        if (copy[i].is_bound)
+            memcpy(copy[i].member_key, members[i].member_key, KM_MEMBER_KEY_LEN);
     }
     pthread_mutex_lock(&p->lock);
     free(p->members);
@@ -110,7 +142,28 @@ static void link_send(struct km_link *link, uint64_t id, uint8_t *data, size_t l
     free(data);
 }
 
-static const struct km_link_ops ops = {link_listen, link_set_members, link_send};
+static void link_set_history(struct km_link *link, const struct km_link_history *history)
+{
+    struct peers *p = (struct peers *)link;
+
+    pthread_mutex_lock(&p->lock);
+    p->hello.history = *history;
+    pthread_mutex_unlock(&p->lock);
+    km_guests_check(p);
+}
+
+static bool link_get_keys(struct km_link *link, uint64_t id, struct km_link_keys *ret)
+{
+    struct peers *p = (struct peers *)link;
+
+    if (id != p->self)
+        return km_guests_keys(p, id, ret);
+
+    *ret = p->hello.keys;
+    return true;
+}
+
+static const struct km_link_ops ops = {link_listen, link_set_members, link_send, link_set_history, link_get_keys};
 
 /* --- open, close */
 
@@ -122,6 +175,7 @@ static void fini(struct peers *p)
     }
     free(p->members);
     km_tls_unref(p->server_tls);
+    EVP_PKEY_free(p->member_key);
     km_tls_unref(p->client_tls);
     km_quiet_fini(&p->quiet);
     pthread_cond_destroy(&p->no_guests);
@@ -129,8 +183,9 @@ static void fini(struct peers *p)
     free(p);
 }
 
-enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, const char *address, struct km_tls *server_tls,
-                          struct km_tls *client_tls, struct km_link **ret, char *ret_message, size_t message_len)
+enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_key, const char *address,
+                          struct km_tls *server_tls, struct km_tls *client_tls, struct km_link **ret, char *ret_message,
+                          size_t message_len)
 {
     char why[200];
     struct peers *p = calloc(1, sizeof(*p));
@@ -147,6 +202,15 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, const char *address
     pthread_mutex_init(&p->lock, NULL);
     pthread_cond_init(&p->no_guests, NULL);
     km_quiet_init(&p->quiet);
+
+    p->hello.id = self_id;
+    if (km_hello_sign(&p->hello, member_key, km_tls_self(client_tls)) != KM_OK || !EVP_PKEY_up_ref(member_key)) {
+        snprintf(ret_message, message_len, "peers: cannot sign with the member key");
+        fini(p);
+        return KM_ERR_CRYPTO;
+    }
+    p->member_key = member_key;
+
     enum km_err err = km_guests_open(p, address, why, sizeof(why));
     if (err != KM_OK) {
         snprintf(ret_message, message_len, "peer_address %s", why);
@@ -166,15 +230,25 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, const char *address
     return KM_OK;
 }
 
-void km_peers_set_tls(struct km_link *link, struct km_tls *server_tls, struct km_tls *client_tls)
+enum km_err km_peers_set_tls(struct km_link *link, struct km_tls *server_tls, struct km_tls *client_tls)
 {
     struct peers *p = (struct peers *)link;
+    struct km_hello hello = p->hello;
+
+    enum km_err err = km_hello_sign(&hello, p->member_key, km_tls_self(client_tls));
+    if (err)
+        return err;
+    if (memcmp(hello.keys.tls_key, p->hello.keys.tls_key, KM_TLS_KEY_LEN) != 0)
+        km_dialled_reconnect(p);
+
     pthread_mutex_lock(&p->lock);
+    p->hello = hello;
     km_tls_unref(p->server_tls);
     p->server_tls = km_tls_ref(server_tls);
     pthread_mutex_unlock(&p->lock);
     km_tls_unref(p->client_tls);
     p->client_tls = km_tls_ref(client_tls);
+    return KM_OK;
 }
 
 void km_peers_unref(struct peers *p)

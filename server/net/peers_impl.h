@@ -8,14 +8,15 @@
 
 #include "peers.h"
 
+#include "hello.h"
 #include "pipe.h"
 #include "quiet.h"
 
 #include <pthread.h>
 
+#define WRONG_ID_FORMAT "it says that it is server %llu: which id is in its server.conf?"
+
 enum {
-    HELLO_LEN = 9, /* format version, server id */
-    HELLO_VERSION = 1,
     LEN_LEN = 4, /* before each message */
     HANDSHAKE_MS = 5000,
 };
@@ -24,7 +25,7 @@ enum {
 struct event {
     struct event *next;
     uint64_t id;
-    enum { EVENT_MESSAGE, EVENT_TROUBLE } kind; /* trouble: a text with its end */
+    enum { EVENT_MESSAGE, EVENT_TROUBLE, EVENT_MISMATCH } kind; /* the last two carry a string */
     size_t len;
     uint8_t data[];
 };
@@ -32,12 +33,15 @@ struct event {
 struct member {
     uint64_t id;
     char name[KM_NAME_MAX + 1];
+    bool is_bound;
+    uint8_t member_key[KM_MEMBER_KEY_LEN];
 };
 
 struct peers {
     struct km_link link;
     uv_loop_t *loop;
     uint64_t self;
+    EVP_PKEY *member_key;
     const struct km_link_events *events;
     void *arg;
     uv_async_t async;
@@ -52,6 +56,7 @@ struct peers {
 
     pthread_mutex_t lock; /* all below */
     bool is_closing;
+    struct km_hello hello; /* this server's; written on the loop thread */
     struct km_tls *server_tls;
     struct event *events_head, **events_tail;
     size_t inbox;
@@ -67,6 +72,9 @@ bool km_peers_post(struct peers *p, int kind, uint64_t id, const uint8_t *data, 
 /* Tells who listens, unless the link is closing. Loop thread, never from within a call of the link's user. */
 void km_peers_tell_state(struct peers *p, uint64_t id, bool is_up);
 void km_peers_tell_trouble(struct peers *p, uint64_t id, const char *why);
+void km_peers_tell_mismatch(struct peers *p, uint64_t id, const char *why, bool is_excluded);
+/* Decides on a verified hello from the server `name`. On the loop thread, or with p->lock held. */
+enum km_hello_verdict km_peers_judge(const struct peers *p, const char *name, const struct km_hello *hello);
 /* Frees `p` after the last one. */
 void km_peers_unref(struct peers *p);
 
@@ -75,15 +83,19 @@ void km_peers_unref(struct peers *p);
 void km_dial_members(struct peers *p, const struct km_link_member *members, size_t n);
 /* Queues a message if the server `id` is up, or drops it; `data` stays the caller's. */
 void km_dialled_send(struct peers *p, uint64_t id, const uint8_t *data, size_t len);
+/* Closes all outgoing connections; they are opened again with a new hello. */
+void km_dialled_reconnect(struct peers *p);
 /* Now and then: pings; closes connections that are dead or too old. */
 void km_dialled_tick(struct peers *p);
 
 /* Our listener (peer_in.c). Errors: as km_listener_open. */
 enum km_err km_guests_open(struct peers *p, const char *address, char *ret_message, size_t message_len) KM_CHECKED;
-/* Closes connections of those who are no members any more; after a change of p->members. */
+/* Closes connections that km_peers_judge no longer accepts. */
 void km_guests_check(struct peers *p);
 /* When the member `id` last sent something on its own connection; 0: it has none. */
 int64_t km_guests_heard_ms(struct peers *p, uint64_t id);
+/* km_link_ops.get_keys for another server. */
+bool km_guests_keys(struct peers *p, uint64_t id, struct km_link_keys *ret);
 /* Closes the listener and all its connections. */
 void km_guests_close(struct peers *p);
 

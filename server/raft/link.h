@@ -10,6 +10,7 @@
 #define KM_RAFT_LINK_H
 
 #include "../../common/err.h"
+#include "../store/store_members.h"
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -17,12 +18,23 @@
 
 #define KM_LINK_QUEUE_MAX (32u * 1024 * 1024) /* bytes queued per peer at most; more is dropped */
 #define KM_LINK_MESSAGE_MAX (1024u * 1024 * 1024)
+#define KM_TROUBLE_MAX 224 /* bytes of a reason, with its NUL */
 
 struct km_link;
 struct km_link_member {
     uint64_t id;
-    const char *name;    /* spiffe://<cluster>/server/<name> */
-    const char *address; /* host:port of its peer listener */
+    const char *name;          /* spiffe://<cluster>/server/<name> */
+    const char *address;       /* host:port of its peer listener */
+    const uint8_t *member_key; /* KM_MEMBER_KEY_LEN bytes that it must prove; NULL: not bound yet */
+};
+/* A part that is all zero is not known yet, and matches any. */
+struct km_link_history {
+    uint8_t origin[KM_HISTORY_LEN];
+    uint8_t id[KM_HISTORY_LEN];
+};
+struct km_link_keys {
+    uint8_t member_key[KM_MEMBER_KEY_LEN];
+    uint8_t tls_key[KM_TLS_KEY_LEN];
 };
 struct km_link_events {
     /* A message from server `id`, who proved to be that server; `data` is borrowed. */
@@ -32,6 +44,9 @@ struct km_link_events {
     /* Why there is no connection with `id`, in a line for operators; said again when the reason changes. NULL: not
      * wanted. */
     void (*on_trouble)(void *arg, uint64_t id, const char *why);
+    /* Like on_trouble, for a mismatch of history or keys. `is_excluded`: the cluster that `id` is part of
+     * will never admit this server's data directory. May be NULL. */
+    void (*on_mismatch)(void *arg, uint64_t id, const char *why, bool is_excluded);
 };
 struct km_link_ops {
     /* Names who receives events. Called once before anything else. */
@@ -41,6 +56,13 @@ struct km_link_ops {
     void (*set_members)(struct km_link *link, const struct km_link_member *members, size_t n);
     /* Sends or drops; never blocks, never fails. `data` (malloc'ed) is taken. */
     void (*send)(struct km_link *link, uint64_t id, uint8_t *data, size_t len);
+
+    /* The next two are NULL in a simulated link, which authenticates nothing. */
+
+    /* Sets this server's history. Servers of another one are disconnected and refused. */
+    void (*set_history)(struct km_link *link, const struct km_link_history *history);
+    /* Gets this server's own keys, or those that member `id` has proved. False if it is not connected. */
+    bool (*get_keys)(struct km_link *link, uint64_t id, struct km_link_keys *ret);
 };
 struct km_link {
     const struct km_link_ops *ops;

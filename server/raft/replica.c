@@ -66,11 +66,6 @@ bool km_replica_was_fresh(const struct km_replica *replica, uint64_t grace_ms)
     return km_lease_was_fresh(&replica->lease, km_replica_now_us(replica), grace_ms * 1000);
 }
 
-uint64_t km_replica_members_index(const struct km_replica *replica)
-{
-    return atomic_load_explicit(&replica->members_index, memory_order_relaxed);
-}
-
 bool km_replica_is_leader(const struct km_replica *replica)
 {
     return atomic_load(&replica->is_leader);
@@ -309,6 +304,7 @@ static void look(struct km_replica *replica)
         replica->seen_committed = raft->configuration_committed_index;
         replica->seen_uncommitted = raft->configuration_uncommitted_index;
         km_replica_link_members(replica);
+        km_replica_publish(replica);
         atomic_store(&replica->members_index, raft->configuration_committed_index);
     }
 }
@@ -341,12 +337,14 @@ void km_replica_pump(struct km_replica *replica)
         return;
     drain_completed(replica);
     look(replica);
+    km_keys_refresh(replica);
     if (replica->raft.last_applied != atomic_load(&replica->applied)) {
         atomic_store(&replica->applied, replica->raft.last_applied);
         km_lease_on_applied(&replica->lease, replica->raft.last_applied);
     }
     take_inbox(replica);
     start_barrier(replica);
+    km_keys_run(replica);
     km_proposals_run(replica);
     km_reads_run(replica);
     km_changes_run(replica);
@@ -462,6 +460,7 @@ static void free_replica(struct km_replica *replica)
     pthread_mutex_destroy(&replica->lock);
     free(replica->self_address);
     free(replica->joining_peers);
+    kml__cluster_state__free_unpacked(replica->keys.cluster, NULL);
     raft_configuration_close(&replica->learned);
     free(replica);
 }
@@ -524,6 +523,7 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world
     memcpy(replica->claims, state.claims, sizeof(replica->claims));
     replica->n_claims = state.n_claims;
     replica->learned_index = km_io_configuration(&state, &replica->learned); /* who is asked before the start */
+    km_keys_init(replica, &state);
     err = km_io_new(world, disk, &state, &io_events, replica, &replica->io);
     if (err != KM_OK)
         goto out;

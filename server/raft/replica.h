@@ -40,7 +40,6 @@ struct km_replica_conf {
     const Kml__Quota *quota; /* borrowed; put into clients' commands while this server leads. NULL: no limits */
 };
 
-#define KM_TROUBLE_MAX 160
 /* A member as libraft's address string carries it: "name;zone;client host:port;peer host:port". */
 struct km_member {
     uint64_t id;
@@ -48,8 +47,9 @@ struct km_member {
     int role; /* RAFT_VOTER, RAFT_STANDBY, RAFT_SPARE */
     bool is_leader, is_up;
     uint64_t applied;
-    uint32_t feature_level;       /* highest that it knows; 0: it has not told this server */
-    char trouble[KM_TROUBLE_MAX]; /* why it is not up, as far as this server knows */
+    uint32_t feature_level;          /* highest that it knows; 0: it has not told this server */
+    char trouble[KM_TROUBLE_MAX];    /* why it is not up, as far as this server knows */
+    uint8_t tls_key[KM_TLS_KEY_LEN]; /* of the certificate that it uses; zero if unknown */
 };
 /* Errors: KM_ERR_ARG when a name or an address is not valid. `ret` has room for KM_MEMBER_PACKED_MAX bytes. */
 #define KM_MEMBER_PACKED_MAX 700
@@ -132,7 +132,11 @@ struct km_replica_status {
 };
 void km_replica_status(struct km_replica *replica, struct km_replica_status *ret, struct km_member *ret_members,
                        size_t max);
-/* [any] Log index of the newest membership that this server knows to be committed. */
-uint64_t km_replica_members_index(const struct km_replica *replica);
+/* [any] A number that changes with the committed members, the revocation notices and the history. */
+uint64_t km_replica_members_version(const struct km_replica *replica);
+/* [any] The first 8 bytes of the history id, little endian; 0 if it is not known yet. Lock-free. */
+uint64_t km_replica_history_tag(const struct km_replica *replica);
+/* [any] True if `identity` has the name of a member and the key that this member uses now. */
+bool km_replica_is_member_certificate(struct km_replica *replica, const struct km_identity *identity);
 
 #endif

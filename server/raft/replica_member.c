@@ -180,6 +180,9 @@ static void step(struct km_member_change *c, uint64_t now_us)
     } else if (!server && !does_add(c->operation)) {
         finish(c, KM_ERR_NOT_FOUND);
         return;
+    } else if (!server && km_server_record(replica->keys.cluster, c->id)) {
+        finish(c, KM_ERR_EXISTS); /* the id of a removed server */
+        return;
     } else if (!server) {
         if (is_name_taken(replica, c->address) || raft->configuration.n >= KM_REPLICA_MEMBERS_MAX) {
             finish(c, is_name_taken(replica, c->address) ? KM_ERR_EXISTS : KM_ERR_BUSY);
@@ -218,7 +221,7 @@ void km_changes_on_ask(struct km_replica *replica, uint64_t from, const struct k
     struct km_member member;
 
     refusal.err = KM_ERR_NOT_LEADER;
-    if (replica->raft.state != RAFT_LEADER || replica->phase != KM_RUNNING)
+    if (replica->raft.state != RAFT_LEADER || replica->phase != KM_RUNNING || !km_replica_is_member(replica, from))
         goto refuse;
     refusal.err = KM_ERR_ARG;
     if (note->code < KM_MEMBER_ADD || note->code > KM_MEMBER_DEMOTE || note->len >= KM_MEMBER_PACKED_MAX ||

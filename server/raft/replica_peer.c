@@ -82,6 +82,23 @@ static bool configuration_has(const struct raft_configuration *configuration, ui
     return false;
 }
 
+bool km_replica_is_member(const struct km_replica *replica, uint64_t id)
+{
+    const struct raft *raft = &replica->raft;
+
+    return configuration_has(&raft->configuration, id) &&
+           (raft->configuration_uncommitted_index == 0 || configuration_has(&raft->configuration_committed, id));
+}
+
+/* Another server's word about the members only serves to find the leader. Its index proves nothing. */
+static bool is_learned_obsolete(const struct km_replica *replica)
+{
+    if (replica->learned_index == 0)
+        return false;
+    return replica->raft.configuration_committed_index >= replica->learned_index || km_replica_is_fresh(replica) ||
+           km_keys_is_removed(replica, replica->learned_from);
+}
+
 static void name_peers(struct km_replica *replica, const struct raft_configuration *configuration)
 {
     for (unsigned i = 0; i < configuration->n && i < KM_REPLICA_MEMBERS_MAX; i++) {
@@ -110,7 +127,7 @@ void km_replica_link_members(struct km_replica *replica)
     bool is_voter[KM_LEASE_MEMBERS_MAX], is_member = configuration_has(configuration, replica->conf.id);
     size_t n = 0, kept = 0;
 
-    if (replica->learned_index != 0 && replica->raft.configuration_committed_index >= replica->learned_index) {
+    if (is_learned_obsolete(replica)) {
         raft_configuration_close(&replica->learned);
         raft_configuration_init(&replica->learned);
         replica->learned_index = 0;
@@ -143,12 +160,14 @@ void km_replica_link_members(struct km_replica *replica)
         if (replica->conf.peers[i].id != replica->conf.id &&
             !configuration_has(configuration, replica->conf.peers[i].id)) {
             members[n] = replica->conf.peers[i];
-            linked[n] = (struct km_link_member){members[n].id, members[n].name, members[n].peer_address};
+            linked[n] = (struct km_link_member){members[n].id, members[n].name, members[n].peer_address,
+                                                km_keys_member_key(replica, members[n].id)};
             n++;
         }
     for (size_t i = 0; i < replica->n_peers && n < KM_REPLICA_PEERS_MAX; i++)
         if (replica->peers[i].address[0] != 0 && km_member_unpack(replica->peers[i].address, &members[n]) == KM_OK) {
-            linked[n] = (struct km_link_member){replica->peers[i].id, members[n].name, members[n].peer_address};
+            linked[n] = (struct km_link_member){replica->peers[i].id, members[n].name, members[n].peer_address,
+                                                km_keys_member_key(replica, replica->peers[i].id)};
             n++;
         }
     if (n > 0 || configuration->n > 0)
@@ -159,6 +178,8 @@ void km_replica_check_removed(struct km_replica *replica)
 {
     const struct raft *raft = &replica->raft;
 
+    if (is_learned_obsolete(replica))
+        km_replica_link_members(replica);
     if (raft->configuration_committed_index == 0 || raft->configuration_uncommitted_index != 0)
         return;
     /* Absent from a committed configuration after it was in one. Before that, a joining server reads of times without
@@ -280,7 +301,7 @@ static void tell_members(struct km_replica *replica, struct km_replica_peer *pee
     raft_free(buf.base);
 }
 
-static void on_members(struct km_replica *replica, const struct km_peer_note *note)
+static void on_members(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
 {
     struct raft_buffer buf = {(void *)(uintptr_t)note->bytes, note->len};
     struct raft_configuration learned;
@@ -291,6 +312,7 @@ static void on_members(struct km_replica *replica, const struct km_peer_note *no
     raft_configuration_close(&replica->learned);
     replica->learned = learned;
     replica->learned_index = note->index;
+    replica->learned_from = from;
     km_replica_link_members(replica);
 }
 
@@ -317,7 +339,7 @@ static void on_note(struct km_replica *replica, struct km_replica_peer *peer, en
     else if (kind == KM_PEER_GOODBYE)
         on_goodbye(replica, &note);
     else if (kind == KM_PEER_MEMBERS)
-        on_members(replica, &note);
+        on_members(replica, peer->id, &note);
     else
         handlers[kind](replica, peer->id, &note);
 }
@@ -345,6 +367,8 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
 
     if (replica->phase == KM_CLOSING || replica->is_fatal || !peer || id == replica->conf.id || km_disk_is_full())
         return; /* no space for what it may ask to be written: as if the network had lost it */
+    if (peer->farewell_until_us != 0 || km_keys_is_removed(replica, id))
+        return;
     err = km_peer_head_decode(data, len, &head);
     if (err != KM_OK) {
         complain(replica, peer, km_err_text(err));
@@ -411,8 +435,11 @@ static void on_state(void *arg, uint64_t id, bool is_up)
 
     if (peer)
         peer->is_up = is_up;
-    if (peer && is_up)
+    if (peer && is_up) {
         peer->trouble[0] = 0;
+        peer->mismatch[0] = 0;
+        peer->excludes_us = false;
+    }
     if (!is_up)
         km_io_on_link_lost(replica->io, id);
 }
@@ -421,8 +448,47 @@ static void on_trouble(void *arg, uint64_t id, const char *why)
 {
     struct km_replica_peer *peer = km_replica_peer(arg, id, false);
 
-    if (peer)
-        snprintf(peer->trouble, sizeof(peer->trouble), "%s", why);
+    if (!peer)
+        return;
+    snprintf(peer->trouble, sizeof(peer->trouble), "%s", why);
+    peer->excludes_us = false;
+}
+
+static bool is_excluded_by_majority(struct km_replica *replica)
+{
+    const struct raft_configuration *configuration =
+        replica->is_started ? &replica->raft.configuration : &replica->learned;
+    unsigned n_voters = 0;
+    unsigned n_excluding = 0;
+
+    for (unsigned i = 0; i < configuration->n; i++) {
+        const struct km_replica_peer *peer = km_replica_peer(replica, configuration->servers[i].id, false);
+
+        if (configuration->servers[i].role == RAFT_VOTER) {
+            n_voters++;
+            n_excluding += peer && peer->excludes_us;
+        }
+    }
+    return n_excluding > n_voters / 2;
+}
+
+static void on_mismatch(void *arg, uint64_t id, const char *why, bool is_excluded)
+{
+    struct km_replica *replica = arg;
+    struct km_replica_peer *peer = km_replica_peer(replica, id, false);
+    char message[KM_TROUBLE_MAX + 100];
+
+    if (!peer || peer->is_up) /* an impostor says nothing about a member that is connected */
+        return;
+    snprintf(peer->mismatch, sizeof(peer->mismatch), "%s", why);
+    peer->excludes_us |= is_excluded;
+
+    if (is_excluded && is_excluded_by_majority(replica)) {
+        snprintf(message, sizeof(message),
+                 "its data directory does not match a majority of the voters (server %llu: %s)", (unsigned long long)id,
+                 why);
+        km_replica_fatal(replica, message);
+    }
 }
 
 static void ignore_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
@@ -441,5 +507,5 @@ static void ignore_state(void *arg, uint64_t id, bool is_up)
 }
 
 const struct km_link_events km_replica_link_events = {
-    .on_message = on_message, .on_state = on_state, .on_trouble = on_trouble};
+    .on_message = on_message, .on_state = on_state, .on_trouble = on_trouble, .on_mismatch = on_mismatch};
 const struct km_link_events km_replica_deaf_events = {.on_message = ignore_message, .on_state = ignore_state};

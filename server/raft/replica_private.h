@@ -100,8 +100,10 @@ struct km_replica_peer {
     struct km_peer_order order;
     uint64_t heard_us;
     bool is_up;
-    char trouble[KM_TROUBLE_MAX]; /* why it is not heard, as far as the link knows */
-    int64_t clock_offset_ms;      /* its wall clock minus ours */
+    char trouble[KM_TROUBLE_MAX];  /* why it is not heard, as far as the link knows */
+    char mismatch[KM_TROUBLE_MAX]; /* of history or keys at the last contact; kept when it stops */
+    bool excludes_us;              /* see km_link_events.on_mismatch */
+    int64_t clock_offset_ms;       /* its wall clock minus ours */
     uint64_t applied;
     uint32_t feature_level;                     /* highest that it knows, as it said last; 0: not heard of */
     uint64_t read_ask;                          /* its read that waits for our lease; 0: none */
@@ -179,6 +181,16 @@ struct km_replica {
     size_t n_peers;
     struct raft_configuration learned; /* newer than ours, as another member told us: its servers are let in */
     uint64_t learned_index;
+    uint64_t learned_from; /* 0: this server's own disk */
+    struct {
+        Kml__ClusterState *cluster; /* from the store, or from the disk while `is_preview` */
+        bool is_preview;
+        uint64_t preview_index; /* the end of the log at start */
+        uint64_t version;       /* km_store_cluster_version of `cluster` */
+        uint64_t next_check_us;
+        _Atomic uint64_t history_tag;
+        _Atomic uint64_t n_notices;
+    } keys;
     struct km_claim claims[KM_CLAIMS_MAX]; /* what the others had on their disks */
     size_t n_claims;
     bool has_new_claims;
@@ -236,13 +248,29 @@ bool km_replica_post(struct km_replica *replica, struct km_request *request);
 /* replica_peer.c */
 struct km_replica_peer *km_replica_peer(struct km_replica *replica, uint64_t id, bool may_add);
 void km_replica_link_members(struct km_replica *replica);
-/* Ends a server that finds itself removed. */
+/* True if `id` is in both the newest and the committed configuration. */
+bool km_replica_is_member(const struct km_replica *replica, uint64_t id);
+/* Drops peers that only an obsolete announcement named, and ends a server that finds itself removed. */
 void km_replica_check_removed(struct km_replica *replica);
 void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind kind, uint8_t *data, size_t len,
                      raft_term ack_term);
 void km_replica_note(struct km_replica *replica, uint64_t id, enum km_peer_kind kind, const struct km_peer_note *note);
 void km_replica_before(void *replica, raft_term term);
 extern const struct km_link_events km_replica_link_events, km_replica_deaf_events;
+
+/* replica_keys.c */
+/* Reads history and keys from the disk, so that peers can be judged before the log is applied. */
+void km_keys_init(struct km_replica *replica, const struct km_disk_state *state);
+/* Passes changes in the store on to the link. */
+void km_keys_refresh(struct km_replica *replica);
+/* At the leader, submits the next missing binding or revocation. */
+void km_keys_run(struct km_replica *replica);
+/* The key that `id` is bound to, borrowed until the next refresh, or NULL. */
+const uint8_t *km_keys_member_key(const struct km_replica *replica, uint64_t id);
+/* The fingerprint of the TLS key that `id` uses now; zero if unknown. */
+void km_keys_tls_key(struct km_replica *replica, uint64_t id, uint8_t ret[KM_TLS_KEY_LEN]);
+/* True if `id` was removed in this history. */
+bool km_keys_is_removed(const struct km_replica *replica, uint64_t id);
 
 /* replica_status.c */
 bool km_replica_has_heard(const struct km_replica *replica, const struct km_replica_peer *peer, uint64_t within_us);

@@ -70,7 +70,8 @@ void km_proposals_add(struct km_replica *replica, struct km_proposal *p)
 
 static bool does_revoke(const Kml__Command *command)
 {
-    return command->body_case == KML__COMMAND__BODY_TOKEN_INIT || command->body_case == KML__COMMAND__BODY_PIN_CHANGE ||
+    return command->body_case == KML__COMMAND__BODY_SERVER_NOTICE ||
+           command->body_case == KML__COMMAND__BODY_TOKEN_INIT || command->body_case == KML__COMMAND__BODY_PIN_CHANGE ||
            (command->body_case == KML__COMMAND__BODY_OBJECT_REPLACE && !command->object_replace->skips_lease_wait) ||
            command->body_case == KML__COMMAND__BODY_MASTER_KEY_UPDATE ||
            command->body_case == KML__COMMAND__BODY_OBJECT_DESTROY ||
@@ -336,12 +337,20 @@ void km_proposals_on_answer(struct km_replica *replica, uint64_t from, const str
     p->state = KM_PROPOSAL_APPLYING;
 }
 
+/* Commands that state what the leader itself has observed. */
+static bool is_leader_only(const Kml__Command *command)
+{
+    return command->body_case == KML__COMMAND__BODY_HISTORY_BEGIN ||
+           command->body_case == KML__COMMAND__BODY_SERVER_BIND ||
+           command->body_case == KML__COMMAND__BODY_SERVER_REVOKE;
+}
+
 void km_proposals_on_ask(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
 {
     struct km_peer_note refusal = {.id = note->id, .err = KM_ERR_NOMEM};
     struct km_proposal *p = NULL;
 
-    if (replica->raft.state != RAFT_LEADER || replica->phase != KM_RUNNING) {
+    if (replica->raft.state != RAFT_LEADER || replica->phase != KM_RUNNING || !km_replica_is_member(replica, from)) {
         refusal.err = KM_ERR_NOT_LEADER;
         goto refuse;
     }
@@ -350,7 +359,7 @@ void km_proposals_on_ask(struct km_replica *replica, uint64_t from, const struct
         goto refuse;
     p->command = kml__command__unpack(NULL, note->len, note->bytes);
     refusal.err = KM_ERR_PROTO;
-    if (!p->command)
+    if (!p->command || is_leader_only(p->command))
         goto refuse;
     p->asker = from;
     p->asker_id = note->id;
@@ -358,7 +367,7 @@ void km_proposals_on_ask(struct km_replica *replica, uint64_t from, const struct
     km_proposals_add(replica, p);
     return;
 refuse:
-    free(p);
+    km_proposal_free(p);
     km_replica_note(replica, from, KM_PEER_PROPOSE_ANSWER, &refusal);
 }
 
@@ -372,7 +381,8 @@ static void run(struct km_proposal *p, uint64_t now_us)
 
     switch (p->state) {
     case KM_PROPOSAL_WAITING:
-        if (is_late || (p->asker != 0 && replica->raft.state != RAFT_LEADER))
+        if (is_late ||
+            (p->asker != 0 && (replica->raft.state != RAFT_LEADER || !km_replica_is_member(replica, p->asker))))
             finish(p, KM_ERR_NOT_LEADER);
         else if (now_us >= p->retry_us && replica->raft.state == RAFT_LEADER && km_replica_is_ready(replica) &&
                  replica->phase == KM_RUNNING)

@@ -6,8 +6,10 @@
 #include "replica_private.h"
 
 #include "../../common/log.h"
+#include "../../common/revocation.h"
 
 #include <stdio.h>
+#include <string.h>
 
 #define LACKING_US 1000000 /* without a majority, until the log says so */
 
@@ -21,6 +23,8 @@ static void explain(const struct km_replica_peer *peer, uint64_t now_us, char re
 {
     if (peer->is_up && peer->has_no_space)
         snprintf(ret, KM_TROUBLE_MAX, "its disk is full; it goes on by itself when there is space");
+    else if (peer->mismatch[0] != 0 && !peer->is_up)
+        snprintf(ret, KM_TROUBLE_MAX, "%s", peer->mismatch);
     else if (peer->trouble[0] != 0 || !peer->is_up)
         snprintf(ret, KM_TROUBLE_MAX, "%s", peer->trouble);
     else if (peer->heard_us != 0)
@@ -65,6 +69,7 @@ void km_replica_publish(struct km_replica *replica)
             explain(peer, now_us, member->trouble);
         member->applied = is_self ? status.applied : peer ? peer->applied : 0;
         member->feature_level = is_self ? KM_FEATURE_LEVEL : peer ? peer->feature_level : 0;
+        km_keys_tls_key(replica, member->id, member->tls_key);
         status.n_members++;
     }
     replica->status = status;
@@ -83,6 +88,33 @@ void km_replica_status(struct km_replica *replica, struct km_replica_status *ret
     pthread_mutex_unlock(&replica->lock);
     ret->applied = atomic_load(&replica->applied);
     ret->is_fresh = km_replica_is_fresh(replica);
+}
+
+uint64_t km_replica_history_tag(const struct km_replica *replica)
+{
+    return atomic_load(&replica->keys.history_tag);
+}
+
+uint64_t km_replica_members_version(const struct km_replica *replica)
+{
+    return km_replica_history_tag(replica) + atomic_load(&replica->members_index) +
+           atomic_load(&replica->keys.n_notices);
+}
+
+bool km_replica_is_member_certificate(struct km_replica *replica, const struct km_identity *identity)
+{
+    bool is_found = false;
+
+    pthread_mutex_lock(&replica->lock);
+    for (size_t i = 0; i < replica->status.n_members && !is_found; i++) {
+        const struct km_member *member = &replica->status_members[i];
+
+        is_found = strcmp(member->name, identity->name) == 0 &&
+                   memcmp(member->tls_key, identity->tls_key, KM_TLS_KEY_LEN) == 0;
+    }
+    pthread_mutex_unlock(&replica->lock);
+
+    return is_found && !km_is_revoked(identity->name, identity->tls_key);
 }
 
 bool km_replica_lacks_majority(struct km_replica *replica, char *ret, size_t len)

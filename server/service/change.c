@@ -84,6 +84,12 @@ enum km_flow km_change_replay(struct km_call *call)
 
     if (!call->in->change)
         return KM_FLOW_GO;
+
+    /* Session numbers repeat when one backup is restored twice. */
+    uint64_t history = call->in->change->history;
+    if (history != 0 && history != km_replica_history_tag(call->service->replica))
+        return km_call_rv(call, CKR_FUNCTION_REJECTED, "this change's session belongs to another history");
+
     KM_STEP(hash_request(call));
 
     enum km_err err = find_result(call, &result);

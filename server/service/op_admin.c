@@ -30,6 +30,64 @@ static void put_member(Kmw__Server *server, struct km_member *member)
     server->trouble = member->trouble;
 }
 
+/* Returns a copy of the cluster-wide record that lives as long as the call, or NULL. */
+static Kml__ClusterState *read_cluster(struct km_call *call)
+{
+    Kml__ClusterState *cluster = km_store_cluster(call->service->store);
+    uint8_t *packed = km_call_alloc(call, kml__cluster_state__get_packed_size(cluster) + 1, 1);
+    Kml__ClusterState *copy = NULL;
+
+    if (packed)
+        copy = kml__cluster_state__unpack(&call->arena.allocator, kml__cluster_state__pack(cluster, packed), packed);
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    return copy;
+}
+
+/* Finds the member that `record` describes, or appends it to the removed servers. NULL: out of memory. */
+static Kmw__Server *server_of_record(struct km_call *call, Kmw__ClusterStatusReply *out,
+                                     const Kml__ServerRecord *record)
+{
+    for (size_t i = 0; i < out->n_servers; i++)
+        if (out->servers[i]->id == record->id)
+            return out->servers[i];
+
+    Kmw__Server *server = km_call_alloc(call, 1, sizeof(*server));
+    struct km_member *member = km_call_alloc(call, 1, sizeof(*member));
+    if (!server || !member)
+        return NULL;
+
+    if (km_member_unpack(record->address, member) != KM_OK)
+        *member = (struct km_member){0};
+    member->id = record->id;
+    member->role = record->is_voter ? RAFT_VOTER : RAFT_STANDBY;
+    put_member(server, member);
+    return out->removed[out->n_removed++] = server;
+}
+
+static bool put_history_and_keys(struct km_call *call, Kmw__ClusterStatusReply *out)
+{
+    const Kml__ClusterState *cluster = read_cluster(call);
+
+    out->removed = cluster ? km_call_alloc(call, cluster->n_servers + 1, sizeof(*out->removed)) : NULL;
+    if (!out->removed)
+        return false;
+    out->history = cluster->history;
+
+    for (size_t i = 0; i < cluster->n_servers; i++) {
+        const Kml__ServerRecord *record = cluster->servers[i];
+        if (record->id == 0)
+            continue;
+
+        Kmw__Server *server = server_of_record(call, out, record);
+        if (!server)
+            return false;
+        server->tls_keys = record->tls_keys;
+        server->is_revoked = record->is_removed;
+        server->has_notice = record->notice.len > 0;
+    }
+    return true;
+}
+
 static enum km_flow execute_status(struct km_call *call)
 {
     struct km_service *service = call->service;
@@ -65,6 +123,8 @@ static enum km_flow execute_status(struct km_call *call)
         list[i] = &servers[i];
         put_member(&servers[i], &members[i]);
     }
+    if (!put_history_and_keys(call, out))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the state");
     call->out.result_case = KMW__REPLY__RESULT_CLUSTER_STATUS;
     call->out.cluster_status = out;
     return km_call_rv(call, CKR_OK, NULL);
@@ -86,7 +146,8 @@ static enum km_flow member_result(struct km_call *call, enum km_err err, const c
         call->is_committed = true;
         return km_call_done(call);
     case KM_ERR_EXISTS:
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a server of this id or name is a member already");
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a server of this id or name is a member already, or the id is a removed server's");
     case KM_ERR_NOT_FOUND:
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "no server of this id is a member");
     case KM_ERR_TIMEOUT:
@@ -145,14 +206,43 @@ static enum km_flow execute_add(struct km_call *call)
 
 const struct km_op km_op_cluster_add = {.parse = parse_add, .execute = execute_add};
 
+static enum km_flow run_command(struct km_call *call, Kml__Command *command)
+{
+    const Kml__Result *result = NULL;
+
+    KM_STEP(km_change_propose(call, command, &result));
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, result->reason);
+
+    call->is_committed = true;
+    return km_call_done(call);
+}
+
 static enum km_flow parse_remove(struct km_call *call)
 {
     km_call_audit_number(call, "id", call->in->cluster_remove->id);
+    if (call->in->cluster_remove->notice.len > 0)
+        km_call_audit_number(call, "notice", 1);
     return KM_FLOW_GO;
+}
+
+static enum km_flow store_notice(struct km_call *call)
+{
+    Kml__ServerNotice body = KML__SERVER_NOTICE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.id = call->in->cluster_remove->id;
+    body.notice = call->in->cluster_remove->notice;
+    command.body_case = KML__COMMAND__BODY_SERVER_NOTICE;
+    command.server_notice = &body;
+    return run_command(call, &command);
 }
 
 static enum km_flow execute_remove(struct km_call *call)
 {
+    if (call->in->cluster_remove->notice.len > 0)
+        return store_notice(call);
+
     KM_STEP(km_call_audit_proposal(call, NULL));
     return member_result(call, km_replica_remove(call->service->replica, call->in->cluster_remove->id, step_ms(call)),
                          "removing the server");
@@ -180,18 +270,6 @@ static enum km_flow execute_assign(struct km_call *call)
 }
 
 const struct km_op km_op_cluster_assign = {.parse = parse_assign, .execute = execute_assign};
-
-static enum km_flow run_command(struct km_call *call, Kml__Command *command)
-{
-    const Kml__Result *result = NULL;
-
-    KM_STEP(km_change_propose(call, command, &result));
-    if (result->rv != CKR_OK)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, result->reason);
-
-    call->is_committed = true;
-    return km_call_done(call);
-}
 
 static enum km_flow parse_keep(struct km_call *call)
 {
@@ -237,6 +315,20 @@ static enum km_flow execute_backup_done(struct km_call *call)
 
 const struct km_op km_op_backup_done = {.parse = parse_backup_done, .execute = execute_backup_done};
 
+static bool put_notices(struct km_call *call, Kmw__ServerListReply *out)
+{
+    const Kml__ClusterState *cluster = read_cluster(call);
+
+    out->notices = cluster ? km_call_alloc(call, cluster->n_servers + 1, sizeof(*out->notices)) : NULL;
+    if (!out->notices)
+        return false;
+
+    for (size_t i = 0; i < cluster->n_servers; i++)
+        if (cluster->servers[i]->notice.len > 0)
+            out->notices[out->n_notices++] = cluster->servers[i]->notice;
+    return true;
+}
+
 static enum km_flow execute_server_list(struct km_call *call)
 {
     struct km_replica_status status;
@@ -256,6 +348,8 @@ static enum km_flow execute_server_list(struct km_call *call)
         server->zone = members[out->n_servers].zone;
         server->address = members[out->n_servers].address;
     }
+    if (!put_notices(call, out))
+        return km_call_err(call, KM_ERR_NOMEM, "reading the revocations");
     call->out.result_case = KMW__REPLY__RESULT_SERVER_LIST;
     call->out.server_list = out;
     return km_call_rv(call, CKR_OK, NULL);

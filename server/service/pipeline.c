@@ -84,6 +84,9 @@ static enum km_flow authenticate(struct km_call *call)
         return km_call_rv(call, CKR_DEVICE_ERROR, "the certificate is another cluster's");
     if (identity->not_after != 0 && (long long)time(NULL) > identity->not_after)
         return km_call_rv(call, CKR_DEVICE_ERROR, "the client's certificate has expired");
+    if (identity->role == KM_ROLE_SERVER && !km_replica_is_member_certificate(call->service->replica, identity))
+        return km_call_rv(call, CKR_FUNCTION_REJECTED,
+                          "no member uses this server certificate; if it was just renewed, send its server SIGHUP");
 
     struct km_policy_request request = {.action = call->action, .is_preliminary = true};
     struct km_decision decision = km_call_decide(call, &request);
@@ -159,9 +162,9 @@ static enum km_flow synchronize(struct km_call *call)
     /* Wait for the leader's index, never for one that the client names. */
     if (kind == KM_KIND_READ || call->in->min_index > km_store_index(service->store))
         KM_STEP(km_call_sync(call));
-    if (call->in->min_index > km_store_index(service->store))
-        return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE,
-                               "the request's min_index is beyond the cluster's log");
+
+    /* An index beyond the leader's is from another history, or a hostile server gave it to the client. */
+    call->out.resets_index = call->in->min_index > km_store_index(service->store);
 
     return KM_FLOW_GO;
 }
@@ -385,7 +388,8 @@ void km_pipeline_finish(struct km_call *call)
         call->out.token_version = call->token.version;
     call->out.version = KM_WIRE_VERSION;
     call->out.index = km_store_index(service->store);
-    call->out.members = km_replica_members_index(service->replica);
+    call->out.members = km_replica_members_version(service->replica);
+    call->out.history = km_replica_history_tag(service->replica);
 
     if (call->row)
         count(call);

@@ -125,7 +125,7 @@ static void ask(struct witness *one, const struct km_member *member, const Proto
     request.hsm_prove = &prove;
     enum km_err err = km_client_call(one->client, &request, true /* retryable */, &reply);
     one->failed_at_ms = err ? km_now_ms() : 0;
-    if (err)
+    if (err || reply->rv == CKR_FUNCTION_REJECTED)
         km_client_disconnect(one->client); /* which also takes a renewed certificate */
     else
         one->has_none = reply->rv == CKR_FUNCTION_NOT_SUPPORTED;

@@ -19,12 +19,12 @@ says() {
 
 the_status_names_every_server_and_the_leader() {
     says 0 "cluster quickstart, leader $(current_leader)," cluster status
-    grep -q 'ID NAME ZONE ROLE  *LEADER UP  *APPLIED LEVEL HSM  *ADDRESS  *PEER ADDRESS' "$scratch/said"
-    grep -qE "^ 2 b +b +voter +(yes|no) +yes +[0-9]+ +$level none +127.0.0.1:$((port + 2)) +127.0.0.1:$((port + 52))$" "$scratch/said"
+    grep -q 'ID NAME ZONE ROLE  *LEADER UP  *SERVING  *APPLIED LEVEL HSM  *ADDRESS  *PEER ADDRESS' "$scratch/said"
+    grep -qE "^ 2 b +b +voter +(yes|no) +yes +(yes|no) +[0-9]+ +$level none +127.0.0.1:$((port + 2)) +127.0.0.1:$((port + 52))$" "$scratch/said"
     cluster_status "$c" >"$scratch/json"
     [ "$(tr -d ' \n' <"$scratch/json" | grep -oE '"role":"voter"' | wc -l)" = 3 ]
     [ "$(tr -d ' \n' <"$scratch/json" | grep -oE '"leader":true' | wc -l)" = 1 ]
-    tr -d ' \n' <"$scratch/json" | contains -E '^\{"cluster":"quickstart","term":[0-9]+,"commit_index":[0-9]+,"leader_id":[123],"answered_by":[123],"fresh":true,"feature_level":[0-9]+,"digest":"[0-9a-f]{64}","keep_voters":0,"keep_patience_s":0,"servers":\[\{"id":1,.*\}\]\}$'
+    tr -d ' \n' <"$scratch/json" | contains -E '^\{"cluster":"quickstart","term":[0-9]+,"commit_index":[0-9]+,"leader_id":[123],"answered_by":[123],"fresh":true,"feature_level":[0-9]+,"digest":"[0-9a-f]{64}","history":"[0-9a-f]{32}","keep_voters":0,"keep_patience_s":0,"servers":\[\{"id":1,.*\}\]\}$'
 }
 
 a_new_cluster_begins_at_the_feature_level_of_its_servers() {
@@ -65,9 +65,9 @@ a_follower_and_then_the_leader_leave() {
     says 4 "the cluster has no server 9" cluster remove --id 9
     leader=$(current_leader)
     follower=$([ "$leader" = a ] && echo b || echo a)
-    says 0 "is no member any more" cluster remove --id "$(member "$follower" id)"
+    says 0 "is no member any more" cluster remove --yes --id "$(member "$follower" id)"
     wait_until not prints . member "$follower" id
-    says 0 "is no member any more" cluster remove --id "$(member "$leader" id)"
+    says 0 "is no member any more" cluster remove --yes --id "$(member "$leader" id)"
     cluster_wait "$c"
     wait_until not prints . member "$leader" id
     [ "$(cluster_status "$c" | grep -c '"role": "voter"')" = 2 ]

@@ -285,7 +285,8 @@ files_off() {
     id=$(sed -n 's/^id = //p' "$c/$1/server.conf")
     new=$(($(cat "$c/ids" 2>/dev/null || echo 100) + 1))
     echo "$new" >"$c/ids"
-    "$bin/keymoot" cluster remove --config "$c/operator.conf" --id "$id" >/dev/null
+    "$bin/keymoot" cluster remove --yes --config "$c/operator.conf" --id "$id" >/dev/null
+    "$bin/keymoot" pki issue --dir "$c/pki" --role server --name "$1" --force >/dev/null
     rm -rf "$c/$1/data"
     sed -i "s/^id = .*/id = $new/; /^[0-9]* = $1 /d" "$c/$1/server.conf"
     for other in $(cluster_names "$c" | grep -v "$1"); do sed -i "s/^[0-9]* = $1 /$new = $1 /" "$c/$other/server.conf"; done # the next one to be rebuilt hears those that are there

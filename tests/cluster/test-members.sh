@@ -69,7 +69,6 @@ a_standby_takes_the_place_of_a_voter_that_is_gone() {
 }
 
 a_server_whose_disk_is_refused_is_replaced_under_a_new_id() {
-    local log n_connected
     cluster_kill "$c" c TERM
     printf 'damaged!' | dd of="$c/c/data/raft/identity" bs=1 seek=4 conv=notrunc status=none
     if "$bin/keymootd" --config "$c/c/server.conf" 2>"$scratch/why"; then fail "a damaged disk was accepted"; fi
@@ -77,14 +76,10 @@ a_server_whose_disk_is_refused_is_replaced_under_a_new_id() {
     ops replace --id 3 --by 3 2>&1 | contains 'a new server needs a new number'
     rm -rf "$c/c/data"
     sed -i 's/^id = 3$/id = 13/; s/^3 = /13 = /' "$c/c/server.conf"
-    log=$c/$(current_leader)/log
-    n_connected=$(grep -c 'peer c at .*: connected' "$log")
+    "$bin/keymoot" pki issue --dir "$c/pki" --role server --name c --force >/dev/null
     ops_init c
-    # To the others it is number 3 that came back, so it hears what is meant for that one.
-    has_reconnected() { [ "$(grep -c 'peer c at .*: connected' "$log")" -gt "$n_connected" ]; }
-    wait_until has_reconnected
-    sleep 0.5 # exposes it to some heartbeats; passing does not depend on this
-    ops replace --id 3 --by 13 | contains 'server c (13) is a voter'
+    wait_until prints 'missing: c: it says that it is server 13' ops status
+    ops replace --yes --id 3 --by 13 | contains 'server c (13) is a voter'
     wait_member c id 13
 }
 
@@ -99,7 +94,7 @@ a_program_outlives_every_server_that_its_configuration_names() {
     ops promote --id 4 >/dev/null
     cluster_client_conf "$c" 6 "$port" ops "$c/operator.conf"
     for name in a b c; do
-        ops remove --id "$(member $name id)"
+        ops remove --yes --id "$(member $name id)"
     done
     for name in a b c; do
         wait_until not cluster_is_up "$c" "$name" || fail "server $name was removed and still runs"

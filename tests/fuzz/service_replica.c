@@ -239,7 +239,8 @@ struct km_replica *replica_start(struct km_store *store, const struct snapshot *
         .capacity = disk_capacity,
         .close = disk_close,
     };
-    static const struct km_link_ops link_ops = {link_listen, link_set_members, link_send};
+    static const struct km_link_ops link_ops = {
+        .listen = link_listen, .set_members = link_set_members, .send = link_send};
     static struct km_disk disk = {&disk_ops};
     static struct km_link link = {&link_ops};
     static struct km_world world = {

@@ -65,7 +65,7 @@ static void no_send(struct km_link *link, uint64_t id, uint8_t *data, size_t len
     (void)link, (void)id, (void)len;
     free(data);
 }
-static const struct km_link_ops no_link_ops = {no_listen, no_members, no_send};
+static const struct km_link_ops no_link_ops = {.listen = no_listen, .set_members = no_members, .send = no_send};
 static struct km_link no_link = {&no_link_ops};
 
 /* --- the loop thread --- */

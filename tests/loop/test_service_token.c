@@ -94,14 +94,14 @@ static void expired_certificates_and_wrong_roles_are_refused(void **state)
     ASK_RV(&ops, req_pin_init(USER_PIN), true, CKR_FUNCTION_REJECTED);
 }
 
-static void a_server_that_is_behind_the_client_sends_it_elsewhere(void **state)
+static void an_index_beyond_the_leaders_log_is_reset(void **state)
 {
     (void)state;
     Kmw__Request *request = req_token_list();
     request->min_index = km_store_index(kit_store) + 1000000;
-    request->deadline_ms = 100;
     Kmw__Reply *reply = ask(&app, request, false);
-    assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__ELSEWHERE);
+    assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__ANSWER);
+    assert_true(reply->resets_index);
     kmw__reply__free_unpacked(reply, NULL);
 }
 
@@ -307,7 +307,7 @@ int main(void)
         cmocka_unit_test(malformed_and_unknown_requests_are_told_so),
         cmocka_unit_test(the_back_end_tells_what_it_can_do),
         cmocka_unit_test(expired_certificates_and_wrong_roles_are_refused),
-        cmocka_unit_test(a_server_that_is_behind_the_client_sends_it_elsewhere),
+        cmocka_unit_test(an_index_beyond_the_leaders_log_is_reset),
         cmocka_unit_test(tokens_exist_only_for_those_who_may_see_them),
         cmocka_unit_test(a_token_is_wiped_by_its_SO_pin_only),
         cmocka_unit_test(only_the_SO_sets_the_users_first_pin),

@@ -134,7 +134,7 @@ class Exhaustion(ClusterTest):
 
 
 class Waiting(ClusterTest):
-    def test_an_unreachable_min_index_is_refused_without_waiting(self):
+    def test_an_unreachable_min_index_is_reset_without_waiting(self):
         cluster = self.start_cluster()
         user = cluster.new_token()
         key = user.generate_aes()
@@ -148,6 +148,4 @@ class Waiting(ClusterTest):
         self.assert_ok(user.call(token_list={}, min_index=reply.index))
         self.assert_ok(operator.set_state("KEY_SUSPENDED", key))
 
-        # The reason tells a refusal of the index from a wait that timed out.
-        reasons = {attacker.receive().reason for attacker in attackers}
-        self.assertIn("the request's min_index is beyond the cluster's log", reasons)
+        self.assertTrue(any(attacker.receive().resets_index for attacker in attackers))

@@ -14,7 +14,7 @@ PERMITTED = {
     "operator": """token_list server_list client_register key_list key_state token_set backup backup_done
         cluster_status cluster_add cluster_remove cluster_assign cluster_keep cluster_upgrade
         hsm_retire""",
-    "officer": "token_list client_register key_list key_state token_set",
+    "officer": "token_list server_list client_register key_list key_state token_set",
     "server": "token_list key_list hsm_prove",
     "auditor": "",
     "custodian": "",

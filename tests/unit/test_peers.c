@@ -94,9 +94,11 @@ static void node_open(struct node *node, uint64_t id, const char *certificate, c
         snprintf(node->address, sizeof(node->address), "127.0.0.1:%d", kit_free_port());
     node->server_tls = pki_tls(&pki, node->name, &pki, true);
     node->client_tls = pki_tls(&pki, certificate != NULL ? certificate : node->name, &pki, false);
-    assert_int_equal(km_peers_open(&loop, id, node->address, node->server_tls, node->client_tls, &node->link, message,
-                                   sizeof(message)),
+    EVP_PKEY *member_key = EVP_PKEY_Q_keygen(NULL, NULL, "ED25519");
+    assert_int_equal(km_peers_open(&loop, id, member_key, node->address, node->server_tls, node->client_tls,
+                                   &node->link, message, sizeof(message)),
                      KM_OK);
+    EVP_PKEY_free(member_key);
     node->link->ops->listen(node->link, &events, node);
 }
 
@@ -104,7 +106,7 @@ static void introduce(struct node *nodes, size_t n)
 {
     struct km_link_member members[4];
     for (size_t i = 0; i < n; i++)
-        members[i] = (struct km_link_member){nodes[i].id, nodes[i].name, nodes[i].address};
+        members[i] = (struct km_link_member){nodes[i].id, nodes[i].name, nodes[i].address, NULL};
     for (size_t i = 0; i < n; i++)
         nodes[i].link->ops->set_members(nodes[i].link, members, n);
 }
@@ -298,7 +300,7 @@ static void a_name_is_looked_up_and_all_its_addresses_are_tried(void **state)
     node_open(&nodes[0], 1, NULL, NULL);
     node_open(&nodes[1], 2, NULL, NULL); /* listens on 127.0.0.1 only */
     snprintf(address, sizeof(address), "localhost:%s", strchr(nodes[1].address, ':') + 1);
-    struct km_link_member members[] = {{1, "s1", nodes[0].address}, {2, "s2", address}};
+    struct km_link_member members[] = {{1, "s1", nodes[0].address, NULL}, {2, "s2", address, NULL}};
     nodes[1].link->ops->set_members(nodes[1].link, members, 2);
     nodes[0].link->ops->set_members(nodes[0].link, members, 2);
     assert_true(run_until(is_up_with_2, &nodes[0], WAIT_TIMEOUT_MS));
@@ -322,7 +324,7 @@ static void who_is_not_a_member_gets_neither_in_nor_through(void **state)
     } who[] = {{4, NULL}, {3, "s2"}, {2, "app"}, {2, "s4"}};
     for (size_t i = 0; i < sizeof(who) / sizeof(who[0]); i++) {
         node_open(&intruder, who[i].id, who[i].certificate, NULL);
-        struct km_link_member victim = {1, "s1", nodes[0].address};
+        struct km_link_member victim = {1, "s1", nodes[0].address, NULL};
         intruder.link->ops->set_members(intruder.link, &victim, 1);
         for (int k = 0; k < 30; k++) {
             run_until(never, NULL, 20);
@@ -338,7 +340,7 @@ static void who_is_not_a_member_gets_neither_in_nor_through(void **state)
     nodes[0].n_messages = 0;
     send_one(&nodes[1], 1, 1, 100);
     assert_true(run_until(has_message, &nodes[0], WAIT_TIMEOUT_MS));
-    struct km_link_member alone = {1, "s1", nodes[0].address};
+    struct km_link_member alone = {1, "s1", nodes[0].address, NULL};
     nodes[0].link->ops->set_members(nodes[0].link, &alone, 1);
     assert_true(run_until(is_clear, &nodes[1].is_up[1], WAIT_TIMEOUT_MS));
     nodes[0].n_messages = 0;

@@ -1,0 +1,163 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * What a client learns about the cluster's members. Any list may come from a removed server, so a list
+ * only adds addresses and changes the order in which servers are asked. Only a signed notice excludes a
+ * server, and nothing that one server says keeps the client from hearing another. Any thread.
+ */
+#include "client_private.h"
+
+#include "clock.h"
+#include "forks.h"
+#include "log.h"
+#include "revocation.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#define GONE_MS (24 * 3600 * 1000) /* a server that is missing from the list is asked last for this long */
+#define CHECK_VALID_MS 1000
+#define NOTICES_MAX 1024 /* the newest ones in a list */
+
+static int find_server(const struct km_client_conf *conf, const Kmw__Server *server)
+{
+    for (size_t i = 0; i < conf->n_servers; i++)
+        if (strcmp(conf->servers[i].name, server->name) == 0 && strcmp(conf->servers[i].address, server->address) == 0)
+            return (int)i;
+    return -1;
+}
+
+/* Connections refer to servers by position, so the array only grows. */
+static int add_server(struct km_client_conf *conf, const Kmw__Server *from)
+{
+    size_t n = conf->n_servers;
+
+    if (from->name[0] == '\0')
+        return -1;
+    if (n == KM_SERVERS_MAX) {
+        km_log(KM_LOG_WARN, "ignoring server %s: %zu servers are known already", from->name, n);
+        return -1;
+    }
+
+    struct km_client_server *server = &conf->servers[n];
+    snprintf(server->name, sizeof(server->name), "%s", from->name);
+    snprintf(server->zone, sizeof(server->zone), "%s", from->zone);
+    snprintf(server->address, sizeof(server->address), "%s", from->address);
+    conf->n_servers = n + 1;
+
+    km_log(KM_LOG_INFO, "the cluster has a server %s at %s now", server->name, server->address);
+    return (int)n;
+}
+
+static void take_servers(struct km_client *client, const Kmw__ServerListReply *list)
+{
+    bool is_listed[KM_SERVERS_MAX] = {false};
+
+    for (size_t i = 0; i < list->n_servers && i < KM_SERVERS_MAX; i++) {
+        int at = find_server(&client->conf, list->servers[i]);
+
+        if (at < 0)
+            at = add_server(&client->conf, list->servers[i]);
+        if (at >= 0)
+            is_listed[at] = true;
+    }
+
+    for (unsigned i = 0; i < client->conf.n_servers; i++) {
+        if (!is_listed[i])
+            km_pool_avoid(client->pool, i, GONE_MS);
+        else if (client->membership.servers[i].is_gone)
+            km_pool_praise(client->pool, i);
+        client->membership.servers[i].is_gone = !is_listed[i];
+    }
+}
+
+static void take_notices(struct km_client *client, const Kmw__ServerListReply *list)
+{
+    struct km_tls *tls = km_client_tls(client);
+
+    for (size_t i = 0; tls && i < list->n_notices && i < NOTICES_MAX; i++) {
+        enum km_err err = km_revocation_accept(tls, list->notices[list->n_notices - 1 - i]);
+
+        if (err) /* normal for notices from before a change of the CA */
+            km_log(KM_LOG_INFO, "ignoring a revocation notice: %s", km_err_text(err));
+    }
+    km_tls_unref(tls);
+}
+
+static bool has_list(const Kmw__Reply *reply)
+{
+    return reply && reply->result_case == KMW__REPLY__RESULT_SERVER_LIST;
+}
+
+void km_client_learn(struct km_client *client, const struct km_ask *call, uint64_t version)
+{
+    struct km_membership *known = &client->membership;
+    unsigned server = call->server;
+
+    if (version == 0 || (known->servers[server].version == version && known->servers[server].key == call->server_key))
+        return;
+
+    /* The list has one writer. Other threads continue with the servers that they know. */
+    pid_t learner = atomic_load(&known->learner);
+    if (learner == km_forks_pid() || !atomic_compare_exchange_strong(&known->learner, &learner, km_forks_pid()))
+        return;
+
+    Kmw__Reply *reply = km_client_fetch_list(client, server, false /* may_wait */);
+    if (has_list(reply)) {
+        take_notices(client, reply->server_list);
+        take_servers(client, reply->server_list);
+    }
+    if (reply) {
+        known->servers[server].version = version;
+        known->servers[server].key = call->server_key;
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    atomic_store(&known->learner, 0);
+}
+
+/* The servers that answered a check. A name counts once, whatever the number of its addresses. */
+struct answers {
+    const char *names[KM_SERVERS_MAX];
+    size_t n;
+};
+
+static void check_server(struct km_client *client, unsigned server, bool may_wait, struct answers *answers)
+{
+    const char *name = client->conf.servers[server].name;
+
+    if (answers->n >= 2 && answers->n > client->membership.n_configured / 2)
+        return;
+    for (size_t i = 0; i < answers->n; i++)
+        if (strcmp(answers->names[i], name) == 0)
+            return;
+
+    Kmw__Reply *reply = km_client_fetch_list(client, server, may_wait);
+    if (has_list(reply)) {
+        take_notices(client, reply->server_list);
+        answers->names[answers->n++] = name;
+    }
+    kmw__reply__free_unpacked(reply, NULL);
+}
+
+void km_client_check_servers(struct km_client *client)
+{
+    struct km_membership *known = &client->membership;
+    int64_t checked_ms = known->checked_ms;
+    size_t n = client->conf.n_servers;
+    unsigned order[KM_SERVERS_MAX];
+    struct answers answers = {.n = 0};
+
+    if (n < 2 || (checked_ms != 0 && km_boot_ms() - checked_ms < CHECK_VALID_MS))
+        return;
+
+    km_pool_order(client->pool, false /* needs_hsm */, 0 /* keyless */, order);
+    for (size_t i = 0; i < n; i++)
+        check_server(client, order[i], false /* may_wait */, &answers);
+
+    /* A new process knows least, so it also waits for slow servers, unless the whole cluster is down. */
+    if (checked_ms == 0 && answers.n > 0)
+        for (unsigned i = 0; i < known->n_configured; i++)
+            check_server(client, i, true /* may_wait */, &answers);
+
+    known->checked_ms = km_boot_ms();
+}

@@ -1,0 +1,172 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The member key and the hello. No state.
+ */
+#include "hello.h"
+
+#include "../../common/file.h"
+#include "../../common/secret.h"
+#include "../disk/bytes.h"
+
+#include <limits.h>
+#include <openssl/err.h>
+#include <openssl/rand.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define HELLO_VERSION 2
+#define SEED_LEN 32 /* an Ed25519 private key, RFC 8032 5.1.5 */
+#define CONTEXT "keymoot member"
+#define SIGNED_LEN (sizeof(CONTEXT) + 8 + KM_TLS_KEY_LEN)
+
+static enum km_err create_key(const char *path, char *ret_message, size_t message_len)
+{
+    uint8_t seed[SEED_LEN];
+
+    if (RAND_priv_bytes(seed, sizeof(seed)) != 1) {
+        snprintf(ret_message, message_len, "cannot create %s: the random generator failed", path);
+        return KM_ERR_CRYPTO;
+    }
+
+    enum km_err err = km_file_write(path, 0600, seed, sizeof(seed), KM_FILE_CREATE, ret_message, message_len);
+    km_wipe(seed, sizeof(seed));
+    return err;
+}
+
+enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret, char *ret_message, size_t message_len)
+{
+    char path[PATH_MAX];
+    uint8_t *seed = NULL;
+    size_t len = 0;
+
+    snprintf(path, sizeof(path), "%s/member.key", directory);
+    enum km_err err = km_file_exists(path) ? KM_OK : create_key(path, ret_message, message_len);
+    if (!err)
+        err = km_file_read(path, SEED_LEN, &seed, &len, ret_message, message_len);
+    if (err)
+        return err;
+
+    EVP_PKEY *key = EVP_PKEY_new_raw_private_key(EVP_PKEY_ED25519, NULL, seed, len);
+    km_wipe(seed, len);
+    free(seed);
+    if (!key) {
+        snprintf(ret_message, message_len, "%s is damaged; rebuild this server under a new id", path);
+        return KM_ERR_CORRUPT;
+    }
+
+    *ret = key;
+    return KM_OK;
+}
+
+static void encode_signed(const struct km_hello *hello, uint8_t ret[SIGNED_LEN])
+{
+    struct km_writer w = {ret, 0};
+
+    km_put(&w, CONTEXT, sizeof(CONTEXT));
+    km_put_uint(&w, hello->id, 8);
+    km_put(&w, hello->keys.tls_key, KM_TLS_KEY_LEN);
+}
+
+enum km_err km_hello_sign(struct km_hello *hello, EVP_PKEY *member_key, const struct km_identity *self)
+{
+    uint8_t data[SIGNED_LEN];
+    size_t key_len = KM_MEMBER_KEY_LEN;
+    size_t signature_len = KM_HELLO_SIGNATURE_LEN;
+    EVP_MD_CTX *md = EVP_MD_CTX_new();
+
+    memcpy(hello->keys.tls_key, self->tls_key, KM_TLS_KEY_LEN);
+    encode_signed(hello, data);
+    bool is_signed = md && EVP_PKEY_get_raw_public_key(member_key, hello->keys.member_key, &key_len) == 1 &&
+                     EVP_DigestSignInit(md, NULL, NULL, NULL, member_key) == 1 &&
+                     EVP_DigestSign(md, hello->signature, &signature_len, data, sizeof(data)) == 1;
+
+    EVP_MD_CTX_free(md);
+    return is_signed ? KM_OK : KM_ERR_CRYPTO;
+}
+
+bool km_hello_verify(const struct km_hello *hello)
+{
+    uint8_t data[SIGNED_LEN];
+    EVP_PKEY *key = EVP_PKEY_new_raw_public_key(EVP_PKEY_ED25519, NULL, hello->keys.member_key, KM_MEMBER_KEY_LEN);
+    EVP_MD_CTX *md = EVP_MD_CTX_new();
+
+    encode_signed(hello, data);
+    bool is_valid = key && md && EVP_DigestVerifyInit(md, NULL, NULL, NULL, key) == 1 &&
+                    EVP_DigestVerify(md, hello->signature, KM_HELLO_SIGNATURE_LEN, data, sizeof(data)) == 1;
+
+    EVP_MD_CTX_free(md);
+    EVP_PKEY_free(key);
+    ERR_clear_error();
+    return is_valid;
+}
+
+void km_hello_encode(const struct km_hello *hello, uint8_t ret[KM_HELLO_LEN])
+{
+    struct km_writer w = {ret, 0};
+
+    km_put_uint(&w, HELLO_VERSION, 1);
+    km_put_uint(&w, hello->id, 8);
+    km_put_uint(&w, hello->verdict, 1);
+    km_put(&w, hello->history.origin, KM_HISTORY_LEN);
+    km_put(&w, hello->history.id, KM_HISTORY_LEN);
+    km_put(&w, hello->keys.member_key, KM_MEMBER_KEY_LEN);
+    km_put(&w, hello->signature, KM_HELLO_SIGNATURE_LEN);
+}
+
+static void get_bytes(struct km_reader *r, uint8_t *ret, size_t len)
+{
+    const uint8_t *bytes = km_get(r, len);
+
+    if (bytes)
+        memcpy(ret, bytes, len);
+}
+
+bool km_hello_decode(const uint8_t *data, size_t len, const struct km_identity *sender, struct km_hello *ret)
+{
+    struct km_reader r = {data, len, false};
+
+    if (len != KM_HELLO_LEN || km_get_uint(&r, 1) != HELLO_VERSION)
+        return false;
+
+    ret->id = km_get_uint(&r, 8);
+    ret->verdict = (enum km_hello_verdict)km_get_bounded(&r, 1, KM_HELLO_OTHER_KEY);
+    get_bytes(&r, ret->history.origin, KM_HISTORY_LEN);
+    get_bytes(&r, ret->history.id, KM_HISTORY_LEN);
+    get_bytes(&r, ret->keys.member_key, KM_MEMBER_KEY_LEN);
+    get_bytes(&r, ret->signature, KM_HELLO_SIGNATURE_LEN);
+    memcpy(ret->keys.tls_key, sender->tls_key, KM_TLS_KEY_LEN);
+    return !r.is_bad;
+}
+
+static bool differ(const uint8_t a[KM_HISTORY_LEN], const uint8_t b[KM_HISTORY_LEN])
+{
+    static const uint8_t unknown[KM_HISTORY_LEN];
+
+    return memcmp(a, unknown, KM_HISTORY_LEN) != 0 && memcmp(b, unknown, KM_HISTORY_LEN) != 0 &&
+           memcmp(a, b, KM_HISTORY_LEN) != 0;
+}
+
+enum km_hello_verdict km_hello_compare(const struct km_link_history *a, const struct km_link_history *b)
+{
+    if (differ(a->origin, b->origin))
+        return KM_HELLO_OTHER_ORIGIN;
+    return differ(a->id, b->id) ? KM_HELLO_OTHER_HISTORY : KM_HELLO_ACCEPTED;
+}
+
+const char *km_hello_reason(enum km_hello_verdict verdict)
+{
+    static const char *const reasons[] = {
+        [KM_HELLO_ACCEPTED] = "accepted",
+        [KM_HELLO_NOT_MEMBER] = "not a member of this cluster",
+        [KM_HELLO_REVOKED] = "revoked certificate of a removed server; a successor needs a new key",
+        [KM_HELLO_OTHER_ORIGIN] = "different history: the servers were not restored from the same backup; "
+                                  "restore the same one on all, or use `keymoot cluster replace`",
+        [KM_HELLO_OTHER_HISTORY] = "different history: one data directory is left over from another restore or "
+                                   "cluster; restore it again, or use `keymoot cluster replace`",
+        [KM_HELLO_OTHER_KEY] = "the id is bound to another member key; a new data directory needs a new id "
+                               "(`keymoot cluster replace`)",
+    };
+
+    return reasons[verdict];
+}

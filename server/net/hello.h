@@ -1,0 +1,57 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The hello that servers exchange before any other message (PROTOCOL.md, "Between servers").
+ *
+ * Each data directory has a member key, to which the cluster binds the server's id. In the hello, the
+ * member key signs the key of the server's certificate. A renewed certificate is therefore accepted
+ * without a quorum, even by servers that were down at the time; a certificate alone is not. Any thread.
+ */
+#ifndef KM_NET_HELLO_H
+#define KM_NET_HELLO_H
+
+#include "../raft/link.h"
+
+#define KM_HELLO_SIGNATURE_LEN 64
+#define KM_HELLO_LEN (1 + 8 + 1 + 2 * KM_HISTORY_LEN + KM_MEMBER_KEY_LEN + KM_HELLO_SIGNATURE_LEN)
+
+enum km_hello_verdict {
+    KM_HELLO_ACCEPTED,
+    KM_HELLO_NOT_MEMBER,
+    KM_HELLO_REVOKED,
+    KM_HELLO_OTHER_ORIGIN,
+    KM_HELLO_OTHER_HISTORY,
+    KM_HELLO_OTHER_KEY,
+};
+
+struct km_hello {
+    uint64_t id;
+    enum km_hello_verdict verdict; /* in an answer: on the hello that is answered */
+    struct km_link_history history;
+    struct km_link_keys keys; /* tls_key is not sent; it comes from the handshake */
+    uint8_t signature[KM_HELLO_SIGNATURE_LEN];
+};
+
+/* Reads `directory`/member.key, creating it first if it is missing. The caller frees `*ret` with
+ * EVP_PKEY_free. Errors: those of km_file_read and km_file_write, KM_ERR_CORRUPT, KM_ERR_CRYPTO, all with
+ * `ret_message`. */
+enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret, char *ret_message, size_t message_len) KM_CHECKED;
+
+/* Sets the keys and the signature of `hello`, whose id must be set. Errors: KM_ERR_CRYPTO. */
+enum km_err km_hello_sign(struct km_hello *hello, EVP_PKEY *member_key, const struct km_identity *self) KM_CHECKED;
+
+/* True if the member key in `hello` has signed its id and TLS key. */
+bool km_hello_verify(const struct km_hello *hello);
+
+/* Writes the wire form. */
+void km_hello_encode(const struct km_hello *hello, uint8_t ret[KM_HELLO_LEN]);
+
+/* Decodes a hello from `sender`, without verifying it. Returns false if it is malformed. */
+bool km_hello_decode(const uint8_t *data, size_t len, const struct km_identity *sender, struct km_hello *ret);
+
+/* Returns KM_HELLO_ACCEPTED, KM_HELLO_OTHER_ORIGIN or KM_HELLO_OTHER_HISTORY. */
+enum km_hello_verdict km_hello_compare(const struct km_link_history *a, const struct km_link_history *b);
+
+/* Cause and remedy of a refusal; static text. */
+const char *km_hello_reason(enum km_hello_verdict verdict);
+
+#endif

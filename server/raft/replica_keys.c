@@ -1,0 +1,224 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Keeps the link, the store's server records and the Raft configuration in agreement.
+ *
+ * Every server passes the history, the bindings and the revocations to its link. The leader records the
+ * keys that members have proved, and revokes those of servers that have left the committed configuration.
+ * It works from the state alone, so the next leader completes whatever was interrupted. Loop thread.
+ */
+#include "replica_private.h"
+
+#include "../../common/revocation.h"
+#include "../disk/bytes.h"
+#include "io_private.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#define RETRY_US 1000000
+
+static bool starts_with(ProtobufCBinaryData bytes, const uint8_t *prefix, size_t len)
+{
+    return bytes.len >= len && memcmp(bytes.data, prefix, len) == 0;
+}
+
+static bool get_keys(struct km_replica *replica, uint64_t id, struct km_link_keys *ret)
+{
+    return replica->link->ops->get_keys && replica->link->ops->get_keys(replica->link, id, ret);
+}
+
+const uint8_t *km_keys_member_key(const struct km_replica *replica, uint64_t id)
+{
+    const Kml__ServerRecord *record = km_server_record(replica->keys.cluster, id);
+
+    return record && record->member_key.len == KM_MEMBER_KEY_LEN ? record->member_key.data : NULL;
+}
+
+bool km_keys_is_removed(const struct km_replica *replica, uint64_t id)
+{
+    const Kml__ServerRecord *record = km_server_record(replica->keys.cluster, id);
+
+    return record && record->is_removed;
+}
+
+void km_keys_tls_key(struct km_replica *replica, uint64_t id, uint8_t ret[KM_TLS_KEY_LEN])
+{
+    const Kml__ServerRecord *record = km_server_record(replica->keys.cluster, id);
+    struct km_link_keys keys = {0};
+
+    if (!get_keys(replica, id, &keys) && km_keys_member_key(replica, id) && record->tls_keys.len >= KM_TLS_KEY_LEN)
+        memcpy(keys.tls_key, record->tls_keys.data, KM_TLS_KEY_LEN);
+    memcpy(ret, keys.tls_key, KM_TLS_KEY_LEN);
+}
+
+/* --- every server --- */
+
+/* Takes `cluster`. */
+static void install(struct km_replica *replica, Kml__ClusterState *cluster)
+{
+    struct km_link_history history = {0};
+    uint64_t n_notices = 0;
+
+    kml__cluster_state__free_unpacked(replica->keys.cluster, NULL);
+    replica->keys.cluster = cluster;
+
+    for (size_t i = 0; i < cluster->n_servers; i++) {
+        const Kml__ServerRecord *record = cluster->servers[i];
+
+        n_notices += record->notice.len > 0;
+        if (record->is_removed && km_revoke(record->name, record->tls_keys) != KM_OK)
+            km_replica_fatal(replica, "out of memory for revoked keys");
+    }
+
+    if (cluster->history.len == KM_HISTORY_LEN)
+        memcpy(history.id, cluster->history.data, KM_HISTORY_LEN);
+    if (cluster->origin.len == KM_HISTORY_LEN)
+        memcpy(history.origin, cluster->origin.data, KM_HISTORY_LEN);
+    else if (replica->keys.preview_index > 0 || cluster->history.len > 0)
+        memset(history.origin, 0xff, KM_HISTORY_LEN); /* never restored, and not an empty server that joins */
+
+    struct km_reader id = {history.id, KM_HISTORY_LEN, false};
+    atomic_store(&replica->keys.history_tag, km_get_uint(&id, 8));
+    atomic_store(&replica->keys.n_notices, n_notices);
+    if (replica->link->ops->set_history)
+        replica->link->ops->set_history(replica->link, &history);
+}
+
+void km_keys_init(struct km_replica *replica, const struct km_disk_state *state)
+{
+    ProtobufCBinaryData *commands = km_io_must(calloc(state->n_entries + 1, sizeof(*commands)));
+    ProtobufCBinaryData snapshot = {0};
+    uint64_t index = 0;
+    size_t n = 0;
+
+    if (state->snapshot) {
+        snapshot = (ProtobufCBinaryData){state->snapshot->bufs[0].len, state->snapshot->bufs[0].base};
+        index = state->snapshot->index;
+    }
+
+    for (size_t i = 0; i < state->n_entries; i++) {
+        const struct raft_entry *entry = &state->entries[i];
+
+        if (state->start_index + i <= index)
+            continue;
+        index = state->start_index + i;
+        if (entry->type == RAFT_COMMAND)
+            commands[n++] = (ProtobufCBinaryData){entry->buf.len, entry->buf.base};
+    }
+
+    replica->keys.preview_index = index;
+    replica->keys.is_preview = true;
+    install(replica, km_io_must(km_members_preview(snapshot, commands, n)));
+    free(commands);
+}
+
+void km_keys_refresh(struct km_replica *replica)
+{
+    uint64_t version = km_store_cluster_version(replica->store);
+    struct km_link_keys own;
+
+    if (!replica->keys.is_preview && version == replica->keys.version)
+        return;
+    if (replica->keys.is_preview && replica->raft.last_applied < replica->keys.preview_index &&
+        !km_replica_is_fresh(replica) && !km_replica_is_ready(replica))
+        return;
+
+    replica->keys.is_preview = false;
+    replica->keys.version = version;
+    install(replica, km_store_cluster(replica->store));
+    km_replica_link_members(replica);
+
+    const uint8_t *bound = km_keys_member_key(replica, replica->conf.id);
+    if (bound && get_keys(replica, replica->conf.id, &own) && memcmp(bound, own.member_key, KM_MEMBER_KEY_LEN) != 0)
+        km_replica_fatal(replica, "raft/member.key is not the key that this server's id is bound to; use `keymoot "
+                                  "cluster replace`, or `keymoot recover` if this is the only server");
+}
+
+/* --- the leader --- */
+
+static void on_recorded(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
+{
+    struct km_replica *replica = arg;
+
+    (void)index;
+    replica->keys.next_check_us = !err && result->rv == 0 ? 0 : km_replica_now_us(replica) + RETRY_US;
+}
+
+/* Each of the next functions returns true if it has submitted a command. */
+
+static bool revoke_if_gone(struct km_replica *replica, const Kml__ServerRecord *record)
+{
+    Kml__Command command = KML__COMMAND__INIT;
+    Kml__ServerRevoke body = KML__SERVER_REVOKE__INIT;
+
+    if (record->id == 0 || record->is_removed || km_replica_is_member(replica, record->id))
+        return false;
+
+    body.id = record->id;
+    command.body_case = KML__COMMAND__BODY_SERVER_REVOKE;
+    command.server_revoke = &body;
+    km_proposals_submit(replica, &command, on_recorded);
+    return true;
+}
+
+static bool bind_if_changed(struct km_replica *replica, const struct raft_server *server)
+{
+    const Kml__ServerRecord *record = km_server_record(replica->keys.cluster, server->id);
+    Kml__Command command = KML__COMMAND__INIT;
+    Kml__ServerBind body = KML__SERVER_BIND__INIT;
+    struct km_member member;
+    struct km_link_keys keys;
+
+    body.is_voter = server->role == RAFT_VOTER;
+    bool is_current = record && record->is_voter == body.is_voter;
+
+    if (get_keys(replica, server->id, &keys)) {
+        body.member_key = (ProtobufCBinaryData){KM_MEMBER_KEY_LEN, keys.member_key};
+        body.tls_key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, keys.tls_key};
+        is_current =
+            is_current && record->member_key.len > 0 && starts_with(record->tls_keys, keys.tls_key, KM_TLS_KEY_LEN);
+    }
+    if (is_current || (record && record->is_removed) || km_member_unpack(server->address, &member) != KM_OK)
+        return false;
+
+    body.id = server->id;
+    body.name = member.name;
+    body.address = server->address;
+    command.body_case = KML__COMMAND__BODY_SERVER_BIND;
+    command.server_bind = &body;
+    km_proposals_submit(replica, &command, on_recorded);
+    return true;
+}
+
+static bool submit_next(struct km_replica *replica)
+{
+    const Kml__ClusterState *cluster = replica->keys.cluster;
+    const struct raft_configuration *configuration = &replica->raft.configuration;
+
+    if (cluster->history.len != KM_HISTORY_LEN) { /* the disks were full at the election */
+        km_proposals_begin_history(replica, on_recorded);
+        return true;
+    }
+    if (!replica->link->ops->get_keys || replica->raft.configuration_uncommitted_index != 0)
+        return false;
+
+    for (size_t i = 0; i < cluster->n_servers; i++)
+        if (revoke_if_gone(replica, cluster->servers[i]))
+            return true;
+    for (unsigned i = 0; i < configuration->n; i++)
+        if (bind_if_changed(replica, &configuration->servers[i]))
+            return true;
+    return false;
+}
+
+void km_keys_run(struct km_replica *replica)
+{
+    uint64_t now_us = km_replica_now_us(replica);
+
+    if (!km_replica_is_leader(replica) || replica->phase != KM_RUNNING || now_us < replica->keys.next_check_us)
+        return;
+
+    replica->keys.next_check_us = UINT64_MAX; /* until on_recorded */
+    if (!submit_next(replica))
+        replica->keys.next_check_us = now_us + 1000 * (uint64_t)replica->conf.heartbeat_ms;
+}
