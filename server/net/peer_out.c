@@ -271,6 +271,8 @@ static bool take_hello(struct peer *peer, const uint8_t *data, size_t len)
         log_trouble(peer, "its hello has an unknown format or a bad signature");
         return false;
     }
+    if (peer->state == GREETING)
+        km_peers_tell_mismatch(peer->owner, peer->id, "", false /* is_excluded */);
     if (hello.id != peer->id) {
         snprintf(why, sizeof(why), WRONG_ID_FORMAT, (unsigned long long)hello.id);
         log_trouble(peer, why);

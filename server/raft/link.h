@@ -45,7 +45,7 @@ struct km_link_events {
      * wanted. */
     void (*on_trouble)(void *arg, uint64_t id, const char *why);
     /* Like on_trouble, for a mismatch of history or keys. `is_excluded`: the cluster that `id` is part of
-     * will never admit this server's data directory. May be NULL. */
+     * will never admit this server's data directory. An empty `why` withdraws the last one. May be NULL. */
     void (*on_mismatch)(void *arg, uint64_t id, const char *why, bool is_excluded);
 };
 struct km_link_ops {
