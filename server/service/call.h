@@ -163,8 +163,7 @@ struct km_call {
     size_t n_drafts;
     Kml__Attr **secrets; /* to be sealed with the first draft */
     size_t n_secrets;
-    size_t data_len;             /* bytes of a derived data object; 0: the mechanism's default */
-    ProtobufCBinaryData locator; /* of a key that is being adopted; packed */
+    size_t data_len; /* bytes of a derived data object; 0: the mechanism's default */
 
     /* Progress: */
     uint8_t hash[32]; /* identifies the content of a change */

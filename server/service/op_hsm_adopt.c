@@ -118,8 +118,17 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Head *descr
     return KM_FLOW_GO;
 }
 
-/* The caller's right to this HSM was decided with its role. The policy has yet to see the drafts. */
-static enum km_flow prepare_adopt(struct km_call *call)
+/* The drafts depend on a use of the key, so they come after authorization and need a second decision. */
+static enum km_flow authorize_drafts(struct km_call *call)
+{
+    struct km_policy_request request = {.action = call->action, .drafts = call->drafts, .n_drafts = call->n_drafts};
+    struct km_decision decision = km_call_decide(call, &request);
+
+    return decision.rv == CKR_OK ? KM_FLOW_GO : km_call_deny(call, &decision);
+}
+
+/* Drafts the object, followed by the public key of a private key. */
+static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret_locator)
 {
     const Kmw__HsmAdopt *in = call->in->hsm_adopt;
     struct km_backend *hsm = km_router_hsm(call->service->backend);
@@ -139,7 +148,7 @@ static enum km_flow prepare_adopt(struct km_call *call)
     if (kind != KMW__HSM_OBJECT__KIND__FOREIGN && km_head_set_id(call->drafts[0], in->object->id.data) != KM_OK)
         return no_memory(call);
 
-    return description->locator ? km_call_encode(call, &description->locator->base, &call->locator) : KM_FLOW_GO;
+    return description->locator ? km_call_encode(call, &description->locator->base, ret_locator) : KM_FLOW_GO;
 }
 
 /* --- what the token has already --- */
@@ -192,7 +201,8 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
 
 /* --- adopting --- */
 
-static enum km_flow make_key_record(struct km_call *call, Kml__Object *records, Kmw__HsmAdoptReply *out)
+static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryData *locator, Kml__Object *records,
+                                    Kmw__HsmAdoptReply *out)
 {
     struct km_backend *hsm = km_router_hsm(call->service->backend);
     struct km_material *material = km_call_alloc(call, 1, sizeof(*material));
@@ -200,7 +210,7 @@ static enum km_flow make_key_record(struct km_call *call, Kml__Object *records, 
     if (!material || !text)
         return no_memory(call);
 
-    KM_STEP(km_call_own_hsm(call, km_hsm_adopt(hsm, call->drafts[0], &call->locator, &records[0])));
+    KM_STEP(km_call_own_hsm(call, km_hsm_adopt(hsm, call->drafts[0], locator, &records[0])));
     KM_STEP(km_call_take_records(call, KM_BE_OK, CKR_OK, records));
 
     *material = km_material_of(call->drafts[0]->class_, records[0].head.data, records[0].head.len);
@@ -279,6 +289,10 @@ static enum km_flow execute_adopt(struct km_call *call)
 {
     Kml__Object records[] = {KML__OBJECT__INIT, KML__OBJECT__INIT};
     const Kmw__HsmAdopt *in = call->in->hsm_adopt;
+    ProtobufCBinaryData locator = {0, NULL};
+
+    KM_STEP(draft_objects(call, &locator));
+    KM_STEP(authorize_drafts(call));
     const Kml__Head *head = call->drafts[0];
 
     Kmw__HsmAdoptReply *out = km_call_alloc(call, 1, sizeof(*out));
@@ -287,7 +301,7 @@ static enum km_flow execute_adopt(struct km_call *call)
     kmw__hsm_adopt_reply__init(out);
 
     if (km_head_has_secret(head)) {
-        KM_STEP(make_key_record(call, records, out));
+        KM_STEP(make_key_record(call, &locator, records, out));
         KM_STEP(check_claim(call, &records[0], out));
         KM_STEP(find_holders(call, &records[0], out));
     } else {
@@ -307,4 +321,4 @@ static enum km_flow execute_adopt(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_hsm_adopt = {.parse = parse_adopt, .prepare = prepare_adopt, .execute = execute_adopt};
+const struct km_op km_op_hsm_adopt = {.parse = parse_adopt, .execute = execute_adopt};

@@ -238,6 +238,11 @@ class Adopt(ClusterTest):
         self.assertEqual(self.assert_ok(at_b.encrypt(aes)).use.data, user.encrypt(aes).use.data)
         wait_until(lambda: holders() == ["a,b", "a,b"], "the table shows the copies")
 
+        # A key that is replaced while it is loaded is no longer used.
+        Hsm(b).destroy(LABEL=b"aes")
+        Hsm(b).create_secret(value(3), ID=b"2", LABEL=b"aes")
+        wait_until(lambda: at_b.call_once(use=use).lacks_key, "server b reports the key missing")
+
         c.stop()
         self.assertEqual(adopt(cluster, "--label", "ec")[0]["no_answer"], "c")
 

@@ -225,6 +225,7 @@ void server_start(const Kmf__Script *script)
     const struct km_service_conf conf = {
         .cluster = "fuzz",
         .server_id = 1,
+        .server_name = "a",
         .model = "keymoot",
         .workers = 1,
         .changers = 1,

@@ -130,6 +130,7 @@ int kit_setup(void **state)
     char dir[128], message[512];
     const struct km_service_conf conf = {.cluster = "loop",
                                          .server_id = 1,
+                                         .server_name = "a",
                                          .model = "keymoot",
                                          .workers = 2,
                                          .changers = 4,

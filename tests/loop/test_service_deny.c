@@ -83,6 +83,7 @@ static int setup(void **state)
 
     make_token(&app, "shared");
     memcpy(admin.token, app.token, KM_ID_LEN);
+    memcpy(server.token, app.token, KM_ID_LEN);
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
 
     created = ask(&app, req_generate(CKM_AES_KEY_GEN, aes_template()), true);
@@ -102,6 +103,7 @@ static Kmw__Request *make_valid(Kmw__Request *request)
     static Kmw__Key key = KMW__KEY__INIT;
     static Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
     static Kmw__Server member = KMW__SERVER__INIT;
+    static Kmw__HsmObject hsm_object = KMW__HSM_OBJECT__INIT;
     static Kmw__Template *template;
 
     key.id = created->objects->objects[0]->id;
@@ -173,6 +175,14 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         request->key_state->ids = &key.id;
         request->key_state->n_ids = 1;
         request->key_state->state = KMW__KEY_STATE__KEY_COMPROMISED;
+        return request;
+
+    case KMW__REQUEST__OP_HSM_ADOPT:
+        request->hsm_adopt->object = &hsm_object;
+        return request;
+
+    case KMW__REQUEST__OP_HSM_REMOVE:
+        request->hsm_remove->object = &hsm_object;
         return request;
 
     case KMW__REQUEST__OP_CLUSTER_ADD:
