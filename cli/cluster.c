@@ -227,7 +227,7 @@ static int rank(const Kmw__ClusterStatusReply *status)
 }
 
 /* A client that asks nobody but this server; NULL: it was said why. */
-static struct km_client *open_alone(const char *config, const struct km_client_server *server)
+static struct km_client *open_alone(const char *config, const struct km_client_server *server, unsigned deadline_ms)
 {
     struct km_client_conf conf;
     struct km_client *client = NULL;
@@ -236,14 +236,14 @@ static struct km_client *open_alone(const char *config, const struct km_client_s
     conf.servers[0] = *server;
     conf.n_servers = 1;
     conf.is_quiet = true;
-    conf.deadline_ms = conf.connect_deadline_ms = conf.attempt_deadline_ms = ONE_DEADLINE_MS;
+    conf.deadline_ms = conf.connect_deadline_ms = conf.attempt_deadline_ms = deadline_ms;
     return open_conf(config, &conf, &client) == CLI_OK ? client : NULL;
 }
 
 /* The status as this server alone knows it; NULL when it does not answer. */
 static Kmw__Reply *ask_alone(const char *config, const struct km_client_server *server)
 {
-    struct km_client *client = open_alone(config, server);
+    struct km_client *client = open_alone(config, server, ONE_DEADLINE_MS);
     Kmw__Reply *reply = NULL;
     char why[CLUSTER_WHY_LEN];
     if (!client || cluster_peek_status(client, why, &reply) != CLI_OK)
@@ -284,7 +284,7 @@ enum cli_exit cluster_tell_server(const char *config, const Kmw__Server *server,
                                   Kmw__Reply **ret)
 {
     struct km_client_server one = address_of(server);
-    struct km_client *client = open_alone(config, &one);
+    struct km_client *client = open_alone(config, &one, request->deadline_ms ? request->deadline_ms : ONE_DEADLINE_MS);
     enum cli_exit code = client ? cluster_ask(client, request, ret_why, ret) : CLI_FAILED;
     km_client_free(client);
     return code;

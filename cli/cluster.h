@@ -62,7 +62,7 @@ enum cli_exit cluster_ask_status(struct km_client *client, const char *config, K
  * a second or two. For what only it knows: its HSM. */
 Kmw__Reply *cluster_ask_server(const char *config, const Kmw__Server *server);
 
-/* A request that this one server has to answer, within a second or two. As cluster_ask. */
+/* A request that this one server has to answer, within its `deadline_ms` or else a second or two. As cluster_ask. */
 enum cli_exit cluster_tell_server(const char *config, const Kmw__Server *server, Kmw__Request *request, char *ret_why,
                                   Kmw__Reply **ret);
 

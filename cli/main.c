@@ -31,7 +31,7 @@ static void help(FILE *out, const char *group)
             continue;
         if (!group && i > 0 && strcmp(commands[i].group, commands[i - 1].group) != 0)
             fputc('\n', out);
-        fprintf(out, "  keymoot %-7s %-14s %s\n", commands[i].group, commands[i].name, commands[i].summary);
+        fprintf(out, "  keymoot %-10s %-14s %s\n", commands[i].group, commands[i].name, commands[i].summary);
     }
     fputs("\nEvery command explains itself with --help; `keymoot --version` prints the version.\n\nExit codes:\n", out);
 #define CLI_EXIT_ROW(name, number, text) fprintf(out, "  %d  %s\n", number, text);

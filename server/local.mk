@@ -92,6 +92,8 @@ server_service_sources = \
 	server/service/pipeline.h server/service/reply.c server/service/reply.h \
 	server/service/resolve.c server/service/resolve.h server/service/scheduler.c \
 	server/service/rewrap.c server/service/rewrap.h \
+	server/service/master_keys.c server/service/master_keys.h server/service/op_master_key.c \
+	server/service/master_key_task.c server/service/master_key_task.h \
 	server/service/scheduler.h server/service/search.c server/service/search.h \
 	server/service/service.c server/service/service.h server/service/steward.c \
 	server/service/template.c server/service/template.h server/service/template_change.c \

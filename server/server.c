@@ -256,6 +256,10 @@ static enum km_err start_backend(struct km_server *server, struct message m)
 {
     struct km_secret master = KM_SECRET_EMPTY;
     enum km_err err = km_master_key_read(server->conf->master_key, server->conf->cluster, &master, m.text, m.len);
+    char ignored[256]; /* after a rotation, the next key alone is enough */
+    if (err)
+        err =
+            km_master_key_read(server->conf->next_master_key, server->conf->cluster, &master, ignored, sizeof(ignored));
     if (err)
         return err;
     struct km_backend *builtin = NULL;
@@ -366,6 +370,7 @@ static enum km_err start_service(struct km_server *server, struct message m)
     struct km_service_conf service = {.cluster = conf->cluster,
                                       .server_id = conf->id,
                                       .server_name = conf->name,
+                                      .master_keys = {conf->master_key, conf->next_master_key},
                                       .model = conf->model,
                                       .workers = conf->workers ? conf->workers : usual,
                                       .changers = conf->changers,

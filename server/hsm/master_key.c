@@ -5,6 +5,8 @@
  */
 #include "backend.h"
 
+#include "../../common/file.h"
+
 #include <openssl/err.h>
 #include <openssl/evp.h>
 
@@ -202,6 +204,27 @@ bool km_source_path(const char *source, char *ret)
     if (strncmp(source, "credential:", 11) == 0)
         return credential_path(source + 11, ret, message, sizeof(message)) == KM_OK;
     return colon && snprintf(ret, PATH_MAX, "%s", colon + 1) < PATH_MAX;
+}
+
+enum km_err km_source_sync(const char *source, char *ret_message, size_t message_len)
+{
+    char path[PATH_MAX];
+
+    /* A credential is a copy in memory; its original is out of the server's reach. */
+    if (strncmp(source, "credential:", 11) == 0)
+        return KM_OK;
+
+    if (!km_source_path(source, path))
+        return fail(KM_ERR_IO, ret_message, message_len, "%s names no file", source);
+
+    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
+    int error = fd < 0 || fsync(fd) != 0 ? errno : 0;
+    if (fd >= 0)
+        close(fd);
+    if (error)
+        return fail(KM_ERR_IO, ret_message, message_len, "cannot flush %s to the disk: %s", path, strerror(error));
+
+    return km_file_sync_parent(path, ret_message, message_len);
 }
 
 /* A line from the terminal, not shown while it is typed. */

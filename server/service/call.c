@@ -178,6 +178,10 @@ bool km_service_lacks_majority(struct km_service *service, char ret_reason[KM_SE
 
 const char *km_service_fault(struct km_service *service)
 {
+    const char *key_fault = km_master_keys_update(service->master_keys);
+    if (key_fault)
+        return key_fault;
+
     if (!km_audit_is_ok(service->audit))
         return "this server cannot write its audit log";
     return service->is_backend_ok ? NULL : "this server's back end is away";

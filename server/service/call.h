@@ -13,12 +13,14 @@
 #include "../policy/policy.h"
 #include "arena.h"
 #include "heads.h"
+#include "master_keys.h"
 #include "scheduler.h"
 
 #include <stdatomic.h>
 
 #define KM_DRAFTS_MAX 16 /* objects that one request creates: the keys of an SP 800-108 derivation */
 #define KM_CALL_ARGS_MAX 8
+#define KM_SESSION_OBJECT_AGE_MS (7ull * 24 * 3600 * 1000)
 #define KM_CALL_WAIT_MIN_MS 1000
 
 /* How a call continues. A function that fails puts the error into call->out and returns KM_FLOW_ANSWER. */
@@ -103,6 +105,7 @@ struct km_service {
     struct km_store *store;
     struct km_replica *replica;
     struct km_backend *backend;
+    struct km_master_keys *master_keys;
     struct km_audit *audit;
     const struct km_access *access;
     struct km_pin_locks *pin_locks;
@@ -202,7 +205,7 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
 /* As km_call_backend. On success the call takes the memory of `records`, one for each draft. */
 enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result result, CK_RV rv,
                                   const Kml__Object *records);
-/* Returns why the audit log or the back end prevents key use (static), or NULL. Any thread. */
+/* Returns why the master key, the audit log or the back end prevents key use (static), or NULL. Any thread. */
 const char *km_service_fault(struct km_service *service);
 /* Why this server is not fresh; true: it lacks the majority. Any thread. */
 bool km_service_lacks_majority(struct km_service *service, char ret_reason[KM_SERVICE_REASON_MAX]);

@@ -17,7 +17,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define SESSION_OBJECT_AGE_MS (7ull * 24 * 3600 * 1000)
 #define ANCESTORS_MAX 16
 
 static const Kmw__Template *or_empty(const Kmw__Template *template)
@@ -110,7 +109,7 @@ static enum km_flow bind_to_call(struct km_call *call, Kml__Head *head)
 
     if (head->is_session) {
         head->login_epoch = head->is_private ? call->ticket.epoch : 0;
-        head->expires_ms = km_utc_ms() + SESSION_OBJECT_AGE_MS;
+        head->expires_ms = km_utc_ms() + KM_SESSION_OBJECT_AGE_MS;
     }
 
     KM_STEP(add_ancestors(call, head, call->keys[KM_KEY_MAIN]));

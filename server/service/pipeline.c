@@ -142,6 +142,14 @@ static enum km_flow check_lease(struct km_call *call)
     return KM_FLOW_GO;
 }
 
+/* With another master key, right PINs would count as wrong and new keys would be lost. */
+static enum km_flow check_master_key(struct km_call *call)
+{
+    const char *fault = km_master_keys_update(call->service->master_keys);
+
+    return fault ? km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, fault) : KM_FLOW_GO;
+}
+
 static enum km_flow synchronize(struct km_call *call)
 {
     struct km_service *service = call->service;
@@ -166,7 +174,7 @@ static enum km_flow synchronize(struct km_call *call)
     /* An index beyond the leader's is from another history, or a hostile server gave it to the client. */
     call->out.resets_index = call->in->min_index > km_store_index(service->store);
 
-    return KM_FLOW_GO;
+    return check_master_key(call);
 }
 
 /* --- resolve --- */
@@ -215,6 +223,8 @@ static enum km_flow resolve(struct km_call *call)
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, login_fault);
 
     KM_STEP(km_resolve_keys(call));
+    if (call->row->kind != KM_KIND_LOCAL)
+        KM_STEP(check_master_key(call)); /* the keys may be newer than the keyring */
     if (call->row->functions->prepare)
         KM_STEP(call->row->functions->prepare(call));
 

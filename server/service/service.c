@@ -170,8 +170,9 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->abreast = km_listener_threads();
     service->pin_locks = km_pin_locks_new();
     service->heads = km_heads_new();
+    service->master_keys = km_master_keys_new(store, backend->keyring, conf->cluster, conf->master_keys);
     service->uncommitted = km_quota_new(KM_UNCOMMITTED_BYTES, KM_UNCOMMITTED_BYTES);
-    if (!service->pin_locks || !service->heads || !service->uncommitted)
+    if (!service->pin_locks || !service->heads || !service->master_keys || !service->uncommitted)
         goto out;
     const unsigned threads[KM_JOB_KINDS] = {
         [KM_JOB_COMPUTE] = conf->workers,
@@ -208,5 +209,6 @@ void km_service_free(struct km_service *service)
     km_pin_locks_free(service->pin_locks);
     km_quota_free(service->uncommitted);
     km_heads_free(service->heads);
+    km_master_keys_free(service->master_keys);
     free(service);
 }

@@ -22,6 +22,7 @@ struct km_service_conf {
     const char *cluster;
     uint64_t server_id;
     const char *server_name;        /* as in its certificate; NULL: it has none */
+    const char *master_keys[2];     /* master_key and next_master_key of server.conf; NULL: none */
     const char *model;              /* of every token: "keymoot", or "DEV" */
     unsigned workers;               /* threads for slow uses */
     unsigned changers;              /* threads that wait for the log: 64 */

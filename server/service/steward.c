@@ -8,6 +8,7 @@
 #include "call_audit.h"
 #include "change.h"
 #include "keep.h"
+#include "master_key_task.h"
 
 #include "../../common/clock.h"
 #include "../../common/log.h"
@@ -154,8 +155,14 @@ static void *run(void *arg)
 {
     struct km_steward *steward = arg;
     int64_t next_ms = 0;
+    struct km_master_key_task key_task = {0};
+    int64_t key_task_ms = 0;
     do {
         forget_gone(steward);
+        if (km_now_ms() >= key_task_ms) {
+            unsigned delay_ms = km_master_key_task_run(steward->service, &key_task);
+            key_task_ms = km_now_ms() + delay_ms;
+        }
         if (km_now_ms() < next_ms)
             continue;
         probe(steward);
@@ -163,7 +170,7 @@ static void *run(void *arg)
         tick(steward);
         keep_voters(steward);
         next_ms = km_now_ms() + PERIOD_MS;
-    } while (wait_until(steward, next_ms));
+    } while (wait_until(steward, key_task_ms < next_ms ? key_task_ms : next_ms));
     return NULL;
 }
 

@@ -10,7 +10,7 @@
 #include "../../server/govern/access.h"
 #include "../../server/govern/audit.h"
 #include "../../server/govern/level.h"
-#include "../../server/service/service.h"
+#include "../../server/service/master_key_task.h"
 #include "fuzz.h"
 #include "service_replica.h"
 
@@ -45,6 +45,7 @@ static _Atomic Kmf__Step__Fault current_fault;
 static atomic_llong calls_until_fault;
 static atomic_uint lease_checks;           /* during the current request */
 static _Thread_local bool serves_requests; /* as opposed to running periodic jobs */
+static _Thread_local bool is_exempt;       /* from faults */
 
 static ProtobufCBinaryData reply;
 static sem_t has_reply;
@@ -104,6 +105,14 @@ int __wrap_pthread_join(pthread_t thread, void **ret)
     return pthread_equal(thread, pthread_self()) ? 0 : __real_pthread_join(thread, ret);
 }
 
+/* On the housekeeping thread, the task would consume the faults meant for requests. */
+WRAP(km_master_key_task_run);
+unsigned __wrap_km_master_key_task_run(struct km_service *service, struct km_master_key_task *task)
+{
+    (void)service, (void)task;
+    return 1000;
+}
+
 WRAP(fsync);
 int __wrap_fsync(int fd)
 {
@@ -131,7 +140,7 @@ void __wrap_km_front_reply(struct km_front_request *request, const uint8_t *data
 
 bool server_has_fault(Kmf__Step__Fault fault)
 {
-    if (fault != current_fault || replica_is_running())
+    if (fault != current_fault || is_exempt || replica_is_running())
         return false;
 
     /* A single allocation fails, so that an ignored failure has consequences. Other faults last. */
@@ -169,6 +178,16 @@ WRAP(calloc);
 void *__wrap_calloc(size_t n, size_t size)
 {
     return server_has_fault(KMF__STEP__FAULT__NO_MEMORY) ? NULL : __real_calloc(n, size);
+}
+
+/* Like the state machine, this function ends the process if it gets no memory. */
+WRAP(km_store_cluster);
+Kml__ClusterState *__wrap_km_store_cluster(struct km_store *store)
+{
+    is_exempt = true;
+    Kml__ClusterState *cluster = __real_km_store_cluster(store);
+    is_exempt = false;
+    return cluster;
 }
 
 /* PINs, tickets and session objects are all verified through the back end's MAC. */
@@ -237,6 +256,10 @@ void server_start(const Kmf__Script *script)
     server.uses_threads = script->uses_threads;
     assert(km_service_new(&conf, server.store, replica, server.backend, server.audit, server.access, &server.service) ==
            KM_OK);
+
+    /* The housekeeping thread would choose the new cluster's master key. */
+    if (!saved.data)
+        __real_km_master_key_task_run(server.service, &(struct km_master_key_task){0});
 }
 
 void server_save(void)

@@ -161,6 +161,7 @@ int kit_setup(void **state)
     assert_int_equal(km_service_new(&conf, kit_store, kit.replica, kit.backend, kit.audit, kit.access, &kit_service),
                      KM_OK);
     assert_int_equal(km_replica_sync(kit.replica, 5000), KM_OK);
+    WAIT_UNTIL(km_service_is_well(kit_service, message));
     return 0;
 }
 

@@ -132,6 +132,10 @@ static Kmw__Request *make_valid(Kmw__Request *request)
     case KMW__REQUEST__OP_USE:
         return req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL);
 
+    case KMW__REQUEST__OP_MASTER_KEY_CHANGE:
+        request->master_key_change->check = key.id; /* any 16 bytes */
+        return request;
+
     case KMW__REQUEST__OP_KEY_PAIR_GENERATE:
         template = t_new();
         t_bytes(template, CKA_EC_PARAMS, "\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07", 10);

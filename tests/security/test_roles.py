@@ -12,6 +12,7 @@ PERMITTED = {
         key_generate key_pair_generate key_derive key_wrap key_unwrap key_encapsulate
         key_decapsulate use batch random""",
     "operator": """token_list server_list client_register key_list key_state token_set backup backup_done
+        master_key_status master_key_change
         cluster_status cluster_add cluster_remove cluster_assign cluster_keep cluster_upgrade
         hsm_retire""",
     "officer": "token_list server_list client_register key_list key_state token_set",

@@ -1,0 +1,445 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot master-key status, rotate and retire (docs/master-key.md). The commands see only check
+ * values. They keep no state, so an interrupted one is simply repeated.
+ */
+#include "cluster.h"
+
+#include "../common/clock.h"
+#include "../common/hex.h"
+#include "../common/log.h"
+
+#include <inttypes.h>
+#include <libsmartcols.h>
+#include <stdio.h>
+#include <string.h>
+#include <time.h>
+
+#define SERVERS_MAX 32
+#define CHECK_TEXT_SIZE KM_HEX_SIZE(16)
+#define POLL_MS 250
+#define PRINT_MS 2000
+#define STALL_S 60
+
+struct member {
+    const Kmw__Server *server;
+    Kmw__Reply *reply;
+    const Kmw__MasterKeyStatusReply *keys; /* within `reply`; NULL if the server did not answer */
+};
+
+/* What all members say about the master key and their key files. */
+struct survey {
+    const char *config;
+    struct km_client *client;
+    Kmw__Reply *cluster;
+    struct member members[SERVERS_MAX];
+    size_t n_members;
+    const Kmw__MasterKeyStatusReply *state; /* from a member with a lease, if there is one */
+};
+
+struct check_text {
+    char text[CHECK_TEXT_SIZE];
+};
+
+static struct check_text format_check(ProtobufCBinaryData check)
+{
+    struct check_text ret = {"none"};
+
+    if (check.len > 0)
+        km_hex_encode(check.data, check.len, ret.text, sizeof(ret.text));
+    return ret;
+}
+
+static bool is_same_key(ProtobufCBinaryData a, ProtobufCBinaryData b)
+{
+    return a.len > 0 && a.len == b.len && memcmp(a.data, b.data, a.len) == 0;
+}
+
+static bool has_key(const struct member *member, ProtobufCBinaryData check)
+{
+    return is_same_key(member->keys->file->check, check) || is_same_key(member->keys->next_file->check, check);
+}
+
+/* --- requests --- */
+
+/* Asks `server`, or any server if it is NULL. Otherwise as cluster_ask. */
+static enum cli_exit ask(const struct survey *survey, const Kmw__Server *server, Kmw__Request *request, char *ret_why,
+                         Kmw__Reply **ret)
+{
+    if (!server)
+        return cluster_ask(survey->client, request, ret_why, ret);
+
+    request->deadline_ms = server->is_up ? CLUSTER_STEP_S * 1000 : 0;
+    return cluster_tell_server(survey->config, server, request, ret_why, ret);
+}
+
+/* A server that is named reads its key files again. The caller frees the result's `reply`. */
+static struct member ask_status(const struct survey *survey, const Kmw__Server *server)
+{
+    Kmw__MasterKeyStatus body = KMW__MASTER_KEY_STATUS__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    struct member ret = {.server = server};
+    char why[CLUSTER_WHY_LEN];
+
+    body.reads_files = server != NULL;
+    request.op_case = KMW__REQUEST__OP_MASTER_KEY_STATUS;
+    request.master_key_status = &body;
+    if (ask(survey, server, &request, why, &ret.reply) != CLI_OK)
+        return ret;
+
+    if (ret.reply->result_case == KMW__REPLY__RESULT_MASTER_KEY_STATUS && ret.reply->master_key_status->file &&
+        ret.reply->master_key_status->next_file)
+        ret.keys = ret.reply->master_key_status;
+    return ret;
+}
+
+static enum cli_exit run_step(const struct survey *survey, const Kmw__Server *server, Kmw__MasterKeyChange__Step step,
+                              ProtobufCBinaryData check)
+{
+    Kmw__MasterKeyChange body = KMW__MASTER_KEY_CHANGE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+    char why[CLUSTER_WHY_LEN] = "";
+
+    body.step = step;
+    body.check = check;
+    request.op_case = KMW__REQUEST__OP_MASTER_KEY_CHANGE;
+    request.master_key_change = &body;
+
+    enum cli_exit code = ask(survey, server, &request, server ? why : NULL, &reply);
+    if (code != CLI_OK && server)
+        km_log(KM_LOG_ERROR, "server %s: %s", server->name, why);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+/* Fills a survey that has only its `config`. The caller calls survey_close, also on failure. */
+static enum cli_exit survey_open(struct survey *survey, bool needs_lease)
+{
+    enum cli_exit code = cluster_open(survey->config, 0, &survey->client);
+    if (code == CLI_OK)
+        code = cluster_ask_status(survey->client, survey->config, &survey->cluster);
+    if (code != CLI_OK)
+        return code;
+
+    const Kmw__ClusterStatusReply *cluster = survey->cluster->cluster_status;
+    for (size_t i = 0; i < cluster->n_servers && i < SERVERS_MAX; i++) {
+        struct member member = ask_status(survey, cluster->servers[i]);
+
+        survey->members[survey->n_members++] = member;
+        if (member.keys && (member.keys->is_fresh || (!survey->state && !needs_lease)))
+            survey->state = member.keys;
+    }
+    if (survey->state)
+        return CLI_OK;
+
+    km_log(KM_LOG_ERROR, "no server knows the current state of the master key; see `keymoot cluster status`");
+    return CLI_UNREACHABLE;
+}
+
+static void survey_close(struct survey *survey)
+{
+    for (size_t i = 0; i < survey->n_members; i++)
+        kmw__reply__free_unpacked(survey->members[i].reply, NULL);
+    kmw__reply__free_unpacked(survey->cluster, NULL);
+    km_client_free(survey->client);
+}
+
+/* --- status --- */
+
+static const char *advice(const struct member *member, ProtobufCBinaryData current)
+{
+    const Kmw__MasterKeyStatusReply *keys = member->keys;
+
+    if (!keys)
+        return "no answer";
+    if (keys->file->error[0] != '\0')
+        return keys->file->error;
+    if (keys->next_file->error[0] != '\0')
+        return keys->next_file->error;
+    if (current.len == 0 || is_same_key(keys->file->check, current))
+        return "";
+    if (is_same_key(keys->next_file->check, current))
+        return "move next_master_key to master_key";
+    return "the cluster's key is in neither file; install it as master_key";
+}
+
+static struct cli_table *member_table(const struct survey *survey, bool is_json)
+{
+    static const struct cli_column columns[] = {
+        {"SERVER", "name", SCOLS_JSON_STRING, false},
+        {"MASTER_KEY", "master_key", SCOLS_JSON_STRING, false},
+        {"NEXT_MASTER_KEY", "next_master_key", SCOLS_JSON_STRING, false},
+        {"NOTE", "note", SCOLS_JSON_STRING, false},
+    };
+    struct cli_table *table = cli_table_new("servers", columns, sizeof(columns) / sizeof(columns[0]), is_json);
+
+    for (size_t i = 0; i < survey->n_members; i++) {
+        const struct member *member = &survey->members[i];
+
+        cli_table_cell(table, "%s", member->server->name);
+        cli_table_cell(table, "%s", member->keys ? format_check(member->keys->file->check).text : "?");
+        cli_table_cell(table, "%s", member->keys ? format_check(member->keys->next_file->check).text : "?");
+        cli_table_cell(table, "%s", advice(member, survey->state->check));
+    }
+    return table;
+}
+
+static void print_old_keys(const Kmw__MasterKeyStatusReply *state)
+{
+    for (size_t i = 0; i < state->n_old_keys; i++) {
+        time_t expiry = (time_t)(state->old_keys[i]->expires_ms / 1000);
+        char date[64] = "?";
+        struct tm tm;
+
+        if (gmtime_r(&expiry, &tm))
+            strftime(date, sizeof(date), "%Y-%m-%d %H:%M UTC", &tm);
+        printf("Old key:    %s, accepted for logins and session objects until %s\n",
+               format_check(state->old_keys[i]->check).text, date);
+    }
+}
+
+static void print_status(const struct survey *survey, bool is_json)
+{
+    const Kmw__MasterKeyStatusReply *state = survey->state;
+    struct cli_table *table = member_table(survey, is_json);
+
+    if (!state->is_fresh)
+        km_log(KM_LOG_WARN, "no server has a lease, so this may be out of date");
+
+    if (is_json) {
+        printf("{\"master_key\": \"%s\", \"resealing\": %s, \"records_left\": %" PRIu64 ", \"old_keys\": %zu,\n",
+               format_check(state->check).text, state->is_resealing ? "true" : "false", state->records_left,
+               state->n_old_keys);
+        cli_table_print_member(table);
+        puts("}");
+    } else {
+        printf("Master key: %s\n", format_check(state->check).text);
+        print_old_keys(state);
+        if (state->is_resealing)
+            printf("Resealing:  %" PRIu64 " records left\n", state->records_left);
+        putchar('\n');
+        cli_table_print(table, false /* is_bare */);
+    }
+    cli_table_free(table);
+}
+
+enum cli_exit cli_master_key_status(const struct cli_command *self, int argc, char **argv)
+{
+    struct survey survey = {0};
+    bool is_json = false;
+    const struct cli_option options[] = {CLUSTER_CONFIG_OPTION(&survey.config), CLI_JSON_OPTION(&is_json), {0}};
+    const struct cli_usage usage = {
+        options,
+        "Keys are shown by their check values. Each server reads its key files again.",
+        "--config operator.conf",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_GO)
+        return code;
+
+    code = survey_open(&survey, false /* needs_lease */);
+    if (code == CLI_OK)
+        print_status(&survey, is_json);
+    survey_close(&survey);
+    return code;
+}
+
+/* --- rotate --- */
+
+/* Returns the key to rotate to: a new one, else the current one if its rotation is being repeated,
+ * else an empty value. */
+static ProtobufCBinaryData find_target(const struct survey *survey)
+{
+    ProtobufCBinaryData current = survey->state->check;
+    bool is_repeated = survey->state->is_resealing;
+
+    for (size_t i = 0; i < survey->n_members; i++) {
+        const Kmw__MasterKeyStatusReply *keys = survey->members[i].keys;
+
+        if (!keys || keys->next_file->check.len == 0)
+            continue;
+        if (!is_same_key(keys->next_file->check, current))
+            return keys->next_file->check;
+        is_repeated |= !is_same_key(keys->file->check, current);
+    }
+    return is_repeated ? current : (ProtobufCBinaryData){0, NULL};
+}
+
+/* Logs why the member cannot switch to `target`. */
+static bool is_ready(const struct member *member, ProtobufCBinaryData target)
+{
+    const char *name = member->server->name;
+
+    if (!member->keys) {
+        km_log(KM_LOG_ERROR, "server %s does not answer; start it or remove it from the cluster", name);
+        return false;
+    }
+    if (has_key(member, target))
+        return true;
+
+    const Kmw__MasterKeyFile *file = member->keys->next_file;
+    if (file->error[0] != '\0')
+        km_log(KM_LOG_ERROR, "server %s: %s", name, file->error);
+    else if (file->check.len == 0 || target.len == 0)
+        km_log(KM_LOG_ERROR, "server %s has no new master key; install it as %s", name, file->source);
+    else
+        km_log(KM_LOG_ERROR, "server %s has key %s in %s, but another server has %s; install the same key on all", name,
+               format_check(file->check).text, file->source, format_check(target).text);
+    return false;
+}
+
+static enum cli_exit prepare_members(const struct survey *survey, ProtobufCBinaryData target)
+{
+    enum cli_exit code = CLI_OK;
+
+    for (size_t i = 0; i < survey->n_members; i++)
+        if (!is_ready(&survey->members[i], target))
+            code = CLI_REFUSED;
+
+    for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++) {
+        const Kmw__Server *server = survey->members[i].server;
+
+        code = run_step(survey, server, KMW__MASTER_KEY_CHANGE__STEP__PREPARE, target);
+        if (code == CLI_OK)
+            printf("Server %s has the new key on its disk.\n", server->name);
+    }
+
+    if (code != CLI_OK)
+        km_log(KM_LOG_ERROR, "the master key was not changed");
+    return code;
+}
+
+static enum cli_exit wait_for_resealing(const struct survey *survey, unsigned stall_s)
+{
+    static const struct timespec pause = {.tv_nsec = POLL_MS * 1000000};
+    uint64_t fewest = UINT64_MAX;
+    int64_t progress_ms = km_now_ms();
+    int64_t next_print_ms = 0;
+
+    while (km_now_ms() - progress_ms < (int64_t)stall_s * 1000) {
+        struct member any = ask_status(survey, NULL);
+        bool is_done = any.keys && !any.keys->is_resealing;
+        uint64_t left = any.keys ? any.keys->records_left : fewest;
+
+        kmw__reply__free_unpacked(any.reply, NULL);
+        if (is_done)
+            return CLI_OK;
+
+        if (left < fewest) {
+            fewest = left;
+            progress_ms = km_now_ms();
+            if (progress_ms >= next_print_ms) {
+                printf("Resealing: %" PRIu64 " records left.\n", left);
+                next_print_ms = progress_ms + PRINT_MS;
+            }
+        }
+        nanosleep(&pause, NULL);
+    }
+
+    km_log(KM_LOG_ERROR, "resealing made no progress for %u s; see the servers' logs, then repeat this command",
+           stall_s);
+    return CLI_UNREACHABLE;
+}
+
+static enum cli_exit rotate(const struct survey *survey, unsigned stall_s)
+{
+    ProtobufCBinaryData target = find_target(survey);
+    bool is_repeated = is_same_key(target, survey->state->check);
+
+    enum cli_exit code = is_repeated ? CLI_OK : prepare_members(survey, target);
+    if (code != CLI_OK)
+        return code;
+
+    code = run_step(survey, NULL, KMW__MASTER_KEY_CHANGE__STEP__SWITCH, target);
+    if (code != CLI_OK) {
+        km_log(KM_LOG_ERROR, "keep both key files until this command has succeeded");
+        return code;
+    }
+    printf("The master key is %s %s.\n", is_repeated ? "already" : "now", format_check(target).text);
+
+    code = wait_for_resealing(survey, stall_s);
+    if (code == CLI_OK)
+        puts("All records are sealed under the new key.\n"
+             "On each server, move the new key file over the old one. Then take a backup:\n"
+             "earlier backups still need the old key.");
+    return code;
+}
+
+enum cli_exit cli_master_key_rotate(const struct cli_command *self, int argc, char **argv)
+{
+    struct survey survey = {0};
+    unsigned stall_s = STALL_S;
+    const struct cli_option options[] = {
+        CLUSTER_CONFIG_OPTION(&survey.config),
+        {"timeout", CLI_NUMBER, &stall_s, "SECONDS", .help = "how long to wait without progress (default 60)", .min = 1,
+         .max = 86400},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "First install the new key on every server, next to the old key file and with \".next\" appended\n"
+        "to its name. Applications keep running. If the command is interrupted, repeat it.",
+        "--config operator.conf",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_GO)
+        return code;
+
+    setvbuf(stdout, NULL, _IOLBF, 0);
+    code = survey_open(&survey, true /* needs_lease */);
+    if (code == CLI_OK)
+        code = rotate(&survey, stall_s);
+    survey_close(&survey);
+    return code;
+}
+
+/* --- retire --- */
+
+static enum cli_exit retire(const struct survey *survey, const struct km_confirm_options *confirm)
+{
+    enum cli_exit code;
+
+    if (survey->state->n_old_keys > 0) {
+        print_old_keys(survey->state);
+        puts("Retiring ends the logins and destroys the session keys issued under these keys.\n"
+             "Token objects and PINs are not affected.");
+
+        code = cli_confirm(confirm, "Retire the old master keys now?");
+        if (code != CLI_GO)
+            return code;
+
+        code = run_step(survey, NULL, KMW__MASTER_KEY_CHANGE__STEP__RETIRE, survey->state->check);
+        if (code != CLI_OK)
+            return code;
+    }
+
+    puts("The cluster accepts no old master key.");
+    return CLI_OK;
+}
+
+enum cli_exit cli_master_key_retire(const struct cli_command *self, int argc, char **argv)
+{
+    struct survey survey = {0};
+    struct km_confirm_options confirm = {0};
+    const struct cli_option options[] = {CLUSTER_CONFIG_OPTION(&survey.config), CLI_CONFIRM_OPTIONS(&confirm), {0}};
+    const struct cli_usage usage = {
+        options,
+        "Use this if an old key was disclosed. Otherwise the servers retire it about a week after the\n"
+        "rotation, when no application can notice.",
+        "--config operator.conf --dry-run",
+    };
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_GO)
+        return code;
+
+    code = survey_open(&survey, true /* needs_lease */);
+    if (code == CLI_OK)
+        code = retire(&survey, &confirm);
+    survey_close(&survey);
+    return code;
+}
