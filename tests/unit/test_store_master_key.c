@@ -1,0 +1,132 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Whatever a server proposes, no record is left under a master key that the state does not hold.
+ */
+#include "store_fixture.h"
+
+#include <stdbool.h>
+
+#define EXPECT(result, rv) assert_int_equal(rv_of(result), rv)
+
+#define OLD "check of old key"
+#define NEW "check of new key"
+#define SEAL(check) "\001a salt of exactly 32 characters " check "ciphertext"
+
+static const struct asker nobody;
+
+static ProtobufCBinaryData check_data(const char *check)
+{
+    return (ProtobufCBinaryData){16, (uint8_t *)(uintptr_t)check};
+}
+
+static Kml__Result *report(struct fixture *f, uint64_t server, const char *check, uint32_t quorum)
+{
+    Kml__MasterKeyReport body = KML__MASTER_KEY_REPORT__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.server = server;
+    body.check = check_data(check);
+    body.quorum = quorum;
+    command.body_case = KML__COMMAND__BODY_MASTER_KEY_REPORT;
+    command.master_key_report = &body;
+    return apply(f, &command, nobody);
+}
+
+enum { KEEPS_OLD = 1, RESEALING = 2 };
+
+/* Proposes a state whose master key is NEW. */
+static Kml__Result *update(struct fixture *f, uint64_t version, unsigned flags)
+{
+    Kml__OldMasterKey old = KML__OLD_MASTER_KEY__INIT;
+    Kml__MasterKeyState state = KML__MASTER_KEY_STATE__INIT;
+    Kml__MasterKeyUpdate body = KML__MASTER_KEY_UPDATE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    old.check = check_data(OLD);
+    if (flags & KEEPS_OLD)
+        old.sealed = hash_data(1);
+
+    state.check = check_data(NEW);
+    state.version = version;
+    state.is_resealing = (flags & RESEALING) != 0;
+    state.old_keys = (Kml__OldMasterKey *[]){&old};
+    state.n_old_keys = 1;
+
+    body.state = &state;
+    command.body_case = KML__COMMAND__BODY_MASTER_KEY_UPDATE;
+    command.master_key_update = &body;
+    return apply(f, &command, nobody);
+}
+
+static Kml__Result *put_key(struct fixture *f, uint64_t id, uint64_t version, const char *seal)
+{
+    const struct thing key = {
+        .id = id, .token = 1, .instance = 1, .version = version, .class = CKO_SECRET_KEY, .seal = seal};
+
+    return version == 1 ? object_create(f, &key, 1, nobody) : object_replace(f, &key, version - 1);
+}
+
+static void found_with_one_key(struct fixture *f)
+{
+    EXPECT(report(f, 2, OLD, 2), CKR_OK);
+    EXPECT(report(f, 3, OLD, 2), CKR_OK);
+    EXPECT(token_init(f, 1, km_store_free_slot(f->store), 0, nobody), CKR_OK);
+    EXPECT(put_key(f, 10, 1, SEAL(OLD)), CKR_OK);
+}
+
+static void a_repeated_or_late_report_chooses_nothing(void **state)
+{
+    struct fixture *f = *state;
+
+    EXPECT(report(f, 1, NEW, 2), CKR_OK);
+    EXPECT(report(f, 1, NEW, 2), CKR_OK);
+    found_with_one_key(f);
+    EXPECT(report(f, 1, NEW, 1), CKR_OK);
+
+    EXPECT(put_key(f, 11, 1, SEAL(NEW)), CKR_FUNCTION_REJECTED);
+    EXPECT(put_key(f, 11, 1, SEAL(OLD)), CKR_OK);
+}
+
+static void nothing_new_is_stored_under_an_old_key(void **state)
+{
+    struct fixture *f = *state;
+
+    found_with_one_key(f);
+    EXPECT(update(f, 0, KEEPS_OLD | RESEALING), CKR_OK);
+    reload_from_snapshot(f);
+
+    EXPECT(put_key(f, 11, 1, SEAL(OLD)), CKR_FUNCTION_REJECTED);
+    EXPECT(put_key(f, 10, 2, SEAL(OLD)), CKR_FUNCTION_REJECTED);
+    EXPECT(put_key(f, 11, 1, SEAL(NEW)), CKR_OK);
+    EXPECT(put_key(f, 10, 2, SEAL(NEW)), CKR_OK);
+}
+
+static void a_key_stays_while_a_record_needs_it(void **state)
+{
+    struct fixture *f = *state;
+
+    found_with_one_key(f);
+    EXPECT(update(f, 0, RESEALING), CKR_ACTION_PROHIBITED);
+    EXPECT(update(f, 0, KEEPS_OLD), CKR_ACTION_PROHIBITED);
+    EXPECT(update(f, 0, KEEPS_OLD | RESEALING), CKR_OK);
+    EXPECT(update(f, 1, RESEALING), CKR_ACTION_PROHIBITED);
+    EXPECT(update(f, 1, KEEPS_OLD), CKR_ACTION_PROHIBITED);
+
+    EXPECT(put_key(f, 10, 2, SEAL(NEW)), CKR_OK);
+    EXPECT(update(f, 1, 0), CKR_OK);
+
+    /* A delayed proposal does not bring the retired key back. */
+    EXPECT(update(f, 1, KEEPS_OLD), CKR_FUNCTION_REJECTED);
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, fixture_setup, fixture_teardown)
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(a_repeated_or_late_report_chooses_nothing),
+        TEST(nothing_new_is_stored_under_an_old_key),
+        TEST(a_key_stays_while_a_record_needs_it),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
