@@ -216,11 +216,13 @@ static bool copy_paths(char **to, const char *const *paths, size_t n)
 static bool list_protected_paths(const char *conf_path, struct km_server_conf *conf)
 {
     char master_key[PATH_MAX];
+    char next_master_key[PATH_MAX];
     const char *hidden[] = {
         conf->data_dir,
         conf->mark_dir,
         conf->key,
         km_source_path(conf->master_key, master_key) ? master_key : NULL,
+        km_source_path(conf->next_master_key, next_master_key) ? next_master_key : NULL,
     };
     const char *read_only[] = {conf_path, conf->certificate, conf->ca, conf->log[0] == '/' ? conf->log : NULL};
 
