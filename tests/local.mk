@@ -214,7 +214,7 @@ tests_loop_test_service_state_SOURCES = tests/loop/test_service_state.c $(server
 tests_loop_test_service_state_LDADD = $(unit_libs)
 tests_loop_test_service_deny_SOURCES = tests/loop/test_service_deny.c $(server_kit)
 tests_loop_test_service_deny_LDADD = $(unit_libs)
-tests_loop_test_service_deny_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=km_policy_decide
+tests_loop_test_service_deny_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=km_policy_decide,--wrap=km_audit_refusals_note
 tests_loop_test_service_log_SOURCES = tests/loop/test_service_log.c $(server_kit)
 tests_loop_test_service_log_LDADD = $(unit_libs)
 tests_loop_test_service_work_SOURCES = tests/loop/test_service_work.c $(server_kit)

@@ -8,7 +8,7 @@ import os
 import subprocess
 
 from fixture import BUILD, SO_PIN, USER_PIN, ClusterTest, attribute, ck, made, master_key
-from fixture import outcome, require_ok, slow, wait_until
+from fixture import members, outcome, require_ok, slow, wait_until
 from fixture.cluster import Cluster
 from fixture.environment import TIMEOUT_S
 
@@ -146,6 +146,20 @@ class WrongKey(MasterKeyTest):
         self.assert_out_of_service(b, WRONG)
         Application(self.cluster).use_everything(a, c)
 
+    @slow
+    def test_an_added_server_needs_the_current_key_only(self):
+        _, _, c = self.start(3)
+        old_key = master_key.key_file(c).read_text()
+        new_key = master_key.rotate(self.cluster)
+
+        master_key.use_own_file(c, old_key)
+        members.replace(self.cluster, c)
+        self.assert_out_of_service(c, REPLACED)
+
+        master_key.use_own_file(c, new_key)
+        self.app.use_everything(c)
+
+    @slow
     def test_passphrases_are_checked_and_rotated(self):
         (server,) = self.start(1, key="first passphrase", kind="passphrase-file")
         master_key.install_next([server], "second passphrase")
@@ -266,6 +280,7 @@ class Rotation(MasterKeyTest):
         self.cluster.run("master-key", "rotate")
         self.assert_rotated_to(new_key)
 
+    @slow
     def test_it_finishes_although_the_leader_lost_the_new_key(self):
         servers = self.start(3)
         key = self.prepare()

@@ -536,7 +536,7 @@ static void seed_administration(void)
     ask(admin, LAST, "cluster_upgrade { level: %d }", KM_FEATURE_LEVEL);
     ask(officer, LAST, "key_list { template { CKA_TOKEN: 1 } }");
 
-    ask(admin, LAST, "master_key_status { reads_files: true }");
+    ask(admin, LAST, "master_key_status { reads_files: 1 }");
     ask(admin, MAY_FAIL | LAST, "master_key_change { step: SWITCH check: '0123456789abcdef' }");
 
     /* There is no HSM, and the new server never answers. */

@@ -5,6 +5,7 @@
  */
 #include "server_kit.h"
 
+#include "../../server/govern/audit_event.h"
 #include "../../server/service/call.h"
 #include "../unit/wait.h"
 
@@ -57,6 +58,14 @@ struct km_decision __wrap_km_policy_decide(const struct km_policy *policy, const
         (mode == DENY_VISIBILITY && request->action == KM_ACTION_OBJECT_SEE))
         return (struct km_decision){.rv = DENIED, .rule = "deny-all", .reason = "denied by the test"};
     return __real_km_policy_decide(policy, request, now_ms);
+}
+
+/* The tests count denial records, and provoke more kinds than the audit log's rate limit tells apart. */
+bool __wrap_km_audit_refusals_note(struct km_audit_refusals *refusals, const struct km_audit_event *event);
+bool __wrap_km_audit_refusals_note(struct km_audit_refusals *refusals, const struct km_audit_event *event)
+{
+    (void)refusals, (void)event;
+    return true;
 }
 
 static Kmw__Template *aes_template(void)
