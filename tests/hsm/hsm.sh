@@ -50,3 +50,12 @@ imported_keys_enter_the_hsms() {
         openssl enc -aes-256-ecb -nopad -K "$value" -in wrapped | cmp - cipher
     done
 }
+
+# adopt_and_sign ID MECHANISM: adopts a key of server a's HSM and uses it through every server.
+adopt_and_sign() {
+    local name
+
+    "$bin/keymoot" hsm adopt --config "$c/a/server.conf" --token shared --id "$1"
+    p11 --token-label shared --read-object --type pubkey --id "$1" --output-file "$scratch/$1.der" >/dev/null
+    for name in a b c; do sign_at "$name" "$1" "$2"; done
+}
