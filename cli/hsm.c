@@ -17,6 +17,7 @@ static const struct deed {
     bool needs_in;
     const char *out_help; /* --out; NULL: no such option */
     bool checks_request, takes_so_pin;
+    bool is_destructive;
     const char *final, *final_help; /* a flag; NULL: none */
     const char *text, *example;
 } deeds[] = {
@@ -43,12 +44,18 @@ static const struct deed {
      .text = "It asks for the fingerprint that the other server shows. A request of another HSM has another one, and "
              "is refused.",
      .example = "--config /etc/keymoot/server.conf b.request"},
+    {.name = "discard",
+     .is_destructive = true,
+     .text =
+         "For an HSM that ran its own init or rotate, or has duplicate labels. Keys that the cluster uses are kept.\n"
+         "The cluster must be running. Afterwards, run `keymoot hsm join`.",
+     .example = "--config /etc/keymoot/server.conf --dry-run"},
     {.name = "status", .text = "The server has to run.", .example = "--config /etc/keymoot/server.conf"},
     {.name = "rotate",
      .takes_so_pin = true,
      .text = "The other HSMs get the new set with join and sponsor. Then this server moves all keys to it, while they "
              "are used; `keymoot hsm "
-             "status`\nshows how far it is. It may be stopped at any moment and goes on when it runs again.",
+             "status`\nshows how far it is. Repeating the command resumes an unfinished rotation.",
      .example = "--config /etc/keymoot/server.conf"},
 };
 
@@ -56,6 +63,8 @@ enum cli_exit cli_hsm(const struct cli_command *self, int argc, char **argv)
 {
     const char *config = NULL, *in = "", *out = "", *fingerprint = "", *attestation = "", *anchor = "", *so_pin = "";
     bool is_final = false;
+    struct km_confirm_options confirm = {0};
+    const struct cli_option confirm_options[] = {CLI_CONFIRM_OPTIONS(&confirm)};
     const struct deed *deed = deeds;
     while (strcmp(deed->name, self->name) != 0)
         deed++;
@@ -82,13 +91,26 @@ enum cli_exit cli_hsm(const struct cli_command *self, int argc, char **argv)
         options[n++] = (struct cli_option){"so-pin", CLI_TEXT, &so_pin, "SOURCE", .help = SO_PIN_HELP};
     if (deed->final)
         options[n++] = (struct cli_option){deed->final, CLI_FLAG, &is_final, NULL, .help = deed->final_help};
+    if (deed->is_destructive)
+        memcpy(&options[n], confirm_options, sizeof(confirm_options));
     const struct cli_usage usage = {options, deed->text, deed->example};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     if (code != CLI_GO)
         return code;
-    char *arguments[] = {"keymootd",     "--hsm",        (char *)deed->name,      (char *)config,
-                         (char *)in,     (char *)out,    (char *)fingerprint,     (char *)attestation,
-                         (char *)anchor, (char *)so_pin, is_final ? "final" : "", NULL};
+    char *arguments[] = {"keymootd",
+                         "--hsm",
+                         (char *)deed->name,
+                         (char *)config,
+                         (char *)in,
+                         (char *)out,
+                         (char *)fingerprint,
+                         (char *)attestation,
+                         (char *)anchor,
+                         (char *)so_pin,
+                         is_final ? "final" : "",
+                         confirm.yes ? "yes" : "",
+                         confirm.dry_run ? "dry-run" : "",
+                         NULL};
     cli_become_daemon(arguments);
     return CLI_FAILED;
 }

@@ -5,9 +5,12 @@
  */
 #include "conf.h"
 #include "ceremony.h"
+#include "ceremony_cluster.h"
+#include "hsm.pb-c.h"
 
 #include "../common/client.h"
 #include "../common/cryptoki.h"
+#include "../common/file.h"
 #include "../common/log.h"
 #include "service/witness.h"
 
@@ -25,6 +28,8 @@ struct work {
     const struct km_ceremony *ask;
     struct km_server_conf conf;
     struct km_hsm_party party;
+    struct km_cluster_keysets cluster; /* empty unless the cluster has answered */
+    bool is_online;
     char message[KM_HSM_MESSAGE_MAX], asks_so_pin[96];
 };
 
@@ -43,33 +48,42 @@ __attribute__((format(printf, 1, 2))) static int failed(const char *format, ...)
 
 static bool read_file(const char *path, ProtobufCBinaryData *ret)
 {
-    FILE *file = fopen(path, "rb");
-    uint8_t *data = malloc(FILE_MAX);
-    size_t len = file && data ? fread(data, 1, FILE_MAX, file) : 0;
-    bool is_read = len > 0 && len < FILE_MAX && !ferror(file);
-    if (!is_read)
-        failed("%s: %s", path,
-               !file || ferror(file) ? strerror(errno)
-               : len                 ? "is too long for a file of the ceremony"
-                                     : "is empty");
-    if (file)
-        fclose(file);
-    if (is_read)
-        *ret = (ProtobufCBinaryData){len, data};
-    else
-        free(data);
-    return is_read;
+    char message[KM_FILE_MESSAGE_MAX];
+
+    enum km_err err = km_file_read(path, FILE_MAX, &ret->data, &ret->len, message, sizeof(message));
+    if (err)
+        failed("%s", message);
+    return !err;
+}
+
+static bool is_replaceable(const char *path)
+{
+    ProtobufCBinaryData old;
+
+    if (!read_file(path, &old))
+        return false;
+
+    Kmh__Signed *file = kmh__signed__unpack(NULL, old.len, old.data);
+    bool is_ceremony_file = file && file->signature.len > 0 && file->base.n_unknown_fields == 0;
+    kmh__signed__free_unpacked(file, NULL);
+    free(old.data);
+    return is_ceremony_file || old.len == 0;
 }
 
 static bool write_file(const char *path, const ProtobufCBinaryData *data)
 {
-    FILE *file = fopen(path, "wb");
-    bool is_written = file && fwrite(data->data, 1, data->len, file) == data->len;
-    if (file && fclose(file))
-        is_written = false;
-    if (!is_written)
-        failed("%s: %s", path, strerror(errno));
-    return is_written;
+    char message[KM_FILE_MESSAGE_MAX];
+
+    /* A mistyped --out must not replace a private key or a backup. */
+    if (km_file_exists(path) && !is_replaceable(path)) {
+        failed("%s exists and is not a request or a grant; choose another --out", path);
+        return false;
+    }
+
+    enum km_err err = km_file_write(path, 0644, data->data, data->len, KM_FILE_REPLACE, message, sizeof(message));
+    if (err)
+        failed("%s", message);
+    return !err;
 }
 
 /* --- the running server --- */
@@ -110,12 +124,47 @@ static Kmw__Reply *ask_status(struct work *w)
     return reply;
 }
 
+static void read_cluster(struct work *w)
+{
+    w->is_online = km_cluster_keysets_read(&w->conf, false /* with_peers */, &w->cluster);
+}
+
+/* Makes a running server notice a change in its HSM now. */
+static void notify_server(struct work *w)
+{
+    if (w->is_online)
+        read_cluster(w);
+}
+
+/* Reads the key sets of the HSM and the log. False, with w->message set, if the server would refuse the HSM. */
+static bool check_hsm(struct work *w, struct km_keyset_list *ret_held)
+{
+    read_cluster(w);
+    if (km_hsm_list_keysets(&w->conf.hsm.conf, ret_held, w->message))
+        return false;
+    return w->cluster.listed.n == 0 ||
+           km_keyset_list_admits(ret_held, &w->cluster.listed, w->message, sizeof(w->message));
+}
+
 /* --- the ceremony --- */
 
 static int init(struct work *w)
 {
-    if (km_hsm_init(&w->conf.hsm.conf, w->message))
+    struct km_keyset_list held;
+
+    if (!check_hsm(w, &held))
+        return failed(
+            "%s%s", w->message,
+            w->cluster.listed.n > 0 ? " (the cluster has key sets; if all HSMs are lost, see keymoot hsm reset)" : "");
+
+    enum km_err err = km_hsm_init(&w->conf.hsm.conf, w->message);
+    if (err == KM_ERR_EXISTS) {
+        printf("Nothing to do: %s.\n", w->message);
+        return EXIT_SUCCESS;
+    }
+    if (err)
         return failed("%s", w->message);
+
     printf("Key set 1 is in the token %s: new keys of server %s live in this HSM now.\n%s\n", w->conf.hsm.token,
            w->conf.name,
            w->conf.hsm.conf.quirks.mode == KM_HSM_NATIVE
@@ -154,10 +203,15 @@ static int join(struct work *w)
         return request(w);
     if (!read_file(w->ask->in, &grant))
         return EXIT_FAILURE;
-    enum km_err err = km_hsm_join(&w->conf.hsm.conf, &w->party, &grant, !w->ask->is_final, &sets, w->message);
+
+    read_cluster(w);
+    enum km_err err =
+        km_hsm_join(&w->conf.hsm.conf, &w->party, &grant, &w->cluster.listed, !w->ask->is_final, &sets, w->message);
     free(grant.data);
     if (err)
         return failed("%s", w->message);
+
+    notify_server(w);
     if (sets > 0)
         printf("%u key set%s now in the token %s, too: server %s uses the cluster's HSM keys.\n", sets,
                sets == 1 ? " is" : "s are", w->conf.hsm.token, w->conf.name);
@@ -235,6 +289,11 @@ static int sponsor(struct work *w)
     int code = EXIT_FAILURE;
     if (!w->ask->attestation != !w->ask->anchor)
         return failed("--attestation and --trust-anchor go together");
+
+    struct km_keyset_list held;
+    if (!check_hsm(w, &held))
+        return failed("%s", w->message);
+
     if (read_file(w->ask->in, &asked) && check_request(w, &asked, name) && ask_fingerprint(w, name, typed)) {
         snprintf(usual, sizeof(usual), "%s.grant", name);
         const char *path = w->ask->out ? w->ask->out : usual;
@@ -252,17 +311,61 @@ static int sponsor(struct work *w)
     return code;
 }
 
+/* True if the rotation to `newest` is not known to be finished, so that the command resumes it. */
+static bool is_rotating(const struct work *w, const struct km_keyset_list *held, unsigned newest)
+{
+    const struct km_keyset_list *listed = &w->cluster.listed;
+    unsigned current = km_keyset_list_newest(listed);
+
+    if (km_keyset_list_find(held, newest + 1)) /* the next one has begun */
+        return false;
+    if (current == 0)
+        return held->n > 1;
+    if (newest != current)
+        return newest > current;
+
+    for (size_t i = 0; i + 1 < listed->n; i++)
+        if (listed->sets[i].records > 0 && km_keyset_list_has(held, &listed->sets[i]))
+            return true;
+    return false;
+}
+
 static int rotate(struct work *w)
 {
-    unsigned set = 0;
-    if (km_hsm_rotate(&w->conf.hsm.conf, so_pin(w), &set, w->message))
+    struct km_keyset_list held;
+
+    if (!check_hsm(w, &held))
         return failed("%s", w->message);
+
+    unsigned current = km_keyset_list_newest(&w->cluster.listed);
+    unsigned number = km_keyset_list_newest(&held);
+    if (is_rotating(w, &held, number))
+        printf("Resuming the rotation to key set %u. Another can begin once the running cluster has finished it.\n",
+               number);
+    else
+        number = (number > current ? number : current) + 1;
+
+    if (km_hsm_rotate(&w->conf.hsm.conf, so_pin(w), number, w->message))
+        return failed("%s", w->message);
+
+    notify_server(w);
     printf("Key set %u is in the token %s.\n"
-           "1. On each other server with an HSM: keymoot hsm join, as for the first set.\n"
-           "2. Once every HSM has it, this server moves all keys to it by itself; keymoot hsm status shows how many "
-           "are left.\n"
-           "3. When none is left, an operator says: keymoot hsm retire\n",
-           set, w->conf.hsm.token);
+           "1. Join every spare HSM FIRST (keymoot hsm join): once keys move, new backups need this set.\n"
+           "2. %s\n"
+           "   Once all have it, the keys move to it; keymoot hsm status shows how many are left.\n"
+           "3. When none is left, run keymoot backup and then keymoot hsm retire.\n",
+           number, w->conf.hsm.token,
+           held.mode == KM_HSM_NATIVE ? "Let the other servers' HSMs clone the set." : "Join the other servers' HSMs.");
+    return EXIT_SUCCESS;
+}
+
+static int discard(struct work *w)
+{
+    if (!km_ceremony_discard(&w->conf, &w->ask->confirm, w->message))
+        return w->message[0] != '\0' ? failed("%s", w->message) : EXIT_FAILURE;
+
+    w->is_online = true;
+    notify_server(w);
     return EXIT_SUCCESS;
 }
 
@@ -270,6 +373,8 @@ static int rotate(struct work *w)
 
 static int status(struct work *w)
 {
+    w->is_online = km_cluster_keysets_read(&w->conf, true /* with_peers */, &w->cluster);
+
     Kmw__Reply *reply = ask_status(w);
     if (!reply)
         return EXIT_FAILURE;
@@ -283,6 +388,12 @@ static int status(struct work *w)
         printf("\nloaded   %" PRIu64 " keys; the library's process was restarted %u times\n", hsm->loaded,
                hsm->restarts);
     }
+
+    struct km_keyset_list held;
+    km_keyset_list_decode(hsm->key_sets, &held);
+    if (w->is_online)
+        km_cluster_keysets_print(&w->cluster, &held);
+
     if (hsm->others + hsm->others_away == 0)
         printf("others   none: new keys are proven on no second HSM, and are lost with this one\n");
     else
@@ -298,7 +409,8 @@ int km_ceremony_run(const struct km_ceremony *ceremony)
     static const struct {
         const char *name;
         int (*run)(struct work *w);
-    } commands[] = {{"init", init}, {"join", join}, {"sponsor", sponsor}, {"rotate", rotate}, {"status", status}};
+    } commands[] = {{"init", init},       {"join", join},     {"sponsor", sponsor},
+                    {"discard", discard}, {"rotate", rotate}, {"status", status}};
     struct work w = {.ask = ceremony};
     char message[1024];
     size_t i = 0;
@@ -320,14 +432,21 @@ int km_ceremony_run(const struct km_ceremony *ceremony)
 
 int km_ceremony_main(int argc, char **argv)
 {
-    enum { COMMAND, CONFIG, IN, OUT, FINGERPRINT, ATTESTATION, ANCHOR, SO_PIN, IS_FINAL, N };
+    enum { COMMAND, CONFIG, IN, OUT, FINGERPRINT, ATTESTATION, ANCHOR, SO_PIN, IS_FINAL, YES, DRY_RUN, N };
     const char *given[N] = {NULL};
     for (int i = 0; i < argc && i < N; i++)
         given[i] = argv[i][0] ? argv[i] : NULL;
     if (argc != N || !given[COMMAND] || !given[CONFIG])
         return failed("keymootd --hsm is for the command `keymoot hsm`");
-    const struct km_ceremony ceremony = {given[COMMAND], given[CONFIG],      given[IN],
-                                         given[OUT],     given[FINGERPRINT], given[ATTESTATION],
-                                         given[ANCHOR],  given[SO_PIN],      given[IS_FINAL] != NULL};
+    const struct km_ceremony ceremony = {given[COMMAND],
+                                         given[CONFIG],
+                                         given[IN],
+                                         given[OUT],
+                                         given[FINGERPRINT],
+                                         given[ATTESTATION],
+                                         given[ANCHOR],
+                                         given[SO_PIN],
+                                         given[IS_FINAL] != NULL,
+                                         {given[YES] != NULL, given[DRY_RUN] != NULL}};
     return km_ceremony_run(&ceremony);
 }

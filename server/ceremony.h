@@ -6,10 +6,10 @@
 #ifndef KM_SERVER_CEREMONY_H
 #define KM_SERVER_CEREMONY_H
 
-#include <stdbool.h>
+#include "../common/confirm.h"
 
 struct km_ceremony {
-    const char *command;     /* init, join, sponsor, rotate, retire, status */
+    const char *command;     /* init, join, sponsor, rotate, discard, status */
     const char *config;      /* server.conf */
     const char *in, *out;    /* files of the ceremony; NULL: none */
     const char *fingerprint; /* as the operator read it at the other server; NULL: asked for */
@@ -17,6 +17,7 @@ struct km_ceremony {
     const char *anchor;      /* and one with those that it has to lead to */
     const char *so_pin;      /* file:/path or credential:NAME; NULL: none */
     bool is_final;           /* join: these key sets can never leave this HSM */
+    struct km_confirm_options confirm;
 };
 
 /* Talks to the operator on stdin and stdout; errors are one line on stderr. Returns the exit code. */

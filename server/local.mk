@@ -18,6 +18,7 @@ server_net_sources = \
 # the state machine: no clock, no randomness, no I/O
 server_store_sources = \
 	server/store/store_backup.c \
+	server/store/store_keyset.c server/hsm/keyset_list.c server/hsm/keyset_list.h \
 	server/store/command.c server/store/command.def server/store/command_object.c server/store/command_token.c server/store/store.c \
 	server/store/store.h server/store/store_bytes.h server/store/store_client.c server/store/store_cluster.c server/store/store_kin.c server/store/store_object.c \
 	server/store/store_members.c server/store/store_members.h \
@@ -55,6 +56,8 @@ server_hsm_sources = \
 # HSMs through their PKCS#11 library
 server_p11_sources = \
 	server/hsm/p11/adopt.c server/hsm/p11/adopt.h server/hsm/p11/identify.c server/hsm/p11/objects.c server/hsm/p11/objects.h \
+	server/hsm/p11/keyset_check.c server/hsm/p11/record_try.c server/hsm/p11/seal_format.h \
+	server/hsm/p11/transport_key.c server/hsm/p11/transport_key.h \
 	server/hsm/p11/hsm.h server/hsm/p11/presets.def server/hsm/p11/presets.c server/hsm/p11/fault.def server/hsm/p11/library.c \
 	server/hsm/p11/library.h server/hsm/p11/keyset.c server/hsm/p11/keyset.h server/hsm/p11/p11.c server/hsm/p11/p11.h \
 	server/hsm/p11/record.c server/hsm/p11/key.c server/hsm/p11/make.c server/hsm/p11/wrap.c server/hsm/p11/recover.c server/hsm/p11/use.c \
@@ -86,7 +89,7 @@ server_service_sources = \
 	server/service/op_admin.c server/service/op_backup.c server/service/op_batch.c \
 	server/service/op_derive.c server/service/op_encapsulate.c server/service/op_hsm.c \
 	server/service/hsm_objects.h server/service/op_hsm_adopt.c server/service/op_hsm_objects.c \
-	server/service/op_key.c server/service/op_login.c server/service/op_object.c \
+	server/service/op_key.c server/service/op_keyset.c server/service/op_login.c server/service/op_object.c \
 	server/service/op_state.c server/service/op_token.c server/service/op_use.c \
 	server/service/op_wrap.c server/service/operations.h server/service/pipeline.c \
 	server/service/pipeline.h server/service/reply.c server/service/reply.h \
@@ -104,4 +107,5 @@ server_service_sources = \
 sbin_PROGRAMS += keymootd
 keymootd_SOURCES = server/main.c server/rescue.c server/rescue.h server/ceremony.c server/ceremony.h server/dev.c server/dev.h server/dev_pki.c server/dev_token.c server/server.c server/server.h server/metrics.c server/metrics.h
 keymootd_LDADD = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS)
+keymootd_SOURCES += server/ceremony_cluster.c server/ceremony_cluster.h server/ceremony_discard.c
 EXTRA_DIST += conf/server.conf

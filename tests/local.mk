@@ -66,6 +66,11 @@ check_LTLIBRARIES += tests/admin/scripted_hsm.la
 tests_admin_scripted_hsm_la_SOURCES = tests/admin/scripted_hsm.c
 tests_admin_scripted_hsm_la_LDFLAGS = $(tests_unit_bad_hsm_la_LDFLAGS)
 tests_admin_scripted_hsm_la_LIBADD = -ldl
+# one that interrupts ceremonies
+check_LTLIBRARIES += tests/admin/faulty_hsm.la
+tests_admin_faulty_hsm_la_SOURCES = tests/admin/faulty_hsm.c
+tests_admin_faulty_hsm_la_LDFLAGS = $(tests_unit_bad_hsm_la_LDFLAGS)
+tests_admin_faulty_hsm_la_LIBADD = -ldl
 # and one that is as strict as other vendors'
 check_LTLIBRARIES += tests/unit/strict_hsm.la
 tests_unit_strict_hsm_la_SOURCES = tests/unit/strict_hsm.c

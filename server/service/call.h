@@ -113,9 +113,9 @@ struct km_service {
     struct km_scheduler *scheduler;
     struct km_quota *uncommitted; /* bytes of changes that are being replicated */
     struct km_steward *steward;
-    struct km_witnesses *witnesses; /* NULL, as `mover`: this server has no HSM */
-    struct km_mover *mover;
-    unsigned abreast; /* quick uses at a time, for clients that have more */
+    struct km_witnesses *witnesses; /* NULL: the service has no certificate to ask other servers with */
+    struct km_mover *mover;         /* NULL: this server has no HSM */
+    unsigned abreast;               /* quick uses at a time, for clients that have more */
     atomic_bool is_backend_ok;
     atomic_ullong tally[KM_N_OPS][3]; /* done, refused, asked again */
     atomic_ullong quick_ms;           /* when a key was last used quickly; CLOCK_MONOTONIC, a little behind */

@@ -13,9 +13,6 @@
 
 #include <string.h>
 
-static const char *const states[] = {
-    [KM_HSM_STARTING] = "starting", [KM_HSM_UP] = "up", [KM_HSM_AWAY] = "away", [KM_HSM_STOPPED] = "stopped"};
-
 static char *copy(struct km_call *call, const char *text)
 {
     size_t len = strlen(text);
@@ -31,24 +28,28 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
     struct km_backend *hsm = km_router_hsm(service->backend);
     Kmw__HsmStatus *out = hsm ? km_call_alloc(call, 1, sizeof(*out)) : NULL;
     struct km_hsm_status status;
+    struct km_keyset_message *key_sets = out ? km_call_alloc(call, 1, sizeof(*key_sets)) : NULL;
+    char warning[KM_HSM_MESSAGE_MAX];
     char model[80];
-    if (!out)
+    if (!key_sets)
         return NULL;
     km_hsm_status(hsm, &status);
     snprintf(model, sizeof(model), "%s %s %s", status.maker, status.model, status.firmware);
     kmw__hsm_status__init(out);
-    out->state = (char *)(uintptr_t)states[status.state];
-    out->reason = copy(call, status.reason);
+    out->state = (char *)(uintptr_t)km_hsm_state_name(status.state);
     out->token = copy(call, status.label);
     out->serial = copy(call, status.serial);
     out->model = copy(call, model);
-    out->newest_set = status.newest_set;
-    out->n_sets = status.n_sets;
+    out->newest_set = km_keyset_list_newest(&status.sets);
+    out->n_sets = (uint32_t)status.sets.n;
+    if (status.state == KM_HSM_UP || status.state == KM_HSM_REFUSED)
+        out->key_sets = km_keyset_list_encode(&status.sets, key_sets);
     out->restarts = status.restarts;
     out->loaded = status.loaded;
     out->prove = service->conf.prove;
     out->mode = (char *)(uintptr_t)service->conf.hsm_mode;
-    km_mover_report(service->mover, out);
+    km_mover_report(service->mover, out, warning);
+    out->reason = copy(call, status.state == KM_HSM_UP ? warning : status.reason);
     return out;
 }
 
@@ -85,31 +86,3 @@ static enum km_flow execute_prove(struct km_call *call)
 }
 
 const struct km_op km_op_hsm_prove = {.execute = execute_prove};
-
-static enum km_flow execute_retire(struct km_call *call)
-{
-    struct km_service *service = call->service;
-    struct km_backend *hsm = km_router_hsm(service->backend);
-    struct km_hsm_status status;
-    uint64_t left = 0;
-    char why[KM_SERVICE_REASON_MAX];
-    if (!hsm)
-        return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED, "this server has no HSM");
-    km_hsm_status(hsm, &status);
-    if (status.state != KM_HSM_UP)
-        return km_call_rv(call, CKR_DEVICE_ERROR, "its HSM is away");
-    if (!km_mover_count(service->mover, status.newest_set, &left))
-        return km_call_err(call, KM_ERR_NOMEM, "counting the keys");
-    snprintf(why, sizeof(why), "%llu keys still need an older key set than %u", (unsigned long long)left,
-             status.newest_set);
-    if (left > 0)
-        return km_call_rv(call, CKR_ACTION_PROHIBITED, why);
-
-    km_call_audit_number(call, "kept_key_set", status.newest_set);
-    KM_STEP(km_call_audit_proposal(call, NULL));
-    enum km_backend_result result = km_hsm_retire(hsm, status.newest_set);
-    call->is_committed = result == KM_BE_OK;
-    return result == KM_BE_OK ? reply_status(call) : km_call_rv(call, CKR_DEVICE_ERROR, km_backend_reason());
-}
-
-const struct km_op km_op_hsm_retire = {.execute = execute_retire};

@@ -182,6 +182,20 @@ static const char *session_fault(const struct km_call *call, const Kml__Head *he
     return NULL;
 }
 
+/* Refuses a session key that no HSM can open any more. Otherwise every server would send it on. */
+static enum km_flow check_key_set(struct km_call *call, const Kml__Object *record, CK_RV invalid)
+{
+    struct km_store *store = call->service->store;
+
+    if (km_store_has_keyset_of(store, &record->seal))
+        return KM_FLOW_GO;
+
+    KM_STEP(km_call_sync(call)); /* the set may be newer than this store */
+    if (km_store_has_keyset_of(store, &record->seal))
+        return KM_FLOW_GO;
+    return km_call_rv(call, invalid, "the session key's HSM key set was retired; create the key again");
+}
+
 /* Checks that an authentic session object is still valid, and sets its state from the token keys that it
  * was made from or is equal to. */
 static enum km_flow check_session(struct km_call *call, struct km_resolved_object *object, CK_RV invalid)
@@ -226,6 +240,7 @@ static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryD
         return km_call_err(call, err, "verifying the session object");
 
     KM_STEP(km_call_decode_object(call, blob, &ret->record, &ret->facts.head));
+    KM_STEP(check_key_set(call, &ret->record, invalid));
     return check_session(call, ret, invalid);
 }
 

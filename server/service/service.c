@@ -182,9 +182,9 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     err = km_scheduler_new(threads, conf->queue_max, &service->scheduler);
     if (!err)
         err = km_steward_start(service, &service->steward);
-    if (!err && km_router_hsm(backend))
+    if (!err && (conf->witness.cluster || km_router_hsm(backend)))
         err = km_witnesses_new(&conf->witness, replica, &service->witnesses);
-    if (!err && service->witnesses)
+    if (!err && km_router_hsm(backend))
         err = km_mover_start(service, &service->mover);
     if (err)
         goto out;
@@ -205,6 +205,7 @@ void km_service_free(struct km_service *service)
     km_scheduler_free(service->scheduler);
     if (service->backend && km_router_hsm(service->backend))
         km_hsm_settle(km_router_hsm(service->backend));
+    km_mover_free(service->mover);
     km_witnesses_free(service->witnesses);
     km_pin_locks_free(service->pin_locks);
     km_quota_free(service->uncommitted);

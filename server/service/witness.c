@@ -66,9 +66,15 @@ void km_witnesses_free(struct km_witnesses *w)
 
 struct km_client *km_witness_courier(const struct km_witness_conf *conf, const char *name, const char *address)
 {
-    struct km_client_conf client = {.deadline_ms = ASK_MS,
+    return km_witness_client(conf, name, address, ASK_MS);
+}
+
+struct km_client *km_witness_client(const struct km_witness_conf *conf, const char *name, const char *address,
+                                    unsigned timeout_ms)
+{
+    struct km_client_conf client = {.deadline_ms = timeout_ms,
                                     .connect_deadline_ms = CONNECT_MS,
-                                    .attempt_deadline_ms = ASK_MS,
+                                    .attempt_deadline_ms = timeout_ms,
                                     .cluster = strdup(conf->cluster),
                                     .certificate = strdup(conf->certificate),
                                     .key = strdup(conf->key),
@@ -107,15 +113,7 @@ static struct witness *witness_of(struct km_witnesses *w, const struct km_member
     return one;
 }
 
-static void note_able(struct km_witness_count *ret, const Kmw__HsmStatus *status)
-{
-    ret->able++;
-    if (ret->set == 0 || status->newest_set < ret->set)
-        ret->set = status->newest_set;
-}
-
-static void ask(struct witness *one, const struct km_member *member, const ProtobufCBinaryData *object,
-                struct km_witness_count *ret)
+static enum km_err send_prove(struct witness *one, const ProtobufCBinaryData *object, Kmw__Reply **ret)
 {
     Kmw__HsmProve prove = KMW__HSM_PROVE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -129,9 +127,18 @@ static void ask(struct witness *one, const struct km_member *member, const Proto
         km_client_disconnect(one->client); /* which also takes a renewed certificate */
     else
         one->has_none = reply->rv == CKR_FUNCTION_NOT_SUPPORTED;
+    *ret = reply;
+    return err;
+}
+
+static void ask(struct witness *one, const struct km_member *member, const ProtobufCBinaryData *object,
+                struct km_witness_count *ret)
+{
+    Kmw__Reply *reply = NULL;
+    enum km_err err = send_prove(one, object, &reply);
     bool is_told = !err && reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_PROVE;
     if (is_told && !strcmp(reply->hsm_prove->state, "up")) {
-        note_able(ret, reply->hsm_prove);
+        ret->able++;
     } else if (!one->has_none) {
         ret->unable++;
         ret->keyless += !err && reply->rv == CKR_KEY_HANDLE_INVALID;
@@ -165,11 +172,7 @@ static void go_round(struct km_witnesses *w, const struct km_member *members, si
             ret->unable++;
             continue;
         }
-        if (has_failed(ones[i]) && object->len == 0) { /* for the state of things nobody waits for a dead server */
-            ret->unable += !ones[i]->has_none;
-            ones[i] = NULL;
-        }
-        if (ones[i] && members[i].is_up && !has_failed(ones[i]) && ret->able < enough) {
+        if (members[i].is_up && !has_failed(ones[i]) && ret->able < enough) {
             ask(ones[i], &members[i], object, ret);
             ones[i] = NULL;
         }
@@ -213,4 +216,49 @@ enum km_holding km_witness_holds(struct km_witnesses *w, const struct km_member 
     if (count.able > 0)
         return KM_HOLDING_YES;
     return count.unable == count.keyless ? KM_HOLDING_NO : KM_HOLDING_UNKNOWN;
+}
+
+/* Returns false if the member is known to have no HSM. */
+static bool survey_member(struct km_witnesses *w, const struct km_member *member, struct km_peer_hsm *ret)
+{
+    static const ProtobufCBinaryData no_object;
+    struct witness *one = witness_of(w, member);
+    Kmw__Reply *reply = NULL;
+
+    *ret = (struct km_peer_hsm){.state = "unreachable"};
+    snprintf(ret->server, sizeof(ret->server), "%s", member->name);
+    if (!one)
+        return true;
+    if ((has_failed(one) && !member->is_up) || send_prove(one, &no_object, &reply) != KM_OK)
+        return !one->has_none;
+
+    if (reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_PROVE) {
+        snprintf(ret->state, sizeof(ret->state), "%s", reply->hsm_prove->state);
+        km_keyset_list_decode(reply->hsm_prove->key_sets, &ret->sets);
+    }
+    kmw__reply__free_unpacked(reply, NULL);
+    return !one->has_none;
+}
+
+struct km_peer_hsms *km_witnesses_survey(struct km_witnesses *w)
+{
+    struct km_member members[MEMBERS_MAX];
+    struct km_replica_status status;
+
+    km_replica_status(w->replica, &status, members, MEMBERS_MAX);
+    size_t n = status.n_members < MEMBERS_MAX ? status.n_members : MEMBERS_MAX;
+
+    struct km_peer_hsms *peers = calloc(1, sizeof(*peers) + n * sizeof(peers->list[0]));
+    for (size_t i = 0; peers && i < n; i++)
+        if (members[i].id != w->conf.self && survey_member(w, &members[i], &peers->list[peers->n]))
+            peers->n++;
+    return peers;
+}
+
+const struct km_peer_hsm *km_peer_lacking(const struct km_peer_hsms *peers, const struct km_keyset_info *set)
+{
+    for (size_t i = 0; i < peers->n; i++)
+        if (!km_keyset_list_has(&peers->list[i].sets, set))
+            return &peers->list[i];
+    return NULL;
 }

@@ -7,6 +7,7 @@
 #define KM_SERVICE_WITNESS_H
 
 #include "../../common/wire.pb-c.h"
+#include "../hsm/keyset_list.h"
 #include "../raft/replica.h"
 
 struct km_witnesses;
@@ -20,6 +21,10 @@ struct km_witness_conf {
  * km_client_free. */
 struct km_client *km_witness_courier(const struct km_witness_conf *conf, const char *name, const char *address);
 
+/* The same with a timeout of the caller's choice for each request. */
+struct km_client *km_witness_client(const struct km_witness_conf *conf, const char *name, const char *address,
+                                    unsigned timeout_ms);
+
 /* Errors: KM_ERR_NOMEM. */
 enum km_err km_witnesses_new(const struct km_witness_conf *conf, struct km_replica *replica,
                              struct km_witnesses **ret) KM_CHECKED;
@@ -30,10 +35,9 @@ struct km_witness_count {
     unsigned able;    /* HSMs that work, and can use the key if there is one */
     unsigned unable;  /* HSMs that do not, and servers that did not answer; not those that are known to have none */
     unsigned keyless; /* of those, working HSMs that lack the key */
-    unsigned set;     /* newest key set that every HSM that answered has; 0: none answered */
     char why[160];    /* what the last one that was not able said */
 };
-/* `object`: packed kml.Object, or len 0. Asks one after another until `enough` are able; those that are not are asked
+/* `object`: packed kml.Object. Asks one after another until `enough` are able; those that are not are asked
  * again for `wait_ms`, since HSMs may yet clone the key to them, or come back. */
 void km_witnesses_ask(struct km_witnesses *witnesses, const ProtobufCBinaryData *object, unsigned enough,
                       unsigned wait_ms, struct km_witness_count *ret);
@@ -42,5 +46,21 @@ enum km_holding { KM_HOLDING_UNKNOWN, KM_HOLDING_NO, KM_HOLDING_YES };
 /* Asks another member once whether its HSM can use the packed kml.Object. Blocks. */
 enum km_holding km_witness_holds(struct km_witnesses *witnesses, const struct km_member *member,
                                  const ProtobufCBinaryData *object);
+
+/* The HSM of another member. */
+struct km_peer_hsm {
+    char server[65];
+    char state[16];             /* as in kmw.HsmStatus, or "unreachable" */
+    struct km_keyset_list sets; /* empty unless the HSM answers */
+};
+struct km_peer_hsms {
+    size_t n;
+    struct km_peer_hsm list[];
+};
+/* Asks every other member for its key sets, and leaves out those known to have no HSM. Blocks. The caller
+ * frees the result; NULL: out of memory. */
+struct km_peer_hsms *km_witnesses_survey(struct km_witnesses *witnesses);
+/* Returns the first HSM that is not known to have `set`, or NULL. */
+const struct km_peer_hsm *km_peer_lacking(const struct km_peer_hsms *peers, const struct km_keyset_info *set);
 
 #endif

@@ -15,6 +15,14 @@ static struct km_token_state *expect_home(const struct km_state *state, const st
     return km_expect_token(state, &id, instance, ret);
 }
 
+static bool expect_key_set(const struct km_state *state, const Kml__Object *object, struct km_outcome *ret)
+{
+    if (!km_state_has_keyset_of(state, &object->seal))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                         "the key is under an HSM key set that is retired or not in the log");
+    return true;
+}
+
 struct creation {
     struct km_record *records[KM_OBJECTS_PER_COMMAND];
     struct km_token_state *tokens[KM_OBJECTS_PER_COMMAND];
@@ -35,6 +43,8 @@ static bool create_prepare(const struct km_state *state, const Kml__Object *obje
     struct km_record *record;
     const char *reason;
     uint64_t instance;
+    if (!expect_key_set(state, object, ret))
+        return false;
     if (object->status)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "new object in a state");
     if (!km_expect_master_key(state, object, ret))
@@ -181,6 +191,8 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
     uint64_t instance;
     if (!body->object)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "no object");
+    if (!expect_key_set(state, body->object, ret))
+        return false;
     if (body->object->status)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "an object's state is changed by itself");
     if (!km_expect_master_key(state, body->object, ret))

@@ -181,6 +181,15 @@ const Kml__MasterKeyState *km_cluster_master_key(const Kml__ClusterState *cluste
 bool km_master_key_is_reported(const Kml__MasterKeyState *keys, uint64_t server, const uint8_t *check);
 /* Returns the former master key with this check value (borrowed), retired or not; or NULL. */
 const Kml__OldMasterKey *km_master_key_find_old(const Kml__MasterKeyState *keys, ProtobufCBinaryData check);
+struct km_keyset_list;
+/* Copies the HSM key sets that the log lists, without counting their records. */
+void km_store_keysets(struct km_store *store, struct km_keyset_list *ret);
+
+/* False if `seal` is under an HSM key set that is retired or that the log does not list. */
+bool km_store_has_keyset_of(struct km_store *store, const ProtobufCBinaryData *seal);
+/* True if a KeySetRetire with `current` would succeed now; otherwise writes `ret_reason` (`size` bytes).
+ * Visits every object. */
+bool km_store_may_retire(struct km_store *store, uint32_t current, char *ret_reason, size_t size);
 
 /* The token; false if there is none. */
 bool km_store_token(struct km_store *store, const uint8_t id[KM_ID_LEN], struct km_token *ret);

@@ -197,6 +197,11 @@ void km_cluster_put(struct km_state *state, const Kml__ClusterState *cluster);
  * origin from the state. */
 void km_history_end(struct km_state *state);
 
+/* --- store_keyset.c --- */
+
+/* See km_store_has_keyset_of. */
+bool km_state_has_keyset_of(const struct km_state *state, const ProtobufCBinaryData *seal);
+
 /* --- store_token.c --- */
 
 struct km_token_state *km_token_find(const struct km_state *state, const uint8_t *id, size_t id_len);

@@ -540,6 +540,8 @@ static void seed_administration(void)
     ask(admin, MAY_FAIL | LAST, "master_key_change { step: SWITCH check: '0123456789abcdef' }");
 
     /* There is no HSM, and the new server never answers. */
+    ask(admin, MAY_FAIL, "hsm_survey { }");
+    ask(admin, MAY_FAIL, "hsm_reset { }");
     ask(admin, MAY_FAIL | LAST, "hsm_retire { }");
     ask(peer, MAY_FAIL | LAST, "hsm_prove { object: $blob.aes }");
     ask(peer, MAY_FAIL, "hsm_list { }");

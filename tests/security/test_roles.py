@@ -14,9 +14,9 @@ PERMITTED = {
     "operator": """token_list server_list client_register key_list key_state token_set backup backup_done
         master_key_status master_key_change
         cluster_status cluster_add cluster_remove cluster_assign cluster_keep cluster_upgrade
-        hsm_retire""",
+        hsm_retire hsm_reset hsm_survey""",
     "officer": "token_list server_list client_register key_list key_state token_set",
-    "server": "token_list key_list hsm_prove",
+    "server": "token_list key_list hsm_prove hsm_survey",
     "auditor": "",
     "custodian": "",
 }

@@ -36,7 +36,7 @@ static void bring_sets(struct hsm *from, struct hsm *to, bool can_sponsor, unsig
     assert_string_equal(name, "b");
     assert_string_equal(shown, read);
     GOOD(km_hsm_sponsor(&from->conf, &party_a, &request, shown, from->so_pin, &grant, message));
-    GOOD(km_hsm_join(&to->conf, &party_b, &grant, can_sponsor, &n, message));
+    GOOD(km_hsm_join(&to->conf, &party_b, &grant, &(struct km_keyset_list){0}, can_sponsor, &n, message));
     assert_int_equal(n, expect);
     free(request.data);
     free(grant.data);
@@ -135,15 +135,14 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
     struct km_backend *at_a, *at_b;
     struct km_hsm_status status;
     Kml__Head *head;
-    unsigned set = 0;
+    struct km_keyset_list listed;
     (void)state;
 
     at_a = backend = hsm_open(&a, builtin);
     make_ec(P256_OID, 10, &public, &private);
     assert_int_equal(km_hsm_set_of(&private), 1);
     at_a->ops->close(at_a);
-    GOOD(km_hsm_rotate(&a.conf, a.so_pin, &set, message));
-    assert_int_equal(set, 2);
+    GOOD(km_hsm_rotate(&a.conf, a.so_pin, 2, message));
 
     at_a = hsm_open(&a, builtin);
     at_b = hsm_open(&b, builtin);
@@ -157,9 +156,17 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
     bring_sets(&a, &b, false, 1); /* while its server runs */
     WAIT_UNTIL(km_hsm_prove(at_b, &moved) == KM_BE_OK);
     check_signs(at_b, &public, &moved);
-    assert_int_equal(km_hsm_retire(at_a, 3), KM_BE_ARG); /* else nothing would be left */
-    km_hsm_use_set(at_a, 1); /* as a server that has not heard yet that all have the new one */
-    assert_int_equal(km_hsm_retire(at_a, 2), KM_BE_OK);
+
+    km_hsm_status(at_a, &status);
+    listed = status.sets;
+    assert_int_equal(km_hsm_retire(at_a, &listed), KM_BE_OK); /* nothing is listed as retired */
+    listed.sets[0].is_retired = true;
+    listed.sets[1].checks[KM_KR_SECRET][0] ^= 1;
+    assert_int_equal(km_hsm_retire(at_a, &listed), KM_BE_ARG); /* the HSM has another set 2 */
+    assert_int_equal(km_hsm_prove(at_a, &private), KM_BE_OK);
+    listed.sets[1].checks[KM_KR_SECRET][0] ^= 1;
+    assert_int_equal(km_hsm_retire(at_a, &listed), KM_BE_OK);
+
     backend = at_a;
     make_ec(P256_OID, 10, &next_public, &next);
     assert_int_equal(km_hsm_set_of(&next), 2);
@@ -170,8 +177,8 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
 
     at_a = backend = hsm_open(&a, builtin);
     km_hsm_status(at_a, &status);
-    assert_int_equal(status.newest_set, 2);
-    assert_int_equal(status.n_sets, 1);
+    assert_int_equal(km_keyset_list_newest(&status.sets), 2);
+    assert_int_equal(status.sets.n, 1);
     check_signs(at_a, &public, &moved);
     assert_int_equal(km_hsm_prove(at_a, &private), KM_BE_ELSEWHERE);
     at_a->ops->close(at_a);
@@ -206,49 +213,12 @@ static void transport_keys_of_unfinished_joins_are_recognized(void **state)
 
 static void a_rotation_without_the_so_leaves_nothing(void **state)
 {
-    unsigned set = 0;
     (void)state;
 
-    assert_int_equal(km_hsm_rotate(&a.conf, NULL, &set, message), KM_ERR_CONF);
+    assert_int_equal(km_hsm_rotate(&a.conf, NULL, 3, message), KM_ERR_CONF);
     assert_non_null(strstr(message, "--so-pin"));
-    assert_int_equal(km_hsm_rotate(&a.conf, a.pin, &set, message), KM_ERR_DENIED); /* the user's PIN */
+    assert_int_equal(km_hsm_rotate(&a.conf, a.pin, 3, message), KM_ERR_DENIED); /* the user's PIN */
     assert_int_equal(count_transport_keys(&a), 0);
-}
-
-/* Sets of before there were KEKs for extractable keys. */
-static void an_old_key_set_keeps_all_but_extractable_keys(void **state)
-{
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
-    struct km_library library;
-    CK_SESSION_HANDLE session;
-    struct km_keysets sets;
-    Kml__Head *head = NULL;
-    struct hsm old;
-    CK_RV rv = CKR_OK;
-    (void)state;
-
-    softhsm_make(&old);
-    GOOD(km_hsm_init(&old.conf, message));
-    GOOD(km_ceremony_open(&old.conf, &library, &sets, message));
-    assert_int_equal(km_session_take(&library, &session), CKR_OK);
-    assert_int_equal(library.f->C_DestroyObject(session, sets.list[0].keys[KM_KR_PRIVATE_OPEN]), CKR_OK);
-    assert_int_equal(library.f->C_DestroyObject(session, sets.list[0].keys[KM_KR_SECRET_OPEN]), CKR_OK);
-    km_library_close(&library);
-
-    backend = hsm_open(&old, builtin);
-    make_ec(P256_OID, 10, &public, &private);
-    check_signs(backend, &public, &private);
-    assert_int_equal(generate(TMPL(A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)),
-                              CKM_AES_KEY_GEN, CKO_SECRET_KEY, &head),
-                     CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(CKM_AES_KEY_GEN), NULL, head, NULL, &private, &rv),
-                     KM_BE_UNSUPPORTED);
-    assert_non_null(strstr(km_backend_reason(), "CKR_KEY_NOT_WRAPPABLE"));
-    backend->ops->close(backend);
-    kml__head__free_unpacked(head, NULL);
-    object_free(&public);
-    object_free(&private);
-    softhsm_remove(&old);
 }
 
 static struct km_hsm_party issue(const char *name, const char *uri)
@@ -274,7 +244,6 @@ int main(int argc, char **argv)
         cmocka_unit_test(records_move_to_a_new_set_and_the_old_one_goes),
         cmocka_unit_test(transport_keys_of_unfinished_joins_are_recognized),
         cmocka_unit_test(a_rotation_without_the_so_leaves_nothing),
-        cmocka_unit_test(an_old_key_set_keeps_all_but_extractable_keys),
     };
     int code = hsm_begin(argv), failed;
 

@@ -5,6 +5,7 @@
  */
 #include "hsm.h"
 
+#include "../../store/store.h"
 #include "../head.h"
 #include "keeper.h"
 #include "objects.h"
@@ -19,7 +20,7 @@ struct hsm {
     struct km_backend base;
     struct km_backend *builtin; /* borrowed */
     struct km_keeper *keeper;
-    atomic_uint set;
+    struct km_store *_Atomic store; /* borrowed; NULL: the key sets are not compared */
     bool is_software;
 };
 
@@ -34,6 +35,54 @@ static enum km_backend_result unsupported(CK_RV *ret_rv, const char *why)
         *ret_rv = CKR_FUNCTION_FAILED;
     km_backend_set_reason("%s", why);
     return KM_BE_UNSUPPORTED;
+}
+
+/* Reads the HSM's status and compares its key sets with the log's. `ret_listed` is empty without a store. */
+static void read_status(struct hsm *h, struct km_hsm_status *ret, struct km_keyset_list *ret_listed)
+{
+    struct km_store *store = h->store;
+
+    ret_listed->n = 0;
+    km_keeper_status(h->keeper, ret);
+    if (!store)
+        return;
+
+    km_store_keysets(store, ret_listed);
+    if (ret->state != KM_HSM_UP)
+        return;
+
+    if (ret_listed->n == 0) {
+        ret->state = KM_HSM_STARTING;
+        snprintf(ret->reason, sizeof(ret->reason), "its key set is not in the log yet");
+    } else if (!km_keyset_list_admits(&ret->sets, ret_listed, ret->reason, sizeof(ret->reason))) {
+        ret->state = KM_HSM_REFUSED;
+    }
+}
+
+/* True if the HSM's key sets allow a call; otherwise sets the reason. A call that creates a record
+ * under the current set passes `ret_set` and receives its number. */
+static bool admit(struct hsm *h, uint32_t *ret_set)
+{
+    struct km_hsm_status status;
+    struct km_keyset_list listed;
+
+    if (!h->store)
+        return true;
+
+    read_status(h, &status, &listed);
+    if (status.state != KM_HSM_UP) {
+        km_backend_set_reason("the HSM is %s: %s", km_hsm_state_name(status.state), status.reason);
+        return false;
+    }
+    if (!ret_set)
+        return true;
+
+    *ret_set = km_keyset_list_newest(&listed);
+    if (km_keyset_list_has(&status.sets, km_keyset_list_find(&listed, *ret_set)))
+        return true;
+
+    km_backend_set_reason("this HSM lacks key set %u; run keymoot hsm join", *ret_set);
+    return false;
 }
 
 /* Moves an object out of an answer. */
@@ -75,7 +124,12 @@ static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Head *pu
 
     call->public_head = public_head;
     call->head = head;
-    call->number = atomic_load(&h->set);
+
+    bool needs_current_set = ret && call->op != KMH__CALL__OP__RESEAL;
+    *ret_rv = CKR_DEVICE_ERROR;
+    if (!admit(h, needs_current_set ? &call->number : NULL))
+        return KM_BE_GONE;
+
     answer = km_keeper_call(h->keeper, call);
     if (answer && answer->result == KM_BE_NO_SPACE) { /* the child process has emptied its key cache since */
         km_keeper_release(answer);
@@ -207,6 +261,8 @@ static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Obj
 
     if (object->seal.len == 0) /* a public key */
         return h->builtin->ops->use(h->builtin, object, mech, use, ret, ret_len, ret_rv);
+    if (!admit(h, NULL))
+        return take_use(NULL, ret, ret_len, ret_rv);
     return take_use(km_keeper_call(h->keeper, &call), ret, ret_len, ret_rv);
 }
 
@@ -229,7 +285,8 @@ bool km_hsm_use_later(struct km_backend *backend, const Kml__Object *object, con
 {
     Kmh__Call call = use_call(object, mech, use);
 
-    return use->data.len <= LATER_MAX && km_keeper_post(of(backend)->keeper, &call, is_one_of_many, on_used, later);
+    return use->data.len <= LATER_MAX && admit(of(backend), NULL) &&
+           km_keeper_post(of(backend)->keeper, &call, is_one_of_many, on_used, later);
 }
 
 bool km_hsm_is_soon(struct km_backend *backend)
@@ -408,7 +465,7 @@ static enum km_backend_result hsm_probe(struct km_backend *backend)
 {
     struct km_hsm_status status;
 
-    km_keeper_status(of(backend)->keeper, &status);
+    km_hsm_status(backend, &status);
     km_backend_set_reason("%s", status.reason);
     return status.state == KM_HSM_UP ? KM_BE_OK : KM_BE_GONE;
 }
@@ -540,17 +597,29 @@ bool km_hsm_is_software(const struct km_backend *backend)
 
 void km_hsm_status(struct km_backend *backend, struct km_hsm_status *ret)
 {
-    km_keeper_status(of(backend)->keeper, ret);
+    struct km_keyset_list listed;
+
+    read_status(of(backend), ret, &listed);
 }
 
-void km_hsm_use_set(struct km_backend *backend, unsigned set)
+const char *km_hsm_state_name(enum km_hsm_state state)
 {
-    atomic_store(&of(backend)->set, set);
+    static const char *const names[] = {
+        [KM_HSM_STARTING] = "starting", [KM_HSM_UP] = "up",           [KM_HSM_AWAY] = "away",
+        [KM_HSM_REFUSED] = "refused",   [KM_HSM_STOPPED] = "stopped",
+    };
+
+    return names[state];
+}
+
+void km_hsm_follow_log(struct km_backend *backend, struct km_store *store)
+{
+    of(backend)->store = store;
 }
 
 /* A call that answers by its result alone. */
 static enum km_backend_result about(struct km_backend *backend, Kmh__Call__Op op, const Kml__Object *object,
-                                    unsigned number)
+                                    Kmw__HsmKeySets *listed)
 {
     Kmh__Call call = KMH__CALL__INIT;
     enum km_backend_result result;
@@ -558,28 +627,31 @@ static enum km_backend_result about(struct km_backend *backend, Kmh__Call__Op op
 
     call.op = op;
     call.object = (Kml__Object *)(uintptr_t)object;
-    call.number = number;
+    call.listed = listed;
     answer = km_keeper_call(of(backend)->keeper, &call);
     result = answer ? (enum km_backend_result)answer->result : KM_BE_GONE;
     km_keeper_release(answer);
     return result;
 }
 
-enum km_backend_result km_hsm_retire(struct km_backend *backend, unsigned newest)
+void km_hsm_rescan(struct km_backend *backend)
 {
-    enum km_backend_result result = about(backend, KMH__CALL__OP__RETIRE, NULL, newest);
+    about(backend, KMH__CALL__OP__RESCAN, NULL, NULL);
+}
 
-    if (result == KM_BE_OK)
-        km_hsm_use_set(backend, newest);
-    return result;
+enum km_backend_result km_hsm_retire(struct km_backend *backend, const struct km_keyset_list *listed)
+{
+    struct km_keyset_message storage;
+
+    return about(backend, KMH__CALL__OP__RETIRE, NULL, km_keyset_list_encode(listed, &storage));
 }
 
 enum km_backend_result km_hsm_prove(struct km_backend *backend, const Kml__Object *object)
 {
-    return about(backend, KMH__CALL__OP__PROVE, object, 0);
+    return about(backend, KMH__CALL__OP__PROVE, object, NULL);
 }
 
 enum km_backend_result km_hsm_destroy(struct km_backend *backend, const Kml__Object *object)
 {
-    return km_hsm_is_native(object) ? about(backend, KMH__CALL__OP__DESTROY, object, 0) : KM_BE_OK;
+    return km_hsm_is_native(object) ? about(backend, KMH__CALL__OP__DESTROY, object, NULL) : KM_BE_OK;
 }

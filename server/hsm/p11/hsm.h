@@ -12,13 +12,13 @@
 #define KM_HSM_P11_HSM_H
 
 #include "../backend.h"
+#include "../keyset_list.h"
 
 #define KM_HSM_MESSAGE_MAX 512    /* bytes of a message to a person */
 #define KM_HSM_SESSIONS 16        /* the default of km_hsm_conf.sessions */
 #define KM_HSM_SESSIONS_MAX 256   /* of km_hsm_conf.sessions */
 #define KM_HSM_FINGERPRINT_LEN 48 /* with the end: eight groups of five digits */
 
-enum km_hsm_mode { KM_HSM_WRAP, KM_HSM_NATIVE };
 /* What an HSM authenticates records with: HMAC-SHA-256 under a generic secret key (the standard's way), or under a key
  * of the type CKK_SHA256_HMAC; or the hash of a PKCS#1 v1.5 signature, which is always the same for the same text and
  * which nobody can make without the key. The last one in native mode only. */
@@ -70,14 +70,18 @@ enum km_hsm_state {
     KM_HSM_STARTING, /* not reached yet */
     KM_HSM_UP,
     KM_HSM_AWAY,    /* tried again until it is back */
+    KM_HSM_REFUSED, /* it works, but its key sets do not match the log */
     KM_HSM_STOPPED, /* the PIN was refused or cannot be read: an operator has to mend that and start the server again */
 };
+
+/* Returns the word for `state` in kmw.HsmStatus. */
+const char *km_hsm_state_name(enum km_hsm_state state);
 
 struct km_hsm_status {
     enum km_hsm_state state;
     char reason[KM_HSM_MESSAGE_MAX];                                /* why it is not up; empty: it is */
     char label[33], serial[17], model[17], maker[33], firmware[16]; /* as the token says, without padding */
-    unsigned newest_set, n_sets;                                    /* key sets in this HSM */
+    struct km_keyset_list sets;                                     /* key sets in this HSM */
     unsigned restarts;                                              /* of the child process */
     uint64_t loaded;                                                /* keys in the HSM now */
 };
@@ -92,9 +96,13 @@ enum km_err km_hsm_open(const struct km_hsm_conf *conf, struct km_backend *built
 bool km_hsm_is_software(const struct km_backend *backend);
 /* Any thread; never waits for the HSM. */
 void km_hsm_status(struct km_backend *backend, struct km_hsm_status *ret);
-/* The set that new and changed records are wrapped under; 0: the newest in this HSM. While a new set is on its way to
- * the other HSMs, the newest one that all of them have. */
-void km_hsm_use_set(struct km_backend *backend, unsigned set);
+struct km_store;
+/* From now on, compares the HSM with the key sets in `store` before each call and in km_hsm_status, and
+ * puts new records under the store's current set. With NULL, the default, nothing is compared and the
+ * HSM's newest set is used. `store` is borrowed. */
+void km_hsm_follow_log(struct km_backend *backend, struct km_store *store);
+/* Looks for changed key sets now instead of within seconds. Waits for the HSM; ignores errors. */
+void km_hsm_rescan(struct km_backend *backend);
 /* The set that a record is wrapped under; 0: it is not one of an HSM. */
 unsigned km_hsm_set_of(const Kml__Object *object);
 /* Whether the key is an object in the HSMs (native mode) and not in its record. */
@@ -120,9 +128,8 @@ bool km_hsm_use_later(struct km_backend *backend, const Kml__Object *object, con
 bool km_hsm_is_soon(struct km_backend *backend);
 /* Returns once all `used` were called. */
 void km_hsm_settle(struct km_backend *backend);
-/* Destroys all key sets in the HSM but `newest` and newer ones: every record under them is lost, so the caller looked
- * that there is none. KM_BE_ARG: it has no set `newest`. */
-enum km_backend_result km_hsm_retire(struct km_backend *backend, unsigned newest);
+/* Destroys the keys that `listed`, the log's list, has as retired. KM_BE_ARG: the HSM lacks the current set. */
+enum km_backend_result km_hsm_retire(struct km_backend *backend, const struct km_keyset_list *listed);
 /* The record is gone for good, or never came about: what an HSM in native mode holds for it is destroyed. An HSM that
  * is away keeps it, and it is an orphan then. KM_BE_OK also if there was nothing to destroy. */
 enum km_backend_result km_hsm_destroy(struct km_backend *backend, const Kml__Object *object);
@@ -143,7 +150,11 @@ struct km_hsm_party {
     const char *certificate, *key, *ca;
 };
 
-/* Makes key set 1. KM_ERR_EXISTS: this HSM has one. */
+/* Reads the check values of all key sets in the HSM. */
+enum km_err km_hsm_list_keysets(const struct km_hsm_conf *conf, struct km_keyset_list *ret,
+                                char *ret_message) KM_CHECKED;
+
+/* Generates key set 1, or the rest of it after an interruption. KM_ERR_EXISTS: this HSM has a complete set. */
 enum km_err km_hsm_init(const struct km_hsm_conf *conf, char *ret_message) KM_CHECKED;
 
 /* The new server: makes a transport key in its HSM and a request, signed with its certificate; public, malloc'ed. Show
@@ -168,15 +179,15 @@ enum km_err km_hsm_request_read(const struct km_hsm_conf *conf, const struct km_
 enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
                            const ProtobufCBinaryData *request, const char *fingerprint, const char *so_pin,
                            ProtobufCBinaryData *ret_grant, char *ret_message) KM_CHECKED;
-/* The new server again: takes the sets that its HSM has not got, and proves them. `can_sponsor` false: they can never
- * leave this HSM. `ret_sets`: how many were taken. */
+/* The new server again: imports the keys that its HSM lacks and verifies their check values. Changes nothing
+ * if the grant conflicts with the HSM or with `listed`, the log's list (empty if unknown). Without
+ * `can_sponsor`, the keys can never leave this HSM. `ret_sets`: how many sets were added or completed. */
 enum km_err km_hsm_join(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
-                        const ProtobufCBinaryData *grant, bool can_sponsor, unsigned *ret_sets,
-                        char *ret_message) KM_CHECKED;
+                        const ProtobufCBinaryData *grant, const struct km_keyset_list *listed, bool can_sponsor,
+                        unsigned *ret_sets, char *ret_message) KM_CHECKED;
 
-/* Makes the next key set, and the twins of the older ones that `km_hsm_rewrap` needs. The other HSMs get it as they got
- * the first: request, sponsor, join. */
-enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, unsigned *ret_set,
+/* Creates whatever is missing of key set `number`, and of the twins that km_hsm_rewrap needs for older sets. */
+enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, unsigned number,
                           char *ret_message) KM_CHECKED;
 
 #endif

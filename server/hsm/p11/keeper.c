@@ -253,8 +253,7 @@ static void take_status(struct km_keeper *keeper, const Kmh__Status *from)
     copy_text(to->model, sizeof(to->model), from->model);
     copy_text(to->maker, sizeof(to->maker), from->maker);
     copy_text(to->firmware, sizeof(to->firmware), from->firmware);
-    to->newest_set = from->newest_set;
-    to->n_sets = from->n_sets;
+    km_keyset_list_decode(from->key_sets, &to->sets);
     to->loaded = from->loaded;
     pthread_mutex_unlock(&keeper->lock);
 }
@@ -464,6 +463,9 @@ static unsigned patience(const Kmh__Call *call)
         return GENERATE_MS;
     if (op == KMH__CALL__OP__LIST || op == KMH__CALL__OP__DESCRIBE) /* these search the whole token */
         return GENERATE_MS;
+    /* These may sign with such a key, or make dozens of calls. */
+    if (op == KMH__CALL__OP__REWRAP || op == KMH__CALL__OP__RESEAL || op == KMH__CALL__OP__RETIRE)
+        return GENERATE_MS;
     if (!call->use)
         return CALL_MS;
     if (km_hsm_may_be_slow(call->object, km_mech(call->mechanism)))
@@ -491,6 +493,8 @@ Kmh__Answer *km_keeper_call(struct km_keeper *keeper, const Kmh__Call *call)
         return NULL;
     err = ask(&talk, call, patience(call), &answer);
     explain(err, answer);
+    if (answer)
+        take_status(keeper, answer->status);
     give(keeper, &talk, generation, err == KM_OK && answer->result != KM_BE_GONE);
     return answer;
 }

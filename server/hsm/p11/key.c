@@ -139,7 +139,7 @@ static CK_RV find_native(struct km_p11 *p11, CK_SESSION_HANDLE session, const Km
     return rv;
 }
 
-static CK_RV fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Head *head, const Kmh__Seal *seal,
+CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Head *head, const Kmh__Seal *seal,
                    CK_OBJECT_HANDLE *ret)
 {
     CK_SESSION_HANDLE session;
@@ -234,11 +234,11 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
     if (result != KM_BE_OK)
         return result;
     head = kml__head__unpack(NULL, object->head.len, object->head.data);
-    rv = head ? fetch(p11, &set, head, seal, &handle) : CKR_HOST_MEMORY;
+    rv = head ? km_p11_fetch(p11, &set, head, seal, &handle) : CKR_HOST_MEMORY;
     if (km_fault_of(rv) == KM_FAULT_FULL) {
         km_keycache_age(p11->cache, 0);
         km_p11_bury(p11);
-        rv = head ? fetch(p11, &set, head, seal, &handle) : CKR_HOST_MEMORY;
+        rv = head ? km_p11_fetch(p11, &set, head, seal, &handle) : CKR_HOST_MEMORY;
     }
     if (rv == CKR_OK && handle == KM_NO_OBJECT) {
         km_backend_set_reason("this HSM has not got the key (yet)");

@@ -11,12 +11,12 @@
 #include <openssl/evp.h>
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #define KEY_LEN 32
 #define MAC_RSA_BITS 2048
 #define SIGNATURE_MAX 512
-#define FOUND_MAX (KM_KEYSETS_MAX * KM_KR_COUNT)
 
 static const struct {
     const char *name;
@@ -89,81 +89,188 @@ void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role
     km_attrs_bytes(ret, CKA_UNWRAP_TEMPLATE, text->unwrap, unwrap.n * sizeof(text->unwrap[0]));
 }
 
+const char *km_keyset_role_name(enum km_keyset_role role)
+{
+    return roles[role].name;
+}
+
+enum km_keyset_role km_keyset_original_role(enum km_keyset_role role)
+{
+    if (role == KM_KR_PRIVATE_TWIN)
+        return KM_KR_PRIVATE;
+    return role == KM_KR_SECRET_TWIN ? KM_KR_SECRET : role;
+}
+
 /* --- finding --- */
 
-static struct km_keyset *set_at(struct km_keysets *sets, unsigned number)
+/* Parses "keymoot CLUSTER NUMBER ROLE". */
+static bool parse_label(const struct km_hsm_conf *conf, const char *label, struct km_keyset_key *key)
 {
-    size_t i = 0;
-
-    while (i < sets->n && sets->list[i].number < number)
-        i++;
-    if (i < sets->n && sets->list[i].number == number)
-        return &sets->list[i];
-    if (sets->n == KM_KEYSETS_MAX)
-        return NULL;
-    memmove(&sets->list[i + 1], &sets->list[i], (sets->n++ - i) * sizeof(sets->list[0]));
-    sets->list[i] = (struct km_keyset){.number = number};
-    return &sets->list[i];
-}
-
-/* "keymoot CLUSTER NUMBER ROLE" */
-static void add(struct km_keysets *sets, const struct km_hsm_conf *conf, const char *label, CK_OBJECT_HANDLE object)
-{
-    char name[32], prefix[96];
+    char name[32];
+    char prefix[96];
     int prefix_len = snprintf(prefix, sizeof(prefix), "keymoot %s ", conf->cluster);
-    unsigned number;
 
-    if (strncmp(label, prefix, (size_t)prefix_len) != 0 || sscanf(label + prefix_len, "%u %31s", &number, name) != 2 ||
-        number == 0)
-        return;
-    for (int role = 0; role < KM_KR_COUNT; role++) {
-        struct km_keyset *set = strcmp(name, roles[role].name) == 0 ? set_at(sets, number) : NULL;
-        if (set)
-            set->keys[role] = object;
-    }
+    if (strncmp(label, prefix, (size_t)prefix_len) != 0 ||
+        sscanf(label + prefix_len, "%9u %31s", &key->number, name) != 2 || key->number == 0)
+        return false;
+
+    for (key->role = 0; key->role < KM_KR_COUNT; key->role++)
+        if (strcmp(name, roles[key->role].name) == 0)
+            return true;
+    return false;
 }
 
-CK_RV km_keysets_find(struct km_library *library, struct km_keysets *ret)
+static CK_RV find_keys(struct km_library *library, CK_SESSION_HANDLE session, struct km_keysets *ret)
 {
-    CK_OBJECT_HANDLE found[FOUND_MAX];
+    CK_OBJECT_HANDLE found[KM_KEYSET_KEYS_MAX];
     CK_OBJECT_CLASS class = macs[library->conf->quirks.mac].class;
     struct km_attrs attrs = {.n = 0};
-    CK_SESSION_HANDLE session;
     CK_ULONG n = 0;
-    char id[96], label[160];
-    CK_RV rv = km_session_take(library, &session);
+    char id[96];
 
-    ret->n = 0;
-    if (rv != CKR_OK)
-        return rv;
     km_attrs_ulong(&attrs, CKA_CLASS, &class);
     km_attrs_bytes(&attrs, CKA_ID, id, (size_t)id_of(library->conf, id, sizeof(id)));
-    rv = km_object_find(library, session, attrs.list, attrs.n, found, FOUND_MAX, &n);
-    for (CK_ULONG i = 0; i < n && rv == CKR_OK; i++) {
+    CK_RV rv = km_object_find(library, session, attrs.list, attrs.n, found, KM_KEYSET_KEYS_MAX, &n);
+    if (rv != CKR_OK)
+        return rv;
+
+    for (CK_ULONG i = 0; i < n; i++) {
+        char label[160] = "";
         CK_ATTRIBUTE attr = {CKA_LABEL, label, sizeof(label) - 1};
-        if (library->f->C_GetAttributeValue(session, found[i], &attr, 1) != CKR_OK || attr.ulValueLen >= sizeof(label))
+        struct km_keyset_key key = {.handle = found[i]};
+
+        /* Ignoring any other error would hide a key, and a ceremony would then create it twice. */
+        rv = library->f->C_GetAttributeValue(session, found[i], &attr, 1);
+        if (rv == CKR_OBJECT_HANDLE_INVALID || rv == CKR_BUFFER_TOO_SMALL)
             continue;
-        label[attr.ulValueLen] = '\0';
-        add(ret, library->conf, label, found[i]);
+        if (rv != CKR_OK)
+            return rv;
+
+        if (parse_label(library->conf, label, &key))
+            ret->keys[ret->n_keys++] = key;
     }
+    return CKR_OK;
+}
+
+static int compare_keys(const void *left, const void *right)
+{
+    const struct km_keyset_key *a = left;
+    const struct km_keyset_key *b = right;
+
+    if (a->number != b->number)
+        return a->number < b->number ? -1 : 1;
+    return (int)b->role - (int)a->role;
+}
+
+static bool recall_check_value(const struct km_keysets *previous, struct km_keyset_key *key)
+{
+    for (size_t i = 0; previous && i < previous->n_keys; i++) {
+        const struct km_keyset_key *old = &previous->keys[i];
+
+        if (old->has_check && old->handle == key->handle && compare_keys(old, key) == 0) {
+            *key = *old;
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Fails if the HSM is at fault. A key that is at fault is left without a check value. */
+static CK_RV add_check_value(struct km_library *library, const struct km_keysets *previous, struct km_keyset_key *key)
+{
+    if (library->conf->quirks.is_tpm && recall_check_value(previous, key)) /* too slow to repeat */
+        return CKR_OK;
+
+    CK_RV rv = key->role == KM_KR_MAC ? CKR_OK : km_keyset_prepare_checks(library);
+    if (rv != CKR_OK)
+        return rv;
+
+    rv = km_keyset_check_value(library, key->role, key->handle, key->check);
+    enum km_fault fault = km_fault_of(rv);
+    if (fault == KM_FAULT_GONE || fault == KM_FAULT_STALE_SESSION || fault == KM_FAULT_FULL)
+        return rv;
+
+    key->has_check = rv == CKR_OK;
+    if (!key->has_check)
+        recall_check_value(previous, key);
+    return CKR_OK;
+}
+
+/* The keys arrive sorted by set. */
+static void add_to_list(struct km_keyset_list *list, const struct km_keyset_key *key)
+{
+    if (!km_keyset_list_find(list, key->number)) {
+        if (list->n == KM_KEYSETS_MAX)
+            return;
+        list->sets[list->n++].number = key->number;
+    }
+
+    struct km_keyset_info *set = &list->sets[list->n - 1];
+    if (!key->has_check || km_keyset_has_role(set, key->role))
+        set->is_damaged = true;
+    else
+        memcpy(set->checks[key->role], key->check, sizeof(key->check));
+}
+
+CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previous, struct km_keysets *ret)
+{
+    CK_SESSION_HANDLE session;
+
+    memset(ret, 0, sizeof(*ret));
+    ret->list.mode = library->conf->quirks.mode;
+
+    CK_RV rv = km_session_take(library, &session);
+    if (rv != CKR_OK)
+        return rv;
+    rv = find_keys(library, session, ret);
     km_session_give(library, session, rv);
+
+    qsort(ret->keys, ret->n_keys, sizeof(ret->keys[0]), compare_keys);
+    for (size_t i = 0; i < ret->n_keys && rv == CKR_OK; i++) {
+        if (ret->keys[i].role >= KM_KR_OF_SET)
+            continue;
+        rv = add_check_value(library, previous, &ret->keys[i]);
+        add_to_list(&ret->list, &ret->keys[i]);
+    }
     return rv;
 }
 
-/* The first sets had no KEKs for extractable keys, and go on without them. */
-bool km_keyset_is_complete(const struct km_keyset *set, const struct km_hsm_conf *conf)
+bool km_keyset_get(const struct km_keysets *sets, unsigned number, struct km_keyset *ret)
 {
-    return set->keys[KM_KR_MAC] != KM_NO_OBJECT &&
-           (conf->quirks.mode == KM_HSM_NATIVE ||
-            (set->keys[KM_KR_PRIVATE] != KM_NO_OBJECT && set->keys[KM_KR_SECRET] != KM_NO_OBJECT));
+    if (number == 0)
+        number = km_keyset_list_newest(&sets->list);
+
+    const struct km_keyset_info *info = km_keyset_list_find(&sets->list, number);
+    if (!km_keyset_is_complete(info, sets->list.mode))
+        return false;
+
+    *ret = (struct km_keyset){.number = number};
+    memcpy(ret->id, info->checks[KM_KR_MAC], sizeof(ret->id));
+    for (size_t i = 0; i < sets->n_keys; i++)
+        if (sets->keys[i].number == number)
+            ret->keys[sets->keys[i].role] = sets->keys[i].handle;
+    return true;
 }
 
-const struct km_keyset *km_keyset_get(const struct km_keysets *sets, const struct km_hsm_conf *conf, unsigned number)
+void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_conf *conf, char *ret)
 {
-    for (size_t i = sets->n; i-- > 0;)
-        if ((number == 0 || sets->list[i].number == number) && km_keyset_is_complete(&sets->list[i], conf))
-            return &sets->list[i];
-    return NULL;
+    if (sets->list.n == 0) {
+        snprintf(ret, KM_HSM_MESSAGE_MAX,
+                 "the HSM has no keys of cluster %s: run keymoot hsm init (the first HSM) or keymoot hsm join",
+                 conf->cluster);
+        return;
+    }
+
+    const struct km_keyset_info *set = &sets->list.sets[sets->list.n - 1];
+    const char *problem = "is incomplete; repeat the interrupted command, or run keymoot hsm join";
+
+    if (set->is_damaged)
+        problem = "has a duplicate label or an unusable key; check wrap_mechanism in [hsm], or run keymoot hsm discard";
+    else if (km_keyset_is_complete(set, KM_HSM_WRAP))
+        problem = "was made in wrap mode; set mode = wrap in [hsm] and restart";
+    else if (km_keyset_is_complete(set, KM_HSM_NATIVE))
+        problem = "was made in native mode; set mode = native in [hsm] and restart";
+    snprintf(ret, KM_HSM_MESSAGE_MAX, "key set %u in this HSM %s", set->number, problem);
 }
 
 /* --- making and destroying --- */
@@ -204,37 +311,48 @@ static CK_RV make_key(struct km_library *library, CK_SESSION_HANDLE session, enu
     return library->f->C_GenerateKey(session, &mechanism, attrs.list, attrs.n, ret);
 }
 
-CK_RV km_keyset_make(struct km_library *library, unsigned number)
+CK_RV km_keyset_generate(struct km_library *library, const struct km_keysets *sets, unsigned number)
 {
-    struct km_keyset set = {.number = number};
+    const struct km_keyset_info *existing = km_keyset_list_find(&sets->list, number);
     CK_SESSION_HANDLE session;
-    CK_RV rv = km_session_take(library, &session);
+    CK_OBJECT_HANDLE key;
 
+    CK_RV rv = km_session_take(library, &session);
     if (rv != CKR_OK)
         return rv;
-    for (int role = 0; role < KM_KR_OF_SET && rv == CKR_OK; role++)
-        if (role == KM_KR_MAC || library->conf->quirks.mode == KM_HSM_WRAP)
-            rv = make_key(library, session, (enum km_keyset_role)role, number, &set.keys[role]);
+
+    for (enum km_keyset_role role = 0; role < KM_KR_OF_SET && rv == CKR_OK; role++) {
+        bool is_needed = role == KM_KR_MAC || library->conf->quirks.mode == KM_HSM_WRAP;
+
+        if (is_needed && !km_keyset_has_role(existing, role))
+            rv = make_key(library, session, role, number, &key);
+    }
+
     km_session_give(library, session, rv);
-    if (rv != CKR_OK)
-        km_keyset_destroy(library, &set);
     return rv;
 }
 
-CK_RV km_keyset_destroy(struct km_library *library, const struct km_keyset *set)
+static bool is_retired(const struct km_keysets *sets, const struct km_keyset_key *key,
+                       const struct km_keyset_list *listed)
 {
-    CK_SESSION_HANDLE session;
-    CK_RV rv = km_session_take(library, &session), first = CKR_OK;
+    const struct km_keyset_info *set = km_keyset_list_find(listed, key->number);
 
-    if (rv != CKR_OK)
-        return rv;
-    for (int role = 0; role < KM_KR_COUNT; role++) {
-        rv = set->keys[role] != KM_NO_OBJECT ? library->f->C_DestroyObject(session, set->keys[role]) : CKR_OK;
-        if (first == CKR_OK)
-            first = rv;
-    }
-    km_session_give(library, session, first);
-    return first;
+    if (!set || !set->is_retired)
+        return false;
+    if (key->role >= KM_KR_OF_SET)
+        return !km_keyset_conflicts(set, km_keyset_list_find(&sets->list, key->number));
+    return km_keyset_has_key(set, key->role, key->check);
+}
+
+CK_RV km_keysets_destroy_retired(struct km_library *library, const struct km_keysets *sets,
+                                 const struct km_keyset_list *listed)
+{
+    CK_RV rv = CKR_OK;
+
+    for (size_t i = 0; i < sets->n_keys && rv == CKR_OK; i++)
+        if (is_retired(sets, &sets->keys[i], listed))
+            rv = km_object_destroy(library, sets->keys[i].handle);
+    return rv;
 }
 
 /* --- authenticating --- */

@@ -270,6 +270,19 @@ CK_RV km_object_find(struct km_library *library, CK_SESSION_HANDLE session, CK_A
     return rv != CKR_OK ? rv : last;
 }
 
+CK_RV km_object_destroy(struct km_library *library, CK_OBJECT_HANDLE object)
+{
+    CK_SESSION_HANDLE session;
+
+    CK_RV rv = km_session_take(library, &session);
+    if (rv != CKR_OK)
+        return rv;
+
+    rv = library->f->C_DestroyObject(session, object);
+    km_session_give(library, session, rv);
+    return rv == CKR_OBJECT_HANDLE_INVALID ? CKR_OK : rv;
+}
+
 static CK_ATTRIBUTE *next(struct km_attrs *attrs)
 {
     assert(attrs->n < KM_TEMPLATE_MAX);

@@ -44,6 +44,7 @@ struct km_library {
     CK_FUNCTION_LIST *f;
     CK_SLOT_ID slot;
     CK_TOKEN_INFO token;
+    CK_OBJECT_HANDLE reference_key; /* see keyset_check.c; KM_NO_OBJECT until it is needed */
     bool is_initialized;
     pthread_mutex_t lock; /* of both pools */
     struct km_session_pool sessions;
@@ -79,6 +80,9 @@ void km_operation_session_give(struct km_library *library, CK_SESSION_HANDLE ses
 /* Up to `max` objects that have all attributes of the template. */
 CK_RV km_object_find(struct km_library *library, CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs, CK_ULONG n,
                      CK_OBJECT_HANDLE *ret, CK_ULONG max, CK_ULONG *ret_n);
+
+/* Destroys an object. One that is already gone, as in HSMs that clone, is no error. */
+CK_RV km_object_destroy(struct km_library *library, CK_OBJECT_HANDLE object);
 
 /* Templates as they are written in PKCS#11 programs, row by row. */
 #define KM_TEMPLATE_MAX 32

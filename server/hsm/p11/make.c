@@ -58,7 +58,7 @@ static bool needs_wrap_for_fingerprint(const Kml__Head *head)
     return head->material.len == KM_MATERIAL_WANTED && km_record_kek(head, false) == KM_KR_SECRET_OPEN;
 }
 
-CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
+CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
                   CK_OBJECT_HANDLE key, Kml__Object *ret)
 {
     CK_MECHANISM mechanism = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
@@ -69,8 +69,6 @@ CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
 
     if (km_p11_is_native(p11))
         return km_record_make(p11, session, set, head, KMH__SEAL__FORM__NATIVE, &head->id, ret);
-    if (kek == KM_NO_OBJECT) /* of an old set, which keeps no extractable keys */
-        return CKR_KEY_NOT_WRAPPABLE;
 
     if (needs_wrap_for_fingerprint(head)) {
         rv = p11->library.f->C_WrapKey(session, &mechanism, set->keys[KM_KR_SECRET], key, wrapped, &len);
@@ -85,6 +83,14 @@ CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
     return rv != CKR_OK ? rv
                         : km_record_make(p11, session, set, head, KMH__SEAL__FORM__RFC5649,
                                          &(ProtobufCBinaryData){len, wrapped}, ret);
+}
+
+CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
+                  CK_OBJECT_HANDLE key, Kml__Object *ret)
+{
+    CK_RV rv = km_p11_seal(p11, session, set, head, key, ret);
+
+    return rv == CKR_OK ? km_record_try(p11, ret, NULL, key) : rv;
 }
 
 CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object, CK_ATTRIBUTE_TYPE type,
@@ -347,9 +353,9 @@ enum km_backend_result km_p11_import(struct km_p11 *p11, Kmh__Call *call, struct
 
 /* --- the same key in another record --- */
 
-/* Unwrapped so that it can be wrapped again, wrapped under what `to` and `head` say. */
+/* Unwrapped so that it can be wrapped again, wrapped under what `to` and the head of `call` say. */
 static CK_RV move(struct km_p11 *p11, const struct km_keyset *from, const struct km_keyset *to, const Kml__Head *old,
-                  const Kmh__Seal *seal, Kml__Head *head, Kml__Object *ret)
+                  const Kmh__Seal *seal, const Kmh__Call *call, Kml__Object *ret)
 {
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
     CK_SESSION_HANDLE session;
@@ -359,9 +365,9 @@ static CK_RV move(struct km_p11 *p11, const struct km_keyset *from, const struct
         return rv;
     rv = km_p11_unwrap_key(p11, session, from, old, &seal->key, true, &key);
     if (rv == CKR_OK)
-        rv = km_p11_keep(p11, session, to, head, key, ret);
+        rv = km_p11_seal(p11, session, to, call->head, key, ret);
     clear_away(p11, session, key, rv);
-    return rv;
+    return rv == CKR_OK ? km_record_try(p11, ret, call->object, KM_NO_OBJECT) : rv;
 }
 
 /* The wrapped key stays as it is; only the tag is new. */
@@ -375,7 +381,7 @@ static CK_RV tag_anew(struct km_p11 *p11, const struct km_keyset *set, const Kmh
         rv = km_record_make(p11, session, set, head, seal->form, &seal->key, ret);
         km_session_give(&p11->library, session, rv);
     }
-    return rv;
+    return rv == CKR_OK ? km_record_try(p11, ret, NULL, KM_NO_OBJECT) : rv;
 }
 
 /* The record of `call`, proved, and its head. */
@@ -420,7 +426,7 @@ enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct
              (km_record_kek(old, false) == km_record_kek(call->head, false) && !needs_wrap_for_fingerprint(call->head)))
         rv = tag_anew(p11, &set, seal, call->head, &ret->object);
     else /* the old record is extractable, so its key can be wrapped again */
-        rv = move(p11, &set, &set, old, seal, call->head, &ret->object);
+        rv = move(p11, &set, &set, old, seal, call, &ret->object);
     kmh__seal__free_unpacked(seal, NULL);
     kml__head__free_unpacked(old, NULL);
     return result == KM_BE_OK ? km_p11_judge(p11, rv, "sealing a record", KM_BE_GONE, ret_rv) : result;
@@ -442,7 +448,7 @@ enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Call *call, struct
         result = KM_BE_ELSEWHERE;
     } else {
         rv = seal->form != KMH__SEAL__FORM__RFC5649 ? tag_anew(p11, &to, seal, call->head, &ret->object)
-                                                    : move(p11, &from, &to, old, seal, call->head, &ret->object);
+                                                    : move(p11, &from, &to, old, seal, call, &ret->object);
         result = km_p11_judge(p11, rv, "moving a key to another key set", KM_BE_BAD_RECORD, ret_rv);
     }
     kmh__seal__free_unpacked(seal, NULL);

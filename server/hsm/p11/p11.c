@@ -29,53 +29,49 @@
 
 static bool get_set(struct km_p11 *p11, unsigned number, struct km_keyset *ret)
 {
-    const struct km_keyset *set;
-
     pthread_rwlock_rdlock(&p11->lock);
-    set = km_keyset_get(&p11->sets, p11->library.conf, number);
-    if (set)
-        *ret = *set;
+    bool is_found = km_keyset_get(&p11->sets, number, ret);
     pthread_rwlock_unlock(&p11->lock);
-    return set != NULL;
+    return is_found;
 }
 
-/* What the set's MAC key makes of a fixed text, provided that the set's keys are there. */
-static CK_RV ask(struct km_p11 *p11, const struct km_keyset *set, uint8_t ret[KM_TAG_LEN])
+/* True if the set's keys still exist and its MAC key still has its check value. */
+static bool is_set_intact(struct km_p11 *p11, const struct km_keyset *set)
 {
     CK_OBJECT_CLASS class = 0;
     CK_ATTRIBUTE attr = {CKA_CLASS, &class, sizeof(class)};
+    uint8_t check[KM_KEYSET_CHECK_LEN];
     CK_SESSION_HANDLE session;
-    CK_RV rv = km_session_take(&p11->library, &session);
 
+    CK_RV rv = km_session_take(&p11->library, &session);
     if (rv != CKR_OK)
-        return rv;
+        return false;
+
     for (int role = 0; role < KM_KR_OF_SET && rv == CKR_OK; role++)
         if (set->keys[role] != KM_NO_OBJECT)
             rv = p11->library.f->C_GetAttributeValue(session, set->keys[role], &attr, 1);
-    if (rv == CKR_OK)
-        rv = km_keyset_mac(&p11->library, session, set, "well?", 5, ret);
     km_session_give(&p11->library, session, rv);
-    return rv;
+
+    if (rv == CKR_OK)
+        rv = km_keyset_check_value(&p11->library, KM_KR_MAC, set->keys[KM_KR_MAC], check);
+    return rv == CKR_OK && memcmp(check, set->id, sizeof(check)) == 0;
 }
 
 static CK_RV look_for_sets(struct km_p11 *p11)
 {
-    uint8_t known[KM_TAG_LEN] = {0};
-    const struct km_keyset *newest;
     struct km_keysets found;
-    CK_RV rv = km_keysets_find(&p11->library, &found);
 
+    pthread_mutex_lock(&p11->scan_lock);
+    CK_RV rv = km_keysets_find(&p11->library, &p11->sets, &found);
     atomic_store(&p11->looked_ms, km_now_ms());
-    newest = rv == CKR_OK ? km_keyset_get(&found, p11->library.conf, 0) : NULL;
-    if (newest)
-        rv = ask(p11, newest, known);
-    if (rv != CKR_OK)
-        return rv;
-    pthread_rwlock_wrlock(&p11->lock);
-    p11->sets = found;
-    memcpy(p11->known_answer, known, sizeof(known));
-    pthread_rwlock_unlock(&p11->lock);
-    return CKR_OK;
+
+    if (rv == CKR_OK) {
+        pthread_rwlock_wrlock(&p11->lock);
+        p11->sets = found;
+        pthread_rwlock_unlock(&p11->lock);
+    }
+    pthread_mutex_unlock(&p11->scan_lock);
+    return rv;
 }
 
 bool km_p11_set(struct km_p11 *p11, unsigned number, struct km_keyset *ret)
@@ -93,22 +89,14 @@ bool km_p11_set(struct km_p11 *p11, unsigned number, struct km_keyset *ret)
 static const char *find_trouble(struct km_p11 *p11)
 {
     static const char *const sick = "the HSM does not answer as it should";
-    uint8_t tag[KM_TAG_LEN], known[KM_TAG_LEN];
-    const struct km_keyset *newest;
     struct km_keyset set;
     CK_TOKEN_INFO info;
 
-    pthread_rwlock_rdlock(&p11->lock);
-    newest = km_keyset_get(&p11->sets, p11->library.conf, 0);
-    if (newest)
-        set = *newest;
-    memcpy(known, p11->known_answer, sizeof(known));
-    pthread_rwlock_unlock(&p11->lock);
-    if (!newest || p11->library.f->C_GetTokenInfo(p11->library.slot, &info) != CKR_OK)
+    if (!get_set(p11, 0, &set) || p11->library.f->C_GetTokenInfo(p11->library.slot, &info) != CKR_OK)
         return sick;
     if (km_token_trouble(&info))
         return km_token_trouble(&info);
-    return ask(p11, &set, tag) == CKR_OK && memcmp(tag, known, sizeof(tag)) == 0 ? NULL : sick;
+    return is_set_intact(p11, &set) ? NULL : sick;
 }
 
 bool km_p11_is_well(struct km_p11 *p11)
@@ -126,6 +114,12 @@ enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *wh
                                     CK_RV *ret_rv)
 {
     enum km_backend_result result;
+
+    if (rv == KM_CKR_RECORD_FAILED) {
+        km_backend_set_reason("%s: the new record does not load as the same key in this HSM, and was dropped", what);
+        *ret_rv = CKR_FUNCTION_FAILED;
+        return KM_BE_BAD_RECORD;
+    }
 
     switch (km_fault_of(rv)) {
     case KM_FAULT_NONE:
@@ -175,7 +169,6 @@ static char *text_of(const CK_UTF8CHAR *padded, size_t size)
 static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
 {
     const CK_TOKEN_INFO *token = &p11->library.token;
-    const struct km_keyset *newest;
     const char *trouble;
     char firmware[16];
 
@@ -198,9 +191,7 @@ static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct
     ret->status.firmware = strdup(firmware);
     ret->status.loaded = km_keycache_count(p11->cache);
     pthread_rwlock_rdlock(&p11->lock);
-    newest = km_keyset_get(&p11->sets, p11->library.conf, 0);
-    ret->status.newest_set = newest ? newest->number : 0;
-    ret->status.n_sets = (uint32_t)p11->sets.n;
+    ret->status.key_sets = km_keyset_list_encode(&p11->sets.list, &ret->key_sets);
     pthread_rwlock_unlock(&p11->lock);
     return KM_BE_OK;
 }
@@ -221,24 +212,37 @@ static enum km_backend_result forget(struct km_p11 *p11, Kmh__Call *call, struct
     return KM_BE_OK;
 }
 
+static enum km_backend_result rescan(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+{
+    CK_RV rv = look_for_sets(p11);
+
+    if (rv != CKR_OK)
+        return km_p11_judge(p11, rv, "looking for key sets", KM_BE_ELSEWHERE, ret_rv);
+    return status(p11, call, ret, ret_rv);
+}
+
 static enum km_backend_result retire(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
 {
+    struct km_keyset_list listed;
     struct km_keysets sets;
-    CK_RV rv = CKR_OK;
 
-    (void)ret;
-    pthread_rwlock_rdlock(&p11->lock);
-    sets = p11->sets;
-    pthread_rwlock_unlock(&p11->lock);
-    *ret_rv = CKR_ARGUMENTS_BAD;
-    if (!km_keyset_get(&sets, p11->library.conf, call->number))
+    pthread_mutex_lock(&p11->scan_lock);
+    CK_RV rv = km_keysets_find(&p11->library, NULL, &sets);
+    pthread_mutex_unlock(&p11->scan_lock);
+
+    km_keyset_list_decode(call->listed, &listed);
+    unsigned current = km_keyset_list_newest(&listed);
+    if (rv == CKR_OK && !km_keyset_list_has(&sets.list, km_keyset_list_find(&listed, current))) {
+        km_backend_set_reason("this HSM lacks key set %u; run keymoot hsm join", current);
+        *ret_rv = CKR_ACTION_PROHIBITED;
         return KM_BE_ARG;
-    for (size_t i = 0; i < sets.n && rv == CKR_OK; i++)
-        if (sets.list[i].number < call->number)
-            rv = km_keyset_destroy(&p11->library, &sets.list[i]);
+    }
+
     if (rv == CKR_OK)
-        rv = look_for_sets(p11);
-    return km_p11_judge(p11, rv, "destroying a key set", KM_BE_DENIED, ret_rv);
+        rv = km_keysets_destroy_retired(&p11->library, &sets, &listed);
+    if (rv != CKR_OK)
+        return km_p11_judge(p11, rv, "destroying a key set", KM_BE_DENIED, ret_rv);
+    return rescan(p11, call, ret, ret_rv);
 }
 
 static enum km_backend_result make_random(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
@@ -271,9 +275,8 @@ static const struct km_mech *signing_mech(const Kml__Head *head)
                                               : CKM_EDDSA);
 }
 
-/* The public key in the head checks what the key in the HSM signs: they belong together. */
-static bool is_checked(struct km_p11 *p11, const Kml__Head *head, const struct km_mech *mech,
-                       const Kmw__Use *signed_use, const ProtobufCBinaryData *signature)
+bool km_p11_verifies(struct km_p11 *p11, const Kml__Head *head, const struct km_mech *mech, const Kmw__Use *signed_use,
+                     const ProtobufCBinaryData *signature)
 {
     struct km_loaded *public = km_loaded_new(CKO_PUBLIC_KEY, head->key_type);
     Kmw__Use use = *signed_use;
@@ -318,7 +321,7 @@ enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct 
         call->mechanism = mech->type;
         result = km_p11_use(p11, call, ret, ret_rv);
         call->use = NULL;
-        if (result == KM_BE_OK && !is_checked(p11, head, mech, &use, &ret->message.data)) {
+        if (result == KM_BE_OK && !km_p11_verifies(p11, head, mech, &use, &ret->message.data)) {
             km_backend_set_reason("the key in the HSM is not the one that its record describes");
             result = KM_BE_BAD_RECORD;
         }
@@ -339,7 +342,7 @@ static km_p11_op *const ops[] = {
     [KMH__CALL__OP__DERIVE] = km_p11_derive, [KMH__CALL__OP__UNWRAP] = km_p11_unwrap,
     [KMH__CALL__OP__WRAP] = km_p11_wrap,     [KMH__CALL__OP__FORGET] = forget,
     [KMH__CALL__OP__RANDOM] = make_random,   [KMH__CALL__OP__DESTROY] = km_p11_destroy,
-    [KMH__CALL__OP__RETIRE] = retire,
+    [KMH__CALL__OP__RETIRE] = retire,        [KMH__CALL__OP__RESCAN] = rescan,
 };
 
 /* Other calls wait for a TPM here and not in its library, where a health check or a use that waits for a new key would
@@ -420,7 +423,7 @@ void km_answer_clear(struct km_answer *answer)
         free(answer->status.maker);
         free(answer->status.firmware);
     }
-    memset(answer, 0, sizeof(*answer));
+    memset(answer, 0, offsetof(struct km_answer, key_sets));
 }
 
 /* --- opening --- */
@@ -434,6 +437,7 @@ enum km_err km_p11_open(const struct km_hsm_conf *conf, struct km_p11 **ret, cha
     if (!p11)
         return KM_ERR_NOMEM;
     pthread_rwlock_init(&p11->lock, NULL);
+    pthread_mutex_init(&p11->scan_lock, NULL);
     pthread_mutex_init(&p11->graves_lock, NULL);
     pthread_mutex_init(&p11->turn, NULL);
     p11->cache = km_keycache_new(conf->cache > 0 ? conf->cache : CACHE_KEYS);
@@ -460,11 +464,10 @@ enum km_err km_p11_login(struct km_p11 *p11, char *ret_message)
         snprintf(ret_message, KM_HSM_MESSAGE_MAX, "the HSM does not show its objects");
         return KM_ERR_IO;
     }
-    if (km_keyset_get(&p11->sets, conf, 0))
+    if (km_keyset_list_newest(&p11->sets.list) > 0)
         return KM_OK;
-    snprintf(ret_message, KM_HSM_MESSAGE_MAX,
-             "the HSM has no keys of cluster %s: run keymoot hsm init (the first HSM) or keymoot hsm join",
-             conf->cluster);
+
+    km_keysets_explain_none(&p11->sets, conf, ret_message);
     return KM_ERR_NOT_FOUND;
 }
 
@@ -477,6 +480,7 @@ void km_p11_close(struct km_p11 *p11)
     km_library_close(&p11->library);
     km_crypto_close(&p11->crypto);
     pthread_rwlock_destroy(&p11->lock);
+    pthread_mutex_destroy(&p11->scan_lock);
     pthread_mutex_destroy(&p11->graves_lock);
     pthread_mutex_destroy(&p11->turn);
     free(p11);

@@ -23,10 +23,10 @@ struct km_p11 {
     struct km_library library;
     struct km_crypto crypto;
     struct km_keycache *cache;
-    pthread_rwlock_t lock; /* of `sets` and `known_answer` */
+    pthread_rwlock_t lock;     /* of `sets` */
+    pthread_mutex_t scan_lock; /* serializes km_keysets_find and changes of `sets`; taken before `lock` */
     struct km_keysets sets;
     atomic_llong looked_ms;      /* when the sets were last looked for */
-    uint8_t known_answer[32];    /* of the newest set's MAC key, to ask after the HSM's health */
     pthread_mutex_t graves_lock; /* of keys that left the cache and wait to be destroyed outside of its locks */
     CK_OBJECT_HANDLE *graves;
     size_t n_graves, max_graves;
@@ -47,6 +47,7 @@ struct km_answer {
     Kmh__Answer message;
     Kml__Object public_object, object;
     Kmh__Status status;
+    struct km_keyset_message key_sets; /* of `status`; last, because it is large and needs no clearing */
 };
 /* Does one call. `call` may be changed: heads are completed in place. */
 void km_p11_call(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret);
@@ -69,7 +70,6 @@ bool km_p11_is_well(struct km_p11 *p11);
 bool km_p11_set(struct km_p11 *p11, unsigned number, struct km_keyset *ret);
 
 /* record.c. The tag is 32 bytes, made in the HSM. */
-#define KM_P11_FORMAT 2
 /* Sets the fingerprint of `head`, if it asks for one, to a hash of `key`: the secret wrapped under
  * KM_KR_SECRET, or its id in native mode. False if hashing or allocation fails. */
 bool km_record_put_material(struct km_p11 *p11, Kml__Head *head, const ProtobufCBinaryData *key);
@@ -126,7 +126,10 @@ enum km_backend_result km_p11_refuse(CK_RV rv, const char *why, CK_RV *ret_rv);
 const char *km_p11_obstacle(const struct km_p11 *p11, const Kml__Head *head);
 /* Programs may read such a key, so its value is the built-in back end's. */
 bool km_p11_is_readable(const Kml__Head *head);
-/* A key in the HSM becomes a record under `set`. */
+/* Makes the record of `key` under `set` without trying it. `ret` is malloc'ed. */
+CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
+                  CK_OBJECT_HANDLE key, Kml__Object *ret);
+/* km_p11_seal followed by km_record_try. */
 CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
                   CK_OBJECT_HANDLE key, Kml__Object *ret);
 /* A key of these secret attributes, for `fate`. */
@@ -142,6 +145,19 @@ CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded *base, const struc
                    const Kmw__Mechanism *param, struct km_secret *ret);
 /* Unpacks what km_key_import makes; km_p11_secrets_free wipes it. */
 void km_p11_secrets_free(Kmw__Template *t);
+
+/* record_try.c. Loads a new record from its bytes, bypassing the cache, and shows that it holds the same key
+ * as `predecessor` or, if that is NULL, as the object `original`. With neither, only the tag is verified.
+ * On failure, frees and empties `record`. Errors: KM_CKR_RECORD_FAILED, the HSM's. */
+CK_RV km_record_try(struct km_p11 *p11, Kml__Object *record, const Kml__Object *predecessor, CK_OBJECT_HANDLE original);
+#define KM_CKR_RECORD_FAILED (CKR_VENDOR_DEFINED | 0x4B4D0001) /* ends in km_p11_judge */
+/* Finds or unwraps the key of an opened record, with the uses that `head` permits. `*ret` is KM_NO_OBJECT
+ * if the token object is missing. The caller destroys an unwrapped key. */
+CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Head *head, const Kmh__Seal *seal,
+                   CK_OBJECT_HANDLE *ret);
+/* True if the public key in `head` verifies `signature` over the data of `signed_use`. */
+bool km_p11_verifies(struct km_p11 *p11, const Kml__Head *head, const struct km_mech *mech, const Kmw__Use *signed_use,
+                     const ProtobufCBinaryData *signature);
 
 /* wrap.c. Whether keys leave an HSM by this mechanism, provided that it offers it. */
 bool km_p11_wraps_by(const struct km_mech *mech);

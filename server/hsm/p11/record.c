@@ -59,6 +59,7 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
     CK_RV rv = CKR_HOST_MEMORY;
 
     seal.set = set->number;
+    seal.set_id = (ProtobufCBinaryData){sizeof(set->id), (uint8_t *)(uintptr_t)set->id};
     seal.form = form;
     seal.key = *key;
     len = kmh__seal__get_packed_size(&seal);
@@ -81,11 +82,7 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
 
 Kmh__Seal *km_record_read(const Kml__Object *object)
 {
-    const ProtobufCBinaryData *seal = &object->seal;
-
-    if (seal->len <= 1 + KM_TAG_LEN || seal->data[0] != KM_P11_FORMAT)
-        return NULL;
-    return kmh__seal__unpack(NULL, seal->len - 1 - KM_TAG_LEN, seal->data + 1 + KM_TAG_LEN);
+    return km_hsm_seal_decode(object->seal.data, object->seal.len, NULL);
 }
 
 unsigned km_hsm_set_of(const Kml__Object *object)
@@ -165,6 +162,10 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
     if (!km_p11_set(p11, number, ret_set)) {
         kmh__seal__free_unpacked(seal, NULL);
         return refuse(object, KM_BE_ELSEWHERE, "cannot be opened: this HSM has no key set", number);
+    }
+    if (!km_bytes_are_equal(&seal->set_id, &(ProtobufCBinaryData){sizeof(ret_set->id), ret_set->id})) {
+        kmh__seal__free_unpacked(seal, NULL);
+        return refuse(object, KM_BE_BAD_RECORD, "was changed, or this HSM has a different key set", number);
     }
     rv = km_session_take(&p11->library, &session);
     if (rv == CKR_OK) {

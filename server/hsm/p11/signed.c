@@ -52,6 +52,29 @@ static bool signs(EVP_MD_CTX *ctx, EVP_PKEY *key, const char *purpose, const Pro
     return is_done;
 }
 
+/* Adds the rest of this server's certificate file. The caller frees them, also on failure. */
+static bool add_intermediates(struct km_tls *self, Kmh__Signed *file)
+{
+    STACK_OF(X509) *chain = NULL;
+
+    SSL_CTX_get0_chain_certs(self->ctx, &chain);
+    int n = sk_X509_num(chain);
+    if (n <= 0)
+        return true;
+
+    file->intermediates = calloc((size_t)n, sizeof(*file->intermediates));
+    if (!file->intermediates)
+        return false;
+
+    for (int i = 0; i < n; i++) {
+        int len = i2d_X509(sk_X509_value(chain, i), &file->intermediates[i].data);
+        if (len <= 0)
+            return false;
+        file->intermediates[file->n_intermediates++].len = (size_t)len;
+    }
+    return true;
+}
+
 enum km_err km_signed_make(struct km_tls *self, const char *purpose, const ProtobufCMessage *body,
                            ProtobufCBinaryData *ret, char *message)
 {
@@ -63,7 +86,7 @@ enum km_err km_signed_make(struct km_tls *self, const char *purpose, const Proto
     file.certificate.len = len > 0 ? (size_t)len : 0;
     file.body.len = protobuf_c_message_get_packed_size(body);
     file.body.data = malloc(file.body.len);
-    if (ctx && len > 0 && file.body.data) {
+    if (ctx && len > 0 && file.body.data && add_intermediates(self, &file)) {
         protobuf_c_message_pack(body, file.body.data);
         err = signs(ctx, SSL_CTX_get0_privatekey(self->ctx), purpose, &file.body, &file.signature.data,
                     &file.signature.len)
@@ -81,19 +104,39 @@ enum km_err km_signed_make(struct km_tls *self, const char *purpose, const Proto
         km_ceremony_fail(err, message, "signing the file: %s", km_err_text(err));
     EVP_MD_CTX_free(ctx);
     OPENSSL_free(file.certificate.data);
+    for (size_t i = 0; i < file.n_intermediates; i++)
+        OPENSSL_free(file.intermediates[i].data);
+    free(file.intermediates);
     free(file.body.data);
     free(file.signature.data);
     return err;
 }
 
-static bool is_of_cluster(struct km_tls *self, X509 *cert, struct km_identity *ret)
+/* Skips certificates that cannot be read; the verification then fails if it needs them. */
+static STACK_OF(X509) * read_intermediates(const Kmh__Signed *file)
 {
+    STACK_OF(X509) *chain = sk_X509_new_null();
+
+    for (size_t i = 0; chain && i < file->n_intermediates; i++) {
+        const uint8_t *der = file->intermediates[i].data;
+        X509 *cert = der ? d2i_X509(NULL, &der, (long)file->intermediates[i].len) : NULL;
+
+        if (cert && sk_X509_push(chain, cert) <= 0)
+            X509_free(cert);
+    }
+    return chain;
+}
+
+static bool is_of_cluster(struct km_tls *self, X509 *cert, const Kmh__Signed *file, struct km_identity *ret)
+{
+    STACK_OF(X509) *untrusted = read_intermediates(file);
     X509_STORE_CTX *ctx = X509_STORE_CTX_new();
-    bool is_good = ctx && X509_STORE_CTX_init(ctx, SSL_CTX_get_cert_store(self->ctx), cert, NULL) == 1 &&
+    bool is_good = ctx && X509_STORE_CTX_init(ctx, SSL_CTX_get_cert_store(self->ctx), cert, untrusted) == 1 &&
                    X509_verify_cert(ctx) == 1 && km_identity_of(cert, ret) == KM_OK && ret->role == KM_ROLE_SERVER &&
                    strcmp(ret->cluster, self->cluster) == 0;
 
     X509_STORE_CTX_free(ctx);
+    sk_X509_pop_free(untrusted, X509_free);
     ERR_clear_error();
     return is_good;
 }
@@ -109,7 +152,7 @@ enum km_err km_signed_read(struct km_tls *self, const char *purpose, const Proto
 
     if (!cert || !ctx || file->signature.len == 0)
         err = km_ceremony_fail(KM_ERR_CORRUPT, message, "this is not a file of keymoot's HSM ceremony");
-    else if (!is_of_cluster(self, cert, ret_who))
+    else if (!is_of_cluster(self, cert, file, ret_who))
         err = km_ceremony_fail(KM_ERR_DENIED, message, "the file was not signed by a server of cluster %s",
                                self->cluster);
     else if (!signs(ctx, X509_get0_pubkey(cert), purpose, &file->body, &file->signature.data, &file->signature.len))

@@ -263,7 +263,7 @@ static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, con
 
     if (head->class_ == CKO_PRIVATE_KEY)
         return describe_private(p11, session, key, head);
-    rv = km_p11_keep(p11, session, set, head, key, &first);
+    rv = km_p11_seal(p11, session, set, head, key, &first);
     if (rv != CKR_OK)
         return rv;
     seal = km_record_read(&first);

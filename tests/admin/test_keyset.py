@@ -1,0 +1,316 @@
+# SPDX-License-Identifier: Apache-2.0
+"""HSM key sets are compared by content, and nothing that a key needs is destroyed."""
+
+import subprocess
+
+from fixture import ClusterTest, backup, keyset, mechanism, outcome, slow, template, wait_until
+from fixture.keyset import Keys, grant_path, hsm, labels, set_labels
+
+
+class KeySetTest(ClusterTest):
+    def prepare(self, size=1):
+        self.cluster = self.start_cluster(size, hsm=True)
+        self.a = self.cluster.servers[0]
+        self.b = self.cluster.servers[-1]
+        self.keys = Keys(self.cluster)
+        keyset.install_faulty_library(self.a)
+
+    def assert_fails(self, server, arguments, message):
+        """Runs `keymoot hsm` on a server or, with None, as the operator."""
+        process = self.cluster.keymoot("hsm", *arguments, config=server and server.config)
+        self.assertNotEqual(process.returncode, 0, process.stdout)
+        self.assertIn(message, process.stderr)
+
+    def assert_reported(self, server, state, reason):
+        keyset.wait_for_status(self.cluster, server, state, reason)
+        wait_until(lambda: reason in server.log(), "the log has the reason")
+        self.assertIn(reason, hsm(self.cluster, server, "status"))
+        self.assertIn(reason, self.cluster.keymoot("cluster", "status").stdout)
+
+    def try_generate(self, server):
+        attributes = template(TOKEN=True, SENSITIVE=True, VALUE_LEN=32)
+        body = {"mechanism": mechanism("AES_KEY_GEN"), "template": attributes}
+        return outcome(self.keys.login(server).call_once(key_generate=body))
+
+    def delete_key(self, server, label):
+        options = ["--type", "secrkey", "--label", f"keymoot quickstart {label}"]
+        keyset.pkcs11_tool(server, "--delete-object", *options)
+
+    def add_key(self, server, label):
+        names = ["--label", f"keymoot quickstart {label}", "--id", b"keymoot:quickstart".hex()]
+        keyset.pkcs11_tool(server, "--keygen", "--key-type", "AES:32", "--usage-wrap", *names)
+
+
+class Mismatch(KeySetTest):
+    def test_an_hsm_with_its_own_init_is_refused_until_it_discards_and_joins(self):
+        self.prepare(2)
+        self.cluster.stop()
+        keyset.empty_token(self.b)
+        hsm(self.cluster, self.b, "init")
+        self.cluster.start()
+
+        self.assertEqual(self.try_generate(self.b), "ELSEWHERE")
+        self.assert_reported(self.b, "refused", "key set 1 in this HSM differs")
+        sponsor = keyset.request(self.cluster, self.a, self.b)
+        hsm(self.cluster, self.a, *sponsor)
+        join = ["join", grant_path(self.cluster, self.b)]
+        for arguments in (join, sponsor, ["rotate"], ["init"]):
+            self.assert_fails(self.b, arguments, "run keymoot hsm discard")
+
+        self.assertIn("1 secret-open", hsm(self.cluster, self.b, "discard", "--dry-run"))
+        self.assert_fails(self.b, ["discard"], "--yes")
+        self.assertEqual(labels(self.b), set_labels(1) + ["transport"])
+
+        hsm(self.cluster, self.a, "discard", "--yes")  # the wrong server
+        hsm(self.cluster, self.b, "discard", "--yes")
+        self.assert_fails(self.b, ["init"], "run keymoot hsm join")
+        hsm(self.cluster, self.b, *join)
+        self.keys.check()
+
+    def test_no_key_moves_after_rotations_on_two_servers(self):
+        self.prepare(2)
+        keyset.install_faulty_library(self.b)
+        for server in (self.a, self.a, self.b):
+            self.assertEqual(keyset.begin_rotation(self.cluster, server), 2)
+
+        hsm(self.cluster, self.a, *keyset.request(self.cluster, self.a, self.b))
+        join = ["join", grant_path(self.cluster, self.b)]
+        self.assert_fails(self.b, join, "key set 2 in this HSM differs")
+        self.assert_reported(self.b, "up", "differs from that of server a")
+        self.assert_fails(None, ["retire", "--yes"], "key set 1 is still the current one")
+        self.keys.check()
+
+        hsm(self.cluster, self.b, "discard", "--yes")
+        hsm(self.cluster, self.b, *join)
+        keyset.wait_until_moved(self.cluster, self.a, 2)
+        self.keys.check()
+
+        backup.take_backup(self.cluster)
+        self.delete_key(self.b, "2 secret-open")
+        self.assert_reported(self.b, "refused", "key set 2 in this HSM is incomplete")
+        self.assert_fails(None, ["retire", "--yes"], "the HSM of server b")
+
+    def test_a_changed_mode_is_refused(self):
+        self.prepare()
+        original = self.a.config.read_text()
+        keyset.configure(self.a, "mode = native")
+        self.cluster.restart()
+
+        for arguments in (["rotate"], ["init"], ["discard", "--yes"]):
+            self.assert_fails(self.a, arguments, "set mode = wrap")
+        self.assert_reported(self.a, "away", "set mode = wrap")
+
+        self.a.config.write_text(original)
+        self.cluster.restart()
+        self.keys.check()
+
+    def test_discard_removes_only_the_wrong_one_of_two_keys_with_one_label(self):
+        self.prepare()
+        self.cluster.stop()
+        self.add_key(self.a, "1 secret")
+        self.add_key(self.a, "1 mac")
+        self.cluster.start()
+
+        self.assert_reported(self.a, "away", "duplicate label")
+        hsm(self.cluster, self.a, "discard", "--yes")
+        self.keys.check()
+
+    def test_a_wrong_wrap_mechanism_makes_nothing_discardable(self):
+        self.prepare()
+        keyset.configure(self.a, "wrap_mechanism = 0x2109")
+
+        hsm(self.cluster, self.a, "discard", "--yes")
+        self.assertEqual(labels(self.a), set_labels(1))
+
+    def test_init_and_discard_keep_the_rest_of_a_set_in_use(self):
+        self.prepare()
+        self.cluster.stop()
+        self.delete_key(self.a, "1 mac")
+        hsm(self.cluster, self.a, "init")
+        self.cluster.start()
+
+        self.assert_reported(self.a, "refused", "differs")
+        hsm(self.cluster, self.a, "discard", "--yes")
+        self.assertEqual(labels(self.a), set_labels(1)[1:])
+        self.assert_refused(self.cluster.operator().call(hsm_reset={}), "ACTION_PROHIBITED")
+
+    def test_check_values_need_no_import_of_clear_keys(self):
+        self.prepare()
+        with keyset.hsm_fault(self.a, "no-import"):
+            self.cluster.restart()
+            self.keys.check()
+
+
+class Rotation(KeySetTest):
+    def check_bad_records_are_dropped(self, fault):
+        self.prepare()
+        self.cluster.restart()
+        self.keys.check()
+
+        with keyset.hsm_fault(self.a, fault):
+            self.assertEqual(self.try_generate(self.a), "ELSEWHERE")
+            keyset.begin_rotation(self.cluster, self.a)
+            wait_until(lambda: "stays under key set 1" in self.a.log(), "a rewrap has failed")
+            backup.take_backup(self.cluster)
+            self.assert_fails(None, ["retire", "--yes"], "4 keys still need")
+
+        keyset.wait_until_moved(self.cluster, self.a, 2)
+        self.keys.check()
+        self.assert_fails(None, ["retire", "--yes"], "run keymoot backup")
+
+    def test_a_record_that_does_not_load_is_dropped(self):
+        self.check_bad_records_are_dropped("garble")
+
+    def test_a_record_of_another_key_is_dropped(self):
+        self.check_bad_records_are_dropped("substitute")
+
+    def test_retire_needs_a_new_backup_and_a_confirmation(self):
+        self.prepare()
+        user = self.keys.user
+        session_key = user.generate_aes(TOKEN=False, SENSITIVE=True)
+        backup.take_backup(self.cluster)
+        keyset.rotate(self.cluster)
+        before = labels(self.a)
+
+        self.assert_fails(None, ["retire", "--yes"], "run keymoot backup")
+        self.assert_ok(self.cluster.operator().call(hsm_retire={"step": "DESTROY", "current": 2}))
+        backup.take_backup(self.cluster)
+        preview = self.cluster.run("hsm", "retire", "--dry-run")
+        self.assertIn("Destroy key set 1 in the HSM of server a", preview)
+        self.assert_fails(None, ["retire"], "--yes")
+        self.assertEqual(labels(self.a), before)
+        self.assert_ok(user.encrypt(session_key))
+
+        keyset.retire(self.cluster)
+        self.assertEqual(labels(self.a), set_labels(2))
+        self.assert_refused(user.encrypt(session_key), "KEY_HANDLE_INVALID", "retired")
+        self.assertIn("Nothing to retire", keyset.retire(self.cluster))
+        self.keys.check()
+
+    def test_a_key_that_is_generated_during_a_retirement_is_not_lost(self):
+        self.prepare()
+        self.cluster.restart()
+        self.keys.check()
+        user = self.keys.login(self.a)
+        attributes = template(TOKEN=True, SENSITIVE=True, VALUE_LEN=16)
+        body = {"mechanism": mechanism("AES_KEY_GEN"), "template": attributes}
+        request = user.request(key_generate=body)
+
+        with keyset.hsm_fault(self.a, "hold"):
+            user.send(request)
+            wait_until((self.a.directory / "hsm/fault.held").exists, "the HSM is generating")
+            keyset.rotate(self.cluster)
+            backup.take_backup(self.cluster)
+            self.assert_ok(self.cluster.operator().call(hsm_retire={"step": "COMMIT", "current": 2}))
+
+        user.receive()
+        (key,) = self.assert_ok(user.submit(request)).objects.objects
+        self.assertEqual([one.records for one in keyset.listed_sets(self.cluster.operator())], [0, 5])
+        keyset.retire(self.cluster)
+        self.assert_ok(user.encrypt(key))
+
+    def test_an_older_backup_works_with_newer_key_sets(self):
+        self.prepare()
+        older = backup.take_backup(self.cluster)
+        keyset.rotate(self.cluster)
+        keyset.rotate(self.cluster)
+
+        backup.restore(self.cluster, older)
+        keyset.wait_until_moved(self.cluster, self.a, 3)
+        self.keys.check()
+
+        required = backup.take_backup(self.cluster)
+        keyset.retire(self.cluster)
+        backup.restore(self.cluster, required)
+        self.keys.check()
+
+    def test_an_older_log_does_not_make_newer_key_sets_discardable(self):
+        self.prepare()
+        self.cluster.stop()
+        roll_back = keyset.snapshot(self.cluster, "log", *self.a.directory.glob("data*"))
+        self.cluster.start()
+        keyset.rotate(self.cluster)
+        backup.take_backup(self.cluster)
+        keyset.retire(self.cluster)
+
+        self.cluster.stop()
+        roll_back()
+        self.cluster.start()
+        self.assert_reported(self.a, "refused", "restore a newer backup")
+        hsm(self.cluster, self.a, "discard", "--yes")
+        self.assert_fails(None, ["retire", "--yes"], "still the current one")
+        self.assertEqual(labels(self.a), set_labels(2))
+
+    def test_a_spare_that_missed_the_rotation_is_reported(self):
+        self.prepare()
+        use_spare = keyset.snapshot(self.cluster, "spare", self.a.directory / "hsm/tokens")
+        keyset.rotate(self.cluster)
+        newer = backup.take_backup(self.cluster)
+
+        self.cluster.stop()
+        use_spare()
+        self.assertNotEqual(backup.verify(self.cluster, newer).returncode, 0)
+        self.cluster.start()
+        self.assert_reported(self.a, "up", "lacks key set 2")
+        self.assertEqual(self.try_generate(self.a), "ELSEWHERE")
+        self.assert_fails(None, ["retire", "--yes"], "the HSM of server a")
+
+    def check_native_mode(self, *settings):
+        self.cluster = self.start_cluster(hsm=True)
+        (server,) = self.cluster.servers
+        keyset.wait_for_status(self.cluster, server, "up")
+        self.cluster.stop()
+        keyset.empty_token(server)
+        keyset.configure(server, "mode = native", *settings)
+        hsm(self.cluster, server, "init")
+        self.cluster.start()
+        self.assert_reported(server, "refused", "set mode = wrap")
+
+        self.cluster.run("hsm", "reset", "--yes")
+        keys = Keys(self.cluster)
+        keyset.rotate(self.cluster)
+        backup.take_backup(self.cluster)
+        keyset.retire(self.cluster)
+        self.assertEqual([label for label in labels(server) if "mac" in label], ["2 mac"])
+        self.cluster.restart()
+        keys.check()
+
+    def test_native_mode(self):
+        self.check_native_mode()
+
+    def test_native_mode_without_hmac(self):
+        self.check_native_mode("mac = rsa")
+
+
+class Files(KeySetTest):
+    def test_certificates_from_an_intermediate_ca(self):
+        self.prepare()
+        self.cluster.stop()
+        pki = self.cluster.directory / "pki"
+
+        def openssl(arguments):
+            command = ["openssl", *arguments.split()]
+            return subprocess.run(command, cwd=pki, capture_output=True, check=True).stdout
+
+        new_ca = (
+            "req -x509 -newkey ed25519 -nodes -config /dev/null"
+            " -addext basicConstraints=critical,CA:true"
+        )
+        openssl(f"{new_ca} -subj /CN=root -keyout ca.key -out ca.crt")
+        openssl(f"{new_ca} -subj /CN=sub -keyout sub.key -out sub.crt -CA ca.crt -CAkey ca.key")
+        leaf = openssl(
+            "req -x509 -key a.key -subj /CN=a -CA sub.crt -CAkey sub.key -config /dev/null"
+            " -addext subjectAltName=URI:spiffe://quickstart/server/a"
+        )
+        (pki / "a.crt").write_bytes(leaf + (pki / "sub.crt").read_bytes())
+
+        keyset.join(self.cluster, self.a, self.a)
+
+    @slow
+    def test_a_request_does_not_replace_another_kind_of_file(self):
+        self.prepare()
+        master_key = self.cluster.directory / "pki/master.key"
+
+        self.assert_fails(self.a, ["join", "--out", master_key], "choose another --out")
+        self.cluster.restart()
+        self.keys.check()
