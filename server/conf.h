@@ -27,6 +27,7 @@ struct km_server_conf {
     unsigned changers, queue_max;
     unsigned request_deadline_ms;
     unsigned login_max_age_min;
+    unsigned erase_within_s;
     bool sha1_signatures; /* km_mech_allow_sha1_signatures */
     unsigned connections_max, strangers_max, strangers_per_source, handshake_ms;
     Kml__Quota quota;                         /* [limits] */

@@ -40,6 +40,7 @@ server_raft_sources = \
 	server/raft/link.h server/raft/plant.h server/raft/peer.c server/raft/peer.h server/raft/replica.c server/raft/replica.h server/raft/replica_claim.c \
 	server/raft/replica_keys.c \
 	server/raft/replica_member.c server/raft/replica_peer.c server/raft/replica_private.h server/raft/replica_propose.c \
+	server/raft/replica_clock.c server/raft/replica_erase.c \
 	server/raft/replica_read.c server/raft/replica_status.c server/raft/replica_wait.c server/raft/transfer.c server/raft/transfer.h server/raft/world_uv.c \
 	server/raft/world_uv.h
 

@@ -319,6 +319,13 @@ static enum km_err start_link(struct km_server *server, struct message m)
     return err;
 }
 
+/* The session half of a key pair takes longest to erase: 1.5 periods in the state, then 2 on the disk.
+ * That leaves half a period for writing the snapshot. */
+static unsigned erase_period_ms(const struct km_server_conf *conf)
+{
+    return conf->erase_within_s * 1000 / 4;
+}
+
 static enum km_err start_replica(struct km_server *server, bool is_first_start, struct message m)
 {
     const struct km_server_conf *conf = server->conf;
@@ -342,6 +349,7 @@ static enum km_err start_replica(struct km_server *server, bool is_first_start, 
                                       .heartbeat_ms = conf->heartbeat_ms,
                                       .snapshot_threshold = 8192,
                                       .snapshot_trailing = 8192,
+                                      .erase_period_ms = erase_period_ms(conf),
                                       .skip_boot_wait = is_first_start,
                                       .peers = conf->members,
                                       .n_peers = conf->n_members,
@@ -378,6 +386,7 @@ static enum km_err start_service(struct km_server *server, struct message m)
                                       .queue_max = conf->queue_max,
                                       .request_deadline_ms = conf->request_deadline_ms,
                                       .login_max_age_ms = conf->login_max_age_min * 60000,
+                                      .erase_period_ms = erase_period_ms(conf),
                                       .levels = conf->levels,
                                       .homes = conf->homes,
                                       .prove = conf->hsm.prove,

@@ -66,6 +66,9 @@ struct km_disk_ops {
                          void *arg);
     /* Hands over the newest snapshot: struct, bufs[1] and base raft_malloc'ed. Never fails. */
     void (*snapshot_get)(struct km_disk *disk, km_disk_snapshot_cb cb, void *arg);
+    /* Overwrites, in the background, all remains of the entries and snapshots that completed requests have
+     * dropped. An orderly close waits for it. */
+    void (*scrub)(struct km_disk *disk);
     /* Keeps the other servers' claims, in place of those before; durable soon. A failure costs no more than that
      * memory. */
     void (*remember)(struct km_disk *disk, const struct km_claim *claims, size_t n);

@@ -82,6 +82,7 @@ struct sqlite_disk {
     struct km_claim *claims; /* to be written; the newest only */
     size_t n_claims;
     atomic_ushort capacity;
+    atomic_bool wants_scrub;
     /* Storage thread. */
     struct km_disk_writer writer;
     struct list gets;    /* reads of the snapshot that wait for their turn */
@@ -233,7 +234,7 @@ static void advance_get(struct sqlite_disk *disk, struct list *finished)
 static void wait_for_work(struct sqlite_disk *disk)
 {
     struct timespec until = km_clock_after(CLOCK_MONOTONIC, 1000);
-    while (!disk->call && !queue_is_ready(disk) && !disk->is_quitting)
+    while (!disk->call && !queue_is_ready(disk) && !disk->is_quitting && !disk->wants_scrub)
         if (pthread_cond_timedwait(&disk->work, &disk->lock, &until) != 0)
             return;
 }
@@ -259,7 +260,7 @@ static void *storage_main(void *arg)
         if (claims) /* at the latest a second after they came: wait_for_work is no longer */
             km_disk_writer_remember(writer, claims, n_claims);
         free(claims);
-        if (is_last)
+        if (is_last && !disk->wants_scrub)
             break;
 
         if (call)
@@ -272,6 +273,8 @@ static void *storage_main(void *arg)
         complete(disk, &group);
         if (writer->is_collecting)
             km_disk_writer_collect(writer);
+        if (!writer->is_collecting && atomic_exchange(&disk->wants_scrub, false))
+            km_disk_writer_scrub(writer);
         km_disk_writer_rest(writer);
         atomic_store_explicit(&disk->capacity, km_disk_writer_capacity(writer), memory_order_relaxed);
     }
@@ -429,6 +432,16 @@ static void snapshot_get(struct km_disk *base, km_disk_snapshot_cb cb, void *arg
     submit(base, &(struct request){.op = GET, .snapshot_cb = cb, .arg = arg});
 }
 
+static void scrub(struct km_disk *base)
+{
+    struct sqlite_disk *disk = from_base(base);
+
+    pthread_mutex_lock(&disk->lock);
+    disk->wants_scrub = true;
+    pthread_cond_signal(&disk->work);
+    pthread_mutex_unlock(&disk->lock);
+}
+
 static void remember(struct km_disk *base, const struct km_claim *claims, size_t n)
 {
     struct sqlite_disk *disk = from_base(base);
@@ -470,6 +483,7 @@ static const struct km_disk_ops ops = {
     .truncate = truncate_from,
     .snapshot_put = snapshot_put,
     .snapshot_get = snapshot_get,
+    .scrub = scrub,
     .remember = remember,
     .capacity = capacity,
     .close = close_disk,

@@ -369,6 +369,12 @@ void km_disk_writer_collect(struct km_disk_writer *writer)
     writer->is_collecting = !is_done || snapshot != writer->meta.snapshot;
 }
 
+void km_disk_writer_scrub(struct km_disk_writer *writer)
+{
+    assert(!writer->is_collecting);
+    must(writer, km_sql_scrub(&writer->sql));
+}
+
 void km_disk_writer_rest(struct km_disk_writer *writer)
 {
     must(writer, km_sql_checkpoint(&writer->sql));

@@ -77,6 +77,9 @@ struct raft_snapshot *km_disk_writer_get_step(struct km_disk_writer *writer);
 /* One step of deleting what snapshots made superfluous; is_collecting says whether there is more. */
 void km_disk_writer_collect(struct km_disk_writer *writer);
 
+/* disk.h's scrub. Call it once is_collecting is false. */
+void km_disk_writer_scrub(struct km_disk_writer *writer);
+
 /* disk.h's remember. */
 void km_disk_writer_remember(struct km_disk_writer *writer, const struct km_claim *claims, size_t n);
 

@@ -28,7 +28,7 @@ static const char schema[] =
     "NULL,"
     " conf BLOB NOT NULL, len INTEGER NOT NULL, chunks INTEGER NOT NULL, data_crc INTEGER NOT NULL, crc INTEGER NOT "
     "NULL);"
-    "CREATE TABLE chunk (id INTEGER PRIMARY KEY, data BLOB NOT NULL, crc INTEGER NOT NULL);";
+    "CREATE TABLE chunk (id INTEGER PRIMARY KEY, padding BLOB NOT NULL, data BLOB NOT NULL, crc INTEGER NOT NULL);";
 
 static const char *const statement_text[KM_SQL_STATEMENTS] = {
 #define KM_SQL_ROW(name, text) [KM_SQL_##name] = (text),
@@ -196,7 +196,7 @@ static enum km_err connect_to(struct km_sql *sql, const char *dir, int flags)
     sqlite3_db_config(sql->db, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, NULL);
     /* EXCLUSIVE before the first access: then there is no shared-memory file. */
     enum km_err err = execute(sql, "PRAGMA locking_mode=EXCLUSIVE; PRAGMA cell_size_check=ON; PRAGMA page_size=4096;"
-                                   "PRAGMA trusted_schema=OFF; PRAGMA temp_store=MEMORY;");
+                                   "PRAGMA trusted_schema=OFF; PRAGMA temp_store=MEMORY; PRAGMA secure_delete=ON;");
     err = err ? err : expect(sql, "PRAGMA journal_mode=WAL", "wal");
     err = err ? err : execute(sql, "PRAGMA synchronous=FULL; PRAGMA journal_size_limit=67108864;");
     err = err ? err : expect(sql, "PRAGMA synchronous", "2");
@@ -325,6 +325,24 @@ enum km_err km_sql_checkpoint(struct km_sql *sql)
     sql->wal_pages = 0;
     return sqlite3_wal_checkpoint_v2(sql->db, NULL, SQLITE_CHECKPOINT_PASSIVE, NULL, NULL) == SQLITE_OK ? KM_OK
                                                                                                         : failed(sql);
+}
+
+/* secure_delete zeroes deleted rows and freed pages, but not the copies that rebalancing leaves in the
+ * unused part of a B-tree page. So the log moves to fresh pages. Chunks need not: one page of padding
+ * puts their data into overflow pages, which are never rebalanced. */
+enum km_err km_sql_scrub(struct km_sql *sql)
+{
+    enum km_err err = execute(sql, "BEGIN IMMEDIATE;"
+                                   "CREATE TEMP TABLE kept AS SELECT * FROM log;"
+                                   "DELETE FROM log;"
+                                   "INSERT INTO log SELECT * FROM kept;"
+                                   "DROP TABLE kept;"
+                                   "COMMIT;");
+    if (err)
+        return err;
+
+    sql->wal_pages = 0;
+    return km_sql_accept(sql); /* truncates the write-ahead log */
 }
 
 /* --- rows --- */

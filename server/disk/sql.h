@@ -61,6 +61,10 @@ enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_MARK_INSTANCE
 /* Until this is called, closing leaves the write-ahead log as it was found: what a refused start saw stays to be looked
  * at. What a killed process wrote may not be durable yet; this makes it so. */
 enum km_err km_sql_accept(struct km_sql *sql) KM_CHECKED;
+
+/* Leaves no byte of a deleted entry or chunk in the database or its write-ahead log. It rewrites the
+ * remaining entries in one transaction of its own. Errors: KM_ERR_IO, KM_ERR_CORRUPT, KM_ERR_NOMEM. */
+enum km_err km_sql_scrub(struct km_sql *sql) KM_CHECKED;
 void km_sql_close(struct km_sql *sql);
 /* Tells SQLite the struct's new place after it was copied. */
 void km_sql_moved(struct km_sql *sql);

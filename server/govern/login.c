@@ -10,7 +10,8 @@
 
 #define TICKET_VERSION 1
 #define MAC_LEN 32
-#define TICKET_HEAD (1 + KM_ID_LEN + 6 * 8 + 1) /* version, token, six numbers, length of the identity */
+#define TICKET_HEAD                                                                                                    \
+    (1 + KM_ID_LEN + 6 * 8 + KM_HISTORY_LEN + 1) /* version, token, six numbers, history, length of the identity */
 
 static uint8_t *put_u64(uint8_t *at, uint64_t value)
 {
@@ -77,6 +78,8 @@ enum km_err km_ticket_mint(struct km_backend *backend, const struct km_ticket *t
     at = put_u64(at, ticket->issued_ms);
     at = put_u64(at, ticket->expires_ms);
     at = put_u64(at, ticket->epoch);
+    memcpy(at, ticket->history, KM_HISTORY_LEN);
+    at += KM_HISTORY_LEN;
     *at++ = (uint8_t)identity_len;
     memcpy(at, ticket->identity, identity_len);
     at += identity_len;
@@ -106,6 +109,8 @@ enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size
     ret->issued_ms = get_u64(&at);
     ret->expires_ms = get_u64(&at);
     ret->epoch = get_u64(&at);
+    memcpy(ret->history, at, KM_HISTORY_LEN);
+    at += KM_HISTORY_LEN;
     memcpy(ret->identity, at + 1, identity_len);
     return KM_OK;
 }
@@ -129,8 +134,10 @@ const char *km_ticket_check(const struct km_ticket *ticket, const struct km_toke
     }
     if (ticket->user_type == CKU_USER && !token->has_user_pin)
         return "the token has no user PIN";
-    if (ticket->issued_ms < token->begun_ms) /* the state may have lost a change of the PIN */
+    if (memcmp(ticket->history, token->history, KM_HISTORY_LEN) != 0) /* the state may have lost a change of the PIN */
         return "the cluster was restored after the login";
+    if (ticket->issued_ms > utc_ms + KM_POSTDATED_MAX_MS)
+        return "the cluster's time was set back after the login";
     if (utc_ms >= ticket->expires_ms)
         return "the login has expired";
     return NULL;

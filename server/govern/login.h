@@ -22,6 +22,10 @@
 #define KM_TICKET_MAX 512 /* bytes of a ticket at most */
 #define KM_ATTEMPT_LEN 16
 
+/* How far in the future a ticket or session object may be dated. A smaller correction of the cluster's time
+ * ends no login; after a larger one, what was issued under the wrong time is refused. */
+#define KM_POSTDATED_MAX_MS (15 * 60 * 1000)
+
 /* Whose PIN of which token: what its verifier is bound to. */
 struct km_pin_of {
     const uint8_t *token;
@@ -43,6 +47,7 @@ struct km_ticket {
     uint64_t instance, generation, user_type;
     uint64_t issued_ms, expires_ms; /* UTC */
     uint64_t epoch; /* random, names the login; stays the same when the ticket is renewed, not when the PIN changes */
+    uint8_t history[KM_HISTORY_LEN];
     char identity[224];
 };
 

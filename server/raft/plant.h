@@ -46,6 +46,7 @@ enum km_plant {
     KM_REPLICA_PLANT_STALE_READ,  /* reads answered by a leader without a lease */
     KM_REPLICA_PLANT_BUG_L,       /* own snapshots whenever libraft wants one (bug L of io_private.h) */
     KM_REPLICA_PLANT_SHUT_OUT,    /* members of the committed configuration are shut out by one that is not */
+    KM_REPLICA_PLANT_NO_ERASURE,  /* the log is compacted only when it is long */
     KM_REPLICA_PLANT_NO_ROUND,    /* a strict read is answered by the lease */
     KM_REPLICA_PLANT_NO_GOSSIP,   /* a server that missed changes is not told of newer members */
     KM_REPLICA_PLANT_BUG_S,       /* elections want room on the disks too (bug S of io_private.h) */

@@ -121,7 +121,7 @@ static void pace_trailing(struct km_replica *replica)
         if (fitting < entries)
             entries = fitting;
     }
-    raft_set_snapshot_trailing(&replica->raft, (unsigned)entries);
+    raft_set_snapshot_trailing(&replica->raft, (unsigned)km_erasure_begin_snapshot(replica, entries));
 }
 
 /* Each snapshot writes every object anew, so a large store waits for more changes between two. Bytes
@@ -132,7 +132,7 @@ static void pace_snapshots(struct km_replica *replica)
 
     if (entries < replica->conf.snapshot_threshold)
         entries = replica->conf.snapshot_threshold;
-    if (replica->log_bytes > LOG_BYTES_TARGET + km_store_bytes(replica->store))
+    if (replica->log_bytes > LOG_BYTES_TARGET + km_store_bytes(replica->store) || km_erasure_needs_snapshot(replica))
         entries = 1;
     raft_set_snapshot_threshold(&replica->raft, (unsigned)entries);
 }
@@ -173,7 +173,9 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
 
 static int fsm_snapshot_finalize(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsigned *n_bufs)
 {
-    (void)fsm;
+    struct km_replica *replica = fsm->data;
+
+    km_erasure_on_compacted(replica, replica->erasure.compacting);
     km_store_image_free((struct km_part *)*bufs, *n_bufs);
     *bufs = NULL;
     *n_bufs = 0;
@@ -192,6 +194,9 @@ static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buf)
         km_replica_fatal(replica, why);
         return RAFT_CORRUPT;
     }
+    if (replica->is_started) /* an installed snapshot replaces the whole log */
+        km_erasure_on_compacted(replica, km_store_index(replica->store));
+
     raft_free(buf->base);
     buf->base = NULL;
     return 0;
@@ -249,12 +254,11 @@ static void on_barrier(struct raft_barrier *req, int status)
     km_log(KM_LOG_INFO, "raft: leader of term %llu", replica->barrier_term);
 }
 
-/* Nothing was ever written to this log, or nothing since it was restored. A server that has just started has an empty
+/* Nothing was ever written to this log. A server that has just started has an empty
  * store, too, but a log that it will apply. */
 static bool does_begin(struct km_replica *replica)
 {
-    uint64_t index = km_store_index(replica->store);
-    return km_store_begins(replica->store) && raft_last_index(&replica->raft) <= (index ? index : 1);
+    return km_store_index(replica->store) == 0 && raft_last_index(&replica->raft) <= 1;
 }
 
 static void start_barrier(struct km_replica *replica)
@@ -335,6 +339,8 @@ void km_replica_pump(struct km_replica *replica)
 {
     if (!replica->is_started || replica->phase == KM_CLOSING)
         return;
+    if (!km_replica_is_fresh(replica)) /* the time must be right before the first request is served */
+        km_replica_update_clock(replica);
     drain_completed(replica);
     look(replica);
     km_keys_refresh(replica);
@@ -430,6 +436,7 @@ static void on_tick(void *arg)
 
     if (replica->phase == KM_CLOSING || replica->is_fatal)
         return;
+    km_replica_update_clock(replica);
     km_claims_tick(replica);
     if (!replica->is_started) {
         if (km_replica_now_us(replica) < replica->boot_end_us)
@@ -443,6 +450,7 @@ static void on_tick(void *arg)
         return;
     }
     note_late_tick(replica);
+    km_erasure_tick(replica);
     pace_snapshots(replica);
     if (!km_disk_is_full()) /* else as if it were stopped: libraft would want to write a term or a vote */
         km_io_tick(replica->io);
@@ -519,6 +527,9 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world
     km_lease_init(&replica->lease, conf->id, replica->conf.election_ms,
                   conf->skip_boot_wait ? 0 : km_replica_now_us(replica));
     replica->boot_end_us = world->boottime_us(world) + (uint64_t)replica->conf.election_ms * 1000;
+
+    km_replica_update_clock(replica);
+    replica->erasure.compacted = state.start_index - 1;
 
     memcpy(replica->claims, state.claims, sizeof(replica->claims));
     replica->n_claims = state.n_claims;

@@ -34,6 +34,7 @@ struct km_replica_conf {
     unsigned heartbeat_ms;         /* default 30 */
     unsigned snapshot_threshold;   /* entries between two snapshots at least; default 8192; more with many objects */
     unsigned snapshot_trailing;    /* entries; default 8192 */
+    unsigned erase_period_ms;      /* obsolete records leave the disk after one to two periods; 0: no limit */
     bool skip_boot_wait;           /* the first start after a bootstrap: no vote was ever given */
     const struct km_member *peers; /* a server that joins: whom to let in until it finds itself in a configuration */
     size_t n_peers;
@@ -75,6 +76,12 @@ bool km_replica_is_fresh(const struct km_replica *replica);
 bool km_replica_was_fresh(const struct km_replica *replica, uint64_t grace_ms);
 /* [any] True if this server is the leader with a barrier of its own term committed. */
 bool km_replica_is_leader(const struct km_replica *replica);
+
+/* [any] The time of day on which most members agree, in milliseconds since 1970 (UTC). Every decision
+ * about expiry uses it instead of the local clock. It goes back if most clocks are set back. */
+uint64_t km_replica_time_ms(const struct km_replica *replica);
+/* [any] NULL, or a static explanation if the local clock is too far from km_replica_time_ms. */
+const char *km_replica_clock_fault(const struct km_replica *replica);
 
 typedef void (*km_propose_cb)(void *arg, enum km_err err, uint64_t index, const Kml__Result *result);
 

@@ -387,7 +387,7 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
         km_io_forget(replica->io, id);
     }
     peer->heard_us = now_us;
-    peer->clock_offset_ms = (int64_t)(head.utc_ms - replica->world->utc_ms(replica->world));
+    peer->clock_offset_ms = head.utc_ms - now_us / 1000;
     peer->applied = head.applied;
     peer->feature_level = head.feature_level != 0 ? head.feature_level : 1;
     if (!replica->is_started) { /* all but claims, and whom to ask for them: as if the network had lost it */

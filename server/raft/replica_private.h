@@ -103,7 +103,7 @@ struct km_replica_peer {
     char trouble[KM_TROUBLE_MAX];  /* why it is not heard, as far as the link knows */
     char mismatch[KM_TROUBLE_MAX]; /* of history or keys at the last contact; kept when it stops */
     bool excludes_us;              /* see km_link_events.on_mismatch */
-    int64_t clock_offset_ms;       /* its wall clock minus ours */
+    uint64_t clock_offset_ms;     /* its time of day minus our CLOCK_BOOTTIME */
     uint64_t applied;
     uint32_t feature_level;                     /* highest that it knows, as it said last; 0: not heard of */
     uint64_t read_ask;                          /* its read that waits for our lease; 0: none */
@@ -133,6 +133,18 @@ struct km_request {
 };
 STAILQ_HEAD(km_requests, km_request);
 
+/* See replica_erase.c. Each index stands for all entries up to it. */
+struct km_erasure {
+    uint64_t noted;      /* obsolete when the current period began */
+    uint64_t due;        /* to be erased now */
+    uint64_t compacting; /* dropped by the latest own snapshot, once that is written */
+    uint64_t compacted;  /* dropped from the log */
+    uint64_t scrubbed;   /* passed to the disk's scrub */
+    uint64_t period_end_us;
+    bool has_caught_up;
+    bool is_tick_pending;
+};
+
 struct km_replica {
     struct km_replica_conf conf;
     char *self_address;
@@ -156,6 +168,10 @@ struct km_replica {
     uint64_t lacking_us;   /* since when the majority is missing; 0: it is not */
     bool is_lack_told;
     struct km_applied *applied_results;
+
+    struct km_erasure erasure;
+    _Atomic uint64_t clock_offset_ms; /* the cluster's time of day minus CLOCK_BOOTTIME */
+    _Atomic bool is_clock_wrong;
 
     struct km_lease lease;
     _Atomic uint64_t applied;
@@ -241,7 +257,6 @@ void km_replica_sync_lease(struct km_replica *replica);
 bool km_replica_is_ready(const struct km_replica *replica);
 /* The known leader; 0: none. */
 uint64_t km_replica_leader(struct km_replica *replica);
-uint64_t km_replica_cluster_time_ms(const struct km_replica *replica);
 /* Posts to the loop; false once the replica is stopping. */
 bool km_replica_post(struct km_replica *replica, struct km_request *request);
 
@@ -279,6 +294,20 @@ void km_replica_publish(struct km_replica *replica);
 /* The server's log says when the majority is lost and when it is back: not of a moment, as at each start. */
 void km_replica_note_majority(struct km_replica *replica);
 
+/* replica_clock.c */
+/* Recomputes the cluster's time, and logs when this server's clock starts or stops differing from it. */
+void km_replica_update_clock(struct km_replica *replica);
+
+/* replica_erase.c */
+/* Advances the schedule of erasure. Call it on each tick, before libraft's. */
+void km_erasure_tick(struct km_replica *replica);
+/* True if libraft must take a snapshot regardless of the log's length. */
+bool km_erasure_needs_snapshot(const struct km_replica *replica);
+/* Returns how many entries to keep behind the snapshot that is being taken: 1 to `trailing`. */
+uint64_t km_erasure_begin_snapshot(struct km_replica *replica, uint64_t trailing);
+/* Reports that the log on disk no longer includes the entries up to `index`. */
+void km_erasure_on_compacted(struct km_replica *replica, uint64_t index);
+
 /* replica_claim.c */
 void km_claims_tick(struct km_replica *replica);
 /* Before the start: enough others know of nothing newer. */
@@ -296,8 +325,7 @@ void km_claims_on_answer(struct km_replica *replica, uint64_t from, const struct
 /* replica_propose.c */
 void km_proposals_add(struct km_replica *replica, struct km_proposal *proposal);
 void km_proposals_run(struct km_replica *replica);
-/* The first leader's first entry: a new cluster begins at the feature level of its founders, a restored one at the time
- * of this. */
+/* The first leader's first entry: a new cluster begins at the feature level of its founders. */
 void km_proposals_found(struct km_replica *replica);
 /* Appends a copy of `command` to the log of this leader, without waiting for its barrier. `cb` may be
  * NULL; its argument is the replica. */

@@ -200,7 +200,7 @@ static void propose(struct km_proposal *p)
         finish(p, KM_ERR_VERSION);
         return;
     }
-    p->command->time_ms = km_replica_cluster_time_ms(replica);
+    p->command->time_ms = km_replica_time_ms(replica);
     if (KM_PLANTED(KM_REPLICA_PLANT_NO_ORIGIN) && p->command->origin) {
         kml__origin__free_unpacked(p->command->origin, NULL);
         p->command->origin = NULL;
@@ -260,8 +260,7 @@ void km_proposals_found(struct km_replica *replica)
     Kml__Command command = KML__COMMAND__INIT;
     Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
 
-    /* A restored cluster keeps its level. */
-    body.level = km_store_index(replica->store) == 0 ? KM_FEATURE_LEVEL : km_store_feature_level(replica->store);
+    body.level = KM_FEATURE_LEVEL;
     command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
     command.feature_level = &body;
     km_proposals_submit(replica, &command, NULL);

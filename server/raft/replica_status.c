@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Who of the cluster is there, as this server hears them: for operators, for errors that name who is missing, and for
- * the cluster's time. The loop thread publishes; [any] reads.
+ * Who of the cluster is there, as this server hears them: for operators and for errors that name who is missing.
+ * The loop thread publishes; [any] reads.
  */
 #include "replica_private.h"
 
@@ -157,25 +157,4 @@ void km_replica_note_majority(struct km_replica *replica)
                missing);
         replica->is_lack_told = true;
     }
-}
-
-uint64_t km_replica_cluster_time_ms(const struct km_replica *replica)
-{
-    int64_t offsets[KM_REPLICA_PEERS_MAX + 1] = {0};
-    uint64_t recent_us = (uint64_t)replica->conf.election_ms * 1000;
-    size_t n = 1;
-
-    /* The median of the clocks of those who were heard of: one wrong clock cannot move it. */
-    for (size_t i = 0; i < replica->n_peers; i++) {
-        int64_t offset = replica->peers[i].clock_offset_ms;
-        size_t at = n;
-
-        if (!km_replica_has_heard(replica, &replica->peers[i], recent_us))
-            continue;
-        for (; at > 0 && offsets[at - 1] > offset; at--)
-            offsets[at] = offsets[at - 1];
-        offsets[at] = offset;
-        n++;
-    }
-    return replica->world->utc_ms(replica->world) + (uint64_t)offsets[(n - 1) / 2];
 }

@@ -182,6 +182,10 @@ const char *km_service_fault(struct km_service *service)
     if (key_fault)
         return key_fault;
 
+    const char *clock_fault = km_replica_clock_fault(service->replica);
+    if (clock_fault)
+        return clock_fault;
+
     if (!km_audit_is_ok(service->audit))
         return "this server cannot write its audit log";
     return service->is_backend_ok ? NULL : "this server's back end is away";
@@ -434,7 +438,7 @@ struct km_decision km_call_decide(const struct km_call *call, struct km_policy_r
     if (call->has_ticket)
         request->login = km_call_is_so(call) ? KM_LOGIN_SO : KM_LOGIN_USER;
 
-    return km_policy_decide(&policy, request, km_utc_ms());
+    return km_policy_decide(&policy, request, km_replica_time_ms(call->service->replica));
 }
 
 bool km_call_may(const struct km_call *call, enum km_action action, const struct km_policy_object *object)

@@ -109,7 +109,8 @@ static enum km_flow bind_to_call(struct km_call *call, Kml__Head *head)
 
     if (head->is_session) {
         head->login_epoch = head->is_private ? call->ticket.epoch : 0;
-        head->expires_ms = km_utc_ms() + KM_SESSION_OBJECT_AGE_MS;
+        head->expires_ms = km_replica_time_ms(call->service->replica) + KM_SESSION_OBJECT_AGE_MS;
+        KM_STEP(check_memory(call, km_head_bytes(&head->session_history, call->token.history, KM_HISTORY_LEN)));
     }
 
     KM_STEP(add_ancestors(call, head, call->keys[KM_KEY_MAIN]));

@@ -182,11 +182,10 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type, uint6
     ticket.instance = of.instance;
     ticket.generation = of.generation;
     ticket.user_type = user_type;
-    ticket.issued_ms = km_utc_ms();
-    if (ticket.issued_ms < call->token.begun_ms) /* this server's clock is behind */
-        ticket.issued_ms = call->token.begun_ms;
+    ticket.issued_ms = km_replica_time_ms(call->service->replica);
     ticket.expires_ms = ticket.issued_ms + call->service->conf.login_max_age_ms;
     ticket.epoch = epoch;
+    memcpy(ticket.history, call->token.history, KM_HISTORY_LEN);
     strcpy(ticket.identity, call->identity->uri);
     enum km_err err = km_ticket_mint(call->service->backend, &ticket, data, &len);
     if (err)
@@ -298,7 +297,8 @@ static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *resul
     next.generation++;
     if (next.user_type != call->in->pin_set->user_type ||
         !km_store_token(call->service->store, call->token.id, &call->token) ||
-        km_ticket_check(&next, &call->token, call->identity->uri, km_utc_ms(), &is_ahead))
+        km_ticket_check(&next, &call->token, call->identity->uri, km_replica_time_ms(call->service->replica),
+                        &is_ahead))
         return km_call_done(call);
 
     return reply_ticket(call, next.user_type, 0);

@@ -25,7 +25,6 @@
 #include "operations.h"
 
 #include <string.h>
-#include <time.h>
 
 #define SET_ATTEMPTS_MAX 5 /* of C_SetAttributeValue, while others change the same object */
 
@@ -79,10 +78,11 @@ bool km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len)
 static enum km_flow authenticate(struct km_call *call)
 {
     const struct km_identity *identity = call->identity;
+    long long now_s = (long long)(km_replica_time_ms(call->service->replica) / 1000);
 
     if (strcmp(identity->cluster, call->service->conf.cluster) != 0)
         return km_call_rv(call, CKR_DEVICE_ERROR, "the certificate is another cluster's");
-    if (identity->not_after != 0 && (long long)time(NULL) > identity->not_after)
+    if (identity->not_after != 0 && now_s > identity->not_after)
         return km_call_rv(call, CKR_DEVICE_ERROR, "the client's certificate has expired");
     if (identity->role == KM_ROLE_SERVER && !km_replica_is_member_certificate(call->service->replica, identity))
         return km_call_rv(call, CKR_FUNCTION_REJECTED,
@@ -159,7 +159,7 @@ static enum km_flow synchronize(struct km_call *call)
         return KM_FLOW_GO;
     KM_STEP(check_lease(call));
 
-    const char *fault = call->is_audited ? km_service_fault(service) : NULL;
+    const char *fault = call->is_audited ? km_service_fault(service) : km_replica_clock_fault(service->replica);
     if (fault)
         return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, fault);
 

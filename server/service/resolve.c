@@ -50,7 +50,8 @@ enum km_flow km_resolve_token(struct km_call *call)
 
 static const char *ticket_fault(const struct km_call *call, bool *ret_is_ahead)
 {
-    return km_ticket_check(&call->ticket, &call->token, call->identity->uri, km_utc_ms(), ret_is_ahead);
+    return km_ticket_check(&call->ticket, &call->token, call->identity->uri, km_replica_time_ms(call->service->replica),
+                           ret_is_ahead);
 }
 
 enum km_flow km_resolve_login(struct km_call *call, const char **ret_fault)
@@ -173,11 +174,18 @@ static const char *session_fault(const struct km_call *call, const Kml__Head *he
 {
     if (memcmp(head->token.data, call->token.id, KM_ID_LEN) != 0 || head->token_instance != call->token.instance)
         return "the session object belongs to another token, or to one that was initialised again";
+    if (head->session_history.len != KM_HISTORY_LEN ||
+        memcmp(head->session_history.data, call->token.history, KM_HISTORY_LEN) != 0)
+        return "the cluster was restored after the session object was made";
     if (strcmp(head->owner, call->identity->uri) != 0)
         return "the session object belongs to another identity";
     if (head->is_private && (!km_call_is_user(call) || head->login_epoch != call->ticket.epoch))
         return "the session object belongs to another login";
-    if (km_utc_ms() >= head->expires_ms)
+
+    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    if (head->expires_ms > now_ms + KM_SESSION_OBJECT_AGE_MS + KM_POSTDATED_MAX_MS)
+        return "the cluster's time was set back after the session object was made";
+    if (now_ms >= head->expires_ms)
         return "the session object has expired";
     return NULL;
 }

@@ -30,6 +30,7 @@ struct km_steward {
     bool stop, has_gone;
     uint64_t head_sequence;   /* of the last audit head that was committed */
     uint64_t index, index_ms; /* when the log last moved */
+    int64_t companions_ms;    /* when to look for expired companions again */
     struct km_keep keep;
 };
 
@@ -83,6 +84,26 @@ static void tick(struct km_steward *steward)
     command.body_case = KML__COMMAND__BODY_TICK;
     command.tick = &body;
     run_command(steward, &command);
+}
+
+/* A client destroys a session key without telling the servers. The copy that is kept for a retry therefore
+ * expires by age, after one to one and a half erase periods. */
+static void expire_companions(struct km_steward *steward)
+{
+    struct km_service *service = steward->service;
+    Kml__Tick body = KML__TICK__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    if (service->conf.erase_period_ms == 0 || km_now_ms() < steward->companions_ms)
+        return;
+    if (!km_replica_is_leader(service->replica) || !km_store_has_companions(service->store))
+        return;
+
+    body.companion_age_ms = service->conf.erase_period_ms;
+    command.body_case = KML__COMMAND__BODY_TICK;
+    command.tick = &body;
+    if (run_command(steward, &command))
+        steward->companions_ms = km_now_ms() + service->conf.erase_period_ms / 2;
 }
 
 static void keep_voters(struct km_steward *steward)
@@ -168,6 +189,7 @@ static void *run(void *arg)
         probe(steward);
         commit_head(steward);
         tick(steward);
+        expire_companions(steward);
         keep_voters(steward);
         next_ms = km_now_ms() + PERIOD_MS;
     } while (wait_until(steward, key_task_ms < next_ms ? key_task_ms : next_ms));

@@ -101,6 +101,8 @@ CK_RV km_template_copy(const Kml__Head *old, const Kmw__Template *t, bool is_so,
     head->revised = 0;
     if (!head->is_session) { /* from now on it has a life of its own */
         head->login_epoch = head->expires_ms = 0;
+        free(head->session_history.data);
+        head->session_history = (ProtobufCBinaryData){0, NULL};
         for (size_t i = 0; i < head->n_ancestors; i++)
             free(head->ancestors[i].data);
         free(head->ancestors);

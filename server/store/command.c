@@ -171,11 +171,7 @@ static void keep_result(struct km_state *state, const Kml__Origin *origin, const
     struct km_client *client = km_client_find(state, origin->session);
     if (!client) /* its own command made it go */
         return;
-    size_t len = kml__result__get_packed_size(result);
-    uint8_t *packed = km_need(len + 1);
-    kml__result__pack(result, packed);
-    km_client_keep(state, client, origin->number, origin->hash.data, packed, len);
-    free(packed);
+    km_client_keep(state, client, origin->number, origin->hash.data, result);
 
     if (state->feature_level >= KM_LEVEL_QUOTAS)
         km_client_trim(state, origin->identity);
@@ -203,14 +199,42 @@ static bool is_answered(struct km_state *state, const Kml__Origin *origin, Kml__
     return true;
 }
 
+/* Clocks differ a little, so a small step back is ignored. A large one corrects a clock that ran ahead;
+ * ignoring that would stop all expiry until the real time had caught up. */
+static void set_time(struct km_state *state, uint64_t time_ms)
+{
+    if (time_ms >= state->time_ms) {
+        state->time_ms = time_ms;
+    } else if (state->time_ms - time_ms > KM_CLOCK_TOLERANCE_MS) {
+        state->time_ms = time_ms;
+        km_client_rewind(state);
+    }
+}
+
+/* False for the frequent commands that neither carry nor remove a secret. Even a refused or repeated
+ * command leaves its content in the log. */
+static bool may_leave_secrets(const Kml__Command *command)
+{
+    switch (command->body_case) {
+    case KML__COMMAND__BODY_AUDIT_HEAD:
+    case KML__COMMAND__BODY_CLIENT_REGISTER:
+    case KML__COMMAND__BODY_FEATURE_LEVEL:
+    case KML__COMMAND__BODY_HISTORY_BEGIN:
+    case KML__COMMAND__BODY_PIN_ATTEMPT:
+    case KML__COMMAND__BODY_TICK:
+        return false;
+    default:
+        return true;
+    }
+}
+
 void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command, Kml__Result **ret)
 {
     struct km_outcome outcome = {.rv = CKR_OK};
     state->index = index;
-    if (command->time_ms > state->time_ms)
-        state->time_ms = command->time_ms;
-    if (state->begun_ms == KM_BEGUN_SOON)
-        km_begun_put(state, state->time_ms);
+    if (may_leave_secrets(command))
+        state->obsolete_index = index;
+    set_time(state, command->time_ms);
     km_client_expire(state);
     if (command->origin && is_answered(state, command->origin, ret))
         return;
@@ -220,6 +244,9 @@ void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command
     state->command = NULL;
 
     *ret = result_new(&outcome);
+    if (outcome.companion.len > 0)
+        (*ret)->companion_ms = state->time_ms;
+
     /* CKR_FUNCTION_REJECTED: the thing to change was not as the command expected it. Nothing was done, so nothing is
      * kept, and the same change may be proposed again against what is there now. */
     if (command->origin && outcome.rv != CKR_FUNCTION_REJECTED)

@@ -264,23 +264,6 @@ bool km_apply_feature_level(struct km_state *state, const Kml__FeatureLevel *bod
     return true;
 }
 
-static struct km_sum begun_sum(struct km_state *state)
-{
-    km_hash_begin(state, 'B');
-    km_hash_u64(state, state->begun_ms);
-    return km_hash_end(state);
-}
-
-void km_begun_put(struct km_state *state, uint64_t begun_ms)
-{
-    struct km_sum sum = begun_sum(state);
-    if (state->begun_ms)
-        km_sum_sub(&state->sum, &sum);
-    state->begun_ms = begun_ms;
-    sum = begun_sum(state);
-    km_sum_add(&state->sum, &sum);
-}
-
 static struct km_sum audit_sum(struct km_state *state, const struct km_audit_head *head)
 {
     km_hash_begin(state, 'A');
@@ -354,6 +337,8 @@ bool km_apply_audit_head(struct km_state *state, const Kml__AuditHead *body, str
 
 bool km_apply_tick(struct km_state *state, const Kml__Tick *body, struct km_outcome *ret)
 {
-    (void)state, (void)body, (void)ret; /* time has moved on already */
+    (void)ret;
+    if (body->companion_age_ms > 0)
+        km_client_expire_companions(state, body->companion_age_ms);
     return true;
 }

@@ -153,8 +153,6 @@ void km_store_begin_anew(struct km_store *store, bool forget_audit)
     pthread_rwlock_wrlock(&store->lock);
     km_history_end(store->state);
     store->state->index += KM_INDEX_JUMP;
-    if (store->state->feature_level >= 3)
-        km_begun_put(store->state, KM_BEGUN_SOON);
     if (forget_audit)
         km_audit_forget(store->state);
     publish(store);
@@ -176,6 +174,7 @@ enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t
     struct km_state *old = store->state;
     store->state = state;
     state->cluster_version = old->cluster_version + 1;
+    state->obsolete_index = state->index;
     state->keeps_gone = old->keeps_gone;
     state->gone = old->gone;
     old->gone = NULL;
@@ -228,6 +227,19 @@ uint64_t km_store_time_ms(const struct km_store *store)
     return atomic_load_explicit(&store->time_ms, memory_order_relaxed);
 }
 
+uint64_t km_store_obsolete_index(const struct km_store *store)
+{
+    return store->state->obsolete_index;
+}
+
+bool km_store_has_companions(struct km_store *store)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    bool has_companions = store->state->n_companions > 0;
+    pthread_rwlock_unlock(&store->lock);
+    return has_companions;
+}
+
 uint32_t km_store_feature_level(const struct km_store *store)
 {
     return atomic_load_explicit(&store->feature_level, memory_order_relaxed);
@@ -244,18 +256,11 @@ bool km_store_token(struct km_store *store, const uint8_t id[KM_ID_LEN], struct 
     const struct km_token_state *token = km_token_find(store->state, id, KM_ID_LEN);
     if (token) {
         *ret = token->token;
-        ret->begun_ms = store->state->begun_ms;
+        if (store->state->cluster->history.len == KM_HISTORY_LEN)
+            memcpy(ret->history, store->state->cluster->history.data, KM_HISTORY_LEN);
     }
     pthread_rwlock_unlock(&store->lock);
     return token != NULL;
-}
-
-bool km_store_begins(struct km_store *store)
-{
-    pthread_rwlock_rdlock(&store->lock);
-    bool begins = store->state->index == 0 || store->state->begun_ms == KM_BEGUN_SOON;
-    pthread_rwlock_unlock(&store->lock);
-    return begins;
 }
 
 uint64_t km_store_wait_ms(struct km_store *store, const Kml__Command *command)

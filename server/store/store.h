@@ -24,11 +24,13 @@
 #define KM_FEATURE_LEVEL 4 /* highest that this program knows */
 #endif
 #define KM_LEVEL_QUOTAS 4 /* the level that brings quotas, unique token labels and tombstones */
+#define KM_HISTORY_LEN 16
 #define KM_ID_LEN 16
 #define KM_CLIENT_WINDOW 64                              /* results kept per registered client */
 #define KM_CLIENTS_MAX 65536                             /* registered clients in all */
 #define KM_CLIENTS_PER_IDENTITY 8192                     /* the longest idle one of the identity makes room */
 #define KM_RESULT_BYTES_PER_IDENTITY (16u * 1024 * 1024) /* of kept results; likewise */
+#define KM_CLOCK_TOLERANCE_MS 60000                      /* clocks that differ by no more than this agree */
 #define KM_CLIENT_TTL_MS (60u * 60 * 1000)
 #define KM_PIN_TRIES 10 /* failed attempts of one identity at one PIN before it is locked out */
 #define KM_KEEP_VOTERS_MAX 9
@@ -78,7 +80,8 @@ struct km_token {
     uint64_t so_generation, user_generation;
     bool is_strict;             /* each use is confirmed by a majority */
     uint64_t grace_ms, wait_ms; /* use goes on for so long without a quorum; revocations wait for so long */
-    uint64_t begun_ms;          /* logins from before are another history's; set by km_store_token */
+
+    uint8_t history[KM_HISTORY_LEN]; /* the cluster's; set by km_store_token */
 };
 
 /* The length of a token label without trailing blanks, which are padding (PKCS#11 v3.2 3.2). */
@@ -159,6 +162,13 @@ void km_store_digest(struct km_store *store, uint8_t ret[32], uint64_t *ret_inde
 
 uint64_t km_store_index(const struct km_store *store);   /* last applied; lock-free */
 uint64_t km_store_time_ms(const struct km_store *store); /* cluster time of the last command */
+
+/* Log entries up to this index, and snapshots before it, may hold sealed keys or PIN verifiers that the
+ * state no longer has; 0: none do. Loop thread. */
+uint64_t km_store_obsolete_index(const struct km_store *store);
+/* True if a kept result holds the session half of a key pair. Any thread. */
+bool km_store_has_companions(struct km_store *store);
+
 uint32_t km_store_feature_level(const struct km_store *store);
 /* The level that must be committed before `command` may be proposed. */
 uint32_t km_command_level(const Kml__Command *command);
@@ -171,8 +181,6 @@ Kml__ClusterState *km_store_cluster(struct km_store *store);
 /* A counter, local to this process, that grows whenever that record may have changed. Lock-free. A
  * caller that caches the record reads the counter first. */
 uint64_t km_store_cluster_version(const struct km_store *store);
-/* True for a store that no command was applied to, since it is new or since km_store_begin_anew. */
-bool km_store_begins(struct km_store *store);
 uint64_t km_store_free_slot(const struct km_store *store);
 
 /* Returns the master key's part of `cluster` (borrowed), or an empty one; never NULL. */

@@ -27,7 +27,6 @@ enum km_snapshot_field {
     KM_SNAPSHOT_AUDIT_HEADS,
     KM_SNAPSHOT_DIGEST,
     KM_SNAPSHOT_CLUSTER,
-    KM_SNAPSHOT_BEGUN = 121,
 };
 
 /* Takes a varint from `*at` on. False if it does not end before `end` or is longer than 64 bits take. */

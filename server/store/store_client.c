@@ -180,16 +180,21 @@ struct km_client *km_client_add(struct km_state *state, uint64_t session, const 
     return client_insert(state, session, identity, state->time_ms, 0 /* floor */);
 }
 
-static void result_free(struct km_client *client, struct km_client_result *result)
+static void result_free(struct km_state *state, struct km_client *client, struct km_client_result *result)
 {
+    if (result->has_companion) {
+        state->n_companions--;
+        state->obsolete_index = state->index;
+    }
+
     client->holder->result_bytes -= result->len + RESULT_OVERHEAD;
     free(result);
 }
 
-static void client_free(struct km_client *client)
+static void client_free(struct km_state *state, struct km_client *client)
 {
     for (size_t i = 0; i < client->n; i++)
-        result_free(client, client->results[i]);
+        result_free(state, client, client->results[i]);
     free(client->results);
     free(client);
 }
@@ -201,7 +206,7 @@ void km_client_drop(struct km_state *state, struct km_client *client)
     km_tree_remove(&state->clients, &client->by_session, cmp_session);
     idle_remove(state, client);
     state->n_clients--;
-    client_free(client);
+    client_free(state, client);
     if (--holder->n > 0)
         return;
     km_tree_remove(&state->holders, &holder->node, cmp_holder);
@@ -225,8 +230,7 @@ void km_client_expire(struct km_state *state)
 
 static void free_client(void *arg, struct km_tree_node *node)
 {
-    (void)arg;
-    client_free(KM_TREE_OF(node, struct km_client, by_session));
+    client_free(arg, KM_TREE_OF(node, struct km_client, by_session));
 }
 
 static void free_holder(void *arg, struct km_tree_node *node)
@@ -237,7 +241,7 @@ static void free_holder(void *arg, struct km_tree_node *node)
 
 void km_client_free_all(struct km_state *state)
 {
-    km_tree_drain(&state->clients, free_client, NULL);
+    km_tree_drain(&state->clients, free_client, state);
     km_tree_drain(&state->holders, free_holder, NULL);
     state->idle = NULL;
     state->n_clients = 0;
@@ -258,7 +262,7 @@ static void drop_results(struct km_state *state, struct km_client *client, size_
 {
     for (size_t i = 0; i < n; i++) {
         digest_sub(state, client, result_sum(state, client, client->results[i]));
-        result_free(client, client->results[i]);
+        result_free(state, client, client->results[i]);
     }
     client->n -= n;
     memmove(client->results, client->results + n, client->n * sizeof(client->results[0]));
@@ -329,14 +333,29 @@ static struct km_client_result **result_room(struct km_client *client, uint64_t 
     return &client->results[i];
 }
 
-void km_client_keep(struct km_state *state, struct km_client *client, uint64_t number, const uint8_t *hash,
-                    const uint8_t *packed, size_t len)
+/* Packs a result and accounts for it. The caller puts it into the client's list. */
+static struct km_client_result *result_new(struct km_state *state, struct km_client *client, uint64_t number,
+                                           const uint8_t *hash, const Kml__Result *from)
 {
-    struct km_client_result *result = km_need(sizeof(*result) + len);
+    struct km_client_result *result = km_need(sizeof(*result) + kml__result__get_packed_size(from));
+
     result->number = number;
-    result->len = len;
     memcpy(result->hash, hash, sizeof(result->hash));
-    memcpy(result->packed, packed, len);
+    result->has_companion = from->companion.len > 0;
+    result->companion_ms = from->companion_ms;
+    result->len = kml__result__pack(from, result->packed);
+
+    state->n_companions += result->has_companion;
+    client->holder->result_bytes += result->len + RESULT_OVERHEAD;
+    digest_add(state, client, result_sum(state, client, result));
+    return result;
+}
+
+void km_client_keep(struct km_state *state, struct km_client *client, uint64_t number, const uint8_t *hash,
+                    const Kml__Result *from)
+{
+    struct km_client_result *result = result_new(state, client, number, hash, from);
+
     if (client->n >= KM_CLIENT_WINDOW) {
         uint64_t oldest = client->results[0]->number;
         assert(oldest < number);
@@ -344,8 +363,54 @@ void km_client_keep(struct km_state *state, struct km_client *client, uint64_t n
         set_floor(state, client, oldest);
     }
     *result_room(client, number) = result;
-    client->holder->result_bytes += len + RESULT_OVERHEAD;
-    digest_add(state, client, result_sum(state, client, result));
+}
+
+struct companion_expiry {
+    struct km_state *state;
+    uint64_t age_ms;
+};
+
+static void expire_companions(void *arg, struct km_tree_node *node)
+{
+    static char reason[] = "the retry came too late: the session half of the key pair has been erased";
+    const struct companion_expiry *expiry = arg;
+    struct km_state *state = expiry->state;
+    struct km_client *client = KM_TREE_OF(node, struct km_client, by_session);
+    Kml__Result refusal = KML__RESULT__INIT;
+
+    refusal.rv = CKR_DEVICE_ERROR;
+    refusal.reason = reason;
+
+    for (size_t i = 0; i < client->n; i++) {
+        struct km_client_result *old = client->results[i];
+        bool is_recent = old->companion_ms <= state->time_ms && state->time_ms - old->companion_ms < expiry->age_ms;
+
+        if (!old->has_companion || is_recent)
+            continue;
+
+        client->results[i] = result_new(state, client, old->number, old->hash, &refusal);
+        digest_sub(state, client, result_sum(state, client, old));
+        result_free(state, client, old);
+    }
+}
+
+void km_client_expire_companions(struct km_state *state, uint64_t age_ms)
+{
+    km_tree_each(state->clients, expire_companions, &(struct companion_expiry){state, age_ms});
+}
+
+static void rewind_client(void *arg, struct km_tree_node *node)
+{
+    struct km_state *state = arg;
+    struct km_client *client = KM_TREE_OF(node, struct km_client, by_session);
+
+    if (client->last_ms > state->time_ms)
+        km_client_touch(state, client, 0 /* acked */);
+}
+
+void km_client_rewind(struct km_state *state)
+{
+    km_tree_each(state->clients, rewind_client, state);
 }
 
 static bool restore_result(struct km_state *state, struct km_client *client, const Kml__ClientResult *from,
@@ -353,11 +418,7 @@ static bool restore_result(struct km_state *state, struct km_client *client, con
 {
     if (from->number <= above || from->hash.len != KM_DIGEST_LEN || !from->result)
         return false;
-    size_t len = kml__result__get_packed_size(from->result);
-    uint8_t *packed = km_need(len ? len : 1);
-    kml__result__pack(from->result, packed);
-    km_client_keep(state, client, from->number, from->hash.data, packed, len);
-    free(packed);
+    km_client_keep(state, client, from->number, from->hash.data, from->result);
     return true;
 }
 

@@ -8,7 +8,6 @@
 #include "../../common/identity.h"
 #include "store.h"
 
-#define KM_HISTORY_LEN 16
 #define KM_MEMBER_KEY_LEN 32
 #define KM_TLS_KEYS_MAX 64  /* remembered per server; the least recently used one is forgotten */
 #define KM_NOTICE_MAX 16384 /* bytes */

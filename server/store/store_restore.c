@@ -231,9 +231,6 @@ static enum km_err take_scalar(struct reader *r, uint64_t field, uint64_t value)
     case KM_SNAPSHOT_NEXT_SLOT:
         r->state->next_slot = value;
         return KM_OK;
-    case KM_SNAPSHOT_BEGUN:
-        km_begun_put(r->state, value);
-        return value ? KM_OK : KM_ERR_CORRUPT;
     default:
         return KM_ERR_CORRUPT;
     }
@@ -269,7 +266,7 @@ static enum km_err take_fields(struct reader *r, const uint8_t *at, const uint8_
         if (!km_take_varint(&at, end, &tag) || !km_take_varint(&at, end, &value))
             return KM_ERR_CORRUPT;
         uint64_t field = tag >> 3;
-        if (field > KM_SNAPSHOT_CLUSTER && field != KM_SNAPSHOT_BEGUN)
+        if (field > KM_SNAPSHOT_CLUSTER)
             return KM_ERR_VERSION;
         bool is_list = field >= KM_SNAPSHOT_TOKENS && field <= KM_SNAPSHOT_AUDIT_HEADS;
         if ((last == 0) != (field == KM_SNAPSHOT_VERSION_FIELD) || field < last || (field == last && !is_list))

@@ -261,7 +261,6 @@ enum km_err km_snapshot_encode(struct km_state *state, struct km_part **ret, siz
     first.time_ms = state->time_ms;
     first.feature_level = state->feature_level;
     first.next_slot = state->next_slot;
-    last.begun_ms = state->begun_ms;
     put(&before, km_snapshot_magic, sizeof(km_snapshot_magic));
     put_scalars(&before, &first);
     km_tree_each(state->slots, put_token, &before);

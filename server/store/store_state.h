@@ -84,6 +84,8 @@ struct km_token_state {
 struct km_client_result {
     uint64_t number;
     uint8_t hash[KM_DIGEST_LEN];
+    bool has_companion;
+    uint64_t companion_ms;
     size_t len;
     uint8_t packed[]; /* kml.Result */
 };
@@ -120,7 +122,6 @@ struct km_state {
     Kml__ClusterState *cluster; /* never NULL; changed only by km_cluster_put */
     ProtobufCBinaryData cluster_packed;
     uint64_t cluster_version;
-    uint64_t begun_ms; /* see kml.Snapshot */
     struct km_tree_node *tokens, *slots;
     size_t n_tokens;
     struct km_tree_node *objects;
@@ -133,6 +134,8 @@ struct km_state {
     bool keeps_gone;
     struct km_tree_node *clients, *idle, *holders;
     size_t n_clients;
+    size_t n_companions;               /* kept results that have one */
+    uint64_t obsolete_index;           /* see km_store_obsolete_index; not replicated */
     struct km_audit_head *audit_heads; /* by server */
     size_t n_audit_heads;
     struct km_sum sum;
@@ -317,9 +320,13 @@ struct km_client *km_client_add(struct km_state *state, uint64_t session, const 
 void km_client_drop(struct km_state *state, struct km_client *client);
 /* The client was heard from now and has all answers up to `acked`. */
 void km_client_touch(struct km_state *state, struct km_client *client, uint64_t acked);
-/* Keeps a packed result; the oldest one makes room. */
+/* Keeps a copy of a result; the oldest one makes room. */
 void km_client_keep(struct km_state *state, struct km_client *client, uint64_t number, const uint8_t *hash,
-                    const uint8_t *packed, size_t len);
+                    const Kml__Result *result);
+/* Replaces with a refusal each kept result whose companion is at least `age_ms` old. */
+void km_client_expire_companions(struct km_state *state, uint64_t age_ms);
+/* After the cluster's time went back: no client was heard from later than now. */
+void km_client_rewind(struct km_state *state);
 /* Drops the identity's longest idle clients until its results fit KM_RESULT_BYTES_PER_IDENTITY. */
 void km_client_trim(struct km_state *state, const char *identity);
 /* Drops the clients that have been idle for longer than KM_CLIENT_TTL_MS. */
@@ -339,8 +346,6 @@ void km_client_free_all(struct km_state *state);
 
 /* A server's audit head enters the state, in the place of its last one. False if there are too many servers. */
 void km_audit_forget(struct km_state *state); /* all heads */
-#define KM_BEGUN_SOON 1                       /* a `begun_ms`: with the next command */
-void km_begun_put(struct km_state *state, uint64_t begun_ms);
 bool km_audit_put(struct km_state *state, uint64_t server, uint64_t sequence, const uint8_t hash[KM_DIGEST_LEN]);
 
 /* Decodes a packed command and checks that it can be applied at `feature_level` or any later one.

@@ -140,6 +140,8 @@ void check_node(struct node *node)
             sim.struck = NULL;
             trace("changes go on after %u ms", sim.gaps_us[sim.n_gaps - 1] / 1000);
         }
+        if (sim.now + 3000 * MS < sim.end_us && raft->state == RAFT_LEADER)
+            sim.obsolete_index = km_store_obsolete_index(life->store);
         check_digest(node, index);
         clients_check(node);
     }
@@ -215,6 +217,10 @@ void check_end(void)
         if (km_store_feature_level(node->life->store) != KM_FEATURE_LEVEL)
             fail("server %llu is at feature level %u, which every member has left behind", (unsigned long long)node->id,
                  km_store_feature_level(node->life->store));
+        if (sim.erase_period_ms != 0 && !sim.is_strict && node->life->scrubbed < sim.obsolete_index)
+            fail("server %llu has erased its log up to %llu, seconds after entry %llu became obsolete",
+                 (unsigned long long)node->id, (unsigned long long)node->life->scrubbed,
+                 (unsigned long long)sim.obsolete_index);
         if (!sim.is_strict && !km_replica_is_fresh(node->life->replica))
             fail("server %llu is not fresh, seconds after everything was healed", (unsigned long long)node->id);
     }

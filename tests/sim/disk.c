@@ -397,6 +397,24 @@ static void disk_snapshot_get(struct km_disk *disk, km_disk_snapshot_cb cb, void
        op->life, on_get, op);
 }
 
+static void scrub_folder(void *arg)
+{
+    struct km_disk_writer *writer = arg;
+
+    while (writer->is_collecting)
+        km_disk_writer_collect(writer);
+    km_disk_writer_scrub(writer);
+}
+
+static void disk_scrub(struct km_disk *disk)
+{
+    struct life *life = life_of(disk);
+
+    life->scrubbed = life->node->start - 1;
+    if (sim.has_folders)
+        scrub_folder(&life->writer);
+}
+
 static void disk_remember(struct km_disk *disk, const struct km_claim *claims, size_t n)
 {
     struct node *node = life_of(disk)->node;
@@ -444,6 +462,10 @@ static void crash_folder(struct node *node, struct life *life, bool is_power_out
     while (node->ops != NULL && node->ops->is_written)
         make_durable(node, pop_op(node));
     if (life->replica != NULL && life->writer.dir != NULL) { /* has read its folder, and not closed it */
+        bool is_scrubbing = sim.erase_period_ms != 0 && !life->has_ended && chance(0.3);
+
+        if (is_scrubbing && !process_run(scrub_folder, &life->writer, (unsigned)rnd_between(1, 40)))
+            life->has_ended = true;
         node->doubtful = node->ops != NULL ? node->ops : life->own_put;
         if (node->doubtful == NULL) {
             node->doubtful = calloc(1, sizeof(*node->doubtful));
@@ -542,6 +564,7 @@ const struct km_disk_ops sim_disk_ops = {
     .truncate = disk_truncate,
     .snapshot_put = disk_snapshot_put,
     .snapshot_get = disk_snapshot_get,
+    .scrub = disk_scrub,
     .remember = disk_remember,
     .capacity = disk_capacity,
     .close = disk_close,

@@ -181,6 +181,7 @@ void server_boot(struct node *node, bool is_first)
         .heartbeat_ms = sim.heartbeat_ms,
         .snapshot_threshold = sim.threshold,
         .snapshot_trailing = sim.trailing,
+        .erase_period_ms = sim.erase_period_ms,
         .skip_boot_wait = is_first || sim.plants.no_boot_wait,
         .peers = peers,
     };

@@ -62,6 +62,9 @@ static void run(uint64_t seed, const struct plants *plants, const char *scene, b
     sim.heartbeat_ms = 30;
     sim.threshold = 60 + (unsigned)rnd_below(200);
     sim.trailing = 10 + (unsigned)rnd_below(100);
+    /* A third of the seeds, but not where that would hide another planted bug. */
+    if (seed % 3 == 1 && (plants == NULL || km_is_planted(KM_REPLICA_PLANT_NO_ERASURE)))
+        sim.erase_period_ms = 30 + (unsigned)rnd_below(400);
     sim.end_us = run_us + heal_us;
     sim.has_folders = scene == NULL && seed % 8 == 2 && !sim.plants.no_sync; /* it costs twice what all the rest does */
     if (scene != NULL && !scene_prepare(scene, &n_nodes))

@@ -65,6 +65,7 @@ struct life {
     uint64_t linked[NODES_MAX];
     size_t n_linked;
     struct km_claim heard[NODES_MAX]; /* what each server had on its disk when it sent its newest raft message */
+    uint64_t scrubbed;                /* entries up to this index had left its disk at the last scrub */
     uint64_t read_us;                 /* when its snapshot was last read, by its own clock */
     bool is_stopping;
     bool is_fatal;
@@ -145,6 +146,8 @@ struct sim {
     uint64_t grace_ms; /* the token's: used for so long without a majority */
     bool is_reading;   /* they read more than they use */
     unsigned election_ms, heartbeat_ms, threshold, trailing;
+    unsigned erase_period_ms; /* 0: no forced compaction */
+    uint64_t obsolete_index;  /* what every server must have erased at the end */
     /* what was seen */
     uint64_t uses, changes, reads, elsewhere, elections, crashes, installs, flips, refusals;
     const struct node *struck; /* the leader that was; NULL: another one commits changes again */

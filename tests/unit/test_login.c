@@ -83,9 +83,9 @@ static void a_ticket_comes_back_as_it_went(void **state)
     assert_null(km_ticket_check(&ticket, &now, ticket.identity, 999, &is_ahead));
     assert_non_null(km_ticket_check(&ticket, &now, ticket.identity, 1000, &is_ahead));
     assert_non_null(km_ticket_check(&ticket, &now, "spiffe://c/client/other", 999, &is_ahead));
-    now.begun_ms = 6; /* restored since */
+    now.history[0] = 1; /* restored since */
     assert_non_null(km_ticket_check(&ticket, &now, ticket.identity, 999, &is_ahead));
-    now.begun_ms = 5;
+    now.history[0] = 0;
     assert_null(km_ticket_check(&ticket, &now, ticket.identity, 999, &is_ahead));
     now.user_generation = 4;
     assert_non_null(km_ticket_check(&ticket, &now, ticket.identity, 999, &is_ahead));

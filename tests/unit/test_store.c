@@ -241,33 +241,6 @@ static void an_so_pin_change_leaves_attempts_at_the_user_pin(void **state)
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, BOB, last), 1);
 }
 
-/* The log goes on from a snapshot that was changed by km_store_begin_anew, on every server. */
-static void logins_end_where_a_restored_state_begins(void **state)
-{
-    struct fixture *f = *state;
-    struct km_token token;
-    uint8_t *data;
-    size_t len;
-    rv_of(token_init(f, 1, 1, 0, nobody));
-    raise_feature_level(f, 3);
-    assert_false(km_store_begins(f->store));
-    assert_true(km_store_token(f->store, id_of(1), &token));
-    assert_int_equal(token.begun_ms, 0);
-    km_store_begin_anew(f->store, true);
-    assert_int_equal(km_store_snapshot(f->store, &data, &len), KM_OK);
-    assert_int_equal(km_store_restore(f->store, data, len), KM_OK);
-    free(data);
-    assert_true(km_store_begins(f->store));
-    f->index = km_store_index(f->store);
-    f->time_ms += 86400000;
-    rv_of(tick(f));
-    uint64_t begun_ms = km_store_time_ms(f->store);
-    rv_of(tick(f));
-    assert_false(km_store_begins(f->store));
-    assert_true(km_store_token(f->store, id_of(1), &token));
-    assert_int_equal(token.begun_ms, begun_ms);
-}
-
 /* --- states of keys --- */
 
 static void suspend(struct fixture *f, uint64_t token, uint64_t key)
@@ -679,17 +652,20 @@ static void an_index_is_applied_once(void **state)
     assert_int_equal(apply_raw(f, "\x08\x01\xca\x01\x00", 5), KM_OK);
 }
 
-static void time_never_goes_back(void **state)
+static void time_goes_back_only_for_a_corrected_clock(void **state)
 {
     struct fixture *f = *state;
     rv_of(tick(f));
     assert_int_equal(km_store_time_ms(f->store), 1000000);
-    f->time_ms = 5;
+    f->time_ms = 1000000 - KM_CLOCK_TOLERANCE_MS;
     rv_of(tick(f));
     assert_int_equal(km_store_time_ms(f->store), 1000000);
     f->time_ms = 1000001;
     rv_of(tick(f));
     assert_int_equal(km_store_time_ms(f->store), 1000001);
+    f->time_ms = 5;
+    rv_of(tick(f));
+    assert_int_equal(km_store_time_ms(f->store), 5);
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, fixture_setup, fixture_teardown)
@@ -715,12 +691,11 @@ int main(void)
         TEST(heads_are_checked),
         TEST(audit_heads_only_go_forward),
         TEST(the_feature_level_is_bounded),
-        TEST(logins_end_where_a_restored_state_begins),
         TEST(a_key_that_comes_again_is_in_the_state_of_its_kin_from_level_3_on),
         TEST(what_this_program_does_not_know_stops_it),
         TEST(a_head_with_unknown_fields_stops_it),
         TEST(an_index_is_applied_once),
-        TEST(time_never_goes_back),
+        TEST(time_goes_back_only_for_a_corrected_clock),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,0 +1,95 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Removes destroyed and replaced records from this server's disk. They survive in the last snapshot
+ * and in the log up to km_store_obsolete_index, so erasure is a new snapshot that drops those entries,
+ * followed by a scrub of the database. Each server does this by itself, whatever its role.
+ *
+ * An index is noted at the end of one period and erased at the end of the next. The entries of the
+ * last period thus stay, and a follower that lags a little needs no snapshot. After a start the age of
+ * the entries is unknown, so they are erased as soon as the server has caught up. Loop thread.
+ */
+#include "replica_private.h"
+
+static void on_tick_applied(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
+{
+    struct km_erasure *erasure = arg;
+
+    (void)err;
+    (void)index;
+    (void)result;
+    erasure->is_tick_pending = false;
+}
+
+static void advance_period(struct km_replica *replica)
+{
+    struct km_erasure *erasure = &replica->erasure;
+    uint64_t obsolete = km_store_obsolete_index(replica->store);
+    uint64_t now_us = km_replica_now_us(replica);
+
+    if (!erasure->has_caught_up && km_replica_is_fresh(replica)) {
+        erasure->has_caught_up = true;
+        erasure->noted = obsolete;
+        erasure->period_end_us = now_us;
+    }
+    if (now_us < erasure->period_end_us)
+        return;
+
+    erasure->due = erasure->noted;
+    erasure->noted = obsolete;
+    erasure->period_end_us = now_us + 1000 * (uint64_t)replica->conf.erase_period_ms;
+}
+
+bool km_erasure_needs_snapshot(const struct km_replica *replica)
+{
+    return replica->erasure.due > replica->erasure.compacted && replica->erasure.due > replica->erasure.compacting;
+}
+
+static void scrub_if_due(struct km_replica *replica)
+{
+    struct km_erasure *erasure = &replica->erasure;
+
+    if (replica->phase == KM_CLOSING || erasure->scrubbed >= erasure->due || erasure->scrubbed >= erasure->compacted)
+        return;
+
+    erasure->scrubbed = erasure->compacted;
+    replica->disk->ops->scrub(replica->disk);
+}
+
+void km_erasure_tick(struct km_replica *replica)
+{
+    struct km_erasure *erasure = &replica->erasure;
+
+    if (replica->conf.erase_period_ms == 0 || KM_PLANTED(KM_REPLICA_PLANT_NO_ERASURE))
+        return;
+
+    advance_period(replica);
+    scrub_if_due(replica);
+
+    /* libraft takes no second snapshot at the same index, so an idle log needs another entry. */
+    bool is_idle = replica->raft.last_applied == replica->raft.trail.snapshot.index;
+    if (km_erasure_needs_snapshot(replica) && is_idle && !erasure->is_tick_pending && km_replica_is_fresh(replica)) {
+        erasure->is_tick_pending = true;
+        km_settle(replica, NULL, on_tick_applied, erasure);
+    }
+}
+
+uint64_t km_erasure_begin_snapshot(struct km_replica *replica, uint64_t trailing)
+{
+    struct km_erasure *erasure = &replica->erasure;
+    uint64_t index = replica->raft.last_applied;
+
+    if (km_erasure_needs_snapshot(replica) && index - erasure->due < trailing)
+        trailing = index - erasure->due;
+    if (trailing == 0) /* to the disk, 0 means an installed snapshot */
+        trailing = 1;
+
+    erasure->compacting = index > trailing ? index - trailing : 0;
+    return trailing;
+}
+
+void km_erasure_on_compacted(struct km_replica *replica, uint64_t index)
+{
+    if (index > replica->erasure.compacted)
+        replica->erasure.compacted = index;
+    scrub_if_due(replica);
+}

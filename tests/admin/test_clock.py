@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A wrong clock takes one server out of service, and neither ends nor prolongs a login."""
+
+import time
+
+from fixture import ClusterTest, outcome, wait_until
+from fixture.clock import DAY, HOUR, Clock
+
+
+class ClockTest(ClusterTest):
+    def start(self, size, offset):
+        """An offset leaves room to set a clock back within the validity of the certificates."""
+        self.cluster = self.start_cluster(size)
+        self.clocks = {server: Clock(server) for server in self.cluster.servers}
+        for clock in self.clocks.values():
+            clock.set_offset(offset)
+        self.cluster.restart()
+
+        self.user = self.cluster.new_token()
+        self.key = self.user.generate_aes()
+
+    def user_at(self, server):
+        return self.cluster.connect(token=self.user.token, ticket=self.user.ticket, server=server)
+
+    def log_time_offset(self):
+        """The difference between the time of a new log entry and the real time, in hours."""
+        operator = self.cluster.operator(self.user.token, self.user.server)
+        reply = self.assert_ok(operator.set_state("KEY_SUSPENDED", self.user.generate_aes()))
+        return round((reply.key_list.keys[0].since_ms / 1000 - time.time()) / HOUR)
+
+
+class OneWrongClock(ClockTest):
+    def wait_until_aside(self, server):
+        client = self.user_at(server)
+
+        def is_aside():
+            reply = client.call_once(ticket_renew={})
+            self.assertIn(outcome(reply), ("OK", "ELSEWHERE", "BUSY"), reply.reason)
+            return "clock" in reply.reason
+
+        wait_until(is_aside, f"server {server.name} steps aside")
+
+    def check_jump(self, wrong, right, seconds):
+        self.clocks[wrong].set_offset(DAY + seconds)
+        self.wait_until_aside(wrong)
+        wait_until(lambda: "clock" in str(self.cluster.member_status(wrong)), "status says why")
+
+        self.user = self.user_at(right)
+        self.assert_ok(self.user.encrypt(self.key))
+        self.assertEqual(self.log_time_offset(), 24)
+
+        self.clocks[wrong].set_offset(DAY)
+        self.assert_ok(self.user_at(wrong).encrypt(self.key))
+
+    def check_each_server(self):
+        servers = self.cluster.servers
+        for wrong, right in zip(servers, servers[1:] + servers):
+            self.check_jump(wrong, right, 13 * HOUR)
+            self.check_jump(wrong, right, -13 * HOUR)
+            self.assertRegex(wrong.log(), r"(?s)s ahead of the cluster.*s behind the cluster.*agrees")
+
+    def test_leader_and_followers_step_aside_and_return(self):
+        self.start(3, DAY)
+        self.check_each_server()
+
+    def test_one_of_two_servers_keeps_serving(self):
+        self.start(2, DAY)
+        self.check_each_server()
+
+        right, wrong = self.cluster.servers
+        self.cluster.stop()
+        self.clocks[wrong].set_offset(HOUR)
+        wrong.start()
+        right.start()
+        self.wait_until_aside(wrong)
+        self.assert_ok(self.user_at(right).encrypt(self.key))
+
+
+class TimeRanAhead(ClockTest):
+    def test_a_correction_ends_what_was_issued_in_the_future(self):
+        self.start(1, 30 * DAY)
+        session_key = self.user.generate_aes(TOKEN=False, PRIVATE=False)
+
+        self.clocks[self.user.server].set_offset(0)
+        self.cluster.restart()
+        self.user = self.user.clone()
+        self.assert_refused(self.user.encrypt(self.key), "USER_NOT_LOGGED_IN", "set back")
+
+        self.user.login()
+        self.assert_refused(self.user.encrypt(session_key), "KEY_HANDLE_INVALID", "set back")
+        self.assertEqual(self.log_time_offset(), 0)
+
+        self.clocks[self.user.server].set_offset(13 * HOUR)
+        self.cluster.restart()
+        self.assert_refused(self.user.clone().encrypt(self.key), "USER_NOT_LOGGED_IN", "expired")

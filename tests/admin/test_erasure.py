@@ -1,0 +1,103 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Obsolete records leave every file of every server."""
+
+import contextlib
+
+from fixture import ClusterTest, log, made, mechanism, require_ok, template, wait_until
+from fixture.client import P256_OID
+
+SNAPSHOT_MAGIC_LEN = 8
+PIECE_LEN = 16
+
+
+def files_with(seal, server):
+    """Searches for two pieces of the ciphertext, because a page boundary may split one."""
+    pieces = seal[-PIECE_LEN:], seal[-2 * PIECE_LEN : -PIECE_LEN]
+    found = []
+    for path in server.directory.rglob("*"):
+        with contextlib.suppress(FileNotFoundError, IsADirectoryError):
+            content = path.read_bytes()
+            if any(piece in content for piece in pieces):
+                found.append(path)
+    return found
+
+
+class Erasure(ClusterTest):
+    def start(self, size, erase_within_s):
+        self.cluster = self.start_cluster(size, erase_within_s=erase_within_s)
+        self.user = self.cluster.new_token()
+
+    def stored_seal(self, key):
+        """The key's seal, once the search finds it on all servers."""
+        data = require_ok(self.cluster.operator().call(backup={})).backup.data
+        records = log.Snapshot.FromString(data[SNAPSHOT_MAGIC_LEN:]).objects
+        (seal,) = [r.seal for r in records if log.Head.FromString(r.head).id == key.id]
+
+        for server in self.cluster.servers:
+            wait_until(lambda: files_with(seal, server), f"server {server.name} stores the seal")
+        return seal
+
+    def wait_until_erased(self, seal, *servers):
+        for server in servers or self.cluster.servers:
+            wait_until(lambda: not files_with(seal, server), f"{server.name} has erased the seal")
+
+    def test_replaced_and_destroyed_records_leave_voters_and_standbys(self):
+        self.start(3, erase_within_s=1)
+        self.assert_ok(self.cluster.operator().call(cluster_assign={"id": 3, "role": "standby"}))
+        key = self.user.generate_aes()
+        other = self.user.generate_aes()
+
+        seal = self.stored_seal(key)
+        key = made(self.user.set(key, DECRYPT=False))
+        self.wait_until_erased(seal)
+
+        seal = self.stored_seal(key)
+        self.assert_ok(self.user.destroy(key))
+        self.wait_until_erased(seal)
+        self.assert_ok(self.user.encrypt(other))
+
+        seal = self.stored_seal(other)
+        self.assert_ok(self.user.init_token("shared", self.user.token.slot))
+        self.wait_until_erased(seal)
+
+    def test_an_absent_member_delays_nobody_and_erases_when_it_returns(self):
+        self.start(3, erase_within_s=1)
+        *present, absent = self.cluster.servers
+        key = self.user.generate_aes()
+        seal = self.stored_seal(key)
+
+        absent.kill()
+        self.assert_ok(self.user.destroy(key))
+        self.wait_until_erased(seal, *present)
+
+        absent.start()
+        self.wait_until_erased(seal)
+
+    def test_a_restart_does_not_postpone_erasure(self):
+        self.start(1, erase_within_s=3600)
+        kept = self.user.generate_aes()
+        key = self.user.generate_aes()
+        seal = self.stored_seal(key)
+
+        self.assert_ok(self.user.destroy(key))
+        self.user.server.kill()
+        self.cluster.start()
+        self.wait_until_erased(seal)
+
+        self.cluster.restart()
+        self.assert_ok(self.user.clone().encrypt(kept))
+
+    def test_the_session_half_of_a_pair_leaves_without_an_acknowledgement(self):
+        self.start(1, erase_within_s=4)
+        body = {
+            "mechanism": mechanism("EC_KEY_PAIR_GEN"),
+            "public_template": template(TOKEN=True, EC_PARAMS=P256_OID),
+            "private_template": template(TOKEN=False),
+        }
+        request = self.user.request(key_pair_generate=body)
+        _, private = self.assert_ok(self.user.submit(request)).objects.objects
+
+        self.wait_until_erased(log.Object.FromString(private.sealed).seal)
+
+        self.assert_ok(self.user.sign(private))
+        self.assert_refused(self.user.submit(request), "DEVICE_ERROR", "has been erased")
