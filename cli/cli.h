@@ -88,8 +88,10 @@ struct cli_table;
 /* A table called `name`, printed for people or as JSON. Ends the program when out of memory. Freed by
  * cli_table_free. */
 struct cli_table *cli_table_new(const char *name, const struct cli_column *columns, size_t n, bool is_json);
-/* The next cell; rows fill from left to right. */
+/* The next cell; rows fill from left to right. The text is sanitized. */
 void cli_table_cell(struct cli_table *table, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* The next cell, from `len` arbitrary bytes. Long labels are cut. */
+void cli_table_label(struct cli_table *table, const void *data, size_t len);
 /* Prints it: a JSON object with the member `name`, or rows under headings; without headings if `is_bare`. */
 void cli_table_print(struct cli_table *table, bool is_bare);
 /* JSON only: the member "name": [...] without the object around it, for a larger object. */

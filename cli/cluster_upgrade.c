@@ -10,7 +10,9 @@ enum cli_exit cli_cluster_upgrade(const struct cli_command *self, int argc, char
 {
     const char *config = NULL;
     unsigned deadline_s = 0;
+    struct km_confirm_options confirm = {0};
     const struct cli_option options[] = {
+        CLI_CONFIRM_OPTIONS(&confirm),
         CLUSTER_TIMEOUT_OPTION(&deadline_s),
         CLUSTER_CONFIG_OPTION(&config),
         {0},
@@ -40,6 +42,13 @@ enum cli_exit cli_cluster_upgrade(const struct cli_command *self, int argc, char
         printf("the cluster stays at feature level %u\n", status->feature_level);
         goto out;
     }
+
+    printf("This raises the feature level of cluster %s from %u to %u. No server can return to the previous release "
+           "afterwards.\n",
+           status->cluster, status->feature_level, level);
+    if ((code = cli_confirm(&confirm, "Raise the feature level?")) != CLI_GO)
+        goto out;
+
     Kmw__ClusterUpgrade upgrade = KMW__CLUSTER_UPGRADE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     upgrade.level = level;

@@ -51,7 +51,10 @@ static struct {
     struct drill_program program;
     struct drill_objectives objectives;
     unsigned seconds;
-    bool go, is_json;
+    struct km_confirm_options confirm;
+    bool go;
+    bool is_confirmed; /* until then, commands are only shown */
+    bool is_json;
 } opt;
 static char expired_cert[2048], expired_key[512]; /* PEM; the key of a certificate that is worth nothing is no secret */
 static volatile sig_atomic_t is_interrupted;      /* what has begun is ended early, not left as it is */
@@ -105,6 +108,12 @@ static enum cli_exit choose(const struct drill *drill, const Kmw__ClusterStatusR
             victims[n++] = server;
         else
             left += server->is_up && !strcmp(server->role, "voter");
+        if (!server->name[0] || !server->address[0] || !server->peer_address[0]) {
+            km_log(KM_LOG_ERROR, "drill: the cluster's status lacks the name or an address of server %" PRIu64,
+                   server->id);
+            free(victims);
+            return CLI_FAILED;
+        }
         if (!server->is_up) {
             km_log(KM_LOG_ERROR, "drill: server %s is down already; a drill begins with a whole cluster", server->name);
             free(victims);
@@ -169,15 +178,19 @@ static const char *port_of(const char *address)
     return colon ? colon + 1 : "";
 }
 
-/* Appends `text` with its {words} replaced; a command that does not fit is cut, and refused by act. */
+/* Appends `text` with its {words} replaced; a command that does not fit is cut, and refused by act. Names and
+ * addresses need no quoting: km_sanitize_message has checked them. */
 static void expand(char ret[COMMAND_MAX], const char *text, const Kmw__ClusterStatusReply *status,
                    const Kmw__Server *server)
 {
-    char seconds[16], pid[128], host[128], ports[1024] = "";
+    char seconds[16], pid[128], host[256], ports[1024] = "";
     snprintf(seconds, sizeof(seconds), "%u", opt.seconds);
     snprintf(pid, sizeof(pid), "$(ss -Hltnp 'sport = :%s' | sed -n 's/.*pid=\\([0-9]*\\).*/\\1/p' | head -1)",
              port_of(server->address));
-    snprintf(host, sizeof(host), "%.*s", (int)strcspn(server->address, ":"), server->address);
+    if (server->address[0] == '[') /* a shell would take the brackets for a pattern */
+        snprintf(host, sizeof(host), "%.*s", (int)strcspn(server->address + 1, "]"), server->address + 1);
+    else
+        snprintf(host, sizeof(host), "%.*s", (int)strcspn(server->address, ":"), server->address);
     for (size_t i = 0; i < status->n_servers; i++)
         snprintf(ports + strlen(ports), sizeof(ports) - strlen(ports), "%s%s, %s", i ? ", " : "",
                  port_of(status->servers[i]->address), port_of(status->servers[i]->peer_address));
@@ -193,8 +206,8 @@ static void expand(char ret[COMMAND_MAX], const char *text, const Kmw__ClusterSt
         {"{start}", opt.start},
         {"{cert}", opt.certificate},
         /* who only reads what will be run has nothing from two pages of base64 */
-        {"{expired-cert}", opt.run && !opt.go ? "(a certificate that ran out)" : expired_cert},
-        {"{expired-key}", opt.run && !opt.go ? "(its key)" : expired_key},
+        {"{expired-cert}", opt.run && !opt.is_confirmed ? "(a certificate that ran out)" : expired_cert},
+        {"{expired-key}", opt.run && !opt.is_confirmed ? "(its key)" : expired_key},
     };
     for (const char *at = text; *at;) {
         size_t used = strlen(ret), i = 0, n = sizeof(words) / sizeof(words[0]);
@@ -236,13 +249,18 @@ static enum cli_exit act(const char *text, const Kmw__ClusterStatusReply *status
     for (size_t i = 0; victims[i]; i++) {
         char command[COMMAND_MAX] = "", whole[COMMAND_MAX] = "";
         expand(command, text, status, victims[i]);
-        if (!opt.run || !opt.go) {
+        if (!opt.run) {
             fprintf(stderr, "  on server %s: %s\n", victims[i]->name, command);
             continue;
         }
         expand(whole, opt.run, status, victims[i]);
         strncat(whole, " ", COMMAND_MAX - strlen(whole) - 1);
         quote(whole, command);
+        if (!opt.is_confirmed) {
+            fprintf(stderr, "  for server %s: %s\n", victims[i]->name, whole);
+            continue;
+        }
+
         int rc = strlen(whole) + 16 < COMMAND_MAX ? system(whole) : -1;
         if (rc == 0)
             continue;
@@ -250,19 +268,12 @@ static enum cli_exit act(const char *text, const Kmw__ClusterStatusReply *status
                WIFEXITED(rc) ? WEXITSTATUS(rc) : -1, whole);
         code = CLI_FAILED;
     }
-    if (!opt.run && opt.go) {
+    if (!opt.run && opt.is_confirmed) {
         fputs("Press Enter when that is done. ", stderr);
         while (!is_interrupted && !feof(stdin) && getchar() != '\n')
             ;
     }
     return code;
-}
-
-static bool says_yes(void)
-{
-    char answer[16] = "";
-    fputs("Go on? (yes) ", stderr);
-    return fgets(answer, sizeof(answer), stdin) && !strcmp(answer, "yes\n");
 }
 
 /* --- the course of it --- */
@@ -420,7 +431,8 @@ enum cli_exit cli_drill(const struct cli_command *self, int argc, char **argv)
          .min = 1, .max = 3600000},
         CLI_JSON_OPTION(&opt.is_json),
         {"html", CLI_TEXT, &opt.html, "FILE", .help = "write the report as a page with a timeline, too"},
-        {"go", CLI_FLAG, &opt.go, NULL, .help = "do it, after a question; without this, only say what would be done"},
+        {"go", CLI_FLAG, &opt.go, NULL, .help = "run the drill after asking; without --go or --yes, this is a dry run"},
+        CLI_CONFIRM_OPTIONS(&opt.confirm),
         {0}, /* whom it strikes, and what only this drill needs */
         {0},
         {0},
@@ -474,18 +486,19 @@ enum cli_exit cli_drill(const struct cli_command *self, int argc, char **argv)
         (drill->victims == VICTIM_CERTIFICATE &&
          (code = issue_expired(reply->cluster_status->cluster, opt.server)) != CLI_OK))
         goto out;
-    bool go = opt.go;
-    opt.go = false;
+
     fprintf(stderr, "%s: %s.\nUnder load of token '%s', this:\n", drill->name, drill->shows, opt.program.token);
     act(drill->on, reply->cluster_status, victims);
     fprintf(stderr, "and after %u s this:\n", opt.seconds);
     act(drill->off, reply->cluster_status, victims);
-    if (!go) {
-        fputs("Nothing was done; --go does it.\n", stderr);
-    } else if (!says_yes()) {
-        fputs("Nothing was done.\n", stderr);
-    } else {
-        opt.go = true;
+
+    if (!opt.go && !opt.confirm.yes) {
+        fputs("Add --go to run the drill.\n", stderr);
+        opt.confirm.dry_run = true;
+    }
+    code = cli_confirm(&opt.confirm, "Run the drill?");
+    if (code == CLI_GO) {
+        opt.is_confirmed = true;
         sigaction(SIGINT, &(struct sigaction){.sa_handler = on_interrupt}, NULL);
         code = carry_out(drill, client, reply->cluster_status, victims);
     }

@@ -121,8 +121,9 @@ void drill_print(const struct drill_result *r, bool is_json)
     char when[32];
     strftime(when, sizeof(when), "%FT%TZ", gmtime(&r->time));
     if (is_json) {
-        printf("{\n   \"drill\": \"%s\",\n   \"cluster\": \"%s\",\n   \"time\": \"%s\",\n   \"struck\": ", r->drill,
-               r->cluster, when);
+        printf("{\n   \"drill\": \"%s\",\n   \"cluster\": ", r->drill);
+        cli_json_text(r->cluster);
+        printf(",\n   \"time\": \"%s\",\n   \"struck\": ", when);
         cli_json_text(r->victims);
         printf(",\n   \"fault_s\": %.1f,\n", ms(r->fault_ns, r->undo_ns) / 1000);
         for (int i = 0; i < DRILL_KINDS; i++)
@@ -230,6 +231,16 @@ static const char style[] =
     "path.m{stroke:#d9822b;stroke-dasharray:4 "
     "3}text.m{fill:#d9822b}@media(prefers-color-scheme:dark){.ok{color:#5bd69a}.no{color:#ff8a80}}";
 
+static void put_escaped(FILE *out, const char *text)
+{
+    for (; *text != '\0'; text++) {
+        if (strchr("&<>\"'", *text))
+            fprintf(out, "&#%d;", *text);
+        else
+            fputc(*text, out);
+    }
+}
+
 enum cli_exit drill_write_page(const struct drill_load *load, const struct drill_result *r, const char *path)
 {
     FILE *out = fopen(path, "w");
@@ -244,11 +255,12 @@ enum cli_exit drill_write_page(const struct drill_load *load, const struct drill
             "content='width=device-width'><title>keymoot drill: %s</title><style>%s</style>\n",
             r->drill, style);
     strftime(when, sizeof(when), "%F %H:%M UTC", gmtime(&r->time));
-    fprintf(out,
-            "<h1>Drill %s, server%s %s</h1><p>Cluster %s, %s. The fault lasted %.1f s. Objectives: <b "
-            "class='%s'>%s</b></p>\n",
-            r->drill, plural(r), r->victims, r->cluster, when, ms(r->fault_ns, r->undo_ns) / 1000,
-            r->is_met ? "ok" : "no", r->is_met ? "met" : "not met");
+    fprintf(out, "<h1>Drill %s, server%s ", r->drill, plural(r));
+    put_escaped(out, r->victims);
+    fputs("</h1><p>Cluster ", out);
+    put_escaped(out, r->cluster);
+    fprintf(out, ", %s. The fault lasted %.1f s. Objectives: <b class='%s'>%s</b></p>\n", when,
+            ms(r->fault_ns, r->undo_ns) / 1000, r->is_met ? "ok" : "no", r->is_met ? "met" : "not met");
     fprintf(out, "<svg viewBox='0 0 %d %d' role='img' aria-label='calls a second over time'>\n", LEFT + WIDTH + 10,
             bottom + 24);
     plot(out, load, r, DRILL_USE, top);

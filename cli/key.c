@@ -191,17 +191,6 @@ static void hex_cell(struct cli_table *table, const ProtobufCBinaryData *data)
     cli_table_cell(table, "%s", text);
 }
 
-/* A program may have put anything into a label. */
-static void label_cell(struct cli_table *table, const ProtobufCBinaryData *label)
-{
-    char text[128];
-    size_t len = label->len < sizeof(text) ? label->len : sizeof(text) - 1;
-    for (size_t i = 0; i < len; i++)
-        text[i] = label->data[i] >= 0x20 && label->data[i] < 0x7f ? (char)label->data[i] : '?';
-    text[len] = '\0';
-    cli_table_cell(table, "%s", text);
-}
-
 void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id, const ProtobufCBinaryData *label,
                     uint64_t class, uint64_t key_type)
 {
@@ -211,7 +200,7 @@ void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id, cons
     };
 
     hex_cell(table, id);
-    label_cell(table, label);
+    cli_table_label(table, label->data, label->len);
     cli_table_cell(table, "%s", class <= CKO_SECRET_KEY ? classes[class] : "other");
     cli_table_cell(table, "%s", class == CKO_CERTIFICATE ? "" : type_name(key_type));
 }

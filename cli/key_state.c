@@ -18,6 +18,15 @@
     "their sessions "                                                                                                  \
     "stop, too. It needs an operator's or an officer's certificate."
 
+struct options {
+    struct key_choice choice;
+    const char *config;
+    unsigned deadline_s;
+    bool may_process;
+    bool is_json;
+    struct km_confirm_options confirm;
+};
+
 static bool is_equal(ProtobufCBinaryData a, ProtobufCBinaryData b)
 {
     return a.len == b.len && (a.len == 0 || memcmp(a.data, b.data, a.len) == 0);
@@ -75,10 +84,56 @@ static enum cli_exit check_selection(const struct key_choice *choice, const stru
     return CLI_REFUSED;
 }
 
-static enum cli_exit change(struct km_client *client, uint8_t token[16], Kmw__KeySetState body, bool is_json)
+static bool is_affected(const Kmw__KeyInfo *key, const Kmw__KeySetState *body)
+{
+    if (body->fingerprint.len > 0)
+        return is_equal(key->fingerprint, body->fingerprint);
+
+    for (size_t i = 0; i < body->n_ids; i++)
+        if (is_equal(key->id, body->ids[i]))
+            return true;
+    return false;
+}
+
+/* Shows every object that a revocation would affect, copies included, and asks. That takes a listing of
+ * the whole token, which must not delay a revocation with --yes; its result names the same objects. */
+static enum cli_exit confirm_revocation(struct km_client *client, const struct options *opt,
+                                        const Kmw__KeySetState *body)
+{
+    const struct key_choice all = {.token = opt->choice.token};
+    struct key_list list = {0};
+    uint8_t token[16];
+    size_t n = 0;
+
+    if (opt->confirm.yes && !opt->confirm.dry_run)
+        return CLI_GO;
+
+    enum cli_exit code = key_find(client, &all, token, &list);
+    if (code != CLI_OK)
+        return code;
+
+    for (size_t i = 0; i < list.n; i++)
+        if (is_affected(list.keys[i], body))
+            list.keys[n++] = list.keys[i];
+
+    fprintf(stderr, "These objects on token '%s' would be revoked. This cannot be undone; `keymoot key suspend` can.\n",
+            opt->choice.token);
+    key_print(list.keys, n, opt->is_json);
+    key_list_free(&list);
+    return cli_confirm(&opt->confirm, "Revoke this key?");
+}
+
+static enum cli_exit change(struct km_client *client, const struct options *opt, uint8_t token[16],
+                            Kmw__KeySetState body)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
+
+    if (body.state == KMW__KEY_STATE__KEY_DEACTIVATED || body.state == KMW__KEY_STATE__KEY_COMPROMISED) {
+        enum cli_exit answer = confirm_revocation(client, opt, &body);
+        if (answer != CLI_GO)
+            return answer;
+    }
 
     request.op_case = KMW__REQUEST__OP_KEY_STATE;
     request.key_state = &body;
@@ -88,8 +143,8 @@ static enum cli_exit change(struct km_client *client, uint8_t token[16], Kmw__Ke
         return code;
     if (reply->key_list) {
         const Kmw__KeyListReply *done = reply->key_list;
-        key_print(done->keys, done->n_keys, is_json);
-        if (!is_json && done->n_keys > 0)
+        key_print(done->keys, done->n_keys, opt->is_json);
+        if (!opt->is_json && done->n_keys > 0)
             printf("%s%zu object%s with this key changed\n", done->next.len > 0 ? "more than " : "", done->n_keys,
                    done->n_keys == 1 ? "" : "s");
 
@@ -104,32 +159,32 @@ static enum cli_exit change(struct km_client *client, uint8_t token[16], Kmw__Ke
     return code;
 }
 
-static enum cli_exit change_by_attributes(struct km_client *client, const struct key_choice *choice,
-                                          Kmw__KeySetState body, bool is_json)
+static enum cli_exit change_by_attributes(struct km_client *client, const struct options *opt, Kmw__KeySetState body)
 {
+    const struct key_choice *choice = &opt->choice;
     ProtobufCBinaryData ids[KEYS_MAX];
     struct key_list list = {0};
     uint8_t token[16];
 
     enum cli_exit code = key_find(client, choice, token, &list);
     if (code == CLI_OK)
-        code = check_selection(choice, &list, is_json);
+        code = check_selection(choice, &list, opt->is_json);
 
     if (code == CLI_OK) {
         body.fingerprint = list.keys[0]->fingerprint;
         body.ids = ids;
         for (size_t i = 0; i < list.n && i < KEYS_MAX; i++)
             ids[body.n_ids++] = list.keys[i]->id;
-        code = change(client, token, body, is_json);
+        code = change(client, opt, token, body);
     }
 
     key_list_free(&list);
     return code;
 }
 
-static enum cli_exit change_by_fingerprint(struct km_client *client, const struct key_choice *choice,
-                                           Kmw__KeySetState body, bool is_json)
+static enum cli_exit change_by_fingerprint(struct km_client *client, const struct options *opt, Kmw__KeySetState body)
 {
+    const struct key_choice *choice = &opt->choice;
     uint8_t fingerprint[FINGERPRINT_LEN];
     uint8_t token[16];
     size_t len = 0;
@@ -141,12 +196,12 @@ static enum cli_exit change_by_fingerprint(struct km_client *client, const struc
     body.fingerprint = (ProtobufCBinaryData){len, fingerprint};
 
     enum cli_exit code = key_find_token(client, choice->token, token);
-    return code == CLI_OK ? change(client, token, body, is_json) : code;
+    return code == CLI_OK ? change(client, opt, token, body) : code;
 }
 
-static enum cli_exit run(const struct key_choice *choice, const char *config, unsigned deadline_s, Kmw__KeyState state,
-                         bool may_process, bool is_json)
+static enum cli_exit run(const struct options *opt, Kmw__KeyState state)
 {
+    const struct key_choice *choice = &opt->choice;
     Kmw__KeySetState body = KMW__KEY_SET_STATE__INIT;
     struct km_client *client = NULL;
     bool has_attributes = choice->id || choice->label || choice->object;
@@ -157,72 +212,64 @@ static enum cli_exit run(const struct key_choice *choice, const char *config, un
         return CLI_USAGE;
     }
 
-    enum cli_exit code = cluster_open(config, deadline_s, &client);
+    enum cli_exit code = cluster_open(opt->config, opt->deadline_s, &client);
     if (code != CLI_OK)
         return code;
 
     body.state = state;
-    body.may_process = may_process;
+    body.may_process = opt->may_process;
     if (has_attributes)
-        code = change_by_attributes(client, choice, body, is_json);
+        code = change_by_attributes(client, opt, body);
     else
-        code = change_by_fingerprint(client, choice, body, is_json);
+        code = change_by_fingerprint(client, opt, body);
 
     km_client_free(client);
     return code;
 }
 
 #define STATE_OPTIONS                                                                                                  \
-    KEY_CHOICE_OPTIONS(&choice),                                                                                       \
-        {"fingerprint", CLI_TEXT, &choice.fingerprint, "HEX", .help = "the key's fingerprint, from `key list`"},       \
-        CLUSTER_CONFIG_OPTION(&config), CLUSTER_TIMEOUT_OPTION(&deadline_s), CLI_JSON_OPTION(&is_json)
+    KEY_CHOICE_OPTIONS(&opt.choice),                                                                                   \
+        {"fingerprint", CLI_TEXT, &opt.choice.fingerprint, "HEX", .help = "the key's fingerprint, from `key list`"},   \
+        CLUSTER_CONFIG_OPTION(&opt.config), CLUSTER_TIMEOUT_OPTION(&opt.deadline_s), CLI_JSON_OPTION(&opt.is_json)
 #define PROCESS_OPTION                                                                                                 \
     {                                                                                                                  \
-        "process", CLI_FLAG, &may_process, NULL,                                                                       \
+        "process", CLI_FLAG, &opt.may_process, NULL,                                                                   \
             .help = "let it go on to verify, decrypt and unwrap what was made before"                                  \
     }
 
 enum cli_exit cli_key_suspend(const struct cli_command *self, int argc, char **argv)
 {
-    struct key_choice choice = {NULL};
-    const char *config = NULL;
-    unsigned deadline_s = 0;
-    bool is_json = false, may_process = false;
+    struct options opt = {0};
     const struct cli_option options[] = {STATE_OPTIONS, PROCESS_OPTION, {0}};
     const struct cli_usage usage = {options, "`keymoot key resume` ends it. " STATE_TEXT, "--token web --label tls"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    return code != CLI_GO ? code
-                          : run(&choice, config, deadline_s, KMW__KEY_STATE__KEY_SUSPENDED, may_process, is_json);
+    return code != CLI_GO ? code : run(&opt, KMW__KEY_STATE__KEY_SUSPENDED);
 }
 
 enum cli_exit cli_key_resume(const struct cli_command *self, int argc, char **argv)
 {
-    struct key_choice choice = {NULL};
-    const char *config = NULL;
-    unsigned deadline_s = 0;
-    bool is_json = false;
+    struct options opt = {0};
     const struct cli_option options[] = {STATE_OPTIONS, {0}};
     const struct cli_usage usage = {
         options, "A revoked key never comes back. It needs an operator's or an officer's certificate.",
         "--token web --label tls"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    return code != CLI_GO ? code : run(&choice, config, deadline_s, KMW__KEY_STATE__KEY_ACTIVE, false, is_json);
+    return code != CLI_GO ? code : run(&opt, KMW__KEY_STATE__KEY_ACTIVE);
 }
 
 enum cli_exit cli_key_revoke(const struct cli_command *self, int argc, char **argv)
 {
-    struct key_choice choice = {NULL};
-    const char *config = NULL;
-    unsigned deadline_s = 0;
-    bool is_json = false, may_process = false, is_retired = false;
+    struct options opt = {0};
+    bool is_retired = false;
     const struct cli_option options[] = {
         STATE_OPTIONS,
         PROCESS_OPTION,
         {"retired", CLI_FLAG, &is_retired, NULL, .help = "mark the key as retired instead of compromised"},
+        CLI_CONFIRM_OPTIONS(&opt.confirm),
         {0},
     };
-    const struct cli_usage usage = {options, "This is for good. " STATE_TEXT, "--token web --label tls"};
+    const struct cli_usage usage = {options, "This cannot be undone. " STATE_TEXT, "--token web --label tls"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
     Kmw__KeyState state = is_retired ? KMW__KEY_STATE__KEY_DEACTIVATED : KMW__KEY_STATE__KEY_COMPROMISED;
-    return code != CLI_GO ? code : run(&choice, config, deadline_s, state, may_process, is_json);
+    return code != CLI_GO ? code : run(&opt, state);
 }

@@ -58,6 +58,19 @@ void cli_table_cell(struct cli_table *t, const char *format, ...)
     need(scols_line_refer_data(t->line, t->n_filled++, text) == 0);
 }
 
+void cli_table_label(struct cli_table *table, const void *data, size_t len)
+{
+    char text[128] = "";
+
+    if (len >= sizeof(text))
+        len = sizeof(text) - 1;
+    if (len > 0)
+        memcpy(text, data, len);
+
+    km_sanitize_bytes(text, len);
+    cli_table_cell(table, "%s", text);
+}
+
 void cli_table_print(struct cli_table *t, bool is_bare)
 {
     scols_table_enable_noheadings(t->table, is_bare);

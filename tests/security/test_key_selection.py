@@ -56,7 +56,7 @@ class KeySelection(ClusterTest):
         self.key_command("resume", *selection)
         self.assert_ok(self.user.encrypt(key))
 
-        self.key_command("revoke", *selection)
+        self.key_command("revoke", "--yes", *selection)
         self.assert_ok(self.user.destroy(key))
         result = self.key_command("resume", *selection, succeeds=False)
         self.assertIn("does not come back", result.stderr)
@@ -65,24 +65,24 @@ class KeySelection(ClusterTest):
         for _ in range(70):
             self.assert_ok(self.without_pin.copy(self.public))
 
-        self.key_command("revoke", "--label", "prod")
+        self.key_command("revoke", "--yes", "--label", "prod")
         self.assert_stopped(self.user.sign(self.private))
 
     def test_a_label_of_two_keys_is_refused(self):
         _, old = self.user.generate_ec({"LABEL": b"old"}, LABEL=b"old")
         self.assert_ok(self.without_pin.copy(self.public, LABEL=b"old"))
 
-        result = self.key_command("revoke", "--label", "old", succeeds=False)
+        result = self.key_command("revoke", "--yes", "--label", "old", succeeds=False)
         self.assertIn(self.fingerprint(old), result.stdout)
 
-        self.key_command("revoke", "--fingerprint", self.fingerprint(old))
+        self.key_command("revoke", "--yes", "--fingerprint", self.fingerprint(old))
         self.assert_stopped(self.user.sign(old))
         self.assert_ok(self.user.sign(self.private))
 
     def test_a_label_of_only_a_public_key_is_refused(self):
         self.assert_ok(self.without_pin.set(self.public, LABEL=b"old"))
 
-        result = self.key_command("revoke", "--label", "old", succeeds=False)
+        result = self.key_command("revoke", "--yes", "--label", "old", succeeds=False)
         self.assertIn("only a public key", result.stderr)
         self.assert_ok(self.user.sign(self.private))
 

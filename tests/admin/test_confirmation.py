@@ -1,0 +1,23 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Irreversible commands show what they would do, and change nothing without consent."""
+
+from fixture import ClusterTest
+
+
+class Confirmation(ClusterTest):
+    def test_key_revoke_lists_all_copies_and_needs_consent(self):
+        cluster = self.start_cluster()
+        user = cluster.new_token()
+        key = user.generate_aes(LABEL=b"original")
+        self.assert_ok(user.copy(key, LABEL=b"duplicate"))
+        user.generate_aes(LABEL=b"unrelated")
+        revoke = ["key", "revoke", "--token", "shared", "--label", "original"]
+
+        self.assertEqual(cluster.keymoot(*revoke, stdin="yes\n").returncode, 1)
+        preview = cluster.run(*revoke, "--yes", "--dry-run")
+        self.assertIn("duplicate", preview)
+        self.assertNotIn("unrelated", preview)
+        self.assert_ok(user.encrypt(key))
+
+        cluster.run(*revoke, "--yes")
+        self.assert_refused(user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")

@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Text from servers and applications cannot control the operator's shell or terminal."""
+
+import json
+
+from fixture import ClusterTest, ck
+from fixture.impostor import Impostor
+
+HOSTILE = "x\x1b[2J\n\x9b\u202ey"
+SANITIZED = "x?[2J??????y"
+
+INVALID_MEMBERS = [
+    {"address": "h$(id):1"},
+    {"address": "-oProxyCommand:1"},
+    {"peer_address": "h:1'"},
+    {"name": "-a"},
+    {"zone": "<b>"},
+]
+
+
+def member(number, **fields):
+    names = {"name": "abc"[number - 1], "zone": "z", "address": "host:1", "peer_address": "host:2"}
+    return {"id": number, "role": "voter", "is_up": True} | names | fields
+
+
+def status(leader, **fields):
+    servers = [member(1, is_leader=True, **leader), member(2), member(3)]
+    defaults = {"cluster": "c", "leader": 1, "answered_by": 1, "is_fresh": True, "servers": servers}
+    return {"cluster_status": defaults | fields}
+
+
+class CompromisedServer(ClusterTest):
+    def setUp(self):
+        self.cluster = self.start_cluster()
+        self.impostor = Impostor(self.cluster, self.cluster.servers[0])
+        self.addCleanup(self.impostor.close)
+
+    def preview_drill(self, reply):
+        self.impostor.reply = reply
+        load = ["--program", "unused", "--token", "unused", "--pin-file", "unused"]
+        return self.cluster.keymoot("drill", "kill-leader", *load, "--run", "ssh {host}")
+
+    def test_a_drill_shows_the_whole_command(self):
+        self.assertIn("ssh host 'kill -KILL", self.preview_drill(status({})).stderr)
+        self.assertIn("ssh ::1 'kill", self.preview_drill(status({"address": "[::1]:1"})).stderr)
+
+    def test_a_drill_refuses_invalid_names_and_addresses(self):
+        self.assertEqual(self.preview_drill(status({})).returncode, 0)
+
+        replies = [status(fields) for fields in INVALID_MEMBERS]
+        for reply in replies + [status({"address": ""}), status({}, cluster="<b>")]:
+            result = self.preview_drill(reply)
+            self.assertNotEqual(result.returncode, 0, reply)
+            self.assertNotIn("kill -KILL", result.stderr)
+
+    def test_free_text_is_sanitized(self):
+        servers = [member(1, is_up=False, trouble=HOSTILE, role=HOSTILE)]
+        refusal = {"rv": ck.CKR_GENERAL_ERROR, "reason": HOSTILE}
+
+        for self.impostor.reply in status({}, servers=servers), refusal:
+            for options in [], ["--json"]:
+                result = self.cluster.keymoot("cluster", "status", *options)
+                self.assertIn(SANITIZED, result.stdout + result.stderr)
+                self.assertNotRegex(result.stdout + result.stderr, "[\x1b\x9b\u202e]")
+
+
+class HonestServer(ClusterTest):
+    def test_an_invalid_member_is_not_added(self):
+        operator = self.start_cluster().operator()
+
+        for fields in INVALID_MEMBERS:
+            reply = operator.call(cluster_add={"server": member(2, **fields)})
+            self.assert_refused(reply, "ARGUMENTS_BAD", "invalid server")
+
+    def test_labels_keep_only_printable_utf8(self):
+        cluster = self.start_cluster()
+        user = cluster.new_token()
+        nul_overlong_surrogate_truncated = b"\0" b"\xc0\x9b" b"\xed\xa0\x80" b"\xe2\x80"
+        user.generate_aes(LABEL=f'"é{HOSTILE}'.encode() + nul_overlong_surrogate_truncated)
+
+        (key,) = json.loads(cluster.run("key", "list", "--token", "shared", "--json"))["keys"]
+        self.assertEqual(key["label"], f'"é{SANITIZED}????????')
+
+        self.assert_refused(user.init_token("a\u202eb"), "ARGUMENTS_BAD", "control characters")
+        self.assert_ok(user.init_token("aéb"))
