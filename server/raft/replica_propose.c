@@ -200,7 +200,9 @@ static void propose(struct km_proposal *p)
         finish(p, KM_ERR_VERSION);
         return;
     }
-    p->command->time_ms = km_replica_time_ms(replica);
+
+    /* Before its barrier, a leader may not know the log's time, which decides between clocks. */
+    p->command->time_ms = km_replica_is_leader(replica) ? km_replica_time_ms(replica) : 0;
     if (KM_PLANTED(KM_REPLICA_PLANT_NO_ORIGIN) && p->command->origin) {
         kml__origin__free_unpacked(p->command->origin, NULL);
         p->command->origin = NULL;

@@ -205,7 +205,7 @@ static void set_time(struct km_state *state, uint64_t time_ms)
 {
     if (time_ms >= state->time_ms) {
         state->time_ms = time_ms;
-    } else if (state->time_ms - time_ms > KM_CLOCK_TOLERANCE_MS) {
+    } else if (time_ms != 0 && state->time_ms - time_ms > KM_CLOCK_TOLERANCE_MS) {
         state->time_ms = time_ms;
         km_client_rewind(state);
     }

@@ -378,7 +378,7 @@ static void expire_companions(void *arg, struct km_tree_node *node)
     struct km_client *client = KM_TREE_OF(node, struct km_client, by_session);
     Kml__Result refusal = KML__RESULT__INIT;
 
-    refusal.rv = CKR_DEVICE_ERROR;
+    refusal.rv = CKR_FUNCTION_FAILED;
     refusal.reason = reason;
 
     for (size_t i = 0; i < client->n; i++) {

@@ -6,7 +6,6 @@ import contextlib
 from fixture import ClusterTest, log, made, mechanism, require_ok, template, wait_until
 from fixture.client import P256_OID
 
-SNAPSHOT_MAGIC_LEN = 8
 PIECE_LEN = 16
 
 
@@ -30,7 +29,7 @@ class Erasure(ClusterTest):
     def stored_seal(self, key):
         """The key's seal, once the search finds it on all servers."""
         data = require_ok(self.cluster.operator().call(backup={})).backup.data
-        records = log.Snapshot.FromString(data[SNAPSHOT_MAGIC_LEN:]).objects
+        records = log.Snapshot.FromString(data.removeprefix(b"KMSNAP")).objects
         (seal,) = [r.seal for r in records if log.Head.FromString(r.head).id == key.id]
 
         for server in self.cluster.servers:
@@ -100,4 +99,4 @@ class Erasure(ClusterTest):
         self.wait_until_erased(log.Object.FromString(private.sealed).seal)
 
         self.assert_ok(self.user.sign(private))
-        self.assert_refused(self.user.submit(request), "DEVICE_ERROR", "has been erased")
+        self.assert_refused(self.user.submit(request), "FUNCTION_FAILED", "has been erased")

@@ -47,6 +47,10 @@ class CompromisedServer(ClusterTest):
     def test_a_drill_refuses_invalid_names_and_addresses(self):
         self.assertEqual(self.preview_drill(status({})).returncode, 0)
 
+        # The client retries after an invalid reply until its deadline.
+        config = self.cluster.directory / "operator.conf"
+        config.write_text("deadline_ms = 500\n" + config.read_text())
+
         replies = [status(fields) for fields in INVALID_MEMBERS]
         for reply in replies + [status({"address": ""}), status({}, cluster="<b>")]:
             result = self.preview_drill(reply)

@@ -3,9 +3,12 @@
  * The SQLite disk when nothing goes wrong: what is written is read back, in order; provisioning, bootstrap, votes,
  * snapshots.
  */
+#include "config.h"
+
 #include "unit.h"
 
 #include "disk_kit.h"
+#include "../../server/disk/sql.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -358,6 +361,80 @@ static void closing_completes_what_was_queued(void **state)
     kit_close(&kit);
 }
 
+#define MARKER "secret"
+
+/* `len` bytes that repeat MARKER and `index`, in static storage. */
+static struct raft_buffer marked_data(uint64_t index, size_t len)
+{
+    static char data[4096];
+
+    for (size_t at = 0; at < len;)
+        at += (size_t)sprintf(data + at, MARKER "%06u;", (unsigned)index);
+    return (struct raft_buffer){data, len};
+}
+
+/* The lowest index that marked_data has left anywhere in the database file. */
+static unsigned lowest_marked_index(const char *dir)
+{
+    static char content[1 << 20];
+    char path[4096];
+    unsigned lowest = ~0u;
+
+    snprintf(path, sizeof(path), "%s/raft.db", dir);
+    FILE *file = fopen(path, "rb");
+    assert_non_null(file);
+    char *end = content + fread(content, 1, sizeof(content) - 1, file);
+    assert_true(feof(file));
+    fclose(file);
+
+    for (char *at = content; (at = memmem(at, (size_t)(end - at), MARKER, strlen(MARKER)));) {
+        const char *digits = at + strlen(MARKER);
+        unsigned index = (unsigned)strtoul(digits, &at, 10);
+
+        if (at == digits + 6 && *at == ';' && index < lowest)
+            lowest = index;
+    }
+    return lowest;
+}
+
+/* Rows of mixed sizes make SQLite rebalance its pages, which leaves copies that secure_delete misses. */
+static void scrubbing_leaves_no_copy_of_a_deleted_row(void **state)
+{
+    static const size_t lengths[] = {20, 50, 500, 700, 1600};
+    const char *dir = kit_folder();
+    struct km_sql_meta meta = {.first = 1};
+    struct km_sql sql;
+    unsigned seed = 1;
+    uint64_t last = 0;
+
+    (void)state;
+    assert_int_equal(mkdir(dir, 0700), 0);
+    assert_int_equal(km_sql_create(dir, &meta, message, sizeof(message)), KM_OK);
+    assert_int_equal(km_sql_open(dir, meta.instance, &sql, &meta, message, sizeof(message)), KM_OK);
+
+    for (int round = 0; round < 100; round++) {
+        assert_int_equal(km_sql_begin(&sql), KM_OK);
+        for (int n = rand_r(&seed) % 30; n >= 0; n--) {
+            struct raft_entry entry = {.term = 1, .type = RAFT_COMMAND};
+
+            entry.buf = marked_data(++last, lengths[rand_r(&seed) % 5]);
+            assert_int_equal(km_sql_put_entry(&sql, last, &entry), KM_OK);
+            assert_int_equal(km_sql_put_chunk(&sql, last, 0, entry.buf.base, entry.buf.len), KM_OK);
+        }
+
+        uint64_t trailing = (uint64_t)rand_r(&seed) % 20;
+        if (meta.first + trailing < last)
+            meta.first = last - trailing;
+        for (bool is_done = false; !is_done;)
+            assert_int_equal(km_sql_collect(&sql, meta.first, meta.first, &is_done), KM_OK);
+        assert_int_equal(km_sql_commit(&sql), KM_OK);
+
+        assert_int_equal(km_sql_scrub(&sql), KM_OK);
+        assert_int_equal(lowest_marked_index(dir), meta.first);
+    }
+    km_sql_close(&sql);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -372,6 +449,7 @@ int main(void)
         cmocka_unit_test(own_snapshots_keep_trailing_entries),
         cmocka_unit_test(installed_snapshots_replace_the_log),
         cmocka_unit_test(reading_a_snapshot_while_the_next_is_written_gives_a_whole_one),
+        cmocka_unit_test(scrubbing_leaves_no_copy_of_a_deleted_row),
         cmocka_unit_test(closing_completes_what_was_queued),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
