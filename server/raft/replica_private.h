@@ -103,7 +103,7 @@ struct km_replica_peer {
     char trouble[KM_TROUBLE_MAX];  /* why it is not heard, as far as the link knows */
     char mismatch[KM_TROUBLE_MAX]; /* of history or keys at the last contact; kept when it stops */
     bool excludes_us;              /* see km_link_events.on_mismatch */
-    uint64_t clock_offset_ms;     /* its time of day minus our CLOCK_BOOTTIME */
+    uint64_t clock_offset_ms;      /* its time of day minus our CLOCK_BOOTTIME */
     uint64_t applied;
     uint32_t feature_level;                     /* highest that it knows, as it said last; 0: not heard of */
     uint64_t read_ask;                          /* its read that waits for our lease; 0: none */

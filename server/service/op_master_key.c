@@ -213,7 +213,7 @@ static uint64_t old_key_expiry_ms(const struct km_service *service)
 
     if (lifetime_ms < service->conf.login_max_age_ms)
         lifetime_ms = service->conf.login_max_age_ms;
-    return km_store_time_ms(service->store) + lifetime_ms + CLOCK_MARGIN_MS;
+    return km_replica_time_ms(service->replica) + lifetime_ms + CLOCK_MARGIN_MS;
 }
 
 static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state, ProtobufCBinaryData check)
