@@ -115,6 +115,7 @@ class Mismatch(KeySetTest):
         hsm(self.cluster, self.a, "discard", "--yes")
         self.keys.check()
 
+    @slow
     def test_a_wrong_wrap_mechanism_makes_nothing_discardable(self):
         self.prepare()
         keyset.configure(self.a, "wrap_mechanism = 0x2109")
@@ -134,6 +135,7 @@ class Mismatch(KeySetTest):
         self.assertEqual(labels(self.a), set_labels(1)[1:])
         self.assert_refused(self.cluster.operator().call(hsm_reset={}), "ACTION_PROHIBITED")
 
+    @slow
     def test_check_values_need_no_import_of_clear_keys(self):
         self.prepare()
         with keyset.hsm_fault(self.a, "no-import"):
@@ -158,6 +160,7 @@ class Rotation(KeySetTest):
         self.keys.check()
         self.assert_fails(None, ["retire", "--yes"], "run keymoot backup")
 
+    @slow
     def test_a_record_that_does_not_load_is_dropped(self):
         self.check_bad_records_are_dropped("garble")
 
@@ -209,6 +212,7 @@ class Rotation(KeySetTest):
         keyset.retire(self.cluster)
         self.assert_ok(user.encrypt(key))
 
+    @slow
     def test_an_older_backup_works_with_newer_key_sets(self):
         self.prepare()
         older = backup.take_backup(self.cluster)
@@ -275,6 +279,7 @@ class Rotation(KeySetTest):
         self.cluster.restart()
         keys.check()
 
+    @slow
     def test_native_mode(self):
         self.check_native_mode()
 

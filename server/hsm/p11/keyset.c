@@ -352,6 +352,15 @@ CK_RV km_keysets_destroy_retired(struct km_library *library, const struct km_key
     for (size_t i = 0; i < sets->n_keys && rv == CKR_OK; i++)
         if (is_retired(sets, &sets->keys[i], listed))
             rv = km_object_destroy(library, sets->keys[i].handle);
+
+    /* A key without a check value was kept, but may be a retired one. */
+    for (size_t i = 0; i < sets->n_keys && rv == CKR_OK; i++) {
+        const struct km_keyset_key *key = &sets->keys[i];
+        const struct km_keyset_info *set = km_keyset_list_find(listed, key->number);
+
+        if (set && set->is_retired && key->role < KM_KR_OF_SET && !key->has_check)
+            rv = CKR_FUNCTION_FAILED;
+    }
     return rv;
 }
 
