@@ -1,217 +1,417 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The format of a backup file, and its key in shares (Shamir, libgfshare). AES-256-GCM under a key that is used once,
- * so the nonce is zero; the head is associated data. Plaintext is looked at only after the whole file was
- * authenticated.
+ * keymoot backup. The order of the steps makes an interruption harmless: printed shares are out before
+ * the file exists, the file appears complete or not at all, and the cluster learns of the backup only
+ * after the file was synced and read back.
  */
-#include "backup.h"
-
+#include "cluster.h"
+#include "custodian.h"
 #include "file.h"
 
+#include "../common/clock.h"
+#include "../common/file.h"
 #include "../common/log.h"
+#include "../common/tls.h"
+#include "../server/recovery/contents.h"
 
 #include <errno.h>
-#include <libgfshare.h>
-#include <openssl/evp.h>
-#include <openssl/rand.h>
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
-#define MAGIC "KMBACKUP"
-#define MAGIC_LEN 8
-#define TAG_LEN 16
-#define HEAD_MAX (1024 * 1024)
+#define MASTER_KEY_FILE_MAX 1024
+#define CHAIN_MAX 8
 
-/* libgfshare has no way to report a failure here. */
-static void fill_random(unsigned char *bytes, unsigned len)
+struct job {
+    /* Options. */
+    const char *config;
+    const char *out;
+    const char *custodian_paths;
+    const char *master_key_path;
+    unsigned n_shares;
+    unsigned quorum;
+    unsigned deadline_s;
+
+    struct km_client_conf conf;
+    struct km_tls *signer;
+    struct km_client *client;
+    struct custodian custodians[KM_SHARES_MAX];
+
+    struct km_backup_payload payload; /* owns the snapshot and the master key's file */
+    struct km_secret master_key;
+    struct km_secret key;
+    struct km_store *store;
+    Kml__ClusterState *cluster;
+
+    /* The head and what it points to. */
+    Kmw__BackupHead head;
+    uint8_t content_id[SHA256_DIGEST_LENGTH];
+    ProtobufCBinaryData certificates[CHAIN_MAX];
+    Kmw__BackupShare shares[KM_SHARES_MAX];
+    Kmw__BackupShare *share_list[KM_SHARES_MAX];
+    struct km_keyset_message key_sets;
+};
+
+static void job_fini(struct job *job)
 {
-    if (RAND_priv_bytes(bytes, (int)len) != 1)
-        abort();
+    for (size_t i = 0; i < KM_SHARES_MAX; i++) {
+        X509_free(job->custodians[i].certificate);
+        OPENSSL_free(job->shares[i].sealed.data);
+    }
+    for (size_t i = 0; i < CHAIN_MAX; i++)
+        OPENSSL_free(job->certificates[i].data);
+
+    if (job->payload.master_key_file.data)
+        km_wipe(job->payload.master_key_file.data, job->payload.master_key_file.len);
+    free(job->payload.master_key_file.data);
+    free(job->payload.snapshot.data);
+    km_secret_free(&job->master_key);
+    km_secret_free(&job->key);
+
+    kml__cluster_state__free_unpacked(job->cluster, NULL);
+    km_store_free(job->store);
+    km_client_free(job->client);
+    if (job->signer)
+        km_tls_unref(job->signer);
+    km_client_conf_fini(&job->conf);
 }
 
-enum km_err backup_split(unsigned n, unsigned quorum, struct km_secret *ret_key, struct km_secret *ret_shares)
+/* --- gathering the content --- */
+
+static enum cli_exit read_identities(struct job *job)
 {
-    unsigned char numbers[BACKUP_SHARES_MAX];
-    gfshare_ctx *split = NULL;
-    enum km_err err = km_secret_new(ret_key, BACKUP_KEY_LEN);
-    if (err == KM_OK)
-        err = km_secret_new(ret_shares, (size_t)n * BACKUP_KEY_LEN);
-    for (unsigned i = 0; i < n; i++)
-        numbers[i] = (unsigned char)(i + 1);
-    gfshare_fill_rand = fill_random;
-    if (err == KM_OK && !(split = gfshare_ctx_init_enc(numbers, n, (unsigned char)quorum, BACKUP_KEY_LEN)))
-        err = KM_ERR_NOMEM;
-    if (err != KM_OK) {
-        km_log(KM_LOG_ERROR, "the backup's key cannot be made: %s", km_err_text(err));
+    const struct km_client_conf *conf = &job->conf;
+    char message[KM_FILE_MESSAGE_MAX];
+
+    enum cli_exit code = cluster_read_conf(job->config, &job->conf);
+    if (code != CLI_OK)
+        return code;
+
+    if (job->custodian_paths && custodians_read(job->custodian_paths, conf, job->custodians, &job->n_shares) != KM_OK)
+        return CLI_USAGE;
+    if (job->quorum > job->n_shares)
+        return KM_LOG_FAILURE(CLI_USAGE, "--quorum %u exceeds the number of shares, %u", job->quorum, job->n_shares);
+
+    if (km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */, &job->signer, message,
+                   sizeof(message)) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s", message);
+    return CLI_OK;
+}
+
+/* Stores one piece of the snapshot and advances `position`. */
+static enum cli_exit take_piece(const Kmw__Reply *reply, Kmw__Backup *position, ProtobufCBinaryData *snapshot)
+{
+    const Kmw__BackupReply *piece = reply->backup;
+
+    if (reply->result_case != KMW__REPLY__RESULT_BACKUP)
+        return KM_LOG_FAILURE(CLI_FAILED, "the server's reply is not a piece of the backup");
+
+    if (!snapshot->data) {
+        *snapshot = (ProtobufCBinaryData){piece->len, malloc(piece->len)};
+        position->index = piece->index;
+    }
+    if (!snapshot->data)
+        return KM_LOG_FAILURE(CLI_FAILED, "not enough memory for a backup of %zu bytes", snapshot->len);
+    if (piece->data.len == 0 || piece->data.len > snapshot->len - position->offset)
+        return KM_LOG_FAILURE(CLI_FAILED, "the server sent a piece of the backup with a wrong length");
+
+    memcpy(snapshot->data + position->offset, piece->data.data, piece->data.len);
+    position->offset += piece->data.len;
+    if (isatty(STDERR_FILENO))
+        fprintf(stderr, "\r%" PRIu64 " of %zu KiB%s", position->offset / 1024, snapshot->len / 1024,
+                position->offset == snapshot->len ? "\n" : "");
+    return CLI_OK;
+}
+
+static enum cli_exit fetch_snapshot(struct job *job)
+{
+    Kmw__Backup position = KMW__BACKUP__INIT;
+    enum cli_exit code;
+
+    do {
+        Kmw__Request request = KMW__REQUEST__INIT;
+        Kmw__Reply *reply = NULL;
+
+        request.op_case = KMW__REQUEST__OP_BACKUP;
+        request.backup = &position;
+        code = cluster_ask(job->client, &request, NULL, &reply);
+        if (code == CLI_OK)
+            code = take_piece(reply, &position, &job->payload.snapshot);
+        kmw__reply__free_unpacked(reply, NULL);
+    } while (code == CLI_OK && position.offset < job->payload.snapshot.len);
+
+    return code;
+}
+
+/* Identifies the tokens' versions and the options, so that a repeated command recognises its own file. */
+static enum km_err compute_content_id(struct job *job)
+{
+    const Kmw__BackupHead *head = &job->head;
+    const uint64_t numbers[] = {job->quorum, job->n_shares, head->has_master_key, job->cluster->master_key->version,
+                                km_keyset_list_newest(&job->key_sets.list)};
+    struct km_token *tokens = NULL;
+    size_t n_tokens = 0;
+    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+
+    bool is_ok = ctx && km_store_tokens(job->store, &tokens, &n_tokens) == KM_OK && EVP_DigestInit(ctx, EVP_sha256()) &&
+                 EVP_DigestUpdate(ctx, numbers, sizeof(numbers)) &&
+                 EVP_DigestUpdate(ctx, head->history.data, head->history.len);
+
+    for (size_t i = 0; i < job->n_shares && is_ok; i++)
+        is_ok = EVP_DigestUpdate(ctx, job->custodians[i].key_id, sizeof(job->custodians[i].key_id));
+    for (size_t i = 0; i < n_tokens && is_ok; i++) {
+        const uint64_t version[] = {tokens[i].slot, tokens[i].instance, tokens[i].version};
+
+        is_ok = EVP_DigestUpdate(ctx, version, sizeof(version));
+    }
+    is_ok = is_ok && EVP_DigestFinal(ctx, job->content_id, NULL);
+
+    EVP_MD_CTX_free(ctx);
+    free(tokens);
+    return is_ok ? KM_OK : KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
+}
+
+/* The head is derived from the snapshot itself, so a concurrent rotation cannot make the two disagree. */
+static enum km_err describe_snapshot(struct job *job)
+{
+    Kmw__BackupHead *head = &job->head;
+    struct km_keyset_list key_sets;
+
+    enum km_err err = km_contents_load(job->payload.snapshot, &job->store);
+    if (err)
         return err;
-    }
-    fill_random(ret_key->data, BACKUP_KEY_LEN);
-    gfshare_ctx_enc_setsecret(split, ret_key->data);
-    for (unsigned i = 0; i < n; i++)
-        gfshare_ctx_enc_getshare(split, (unsigned char)i, ret_shares->data + (size_t)i * BACKUP_KEY_LEN);
-    gfshare_ctx_free(split); /* wipes */
-    return KM_OK;
+
+    job->cluster = km_store_cluster(job->store);
+    if (!job->cluster->master_key || job->cluster->master_key->check.len == 0)
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "the cluster has no master key yet; see `keymoot cluster status`");
+
+    head->version = KM_BACKUP_VERSION;
+    head->cluster = job->conf.cluster;
+    head->history = job->cluster->history;
+    head->index = km_store_index(job->store);
+    head->time_ms = km_utc_ms();
+    head->master_key_check = job->cluster->master_key->check;
+    head->has_master_key = job->master_key_path != NULL;
+    head->content_id = (ProtobufCBinaryData){sizeof(job->content_id), job->content_id};
+
+    km_store_count_keysets(job->store, &key_sets);
+    head->key_sets = km_keyset_list_encode(&key_sets, &job->key_sets);
+    return compute_content_id(job);
 }
 
-enum km_err backup_combine(const uint8_t *numbers, const struct km_secret *shares, unsigned n,
-                           struct km_secret *ret_key)
+static enum km_err add_master_key(struct job *job)
 {
-    unsigned char copy[BACKUP_SHARES_MAX];
-    enum km_err err = km_secret_new(ret_key, BACKUP_KEY_LEN);
-    gfshare_fill_rand = fill_random; /* what it wipes with */
-    memcpy(copy, numbers, n);
-    gfshare_ctx *join = err == KM_OK ? gfshare_ctx_init_dec(copy, n, BACKUP_KEY_LEN) : NULL;
-    if (!join) {
-        km_log(KM_LOG_ERROR, "the shares cannot be put together: %s", km_err_text(KM_ERR_NOMEM));
-        return KM_ERR_NOMEM;
-    }
-    for (unsigned i = 0; i < n; i++)
-        gfshare_ctx_dec_giveshare(join, (unsigned char)i, shares->data + (size_t)i * BACKUP_KEY_LEN);
-    gfshare_ctx_dec_extract(join, ret_key->data);
-    gfshare_ctx_free(join);
-    return KM_OK;
-}
+    ProtobufCBinaryData *text = &job->payload.master_key_file;
+    char message[KM_FILE_MESSAGE_MAX];
 
-/* --- a share as text: km1-NUMBER-SHARE-CHECKSUM */
-
-static void checksum(unsigned number, const uint8_t *share, char ret[9])
-{
-    uint8_t in[1 + BACKUP_KEY_LEN], hash[32] = {0};
-    in[0] = (uint8_t)number;
-    memcpy(in + 1, share, BACKUP_KEY_LEN);
-    EVP_Digest(in, sizeof(in), hash, NULL, EVP_sha256(), NULL);
-    snprintf(ret, 9, "%02x%02x%02x%02x", hash[0], hash[1], hash[2], hash[3]);
-    km_wipe(in, sizeof(in));
-}
-
-void backup_share_print(unsigned number, const uint8_t *share, char ret[BACKUP_SHARE_TEXT])
-{
-    char sum[9];
-    int at = snprintf(ret, BACKUP_SHARE_TEXT, "km1-%u-", number);
-    for (unsigned i = 0; i < BACKUP_KEY_LEN; i++)
-        at += snprintf(ret + at, BACKUP_SHARE_TEXT - (size_t)at, "%02x", share[i]);
-    checksum(number, share, sum);
-    snprintf(ret + at, BACKUP_SHARE_TEXT - (size_t)at, "-%s", sum);
-}
-
-enum km_err backup_share_read(const char *text, unsigned *ret_number, uint8_t *ret_share)
-{
-    unsigned number = 0, byte;
-    int at = 0;
-    char sum[9];
-    if (sscanf(text, "km1-%2u-%n", &number, &at) != 1 || at == 0 || number == 0 || number > BACKUP_SHARES_MAX)
-        return KM_ERR_PROTO;
-    for (unsigned i = 0; i < BACKUP_KEY_LEN; i++, at += 2) {
-        if (strspn(text + at, "0123456789abcdef") < 2 || sscanf(text + at, "%2x", &byte) != 1)
-            return KM_ERR_PROTO;
-        ret_share[i] = (uint8_t)byte;
-    }
-    checksum(number, ret_share, sum);
-    if (text[at] != '-' || strcmp(text + at + 1, sum) != 0)
-        return KM_ERR_PROTO;
-    *ret_number = number;
-    return KM_OK;
-}
-
-/* --- the file: MAGIC, length of the head (32 bits, little endian), head, ciphertext, tag */
-
-static bool crypt(bool does_encrypt, const struct km_secret *key, const uint8_t *aad, size_t aad_len, uint8_t *data,
-                  size_t len, uint8_t *tag)
-{
-    static const uint8_t nonce[12];
-    EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
-    int n;
-    bool is_ok = ctx && EVP_CipherInit_ex(ctx, EVP_aes_256_gcm(), NULL, key->data, nonce, does_encrypt) == 1 &&
-                 EVP_CipherUpdate(ctx, NULL, &n, aad, (int)aad_len) == 1;
-    for (size_t at = 0; is_ok && at < len; at += (size_t)n)
-        is_ok = EVP_CipherUpdate(ctx, data + at, &n, data + at, len - at < (1 << 30) ? (int)(len - at) : 1 << 30) == 1;
-    if (is_ok && !does_encrypt)
-        is_ok = EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_SET_TAG, TAG_LEN, tag) == 1;
-    is_ok = is_ok && EVP_CipherFinal_ex(ctx, data + len, &n) == 1;
-    if (is_ok && does_encrypt)
-        is_ok = EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_GET_TAG, TAG_LEN, tag) == 1;
-    EVP_CIPHER_CTX_free(ctx);
-    return is_ok;
-}
-
-enum km_err backup_write(const char *path, const Kmw__BackupHead *head, const struct km_secret *key, uint8_t *payload,
-                         size_t len)
-{
-    size_t head_len = kmw__backup_head__get_packed_size(head), aad_len = MAGIC_LEN + 4 + head_len;
-    uint8_t *file = malloc(aad_len + len + TAG_LEN);
-    enum km_err err = KM_ERR_NOMEM;
-    if (!file) {
-        km_log(KM_LOG_ERROR, "%s: %s", path, km_err_text(err));
+    enum km_err err = km_contents_read_master_key(&job->head, job->master_key_path, &job->master_key);
+    if (err)
         return err;
-    }
-    memcpy(file, MAGIC, MAGIC_LEN);
-    for (int i = 0; i < 4; i++)
-        file[MAGIC_LEN + i] = (uint8_t)(head_len >> (8 * i));
-    kmw__backup_head__pack(head, file + MAGIC_LEN + 4);
-    memcpy(file + aad_len, payload, len);
-    if (crypt(true, key, file, aad_len, file + aad_len, len, file + aad_len + len)) {
-        err = cli_file_write(path, 0600, file, aad_len + len + TAG_LEN, false);
-    } else {
-        err = KM_ERR_CRYPTO;
-        km_log(KM_LOG_ERROR, "%s: cannot be encrypted", path);
-    }
-    km_wipe(file, aad_len + len);
-    free(file);
+    job->payload.master_key = (ProtobufCBinaryData){job->master_key.len, job->master_key.data};
+
+    err = km_file_read(job->master_key_path, MASTER_KEY_FILE_MAX, &text->data, &text->len, message, sizeof(message));
+    if (err)
+        km_log(KM_LOG_ERROR, "%s", message);
     return err;
 }
 
-enum km_err backup_read(const char *path, struct backup *ret)
+/* --- writing the file --- */
+
+static enum km_err add_certificate(struct job *job, const X509 *certificate)
 {
-    struct backup b = {0};
-    FILE *file = fopen(path, "re");
-    long size = file && fseek(file, 0, SEEK_END) == 0 ? ftell(file) : -1;
-    size_t head_len = 0;
-    if (size >= 0)
-        rewind(file);
-    if (size < 0 || !(b.data = malloc((size_t)size + 1)) || fread(b.data, 1, (size_t)size, file) != (size_t)size) {
-        km_log(KM_LOG_ERROR, "%s: %s", path, strerror(errno));
-        if (file)
-            fclose(file);
-        free(b.data);
-        return KM_ERR_IO;
-    }
-    fclose(file);
-    b.len = (size_t)size;
-    if (b.len >= MAGIC_LEN + 4 + TAG_LEN && memcmp(b.data, MAGIC, MAGIC_LEN) == 0)
-        for (int i = 0; i < 4; i++)
-            head_len |= (size_t)b.data[MAGIC_LEN + i] << (8 * i);
-    if (head_len > 0 && head_len <= HEAD_MAX && MAGIC_LEN + 4 + head_len + TAG_LEN <= b.len)
-        b.head = kmw__backup_head__unpack(NULL, head_len, b.data + MAGIC_LEN + 4);
-    if (!b.head || b.head->version != 1 || b.head->quorum == 0 || b.head->quorum > b.head->n_shares ||
-        b.head->n_shares > BACKUP_SHARES_MAX) {
-        km_log(KM_LOG_ERROR, "%s: %s", path,
-               b.head && b.head->version > 1 ? "is of a newer release" : "is no backup of keymoot, or damaged");
-        backup_free(&b);
-        return KM_ERR_PROTO;
-    }
-    b.aad_len = MAGIC_LEN + 4 + head_len;
-    b.payload = b.data + b.aad_len;
-    b.payload_len = b.len - b.aad_len - TAG_LEN;
-    *ret = b;
+    size_t i = job->head.n_certificates;
+
+    int len = i < CHAIN_MAX ? i2d_X509(certificate, &job->certificates[i].data) : 0;
+    if (len <= 0)
+        return KM_LOG_FAILURE(KM_ERR_CRYPTO, "cannot encode the certificates in %s", job->conf.certificate);
+
+    job->certificates[i].len = (size_t)len;
+    job->head.certificates = job->certificates;
+    job->head.n_certificates++;
     return KM_OK;
 }
 
-enum km_err backup_open(struct backup *b, const struct km_secret *key)
+static enum km_err add_signer(struct job *job)
 {
-    uint8_t tag[TAG_LEN];
-    memcpy(tag, b->payload + b->payload_len, TAG_LEN);
-    if (crypt(false, key, b->data, b->aad_len, b->payload, b->payload_len, tag))
-        return KM_OK;
-    km_log(KM_LOG_ERROR, "the shares are not this backup's, or the file was changed");
-    return KM_ERR_CRYPTO;
+    STACK_OF(X509) *intermediates = NULL;
+
+    SSL_CTX_get0_chain_certs(job->signer->ctx, &intermediates);
+    enum km_err err = add_certificate(job, SSL_CTX_get0_certificate(job->signer->ctx));
+    for (int i = 0; i < sk_X509_num(intermediates) && !err; i++)
+        err = add_certificate(job, sk_X509_value(intermediates, i));
+    return err;
 }
 
-void backup_free(struct backup *b)
+/* Generates the key, and puts its shares into the head or on standard output. */
+static enum km_err distribute_shares(struct job *job)
 {
-    if (b->head)
-        kmw__backup_head__free_unpacked(b->head, NULL);
-    if (b->data)
-        km_wipe(b->data, b->len);
-    free(b->data);
-    *b = (struct backup){0};
+    struct km_secret shares = KM_SECRET_EMPTY;
+    char text[KM_SHARE_TEXT_SIZE];
+
+    enum km_err err = km_shares_generate(job->n_shares, job->quorum, &job->key, &shares);
+    for (unsigned i = 0; i < job->n_shares && !err; i++) {
+        Kmw__BackupShare *share = &job->shares[i];
+
+        kmw__backup_share__init(share);
+        share->number = i + 1;
+        share->custodian = job->custodians[i].identity.uri;
+        job->share_list[i] = share;
+
+        km_share_format(share->number, shares.data + i * KM_SHARE_LEN, text);
+        if (job->custodian_paths)
+            err = custodian_seal(&job->custodians[i], text, &share->sealed);
+        else
+            printf("share %u: %s\n", share->number, text);
+    }
+    km_wipe(text, sizeof(text));
+    km_secret_free(&shares);
+
+    job->head.quorum = job->quorum;
+    job->head.shares = job->share_list;
+    job->head.n_shares = job->n_shares;
+
+    if (err || job->custodian_paths)
+        return err;
+    if (fflush(stdout) != 0 || ferror(stdout) || (fsync(STDOUT_FILENO) != 0 && errno != EINVAL && errno != EROFS))
+        return KM_LOG_FAILURE(KM_ERR_IO, "cannot print the shares: %s; no backup was written", strerror(errno));
+    return KM_OK;
+}
+
+static enum km_err read_own_file(const struct job *job, struct km_backup *ret)
+{
+    struct km_identity signer;
+
+    enum km_err err = km_backup_read(job->out, ret);
+    return err ? err : km_backup_check_signer(ret, job->conf.ca, &signer);
+}
+
+/* `ret` is the file as it was read back. */
+static enum km_err write_file(struct job *job, struct km_backup *ret)
+{
+    EVP_PKEY *signing_key = SSL_CTX_get0_privatekey(job->signer->ctx);
+    ProtobufCBinaryData file = {0};
+    struct km_backup_payload payload;
+
+    enum km_err err = add_signer(job);
+    if (!err)
+        err = distribute_shares(job);
+    if (!err)
+        err = km_backup_encode(&job->head, &job->payload, &job->key, signing_key, &file);
+    if (!err)
+        err = cli_file_write(job->out, 0600, file.data, file.len, false /* is_forced */);
+    free(file.data);
+    if (err)
+        return err;
+
+    if (read_own_file(job, ret) != KM_OK || km_backup_decrypt(ret, &job->key, &payload) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_CORRUPT, "%s failed the check after writing; do not rely on it", job->out);
+    return KM_OK;
+}
+
+/* Succeeds only if the existing file is as good as the one that would be written now. */
+static enum km_err accept_existing_file(const struct job *job, struct km_backup *ret)
+{
+    char message[KM_FILE_MESSAGE_MAX];
+
+    if (read_own_file(job, ret) != KM_OK || ret->head->content_id.len != sizeof(job->content_id) ||
+        memcmp(ret->head->content_id.data, job->content_id, sizeof(job->content_id)) != 0)
+        return KM_LOG_FAILURE(
+            KM_ERR_EXISTS, "%s exists already with other content and was left as it is; choose another name", job->out);
+
+    /* This run's output may just have overwritten the earlier one's. */
+    if (!job->custodian_paths)
+        return KM_LOG_FAILURE(KM_ERR_EXISTS,
+                              "%s was written already, but its shares cannot be printed again; take a new backup "
+                              "under another name",
+                              job->out);
+
+    if (km_file_sync_parent(job->out, message, sizeof(message)) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s", message);
+
+    printf("%s was written already, and no token has changed since.\n", job->out);
+    return KM_OK;
+}
+
+static enum cli_exit record_backup(const struct job *job, uint64_t index)
+{
+    uint32_t key_sets[KM_KEYSETS_MAX];
+    Kmw__BackupDone done = KMW__BACKUP_DONE__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    done.index = index;
+    done.key_sets = key_sets;
+    done.n_key_sets = km_contents_needed_sets(&job->head, key_sets);
+
+    request.op_case = KMW__REQUEST__OP_BACKUP_DONE;
+    request.backup_done = &done;
+    enum cli_exit code = cluster_ask(job->client, &request, NULL, &reply);
+    if (code != CLI_OK)
+        km_log(KM_LOG_ERROR, "%s is a complete backup, so keep it; but the cluster has not recorded it", job->out);
+
+    kmw__reply__free_unpacked(reply, NULL);
+    return code;
+}
+
+static enum cli_exit save_snapshot(struct job *job)
+{
+    struct km_backup backup = {0};
+    enum cli_exit code = CLI_FAILED;
+
+    enum km_err err = describe_snapshot(job);
+    if (!err && job->master_key_path)
+        err = add_master_key(job);
+    if (!err)
+        err = km_file_exists(job->out) ? accept_existing_file(job, &backup) : write_file(job, &backup);
+
+    if (!err) {
+        km_contents_print_head(&backup);
+        printf("%s: any %u of %u shares restore it%s\n", job->out, job->quorum, job->n_shares,
+               job->master_key_path ? "" : ", with the master key, which is NOT in it");
+        code = record_backup(job, backup.head->index);
+    }
+
+    km_backup_fini(&backup);
+    return code;
+}
+
+enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
+{
+    struct job job = {.head = KMW__BACKUP_HEAD__INIT};
+    const struct cli_option options[] = {
+        {"out", CLI_TEXT, &job.out, "FILE", .help = "the backup; never overwritten", .is_required = true},
+        {"quorum", CLI_NUMBER, &job.quorum, "M", .help = "how many shares a restore needs", .is_required = true,
+         .min = 1, .max = KM_SHARES_MAX},
+        {"custodians", CLI_TEXT, &job.custodian_paths, "CRT,CRT...",
+         .help = "encrypt one share for each of these custodian certificates"},
+        {"shares", CLI_NUMBER, &job.n_shares, "N", .help = "print N shares instead", .min = 1, .max = KM_SHARES_MAX},
+        {"master-key", CLI_TEXT, &job.master_key_path, "FILE",
+         .help = "include the servers' master key; otherwise keep a copy of it elsewhere"},
+        CLUSTER_TIMEOUT_OPTION(&job.deadline_s),
+        CLUSTER_CONFIG_OPTION(&job.config),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The file holds all tokens, keys, PINs and settings, and is signed with your operator's certificate.\n"
+        "Test it with `keymoot backup verify`.",
+        "--out monday.kmb --quorum 2 --custodians alice.crt,bob.crt,carol.crt --master-key /etc/keymoot/master.key"};
+
+    enum cli_exit code = cli_parse(self, &usage, argc, argv);
+    if (code != CLI_GO)
+        return code;
+    if ((job.custodian_paths == NULL) == (job.n_shares == 0))
+        return KM_LOG_FAILURE(CLI_USAGE, "give either --custodians or --shares");
+
+    code = read_identities(&job);
+    if (code == CLI_OK)
+        code = cluster_open(job.config, job.deadline_s, &job.client);
+    if (code == CLI_OK)
+        code = fetch_snapshot(&job);
+    if (code == CLI_OK)
+        code = save_snapshot(&job);
+
+    job_fini(&job);
+    return code;
 }

@@ -55,7 +55,7 @@ static const char *find_config(const char *config)
     return named && named[0] != '\0' ? named : STANDARD_CONFIG;
 }
 
-static enum cli_exit read_conf(const char *config, struct km_client_conf *ret)
+enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
 {
     char message[MESSAGE_LEN] = "";
     if (km_client_conf_read(find_config(config), ret, message, sizeof(message)) == KM_OK)
@@ -78,7 +78,7 @@ static enum cli_exit open_conf(const char *config, struct km_client_conf *conf, 
 enum cli_exit cluster_open(const char *config, unsigned deadline_s, struct km_client **ret)
 {
     struct km_client_conf conf;
-    enum cli_exit code = read_conf(config, &conf);
+    enum cli_exit code = cluster_read_conf(config, &conf);
     if (code != CLI_OK)
         return code;
     if (deadline_s != 0)
@@ -231,7 +231,7 @@ static struct km_client *open_alone(const char *config, const struct km_client_s
 {
     struct km_client_conf conf;
     struct km_client *client = NULL;
-    if (read_conf(config, &conf) != CLI_OK)
+    if (cluster_read_conf(config, &conf) != CLI_OK)
         return NULL;
     conf.servers[0] = *server;
     conf.n_servers = 1;
@@ -297,7 +297,7 @@ enum cli_exit cluster_ask_status(struct km_client *client, const char *config, K
     enum cli_exit code = cluster_peek_status(client, NULL, &best);
     if (code != CLI_OK)
         return code;
-    if (rank(best->cluster_status) < 2 && read_conf(config, &conf) == CLI_OK) {
+    if (rank(best->cluster_status) < 2 && cluster_read_conf(config, &conf) == CLI_OK) {
         for (size_t i = 0; i < conf.n_servers && rank(best->cluster_status) < 2; i++) {
             const Kmw__Server *leader = cluster_find(best->cluster_status, best->cluster_status->leader);
             bool is_leader = leader && strcmp(leader->name, conf.servers[i].name) == 0;

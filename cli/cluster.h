@@ -38,6 +38,9 @@
  * deadlines unless 0. CLI_OK, or the code to exit with. The caller frees with km_client_free. */
 enum cli_exit cluster_open(const char *config, unsigned deadline_s, struct km_client **ret);
 
+/* Reads `config` as cluster_open does. CLI_OK, or the code to exit with. Free with km_client_conf_fini. */
+enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret);
+
 /* Sends `request` and hands out an answer that the cluster gave without refusing. CLI_OK, or the code to exit with; why
  * goes to `ret_why` (CLUSTER_WHY_LEN bytes), or into the log if that is NULL. Freed with
  * kmw__reply__free_unpacked(reply, NULL). */

@@ -7,14 +7,6 @@
 #include "../common/file.h"
 #include "../common/log.h"
 
-enum km_err cli_file_absent(const char *path)
-{
-    if (!km_file_exists(path))
-        return KM_OK;
-    km_log(KM_LOG_ERROR, "%s exists already; choose another name, or --force replaces it", path);
-    return KM_ERR_EXISTS;
-}
-
 enum km_err cli_file_write(const char *path, mode_t mode, const void *data, size_t len, bool is_forced)
 {
     char message[KM_FILE_MESSAGE_MAX];

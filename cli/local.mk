@@ -9,7 +9,7 @@ keymoot_SOURCES = \
 	cli/hsm_adopt.c cli/hsm_objects.c cli/hsm_objects.h cli/hsm_orphans.c \
 	cli/key.c cli/key.h cli/key_list.c cli/key_state.c cli/master_key.c \
 	cli/drill.c cli/drill.h cli/drill.def cli/drill_load.c cli/drill_report.c cli/load.c cli/load.h
-keymoot_SOURCES += cli/cluster_role.c cli/cluster_upgrade.c cli/backup.c cli/backup.h cli/backup_make.c cli/restore.c
+keymoot_SOURCES += cli/cluster_role.c cli/cluster_upgrade.c cli/backup.c cli/custodian.c cli/custodian.h cli/restore.c
 keymoot_CFLAGS = $(AM_CFLAGS) $(SMARTCOLS_CFLAGS) -DKM_MODULE_FILE='"$(pkglibdir)/keymoot-pkcs11.so"'
-keymoot_LDADD = common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(SMARTCOLS_LIBS) $(GFSHARE_LIBS) -lpthread -ldl
-EXTRA_DIST += conf/client.conf docs/cli.md docs/master-key.md docs/upgrade.md
+keymoot_LDADD = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(SMARTCOLS_LIBS) $(GFSHARE_LIBS) -lpthread -ldl
+EXTRA_DIST += conf/client.conf docs/backup.md docs/cli.md docs/master-key.md docs/upgrade.md

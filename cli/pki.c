@@ -8,6 +8,7 @@
 #include "cli.h"
 #include "file.h"
 
+#include "../common/file.h"
 #include "../common/log.h"
 
 #include <errno.h>
@@ -196,8 +197,7 @@ out:
     return err;
 }
 
-enum km_err pki_issue(const struct pki_ca *ca, const struct km_identity *id, unsigned days, EVP_PKEY **ret_key,
-                      X509 **ret_cert)
+enum km_err pki_certify(const struct pki_ca *ca, const struct km_identity *id, unsigned days, EVP_PKEY *key, X509 **ret)
 {
     char san[KM_IDENTITY_MAX + 8];
     snprintf(san, sizeof(san), "URI:%s", id->uri);
@@ -210,9 +210,15 @@ enum km_err pki_issue(const struct pki_ca *ca, const struct km_identity *id, uns
         {NID_authority_key_identifier, "keyid:always"},
         {0, NULL},
     };
+    return pki_cert_new(ca, key, ca->cluster, id->name, days, extensions, ret);
+}
+
+enum km_err pki_issue(const struct pki_ca *ca, const struct km_identity *id, unsigned days, EVP_PKEY **ret_key,
+                      X509 **ret_cert)
+{
     EVP_PKEY *key = NULL;
     enum km_err err = pki_key_new(&key);
-    if (err == KM_OK && (err = pki_cert_new(ca, key, ca->cluster, id->name, days, extensions, ret_cert)) == KM_OK) {
+    if (err == KM_OK && (err = pki_certify(ca, id, days, key, ret_cert)) == KM_OK) {
         *ret_key = key;
         key = NULL;
     }
@@ -220,28 +226,54 @@ enum km_err pki_issue(const struct pki_ca *ca, const struct km_identity *id, uns
     return err;
 }
 
+static enum km_err write_pem(const char *path, mode_t mode, BIO *pem, bool replaces)
+{
+    char *text;
+    long len = BIO_get_mem_data(pem, &text);
+
+    return cli_file_write(path, mode, text, (size_t)len, replaces);
+}
+
+/* The certificate is written first, under a pending name, and renamed last. A key that has only a pending
+ * certificate was therefore left by an interrupted run, was never in use, and can be replaced. */
+static enum km_err write_pair(const char *cert_path, BIO *cert, const char *key_path, BIO *key, bool is_forced)
+{
+    char pending[PKI_PATH_MAX + 16];
+    char message[KM_FILE_MESSAGE_MAX];
+
+    snprintf(pending, sizeof(pending), "%s.incomplete", cert_path);
+    bool has_key = km_file_exists(key_path);
+    bool has_cert = km_file_exists(cert_path);
+
+    if (has_cert && !is_forced)
+        return KM_LOG_FAILURE(KM_ERR_EXISTS, "%s exists already and was left as it is; use it, or choose another name",
+                              has_key ? key_path : cert_path);
+    if (has_key && !has_cert && !km_file_exists(pending))
+        return KM_LOG_FAILURE(KM_ERR_EXISTS,
+                              "%s exists already without a certificate, so it may be a master key; choose another name",
+                              key_path);
+
+    enum km_err err = write_pem(pending, 0644, cert, km_file_exists(pending));
+    if (!err)
+        err = write_pem(key_path, 0600, key, has_key);
+    if (!err && km_file_rename(pending, cert_path, message, sizeof(message)) != KM_OK)
+        err = KM_LOG_FAILURE(KM_ERR_IO, "%s; run the command again", message);
+    return err;
+}
+
 enum km_err pki_pair_write(const char *cert_path, X509 *cert, const char *key_path, EVP_PKEY *key, bool is_forced)
 {
-    enum km_err err = KM_ERR_CRYPTO;
-    BIO *cert_bio = BIO_new(BIO_s_mem()), *key_bio = BIO_new(BIO_s_secmem());
-    char *cert_pem, *key_pem;
-    long cert_len, key_len;
-    if (!cert_bio || !key_bio || PEM_write_bio_X509(cert_bio, cert) != 1 ||
-        PEM_write_bio_PKCS8PrivateKey(key_bio, key, NULL, NULL, 0, NULL, NULL) != 1) {
-        km_log(KM_LOG_ERROR, "%s cannot be encoded: %s", cert_path, pki_reason());
-        goto out;
-    }
-    cert_len = BIO_get_mem_data(cert_bio, &cert_pem);
-    key_len = BIO_get_mem_data(key_bio, &key_pem);
-    if (!is_forced && ((err = cli_file_absent(key_path)) != KM_OK || (err = cli_file_absent(cert_path)) != KM_OK))
-        goto out;
-    if ((err = cli_file_write(key_path, 0600, key_pem, (size_t)key_len, is_forced)) != KM_OK)
-        goto out;
-    err = cli_file_write(cert_path, 0644, cert_pem, (size_t)cert_len, is_forced);
-    if (err != KM_OK && !is_forced)
-        unlink(key_path); /* a key without its certificate would only be in the way of the next try */
-out:
-    BIO_free(cert_bio);
-    BIO_free(key_bio);
+    BIO *cert_pem = BIO_new(BIO_s_mem());
+    BIO *key_pem = BIO_new(BIO_s_secmem());
+    enum km_err err;
+
+    if (cert_pem && key_pem && PEM_write_bio_X509(cert_pem, cert) == 1 &&
+        PEM_write_bio_PKCS8PrivateKey(key_pem, key, NULL, NULL, 0, NULL, NULL) == 1)
+        err = write_pair(cert_path, cert_pem, key_path, key_pem, is_forced);
+    else
+        err = KM_LOG_FAILURE(KM_ERR_CRYPTO, "cannot encode %s: %s", cert_path, pki_reason());
+
+    BIO_free(cert_pem);
+    BIO_free(key_pem);
     return err;
 }

@@ -44,7 +44,12 @@ enum km_err pki_cert_new(const struct pki_ca *ca, EVP_PKEY *key, const char *clu
 enum km_err pki_issue(const struct pki_ca *ca, const struct km_identity *id, unsigned days, EVP_PKEY **ret_key,
                       X509 **ret_cert) KM_CHECKED;
 
-/* Writes both, the key with mode 0600. Without `is_forced` nothing is replaced. */
+/* The same certificate for an existing `key` (borrowed). Freed by X509_free. */
+enum km_err pki_certify(const struct pki_ca *ca, const struct km_identity *id, unsigned days, EVP_PKEY *key,
+                        X509 **ret) KM_CHECKED;
+
+/* Writes both, the key with mode 0600. Without `is_forced` no complete pair is replaced. After an
+ * interruption the call can be repeated. Errors: KM_ERR_EXISTS, KM_ERR_IO, KM_ERR_CRYPTO. */
 enum km_err pki_pair_write(const char *cert_path, X509 *cert, const char *key_path, EVP_PKEY *key,
                            bool is_forced) KM_CHECKED;
 

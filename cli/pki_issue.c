@@ -5,22 +5,60 @@
 #include "cli.h"
 #include "pki.h"
 
+#include "../common/file.h"
 #include "../common/log.h"
 
+#include <openssl/pem.h>
+#include <openssl/x509v3.h>
 #include <string.h>
 #include <time.h>
 
 #define ROLES_ROW(name, text) text " "
 #define ROLES_TEXT KM_ROLES(ROLES_ROW)
 
+/* Makes a new key, unless that would overwrite one that cannot be replaced: a custodian's key opens the
+ * shares of existing backups. */
+static enum km_err choose_key(const struct km_identity *id, const char *cert_path, const char *key_path, EVP_PKEY **ret)
+{
+    struct km_identity old;
+
+    BIO *file = BIO_new_file(cert_path, "re");
+    X509 *cert = file ? PEM_read_bio_X509(file, NULL, NULL, NULL) : NULL;
+    bool is_ca = cert && X509_check_ca(cert) == 1;
+    bool is_custodian = cert && km_identity_of(cert, &old) == KM_OK && old.role == KM_ROLE_CUSTODIAN;
+    X509_free(cert);
+    BIO_free(file);
+
+    if (is_ca || (is_custodian && strcmp(old.uri, id->uri) != 0))
+        return KM_LOG_FAILURE(KM_ERR_EXISTS, "%s belongs to %s, whose key is still needed; choose another name",
+                              cert_path, is_ca ? "a certificate authority" : old.uri);
+    if (!is_custodian)
+        return pki_key_new(ret);
+
+    if (!km_file_exists(key_path)) {
+        km_log(KM_LOG_WARN, "%s gets a new key and must keep the old one to open earlier backups", id->uri);
+        return pki_key_new(ret);
+    }
+
+    file = BIO_new_file(key_path, "re");
+    *ret = file ? PEM_read_bio_PrivateKey(file, NULL, NULL, (char *)"") : NULL;
+    BIO_free(file);
+    if (!*ret)
+        return KM_LOG_FAILURE(KM_ERR_IO, "cannot read %s: %s; keep it, and use --out", key_path, pki_reason());
+
+    printf("%s is kept, since it opens earlier backups; for a new key, use --out\n", key_path);
+    return KM_OK;
+}
+
 static enum km_err issue(const struct pki_ca *ca, const struct km_identity *id, unsigned days, const char *cert_path,
                          const char *key_path, bool is_forced)
 {
     EVP_PKEY *key = NULL;
     X509 *cert = NULL;
-    enum km_err err;
-    if ((err = pki_issue(ca, id, days, &key, &cert)) != KM_OK)
-        return err;
+
+    enum km_err err = is_forced ? choose_key(id, cert_path, key_path, &key) : pki_key_new(&key);
+    if (err || (err = pki_certify(ca, id, days, key, &cert)) != KM_OK)
+        goto out;
     if ((err = pki_pair_write(cert_path, cert, key_path, key, is_forced)) != KM_OK)
         goto out;
     char until[32];

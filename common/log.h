@@ -24,4 +24,7 @@ enum km_err km_log_level_parse(const char *text, enum km_log_level *ret_level) K
 /* Writes one line. A message above the level costs one comparison. */
 void km_log(enum km_log_level level, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
+/* Logs an error and evaluates to `result`: return KM_LOG_FAILURE(KM_ERR_IO, "cannot read %s", path). */
+#define KM_LOG_FAILURE(result, ...) (km_log(KM_LOG_ERROR, __VA_ARGS__), (result))
+
 #endif

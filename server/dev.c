@@ -7,6 +7,7 @@
 #include "dev.h"
 
 #include "../common/log.h"
+#include "recovery/data_dir.h"
 #include "server.h"
 
 #include <arpa/inet.h>
@@ -257,7 +258,8 @@ static int serve(struct dev *dev)
     if (km_log_open("keymootd", "stderr", KM_LOG_WARN))
         return fail("log", "cannot be opened");
     uv_loop_init(&dev->loop);
-    err = km_server_provision(&dev->conf, false /* join */, &dev->loop, dev->message, sizeof(dev->message));
+    err = km_data_dir_init(&dev->conf, false /* join */, &(bool){false} /* ret_is_repeat */, dev->message,
+                           sizeof(dev->message));
     if (!err)
         err = km_server_start(&dev->conf, &dev->loop, true /* first start */, on_stopped, dev, &dev->server,
                               dev->message, sizeof(dev->message));

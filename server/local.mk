@@ -17,7 +17,7 @@ server_net_sources = \
 
 # the state machine: no clock, no randomness, no I/O
 server_store_sources = \
-	server/store/store_backup.c \
+	server/store/store_backup.c server/store/store_walk.c \
 	server/store/store_keyset.c server/hsm/keyset_list.c server/hsm/keyset_list.h \
 	server/store/command.c server/store/command.def server/store/command_object.c server/store/command_token.c server/store/store.c \
 	server/store/store.h server/store/store_bytes.h server/store/store_client.c server/store/store_cluster.c server/store/store_kin.c server/store/store_object.c \
@@ -104,9 +104,16 @@ server_service_sources = \
 	server/service/template_rules.h server/service/thread_pool.c server/service/thread_pool.h \
 	server/service/witness.c server/service/witness.h
 
+# cluster init, backup files, restore and recover
+server_libkmserver_la_SOURCES += \
+	server/recovery/backup_file.c server/recovery/backup_file.h server/recovery/contents.c server/recovery/contents.h \
+	server/recovery/data_dir.c server/recovery/data_dir.h server/recovery/key_check.c server/recovery/key_check.h \
+	server/recovery/recover.c server/recovery/recovery.c server/recovery/recovery.h server/recovery/restore.c \
+	server/recovery/shares.c server/recovery/shares.h
+
 # server/ itself: the parts put together. Not in the library: main is the program's.
 sbin_PROGRAMS += keymootd
-keymootd_SOURCES = server/main.c server/rescue.c server/rescue.h server/ceremony.c server/ceremony.h server/dev.c server/dev.h server/dev_pki.c server/dev_token.c server/server.c server/server.h server/metrics.c server/metrics.h
-keymootd_LDADD = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS)
+keymootd_SOURCES = server/main.c server/ceremony.c server/ceremony.h server/dev.c server/dev.h server/dev_pki.c server/dev_token.c server/server.c server/server.h server/metrics.c server/metrics.h
+keymootd_LDADD = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS) $(GFSHARE_LIBS)
 keymootd_SOURCES += server/ceremony_cluster.c server/ceremony_cluster.h server/ceremony_discard.c
 EXTRA_DIST += conf/server.conf

@@ -7,7 +7,8 @@
 #include "conf.h"
 #include "dev.h"
 #include "hsm/p11/child.h"
-#include "rescue.h"
+#include "recovery/data_dir.h"
+#include "recovery/recovery.h"
 #include "server.h"
 
 #include "../common/log.h"
@@ -22,7 +23,6 @@
 #include <sys/prctl.h>
 #include <sys/resource.h>
 #include <systemd/sd-daemon.h>
-#include <time.h>
 #include <unistd.h>
 
 #define STOP_MAX_S 20 /* a stop that takes longer ends in SIGALRM */
@@ -40,14 +40,15 @@ struct daemon {
 };
 
 static const char usage[] =
-    "usage: keymootd --config FILE [--check | --init [--join] | --restore | --recover]\n"
+    "usage: keymootd --config FILE [--check | --init [--join]]\n"
     "       keymootd --dev [--dir DIR] [--port N]\n"
     "\n"
     "  --config FILE   runs the server that FILE (server.conf) describes\n"
     "  --check         only reads the configuration and says whether it is good\n"
     "  --init          makes the server's data folder: it founds the cluster together with the others\n"
     "                  that FILE names under [members], or, with --join, waits to be added to a running one\n"
-    "  --restore, --recover   what `keymoot restore` and `keymoot recover` run\n"
+    "  --restore, --verify, --recover   as the first option: what `keymoot restore`, `keymoot backup verify`\n"
+    "                  and `keymoot recover` run, with their options\n"
     "  --dev           one server for trying and developing: loopback only, throw-away certificates and token,\n"
     "                  everything gone when it ends; --dir: in this new folder, --port: at this port\n"
     "  --version, --help\n"
@@ -172,150 +173,22 @@ static int run(struct daemon *daemon)
     return daemon->exit_code;
 }
 
-static int init(struct daemon *daemon, bool is_join)
+static int init(const struct km_server_conf *conf, bool is_join)
 {
-    char message[KM_SERVER_MESSAGE_MAX] = "";
-    uv_loop_init(&daemon->loop);
-    enum km_err err = km_server_provision(&daemon->conf, is_join, &daemon->loop, message, sizeof(message));
-    uv_run(&daemon->loop, UV_RUN_DEFAULT);
-    uv_loop_close(&daemon->loop);
+    char message[KM_SERVER_MESSAGE_MAX];
+    bool is_repeat = false;
+
+    enum km_err err = km_data_dir_init(conf, is_join, &is_repeat, message, sizeof(message));
     if (err) {
         fprintf(stderr, "keymootd: %s\n", message);
         return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;
     }
+
+    printf("%s: %sinitialised for server %u (%s)", conf->data_dir, is_repeat ? "already " : "", conf->id, conf->name);
     if (is_join)
-        printf("%s: made for server %u (%s); start it, then run `keymoot cluster add`\n", daemon->conf.data_dir,
-               daemon->conf.id, daemon->conf.name);
+        printf("; start it, then run `keymoot cluster add`\n");
     else
-        printf("%s: made for server %u (%s), one of the %zu that found cluster %s\n", daemon->conf.data_dir,
-               daemon->conf.id, daemon->conf.name, daemon->conf.n_members, daemon->conf.cluster);
-    return EXIT_SUCCESS;
-}
-
-static void print_report(const struct km_rescue_report *what)
-{
-    char when[40] = "never";
-    time_t at = (time_t)(what->time_ms / 1000);
-    if (at)
-        strftime(when, sizeof(when), "%Y-%m-%d %H:%M:%S UTC", gmtime(&at));
-    printf("tokens: %zu, objects: %llu, last change: %s (index %llu)\n", what->tokens,
-           (unsigned long long)what->objects, when, (unsigned long long)what->index);
-}
-
-/* The snapshot comes from `keymoot restore` on the standard input. */
-static uint8_t *read_input(size_t *ret_len)
-{
-    size_t len = 0, cap = 1 << 20, n;
-    uint8_t *data = malloc(cap), *more;
-    while (data && (n = fread(data + len, 1, cap - len, stdin)) > 0) {
-        len += n;
-        if (len < cap)
-            continue;
-        more = realloc(data, cap *= 2);
-        if (!more)
-            free(data);
-        data = more;
-    }
-    *ret_len = len;
-    return data;
-}
-
-/* True if the next line of the standard input is `expected`. */
-static bool read_answer(const char *expected)
-{
-    char line[KM_NAME_MAX + 3] = "";
-
-    fflush(stdout);
-    if (!fgets(line, sizeof(line), stdin))
-        return false;
-
-    line[strcspn(line, "\n")] = '\0';
-    return strcmp(line, expected) == 0;
-}
-
-/* A km_rescue_skip_cb. `arg` is the highest index confirmed so far, since the log is read twice. */
-static bool ask_to_skip(void *arg, const struct km_rescue_entry *entry)
-{
-    uint64_t *confirmed = arg;
-    char answer[32];
-
-    if (entry->index <= *confirmed)
-        return true;
-
-    snprintf(answer, sizeof(answer), "skip %llu", (unsigned long long)entry->index);
-    printf("Entry %llu of the log cannot be applied.\n"
-           "  kind:   %s (%zu bytes)\n"
-           "  origin: %s\n"
-           "  cause:  %s\n"
-           "If a newer release wrote it, install that release instead. Skipping discards this change\n"
-           "and keeps the later entries. To skip it, type \"%s\": ",
-           (unsigned long long)entry->index, entry->kind, entry->len, entry->origin, entry->cause, answer);
-    if (!read_answer(answer))
-        return false;
-
-    *confirmed = entry->index;
-    return true;
-}
-
-static bool ask_for(const char *cluster)
-{
-    printf("Changes that only the lost servers had are gone for good. They must never be started again with their old "
-           "data: switch them off, or wipe "
-           "them.\nOther survivors join again with empty folders under new numbers. Of several survivors, take the one "
-           "with the highest index.\n"
-           "To go on, type the cluster's name (%s): ",
-           cluster);
-    return read_answer(cluster);
-}
-
-/* Errors: as km_rescue_recover; KM_ERR_DENIED if the operator declines. */
-static enum km_err recover(struct daemon *daemon, char *ret_message, size_t message_len)
-{
-    struct km_rescue_report what;
-    uint64_t confirmed = 0;
-
-    enum km_err err = km_rescue_recover(&daemon->conf, &daemon->loop, false /* is_confirmed */, ask_to_skip, &confirmed,
-                                        &what, ret_message, message_len);
-    if (err)
-        return err;
-
-    print_report(&what);
-    if (!ask_for(daemon->conf.cluster))
-        return KM_ERR_DENIED;
-
-    return km_rescue_recover(&daemon->conf, &daemon->loop, true /* is_confirmed */, ask_to_skip, &confirmed, &what,
-                             ret_message, message_len);
-}
-
-static int rescue(struct daemon *daemon, bool is_restore)
-{
-    char message[KM_SERVER_MESSAGE_MAX] = "";
-    struct km_rescue_report what = {0};
-    const struct km_server_conf *conf = &daemon->conf;
-    enum km_err err;
-    uv_loop_init(&daemon->loop);
-    if (is_restore) {
-        size_t len;
-        uint8_t *data = read_input(&len);
-        err = data ? km_rescue_restore(conf, &daemon->loop, data, len, &what, message, sizeof(message)) : KM_ERR_NOMEM;
-        free(data);
-    } else {
-        err = recover(daemon, message, sizeof(message));
-    }
-    uv_run(&daemon->loop, UV_RUN_DEFAULT);
-    uv_loop_close(&daemon->loop);
-    if (err == KM_ERR_DENIED && !is_restore) {
-        puts("\nnothing was changed");
-        return EXIT_FAILURE;
-    }
-    if (err) {
-        fprintf(stderr, "keymootd: %s\n", message[0] ? message : km_err_text(err));
-        return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;
-    }
-    if (is_restore)
-        print_report(&what);
-    printf("%s: ready for server %u (%s) in a cluster of %zu; start keymootd\n", conf->data_dir, conf->id, conf->name,
-           is_restore ? conf->n_members : 1);
+        printf(", one of the %zu that found cluster %s\n", conf->n_members, conf->cluster);
     return EXIT_SUCCESS;
 }
 
@@ -327,14 +200,12 @@ static int misused(const char *why)
 
 int main(int argc, char **argv)
 {
-    enum { CONFIG = 1, CHECK, INIT, JOIN, DEV, DIR, PORT, RESTORE, RECOVER, VERSION_, HELP };
+    enum { CONFIG = 1, CHECK, INIT, JOIN, DEV, DIR, PORT, VERSION_, HELP };
     static const struct option options[] = {
         {"config", required_argument, NULL, CONFIG},
         {"check", no_argument, NULL, CHECK},
         {"init", no_argument, NULL, INIT},
         {"join", no_argument, NULL, JOIN},
-        {"restore", no_argument, NULL, RESTORE},
-        {"recover", no_argument, NULL, RECOVER},
         {"dev", no_argument, NULL, DEV},
         {"dir", required_argument, NULL, DIR},
         {"port", required_argument, NULL, PORT},
@@ -344,7 +215,7 @@ int main(int argc, char **argv)
     };
     static struct daemon daemon;
     struct km_dev_options dev = {0};
-    bool is_check = false, is_init = false, is_join = false, is_dev = false, is_restore = false, is_recover = false;
+    bool is_check = false, is_init = false, is_join = false, is_dev = false;
     char message[KM_SERVER_MESSAGE_MAX] = "", *end;
     hide_memory();
     int child = km_hsm_child(argv);
@@ -352,6 +223,8 @@ int main(int argc, char **argv)
         return child;
     if (argc > 1 && !strcmp(argv[1], "--hsm"))
         return km_ceremony_main(argc - 2, argv + 2);
+    if (argc > 1 && km_recovery_is_command(argv[1]))
+        return km_recovery_main(argc - 1, argv + 1);
     for (int option; (option = getopt_long(argc, argv, "", options, NULL)) != -1;) {
         switch (option) {
         case CONFIG:
@@ -365,12 +238,6 @@ int main(int argc, char **argv)
             break;
         case JOIN:
             is_join = true;
-            break;
-        case RESTORE:
-            is_restore = true;
-            break;
-        case RECOVER:
-            is_recover = true;
             break;
         case DEV:
             is_dev = true;
@@ -397,15 +264,13 @@ int main(int argc, char **argv)
     if (optind < argc)
         return misused("no arguments but options");
     if (is_dev)
-        return daemon.conf_path || is_init || is_join || is_check || is_restore || is_recover
+        return daemon.conf_path || is_init || is_join || is_check
                    ? misused("--dev makes its own configuration and joins nothing")
                    : km_dev_run(&dev);
     if (!daemon.conf_path || dev.dir || dev.port)
         return misused(daemon.conf_path ? "--dir and --port are for --dev" : "--config FILE or --dev is needed");
     if ((is_join && !is_init) || (is_check && is_init))
         return misused(is_check ? "--check and --init do not go together" : "--join is for --init");
-    if (is_init + is_check + is_restore + is_recover > 1)
-        return misused("--check, --init, --restore and --recover do not go together");
     enum km_err err = km_server_conf_read(daemon.conf_path, &daemon.conf, message, sizeof(message));
     if (err) {
         fprintf(stderr, "keymootd: %s\n", message);
@@ -417,7 +282,7 @@ int main(int argc, char **argv)
     if (is_check)
         printf("%s: good\n%s", daemon.conf_path, km_conf_hsm_limits(&daemon.conf.hsm));
     else
-        code = is_restore || is_recover ? rescue(&daemon, is_restore) : is_init ? init(&daemon, is_join) : run(&daemon);
+        code = is_init ? init(&daemon.conf, is_join) : run(&daemon);
     km_server_conf_fini(&daemon.conf);
     return code;
 }

@@ -15,6 +15,7 @@
 #include "disk/disk_full.h"
 #include "disk/disk_sqlite.h"
 #include "raft/world_uv.h"
+#include "recovery/data_dir.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -54,70 +55,6 @@ struct km_server {
 static void part_of(const struct km_server_conf *conf, const char *part, char ret[DIR_MAX + 16])
 {
     snprintf(ret, DIR_MAX + 16, "%.*s/%s", DIR_MAX, conf->data_dir, part);
-}
-
-/* --- provisioning --- */
-
-static void on_disk_closed(void *arg)
-{
-    *(bool *)arg = true;
-}
-
-static enum km_err found_cluster(const struct km_server_conf *conf, struct km_disk *disk)
-{
-    struct raft_configuration configuration;
-    char packed[KM_MEMBER_PACKED_MAX];
-    enum km_err err = KM_OK;
-    raft_configuration_init(&configuration);
-    for (size_t i = 0; i < conf->n_members && !err; i++) {
-        err = km_member_pack(&conf->members[i], packed);
-        if (!err && raft_configuration_add(&configuration, conf->members[i].id, packed, RAFT_VOTER))
-            err = KM_ERR_NOMEM;
-    }
-    if (!err)
-        err = disk->ops->bootstrap(disk, &configuration);
-    raft_configuration_close(&configuration);
-    return err;
-}
-
-static bool is_member(const struct km_server_conf *conf)
-{
-    for (size_t i = 0; i < conf->n_members; i++)
-        if (conf->members[i].id == conf->id)
-            return true;
-    return false;
-}
-
-enum km_err km_server_provision(const struct km_server_conf *conf, bool is_join, uv_loop_t *loop, char *ret_message,
-                                size_t message_len)
-{
-    char dir[DIR_MAX + 16];
-    struct km_disk *disk = NULL;
-    bool is_closed = false;
-    if (!is_join && !is_member(conf)) {
-        snprintf(ret_message, message_len, "id %u is not under [members]: to join a running cluster use --join",
-                 conf->id);
-        return KM_ERR_CONF;
-    }
-    if (mkdir(conf->data_dir, 0700) && errno != EEXIST) {
-        snprintf(ret_message, message_len, "%s: %s", conf->data_dir, strerror(errno));
-        return KM_ERR_IO;
-    }
-    part_of(conf, "raft", dir);
-    enum km_err err = km_disk_provision(dir, conf->cluster, conf->id, conf->name, ret_message, message_len);
-    if (err || is_join)
-        return err;
-    err = km_disk_sqlite_open(dir, NULL, conf->cluster, conf->id, conf->name, loop, &disk, ret_message, message_len);
-    if (err)
-        return err;
-    err = found_cluster(conf, disk);
-    if (err)
-        snprintf(ret_message, message_len, "%s: the cluster's first members cannot be written: %s", dir,
-                 km_err_text(err));
-    disk->ops->close(disk, on_disk_closed, &is_closed);
-    while (!is_closed)
-        uv_run(loop, UV_RUN_ONCE);
-    return err;
 }
 
 /* --- stopping --- */
@@ -282,20 +219,40 @@ static enum km_err start_backend(struct km_server *server, struct message m)
     return err;
 }
 
-static enum km_err start_state(struct km_server *server, struct message m)
+/* Opens the Raft log and the audit log while no command can replace the former. */
+static enum km_err open_logs(struct km_server *server, struct message m)
 {
     const struct km_server_conf *conf = server->conf;
-    char dir[DIR_MAX + 16];
-    part_of(conf, "raft", dir);
+    char audit[DIR_MAX + 16];
+    struct km_data_dir dir;
+
+    part_of(conf, "audit", audit);
     km_disk_full_wait();
-    enum km_err err = km_disk_sqlite_open(dir, conf->mark_dir, conf->cluster, conf->id, conf->name, server->loop,
-                                          &server->disk, m.text, m.len);
+
+    enum km_err err = km_data_dir_open(conf, &dir);
+    if (!err)
+        err = km_data_dir_check_complete(&dir);
+    if (!err)
+        err = km_disk_sqlite_open(dir.log, conf->mark_dir, conf->cluster, conf->id, conf->name, server->loop,
+                                  &server->disk, dir.message, sizeof(dir.message));
+    if (!err)
+        err = km_audit_open(audit, conf->id, (enum km_audit_class)conf->audit, &server->audit, dir.message,
+                            sizeof(dir.message));
+    if (!err)
+        err = km_data_dir_activate(&dir, server->audit);
+
+    if (err)
+        snprintf(m.text, m.len, "%s", dir.message);
+    km_data_dir_close(&dir);
+    return err;
+}
+
+static enum km_err start_state(struct km_server *server, struct message m)
+{
+    enum km_err err = open_logs(server, m);
     if (err)
         return err;
-    part_of(conf, "audit", dir);
-    err = km_audit_open(dir, conf->id, (enum km_audit_class)conf->audit, &server->audit, m.text, m.len);
-    if (err)
-        return err;
+
     server->store = km_store_new();
     err = server->store ? km_world_uv_new(server->loop, &server->world) : KM_ERR_NOMEM;
     if (err)

@@ -13,12 +13,6 @@
 
 #define KM_SERVER_MESSAGE_MAX 1024
 
-/* Makes the data folder of `conf`. With `is_join` the server waits to be added to a running cluster; otherwise it
- * founds the cluster together with the others under [members]. Errors, with `ret_message`: KM_ERR_CONF (not among the
- * members), KM_ERR_EXISTS, KM_ERR_IO ... */
-enum km_err km_server_provision(const struct km_server_conf *conf, bool is_join, uv_loop_t *loop, char *ret_message,
-                                size_t message_len) KM_CHECKED;
-
 struct km_server;
 
 /* Starts everything. `conf` is borrowed as long as the server lives. `is_first_start`: just provisioned by this

@@ -36,8 +36,7 @@ static enum km_err expect_empty(int dir_fd, const char *dir, char *ret_message, 
     while (!err && (entry = readdir(stream)))
         if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0 &&
             strcmp(entry->d_name, "lost+found") != 0)
-            err = FAIL(KM_ERR_EXISTS,
-                       "%s: not empty (%s), and not a data folder: choose another one, or remove what is in it", dir,
+            err = FAIL(KM_ERR_EXISTS, "%s: not empty (%s), and not a data folder: choose another one", dir,
                        entry->d_name);
     closedir(stream);
     return err;

@@ -27,8 +27,9 @@ enum km_err km_folder_open(const char *dir, int *ret_fd, char *ret_message, size
     int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0 && (errno == ENOENT || errno == ENOTDIR))
         return FAIL(KM_ERR_NOT_FOUND,
-                    "%s: %s: is its file system mounted? A new server's folder is made by keymootd --init", dir,
-                    strerror(errno));
+                    "%s: %s: is its file system mounted? Otherwise use `keymoot restore` for a backup, or keymootd "
+                    "--init for a new, empty server",
+                    dir, strerror(errno));
     if (fd < 0)
         return FAIL(KM_ERR_IO, "%s: %s", dir, strerror(errno));
     if (flock(fd, LOCK_EX | LOCK_NB) != 0) {

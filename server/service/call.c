@@ -270,14 +270,6 @@ void *km_call_alloc(struct km_call *call, size_t n, size_t size)
     return km_arena_array(&call->arena, n, size);
 }
 
-Kml__Object km_object_record(const struct km_object *object)
-{
-    Kml__Object record = KML__OBJECT__INIT;
-    record.head = (ProtobufCBinaryData){object->head_len, (uint8_t *)(uintptr_t)object->head};
-    record.seal = (ProtobufCBinaryData){object->seal_len, (uint8_t *)(uintptr_t)object->seal};
-    return record;
-}
-
 void km_forget_gone(struct km_service *service, const struct km_object *object)
 {
     Kml__Object gone = km_object_record(object);

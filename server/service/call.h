@@ -239,8 +239,6 @@ enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *messag
 /* Decodes a kml.Object that a server is known to have encoded into the call's memory. Errors: out of memory. */
 enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed, Kml__Object *ret_record,
                                    const Kml__Head **ret_head);
-/* A stored object as back ends take it; borrows from it. */
-Kml__Object km_object_record(const struct km_object *object);
 /* Has the back end wipe the key of an object that has left the store. */
 void km_forget_gone(struct km_service *service, const struct km_object *object);
 

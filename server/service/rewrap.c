@@ -13,53 +13,30 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define PAGE_OBJECTS 64
 #define SLOTS 64 /* limits the proposals in flight */
 #define SLOT_BYTES (KM_UNCOMMITTED_BYTES / SLOTS)
 
 /* --- visiting the pending records --- */
 
-/* Returns false to end the walk. */
-typedef bool visit_fn(void *arg, const struct km_object *object);
+struct filter {
+    const struct km_rewrap_job *job;
+    km_visit_fn *visit;
+    void *arg;
+};
 
-static bool walk_token(const struct km_rewrap_job *job, const struct km_token *token, visit_fn *visit, void *arg)
+static bool visit_if_pending(void *arg, const struct km_object *object)
 {
-    const struct km_object *page[PAGE_OBJECTS];
-    uint8_t last_id[KM_ID_LEN];
-    bool has_more = true;
-    bool continues = true;
+    const struct filter *filter = arg;
+    Kml__Object record = km_object_record(object);
 
-    for (const uint8_t *after = NULL; has_more && continues; after = last_id) {
-        size_t n = km_store_find(job->service->store, token->id, NULL, 0, true /* with_private */, after, page,
-                                 PAGE_OBJECTS, &has_more);
-
-        for (size_t i = 0; i < n; i++) {
-            Kml__Object record = km_object_record(page[i]);
-
-            if (continues && job->is_pending(job->arg, &record))
-                continues = visit(arg, page[i]);
-            memcpy(last_id, page[i]->id, KM_ID_LEN);
-            km_object_unref(page[i]);
-        }
-    }
-    return continues;
+    return !filter->job->is_pending(filter->job->arg, &record) || filter->visit(filter->arg, object);
 }
 
-static enum km_err walk(const struct km_rewrap_job *job, visit_fn *visit, void *arg)
+static enum km_err walk(const struct km_rewrap_job *job, km_visit_fn *visit, void *arg)
 {
-    struct km_token *tokens = NULL;
-    size_t n = 0;
+    struct filter filter = {job, visit, arg};
 
-    enum km_err err = km_store_tokens(job->service->store, &tokens, &n);
-    if (err)
-        return err;
-
-    for (size_t i = 0; i < n; i++)
-        if (!walk_token(job, &tokens[i], visit, arg))
-            break;
-
-    free(tokens);
-    return KM_OK;
+    return km_store_walk(job->service->store, visit_if_pending, &filter);
 }
 
 static bool count_one(void *arg, const struct km_object *object)

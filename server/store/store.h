@@ -141,8 +141,9 @@ uint64_t km_store_bytes(const struct km_store *store);
 /* Any thread: km_store_snapshot's bytes and the index that they are of. Errors: KM_ERR_NOMEM. */
 enum km_err km_store_copy(struct km_store *store, uint8_t **ret, size_t *ret_len, uint64_t *ret_index) KM_CHECKED;
 
-/* For a state that a new log begins with (rescue.c): the index jumps so far that none of the lost history comes again,
- * logins from before the first command end, and, if asked, the heads of the servers' audit logs are forgotten. */
+/* For a state that a new log begins with (server/recovery/): the index jumps so far that none of the lost history comes
+ * again, logins from before the first command end, and, if asked, the heads of the servers' audit logs are forgotten.
+ */
 #define KM_INDEX_JUMP (UINT64_C(1) << 32)
 void km_store_begin_anew(struct km_store *store, bool forget_audit);
 
@@ -192,6 +193,8 @@ const Kml__OldMasterKey *km_master_key_find_old(const Kml__MasterKeyState *keys,
 struct km_keyset_list;
 /* Copies the HSM key sets that the log lists, without counting their records. */
 void km_store_keysets(struct km_store *store, struct km_keyset_list *ret);
+/* The same with the counts. Holds the lock while it visits every object, so not for a running server. */
+void km_store_count_keysets(struct km_store *store, struct km_keyset_list *ret);
 
 /* False if `seal` is under an HSM key set that is retired or that the log does not list. */
 bool km_store_has_keyset_of(struct km_store *store, const ProtobufCBinaryData *seal);
@@ -230,6 +233,14 @@ size_t km_store_take_gone(struct km_store *store, const struct km_object **ret, 
  * references go to `ret`; private ones only if `with_private`. Secret attributes match nothing. */
 size_t km_store_find(struct km_store *store, const uint8_t token[KM_ID_LEN], Kml__Attr *const *template, size_t n,
                      bool with_private, const uint8_t *after, const struct km_object **ret, size_t max, bool *ret_more);
+
+/* A stored object as back ends take it; borrows from it. */
+Kml__Object km_object_record(const struct km_object *object);
+
+/* Calls `visit` for every object of every token, without holding a lock, until it returns false. Objects
+ * that are created meanwhile may be missed. Errors: KM_ERR_NOMEM. */
+typedef bool km_visit_fn(void *arg, const struct km_object *object);
+enum km_err km_store_walk(struct km_store *store, km_visit_fn *visit, void *arg) KM_CHECKED;
 
 /* A position among the keys with one material. Zeroed: before the first. */
 struct km_copy_cursor {

@@ -186,6 +186,14 @@ void km_store_keysets(struct km_store *store, struct km_keyset_list *ret)
     pthread_rwlock_unlock(&store->lock);
 }
 
+void km_store_count_keysets(struct km_store *store, struct km_keyset_list *ret)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    list_sets(store->state, ret);
+    km_tree_each(store->state->objects, count_record, ret);
+    pthread_rwlock_unlock(&store->lock);
+}
+
 bool km_store_has_keyset_of(struct km_store *store, const ProtobufCBinaryData *seal)
 {
     pthread_rwlock_rdlock(&store->lock);

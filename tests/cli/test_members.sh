@@ -48,7 +48,7 @@ a_server_joins_and_repeating_it_does_no_harm() {
     "$keymoot" pki issue --dir "$c/pki" --role server --name d >/dev/null
     cluster_server_conf "$c" 3 4 "$port"
     "$keymoot" cluster init --join --config "$c/d/server.conf" >/dev/null
-    if "$keymoot" cluster init --join --config "$c/d/server.conf" >"$scratch/said" 2>&1; then fail "a data folder was made twice"; fi
+    "$keymoot" cluster init --join --config "$c/d/server.conf" | contains "already initialised"
     echo 4 >"$c/size"
     cluster_start "$c" d
     # shellcheck disable=SC2086

@@ -9,7 +9,7 @@ said=$scratch/said
 export KEYMOOTD=$bin/keymootd
 
 # recover ANSWER...
-recover() { printf '%s\n' "$@" | "$bin/keymoot" recover --config "$c/a/server.conf" >"$said"; }
+recover() { printf '%s\n' "$@" | "$bin/keymoot" recover --config "$c/a/server.conf" >"$said" 2>&1; }
 
 the_server_stops_and_names_the_remedy() {
     local rc=0
@@ -33,7 +33,7 @@ declining_changes_nothing() {
     ! recover quickstart || fail "the cluster's name alone skipped an entry"
     ! recover "skip $bad" "skip $bad" quickstart || fail "the second entry was skipped unconfirmed"
     ! recover "skip $bad" "skip $((bad + 1))" no || fail "the last answer was ignored"
-    grep 'nothing was changed' "$said"
+    grep 'Nothing was changed' "$said"
     [ ! -e "$c/a/data/raft.before-recover" ]
     the_server_stops_and_names_the_remedy
 }

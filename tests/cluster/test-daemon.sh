@@ -39,11 +39,12 @@ a_server_that_cannot_start_says_why() {
     refused 1 'not a server' --config "$scratch/changed.conf"
     with "s|^master_key = .*|master_key = file:$scratch/none|; s/^log = .*/log = stderr/"
     refused 1 "$scratch/none" --config "$scratch/changed.conf"
-    refused 1 'already' --config "$conf" --init
+    refused 0 'already' --config "$conf" --init
     cluster_start "$c" a
     cluster_wait "$c"
     with 's/^log = .*/log = stderr/'
     refused 1 'in use' --config "$scratch/changed.conf"
+    refused 1 'already holds' --config "$conf" --init
     cluster_kill "$c" a TERM
 }
 

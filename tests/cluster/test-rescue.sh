@@ -24,10 +24,10 @@ a_backup_opens_for_a_quorum_of_custodians_only() {
         --custodians "$c/pki/alice.crt,$c/pki/bob.crt,$c/pki/carol.crt" | grep 'any 2 of 3 shares restore it$'
     ! grep -qaF "$(cat "$c/pki/master.key")" "$scratch/backup" || fail "the master key is readable in the backup"
     if share app 2>"$scratch/said"; then fail "a certificate that is no custodian's opened a share"; fi
-    grep -q 'no share for this certificate' "$scratch/said"
+    grep -q 'has no share for' "$scratch/said"
     cluster_stop "$c"
     if { share alice; share bob; } | restore a 2>"$scratch/said"; then fail "an existing data folder was overwritten"; fi
-    grep -q 'data folder already' "$scratch/said" || { cat "$scratch/said"; fail "the refusal does not say why"; }
+    grep -q 'already holds' "$scratch/said" || { cat "$scratch/said"; fail "the refusal does not say why"; }
     rm -rf "$c"/?/data "$c/pki/master.key"
     if share alice | restore a 2>"$scratch/said"; then fail "one share was enough"; fi
     grep -q 'too few' "$scratch/said"
@@ -50,8 +50,8 @@ one_survivor_carries_on() {
     cluster_kill "$c" b KILL
     cluster_kill "$c" c KILL
     rm -rf "$c"/[ab]/data
-    if echo wrong | "$keymoot" recover --config "$c/c/server.conf" >"$scratch/said"; then fail "it went on without being told to"; fi
-    grep -q 'nothing was changed' "$scratch/said"
+    if echo wrong | "$keymoot" recover --config "$c/c/server.conf" >"$scratch/said" 2>&1; then fail "it went on without being told to"; fi
+    grep -q 'Nothing was changed' "$scratch/said"
     echo quickstart | "$keymoot" recover --config "$c/c/server.conf" | grep 'tokens: 1,'
     cluster_start "$c" c
     cluster_wait "$c"

@@ -6,45 +6,63 @@
 #define _GNU_SOURCE /* memfd_create */
 #include "fuzz.h"
 
-#include "../../cli/backup.h"
 #include "../../common/log.h"
+#include "../../server/recovery/backup_file.h"
+#include "../../server/recovery/shares.h"
 
-#include <limits.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
 static struct km_secret key;
-static struct backup genuine;
+static ProtobufCBinaryData genuine;
+
+/* Ed25519 with a fixed key, so that the genuine file is the same in every run. */
+static EVP_PKEY *new_signer(ProtobufCBinaryData *ret_certificate)
+{
+    EVP_PKEY *signer = EVP_PKEY_new_raw_private_key(EVP_PKEY_ED25519, NULL, key.data, key.len);
+    X509 *certificate = X509_new();
+
+    assert(ASN1_TIME_set(X509_getm_notBefore(certificate), 0) && ASN1_TIME_set(X509_getm_notAfter(certificate), 0));
+    assert(X509_set_pubkey(certificate, signer) && X509_sign(certificate, signer, NULL));
+    ret_certificate->len = (size_t)i2d_X509(certificate, &ret_certificate->data);
+
+    X509_free(certificate);
+    return signer;
+}
 
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
-    uint8_t payload[] = "master key and snapshot";
+    uint8_t snapshot[] = "snapshot";
+    const struct km_backup_payload payload = {.snapshot = {sizeof(snapshot), snapshot}};
+    ProtobufCBinaryData certificate = {0};
     Kmw__BackupShare share = KMW__BACKUP_SHARE__INIT;
     Kmw__BackupShare *shares[] = {&share, &share};
     Kmw__BackupHead head = KMW__BACKUP_HEAD__INIT;
-    char text[BACKUP_SHARE_TEXT];
-    char path[PATH_MAX];
+    char text[KM_SHARE_TEXT_SIZE];
 
     assert(km_log_open("fuzz_backup", "none", KM_LOG_ERROR) == KM_OK);
-    assert(km_secret_new(&key, BACKUP_KEY_LEN) == KM_OK);
+    assert(km_secret_new(&key, KM_SHARE_LEN) == KM_OK);
     memset(key.data, 7, key.len);
 
     share.number = 1;
     share.custodian = "custodian.crt";
-    head.version = 1;
+    head.version = KM_BACKUP_VERSION;
     head.cluster = "fuzz";
     head.quorum = 2;
     head.shares = shares;
     head.n_shares = ARRAY_LEN(shares);
+    head.certificates = &certificate;
+    head.n_certificates = 1;
 
-    snprintf(path, sizeof(path), "%s/backup", fuzz_directory());
-    assert(backup_write(path, &head, &key, payload, sizeof(payload)) == KM_OK);
-    assert(backup_read(path, &genuine) == KM_OK);
+    EVP_PKEY *signer = new_signer(&certificate);
+    assert(km_backup_encode(&head, &payload, &key, signer, &genuine) == KM_OK);
+    EVP_PKEY_free(signer);
+    OPENSSL_free(certificate.data);
     add(genuine.data, genuine.len);
 
-    backup_share_print(1, key.data, text);
+    km_share_format(1, key.data, text);
     add(text, strlen(text));
 }
 
@@ -52,27 +70,28 @@ static void read_as_file(const uint8_t *data, size_t len)
 {
     bool is_genuine = len == genuine.len && !memcmp(data, genuine.data, len);
     int fd = memfd_create("backup", MFD_CLOEXEC);
-    struct backup backup = {0};
+    struct km_backup backup = {0};
+    struct km_backup_payload payload;
     char path[64];
 
     assert(fd >= 0 && write(fd, data, len) == (ssize_t)len);
     snprintf(path, sizeof(path), "/proc/self/fd/%d", fd);
 
-    bool is_accepted = backup_read(path, &backup) == KM_OK && backup_open(&backup, &key) == KM_OK;
+    bool is_accepted = km_backup_read(path, &backup) == KM_OK && km_backup_decrypt(&backup, &key, &payload) == KM_OK;
     assert(is_accepted == is_genuine);
 
-    backup_free(&backup);
+    km_backup_fini(&backup);
     close(fd);
 }
 
 static void read_as_share(const uint8_t *data, size_t len)
 {
     char *text = strndup((const char *)data, len);
-    uint8_t share[BACKUP_KEY_LEN];
+    uint8_t share[KM_SHARE_LEN];
     unsigned number;
 
-    if (backup_share_read(text, &number, share) == KM_OK)
-        assert(number >= 1 && number <= BACKUP_SHARES_MAX);
+    if (km_share_parse(text, &number, share))
+        assert(number >= 1 && number <= KM_SHARES_MAX);
     free(text);
 }
 

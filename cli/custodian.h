@@ -1,0 +1,29 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Recovery custodians, who hold the shares of a backup's key. All functions log their own errors.
+ */
+#ifndef KM_CLI_CUSTODIAN_H
+#define KM_CLI_CUSTODIAN_H
+
+#include "../common/client.h"
+#include "../server/recovery/shares.h"
+
+#include <openssl/sha.h>
+
+struct custodian {
+    X509 *certificate;
+    struct km_identity identity;
+    uint8_t key_id[SHA256_DIGEST_LENGTH];
+};
+
+/* Reads a comma-separated list of certificate files into the zeroed array `ret`. They must belong to
+ * different custodians of the cluster of `conf`. The caller frees all certificates in the array, also after
+ * a failure. Errors: KM_ERR_CONF. */
+enum km_err custodians_read(const char *paths, const struct km_client_conf *conf, struct custodian ret[KM_SHARES_MAX],
+                            unsigned *ret_n) KM_CHECKED;
+
+/* Encrypts a share's text for the custodian's key (CMS EnvelopedData, RFC 5652). Free `ret->data` with
+ * OPENSSL_free. Errors: KM_ERR_CRYPTO. */
+enum km_err custodian_seal(const struct custodian *custodian, const char *text, ProtobufCBinaryData *ret) KM_CHECKED;
+
+#endif

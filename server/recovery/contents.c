@@ -1,0 +1,132 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Descriptions and checks that backup, restore and recover share.
+ */
+#include "contents.h"
+
+#include "../../common/log.h"
+#include "../hsm/backend.h"
+#include "../hsm/keyring.h"
+
+#include <inttypes.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <time.h>
+
+#define TIME_TEXT_SIZE 32
+
+static const char *format_time(uint64_t utc_ms, char ret[TIME_TEXT_SIZE])
+{
+    time_t seconds = (time_t)(utc_ms / 1000);
+    struct tm tm;
+
+    if (!gmtime_r(&seconds, &tm) || strftime(ret, TIME_TEXT_SIZE, "%Y-%m-%d %H:%M:%S UTC", &tm) == 0)
+        return "unknown";
+    return ret;
+}
+
+enum km_err km_contents_load(ProtobufCBinaryData snapshot, struct km_store **ret)
+{
+    struct km_store *store = km_store_new();
+
+    enum km_err err = store ? km_store_restore(store, snapshot.data, snapshot.len) : KM_ERR_NOMEM;
+    if (err) {
+        km_store_free(store);
+        return KM_LOG_FAILURE(err, "cannot load the cluster's state: %s%s", km_err_text(err),
+                              err == KM_ERR_VERSION ? "; use the release of the servers that wrote it" : "");
+    }
+
+    *ret = store;
+    return KM_OK;
+}
+
+enum km_err km_contents_describe(struct km_store *store, char ret[KM_CONTENTS_TEXT_MAX])
+{
+    struct km_token *tokens = NULL;
+    char time[TIME_TEXT_SIZE];
+    size_t n_tokens;
+
+    if (km_store_tokens(store, &tokens, &n_tokens) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
+    free(tokens);
+
+    snprintf(ret, KM_CONTENTS_TEXT_MAX, "tokens: %zu, objects: %zu, last change: %s (index %" PRIu64 ")", n_tokens,
+             km_store_objects(store), format_time(km_store_time_ms(store), time), km_store_index(store));
+    return KM_OK;
+}
+
+size_t km_contents_needed_sets(const Kmw__BackupHead *head, uint32_t ret[KM_KEYSETS_MAX])
+{
+    struct km_keyset_list list;
+    size_t n = 0;
+
+    km_keyset_list_decode(head->key_sets, &list);
+    for (size_t i = 0; i < list.n; i++)
+        if (list.sets[i].records > 0)
+            ret[n++] = list.sets[i].number;
+    return n;
+}
+
+void km_contents_print_head(const struct km_backup *backup)
+{
+    const Kmw__BackupHead *head = backup->head;
+    char time[TIME_TEXT_SIZE];
+    char hex[KM_HEX_SIZE(32)];
+    struct km_keyset_list list;
+
+    printf("cluster:     %s\n", head->cluster);
+    printf("history:     %s\n", km_hex_encode(head->history.data, head->history.len, hex, sizeof(hex)));
+    printf("taken:       %s (index %" PRIu64 ")\n", format_time(head->time_ms, time), head->index);
+    printf("fingerprint: %s\n", backup->fingerprint);
+    printf("master key:  %s (%s)\n",
+           km_hex_encode(head->master_key_check.data, head->master_key_check.len, hex, sizeof(hex)),
+           head->has_master_key ? "included" : "NOT included");
+
+    km_keyset_list_decode(head->key_sets, &list);
+    for (const struct km_keyset_info *set = list.sets; set < list.sets + list.n; set++)
+        if (set->records > 0)
+            printf("HSM key set: %u (%s), keys: %" PRIu64 "\n", set->number, km_keyset_fingerprint(set, hex),
+                   set->records);
+
+    for (size_t i = 0; i < head->n_shares; i++)
+        if (head->shares[i]->custodian[0] != '\0')
+            printf("custodian:   %s\n", head->shares[i]->custodian);
+}
+
+bool km_contents_needs_master_key(const Kmw__BackupHead *head, const struct km_secret *key)
+{
+    uint8_t check[KM_MASTER_CHECK_LEN];
+
+    return km_master_key_check(key, check) == KM_OK && km_master_check_is(head->master_key_check, check);
+}
+
+enum km_err km_contents_read_master_key(const Kmw__BackupHead *head, const char *path, struct km_secret *ret)
+{
+    static const char *const kinds[] = {"file", "passphrase-file"};
+    char source[PATH_MAX + 32];
+    char message[PATH_MAX];
+    char check[KM_HEX_SIZE(KM_MASTER_CHECK_LEN)];
+    enum km_err err = KM_OK;
+
+    for (size_t i = 0; i < sizeof(kinds) / sizeof(kinds[0]); i++) {
+        struct km_secret key = KM_SECRET_EMPTY;
+
+        snprintf(source, sizeof(source), "%s:%s", kinds[i], path);
+        err = km_master_key_read(source, head->cluster, &key, message, sizeof(message));
+        if (!err && km_contents_needs_master_key(head, &key)) {
+            *ret = km_secret_take(&key);
+            return KM_OK;
+        }
+        km_secret_free(&key);
+    }
+
+    if (err)
+        return KM_LOG_FAILURE(err, "%s", message);
+
+    km_hex_encode(head->master_key_check.data, head->master_key_check.len, check, sizeof(check));
+    return KM_LOG_FAILURE(KM_ERR_DENIED,
+                          "%s is not the master key that this backup needs (check value %s); keep the file, and "
+                          "name another one with --master-key",
+                          path, check);
+}

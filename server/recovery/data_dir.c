@@ -1,0 +1,445 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A new log is built in a staging directory, which is renamed to `raft` last. A server opens only
+ * `raft`, so it never sees a partial log.
+ *
+ * Nothing else has to change at the same moment. The mark outside the data directory names the old
+ * log's random instance id and does not apply to the new log. The audit record travels in the file
+ * `origin` inside the new log, until the server's first start. That file also lets a repeated
+ * command recognise its own result.
+ */
+#include "data_dir.h"
+
+#include "../../common/clock.h"
+#include "../disk/disk_load.h"
+#include "../disk/disk_sqlite.h"
+#include "../disk/folder.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#define LOG_NAME "raft"
+#define ORIGIN_MAX (64 * 1024)
+
+#define FAIL(dir, err, ...) (snprintf((dir)->message, sizeof((dir)->message), __VA_ARGS__), (err))
+#define MESSAGE(dir) (dir)->message, sizeof((dir)->message)
+
+static const struct {
+    const char *command;
+    const char *staging;
+    const char *audit_operation;
+} origins[KM_ORIGINS] = {
+    [KM_ORIGIN_INIT] = {"cluster init", "raft.new-init", "cluster.init"},
+    [KM_ORIGIN_RESTORE] = {"restore", "raft.new-restore", "cluster.restore"},
+    [KM_ORIGIN_RECOVER] = {"recover", "raft.new-recover", "cluster.recover"},
+};
+
+static char *join(const char *directory, const char *name, char ret[PATH_MAX])
+{
+    snprintf(ret, PATH_MAX, "%.4000s/%s", directory, name);
+    return ret;
+}
+
+static char *staging_path(const struct km_data_dir *dir, enum km_origin origin, char ret[PATH_MAX])
+{
+    return join(dir->conf->data_dir, origins[origin].staging, ret);
+}
+
+enum km_err km_data_dir_open(const struct km_server_conf *conf, struct km_data_dir *ret)
+{
+    *ret = (struct km_data_dir){.conf = conf, .lock_fd = -1};
+    join(conf->data_dir, LOG_NAME, ret->log);
+    join(conf->data_dir, LOG_NAME ".before-recover", ret->old_log);
+
+    if (!km_file_exists(conf->data_dir))
+        return KM_OK;
+    return km_folder_open(conf->data_dir, &ret->lock_fd, MESSAGE(ret));
+}
+
+void km_data_dir_close(struct km_data_dir *dir)
+{
+    if (dir->lock_fd >= 0)
+        close(dir->lock_fd);
+    dir->lock_fd = -1;
+}
+
+/* --- the file `origin`: the summary, the audit operation, and then the command's parameters --- */
+
+/* Returns the text, which the caller frees, or NULL. */
+static char *format_origin(const struct km_server_conf *conf, const struct km_new_log *log)
+{
+    char *text = NULL;
+    size_t len;
+
+    FILE *out = open_memstream(&text, &len);
+    if (!out)
+        return NULL;
+
+    fprintf(out, "%s\n%s\n", log->summary ? log->summary : "", origins[log->origin].audit_operation);
+    fprintf(out, "%s\n%s %u %s\n", log->source, conf->cluster, conf->id, conf->name);
+    for (size_t i = 0; i < log->n_members; i++) {
+        const struct km_member *member = &log->members[i];
+
+        fprintf(out, "%llu %s %s %s %s\n", (unsigned long long)member->id, member->name, member->zone, member->address,
+                member->peer_address);
+    }
+
+    fclose(out);
+    return text;
+}
+
+static enum km_err write_origin(struct km_data_dir *dir, const char *staging, const struct km_new_log *log)
+{
+    char path[PATH_MAX];
+
+    char *text = format_origin(dir->conf, log);
+    if (!text)
+        return FAIL(dir, KM_ERR_NOMEM, "out of memory");
+
+    enum km_err err =
+        km_file_write(join(staging, "origin", path), 0600, text, strlen(text), KM_FILE_CREATE, MESSAGE(dir));
+    free(text);
+    return err;
+}
+
+static enum km_err read_origin(struct km_data_dir *dir, char **ret)
+{
+    char path[PATH_MAX];
+    uint8_t *data = NULL;
+    size_t len;
+
+    enum km_err err = km_file_read(join(dir->log, "origin", path), ORIGIN_MAX, &data, &len, MESSAGE(dir));
+    *ret = (char *)data;
+    return err;
+}
+
+static bool has_same_origin(struct km_data_dir *dir, const struct km_new_log *log)
+{
+    char *expected = format_origin(dir->conf, log);
+    char *found = NULL;
+    bool is_same = false;
+
+    if (expected && read_origin(dir, &found) == KM_OK)
+        is_same = strcmp(found + strcspn(found, "\n"), expected + strcspn(expected, "\n")) == 0;
+
+    free(expected);
+    free(found);
+    return is_same;
+}
+
+/* --- checks --- */
+
+/* An empty directory does not count: rename(2) replaces it. */
+static bool has_log(const struct km_data_dir *dir)
+{
+    size_t entries = 0;
+
+    DIR *stream = opendir(dir->log);
+    if (!stream)
+        return km_file_exists(dir->log);
+
+    for (const struct dirent *entry; (entry = readdir(stream));)
+        entries += strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0;
+    closedir(stream);
+    return entries > 0;
+}
+
+bool km_data_dir_is_half_recovered(const struct km_data_dir *dir)
+{
+    char staging[PATH_MAX];
+
+    return !has_log(dir) && km_file_exists(dir->old_log) &&
+           km_file_exists(staging_path(dir, KM_ORIGIN_RECOVER, staging));
+}
+
+static enum km_err fail_interrupted(struct km_data_dir *dir, enum km_err err, enum km_origin origin)
+{
+    return FAIL(dir, err, "%s: `keymoot %s` was interrupted; run it again", dir->conf->data_dir,
+                origins[origin].command);
+}
+
+static bool includes_self(const struct km_server_conf *conf, const struct km_new_log *log)
+{
+    for (size_t i = 0; i < log->n_members; i++)
+        if (log->members[i].id == conf->id)
+            return true;
+    return false;
+}
+
+enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *log, bool *ret_is_done)
+{
+    const struct km_server_conf *conf = dir->conf;
+
+    if (log->members && !includes_self(conf, log))
+        return FAIL(dir, KM_ERR_CONF,
+                    "id %u is not under [members]; list all founding servers there, or join a running cluster "
+                    "with `keymoot cluster init --join`",
+                    conf->id);
+
+    /* The earlier run may have ended between its rename and the sync. */
+    *ret_is_done = has_same_origin(dir, log);
+    if (*ret_is_done)
+        return km_file_sync_parent(dir->log, MESSAGE(dir));
+
+    if (km_data_dir_is_half_recovered(dir))
+        return fail_interrupted(dir, KM_ERR_EXISTS, KM_ORIGIN_RECOVER);
+    if (log->origin == KM_ORIGIN_RECOVER && km_file_exists(dir->old_log))
+        return FAIL(dir, KM_ERR_EXISTS,
+                    "this server was recovered already, and %s/raft.before-recover holds its state from before that; "
+                    "to recover again, first move that directory to a safe place",
+                    conf->data_dir);
+    if (log->origin != KM_ORIGIN_RECOVER && has_log(dir))
+        return FAIL(dir, KM_ERR_EXISTS,
+                    "%s already holds a server's data, possibly the only copy of its keys, and was not changed; "
+                    "keep it, and set data_dir to a new directory if you want to start afresh",
+                    conf->data_dir);
+    return KM_OK;
+}
+
+enum km_err km_data_dir_check_complete(struct km_data_dir *dir)
+{
+    char staging[PATH_MAX];
+
+    if (has_log(dir))
+        return KM_OK;
+
+    for (enum km_origin origin = 0; origin < KM_ORIGINS; origin++)
+        if (km_file_exists(staging_path(dir, origin, staging)))
+            return fail_interrupted(dir, KM_ERR_NOT_FOUND, origin);
+    return KM_OK;
+}
+
+/* --- synchronous access to a log --- */
+
+struct database {
+    uv_loop_t loop;
+    struct km_disk *disk;
+};
+
+static enum km_err database_open(struct km_data_dir *dir, const char *path, struct database *ret)
+{
+    const struct km_server_conf *conf = dir->conf;
+
+    if (uv_loop_init(&ret->loop) != 0)
+        return FAIL(dir, KM_ERR_IO, "cannot create an event loop");
+
+    enum km_err err = km_disk_sqlite_open(path, NULL /* mark_dir */, conf->cluster, conf->id, conf->name, &ret->loop,
+                                          &ret->disk, MESSAGE(dir));
+    if (err) {
+        uv_run(&ret->loop, UV_RUN_DEFAULT);
+        uv_loop_close(&ret->loop);
+    }
+    return err;
+}
+
+/* Completes the queued writes first. */
+static void database_close(struct database *database)
+{
+    database->disk->ops->close(database->disk, NULL, NULL);
+    uv_run(&database->loop, UV_RUN_DEFAULT);
+    uv_loop_close(&database->loop);
+}
+
+enum km_err km_data_dir_load(struct km_data_dir *dir, struct km_disk_state *ret)
+{
+    struct database database;
+
+    enum km_err err = database_open(dir, dir->log, &database);
+    if (err)
+        return err;
+
+    err = database.disk->ops->load(database.disk, ret, MESSAGE(dir));
+    database_close(&database);
+    return err;
+}
+
+/* Writes the configuration of `snapshot`, and its content if it has any. */
+static enum km_err write_database(struct km_data_dir *dir, const char *staging, const struct raft_snapshot *snapshot)
+{
+    struct km_disk_state state = {0};
+    struct database database;
+
+    enum km_err err = database_open(dir, staging, &database);
+    if (err)
+        return err;
+
+    struct km_disk *disk = database.disk;
+    err = disk->ops->bootstrap(disk, &snapshot->configuration);
+    if (err)
+        snprintf(MESSAGE(dir), "%s: cannot write the members: %s", dir->conf->data_dir, km_err_text(err));
+
+    if (!err && snapshot->n_bufs > 0) {
+        err = disk->ops->load(disk, &state, MESSAGE(dir));
+        if (!err)
+            disk->ops->snapshot_put(disk, 0 /* trailing entries */, snapshot, NULL, NULL);
+    }
+
+    database_close(&database);
+    km_disk_state_free(&state);
+    return err;
+}
+
+static enum km_err write_content(struct km_data_dir *dir, const char *staging, const struct km_new_log *log)
+{
+    struct raft_buffer content = {0};
+    struct raft_snapshot snapshot = {.term = 1, .bufs = &content};
+    char packed[KM_MEMBER_PACKED_MAX];
+    uint8_t *data = NULL;
+    enum km_err err = KM_OK;
+
+    raft_configuration_init(&snapshot.configuration);
+    for (size_t i = 0; i < log->n_members && !err; i++) {
+        err = km_member_pack(&log->members[i], packed);
+        if (!err && raft_configuration_add(&snapshot.configuration, log->members[i].id, packed, RAFT_VOTER) != 0)
+            err = KM_ERR_NOMEM;
+    }
+
+    if (!err && log->store) {
+        err = km_store_snapshot(log->store, &data, &content.len);
+        content.base = data;
+        snapshot.n_bufs = 1;
+        snapshot.index = km_store_index(log->store);
+        snapshot.configuration_index = snapshot.index;
+    }
+
+    if (err)
+        snprintf(MESSAGE(dir), "cannot encode the members and the state: %s", km_err_text(err));
+    else
+        err = write_database(dir, staging, &snapshot);
+
+    raft_configuration_close(&snapshot.configuration);
+    free(data);
+    return err;
+}
+
+/* --- creating a log --- */
+
+static enum km_err remove_staging(struct km_data_dir *dir)
+{
+    char staging[PATH_MAX];
+    enum km_err err = KM_OK;
+
+    for (enum km_origin origin = 0; origin < KM_ORIGINS && !err; origin++)
+        err = km_directory_remove(staging_path(dir, origin, staging), MESSAGE(dir));
+    return err;
+}
+
+static enum km_err build(struct km_data_dir *dir, const char *staging, const struct km_new_log *log)
+{
+    const struct km_server_conf *conf = dir->conf;
+
+    enum km_err err = remove_staging(dir);
+    if (!err)
+        err = km_disk_provision(staging, conf->cluster, conf->id, conf->name, MESSAGE(dir));
+    if (!err && log->members)
+        err = write_content(dir, staging, log);
+    if (!err)
+        err = write_origin(dir, staging, log);
+    return err;
+}
+
+enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log *log)
+{
+    char staging[PATH_MAX];
+    bool is_done = false;
+
+    enum km_err err = km_directory_create(dir->conf->data_dir, MESSAGE(dir));
+    if (!err && dir->lock_fd < 0)
+        err = km_folder_open(dir->conf->data_dir, &dir->lock_fd, MESSAGE(dir));
+    if (!err)
+        err = km_data_dir_check(dir, log, &is_done);
+    if (err || is_done)
+        return err;
+
+    err = build(dir, staging_path(dir, log->origin, staging), log);
+    if (!err && log->origin == KM_ORIGIN_RECOVER)
+        err = km_file_rename(dir->log, dir->old_log, MESSAGE(dir));
+    if (!err)
+        err = km_file_rename(staging, dir->log, MESSAGE(dir));
+
+    if (err) {
+        size_t len = strlen(dir->message);
+
+        snprintf(dir->message + len, sizeof(dir->message) - len, "; fix the cause and run `keymoot %s` again",
+                 origins[log->origin].command);
+    }
+    return err;
+}
+
+enum km_err km_data_dir_finish_recovery(struct km_data_dir *dir)
+{
+    char staging[PATH_MAX];
+
+    return km_file_rename(staging_path(dir, KM_ORIGIN_RECOVER, staging), dir->log, MESSAGE(dir));
+}
+
+enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bool *ret_is_repeat, char *ret_message,
+                             size_t message_len)
+{
+    struct km_new_log log = {.origin = KM_ORIGIN_INIT, .source = ""};
+    struct km_data_dir dir;
+
+    if (!is_join) {
+        log.members = conf->members;
+        log.n_members = conf->n_members;
+    }
+
+    enum km_err err = km_data_dir_open(conf, &dir);
+    if (!err)
+        err = km_data_dir_check(&dir, &log, ret_is_repeat);
+    if (!err && !*ret_is_repeat)
+        err = km_data_dir_create(&dir, &log);
+
+    if (err)
+        snprintf(ret_message, message_len, "%s", dir.message);
+    km_data_dir_close(&dir);
+    return err;
+}
+
+/* --- a server's start --- */
+
+static enum km_err audit_origin(char *origin, struct km_audit *audit)
+{
+    struct km_audit_event event = {
+        .utc_ms = km_utc_ms(),
+        .who = "operator at the server's machine",
+        .outcome = "answer",
+        .wait = KM_AUDIT_WAIT_ALWAYS,
+    };
+
+    event.reason = strsep(&origin, "\n");
+    event.operation = strsep(&origin, "\n");
+    if (event.reason[0] == '\0' || !event.operation)
+        return KM_OK;
+    return km_audit_write(audit, &event);
+}
+
+enum km_err km_data_dir_activate(struct km_data_dir *dir, struct km_audit *audit)
+{
+    char path[PATH_MAX];
+    char *origin = NULL;
+
+    enum km_err err = remove_staging(dir);
+    if (!err)
+        err = read_origin(dir, &origin);
+    if (err)
+        return err == KM_ERR_NOT_FOUND ? KM_OK : err;
+
+    err = audit_origin(origin, audit);
+    free(origin);
+    if (err)
+        return FAIL(dir, err, "cannot write to the audit log: %s", km_err_text(err));
+
+    /* The command may have ended between its rename and the sync. */
+    err = km_file_sync_parent(dir->log, MESSAGE(dir));
+    if (err)
+        return err;
+
+    if (unlink(join(dir->log, "origin", path)) != 0)
+        return FAIL(dir, KM_ERR_IO, "cannot remove %s/raft/origin: %s", dir->conf->data_dir, strerror(errno));
+    return km_file_sync_parent(path, MESSAGE(dir));
+}

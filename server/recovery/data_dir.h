@@ -1,0 +1,74 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Creates a server's Raft log, all or nothing, for `cluster init`, `restore` and `recover`.
+ * Main thread. On failure, `dir->message` has the object, the cause and the remedy.
+ */
+#ifndef KM_RECOVERY_DATA_DIR_H
+#define KM_RECOVERY_DATA_DIR_H
+
+#include "../../common/file.h"
+#include "../conf.h"
+#include "../disk/disk.h"
+#include "../govern/audit.h"
+
+#include <limits.h>
+
+enum km_origin { KM_ORIGIN_INIT, KM_ORIGIN_RESTORE, KM_ORIGIN_RECOVER, KM_ORIGINS };
+
+/* What a new log begins with. Everything is borrowed. */
+struct km_new_log {
+    enum km_origin origin;
+    const char *source;              /* one line that identifies the command's input */
+    const struct km_member *members; /* NULL: the server waits to be added to a cluster */
+    size_t n_members;
+    struct km_store *store; /* the first snapshot; NULL: none */
+    const char *summary;    /* one line for the audit log; NULL: no record */
+};
+
+struct km_data_dir {
+    const struct km_server_conf *conf;
+    int lock_fd; /* -1 while the directory does not exist */
+    char log[PATH_MAX];
+    char old_log[PATH_MAX]; /* where `recover` keeps the log that it replaces */
+    char message[KM_FILE_MESSAGE_MAX];
+};
+
+/* Locks the data directory of `conf` (borrowed), if it exists, against other commands and against a
+ * server's start. Call km_data_dir_close also after a failure. Errors: KM_ERR_BUSY, KM_ERR_IO. */
+enum km_err km_data_dir_open(const struct km_server_conf *conf, struct km_data_dir *ret) KM_CHECKED;
+
+/* Releases the lock. */
+void km_data_dir_close(struct km_data_dir *dir);
+
+/* Checks that `log` could be created; its `store` and `summary` are not needed yet. Sets `*ret_is_done` if
+ * the same command has created it and no server has started on it since. Errors: KM_ERR_EXISTS,
+ * KM_ERR_CONF (this server is not among the members), KM_ERR_IO. */
+enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *log, bool *ret_is_done) KM_CHECKED;
+
+/* Creates the log. A failed database write ends the process (disk_sqlite.h), which is as safe as any
+ * other interruption. Errors: as km_data_dir_check and km_disk_sqlite_open. */
+enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log *log) KM_CHECKED;
+
+/* True if `recover` has moved the old log aside but has not put the new one in its place. */
+bool km_data_dir_is_half_recovered(const struct km_data_dir *dir);
+
+/* Completes such a recovery. Errors: KM_ERR_IO. */
+enum km_err km_data_dir_finish_recovery(struct km_data_dir *dir) KM_CHECKED;
+
+/* Reads the log of a stopped server. Free `ret` with km_disk_state_free. Errors: as km_disk_sqlite_open. */
+enum km_err km_data_dir_load(struct km_data_dir *dir, struct km_disk_state *ret) KM_CHECKED;
+
+/* For a starting server, before it opens the log. Errors: KM_ERR_NOT_FOUND if there is no log because
+ * a command was interrupted. */
+enum km_err km_data_dir_check_complete(struct km_data_dir *dir) KM_CHECKED;
+
+/* For a starting server, after it has opened the log: removes what interrupted commands left behind, and
+ * on the first start records the log's origin in `audit`. Errors: KM_ERR_IO, KM_ERR_NOMEM. */
+enum km_err km_data_dir_activate(struct km_data_dir *dir, struct km_audit *audit) KM_CHECKED;
+
+/* `cluster init`: creates an empty log for a founding member or, with `is_join`, for a server that will be
+ * added. `ret_is_repeat` as in km_data_dir_check. Errors, with `ret_message`: as km_data_dir_create. */
+enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bool *ret_is_repeat, char *ret_message,
+                             size_t message_len) KM_CHECKED;
+
+#endif

@@ -1,0 +1,182 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A built-in key is unsealed and loaded. An HSM key gets the check that a new key gets (km_hsm_prove),
+ * which creates only session objects in the HSM.
+ */
+#include "key_check.h"
+
+#include "../../common/clock.h"
+#include "../../common/hex.h"
+#include "../../common/log.h"
+#include "../../common/sanitize.h"
+#include "../hsm/builtin.h"
+#include "../hsm/head.h"
+#include "../hsm/keyring.h"
+#include "../hsm/router.h"
+
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#define HSM_START_MAX_MS (5 * 60 * 1000)
+#define POLL_INTERVAL_US 10000
+
+struct check {
+    struct km_store *store;
+    struct km_backend *builtin;
+    struct km_backend *hsm;
+    struct km_key_counts counts;
+};
+
+enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char *secret_path, struct km_backend **ret)
+{
+    const int64_t deadline_ms = km_now_ms() + HSM_START_MAX_MS;
+    char message[KM_HSM_MESSAGE_MAX];
+    struct km_hsm_status status;
+    struct km_backend *hsm = NULL;
+    struct km_hsm_conf settings = conf->hsm.conf;
+    const char *hidden[KM_HSM_SETTINGS_MAX + 2] = {0};
+    char resolved[PATH_MAX];
+    size_t n = 0;
+
+    for (; settings.hidden[n]; n++)
+        hidden[n] = settings.hidden[n];
+    hidden[n] = secret_path ? realpath(secret_path, resolved) : NULL;
+    settings.hidden = hidden;
+
+    enum km_err err = km_hsm_open(&settings, NULL /* builtin */, &hsm, message, sizeof(message));
+    if (err)
+        return KM_LOG_FAILURE(err, "%s", message);
+
+    do {
+        usleep(POLL_INTERVAL_US);
+        km_hsm_status(hsm, &status);
+    } while (status.state == KM_HSM_STARTING && km_now_ms() < deadline_ms);
+
+    if (status.state != KM_HSM_UP) {
+        hsm->ops->close(hsm);
+        return KM_LOG_FAILURE(KM_ERR_IO, "the backup needs an HSM with its key sets, but this one is not usable: %s",
+                              status.reason);
+    }
+
+    *ret = hsm;
+    return KM_OK;
+}
+
+enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHead *head)
+{
+    char fingerprint[KM_KEYSET_FINGERPRINT_SIZE];
+    char reason[KM_HSM_MESSAGE_MAX];
+    struct km_hsm_status status;
+    struct km_keyset_list listed;
+
+    km_hsm_status(hsm, &status);
+    km_keyset_list_decode(head->key_sets, &listed);
+
+    for (const struct km_keyset_info *set = listed.sets; set < listed.sets + listed.n; set++)
+        if (set->records > 0 && !km_keyset_list_has(&status.sets, set))
+            return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
+                                  "HSM %s lacks key set %u (%s); get it with `keymoot hsm join` from an HSM that has "
+                                  "it, or use another backup",
+                                  status.label, set->number, km_keyset_fingerprint(set, fingerprint));
+
+    if (!km_keyset_list_admits(&status.sets, &listed, reason, sizeof(reason)))
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "the restored server would refuse HSM %s: %s", status.label, reason);
+    return KM_OK;
+}
+
+static enum km_backend_result try_builtin(struct km_backend *builtin, uint64_t class, const Kml__Object *record)
+{
+    struct km_secret value = KM_SECRET_EMPTY;
+    struct km_loaded *key = NULL;
+    enum km_backend_result result;
+    CK_RV rv;
+
+    if (class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY)
+        result = km_builtin_load(builtin, record, &key, &rv);
+    else
+        result = builtin->ops->reveal(builtin, record, &value);
+
+    km_loaded_release(key);
+    km_secret_free(&value);
+    return result;
+}
+
+static void print_unusable(struct km_store *store, const struct km_object *object, const char *reason)
+{
+    Kml__Head *head = kml__head__unpack(NULL, object->head_len, object->head);
+    const ProtobufCBinaryData *label = head ? km_head_value(head, CKA_LABEL) : NULL;
+    struct km_token token = {0};
+    char label_text[128] = "";
+    char id[KM_HEX_SIZE(KM_ID_LEN)];
+    char line[1024];
+
+    km_store_token(store, object->token, &token);
+    if (label && label->len > 0)
+        snprintf(label_text, sizeof(label_text), "%.*s", (int)label->len, (const char *)label->data);
+
+    snprintf(line, sizeof(line), "unusable: key '%s' (%s) on token '%s': %s", label_text,
+             km_hex_encode(object->id, KM_ID_LEN, id, sizeof(id)), token.label,
+             reason[0] != '\0' ? reason : "its record does not open");
+    km_sanitize_text(line);
+    puts(line);
+
+    kml__head__free_unpacked(head, NULL);
+}
+
+static bool check_record(void *arg, const struct km_object *object)
+{
+    struct check *check = arg;
+    const Kml__Object record = km_object_record(object);
+    bool needs_hsm = km_seal_is_hsm(&record.seal);
+
+    if (record.seal.len == 0)
+        return true;
+    if (needs_hsm && !check->hsm) {
+        check->counts.unchecked++;
+        return true;
+    }
+
+    struct km_backend *backend = needs_hsm ? check->hsm : check->builtin;
+    km_backend_set_reason(NULL);
+    enum km_backend_result result =
+        needs_hsm ? km_hsm_prove(backend, &record) : try_builtin(backend, object->class, &record);
+
+    if (result == KM_BE_OK) {
+        check->counts.working++;
+    } else {
+        check->counts.unusable++;
+        print_unusable(check->store, object, km_backend_reason());
+    }
+
+    backend->ops->forget(backend, &record);
+    return true;
+}
+
+enum km_err km_key_check_records(struct km_store *store, struct km_secret *master_key, struct km_backend *hsm,
+                                 struct km_key_counts *ret)
+{
+    struct check check = {.store = store, .hsm = hsm};
+    Kml__ClusterState *cluster = km_store_cluster(store);
+
+    if (hsm)
+        km_hsm_follow_log(hsm, store);
+
+    enum km_err err = km_builtin_open(master_key, &check.builtin);
+    if (!err)
+        err = km_keyring_load(check.builtin->keyring, NULL, cluster->master_key);
+    if (!err)
+        err = km_store_walk(store, check_record, &check);
+
+    if (err)
+        km_log(KM_LOG_ERROR, "cannot open the backup's records with its master key: %s", km_err_text(err));
+    else
+        *ret = check.counts;
+
+    if (check.builtin)
+        check.builtin->ops->close(check.builtin);
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    return err;
+}

@@ -1,0 +1,289 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot recover: the state of one surviving server becomes the first snapshot of a new log. Every
+ * entry is applied, committed or not, since the lost majority may have acknowledged it.
+ */
+#include "recovery.h"
+
+#include "contents.h"
+#include "data_dir.h"
+
+#include "../../common/log.h"
+#include "../../common/sanitize.h"
+#include "../disk/disk_load.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+struct recovery {
+    const struct km_server_conf *conf;
+    const struct km_confirm_options *options;
+    struct km_data_dir dir;
+    struct km_disk_state disk;
+    struct km_store *store;
+    size_t n_skipped;
+    uint64_t first_skipped;
+    uint64_t last_skipped;
+};
+
+/* True if the next line of standard input is `expected`. */
+static bool read_answer(const char *expected)
+{
+    char line[KM_NAME_MAX + 3];
+
+    fflush(stdout);
+    if (!fgets(line, sizeof(line), stdin))
+        return false;
+
+    line[strcspn(line, "\n")] = '\0';
+    return strcmp(line, expected) == 0;
+}
+
+/* Shows kind and origin as far as the entry can be decoded, and nothing of its body. */
+static void print_bad_entry(uint64_t index, const struct raft_buffer *entry, const char *cause)
+{
+    const ProtobufCFieldDescriptor *body = NULL;
+    char origin[KM_IDENTITY_MAX] = "not recorded";
+
+    Kml__Command *command = kml__command__unpack(NULL, entry->len, entry->base);
+    if (command)
+        body = protobuf_c_message_descriptor_get_field(&kml__command__descriptor, command->body_case);
+    if (command && command->origin)
+        snprintf(origin, sizeof(origin), "%s", command->origin->identity);
+    km_sanitize_text(origin);
+
+    printf("Entry %" PRIu64 " of the log cannot be applied.\n"
+           "  kind:   %s (%zu bytes)\n"
+           "  origin: %s\n"
+           "  cause:  %s\n"
+           "If a newer release wrote it, install that release instead. Skipping discards this change\n"
+           "and keeps the later entries.\n",
+           index, body ? body->name : "unknown", entry->len, origin, cause);
+    kml__command__free_unpacked(command, NULL);
+}
+
+/* --yes does not answer this question: the operator cannot have expected it. */
+static enum km_err skip_entry(struct recovery *recovery, uint64_t index)
+{
+    char answer[32];
+
+    if (!recovery->options->dry_run) {
+        snprintf(answer, sizeof(answer), "skip %" PRIu64, index);
+        printf("To skip it, type \"%s\": ", answer);
+        if (!read_answer(answer))
+            return KM_LOG_FAILURE(KM_ERR_DENIED, "entry %" PRIu64 " was not skipped; nothing was changed", index);
+    }
+
+    if (recovery->n_skipped++ == 0)
+        recovery->first_skipped = index;
+    recovery->last_skipped = index;
+    return KM_OK;
+}
+
+static enum km_err replay_entry(struct recovery *recovery, uint64_t index, const struct raft_buffer *entry)
+{
+    Kml__Result *result = NULL;
+    const char *cause;
+
+    if (km_store_check(recovery->store, entry->base, entry->len, &cause) != KM_OK) {
+        print_bad_entry(index, entry, cause);
+        return skip_entry(recovery, index);
+    }
+
+    enum km_err err = km_store_apply(recovery->store, index, entry->base, entry->len, &result);
+    if (err)
+        return KM_LOG_FAILURE(err, "cannot apply entry %" PRIu64 ": %s", index, km_err_text(err));
+
+    kml__result__free_unpacked(result, NULL);
+    return KM_OK;
+}
+
+static enum km_err replay(struct recovery *recovery)
+{
+    const struct km_disk_state *disk = &recovery->disk;
+
+    enum km_err err = km_data_dir_load(&recovery->dir, &recovery->disk);
+    if (err)
+        return KM_LOG_FAILURE(err, "%s", recovery->dir.message);
+
+    if (disk->snapshot)
+        err = km_store_restore(recovery->store, disk->snapshot->bufs[0].base, disk->snapshot->bufs[0].len);
+    if (err)
+        return KM_LOG_FAILURE(err, "cannot load the snapshot in %s: %s", recovery->dir.log, km_err_text(err));
+
+    for (size_t i = 0; i < disk->n_entries && !err; i++) {
+        uint64_t index = disk->start_index + i;
+
+        if (disk->entries[i].type == RAFT_COMMAND && index > km_store_index(recovery->store))
+            err = replay_entry(recovery, index, &disk->entries[i].buf);
+    }
+
+    if (!err && km_store_index(recovery->store) == 0)
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
+                              "%s has never held the cluster's state; recover another server or restore a backup",
+                              recovery->conf->data_dir);
+    return err;
+}
+
+static void print_other_members(const struct recovery *recovery, const struct raft_configuration *members)
+{
+    struct km_member member;
+
+    for (unsigned i = 0; i < members->n; i++) {
+        const struct raft_server *server = &members->servers[i];
+
+        if (server->id != recovery->conf->id && km_member_unpack(server->address, &member) == KM_OK)
+            printf("  - the membership of server %llu (%s)\n", server->id, member.name);
+    }
+}
+
+static void print_lost_members(const struct recovery *recovery)
+{
+    const struct km_disk_state *disk = &recovery->disk;
+    struct raft_configuration members;
+
+    for (size_t i = disk->n_entries; i-- > 0;) {
+        if (disk->entries[i].type != RAFT_CHANGE)
+            continue;
+
+        raft_configuration_init(&members);
+        if (raft_configuration_decode(&disk->entries[i].buf, &members) == 0)
+            print_other_members(recovery, &members);
+        raft_configuration_close(&members);
+        return;
+    }
+
+    if (disk->snapshot)
+        print_other_members(recovery, &disk->snapshot->configuration);
+}
+
+static void print_losses(const struct recovery *recovery)
+{
+    const struct km_disk_state *disk = &recovery->disk;
+    uint64_t last_index = disk->start_index + disk->n_entries - 1;
+
+    printf("Recovery discards:\n");
+    printf("  - any change after index %" PRIu64 " that only other servers have\n", last_index);
+    for (size_t i = 0; i < disk->n_claims; i++)
+        if (disk->claims[i].last > last_index)
+            printf("    (server %" PRIu64 " had reached index %llu)\n", disk->claims[i].id, disk->claims[i].last);
+
+    if (recovery->n_skipped > 0)
+        printf("  - log entries that cannot be applied: %zu\n", recovery->n_skipped);
+    print_lost_members(recovery);
+    printf("  - all logins\n"
+           "Of several survivors, recover only the one with the highest index. The others must stay stopped\n"
+           "until they join again with a new id and an empty data directory.\n");
+}
+
+/* A script may send the cluster's name after its "skip" answers instead of passing --yes. */
+static enum km_confirmation confirm(const struct recovery *recovery)
+{
+    struct km_confirm_options options = *recovery->options;
+
+    if (!options.yes && !options.dry_run && !isatty(STDIN_FILENO))
+        options.yes = read_answer(recovery->conf->cluster);
+    return km_confirm(&options, "Make this server the only member of its cluster?");
+}
+
+static void print_ready(const struct recovery *recovery, const char *outcome)
+{
+    const struct km_server_conf *conf = recovery->conf;
+
+    printf("%s: %s as server %u (%s) in a cluster of 1; start keymootd\nThe previous state is in %s.\n", conf->data_dir,
+           outcome, conf->id, conf->name, recovery->dir.old_log);
+}
+
+static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
+{
+    char summary[KM_CONTENTS_TEXT_MAX + 100];
+
+    enum km_err err = replay(recovery);
+    if (!err)
+        err = km_contents_describe(recovery->store, summary);
+    if (err)
+        return err;
+
+    printf("%s\n", summary);
+    print_losses(recovery);
+    enum km_confirmation answer = confirm(recovery);
+    if (answer != KM_CONFIRMED)
+        return answer == KM_DRY_RUN ? KM_OK : KM_ERR_DENIED;
+
+    if (recovery->n_skipped > 0)
+        snprintf(summary + strlen(summary), sizeof(summary) - strlen(summary),
+                 "; skipped entries: %zu, from index %" PRIu64 " to %" PRIu64, recovery->n_skipped,
+                 recovery->first_skipped, recovery->last_skipped);
+
+    km_store_begin_anew(recovery->store, false /* forget_audit */);
+    log.store = recovery->store;
+    log.summary = summary;
+    err = km_data_dir_create(&recovery->dir, &log);
+    if (err)
+        return KM_LOG_FAILURE(err, "%s", recovery->dir.message);
+
+    print_ready(recovery, "recovered");
+    return KM_OK;
+}
+
+/* The operator confirmed this recovery before it was interrupted. */
+static enum km_err finish(struct recovery *recovery)
+{
+    if (recovery->options->dry_run) {
+        printf("An interrupted recovery would be completed. Dry run: nothing was changed.\n");
+        return KM_OK;
+    }
+
+    enum km_err err = km_data_dir_finish_recovery(&recovery->dir);
+    if (err)
+        return KM_LOG_FAILURE(err, "%s; fix the cause and run `keymoot recover` again", recovery->dir.message);
+
+    print_ready(recovery, "recovered");
+    return KM_OK;
+}
+
+static enum km_err run(struct recovery *recovery)
+{
+    const struct km_server_conf *conf = recovery->conf;
+    struct km_member self = {.id = conf->id};
+    const struct km_new_log log = {.origin = KM_ORIGIN_RECOVER, .source = "", .members = &self, .n_members = 1};
+    bool is_done = false;
+
+    if (km_data_dir_is_half_recovered(&recovery->dir))
+        return finish(recovery);
+
+    snprintf(self.name, sizeof(self.name), "%s", conf->name);
+    snprintf(self.zone, sizeof(self.zone), "%s", conf->zone);
+    snprintf(self.address, sizeof(self.address), "%s", conf->address);
+    snprintf(self.peer_address, sizeof(self.peer_address), "%s", conf->peer_address);
+
+    enum km_err err = km_data_dir_check(&recovery->dir, &log, &is_done);
+    if (err)
+        return KM_LOG_FAILURE(err, "%s", recovery->dir.message);
+    if (!is_done)
+        return replace_log(recovery, log);
+
+    print_ready(recovery, "already recovered");
+    return KM_OK;
+}
+
+enum km_err km_recover(const struct km_server_conf *conf, const struct km_confirm_options *options)
+{
+    struct recovery recovery = {.conf = conf, .options = options, .store = km_store_new()};
+
+    if (!recovery.store)
+        return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
+
+    enum km_err err = km_data_dir_open(conf, &recovery.dir);
+    if (err)
+        km_log(KM_LOG_ERROR, "%s", recovery.dir.message);
+    else
+        err = run(&recovery);
+
+    km_data_dir_close(&recovery.dir);
+    km_disk_state_free(&recovery.disk);
+    km_store_free(recovery.store);
+    return err;
+}

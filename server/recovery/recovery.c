@@ -1,0 +1,105 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The command line of keymootd --restore, --verify and --recover. cli/restore.c has the help texts and
+ * checks which options belong to which command.
+ */
+#include "recovery.h"
+
+#include "../../common/file.h"
+#include "../../common/log.h"
+
+#include <getopt.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+enum { EXIT_USAGE = 2, EXIT_CONF = 5 }; /* as in cli/cli.h */
+
+struct arguments {
+    const char *config;
+    struct km_restore_options restore;
+    struct km_confirm_options confirm;
+};
+
+bool km_recovery_is_command(const char *argument)
+{
+    return strcmp(argument, "--restore") == 0 || strcmp(argument, "--verify") == 0 ||
+           strcmp(argument, "--recover") == 0;
+}
+
+static bool parse(int argc, char **argv, struct arguments *ret)
+{
+    const struct {
+        const char *name;
+        const char **text;
+        bool *flag;
+    } table[] = {
+        {"config", .text = &ret->config},
+        {"from", .text = &ret->restore.from},
+        {"ca", .text = &ret->restore.ca},
+        {"fingerprint", .text = &ret->restore.fingerprint},
+        {"master-key", .text = &ret->restore.master_key},
+        {"allow-unusable-keys", .flag = &ret->restore.allow_unusable_keys},
+        {"header-only", .flag = &ret->restore.header_only},
+        {"yes", .flag = &ret->confirm.yes},
+        {"dry-run", .flag = &ret->confirm.dry_run},
+    };
+    enum { N_OPTIONS = sizeof(table) / sizeof(table[0]) };
+    struct option options[N_OPTIONS + 1] = {0};
+
+    for (int i = 0; i < N_OPTIONS; i++)
+        options[i] = (struct option){table[i].name, table[i].text ? required_argument : no_argument, NULL, i};
+
+    for (int i; (i = getopt_long(argc, argv, "", options, NULL)) != -1;) {
+        if (i >= N_OPTIONS)
+            return false;
+
+        if (table[i].text)
+            *table[i].text = optarg;
+        else
+            *table[i].flag = true;
+    }
+    return optind == argc;
+}
+
+static enum km_err run(const char *command, const struct km_server_conf *conf, const struct arguments *arguments)
+{
+    const struct km_restore_options *options = &arguments->restore;
+
+    if (strcmp(command, "--recover") == 0 && conf)
+        return km_recover(conf, &arguments->confirm);
+    if (strcmp(command, "--verify") == 0 && options->from && !options->allow_unusable_keys)
+        return km_verify_backup(conf, options);
+    if (strcmp(command, "--restore") == 0 && conf && options->from && !options->header_only &&
+        !arguments->confirm.dry_run)
+        return km_restore(conf, options);
+
+    return KM_LOG_FAILURE(KM_ERR_ARG, "missing or unsuitable options for %s; see `keymoot --help`", command);
+}
+
+int km_recovery_main(int argc, char **argv)
+{
+    struct arguments arguments = {0};
+    struct km_server_conf conf;
+    char message[KM_FILE_MESSAGE_MAX];
+
+    signal(SIGPIPE, SIG_IGN);
+    signal(SIGXFSZ, SIG_IGN);
+    setvbuf(stdout, NULL, _IOLBF, 0);
+    if (km_log_open("keymoot", "stderr", KM_LOG_WARN) != KM_OK)
+        return EXIT_FAILURE;
+
+    if (!parse(argc, argv, &arguments))
+        return KM_LOG_FAILURE(EXIT_USAGE, "invalid arguments for %s; see `keymoot --help`", argv[0]);
+    if (arguments.config && km_server_conf_read(arguments.config, &conf, message, sizeof(message)) != KM_OK)
+        return KM_LOG_FAILURE(EXIT_CONF, "%s (--config takes a server.conf)", message);
+
+    enum km_err err = run(argv[0], arguments.config ? &conf : NULL, &arguments);
+    if (arguments.config)
+        km_server_conf_fini(&conf);
+
+    if (err == KM_ERR_ARG)
+        return EXIT_USAGE;
+    return err ? EXIT_FAILURE : EXIT_SUCCESS;
+}

@@ -1,0 +1,40 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The commands `restore`, `backup verify` and `recover`, which keymoot hands over to keymootd. They run
+ * on the main thread without a server, use the standard streams, and log their own errors.
+ * See docs/backup.md.
+ */
+#ifndef KM_RECOVERY_RECOVERY_H
+#define KM_RECOVERY_RECOVERY_H
+
+#include "../../common/confirm.h"
+#include "../conf.h"
+
+/* The command-line options of the same names. Strings are borrowed, and NULL if not given. */
+struct km_restore_options {
+    const char *from;
+    const char *ca;
+    const char *fingerprint;
+    const char *master_key;
+    bool allow_unusable_keys;
+    bool header_only;
+};
+
+/* True for keymootd's options --restore, --verify and --recover. */
+bool km_recovery_is_command(const char *argument);
+
+/* Runs the command in argv[0] with the options that follow. Returns an exit status of keymoot. */
+int km_recovery_main(int argc, char **argv);
+
+/* Checks a backup as km_verify_backup does, and creates the log of the server of `conf` from it. */
+enum km_err km_restore(const struct km_server_conf *conf, const struct km_restore_options *options) KM_CHECKED;
+
+/* Opens every record of a backup with the master key and the HSM of `conf`, which may be NULL. Writes no
+ * file. Fails unless every record was checked and works, or only the header was to be checked. */
+enum km_err km_verify_backup(const struct km_server_conf *conf, const struct km_restore_options *options) KM_CHECKED;
+
+/* Makes the stopped server of `conf` the only member of its cluster, with everything that is in its log.
+ * Errors: KM_ERR_DENIED if the operator declines, and those of data_dir.h. */
+enum km_err km_recover(const struct km_server_conf *conf, const struct km_confirm_options *options) KM_CHECKED;
+
+#endif

@@ -1,0 +1,351 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot restore and keymoot backup verify. Both take the same steps, and restore writes only after
+ * the last of them. Everything that the signed head allows is checked before the custodians are asked
+ * for their shares.
+ */
+#include "recovery.h"
+
+#include "contents.h"
+#include "data_dir.h"
+#include "key_check.h"
+#include "shares.h"
+
+#include "../../common/log.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#define OVERRIDE_HINT "`keymoot restore --allow-unusable-keys` restores the backup regardless"
+
+struct job {
+    const struct km_server_conf *conf; /* NULL: verifying without a server.conf */
+    const struct km_restore_options *options;
+    bool is_restore;
+
+    struct km_backup backup;
+    struct km_secret master_key; /* empty: to be taken from the backup */
+    struct km_backend *hsm;
+
+    /* Known once the shares were given. */
+    struct km_backup_payload payload;
+    struct km_store *store;
+    struct km_key_counts keys;
+    char summary[KM_CONTENTS_TEXT_MAX];
+};
+
+static void close_hsm(struct job *job)
+{
+    if (job->hsm)
+        job->hsm->ops->close(job->hsm);
+    job->hsm = NULL;
+}
+
+static void job_fini(struct job *job)
+{
+    close_hsm(job);
+    km_store_free(job->store);
+    km_secret_free(&job->master_key);
+    km_backup_fini(&job->backup);
+}
+
+/* --- without the shares --- */
+
+static enum km_err authenticate(const struct job *job)
+{
+    const struct km_restore_options *options = job->options;
+    struct km_identity signer;
+
+    if (options->fingerprint) {
+        if (strcasecmp(options->fingerprint, job->backup.fingerprint) == 0)
+            return KM_OK;
+        return KM_LOG_FAILURE(KM_ERR_IDENTITY, "%s is not the backup with the given fingerprint", options->from);
+    }
+
+    if (!options->ca && !job->conf)
+        return KM_LOG_FAILURE(KM_ERR_ARG, "cannot check the signer; give --config, --ca or --fingerprint");
+
+    enum km_err err = km_backup_check_signer(&job->backup, options->ca ? options->ca : job->conf->ca, &signer);
+    if (err)
+        return KM_LOG_FAILURE(err, "the file may be forged; if the CA was replaced since, give its old certificate "
+                                   "with --ca, or the fingerprint that `keymoot backup` printed with --fingerprint");
+
+    printf("signed by:   %s\n", signer.uri);
+    return KM_OK;
+}
+
+static enum km_err read_head(struct job *job)
+{
+    enum km_err err = km_backup_read(job->options->from, &job->backup);
+    if (err)
+        return err;
+
+    const char *cluster = job->backup.head->cluster;
+    km_contents_print_head(&job->backup);
+    if (job->conf && strcmp(job->conf->cluster, cluster) != 0)
+        return KM_LOG_FAILURE(KM_ERR_CONF,
+                              "%s is a backup of cluster %s, but server.conf names cluster %s; keys are bound to "
+                              "the name, so it must stay the same",
+                              job->options->from, cluster, job->conf->cluster);
+
+    return authenticate(job);
+}
+
+/* Finds the master key as the server will. Errors, not logged: KM_ERR_DENIED if the server has another
+ * key, else as km_master_key_read. */
+static enum km_err read_configured_key(const struct job *job, struct km_secret *ret,
+                                       char ret_message[KM_FILE_MESSAGE_MAX])
+{
+    const char *sources[] = {job->conf->next_master_key, job->conf->master_key};
+    enum km_err err = KM_OK;
+
+    for (size_t i = 0; i < sizeof(sources) / sizeof(sources[0]); i++) {
+        km_secret_free(ret);
+        err = km_master_key_read(sources[i], job->conf->cluster, ret, ret_message, KM_FILE_MESSAGE_MAX);
+        if (!err && km_contents_needs_master_key(job->backup.head, ret))
+            return KM_OK;
+    }
+
+    km_secret_free(ret);
+    return err ? err : KM_ERR_DENIED;
+}
+
+static enum km_err find_master_key(struct job *job)
+{
+    const char *path = job->options->master_key;
+    char message[KM_FILE_MESSAGE_MAX] = "no master key was given";
+
+    if (job->conf && read_configured_key(job, &job->master_key, message) == KM_ERR_DENIED)
+        return KM_LOG_FAILURE(KM_ERR_DENIED,
+                              "%s is not the master key that this backup needs; keep that key, and set master_key in "
+                              "server.conf to %s",
+                              job->conf->master_key,
+                              job->backup.head->has_master_key ? "a new file, which `restore --master-key` writes"
+                                                               : "the one that was in use when the backup was taken");
+
+    bool will_write = job->is_restore && job->backup.head->has_master_key;
+    if (path && (km_file_exists(path) || !will_write)) {
+        km_secret_free(&job->master_key);
+        return km_contents_read_master_key(job->backup.head, path, &job->master_key);
+    }
+
+    if (job->master_key.data)
+        return KM_OK;
+    if (!job->backup.head->has_master_key)
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
+                              "%s; the backup does not include its master key, so name its file with --master-key",
+                              message);
+    if (job->is_restore && !path)
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "%s; add --master-key FILE to write the backup's master key there",
+                              message);
+    return KM_OK;
+}
+
+static enum km_err find_key_sets(struct job *job)
+{
+    const struct km_server_conf *conf = job->conf;
+    enum km_err err = KM_OK;
+    uint32_t numbers[KM_KEYSETS_MAX];
+
+    if (km_contents_needed_sets(job->backup.head, numbers) == 0)
+        return KM_OK;
+
+    /* A server without an HSM is fine if another member can have one. */
+    if (conf && conf->hsm.is_there)
+        err = km_key_check_open_hsm(conf, job->options->master_key, &job->hsm);
+    else if (job->options->header_only || (job->is_restore && conf->n_members == 1))
+        err = KM_LOG_FAILURE(KM_ERR_CONF, "the backup has HSM keys; give a server.conf with an [hsm] section");
+
+    if (job->hsm)
+        err = km_key_check_sets(job->hsm, job->backup.head);
+    if (err && !job->options->allow_unusable_keys)
+        return KM_LOG_FAILURE(err, "HSM keys would not work here; " OVERRIDE_HINT);
+    return KM_OK;
+}
+
+/* --- with the shares --- */
+
+static enum km_err take_included_master_key(struct job *job)
+{
+    const ProtobufCBinaryData *included = &job->payload.master_key;
+
+    km_secret_free(&job->master_key);
+    if (included->len == 0 || km_secret_new(&job->master_key, included->len) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_CORRUPT, "cannot load the master key from %s", job->options->from);
+
+    memcpy(job->master_key.data, included->data, included->len);
+    return KM_OK;
+}
+
+static enum km_err decrypt(struct job *job)
+{
+    struct km_secret key = KM_SECRET_EMPTY;
+
+    enum km_err err = km_shares_ask(job->backup.head->quorum, &key);
+    if (!err)
+        err = km_backup_decrypt(&job->backup, &key, &job->payload);
+    km_secret_free(&key);
+
+    if (!err && job->backup.head->has_master_key)
+        err = take_included_master_key(job);
+    if (!err)
+        err = km_contents_load(job->payload.snapshot, &job->store);
+    if (!err)
+        err = km_contents_describe(job->store, job->summary);
+    return err;
+}
+
+static enum km_err check_contents(struct job *job)
+{
+    enum km_err err = find_master_key(job);
+    if (!err)
+        err = find_key_sets(job);
+    if (err || job->options->header_only)
+        return err;
+
+    err = decrypt(job);
+    if (!err)
+        err = km_key_check_records(job->store, &job->master_key, job->hsm, &job->keys);
+    close_hsm(job);
+    if (err)
+        return err;
+
+    printf("%s\nkeys and private objects: %zu working, %zu unusable, %zu not checked\n", job->summary,
+           job->keys.working, job->keys.unusable, job->keys.unchecked);
+    if (job->keys.unusable > 0 && !job->options->allow_unusable_keys)
+        return KM_LOG_FAILURE(KM_ERR_CORRUPT, "the keys listed as unusable would not work here; " OVERRIDE_HINT);
+    return KM_OK;
+}
+
+enum km_err km_verify_backup(const struct km_server_conf *conf, const struct km_restore_options *options)
+{
+    struct job job = {.conf = conf, .options = options};
+
+    enum km_err err = read_head(&job);
+    if (!err)
+        err = check_contents(&job);
+    if (!err && job.keys.unchecked > 0)
+        err =
+            KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "the HSM keys were not checked; give a server.conf with an [hsm] section");
+
+    if (!err && options->header_only)
+        printf("%s is authentic and intact. Its shares and keys were NOT checked.\n", options->from);
+    else if (!err)
+        printf("%s would restore to working keys.\n", options->from);
+
+    job_fini(&job);
+    return err;
+}
+
+/* --- writing --- */
+
+static enum km_err write_master_key(struct job *job)
+{
+    const ProtobufCBinaryData *text = &job->payload.master_key_file;
+    const char *path = job->options->master_key;
+    char message[KM_FILE_MESSAGE_MAX];
+    enum km_err err;
+
+    if (!path || !job->backup.head->has_master_key)
+        return KM_OK;
+
+    /* An existing file was checked earlier, but an interrupted run may not have synced it. */
+    if (km_file_exists(path))
+        err = km_file_sync_parent(path, message, sizeof(message));
+    else
+        err = km_file_write(path, 0600, text->data, text->len, KM_FILE_CREATE, message, sizeof(message));
+
+    if (err)
+        km_log(KM_LOG_ERROR, "%s", message);
+    return err;
+}
+
+/* Every server must arrive at the same state, so this depends on nothing but the backup. */
+static void begin_history(struct job *job)
+{
+    const Kmw__BackupHead *head = job->backup.head;
+    Kml__BackupRecord record = KML__BACKUP_RECORD__INIT;
+    uint32_t key_sets[KM_KEYSETS_MAX];
+
+    record.index = km_store_index(job->store);
+    record.time_ms = head->time_ms;
+    record.key_sets = key_sets;
+    record.n_key_sets = km_contents_needed_sets(head, key_sets);
+
+    km_store_set_backup(job->store, &record);
+    km_store_begin_anew(job->store, true /* forget_audit */);
+}
+
+static enum km_err write_log(struct job *job, struct km_data_dir *dir, struct km_new_log log)
+{
+    char summary[2 * KM_CONTENTS_TEXT_MAX];
+
+    enum km_err err = write_master_key(job);
+    if (err)
+        return err;
+
+    snprintf(summary, sizeof(summary), "backup %.16s; %s; unusable keys: %zu", job->backup.fingerprint, job->summary,
+             job->keys.unusable);
+    begin_history(job);
+    log.store = job->store;
+    log.summary = summary;
+
+    err = km_data_dir_create(dir, &log);
+    if (err)
+        km_log(KM_LOG_ERROR, "%s", dir->message);
+    return err;
+}
+
+static void print_result(struct job *job, bool is_repeat)
+{
+    const struct km_server_conf *conf = job->conf;
+    char message[KM_FILE_MESSAGE_MAX];
+
+    if (job->keys.unchecked > 0)
+        km_log(KM_LOG_WARN, "the HSM keys were not checked; they work only on servers whose HSM has their key sets");
+    if (read_configured_key(job, &job->master_key, message) != KM_OK)
+        km_log(KM_LOG_WARN, "make sure that the server finds the backup's master key at %s", conf->master_key);
+
+    printf("%s: %s as server %u (%s) in a cluster of %zu; start keymootd\n", conf->data_dir,
+           is_repeat ? "already restored from this backup" : "restored", conf->id, conf->name, conf->n_members);
+}
+
+static enum km_err restore_authentic(struct job *job)
+{
+    const struct km_new_log log = {
+        .origin = KM_ORIGIN_RESTORE,
+        .source = job->backup.fingerprint,
+        .members = job->conf->members,
+        .n_members = job->conf->n_members,
+    };
+    struct km_data_dir dir;
+    bool is_done = false;
+
+    enum km_err err = km_data_dir_open(job->conf, &dir);
+    if (!err)
+        err = km_data_dir_check(&dir, &log, &is_done);
+    if (err)
+        km_log(KM_LOG_ERROR, "%s", dir.message);
+
+    if (!err && !is_done)
+        err = check_contents(job);
+    if (!err && !is_done)
+        err = write_log(job, &dir, log);
+    if (!err)
+        print_result(job, is_done);
+
+    km_data_dir_close(&dir);
+    return err;
+}
+
+enum km_err km_restore(const struct km_server_conf *conf, const struct km_restore_options *options)
+{
+    struct job job = {.conf = conf, .options = options, .is_restore = true};
+
+    enum km_err err = read_head(&job);
+    if (!err)
+        err = restore_authentic(&job);
+
+    job_fini(&job);
+    return err;
+}

@@ -1,0 +1,192 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Each command that writes files is interrupted at its writes and repeated; then the keys are used.
+
+The commands that create a log make about a hundred calls. By default they are interrupted at a
+sample of them and at the last ones, where they commit; with --slow at all of them.
+"""
+
+import shutil
+import ssl
+import tempfile
+from pathlib import Path
+
+from backup_case import KEYMOOT, BackupCase, execute
+from fixture import BUILD, slow
+from fixture.backup import Backup, printed_shares, take_backup, verify, wipe
+from fixture.interrupt import Interruption, interruptions
+
+COMMIT_CALLS = 4
+
+
+def sample():
+    for run in interruptions("ENOSPC", step=29):
+        yield run
+    for number in range(run.calls, run.calls - COMMIT_CALLS, -1):
+        yield Interruption("kill", number)
+
+
+class NewLog(BackupCase):
+    def setUp(self):
+        self.start_with_keys()
+        self.config = ["--config", self.server.config]
+
+    def interrupt_and_repeat(self, run, command, stdin=""):
+        """For init and restore: either the log is complete, or the server refuses to start."""
+        first = run(command, stdin)
+        is_committed = (self.data / "raft").exists()
+        if not is_committed:
+            self.assertNotEqual(first.returncode, 0)
+            self.assert_fails(execute([BUILD / "keymootd", *self.config]), "cannot start")
+
+        output = self.assert_succeeds(execute(command, stdin))
+        self.assertEqual("already" in output, is_committed)
+        self.cluster.start()
+
+    def check_init(self, runs):
+        for run in runs:
+            with self.subTest(str(run)):
+                wipe(self.server)
+                self.interrupt_and_repeat(run, [KEYMOOT, "cluster", "init", *self.config])
+
+                user = self.cluster.new_token()
+                self.assert_ok(user.encrypt(user.generate_aes()))
+
+    def check_restore(self, runs):
+        master_key = ["--master-key", self.master_key]
+        backup = take_backup(self.cluster, *master_key)
+        command = [KEYMOOT, "restore", "--from", backup.path, *master_key, *self.config]
+
+        for run in runs:
+            with self.subTest(str(run)):
+                wipe(self.server)
+                self.master_key.unlink(missing_ok=True)
+                self.interrupt_and_repeat(run, command, backup.shares)
+
+                self.assert_keys_work()
+                self.assertEqual(len(self.cluster.final_audit_records("cluster.restore")), 1)
+
+    def check_recover(self, runs):
+        self.server.stop()
+        saved = shutil.copytree(self.data, self.cluster.directory / "saved")
+        command = [KEYMOOT, "recover", *self.config]
+
+        for run in runs:
+            with self.subTest(str(run)):
+                wipe(self.server)
+                shutil.copytree(saved, self.data)
+                run(command, "quickstart\n")
+
+                if not (self.data / "raft").exists():
+                    for other in ([BUILD / "keymootd"], [KEYMOOT, "cluster", "init"]):
+                        self.assert_fails(execute(other + self.config), "recover` was interrupted")
+
+                self.assert_succeeds(execute(command, "quickstart\n"))
+                old_identity = (self.data / "raft.before-recover/identity").read_text()
+                self.assertEqual(old_identity, (saved / "raft/identity").read_text())
+                self.cluster.start()
+                self.assert_keys_work()
+
+    def test_init(self):
+        self.check_init(sample())
+
+    def test_restore(self):
+        self.check_restore(sample())
+
+    def test_recover(self):
+        self.check_recover(sample())
+
+    @slow
+    def test_init_at_every_write(self):
+        self.check_init(interruptions())
+
+    @slow
+    def test_restore_at_every_write(self):
+        self.check_restore(interruptions())
+
+    @slow
+    def test_recover_at_every_write(self):
+        self.check_recover(interruptions())
+
+    def test_an_abandoned_recovery_leaves_the_server_as_it_was(self):
+        self.server.stop()
+        for run in interruptions("kill", step=10):
+            run([KEYMOOT, "recover", "--yes", *self.config])
+            if (self.data / "raft.new-recover/identity").exists():
+                break
+
+        self.cluster.start()
+        self.assert_keys_work()
+        self.assertEqual([path.name for path in self.data.glob("raft*")], ["raft"])
+
+
+class BackupFile(BackupCase):
+    def setUp(self):
+        self.start_with_keys()
+        self.out = self.cluster.directory / "out.kmb"
+        self.command = [KEYMOOT, "backup", "--out", self.out, "--quorum", "1"]
+        self.command += ["--config", self.cluster.directory / "operator.conf"]
+
+    def test_a_backup_is_recorded_only_when_it_is_complete(self):
+        command = [*self.command, "--custodians", self.issue("custodian", "alice")]
+
+        for run in interruptions():
+            with self.subTest(str(run)):
+                self.out.unlink(missing_ok=True)
+                self.user.generate_aes()
+                succeeded = run(command).returncode == 0
+                self.assertEqual(self.cluster.status().keys_since_backup == 0, succeeded)
+
+                self.assert_succeeds(execute(command))
+                self.assertEqual(self.cluster.status().keys_since_backup, 0)
+                backup = Backup(self.out, self.open_share(self.out, "alice"))
+                self.assert_succeeds(verify(self.cluster, backup))
+
+    def test_a_backup_never_exists_without_its_printed_shares(self):
+        command = [*self.command, "--shares", "1"]
+
+        for run in interruptions():
+            with self.subTest(str(run)):
+                self.out.unlink(missing_ok=True)
+                output = run(command).stdout
+                if self.out.exists():
+                    self.assertIn("km1-", output)
+                    self.assert_fails(execute(command), "written already")
+                else:
+                    output = self.assert_succeeds(execute(command))
+
+                self.assert_succeeds(verify(self.cluster, Backup(self.out, printed_shares(output))))
+
+
+class PkiFiles(BackupCase):
+    def setUp(self):
+        self.pki = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="keymoot-test.")))
+        self.init = ["init", "--dir", self.pki, "--cluster", "test"]
+
+    def each_outcome(self, arguments, name):
+        """Yields after each interrupted and repeated run of a command that writes NAME.*."""
+        for run in interruptions():
+            if "--force" not in arguments:
+                for path in self.pki.glob(f"{name}.*"):
+                    path.unlink()
+
+            run([KEYMOOT, "pki", *arguments])
+            repeat = execute([KEYMOOT, "pki", *arguments])
+            if repeat.returncode != 0:
+                self.assert_fails(repeat, "exists already")
+            yield
+
+    def check_pair(self, arguments, name):
+        for _ in self.each_outcome(arguments, name):
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.load_cert_chain(self.pki / f"{name}.crt", self.pki / f"{name}.key")
+
+    def test_a_certificate_and_its_key_belong_together(self):
+        issue = ["issue", "--dir", self.pki, "--role", "client", "--name", "app"]
+
+        self.check_pair(self.init, "ca")
+        self.check_pair(issue, "app")
+        self.check_pair([*issue, "--force"], "app")
+
+    def test_a_master_key_is_complete(self):
+        for _ in self.each_outcome(["master-key", "--out", self.pki / "master.key"], "master"):
+            self.assertRegex((self.pki / "master.key").read_text(), r"^[0-9a-f]{64}\n$")
