@@ -16,7 +16,7 @@ PERMITTED = {
         cluster_status cluster_add cluster_remove cluster_assign cluster_keep cluster_upgrade
         hsm_retire hsm_reset hsm_survey""",
     "officer": "token_list server_list client_register key_list key_state token_set",
-    "server": "token_list key_list hsm_prove hsm_survey",
+    "server": "token_list key_list hsm_prove hsm_survey hsm_list hsm_adopt hsm_remove",
     "auditor": "",
     "custodian": "",
 }
@@ -31,7 +31,8 @@ class Roles(ClusterTest):
 
     def test_each_role_is_limited_to_its_operations(self):
         for role, expected in PERMITTED.items():
-            client = self.cluster.connect(f"{role}/some-{role}", self.user.token, self.user.ticket)
+            identity = "server/a" if role == "server" else f"{role}/some-{role}"
+            client = self.cluster.connect(identity, self.user.token, self.user.ticket)
 
             permitted = set()
             for operation in OPERATIONS:

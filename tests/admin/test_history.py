@@ -1,0 +1,106 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Servers of different histories do not mix, and applications follow the cluster into a new one."""
+
+import json
+
+from fixture import ClusterTest, slow, wait_until
+from fixture.application import Application
+from fixture.backup import recover, restore, take_backup, try_restore, wipe
+from fixture.environment import TIMEOUT_S
+from fixture.members import reissue, wait_until_bound
+
+
+def history(cluster):
+    return json.loads(cluster.run("cluster", "status", "--json"))["history"]
+
+
+class History(ClusterTest):
+    def restore_on(self, cluster, backup, *servers):
+        for server in servers:
+            process = try_restore(cluster, backup, server=server)
+            self.assertEqual(process.returncode, 0, process.stderr)
+
+    def assert_excluded(self, cluster, server, reason):
+        self.assertEqual(server.process.wait(TIMEOUT_S), 1)
+        server.process = None
+        self.assertRegex(server.log(), f"must stop.*{reason}")
+        wait_until(lambda: reason in cluster.run("cluster", "status"), "the status has the reason")
+
+    def test_a_server_restored_from_another_backup_is_refused(self):
+        cluster = self.start_cluster(3)
+        a, b, c = cluster.servers
+        user = cluster.new_token()
+        key = user.generate_aes()
+        older = take_backup(cluster)
+        user.generate_aes()
+        newer = take_backup(cluster)
+
+        self.restore_on(cluster, older, a, b)
+        self.restore_on(cluster, newer, c)
+        for server in cluster.servers:
+            reissue(cluster, server)  # as on new machines
+            server.start()
+        self.assert_excluded(cluster, c, "not restored from the same backup")
+
+        self.restore_on(cluster, older, c)
+        c.start()
+        self.assert_ok(cluster.connect(token=user.token, server=c).login().encrypt(key))
+
+    def test_a_server_left_over_from_an_earlier_restore_is_refused(self):
+        cluster = self.start_cluster(3)
+        a, b, c = cluster.servers
+        backup = take_backup(cluster)
+        restore(cluster, backup)
+        cluster.new_token(server=c)
+        wait_until_bound(cluster)
+        cluster.stop()
+
+        # Together, a and c would be a majority, and c has the longer log.
+        self.restore_on(cluster, backup, a, b)
+        a.start()
+        c.start()
+        wait_until(lambda: "another member key" in c.log(), "c refuses a")
+        b.start()
+
+        self.assert_excluded(cluster, c, "left over from another restore")
+        self.assertEqual(len(cluster.operator().list_tokens().tokens), 0)
+
+    @slow
+    def test_init_restore_and_recover_each_begin_a_history_and_a_restart_does_not(self):
+        cluster = self.start_cluster()
+        (server,) = cluster.servers
+        backup = take_backup(cluster)
+        seen = {history(cluster)}
+
+        cluster.restart()
+        self.assertIn(history(cluster), seen)
+
+        for _ in range(2):
+            restore(cluster, backup)
+            seen.add(history(cluster))
+        recover(cluster, server)
+        seen.add(history(cluster))
+
+        wipe(server)
+        cluster.run("cluster", "init", config=server.config)
+        cluster.start()
+        self.assertEqual(len(seen | {history(cluster)}), 5)
+
+    def test_a_running_application_survives_a_second_restore(self):
+        cluster = self.start_cluster()
+        user = cluster.new_token()
+        backup = take_backup(cluster)
+        restore(cluster, backup)
+
+        application = Application(cluster)
+        self.addCleanup(application.close)
+        application.run("login", *["generate"] * 40)
+        restore(cluster, backup)
+
+        # One of these sessions gets the number of the application's.
+        for _ in range(10):
+            self.assert_ok(cluster.connect().call(client_register={}))
+
+        application.run("login", "generate")
+        self.assertIn("session belongs to another history", application.log())
+        self.assertEqual(len(user.without_login().login().find().objects.objects), 1)

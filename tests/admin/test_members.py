@@ -1,0 +1,239 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Members are bound to their keys, and a removed server's certificate is worthless."""
+
+import os
+import signal
+import ssl
+import struct
+
+from fixture import ClusterTest, is_ok, log, slow, wait_until, wire
+from fixture import members
+from fixture.application import Application
+from fixture.backup import recover
+from fixture.impostor import Impostor
+from fixture.members import Peer, member_key, reissue, tls_key, wait_until_bound
+
+REMOVE_C = ("cluster", "remove", "--id", "3")
+REPLACE_C = ("cluster", "replace", "--id", "3", "--by", "4")
+
+
+def configuration(*ids):
+    """A Raft configuration in libraft's encoding, in which each voter is named c."""
+    data = struct.pack("<BQ", 1, len(ids))
+    for number in ids:
+        data += struct.pack("<Q", number) + b"c;c;127.0.0.1:1;127.0.0.1:%d\0\1" % number
+    return data + bytes(-len(data) % 8)
+
+
+def forged_notice(cluster, victim, certificate):
+    """A revocation of `victim` that server c signs and attributes to `certificate`."""
+    pki = cluster.directory / "pki"
+    key = tls_key(cluster, victim)
+    signature = members.sign(pki / "c.key", f"keymoot revocation\0{victim}\0".encode() + key)
+    der = ssl.PEM_cert_to_DER_cert((pki / f"{certificate}.crt").read_text())
+    notice = wire.Revocation(name=victim, tls_keys=key, signature=signature, certificates=[der])
+    return notice.SerializeToString()
+
+
+class MembersTest(ClusterTest):
+    def setUp(self):
+        self.cluster = self.start_cluster(3)
+        self.a, self.b, self.c = self.cluster.servers
+        self.user = self.cluster.new_token()
+        wait_until_bound(self.cluster)
+
+    def stop_c(self):
+        self.c.stop()
+        wait_until(lambda: self.cluster.leader() is not self.c, "another server leads")
+        self.user.list_tokens()
+
+    def assert_not_a_member(self, client):
+        self.assert_refused(client.call(token_list={}), "FUNCTION_REJECTED", "no member uses")
+
+
+class Servers(MembersTest):
+    def test_a_removed_server_is_refused_at_both_ports(self):
+        cluster = self.cluster
+        seed = member_key(self.c)
+        self.stop_c()
+        leader = cluster.leader()
+        key = self.user.generate_aes()
+
+        # A certificate alone is not enough, and neither is a copied hello.
+        self.assertEqual(Peer(cluster, leader, "c", 3, os.urandom(32)).verdict, "OTHER_KEY")
+        self.assertRaises(ConnectionError, Peer, cluster, leader, "c", 3, seed, signed_name="b")
+
+        # As a member, it is obeyed.
+        client = cluster.connect("server/c")
+        client.list_tokens()
+        peer = Peer(cluster, leader, "c", 3, seed)
+        destroy = log.Command(version=1, object_destroy={"token": self.user.token.id, "id": key.id})
+
+        def announce_and_destroy():
+            peer.send_note(Peer.MEMBERS, configuration(3, 9), index=2**62)
+            peer.send_note(Peer.PROPOSE, destroy.SerializeToString())
+            return not is_ok(self.user.encrypt(key))
+
+        wait_until(announce_and_destroy, "the member's proposal is applied")
+        cluster.run(*REMOVE_C, "--yes")
+
+        peer.wait_until_closed()
+        self.assert_not_a_member(client)
+        self.assertEqual(Peer(cluster, leader, "c", 3, seed).verdict, "REVOKED")
+        reissue(cluster, self.c)
+        self.assertEqual(Peer(cluster, leader, "c", 9, seed).verdict, "NOT_MEMBER")
+
+        # The revocation holds before a restarted server can apply its log, and in a new history.
+        cluster.stop()
+        self.a.start()
+        self.assert_not_a_member(cluster.connect("server/old"))
+        self.assertEqual(Peer(cluster, self.a, "old", 3, seed).verdict, "REVOKED")
+        recover(cluster, self.a)
+        self.assertEqual(Peer(cluster, self.a, "old", 3, seed).verdict, "REVOKED")
+
+    def test_a_successor_needs_a_new_key_and_replace_can_be_repeated(self):
+        cluster = self.cluster
+        self.stop_c()
+        members.start_successor(cluster, self.c, 4)
+
+        for command in (REMOVE_C, REPLACE_C):
+            self.assertIn(tls_key(cluster, "c").hex(), cluster.run(*command, "--dry-run"))
+            self.assertNotEqual(cluster.keymoot(*command).returncode, 0)
+        self.assertEqual([member.id for member in cluster.status().servers], [1, 2, 3])
+
+        # Only the first step of the command.
+        self.assert_ok(cluster.operator().call(cluster_remove={"id": 3}))
+        wait_until(lambda: "still accept" in cluster.run("cluster", "status"), "the status warns")
+
+        def names_the_cause():
+            process = cluster.keymoot(*REPLACE_C, "--yes", "--timeout", "2")
+            self.assertNotEqual(process.returncode, 0)
+            return "a successor needs a new key" in process.stderr
+
+        wait_until(names_the_cause, "replace reports the revoked certificate")
+
+        reissue(cluster, self.c)
+        self.c.process.send_signal(signal.SIGHUP)
+        for _ in range(2):
+            self.assertIn("server c (4) is a voter", cluster.run(*REPLACE_C, "--yes"))
+
+        self.assertNotIn("still accept", cluster.run("cluster", "status"))
+        self.assert_not_a_member(cluster.connect("server/old"))
+        self.assertEqual(Peer(cluster, self.a, "old", 4, member_key(self.c)).verdict, "REVOKED")
+
+    def test_certificates_get_new_keys_by_sighup_or_restart(self):
+        cluster = self.cluster
+        reissue(cluster, self.c, keep_as="first")
+        self.c.process.send_signal(signal.SIGHUP)
+        wait_until_bound(cluster)
+        self.assert_not_a_member(cluster.connect("server/first"))
+
+        # No server has seen any of these keys, and there is no quorum to approve them.
+        cluster.stop()
+        for server in cluster.servers:
+            reissue(cluster, server)
+        cluster.start()
+        wait_until_bound(cluster)
+
+        preview = cluster.run(*REMOVE_C, "--dry-run")
+        for name in ("first", "old", "c"):
+            self.assertIn(tls_key(cluster, name).hex(), preview)
+
+    @slow
+    def test_every_server_can_be_replaced_under_a_running_application(self):
+        application = Application(self.cluster)
+        self.addCleanup(application.close)
+        application.run("login")
+
+        for server in self.cluster.servers:
+            members.replace(self.cluster, server)
+            application.run("generate")
+
+
+class HsmChecks(ClusterTest):
+    @slow
+    def test_servers_still_check_new_keys_on_each_other_after_a_renewal(self):
+        cluster = self.start_cluster(2, hsm=True)
+        for server in cluster.servers:
+            server.config.write_text(server.config.read_text().replace("prove = 1", "prove = 2"))
+        cluster.restart()
+        user = cluster.new_token()
+        user.generate_aes()
+
+        for server in cluster.servers:
+            reissue(cluster, server)
+            server.process.send_signal(signal.SIGHUP)
+        wait_until_bound(cluster)
+
+        self.assert_ok(user.encrypt(user.generate_aes()))
+
+
+class Applications(MembersTest):
+    def setUp(self):
+        super().setUp()
+        self.stop_c()
+        output = self.cluster.run(*REMOVE_C, "--yes")
+        self.deny_list = output[output.index("[revoked]") :]
+
+        self.impostor = Impostor(self.cluster, self.c)
+        self.addCleanup(self.impostor.close)
+        self.impostor.answer = self.answer
+        self.operations = []
+        self.genuine = self.user.call(token_list={})
+        self.notices = [forged_notice(self.cluster, "a", "c"), forged_notice(self.cluster, "b", "ops")]
+
+    def answer(self, request):
+        """Claims to be the only member, with an index that no other server has."""
+        operation = request.WhichOneof("op")
+        self.operations.append(operation)
+
+        itself = {"name": "c", "zone": "c", "address": "%s:%d" % self.c.address}
+        replies = {
+            "token_list": {"token_list": self.genuine.token_list},
+            "server_list": {"server_list": {"servers": [itself], "notices": self.notices}},
+        }
+        reply = replies.get(operation, {"verdict": "ELSEWHERE"})
+        return reply | {"index": 2**62, "members": self.genuine.members}
+
+    def start_application(self, **options):
+        application = Application(self.cluster, zone="c", settings="deadline_ms = 2000", **options)
+        self.addCleanup(application.close)
+        return application
+
+    def start_deceived_application(self):
+        application = self.start_application()
+        with self.a.paused(), self.b.paused():
+            wait_until(lambda: application.succeeds("list"), "the removed server answers")
+
+        for server in (self.a, self.b):
+            self.cluster.operator(server=server).list_tokens()
+        wait_until(lambda: application.succeeds("login"), "the application logs in")
+        return application
+
+    def test_a_removed_server_gets_no_pin_despite_forged_lists(self):
+        application = self.start_deceived_application()
+
+        self.assertNotIn("login", self.operations)
+        self.assertNotRegex(application.log(), "named [ab] was removed")
+
+        config = self.cluster.directory / "operator.conf"
+        config.write_text(config.read_text().replace("zone = a", "zone = c"))
+        self.cluster.run("cluster", "status")
+        self.assertNotIn("cluster_status", self.operations)
+
+    @slow
+    def test_it_is_refused_even_if_no_other_server_answers(self):
+        application = self.start_deceived_application()
+        self.cluster.stop()
+        self.operations.clear()
+
+        self.assertFalse(application.succeeds("login"))  # has a pooled connection to it
+        self.assertFalse(application.succeeds("child-login"))
+        application.run("reinitialize")
+        self.assertFalse(application.succeeds("login"))
+        self.assertFalse(self.start_application(sections=self.deny_list).succeeds("login"))
+        self.assertEqual(self.operations, [])
+
+        # The limit that SECURITY.md states: a new process without the deny list.
+        self.start_application().succeeds("login")
+        self.assertIn("login", self.operations)
