@@ -9,6 +9,7 @@ import subprocess
 
 from fixture import BUILD, SO_PIN, USER_PIN, ClusterTest, attribute, ck, made, master_key
 from fixture import members, outcome, require_ok, slow, wait_until
+from fixture.clock import DAY, Clock
 from fixture.cluster import Cluster
 from fixture.environment import TIMEOUT_S
 
@@ -250,6 +251,42 @@ class Rotation(MasterKeyTest):
 
         master_key.install_next([server], old_key)
         self.assert_rotate_fails("was the master key before")
+
+    def test_an_old_key_is_retired_after_a_week(self):
+        (server,) = self.configure(1)
+        clock = Clock(server)
+        self.cluster.start()
+        user = self.cluster.new_token()
+        key = user.generate_aes()
+        session_key = user.generate_aes(TOKEN=False, PRIVATE=False)
+        master_key.rotate(self.cluster)
+
+        def advance_to(days):
+            clock.set_offset(days * DAY)
+            client = self.cluster.connect(token=user.token).login()
+            client.generate_aes()  # a change moves the cluster's time on
+            return client
+
+        advance_to(6)
+        self.cluster.restart()
+        self.assert_ok(advance_to(6).encrypt(session_key))
+
+        client = advance_to(8)
+        wait_until(lambda: master_key.status(self.cluster)["old_keys"] == 0, "the key is retired")
+        self.assert_ok(client.encrypt(key))
+
+    @slow
+    def test_keys_in_an_hsm_are_left_alone(self):
+        self.cluster = self.start_cluster(hsm=True)
+        app = Application(self.cluster)
+        key = app.user.generate_ec(SENSITIVE=True, EXTRACTABLE=False)[1]
+        self.assertTrue(key.needs_hsm)
+
+        master_key.rotate(self.cluster)
+        self.assertEqual(made(app.user.get(key)).version, key.version)
+        self.cluster.restart()
+        app.use_everything()
+        self.assert_ok(app.user.clone().sign(key))
 
     def test_a_restart_with_only_one_of_the_keys(self):
         (server,) = self.start(1)
