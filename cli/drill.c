@@ -85,7 +85,7 @@ static bool hsm_is_up(const Kmw__Server *server, unsigned *ret_others)
 {
     Kmw__Reply *reply = cluster_ask_server(opt.config, server);
     const Kmw__HsmStatus *hsm = reply ? reply->cluster_status->hsm : NULL;
-    bool is_up = hsm && !strcmp(hsm->state, "up");
+    bool is_up = hsm && (!strcmp(hsm->state, "up") || !strcmp(hsm->state, "busy"));
     *ret_others = hsm ? hsm->others : 0;
     if (reply)
         kmw__reply__free_unpacked(reply, NULL);

@@ -9,7 +9,9 @@
  */
 #include "ask.h"
 
+#include "attr.h"
 #include "clock.h"
+#include "mech.h"
 #include "log.h"
 #include "secret.h"
 #include "sanitize.h"
@@ -21,6 +23,8 @@
 #define ELSEWHERE_MS 50 /* a server that is not fresh or busy is asked last for so long */
 #define BATCH_US 250    /* what a server needs for one: while others are on the way, it works on more */
 #define NEXT_MS 30      /* after which another one is asked, if the second was of no use */
+#define POLL_MS 250     /* between two Progress requests */
+#define POLL_LEN_MAX 64
 
 static int64_t earlier(int64_t a, int64_t b)
 {
@@ -316,6 +320,101 @@ static enum km_outcome race(struct km_ask *ask, struct km_conn *first, int64_t u
     return outcome;
 }
 
+/* --- slow requests --- */
+
+static bool has_class(const Kmw__Template *template, CK_OBJECT_CLASS class)
+{
+    return template &&
+           km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION) == class;
+}
+
+/* The client chooses the numbers of an RSA unwrapping key, and of a private key that has to be
+ * checked. A template without a class may get one from CKA_UNWRAP_TEMPLATE. */
+static bool unwrap_may_be_slow(const Kmw__KeyUnwrap *unwrap)
+{
+    const struct km_mech *mech = unwrap->mechanism ? km_mech(unwrap->mechanism->type) : NULL;
+
+    return (mech && mech->key_type == CKK_RSA) || !has_class(unwrap->template_, CKO_SECRET_KEY);
+}
+
+bool km_request_may_be_slow(const Kmw__Request *request)
+{
+    switch (request->op_case) {
+    case KMW__REQUEST__OP_KEY_GENERATE:
+    case KMW__REQUEST__OP_KEY_PAIR_GENERATE:
+        return true;
+    case KMW__REQUEST__OP_KEY_UNWRAP:
+        return unwrap_may_be_slow(request->key_unwrap);
+    case KMW__REQUEST__OP_OBJECT_CREATE:
+        return has_class(request->object_create->template_, CKO_PRIVATE_KEY);
+    default:
+        return false;
+    }
+}
+
+static enum km_err send_poll(const struct km_ask *ask, struct km_conn *conn, int64_t until)
+{
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Progress progress = KMW__PROGRESS__INIT;
+    uint8_t bytes[POLL_LEN_MAX];
+
+    progress.id = ask->progress_id;
+    request.version = KM_WIRE_VERSION;
+    request.op_case = KMW__REQUEST__OP_PROGRESS;
+    request.progress = &progress;
+    return send_part(conn, bytes, kmw__request__pack(&request, bytes), false /* has_more */, until);
+}
+
+/* Asks, on another connection, whether the request on `waiting` is running. Returns early if its reply arrives. */
+static bool poll_progress(const struct km_ask *ask, const struct km_conn *waiting, int64_t until)
+{
+    struct km_conn *conn = km_pool_take(ask->pool, waiting->server);
+    struct km_tries ignored = {0};
+    Kmw__Reply *reply = NULL;
+    const uint8_t *part;
+    size_t len;
+    bool has_more;
+
+    if (!conn &&
+        km_pool_dial(ask->pool, waiting->server, -1 /* second */, until, &waiting->sp, &ignored, &conn) != KM_OK)
+        return false;
+
+    if (send_poll(ask, conn, until) != KM_OK || km_sp_first(&conn->sp, &waiting->sp, until) != 0 ||
+        receive_part(conn, until, &part, &len, &has_more) != KM_OK || has_more || unpack(part, len, &reply) != KM_OK) {
+        km_pool_drop(ask->pool, conn);
+        return false;
+    }
+
+    bool is_in_progress = reply->is_in_progress;
+    kmw__reply__free_unpacked(reply, NULL);
+    km_pool_put(ask->pool, conn);
+    return is_in_progress;
+}
+
+/* Waits for the reply until the server has reported no progress for the length of an attempt. */
+static enum km_outcome await_slow_reply(struct km_ask *ask, struct km_conn *conn, int64_t until, Kmw__Reply **ret,
+                                        bool *ret_is_broken)
+{
+    /* Only the first slow attempt extends the call, so that a request that fails slowly everywhere ends. */
+    bool extends_call = !ask->has_progressed;
+    bool is_late;
+
+    for (;;) {
+        int64_t next_poll = km_now_ms() + earlier(POLL_MS, ask->attempt_ms / 3);
+        enum km_outcome outcome = take_reply(ask, conn, next_poll, until, ret, ret_is_broken, &is_late);
+
+        if (!is_late)
+            return outcome;
+        if (km_now_ms() > ask->progress_end || !poll_progress(ask, conn, until))
+            continue;
+
+        ask->has_progressed = true;
+        until = km_now_ms() + ask->attempt_ms;
+        if (extends_call && ask->deadline < until + ask->attempt_ms)
+            ask->deadline = until + ask->attempt_ms;
+    }
+}
+
 enum km_outcome km_ask(struct km_ask *ask, struct km_conn *conn, Kmw__Reply **ret, bool *ret_is_broken)
 {
     int64_t begun = km_now_ms(), until = earlier(begun + ask->attempt_ms, ask->deadline);
@@ -326,6 +425,9 @@ enum km_outcome km_ask(struct km_ask *ask, struct km_conn *conn, Kmw__Reply **re
     enum km_err err = send_request(ask, conn, until, &is_sent);
     if (err != KM_OK)
         return give_up_on(ask, conn, err, is_sent, ret_is_broken);
+    if (ask->progress_id != 0)
+        return await_slow_reply(ask, conn, until, ret, ret_is_broken);
+
     outcome = take_reply(ask, conn, late, until, ret, ret_is_broken, &is_late);
     if (is_late && km_pace_spend(ask->pace))
         outcome = race(ask, conn, until, ret);

@@ -19,7 +19,10 @@ struct km_ask {
     size_t n_servers;
     int64_t deadline;
     unsigned attempt_ms;
-    unsigned kind; /* for the pace */
+    unsigned kind;        /* for the pace */
+    uint64_t progress_id; /* of a request that may be slow; otherwise 0 */
+    int64_t progress_end; /* no progress extends the wait beyond this time */
+    bool has_progressed;  /* an attempt has reported progress */
     bool is_retryable;
     bool is_change;   /* goes through the log */
     bool may_hedge;   /* a second server may be asked while the first has not answered */

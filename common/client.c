@@ -295,6 +295,7 @@ static enum km_err pack(struct km_client *client, struct km_ask *call, Kmw__Requ
     request->min_index = km_client_index(client);
     request->program = client->program;
     request->uid = (uint32_t)getuid();
+    request->progress_id = call->progress_id;
     request->deadline_ms = UINT32_MAX; /* as long as any: it depends on the length */
     call->len = kmw__request__get_packed_size(request);
     request->deadline_ms = call->attempt_ms = attempt_ms(&client->conf, wanted_ms, call->len);
@@ -440,6 +441,10 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
      * is. */
     call.may_hedge = is_retryable && request->deadline_ms == 0 && client->conf.n_servers > 1 &&
                      (request->change || request->op_case < KMW__REQUEST__OP_CLUSTER_STATUS);
+    if (km_request_may_be_slow(request)) {
+        arc4random_buf(&call.progress_id, sizeof(call.progress_id));
+        call.progress_end = km_now_ms() + KM_PROGRESS_MAX_MS;
+    }
     enum km_err err = pack(client, &call, request);
     if (err != KM_OK)
         return err;

@@ -18,6 +18,7 @@
 #define KM_BATCH_MAX 8     /* requests in a Batch */
 #define KM_RIDER_MAX 4096u /* bytes of each: together they fill no more than a frame */
 #define KM_SERVERS_MAX 32
+#define KM_PROGRESS_MAX_MS (30 * 60 * 1000) /* of a slow request, including its time in queues */
 
 /* client.conf, see conf/client.conf */
 struct km_client_server {
@@ -67,6 +68,10 @@ void km_client_free(struct km_client *client);
  * says which servers were tried and why each failed. */
 enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
                            Kmw__Reply **ret) KM_CHECKED;
+
+/* True for requests that generate a key or check a private key. km_client_call sends them to one server at
+ * a time, and waits beyond its deadlines while that server reports progress (PROTOCOL.md, "Slow requests"). */
+bool km_request_may_be_slow(const Kmw__Request *request);
 
 /* What km_client_call learns by itself: as soon as a reply tells of newer members than the client knows, it asks for
  * their addresses. Servers that are new are asked like configured ones from then on, those that are gone come last.

@@ -63,6 +63,8 @@ const char *km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const cha
         return number(&hsm->conf.cache, value, 16, 1000000, "a number of keys from 16 on");
     if (!strcmp(name, "sessions"))
         return number(&hsm->conf.sessions, value, 1, KM_HSM_SESSIONS_MAX, "a number from 1 to 256");
+    if (!strcmp(name, "generate_timeout_s"))
+        return number(&hsm->conf.generate_timeout_s, value, 1, 1500, "a number of seconds from 1 to 1500");
     if (!strcmp(name, "prove"))
         return number(&hsm->prove, value, 1, 32, "a number of HSMs from 1 to 32, this one included");
     if (!strcmp(name, "unsupported")) {

@@ -67,7 +67,8 @@ server_p11_sources = \
 	server/hsm/p11/child.c server/hsm/p11/child.h server/hsm/p11/child_spawn.c server/hsm/p11/child_spawn.h \
 	server/hsm/p11/sandbox.c server/hsm/p11/sandbox.h server/hsm/p11/sandbox_files.c \
 	server/hsm/p11/proxy.c server/hsm/p11/proxy.h server/hsm/p11/proxy_child.c \
-	server/hsm/p11/keeper.c server/hsm/p11/keeper.h server/hsm/p11/post.c server/hsm/p11/post.h server/hsm/p11/hsm.c
+	server/hsm/p11/keeper.c server/hsm/p11/keeper.h server/hsm/p11/keeper_call.c server/hsm/p11/keeper_private.h \
+	server/hsm/p11/post.c server/hsm/p11/post.h server/hsm/p11/hsm.c
 
 server_govern_sources = \
 	server/govern/access.c server/govern/access.h server/govern/audit.c server/govern/audit.h \
@@ -90,6 +91,7 @@ server_service_sources = \
 	server/service/op_admin.c server/service/op_backup.c server/service/op_batch.c \
 	server/service/op_derive.c server/service/op_encapsulate.c server/service/op_hsm.c \
 	server/service/hsm_objects.h server/service/op_hsm_adopt.c server/service/op_hsm_objects.c \
+	server/service/keygen_queue.c server/service/keygen_queue.h server/service/progress.c server/service/progress.h \
 	server/service/op_key.c server/service/op_keyset.c server/service/op_login.c server/service/op_object.c \
 	server/service/op_state.c server/service/op_token.c server/service/op_use.c \
 	server/service/op_wrap.c server/service/operations.h server/service/pipeline.c \

@@ -71,6 +71,9 @@ check_LTLIBRARIES += tests/admin/faulty_hsm.la
 tests_admin_faulty_hsm_la_SOURCES = tests/admin/faulty_hsm.c
 tests_admin_faulty_hsm_la_LDFLAGS = $(tests_unit_bad_hsm_la_LDFLAGS)
 tests_admin_faulty_hsm_la_LIBADD = -ldl
+check_PROGRAMS += tests/admin/keygen_application
+tests_admin_keygen_application_SOURCES = tests/admin/keygen_application.c
+tests_admin_keygen_application_LDADD = -ldl
 # and one that is as strict as other vendors'
 check_LTLIBRARIES += tests/unit/strict_hsm.la
 tests_unit_strict_hsm_la_SOURCES = tests/unit/strict_hsm.c

@@ -12,6 +12,19 @@
 #define REASON_MAX 256
 
 static _Thread_local char reason[REASON_MAX];
+static _Thread_local bool (*cancel_check)(const void *arg);
+static _Thread_local const void *cancel_arg;
+
+void km_backend_set_cancel_check(bool (*is_cancelled)(const void *arg), const void *arg)
+{
+    cancel_check = is_cancelled;
+    cancel_arg = arg;
+}
+
+bool km_backend_is_cancelled(void)
+{
+    return cancel_check && cancel_check(cancel_arg);
+}
 
 const char *km_backend_reason(void)
 {

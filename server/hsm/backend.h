@@ -39,6 +39,11 @@ enum km_backend_result {
 const char *km_backend_reason(void);
 void km_backend_set_reason(const char *format, ...) __attribute__((format(printf, 1, 2)));
 
+/* Makes this thread's RSA generations in the built-in back end fail once `is_cancelled(arg)` is true. NULL: never. */
+void km_backend_set_cancel_check(bool (*is_cancelled)(const void *arg), const void *arg);
+/* The result of this thread's check, or false if it has none. */
+bool km_backend_is_cancelled(void);
+
 /* Whether `mech` unwraps ciphertexts that an attacker has altered. Its failures must then not tell
  * bad padding from a bad key (Bleichenbacher, CRYPTO 1998; Vaudenay, EUROCRYPT 2002). */
 bool km_unwrap_is_malleable(const struct km_mech *mech);

@@ -3,6 +3,7 @@
  * Keys from nothing, from their seal and back into attributes. Big numbers on the way are OpenSSL's heap memory, wiped
  * when freed; what is kept is in km_secret. No state; any thread; generating RSA takes a second.
  */
+#include "backend.h"
 #include "crypto.h"
 
 #include "../../common/attr.h"
@@ -21,6 +22,12 @@
 
 /* --- generating --- */
 
+static int should_continue(EVP_PKEY_CTX *ctx)
+{
+    (void)ctx;
+    return !km_backend_is_cancelled();
+}
+
 static EVP_PKEY *generate_rsa(const Kml__Head *head)
 {
     const Kml__Attr *exponent = km_head_find(head, CKA_PUBLIC_EXPONENT);
@@ -28,6 +35,8 @@ static EVP_PKEY *generate_rsa(const Kml__Head *head)
     BIGNUM *e = exponent ? BN_bin2bn(exponent->value.data, (int)exponent->value.len, NULL) : NULL;
     EVP_PKEY *pkey = NULL;
 
+    if (ctx)
+        EVP_PKEY_CTX_set_cb(ctx, should_continue);
     if (!ctx || !e || EVP_PKEY_keygen_init(ctx) != 1 ||
         EVP_PKEY_CTX_set_rsa_keygen_bits(ctx, (int)km_head_ulong(head, CKA_MODULUS_BITS, 0)) != 1 ||
         EVP_PKEY_CTX_set1_rsa_keygen_pubexp(ctx, e) != 1 || EVP_PKEY_generate(ctx, &pkey) != 1)

@@ -2,25 +2,17 @@
  *
  * Chooses the back end for each call. The HSM's own watches its health and answers KM_BE_GONE at once while it is away.
  */
-#define _GNU_SOURCE /* pthread_mutex_clocklock */
 #include "router.h"
-
-#include "../../common/clock.h"
 
 #include "head.h"
 
-#include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
-
-#define MAKING_MAX_S 2 /* how long a new key waits for the one before it, until another HSM is asked */
 
 struct router {
     struct km_backend base;
     struct km_backend *builtin, *hsm;
     bool keeps_unsupported;
-    pthread_mutex_t making; /* an HSM makes one slow key at a time */
 };
 
 static struct router *of(struct km_backend *backend)
@@ -61,25 +53,6 @@ static bool is_kept_here(const struct router *r, const struct km_backend *home, 
 
 /* --- the interface --- */
 
-static bool is_slow_to_make(const struct km_mech *mech)
-{
-    return mech->key_type == CKK_RSA || mech->key_type == CKK_DSA || mech->key_type == CKK_DH;
-}
-
-static bool begin_making(struct router *r, const struct km_mech *mech)
-{
-    if (!is_slow_to_make(mech))
-        return true;
-    struct timespec t = km_clock_after(CLOCK_MONOTONIC, MAKING_MAX_S * 1000);
-    return pthread_mutex_clocklock(&r->making, CLOCK_MONOTONIC, &t) == 0;
-}
-
-static void end_making(struct router *r, const struct km_mech *mech)
-{
-    if (is_slow_to_make(mech))
-        pthread_mutex_unlock(&r->making);
-}
-
 static enum km_backend_result router_generate(struct km_backend *backend, const struct km_mech *mech,
                                               Kml__Head *public_head, Kml__Head *head, Kml__Object *ret_public,
                                               Kml__Object *ret_secret, CK_RV *ret_rv)
@@ -88,11 +61,9 @@ static enum km_backend_result router_generate(struct km_backend *backend, const 
     struct km_backend *home = home_for(r, head);
     enum km_backend_result result = KM_BE_OK;
 
-    if (!is_there(home) || (home == r->hsm && !begin_making(r, mech)))
+    if (!is_there(home))
         return KM_BE_ELSEWHERE;
     result = heard(r, home, home->ops->generate(home, mech, public_head, head, ret_public, ret_secret, ret_rv));
-    if (home == r->hsm)
-        end_making(r, mech);
     if (is_kept_here(r, home, result))
         result = r->builtin->ops->generate(r->builtin, mech, public_head, head, ret_public, ret_secret, ret_rv);
     return result;
@@ -258,7 +229,6 @@ static void router_close(struct km_backend *backend)
     if (r->hsm)
         r->hsm->ops->close(r->hsm);
     r->builtin->ops->close(r->builtin);
-    pthread_mutex_destroy(&r->making);
     free(r);
 }
 
@@ -297,7 +267,6 @@ enum km_err km_router_open(struct km_backend *builtin, const struct km_router_co
     r->builtin = builtin;
     r->hsm = conf->hsm;
     r->keeps_unsupported = conf->keeps_unsupported;
-    pthread_mutex_init(&r->making, NULL);
     *ret = &r->base;
     return KM_OK;
 }

@@ -13,6 +13,15 @@
 #include <string.h>
 #include <time.h>
 
+void km_call_renew_deadline(struct km_call *call)
+{
+    unsigned timeout_ms = call->service->conf.request_deadline_ms;
+
+    if (call->in->deadline_ms > 0 && call->in->deadline_ms < timeout_ms)
+        timeout_ms = call->in->deadline_ms;
+    call->deadline_ms = km_now_ms() + timeout_ms;
+}
+
 unsigned km_call_left_ms(const struct km_call *call)
 {
     int64_t left_ms = call->deadline_ms - km_now_ms();

@@ -111,6 +111,8 @@ struct km_service {
     struct km_pin_locks *pin_locks;
     struct km_heads *heads;
     struct km_scheduler *scheduler;
+    struct km_progress *progress;
+    struct km_keygen_queue *keygen_queue;
     struct km_quota *uncommitted; /* bytes of changes that are being replicated */
     struct km_steward *steward;
     struct km_witnesses *witnesses; /* NULL: the service has no certificate to ask other servers with */
@@ -130,12 +132,19 @@ struct km_call {
     struct km_front_request *request; /* NULL: km_service_call, or one of a batch */
     const struct km_identity *identity;
     Kmw__Request *in;
-    int64_t deadline_ms; /* km_now_ms */
+    int64_t received_ms; /* km_now_ms, like all times here */
+    int64_t deadline_ms;
     enum km_patience patience;
     enum km_flow (*rest)(struct km_call *call); /* what is left for a worker; NULL: all of it */
     bool (*leave)(struct km_call *call); /* leaves it to an HSM, which needs no worker: km_call_finish then answers.
                                             False: not now. NULL: it cannot */
     struct km_batch *batch;              /* its answer is part of that one's; NULL: it is a message */
+
+    /* See progress.h: */
+    bool is_tracked;
+    LIST_ENTRY(km_call) tracked;
+    int64_t polled_ms;
+    int64_t retry_until_ms;
 
     /* km_call_reset clears everything from here to `out`. Set by the operation's `parse` function: */
     enum km_action action;
@@ -186,6 +195,9 @@ struct km_call {
     size_t packed_len;
     struct km_arena arena;
 };
+
+/* Sets the deadline to request_deadline_ms from now, or to the shorter time that the request names. */
+void km_call_renew_deadline(struct km_call *call);
 
 /* Returns how many milliseconds the call may wait for other servers: until its deadline, but at least
  * KM_CALL_WAIT_MIN_MS. An abandoned wait stays queued in the replica, so short deadlines would

@@ -8,6 +8,7 @@
 #include "../quota.h"
 #include "call_audit.h"
 #include "pipeline.h"
+#include "progress.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -132,11 +133,26 @@ enum km_err km_change_plain(struct km_service *service, Kml__Command *command, u
     return own ? km_replica_change(service->replica, own, timeout_ms, &index, ret) : KM_ERR_NOMEM;
 }
 
+/* The store applies a numbered command only once, so it can be proposed again to the next leader. */
+static enum km_err replicate(struct km_call *call, Kml__Command *command, Kml__Result **ret)
+{
+    bool is_undecided = false;
+
+    for (;;) {
+        enum km_err err = km_change_plain(call->service, command, km_call_left_ms(call), ret);
+        bool is_temporary = err == KM_ERR_UNDECIDED || err == KM_ERR_NOT_LEADER || err == KM_ERR_BUSY;
+
+        is_undecided |= err == KM_ERR_UNDECIDED;
+        if (!is_temporary || !command->origin || !km_call_should_retry(call))
+            return err && is_undecided ? KM_ERR_UNDECIDED : err;
+    }
+}
+
 static enum km_flow submit(struct km_call *call, Kml__Command *command, const Kml__Result **ret)
 {
     Kml__Result *result = NULL;
 
-    enum km_err err = km_change_plain(call->service, command, km_call_left_ms(call), &result);
+    enum km_err err = replicate(call, command, &result);
     if (!err && !km_call_own_result(call, result))
         err = KM_ERR_UNDECIDED;
     if (err == KM_ERR_TOO_LARGE)
@@ -177,10 +193,17 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
 
     if (!change || change->session == 0 || change->number == 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a change requires a client session and a number");
+
+    km_call_end_preparation(call);
     if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE)
         KM_STEP(km_hsm_check_new(call, command->object_create));
 
+    km_call_await_lease(call);
     KM_STEP(reserve_bytes(call, command, charge));
+    if (km_call_is_abandoned(call))
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the client stopped waiting, so the change was discarded");
+
     KM_STEP(km_call_audit_proposal(call, command));
     if (km_pipeline_recheck(call) == KM_FLOW_GO)
         return KM_FLOW_GO;

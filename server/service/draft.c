@@ -11,6 +11,7 @@
 #include "../policy/lineage.h"
 #include "change.h"
 #include "hsm_objects.h"
+#include "progress.h"
 #include "reply.h"
 
 #include <assert.h>
@@ -284,6 +285,9 @@ enum km_flow km_drafts_publish(struct km_call *call, Kml__Object *records)
     for (size_t i = 0; i < call->n_drafts; i++)
         if (!call->drafts[i]->is_session)
             return commit(call, records);
+
+    km_call_end_preparation(call);
+    km_call_await_lease(call); /* for the recheck */
 
     KM_STEP(km_reply_objects(call, call->n_drafts));
     for (size_t i = 0; i < call->n_drafts; i++)

@@ -3,7 +3,7 @@
  * What a change does in HSMs beside the log: a new key must work in others before it is written, and one that was not
  * written, or has gone, leaves this one.
  */
-#include "call.h"
+#include "progress.h"
 
 #include "../net/quiet.h"
 #include "../hsm/head.h"
@@ -11,6 +11,14 @@
 #include "../hsm/router.h"
 
 #include <string.h>
+
+/* A key that exists already is worth waiting for an HSM that is only busy. */
+static bool should_prove_again(struct km_call *call)
+{
+    if (km_call_should_retry(call))
+        return true;
+    return call->is_tracked && km_call_may_wait(call) && km_witnesses_load(call->service->witnesses, 0).n_busy > 0;
+}
 
 /* A key that no other HSM can use would die with this one. Where no other server has an HSM there is nobody to ask,
  * which the status says. */
@@ -23,7 +31,11 @@ enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *bod
         if (!km_seal_is_hsm(&body->objects[i]->seal))
             continue;
         KM_STEP(km_call_encode(call, &body->objects[i]->base, &packed));
-        km_witnesses_ask(service->witnesses, &packed, service->conf.prove - 1, km_call_left_ms(call) / 4 * 3, &count);
+        do
+            km_witnesses_ask(service->witnesses, &packed, service->conf.prove - 1, km_call_left_ms(call) / 4 * 3,
+                             &count);
+        while (count.able + 1 < service->conf.prove && count.unable > 0 && should_prove_again(call));
+
         if (count.able + 1 < service->conf.prove && count.unable > 0) {
             char why[KM_SERVICE_REASON_MAX];
             snprintf(why, sizeof(why), "the new key works on %u of the %u HSMs that it has to (prove): %.90s",

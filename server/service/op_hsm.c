@@ -3,6 +3,7 @@
  * What servers and operators ask about HSMs: whether this one works and can use a key, and where each key lives.
  */
 #include "call.h"
+#include "keygen_queue.h"
 #include "mover.h"
 #include "operations.h"
 
@@ -50,6 +51,12 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
     out->mode = (char *)(uintptr_t)service->conf.hsm_mode;
     km_mover_report(service->mover, out, warning);
     out->reason = copy(call, status.state == KM_HSM_UP ? warning : status.reason);
+
+    km_keygen_report(service->keygen_queue, out);
+    if (status.state == KM_HSM_UP && status.is_busy) {
+        out->state = copy(call, "busy");
+        out->reason = copy(call, "it is generating a key");
+    }
     return out;
 }
 
@@ -78,6 +85,8 @@ static enum km_flow execute_prove(struct km_call *call)
         if (!object || km_message_check(&kml__head__descriptor, object->head.data, object->head.len))
             return km_call_rv(call, CKR_ARGUMENTS_BAD, "not an object");
         enum km_backend_result result = km_hsm_prove(hsm, object);
+        if (result == KM_BE_GONE)
+            return km_call_rv(call, CKR_DEVICE_ERROR, km_backend_reason());
         if (result == KM_BE_ELSEWHERE) /* who asked decides whether to ask again */
             return km_call_rv(call, CKR_KEY_HANDLE_INVALID, km_backend_reason());
         KM_STEP(km_call_backend(call, result, CKR_OK));

@@ -23,6 +23,7 @@
 #include "../../common/message.h"
 #include "../hsm/head.h"
 #include "operations.h"
+#include "progress.h"
 
 #include <string.h>
 
@@ -60,10 +61,8 @@ static enum km_flow decode(struct km_call *call, const uint8_t *data, size_t len
     if (!call->row)
         return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED, "this server does not know the operation");
 
-    unsigned timeout_ms = call->service->conf.request_deadline_ms;
-    if (call->in->deadline_ms > 0 && call->in->deadline_ms < timeout_ms)
-        timeout_ms = call->in->deadline_ms;
-    call->deadline_ms = km_now_ms() + timeout_ms;
+    call->received_ms = km_now_ms();
+    km_call_renew_deadline(call);
 
     return KM_FLOW_GO;
 }
@@ -283,7 +282,7 @@ static enum km_flow authorize(struct km_call *call)
 
 static enum km_flow check_deadline(struct km_call *call)
 {
-    if (km_now_ms() < call->deadline_ms)
+    if (km_call_may_wait(call))
         return KM_FLOW_GO;
     return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                            "the deadline passed while this identity's share of the threads was in use");

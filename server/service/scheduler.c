@@ -6,7 +6,7 @@
  */
 #include "scheduler.h"
 
-#include "../../common/attr.h"
+#include "../../common/client.h"
 #include "../../common/mech.h"
 #include "../quota.h"
 
@@ -67,30 +67,12 @@ void km_scheduler_free(struct km_scheduler *scheduler)
     free(scheduler);
 }
 
-static bool has_class(const Kmw__Template *template, CK_OBJECT_CLASS class)
-{
-    return template &&
-           km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION) == class;
-}
-
-/* The client chooses the numbers of an RSA unwrapping key, and of a private key that has to be
- * checked. A template without a class may get one from CKA_UNWRAP_TEMPLATE. */
-static bool may_be_slow(const Kmw__KeyUnwrap *unwrap)
-{
-    const struct km_mech *mech = unwrap->mechanism ? km_mech(unwrap->mechanism->type) : NULL;
-
-    return (mech && mech->key_type == CKK_RSA) || !has_class(unwrap->template_, CKO_SECRET_KEY);
-}
-
 enum km_job_kind km_job_kind_of_waiting(const Kmw__Request *request)
 {
     const Kmw__Mechanism *mechanism = NULL;
 
-    if (request->op_case == KMW__REQUEST__OP_KEY_UNWRAP && may_be_slow(request->key_unwrap))
-        return KM_JOB_KEYGEN;
-    if (request->op_case == KMW__REQUEST__OP_OBJECT_CREATE &&
-        has_class(request->object_create->template_, CKO_PRIVATE_KEY))
-        return KM_JOB_KEYGEN;
+    if (request->op_case == KMW__REQUEST__OP_KEY_UNWRAP || request->op_case == KMW__REQUEST__OP_OBJECT_CREATE)
+        return km_request_may_be_slow(request) ? KM_JOB_KEYGEN : KM_JOB_BLOCKING;
 
     if (request->op_case == KMW__REQUEST__OP_KEY_GENERATE)
         mechanism = request->key_generate->mechanism;

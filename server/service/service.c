@@ -6,7 +6,9 @@
  */
 #include "change.h"
 #include "mover.h"
+#include "keygen_queue.h"
 #include "pipeline.h"
+#include "progress.h"
 
 #include "../../common/log.h"
 #include "../hsm/p11/hsm.h"
@@ -61,6 +63,7 @@ void km_call_pack(struct km_call *call)
 void km_call_finish(struct km_call *call)
 {
     km_pipeline_finish(call);
+    km_progress_untrack(call); /* the identity is valid only until the reply */
     km_call_pack(call);
     if (call->batch) { /* which frees it */
         km_batch_gather(call->batch);
@@ -121,11 +124,15 @@ void km_service_on_request(void *arg, struct km_front_request *request, const st
     }
     call->request = request;
 
+    if (!km_pipeline_decode(call, data, len)) {
+        km_call_finish(call);
+        return;
+    }
+    km_progress_track(call);
+
     /* An I/O thread serves connections in turn, which favours the identity that has the most. Once
      * it falls behind, it therefore leaves even quick requests to the scheduler. */
-    if (!km_pipeline_decode(call, data, len))
-        km_call_finish(call);
-    else if (km_front_is_backlogged(request))
+    if (km_front_is_backlogged(request))
         schedule(call, KM_PATIENCE_NONE);
     else
         run_call(&call->job);
@@ -172,7 +179,10 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->heads = km_heads_new();
     service->master_keys = km_master_keys_new(store, backend->keyring, conf->cluster, conf->master_keys);
     service->uncommitted = km_quota_new(KM_UNCOMMITTED_BYTES, KM_UNCOMMITTED_BYTES);
-    if (!service->pin_locks || !service->heads || !service->master_keys || !service->uncommitted)
+    service->progress = km_progress_new();
+    service->keygen_queue = km_keygen_queue_new();
+    if (!service->progress || !service->keygen_queue || !service->pin_locks || !service->heads ||
+        !service->master_keys || !service->uncommitted)
         goto out;
     const unsigned threads[KM_JOB_KINDS] = {
         [KM_JOB_COMPUTE] = conf->workers,
@@ -200,6 +210,11 @@ void km_service_free(struct km_service *service)
 {
     if (!service)
         return;
+
+    km_progress_cancel_all(service->progress);
+    if (service->backend && km_router_hsm(service->backend))
+        km_hsm_interrupt(km_router_hsm(service->backend));
+
     km_mover_stop(service->mover);
     km_steward_stop(service->steward);
     km_scheduler_free(service->scheduler);
@@ -207,6 +222,8 @@ void km_service_free(struct km_service *service)
         km_hsm_settle(km_router_hsm(service->backend));
     km_mover_free(service->mover);
     km_witnesses_free(service->witnesses);
+    km_keygen_queue_free(service->keygen_queue);
+    km_progress_free(service->progress);
     km_pin_locks_free(service->pin_locks);
     km_quota_free(service->uncommitted);
     km_heads_free(service->heads);

@@ -157,6 +157,43 @@ static bool has_failed(const struct witness *one)
     return at != 0 && km_now_ms() - at < FAILED_MS;
 }
 
+static void add_load(struct witness *one, int64_t waited_ms, struct km_witness_load *load)
+{
+    static const ProtobufCBinaryData no_object = {0, NULL};
+    Kmw__Reply *reply = NULL;
+
+    if (send_prove(one, &no_object, &reply) != KM_OK)
+        return;
+
+    if (reply->result_case == KMW__REPLY__RESULT_HSM_PROVE) {
+        const Kmw__HsmStatus *status = reply->hsm_prove;
+        bool is_busy = strcmp(status->state, "busy") == 0;
+
+        load->n_busy += is_busy;
+        if (is_busy || status->is_generating || status->generation_wait_ms > waited_ms + ASK_MS)
+            load->n_generating++;
+        else if (strcmp(status->state, "up") == 0)
+            load->n_free++;
+    }
+    kmw__reply__free_unpacked(reply, NULL);
+}
+
+struct km_witness_load km_witnesses_load(struct km_witnesses *w, int64_t waited_ms)
+{
+    struct km_member members[MEMBERS_MAX];
+    struct km_witness_load load = {0};
+    struct km_replica_status status;
+
+    km_replica_status(w->replica, &status, members, MEMBERS_MAX);
+    for (size_t i = 0; i < status.n_members && i < MEMBERS_MAX; i++) {
+        struct witness *one = members[i].id == w->conf.self ? NULL : witness_of(w, &members[i]);
+
+        if (one && (members[i].is_up || !has_failed(one)))
+            add_load(one, waited_ms, &load);
+    }
+    return load;
+}
+
 /* A server that is down costs ASK_MS, so it is asked last; and, while `is_early`, not as long as others may still get
  * there. */
 static void go_round(struct km_witnesses *w, const struct km_member *members, size_t n,

@@ -30,6 +30,14 @@ enum km_err km_witnesses_new(const struct km_witness_conf *conf, struct km_repli
                              struct km_witnesses **ret) KM_CHECKED;
 void km_witnesses_free(struct km_witnesses *witnesses);
 
+struct km_witness_load {
+    unsigned n_generating; /* HSMs that generate a slow key, or have waited to do so for longer than the caller */
+    unsigned n_free;       /* the other HSMs that are up */
+    unsigned n_busy;       /* HSMs that a generation blocks */
+};
+/* Asks each reachable member once. `waited_ms`: for how long the caller has been waiting to generate. Blocks. */
+struct km_witness_load km_witnesses_load(struct km_witnesses *witnesses, int64_t waited_ms);
+
 /* What all the others say. Waits for their answers; any thread that may. */
 struct km_witness_count {
     unsigned able;    /* HSMs that work, and can use the key if there is one */

@@ -283,6 +283,7 @@ static void seed_tokens(void)
     ask(client, LAST, "program: 'fuzz' uid: 1000 min_index: 1 deadline_ms: 100 token_list { }");
     ask(client, LAST, "client_register { }");
     ask(client, LAST, "random { len: 16 }");
+    ask(client, LAST, "progress { id: 1 }");
     ask(client, LAST, "server_list { }");
     ask(user, LAST, "ticket_renew { }");
     ask(so, CHANGE | LAST, "pin_init { pin: 'new-secret' }");

@@ -299,7 +299,7 @@ static void *sign_meanwhile(void *arg)
     while (!atomic_load(&m->stops)) {
         enum km_backend_result result = hsm_sign(backend, m->key, CKM_SHA256_RSA_PKCS, &rv);
         m->n_good += result == KM_BE_OK;
-        m->n_bad += result != KM_BE_OK && result != KM_BE_ELSEWHERE; /* the program tries again */
+        m->n_bad += result != KM_BE_OK && !strstr(km_backend_reason(), "busy"); /* the program tries again */
     }
     return NULL;
 }

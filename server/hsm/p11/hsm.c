@@ -294,6 +294,11 @@ bool km_hsm_is_soon(struct km_backend *backend)
     return of(backend)->is_software && km_keeper_is_at_rest(of(backend)->keeper);
 }
 
+void km_hsm_interrupt(struct km_backend *backend)
+{
+    km_keeper_interrupt(of(backend)->keeper);
+}
+
 void km_hsm_settle(struct km_backend *backend)
 {
     km_keeper_settle(of(backend)->keeper);

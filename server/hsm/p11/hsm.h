@@ -19,6 +19,8 @@
 #define KM_HSM_SESSIONS_MAX 256   /* of km_hsm_conf.sessions */
 #define KM_HSM_FINGERPRINT_LEN 48 /* with the end: eight groups of five digits */
 
+#define KM_HSM_GENERATE_TIMEOUT_S 300
+
 /* What an HSM authenticates records with: HMAC-SHA-256 under a generic secret key (the standard's way), or under a key
  * of the type CKK_SHA256_HMAC; or the hash of a PKCS#1 v1.5 signature, which is always the same for the same text and
  * which nobody can make without the key. The last one in native mode only. */
@@ -51,6 +53,7 @@ struct km_hsm_conf {
     struct km_hsm_quirks quirks;
     unsigned cache;               /* loaded keys that are kept in the HSM; 0: 4096 */
     unsigned sessions;            /* uses of keys at once, and as many calls of other kinds; 0: 16 */
+    unsigned generate_timeout_s;  /* after which a key generation counts as hung; 0: KM_HSM_GENERATE_TIMEOUT_S */
     const char *const *hidden;    /* paths that the library can neither read nor change, ended by NULL; NULL: none */
     const char *const *read_only; /* likewise, paths that it cannot change */
     bool is_sandbox_optional;     /* load the library even if the kernel lacks a part of the sandbox */
@@ -78,6 +81,7 @@ enum km_hsm_state {
 const char *km_hsm_state_name(enum km_hsm_state state);
 
 struct km_hsm_status {
+    bool is_busy; /* up, but blocked by a key generation: other calls fail at once with KM_BE_GONE */
     enum km_hsm_state state;
     char reason[KM_HSM_MESSAGE_MAX];                                /* why it is not up; empty: it is */
     char label[33], serial[17], model[17], maker[33], firmware[16]; /* as the token says, without padding */
@@ -126,6 +130,8 @@ bool km_hsm_use_later(struct km_backend *backend, const Kml__Object *object, con
                       const Kmw__Use *use, bool is_one_of_many, struct km_hsm_later *later);
 /* True for an HSM that is in use, has nothing to do now, and computes on this machine: waiting for it is short. */
 bool km_hsm_is_soon(struct km_backend *backend);
+/* For shutdown: from now on no call waits for the HSM longer than about two seconds. */
+void km_hsm_interrupt(struct km_backend *backend);
 /* Returns once all `used` were called. */
 void km_hsm_settle(struct km_backend *backend);
 /* Destroys the keys that `listed`, the log's list, has as retired. KM_BE_ARG: the HSM lacks the current set. */

@@ -4,7 +4,7 @@
  * waking it. A PIN that was refused is never sent again, and one that never worked is not sent again after a process
  * died with it.
  */
-#include "keeper.h"
+#include "keeper_private.h"
 
 #include "child_spawn.h"
 #include "post.h"
@@ -25,51 +25,21 @@
 #include <unistd.h>
 
 #define PAIRS_MAX (KM_HSM_SESSIONS_MAX + 2)
-#define QUEUE 64 /* uses that wait for a library which computes itself: RSA-4096 takes it 8 ms */
-#define BUSY_MAX (2 * KM_HSM_SESSIONS_MAX) /* calls to a process that has just ended may still be on their way back */
-#define OPEN_MS 15000                      /* loading a vendor's library and reaching its HSM */
-#define PROBE_MS 250                       /* between two questions after its health */
-#define SLOW_MS 700  /* an answer that takes longer takes the server out of key use; with PROBE_MS below a second */
-#define HUNG_MS 1500 /* and this much longer ends the process */
-#define CALL_MS 2000
-#define BYTES_PER_MS 4096 /* at least, of long messages: with less, a program could end the process at will */
-#define GENERATE_MS 60000 /* RSA-4096 took 10 s in SoftHSMv2 */
-#define WAIT_MS 2000      /* for a session, when all are in use */
+#define QUEUE 64      /* uses that wait for a library which computes itself: RSA-4096 takes it 8 ms */
+#define OPEN_MS 15000 /* loading a vendor's library and reaching its HSM */
+#define PROBE_MS 250  /* between two questions after its health */
+#define HUNG_MS 1500  /* a health check that takes this much longer than SLOW_MS ends the process */
 #define BACK_OFF_MIN_MS 50
 #define BACK_OFF_MAX_MS 1000
 #define END_MS 500 /* for C_Finalize */
 
-struct offer {
-    CK_MECHANISM_TYPE type;
-    CK_MECHANISM_INFO info;
-};
+/* With the lock. */
+bool km_keeper_is_generating_slowly(const struct km_keeper *keeper)
+{
+    const struct running_generation *oldest = TAILQ_FIRST(&keeper->generating);
 
-struct km_keeper {
-    struct km_hsm_conf conf;
-    Kmh__Conf *copy; /* holds what `conf` points to */
-    pthread_t thread;
-    pthread_mutex_t lock; /* of everything below */
-    pthread_cond_t wake;  /* the keeper: something is wrong, or it has to stop */
-    pthread_cond_t free;  /* callers: a session is free, or the state changed */
-    struct km_hsm_status status;
-    struct offer *offers;
-    size_t n_offers;
-    struct km_talk idle[KM_HSM_SESSIONS_MAX];
-    size_t n_idle;
-    int busy[BUSY_MAX]; /* descriptors that callers have now; closed under the lock only */
-    size_t n_busy;
-    unsigned generation;              /* of child processes: what belongs to an older one is closed */
-    char trouble[KM_HSM_MESSAGE_MAX]; /* why the process has to be replaced; empty: it has not */
-    bool stops;
-
-    pid_t pid; /* 0: none; reaped under the lock, so that it is nobody else's */
-
-    /* the keeper's thread only */
-    struct km_talk control;
-    bool did_log_in;
-
-    struct km_post *post;
-};
+    return oldest && km_now_ms() - oldest->start_ms >= SLOW_MS;
+}
 
 static void set_state(struct km_keeper *keeper, enum km_hsm_state state, const char *reason)
 {
@@ -167,6 +137,9 @@ static void end(struct km_keeper *keeper)
     memcpy(closed, keeper->idle, n * sizeof(closed[0]));
     keeper->n_idle = 0;
     keeper->generation++;
+    keeper->status.is_busy = false;
+    while (keeper->n_abandoned > 0)
+        km_talk_fini(&keeper->abandoned[--keeper->n_abandoned].talk);
     for (size_t i = 0; i < keeper->n_busy; i++)
         shutdown(keeper->busy[i], SHUT_RDWR);
     pthread_mutex_unlock(&keeper->lock);
@@ -183,17 +156,22 @@ static void end(struct km_keeper *keeper)
 
 /* --- questions --- */
 
-static enum km_err ask(struct km_talk *talk, const Kmh__Call *call, unsigned ms, Kmh__Answer **ret)
+enum km_err km_keeper_receive(struct km_talk *talk, unsigned timeout_ms, Kmh__Answer **ret)
 {
     ProtobufCMessage *message = NULL;
-    enum km_err err = km_talk_send(talk, &call->base);
 
-    km_talk_patience(talk, ms);
-    if (err == KM_OK)
-        err = km_talk_receive(talk, &kmh__answer__descriptor, &message);
+    km_talk_patience(talk, timeout_ms);
+    enum km_err err = km_talk_receive(talk, &kmh__answer__descriptor, &message);
     if (err == KM_OK)
         *ret = (Kmh__Answer *)message;
     return err;
+}
+
+enum km_err km_keeper_ask(struct km_talk *talk, const Kmh__Call *call, unsigned timeout_ms, Kmh__Answer **ret)
+{
+    enum km_err err = km_talk_send(talk, &call->base);
+
+    return err ? err : km_keeper_receive(talk, timeout_ms, ret);
 }
 
 static void say(char *message, enum km_err err, const Kmh__Answer *answer)
@@ -210,7 +188,7 @@ static void say(char *message, enum km_err err, const Kmh__Answer *answer)
 static bool step(struct km_keeper *keeper, Kmh__Call *call, bool is_login, bool *ret_refused, char *message)
 {
     Kmh__Answer *answer = NULL;
-    enum km_err err = ask(&keeper->control, call, OPEN_MS, &answer);
+    enum km_err err = km_keeper_ask(&keeper->control, call, OPEN_MS, &answer);
     bool is_ok = err == KM_OK && answer->result == KM_BE_OK;
 
     if (!is_ok)
@@ -241,7 +219,7 @@ static void copy_text(char *to, size_t size, const char *from)
     snprintf(to, size, "%s", from);
 }
 
-static void take_status(struct km_keeper *keeper, const Kmh__Status *from)
+void km_keeper_take_status(struct km_keeper *keeper, const Kmh__Status *from)
 {
     struct km_hsm_status *to = &keeper->status;
 
@@ -258,26 +236,67 @@ static void take_status(struct km_keeper *keeper, const Kmh__Status *from)
     pthread_mutex_unlock(&keeper->lock);
 }
 
+/* With the lock. */
+static bool is_child_stopped(const struct km_keeper *keeper)
+{
+    siginfo_t info = {0};
+
+    return waitid(P_PID, (id_t)keeper->pid, &info, WSTOPPED | WNOHANG | WNOWAIT) == 0 && info.si_pid != 0;
+}
+
+/* The health check is late. Marks the HSM busy and returns true if a key generation explains that. */
+static bool mark_busy(struct km_keeper *keeper)
+{
+    pthread_mutex_lock(&keeper->lock);
+    bool is_busy = !TAILQ_EMPTY(&keeper->generating) && !is_child_stopped(keeper);
+    bool was_busy = keeper->status.is_busy;
+    keeper->status.is_busy = is_busy;
+    pthread_cond_broadcast(&keeper->free);
+    pthread_mutex_unlock(&keeper->lock);
+
+    if (is_busy && !was_busy)
+        km_log(KM_LOG_INFO, "the HSM %s is busy generating a key", keeper->conf.token);
+    return is_busy;
+}
+
+/* A busy HSM gets no new calls, so the wait ends with the running generations or their timeouts. */
+static enum km_err await_late_status(struct km_keeper *keeper, Kmh__Answer **ret)
+{
+    unsigned unexplained_ms = SLOW_MS;
+    enum km_err err = KM_ERR_TIMEOUT;
+
+    for (; err == KM_ERR_TIMEOUT && unexplained_ms < SLOW_MS + HUNG_MS; unexplained_ms += SLICE_MS) {
+        if (mark_busy(keeper))
+            unexplained_ms = 0;
+        else if (unexplained_ms >= SLOW_MS)
+            set_state(keeper, KM_HSM_AWAY, "it is slow to answer");
+
+        err = km_keeper_receive(&keeper->control, SLICE_MS, ret);
+    }
+    return err;
+}
+
 /* Asks for health. An answer that is late takes the HSM out of use at once, but may still come. */
 static bool is_well(struct km_keeper *keeper, char *message)
 {
     Kmh__Call call = KMH__CALL__INIT;
     Kmh__Answer *answer = NULL;
-    ProtobufCMessage *late = NULL;
     enum km_err err;
     bool is_ok;
 
     call.op = KMH__CALL__OP__STATUS;
-    err = ask(&keeper->control, &call, SLOW_MS, &answer);
-    if (err == KM_ERR_TIMEOUT) {
-        set_state(keeper, KM_HSM_AWAY, "it is slow to answer");
-        km_talk_patience(&keeper->control, HUNG_MS);
-        err = km_talk_receive(&keeper->control, &kmh__answer__descriptor, &late);
-        answer = (Kmh__Answer *)late;
-    }
+    err = km_keeper_ask(&keeper->control, &call, SLOW_MS, &answer);
+    if (err == KM_ERR_TIMEOUT)
+        err = await_late_status(keeper, &answer);
+
+    /* The child does not wait for an occupied TPM, but answers without a status. */
+    pthread_mutex_lock(&keeper->lock);
+    keeper->status.is_busy = answer && !answer->status && km_keeper_is_generating_slowly(keeper);
+    pthread_mutex_unlock(&keeper->lock);
+
     is_ok = err == KM_OK && answer->result == KM_BE_OK;
     if (is_ok)
-        take_status(keeper, answer->status);
+        km_keeper_take_status(keeper, answer->status);
     else
         say(message, err, answer);
     if (answer)
@@ -311,11 +330,19 @@ static bool open_hsm(struct km_keeper *keeper, bool *ret_refused, char *message)
     if (!step(keeper, &call, true, ret_refused, message))
         return false;
     keeper->did_log_in = true;
+
+    /* In wrap mode the child generates up to three trial keys. If that is slow, it is not repeated. */
+    if (keeper->n_offers > 0 && keeper->has_slow_offers)
+        return is_well(keeper, message);
+
+    int64_t start_ms = km_now_ms();
+    unsigned timeout_ms = OPEN_MS + 3 * 1000 * keeper->conf.generate_timeout_s;
     call.op = KMH__CALL__OP__OFFERS;
-    if (ask(&keeper->control, &call, OPEN_MS, &answer) != KM_OK) {
+    if (km_keeper_ask(&keeper->control, &call, timeout_ms, &answer) != KM_OK) {
         say(message, KM_ERR_CLOSED, NULL);
         return false;
     }
+    keeper->has_slow_offers = km_now_ms() - start_ms > CALL_MS;
     take_offers(keeper, answer);
     km_keeper_release(answer);
     return is_well(keeper, message);
@@ -357,6 +384,8 @@ static void watch(struct km_keeper *keeper, char *message)
         if (take_trouble(keeper, message) || !is_well(keeper, message))
             break;
         set_state(keeper, KM_HSM_UP, "");
+        km_keeper_recover_abandoned(keeper);
+        km_keeper_send_deferred(keeper);
     }
 }
 
@@ -384,182 +413,6 @@ static void *keep(void *arg)
         back_off = 2 * back_off < BACK_OFF_MAX_MS ? 2 * back_off : BACK_OFF_MAX_MS;
     }
     return NULL;
-}
-
-/* --- callers --- */
-
-/* Under the lock. */
-static bool is_idle(const struct km_keeper *keeper)
-{
-    return keeper->status.state == KM_HSM_UP && keeper->n_idle > 0 && keeper->n_busy < BUSY_MAX;
-}
-
-static void take_idle(struct km_keeper *keeper, struct km_talk *ret, unsigned *ret_generation)
-{
-    *ret = keeper->idle[--keeper->n_idle];
-    keeper->busy[keeper->n_busy++] = ret->fd;
-    km_talk_hurry(ret, keeper->n_busy == 1);
-    *ret_generation = keeper->generation;
-}
-
-static bool take(struct km_keeper *keeper, struct km_talk *ret, unsigned *ret_generation)
-{
-    struct timespec until = km_clock_after(CLOCK_MONOTONIC, WAIT_MS);
-    bool is_there;
-    int rc = 0;
-
-    pthread_mutex_lock(&keeper->lock);
-    while (keeper->status.state == KM_HSM_UP && keeper->n_idle == 0 && rc == 0)
-        rc = pthread_cond_timedwait(&keeper->free, &keeper->lock, &until);
-    is_there = is_idle(keeper);
-    if (is_there)
-        take_idle(keeper, ret, ret_generation);
-    else
-        km_backend_set_reason("the HSM is %s%s",
-                              keeper->status.state == KM_HSM_UP ? "busy" : "away: ", keeper->status.reason);
-    pthread_mutex_unlock(&keeper->lock);
-    return is_there;
-}
-
-/* Under the lock. The process is to be replaced, for the reason of this thread's last call. */
-static void report(struct km_keeper *keeper, unsigned generation)
-{
-    const char *reason = km_backend_reason();
-
-    if (generation != keeper->generation || keeper->trouble[0] != '\0')
-        return;
-    snprintf(keeper->trouble, sizeof(keeper->trouble), "%s", reason[0] != '\0' ? reason : "a call failed");
-    pthread_cond_signal(&keeper->wake);
-}
-
-static void give(struct km_keeper *keeper, struct km_talk *talk, unsigned generation, bool is_good)
-{
-    size_t i = 0;
-    bool is_kept;
-
-    pthread_mutex_lock(&keeper->lock);
-    while (keeper->busy[i] != talk->fd)
-        i++;
-    keeper->busy[i] = keeper->busy[--keeper->n_busy];
-    is_kept = is_good && generation == keeper->generation;
-    if (is_kept) {
-        keeper->idle[keeper->n_idle++] = *talk;
-        pthread_cond_signal(&keeper->free);
-    } else {
-        report(keeper, generation);
-    }
-    if (!is_kept)
-        km_talk_fini(talk);
-    pthread_mutex_unlock(&keeper->lock);
-}
-
-/* How long the HSM may take. */
-static unsigned patience(const Kmh__Call *call)
-{
-    Kmh__Call__Op op = call->op;
-
-    /* Checking a client's RSA key takes about as long as generating one. */
-    if (op == KMH__CALL__OP__GENERATE || op == KMH__CALL__OP__IMPORT || op == KMH__CALL__OP__UNWRAP)
-        return GENERATE_MS;
-    if (op == KMH__CALL__OP__LIST || op == KMH__CALL__OP__DESCRIBE) /* these search the whole token */
-        return GENERATE_MS;
-    /* These may sign with such a key, or make dozens of calls. */
-    if (op == KMH__CALL__OP__REWRAP || op == KMH__CALL__OP__RESEAL || op == KMH__CALL__OP__RETIRE)
-        return GENERATE_MS;
-    if (!call->use)
-        return CALL_MS;
-    if (km_hsm_may_be_slow(call->object, km_mech(call->mechanism)))
-        return GENERATE_MS;
-    return CALL_MS + (unsigned)((call->use->data.len + call->use->mechanism->aad.len) / BYTES_PER_MS);
-}
-
-static void explain(enum km_err err, const Kmh__Answer *answer)
-{
-    if (err != KM_OK)
-        km_backend_set_reason("the HSM's library %s", err == KM_ERR_TIMEOUT ? "does not answer" : "ended its process");
-    else if (answer->reason[0] != '\0')
-        km_backend_set_reason("%s", answer->reason);
-}
-
-Kmh__Answer *km_keeper_call(struct km_keeper *keeper, const Kmh__Call *call)
-{
-    Kmh__Answer *answer = NULL;
-    struct km_talk talk;
-    unsigned generation;
-    enum km_err err;
-
-    km_backend_set_reason(NULL);
-    if (!take(keeper, &talk, &generation))
-        return NULL;
-    err = ask(&talk, call, patience(call), &answer);
-    explain(err, answer);
-    if (answer)
-        take_status(keeper, answer->status);
-    give(keeper, &talk, generation, err == KM_OK && answer->result != KM_BE_GONE);
-    return answer;
-}
-
-static void on_heard(void *arg, const struct km_letter *letter, Kmh__Answer *answer)
-{
-    struct km_keeper *keeper = arg;
-
-    km_backend_set_reason(NULL);
-    explain(answer ? KM_OK : KM_ERR_CLOSED, answer);
-    pthread_mutex_lock(&keeper->lock);
-    if (!answer || answer->result == KM_BE_GONE)
-        report(keeper, letter->generation);
-    pthread_mutex_unlock(&keeper->lock);
-    letter->heard(letter->arg, answer);
-}
-
-static void on_late(void *arg)
-{
-    struct km_keeper *keeper = arg;
-
-    explain(KM_ERR_TIMEOUT, NULL);
-    pthread_mutex_lock(&keeper->lock);
-    report(keeper, keeper->generation);
-    pthread_mutex_unlock(&keeper->lock);
-}
-
-/* With the lock. */
-static bool has_work(struct km_keeper *keeper)
-{
-    return keeper->n_busy > 0 || km_post_is_busy(keeper->post);
-}
-
-bool km_keeper_is_at_rest(struct km_keeper *keeper)
-{
-    pthread_mutex_lock(&keeper->lock);
-    bool is_idle = keeper->status.state == KM_HSM_UP && !has_work(keeper);
-    pthread_mutex_unlock(&keeper->lock);
-    return is_idle;
-}
-
-bool km_keeper_post(struct km_keeper *keeper, const Kmh__Call *call, bool is_one_of_many, km_heard_fn *heard, void *arg)
-{
-    struct km_letter letter = {.heard = heard, .arg = arg};
-    bool is_up;
-
-    pthread_mutex_lock(&keeper->lock);
-    is_up = keeper->status.state == KM_HSM_UP && (is_one_of_many || has_work(keeper));
-    letter.generation = keeper->generation;
-    pthread_mutex_unlock(&keeper->lock);
-    return is_up && km_post_send(keeper->post, &letter, call, patience(call));
-}
-
-void km_keeper_settle(struct km_keeper *keeper)
-{
-    km_post_settle(keeper->post);
-}
-
-void km_keeper_release(Kmh__Answer *answer)
-{
-    if (!answer)
-        return;
-    if (answer->data.len > 0)
-        km_wipe(answer->data.data, answer->data.len);
-    kmh__answer__free_unpacked(answer, NULL);
 }
 
 void km_keeper_status(struct km_keeper *keeper, struct km_hsm_status *ret)
@@ -608,6 +461,8 @@ enum km_err km_keeper_new(const struct km_hsm_conf *conf, struct km_keeper **ret
         return KM_ERR_NOMEM;
     }
     keeper->conf = (struct km_hsm_conf){.token = keeper->copy->token, .sessions = conf->sessions};
+    keeper->conf.generate_timeout_s = conf->generate_timeout_s ? conf->generate_timeout_s : KM_HSM_GENERATE_TIMEOUT_S;
+    TAILQ_INIT(&keeper->generating);
     keeper->conf.program = conf->program ? strdup(conf->program) : NULL;
     if (keeper->conf.sessions == 0 || keeper->conf.sessions > KM_HSM_SESSIONS_MAX)
         keeper->conf.sessions = keeper->conf.sessions == 0 ? KM_HSM_SESSIONS : KM_HSM_SESSIONS_MAX;
@@ -620,7 +475,8 @@ enum km_err km_keeper_new(const struct km_hsm_conf *conf, struct km_keeper **ret
     pthread_cond_init(&keeper->wake, &attr);
     pthread_cond_init(&keeper->free, &attr);
     pthread_condattr_destroy(&attr);
-    keeper->post = km_post_new(conf->quirks.is_software ? QUEUE : keeper->conf.sessions, on_heard, on_late, keeper);
+    keeper->post = km_post_new(conf->quirks.is_software ? QUEUE : keeper->conf.sessions, km_keeper_on_heard,
+                               km_keeper_on_tick, keeper);
     if (!keeper->post || pthread_create(&keeper->thread, NULL, keep, keeper) != 0) {
         km_post_free(keeper->post);
         kmh__conf__free_unpacked(keeper->copy, NULL);
@@ -637,7 +493,8 @@ void km_keeper_free(struct km_keeper *keeper)
         return;
     pthread_mutex_lock(&keeper->lock);
     keeper->stops = true;
-    if (keeper->pid > 0 && keeper->status.state != KM_HSM_UP) /* the keeper may be waiting for it */
+    if (keeper->pid > 0 &&
+        (keeper->status.state != KM_HSM_UP || keeper->n_abandoned > 0)) /* the keeper may be waiting for it */
         kill(keeper->pid, SIGKILL);
     pthread_cond_signal(&keeper->wake);
     pthread_mutex_unlock(&keeper->lock);
@@ -646,6 +503,8 @@ void km_keeper_free(struct km_keeper *keeper)
     pthread_cond_destroy(&keeper->wake);
     pthread_cond_destroy(&keeper->free);
     pthread_mutex_destroy(&keeper->lock);
+    while (keeper->n_deferred > 0)
+        kmh__call__free_unpacked(keeper->deferred[--keeper->n_deferred], NULL);
     free(keeper->offers);
     free((char *)(uintptr_t)keeper->conf.program);
     kmh__conf__free_unpacked(keeper->copy, NULL);

@@ -20,11 +20,13 @@ struct km_keeper;
 
 /* Copies `conf` and starts the keeper's thread. Errors: KM_ERR_NOMEM, KM_ERR_IO. */
 enum km_err km_keeper_new(const struct km_hsm_conf *conf, struct km_keeper **ret) KM_CHECKED;
+/* See km_hsm_interrupt. */
+void km_keeper_interrupt(struct km_keeper *keeper);
 /* No call may be under way. */
 void km_keeper_free(struct km_keeper *keeper);
 
-/* One call; any thread. NULL: the HSM is away or did not answer in time; km_backend_reason says why. The answer is
- * malloc'ed: km_keeper_release wipes and frees it. */
+/* One call; any thread. NULL: the HSM is away, busy or did not answer in time; km_backend_reason says why. The answer
+ * is malloc'ed: km_keeper_release wipes and frees it. */
 Kmh__Answer *km_keeper_call(struct km_keeper *keeper, const Kmh__Call *call);
 void km_keeper_release(Kmh__Answer *answer);
 /* The same without waiting: `heard` gets the answer, which becomes its own, on a thread that hears all of them and may

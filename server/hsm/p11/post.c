@@ -29,8 +29,8 @@ struct place {
 };
 
 struct km_post {
-    void (*heard)(void *arg, const struct km_letter *letter, Kmh__Answer *answer);
-    void (*late)(void *arg);
+    void (*heard)(void *arg, const struct km_letter *letter, enum km_err err, Kmh__Answer *answer);
+    bool (*tick)(void *arg, bool is_late);
     void *arg;
     struct km_talk talk; /* its descriptor stays the same number: senders may just be about to use it */
     pthread_t thread;
@@ -88,16 +88,15 @@ static bool take(struct km_post *post, uint32_t number, struct km_letter *ret)
     return is_there;
 }
 
-static void hear(struct km_post *post, uint32_t number, Kmh__Answer *answer)
+static void hear(struct km_post *post, uint32_t number, enum km_err err, Kmh__Answer *answer)
 {
     struct km_letter letter;
 
     if (!take(post, number, &letter)) {
-        if (answer)
-            kmh__answer__free_unpacked(answer, NULL);
+        km_keeper_release(answer);
         return;
     }
-    post->heard(post->arg, &letter, answer);
+    post->heard(post->arg, &letter, err, answer);
     free_place(post, number);
 }
 
@@ -115,6 +114,17 @@ static bool is_any_late(struct km_post *post)
 
 /* --- the thread --- */
 
+/* Under the lock, which it leaves meanwhile. */
+static void lose_all(struct km_post *post, enum km_err err)
+{
+    for (unsigned i = 0; i < post->n; i++) {
+        uint32_t number = post->places[i].number;
+        pthread_mutex_unlock(&post->lock);
+        hear(post, number, err, NULL);
+        pthread_mutex_lock(&post->lock);
+    }
+}
+
 static void hear_all(struct km_post *post)
 {
     int64_t next_ms = km_now_ms() + TICK_MS;
@@ -125,25 +135,17 @@ static void hear_all(struct km_post *post)
         ProtobufCMessage *message = NULL;
         err = km_talk_receive(&post->talk, &kmh__answer__descriptor, &message);
         if (err == KM_OK)
-            hear(post, post->talk.number, (Kmh__Answer *)message);
+            hear(post, post->talk.number, KM_OK, (Kmh__Answer *)message);
         if (km_now_ms() < next_ms)
             continue;
         next_ms = km_now_ms() + TICK_MS;
-        if (is_any_late(post))
-            post->late(post->arg);
+        if (post->tick(post->arg, is_any_late(post))) {
+            pthread_mutex_lock(&post->lock);
+            lose_all(post, KM_ERR_BUSY);
+            pthread_mutex_unlock(&post->lock);
+        }
     } while (err == KM_OK || err == KM_ERR_TIMEOUT);
     shutdown(post->talk.fd, SHUT_RDWR); /* who sends now hears of it */
-}
-
-/* Under the lock, which it leaves meanwhile. Nobody puts a letter here now. */
-static void lose_all(struct km_post *post)
-{
-    for (unsigned i = 0; i < post->n; i++) {
-        uint32_t number = post->places[i].number;
-        pthread_mutex_unlock(&post->lock);
-        hear(post, number, NULL);
-        pthread_mutex_lock(&post->lock);
-    }
 }
 
 static void *serve(void *arg)
@@ -160,7 +162,7 @@ static void *serve(void *arg)
         hear_all(post);
         pthread_mutex_lock(&post->lock);
         post->is_open = false;
-        lose_all(post);
+        lose_all(post, KM_ERR_CLOSED);
         pthread_cond_broadcast(&post->change);
     }
     pthread_mutex_unlock(&post->lock);
@@ -169,15 +171,17 @@ static void *serve(void *arg)
 
 /* --- its life --- */
 
-struct km_post *km_post_new(unsigned max, void (*heard)(void *arg, const struct km_letter *letter, Kmh__Answer *answer),
-                            void (*late)(void *arg), void *arg)
+struct km_post *km_post_new(unsigned max,
+                            void (*heard)(void *arg, const struct km_letter *letter, enum km_err err,
+                                          Kmh__Answer *answer),
+                            bool (*tick)(void *arg, bool is_late), void *arg)
 {
     struct km_post *post = calloc(1, sizeof(*post));
 
     if (!post)
         return NULL;
     post->heard = heard;
-    post->late = late;
+    post->tick = tick;
     post->arg = arg;
     post->n = max < PLACES ? max : PLACES;
     for (uint32_t i = 0; i < post->n; i++)

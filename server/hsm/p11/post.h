@@ -18,9 +18,13 @@ struct km_letter {
 };
 
 /* For `max` letters at once, 256 at most. `heard`: the answer came, which is the callee's then, or none ever will
- * (NULL). `late`: one takes longer than it may. Both on the post's thread. NULL: no memory, or no thread. */
-struct km_post *km_post_new(unsigned max, void (*heard)(void *arg, const struct km_letter *letter, Kmh__Answer *answer),
-                            void (*late)(void *arg), void *arg);
+ * (NULL, with KM_ERR_CLOSED or KM_ERR_BUSY). `tick` is called four times a second and told whether a request is
+ * overdue; if it returns true, all pending requests end with KM_ERR_BUSY. Both on the post's thread. NULL: no memory,
+ * or no thread. */
+struct km_post *km_post_new(unsigned max,
+                            void (*heard)(void *arg, const struct km_letter *letter, enum km_err err,
+                                          Kmh__Answer *answer),
+                            bool (*tick)(void *arg, bool is_late), void *arg);
 /* NULL is fine. */
 void km_post_free(struct km_post *post);
 

@@ -20,6 +20,7 @@
 #define BUFFER_MIN KM_PACKET_MAX
 #define BUFFER_KEPT (1u << 20)
 #define PACKET_MAX 65536        /* after the first one, which fits into BUFFER_MIN */
+#define STALL_MAX_MS 4000       /* within one message */
 #define MESSAGE_MAX (80u << 20) /* over the longest message that a program may have signed */
 
 _Static_assert(KM_TRAY_MAX <= BUFFER_MIN, "a message from a tray fits into every buffer");
@@ -125,6 +126,7 @@ static enum km_err fill(struct km_talk *talk, size_t *ret_used)
 {
     struct header header = {0, 0};
     enum km_err err = need(talk, BUFFER_MIN, 0);
+    unsigned stalled_ms = 0;
 
     *ret_used = 0;
     while (err == KM_OK && (*ret_used < HEADER || *ret_used < HEADER + header.len)) {
@@ -133,6 +135,12 @@ static enum km_err fill(struct km_talk *talk, size_t *ret_used)
             n = recv(talk->fd, talk->buffer + *ret_used, talk->size - *ret_used, 0);
         if (n < 0 && errno == EINTR)
             continue;
+        if (n < 0 && errno == EAGAIN && *ret_used > 0) { /* a timeout now would lose the first packets */
+            stalled_ms += talk->patience;
+            if (stalled_ms >= STALL_MAX_MS)
+                return KM_ERR_PROTO;
+            continue;
+        }
         if (n <= 0)
             return n < 0 && (errno == EAGAIN || errno == EWOULDBLOCK) ? KM_ERR_TIMEOUT : KM_ERR_CLOSED;
         *ret_used += (size_t)n;
