@@ -19,9 +19,9 @@ says() {
 
 every_command_explains_itself() {
     local group name option
-    says 0 "keymoot pki     init" --help
+    says 0 "keymoot pki        init" --help
     says 0 "Exit codes:" help
-    says 0 "keymoot cluster status" cluster --help
+    says 0 "keymoot cluster    status" cluster --help
     says 0 "keymoot " --version
     sed -n 's/^COMMAND("\([^"]*\)", "\([^"]*\)".*/\1 \2/p' "$src/cli/commands.def" >"$scratch/commands"
     [ "$(wc -l <"$scratch/commands")" -ge 9 ]
@@ -131,7 +131,7 @@ a_bad_authority_is_named() {
     says 1 "does not belong to" pki issue --dir "$scratch/bad" --role client --name n
     echo nonsense >"$scratch/bad/ca.crt"
     says 1 "holds no certificate in PEM form" pki issue --dir "$scratch/bad" --role client --name n
-    says 1 "cannot be made" pki init --dir "$scratch/no/such/folder" --cluster prod
+    says 1 "cannot create the directory" pki init --dir "$scratch/no/such/folder" --cluster prod
     says 2 "cannot be a name" pki issue --dir "$pki" --role client --name 'A b'
 }
 
