@@ -8,6 +8,7 @@
 #include "pki.h"
 
 #include "../common/log.h"
+#include "../common/file.h"
 
 #include <string.h>
 
@@ -43,12 +44,14 @@ enum cli_exit cli_pki_init(const struct cli_command *self, int argc, char **argv
 {
     const char *dir = NULL, *cluster = NULL;
     bool is_forced = false;
+    struct km_confirm_options confirm = {0};
     const struct cli_option options[] = {
         {"dir", CLI_TEXT, &dir, "DIR", .help = "folder for ca.crt and ca.key; made if it is not there",
          .is_required = true},
         {"cluster", CLI_TEXT, &cluster, "NAME", .help = "the cluster's name: up to 64 of a-z 0-9 . - _",
          .is_required = true},
         {"force", CLI_FLAG, &is_forced, NULL, .help = "replace an old authority: all that it issued becomes worthless"},
+        CLI_CONFIRM_OPTIONS(&confirm),
         {0},
     };
     const struct cli_usage usage = {
@@ -68,6 +71,13 @@ enum cli_exit cli_pki_init(const struct cli_command *self, int argc, char **argv
     }
     if (pki_path(cert_path, dir, "ca", ".crt") != KM_OK || pki_path(key_path, dir, "ca", ".key") != KM_OK)
         return CLI_USAGE;
+
+    bool replaces_key = is_forced && km_file_exists(key_path);
+    if (replaces_key)
+        printf("This destroys the CA key %s. The new authority accepts none of its certificates.\n", key_path);
+    if ((replaces_key || confirm.dry_run) && (code = cli_confirm(&confirm, "Replace the authority?")) != CLI_GO)
+        return code;
+
     if (make(dir, cluster, cert_path, key_path, is_forced) != KM_OK)
         return CLI_FAILED;
     printf("authority of cluster %s: %s (give it to everyone), %s (keep it secret)\n", cluster, cert_path, key_path);

@@ -31,7 +31,7 @@ server_disk_sources = \
 	server/disk/bytes.h server/disk/claims.c server/disk/claims.h server/disk/crc32c.c server/disk/crc32c.h server/disk/disk.h \
 	server/disk/disk_full.c server/disk/disk_full.h server/disk/disk_load.c server/disk/disk_load.h server/disk/disk_provision.c \
 	server/disk/disk_sqlite.c server/disk/disk_sqlite.h server/disk/disk_writer.c server/disk/disk_writer.h server/disk/folder.c \
-	server/disk/folder.h server/disk/mark.c server/disk/mark.h server/disk/sql.c server/disk/sql.def server/disk/sql.h
+	server/disk/folder.h server/disk/old_log.c server/disk/old_log.h server/disk/mark.c server/disk/mark.h server/disk/sql.c server/disk/sql.def server/disk/sql.h
 
 # servers that agree: libraft's I/O, leases, reading and proposing
 server_raft_sources = \

@@ -343,6 +343,7 @@ static enum km_err start_service(struct km_server *server, struct message m)
                                       .queue_max = conf->queue_max,
                                       .request_deadline_ms = conf->request_deadline_ms,
                                       .login_max_age_ms = conf->login_max_age_min * 60000,
+                                      .data_dir = conf->data_dir,
                                       .erase_period_ms = erase_period_ms(conf),
                                       .levels = conf->levels,
                                       .homes = conf->homes,

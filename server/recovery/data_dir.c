@@ -14,6 +14,7 @@
 #include "../disk/disk_load.h"
 #include "../disk/disk_sqlite.h"
 #include "../disk/folder.h"
+#include "../disk/old_log.h"
 
 #include <dirent.h>
 #include <errno.h>
@@ -53,7 +54,7 @@ enum km_err km_data_dir_open(const struct km_server_conf *conf, struct km_data_d
 {
     *ret = (struct km_data_dir){.conf = conf, .lock_fd = -1};
     join(conf->data_dir, LOG_NAME, ret->log);
-    join(conf->data_dir, LOG_NAME ".before-recover", ret->old_log);
+    join(conf->data_dir, KM_OLD_LOG_NAME, ret->old_log);
 
     if (!km_file_exists(conf->data_dir))
         return KM_OK;
@@ -337,6 +338,8 @@ static enum km_err build(struct km_data_dir *dir, const char *staging, const str
         err = km_disk_provision(staging, conf->cluster, conf->id, conf->name, MESSAGE(dir));
     if (!err && log->members)
         err = write_content(dir, staging, log);
+    if (!err && log->supersedes_old_log)
+        err = km_old_log_supersede(dir->log, staging, MESSAGE(dir));
     if (!err)
         err = write_origin(dir, staging, log);
     return err;

@@ -21,8 +21,9 @@ struct km_new_log {
     const char *source;              /* one line that identifies the command's input */
     const struct km_member *members; /* NULL: the server waits to be added to a cluster */
     size_t n_members;
-    struct km_store *store; /* the first snapshot; NULL: none */
-    const char *summary;    /* one line for the audit log; NULL: no record */
+    struct km_store *store;  /* the first snapshot; NULL: none */
+    const char *summary;     /* one line for the audit log; NULL: no record */
+    bool supersedes_old_log; /* `store` has every entry of the log that it replaces */
 };
 
 struct km_data_dir {

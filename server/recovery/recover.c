@@ -11,6 +11,7 @@
 #include "../../common/log.h"
 #include "../../common/sanitize.h"
 #include "../disk/disk_load.h"
+#include "../disk/old_log.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -194,6 +195,12 @@ static void print_ready(const struct recovery *recovery, const char *outcome)
 
     printf("%s: %s as server %u (%s) in a cluster of 1; start keymootd\nThe previous state is in %s.\n", conf->data_dir,
            outcome, conf->id, conf->name, recovery->dir.old_log);
+
+    if (km_old_log_is_superseded(conf->data_dir))
+        printf("The server removes it as soon as it is in service; move it elsewhere first to keep it.\n");
+    else
+        printf("It is kept because it has entries that were skipped. Destroyed keys are not erased from it,\n"
+               "so remove it when you no longer need it.\n");
 }
 
 static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
@@ -220,6 +227,7 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
     km_store_begin_anew(recovery->store, false /* forget_audit */);
     log.store = recovery->store;
     log.summary = summary;
+    log.supersedes_old_log = recovery->n_skipped == 0;
     err = km_data_dir_create(&recovery->dir, &log);
     if (err)
         return KM_LOG_FAILURE(err, "%s", recovery->dir.message);

@@ -31,6 +31,7 @@ struct km_service_conf {
     unsigned request_deadline_ms;   /* 5000 */
     unsigned login_max_age_ms;      /* tickets: 12 h */
     unsigned erase_period_ms;       /* as in km_replica_conf */
+    const char *data_dir;           /* for km_old_log_remove; may be NULL */
     const struct km_labels *levels; /* how strictly tokens keep keys apart; NULL: the default */
     const struct km_labels *homes;  /* enum km_home of each token's new keys; NULL: KM_HOME_BUILTIN */
     /* for a server with an HSM: */

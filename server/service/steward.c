@@ -12,6 +12,7 @@
 
 #include "../../common/clock.h"
 #include "../../common/log.h"
+#include "../disk/old_log.h"
 
 #include <pthread.h>
 #include <stdlib.h>
@@ -31,6 +32,7 @@ struct km_steward {
     uint64_t head_sequence;   /* of the last audit head that was committed */
     uint64_t index, index_ms; /* when the log last moved */
     int64_t companions_ms;    /* when to look for expired companions again */
+    bool has_checked_old_log;
     struct km_keep keep;
 };
 
@@ -104,6 +106,19 @@ static void expire_companions(struct km_steward *steward)
     command.tick = &body;
     if (run_command(steward, &command))
         steward->companions_ms = km_now_ms() + service->conf.erase_period_ms / 2;
+}
+
+/* A server that is in service has loaded its log, verified the state's digest and checked the master key. */
+static void remove_old_log(struct km_steward *steward)
+{
+    struct km_service *service = steward->service;
+    char reason[KM_SERVICE_REASON_MAX];
+
+    if (steward->has_checked_old_log || !service->conf.data_dir || !km_service_is_well(service, reason))
+        return;
+
+    km_old_log_remove(service->conf.data_dir);
+    steward->has_checked_old_log = true;
 }
 
 static void keep_voters(struct km_steward *steward)
@@ -190,6 +205,7 @@ static void *run(void *arg)
         commit_head(steward);
         tick(steward);
         expire_companions(steward);
+        remove_old_log(steward);
         keep_voters(steward);
         next_ms = km_now_ms() + PERIOD_MS;
     } while (wait_until(steward, key_task_ms < next_ms ? key_task_ms : next_ms));

@@ -3,7 +3,8 @@
 
 import time
 
-from fixture import ClusterTest, outcome, wait_until
+from fixture import ClusterTest, outcome, slow, wait_until
+from fixture.backup import recover, restore, take_backup
 from fixture.clock import DAY, HOUR, Clock
 
 
@@ -63,6 +64,7 @@ class OneWrongClock(ClockTest):
         self.start(3, DAY)
         self.check_each_server()
 
+    @slow
     def test_one_of_two_servers_keeps_serving(self):
         self.start(2, DAY)
         self.check_each_server()
@@ -93,3 +95,16 @@ class TimeRanAhead(ClockTest):
         self.clocks[self.user.server].set_offset(13 * HOUR)
         self.cluster.restart()
         self.assert_refused(self.user.clone().encrypt(self.key), "USER_NOT_LOGGED_IN", "expired")
+
+    def test_logins_and_session_keys_end_with_their_history(self):
+        self.start(1, 30 * DAY)
+        self.clocks[self.user.server].set_offset(0)
+        restore(self.cluster, take_backup(self.cluster))
+        user = self.user.clone().login()
+        session_key = user.generate_aes(TOKEN=False, PRIVATE=False)
+        self.assert_ok(user.encrypt(session_key))
+
+        recover(self.cluster, user.server)
+        user = user.clone()
+        self.assert_refused(user.encrypt(self.key), "USER_NOT_LOGGED_IN", "restored")
+        self.assert_refused(user.login().encrypt(session_key), "KEY_HANDLE_INVALID", "restored")

@@ -1,7 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Irreversible commands show what they would do, and change nothing without consent."""
 
-from fixture import ClusterTest
+import subprocess
+import tempfile
+from pathlib import Path
+
+from fixture import BUILD, ClusterTest
 
 
 class Confirmation(ClusterTest):
@@ -21,3 +25,16 @@ class Confirmation(ClusterTest):
 
         cluster.run(*revoke, "--yes")
         self.assert_refused(user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")
+
+    def test_replacing_a_ca_key_needs_consent(self):
+        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        command = [BUILD / "keymoot", "pki", "init", "--dir", directory, "--cluster", "c"]
+
+        def key_after(*options):
+            subprocess.run([*command, *options], input=b"", capture_output=True)
+            return (directory / "ca.key").read_bytes()
+
+        original = key_after()
+        self.assertEqual(key_after("--force"), original)
+        self.assertEqual(key_after("--force", "--yes", "--dry-run"), original)
+        self.assertNotEqual(key_after("--force", "--yes"), original)

@@ -2,8 +2,12 @@
 """Obsolete records leave every file of every server."""
 
 import contextlib
+import glob
+import shutil
+from pathlib import Path
 
 from fixture import ClusterTest, log, made, mechanism, require_ok, template, wait_until
+from fixture.backup import recover
 from fixture.client import P256_OID
 
 PIECE_LEN = 16
@@ -13,7 +17,7 @@ def files_with(seal, server):
     """Searches for two pieces of the ciphertext, because a page boundary may split one."""
     pieces = seal[-PIECE_LEN:], seal[-2 * PIECE_LEN : -PIECE_LEN]
     found = []
-    for path in server.directory.rglob("*"):
+    for path in map(Path, glob.glob(f"{server.directory}/**", recursive=True)):
         with contextlib.suppress(FileNotFoundError, IsADirectoryError):
             content = path.read_bytes()
             if any(piece in content for piece in pieces):
@@ -100,3 +104,26 @@ class Erasure(ClusterTest):
 
         self.assert_ok(self.user.sign(private))
         self.assert_refused(self.user.submit(request), "FUNCTION_FAILED", "has been erased")
+
+    def test_the_log_from_before_a_recovery_leaves(self):
+        self.start(1, erase_within_s=1)
+        key = self.user.generate_aes()
+        seal = self.stored_seal(key)
+
+        recover(self.cluster, self.user.server)
+        self.assert_ok(self.user.clone().login().destroy(key))
+        self.wait_until_erased(seal)
+
+    def test_an_old_log_stays_if_it_may_be_the_only_copy(self):
+        self.start(1, erase_within_s=1)
+        server = self.user.server
+        seal = self.stored_seal(self.user.generate_aes())
+
+        server.stop()
+        self.assertIn("removes it", self.cluster.run("recover", "--yes", config=server.config))
+        shutil.rmtree(server.directory / "data/raft")
+        self.cluster.run("cluster", "init", config=server.config)
+        server.start()
+
+        wait_until(lambda: "raft.before-recover is kept" in server.log(), "the server warns")
+        self.assertTrue(files_with(seal, server))

@@ -40,6 +40,7 @@ declining_changes_nothing() {
 
 skipping_keeps_earlier_and_later_entries() {
     recover "skip $bad" "skip $((bad + 1))" quickstart
+    grep 'It is kept' "$said"
     cluster_start "$c" a
     cluster_wait "$c" 60
 

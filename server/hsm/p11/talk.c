@@ -7,6 +7,8 @@
 #include "talk.h"
 
 #include "../../../common/secret.h"
+#include "../../../common/sanitize.h"
+#include "hsm.pb-c.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -162,6 +164,14 @@ enum km_err km_talk_receive(struct km_talk *talk, const ProtobufCMessageDescript
         *ret = protobuf_c_message_unpack(type, NULL, used - HEADER, talk->buffer + HEADER);
         err = *ret ? KM_OK : KM_ERR_PROTO;
     }
+
+    /* The text in an answer comes from the vendor's library. */
+    if (err == KM_OK && type == &kmh__answer__descriptor && km_sanitize_message(*ret) != KM_OK) {
+        protobuf_c_message_free_unpacked(*ret, NULL);
+        *ret = NULL;
+        err = KM_ERR_PROTO;
+    }
+
     if (used > 0)
         clean(talk, used);
     return err;

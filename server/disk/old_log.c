@@ -1,0 +1,91 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The proof that an old log is superseded is a copy of its mark inside the new log. The mark names the
+ * log's random instance id and its last entry, so the proof ends if either directory is exchanged.
+ */
+#include "old_log.h"
+
+#include "../../common/file.h"
+#include "../../common/log.h"
+#include "mark.h"
+
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define PROOF_NAME "supersedes"
+#define MARK_LEN_MAX 65536
+
+static char *join(const char *directory, const char *name, char ret[PATH_MAX])
+{
+    snprintf(ret, PATH_MAX, "%.4000s/%s", directory, name);
+    return ret;
+}
+
+enum km_err km_old_log_supersede(const char *old_log, const char *new_log, char *ret_message, size_t message_len)
+{
+    char path[PATH_MAX];
+    uint8_t *mark = NULL;
+    size_t len = 0;
+
+    enum km_err err =
+        km_file_read(join(old_log, KM_MARK_FILE, path), MARK_LEN_MAX, &mark, &len, ret_message, message_len);
+    if (!err)
+        err = km_file_write(join(new_log, PROOF_NAME, path), 0600, mark, len, KM_FILE_CREATE, ret_message, message_len);
+
+    free(mark);
+    return err;
+}
+
+static bool read_mark(const char *data_dir, const char *name, uint8_t **ret, size_t *ret_len)
+{
+    char message[KM_FILE_MESSAGE_MAX];
+    char path[PATH_MAX];
+
+    return km_file_read(join(data_dir, name, path), MARK_LEN_MAX, ret, ret_len, message, sizeof(message)) == KM_OK;
+}
+
+bool km_old_log_is_superseded(const char *data_dir)
+{
+    uint8_t *proof = NULL;
+    uint8_t *mark = NULL;
+    size_t proof_len = 0;
+    size_t mark_len = 0;
+    bool is_superseded = false;
+
+    if (read_mark(data_dir, "raft/" PROOF_NAME, &proof, &proof_len) &&
+        read_mark(data_dir, KM_OLD_LOG_NAME "/" KM_MARK_FILE, &mark, &mark_len))
+        is_superseded = proof_len == mark_len && memcmp(proof, mark, mark_len) == 0;
+
+    free(proof);
+    free(mark);
+    return is_superseded;
+}
+
+void km_old_log_remove(const char *data_dir)
+{
+    char message[KM_FILE_MESSAGE_MAX];
+    char old_log[PATH_MAX];
+    char removing[PATH_MAX];
+
+    join(data_dir, KM_OLD_LOG_NAME, old_log);
+    join(data_dir, "raft.removing", removing);
+
+    /* Rename first: a partly removed directory would no longer match the proof. */
+    enum km_err err = km_directory_remove(removing, message, sizeof(message));
+    if (!err && km_old_log_is_superseded(data_dir)) {
+        km_log(KM_LOG_INFO, "removing %s: the recovered log has replaced it", old_log);
+        err = km_file_rename(old_log, removing, message, sizeof(message));
+        if (!err)
+            err = km_directory_remove(removing, message, sizeof(message));
+    }
+
+    if (err)
+        km_log(KM_LOG_ERROR, "%s; remove it by hand, because destroyed keys are not erased from it", message);
+    else if (km_file_exists(old_log))
+        km_log(KM_LOG_WARN,
+               "%s is kept because it may hold keys that the current log lacks; destroyed keys are not erased "
+               "from it, so remove it when you no longer need it",
+               old_log);
+}
