@@ -104,7 +104,7 @@ static enum km_backend_result try_builtin(struct km_backend *builtin, uint64_t c
     return result;
 }
 
-static void print_unusable(struct km_store *store, const struct km_object *object, const char *reason)
+static void print_key(const char *verdict, struct km_store *store, const struct km_object *object, const char *reason)
 {
     Kml__Head *head = kml__head__unpack(NULL, object->head_len, object->head);
     const ProtobufCBinaryData *label = head ? km_head_value(head, CKA_LABEL) : NULL;
@@ -117,7 +117,7 @@ static void print_unusable(struct km_store *store, const struct km_object *objec
     if (label && label->len > 0)
         snprintf(label_text, sizeof(label_text), "%.*s", (int)label->len, (const char *)label->data);
 
-    snprintf(line, sizeof(line), "unusable: key '%s' (%s) on token '%s': %s", label_text,
+    snprintf(line, sizeof(line), "%s: key '%s' (%s) on token '%s': %s", verdict, label_text,
              km_hex_encode(object->id, KM_ID_LEN, id, sizeof(id)), token.label,
              reason[0] != '\0' ? reason : "its record does not open");
     km_sanitize_text(line);
@@ -146,9 +146,12 @@ static bool check_record(void *arg, const struct km_object *object)
 
     if (result == KM_BE_OK) {
         check->counts.working++;
+    } else if (result == KM_BE_ELSEWHERE && km_hsm_is_adopted(&record)) {
+        check->counts.unchecked++;
+        print_key("not checked", check->store, object, "it is adopted, and this server's HSM does not hold it");
     } else {
         check->counts.unusable++;
-        print_unusable(check->store, object, km_backend_reason());
+        print_key("unusable", check->store, object, km_backend_reason());
     }
 
     backend->ops->forget(backend, &record);

@@ -13,7 +13,7 @@
 struct km_key_counts {
     size_t working;
     size_t unusable;
-    size_t unchecked; /* they need an HSM, and there is none */
+    size_t unchecked; /* they need an HSM and there is none, or were adopted from another server's */
 };
 
 /* Starts the sandboxed back end for the HSM of `conf` and waits until it is up. The sandbox also hides the

@@ -226,7 +226,7 @@ enum km_err km_verify_backup(const struct km_server_conf *conf, const struct km_
         err = check_contents(&job);
     if (!err && job.keys.unchecked > 0)
         err =
-            KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "the HSM keys were not checked; give a server.conf with an [hsm] section");
+            KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "some HSM keys were not checked; give a server.conf whose [hsm] has them");
 
     if (!err && options->header_only)
         printf("%s is authentic and intact. Its shares and keys were NOT checked.\n", options->from);
@@ -302,7 +302,7 @@ static void print_result(struct job *job, bool is_repeat)
     char message[KM_FILE_MESSAGE_MAX];
 
     if (job->keys.unchecked > 0)
-        km_log(KM_LOG_WARN, "the HSM keys were not checked; they work only on servers whose HSM has their key sets");
+        km_log(KM_LOG_WARN, "some HSM keys were not checked; they work only on servers whose HSM has them");
     if (read_configured_key(job, &job->master_key, message) != KM_OK)
         km_log(KM_LOG_WARN, "make sure that the server finds the backup's master key at %s", conf->master_key);
 

@@ -6,10 +6,11 @@ import json
 import subprocess
 
 from fixture import ClusterTest, attribute, ck, made, mechanism, slow, wait_until, wire
+from fixture.backup import restore, take_backup, verify
 from fixture.client import P256_OID
 from fixture.hsm_objects import Hsm, adopt, adopt_new_key, remove_orphans, try_adopt
+from fixture.keyset import retire, rotate
 
-NATIVE = "[hsm]\nmode = native\n"
 ED25519 = {"KEY_TYPE": ck.CKK_EC_EDWARDS, "EC_PARAMS": bytes.fromhex("06032b6570")}
 RSA = {"MODULUS_BITS": 2048, "PUBLIC_EXPONENT": b"\x01\x00\x01"}
 NO_USES = dict.fromkeys(["ENCRYPT", "DECRYPT", "SIGN", "VERIFY", "WRAP", "UNWRAP"], False)
@@ -31,8 +32,8 @@ def private_key(user, label):
 
 
 class Adopt(ClusterTest):
-    def start(self, size=1, sections=""):
-        cluster = self.start_cluster(size, hsm=True, sections=sections)
+    def start(self, size=1, mode="wrap"):
+        cluster = self.start_cluster(size, hsm=True, hsm_settings=f"prove = 1\nmode = {mode}")
         return cluster, cluster.new_token(), Hsm(cluster.servers[0])
 
     def assert_signs(self, user, key, mech=mechanism("ECDSA")):
@@ -46,8 +47,8 @@ class Adopt(ClusterTest):
         self.assertNotEqual(process.returncode, 0, process.stdout)
         self.assertIn(reason, process.stderr)
 
-    def check_every_type(self, sections):
-        cluster, user, hsm = self.start(sections=sections)
+    def check_every_type(self, mode):
+        cluster, user, hsm = self.start(mode=mode)
         hsm.generate_pair("RSA_PKCS_KEY_PAIR_GEN", RSA, LABEL=b"rsa")
         hsm.generate_pair("EC_EDWARDS_KEY_PAIR_GEN", ED25519 | {"TOKEN": True}, LABEL=b"ed")
         hsm.create_ec(value(1))
@@ -93,10 +94,10 @@ class Adopt(ClusterTest):
         self.assertTrue(hsm.files() == files, "objects in the HSM were changed")
 
     def test_every_type_works_and_stays_unchanged_in_wrap_mode(self):
-        self.check_every_type("[hsm]\ncache = 16\n")
+        self.check_every_type("wrap")
 
     def test_every_type_works_and_stays_unchanged_in_native_mode(self):
-        self.check_every_type(NATIVE)
+        self.check_every_type("native")
 
     def test_an_eddsa_public_key_comes_from_a_file_or_a_certificate(self):
         cluster, user, hsm = self.start()
@@ -161,7 +162,7 @@ class Adopt(ClusterTest):
         self.assert_not_adopted(cluster, "one purpose", "--label", "two purposes", token="strict")
 
     def test_keys_of_keymoot_are_refused(self):
-        cluster, user, hsm = self.start(sections=NATIVE)
+        cluster, user, hsm = self.start(mode="native")
         cluster.new_token("other")
         native = user.generate_aes()
         _, pair = user.generate_ec()
@@ -246,3 +247,29 @@ class Adopt(ClusterTest):
         c.stop()
         self.assertEqual(adopt(cluster, "--label", "ec")[0]["no_answer"], "c")
 
+    def check_rotation_and_restore(self, size, mode="wrap"):
+        cluster, user, _ = self.start(size, mode)
+        for server in cluster.servers:
+            server.config.write_text(server.config.read_text().replace("prove = 1", "prove = 2"))
+        cluster.restart()
+
+        holder = cluster.servers[-1]
+        key = adopt_new_key(user.clone(), [holder])
+
+        rotate(cluster, cluster.servers[0])
+        backup = take_backup(cluster)
+        retire(cluster)
+        for server in cluster.servers:
+            process = verify(cluster, backup, server=server)
+            self.assertEqual(process.returncode == 0, server is holder, process.stderr)
+        restore(cluster, backup)
+
+        remove_orphans(cluster, holder)
+        self.assert_signs(cluster.connect(token=user.token, server=holder).login(), key)
+
+    def test_a_key_survives_rotation_and_restore_on_servers_that_lack_it(self):
+        self.check_rotation_and_restore(2)
+
+    @slow
+    def test_a_key_survives_rotation_and_restore_in_native_mode(self):
+        self.check_rotation_and_restore(1, "native")

@@ -1,0 +1,128 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`keymoot hsm orphans` destroys only native keys that no record can ever need."""
+
+import os
+
+from fixture import ClusterTest, attribute, ck, made, mechanism, scripted_hsm, slow, template
+from fixture import wait_until
+from fixture.backup import restore, take_backup
+from fixture.client import P256_OID
+from fixture.hsm_objects import Hsm, adopt, remove_orphans, try_adopt
+
+
+class Orphans(ClusterTest):
+    def setUp(self):
+        self.cluster = self.start_cluster(hsm=True, hsm_settings="mode = native")
+        self.server = self.cluster.servers[0]
+        self.hsm = Hsm(self.server)
+        self.user = self.cluster.new_token()
+
+    def orphans(self, *options):
+        return self.cluster.keymoot("hsm", "orphans", *options, config=self.server.config)
+
+    def make_orphan(self):
+        """Returns the CKA_ID of a new object with this history's mark and no record."""
+        orphan = os.urandom(16)
+        self.hsm.copy({"ID": self.user.import_secret(os.urandom(32)).id}, ID=orphan)
+        return orphan
+
+    def restore(self, backup):
+        restore(self.cluster, backup)
+        self.user = self.user.without_login().login()
+
+    def test_keys_of_a_newer_backup_are_spared_and_can_be_adopted(self):
+        older = take_backup(self.cluster)
+        _, key = self.user.generate_ec()
+        aes = self.user.generate_aes()
+        ciphertext = self.assert_ok(self.user.encrypt(aes)).use.data
+        newer = take_backup(self.cluster)
+
+        self.restore(older)
+        self.assertEqual(remove_orphans(self.cluster, self.server).count("kept: other history"), 2)
+        self.assertIn("no matching", try_adopt(self.cluster, "--all").stderr)
+
+        for lost in key, aes:
+            for result in "adopted", "already adopted":
+                self.assertEqual(adopt(self.cluster, "--id", lost.id.hex())[0]["result"], result)
+        rescued = made(self.user.find(CLASS=ck.CKO_PRIVATE_KEY))
+        self.assertEqual(attribute(rescued, "EC_POINT"), attribute(key, "EC_POINT"))
+        self.assert_ok(self.user.sign(rescued))
+        self.assertEqual(self.user.encrypt(made(self.user.find(ID=aes.id))).use.data, ciphertext)
+        self.assertNotIn("kept", self.orphans().stdout)
+
+        self.assert_ok(self.user.destroy(rescued))
+        remove_orphans(self.cluster, self.server)
+        self.restore(newer)
+        self.assert_ok(self.user.sign(key))
+
+    def test_a_revoked_native_key_cannot_be_rescued(self):
+        value = os.urandom(32)
+        key = self.user.import_secret(value)
+        (label,) = self.hsm.read("LABEL", ID=key.id)
+        self.assert_ok(self.cluster.operator(self.user.token).set_state("KEY_COMPROMISED", key))
+        self.assert_ok(self.user.destroy(key))
+        self.restore(take_backup(self.cluster))
+
+        # As if the vendor's backup had brought it back.
+        self.hsm.create_secret(value, ID=key.id, LABEL=label)
+        self.assertIn("revoked", try_adopt(self.cluster, "--id", key.id.hex()).stderr)
+
+    def test_removal_needs_age_and_confirmation(self):
+        orphan = self.make_orphan()
+        self.hsm.create_secret(bytes(16), ID=bytes(16))
+        self.hsm.create_secret(bytes(16), ID=b"keymoot:neighbour:transport")
+        ids = set(self.hsm.read("ID"))
+
+        self.assertIn("kept: recent", self.orphans("--remove", "--yes").stdout)
+        for options, status in ([], 1), (["--dry-run", "--yes"], 0):
+            process = self.orphans("--remove", "--min-age", "0", *options)
+            self.assertEqual(process.returncode, status, process.stderr)
+            self.assertIn(orphan.hex(), process.stdout)
+        self.assertIn("was destroyed", try_adopt(self.cluster, "--id", orphan.hex()).stderr)
+
+        own = self.cluster.connect("server/a")
+        for listed in self.assert_ok(own.call(hsm_list={})).hsm_list.objects:
+            reply = own.call(hsm_remove={"object": listed, "min_age_s": 3600})
+            self.assert_refused(reply, "ACTION_PROHIBITED")
+        self.assertEqual(set(self.hsm.read("ID")), ids)
+
+        self.hsm.create_secret(bytes(16), ID=b"keymoot:quickstart:transport")
+        self.assertIn("Orphans destroyed: 2", remove_orphans(self.cluster, self.server))
+        self.assertEqual(set(self.hsm.read("ID")), ids - {orphan})
+        self.assertIn(orphan.hex(), str(self.cluster.final_audit_records("hsm.remove")))
+
+    def test_a_key_that_a_removal_may_have_hit_gets_no_record(self):
+        script = "touch started; while [ -e hold ]; do sleep 0.05; done"
+        directory = self.server.directory / "hsm"
+        scripted_hsm.install(self.server, on_generate=script)
+        self.cluster.restart()
+        self.user = self.user.clone()
+        self.user.import_secret(bytes(32))  # waits for the HSM
+
+        creator = self.user.clone()
+        body = {
+            "mechanism": mechanism("EC_KEY_PAIR_GEN"),
+            "public_template": template(TOKEN=True, EC_PARAMS=P256_OID),
+            "private_template": template(TOKEN=True),
+        }
+        request = creator.request(key_pair_generate=body)
+        (directory / "hold").touch()
+        creator.send(request)
+        wait_until((directory / "started").exists, "the key is being generated")
+
+        self.make_orphan()
+        remove_orphans(self.cluster, self.server)
+        (directory / "hold").unlink()
+        creator.receive()
+
+        _, key = self.assert_ok(creator.submit(request)).objects.objects
+        self.assert_ok(self.user.sign(key))
+        records = self.cluster.final_audit_records("key.generate-pair")
+        self.assertIn("orphans were removed", str(records))
+
+    @slow
+    def test_a_list_of_several_pages_is_complete(self):
+        self.cluster.stop()
+        self.hsm.create_secret(bytes(16), count=600, ID=b"keymoot:quickstart:transport")
+        self.cluster.start()
+        self.assertIn("Orphans: 600", self.orphans().stdout)
