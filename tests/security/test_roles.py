@@ -10,7 +10,7 @@ PERMITTED = {
     "client": """token_list server_list client_register token_init pin_init pin_set login
         ticket_renew object_create object_copy object_destroy object_set object_get object_find
         key_generate key_pair_generate key_derive key_wrap key_unwrap key_encapsulate
-        key_decapsulate use batch random""",
+        key_decapsulate use batch progress random""",
     "operator": """token_list server_list client_register key_list key_state token_set backup backup_done
         master_key_status master_key_change
         cluster_status cluster_add cluster_remove cluster_assign cluster_keep cluster_upgrade
