@@ -110,18 +110,25 @@ static enum km_err read_configured_key(const struct job *job, struct km_secret *
     return err ? err : KM_ERR_DENIED;
 }
 
+static const char *wrong_key_remedy(const struct job *job)
+{
+    if (job->backup.head->has_master_key)
+        return "set master_key in server.conf to a new file, which `restore --master-key` writes";
+    if (job->is_restore)
+        return "set master_key in server.conf to the one that was in use when the backup was taken";
+    return "give the one that was in use when the backup was taken with --master-key";
+}
+
 static enum km_err find_master_key(struct job *job)
 {
     const char *path = job->options->master_key;
     char message[KM_FILE_MESSAGE_MAX] = "no master key was given";
 
-    if (job->conf && read_configured_key(job, &job->master_key, message) == KM_ERR_DENIED)
-        return KM_LOG_FAILURE(KM_ERR_DENIED,
-                              "%s is not the master key that this backup needs; keep that key, and set master_key in "
-                              "server.conf to %s",
-                              job->conf->master_key,
-                              job->backup.head->has_master_key ? "a new file, which `restore --master-key` writes"
-                                                               : "the one that was in use when the backup was taken");
+    /* Verifying a backup from before a rotation must not require a change to server.conf. */
+    bool uses_configured_key = job->conf && (job->is_restore || (!path && !job->backup.head->has_master_key));
+    if (uses_configured_key && read_configured_key(job, &job->master_key, message) == KM_ERR_DENIED)
+        return KM_LOG_FAILURE(KM_ERR_DENIED, "%s is not the master key that this backup needs; keep that key, and %s",
+                              job->conf->master_key, wrong_key_remedy(job));
 
     bool will_write = job->is_restore && job->backup.head->has_master_key;
     if (path && (km_file_exists(path) || !will_write)) {

@@ -123,7 +123,8 @@ class BuiltinKeys(RefusalCase):
         master_key.rotate(self.cluster)
         after = take_backup(self.cluster)
 
-        self.assert_refused_early(before, "is not the master key")
+        self.assert_succeeds(verify(self.cluster, before))
+        self.assert_fails(try_restore(self.cluster, before), "is not the master key")
         restore(self.cluster, after)
         self.assert_keys_work()
 
