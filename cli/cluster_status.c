@@ -154,6 +154,8 @@ static void print_unfinished_removals(const Kmw__ClusterStatusReply *status)
 
 static void print_json(const Kmw__ClusterStatusReply *status, struct cli_table *table)
 {
+    char digest[KM_HEX_SIZE(32)];
+
     printf("{\n   \"cluster\": ");
     cli_json_text(status->cluster);
     printf(",\n   \"term\": %" PRIu64 ",\n   \"commit_index\": %" PRIu64 ",\n   \"leader_id\": ", status->term,
@@ -164,8 +166,7 @@ static void print_json(const Kmw__ClusterStatusReply *status, struct cli_table *
         printf("null");
     printf(",\n   \"answered_by\": %" PRIu64 ",\n   \"fresh\": %s,\n   \"feature_level\": %u,\n   \"digest\": \"",
            status->answered_by, status->is_fresh ? "true" : "false", status->feature_level);
-    for (size_t i = 0; i < status->digest.len; i++)
-        printf("%02x", status->digest.data[i]);
+    fputs(km_hex_encode(status->digest.data, status->digest.len, digest, sizeof(digest)), stdout);
     printf("\",\n");
     print_history(status, true /* is_json */);
     printf("   \"keep_voters\": %u,\n   \"keep_patience_s\": %u,\n", status->keep_voters, status->keep_patience_s);

@@ -6,6 +6,7 @@
 
 #include "../common/attr.h"
 #include "../common/cryptoki.h"
+#include "../common/hex.h"
 #include "../common/log.h"
 
 #include <libsmartcols.h>
@@ -57,12 +58,8 @@ static const char *const states[] = {
 bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len)
 {
     size_t len = strlen(text);
-    if (len == 0 || len % 2 != 0 || len / 2 > max || strspn(text, "0123456789abcdefABCDEF") != len)
+    if (len == 0 || len % 2 != 0 || len / 2 > max || !km_hex_decode(text, ret, len / 2))
         return false;
-    for (size_t i = 0; i < len / 2; i++) {
-        char byte[3] = {text[2 * i], text[2 * i + 1], '\0'};
-        ret[i] = (uint8_t)strtoul(byte, NULL, 16);
-    }
     *ret_len = len / 2;
     return true;
 }
@@ -186,8 +183,7 @@ static const char *type_name(uint64_t type)
 static void hex_cell(struct cli_table *table, const ProtobufCBinaryData *data)
 {
     char text[2 * ID_MAX + 1] = "";
-    for (size_t i = 0; i < data->len && i < ID_MAX; i++)
-        snprintf(text + 2 * i, 3, "%02x", data->data[i]);
+    km_hex_encode(data->data, data->len, text, sizeof(text));
     cli_table_cell(table, "%s", text);
 }
 

@@ -5,6 +5,7 @@
 #include "cli.h"
 #include "file.h"
 
+#include "../common/hex.h"
 #include "../common/log.h"
 #include "../common/secret.h"
 
@@ -15,7 +16,6 @@
 
 static enum km_err write_key(const char *path)
 {
-    static const char digits[] = "0123456789abcdef";
     struct km_secret key = KM_SECRET_EMPTY, text = KM_SECRET_EMPTY;
     enum km_err err;
     if ((err = km_secret_new(&key, MASTER_KEY_LEN)) != KM_OK ||
@@ -28,10 +28,7 @@ static enum km_err write_key(const char *path)
         err = KM_ERR_CRYPTO;
         goto out;
     }
-    for (size_t i = 0; i < MASTER_KEY_LEN; i++) {
-        text.data[2 * i] = (uint8_t)digits[key.data[i] >> 4];
-        text.data[2 * i + 1] = (uint8_t)digits[key.data[i] & 15];
-    }
+    km_hex_encode(key.data, key.len, (char *)text.data, text.len);
     text.data[2 * MASTER_KEY_LEN] = '\n';
     err = cli_file_write(path, 0600, text.data, text.len, false /* forced */);
 out:

@@ -48,8 +48,7 @@ static void read_facts(X509 *cert, struct facts *f)
     pki_time_text(X509_get0_notBefore(cert), f->begin, &f->ignored);
     pki_time_text(X509_get0_notAfter(cert), f->end, &f->days_left);
     if (X509_digest(cert, EVP_sha256(), digest, &len) == 1) {
-        for (unsigned i = 0; i < len; i++)
-            snprintf(f->sha256 + 2 * i, 3, "%02x", digest[i]);
+        km_hex_encode(digest, len, f->sha256, sizeof(f->sha256));
     }
 }
 

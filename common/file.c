@@ -63,22 +63,28 @@ static int open_temporary(const char *path, enum km_file_policy policy, char ret
     return mkostemp(ret_name, O_CLOEXEC);
 }
 
-static bool fill(int fd, mode_t mode, const uint8_t *data, size_t len)
+bool km_file_write_all(int fd, const void *data, size_t len)
 {
-    if (mode != PRIVATE_MODE && fchmod(fd, mode) != 0)
-        return false;
+    const uint8_t *next = data;
 
     while (len > 0) {
-        ssize_t n = write(fd, data, len);
+        ssize_t n = write(fd, next, len);
         if (n < 0 && errno == EINTR)
             continue;
         if (n <= 0)
             return false;
 
-        data += n;
+        next += n;
         len -= (size_t)n;
     }
-    return fsync(fd) == 0;
+    return true;
+}
+
+static bool fill(int fd, mode_t mode, const uint8_t *data, size_t len)
+{
+    if (mode != PRIVATE_MODE && fchmod(fd, mode) != 0)
+        return false;
+    return km_file_write_all(fd, data, len) && fsync(fd) == 0;
 }
 
 static bool publish(int fd, const char *temporary, const char *path, enum km_file_policy policy)

@@ -25,6 +25,9 @@ enum km_file_policy {
 enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len, enum km_file_policy policy,
                           char *ret_message, size_t message_len) KM_CHECKED;
 
+/* Repeats write(2) until all `len` bytes are written; does not sync. Returns false with errno set. */
+bool km_file_write_all(int fd, const void *data, size_t len);
+
 /* Reads a regular file of at most `len_max` bytes. The caller frees `*ret`, which ends with a zero byte
  * that `*ret_len` does not count. Errors: KM_ERR_NOT_FOUND, KM_ERR_TOO_LARGE, KM_ERR_IO, KM_ERR_NOMEM. */
 enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t *ret_len, char *ret_message,

@@ -7,6 +7,7 @@
 
 #include "../common/attr.h"
 #include "../common/cert.h"
+#include "../common/hex.h"
 #include "guard.h"
 #include "local.h"
 
@@ -79,8 +80,7 @@ static CK_RV put_new_id(Kmw__Object *object)
 
     KM_REQUIRE(km_local_random(id, sizeof(id)), CKR_FUNCTION_FAILED);
     KM_REQUIRE(set_bytes(&object->id, id, sizeof(id)), CKR_HOST_MEMORY);
-    for (size_t i = 0; i < KM_ID_LEN; i++)
-        snprintf(text + 2 * i, 3, "%02x", id[i]);
+    km_hex_encode(id, sizeof(id), text, sizeof(text));
     return put_object(object, CKA_UNIQUE_ID, text, 2 * KM_ID_LEN);
 }
 

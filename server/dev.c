@@ -6,6 +6,7 @@
 #define _GNU_SOURCE /* nftw */
 #include "dev.h"
 
+#include "../common/hex.h"
 #include "../common/log.h"
 #include "recovery/data_dir.h"
 #include "server.h"
@@ -143,8 +144,7 @@ static bool write_all(struct dev *dev)
     char hex[65];
     if (RAND_priv_bytes(master, sizeof(master)) != 1 || RAND_bytes(pins[0], sizeof(pins)) != 1)
         return false;
-    for (size_t i = 0; i < sizeof(master); i++)
-        snprintf(hex + 2 * i, 3, "%02x", master[i]);
+    km_hex_encode(master, sizeof(master), hex, sizeof(hex));
     for (size_t i = 0; i < KM_DEV_PIN_LEN; i++) {
         dev->so_pin[i] = (char)('0' + pins[0][i] % 10);
         dev->pin[i] = (char)('0' + pins[1][i] % 10);

@@ -8,6 +8,8 @@
 
 #include "crc32c.h"
 
+#include "../../common/hex.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -78,8 +80,7 @@ enum km_err km_folder_new_identity(const char *cluster, uint64_t server_id, cons
 static size_t print_file(const struct km_folder_identity *identity, char text[FILE_MAX])
 {
     char instance[2 * KM_MARK_INSTANCE_LEN + 1];
-    for (int i = 0; i < KM_MARK_INSTANCE_LEN; i++)
-        snprintf(instance + 2 * i, 3, "%02x", identity->instance[i]);
+    km_hex_encode(identity->instance, KM_MARK_INSTANCE_LEN, instance, sizeof(instance));
     int len =
         snprintf(text, FILE_MAX, FIRST_LINE " %d\ncluster %s\nserver %llu\nname %s\ninstance %s\nstate initialised\n",
                  FORMAT_VERSION, identity->cluster, (unsigned long long)identity->server_id, identity->name, instance);
@@ -138,12 +139,7 @@ enum km_err km_folder_read_identity(int dir_fd, const char *dir, struct km_folde
         sscanf(text, FIRST_LINE " %d cluster %64s server %llu name %64s instance %32s state initialised crc %8x",
                &version, identity.cluster, &id, identity.name, instance, &crc);
     identity.server_id = id;
-    bool is_ok = fields == 6 && strlen(instance) == 2 * KM_MARK_INSTANCE_LEN;
-    for (int i = 0; is_ok && i < KM_MARK_INSTANCE_LEN; i++) {
-        unsigned byte;
-        is_ok = sscanf(instance + 2 * i, "%2x", &byte) == 1;
-        identity.instance[i] = is_ok ? (uint8_t)byte : 0;
-    }
+    bool is_ok = fields == 6 && km_hex_decode(instance, identity.instance, KM_MARK_INSTANCE_LEN);
     /* Printed again it must be the same bytes, every one. */
     is_ok = is_ok && print_file(&identity, again) == (size_t)n && memcmp(text, again, (size_t)n) == 0;
     if (!is_ok)

@@ -8,6 +8,7 @@
 #include "audit_event.h"
 #include "audit_file.h"
 #include "../../common/clock.h"
+#include "../../common/file.h"
 #include "../../common/log.h"
 
 #include <errno.h>
@@ -131,26 +132,12 @@ static bool open_file(struct km_audit *audit, uint64_t first)
     return true;
 }
 
-static bool write_all(int fd, const char *data, size_t len)
-{
-    while (len > 0) {
-        ssize_t n = write(fd, data, len);
-        if (n < 0 && errno == EINTR)
-            continue;
-        if (n <= 0)
-            return false;
-        data += n;
-        len -= (size_t)n;
-    }
-    return true;
-}
-
 /* One group to the disk. On failure nothing of it counts. */
 static bool write_group(struct km_audit *audit, size_t len, uint64_t first)
 {
     if (audit->good_bytes > (long)KM_AUDIT_FILE_MAX && !open_file(audit, first))
         return false;
-    if (write_all(audit->fd, audit->lines, len) && fdatasync(audit->fd) == 0) {
+    if (km_file_write_all(audit->fd, audit->lines, len) && fdatasync(audit->fd) == 0) {
         audit->good_bytes += (long)len;
         return true;
     }
@@ -262,7 +249,7 @@ static bool cut_torn(const char *path, long good, long *ret_torn)
     if (from < 0 || to < 0 || lseek(from, good, SEEK_SET) < 0)
         goto out;
     for (ssize_t n; (n = read(from, block, sizeof(block))) != 0; *ret_torn += n)
-        if (n < 0 || !write_all(to, block, (size_t)n))
+        if (n < 0 || !km_file_write_all(to, block, (size_t)n))
             goto out;
     is_ok = fsync(to) == 0 && ftruncate(from, good) == 0 && fsync(from) == 0;
 out:

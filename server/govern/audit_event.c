@@ -6,6 +6,7 @@
 #include "audit_event.h"
 
 #include "../../common/attr.h"
+#include "../../common/hex.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -71,14 +72,12 @@ static void put_text(struct out *out, const char *name, const char *value)
 
 static void put_hex(struct out *out, const char *name, const uint8_t *data, size_t len)
 {
-    static const char digits[] = "0123456789abcdef";
+    char byte[KM_HEX_SIZE(1)];
 
     put_name(out, name);
     put(out, "\"", 1);
-    for (size_t i = 0; i < len; i++) {
-        put(out, &digits[data[i] >> 4], 1);
-        put(out, &digits[data[i] & 15], 1);
-    }
+    for (size_t i = 0; i < len; i++)
+        put(out, km_hex_encode(&data[i], 1, byte, sizeof(byte)), 2);
     put(out, "\"", 1);
 }
 

@@ -6,6 +6,8 @@
  */
 #include "audit_file.h"
 
+#include "../../common/hex.h"
+
 #include <dirent.h>
 #include <errno.h>
 #include <inttypes.h>
@@ -20,19 +22,10 @@ static const char hash_field[] = ",\"hash\":\"";
 #define HEX (2 * KM_AUDIT_HASH_LEN)
 #define TAIL (HASH_FIELD + HEX + 3) /* ,"hash":"...<64>..."}\n */
 
-static void to_hex(const uint8_t *data, size_t len, char *out)
-{
-    static const char digits[] = "0123456789abcdef";
-    for (size_t i = 0; i < len; i++) {
-        out[2 * i] = digits[data[i] >> 4];
-        out[2 * i + 1] = digits[data[i] & 15];
-    }
-}
-
 size_t km_audit_line(struct km_audit_chain *chain, const char *body, size_t body_len, char *line)
 {
     char prev[HEX + 1] = {0};
-    to_hex(chain->hash, sizeof(chain->hash), prev);
+    km_hex_encode(chain->hash, sizeof(chain->hash), prev, HEX + 1);
     int head = snprintf(line, KM_AUDIT_LINE_MAX, "{\"seq\":%" PRIu64 ",\"prev\":\"%s\",", chain->sequence + 1, prev);
     assert(head > 0 && (size_t)head + body_len + TAIL <= KM_AUDIT_LINE_MAX);
     size_t len = (size_t)head;
@@ -41,7 +34,7 @@ size_t km_audit_line(struct km_audit_chain *chain, const char *body, size_t body
     SHA256((const unsigned char *)line, len, chain->hash);
     chain->sequence++;
     memcpy(line + len, hash_field, HASH_FIELD);
-    to_hex(chain->hash, sizeof(chain->hash), line + len + HASH_FIELD);
+    km_hex_encode(chain->hash, sizeof(chain->hash), line + len + HASH_FIELD, HEX + 1);
     memcpy(line + len + HASH_FIELD + HEX, "\"}\n", 3);
     return len + TAIL;
 }
@@ -60,12 +53,12 @@ static const char *check_line(const char *line, size_t len, const struct km_audi
     if (is_first_known && sequence != chain->sequence + 1)
         return "the number does not follow the one before";
     char expected[HEX + 1] = {0};
-    to_hex(chain->hash, sizeof(chain->hash), expected);
+    km_hex_encode(chain->hash, sizeof(chain->hash), expected, HEX + 1);
     if (is_first_known && strcmp(hex, expected))
         return "the record before it is not the one that it names";
     ret->sequence = sequence;
     SHA256((const unsigned char *)line, len - TAIL, ret->hash);
-    to_hex(ret->hash, sizeof(ret->hash), expected);
+    km_hex_encode(ret->hash, sizeof(ret->hash), expected, HEX + 1);
     if (memcmp(expected, line + len - 3 - HEX, HEX))
         return "its hash does not fit its content";
     return NULL;

@@ -11,6 +11,7 @@
 
 #include "../../common/attr.h"
 #include "../../common/clock.h"
+#include "../../common/hex.h"
 #include "../hsm/head.h"
 #include "../hsm/p11/hsm.h"
 #include "resolve.h"
@@ -108,8 +109,7 @@ static enum km_flow parse_fingerprint(struct km_call *call, const ProtobufCBinar
     if (!text)
         return km_call_err(call, KM_ERR_NOMEM, "reading the fingerprint");
 
-    for (size_t i = 0; i < KM_FINGERPRINT_LEN; i++)
-        snprintf(text + 2 * i, 3, "%02x", fingerprint->data[i]);
+    km_hex_encode(fingerprint->data, KM_FINGERPRINT_LEN, text, KM_HEX_SIZE(KM_FINGERPRINT_LEN));
     km_call_audit_text(call, "fingerprint", text);
     return KM_FLOW_GO;
 }

@@ -6,6 +6,7 @@
 #include "operations.h"
 
 #include "../hsm/router.h"
+#include "../../common/hex.h"
 #include "../../common/sanitize.h"
 
 #include <openssl/rand.h>
@@ -192,8 +193,7 @@ static enum km_flow init_new(struct km_call *call)
     char serial[17];
     if (RAND_bytes(id, sizeof(id)) != 1)
         return km_call_err(call, KM_ERR_CRYPTO, "making the token");
-    for (size_t i = 0; i < 8; i++)
-        snprintf(serial + 2 * i, 3, "%02x", id[i]);
+    km_hex_encode(id, 8, serial, sizeof(serial));
     body.id = (ProtobufCBinaryData){sizeof(id), id};
     body.serial = serial;
     body.owner = (char *)(uintptr_t)call->identity->uri;

@@ -15,6 +15,8 @@
 
 #include "../head.h"
 
+#include "../../../common/hex.h"
+
 #include <openssl/crypto.h>
 
 #include <stdio.h>
@@ -135,8 +137,8 @@ static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_
     Kml__Head *head = kml__head__unpack(NULL, object->head.len, object->head.data);
     char id[2 * KM_OBJECT_ID_LEN + 1] = "with a broken head", number[16] = "";
 
-    for (size_t i = 0; head && head->id.len == KM_OBJECT_ID_LEN && i < KM_OBJECT_ID_LEN; i++)
-        snprintf(id + 2 * i, 3, "%02x", head->id.data[i]);
+    if (head && head->id.len == KM_OBJECT_ID_LEN)
+        km_hex_encode(head->id.data, head->id.len, id, sizeof(id));
     if (head)
         kml__head__free_unpacked(head, NULL);
     if (set > 0)
