@@ -19,7 +19,8 @@ EXTRA_DIST = contrib/install-deps
 BUILT_SOURCES =
 CLEANFILES =
 MOSTLYCLEANFILES =
-TESTS =
+# The longest test starts first, so that the others run beside it.
+TESTS = tests/admin/run
 
 .proto.pb-c.c:
 	$(AM_V_GEN)$(PROTOC_C) -I$(dir $<) -I$(srcdir)/common -I$(srcdir)/server/store --c_out=$(dir $@) $<

@@ -294,7 +294,7 @@ TESTS += tests/lineage/run
 
 # --- hostile certificate holders and operator mistakes, against real servers. Whole directories are distributed.
 EXTRA_DIST += tests/fixture tests/security tests/admin
-TESTS += tests/security/run tests/admin/run
+TESTS += tests/security/run
 
 # --- programs that the shell tests use: built by `make`, so that a test can be run by hand at once
 noinst_PROGRAMS += tests/bench/keymoot-bench tests/cluster/relay tests/cluster/lost_reply tests/cluster/stranger \

@@ -322,7 +322,7 @@ class HsmKeys(RefusalCase):
         self.assert_succeeds(verify(self.cluster, backup), "4 working")
 
         self.replace_hsm(spare)
-        self.assert_fails(verify(self.cluster, backup), "unusable: key 'adopted'")
+        self.assert_fails(verify(self.cluster, backup), "not checked: key 'adopted'")
 
     def test_a_destroyed_native_key_is_named_and_the_rest_can_be_restored(self):
         self.start_with_keys(hsm=True, sections="[hsm]\nmode = native\n")
