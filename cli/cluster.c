@@ -256,7 +256,7 @@ static Kmw__Reply *ask_alone(const char *config, const struct km_client_server *
 static void ask_one(const char *config, const struct km_client_server *server, Kmw__Reply **best)
 {
     Kmw__Reply *reply = ask_alone(config, server);
-    if (reply && rank(reply->cluster_status) > rank((*best)->cluster_status)) {
+    if (reply && (!*best || rank(reply->cluster_status) > rank((*best)->cluster_status))) {
         Kmw__Reply *worse = *best;
         *best = reply;
         reply = worse;
@@ -308,6 +308,22 @@ enum cli_exit cluster_ask_status(struct km_client *client, const char *config, K
     }
     *ret = best;
     return CLI_OK;
+}
+
+Kmw__Reply *cluster_ask_others(const char *config, const char *name)
+{
+    struct km_client_conf conf;
+    Kmw__Reply *best = NULL;
+
+    if (cluster_read_conf(config, &conf) != CLI_OK)
+        return NULL;
+
+    for (size_t i = 0; i < conf.n_servers && !(best && best->cluster_status->is_fresh); i++)
+        if (strcmp(conf.servers[i].name, name) != 0)
+            ask_one(config, &conf.servers[i], &best);
+
+    km_client_conf_fini(&conf);
+    return best;
 }
 
 static enum cli_exit ask_standing(struct km_client *client, const char *config, cluster_standing_fn standing,

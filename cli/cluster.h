@@ -79,6 +79,10 @@ enum cli_exit cluster_settle(struct km_client *client, const char *config, Kmw__
                              cluster_standing_fn standing, const void *arg);
 #define CLUSTER_STEP_S 8 /* for cluster_open: one request of several */
 
+/* The status from a server in `config` that is not called `name`, if possible from one with a lease. The
+ * caller frees it. NULL if none answers. */
+Kmw__Reply *cluster_ask_others(const char *config, const char *name);
+
 /* Prints what the removal of `server`, a present or removed member in `status`, would do. */
 void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Server *server);
 

@@ -15,6 +15,8 @@
 #include <string.h>
 #include <time.h>
 
+#define POLLS_PER_RESEND 10
+
 static void print_keys(const Kmw__Server *server)
 {
     char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
@@ -54,16 +56,29 @@ static enum cluster_standing standing(const Kmw__ClusterStatusReply *status, con
     return cluster_find(status, server->id) ? CLUSTER_NOT_BEGUN : CLUSTER_DONE;
 }
 
-/* Waits for a status in which the server's list of keys is final. */
-static enum cli_exit wait_for_revocation(struct km_client *client, const char *config, uint64_t id, unsigned deadline_s,
-                                         Kmw__Reply **ret)
+/* Sends `request` to the server that reported `status`. The next status shows the outcome. */
+static void resend(const char *config, const Kmw__ClusterStatusReply *status, Kmw__Request *request)
+{
+    const Kmw__Server *reporter = cluster_find(status, status->answered_by);
+    Kmw__Reply *reply = NULL;
+    char why[CLUSTER_WHY_LEN];
+
+    if (reporter && cluster_tell_server(config, reporter, request, why, &reply) == CLI_OK)
+        kmw__reply__free_unpacked(reply, NULL);
+}
+
+/* Waits for a status in which the list of keys of the server `name` is final. That server may be compromised
+ * and may only have pretended to execute `request`, so the others are asked. */
+static enum cli_exit wait_for_revocation(struct km_client *client, const char *config, Kmw__Request *request,
+                                         const char *name, unsigned deadline_s, Kmw__Reply **ret)
 {
     const struct timespec pause = {.tv_nsec = 100 * 1000 * 1000};
     const int64_t end_ms = km_boot_ms() + (int64_t)deadline_s * 1000;
+    const uint64_t id = request->cluster_remove->id;
 
-    while (km_boot_ms() < end_ms) {
-        Kmw__Reply *reply = NULL;
-        enum cli_exit code = cluster_ask_status(client, config, &reply);
+    for (unsigned polls = 1; km_boot_ms() < end_ms; polls++) {
+        Kmw__Reply *reply = cluster_ask_others(config, name);
+        enum cli_exit code = reply ? CLI_OK : cluster_ask_status(client, config, &reply);
         if (code != CLI_OK)
             return code;
 
@@ -73,6 +88,8 @@ static enum cli_exit wait_for_revocation(struct km_client *client, const char *c
             return CLI_OK;
         }
 
+        if (polls % POLLS_PER_RESEND == 0 && cluster_find(reply->cluster_status, id))
+            resend(config, reply->cluster_status, request);
         kmw__reply__free_unpacked(reply, NULL);
         nanosleep(&pause, NULL);
     }
@@ -116,9 +133,11 @@ enum cli_exit cluster_remove(struct km_client *client, const char *config, const
     enum cli_exit code = cluster_settle(client, config, &request, deadline_s, standing, server);
     if (code != CLI_OK)
         return code;
-    printf("server %" PRIu64 " is no member any more\n", server->id);
 
-    code = wait_for_revocation(client, config, server->id, deadline_s, &reply);
+    code = wait_for_revocation(client, config, &request, server->name, deadline_s, &reply);
+    if (code == CLI_OK)
+        printf("server %" PRIu64 " is no member any more\n", server->id);
+
     const Kmw__Server *removed = reply ? cluster_find_any(reply->cluster_status, server->id) : NULL;
     if (removed && removed->tls_keys.len > 0) {
         code = publish_notice(client, &request, server->name, removed->tls_keys);

@@ -309,7 +309,7 @@ static enum km_err pack(struct km_client *client, struct km_ask *call, Kmw__Requ
     return !call->bytes ? KM_ERR_NOMEM : KM_OK;
 }
 
-Kmw__Reply *km_client_fetch_list(struct km_client *client, unsigned server, bool may_wait)
+Kmw__Reply *km_client_fetch_list(struct km_client *client, struct km_list_query *query)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
@@ -322,11 +322,15 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, unsigned server, bool
         return NULL;
 
     call.kind = kind_of(&request, call.len);
-    call.deadline = km_now_ms() + (may_wait || call.attempt_ms < LEARN_MS ? call.attempt_ms : LEARN_MS);
-    if (may_wait)
-        call.tries.n[server] = KM_TRIES_UNHURRIED;
+    call.deadline = km_now_ms() + (query->may_wait || call.attempt_ms < LEARN_MS ? call.attempt_ms : LEARN_MS);
+    call.n_servers = client->conf.n_servers;
+    call.may_hedge = query->second >= 0;
+    call.asked = query->answered;
+    if (query->may_wait)
+        call.tries.n[query->server] = KM_TRIES_UNHURRIED;
 
-    (void)visit(client, &call, server, -1 /* no second server */, &reply);
+    if (visit(client, &call, query->server, query->second, &reply) == KM_ASK_ANSWERED)
+        query->server = call.server;
     free(call.bytes);
     return reply;
 }

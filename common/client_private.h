@@ -14,6 +14,7 @@
 
 struct km_membership {
     size_t n_configured;
+    atomic_bool has_contact;    /* some server has answered a call */
     _Atomic int64_t checked_ms; /* end of the last km_client_check_servers; 0: never */
     _Atomic pid_t learner;      /* the process in which a thread is updating the list of servers */
     struct {
@@ -38,9 +39,15 @@ struct km_client {
     struct stat stamps[N_FILES]; /* of the files that pool's certificates came from */
 };
 
-/* Asks one server, once, for its ServerListReply. Unless `may_wait`, gives up on a slow server after a
- * fraction of a second. Returns its answer, which may be a refusal and which the caller frees, or NULL. */
-Kmw__Reply *km_client_fetch_list(struct km_client *client, unsigned server, bool may_wait);
+struct km_list_query {
+    unsigned server;   /* to ask; on return, the one that answered */
+    int second;        /* to ask as well if `server` is late; -1: none */
+    uint32_t answered; /* a bit for each server whose list the caller has already */
+    bool may_wait;     /* otherwise a slow server gets only a fraction of a second */
+};
+
+/* Asks once for a ServerListReply. Returns the answer, which may be a refusal and which the caller frees, or NULL. */
+Kmw__Reply *km_client_fetch_list(struct km_client *client, struct km_list_query *query);
 
 /* Fetches servers and revocations from the server that answered `call`, if `version` (Reply.members) has
  * changed there. */

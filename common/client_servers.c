@@ -88,11 +88,19 @@ static bool has_list(const Kmw__Reply *reply)
     return reply && reply->result_case == KMW__REPLY__RESULT_SERVER_LIST;
 }
 
+/* A server without a lease sends the notices that it has, but no members. */
+static bool is_incomplete(const Kmw__Reply *reply)
+{
+    return has_list(reply) && reply->server_list->n_servers == 0;
+}
+
 void km_client_learn(struct km_client *client, const struct km_ask *call, uint64_t version)
 {
     struct km_membership *known = &client->membership;
     unsigned server = call->server;
 
+    if (!known->has_contact)
+        known->has_contact = true;
     if (version == 0 || (known->servers[server].version == version && known->servers[server].key == call->server_key))
         return;
 
@@ -101,12 +109,13 @@ void km_client_learn(struct km_client *client, const struct km_ask *call, uint64
     if (learner == km_forks_pid() || !atomic_compare_exchange_strong(&known->learner, &learner, km_forks_pid()))
         return;
 
-    Kmw__Reply *reply = km_client_fetch_list(client, server, false /* may_wait */);
+    Kmw__Reply *reply = km_client_fetch_list(client, &(struct km_list_query){.server = server, .second = -1});
     if (has_list(reply)) {
         take_notices(client, reply->server_list);
-        take_servers(client, reply->server_list);
+        if (!is_incomplete(reply))
+            take_servers(client, reply->server_list);
     }
-    if (reply) {
+    if (reply && !is_incomplete(reply)) {
         known->servers[server].version = version;
         known->servers[server].key = call->server_key;
     }
@@ -117,24 +126,34 @@ void km_client_learn(struct km_client *client, const struct km_ask *call, uint64
 
 /* The servers that answered a check. A name counts once, whatever the number of its addresses. */
 struct answers {
-    const char *names[KM_SERVERS_MAX];
-    size_t n;
+    uint32_t servers; /* a bit for each */
+    size_t n_names;
 };
 
-static void check_server(struct km_client *client, unsigned server, bool may_wait, struct answers *answers)
+static bool has_answered(const struct km_client_conf *conf, const struct answers *answers, unsigned server)
 {
-    const char *name = client->conf.servers[server].name;
+    for (size_t i = 0; i < conf->n_servers; i++)
+        if ((answers->servers & (1u << i)) && strcmp(conf->servers[i].name, conf->servers[server].name) == 0)
+            return true;
+    return false;
+}
 
-    if (answers->n >= 2 && answers->n > client->membership.n_configured / 2)
+static void check_server(struct km_client *client, unsigned server, int second, bool may_wait, struct answers *answers)
+{
+    struct km_list_query query = {
+        .server = server, .second = second, .answered = answers->servers, .may_wait = may_wait};
+
+    if (answers->n_names >= 2 && answers->n_names > client->membership.n_configured / 2)
         return;
-    for (size_t i = 0; i < answers->n; i++)
-        if (strcmp(answers->names[i], name) == 0)
-            return;
+    if (has_answered(&client->conf, answers, server))
+        return;
 
-    Kmw__Reply *reply = km_client_fetch_list(client, server, may_wait);
-    if (has_list(reply)) {
+    Kmw__Reply *reply = km_client_fetch_list(client, &query);
+    if (has_list(reply))
         take_notices(client, reply->server_list);
-        answers->names[answers->n++] = name;
+    if (has_list(reply) && !is_incomplete(reply) && !has_answered(&client->conf, answers, query.server)) {
+        answers->servers |= 1u << query.server;
+        answers->n_names++;
     }
     kmw__reply__free_unpacked(reply, NULL);
 }
@@ -145,19 +164,20 @@ void km_client_check_servers(struct km_client *client)
     int64_t checked_ms = known->checked_ms;
     size_t n = client->conf.n_servers;
     unsigned order[KM_SERVERS_MAX];
-    struct answers answers = {.n = 0};
+    struct answers answers = {0};
 
     if (n < 2 || (checked_ms != 0 && km_boot_ms() - checked_ms < CHECK_VALID_MS))
         return;
 
+    /* In the first round each server races the next one, so that a frozen server does not delay a login. */
     km_pool_order(client->pool, false /* needs_hsm */, 0 /* keyless */, order);
     for (size_t i = 0; i < n; i++)
-        check_server(client, order[i], false /* may_wait */, &answers);
+        check_server(client, order[i], i + 1 < n ? (int)order[i + 1] : -1, false /* may_wait */, &answers);
 
-    /* A new process knows least, so it also waits for slow servers, unless the whole cluster is down. */
-    if (checked_ms == 0 && answers.n > 0)
-        for (unsigned i = 0; i < known->n_configured; i++)
-            check_server(client, i, true /* may_wait */, &answers);
+    /* Unless the whole cluster is down, the losers get another chance. A new process knows least and waits longer. */
+    if (answers.n_names > 0 || known->has_contact)
+        for (unsigned i = 0; i < n; i++)
+            check_server(client, i, -1 /* second */, checked_ms == 0 && i < known->n_configured, &answers);
 
     known->checked_ms = km_boot_ms();
 }

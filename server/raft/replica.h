@@ -143,7 +143,10 @@ void km_replica_status(struct km_replica *replica, struct km_replica_status *ret
 uint64_t km_replica_members_version(const struct km_replica *replica);
 /* [any] The first 8 bytes of the history id, little endian; 0 if it is not known yet. Lock-free. */
 uint64_t km_replica_history_tag(const struct km_replica *replica);
-/* [any] True if `identity` has the name of a member and the key that this member uses now. */
+/* [any] A copy of the cluster-wide record, from `allocator`, or NULL without memory. Unlike the store's, it
+ * has the history and the server records on disk even before the log is applied. */
+Kml__ClusterState *km_replica_cluster(struct km_replica *replica, ProtobufCAllocator *allocator);
+/* [any] True if `identity` has this server's key, or the name of a member and the key that it uses now. */
 bool km_replica_is_member_certificate(struct km_replica *replica, const struct km_identity *identity);
 
 #endif

@@ -59,8 +59,11 @@ static void install(struct km_replica *replica, Kml__ClusterState *cluster)
     struct km_link_history history = {0};
     uint64_t n_notices = 0;
 
+    pthread_mutex_lock(&replica->lock);
     kml__cluster_state__free_unpacked(replica->keys.cluster, NULL);
     replica->keys.cluster = cluster;
+    km_keys_tls_key(replica, replica->conf.id, replica->keys.own_tls_key);
+    pthread_mutex_unlock(&replica->lock);
 
     for (size_t i = 0; i < cluster->n_servers; i++) {
         const Kml__ServerRecord *record = cluster->servers[i];

@@ -199,7 +199,8 @@ struct km_replica {
     uint64_t learned_index;
     uint64_t learned_from; /* 0: this server's own disk */
     struct {
-        Kml__ClusterState *cluster; /* from the store, or from the disk while `is_preview` */
+        Kml__ClusterState *cluster;          /* from the store, or from the disk while `is_preview`; set under `lock` */
+        uint8_t own_tls_key[KM_TLS_KEY_LEN]; /* under `lock` */
         bool is_preview;
         uint64_t preview_index; /* the end of the log at start */
         uint64_t version;       /* km_store_cluster_version of `cluster` */

@@ -9,6 +9,7 @@
 #include "../../common/revocation.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #define LACKING_US 1000000 /* without a majority, until the log says so */
@@ -72,6 +73,7 @@ void km_replica_publish(struct km_replica *replica)
         km_keys_tls_key(replica, member->id, member->tls_key);
         status.n_members++;
     }
+    km_keys_tls_key(replica, replica->conf.id, replica->keys.own_tls_key);
     replica->status = status;
     pthread_mutex_unlock(&replica->lock);
 }
@@ -101,11 +103,38 @@ uint64_t km_replica_members_version(const struct km_replica *replica)
            atomic_load(&replica->keys.n_notices);
 }
 
+Kml__ClusterState *km_replica_cluster(struct km_replica *replica, ProtobufCAllocator *allocator)
+{
+    pthread_mutex_lock(&replica->lock);
+    uint8_t *packed = malloc(kml__cluster_state__get_packed_size(replica->keys.cluster) + 1);
+    size_t len = packed ? kml__cluster_state__pack(replica->keys.cluster, packed) : 0;
+    pthread_mutex_unlock(&replica->lock);
+
+    Kml__ClusterState *copy = packed ? kml__cluster_state__unpack(allocator, len, packed) : NULL;
+    free(packed);
+    return copy;
+}
+
+static bool is_last_recorded_key(const Kml__ClusterState *cluster, const struct km_identity *identity)
+{
+    for (size_t i = 0; i < cluster->n_servers; i++) {
+        const Kml__ServerRecord *record = cluster->servers[i];
+
+        if (record->member_key.len > 0 && strcmp(record->name, identity->name) == 0 &&
+            record->tls_keys.len >= KM_TLS_KEY_LEN &&
+            memcmp(record->tls_keys.data, identity->tls_key, KM_TLS_KEY_LEN) == 0)
+            return true;
+    }
+    return false;
+}
+
 bool km_replica_is_member_certificate(struct km_replica *replica, const struct km_identity *identity)
 {
-    bool is_found = false;
-
     pthread_mutex_lock(&replica->lock);
+    bool is_found = memcmp(replica->keys.own_tls_key, identity->tls_key, KM_TLS_KEY_LEN) == 0;
+
+    if (replica->status.n_members == 0) /* Raft has not started yet */
+        is_found |= is_last_recorded_key(replica->keys.cluster, identity);
     for (size_t i = 0; i < replica->status.n_members && !is_found; i++) {
         const struct km_member *member = &replica->status_members[i];
 

@@ -30,19 +30,6 @@ static void put_member(Kmw__Server *server, struct km_member *member)
     server->trouble = member->trouble;
 }
 
-/* Returns a copy of the cluster-wide record that lives as long as the call, or NULL. */
-static Kml__ClusterState *read_cluster(struct km_call *call)
-{
-    Kml__ClusterState *cluster = km_store_cluster(call->service->store);
-    uint8_t *packed = km_call_alloc(call, kml__cluster_state__get_packed_size(cluster) + 1, 1);
-    Kml__ClusterState *copy = NULL;
-
-    if (packed)
-        copy = kml__cluster_state__unpack(&call->arena.allocator, kml__cluster_state__pack(cluster, packed), packed);
-    kml__cluster_state__free_unpacked(cluster, NULL);
-    return copy;
-}
-
 /* Finds the member that `record` describes, or appends it to the removed servers. NULL: out of memory. */
 static Kmw__Server *server_of_record(struct km_call *call, Kmw__ClusterStatusReply *out,
                                      const Kml__ServerRecord *record)
@@ -66,7 +53,7 @@ static Kmw__Server *server_of_record(struct km_call *call, Kmw__ClusterStatusRep
 
 static bool put_history_and_keys(struct km_call *call, Kmw__ClusterStatusReply *out)
 {
-    const Kml__ClusterState *cluster = read_cluster(call);
+    const Kml__ClusterState *cluster = km_replica_cluster(call->service->replica, &call->arena.allocator);
 
     out->removed = cluster ? km_call_alloc(call, cluster->n_servers + 1, sizeof(*out->removed)) : NULL;
     if (!out->removed)
@@ -317,7 +304,7 @@ const struct km_op km_op_backup_done = {.parse = parse_backup_done, .execute = e
 
 static bool put_notices(struct km_call *call, Kmw__ServerListReply *out)
 {
-    const Kml__ClusterState *cluster = read_cluster(call);
+    const Kml__ClusterState *cluster = km_replica_cluster(call->service->replica, &call->arena.allocator);
 
     out->notices = cluster ? km_call_alloc(call, cluster->n_servers + 1, sizeof(*out->notices)) : NULL;
     if (!out->notices)
@@ -341,7 +328,9 @@ static enum km_flow execute_server_list(struct km_call *call)
     km_replica_status(call->service->replica, &status, members, MEMBERS_MAX);
     kmw__server_list_reply__init(out);
     out->servers = list;
-    for (; out->n_servers < status.n_members; out->n_servers++) {
+
+    /* Without a lease the members may be out of date, but a signed revocation never is. */
+    for (; status.is_fresh && out->n_servers < status.n_members; out->n_servers++) {
         Kmw__Server *server = list[out->n_servers] = &servers[out->n_servers];
         kmw__server__init(server);
         server->name = members[out->n_servers].name;

@@ -233,6 +233,8 @@ Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot, const Protob
             is_committed |= km_apply_server_bind(state, command->server_bind, &outcome);
         else if (command->body_case == KML__COMMAND__BODY_SERVER_REVOKE)
             km_apply_server_revoke(state, command->server_revoke, &outcome);
+        else if (command->body_case == KML__COMMAND__BODY_SERVER_NOTICE)
+            km_apply_server_notice(state, command->server_notice, &outcome);
         kml__command__free_unpacked(command, &km_need_allocator);
     }
 

@@ -5,6 +5,7 @@ import os
 import signal
 import ssl
 import struct
+import time
 
 from fixture import ClusterTest, is_ok, log, slow, wait_until, wire
 from fixture import members
@@ -121,6 +122,52 @@ class Servers(MembersTest):
         self.assert_not_a_member(cluster.connect("server/old"))
         self.assertEqual(Peer(cluster, self.a, "old", 4, member_key(self.c)).verdict, "REVOKED")
 
+    def test_a_server_cannot_fake_its_removal(self):
+        self.stop_c()
+        status = self.cluster.status()
+
+        def answer(request):
+            if request.HasField("cluster_remove"):
+                del status.servers[2:]
+            return {"cluster_status": status}
+
+        impostor = Impostor(self.cluster, self.c)
+        self.addCleanup(impostor.close)
+        impostor.answer = answer
+        status.answered_by = status.leader
+
+        config = self.cluster.directory / "operator.conf"
+        config.write_text(config.read_text().replace("zone = a", "zone = c"))
+        self.assertIn("[revoked]", self.cluster.run(*REMOVE_C, "--yes"))
+        self.assertEqual([member.id for member in self.cluster.status().servers], [1, 2])
+
+    def test_starting_and_joining_servers_accept_server_certificates(self):
+        def assert_accepted(name):
+            reply = self.cluster.connect(f"server/{name}", server=self.c).call_once(token_list={})
+            self.assertNotIn("no member uses", reply.reason)
+
+        self.c.stop()
+        self.c.start()
+        assert_accepted("c")
+        assert_accepted("a")
+
+        members.start_successor(self.cluster, self.c, 4)
+        assert_accepted("c")
+
+    @slow
+    def test_a_login_asks_a_second_server_beside_a_frozen_one(self):
+        leader = self.cluster.leader()
+        application = Application(self.cluster, zone=leader.name, log_level="debug")
+        self.addCleanup(application.close)
+        application.run("login")
+        before = len(application.log())
+
+        for follower in set(self.cluster.servers) - {leader}:
+            time.sleep(1.5)  # the last check for revocations expires
+            with follower.paused():
+                application.run("login")
+        self.assertIn("a second server is asked", application.log()[before:])
+
     def test_certificates_get_new_keys_by_sighup_or_restart(self):
         cluster = self.cluster
         reissue(cluster, self.c, keep_as="first")
@@ -220,6 +267,14 @@ class Applications(MembersTest):
         config.write_text(config.read_text().replace("zone = a", "zone = c"))
         self.cluster.run("cluster", "status")
         self.assertNotIn("cluster_status", self.operations)
+
+    def test_a_restarted_member_without_a_quorum_reports_the_removal(self):
+        self.cluster.stop()
+        self.a.start()
+        self.cluster.status()
+
+        self.assertFalse(self.start_application().succeeds("login"))
+        self.assertNotIn("login", self.operations)
 
     @slow
     def test_it_is_refused_even_if_no_other_server_answers(self):
