@@ -179,7 +179,8 @@ static enum cli_exit retire(const struct command *command)
 
     if (!print_old_sets(command->survey))
         return report_nothing_to_retire(command->survey, body.current);
-    printf("Older backups and applications' session keys that need these sets become unusable.\n"
+    printf("All backups and applications' session keys that need these sets become unusable.\n"
+           "After a restore, that can include backups newer than the restored one.\n"
            "Spare HSMs must have key set %u: check each with keymoot backup verify first.\n",
            body.current);
 

@@ -16,9 +16,11 @@
 
 #include <ctype.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/file.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -404,6 +406,25 @@ static int status(struct work *w)
     return EXIT_SUCCESS;
 }
 
+/* Two commands at once would each add the keys that a set lacks. The lock is on server.conf, because a
+ * spare HSM has no data directory. A file system that cannot lock does not stop the command. */
+static int run_locked(struct work *w, int (*run)(struct work *w))
+{
+    int code;
+
+    int fd = open(w->ask->config, O_RDONLY | O_CLOEXEC);
+    if (fd < 0)
+        return failed("cannot open %s: %s", w->ask->config, strerror(errno));
+
+    if (flock(fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
+        code = failed("another keymoot hsm command is using %s; wait for it to finish", w->ask->config);
+    else
+        code = run(w);
+
+    close(fd);
+    return code;
+}
+
 int km_ceremony_run(const struct km_ceremony *ceremony)
 {
     static const struct {
@@ -423,9 +444,15 @@ int km_ceremony_run(const struct km_ceremony *ceremony)
     w.party = (struct km_hsm_party){w.conf.certificate, w.conf.key, w.conf.ca};
     if (km_log_open("keymoot", "none", KM_LOG_ERROR)) /* what is wrong is said here, once */
         return failed("out of memory");
-    int code = w.conf.hsm.is_there
-                   ? commands[i].run(&w)
-                   : failed("%s: there is no [hsm] section; docs/hsm.md has one for each family", ceremony->config);
+
+    int code;
+    if (!w.conf.hsm.is_there)
+        code = failed("%s: there is no [hsm] section; docs/hsm.md has one for each family", ceremony->config);
+    else if (commands[i].run == status)
+        code = status(&w);
+    else
+        code = run_locked(&w, commands[i].run);
+
     km_server_conf_fini(&w.conf);
     return code;
 }

@@ -5,6 +5,7 @@
  */
 #include "ceremony_cluster.h"
 
+#include "../common/revocation.h"
 #include "../common/sp.h"
 
 #include <inttypes.h>
@@ -72,6 +73,18 @@ static void decode_survey(const Kmw__HsmSurveyReply *survey, const char *self, s
     }
 }
 
+static void accept_revocations(struct km_client *client, const Kmw__HsmSurveyReply *survey)
+{
+    struct km_tls *tls = km_client_tls(client);
+
+    for (size_t i = 0; i < survey->n_notices; i++) {
+        enum km_err err = tls ? km_revocation_accept(tls, survey->notices[i]) : KM_ERR_NOMEM;
+        if (err)
+            fprintf(stderr, "keymoot hsm: ignoring the revocation of a removed server: %s\n", km_err_text(err));
+    }
+    km_tls_unref(tls);
+}
+
 bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers, struct km_cluster_keysets *ret)
 {
     Kmw__HsmSurvey survey = KMW__HSM_SURVEY__INIT;
@@ -88,8 +101,10 @@ bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers,
     request.hsm_survey = &survey;
     bool is_answered = km_client_call(client, &request, true /* retryable */, &reply) == KM_OK &&
                        reply->result_case == KMW__REPLY__RESULT_HSM_SURVEY;
-    if (is_answered)
+    if (is_answered) {
         decode_survey(reply->hsm_survey, conf->name, ret);
+        accept_revocations(client, reply->hsm_survey);
+    }
 
     kmw__reply__free_unpacked(reply, NULL);
     km_client_free(client);

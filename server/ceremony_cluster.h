@@ -16,7 +16,8 @@ struct km_cluster_keysets {
 };
 
 /* Asks this server or, if it is not listening, one in [members]. Returns false, with `ret` empty, if
- * there is no answer, and does so at once if no server is listening. */
+ * there is no answer, and does so at once if no server is listening.
+ * Also adds the cluster's revocations to those of this process (km_is_revoked). */
 bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers, struct km_cluster_keysets *ret);
 
 /* Prints one line for each set in the log or in `held`. */

@@ -112,6 +112,34 @@ static void select_keys(struct plan *plan)
     }
 }
 
+/* True if `own` is a complete set that shares no key with `listed`. */
+static bool is_unrelated(const struct km_keyset_info *own, const struct km_keyset_info *listed, int mode)
+{
+    for (int role = 0; role < KM_KR_OF_SET; role++)
+        if (km_keyset_has_key(own, role, listed->checks[role]))
+            return false;
+    return km_keyset_is_complete(own, mode);
+}
+
+/* Unless another HSM agrees with the log, the log may be what is wrong, as after a restore of the wrong backup. */
+static enum km_err check_log_is_confirmed(const struct plan *plan, char *message)
+{
+    const struct km_keyset_list *listed = &plan->cluster.listed;
+
+    if (is_on_peer(plan, km_keyset_list_find(listed, km_keyset_list_newest(listed))))
+        return KM_OK;
+
+    for (const struct km_keyset_info *set = listed->sets; set < listed->sets + listed->n; set++) {
+        if (is_unrelated(km_keyset_list_find(&plan->sets.list, set->number), set, listed->mode))
+            return km_ceremony_fail(
+                KM_ERR_DENIED, message,
+                "key set %u is kept: no other server's HSM has the cluster's, and another backup may need this one. "
+                "Start a server that has it, restore the matching backup, or see keymoot hsm reset",
+                set->number);
+    }
+    return KM_OK;
+}
+
 static enum km_err make_plan(const struct km_server_conf *conf, struct plan *plan, char *message)
 {
     const struct km_keyset_list only_mode = {.mode = plan->sets.list.mode};
@@ -125,7 +153,7 @@ static enum km_err make_plan(const struct km_server_conf *conf, struct plan *pla
         return KM_ERR_CONF;
 
     select_keys(plan);
-    return KM_OK;
+    return check_log_is_confirmed(plan, message);
 }
 
 static void print_plan(const struct km_server_conf *conf, const struct plan *plan)

@@ -49,7 +49,7 @@ static bool is_proven(struct km_mover *mover, const Kml__Object *object)
     ProtobufCBinaryData packed = {kml__object__get_packed_size(object), NULL};
     if (service->conf.prove < 2)
         return true;
-    if (km_hsm_is_adopted(object)) /* only its tag changes, and no other HSM need hold it */
+    if (km_hsm_is_adopted(object) || km_hsm_is_native(object)) /* only the tag changes, and an HSM may lack the key */
         return true;
     packed.data = malloc(packed.len);
     if (!packed.data)

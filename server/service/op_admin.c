@@ -302,17 +302,19 @@ static enum km_flow execute_backup_done(struct km_call *call)
 
 const struct km_op km_op_backup_done = {.parse = parse_backup_done, .execute = execute_backup_done};
 
-static bool put_notices(struct km_call *call, Kmw__ServerListReply *out)
+bool km_call_list_notices(struct km_call *call, ProtobufCBinaryData **ret, size_t *ret_n)
 {
     const Kml__ClusterState *cluster = km_replica_cluster(call->service->replica, &call->arena.allocator);
 
-    out->notices = cluster ? km_call_alloc(call, cluster->n_servers + 1, sizeof(*out->notices)) : NULL;
-    if (!out->notices)
+    ProtobufCBinaryData *notices = cluster ? km_call_alloc(call, cluster->n_servers + 1, sizeof(*notices)) : NULL;
+    if (!notices)
         return false;
 
+    *ret = notices;
+    *ret_n = 0;
     for (size_t i = 0; i < cluster->n_servers; i++)
         if (cluster->servers[i]->notice.len > 0)
-            out->notices[out->n_notices++] = cluster->servers[i]->notice;
+            notices[(*ret_n)++] = cluster->servers[i]->notice;
     return true;
 }
 
@@ -337,7 +339,7 @@ static enum km_flow execute_server_list(struct km_call *call)
         server->zone = members[out->n_servers].zone;
         server->address = members[out->n_servers].address;
     }
-    if (!put_notices(call, out))
+    if (!km_call_list_notices(call, &out->notices, &out->n_notices))
         return km_call_err(call, KM_ERR_NOMEM, "reading the revocations");
     call->out.result_case = KMW__REPLY__RESULT_SERVER_LIST;
     call->out.server_list = out;

@@ -75,7 +75,7 @@ static enum km_flow execute_survey(struct km_call *call)
 
     kmw__hsm_survey_reply__init(out);
     out->listed = encode_list(call, &listed);
-    if (!out->listed || !add_hsms(call, peers, out))
+    if (!out->listed || !add_hsms(call, peers, out) || !km_call_list_notices(call, &out->notices, &out->n_notices))
         return km_call_err(call, KM_ERR_NOMEM, "listing the key sets");
 
     call->out.result_case = KMW__REPLY__RESULT_HSM_SURVEY;

@@ -30,4 +30,7 @@ enum km_flow km_pin_check_len(struct km_call *call, const ProtobufCBinaryData *p
 enum km_flow km_pin_prove(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
                           const ProtobufCBinaryData *attempt, uint64_t generation);
 
+/* Lists the signed revocations of removed servers. The call owns `*ret`. False: out of memory. */
+bool km_call_list_notices(struct km_call *call, ProtobufCBinaryData **ret, size_t *ret_n);
+
 #endif

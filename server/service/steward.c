@@ -33,6 +33,7 @@ struct km_steward {
     uint64_t index, index_ms; /* when the log last moved */
     int64_t companions_ms;    /* when to look for expired companions again */
     bool has_checked_old_log;
+    bool has_replayed_log;
     struct km_keep keep;
 };
 
@@ -164,6 +165,12 @@ static void forget_gone(struct km_steward *steward)
 {
     const struct km_object *objects[64];
     size_t n;
+
+    /* A later log entry may adopt a native key that an earlier one destroyed. */
+    steward->has_replayed_log |= km_replica_is_fresh(steward->service->replica);
+    if (!steward->has_replayed_log)
+        return;
+
     while ((n = km_store_take_gone(steward->service->store, objects, sizeof(objects) / sizeof(objects[0]))) > 0) {
         for (size_t i = 0; i < n; i++) {
             km_forget_gone(steward->service, objects[i]);

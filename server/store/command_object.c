@@ -140,6 +140,11 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
         km_record_add(state, creation.tokens[i], creation.records[i]);
         object_changed(state, creation.tokens[i], creation.records[i]->object.id, ret);
     }
+
+    /* A rescued native key has its former id. Replaying its earlier destruction must not delete it from the HSM. */
+    if (body->is_adoption)
+        km_record_cancel_gone(state, creation.records[0]->object.id);
+
     ret->companion = body->companion;
     return true;
 }

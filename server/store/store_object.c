@@ -387,6 +387,22 @@ void km_record_leave(struct km_state *state, struct km_record *record)
     state->gone = &record->by_id;
 }
 
+void km_record_cancel_gone(struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    struct km_tree_node **link = &state->gone;
+
+    while (*link) {
+        struct km_record *record = KM_TREE_OF(*link, struct km_record, by_id);
+
+        if (memcmp(record->object.id, id, KM_ID_LEN) == 0) {
+            *link = record->by_id.left;
+            km_object_unref(&record->object);
+        } else {
+            link = &record->by_id.left;
+        }
+    }
+}
+
 /* --- indexes --- */
 
 static int cmp_ids(const struct km_record *a, const struct km_record *b)

@@ -259,6 +259,8 @@ void km_record_add(struct km_state *state, struct km_token_state *token, struct 
 void km_record_drop(struct km_state *state, struct km_token_state *token, struct km_record *record);
 /* Gives up the store's reference to a record that is in no tree any more. */
 void km_record_leave(struct km_state *state, struct km_record *record);
+/* Drops the records with this id that km_store_take_gone has not returned yet. */
+void km_record_cancel_gone(struct km_state *state, const uint8_t id[KM_ID_LEN]);
 int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b);
 
 /* --- store_backup.c --- */

@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """HSM key sets are compared by content, and nothing that a key needs is destroyed."""
 
+import shutil
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 from fixture import ClusterTest, backup, keyset, mechanism, outcome, slow, template, wait_until
+from fixture import members, scripted_hsm
 from fixture.keyset import Keys, grant_path, hsm, labels, set_labels
 
 
@@ -89,6 +92,42 @@ class Mismatch(KeySetTest):
         self.delete_key(self.b, "2 secret-open")
         self.assert_reported(self.b, "refused", "key set 2 in this HSM is incomplete")
         self.assert_fails(None, ["retire", "--yes"], "the HSM of server b")
+
+    def test_discard_keeps_the_set_of_a_newer_backup_after_a_restore(self):
+        self.cluster = self.start_cluster(hsm=True)
+        (server,) = self.cluster.servers
+        keyset.wait_for_status(self.cluster, server, "up")
+        older = backup.take_backup(self.cluster)
+
+        self.cluster.stop()
+        keyset.empty_token(server)
+        hsm(self.cluster, server, "init")
+        self.cluster.start()
+        self.cluster.run("hsm", "reset", "--yes")
+        Keys(self.cluster)
+        newer = backup.take_backup(self.cluster)
+
+        backup.restore(self.cluster, older)
+        self.assert_fails(server, ["discard", "--yes"], "the matching backup, or see keymoot hsm reset")
+        self.assertEqual(backup.verify(self.cluster, newer).returncode, 0)
+
+    def test_a_second_ceremony_at_the_same_time_is_refused(self):
+        self.cluster = self.start_cluster(hsm=True)
+        (server,) = self.cluster.servers
+        directory = server.directory / "hsm"
+        script = "if mkdir started; then while [ -e hold ]; do sleep 0.05; done; fi"
+        scripted_hsm.install(server, on_generate=script)
+        (directory / "hold").touch()
+
+        with ThreadPoolExecutor() as pool:
+            first = pool.submit(keyset.begin_rotation, self.cluster, server)
+            try:
+                wait_until((directory / "started").exists, "the first rotation is running")
+                self.assert_fails(server, ["rotate", *keyset.so_pin(server)], "another keymoot hsm")
+                hsm(self.cluster, server, "status")
+            finally:
+                (directory / "hold").unlink()
+        self.assertEqual(first.result(), 2)
 
     def test_a_changed_mode_is_refused(self):
         self.prepare()
@@ -286,8 +325,57 @@ class Rotation(KeySetTest):
     def test_native_mode_without_hmac(self):
         self.check_native_mode("mac = rsa")
 
+    @slow
+    def test_a_native_key_that_the_hsms_lack_does_not_stop_a_rotation(self):
+        cluster = self.start_cluster(2, hsm=True)
+        a, b = cluster.servers
+        keyset.wait_for_status(cluster, a, "up")
+        cluster.stop()
+
+        shutil.copy(a.directory / "hsm/pin", b.directory / "hsm/pin")
+        b.config.write_text(b.config.read_text().replace("token = keymoot-b", "token = keymoot-a"))
+        for server in cluster.servers:
+            keyset.configure(server, "mode = native")
+
+        def clone():
+            shutil.rmtree(b.directory / "hsm/tokens")
+            shutil.copytree(a.directory / "hsm/tokens", b.directory / "hsm/tokens")
+
+        keyset.empty_token(a)
+        hsm(cluster, a, "init")
+        clone()
+        cluster.start()
+        cluster.run("hsm", "reset", "--yes")
+        user = cluster.new_token()
+        lost = user.generate_aes()
+        kept = user.generate_aes()
+
+        cluster.stop()
+        keyset.pkcs11_tool(a, "--delete-object", "--type", "secrkey", "--id", lost.id.hex())
+        keyset.begin_rotation(cluster, a)
+        clone()
+        for server in cluster.servers:
+            server.config.write_text(server.config.read_text().replace("prove = 1", "prove = 2"))
+        cluster.start()
+
+        keyset.wait_until_moved(cluster, a, 2)
+        self.assert_ok(user.clone().encrypt(kept))
+
 
 class Files(KeySetTest):
+    @slow
+    def test_requests_and_grants_of_a_removed_server_are_refused(self):
+        self.prepare(3)
+        removed = self.cluster.servers[-1]
+        members.wait_until_bound(self.cluster)
+        request = keyset.request(self.cluster, self.a, removed)
+        hsm(self.cluster, removed, *keyset.request(self.cluster, removed, self.a))
+
+        removed.stop()
+        self.cluster.run("cluster", "remove", "--id", str(removed.id), "--yes")
+        for arguments in (request, ["join", grant_path(self.cluster, self.a)]):
+            self.assert_fails(self.a, arguments, "the removed server c")
+
     def test_certificates_from_an_intermediate_ca(self):
         self.prepare()
         self.cluster.stop()

@@ -67,6 +67,29 @@ class Orphans(ClusterTest):
         self.hsm.create_secret(value, ID=key.id, LABEL=label)
         self.assertIn("revoked", try_adopt(self.cluster, "--id", key.id.hex()).stderr)
 
+    def test_replaying_the_log_does_not_delete_a_rescued_key(self):
+        value = os.urandom(32)
+        key = self.user.import_secret(value)
+        (label,) = self.hsm.read("LABEL", ID=key.id)
+        self.restore(take_backup(self.cluster))
+
+        def destroy(native):
+            self.assert_ok(self.user.encrypt(native))  # waits for the HSM
+            self.assert_ok(self.user.destroy(native))
+            wait_until(lambda: not self.hsm.read("ID", ID=native.id), "the key has left the HSM")
+
+        destroy(key)
+        self.hsm.create_secret(value, ID=key.id, LABEL=label)  # from the vendor's backup
+        adopt(self.cluster, "--id", key.id.hex())
+        self.assert_ok(self.user.destroy(key))
+
+        self.server.kill()
+        self.cluster.start()
+        self.user = self.user.clone()
+        destroy(self.user.generate_aes())
+        self.cluster.stop()
+        self.assertEqual(self.hsm.read("ID", ID=key.id), [key.id])
+
     def test_removal_needs_age_and_confirmation(self):
         orphan = self.make_orphan()
         self.hsm.create_secret(bytes(16), ID=bytes(16))

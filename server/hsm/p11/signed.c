@@ -5,6 +5,7 @@
  */
 #include "signed.h"
 
+#include "../../../common/revocation.h"
 #include "../../../common/tls.h"
 #include "hsm.pb-c.h"
 
@@ -155,6 +156,11 @@ enum km_err km_signed_read(struct km_tls *self, const char *purpose, const Proto
     else if (!is_of_cluster(self, cert, file, ret_who))
         err = km_ceremony_fail(KM_ERR_DENIED, message, "the file was not signed by a server of cluster %s",
                                self->cluster);
+    else if (km_is_revoked(ret_who->name, ret_who->tls_key))
+        err = km_ceremony_fail(
+            KM_ERR_DENIED, message,
+            "the file was signed with the revoked key of the removed server %s; a successor needs a new key",
+            ret_who->name);
     else if (!signs(ctx, X509_get0_pubkey(cert), purpose, &file->body, &file->signature.data, &file->signature.len))
         err = km_ceremony_fail(KM_ERR_DENIED, message,
                                "the file was changed after %s signed it, or is for another step", ret_who->uri);
