@@ -198,6 +198,15 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
                     "%s already holds a server's data, possibly the only copy of its keys, and was not changed; "
                     "keep it, and set data_dir to a new directory if you want to start afresh",
                     conf->data_dir);
+
+    /* A start-up script that runs `cluster init` must not turn a failed restore into an empty cluster. */
+    char staging[PATH_MAX];
+    bool founds_empty_cluster = log->origin == KM_ORIGIN_INIT && log->members;
+    if (founds_empty_cluster && km_file_exists(staging_path(dir, KM_ORIGIN_RESTORE, staging)))
+        return FAIL(dir, KM_ERR_EXISTS,
+                    "%s: `keymoot restore` was interrupted; run it again, or set data_dir to a new directory "
+                    "for an empty cluster",
+                    conf->data_dir);
     return KM_OK;
 }
 

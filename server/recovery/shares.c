@@ -121,10 +121,18 @@ static bool read_hidden_line(char *ret, int size)
     if (is_terminal)
         tcsetattr(STDIN_FILENO, TCSANOW, &saved);
     fputc('\n', stderr);
-
-    if (is_read)
-        ret[strcspn(ret, " \r\n")] = '\0';
     return is_read;
+}
+
+/* Cuts off the text around a share, such as the "share 1: " that `keymoot backup` prints. */
+static const char *trim_share(char *line)
+{
+    char *share = strstr(line, "km1-");
+    if (!share)
+        return line;
+
+    share[strcspn(share, " \t\r\n")] = '\0';
+    return share;
 }
 
 enum km_err km_shares_ask(unsigned quorum, struct km_secret *ret_key)
@@ -146,7 +154,7 @@ enum km_err km_shares_ask(unsigned quorum, struct km_secret *ret_key)
         if (!read_hidden_line(line, sizeof(line)))
             break;
 
-        if (!km_share_parse(line, &number, shares.data + n * KM_SHARE_LEN))
+        if (!km_share_parse(trim_share(line), &number, shares.data + n * KM_SHARE_LEN))
             fprintf(stderr, "not a share, or mistyped; expected km1-NUMBER-...\n");
         else if (memchr(numbers, (int)number, n))
             fprintf(stderr, "share %u was given already\n", number);

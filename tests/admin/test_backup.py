@@ -161,6 +161,11 @@ class BuiltinKeys(RefusalCase):
         process = self.cluster.keymoot("restore", "--from", backup.path, config=self.server.config)
         self.assert_fails(process, "already holds a server's data")
 
+    def test_shares_are_accepted_as_they_were_printed(self):
+        output = self.assert_succeeds(self.try_backup("--shares", "2"))
+
+        self.assert_succeeds(verify(self.cluster, Backup(self.out, output)))
+
     def test_verify_needs_no_server(self):
         backup = take_backup(self.cluster, "--master-key", self.master_key)
         other = take_backup(self.cluster)

@@ -37,6 +37,9 @@ class NewLog(BackupCase):
         if not is_committed:
             self.assertNotEqual(first.returncode, 0)
             self.assert_fails(execute([BUILD / "keymootd", *self.config]), "cannot start")
+        if (self.data / "raft.new-restore").exists():
+            init = execute([KEYMOOT, "cluster", "init", *self.config])
+            self.assert_fails(init, "restore` was interrupted")
 
         output = self.assert_succeeds(execute(command, stdin))
         self.assertEqual("already" in output, is_committed)
