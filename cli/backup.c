@@ -354,6 +354,18 @@ static enum cli_exit record_backup(const struct job *job, uint64_t index)
     return code;
 }
 
+/* The operator may have a copy of the key elsewhere, so this is no reason to refuse the backup. */
+static void warn_of_missing_master_key(const struct job *job)
+{
+    Kmw__Reply *reply = NULL;
+    char why[CLUSTER_WHY_LEN];
+
+    if (cluster_peek_status(job->client, why, &reply) == CLI_OK && reply->cluster_status->master_key_warning[0] != '\0')
+        km_log(KM_LOG_WARN, "%s is useless without the master key, and a server reports: %s", job->out,
+               reply->cluster_status->master_key_warning);
+    kmw__reply__free_unpacked(reply, NULL);
+}
+
 static enum cli_exit save_snapshot(struct job *job)
 {
     struct km_backup backup = {0};
@@ -411,6 +423,8 @@ enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
         code = fetch_snapshot(&job);
     if (code == CLI_OK)
         code = save_snapshot(&job);
+    if (code == CLI_OK && !job.master_key_path)
+        warn_of_missing_master_key(&job);
 
     job_fini(&job);
     return code;

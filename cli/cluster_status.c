@@ -27,8 +27,11 @@ static const struct cli_column columns[] = {
     {"HSM", "hsm", SCOLS_JSON_STRING, false},
     {"ADDRESS", "address", SCOLS_JSON_STRING, false},
     {"PEER ADDRESS", "peer_address", SCOLS_JSON_STRING, false},
-    {NULL, "problem", SCOLS_JSON_STRING, false}, /* JSON only; must be last */
+    {NULL, "problem", SCOLS_JSON_STRING, false},
+    {NULL, "warning", SCOLS_JSON_STRING, false},
 };
+
+#define JSON_ONLY_COLUMNS 2 /* the last ones */
 
 static const char *absence_reason(const Kmw__Server *server)
 {
@@ -78,6 +81,12 @@ static void add_row(struct cli_table *table, const Kmw__Server *server, const Km
         cli_table_cell(table, "%s", problem);
     else if (server->is_up && problem[0] != '\0')
         fprintf(reasons, "not serving: %s: %s\n", server->name, problem);
+
+    const char *warning = own ? own->master_key_warning : "";
+    if (!reasons)
+        cli_table_cell(table, "%s", warning);
+    else if (warning[0] != '\0')
+        fprintf(reasons, "warning: %s: %s\n", server->name, warning);
 }
 
 /* Asks each server about itself. Explanations would make the table too wide, so they go to `reasons`;
@@ -107,6 +116,7 @@ static void print_backup_json(const Kmw__ClusterStatusReply *status)
     else
         printf("   \"last_backup\": {\"index\": %" PRIu64 ", \"time_ms\": %" PRIu64 ", \"age_s\": %" PRIu64 "},\n",
                status->backup_index, status->backup_time_ms, backup_age_s(status));
+    printf("   \"backup_needs_old_master_key\": %s,\n", status->backup_needs_old_master_key ? "true" : "false");
     printf("   \"keys_since_backup\": %" PRIu64 ",\n", status->keys_since_backup);
 }
 
@@ -127,6 +137,9 @@ static void print_backup(const Kmw__ClusterStatusReply *status)
     else
         printf("%" PRIu64 " min", minutes);
     printf(" ago (index %" PRIu64 "); newer keys: %" PRIu64 "\n", status->backup_index, status->keys_since_backup);
+
+    if (status->backup_needs_old_master_key)
+        puts("warning: the last backup needs an earlier master key; take a new backup");
 }
 
 static void print_history(const Kmw__ClusterStatusReply *status, bool is_json)
@@ -248,7 +261,7 @@ enum cli_exit cli_cluster_status(const struct cli_command *self, int argc, char 
         goto out;
     if ((code = cluster_ask_status(client, config, &reply)) != CLI_OK)
         goto out;
-    size_t n_columns = sizeof(columns) / sizeof(columns[0]) - (is_json ? 0 : 1);
+    size_t n_columns = sizeof(columns) / sizeof(columns[0]) - (is_json ? 0 : JSON_ONLY_COLUMNS);
     struct cli_table *table = cli_table_new("servers", columns, n_columns, is_json);
     char *reasons = NULL;
     size_t reasons_len = 0;

@@ -162,7 +162,7 @@ static const char *advice(const struct member *member, ProtobufCBinaryData curre
         return "";
     if (is_same_key(keys->next_file->check, current))
         return "move next_master_key to master_key";
-    return "the cluster's key is in neither file; install it as master_key";
+    return "the cluster's key is in neither file; do not restart; put it back, or rotate";
 }
 
 static struct cli_table *member_table(const struct survey *survey, bool is_json)
@@ -249,6 +249,21 @@ enum cli_exit cli_master_key_status(const struct cli_command *self, int argc, ch
 
 /* --- rotate --- */
 
+/* Returns the key that has replaced the current one in every member's master_key, or an empty value. */
+static ProtobufCBinaryData find_replacement(const struct survey *survey)
+{
+    static const ProtobufCBinaryData none = {0, NULL};
+    ProtobufCBinaryData replacement = survey->state->file->check;
+
+    for (size_t i = 0; i < survey->n_members; i++) {
+        const Kmw__MasterKeyStatusReply *keys = survey->members[i].keys;
+
+        if (keys && !is_same_key(keys->file->check, replacement))
+            return none;
+    }
+    return is_same_key(replacement, survey->state->check) ? none : replacement;
+}
+
 /* Returns the key to rotate to: a new one, else the current one if its rotation is being repeated,
  * else an empty value. */
 static ProtobufCBinaryData find_target(const struct survey *survey)
@@ -265,7 +280,7 @@ static ProtobufCBinaryData find_target(const struct survey *survey)
             return keys->next_file->check;
         is_repeated |= !is_same_key(keys->file->check, current);
     }
-    return is_repeated ? current : (ProtobufCBinaryData){0, NULL};
+    return is_repeated ? current : find_replacement(survey);
 }
 
 /* Logs why the member cannot switch to `target`. */
@@ -363,8 +378,8 @@ static enum cli_exit rotate(const struct survey *survey, unsigned stall_s)
     code = wait_for_resealing(survey, stall_s);
     if (code == CLI_OK)
         puts("All records are sealed under the new key.\n"
-             "On each server, move the new key file over the old one. Then take a backup:\n"
-             "earlier backups still need the old key.");
+             "Take a backup now, and keep a copy of the old key: earlier backups still need it.\n"
+             "Then, on each server, move the new key file over the old one.");
     return code;
 }
 

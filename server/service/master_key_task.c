@@ -105,6 +105,15 @@ static void log_fault(struct km_service *service, struct km_master_key_task *tas
            km_hex_encode(check, sizeof(check), text, sizeof(text)));
 }
 
+static void log_missing_file(struct km_service *service, struct km_master_key_task *task)
+{
+    bool is_only_in_memory = km_master_keys_is_only_in_memory(service->master_keys);
+
+    if (is_only_in_memory && !task->was_only_in_memory)
+        km_log(KM_LOG_ERROR, KM_MASTER_KEY_ONLY_IN_MEMORY);
+    task->was_only_in_memory = is_only_in_memory;
+}
+
 /* --- resealing --- */
 
 struct slice {
@@ -238,6 +247,7 @@ static unsigned run_with_lease(struct km_service *service, struct km_master_key_
     const Kml__MasterKeyState *state = km_cluster_master_key(cluster);
     const char *fault = km_master_keys_update(service->master_keys);
 
+    log_missing_file(service, task);
     if (state->check.len > 0 || founders_disagree(state))
         log_fault(service, task, fault);
     if (state->check.len == 0) {
@@ -259,8 +269,9 @@ static unsigned run_with_lease(struct km_service *service, struct km_master_key_
 unsigned km_master_key_task_run(struct km_service *service, struct km_master_key_task *task)
 {
     bool lacks_key = km_master_keys_update(service->master_keys) != NULL;
+    bool is_read_due = task->next_read_ms == 0 || (lacks_key && km_now_ms() >= task->next_read_ms);
 
-    if (task->next_read_ms == 0 || (lacks_key && km_now_ms() >= task->next_read_ms)) {
+    if (is_read_due || km_master_keys_have_files_changed(service->master_keys)) {
         km_master_keys_read_files(service->master_keys);
         task->next_read_ms = km_now_ms() + REREAD_MS;
     }

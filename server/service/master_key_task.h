@@ -12,6 +12,7 @@
 struct km_master_key_task {
     int64_t next_read_ms; /* 0: the key files were never read */
     const char *logged_fault;
+    bool was_only_in_memory;
     int64_t next_count_ms; /* when a follower next looks whether resealing makes progress */
     uint64_t last_count;
     bool has_taken_over;

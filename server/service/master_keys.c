@@ -12,6 +12,7 @@
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #define NO_VERSION UINT64_MAX
@@ -25,6 +26,7 @@ struct km_master_keys {
     pthread_mutex_t lock;      /* protects all below; never held during I/O */
     struct km_key_file files[KM_KEY_FILES];
     struct km_secret secrets[KM_KEY_FILES];
+    bool has_read_files;
     _Atomic uint64_t version; /* the km_store_cluster_version that `fault` and the keyring reflect */
     const char *_Atomic fault;
 };
@@ -69,9 +71,21 @@ static bool is_missing(const char *source)
     return source[0] == '\0' || (km_source_path(source, path) && access(path, F_OK) != 0 && errno == ENOENT);
 }
 
+static uint64_t file_stamp(const char *source)
+{
+    char path[PATH_MAX];
+    struct stat st;
+
+    if (!km_source_path(source, path) || stat(path, &st) != 0)
+        return 0;
+
+    uint64_t changed_ns = (uint64_t)st.st_ctim.tv_sec * 1000000000 + (uint64_t)st.st_ctim.tv_nsec;
+    return changed_ns + st.st_ino + (uint64_t)st.st_size;
+}
+
 static struct km_key_file read_file(const char *source, const char *cluster, struct km_secret *ret)
 {
-    struct km_key_file file = {.source = source};
+    struct km_key_file file = {.source = source, .stamp = file_stamp(source)};
 
     if (!is_missing(source) && km_master_key_read(source, cluster, ret, file.error, sizeof(file.error)) == KM_OK)
         file.has_key = km_master_key_check(ret, file.check) == KM_OK;
@@ -94,6 +108,7 @@ void km_master_keys_read_files(struct km_master_keys *keys)
         keys->secrets[i] = km_secret_take(&secrets[i]);
         keys->files[i] = files[i];
     }
+    keys->has_read_files = true;
     if (keys->fault)
         keys->version = NO_VERSION;
     pthread_mutex_unlock(&keys->lock);
@@ -114,6 +129,32 @@ static const struct km_secret *find_secret(const struct km_master_keys *keys, Pr
         if (keys->files[i].has_key && km_master_check_is(check, keys->files[i].check))
             return &keys->secrets[i];
     return NULL;
+}
+
+bool km_master_keys_have_files_changed(struct km_master_keys *keys)
+{
+    struct km_key_file files[KM_KEY_FILES];
+
+    km_master_keys_files(keys, files);
+    for (size_t i = 0; i < KM_KEY_FILES; i++)
+        if (files[i].stamp != file_stamp(files[i].source))
+            return true;
+    return false;
+}
+
+bool km_master_keys_is_only_in_memory(struct km_master_keys *keys)
+{
+    uint8_t check[KM_MASTER_CHECK_LEN];
+
+    if (km_master_keys_update(keys))
+        return false;
+
+    pthread_mutex_lock(&keys->lock);
+    km_keyring_check(keys->keyring, check);
+    bool expects_file = keys->has_read_files && keys->files[0].source[0] != '\0';
+    bool has_file = find_secret(keys, (ProtobufCBinaryData){sizeof(check), check}) != NULL;
+    pthread_mutex_unlock(&keys->lock);
+    return expects_file && !has_file;
 }
 
 /* --- following the store --- */

@@ -13,9 +13,14 @@
 #define KM_KEY_FILES 2 /* master_key, then next_master_key */
 #define KM_KEY_FILE_ERROR_MAX 256
 
+#define KM_MASTER_KEY_ONLY_IN_MEMORY                                                                                   \
+    "the master key is only in memory, because its file was changed or removed; do not restart the "                   \
+    "server; put the key back, or run `keymoot master-key rotate` with a new key on all servers"
+
 /* What a key file held when it was last read. */
 struct km_key_file {
     const char *source;
+    uint64_t stamp; /* changes with the file */
     bool has_key;
     uint8_t check[KM_MASTER_CHECK_LEN];
     char error[KM_KEY_FILE_ERROR_MAX]; /* empty if it has a key or does not exist */
@@ -37,6 +42,12 @@ const char *km_master_keys_update(struct km_master_keys *keys);
 
 /* Reads the key files again. The keyring keeps its keys even if their files are gone. */
 void km_master_keys_read_files(struct km_master_keys *keys);
+
+/* True if a key file was created, changed or removed since it was last read. Reads no content. */
+bool km_master_keys_have_files_changed(struct km_master_keys *keys);
+
+/* True if this server has the cluster's key, but neither file held it when last read. */
+bool km_master_keys_is_only_in_memory(struct km_master_keys *keys);
 
 /* Describes the key files as they were last read. */
 void km_master_keys_files(struct km_master_keys *keys, struct km_key_file ret[KM_KEY_FILES]);

@@ -59,6 +59,8 @@ static bool put_history_and_keys(struct km_call *call, Kmw__ClusterStatusReply *
     if (!out->removed)
         return false;
     out->history = cluster->history;
+    out->backup_needs_old_master_key =
+        out->backup_index > 0 && out->backup_index < km_cluster_master_key(cluster)->switch_index;
 
     for (size_t i = 0; i < cluster->n_servers; i++) {
         const Kml__ServerRecord *record = cluster->servers[i];
@@ -104,6 +106,8 @@ static enum km_flow execute_status(struct km_call *call)
     out->hsm = km_hsm_report(call);
     if (!km_service_is_well(service, problem))
         out->problem = problem;
+    if (status.is_fresh && km_master_keys_is_only_in_memory(service->master_keys))
+        out->master_key_warning = (char *)(uintptr_t)KM_MASTER_KEY_ONLY_IN_MEMORY;
     out->servers = list;
     out->n_servers = status.n_members < MEMBERS_MAX ? status.n_members : MEMBERS_MAX;
     for (size_t i = 0; i < out->n_servers; i++) {

@@ -243,6 +243,9 @@ static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
 
 static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state, ProtobufCBinaryData check)
 {
+    if (!state || state->check.len == 0)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, "the cluster has no master key yet");
+
     if (call->action == KM_ACTION_MASTER_KEY_RETIRE) {
         if (!km_bytes_are_equal(&state->check, &check))
             return km_call_rv(call, CKR_ACTION_PROHIBITED, "the master key has changed; repeat the command");
@@ -259,7 +262,6 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state, P
 
 static enum km_flow execute_change(struct km_call *call)
 {
-    /* The pipeline admits no request before the cluster has a master key. */
     Kml__ClusterState *cluster = km_store_cluster(call->service->store);
     enum km_flow flow = run_step(call, cluster->master_key, call->in->master_key_change->check);
 

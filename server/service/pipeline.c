@@ -141,10 +141,16 @@ static enum km_flow check_lease(struct km_call *call)
     return KM_FLOW_GO;
 }
 
+/* A server that has lost the current key must not block the rotation to a key that it has. */
+static bool needs_master_key(const struct km_call *call)
+{
+    return call->action != KM_ACTION_MASTER_KEY_PREPARE;
+}
+
 /* With another master key, right PINs would count as wrong and new keys would be lost. */
 static enum km_flow check_master_key(struct km_call *call)
 {
-    const char *fault = km_master_keys_update(call->service->master_keys);
+    const char *fault = needs_master_key(call) ? km_master_keys_update(call->service->master_keys) : NULL;
 
     return fault ? km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, fault) : KM_FLOW_GO;
 }
@@ -158,7 +164,8 @@ static enum km_flow synchronize(struct km_call *call)
         return KM_FLOW_GO;
     KM_STEP(check_lease(call));
 
-    const char *fault = call->is_audited ? km_service_fault(service) : km_replica_clock_fault(service->replica);
+    bool needs_full_service = call->is_audited && needs_master_key(call);
+    const char *fault = needs_full_service ? km_service_fault(service) : km_replica_clock_fault(service->replica);
     if (fault)
         return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, fault);
 

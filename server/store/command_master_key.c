@@ -153,6 +153,7 @@ bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpda
                          "records are still sealed under an old master key; see `keymoot master-key status`");
 
     after.version++;
+    after.switch_index = is_switch ? state->index : before->switch_index;
     after.reports = before->reports;
     after.n_reports = is_switch ? 0 : before->n_reports;
     put_keys(state, &after);

@@ -9,6 +9,7 @@ import subprocess
 
 from fixture import BUILD, SO_PIN, USER_PIN, ClusterTest, attribute, ck, made, master_key
 from fixture import members, outcome, require_ok, slow, wait_until
+from fixture.backup import take_backup
 from fixture.clock import DAY, Clock
 from fixture.cluster import Cluster
 from fixture.environment import TIMEOUT_S
@@ -287,6 +288,46 @@ class Rotation(MasterKeyTest):
         self.cluster.restart()
         app.use_everything()
         self.assert_ok(app.user.clone().sign(key))
+
+    @slow
+    def test_it_rescues_a_cluster_whose_key_files_were_overwritten(self):
+        a, b = self.start(2)
+        self.assertFalse(self.cluster.member_status(a)["warning"])
+        key = master_key.install_next([a, b])
+        master_key.replace_old([a, b])
+
+        warning = "the master key is only in memory"
+        wait_until(lambda: warning in a.log() and warning in b.log(), "the servers warn")
+        self.assertIn(warning, self.cluster.run("cluster", "status"))
+        options = ["--out", self.cluster.directory / "out.kmb", "--quorum", "1", "--shares", "1"]
+        self.assertIn(warning, self.cluster.keymoot("backup", *options).stderr)
+
+        a.stop()
+        a.start()
+        self.assert_out_of_service(a, WRONG)
+        for step in ("SWITCH", "RETIRE"):
+            body = {"step": step, "check": check_value(key)}
+            reply = self.cluster.operator(server=a).call_once(master_key_change=body)
+            self.assert_refused(reply, "ELSEWHERE")
+
+        self.cluster.run("master-key", "rotate")
+        self.assertFalse(self.cluster.member_status(b)["warning"])
+        self.cluster.restart()
+        self.assert_rotated_to(key)
+        self.app.use_everything()
+
+    def test_status_warns_of_a_backup_from_before_the_rotation(self):
+        self.start(1)
+        warning = "the last backup needs an earlier master key"
+        take_backup(self.cluster)
+        self.assertNotIn(warning, self.cluster.run("cluster", "status"))
+
+        master_key.rotate(self.cluster)
+        self.assertIn(warning, self.cluster.run("cluster", "status"))
+
+        take_backup(self.cluster)
+        self.cluster.run("master-key", "retire", "--yes")
+        self.assertNotIn(warning, self.cluster.run("cluster", "status"))
 
     def test_a_restart_with_only_one_of_the_keys(self):
         (server,) = self.start(1)
