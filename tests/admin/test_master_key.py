@@ -253,6 +253,7 @@ class Rotation(MasterKeyTest):
         master_key.install_next([server], old_key)
         self.assert_rotate_fails("was the master key before")
 
+    @slow
     def test_an_old_key_is_retired_after_a_week(self):
         (server,) = self.configure(1)
         clock = Clock(server)
@@ -264,12 +265,12 @@ class Rotation(MasterKeyTest):
 
         def advance_to(days):
             clock.set_offset(days * DAY)
+            self.cluster.restart()  # a running server adopts the time only at its next tick
             client = self.cluster.connect(token=user.token).login()
             client.generate_aes()  # a change moves the cluster's time on
             return client
 
         advance_to(6)
-        self.cluster.restart()
         self.assert_ok(advance_to(6).encrypt(session_key))
 
         client = advance_to(8)
