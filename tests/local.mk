@@ -62,16 +62,16 @@ tests_unit_bad_hsm_la_SOURCES = tests/unit/bad_hsm.c
 tests_unit_bad_hsm_la_LDFLAGS = $(AM_LDFLAGS) -module -avoid-version -shared -rpath /nowhere
 tests_unit_bad_hsm_la_LIBADD = -ldl
 # one that runs a test's shell commands
-check_LTLIBRARIES += tests/admin/scripted_hsm.la
+noinst_LTLIBRARIES += tests/admin/scripted_hsm.la
 tests_admin_scripted_hsm_la_SOURCES = tests/admin/scripted_hsm.c
 tests_admin_scripted_hsm_la_LDFLAGS = $(tests_unit_bad_hsm_la_LDFLAGS)
 tests_admin_scripted_hsm_la_LIBADD = -ldl
 # one that interrupts ceremonies
-check_LTLIBRARIES += tests/admin/faulty_hsm.la
+noinst_LTLIBRARIES += tests/admin/faulty_hsm.la
 tests_admin_faulty_hsm_la_SOURCES = tests/admin/faulty_hsm.c
 tests_admin_faulty_hsm_la_LDFLAGS = $(tests_unit_bad_hsm_la_LDFLAGS)
 tests_admin_faulty_hsm_la_LIBADD = -ldl
-check_PROGRAMS += tests/admin/keygen_application
+noinst_PROGRAMS += tests/admin/keygen_application
 tests_admin_keygen_application_SOURCES = tests/admin/keygen_application.c
 tests_admin_keygen_application_LDADD = -ldl
 # and one that is as strict as other vendors'
@@ -369,7 +369,7 @@ check_PROGRAMS += tests/cluster/poison_log
 tests_cluster_poison_log_SOURCES = tests/cluster/poison_log.c
 tests_cluster_poison_log_LDADD = $(unit_libs)
 
-check_PROGRAMS += tests/admin/application
+noinst_PROGRAMS += tests/admin/application
 tests_admin_application_SOURCES = tests/admin/application.c
 tests_admin_application_LDADD = -ldl
 dist_check_SCRIPTS += tests/cluster/test-bad-entry.sh
