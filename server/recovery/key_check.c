@@ -146,9 +146,9 @@ static bool check_record(void *arg, const struct km_object *object)
 
     if (result == KM_BE_OK) {
         check->counts.working++;
-    } else if (result == KM_BE_ELSEWHERE && km_hsm_is_adopted(&record)) {
+    } else if (result == KM_BE_ELSEWHERE && (km_hsm_is_adopted(&record) || km_hsm_is_native(&record))) {
         check->counts.unchecked++;
-        print_key("not checked", check->store, object, "it is adopted, and this server's HSM does not hold it");
+        print_key("not in this HSM", check->store, object, "it was destroyed, or only other HSMs hold it");
     } else {
         check->counts.unusable++;
         print_key("unusable", check->store, object, km_backend_reason());

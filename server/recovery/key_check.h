@@ -13,7 +13,7 @@
 struct km_key_counts {
     size_t working;
     size_t unusable;
-    size_t unchecked; /* they need an HSM and there is none, or were adopted from another server's */
+    size_t unchecked; /* there is no HSM, or they are native or adopted keys that it does not hold */
 };
 
 /* Starts the sandboxed back end for the HSM of `conf` and waits until it is up. The sandbox also hides the

@@ -310,6 +310,20 @@ class HsmKeys(RefusalCase):
         self.assert_fails(try_restore(self.cluster, backup), "lacks key set 1")
         self.assert_refused_early(backup, "lacks key set 1")
 
+    def test_a_restore_without_the_key_set_can_be_forced_and_keeps_the_records(self):
+        self.start_with_keys(hsm=True)
+        backup = take_backup(self.cluster)
+        own_hsm = str(self.server.directory / "hsm")
+        other_hsm = str(self.start_cluster(hsm=True).servers[0].directory / "hsm")
+
+        self.edit_config(own_hsm, other_hsm)
+        forced = try_restore(self.cluster, backup, "--allow-unusable-keys")
+        self.assert_succeeds(forced, "1 working, 2 unusable")
+
+        self.edit_config(other_hsm, own_hsm)
+        self.cluster.start()
+        self.assert_keys_work()
+
     def test_verify_fails_if_it_cannot_check_the_hsm_keys(self):
         self.start_with_keys(hsm=True)
         backup = take_backup(self.cluster, "--master-key", self.master_key)
@@ -327,7 +341,7 @@ class HsmKeys(RefusalCase):
         self.assert_succeeds(verify(self.cluster, backup), "4 working")
 
         self.replace_hsm(spare)
-        self.assert_fails(verify(self.cluster, backup), "not checked: key 'adopted'")
+        self.assert_fails(verify(self.cluster, backup), "not in this HSM: key 'adopted'")
 
     def test_a_destroyed_native_key_is_named_and_the_rest_can_be_restored(self):
         self.start_with_keys(hsm=True, sections="[hsm]\nmode = native\n")
@@ -337,11 +351,10 @@ class HsmKeys(RefusalCase):
 
         self.assert_ok(self.user.destroy(doomed))
         wait_until(lambda: verify(self.cluster, backup).returncode, "the key has left the HSM")
-        self.assert_fails(verify(self.cluster, backup), "unusable: key 'doomed?'")
-        self.assert_fails(try_restore(self.cluster, backup), "3 working, 1 unusable")
-        self.assertFalse(self.data.exists())
+        self.assert_fails(verify(self.cluster, backup), "not in this HSM: key 'doomed?'")
 
-        restore(self.cluster, backup, "--allow-unusable-keys")
+        self.assert_succeeds(try_restore(self.cluster, backup), "not in this HSM: key 'doomed?'")
+        self.cluster.start()
         self.assert_keys_work()
 
 
