@@ -452,6 +452,7 @@ class Rotation(MasterKeyTest):
         self.addCleanup(load.kill)
 
         def calls():
+            self.assertIsNone(load.poll(), progress.read_text())
             lines = [line.split() for line in progress.read_text().split("\n")[:-1]]
             return max((int(words[1]) for words in lines if words[:1] == ["progress"]), default=0)
 

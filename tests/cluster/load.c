@@ -467,6 +467,7 @@ static int set_up(unsigned process)
     set_pin(&w, session);
     if (w.log.calls[0].rv != CKR_OK)
         die("C_InitPIN", w.log.calls[0].rv);
+    free(w.log.calls);
     if ((rv = p11->C_OpenSession(slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &session)) != CKR_OK)
         die("C_OpenSession", rv);
     for (unsigned i = 0; i < DATA; i++) {
