@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # One non-recursive Makefile; each folder says what it builds in its own local.mk.
 ACLOCAL_AMFLAGS = -I m4
-AM_CPPFLAGS = -I$(top_builddir)/common -I$(top_builddir)/server/store -I$(top_builddir)/server/hsm/p11
+AM_CPPFLAGS = -I$(top_builddir) -I$(top_srcdir)
 AM_CFLAGS = $(HARDEN) $(SANITIZE) $(CRYPTO_CFLAGS) $(PROTOBUFC_CFLAGS)
 AM_LDFLAGS = $(HARDEN_LDFLAGS) $(SANITIZE)
 
@@ -23,7 +23,7 @@ MOSTLYCLEANFILES =
 TESTS = tests/admin/run
 
 .proto.pb-c.c:
-	$(AM_V_GEN)$(PROTOC_C) -I$(dir $<) -I$(srcdir)/common -I$(srcdir)/server/store --c_out=$(dir $@) $<
+	$(AM_V_GEN)$(PROTOC_C) -I$(srcdir) --c_out=. $(srcdir)/$*.proto
 SUFFIXES = .proto .pb-c.c
 %.pb-c.h: %.pb-c.c
 	@test -f $@ || { rm -f $<; $(MAKE) $<; }

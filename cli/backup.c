@@ -4,15 +4,15 @@
  * the file exists, the file appears complete or not at all, and the cluster learns of the backup only
  * after the file was synced and read back.
  */
-#include "cluster.h"
-#include "custodian.h"
-#include "file.h"
+#include "cli/cluster.h"
+#include "cli/custodian.h"
+#include "cli/file.h"
 
-#include "../common/clock.h"
-#include "../common/file.h"
-#include "../common/log.h"
-#include "../common/tls.h"
-#include "../server/recovery/contents.h"
+#include "common/clock.h"
+#include "common/file.h"
+#include "common/log.h"
+#include "common/tls.h"
+#include "server/recovery/contents.h"
 
 #include <errno.h>
 #include <inttypes.h>

@@ -6,8 +6,8 @@
 #ifndef KM_CLI_CLI_H
 #define KM_CLI_CLI_H
 
-#include "../common/confirm.h"
-#include "../common/err.h"
+#include "common/confirm.h"
+#include "common/err.h"
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -35,7 +35,7 @@ struct cli_command {
 };
 
 #define COMMAND(group, name, run, summary) enum cli_exit run(const struct cli_command *self, int argc, char **argv);
-#include "commands.def"
+#include "cli/commands.def"
 #undef COMMAND
 
 enum cli_kind {

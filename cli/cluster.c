@@ -3,11 +3,11 @@
  * The one place where the command talks to a cluster. The client itself logs which servers it tried and why each
  * failed; here that becomes an exit code and advice.
  */
-#include "cluster.h"
+#include "cli/cluster.h"
 
-#include "../common/clock.h"
-#include "../common/cryptoki.h"
-#include "../common/log.h"
+#include "common/clock.h"
+#include "common/cryptoki.h"
+#include "common/log.h"
 
 #include <stdarg.h>
 #include <stdlib.h>

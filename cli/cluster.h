@@ -5,9 +5,9 @@
 #ifndef KM_CLI_CLUSTER_H
 #define KM_CLI_CLUSTER_H
 
-#include "cli.h"
+#include "cli/cli.h"
 
-#include "../common/client.h"
+#include "common/client.h"
 
 #include <limits.h>
 

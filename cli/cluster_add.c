@@ -3,10 +3,10 @@
  * keymoot cluster add and replace: a server that was prepared with `cluster init --join` becomes a voter, or a standby,
  * once it has caught up. The cluster's status decides what is reported, so the commands can be repeated.
  */
-#include "cluster.h"
+#include "cli/cluster.h"
 
-#include "../common/identity.h"
-#include "../common/log.h"
+#include "common/identity.h"
+#include "common/log.h"
 
 #include <inttypes.h>
 #include <limits.h>

@@ -3,8 +3,8 @@
  * keymoot cluster init: the data folder of a server is the server program's own affair, so this becomes `keymootd
  * --init`, whose messages and exit code are this command's.
  */
-#include "cli.h"
-#include "daemon.h"
+#include "cli/cli.h"
+#include "cli/daemon.h"
 
 enum cli_exit cli_cluster_init(const struct cli_command *self, int argc, char **argv)
 {

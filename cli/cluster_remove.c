@@ -3,12 +3,12 @@
  * keymoot cluster remove. The server leaves the configuration, the leader revokes its keys, and this
  * command signs the revocation for clients. Repeating the command completes the missing steps.
  */
-#include "cluster.h"
+#include "cli/cluster.h"
 
-#include "../common/clock.h"
-#include "../common/hex.h"
-#include "../common/log.h"
-#include "../common/revocation.h"
+#include "common/clock.h"
+#include "common/hex.h"
+#include "common/log.h"
+#include "common/revocation.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

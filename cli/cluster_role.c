@@ -2,9 +2,9 @@
  *
  * keymoot cluster promote, demote and keep: who votes, and how many voters the cluster keeps by itself.
  */
-#include "cluster.h"
+#include "cli/cluster.h"
 
-#include "../common/log.h"
+#include "common/log.h"
 
 #include <string.h>
 

@@ -2,11 +2,11 @@
  *
  * keymoot cluster status: what one server knows of the cluster.
  */
-#include "cluster.h"
+#include "cli/cluster.h"
 
-#include "../common/clock.h"
-#include "../common/hex.h"
-#include "../common/log.h"
+#include "common/clock.h"
+#include "common/hex.h"
+#include "common/log.h"
 
 #include <inttypes.h>
 #include <libsmartcols.h>

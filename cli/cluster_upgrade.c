@@ -2,9 +2,9 @@
  *
  * keymoot cluster upgrade: the end of a rolling upgrade. Until then every server can go back to the release before.
  */
-#include "cluster.h"
+#include "cli/cluster.h"
 
-#include "../common/log.h"
+#include "common/log.h"
 
 enum cli_exit cli_cluster_upgrade(const struct cli_command *self, int argc, char **argv)
 {

@@ -3,13 +3,13 @@
  * Encrypting shares for custodians, and keymoot backup share. A share is addressed to a public key
  * rather than to a certificate, so it still opens after the certificate was renewed or lost.
  */
-#include "custodian.h"
+#include "cli/custodian.h"
 
-#include "cli.h"
-#include "pki.h"
+#include "cli/cli.h"
+#include "cli/pki.h"
 
-#include "../common/log.h"
-#include "../server/recovery/backup_file.h"
+#include "common/log.h"
+#include "server/recovery/backup_file.h"
 
 #include <errno.h>
 #include <openssl/cms.h>

@@ -5,8 +5,8 @@
 #ifndef KM_CLI_CUSTODIAN_H
 #define KM_CLI_CUSTODIAN_H
 
-#include "../common/client.h"
-#include "../server/recovery/shares.h"
+#include "common/client.h"
+#include "server/recovery/shares.h"
 
 #include <openssl/sha.h>
 

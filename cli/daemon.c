@@ -2,9 +2,9 @@
  *
  * Finding keymootd.
  */
-#include "daemon.h"
+#include "cli/daemon.h"
 
-#include "../common/log.h"
+#include "common/log.h"
 
 #include <errno.h>
 #include <libgen.h>

@@ -6,11 +6,11 @@
  */
 #include "config.h"
 
-#include "cluster.h"
-#include "drill.h"
-#include "pki.h"
+#include "cli/cluster.h"
+#include "cli/drill.h"
+#include "cli/pki.h"
 
-#include "../common/log.h"
+#include "common/log.h"
 
 #include <inttypes.h>
 #include <openssl/pem.h>
@@ -42,7 +42,7 @@ static const struct drill {
     const char *on, *off, *shows;
 } drills[] = {
 #define DRILL(name, victims, on, off, shows) {name, victims, on, off, shows},
-#include "drill.def"
+#include "cli/drill.def"
 #undef DRILL
 };
 

@@ -5,8 +5,8 @@
 #ifndef KM_CLI_DRILL_H
 #define KM_CLI_DRILL_H
 
-#include "cli.h"
-#include "load.h"
+#include "cli/cli.h"
+#include "cli/load.h"
 
 #include <limits.h>
 #include <time.h>

@@ -3,10 +3,10 @@
  * The load of a drill: a program's threads, through the module, as any program has them. Each thread writes its own
  * log; they are read when the threads have ended.
  */
-#include "drill.h"
+#include "cli/drill.h"
 
-#include "../common/log.h"
-#include "../common/secret.h"
+#include "common/log.h"
+#include "common/secret.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

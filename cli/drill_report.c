@@ -2,9 +2,9 @@
  *
  * From the calls of a drill to figures, a verdict and a page with a timeline.
  */
-#include "drill.h"
+#include "cli/drill.h"
 
-#include "../common/log.h"
+#include "common/log.h"
 
 #include <errno.h>
 #include <inttypes.h>

@@ -2,10 +2,10 @@
  *
  * The file operations of common/file.h, with their errors logged.
  */
-#include "file.h"
+#include "cli/file.h"
 
-#include "../common/file.h"
-#include "../common/log.h"
+#include "common/file.h"
+#include "common/log.h"
 
 enum km_err cli_file_write(const char *path, mode_t mode, const void *data, size_t len, bool is_forced)
 {

@@ -3,8 +3,8 @@
  * keymoot hsm: the ceremony of an HSM's key sets. It happens on the server's machine, where HSM and PINs are, so all of
  * it becomes `keymootd --hsm` (server/ceremony.h); here is only what each command may be told.
  */
-#include "cli.h"
-#include "daemon.h"
+#include "cli/cli.h"
+#include "cli/daemon.h"
 
 #include <string.h>
 

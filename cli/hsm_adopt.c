@@ -3,9 +3,9 @@
  * keymoot hsm adopt: selects objects in a server's HSM and has the server adopt them one at a time.
  * An interrupted run is completed by repeating it.
  */
-#include "hsm_objects.h"
+#include "cli/hsm_objects.h"
 
-#include "../common/hex.h"
+#include "common/hex.h"
 
 #include <libsmartcols.h>
 #include <openssl/pem.h>

@@ -2,10 +2,10 @@
  *
  * Reads a server's identity from server.conf and fetches the list of its HSM's objects.
  */
-#include "hsm_objects.h"
+#include "cli/hsm_objects.h"
 
-#include "../common/conf.h"
-#include "../common/hex.h"
+#include "common/conf.h"
+#include "common/hex.h"
 
 #include <stdlib.h>
 

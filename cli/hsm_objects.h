@@ -6,9 +6,9 @@
 #ifndef KM_CLI_HSM_OBJECTS_H
 #define KM_CLI_HSM_OBJECTS_H
 
-#include "key.h"
+#include "cli/key.h"
 
-#include "../common/log.h"
+#include "common/log.h"
 
 #define HSM_CONFIG_OPTION(target)                                                                                      \
     {                                                                                                                  \

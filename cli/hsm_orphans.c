@@ -3,7 +3,7 @@
  * keymoot hsm orphans: lists the objects that keymoot created in an HSM and has no record of. The
  * server decides which of them may be destroyed; see server/service/op_hsm_objects.c.
  */
-#include "hsm_objects.h"
+#include "cli/hsm_objects.h"
 
 #include <libsmartcols.h>
 

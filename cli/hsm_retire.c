@@ -3,9 +3,9 @@
  * keymoot hsm retire and keymoot hsm reset: the commands that end the use of key sets. The servers check
  * the preconditions; this file shows the consequences and asks.
  */
-#include "cluster.h"
+#include "cli/cluster.h"
 
-#include "../common/log.h"
+#include "common/log.h"
 
 #include <inttypes.h>
 #include <stdio.h>

@@ -2,12 +2,12 @@
  *
  * Keys as operators see them: by what their programs call them, never by what they are made of.
  */
-#include "key.h"
+#include "cli/key.h"
 
-#include "../common/attr.h"
-#include "../common/cryptoki.h"
-#include "../common/hex.h"
-#include "../common/log.h"
+#include "common/attr.h"
+#include "common/cryptoki.h"
+#include "common/hex.h"
+#include "common/log.h"
 
 #include <libsmartcols.h>
 #include <stdlib.h>

@@ -5,7 +5,7 @@
 #ifndef KM_CLI_KEY_H
 #define KM_CLI_KEY_H
 
-#include "cluster.h"
+#include "cli/cluster.h"
 
 /* What a person says about a key; NULL: nothing. */
 struct key_choice {

@@ -2,7 +2,7 @@
  *
  * keymoot key list: the keys of a token and their states.
  */
-#include "key.h"
+#include "cli/key.h"
 
 enum cli_exit cli_key_list(const struct cli_command *self, int argc, char **argv)
 {

@@ -2,10 +2,10 @@
  *
  * keymoot key suspend, resume and revoke. They return once the new state is in effect on every server.
  */
-#include "key.h"
+#include "cli/key.h"
 
-#include "../common/cryptoki.h"
-#include "../common/log.h"
+#include "common/cryptoki.h"
+#include "common/log.h"
 
 #include <string.h>
 

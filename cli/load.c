@@ -2,7 +2,7 @@
  *
  * See load.h. A log belongs to one thread; the module's functions are called on any.
  */
-#include "load.h"
+#include "cli/load.h"
 
 #include <dlfcn.h>
 #include <stdio.h>

@@ -5,9 +5,9 @@
  */
 #include "config.h"
 
-#include "cli.h"
+#include "cli/cli.h"
 
-#include "../common/log.h"
+#include "common/log.h"
 
 #include <locale.h>
 #include <openssl/crypto.h>
@@ -17,7 +17,7 @@
 
 static const struct cli_command commands[] = {
 #define COMMAND(group, name, run, summary) {group, name, run, summary},
-#include "commands.def"
+#include "cli/commands.def"
 #undef COMMAND
 };
 #define N_COMMANDS (sizeof(commands) / sizeof(commands[0]))

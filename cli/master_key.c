@@ -3,11 +3,11 @@
  * keymoot master-key status, rotate and retire (docs/master-key.md). The commands see only check
  * values. They keep no state, so an interrupted one is simply repeated.
  */
-#include "cluster.h"
+#include "cli/cluster.h"
 
-#include "../common/clock.h"
-#include "../common/hex.h"
-#include "../common/log.h"
+#include "common/clock.h"
+#include "common/hex.h"
+#include "common/log.h"
 
 #include <inttypes.h>
 #include <libsmartcols.h>

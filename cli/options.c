@@ -2,9 +2,9 @@
  *
  * The command line of a subcommand, read by its table of options, which is also what --help prints.
  */
-#include "cli.h"
+#include "cli/cli.h"
 
-#include "../common/log.h"
+#include "common/log.h"
 
 #include <stdarg.h>
 #include <stdlib.h>

@@ -3,13 +3,13 @@
  * Certificates made and read with OpenSSL. Private keys pass through OpenSSL's secure heap (main.c) on their way into a
  * file.
  */
-#include "pki.h"
+#include "cli/pki.h"
 
-#include "cli.h"
-#include "file.h"
+#include "cli/cli.h"
+#include "cli/file.h"
 
-#include "../common/file.h"
-#include "../common/log.h"
+#include "common/file.h"
+#include "common/log.h"
 
 #include <errno.h>
 #include <openssl/bn.h>

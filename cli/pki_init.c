@@ -3,12 +3,12 @@
  * keymoot pki init: a certificate authority for one cluster. Name constraints bind it to that cluster, so that its
  * certificates are worth nothing in another one.
  */
-#include "cli.h"
-#include "file.h"
-#include "pki.h"
+#include "cli/cli.h"
+#include "cli/file.h"
+#include "cli/pki.h"
 
-#include "../common/log.h"
-#include "../common/file.h"
+#include "common/log.h"
+#include "common/file.h"
 
 #include <string.h>
 

@@ -2,11 +2,11 @@
  *
  * keymoot pki issue: a certificate whose one URI SAN is the identity, and its key.
  */
-#include "cli.h"
-#include "pki.h"
+#include "cli/cli.h"
+#include "cli/pki.h"
 
-#include "../common/file.h"
-#include "../common/log.h"
+#include "common/file.h"
+#include "common/log.h"
 
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>

@@ -2,12 +2,12 @@
  *
  * keymoot pki master-key: 32 random bytes as hexadecimal digits, under which the built-in back end seals every key.
  */
-#include "cli.h"
-#include "file.h"
+#include "cli/cli.h"
+#include "cli/file.h"
 
-#include "../common/hex.h"
-#include "../common/log.h"
-#include "../common/secret.h"
+#include "common/hex.h"
+#include "common/log.h"
+#include "common/secret.h"
 
 #include <openssl/rand.h>
 #include <string.h>

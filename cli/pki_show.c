@@ -2,11 +2,11 @@
  *
  * keymoot pki show: what the certificates in a file say, read by the same code as in module and server.
  */
-#include "cli.h"
-#include "pki.h"
+#include "cli/cli.h"
+#include "cli/pki.h"
 
-#include "../common/hex.h"
-#include "../common/log.h"
+#include "common/hex.h"
+#include "common/log.h"
 
 #include <errno.h>
 #include <libsmartcols.h>

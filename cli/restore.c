@@ -3,10 +3,10 @@
  * keymoot restore, backup verify and recover. They need the server's storage and back ends, so after
  * checking the command line they become keymootd (server/recovery/), which has the same options.
  */
-#include "cli.h"
-#include "daemon.h"
+#include "cli/cli.h"
+#include "cli/daemon.h"
 
-#include "../common/log.h"
+#include "common/log.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -5,10 +5,10 @@
  */
 #include "config.h"
 
-#include "cli.h"
+#include "cli/cli.h"
 
-#include "../common/log.h"
-#include "../common/sanitize.h"
+#include "common/log.h"
+#include "common/sanitize.h"
 
 #include <libsmartcols.h>
 #include <stdarg.h>

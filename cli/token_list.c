@@ -2,10 +2,10 @@
  *
  * keymoot token list: the tokens as this identity sees them, which is also what its programs see as slots.
  */
-#include "cluster.h"
+#include "cli/cluster.h"
 
-#include "../common/cryptoki.h"
-#include "../common/log.h"
+#include "common/cryptoki.h"
+#include "common/log.h"
 
 #include <inttypes.h>
 #include <libsmartcols.h>

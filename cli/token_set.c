@@ -2,9 +2,9 @@
  *
  * keymoot token set: how a token is kept fresh, and what happens to its keys' use when the majority is lost.
  */
-#include "cluster.h"
+#include "cli/cluster.h"
 
-#include "../common/log.h"
+#include "common/log.h"
 
 #include <stdlib.h>
 #include <string.h>

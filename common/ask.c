@@ -7,14 +7,14 @@
  *
  * No threads: this one waits for both sockets. A forked child may go on with what it inherited (pool.h).
  */
-#include "ask.h"
+#include "common/ask.h"
 
-#include "attr.h"
-#include "clock.h"
-#include "mech.h"
-#include "log.h"
-#include "secret.h"
-#include "sanitize.h"
+#include "common/attr.h"
+#include "common/clock.h"
+#include "common/mech.h"
+#include "common/log.h"
+#include "common/secret.h"
+#include "common/sanitize.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -5,8 +5,8 @@
 #ifndef KM_COMMON_ASK_H
 #define KM_COMMON_ASK_H
 
-#include "pace.h"
-#include "pool.h"
+#include "common/pace.h"
+#include "common/pool.h"
 
 enum km_outcome { KM_ASK_ANSWERED, KM_ASK_GO_ON, KM_ASK_GIVE_UP };
 

@@ -4,7 +4,7 @@
  * are checked here by kind and nowhere else on the module's side; the server checks again, since it does not trust
  * modules. No state; any thread.
  */
-#include "attr.h"
+#include "common/attr.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -16,7 +16,7 @@
 static const struct km_attr_row table[] = {
 #define KM_ATTR(type, kind, classes, key_type, flags, init)                                                            \
     {type, #type, KM_ATTR_##kind, KM_AC_##classes, key_type, flags, init},
-#include "attr.def"
+#include "common/attr.def"
 #undef KM_ATTR
 };
 

@@ -7,9 +7,9 @@
 #ifndef KM_COMMON_ATTR_H
 #define KM_COMMON_ATTR_H
 
-#include "cryptoki.h"
-#include "err.h"
-#include "wire.pb-c.h"
+#include "common/cryptoki.h"
+#include "common/err.h"
+#include "common/wire.pb-c.h"
 
 #include <stdbool.h>
 #include <stddef.h>

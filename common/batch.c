@@ -5,12 +5,12 @@
  * only those who are still in line look at the clock.
  */
 #define _GNU_SOURCE /* sem_clockwait */
-#include "batch.h"
+#include "common/batch.h"
 
-#include "clock.h"
-#include "forks.h"
-#include "secret.h"
-#include "sanitize.h"
+#include "common/clock.h"
+#include "common/forks.h"
+#include "common/secret.h"
+#include "common/sanitize.h"
 
 #include <errno.h>
 #include <stdlib.h>

@@ -11,8 +11,8 @@
 #ifndef KM_COMMON_BATCH_H
 #define KM_COMMON_BATCH_H
 
-#include "client.h"
-#include "pace.h"
+#include "common/client.h"
+#include "common/pace.h"
 
 #include <pthread.h>
 #include <semaphore.h>

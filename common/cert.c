@@ -3,7 +3,7 @@
  * Certificate objects. A token keeps what it is given, so a value that OpenSSL cannot read is stored all the same; only
  * where it can, the public key in it is told, and a wrong one refused. No state; any thread.
  */
-#include "cert.h"
+#include "common/cert.h"
 
 #include <openssl/err.h>
 #include <openssl/evp.h>

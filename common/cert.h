@@ -6,7 +6,7 @@
 #ifndef KM_COMMON_CERT_H
 #define KM_COMMON_CERT_H
 
-#include "cryptoki.h"
+#include "common/cryptoki.h"
 
 #include <openssl/types.h>
 #include <protobuf-c/protobuf-c.h>

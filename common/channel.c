@@ -4,10 +4,10 @@
  * does not protect (the kind byte in front of a frame is repeated inside it, so nobody on the way can cut a message
  * short or join two), and a frame is whole records, all of them used up. One thread at a time; the caller locks.
  */
-#include "tls.h"
+#include "common/tls.h"
 
-#include "revocation.h"
-#include "secret.h"
+#include "common/revocation.h"
+#include "common/secret.h"
 
 #include <assert.h>
 #include <openssl/err.h>

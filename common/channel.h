@@ -17,7 +17,7 @@
 #ifndef KM_COMMON_CHANNEL_H
 #define KM_COMMON_CHANNEL_H
 
-#include "identity.h"
+#include "common/identity.h"
 
 #include <openssl/ssl.h>
 #include <stdbool.h>

@@ -6,13 +6,13 @@
  * inherited (pool.h).
  */
 #define _GNU_SOURCE /* program_invocation_short_name */
-#include "client_private.h"
+#include "common/client_private.h"
 
-#include "batch.h"
-#include "clock.h"
-#include "forks.h"
-#include "log.h"
-#include "secret.h"
+#include "common/batch.h"
+#include "common/clock.h"
+#include "common/forks.h"
+#include "common/log.h"
+#include "common/secret.h"
 
 #include <errno.h>
 #include <inttypes.h>

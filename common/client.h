@@ -10,8 +10,8 @@
 #ifndef KM_COMMON_CLIENT_H
 #define KM_COMMON_CLIENT_H
 
-#include "channel.h"
-#include "wire.pb-c.h"
+#include "common/channel.h"
+#include "common/wire.pb-c.h"
 
 #define KM_WIRE_VERSION 1
 #define KM_FIND_PAGE_MAX 256

@@ -2,13 +2,13 @@
  *
  * client.conf: the table of its keys. Read once per C_Initialize or command. Any thread.
  */
-#include "client.h"
+#include "common/client.h"
 
-#include "conf.h"
-#include "hex.h"
-#include "log.h"
-#include "revocation.h"
-#include "sanitize.h"
+#include "common/conf.h"
+#include "common/hex.h"
+#include "common/log.h"
+#include "common/revocation.h"
+#include "common/sanitize.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -5,8 +5,8 @@
 #ifndef KM_COMMON_CLIENT_PRIVATE_H
 #define KM_COMMON_CLIENT_PRIVATE_H
 
-#include "ask.h"
-#include "key_routes.h"
+#include "common/ask.h"
+#include "common/key_routes.h"
 
 #include <sys/stat.h>
 

@@ -4,12 +4,12 @@
  * only adds addresses and changes the order in which servers are asked. Only a signed notice excludes a
  * server, and nothing that one server says keeps the client from hearing another. Any thread.
  */
-#include "client_private.h"
+#include "common/client_private.h"
 
-#include "clock.h"
-#include "forks.h"
-#include "log.h"
-#include "revocation.h"
+#include "common/clock.h"
+#include "common/forks.h"
+#include "common/log.h"
+#include "common/revocation.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "clock.h"
+#include "common/clock.h"
 
 static int64_t read_ms(clockid_t clock)
 {

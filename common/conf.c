@@ -5,8 +5,8 @@
  * is scanned first: that gives each key its line and refuses what would surprise; then the table decides, in file
  * order, and NCONF is asked for the values. OpenSSL's own configuration is not touched. Any thread.
  */
-#include "conf.h"
-#include "sanitize.h"
+#include "common/conf.h"
+#include "common/sanitize.h"
 
 #include <assert.h>
 #include <errno.h>

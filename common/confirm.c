@@ -3,7 +3,7 @@
  * Confirmation of destructive commands. Only a terminal is asked, so that input piped in for another
  * purpose is never taken for consent.
  */
-#include "confirm.h"
+#include "common/confirm.h"
 
 #include <stdio.h>
 #include <string.h>

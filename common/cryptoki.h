@@ -104,8 +104,8 @@ typedef CK_RSA_PKCS_MGF_TYPE *CK_RSA_PKCS_MGF_TYPE_PTR;
 #define NULL_PTR ((void *)0)
 #endif
 
-#include "cryptoki_const.h"
-#include "cryptoki_mech.h"
+#include "common/cryptoki_const.h"
+#include "common/cryptoki_mech.h"
 
 #ifndef KM_BESIDE_P11_KIT
 typedef struct CK_VERSION {
@@ -235,19 +235,19 @@ typedef struct CK_ASYNC_DATA {
 } CK_ASYNC_DATA;
 typedef CK_ASYNC_DATA *CK_ASYNC_DATA_PTR;
 
-#include "cryptoki_params.h"
+#include "common/cryptoki_params.h"
 
 /* Prototypes and function lists come from one table. */
 #define KM_FUNC(name, args) CK_RV name args;
 #define KM_FUNC_3_0 KM_FUNC
 #define KM_FUNC_3_2 KM_FUNC
-#include "cryptoki_funcs.def"
+#include "common/cryptoki_funcs.def"
 
 #ifndef KM_BESIDE_P11_KIT
 struct CK_FUNCTION_LIST {
     CK_VERSION version;
 #define KM_FUNC(name, args) CK_RV(*name) args;
-#include "cryptoki_funcs.def"
+#include "common/cryptoki_funcs.def"
 };
 #endif
 
@@ -256,7 +256,7 @@ struct CK_FUNCTION_LIST_3_0 {
     CK_VERSION version;
 #define KM_FUNC(name, args) CK_RV(*name) args;
 #define KM_FUNC_3_0 KM_FUNC
-#include "cryptoki_funcs.def"
+#include "common/cryptoki_funcs.def"
 };
 #endif
 
@@ -265,7 +265,7 @@ struct CK_FUNCTION_LIST_3_2 {
 #define KM_FUNC(name, args) CK_RV(*name) args;
 #define KM_FUNC_3_0 KM_FUNC
 #define KM_FUNC_3_2 KM_FUNC
-#include "cryptoki_funcs.def"
+#include "common/cryptoki_funcs.def"
 };
 
 #endif

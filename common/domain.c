@@ -3,9 +3,9 @@
  * The table of domain parameters and the ways to find a row. Module and server ask here, so that a curve is added in
  * one place. Constant; any thread.
  */
-#include "domain.h"
+#include "common/domain.h"
 
-#include "attr.h"
+#include "common/attr.h"
 
 #include <openssl/core_names.h>
 #include <string.h>
@@ -28,7 +28,7 @@ static const struct km_domain table[] = {
      (const uint8_t *)(other),                                                                                         \
      sizeof(other) - 1,                                                                                                \
      names},
-#include "domain.def"
+#include "common/domain.def"
 #undef KM_DOMAIN
 };
 #define DOMAINS (sizeof(table) / sizeof(table[0]))

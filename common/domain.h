@@ -6,8 +6,8 @@
 #ifndef KM_COMMON_DOMAIN_H
 #define KM_COMMON_DOMAIN_H
 
-#include "cryptoki.h"
-#include "wire.pb-c.h"
+#include "common/cryptoki.h"
+#include "common/wire.pb-c.h"
 
 #include <openssl/evp.h>
 #include <stdbool.h>

@@ -2,9 +2,9 @@
  *
  * The error table spelled out: texts and CK_RVs by number. No state.
  */
-#include "err.h"
+#include "common/err.h"
 
-#include "cryptoki.h"
+#include "common/cryptoki.h"
 
 #include <openssl/err.h>
 

@@ -5,7 +5,7 @@
  */
 #include "config.h"
 
-#include "file.h"
+#include "common/file.h"
 
 #include <errno.h>
 #include <fcntl.h>

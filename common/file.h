@@ -6,7 +6,7 @@
 #ifndef KM_COMMON_FILE_H
 #define KM_COMMON_FILE_H
 
-#include "err.h"
+#include "common/err.h"
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -6,7 +6,7 @@
  * and the holder looks at the count after raising the flag.
  */
 #define _GNU_SOURCE /* MADV_WIPEONFORK */
-#include "forks.h"
+#include "common/forks.h"
 
 #include <errno.h>
 #include <pthread.h>

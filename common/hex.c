@@ -2,7 +2,7 @@
  *
  * Hexadecimal text. OpenSSL's encoder writes only upper case, and our formats use lower case.
  */
-#include "hex.h"
+#include "common/hex.h"
 
 #include <openssl/crypto.h>
 

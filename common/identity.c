@@ -4,8 +4,8 @@
  * exactly one. Everything else is refused, so that two programs never read two identities out of one certificate. No
  * state; any thread.
  */
-#include "identity.h"
-#include "sanitize.h"
+#include "common/identity.h"
+#include "common/sanitize.h"
 
 #include <openssl/err.h>
 #include <openssl/x509v3.h>

@@ -5,7 +5,7 @@
 #ifndef KM_COMMON_IDENTITY_H
 #define KM_COMMON_IDENTITY_H
 
-#include "err.h"
+#include "common/err.h"
 
 #include <openssl/x509.h>
 #include <stdint.h>

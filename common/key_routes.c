@@ -3,9 +3,9 @@
  * A set-associative cache without locks. Entries only change the order in which servers are asked,
  * so one that racing writers have mixed up costs a round trip and is then corrected.
  */
-#include "key_routes.h"
+#include "common/key_routes.h"
 
-#include "clock.h"
+#include "common/clock.h"
 
 #include <string.h>
 

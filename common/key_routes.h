@@ -6,7 +6,7 @@
 #ifndef KM_COMMON_KEY_ROUTES_H
 #define KM_COMMON_KEY_ROUTES_H
 
-#include "wire.pb-c.h"
+#include "common/wire.pb-c.h"
 
 #include <stdatomic.h>
 

@@ -5,8 +5,8 @@
  * A line is made on the stack and leaves in one write. The target is an immutable record behind an atomic pointer;
  * replaced ones stay in a list, since another thread may still be reading them. Any thread.
  */
-#include "log.h"
-#include "sanitize.h"
+#include "common/log.h"
+#include "common/sanitize.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -6,7 +6,7 @@
 #ifndef KM_COMMON_LOG_H
 #define KM_COMMON_LOG_H
 
-#include "err.h"
+#include "common/err.h"
 
 enum km_log_level { KM_LOG_ERROR, KM_LOG_WARN, KM_LOG_INFO, KM_LOG_DEBUG };
 

@@ -2,9 +2,9 @@
  *
  * The mechanism table as an array. Constant once the configuration was read; any thread.
  */
-#include "mech.h"
+#include "common/mech.h"
 
-#include "attr.h"
+#include "common/attr.h"
 
 #include <openssl/opensslv.h>
 #include <string.h>
@@ -14,14 +14,14 @@
 static struct km_mech table[] = {
 #define KM_MECH(type, key_type, flags, min, max, scheme, param, digest, md) \
     {type, #type, key_type, flags, min, max, KM_MS_##scheme, KM_MP_##param, digest, md},
-#include "mech.def"
+#include "common/mech.def"
 #undef KM_MECH
 };
 /* clang-format on */
 
 const struct km_hash km_hashes[KM_HASHES] = {
 #define KM_HASH(digest, mgf, md, len, oid) {digest, mgf, md, len, oid},
-#include "hash.def"
+#include "common/hash.def"
 #undef KM_HASH
 };
 

@@ -6,7 +6,7 @@
 #ifndef KM_COMMON_MECH_H
 #define KM_COMMON_MECH_H
 
-#include "cryptoki.h"
+#include "common/cryptoki.h"
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -124,7 +124,7 @@ struct km_hash {
 };
 enum km_hash_index {
 #define KM_HASH(digest, mgf, md, len, oid) KM_HASH_##digest,
-#include "hash.def"
+#include "common/hash.def"
 #undef KM_HASH
     KM_HASHES
 };

@@ -4,10 +4,10 @@
  * and a function for the rules that a range cannot express. Fields are enumerated from the
  * protobuf descriptor, so a field added to wire.proto is refused until a row lists it. Any thread.
  */
-#include "mech_param.h"
+#include "common/mech_param.h"
 
-#include "signature.h"
-#include "symmetric.h"
+#include "common/signature.h"
+#include "common/symmetric.h"
 
 #include <assert.h>
 #include <inttypes.h>

@@ -9,8 +9,8 @@
 #ifndef KM_COMMON_MECH_PARAM_H
 #define KM_COMMON_MECH_PARAM_H
 
-#include "mech.h"
-#include "wire.pb-c.h"
+#include "common/mech.h"
+#include "common/wire.pb-c.h"
 
 #define KM_DERIVED_MAX 8192                   /* bytes that one call derives, over all its keys */
 #define KM_PBKDF2_WORK_MAX 3000000u           /* iterations times output blocks */

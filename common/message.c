@@ -5,7 +5,7 @@
  * writes them out again. This pass over the wire format refuses such input before protobuf-c sees
  * it. See "Encoding" in the Protocol Buffers documentation.
  */
-#include "message.h"
+#include "common/message.h"
 
 #include <assert.h>
 #include <stdbool.h>

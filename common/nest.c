@@ -6,9 +6,9 @@
  * inherited one uses only what is sound without the lock: the list of descriptors (atomics), and the rest if nobody
  * held the lock at the fork.
  */
-#include "nest.h"
+#include "common/nest.h"
 
-#include "forks.h"
+#include "common/forks.h"
 
 #include <stdlib.h>
 #include <unistd.h>

@@ -5,8 +5,8 @@
 #ifndef KM_COMMON_NEST_H
 #define KM_COMMON_NEST_H
 
-#include "batch.h"
-#include "pool.h"
+#include "common/batch.h"
+#include "common/pool.h"
 
 #include <pthread.h>
 #include <sys/types.h>

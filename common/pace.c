@@ -3,7 +3,7 @@
  * The 99th percentile without keeping samples: an estimate that rises by a 16th when a reply took longer and falls by a
  * 1600th when it did not rests where one in a hundred takes longer.
  */
-#include "pace.h"
+#include "common/pace.h"
 
 #define UNIT 1024u      /* of p99, per ms */
 #define USE_MIN_MS 10u  /* what a busy machine's scheduler costs anybody now and then */

@@ -3,12 +3,12 @@
  * Gets a call its connection. A server counts as reached when it has greeted: a stopped process still accepts TCP
  * connections, its kernel does that. Thread: any; locks are held for a few instructions, never during I/O.
  */
-#include "nest.h"
+#include "common/nest.h"
 
-#include "clock.h"
-#include "forks.h"
-#include "log.h"
-#include "revocation.h"
+#include "common/clock.h"
+#include "common/forks.h"
+#include "common/log.h"
+#include "common/revocation.h"
 
 #include <assert.h>
 #include <netdb.h>

@@ -9,8 +9,8 @@
 #ifndef KM_COMMON_POOL_H
 #define KM_COMMON_POOL_H
 
-#include "client.h"
-#include "sp.h"
+#include "common/client.h"
+#include "common/sp.h"
 
 #include <stdatomic.h>
 

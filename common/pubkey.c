@@ -3,7 +3,7 @@
  * Public keys from attributes. A point that is not on its curve or an even modulus is found here, before anything uses
  * it. No state; any thread.
  */
-#include "pubkey.h"
+#include "common/pubkey.h"
 
 #include <openssl/bn.h>
 #include <openssl/core_names.h>

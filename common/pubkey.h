@@ -6,7 +6,7 @@
 #ifndef KM_COMMON_PUBKEY_H
 #define KM_COMMON_PUBKEY_H
 
-#include "domain.h"
+#include "common/domain.h"
 
 #include <openssl/param_build.h>
 

@@ -2,12 +2,12 @@
  *
  * The set of revoked server keys, and the signed notices that carry them to clients.
  */
-#include "revocation.h"
+#include "common/revocation.h"
 
-#include "log.h"
-#include "sanitize.h"
-#include "tls.h"
-#include "wire.pb-c.h"
+#include "common/log.h"
+#include "common/sanitize.h"
+#include "common/tls.h"
+#include "common/wire.pb-c.h"
 
 #include <openssl/err.h>
 #include <stdio.h>

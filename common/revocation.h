@@ -9,7 +9,7 @@
 #ifndef KM_COMMON_REVOCATION_H
 #define KM_COMMON_REVOCATION_H
 
-#include "channel.h"
+#include "common/channel.h"
 
 #include <protobuf-c/protobuf-c.h>
 

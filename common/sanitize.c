@@ -3,9 +3,9 @@
  * The syntax of names and addresses, and the characters that may be displayed. Messages are walked
  * by their descriptors, so a new field is covered without a change here.
  */
-#include "sanitize.h"
+#include "common/sanitize.h"
 
-#include "identity.h"
+#include "common/identity.h"
 
 #include <openssl/asn1.h>
 #include <stdlib.h>

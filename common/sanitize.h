@@ -6,7 +6,7 @@
 #ifndef KM_COMMON_SANITIZE_H
 #define KM_COMMON_SANITIZE_H
 
-#include "err.h"
+#include "common/err.h"
 
 #include <protobuf-c/protobuf-c.h>
 #include <stdbool.h>

@@ -5,7 +5,7 @@
  * and a forked child of its host goes on using it (nginx, PostgreSQL); locks are not inherited, so there it may be
  * swapped out. Any thread; one secret belongs to one thread at a time.
  */
-#include "secret.h"
+#include "common/secret.h"
 
 #include <assert.h>
 #include <openssl/crypto.h>

@@ -5,7 +5,7 @@
  * advises against and OpenSSL does not make. OpenSSL has no HashML-DSA and HashSLH-DSA, but signs the message that
  * these make of a hash. No state; any thread.
  */
-#include "signature.h"
+#include "common/signature.h"
 
 #include <openssl/core_names.h>
 #include <openssl/err.h>

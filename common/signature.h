@@ -7,8 +7,8 @@
 #ifndef KM_COMMON_SIGNATURE_H
 #define KM_COMMON_SIGNATURE_H
 
-#include "domain.h"
-#include "mech.h"
+#include "common/domain.h"
+#include "common/mech.h"
 
 #define KM_CONTEXT_MAX 255 /* bytes (RFC 8032, FIPS 204, FIPS 205) */
 

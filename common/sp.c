@@ -5,10 +5,10 @@
  * one send and one receive call. Invariant: between two exchanges no byte of the other end is unread. Thread: the
  * caller's.
  */
-#include "sp.h"
+#include "common/sp.h"
 
-#include "clock.h"
-#include "forks.h"
+#include "common/clock.h"
+#include "common/forks.h"
 
 #include <assert.h>
 #include <errno.h>

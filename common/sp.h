@@ -10,7 +10,7 @@
 #ifndef KM_COMMON_SP_H
 #define KM_COMMON_SP_H
 
-#include "err.h"
+#include "common/err.h"
 
 #include <stdbool.h>
 #include <stddef.h>

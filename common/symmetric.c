@@ -2,7 +2,7 @@
  *
  * The schemes in a table, the algorithms fetched once, and what the schemes share. No state; any thread.
  */
-#include "symmetric.h"
+#include "common/symmetric.h"
 
 #include <openssl/err.h>
 #include <stdio.h>

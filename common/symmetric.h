@@ -6,9 +6,9 @@
 #ifndef KM_COMMON_SYMMETRIC_H
 #define KM_COMMON_SYMMETRIC_H
 
-#include "err.h"
-#include "mech.h"
-#include "wire.pb-c.h"
+#include "common/err.h"
+#include "common/mech.h"
+#include "common/wire.pb-c.h"
 
 #include <openssl/evp.h>
 #include <stdbool.h>

@@ -3,7 +3,7 @@
  * Authenticated encryption: GCM, CCM, ChaCha20-Poly1305. The tag follows the text, as PKCS#11 has it. A text whose tag
  * was wrong is the caller's to discard.
  */
-#include "symmetric.h"
+#include "common/symmetric.h"
 
 #define USUAL_IV 12 /* OpenSSL's default for GCM, and ChaCha20-Poly1305's only one */
 #define TAG 16

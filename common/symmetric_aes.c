@@ -3,7 +3,7 @@
  * AES in its block and feedback modes: ECB, CBC with and without padding, CTS, OFB, CFB, XTS. A message comes whole, or
  * in parts that the client chains by their IV.
  */
-#include "symmetric.h"
+#include "common/symmetric.h"
 
 #define XTS_LEN_MAX (KM_BLOCK << 20) /* SP 800-38E 4: bytes of a data unit */
 

@@ -3,7 +3,7 @@
  * Key streams that are counted: AES-CTR and ChaCha20. Invariant: no part of a key stream is given twice in one message;
  * where the counter would pass its end the message is refused, unless the standard says that it wraps.
  */
-#include "symmetric.h"
+#include "common/symmetric.h"
 
 #include <string.h>
 

@@ -3,8 +3,8 @@
  * AES key wrap (SP 800-38F) over any bytes, in three forms: whole semiblocks (RFC 3394), zero padding with the length
  * (KWP, RFC 5649), and PKCS#7 padding to a semiblock. For C_Encrypt and C_Decrypt, and for keys that are wrapped.
  */
-#include "secret.h"
-#include "symmetric.h"
+#include "common/secret.h"
+#include "common/symmetric.h"
 
 #include <stddef.h>
 #include <stdlib.h>

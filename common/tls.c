@@ -3,10 +3,10 @@
  * Certificates and trust of one side of a channel, read once and immutable from then on, so that they outlive chroot,
  * fork and a change of user. Nothing here is global: a host process may have its own OpenSSL beside ours. Any thread.
  */
-#include "tls.h"
+#include "common/tls.h"
 
-#include "log.h"
-#include "secret.h"
+#include "common/log.h"
+#include "common/secret.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -6,7 +6,7 @@
 #ifndef KM_COMMON_TLS_H
 #define KM_COMMON_TLS_H
 
-#include "channel.h"
+#include "common/channel.h"
 
 #include <stdatomic.h>
 

@@ -4,8 +4,8 @@
  * read as Debian 12's OpenSSL has it and as the newest one has it, whichever this is built with, so that the page is
  * the same everywhere.
  */
-#include "../common/attr.h"
-#include "../common/mech.h"
+#include "common/attr.h"
+#include "common/mech.h"
 
 #include <openssl/opensslv.h>
 #include <stdio.h>
@@ -28,12 +28,12 @@ struct row {
 #undef OPENSSL_VERSION_NUMBER
 #define OPENSSL_VERSION_NUMBER 0x30000000L
 static const struct row old_rows[] = {
-#include "../common/mech.def"
+#include "common/mech.def"
 };
 #undef OPENSSL_VERSION_NUMBER
 #define OPENSSL_VERSION_NUMBER 0x7fffffffL
 static const struct row rows[] = {
-#include "../common/mech.def"
+#include "common/mech.def"
 };
 #undef KM_MECH
 /* clang-format on */

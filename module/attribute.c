@@ -7,15 +7,15 @@
  * answered from what is kept, and is at worst the attribute of an object that was destroyed a moment ago. Secrets are
  * never kept for it.
  */
-#include "fixed_object.h"
-#include "guard.h"
-#include "login.h"
-#include "object.h"
-#include "remote.h"
-#include "session_object.h"
+#include "module/fixed_object.h"
+#include "module/guard.h"
+#include "module/login.h"
+#include "module/object.h"
+#include "module/remote.h"
+#include "module/session_object.h"
 
-#include "../common/attr.h"
-#include "../common/clock.h"
+#include "common/attr.h"
+#include "common/clock.h"
 
 static bool is_guarded(const struct km_view *view)
 {

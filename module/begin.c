@@ -2,15 +2,15 @@
  *
  * C_xxxInit: one set of checks for all kinds of operations. Under the session's lock.
  */
-#include "operation.h"
+#include "module/operation.h"
 
-#include "../common/attr.h"
-#include "../common/domain.h"
-#include "../common/log.h"
-#include "guard.h"
-#include "local.h"
-#include "offer.h"
-#include "remote.h"
+#include "common/attr.h"
+#include "common/domain.h"
+#include "common/log.h"
+#include "module/guard.h"
+#include "module/local.h"
+#include "module/offer.h"
+#include "module/remote.h"
 
 #include <time.h>
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "buffer.h"
+#include "module/buffer.h"
 
-#include "../common/secret.h"
+#include "common/secret.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -5,7 +5,7 @@
 #ifndef KM_MODULE_BUFFER_H
 #define KM_MODULE_BUFFER_H
 
-#include "../common/cryptoki.h"
+#include "common/cryptoki.h"
 
 #include <stddef.h>
 #include <stdint.h>

@@ -7,14 +7,14 @@
  * its dates. A strict token's keys are used by servers only. The value stays with the object's view and is wiped with
  * it.
  */
-#include "bulk.h"
+#include "module/bulk.h"
 
-#include "../common/attr.h"
-#include "../common/clock.h"
-#include "../common/symmetric.h"
-#include "guard.h"
-#include "local.h"
-#include "remote.h"
+#include "common/attr.h"
+#include "common/clock.h"
+#include "common/symmetric.h"
+#include "module/guard.h"
+#include "module/local.h"
+#include "module/remote.h"
 
 #include <string.h>
 

@@ -5,7 +5,7 @@
 #ifndef KM_MODULE_BULK_H
 #define KM_MODULE_BULK_H
 
-#include "handle.h"
+#include "module/handle.h"
 
 #define KM_BULK_MIN 4096      /* bytes of a message that are worth fetching the key's value for */
 #define KM_BULK_FRESH_MS 1000 /* how long a server's word counts that the key can still be used */

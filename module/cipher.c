@@ -6,13 +6,13 @@
  * Lengths are known before anything is computed, except where padding hides them: such a result is kept when it does
  * not fit.
  */
-#include "cipher.h"
+#include "module/cipher.h"
 
-#include "../common/symmetric.h"
-#include "bulk.h"
-#include "guard.h"
-#include "local.h"
-#include "remote.h"
+#include "common/symmetric.h"
+#include "module/bulk.h"
+#include "module/guard.h"
+#include "module/local.h"
+#include "module/remote.h"
 
 #include <string.h>
 

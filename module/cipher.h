@@ -6,7 +6,7 @@
 #ifndef KM_MODULE_CIPHER_H
 #define KM_MODULE_CIPHER_H
 
-#include "handle.h"
+#include "module/handle.h"
 
 /* C_Encrypt and C_Decrypt after the session's checks. Settles the operation. */
 CK_RV km_cipher_once(struct km_session *session, struct km_operation *op, const CK_BYTE *in, CK_ULONG in_len,

@@ -3,8 +3,8 @@
  * Encryption and decryption functions (PKCS#11 v3.2 5.8, 5.10). With public keys it happens here, with secret keys at a
  * server: cipher.c.
  */
-#include "cipher.h"
-#include "guard.h"
+#include "module/cipher.h"
+#include "module/guard.h"
 
 CK_RV C_EncryptInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hKey)
 {

@@ -3,11 +3,11 @@
  * C_DeriveKey (PKCS#11 v3.2 5.18.6). Handles inside a parameter are resolved here; SP 800-108 may ask for more keys
  * than one, each with a template and a place for its handle inside the parameter.
  */
-#include "guard.h"
-#include "make.h"
-#include "remote.h"
+#include "module/guard.h"
+#include "module/make.h"
+#include "module/remote.h"
 
-#include "../common/attr.h"
+#include "common/attr.h"
 
 #define KEYS_MAX 16
 

@@ -2,11 +2,11 @@
  *
  * Message digesting functions (PKCS#11 v3.2 5.12), in the module altogether.
  */
-#include "digest.h"
+#include "module/digest.h"
 
-#include "guard.h"
-#include "local.h"
-#include "object.h"
+#include "module/guard.h"
+#include "module/local.h"
+#include "module/object.h"
 
 CK_RV C_DigestInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism)
 {

@@ -5,7 +5,7 @@
 #ifndef KM_MODULE_DIGEST_H
 #define KM_MODULE_DIGEST_H
 
-#include "handle.h"
+#include "module/handle.h"
 
 #define KM_DIGEST_STATE_MAX (64u * 1024) /* bytes of a message after which its state can no longer be saved */
 

@@ -3,9 +3,9 @@
  * Dual-function cryptographic functions (PKCS#11 v3.2 5.17): two active operations share one pass over the data. The
  * cipher goes first, and where it gives nothing (a size query, no room, an error) the other operation sees nothing.
  */
-#include "cipher.h"
-#include "digest.h"
-#include "guard.h"
+#include "module/cipher.h"
+#include "module/digest.h"
+#include "module/guard.h"
 
 static CK_RV feed(struct km_operation *op, const CK_BYTE *data, CK_ULONG len)
 {

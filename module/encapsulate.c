@@ -3,12 +3,12 @@
  * C_EncapsulateKey and C_DecapsulateKey (PKCS#11 v3.2 5.18.8, 5.18.9). A key that is to be on the token is a session
  * object first and then copied there: the ciphertext of a change whose answer was lost could not be had again.
  */
-#include "guard.h"
-#include "make.h"
-#include "object.h"
-#include "remote.h"
+#include "module/guard.h"
+#include "module/make.h"
+#include "module/object.h"
+#include "module/remote.h"
 
-#include "../common/attr.h"
+#include "common/attr.h"
 
 #include <stdlib.h>
 

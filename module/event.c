@@ -3,9 +3,9 @@
  * C_WaitForSlotEvent (PKCS#11 v3.2 5.5): a token that came or went since the program last saw the list. The servers are
  * asked, so who waits asks again every POLL_MS, outside (forks.h). Each event is told once. No thread of its own.
  */
-#include "guard.h"
+#include "module/guard.h"
 
-#include "../common/forks.h"
+#include "common/forks.h"
 
 #define POLL_MS 2000
 

@@ -5,12 +5,12 @@
  * Aliases of token keys come last: a program that looks for its key by label is to get the key, and not the copy that
  * OpenSSL's provider made and may destroy. Under the session's lock.
  */
-#include "fixed_object.h"
-#include "guard.h"
-#include "remote.h"
-#include "session_object.h"
+#include "module/fixed_object.h"
+#include "module/guard.h"
+#include "module/remote.h"
+#include "module/session_object.h"
 
-#include "../common/attr.h"
+#include "common/attr.h"
 
 #include <stdlib.h>
 

@@ -4,14 +4,14 @@
  * its view is all there is of it. There are no hardware features and no validations, so a search for them finds none.
  * Any thread.
  */
-#include "fixed_object.h"
+#include "module/fixed_object.h"
 
-#include "guard.h"
-#include "offer.h"
-#include "session_object.h"
+#include "module/guard.h"
+#include "module/offer.h"
+#include "module/session_object.h"
 
-#include "../common/attr.h"
-#include "../common/mech.h"
+#include "common/attr.h"
+#include "common/mech.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -6,7 +6,7 @@
 #ifndef KM_MODULE_FIXED_OBJECT_H
 #define KM_MODULE_FIXED_OBJECT_H
 
-#include "handle.h"
+#include "module/handle.h"
 
 /* Appends the handles of those that `find->template` describes. Mechanisms are found only if it names their class.
  * Without locks. CKR_HOST_MEMORY. */

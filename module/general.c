@@ -4,8 +4,8 @@
  * be asked for before C_Initialize, after C_Finalize and in a child. All of their functions are exported by name too.
  */
 #include "config.h"
-#include "guard.h"
-#include "text.h"
+#include "module/guard.h"
+#include "module/text.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -28,7 +28,7 @@ static CK_RV get_info_3_0(CK_INFO *info)
 static const CK_FUNCTION_LIST functions = {
     {2, 40},
 #define KM_FUNC(name, args) name,
-#include "../common/cryptoki_funcs.def"
+#include "common/cryptoki_funcs.def"
 };
 #undef C_GetInfo
 
@@ -37,7 +37,7 @@ static const CK_FUNCTION_LIST_3_0 functions_3_0 = {
     {3, 0},
 #define KM_FUNC(name, args) name,
 #define KM_FUNC_3_0 KM_FUNC
-#include "../common/cryptoki_funcs.def"
+#include "common/cryptoki_funcs.def"
 };
 #undef C_GetInfo
 
@@ -46,7 +46,7 @@ static const CK_FUNCTION_LIST_3_2 functions_3_2 = {
 #define KM_FUNC(name, args) name,
 #define KM_FUNC_3_0 KM_FUNC
 #define KM_FUNC_3_2 KM_FUNC
-#include "../common/cryptoki_funcs.def"
+#include "common/cryptoki_funcs.def"
 };
 
 /* The first one that fits is the answer to C_GetInterface, so the default is the newest: its list begins with the

@@ -5,7 +5,7 @@
 #ifndef KM_MODULE_GUARD_H
 #define KM_MODULE_GUARD_H
 
-#include "handle.h"
+#include "module/handle.h"
 
 /* The library is initialised; the thread is inside until the function returns. */
 #define KM_ENTER()                                                                                                     \

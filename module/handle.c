@@ -5,11 +5,11 @@
  * thousand, costs no more than its entry: the state of operations is lent to it while it has some. Invariant: a handle
  * is never given twice. Everything under km_lock except what handle.h says.
  */
-#include "handle.h"
+#include "module/handle.h"
 
-#include "../common/attr.h"
-#include "../common/clock.h"
-#include "guard.h"
+#include "common/attr.h"
+#include "common/clock.h"
+#include "module/guard.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -7,8 +7,8 @@
 #ifndef KM_MODULE_HANDLE_H
 #define KM_MODULE_HANDLE_H
 
-#include "operation.h"
-#include "process.h"
+#include "module/operation.h"
+#include "module/process.h"
 
 #include <pthread.h>
 

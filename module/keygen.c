@@ -3,12 +3,12 @@
  * Key generation (PKCS#11 v2.40 5.15). The servers make the keys; a session key comes back as a sealed blob (design
  * D5).
  */
-#include "guard.h"
-#include "object.h"
-#include "remote.h"
+#include "module/guard.h"
+#include "module/object.h"
+#include "module/remote.h"
 
-#include "../common/attr.h"
-#include "../common/secret.h"
+#include "common/attr.h"
+#include "common/secret.h"
 
 /* The mechanism's row, if it generates what `flag` says. */
 static CK_RV check_mechanism(const CK_MECHANISM *mechanism, CK_FLAGS flag, const struct km_mech **ret)

@@ -4,12 +4,12 @@
  * that a host whose OpenSSL loads this module as a provider cannot recurse into it. Algorithms are fetched once. No
  * state after km_local_init.
  */
-#include "local.h"
+#include "module/local.h"
 
-#include "../common/attr.h"
-#include "../common/pubkey.h"
-#include "../common/signature.h"
-#include "guard.h"
+#include "common/attr.h"
+#include "common/pubkey.h"
+#include "common/signature.h"
+#include "module/guard.h"
 
 #include <openssl/ec.h>
 #include <openssl/err.h>

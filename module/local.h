@@ -6,8 +6,8 @@
 #ifndef KM_MODULE_LOCAL_H
 #define KM_MODULE_LOCAL_H
 
-#include "../common/symmetric.h"
-#include "handle.h"
+#include "common/symmetric.h"
+#include "module/handle.h"
 
 /* Once per process image. False: out of memory. */
 bool km_local_init(void);

@@ -4,10 +4,10 @@
  * its sessions, gone with the last of them. A context-specific login keeps the PIN for the one use that it permits
  * (design D13).
  */
-#include "login.h"
+#include "module/login.h"
 
-#include "guard.h"
-#include "local.h"
+#include "module/guard.h"
+#include "module/local.h"
 
 #define LOOKS 3 /* at a token whose PIN is changed again and again */
 

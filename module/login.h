@@ -5,8 +5,8 @@
 #ifndef KM_MODULE_LOGIN_H
 #define KM_MODULE_LOGIN_H
 
-#include "handle.h"
-#include "remote.h"
+#include "module/handle.h"
+#include "module/remote.h"
 
 #define KM_PIN_SENT_MAX 4096 /* bytes of a PIN that is read and sent at all; what servers take is less */
 

@@ -2,14 +2,14 @@
  *
  * What the functions that make keys from keys share.
  */
-#include "make.h"
+#include "module/make.h"
 
-#include "guard.h"
-#include "object.h"
-#include "remote.h"
-#include "session_object.h"
+#include "module/guard.h"
+#include "module/object.h"
+#include "module/remote.h"
+#include "module/session_object.h"
 
-#include "../common/attr.h"
+#include "common/attr.h"
 
 CK_RV km_maker_mech(const CK_MECHANISM *mechanism, CK_FLAGS flag, const struct km_mech **ret)
 {

@@ -5,7 +5,7 @@
 #ifndef KM_MODULE_MAKE_H
 #define KM_MODULE_MAKE_H
 
-#include "handle.h"
+#include "module/handle.h"
 
 /* The mechanism's row, if it does what `flag` (CKF_...) says. CKR_ARGUMENTS_BAD, CKR_MECHANISM_INVALID. */
 CK_RV km_maker_mech(const CK_MECHANISM *mechanism, CK_FLAGS flag, const struct km_mech **ret);

@@ -3,12 +3,12 @@
  * A program's mechanism in wire form: one reader for each kind of parameter (enum km_mech_param), each of which checks
  * every pointer, length and value before anything is sent. No state; any thread.
  */
-#include "mechanism.h"
+#include "module/mechanism.h"
 
-#include "../common/signature.h"
-#include "../common/symmetric.h"
-#include "guard.h"
-#include "local.h"
+#include "common/signature.h"
+#include "common/symmetric.h"
+#include "module/guard.h"
+#include "module/local.h"
 
 #include <assert.h>
 #include <stddef.h>

@@ -6,7 +6,7 @@
 #ifndef KM_MODULE_MECHANISM_H
 #define KM_MODULE_MECHANISM_H
 
-#include "operation.h"
+#include "module/operation.h"
 
 typedef CK_RV km_param_reader(const struct km_mech *mech, const void *p, Kmw__Mechanism *param);
 

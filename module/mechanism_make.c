@@ -3,9 +3,9 @@
  * Parameters of the mechanisms that make keys from keys, or from a password. Handles in them are resolved by the
  * caller, who has the session. No state; any thread.
  */
-#include "mechanism.h"
+#include "module/mechanism.h"
 
-#include "guard.h"
+#include "module/guard.h"
 
 #include <stdlib.h>
 #include <string.h>

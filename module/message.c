@@ -4,11 +4,11 @@
  * and associated data of its own. A message is one request; its parts wait until the last one, so that no text is given
  * out before its tag was checked. An error ends the message, never the process that C_Message...Init began.
  */
-#include "message.h"
+#include "module/message.h"
 
-#include "cipher.h"
-#include "guard.h"
-#include "remote.h"
+#include "module/cipher.h"
+#include "module/guard.h"
+#include "module/remote.h"
 
 static bool is_encrypting(const struct km_operation *op)
 {

@@ -6,7 +6,7 @@
 #ifndef KM_MODULE_MESSAGE_H
 #define KM_MODULE_MESSAGE_H
 
-#include "handle.h"
+#include "module/handle.h"
 
 struct km_message_param {
     CK_BYTE *iv;

@@ -4,12 +4,12 @@
  * at least RANDOM_BITS_MIN bits, so that it does not come twice within one key's life; a counter starts at 0 with each
  * C_MessageEncryptInit, as the standard says, and never comes around.
  */
-#include "message.h"
+#include "module/message.h"
 
-#include "guard.h"
-#include "local.h"
+#include "module/guard.h"
+#include "module/local.h"
 
-#include "../common/symmetric.h"
+#include "common/symmetric.h"
 
 #include <stdlib.h>
 

@@ -3,8 +3,8 @@
  * Message-based signing and verifying (PKCS#11 v3.2 5.14, 5.16): many messages under one key. No mechanism here takes a
  * parameter with each message. An error ends the message, never the process that C_Message...Init began.
  */
-#include "guard.h"
-#include "sign.h"
+#include "module/guard.h"
+#include "module/sign.h"
 
 /* A call for a message: begun before, or not. */
 static CK_RV check(const struct km_operation *op, bool wants_begun, CK_ULONG param_len)

@@ -3,15 +3,15 @@
  * Object management (PKCS#11 v2.40 5.7) but reading and changing attributes: attribute.c. Objects with a secret or a
  * place on the token are the servers'; the rest is session_object.c's.
  */
-#include "object.h"
+#include "module/object.h"
 
-#include "fixed_object.h"
-#include "guard.h"
-#include "login.h"
-#include "remote.h"
-#include "session_object.h"
+#include "module/fixed_object.h"
+#include "module/guard.h"
+#include "module/login.h"
+#include "module/remote.h"
+#include "module/session_object.h"
 
-#include "../common/attr.h"
+#include "common/attr.h"
 
 CK_RV km_object_may_write(const struct km_session *session, bool is_on_token)
 {

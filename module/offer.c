@@ -2,10 +2,10 @@
  *
  * The intersection of two tables, the module's and the servers'. Digests are the module's alone. Guarded by km_lock.
  */
-#include "offer.h"
+#include "module/offer.h"
 
-#include "guard.h"
-#include "remote.h"
+#include "module/guard.h"
+#include "module/remote.h"
 
 #include <stdlib.h>
 

@@ -6,9 +6,9 @@
 #ifndef KM_MODULE_OFFER_H
 #define KM_MODULE_OFFER_H
 
-#include "process.h"
+#include "module/process.h"
 
-#include "../common/mech.h"
+#include "common/mech.h"
 
 /* Takes over what a server offers from its list of tokens. A server that tells nothing is taken to know what the module
  * knows. Under km_lock. */

@@ -3,9 +3,9 @@
  * State of active operations: begun in begin.c, ended here by one rule. What is done with a message in between is in
  * sign.c, verify.c, cipher.c and digest.c. Under the session's lock.
  */
-#include "operation.h"
+#include "module/operation.h"
 
-#include "handle.h"
+#include "module/handle.h"
 
 #include <stdlib.h>
 #include <string.h>

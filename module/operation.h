@@ -7,10 +7,10 @@
 #ifndef KM_MODULE_OPERATION_H
 #define KM_MODULE_OPERATION_H
 
-#include "../common/mech.h"
-#include "../common/secret.h"
-#include "../common/wire.pb-c.h"
-#include "buffer.h"
+#include "common/mech.h"
+#include "common/secret.h"
+#include "common/wire.pb-c.h"
+#include "module/buffer.h"
 
 #include <openssl/evp.h>
 #include <stdbool.h>

@@ -3,7 +3,7 @@
  * Functions about calls that go on by themselves (PKCS#11 v3.2 5.20, 5.21). None does here: C_OpenSession refuses
  * CKF_ASYNC_SESSION, so no function ever answers CKR_PENDING, and there is never one to complete, to name or to join.
  */
-#include "guard.h"
+#include "module/guard.h"
 
 CK_RV C_GetFunctionStatus(CK_SESSION_HANDLE hSession)
 {

@@ -7,15 +7,15 @@
  */
 #include "config.h"
 
-#include "process.h"
+#include "module/process.h"
 
-#include "../common/clock.h"
-#include "../common/forks.h"
-#include "../common/log.h"
-#include "handle.h"
-#include "local.h"
-#include "offer.h"
-#include "remote.h"
+#include "common/clock.h"
+#include "common/forks.h"
+#include "common/log.h"
+#include "module/handle.h"
+#include "module/local.h"
+#include "module/offer.h"
+#include "module/remote.h"
 
 #include <openssl/crypto.h>
 #include <openssl/ssl.h>

@@ -11,8 +11,8 @@
 #ifndef KM_MODULE_PROCESS_H
 #define KM_MODULE_PROCESS_H
 
-#include "../common/client.h"
-#include "../common/cryptoki.h"
+#include "common/client.h"
+#include "common/cryptoki.h"
 
 #include <pthread.h>
 #include <stdbool.h>

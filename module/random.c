@@ -2,8 +2,8 @@
  *
  * Random number generation (PKCS#11 v2.40 5.16): the servers' back end makes the bytes.
  */
-#include "guard.h"
-#include "remote.h"
+#include "module/guard.h"
+#include "module/remote.h"
 
 #define CHUNK (32u * 1024)
 

@@ -4,14 +4,14 @@
  * its caller has got an answer or given up, so a server keeps at most a window of results for this process. Any thread;
  * waits without km_lock.
  */
-#include "remote.h"
+#include "module/remote.h"
 
-#include "../common/attr.h"
-#include "../common/clock.h"
-#include "../common/forks.h"
-#include "../common/log.h"
-#include "guard.h"
-#include "local.h"
+#include "common/attr.h"
+#include "common/clock.h"
+#include "common/forks.h"
+#include "common/log.h"
+#include "module/guard.h"
+#include "module/local.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

@@ -6,7 +6,7 @@
 #ifndef KM_MODULE_REMOTE_H
 #define KM_MODULE_REMOTE_H
 
-#include "handle.h"
+#include "module/handle.h"
 
 /* deadline_ms of a request that one server computes for seconds: another one would only begin again. At most the whole
  * call's. */

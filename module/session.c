@@ -2,7 +2,7 @@
  *
  * Session management (PKCS#11 v3.2 5.6). Sessions live here alone: opening and closing one costs no round trip.
  */
-#include "guard.h"
+#include "module/guard.h"
 
 static CK_RV open_session(struct km_token *token, CK_FLAGS flags, CK_SESSION_HANDLE *ret)
 {

@@ -3,13 +3,13 @@
  * Session objects without secrets. A change builds a new object, so that readers of the old one are not disturbed. No
  * state; any thread.
  */
-#include "session_object.h"
+#include "module/session_object.h"
 
-#include "../common/attr.h"
-#include "../common/cert.h"
-#include "../common/hex.h"
-#include "guard.h"
-#include "local.h"
+#include "common/attr.h"
+#include "common/cert.h"
+#include "common/hex.h"
+#include "module/guard.h"
+#include "module/local.h"
 
 #include <stdio.h>
 #include <stdlib.h>

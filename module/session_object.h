@@ -6,7 +6,7 @@
 #ifndef KM_MODULE_SESSION_OBJECT_H
 #define KM_MODULE_SESSION_OBJECT_H
 
-#include "handle.h"
+#include "module/handle.h"
 
 /* Whether the module keeps an object that `template` describes: not on the token, and nothing secret in it. */
 bool km_session_object_is_ours(const Kmw__Template *template);

@@ -4,11 +4,11 @@
  * request carries the hash (or the message: raw mechanisms, HMAC) to the key. A signature's length follows from the
  * key, so that it is asked for room before it is made.
  */
-#include "sign.h"
+#include "module/sign.h"
 
-#include "guard.h"
-#include "local.h"
-#include "remote.h"
+#include "module/guard.h"
+#include "module/local.h"
+#include "module/remote.h"
 
 /* Signs what was added. The program has room. */
 static CK_RV make(struct km_session *session, struct km_operation *op, CK_BYTE *out, CK_ULONG *out_len)

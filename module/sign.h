@@ -6,7 +6,7 @@
 #ifndef KM_MODULE_SIGN_H
 #define KM_MODULE_SIGN_H
 
-#include "handle.h"
+#include "module/handle.h"
 
 /* Adds `data` and signs everything. Where `out` has no room, or is NULL, nothing is added and `*out_len` tells the
  * length. */

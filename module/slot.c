@@ -3,11 +3,11 @@
  * Slots and tokens (PKCS#11 v2.40 5.5, first half): what the servers said in their newest list. A slot's number is the
  * server's, so it is the same everywhere and for ever.
  */
-#include "guard.h"
-#include "offer.h"
-#include "text.h"
+#include "module/guard.h"
+#include "module/offer.h"
+#include "module/text.h"
 
-#include "../common/mech.h"
+#include "common/mech.h"
 
 #include <stdlib.h>
 

@@ -7,11 +7,11 @@
  *
  *   "KMD1", the mechanism in 8 bytes (little endian), the token's id, the message, SHA-256 of all that
  */
-#include "digest.h"
-#include "guard.h"
-#include "local.h"
+#include "module/digest.h"
+#include "module/guard.h"
+#include "module/local.h"
 
-#include "../common/attr.h"
+#include "common/attr.h"
 
 #define MAGIC "KMD1"
 #define HEAD_LEN (4 + 8 + KM_ID_LEN)

@@ -5,7 +5,7 @@
 #ifndef KM_MODULE_TEXT_H
 #define KM_MODULE_TEXT_H
 
-#include "../common/cryptoki.h"
+#include "common/cryptoki.h"
 
 #include <string.h>
 

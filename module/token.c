@@ -2,12 +2,12 @@
  *
  * C_InitToken and the PINs (PKCS#11 v2.40 5.5, second half). A PIN goes into its request and nowhere else.
  */
-#include "../common/log.h"
-#include "guard.h"
-#include "local.h"
-#include "login.h"
-#include "remote.h"
-#include "text.h"
+#include "common/log.h"
+#include "module/guard.h"
+#include "module/local.h"
+#include "module/login.h"
+#include "module/remote.h"
+#include "module/text.h"
 
 static bool is_of_token(const struct km_object *object, const void *token)
 {

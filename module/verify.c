@@ -3,10 +3,10 @@
  * Verifying functions (PKCS#11 v3.2 5.15): here with public keys, at a server where the key is secret (HMAC).
  * C_VerifySignature... is the same operation with the signature known from the beginning; a session has one of both.
  */
-#include "guard.h"
-#include "local.h"
-#include "remote.h"
-#include "sign.h"
+#include "module/guard.h"
+#include "module/local.h"
+#include "module/remote.h"
+#include "module/sign.h"
 
 CK_RV km_verify_finish(struct km_session *session, struct km_operation *op, const CK_BYTE *signature,
                        CK_ULONG signature_len)

@@ -3,14 +3,14 @@
  * C_WrapKey, C_UnwrapKey and their authenticated twins (PKCS#11 v3.2 5.18.4 to 5.18.7). How long a wrapped secret key
  * is follows from its attributes, so the usual size query costs no round trip; for a private key a server has to look.
  */
-#include "guard.h"
-#include "make.h"
-#include "remote.h"
+#include "module/guard.h"
+#include "module/make.h"
+#include "module/remote.h"
 
-#include "../common/attr.h"
-#include "../common/secret.h"
-#include "../common/symmetric.h"
-#include "mechanism.h"
+#include "common/attr.h"
+#include "common/secret.h"
+#include "common/symmetric.h"
+#include "module/mechanism.h"
 
 #include <string.h>
 

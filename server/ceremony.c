@@ -3,16 +3,16 @@
  * The ceremony of an HSM's key sets (docs/hsm.md): what to do, in words for the operator; the HSM's part is
  * hsm/p11/hsm.h. What the cluster knows is asked of the running server, as that server.
  */
-#include "conf.h"
-#include "ceremony.h"
-#include "ceremony_cluster.h"
-#include "hsm.pb-c.h"
+#include "server/conf.h"
+#include "server/ceremony.h"
+#include "server/ceremony_cluster.h"
+#include "server/hsm/p11/hsm.pb-c.h"
 
-#include "../common/client.h"
-#include "../common/cryptoki.h"
-#include "../common/file.h"
-#include "../common/log.h"
-#include "service/witness.h"
+#include "common/client.h"
+#include "common/cryptoki.h"
+#include "common/file.h"
+#include "common/log.h"
+#include "server/service/witness.h"
 
 #include <ctype.h>
 #include <errno.h>

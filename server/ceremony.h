@@ -6,7 +6,7 @@
 #ifndef KM_SERVER_CEREMONY_H
 #define KM_SERVER_CEREMONY_H
 
-#include "../common/confirm.h"
+#include "common/confirm.h"
 
 struct km_ceremony {
     const char *command;     /* init, join, sponsor, rotate, discard, status */

@@ -3,10 +3,10 @@
  * Ceremonies also run before a cluster exists, after it was lost, and on spare HSMs. They compare with
  * the log when they can reach it; otherwise the server does so before the HSM serves.
  */
-#include "ceremony_cluster.h"
+#include "server/ceremony_cluster.h"
 
-#include "../common/revocation.h"
-#include "../common/sp.h"
+#include "common/revocation.h"
+#include "common/sp.h"
 
 #include <inttypes.h>
 #include <netdb.h>

@@ -5,9 +5,9 @@
 #ifndef KM_SERVER_CEREMONY_CLUSTER_H
 #define KM_SERVER_CEREMONY_CLUSTER_H
 
-#include "../common/confirm.h"
-#include "conf.h"
-#include "service/witness.h"
+#include "common/confirm.h"
+#include "server/conf.h"
+#include "server/service/witness.h"
 
 struct km_cluster_keysets {
     struct km_keyset_list listed;             /* the log's sets, with their records counted */

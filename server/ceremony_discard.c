@@ -4,9 +4,9 @@
  * the log is no evidence: after a restore, an HSM may have sets that only newer backups need. The last
  * copy of a key that the log lists is never selected.
  */
-#include "ceremony_cluster.h"
+#include "server/ceremony_cluster.h"
 
-#include "hsm/p11/ceremony.h"
+#include "server/hsm/p11/ceremony.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -3,10 +3,10 @@
  * server.conf: the table of its keys, and the few rules that look at more than one of them. Read at the start and again
  * on SIGHUP. Main thread.
  */
-#include "conf.h"
+#include "server/conf.h"
 
-#include "../common/conf.h"
-#include "../common/sanitize.h"
+#include "common/conf.h"
+#include "common/sanitize.h"
 
 #include <limits.h>
 #include <stdio.h>

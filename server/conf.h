@@ -5,12 +5,12 @@
 #ifndef KM_SERVER_CONF_H
 #define KM_SERVER_CONF_H
 
-#include "../common/client.h"
-#include "conf_hsm.h"
-#include "govern/access.h"
-#include "govern/home.h"
-#include "govern/level.h"
-#include "raft/replica.h"
+#include "common/client.h"
+#include "server/conf_hsm.h"
+#include "server/govern/access.h"
+#include "server/govern/home.h"
+#include "server/govern/level.h"
+#include "server/raft/replica.h"
 
 struct km_server_conf {
     char *cluster, *name, *zone, *address, *peer_address;

@@ -3,7 +3,7 @@
  * The [hsm] section. A preset comes first and single quirks change it, whatever their order in the file; so lines are
  * collected and looked at together.
  */
-#include "conf_hsm.h"
+#include "server/conf_hsm.h"
 
 #include <stdio.h>
 #include <stdlib.h>

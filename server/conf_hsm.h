@@ -5,7 +5,7 @@
 #ifndef KM_SERVER_CONF_HSM_H
 #define KM_SERVER_CONF_HSM_H
 
-#include "hsm/p11/hsm.h"
+#include "server/hsm/p11/hsm.h"
 
 #define KM_HSM_SETTINGS_MAX 16 /* variables for the library; and quirks that are set by name */
 

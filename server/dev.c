@@ -4,12 +4,12 @@
  * removes it all. Main thread, but for the making of the token.
  */
 #define _GNU_SOURCE /* nftw */
-#include "dev.h"
+#include "server/dev.h"
 
-#include "../common/hex.h"
-#include "../common/log.h"
-#include "recovery/data_dir.h"
-#include "server.h"
+#include "common/hex.h"
+#include "common/log.h"
+#include "server/recovery/data_dir.h"
+#include "server/server.h"
 
 #include <arpa/inet.h>
 #include <dirent.h>

@@ -7,7 +7,7 @@
 #ifndef KM_SERVER_DEV_H
 #define KM_SERVER_DEV_H
 
-#include "../common/err.h"
+#include "common/err.h"
 
 #define KM_DEV_CLUSTER "dev"
 #define KM_DEV_PIN_LEN 8

@@ -3,9 +3,9 @@
  * Certificates for --dev: an authority that lives for a few milliseconds and signs one certificate each for the server,
  * a program and an operator. Its key is never written, so the trust domain cannot grow.
  */
-#include "dev.h"
+#include "server/dev.h"
 
-#include "../common/identity.h"
+#include "common/identity.h"
 
 #include <fcntl.h>
 #include <stdbool.h>

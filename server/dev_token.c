@@ -2,10 +2,10 @@
  *
  * The token of --dev, made as a client would make it: registered, initialised, the SO logged in, the user's PIN set.
  */
-#include "dev.h"
+#include "server/dev.h"
 
-#include "../common/client.h"
-#include "service/service.h"
+#include "common/client.h"
+#include "server/service/service.h"
 
 #include <openssl/rand.h>
 #include <stdlib.h>

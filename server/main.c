@@ -3,16 +3,16 @@
  * keymootd: one key server. Reads its configuration, starts the server on the main thread's loop, and turns signals
  * into a clean stop or a reload. Everything that goes wrong at the start is one line that says what to do.
  */
-#include "ceremony.h"
-#include "conf.h"
-#include "dev.h"
-#include "hsm/p11/child.h"
-#include "recovery/data_dir.h"
-#include "recovery/recovery.h"
-#include "server.h"
+#include "server/ceremony.h"
+#include "server/conf.h"
+#include "server/dev.h"
+#include "server/hsm/p11/child.h"
+#include "server/recovery/data_dir.h"
+#include "server/recovery/recovery.h"
+#include "server/server.h"
 
-#include "../common/log.h"
-#include "../common/mech.h"
+#include "common/log.h"
+#include "common/mech.h"
 
 #include <config.h>
 #include <getopt.h>

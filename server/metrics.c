@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "metrics.h"
+#include "server/metrics.h"
 
 #include "config.h"
 
-#include "hsm/p11/hsm.h"
-#include "hsm/router.h"
+#include "server/hsm/p11/hsm.h"
+#include "server/hsm/router.h"
 
 #include <inttypes.h>
 

@@ -5,10 +5,10 @@
 #ifndef KM_SERVER_METRICS_H
 #define KM_SERVER_METRICS_H
 
-#include "conf.h"
-#include "net/front.h"
-#include "net/web.h"
-#include "service/service.h"
+#include "server/conf.h"
+#include "server/net/front.h"
+#include "server/net/web.h"
+#include "server/service/service.h"
 
 #include <stdatomic.h>
 

@@ -3,9 +3,9 @@
  * A hash table of accounts under one lock. An account exists only while its identity holds
  * something, so the capacity also bounds the table.
  */
-#include "quota.h"
+#include "server/quota.h"
 
-#include "../common/clock.h"
+#include "common/clock.h"
 
 #include <assert.h>
 #include <pthread.h>

@@ -8,7 +8,7 @@
 #ifndef KM_SERVER_QUOTA_H
 #define KM_SERVER_QUOTA_H
 
-#include "../common/identity.h"
+#include "common/identity.h"
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -4,18 +4,18 @@
  * door and the service first, on a thread of their own since requests in work still need the loop; then the replica,
  * which hands leadership over; then what it stood on.
  */
-#include "server.h"
+#include "server/server.h"
 
-#include "../common/log.h"
-#include "govern/audit.h"
-#include "hsm/router.h"
-#include "metrics.h"
-#include "net/hello.h"
-#include "net/peers.h"
-#include "disk/disk_full.h"
-#include "disk/disk_sqlite.h"
-#include "raft/world_uv.h"
-#include "recovery/data_dir.h"
+#include "common/log.h"
+#include "server/govern/audit.h"
+#include "server/hsm/router.h"
+#include "server/metrics.h"
+#include "server/net/hello.h"
+#include "server/net/peers.h"
+#include "server/disk/disk_full.h"
+#include "server/disk/disk_sqlite.h"
+#include "server/raft/world_uv.h"
+#include "server/recovery/data_dir.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -6,8 +6,8 @@
 #ifndef KM_SERVER_SERVER_H
 #define KM_SERVER_SERVER_H
 
-#include "conf.h"
-#include "service/service.h"
+#include "server/conf.h"
+#include "server/service/service.h"
 
 #include <uv.h>
 

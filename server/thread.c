@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #define _GNU_SOURCE /* pthread_setname_np */
-#include "thread.h"
+#include "server/thread.h"
 
 #include <errno.h>
 

@@ -312,7 +312,7 @@ tests_cluster_explain_SOURCES = tests/cluster/explain.c tests/cluster/history.h
 # preloaded into servers
 noinst_DATA = tests/cluster/bad_host.so
 tests/cluster/bad_host.so: tests/cluster/bad_host.c
-	$(AM_V_CC)mkdir -p tests/cluster && $(CC) $(AM_CFLAGS) $(CFLAGS) -fPIC -shared -o $@ $(srcdir)/tests/cluster/bad_host.c -ldl
+	$(AM_V_CC)mkdir -p tests/cluster && $(CC) $(AM_CPPFLAGS) $(AM_CFLAGS) $(CFLAGS) -fPIC -shared -o $@ $(srcdir)/tests/cluster/bad_host.c -ldl
 CLEANFILES += tests/cluster/bad_host.so
 # Preloaded into commands. It precedes a sanitizer's runtime, so it is built without the usual flags.
 noinst_DATA += tests/admin/interrupt_write.so
@@ -351,10 +351,9 @@ check-sim-nightly: all
 	tests/sim/sim --seconds 52 --jobs $$(nproc) --first $$(date +%s)0000 --for $(or $(FOR),28800)
 
 # A rolling upgrade and downgrade. Nothing is released yet, so the older server is this source,
-# limited to the previous feature level. It is built three directories deep so that an include of
-# "../../common" cannot reach the generated headers of this build.
+# limited to the previous feature level.
 .PHONY: check-upgrade generated-sources
-old_build = $(abs_top_builddir)/upgrade/old/build
+old_build = $(abs_top_builddir)/upgrade
 generated-sources: $(BUILT_SOURCES)
 check-upgrade: all
 	mkdir -p '$(old_build)'

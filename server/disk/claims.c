@@ -3,10 +3,10 @@
  * Two slots in pages of their own, written in turn, as in the mark: a power cut may tear the one that is being written,
  * and the other is a second old.
  */
-#include "claims.h"
+#include "server/disk/claims.h"
 
-#include "bytes.h"
-#include "crc32c.h"
+#include "server/disk/bytes.h"
+#include "server/disk/crc32c.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -8,7 +8,7 @@
 #ifndef KM_RAFT_CLAIMS_H
 #define KM_RAFT_CLAIMS_H
 
-#include "disk.h"
+#include "server/disk/disk.h"
 
 #define KM_CLAIMS_FILE "claims"
 

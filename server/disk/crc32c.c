@@ -3,7 +3,7 @@
  * CRC-32C by the processor's own instruction where there is one, else by eight tables. Both give the same bytes; a test
  * compares them. Any thread.
  */
-#include "crc32c.h"
+#include "server/disk/crc32c.h"
 
 #include <endian.h>
 #include <pthread.h>

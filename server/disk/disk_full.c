@@ -5,9 +5,9 @@
  * of the transaction. Giving the transaction up instead would need every change of the writer's state to be taken back;
  * ending the process, as before, needs somebody to start it again.
  */
-#include "disk_full.h"
+#include "server/disk/disk_full.h"
 
-#include "../../common/log.h"
+#include "common/log.h"
 
 #include <errno.h>
 #include <sqlite3.h>

@@ -5,9 +5,9 @@
  * reason; nothing is repaired, since a repaired server would have forgotten what it promised. Runs on the storage
  * thread while the loop thread waits.
  */
-#include "disk_load.h"
+#include "server/disk/disk_load.h"
 
-#include "crc32c.h"
+#include "server/disk/crc32c.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -5,8 +5,8 @@
 #ifndef KM_RAFT_DISK_LOAD_H
 #define KM_RAFT_DISK_LOAD_H
 
-#include "disk.h"
-#include "sql.h"
+#include "server/disk/disk.h"
+#include "server/disk/sql.h"
 
 /* Verifies snapshot and log against each other, against `meta` and against `mark`; writes nothing. On success `*ret` is
  * the caller's (km_disk_state_free). Errors, with the reason in `ret_message`: KM_ERR_CORRUPT, KM_ERR_IO, KM_ERR_NOMEM.

@@ -3,10 +3,10 @@
  * Making a data folder, once. The identity file comes last: with it the folder is complete, without it it is not a data
  * folder. On the caller's thread.
  */
-#include "disk_sqlite.h"
+#include "server/disk/disk_sqlite.h"
 
-#include "folder.h"
-#include "sql.h"
+#include "server/disk/folder.h"
+#include "server/disk/sql.h"
 
 #include <dirent.h>
 #include <errno.h>

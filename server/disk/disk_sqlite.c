@@ -13,13 +13,13 @@
  *
  * A term or vote may overtake appends in the queue: it only promises more, earlier.
  */
-#include "disk_sqlite.h"
+#include "server/disk/disk_sqlite.h"
 
-#include "../../common/clock.h"
-#include "../../common/log.h"
-#include "../thread.h"
-#include "disk_load.h"
-#include "disk_writer.h"
+#include "common/clock.h"
+#include "common/log.h"
+#include "server/thread.h"
+#include "server/disk/disk_load.h"
+#include "server/disk/disk_writer.h"
 
 #include <assert.h>
 #include <pthread.h>

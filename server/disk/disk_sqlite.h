@@ -14,7 +14,7 @@
 #ifndef KM_RAFT_DISK_SQLITE_H
 #define KM_RAFT_DISK_SQLITE_H
 
-#include "disk.h"
+#include "server/disk/disk.h"
 
 #include <uv.h>
 

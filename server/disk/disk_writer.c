@@ -4,15 +4,15 @@
  * never claims more than is durable); before a transaction that takes entries away, the lowered mark. A failure ends
  * the process.
  */
-#include "disk_writer.h"
+#include "server/disk/disk_writer.h"
 
-#include "../../common/clock.h"
-#include "../../common/log.h"
-#include "claims.h"
-#include "crc32c.h"
-#include "disk_load.h"
-#include "disk_sqlite.h"
-#include "folder.h"
+#include "common/clock.h"
+#include "common/log.h"
+#include "server/disk/claims.h"
+#include "server/disk/crc32c.h"
+#include "server/disk/disk_load.h"
+#include "server/disk/disk_sqlite.h"
+#include "server/disk/folder.h"
 
 #include <assert.h>
 #include <errno.h>

@@ -8,8 +8,8 @@
 #ifndef KM_RAFT_DISK_WRITER_H
 #define KM_RAFT_DISK_WRITER_H
 
-#include "disk.h"
-#include "sql.h"
+#include "server/disk/disk.h"
+#include "server/disk/sql.h"
 
 struct km_disk_put {
     const struct raft_snapshot *snapshot; /* borrowed; NULL: none is being written */

@@ -4,11 +4,11 @@
  * line is a checksum of the lines before. Format in PROTOCOL.md, "Disk". Used while a server starts, on the thread that
  * starts it.
  */
-#include "folder.h"
+#include "server/disk/folder.h"
 
-#include "crc32c.h"
+#include "server/disk/crc32c.h"
 
-#include "../../common/hex.h"
+#include "common/hex.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -6,7 +6,7 @@
 #ifndef KM_RAFT_FOLDER_H
 #define KM_RAFT_FOLDER_H
 
-#include "mark.h"
+#include "server/disk/mark.h"
 
 #define KM_FOLDER_NAME_MAX 64
 #define KM_FOLDER_IDENTITY "identity"

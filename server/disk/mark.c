@@ -3,10 +3,10 @@
  * The mark file: two slots, each in a page of its own and smaller than a sector, written in turn, so that one is whole
  * whatever happens to the other. Layout in PROTOCOL.md, "Disk". Used by the storage thread after the start.
  */
-#include "mark.h"
+#include "server/disk/mark.h"
 
-#include "crc32c.h"
-#include "disk_full.h"
+#include "server/disk/crc32c.h"
+#include "server/disk/disk_full.h"
 
 #include <endian.h>
 #include <errno.h>

@@ -14,7 +14,7 @@
 #ifndef KM_RAFT_MARK_H
 #define KM_RAFT_MARK_H
 
-#include "../../common/err.h"
+#include "common/err.h"
 
 #include <stdbool.h>
 #include <stddef.h>

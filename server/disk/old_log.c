@@ -3,11 +3,11 @@
  * The proof that an old log is superseded is a copy of its mark inside the new log. The mark names the
  * log's random instance id and its last entry, so the proof ends if either directory is exchanged.
  */
-#include "old_log.h"
+#include "server/disk/old_log.h"
 
-#include "../../common/file.h"
-#include "../../common/log.h"
-#include "mark.h"
+#include "common/file.h"
+#include "common/log.h"
+#include "server/disk/mark.h"
 
 #include <limits.h>
 #include <stdio.h>

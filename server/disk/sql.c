@@ -3,10 +3,10 @@
  * raft.db through SQLite. Every row that is read is checked against its checksum here, so nobody above meets a row that
  * was not written. Used by the thread that starts the server, then by the storage thread only.
  */
-#include "sql.h"
+#include "server/disk/sql.h"
 
-#include "crc32c.h"
-#include "folder.h"
+#include "server/disk/crc32c.h"
+#include "server/disk/folder.h"
 
 #include <assert.h>
 #include <errno.h>
@@ -32,7 +32,7 @@ static const char schema[] =
 
 static const char *const statement_text[KM_SQL_STATEMENTS] = {
 #define KM_SQL_ROW(name, text) [KM_SQL_##name] = (text),
-#include "sql.def"
+#include "server/disk/sql.def"
 #undef KM_SQL_ROW
 };
 

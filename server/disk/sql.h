@@ -9,8 +9,8 @@
 #ifndef KM_RAFT_SQL_H
 #define KM_RAFT_SQL_H
 
-#include "../../common/err.h"
-#include "mark.h"
+#include "common/err.h"
+#include "server/disk/mark.h"
 
 #include <raft.h>
 #include <sqlite3.h>
@@ -24,7 +24,7 @@
 
 enum km_sql_statement {
 #define KM_SQL_ROW(name, text) KM_SQL_##name,
-#include "sql.def"
+#include "server/disk/sql.def"
 #undef KM_SQL_ROW
     KM_SQL_STATEMENTS
 };

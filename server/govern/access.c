@@ -3,10 +3,10 @@
  * A list of grants, one for each word of [access], searched from front to back: there are a handful of them, and a
  * request asks once. What no grant names does not exist for the client; a token's creator needs no grant.
  */
-#include "access.h"
+#include "server/govern/access.h"
 
-#include "../store/store.h"
-#include "../../common/sanitize.h"
+#include "server/store/store.h"
+#include "common/sanitize.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -6,7 +6,7 @@
 #ifndef KM_GOVERN_ACCESS_H
 #define KM_GOVERN_ACCESS_H
 
-#include "../../common/identity.h"
+#include "common/identity.h"
 
 #include <stdbool.h>
 

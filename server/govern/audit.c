@@ -5,11 +5,11 @@
  * `good_bytes` is whole and chained; a failed write is cut back to that and tried again, and until it succeeds the log
  * is out of service.
  */
-#include "audit_event.h"
-#include "audit_file.h"
-#include "../../common/clock.h"
-#include "../../common/file.h"
-#include "../../common/log.h"
+#include "server/govern/audit_event.h"
+#include "server/govern/audit_file.h"
+#include "common/clock.h"
+#include "common/file.h"
+#include "common/log.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -9,8 +9,8 @@
 #ifndef KM_GOVERN_AUDIT_H
 #define KM_GOVERN_AUDIT_H
 
-#include "../../common/err.h"
-#include "../../common/wire.pb-c.h"
+#include "common/err.h"
+#include "common/wire.pb-c.h"
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -3,10 +3,10 @@
  * Events to JSON. What comes from clients (program, reason) is cut and escaped, so that a line stays one line and valid
  * JSON whatever they send.
  */
-#include "audit_event.h"
+#include "server/govern/audit_event.h"
 
-#include "../../common/attr.h"
-#include "../../common/hex.h"
+#include "common/attr.h"
+#include "common/hex.h"
 
 #include <inttypes.h>
 #include <stdio.h>

@@ -5,7 +5,7 @@
 #ifndef KM_GOVERN_AUDIT_EVENT_H
 #define KM_GOVERN_AUDIT_EVENT_H
 
-#include "audit.h"
+#include "server/govern/audit.h"
 
 /* Bytes of an event as JSON. The longest one has the attributes of 16 derived keys. */
 #define KM_AUDIT_BODY_MAX (63 * 1024)

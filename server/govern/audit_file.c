@@ -4,9 +4,9 @@
  * of the record before: who changes, drops or inserts one must rewrite all that follow, and the heads that Raft
  * committed do not fit any more.
  */
-#include "audit_file.h"
+#include "server/govern/audit_file.h"
 
-#include "../../common/hex.h"
+#include "common/hex.h"
 
 #include <dirent.h>
 #include <errno.h>

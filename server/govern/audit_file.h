@@ -6,7 +6,7 @@
 #ifndef KM_GOVERN_AUDIT_FILE_H
 #define KM_GOVERN_AUDIT_FILE_H
 
-#include "audit.h"
+#include "server/govern/audit.h"
 
 #include <stdio.h>
 

@@ -2,7 +2,7 @@
  *
  * The words of [backend].
  */
-#include "home.h"
+#include "server/govern/home.h"
 
 #include <stddef.h>
 

@@ -6,7 +6,7 @@
 #ifndef KM_GOVERN_HOME_H
 #define KM_GOVERN_HOME_H
 
-#include "label.h"
+#include "server/govern/label.h"
 
 #include <stdbool.h>
 

@@ -2,7 +2,7 @@
  *
  * A list of labels and their settings, searched from front to back: there are a handful.
  */
-#include "label.h"
+#include "server/govern/label.h"
 
 #include <stdlib.h>
 #include <string.h>

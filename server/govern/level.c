@@ -2,7 +2,7 @@
  *
  * The words of [lineage].
  */
-#include "level.h"
+#include "server/govern/level.h"
 
 #include <stddef.h>
 

@@ -5,7 +5,7 @@
 #ifndef KM_GOVERN_LEVEL_H
 #define KM_GOVERN_LEVEL_H
 
-#include "label.h"
+#include "server/govern/label.h"
 
 enum km_level {
     KM_LEVEL_OFF,     /* the standard's attributes and no more, as most tokens do */

@@ -3,7 +3,7 @@
  * Verifiers and tickets: fixed layouts under an HMAC of the back end. Everything that is compared with something secret
  * is compared in constant time.
  */
-#include "login.h"
+#include "server/govern/login.h"
 
 #include <assert.h>
 #include <string.h>

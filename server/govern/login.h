@@ -10,8 +10,8 @@
 #ifndef KM_GOVERN_LOGIN_H
 #define KM_GOVERN_LOGIN_H
 
-#include "../hsm/backend.h"
-#include "../store/store.h"
+#include "server/hsm/backend.h"
+#include "server/store/store.h"
 
 #include <stdbool.h>
 #include <stddef.h>

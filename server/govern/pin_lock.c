@@ -2,9 +2,9 @@
  *
  * A list of the (identity, token) pairs that have an attempt in progress or a pending failure.
  */
-#include "pin_lock.h"
+#include "server/govern/pin_lock.h"
 
-#include "../../common/clock.h"
+#include "common/clock.h"
 
 #include <assert.h>
 #include <pthread.h>

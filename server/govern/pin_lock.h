@@ -6,7 +6,7 @@
 #ifndef KM_GOVERN_PIN_LOCK_H
 #define KM_GOVERN_PIN_LOCK_H
 
-#include "login.h"
+#include "server/govern/login.h"
 
 /* A wrong PIN that the log may not have counted yet. */
 struct km_pin_failure {

@@ -3,7 +3,7 @@
  * Why a back end did not do what it was asked: a line for each thread, like errno, since a dozen functions would have
  * to carry it.
  */
-#include "backend.h"
+#include "server/hsm/backend.h"
 
 #include <openssl/crypto.h>
 #include <stdarg.h>

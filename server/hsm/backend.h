@@ -10,11 +10,11 @@
 #ifndef KM_HSM_BACKEND_H
 #define KM_HSM_BACKEND_H
 
-#include "../../common/mech.h"
-#include "../../common/secret.h"
-#include "../../common/wire.pb-c.h"
-#include "../store/log.pb-c.h"
-#include "keyring.h"
+#include "common/mech.h"
+#include "common/secret.h"
+#include "common/wire.pb-c.h"
+#include "server/store/log.pb-c.h"
+#include "server/hsm/keyring.h"
 
 #include <stdbool.h>
 #include <stddef.h>

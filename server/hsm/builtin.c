@@ -4,11 +4,11 @@
  * believed only after its seal was checked against its head, or found in the cache with the very same bytes. Any
  * thread, all at once; the only locks are those of the keyring, the cache and a key's idle contexts.
  */
-#include "builtin.h"
+#include "server/hsm/builtin.h"
 
-#include "head.h"
-#include "keycache.h"
-#include "pubkey.h"
+#include "server/hsm/head.h"
+#include "server/hsm/keycache.h"
+#include "server/hsm/pubkey.h"
 
 #include <openssl/err.h>
 #include <openssl/rand.h>

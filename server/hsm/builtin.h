@@ -6,8 +6,8 @@
 #ifndef KM_HSM_BUILTIN_H
 #define KM_HSM_BUILTIN_H
 
-#include "backend.h"
-#include "crypto.h"
+#include "server/hsm/backend.h"
+#include "server/hsm/crypto.h"
 
 /* The algorithms of an open built-in back end. */
 const struct km_crypto *km_builtin_crypto(struct km_backend *backend);

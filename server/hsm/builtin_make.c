@@ -4,10 +4,10 @@
  * mechanism's own code, so a cipher is written once. Plaintext of the keys is in km_secret, or in OpenSSL's heap while
  * it works. Any thread.
  */
-#include "builtin.h"
+#include "server/hsm/builtin.h"
 
-#include "crypto_make.h"
-#include "head.h"
+#include "server/hsm/crypto_make.h"
+#include "server/hsm/head.h"
 
 #include <openssl/err.h>
 #include <openssl/rand.h>

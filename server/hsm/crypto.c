@@ -4,7 +4,7 @@
  * again as a P-256 signature, so each key keeps a few between uses; the lock around them is held for a scan of sixteen
  * entries.
  */
-#include "crypto.h"
+#include "server/hsm/crypto.h"
 
 #include <openssl/core_names.h>
 #include <openssl/err.h>

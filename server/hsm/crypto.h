@@ -6,12 +6,12 @@
 #ifndef KM_HSM_CRYPTO_H
 #define KM_HSM_CRYPTO_H
 
-#include "../../common/domain.h"
-#include "../../common/mech.h"
-#include "../../common/secret.h"
-#include "../../common/symmetric.h"
-#include "../../common/wire.pb-c.h"
-#include "../store/log.pb-c.h"
+#include "common/domain.h"
+#include "common/mech.h"
+#include "common/secret.h"
+#include "common/symmetric.h"
+#include "common/wire.pb-c.h"
+#include "server/store/log.pb-c.h"
 
 #include <openssl/evp.h>
 #include <openssl/kdf.h>

@@ -3,7 +3,7 @@
  * Encryption with the secret keys of the back end. What is made on the way is wiped unless it is handed out, so that no
  * text leaves whose tag or padding was wrong.
  */
-#include "crypto.h"
+#include "server/hsm/crypto.h"
 
 #include <stdlib.h>
 

@@ -4,9 +4,9 @@
  * the function that makes it. Which of its bytes a shorter key takes is the mechanism's: the last ones of an agreed
  * secret, the first ones of all else.
  */
-#include "crypto_make.h"
+#include "server/hsm/crypto_make.h"
 
-#include "pubkey.h"
+#include "server/hsm/pubkey.h"
 
 #include <openssl/err.h>
 

@@ -2,7 +2,7 @@
  *
  * ECDSA. PKCS#11 writes a signature as r and s side by side, each as long as the order; OpenSSL writes DER.
  */
-#include "crypto.h"
+#include "server/hsm/crypto.h"
 
 #include <openssl/bn.h>
 #include <openssl/ec.h>

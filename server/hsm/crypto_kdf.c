@@ -3,7 +3,7 @@
  * Derivation functions: X9.63, HKDF (RFC 5869), SP 800-108 in its three modes, PBKDF2. The SP 800-108 ones are written
  * out, since PKCS#11 lets the program say where counter, length and data stand, which OpenSSL's KBKDF does not.
  */
-#include "crypto_make.h"
+#include "server/hsm/crypto_make.h"
 
 #include <openssl/core_names.h>
 #include <openssl/err.h>

@@ -3,12 +3,12 @@
  * Keys as the bytes that wrapping mechanisms work on, and back. What comes back is as suspect as what a program brings:
  * length, type and the key itself are checked. The mechanisms are those of C_Encrypt and C_Decrypt.
  */
-#include "crypto_make.h"
+#include "server/hsm/crypto_make.h"
 
-#include "../../common/attr.h"
-#include "backend.h"
-#include "head.h"
-#include "pubkey.h"
+#include "common/attr.h"
+#include "server/hsm/backend.h"
+#include "server/hsm/head.h"
+#include "server/hsm/pubkey.h"
 
 #include <openssl/core_names.h>
 #include <openssl/err.h>

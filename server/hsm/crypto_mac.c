@@ -3,7 +3,7 @@
  * Message authentication codes: HMAC, CMAC, GMAC, whole or cut to their first bytes (the _GENERAL mechanisms). They are
  * compared in constant time.
  */
-#include "crypto.h"
+#include "server/hsm/crypto.h"
 
 #include <openssl/crypto.h>
 #include <openssl/err.h>

@@ -6,8 +6,8 @@
 #ifndef KM_HSM_CRYPTO_MAKE_H
 #define KM_HSM_CRYPTO_MAKE_H
 
-#include "../../common/mech_param.h"
-#include "crypto.h"
+#include "common/mech_param.h"
+#include "server/hsm/crypto.h"
 
 /* Derives the bytes of `n` keys, one behind the other, which are `lens` long; 0: as many as come by themselves. More
  * than one key is for SP 800-108. `other`: the second key (CONCATENATE), the salt (HKDF), or NULL. Errors:

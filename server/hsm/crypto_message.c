@@ -2,9 +2,9 @@
  *
  * Keys that sign a message as a whole (EdDSA, ML-DSA, SLH-DSA): the schemes are common/signature.c's.
  */
-#include "crypto.h"
+#include "server/hsm/crypto.h"
 
-#include "../../common/signature.h"
+#include "common/signature.h"
 
 CK_RV km_message_use(const struct km_crypto *crypto, struct km_loaded *key, const struct km_mech *mech,
                      const Kmw__Use *use, uint8_t **ret, size_t *ret_len)

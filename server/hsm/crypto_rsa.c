@@ -5,7 +5,7 @@
  * whatever was wrong, and on either way the error queue is emptied; OpenSSL from 3.2 on answers bad v1.5 padding with a
  * random text instead.
  */
-#include "crypto.h"
+#include "server/hsm/crypto.h"
 
 #include <openssl/err.h>
 #include <openssl/rsa.h>

@@ -3,10 +3,10 @@
  * Heads in memory. protobuf-c leaves building messages to its users; here it is done once, so that every head can be
  * freed by kml__head__free_unpacked and packs to the same bytes on every server. No state; any thread.
  */
-#include "head.h"
+#include "server/hsm/head.h"
 
-#include "../../common/attr.h"
-#include "../../common/hex.h"
+#include "common/attr.h"
+#include "common/hex.h"
 
 #include <openssl/rand.h>
 

@@ -6,9 +6,9 @@
 #ifndef KM_HSM_HEAD_H
 #define KM_HSM_HEAD_H
 
-#include "../../common/cryptoki.h"
-#include "../../common/err.h"
-#include "../store/log.pb-c.h"
+#include "common/cryptoki.h"
+#include "common/err.h"
+#include "server/store/log.pb-c.h"
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -4,11 +4,11 @@
  * from n, e and d; CRT exponents are computed and not taken, since a wrong one leaks the key with its first signature;
  * the whole is checked.
  */
-#include "crypto.h"
+#include "server/hsm/crypto.h"
 
-#include "backend.h"
-#include "head.h"
-#include "pubkey.h"
+#include "server/hsm/backend.h"
+#include "server/hsm/head.h"
+#include "server/hsm/pubkey.h"
 
 #include <openssl/bn.h>
 #include <openssl/core_names.h>

@@ -3,10 +3,10 @@
  * The cache of loaded keys: a hash table and a list from newest to oldest in each shard. Keys in use are kept alive by
  * their reference when they are dropped here. Invariant: a key is in the table exactly if it is in the list.
  */
-#include "keycache.h"
+#include "server/hsm/keycache.h"
 
-#include "head.h"
-#include "seal.h"
+#include "server/hsm/head.h"
+#include "server/hsm/seal.h"
 
 #include <stdlib.h>
 #include <string.h>

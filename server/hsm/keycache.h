@@ -7,7 +7,7 @@
 #ifndef KM_HSM_KEYCACHE_H
 #define KM_HSM_KEYCACHE_H
 
-#include "crypto.h"
+#include "server/hsm/crypto.h"
 
 #define KM_KEYCACHE_RECORD_MAX 16384 /* bytes of head and seal; a larger key is unsealed for each use */
 

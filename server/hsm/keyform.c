@@ -5,11 +5,11 @@
  * for P-256 and 1.2 ms for RSA-2048, and there may be many more keys than are kept loaded. Unpacking happens in locked
  * memory, which is wiped as a whole.
  */
-#include "crypto.h"
+#include "server/hsm/crypto.h"
 
-#include "../../common/attr.h"
-#include "head.h"
-#include "pubkey.h"
+#include "common/attr.h"
+#include "server/hsm/head.h"
+#include "server/hsm/pubkey.h"
 
 #include <openssl/bn.h>
 #include <openssl/core_names.h>

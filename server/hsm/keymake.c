@@ -3,12 +3,12 @@
  * Keys from nothing, from their seal and back into attributes. Big numbers on the way are OpenSSL's heap memory, wiped
  * when freed; what is kept is in km_secret. No state; any thread; generating RSA takes a second.
  */
-#include "backend.h"
-#include "crypto.h"
+#include "server/hsm/backend.h"
+#include "server/hsm/crypto.h"
 
-#include "../../common/attr.h"
-#include "head.h"
-#include "pubkey.h"
+#include "common/attr.h"
+#include "server/hsm/head.h"
+#include "server/hsm/pubkey.h"
 
 #include <openssl/bn.h>
 #include <openssl/crypto.h>

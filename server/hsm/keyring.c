@@ -3,10 +3,10 @@
  * The keyring. Each use of a key holds the read lock; km_keyring_load opens a complete set of keys
  * aside and swaps it in. No key is ever sealed under, or derived from, a key that it replaces.
  */
-#include "keyring.h"
+#include "server/hsm/keyring.h"
 
-#include "head.h"
-#include "seal.h"
+#include "server/hsm/head.h"
+#include "server/hsm/seal.h"
 
 #include <openssl/crypto.h>
 #include <openssl/hmac.h>

@@ -7,9 +7,9 @@
 #ifndef KM_HSM_KEYRING_H
 #define KM_HSM_KEYRING_H
 
-#include "../../common/secret.h"
-#include "../store/log.pb-c.h"
-#include "../store/seal_format.h"
+#include "common/secret.h"
+#include "server/store/log.pb-c.h"
+#include "server/store/seal_format.h"
 
 #define KM_MASTER_KEY_LEN 32
 #define KM_OLD_MASTER_KEYS_MAX 16 /* not yet retired */

@@ -2,9 +2,9 @@
  *
  * Compares key sets by content. Servers and ceremonies share these rules and their messages.
  */
-#include "keyset_list.h"
+#include "server/hsm/keyset_list.h"
 
-#include "../../common/hex.h"
+#include "common/hex.h"
 
 #include <openssl/evp.h>
 #include <stdio.h>

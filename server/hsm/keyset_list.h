@@ -6,7 +6,7 @@
 #ifndef KM_HSM_KEYSET_LIST_H
 #define KM_HSM_KEYSET_LIST_H
 
-#include "../../common/wire.pb-c.h"
+#include "common/wire.pb-c.h"
 
 #include <stdbool.h>
 

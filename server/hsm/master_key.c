@@ -3,9 +3,9 @@
  * Where the master key of the built-in back end and the PINs of HSMs come from. Messages name the source and what was
  * expected, never a byte of what was read.
  */
-#include "backend.h"
+#include "server/hsm/backend.h"
 
-#include "../../common/file.h"
+#include "common/file.h"
 
 #include <openssl/err.h>
 #include <openssl/evp.h>

@@ -3,9 +3,9 @@
  * Public keys between heads and OpenSSL. Every key that enters comes through here, so a point that is not on its curve
  * or an even modulus is found before anything uses it. No state; any thread.
  */
-#include "pubkey.h"
+#include "server/hsm/pubkey.h"
 
-#include "head.h"
+#include "server/hsm/head.h"
 
 #include <openssl/bn.h>
 #include <openssl/core_names.h>

@@ -6,9 +6,9 @@
 #ifndef KM_HSM_PUBKEY_H
 #define KM_HSM_PUBKEY_H
 
-#include "../../common/domain.h"
-#include "../../common/pubkey.h"
-#include "../store/log.pb-c.h"
+#include "common/domain.h"
+#include "common/pubkey.h"
+#include "server/store/log.pb-c.h"
 
 /* The curve or parameter set that the head names, or NULL. */
 const struct km_domain *km_head_domain(const Kml__Head *head);

@@ -2,9 +2,9 @@
  *
  * Chooses the back end for each call. The HSM's own watches its health and answers KM_BE_GONE at once while it is away.
  */
-#include "router.h"
+#include "server/hsm/router.h"
 
-#include "head.h"
+#include "server/hsm/head.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -7,7 +7,7 @@
 #ifndef KM_HSM_ROUTER_H
 #define KM_HSM_ROUTER_H
 
-#include "backend.h"
+#include "server/hsm/backend.h"
 
 struct km_router_conf {
     struct km_backend *hsm; /* taken; NULL: this server has none */

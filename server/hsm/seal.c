@@ -3,7 +3,7 @@
  * Sealing and unsealing; the format is in seal.h. The derived key lives on the stack for one call and is wiped. No
  * state; any thread.
  */
-#include "seal.h"
+#include "server/hsm/seal.h"
 
 #include <openssl/core_names.h>
 #include <openssl/err.h>

@@ -15,8 +15,8 @@
 #ifndef KM_HSM_SEAL_H
 #define KM_HSM_SEAL_H
 
-#include "../store/seal_format.h"
-#include "crypto.h"
+#include "server/store/seal_format.h"
+#include "server/hsm/crypto.h"
 
 #define KM_SEAL_OVERHEAD (KM_SEAL_HEADER_LEN + 16)
 

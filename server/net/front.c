@@ -3,15 +3,15 @@
  * The front door: what the messages of a pipe mean. A pipe has one message in work at a time (pipe.h), and its conn
  * (gate.h) belongs to whoever has that until the answer is sent. Threads: the listener's, and whoever answers.
  */
-#include "front.h"
+#include "server/net/front.h"
 
-#include "../../common/client.h"
-#include "../../common/clock.h"
-#include "../../common/cryptoki.h"
-#include "../../common/secret.h"
-#include "../../common/sp.h"
-#include "../quota.h"
-#include "gate.h"
+#include "common/client.h"
+#include "common/clock.h"
+#include "common/cryptoki.h"
+#include "common/secret.h"
+#include "common/sp.h"
+#include "server/quota.h"
+#include "server/net/gate.h"
 
 #include <assert.h>
 #include <stdio.h>

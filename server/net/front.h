@@ -6,7 +6,7 @@
 #ifndef KM_NET_FRONT_H
 #define KM_NET_FRONT_H
 
-#include "../../common/channel.h"
+#include "common/channel.h"
 
 /* Lets two identities each exchange messages of KM_MESSAGE_MAX at the same time. */
 #define KM_FRONT_BUFFER_BYTES (640u * 1024 * 1024)

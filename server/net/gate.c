@@ -4,9 +4,9 @@
  * one who has stood there longest in silence is shown out, so an honest client, who speaks at once, gets through. Any
  * thread, one lock, no I/O.
  */
-#include "gate.h"
+#include "server/net/gate.h"
 
-#include "../../common/sp.h"
+#include "common/sp.h"
 
 #include <assert.h>
 #include <stdlib.h>

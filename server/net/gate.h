@@ -6,9 +6,9 @@
 #ifndef KM_NET_GATE_H
 #define KM_NET_GATE_H
 
-#include "front.h"
-#include "pipe.h"
-#include "quiet.h"
+#include "server/net/front.h"
+#include "server/net/pipe.h"
+#include "server/net/quiet.h"
 
 #include <stdatomic.h>
 

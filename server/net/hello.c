@@ -2,11 +2,11 @@
  *
  * The member key and the hello. No state.
  */
-#include "hello.h"
+#include "server/net/hello.h"
 
-#include "../../common/file.h"
-#include "../../common/secret.h"
-#include "../disk/bytes.h"
+#include "common/file.h"
+#include "common/secret.h"
+#include "server/disk/bytes.h"
 
 #include <limits.h>
 #include <openssl/err.h>

@@ -9,7 +9,7 @@
 #ifndef KM_NET_HELLO_H
 #define KM_NET_HELLO_H
 
-#include "../raft/link.h"
+#include "server/raft/link.h"
 
 #define KM_HELLO_SIGNATURE_LEN 64
 #define KM_HELLO_LEN (1 + 8 + 1 + 2 * KM_HISTORY_LEN + KM_MEMBER_KEY_LEN + KM_HELLO_SIGNATURE_LEN)

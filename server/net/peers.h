@@ -7,8 +7,8 @@
 #ifndef KM_NET_PEERS_H
 #define KM_NET_PEERS_H
 
-#include "../../common/channel.h"
-#include "../raft/link.h"
+#include "common/channel.h"
+#include "server/raft/link.h"
 
 #include <uv.h>
 

@@ -6,11 +6,11 @@
 #ifndef KM_NET_PEERS_IMPL_H
 #define KM_NET_PEERS_IMPL_H
 
-#include "peers.h"
+#include "server/net/peers.h"
 
-#include "hello.h"
-#include "pipe.h"
-#include "quiet.h"
+#include "server/net/hello.h"
+#include "server/net/pipe.h"
+#include "server/net/quiet.h"
 
 #include <pthread.h>
 

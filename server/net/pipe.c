@@ -6,11 +6,11 @@
  * at once. Events are edge-triggered, so nothing is armed again.
  */
 #define _GNU_SOURCE /* accept4 */
-#include "pipe.h"
+#include "server/net/pipe.h"
 
-#include "../../common/clock.h"
-#include "../../common/sp.h"
-#include "../thread.h"
+#include "common/clock.h"
+#include "common/sp.h"
+#include "server/thread.h"
 
 #include <errno.h>
 #include <netdb.h>

@@ -2,10 +2,10 @@
  *
  * Rate-limited log lines about strangers, and who a stranger is. Any thread.
  */
-#include "quiet.h"
+#include "server/net/quiet.h"
 
-#include "../../common/clock.h"
-#include "../../common/sp.h"
+#include "common/clock.h"
+#include "common/sp.h"
 
 #include <arpa/inet.h>
 #include <stdarg.h>

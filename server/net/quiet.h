@@ -6,7 +6,7 @@
 #ifndef KM_NET_QUIET_H
 #define KM_NET_QUIET_H
 
-#include "../../common/log.h"
+#include "common/log.h"
 
 #include <pthread.h>
 #include <stdbool.h>

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "web.h"
+#include "server/net/web.h"
 
-#include "../thread.h"
-#include "pipe.h"
+#include "server/thread.h"
+#include "server/net/pipe.h"
 
 #include <dlfcn.h>
 #include <microhttpd.h>

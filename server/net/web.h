@@ -6,7 +6,7 @@
 #ifndef KM_NET_WEB_H
 #define KM_NET_WEB_H
 
-#include "../../common/err.h"
+#include "common/err.h"
 
 #include <stdbool.h>
 #include <stddef.h>

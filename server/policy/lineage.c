@@ -3,10 +3,10 @@
  * Records a key's lineage and answers questions about it. Nothing here allows or denies a request;
  * the rules are in separation.c. No state; any thread.
  */
-#include "lineage.h"
+#include "server/policy/lineage.h"
 
-#include "../../common/attr.h"
-#include "../hsm/pubkey.h"
+#include "common/attr.h"
+#include "server/hsm/pubkey.h"
 
 #include <stdlib.h>
 

@@ -3,10 +3,10 @@
  * The authorization rules: certificate roles, token access, logins, object attributes and key states.
  * The key separation rules are in separation.c. The first rule that denies decides. No state; any thread.
  */
-#include "rules.h"
+#include "server/policy/rules.h"
 
-#include "../../common/attr.h"
-#include "lineage.h"
+#include "common/attr.h"
+#include "server/policy/lineage.h"
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
@@ -22,7 +22,7 @@ static const struct {
     CK_FLAGS function;
 } actions[] = {
 #define KM_ACTION(id, name, roles, function) {name, roles, function},
-#include "actions.def"
+#include "server/policy/actions.def"
 #undef KM_ACTION
 };
 

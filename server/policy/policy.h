@@ -6,16 +6,16 @@
 #ifndef KM_POLICY_POLICY_H
 #define KM_POLICY_POLICY_H
 
-#include "../../common/identity.h"
-#include "../../common/mech.h"
-#include "../../common/wire.pb-c.h"
-#include "../govern/access.h"
-#include "../govern/level.h"
-#include "../store/store.h"
+#include "common/identity.h"
+#include "common/mech.h"
+#include "common/wire.pb-c.h"
+#include "server/govern/access.h"
+#include "server/govern/level.h"
+#include "server/store/store.h"
 
 enum km_action {
 #define KM_ACTION(id, ...) KM_ACTION_##id,
-#include "actions.def"
+#include "server/policy/actions.def"
 #undef KM_ACTION
 };
 

@@ -5,7 +5,7 @@
 #ifndef KM_POLICY_RULES_H
 #define KM_POLICY_RULES_H
 
-#include "policy.h"
+#include "server/policy/policy.h"
 
 #define KM_ALLOW ((struct km_decision){.rv = CKR_OK})
 #define KM_DENY(code, name, text) ((struct km_decision){.rv = (code), .rule = (name), .reason = (text)})

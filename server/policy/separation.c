@@ -21,10 +21,10 @@
  *
  * Level off applies none of these rules. No state; any thread.
  */
-#include "rules.h"
+#include "server/policy/rules.h"
 
-#include "../../common/attr.h"
-#include "lineage.h"
+#include "common/attr.h"
+#include "server/policy/lineage.h"
 
 #define TAG_BITS_MIN 96        /* SP 800-38D 5.2.1.2 and appendix C */
 #define DERIVED_LEN_DEFAULT 32 /* bytes; rule 6, where no template fixes the length */

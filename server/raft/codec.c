@@ -5,9 +5,9 @@
  * encode(decode(x)) = x, and no byte string makes decode allocate more than a small multiple of its own length. Any
  * thread; no state.
  */
-#include "codec.h"
+#include "server/raft/codec.h"
 
-#include "../disk/bytes.h"
+#include "server/disk/bytes.h"
 
 #include <assert.h>
 #include <stdlib.h>

@@ -8,8 +8,8 @@
 #ifndef KM_RAFT_IO_H
 #define KM_RAFT_IO_H
 
-#include "../disk/disk.h"
-#include "replica.h"
+#include "server/disk/disk.h"
+#include "server/raft/replica.h"
 
 struct km_io;
 struct km_peer_note;

@@ -4,7 +4,7 @@
  * which term a server leads. All of it goes through what libraft reads anyway, its timers and its messages. Loop
  * thread.
  */
-#include "io_private.h"
+#include "server/raft/io_private.h"
 
 #define TURNS_MAX 6 /* elections are begun in turn, a sixth of the election timeout apart */
 

@@ -2,8 +2,8 @@
  *
  * Raft messages out and in, and what libraft gets wrong in them (letters: io_private.h). Loop thread.
  */
-#include "../../common/log.h"
-#include "io_private.h"
+#include "common/log.h"
+#include "server/raft/io_private.h"
 
 #include <stdio.h>
 #include <string.h>

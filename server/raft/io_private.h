@@ -41,11 +41,11 @@
 #ifndef KM_RAFT_IO_PRIVATE_H
 #define KM_RAFT_IO_PRIVATE_H
 
-#include "codec.h"
-#include "io.h"
-#include "peer.h"
-#include "transfer.h"
-#include "plant.h"
+#include "server/raft/codec.h"
+#include "server/raft/io.h"
+#include "server/raft/peer.h"
+#include "server/raft/transfer.h"
+#include "server/raft/plant.h"
 
 #define KM_IO_GETS_MAX 8 /* reads of the snapshot that wait; more are answered with a void one */
 

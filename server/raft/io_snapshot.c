@@ -3,8 +3,8 @@
  * Snapshots for other servers: libraft's requests to read one, of which one at a time is served, and the way of what
  * was read. Loop thread.
  */
-#include "../../common/log.h"
-#include "io_private.h"
+#include "common/log.h"
+#include "server/raft/io_private.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -44,8 +44,8 @@
  * Why a grant echoes f: the member counts from when it spoke, not from when it heard, so a grant that lay in a stopped
  * process's socket is worthless when it is read.
  */
-#include "lease.h"
-#include "plant.h"
+#include "server/raft/lease.h"
+#include "server/raft/plant.h"
 
 #include <assert.h>
 #include <string.h>

@@ -9,8 +9,8 @@
 #ifndef KM_RAFT_LINK_H
 #define KM_RAFT_LINK_H
 
-#include "../../common/err.h"
-#include "../store/store_members.h"
+#include "common/err.h"
+#include "server/store/store_members.h"
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -4,9 +4,9 @@
  * an old connection may come after those of a newer one; the order check drops them, since libraft's progress tracking
  * breaks on stale rejects. Any thread; no state but the caller's.
  */
-#include "peer.h"
+#include "server/raft/peer.h"
 
-#include "../disk/bytes.h"
+#include "server/disk/bytes.h"
 
 #include <assert.h>
 #include <stdlib.h>

@@ -8,11 +8,11 @@
  * libraft's state is compared with what was seen last before any message leaves, so that a lease ends before a vote is
  * given. Loop thread, except what replica.h marks [any].
  */
-#include "replica_private.h"
+#include "server/raft/replica_private.h"
 
-#include "../../common/log.h"
-#include "codec.h"
-#include "../disk/disk_full.h"
+#include "common/log.h"
+#include "server/raft/codec.h"
+#include "server/disk/disk_full.h"
 
 #include <assert.h>
 #include <limits.h>

@@ -9,9 +9,9 @@
 #ifndef KM_RAFT_REPLICA_H
 #define KM_RAFT_REPLICA_H
 
-#include "../disk/disk.h"
-#include "link.h"
-#include "../store/store_members.h"
+#include "server/disk/disk.h"
+#include "server/raft/link.h"
+#include "server/store/store_members.h"
 
 struct km_replica;
 

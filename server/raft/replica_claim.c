@@ -11,11 +11,11 @@
  * of which only servers knew that are away, or that were killed within that second. Of most such copies the server's
  * own mark knows (server/disk/mark.h). Loop thread.
  */
-#include "replica_private.h"
+#include "server/raft/replica_private.h"
 
-#include "../../common/log.h"
-#include "../disk/bytes.h"
-#include "../disk/disk_full.h"
+#include "common/log.h"
+#include "server/disk/bytes.h"
+#include "server/disk/disk_full.h"
 
 #include <stdio.h>
 #include <stdlib.h>

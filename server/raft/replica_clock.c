@@ -8,9 +8,9 @@
  * Clocks are kept as offsets from this machine's CLOCK_BOOTTIME, so a jump of the local time of day
  * affects no decision. Leases do not depend on any of this. The loop thread writes; any thread reads.
  */
-#include "replica_private.h"
+#include "server/raft/replica_private.h"
 
-#include "../../common/log.h"
+#include "common/log.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

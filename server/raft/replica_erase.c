@@ -8,7 +8,7 @@
  * last period thus stay, and a follower that lags a little needs no snapshot. After a start the age of
  * the entries is unknown, so they are erased as soon as the server has caught up. Loop thread.
  */
-#include "replica_private.h"
+#include "server/raft/replica_private.h"
 
 static void on_tick_applied(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
 {

@@ -6,11 +6,11 @@
  * keys that members have proved, and revokes those of servers that have left the committed configuration.
  * It works from the state alone, so the next leader completes whatever was interrupted. Loop thread.
  */
-#include "replica_private.h"
+#include "server/raft/replica_private.h"
 
-#include "../../common/revocation.h"
-#include "../disk/bytes.h"
-#include "io_private.h"
+#include "common/revocation.h"
+#include "server/disk/bytes.h"
+#include "server/raft/io_private.h"
 
 #include <stdlib.h>
 #include <string.h>

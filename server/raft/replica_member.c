@@ -4,9 +4,9 @@
  * at a time. Each step is begun from what the configuration says now, so that an add that was cut short is taken up
  * where it stopped. Loop thread, but for post.
  */
-#include "replica_private.h"
+#include "server/raft/replica_private.h"
 
-#include "../../common/log.h"
+#include "common/log.h"
 
 #include <stdio.h>
 #include <stdlib.h>

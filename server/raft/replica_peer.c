@@ -4,13 +4,13 @@
  * message is believed only if version and election settings are this server's and it is newer than all before it. Loop
  * thread.
  */
-#include "replica_private.h"
+#include "server/raft/replica_private.h"
 
-#include "../../common/identity.h"
-#include "../../common/log.h"
-#include "../../common/sanitize.h"
-#include "codec.h"
-#include "../disk/disk_full.h"
+#include "common/identity.h"
+#include "common/log.h"
+#include "common/sanitize.h"
+#include "server/raft/codec.h"
+#include "server/disk/disk_full.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -9,11 +9,11 @@
 #ifndef KM_RAFT_REPLICA_PRIVATE_H
 #define KM_RAFT_REPLICA_PRIVATE_H
 
-#include "io.h"
-#include "lease.h"
-#include "peer.h"
-#include "replica.h"
-#include "plant.h"
+#include "server/raft/io.h"
+#include "server/raft/lease.h"
+#include "server/raft/peer.h"
+#include "server/raft/replica.h"
+#include "server/raft/plant.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

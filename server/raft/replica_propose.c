@@ -5,10 +5,10 @@
  * then it is UNDECIDED, and a retry with the same origin gets the first result. Commands that revoke are answered only
  * when no older grant is left (lease.h).
  */
-#include "replica_private.h"
+#include "server/raft/replica_private.h"
 
-#include "../../common/log.h"
-#include "io_private.h"
+#include "common/log.h"
+#include "server/raft/io_private.h"
 
 #include <assert.h>
 #include <stdlib.h>

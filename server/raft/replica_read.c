@@ -9,7 +9,7 @@
  * when the round began, and the leader's commit index then had everything that was ever answered (Raft
  * dissertation 6.4). One round serves all who wait.
  */
-#include "replica_private.h"
+#include "server/raft/replica_private.h"
 
 #include <stdlib.h>
 

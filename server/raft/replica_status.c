@@ -3,10 +3,10 @@
  * Who of the cluster is there, as this server hears them: for operators and for errors that name who is missing.
  * The loop thread publishes; [any] reads.
  */
-#include "replica_private.h"
+#include "server/raft/replica_private.h"
 
-#include "../../common/log.h"
-#include "../../common/revocation.h"
+#include "common/log.h"
+#include "common/revocation.h"
 
 #include <stdio.h>
 #include <stdlib.h>

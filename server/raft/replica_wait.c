@@ -3,9 +3,9 @@
  * The waiting forms, for workers. A waiter is shared by the worker and the callback; whoever comes last frees it, so a
  * worker that gives up at its deadline leaves nothing behind. Never on the loop thread.
  */
-#include "replica_private.h"
+#include "server/raft/replica_private.h"
 
-#include "../../common/clock.h"
+#include "common/clock.h"
 
 #include <errno.h>
 #include <stdlib.h>

@@ -3,9 +3,9 @@
  * Pieces go in order; the receiver answers each with how much it has, and a piece that does not follow on that is
  * dropped. So what was lost shows as silence, and the sender goes on from the last answer.
  */
-#include "transfer.h"
+#include "server/raft/transfer.h"
 
-#include "codec.h"
+#include "server/raft/codec.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -9,8 +9,8 @@
 #ifndef KM_RAFT_TRANSFER_H
 #define KM_RAFT_TRANSFER_H
 
-#include "io.h"
-#include "peer.h"
+#include "server/raft/io.h"
+#include "server/raft/peer.h"
 
 /* The sender's end. Set to 0 before the first use. */
 struct km_sending {

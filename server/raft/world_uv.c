@@ -2,7 +2,7 @@
  *
  * The world of a real server. CLOCK_BOOTTIME, since a lease must run out while the machine sleeps too.
  */
-#include "world_uv.h"
+#include "server/raft/world_uv.h"
 
 #include <assert.h>
 #include <stdlib.h>

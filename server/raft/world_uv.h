@@ -7,7 +7,7 @@
 #ifndef KM_RAFT_WORLD_UV_H
 #define KM_RAFT_WORLD_UV_H
 
-#include "replica.h"
+#include "server/raft/replica.h"
 
 #include <uv.h>
 

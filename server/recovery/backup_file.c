@@ -5,13 +5,13 @@
  * The cipher is AES-256-GCM under a key that is used once, so the nonce is zero. Everything before the
  * ciphertext is associated data, so a genuine ciphertext cannot be signed again under another head.
  */
-#include "backup_file.h"
+#include "server/recovery/backup_file.h"
 
-#include "shares.h"
+#include "server/recovery/shares.h"
 
-#include "../../common/file.h"
-#include "../../common/log.h"
-#include "../../common/sanitize.h"
+#include "common/file.h"
+#include "common/log.h"
+#include "common/sanitize.h"
 
 #include <endian.h>
 #include <openssl/evp.h>

@@ -5,10 +5,10 @@
 #ifndef KM_RECOVERY_BACKUP_FILE_H
 #define KM_RECOVERY_BACKUP_FILE_H
 
-#include "../../common/hex.h"
-#include "../../common/identity.h"
-#include "../../common/secret.h"
-#include "wire.pb-c.h"
+#include "common/hex.h"
+#include "common/identity.h"
+#include "common/secret.h"
+#include "common/wire.pb-c.h"
 
 #include <openssl/sha.h>
 

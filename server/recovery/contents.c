@@ -2,11 +2,11 @@
  *
  * Descriptions and checks that backup, restore and recover share.
  */
-#include "contents.h"
+#include "server/recovery/contents.h"
 
-#include "../../common/log.h"
-#include "../hsm/backend.h"
-#include "../hsm/keyring.h"
+#include "common/log.h"
+#include "server/hsm/backend.h"
+#include "server/hsm/keyring.h"
 
 #include <inttypes.h>
 #include <limits.h>

@@ -6,10 +6,10 @@
 #ifndef KM_RECOVERY_CONTENTS_H
 #define KM_RECOVERY_CONTENTS_H
 
-#include "backup_file.h"
+#include "server/recovery/backup_file.h"
 
-#include "../hsm/keyset_list.h"
-#include "../store/store.h"
+#include "server/hsm/keyset_list.h"
+#include "server/store/store.h"
 
 #define KM_CONTENTS_TEXT_MAX 160
 

@@ -8,13 +8,13 @@
  * `origin` inside the new log, until the server's first start. That file also lets a repeated
  * command recognise its own result.
  */
-#include "data_dir.h"
+#include "server/recovery/data_dir.h"
 
-#include "../../common/clock.h"
-#include "../disk/disk_load.h"
-#include "../disk/disk_sqlite.h"
-#include "../disk/folder.h"
-#include "../disk/old_log.h"
+#include "common/clock.h"
+#include "server/disk/disk_load.h"
+#include "server/disk/disk_sqlite.h"
+#include "server/disk/folder.h"
+#include "server/disk/old_log.h"
 
 #include <dirent.h>
 #include <errno.h>

@@ -6,10 +6,10 @@
 #ifndef KM_RECOVERY_DATA_DIR_H
 #define KM_RECOVERY_DATA_DIR_H
 
-#include "../../common/file.h"
-#include "../conf.h"
-#include "../disk/disk.h"
-#include "../govern/audit.h"
+#include "common/file.h"
+#include "server/conf.h"
+#include "server/disk/disk.h"
+#include "server/govern/audit.h"
 
 #include <limits.h>
 

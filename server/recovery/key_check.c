@@ -3,16 +3,16 @@
  * A built-in key is unsealed and loaded. An HSM key gets the check that a new key gets (km_hsm_prove),
  * which creates only session objects in the HSM.
  */
-#include "key_check.h"
+#include "server/recovery/key_check.h"
 
-#include "../../common/clock.h"
-#include "../../common/hex.h"
-#include "../../common/log.h"
-#include "../../common/sanitize.h"
-#include "../hsm/builtin.h"
-#include "../hsm/head.h"
-#include "../hsm/keyring.h"
-#include "../hsm/router.h"
+#include "common/clock.h"
+#include "common/hex.h"
+#include "common/log.h"
+#include "common/sanitize.h"
+#include "server/hsm/builtin.h"
+#include "server/hsm/head.h"
+#include "server/hsm/keyring.h"
+#include "server/hsm/router.h"
 
 #include <limits.h>
 #include <stdio.h>

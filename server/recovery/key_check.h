@@ -6,8 +6,8 @@
 #ifndef KM_RECOVERY_KEY_CHECK_H
 #define KM_RECOVERY_KEY_CHECK_H
 
-#include "../conf.h"
-#include "../hsm/backend.h"
+#include "server/conf.h"
+#include "server/hsm/backend.h"
 
 /* Counts of records with secret content. */
 struct km_key_counts {

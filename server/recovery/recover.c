@@ -3,15 +3,15 @@
  * keymoot recover: the state of one surviving server becomes the first snapshot of a new log. Every
  * entry is applied, committed or not, since the lost majority may have acknowledged it.
  */
-#include "recovery.h"
+#include "server/recovery/recovery.h"
 
-#include "contents.h"
-#include "data_dir.h"
+#include "server/recovery/contents.h"
+#include "server/recovery/data_dir.h"
 
-#include "../../common/log.h"
-#include "../../common/sanitize.h"
-#include "../disk/disk_load.h"
-#include "../disk/old_log.h"
+#include "common/log.h"
+#include "common/sanitize.h"
+#include "server/disk/disk_load.h"
+#include "server/disk/old_log.h"
 
 #include <inttypes.h>
 #include <stdio.h>

@@ -3,10 +3,10 @@
  * The command line of keymootd --restore, --verify and --recover. cli/restore.c has the help texts and
  * checks which options belong to which command.
  */
-#include "recovery.h"
+#include "server/recovery/recovery.h"
 
-#include "../../common/file.h"
-#include "../../common/log.h"
+#include "common/file.h"
+#include "common/log.h"
 
 #include <getopt.h>
 #include <signal.h>

@@ -4,14 +4,14 @@
  * the last of them. Everything that the signed head allows is checked before the custodians are asked
  * for their shares.
  */
-#include "recovery.h"
+#include "server/recovery/recovery.h"
 
-#include "contents.h"
-#include "data_dir.h"
-#include "key_check.h"
-#include "shares.h"
+#include "server/recovery/contents.h"
+#include "server/recovery/data_dir.h"
+#include "server/recovery/key_check.h"
+#include "server/recovery/shares.h"
 
-#include "../../common/log.h"
+#include "common/log.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -2,10 +2,10 @@
  *
  * Splitting and combining a backup's key. A share's checksum only detects typing errors.
  */
-#include "shares.h"
+#include "server/recovery/shares.h"
 
-#include "../../common/hex.h"
-#include "../../common/log.h"
+#include "common/hex.h"
+#include "common/log.h"
 
 #include <libgfshare.h>
 #include <openssl/rand.h>

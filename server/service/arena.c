@@ -3,9 +3,9 @@
  * The arena: a piece of memory inside the call for what is small, a list of blocks for the rest. Bytes are zeroed when
  * they are handed out: a request that needs a block uses little of it.
  */
-#include "arena.h"
+#include "server/service/arena.h"
 
-#include "../../common/secret.h"
+#include "common/secret.h"
 
 #include <stdint.h>
 #include <stdlib.h>

@@ -3,11 +3,11 @@
  * What the operations share: answers, memory that ends with the call, access to the policy. Each answer is
  * made in one place, so that the same trouble always looks the same to a client.
  */
-#include "call.h"
+#include "server/service/call.h"
 
-#include "../../common/clock.h"
-#include "../net/quiet.h"
-#include "template.h"
+#include "common/clock.h"
+#include "server/net/quiet.h"
+#include "server/service/template.h"
 
 #include <stdlib.h>
 #include <string.h>

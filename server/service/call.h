@@ -6,15 +6,15 @@
 #ifndef KM_SERVICE_CALL_H
 #define KM_SERVICE_CALL_H
 
-#include "service.h"
+#include "server/service/service.h"
 
-#include "../govern/audit.h"
-#include "../govern/pin_lock.h"
-#include "../policy/policy.h"
-#include "arena.h"
-#include "heads.h"
-#include "master_keys.h"
-#include "scheduler.h"
+#include "server/govern/audit.h"
+#include "server/govern/pin_lock.h"
+#include "server/policy/policy.h"
+#include "server/service/arena.h"
+#include "server/service/heads.h"
+#include "server/service/master_keys.h"
+#include "server/service/scheduler.h"
 
 #include <stdatomic.h>
 
@@ -61,7 +61,7 @@ enum km_row_flag {
 /* The place of each operation in dispatch.def. */
 enum {
 #define KM_OP(op, ...) KM_OP_##op,
-#include "dispatch.def"
+#include "server/service/dispatch.def"
 #undef KM_OP
     KM_N_OPS
 };

@@ -3,9 +3,9 @@
  * Builds audit events from calls. A change has a durable "proposed" record before it can commit, so
  * neither a short deadline nor a crash leaves it unrecorded. Runs on the call's thread.
  */
-#include "call_audit.h"
+#include "server/service/call_audit.h"
 
-#include "../../common/clock.h"
+#include "common/clock.h"
 
 #include <assert.h>
 #include <string.h>

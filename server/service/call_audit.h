@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_CALL_AUDIT_H
 #define KM_SERVICE_CALL_AUDIT_H
 
-#include "call.h"
+#include "server/service/call.h"
 
 /* Adds a numeric argument to the call's records; at most KM_CALL_ARGS_MAX in all. `name` is static. */
 void km_call_audit_number(struct km_call *call, const char *name, uint64_t value);

@@ -3,12 +3,12 @@
  * Changes: each is named by (session, number), and its content by a keyed hash. What was applied once is answered from
  * its first result, whichever server is asked. Runs on threads that may wait.
  */
-#include "change.h"
+#include "server/service/change.h"
 
-#include "../quota.h"
-#include "call_audit.h"
-#include "pipeline.h"
-#include "progress.h"
+#include "server/quota.h"
+#include "server/service/call_audit.h"
+#include "server/service/pipeline.h"
+#include "server/service/progress.h"
 
 #include <stdlib.h>
 #include <string.h>

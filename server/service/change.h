@@ -5,7 +5,7 @@
 #ifndef KM_SERVICE_CHANGE_H
 #define KM_SERVICE_CHANGE_H
 
-#include "call.h"
+#include "server/service/call.h"
 
 /* Bytes of changes that a server replicates at a time for each class of identities. Heartbeats and
  * lease renewals queue behind them. */

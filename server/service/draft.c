@@ -3,16 +3,16 @@
  * Builds the metadata of new and changed objects from templates, and publishes the finished objects.
  * Runs on the call's thread.
  */
-#include "draft.h"
+#include "server/service/draft.h"
 
-#include "../../common/clock.h"
-#include "../govern/home.h"
-#include "../hsm/router.h"
-#include "../policy/lineage.h"
-#include "change.h"
-#include "hsm_objects.h"
-#include "progress.h"
-#include "reply.h"
+#include "common/clock.h"
+#include "server/govern/home.h"
+#include "server/hsm/router.h"
+#include "server/policy/lineage.h"
+#include "server/service/change.h"
+#include "server/service/hsm_objects.h"
+#include "server/service/progress.h"
+#include "server/service/reply.h"
 
 #include <assert.h>
 #include <stdlib.h>

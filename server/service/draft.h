@@ -7,8 +7,8 @@
 #ifndef KM_SERVICE_DRAFT_H
 #define KM_SERVICE_DRAFT_H
 
-#include "call.h"
-#include "template.h"
+#include "server/service/call.h"
+#include "server/service/template.h"
 
 /* Drafts a new object of `class` (ignored where the template names it) for the call's mechanism. The
  * secret attributes of an import go to call->secrets. */

@@ -3,7 +3,7 @@
  * One place for each object, found by its bytes: a newcomer takes the place of who had it. What is found is compared
  * whole, so a head that was changed in the store is never mistaken for the old one.
  */
-#include "heads.h"
+#include "server/service/heads.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

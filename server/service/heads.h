@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_HEADS_H
 #define KM_SERVICE_HEADS_H
 
-#include "../store/log.pb-c.h"
+#include "server/store/log.pb-c.h"
 
 #include <stddef.h>
 #include <stdint.h>

@@ -3,12 +3,12 @@
  * What a change does in HSMs beside the log: a new key must work in others before it is written, and one that was not
  * written, or has gone, leaves this one.
  */
-#include "progress.h"
+#include "server/service/progress.h"
 
-#include "../net/quiet.h"
-#include "../hsm/head.h"
-#include "../hsm/p11/hsm.h"
-#include "../hsm/router.h"
+#include "server/net/quiet.h"
+#include "server/hsm/head.h"
+#include "server/hsm/p11/hsm.h"
+#include "server/hsm/router.h"
 
 #include <string.h>
 

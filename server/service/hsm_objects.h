@@ -5,8 +5,8 @@
 #ifndef KM_SERVICE_HSM_OBJECTS_H
 #define KM_SERVICE_HSM_OBJECTS_H
 
-#include "../hsm/p11/objects.h"
-#include "call.h"
+#include "server/hsm/p11/objects.h"
+#include "server/service/call.h"
 
 /* In native mode, gives the draft of a new key its kml.CreationMark. Errors: KM_ERR_NOMEM. */
 enum km_err km_hsm_mark_draft(struct km_service *service, Kml__Head *head) KM_CHECKED;

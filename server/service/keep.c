@@ -5,7 +5,7 @@
  * and each step is seen from the members as they are, so a new leader goes on where the old one fell. The steward's
  * thread.
  */
-#include "keep.h"
+#include "server/service/keep.h"
 
 #include <raft.h>
 #include <string.h>

@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_KEEP_H
 #define KM_SERVICE_KEEP_H
 
-#include "../raft/replica.h"
+#include "server/raft/replica.h"
 
 #define KM_KEEP_SEEN_MAX 64
 #define KM_KEEP_LAG_MAX 1000 /* entries that a standby may be behind when it is promoted */

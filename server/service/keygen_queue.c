@@ -5,13 +5,13 @@
  * two servers that start together at least one sees the other. No key's safety depends on this.
  */
 #define _GNU_SOURCE /* pthread_cond_clockwait */
-#include "keygen_queue.h"
+#include "server/service/keygen_queue.h"
 
-#include "../../common/clock.h"
-#include "../hsm/head.h"
-#include "../hsm/pubkey.h"
-#include "../hsm/router.h"
-#include "progress.h"
+#include "common/clock.h"
+#include "server/hsm/head.h"
+#include "server/hsm/pubkey.h"
+#include "server/hsm/router.h"
+#include "server/service/progress.h"
 
 #include <pthread.h>
 #include <stdlib.h>

@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_KEYGEN_QUEUE_H
 #define KM_SERVICE_KEYGEN_QUEUE_H
 
-#include "call.h"
+#include "server/service/call.h"
 
 /* Returns an empty queue, or NULL if memory is short. */
 struct km_keygen_queue *km_keygen_queue_new(void);

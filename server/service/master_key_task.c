@@ -3,15 +3,15 @@
  * The master key's periodic work, on the housekeeping thread. Each step follows from the store alone
  * and is checked by the state machine, so any server can continue after any interruption.
  */
-#include "master_key_task.h"
+#include "server/service/master_key_task.h"
 
-#include "../../common/clock.h"
-#include "../../common/hex.h"
-#include "../hsm/head.h"
-#include "../net/quiet.h"
-#include "call_audit.h"
-#include "change.h"
-#include "rewrap.h"
+#include "common/clock.h"
+#include "common/hex.h"
+#include "server/hsm/head.h"
+#include "server/net/quiet.h"
+#include "server/service/call_audit.h"
+#include "server/service/change.h"
+#include "server/service/rewrap.h"
 
 #define IDLE_MS 1000
 #define FOUNDING_MS 20   /* a new cluster does not serve until it has chosen its key */

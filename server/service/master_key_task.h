@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_MASTER_KEY_TASK_H
 #define KM_SERVICE_MASTER_KEY_TASK_H
 
-#include "service.h"
+#include "server/service/service.h"
 
 /* Private to km_master_key_task_run; starts zeroed. Times are from km_now_ms. */
 struct km_master_key_task {

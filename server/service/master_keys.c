@@ -3,9 +3,9 @@
  * Connects the key files, the replicated master key state and the keyring. The first request that
  * sees a changed state updates the keyring, so no request is served with outdated keys.
  */
-#include "master_keys.h"
+#include "server/service/master_keys.h"
 
-#include "../hsm/backend.h"
+#include "server/hsm/backend.h"
 
 #include <errno.h>
 #include <limits.h>

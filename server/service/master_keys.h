@@ -7,8 +7,8 @@
 #ifndef KM_SERVICE_MASTER_KEYS_H
 #define KM_SERVICE_MASTER_KEYS_H
 
-#include "../hsm/keyring.h"
-#include "../store/store.h"
+#include "server/hsm/keyring.h"
+#include "server/store/store.h"
 
 #define KM_KEY_FILES 2 /* master_key, then next_master_key */
 #define KM_KEY_FILE_ERROR_MAX 256

@@ -4,18 +4,18 @@
  * member's HSM has identical keys, and is the current set from then on. Rewrapping needs the twins that
  * `keymoot hsm rotate` left in the HSM where it ran, so usually one server does it.
  */
-#include "mover.h"
+#include "server/service/mover.h"
 
-#include "change.h"
-#include "rewrap.h"
+#include "server/service/change.h"
+#include "server/service/rewrap.h"
 
-#include "../../common/clock.h"
-#include "../../common/log.h"
-#include "../hsm/head.h"
-#include "../hsm/p11/hsm.h"
-#include "../hsm/router.h"
-#include "../net/quiet.h"
-#include "call_audit.h"
+#include "common/clock.h"
+#include "common/log.h"
+#include "server/hsm/head.h"
+#include "server/hsm/p11/hsm.h"
+#include "server/hsm/router.h"
+#include "server/net/quiet.h"
+#include "server/service/call_audit.h"
 
 #include <inttypes.h>
 #include <pthread.h>

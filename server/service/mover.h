@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_MOVER_H
 #define KM_SERVICE_MOVER_H
 
-#include "witness.h"
+#include "server/service/witness.h"
 
 struct km_service;
 struct km_mover;

@@ -2,7 +2,7 @@
  *
  * Administration of the cluster, for operators: who is a member. The replica does the work.
  */
-#include "operations.h"
+#include "server/service/operations.h"
 
 #include <raft.h>
 #include <string.h>

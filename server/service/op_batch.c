@@ -5,10 +5,10 @@
  * for all. What takes long or has to wait is not begun: its caller asks again, alone, so that nobody's answer waits for
  * a slow one.
  */
-#include "operations.h"
+#include "server/service/operations.h"
 
-#include "../../common/client.h"
-#include "pipeline.h"
+#include "common/client.h"
+#include "server/service/pipeline.h"
 
 #include <string.h>
 

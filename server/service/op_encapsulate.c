@@ -2,7 +2,7 @@
  *
  * C_EncapsulateKey and C_DecapsulateKey (PKCS#11 v3.2 5.18.8, 5.18.9).
  */
-#include "operations.h"
+#include "server/service/operations.h"
 
 static enum km_flow parse_encapsulate(struct km_call *call)
 {

@@ -2,15 +2,15 @@
  *
  * What servers and operators ask about HSMs: whether this one works and can use a key, and where each key lives.
  */
-#include "call.h"
-#include "keygen_queue.h"
-#include "mover.h"
-#include "operations.h"
+#include "server/service/call.h"
+#include "server/service/keygen_queue.h"
+#include "server/service/mover.h"
+#include "server/service/operations.h"
 
-#include "../../common/log.h"
-#include "../../common/message.h"
-#include "../hsm/p11/hsm.h"
-#include "../hsm/router.h"
+#include "common/log.h"
+#include "common/message.h"
+#include "server/hsm/p11/hsm.h"
+#include "server/hsm/router.h"
 
 #include <string.h>
 

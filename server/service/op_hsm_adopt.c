@@ -4,13 +4,13 @@
  * or secret key gets a record that says how to find and recognize it in any HSM. The request names only
  * the object: all attributes come from the HSM. Runs on a thread that may block.
  */
-#include "hsm_objects.h"
+#include "server/service/hsm_objects.h"
 
-#include "../../common/client.h"
-#include "../../common/hex.h"
-#include "../hsm/head.h"
-#include "../hsm/router.h"
-#include "operations.h"
+#include "common/client.h"
+#include "common/hex.h"
+#include "server/hsm/head.h"
+#include "server/hsm/router.h"
+#include "server/service/operations.h"
 
 #include <string.h>
 

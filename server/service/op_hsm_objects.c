@@ -7,13 +7,13 @@
  * only after the log has committed to refusing its record. The minimum age keeps key generations in
  * progress undisturbed, but safety does not depend on it, nor on any clock.
  */
-#include "hsm_objects.h"
+#include "server/service/hsm_objects.h"
 
-#include "../../common/clock.h"
-#include "../../common/hex.h"
-#include "../hsm/router.h"
-#include "../store/store_members.h"
-#include "operations.h"
+#include "common/clock.h"
+#include "common/hex.h"
+#include "server/hsm/router.h"
+#include "server/store/store_members.h"
+#include "server/service/operations.h"
 
 #include <stdlib.h>
 #include <string.h>

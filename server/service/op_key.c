@@ -3,12 +3,12 @@
  * C_GenerateKey and C_GenerateKeyPair (PKCS#11 v3.2 5.18). The back end generates and seals the keys
  * before the proposal, so that every server applies the same bytes. Runs on a thread that may block.
  */
-#include "operations.h"
+#include "server/service/operations.h"
 
-#include "../../common/clock.h"
-#include "../policy/lineage.h"
-#include "keygen_queue.h"
-#include "progress.h"
+#include "common/clock.h"
+#include "server/policy/lineage.h"
+#include "server/service/keygen_queue.h"
+#include "server/service/progress.h"
 
 static bool is_cancelled(const void *call)
 {

@@ -3,11 +3,11 @@
  * Requests about the cluster's HSM key sets. Retirement is committed to the log before any HSM destroys
  * a key, and the state machine decides whether it is allowed (store_keyset.c).
  */
-#include "mover.h"
-#include "operations.h"
+#include "server/service/mover.h"
+#include "server/service/operations.h"
 
-#include "../hsm/p11/hsm.h"
-#include "../hsm/router.h"
+#include "server/hsm/p11/hsm.h"
+#include "server/hsm/router.h"
 
 #include <stdlib.h>
 

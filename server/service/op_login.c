@@ -4,10 +4,10 @@
  * succeeded this server compares no further PIN of the same identity for the token. Neither short
  * deadlines nor an unwritable log therefore give more than one uncounted guess per server.
  */
-#include "operations.h"
+#include "server/service/operations.h"
 
-#include "../../common/clock.h"
-#include "../net/quiet.h"
+#include "common/clock.h"
+#include "server/net/quiet.h"
 
 #include <openssl/crypto.h>
 #include <openssl/rand.h>

@@ -3,11 +3,11 @@
  * The operator's requests about the master key (docs/master-key.md). Each step names its key by check
  * value and can be repeated. Runs on a thread that may block.
  */
-#include "operations.h"
+#include "server/service/operations.h"
 
-#include "../../common/hex.h"
-#include "../hsm/head.h"
-#include "master_key_task.h"
+#include "common/hex.h"
+#include "server/hsm/head.h"
+#include "server/service/master_key_task.h"
 
 #define MEMBERS_MAX 32
 #define CLOCK_MARGIN_MS (3600 * 1000)

@@ -3,10 +3,10 @@
  * Creating, copying, changing, destroying, reading and finding objects (PKCS#11 v3.2 5.7). Runs on a thread that
  * may block.
  */
-#include "operations.h"
+#include "server/service/operations.h"
 
-#include "../policy/lineage.h"
-#include "search.h"
+#include "server/policy/lineage.h"
+#include "server/service/search.h"
 
 /* Makes the record for the call's draft: with a new secret, the source object's secret, or none. */
 static enum km_flow make_record(struct km_call *call, Kml__Object *ret)

@@ -7,15 +7,15 @@
  *
  * The state is no part of the sealed head: a key can be taken out of use while its HSM is away.
  */
-#include "operations.h"
+#include "server/service/operations.h"
 
-#include "../../common/attr.h"
-#include "../../common/clock.h"
-#include "../../common/hex.h"
-#include "../hsm/head.h"
-#include "../hsm/p11/hsm.h"
-#include "resolve.h"
-#include "search.h"
+#include "common/attr.h"
+#include "common/clock.h"
+#include "common/hex.h"
+#include "server/hsm/head.h"
+#include "server/hsm/p11/hsm.h"
+#include "server/service/resolve.h"
+#include "server/service/search.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -3,11 +3,11 @@
  * Tokens: which there are, making one in the free slot, making one anew, and the registration that changes are numbered
  * under.
  */
-#include "operations.h"
+#include "server/service/operations.h"
 
-#include "../hsm/router.h"
-#include "../../common/hex.h"
-#include "../../common/sanitize.h"
+#include "server/hsm/router.h"
+#include "common/hex.h"
+#include "common/sanitize.h"
 
 #include <openssl/rand.h>
 #include <stdlib.h>

@@ -3,12 +3,12 @@
  * Using a key: the operation that programs wait for. Quick ones run in the network callback; what computes long goes to
  * a worker; a key that is not known here yet, or a PIN that travels with the use, needs a thread that may wait.
  */
-#include "operations.h"
+#include "server/service/operations.h"
 
-#include "../../common/clock.h"
-#include "../hsm/head.h"
-#include "../hsm/p11/hsm.h"
-#include "../hsm/router.h"
+#include "common/clock.h"
+#include "server/hsm/head.h"
+#include "server/hsm/p11/hsm.h"
+#include "server/hsm/router.h"
 
 #define QUIET_MS 1000           /* without quick uses, before others may take their threads */
 #define RANDOM_MAX (64u * 1024) /* bytes of one request */

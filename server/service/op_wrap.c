@@ -2,7 +2,7 @@
  *
  * C_WrapKey, C_UnwrapKey and their authenticated forms (PKCS#11 v3.2 5.18.4 to 5.18.7).
  */
-#include "operations.h"
+#include "server/service/operations.h"
 
 static enum km_flow parse_wrap(struct km_call *call)
 {

@@ -6,15 +6,15 @@
 #ifndef KM_SERVICE_OPERATIONS_H
 #define KM_SERVICE_OPERATIONS_H
 
-#include "call.h"
-#include "call_audit.h"
-#include "change.h"
-#include "draft.h"
-#include "reply.h"
-#include "resolve.h"
+#include "server/service/call.h"
+#include "server/service/call_audit.h"
+#include "server/service/change.h"
+#include "server/service/draft.h"
+#include "server/service/reply.h"
+#include "server/service/resolve.h"
 
 #define KM_OP(op, name, action, kind, flags, functions) extern const struct km_op functions;
-#include "dispatch.def"
+#include "server/service/dispatch.def"
 #undef KM_OP
 
 /* Returns the status of this server's HSM in the call's memory. NULL: no HSM, or out of memory. */

@@ -15,15 +15,15 @@
  * No stage before authorize uses a key or changes anything. A stage that must block on a thread that
  * may not returns KM_FLOW_WAIT, and the request starts again on another thread.
  */
-#include "pipeline.h"
+#include "server/service/pipeline.h"
 
-#include "../../common/client.h"
-#include "../../common/clock.h"
-#include "../../common/mech_param.h"
-#include "../../common/message.h"
-#include "../hsm/head.h"
-#include "operations.h"
-#include "progress.h"
+#include "common/client.h"
+#include "common/clock.h"
+#include "common/mech_param.h"
+#include "common/message.h"
+#include "server/hsm/head.h"
+#include "server/service/operations.h"
+#include "server/service/progress.h"
 
 #include <string.h>
 
@@ -36,7 +36,7 @@
 static const struct km_op_row rows[] = {
 #define KM_OP(op, name, action, kind, flags, functions)                                                                \
     {KMW__REQUEST__OP_##op, name, KM_ACTION_##action, KM_KIND_##kind, flags, &functions},
-#include "dispatch.def"
+#include "server/service/dispatch.def"
 #undef KM_OP
 };
 

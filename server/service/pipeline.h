@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_PIPELINE_H
 #define KM_SERVICE_PIPELINE_H
 
-#include "call.h"
+#include "server/service/call.h"
 
 /* Decodes the `len` bytes of a request into the call's memory. False: call->out has the error. */
 bool km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len);

@@ -3,11 +3,11 @@
  * Tracks slow calls and answers Progress requests. A call is abandoned no later than its client leaves
  * this server, and is never revived: polls that were queued while the server was frozen prove nothing.
  */
-#include "progress.h"
+#include "server/service/progress.h"
 
-#include "../../common/client.h"
-#include "../../common/clock.h"
-#include "operations.h"
+#include "common/client.h"
+#include "common/clock.h"
+#include "server/service/operations.h"
 
 #include <pthread.h>
 #include <stdlib.h>

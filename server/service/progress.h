@@ -7,7 +7,7 @@
 #ifndef KM_SERVICE_PROGRESS_H
 #define KM_SERVICE_PROGRESS_H
 
-#include "call.h"
+#include "server/service/call.h"
 
 /* Returns an empty list of tracked calls, or NULL if memory is short. */
 struct km_progress *km_progress_new(void);

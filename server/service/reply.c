@@ -2,11 +2,11 @@
  *
  * Converts objects to their wire form. Runs on the call's thread.
  */
-#include "reply.h"
+#include "server/service/reply.h"
 
-#include "../../common/attr.h"
-#include "../hsm/head.h"
-#include "resolve.h"
+#include "common/attr.h"
+#include "server/hsm/head.h"
+#include "server/service/resolve.h"
 
 #include <string.h>
 

@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_REPLY_H
 #define KM_SERVICE_REPLY_H
 
-#include "call.h"
+#include "server/service/call.h"
 
 /* Begins a reply with room for `n` objects. */
 enum km_flow km_reply_objects(struct km_call *call, size_t n);

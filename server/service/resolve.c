@@ -8,11 +8,11 @@
  *
  * No other code turns a client's bytes into an object. Runs on the call's thread.
  */
-#include "resolve.h"
+#include "server/service/resolve.h"
 
-#include "../../common/clock.h"
-#include "../hsm/head.h"
-#include "template.h"
+#include "common/clock.h"
+#include "server/hsm/head.h"
+#include "server/service/template.h"
 
 #include <string.h>
 

@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_RESOLVE_H
 #define KM_SERVICE_RESOLVE_H
 
-#include "call.h"
+#include "server/service/call.h"
 
 /* Reads the request's token into call->token. Errors: CKR_TOKEN_NOT_PRESENT, also for a token that the
  * identity may not see. */

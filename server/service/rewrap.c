@@ -3,10 +3,10 @@
  * The loop that rewraps records. The store accepts a new version only in place of the one it was
  * made from, so a concurrent change by an application is never overwritten.
  */
-#include "rewrap.h"
+#include "server/service/rewrap.h"
 
-#include "call_audit.h"
-#include "change.h"
+#include "server/service/call_audit.h"
+#include "server/service/change.h"
 
 #include <errno.h>
 #include <semaphore.h>

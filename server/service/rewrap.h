@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_REWRAP_H
 #define KM_SERVICE_REWRAP_H
 
-#include "call.h"
+#include "server/service/call.h"
 
 enum km_rewrap_step {
     KM_REWRAP_REPLACE, /* propose the new record */

@@ -4,11 +4,11 @@
  * small pool of its own: on the many threads that exist for waiting, it would take the processor
  * from Raft and the I/O threads, and every session of an HSM. Slow imports and unwraps share it.
  */
-#include "scheduler.h"
+#include "server/service/scheduler.h"
 
-#include "../../common/client.h"
-#include "../../common/mech.h"
-#include "../quota.h"
+#include "common/client.h"
+#include "common/mech.h"
+#include "server/quota.h"
 
 #include <stdlib.h>
 

@@ -6,9 +6,9 @@
 #ifndef KM_SERVICE_SCHEDULER_H
 #define KM_SERVICE_SCHEDULER_H
 
-#include "thread_pool.h"
+#include "server/service/thread_pool.h"
 
-#include "wire.pb-c.h"
+#include "common/wire.pb-c.h"
 
 enum km_job_kind {
     KM_JOB_COMPUTE,  /* computes for milliseconds and waits for nothing but an HSM */

@@ -3,12 +3,12 @@
  * Searches a token. The store matches plain attributes; this file applies the policy, compares sealed
  * data values, and bounds the size of a page. Runs on a thread that may block.
  */
-#include "search.h"
+#include "server/service/search.h"
 
-#include "../../common/attr.h"
-#include "../../common/clock.h"
-#include "../hsm/head.h"
-#include "resolve.h"
+#include "common/attr.h"
+#include "common/clock.h"
+#include "server/hsm/head.h"
+#include "server/service/resolve.h"
 
 #include <openssl/crypto.h>
 #include <string.h>

@@ -5,8 +5,8 @@
 #ifndef KM_SERVICE_SEARCH_H
 #define KM_SERVICE_SEARCH_H
 
-#include "../../common/client.h"
-#include "call.h"
+#include "common/client.h"
+#include "server/service/call.h"
 
 /* A page ends with the object that takes its metadata beyond this many bytes. */
 #define KM_PAGE_BYTES (512u * 1024)

@@ -4,17 +4,17 @@
  * that is not far enough, and sends the reply. Invariant: each call is answered exactly once and then freed, with
  * everything in it wiped.
  */
-#include "change.h"
-#include "mover.h"
-#include "keygen_queue.h"
-#include "pipeline.h"
-#include "progress.h"
+#include "server/service/change.h"
+#include "server/service/mover.h"
+#include "server/service/keygen_queue.h"
+#include "server/service/pipeline.h"
+#include "server/service/progress.h"
 
-#include "../../common/log.h"
-#include "../hsm/p11/hsm.h"
-#include "../hsm/router.h"
-#include "../net/pipe.h"
-#include "../quota.h"
+#include "common/log.h"
+#include "server/hsm/p11/hsm.h"
+#include "server/hsm/router.h"
+#include "server/net/pipe.h"
+#include "server/quota.h"
 
 #include <assert.h>
 #include <stdlib.h>

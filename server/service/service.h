@@ -5,11 +5,11 @@
 #ifndef KM_SERVICE_SERVICE_H
 #define KM_SERVICE_SERVICE_H
 
-#include "../../common/identity.h"
-#include "../hsm/backend.h"
-#include "../net/front.h"
-#include "../raft/replica.h"
-#include "witness.h"
+#include "common/identity.h"
+#include "server/hsm/backend.h"
+#include "server/net/front.h"
+#include "server/raft/replica.h"
+#include "server/service/witness.h"
 
 #define KM_SERVICE_REASON_MAX 200
 

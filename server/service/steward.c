@@ -5,14 +5,14 @@
  * leads, moves the cluster's time on in idle times, so that forgotten clients expire. A thread of its own, so that a
  * back end that hangs delays nothing but these.
  */
-#include "call_audit.h"
-#include "change.h"
-#include "keep.h"
-#include "master_key_task.h"
+#include "server/service/call_audit.h"
+#include "server/service/change.h"
+#include "server/service/keep.h"
+#include "server/service/master_key_task.h"
 
-#include "../../common/clock.h"
-#include "../../common/log.h"
-#include "../disk/old_log.h"
+#include "common/clock.h"
+#include "common/log.h"
+#include "server/disk/old_log.h"
 
 #include <pthread.h>
 #include <stdlib.h>

@@ -5,15 +5,15 @@
  * bytes from outside: every one is checked before it is used. No state but the line with the reason, which is the
  * thread's own.
  */
-#include "template.h"
+#include "server/service/template.h"
 
-#include "../../common/cert.h"
-#include "../../common/message.h"
-#include "../../common/secret.h"
-#include "../hsm/head.h"
-#include "../hsm/pubkey.h"
-#include "../policy/lineage.h"
-#include "template_rules.h"
+#include "common/cert.h"
+#include "common/message.h"
+#include "common/secret.h"
+#include "server/hsm/head.h"
+#include "server/hsm/pubkey.h"
+#include "server/policy/lineage.h"
+#include "server/service/template_rules.h"
 
 #include <assert.h>
 #include <stdio.h>

@@ -9,10 +9,10 @@
 #ifndef KM_SERVICE_TEMPLATE_H
 #define KM_SERVICE_TEMPLATE_H
 
-#include "../../common/attr.h"
-#include "../../common/mech.h"
-#include "../../common/wire.pb-c.h"
-#include "../store/log.pb-c.h"
+#include "common/attr.h"
+#include "common/mech.h"
+#include "common/wire.pb-c.h"
+#include "server/store/log.pb-c.h"
 
 #include <stdbool.h>
 #include <stddef.h>

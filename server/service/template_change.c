@@ -3,10 +3,10 @@
  * Applies the template of C_CopyObject or C_SetAttributeValue to an object's metadata, as attr.def
  * prescribes. One-way attributes stay one-way in copies. The only state is the thread's last reason.
  */
-#include "template.h"
+#include "server/service/template.h"
 
-#include "../hsm/head.h"
-#include "template_rules.h"
+#include "server/hsm/head.h"
+#include "server/service/template_rules.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -5,7 +5,7 @@
 #ifndef KM_SERVICE_TEMPLATE_RULES_H
 #define KM_SERVICE_TEMPLATE_RULES_H
 
-#include "template.h"
+#include "server/service/template.h"
 
 /* Sets the reason to "CKA_NAME why" in a line of the thread's own, valid until the thread's next refusal; returns
  * `rv`. */

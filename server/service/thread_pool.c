@@ -5,10 +5,10 @@
  * threads as all classes together may use, so a task within its share always finds one. One lock
  * protects everything.
  */
-#include "thread_pool.h"
+#include "server/service/thread_pool.h"
 
-#include "../quota.h"
-#include "../thread.h"
+#include "server/quota.h"
+#include "server/thread.h"
 
 #include <assert.h>
 #include <stdlib.h>

@@ -3,12 +3,12 @@
  * A courier (common/client.h) for each other server, with this server's own certificate. They are made when they are
  * first needed and live as long as the service: members that leave cost a little memory until then.
  */
-#include "witness.h"
+#include "server/service/witness.h"
 
-#include "../../common/client.h"
-#include "../../common/clock.h"
-#include "../../common/cryptoki.h"
-#include "../../common/sp.h"
+#include "common/client.h"
+#include "common/clock.h"
+#include "common/cryptoki.h"
+#include "common/sp.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

@@ -6,9 +6,9 @@
 #ifndef KM_SERVICE_WITNESS_H
 #define KM_SERVICE_WITNESS_H
 
-#include "../../common/wire.pb-c.h"
-#include "../hsm/keyset_list.h"
-#include "../raft/replica.h"
+#include "common/wire.pb-c.h"
+#include "server/hsm/keyset_list.h"
+#include "server/raft/replica.h"
 
 struct km_witnesses;
 

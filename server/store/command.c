@@ -9,7 +9,7 @@
  *
  * Loop thread, under the store's write lock.
  */
-#include "store_state.h"
+#include "server/store/store_state.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -19,7 +19,7 @@
     {                                                                                                                  \
         return km_apply_##member(state, command->member, ret);                                                         \
     }
-#include "command.def"
+#include "server/store/command.def"
 #undef KM_COMMAND
 
 struct row {
@@ -30,7 +30,7 @@ struct row {
 
 static const struct row rows[] = {
 #define KM_COMMAND(NAME, member, type, level) {KML__COMMAND__BODY_##NAME, level, run_##member},
-#include "command.def"
+#include "server/store/command.def"
 #undef KM_COMMAND
 };
 

@@ -4,8 +4,8 @@
  * sealed under the current master key, and an old key is dropped only when no record needs it.
  * Loop thread, under the store's write lock.
  */
-#include "seal_format.h"
-#include "store_state.h"
+#include "server/store/seal_format.h"
+#include "server/store/store_state.h"
 
 #include <inttypes.h>
 #include <stdio.h>

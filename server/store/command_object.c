@@ -3,7 +3,7 @@
  * Handlers for objects. Every check comes before the first change, so that a command with several objects happens
  * wholly or not at all. Loop thread, under the store's write lock.
  */
-#include "store_state.h"
+#include "server/store/store_state.h"
 
 #include <string.h>
 

@@ -3,7 +3,7 @@
  * Handlers for tokens, their PINs, registered clients and the cluster's own records. The PIN itself never comes here:
  * a verifier is an HMAC under a key that only back ends hold (design D13). Loop thread, under the write lock.
  */
-#include "store_state.h"
+#include "server/store/store_state.h"
 
 #include <assert.h>
 #include <string.h>

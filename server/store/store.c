@@ -6,7 +6,7 @@
  * Invariant: `index` is published after the change it names, so whoever reads an index and then asks finds at least
  * that much.
  */
-#include "store_state.h"
+#include "server/store/store_state.h"
 
 #include <errno.h>
 #include <stdlib.h>

@@ -11,8 +11,8 @@
 #ifndef KM_RAFT_STORE_H
 #define KM_RAFT_STORE_H
 
-#include "../../common/err.h"
-#include "log.pb-c.h"
+#include "common/err.h"
+#include "server/store/log.pb-c.h"
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -3,7 +3,7 @@
  * The record of the last backup, and the number of keys that are newer. That number is derived from
  * the objects, so it is in neither snapshot nor digest.
  */
-#include "store_state.h"
+#include "server/store/store_state.h"
 
 bool km_record_needs_backup(const struct km_state *state, const struct km_record *record)
 {

@@ -7,7 +7,7 @@
  * (again); above it, exactly the numbers in `results` were executed. Order of idleness is (last_ms, session), which
  * follows from the state alone, so that a restored store evicts the same clients.
  */
-#include "store_state.h"
+#include "server/store/store_state.h"
 
 #include <assert.h>
 #include <stdlib.h>

@@ -3,7 +3,7 @@
  * The record of cluster-wide facts (kml.ClusterState). It is small and rarely changes, so commands
  * replace it as a whole and readers get copies.
  */
-#include "store_state.h"
+#include "server/store/store_state.h"
 
 #include <stdlib.h>
 

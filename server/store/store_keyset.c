@@ -3,10 +3,10 @@
  * The HSM key sets in kml.ClusterState. Invariant: every stored HSM record is under a set that is
  * listed and not retired, so a retired set can be destroyed without losing a key.
  */
-#include "store_state.h"
+#include "server/store/store_state.h"
 
-#include "../hsm/keyset_list.h"
-#include "../hsm/p11/seal_format.h"
+#include "server/hsm/keyset_list.h"
+#include "server/hsm/p11/seal_format.h"
 
 #include <inttypes.h>
 #include <stdio.h>

@@ -6,7 +6,7 @@
  * Invariant: a key whose material is known is in its token's by_kin, in the order (material, state from worst to best,
  * id). The first of its kin says whether any is out of use.
  */
-#include "store_state.h"
+#include "server/store/store_state.h"
 
 #include <string.h>
 

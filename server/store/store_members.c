@@ -3,10 +3,10 @@
  * The history id and the servers' public keys. Within a history, no command changes the id or a member
  * key once it is set. Nothing undoes a removal, not even a restore.
  */
-#include "store_members.h"
+#include "server/store/store_members.h"
 
-#include "store_bytes.h"
-#include "store_state.h"
+#include "server/store/store_bytes.h"
+#include "server/store/store_state.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -5,8 +5,8 @@
 #ifndef KM_STORE_STORE_MEMBERS_H
 #define KM_STORE_STORE_MEMBERS_H
 
-#include "../../common/identity.h"
-#include "store.h"
+#include "common/identity.h"
+#include "server/store/store.h"
 
 #define KM_MEMBER_KEY_LEN 32
 #define KM_TLS_KEYS_MAX 64  /* remembered per server; the least recently used one is forgotten */

@@ -7,9 +7,9 @@
  * Invariant: a record is in km_state.objects, in its class's tree of its token, and in the trees by CKA_ID and
  * CKA_LABEL if it has these attributes. Links change under the write lock; the rest of a record never changes.
  */
-#include "store_bytes.h"
-#include "store_state.h"
-#include "../../common/attr.h"
+#include "server/store/store_bytes.h"
+#include "server/store/store_state.h"
+#include "common/attr.h"
 
 #include <assert.h>
 #include <endian.h>

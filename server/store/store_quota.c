@@ -6,7 +6,7 @@
  *
  * Loop thread, under the store's write lock.
  */
-#include "store_state.h"
+#include "server/store/store_state.h"
 
 #include <assert.h>
 #include <inttypes.h>

@@ -4,8 +4,8 @@
  * state of its own, whose digest must be the one in the snapshot; only then does it take the old one's place. Fields
  * that this program does not know make it stop rather than forget them (design D10). Loop thread.
  */
-#include "store_bytes.h"
-#include "store_state.h"
+#include "server/store/store_bytes.h"
+#include "server/store/store_state.h"
 
 #include <stdlib.h>
 #include <string.h>

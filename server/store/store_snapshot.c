@@ -5,8 +5,8 @@
  * snapshot copies them. What comes out is what protobuf-c would have packed: fields in order, each list in the order of
  * its key, so equal states give equal bytes. Loop thread.
  */
-#include "store_bytes.h"
-#include "store_state.h"
+#include "server/store/store_bytes.h"
+#include "server/store/store_state.h"
 
 #include <stdlib.h>
 #include <string.h>

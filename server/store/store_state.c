@@ -4,7 +4,7 @@
  * change costs one hash for what went and one for what came however many keys there are. It is there to find servers
  * that differ by a bug or a damaged disk; it is no defence against somebody who may choose the records.
  */
-#include "store_state.h"
+#include "server/store/store_state.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -8,9 +8,9 @@
 #ifndef KM_RAFT_STORE_STATE_H
 #define KM_RAFT_STORE_STATE_H
 
-#include "store.h"
-#include "store_tree.h"
-#include "../../common/cryptoki.h"
+#include "server/store/store.h"
+#include "server/store/store_tree.h"
+#include "common/cryptoki.h"
 
 #include <openssl/evp.h>
 #include <pthread.h>
@@ -343,7 +343,7 @@ void km_client_free_all(struct km_state *state);
 /* A handler returns false if it refused the command; `ret` then says why. It cannot fail. */
 #define KM_COMMAND(NAME, member, type, level)                                                                          \
     bool km_apply_##member(struct km_state *state, const Kml__##type *body, struct km_outcome *ret);
-#include "command.def"
+#include "server/store/command.def"
 #undef KM_COMMAND
 
 /* A server's audit head enters the state, in the place of its last one. False if there are too many servers. */

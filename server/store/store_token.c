@@ -3,7 +3,7 @@
  * Tokens and the failed attempts at their PINs: the trees they live in and their part of the digest. What a command may
  * do to them is decided in command_token.c. Loop thread, under the store's write lock.
  */
-#include "store_state.h"
+#include "server/store/store_state.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -6,7 +6,7 @@
  *
  * Changed on the loop thread under the store's write lock; looked up under the read lock.
  */
-#include "store_state.h"
+#include "server/store/store_state.h"
 
 #include <stdlib.h>
 #include <string.h>

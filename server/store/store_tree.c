@@ -4,7 +4,7 @@
  * balance and no order of insertion makes them deep. Their shape differs from server to server, their order does not;
  * nothing but the order can be seen from outside, so the state machine stays deterministic.
  */
-#include "store_tree.h"
+#include "server/store/store_tree.h"
 
 #include <assert.h>
 #include <stdint.h>

@@ -2,7 +2,7 @@
  *
  * Visits all objects a page at a time, so that the store's lock is only held briefly. Any thread.
  */
-#include "store.h"
+#include "server/store/store.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -6,13 +6,13 @@
  *   fill SERVER.CONF TOKEN-LABEL PAIRS
  * Pair i has the label "key i" and as CKA_ID the number in four bytes, most significant first.
  */
-#include "../../common/attr.h"
-#include "../../server/conf.h"
-#include "../../server/hsm/backend.h"
-#include "../../server/hsm/head.h"
-#include "../../server/disk/disk_sqlite.h"
-#include "../../server/store/store.h"
-#include "../../server/service/template.h"
+#include "common/attr.h"
+#include "server/conf.h"
+#include "server/hsm/backend.h"
+#include "server/hsm/head.h"
+#include "server/disk/disk_sqlite.h"
+#include "server/store/store.h"
+#include "server/service/template.h"
 
 #include <pthread.h>
 #include <stdio.h>

@@ -8,7 +8,7 @@
  * Uses of keys promise less (they need no quorum), and are held against that: none that began after the destruction
  * returned succeeds, none that ended before it began is refused.
  */
-#include "history.h"
+#include "tests/cluster/history.h"
 
 #include <inttypes.h>
 #include <stdbool.h>

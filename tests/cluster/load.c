@@ -5,8 +5,8 @@
  * answer goes to the history (history.h), which explain.c judges; a line of JSON says what the programs noticed. It
  * runs until SIGTERM; then a last look at every object finds what was lost or done twice.
  */
-#include "../../cli/load.h"
-#include "history.h"
+#include "cli/load.h"
+#include "tests/cluster/history.h"
 
 #include <getopt.h>
 #include <inttypes.h>

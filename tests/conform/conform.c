@@ -3,7 +3,7 @@
  * The suite as a program: chooses rows, runs them in child processes against one module or two, and prints. The parent
  * never loads a module; results come back through shared memory, so that a crash loses nothing but its row.
  */
-#include "conform.h"
+#include "tests/conform/conform.h"
 
 #include <errno.h>
 #include <getopt.h>

@@ -6,7 +6,7 @@
 #ifndef KM_TESTS_CONFORM_EVERY_H
 #define KM_TESTS_CONFORM_EVERY_H
 
-#include "conform.h"
+#include "tests/conform/conform.h"
 
 static CK_SESSION_HANDLE s;
 static CK_SLOT_ID slot;

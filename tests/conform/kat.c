@@ -3,7 +3,7 @@
  * Known answers as a program: each file of kat.def through the module's C_* functions. A mechanism that the token does
  * not list skips its file; vectors that cannot apply (a key of 1024 bits, say) are counted by reason.
  */
-#include "kat.h"
+#include "tests/conform/kat.h"
 
 #include <getopt.h>
 #include <stdio.h>
@@ -15,7 +15,7 @@ CK_SESSION_HANDLE kat_session;
 
 static const struct kat_file files[] = {
 #define KAT(path, format, last, run, mechanism, extra) {path, format, last, run, mechanism, #mechanism, extra},
-#include "kat.def"
+#include "tests/conform/kat.def"
 #undef KAT
 };
 

@@ -5,7 +5,7 @@
 #ifndef KM_TESTS_CONFORM_KAT_H
 #define KM_TESTS_CONFORM_KAT_H
 
-#include "keys.h"
+#include "tests/conform/keys.h"
 
 #define KAT_FIELDS_MAX 64
 
@@ -60,7 +60,7 @@ extern CK_SESSION_HANDLE kat_session; /* the user is logged in */
 
 /* Handlers: kat_cipher.c, kat_sign.c, kat_derive.c. */
 #define KAT(path, format, last, run, mechanism, extra) void run(const struct vector *v, const struct kat_file *file);
-#include "kat.def"
+#include "tests/conform/kat.def"
 #undef KAT
 
 /* What the handlers share (kat_cipher.c). A secret key of this type with all uses that go together. */

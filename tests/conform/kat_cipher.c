@@ -2,7 +2,7 @@
  *
  * Vectors of ciphers, MACs and digests.
  */
-#include "kat.h"
+#include "tests/conform/kat.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -2,7 +2,7 @@
  *
  * Vectors of key wrapping, key agreement and key derivation.
  */
-#include "kat.h"
+#include "tests/conform/kat.h"
 
 #include <ctype.h>
 #include <stdlib.h>

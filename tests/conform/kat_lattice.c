@@ -2,7 +2,7 @@
  *
  * Vectors of ML-KEM and ML-DSA: keys from their seeds, and what an encapsulated secret is (FIPS 203, 204).
  */
-#include "kat.h"
+#include "tests/conform/kat.h"
 
 #define INFO_MAX 4096
 

@@ -3,7 +3,7 @@
  * The formats of vector files. A block without the field that ends a vector holds for the vectors below it, as a
  * section does.
  */
-#include "kat.h"
+#include "tests/conform/kat.h"
 
 #include <ctype.h>
 #include <stdio.h>

@@ -2,7 +2,7 @@
  *
  * Vectors of RSA, ECDSA and EdDSA.
  */
-#include "kat.h"
+#include "tests/conform/kat.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -3,7 +3,7 @@
  * Keys for the rows. Symmetric keys are session objects, made at each request; key pairs are token objects, made once
  * in a run since that takes time, found again by label, and destroyed at its end.
  */
-#include "keys.h"
+#include "tests/conform/keys.h"
 
 #define PAIR_LABEL "conform pair"
 

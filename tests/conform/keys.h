@@ -5,7 +5,7 @@
 #ifndef KM_TESTS_CONFORM_KEYS_H
 #define KM_TESTS_CONFORM_KEYS_H
 
-#include "conform.h"
+#include "tests/conform/conform.h"
 
 /* The token lists the mechanism for all of `flags`; need() skips the row otherwise. */
 bool has(CK_MECHANISM_TYPE type, CK_FLAGS flags);

@@ -2,7 +2,7 @@
  *
  * Names of return values, from the header itself (rv.inc is made of common/cryptoki.h).
  */
-#include "conform.h"
+#include "tests/conform/conform.h"
 
 #include <stdio.h>
 

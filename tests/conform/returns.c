@@ -2,7 +2,7 @@
  *
  * Whether the rows are complete: returns.def against them, without a module.
  */
-#include "conform.h"
+#include "tests/conform/conform.h"
 
 #include <stdio.h>
 
@@ -14,7 +14,7 @@ static const struct {
 #define RETURNS(function, codes) {#function, codes},
 #define NEVER(function, code, why)
 #define BEYOND(function, code, why)
-#include "returns.def"
+#include "tests/conform/returns.def"
 };
 #undef RETURNS
 #undef NEVER
@@ -27,14 +27,14 @@ static struct reason {
 #define RETURNS(function, codes)
 #define NEVER(function, code, why) {#function, #code, why, false, false},
 #define BEYOND(function, code, why) {#function, #code, why, true, false},
-#include "returns.def"
+#include "tests/conform/returns.def"
 };
 
 static const char *const functions[] = {
 #define KM_FUNC(name, args) #name,
 #define KM_FUNC_3_0 KM_FUNC
 #define KM_FUNC_3_2 KM_FUNC
-#include "../../common/cryptoki_funcs.def"
+#include "common/cryptoki_funcs.def"
 };
 
 /* The next word of `*at`, or false at the end. */

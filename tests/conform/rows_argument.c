@@ -3,7 +3,7 @@
  * Arguments and lengths that messages, verification and functions for two operations at once refuse (v3.2 5.9 to 5.17);
  * what they do right is in rows_message.c, rows_latest.c and rows_mechanism.c.
  */
-#include "keys.h"
+#include "tests/conform/keys.h"
 
 #include <stdlib.h>
 

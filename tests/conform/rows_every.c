@@ -3,7 +3,7 @@
  * What every function answers alike: before C_Initialize, and with a session handle that is none. The order of checks
  * is part of it: these come before any other mistake in the arguments (v2.40 5.1).
  */
-#include "every.h"
+#include "tests/conform/every.h"
 
 static CK_BYTE in[16], out[64];
 static CK_ULONG len = sizeof(out);

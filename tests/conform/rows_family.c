@@ -4,7 +4,7 @@
  * to 5.13). The five are made one shape here (Verify's signature is input and has no length to ask for), so that each
  * rule is one row.
  */
-#include "keys.h"
+#include "tests/conform/keys.h"
 
 #define MESSAGE_LEN 32 /* two blocks */
 static CK_BYTE message[MESSAGE_LEN] = "thirty-two bytes are two blocks";

@@ -3,7 +3,7 @@
  * A process that forks: the child starts with C_Initialize, or goes on where the standard's reading of 2.40 5.4 lets
  * it; the parent notices nothing.
  */
-#include "conform.h"
+#include "tests/conform/conform.h"
 
 static CK_RV child_initializes(void *unused)
 {

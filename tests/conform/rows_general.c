@@ -2,7 +2,7 @@
  *
  * General purpose functions, slots and what a token tells of itself (v2.40 5.4, 5.5; v3.0 5.4).
  */
-#include "conform.h"
+#include "tests/conform/conform.h"
 
 #include <pthread.h>
 #include <time.h>
@@ -128,7 +128,7 @@ ROW(C_GetFunctionList, CKR_OK, "no entry is NULL; needs no C_Initialize")
     rv = F->C_GetFunctionList(&list);
     CHECK(list != NULL && list->version.major == 2);
 #define KM_FUNC(name, args) CHECK(list->name != NULL);
-#include "../../common/cryptoki_funcs.def"
+#include "common/cryptoki_funcs.def"
 #undef KM_FUNC
     return rv;
 }

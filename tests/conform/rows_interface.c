@@ -2,7 +2,7 @@
  *
  * Interfaces, and what every function of 3.0 and 3.2 answers alike (v3.2 5.4, 5.1).
  */
-#include "every.h"
+#include "tests/conform/every.h"
 
 static CK_BYTE in[16], out[64];
 static CK_ULONG len = sizeof(out);
@@ -85,7 +85,7 @@ ROW(C_GetInterface, CKR_OK, "3.0; no entry is NULL")
 
 #define KM_FUNC(name, args) CHECK(list->name != NULL);
 #define KM_FUNC_3_0(name, args) CHECK(list->name != NULL);
-#include "../../common/cryptoki_funcs.def"
+#include "common/cryptoki_funcs.def"
     return interface("PKCS 11", (CK_VERSION){3, 0}, 0);
 }
 ROW(C_GetInterface, CKR_OK, "3.2; no entry is NULL")
@@ -95,7 +95,7 @@ ROW(C_GetInterface, CKR_OK, "3.2; no entry is NULL")
 #define KM_FUNC(name, args) CHECK(list->name != NULL);
 #define KM_FUNC_3_0(name, args) CHECK(list->name != NULL);
 #define KM_FUNC_3_2(name, args) CHECK(list->name != NULL);
-#include "../../common/cryptoki_funcs.def"
+#include "common/cryptoki_funcs.def"
     return interface("PKCS 11", (CK_VERSION){3, 2}, 0);
 }
 ROW(C_GetInterface, CKR_FUNCTION_FAILED, "a name that nobody has")

@@ -2,7 +2,7 @@
  *
  * Making, wrapping, unwrapping and deriving keys (v2.40 5.14).
  */
-#include "keys.h"
+#include "tests/conform/keys.h"
 
 static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
 static CK_ULONG aes_len = 32, bad_len = 17, rsa_bits = 2048, tiny_bits = 17;

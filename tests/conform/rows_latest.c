@@ -3,7 +3,7 @@
  * What 3.2 brought: signatures that are known before the data, authenticated wrapping, encapsulation, validation flags,
  * calls that complete later (v3.2 5.15, 5.18, 5.21, 5.22).
  */
-#include "keys.h"
+#include "tests/conform/keys.h"
 
 static CK_BBOOL yes = CK_TRUE;
 static CK_BYTE text[40] = "a message of forty bytes, or less", sig[64], wrapped[128], iv[12];

@@ -2,7 +2,7 @@
  *
  * C_LoginUser refuses what C_Login refuses (rows_session.c), and what else a locked PIN stops (v3.2 5.5.9, 5.6.9).
  */
-#include "keys.h"
+#include "tests/conform/keys.h"
 
 #include <stdio.h>
 

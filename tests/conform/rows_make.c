@@ -3,7 +3,7 @@
  * The functions that make keys alike: what each of them says to the same mistakes in a template, a session, a parameter
  * (v3.2 5.18). C_GenerateKey and C_CreateObject have rows of their own.
  */
-#include "keys.h"
+#include "tests/conform/keys.h"
 
 static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
 static CK_BYTE wrapped[2048], iv[12], four[4] = {1}, bad_params[] = {0x55, 0x55},

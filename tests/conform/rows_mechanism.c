@@ -3,7 +3,7 @@
  * What the families' common rows cannot show: paddings, tags, RSA's length limits, always-authenticated keys, recovery,
  * digests of keys, saved states, dual functions, random numbers (v2.40 5.8 to 5.14, 5.17).
  */
-#include "keys.h"
+#include "tests/conform/keys.h"
 
 static CK_BBOOL yes = CK_TRUE;
 static CK_BYTE iv[16] = "an IV of 16 byte", out[1024], back[1024], message[600] = "message";

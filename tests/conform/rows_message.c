@@ -3,7 +3,7 @@
  * What 3.0 brought: messages, C_LoginUser, C_SessionCancel, and operations that end with a NULL mechanism
  * (v3.2 5.6, 5.9, 5.11, 5.14, 5.16).
  */
-#include "keys.h"
+#include "tests/conform/keys.h"
 
 static CK_BYTE iv[12] = "twelve bytes", tag[16], aad[8] = "aad aad", text[40] = "a message of forty bytes, or less",
                out[64], back[64], sig[64];

@@ -2,7 +2,7 @@
  *
  * Objects: making, copying, reading, changing, finding, destroying (v2.40 5.7, 4.x).
  */
-#include "keys.h"
+#include "tests/conform/keys.h"
 
 static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
 static CK_OBJECT_CLASS data_class = CKO_DATA, secret_class = CKO_SECRET_KEY, no_class = 0x77777777;

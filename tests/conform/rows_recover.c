@@ -2,7 +2,7 @@
  *
  * Signatures that hold the data: RSA PKCS#1 and raw RSA (v3.2 5.13.5, 5.15.5).
  */
-#include "keys.h"
+#include "tests/conform/keys.h"
 
 static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
 static CK_BYTE text[256] = "text", sig[256], back[256];

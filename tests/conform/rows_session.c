@@ -2,7 +2,7 @@
  *
  * Sessions, login and PINs: states and their transitions (v2.40 5.5 C_InitToken ff., 5.6; PKCS #11 usage guide 2.6).
  */
-#include "conform.h"
+#include "tests/conform/conform.h"
 
 #include <stdio.h>
 

@@ -3,7 +3,7 @@
  * What the rows stand on: the loaded module, its slot, sessions, a token to spoil. One thread, in a process that
  * belongs to the rows.
  */
-#include "keys.h"
+#include "tests/conform/keys.h"
 
 #include <dlfcn.h>
 #include <setjmp.h>

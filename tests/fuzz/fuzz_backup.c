@@ -4,11 +4,11 @@
  * Only the genuine file may decrypt. The snapshot inside a backup is covered by fuzz_store.
  */
 #define _GNU_SOURCE /* memfd_create */
-#include "fuzz.h"
+#include "tests/fuzz/fuzz.h"
 
-#include "../../common/log.h"
-#include "../../server/recovery/backup_file.h"
-#include "../../server/recovery/shares.h"
+#include "common/log.h"
+#include "server/recovery/backup_file.h"
+#include "server/recovery/shares.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -4,9 +4,9 @@
  * client. The input is a byte (which end) and frames, each after its length in two bytes. Without a private key of this
  * cluster no handshake may ever be done.
  */
-#include "fuzz.h"
+#include "tests/fuzz/fuzz.h"
 
-#include "../unit/pki.h"
+#include "tests/unit/pki.h"
 
 #include <stdlib.h>
 #include <string.h>

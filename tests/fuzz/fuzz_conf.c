@@ -5,9 +5,9 @@
  */
 #include "config.h"
 
-#include "fuzz.h"
+#include "tests/fuzz/fuzz.h"
 
-#include "../../common/conf.h"
+#include "common/conf.h"
 
 #include <stdio.h>
 #include <stdlib.h>

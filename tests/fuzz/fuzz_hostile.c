@@ -4,9 +4,9 @@
  * changed, with other attributes, lengths, counts and codes, or older answers to other questions. Nothing crashes or
  * leaks, and no success is one that wrote too much or handed out no handle (surface.c looks at each).
  */
-#include "surface.h"
+#include "tests/fuzz/surface.h"
 
-#include "../../common/attr.h"
+#include "common/attr.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -3,12 +3,12 @@
  * What comes from outside about HSMs: the ceremony's files, carried by hand, and seals, which lie on disks. No change
  * of a signed file is believed.
  */
-#include "fuzz.h"
+#include "tests/fuzz/fuzz.h"
 
-#include "../../server/hsm/p11/signed.h"
-#include "../unit/pki.h"
+#include "server/hsm/p11/signed.h"
+#include "tests/unit/pki.h"
 
-#include "hsm.pb-c.h"
+#include "server/hsm/p11/hsm.pb-c.h"
 
 #include <stdlib.h>
 #include <string.h>

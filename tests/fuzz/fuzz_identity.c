@@ -3,9 +3,9 @@
  * Identities: as a URI, and in a certificate of which an attacker chose every byte. What is accepted spells back to the
  * same bytes.
  */
-#include "fuzz.h"
+#include "tests/fuzz/fuzz.h"
 
-#include "../../common/identity.h"
+#include "common/identity.h"
 
 #include <openssl/evp.h>
 #include <openssl/x509v3.h>

@@ -5,7 +5,7 @@
  * harness's seeds to the directory $FUZZ_SEED_DIR, if that is set.
  */
 #define _GNU_SOURCE /* nftw */
-#include "fuzz.h"
+#include "tests/fuzz/fuzz.h"
 
 #include <errno.h>
 #include <ftw.h>

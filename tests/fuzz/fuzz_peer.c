@@ -4,11 +4,11 @@
  * snapshot transfer. An input is a sequence of messages, each preceded by a 16-bit length. A Raft
  * message that decodes must survive being encoded and decoded again.
  */
-#include "fuzz.h"
+#include "tests/fuzz/fuzz.h"
 
-#include "../../server/raft/codec.h"
-#include "../../server/raft/replica.h"
-#include "../../server/raft/transfer.h"
+#include "server/raft/codec.h"
+#include "server/raft/replica.h"
+#include "server/raft/transfer.h"
 
 #include <stdlib.h>
 #include <string.h>

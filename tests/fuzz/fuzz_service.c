@@ -4,12 +4,12 @@
  * get a well-formed reply that contains no sensitive key, and the resulting log must replay.
  * FUZZ_TRACE=1 prints each request and its outcome.
  */
-#include "fuzz_service.h"
+#include "tests/fuzz/fuzz_service.h"
 
-#include "../../common/attr.h"
-#include "log.pb-c.h"
-#include "mutator.h"
-#include "variables.h"
+#include "common/attr.h"
+#include "server/store/log.pb-c.h"
+#include "tests/fuzz/mutator.h"
+#include "tests/fuzz/variables.h"
 
 #include <inttypes.h>
 #include <openssl/sha.h>

@@ -6,8 +6,8 @@
 #ifndef KM_TESTS_FUZZ_SERVICE_H
 #define KM_TESTS_FUZZ_SERVICE_H
 
-#include "service_server.h"
-#include "wire.pb-c.h"
+#include "tests/fuzz/service_server.h"
+#include "common/wire.pb-c.h"
 
 #define STEPS_MAX 12 /* further steps of an input are ignored */
 

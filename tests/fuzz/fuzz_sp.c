@@ -3,10 +3,10 @@
  * A stranger's bytes on the module's socket, before any TLS: the greeting and frames of SP. The first byte says in
  * which state the connection is; the rest is what the other end sends before it closes.
  */
-#include "fuzz.h"
+#include "tests/fuzz/fuzz.h"
 
-#include "../../common/clock.h"
-#include "../../common/sp.h"
+#include "common/clock.h"
+#include "common/sp.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -4,10 +4,10 @@
  * leave the store unchanged, whatever was accepted must survive a snapshot, and an edited snapshot
  * must not change the state.
  */
-#include "mutator.h"
+#include "tests/fuzz/mutator.h"
 
-#include "../../common/cryptoki.h"
-#include "../../server/store/store.h"
+#include "common/cryptoki.h"
+#include "server/store/store.h"
 #include "tests/fuzz/fuzz.pb-c.h"
 
 #include <stdio.h>

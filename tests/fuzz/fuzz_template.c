@@ -3,11 +3,11 @@
  * Templates against km_template_new, _copy and _set: the resulting metadata must keep its invariants. The
  * input is the sequence of choices that the template generator makes.
  */
-#include "fuzz.h"
+#include "tests/fuzz/fuzz.h"
 
-#include "../../common/attr.h"
-#include "../../server/hsm/head.h"
-#include "../../server/service/template.h"
+#include "common/attr.h"
+#include "server/hsm/head.h"
+#include "server/service/template.h"
 
 #include <stdio.h>
 #include <stdlib.h>

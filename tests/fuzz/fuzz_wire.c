@@ -3,9 +3,9 @@
  * Requests and replies as protobuf-c reads them: whatever is accepted packs, and what that reads to packs to the same
  * bytes.
  */
-#include "fuzz.h"
+#include "tests/fuzz/fuzz.h"
 
-#include "wire.pb-c.h"
+#include "common/wire.pb-c.h"
 
 #include <stdlib.h>
 #include <string.h>

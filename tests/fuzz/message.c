@@ -2,10 +2,10 @@
  *
  * Conversions between message trees, the protobuf wire format and text.
  */
-#include "message.h"
+#include "tests/fuzz/message.h"
 
-#include "../../common/attr.h"
-#include "log.pb-c.h"
+#include "common/attr.h"
+#include "server/store/log.pb-c.h"
 
 #include <ctype.h>
 #include <inttypes.h>

@@ -9,7 +9,7 @@
 #ifndef KM_TESTS_FUZZ_MESSAGE_H
 #define KM_TESTS_FUZZ_MESSAGE_H
 
-#include "fuzz.h"
+#include "tests/fuzz/fuzz.h"
 
 #include <protobuf-c/protobuf-c.h>
 #include <stdbool.h>

@@ -3,11 +3,11 @@
  * Mutations of a message tree. They are driven by the protobuf-c descriptors and by the attribute
  * and mechanism tables, so new operations and fields are fuzzed without a change to this file.
  */
-#include "mutator.h"
+#include "tests/fuzz/mutator.h"
 
-#include "../../common/attr.h"
-#include "../../common/mech.h"
-#include "variables.h"
+#include "common/attr.h"
+#include "common/mech.h"
+#include "tests/fuzz/variables.h"
 
 #include <string.h>
 

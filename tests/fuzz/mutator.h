@@ -5,7 +5,7 @@
 #ifndef KM_TESTS_FUZZ_MUTATOR_H
 #define KM_TESTS_FUZZ_MUTATOR_H
 
-#include "message.h"
+#include "tests/fuzz/message.h"
 
 /* The type of the input. The harness defines it. */
 extern const ProtobufCMessageDescriptor *const fuzz_input_type;

@@ -2,10 +2,10 @@
  *
  * In-memory implementations of km_world, km_disk and km_link, and the check that the log replays.
  */
-#include "service_replica.h"
+#include "tests/fuzz/service_replica.h"
 
-#include "fuzz.h"
-#include "service_server.h"
+#include "tests/fuzz/fuzz.h"
+#include "tests/fuzz/service_server.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

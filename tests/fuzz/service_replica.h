@@ -6,7 +6,7 @@
 #ifndef KM_TESTS_FUZZ_SERVICE_REPLICA_H
 #define KM_TESTS_FUZZ_SERVICE_REPLICA_H
 
-#include "../../server/raft/replica.h"
+#include "server/raft/replica.h"
 
 /* The state that a replica starts from; all zeros for a new cluster. */
 struct snapshot {

@@ -4,14 +4,14 @@
  * exploit for a bug in reverts/. Each request is sent while its seed is built and must succeed
  * unless it is marked MAY_FAIL, so a protocol change cannot silently make the seeds useless.
  */
-#include "fuzz_service.h"
+#include "tests/fuzz/fuzz_service.h"
 
-#include "../../common/attr.h"
-#include "../../common/client.h"
-#include "../../common/log.h"
-#include "../../common/mech.h"
-#include "../../server/store/store.h"
-#include "variables.h"
+#include "common/attr.h"
+#include "common/client.h"
+#include "common/log.h"
+#include "common/mech.h"
+#include "server/store/store.h"
+#include "tests/fuzz/variables.h"
 
 #include <inttypes.h>
 #include <stdarg.h>

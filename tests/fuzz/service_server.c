@@ -4,15 +4,15 @@
  * that would make a run slow or unrepeatable, so the server's code needs no test hooks.
  */
 #define OPENSSL_SUPPRESS_DEPRECATED /* the alternative to RAND_METHOD is a whole provider */
-#include "service_server.h"
+#include "tests/fuzz/service_server.h"
 
-#include "../../common/clock.h"
-#include "../../server/govern/access.h"
-#include "../../server/govern/audit.h"
-#include "../../server/govern/level.h"
-#include "../../server/service/master_key_task.h"
-#include "fuzz.h"
-#include "service_replica.h"
+#include "common/clock.h"
+#include "server/govern/access.h"
+#include "server/govern/audit.h"
+#include "server/govern/level.h"
+#include "server/service/master_key_task.h"
+#include "tests/fuzz/fuzz.h"
+#include "tests/fuzz/service_replica.h"
 
 #include <errno.h>
 #include <openssl/rand.h>

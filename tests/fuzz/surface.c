@@ -2,10 +2,10 @@
  *
  * The interpreter: which call comes next, and what must hold after it. One thread.
  */
-#include "surface.h"
+#include "tests/fuzz/surface.h"
 
-#include "../loop/server_kit.h"
-#include "surface_args.h"
+#include "tests/loop/server_kit.h"
+#include "tests/fuzz/surface_args.h"
 
 #include <stdlib.h>
 

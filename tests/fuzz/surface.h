@@ -7,10 +7,10 @@
 #ifndef KM_TESTS_FUZZ_SURFACE_H
 #define KM_TESTS_FUZZ_SURFACE_H
 
-#include "fuzz.h"
+#include "tests/fuzz/fuzz.h"
 
-#include "../../common/client.h"
-#include "../../common/cryptoki.h"
+#include "common/client.h"
+#include "common/cryptoki.h"
 
 /* Starts the server with a token, and the module; makes keys. Once. */
 void surface_start(void);

@@ -2,9 +2,9 @@
  *
  * Where arguments come from. One thread.
  */
-#include "surface_args.h"
+#include "tests/fuzz/surface_args.h"
 
-#include "../../common/mech.h"
+#include "common/mech.h"
 
 #include <stdlib.h>
 

@@ -5,7 +5,7 @@
 #ifndef KM_TESTS_FUZZ_SURFACE_ARGS_H
 #define KM_TESTS_FUZZ_SURFACE_ARGS_H
 
-#include "surface.h"
+#include "tests/fuzz/surface.h"
 
 #include <stdbool.h>
 #include <string.h>

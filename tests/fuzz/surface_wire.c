@@ -3,9 +3,9 @@
  * The courier's interface without a network: requests go to the service of server_kit.c and come back packed, as they
  * would over a connection, so that a harness can lay hands on them.
  */
-#include "surface.h"
+#include "tests/fuzz/surface.h"
 
-#include "../loop/server_kit.h"
+#include "tests/loop/server_kit.h"
 
 #include <stdlib.h>
 

@@ -2,7 +2,7 @@
  *
  * The table of variables. Entries are never removed, so that the mutator knows all names.
  */
-#include "variables.h"
+#include "tests/fuzz/variables.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -8,7 +8,7 @@
 #ifndef KM_TESTS_FUZZ_VARIABLES_H
 #define KM_TESTS_FUZZ_VARIABLES_H
 
-#include "message.h"
+#include "tests/fuzz/message.h"
 
 /* Gives `name` a copy of `value` for the life of the process. */
 void variable_define(const char *name, ProtobufCBinaryData value);

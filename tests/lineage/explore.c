@@ -8,7 +8,7 @@
  * what takes n calls. Objects that are alike in value, birth and attributes count as one. Exit status: 0 no way was
  * found, 1 one was found (the routes are printed), 2 the test did not work.
  */
-#include "world.h"
+#include "tests/lineage/world.h"
 
 #include <openssl/core_names.h>
 #include <openssl/rsa.h>

@@ -3,7 +3,7 @@
  * What a search begins with: the token, the key that must not become known, and keys of every kind that a user can
  * make.
  */
-#include "world.h"
+#include "tests/lineage/world.h"
 
 #include <openssl/bn.h>
 #include <openssl/core_names.h>

@@ -2,7 +2,7 @@
  *
  * What the attacker has, and what he can compute without the token.
  */
-#include "world.h"
+#include "tests/lineage/world.h"
 
 #include <openssl/evp.h>
 

@@ -2,7 +2,7 @@
  *
  * What the loop tests share.
  */
-#include "loop.h"
+#include "tests/loop/loop.h"
 
 #include <dirent.h>
 #include <dlfcn.h>

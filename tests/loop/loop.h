@@ -7,9 +7,9 @@
 #ifndef KM_TESTS_LOOP_H
 #define KM_TESTS_LOOP_H
 
-#include "../unit/unit.h"
+#include "tests/unit/unit.h"
 
-#include "../../common/cryptoki.h"
+#include "common/cryptoki.h"
 
 #include <openssl/evp.h>
 #include <string.h>

@@ -4,11 +4,11 @@
  * thread of its own.
  */
 #define _GNU_SOURCE /* nftw, barriers */
-#include "server_kit.h"
+#include "tests/loop/server_kit.h"
 
-#include "../../server/disk/disk_sqlite.h"
-#include "../../server/raft/world_uv.h"
-#include "../unit/wait.h"
+#include "server/disk/disk_sqlite.h"
+#include "server/raft/world_uv.h"
+#include "tests/unit/wait.h"
 
 #include <ftw.h>
 #include <pthread.h>

@@ -6,15 +6,15 @@
 #ifndef KM_TESTS_SERVER_KIT_H
 #define KM_TESTS_SERVER_KIT_H
 
-#include "../unit/unit.h"
+#include "tests/unit/unit.h"
 
 #include <stdatomic.h>
 
-#include "../../common/attr.h"
-#include "../../common/client.h"
-#include "../../server/govern/access.h"
-#include "../../server/govern/audit.h"
-#include "../../server/service/service.h"
+#include "common/attr.h"
+#include "common/client.h"
+#include "server/govern/access.h"
+#include "server/govern/audit.h"
+#include "server/service/service.h"
 
 #include <string.h>
 

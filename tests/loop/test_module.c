@@ -2,7 +2,7 @@
  *
  * General, slot, token, session, login and object functions: each success and each refusal.
  */
-#include "loop.h"
+#include "tests/loop/loop.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -3,9 +3,9 @@
  * Every attribute of every kind of object in every phase of its life, on the token and in the session, by the rules of
  * attr_rules.def; and that no row of attr.def is without one.
  */
-#include "loop.h"
+#include "tests/loop/loop.h"
 
-#include "../../common/attr.h"
+#include "common/attr.h"
 
 #include <openssl/core_names.h>
 #include <openssl/evp.h>
@@ -41,7 +41,7 @@ static const struct rule {
 } rules[] = {
 #define RULE(kinds, type, init, create, generate, set, copy)                                                           \
     {kinds, type, #type, #init[0], #create[0], #generate[0], #set[0], #copy[0]},
-#include "attr_rules.def"
+#include "tests/loop/attr_rules.def"
 #undef RULE
 };
 #define N_RULES (sizeof(rules) / sizeof(rules[0]))
@@ -54,7 +54,7 @@ static const struct row {
     CK_KEY_TYPE subtype;
 } rows[] = {
 #define KM_ATTR(type, kind, classes, key_type, flags, init) {type, #type, KM_ATTR_##kind, KM_AC_##classes, key_type},
-#include "../../common/attr.def"
+#include "common/attr.def"
 #undef KM_ATTR
 };
 #define N_ROWS (sizeof(rows) / sizeof(rows[0]))

@@ -3,7 +3,7 @@
  * Bulk data under session keys that the program may read is computed in its own process: shown by a server that is
  * stopped. Everything else needs the server, and a key that is dead there is dead here within a second.
  */
-#include "loop.h"
+#include "tests/loop/loop.h"
 
 #include <openssl/evp.h>
 #include <signal.h>

@@ -3,7 +3,7 @@
  * Every cipher with a secret key: known answers in one call and in parts of many sizes, exact lengths, refused lengths
  * and parameters, and that no text is given out before its tag was checked.
  */
-#include "loop.h"
+#include "tests/loop/loop.h"
 
 #include <openssl/evp.h>
 #include <stdio.h>

@@ -3,7 +3,7 @@
  * Keys from keys: derived ones against OpenSSL's own answer, wrapped ones out and in again, and what a key leaves
  * behind when the one that it came from is gone.
  */
-#include "loop.h"
+#include "tests/loop/loop.h"
 
 #include <openssl/ec.h>
 #include <openssl/evp.h>

@@ -2,8 +2,8 @@
  *
  * Forks, threads, and a library that is loaded and unloaded again and again, with real sockets.
  */
-#include "loop.h"
-#include "../unit/wait.h"
+#include "tests/loop/loop.h"
+#include "tests/unit/wait.h"
 
 #include <dirent.h>
 #include <dlfcn.h>

@@ -3,7 +3,7 @@
  * The known attacks on the separation of keys, each by name, and what lineage lets through (server/policy/separation.c
  * has the rules; tests/lineage looks for attacks that nobody has a name for). The token has the level `lineage`.
  */
-#include "loop.h"
+#include "tests/loop/loop.h"
 
 #include <dlfcn.h>
 #include <stdlib.h>

@@ -3,7 +3,7 @@
  * Every message authentication code and every hash, against known answers and the program's own OpenSSL: whole and cut,
  * in one call and in parts, with generic secrets and with keys of the code's own type.
  */
-#include "loop.h"
+#include "tests/loop/loop.h"
 
 #include <openssl/evp.h>
 #include <stdio.h>

@@ -4,9 +4,9 @@
  * objects die, and what is on the servers' disk.
  */
 #define _GNU_SOURCE
-#include "loop.h"
+#include "tests/loop/loop.h"
 
-#include "../../common/attr.h"
+#include "common/attr.h"
 
 #include <dlfcn.h>
 #include <fcntl.h>

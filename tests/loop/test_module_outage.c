@@ -2,7 +2,7 @@
  *
  * The only server stops answering and comes back: KEYMOOT_SERVER_PID names it, KEYMOOT_CONF has a short deadline.
  */
-#include "loop.h"
+#include "tests/loop/loop.h"
 
 #include <signal.h>
 #include <stdio.h>

@@ -2,7 +2,7 @@
  *
  * Key pairs of every kind through the module: made, taken in, used, against the program's own OpenSSL.
  */
-#include "loop.h"
+#include "tests/loop/loop.h"
 
 #include <dlfcn.h>
 #include <openssl/rsa.h>

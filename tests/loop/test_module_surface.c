@@ -3,7 +3,7 @@
  * What interface 3.2 has beyond 2.40's list, against a server: messages with IVs of their own, data in signatures, keys
  * in digests.
  */
-#include "loop.h"
+#include "tests/loop/loop.h"
 
 #include <dlfcn.h>
 #include <stdlib.h>

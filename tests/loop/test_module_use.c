@@ -2,7 +2,7 @@
  *
  * Every mechanism, in one call and in parts; signatures are checked by the program's own OpenSSL too.
  */
-#include "loop.h"
+#include "tests/loop/loop.h"
 
 #include <openssl/evp.h>
 #include <stdlib.h>

@@ -2,7 +2,7 @@
  *
  * Keys out under other keys, and in again.
  */
-#include "loop.h"
+#include "tests/loop/loop.h"
 
 static CK_SESSION_HANDLE s;
 static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;

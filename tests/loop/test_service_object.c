@@ -2,8 +2,8 @@
  *
  * Objects and keys through the service, over a real replica; and every change asked twice, as after a lost reply.
  */
-#include "server_kit.h"
-#include "../unit/wait.h"
+#include "tests/loop/server_kit.h"
+#include "tests/unit/wait.h"
 
 #include <unistd.h>
 

@@ -2,9 +2,9 @@
  *
  * The states of keys through the service: who may change them, and that each use stops that the state forbids.
  */
-#include "server_kit.h"
-#include "../../server/service/change.h"
-#include "../unit/wait.h"
+#include "tests/loop/server_kit.h"
+#include "server/service/change.h"
+#include "tests/unit/wait.h"
 
 #include <pthread.h>
 #include <unistd.h>

@@ -3,9 +3,9 @@
  * A client cannot make Raft wait: work under the store's lock and uncommitted bytes are bounded.
  * Linker wrappers count what the test's thread does while it serves a request.
  */
-#include "server_kit.h"
+#include "tests/loop/server_kit.h"
 
-#include "../../server/store/store_tree.h"
+#include "server/store/store_tree.h"
 
 #include <pthread.h>
 

@@ -3,9 +3,9 @@
  * Clients, and what they hold the cluster to. Each has one operation at a time and retries it at another server, a
  * change under the same number, until it is answered. A thing is changed by one client at a time and used by all.
  */
-#include "client.h"
+#include "tests/sim/client.h"
 
-#include "../../common/cryptoki.h"
+#include "common/cryptoki.h"
 
 #include <stdio.h>
 #include <stdlib.h>

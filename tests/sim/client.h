@@ -5,7 +5,7 @@
 #ifndef KM_SIM_CLIENT_H
 #define KM_SIM_CLIENT_H
 
-#include "sim.h"
+#include "tests/sim/sim.h"
 
 #define TOKEN 1u
 

@@ -7,9 +7,9 @@
  * In runs with folders this is the model, and the real storage layer (folder.c) does the same beside it: what a start
  * reads back must be what the model has, or the folder was damaged and the start is refused.
  */
-#include "sim.h"
+#include "tests/sim/sim.h"
 
-#include "../../server/disk/disk_load.h"
+#include "server/disk/disk_load.h"
 
 #include <stdlib.h>
 #include <string.h>

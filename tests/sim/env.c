@@ -3,7 +3,7 @@
  * Time, chance and the trace of a run: a heap of events ordered by (time, number), one random generator, one running
  * hash.
  */
-#include "sim.h"
+#include "tests/sim/sim.h"
 
 #include <stdarg.h>
 #include <stdio.h>

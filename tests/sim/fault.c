@@ -2,9 +2,9 @@
  *
  * What goes wrong at random, and what an operator does about it.
  */
-#include "fault.h"
+#include "tests/sim/fault.h"
 
-#include "../../server/raft/io_private.h"
+#include "server/raft/io_private.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -5,7 +5,7 @@
 #ifndef KM_SIM_FAULT_H
 #define KM_SIM_FAULT_H
 
-#include "sim.h"
+#include "tests/sim/sim.h"
 
 unsigned index_of(const struct node *node);
 /* Timers: a server that is down starts; the network is whole again. */

@@ -8,9 +8,9 @@
  * A process may end in the middle of all this: by a power cut or a kill before its n-th write, or by itself, by name
  * (km_disk_stop_process).
  */
-#include "sim.h"
+#include "tests/sim/sim.h"
 
-#include "../../server/disk/disk_sqlite.h"
+#include "server/disk/disk_sqlite.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -4,11 +4,11 @@
  * it), one transaction at a time, on the simulated file system. disk.c decides when; its model knows what a start must
  * find.
  */
-#include "sim.h"
+#include "tests/sim/sim.h"
 
-#include "../../server/disk/disk_load.h"
-#include "../../server/disk/disk_sqlite.h"
-#include "../../server/disk/folder.h"
+#include "server/disk/disk_load.h"
+#include "server/disk/disk_sqlite.h"
+#include "server/disk/folder.h"
 
 #include <fcntl.h>
 #include <stdio.h>

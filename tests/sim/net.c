@@ -4,7 +4,7 @@
  * resets. After a reset some messages of the old connection still arrive, late, between those of the new one, and some
  * arrive twice: what link.h allows.
  */
-#include "sim.h"
+#include "tests/sim/sim.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -2,9 +2,9 @@
  *
  * Scenes: faults in an order that leads straight to one rule, which the weather of fault.c seldom does.
  */
-#include "fault.h"
+#include "tests/sim/fault.h"
 
-#include "../../server/raft/io_private.h"
+#include "server/raft/io_private.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -2,7 +2,7 @@
  *
  * Servers: their worlds, and how they start, crash, stop and pause.
  */
-#include "sim.h"
+#include "tests/sim/sim.h"
 
 #include <stdio.h>
 #include <stdlib.h>

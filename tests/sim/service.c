@@ -3,9 +3,9 @@
  * The service's part, played as server/service plays it: replay, freshness before and after a use, asking the leader
  * before "not found". What a use or a read may show is judged here, at the moment when its answer leaves the server.
  */
-#include "client.h"
+#include "tests/sim/client.h"
 
-#include "../../common/cryptoki.h"
+#include "common/cryptoki.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -3,9 +3,9 @@
  * The simulator's program: runs seeds, each in a process of its own, and says which failed. A failed seed is run again
  * with its trace.
  */
-#include "sim.h"
+#include "tests/sim/sim.h"
 
-#include "../../common/log.h"
+#include "common/log.h"
 
 #include <getopt.h>
 #include <malloc.h>
@@ -22,7 +22,7 @@
 
 static const struct plants plants_table[] = {
 #define PLANT(name, ...) {name, __VA_ARGS__},
-#include "plants.def"
+#include "tests/sim/plants.def"
 #undef PLANT
 };
 #define N_PLANTS (sizeof(plants_table) / sizeof(plants_table[0]))

@@ -9,8 +9,8 @@
 #ifndef KM_TESTS_SIM_H
 #define KM_TESTS_SIM_H
 
-#include "../../server/disk/disk_writer.h"
-#include "../../server/raft/replica_private.h"
+#include "server/disk/disk_writer.h"
+#include "server/raft/replica_private.h"
 
 #include <stdbool.h>
 #include <stdint.h>

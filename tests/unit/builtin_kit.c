@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "builtin_kit.h"
+#include "tests/unit/builtin_kit.h"
 
-#include "../../common/mech_param.h"
+#include "common/mech_param.h"
 
 #include <openssl/bn.h>
 #include <openssl/ec.h>

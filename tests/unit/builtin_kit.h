@@ -5,9 +5,9 @@
 #ifndef KM_TESTS_BUILTIN_KIT_H
 #define KM_TESTS_BUILTIN_KIT_H
 
-#include "tmpl.h"
+#include "tests/unit/tmpl.h"
 
-#include "../../server/hsm/backend.h"
+#include "server/hsm/backend.h"
 
 #include <openssl/evp.h>
 #include <string.h>

@@ -2,9 +2,9 @@
  *
  * The disk for tests; see disk_kit.h. Failures of the kit itself abort.
  */
-#include "disk_kit.h"
+#include "tests/unit/disk_kit.h"
 
-#include "../../server/disk/disk_load.h"
+#include "server/disk/disk_load.h"
 
 #include <dirent.h>
 #include <fcntl.h>

@@ -6,7 +6,7 @@
 #ifndef KM_TESTS_DISK_KIT_H
 #define KM_TESTS_DISK_KIT_H
 
-#include "../../server/disk/disk_sqlite.h"
+#include "server/disk/disk_sqlite.h"
 
 #define KIT_CLUSTER "moot"
 #define KIT_ID 3

@@ -2,7 +2,7 @@
  *
  * The fake token. Each reply is packed and unpacked, so that it is memory of the receiver's own, as a real one is.
  */
-#include "fake_client.h"
+#include "tests/unit/fake_client.h"
 
 #include <openssl/ec.h>
 #include <openssl/evp.h>

@@ -7,10 +7,10 @@
 #ifndef KM_TESTS_FAKE_CLIENT_H
 #define KM_TESTS_FAKE_CLIENT_H
 
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "../../common/attr.h"
-#include "../../common/client.h"
+#include "common/attr.h"
+#include "common/client.h"
 
 #define FAKE_SLOT 7
 #define FAKE_FREE_SLOT 9

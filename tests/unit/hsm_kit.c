@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "hsm_kit.h"
+#include "tests/unit/hsm_kit.h"
 
-#include "../../common/clock.h"
+#include "common/clock.h"
 
-#include "unit.h"
+#include "tests/unit/unit.h"
 
 #include <stdio.h>
 #include <stdlib.h>

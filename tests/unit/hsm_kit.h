@@ -6,9 +6,9 @@
 #ifndef KM_TESTS_HSM_KIT_H
 #define KM_TESTS_HSM_KIT_H
 
-#include "../../server/hsm/p11/child.h"
-#include "../../server/hsm/p11/hsm.h"
-#include "wait.h"
+#include "server/hsm/p11/child.h"
+#include "server/hsm/p11/hsm.h"
+#include "tests/unit/wait.h"
 
 struct hsm {
     char dir[64], pin[96], so_pin[96], variable[112];

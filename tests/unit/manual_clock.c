@@ -2,9 +2,9 @@
  *
  * The linker's --wrap option redirects the product's calls of its clock functions to this file.
  */
-#include "manual_clock.h"
+#include "tests/unit/manual_clock.h"
 
-#include "wait.h"
+#include "tests/unit/wait.h"
 
 #include <stdatomic.h>
 #include <stdint.h>

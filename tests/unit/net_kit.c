@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "net_kit.h"
+#include "tests/unit/net_kit.h"
 
-#include "../../common/clock.h"
+#include "common/clock.h"
 
 #include <arpa/inet.h>
 #include <assert.h>

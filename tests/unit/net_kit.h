@@ -6,11 +6,11 @@
 #ifndef KM_TESTS_NET_KIT_H
 #define KM_TESTS_NET_KIT_H
 
-#include "../../common/client.h"
-#include "../../common/sp.h"
-#include "../../server/net/front.h"
-#include "pki.h"
-#include "wait.h"
+#include "common/client.h"
+#include "common/sp.h"
+#include "server/net/front.h"
+#include "tests/unit/pki.h"
+#include "tests/unit/wait.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

@@ -2,7 +2,7 @@
  *
  * A certificate authority in a temporary folder, made with OpenSSL calls.
  */
-#include "pki.h"
+#include "tests/unit/pki.h"
 
 #include <assert.h>
 #include <fcntl.h>

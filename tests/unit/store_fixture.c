@@ -2,7 +2,7 @@
  *
  * Commands for tests of the store, packed as the service packs them.
  */
-#include "store_fixture.h"
+#include "tests/unit/store_fixture.h"
 
 #include <stdio.h>
 #include <stdlib.h>

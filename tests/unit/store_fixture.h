@@ -5,9 +5,9 @@
 #ifndef KM_TESTS_STORE_FIXTURE_H
 #define KM_TESTS_STORE_FIXTURE_H
 
-#include "unit.h"
-#include "../../common/cryptoki.h"
-#include "../../server/store/store.h"
+#include "tests/unit/unit.h"
+#include "common/cryptoki.h"
+#include "server/store/store.h"
 
 #define ALICE "spiffe://test/client/alice"
 #define BOB "spiffe://test/client/bob"

@@ -2,10 +2,10 @@
  *
  * [access]: who may create tokens and who sees which.
  */
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "../../server/govern/access.h"
-#include "../../server/govern/level.h"
+#include "server/govern/access.h"
+#include "server/govern/level.h"
 
 #include <string.h>
 

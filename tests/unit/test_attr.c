@@ -2,9 +2,9 @@
  *
  * Attributes between a program's memory and the wire.
  */
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "../../common/attr.h"
+#include "common/attr.h"
 
 #include <string.h>
 

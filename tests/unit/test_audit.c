@@ -4,11 +4,11 @@
  * written.
  */
 #define _GNU_SOURCE /* nftw */
-#include "unit.h"
-#include "wait.h"
+#include "tests/unit/unit.h"
+#include "tests/unit/wait.h"
 
-#include "../../server/govern/audit_file.h"
-#include "../../common/log.h"
+#include "server/govern/audit_file.h"
+#include "common/log.h"
 
 #include <fcntl.h>
 #include <ftw.h>

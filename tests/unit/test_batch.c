@@ -8,8 +8,8 @@
 #include <stdint.h>
 #include <cmocka.h>
 
-#include "../../common/nest.h"
-#include "net_kit.h"
+#include "common/nest.h"
+#include "tests/unit/net_kit.h"
 
 #include <signal.h>
 #include <sys/wait.h>

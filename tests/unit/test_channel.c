@@ -5,8 +5,8 @@
 #include <stdint.h>
 #include <cmocka.h>
 
-#include "../../common/tls.h"
-#include "pki.h"
+#include "common/tls.h"
+#include "tests/unit/pki.h"
 
 #include <stdio.h>
 #include <stdlib.h>

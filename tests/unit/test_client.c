@@ -5,12 +5,12 @@
 #include <stdint.h>
 #include <cmocka.h>
 
-#include "../../common/clock.h"
-#include "../../common/log.h"
-#include "../../common/pace.h"
-#include "../../common/pool.h"
-#include "net_kit.h"
-#include "manual_clock.h"
+#include "common/clock.h"
+#include "common/log.h"
+#include "common/pace.h"
+#include "common/pool.h"
+#include "tests/unit/net_kit.h"
+#include "tests/unit/manual_clock.h"
 
 #include <dirent.h>
 #include <errno.h>

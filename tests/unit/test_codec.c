@@ -3,8 +3,8 @@
  * codec.c and peer.c: what goes in comes out, every cut or trailing byte and every number out of bounds is refused, and
  * a membership entry is always the first of its message.
  */
-#include "../../server/raft/codec.h"
-#include "../../server/raft/peer.h"
+#include "server/raft/codec.h"
+#include "server/raft/peer.h"
 
 #include <stdarg.h>
 #include <stddef.h>

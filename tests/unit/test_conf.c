@@ -2,9 +2,9 @@
  *
  * Configuration files: what is read, and for each mistake the line, the key, what was found and what was expected.
  */
-#include "../../common/conf.h"
+#include "common/conf.h"
 
-#include "unit.h"
+#include "tests/unit/unit.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -2,12 +2,12 @@
  *
  * Strict decoding (common/message.c) and the memory limit of a request (server/service/arena.c).
  */
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "../../common/message.h"
-#include "../../common/attr.h"
-#include "../../server/service/arena.h"
-#include "../../server/store/store.h"
+#include "common/message.h"
+#include "common/attr.h"
+#include "server/service/arena.h"
+#include "server/store/store.h"
 
 #include <string.h>
 

@@ -5,10 +5,10 @@
  */
 #include "config.h"
 
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "disk_kit.h"
-#include "../../server/disk/sql.h"
+#include "tests/unit/disk_kit.h"
+#include "server/disk/sql.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -5,11 +5,11 @@
  * is not tested here.)
  */
 #define _GNU_SOURCE /* unshare, F_SETPIPE_SZ */
-#include "unit.h"
-#include "wait.h"
+#include "tests/unit/unit.h"
+#include "tests/unit/wait.h"
 
-#include "../../server/disk/disk_writer.h"
-#include "disk_kit.h"
+#include "server/disk/disk_writer.h"
+#include "tests/unit/disk_kit.h"
 
 #include <errno.h>
 #include <fcntl.h>

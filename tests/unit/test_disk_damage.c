@@ -3,9 +3,9 @@
  * Damaged, missing, cut, old and foreign files: a start either refuses by name or loads exactly what was there before.
  * Bits are flipped at random places (KM_TEST_SEED repeats a run, KM_TEST_FLIPS multiplies the flips).
  */
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "disk_kit.h"
+#include "tests/unit/disk_kit.h"
 
 #include <fcntl.h>
 #include <sqlite3.h>

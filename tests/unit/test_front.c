@@ -5,8 +5,8 @@
 #include <stdint.h>
 #include <cmocka.h>
 
-#include "net_kit.h"
-#include "manual_clock.h"
+#include "tests/unit/net_kit.h"
+#include "tests/unit/manual_clock.h"
 
 #include <arpa/inet.h>
 #include <errno.h>

@@ -2,12 +2,12 @@
  *
  * The client listener divides message buffers and connections between identities.
  */
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "net_kit.h"
+#include "tests/unit/net_kit.h"
 
-#include "../../common/clock.h"
-#include "../../server/net/quiet.h"
+#include "common/clock.h"
+#include "server/net/quiet.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -5,7 +5,7 @@
 #include <stdint.h>
 #include <cmocka.h>
 
-#include "../../server/net/gate.h"
+#include "server/net/gate.h"
 
 #include <string.h>
 

@@ -3,12 +3,12 @@
  * The ceremony with two HSMs (SoftHSMv2, one token folder each): key sets travel from the first to the second, to
  * nobody else, are replaced and retired.
  */
-#include "../../server/hsm/p11/signed.h"
-#include "builtin_kit.h"
-#include "hsm.pb-c.h"
-#include "../../server/hsm/p11/objects.h"
-#include "hsm_kit.h"
-#include "pki.h"
+#include "server/hsm/p11/signed.h"
+#include "tests/unit/builtin_kit.h"
+#include "server/hsm/p11/hsm.pb-c.h"
+#include "server/hsm/p11/objects.h"
+#include "tests/unit/hsm_kit.h"
+#include "tests/unit/pki.h"
 
 #include <stdio.h>
 #include <unistd.h>

@@ -2,9 +2,9 @@
  *
  * Identities: the one form that is read, and all that is refused, from text and from certificates.
  */
-#include "../../common/identity.h"
+#include "common/identity.h"
 
-#include "unit.h"
+#include "tests/unit/unit.h"
 
 #include <openssl/evp.h>
 #include <openssl/x509v3.h>

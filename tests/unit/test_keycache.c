@@ -2,10 +2,10 @@
  *
  * The cache of loaded keys: only the same bytes hit, the oldest go first, users keep what they hold.
  */
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "../../server/hsm/keycache.h"
-#include "../../server/hsm/seal.h"
+#include "server/hsm/keycache.h"
+#include "server/hsm/seal.h"
 
 #include <string.h>
 

@@ -2,7 +2,7 @@
  *
  * lease.c: three servers, 300 ms election timeout (span 225 ms), server 1 leads term 5 unless said otherwise.
  */
-#include "../../server/raft/lease.h"
+#include "server/raft/lease.h"
 
 #include <stdarg.h>
 #include <stddef.h>

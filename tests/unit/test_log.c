@@ -2,9 +2,9 @@
  *
  * Messages to a person: levels, targets, one line each, nothing in them that could move a cursor.
  */
-#include "../../common/log.h"
+#include "common/log.h"
 
-#include "unit.h"
+#include "tests/unit/unit.h"
 
 #include <errno.h>
 #include <fcntl.h>

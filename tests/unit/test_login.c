@@ -2,10 +2,10 @@
  *
  * Verifiers, tickets and the gate before attempts, over the built-in back end.
  */
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "../../common/clock.h"
-#include "../../server/govern/pin_lock.h"
+#include "common/clock.h"
+#include "server/govern/pin_lock.h"
 
 #include <pthread.h>
 #include <string.h>

@@ -2,11 +2,11 @@
  *
  * The mark file and the checksum under it.
  */
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "../../server/disk/crc32c.h"
-#include "../../server/disk/mark.h"
-#include "disk_kit.h"
+#include "server/disk/crc32c.h"
+#include "server/disk/mark.h"
+#include "tests/unit/disk_kit.h"
 
 #include <fcntl.h>
 #include <stdio.h>

@@ -2,9 +2,9 @@
  *
  * Where the master key comes from, and what is refused.
  */
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "../../server/hsm/backend.h"
+#include "server/hsm/backend.h"
 
 #include <fcntl.h>
 #include <limits.h>

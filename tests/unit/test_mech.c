@@ -2,10 +2,10 @@
  *
  * The mechanism table: found by type, no type twice, each row consistent in itself.
  */
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "../../common/attr.h"
-#include "../../common/mech.h"
+#include "common/attr.h"
+#include "common/mech.h"
 
 #include <openssl/evp.h>
 #include <openssl/objects.h>

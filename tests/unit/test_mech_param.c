@@ -2,9 +2,9 @@
  *
  * Mechanism parameters: undefined fields, ranges and the bounds on CPU work.
  */
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "../../common/mech_param.h"
+#include "common/mech_param.h"
 
 #include <string.h>
 

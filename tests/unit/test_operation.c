@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "fake_client.h"
+#include "tests/unit/fake_client.h"
 
-#include "../../module/cipher.h"
+#include "module/cipher.h"
 
 #include <stdlib.h>
 

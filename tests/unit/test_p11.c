@@ -3,9 +3,9 @@
  * Keys in an HSM (SoftHSMv2) through the back end that servers use: made, used, changed, taken in, and refused when
  * anything about their record was touched.
  */
-#include "builtin_kit.h"
-#include "hsm_kit.h"
-#include "../../server/store/store.h"
+#include "tests/unit/builtin_kit.h"
+#include "tests/unit/hsm_kit.h"
+#include "server/store/store.h"
 
 #include <stdio.h>
 

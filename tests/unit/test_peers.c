@@ -6,9 +6,9 @@
 #include <stdint.h>
 #include <cmocka.h>
 
-#include "../../server/net/peers.h"
-#include "net_kit.h"
-#include "manual_clock.h"
+#include "server/net/peers.h"
+#include "tests/unit/net_kit.h"
+#include "tests/unit/manual_clock.h"
 
 #include <sched.h>
 #include <signal.h>

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "fake_client.h"
-#include "wait.h"
+#include "tests/unit/fake_client.h"
+#include "tests/unit/wait.h"
 
-#include "../../module/process.h"
+#include "module/process.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

@@ -2,10 +2,10 @@
  *
  * The scheduler with its real thread pools and quotas. Jobs block until the test lets them finish.
  */
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "../../common/attr.h"
-#include "../../server/service/scheduler.h"
+#include "common/attr.h"
+#include "server/service/scheduler.h"
 
 #include <semaphore.h>
 #include <stdio.h>

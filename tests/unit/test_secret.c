@@ -2,9 +2,9 @@
  *
  * Secrets: locked, left out of dumps, fenced by pages that nobody may touch, moved, wiped, alive in a forked child.
  */
-#include "../../common/secret.h"
+#include "common/secret.h"
 
-#include "unit.h"
+#include "tests/unit/unit.h"
 
 #include <signal.h>
 #include <stdio.h>

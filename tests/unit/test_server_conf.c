@@ -2,10 +2,10 @@
  *
  * server.conf: the sample is good, and what is wrong is said with its line or key.
  */
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "../../server/conf.h"
-#include "../../server/govern/audit.h"
+#include "server/conf.h"
+#include "server/govern/audit.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -5,9 +5,9 @@
 #include <stdint.h>
 #include <cmocka.h>
 
-#include "../../common/clock.h"
-#include "../../common/sp.h"
-#include "wait.h"
+#include "common/clock.h"
+#include "common/sp.h"
+#include "tests/unit/wait.h"
 
 #include <arpa/inet.h>
 #include <netinet/in.h>

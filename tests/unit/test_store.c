@@ -2,7 +2,7 @@
  *
  * The store: each command's success and each of its refusals; that a refusal changes nothing; what readers see.
  */
-#include "store_fixture.h"
+#include "tests/unit/store_fixture.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -3,8 +3,8 @@
  * Exactly once (design D9): retries get the first result, whatever cannot be told apart from a retry is refused, and a
  * client that was forgotten cannot do anything any more.
  */
-#include "store_fixture.h"
-#include "../../server/store/store_state.h"
+#include "tests/unit/store_fixture.h"
+#include "server/store/store_state.h"
 
 #include <malloc.h>
 #include <stdlib.h>

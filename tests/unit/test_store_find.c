@@ -3,8 +3,8 @@
  * Finding objects: by every index and without one, in pages, with and without private objects, while others change
  * the token; and what a hundred thousand key pairs cost in time and memory.
  */
-#include "store_fixture.h"
-#include "../../server/store/store_state.h"
+#include "tests/unit/store_fixture.h"
+#include "server/store/store_state.h"
 
 #include <malloc.h>
 #include <stdlib.h>

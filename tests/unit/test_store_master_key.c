@@ -2,7 +2,7 @@
  *
  * Whatever a server proposes, no record is left under a master key that the state does not hold.
  */
-#include "store_fixture.h"
+#include "tests/unit/store_fixture.h"
 
 #include <stdbool.h>
 

@@ -2,7 +2,7 @@
  *
  * The history id and the server records, as a starting server reads them from its log.
  */
-#include "../../server/store/store_members.h"
+#include "server/store/store_members.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -3,7 +3,7 @@
  * No memory: applying stops the process with a clear message, since going on would make this server differ from the
  * others for good; a snapshot is given up and can be tried again. Linked with --wrap for calloc and realloc.
  */
-#include "store_fixture.h"
+#include "tests/unit/store_fixture.h"
 
 #include <signal.h>
 #include <stdlib.h>

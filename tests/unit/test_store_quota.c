@@ -2,7 +2,7 @@
  *
  * One identity cannot use up the stored state of others.
  */
-#include "store_fixture.h"
+#include "tests/unit/store_fixture.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -3,8 +3,8 @@
  * Same log, same store, byte for byte (design D10): snapshots and digests of stores that took different ways to the
  * same index are equal, and a snapshot with any bit flipped is refused.
  */
-#include "store_fixture.h"
-#include "../../server/store/store_state.h"
+#include "tests/unit/store_fixture.h"
+#include "server/store/store_state.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -3,8 +3,8 @@
  * The functions around the operations: interfaces, cancelling, saved states, two operations at once, many messages,
  * slot events.
  */
-#include "fake_client.h"
-#include "../../common/clock.h"
+#include "tests/unit/fake_client.h"
+#include "common/clock.h"
 
 #include <openssl/evp.h>
 #include <pthread.h>

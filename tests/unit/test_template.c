@@ -2,9 +2,9 @@
  *
  * The rules of templates: defaults, what may be given when, what may change, what a key may be used for.
  */
-#include "tmpl.h"
+#include "tests/unit/tmpl.h"
 
-#include "../../server/policy/policy.h"
+#include "server/policy/policy.h"
 
 #include <string.h>
 

@@ -2,9 +2,9 @@
  *
  * A snapshot of several pieces over a link that loses some. The network is a list of notes; time is a number.
  */
-#include "../../server/raft/codec.h"
-#include "../../server/raft/transfer.h"
-#include "unit.h"
+#include "server/raft/codec.h"
+#include "server/raft/transfer.h"
+#include "tests/unit/unit.h"
 
 #include <stdlib.h>
 #include <string.h>

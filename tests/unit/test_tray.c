@@ -4,12 +4,12 @@
  * shared memory, and what the other end scribbles there does no harm.
  */
 #define _GNU_SOURCE /* memmem */
-#include "../../server/hsm/p11/talk.h"
-#include "hsm.pb-c.h"
-#include "unit.h"
-#include "wait.h"
+#include "server/hsm/p11/talk.h"
+#include "server/hsm/p11/hsm.pb-c.h"
+#include "tests/unit/unit.h"
+#include "tests/unit/wait.h"
 
-#include "../../common/clock.h"
+#include "common/clock.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

@@ -2,9 +2,9 @@
  *
  * The real world: clocks run, the timer repeats until stopped, a wake-up from another thread arrives on the loop.
  */
-#include "unit.h"
+#include "tests/unit/unit.h"
 
-#include "../../server/raft/world_uv.h"
+#include "server/raft/world_uv.h"
 
 #include <pthread.h>
 #include <stdio.h>

@@ -5,9 +5,9 @@
 #ifndef KM_TESTS_TMPL_H
 #define KM_TESTS_TMPL_H
 
-#include "../../common/attr.h"
-#include "../../server/hsm/head.h"
-#include "../../server/service/template.h"
+#include "common/attr.h"
+#include "server/hsm/head.h"
+#include "server/service/template.h"
 
 #include <stdarg.h>
 #include <setjmp.h>

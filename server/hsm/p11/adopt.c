@@ -3,12 +3,12 @@
  * Describes existing HSM objects for adoption, and finds adopted keys again. Nothing here changes or
  * destroys a token object. Runs in the child process, on any thread.
  */
-#include "adopt.h"
+#include "server/hsm/p11/adopt.h"
 
-#include "../../../common/attr.h"
-#include "../../../common/clock.h"
-#include "../head.h"
-#include "../pubkey.h"
+#include "common/attr.h"
+#include "common/clock.h"
+#include "server/hsm/head.h"
+#include "server/hsm/pubkey.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -5,7 +5,7 @@
 #ifndef KM_HSM_P11_ADOPT_H
 #define KM_HSM_P11_ADOPT_H
 
-#include "p11.h"
+#include "server/hsm/p11/p11.h"
 
 #define KM_CHECK_VALUE_LEN 32
 #define KM_OBJECT_NAME_MAX 1024 /* bytes of a CKA_ID or CKA_LABEL */

@@ -3,7 +3,7 @@
  * Attestations that are chains of X.509 certificates, as Luna's public key confirmations are. Only the anchors are
  * believed: a root that comes along with the chain is the sender's. Makers' own extensions are not read.
  */
-#include "attest.h"
+#include "server/hsm/p11/attest.h"
 
 #include <openssl/core_names.h>
 #include <openssl/err.h>

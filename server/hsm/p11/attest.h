@@ -5,8 +5,8 @@
 #ifndef KM_HSM_P11_ATTEST_H
 #define KM_HSM_P11_ATTEST_H
 
-#include "ceremony.h"
-#include "hsm.pb-c.h"
+#include "server/hsm/p11/ceremony.h"
+#include "server/hsm/p11/hsm.pb-c.h"
 
 /* Checks that one certificate of the attestation is for `key` and has a path to one of its trust anchors (RFC 5280 6).
  * `message` (KM_HSM_MESSAGE_MAX bytes) gets the name of that certificate's issuer, or what is wrong. Errors:

@@ -4,9 +4,9 @@
  * key of a set, so repeating an interrupted one finishes it. They run beside the server in their own
  * process, because the SO and the user cannot be logged in at once.
  */
-#include "ceremony.h"
+#include "server/hsm/p11/ceremony.h"
 
-#include "transport_key.h"
+#include "server/hsm/p11/transport_key.h"
 
 #include <stdarg.h>
 #include <stdio.h>

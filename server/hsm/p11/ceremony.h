@@ -5,7 +5,7 @@
 #ifndef KM_HSM_P11_CEREMONY_H
 #define KM_HSM_P11_CEREMONY_H
 
-#include "keyset.h"
+#include "server/hsm/p11/keyset.h"
 
 /* Writes the message and returns `err`. */
 enum km_err km_ceremony_fail(enum km_err err, char *message, const char *format, ...)

@@ -3,14 +3,14 @@
  * The child process. Threads take a call from a socket pair, do it and answer. It ends when the server closes
  * the pairs or dies, and mends nothing: an HSM that went away gets a new process.
  */
-#include "child.h"
+#include "server/hsm/p11/child.h"
 
-#include "p11.h"
-#include "proxy.h"
-#include "sandbox.h"
-#include "talk.h"
+#include "server/hsm/p11/p11.h"
+#include "server/hsm/p11/proxy.h"
+#include "server/hsm/p11/sandbox.h"
+#include "server/hsm/p11/talk.h"
 
-#include "../../../common/log.h"
+#include "common/log.h"
 
 #include <fcntl.h>
 #include <signal.h>

@@ -4,9 +4,9 @@
  * inherits. Any thread.
  */
 #define _GNU_SOURCE /* posix_spawn_file_actions_addclosefrom_np */
-#include "child_spawn.h"
+#include "server/hsm/p11/child_spawn.h"
 
-#include "child.h"
+#include "server/hsm/p11/child.h"
 
 #include <fcntl.h>
 #include <fnmatch.h>

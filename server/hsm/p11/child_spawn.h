@@ -5,8 +5,8 @@
 #ifndef KM_HSM_P11_CHILD_SPAWN_H
 #define KM_HSM_P11_CHILD_SPAWN_H
 
-#include "hsm.h"
-#include "hsm.pb-c.h"
+#include "server/hsm/p11/hsm.h"
+#include "server/hsm/p11/hsm.pb-c.h"
 
 #include <sys/types.h>
 

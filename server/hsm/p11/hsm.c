@@ -3,13 +3,13 @@
  * The back end "hsm" as a server sees it: each function is a call to the child process. Public keys and values that a
  * program may read are the built-in back end's, which needs no HSM for them.
  */
-#include "hsm.h"
+#include "server/hsm/p11/hsm.h"
 
-#include "../../store/store.h"
-#include "../head.h"
-#include "keeper.h"
-#include "objects.h"
-#include "talk.h"
+#include "server/store/store.h"
+#include "server/hsm/head.h"
+#include "server/hsm/p11/keeper.h"
+#include "server/hsm/p11/objects.h"
+#include "server/hsm/p11/talk.h"
 
 #include <stdatomic.h>
 #include <stdio.h>

@@ -11,8 +11,8 @@
 #ifndef KM_HSM_P11_HSM_H
 #define KM_HSM_P11_HSM_H
 
-#include "../backend.h"
-#include "../keyset_list.h"
+#include "server/hsm/backend.h"
+#include "server/hsm/keyset_list.h"
 
 #define KM_HSM_MESSAGE_MAX 512    /* bytes of a message to a person */
 #define KM_HSM_SESSIONS 16        /* the default of km_hsm_conf.sessions */

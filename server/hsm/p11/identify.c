@@ -5,10 +5,10 @@
  * SHA-256 of what it computes from a fixed input. CKA_CHECK_VALUE, with 24 bits, is too short for that.
  * Runs in the child process, on any thread.
  */
-#include "adopt.h"
+#include "server/hsm/p11/adopt.h"
 
-#include "../head.h"
-#include "../pubkey.h"
+#include "server/hsm/head.h"
+#include "server/hsm/pubkey.h"
 
 #include <openssl/ec.h>
 #include <openssl/err.h>

@@ -4,14 +4,14 @@
  * waking it. A PIN that was refused is never sent again, and one that never worked is not sent again after a process
  * died with it.
  */
-#include "keeper_private.h"
+#include "server/hsm/p11/keeper_private.h"
 
-#include "child_spawn.h"
-#include "post.h"
-#include "talk.h"
+#include "server/hsm/p11/child_spawn.h"
+#include "server/hsm/p11/post.h"
+#include "server/hsm/p11/talk.h"
 
-#include "../../../common/clock.h"
-#include "../../../common/log.h"
+#include "common/clock.h"
+#include "common/log.h"
 
 #include <errno.h>
 #include <pthread.h>

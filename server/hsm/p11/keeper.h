@@ -13,8 +13,8 @@
 #ifndef KM_HSM_P11_KEEPER_H
 #define KM_HSM_P11_KEEPER_H
 
-#include "hsm.h"
-#include "hsm.pb-c.h"
+#include "server/hsm/p11/hsm.h"
+#include "server/hsm/p11/hsm.pb-c.h"
 
 struct km_keeper;
 

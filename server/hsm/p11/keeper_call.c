@@ -4,10 +4,10 @@
  * it. Then the caller leaves, so that its client can go to another server, and the reply is discarded
  * when it comes. Any thread.
  */
-#include "keeper_private.h"
+#include "server/hsm/p11/keeper_private.h"
 
-#include "../../../common/clock.h"
-#include "../../../common/log.h"
+#include "common/clock.h"
+#include "common/log.h"
 
 #include <poll.h>
 #include <stdio.h>

@@ -5,8 +5,8 @@
 #ifndef KM_HSM_P11_KEEPER_PRIVATE_H
 #define KM_HSM_P11_KEEPER_PRIVATE_H
 
-#include "post.h"
-#include "talk.h"
+#include "server/hsm/p11/post.h"
+#include "server/hsm/p11/talk.h"
 
 #include <pthread.h>
 #include <sys/queue.h>

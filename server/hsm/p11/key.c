@@ -4,11 +4,11 @@
  * cache shares them by reference, and the last reference sends them to the graves, since destroying one may take as
  * long as a network does and must not happen under the cache's locks.
  */
-#include "p11.h"
+#include "server/hsm/p11/p11.h"
 
-#include "../head.h"
-#include "../pubkey.h"
-#include "adopt.h"
+#include "server/hsm/head.h"
+#include "server/hsm/pubkey.h"
+#include "server/hsm/p11/adopt.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -4,9 +4,9 @@
  * cannot be fooled into unwrapping a private key as a readable secret; and others for extractable keys, so that no
  * unwrap template lets the rest out.
  */
-#include "keyset.h"
+#include "server/hsm/p11/keyset.h"
 
-#include "../crypto.h"
+#include "server/hsm/crypto.h"
 
 #include <openssl/evp.h>
 

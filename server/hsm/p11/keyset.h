@@ -6,8 +6,8 @@
 #ifndef KM_HSM_P11_KEYSET_H
 #define KM_HSM_P11_KEYSET_H
 
-#include "library.h"
-#include "seal_format.h"
+#include "server/hsm/p11/library.h"
+#include "server/hsm/p11/seal_format.h"
 
 #define KM_KEYSET_KEYS_MAX (KM_KEYSETS_MAX * KM_KR_COUNT)
 

@@ -5,7 +5,7 @@
  * a truncated hash of the result, and is the same in any vendor's HSM. CKA_CHECK_VALUE is not used: it
  * is optional and has only three bytes.
  */
-#include "keyset.h"
+#include "server/hsm/p11/keyset.h"
 
 #include <openssl/evp.h>
 #include <openssl/hmac.h>

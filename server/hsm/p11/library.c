@@ -3,10 +3,10 @@
  * Loading an HSM's library, finding its token, logging in, sessions. Slots are found by the token's label or serial,
  * since their numbers change when an HSM comes back.
  */
-#include "library.h"
+#include "server/hsm/p11/library.h"
 
-#include "proxy.h"
-#include "sandbox.h"
+#include "server/hsm/p11/proxy.h"
+#include "server/hsm/p11/sandbox.h"
 
 #include <assert.h>
 #include <dlfcn.h>
@@ -23,7 +23,7 @@ static const struct {
     const char *name;
 } faults[] = {
 #define KM_FAULT(rv, fault) {rv, KM_FAULT_##fault, #rv},
-#include "fault.def"
+#include "server/hsm/p11/fault.def"
 #undef KM_FAULT
 };
 

@@ -9,7 +9,7 @@
 #ifndef KM_HSM_P11_LIBRARY_H
 #define KM_HSM_P11_LIBRARY_H
 
-#include "hsm.h"
+#include "server/hsm/p11/hsm.h"
 
 #include <pthread.h>
 

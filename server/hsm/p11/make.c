@@ -4,11 +4,11 @@
  * session objects that live for a moment: wrapped, put into a record and destroyed. The first use loads them by the way
  * that every other use takes.
  */
-#include "p11.h"
+#include "server/hsm/p11/p11.h"
 
-#include "../crypto_make.h"
-#include "../head.h"
-#include "../pubkey.h"
+#include "server/hsm/crypto_make.h"
+#include "server/hsm/head.h"
+#include "server/hsm/pubkey.h"
 
 #include <openssl/rand.h>
 

@@ -9,10 +9,10 @@
  *
  * No state; any thread.
  */
-#include "adopt.h"
+#include "server/hsm/p11/adopt.h"
 
-#include "../../../common/clock.h"
-#include "../head.h"
+#include "common/clock.h"
+#include "server/hsm/head.h"
 
 #include <ctype.h>
 #include <inttypes.h>

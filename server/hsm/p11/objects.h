@@ -6,8 +6,8 @@
 #ifndef KM_HSM_P11_OBJECTS_H
 #define KM_HSM_P11_OBJECTS_H
 
-#include "hsm.h"
-#include "hsm.pb-c.h"
+#include "server/hsm/p11/hsm.h"
+#include "server/hsm/p11/hsm.pb-c.h"
 
 #define KM_NATIVE_LABEL_SIZE 160
 

@@ -4,13 +4,13 @@
  * HSM that went away is not mended here: the process ends and a new one starts from the beginning, which is the only
  * thing that works with every library.
  */
-#include "p11.h"
+#include "server/hsm/p11/p11.h"
 
-#include "../../../common/clock.h"
+#include "common/clock.h"
 
-#include "../head.h"
-#include "../pubkey.h"
-#include "adopt.h"
+#include "server/hsm/head.h"
+#include "server/hsm/pubkey.h"
+#include "server/hsm/p11/adopt.h"
 
 #include <openssl/rand.h>
 

@@ -13,11 +13,11 @@
 #ifndef KM_HSM_P11_P11_H
 #define KM_HSM_P11_P11_H
 
-#include "../crypto.h"
-#include "../keycache.h"
-#include "hsm.pb-c.h"
-#include "keyset.h"
-#include "objects.h"
+#include "server/hsm/crypto.h"
+#include "server/hsm/keycache.h"
+#include "server/hsm/p11/hsm.pb-c.h"
+#include "server/hsm/p11/keyset.h"
+#include "server/hsm/p11/objects.h"
 
 struct km_p11 {
     struct km_library library;

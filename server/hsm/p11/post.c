@@ -3,14 +3,14 @@
  * A letter's number is its place and how often that was used, so an answer that nobody waits for any more is known as
  * such. What hangs is found once a tick.
  */
-#include "post.h"
+#include "server/hsm/p11/post.h"
 
-#include "talk.h"
+#include "server/hsm/p11/talk.h"
 
-#include "../../../common/clock.h"
-#include "../../../common/secret.h"
+#include "common/clock.h"
+#include "common/secret.h"
 
-#include "../../thread.h"
+#include "server/thread.h"
 
 #include <pthread.h>
 #include <stdlib.h>

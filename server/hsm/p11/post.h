@@ -6,7 +6,7 @@
 #ifndef KM_HSM_P11_POST_H
 #define KM_HSM_P11_POST_H
 
-#include "keeper.h"
+#include "server/hsm/p11/keeper.h"
 
 struct km_post;
 

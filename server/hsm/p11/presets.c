@@ -2,7 +2,7 @@
  *
  * What HSMs disagree about: presets by family, and each quirk by its name. Constant; any thread.
  */
-#include "hsm.h"
+#include "server/hsm/p11/hsm.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -16,7 +16,7 @@ static const struct preset {
     {name,                                                                                                             \
      {KM_HSM_##mode, wrap, hash, value_len, unwrap_template, trusted, encrypts, KM_HSM_MAC_##mac, exports, software,   \
       tpm}},
-#include "presets.def"
+#include "server/hsm/p11/presets.def"
 #undef KM_HSM_PRESET
 };
 
@@ -24,7 +24,7 @@ static const char *const names[] = {
 #define KM_HSM_PRESET(name, mode, wrap, hash, value_len, unwrap_template, trusted, encrypts, mac, exports, software,   \
                       tpm, source)                                                                                     \
     name,
-#include "presets.def"
+#include "server/hsm/p11/presets.def"
 #undef KM_HSM_PRESET
     NULL,
 };

@@ -3,10 +3,10 @@
  * The calling side of the proxy. The library controls the child, so no length in a result is used
  * before it has been compared with the caller's buffer.
  */
-#include "proxy.h"
+#include "server/hsm/p11/proxy.h"
 
-#include "child_spawn.h"
-#include "library.h"
+#include "server/hsm/p11/child_spawn.h"
+#include "server/hsm/p11/library.h"
 
 #include <assert.h>
 #include <errno.h>

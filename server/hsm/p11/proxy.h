@@ -6,8 +6,8 @@
 #ifndef KM_HSM_P11_PROXY_H
 #define KM_HSM_P11_PROXY_H
 
-#include "hsm.h"
-#include "talk.h"
+#include "server/hsm/p11/hsm.h"
+#include "server/hsm/p11/talk.h"
 
 /* Starts a child that loads conf->library, and returns static functions that call it. Functions that no
  * command needs are NULL. Mechanism parameters must not contain pointers, and nested templates cannot be

@@ -2,10 +2,10 @@
  *
  * The child's side of the proxy. The calls come from the parent and are trusted. One thread.
  */
-#include "proxy.h"
+#include "server/hsm/p11/proxy.h"
 
-#include "../../service/arena.h"
-#include "hsm.pb-c.h"
+#include "server/service/arena.h"
+#include "server/hsm/p11/hsm.pb-c.h"
 
 /* Returns NULL if memory is short. The template points into `from` and `arena`. */
 static CK_ATTRIBUTE *decode_template(struct km_arena *arena, Kmh__ProxyAttribute **from, size_t n)

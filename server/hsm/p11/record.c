@@ -11,11 +11,11 @@
  * policy, label, public part, key set and the wrapped key belong together, byte for byte, and nothing is unwrapped
  * before that was checked. The salt by which the cache finds keys is the tag here.
  */
-#include "p11.h"
+#include "server/hsm/p11/p11.h"
 
-#include "../head.h"
+#include "server/hsm/head.h"
 
-#include "../../../common/hex.h"
+#include "common/hex.h"
 
 #include <openssl/crypto.h>
 

@@ -5,9 +5,9 @@
  * the original. Where the HSM cannot do that with the key, loading it has to suffice; RFC 5649 unwrapping
  * checks its integrity.
  */
-#include "p11.h"
+#include "server/hsm/p11/p11.h"
 
-#include "../head.h"
+#include "server/hsm/head.h"
 
 #include <openssl/crypto.h>
 #include <openssl/rand.h>

@@ -4,9 +4,9 @@
  * ask for it, but a signature leaves two candidates (SEC 1 v2 4.1.6), and a second one leaves one.
  * For RSA, the HSM reports whatever the wrapped key claimed, so a signature has to confirm it.
  */
-#include "p11.h"
+#include "server/hsm/p11/p11.h"
 
-#include "../head.h"
+#include "server/hsm/head.h"
 
 #include <openssl/ec.h>
 #include <openssl/err.h>

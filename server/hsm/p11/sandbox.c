@@ -4,9 +4,9 @@
  * break the next vendor's library.
  */
 #define _GNU_SOURCE /* F_SETOWN_EX */
-#include "sandbox.h"
+#include "server/hsm/p11/sandbox.h"
 
-#include "../../../common/log.h"
+#include "common/log.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -6,7 +6,7 @@
 #ifndef KM_HSM_P11_SANDBOX_H
 #define KM_HSM_P11_SANDBOX_H
 
-#include "hsm.h"
+#include "server/hsm/p11/hsm.h"
 
 /* Confines this process and its descendants for good. Call it before the process has threads or secrets.
  * `ret_message` has KM_HSM_MESSAGE_MAX bytes. Errors: KM_ERR_UNSUPPORTED if a part of the sandbox cannot be

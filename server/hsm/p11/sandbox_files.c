@@ -6,7 +6,7 @@
  * and files that appear there later are inaccessible.
  */
 #define _GNU_SOURCE /* O_PATH */
-#include "sandbox.h"
+#include "server/hsm/p11/sandbox.h"
 
 #include <dirent.h>
 #include <errno.h>

@@ -5,7 +5,7 @@
 #ifndef KM_HSM_P11_SEAL_FORMAT_H
 #define KM_HSM_P11_SEAL_FORMAT_H
 
-#include "hsm.pb-c.h"
+#include "server/hsm/p11/hsm.pb-c.h"
 
 #define KM_P11_FORMAT 2
 #define KM_TAG_LEN 32

@@ -3,11 +3,11 @@
  * Files that one server signs and another one believes. A file says by whom and what for, so that a request is never
  * taken for a grant.
  */
-#include "signed.h"
+#include "server/hsm/p11/signed.h"
 
-#include "../../../common/revocation.h"
-#include "../../../common/tls.h"
-#include "hsm.pb-c.h"
+#include "common/revocation.h"
+#include "common/tls.h"
+#include "server/hsm/p11/hsm.pb-c.h"
 
 #include <openssl/err.h>
 #include <openssl/x509.h>

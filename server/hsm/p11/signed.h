@@ -5,8 +5,8 @@
 #ifndef KM_HSM_P11_SIGNED_H
 #define KM_HSM_P11_SIGNED_H
 
-#include "../../../common/channel.h"
-#include "ceremony.h"
+#include "common/channel.h"
+#include "server/hsm/p11/ceremony.h"
 
 /* Certificate, key and CA of this server; km_tls_unref. Errors: km_tls_new's, KM_ERR_CONF (not a server's). */
 enum km_err km_signed_party(const struct km_hsm_conf *conf, const struct km_hsm_party *party, struct km_tls **ret,

@@ -4,11 +4,11 @@
  * receiver has room for. The buffers may hold secrets, so what was used of them is wiped.
  */
 #define _GNU_SOURCE /* dup3 */
-#include "talk.h"
+#include "server/hsm/p11/talk.h"
 
-#include "../../../common/secret.h"
-#include "../../../common/sanitize.h"
-#include "hsm.pb-c.h"
+#include "common/secret.h"
+#include "common/sanitize.h"
+#include "server/hsm/p11/hsm.pb-c.h"
 
 #include <errno.h>
 #include <fcntl.h>

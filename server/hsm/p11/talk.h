@@ -7,8 +7,8 @@
 #ifndef KM_HSM_P11_TALK_H
 #define KM_HSM_P11_TALK_H
 
-#include "../../../common/err.h"
-#include "tray.h"
+#include "common/err.h"
+#include "server/hsm/p11/tray.h"
 
 #include <protobuf-c/protobuf-c.h>
 

@@ -5,10 +5,10 @@
  * key set of his own to a new HSM. Both signatures are by certificates of the cluster's servers; the fingerprint that
  * the operator carries by hand covers a CA that was taken over.
  */
-#include "signed.h"
+#include "server/hsm/p11/signed.h"
 
-#include "attest.h"
-#include "transport_key.h"
+#include "server/hsm/p11/attest.h"
+#include "server/hsm/p11/transport_key.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -3,9 +3,9 @@
  * Whoever chooses the transport key gets the key sets. Where the HSM supports it, sets are therefore
  * wrapped only to a key that the SO has marked as trusted, and that key is destroyed afterwards.
  */
-#include "transport_key.h"
+#include "server/hsm/p11/transport_key.h"
 
-#include "../head.h"
+#include "server/hsm/head.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -6,7 +6,7 @@
 #ifndef KM_HSM_P11_TRANSPORT_KEY_H
 #define KM_HSM_P11_TRANSPORT_KEY_H
 
-#include "ceremony.h"
+#include "server/hsm/p11/ceremony.h"
 
 #define KM_TRANSPORT_BITS 3072
 #define KM_TRANSPORT_EXPONENT "\x01\x00\x01"

@@ -8,9 +8,9 @@
  * It is EMPTY again when its receiver speaks, since nothing comes before that.
  */
 #define _GNU_SOURCE /* memfd_create */
-#include "tray.h"
+#include "server/hsm/p11/tray.h"
 
-#include "../../../common/secret.h"
+#include "common/secret.h"
 
 #include <fcntl.h>
 #include <stdatomic.h>

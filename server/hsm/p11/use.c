@@ -3,9 +3,9 @@
  * One operation with a key in the HSM. What surrounds the key is done here: hashes, the DigestInfo of PKCS#1 v1.5, so
  * HSMs need only the bare mechanisms, and the same ones for every hash.
  */
-#include "p11.h"
+#include "server/hsm/p11/p11.h"
 
-#include "../../../common/domain.h"
+#include "common/domain.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -4,10 +4,10 @@
  * wrapped key leaves, and never a value. RSA_AES_KEY_WRAP, by which clouds take keys in, is put together from the two
  * mechanisms that it consists of, so HSMs need not know it.
  */
-#include "p11.h"
+#include "server/hsm/p11/p11.h"
 
-#include "../head.h"
-#include "../pubkey.h"
+#include "server/hsm/head.h"
+#include "server/hsm/pubkey.h"
 
 #include <stdlib.h>
 
