@@ -8,10 +8,10 @@
 #include "cli/custodian.h"
 #include "cli/file.h"
 
-#include "common/clock.h"
-#include "common/file.h"
-#include "common/log.h"
-#include "common/tls.h"
+#include "common/util/clock.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
+#include "common/wire/tls.h"
 #include "server/recovery/contents.h"
 
 #include <errno.h>

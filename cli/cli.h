@@ -6,8 +6,8 @@
 #ifndef KM_CLI_CLI_H
 #define KM_CLI_CLI_H
 
-#include "common/confirm.h"
-#include "common/err.h"
+#include "common/util/confirm.h"
+#include "common/util/error.h"
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -5,9 +5,9 @@
  */
 #include "cli/cluster.h"
 
-#include "common/clock.h"
-#include "common/cryptoki.h"
-#include "common/log.h"
+#include "common/util/clock.h"
+#include "common/pkcs11/cryptoki.h"
+#include "common/util/log.h"
 
 #include <stdarg.h>
 #include <stdlib.h>

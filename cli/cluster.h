@@ -7,7 +7,7 @@
 
 #include "cli/cli.h"
 
-#include "common/client.h"
+#include "common/client/client.h"
 
 #include <limits.h>
 

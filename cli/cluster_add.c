@@ -5,8 +5,8 @@
  */
 #include "cli/cluster.h"
 
-#include "common/identity.h"
-#include "common/log.h"
+#include "common/util/identity.h"
+#include "common/util/log.h"
 
 #include <inttypes.h>
 #include <limits.h>

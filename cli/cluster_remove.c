@@ -5,10 +5,10 @@
  */
 #include "cli/cluster.h"
 
-#include "common/clock.h"
-#include "common/hex.h"
-#include "common/log.h"
-#include "common/revocation.h"
+#include "common/util/clock.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "common/wire/revocation.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

@@ -4,7 +4,7 @@
  */
 #include "cli/cluster.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 enum cli_exit cli_cluster_upgrade(const struct cli_command *self, int argc, char **argv)
 {

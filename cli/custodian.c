@@ -8,7 +8,7 @@
 #include "cli/cli.h"
 #include "cli/pki.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 #include "server/recovery/backup_file.h"
 
 #include <errno.h>

@@ -5,7 +5,7 @@
 #ifndef KM_CLI_CUSTODIAN_H
 #define KM_CLI_CUSTODIAN_H
 
-#include "common/client.h"
+#include "common/client/client.h"
 #include "server/recovery/shares.h"
 
 #include <openssl/sha.h>

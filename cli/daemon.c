@@ -4,7 +4,7 @@
  */
 #include "cli/daemon.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 #include <errno.h>
 #include <libgen.h>

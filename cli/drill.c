@@ -10,7 +10,7 @@
 #include "cli/drill.h"
 #include "cli/pki.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 #include <inttypes.h>
 #include <openssl/pem.h>

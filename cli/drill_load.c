@@ -5,8 +5,8 @@
  */
 #include "cli/drill.h"
 
-#include "common/log.h"
-#include "common/secret.h"
+#include "common/util/log.h"
+#include "common/util/secret.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

@@ -4,7 +4,7 @@
  */
 #include "cli/drill.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 #include <errno.h>
 #include <inttypes.h>

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The file operations of common/file.h, with their errors logged.
+ * The file operations of common/util/file.h, with their errors logged.
  */
 #include "cli/file.h"
 
-#include "common/file.h"
-#include "common/log.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
 
 enum km_err cli_file_write(const char *path, mode_t mode, const void *data, size_t len, bool is_forced)
 {

@@ -5,7 +5,7 @@
 #ifndef KM_CLI_FILE_H
 #define KM_CLI_FILE_H
 
-#include "common/err.h"
+#include "common/util/error.h"
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot hsm: the ceremony of an HSM's key sets. It happens on the server's machine, where HSM and PINs are, so all of
- * it becomes `keymootd --hsm` (server/ceremony.h); here is only what each command may be told.
+ * it becomes `keymootd --hsm` (server/tools/ceremony.h); here is only what each command may be told.
  */
 #include "cli/cli.h"
 #include "cli/daemon.h"

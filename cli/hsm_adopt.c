@@ -5,7 +5,7 @@
  */
 #include "cli/hsm_objects.h"
 
-#include "common/hex.h"
+#include "common/util/hex.h"
 
 #include <libsmartcols.h>
 #include <openssl/pem.h>

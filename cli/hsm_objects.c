@@ -4,8 +4,8 @@
  */
 #include "cli/hsm_objects.h"
 
-#include "common/conf.h"
-#include "common/hex.h"
+#include "common/util/conf.h"
+#include "common/util/hex.h"
 
 #include <stdlib.h>
 

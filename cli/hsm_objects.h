@@ -8,7 +8,7 @@
 
 #include "cli/key.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 #define HSM_CONFIG_OPTION(target)                                                                                      \
     {                                                                                                                  \

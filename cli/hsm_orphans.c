@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot hsm orphans: lists the objects that keymoot created in an HSM and has no record of. The
- * server decides which of them may be destroyed; see server/service/op_hsm_objects.c.
+ * server decides which of them may be destroyed; see server/service/ops/hsm_objects.c.
  */
 #include "cli/hsm_objects.h"
 

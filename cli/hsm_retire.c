@@ -5,7 +5,7 @@
  */
 #include "cli/cluster.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 #include <inttypes.h>
 #include <stdio.h>

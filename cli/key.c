@@ -4,10 +4,10 @@
  */
 #include "cli/key.h"
 
-#include "common/attr.h"
-#include "common/cryptoki.h"
-#include "common/hex.h"
-#include "common/log.h"
+#include "common/pkcs11/attr.h"
+#include "common/pkcs11/cryptoki.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
 
 #include <libsmartcols.h>
 #include <stdlib.h>

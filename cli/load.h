@@ -7,7 +7,7 @@
 #ifndef KM_CLI_LOAD_H
 #define KM_CLI_LOAD_H
 
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <stdbool.h>
 #include <stddef.h>

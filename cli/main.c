@@ -7,7 +7,7 @@
 
 #include "cli/cli.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 #include <locale.h>
 #include <openssl/crypto.h>

@@ -5,9 +5,9 @@
  */
 #include "cli/cluster.h"
 
-#include "common/clock.h"
-#include "common/hex.h"
-#include "common/log.h"
+#include "common/util/clock.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
 
 #include <inttypes.h>
 #include <libsmartcols.h>

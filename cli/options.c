@@ -4,7 +4,7 @@
  */
 #include "cli/cli.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 #include <stdarg.h>
 #include <stdlib.h>

@@ -8,8 +8,8 @@
 #include "cli/cli.h"
 #include "cli/file.h"
 
-#include "common/file.h"
-#include "common/log.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
 
 #include <errno.h>
 #include <openssl/bn.h>

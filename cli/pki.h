@@ -6,7 +6,7 @@
 #ifndef KM_CLI_PKI_H
 #define KM_CLI_PKI_H
 
-#include "common/identity.h"
+#include "common/util/identity.h"
 
 #include <openssl/evp.h>
 #include <openssl/x509.h>

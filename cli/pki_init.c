@@ -7,8 +7,8 @@
 #include "cli/file.h"
 #include "cli/pki.h"
 
-#include "common/log.h"
-#include "common/file.h"
+#include "common/util/log.h"
+#include "common/util/file.h"
 
 #include <string.h>
 

@@ -5,8 +5,8 @@
 #include "cli/cli.h"
 #include "cli/pki.h"
 
-#include "common/file.h"
-#include "common/log.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
 
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>

@@ -5,9 +5,9 @@
 #include "cli/cli.h"
 #include "cli/file.h"
 
-#include "common/hex.h"
-#include "common/log.h"
-#include "common/secret.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "common/util/secret.h"
 
 #include <openssl/rand.h>
 #include <string.h>

@@ -5,8 +5,8 @@
 #include "cli/cli.h"
 #include "cli/pki.h"
 
-#include "common/hex.h"
-#include "common/log.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
 
 #include <errno.h>
 #include <libsmartcols.h>

@@ -6,7 +6,7 @@
 #include "cli/cli.h"
 #include "cli/daemon.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -7,8 +7,8 @@
 
 #include "cli/cli.h"
 
-#include "common/log.h"
-#include "common/sanitize.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
 
 #include <libsmartcols.h>
 #include <stdarg.h>

@@ -4,8 +4,8 @@
  */
 #include "cli/cluster.h"
 
-#include "common/cryptoki.h"
-#include "common/log.h"
+#include "common/pkcs11/cryptoki.h"
+#include "common/util/log.h"
 
 #include <inttypes.h>
 #include <libsmartcols.h>

@@ -4,7 +4,7 @@
  */
 #include "cli/cluster.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 #include <stdlib.h>
 #include <string.h>

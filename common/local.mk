@@ -1,24 +1,91 @@
 # SPDX-License-Identifier: Apache-2.0
-# What both sides speak. Compiled as position-independent code, since the module links it too.
+# Code shared by the module, the server and the command line. It is position independent because the
+# module links it.
 noinst_LTLIBRARIES += common/libkmcommon.la
-common_libkmcommon_la_SOURCES = \
-	common/attr.h common/channel.h common/client.h common/conf.h common/cryptoki.h common/cryptoki_funcs.def \
-	common/cryptoki_const.h common/cryptoki_mech.h common/cryptoki_params.h \
-	common/attr.c common/attr.def common/cert.c common/cert.h common/mech.c common/mech.def common/hash.def common/symmetric.c common/symmetric.h \
-	common/symmetric_aead.c common/symmetric_aes.c common/symmetric_ctr.c common/symmetric_wrap.c \
-	common/mech_param.c common/mech_param.h \
-	common/confirm.c common/confirm.h common/hex.c common/hex.h \
-	common/sanitize.c common/sanitize.h \
-	common/client_private.h common/client_servers.c common/revocation.c common/revocation.h \
-	common/domain.c common/domain.def common/domain.h \
-	common/file.c common/file.h \
-	common/pubkey.c common/pubkey.h common/signature.c common/signature.h \
-	common/ask.c common/ask.h common/batch.c common/batch.h common/pace.c common/pace.h common/key_routes.c common/key_routes.h common/channel.c common/client.c common/client_conf.c common/nest.c common/nest.h common/pool.c common/pool.h \
-	common/clock.c common/clock.h common/forks.c common/forks.h common/sp.c common/sp.h common/tls.c common/tls.h \
-	common/conf.c common/identity.c common/log.c common/message.c common/message.h common/secret.c \
-	common/err.c common/err.h common/identity.h common/log.h common/mech.h common/secret.h
-nodist_common_libkmcommon_la_SOURCES = common/wire.pb-c.c common/wire.pb-c.h
 common_libkmcommon_la_CFLAGS = $(AM_CFLAGS) -fvisibility=hidden
-BUILT_SOURCES += common/wire.pb-c.c common/wire.pb-c.h
-CLEANFILES += common/wire.pb-c.c common/wire.pb-c.h
-EXTRA_DIST += common/wire.proto
+
+common_generated = common/wire/wire.pb-c.c common/wire/wire.pb-c.h
+nodist_common_libkmcommon_la_SOURCES = $(common_generated)
+BUILT_SOURCES += $(common_generated)
+CLEANFILES += $(common_generated)
+EXTRA_DIST += common/wire/wire.proto
+
+common_libkmcommon_la_SOURCES = \
+	common/client/attempt.c \
+	common/client/attempt.h \
+	common/client/batch.c \
+	common/client/batch.h \
+	common/client/client.c \
+	common/client/client.h \
+	common/client/client_conf.c \
+	common/client/client_private.h \
+	common/client/client_servers.c \
+	common/client/hedging.c \
+	common/client/hedging.h \
+	common/client/key_routes.c \
+	common/client/key_routes.h \
+	common/client/pool.c \
+	common/client/pool.h \
+	common/client/process_state.c \
+	common/client/process_state.h \
+	common/crypto/cert.c \
+	common/crypto/cert.h \
+	common/crypto/mech_param.c \
+	common/crypto/mech_param.h \
+	common/crypto/pubkey.c \
+	common/crypto/pubkey.h \
+	common/crypto/signature.c \
+	common/crypto/signature.h \
+	common/crypto/symmetric.c \
+	common/crypto/symmetric.h \
+	common/crypto/symmetric_aead.c \
+	common/crypto/symmetric_aes.c \
+	common/crypto/symmetric_ctr.c \
+	common/crypto/symmetric_wrap.c \
+	common/pkcs11/attr.c \
+	common/pkcs11/attr.def \
+	common/pkcs11/attr.h \
+	common/pkcs11/cryptoki.h \
+	common/pkcs11/cryptoki_const.h \
+	common/pkcs11/cryptoki_funcs.def \
+	common/pkcs11/cryptoki_mech.h \
+	common/pkcs11/cryptoki_params.h \
+	common/pkcs11/domain.c \
+	common/pkcs11/domain.def \
+	common/pkcs11/domain.h \
+	common/pkcs11/hash.def \
+	common/pkcs11/mech.c \
+	common/pkcs11/mech.def \
+	common/pkcs11/mech.h \
+	common/util/clock.c \
+	common/util/clock.h \
+	common/util/conf.c \
+	common/util/conf.h \
+	common/util/confirm.c \
+	common/util/confirm.h \
+	common/util/error.c \
+	common/util/error.h \
+	common/util/file.c \
+	common/util/file.h \
+	common/util/fork_barrier.c \
+	common/util/fork_barrier.h \
+	common/util/hex.c \
+	common/util/hex.h \
+	common/util/identity.c \
+	common/util/identity.h \
+	common/util/log.c \
+	common/util/log.h \
+	common/util/sanitize.c \
+	common/util/sanitize.h \
+	common/util/secret.c \
+	common/util/secret.h \
+	common/wire/channel.c \
+	common/wire/channel.h \
+	common/wire/message.c \
+	common/wire/message.h \
+	common/wire/revocation.c \
+	common/wire/revocation.h \
+	common/wire/sp.c \
+	common/wire/sp.h \
+	common/wire/tls.c \
+	common/wire/tls.h

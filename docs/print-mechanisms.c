@@ -4,8 +4,8 @@
  * read as Debian 12's OpenSSL has it and as the newest one has it, whichever this is built with, so that the page is
  * the same everywhere.
  */
-#include "common/attr.h"
-#include "common/mech.h"
+#include "common/pkcs11/attr.h"
+#include "common/pkcs11/mech.h"
 
 #include <openssl/opensslv.h>
 #include <stdio.h>
@@ -28,12 +28,12 @@ struct row {
 #undef OPENSSL_VERSION_NUMBER
 #define OPENSSL_VERSION_NUMBER 0x30000000L
 static const struct row old_rows[] = {
-#include "common/mech.def"
+#include "common/pkcs11/mech.def"
 };
 #undef OPENSSL_VERSION_NUMBER
 #define OPENSSL_VERSION_NUMBER 0x7fffffffL
 static const struct row rows[] = {
-#include "common/mech.def"
+#include "common/pkcs11/mech.def"
 };
 #undef KM_MECH
 /* clang-format on */
@@ -129,7 +129,7 @@ int main(void)
     size_t n_new = COUNT(rows) - COUNT(old_rows);
 
     printf("# Mechanisms\n\n"
-           "Made by `make docs` from [common/mech.def](../common/mech.def); a token tells the same with "
+           "Made by `make docs` from [common/pkcs11/mech.def](../common/pkcs11/mech.def); a token tells the same with "
            "C_GetMechanismList and\n"
            "C_GetMechanismInfo. Sizes are in the standard's unit for each mechanism: bits for RSA, EC and generic "
            "secrets, bytes for AES\n"

@@ -1,21 +1,75 @@
 # SPDX-License-Identifier: Apache-2.0
-# keymoot-pkcs11.so: no threads, no shared libraries but libc (design D1, D3). The objects are a library of their own, so that the unit tests
-# link the same ones; hence --exclude-libs by name (ALL would hide our own archive, C_* and all).
-noinst_LTLIBRARIES += module/libkmmodule.la
-module_libkmmodule_la_SOURCES = \
-	module/attribute.c module/begin.c module/buffer.c module/buffer.h module/bulk.c module/bulk.h module/cipher.c module/cipher.h module/crypt.c module/digest.c module/digest.h module/dual.c module/event.c module/find.c module/fixed_object.c module/fixed_object.h \
-	module/general.c module/guard.h module/handle.c module/handle.h module/keygen.c module/local.c module/local.h \
-	module/login.c module/login.h module/mechanism.c module/object.c module/object.h module/offer.c module/offer.h module/operation.c module/operation.h module/parallel.c \
-	module/process.c module/process.h module/random.c module/remote.c module/remote.h module/session.c \
-	module/session_object.c module/session_object.h module/sign.c module/sign.h module/slot.c module/state.c module/text.h module/token.c module/verify.c module/message.c module/message.h module/message_param.c module/message_sign.c
-# keys from keys
-module_libkmmodule_la_SOURCES += module/derive.c module/encapsulate.c module/make.c module/make.h module/mechanism.h \
-	module/mechanism_make.c module/wrap.c
-
+# keymoot-pkcs11.so. It starts no threads and needs no shared library except libc.
 pkglib_LTLIBRARIES += keymoot-pkcs11.la
 keymoot_pkcs11_la_SOURCES =
 keymoot_pkcs11_la_LIBADD = module/libkmmodule.la common/libkmcommon.la $(MODULE_LIBS)
+# --exclude-libs names the archives: ALL would also hide the C_* functions in libkmmodule.
 keymoot_pkcs11_la_LDFLAGS = $(AM_LDFLAGS) -module -avoid-version -shared \
-	-Wl,--version-script=$(top_srcdir)/module/keymoot-pkcs11.map -Wl,--exclude-libs,libssl.a:libcrypto.a:libprotobuf-c.a -Wl,-z,nodelete -Wl,-z,defs
-keymoot_pkcs11_la_DEPENDENCIES = module/libkmmodule.la common/libkmcommon.la module/keymoot-pkcs11.map
+	-Wl,--version-script=$(top_srcdir)/module/keymoot-pkcs11.map \
+	-Wl,--exclude-libs,libssl.a:libcrypto.a:libprotobuf-c.a -Wl,-z,nodelete -Wl,-z,defs
+keymoot_pkcs11_la_DEPENDENCIES = module/libkmmodule.la common/libkmcommon.la \
+	module/keymoot-pkcs11.map
 EXTRA_DIST += module/keymoot-pkcs11.map
+
+# The objects form a separate library so that the unit tests link the same code.
+noinst_LTLIBRARIES += module/libkmmodule.la
+module_libkmmodule_la_SOURCES = \
+	module/api/attribute.c \
+	module/api/derive.c \
+	module/api/digest.c \
+	module/api/digest.h \
+	module/api/dual.c \
+	module/api/encapsulate.c \
+	module/api/encrypt.c \
+	module/api/event.c \
+	module/api/find.c \
+	module/api/general.c \
+	module/api/guard.h \
+	module/api/keygen.c \
+	module/api/login.c \
+	module/api/login.h \
+	module/api/message.c \
+	module/api/message.h \
+	module/api/message_param.c \
+	module/api/message_sign.c \
+	module/api/object.c \
+	module/api/object.h \
+	module/api/parallel.c \
+	module/api/random.c \
+	module/api/session.c \
+	module/api/sign.c \
+	module/api/sign.h \
+	module/api/slot.c \
+	module/api/state.c \
+	module/api/text.h \
+	module/api/token.c \
+	module/api/verify.c \
+	module/api/wrap.c \
+	module/core/buffer.c \
+	module/core/buffer.h \
+	module/core/bulk.c \
+	module/core/bulk.h \
+	module/core/cipher.c \
+	module/core/cipher.h \
+	module/core/fixed_object.c \
+	module/core/fixed_object.h \
+	module/core/handle.c \
+	module/core/handle.h \
+	module/core/key_creation.c \
+	module/core/key_creation.h \
+	module/core/local.c \
+	module/core/local.h \
+	module/core/mechanism.c \
+	module/core/mechanism.h \
+	module/core/mechanism_derive.c \
+	module/core/operation.c \
+	module/core/operation.h \
+	module/core/operation_init.c \
+	module/core/process.c \
+	module/core/process.h \
+	module/core/remote.c \
+	module/core/remote.h \
+	module/core/session_object.c \
+	module/core/session_object.h \
+	module/core/supported_mechanisms.c \
+	module/core/supported_mechanisms.h

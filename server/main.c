@@ -3,16 +3,16 @@
  * keymootd: one key server. Reads its configuration, starts the server on the main thread's loop, and turns signals
  * into a clean stop or a reload. Everything that goes wrong at the start is one line that says what to do.
  */
-#include "server/ceremony.h"
-#include "server/conf.h"
-#include "server/dev.h"
-#include "server/hsm/p11/child.h"
+#include "server/tools/ceremony.h"
+#include "server/config/conf.h"
+#include "server/tools/dev.h"
+#include "server/backend/pkcs11/child/child.h"
 #include "server/recovery/data_dir.h"
 #include "server/recovery/recovery.h"
 #include "server/server.h"
 
-#include "common/log.h"
-#include "common/mech.h"
+#include "common/util/log.h"
+#include "common/pkcs11/mech.h"
 
 #include <config.h>
 #include <getopt.h>

@@ -3,8 +3,8 @@
 
 #include "config.h"
 
-#include "server/hsm/p11/hsm.h"
-#include "server/hsm/router.h"
+#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/router.h"
 
 #include <inttypes.h>
 

@@ -6,15 +6,15 @@
  */
 #include "server/server.h"
 
-#include "common/log.h"
-#include "server/govern/audit.h"
-#include "server/hsm/router.h"
+#include "common/util/log.h"
+#include "server/audit/audit.h"
+#include "server/backend/router.h"
 #include "server/metrics.h"
 #include "server/net/hello.h"
 #include "server/net/peers.h"
 #include "server/disk/disk_full.h"
 #include "server/disk/disk_sqlite.h"
-#include "server/raft/world_uv.h"
+#include "server/raft/platform_uv.h"
 #include "server/recovery/data_dir.h"
 
 #include <errno.h>

@@ -6,7 +6,7 @@
 #ifndef KM_SERVER_SERVER_H
 #define KM_SERVER_SERVER_H
 
-#include "server/conf.h"
+#include "server/config/conf.h"
 #include "server/service/service.h"
 
 #include <uv.h>

@@ -10,7 +10,7 @@ manual_clock_ldflags = $(AM_LDFLAGS) -Wl,--wrap=km_now_ms,--wrap=km_boot_ms
 if HAVE_TEST_LIBS
 unit_programs += tests/unit/test_attr tests/unit/test_mech tests/unit/test_template tests/unit/test_builtin \
 	tests/unit/test_builtin_ec tests/unit/test_builtin_pqc tests/unit/test_builtin_rsa tests/unit/test_builtin_secret tests/unit/test_builtin_symmetric \
-	tests/unit/test_keycache tests/unit/test_master_key tests/unit/test_tray
+	tests/unit/test_key_cache tests/unit/test_master_key tests/unit/test_tray
 endif
 tests_unit_test_attr_SOURCES = tests/unit/test_attr.c tests/unit/unit.h
 tests_unit_test_attr_LDADD = $(unit_libs)
@@ -21,40 +21,40 @@ unit_programs += tests/unit/test_mech_param tests/unit/test_backend_input
 endif
 tests_unit_test_mech_param_SOURCES = tests/unit/test_mech_param.c tests/unit/unit.h
 tests_unit_test_mech_param_LDADD = $(unit_libs)
-tests_unit_test_backend_input_SOURCES = tests/unit/test_backend_input.c $(hsm_kit)
+tests_unit_test_backend_input_SOURCES = tests/unit/test_backend_input.c $(hsm_fixture)
 tests_unit_test_backend_input_LDADD = $(unit_libs)
 tests_unit_test_template_SOURCES = tests/unit/test_template.c tests/unit/tmpl.h
 tests_unit_test_template_LDADD = $(unit_libs)
-builtin_kit = tests/unit/builtin_kit.c tests/unit/builtin_kit.h tests/unit/tmpl.h
-tests_unit_test_builtin_SOURCES = tests/unit/test_builtin.c $(builtin_kit)
+builtin_fixture = tests/unit/builtin_fixture.c tests/unit/builtin_fixture.h tests/unit/tmpl.h
+tests_unit_test_builtin_SOURCES = tests/unit/test_builtin.c $(builtin_fixture)
 tests_unit_test_builtin_LDADD = $(unit_libs)
-tests_unit_test_builtin_ec_SOURCES = tests/unit/test_builtin_ec.c $(builtin_kit)
+tests_unit_test_builtin_ec_SOURCES = tests/unit/test_builtin_ec.c $(builtin_fixture)
 tests_unit_test_builtin_ec_LDADD = $(unit_libs)
-tests_unit_test_builtin_pqc_SOURCES = tests/unit/test_builtin_pqc.c $(builtin_kit)
+tests_unit_test_builtin_pqc_SOURCES = tests/unit/test_builtin_pqc.c $(builtin_fixture)
 tests_unit_test_builtin_pqc_LDADD = $(unit_libs)
-tests_unit_test_builtin_rsa_SOURCES = tests/unit/test_builtin_rsa.c $(builtin_kit)
+tests_unit_test_builtin_rsa_SOURCES = tests/unit/test_builtin_rsa.c $(builtin_fixture)
 tests_unit_test_builtin_rsa_LDADD = $(unit_libs)
-tests_unit_test_builtin_secret_SOURCES = tests/unit/test_builtin_secret.c $(builtin_kit)
+tests_unit_test_builtin_secret_SOURCES = tests/unit/test_builtin_secret.c $(builtin_fixture)
 tests_unit_test_builtin_secret_LDADD = $(unit_libs)
-tests_unit_test_builtin_symmetric_SOURCES = tests/unit/test_builtin_symmetric.c $(builtin_kit)
+tests_unit_test_builtin_symmetric_SOURCES = tests/unit/test_builtin_symmetric.c $(builtin_fixture)
 tests_unit_test_builtin_symmetric_LDADD = $(unit_libs)
 tests_unit_test_tray_SOURCES = tests/unit/test_tray.c tests/unit/unit.h
 tests_unit_test_tray_LDADD = $(unit_libs)
-tests_unit_test_keycache_SOURCES = tests/unit/test_keycache.c tests/unit/unit.h
-tests_unit_test_keycache_LDADD = $(unit_libs)
+tests_unit_test_key_cache_SOURCES = tests/unit/test_key_cache.c tests/unit/unit.h
+tests_unit_test_key_cache_LDADD = $(unit_libs)
 tests_unit_test_master_key_SOURCES = tests/unit/test_master_key.c tests/unit/unit.h
 tests_unit_test_master_key_LDADD = $(unit_libs)
 if HAVE_TEST_LIBS
 unit_programs += tests/unit/test_p11 tests/unit/test_hsm_ceremony tests/unit/test_hsm_faults tests/unit/test_hsm_presets
 endif
-hsm_kit = tests/unit/hsm_kit.c tests/unit/hsm_kit.h tests/unit/unit.h $(builtin_kit)
-tests_unit_test_p11_SOURCES = tests/unit/test_p11.c $(hsm_kit)
+hsm_fixture = tests/unit/hsm_fixture.c tests/unit/hsm_fixture.h tests/unit/unit.h $(builtin_fixture)
+tests_unit_test_p11_SOURCES = tests/unit/test_p11.c $(hsm_fixture)
 tests_unit_test_p11_LDADD = $(unit_libs)
-tests_unit_test_hsm_faults_SOURCES = tests/unit/test_hsm_faults.c $(hsm_kit)
+tests_unit_test_hsm_faults_SOURCES = tests/unit/test_hsm_faults.c $(hsm_fixture)
 tests_unit_test_hsm_faults_LDADD = $(unit_libs)
 EXTRA_tests_unit_test_hsm_faults_DEPENDENCIES = tests/unit/bad_hsm.la
 EXTRA_PROGRAMS += tests/unit/bench_hsm
-tests_unit_bench_hsm_SOURCES = tests/unit/bench_hsm.c $(hsm_kit)
+tests_unit_bench_hsm_SOURCES = tests/unit/bench_hsm.c $(hsm_fixture)
 tests_unit_bench_hsm_LDADD = $(unit_libs)
 # an HSM's library that goes wrong
 check_LTLIBRARIES += tests/unit/bad_hsm.la
@@ -79,10 +79,10 @@ check_LTLIBRARIES += tests/unit/strict_hsm.la
 tests_unit_strict_hsm_la_SOURCES = tests/unit/strict_hsm.c
 tests_unit_strict_hsm_la_LDFLAGS = $(AM_LDFLAGS) -module -avoid-version -shared -rpath /nowhere
 tests_unit_strict_hsm_la_LIBADD = -ldl
-tests_unit_test_hsm_presets_SOURCES = tests/unit/test_hsm_presets.c $(hsm_kit)
+tests_unit_test_hsm_presets_SOURCES = tests/unit/test_hsm_presets.c $(hsm_fixture)
 tests_unit_test_hsm_presets_LDADD = $(unit_libs)
 EXTRA_tests_unit_test_hsm_presets_DEPENDENCIES = tests/unit/strict_hsm.la
-tests_unit_test_hsm_ceremony_SOURCES = tests/unit/test_hsm_ceremony.c $(hsm_kit) tests/unit/pki.c tests/unit/pki.h
+tests_unit_test_hsm_ceremony_SOURCES = tests/unit/test_hsm_ceremony.c $(hsm_fixture) tests/unit/pki.c tests/unit/pki.h
 tests_unit_test_hsm_ceremony_LDADD = $(unit_libs)
 
 # --- common/: needs no server
@@ -134,23 +134,23 @@ tests_unit_test_store_snapshot_LDADD = $(store_libs)
 
 # --- server/disk
 if HAVE_TEST_LIBS
-unit_programs += tests/unit/test_mark tests/unit/test_disk tests/unit/test_disk_damage tests/unit/test_disk_crash \
-	tests/unit/test_world_uv
+unit_programs += tests/unit/test_watermark tests/unit/test_disk tests/unit/test_disk_damage tests/unit/test_disk_crash \
+	tests/unit/test_platform_uv
 endif
-disk_kit = tests/unit/disk_kit.c tests/unit/disk_kit.h tests/unit/unit.h
-tests_unit_test_mark_SOURCES = tests/unit/test_mark.c $(disk_kit)
-tests_unit_test_mark_LDADD = $(unit_libs)
-tests_unit_test_disk_SOURCES = tests/unit/test_disk.c $(disk_kit)
+disk_fixture = tests/unit/disk_fixture.c tests/unit/disk_fixture.h tests/unit/unit.h
+tests_unit_test_watermark_SOURCES = tests/unit/test_watermark.c $(disk_fixture)
+tests_unit_test_watermark_LDADD = $(unit_libs)
+tests_unit_test_disk_SOURCES = tests/unit/test_disk.c $(disk_fixture)
 tests_unit_test_disk_LDADD = $(unit_libs)
-tests_unit_test_disk_damage_SOURCES = tests/unit/test_disk_damage.c $(disk_kit)
+tests_unit_test_disk_damage_SOURCES = tests/unit/test_disk_damage.c $(disk_fixture)
 tests_unit_test_disk_damage_LDADD = $(unit_libs)
-tests_unit_test_disk_crash_SOURCES = tests/unit/test_disk_crash.c $(disk_kit)
+tests_unit_test_disk_crash_SOURCES = tests/unit/test_disk_crash.c $(disk_fixture)
 tests_unit_test_disk_crash_LDADD = $(unit_libs)
 EXTRA_PROGRAMS += tests/unit/bench_disk
-tests_unit_bench_disk_SOURCES = tests/unit/bench_disk.c $(disk_kit)
+tests_unit_bench_disk_SOURCES = tests/unit/bench_disk.c $(disk_fixture)
 tests_unit_bench_disk_LDADD = $(unit_libs)
-tests_unit_test_world_uv_SOURCES = tests/unit/test_world_uv.c tests/unit/unit.h
-tests_unit_test_world_uv_LDADD = $(unit_libs)
+tests_unit_test_platform_uv_SOURCES = tests/unit/test_platform_uv.c tests/unit/unit.h
+tests_unit_test_platform_uv_LDADD = $(unit_libs)
 
 # --- server/raft: messages between servers, leases
 if HAVE_TEST_LIBS
@@ -180,29 +180,29 @@ tests_unit_test_remote_LDADD = $(module_libs)
 # --- common/ and server/net/: the path between them
 net_libs = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(UV_LIBS) $(CMOCKA_LIBS) -lpthread
 if HAVE_TEST_LIBS
-unit_programs += tests/unit/test_channel tests/unit/test_sp tests/unit/test_front tests/unit/test_client tests/unit/test_batch tests/unit/test_peers tests/unit/test_gate
-unit_programs += tests/unit/test_decode tests/unit/test_front_limits tests/unit/test_scheduler
+unit_programs += tests/unit/test_channel tests/unit/test_sp tests/unit/test_client_listener tests/unit/test_client tests/unit/test_batch tests/unit/test_peers tests/unit/test_admission
+unit_programs += tests/unit/test_decode tests/unit/test_client_listener_limits tests/unit/test_scheduler
 endif
 tests_unit_test_channel_SOURCES = tests/unit/test_channel.c tests/unit/pki.c tests/unit/pki.h
 tests_unit_test_channel_LDADD = $(net_libs)
-net_kit = tests/unit/net_kit.c tests/unit/net_kit.h tests/unit/pki.c tests/unit/pki.h
-tests_unit_test_front_SOURCES = tests/unit/test_front.c $(net_kit) $(manual_clock)
-tests_unit_test_front_LDFLAGS = $(manual_clock_ldflags)
-tests_unit_test_front_LDADD = $(net_libs) -lnng
-tests_unit_test_client_SOURCES = tests/unit/test_client.c $(net_kit) $(manual_clock)
+net_fixture = tests/unit/net_fixture.c tests/unit/net_fixture.h tests/unit/pki.c tests/unit/pki.h
+tests_unit_test_client_listener_SOURCES = tests/unit/test_client_listener.c $(net_fixture) $(manual_clock)
+tests_unit_test_client_listener_LDFLAGS = $(manual_clock_ldflags)
+tests_unit_test_client_listener_LDADD = $(net_libs) -lnng
+tests_unit_test_client_SOURCES = tests/unit/test_client.c $(net_fixture) $(manual_clock)
 tests_unit_test_client_LDFLAGS = $(manual_clock_ldflags)
 tests_unit_test_client_LDADD = $(net_libs)
-tests_unit_test_batch_SOURCES = tests/unit/test_batch.c $(net_kit)
+tests_unit_test_batch_SOURCES = tests/unit/test_batch.c $(net_fixture)
 tests_unit_test_batch_LDADD = $(net_libs)
 tests_unit_test_decode_SOURCES = tests/unit/test_decode.c
 tests_unit_test_decode_LDADD = $(net_libs)
-tests_unit_test_front_limits_SOURCES = tests/unit/test_front_limits.c $(net_kit)
-tests_unit_test_front_limits_LDADD = $(net_libs)
+tests_unit_test_client_listener_limits_SOURCES = tests/unit/test_client_listener_limits.c $(net_fixture)
+tests_unit_test_client_listener_limits_LDADD = $(net_libs)
 tests_unit_test_scheduler_SOURCES = tests/unit/test_scheduler.c
 tests_unit_test_scheduler_LDADD = $(net_libs)
-tests_unit_test_gate_SOURCES = tests/unit/test_gate.c
-tests_unit_test_gate_LDADD = $(net_libs)
-tests_unit_test_peers_SOURCES = tests/unit/test_peers.c $(net_kit) $(manual_clock)
+tests_unit_test_admission_SOURCES = tests/unit/test_admission.c
+tests_unit_test_admission_LDADD = $(net_libs)
+tests_unit_test_peers_SOURCES = tests/unit/test_peers.c $(net_fixture) $(manual_clock)
 tests_unit_test_peers_LDFLAGS = $(manual_clock_ldflags)
 tests_unit_test_peers_LDADD = $(net_libs)
 tests_unit_test_sp_SOURCES = tests/unit/test_sp.c
@@ -213,19 +213,19 @@ if HAVE_TEST_LIBS
 unit_programs += tests/loop/test_service_token tests/loop/test_service_object tests/loop/test_service_log tests/loop/test_service_state tests/loop/test_service_deny tests/unit/test_audit tests/unit/test_login \
 	tests/loop/test_service_work tests/unit/test_access tests/unit/test_server_conf
 endif
-server_kit = tests/loop/server_kit.c tests/loop/server_kit.h tests/unit/unit.h
-tests_loop_test_service_token_SOURCES = tests/loop/test_service_token.c $(server_kit)
+server_fixture = tests/loop/server_fixture.c tests/loop/server_fixture.h tests/unit/unit.h
+tests_loop_test_service_token_SOURCES = tests/loop/test_service_token.c $(server_fixture)
 tests_loop_test_service_token_LDADD = $(unit_libs)
-tests_loop_test_service_object_SOURCES = tests/loop/test_service_object.c $(server_kit)
+tests_loop_test_service_object_SOURCES = tests/loop/test_service_object.c $(server_fixture)
 tests_loop_test_service_object_LDADD = $(unit_libs)
-tests_loop_test_service_state_SOURCES = tests/loop/test_service_state.c $(server_kit)
+tests_loop_test_service_state_SOURCES = tests/loop/test_service_state.c $(server_fixture)
 tests_loop_test_service_state_LDADD = $(unit_libs)
-tests_loop_test_service_deny_SOURCES = tests/loop/test_service_deny.c $(server_kit)
+tests_loop_test_service_deny_SOURCES = tests/loop/test_service_deny.c $(server_fixture)
 tests_loop_test_service_deny_LDADD = $(unit_libs)
 tests_loop_test_service_deny_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=km_policy_decide,--wrap=km_audit_refusals_note
-tests_loop_test_service_log_SOURCES = tests/loop/test_service_log.c $(server_kit)
+tests_loop_test_service_log_SOURCES = tests/loop/test_service_log.c $(server_fixture)
 tests_loop_test_service_log_LDADD = $(unit_libs)
-tests_loop_test_service_work_SOURCES = tests/loop/test_service_work.c $(server_kit)
+tests_loop_test_service_work_SOURCES = tests/loop/test_service_work.c $(server_fixture)
 tests_loop_test_service_work_LDADD = $(unit_libs)
 tests_loop_test_service_work_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=pthread_rwlock_rdlock,--wrap=pthread_rwlock_unlock \
 	-Wl,--wrap=memcmp,--wrap=km_tree_above,--wrap=km_replica_change
@@ -239,48 +239,48 @@ tests_unit_test_server_conf_SOURCES = tests/unit/test_server_conf.c tests/unit/u
 tests_unit_test_server_conf_LDADD = $(unit_libs)
 
 EXTRA_PROGRAMS += tests/bench/net-echo
-tests_bench_net_echo_SOURCES = tests/bench/net-echo.c $(net_kit)
+tests_bench_net_echo_SOURCES = tests/bench/net-echo.c $(net_fixture)
 tests_bench_net_echo_LDADD = $(net_libs)
 
 check_PROGRAMS += $(unit_programs)
 TESTS += $(unit_programs)
 
 # --- module/: as a program loads it. tests/loop/run starts a server for the programs; exports looks at the file
-loop_kit = tests/loop/loop.c tests/loop/loop.h
+loop_fixture = tests/loop/loop.c tests/loop/loop.h
 loop_libs = $(CRYPTO_LIBS) $(CMOCKA_LIBS) -ldl -lpthread
 if HAVE_TEST_LIBS
 check_PROGRAMS += tests/loop/test_module tests/loop/test_module_use tests/loop/test_module_derive tests/loop/test_module_wrap tests/loop/test_module_pair \
 	tests/loop/test_module_fork tests/loop/test_module_outage tests/loop/test_module_surface
 endif
-tests_loop_test_module_SOURCES = tests/loop/test_module.c $(loop_kit)
+tests_loop_test_module_SOURCES = tests/loop/test_module.c $(loop_fixture)
 tests_loop_test_module_LDADD = $(loop_libs)
 if HAVE_TEST_LIBS
 check_PROGRAMS += tests/loop/test_module_cipher tests/loop/test_module_mac tests/loop/test_module_bulk
 endif
-tests_loop_test_module_bulk_SOURCES = tests/loop/test_module_bulk.c $(loop_kit)
+tests_loop_test_module_bulk_SOURCES = tests/loop/test_module_bulk.c $(loop_fixture)
 tests_loop_test_module_bulk_LDADD = $(loop_libs)
-tests_loop_test_module_mac_SOURCES = tests/loop/test_module_mac.c $(loop_kit)
+tests_loop_test_module_mac_SOURCES = tests/loop/test_module_mac.c $(loop_fixture)
 tests_loop_test_module_mac_LDADD = $(loop_libs)
-tests_loop_test_module_cipher_SOURCES = tests/loop/test_module_cipher.c $(loop_kit)
+tests_loop_test_module_cipher_SOURCES = tests/loop/test_module_cipher.c $(loop_fixture)
 tests_loop_test_module_cipher_LDADD = $(loop_libs)
-tests_loop_test_module_use_SOURCES = tests/loop/test_module_use.c $(loop_kit)
+tests_loop_test_module_use_SOURCES = tests/loop/test_module_use.c $(loop_fixture)
 tests_loop_test_module_use_LDADD = $(loop_libs)
-tests_loop_test_module_pair_SOURCES = tests/loop/test_module_pair.c $(loop_kit)
+tests_loop_test_module_pair_SOURCES = tests/loop/test_module_pair.c $(loop_fixture)
 tests_loop_test_module_pair_LDADD = $(loop_libs)
 if HAVE_TEST_LIBS
 check_PROGRAMS += tests/loop/test_module_lineage
 endif
-tests_loop_test_module_lineage_SOURCES = tests/loop/test_module_lineage.c $(loop_kit)
+tests_loop_test_module_lineage_SOURCES = tests/loop/test_module_lineage.c $(loop_fixture)
 tests_loop_test_module_lineage_LDADD = $(loop_libs)
-tests_loop_test_module_derive_SOURCES = tests/loop/test_module_derive.c $(loop_kit)
+tests_loop_test_module_derive_SOURCES = tests/loop/test_module_derive.c $(loop_fixture)
 tests_loop_test_module_derive_LDADD = $(loop_libs)
-tests_loop_test_module_wrap_SOURCES = tests/loop/test_module_wrap.c $(loop_kit)
+tests_loop_test_module_wrap_SOURCES = tests/loop/test_module_wrap.c $(loop_fixture)
 tests_loop_test_module_wrap_LDADD = $(loop_libs)
-tests_loop_test_module_fork_SOURCES = tests/loop/test_module_fork.c $(loop_kit)
+tests_loop_test_module_fork_SOURCES = tests/loop/test_module_fork.c $(loop_fixture)
 tests_loop_test_module_fork_LDADD = $(loop_libs)
-tests_loop_test_module_outage_SOURCES = tests/loop/test_module_outage.c $(loop_kit)
+tests_loop_test_module_outage_SOURCES = tests/loop/test_module_outage.c $(loop_fixture)
 tests_loop_test_module_outage_LDADD = $(loop_libs)
-tests_loop_test_module_surface_SOURCES = tests/loop/test_module_surface.c $(loop_kit)
+tests_loop_test_module_surface_SOURCES = tests/loop/test_module_surface.c $(loop_fixture)
 tests_loop_test_module_surface_LDADD = $(loop_libs)
 dist_check_SCRIPTS += tests/loop/exports tests/loop/run tests/loop/test_tool_pair.sh tests/loop/test_tool_secret.sh
 TESTS += tests/loop/exports tests/loop/run tests/loop/test_tool_pair.sh tests/loop/test_tool_secret.sh
@@ -297,12 +297,12 @@ EXTRA_DIST += tests/fixture tests/security tests/admin
 TESTS += tests/security/run
 
 # --- programs that the shell tests use: built by `make`, so that a test can be run by hand at once
-noinst_PROGRAMS += tests/bench/keymoot-bench tests/cluster/relay tests/cluster/lost_reply tests/cluster/stranger \
+noinst_PROGRAMS += tests/bench/keymoot-bench tests/cluster/relay tests/cluster/lost_reply tests/cluster/hostile_client \
 	tests/cluster/load tests/cluster/explain tests/cluster/wire tests/cluster/last_use
 tests_bench_keymoot_bench_SOURCES = tests/bench/keymoot-bench.c
 tests_bench_keymoot_bench_LDADD = -lpthread -ldl
 tests_cluster_relay_SOURCES = tests/cluster/relay.c
-tests_cluster_stranger_SOURCES = tests/cluster/stranger.c
+tests_cluster_hostile_client_SOURCES = tests/cluster/hostile_client.c
 tests_cluster_lost_reply_SOURCES = tests/cluster/lost_reply.c
 tests_cluster_lost_reply_LDADD = -ldl
 tests_cluster_load_SOURCES = tests/cluster/load.c tests/cluster/history.h cli/load.c cli/load.h
@@ -325,17 +325,17 @@ tests_cluster_last_use_LDADD = -lpthread -ldl
 
 # --- the simulator: whole clusters in one process, from seeds; members that come and go, power losses, stops, lossy links
 noinst_PROGRAMS += tests/sim/sim
-tests_sim_sim_SOURCES = tests/sim/check.c tests/sim/client.c tests/sim/client.h tests/sim/service.c tests/sim/disk.c tests/sim/env.c tests/sim/fault.c tests/sim/fault.h tests/sim/scene.c tests/sim/files.c tests/sim/folder.c tests/sim/net.c \
-	tests/sim/plants.def tests/sim/server.c tests/sim/sim.c tests/sim/sim.h
-# Only the simulator's own copy of server/raft contains the planted bugs (server/raft/plant.h).
+tests_sim_sim_SOURCES = tests/sim/check.c tests/sim/client.c tests/sim/client.h tests/sim/service.c tests/sim/disk.c tests/sim/env.c tests/sim/fault.c tests/sim/fault.h tests/sim/scenario.c tests/sim/files.c tests/sim/directory.c tests/sim/net.c \
+	tests/sim/mutants.def tests/sim/server.c tests/sim/sim.c tests/sim/sim.h
+# Only the simulator's own copy of server/raft contains the planted bugs (server/raft/mutant.h).
 tests_sim_sim_SOURCES += $(server_raft_sources)
 tests_sim_sim_CPPFLAGS = $(AM_CPPFLAGS) -DKM_SIMULATOR
 tests_sim_sim_LDADD = $(unit_libs)
 # the real storage layer meets the simulator's files and clock (files.c)
 tests_sim_sim_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=open,--wrap=openat,--wrap=close,--wrap=read,--wrap=write,--wrap=pread,--wrap=pwrite,--wrap=ftruncate \
 	-Wl,--wrap=fsync,--wrap=fdatasync,--wrap=faccessat,--wrap=renameat,--wrap=flock,--wrap=clock_gettime,--wrap=_exit,--wrap=km_crc32c
-dist_check_SCRIPTS += tests/sim/hundred-seeds tests/sim/no-planted-bugs tests/sim/run
-TESTS += tests/sim/hundred-seeds tests/sim/no-planted-bugs
+dist_check_SCRIPTS += tests/sim/hundred-seeds tests/sim/no-mutants-installed tests/sim/run
+TESTS += tests/sim/hundred-seeds tests/sim/no-mutants-installed
 # make check-sim SEED=n replays one seed with its trace; without SEED, SEEDS (500) of them, each a minute of simulated time
 .PHONY: check-sim check-sim-scenes check-sim-planted check-sim-nightly
 check-sim: all
@@ -387,16 +387,16 @@ EXTRA_DIST += tests/tsan.supp
 # A test that hangs is ended and fails; it does not take the whole run with it.
 LOG_COMPILER = timeout
 AM_LOG_FLAGS = -k 10 $(or $(TEST_SECONDS),1200)
-dist_check_SCRIPTS += tests/cluster/short tests/hsm/short tests/cluster/test-members.sh tests/cluster/test-rescue.sh tests/cluster/fresh
-TESTS += tests/cluster/short tests/hsm/short tests/cluster/test-members.sh tests/cluster/test-rescue.sh tests/cluster/fresh
+dist_check_SCRIPTS += tests/cluster/short tests/hsm/short tests/cluster/test-members.sh tests/cluster/test-recovery.sh tests/cluster/leases
+TESTS += tests/cluster/short tests/hsm/short tests/cluster/test-members.sh tests/cluster/test-recovery.sh tests/cluster/leases
 
 # --- what has threads, in a build with --enable-sanitize=thread
 .PHONY: check-tsan
 if HAVE_TEST_LIBS
-tsan_tests = tests/unit/test_keycache tests/unit/test_builtin tests/unit/test_secret tests/unit/test_log \
-	tests/unit/test_store_find tests/unit/test_disk tests/unit/test_world_uv tests/unit/test_audit \
-	tests/unit/test_front_limits tests/unit/test_scheduler \
-	tests/unit/test_front tests/unit/test_client tests/unit/test_batch tests/unit/test_peers tests/unit/test_sp tests/unit/test_handle \
+tsan_tests = tests/unit/test_key_cache tests/unit/test_builtin tests/unit/test_secret tests/unit/test_log \
+	tests/unit/test_store_find tests/unit/test_disk tests/unit/test_platform_uv tests/unit/test_audit \
+	tests/unit/test_client_listener_limits tests/unit/test_scheduler \
+	tests/unit/test_client_listener tests/unit/test_client tests/unit/test_batch tests/unit/test_peers tests/unit/test_sp tests/unit/test_handle \
 	tests/unit/test_remote tests/loop/test_service_token tests/loop/test_service_object tests/loop/run
 endif
 check-tsan:
@@ -413,7 +413,7 @@ check-hosts: all
 	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/hosts/adopted
 check-cluster: all
 	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/cluster/run all
-	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/cluster/fresh all
+	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/cluster/leases all
 # HSMs that clone keys among themselves; one that all servers share; a TPM; then all of wrap mode, where an HSM is lost and comes back 1,000 times under load
 check-hsm: all
 	$(MAKE) $(AM_MAKEFLAGS) check TESTS=
@@ -448,8 +448,8 @@ tests_conform_kat_SOURCES = tests/conform/kat.c tests/conform/kat.h tests/confor
 	tests/conform/kat_sign.c tests/conform/kat_derive.c tests/conform/kat_lattice.c tests/conform/names.c tests/conform/stage.c tests/conform/keys.c
 tests_conform_kat_LDADD = -ldl -lpthread
 tests/conform/names.$(OBJEXT): tests/conform/rv.inc
-tests/conform/rv.inc: common/cryptoki_const.h
-	$(AM_V_GEN)mkdir -p tests/conform && sed -n 's/^#define \(CKR_[A-Z0-9_]*\) .*/NAME(\1)/p' $(srcdir)/common/cryptoki_const.h >$@
+tests/conform/rv.inc: common/pkcs11/cryptoki_const.h
+	$(AM_V_GEN)mkdir -p tests/conform && sed -n 's/^#define \(CKR_[A-Z0-9_]*\) .*/NAME(\1)/p' $(srcdir)/common/pkcs11/cryptoki_const.h >$@
 CLEANFILES += tests/conform/rv.inc
 dist_check_SCRIPTS += tests/conform/run
 .PHONY: check-kat
@@ -464,9 +464,9 @@ TESTS += tests/conform/run
 if HAVE_TEST_LIBS
 check_PROGRAMS += tests/loop/test_module_attr tests/loop/test_module_object
 endif
-tests_loop_test_module_attr_SOURCES = tests/loop/test_module_attr.c tests/loop/attr_rules.def $(loop_kit)
+tests_loop_test_module_attr_SOURCES = tests/loop/test_module_attr.c tests/loop/attr_rules.def $(loop_fixture)
 tests_loop_test_module_attr_LDADD = $(loop_libs)
-tests_loop_test_module_object_SOURCES = tests/loop/test_module_object.c $(loop_kit)
+tests_loop_test_module_object_SOURCES = tests/loop/test_module_object.c $(loop_fixture)
 tests_loop_test_module_object_LDADD = $(loop_libs)
 
 # --- a token with a hundred thousand keys: `make check-keys`, KEYS of them

@@ -13,7 +13,7 @@
 #ifndef KM_RAFT_DISK_H
 #define KM_RAFT_DISK_H
 
-#include "common/err.h"
+#include "common/util/error.h"
 
 #include <raft.h>
 #include <stdbool.h>

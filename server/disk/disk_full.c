@@ -7,7 +7,7 @@
  */
 #include "server/disk/disk_full.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 #include <errno.h>
 #include <sqlite3.h>

@@ -5,7 +5,7 @@
  */
 #include "server/disk/disk_sqlite.h"
 
-#include "server/disk/folder.h"
+#include "server/disk/directory.h"
 #include "server/disk/sql.h"
 
 #include <dirent.h>

@@ -15,9 +15,9 @@
  */
 #include "server/disk/disk_sqlite.h"
 
-#include "common/clock.h"
-#include "common/log.h"
-#include "server/thread.h"
+#include "common/util/clock.h"
+#include "common/util/log.h"
+#include "server/util/thread.h"
 #include "server/disk/disk_load.h"
 #include "server/disk/disk_writer.h"
 

@@ -6,13 +6,13 @@
  */
 #include "server/disk/disk_writer.h"
 
-#include "common/clock.h"
-#include "common/log.h"
-#include "server/disk/claims.h"
+#include "common/util/clock.h"
+#include "common/util/log.h"
+#include "server/disk/peer_watermarks.h"
 #include "server/disk/crc32c.h"
 #include "server/disk/disk_load.h"
 #include "server/disk/disk_sqlite.h"
-#include "server/disk/folder.h"
+#include "server/disk/directory.h"
 
 #include <assert.h>
 #include <errno.h>

@@ -5,9 +5,9 @@
  */
 #include "server/disk/old_log.h"
 
-#include "common/file.h"
-#include "common/log.h"
-#include "server/disk/mark.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
+#include "server/disk/watermark.h"
 
 #include <limits.h>
 #include <stdio.h>

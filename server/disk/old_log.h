@@ -5,7 +5,7 @@
 #ifndef KM_DISK_OLD_LOG_H
 #define KM_DISK_OLD_LOG_H
 
-#include "common/err.h"
+#include "common/util/error.h"
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -6,7 +6,7 @@
 #include "server/disk/sql.h"
 
 #include "server/disk/crc32c.h"
-#include "server/disk/folder.h"
+#include "server/disk/directory.h"
 
 #include <assert.h>
 #include <errno.h>

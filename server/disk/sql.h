@@ -9,8 +9,8 @@
 #ifndef KM_RAFT_SQL_H
 #define KM_RAFT_SQL_H
 
-#include "common/err.h"
-#include "server/disk/mark.h"
+#include "common/util/error.h"
+#include "server/disk/watermark.h"
 
 #include <raft.h>
 #include <sqlite3.h>

@@ -4,9 +4,9 @@
  */
 #include "server/net/hello.h"
 
-#include "common/file.h"
-#include "common/secret.h"
-#include "server/disk/bytes.h"
+#include "common/util/file.h"
+#include "common/util/secret.h"
+#include "server/util/bytes.h"
 
 #include <limits.h>
 #include <openssl/err.h>

@@ -6,11 +6,11 @@
  * Threads: one reads all of them, another one accepts and puts out who is late; they and the loop share the guests
  * under p->lock. Channels and buffers are the reader's alone.
  */
-#include "server/net/peers_impl.h"
+#include "server/net/peers_private.h"
 
-#include "common/clock.h"
-#include "common/log.h"
-#include "server/disk/bytes.h"
+#include "common/util/clock.h"
+#include "common/util/log.h"
+#include "server/util/bytes.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -4,12 +4,12 @@
  * queued goes out as a stream of messages behind their lengths, one frame in flight; a queue is bounded in bytes and
  * dropped with its connection. All of this is the loop's alone.
  */
-#include "server/net/peers_impl.h"
+#include "server/net/peers_private.h"
 
-#include "common/clock.h"
-#include "common/log.h"
-#include "common/sp.h"
-#include "server/disk/bytes.h"
+#include "common/util/clock.h"
+#include "common/util/log.h"
+#include "common/wire/sp.h"
+#include "server/util/bytes.h"
 
 #include <stdio.h>
 #include <stdlib.h>

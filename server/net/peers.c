@@ -9,10 +9,10 @@
  * Threads: what we dial is the loop's. The listener has threads of its own, so that no stranger's handshake holds up
  * the loop; they decrypt, queue and wake it. Nothing waits for the loop while holding the lock.
  */
-#include "server/net/peers_impl.h"
+#include "server/net/peers_private.h"
 
-#include "common/log.h"
-#include "common/revocation.h"
+#include "common/util/log.h"
+#include "common/wire/revocation.h"
 
 #include <assert.h>
 #include <stdio.h>

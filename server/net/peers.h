@@ -7,7 +7,7 @@
 #ifndef KM_NET_PEERS_H
 #define KM_NET_PEERS_H
 
-#include "common/channel.h"
+#include "common/wire/channel.h"
 #include "server/raft/link.h"
 
 #include <uv.h>

@@ -8,9 +8,9 @@
 #define _GNU_SOURCE /* accept4 */
 #include "server/net/pipe.h"
 
-#include "common/clock.h"
-#include "common/sp.h"
-#include "server/thread.h"
+#include "common/util/clock.h"
+#include "common/wire/sp.h"
+#include "server/util/thread.h"
 
 #include <errno.h>
 #include <netdb.h>

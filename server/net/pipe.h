@@ -12,7 +12,7 @@
 #ifndef KM_NET_PIPE_H
 #define KM_NET_PIPE_H
 
-#include "common/err.h"
+#include "common/util/error.h"
 
 #include <stdbool.h>
 #include <stddef.h>

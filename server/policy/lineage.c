@@ -5,8 +5,8 @@
  */
 #include "server/policy/lineage.h"
 
-#include "common/attr.h"
-#include "server/hsm/pubkey.h"
+#include "common/pkcs11/attr.h"
+#include "server/object/pubkey.h"
 
 #include <stdlib.h>
 

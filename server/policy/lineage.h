@@ -6,10 +6,10 @@
 #ifndef KM_POLICY_LINEAGE_H
 #define KM_POLICY_LINEAGE_H
 
-#include "common/mech.h"
-#include "common/wire.pb-c.h"
-#include "server/govern/level.h"
-#include "server/hsm/head.h"
+#include "common/pkcs11/mech.h"
+#include "common/wire/wire.pb-c.h"
+#include "server/policy/separation_mode.h"
+#include "server/object/metadata.h"
 
 /* Bits of Lineage.roles. */
 enum km_role_bit {

@@ -5,7 +5,7 @@
  */
 #include "server/policy/rules.h"
 
-#include "common/attr.h"
+#include "common/pkcs11/attr.h"
 #include "server/policy/lineage.h"
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))

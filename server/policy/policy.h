@@ -6,11 +6,11 @@
 #ifndef KM_POLICY_POLICY_H
 #define KM_POLICY_POLICY_H
 
-#include "common/identity.h"
-#include "common/mech.h"
-#include "common/wire.pb-c.h"
-#include "server/govern/access.h"
-#include "server/govern/level.h"
+#include "common/util/identity.h"
+#include "common/pkcs11/mech.h"
+#include "common/wire/wire.pb-c.h"
+#include "server/policy/access.h"
+#include "server/policy/separation_mode.h"
 #include "server/store/store.h"
 
 enum km_action {

@@ -23,7 +23,7 @@
  */
 #include "server/policy/rules.h"
 
-#include "common/attr.h"
+#include "common/pkcs11/attr.h"
 #include "server/policy/lineage.h"
 
 #define TAG_BITS_MIN 96        /* SP 800-38D 5.2.1.2 and appendix C */

@@ -7,7 +7,7 @@
  */
 #include "server/raft/codec.h"
 
-#include "server/disk/bytes.h"
+#include "server/util/bytes.h"
 
 #include <assert.h>
 #include <stdlib.h>

@@ -6,7 +6,7 @@
 #ifndef KM_RAFT_CODEC_H
 #define KM_RAFT_CODEC_H
 
-#include "common/err.h"
+#include "common/util/error.h"
 
 #include <raft.h>
 #include <stddef.h>

@@ -6,7 +6,7 @@
  * A failed write never comes back here: the disk ends the process. Invariant: no method returns an error once
  * raft_start returned, and no callback of the disk runs inside a method. Loop thread.
  */
-#include "common/log.h"
+#include "common/util/log.h"
 #include "server/raft/io_private.h"
 
 #include <assert.h>

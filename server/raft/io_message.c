@@ -2,7 +2,7 @@
  *
  * Raft messages out and in, and what libraft gets wrong in them (letters: io_private.h). Loop thread.
  */
-#include "common/log.h"
+#include "common/util/log.h"
 #include "server/raft/io_private.h"
 
 #include <stdio.h>

@@ -45,7 +45,7 @@
 #include "server/raft/io.h"
 #include "server/raft/peer.h"
 #include "server/raft/transfer.h"
-#include "server/raft/plant.h"
+#include "server/raft/mutant.h"
 
 #define KM_IO_GETS_MAX 8 /* reads of the snapshot that wait; more are answered with a void one */
 

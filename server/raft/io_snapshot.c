@@ -3,7 +3,7 @@
  * Snapshots for other servers: libraft's requests to read one, of which one at a time is served, and the way of what
  * was read. Loop thread.
  */
-#include "common/log.h"
+#include "common/util/log.h"
 #include "server/raft/io_private.h"
 
 #include <stdlib.h>

@@ -45,7 +45,7 @@
  * process's socket is worthless when it is read.
  */
 #include "server/raft/lease.h"
-#include "server/raft/plant.h"
+#include "server/raft/mutant.h"
 
 #include <assert.h>
 #include <string.h>

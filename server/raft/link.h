@@ -9,7 +9,7 @@
 #ifndef KM_RAFT_LINK_H
 #define KM_RAFT_LINK_H
 
-#include "common/err.h"
+#include "common/util/error.h"
 #include "server/store/store_members.h"
 
 #include <stdbool.h>

@@ -6,7 +6,7 @@
 #ifndef KM_RAFT_PEER_H
 #define KM_RAFT_PEER_H
 
-#include "common/err.h"
+#include "common/util/error.h"
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -10,7 +10,7 @@
  */
 #include "server/raft/replica_private.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 #include "server/raft/codec.h"
 #include "server/disk/disk_full.h"
 

@@ -10,7 +10,7 @@
  */
 #include "server/raft/replica_private.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

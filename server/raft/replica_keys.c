@@ -8,8 +8,8 @@
  */
 #include "server/raft/replica_private.h"
 
-#include "common/revocation.h"
-#include "server/disk/bytes.h"
+#include "common/wire/revocation.h"
+#include "server/util/bytes.h"
 #include "server/raft/io_private.h"
 
 #include <stdlib.h>

@@ -6,7 +6,7 @@
  */
 #include "server/raft/replica_private.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 #include <stdio.h>
 #include <stdlib.h>

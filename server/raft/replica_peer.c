@@ -6,9 +6,9 @@
  */
 #include "server/raft/replica_private.h"
 
-#include "common/identity.h"
-#include "common/log.h"
-#include "common/sanitize.h"
+#include "common/util/identity.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
 #include "server/raft/codec.h"
 #include "server/disk/disk_full.h"
 

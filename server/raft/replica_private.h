@@ -13,7 +13,7 @@
 #include "server/raft/lease.h"
 #include "server/raft/peer.h"
 #include "server/raft/replica.h"
-#include "server/raft/plant.h"
+#include "server/raft/mutant.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

@@ -7,7 +7,7 @@
  */
 #include "server/raft/replica_private.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 #include "server/raft/io_private.h"
 
 #include <assert.h>

@@ -5,8 +5,8 @@
  */
 #include "server/raft/replica_private.h"
 
-#include "common/log.h"
-#include "common/revocation.h"
+#include "common/util/log.h"
+#include "common/wire/revocation.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -5,7 +5,7 @@
  */
 #include "server/raft/replica_private.h"
 
-#include "common/clock.h"
+#include "common/util/clock.h"
 
 #include <errno.h>
 #include <stdlib.h>

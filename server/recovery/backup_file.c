@@ -9,9 +9,9 @@
 
 #include "server/recovery/shares.h"
 
-#include "common/file.h"
-#include "common/log.h"
-#include "common/sanitize.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
 
 #include <endian.h>
 #include <openssl/evp.h>

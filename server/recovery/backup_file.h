@@ -5,10 +5,10 @@
 #ifndef KM_RECOVERY_BACKUP_FILE_H
 #define KM_RECOVERY_BACKUP_FILE_H
 
-#include "common/hex.h"
-#include "common/identity.h"
-#include "common/secret.h"
-#include "common/wire.pb-c.h"
+#include "common/util/hex.h"
+#include "common/util/identity.h"
+#include "common/util/secret.h"
+#include "common/wire/wire.pb-c.h"
 
 #include <openssl/sha.h>
 

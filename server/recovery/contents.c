@@ -4,9 +4,9 @@
  */
 #include "server/recovery/contents.h"
 
-#include "common/log.h"
-#include "server/hsm/backend.h"
-#include "server/hsm/keyring.h"
+#include "common/util/log.h"
+#include "server/backend/backend.h"
+#include "server/backend/keyring.h"
 
 #include <inttypes.h>
 #include <limits.h>

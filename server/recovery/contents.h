@@ -8,7 +8,7 @@
 
 #include "server/recovery/backup_file.h"
 
-#include "server/hsm/keyset_list.h"
+#include "server/object/keyset_list.h"
 #include "server/store/store.h"
 
 #define KM_CONTENTS_TEXT_MAX 160

@@ -10,10 +10,10 @@
  */
 #include "server/recovery/data_dir.h"
 
-#include "common/clock.h"
+#include "common/util/clock.h"
 #include "server/disk/disk_load.h"
 #include "server/disk/disk_sqlite.h"
-#include "server/disk/folder.h"
+#include "server/disk/directory.h"
 #include "server/disk/old_log.h"
 
 #include <dirent.h>

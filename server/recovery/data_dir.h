@@ -6,10 +6,10 @@
 #ifndef KM_RECOVERY_DATA_DIR_H
 #define KM_RECOVERY_DATA_DIR_H
 
-#include "common/file.h"
-#include "server/conf.h"
+#include "common/util/file.h"
+#include "server/config/conf.h"
 #include "server/disk/disk.h"
-#include "server/govern/audit.h"
+#include "server/audit/audit.h"
 
 #include <limits.h>
 

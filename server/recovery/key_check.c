@@ -5,14 +5,14 @@
  */
 #include "server/recovery/key_check.h"
 
-#include "common/clock.h"
-#include "common/hex.h"
-#include "common/log.h"
-#include "common/sanitize.h"
-#include "server/hsm/builtin.h"
-#include "server/hsm/head.h"
-#include "server/hsm/keyring.h"
-#include "server/hsm/router.h"
+#include "common/util/clock.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+#include "server/backend/builtin/builtin.h"
+#include "server/object/metadata.h"
+#include "server/backend/keyring.h"
+#include "server/backend/router.h"
 
 #include <limits.h>
 #include <stdio.h>

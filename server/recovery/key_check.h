@@ -6,8 +6,8 @@
 #ifndef KM_RECOVERY_KEY_CHECK_H
 #define KM_RECOVERY_KEY_CHECK_H
 
-#include "server/conf.h"
-#include "server/hsm/backend.h"
+#include "server/config/conf.h"
+#include "server/backend/backend.h"
 
 /* Counts of records with secret content. */
 struct km_key_counts {

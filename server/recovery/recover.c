@@ -8,8 +8,8 @@
 #include "server/recovery/contents.h"
 #include "server/recovery/data_dir.h"
 
-#include "common/log.h"
-#include "common/sanitize.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
 #include "server/disk/disk_load.h"
 #include "server/disk/old_log.h"
 

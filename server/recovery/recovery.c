@@ -5,8 +5,8 @@
  */
 #include "server/recovery/recovery.h"
 
-#include "common/file.h"
-#include "common/log.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
 
 #include <getopt.h>
 #include <signal.h>

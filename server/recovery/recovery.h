@@ -7,8 +7,8 @@
 #ifndef KM_RECOVERY_RECOVERY_H
 #define KM_RECOVERY_RECOVERY_H
 
-#include "common/confirm.h"
-#include "server/conf.h"
+#include "common/util/confirm.h"
+#include "server/config/conf.h"
 
 /* The command-line options of the same names. Strings are borrowed, and NULL if not given. */
 struct km_restore_options {

@@ -11,7 +11,7 @@
 #include "server/recovery/key_check.h"
 #include "server/recovery/shares.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -4,8 +4,8 @@
  */
 #include "server/recovery/shares.h"
 
-#include "common/hex.h"
-#include "common/log.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
 
 #include <libgfshare.h>
 #include <openssl/rand.h>

@@ -5,7 +5,7 @@
 #ifndef KM_RECOVERY_SHARES_H
 #define KM_RECOVERY_SHARES_H
 
-#include "common/secret.h"
+#include "common/util/secret.h"
 
 #include <stdbool.h>
 

@@ -5,8 +5,8 @@
  */
 #include "server/service/call.h"
 
-#include "common/clock.h"
-#include "server/net/quiet.h"
+#include "common/util/clock.h"
+#include "server/util/log_limiter.h"
 #include "server/service/template.h"
 
 #include <stdlib.h>

@@ -8,11 +8,11 @@
 
 #include "server/service/service.h"
 
-#include "server/govern/audit.h"
-#include "server/govern/pin_lock.h"
+#include "server/audit/audit.h"
+#include "server/auth/pin_lock.h"
 #include "server/policy/policy.h"
-#include "server/service/arena.h"
-#include "server/service/heads.h"
+#include "server/util/arena.h"
+#include "server/object/metadata_cache.h"
 #include "server/service/master_keys.h"
 #include "server/service/scheduler.h"
 

@@ -5,7 +5,7 @@
  */
 #include "server/service/call_audit.h"
 
-#include "common/clock.h"
+#include "common/util/clock.h"
 
 #include <assert.h>
 #include <string.h>

@@ -5,7 +5,7 @@
  */
 #include "server/service/change.h"
 
-#include "server/quota.h"
+#include "server/util/quota.h"
 #include "server/service/call_audit.h"
 #include "server/service/pipeline.h"
 #include "server/service/progress.h"

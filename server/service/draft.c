@@ -5,9 +5,9 @@
  */
 #include "server/service/draft.h"
 
-#include "common/clock.h"
-#include "server/govern/home.h"
-#include "server/hsm/router.h"
+#include "common/util/clock.h"
+#include "server/policy/placement.h"
+#include "server/backend/router.h"
 #include "server/policy/lineage.h"
 #include "server/service/change.h"
 #include "server/service/hsm_objects.h"

@@ -5,10 +5,10 @@
  */
 #include "server/service/progress.h"
 
-#include "server/net/quiet.h"
-#include "server/hsm/head.h"
-#include "server/hsm/p11/hsm.h"
-#include "server/hsm/router.h"
+#include "server/util/log_limiter.h"
+#include "server/object/metadata.h"
+#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/router.h"
 
 #include <string.h>
 

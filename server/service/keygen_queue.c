@@ -7,10 +7,10 @@
 #define _GNU_SOURCE /* pthread_cond_clockwait */
 #include "server/service/keygen_queue.h"
 
-#include "common/clock.h"
-#include "server/hsm/head.h"
-#include "server/hsm/pubkey.h"
-#include "server/hsm/router.h"
+#include "common/util/clock.h"
+#include "server/object/metadata.h"
+#include "server/object/pubkey.h"
+#include "server/backend/router.h"
 #include "server/service/progress.h"
 
 #include <pthread.h>

@@ -5,7 +5,7 @@
  */
 #include "server/service/master_keys.h"
 
-#include "server/hsm/backend.h"
+#include "server/backend/backend.h"
 
 #include <errno.h>
 #include <limits.h>

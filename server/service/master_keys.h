@@ -7,7 +7,7 @@
 #ifndef KM_SERVICE_MASTER_KEYS_H
 #define KM_SERVICE_MASTER_KEYS_H
 
-#include "server/hsm/keyring.h"
+#include "server/backend/keyring.h"
 #include "server/store/store.h"
 
 #define KM_KEY_FILES 2 /* master_key, then next_master_key */

@@ -17,11 +17,11 @@
  */
 #include "server/service/pipeline.h"
 
-#include "common/client.h"
-#include "common/clock.h"
-#include "common/mech_param.h"
-#include "common/message.h"
-#include "server/hsm/head.h"
+#include "common/client/client.h"
+#include "common/util/clock.h"
+#include "common/crypto/mech_param.h"
+#include "common/wire/message.h"
+#include "server/object/metadata.h"
 #include "server/service/operations.h"
 #include "server/service/progress.h"
 

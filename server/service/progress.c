@@ -5,8 +5,8 @@
  */
 #include "server/service/progress.h"
 
-#include "common/client.h"
-#include "common/clock.h"
+#include "common/client/client.h"
+#include "common/util/clock.h"
 #include "server/service/operations.h"
 
 #include <pthread.h>

@@ -4,8 +4,8 @@
  */
 #include "server/service/reply.h"
 
-#include "common/attr.h"
-#include "server/hsm/head.h"
+#include "common/pkcs11/attr.h"
+#include "server/object/metadata.h"
 #include "server/service/resolve.h"
 
 #include <string.h>

@@ -10,8 +10,8 @@
  */
 #include "server/service/resolve.h"
 
-#include "common/clock.h"
-#include "server/hsm/head.h"
+#include "common/util/clock.h"
+#include "server/object/metadata.h"
 #include "server/service/template.h"
 
 #include <string.h>

@@ -6,9 +6,9 @@
  */
 #include "server/service/scheduler.h"
 
-#include "common/client.h"
-#include "common/mech.h"
-#include "server/quota.h"
+#include "common/client/client.h"
+#include "common/pkcs11/mech.h"
+#include "server/util/quota.h"
 
 #include <stdlib.h>
 

@@ -8,7 +8,7 @@
 
 #include "server/service/thread_pool.h"
 
-#include "common/wire.pb-c.h"
+#include "common/wire/wire.pb-c.h"
 
 enum km_job_kind {
     KM_JOB_COMPUTE,  /* computes for milliseconds and waits for nothing but an HSM */

@@ -5,9 +5,9 @@
  */
 #include "server/service/search.h"
 
-#include "common/attr.h"
-#include "common/clock.h"
-#include "server/hsm/head.h"
+#include "common/pkcs11/attr.h"
+#include "common/util/clock.h"
+#include "server/object/metadata.h"
 #include "server/service/resolve.h"
 
 #include <openssl/crypto.h>

@@ -5,7 +5,7 @@
 #ifndef KM_SERVICE_SEARCH_H
 #define KM_SERVICE_SEARCH_H
 
-#include "common/client.h"
+#include "common/client/client.h"
 #include "server/service/call.h"
 
 /* A page ends with the object that takes its metadata beyond this many bytes. */

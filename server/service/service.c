@@ -5,16 +5,16 @@
  * everything in it wiped.
  */
 #include "server/service/change.h"
-#include "server/service/mover.h"
+#include "server/jobs/keyset_rotation.h"
 #include "server/service/keygen_queue.h"
 #include "server/service/pipeline.h"
 #include "server/service/progress.h"
 
-#include "common/log.h"
-#include "server/hsm/p11/hsm.h"
-#include "server/hsm/router.h"
+#include "common/util/log.h"
+#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/router.h"
 #include "server/net/pipe.h"
-#include "server/quota.h"
+#include "server/util/quota.h"
 
 #include <assert.h>
 #include <stdlib.h>

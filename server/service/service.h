@@ -5,11 +5,11 @@
 #ifndef KM_SERVICE_SERVICE_H
 #define KM_SERVICE_SERVICE_H
 
-#include "common/identity.h"
-#include "server/hsm/backend.h"
-#include "server/net/front.h"
+#include "common/util/identity.h"
+#include "server/backend/backend.h"
+#include "server/net/client_listener.h"
 #include "server/raft/replica.h"
-#include "server/service/witness.h"
+#include "server/service/peer_hsm_check.h"
 
 #define KM_SERVICE_REASON_MAX 200
 

@@ -7,11 +7,11 @@
  */
 #include "server/service/template.h"
 
-#include "common/cert.h"
-#include "common/message.h"
-#include "common/secret.h"
-#include "server/hsm/head.h"
-#include "server/hsm/pubkey.h"
+#include "common/crypto/cert.h"
+#include "common/wire/message.h"
+#include "common/util/secret.h"
+#include "server/object/metadata.h"
+#include "server/object/pubkey.h"
 #include "server/policy/lineage.h"
 #include "server/service/template_rules.h"
 

@@ -9,9 +9,9 @@
 #ifndef KM_SERVICE_TEMPLATE_H
 #define KM_SERVICE_TEMPLATE_H
 
-#include "common/attr.h"
-#include "common/mech.h"
-#include "common/wire.pb-c.h"
+#include "common/pkcs11/attr.h"
+#include "common/pkcs11/mech.h"
+#include "common/wire/wire.pb-c.h"
 #include "server/store/log.pb-c.h"
 
 #include <stdbool.h>

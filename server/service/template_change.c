@@ -5,7 +5,7 @@
  */
 #include "server/service/template.h"
 
-#include "server/hsm/head.h"
+#include "server/object/metadata.h"
 #include "server/service/template_rules.h"
 
 #include <stdlib.h>

@@ -7,8 +7,8 @@
  */
 #include "server/service/thread_pool.h"
 
-#include "server/quota.h"
-#include "server/thread.h"
+#include "server/util/quota.h"
+#include "server/util/thread.h"
 
 #include <assert.h>
 #include <stdlib.h>

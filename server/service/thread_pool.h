@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_THREAD_POOL_H
 #define KM_SERVICE_THREAD_POOL_H
 
-#include "common/identity.h"
+#include "common/util/identity.h"
 
 #include <sys/queue.h>
 

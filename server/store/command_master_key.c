@@ -4,7 +4,7 @@
  * sealed under the current master key, and an old key is dropped only when no record needs it.
  * Loop thread, under the store's write lock.
  */
-#include "server/store/seal_format.h"
+#include "server/object/builtin_seal_format.h"
 #include "server/store/store_state.h"
 
 #include <inttypes.h>

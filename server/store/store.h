@@ -11,7 +11,7 @@
 #ifndef KM_RAFT_STORE_H
 #define KM_RAFT_STORE_H
 
-#include "common/err.h"
+#include "common/util/error.h"
 #include "server/store/log.pb-c.h"
 
 #include <stdbool.h>

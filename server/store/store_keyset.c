@@ -5,8 +5,8 @@
  */
 #include "server/store/store_state.h"
 
-#include "server/hsm/keyset_list.h"
-#include "server/hsm/p11/seal_format.h"
+#include "server/object/keyset_list.h"
+#include "server/object/hsm_seal_format.h"
 
 #include <inttypes.h>
 #include <stdio.h>

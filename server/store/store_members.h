@@ -5,7 +5,7 @@
 #ifndef KM_STORE_STORE_MEMBERS_H
 #define KM_STORE_STORE_MEMBERS_H
 
-#include "common/identity.h"
+#include "common/util/identity.h"
 #include "server/store/store.h"
 
 #define KM_MEMBER_KEY_LEN 32

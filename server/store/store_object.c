@@ -9,7 +9,7 @@
  */
 #include "server/store/store_bytes.h"
 #include "server/store/store_state.h"
-#include "common/attr.h"
+#include "common/pkcs11/attr.h"
 
 #include <assert.h>
 #include <endian.h>

@@ -10,7 +10,7 @@
 
 #include "server/store/store.h"
 #include "server/store/store_tree.h"
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <openssl/evp.h>
 #include <pthread.h>

@@ -3,7 +3,7 @@
  * A long-running PKCS#11 application: application MODULE PIN. It reads one command per line and prints
  * the CK_RV of each. It uses the first token.
  */
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <dlfcn.h>
 #include <stdio.h>

@@ -13,7 +13,7 @@
  * SCOPE is "modifying" (calls that change the token), "all", or "requests" (all but the main thread,
  * which runs a server's health checks). Each counted call appends a newline to the file.
  */
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <dlfcn.h>
 #include <fcntl.h>

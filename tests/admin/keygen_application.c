@@ -8,7 +8,7 @@
  * The first form generates a key with the label "new" and uses it. The second signs with an EC key until
  * its standard input ends, and prints a dot for each signature. Any failed call ends it with status 1.
  */
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <dlfcn.h>
 #include <poll.h>

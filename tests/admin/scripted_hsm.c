@@ -4,7 +4,7 @@
  * when it is loaded, and HSM_ON_GENERATE before it generates an RSA, EC or AES key. If HSM_BLOCKS is "yes",
  * other calls wait meanwhile, as in a device that does one thing at a time.
  */
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <dlfcn.h>
 #include <pthread.h>

@@ -6,10 +6,10 @@
  *   fill SERVER.CONF TOKEN-LABEL PAIRS
  * Pair i has the label "key i" and as CKA_ID the number in four bytes, most significant first.
  */
-#include "common/attr.h"
-#include "server/conf.h"
-#include "server/hsm/backend.h"
-#include "server/hsm/head.h"
+#include "common/pkcs11/attr.h"
+#include "server/config/conf.h"
+#include "server/backend/backend.h"
+#include "server/object/metadata.h"
 #include "server/disk/disk_sqlite.h"
 #include "server/store/store.h"
 #include "server/service/template.h"

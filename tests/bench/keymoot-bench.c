@@ -6,7 +6,7 @@
  *
  * Errors are counted by CK_RV, never hidden; a thread goes on after an error, as a server would.
  */
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <dlfcn.h>
 #include <getopt.h>

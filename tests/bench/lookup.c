@@ -6,7 +6,7 @@
  * Prints one line of JSON; ends with 1 when a search costs more than one round trip or does not find its key.
  */
 #define _GNU_SOURCE
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <dlfcn.h>
 #include <stdbool.h>

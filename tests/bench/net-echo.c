@@ -3,7 +3,7 @@
  * What the path costs: p50 and p99 of a 300-byte echo, client to front door and back, in one process, beside the same
  * through a bare blocking TLS 1.3 socket. Not a test: prints, claims nothing.  net-echo [ROUNDS]
  */
-#include "tests/unit/net_kit.h"
+#include "tests/unit/net_fixture.h"
 
 #include <arpa/inet.h>
 #include <assert.h>

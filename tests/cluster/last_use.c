@@ -6,7 +6,7 @@
  *
  * A thread prints "thread NUMBER CK_RV" to standard error whenever its result changes.
  */
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <dlfcn.h>
 #include <inttypes.h>

@@ -4,7 +4,7 @@
  * commit (relay.c watches CUT_FILE) and checks that the call succeeds all the same and that the change was made once.
  * One relay stands before each server, each with its own file, so the cut hits whichever server is asked.
  */
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <dlfcn.h>
 #include <fcntl.h>

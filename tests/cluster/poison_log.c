@@ -4,7 +4,7 @@
  * are no command, and a valid command that creates the token "later" in slot 2. Prints the index of
  * the first. Usage: poison_log SERVER.CONF
  */
-#include "server/conf.h"
+#include "server/config/conf.h"
 #include "server/disk/disk_sqlite.h"
 
 #include <stdio.h>

@@ -14,7 +14,7 @@
 #ifndef KM_TESTS_CONFORM_H
 #define KM_TESTS_CONFORM_H
 
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -34,7 +34,7 @@ static const char *const functions[] = {
 #define KM_FUNC(name, args) #name,
 #define KM_FUNC_3_0 KM_FUNC
 #define KM_FUNC_3_2 KM_FUNC
-#include "common/cryptoki_funcs.def"
+#include "common/pkcs11/cryptoki_funcs.def"
 };
 
 /* The next word of `*at`, or false at the end. */

@@ -128,7 +128,7 @@ ROW(C_GetFunctionList, CKR_OK, "no entry is NULL; needs no C_Initialize")
     rv = F->C_GetFunctionList(&list);
     CHECK(list != NULL && list->version.major == 2);
 #define KM_FUNC(name, args) CHECK(list->name != NULL);
-#include "common/cryptoki_funcs.def"
+#include "common/pkcs11/cryptoki_funcs.def"
 #undef KM_FUNC
     return rv;
 }

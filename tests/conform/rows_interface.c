@@ -85,7 +85,7 @@ ROW(C_GetInterface, CKR_OK, "3.0; no entry is NULL")
 
 #define KM_FUNC(name, args) CHECK(list->name != NULL);
 #define KM_FUNC_3_0(name, args) CHECK(list->name != NULL);
-#include "common/cryptoki_funcs.def"
+#include "common/pkcs11/cryptoki_funcs.def"
     return interface("PKCS 11", (CK_VERSION){3, 0}, 0);
 }
 ROW(C_GetInterface, CKR_OK, "3.2; no entry is NULL")
@@ -95,7 +95,7 @@ ROW(C_GetInterface, CKR_OK, "3.2; no entry is NULL")
 #define KM_FUNC(name, args) CHECK(list->name != NULL);
 #define KM_FUNC_3_0(name, args) CHECK(list->name != NULL);
 #define KM_FUNC_3_2(name, args) CHECK(list->name != NULL);
-#include "common/cryptoki_funcs.def"
+#include "common/pkcs11/cryptoki_funcs.def"
     return interface("PKCS 11", (CK_VERSION){3, 2}, 0);
 }
 ROW(C_GetInterface, CKR_FUNCTION_FAILED, "a name that nobody has")

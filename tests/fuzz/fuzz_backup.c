@@ -6,7 +6,7 @@
 #define _GNU_SOURCE /* memfd_create */
 #include "tests/fuzz/fuzz.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 #include "server/recovery/backup_file.h"
 #include "server/recovery/shares.h"
 

@@ -7,7 +7,7 @@
 
 #include "tests/fuzz/fuzz.h"
 
-#include "common/conf.h"
+#include "common/util/conf.h"
 
 #include <stdio.h>
 #include <stdlib.h>

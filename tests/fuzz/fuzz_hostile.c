@@ -6,7 +6,7 @@
  */
 #include "tests/fuzz/surface.h"
 
-#include "common/attr.h"
+#include "common/pkcs11/attr.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -5,10 +5,10 @@
  */
 #include "tests/fuzz/fuzz.h"
 
-#include "server/hsm/p11/signed.h"
+#include "server/backend/pkcs11/ceremony/signed_file.h"
 #include "tests/unit/pki.h"
 
-#include "server/hsm/p11/hsm.pb-c.h"
+#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
 
 #include <stdlib.h>
 #include <string.h>

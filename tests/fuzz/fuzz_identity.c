@@ -5,7 +5,7 @@
  */
 #include "tests/fuzz/fuzz.h"
 
-#include "common/identity.h"
+#include "common/util/identity.h"
 
 #include <openssl/evp.h>
 #include <openssl/x509v3.h>

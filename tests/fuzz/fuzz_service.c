@@ -6,7 +6,7 @@
  */
 #include "tests/fuzz/fuzz_service.h"
 
-#include "common/attr.h"
+#include "common/pkcs11/attr.h"
 #include "server/store/log.pb-c.h"
 #include "tests/fuzz/mutator.h"
 #include "tests/fuzz/variables.h"

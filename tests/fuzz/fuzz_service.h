@@ -7,7 +7,7 @@
 #define KM_TESTS_FUZZ_SERVICE_H
 
 #include "tests/fuzz/service_server.h"
-#include "common/wire.pb-c.h"
+#include "common/wire/wire.pb-c.h"
 
 #define STEPS_MAX 12 /* further steps of an input are ignored */
 

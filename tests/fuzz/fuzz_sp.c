@@ -5,8 +5,8 @@
  */
 #include "tests/fuzz/fuzz.h"
 
-#include "common/clock.h"
-#include "common/sp.h"
+#include "common/util/clock.h"
+#include "common/wire/sp.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -6,7 +6,7 @@
  */
 #include "tests/fuzz/mutator.h"
 
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 #include "server/store/store.h"
 #include "tests/fuzz/fuzz.pb-c.h"
 

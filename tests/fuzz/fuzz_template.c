@@ -5,8 +5,8 @@
  */
 #include "tests/fuzz/fuzz.h"
 
-#include "common/attr.h"
-#include "server/hsm/head.h"
+#include "common/pkcs11/attr.h"
+#include "server/object/metadata.h"
 #include "server/service/template.h"
 
 #include <stdio.h>

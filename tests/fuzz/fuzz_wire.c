@@ -5,7 +5,7 @@
  */
 #include "tests/fuzz/fuzz.h"
 
-#include "common/wire.pb-c.h"
+#include "common/wire/wire.pb-c.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -20,7 +20,7 @@ fuzz_generated = tests/fuzz/fuzz.pb-c.c tests/fuzz/fuzz.pb-c.h tests/fuzz/consta
 BUILT_SOURCES += $(fuzz_generated)
 CLEANFILES += $(fuzz_generated)
 tests/fuzz/fuzz.pb-c.c: tests/fuzz/$(am__dirstamp)
-tests/fuzz/constants.inc: common/cryptoki_const.h common/cryptoki_mech.h
+tests/fuzz/constants.inc: common/pkcs11/cryptoki_const.h common/pkcs11/cryptoki_mech.h
 	$(AM_V_GEN)mkdir -p $(@D) && sed -n 's/^#define \(CK[A-Z0-9_]*\) .*/{"\1", \1},/p' $^ >$@
 .PHONY: built-sources
 built-sources: $(BUILT_SOURCES)
@@ -66,7 +66,7 @@ tests_fuzz_fuzz_sp_LDADD = $(fuzz_libs)
 
 # The module's C_* functions, against an honest server and against one that tampers with replies.
 fuzz_surface = tests/fuzz/surface.c tests/fuzz/surface.h tests/fuzz/surface_args.c \
-	tests/fuzz/surface_args.h tests/fuzz/surface_later.c tests/fuzz/surface_wire.c $(server_kit)
+	tests/fuzz/surface_args.h tests/fuzz/surface_later.c tests/fuzz/surface_wire.c $(server_fixture)
 tests/fuzz/surface.$(OBJEXT): tests/conform/rv.inc
 tests_fuzz_fuzz_module_SOURCES = tests/fuzz/fuzz_module.c $(fuzz_surface) $(fuzz_main)
 tests_fuzz_fuzz_module_LDADD = module/libkmmodule.la $(unit_libs)

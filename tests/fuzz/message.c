@@ -4,7 +4,7 @@
  */
 #include "tests/fuzz/message.h"
 
-#include "common/attr.h"
+#include "common/pkcs11/attr.h"
 #include "server/store/log.pb-c.h"
 
 #include <ctype.h>

@@ -5,8 +5,8 @@
  */
 #include "tests/fuzz/mutator.h"
 
-#include "common/attr.h"
-#include "common/mech.h"
+#include "common/pkcs11/attr.h"
+#include "common/pkcs11/mech.h"
 #include "tests/fuzz/variables.h"
 
 #include <string.h>

@@ -6,10 +6,10 @@
  */
 #include "tests/fuzz/fuzz_service.h"
 
-#include "common/attr.h"
-#include "common/client.h"
-#include "common/log.h"
-#include "common/mech.h"
+#include "common/pkcs11/attr.h"
+#include "common/client/client.h"
+#include "common/util/log.h"
+#include "common/pkcs11/mech.h"
 #include "server/store/store.h"
 #include "tests/fuzz/variables.h"
 

@@ -6,11 +6,11 @@
 #define OPENSSL_SUPPRESS_DEPRECATED /* the alternative to RAND_METHOD is a whole provider */
 #include "tests/fuzz/service_server.h"
 
-#include "common/clock.h"
-#include "server/govern/access.h"
-#include "server/govern/audit.h"
-#include "server/govern/level.h"
-#include "server/service/master_key_task.h"
+#include "common/util/clock.h"
+#include "server/policy/access.h"
+#include "server/audit/audit.h"
+#include "server/policy/separation_mode.h"
+#include "server/jobs/master_key_rotation.h"
 #include "tests/fuzz/fuzz.h"
 #include "tests/fuzz/service_replica.h"
 

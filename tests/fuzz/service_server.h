@@ -6,7 +6,7 @@
 #ifndef KM_TESTS_FUZZ_SERVICE_SERVER_H
 #define KM_TESTS_FUZZ_SERVICE_SERVER_H
 
-#include "common/identity.h"
+#include "common/util/identity.h"
 #include "tests/fuzz/fuzz.pb-c.h"
 
 #include <stdbool.h>

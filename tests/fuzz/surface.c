@@ -4,7 +4,7 @@
  */
 #include "tests/fuzz/surface.h"
 
-#include "tests/loop/server_kit.h"
+#include "tests/loop/server_fixture.h"
 #include "tests/fuzz/surface_args.h"
 
 #include <stdlib.h>

@@ -9,8 +9,8 @@
 
 #include "tests/fuzz/fuzz.h"
 
-#include "common/client.h"
-#include "common/cryptoki.h"
+#include "common/client/client.h"
+#include "common/pkcs11/cryptoki.h"
 
 /* Starts the server with a token, and the module; makes keys. Once. */
 void surface_start(void);

@@ -4,7 +4,7 @@
  */
 #include "tests/fuzz/surface_args.h"
 
-#include "common/mech.h"
+#include "common/pkcs11/mech.h"
 
 #include <stdlib.h>
 

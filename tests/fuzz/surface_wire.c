@@ -5,7 +5,7 @@
  */
 #include "tests/fuzz/surface.h"
 
-#include "tests/loop/server_kit.h"
+#include "tests/loop/server_fixture.h"
 
 #include <stdlib.h>
 

@@ -7,7 +7,7 @@
 #ifndef KM_TESTS_LINEAGE_WORLD_H
 #define KM_TESTS_LINEAGE_WORLD_H
 
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <openssl/evp.h>
 

@@ -9,7 +9,7 @@
 
 #include "tests/unit/unit.h"
 
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <openssl/evp.h>
 #include <string.h>

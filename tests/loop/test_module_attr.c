@@ -5,7 +5,7 @@
  */
 #include "tests/loop/loop.h"
 
-#include "common/attr.h"
+#include "common/pkcs11/attr.h"
 
 #include <openssl/core_names.h>
 #include <openssl/evp.h>
@@ -54,7 +54,7 @@ static const struct row {
     CK_KEY_TYPE subtype;
 } rows[] = {
 #define KM_ATTR(type, kind, classes, key_type, flags, init) {type, #type, KM_ATTR_##kind, KM_AC_##classes, key_type},
-#include "common/attr.def"
+#include "common/pkcs11/attr.def"
 #undef KM_ATTR
 };
 #define N_ROWS (sizeof(rows) / sizeof(rows[0]))

@@ -13,7 +13,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#define THREADS 24 /* more than travel alone (common/batch.h) */
+#define THREADS 24 /* more than travel alone (common/client/batch.h) */
 
 static CK_SESSION_HANDLE s;
 static CK_OBJECT_HANDLE public, private;
@@ -207,7 +207,7 @@ static void find_again(void)
 }
 
 /* The parent's threads are in their handshakes when it forks, and the child needs one too: whatever lock of OpenSSL's
- * they held would stop it there. Without common/forks.c some of these children hang, in the random generator. */
+ * they held would stop it there. Without common/util/fork_barrier.c some of these children hang, in the random generator. */
 static void children_of_a_busy_parent_work(void **state)
 {
     pthread_t threads[THREADS];

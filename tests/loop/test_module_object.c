@@ -6,7 +6,7 @@
 #define _GNU_SOURCE
 #include "tests/loop/loop.h"
 
-#include "common/attr.h"
+#include "common/pkcs11/attr.h"
 
 #include <dlfcn.h>
 #include <fcntl.h>

@@ -3,9 +3,9 @@
  * No operation gets around the policy. The linker routes km_policy_decide through this file, which denies
  * a valid request for every operation of the wire protocol, or suspends the key right after a decision.
  */
-#include "tests/loop/server_kit.h"
+#include "tests/loop/server_fixture.h"
 
-#include "server/govern/audit_event.h"
+#include "server/audit/audit_event.h"
 #include "server/service/call.h"
 #include "tests/unit/wait.h"
 

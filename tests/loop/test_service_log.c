@@ -2,7 +2,7 @@
  *
  * The replica keeps harmful commands and membership changes out of the log, whatever its caller does.
  */
-#include "tests/loop/server_kit.h"
+#include "tests/loop/server_fixture.h"
 
 #include <stdlib.h>
 

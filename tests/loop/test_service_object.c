@@ -2,7 +2,7 @@
  *
  * Objects and keys through the service, over a real replica; and every change asked twice, as after a lost reply.
  */
-#include "tests/loop/server_kit.h"
+#include "tests/loop/server_fixture.h"
 #include "tests/unit/wait.h"
 
 #include <unistd.h>

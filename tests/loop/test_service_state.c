@@ -2,7 +2,7 @@
  *
  * The states of keys through the service: who may change them, and that each use stops that the state forbids.
  */
-#include "tests/loop/server_kit.h"
+#include "tests/loop/server_fixture.h"
 #include "server/service/change.h"
 #include "tests/unit/wait.h"
 

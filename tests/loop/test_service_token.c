@@ -2,7 +2,7 @@
  *
  * Requests as such, tokens and PINs: every success and every refusal, over a real replica.
  */
-#include "tests/loop/server_kit.h"
+#include "tests/loop/server_fixture.h"
 
 #include <time.h>
 

@@ -3,7 +3,7 @@
  * A client cannot make Raft wait: work under the store's lock and uncommitted bytes are bounded.
  * Linker wrappers count what the test's thread does while it serves a request.
  */
-#include "tests/loop/server_kit.h"
+#include "tests/loop/server_fixture.h"
 
 #include "server/store/store_tree.h"
 

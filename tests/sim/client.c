@@ -5,7 +5,7 @@
  */
 #include "tests/sim/client.h"
 
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -5,7 +5,7 @@
  */
 #include "tests/sim/sim.h"
 
-#include "common/log.h"
+#include "common/util/log.h"
 
 #include <getopt.h>
 #include <malloc.h>
@@ -22,7 +22,7 @@
 
 static const struct plants plants_table[] = {
 #define PLANT(name, ...) {name, __VA_ARGS__},
-#include "tests/sim/plants.def"
+#include "tests/sim/mutants.def"
 #undef PLANT
 };
 #define N_PLANTS (sizeof(plants_table) / sizeof(plants_table[0]))

@@ -7,8 +7,8 @@
  * token has the flags that stand there as a number. "lie HEX": these bytes are its process's answer to an EC key pair.
  * "full": has no room for a key pair until the last unwrapped key is destroyed.
  */
-#include "common/cryptoki.h"
-#include "server/hsm/p11/child.h"
+#include "common/pkcs11/cryptoki.h"
+#include "server/backend/pkcs11/child/child.h"
 
 #include <dlfcn.h>
 #include <fcntl.h>

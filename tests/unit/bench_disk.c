@@ -3,7 +3,7 @@
  * How fast the disk is, by hand: make tests/unit/bench_disk && tests/unit/bench_disk. Needs space below $TMPDIR (/tmp);
  * a tmpfs there measures nothing.
  */
-#include "tests/unit/disk_kit.h"
+#include "tests/unit/disk_fixture.h"
 
 #include <stdio.h>
 #include <stdlib.h>

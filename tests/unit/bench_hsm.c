@@ -3,11 +3,11 @@
  * What the way to an HSM costs: signatures by SoftHSMv2 in this process, and by the same SoftHSMv2 behind the back end
  * in its child process. make tests/unit/bench_hsm && tests/unit/bench_hsm [SECONDS]
  */
-#include "tests/unit/builtin_kit.h"
-#include "tests/unit/hsm_kit.h"
+#include "tests/unit/builtin_fixture.h"
+#include "tests/unit/hsm_fixture.h"
 
-#include "server/hsm/p11/sandbox.h"
-#include "server/hsm/p11/library.h"
+#include "server/backend/pkcs11/child/sandbox.h"
+#include "server/backend/pkcs11/child/library.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

@@ -9,8 +9,8 @@
 
 #include "tests/unit/unit.h"
 
-#include "common/attr.h"
-#include "common/client.h"
+#include "common/pkcs11/attr.h"
+#include "common/client/client.h"
 
 #define FAKE_SLOT 7
 #define FAKE_FREE_SLOT 9

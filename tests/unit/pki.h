@@ -5,7 +5,7 @@
 #ifndef KM_TESTS_PKI_H
 #define KM_TESTS_PKI_H
 
-#include "common/channel.h"
+#include "common/wire/channel.h"
 
 struct pki {
     char dir[64];

@@ -6,7 +6,7 @@
 #define KM_TESTS_STORE_FIXTURE_H
 
 #include "tests/unit/unit.h"
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 #include "server/store/store.h"
 
 #define ALICE "spiffe://test/client/alice"

@@ -5,7 +5,7 @@
  * nethsm-pkcs11 (backend/key.rs) and, for key pairs, of the attribute table of CloudHSM's client SDK 5; its rows for
  * secret keys are a guess.
  */
-#include "common/cryptoki.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <dlfcn.h>
 #include <stdbool.h>

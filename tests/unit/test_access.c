@@ -4,8 +4,8 @@
  */
 #include "tests/unit/unit.h"
 
-#include "server/govern/access.h"
-#include "server/govern/level.h"
+#include "server/policy/access.h"
+#include "server/policy/separation_mode.h"
 
 #include <string.h>
 

@@ -4,7 +4,7 @@
  */
 #include "tests/unit/unit.h"
 
-#include "common/attr.h"
+#include "common/pkcs11/attr.h"
 
 #include <string.h>
 

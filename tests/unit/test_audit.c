@@ -7,8 +7,8 @@
 #include "tests/unit/unit.h"
 #include "tests/unit/wait.h"
 
-#include "server/govern/audit_file.h"
-#include "common/log.h"
+#include "server/audit/audit_file.h"
+#include "common/util/log.h"
 
 #include <fcntl.h>
 #include <ftw.h>

@@ -3,10 +3,10 @@
  * Hostile data and keys against the built-in back end and SoftHSMv2. After each test the HSM must
  * still work in its first process.
  */
-#include "tests/unit/builtin_kit.h"
-#include "tests/unit/hsm_kit.h"
+#include "tests/unit/builtin_fixture.h"
+#include "tests/unit/hsm_fixture.h"
 
-#include "common/mech_param.h"
+#include "common/crypto/mech_param.h"
 
 #include <openssl/x509.h>
 #include <stdio.h>

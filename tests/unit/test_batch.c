@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Requests of many threads that travel together (common/batch.h), between a client and servers in this process.
+ * Requests of many threads that travel together (common/client/batch.h), between a client and servers in this process.
  */
 #include <stdarg.h>
 #include <stddef.h>
@@ -8,8 +8,8 @@
 #include <stdint.h>
 #include <cmocka.h>
 
-#include "common/nest.h"
-#include "tests/unit/net_kit.h"
+#include "common/client/process_state.h"
+#include "tests/unit/net_fixture.h"
 
 #include <signal.h>
 #include <sys/wait.h>

@@ -2,7 +2,7 @@
  *
  * The built-in back end: tampering, resealing, macs, threads, and what takes long.
  */
-#include "tests/unit/builtin_kit.h"
+#include "tests/unit/builtin_fixture.h"
 
 #include <pthread.h>
 #include <stdio.h>

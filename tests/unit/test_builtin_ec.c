@@ -2,7 +2,7 @@
  *
  * The built-in back end: keys on elliptic curves, against OpenSSL and known answers.
  */
-#include "tests/unit/builtin_kit.h"
+#include "tests/unit/builtin_fixture.h"
 
 static void ecdsa_signs_on_every_curve(void **state)
 {

@@ -2,9 +2,9 @@
  *
  * The built-in back end: ML-KEM, ML-DSA and SLH-DSA where OpenSSL has them; elsewhere they are not there at all.
  */
-#include "tests/unit/builtin_kit.h"
+#include "tests/unit/builtin_fixture.h"
 
-#include "common/domain.h"
+#include "common/pkcs11/domain.h"
 
 #include <openssl/core_names.h>
 

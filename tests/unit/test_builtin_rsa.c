@@ -2,7 +2,7 @@
  *
  * The built-in back end: RSA against OpenSSL, and RSA keys from outside.
  */
-#include "tests/unit/builtin_kit.h"
+#include "tests/unit/builtin_fixture.h"
 
 #include <openssl/bn.h>
 

@@ -2,7 +2,7 @@
  *
  * The built-in back end: secret keys: known answers, modes, check values.
  */
-#include "tests/unit/builtin_kit.h"
+#include "tests/unit/builtin_fixture.h"
 
 static void import_secret(CK_KEY_TYPE type, const void *value, size_t len, Kml__Object *ret)
 {

@@ -3,7 +3,7 @@
  * The back end as a hostile client meets it: parameters that no module sends are refused by name, whatever the scheme;
  * and known answers, so that a module's mistake cannot hide one of the back end's.
  */
-#include "tests/unit/builtin_kit.h"
+#include "tests/unit/builtin_fixture.h"
 
 #include <stdio.h>
 

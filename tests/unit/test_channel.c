@@ -5,7 +5,7 @@
 #include <stdint.h>
 #include <cmocka.h>
 
-#include "common/tls.h"
+#include "common/wire/tls.h"
 #include "tests/unit/pki.h"
 
 #include <stdio.h>

@@ -5,11 +5,11 @@
 #include <stdint.h>
 #include <cmocka.h>
 
-#include "common/clock.h"
-#include "common/log.h"
-#include "common/pace.h"
-#include "common/pool.h"
-#include "tests/unit/net_kit.h"
+#include "common/util/clock.h"
+#include "common/util/log.h"
+#include "common/client/hedging.h"
+#include "common/client/pool.h"
+#include "tests/unit/net_fixture.h"
 #include "tests/unit/manual_clock.h"
 
 #include <dirent.h>
@@ -28,9 +28,9 @@
 /* Times on the manual clock. */
 enum {
     CALL_TIMEOUT_MS = 2000,
-    HEDGE_USE_MS = 150, /* the longest delay before a second server is asked (common/pace.c) */
+    HEDGE_USE_MS = 150, /* the longest delay before a second server is asked (common/client/hedging.c) */
     HEDGE_CHANGE_MS = 250,
-    BACKOFF_MAX_MS = 2000, /* the longest time that a server is avoided (common/pool.c) */
+    BACKOFF_MAX_MS = 2000, /* the longest time that a server is avoided (common/client/pool.c) */
 };
 
 /* A call on its own thread, so that the test can drive the servers and the clock meanwhile. */

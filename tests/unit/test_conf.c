@@ -2,7 +2,7 @@
  *
  * Configuration files: what is read, and for each mistake the line, the key, what was found and what was expected.
  */
-#include "common/conf.h"
+#include "common/util/conf.h"
 
 #include "tests/unit/unit.h"
 

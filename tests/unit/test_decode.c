@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Strict decoding (common/message.c) and the memory limit of a request (server/service/arena.c).
+ * Strict decoding (common/wire/message.c) and the memory limit of a request (server/util/arena.c).
  */
 #include "tests/unit/unit.h"
 
-#include "common/message.h"
-#include "common/attr.h"
-#include "server/service/arena.h"
+#include "common/wire/message.h"
+#include "common/pkcs11/attr.h"
+#include "server/util/arena.h"
 #include "server/store/store.h"
 
 #include <string.h>

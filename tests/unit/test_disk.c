@@ -7,7 +7,7 @@
 
 #include "tests/unit/unit.h"
 
-#include "tests/unit/disk_kit.h"
+#include "tests/unit/disk_fixture.h"
 #include "server/disk/sql.h"
 
 #include <stdio.h>

@@ -9,7 +9,7 @@
 #include "tests/unit/wait.h"
 
 #include "server/disk/disk_writer.h"
-#include "tests/unit/disk_kit.h"
+#include "tests/unit/disk_fixture.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -5,7 +5,7 @@
  */
 #include "tests/unit/unit.h"
 
-#include "tests/unit/disk_kit.h"
+#include "tests/unit/disk_fixture.h"
 
 #include <fcntl.h>
 #include <sqlite3.h>

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/unit/fake_client.h"
 
-#include "module/handle.h"
+#include "module/core/handle.h"
 
 #include <stdlib.h>
 

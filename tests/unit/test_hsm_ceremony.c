@@ -3,11 +3,11 @@
  * The ceremony with two HSMs (SoftHSMv2, one token folder each): key sets travel from the first to the second, to
  * nobody else, are replaced and retired.
  */
-#include "server/hsm/p11/signed.h"
-#include "tests/unit/builtin_kit.h"
-#include "server/hsm/p11/hsm.pb-c.h"
-#include "server/hsm/p11/objects.h"
-#include "tests/unit/hsm_kit.h"
+#include "server/backend/pkcs11/ceremony/signed_file.h"
+#include "tests/unit/builtin_fixture.h"
+#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/backend/pkcs11/child/objects.h"
+#include "tests/unit/hsm_fixture.h"
 #include "tests/unit/pki.h"
 
 #include <stdio.h>

@@ -3,10 +3,10 @@
  * HSMs that go away and come back, libraries that crash and hang, PINs that are wrong: what the server notices
  * and what it never does.
  */
-#include "tests/unit/builtin_kit.h"
-#include "tests/unit/hsm_kit.h"
+#include "tests/unit/builtin_fixture.h"
+#include "tests/unit/hsm_fixture.h"
 
-#include "common/clock.h"
+#include "common/util/clock.h"
 
 #include <linux/landlock.h>
 #include <pthread.h>

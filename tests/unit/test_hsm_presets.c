@@ -3,8 +3,8 @@
  * The presets that nobody here has an HSM for: SoftHSMv2 behind a library as strict about templates as that family's
  * own (strict_hsm.c) gets its key set, makes keys and signs.
  */
-#include "tests/unit/builtin_kit.h"
-#include "tests/unit/hsm_kit.h"
+#include "tests/unit/builtin_fixture.h"
+#include "tests/unit/hsm_fixture.h"
 
 #include <stdio.h>
 #include <unistd.h>

@@ -2,7 +2,7 @@
  *
  * Identities: the one form that is read, and all that is refused, from text and from certificates.
  */
-#include "common/identity.h"
+#include "common/util/identity.h"
 
 #include "tests/unit/unit.h"
 

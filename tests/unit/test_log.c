@@ -2,7 +2,7 @@
  *
  * Messages to a person: levels, targets, one line each, nothing in them that could move a cursor.
  */
-#include "common/log.h"
+#include "common/util/log.h"
 
 #include "tests/unit/unit.h"
 

@@ -4,8 +4,8 @@
  */
 #include "tests/unit/unit.h"
 
-#include "common/clock.h"
-#include "server/govern/pin_lock.h"
+#include "common/util/clock.h"
+#include "server/auth/pin_lock.h"
 
 #include <pthread.h>
 #include <string.h>

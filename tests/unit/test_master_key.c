@@ -4,7 +4,7 @@
  */
 #include "tests/unit/unit.h"
 
-#include "server/hsm/backend.h"
+#include "server/backend/backend.h"
 
 #include <fcntl.h>
 #include <limits.h>

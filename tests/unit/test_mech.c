@@ -4,8 +4,8 @@
  */
 #include "tests/unit/unit.h"
 
-#include "common/attr.h"
-#include "common/mech.h"
+#include "common/pkcs11/attr.h"
+#include "common/pkcs11/mech.h"
 
 #include <openssl/evp.h>
 #include <openssl/objects.h>

@@ -4,7 +4,7 @@
  */
 #include "tests/unit/unit.h"
 
-#include "common/mech_param.h"
+#include "common/crypto/mech_param.h"
 
 #include <string.h>
 

@@ -3,8 +3,8 @@
  * Keys in an HSM (SoftHSMv2) through the back end that servers use: made, used, changed, taken in, and refused when
  * anything about their record was touched.
  */
-#include "tests/unit/builtin_kit.h"
-#include "tests/unit/hsm_kit.h"
+#include "tests/unit/builtin_fixture.h"
+#include "tests/unit/hsm_fixture.h"
 #include "server/store/store.h"
 
 #include <stdio.h>

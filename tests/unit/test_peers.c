@@ -7,7 +7,7 @@
 #include <cmocka.h>
 
 #include "server/net/peers.h"
-#include "tests/unit/net_kit.h"
+#include "tests/unit/net_fixture.h"
 #include "tests/unit/manual_clock.h"
 
 #include <sched.h>

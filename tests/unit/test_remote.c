@@ -2,7 +2,7 @@
 #include "tests/unit/fake_client.h"
 #include "tests/unit/wait.h"
 
-#include "module/process.h"
+#include "module/core/process.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

@@ -2,7 +2,7 @@
  *
  * Secrets: locked, left out of dumps, fenced by pages that nobody may touch, moved, wiped, alive in a forked child.
  */
-#include "common/secret.h"
+#include "common/util/secret.h"
 
 #include "tests/unit/unit.h"
 

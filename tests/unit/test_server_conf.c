@@ -4,8 +4,8 @@
  */
 #include "tests/unit/unit.h"
 
-#include "server/conf.h"
-#include "server/govern/audit.h"
+#include "server/config/conf.h"
+#include "server/audit/audit.h"
 
 #include <stdio.h>
 #include <stdlib.h>

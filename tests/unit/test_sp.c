@@ -5,8 +5,8 @@
 #include <stdint.h>
 #include <cmocka.h>
 
-#include "common/clock.h"
-#include "common/sp.h"
+#include "common/util/clock.h"
+#include "common/wire/sp.h"
 #include "tests/unit/wait.h"
 
 #include <arpa/inet.h>

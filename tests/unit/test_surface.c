@@ -4,7 +4,7 @@
  * slot events.
  */
 #include "tests/unit/fake_client.h"
-#include "common/clock.h"
+#include "common/util/clock.h"
 
 #include <openssl/evp.h>
 #include <pthread.h>

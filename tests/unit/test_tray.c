@@ -4,12 +4,12 @@
  * shared memory, and what the other end scribbles there does no harm.
  */
 #define _GNU_SOURCE /* memmem */
-#include "server/hsm/p11/talk.h"
-#include "server/hsm/p11/hsm.pb-c.h"
+#include "server/backend/pkcs11/ipc/channel.h"
+#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
 #include "tests/unit/unit.h"
 #include "tests/unit/wait.h"
 
-#include "common/clock.h"
+#include "common/util/clock.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

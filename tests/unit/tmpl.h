@@ -5,8 +5,8 @@
 #ifndef KM_TESTS_TMPL_H
 #define KM_TESTS_TMPL_H
 
-#include "common/attr.h"
-#include "server/hsm/head.h"
+#include "common/pkcs11/attr.h"
+#include "server/object/metadata.h"
 #include "server/service/template.h"
 
 #include <stdarg.h>

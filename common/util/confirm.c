@@ -1,0 +1,34 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Confirmation of destructive commands. Only a terminal is asked, so that input piped in for another
+ * purpose is never taken for consent.
+ */
+#include "common/util/confirm.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+enum km_confirmation km_confirm(const struct km_confirm_options *options, const char *question)
+{
+    char answer[16];
+
+    fflush(stdout);
+    if (options->dry_run) {
+        fputs("Dry run: nothing was changed.\n", stderr);
+        return KM_DRY_RUN;
+    }
+    if (options->yes)
+        return KM_CONFIRMED;
+    if (!isatty(STDIN_FILENO)) {
+        fputs("Nothing was changed: there is no terminal to ask for confirmation; add --yes to proceed.\n", stderr);
+        return KM_DECLINED;
+    }
+
+    fprintf(stderr, "%s Type 'yes' to proceed: ", question);
+    if (fgets(answer, sizeof(answer), stdin) && strcmp(answer, "yes\n") == 0)
+        return KM_CONFIRMED;
+
+    fputs("Nothing was changed.\n", stderr);
+    return KM_DECLINED;
+}

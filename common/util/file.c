@@ -1,0 +1,235 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A file gets its name only after its content is on disk. Where the file system allows it, a new
+ * file has no name at all until then, so that a killed process leaves no stray copy of a secret.
+ */
+#include "config.h"
+
+#include "common/util/file.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <ftw.h>
+#include <libgen.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#define PRIVATE_MODE 0600
+
+static enum km_err fail(const char *verb, const char *path, char *ret_message, size_t message_len)
+{
+    snprintf(ret_message, message_len, "cannot %s %s: %s", verb, path, strerror(errno));
+    return KM_ERR_IO;
+}
+
+static int open_parent(const char *path, int flags)
+{
+    char copy[PATH_MAX];
+
+    snprintf(copy, sizeof(copy), "%s", path);
+    return open(dirname(copy), flags | O_CLOEXEC, PRIVATE_MODE);
+}
+
+enum km_err km_file_sync_parent(const char *path, char *ret_message, size_t message_len)
+{
+    enum km_err err = KM_OK;
+
+    int fd = open_parent(path, O_RDONLY | O_DIRECTORY);
+    if (fd < 0 || fsync(fd) != 0)
+        err = fail("sync the directory of", path, ret_message, message_len);
+
+    if (fd >= 0)
+        close(fd);
+    return err;
+}
+
+/* Opens a temporary file beside `path`. `ret_name` stays empty if the file has no name. */
+static int open_temporary(const char *path, enum km_file_policy policy, char ret_name[PATH_MAX])
+{
+    if (policy == KM_FILE_CREATE && access("/proc/self/fd", F_OK) == 0) {
+        int fd = open_parent(path, O_WRONLY | O_TMPFILE);
+        if (fd >= 0)
+            return fd;
+    }
+
+    if (snprintf(ret_name, PATH_MAX, "%s.XXXXXX", path) >= PATH_MAX) {
+        errno = ENAMETOOLONG;
+        return -1;
+    }
+    return mkostemp(ret_name, O_CLOEXEC);
+}
+
+bool km_file_write_all(int fd, const void *data, size_t len)
+{
+    const uint8_t *next = data;
+
+    while (len > 0) {
+        ssize_t n = write(fd, next, len);
+        if (n < 0 && errno == EINTR)
+            continue;
+        if (n <= 0)
+            return false;
+
+        next += n;
+        len -= (size_t)n;
+    }
+    return true;
+}
+
+static bool fill(int fd, mode_t mode, const uint8_t *data, size_t len)
+{
+    if (mode != PRIVATE_MODE && fchmod(fd, mode) != 0)
+        return false;
+    return km_file_write_all(fd, data, len) && fsync(fd) == 0;
+}
+
+static bool publish(int fd, const char *temporary, const char *path, enum km_file_policy policy)
+{
+    if (policy == KM_FILE_REPLACE)
+        return rename(temporary, path) == 0;
+
+    if (temporary[0] == '\0') {
+        char unnamed[32];
+
+        snprintf(unnamed, sizeof(unnamed), "/proc/self/fd/%d", fd);
+        return linkat(AT_FDCWD, unnamed, AT_FDCWD, path, AT_SYMLINK_FOLLOW) == 0;
+    }
+
+    /* FAT has no hard links, and NFS has no RENAME_NOREPLACE. */
+    if (renameat2(AT_FDCWD, temporary, AT_FDCWD, path, RENAME_NOREPLACE) == 0)
+        return true;
+    return errno == EINVAL && link(temporary, path) == 0 && unlink(temporary) == 0;
+}
+
+enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len, enum km_file_policy policy,
+                          char *ret_message, size_t message_len)
+{
+    char temporary[PATH_MAX] = "";
+    enum km_err err;
+
+    int fd = open_temporary(path, policy, temporary);
+    if (fd < 0)
+        return fail("create", path, ret_message, message_len);
+
+    if (fill(fd, mode, data, len) && publish(fd, temporary, path, policy)) {
+        /* Drop the cached pages, so that a caller that reads the file back reads the medium. */
+        posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
+        close(fd);
+        return km_file_sync_parent(path, ret_message, message_len);
+    }
+
+    if (errno == EEXIST) {
+        snprintf(ret_message, message_len, "%s exists already and was left as it is; choose another name", path);
+        err = KM_ERR_EXISTS;
+    } else {
+        err = fail("write", path, ret_message, message_len);
+    }
+
+    close(fd);
+    if (temporary[0] != '\0')
+        unlink(temporary);
+    return err;
+}
+
+static bool read_exactly(int fd, uint8_t *data, size_t len)
+{
+    while (len > 0) {
+        ssize_t n = read(fd, data, len);
+        if (n < 0 && errno == EINTR)
+            continue;
+        if (n == 0)
+            errno = ENODATA;
+        if (n <= 0)
+            return false;
+
+        data += n;
+        len -= (size_t)n;
+    }
+    return true;
+}
+
+enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t *ret_len, char *ret_message,
+                         size_t message_len)
+{
+    uint8_t *data = NULL;
+    enum km_err err = KM_OK;
+    struct stat st;
+
+    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
+    if (fd < 0) {
+        err = errno == ENOENT ? KM_ERR_NOT_FOUND : KM_ERR_IO;
+        fail("read", path, ret_message, message_len);
+        return err;
+    }
+
+    if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode)) {
+        snprintf(ret_message, message_len, "cannot read %s: not a regular file", path);
+        err = KM_ERR_IO;
+        goto out;
+    }
+    if ((uint64_t)st.st_size > len_max) {
+        snprintf(ret_message, message_len, "cannot read %s: larger than %zu bytes", path, len_max);
+        err = KM_ERR_TOO_LARGE;
+        goto out;
+    }
+
+    data = calloc(1, (size_t)st.st_size + 1);
+    if (!data || !read_exactly(fd, data, (size_t)st.st_size)) {
+        fail("read", path, ret_message, message_len);
+        err = data ? KM_ERR_IO : KM_ERR_NOMEM;
+        goto out;
+    }
+
+    *ret = data;
+    *ret_len = (size_t)st.st_size;
+    data = NULL;
+out:
+    free(data);
+    close(fd);
+    return err;
+}
+
+bool km_file_exists(const char *path)
+{
+    struct stat st;
+
+    return lstat(path, &st) == 0 || (errno != ENOENT && errno != ENOTDIR);
+}
+
+enum km_err km_file_rename(const char *from, const char *to, char *ret_message, size_t message_len)
+{
+    if (rename(from, to) != 0) {
+        snprintf(ret_message, message_len, "cannot rename %s to %s: %s", from, to, strerror(errno));
+        return KM_ERR_IO;
+    }
+    return km_file_sync_parent(to, ret_message, message_len);
+}
+
+enum km_err km_directory_create(const char *path, char *ret_message, size_t message_len)
+{
+    struct stat st;
+
+    if (stat(path, &st) == 0 && S_ISDIR(st.st_mode))
+        return KM_OK;
+    if (mkdir(path, 0700) != 0)
+        return fail("create the directory", path, ret_message, message_len);
+    return km_file_sync_parent(path, ret_message, message_len);
+}
+
+static int remove_entry(const char *path, const struct stat *st, int type, struct FTW *position)
+{
+    (void)st;
+    (void)position;
+    return type == FTW_DP ? rmdir(path) : unlink(path);
+}
+
+enum km_err km_directory_remove(const char *path, char *ret_message, size_t message_len)
+{
+    if (km_file_exists(path) && nftw(path, remove_entry, 16 /* descriptors */, FTW_DEPTH | FTW_PHYS) != 0)
+        return fail("remove", path, ret_message, message_len);
+    return KM_OK;
+}

@@ -1,0 +1,179 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The syntax of names and addresses, and the characters that may be displayed. Messages are walked
+ * by their descriptors, so a new field is covered without a change here.
+ */
+#include "common/util/sanitize.h"
+
+#include "common/util/identity.h"
+
+#include <openssl/asn1.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define DIGITS "0123456789"
+#define NAME_CHARACTERS "abcdefghijklmnopqrstuvwxyz" DIGITS ".-_"
+#define HOST_CHARACTERS "ABCDEFGHIJKLMNOPQRSTUVWXYZ" NAME_CHARACTERS
+#define ADDRESS_LEN_MAX 255
+#define UTF8_LEN_MAX 4
+#define UNICODE_MAX 0x10ffff
+
+static const struct {
+    unsigned long first;
+    unsigned long last;
+} unprintable[] = {
+    {0x0000, 0x001f}, /* C0 controls */
+    {0x007f, 0x009f}, /* DEL, C1 controls */
+    {0x061c, 0x061c}, /* Arabic letter mark */
+    {0x200e, 0x200f}, /* directional marks */
+    {0x2028, 0x202e}, /* line and paragraph separators, directional embeddings and overrides */
+    {0x2066, 0x2069}, /* directional isolates */
+    {0xd800, 0xdfff}, /* surrogates */
+};
+
+/* --- names and addresses --- */
+
+bool km_is_name(const char *text)
+{
+    size_t len = strlen(text);
+
+    if (len == 0 || len > KM_NAME_MAX || strspn(text, NAME_CHARACTERS) != len)
+        return false;
+    return text[0] != '-' && strcmp(text, ".") != 0 && strcmp(text, "..") != 0;
+}
+
+/* The length of the host at the start of `text`, with any brackets; 0 if there is none. */
+static size_t host_len(const char *text)
+{
+    if (text[0] == '-')
+        return 0;
+    if (text[0] != '[')
+        return strspn(text, HOST_CHARACTERS);
+
+    size_t len = 1 + strspn(text + 1, DIGITS "abcdefABCDEF:.");
+    if (!memchr(text, ':', len))
+        return 0;
+    if (text[len] == '%') /* the interface of a link-local address */
+        len += 1 + strspn(text + len + 1, HOST_CHARACTERS);
+    return text[len] == ']' ? len + 1 : 0;
+}
+
+bool km_is_address(const char *text)
+{
+    size_t len = host_len(text);
+    if (len == 0 || text[len] != ':' || strlen(text) > ADDRESS_LEN_MAX)
+        return false;
+
+    const char *digits = text + len + 1;
+    size_t n_digits = strspn(digits, DIGITS);
+    if (n_digits > strlen("65535") || digits[n_digits] != '\0')
+        return false;
+
+    unsigned long port = strtoul(digits, NULL, 10);
+    return port >= 1 && port <= 65535;
+}
+
+/* --- free text --- */
+
+static bool is_printable_character(unsigned long code)
+{
+    for (size_t i = 0; i < sizeof(unprintable) / sizeof(unprintable[0]); i++)
+        if (code >= unprintable[i].first && code <= unprintable[i].last)
+            return false;
+    return code <= UNICODE_MAX;
+}
+
+/* The length in bytes of the printable prefix of `data`. */
+static size_t printable_len(const unsigned char *data, size_t len)
+{
+    size_t at = 0;
+
+    while (at < len) {
+        unsigned long code = 0;
+        int available = len - at < UTF8_LEN_MAX ? (int)(len - at) : UTF8_LEN_MAX;
+        int used = UTF8_getc(data + at, available, &code);
+
+        if (used <= 0 || !is_printable_character(code))
+            break;
+        at += (size_t)used;
+    }
+    return at;
+}
+
+bool km_is_printable(const char *text)
+{
+    return text[printable_len((const unsigned char *)text, strlen(text))] == '\0';
+}
+
+void km_sanitize_bytes(void *data, size_t len)
+{
+    unsigned char *bytes = data;
+
+    for (size_t at = 0; at < len; at++) {
+        at += printable_len(bytes + at, len - at);
+        if (at < len)
+            bytes[at] = '?';
+    }
+}
+
+void km_sanitize_text(char *text)
+{
+    km_sanitize_bytes(text, strlen(text));
+}
+
+/* --- messages --- */
+
+static bool sanitize_string(const char *field, char *text)
+{
+    const char *suffix = strrchr(field, '_');
+
+    if (!text || text[0] == '\0')
+        return true;
+    if (strcmp(field, "cluster") == 0 || strcmp(field, "name") == 0 || strcmp(field, "zone") == 0)
+        return km_is_name(text);
+    if (strcmp(suffix ? suffix + 1 : field, "address") == 0)
+        return km_is_address(text);
+
+    km_sanitize_text(text);
+    return true;
+}
+
+/* Handles element `i` of `values`, an array of the field's C type. */
+static bool sanitize_value(const ProtobufCFieldDescriptor *field, void *values, size_t i)
+{
+    if (field->type == PROTOBUF_C_TYPE_STRING)
+        return sanitize_string(field->name, ((char **)values)[i]);
+
+    if (field->type == PROTOBUF_C_TYPE_MESSAGE) {
+        ProtobufCMessage *nested = ((ProtobufCMessage **)values)[i];
+        return !nested || km_sanitize_message(nested) == KM_OK;
+    }
+
+    if (field->type == PROTOBUF_C_TYPE_BYTES && strcmp(field->name, "label") == 0) {
+        ProtobufCBinaryData *label = (ProtobufCBinaryData *)values + i;
+        km_sanitize_bytes(label->data, label->len);
+    }
+    return true;
+}
+
+enum km_err km_sanitize_message(ProtobufCMessage *message)
+{
+    for (unsigned i = 0; i < message->descriptor->n_fields; i++) {
+        const ProtobufCFieldDescriptor *field = &message->descriptor->fields[i];
+        const void *quantifier = (char *)message + field->quantifier_offset;
+        void *values = (char *)message + field->offset;
+        size_t n = 1;
+
+        if ((field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF) && *(const uint32_t *)quantifier != field->id)
+            continue;
+        if (field->label == PROTOBUF_C_LABEL_REPEATED) {
+            n = *(const size_t *)quantifier;
+            values = *(void **)values;
+        }
+
+        for (size_t j = 0; j < n; j++)
+            if (!sanitize_value(field, values, j))
+                return KM_ERR_PROTO;
+    }
+    return KM_OK;
+}

@@ -1,0 +1,44 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Validation of text from servers, HSMs and files before it reaches a shell, a terminal or a log.
+ * No state, locks or locale; any thread.
+ */
+#ifndef KM_COMMON_UTIL_SANITIZE_H
+#define KM_COMMON_UTIL_SANITIZE_H
+
+#include "common/util/error.h"
+
+#include <protobuf-c/protobuf-c.h>
+#include <stdbool.h>
+#include <stddef.h>
+
+/* What km_is_name accepts, for error messages. */
+#define KM_NAME_SYNTAX "1 to 64 of a-z 0-9 . - _, not starting with -"
+
+/* True for a valid name of a cluster, zone or identity (KM_NAME_SYNTAX; not "." or ".."). A name
+ * needs no quoting in a shell and cannot be taken for an option. */
+bool km_is_name(const char *text);
+
+/* True for HOST:PORT of at most 255 bytes. HOST is an IPv6 address in brackets, or consists of
+ * letters, digits, '.', '_' and '-' and does not start with '-'. PORT is 1 to 65535. */
+bool km_is_address(const char *text);
+
+/* True if km_sanitize_text would leave `text` unchanged. */
+bool km_is_printable(const char *text);
+
+/* Replaces with '?', in place, each byte of: invalid UTF-8 (RFC 3629), C0 and C1 controls including
+ * newline and tab, line separators, and bidirectional controls (UAX #9). The result is safe for a
+ * terminal; JSON, HTML and shells still need their own quoting. */
+void km_sanitize_text(char *text);
+
+/* km_sanitize_text for `len` bytes without a terminator. NUL bytes are replaced too. */
+void km_sanitize_bytes(void *data, size_t len);
+
+/* Validates an unpacked message and those nested in it, by the names of their fields:
+ *   string cluster, name, zone    empty, or km_is_name
+ *   string address, *_address     empty, or km_is_address
+ *   other strings, bytes label    sanitized in place
+ * Errors: KM_ERR_PROTO for an invalid name or address; the caller must then discard the message. */
+enum km_err km_sanitize_message(ProtobufCMessage *message) KM_CHECKED;
+
+#endif

@@ -1,0 +1,187 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * protobuf-c has no decoding limits. It merges each further occurrence of a singular field by
+ * copying the earlier ones, which takes quadratic time and memory, and it keeps unknown fields and
+ * writes them out again. This pass over the wire format refuses such input before protobuf-c sees
+ * it. See "Encoding" in the Protocol Buffers documentation.
+ */
+#include "common/wire/message.h"
+
+#include <assert.h>
+#include <stdbool.h>
+#include <string.h>
+
+#define DECLARED_FIELDS_MAX 128 /* in one message type of our .proto files */
+#define QUOTE(x) #x
+#define TEXT(x) QUOTE(x)
+
+const char km_message_unknown_field[] = "the message has an unknown field";
+static const char malformed[] = "the message is not valid protobuf";
+
+struct reader {
+    const uint8_t *data;
+    size_t len;
+};
+
+static const char *check_message(const ProtobufCMessageDescriptor *descriptor, struct reader in, unsigned depth,
+                                 unsigned *n_fields);
+
+static bool read_bytes(struct reader *in, uint64_t len, struct reader *ret)
+{
+    if (len > in->len)
+        return false;
+
+    *ret = (struct reader){in->data, (size_t)len};
+    in->data += len;
+    in->len -= (size_t)len;
+    return true;
+}
+
+static bool read_varint(struct reader *in, uint64_t *ret)
+{
+    uint64_t value = 0;
+    struct reader byte;
+
+    for (unsigned shift = 0; shift < 64 && read_bytes(in, 1, &byte); shift += 7) {
+        value |= (uint64_t)(*byte.data & 0x7f) << shift;
+        if (*byte.data < 0x80) {
+            *ret = value;
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Reads one value: a varint into `ret_number`, anything else into `ret_bytes`. */
+static bool read_value(struct reader *in, unsigned wire_type, uint64_t *ret_number, struct reader *ret_bytes)
+{
+    uint64_t len;
+
+    switch (wire_type) {
+    case PROTOBUF_C_WIRE_TYPE_VARINT:
+        return read_varint(in, ret_number);
+    case PROTOBUF_C_WIRE_TYPE_LENGTH_PREFIXED:
+        return read_varint(in, &len) && read_bytes(in, len, ret_bytes);
+    default: /* no request has fixed-width numbers or groups */
+        return false;
+    }
+}
+
+static bool is_number(const ProtobufCFieldDescriptor *field)
+{
+    return field->type != PROTOBUF_C_TYPE_STRING && field->type != PROTOBUF_C_TYPE_BYTES &&
+           field->type != PROTOBUF_C_TYPE_MESSAGE;
+}
+
+/* The index under which an occurrence is recorded. The members of a oneof share the first one's. */
+static size_t presence_index(const ProtobufCMessageDescriptor *descriptor, const ProtobufCFieldDescriptor *field)
+{
+    size_t i = 0;
+
+    if (!(field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF))
+        return (size_t)(field - descriptor->fields);
+
+    while (descriptor->fields[i].quantifier_offset != field->quantifier_offset)
+        i++;
+    return i;
+}
+
+static const char *count_field(unsigned *n_fields)
+{
+    if (++*n_fields > KM_MESSAGE_FIELDS_MAX)
+        return "the message exceeds the limit of " TEXT(KM_MESSAGE_FIELDS_MAX) " fields";
+    return NULL;
+}
+
+static const char *check_number(const ProtobufCFieldDescriptor *field, uint64_t number)
+{
+    if (!is_number(field))
+        return malformed;
+    if (field->type != PROTOBUF_C_TYPE_ENUM)
+        return NULL;
+    if (number > INT32_MAX || !protobuf_c_enum_descriptor_get_value(field->descriptor, (int)number))
+        return "the message has an unknown enum value";
+    return NULL;
+}
+
+static const char *check_packed_numbers(const ProtobufCFieldDescriptor *field, struct reader in, unsigned *n_fields)
+{
+    const char *reason = NULL;
+    uint64_t number;
+
+    if (field->label != PROTOBUF_C_LABEL_REPEATED)
+        return malformed;
+
+    while (!reason && in.len > 0) {
+        if (!read_varint(&in, &number))
+            return malformed;
+
+        reason = count_field(n_fields);
+        if (!reason)
+            reason = check_number(field, number);
+    }
+    return reason;
+}
+
+static const char *check_bytes(const ProtobufCFieldDescriptor *field, struct reader bytes, unsigned depth,
+                               unsigned *n_fields)
+{
+    if (is_number(field))
+        return check_packed_numbers(field, bytes, n_fields);
+    if (field->type == PROTOBUF_C_TYPE_MESSAGE)
+        return check_message(field->descriptor, bytes, depth + 1, n_fields);
+    if (field->type == PROTOBUF_C_TYPE_STRING && memchr(bytes.data, 0, bytes.len))
+        return "the message has a NUL byte in a string";
+    return NULL;
+}
+
+static const char *check_message(const ProtobufCMessageDescriptor *descriptor, struct reader in, unsigned depth,
+                                 unsigned *n_fields)
+{
+    bool is_present[DECLARED_FIELDS_MAX] = {false};
+    const char *reason = NULL;
+
+    assert(descriptor->n_fields <= DECLARED_FIELDS_MAX);
+    if (depth > KM_MESSAGE_DEPTH_MAX)
+        return "the message exceeds the limit of " TEXT(KM_MESSAGE_DEPTH_MAX) " levels of nesting";
+
+    while (!reason && in.len > 0) {
+        uint64_t tag;
+        uint64_t number = 0;
+        struct reader bytes = {NULL, 0};
+
+        if (!read_varint(&in, &tag) || tag > UINT32_MAX || tag >> 3 == 0)
+            return malformed;
+        if (!read_value(&in, tag & 7, &number, &bytes))
+            return malformed;
+
+        const ProtobufCFieldDescriptor *field = protobuf_c_message_descriptor_get_field(descriptor, (unsigned)tag >> 3);
+        if (!field)
+            return km_message_unknown_field;
+
+        size_t index = presence_index(descriptor, field);
+        if (is_present[index] && field->label != PROTOBUF_C_LABEL_REPEATED)
+            return "the message repeats a field that may occur only once";
+        is_present[index] = true;
+
+        reason = count_field(n_fields);
+        if (!reason)
+            reason = bytes.data ? check_bytes(field, bytes, depth, n_fields) : check_number(field, number);
+    }
+    return reason;
+}
+
+const char *km_message_check(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data, size_t len)
+{
+    unsigned n_fields = 0;
+
+    return check_message(descriptor, (struct reader){data, len}, 1 /* depth */, &n_fields);
+}
+
+void *km_message_decode(const ProtobufCMessageDescriptor *descriptor, ProtobufCAllocator *allocator,
+                        const uint8_t *data, size_t len)
+{
+    if (km_message_check(descriptor, data, len))
+        return NULL;
+    return protobuf_c_message_unpack(descriptor, allocator, len, data);
+}

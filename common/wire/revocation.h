@@ -1,0 +1,32 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The keys of removed servers. A process has one set of them, which only grows and which forked children
+ * inherit. No channel is opened to a server whose key is in it. Lock-free; any thread.
+ *
+ * Clients learn of revocations through notices that an operator has signed. A server's word is not
+ * enough: a removed server could then revoke the remaining ones first.
+ */
+#ifndef KM_COMMON_WIRE_REVOCATION_H
+#define KM_COMMON_WIRE_REVOCATION_H
+
+#include "common/wire/channel.h"
+
+#include <protobuf-c/protobuf-c.h>
+
+/* Revokes `tls_keys` (KM_TLS_KEY_LEN bytes each) for certificates of the server `name`.
+ * Errors: KM_ERR_NOMEM. */
+enum km_err km_revoke(const char *name, ProtobufCBinaryData tls_keys) KM_CHECKED;
+
+/* True if `tls_key` is revoked for the server `name`. */
+bool km_is_revoked(const char *name, const uint8_t tls_key[KM_TLS_KEY_LEN]);
+
+/* Makes a notice (a packed kmw.Revocation) signed with the certificate in `tls`. The caller frees
+ * `ret->data`. Errors: KM_ERR_CRYPTO. */
+enum km_err km_revocation_sign(const struct km_tls *tls, const char *name, ProtobufCBinaryData tls_keys,
+                               ProtobufCBinaryData *ret) KM_CHECKED;
+
+/* Revokes the keys in `notice` if it was signed by an operator of the cluster and CA in `tls`. The notice
+ * outlives the operator's certificate. Errors: KM_ERR_PROTO, KM_ERR_IDENTITY, KM_ERR_NOMEM. */
+enum km_err km_revocation_accept(const struct km_tls *tls, ProtobufCBinaryData notice) KM_CHECKED;
+
+#endif

@@ -1,0 +1,123 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * State of active operations: begun in begin.c, ended here by one rule. What is done with a message in between is in
+ * sign.c, verify.c, cipher.c and digest.c. Under the session's lock.
+ */
+#include "module/core/operation.h"
+
+#include "module/core/handle.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+const struct km_operation_row km_operation_rows[KM_OPERATIONS] = {
+    [KM_OP_ENCRYPT] = {CKF_ENCRYPT, CKA_ENCRYPT, CKO_PUBLIC_KEY, KM_OP_ENCRYPT},
+    [KM_OP_DECRYPT] = {CKF_DECRYPT, CKA_DECRYPT, CKO_PRIVATE_KEY, KM_OP_DECRYPT},
+    [KM_OP_DIGEST] = {CKF_DIGEST, CK_UNAVAILABLE_INFORMATION, CK_UNAVAILABLE_INFORMATION, KM_OP_DIGEST},
+    [KM_OP_SIGN] = {CKF_SIGN, CKA_SIGN, CKO_PRIVATE_KEY, KM_OP_SIGN},
+    [KM_OP_VERIFY] = {CKF_VERIFY, CKA_VERIFY, CKO_PUBLIC_KEY, KM_OP_VERIFY},
+    [KM_OP_SIGN_RECOVER] = {CKF_SIGN_RECOVER, CKA_SIGN_RECOVER, CKO_PRIVATE_KEY, KM_OP_SIGN_RECOVER},
+    [KM_OP_VERIFY_RECOVER] = {CKF_VERIFY_RECOVER, CKA_VERIFY_RECOVER, CKO_PUBLIC_KEY, KM_OP_VERIFY_RECOVER},
+    [KM_OP_MESSAGE_ENCRYPT] = {CKF_MESSAGE_ENCRYPT, CKA_ENCRYPT, CKO_PUBLIC_KEY, KM_OP_ENCRYPT},
+    [KM_OP_MESSAGE_DECRYPT] = {CKF_MESSAGE_DECRYPT, CKA_DECRYPT, CKO_PRIVATE_KEY, KM_OP_DECRYPT},
+    [KM_OP_MESSAGE_SIGN] = {CKF_MESSAGE_SIGN, CKA_SIGN, CKO_PRIVATE_KEY, KM_OP_SIGN},
+    [KM_OP_MESSAGE_VERIFY] = {CKF_MESSAGE_VERIFY, CKA_VERIFY, CKO_PUBLIC_KEY, KM_OP_VERIFY},
+};
+
+enum km_operation_kind km_operation_deed(const struct km_operation *op)
+{
+    return km_operation_rows[op->kind].deed;
+}
+
+void km_operation_end(struct km_operation *op)
+{
+    enum km_operation_kind kind = op->kind;
+
+    if (op->param)
+        kmw__mechanism__free_unpacked(op->param, NULL);
+    km_view_unref(op->key);
+    EVP_PKEY_free(op->public_key);
+    EVP_MD_CTX_free(op->digest);
+    km_buffer_free(&op->text);
+    km_buffer_free(&op->result);
+    km_buffer_free(&op->signature);
+    km_buffer_free(&op->base);
+    km_secret_free(&op->pin);
+    *op = (struct km_operation){.kind = kind};
+}
+
+void km_operation_cancel(struct km_session *session, CK_FLAGS flags)
+{
+    for (int i = 0; i < KM_OPERATIONS; i++)
+        if (flags & km_operation_rows[i].flag)
+            km_operation_end(&session->operations[i]);
+}
+
+CK_RV km_operation_settle(struct km_operation *op, CK_RV rv, bool goes_on)
+{
+    if (rv == CKR_BUFFER_TOO_SMALL || (rv == CKR_OK && goes_on))
+        return rv;
+    km_operation_end(op);
+    return rv;
+}
+
+CK_RV km_hand_out(const uint8_t *data, size_t len, CK_BYTE *out, CK_ULONG *out_len)
+{
+    CK_ULONG room = *out_len;
+
+    *out_len = len;
+    if (!out)
+        return CKR_OK;
+    if (room < len)
+        return CKR_BUFFER_TOO_SMALL;
+    if (len > 0)
+        memcpy(out, data, len);
+    return CKR_OK;
+}
+
+/* --- messages --- */
+
+CK_RV km_message_add(struct km_operation *op, const uint8_t *data, size_t len)
+{
+    if (!op->digest)
+        return km_buffer_add(&op->text, data, len, KM_BUFFERED_MAX);
+    if (len > 0 && EVP_DigestUpdate(op->digest, data, len) != 1)
+        return CKR_FUNCTION_FAILED;
+    return CKR_OK;
+}
+
+CK_RV km_message_update(struct km_operation *op, const uint8_t *part, CK_ULONG len)
+{
+    CK_RV rv = CKR_ARGUMENTS_BAD;
+
+    op->is_multipart = true;
+    if (part || len == 0)
+        rv = km_message_add(op, part, len);
+    return km_operation_settle(op, rv, true);
+}
+
+CK_RV km_message_reset(struct km_operation *op)
+{
+    km_buffer_free(&op->text);
+    km_secret_free(&op->pin);
+    op->has_pin = op->is_multipart = op->is_in_message = false;
+    if (op->digest && EVP_DigestInit_ex2(op->digest, NULL, NULL) != 1)
+        return CKR_FUNCTION_FAILED;
+    return CKR_OK;
+}
+
+CK_RV km_message_finish(struct km_operation *op, uint8_t *hash, const uint8_t **ret, size_t *ret_len)
+{
+    unsigned len = 0;
+
+    if (!op->digest) {
+        *ret = op->text.data;
+        *ret_len = op->text.len;
+        return CKR_OK;
+    }
+    if (EVP_DigestFinal_ex(op->digest, hash, &len) != 1)
+        return CKR_FUNCTION_FAILED;
+    *ret = hash;
+    *ret_len = len;
+    return CKR_OK;
+}

@@ -1,0 +1,132 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * C_xxxInit: one set of checks for all kinds of operations. Under the session's lock.
+ */
+#include "module/core/operation.h"
+
+#include "common/pkcs11/attr.h"
+#include "common/pkcs11/domain.h"
+#include "common/util/log.h"
+#include "module/api/guard.h"
+#include "module/core/local.h"
+#include "module/core/supported_mechanisms.h"
+#include "module/core/remote.h"
+
+#include <time.h>
+
+static bool is_mechanism_allowed(const struct km_view *key, CK_MECHANISM_TYPE type)
+{
+    const Kmw__Attr *allowed = km_attr_find(key->object->attrs, key->object->n_attrs, CKA_ALLOWED_MECHANISMS);
+
+    return km_attr_allows(allowed ? &allowed->value : NULL, type);
+}
+
+static CK_RV check_key(const struct km_operation_row *row, const struct km_mech *mech, const struct km_view *key)
+{
+    Kmw__Attr **attrs = key->object->attrs;
+    size_t n = key->object->n_attrs;
+    bool is_pair = km_key_type_is_pair(mech->key_type);
+
+    KM_REQUIRE(key->class == CKO_PUBLIC_KEY || key->class == CKO_PRIVATE_KEY || key->class == CKO_SECRET_KEY,
+               CKR_KEY_HANDLE_INVALID);
+    KM_REQUIRE(km_mech_takes(mech, key->key_type), CKR_KEY_TYPE_INCONSISTENT);
+    KM_REQUIRE(!is_pair || key->class == row->half, CKR_KEY_TYPE_INCONSISTENT);
+    KM_REQUIRE(km_attr_bool(attrs, n, row->usage, false), CKR_KEY_FUNCTION_NOT_PERMITTED);
+    KM_REQUIRE(is_mechanism_allowed(key, mech->type), CKR_MECHANISM_INVALID);
+    return CKR_OK;
+}
+
+static const ProtobufCBinaryData *date_of(const struct km_view *key, CK_ATTRIBUTE_TYPE type)
+{
+    const Kmw__Attr *attr = km_attr_find(key->object->attrs, key->object->n_attrs, type);
+
+    return attr ? &attr->value : NULL;
+}
+
+/* CKA_START_DATE and CKA_END_DATE, where no server looks at them. */
+static bool is_in_time(const struct km_view *key, enum km_operation_kind kind)
+{
+    bool makes_new = kind == KM_OP_ENCRYPT || kind == KM_OP_SIGN;
+
+    return km_attr_is_within(date_of(key, CKA_START_DATE), date_of(key, CKA_END_DATE), (uint64_t)time(NULL) * 1000,
+                             makes_new);
+}
+
+/* The key's state (SP 800-57 part 1, 7), where no server looks at it; what is known of it is a second old at most. */
+static CK_RV check_state(const struct km_view *key, enum km_operation_kind kind)
+{
+    bool may_do =
+        key->object->state == KMW__KEY_STATE__KEY_ACTIVE || (key->object->may_process && kind == KM_OP_VERIFY);
+
+    if (!may_do)
+        km_log(KM_LOG_WARN, "the key is %s",
+               key->object->state == KMW__KEY_STATE__KEY_SUSPENDED ? "suspended" : "revoked");
+    return may_do ? CKR_OK : CKR_KEY_FUNCTION_NOT_PERMITTED;
+}
+
+static CK_RV prepare_digest(struct km_operation *op, const CK_MECHANISM *mechanism)
+{
+    KM_REQUIRE(mechanism->ulParameterLen == 0, CKR_MECHANISM_PARAM_INVALID);
+    return km_local_digest(op->mech->md, &op->digest);
+}
+
+/* An AEAD's parameter comes with each message; here there may be one of the right size, or none. */
+static CK_RV prepare_param(struct km_operation *op, const CK_MECHANISM *mechanism)
+{
+    if (op->kind == KM_OP_MESSAGE_ENCRYPT || op->kind == KM_OP_MESSAGE_DECRYPT)
+        return km_message_param_check(mechanism);
+    return km_mechanism_read(op->mech, mechanism, &op->param);
+}
+
+static CK_RV prepare(struct km_session *session, struct km_operation *op, const CK_MECHANISM *mechanism,
+                     CK_OBJECT_HANDLE handle)
+{
+    const struct km_operation_row *row = &km_operation_rows[op->kind];
+    CK_MECHANISM_INFO info;
+    bool is_local, is_signature = row->deed == KM_OP_SIGN || row->deed == KM_OP_VERIFY;
+    CK_RV rv;
+
+    op->mech = km_mech(mechanism->mechanism);
+    KM_REQUIRE(op->mech && (op->mech->flags & row->flag), CKR_MECHANISM_INVALID);
+    if (op->kind == KM_OP_DIGEST)
+        return prepare_digest(op, mechanism);
+    is_local = km_local_computes(op->mech, row->deed);
+    KM_REQUIRE(is_local || (km_offer_info(NULL, op->mech, &info) == CKR_OK && (info.flags & row->flag)),
+               CKR_MECHANISM_INVALID);
+    rv = km_remote_view(session, handle, !is_local, &op->key);
+    KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID);
+    KM_TRY(rv);
+    KM_TRY(check_key(row, op->mech, op->key));
+    KM_TRY(prepare_param(op, mechanism));
+    op->needs_pin = km_attr_bool(op->key->object->attrs, op->key->object->n_attrs, CKA_ALWAYS_AUTHENTICATE, false);
+    KM_REQUIRE(!is_local || is_in_time(op->key, row->deed), CKR_KEY_FUNCTION_NOT_PERMITTED);
+    if (is_local)
+        KM_TRY(check_state(op->key, row->deed));
+    if (is_local)
+        KM_TRY(km_local_public_key(op->key, &op->public_key));
+    if (op->mech->scheme == KM_MS_MESSAGE || op->mech->scheme == KM_MS_PREHASH)
+        KM_TRY(km_local_check_param(op));
+    if (is_signature && op->mech->digest != CK_UNAVAILABLE_INFORMATION)
+        KM_TRY(km_local_digest(op->mech->md, &op->digest));
+    return CKR_OK;
+}
+
+CK_RV km_operation_begin(struct km_session *session, enum km_operation_kind kind, const CK_MECHANISM *mechanism,
+                         CK_OBJECT_HANDLE key)
+{
+    struct km_operation *op = &session->operations[kind];
+    CK_RV rv;
+
+    if (!mechanism) {
+        KM_REQUIRE(op->is_active, CKR_ARGUMENTS_BAD); /* as before v3.0, where it never meant anything */
+        km_operation_end(op);
+        return CKR_OK;
+    }
+    KM_REQUIRE(!op->is_active, CKR_OPERATION_ACTIVE);
+    rv = prepare(session, op, mechanism, key);
+    if (rv == CKR_OK)
+        op->is_active = true;
+    else
+        km_operation_end(op);
+    return rv;
+}

@@ -1,0 +1,156 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Keys as the bytes that wrapping mechanisms work on, and back. What comes back is as suspect as what a program brings:
+ * length, type and the key itself are checked. The mechanisms are those of C_Encrypt and C_Decrypt.
+ */
+#include "server/backend/builtin/key_material.h"
+
+#include "common/pkcs11/attr.h"
+#include "server/backend/backend.h"
+#include "server/object/metadata.h"
+#include "server/object/pubkey.h"
+
+#include <openssl/core_names.h>
+#include <openssl/err.h>
+#include <openssl/x509.h>
+
+#include <string.h>
+
+CK_RV km_key_export(const struct km_loaded *key, struct km_secret *ret)
+{
+    PKCS8_PRIV_KEY_INFO *info = NULL;
+    unsigned char *der = NULL;
+    int len = -1;
+    CK_RV rv = CKR_KEY_NOT_WRAPPABLE;
+
+    if (key->class == CKO_SECRET_KEY) {
+        if (km_secret_new(ret, key->raw.len) != KM_OK)
+            return CKR_DEVICE_MEMORY;
+        memcpy(ret->data, key->raw.data, key->raw.len);
+        return CKR_OK;
+    }
+    if (key->class == CKO_PRIVATE_KEY)
+        info = EVP_PKEY2PKCS8(key->pkey);
+    if (info)
+        len = i2d_PKCS8_PRIV_KEY_INFO(info, &der);
+    if (len > 0) {
+        rv = km_secret_new(ret, (size_t)len) == KM_OK ? CKR_OK : CKR_DEVICE_MEMORY;
+        if (rv == CKR_OK)
+            memcpy(ret->data, der, (size_t)len);
+        km_wipe(der, (size_t)len);
+    }
+    OPENSSL_free(der);
+    PKCS8_PRIV_KEY_INFO_free(info);
+    ERR_clear_error();
+    return rv;
+}
+
+static CK_RV take_secret(const struct km_crypto *crypto, Kml__Head *head, const struct km_secret *bytes, bool is_padded,
+                         struct km_secret *ret_secret)
+{
+    CK_ULONG wanted = km_head_ulong(head, CKA_VALUE_LEN, bytes->len);
+    struct km_secret value = KM_SECRET_EMPTY;
+    CK_RV rv;
+
+    if (wanted == 0 || wanted > bytes->len || (wanted < bytes->len && !is_padded))
+        return CKR_TEMPLATE_INCONSISTENT;
+    if (km_secret_new(&value, wanted) != KM_OK)
+        return CKR_DEVICE_MEMORY;
+    memcpy(value.data, bytes->data, wanted);
+    rv = km_secret_describe(crypto, &value, head);
+    if (rv == CKR_ATTRIBUTE_VALUE_INVALID && !km_head_find(head, CKA_CHECK_VALUE))
+        rv = CKR_WRAPPED_KEY_LEN_RANGE; /* no key of this type is that long */
+    if (rv == CKR_OK)
+        rv = km_value_encode(&value, ret_secret);
+    km_secret_free(&value);
+    return rv;
+}
+
+/* The right type, of a size that is kept here, and consistent in itself. */
+static CK_RV check_pair(EVP_PKEY *pkey, const Kml__Head *head)
+{
+    const struct km_domain *domain = km_domain_of_pkey(pkey);
+    bool is_rsa = EVP_PKEY_is_a(pkey, "RSA");
+
+    if (!is_rsa && !domain)
+        return EVP_PKEY_is_a(pkey, "EC") ? CKR_CURVE_NOT_SUPPORTED : CKR_WRAPPED_KEY_INVALID;
+    if ((is_rsa ? CKK_RSA : domain->key_type) != head->key_type)
+        return CKR_WRAPPED_KEY_INVALID;
+    if (is_rsa && (EVP_PKEY_get_bits(pkey) < KM_RSA_BITS_MIN || EVP_PKEY_get_bits(pkey) > KM_RSA_BITS_MAX))
+        return CKR_WRAPPED_KEY_LEN_RANGE;
+    return km_pair_is_valid(pkey) ? CKR_OK : CKR_WRAPPED_KEY_INVALID;
+}
+
+/* OpenSSL remembers how a key was encoded, and its fingerprint must not depend on that. Replaces
+ * a checked key by the same key with a named curve and an uncompressed point. */
+static CK_RV normalize_ec(EVP_PKEY **pkey)
+{
+    BIGNUM *scalar = km_secret_bn_new();
+    EVP_PKEY *normalized = NULL;
+
+    if (scalar && EVP_PKEY_get_bn_param(*pkey, OSSL_PKEY_PARAM_PRIV_KEY, &scalar) == 1)
+        normalized = km_ec_from_scalar(km_domain_of_pkey(*pkey), scalar);
+    BN_clear_free(scalar);
+    if (!normalized)
+        return CKR_FUNCTION_FAILED;
+
+    EVP_PKEY_free(*pkey);
+    *pkey = normalized;
+    return CKR_OK;
+}
+
+/* To decode a DSA or DH key OpenSSL computes g^x mod p, with numbers as long as the client likes. */
+static EVP_PKEY *decode_private(const PKCS8_PRIV_KEY_INFO *info)
+{
+    const ASN1_OBJECT *algorithm = NULL;
+    int type;
+
+    if (PKCS8_pkey_get0(&algorithm, NULL, NULL, NULL, info) != 1)
+        return NULL;
+
+    type = EVP_PKEY_type(OBJ_obj2nid(algorithm));
+    if (type == EVP_PKEY_DSA || type == EVP_PKEY_DH || type == EVP_PKEY_DHX) {
+        km_backend_set_reason("the wrapped key is a DSA or DH key, which is not supported");
+        return NULL;
+    }
+    return EVP_PKCS82PKEY(info);
+}
+
+/* SoftHSMv2 fills up the last semiblock before it wraps. */
+static bool is_filled(const unsigned char *p, const unsigned char *end)
+{
+    bool is_short = end - p < 8;
+
+    while (p < end && *p == 0)
+        p++;
+    return is_short && p == end;
+}
+
+/* An outer SEQUENCE says how long PKCS#8 is; ciphers without padding of their own leave zeros behind it. */
+static CK_RV take_private(Kml__Head *head, const struct km_secret *bytes, bool is_padded, struct km_secret *ret_secret)
+{
+    const unsigned char *p = bytes->data;
+    PKCS8_PRIV_KEY_INFO *info = d2i_PKCS8_PRIV_KEY_INFO(NULL, &p, (long)bytes->len);
+    EVP_PKEY *pkey = info ? decode_private(info) : NULL;
+    CK_RV rv = CKR_WRAPPED_KEY_INVALID;
+
+    if (pkey && (is_padded || is_filled(p, bytes->data + bytes->len)))
+        rv = check_pair(pkey, head);
+    if (rv == CKR_OK && head->key_type == CKK_EC)
+        rv = normalize_ec(&pkey);
+    if (rv == CKR_OK)
+        rv = km_pubkey_describe(pkey, head);
+    if (rv == CKR_OK)
+        rv = km_key_encode(pkey, ret_secret);
+    EVP_PKEY_free(pkey);
+    PKCS8_PRIV_KEY_INFO_free(info);
+    ERR_clear_error();
+    return rv;
+}
+
+CK_RV km_key_take(const struct km_crypto *crypto, Kml__Head *head, const struct km_secret *bytes, bool is_padded,
+                  struct km_secret *ret_secret)
+{
+    return head->class_ == CKO_SECRET_KEY ? take_secret(crypto, head, bytes, is_padded, ret_secret)
+                                          : take_private(head, bytes, is_padded, ret_secret);
+}

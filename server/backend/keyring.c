@@ -1,0 +1,443 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The keyring. Each use of a key holds the read lock; km_keyring_load opens a complete set of keys
+ * aside and swaps it in. No key is ever sealed under, or derived from, a key that it replaces.
+ */
+#include "server/backend/keyring.h"
+
+#include "server/object/metadata.h"
+#include "server/backend/seal.h"
+
+#include <openssl/crypto.h>
+#include <openssl/hmac.h>
+
+#include <assert.h>
+#include <pthread.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define MAC_LEN 32
+#define PURPOSES_MAX 8
+#define IDLE_MACS 8
+
+/* Associated data of the sealed keys. Neither text is a valid kml.Head. */
+#define MAC_ROOT_LABEL "keymoot mac root v1"
+#define OLD_KEY_LABEL "keymoot old master key v1"
+
+struct keys {
+    struct km_master_key masters[1 + KM_OLD_MASTER_KEYS_MAX]; /* the current one first */
+    size_t n_masters;
+    struct km_secret mac_root;
+};
+
+/* Keyed contexts are reused, because each request has a ticket to check. */
+struct purpose {
+    char *name;
+    EVP_MAC_CTX *idle[IDLE_MACS];
+};
+
+struct km_keyring {
+    const struct km_crypto *crypto;
+    pthread_rwlock_t lock;
+    struct keys keys;
+    pthread_mutex_t purposes_lock; /* taken while `lock` is held for reading */
+    struct purpose purposes[PURPOSES_MAX];
+    size_t n_purposes;
+};
+
+/* --- check values --- */
+
+enum km_err km_master_key_check(const struct km_secret *key, uint8_t ret[KM_MASTER_CHECK_LEN])
+{
+    static const uint8_t text[] = "keymoot master key check v1";
+    uint8_t mac[MAC_LEN];
+
+    if (!HMAC(EVP_sha256(), key->data, (int)key->len, text, sizeof(text) - 1, mac, NULL))
+        return KM_ERR_CRYPTO;
+
+    memcpy(ret, mac, KM_MASTER_CHECK_LEN);
+    return KM_OK;
+}
+
+bool km_master_key_matches(const struct km_secret *key, const Kml__MasterKeyState *state)
+{
+    uint8_t check[KM_MASTER_CHECK_LEN];
+
+    return state && km_master_key_check(key, check) == KM_OK && km_master_check_is(state->check, check);
+}
+
+/* --- sets of keys --- */
+
+static ProtobufCBinaryData label_data(const char *label)
+{
+    return (ProtobufCBinaryData){strlen(label), (uint8_t *)(uintptr_t)label};
+}
+
+static void keys_fini(struct keys *keys)
+{
+    for (size_t i = 0; i < keys->n_masters; i++)
+        km_secret_free(&keys->masters[i].secret);
+    km_secret_free(&keys->mac_root);
+}
+
+static const struct km_master_key *find_master(const struct keys *keys, const uint8_t *check)
+{
+    for (size_t i = 0; check && i < keys->n_masters; i++)
+        if (memcmp(keys->masters[i].check, check, KM_MASTER_CHECK_LEN) == 0)
+            return &keys->masters[i];
+    return NULL;
+}
+
+static enum km_err add_master(struct keys *keys, const struct km_secret *key)
+{
+    if (key->len != KM_MASTER_KEY_LEN)
+        return KM_ERR_ARG;
+    if (keys->n_masters > KM_OLD_MASTER_KEYS_MAX)
+        return KM_ERR_TOO_LARGE;
+
+    struct km_master_key *master = &keys->masters[keys->n_masters];
+    enum km_err err = km_secret_new(&master->secret, key->len);
+    if (err)
+        return err;
+
+    keys->n_masters++;
+    memcpy(master->secret.data, key->data, key->len);
+    return km_master_key_check(key, master->check);
+}
+
+static enum km_err open_mac_root(const struct km_crypto *crypto, const ProtobufCBinaryData *sealed, struct keys *keys)
+{
+    const ProtobufCBinaryData label = label_data(MAC_ROOT_LABEL);
+
+    if (sealed->len > 0)
+        return km_unseal(crypto, &keys->masters[0], &label, sealed, &keys->mac_root);
+
+    enum km_err err = km_secret_new(&keys->mac_root, MAC_LEN);
+    if (err)
+        return err;
+    return km_seal_derive(crypto, &keys->masters[0].secret, "keymoot", 7, MAC_ROOT_LABEL, keys->mac_root.data, MAC_LEN);
+}
+
+static enum km_err open_old_key(const struct km_crypto *crypto, const Kml__OldMasterKey *old, struct keys *keys)
+{
+    const ProtobufCBinaryData label = label_data(OLD_KEY_LABEL);
+    struct km_secret key = KM_SECRET_EMPTY;
+
+    enum km_err err = km_unseal(crypto, &keys->masters[0], &label, &old->sealed, &key);
+    if (!err)
+        err = add_master(keys, &key);
+    if (!err && !km_master_check_is(old->check, keys->masters[keys->n_masters - 1].check))
+        err = KM_ERR_CORRUPT;
+
+    km_secret_free(&key);
+    return err;
+}
+
+/* Fills `keys`, which is zeroed. The caller calls keys_fini, also on failure. */
+static enum km_err open_keys(const struct km_crypto *crypto, const struct km_secret *key,
+                             const Kml__MasterKeyState *state, struct keys *keys)
+{
+    enum km_err err = add_master(keys, key);
+    if (err)
+        return err;
+    if (!state || !km_master_check_is(state->check, keys->masters[0].check))
+        return KM_ERR_DENIED;
+
+    err = open_mac_root(crypto, &state->mac_root, keys);
+    for (size_t i = 0; i < state->n_old_keys && !err; i++)
+        if (state->old_keys[i]->sealed.len > 0)
+            err = open_old_key(crypto, state->old_keys[i], keys);
+    return err;
+}
+
+/* --- the keyring --- */
+
+static void clear_purposes(struct km_keyring *keyring)
+{
+    for (size_t i = 0; i < keyring->n_purposes; i++) {
+        free(keyring->purposes[i].name);
+        for (int k = 0; k < IDLE_MACS; k++)
+            EVP_MAC_CTX_free(keyring->purposes[i].idle[k]);
+    }
+
+    memset(keyring->purposes, 0, sizeof(keyring->purposes));
+    keyring->n_purposes = 0;
+}
+
+enum km_err km_keyring_new(const struct km_crypto *crypto, const struct km_secret *key, struct km_keyring **ret)
+{
+    static const ProtobufCBinaryData derived = {0, NULL};
+
+    struct km_keyring *keyring = calloc(1, sizeof(*keyring));
+    if (!keyring)
+        return KM_ERR_NOMEM;
+    keyring->crypto = crypto;
+    pthread_rwlock_init(&keyring->lock, NULL);
+    pthread_mutex_init(&keyring->purposes_lock, NULL);
+
+    enum km_err err = add_master(&keyring->keys, key);
+    if (!err)
+        err = open_mac_root(crypto, &derived, &keyring->keys);
+    if (err) {
+        km_keyring_free(keyring);
+        return err;
+    }
+
+    *ret = keyring;
+    return KM_OK;
+}
+
+void km_keyring_free(struct km_keyring *keyring)
+{
+    if (!keyring)
+        return;
+
+    clear_purposes(keyring);
+    keys_fini(&keyring->keys);
+    pthread_mutex_destroy(&keyring->purposes_lock);
+    pthread_rwlock_destroy(&keyring->lock);
+    free(keyring);
+}
+
+enum km_err km_keyring_load(struct km_keyring *keyring, const struct km_secret *key, const Kml__MasterKeyState *state)
+{
+    struct keys keys = {0};
+
+    pthread_rwlock_wrlock(&keyring->lock);
+    enum km_err err = open_keys(keyring->crypto, key ? key : &keyring->keys.masters[0].secret, state, &keys);
+    if (err) {
+        keys_fini(&keys);
+    } else {
+        keys_fini(&keyring->keys);
+        keyring->keys = keys;
+        clear_purposes(keyring);
+    }
+    pthread_rwlock_unlock(&keyring->lock);
+    return err;
+}
+
+void km_keyring_check(struct km_keyring *keyring, uint8_t ret[KM_MASTER_CHECK_LEN])
+{
+    pthread_rwlock_rdlock(&keyring->lock);
+    memcpy(ret, keyring->keys.masters[0].check, KM_MASTER_CHECK_LEN);
+    pthread_rwlock_unlock(&keyring->lock);
+}
+
+/* --- rotation --- */
+
+/* Replaces the content of `field` with `key`, sealed under `next`. */
+static enum km_err seal_key(const struct km_crypto *crypto, const struct km_master_key *next, const char *label,
+                            const struct km_secret *key, ProtobufCBinaryData *field)
+{
+    const ProtobufCBinaryData data = label_data(label);
+
+    free(field->data);
+    *field = (ProtobufCBinaryData){0, NULL};
+    return km_seal(crypto, next, &data, key, field);
+}
+
+/* Moves the current key's check value to a new first entry of the old keys. */
+static enum km_err prepend_old_key(Kml__MasterKeyState *state, uint64_t expires_ms)
+{
+    Kml__OldMasterKey **list = realloc(state->old_keys, (state->n_old_keys + 1) * sizeof(*list));
+    if (!list)
+        return KM_ERR_NOMEM;
+    state->old_keys = list;
+
+    Kml__OldMasterKey *old = malloc(sizeof(*old));
+    if (!old)
+        return KM_ERR_NOMEM;
+    kml__old_master_key__init(old);
+    old->expires_ms = expires_ms;
+    old->check = state->check;
+    state->check = (ProtobufCBinaryData){0, NULL};
+
+    memmove(list + 1, list, state->n_old_keys++ * sizeof(*list));
+    list[0] = old;
+    return KM_OK;
+}
+
+static enum km_err seal_keys(const struct km_crypto *crypto, const struct keys *keys, const struct km_secret *next_key,
+                             Kml__MasterKeyState *state)
+{
+    struct km_master_key next = {.secret = *next_key}; /* borrowed */
+
+    enum km_err err = km_master_key_check(next_key, next.check);
+    if (!err)
+        err = km_head_bytes(&state->check, next.check, sizeof(next.check));
+    if (!err)
+        err = seal_key(crypto, &next, MAC_ROOT_LABEL, &keys->mac_root, &state->mac_root);
+
+    for (size_t i = 0; i < state->n_old_keys && !err; i++) {
+        Kml__OldMasterKey *old = state->old_keys[i];
+
+        if (i == 0 || old->sealed.len > 0)
+            err = seal_key(crypto, &next, OLD_KEY_LABEL, &find_master(keys, old->check.data)->secret, &old->sealed);
+    }
+    return err;
+}
+
+enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_secret *next, uint64_t expires_ms,
+                                    Kml__MasterKeyState *state)
+{
+    struct keys before = {0};
+    struct keys after = {0};
+
+    pthread_rwlock_rdlock(&keyring->lock);
+    enum km_err err = open_keys(keyring->crypto, &keyring->keys.masters[0].secret, state, &before);
+    pthread_rwlock_unlock(&keyring->lock);
+
+    if (!err)
+        err = prepend_old_key(state, expires_ms);
+    if (!err)
+        err = seal_keys(keyring->crypto, &before, next, state);
+    state->is_resealing = true;
+
+    /* Opening also compares each old key with its check value. */
+    if (!err)
+        err = open_keys(keyring->crypto, next, state, &after);
+    if (!err && !km_secret_equal(&before.mac_root, &after.mac_root))
+        err = KM_ERR_CORRUPT;
+
+    keys_fini(&before);
+    keys_fini(&after);
+    return err;
+}
+
+/* --- seals --- */
+
+enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryData *head, const struct km_secret *secret,
+                            ProtobufCBinaryData *ret)
+{
+    pthread_rwlock_rdlock(&keyring->lock);
+    enum km_err err = km_seal(keyring->crypto, &keyring->keys.masters[0], head, secret, ret);
+    pthread_rwlock_unlock(&keyring->lock);
+    return err;
+}
+
+enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryData *head,
+                              const ProtobufCBinaryData *seal, struct km_secret *ret)
+{
+    pthread_rwlock_rdlock(&keyring->lock);
+    const struct km_master_key *key = find_master(&keyring->keys, km_seal_master_check(seal->data, seal->len));
+    enum km_err err = key ? km_unseal(keyring->crypto, key, head, seal, ret) : KM_ERR_CORRUPT;
+    pthread_rwlock_unlock(&keyring->lock);
+    return err;
+}
+
+/* --- MACs --- */
+
+/* Returns an HMAC context with the key that `root` yields for `purpose`, or NULL. */
+static EVP_MAC_CTX *new_mac(const struct km_crypto *crypto, const struct km_secret *root, const char *purpose)
+{
+    uint8_t key[MAC_LEN];
+    char info[128];
+    int len = snprintf(info, sizeof(info), "keymoot mac v1 %s", purpose);
+    assert(len > 0 && (size_t)len < sizeof(info));
+
+    EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(crypto->hmac[km_crypto_hash(CKM_SHA256)]);
+    if (ctx && (km_seal_derive(crypto, root, "keymoot", 7, info, key, sizeof(key)) != KM_OK ||
+                EVP_MAC_init(ctx, key, sizeof(key), NULL) != 1)) {
+        EVP_MAC_CTX_free(ctx);
+        ctx = NULL;
+    }
+
+    km_wipe(key, sizeof(key));
+    return ctx;
+}
+
+static enum km_err compute_mac(EVP_MAC_CTX *ctx, const uint8_t *data, size_t len, uint8_t ret[MAC_LEN])
+{
+    size_t n = 0;
+    bool is_done = ctx && (len == 0 || EVP_MAC_update(ctx, data, len) == 1) &&
+                   EVP_MAC_final(ctx, ret, &n, MAC_LEN) == 1 && n == MAC_LEN;
+
+    km_err_forget();
+    return is_done ? KM_OK : KM_ERR_CRYPTO;
+}
+
+/* The caller holds `purposes_lock`. Returns NULL if the table is full. */
+static struct purpose *find_purpose(struct km_keyring *keyring, const char *name)
+{
+    for (size_t i = 0; i < keyring->n_purposes; i++)
+        if (strcmp(keyring->purposes[i].name, name) == 0)
+            return &keyring->purposes[i];
+    if (keyring->n_purposes == PURPOSES_MAX)
+        return NULL;
+
+    struct purpose *purpose = &keyring->purposes[keyring->n_purposes];
+    purpose->name = strdup(name);
+    if (!purpose->name)
+        return NULL;
+
+    keyring->n_purposes++;
+    return purpose;
+}
+
+static EVP_MAC_CTX *take_mac(struct km_keyring *keyring, const char *name)
+{
+    EVP_MAC_CTX *ctx = NULL;
+
+    pthread_mutex_lock(&keyring->purposes_lock);
+    struct purpose *purpose = find_purpose(keyring, name);
+    for (int i = 0; purpose && i < IDLE_MACS && !ctx; i++) {
+        ctx = purpose->idle[i];
+        purpose->idle[i] = NULL;
+    }
+    pthread_mutex_unlock(&keyring->purposes_lock);
+    if (ctx)
+        return ctx;
+
+    /* These two grant access, so a retired master key must not yield them. */
+    if (strcmp(name, "ticket") == 0 || strcmp(name, "session") == 0)
+        return new_mac(keyring->crypto, &keyring->keys.masters[0].secret, name);
+    return new_mac(keyring->crypto, &keyring->keys.mac_root, name);
+}
+
+/* Keeps `ctx` for the next use, with nothing left in it but the key. */
+static void return_mac(struct km_keyring *keyring, const char *name, EVP_MAC_CTX *ctx)
+{
+    bool is_reset = ctx && EVP_MAC_init(ctx, NULL, 0, NULL) == 1;
+
+    pthread_mutex_lock(&keyring->purposes_lock);
+    struct purpose *purpose = is_reset ? find_purpose(keyring, name) : NULL;
+    for (int i = 0; purpose && i < IDLE_MACS && ctx; i++) {
+        if (purpose->idle[i])
+            continue;
+        purpose->idle[i] = ctx;
+        ctx = NULL;
+    }
+    pthread_mutex_unlock(&keyring->purposes_lock);
+
+    EVP_MAC_CTX_free(ctx);
+}
+
+enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, const uint8_t *data, size_t len,
+                           uint8_t ret[32])
+{
+    pthread_rwlock_rdlock(&keyring->lock);
+    EVP_MAC_CTX *ctx = take_mac(keyring, purpose);
+    enum km_err err = compute_mac(ctx, data, len, ret);
+    return_mac(keyring, purpose, ctx);
+    pthread_rwlock_unlock(&keyring->lock);
+    return err;
+}
+
+enum km_err km_keyring_verify_old(struct km_keyring *keyring, const char *purpose, const uint8_t *data, size_t len,
+                                  const uint8_t mac[32])
+{
+    enum km_err err = KM_ERR_DENIED;
+    uint8_t expected[MAC_LEN];
+
+    pthread_rwlock_rdlock(&keyring->lock);
+    for (size_t i = 1; i < keyring->keys.n_masters && err == KM_ERR_DENIED; i++) {
+        EVP_MAC_CTX *ctx = new_mac(keyring->crypto, &keyring->keys.masters[i].secret, purpose);
+
+        err = compute_mac(ctx, data, len, expected);
+        if (!err && CRYPTO_memcmp(expected, mac, MAC_LEN) != 0)
+            err = KM_ERR_DENIED;
+        EVP_MAC_CTX_free(ctx);
+    }
+    pthread_rwlock_unlock(&keyring->lock);
+    return err;
+}

@@ -1,0 +1,237 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Ceremonies that generate key sets: init and rotate. They only add what is missing and never destroy a
+ * key of a set, so repeating an interrupted one finishes it. They run beside the server in their own
+ * process, because the SO and the user cannot be logged in at once.
+ */
+#include "server/backend/pkcs11/ceremony/ceremony.h"
+
+#include "server/backend/pkcs11/ceremony/transport_key.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+enum km_err km_ceremony_fail(enum km_err err, char *message, const char *format, ...)
+{
+    va_list args;
+
+    va_start(args, format);
+    vsnprintf(message, KM_HSM_MESSAGE_MAX, format, args);
+    va_end(args);
+    return err;
+}
+
+enum km_err km_ceremony_rv(CK_RV rv, char *message, const char *what)
+{
+    enum km_fault fault = km_fault_of(rv);
+
+    if (rv == CKR_OK)
+        return KM_OK;
+    return km_ceremony_fail(fault == KM_FAULT_UNSUPPORTED || fault == KM_FAULT_INPUT ? KM_ERR_UNSUPPORTED
+                            : fault == KM_FAULT_DENIED                               ? KM_ERR_DENIED
+                            : fault == KM_FAULT_FULL                                 ? KM_ERR_FULL
+                                                                                     : KM_ERR_IO,
+                            message, "%s: the HSM says %s", what, km_fault_text(rv));
+}
+
+enum km_err km_ceremony_open(const struct km_hsm_conf *conf, struct km_library *ret, struct km_keysets *ret_sets,
+                             char *message)
+{
+    enum km_err err = km_library_open(conf, ret, message);
+
+    if (err == KM_OK)
+        err = km_library_login(ret, CKU_USER, conf->pin, message);
+    if (err == KM_OK)
+        err = km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), message, "looking for key sets");
+    if (err != KM_OK)
+        km_library_close(ret);
+    return err;
+}
+
+enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct km_keysets *sets, char *message)
+{
+    if (km_keyset_list_newest(&sets->list) > 0)
+        return KM_OK;
+
+    km_keysets_explain_none(sets, conf, message);
+    return KM_ERR_NOT_FOUND;
+}
+
+enum km_err km_hsm_list_keysets(const struct km_hsm_conf *conf, struct km_keyset_list *ret, char *ret_message)
+{
+    struct km_library library;
+    struct km_keysets sets;
+
+    enum km_err err = km_ceremony_open(conf, &library, &sets, ret_message);
+    if (err != KM_OK)
+        return err;
+
+    *ret = sets.list;
+    km_library_close(&library);
+    return KM_OK;
+}
+
+/* True unless the set has keys that an interrupted km_keyset_generate cannot have left. */
+static bool can_generate(const struct km_keyset_list *held, unsigned number)
+{
+    const struct km_keyset_info *set = km_keyset_list_find(held, number);
+
+    return !set || (held->mode == KM_HSM_WRAP && !set->is_damaged && !km_keyset_has_role(set, KM_KR_MAC));
+}
+
+/* Completes set `number` and reads it back into `sets`. */
+static enum km_err complete_set(struct km_library *library, struct km_keysets *sets, unsigned number, char *message)
+{
+    struct km_keyset set;
+
+    if (can_generate(&sets->list, number)) {
+        CK_RV rv = km_keyset_generate(library, sets, number);
+        if (rv == CKR_OK)
+            rv = km_keysets_find(library, NULL, sets);
+        if (rv != CKR_OK)
+            return km_ceremony_rv(rv, message, "generating the key set");
+    }
+
+    if (km_keyset_get(sets, number, &set))
+        return KM_OK;
+    km_keysets_explain_none(sets, library->conf, message);
+    return KM_ERR_CORRUPT;
+}
+
+enum km_err km_hsm_init(const struct km_hsm_conf *conf, char *ret_message)
+{
+    struct km_library library;
+    struct km_keysets sets;
+
+    enum km_err err = km_ceremony_open(conf, &library, &sets, ret_message);
+    if (err != KM_OK)
+        return err;
+
+    unsigned newest = km_keyset_list_newest(&sets.list);
+    if (newest > 0)
+        err = km_ceremony_fail(KM_ERR_EXISTS, ret_message, "this HSM has key set %u of cluster %s already", newest,
+                               conf->cluster);
+    else if (sets.list.n > 0 && sets.list.sets[sets.list.n - 1].number > 1)
+        err = km_ceremony_require_set(conf, &sets, ret_message);
+    else
+        err = complete_set(&library, &sets, 1, ret_message);
+
+    km_library_close(&library);
+    return err;
+}
+
+/* --- rotation --- */
+
+/* Lists the twins that the sets below `number` lack, each with the handle of its original. */
+static size_t find_missing_twins(const struct km_keysets *sets, unsigned number,
+                                 struct km_keyset_key ret[KM_KEYSET_KEYS_MAX])
+{
+    struct km_keyset set;
+    size_t n = 0;
+
+    for (size_t i = 0; i < sets->list.n && sets->list.mode == KM_HSM_WRAP; i++) {
+        if (!km_keyset_get(sets, sets->list.sets[i].number, &set) || set.number >= number)
+            continue;
+
+        for (enum km_keyset_role role = KM_KR_OF_SET; role < KM_KR_COUNT; role++)
+            if (set.keys[role] == KM_NO_OBJECT)
+                ret[n++] = (struct km_keyset_key){
+                    .number = set.number, .role = role, .handle = set.keys[km_keyset_original_role(role)]};
+    }
+    return n;
+}
+
+/* Sends the KEKs from the HSM to itself, because only a new object can have another unwrap template. */
+static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__TransportKey *transport, const char *so_pin,
+                              unsigned number, char *message)
+{
+    struct km_keyset_key twins[KM_KEYSET_KEYS_MAX];
+    struct km_library library;
+    struct km_keysets sets;
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
+
+    enum km_err err = km_transport_open(conf, transport, so_pin, &library, &sets, &public, message);
+    if (err != KM_OK)
+        return err;
+
+    size_t n = find_missing_twins(&sets, number, twins);
+    CK_RV rv = km_transport_find(&library, KM_TRANSPORT_ROTATION, &transport->modulus, &private);
+    for (size_t i = 0; i < n && rv == CKR_OK; i++) {
+        uint8_t buffer[KM_TRANSPORT_WRAPPED_MAX];
+        ProtobufCBinaryData wrapped = {.data = buffer};
+
+        rv = km_transport_wrap(&library, public, transport->oaep_hash, twins[i].handle, &wrapped);
+        if (rv == CKR_OK)
+            rv = km_transport_unwrap(&library, private, &wrapped, false /* can_leave */, &twins[i]);
+    }
+
+    km_library_close(&library);
+    return km_ceremony_rv(rv, message, "copying the old KEKs (only an HSM that may sponsor can rotate)");
+}
+
+/* Checks the preconditions, and generates `transport` if twins are missing. */
+static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so_pin, unsigned number,
+                                  Kmh__TransportKey *transport, char *message)
+{
+    struct km_keyset_key twins[KM_KEYSET_KEYS_MAX];
+    struct km_library library;
+    struct km_keysets sets;
+
+    enum km_err err = km_ceremony_open(conf, &library, &sets, message);
+    if (err != KM_OK)
+        return err;
+
+    err = km_ceremony_require_set(conf, &sets, message);
+    if (err == KM_OK && sets.list.n == KM_KEYSETS_MAX && !km_keyset_list_find(&sets.list, number))
+        err =
+            km_ceremony_fail(KM_ERR_FULL, message, "this HSM has %d key sets; run keymoot hsm retire", KM_KEYSETS_MAX);
+
+    if (err == KM_OK && find_missing_twins(&sets, number, twins) > 0) {
+        err = km_transport_check_so_pin(conf, so_pin, message);
+        if (err == KM_OK)
+            err = km_transport_generate(&library, KM_TRANSPORT_ROTATION, transport, message);
+    }
+
+    km_library_close(&library);
+    return err;
+}
+
+/* Destroys the transport keys and then, unless `number` is 0, completes that set. */
+static enum km_err end_rotation(const struct km_hsm_conf *conf, unsigned number, char *message)
+{
+    struct km_library library;
+    struct km_keysets sets;
+
+    enum km_err err = km_ceremony_open(conf, &library, &sets, message);
+    if (err != KM_OK)
+        return err;
+
+    err = km_ceremony_rv(km_transport_clean(&library), message, "destroying the transport key");
+    if (err == KM_OK && number > 0)
+        err = complete_set(&library, &sets, number, message);
+
+    km_library_close(&library);
+    return err;
+}
+
+enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, unsigned number, char *ret_message)
+{
+    Kmh__TransportKey transport = KMH__TRANSPORT_KEY__INIT;
+    char ignored[KM_HSM_MESSAGE_MAX];
+
+    enum km_err err = begin_rotation(conf, so_pin, number, &transport, ret_message);
+    if (err == KM_OK && transport.modulus.len > 0)
+        err = make_twins(conf, &transport, so_pin, number, ret_message);
+
+    if (err == KM_OK)
+        err = end_rotation(conf, number, ret_message);
+    else if (transport.modulus.len > 0)
+        end_rotation(conf, 0, ignored);
+
+    free(transport.modulus.data);
+    free(transport.exponent.data);
+    return err;
+}

@@ -1,0 +1,284 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Whoever chooses the transport key gets the key sets. Where the HSM supports it, sets are therefore
+ * wrapped only to a key that the SO has marked as trusted, and that key is destroyed afterwards.
+ */
+#include "server/backend/pkcs11/ceremony/transport_key.h"
+
+#include "server/object/metadata.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define FOUND_MAX 256
+
+struct transport_text {
+    enum km_transport_use use;
+    char label[160], id[112];
+    CK_OBJECT_CLASS class;
+    CK_KEY_TYPE type;
+    CK_ULONG bits, unwraps;
+    CK_ATTRIBUTE unwrap[2];
+};
+
+static void name_transport(const struct km_hsm_conf *conf, struct transport_text *text, struct km_attrs *ret)
+{
+    int label_len = snprintf(text->label, sizeof(text->label), "keymoot %s %s", conf->cluster,
+                             text->use == KM_TRANSPORT_JOIN ? "transport" : "rotation");
+    int id_len = snprintf(text->id, sizeof(text->id), "keymoot:%s:transport", conf->cluster);
+
+    km_attrs_bytes(ret, CKA_LABEL, text->label, (size_t)label_len);
+    km_attrs_bytes(ret, CKA_ID, text->id, (size_t)id_len);
+}
+
+/* The private half stays in the HSM and does nothing but unwrap secret keys that stay sensitive. */
+static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session, enum km_transport_use use,
+                       CK_OBJECT_HANDLE *ret_public, CK_OBJECT_HANDLE *ret_private)
+{
+    CK_MECHANISM mechanism = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
+    struct km_attrs public = {.n = 0}, private = {.n = 0}, unwrap = {.n = 0};
+    struct transport_text text = {.use = use, .bits = KM_TRANSPORT_BITS, .unwraps = CKO_SECRET_KEY};
+
+    name_transport(library->conf, &text, &public);
+    km_attrs_bool(&public, CKA_TOKEN, false);
+    km_attrs_bool(&public, CKA_WRAP, false);
+    km_attrs_bool(&public, CKA_ENCRYPT, false);
+    km_attrs_bool(&public, CKA_VERIFY, false);
+    km_attrs_ulong(&public, CKA_MODULUS_BITS, &text.bits);
+    km_attrs_bytes(&public, CKA_PUBLIC_EXPONENT, KM_TRANSPORT_EXPONENT, KM_TRANSPORT_EXPONENT_LEN);
+    name_transport(library->conf, &text, &private);
+    km_attrs_bool(&private, CKA_TOKEN, true);
+    km_attrs_bool(&private, CKA_PRIVATE, true);
+    km_attrs_bool(&private, CKA_SENSITIVE, true);
+    km_attrs_bool(&private, CKA_EXTRACTABLE, false);
+    km_attrs_bool(&private, CKA_UNWRAP, true);
+    km_attrs_bool(&private, CKA_DECRYPT, false);
+    km_attrs_bool(&private, CKA_SIGN, false);
+    km_attrs_bool(&private, CKA_SIGN_RECOVER, false);
+    km_attrs_bool(&private, CKA_DERIVE, false);
+    if (library->conf->quirks.has_unwrap_template) {
+        km_attrs_ulong(&unwrap, CKA_CLASS, &text.unwraps);
+        km_attrs_bool(&unwrap, CKA_SENSITIVE, true);
+        memcpy(text.unwrap, unwrap.list, sizeof(text.unwrap));
+        km_attrs_bytes(&private, CKA_UNWRAP_TEMPLATE, text.unwrap, sizeof(text.unwrap));
+    }
+    return library->f->C_GenerateKeyPair(session, &mechanism, public.list, public.n, private.list, private.n,
+                                         ret_public, ret_private);
+}
+
+static CK_RV read_number(struct km_library *library, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
+                         CK_ATTRIBUTE_TYPE type, ProtobufCBinaryData *ret)
+{
+    CK_ATTRIBUTE attr = {type, malloc(KM_TRANSPORT_WRAPPED_MAX), KM_TRANSPORT_WRAPPED_MAX};
+    CK_RV rv = attr.pValue ? library->f->C_GetAttributeValue(session, key, &attr, 1) : CKR_HOST_MEMORY;
+
+    if (rv == CKR_OK)
+        *ret = (ProtobufCBinaryData){attr.ulValueLen, attr.pValue};
+    else
+        free(attr.pValue);
+    return rv;
+}
+
+static CK_RV find_all(struct km_library *library, CK_SESSION_HANDLE session, enum km_transport_use use,
+                      CK_OBJECT_CLASS class, CK_OBJECT_HANDLE ret[FOUND_MAX], CK_ULONG *ret_n)
+{
+    struct transport_text text = {.use = use, .class = class};
+    struct km_attrs attrs = {.n = 0};
+
+    name_transport(library->conf, &text, &attrs);
+    km_attrs_ulong(&attrs, CKA_CLASS, &text.class);
+    return km_object_find(library, session, attrs.list, attrs.n, ret, FOUND_MAX, ret_n);
+}
+
+/* The public half as an object that key sets can be wrapped to. By the SO: trusted, on the token, since SoftHSMv2 takes
+ * it in no other way. */
+static CK_RV import_public(struct km_library *library, CK_SESSION_HANDLE session, const Kmh__TransportKey *key,
+                           bool is_trusted, CK_OBJECT_HANDLE *ret)
+{
+    struct transport_text text = {.class = CKO_PUBLIC_KEY, .type = CKK_RSA};
+    struct km_attrs attrs = {.n = 0};
+
+    name_transport(library->conf, &text, &attrs);
+    km_attrs_ulong(&attrs, CKA_CLASS, &text.class);
+    km_attrs_ulong(&attrs, CKA_KEY_TYPE, &text.type);
+    km_attrs_bytes(&attrs, CKA_MODULUS, key->modulus.data, key->modulus.len);
+    km_attrs_bytes(&attrs, CKA_PUBLIC_EXPONENT, key->exponent.data, key->exponent.len);
+    km_attrs_bool(&attrs, CKA_TOKEN, is_trusted);
+    km_attrs_bool(&attrs, CKA_PRIVATE, false);
+    km_attrs_bool(&attrs, CKA_WRAP, true);
+    km_attrs_bool(&attrs, CKA_ENCRYPT, false);
+    km_attrs_bool(&attrs, CKA_VERIFY, false);
+    if (is_trusted)
+        km_attrs_bool(&attrs, CKA_TRUSTED, true);
+    return library->f->C_CreateObject(session, attrs.list, attrs.n, ret);
+}
+
+static CK_RV generate(struct km_library *library, enum km_transport_use use, Kmh__TransportKey *key)
+{
+    CK_OBJECT_HANDLE public = KM_NO_OBJECT, private = KM_NO_OBJECT;
+    CK_SESSION_HANDLE session;
+    CK_RV rv = km_session_take(library, &session);
+
+    if (rv != CKR_OK)
+        return rv;
+    rv = make_pair(library, session, use, &public, &private);
+    if (rv == CKR_OK)
+        rv = read_number(library, session, public, CKA_MODULUS, &key->modulus);
+    if (rv == CKR_OK)
+        rv = read_number(library, session, public, CKA_PUBLIC_EXPONENT, &key->exponent);
+    km_session_give(library, session, rv);
+    return rv;
+}
+
+enum km_err km_transport_generate(struct km_library *library, enum km_transport_use use, Kmh__TransportKey *key,
+                                  char *message)
+{
+    key->oaep_hash = library->conf->quirks.oaep_hash;
+    return km_ceremony_rv(generate(library, use, key), message, "generating a transport key");
+}
+
+enum km_err km_transport_check_so_pin(const struct km_hsm_conf *conf, const char *so_pin, char *message)
+{
+    if (so_pin || !conf->quirks.has_trusted)
+        return KM_OK;
+    return km_ceremony_fail(
+        KM_ERR_CONF, message,
+        "this HSM wraps key sets to trusted keys only, which needs the SO PIN: --so-pin file:/path");
+}
+
+/* The SO's part, before the user logs in: the transport key, trusted. */
+static enum km_err trust(struct km_library *library, const Kmh__TransportKey *key, const char *so_pin,
+                         CK_OBJECT_HANDLE *ret, char *message)
+{
+    CK_SESSION_HANDLE session;
+    enum km_err err;
+    CK_RV rv;
+
+    err = km_library_login(library, CKU_SO, so_pin, message);
+    if (err != KM_OK)
+        return err;
+    rv = km_session_take(library, &session);
+    if (rv == CKR_OK) {
+        rv = import_public(library, session, key, true, ret);
+        library->f->C_Logout(session);
+        km_session_give(library, session, rv);
+    }
+    return km_ceremony_rv(rv, message, "trusting the transport key");
+}
+
+enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__TransportKey *key, const char *so_pin,
+                              struct km_library *ret, struct km_keysets *ret_sets, CK_OBJECT_HANDLE *ret_public,
+                              char *message)
+{
+    CK_SESSION_HANDLE session;
+    enum km_err err = km_library_open(conf, ret, message);
+    CK_RV rv;
+
+    if (err == KM_OK && conf->quirks.has_trusted)
+        err = trust(ret, key, so_pin, ret_public, message);
+    if (err == KM_OK)
+        err = km_library_login(ret, CKU_USER, conf->pin, message);
+    if (err == KM_OK)
+        err = km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), message, "looking for key sets");
+    if (err == KM_OK && !conf->quirks.has_trusted) {
+        rv = km_session_take(ret, &session);
+        if (rv == CKR_OK) {
+            rv = import_public(ret, session, key, false, ret_public);
+            km_session_give(ret, session, rv);
+        }
+        err = km_ceremony_rv(rv, message, "importing the transport key");
+    }
+    if (err != KM_OK)
+        km_library_close(ret);
+    return err;
+}
+
+CK_RV km_transport_find(struct km_library *library, enum km_transport_use use, const ProtobufCBinaryData *modulus,
+                        CK_OBJECT_HANDLE *ret)
+{
+    CK_OBJECT_HANDLE found[FOUND_MAX];
+    CK_SESSION_HANDLE session;
+    CK_ULONG n = 0;
+
+    *ret = KM_NO_OBJECT;
+    CK_RV rv = km_session_take(library, &session);
+    if (rv != CKR_OK)
+        return rv;
+
+    rv = find_all(library, session, use, CKO_PRIVATE_KEY, found, &n);
+    for (CK_ULONG i = 0; i < n && rv == CKR_OK && *ret == KM_NO_OBJECT; i++) {
+        ProtobufCBinaryData actual = {0, NULL};
+
+        rv = read_number(library, session, found[i], CKA_MODULUS, &actual);
+        if (rv == CKR_OK && km_bytes_are_equal(&actual, modulus))
+            *ret = found[i];
+        free(actual.data);
+    }
+
+    km_session_give(library, session, rv);
+    return rv;
+}
+
+static CK_RV destroy_all(struct km_library *library, enum km_transport_use use, CK_OBJECT_CLASS class)
+{
+    CK_OBJECT_HANDLE found[FOUND_MAX];
+    CK_SESSION_HANDLE session;
+    CK_ULONG n = 0;
+
+    CK_RV rv = km_session_take(library, &session);
+    if (rv != CKR_OK)
+        return rv;
+    rv = find_all(library, session, use, class, found, &n);
+    km_session_give(library, session, rv);
+
+    for (CK_ULONG i = 0; i < n && rv == CKR_OK; i++)
+        rv = km_object_destroy(library, found[i]);
+    return rv;
+}
+
+CK_RV km_transport_clean(struct km_library *library)
+{
+    CK_RV rv = destroy_all(library, KM_TRANSPORT_JOIN, CKO_PUBLIC_KEY);
+
+    return rv == CKR_OK ? destroy_all(library, KM_TRANSPORT_ROTATION, CKO_PRIVATE_KEY) : rv;
+}
+
+CK_RV km_transport_wrap(struct km_library *library, CK_OBJECT_HANDLE public, CK_MECHANISM_TYPE hash,
+                        CK_OBJECT_HANDLE key, ProtobufCBinaryData *wrapped)
+{
+    CK_RSA_PKCS_OAEP_PARAMS param;
+    CK_MECHANISM mechanism = km_keyset_oaep(&param, hash);
+    CK_ULONG len = KM_TRANSPORT_WRAPPED_MAX;
+    CK_SESSION_HANDLE session;
+
+    CK_RV rv = km_session_take(library, &session);
+    if (rv != CKR_OK)
+        return rv;
+
+    rv = library->f->C_WrapKey(session, &mechanism, public, key, wrapped->data, &len);
+    if (rv == CKR_OK)
+        wrapped->len = len;
+    km_session_give(library, session, rv);
+    return rv;
+}
+
+CK_RV km_transport_unwrap(struct km_library *library, CK_OBJECT_HANDLE private, const ProtobufCBinaryData *wrapped,
+                          bool can_leave, struct km_keyset_key *key)
+{
+    CK_RSA_PKCS_OAEP_PARAMS param;
+    CK_MECHANISM mechanism = km_keyset_oaep(&param, library->conf->quirks.oaep_hash);
+    struct km_attrs attrs = {.n = 0};
+    struct km_keyset_text text;
+    CK_SESSION_HANDLE session;
+
+    CK_RV rv = km_session_take(library, &session);
+    if (rv != CKR_OK)
+        return rv;
+
+    km_keyset_template(library->conf, key->role, key->number, can_leave, &text, &attrs);
+    rv = library->f->C_UnwrapKey(session, &mechanism, private, wrapped->data, wrapped->len, attrs.list, attrs.n,
+                                 &key->handle);
+    km_session_give(library, session, rv);
+    return rv;
+}

@@ -1,0 +1,441 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Describes existing HSM objects for adoption, and finds adopted keys again. Nothing here changes or
+ * destroys a token object. Runs in the child process, on any thread.
+ */
+#include "server/backend/pkcs11/child/adopt.h"
+
+#include "common/pkcs11/attr.h"
+#include "common/util/clock.h"
+#include "server/object/metadata.h"
+#include "server/object/pubkey.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
+#define SEARCH_MS 1000 /* less than the server waits for a key operation */
+
+/* A use that a template restricts is not adopted, since keymoot would not know the restriction. */
+static const struct {
+    CK_ATTRIBUTE_TYPE type;
+    CK_ATTRIBUTE_TYPE template;
+    CK_ATTRIBUTE_TYPE inverse; /* the corresponding use of the public key */
+} uses[] = {
+    {CKA_SIGN, 0, CKA_VERIFY},
+    {CKA_DECRYPT, 0, CKA_ENCRYPT},
+    {CKA_UNWRAP, CKA_UNWRAP_TEMPLATE, CKA_WRAP},
+    {CKA_DERIVE, CKA_DERIVE_TEMPLATE, 0},
+    {CKA_VERIFY, 0, 0},
+    {CKA_ENCRYPT, 0, 0},
+    {CKA_WRAP, CKA_WRAP_TEMPLATE, 0},
+};
+
+/* Copied where the class has them. Secret values and CKA_TRUSTED never are. */
+static const CK_ATTRIBUTE_TYPE copied[] = {
+    CKA_ID,
+    CKA_LABEL,
+    CKA_PRIVATE,
+    CKA_MODIFIABLE,
+    CKA_SUBJECT,
+    CKA_START_DATE,
+    CKA_END_DATE,
+    CKA_ALLOWED_MECHANISMS,
+    CKA_EC_PARAMS,
+    CKA_VALUE_LEN,
+    CKA_VALUE,
+    CKA_ISSUER,
+    CKA_SERIAL_NUMBER,
+    CKA_CERTIFICATE_CATEGORY,
+};
+
+/* --- finding --- */
+
+/* A copy of the key counts only if it permits everything that the record does. */
+static bool is_eligible(const struct km_hsm_object *key, const Kml__Head *head)
+{
+    struct km_object_names names;
+
+    if (km_object_names_read(key, &names) != CKR_OK)
+        return false;
+
+    enum km_creator creator = km_creator_of(key->p11->library.conf->cluster, &names.message, NULL);
+    if (creator == KM_CREATOR_RESERVED || creator == KM_CREATOR_TRANSPORT)
+        return false;
+
+    for (size_t i = 0; i < COUNT(uses); i++)
+        if (km_head_bool(head, uses[i].type, false) && !km_object_flag(key, uses[i].type))
+            return false;
+    return head->class_ != CKO_PRIVATE_KEY || !km_object_flag(key, CKA_ALWAYS_AUTHENTICATE);
+}
+
+struct search {
+    struct km_p11 *p11;
+    CK_SESSION_HANDLE session;
+    const Kml__Head *head;
+    const Kmh__Locator *locator;
+    bool includes_ineligible;
+    int64_t deadline_ms;
+};
+
+/* Tries the keys with this id and label (NULL: any). If there are too many to try before the deadline,
+ * the client's retry starts at another one. */
+static CK_RV search_by_name(const struct search *search, const ProtobufCBinaryData *id,
+                            const ProtobufCBinaryData *label, CK_OBJECT_HANDLE *ret)
+{
+    CK_OBJECT_CLASS class = search->head->class_;
+    CK_KEY_TYPE type = search->head->key_type;
+    struct km_attrs attrs = {.n = 0};
+    CK_OBJECT_HANDLE *handles;
+    size_t n;
+
+    km_attrs_ulong(&attrs, CKA_CLASS, &class);
+    km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
+    if (id)
+        km_attrs_bytes(&attrs, CKA_ID, id->data, id->len);
+    if (label)
+        km_attrs_bytes(&attrs, CKA_LABEL, label->data, label->len);
+    CK_RV rv = km_token_objects_find(search->p11, search->session, attrs, &handles, &n);
+
+    size_t start = (size_t)km_now_ms();
+    *ret = KM_NO_OBJECT;
+    for (size_t i = 0; i < n && rv == CKR_OK; i++) {
+        const struct km_hsm_object key = {search->p11, search->session, handles[(start + i) % n]};
+        bool is_match = false;
+
+        if (search->includes_ineligible || is_eligible(&key, search->head))
+            rv = km_key_matches(&key, search->head, search->locator, &is_match);
+        if (is_match)
+            *ret = key.handle;
+        if (is_match || km_now_ms() >= search->deadline_ms)
+            break;
+    }
+
+    free(handles);
+    return rv;
+}
+
+CK_RV km_adopted_find(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Head *head,
+                      const ProtobufCBinaryData *packed, CK_OBJECT_HANDLE *ret)
+{
+    Kmh__Locator *locator = kmh__locator__unpack(NULL, packed->len, packed->data);
+    if (!locator)
+        return CKR_HOST_MEMORY;
+
+    /* Tools that copy keys between HSMs often keep only one of the two names. */
+    const struct search search = {p11, session, head, locator, .deadline_ms = km_now_ms() + SEARCH_MS};
+    CK_RV rv = search_by_name(&search, &locator->id, &locator->label, ret);
+    if (rv == CKR_OK && *ret == KM_NO_OBJECT && locator->id.len > 0)
+        rv = search_by_name(&search, &locator->id, NULL, ret);
+    if (rv == CKR_OK && *ret == KM_NO_OBJECT && locator->label.len > 0)
+        rv = search_by_name(&search, NULL, &locator->label, ret);
+
+    kmh__locator__free_unpacked(locator, NULL);
+    return rv;
+}
+
+/* --- attributes --- */
+
+/* `*ret` is 0 if the object has no such attribute. */
+static CK_RV read_length(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE type, CK_ULONG *ret)
+{
+    CK_ATTRIBUTE attr = {type, NULL, 0};
+    CK_RV rv = object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &attr, 1);
+
+    *ret = rv == CKR_OK && attr.ulValueLen != CK_UNAVAILABLE_INFORMATION ? attr.ulValueLen : 0;
+    return rv == CKR_ATTRIBUTE_TYPE_INVALID ? CKR_OK : rv;
+}
+
+/* Copies an attribute in wire form, unless it is empty. */
+static CK_RV copy_attribute(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE type, Kml__Head *head)
+{
+    CK_ATTRIBUTE attr = {type, NULL, 0};
+    Kmw__Template *wire = NULL;
+
+    CK_RV rv = read_length(object, type, &attr.ulValueLen);
+    if (rv != CKR_OK || attr.ulValueLen == 0)
+        return rv;
+
+    attr.pValue = malloc(attr.ulValueLen);
+    if (!attr.pValue)
+        return CKR_HOST_MEMORY;
+
+    rv = object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &attr, 1);
+    if (rv == CKR_OK)
+        wire = km_template_from_ck(&attr, 1, &rv);
+    if (wire && km_head_put(head, type, wire->attrs[0]->value.data, wire->attrs[0]->value.len) != KM_OK)
+        rv = CKR_HOST_MEMORY;
+
+    kmw__template__free_unpacked(wire, NULL);
+    free(attr.pValue);
+    return rv;
+}
+
+static CK_RV copy_attributes(const struct km_hsm_object *object, Kml__Head *head)
+{
+    CK_RV rv = CKR_OK;
+
+    for (size_t i = 0; i < COUNT(copied) && rv == CKR_OK; i++) {
+        const struct km_attr_row *row = km_attr_row(copied[i], head->class_, head->key_type);
+
+        if (row && !(row->flags & KM_AF_SECRET))
+            rv = copy_attribute(object, copied[i], head);
+    }
+    return rv;
+}
+
+/* Every use gets a value, so that no default can add one. */
+static CK_RV copy_uses(const struct km_hsm_object *object, Kml__Head *head)
+{
+    for (size_t i = 0; i < COUNT(uses); i++) {
+        CK_ULONG template_len = 0;
+        if (!km_attr_row(uses[i].type, head->class_, head->key_type))
+            continue;
+
+        CK_RV rv = copy_attribute(object, uses[i].type, head);
+        bool is_permitted = km_head_bool(head, uses[i].type, false);
+        if (rv == CKR_OK && is_permitted && uses[i].template)
+            rv = read_length(object, uses[i].template, &template_len);
+        if (rv != CKR_OK)
+            return rv;
+
+        if (km_head_put_bool(head, uses[i].type, is_permitted && template_len == 0) != KM_OK)
+            return CKR_HOST_MEMORY;
+    }
+    return CKR_OK;
+}
+
+/* The caller frees `*ret`, also on failure. */
+static CK_RV new_head(CK_OBJECT_CLASS class, CK_ULONG type, Kml__Head **ret)
+{
+    if (km_head_new(ret) != KM_OK)
+        return CKR_HOST_MEMORY;
+
+    Kml__Head *head = *ret;
+    head->class_ = class;
+    head->key_type = type;
+    km_head_drop(head, CKA_UNIQUE_ID);
+
+    /* Tools leave out a certificate's subject, which is a required attribute. */
+    bool is_certificate = class == CKO_CERTIFICATE;
+    if (km_head_put_ulong(head, CKA_CLASS, class) ||
+        km_head_put_ulong(head, is_certificate ? CKA_CERTIFICATE_TYPE : CKA_KEY_TYPE, type) ||
+        (is_certificate && km_head_put(head, CKA_SUBJECT, NULL, 0)))
+        return CKR_HOST_MEMORY;
+    return CKR_OK;
+}
+
+/* --- describing --- */
+
+/* Finds the public object with the private key's CKA_ID and this content, or KM_NO_OBJECT. */
+static CK_RV find_public_object(const struct km_hsm_object *key, const Kmw__HsmObject *listed, EVP_PKEY *public_key,
+                                struct km_hsm_object *ret)
+{
+    static const CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
+    struct km_attrs attrs = {.n = 0};
+    CK_OBJECT_HANDLE *handles;
+    size_t n;
+
+    km_attrs_ulong(&attrs, CKA_CLASS, &class);
+    km_attrs_bytes(&attrs, CKA_ID, listed->id.data, listed->id.len);
+    CK_RV rv = km_token_objects_find(key->p11, key->session, attrs, &handles, &n);
+
+    ret->handle = KM_NO_OBJECT;
+    for (size_t i = 0; i < n && ret->handle == KM_NO_OBJECT; i++) {
+        const struct km_hsm_object object = {key->p11, key->session, handles[i]};
+        EVP_PKEY *candidate = km_object_public_key(&object, listed->key_type);
+
+        if (candidate && EVP_PKEY_eq(candidate, public_key) == 1)
+            *ret = object;
+        EVP_PKEY_free(candidate);
+    }
+
+    free(handles);
+    return rv;
+}
+
+/* Gives a public key that has no object the names of its private key, and the inverse uses. */
+static CK_RV mirror_private_key(const struct km_hsm_object *key, const Kml__Head *private_head, Kml__Head *head)
+{
+    for (size_t i = 0; i < COUNT(uses); i++)
+        if (uses[i].inverse && km_head_put_bool(head, uses[i].inverse, km_head_bool(private_head, uses[i].type, false)))
+            return CKR_HOST_MEMORY;
+
+    CK_RV rv = copy_attribute(key, CKA_ID, head);
+    return rv == CKR_OK ? copy_attribute(key, CKA_LABEL, head) : rv;
+}
+
+static CK_RV describe_pair(const struct km_hsm_object *key, const Kmh__Call *call, Kmh__Description *description)
+{
+    struct km_hsm_object public_object;
+    EVP_PKEY *public_key = NULL;
+
+    CK_RV rv = km_private_identify(key, description->object, &call->data, &public_key);
+    if (rv == CKR_OK)
+        rv = km_pubkey_describe(public_key, description->object);
+    if (rv == CKR_OK)
+        rv = new_head(CKO_PUBLIC_KEY, call->token_object->key_type, &description->public_key);
+    if (rv == CKR_OK)
+        rv = find_public_object(key, call->token_object, public_key, &public_object);
+    if (rv != CKR_OK)
+        goto out;
+
+    Kml__Head *head = description->public_key;
+    if (public_object.handle == KM_NO_OBJECT) {
+        rv = mirror_private_key(key, description->object, head);
+    } else {
+        rv = copy_attributes(&public_object, head);
+        if (rv == CKR_OK)
+            rv = copy_uses(&public_object, head);
+    }
+
+    if (rv == CKR_OK)
+        rv = km_pubkey_describe(public_key, head);
+    km_head_drop(head, CKA_MODULUS_BITS); /* read-only in a template */
+out:
+    EVP_PKEY_free(public_key);
+    return rv;
+}
+
+/* Refuses a copy of one of this cluster's key set keys under another name. */
+static CK_RV check_not_in_key_set(const struct km_hsm_object *key, const Kmh__Description *description)
+{
+    const struct search search = {key->p11,
+                                  key->session,
+                                  description->object,
+                                  description->locator,
+                                  .includes_ineligible = true,
+                                  .deadline_ms = INT64_MAX};
+    char id[KM_NATIVE_LABEL_SIZE];
+    CK_OBJECT_HANDLE original;
+
+    int len = snprintf(id, sizeof(id), "keymoot:%s", key->p11->library.conf->cluster);
+    CK_RV rv = search_by_name(&search, &(ProtobufCBinaryData){(size_t)len, (uint8_t *)id}, NULL, &original);
+    return rv == CKR_OK && original != KM_NO_OBJECT ? CKR_ACTION_PROHIBITED : rv;
+}
+
+static bool is_supported(const Kml__Head *head)
+{
+    if (head->class_ == CKO_SECRET_KEY)
+        return km_secret_type_is_known(head->key_type);
+    if (head->key_type == CKK_EC || head->key_type == CKK_EC_EDWARDS)
+        return km_head_domain(head) != NULL;
+    return head->key_type == CKK_RSA;
+}
+
+static CK_RV describe_key(const struct km_hsm_object *key, const Kmh__Call *call, Kmh__Description *description)
+{
+    Kml__Head *head = description->object;
+    Kmh__Locator *locator = description->locator;
+
+    if (!is_supported(head))
+        return CKR_KEY_TYPE_INCONSISTENT;
+    if (head->class_ == CKO_PRIVATE_KEY && km_object_flag(key, CKA_ALWAYS_AUTHENTICATE))
+        return CKR_FUNCTION_REJECTED;
+
+    CK_RV rv = copy_uses(key, head);
+    if (rv != CKR_OK)
+        return rv;
+
+    if (head->class_ == CKO_PRIVATE_KEY) {
+        rv = describe_pair(key, call, description);
+    } else {
+        locator->check_value.len = KM_CHECK_VALUE_LEN;
+        rv = km_secret_identify(key, head->key_type, &locator->check_method, locator->check_value.data);
+    }
+    return rv == CKR_OK ? check_not_in_key_set(key, description) : rv;
+}
+
+static CK_RV describe(const struct km_hsm_object *object, const Kmh__Call *call, struct km_answer *ret)
+{
+    const Kmw__HsmObject *listed = call->token_object;
+    Kmh__Description description = KMH__DESCRIPTION__INIT;
+    Kmh__Locator locator = KMH__LOCATOR__INIT;
+    uint8_t check_value[KM_CHECK_VALUE_LEN];
+
+    CK_RV rv = km_object_check_listed(object, listed);
+    if (rv == CKR_OK)
+        rv = new_head(listed->class_, listed->key_type, &description.object);
+    if (rv == CKR_OK)
+        rv = copy_attributes(object, description.object);
+
+    if (rv == CKR_OK && listed->class_ != CKO_CERTIFICATE) {
+        locator.id = listed->id;
+        locator.label = listed->cka_label;
+        locator.check_value.data = check_value;
+        description.locator = &locator;
+        rv = describe_key(object, call, &description);
+    }
+
+    if (rv == CKR_OK)
+        rv = km_answer_pack(ret, &description.base);
+    kml__head__free_unpacked(description.object, NULL);
+    kml__head__free_unpacked(description.public_key, NULL);
+    return rv;
+}
+
+enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+{
+    static const struct {
+        CK_RV rv;
+        const char *reason;
+    } refusals[] = {
+        {CKR_OBJECT_HANDLE_INVALID, "the object has changed or is gone; repeat the command"},
+        {CKR_KEY_TYPE_INCONSISTENT, "keymoot does not support this key type or curve"},
+        {CKR_FUNCTION_REJECTED, "keys with CKA_ALWAYS_AUTHENTICATE are not supported"},
+        {CKR_KEY_FUNCTION_NOT_PERMITTED, "the key permits no operation that identifies it; see docs/hsm.md"},
+        {CKR_KEY_NEEDED,
+         "the HSM has no supported public key or certificate for it; store one there, or use --public-key"},
+        {CKR_ACTION_PROHIBITED, "it is a copy of a key in this cluster's key set"},
+    };
+    CK_SESSION_HANDLE session;
+
+    CK_RV rv = call->token_object ? km_session_take(&p11->library, &session) : CKR_ARGUMENTS_BAD;
+    if (rv == CKR_OK) {
+        rv = describe(&(struct km_hsm_object){p11, session, call->token_object->handle}, call, ret);
+        km_session_give(&p11->library, session, rv);
+    }
+
+    for (size_t i = 0; i < COUNT(refusals); i++)
+        if (rv == refusals[i].rv)
+            return km_p11_refuse(rv, refusals[i].reason, ret_rv);
+
+    km_backend_set_reason("cannot read the object: %s", km_fault_text(rv));
+    return km_p11_judge(p11, rv, "reading the object", KM_BE_DENIED, ret_rv);
+}
+
+/* --- the record --- */
+
+/* A rescued native key keeps its fingerprint, the hash of its id, so that a revocation still applies. */
+static bool put_fingerprint(struct km_p11 *p11, Kml__Head *head, const ProtobufCBinaryData *packed)
+{
+    Kmh__Locator *locator = kmh__locator__unpack(NULL, packed->len, packed->data);
+    if (!locator)
+        return false;
+
+    bool is_rescued = km_bytes_are_equal(&locator->id, &head->id);
+    bool is_done = km_record_put_material(p11, head, is_rescued ? &locator->id : &locator->check_value);
+    kmh__locator__free_unpacked(locator, NULL);
+    return is_done;
+}
+
+enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+{
+    CK_SESSION_HANDLE session;
+    struct km_keyset set;
+
+    if (!call->head)
+        return KM_BE_ARG;
+    if (!put_fingerprint(p11, call->head, &call->data))
+        return KM_BE_NO_MEMORY;
+
+    CK_RV rv = CKR_WRAPPING_KEY_HANDLE_INVALID;
+    if (km_p11_set(p11, call->number, &set))
+        rv = km_session_take(&p11->library, &session);
+
+    if (rv == CKR_OK) {
+        rv = km_record_make(p11, session, &set, call->head, KMH__SEAL__FORM__ADOPTED, &call->data, &ret->object);
+        km_session_give(&p11->library, session, rv);
+    }
+    return km_p11_judge(p11, rv, "sealing a record", KM_BE_GONE, ret_rv);
+}

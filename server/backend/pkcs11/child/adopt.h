@@ -1,0 +1,74 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The child process's side of objects.h. Any thread. Errors are the HSM's and CKR_HOST_MEMORY.
+ */
+#ifndef KM_BACKEND_PKCS11_CHILD_ADOPT_H
+#define KM_BACKEND_PKCS11_CHILD_ADOPT_H
+
+#include "server/backend/pkcs11/child/p11.h"
+
+#define KM_CHECK_VALUE_LEN 32
+#define KM_OBJECT_NAME_MAX 1024 /* bytes of a CKA_ID or CKA_LABEL */
+
+/* An object, and the session in which to read it. */
+struct km_hsm_object {
+    struct km_p11 *p11;
+    CK_SESSION_HANDLE session;
+    CK_OBJECT_HANDLE handle;
+};
+
+/* A list entry with the storage that it points to. */
+struct km_object_names {
+    Kmw__HsmObject message;
+    uint8_t id[KM_OBJECT_NAME_MAX];
+    uint8_t label[KM_OBJECT_NAME_MAX];
+};
+
+/* The calls behind km_hsm_list, km_hsm_remove, km_hsm_describe and km_hsm_adopt. */
+km_p11_op km_p11_list, km_p11_remove, km_p11_describe, km_p11_adopt;
+
+/* --- objects.c --- */
+
+/* Finds all token objects that match `attrs`, in ascending order. The caller frees `*ret`, also on
+ * failure. */
+CK_RV km_token_objects_find(struct km_p11 *p11, CK_SESSION_HANDLE session, struct km_attrs attrs,
+                            CK_OBJECT_HANDLE **ret, size_t *ret_n);
+
+/* Reads a Boolean attribute; false if it cannot be read. */
+bool km_object_flag(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE type);
+
+/* Reads an object's list entry. CKR_OBJECT_HANDLE_INVALID: it is gone, or not of a listed class. */
+CK_RV km_object_names_read(const struct km_hsm_object *object, struct km_object_names *ret);
+
+/* CKR_OK if the handle still refers to the token object `listed`, else CKR_OBJECT_HANDLE_INVALID. */
+CK_RV km_object_check_listed(const struct km_hsm_object *object, const Kmw__HsmObject *listed);
+
+/* Packs `message` into the answer's data. */
+CK_RV km_answer_pack(struct km_answer *answer, const ProtobufCMessage *message);
+
+/* --- identify.c --- */
+
+/* Computes a secret key's check value by the first method that the key permits.
+ * CKR_KEY_FUNCTION_NOT_PERMITTED: it permits none. */
+CK_RV km_secret_identify(const struct km_hsm_object *key, CK_KEY_TYPE type, uint32_t *ret_method,
+                         uint8_t ret[KM_CHECK_VALUE_LEN]);
+
+/* Returns the public key in the attributes of a key of `type`, unproven, or NULL. The caller frees it. */
+EVP_PKEY *km_object_public_key(const struct km_hsm_object *object, CK_KEY_TYPE type);
+
+/* Finds and proves the public key of a private key. `head` has its type and curve; `hint` is a DER
+ * SubjectPublicKeyInfo or empty. The caller frees `*ret`. CKR_KEY_FUNCTION_NOT_PERMITTED: the key permits
+ * no proof. CKR_KEY_NEEDED: no candidate fits. */
+CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Head *head, const ProtobufCBinaryData *hint,
+                          EVP_PKEY **ret);
+
+/* Sets `*ret` if `key` has the content that `head` and `locator` describe. */
+CK_RV km_key_matches(const struct km_hsm_object *key, const Kml__Head *head, const Kmh__Locator *locator, bool *ret);
+
+/* --- adopt.c --- */
+
+/* Finds an adopted key by its packed kmh.Locator. `*ret` is KM_NO_OBJECT if it was not found. */
+CK_RV km_adopted_find(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Head *head,
+                      const ProtobufCBinaryData *packed, CK_OBJECT_HANDLE *ret);
+
+#endif

@@ -1,0 +1,130 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Proves the public key of a private key that entered the HSM wrapped. For EC, PKCS#11 has no way to
+ * ask for it, but a signature leaves two candidates (SEC 1 v2 4.1.6), and a second one leaves one.
+ * For RSA, the HSM reports whatever the wrapped key claimed, so a signature has to confirm it.
+ */
+#include "server/backend/pkcs11/child/p11.h"
+
+#include "server/object/metadata.h"
+
+#include <openssl/ec.h>
+#include <openssl/err.h>
+#include <openssl/objects.h>
+#include <openssl/rand.h>
+
+#define DIGEST_LEN 32
+#define SIGNATURE_MAX 132
+#define POINT_MAX 133
+
+struct proof {
+    uint8_t digest[DIGEST_LEN], signature[SIGNATURE_MAX];
+    EC_POINT *keys[2];
+};
+
+/* Q = (s R - e G) / r for both points R with the x coordinate r. */
+static bool recover(const EC_GROUP *group, size_t half, struct proof *proof, BN_CTX *ctx)
+{
+    const BIGNUM *n = EC_GROUP_get0_order(group);
+    BIGNUM *r = BN_bin2bn(proof->signature, (int)half, NULL), *e = BN_bin2bn(proof->digest, DIGEST_LEN, NULL);
+    BIGNUM *s = BN_bin2bn(proof->signature + half, (int)half, NULL), *inverse = BN_mod_inverse(NULL, r, n, ctx);
+    EC_POINT *point = EC_POINT_new(group);
+    bool is_done = r && s && e && inverse && point && BN_mod_mul(s, s, inverse, n, ctx) == 1 &&
+                   BN_mod_mul(e, e, inverse, n, ctx) == 1 && BN_mod_sub(e, n, e, n, ctx) == 1;
+
+    for (int odd = 0; odd < 2 && is_done; odd++) {
+        proof->keys[odd] = EC_POINT_new(group);
+        is_done = proof->keys[odd] && EC_POINT_set_compressed_coordinates(group, point, r, odd, ctx) == 1 &&
+                  EC_POINT_mul(group, proof->keys[odd], e, point, s, ctx) == 1;
+    }
+    EC_POINT_free(point);
+    BN_free(inverse);
+    BN_free(s);
+    BN_free(e);
+    BN_free(r);
+    return is_done;
+}
+
+/* Fills `ret_challenge` with random bytes and signs them. The signature must have `len` bytes. */
+static CK_RV sign_challenge(struct km_p11 *p11, CK_OBJECT_HANDLE key, CK_MECHANISM_TYPE type,
+                            uint8_t ret_challenge[DIGEST_LEN], uint8_t *ret_signature, size_t len)
+{
+    CK_MECHANISM mechanism = {type, NULL, 0};
+    CK_ULONG actual_len = len;
+    CK_SESSION_HANDLE session;
+
+    if (RAND_bytes(ret_challenge, DIGEST_LEN) != 1)
+        return CKR_FUNCTION_FAILED;
+
+    CK_RV rv = km_operation_session_take(&p11->library, &session);
+    if (rv != CKR_OK)
+        return rv;
+
+    rv = p11->library.f->C_SignInit(session, &mechanism, key);
+    if (rv == CKR_OK)
+        rv = p11->library.f->C_Sign(session, ret_challenge, DIGEST_LEN, ret_signature, &actual_len);
+    km_operation_session_give(&p11->library, session, rv);
+
+    bool has_wrong_len = rv == CKR_BUFFER_TOO_SMALL || (rv == CKR_OK && actual_len != len);
+    if (has_wrong_len || (km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11))) {
+        km_backend_set_reason("the wrapped private key is invalid: the HSM cannot sign with it");
+        return CKR_WRAPPED_KEY_INVALID;
+    }
+    return rv;
+}
+
+CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *public_key)
+{
+    uint8_t challenge[DIGEST_LEN];
+    uint8_t signature[KM_RSA_BITS_MAX / 8];
+    size_t len = (size_t)EVP_PKEY_get_size(public_key);
+
+    if (len > sizeof(signature))
+        return CKR_WRAPPED_KEY_INVALID;
+
+    CK_RV rv = sign_challenge(p11, key, CKM_RSA_PKCS, challenge, signature, len);
+    if (rv != CKR_OK)
+        return rv;
+
+    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(NULL, public_key, NULL);
+    if (!ctx || EVP_PKEY_verify_init(ctx) != 1) {
+        rv = CKR_HOST_MEMORY;
+    } else if (EVP_PKEY_verify(ctx, signature, len, challenge, sizeof(challenge)) != 1) {
+        km_backend_set_reason("the wrapped RSA key is invalid: its private numbers do not match its public key");
+        rv = CKR_WRAPPED_KEY_INVALID;
+    }
+
+    EVP_PKEY_CTX_free(ctx);
+    ERR_clear_error();
+    return rv;
+}
+
+CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_domain *domain, Kml__Head *ret)
+{
+    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(domain->name));
+    BN_CTX *ctx = BN_CTX_new();
+    struct proof proofs[2] = {{.keys = {NULL}}};
+    const EC_POINT *found = NULL;
+    uint8_t point[POINT_MAX];
+    CK_RV rv = group && ctx ? CKR_OK : CKR_HOST_MEMORY;
+
+    for (int i = 0; i < 2 && rv == CKR_OK; i++) {
+        rv = sign_challenge(p11, key, CKM_ECDSA, proofs[i].digest, proofs[i].signature, domain->signature_len);
+        if (rv == CKR_OK && !recover(group, domain->signature_len / 2, &proofs[i], ctx))
+            rv = CKR_FUNCTION_FAILED;
+    }
+    for (int i = 0; i < 4 && rv == CKR_OK; i++)
+        if (EC_POINT_cmp(group, proofs[0].keys[i / 2], proofs[1].keys[i % 2], ctx) == 0)
+            found = proofs[0].keys[i / 2];
+    if (rv == CKR_OK && (!found || EC_POINT_point2oct(group, found, POINT_CONVERSION_UNCOMPRESSED, point, sizeof(point),
+                                                      ctx) != domain->public_len))
+        rv = CKR_FUNCTION_FAILED;
+    if (rv == CKR_OK && km_head_put(ret, CKA_EC_POINT, point, domain->public_len) != KM_OK)
+        rv = CKR_HOST_MEMORY;
+    for (int i = 0; i < 4; i++)
+        EC_POINT_free(proofs[i / 2].keys[i % 2]);
+    BN_CTX_free(ctx);
+    EC_GROUP_free(group);
+    ERR_clear_error();
+    return rv;
+}

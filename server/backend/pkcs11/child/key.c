@@ -1,0 +1,261 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * From a record to a key in the HSM. Loaded keys are session objects, extractable only if their record says so; the
+ * cache shares them by reference, and the last reference sends them to the graves, since destroying one may take as
+ * long as a network does and must not happen under the cache's locks.
+ */
+#include "server/backend/pkcs11/child/p11.h"
+
+#include "server/object/metadata.h"
+#include "server/object/pubkey.h"
+#include "server/backend/pkcs11/child/adopt.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+static CK_KEY_TYPE type_there(CK_KEY_TYPE type)
+{
+    return km_key_type_is_pair(type) || type == CKK_AES ? type : CKK_GENERIC_SECRET; /* HMAC keys */
+}
+
+/* What a key of the type can be used for at all: HSMs refuse to be told of the rest, even that it is not wanted. */
+static const CK_ATTRIBUTE_TYPE *uses_of(CK_KEY_TYPE type)
+{
+    static const CK_ATTRIBUTE_TYPE of_rsa[] = {CKA_SIGN, CKA_DECRYPT, CKA_UNWRAP, 0},
+                                   of_curves[] = {CKA_SIGN, CKA_DERIVE, 0},
+                                   of_hmac[] = {CKA_SIGN, CKA_VERIFY, CKA_DERIVE, 0},
+                                   of_aes[] = {CKA_ENCRYPT, CKA_DECRYPT, CKA_SIGN,   CKA_VERIFY,
+                                               CKA_WRAP,    CKA_UNWRAP,  CKA_DERIVE, 0};
+
+    return type == CKK_RSA ? of_rsa : type == CKK_AES ? of_aes : km_key_type_is_pair(type) ? of_curves : of_hmac;
+}
+
+void km_key_template(const struct km_hsm_conf *conf, const Kml__Head *head, bool is_token, enum km_key_fate fate,
+                     struct km_key_text *text, struct km_attrs *ret)
+{
+    bool signs = km_head_bool(head, CKA_SIGN, false) || km_head_bool(head, CKA_SIGN_RECOVER, false);
+
+    text->class = head->class_;
+    text->key_type = type_there(head->key_type);
+    km_attrs_ulong(ret, CKA_CLASS, &text->class);
+    km_attrs_ulong(ret, CKA_KEY_TYPE, &text->key_type);
+    km_attrs_bool(ret, CKA_TOKEN, is_token);
+    if (is_token) {
+        km_attrs_bytes(ret, CKA_ID, head->id.data, head->id.len);
+        km_attrs_bytes(ret, CKA_LABEL, text->label, km_native_label(conf->cluster, head->mark, text->label));
+    }
+    km_attrs_bool(ret, CKA_PRIVATE, is_token || fate != KM_KF_STAYS || !conf->quirks.encrypts_private);
+    km_attrs_bool(ret, CKA_SENSITIVE, fate != KM_KF_READ);
+    km_attrs_bool(ret, CKA_EXTRACTABLE,
+                  fate != KM_KF_STAYS || km_head_bool(head, CKA_EXTRACTABLE, false) ||
+                      (is_token && conf->quirks.clones_by_export));
+    for (const CK_ATTRIBUTE_TYPE *use = uses_of(text->key_type); *use != 0; use++)
+        km_attrs_bool(ret, *use, *use == CKA_SIGN ? signs || fate == KM_KF_ASKED : km_head_bool(head, *use, false));
+}
+
+enum km_keyset_role km_record_kek(const Kml__Head *head, bool is_moved)
+{
+    bool is_private = head->class_ == CKO_PRIVATE_KEY;
+
+    if (km_head_bool(head, CKA_EXTRACTABLE, false))
+        return is_private ? KM_KR_PRIVATE_OPEN : KM_KR_SECRET_OPEN;
+    if (is_moved)
+        return is_private ? KM_KR_PRIVATE_TWIN : KM_KR_SECRET_TWIN;
+    return is_private ? KM_KR_PRIVATE : KM_KR_SECRET;
+}
+
+CK_RV km_p11_unwrap_key(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
+                        const Kml__Head *head, const ProtobufCBinaryData *wrapped, bool is_moved, CK_OBJECT_HANDLE *ret)
+{
+    const struct km_hsm_quirks *quirks = &p11->library.conf->quirks;
+    CK_MECHANISM mechanism = {quirks->wrap_mechanism, NULL, 0};
+    struct km_attrs attrs = {.n = 0};
+    struct km_key_text text;
+
+    km_key_template(p11->library.conf, head, false, is_moved ? KM_KF_WRAPPED : KM_KF_STAYS, &text, &attrs);
+    text.len = km_head_ulong(head, CKA_VALUE_LEN, 0);
+    if (quirks->wants_value_len && text.len > 0)
+        km_attrs_ulong(&attrs, CKA_VALUE_LEN, &text.len);
+    return p11->library.f->C_UnwrapKey(session, &mechanism, set->keys[km_record_kek(head, is_moved)], wrapped->data,
+                                       wrapped->len, attrs.list, attrs.n, ret);
+}
+
+/* --- graves --- */
+
+static void on_gone(void *arg, unsigned long handle)
+{
+    struct km_p11 *p11 = arg;
+
+    pthread_mutex_lock(&p11->graves_lock);
+    if (p11->n_graves == p11->max_graves) {
+        size_t max = p11->max_graves > 0 ? 2 * p11->max_graves : 64;
+        CK_OBJECT_HANDLE *grown = realloc(p11->graves, max * sizeof(*grown));
+        if (grown) {
+            p11->graves = grown;
+            p11->max_graves = max;
+        }
+    }
+    if (p11->n_graves < p11->max_graves) /* else it stays until the library is closed */
+        p11->graves[p11->n_graves++] = handle;
+    pthread_mutex_unlock(&p11->graves_lock);
+}
+
+void km_p11_bury(struct km_p11 *p11)
+{
+    CK_OBJECT_HANDLE *graves;
+    CK_SESSION_HANDLE session;
+    size_t n;
+
+    pthread_mutex_lock(&p11->graves_lock);
+    graves = p11->graves;
+    n = p11->n_graves;
+    p11->graves = NULL;
+    p11->n_graves = p11->max_graves = 0;
+    pthread_mutex_unlock(&p11->graves_lock);
+    if (n > 0 && km_session_take(&p11->library, &session) == CKR_OK) {
+        for (size_t i = 0; i < n; i++)
+            p11->library.f->C_DestroyObject(session, graves[i]);
+        km_session_give(&p11->library, session, CKR_OK);
+    }
+    free(graves);
+}
+
+/* --- loading --- */
+
+/* Native mode: the token object with this CKA_ID. */
+static CK_RV find_native(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Head *head,
+                         const ProtobufCBinaryData *id, CK_OBJECT_HANDLE *ret)
+{
+    CK_OBJECT_CLASS class = head->class_;
+    struct km_attrs attrs = {.n = 0};
+    CK_ULONG n = 0;
+    CK_RV rv;
+
+    km_attrs_ulong(&attrs, CKA_CLASS, &class);
+    km_attrs_bytes(&attrs, CKA_ID, id->data, id->len);
+    rv = km_object_find(&p11->library, session, attrs.list, attrs.n, ret, 1, &n);
+    if (rv == CKR_OK && n == 0)
+        *ret = KM_NO_OBJECT;
+    return rv;
+}
+
+CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Head *head, const Kmh__Seal *seal,
+                   CK_OBJECT_HANDLE *ret)
+{
+    CK_SESSION_HANDLE session;
+    CK_RV rv = km_session_take(&p11->library, &session);
+
+    if (rv != CKR_OK)
+        return rv;
+    if (seal->form == KMH__SEAL__FORM__NATIVE)
+        rv = find_native(p11, session, head, &seal->key, ret);
+    else if (seal->form == KMH__SEAL__FORM__ADOPTED)
+        rv = km_adopted_find(p11, session, head, &seal->key, ret);
+    else
+        rv = km_p11_unwrap_key(p11, session, set, head, &seal->key, false, ret);
+    km_session_give(&p11->library, session, rv);
+    return rv;
+}
+
+static CK_RV destroy_native(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Head *head,
+                            const ProtobufCBinaryData *id)
+{
+    CK_OBJECT_HANDLE key;
+    CK_RV rv = find_native(p11, session, head, id, &key);
+
+    return rv == CKR_OK && key != KM_NO_OBJECT ? p11->library.f->C_DestroyObject(session, key) : rv;
+}
+
+enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+{
+    enum km_backend_result result;
+    CK_SESSION_HANDLE session;
+    struct km_keyset set;
+    Kmh__Seal *seal;
+    Kml__Head *head;
+    CK_RV rv;
+
+    (void)ret;
+    *ret_rv = CKR_ARGUMENTS_BAD;
+    if (!call->object || !km_hsm_is_native(call->object))
+        return KM_BE_ARG;
+    km_keycache_forget(p11->cache, call->object);
+    result = km_record_open(p11, call->object, &seal, &set, ret_rv);
+    if (result != KM_BE_OK)
+        return result;
+    head = kml__head__unpack(NULL, call->object->head.len, call->object->head.data);
+    rv = head ? km_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
+    if (rv == CKR_OK) {
+        rv = destroy_native(p11, session, head, &seal->key);
+        if (rv != CKR_OK) /* another HSM's destroying it may have been cloned at the same time */
+            rv = destroy_native(p11, session, head, &seal->key);
+        km_session_give(&p11->library, session, rv);
+    }
+    if (head)
+        kml__head__free_unpacked(head, NULL);
+    kmh__seal__free_unpacked(seal, NULL);
+    return km_p11_judge(p11, rv, "destroying a key", KM_BE_DENIED, ret_rv);
+}
+
+/* Makes what is known about the key without asking the HSM. */
+static struct km_loaded *describe(struct km_p11 *p11, const Kml__Head *head, const Kmh__Seal *seal,
+                                  CK_OBJECT_HANDLE handle)
+{
+    struct km_loaded *key = km_loaded_new(head->class_, head->key_type);
+    const Kml__Attr *modulus = km_head_find(head, CKA_MODULUS);
+
+    if (!key)
+        return NULL;
+    key->domain = km_head_domain(head);
+    key->len = key->domain ? key->domain->secret_len : modulus ? modulus->value.len : 0;
+    key->has_ancestors = head->n_ancestors > 0;
+    key->handle = handle;
+    key->on_gone = seal->form == KMH__SEAL__FORM__RFC5649 ? on_gone : NULL; /* token objects stay */
+    key->arg = p11;
+    return key;
+}
+
+enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object, struct km_loaded **ret, CK_RV *ret_rv)
+{
+    struct km_loaded *key = km_keycache_get(p11->cache, object);
+    CK_OBJECT_HANDLE handle = KM_NO_OBJECT;
+    enum km_backend_result result;
+    struct km_keyset set;
+    Kml__Head *head = NULL;
+    Kmh__Seal *seal = NULL;
+    CK_RV rv;
+
+    if (key) {
+        *ret = key;
+        return KM_BE_OK;
+    }
+    km_p11_bury(p11);
+    result = km_record_open(p11, object, &seal, &set, ret_rv);
+    if (result != KM_BE_OK)
+        return result;
+    head = kml__head__unpack(NULL, object->head.len, object->head.data);
+    rv = head ? km_p11_fetch(p11, &set, head, seal, &handle) : CKR_HOST_MEMORY;
+    if (km_fault_of(rv) == KM_FAULT_FULL) {
+        km_keycache_age(p11->cache, 0);
+        km_p11_bury(p11);
+        rv = head ? km_p11_fetch(p11, &set, head, seal, &handle) : CKR_HOST_MEMORY;
+    }
+    if (rv == CKR_OK && handle == KM_NO_OBJECT) {
+        km_backend_set_reason("this HSM has not got the key (yet)");
+        *ret_rv = CKR_KEY_HANDLE_INVALID;
+        result = KM_BE_ELSEWHERE;
+    } else if (rv != CKR_OK) {
+        result = km_p11_judge(p11, rv, "loading a key", KM_BE_BAD_RECORD, ret_rv);
+    } else {
+        key = describe(p11, head, seal, handle);
+        result = key ? KM_BE_OK : KM_BE_NO_MEMORY;
+    }
+    if (key) {
+        km_keycache_put(p11->cache, object, key);
+        *ret = key;
+    }
+    if (head)
+        kml__head__free_unpacked(head, NULL);
+    kmh__seal__free_unpacked(seal, NULL);
+    return result;
+}

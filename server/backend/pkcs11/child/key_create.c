@@ -1,0 +1,599 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * New keys of an HSM: generated, imported, derived, unwrapped, moved to another key set. In wrap mode all of them are
+ * session objects that live for a moment: wrapped, put into a record and destroyed. The first use loads them by the way
+ * that every other use takes.
+ */
+#include "server/backend/pkcs11/child/p11.h"
+
+#include "server/backend/builtin/key_material.h"
+#include "server/object/metadata.h"
+#include "server/object/pubkey.h"
+
+#include <openssl/rand.h>
+
+#include <stdlib.h>
+#include <string.h>
+
+#define WRAPPED_MAX 16384
+#define VALUE_MAX 4096 /* bytes of an attribute that is read */
+#define SEMIBLOCK 8    /* wrapped keys come back in multiples of it */
+
+bool km_p11_is_native(const struct km_p11 *p11)
+{
+    return p11->library.conf->quirks.mode == KM_HSM_NATIVE;
+}
+
+enum km_backend_result km_p11_refuse(CK_RV rv, const char *why, CK_RV *ret_rv)
+{
+    km_backend_set_reason("%s", why);
+    *ret_rv = rv;
+    return KM_BE_UNSUPPORTED;
+}
+
+bool km_p11_is_readable(const Kml__Head *head)
+{
+    return head->class_ != CKO_PRIVATE_KEY && km_head_is_readable(head);
+}
+
+const char *km_p11_obstacle(const struct km_p11 *p11, const Kml__Head *head)
+{
+    if (head->class_ != CKO_PRIVATE_KEY && head->class_ != CKO_SECRET_KEY)
+        return "an HSM keeps private and secret keys only";
+    if (km_head_is_readable(head))
+        return "an HSM keeps no key that programs may read";
+    if (head->is_session && km_p11_is_native(p11))
+        return "an HSM in native mode keeps no session keys";
+    if (km_head_ulong(head, CKA_VALUE_LEN, 0) % SEMIBLOCK != 0)
+        return "an HSM keeps secrets whose length is a multiple of 8 only";
+    return NULL;
+}
+
+/* --- a key in the HSM becomes a record --- */
+
+/* Equal secrets wrap equally under one KEK, so all fingerprints come from KM_KR_SECRET, even if the
+ * record uses another. It is the stricter KEK: what it unwraps is unextractable. */
+static bool needs_wrap_for_fingerprint(const Kml__Head *head)
+{
+    return head->material.len == KM_MATERIAL_WANTED && km_record_kek(head, false) == KM_KR_SECRET_OPEN;
+}
+
+CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
+                  CK_OBJECT_HANDLE key, Kml__Object *ret)
+{
+    CK_MECHANISM mechanism = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
+    CK_OBJECT_HANDLE kek = set->keys[km_record_kek(head, false)];
+    uint8_t wrapped[WRAPPED_MAX];
+    CK_ULONG len = sizeof(wrapped);
+    CK_RV rv;
+
+    if (km_p11_is_native(p11))
+        return km_record_make(p11, session, set, head, KMH__SEAL__FORM__NATIVE, &head->id, ret);
+
+    if (needs_wrap_for_fingerprint(head)) {
+        rv = p11->library.f->C_WrapKey(session, &mechanism, set->keys[KM_KR_SECRET], key, wrapped, &len);
+        if (rv != CKR_OK)
+            return rv;
+        if (!km_record_put_material(p11, head, &(ProtobufCBinaryData){len, wrapped}))
+            return CKR_HOST_MEMORY;
+        len = sizeof(wrapped);
+    }
+
+    rv = p11->library.f->C_WrapKey(session, &mechanism, kek, key, wrapped, &len);
+    return rv != CKR_OK ? rv
+                        : km_record_make(p11, session, set, head, KMH__SEAL__FORM__RFC5649,
+                                         &(ProtobufCBinaryData){len, wrapped}, ret);
+}
+
+CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
+                  CK_OBJECT_HANDLE key, Kml__Object *ret)
+{
+    CK_RV rv = km_p11_seal(p11, session, set, head, key, ret);
+
+    return rv == CKR_OK ? km_record_try(p11, ret, NULL, key) : rv;
+}
+
+CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object, CK_ATTRIBUTE_TYPE type,
+                       Kml__Head *head)
+{
+    uint8_t value[VALUE_MAX];
+    CK_ATTRIBUTE attr = {type, value, sizeof(value)};
+    CK_RV rv = p11->library.f->C_GetAttributeValue(session, object, &attr, 1);
+
+    if (rv != CKR_OK || attr.ulValueLen == 0 || attr.ulValueLen > sizeof(value))
+        return rv == CKR_ATTRIBUTE_TYPE_INVALID || rv == CKR_ATTRIBUTE_SENSITIVE ? CKR_OK : rv;
+    return km_head_put(head, type, value, attr.ulValueLen) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
+}
+
+CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, Kml__Head *head)
+{
+    const Kml__Attr *given = km_head_find(head, CKA_CHECK_VALUE);
+
+    if (!given)
+        return km_p11_copy_attr(p11, session, key, CKA_CHECK_VALUE, head);
+    if (given->value.len == 0)
+        km_head_drop(head, CKA_CHECK_VALUE);
+    return CKR_OK;
+}
+
+/* --- generating --- */
+
+static CK_RV describe_pair(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE public,
+                           Kml__Head *public_head, Kml__Head *head)
+{
+    EVP_PKEY *pkey = NULL;
+    CK_RV rv = km_p11_copy_attr(p11, session, public, km_public_attr(public_head->key_type), public_head);
+
+    if (rv == CKR_OK && public_head->key_type == CKK_RSA)
+        rv = km_p11_copy_attr(p11, session, public, CKA_PUBLIC_EXPONENT, public_head);
+    if (rv == CKR_OK)
+        rv = km_pubkey_load(public_head, &pkey);
+    if (rv == CKR_OK)
+        rv = km_pair_describe(pkey, public_head, head);
+    EVP_PKEY_free(pkey);
+    return rv;
+}
+
+static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_mech *mech,
+                           Kml__Head *public_head, Kml__Head *head, CK_OBJECT_HANDLE *ret)
+{
+    const struct km_domain *domain = km_head_domain(public_head);
+    const Kml__Attr *exponent = km_head_find(public_head, CKA_PUBLIC_EXPONENT);
+    CK_ULONG bits = km_head_ulong(public_head, CKA_MODULUS_BITS, 0);
+    CK_MECHANISM mechanism = {mech->type, NULL, 0};
+    struct km_attrs public_attrs = {.n = 0}, attrs = {.n = 0};
+    CK_OBJECT_HANDLE public = KM_NO_OBJECT;
+    struct km_key_text text;
+    CK_RV rv;
+
+    km_attrs_bool(&public_attrs, CKA_VERIFY, true); /* and a session object, where the HSM has those */
+    if (mech->key_type == CKK_RSA) {
+        km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, &bits);
+        if (exponent)
+            km_attrs_bytes(&public_attrs, CKA_PUBLIC_EXPONENT, exponent->value.data, exponent->value.len);
+    } else if (domain) {
+        km_attrs_bytes(&public_attrs, CKA_EC_PARAMS, domain->oid, domain->oid_len);
+    }
+    km_key_template(p11->library.conf, head, km_p11_is_native(p11), km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED,
+                    &text, &attrs);
+    rv = p11->library.f->C_GenerateKeyPair(session, &mechanism, public_attrs.list, public_attrs.n, attrs.list, attrs.n,
+                                           &public, ret);
+    if (rv != CKR_OK)
+        return rv;
+    rv = describe_pair(p11, session, public, public_head, head);
+    p11->library.f->C_DestroyObject(session, public);
+    return rv;
+}
+
+static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_mech *mech, Kml__Head *head,
+                             CK_OBJECT_HANDLE *ret)
+{
+    CK_MECHANISM mechanism = {mech->key_type == CKK_AES ? CKM_AES_KEY_GEN : CKM_GENERIC_SECRET_KEY_GEN, NULL, 0};
+    CK_ULONG len = km_head_ulong(head, CKA_VALUE_LEN, 0);
+    struct km_attrs attrs = {.n = 0};
+    struct km_key_text text;
+    CK_RV rv;
+
+    km_key_template(p11->library.conf, head, km_p11_is_native(p11), km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED,
+                    &text, &attrs);
+    km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
+    rv = p11->library.f->C_GenerateKey(session, &mechanism, attrs.list, attrs.n, ret);
+    return rv == CKR_OK ? km_p11_describe_secret(p11, session, *ret, head) : rv;
+}
+
+/* That the HSM cannot wrap such a key is our way of keeping it, nothing that the program asked for: it gets `rv`. */
+static enum km_backend_result not_kept(enum km_backend_result result, CK_RV rv, CK_RV *ret_rv)
+{
+    if (result == KM_BE_UNSUPPORTED)
+        *ret_rv = rv;
+    return result;
+}
+
+/* Destroys what was only on its way into a record, or came to nothing. */
+static void clear_away(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, CK_RV rv)
+{
+    if (key != KM_NO_OBJECT && (!km_p11_is_native(p11) || rv != CKR_OK))
+        p11->library.f->C_DestroyObject(session, key);
+    km_session_give(&p11->library, session, rv);
+}
+
+static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech *mech, unsigned set_number,
+                                       Kml__Head *public_head, Kml__Head *head, Kml__Object *ret, CK_RV *ret_rv)
+{
+    CK_OBJECT_HANDLE key = KM_NO_OBJECT;
+    const char *why = km_p11_obstacle(p11, head);
+    CK_SESSION_HANDLE session;
+    struct km_keyset set;
+    CK_RV rv;
+
+    if (why)
+        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, ret_rv);
+    if (!km_p11_set(p11, set_number, &set))
+        return km_p11_judge(p11, CKR_WRAPPING_KEY_HANDLE_INVALID, "making a key", KM_BE_GONE, ret_rv);
+    rv = km_session_take(&p11->library, &session);
+    if (rv != CKR_OK)
+        return km_p11_judge(p11, rv, "making a key", KM_BE_GONE, ret_rv);
+    for (int tries = 0; tries < 2; tries++) { /* SoftHSMv2 2.6.1 fails now and then under load (its issue 573) */
+        rv = public_head ? generate_pair(p11, session, mech, public_head, head, &key)
+                         : generate_secret(p11, session, mech, head, &key);
+        if (km_fault_of(rv) != KM_FAULT_UNCLEAR || key != KM_NO_OBJECT)
+            break;
+    }
+    if (key == KM_NO_OBJECT)
+        rv = km_p11_name_full(p11, rv);
+    if (rv == CKR_OK)
+        rv = km_p11_keep(p11, session, &set, head, key, ret);
+    clear_away(p11, session, key, rv);
+    return not_kept(km_p11_judge(p11, rv, "making a key", KM_BE_UNSUPPORTED, ret_rv), CKR_MECHANISM_INVALID, ret_rv);
+}
+
+enum km_backend_result km_p11_generate(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+{
+    const struct km_mech *mech = km_mech(call->mechanism);
+    bool is_pair = mech && (mech->flags & CKF_GENERATE_KEY_PAIR) != 0;
+    enum km_backend_result result;
+
+    *ret_rv = CKR_MECHANISM_INVALID;
+    if (!mech || !call->head || is_pair != (call->public_head != NULL))
+        return KM_BE_ARG;
+    result = generate(p11, mech, call->number, call->public_head, call->head, &ret->object, ret_rv);
+    if (result != KM_BE_OK || !is_pair)
+        return result;
+    if (km_head_string(&call->public_head->backend, "hsm") == KM_OK &&
+        km_head_pack(call->public_head, &ret->public_object.head) == KM_OK)
+        return KM_BE_OK;
+    return KM_BE_NO_MEMORY;
+}
+
+bool km_p11_can_make(struct km_p11 *p11, const struct km_mech *mech, const uint8_t *oid, size_t oid_len)
+{
+    const struct km_mech *generator =
+        km_mech(mech->key_type == CKK_EC_EDWARDS ? CKM_EC_EDWARDS_KEY_PAIR_GEN : CKM_EC_MONTGOMERY_KEY_PAIR_GEN);
+    Kml__Head *public_head = NULL, *head = NULL;
+    Kml__Object object = KML__OBJECT__INIT;
+    CK_RV rv;
+    bool can = false;
+
+    if (km_p11_is_native(p11)) /* it would stay there; that the mechanism is listed has to do */
+        return true;
+    if (km_head_new(&public_head) == KM_OK && km_head_new(&head) == KM_OK &&
+        km_head_put(public_head, CKA_EC_PARAMS, oid, oid_len) == KM_OK) {
+        public_head->class_ = CKO_PUBLIC_KEY;
+        head->class_ = CKO_PRIVATE_KEY;
+        public_head->key_type = head->key_type = mech->key_type;
+        can = generate(p11, generator, 0, public_head, head, &object, &rv) == KM_BE_OK;
+    }
+    free(object.head.data);
+    free(object.seal.data);
+    if (public_head)
+        kml__head__free_unpacked(public_head, NULL);
+    if (head)
+        kml__head__free_unpacked(head, NULL);
+    return can;
+}
+
+/* --- importing --- */
+
+static void add_from_head(const Kml__Head *head, CK_ATTRIBUTE_TYPE type, struct km_attrs *attrs)
+{
+    const Kml__Attr *attr = km_head_find(head, type);
+
+    if (attr)
+        km_attrs_bytes(attrs, type, attr->value.data, attr->value.len);
+}
+
+CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Head *head, const Kmw__Template *secrets,
+                    bool is_token, enum km_key_fate fate, CK_OBJECT_HANDLE *ret)
+{
+    const struct km_domain *domain = km_head_domain(head);
+    struct km_attrs attrs = {.n = 0};
+    struct km_key_text text;
+
+    km_key_template(p11->library.conf, head, is_token, fate, &text, &attrs);
+    if (head->key_type == CKK_RSA) {
+        add_from_head(head, CKA_MODULUS, &attrs);
+        add_from_head(head, CKA_PUBLIC_EXPONENT, &attrs);
+    } else if (domain) {
+        km_attrs_bytes(&attrs, CKA_EC_PARAMS, domain->oid, domain->oid_len);
+    }
+    for (size_t i = 0; i < secrets->n_attrs; i++)
+        km_attrs_bytes(&attrs, secrets->attrs[i]->type, secrets->attrs[i]->value.data, secrets->attrs[i]->value.len);
+    return p11->library.f->C_CreateObject(session, attrs.list, attrs.n, ret);
+}
+
+void km_p11_secrets_free(Kmw__Template *t)
+{
+    for (size_t i = 0; t && i < t->n_attrs; i++)
+        km_wipe(t->attrs[i]->value.data, t->attrs[i]->value.len);
+    if (t)
+        kmw__template__free_unpacked(t, NULL);
+}
+
+/* `secret` is what km_key_import and km_value_encode make. */
+static enum km_backend_result take_in(struct km_p11 *p11, unsigned set_number, Kml__Head *head,
+                                      const struct km_secret *secret, Kml__Object *ret, CK_RV *ret_rv)
+{
+    Kmw__Template *secrets = kmw__template__unpack(NULL, secret->len, secret->data);
+    CK_OBJECT_HANDLE key = KM_NO_OBJECT;
+    const char *why = km_p11_obstacle(p11, head);
+    CK_SESSION_HANDLE session;
+    struct km_keyset set;
+    CK_RV rv = secrets ? CKR_OK : CKR_HOST_MEMORY;
+
+    if (rv == CKR_OK && !why)
+        rv = km_p11_set(p11, set_number, &set) ? km_session_take(&p11->library, &session)
+                                               : CKR_WRAPPING_KEY_HANDLE_INVALID;
+    if (rv == CKR_OK && !why) {
+        rv = km_p11_create(p11, session, head, secrets, km_p11_is_native(p11),
+                           km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED, &key);
+        if (rv == CKR_OK)
+            rv = km_p11_keep(p11, session, &set, head, key, ret);
+        clear_away(p11, session, key, rv);
+    }
+    km_p11_secrets_free(secrets);
+    if (why)
+        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, ret_rv);
+    return not_kept(km_p11_judge(p11, rv, "taking in a key", KM_BE_UNSUPPORTED, ret_rv), CKR_TEMPLATE_INCONSISTENT,
+                    ret_rv);
+}
+
+enum km_backend_result km_p11_import(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+{
+    struct km_secret secret = KM_SECRET_EMPTY;
+    enum km_backend_result result = KM_BE_ARG;
+
+    *ret_rv = CKR_TEMPLATE_INCOMPLETE;
+    if (call->head)
+        *ret_rv = km_key_import(&p11->crypto, call->head, call->secrets, call->n_secrets, &secret);
+    if (*ret_rv == CKR_OK)
+        result = take_in(p11, call->number, call->head, &secret, &ret->object, ret_rv);
+    km_secret_free(&secret);
+    return result;
+}
+
+/* --- the same key in another record --- */
+
+/* Unwrapped so that it can be wrapped again, wrapped under what `to` and the head of `call` say. */
+static CK_RV move(struct km_p11 *p11, const struct km_keyset *from, const struct km_keyset *to, const Kml__Head *old,
+                  const Kmh__Seal *seal, const Kmh__Call *call, Kml__Object *ret)
+{
+    CK_OBJECT_HANDLE key = KM_NO_OBJECT;
+    CK_SESSION_HANDLE session;
+    CK_RV rv = km_session_take(&p11->library, &session);
+
+    if (rv != CKR_OK)
+        return rv;
+    rv = km_p11_unwrap_key(p11, session, from, old, &seal->key, true, &key);
+    if (rv == CKR_OK)
+        rv = km_p11_seal(p11, session, to, call->head, key, ret);
+    clear_away(p11, session, key, rv);
+    return rv == CKR_OK ? km_record_try(p11, ret, call->object, KM_NO_OBJECT) : rv;
+}
+
+/* The wrapped key stays as it is; only the tag is new. */
+static CK_RV tag_anew(struct km_p11 *p11, const struct km_keyset *set, const Kmh__Seal *seal, Kml__Head *head,
+                      Kml__Object *ret)
+{
+    CK_SESSION_HANDLE session;
+    CK_RV rv = km_session_take(&p11->library, &session);
+
+    if (rv == CKR_OK) {
+        rv = km_record_make(p11, session, set, head, seal->form, &seal->key, ret);
+        km_session_give(&p11->library, session, rv);
+    }
+    return rv == CKR_OK ? km_record_try(p11, ret, NULL, KM_NO_OBJECT) : rv;
+}
+
+/* The record of `call`, proved, and its head. */
+static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Call *call, Kml__Head **ret_head,
+                                       Kmh__Seal **ret_seal, struct km_keyset *ret_set, CK_RV *ret_rv)
+{
+    enum km_backend_result result;
+
+    *ret_rv = CKR_ARGUMENTS_BAD;
+    if (!call->object || !call->head)
+        return KM_BE_ARG;
+    result = km_record_open(p11, call->object, ret_seal, ret_set, ret_rv);
+    if (result != KM_BE_OK)
+        return result;
+    *ret_head = kml__head__unpack(NULL, call->object->head.len, call->object->head.data);
+    if (*ret_head)
+        return KM_BE_OK;
+    kmh__seal__free_unpacked(*ret_seal, NULL);
+    return KM_BE_NO_MEMORY;
+}
+
+enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+{
+    bool is_adopted = call->object && km_hsm_is_adopted(call->object);
+    const char *why = call->head && !is_adopted ? km_p11_obstacle(p11, call->head) : NULL;
+    enum km_backend_result result;
+    Kmh__Seal *seal = NULL;
+    struct km_keyset set;
+    Kml__Head *old;
+    bool is_native;
+    CK_RV rv = CKR_OK;
+
+    if (why)
+        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, ret_rv);
+    result = open_old(p11, call, &old, &seal, &set, ret_rv);
+    if (result != KM_BE_OK)
+        return result;
+    is_native = seal->form == KMH__SEAL__FORM__NATIVE;
+    if (is_native && !km_bytes_are_equal(&seal->key, &call->head->id))
+        result = km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode copies no keys", ret_rv);
+    else if (is_native || is_adopted ||
+             (km_record_kek(old, false) == km_record_kek(call->head, false) && !needs_wrap_for_fingerprint(call->head)))
+        rv = tag_anew(p11, &set, seal, call->head, &ret->object);
+    else /* the old record is extractable, so its key can be wrapped again */
+        rv = move(p11, &set, &set, old, seal, call, &ret->object);
+    kmh__seal__free_unpacked(seal, NULL);
+    kml__head__free_unpacked(old, NULL);
+    return result == KM_BE_OK ? km_p11_judge(p11, rv, "sealing a record", KM_BE_GONE, ret_rv) : result;
+}
+
+enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+{
+    struct km_keyset from, to;
+    Kmh__Seal *seal = NULL;
+    Kml__Head *old;
+    CK_RV rv;
+    enum km_backend_result result = open_old(p11, call, &old, &seal, &from, ret_rv);
+
+    if (result != KM_BE_OK)
+        return result;
+    if (!km_p11_set(p11, call->number, &to) ||
+        (seal->form == KMH__SEAL__FORM__RFC5649 && from.keys[km_record_kek(old, true)] == KM_NO_OBJECT)) {
+        km_backend_set_reason("records of key set %u are moved by the HSM where the newer one was made", from.number);
+        result = KM_BE_ELSEWHERE;
+    } else {
+        rv = seal->form != KMH__SEAL__FORM__RFC5649 ? tag_anew(p11, &to, seal, call->head, &ret->object)
+                                                    : move(p11, &from, &to, old, seal, call, &ret->object);
+        result = km_p11_judge(p11, rv, "moving a key to another key set", KM_BE_BAD_RECORD, ret_rv);
+    }
+    kmh__seal__free_unpacked(seal, NULL);
+    kml__head__free_unpacked(old, NULL);
+    return result;
+}
+
+/* --- from other keys --- */
+
+/* A value that was made here becomes what the head wants: the program's to read, or a key of the HSM. */
+static enum km_backend_result hand_over(struct km_p11 *p11, Kmh__Call *call, struct km_secret *value,
+                                        struct km_answer *ret, CK_RV *ret_rv)
+{
+    struct km_secret sealed = KM_SECRET_EMPTY;
+    enum km_backend_result result;
+
+    if (km_p11_is_readable(call->head) || call->head->class_ == CKO_DATA) {
+        ret->message.data.data = malloc(value->len);
+        if (!ret->message.data.data)
+            return KM_BE_NO_MEMORY;
+        memcpy(ret->message.data.data, value->data, value->len);
+        ret->message.data.len = value->len;
+        return KM_BE_OK;
+    }
+    *ret_rv = km_secret_describe(&p11->crypto, value, call->head);
+    if (*ret_rv == CKR_OK)
+        *ret_rv = km_value_encode(value, &sealed);
+    result = *ret_rv == CKR_OK ? take_in(p11, call->number, call->head, &sealed, &ret->object, ret_rv) : KM_BE_ARG;
+    km_secret_free(&sealed);
+    return result;
+}
+
+/* Derives in the HSM and reads what came out: as many bytes as `ret` has. */
+static CK_RV derive_there(struct km_p11 *p11, const struct km_loaded *base, CK_MECHANISM *mechanism,
+                          struct km_secret *ret)
+{
+    static const CK_ULONG class = CKO_SECRET_KEY, type = CKK_GENERIC_SECRET;
+    CK_OBJECT_HANDLE key = KM_NO_OBJECT;
+    struct km_attrs attrs = {.n = 0};
+    CK_ULONG len = ret->len;
+    CK_SESSION_HANDLE session;
+    CK_ATTRIBUTE value;
+    CK_RV rv = km_session_take(&p11->library, &session);
+
+    if (rv != CKR_OK)
+        return rv;
+    km_attrs_ulong(&attrs, CKA_CLASS, &class);
+    km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
+    km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
+    km_attrs_bool(&attrs, CKA_TOKEN, false);
+    km_attrs_bool(&attrs, CKA_SENSITIVE, false);
+    km_attrs_bool(&attrs, CKA_EXTRACTABLE, true);
+    rv = p11->library.f->C_DeriveKey(session, mechanism, base->handle, attrs.list, attrs.n, &key);
+    value = (CK_ATTRIBUTE){CKA_VALUE, ret->data, ret->len};
+    if (rv == CKR_OK)
+        rv = p11->library.f->C_GetAttributeValue(session, key, &value, 1);
+    if (rv == CKR_OK && value.ulValueLen != ret->len)
+        rv = CKR_DEVICE_ERROR;
+    if (key != KM_NO_OBJECT)
+        p11->library.f->C_DestroyObject(session, key);
+    km_session_give(&p11->library, session, rv);
+    return km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11) ? CKR_MECHANISM_PARAM_INVALID : rv;
+}
+
+/* The shared secret, out of the HSM: every key derivation function is computed here. */
+CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded *base, const struct km_mech *mech,
+                   const Kmw__Mechanism *param, struct km_secret *ret)
+{
+    const uint8_t *point =
+        base->domain ? km_public_value(base->domain, param->public_data.data, param->public_data.len) : NULL;
+    CK_ECDH1_DERIVE_PARAMS ecdh = {CKD_NULL, 0, NULL, 0, (CK_BYTE *)(uintptr_t)point};
+
+    if (!base->domain)
+        return CKR_KEY_TYPE_INCONSISTENT;
+    /* Not every HSM checks this, and points of other curves reveal the private key (SP 800-56A 5.6.2.3). */
+    if (!point || (base->key_type == CKK_EC && !km_ec_point_is_valid(base->domain, point))) {
+        km_backend_set_reason("%s: public_data must be an uncompressed point on the key's curve", mech->name);
+        return CKR_MECHANISM_PARAM_INVALID;
+    }
+    ecdh.ulPublicDataLen = base->domain->public_len;
+    if (km_secret_new(ret, base->domain->secret_len) != KM_OK)
+        return CKR_DEVICE_MEMORY;
+    return derive_there(p11, base, &(CK_MECHANISM){mech->type, &ecdh, sizeof(ecdh)}, ret);
+}
+
+static CK_RV encrypt_data(struct km_p11 *p11, const struct km_loaded *base, const struct km_mech *mech,
+                          const Kmw__Mechanism *param, struct km_secret *ret)
+{
+    const ProtobufCBinaryData *data = &param->shared_data;
+    CK_KEY_DERIVATION_STRING_DATA ecb = {data->data, data->len};
+    CK_AES_CBC_ENCRYPT_DATA_PARAMS cbc = {{0}, data->data, data->len};
+    bool is_cbc = mech->type == CKM_AES_CBC_ENCRYPT_DATA;
+
+    if (base->key_type != CKK_AES)
+        return CKR_KEY_TYPE_INCONSISTENT;
+    if (is_cbc)
+        memcpy(cbc.iv, param->iv.data, sizeof(cbc.iv));
+    if (km_secret_new(ret, data->len) != KM_OK)
+        return CKR_DEVICE_MEMORY;
+    return derive_there(
+        p11, base,
+        is_cbc ? &(CK_MECHANISM){mech->type, &cbc, sizeof(cbc)} : &(CK_MECHANISM){mech->type, &ecb, sizeof(ecb)}, ret);
+}
+
+/* The new key's bytes from what the HSM made. */
+static CK_RV finish(const struct km_mech *mech, const Kmw__Mechanism *param, const struct km_secret *made,
+                    const Kml__Head *head, struct km_secret *ret)
+{
+    CK_ULONG len = km_head_ulong(head, CKA_VALUE_LEN, made->len);
+
+    if (len == 0 || len > KM_DERIVED_MAX || (mech->scheme != KM_MS_ECDH && len > made->len))
+        return CKR_KEY_SIZE_RANGE;
+    if (km_secret_new(ret, len) != KM_OK)
+        return CKR_DEVICE_MEMORY;
+    if (mech->scheme == KM_MS_ECDH)
+        return km_ecdh_finish(made, param, ret);
+    memcpy(ret->data, made->data, len);
+    return CKR_OK;
+}
+
+enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+{
+    struct km_secret made = KM_SECRET_EMPTY, value = KM_SECRET_EMPTY;
+    const struct km_mech *mech = km_mech(call->mechanism);
+    struct km_loaded *base = NULL;
+    enum km_backend_result result;
+    CK_RV rv;
+
+    *ret_rv = CKR_MECHANISM_INVALID;
+    if (!mech || !call->object || !call->head || !call->param)
+        return KM_BE_ARG;
+    if (mech->scheme != KM_MS_ECDH && mech->scheme != KM_MS_ENCRYPT_DATA)
+        return km_p11_refuse(CKR_MECHANISM_INVALID, "keys of an HSM derive by ECDH and CKM_AES_..._ENCRYPT_DATA only",
+                             ret_rv);
+    result = km_p11_load(p11, call->object, &base, ret_rv);
+    if (result != KM_BE_OK)
+        return result;
+    rv = (mech->scheme == KM_MS_ECDH ? km_p11_agree : encrypt_data)(p11, base, mech, call->param, &made);
+    km_loaded_release(base);
+    result = km_p11_judge(p11, rv, "deriving a key", KM_BE_ARG, ret_rv);
+    if (result == KM_BE_OK) {
+        *ret_rv = finish(mech, call->param, &made, call->head, &value);
+        result = *ret_rv == CKR_OK ? hand_over(p11, call, &value, ret, ret_rv) : KM_BE_ARG;
+    }
+    km_secret_free(&value);
+    km_secret_free(&made);
+    return result;
+}

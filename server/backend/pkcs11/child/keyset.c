@@ -1,0 +1,404 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Key sets: found, made, destroyed. A KEK for each class of keys, since one with an unwrap template for private keys
+ * cannot be fooled into unwrapping a private key as a readable secret; and others for extractable keys, so that no
+ * unwrap template lets the rest out.
+ */
+#include "server/backend/pkcs11/child/keyset.h"
+
+#include "server/backend/builtin/crypto.h"
+
+#include <openssl/evp.h>
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define KEY_LEN 32
+#define MAC_RSA_BITS 2048
+#define SIGNATURE_MAX 512
+
+static const struct {
+    const char *name;
+    CK_OBJECT_CLASS unwraps; /* 0: is no KEK */
+    bool is_open;            /* what it unwraps can be wrapped again */
+    bool wraps;
+} roles[KM_KR_COUNT] = {
+    [KM_KR_PRIVATE] = {"private", CKO_PRIVATE_KEY, false, true},
+    [KM_KR_SECRET] = {"secret", CKO_SECRET_KEY, false, true},
+    [KM_KR_PRIVATE_OPEN] = {"private-open", CKO_PRIVATE_KEY, true, true},
+    [KM_KR_SECRET_OPEN] = {"secret-open", CKO_SECRET_KEY, true, true},
+    [KM_KR_MAC] = {"mac", 0, false, false},
+    [KM_KR_PRIVATE_TWIN] = {"private-twin", CKO_PRIVATE_KEY, true, false},
+    [KM_KR_SECRET_TWIN] = {"secret-twin", CKO_SECRET_KEY, true, false},
+};
+
+static const struct {
+    CK_OBJECT_CLASS class;
+    CK_KEY_TYPE type;
+    CK_MECHANISM_TYPE makes, signs;
+    bool has_len; /* CKA_VALUE_LEN */
+} macs[] = {
+    [KM_HSM_MAC_GENERIC] = {CKO_SECRET_KEY, CKK_GENERIC_SECRET, CKM_GENERIC_SECRET_KEY_GEN, CKM_SHA256_HMAC, true},
+    [KM_HSM_MAC_TYPED] = {CKO_SECRET_KEY, CKK_SHA256_HMAC, CKM_GENERIC_SECRET_KEY_GEN, CKM_SHA256_HMAC, false},
+    [KM_HSM_MAC_RSA] = {CKO_PRIVATE_KEY, CKK_RSA, CKM_RSA_PKCS_KEY_PAIR_GEN, CKM_RSA_PKCS, false},
+};
+
+static int id_of(const struct km_hsm_conf *conf, char *ret, size_t size)
+{
+    return snprintf(ret, size, "keymoot:%s", conf->cluster);
+}
+
+void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role, unsigned number, bool can_leave,
+                        struct km_keyset_text *text, struct km_attrs *ret)
+{
+    bool is_kek = roles[role].unwraps != 0;
+    struct km_attrs unwrap = {.n = 0};
+    int len = snprintf(text->label, sizeof(text->label), "keymoot %s %u %s", conf->cluster, number, roles[role].name);
+
+    text->class = is_kek ? CKO_SECRET_KEY : macs[conf->quirks.mac].class;
+    text->key_type = is_kek ? CKK_AES : macs[conf->quirks.mac].type;
+    text->unwrap_class = roles[role].unwraps;
+    text->mechanism = is_kek ? conf->quirks.wrap_mechanism : CKM_SHA256_HMAC;
+    km_attrs_ulong(ret, CKA_CLASS, &text->class);
+    km_attrs_ulong(ret, CKA_KEY_TYPE, &text->key_type);
+    km_attrs_bytes(ret, CKA_LABEL, text->label, (size_t)len);
+    km_attrs_bytes(ret, CKA_ID, text->id, (size_t)id_of(conf, text->id, sizeof(text->id)));
+    km_attrs_bool(ret, CKA_TOKEN, true);
+    km_attrs_bool(ret, CKA_PRIVATE, true);
+    km_attrs_bool(ret, CKA_SENSITIVE, true);
+    km_attrs_bool(ret, CKA_EXTRACTABLE, can_leave);
+    km_attrs_bool(ret, CKA_SIGN, !is_kek);
+    if (conf->quirks.mode == KM_HSM_NATIVE) /* where HSMs refuse attributes that they do not know */
+        return;
+    km_attrs_bool(ret, CKA_WRAP, roles[role].wraps);
+    km_attrs_bool(ret, CKA_UNWRAP, is_kek);
+    km_attrs_bool(ret, CKA_VERIFY, !is_kek);
+    km_attrs_bool(ret, CKA_ENCRYPT, false);
+    km_attrs_bool(ret, CKA_DECRYPT, false);
+    km_attrs_bool(ret, CKA_DERIVE, false);
+    km_attrs_bytes(ret, CKA_ALLOWED_MECHANISMS, &text->mechanism, sizeof(text->mechanism));
+    if (conf->quirks.has_trusted)
+        km_attrs_bool(ret, CKA_WRAP_WITH_TRUSTED, true);
+    if (!is_kek || !conf->quirks.has_unwrap_template)
+        return;
+    km_attrs_ulong(&unwrap, CKA_CLASS, &text->unwrap_class);
+    km_attrs_bool(&unwrap, CKA_SENSITIVE, true);
+    km_attrs_bool(&unwrap, CKA_EXTRACTABLE, roles[role].is_open);
+    memcpy(text->unwrap, unwrap.list, unwrap.n * sizeof(text->unwrap[0]));
+    km_attrs_bytes(ret, CKA_UNWRAP_TEMPLATE, text->unwrap, unwrap.n * sizeof(text->unwrap[0]));
+}
+
+const char *km_keyset_role_name(enum km_keyset_role role)
+{
+    return roles[role].name;
+}
+
+enum km_keyset_role km_keyset_original_role(enum km_keyset_role role)
+{
+    if (role == KM_KR_PRIVATE_TWIN)
+        return KM_KR_PRIVATE;
+    return role == KM_KR_SECRET_TWIN ? KM_KR_SECRET : role;
+}
+
+/* --- finding --- */
+
+/* Parses "keymoot CLUSTER NUMBER ROLE". */
+static bool parse_label(const struct km_hsm_conf *conf, const char *label, struct km_keyset_key *key)
+{
+    char name[32];
+    char prefix[96];
+    int prefix_len = snprintf(prefix, sizeof(prefix), "keymoot %s ", conf->cluster);
+
+    if (strncmp(label, prefix, (size_t)prefix_len) != 0 ||
+        sscanf(label + prefix_len, "%9u %31s", &key->number, name) != 2 || key->number == 0)
+        return false;
+
+    for (key->role = 0; key->role < KM_KR_COUNT; key->role++)
+        if (strcmp(name, roles[key->role].name) == 0)
+            return true;
+    return false;
+}
+
+static CK_RV find_keys(struct km_library *library, CK_SESSION_HANDLE session, struct km_keysets *ret)
+{
+    CK_OBJECT_HANDLE found[KM_KEYSET_KEYS_MAX];
+    CK_OBJECT_CLASS class = macs[library->conf->quirks.mac].class;
+    struct km_attrs attrs = {.n = 0};
+    CK_ULONG n = 0;
+    char id[96];
+
+    km_attrs_ulong(&attrs, CKA_CLASS, &class);
+    km_attrs_bytes(&attrs, CKA_ID, id, (size_t)id_of(library->conf, id, sizeof(id)));
+    CK_RV rv = km_object_find(library, session, attrs.list, attrs.n, found, KM_KEYSET_KEYS_MAX, &n);
+    if (rv != CKR_OK)
+        return rv;
+
+    for (CK_ULONG i = 0; i < n; i++) {
+        char label[160] = "";
+        CK_ATTRIBUTE attr = {CKA_LABEL, label, sizeof(label) - 1};
+        struct km_keyset_key key = {.handle = found[i]};
+
+        /* Ignoring any other error would hide a key, and a ceremony would then create it twice. */
+        rv = library->f->C_GetAttributeValue(session, found[i], &attr, 1);
+        if (rv == CKR_OBJECT_HANDLE_INVALID || rv == CKR_BUFFER_TOO_SMALL)
+            continue;
+        if (rv != CKR_OK)
+            return rv;
+
+        if (parse_label(library->conf, label, &key))
+            ret->keys[ret->n_keys++] = key;
+    }
+    return CKR_OK;
+}
+
+static int compare_keys(const void *left, const void *right)
+{
+    const struct km_keyset_key *a = left;
+    const struct km_keyset_key *b = right;
+
+    if (a->number != b->number)
+        return a->number < b->number ? -1 : 1;
+    return (int)b->role - (int)a->role;
+}
+
+static bool recall_check_value(const struct km_keysets *previous, struct km_keyset_key *key)
+{
+    for (size_t i = 0; previous && i < previous->n_keys; i++) {
+        const struct km_keyset_key *old = &previous->keys[i];
+
+        if (old->has_check && old->handle == key->handle && compare_keys(old, key) == 0) {
+            *key = *old;
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Fails if the HSM is at fault. A key that is at fault is left without a check value. */
+static CK_RV add_check_value(struct km_library *library, const struct km_keysets *previous, struct km_keyset_key *key)
+{
+    if (library->conf->quirks.is_tpm && recall_check_value(previous, key)) /* too slow to repeat */
+        return CKR_OK;
+
+    CK_RV rv = key->role == KM_KR_MAC ? CKR_OK : km_keyset_prepare_checks(library);
+    if (rv != CKR_OK)
+        return rv;
+
+    rv = km_keyset_check_value(library, key->role, key->handle, key->check);
+    enum km_fault fault = km_fault_of(rv);
+    if (fault == KM_FAULT_GONE || fault == KM_FAULT_STALE_SESSION || fault == KM_FAULT_FULL)
+        return rv;
+
+    key->has_check = rv == CKR_OK;
+    if (!key->has_check)
+        recall_check_value(previous, key);
+    return CKR_OK;
+}
+
+/* The keys arrive sorted by set. */
+static void add_to_list(struct km_keyset_list *list, const struct km_keyset_key *key)
+{
+    if (!km_keyset_list_find(list, key->number)) {
+        if (list->n == KM_KEYSETS_MAX)
+            return;
+        list->sets[list->n++].number = key->number;
+    }
+
+    struct km_keyset_info *set = &list->sets[list->n - 1];
+    if (!key->has_check || km_keyset_has_role(set, key->role))
+        set->is_damaged = true;
+    else
+        memcpy(set->checks[key->role], key->check, sizeof(key->check));
+}
+
+CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previous, struct km_keysets *ret)
+{
+    CK_SESSION_HANDLE session;
+
+    memset(ret, 0, sizeof(*ret));
+    ret->list.mode = library->conf->quirks.mode;
+
+    CK_RV rv = km_session_take(library, &session);
+    if (rv != CKR_OK)
+        return rv;
+    rv = find_keys(library, session, ret);
+    km_session_give(library, session, rv);
+
+    qsort(ret->keys, ret->n_keys, sizeof(ret->keys[0]), compare_keys);
+    for (size_t i = 0; i < ret->n_keys && rv == CKR_OK; i++) {
+        if (ret->keys[i].role >= KM_KR_OF_SET)
+            continue;
+        rv = add_check_value(library, previous, &ret->keys[i]);
+        add_to_list(&ret->list, &ret->keys[i]);
+    }
+    return rv;
+}
+
+bool km_keyset_get(const struct km_keysets *sets, unsigned number, struct km_keyset *ret)
+{
+    if (number == 0)
+        number = km_keyset_list_newest(&sets->list);
+
+    const struct km_keyset_info *info = km_keyset_list_find(&sets->list, number);
+    if (!km_keyset_is_complete(info, sets->list.mode))
+        return false;
+
+    *ret = (struct km_keyset){.number = number};
+    memcpy(ret->id, info->checks[KM_KR_MAC], sizeof(ret->id));
+    for (size_t i = 0; i < sets->n_keys; i++)
+        if (sets->keys[i].number == number)
+            ret->keys[sets->keys[i].role] = sets->keys[i].handle;
+    return true;
+}
+
+void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_conf *conf, char *ret)
+{
+    if (sets->list.n == 0) {
+        snprintf(ret, KM_HSM_MESSAGE_MAX,
+                 "the HSM has no keys of cluster %s: run keymoot hsm init (the first HSM) or keymoot hsm join",
+                 conf->cluster);
+        return;
+    }
+
+    const struct km_keyset_info *set = &sets->list.sets[sets->list.n - 1];
+    const char *problem = "is incomplete; repeat the interrupted command, or run keymoot hsm join";
+
+    if (set->is_damaged)
+        problem = "has a duplicate label or an unusable key; check wrap_mechanism in [hsm], or run keymoot hsm discard";
+    else if (km_keyset_is_complete(set, KM_HSM_WRAP))
+        problem = "was made in wrap mode; set mode = wrap in [hsm] and restart";
+    else if (km_keyset_is_complete(set, KM_HSM_NATIVE))
+        problem = "was made in native mode; set mode = native in [hsm] and restart";
+    snprintf(ret, KM_HSM_MESSAGE_MAX, "key set %u in this HSM %s", set->number, problem);
+}
+
+/* --- making and destroying --- */
+
+static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session, CK_MECHANISM *mechanism,
+                       struct km_attrs *attrs, CK_OBJECT_HANDLE *ret)
+{
+    static const CK_ULONG bits = MAC_RSA_BITS;
+    CK_OBJECT_HANDLE public = KM_NO_OBJECT;
+    struct km_attrs public_attrs = {.n = 0};
+    CK_RV rv;
+
+    km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, &bits);
+    km_attrs_bytes(&public_attrs, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3);
+    rv = library->f->C_GenerateKeyPair(session, mechanism, public_attrs.list, public_attrs.n, attrs->list, attrs->n,
+                                       &public, ret);
+    if (rv == CKR_OK)
+        library->f->C_DestroyObject(session, public);
+    return rv;
+}
+
+static CK_RV make_key(struct km_library *library, CK_SESSION_HANDLE session, enum km_keyset_role role, unsigned number,
+                      CK_OBJECT_HANDLE *ret)
+{
+    static const CK_ULONG len = KEY_LEN;
+    const struct km_hsm_quirks *quirks = &library->conf->quirks;
+    int mac = quirks->mac;
+    CK_MECHANISM mechanism = {role == KM_KR_MAC ? macs[mac].makes : CKM_AES_KEY_GEN, NULL, 0};
+    bool can_leave = quirks->mode == KM_HSM_WRAP || quirks->clones_by_export; /* to the other HSMs */
+    struct km_attrs attrs = {.n = 0};
+    struct km_keyset_text text;
+
+    km_keyset_template(library->conf, role, number, can_leave, &text, &attrs);
+    if (text.class == CKO_PRIVATE_KEY)
+        return make_pair(library, session, &mechanism, &attrs, ret);
+    if (role != KM_KR_MAC || macs[mac].has_len)
+        km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
+    return library->f->C_GenerateKey(session, &mechanism, attrs.list, attrs.n, ret);
+}
+
+CK_RV km_keyset_generate(struct km_library *library, const struct km_keysets *sets, unsigned number)
+{
+    const struct km_keyset_info *existing = km_keyset_list_find(&sets->list, number);
+    CK_SESSION_HANDLE session;
+    CK_OBJECT_HANDLE key;
+
+    CK_RV rv = km_session_take(library, &session);
+    if (rv != CKR_OK)
+        return rv;
+
+    for (enum km_keyset_role role = 0; role < KM_KR_OF_SET && rv == CKR_OK; role++) {
+        bool is_needed = role == KM_KR_MAC || library->conf->quirks.mode == KM_HSM_WRAP;
+
+        if (is_needed && !km_keyset_has_role(existing, role))
+            rv = make_key(library, session, role, number, &key);
+    }
+
+    km_session_give(library, session, rv);
+    return rv;
+}
+
+static bool is_retired(const struct km_keysets *sets, const struct km_keyset_key *key,
+                       const struct km_keyset_list *listed)
+{
+    const struct km_keyset_info *set = km_keyset_list_find(listed, key->number);
+
+    if (!set || !set->is_retired)
+        return false;
+    if (key->role >= KM_KR_OF_SET)
+        return !km_keyset_conflicts(set, km_keyset_list_find(&sets->list, key->number));
+    return km_keyset_has_key(set, key->role, key->check);
+}
+
+CK_RV km_keysets_destroy_retired(struct km_library *library, const struct km_keysets *sets,
+                                 const struct km_keyset_list *listed)
+{
+    CK_RV rv = CKR_OK;
+
+    for (size_t i = 0; i < sets->n_keys && rv == CKR_OK; i++)
+        if (is_retired(sets, &sets->keys[i], listed))
+            rv = km_object_destroy(library, sets->keys[i].handle);
+
+    /* A key without a check value was kept, but may be a retired one. */
+    for (size_t i = 0; i < sets->n_keys && rv == CKR_OK; i++) {
+        const struct km_keyset_key *key = &sets->keys[i];
+        const struct km_keyset_info *set = km_keyset_list_find(listed, key->number);
+
+        if (set && set->is_retired && key->role < KM_KR_OF_SET && !key->has_check)
+            rv = CKR_FUNCTION_FAILED;
+    }
+    return rv;
+}
+
+/* --- authenticating --- */
+
+static CK_RV sign(struct km_library *library, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, const void *data,
+                  size_t len, uint8_t *ret, CK_ULONG *ret_len)
+{
+    CK_MECHANISM mechanism = {macs[library->conf->quirks.mac].signs, NULL, 0};
+    CK_RV rv = library->f->C_SignInit(session, &mechanism, key);
+
+    return rv == CKR_OK ? library->f->C_Sign(session, (CK_BYTE *)(uintptr_t)data, len, ret, ret_len) : rv;
+}
+
+static CK_RV hash_signature(struct km_library *library, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
+                            const void *text, size_t len, uint8_t ret[KM_TAG_LEN])
+{
+    uint8_t info[KM_DIGEST_INFO_MAX + KM_TAG_LEN], signature[SIGNATURE_MAX];
+    size_t info_len = km_digest_info(&km_hashes[km_crypto_hash(CKM_SHA256)], info);
+    CK_ULONG signature_len = sizeof(signature);
+    CK_RV rv;
+
+    if (EVP_Digest(text, len, info + info_len, NULL, EVP_sha256(), NULL) != 1)
+        return CKR_FUNCTION_FAILED;
+    rv = sign(library, session, key, info, info_len + KM_TAG_LEN, signature, &signature_len);
+    if (rv == CKR_OK && EVP_Digest(signature, signature_len, ret, NULL, EVP_sha256(), NULL) != 1)
+        rv = CKR_FUNCTION_FAILED;
+    return rv;
+}
+
+CK_RV km_keyset_mac(struct km_library *library, CK_SESSION_HANDLE session, const struct km_keyset *set,
+                    const void *text, size_t len, uint8_t ret[KM_TAG_LEN])
+{
+    CK_ULONG ret_len = KM_TAG_LEN;
+    CK_RV rv;
+
+    if (library->conf->quirks.mac == KM_HSM_MAC_RSA)
+        return hash_signature(library, session, set->keys[KM_KR_MAC], text, len, ret);
+    rv = sign(library, session, set->keys[KM_KR_MAC], text, len, ret, &ret_len);
+    return rv == CKR_OK && ret_len != KM_TAG_LEN ? CKR_DEVICE_ERROR : rv;
+}

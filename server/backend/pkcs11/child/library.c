@@ -1,0 +1,307 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Loading an HSM's library, finding its token, logging in, sessions. Slots are found by the token's label or serial,
+ * since their numbers change when an HSM comes back.
+ */
+#include "server/backend/pkcs11/child/library.h"
+
+#include "server/backend/pkcs11/parent/proxy.h"
+#include "server/backend/pkcs11/child/sandbox.h"
+
+#include <assert.h>
+#include <dlfcn.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define SLOTS_MAX 256
+
+static const struct {
+    CK_RV rv;
+    enum km_fault fault;
+    const char *name;
+} faults[] = {
+#define KM_FAULT(rv, fault) {rv, KM_FAULT_##fault, #rv},
+#include "server/backend/pkcs11/child/fault.def"
+#undef KM_FAULT
+};
+
+enum km_fault km_fault_of(CK_RV rv)
+{
+    for (size_t i = 0; i < sizeof(faults) / sizeof(faults[0]); i++)
+        if (faults[i].rv == rv)
+            return faults[i].fault;
+    return KM_FAULT_INPUT;
+}
+
+const char *km_fault_text(CK_RV rv)
+{
+    static _Thread_local char text[32];
+
+    for (size_t i = 0; i < sizeof(faults) / sizeof(faults[0]); i++)
+        if (faults[i].rv == rv)
+            return faults[i].name;
+    snprintf(text, sizeof(text), "CKR 0x%lx", rv);
+    return text;
+}
+
+static enum km_err fail(enum km_err err, char *message, const char *format, ...) __attribute__((format(printf, 3, 4)));
+static enum km_err fail(enum km_err err, char *message, const char *format, ...)
+{
+    va_list args;
+
+    va_start(args, format);
+    vsnprintf(message, KM_HSM_MESSAGE_MAX, format, args);
+    va_end(args);
+    return err;
+}
+
+/* --- opening --- */
+
+enum km_err km_library_load(const struct km_hsm_conf *conf, struct km_library *library, char *message)
+{
+    CK_RV (*get)(CK_FUNCTION_LIST **);
+
+    assert(km_sandbox_is_entered());
+
+    for (const char *const *pair = conf->environment; pair && *pair; pair++) {
+        const char *value = strchr(*pair, '=');
+        char name[128];
+        if (!value || value == *pair || (size_t)(value - *pair) >= sizeof(name))
+            return fail(KM_ERR_CONF, message, "environment of the HSM's library: expected NAME=value");
+        memcpy(name, *pair, (size_t)(value - *pair));
+        name[value - *pair] = '\0';
+        setenv(name, value + 1, 1);
+    }
+    library->handle = dlopen(conf->library, RTLD_NOW | RTLD_LOCAL);
+    if (!library->handle)
+        return fail(KM_ERR_CONF, message, "the HSM's library cannot be loaded: %s", dlerror());
+    *(void **)&get = dlsym(library->handle, "C_GetFunctionList");
+    if (!get || get(&library->f) != CKR_OK)
+        return fail(KM_ERR_CONF, message, "%s: is not a PKCS#11 library", conf->library);
+    return KM_OK;
+}
+
+/* PKCS#11 pads texts with blanks. */
+static bool is_text(const CK_UTF8CHAR *padded, size_t size, const char *text)
+{
+    size_t len = strlen(text);
+
+    if (len > size || memcmp(padded, text, len) != 0)
+        return false;
+    while (len < size && (padded[len] == ' ' || padded[len] == '\0'))
+        len++;
+    return len == size;
+}
+
+static bool is_wanted(const CK_TOKEN_INFO *info, const char *token)
+{
+    if (strncmp(token, "serial:", 7) == 0)
+        return is_text(info->serialNumber, sizeof(info->serialNumber), token + 7);
+    return is_text(info->label, sizeof(info->label), token);
+}
+
+static enum km_err find_slot(struct km_library *library, char *message)
+{
+    CK_SLOT_ID slots[SLOTS_MAX];
+    CK_ULONG n = SLOTS_MAX;
+    CK_RV rv = library->f->C_GetSlotList(CK_TRUE, slots, &n);
+    int n_found = 0;
+
+    if (rv != CKR_OK)
+        return fail(KM_ERR_IO, message, "the HSM does not list its tokens: %s", km_fault_text(rv));
+    for (CK_ULONG i = 0; i < n; i++) {
+        CK_TOKEN_INFO info;
+        if (library->f->C_GetTokenInfo(slots[i], &info) != CKR_OK || !is_wanted(&info, library->conf->token))
+            continue;
+        library->slot = slots[i];
+        library->token = info;
+        n_found++;
+    }
+    if (n_found == 1)
+        return KM_OK;
+    return fail(KM_ERR_NOT_FOUND, message, "%s token \"%s\" among the HSM's %lu slots with a token",
+                n_found == 0 ? "no" : "more than one", library->conf->token, n);
+}
+
+enum km_err km_library_open(const struct km_hsm_conf *conf, struct km_library *ret, char *ret_message)
+{
+    CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
+    enum km_err err;
+    CK_RV rv;
+
+    memset(ret, 0, sizeof(*ret));
+    ret->conf = conf;
+    pthread_mutex_init(&ret->lock, NULL);
+    if (km_sandbox_is_entered())
+        err = km_library_load(conf, ret, ret_message);
+    else
+        err = km_proxy_open(conf, &ret->f, ret_message);
+    if (err != KM_OK)
+        return err;
+    rv = ret->f->C_Initialize(&args);
+    if (rv != CKR_OK && rv != CKR_CRYPTOKI_ALREADY_INITIALIZED)
+        return fail(KM_ERR_IO, ret_message, "the HSM's library does not start: %s", km_fault_text(rv));
+    ret->is_initialized = true;
+    err = find_slot(ret, ret_message);
+    if (err == KM_OK && km_token_trouble(&ret->token))
+        return fail(KM_ERR_IO, ret_message, "%s", km_token_trouble(&ret->token));
+    return err;
+}
+
+void km_library_close(struct km_library *library)
+{
+    if (library->is_initialized)
+        library->f->C_Finalize(NULL);
+    if (library->handle)
+        dlclose(library->handle);
+    else if (library->f)
+        km_proxy_close();
+    pthread_mutex_destroy(&library->lock);
+    memset(library, 0, sizeof(*library));
+}
+
+const char *km_token_trouble(const CK_TOKEN_INFO *info)
+{
+    if ((info->flags & CKF_ERROR_STATE) != 0)
+        return "the HSM failed its self-test";
+    if ((info->flags & CKF_USER_PIN_LOCKED) != 0)
+        return "the HSM's PIN is locked";
+    if ((info->flags & CKF_WRITE_PROTECTED) != 0)
+        return "the HSM is read-only";
+    return NULL;
+}
+
+enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source, char *ret_message)
+{
+    static const struct {
+        CK_FLAGS locked, last;
+    } flags[] = {[CKU_SO] = {CKF_SO_PIN_LOCKED, CKF_SO_PIN_FINAL_TRY},
+                 [CKU_USER] = {CKF_USER_PIN_LOCKED, CKF_USER_PIN_FINAL_TRY}};
+    const char *who = user == CKU_SO ? "SO PIN" : "PIN";
+    struct km_secret pin = KM_SECRET_EMPTY;
+    CK_SESSION_HANDLE session;
+    enum km_err err;
+    CK_RV rv;
+
+    if ((library->token.flags & flags[user].locked) != 0)
+        return fail(KM_ERR_DENIED, ret_message, "the HSM's %s is locked", who);
+    if ((library->token.flags & flags[user].last) != 0)
+        return fail(KM_ERR_DENIED, ret_message,
+                    "the HSM allows one more try of its %s before it locks: log in by hand first", who);
+    err = km_pin_read(source, &pin, ret_message, KM_HSM_MESSAGE_MAX);
+    if (err != KM_OK)
+        return KM_ERR_CONF;
+    rv = km_session_take(library, &session);
+    if (rv == CKR_OK) {
+        rv = library->f->C_Login(session, user, pin.data, pin.len);
+        km_session_give(library, session, CKR_OK);
+    }
+    km_secret_free(&pin);
+    if (rv == CKR_OK || rv == CKR_USER_ALREADY_LOGGED_IN)
+        return KM_OK;
+    if (km_fault_of(rv) == KM_FAULT_PIN)
+        return fail(KM_ERR_DENIED, ret_message, "the HSM refuses the %s of %s: %s", who, source, km_fault_text(rv));
+    return fail(KM_ERR_IO, ret_message, "the HSM's login fails: %s", km_fault_text(rv));
+}
+
+/* --- sessions --- */
+
+static CK_RV pool_take(struct km_library *library, struct km_session_pool *pool, CK_SESSION_HANDLE *ret)
+{
+    bool is_there;
+
+    pthread_mutex_lock(&library->lock);
+    is_there = pool->n_idle > 0;
+    if (is_there)
+        *ret = pool->idle[--pool->n_idle];
+    pthread_mutex_unlock(&library->lock);
+    if (is_there)
+        return CKR_OK;
+    return library->f->C_OpenSession(library->slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, ret);
+}
+
+static void pool_give(struct km_library *library, struct km_session_pool *pool, CK_SESSION_HANDLE session)
+{
+    pthread_mutex_lock(&library->lock);
+    if (pool->n_idle < KM_SESSIONS_MAX)
+        pool->idle[pool->n_idle++] = session;
+    pthread_mutex_unlock(&library->lock);
+}
+
+CK_RV km_session_take(struct km_library *library, CK_SESSION_HANDLE *ret)
+{
+    return pool_take(library, &library->sessions, ret);
+}
+
+void km_session_give(struct km_library *library, CK_SESSION_HANDLE session, CK_RV last)
+{
+    if (km_fault_of(last) != KM_FAULT_STALE_SESSION)
+        pool_give(library, &library->sessions, session);
+}
+
+CK_RV km_operation_session_take(struct km_library *library, CK_SESSION_HANDLE *ret)
+{
+    return pool_take(library, &library->operation_sessions, ret);
+}
+
+/* PKCS#11 says that a failure ends the operation, but libraries return early on bad arguments. */
+void km_operation_session_give(struct km_library *library, CK_SESSION_HANDLE session, CK_RV last)
+{
+    if (last == CKR_OK || last == CKR_SIGNATURE_INVALID)
+        pool_give(library, &library->operation_sessions, session);
+    else if (last != CKR_SESSION_HANDLE_INVALID && last != CKR_SESSION_CLOSED) /* handles may be reused */
+        library->f->C_CloseSession(session);
+}
+
+/* --- objects --- */
+
+CK_RV km_object_find(struct km_library *library, CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs, CK_ULONG n,
+                     CK_OBJECT_HANDLE *ret, CK_ULONG max, CK_ULONG *ret_n)
+{
+    CK_RV rv = library->f->C_FindObjectsInit(session, attrs, n), last;
+
+    *ret_n = 0;
+    if (rv != CKR_OK)
+        return rv;
+    rv = library->f->C_FindObjects(session, ret, max, ret_n);
+    last = library->f->C_FindObjectsFinal(session);
+    return rv != CKR_OK ? rv : last;
+}
+
+CK_RV km_object_destroy(struct km_library *library, CK_OBJECT_HANDLE object)
+{
+    CK_SESSION_HANDLE session;
+
+    CK_RV rv = km_session_take(library, &session);
+    if (rv != CKR_OK)
+        return rv;
+
+    rv = library->f->C_DestroyObject(session, object);
+    km_session_give(library, session, rv);
+    return rv == CKR_OBJECT_HANDLE_INVALID ? CKR_OK : rv;
+}
+
+static CK_ATTRIBUTE *next(struct km_attrs *attrs)
+{
+    assert(attrs->n < KM_TEMPLATE_MAX);
+    return &attrs->list[attrs->n++];
+}
+
+void km_attrs_bytes(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const void *value, size_t len)
+{
+    *next(attrs) = (CK_ATTRIBUTE){type, (void *)(uintptr_t)value, len};
+}
+
+void km_attrs_bool(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, bool value)
+{
+    static const CK_BBOOL values[] = {CK_FALSE, CK_TRUE};
+
+    *next(attrs) = (CK_ATTRIBUTE){type, (void *)(uintptr_t)&values[value], sizeof(CK_BBOOL)};
+}
+
+void km_attrs_ulong(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const CK_ULONG *value)
+{
+    *next(attrs) = (CK_ATTRIBUTE){type, (void *)(uintptr_t)value, sizeof(CK_ULONG)};
+}

@@ -1,0 +1,102 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * What HSMs disagree about: presets by family, and each quirk by its name. Constant; any thread.
+ */
+#include "server/backend/pkcs11/parent/hsm.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+static const struct preset {
+    const char *name;
+    struct km_hsm_quirks quirks;
+} presets[] = {
+#define KM_HSM_PRESET(name, mode, wrap, hash, value_len, unwrap_template, trusted, encrypts, mac, exports, software,   \
+                      tpm, source)                                                                                     \
+    {name,                                                                                                             \
+     {KM_HSM_##mode, wrap, hash, value_len, unwrap_template, trusted, encrypts, KM_HSM_MAC_##mac, exports, software,   \
+      tpm}},
+#include "server/backend/pkcs11/child/presets.def"
+#undef KM_HSM_PRESET
+};
+
+static const char *const names[] = {
+#define KM_HSM_PRESET(name, mode, wrap, hash, value_len, unwrap_template, trusted, encrypts, mac, exports, software,   \
+                      tpm, source)                                                                                     \
+    name,
+#include "server/backend/pkcs11/child/presets.def"
+#undef KM_HSM_PRESET
+    NULL,
+};
+
+enum km_err km_hsm_preset(const char *name, struct km_hsm_quirks *ret)
+{
+    for (size_t i = 0; i < sizeof(presets) / sizeof(presets[0]); i++) {
+        if (strcmp(presets[i].name, name) != 0)
+            continue;
+        *ret = presets[i].quirks;
+        return KM_OK;
+    }
+    return KM_ERR_NOT_FOUND;
+}
+
+const char *const *km_hsm_presets(void)
+{
+    return names;
+}
+
+static const char *set_bool(bool *target, const char *value)
+{
+    if (strcmp(value, "yes") != 0 && strcmp(value, "no") != 0)
+        return "yes or no";
+    *target = strcmp(value, "yes") == 0;
+    return NULL;
+}
+
+const char *km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, const char *value)
+{
+    char *end;
+    unsigned long number;
+
+    if (strcmp(name, "value_len") == 0)
+        return set_bool(&quirks->wants_value_len, value);
+    if (strcmp(name, "unwrap_template") == 0)
+        return set_bool(&quirks->has_unwrap_template, value);
+    if (strcmp(name, "trusted") == 0)
+        return set_bool(&quirks->has_trusted, value);
+    if (strcmp(name, "encrypts_private") == 0)
+        return set_bool(&quirks->encrypts_private, value);
+    if (strcmp(name, "clones_by_export") == 0)
+        return set_bool(&quirks->clones_by_export, value);
+    if (strcmp(name, "software") == 0)
+        return set_bool(&quirks->is_software, value);
+    if (strcmp(name, "tpm") == 0)
+        return set_bool(&quirks->is_tpm, value);
+    if (strcmp(name, "mac") == 0) {
+        if (strcmp(value, "generic") != 0 && strcmp(value, "typed") != 0 && strcmp(value, "rsa") != 0)
+            return "generic, typed or rsa";
+        quirks->mac = value[0] == 'g' ? KM_HSM_MAC_GENERIC : value[0] == 't' ? KM_HSM_MAC_TYPED : KM_HSM_MAC_RSA;
+        return NULL;
+    }
+    if (strcmp(name, "mode") == 0) {
+        if (strcmp(value, "wrap") != 0 && strcmp(value, "native") != 0)
+            return "wrap or native";
+        quirks->mode = strcmp(value, "wrap") == 0 ? KM_HSM_WRAP : KM_HSM_NATIVE;
+        return NULL;
+    }
+    if (strcmp(name, "oaep_hash") == 0) {
+        if (strcmp(value, "sha1") != 0 && strcmp(value, "sha256") != 0)
+            return "sha1 or sha256";
+        quirks->oaep_hash = strcmp(value, "sha1") == 0 ? CKM_SHA_1 : CKM_SHA256;
+        return NULL;
+    }
+    if (strcmp(name, "wrap_mechanism") == 0) {
+        number = strtoul(value, &end, 0);
+        if (number == 0 || *end != '\0')
+            return "the number of a mechanism, such as 0x210b";
+        quirks->wrap_mechanism = number;
+        return NULL;
+    }
+    return "mode, wrap_mechanism, oaep_hash, value_len, unwrap_template, trusted, encrypts_private, mac, "
+           "clones_by_export, software or tpm";
+}

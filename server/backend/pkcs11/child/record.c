@@ -1,0 +1,186 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Records of keys in HSMs. A seal is
+ *
+ *     byte 0       format, 2
+ *     byte 1..32   tag
+ *     ...          packed kmh.Seal: key set, form, the wrapped key
+ *
+ * The tag is HMAC-SHA-256 (or what stands in for it, keyset.c), under the set's MAC key inside the HSM, of "keymoot hsm
+ * record v1" and the SHA-256 of the cluster's name, of the packed head and of the packed kmh.Seal. So usage flags,
+ * policy, label, public part, key set and the wrapped key belong together, byte for byte, and nothing is unwrapped
+ * before that was checked. The salt by which the cache finds keys is the tag here.
+ */
+#include "server/backend/pkcs11/child/p11.h"
+
+#include "server/object/metadata.h"
+
+#include "common/util/hex.h"
+
+#include <openssl/crypto.h>
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define DOMAIN "keymoot hsm record v1"
+#define HASH_LEN 32
+
+static bool add_hash(const struct km_p11 *p11, const void *data, size_t len, uint8_t *to)
+{
+    return EVP_Digest(data, len, to, NULL, p11->crypto.md[km_crypto_hash(CKM_SHA256)], NULL) == 1;
+}
+
+static CK_RV make_tag(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
+                      const ProtobufCBinaryData *head, const uint8_t *body, size_t body_len, uint8_t ret[KM_TAG_LEN])
+{
+    uint8_t text[sizeof(DOMAIN) + 3 * HASH_LEN] = DOMAIN, *at = text + sizeof(DOMAIN);
+    const char *cluster = p11->library.conf->cluster;
+
+    if (!add_hash(p11, cluster, strlen(cluster), at) || !add_hash(p11, head->data, head->len, at + HASH_LEN) ||
+        !add_hash(p11, body, body_len, at + 2 * HASH_LEN))
+        return CKR_FUNCTION_FAILED;
+    return km_keyset_mac(&p11->library, session, set, text, sizeof(text), ret);
+}
+
+bool km_record_put_material(struct km_p11 *p11, Kml__Head *head, const ProtobufCBinaryData *key)
+{
+    uint8_t hash[HASH_LEN];
+
+    if (head->material.len != KM_MATERIAL_WANTED)
+        return true;
+    return add_hash(p11, key->data, key->len, hash) && km_head_bytes(&head->material, hash, KM_MATERIAL_LEN) == KM_OK;
+}
+
+CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
+                     Kmh__Seal__Form form, const ProtobufCBinaryData *key, Kml__Object *ret)
+{
+    Kml__Object object = KML__OBJECT__INIT;
+    Kmh__Seal seal = KMH__SEAL__INIT;
+    size_t len;
+    CK_RV rv = CKR_HOST_MEMORY;
+
+    seal.set = set->number;
+    seal.set_id = (ProtobufCBinaryData){sizeof(set->id), (uint8_t *)(uintptr_t)set->id};
+    seal.form = form;
+    seal.key = *key;
+    len = kmh__seal__get_packed_size(&seal);
+    object.seal.len = 1 + KM_TAG_LEN + len;
+    object.seal.data = malloc(object.seal.len);
+    if (object.seal.data && km_head_string(&head->backend, "hsm") == KM_OK && km_record_put_material(p11, head, key) &&
+        km_head_pack(head, &object.head) == KM_OK) {
+        object.seal.data[0] = KM_P11_FORMAT;
+        kmh__seal__pack(&seal, object.seal.data + 1 + KM_TAG_LEN);
+        rv = make_tag(p11, session, set, &object.head, object.seal.data + 1 + KM_TAG_LEN, len, object.seal.data + 1);
+    }
+    if (rv == CKR_OK) {
+        *ret = object;
+        return CKR_OK;
+    }
+    free(object.head.data);
+    free(object.seal.data);
+    return rv;
+}
+
+Kmh__Seal *km_record_read(const Kml__Object *object)
+{
+    return km_hsm_seal_decode(object->seal.data, object->seal.len, NULL);
+}
+
+unsigned km_hsm_set_of(const Kml__Object *object)
+{
+    Kmh__Seal *seal = km_record_read(object);
+    unsigned set = seal ? seal->set : 0;
+
+    if (seal)
+        kmh__seal__free_unpacked(seal, NULL);
+    return set;
+}
+
+static bool has_form(const Kml__Object *object, Kmh__Seal__Form form)
+{
+    Kmh__Seal *seal = km_record_read(object);
+    bool is_match = seal && seal->form == form;
+
+    kmh__seal__free_unpacked(seal, NULL);
+    return is_match;
+}
+
+bool km_hsm_is_native(const Kml__Object *object)
+{
+    return has_form(object, KMH__SEAL__FORM__NATIVE);
+}
+
+bool km_hsm_is_adopted(const Kml__Object *object)
+{
+    return has_form(object, KMH__SEAL__FORM__ADOPTED);
+}
+
+bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech)
+{
+    if (!mech || mech->key_type != CKK_RSA)
+        return false;
+
+    Kml__Head *head = kml__head__unpack(NULL, object->head.len, object->head.data);
+    if (!head)
+        return false;
+
+    bool is_unwrapped = head->lineage && head->lineage->origin == KML__LINEAGE__ORIGIN__UNWRAPPED;
+    kml__head__free_unpacked(head, NULL);
+    return is_unwrapped;
+}
+
+/* Names the key by its id, as `keymoot` shows it. */
+static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_result result, const char *why,
+                                     unsigned set)
+{
+    Kml__Head *head = kml__head__unpack(NULL, object->head.len, object->head.data);
+    char id[2 * KM_OBJECT_ID_LEN + 1] = "with a broken head", number[16] = "";
+
+    if (head && head->id.len == KM_OBJECT_ID_LEN)
+        km_hex_encode(head->id.data, head->id.len, id, sizeof(id));
+    if (head)
+        kml__head__free_unpacked(head, NULL);
+    if (set > 0)
+        snprintf(number, sizeof(number), " %u", set);
+    km_backend_set_reason("the record of key %s %s%s", id, why, number);
+    return result;
+}
+
+enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *object, Kmh__Seal **ret,
+                                      struct km_keyset *ret_set, CK_RV *ret_rv)
+{
+    Kmh__Seal *seal = km_record_read(object);
+    uint8_t tag[KM_TAG_LEN];
+    CK_SESSION_HANDLE session;
+    unsigned number = seal ? seal->set : 0;
+    CK_RV rv;
+
+    if (number == 0) {
+        if (seal)
+            kmh__seal__free_unpacked(seal, NULL);
+        return refuse(object, KM_BE_BAD_RECORD, "has no seal of an HSM", 0);
+    }
+    if (!km_p11_set(p11, number, ret_set)) {
+        kmh__seal__free_unpacked(seal, NULL);
+        return refuse(object, KM_BE_ELSEWHERE, "cannot be opened: this HSM has no key set", number);
+    }
+    if (!km_bytes_are_equal(&seal->set_id, &(ProtobufCBinaryData){sizeof(ret_set->id), ret_set->id})) {
+        kmh__seal__free_unpacked(seal, NULL);
+        return refuse(object, KM_BE_BAD_RECORD, "was changed, or this HSM has a different key set", number);
+    }
+    rv = km_session_take(&p11->library, &session);
+    if (rv == CKR_OK) {
+        rv = make_tag(p11, session, ret_set, &object->head, object->seal.data + 1 + KM_TAG_LEN,
+                      object->seal.len - 1 - KM_TAG_LEN, tag);
+        km_session_give(&p11->library, session, rv);
+    }
+    if (rv == CKR_OK && CRYPTO_memcmp(tag, object->seal.data + 1, KM_TAG_LEN) == 0) {
+        *ret = seal;
+        return KM_BE_OK;
+    }
+    kmh__seal__free_unpacked(seal, NULL);
+    if (rv != CKR_OK)
+        return km_p11_judge(p11, rv, "proving a record", KM_BE_GONE, ret_rv);
+    return refuse(object, KM_BE_BAD_RECORD, "was changed: its tag does not fit", 0);
+}

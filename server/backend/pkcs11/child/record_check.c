@@ -1,0 +1,217 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Tries a new record before it leaves the HSM's process: after that, the original key or the old record
+ * is gone. A private key signs and its public key verifies. A secret key must compute the same result as
+ * the original. Where the HSM cannot do that with the key, loading it has to suffice; RFC 5649 unwrapping
+ * checks its integrity.
+ */
+#include "server/backend/pkcs11/child/p11.h"
+
+#include "server/object/metadata.h"
+
+#include <openssl/crypto.h>
+#include <openssl/rand.h>
+#include <stdlib.h>
+
+#define CHALLENGE_LEN 32
+
+struct test_key {
+    CK_OBJECT_HANDLE handle;
+    bool is_temporary;
+};
+
+struct response {
+    uint8_t data[KM_RSA_BITS_MAX / 8];
+    CK_ULONG len;
+};
+
+static CK_ATTRIBUTE_TYPE test_use(const Kml__Head *head)
+{
+    return head->key_type == CKK_AES ? CKA_ENCRYPT : CKA_SIGN;
+}
+
+/* Returns 0 for a key that can only be loaded. */
+static CK_MECHANISM_TYPE test_mechanism(const Kml__Head *head)
+{
+    switch (head->key_type) {
+    case CKK_AES:
+        return CKM_AES_ECB;
+    case CKK_RSA:
+        return CKM_RSA_PKCS;
+    case CKK_EC:
+        return CKM_ECDSA;
+    case CKK_EC_EDWARDS:
+        return CKM_EDDSA;
+    default:
+        return head->class_ == CKO_SECRET_KEY ? CKM_SHA256_HMAC : 0;
+    }
+}
+
+/* True if `rv` means that the HSM does not offer or permit the test for such a key. */
+static bool is_untestable(CK_RV rv)
+{
+    return rv == CKR_KEY_FUNCTION_NOT_PERMITTED || rv == CKR_KEY_SIZE_RANGE || rv == CKR_KEY_TYPE_INCONSISTENT ||
+           km_fault_of(rv) == KM_FAULT_UNSUPPORTED || km_fault_of(rv) == KM_FAULT_DENIED;
+}
+
+static void unload(struct km_p11 *p11, struct test_key *key)
+{
+    if (key->is_temporary)
+        km_object_destroy(&p11->library, key->handle);
+    *key = (struct test_key){0};
+}
+
+/* Unwraps the key again, permitting only the test's operation. Keeps `key` if the HSM refuses. */
+static void permit_test(struct km_p11 *p11, const struct km_keyset *set, Kml__Head *head, const Kmh__Seal *seal,
+                        struct test_key *key)
+{
+    static const CK_ATTRIBUTE_TYPE uses[] = {CKA_DECRYPT, CKA_SIGN, CKA_VERIFY, CKA_WRAP, CKA_UNWRAP, CKA_DERIVE};
+    static const CK_BBOOL yes = CK_TRUE;
+    CK_OBJECT_HANDLE handle;
+
+    for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++)
+        km_head_drop(head, uses[i]);
+    if (km_head_put(head, test_use(head), &yes, sizeof(yes)) != KM_OK ||
+        km_p11_fetch(p11, set, head, seal, &handle) != CKR_OK)
+        return;
+
+    unload(p11, key);
+    *key = (struct test_key){handle, true};
+}
+
+static CK_RV load_opened(struct km_p11 *p11, const Kml__Object *record, const struct km_keyset *set,
+                         const Kmh__Seal *seal, struct test_key *ret)
+{
+    Kml__Head *head = kml__head__unpack(NULL, record->head.len, record->head.data);
+    if (!head)
+        return CKR_HOST_MEMORY;
+
+    CK_RV rv = km_p11_fetch(p11, set, head, seal, &ret->handle);
+    if (rv == CKR_OK && ret->handle == KM_NO_OBJECT)
+        rv = KM_CKR_RECORD_FAILED;
+
+    ret->is_temporary = rv == CKR_OK && seal->form == KMH__SEAL__FORM__RFC5649;
+    if (ret->is_temporary && test_mechanism(head) != 0 && !km_head_bool(head, test_use(head), false))
+        permit_test(p11, set, head, seal, ret);
+
+    kml__head__free_unpacked(head, NULL);
+    return rv;
+}
+
+/* Verifies the record's tag and, unless `ret` is NULL, loads its key. */
+static CK_RV load(struct km_p11 *p11, const Kml__Object *record, struct test_key *ret)
+{
+    struct km_keyset set;
+    Kmh__Seal *seal;
+    CK_RV rv = KM_CKR_RECORD_FAILED;
+
+    if (km_record_open(p11, record, &seal, &set, &rv) != KM_BE_OK)
+        return rv;
+
+    rv = ret ? load_opened(p11, record, &set, seal, ret) : CKR_OK;
+    kmh__seal__free_unpacked(seal, NULL);
+    return rv;
+}
+
+static CK_RV respond(struct km_p11 *p11, const Kml__Head *head, CK_OBJECT_HANDLE key, uint8_t *challenge,
+                     struct response *ret)
+{
+    const CK_FUNCTION_LIST *f = p11->library.f;
+    CK_MECHANISM mechanism = {test_mechanism(head), NULL, 0};
+    bool signs = test_use(head) == CKA_SIGN;
+    CK_SESSION_HANDLE session;
+
+    CK_RV rv = km_operation_session_take(&p11->library, &session);
+    if (rv != CKR_OK)
+        return rv;
+
+    ret->len = sizeof(ret->data);
+    rv = (signs ? f->C_SignInit : f->C_EncryptInit)(session, &mechanism, key);
+    if (rv == CKR_OK)
+        rv = (signs ? f->C_Sign : f->C_Encrypt)(session, challenge, CHALLENGE_LEN, ret->data, &ret->len);
+    km_operation_session_give(&p11->library, session, rv);
+    return rv;
+}
+
+static CK_RV test_secret(struct km_p11 *p11, const Kml__Head *head, CK_OBJECT_HANDLE key, CK_OBJECT_HANDLE original,
+                         uint8_t *challenge)
+{
+    struct response expected;
+    struct response actual;
+
+    CK_RV rv = respond(p11, head, original, challenge, &expected);
+    if (rv != CKR_OK)
+        return is_untestable(rv) ? CKR_OK : rv;
+
+    rv = respond(p11, head, key, challenge, &actual);
+    if (rv == CKR_OK && (actual.len != expected.len || CRYPTO_memcmp(actual.data, expected.data, actual.len) != 0))
+        return KM_CKR_RECORD_FAILED;
+    return rv;
+}
+
+static CK_RV test_private(struct km_p11 *p11, const Kml__Head *head, CK_OBJECT_HANDLE key, uint8_t *challenge)
+{
+    Kmw__Mechanism param = KMW__MECHANISM__INIT;
+    Kmw__Use use = KMW__USE__INIT;
+    struct response response;
+
+    CK_RV rv = respond(p11, head, key, challenge, &response);
+    if (rv != CKR_OK)
+        return is_untestable(rv) ? CKR_OK : rv;
+
+    const ProtobufCBinaryData signature = {response.len, response.data};
+    use.mechanism = &param;
+    use.data = (ProtobufCBinaryData){CHALLENGE_LEN, challenge};
+    return km_p11_verifies(p11, head, km_mech(test_mechanism(head)), &use, &signature) ? CKR_OK : KM_CKR_RECORD_FAILED;
+}
+
+static CK_RV compare(struct km_p11 *p11, const Kml__Object *record, const Kml__Object *predecessor,
+                     CK_OBJECT_HANDLE original)
+{
+    Kml__Head *head = kml__head__unpack(NULL, record->head.len, record->head.data);
+    struct test_key old = {.handle = original};
+    struct test_key key = {0};
+    uint8_t challenge[CHALLENGE_LEN];
+    CK_RV rv = CKR_HOST_MEMORY;
+
+    if (head && RAND_bytes(challenge, sizeof(challenge)) == 1)
+        rv = load(p11, record, &key);
+    if (rv != CKR_OK || test_mechanism(head) == 0)
+        goto out;
+    if (!key.is_temporary && key.handle == original) /* a native record leads to the object itself */
+        goto out;
+
+    if (head->class_ == CKO_PRIVATE_KEY) {
+        rv = test_private(p11, head, key.handle, challenge);
+        goto out;
+    }
+
+    if (predecessor)
+        rv = load(p11, predecessor, &old);
+    if (rv == CKR_OK)
+        rv = test_secret(p11, head, key.handle, old.handle, challenge);
+
+out:
+    unload(p11, &key);
+    unload(p11, &old);
+    kml__head__free_unpacked(head, NULL);
+    return rv;
+}
+
+CK_RV km_record_try(struct km_p11 *p11, Kml__Object *record, const Kml__Object *predecessor, CK_OBJECT_HANDLE original)
+{
+    bool has_new_key_bytes = predecessor || original != KM_NO_OBJECT;
+
+    CK_RV rv = has_new_key_bytes ? compare(p11, record, predecessor, original) : load(p11, record, NULL);
+    if (rv == CKR_OK)
+        return CKR_OK;
+
+    free(record->head.data);
+    free(record->seal.data);
+    kml__object__init(record);
+
+    enum km_fault fault = km_fault_of(rv);
+    if (fault == KM_FAULT_INPUT || (fault == KM_FAULT_UNCLEAR && km_p11_is_well(p11)))
+        return KM_CKR_RECORD_FAILED;
+    return rv;
+}

@@ -1,0 +1,185 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The process restrictions of the sandbox. The seccomp filter is a deny list, because an allow list would
+ * break the next vendor's library.
+ */
+#define _GNU_SOURCE /* F_SETOWN_EX */
+#include "server/backend/pkcs11/child/sandbox.h"
+
+#include "common/util/log.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <linux/capability.h>
+#include <linux/sockios.h>
+#include <seccomp.h>
+#include <signal.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/ioctl.h>
+#include <sys/prctl.h>
+#include <sys/resource.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+/* Newer than Debian 12's headers. The numbers are the same on all supported architectures. */
+#define NR_FCHMODAT2 452
+#define NR_SETXATTRAT 463
+#define NR_REMOVEXATTRAT 466
+
+static bool is_entered;
+
+/* Inspecting other processes, changing the kernel or the mounts. */
+static const int forbidden[] = {
+    SYS_ptrace,
+    SYS_process_vm_readv,
+    SYS_process_vm_writev,
+    SYS_pidfd_getfd,
+    SYS_pidfd_send_signal,
+    SYS_tkill,
+    SYS_init_module,
+    SYS_finit_module,
+    SYS_delete_module,
+    SYS_kexec_load,
+    SYS_reboot,
+    SYS_mount,
+    SYS_umount2,
+    SYS_pivot_root,
+    SYS_chroot,
+    SYS_setns,
+    SYS_unshare,
+    SYS_bpf,
+    SYS_perf_event_open,
+    SYS_userfaultfd,
+    SYS_swapon,
+    SYS_swapoff,
+    SYS_acct,
+    SYS_keyctl,
+    SYS_add_key,
+    SYS_request_key,
+    SYS_io_uring_setup, /* what goes through a ring passes no filter */
+    SYS_truncate,       /* by name, which Landlock sees from Linux 6.2 on only */
+
+    /* Landlock does not restrict changes of modes, owners and ACLs, which would open a key file to other users. */
+    SCMP_SYS(chmod),
+    SCMP_SYS(fchmod),
+    SCMP_SYS(fchmodat),
+    SCMP_SYS(chown),
+    SCMP_SYS(fchown),
+    SCMP_SYS(lchown),
+    SCMP_SYS(fchownat),
+    SCMP_SYS(setxattr),
+    SCMP_SYS(fsetxattr),
+    SCMP_SYS(lsetxattr),
+    SCMP_SYS(removexattr),
+    SCMP_SYS(fremovexattr),
+    SCMP_SYS(lremovexattr),
+    NR_FCHMODAT2,
+    NR_SETXATTRAT,
+    NR_REMOVEXATTRAT,
+};
+
+/* To this process only, which is their first argument. */
+static const int signals[] = {SYS_kill, SYS_tgkill, SYS_rt_sigqueueinfo, SYS_rt_tgsigqueueinfo};
+/* With these as their second argument, the kernel sends the signal: to a descriptor's owner, or for a typed ^C. */
+static const struct {
+    int call;
+    uint32_t command;
+} commands[] = {
+    {SYS_fcntl, F_SETOWN},  {SYS_fcntl, F_SETOWN_EX}, {SYS_ioctl, FIOSETOWN},
+    {SYS_ioctl, SIOCSPGRP}, {SYS_ioctl, TIOCSTI},
+};
+
+/* libseccomp refuses the calls of other architectures, x32 among them, which have other numbers. */
+static bool restrict_calls(void)
+{
+    const uint32_t deny = SCMP_ACT_ERRNO(EPERM);
+    scmp_filter_ctx filter = seccomp_init(SCMP_ACT_ALLOW);
+    int rc = filter ? seccomp_attr_set(filter, SCMP_FLTATR_ACT_BADARCH, deny) : -ENOMEM;
+
+    for (size_t i = 0; i < sizeof(forbidden) / sizeof(forbidden[0]) && rc == 0; i++)
+        rc = seccomp_rule_add(filter, deny, forbidden[i], 0);
+    for (size_t i = 0; i < sizeof(signals) / sizeof(signals[0]) && rc == 0; i++)
+        rc = seccomp_rule_add(filter, deny, signals[i], 1, SCMP_A0(SCMP_CMP_NE, (scmp_datum_t)getpid()));
+    for (size_t i = 0; i < sizeof(commands) / sizeof(commands[0]) && rc == 0; i++) /* the kernel reads 32 bits */
+        rc = seccomp_rule_add(filter, deny, commands[i].call, 1,
+                              SCMP_A1(SCMP_CMP_MASKED_EQ, UINT32_MAX, commands[i].command));
+    if (rc == 0) /* of another process, which a limit can end */
+        rc = seccomp_rule_add(filter, deny, SYS_prlimit64, 1, SCMP_A0(SCMP_CMP_NE, 0));
+    if (rc == 0)
+        rc = seccomp_load(filter);
+
+    seccomp_release(filter);
+    errno = -rc;
+    return rc == 0;
+}
+
+/* Vendors' libraries run as anybody, so nothing but root's access to other users' files can be missed. */
+static bool drop_capabilities(void)
+{
+    const uint32_t kept = 1u << CAP_DAC_OVERRIDE | 1u << CAP_FOWNER | 1u << CAP_IPC_LOCK;
+    struct __user_cap_header_struct header = {_LINUX_CAPABILITY_VERSION_3, 0};
+    struct __user_cap_data_struct sets[2];
+
+    if (syscall(SYS_capget, &header, sets) != 0)
+        return false;
+    if ((sets[0].permitted & ~kept) == 0 && sets[1].permitted == 0)
+        return true; /* under systemd the call itself may be forbidden */
+    sets[0] = (struct __user_cap_data_struct){sets[0].effective & kept, sets[0].permitted & kept, 0};
+    sets[1] = (struct __user_cap_data_struct){0, 0, 0};
+    return syscall(SYS_capset, &header, sets) == 0;
+}
+
+/* A terminal's descriptor is open for reading too, and standard output belongs to the parent's results. */
+static bool restrict_output(void)
+{
+    if (isatty(STDERR_FILENO)) {
+        int fd = open("/proc/self/fd/2", O_WRONLY | O_NOCTTY);
+
+        if (fd < 0)
+            fd = open("/dev/null", O_WRONLY);
+        if (fd < 0 || dup2(fd, STDERR_FILENO) < 0 || close(fd) != 0)
+            return false;
+    }
+    return dup2(STDERR_FILENO, STDOUT_FILENO) >= 0;
+}
+
+static bool restrict_process(void)
+{
+    static const struct rlimit none = {0, 0};
+
+    prctl(PR_SET_NAME, "keymoot-hsm");
+    return prctl(PR_SET_PDEATHSIG, SIGKILL) == 0 && prctl(PR_SET_DUMPABLE, 0) == 0 &&
+           setrlimit(RLIMIT_CORE, &none) == 0 && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 && restrict_output() &&
+           drop_capabilities() && restrict_calls();
+}
+
+/* Returns true if the library may be loaded although `part` failed with errno. */
+static bool tolerate(const struct km_hsm_conf *conf, const char *part, char *message)
+{
+    if (conf->is_sandbox_optional)
+        km_log(KM_LOG_WARN, "the HSM's library runs without %s: %s", part, strerror(errno));
+    else
+        snprintf(message, KM_HSM_MESSAGE_MAX,
+                 "cannot confine the HSM's library with %s: %s; enable it, or set sandbox = optional in [hsm]", part,
+                 strerror(errno));
+    return conf->is_sandbox_optional;
+}
+
+enum km_err km_sandbox_enter(const struct km_hsm_conf *conf, char *ret_message)
+{
+    if (!restrict_process() && !tolerate(conf, "seccomp", ret_message))
+        return KM_ERR_UNSUPPORTED;
+    if (!km_sandbox_restrict_files(conf) && !tolerate(conf, "Landlock", ret_message))
+        return KM_ERR_UNSUPPORTED;
+
+    is_entered = true;
+    return KM_OK;
+}
+
+bool km_sandbox_is_entered(void)
+{
+    return is_entered;
+}

@@ -1,0 +1,309 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The Landlock rules of the sandbox. Vendors keep their files anywhere, so the rules have to be a deny
+ * list, but Landlock can only allow. The directories above a protected path therefore get no rule, and
+ * each of their other entries gets one. Nothing can be created, renamed or removed in those directories,
+ * and files that appear there later are inaccessible.
+ */
+#define _GNU_SOURCE /* O_PATH */
+#include "server/backend/pkcs11/child/sandbox.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <linux/landlock.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#define RIGHT_REFER (1ULL << 13)    /* Landlock ABI 2 */
+#define RIGHT_TRUNCATE (1ULL << 14) /* Landlock ABI 3 */
+#define FILE_RIGHTS (LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_WRITE_FILE)
+#define DIRECTORY_RIGHTS                                                                                               \
+    (LANDLOCK_ACCESS_FS_REMOVE_DIR | LANDLOCK_ACCESS_FS_REMOVE_FILE | LANDLOCK_ACCESS_FS_MAKE_DIR |                    \
+     LANDLOCK_ACCESS_FS_MAKE_REG | LANDLOCK_ACCESS_FS_MAKE_SYM | LANDLOCK_ACCESS_FS_MAKE_FIFO |                        \
+     LANDLOCK_ACCESS_FS_MAKE_SOCK | LANDLOCK_ACCESS_FS_MAKE_CHAR | LANDLOCK_ACCESS_FS_MAKE_BLOCK)
+
+#define PATHS_MAX 128 /* with the symbolic links that lead to them; also ends a loop of links */
+
+/* In ascending order of precedence. */
+enum protection { UNPROTECTED, READ_ONLY, ANCESTOR, HIDDEN };
+
+struct rules {
+    const struct km_hsm_conf *conf;
+    int ruleset;
+    uint64_t rights; /* all that the ruleset handles */
+    size_t n_paths;
+    struct {
+        char name[PATH_MAX]; /* absolute; only the last component can be a link */
+        enum protection protection;
+    } paths[PATHS_MAX];
+};
+
+/* --- the protected paths --- */
+
+/* `path` has PATH_MAX bytes. The root directory is the empty string. */
+static bool append_name(char *path, const char *name, size_t name_len)
+{
+    size_t len = strlen(path);
+
+    if (len + 1 + name_len >= PATH_MAX) {
+        errno = ENAMETOOLONG;
+        return false;
+    }
+
+    path[len] = '/';
+    memcpy(path + len + 1, name, name_len);
+    path[len + 1 + name_len] = '\0';
+    return true;
+}
+
+static void remove_name(char *path)
+{
+    char *slash = strrchr(path, '/');
+
+    if (slash)
+        *slash = '\0';
+}
+
+static bool add_path(struct rules *rules, const char *path, enum protection protection)
+{
+    if (rules->n_paths == PATHS_MAX) {
+        errno = ELOOP;
+        return false;
+    }
+
+    strcpy(rules->paths[rules->n_paths].name, path);
+    rules->paths[rules->n_paths++].protection = protection;
+    return true;
+}
+
+/* Follows `path` from the directory `resolved`. Unlike realpath(3), it accepts missing components and
+ * protects each symbolic link, which the library could otherwise point at a file of its own. */
+static bool resolve(struct rules *rules, char *resolved, const char *path)
+{
+    char target[PATH_MAX];
+
+    if (path[0] == '/')
+        resolved[0] = '\0';
+
+    while (*path) {
+        const char *name = path;
+        size_t len = strcspn(name, "/");
+
+        path += len + (name[len] == '/');
+        if (len == 0 || (len == 1 && name[0] == '.'))
+            continue;
+        if (len == 2 && strncmp(name, "..", 2) == 0) {
+            remove_name(resolved);
+            continue;
+        }
+        if (!append_name(resolved, name, len))
+            return false;
+
+        ssize_t target_len = readlink(resolved, target, sizeof(target) - 1);
+        if (target_len < 0)
+            continue;
+        target[target_len] = '\0';
+
+        if (!add_path(rules, resolved, READ_ONLY))
+            return false;
+        remove_name(resolved);
+        if (!resolve(rules, resolved, target))
+            return false;
+    }
+    return true;
+}
+
+static bool protect(struct rules *rules, const char *const *paths, enum protection protection)
+{
+    for (; paths && *paths; paths++) {
+        char resolved[PATH_MAX] = "";
+
+        if (**paths != '/' && !getcwd(resolved, sizeof(resolved)))
+            return false;
+        if (strcmp(resolved, "/") == 0)
+            resolved[0] = '\0';
+        if (!resolve(rules, resolved, *paths) || !add_path(rules, resolved, protection))
+            return false;
+    }
+    return true;
+}
+
+/* --- classifying directory entries --- */
+
+static bool is_same_file(const char *path, const struct stat *file)
+{
+    struct stat other;
+
+    return stat(path, &other) == 0 && other.st_dev == file->st_dev && other.st_ino == file->st_ino;
+}
+
+static bool is_named_in_hsm_section(const struct km_hsm_conf *conf, const struct stat *file)
+{
+    char pin[PATH_MAX];
+
+    for (const char *const *variable = conf->environment; variable && *variable; variable++) {
+        const char *equals = strchr(*variable, '=');
+
+        if (equals && is_same_file(equals + 1, file))
+            return true;
+    }
+    return is_same_file(conf->library, file) || (km_source_path(conf->pin, pin) && is_same_file(pin, file));
+}
+
+/* True if `text` begins with `prefix` and continues with `next`. */
+static bool continues_with(const char *text, const char *prefix, char next)
+{
+    size_t len = strlen(prefix);
+
+    return strncmp(text, prefix, len) == 0 && text[len] == next;
+}
+
+static bool are_siblings(const char *a, const char *b)
+{
+    size_t directory_len = (size_t)(strrchr(a, '/') - a) + 1;
+
+    return strncmp(a, b, directory_len) == 0 && !strchr(b + directory_len, '/');
+}
+
+/* The configuration does not name every secret: think of the previous master key, the CA's key, or data.old. */
+static bool is_likely_secret(const struct rules *rules, const char *hidden, const char *path, const struct stat *file)
+{
+    bool is_private_file = S_ISREG(file->st_mode) && !(file->st_mode & S_IROTH);
+
+    if (!are_siblings(path, hidden) || is_named_in_hsm_section(rules->conf, file))
+        return false;
+    return is_private_file || continues_with(path, hidden, '.');
+}
+
+static enum protection protection_of(const struct rules *rules, const char *path, const struct stat *file)
+{
+    enum protection strongest = UNPROTECTED;
+
+    for (size_t i = 0; i < rules->n_paths; i++) {
+        const char *name = rules->paths[i].name;
+        enum protection protection = UNPROTECTED;
+
+        /* A rule applies to the inode, so a rule for a hard link would open the protected file too. */
+        if (strcmp(name, path) == 0 || (S_ISREG(file->st_mode) && is_same_file(name, file)))
+            protection = rules->paths[i].protection;
+        else if (continues_with(name, path, '/'))
+            protection = ANCESTOR;
+        else if (rules->paths[i].protection == HIDDEN && is_likely_secret(rules, name, path, file))
+            protection = HIDDEN;
+
+        if (protection > strongest)
+            strongest = protection;
+    }
+    return strongest;
+}
+
+/* --- the ruleset --- */
+
+static bool allow_entries(const struct rules *rules, char *directory);
+
+static bool allow_file(const struct rules *rules, char *path, int fd)
+{
+    struct landlock_path_beneath_attr rule = {.allowed_access = rules->rights, .parent_fd = fd};
+    struct stat file;
+
+    if (fstat(fd, &file) != 0 || S_ISLNK(file.st_mode))
+        return true;
+
+    enum protection protection = protection_of(rules, path, &file);
+    if (protection == HIDDEN)
+        return true;
+    if (protection == ANCESTOR)
+        return allow_entries(rules, path);
+
+    if (protection == READ_ONLY)
+        rule.allowed_access = LANDLOCK_ACCESS_FS_READ_FILE;
+    else if (!S_ISDIR(file.st_mode))
+        rule.allowed_access &= FILE_RIGHTS | RIGHT_TRUNCATE;
+
+    /* EBADFD: a file of an internal file system, which Landlock does not restrict. */
+    return syscall(SYS_landlock_add_rule, rules->ruleset, LANDLOCK_RULE_PATH_BENEATH, &rule, 0) == 0 || errno == EBADFD;
+}
+
+/* An entry that cannot be opened gets no rule, and so stays inaccessible. */
+static bool allow_entry(const struct rules *rules, char *directory, const char *name, size_t name_len)
+{
+    if (!append_name(directory, name, name_len))
+        return true;
+
+    int fd = open(directory, O_PATH | O_NOFOLLOW | O_CLOEXEC);
+    bool is_ok = fd < 0 || allow_file(rules, directory, fd);
+
+    if (fd >= 0)
+        close(fd);
+    remove_name(directory);
+    return is_ok;
+}
+
+static bool allow_entries(const struct rules *rules, char *directory)
+{
+    DIR *listing = opendir(directory[0] ? directory : "/");
+    bool is_ok = true;
+
+    if (listing) {
+        for (struct dirent *entry; is_ok && (entry = readdir(listing));)
+            if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0)
+                is_ok = allow_entry(rules, directory, entry->d_name, strlen(entry->d_name));
+        closedir(listing);
+        return is_ok;
+    }
+
+    /* The directory cannot be listed, but the entries that lead to protected paths are known. */
+    for (size_t i = 0; is_ok && i < rules->n_paths; i++) {
+        const char *name = rules->paths[i].name + strlen(directory) + 1;
+
+        if (continues_with(rules->paths[i].name, directory, '/'))
+            is_ok = allow_entry(rules, directory, name, strcspn(name, "/"));
+    }
+    return is_ok;
+}
+
+static bool enforce(struct rules *rules)
+{
+    long abi = syscall(SYS_landlock_create_ruleset, NULL, 0, LANDLOCK_CREATE_RULESET_VERSION);
+    char root[PATH_MAX] = "";
+
+    rules->rights = FILE_RIGHTS | DIRECTORY_RIGHTS;
+    if (abi >= 2)
+        rules->rights |= RIGHT_REFER;
+    if (abi >= 3)
+        rules->rights |= RIGHT_TRUNCATE;
+
+    struct landlock_ruleset_attr attr = {.handled_access_fs = rules->rights};
+    rules->ruleset = (int)syscall(SYS_landlock_create_ruleset, &attr, sizeof(attr.handled_access_fs), 0);
+    if (rules->ruleset < 0)
+        return false;
+
+    bool is_ok = allow_entries(rules, root) && syscall(SYS_landlock_restrict_self, rules->ruleset, 0) == 0;
+    close(rules->ruleset);
+    return is_ok;
+}
+
+bool km_sandbox_restrict_files(const struct km_hsm_conf *conf)
+{
+    /* Operators type backup shares at terminals. */
+    static const char *const terminals[] = {"/dev/tty", "/dev/pts", "/dev/console", NULL};
+    char program[PATH_MAX];
+    const char *const programs[] = {realpath("/proc/self/exe", program), NULL};
+
+    struct rules *rules = calloc(1, sizeof(*rules));
+    if (!rules)
+        return false;
+    rules->conf = conf;
+
+    bool is_ok = protect(rules, conf->hidden, HIDDEN) && protect(rules, terminals, HIDDEN) &&
+                 protect(rules, conf->read_only, READ_ONLY) && protect(rules, programs, READ_ONLY) && enforce(rules);
+    free(rules);
+    return is_ok;
+}

@@ -1,0 +1,290 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Chooses the back end for each call. The HSM's own watches its health and answers KM_BE_GONE at once while it is away.
+ */
+#include "server/backend/router.h"
+
+#include "server/object/metadata.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+struct router {
+    struct km_backend base;
+    struct km_backend *builtin, *hsm;
+    bool keeps_unsupported;
+};
+
+static struct router *of(struct km_backend *backend)
+{
+    return (struct router *)backend;
+}
+
+/* What a back end answered, for the service: while the HSM is away, the server does without it. */
+static enum km_backend_result heard(const struct router *r, const struct km_backend *from,
+                                    enum km_backend_result result)
+{
+    return from == r->hsm && result == KM_BE_GONE ? KM_BE_ELSEWHERE : result;
+}
+
+/* --- choosing --- */
+
+static struct km_backend *home_of(struct router *r, const Kml__Object *object)
+{
+    return km_seal_is_hsm(&object->seal) ? r->hsm : r->builtin;
+}
+
+static struct km_backend *home_for(struct router *r, const Kml__Head *head)
+{
+    return km_head_has_secret(head) && head->backend && strcmp(head->backend, "hsm") == 0 ? r->hsm : r->builtin;
+}
+
+/* Begins every call that may fail: what the thread's last one left to say is not about this one. */
+static bool is_there(const struct km_backend *home)
+{
+    km_backend_set_reason(NULL);
+    return home != NULL;
+}
+
+static bool is_kept_here(const struct router *r, const struct km_backend *home, enum km_backend_result result)
+{
+    return result == KM_BE_UNSUPPORTED && home != r->builtin && r->keeps_unsupported;
+}
+
+/* --- the interface --- */
+
+static enum km_backend_result router_generate(struct km_backend *backend, const struct km_mech *mech,
+                                              Kml__Head *public_head, Kml__Head *head, Kml__Object *ret_public,
+                                              Kml__Object *ret_secret, CK_RV *ret_rv)
+{
+    struct router *r = of(backend);
+    struct km_backend *home = home_for(r, head);
+    enum km_backend_result result = KM_BE_OK;
+
+    if (!is_there(home))
+        return KM_BE_ELSEWHERE;
+    result = heard(r, home, home->ops->generate(home, mech, public_head, head, ret_public, ret_secret, ret_rv));
+    if (is_kept_here(r, home, result))
+        result = r->builtin->ops->generate(r->builtin, mech, public_head, head, ret_public, ret_secret, ret_rv);
+    return result;
+}
+
+static enum km_backend_result router_import(struct km_backend *backend, Kml__Head *head, Kml__Attr *const *secrets,
+                                            size_t n, Kml__Object *ret, CK_RV *ret_rv)
+{
+    struct router *r = of(backend);
+    struct km_backend *home = home_for(r, head);
+
+    if (!is_there(home))
+        return KM_BE_ELSEWHERE;
+    enum km_backend_result result = heard(r, home, home->ops->import(home, head, secrets, n, ret, ret_rv));
+    if (is_kept_here(r, home, result))
+        result = r->builtin->ops->import(r->builtin, head, secrets, n, ret, ret_rv);
+    return result;
+}
+
+static enum km_backend_result router_reseal(struct km_backend *backend, const Kml__Object *old, const Kml__Head *head,
+                                            Kml__Object *ret)
+{
+    struct router *r = of(backend);
+    struct km_backend *home = home_of(r, old);
+
+    return is_there(home) ? heard(r, home, home->ops->reseal(home, old, head, ret)) : KM_BE_ELSEWHERE;
+}
+
+static enum km_backend_result router_reveal(struct km_backend *backend, const Kml__Object *object,
+                                            struct km_secret *ret)
+{
+    struct router *r = of(backend);
+    struct km_backend *home = home_of(r, object);
+
+    return is_there(home) ? heard(r, home, home->ops->reveal(home, object, ret)) : KM_BE_ELSEWHERE;
+}
+
+/* What every server does with some key: also on a token of an HSM, keys that programs may read are the built-in back
+ * end's. */
+static bool router_offers(struct km_backend *backend, const struct km_mech *mech, CK_MECHANISM_INFO *ret)
+{
+    struct router *r = of(backend);
+
+    return r->builtin->ops->offers(r->builtin, mech, ret);
+}
+
+static enum km_backend_result router_use(struct km_backend *backend, const Kml__Object *object,
+                                         const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
+                                         size_t *ret_len, CK_RV *ret_rv)
+{
+    struct router *r = of(backend);
+    struct km_backend *home = home_of(r, object);
+
+    return is_there(home) ? heard(r, home, home->ops->use(home, object, mech, use, ret, ret_len, ret_rv))
+                          : KM_BE_ELSEWHERE;
+}
+
+/* What is made from a key stays where that key is. */
+static enum km_backend_result router_derive(struct km_backend *backend, const struct km_derivation *derivation,
+                                            Kml__Head *const *heads, size_t n, Kml__Object *ret, CK_RV *ret_rv)
+{
+    struct router *r = of(backend);
+    struct km_backend *home = derivation->base ? home_of(r, derivation->base) : r->builtin;
+
+    if (!is_there(home))
+        return KM_BE_ELSEWHERE;
+    if (derivation->other && derivation->other->seal.len > 0 && home_of(r, derivation->other) != home) {
+        km_backend_set_reason("one of the two keys is an HSM's, the other one the built-in back end's");
+        *ret_rv = CKR_KEY_HANDLE_INVALID;
+        return KM_BE_UNSUPPORTED;
+    }
+    return heard(r, home, home->ops->derive(home, derivation, heads, n, ret, ret_rv));
+}
+
+static enum km_backend_result router_wrap(struct km_backend *backend, const Kml__Object *with, const Kml__Object *key,
+                                          const struct km_mech *mech, const Kmw__Mechanism *param, uint8_t **ret,
+                                          size_t *ret_len, CK_RV *ret_rv)
+{
+    struct router *r = of(backend);
+    struct km_backend *home = km_seal_is_hsm(&with->seal) ? r->hsm : home_of(r, key);
+
+    if (!is_there(home))
+        return KM_BE_ELSEWHERE;
+    if (home == r->hsm && with->seal.len > 0 && !km_seal_is_hsm(&with->seal)) {
+        km_backend_set_reason("a key of an HSM is wrapped there, and the wrapping key is the built-in back end's");
+        *ret_rv = CKR_KEY_NOT_WRAPPABLE;
+        return KM_BE_UNSUPPORTED;
+    }
+    return heard(r, home, home->ops->wrap(home, with, key, mech, param, ret, ret_len, ret_rv));
+}
+
+static enum km_backend_result router_unwrap(struct km_backend *backend, const Kml__Object *with,
+                                            const struct km_mech *mech, const Kmw__Mechanism *param,
+                                            const ProtobufCBinaryData *wrapped, Kml__Head *head, Kml__Object *ret,
+                                            CK_RV *ret_rv)
+{
+    struct router *r = of(backend);
+    struct km_backend *home = home_of(r, with);
+
+    return is_there(home) ? heard(r, home, home->ops->unwrap(home, with, mech, param, wrapped, head, ret, ret_rv))
+                          : KM_BE_ELSEWHERE;
+}
+
+static enum km_backend_result router_encapsulate(struct km_backend *backend, const Kml__Object *public_key,
+                                                 const struct km_mech *mech, const Kmw__Mechanism *param,
+                                                 Kml__Head *head, Kml__Object *ret, uint8_t **ret_ciphertext,
+                                                 size_t *ret_len, CK_RV *ret_rv)
+{
+    struct km_backend *builtin = of(backend)->builtin;
+
+    return builtin->ops->encapsulate(builtin, public_key, mech, param, head, ret, ret_ciphertext, ret_len, ret_rv);
+}
+
+static enum km_backend_result router_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
+                                                 const struct km_mech *mech, const Kmw__Mechanism *param,
+                                                 const ProtobufCBinaryData *ciphertext, Kml__Head *head,
+                                                 Kml__Object *ret, CK_RV *ret_rv)
+{
+    struct router *r = of(backend);
+    struct km_backend *home = home_of(r, private_key);
+
+    return is_there(home)
+               ? heard(r, home, home->ops->decapsulate(home, private_key, mech, param, ciphertext, head, ret, ret_rv))
+               : KM_BE_ELSEWHERE;
+}
+
+static void router_forget(struct km_backend *backend, const Kml__Object *object)
+{
+    struct router *r = of(backend);
+    struct km_backend *home = home_of(r, object);
+
+    if (home)
+        home->ops->forget(home, object);
+}
+
+/* PIN verifiers, tickets and names of changes are the same on all servers, with and without an HSM. */
+static enum km_backend_result router_mac(struct km_backend *backend, const char *purpose, const uint8_t *data,
+                                         size_t len, uint8_t ret[32])
+{
+    struct km_backend *builtin = of(backend)->builtin;
+
+    return builtin->ops->mac(builtin, purpose, data, len, ret);
+}
+
+static enum km_backend_result router_random(struct km_backend *backend, uint8_t *ret, size_t len)
+{
+    struct km_backend *builtin = of(backend)->builtin;
+
+    return builtin->ops->random(builtin, ret, len);
+}
+
+static enum km_backend_result router_probe(struct km_backend *backend)
+{
+    struct km_backend *builtin = of(backend)->builtin;
+
+    return builtin->ops->probe(builtin);
+}
+
+static void router_close(struct km_backend *backend)
+{
+    struct router *r = of(backend);
+
+    if (r->hsm)
+        r->hsm->ops->close(r->hsm);
+    r->builtin->ops->close(r->builtin);
+    free(r);
+}
+
+static const struct km_backend_ops router_ops = {
+    .class = "builtin",
+    .close = router_close,
+    .offers = router_offers,
+    .generate = router_generate,
+    .import = router_import,
+    .reseal = router_reseal,
+    .reveal = router_reveal,
+    .use = router_use,
+    .derive = router_derive,
+    .wrap = router_wrap,
+    .unwrap = router_unwrap,
+    .encapsulate = router_encapsulate,
+    .decapsulate = router_decapsulate,
+    .forget = router_forget,
+    .mac = router_mac,
+    .random = router_random,
+    .probe = router_probe,
+};
+
+enum km_err km_router_open(struct km_backend *builtin, const struct km_router_conf *conf, struct km_backend **ret)
+{
+    struct router *r = calloc(1, sizeof(*r));
+
+    if (!r) {
+        if (conf->hsm)
+            conf->hsm->ops->close(conf->hsm);
+        builtin->ops->close(builtin);
+        return KM_ERR_NOMEM;
+    }
+    r->base.ops = &router_ops;
+    r->base.keyring = builtin->keyring;
+    r->builtin = builtin;
+    r->hsm = conf->hsm;
+    r->keeps_unsupported = conf->keeps_unsupported;
+    *ret = &r->base;
+    return KM_OK;
+}
+
+bool km_router_has_hsm(struct km_backend *router)
+{
+    return km_router_hsm(router) && of(router)->hsm->ops->probe(of(router)->hsm) == KM_BE_OK;
+}
+
+struct km_backend *km_router_hsm(struct km_backend *router)
+{
+    return router->ops->close == router_close ? of(router)->hsm : NULL;
+}
+
+bool km_router_hsm_offers(struct km_backend *router, const struct km_mech *mech, CK_MECHANISM_INFO *ret)
+{
+    struct router *r = of(router);
+
+    return r->hsm->ops->offers(r->hsm, mech, ret) ||
+           (r->keeps_unsupported && r->builtin->ops->offers(r->builtin, mech, ret));
+}

@@ -1,0 +1,163 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The loop that rewraps records. The store accepts a new version only in place of the one it was
+ * made from, so a concurrent change by an application is never overwritten.
+ */
+#include "server/jobs/rewrap.h"
+
+#include "server/service/call_audit.h"
+#include "server/service/change.h"
+
+#include <errno.h>
+#include <semaphore.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define SLOTS 64 /* limits the proposals in flight */
+#define SLOT_BYTES (KM_UNCOMMITTED_BYTES / SLOTS)
+
+/* --- visiting the pending records --- */
+
+struct filter {
+    const struct km_rewrap_job *job;
+    km_visit_fn *visit;
+    void *arg;
+};
+
+static bool visit_if_pending(void *arg, const struct km_object *object)
+{
+    const struct filter *filter = arg;
+    Kml__Object record = km_object_record(object);
+
+    return !filter->job->is_pending(filter->job->arg, &record) || filter->visit(filter->arg, object);
+}
+
+static enum km_err walk(const struct km_rewrap_job *job, km_visit_fn *visit, void *arg)
+{
+    struct filter filter = {job, visit, arg};
+
+    return km_store_walk(job->service->store, visit_if_pending, &filter);
+}
+
+static bool count_one(void *arg, const struct km_object *object)
+{
+    uint64_t *count = arg;
+
+    (void)object;
+    (*count)++;
+    return true;
+}
+
+enum km_err km_rewrap_count(const struct km_rewrap_job *job, uint64_t *ret)
+{
+    *ret = 0;
+    return walk(job, count_one, ret);
+}
+
+/* --- replacing them --- */
+
+struct run {
+    const struct km_rewrap_job *job;
+    sem_t free_slots;
+    atomic_ullong replaced;
+};
+
+static void take_slot(struct run *run)
+{
+    while (sem_wait(&run->free_slots) != 0 && errno == EINTR)
+        continue;
+}
+
+static void wait_for_answers(struct run *run)
+{
+    for (int i = 0; i < SLOTS; i++)
+        take_slot(run);
+    for (int i = 0; i < SLOTS; i++)
+        sem_post(&run->free_slots);
+}
+
+/* Runs on the loop thread. */
+static void on_answer(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
+{
+    struct run *run = arg;
+
+    (void)index;
+    if (!err && result->rv == CKR_OK)
+        run->replaced++;
+    sem_post(&run->free_slots);
+}
+
+static bool propose(struct run *run, Kml__Object *record, uint64_t expect_version)
+{
+    Kml__ObjectReplace body = KML__OBJECT_REPLACE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    body.object = record;
+    body.expect_version = expect_version;
+    body.skips_lease_wait = run->job->skips_lease_wait;
+    command.version = KM_LOG_VERSION;
+    command.body_case = KML__COMMAND__BODY_OBJECT_REPLACE;
+    command.object_replace = &body;
+
+    Kml__Command *copy = km_command_dup(&command);
+    if (!copy)
+        return false;
+
+    take_slot(run);
+    km_replica_propose(run->job->service->replica, copy, on_answer, run);
+
+    /* Heartbeats queue behind the proposals, so large records go one at a time. */
+    if (record->head.len + record->seal.len > SLOT_BYTES)
+        wait_for_answers(run);
+    return true;
+}
+
+static bool audit(const struct km_rewrap_job *job, const struct km_object *object)
+{
+    struct km_audit_object key = {.role = "key"};
+    const struct km_audit_event event = {
+        .operation = "key.rewrap",
+        .token = object->token,
+        .objects = &key,
+        .n_objects = 1,
+        .args = &job->target,
+        .n_args = 1,
+    };
+
+    memcpy(key.id, object->id, KM_ID_LEN);
+    return km_service_audit_proposal(job->service, event) == KM_OK;
+}
+
+static bool replace_one(void *arg, const struct km_object *object)
+{
+    struct run *run = arg;
+    const struct km_rewrap_job *job = run->job;
+    Kml__Object old = km_object_record(object);
+    Kml__Object record = KML__OBJECT__INIT;
+
+    Kml__Head *head = kml__head__unpack(NULL, object->head_len, object->head);
+    if (!head)
+        return false;
+    head->version++;
+
+    enum km_rewrap_step step = job->rewrap(job->arg, &old, head, &record);
+    if (step == KM_REWRAP_REPLACE && (!audit(job, object) || !propose(run, &record, object->version)))
+        step = KM_REWRAP_STOP;
+
+    free(record.head.data);
+    free(record.seal.data);
+    kml__head__free_unpacked(head, NULL);
+    return step != KM_REWRAP_STOP;
+}
+
+uint64_t km_rewrap_run(const struct km_rewrap_job *job)
+{
+    struct run run = {.job = job};
+
+    sem_init(&run.free_slots, 0, SLOTS);
+    walk(job, replace_one, &run);
+    wait_for_answers(&run);
+    sem_destroy(&run.free_slots);
+
+    return run.replaced;
+}

@@ -1,0 +1,41 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Replaces stored records with ones that hold the same secret under a newer master key or HSM key
+ * set. The records are the only state, so a job can be interrupted and repeated at any time.
+ */
+#ifndef KM_JOBS_REWRAP_H
+#define KM_JOBS_REWRAP_H
+
+#include "server/service/call.h"
+
+enum km_rewrap_step {
+    KM_REWRAP_REPLACE, /* propose the new record */
+    KM_REWRAP_SKIP,    /* keep the old record and continue with the next one */
+    KM_REWRAP_STOP,    /* keep the old record and end this run */
+};
+
+struct km_rewrap_job {
+    struct km_service *service;
+    void *arg; /* passed to the callbacks */
+
+    /* True if `record` has to be replaced. */
+    bool (*is_pending)(void *arg, const Kml__Object *record);
+
+    /* Makes the successor of `old` with `head`, whose version is already incremented, and proves
+     * that it works. Whatever the result, the caller frees the head and seal left in `ret`. */
+    enum km_rewrap_step (*rewrap)(void *arg, const Kml__Object *old, Kml__Head *head, Kml__Object *ret);
+
+    struct km_audit_arg target; /* names the new key in each "key.rewrap" audit record */
+    bool skips_lease_wait;      /* do not wait until no server can use the replaced records */
+};
+
+/* Counts the pending records in this server's store. Uses only `service`, `arg` and `is_pending`.
+ * Any thread. Errors: KM_ERR_NOMEM. */
+enum km_err km_rewrap_count(const struct km_rewrap_job *job, uint64_t *ret) KM_CHECKED;
+
+/* Visits each pending record once and returns how many were replaced. A record that changed in the
+ * meantime, or that an error prevented from being replaced, stays pending. Blocks until every
+ * proposal is answered. */
+uint64_t km_rewrap_run(const struct km_rewrap_job *job);
+
+#endif

@@ -1,0 +1,159 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "server/net/http.h"
+
+#include "server/util/thread.h"
+#include "server/net/pipe.h"
+
+#include <dlfcn.h>
+#include <microhttpd.h>
+#include <netinet/in.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#define CONNECTIONS_MAX 16u
+#define SILENCE_S 5u
+#define CONNECTION_BYTES ((size_t)8 * 1024) /* request and headers */
+
+/* Loaded where it is wanted: it brings GnuTLS and seven other libraries, which a key server is better without. */
+#define LIBRARY "libmicrohttpd.so.12"
+#define FUNCTIONS(X)                                                                                                   \
+    X(MHD_start_daemon)                                                                                                \
+    X(MHD_stop_daemon)                                                                                                 \
+    X(MHD_create_response_from_buffer)                                                                                 \
+    X(MHD_add_response_header)                                                                                         \
+    X(MHD_queue_response)                                                                                              \
+    X(MHD_destroy_response)
+
+static struct {
+#define X(name) __typeof__(&name) name;
+    FUNCTIONS(X)
+#undef X
+} mhd;
+
+static bool load(char *ret_message, size_t message_len)
+{
+    void *library = dlopen(LIBRARY, RTLD_NOW | RTLD_LOCAL); /* for good */
+#define X(name) *(void **)&mhd.name = library ? dlsym(library, #name) : NULL;
+    FUNCTIONS(X)
+#undef X
+#define X(name) &&mhd.name
+    if (library FUNCTIONS(X))
+        return true;
+#undef X
+    snprintf(ret_message, message_len, "web_address needs a library: %s", dlerror());
+    return false;
+}
+
+struct km_web {
+    struct MHD_Daemon *daemon;
+    const struct km_web_page *pages;
+    void *arg;
+};
+
+static enum MHD_Result send_text(struct MHD_Connection *connection, unsigned status, const char *type, char *text,
+                                 size_t len, enum MHD_ResponseMemoryMode mode)
+{
+    struct MHD_Response *response = mhd.MHD_create_response_from_buffer(len, text, mode);
+    if (!response) {
+        if (mode == MHD_RESPMEM_MUST_FREE)
+            free(text);
+        return MHD_NO;
+    }
+    (void)mhd.MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, type);
+    (void)mhd.MHD_add_response_header(response, MHD_HTTP_HEADER_CACHE_CONTROL, "no-store");
+    enum MHD_Result result = mhd.MHD_queue_response(connection, status, response);
+    mhd.MHD_destroy_response(response);
+    return result;
+}
+
+static enum MHD_Result refuse(struct MHD_Connection *connection, unsigned status, const char *why)
+{
+    return send_text(connection, status, "text/plain", (char *)(uintptr_t)why, strlen(why), MHD_RESPMEM_PERSISTENT);
+}
+
+static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, const char *url, const char *method,
+                                  const char *version, const char *upload, size_t *upload_len, void **state)
+{
+    struct km_web *web = arg;
+    const struct km_web_page *page = web->pages;
+    char *text = NULL;
+    size_t len = 0;
+    (void)version;
+    (void)upload;
+    (void)upload_len;
+    (void)state;
+    if (strcmp(method, MHD_HTTP_METHOD_GET) != 0 && strcmp(method, MHD_HTTP_METHOD_HEAD) != 0)
+        return refuse(connection, MHD_HTTP_METHOD_NOT_ALLOWED, "only GET and HEAD\n");
+    while (page->path && strcmp(page->path, url) != 0)
+        page++;
+    if (!page->path)
+        return refuse(connection, MHD_HTTP_NOT_FOUND, "no such page\n");
+    FILE *out = open_memstream(&text, &len);
+    if (!out)
+        return MHD_NO;
+    bool is_well = page->write(web->arg, out);
+    if (fclose(out) != 0) {
+        free(text);
+        return MHD_NO;
+    }
+    return send_text(connection, is_well ? MHD_HTTP_OK : MHD_HTTP_SERVICE_UNAVAILABLE, page->type, text, len,
+                     MHD_RESPMEM_MUST_FREE);
+}
+
+static bool is_loopback(int fd)
+{
+    union {
+        struct sockaddr any;
+        struct sockaddr_in v4;
+        struct sockaddr_in6 v6;
+    } at = {0};
+    socklen_t len = sizeof(at);
+    if (getsockname(fd, &at.any, &len) != 0)
+        return false;
+    return at.any.sa_family == AF_INET6 ? IN6_IS_ADDR_LOOPBACK(&at.v6.sin6_addr)
+                                        : ntohl(at.v4.sin_addr.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
+}
+
+enum km_err km_web_open(const char *address, const struct km_web_page *pages, void *arg, struct km_web **ret,
+                        char *ret_message, size_t message_len)
+{
+    sigset_t old;
+    int fd = load(ret_message, message_len) ? km_listen_on(address, ret_message, message_len) : -1;
+    if (fd < 0)
+        return KM_ERR_NET;
+    if (!is_loopback(fd)) {
+        snprintf(ret_message, message_len, "%s: what is told there is for this machine only: expected 127.0.0.1:<port>",
+                 address);
+        close(fd);
+        return KM_ERR_NET;
+    }
+    struct km_web *web = calloc(1, sizeof(*web));
+    if (web) {
+        *web = (struct km_web){.pages = pages, .arg = arg};
+        km_thread_hold_signals(&old);
+        web->daemon = mhd.MHD_start_daemon(MHD_USE_EPOLL_INTERNAL_THREAD, 0, NULL, NULL, on_request, web,
+                                           MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT, CONNECTIONS_MAX,
+                                           MHD_OPTION_CONNECTION_TIMEOUT, SILENCE_S, MHD_OPTION_CONNECTION_MEMORY_LIMIT,
+                                           CONNECTION_BYTES, MHD_OPTION_END);
+        km_thread_free_signals(&old);
+    }
+    if (!web || !web->daemon) {
+        snprintf(ret_message, message_len, "%s: %s", address, km_err_text(KM_ERR_NOMEM));
+        if (!web) /* else it is the library's, which may have closed it */
+            close(fd);
+        free(web);
+        return KM_ERR_NOMEM;
+    }
+    *ret = web;
+    return KM_OK;
+}
+
+void km_web_close(struct km_web *web)
+{
+    if (!web)
+        return;
+    mhd.MHD_stop_daemon(web->daemon);
+    free(web);
+}

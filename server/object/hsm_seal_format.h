@@ -1,0 +1,22 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The layout of an HSM record's seal (see record.c), which the state machine also reads.
+ */
+#ifndef KM_OBJECT_HSM_SEAL_FORMAT_H
+#define KM_OBJECT_HSM_SEAL_FORMAT_H
+
+#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+
+#define KM_P11_FORMAT 2
+#define KM_TAG_LEN 32
+
+/* Decodes a seal without authenticating it. NULL if it is not an HSM's, or if `allocator` fails. The
+ * caller frees it with kmh__seal__free_unpacked. */
+static inline Kmh__Seal *km_hsm_seal_decode(const uint8_t *data, size_t len, ProtobufCAllocator *allocator)
+{
+    if (len <= 1 + KM_TAG_LEN || data[0] != KM_P11_FORMAT)
+        return NULL;
+    return kmh__seal__unpack(allocator, len - 1 - KM_TAG_LEN, data + 1 + KM_TAG_LEN);
+}
+
+#endif

@@ -1,0 +1,104 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * C_GenerateKey and C_GenerateKeyPair (PKCS#11 v3.2 5.18). The back end generates and seals the keys
+ * before the proposal, so that every server applies the same bytes. Runs on a thread that may block.
+ */
+#include "server/service/operations.h"
+
+#include "common/util/clock.h"
+#include "server/policy/lineage.h"
+#include "server/service/keygen_queue.h"
+#include "server/service/progress.h"
+
+static bool is_cancelled(const void *call)
+{
+    return km_call_is_abandoned(call);
+}
+
+static enum km_backend_result call_backend(struct km_call *call, Kml__Object *records, CK_RV *ret_rv)
+{
+    struct km_backend *backend = call->service->backend;
+    const struct km_derivation from_password = {.mech = call->mech, .param = call->param};
+    Kml__Head **drafts = call->drafts;
+
+    if (call->mech->scheme == KM_MS_PBKDF2)
+        return backend->ops->derive(backend, &from_password, drafts, 1, records, ret_rv);
+    if (call->n_drafts == 1)
+        return backend->ops->generate(backend, call->mech, NULL, drafts[0], NULL, records, ret_rv);
+    return backend->ops->generate(backend, call->mech, drafts[0], drafts[1], &records[0], &records[1], ret_rv);
+}
+
+static enum km_flow generate_and_publish(struct km_call *call)
+{
+    Kml__Object records[] = {KML__OBJECT__INIT, KML__OBJECT__INIT};
+    CK_RV rv = CKR_OK;
+
+    KM_STEP(km_keygen_enter(call));
+    KM_STEP(km_change_replay(call)); /* an earlier attempt may have been ahead in the queue */
+
+    int64_t start_ms = km_now_ms();
+    km_backend_set_cancel_check(is_cancelled, call);
+    enum km_backend_result result = call_backend(call, records, &rv);
+    km_backend_set_cancel_check(NULL, NULL);
+
+    if (result != KM_BE_OK && km_call_is_abandoned(call))
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the key generation was cancelled");
+    KM_STEP(km_call_take_records(call, result, rv, records));
+    km_keygen_record(call, km_now_ms() - start_ms);
+
+    return km_drafts_publish(call, records);
+}
+
+/* The call keeps its turn until the key is published: proving or discarding it needs HSMs that respond. */
+static enum km_flow execute_generate(struct km_call *call)
+{
+    enum km_flow flow = generate_and_publish(call);
+
+    km_keygen_leave(call);
+    return flow;
+}
+
+static enum km_flow parse_generate(struct km_call *call)
+{
+    call->param = call->in->key_generate->mechanism;
+    return KM_FLOW_GO;
+}
+
+static enum km_flow prepare_generate(struct km_call *call)
+{
+    return km_draft_new(call, call->in->key_generate->template_, KM_TP_GENERATE, CKO_SECRET_KEY);
+}
+
+const struct km_op km_op_key_generate = {
+    .parse = parse_generate,
+    .prepare = prepare_generate,
+    .execute = execute_generate,
+    .reply = km_reply_result,
+};
+
+static enum km_flow parse_pair(struct km_call *call)
+{
+    call->param = call->in->key_pair_generate->mechanism;
+    return KM_FLOW_GO;
+}
+
+static enum km_flow prepare_pair(struct km_call *call)
+{
+    const Kmw__KeyPairGenerate *in = call->in->key_pair_generate;
+
+    KM_STEP(km_draft_new(call, in->public_template, KM_TP_GENERATE, CKO_PUBLIC_KEY));
+    KM_STEP(km_draft_new(call, in->private_template, KM_TP_GENERATE, CKO_PRIVATE_KEY));
+    km_lineage_pair(call->drafts[0], call->drafts[1]);
+
+    if (km_store_feature_level(call->service->store) >= 4 &&
+        km_lineage_share_template(call->drafts[0], call->drafts[1]) != KM_OK)
+        return km_call_err(call, KM_ERR_NOMEM, "making the key pair");
+    return KM_FLOW_GO;
+}
+
+const struct km_op km_op_key_pair_generate = {
+    .parse = parse_pair,
+    .prepare = prepare_pair,
+    .execute = execute_generate,
+    .reply = km_reply_result,
+};

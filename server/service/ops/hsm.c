@@ -1,0 +1,97 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * What servers and operators ask about HSMs: whether this one works and can use a key, and where each key lives.
+ */
+#include "server/service/call.h"
+#include "server/service/keygen_queue.h"
+#include "server/jobs/keyset_rotation.h"
+#include "server/service/operations.h"
+
+#include "common/util/log.h"
+#include "common/wire/message.h"
+#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/backend/router.h"
+
+#include <string.h>
+
+static char *copy(struct km_call *call, const char *text)
+{
+    size_t len = strlen(text);
+    char *ret = km_call_alloc(call, len + 1, 1);
+    if (ret)
+        memcpy(ret, text, len);
+    return ret ? ret : (char *)(uintptr_t) "";
+}
+
+Kmw__HsmStatus *km_hsm_report(struct km_call *call)
+{
+    struct km_service *service = call->service;
+    struct km_backend *hsm = km_router_hsm(service->backend);
+    Kmw__HsmStatus *out = hsm ? km_call_alloc(call, 1, sizeof(*out)) : NULL;
+    struct km_hsm_status status;
+    struct km_keyset_message *key_sets = out ? km_call_alloc(call, 1, sizeof(*key_sets)) : NULL;
+    char warning[KM_HSM_MESSAGE_MAX];
+    char model[80];
+    if (!key_sets)
+        return NULL;
+    km_hsm_status(hsm, &status);
+    snprintf(model, sizeof(model), "%s %s %s", status.maker, status.model, status.firmware);
+    kmw__hsm_status__init(out);
+    out->state = (char *)(uintptr_t)km_hsm_state_name(status.state);
+    out->token = copy(call, status.label);
+    out->serial = copy(call, status.serial);
+    out->model = copy(call, model);
+    out->newest_set = km_keyset_list_newest(&status.sets);
+    out->n_sets = (uint32_t)status.sets.n;
+    if (status.state == KM_HSM_UP || status.state == KM_HSM_REFUSED)
+        out->key_sets = km_keyset_list_encode(&status.sets, key_sets);
+    out->restarts = status.restarts;
+    out->loaded = status.loaded;
+    out->prove = service->conf.prove;
+    out->mode = (char *)(uintptr_t)service->conf.hsm_mode;
+    km_mover_report(service->mover, out, warning);
+    out->reason = copy(call, status.state == KM_HSM_UP ? warning : status.reason);
+
+    km_keygen_report(service->keygen_queue, out);
+    if (status.state == KM_HSM_UP && status.is_busy) {
+        out->state = copy(call, "busy");
+        out->reason = copy(call, "it is generating a key");
+    }
+    return out;
+}
+
+static enum km_flow reply_status(struct km_call *call)
+{
+    call->out.hsm_prove = km_hsm_report(call);
+    if (!call->out.hsm_prove)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the state");
+    call->out.result_case = KMW__REPLY__RESULT_HSM_PROVE;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+static enum km_flow execute_prove(struct km_call *call)
+{
+    const ProtobufCBinaryData *packed = &call->in->hsm_prove->object;
+    struct km_backend *hsm = km_router_hsm(call->service->backend);
+    if (!hsm)
+        return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED, "this server has no HSM");
+    if (packed->len > 0) {
+        if (!km_router_has_hsm(call->service->backend))
+            return km_call_rv(call, CKR_DEVICE_ERROR, "its HSM is away");
+        if (call->patience < KM_PATIENCE_COMPUTE)
+            return KM_FLOW_COMPUTE;
+        Kml__Object *object =
+            km_message_decode(&kml__object__descriptor, &call->arena.allocator, packed->data, packed->len);
+        if (!object || km_message_check(&kml__head__descriptor, object->head.data, object->head.len))
+            return km_call_rv(call, CKR_ARGUMENTS_BAD, "not an object");
+        enum km_backend_result result = km_hsm_prove(hsm, object);
+        if (result == KM_BE_GONE)
+            return km_call_rv(call, CKR_DEVICE_ERROR, km_backend_reason());
+        if (result == KM_BE_ELSEWHERE) /* who asked decides whether to ask again */
+            return km_call_rv(call, CKR_KEY_HANDLE_INVALID, km_backend_reason());
+        KM_STEP(km_call_backend(call, result, CKR_OK));
+    }
+    return reply_status(call);
+}
+
+const struct km_op km_op_hsm_prove = {.execute = execute_prove};

@@ -1,0 +1,322 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The states of keys, by NIST SP 800-57 part 1 rev. 5, section 7: operators and officers suspend, resume and revoke. A
+ * key that is not active applies no protection (signs, encrypts, wraps, derives nothing). The standard leaves it to who
+ * relies on the key whether it may still process what was protected before (verify, decrypt, unwrap); a server cannot
+ * see when that was, so it refuses unless the state says otherwise.
+ *
+ * The state is no part of the sealed head: a key can be taken out of use while its HSM is away.
+ */
+#include "server/service/operations.h"
+
+#include "common/pkcs11/attr.h"
+#include "common/util/clock.h"
+#include "common/util/hex.h"
+#include "server/object/metadata.h"
+#include "server/backend/pkcs11/parent/hsm.h"
+#include "server/service/resolve.h"
+#include "server/service/search.h"
+
+#include <stdio.h>
+#include <string.h>
+
+/* --- listing --- */
+
+static bool is_key(uint64_t class)
+{
+    return class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY;
+}
+
+static ProtobufCBinaryData value_of(const Kml__Head *head, CK_ATTRIBUTE_TYPE type)
+{
+    const ProtobufCBinaryData *value = km_head_value(head, type);
+
+    return value ? *value : (ProtobufCBinaryData){0, NULL};
+}
+
+static ProtobufCBinaryData fingerprint_of(const struct km_object *key)
+{
+    return (ProtobufCBinaryData){key->material.len, (uint8_t *)(uintptr_t)key->material.data};
+}
+
+static enum km_flow put_key(struct km_call *call, const struct km_resolved_object *key)
+{
+    const struct km_object *object = key->stored;
+    const Kml__Head *head = key->facts.head;
+    Kmw__KeyListReply *out = call->out.key_list;
+
+    Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
+    if (!info)
+        return km_call_err(call, KM_ERR_NOMEM, "listing the keys");
+
+    kmw__key_info__init(info);
+    info->id = (ProtobufCBinaryData){KM_ID_LEN, (uint8_t *)(uintptr_t)object->id};
+    info->fingerprint = fingerprint_of(object);
+    info->class_ = object->class;
+    info->key_type = object->key_type;
+    info->label = value_of(head, CKA_LABEL);
+    info->cka_id = value_of(head, CKA_ID);
+    info->state = (Kmw__KeyState)object->state;
+    info->may_process = object->may_process;
+    info->backend = object->seal_len ? head->backend : (char *)(uintptr_t) ""; /* public keys are in no back end */
+    if (km_hsm_is_adopted(&key->record))
+        info->backend = (char *)(uintptr_t) "adopted";
+    info->key_set = km_hsm_set_of(&key->record);
+    info->since_ms = object->state_ms ? object->state_ms : head->created_ms;
+    out->keys[out->n_keys++] = info;
+    return KM_FLOW_GO;
+}
+
+static enum km_flow reply_page(struct km_call *call, const struct km_page *page)
+{
+    Kmw__KeyListReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__KeyInfo **keys = km_call_alloc(call, page->n_objects, sizeof(*keys));
+    if (!out || !keys)
+        return km_call_err(call, KM_ERR_NOMEM, "listing the keys");
+
+    kmw__key_list_reply__init(out);
+    out->keys = keys;
+    if (page->has_more)
+        out->next = page->objects[page->n_objects - 1].facts.head->id;
+    call->out.result_case = KMW__REPLY__RESULT_KEY_LIST;
+    call->out.key_list = out;
+
+    for (size_t i = 0; i < page->n_objects; i++)
+        if (is_key(page->objects[i].stored->class))
+            KM_STEP(put_key(call, &page->objects[i]));
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+static enum km_flow execute_list(struct km_call *call)
+{
+    const Kmw__KeyList *in = call->in->key_list;
+    struct km_page page;
+
+    KM_STEP(km_search(call, in->template_, &in->after, 0, &page));
+    return reply_page(call, &page);
+}
+
+const struct km_op km_op_key_list = {.execute = execute_list};
+
+/* --- changing --- */
+
+static enum km_flow parse_fingerprint(struct km_call *call, const ProtobufCBinaryData *fingerprint)
+{
+    if (fingerprint->len != KM_FINGERPRINT_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a key's fingerprint has 16 bytes");
+
+    char *text = km_call_alloc(call, 2 * KM_FINGERPRINT_LEN + 1, 1);
+    if (!text)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the fingerprint");
+
+    km_hex_encode(fingerprint->data, KM_FINGERPRINT_LEN, text, KM_HEX_SIZE(KM_FINGERPRINT_LEN));
+    km_call_audit_text(call, "fingerprint", text);
+    return KM_FLOW_GO;
+}
+
+static enum km_flow parse_state(struct km_call *call)
+{
+    static const enum km_action actions[] = {
+        [KMW__KEY_STATE__KEY_ACTIVE] = KM_ACTION_KEY_RESUME,
+        [KMW__KEY_STATE__KEY_SUSPENDED] = KM_ACTION_KEY_SUSPEND,
+        [KMW__KEY_STATE__KEY_DEACTIVATED] = KM_ACTION_KEY_RETIRE,
+        [KMW__KEY_STATE__KEY_COMPROMISED] = KM_ACTION_KEY_REVOKE,
+    };
+    const Kmw__KeySetState *in = call->in->key_state;
+
+    if ((unsigned)in->state >= sizeof(actions) / sizeof(actions[0]))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "unknown key state");
+    call->action = actions[in->state];
+    km_call_audit_number(call, "may_process", in->may_process);
+
+    if (in->fingerprint.len > 0)
+        return parse_fingerprint(call, &in->fingerprint);
+
+    if (in->n_ids == 0 || in->n_ids > KM_OBJECTS_PER_COMMAND)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a state change names 1 to 64 keys");
+    call->listed_ids = in->ids;
+    call->n_listed = in->n_ids;
+    return KM_FLOW_GO;
+}
+
+static enum km_flow prepare_state(struct km_call *call)
+{
+    for (size_t i = 0; i < call->n_listed; i++)
+        if (!is_key(call->listed[i].stored->class))
+            return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the object is not a key");
+    return KM_FLOW_GO;
+}
+
+/* Sets body->ids, stored in `id_bytes`, to the next copies that lack body->status. Applying the command
+ * copies and hashes each of them on the Raft thread, so their size is bounded as well as their number. */
+static void select_copies(struct km_call *call, struct km_material material, struct km_copy_cursor *cursor,
+                          uint8_t id_bytes[KM_OBJECTS_PER_COMMAND][KM_ID_LEN], Kml__KeyState *body)
+{
+    size_t bytes = 0;
+
+    body->n_ids = 0;
+    while (body->n_ids < KM_OBJECTS_PER_COMMAND && bytes < KM_COMMAND_MAX) {
+        const struct km_object *copy = km_store_next_copy(call->service->store, call->token.id, material, cursor);
+        if (!copy)
+            return;
+
+        if (copy->state != body->status->state || copy->may_process != (body->status->may_process != 0)) {
+            uint8_t *id = memcpy(id_bytes[body->n_ids], copy->id, KM_ID_LEN);
+
+            body->ids[body->n_ids++] = (ProtobufCBinaryData){KM_ID_LEN, id};
+            bytes += copy->head_len + copy->seal_len;
+        }
+        km_object_unref(copy);
+    }
+}
+
+/* Gives the state in `command` to every object with this material: copies, and both halves of a pair
+ * (SP 800-57 part 1, 7.3). Clients choose how many there are, so each log entry takes a bounded number. */
+static enum km_flow change_copies(struct km_call *call, Kml__Command command, struct km_material material)
+{
+    struct km_copy_cursor cursor = {0};
+    uint8_t id_bytes[KM_OBJECTS_PER_COMMAND][KM_ID_LEN];
+    ProtobufCBinaryData ids[KM_OBJECTS_PER_COMMAND];
+    Kml__KeyState body = *command.key_state;
+
+    command.key_state = &body;
+    body.ids = ids;
+    for (;;) {
+        const Kml__Result *result = NULL;
+
+        select_copies(call, material, &cursor, id_bytes, &body);
+        if (body.n_ids == 0) { /* a refused command or a new copy may have left some behind the cursor */
+            cursor = (struct km_copy_cursor){0};
+            select_copies(call, material, &cursor, id_bytes, &body);
+        }
+        if (body.n_ids == 0)
+            return KM_FLOW_GO;
+
+        /* The application may destroy a copy meanwhile. That must not stop a revocation. */
+        KM_STEP(km_change_propose(call, &command, &result));
+        if (result->rv != CKR_OK && result->rv != CKR_OBJECT_HANDLE_INVALID)
+            return km_call_rv(call, result->rv, result->reason);
+        if (km_now_ms() >= call->deadline_ms)
+            return km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED,
+                                   "some copies of the key may be left; repeat the request");
+    }
+}
+
+/* Names the request's material in `body`, so that destroying objects cannot make the command fail. */
+static enum km_flow name_materials(struct km_call *call, Kml__KeyState *body)
+{
+    body->fingerprints = km_call_alloc(call, call->n_listed + 1, sizeof(*body->fingerprints));
+    if (!body->fingerprints)
+        return km_call_err(call, KM_ERR_NOMEM, "changing the key's state");
+
+    if (call->n_listed == 0)
+        body->fingerprints[body->n_fingerprints++] = call->in->key_state->fingerprint;
+    for (size_t i = 0; i < call->n_listed; i++)
+        if (call->listed[i].stored->material.len > 0)
+            body->fingerprints[body->n_fingerprints++] = fingerprint_of(call->listed[i].stored);
+    return KM_FLOW_GO;
+}
+
+/* Below feature level 4 the log can name only objects, so one of them stands for the material. */
+static enum km_flow name_one_copy(struct km_call *call, struct km_material material, Kml__KeyState *body)
+{
+    struct km_copy_cursor cursor = {0};
+    struct km_resolved_object key;
+
+    KM_STEP(km_call_sync(call));
+    const struct km_object *stored = km_store_next_copy(call->service->store, call->token.id, material, &cursor);
+    if (!stored)
+        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the token has no key with this fingerprint");
+    KM_STEP(km_resolve_stored(call, stored, &key));
+
+    body->ids = (ProtobufCBinaryData *)(uintptr_t)&key.facts.head->id;
+    body->n_ids = 1;
+    return KM_FLOW_GO;
+}
+
+static enum km_flow execute_state(struct km_call *call)
+{
+    const Kmw__KeySetState *in = call->in->key_state;
+    Kml__KeyState body = KML__KEY_STATE__INIT;
+    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    const Kml__Result *result = NULL;
+
+    status.state = (Kml__KeyStatus__State)in->state;
+    status.may_process = in->may_process && in->state != KMW__KEY_STATE__KEY_ACTIVE;
+    body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
+    body.status = &status;
+    body.ids = call->listed_ids;
+    body.n_ids = call->n_listed;
+    command.body_case = KML__COMMAND__BODY_KEY_STATE;
+    command.key_state = &body;
+
+    struct km_material named = km_material_from(in->fingerprint);
+    if (km_store_feature_level(call->service->store) >= KM_LEVEL_QUOTAS)
+        KM_STEP(name_materials(call, &body));
+    else if (named.len > 0)
+        KM_STEP(name_one_copy(call, named, &body));
+
+    /* The named keys go first. New copies then inherit their state, so the rest is finite. */
+    KM_STEP(km_change_propose(call, &command, &result));
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
+
+    KM_STEP(change_copies(call, command, named));
+    for (size_t i = 0; i < call->n_listed; i++)
+        KM_STEP(change_copies(call, command, call->listed[i].stored->material));
+
+    /* Only now may a retry find the change complete. */
+    return km_change_commit(call, &command);
+}
+
+/* Adds `key` to the page unless it is there already. Takes the reference. */
+static enum km_flow add_to_page(struct km_call *call, const struct km_object *key, struct km_page *page)
+{
+    bool is_new = true;
+
+    for (size_t i = 0; i < page->n_objects; i++)
+        is_new &= memcmp(page->objects[i].stored->id, key->id, KM_ID_LEN) != 0;
+    if (is_new)
+        return km_page_add(call, page, KM_FIND_PAGE_MAX, key);
+
+    km_object_unref(key);
+    return KM_FLOW_GO;
+}
+
+static enum km_flow add_copies_to_page(struct km_call *call, struct km_material material, struct km_page *page)
+{
+    struct km_copy_cursor cursor = {0};
+    const struct km_object *key;
+
+    while (!page->has_more && (key = km_store_next_copy(call->service->store, call->token.id, material, &cursor)))
+        KM_STEP(add_to_page(call, key, page));
+    return KM_FLOW_GO;
+}
+
+/* Lists the changed keys and their copies, as far as one page goes. */
+static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
+{
+    struct km_page page = {0};
+
+    KM_STEP(add_copies_to_page(call, km_material_from(call->in->key_state->fingerprint), &page));
+
+    for (size_t i = 0; i < result->n_ids; i++) {
+        const ProtobufCBinaryData *id = &result->ids[i];
+        const struct km_object *key = id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
+        if (!key) /* destroyed since */
+            continue;
+
+        struct km_material material = key->material;
+        KM_STEP(add_to_page(call, key, &page));
+        KM_STEP(add_copies_to_page(call, material, &page));
+    }
+    return reply_page(call, &page);
+}
+
+const struct km_op km_op_key_state = {
+    .parse = parse_state,
+    .prepare = prepare_state,
+    .execute = execute_state,
+    .reply = reply_state,
+};

@@ -1,0 +1,272 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The operator's requests about the master key (docs/master-key.md). Each step names its key by check
+ * value and can be repeated. Runs on a thread that may block.
+ */
+#include "server/service/operations.h"
+
+#include "common/util/hex.h"
+#include "server/object/metadata.h"
+#include "server/jobs/master_key_rotation.h"
+
+#define MEMBERS_MAX 32
+#define CLOCK_MARGIN_MS (3600 * 1000)
+
+/* Returns a copy of the master key state that the call owns, or NULL if out of memory. */
+static Kml__MasterKeyState *copy_state(struct km_call *call)
+{
+    Kml__ClusterState *cluster = km_store_cluster(call->service->store);
+    Kml__MasterKeyState *state = NULL;
+    ProtobufCBinaryData packed;
+
+    if (km_call_encode(call, &km_cluster_master_key(cluster)->base, &packed) == KM_FLOW_GO)
+        state = kml__master_key_state__unpack(&call->arena.allocator, packed.len, packed.data);
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    return state;
+}
+
+/* --- status --- */
+
+struct status {
+    Kmw__MasterKeyStatusReply reply;
+    struct km_key_file files[KM_KEY_FILES];
+    Kmw__MasterKeyFile file_messages[KM_KEY_FILES];
+    Kmw__OldMasterKey old_keys[KM_OLD_MASTER_KEYS_MAX];
+    Kmw__OldMasterKey *old_key_list[KM_OLD_MASTER_KEYS_MAX];
+};
+
+static void add_files(struct status *status, struct km_master_keys *keys)
+{
+    km_master_keys_files(keys, status->files);
+
+    for (size_t i = 0; i < KM_KEY_FILES; i++) {
+        struct km_key_file *file = &status->files[i];
+        Kmw__MasterKeyFile *message = &status->file_messages[i];
+
+        kmw__master_key_file__init(message);
+        message->source = (char *)(uintptr_t)file->source;
+        message->error = file->error;
+        if (file->has_key)
+            message->check = (ProtobufCBinaryData){sizeof(file->check), file->check};
+    }
+
+    status->reply.file = &status->file_messages[0];
+    status->reply.next_file = &status->file_messages[1];
+}
+
+static void add_old_keys(struct status *status, const Kml__MasterKeyState *state)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < state->n_old_keys && n < KM_OLD_MASTER_KEYS_MAX; i++) {
+        Kmw__OldMasterKey *message = &status->old_keys[n];
+
+        if (state->old_keys[i]->sealed.len == 0)
+            continue;
+        kmw__old_master_key__init(message);
+        message->check = state->old_keys[i]->check;
+        message->expires_ms = state->old_keys[i]->expires_ms;
+        status->old_key_list[n++] = message;
+    }
+
+    status->reply.old_keys = status->old_key_list;
+    status->reply.n_old_keys = n;
+}
+
+static enum km_flow execute_status(struct km_call *call)
+{
+    struct km_service *service = call->service;
+
+    if (call->patience < KM_PATIENCE_WAIT)
+        return KM_FLOW_WAIT;
+    if (call->in->master_key_status->reads_files)
+        km_master_keys_read_files(service->master_keys);
+
+    bool is_fresh = km_replica_is_fresh(service->replica);
+    if (!is_fresh && !call->in->master_key_status->reads_files)
+        return km_call_not_fresh(call);
+
+    const Kml__MasterKeyState *state = copy_state(call);
+    struct status *status = km_call_alloc(call, 1, sizeof(*status));
+    if (!state || !status)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the master key's state");
+
+    kmw__master_key_status_reply__init(&status->reply);
+    status->reply.is_fresh = is_fresh;
+    status->reply.check = state->check;
+    status->reply.is_resealing = state->is_resealing;
+    add_files(status, service->master_keys);
+    add_old_keys(status, state);
+    if (state->is_resealing && km_master_key_count_outdated(service, state, &status->reply.records_left))
+        return km_call_err(call, KM_ERR_NOMEM, "counting the records");
+
+    call->out.result_case = KMW__REPLY__RESULT_MASTER_KEY_STATUS;
+    call->out.master_key_status = &status->reply;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+const struct km_op km_op_master_key_status = {.execute = execute_status};
+
+/* --- the steps of a rotation --- */
+
+static enum km_flow parse_change(struct km_call *call)
+{
+    static const enum km_action actions[] = {
+        [KMW__MASTER_KEY_CHANGE__STEP__PREPARE] = KM_ACTION_MASTER_KEY_PREPARE,
+        [KMW__MASTER_KEY_CHANGE__STEP__SWITCH] = KM_ACTION_MASTER_KEY_SWITCH,
+        [KMW__MASTER_KEY_CHANGE__STEP__RETIRE] = KM_ACTION_MASTER_KEY_RETIRE,
+    };
+    const Kmw__MasterKeyChange *in = call->in->master_key_change;
+    const size_t text_size = KM_HEX_SIZE(KM_MASTER_CHECK_LEN);
+
+    if ((size_t)in->step >= sizeof(actions) / sizeof(actions[0]) || in->check.len != KM_MASTER_CHECK_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request needs a known step and a check value of 16 bytes");
+    call->action = actions[in->step];
+
+    char *text = km_call_alloc(call, text_size, 1);
+    if (!text)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the request");
+    km_call_audit_text(call, "master_key", km_hex_encode(in->check.data, in->check.len, text, text_size));
+    return KM_FLOW_GO;
+}
+
+static enum km_flow commit(struct km_call *call, Kml__Command *command)
+{
+    const Kml__Result *result = NULL;
+
+    KM_STEP(km_change_propose(call, command, &result));
+    if (result->rv == CKR_FUNCTION_REJECTED)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
+
+    call->is_committed = true;
+    return km_call_done(call);
+}
+
+/* Returns once no server with a lease uses the previous state. A repeated step therefore commits
+ * the unchanged state again: its first attempt may have ended before that. */
+static enum km_flow commit_state(struct km_call *call, Kml__MasterKeyState *state)
+{
+    Kml__MasterKeyUpdate body = KML__MASTER_KEY_UPDATE__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    struct km_replica_status status;
+    uint64_t ids[MEMBERS_MAX];
+
+    struct km_member *members = km_call_alloc(call, MEMBERS_MAX, sizeof(*members));
+    if (!members)
+        return km_call_err(call, KM_ERR_NOMEM, "reading the members");
+
+    km_replica_status(call->service->replica, &status, members, MEMBERS_MAX);
+    for (size_t i = 0; i < status.n_members && i < MEMBERS_MAX; i++)
+        ids[body.n_members++] = members[i].id;
+
+    body.members = ids;
+    body.state = state;
+    command.body_case = KML__COMMAND__BODY_MASTER_KEY_UPDATE;
+    command.master_key_update = &body;
+    return commit(call, &command);
+}
+
+static enum km_flow refuse_missing_key(struct km_call *call)
+{
+    return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                      "this server lacks the new master key; install it as its next_master_key");
+}
+
+static enum km_flow sync_key_file(struct km_call *call, ProtobufCBinaryData check)
+{
+    struct km_key_file files[KM_KEY_FILES];
+    char message[KM_SERVICE_REASON_MAX];
+
+    km_master_keys_read_files(call->service->master_keys);
+    km_master_keys_files(call->service->master_keys, files);
+
+    for (size_t i = 0; i < KM_KEY_FILES; i++) {
+        if (!files[i].has_key || !km_master_check_is(check, files[i].check))
+            continue;
+        if (km_source_sync(files[i].source, message, sizeof(message)))
+            return km_call_rv(call, CKR_FUNCTION_FAILED, message);
+        return KM_FLOW_GO;
+    }
+    return refuse_missing_key(call);
+}
+
+static enum km_flow prepare_key(struct km_call *call, ProtobufCBinaryData check)
+{
+    Kml__MasterKeyReport body = KML__MASTER_KEY_REPORT__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+
+    KM_STEP(sync_key_file(call, check));
+
+    body.server = call->service->conf.server_id;
+    body.check = check;
+    command.body_case = KML__COMMAND__BODY_MASTER_KEY_REPORT;
+    command.master_key_report = &body;
+    return commit(call, &command);
+}
+
+/* Returns the time by which every ticket and session object issued so far has expired. */
+static uint64_t old_key_expiry_ms(const struct km_service *service)
+{
+    uint64_t lifetime_ms = KM_SESSION_OBJECT_AGE_MS;
+
+    if (lifetime_ms < service->conf.login_max_age_ms)
+        lifetime_ms = service->conf.login_max_age_ms;
+    return km_replica_time_ms(service->replica) + lifetime_ms + CLOCK_MARGIN_MS;
+}
+
+static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state, ProtobufCBinaryData check)
+{
+    struct km_service *service = call->service;
+
+    if (km_bytes_are_equal(&state->check, &check))
+        return commit_state(call, state);
+
+    /* The report may be old, and the cluster must never depend on a key that is only in memory. */
+    KM_STEP(sync_key_file(call, check));
+
+    enum km_err err = km_master_keys_rotate_state(service->master_keys, check, old_key_expiry_ms(service), state);
+    switch (err) {
+    case KM_OK:
+        return commit_state(call, state);
+    case KM_ERR_NOT_FOUND:
+        return refuse_missing_key(call);
+    case KM_ERR_TOO_LARGE:
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, "too many old master keys; run `keymoot master-key retire`");
+    case KM_ERR_DENIED:
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the master key changed during the request");
+    default:
+        return km_call_err(call, err, "sealing under the new master key");
+    }
+}
+
+static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state, ProtobufCBinaryData check)
+{
+    if (!state || state->check.len == 0)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, "the cluster has no master key yet");
+
+    if (call->action == KM_ACTION_MASTER_KEY_RETIRE) {
+        if (!km_bytes_are_equal(&state->check, &check))
+            return km_call_rv(call, CKR_ACTION_PROHIBITED, "the master key has changed; repeat the command");
+
+        km_master_key_state_retire(state, UINT64_MAX);
+        return commit_state(call, state);
+    }
+
+    if (km_master_key_find_old(state, check))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "this key was the master key before; make a new one with `keymoot pki master-key`");
+    return call->action == KM_ACTION_MASTER_KEY_PREPARE ? prepare_key(call, check) : switch_key(call, state, check);
+}
+
+static enum km_flow execute_change(struct km_call *call)
+{
+    Kml__ClusterState *cluster = km_store_cluster(call->service->store);
+    enum km_flow flow = run_step(call, cluster->master_key, call->in->master_key_change->check);
+
+    kml__cluster_state__free_unpacked(cluster, NULL);
+    return flow;
+}
+
+const struct km_op km_op_master_key_change = {.parse = parse_change, .execute = execute_change};

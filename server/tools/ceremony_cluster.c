@@ -1,0 +1,148 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Ceremonies also run before a cluster exists, after it was lost, and on spare HSMs. They compare with
+ * the log when they can reach it; otherwise the server does so before the HSM serves.
+ */
+#include "server/tools/ceremony_cluster.h"
+
+#include "common/wire/revocation.h"
+#include "common/wire/sp.h"
+
+#include <inttypes.h>
+#include <netdb.h>
+#include <poll.h>
+#include <stdio.h>
+#include <string.h>
+
+#define CONNECT_MS 1000
+#define SURVEY_MS 8000 /* the server may wait for peers that are down */
+
+/* The client would retry a closed port until its deadline. */
+static bool is_listening(const char *address)
+{
+    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
+    struct addrinfo *list = NULL;
+    bool is_connected = false;
+    const char *port;
+    char host[256];
+
+    if (!km_address_split(address, host, sizeof(host), &port) || getaddrinfo(host, port, &hints, &list) != 0)
+        return false;
+
+    for (const struct addrinfo *at = list; at && !is_connected; at = at->ai_next) {
+        struct km_sp sp = KM_SP_CLOSED;
+
+        if (km_sp_dial(&sp, at->ai_addr, at->ai_addrlen) != KM_OK)
+            continue;
+
+        struct pollfd fd = {.fd = sp.fd, .events = POLLOUT};
+        is_connected = poll(&fd, 1, CONNECT_MS) == 1 && fd.revents == POLLOUT;
+        km_sp_close(&sp);
+    }
+
+    freeaddrinfo(list);
+    return is_connected;
+}
+
+static struct km_client *connect_to_member(const struct km_server_conf *conf)
+{
+    const struct km_witness_conf self = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id};
+
+    if (is_listening(conf->address))
+        return km_witness_client(&self, conf->name, conf->address, SURVEY_MS);
+
+    for (size_t i = 0; i < conf->n_members; i++)
+        if (is_listening(conf->members[i].address))
+            return km_witness_client(&self, conf->members[i].name, conf->members[i].address, SURVEY_MS);
+    return NULL;
+}
+
+static void decode_survey(const Kmw__HsmSurveyReply *survey, const char *self, struct km_cluster_keysets *ret)
+{
+    km_keyset_list_decode(survey->listed, &ret->listed);
+
+    for (size_t i = 0; i < survey->n_hsms && ret->n_peers < KM_SERVERS_MAX; i++) {
+        const Kmw__HsmStatus *hsm = survey->hsms[i];
+        if (strcmp(hsm->server, self) == 0)
+            continue;
+
+        struct km_peer_hsm *peer = &ret->peers[ret->n_peers++];
+        snprintf(peer->server, sizeof(peer->server), "%s", hsm->server);
+        snprintf(peer->state, sizeof(peer->state), "%s", hsm->state);
+        km_keyset_list_decode(hsm->key_sets, &peer->sets);
+    }
+}
+
+static void accept_revocations(struct km_client *client, const Kmw__HsmSurveyReply *survey)
+{
+    struct km_tls *tls = km_client_tls(client);
+
+    for (size_t i = 0; i < survey->n_notices; i++) {
+        enum km_err err = tls ? km_revocation_accept(tls, survey->notices[i]) : KM_ERR_NOMEM;
+        if (err)
+            fprintf(stderr, "keymoot hsm: ignoring the revocation of a removed server: %s\n", km_err_text(err));
+    }
+    km_tls_unref(tls);
+}
+
+bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers, struct km_cluster_keysets *ret)
+{
+    Kmw__HsmSurvey survey = KMW__HSM_SURVEY__INIT;
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Reply *reply = NULL;
+
+    memset(ret, 0, sizeof(*ret));
+    struct km_client *client = connect_to_member(conf);
+    if (!client)
+        return false;
+
+    survey.skips_peers = !with_peers;
+    request.op_case = KMW__REQUEST__OP_HSM_SURVEY;
+    request.hsm_survey = &survey;
+    bool is_answered = km_client_call(client, &request, true /* retryable */, &reply) == KM_OK &&
+                       reply->result_case == KMW__REPLY__RESULT_HSM_SURVEY;
+    if (is_answered) {
+        decode_survey(reply->hsm_survey, conf->name, ret);
+        accept_revocations(client, reply->hsm_survey);
+    }
+
+    kmw__reply__free_unpacked(reply, NULL);
+    km_client_free(client);
+    return is_answered;
+}
+
+static void print_holders(const struct km_cluster_keysets *cluster, const struct km_keyset_list *held,
+                          const struct km_keyset_info *set)
+{
+    printf("; %s this HSM", km_keyset_list_has(held, set) ? "in" : "not in");
+    for (size_t i = 0; i < cluster->n_peers && !set->is_retired; i++)
+        if (!km_keyset_list_has(&cluster->peers[i].sets, set))
+            printf("; not confirmed by %s (%s)", cluster->peers[i].server, cluster->peers[i].state);
+    putchar('\n');
+}
+
+void km_cluster_keysets_print(const struct km_cluster_keysets *cluster, const struct km_keyset_list *held)
+{
+    const struct km_keyset_list *listed = &cluster->listed;
+    char fingerprint[KM_KEYSET_FINGERPRINT_SIZE];
+
+    for (size_t i = 0; i < listed->n; i++) {
+        const struct km_keyset_info *set = &listed->sets[i];
+        const char *status = i + 1 == listed->n ? "current" : "old";
+
+        printf("set %-4u %s %s, %" PRIu64 " keys", set->number, km_keyset_fingerprint(set, fingerprint),
+               set->is_retired ? "retired" : status, set->records);
+        print_holders(cluster, held, set);
+    }
+
+    for (size_t i = 0; i < held->n; i++) {
+        const struct km_keyset_info *set = &held->sets[i];
+
+        if (!km_keyset_is_complete(set, held->mode)) {
+            printf("set %-4u %s in this HSM\n", set->number, set->is_damaged ? "damaged" : "incomplete");
+        } else if (!km_keyset_list_has(listed, set)) {
+            printf("set %-4u %s not in the log", set->number, km_keyset_fingerprint(set, fingerprint));
+            print_holders(cluster, held, set);
+        }
+    }
+}

@@ -1,0 +1,172 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * A server's data folder: what disk_sqlite.c's storage thread does with the real layer (disk_writer.c and all below
+ * it), one transaction at a time, on the simulated file system. disk.c decides when; its model knows what a start must
+ * find.
+ */
+#include "tests/sim/sim.h"
+
+#include "server/disk/disk_load.h"
+#include "server/disk/disk_sqlite.h"
+#include "server/disk/directory.h"
+
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define CLUSTER "sim"
+
+static void names_of(const struct node *node, char dir[32], char name[32])
+{
+    snprintf(dir, 32, FILES_ROOT "%llu", (unsigned long long)node->id);
+    snprintf(name, 32, "s%llu", (unsigned long long)node->id);
+}
+
+/* km_disk_provision without its looks around, and with an identity from the seed. */
+void folder_make(const struct node *node)
+{
+    struct km_folder_identity identity = {.cluster = CLUSTER, .server_id = node->id};
+    struct km_sql_meta meta = {.first = 1};
+    struct km_mark_state mark = {0};
+    char dir[32], message[256] = "";
+    int dir_fd;
+
+    names_of(node, dir, identity.name);
+    for (size_t i = 0; i < sizeof(identity.instance); i++)
+        meta.instance[i] = mark.instance[i] = identity.instance[i] = (uint8_t)rnd();
+    dir_fd = open(dir, O_RDONLY | O_DIRECTORY);
+    if (km_sql_create(dir, &meta, message, sizeof(message)) != KM_OK || km_mark_create(dir_fd, &mark) != KM_OK ||
+        km_folder_write_identity(dir_fd, &identity, message, sizeof(message)) != KM_OK)
+        fail("server %llu: no folder: %s", (unsigned long long)node->id, message);
+}
+
+static enum km_err open_writer(const struct node *node, struct km_disk_writer *ret, char *ret_message,
+                               size_t message_len)
+{
+    char dir[32], name[32];
+
+    names_of(node, dir, name);
+    return km_disk_writer_open(dir, NULL, CLUSTER, node->id, name, ret, ret_message, message_len);
+}
+
+void folder_bootstrap(const struct node *node, const struct raft_configuration *configuration)
+{
+    struct km_disk_writer writer;
+    char message[KM_DISK_MESSAGE_MAX] = "";
+
+    if (open_writer(node, &writer, message, sizeof(message)) != KM_OK ||
+        km_disk_writer_bootstrap(&writer, configuration) != KM_OK)
+        fail("server %llu: its folder takes no first entry: %s", (unsigned long long)node->id, message);
+    km_disk_writer_close(&writer);
+}
+
+enum km_err folder_load(struct life *life, struct km_disk_state *ret, char *ret_message, size_t message_len)
+{
+    struct km_disk_writer *writer = &life->writer;
+    enum km_err err = open_writer(life->node, writer, ret_message, message_len);
+
+    if (err != KM_OK)
+        return err;
+    if (sim.plants.no_full_sync &&
+        sqlite3_exec(writer->sql.db, "PRAGMA synchronous=NORMAL", NULL, NULL, NULL) != SQLITE_OK)
+        abort();
+    if (sim.plants.no_mark)
+        writer->mark.state.last = 0;
+    return km_disk_writer_load(writer, ret, ret_message, message_len);
+}
+
+struct disk_op *folder_next(struct disk_op *op)
+{
+    if (op->kind == OP_PUT)
+        return op->next;
+    while (op != NULL && op->kind != OP_PUT)
+        op = op->next;
+    return op;
+}
+
+static void write_snapshot(struct km_disk_writer *writer, const struct disk_op *op)
+{
+    km_disk_writer_put_start(writer, op->snapshot, op->trailing);
+    while (!km_disk_writer_put_step(writer))
+        continue;
+    while (writer->is_collecting)
+        km_disk_writer_collect(writer);
+}
+
+void folder_write(void *arg)
+{
+    const struct disk_op *op = arg, *end = folder_next(arg);
+    struct km_disk_writer *writer = &op->life->writer;
+    bool is_vote = op->kind == OP_VOTE;
+
+    if (op->kind == OP_PUT) {
+        write_snapshot(writer, op);
+        return;
+    }
+    km_disk_writer_begin(writer);
+    for (; op != end; op = op->next) {
+        if (op->kind == OP_VOTE)
+            km_disk_writer_set_vote(writer, op->index, op->n);
+        if (op->kind == OP_APPEND)
+            km_disk_writer_append(writer, op->index, op->entries, op->n);
+        if (sim.plants.no_lower)
+            writer->mark.state.last = 0;
+        if (op->kind == OP_TRUNCATE)
+            km_disk_writer_truncate(writer, op->index);
+    }
+    km_disk_writer_commit(writer, is_vote);
+    km_disk_writer_rest(writer);
+}
+
+struct raft_snapshot *folder_get(struct life *life)
+{
+    struct raft_snapshot *snapshot;
+
+    km_disk_writer_get_start(&life->writer);
+    while ((snapshot = km_disk_writer_get_step(&life->writer)) == NULL)
+        continue;
+    return snapshot;
+}
+
+static bool is_same(const void *a, size_t a_len, const void *b, size_t b_len)
+{
+    return a_len == b_len && (a_len == 0 || memcmp(a, b, a_len) == 0);
+}
+
+const char *folder_differs(const struct node *node, const struct km_disk_state *state)
+{
+    const struct raft_snapshot *snapshot = state->snapshot;
+
+    if (state->term != node->term)
+        return "term";
+    if (state->voted_for != node->vote)
+        return "vote";
+    if ((snapshot != NULL ? snapshot->index : 0) != node->snapshot.index)
+        return "snapshot's index";
+    if (snapshot != NULL &&
+        (snapshot->term != node->snapshot.term || snapshot->configuration_index != node->snapshot.configuration_index ||
+         !is_same(snapshot->bufs[0].base, snapshot->bufs[0].len, node->snapshot_buf.base, node->snapshot_buf.len)))
+        return "snapshot";
+    if (state->start_index != node->start)
+        return "first entry's index";
+    if (state->n_entries != node->n_entries)
+        return "number of entries";
+    for (size_t i = 0; i < node->n_entries; i++)
+        if (state->entries[i].term != node->entries[i].term || state->entries[i].type != node->entries[i].type ||
+            !is_same(state->entries[i].buf.base, state->entries[i].buf.len, node->entries[i].data,
+                     node->entries[i].len))
+            return "entries";
+    if (!node->is_flipped && !is_same(state->claims, state->n_claims * sizeof(state->claims[0]), node->claims,
+                                      node->n_claims * sizeof(node->claims[0])))
+        return "memory of the others";
+    return NULL;
+}
+
+/* A rule left out on purpose, where the linker lets us in (--wrap, tests/local.mk). */
+uint32_t __real_km_crc32c(uint32_t crc, const void *data, size_t len);
+uint32_t __wrap_km_crc32c(uint32_t crc, const void *data, size_t len);
+uint32_t __wrap_km_crc32c(uint32_t crc, const void *data, size_t len)
+{
+    return sim.plants.no_crc ? 0 : __real_km_crc32c(crc, data, len);
+}

@@ -1,0 +1,135 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "tests/unit/hsm_fixture.h"
+
+#include "common/util/clock.h"
+
+#include "tests/unit/unit.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+static const char *library_path(void)
+{
+    static const char *const places[] = {"/usr/lib/softhsm/libsofthsm2.so", "/usr/lib64/softhsm/libsofthsm2.so",
+                                         "/usr/lib/pkcs11/libsofthsm2.so", "/usr/lib64/pkcs11/libsofthsm2.so"};
+
+    for (size_t i = 0; i < sizeof(places) / sizeof(places[0]); i++)
+        if (access(places[i], R_OK) == 0)
+            return places[i];
+    return NULL;
+}
+
+int hsm_begin(char **argv)
+{
+    int child = km_hsm_child(argv);
+
+    if (child >= 0)
+        return child;
+    if (library_path() != NULL && system("softhsm2-util --version >/dev/null 2>&1") == 0)
+        return -1;
+    puts("skipped: SoftHSMv2 is not installed");
+    return 77;
+}
+
+enum km_backend_result hsm_sign(struct km_backend *backend, const Kml__Object *key, CK_MECHANISM_TYPE type,
+                                CK_RV *ret_rv)
+{
+    static Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
+    Kmw__Use use = KMW__USE__INIT;
+    uint8_t *out = NULL;
+    size_t len = 0;
+    enum km_backend_result result;
+
+    use.mechanism = &mechanism;
+    use.data = (ProtobufCBinaryData){32, (uint8_t *)(uintptr_t) "01234567890123456789012345678901"};
+    result = backend->ops->use(backend, key, km_mech(type), &use, &out, &len, ret_rv);
+    free(out);
+    return result;
+}
+
+static void write_file(const char *path, const char *text)
+{
+    FILE *f = fopen(path, "w");
+
+    assert_non_null(f);
+    assert_int_equal(fchmod(fileno(f), 0600), 0);
+    fputs(text, f);
+    assert_int_equal(fclose(f), 0);
+}
+
+void softhsm_make(struct hsm *hsm)
+{
+    char path[128], text[256], command[512];
+
+    memset(hsm, 0, sizeof(*hsm));
+    snprintf(hsm->dir, sizeof(hsm->dir), "/tmp/keymoot-hsm-XXXXXX");
+    assert_non_null(mkdtemp(hsm->dir));
+    snprintf(path, sizeof(path), "%s/tokens", hsm->dir);
+    assert_int_equal(mkdir(path, 0700), 0);
+    snprintf(path, sizeof(path), "%s/conf", hsm->dir);
+    snprintf(text, sizeof(text), "directories.tokendir = %s/tokens\nobjectstore.backend = file\nlog.level = ERROR\n",
+             hsm->dir);
+    write_file(path, text);
+    snprintf(hsm->pin, sizeof(hsm->pin), "file:%s/pin", hsm->dir);
+    write_file(hsm->pin + 5, "12345678\n");
+    snprintf(hsm->so_pin, sizeof(hsm->so_pin), "file:%s/so-pin", hsm->dir);
+    write_file(hsm->so_pin + 5, "87654321\n");
+    snprintf(hsm->variable, sizeof(hsm->variable), "SOFTHSM2_CONF=%s/conf", hsm->dir);
+    snprintf(command, sizeof(command),
+             "%s softhsm2-util --init-token --free --label hsm --pin 12345678 --so-pin 87654321 >%s/log 2>&1",
+             hsm->variable, hsm->dir);
+    assert_int_equal(system(command), 0);
+    hsm->environment[0] = hsm->variable;
+    hsm->conf = (struct km_hsm_conf){
+        .cluster = "test", .library = library_path(), .token = "hsm", .pin = hsm->pin, .environment = hsm->environment};
+    assert_int_equal(km_hsm_preset("softhsm", &hsm->conf.quirks), KM_OK);
+}
+
+void softhsm_remove(struct hsm *hsm)
+{
+    char command[96];
+
+    snprintf(command, sizeof(command), "rm -rf %s", hsm->dir);
+    assert_int_equal(system(command), 0);
+}
+
+void softhsm_through(struct hsm *hsm, const char *library, const char *variable)
+{
+    static char real[160];
+
+    snprintf(real, sizeof(real), "BAD_HSM_LIBRARY=%s", hsm->conf.library);
+    hsm->conf.library = library;
+    hsm->conf.environment = hsm->environment;
+    hsm->environment[1] = real;
+    hsm->environment[2] = variable;
+}
+
+void hsm_wait(struct km_backend *backend, enum km_hsm_state state)
+{
+    int64_t start = km_now_ms();
+    struct km_hsm_status status;
+
+    for (;;) {
+        km_hsm_status(backend, &status);
+        if (status.state == state)
+            return;
+        if (km_now_ms() - start > WAIT_TIMEOUT_MS)
+            fail_msg("state %d instead of %d: %s", status.state, state, status.reason);
+        usleep(2000);
+    }
+}
+
+struct km_backend *hsm_open(const struct hsm *hsm, struct km_backend *builtin)
+{
+    char message[KM_HSM_MESSAGE_MAX];
+    struct km_backend *backend = NULL;
+
+    if (km_hsm_open(&hsm->conf, builtin, &backend, message, sizeof(message)) != KM_OK)
+        fail_msg("%s", message);
+    hsm_wait(backend, KM_HSM_UP);
+    return backend;
+}
