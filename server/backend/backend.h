@@ -25,7 +25,7 @@ enum km_backend_result {
     KM_BE_OK,
     KM_BE_ARG,         /* the caller's input: `rv` says which (CKR_DATA_LEN_RANGE, CKR_SIGNATURE_INVALID, ...) */
     KM_BE_UNSUPPORTED, /* this back end cannot do that with this key */
-    KM_BE_BAD_RECORD,  /* the seal does not fit its head: tampered, or another key */
+    KM_BE_BAD_RECORD,  /* the seal does not fit its metadata: tampered, or another key */
     KM_BE_GONE,        /* the back end is away; the server leaves key use */
     KM_BE_NO_SPACE,    /* the HSM is full */
     KM_BE_NO_MEMORY,   /* this server has none left; another one may */
@@ -62,24 +62,24 @@ struct km_derivation {
 };
 
 /* A new key as it comes out of a back end: attributes that follow from the key (CKA_MODULUS, CKA_EC_POINT,
- * CKA_VALUE_LEN, CKA_PUBLIC_KEY_INFO, CKA_CHECK_VALUE ...) are added to the heads by the back end, then each head is
+ * CKA_VALUE_LEN, CKA_PUBLIC_KEY_INFO, CKA_CHECK_VALUE ...) are added to the heads by the back end, then each metadata is
  * packed and sealed. */
 struct km_backend_ops {
     const char *class; /* "builtin" */
     void (*close)(struct km_backend *backend);
 
-    /* Makes a key pair or a secret key. `public_head` (NULL for secret keys) and `head` come with the template's
+    /* Makes a key pair or a secret key. `public_metadata` (NULL for secret keys) and `metadata` come with the template's
      * attributes and go out completed; `ret_object[0]` is the public key (no seal) and `ret_object[1]` the private or
      * secret one. */
-    enum km_backend_result (*generate)(struct km_backend *backend, const struct km_mech *mech, Kml__Head *public_head,
-                                       Kml__Head *head, Kml__Object *ret_public, Kml__Object *ret_secret,
+    enum km_backend_result (*generate)(struct km_backend *backend, const struct km_mech *mech, Kml__Metadata *public_metadata,
+                                       Kml__Metadata *metadata, Kml__Object *ret_public, Kml__Object *ret_secret,
                                        CK_RV *ret_rv);
     /* Takes in a key, or private data, whose secret attributes (wire attributes CKA_VALUE, CKA_PRIVATE_EXPONENT ...)
      * are in `secrets`; they are wiped by the caller. */
-    enum km_backend_result (*import)(struct km_backend *backend, Kml__Head *head, Kml__Attr *const *secrets, size_t n,
+    enum km_backend_result (*import)(struct km_backend *backend, Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
                                      Kml__Object *ret, CK_RV *ret_rv);
-    /* The same secret under a changed head (new version, other attributes). */
-    enum km_backend_result (*reseal)(struct km_backend *backend, const Kml__Object *old, const Kml__Head *head,
+    /* The same secret under a changed metadata (new version, other attributes). */
+    enum km_backend_result (*reseal)(struct km_backend *backend, const Kml__Object *old, const Kml__Metadata *metadata,
                                      Kml__Object *ret);
     /* Secret attributes in the clear, for objects whose attributes allow it; the caller checked that. Values in `ret`
      * are packed kmw.Template bytes. */
@@ -95,23 +95,23 @@ struct km_backend_ops {
                                   const Kmw__Use *use, uint8_t **ret, size_t *ret_len, CK_RV *ret_rv);
 
     /* Keys from keys. Heads come with the template's attributes and go out completed, as from `generate`; attributes
-     * were checked by the caller. derive: one object for each head; a data object's (CKM_HKDF_DATA) has its value in
-     * the head and no seal. */
+     * were checked by the caller. derive: one object for each metadata; a data object's (CKM_HKDF_DATA) has its value in
+     * the metadata and no seal. */
     enum km_backend_result (*derive)(struct km_backend *backend, const struct km_derivation *derivation,
-                                     Kml__Head *const *heads, size_t n, Kml__Object *ret, CK_RV *ret_rv);
+                                     Kml__Metadata *const *heads, size_t n, Kml__Object *ret, CK_RV *ret_rv);
     /* `ret` (malloc'ed, the caller's): the wrapped key; an IV that was asked for (makes_iv) in front of it. */
     enum km_backend_result (*wrap)(struct km_backend *backend, const Kml__Object *with, const Kml__Object *key,
                                    const struct km_mech *mech, const Kmw__Mechanism *param, uint8_t **ret,
                                    size_t *ret_len, CK_RV *ret_rv);
     enum km_backend_result (*unwrap)(struct km_backend *backend, const Kml__Object *with, const struct km_mech *mech,
-                                     const Kmw__Mechanism *param, const ProtobufCBinaryData *wrapped, Kml__Head *head,
+                                     const Kmw__Mechanism *param, const ProtobufCBinaryData *wrapped, Kml__Metadata *metadata,
                                      Kml__Object *ret, CK_RV *ret_rv);
     enum km_backend_result (*encapsulate)(struct km_backend *backend, const Kml__Object *public_key,
-                                          const struct km_mech *mech, const Kmw__Mechanism *param, Kml__Head *head,
+                                          const struct km_mech *mech, const Kmw__Mechanism *param, Kml__Metadata *metadata,
                                           Kml__Object *ret, uint8_t **ret_ciphertext, size_t *ret_len, CK_RV *ret_rv);
     enum km_backend_result (*decapsulate)(struct km_backend *backend, const Kml__Object *private_key,
                                           const struct km_mech *mech, const Kmw__Mechanism *param,
-                                          const ProtobufCBinaryData *ciphertext, Kml__Head *head, Kml__Object *ret,
+                                          const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata, Kml__Object *ret,
                                           CK_RV *ret_rv);
 
     /* Drops what is kept in memory of an object that was destroyed or replaced (`object` as it was), and of session
@@ -142,10 +142,10 @@ enum km_pace {
     KM_PACE_STEADY, /* well below a millisecond: private RSA operations of the usual sizes */
     KM_PACE_SLOW,   /* longer, or nobody knows */
 };
-enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Head *head, const Kmw__Use *use);
+enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Metadata *metadata, const Kmw__Use *use);
 
 /* The built-in back end. `master_key` is 32 bytes, taken. AES-256-GCM with a key derived per seal: HKDF-SHA-256 (master
- * key, fresh 256-bit salt), head as associated data. Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+ * key, fresh 256-bit salt), metadata as associated data. Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO. */
 enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **ret) KM_CHECKED;
 
 /* Reads the master key: "file:/path" (64 hex digits, not readable by others), "credential:NAME" (systemd, in

@@ -79,7 +79,7 @@ static struct km_loaded *find(struct km_keycache *cache, struct shard *shard, ui
     struct km_loaded *key = *bucket_of(cache, shard, hash);
 
     while (key && !(km_bytes_are_equal(&key->record.seal, &object->seal) &&
-                    km_bytes_are_equal(&key->record.head, &object->head)))
+                    km_bytes_are_equal(&key->record.metadata, &object->metadata)))
         key = key->next;
     return key;
 }
@@ -160,16 +160,16 @@ struct km_loaded *km_keycache_get(struct km_keycache *cache, const Kml__Object *
 /* Copies, so that the key carries its proof with it. */
 static bool remember(struct km_loaded *key, const Kml__Object *object)
 {
-    uint8_t *head = malloc(object->head.len), *seal = malloc(object->seal.len);
+    uint8_t *metadata = malloc(object->metadata.len), *seal = malloc(object->seal.len);
 
-    if (!head || !seal) {
-        free(head);
+    if (!metadata || !seal) {
+        free(metadata);
         free(seal);
         return false;
     }
-    memcpy(head, object->head.data, object->head.len);
+    memcpy(metadata, object->metadata.data, object->metadata.len);
     memcpy(seal, object->seal.data, object->seal.len);
-    key->record.head = (ProtobufCBinaryData){object->head.len, head};
+    key->record.metadata = (ProtobufCBinaryData){object->metadata.len, metadata};
     key->record.seal = (ProtobufCBinaryData){object->seal.len, seal};
     return true;
 }
@@ -194,7 +194,7 @@ void km_keycache_put(struct km_keycache *cache, const Kml__Object *object, struc
     struct shard *shard;
     uint32_t hash;
 
-    if (object->head.len + object->seal.len > KM_KEYCACHE_RECORD_MAX)
+    if (object->metadata.len + object->seal.len > KM_KEYCACHE_RECORD_MAX)
         return;
     if (!is_keyed(object) || !remember(key, object))
         return;
@@ -235,14 +235,14 @@ void km_keycache_forget(struct km_keycache *cache, const Kml__Object *object)
 
 static bool descends_from(const struct km_loaded *key, const uint8_t *id)
 {
-    Kml__Head *head = kml__head__unpack(NULL, key->record.head.len, key->record.head.data);
-    bool does = !head; /* without memory to look, better one too many */
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, key->record.metadata.len, key->record.metadata.data);
+    bool does = !metadata; /* without memory to look, better one too many */
 
-    for (size_t i = 0; head && i < head->n_ancestors; i++)
+    for (size_t i = 0; metadata && i < metadata->n_ancestors; i++)
         does |=
-            head->ancestors[i].len == KM_OBJECT_ID_LEN && memcmp(head->ancestors[i].data, id, KM_OBJECT_ID_LEN) == 0;
-    if (head)
-        kml__head__free_unpacked(head, NULL);
+            metadata->ancestors[i].len == KM_OBJECT_ID_LEN && memcmp(metadata->ancestors[i].data, id, KM_OBJECT_ID_LEN) == 0;
+    if (metadata)
+        kml__metadata__free_unpacked(metadata, NULL);
     return does;
 }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Keys that were unsealed, kept for their next use. A key is found by its seal's salt, which no other seal has, and is
- * given out only if head and seal are byte for byte those that it was unsealed with, so a hit proves as much as
+ * given out only if metadata and seal are byte for byte those that it was unsealed with, so a hit proves as much as
  * unsealing again. Any thread: sixteen shards, each with a lock that is held for a lookup.
  */
 #ifndef KM_BACKEND_KEY_CACHE_H
@@ -9,7 +9,7 @@
 
 #include "server/backend/builtin/crypto.h"
 
-#define KM_KEYCACHE_RECORD_MAX 16384 /* bytes of head and seal; a larger key is unsealed for each use */
+#define KM_KEYCACHE_RECORD_MAX 16384 /* bytes of metadata and seal; a larger key is unsealed for each use */
 
 struct km_keycache;
 

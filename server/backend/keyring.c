@@ -20,7 +20,7 @@
 #define PURPOSES_MAX 8
 #define IDLE_MACS 8
 
-/* Associated data of the sealed keys. Neither text is a valid kml.Head. */
+/* Associated data of the sealed keys. Neither text is a valid kml.Metadata. */
 #define MAC_ROOT_LABEL "keymoot mac root v1"
 #define OLD_KEY_LABEL "keymoot old master key v1"
 
@@ -264,7 +264,7 @@ static enum km_err seal_keys(const struct km_crypto *crypto, const struct keys *
 
     enum km_err err = km_master_key_check(next_key, next.check);
     if (!err)
-        err = km_head_bytes(&state->check, next.check, sizeof(next.check));
+        err = km_metadata_bytes(&state->check, next.check, sizeof(next.check));
     if (!err)
         err = seal_key(crypto, &next, MAC_ROOT_LABEL, &keys->mac_root, &state->mac_root);
 
@@ -306,21 +306,21 @@ enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_
 
 /* --- seals --- */
 
-enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryData *head, const struct km_secret *secret,
+enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata, const struct km_secret *secret,
                             ProtobufCBinaryData *ret)
 {
     pthread_rwlock_rdlock(&keyring->lock);
-    enum km_err err = km_seal(keyring->crypto, &keyring->keys.masters[0], head, secret, ret);
+    enum km_err err = km_seal(keyring->crypto, &keyring->keys.masters[0], metadata, secret, ret);
     pthread_rwlock_unlock(&keyring->lock);
     return err;
 }
 
-enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryData *head,
+enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata,
                               const ProtobufCBinaryData *seal, struct km_secret *ret)
 {
     pthread_rwlock_rdlock(&keyring->lock);
     const struct km_master_key *key = find_master(&keyring->keys, km_seal_master_check(seal->data, seal->len));
-    enum km_err err = key ? km_unseal(keyring->crypto, key, head, seal, ret) : KM_ERR_CORRUPT;
+    enum km_err err = key ? km_unseal(keyring->crypto, key, metadata, seal, ret) : KM_ERR_CORRUPT;
     pthread_rwlock_unlock(&keyring->lock);
     return err;
 }

@@ -49,11 +49,11 @@ enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_
                                     Kml__MasterKeyState *state) KM_CHECKED;
 
 /* km_seal (seal.h) under the current master key. */
-enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryData *head, const struct km_secret *secret,
+enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata, const struct km_secret *secret,
                             ProtobufCBinaryData *ret) KM_CHECKED;
 
 /* km_unseal under the master key that the seal names; KM_ERR_CORRUPT if the keyring lacks that key. */
-enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryData *head,
+enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata,
                               const ProtobufCBinaryData *seal, struct km_secret *ret) KM_CHECKED;
 
 /* Computes HMAC-SHA-256 under the key for `purpose`. The keys for "ticket" and "session" change with

@@ -34,9 +34,9 @@ static struct km_backend *home_of(struct router *r, const Kml__Object *object)
     return km_seal_is_hsm(&object->seal) ? r->hsm : r->builtin;
 }
 
-static struct km_backend *home_for(struct router *r, const Kml__Head *head)
+static struct km_backend *home_for(struct router *r, const Kml__Metadata *metadata)
 {
-    return km_head_has_secret(head) && head->backend && strcmp(head->backend, "hsm") == 0 ? r->hsm : r->builtin;
+    return km_metadata_has_secret(metadata) && metadata->backend && strcmp(metadata->backend, "hsm") == 0 ? r->hsm : r->builtin;
 }
 
 /* Begins every call that may fail: what the thread's last one left to say is not about this one. */
@@ -54,42 +54,42 @@ static bool is_kept_here(const struct router *r, const struct km_backend *home, 
 /* --- the interface --- */
 
 static enum km_backend_result router_generate(struct km_backend *backend, const struct km_mech *mech,
-                                              Kml__Head *public_head, Kml__Head *head, Kml__Object *ret_public,
+                                              Kml__Metadata *public_metadata, Kml__Metadata *metadata, Kml__Object *ret_public,
                                               Kml__Object *ret_secret, CK_RV *ret_rv)
 {
     struct router *r = of(backend);
-    struct km_backend *home = home_for(r, head);
+    struct km_backend *home = home_for(r, metadata);
     enum km_backend_result result = KM_BE_OK;
 
     if (!is_there(home))
         return KM_BE_ELSEWHERE;
-    result = heard(r, home, home->ops->generate(home, mech, public_head, head, ret_public, ret_secret, ret_rv));
+    result = heard(r, home, home->ops->generate(home, mech, public_metadata, metadata, ret_public, ret_secret, ret_rv));
     if (is_kept_here(r, home, result))
-        result = r->builtin->ops->generate(r->builtin, mech, public_head, head, ret_public, ret_secret, ret_rv);
+        result = r->builtin->ops->generate(r->builtin, mech, public_metadata, metadata, ret_public, ret_secret, ret_rv);
     return result;
 }
 
-static enum km_backend_result router_import(struct km_backend *backend, Kml__Head *head, Kml__Attr *const *secrets,
+static enum km_backend_result router_import(struct km_backend *backend, Kml__Metadata *metadata, Kml__Attr *const *secrets,
                                             size_t n, Kml__Object *ret, CK_RV *ret_rv)
 {
     struct router *r = of(backend);
-    struct km_backend *home = home_for(r, head);
+    struct km_backend *home = home_for(r, metadata);
 
     if (!is_there(home))
         return KM_BE_ELSEWHERE;
-    enum km_backend_result result = heard(r, home, home->ops->import(home, head, secrets, n, ret, ret_rv));
+    enum km_backend_result result = heard(r, home, home->ops->import(home, metadata, secrets, n, ret, ret_rv));
     if (is_kept_here(r, home, result))
-        result = r->builtin->ops->import(r->builtin, head, secrets, n, ret, ret_rv);
+        result = r->builtin->ops->import(r->builtin, metadata, secrets, n, ret, ret_rv);
     return result;
 }
 
-static enum km_backend_result router_reseal(struct km_backend *backend, const Kml__Object *old, const Kml__Head *head,
+static enum km_backend_result router_reseal(struct km_backend *backend, const Kml__Object *old, const Kml__Metadata *metadata,
                                             Kml__Object *ret)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_of(r, old);
 
-    return is_there(home) ? heard(r, home, home->ops->reseal(home, old, head, ret)) : KM_BE_ELSEWHERE;
+    return is_there(home) ? heard(r, home, home->ops->reseal(home, old, metadata, ret)) : KM_BE_ELSEWHERE;
 }
 
 static enum km_backend_result router_reveal(struct km_backend *backend, const Kml__Object *object,
@@ -123,7 +123,7 @@ static enum km_backend_result router_use(struct km_backend *backend, const Kml__
 
 /* What is made from a key stays where that key is. */
 static enum km_backend_result router_derive(struct km_backend *backend, const struct km_derivation *derivation,
-                                            Kml__Head *const *heads, size_t n, Kml__Object *ret, CK_RV *ret_rv)
+                                            Kml__Metadata *const *heads, size_t n, Kml__Object *ret, CK_RV *ret_rv)
 {
     struct router *r = of(backend);
     struct km_backend *home = derivation->base ? home_of(r, derivation->base) : r->builtin;
@@ -157,36 +157,36 @@ static enum km_backend_result router_wrap(struct km_backend *backend, const Kml_
 
 static enum km_backend_result router_unwrap(struct km_backend *backend, const Kml__Object *with,
                                             const struct km_mech *mech, const Kmw__Mechanism *param,
-                                            const ProtobufCBinaryData *wrapped, Kml__Head *head, Kml__Object *ret,
+                                            const ProtobufCBinaryData *wrapped, Kml__Metadata *metadata, Kml__Object *ret,
                                             CK_RV *ret_rv)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_of(r, with);
 
-    return is_there(home) ? heard(r, home, home->ops->unwrap(home, with, mech, param, wrapped, head, ret, ret_rv))
+    return is_there(home) ? heard(r, home, home->ops->unwrap(home, with, mech, param, wrapped, metadata, ret, ret_rv))
                           : KM_BE_ELSEWHERE;
 }
 
 static enum km_backend_result router_encapsulate(struct km_backend *backend, const Kml__Object *public_key,
                                                  const struct km_mech *mech, const Kmw__Mechanism *param,
-                                                 Kml__Head *head, Kml__Object *ret, uint8_t **ret_ciphertext,
+                                                 Kml__Metadata *metadata, Kml__Object *ret, uint8_t **ret_ciphertext,
                                                  size_t *ret_len, CK_RV *ret_rv)
 {
     struct km_backend *builtin = of(backend)->builtin;
 
-    return builtin->ops->encapsulate(builtin, public_key, mech, param, head, ret, ret_ciphertext, ret_len, ret_rv);
+    return builtin->ops->encapsulate(builtin, public_key, mech, param, metadata, ret, ret_ciphertext, ret_len, ret_rv);
 }
 
 static enum km_backend_result router_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
                                                  const struct km_mech *mech, const Kmw__Mechanism *param,
-                                                 const ProtobufCBinaryData *ciphertext, Kml__Head *head,
+                                                 const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata,
                                                  Kml__Object *ret, CK_RV *ret_rv)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_of(r, private_key);
 
     return is_there(home)
-               ? heard(r, home, home->ops->decapsulate(home, private_key, mech, param, ciphertext, head, ret, ret_rv))
+               ? heard(r, home, home->ops->decapsulate(home, private_key, mech, param, ciphertext, metadata, ret, ret_rv))
                : KM_BE_ELSEWHERE;
 }
 

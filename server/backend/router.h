@@ -2,7 +2,7 @@
  *
  * The back end that the service sees on every server: it hands each call to the back end that holds the key. Keys of
  * class "builtin" work on every server; those of class "hsm" only where an HSM is configured and well, and elsewhere
- * the answer is KM_BE_ELSEWHERE. Which class a new key gets is written in its head (Head.backend) by the service.
+ * the answer is KM_BE_ELSEWHERE. Which class a new key gets is written in its metadata (Metadata.backend) by the service.
  */
 #ifndef KM_BACKEND_ROUTER_H
 #define KM_BACKEND_ROUTER_H

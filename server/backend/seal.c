@@ -37,18 +37,18 @@ enum km_err km_seal_derive(const struct km_crypto *crypto, const struct km_secre
 
 /* A GCM context keyed for the salt in `header` that has seen the associated data. */
 static EVP_CIPHER_CTX *start(const struct km_crypto *crypto, const struct km_secret *master_key, const uint8_t *header,
-                             const ProtobufCBinaryData *head, bool is_seal)
+                             const ProtobufCBinaryData *metadata, bool is_seal)
 {
     uint8_t derived[KEY_LEN + IV_LEN];
     EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
     int n;
     bool is_ready =
-        ctx && head->len > 0 && head->len <= INT32_MAX &&
+        ctx && metadata->len > 0 && metadata->len <= INT32_MAX &&
         km_seal_derive(crypto, master_key, header + 1, KM_SEAL_SALT_LEN, "keymoot seal v1", derived, sizeof(derived)) ==
             KM_OK &&
         EVP_CipherInit_ex2(ctx, crypto->symmetric.aes[KM_AES_GCM][2], derived, derived + KEY_LEN, is_seal, NULL) == 1 &&
         EVP_CipherUpdate(ctx, NULL, &n, header, KM_SEAL_HEADER_LEN) == 1 &&
-        EVP_CipherUpdate(ctx, NULL, &n, head->data, (int)head->len) == 1;
+        EVP_CipherUpdate(ctx, NULL, &n, metadata->data, (int)metadata->len) == 1;
 
     km_wipe(derived, sizeof(derived));
     if (is_ready)
@@ -58,7 +58,7 @@ static EVP_CIPHER_CTX *start(const struct km_crypto *crypto, const struct km_sec
 }
 
 enum km_err km_seal(const struct km_crypto *crypto, const struct km_master_key *master_key,
-                    const ProtobufCBinaryData *head, const struct km_secret *secret, ProtobufCBinaryData *ret)
+                    const ProtobufCBinaryData *metadata, const struct km_secret *secret, ProtobufCBinaryData *ret)
 {
     size_t len = KM_SEAL_OVERHEAD + secret->len;
     uint8_t *seal = malloc(len), *text;
@@ -73,7 +73,7 @@ enum km_err km_seal(const struct km_crypto *crypto, const struct km_master_key *
     text = seal + KM_SEAL_HEADER_LEN;
     if (secret->len == 0 || secret->len > SECRET_MAX || RAND_bytes(seal + 1, KM_SEAL_SALT_LEN) != 1)
         goto out;
-    ctx = start(crypto, &master_key->secret, seal, head, true);
+    ctx = start(crypto, &master_key->secret, seal, metadata, true);
     if (!ctx || EVP_CipherUpdate(ctx, text, &n, secret->data, (int)secret->len) != 1 ||
         EVP_CipherFinal_ex(ctx, text + n, &last) != 1 ||
         EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_GET_TAG, TAG_LEN, text + secret->len) != 1)
@@ -90,7 +90,7 @@ out:
 }
 
 enum km_err km_unseal(const struct km_crypto *crypto, const struct km_master_key *master_key,
-                      const ProtobufCBinaryData *head, const ProtobufCBinaryData *seal, struct km_secret *ret)
+                      const ProtobufCBinaryData *metadata, const ProtobufCBinaryData *seal, struct km_secret *ret)
 {
     struct km_secret secret = KM_SECRET_EMPTY;
     EVP_CIPHER_CTX *ctx = NULL;
@@ -100,14 +100,14 @@ enum km_err km_unseal(const struct km_crypto *crypto, const struct km_master_key
     enum km_err err = KM_OK;
 
     if (seal->len <= KM_SEAL_OVERHEAD || seal->len > KM_SEAL_OVERHEAD + SECRET_MAX || seal->data[0] != KM_SEAL_FORMAT ||
-        head->len == 0)
+        metadata->len == 0)
         return KM_ERR_CORRUPT;
     text = seal->data + KM_SEAL_HEADER_LEN;
     len = seal->len - KM_SEAL_OVERHEAD;
     err = km_secret_new(&secret, len);
     if (err != KM_OK)
         return err;
-    ctx = start(crypto, &master_key->secret, seal->data, head, false);
+    ctx = start(crypto, &master_key->secret, seal->data, metadata, false);
     if (!ctx || EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_SET_TAG, TAG_LEN, text + len) != 1 ||
         EVP_CipherUpdate(ctx, secret.data, &n, text, (int)len) != 1)
         err = KM_ERR_CRYPTO;

@@ -9,7 +9,7 @@
  *     last 16      tag
  *
  * Key and IV are HKDF-SHA-256(master key, salt, "keymoot seal v1"); associated data are bytes 0..48 and the packed
- * head. A fresh salt gives each seal a key of its own, so no IV can come twice, however many seals there are. Any
+ * metadata. A fresh salt gives each seal a key of its own, so no IV can come twice, however many seals there are. Any
  * thread.
  */
 #ifndef KM_BACKEND_SEAL_H
@@ -25,13 +25,13 @@ struct km_master_key {
     uint8_t check[KM_MASTER_CHECK_LEN];
 };
 
-/* Seals `secret` under `head`; `ret` is malloc'ed. Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+/* Seals `secret` under `metadata`; `ret` is malloc'ed. Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO. */
 enum km_err km_seal(const struct km_crypto *crypto, const struct km_master_key *master_key,
-                    const ProtobufCBinaryData *head, const struct km_secret *secret,
+                    const ProtobufCBinaryData *metadata, const struct km_secret *secret,
                     ProtobufCBinaryData *ret) KM_CHECKED;
-/* Errors: KM_ERR_CORRUPT (a byte of seal or head is not what was sealed), KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+/* Errors: KM_ERR_CORRUPT (a byte of seal or metadata is not what was sealed), KM_ERR_NOMEM, KM_ERR_CRYPTO. */
 enum km_err km_unseal(const struct km_crypto *crypto, const struct km_master_key *master_key,
-                      const ProtobufCBinaryData *head, const ProtobufCBinaryData *seal,
+                      const ProtobufCBinaryData *metadata, const ProtobufCBinaryData *seal,
                       struct km_secret *ret) KM_CHECKED;
 /* HKDF-SHA-256 of the master key. Errors: KM_ERR_CRYPTO. */
 enum km_err km_seal_derive(const struct km_crypto *crypto, const struct km_secret *master_key, const void *salt,

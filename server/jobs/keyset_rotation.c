@@ -74,7 +74,7 @@ static bool is_pending(void *arg, const Kml__Object *record)
     return set < round->set && km_keyset_is_complete(km_keyset_list_find(round->held, set), round->held->mode);
 }
 
-static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Head *head, Kml__Object *ret)
+static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Metadata *metadata, Kml__Object *ret)
 {
     const struct round *round = arg;
     struct km_mover *mover = round->mover;
@@ -82,7 +82,7 @@ static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Head *
     if (mover->stop)
         return KM_REWRAP_STOP;
 
-    enum km_backend_result result = km_hsm_rewrap(mover->hsm, old, head, ret);
+    enum km_backend_result result = km_hsm_rewrap(mover->hsm, old, metadata, ret);
     if (result == KM_BE_ELSEWHERE) /* the set was made in another HSM, whose server moves the keys */
         return KM_REWRAP_STOP;
     if (result == KM_BE_BAD_RECORD) {

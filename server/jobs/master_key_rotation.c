@@ -142,7 +142,7 @@ static bool have_same_secret(struct km_backend *backend, const Kml__Object *a, c
     return is_same;
 }
 
-static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Head *head, Kml__Object *ret)
+static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Metadata *metadata, Kml__Object *ret)
 {
     struct slice *slice = arg;
     struct km_backend *backend = slice->backend;
@@ -153,11 +153,11 @@ static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Head *
     else if (km_now_ms() >= slice->end_ms)
         return KM_REWRAP_STOP;
 
-    if (backend->ops->reseal(backend, old, head, ret) != KM_BE_OK || !have_same_secret(backend, old, ret)) {
+    if (backend->ops->reseal(backend, old, metadata, ret) != KM_BE_OK || !have_same_secret(backend, old, ret)) {
         KM_LOG_LIMITED(KM_LOG_ERROR,
                        "cannot reseal object %s; the old master key is kept until that succeeds or "
                        "the object is destroyed",
-                       km_hex_encode(head->id.data, head->id.len, id, sizeof(id)));
+                       km_hex_encode(metadata->id.data, metadata->id.len, id, sizeof(id)));
         return KM_REWRAP_SKIP;
     }
 

@@ -107,7 +107,7 @@ static bool propose(struct run *run, Kml__Object *record, uint64_t expect_versio
     km_replica_propose(run->job->service->replica, copy, on_answer, run);
 
     /* Heartbeats queue behind the proposals, so large records go one at a time. */
-    if (record->head.len + record->seal.len > SLOT_BYTES)
+    if (record->metadata.len + record->seal.len > SLOT_BYTES)
         wait_for_answers(run);
     return true;
 }
@@ -135,18 +135,18 @@ static bool replace_one(void *arg, const struct km_object *object)
     Kml__Object old = km_object_record(object);
     Kml__Object record = KML__OBJECT__INIT;
 
-    Kml__Head *head = kml__head__unpack(NULL, object->head_len, object->head);
-    if (!head)
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+    if (!metadata)
         return false;
-    head->version++;
+    metadata->version++;
 
-    enum km_rewrap_step step = job->rewrap(job->arg, &old, head, &record);
+    enum km_rewrap_step step = job->rewrap(job->arg, &old, metadata, &record);
     if (step == KM_REWRAP_REPLACE && (!audit(job, object) || !propose(run, &record, object->version)))
         step = KM_REWRAP_STOP;
 
-    free(record.head.data);
+    free(record.metadata.data);
     free(record.seal.data);
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     return step != KM_REWRAP_STOP;
 }
 

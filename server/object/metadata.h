@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Object heads in memory: building, reading, copying. Everything is malloc'ed, so that kml__head__free_unpacked(head,
+ * Object heads in memory: building, reading, copying. Everything is malloc'ed, so that kml__metadata__free_unpacked(metadata,
  * NULL) frees it. Attributes stay sorted by type, so equal heads pack to equal bytes. No state; any thread.
  */
 #ifndef KM_OBJECT_METADATA_H
@@ -18,41 +18,41 @@
 #define KM_MATERIAL_LEN 16
 #define KM_MATERIAL_WANTED 1 /* a `material` so long, of whatever content, asks the back end for the real one */
 
-/* An empty head with a fresh random id, version 1. Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO (no randomness). */
-enum km_err km_head_new(Kml__Head **ret) KM_CHECKED;
+/* An empty metadata with a fresh random id, version 1. Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO (no randomness). */
+enum km_err km_metadata_new(Kml__Metadata **ret) KM_CHECKED;
 /* A deep copy. Errors: KM_ERR_NOMEM. */
-enum km_err km_head_dup(const Kml__Head *head, Kml__Head **ret) KM_CHECKED;
-/* Gives `head` a fresh random id and CKA_UNIQUE_ID (the id in hex). Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO. */
-enum km_err km_head_fresh_id(Kml__Head *head) KM_CHECKED;
+enum km_err km_metadata_dup(const Kml__Metadata *metadata, Kml__Metadata **ret) KM_CHECKED;
+/* Gives `metadata` a fresh random id and CKA_UNIQUE_ID (the id in hex). Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+enum km_err km_metadata_fresh_id(Kml__Metadata *metadata) KM_CHECKED;
 /* The same with a given id. Errors: KM_ERR_NOMEM. */
-enum km_err km_head_set_id(Kml__Head *head, const uint8_t id[KM_OBJECT_ID_LEN]) KM_CHECKED;
+enum km_err km_metadata_set_id(Kml__Metadata *metadata, const uint8_t id[KM_OBJECT_ID_LEN]) KM_CHECKED;
 /* Replaces a malloc'ed bytes field (token, ...) by a copy of `data`. Errors: KM_ERR_NOMEM. */
-enum km_err km_head_bytes(ProtobufCBinaryData *field, const void *data, size_t len) KM_CHECKED;
+enum km_err km_metadata_bytes(ProtobufCBinaryData *field, const void *data, size_t len) KM_CHECKED;
 /* Replaces a malloc'ed string field (owner, backend) by a copy. Errors: KM_ERR_NOMEM. */
-enum km_err km_head_string(char **field, const char *value) KM_CHECKED;
+enum km_err km_metadata_string(char **field, const char *value) KM_CHECKED;
 /* Packs into malloc'ed memory. Errors: KM_ERR_NOMEM. */
-enum km_err km_head_pack(const Kml__Head *head, ProtobufCBinaryData *ret) KM_CHECKED;
+enum km_err km_metadata_pack(const Kml__Metadata *metadata, ProtobufCBinaryData *ret) KM_CHECKED;
 
 /* The attribute, borrowed, or NULL. */
-const Kml__Attr *km_head_find(const Kml__Head *head, CK_ATTRIBUTE_TYPE type);
+const Kml__Attr *km_metadata_find(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type);
 /* The attribute's value, borrowed, or NULL if the object has no such attribute. */
-const ProtobufCBinaryData *km_head_value(const Kml__Head *head, CK_ATTRIBUTE_TYPE type);
+const ProtobufCBinaryData *km_metadata_value(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type);
 /* Whether there is the attribute (NULL: not), with just this value. */
 bool km_attr_is(const Kml__Attr *attr, const ProtobufCBinaryData *value);
-bool km_head_bool(const Kml__Head *head, CK_ATTRIBUTE_TYPE type, bool absent);
-CK_ULONG km_head_ulong(const Kml__Head *head, CK_ATTRIBUTE_TYPE type, CK_ULONG absent);
+bool km_metadata_bool(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, bool absent);
+CK_ULONG km_metadata_ulong(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, CK_ULONG absent);
 
 /* A private or secret key: what has a value to keep. */
-bool km_head_has_secret(const Kml__Head *head);
+bool km_metadata_has_secret(const Kml__Metadata *metadata);
 /* Programs may read its value: neither CKA_SENSITIVE nor unextractable. For keys with a secret. */
-bool km_head_is_readable(const Kml__Head *head);
+bool km_metadata_is_readable(const Kml__Metadata *metadata);
 
-/* Adds or replaces an attribute, keeping the order. Errors: KM_ERR_NOMEM (head unchanged). */
-enum km_err km_head_put(Kml__Head *head, CK_ATTRIBUTE_TYPE type, const void *value, size_t len) KM_CHECKED;
-enum km_err km_head_put_bool(Kml__Head *head, CK_ATTRIBUTE_TYPE type, bool value) KM_CHECKED;
-enum km_err km_head_put_ulong(Kml__Head *head, CK_ATTRIBUTE_TYPE type, CK_ULONG value) KM_CHECKED;
+/* Adds or replaces an attribute, keeping the order. Errors: KM_ERR_NOMEM (metadata unchanged). */
+enum km_err km_metadata_put(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const void *value, size_t len) KM_CHECKED;
+enum km_err km_metadata_put_bool(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, bool value) KM_CHECKED;
+enum km_err km_metadata_put_ulong(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, CK_ULONG value) KM_CHECKED;
 /* Takes the attribute away, if it is there. */
-void km_head_drop(Kml__Head *head, CK_ATTRIBUTE_TYPE type);
+void km_metadata_drop(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type);
 
 /* One attribute of its own, malloc'ed (kml__attr__free_unpacked), or NULL when memory is short. */
 Kml__Attr *km_attr_new(CK_ATTRIBUTE_TYPE type, const void *value, size_t len);

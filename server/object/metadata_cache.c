@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * One place for each object, found by its bytes: a newcomer takes the place of who had it. What is found is compared
- * whole, so a head that was changed in the store is never mistaken for the old one.
+ * whole, so a metadata that was changed in the store is never mistaken for the old one.
  */
 #include "server/object/metadata_cache.h"
 
@@ -12,62 +12,62 @@
 #include <string.h>
 
 #define PLACES 1024u
-#define CACHED_LEN_MAX 16384 /* bytes; a larger head is unpacked for each use */
+#define CACHED_LEN_MAX 16384 /* bytes; a larger metadata is unpacked for each use */
 
-struct km_shared_head {
+struct km_shared_metadata {
     atomic_uint refs;
-    Kml__Head *head;
+    Kml__Metadata *metadata;
     size_t len;
     uint8_t packed[];
 };
 
-struct km_heads {
+struct km_metadata_cache {
     struct place {
         pthread_mutex_t lock;
-        struct km_shared_head *shared;
+        struct km_shared_metadata *shared;
     } places[PLACES];
 };
 
-struct km_heads *km_heads_new(void)
+struct km_metadata_cache *km_metadata_cache_new(void)
 {
-    struct km_heads *heads = calloc(1, sizeof(*heads));
+    struct km_metadata_cache *heads = calloc(1, sizeof(*heads));
     for (unsigned i = 0; heads && i < PLACES; i++)
         pthread_mutex_init(&heads->places[i].lock, NULL);
     return heads;
 }
 
-void km_heads_free(struct km_heads *heads)
+void km_metadata_cache_free(struct km_metadata_cache *heads)
 {
     for (unsigned i = 0; heads && i < PLACES; i++) {
-        km_shared_head_unref(heads->places[i].shared);
+        km_shared_metadata_unref(heads->places[i].shared);
         pthread_mutex_destroy(&heads->places[i].lock);
     }
     free(heads);
 }
 
-void km_shared_head_unref(struct km_shared_head *shared)
+void km_shared_metadata_unref(struct km_shared_metadata *shared)
 {
     if (!shared || atomic_fetch_sub(&shared->refs, 1) != 1)
         return;
-    kml__head__free_unpacked(shared->head, NULL);
+    kml__metadata__free_unpacked(shared->metadata, NULL);
     free(shared);
 }
 
-Kml__Head *km_shared_head(const struct km_shared_head *shared)
+Kml__Metadata *km_shared_metadata(const struct km_shared_metadata *shared)
 {
-    return shared->head;
+    return shared->metadata;
 }
 
-static struct km_shared_head *unpack(const uint8_t *packed, size_t len)
+static struct km_shared_metadata *unpack(const uint8_t *packed, size_t len)
 {
-    struct km_shared_head *shared = malloc(sizeof(*shared) + len);
-    Kml__Head *head = shared ? kml__head__unpack(NULL, len, packed) : NULL;
-    if (!head) {
+    struct km_shared_metadata *shared = malloc(sizeof(*shared) + len);
+    Kml__Metadata *metadata = shared ? kml__metadata__unpack(NULL, len, packed) : NULL;
+    if (!metadata) {
         free(shared);
         return NULL;
     }
     atomic_init(&shared->refs, 1);
-    shared->head = head;
+    shared->metadata = metadata;
     shared->len = len;
     memcpy(shared->packed, packed, len);
     return shared;
@@ -82,10 +82,10 @@ static uint32_t hash(const uint8_t *packed, size_t len)
     return h ^ h >> 16;
 }
 
-struct km_shared_head *km_heads_get(struct km_heads *heads, const uint8_t *packed, size_t len)
+struct km_shared_metadata *km_metadata_cache_get(struct km_metadata_cache *heads, const uint8_t *packed, size_t len)
 {
     struct place *place = &heads->places[hash(packed, len) % PLACES];
-    struct km_shared_head *shared, *old;
+    struct km_shared_metadata *shared, *old;
     pthread_mutex_lock(&place->lock);
     shared = place->shared;
     bool is_there = shared && shared->len == len && !memcmp(shared->packed, packed, len);
@@ -102,6 +102,6 @@ struct km_shared_head *km_heads_get(struct km_heads *heads, const uint8_t *packe
     old = place->shared;
     place->shared = shared;
     pthread_mutex_unlock(&place->lock);
-    km_shared_head_unref(old);
+    km_shared_metadata_unref(old);
     return shared;
 }

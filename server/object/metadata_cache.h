@@ -11,18 +11,18 @@
 #include <stddef.h>
 #include <stdint.h>
 
-struct km_heads;
-struct km_shared_head; /* immutable */
+struct km_metadata_cache;
+struct km_shared_metadata; /* immutable */
 
 /* NULL: out of memory. */
-struct km_heads *km_heads_new(void);
+struct km_metadata_cache *km_metadata_cache_new(void);
 /* References that were given out stay good. NULL is fine. */
-void km_heads_free(struct km_heads *heads);
+void km_metadata_cache_free(struct km_metadata_cache *heads);
 
-/* A reference to the head whose packed bytes are these. NULL: out of memory, or they are no head. */
-struct km_shared_head *km_heads_get(struct km_heads *heads, const uint8_t *packed, size_t len);
-void km_shared_head_unref(struct km_shared_head *shared);
+/* A reference to the metadata whose packed bytes are these. NULL: out of memory, or they are no metadata. */
+struct km_shared_metadata *km_metadata_cache_get(struct km_metadata_cache *heads, const uint8_t *packed, size_t len);
+void km_shared_metadata_unref(struct km_shared_metadata *shared);
 /* Borrowed, and not to be changed. */
-Kml__Head *km_shared_head(const struct km_shared_head *shared);
+Kml__Metadata *km_shared_metadata(const struct km_shared_metadata *shared);
 
 #endif

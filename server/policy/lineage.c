@@ -39,33 +39,33 @@ uint32_t km_lineage_role(CK_ATTRIBUTE_TYPE type)
     return 0;
 }
 
-uint32_t km_lineage_roles(const Kml__Head *head)
+uint32_t km_lineage_roles(const Kml__Metadata *metadata)
 {
     uint32_t bits = 0;
 
     for (size_t i = 0; i < ROLES; i++)
-        if (km_head_bool(head, roles[i].type, false))
+        if (km_metadata_bool(metadata, roles[i].type, false))
             bits |= roles[i].bit;
     return bits;
 }
 
-uint32_t km_lineage_denied_roles(const Kml__Head *head)
+uint32_t km_lineage_denied_roles(const Kml__Metadata *metadata)
 {
     uint32_t possible = 0;
 
     for (size_t i = 0; i < ROLES; i++)
-        if (km_head_find(head, roles[i].type))
+        if (km_metadata_find(metadata, roles[i].type))
             possible |= roles[i].bit;
-    return possible & ~km_lineage_roles(head);
+    return possible & ~km_lineage_roles(metadata);
 }
 
-Kmw__Template *km_lineage_template(const Kml__Head *head, CK_ATTRIBUTE_TYPE type)
+Kmw__Template *km_lineage_template(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 {
     static const uint8_t empty[1];
-    const ProtobufCBinaryData *value = km_head_value(head, type);
+    const ProtobufCBinaryData *value = km_metadata_value(metadata, type);
 
-    if (!value && type == CKA_UNWRAP_TEMPLATE && head->lineage)
-        value = &head->lineage->unwrap_template;
+    if (!value && type == CKA_UNWRAP_TEMPLATE && metadata->lineage)
+        value = &metadata->lineage->unwrap_template;
     if (!value || value->len == 0)
         return kmw__template__unpack(NULL, 0, empty);
     return kmw__template__unpack(NULL, value->len, value->data);
@@ -74,9 +74,9 @@ Kmw__Template *km_lineage_template(const Kml__Head *head, CK_ATTRIBUTE_TYPE type
 /* --- new keys --- */
 
 /* An unwrapped key may have every role but wrapping, unless CKA_UNWRAP_TEMPLATE says otherwise. */
-static enum km_err read_unwrap_template(const Kml__Head *head, uint32_t *ret)
+static enum km_err read_unwrap_template(const Kml__Metadata *metadata, uint32_t *ret)
 {
-    Kmw__Template *imposed = km_lineage_template(head, CKA_UNWRAP_TEMPLATE);
+    Kmw__Template *imposed = km_lineage_template(metadata, CKA_UNWRAP_TEMPLATE);
     if (!imposed)
         return KM_ERR_NOMEM;
 
@@ -97,25 +97,25 @@ static enum km_err read_unwrap_template(const Kml__Head *head, uint32_t *ret)
     return KM_OK;
 }
 
-enum km_err km_lineage_begin(Kml__Head *head, Kml__Lineage__Origin origin)
+enum km_err km_lineage_begin(Kml__Metadata *metadata, Kml__Lineage__Origin origin)
 {
-    Kml__Lineage *lineage = head->lineage ? head->lineage : malloc(sizeof(*lineage));
+    Kml__Lineage *lineage = metadata->lineage ? metadata->lineage : malloc(sizeof(*lineage));
 
     if (!lineage)
         return KM_ERR_NOMEM;
     kml__lineage__init(lineage);
-    head->lineage = lineage;
+    metadata->lineage = lineage;
     lineage->origin = origin;
-    lineage->roles = km_lineage_roles(head);
-    lineage->was_sensitive = km_head_bool(head, CKA_SENSITIVE, false);
-    lineage->may_unwrap_oaep = km_attr_allows(km_head_value(head, CKA_ALLOWED_MECHANISMS), CKM_RSA_PKCS_OAEP);
-    return read_unwrap_template(head, &lineage->unwrap_roles);
+    lineage->roles = km_lineage_roles(metadata);
+    lineage->was_sensitive = km_metadata_bool(metadata, CKA_SENSITIVE, false);
+    lineage->may_unwrap_oaep = km_attr_allows(km_metadata_value(metadata, CKA_ALLOWED_MECHANISMS), CKM_RSA_PKCS_OAEP);
+    return read_unwrap_template(metadata, &lineage->unwrap_roles);
 }
 
 /* With a public key anybody can encrypt, and check signatures: that it may do so here says nothing. */
-void km_lineage_pair(Kml__Head *public_head, Kml__Head *head)
+void km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata)
 {
-    Kml__Lineage *pair = head->lineage, *other = public_head->lineage;
+    Kml__Lineage *pair = metadata->lineage, *other = public_metadata->lineage;
 
     pair->roles |= other->roles & (KM_ROLE_WRAPS | KM_ROLE_ENCAPSULATES);
     other->roles = pair->roles;
@@ -124,24 +124,24 @@ void km_lineage_pair(Kml__Head *public_head, Kml__Head *head)
     other->may_unwrap_oaep = pair->may_unwrap_oaep;
 }
 
-enum km_err km_lineage_share_template(Kml__Head *public_head, const Kml__Head *head)
+enum km_err km_lineage_share_template(Kml__Metadata *public_metadata, const Kml__Metadata *metadata)
 {
-    const ProtobufCBinaryData *imposed = km_head_value(head, CKA_UNWRAP_TEMPLATE);
+    const ProtobufCBinaryData *imposed = km_metadata_value(metadata, CKA_UNWRAP_TEMPLATE);
 
-    if (!imposed || !km_lineage_is_kek(head))
+    if (!imposed || !km_lineage_is_kek(metadata))
         return KM_OK;
-    return km_head_bytes(&public_head->lineage->unwrap_template, imposed->data, imposed->len);
+    return km_metadata_bytes(&public_metadata->lineage->unwrap_template, imposed->data, imposed->len);
 }
 
 /* --- strength --- */
 
-static unsigned rsa_strength(const Kml__Head *head)
+static unsigned rsa_strength(const Kml__Metadata *metadata)
 {
     static const struct {
         size_t bytes;
         unsigned strength;
     } table[] = {{1024, 200}, {768, 176}, {512, 152}, {384, 128}, {256, 112}};
-    const Kml__Attr *modulus = km_head_find(head, CKA_MODULUS);
+    const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
 
     for (size_t i = 0; modulus && i < sizeof(table) / sizeof(table[0]); i++)
         if (modulus->value.len >= table[i].bytes)
@@ -149,17 +149,17 @@ static unsigned rsa_strength(const Kml__Head *head)
     return 0;
 }
 
-unsigned km_lineage_strength(const Kml__Head *head)
+unsigned km_lineage_strength(const Kml__Metadata *metadata)
 {
     const struct km_domain *domain;
     size_t bits;
 
-    if (head->class_ != CKO_SECRET_KEY && head->key_type == CKK_RSA)
-        return rsa_strength(head);
-    if (head->class_ == CKO_SECRET_KEY) {
-        bits = km_head_ulong(head, CKA_VALUE_LEN, 0) * 8;
+    if (metadata->class_ != CKO_SECRET_KEY && metadata->key_type == CKK_RSA)
+        return rsa_strength(metadata);
+    if (metadata->class_ == CKO_SECRET_KEY) {
+        bits = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0) * 8;
     } else {
-        domain = km_head_domain(head);
+        domain = km_metadata_domain(metadata);
         /* Of lattice keys the sets 1, 2, 3 are as strong as AES with 128, 192, 256 bits. */
         bits = !domain            ? 0
                : domain->set == 0 ? (domain->bits + 1) / 2
@@ -171,46 +171,46 @@ unsigned km_lineage_strength(const Kml__Head *head)
 
 /* --- classification --- */
 
-bool km_lineage_is_kek(const Kml__Head *head)
+bool km_lineage_is_kek(const Kml__Metadata *metadata)
 {
-    const Kml__Lineage *lineage = head->lineage;
+    const Kml__Lineage *lineage = metadata->lineage;
 
     return lineage && lineage->origin == KML__LINEAGE__ORIGIN__GENERATED && lineage->was_sensitive &&
            (lineage->roles & KM_ROLES_WRAPPING) != 0 && (lineage->roles & ~(uint32_t)KM_ROLES_WRAPPING) == 0;
 }
 
-bool km_lineage_is_protected(const Kml__Head *head)
+bool km_lineage_is_protected(const Kml__Metadata *metadata)
 {
-    return km_head_has_secret(head) && !km_head_is_readable(head);
+    return km_metadata_has_secret(metadata) && !km_metadata_is_readable(metadata);
 }
 
-bool km_lineage_unwraps_sensitive(enum km_level level, const Kml__Head *head)
+bool km_lineage_unwraps_sensitive(enum km_level level, const Kml__Metadata *metadata)
 {
     /* An adopted key that cannot decrypt may have wrapped sensitive keys before it was adopted. */
-    bool is_adopted_kek = head->lineage && head->lineage->origin == KML__LINEAGE__ORIGIN__ADOPTED &&
-                          !km_head_bool(head, CKA_DECRYPT, false);
+    bool is_adopted_kek = metadata->lineage && metadata->lineage->origin == KML__LINEAGE__ORIGIN__ADOPTED &&
+                          !km_metadata_bool(metadata, CKA_DECRYPT, false);
 
-    return (level != KM_LEVEL_OFF && (km_lineage_is_kek(head) || is_adopted_kek)) ||
-           (level == KM_LEVEL_STRICT && km_lineage_is_protected(head));
+    return (level != KM_LEVEL_OFF && (km_lineage_is_kek(metadata) || is_adopted_kek)) ||
+           (level == KM_LEVEL_STRICT && km_lineage_is_protected(metadata));
 }
 
-bool km_lineage_has_one_purpose(const Kml__Head *head)
+bool km_lineage_has_one_purpose(const Kml__Metadata *metadata)
 {
     unsigned kinds = 0;
 
     for (size_t i = 0; i < ROLES; i++)
-        if (km_head_bool(head, roles[i].type, false))
+        if (km_metadata_bool(metadata, roles[i].type, false))
             kinds |= 1u << roles[i].kind;
     return (kinds & (kinds - 1)) == 0;
 }
 
-bool km_lineage_has_fixed_dates(const Kml__Head *head)
+bool km_lineage_has_fixed_dates(const Kml__Metadata *metadata)
 {
-    const ProtobufCBinaryData *start = km_head_value(head, CKA_START_DATE);
-    const ProtobufCBinaryData *end = km_head_value(head, CKA_END_DATE);
+    const ProtobufCBinaryData *start = km_metadata_value(metadata, CKA_START_DATE);
+    const ProtobufCBinaryData *end = km_metadata_value(metadata, CKA_END_DATE);
     bool has_dates = (start && start->len > 0) || (end && end->len > 0);
 
-    return has_dates && head->class_ != CKO_CERTIFICATE && !km_head_bool(head, CKA_MODIFIABLE, true);
+    return has_dates && metadata->class_ != CKO_CERTIFICATE && !km_metadata_bool(metadata, CKA_MODIFIABLE, true);
 }
 
 bool km_lineage_keeps_bytes(const struct km_mech *mech)
@@ -230,20 +230,20 @@ bool km_lineage_keeps_bytes(const struct km_mech *mech)
 /* --- inheritance --- */
 
 /* True if either source key has this value for a Boolean attribute. */
-static bool any_has(const Kml__Head *base, const Kml__Head *other, CK_ATTRIBUTE_TYPE type, bool value)
+static bool any_has(const Kml__Metadata *base, const Kml__Metadata *other, CK_ATTRIBUTE_TYPE type, bool value)
 {
-    return km_head_bool(base, type, false) == value || (other && km_head_bool(other, type, false) == value);
+    return km_metadata_bool(base, type, false) == value || (other && km_metadata_bool(other, type, false) == value);
 }
 
-enum km_err km_lineage_inherit(enum km_level level, const Kml__Head *base, const Kml__Head *other,
-                               const struct km_mech *mech, Kml__Head *head)
+enum km_err km_lineage_inherit(enum km_level level, const Kml__Metadata *base, const Kml__Metadata *other,
+                               const struct km_mech *mech, Kml__Metadata *metadata)
 {
-    if (head->class_ != CKO_SECRET_KEY)
+    if (metadata->class_ != CKO_SECRET_KEY)
         return KM_OK;
 
-    bool is_sensitive = km_head_bool(head, CKA_SENSITIVE, false);
-    bool is_extractable = km_head_bool(head, CKA_EXTRACTABLE, true);
-    bool needs_trusted = km_head_bool(head, CKA_WRAP_WITH_TRUSTED, false);
+    bool is_sensitive = km_metadata_bool(metadata, CKA_SENSITIVE, false);
+    bool is_extractable = km_metadata_bool(metadata, CKA_EXTRACTABLE, true);
+    bool needs_trusted = km_metadata_bool(metadata, CKA_WRAP_WITH_TRUSTED, false);
 
     if (km_lineage_keeps_bytes(mech)) {
         is_sensitive |= any_has(base, other, CKA_SENSITIVE, true);
@@ -258,11 +258,11 @@ enum km_err km_lineage_inherit(enum km_level level, const Kml__Head *base, const
     bool was_sensitive = has_history && is_sensitive && !any_has(base, other, CKA_ALWAYS_SENSITIVE, false);
     bool was_unextractable = has_history && !is_extractable && !any_has(base, other, CKA_NEVER_EXTRACTABLE, false);
 
-    if (km_head_put_bool(head, CKA_SENSITIVE, is_sensitive) ||
-        km_head_put_bool(head, CKA_EXTRACTABLE, is_extractable) ||
-        km_head_put_bool(head, CKA_WRAP_WITH_TRUSTED, needs_trusted) ||
-        km_head_put_bool(head, CKA_ALWAYS_SENSITIVE, was_sensitive) ||
-        km_head_put_bool(head, CKA_NEVER_EXTRACTABLE, was_unextractable))
+    if (km_metadata_put_bool(metadata, CKA_SENSITIVE, is_sensitive) ||
+        km_metadata_put_bool(metadata, CKA_EXTRACTABLE, is_extractable) ||
+        km_metadata_put_bool(metadata, CKA_WRAP_WITH_TRUSTED, needs_trusted) ||
+        km_metadata_put_bool(metadata, CKA_ALWAYS_SENSITIVE, was_sensitive) ||
+        km_metadata_put_bool(metadata, CKA_NEVER_EXTRACTABLE, was_unextractable))
         return KM_ERR_NOMEM;
     return KM_OK;
 }

@@ -97,7 +97,7 @@ static struct km_decision check_token_access(const struct km_policy *policy, con
 
 static bool is_private(const struct km_policy_object *object)
 {
-    return object && object->head->is_private;
+    return object && object->metadata->is_private;
 }
 
 static struct km_decision check_login(const struct km_policy_request *request)
@@ -129,7 +129,7 @@ static struct km_decision check_state(const struct km_policy_object *key, bool a
 
     if (key->state == KML__KEY_STATUS__STATE__ACTIVE || (key->may_process && !applies_protection))
         return KM_ALLOW;
-    if (key->head->is_session)
+    if (key->metadata->is_session)
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-state",
                        "the session key equals, or was made from, a token key that is suspended or revoked");
     return KM_DENY(rv, "key-state", reasons[key->state]);
@@ -138,18 +138,18 @@ static struct km_decision check_state(const struct km_policy_object *key, bool a
 static struct km_decision check_usage(const struct km_policy_object *key, const struct key_usage *usage,
                                       const struct km_mech *mech, uint64_t now_ms)
 {
-    const Kml__Head *head = key->head;
-    bool is_right_type = mech->key_type == KM_KEY_TYPE_ANY || km_mech_takes(mech, head->key_type);
-    bool is_right_class = head->class_ == usage->pair_class || head->class_ == CKO_SECRET_KEY;
+    const Kml__Metadata *metadata = key->metadata;
+    bool is_right_type = mech->key_type == KM_KEY_TYPE_ANY || km_mech_takes(mech, metadata->key_type);
+    bool is_right_class = metadata->class_ == usage->pair_class || metadata->class_ == CKO_SECRET_KEY;
 
     if (!is_right_type || !is_right_class)
         return KM_DENY(usage->wrong_type, "key-type", "the mechanism does not take this type of key");
-    if (!km_head_bool(head, usage->attribute, false))
+    if (!km_metadata_bool(metadata, usage->attribute, false))
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-usage", "the key's attributes do not permit this use");
-    if (!km_attr_allows(km_head_value(head, CKA_ALLOWED_MECHANISMS), mech->type))
+    if (!km_attr_allows(km_metadata_value(metadata, CKA_ALLOWED_MECHANISMS), mech->type))
         return KM_DENY(CKR_MECHANISM_INVALID, "allowed-mechanisms",
                        "the mechanism is not in the key's CKA_ALLOWED_MECHANISMS");
-    if (!km_attr_is_within(km_head_value(head, CKA_START_DATE), km_head_value(head, CKA_END_DATE), now_ms,
+    if (!km_attr_is_within(km_metadata_value(metadata, CKA_START_DATE), km_metadata_value(metadata, CKA_END_DATE), now_ms,
                            usage->applies_protection))
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-dates",
                        "today is not within the key's CKA_START_DATE and CKA_END_DATE");
@@ -158,16 +158,16 @@ static struct km_decision check_usage(const struct km_policy_object *key, const 
 }
 
 /* PKCS#11 v3.2 5.18.4 */
-static struct km_decision check_wrap(const Kml__Head *wrapping_key, const struct km_policy_object *target)
+static struct km_decision check_wrap(const Kml__Metadata *wrapping_key, const struct km_policy_object *target)
 {
-    const Kml__Head *head = target->head;
+    const Kml__Metadata *metadata = target->metadata;
 
     KM_REQUIRE(check_state(target, true /* applies_protection */, CKR_KEY_NOT_WRAPPABLE));
-    if (!km_head_has_secret(head))
+    if (!km_metadata_has_secret(metadata))
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "key-type", "only private and secret keys can be wrapped");
-    if (!km_head_bool(head, CKA_EXTRACTABLE, false))
+    if (!km_metadata_bool(metadata, CKA_EXTRACTABLE, false))
         return KM_DENY(CKR_KEY_UNEXTRACTABLE, "extractable", "the key's CKA_EXTRACTABLE is false");
-    if (km_head_bool(head, CKA_WRAP_WITH_TRUSTED, false) && !km_head_bool(wrapping_key, CKA_TRUSTED, false))
+    if (km_metadata_bool(metadata, CKA_WRAP_WITH_TRUSTED, false) && !km_metadata_bool(wrapping_key, CKA_TRUSTED, false))
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "wrap-with-trusted", "the key requires a wrapping key with CKA_TRUSTED");
 
     Kmw__Template *required = km_lineage_template(wrapping_key, CKA_WRAP_TEMPLATE);
@@ -176,7 +176,7 @@ static struct km_decision check_wrap(const Kml__Head *wrapping_key, const struct
 
     bool is_match = true;
     for (size_t i = 0; i < required->n_attrs; i++)
-        is_match &= km_attr_is(km_head_find(head, required->attrs[i]->type), &required->attrs[i]->value);
+        is_match &= km_attr_is(km_metadata_find(metadata, required->attrs[i]->type), &required->attrs[i]->value);
     kmw__template__free_unpacked(required, NULL);
 
     if (!is_match)
@@ -187,27 +187,27 @@ static struct km_decision check_wrap(const Kml__Head *wrapping_key, const struct
 
 /* --- objects --- */
 
-static bool keeps_attribute(const Kml__Head *source, const Kml__Head *copy, CK_ATTRIBUTE_TYPE type)
+static bool keeps_attribute(const Kml__Metadata *source, const Kml__Metadata *copy, CK_ATTRIBUTE_TYPE type)
 {
-    const ProtobufCBinaryData *value = km_head_value(source, type);
+    const ProtobufCBinaryData *value = km_metadata_value(source, type);
 
-    return !value || value->len == 0 || km_attr_is(km_head_find(copy, type), value);
+    return !value || value->len == 0 || km_attr_is(km_metadata_find(copy, type), value);
 }
 
-static struct km_decision check_copy(const struct km_policy_object *source, const Kml__Head *copy)
+static struct km_decision check_copy(const struct km_policy_object *source, const Kml__Metadata *copy)
 {
-    const Kml__Head *head = source->head;
+    const Kml__Metadata *metadata = source->metadata;
 
     KM_REQUIRE(check_state(source, true /* applies_protection */, CKR_ACTION_PROHIBITED));
-    if (!km_head_bool(head, CKA_COPYABLE, true))
+    if (!km_metadata_bool(metadata, CKA_COPYABLE, true))
         return KM_DENY(CKR_ACTION_PROHIBITED, "copyable", "the object's CKA_COPYABLE is false");
-    if (!head->is_session && copy->is_session && km_lineage_is_protected(head))
+    if (!metadata->is_session && copy->is_session && km_lineage_is_protected(metadata))
         return KM_DENY(CKR_ACTION_PROHIBITED, "session-copy",
                        "a sensitive token key cannot be copied to a session; use the token key");
 
-    bool keeps_dates = keeps_attribute(head, copy, CKA_START_DATE) && keeps_attribute(head, copy, CKA_END_DATE) &&
-                       keeps_attribute(head, copy, CKA_MODIFIABLE);
-    if (km_lineage_has_fixed_dates(head) && !keeps_dates)
+    bool keeps_dates = keeps_attribute(metadata, copy, CKA_START_DATE) && keeps_attribute(metadata, copy, CKA_END_DATE) &&
+                       keeps_attribute(metadata, copy, CKA_MODIFIABLE);
+    if (km_lineage_has_fixed_dates(metadata) && !keeps_dates)
         return KM_DENY(CKR_ACTION_PROHIBITED, "key-dates",
                        "a copy of an unmodifiable key must keep its validity dates and stay unmodifiable");
 
@@ -220,23 +220,23 @@ static struct km_decision check_object(const struct km_policy_request *request)
 
     switch (request->action) {
     case KM_ACTION_WRAP:
-        return check_wrap(object->head, request->target);
+        return check_wrap(object->metadata, request->target);
 
     case KM_ACTION_OBJECT_COPY:
         return check_copy(object, request->drafts[0]);
 
     case KM_ACTION_OBJECT_SET:
-        if (!km_head_bool(object->head, CKA_MODIFIABLE, true))
+        if (!km_metadata_bool(object->metadata, CKA_MODIFIABLE, true))
             return KM_DENY(CKR_ACTION_PROHIBITED, "modifiable", "the object's CKA_MODIFIABLE is false");
         return KM_ALLOW;
 
     case KM_ACTION_OBJECT_DESTROY:
-        if (!km_head_bool(object->head, CKA_DESTROYABLE, true))
+        if (!km_metadata_bool(object->metadata, CKA_DESTROYABLE, true))
             return KM_DENY(CKR_ACTION_PROHIBITED, "destroyable", "the object's CKA_DESTROYABLE is false");
         return KM_ALLOW;
 
     case KM_ACTION_OBJECT_EXPORT:
-        if (km_lineage_is_protected(object->head))
+        if (km_lineage_is_protected(object->metadata))
             return KM_DENY(CKR_ATTRIBUTE_SENSITIVE, "sensitive", "the key is sensitive or unextractable");
         return check_state(object, true /* applies_protection */, CKR_KEY_FUNCTION_NOT_PERMITTED);
 
@@ -266,6 +266,6 @@ struct km_decision km_policy_decide(const struct km_policy *policy, const struct
         KM_REQUIRE(km_separation_decide(km_levels_of(policy->levels, request->token->label), request));
 
     struct km_decision decision = KM_ALLOW;
-    decision.needs_pin = usage && km_head_bool(request->key->head, CKA_ALWAYS_AUTHENTICATE, false);
+    decision.needs_pin = usage && km_metadata_bool(request->key->metadata, CKA_ALWAYS_AUTHENTICATE, false);
     return decision;
 }

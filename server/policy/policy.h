@@ -29,7 +29,7 @@ struct km_policy {
 
 /* An existing object whose authenticity has been established. */
 struct km_policy_object {
-    const Kml__Head *head;
+    const Kml__Metadata *metadata;
     Kml__KeyStatus__State state; /* session objects: active only while their source keys are */
     bool may_process;            /* may verify, decrypt and unwrap although not active */
 };
@@ -52,7 +52,7 @@ struct km_policy_request {
     const struct km_policy_object *other;  /* the second key of a derivation */
     const struct km_policy_object *target; /* the key to be wrapped */
 
-    Kml__Head *const *drafts; /* the objects as they would be after the request */
+    Kml__Metadata *const *drafts; /* the objects as they would be after the request */
     size_t n_drafts;
 };
 

@@ -31,7 +31,7 @@
 
 /* A rule about one key of a request. `imposed` is the template that the key imposes on new keys. */
 typedef struct km_decision template_rule(enum km_level level, const struct km_policy_request *request,
-                                         const Kml__Head *key, const Kmw__Template *imposed);
+                                         const Kml__Metadata *key, const Kmw__Template *imposed);
 
 static struct km_decision apply(template_rule *rule, enum km_level level, const struct km_policy_request *request,
                                 const struct km_policy_object *key, CK_ATTRIBUTE_TYPE template_type)
@@ -39,11 +39,11 @@ static struct km_decision apply(template_rule *rule, enum km_level level, const 
     if (!key)
         return KM_ALLOW;
 
-    Kmw__Template *imposed = km_lineage_template(key->head, template_type);
+    Kmw__Template *imposed = km_lineage_template(key->metadata, template_type);
     if (!imposed)
         return KM_DENY(CKR_HOST_MEMORY, "lineage", "out of memory");
 
-    struct km_decision decision = rule(level, request, key->head, imposed);
+    struct km_decision decision = rule(level, request, key->metadata, imposed);
     kmw__template__free_unpacked(imposed, NULL);
     return decision;
 }
@@ -54,27 +54,27 @@ static bool imposes_protection(const Kmw__Template *imposed)
            !km_attr_bool(imposed->attrs, imposed->n_attrs, CKA_EXTRACTABLE, true);
 }
 
-static bool has_origin(const Kml__Head *key, Kml__Lineage__Origin origin)
+static bool has_origin(const Kml__Metadata *key, Kml__Lineage__Origin origin)
 {
     return key->lineage && key->lineage->origin == origin;
 }
 
 /* True if the application can make the key again with other templates, so that its own bind nothing. */
-static bool is_repeatable(const Kml__Head *key)
+static bool is_repeatable(const Kml__Metadata *key)
 {
     return has_origin(key, KML__LINEAGE__ORIGIN__DERIVED) || has_origin(key, KML__LINEAGE__ORIGIN__UNWRAPPED);
 }
 
 /* Rule 7. Keys have one purpose at this level, so a template that sets one use excludes the others. */
-static struct km_decision check_purpose_is_fixed(const Kml__Head *source, const Kmw__Template *imposed,
-                                                 const Kml__Head *result)
+static struct km_decision check_purpose_is_fixed(const Kml__Metadata *source, const Kmw__Template *imposed,
+                                                 const Kml__Metadata *result)
 {
     static const CK_ATTRIBUTE_TYPE uses[] = {CKA_DERIVE, CKA_WRAP, CKA_UNWRAP};
     bool makes_keys = false;
     bool is_fixed = km_lineage_is_kek(source) && !(source->lineage->unwrap_roles & km_lineage_denied_roles(result));
 
     for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++) {
-        makes_keys |= km_head_bool(result, uses[i], false);
+        makes_keys |= km_metadata_bool(result, uses[i], false);
         is_fixed |= km_attr_bool(imposed->attrs, imposed->n_attrs, uses[i], false);
     }
 
@@ -107,7 +107,7 @@ static bool is_authenticated(const struct km_policy_request *request)
 /* OAEP alone would unwrap the temporary AES key of CKM_RSA_AES_KEY_WRAP, which then decrypts the rest. */
 static struct km_decision check_rsa_aes(const struct km_policy_request *request, CK_RV rv)
 {
-    const Kml__Lineage *lineage = request->key->head->lineage;
+    const Kml__Lineage *lineage = request->key->metadata->lineage;
 
     if (request->mech->scheme != KM_MS_RSA_AES_WRAP || (lineage && !lineage->may_unwrap_oaep))
         return KM_ALLOW;
@@ -120,10 +120,10 @@ static struct km_decision check_rsa_aes(const struct km_policy_request *request,
 static struct km_decision check_wrapping_mechanism(enum km_level level, const struct km_policy_request *request,
                                                    const Kmw__Template *imposed, CK_RV rv)
 {
-    const Kml__Head *key = request->key->head;
+    const Kml__Metadata *key = request->key->metadata;
     bool has_tag = request->mech->scheme == KM_MS_GCM || request->mech->scheme == KM_MS_CCM;
     bool protects_results = km_lineage_unwraps_sensitive(level, key) ||
-                            (imposes_protection(imposed) && !km_head_bool(key, CKA_DECRYPT, false));
+                            (imposes_protection(imposed) && !km_metadata_bool(key, CKA_DECRYPT, false));
 
     if (has_tag && request->param->tag_bits < TAG_BITS_MIN)
         return KM_DENY(CKR_MECHANISM_PARAM_INVALID, "lineage.mechanism",
@@ -140,7 +140,7 @@ static struct km_decision check_wrapping_mechanism(enum km_level level, const st
 
 /* XTS uses the halves of its key separately, so another key made again as XTS could be attacked one half
  * at a time. A source key therefore handles either XTS keys or all others. */
-static struct km_decision check_xts(const Kml__Head *key, const Kmw__Template *imposed, CK_RV rv)
+static struct km_decision check_xts(const Kml__Metadata *key, const Kmw__Template *imposed, CK_RV rv)
 {
     bool is_for_xts = km_attr_ulong(imposed->attrs, imposed->n_attrs, CKA_KEY_TYPE, CKK_AES) == CKK_AES_XTS;
 
@@ -157,16 +157,16 @@ static bool unwraps_private(const Kmw__Template *imposed)
 }
 
 /* True if `key` has no value for the attribute, or `imposed` has the same one. */
-static bool restores(const Kmw__Template *imposed, const Kml__Head *key, CK_ATTRIBUTE_TYPE type)
+static bool restores(const Kmw__Template *imposed, const Kml__Metadata *key, CK_ATTRIBUTE_TYPE type)
 {
-    const ProtobufCBinaryData *value = km_head_value(key, type);
+    const ProtobufCBinaryData *value = km_metadata_value(key, type);
     const Kmw__Attr *restored = km_attr_find(imposed->attrs, imposed->n_attrs, type);
 
     return !value || value->len == 0 || (restored && km_bytes_are_equal(value, &restored->value));
 }
 
 /* Rule 4. */
-static struct km_decision check_restrictions_survive(const Kml__Head *key, const Kmw__Template *imposed)
+static struct km_decision check_restrictions_survive(const Kml__Metadata *key, const Kmw__Template *imposed)
 {
 #define LOSES(what)                                                                                                    \
     KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.restrictions",                                                             \
@@ -177,9 +177,9 @@ static struct km_decision check_restrictions_survive(const Kml__Head *key, const
         return LOSES("CKA_PRIVATE");
     if (!restores(imposed, key, CKA_ALLOWED_MECHANISMS))
         return LOSES("CKA_ALLOWED_MECHANISMS");
-    if (km_head_bool(key, CKA_ALWAYS_AUTHENTICATE, false) && !restores(imposed, key, CKA_ALWAYS_AUTHENTICATE))
+    if (km_metadata_bool(key, CKA_ALWAYS_AUTHENTICATE, false) && !restores(imposed, key, CKA_ALWAYS_AUTHENTICATE))
         return LOSES("CKA_ALWAYS_AUTHENTICATE");
-    if (km_head_bool(key, CKA_WRAP_WITH_TRUSTED, false) && !restores(imposed, key, CKA_WRAP_WITH_TRUSTED))
+    if (km_metadata_bool(key, CKA_WRAP_WITH_TRUSTED, false) && !restores(imposed, key, CKA_WRAP_WITH_TRUSTED))
         return LOSES("CKA_WRAP_WITH_TRUSTED");
 
     bool restores_dates = restores(imposed, key, CKA_START_DATE) && restores(imposed, key, CKA_END_DATE) &&
@@ -198,9 +198,9 @@ static struct km_decision check_restrictions_survive(const Kml__Head *key, const
 }
 
 static struct km_decision check_wrap(enum km_level level, const struct km_policy_request *request,
-                                     const Kml__Head *wrapping_key, const Kmw__Template *imposed)
+                                     const Kml__Metadata *wrapping_key, const Kmw__Template *imposed)
 {
-    const Kml__Head *key = request->target->head;
+    const Kml__Metadata *key = request->target->metadata;
     unsigned strength = km_lineage_strength(key);
 
     KM_REQUIRE(check_wrapping_mechanism(level, request, imposed, CKR_KEY_NOT_WRAPPABLE));
@@ -215,7 +215,7 @@ static struct km_decision check_wrap(enum km_level level, const struct km_policy
     KM_REQUIRE(check_rsa_aes(request, CKR_KEY_NOT_WRAPPABLE));
 
     /* The SO vouches for the private key, unless that is on this token and can do more than unwrap. */
-    bool is_trusted = wrapping_key->class_ == CKO_PUBLIC_KEY && km_head_bool(wrapping_key, CKA_TRUSTED, false);
+    bool is_trusted = wrapping_key->class_ == CKO_PUBLIC_KEY && km_metadata_bool(wrapping_key, CKA_TRUSTED, false);
     if (is_trusted && (km_lineage_is_kek(wrapping_key) || !has_origin(wrapping_key, KML__LINEAGE__ORIGIN__GENERATED)))
         return KM_ALLOW;
 
@@ -235,21 +235,21 @@ static struct km_decision check_wrap(enum km_level level, const struct km_policy
 }
 
 static struct km_decision check_unwrap(enum km_level level, const struct km_policy_request *request,
-                                       const Kml__Head *key, const Kmw__Template *imposed)
+                                       const Kml__Metadata *key, const Kmw__Template *imposed)
 {
-    const Kml__Head *result = request->drafts[0];
+    const Kml__Metadata *result = request->drafts[0];
 
     KM_REQUIRE(check_wrapping_mechanism(level, request, imposed, CKR_KEY_FUNCTION_NOT_PERMITTED));
 
     /* Success or failure tells whether the padding was valid (Bleichenbacher, CRYPTO 1998). */
-    if (request->mech->scheme == KM_MS_PKCS1 && !km_head_bool(key, CKA_DECRYPT, false))
+    if (request->mech->scheme == KM_MS_PKCS1 && !km_metadata_bool(key, CKA_DECRYPT, false))
         return KM_DENY(
             CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
             "unwrapping with CKM_RSA_PKCS amounts to decryption and requires CKA_DECRYPT; use CKM_RSA_PKCS_OAEP");
 
     if (!km_lineage_unwraps_sensitive(level, key))
         return KM_ALLOW;
-    if (!km_head_bool(result, CKA_SENSITIVE, false))
+    if (!km_metadata_bool(result, CKA_SENSITIVE, false))
         return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.unwrap",
                        "this key unwraps only into sensitive keys; set CKA_SENSITIVE");
     if (level == KM_LEVEL_STRICT)
@@ -290,7 +290,7 @@ static size_t hash_block_len(const struct km_mech *mech)
 }
 
 /* Rule 6: the only length to which the output may be truncated. */
-static CK_ULONG derived_len(enum km_level level, const Kml__Head *base, const Kmw__Template *imposed)
+static CK_ULONG derived_len(enum km_level level, const Kml__Metadata *base, const Kmw__Template *imposed)
 {
     if (level == KM_LEVEL_STRICT && is_repeatable(base))
         return DERIVED_LEN_DEFAULT;
@@ -298,7 +298,7 @@ static CK_ULONG derived_len(enum km_level level, const Kml__Head *base, const Km
 }
 
 static struct km_decision check_derive(enum km_level level, const struct km_policy_request *request,
-                                       const Kml__Head *base, const Kmw__Template *imposed)
+                                       const Kml__Metadata *base, const Kmw__Template *imposed)
 {
     const struct km_mech *mech = request->mech;
 
@@ -309,7 +309,7 @@ static struct km_decision check_derive(enum km_level level, const struct km_poli
                        "CONCATENATE, XOR and EXTRACT can reveal a sensitive or unextractable key; use CKM_HKDF_DERIVE");
 
     /* HMAC replaces a key longer than a block by its hash (RFC 2104), so the hash is as good as the key. */
-    if (mech->scheme == KM_MS_HASH && km_head_ulong(base, CKA_VALUE_LEN, 0) > hash_block_len(mech))
+    if (mech->scheme == KM_MS_HASH && km_metadata_ulong(base, CKA_VALUE_LEN, 0) > hash_block_len(mech))
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
                        "the hash of a sensitive key this long is an equivalent HMAC key; use CKM_HKDF_DERIVE");
 
@@ -317,7 +317,7 @@ static struct km_decision check_derive(enum km_level level, const struct km_poli
         return KM_ALLOW;
 
     for (size_t i = 0; i < request->n_drafts; i++) {
-        CK_ULONG len = km_head_ulong(request->drafts[i], CKA_VALUE_LEN, 0);
+        CK_ULONG len = km_metadata_ulong(request->drafts[i], CKA_VALUE_LEN, 0);
 
         if (!km_lineage_is_protected(request->drafts[i]))
             return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
@@ -339,7 +339,7 @@ static struct km_decision check_derive(enum km_level level, const struct km_poli
 
 static struct km_decision check_signature(const struct km_policy_request *request)
 {
-    if (request->mech->scheme != KM_MS_RAW || km_head_bool(request->key->head, CKA_DECRYPT, false))
+    if (request->mech->scheme != KM_MS_RAW || km_metadata_bool(request->key->metadata, CKA_DECRYPT, false))
         return KM_ALLOW;
     return KM_DENY(
         CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
@@ -353,7 +353,7 @@ static struct km_decision check_single_purpose(const struct km_policy_request *r
         return KM_ALLOW;
 
     for (size_t i = 0; i < request->n_drafts; i++)
-        if (km_head_has_secret(request->drafts[i]) && !km_lineage_has_one_purpose(request->drafts[i]))
+        if (km_metadata_has_secret(request->drafts[i]) && !km_lineage_has_one_purpose(request->drafts[i]))
             return KM_DENY(
                 CKR_TEMPLATE_INCONSISTENT, "lineage.roles",
                 "keys of this token have one purpose: encryption, signing, wrapping, derivation or encapsulation");

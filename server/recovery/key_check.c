@@ -106,8 +106,8 @@ static enum km_backend_result try_builtin(struct km_backend *builtin, uint64_t c
 
 static void print_key(const char *verdict, struct km_store *store, const struct km_object *object, const char *reason)
 {
-    Kml__Head *head = kml__head__unpack(NULL, object->head_len, object->head);
-    const ProtobufCBinaryData *label = head ? km_head_value(head, CKA_LABEL) : NULL;
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+    const ProtobufCBinaryData *label = metadata ? km_metadata_value(metadata, CKA_LABEL) : NULL;
     struct km_token token = {0};
     char label_text[128] = "";
     char id[KM_HEX_SIZE(KM_ID_LEN)];
@@ -123,7 +123,7 @@ static void print_key(const char *verdict, struct km_store *store, const struct 
     km_sanitize_text(line);
     puts(line);
 
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
 }
 
 static bool check_record(void *arg, const struct km_object *object)

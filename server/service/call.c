@@ -269,7 +269,7 @@ enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)
 
 struct km_cleanup {
     struct km_cleanup *next;
-    enum { FREE_BYTES, FREE_MESSAGE, UNREF_HEAD, UNREF_OBJECT, FREE_CALL } kind;
+    enum { FREE_BYTES, FREE_MESSAGE, UNREF_METADATA, UNREF_OBJECT, FREE_CALL } kind;
     void *data;
     size_t len;
 };
@@ -289,8 +289,8 @@ static void clean(const struct km_call *call, int kind, void *data, size_t len)
 {
     if (kind == FREE_MESSAGE) {
         protobuf_c_message_free_unpacked(data, NULL);
-    } else if (kind == UNREF_HEAD) {
-        km_shared_head_unref(data);
+    } else if (kind == UNREF_METADATA) {
+        km_shared_metadata_unref(data);
     } else if (kind == UNREF_OBJECT) {
         const struct km_object *object = data;
         if (object->seal_len > 0 &&
@@ -322,9 +322,9 @@ bool km_call_own(struct km_call *call, void *data, size_t len)
     return add_cleanup(call, FREE_BYTES, data, len);
 }
 
-bool km_call_own_head(struct km_call *call, Kml__Head *head)
+bool km_call_own_metadata(struct km_call *call, Kml__Metadata *metadata)
 {
-    return add_cleanup(call, FREE_MESSAGE, head, 0);
+    return add_cleanup(call, FREE_MESSAGE, metadata, 0);
 }
 
 bool km_call_own_result(struct km_call *call, Kml__Result *result)
@@ -337,9 +337,9 @@ bool km_call_own_call(struct km_call *call, struct km_call *other)
     return add_cleanup(call, FREE_CALL, other, 0);
 }
 
-bool km_call_share(struct km_call *call, struct km_shared_head *shared)
+bool km_call_share(struct km_call *call, struct km_shared_metadata *shared)
 {
-    return add_cleanup(call, UNREF_HEAD, shared, 0);
+    return add_cleanup(call, UNREF_METADATA, shared, 0);
 }
 
 bool km_call_keep(struct km_call *call, const struct km_object *object)
@@ -377,7 +377,7 @@ enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result r
 
     KM_STEP(km_call_backend(call, result, rv));
     for (size_t i = 0; i < call->n_drafts; i++) {
-        is_owned &= km_call_own(call, records[i].head.data, records[i].head.len);
+        is_owned &= km_call_own(call, records[i].metadata.data, records[i].metadata.len);
         is_owned &= km_call_own(call, records[i].seal.data, records[i].seal.len);
     }
     return is_owned ? KM_FLOW_GO : km_call_err(call, KM_ERR_NOMEM, "making the object");
@@ -395,17 +395,17 @@ enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *messag
 }
 
 enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed, Kml__Object *ret_record,
-                                   const Kml__Head **ret_head)
+                                   const Kml__Metadata **ret_metadata)
 {
     Kml__Object *record = kml__object__unpack(&call->arena.allocator, packed->len, packed->data);
-    Kml__Head *head = record ? kml__head__unpack(&call->arena.allocator, record->head.len, record->head.data) : NULL;
-    if (!head)
+    Kml__Metadata *metadata = record ? kml__metadata__unpack(&call->arena.allocator, record->metadata.len, record->metadata.data) : NULL;
+    if (!metadata)
         return km_call_err(call, KM_ERR_NOMEM, "decoding the object");
 
     kml__object__init(ret_record);
-    ret_record->head = record->head;
+    ret_record->metadata = record->metadata;
     ret_record->seal = record->seal;
-    *ret_head = head;
+    *ret_metadata = metadata;
     return KM_FLOW_GO;
 }
 

@@ -109,7 +109,7 @@ struct km_service {
     struct km_audit *audit;
     const struct km_access *access;
     struct km_pin_locks *pin_locks;
-    struct km_heads *heads;
+    struct km_metadata_cache *metadata_cache;
     struct km_scheduler *scheduler;
     struct km_progress *progress;
     struct km_keygen_queue *keygen_queue;
@@ -170,7 +170,7 @@ struct km_call {
     const struct km_resolved_object *listed;
 
     /* Set by the operation's `prepare` function, through draft.h: */
-    Kml__Head *drafts[KM_DRAFTS_MAX];
+    Kml__Metadata *drafts[KM_DRAFTS_MAX];
     const Kmw__Template *templates[KM_DRAFTS_MAX]; /* that each draft was made from, or NULL */
     size_t n_drafts;
     Kml__Attr **secrets; /* to be sealed with the first draft */
@@ -238,19 +238,19 @@ bool km_call_is_in_grace(const struct km_call *call);
 
 /* Zeroed memory that lives as long as the call. */
 void *km_call_alloc(struct km_call *call, size_t n, size_t size);
-/* The call wipes and frees malloc'ed memory, frees an unpacked head or secret, or lets go of an object, at its end.
+/* The call wipes and frees malloc'ed memory, frees an unpacked metadata or secret, or lets go of an object, at its end.
  * False: out of memory, and it was done at once. */
 bool km_call_own(struct km_call *call, void *data, size_t len);
-bool km_call_own_head(struct km_call *call, Kml__Head *head);
+bool km_call_own_metadata(struct km_call *call, Kml__Metadata *metadata);
 bool km_call_own_result(struct km_call *call, Kml__Result *result);
 bool km_call_own_call(struct km_call *call, struct km_call *other);
-bool km_call_share(struct km_call *call, struct km_shared_head *shared);
+bool km_call_share(struct km_call *call, struct km_shared_metadata *shared);
 bool km_call_keep(struct km_call *call, const struct km_object *object);
 /* Encodes `message` into the call's memory. Errors: out of memory. */
 enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message, ProtobufCBinaryData *ret);
 /* Decodes a kml.Object that a server is known to have encoded into the call's memory. Errors: out of memory. */
 enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed, Kml__Object *ret_record,
-                                   const Kml__Head **ret_head);
+                                   const Kml__Metadata **ret_metadata);
 /* Has the back end wipe the key of an object that has left the store. */
 void km_forget_gone(struct km_service *service, const struct km_object *object);
 

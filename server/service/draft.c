@@ -34,43 +34,43 @@ static enum km_flow check_memory(struct km_call *call, enum km_err err)
 
 /* --- ancestors --- */
 
-static enum km_err add_ancestor(Kml__Head *head, const ProtobufCBinaryData *id, uint64_t revised)
+static enum km_err add_ancestor(Kml__Metadata *metadata, const ProtobufCBinaryData *id, uint64_t revised)
 {
-    size_t n = head->n_ancestors;
+    size_t n = metadata->n_ancestors;
     for (size_t i = 0; i < n; i++)
-        if (head->ancestors[i].len == id->len && !memcmp(head->ancestors[i].data, id->data, id->len))
+        if (metadata->ancestors[i].len == id->len && !memcmp(metadata->ancestors[i].data, id->data, id->len))
             return KM_OK;
     if (n >= ANCESTORS_MAX)
         return KM_ERR_ARG;
-    ProtobufCBinaryData *more = realloc(head->ancestors, (n + 1) * sizeof(*more));
+    ProtobufCBinaryData *more = realloc(metadata->ancestors, (n + 1) * sizeof(*more));
     if (!more)
         return KM_ERR_NOMEM;
-    head->ancestors = more;
-    uint64_t *numbers = realloc(head->ancestors_revised, (n + 1) * sizeof(*numbers));
+    metadata->ancestors = more;
+    uint64_t *numbers = realloc(metadata->ancestors_revised, (n + 1) * sizeof(*numbers));
     if (!numbers)
         return KM_ERR_NOMEM;
-    head->ancestors_revised = numbers;
+    metadata->ancestors_revised = numbers;
     more[n] = (ProtobufCBinaryData){0, NULL};
     numbers[n] = revised;
-    enum km_err err = km_head_bytes(&more[n], id->data, id->len);
+    enum km_err err = km_metadata_bytes(&more[n], id->data, id->len);
     if (!err)
-        head->n_ancestors = head->n_ancestors_revised = n + 1;
+        metadata->n_ancestors = metadata->n_ancestors_revised = n + 1;
     return err;
 }
 
 /* A session object is valid only while the token keys that it was made from are. */
-static enum km_flow add_ancestors(struct km_call *call, Kml__Head *head, const struct km_resolved_object *source)
+static enum km_flow add_ancestors(struct km_call *call, Kml__Metadata *metadata, const struct km_resolved_object *source)
 {
     enum km_err err = KM_OK;
 
-    if (!source || !head->is_session)
+    if (!source || !metadata->is_session)
         return KM_FLOW_GO;
 
-    const Kml__Head *parent = source->facts.head;
+    const Kml__Metadata *parent = source->facts.metadata;
     if (source->stored)
-        err = add_ancestor(head, &parent->id, parent->revised);
+        err = add_ancestor(metadata, &parent->id, parent->revised);
     for (size_t i = 0; i < parent->n_ancestors && !err; i++)
-        err = add_ancestor(head, &parent->ancestors[i], parent->ancestors_revised[i]);
+        err = add_ancestor(metadata, &parent->ancestors[i], parent->ancestors_revised[i]);
 
     if (err == KM_ERR_ARG)
         return km_call_rv(call, CKR_FUNCTION_FAILED, "a session key can descend from at most 16 token keys");
@@ -84,71 +84,71 @@ const char *km_home_of(const struct km_service *service, const char *label)
     return km_homes_of(service->conf.homes, label, km_router_hsm(service->backend) != NULL);
 }
 
-/* Takes `head`. */
-static enum km_flow append(struct km_call *call, Kml__Head *head, const Kmw__Template *template)
+/* Takes `metadata`. */
+static enum km_flow append(struct km_call *call, Kml__Metadata *metadata, const Kmw__Template *template)
 {
-    if (!km_call_own_head(call, head))
+    if (!km_call_own_metadata(call, metadata))
         return check_memory(call, KM_ERR_NOMEM);
 
     assert(call->n_drafts < KM_DRAFTS_MAX);
     call->templates[call->n_drafts] = template;
-    call->drafts[call->n_drafts++] = head;
+    call->drafts[call->n_drafts++] = metadata;
 
     /* Ask the back end for the fingerprint by which copies of a secret key are recognized. */
-    if (head->class_ == CKO_SECRET_KEY && head->material.len == 0 && km_store_feature_level(call->service->store) >= 3)
-        return check_memory(call, km_head_bytes(&head->material, "", KM_MATERIAL_WANTED));
+    if (metadata->class_ == CKO_SECRET_KEY && metadata->material.len == 0 && km_store_feature_level(call->service->store) >= 3)
+        return check_memory(call, km_metadata_bytes(&metadata->material, "", KM_MATERIAL_WANTED));
     return KM_FLOW_GO;
 }
 
 /* Binds a new object to the call's token, identity, login and keys. */
-static enum km_flow bind_to_call(struct km_call *call, Kml__Head *head)
+static enum km_flow bind_to_call(struct km_call *call, Kml__Metadata *metadata)
 {
-    KM_STEP(check_memory(call, km_head_bytes(&head->token, call->token.id, KM_ID_LEN)));
-    KM_STEP(check_memory(call, km_head_string(&head->owner, call->identity->uri)));
-    head->token_instance = call->token.instance;
-    head->created_ms = km_store_time_ms(call->service->store);
+    KM_STEP(check_memory(call, km_metadata_bytes(&metadata->token, call->token.id, KM_ID_LEN)));
+    KM_STEP(check_memory(call, km_metadata_string(&metadata->owner, call->identity->uri)));
+    metadata->token_instance = call->token.instance;
+    metadata->created_ms = km_store_time_ms(call->service->store);
 
-    if (head->is_session) {
-        head->login_epoch = head->is_private ? call->ticket.epoch : 0;
-        head->expires_ms = km_replica_time_ms(call->service->replica) + KM_SESSION_OBJECT_AGE_MS;
-        KM_STEP(check_memory(call, km_head_bytes(&head->session_history, call->token.history, KM_HISTORY_LEN)));
+    if (metadata->is_session) {
+        metadata->login_epoch = metadata->is_private ? call->ticket.epoch : 0;
+        metadata->expires_ms = km_replica_time_ms(call->service->replica) + KM_SESSION_OBJECT_AGE_MS;
+        KM_STEP(check_memory(call, km_metadata_bytes(&metadata->session_history, call->token.history, KM_HISTORY_LEN)));
     }
 
-    KM_STEP(add_ancestors(call, head, call->keys[KM_KEY_MAIN]));
-    return add_ancestors(call, head, call->keys[KM_KEY_OTHER]);
+    KM_STEP(add_ancestors(call, metadata, call->keys[KM_KEY_MAIN]));
+    return add_ancestors(call, metadata, call->keys[KM_KEY_OTHER]);
 }
 
 enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template, enum km_template_phase phase,
                           CK_OBJECT_CLASS class)
 {
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     const char *reason = NULL;
 
     assert(call->n_secrets == 0);
-    CK_RV rv = km_template_new(or_empty(template), phase, call->mech, class, km_call_is_so(call), &head, &call->secrets,
+    CK_RV rv = km_template_new(or_empty(template), phase, call->mech, class, km_call_is_so(call), &metadata, &call->secrets,
                                &call->n_secrets, &reason);
     if (rv != CKR_OK)
         return km_call_rv(call, rv, reason);
-    KM_STEP(append(call, head, template));
+    KM_STEP(append(call, metadata, template));
 
-    const ProtobufCBinaryData *value = km_head_value(head, CKA_VALUE);
+    const ProtobufCBinaryData *value = km_metadata_value(metadata, CKA_VALUE);
     if (phase != KM_TP_CREATE && (call->n_secrets > 0 || (value && value->len > 0)))
         return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
                           "CKA_VALUE is the result of this operation and cannot be given");
 
     /* An HSM adds nothing to a key that applications may read. */
-    const char *backend = km_lineage_is_protected(head) ? km_home_of(call->service, call->token.label) : "builtin";
-    KM_STEP(check_memory(call, km_head_string(&head->backend, backend)));
-    if (phase != KM_TP_ADOPT && km_lineage_is_protected(head))
-        KM_STEP(check_memory(call, km_hsm_mark_draft(call->service, head)));
-    return bind_to_call(call, head);
+    const char *backend = km_lineage_is_protected(metadata) ? km_home_of(call->service, call->token.label) : "builtin";
+    KM_STEP(check_memory(call, km_metadata_string(&metadata->backend, backend)));
+    if (phase != KM_TP_ADOPT && km_lineage_is_protected(metadata))
+        KM_STEP(check_memory(call, km_hsm_mark_draft(call->service, metadata)));
+    return bind_to_call(call, metadata);
 }
 
 /* Adds the attributes that `key` imposes to `merged`, which has room for KM_ATTRS_MAX. */
 static enum km_flow impose(struct km_call *call, const struct km_resolved_object *key, CK_ATTRIBUTE_TYPE type,
                            Kmw__Template *merged)
 {
-    const ProtobufCBinaryData *packed = key ? km_head_value(key->facts.head, type) : NULL;
+    const ProtobufCBinaryData *packed = key ? km_metadata_value(key->facts.metadata, type) : NULL;
     if (!packed || packed->len == 0)
         return KM_FLOW_GO;
 
@@ -177,19 +177,19 @@ static enum km_flow read_data_len(struct km_call *call, const ProtobufCBinaryDat
     return KM_FLOW_GO;
 }
 
-static enum km_flow inherit(struct km_call *call, const Kmw__Template *template, Kml__Head *head)
+static enum km_flow inherit(struct km_call *call, const Kmw__Template *template, Kml__Metadata *metadata)
 {
     enum km_level level = km_levels_of(call->service->conf.levels, call->token.label);
-    const Kml__Head *source = call->keys[KM_KEY_MAIN]->facts.head;
+    const Kml__Metadata *source = call->keys[KM_KEY_MAIN]->facts.metadata;
     const struct km_resolved_object *other = call->keys[KM_KEY_OTHER];
 
     if (call->action != KM_ACTION_UNWRAP)
         return check_memory(call,
-                            km_lineage_inherit(level, source, other ? other->facts.head : NULL, call->mech, head));
+                            km_lineage_inherit(level, source, other ? other->facts.metadata : NULL, call->mech, metadata));
 
     /* Where the policy requires a sensitive key, that is the default. */
     if (km_lineage_unwraps_sensitive(level, source) && !km_attr_find(template->attrs, template->n_attrs, CKA_SENSITIVE))
-        return check_memory(call, km_head_put_bool(head, CKA_SENSITIVE, true));
+        return check_memory(call, km_metadata_put_bool(metadata, CKA_SENSITIVE, true));
     return KM_FLOW_GO;
 }
 
@@ -222,20 +222,20 @@ enum km_flow km_draft_from_keys(struct km_call *call, const Kmw__Template *templ
     return inherit(call, template, call->drafts[call->n_drafts - 1]);
 }
 
-typedef CK_RV change_fn(const Kml__Head *old, const Kmw__Template *template, bool is_so, Kml__Head **ret_head,
+typedef CK_RV change_fn(const Kml__Metadata *old, const Kmw__Template *template, bool is_so, Kml__Metadata **ret_metadata,
                         const char **ret_reason);
 
 static enum km_flow draft_changed(struct km_call *call, change_fn *change, const Kmw__Template *template)
 {
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     const char *reason = NULL;
 
-    CK_RV rv = change(call->keys[KM_KEY_MAIN]->facts.head, or_empty(template), km_call_is_so(call), &head, &reason);
+    CK_RV rv = change(call->keys[KM_KEY_MAIN]->facts.metadata, or_empty(template), km_call_is_so(call), &metadata, &reason);
     if (rv != CKR_OK)
         return km_call_rv(call, rv, reason);
-    KM_STEP(append(call, head, template));
+    KM_STEP(append(call, metadata, template));
 
-    if (km_template_take_secrets(head, &call->secrets, &call->n_secrets) != CKR_OK)
+    if (km_template_take_secrets(metadata, &call->secrets, &call->n_secrets) != CKR_OK)
         return check_memory(call, KM_ERR_NOMEM);
     return KM_FLOW_GO;
 }
@@ -273,7 +273,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
 
     const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
     if (call->action == KM_ACTION_OBJECT_COPY && source->stored && km_store_feature_level(call->service->store) >= 2)
-        body.source = source->facts.head->id;
+        body.source = source->facts.metadata->id;
 
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;

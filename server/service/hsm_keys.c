@@ -68,12 +68,12 @@ void km_hsm_clear_gone(struct km_service *service, const struct km_object *objec
 
 static bool is_taken(const Kml__Object *object, const ProtobufCBinaryData *ids, size_t n_ids)
 {
-    Kml__Head *head = kml__head__unpack(NULL, object->head.len, object->head.data);
-    bool is_taken = !head; /* who it is cannot be said, so it is left alone */
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    bool is_taken = !metadata; /* who it is cannot be said, so it is left alone */
     for (size_t i = 0; i < n_ids && !is_taken; i++)
-        is_taken = km_bytes_are_equal(&ids[i], &head->id);
-    if (head)
-        kml__head__free_unpacked(head, NULL);
+        is_taken = km_bytes_are_equal(&ids[i], &metadata->id);
+    if (metadata)
+        kml__metadata__free_unpacked(metadata, NULL);
     return is_taken;
 }
 

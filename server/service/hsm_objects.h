@@ -9,7 +9,7 @@
 #include "server/service/call.h"
 
 /* In native mode, gives the draft of a new key its kml.CreationMark. Errors: KM_ERR_NOMEM. */
-enum km_err km_hsm_mark_draft(struct km_service *service, Kml__Head *head) KM_CHECKED;
+enum km_err km_hsm_mark_draft(struct km_service *service, Kml__Metadata *metadata) KM_CHECKED;
 
 /* Classifies a listed object. A native key younger than `min_age_s` seconds is no orphan. */
 Kmw__HsmObject__Kind km_hsm_object_kind(struct km_service *service, const Kmw__HsmObject *object, uint32_t min_age_s);

@@ -76,7 +76,7 @@ static bool uses_hsm(const struct km_call *call)
 /* With the lock. NULL: the table is full, or the duration is random because it is a search for primes. */
 static struct kind *kind_of(struct km_keygen_queue *queue, const struct km_call *call)
 {
-    const struct km_domain *domain = km_head_domain(call->drafts[0]);
+    const struct km_domain *domain = km_metadata_domain(call->drafts[0]);
 
     if (call->mech->key_type == CKK_RSA)
         return NULL;

@@ -205,7 +205,7 @@ static enum km_flow check_work(struct km_call *call)
     const char *reason = NULL;
 
     for (size_t i = 0; i < call->n_drafts; i++) {
-        CK_ULONG len = km_head_ulong(call->drafts[i], CKA_VALUE_LEN, 0);
+        CK_ULONG len = km_metadata_ulong(call->drafts[i], CKA_VALUE_LEN, 0);
 
         output_len += len < KM_ATTR_VALUE_MAX ? len : KM_ATTR_VALUE_MAX;
     }

@@ -36,9 +36,9 @@ static void add_attribute(Kmw__Object *out, Kmw__Attr *storage, uint64_t type, P
 
 enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object *object, const Kmw__Template *secrets)
 {
-    const Kml__Head *head = object->head;
+    const Kml__Metadata *metadata = object->metadata;
     size_t n_secrets = secrets ? secrets->n_attrs : 0;
-    size_t n_attrs = head->n_attrs + n_secrets + 1;
+    size_t n_attrs = metadata->n_attrs + n_secrets + 1;
 
     Kmw__Object *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__Attr **list = km_call_alloc(call, n_attrs, sizeof(*list));
@@ -47,29 +47,29 @@ enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object
         return km_call_err(call, KM_ERR_NOMEM, "making the reply");
 
     kmw__object__init(out);
-    out->id = head->id;
-    out->version = head->version;
+    out->id = metadata->id;
+    out->version = metadata->version;
     out->state = (Kmw__KeyState)object->state;
     out->may_process = object->may_process;
     out->attrs = list;
 
-    for (size_t i = 0; i < head->n_attrs; i++)
-        add_attribute(out, storage, head->attrs[i]->type, head->attrs[i]->value);
+    for (size_t i = 0; i < metadata->n_attrs; i++)
+        add_attribute(out, storage, metadata->attrs[i]->type, metadata->attrs[i]->value);
     for (size_t i = 0; i < n_secrets; i++)
         add_attribute(out, storage, secrets->attrs[i]->type, secrets->attrs[i]->value);
-    if (km_head_has_secret(head)) {
+    if (km_metadata_has_secret(metadata)) {
         add_attribute(out, storage, CKA_KEYMOOT_BACKEND,
-                      (ProtobufCBinaryData){strlen(head->backend), (uint8_t *)head->backend});
-        out->needs_hsm = strcmp(head->backend, "hsm") == 0;
+                      (ProtobufCBinaryData){strlen(metadata->backend), (uint8_t *)metadata->backend});
+        out->needs_hsm = strcmp(metadata->backend, "hsm") == 0;
     }
 
     call->out.objects->objects[call->out.objects->n_objects++] = out;
     return KM_FLOW_GO;
 }
 
-enum km_flow km_reply_session_object(struct km_call *call, const Kml__Head *head, const Kml__Object *record)
+enum km_flow km_reply_session_object(struct km_call *call, const Kml__Metadata *metadata, const Kml__Object *record)
 {
-    const struct km_policy_object object = {.head = head};
+    const struct km_policy_object object = {.metadata = metadata};
     Kmw__ObjectsReply *reply = call->out.objects;
 
     KM_STEP(km_reply_object(call, &object, NULL));
@@ -86,7 +86,7 @@ static enum km_flow reply_if_visible(struct km_call *call, const struct km_resol
 
     if (object->stored)
         return km_reply_object(call, &object->facts, NULL);
-    return km_reply_session_object(call, object->facts.head, &object->record);
+    return km_reply_session_object(call, object->facts.metadata, &object->record);
 }
 
 enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
@@ -95,11 +95,11 @@ enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
     bool has_companion = result->companion.len > 0;
 
     if (has_companion)
-        KM_STEP(km_call_decode_object(call, &result->companion, &companion.record, &companion.facts.head));
+        KM_STEP(km_call_decode_object(call, &result->companion, &companion.record, &companion.facts.metadata));
     KM_STEP(km_reply_objects(call, result->n_ids + 1));
 
     /* The public key comes first. */
-    if (has_companion && companion.facts.head->class_ == CKO_PUBLIC_KEY)
+    if (has_companion && companion.facts.metadata->class_ == CKO_PUBLIC_KEY)
         KM_STEP(reply_if_visible(call, &companion));
 
     for (size_t i = 0; i < result->n_ids; i++) {
@@ -113,7 +113,7 @@ enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
         KM_STEP(reply_if_visible(call, &object));
     }
 
-    if (has_companion && companion.facts.head->class_ == CKO_PRIVATE_KEY)
+    if (has_companion && companion.facts.metadata->class_ == CKO_PRIVATE_KEY)
         KM_STEP(reply_if_visible(call, &companion));
     return km_call_rv(call, CKR_OK, NULL);
 }

@@ -100,11 +100,11 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
     if (!km_call_keep(call, object))
         return km_call_err(call, KM_ERR_NOMEM, "reading the object");
 
-    struct km_shared_head *shared = km_heads_get(call->service->heads, object->head, object->head_len);
+    struct km_shared_metadata *shared = km_metadata_cache_get(call->service->metadata_cache, object->metadata, object->metadata_len);
     if (!shared || !km_call_share(call, shared))
         return km_call_err(call, KM_ERR_NOMEM, "reading the object");
 
-    ret->facts = (struct km_policy_object){km_shared_head(shared), object->state, object->may_process};
+    ret->facts = (struct km_policy_object){km_shared_metadata(shared), object->state, object->may_process};
     ret->stored = object;
     ret->record = km_object_record(object);
 
@@ -170,22 +170,22 @@ enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *o
     return compute_tag(call, ret, ret->data + ret->len - TAG_LEN);
 }
 
-static const char *session_fault(const struct km_call *call, const Kml__Head *head)
+static const char *session_fault(const struct km_call *call, const Kml__Metadata *metadata)
 {
-    if (memcmp(head->token.data, call->token.id, KM_ID_LEN) != 0 || head->token_instance != call->token.instance)
+    if (memcmp(metadata->token.data, call->token.id, KM_ID_LEN) != 0 || metadata->token_instance != call->token.instance)
         return "the session object belongs to another token, or to one that was initialised again";
-    if (head->session_history.len != KM_HISTORY_LEN ||
-        memcmp(head->session_history.data, call->token.history, KM_HISTORY_LEN) != 0)
+    if (metadata->session_history.len != KM_HISTORY_LEN ||
+        memcmp(metadata->session_history.data, call->token.history, KM_HISTORY_LEN) != 0)
         return "the cluster was restored after the session object was made";
-    if (strcmp(head->owner, call->identity->uri) != 0)
+    if (strcmp(metadata->owner, call->identity->uri) != 0)
         return "the session object belongs to another identity";
-    if (head->is_private && (!km_call_is_user(call) || head->login_epoch != call->ticket.epoch))
+    if (metadata->is_private && (!km_call_is_user(call) || metadata->login_epoch != call->ticket.epoch))
         return "the session object belongs to another login";
 
     uint64_t now_ms = km_replica_time_ms(call->service->replica);
-    if (head->expires_ms > now_ms + KM_SESSION_OBJECT_AGE_MS + KM_POSTDATED_MAX_MS)
+    if (metadata->expires_ms > now_ms + KM_SESSION_OBJECT_AGE_MS + KM_POSTDATED_MAX_MS)
         return "the cluster's time was set back after the session object was made";
-    if (now_ms >= head->expires_ms)
+    if (now_ms >= metadata->expires_ms)
         return "the session object has expired";
     return NULL;
 }
@@ -208,22 +208,22 @@ static enum km_flow check_key_set(struct km_call *call, const Kml__Object *recor
  * was made from or is equal to. */
 static enum km_flow check_session(struct km_call *call, struct km_resolved_object *object, CK_RV invalid)
 {
-    const Kml__Head *head = object->facts.head;
-    const char *fault = session_fault(call, head);
+    const Kml__Metadata *metadata = object->facts.metadata;
+    const char *fault = session_fault(call, metadata);
     if (fault)
         return km_call_rv(call, invalid, fault);
 
-    struct km_material material = km_material_of(head->class_, object->record.head.data, object->record.head.len);
+    struct km_material material = km_material_of(metadata->class_, object->record.metadata.data, object->record.metadata.len);
     bool is_active = km_store_is_in_use(call->service->store, call->token.id, material);
 
-    for (size_t i = 0; i < head->n_ancestors; i++) {
-        const struct km_object *stored = find_in_token(call, &head->ancestors[i]);
+    for (size_t i = 0; i < metadata->n_ancestors; i++) {
+        const struct km_object *stored = find_in_token(call, &metadata->ancestors[i]);
         struct km_resolved_object ancestor;
 
         if (!stored)
             return km_call_rv(call, invalid, "a key that the session object was made from has been destroyed");
         KM_STEP(km_resolve_stored(call, stored, &ancestor));
-        if (ancestor.facts.head->revised != head->ancestors_revised[i])
+        if (ancestor.facts.metadata->revised != metadata->ancestors_revised[i])
             return km_call_rv(call, invalid, "a key that the session object was made from has been changed");
         is_active &= ancestor.facts.state == KML__KEY_STATUS__STATE__ACTIVE;
     }
@@ -247,7 +247,7 @@ static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryD
     if (err)
         return km_call_err(call, err, "verifying the session object");
 
-    KM_STEP(km_call_decode_object(call, blob, &ret->record, &ret->facts.head));
+    KM_STEP(km_call_decode_object(call, blob, &ret->record, &ret->facts.metadata));
     KM_STEP(check_key_set(call, &ret->record, invalid));
     return check_session(call, ret, invalid);
 }
@@ -255,7 +255,7 @@ static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryD
 static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template *template, CK_RV invalid,
                                        struct km_resolved_object *ret)
 {
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     Kml__Attr **secrets = NULL;
     size_t n_secrets = 0;
     const char *reason = NULL;
@@ -264,20 +264,20 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
         km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, false))
         return km_call_rv(call, invalid, "only a public session key can be sent as a template");
 
-    if (km_template_new(template, KM_TP_CREATE, NULL, 0, false /* is_so */, &head, &secrets, &n_secrets, &reason) !=
+    if (km_template_new(template, KM_TP_CREATE, NULL, 0, false /* is_so */, &metadata, &secrets, &n_secrets, &reason) !=
         CKR_OK)
         return km_call_rv(call, invalid, reason);
     km_template_secrets_free(secrets, n_secrets);
-    if (!km_call_own_head(call, head))
+    if (!km_call_own_metadata(call, metadata))
         return km_call_err(call, KM_ERR_NOMEM, "reading the public key");
 
     kml__object__init(&ret->record);
-    KM_STEP(km_call_encode(call, &head->base, &ret->record.head));
+    KM_STEP(km_call_encode(call, &metadata->base, &ret->record.metadata));
 
-    struct km_material material = km_material_of(head->class_, ret->record.head.data, ret->record.head.len);
+    struct km_material material = km_material_of(metadata->class_, ret->record.metadata.data, ret->record.metadata.len);
     if (!km_store_is_in_use(call->service->store, call->token.id, material))
         ret->facts.state = KML__KEY_STATUS__STATE__SUSPENDED;
-    ret->facts.head = head;
+    ret->facts.metadata = metadata;
     return KM_FLOW_GO;
 }
 
@@ -328,7 +328,7 @@ static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_o
     struct km_resolved_object now = *key;
 
     if (key->stored) {
-        const struct km_object *stored = find_in_token(call, &key->facts.head->id);
+        const struct km_object *stored = find_in_token(call, &key->facts.metadata->id);
         if (!stored)
             return km_call_rv(call, invalid, "the key was destroyed during the request");
         KM_STEP(km_resolve_stored(call, stored, &now));
@@ -336,7 +336,7 @@ static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_o
         KM_STEP(check_session(call, &now, invalid));
     }
 
-    if (now.facts.head->version != key->facts.head->version || now.facts.state != key->facts.state ||
+    if (now.facts.metadata->version != key->facts.metadata->version || now.facts.state != key->facts.state ||
         now.facts.may_process != key->facts.may_process)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "the key was changed, suspended or revoked during the request");

@@ -31,7 +31,7 @@ enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
 
     KM_STEP(km_resolve_stored(call, object, &page->objects[page->n_objects]));
     page->n_objects++;
-    page->bytes += object->head_len;
+    page->bytes += object->metadata_len;
     return KM_FLOW_GO;
 }
 
@@ -73,16 +73,16 @@ static bool has_sealed_value(struct km_call *call, const struct km_object *objec
 }
 
 static bool is_match(struct km_call *call, const struct query *query, const struct km_object *object,
-                     const Kml__Head *head, struct km_arena *scratch)
+                     const Kml__Metadata *metadata, struct km_arena *scratch)
 {
-    const struct km_policy_object facts = {head, object->state, object->may_process};
+    const struct km_policy_object facts = {metadata, object->state, object->may_process};
 
     if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &facts))
         return false;
     if (!query->value)
         return true;
     if (object->class != CKO_DATA || object->seal_len == 0)
-        return km_attr_is(km_head_find(head, CKA_VALUE), query->value);
+        return km_attr_is(km_metadata_find(metadata, CKA_VALUE), query->value);
 
     return km_call_may(call, KM_ACTION_OBJECT_EXPORT, &facts) && has_sealed_value(call, object, query->value, scratch);
 }
@@ -94,9 +94,9 @@ static enum km_flow consider(struct km_call *call, const struct query *query, co
     struct km_arena scratch;
 
     km_arena_init(&scratch);
-    const Kml__Head *head = kml__head__unpack(&scratch.allocator, object->head_len, object->head);
-    bool is_decoded = head != NULL;
-    bool matches = is_decoded && is_match(call, query, object, head, &scratch);
+    const Kml__Metadata *metadata = kml__metadata__unpack(&scratch.allocator, object->metadata_len, object->metadata);
+    bool is_decoded = metadata != NULL;
+    bool matches = is_decoded && is_match(call, query, object, metadata, &scratch);
     km_arena_fini(&scratch);
 
     if (matches)

@@ -176,12 +176,12 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->is_backend_ok = true;
     service->abreast = km_listener_threads();
     service->pin_locks = km_pin_locks_new();
-    service->heads = km_heads_new();
+    service->metadata_cache = km_metadata_cache_new();
     service->master_keys = km_master_keys_new(store, backend->keyring, conf->cluster, conf->master_keys);
     service->uncommitted = km_quota_new(KM_UNCOMMITTED_BYTES, KM_UNCOMMITTED_BYTES);
     service->progress = km_progress_new();
     service->keygen_queue = km_keygen_queue_new();
-    if (!service->progress || !service->keygen_queue || !service->pin_locks || !service->heads ||
+    if (!service->progress || !service->keygen_queue || !service->pin_locks || !service->metadata_cache ||
         !service->master_keys || !service->uncommitted)
         goto out;
     const unsigned threads[KM_JOB_KINDS] = {
@@ -226,7 +226,7 @@ void km_service_free(struct km_service *service)
     km_progress_free(service->progress);
     km_pin_locks_free(service->pin_locks);
     km_quota_free(service->uncommitted);
-    km_heads_free(service->heads);
+    km_metadata_cache_free(service->metadata_cache);
     km_master_keys_free(service->master_keys);
     free(service);
 }

@@ -23,7 +23,7 @@
 #define GENERATED_BITS_STEP 8 /* a modulus is whole bytes */
 
 struct building {
-    Kml__Head *head;
+    Kml__Metadata *metadata;
     Kml__Attr **secrets;
     size_t n_secrets;
     enum km_template_phase phase;
@@ -105,9 +105,9 @@ static const Kml__Attr *secret_of(const struct building *b, CK_ATTRIBUTE_TYPE ty
 /* Takes one attribute of a new object's template. */
 static CK_RV take_attr(struct building *b, const Kmw__Attr *attr)
 {
-    const struct km_attr_row *row = km_attr_row(attr->type, b->head->class_, b->head->key_type);
+    const struct km_attr_row *row = km_attr_row(attr->type, b->metadata->class_, b->metadata->key_type);
     /* CKM_HKDF_DATA derives data */
-    bool is_created = b->phase == KM_TP_CREATE || b->phase == KM_TP_ADOPT || b->head->class_ == CKO_DATA;
+    bool is_created = b->phase == KM_TP_CREATE || b->phase == KM_TP_ADOPT || b->metadata->class_ == CKO_DATA;
     unsigned flag = is_created ? KM_AF_CREATE : KM_AF_GENERATE;
     const Kml__Attr *there;
 
@@ -121,7 +121,7 @@ static CK_RV take_attr(struct building *b, const Kmw__Attr *attr)
     if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !b->is_so)
         return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_READ_ONLY, attr->type,
                                   "can be made true by the SO only");
-    there = (row->flags & KM_AF_SECRET) != 0 ? secret_of(b, attr->type) : km_head_find(b->head, attr->type);
+    there = (row->flags & KM_AF_SECRET) != 0 ? secret_of(b, attr->type) : km_metadata_find(b->metadata, attr->type);
     if (there && attr->type != CKA_CLASS && attr->type != CKA_KEY_TYPE) /* those two were read already */
         return km_attr_is(there, &attr->value)
                    ? CKR_OK
@@ -131,7 +131,7 @@ static CK_RV take_attr(struct building *b, const Kmw__Attr *attr)
         return append_secret(&b->secrets, &b->n_secrets, attr->type, &attr->value) ? CKR_OK : no_memory(b->ret_reason);
     if (!km_attr_is(there, &attr->value) && there)
         return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCONSISTENT, attr->type, "does not fit the operation");
-    if (km_head_put(b->head, attr->type, attr->value.data, attr->value.len) != KM_OK)
+    if (km_metadata_put(b->metadata, attr->type, attr->value.data, attr->value.len) != KM_OK)
         return no_memory(b->ret_reason);
     return CKR_OK;
 }
@@ -141,7 +141,7 @@ static CK_RV take_attr(struct building *b, const Kmw__Attr *attr)
 static CK_RV fill(struct building *b)
 {
     static const uint8_t zeros[8];
-    bool is_wrapping = km_head_bool(b->head, CKA_WRAP, false) || km_head_bool(b->head, CKA_UNWRAP, false);
+    bool is_wrapping = km_metadata_bool(b->metadata, CKA_WRAP, false) || km_metadata_bool(b->metadata, CKA_UNWRAP, false);
     const struct km_attr_row *rows;
     size_t n;
 
@@ -151,9 +151,9 @@ static CK_RV fill(struct building *b)
         uint8_t truth = row->init == 1;
         enum km_err err = KM_OK;
 
-        if (km_attr_row(row->type, b->head->class_, b->head->key_type) != row)
+        if (km_attr_row(row->type, b->metadata->class_, b->metadata->key_type) != row)
             continue;
-        if (km_head_find(b->head, row->type) || secret_of(b, row->type))
+        if (km_metadata_find(b->metadata, row->type) || secret_of(b, row->type))
             continue;
         if (b->phase == KM_TP_CREATE && (row->flags & KM_AF_REQUIRED) != 0)
             return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, row->type, "is missing");
@@ -164,9 +164,9 @@ static CK_RV fill(struct building *b)
         if (is_wrapping && (km_lineage_role(row->type) & ~(KM_ROLE_WRAPS | KM_ROLE_UNWRAPS)) != 0)
             truth = 0;
         if (row->kind == KM_ATTR_BOOL)
-            err = km_head_put(b->head, row->type, &truth, 1);
+            err = km_metadata_put(b->metadata, row->type, &truth, 1);
         else
-            err = km_head_put(b->head, row->type, zeros, row->kind == KM_ATTR_ULONG ? 8 : 0);
+            err = km_metadata_put(b->metadata, row->type, zeros, row->kind == KM_ATTR_ULONG ? 8 : 0);
         if (err != KM_OK)
             return no_memory(b->ret_reason);
     }
@@ -175,52 +175,52 @@ static CK_RV fill(struct building *b)
 
 /* --- rules over several attributes --- */
 
-/* Holds for every head, new or changed. */
-CK_RV km_template_check(const Kml__Head *head, const char **ret_reason)
+/* Holds for every metadata, new or changed. */
+CK_RV km_template_check(const Kml__Metadata *metadata, const char **ret_reason)
 {
-    const Kml__Attr *start = km_head_find(head, CKA_START_DATE), *end = km_head_find(head, CKA_END_DATE);
+    const Kml__Attr *start = km_metadata_find(metadata, CKA_START_DATE), *end = km_metadata_find(metadata, CKA_END_DATE);
 
     if (start && end && start->value.len == 8 && end->value.len == 8 &&
         memcmp(start->value.data, end->value.data, 8) > 0)
         return km_template_refuse(ret_reason, CKR_TEMPLATE_INCONSISTENT, CKA_END_DATE, "is before CKA_START_DATE");
-    if (km_head_bool(head, CKA_ALWAYS_AUTHENTICATE, false) && !head->is_private)
+    if (km_metadata_bool(metadata, CKA_ALWAYS_AUTHENTICATE, false) && !metadata->is_private)
         return km_template_refuse(ret_reason, CKR_TEMPLATE_INCONSISTENT, CKA_ALWAYS_AUTHENTICATE, "needs CKA_PRIVATE");
     return CKR_OK;
 }
 
-void km_template_read_flags(Kml__Head *head)
+void km_template_read_flags(Kml__Metadata *metadata)
 {
-    head->is_session = !km_head_bool(head, CKA_TOKEN, false);
-    head->is_private = km_head_bool(head, CKA_PRIVATE, true);
+    metadata->is_session = !km_metadata_bool(metadata, CKA_TOKEN, false);
+    metadata->is_private = km_metadata_bool(metadata, CKA_PRIVATE, true);
 }
 
 /* Why session secret keys are born readable: attr.def. */
 static CK_RV put_origin(struct building *b, const struct km_mech *mech)
 {
-    Kml__Head *head = b->head;
+    Kml__Metadata *metadata = b->metadata;
     static const Kml__Lineage__Origin origins[] = {
         [KM_TP_CREATE] = KML__LINEAGE__ORIGIN__IMPORTED,  [KM_TP_GENERATE] = KML__LINEAGE__ORIGIN__GENERATED,
         [KM_TP_UNWRAP] = KML__LINEAGE__ORIGIN__UNWRAPPED, [KM_TP_DERIVE] = KML__LINEAGE__ORIGIN__DERIVED,
         [KM_TP_ADOPT] = KML__LINEAGE__ORIGIN__ADOPTED,
     };
     bool is_generated = b->phase == KM_TP_GENERATE;
-    bool is_sensitive = km_head_bool(head, CKA_SENSITIVE, !head->is_session);
-    bool is_extractable = km_head_bool(head, CKA_EXTRACTABLE, head->is_session || b->phase == KM_TP_UNWRAP);
-    bool has_secret = km_head_has_secret(head);
-    enum km_err err = km_head_put_bool(head, CKA_LOCAL, is_generated);
+    bool is_sensitive = km_metadata_bool(metadata, CKA_SENSITIVE, !metadata->is_session);
+    bool is_extractable = km_metadata_bool(metadata, CKA_EXTRACTABLE, metadata->is_session || b->phase == KM_TP_UNWRAP);
+    bool has_secret = km_metadata_has_secret(metadata);
+    enum km_err err = km_metadata_put_bool(metadata, CKA_LOCAL, is_generated);
 
     if (err == KM_OK)
-        err = km_head_put_ulong(head, CKA_KEY_GEN_MECHANISM, is_generated ? mech->type : CK_UNAVAILABLE_INFORMATION);
+        err = km_metadata_put_ulong(metadata, CKA_KEY_GEN_MECHANISM, is_generated ? mech->type : CK_UNAVAILABLE_INFORMATION);
     if (err == KM_OK && has_secret)
-        err = km_head_put_bool(head, CKA_SENSITIVE, is_sensitive);
+        err = km_metadata_put_bool(metadata, CKA_SENSITIVE, is_sensitive);
     if (err == KM_OK && has_secret)
-        err = km_head_put_bool(head, CKA_EXTRACTABLE, is_extractable);
+        err = km_metadata_put_bool(metadata, CKA_EXTRACTABLE, is_extractable);
     if (err == KM_OK && has_secret)
-        err = km_head_put_bool(head, CKA_ALWAYS_SENSITIVE, is_generated && is_sensitive);
+        err = km_metadata_put_bool(metadata, CKA_ALWAYS_SENSITIVE, is_generated && is_sensitive);
     if (err == KM_OK && has_secret)
-        err = km_head_put_bool(head, CKA_NEVER_EXTRACTABLE, is_generated && !is_extractable);
+        err = km_metadata_put_bool(metadata, CKA_NEVER_EXTRACTABLE, is_generated && !is_extractable);
     if (err == KM_OK)
-        err = km_lineage_begin(head, is_generated && mech->scheme == KM_MS_PBKDF2
+        err = km_lineage_begin(metadata, is_generated && mech->scheme == KM_MS_PBKDF2
                                          ? KML__LINEAGE__ORIGIN__IMPORTED /* the password's owner knows it */
                                          : origins[b->phase]);
     return err == KM_OK ? CKR_OK : no_memory(b->ret_reason);
@@ -229,22 +229,22 @@ static CK_RV put_origin(struct building *b, const struct km_mech *mech)
 /* The curve or parameter set of a key pair, by name. */
 static CK_RV check_domain(struct building *b)
 {
-    CK_ATTRIBUTE_TYPE type = km_domain_attr(b->head->key_type);
-    const Kml__Attr *attr = km_head_find(b->head, type);
+    CK_ATTRIBUTE_TYPE type = km_domain_attr(b->metadata->key_type);
+    const Kml__Attr *attr = km_metadata_find(b->metadata, type);
     CK_RV rv;
 
-    if (b->head->key_type == CKK_RSA)
+    if (b->metadata->key_type == CKK_RSA)
         return CKR_OK;
     if (!attr)
         return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, type, "is missing");
-    rv = km_domain_check(b->head->key_type, attr->value.data, attr->value.len);
+    rv = km_domain_check(b->metadata->key_type, attr->value.data, attr->value.len);
     return rv == CKR_OK ? CKR_OK : km_template_refuse(b->ret_reason, rv, type, "names none that can be used");
 }
 
 static CK_RV check_rsa_request(struct building *b, const struct km_mech *mech)
 {
-    CK_ULONG bits = km_head_ulong(b->head, CKA_MODULUS_BITS, 0);
-    const Kml__Attr *exponent = km_head_find(b->head, CKA_PUBLIC_EXPONENT);
+    CK_ULONG bits = km_metadata_ulong(b->metadata, CKA_MODULUS_BITS, 0);
+    const Kml__Attr *exponent = km_metadata_find(b->metadata, CKA_PUBLIC_EXPONENT);
     uint64_t e = 0;
 
     if (bits == 0)
@@ -253,7 +253,7 @@ static CK_RV check_rsa_request(struct building *b, const struct km_mech *mech)
         return km_template_refuse(b->ret_reason, CKR_KEY_SIZE_RANGE, CKA_MODULUS_BITS,
                                   "is not a size that keys are made in");
     if (!exponent || exponent->value.len == 0)
-        return km_head_put(b->head, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3) == KM_OK ? CKR_OK
+        return km_metadata_put(b->metadata, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3) == KM_OK ? CKR_OK
                                                                                      : no_memory(b->ret_reason);
     for (size_t i = 0; i < exponent->value.len; i++) {
         if (e >> 24 != 0)
@@ -269,17 +269,17 @@ static CK_RV check_rsa_request(struct building *b, const struct km_mech *mech)
 
 static CK_RV check_secret_request(struct building *b)
 {
-    CK_ULONG len = km_head_ulong(b->head, CKA_VALUE_LEN, 0);
-    const Kml__Attr *kcv = km_head_find(b->head, CKA_CHECK_VALUE);
+    CK_ULONG len = km_metadata_ulong(b->metadata, CKA_VALUE_LEN, 0);
+    const Kml__Attr *kcv = km_metadata_find(b->metadata, CKA_CHECK_VALUE);
 
-    if (!km_head_find(b->head, CKA_VALUE_LEN)) {
-        len = km_secret_len_fixed(b->head->key_type);
+    if (!km_metadata_find(b->metadata, CKA_VALUE_LEN)) {
+        len = km_secret_len_fixed(b->metadata->key_type);
         if (len == 0)
             return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE_LEN, "is missing");
-        if (km_head_put_ulong(b->head, CKA_VALUE_LEN, len) != KM_OK)
+        if (km_metadata_put_ulong(b->metadata, CKA_VALUE_LEN, len) != KM_OK)
             return no_memory(b->ret_reason);
     }
-    if (!km_secret_len_is_good(b->head->key_type, len))
+    if (!km_secret_len_is_good(b->metadata->key_type, len))
         return km_template_refuse(b->ret_reason, CKR_KEY_SIZE_RANGE, CKA_VALUE_LEN, "is no length of such a key");
     if (kcv && kcv->value.len > 0)
         return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CHECK_VALUE,
@@ -289,9 +289,9 @@ static CK_RV check_secret_request(struct building *b)
 
 static CK_RV check_request(struct building *b, const struct km_mech *mech)
 {
-    switch (b->head->class_) {
+    switch (b->metadata->class_) {
     case CKO_PUBLIC_KEY:
-        return b->head->key_type == CKK_RSA ? check_rsa_request(b, mech) : check_domain(b);
+        return b->metadata->key_type == CKK_RSA ? check_rsa_request(b, mech) : check_domain(b);
     case CKO_SECRET_KEY:
         return check_secret_request(b);
     default:
@@ -301,16 +301,16 @@ static CK_RV check_request(struct building *b, const struct km_mech *mech)
 
 static CK_RV complete_certificate(struct building *b)
 {
-    Kml__Head *head = b->head;
+    Kml__Metadata *metadata = b->metadata;
     struct km_cert cert = {
-        .type = head->key_type,
-        .category = km_head_ulong(head, CKA_CERTIFICATE_CATEGORY, 0),
-        .value = km_head_value(head, CKA_VALUE),
-        .url = km_head_value(head, CKA_URL),
-        .hash_of_subject = km_head_value(head, CKA_HASH_OF_SUBJECT_PUBLIC_KEY),
-        .hash_of_issuer = km_head_value(head, CKA_HASH_OF_ISSUER_PUBLIC_KEY),
-        .check_value = km_head_value(head, CKA_CHECK_VALUE),
-        .public_key_info = km_head_value(head, CKA_PUBLIC_KEY_INFO),
+        .type = metadata->key_type,
+        .category = km_metadata_ulong(metadata, CKA_CERTIFICATE_CATEGORY, 0),
+        .value = km_metadata_value(metadata, CKA_VALUE),
+        .url = km_metadata_value(metadata, CKA_URL),
+        .hash_of_subject = km_metadata_value(metadata, CKA_HASH_OF_SUBJECT_PUBLIC_KEY),
+        .hash_of_issuer = km_metadata_value(metadata, CKA_HASH_OF_ISSUER_PUBLIC_KEY),
+        .check_value = km_metadata_value(metadata, CKA_CHECK_VALUE),
+        .public_key_info = km_metadata_value(metadata, CKA_PUBLIC_KEY_INFO),
     };
     struct km_cert_facts facts;
     CK_ATTRIBUTE_TYPE type;
@@ -321,9 +321,9 @@ static CK_RV complete_certificate(struct building *b)
     if (rv != CKR_OK)
         return km_template_refuse(b->ret_reason, rv, type, why);
     if (facts.check_value_len > 0)
-        err = km_head_put(head, CKA_CHECK_VALUE, facts.check_value, facts.check_value_len);
+        err = km_metadata_put(metadata, CKA_CHECK_VALUE, facts.check_value, facts.check_value_len);
     if (err == KM_OK && facts.public_key_info)
-        err = km_head_put(head, CKA_PUBLIC_KEY_INFO, facts.public_key_info, facts.public_key_info_len);
+        err = km_metadata_put(metadata, CKA_PUBLIC_KEY_INFO, facts.public_key_info, facts.public_key_info_len);
     free(facts.public_key_info);
     return err == KM_OK ? CKR_OK : no_memory(b->ret_reason);
 }
@@ -332,7 +332,7 @@ static CK_RV complete_created(struct building *b)
 {
     CK_RV rv;
 
-    switch (b->head->class_) {
+    switch (b->metadata->class_) {
     case CKO_CERTIFICATE:
         return complete_certificate(b);
     case CKO_PUBLIC_KEY:
@@ -340,7 +340,7 @@ static CK_RV complete_created(struct building *b)
         if (rv != CKR_OK)
             return rv;
         *b->ret_reason = "the public key is not a valid one";
-        return km_pubkey_complete(b->head);
+        return km_pubkey_complete(b->metadata);
     case CKO_PRIVATE_KEY:
         if (b->n_secrets == 0) /* some types may have one of two */
             return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE,
@@ -358,22 +358,22 @@ static bool is_key(CK_OBJECT_CLASS class)
     return class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY;
 }
 
-static CK_RV read_class(const Kmw__Template *t, Kml__Head *head, const char **ret_reason)
+static CK_RV read_class(const Kmw__Template *t, Kml__Metadata *metadata, const char **ret_reason)
 {
     const Kmw__Attr *class = km_attr_find(t->attrs, t->n_attrs, CKA_CLASS);
 
     if (!class)
         return km_template_refuse(ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_CLASS, "is missing");
-    head->class_ = km_attr_ulong(t->attrs, t->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
-    if (head->class_ != CKO_DATA && head->class_ != CKO_CERTIFICATE && !is_key(head->class_))
+    metadata->class_ = km_attr_ulong(t->attrs, t->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
+    if (metadata->class_ != CKO_DATA && metadata->class_ != CKO_CERTIFICATE && !is_key(metadata->class_))
         return km_template_refuse(ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CLASS,
                                   "is not a class of object that can be kept");
     return CKR_OK;
 }
 
-static CK_RV read_key_type(const Kmw__Template *t, Kml__Head *head, const char **ret_reason)
+static CK_RV read_key_type(const Kmw__Template *t, Kml__Metadata *metadata, const char **ret_reason)
 {
-    bool is_secret = head->class_ == CKO_SECRET_KEY;
+    bool is_secret = metadata->class_ == CKO_SECRET_KEY;
     CK_KEY_TYPE type;
 
     if (!km_attr_find(t->attrs, t->n_attrs, CKA_KEY_TYPE))
@@ -382,17 +382,17 @@ static CK_RV read_key_type(const Kmw__Template *t, Kml__Head *head, const char *
     if (is_secret ? !km_secret_type_is_known(type) : !km_key_type_is_pair(type))
         return km_template_refuse(ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_KEY_TYPE,
                                   "is not supported for this class");
-    head->key_type = type;
+    metadata->key_type = type;
     return CKR_OK;
 }
 
 /* Certificates have their type where keys have theirs: it chooses the rows. */
-static CK_RV read_certificate_type(const Kmw__Template *t, Kml__Head *head, const char **ret_reason)
+static CK_RV read_certificate_type(const Kmw__Template *t, Kml__Metadata *metadata, const char **ret_reason)
 {
     if (!km_attr_find(t->attrs, t->n_attrs, CKA_CERTIFICATE_TYPE))
         return km_template_refuse(ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_CERTIFICATE_TYPE, "is missing");
-    head->key_type = km_attr_ulong(t->attrs, t->n_attrs, CKA_CERTIFICATE_TYPE, CK_UNAVAILABLE_INFORMATION);
-    if (head->key_type > CKC_WTLS)
+    metadata->key_type = km_attr_ulong(t->attrs, t->n_attrs, CKA_CERTIFICATE_TYPE, CK_UNAVAILABLE_INFORMATION);
+    if (metadata->key_type > CKC_WTLS)
         return km_template_refuse(ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CERTIFICATE_TYPE,
                                   "is none that can be kept");
     return CKR_OK;
@@ -400,7 +400,7 @@ static CK_RV read_certificate_type(const Kmw__Template *t, Kml__Head *head, cons
 
 static CK_RV identify(const Kmw__Template *t, struct building *b, const struct km_mech *mech, CK_OBJECT_CLASS class)
 {
-    Kml__Head *head = b->head;
+    Kml__Metadata *metadata = b->metadata;
     CK_RV rv = CKR_OK;
 
     if (b->phase == KM_TP_GENERATE) {
@@ -409,33 +409,33 @@ static CK_RV identify(const Kmw__Template *t, struct building *b, const struct k
         *b->ret_reason = "this mechanism does not generate such keys";
         if ((mech->flags & flag) == 0)
             return CKR_MECHANISM_INVALID;
-        head->class_ = class;
-        head->key_type = mech->key_type;
+        metadata->class_ = class;
+        metadata->key_type = mech->key_type;
         if (mech->scheme == KM_MS_PBKDF2 && km_attr_find(t->attrs, t->n_attrs, CKA_KEY_TYPE))
-            rv = read_key_type(t, head, b->ret_reason);
+            rv = read_key_type(t, metadata, b->ret_reason);
     } else if (b->phase == KM_TP_DERIVE) {
-        head->class_ = km_attr_ulong(t->attrs, t->n_attrs, CKA_CLASS, class);
+        metadata->class_ = km_attr_ulong(t->attrs, t->n_attrs, CKA_CLASS, class);
         *b->ret_reason = "this mechanism does not derive such objects";
-        if (head->class_ != class)
+        if (metadata->class_ != class)
             return CKR_TEMPLATE_INCONSISTENT;
-        head->key_type = CKK_GENERIC_SECRET;
+        metadata->key_type = CKK_GENERIC_SECRET;
         if (is_key(class) && km_attr_find(t->attrs, t->n_attrs, CKA_KEY_TYPE))
-            rv = read_key_type(t, head, b->ret_reason);
+            rv = read_key_type(t, metadata, b->ret_reason);
     } else {
-        rv = read_class(t, head, b->ret_reason);
-        if (rv == CKR_OK && is_key(head->class_))
-            rv = read_key_type(t, head, b->ret_reason);
-        if (rv == CKR_OK && head->class_ == CKO_CERTIFICATE)
-            rv = read_certificate_type(t, head, b->ret_reason);
-        if (rv == CKR_OK && b->phase == KM_TP_UNWRAP && head->class_ != CKO_PRIVATE_KEY &&
-            head->class_ != CKO_SECRET_KEY)
+        rv = read_class(t, metadata, b->ret_reason);
+        if (rv == CKR_OK && is_key(metadata->class_))
+            rv = read_key_type(t, metadata, b->ret_reason);
+        if (rv == CKR_OK && metadata->class_ == CKO_CERTIFICATE)
+            rv = read_certificate_type(t, metadata, b->ret_reason);
+        if (rv == CKR_OK && b->phase == KM_TP_UNWRAP && metadata->class_ != CKO_PRIVATE_KEY &&
+            metadata->class_ != CKO_SECRET_KEY)
             rv = km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCONSISTENT, CKA_CLASS,
                                     "is not that of a key that can be wrapped");
     }
     if (rv != CKR_OK)
         return rv;
-    if (km_head_put_ulong(head, CKA_CLASS, head->class_) != KM_OK ||
-        (is_key(head->class_) && km_head_put_ulong(head, CKA_KEY_TYPE, head->key_type) != KM_OK))
+    if (km_metadata_put_ulong(metadata, CKA_CLASS, metadata->class_) != KM_OK ||
+        (is_key(metadata->class_) && km_metadata_put_ulong(metadata, CKA_KEY_TYPE, metadata->key_type) != KM_OK))
         return no_memory(b->ret_reason);
     return CKR_OK;
 }
@@ -452,14 +452,14 @@ void km_template_secrets_free(Kml__Attr **secrets, size_t n)
     free(secrets);
 }
 
-CK_RV km_template_take_secrets(Kml__Head *head, Kml__Attr ***ret, size_t *ret_n)
+CK_RV km_template_take_secrets(Kml__Metadata *metadata, Kml__Attr ***ret, size_t *ret_n)
 {
     Kml__Attr **secrets = NULL;
     size_t n = 0;
 
-    for (size_t i = 0; i < head->n_attrs && head->is_private; i++) {
-        Kml__Attr *attr = head->attrs[i];
-        const struct km_attr_row *row = km_attr_row(attr->type, head->class_, head->key_type);
+    for (size_t i = 0; i < metadata->n_attrs && metadata->is_private; i++) {
+        Kml__Attr *attr = metadata->attrs[i];
+        const struct km_attr_row *row = km_attr_row(attr->type, metadata->class_, metadata->key_type);
         if (!row || (row->flags & KM_AF_SEALED) == 0 || attr->value.len == 0)
             continue;
         if (!append_secret(&secrets, &n, attr->type, &attr->value)) {
@@ -467,7 +467,7 @@ CK_RV km_template_take_secrets(Kml__Head *head, Kml__Attr ***ret, size_t *ret_n)
             return CKR_HOST_MEMORY;
         }
         km_wipe(attr->value.data, attr->value.len);
-        km_head_drop(head, attr->type);
+        km_metadata_drop(metadata, attr->type);
         i--;
     }
     *ret = secrets;
@@ -476,7 +476,7 @@ CK_RV km_template_take_secrets(Kml__Head *head, Kml__Attr ***ret, size_t *ret_n)
 }
 
 CK_RV km_template_new(const Kmw__Template *t, enum km_template_phase phase, const struct km_mech *mech,
-                      CK_OBJECT_CLASS class, bool is_so, Kml__Head **ret_head, Kml__Attr ***ret_secrets,
+                      CK_OBJECT_CLASS class, bool is_so, Kml__Metadata **ret_metadata, Kml__Attr ***ret_secrets,
                       size_t *ret_n_secrets, const char **ret_reason)
 {
     struct building b = {.phase = phase, .is_so = is_so, .ret_reason = ret_reason};
@@ -486,29 +486,29 @@ CK_RV km_template_new(const Kmw__Template *t, enum km_template_phase phase, cons
         *ret_reason = "more attributes than a template may have";
         return CKR_ARGUMENTS_BAD;
     }
-    if (km_head_new(&b.head) != KM_OK)
+    if (km_metadata_new(&b.metadata) != KM_OK)
         return no_memory(ret_reason);
     rv = identify(t, &b, mech, class);
     for (size_t i = 0; i < t->n_attrs && rv == CKR_OK; i++)
         rv = take_attr(&b, t->attrs[i]);
     if (rv == CKR_OK)
         rv = fill(&b);
-    km_template_read_flags(b.head);
-    if (rv == CKR_OK && is_key(b.head->class_))
+    km_template_read_flags(b.metadata);
+    if (rv == CKR_OK && is_key(b.metadata->class_))
         rv = put_origin(&b, mech);
     if (rv == CKR_OK)
-        rv = km_template_check(b.head, ret_reason);
+        rv = km_template_check(b.metadata, ret_reason);
     if (rv == CKR_OK)
         rv = phase == KM_TP_GENERATE ? check_request(&b, mech) : phase == KM_TP_CREATE ? complete_created(&b) : CKR_OK;
     if (rv == CKR_OK && b.n_secrets == 0)
-        rv = km_template_take_secrets(b.head, &b.secrets, &b.n_secrets);
+        rv = km_template_take_secrets(b.metadata, &b.secrets, &b.n_secrets);
     if (rv == CKR_OK) {
-        *ret_head = b.head;
+        *ret_metadata = b.metadata;
         *ret_secrets = b.secrets;
         *ret_n_secrets = b.n_secrets;
         return CKR_OK;
     }
     km_template_secrets_free(b.secrets, b.n_secrets);
-    kml__head__free_unpacked(b.head, NULL);
+    kml__metadata__free_unpacked(b.metadata, NULL);
     return rv;
 }

@@ -11,10 +11,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-static CK_RV change_attr(Kml__Head *head, const Kmw__Attr *attr, unsigned allowed, bool is_so, const char **ret_reason)
+static CK_RV change_attr(Kml__Metadata *metadata, const Kmw__Attr *attr, unsigned allowed, bool is_so, const char **ret_reason)
 {
-    const struct km_attr_row *row = km_attr_row(attr->type, head->class_, head->key_type);
-    const Kml__Attr *there = km_head_find(head, attr->type);
+    const struct km_attr_row *row = km_attr_row(attr->type, metadata->class_, metadata->key_type);
+    const Kml__Attr *there = km_metadata_find(metadata, attr->type);
 
     if (!row)
         return km_template_refuse(ret_reason, CKR_ATTRIBUTE_TYPE_INVALID, attr->type,
@@ -33,7 +33,7 @@ static CK_RV change_attr(Kml__Head *head, const Kmw__Attr *attr, unsigned allowe
         return km_template_refuse(ret_reason, CKR_ATTRIBUTE_READ_ONLY, attr->type, "cannot go back to true");
     if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !is_so)
         return km_template_refuse(ret_reason, CKR_ATTRIBUTE_READ_ONLY, attr->type, "can be made true by the SO only");
-    if (km_head_put(head, attr->type, attr->value.data, attr->value.len) != KM_OK) {
+    if (km_metadata_put(metadata, attr->type, attr->value.data, attr->value.len) != KM_OK) {
         *ret_reason = "out of memory";
         return CKR_HOST_MEMORY;
     }
@@ -58,60 +58,60 @@ static CK_RV check_twice(const Kmw__Template *t, const char **ret_reason)
     return CKR_OK;
 }
 
-static CK_RV change(const Kml__Head *old, const Kmw__Template *t, unsigned allowed, bool is_so, Kml__Head **ret_head,
+static CK_RV change(const Kml__Metadata *old, const Kmw__Template *t, unsigned allowed, bool is_so, Kml__Metadata **ret_metadata,
                     const char **ret_reason)
 {
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     CK_RV rv = check_twice(t, ret_reason);
 
     if (rv != CKR_OK)
         return rv;
-    if (km_head_dup(old, &head) != KM_OK) {
+    if (km_metadata_dup(old, &metadata) != KM_OK) {
         *ret_reason = "out of memory";
         return CKR_HOST_MEMORY;
     }
     for (size_t i = 0; i < t->n_attrs && rv == CKR_OK; i++)
-        rv = change_attr(head, t->attrs[i], allowed, is_so, ret_reason);
-    km_template_read_flags(head);
+        rv = change_attr(metadata, t->attrs[i], allowed, is_so, ret_reason);
+    km_template_read_flags(metadata);
     if (rv == CKR_OK)
-        rv = km_template_check(head, ret_reason);
+        rv = km_template_check(metadata, ret_reason);
     if (rv != CKR_OK) {
-        kml__head__free_unpacked(head, NULL);
+        kml__metadata__free_unpacked(metadata, NULL);
         return rv;
     }
-    *ret_head = head;
+    *ret_metadata = metadata;
     return CKR_OK;
 }
 
-CK_RV km_template_copy(const Kml__Head *old, const Kmw__Template *t, bool is_so, Kml__Head **ret_head,
+CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *t, bool is_so, Kml__Metadata **ret_metadata,
                        const char **ret_reason)
 {
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     CK_RV rv;
 
-    rv = change(old, t, KM_AF_SET | KM_AF_COPY, is_so, &head, ret_reason);
+    rv = change(old, t, KM_AF_SET | KM_AF_COPY, is_so, &metadata, ret_reason);
     if (rv != CKR_OK)
         return rv;
-    if (km_head_fresh_id(head) != KM_OK) {
-        kml__head__free_unpacked(head, NULL);
+    if (km_metadata_fresh_id(metadata) != KM_OK) {
+        kml__metadata__free_unpacked(metadata, NULL);
         *ret_reason = "no memory or no random bytes";
         return CKR_HOST_MEMORY;
     }
-    head->version = 1;
-    head->revised = 0;
-    if (!head->is_session) { /* from now on it has a life of its own */
-        head->login_epoch = head->expires_ms = 0;
-        free(head->session_history.data);
-        head->session_history = (ProtobufCBinaryData){0, NULL};
-        for (size_t i = 0; i < head->n_ancestors; i++)
-            free(head->ancestors[i].data);
-        free(head->ancestors);
-        free(head->ancestors_revised);
-        head->ancestors = NULL;
-        head->ancestors_revised = NULL;
-        head->n_ancestors = head->n_ancestors_revised = 0;
+    metadata->version = 1;
+    metadata->revised = 0;
+    if (!metadata->is_session) { /* from now on it has a life of its own */
+        metadata->login_epoch = metadata->expires_ms = 0;
+        free(metadata->session_history.data);
+        metadata->session_history = (ProtobufCBinaryData){0, NULL};
+        for (size_t i = 0; i < metadata->n_ancestors; i++)
+            free(metadata->ancestors[i].data);
+        free(metadata->ancestors);
+        free(metadata->ancestors_revised);
+        metadata->ancestors = NULL;
+        metadata->ancestors_revised = NULL;
+        metadata->n_ancestors = metadata->n_ancestors_revised = 0;
     }
-    *ret_head = head;
+    *ret_metadata = metadata;
     return CKR_OK;
 }
 
@@ -121,17 +121,17 @@ static bool is_name(CK_ATTRIBUTE_TYPE type)
     return type == CKA_LABEL || type == CKA_ID || type == CKA_SUBJECT;
 }
 
-CK_RV km_template_set(const Kml__Head *old, const Kmw__Template *t, bool is_so, Kml__Head **ret_head,
+CK_RV km_template_set(const Kml__Metadata *old, const Kmw__Template *t, bool is_so, Kml__Metadata **ret_metadata,
                       const char **ret_reason)
 {
     CK_RV rv;
 
-    rv = change(old, t, KM_AF_SET, is_so, ret_head, ret_reason);
+    rv = change(old, t, KM_AF_SET, is_so, ret_metadata, ret_reason);
     if (rv != CKR_OK)
         return rv;
-    (*ret_head)->version = old->version + 1;
+    (*ret_metadata)->version = old->version + 1;
     for (size_t i = 0; i < t->n_attrs; i++)
-        if (!is_name(t->attrs[i]->type) && !km_attr_is(km_head_find(old, t->attrs[i]->type), &t->attrs[i]->value))
-            (*ret_head)->revised = (*ret_head)->version;
+        if (!is_name(t->attrs[i]->type) && !km_attr_is(km_metadata_find(old, t->attrs[i]->type), &t->attrs[i]->value))
+            (*ret_metadata)->revised = (*ret_metadata)->version;
     return CKR_OK;
 }

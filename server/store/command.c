@@ -61,12 +61,12 @@ static bool object_has_unknown(const Kml__Object *object)
     if (object->charged_to.len > 0 || object->created_index != 0) /* defined in snapshots only */
         return true;
 
-    Kml__Head *head = kml__head__unpack(&km_need_allocator, object->head.len, object->head.data);
-    if (!head)
+    Kml__Metadata *metadata = kml__metadata__unpack(&km_need_allocator, object->metadata.len, object->metadata.data);
+    if (!metadata)
         return false; /* the handler refuses it */
 
-    bool has_unknown = km_has_unknown(&head->base);
-    kml__head__free_unpacked(head, &km_need_allocator);
+    bool has_unknown = km_has_unknown(&metadata->base);
+    kml__metadata__free_unpacked(metadata, &km_need_allocator);
     return has_unknown;
 }
 

@@ -267,7 +267,7 @@ uint64_t km_store_wait_ms(struct km_store *store, const Kml__Command *command)
 {
     ProtobufCBinaryData id = {0, NULL};
     struct km_token token = {.wait_ms = 0};
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     switch (command->body_case) {
     case KML__COMMAND__BODY_TOKEN_INIT:
         id = command->token_init->id;
@@ -278,10 +278,10 @@ uint64_t km_store_wait_ms(struct km_store *store, const Kml__Command *command)
     case KML__COMMAND__BODY_OBJECT_REPLACE:
         if (!command->object_replace->object)
             break;
-        head = kml__head__unpack(&km_need_allocator, command->object_replace->object->head.len,
-                                 command->object_replace->object->head.data);
-        if (head)
-            id = head->token;
+        metadata = kml__metadata__unpack(&km_need_allocator, command->object_replace->object->metadata.len,
+                                 command->object_replace->object->metadata.data);
+        if (metadata)
+            id = metadata->token;
         break;
     case KML__COMMAND__BODY_OBJECT_DESTROY:
         id = command->object_destroy->token;
@@ -300,8 +300,8 @@ uint64_t km_store_wait_ms(struct km_store *store, const Kml__Command *command)
     }
     if (id.len == KM_ID_LEN)
         (void)km_store_token(store, id.data, &token);
-    if (head)
-        kml__head__free_unpacked(head, &km_need_allocator);
+    if (metadata)
+        kml__metadata__free_unpacked(metadata, &km_need_allocator);
     return token.wait_ms;
 }
 

@@ -41,12 +41,12 @@
 #define KM_FINGERPRINT_LEN 16
 
 /* The fingerprint that all objects with the same secret or public key share: the truncated SHA-256 of
- * the head's `material` or CKA_PUBLIC_KEY_INFO. Length 0: not known, or not a key. */
+ * the metadata's `material` or CKA_PUBLIC_KEY_INFO. Length 0: not known, or not a key. */
 struct km_material {
     uint8_t data[KM_FINGERPRINT_LEN];
     size_t len;
 };
-struct km_material km_material_of(uint64_t class, const uint8_t *head, size_t head_len);
+struct km_material km_material_of(uint64_t class, const uint8_t *metadata, size_t metadata_len);
 /* Copies a fingerprint from a message. The result has length 0 unless it has KM_FINGERPRINT_LEN bytes. */
 struct km_material km_material_from(ProtobufCBinaryData fingerprint);
 
@@ -61,8 +61,8 @@ struct km_object {
     bool may_process;
     uint64_t state_ms; /* since when; 0: since it was made */
     struct km_material material;
-    const uint8_t *head; /* packed kml.Head, the seal's associated data */
-    size_t head_len;
+    const uint8_t *metadata; /* packed kml.Metadata, the seal's associated data */
+    size_t metadata_len;
     const uint8_t *seal;
     size_t seal_len;
     /* private: reference count, index links */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Objects: immutable counted records, their indexes, and the search by template. A head is kept packed; it was checked
+ * Objects: immutable counted records, their indexes, and the search by template. A metadata is kept packed; it was checked
  * to be canonical (what protobuf-c packs from what it unpacked) when it came in, so that a search can walk its bytes
  * without decoding them.
  *
@@ -20,15 +20,15 @@
 #define NUMBERS_CHARGE 64 /* bytes charged for the numeric fields, key state and framing of an object */
 #define FIND_BATCH 64     /* candidates fetched under one hold of the lock */
 
-/* --- bytes of a packed head --- */
+/* --- bytes of a packed metadata --- */
 
 enum {
-    HEAD_ATTRS = 8,
-    HEAD_OWNER = 9,
-    HEAD_MATERIAL = 120,
+    METADATA_ATTRS = 8,
+    METADATA_OWNER = 9,
+    METADATA_MATERIAL = 120,
     ATTR_TYPE = 1,
     ATTR_VALUE = 2,
-    OBJECT_HEAD = 1,
+    OBJECT_METADATA = 1,
     OBJECT_SEAL = 2,
     OBJECT_STATUS = 70,
     OBJECT_CHARGED_TO = 71,
@@ -58,15 +58,15 @@ static bool take_field(struct cursor *c, uint64_t *ret_number, struct cursor *re
     return true;
 }
 
-/* The next attribute of a packed head. */
-static bool take_attr(struct cursor *head, uint64_t *ret_type, struct cursor *ret_value)
+/* The next attribute of a packed metadata. */
+static bool take_attr(struct cursor *metadata, uint64_t *ret_type, struct cursor *ret_value)
 {
     uint64_t number, value;
     struct cursor attr, bytes;
     do {
-        if (!take_field(head, &number, &attr, &value))
+        if (!take_field(metadata, &number, &attr, &value))
             return false;
-    } while (number != HEAD_ATTRS);
+    } while (number != METADATA_ATTRS);
     *ret_type = 0; /* proto3 leaves out zeroes: CKA_CLASS */
     *ret_value = (struct cursor){NULL, NULL};
     while (attr.at < attr.end) {
@@ -102,12 +102,12 @@ struct km_material km_material_from(ProtobufCBinaryData fingerprint)
     return material;
 }
 
-struct km_material km_material_of(uint64_t class, const uint8_t *head, size_t head_len)
+struct km_material km_material_of(uint64_t class, const uint8_t *metadata, size_t metadata_len)
 {
-    struct cursor c = {head, head + head_len}, bytes;
+    struct cursor c = {metadata, metadata + metadata_len}, bytes;
     uint64_t number, value;
     while (class == CKO_SECRET_KEY && take_field(&c, &number, &bytes, &value))
-        if (number == HEAD_MATERIAL)
+        if (number == METADATA_MATERIAL)
             return material_of(&bytes);
     while ((class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY) && take_attr(&c, &value, &bytes))
         if (value == CKA_PUBLIC_KEY_INFO)
@@ -119,15 +119,15 @@ struct km_charge km_record_charge(const struct km_record *record)
 {
     const struct km_object *object = &record->object;
     struct km_charge charge = {record->charged_to, object->seal_len + NUMBERS_CHARGE};
-    struct cursor head = {object->head, object->head + object->head_len};
+    struct cursor metadata = {object->metadata, object->metadata + object->metadata_len};
     struct cursor bytes;
     uint64_t number;
     uint64_t len;
 
-    for (const uint8_t *start = head.at; take_field(&head, &number, &bytes, &len); start = head.at) {
+    for (const uint8_t *start = metadata.at; take_field(&metadata, &number, &bytes, &len); start = metadata.at) {
         if (bytes.at)
-            charge.bytes += (uint64_t)(head.at - start);
-        if (number == HEAD_OWNER && charge.identity.len == 0)
+            charge.bytes += (uint64_t)(metadata.at - start);
+        if (number == METADATA_OWNER && charge.identity.len == 0)
             charge.identity = (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)bytes.at};
     }
     return charge;
@@ -153,47 +153,47 @@ static bool attr_is_ulong(const Kml__Attr *attr, uint64_t value)
     return found == value;
 }
 
-/* Why the head cannot be taken, or NULL. */
-static const char *attrs_fault(const Kml__Head *head)
+/* Why the metadata cannot be taken, or NULL. */
+static const char *attrs_fault(const Kml__Metadata *metadata)
 {
-    if (head->n_attrs > KM_ATTRS_MAX)
-        return "object head with too many attributes";
-    for (size_t i = 0; i < head->n_attrs; i++) {
-        const Kml__Attr *attr = head->attrs[i];
-        if (i && head->attrs[i - 1]->type >= attr->type)
-            return "object head whose attributes are not sorted";
+    if (metadata->n_attrs > KM_ATTRS_MAX)
+        return "object metadata with too many attributes";
+    for (size_t i = 0; i < metadata->n_attrs; i++) {
+        const Kml__Attr *attr = metadata->attrs[i];
+        if (i && metadata->attrs[i - 1]->type >= attr->type)
+            return "object metadata whose attributes are not sorted";
         if (attr->value.len > KM_ATTR_VALUE_MAX)
-            return "object head with an attribute that is too long";
-        if (attr->type == CKA_CLASS && !attr_is_ulong(attr, head->class_))
-            return "object head whose class is not its CKA_CLASS";
-        if (attr->type == CKA_KEY_TYPE && !attr_is_ulong(attr, head->key_type))
-            return "object head whose key type is not its CKA_KEY_TYPE";
-        if (attr->type == CKA_PRIVATE && (attr->value.len != 1 || attr->value.data[0] != (head->is_private ? 1 : 0)))
-            return "object head whose CKA_PRIVATE differs";
+            return "object metadata with an attribute that is too long";
+        if (attr->type == CKA_CLASS && !attr_is_ulong(attr, metadata->class_))
+            return "object metadata whose class is not its CKA_CLASS";
+        if (attr->type == CKA_KEY_TYPE && !attr_is_ulong(attr, metadata->key_type))
+            return "object metadata whose key type is not its CKA_KEY_TYPE";
+        if (attr->type == CKA_PRIVATE && (attr->value.len != 1 || attr->value.data[0] != (metadata->is_private ? 1 : 0)))
+            return "object metadata whose CKA_PRIVATE differs";
     }
     return NULL;
 }
 
-static const char *head_fault(const Kml__Head *head, const ProtobufCBinaryData *packed)
+static const char *metadata_fault(const Kml__Metadata *metadata, const ProtobufCBinaryData *packed)
 {
-    if (head->id.len != KM_ID_LEN || head->token.len != KM_ID_LEN)
-        return "object head without ids";
-    if (head->version == 0)
-        return "object head without a version";
-    if (head->is_session)
+    if (metadata->id.len != KM_ID_LEN || metadata->token.len != KM_ID_LEN)
+        return "object metadata without ids";
+    if (metadata->version == 0)
+        return "object metadata without a version";
+    if (metadata->is_session)
         return "session objects are not stored";
-    if (head->material.len != 0 && head->material.len != MATERIAL_LEN)
-        return "object head with half a material";
-    const char *fault = attrs_fault(head);
+    if (metadata->material.len != 0 && metadata->material.len != MATERIAL_LEN)
+        return "object metadata with half a material";
+    const char *fault = attrs_fault(metadata);
     if (fault)
         return fault;
-    if (kml__head__get_packed_size(head) != packed->len)
-        return "object head not in canonical form";
+    if (kml__metadata__get_packed_size(metadata) != packed->len)
+        return "object metadata not in canonical form";
     uint8_t *again = km_need(packed->len);
-    kml__head__pack(head, again);
+    kml__metadata__pack(metadata, again);
     bool is_equal = memcmp(again, packed->data, packed->len) == 0;
     free(again);
-    return is_equal ? NULL : "object head not in canonical form";
+    return is_equal ? NULL : "object metadata not in canonical form";
 }
 
 static void note_attr(struct km_record *record, const Kml__Attr *attr)
@@ -214,27 +214,27 @@ static size_t put_field(uint8_t out[TAG_MAX], unsigned field, size_t len)
     return n + km_put_varint(out + n, len);
 }
 
-/* A record with head, seal and status (NULL: active) in the form that a snapshot has. */
-static struct km_record *new_record(const uint8_t *head, size_t head_len, const uint8_t *seal, size_t seal_len,
+/* A record with metadata, seal and status (NULL: active) in the form that a snapshot has. */
+static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len, const uint8_t *seal, size_t seal_len,
                                     const Kml__KeyStatus *status, ProtobufCBinaryData charged_to)
 {
     uint8_t charged_tag[TAG_MAX];
     uint8_t before[TAG_MAX], inner[TAG_MAX], between[TAG_MAX], last[TAG_MAX];
     size_t status_len = status ? kml__key_status__get_packed_size(status) : 0;
-    size_t head_at = put_field(inner, OBJECT_HEAD, head_len);
+    size_t metadata_at = put_field(inner, OBJECT_METADATA, metadata_len);
     size_t seal_at = seal_len ? put_field(between, OBJECT_SEAL, seal_len) : 0;
     size_t status_at = status ? put_field(last, OBJECT_STATUS, status_len) : 0;
     size_t charged_at = charged_to.len ? put_field(charged_tag, OBJECT_CHARGED_TO, charged_to.len) : 0;
-    size_t len = head_at + head_len + seal_at + seal_len + status_at + status_len + charged_at + charged_to.len +
+    size_t len = metadata_at + metadata_len + seal_at + seal_len + status_at + status_len + charged_at + charged_to.len +
                  CREATED_INDEX_LEN;
     size_t at = put_field(before, KM_SNAPSHOT_OBJECTS, len);
     struct km_record *record = km_need(sizeof(*record) + at + len);
     record->len = at + len;
     memcpy(record->bytes, before, at);
-    memcpy(record->bytes + at, inner, head_at);
-    record->object.head = memcpy(record->bytes + at + head_at, head, head_len);
-    record->object.head_len = head_len;
-    at += head_at + head_len;
+    memcpy(record->bytes + at, inner, metadata_at);
+    record->object.metadata = memcpy(record->bytes + at + metadata_at, metadata, metadata_len);
+    record->object.metadata_len = metadata_len;
+    at += metadata_at + metadata_len;
     record->object.seal = record->bytes + at + seal_at;
     record->object.seal_len = seal_len;
     if (seal_len) {
@@ -276,7 +276,7 @@ static struct km_record *copy_record(const struct km_record *old, const Kml__Key
     const struct km_object *from = &old->object;
     bool is_active = status->state == KML__KEY_STATUS__STATE__ACTIVE;
     struct km_record *record =
-        new_record(from->head, from->head_len, from->seal, from->seal_len, is_active ? NULL : status, charged_to);
+        new_record(from->metadata, from->metadata_len, from->seal, from->seal_len, is_active ? NULL : status, charged_to);
     struct km_object *object = &record->object;
     memcpy(object->id, from->id, KM_ID_LEN);
     memcpy(object->token, from->token, KM_ID_LEN);
@@ -284,7 +284,7 @@ static struct km_record *copy_record(const struct km_record *old, const Kml__Key
     object->class = from->class;
     object->key_type = from->key_type;
     object->is_private = from->is_private;
-    object->material = km_material_of(object->class, object->head, object->head_len);
+    object->material = km_material_of(object->class, object->metadata, object->metadata_len);
     record->has_cka_id = old->has_cka_id;
     record->has_label = old->has_label;
     record->cka_id_hash = old->cka_id_hash;
@@ -324,36 +324,36 @@ bool km_status_is_valid(const Kml__KeyStatus *status)
 enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint64_t *ret_instance,
                           const char **ret_reason)
 {
-    const ProtobufCBinaryData *packed = &from->head, *seal = &from->seal;
+    const ProtobufCBinaryData *packed = &from->metadata, *seal = &from->seal;
     enum km_err err = KM_OK;
     struct km_record *record;
-    Kml__Head *head = kml__head__unpack(&km_need_allocator, packed->len, packed->data);
+    Kml__Metadata *metadata = kml__metadata__unpack(&km_need_allocator, packed->len, packed->data);
     *ret = NULL;
-    *ret_reason = "object head that cannot be read";
-    if (!head)
+    *ret_reason = "object metadata that cannot be read";
+    if (!metadata)
         return KM_OK;
-    if (km_has_unknown(&head->base)) {
+    if (km_has_unknown(&metadata->base)) {
         err = KM_ERR_VERSION;
         goto out;
     }
-    *ret_reason = km_status_is_valid(from->status) ? head_fault(head, packed) : "object in a state that there is not";
+    *ret_reason = km_status_is_valid(from->status) ? metadata_fault(metadata, packed) : "object in a state that there is not";
     if (*ret_reason)
         goto out;
     record = new_record(packed->data, packed->len, seal->data, seal->len, from->status, from->charged_to);
     km_record_set_created(record, from->created_index);
-    memcpy(record->object.id, head->id.data, KM_ID_LEN);
-    memcpy(record->object.token, head->token.data, KM_ID_LEN);
-    record->object.version = head->version;
-    record->object.class = head->class_;
-    record->object.key_type = head->key_type;
-    record->object.is_private = head->is_private;
-    record->object.material = km_material_of(head->class_, record->object.head, record->object.head_len);
-    for (size_t i = 0; i < head->n_attrs; i++)
-        note_attr(record, head->attrs[i]);
-    *ret_instance = head->token_instance;
+    memcpy(record->object.id, metadata->id.data, KM_ID_LEN);
+    memcpy(record->object.token, metadata->token.data, KM_ID_LEN);
+    record->object.version = metadata->version;
+    record->object.class = metadata->class_;
+    record->object.key_type = metadata->key_type;
+    record->object.is_private = metadata->is_private;
+    record->object.material = km_material_of(metadata->class_, record->object.metadata, record->object.metadata_len);
+    for (size_t i = 0; i < metadata->n_attrs; i++)
+        note_attr(record, metadata->attrs[i]);
+    *ret_instance = metadata->token_instance;
     *ret = record;
 out:
-    kml__head__free_unpacked(head, &km_need_allocator);
+    kml__metadata__free_unpacked(metadata, &km_need_allocator);
     return err;
 }
 
@@ -473,7 +473,7 @@ static void class_forget(struct km_token_state *token, struct km_class *class)
 static struct km_sum record_sum(struct km_state *state, const struct km_record *record)
 {
     km_hash_begin(state, 'O');
-    km_hash_bytes(state, record->object.head, record->object.head_len);
+    km_hash_bytes(state, record->object.metadata, record->object.metadata_len);
     km_hash_bytes(state, record->object.seal, record->object.seal_len);
     km_hash_u64(state, record->created_index);
     if (record->object.state != KML__KEY_STATUS__STATE__ACTIVE) { /* else as before feature level 2 */
@@ -598,7 +598,7 @@ static struct km_record *next_of_class(const struct search *search, const struct
     return KM_TREE_OF(node, struct km_record, by_class);
 }
 
-/* Every object of the token has a class, and each class is in order: the lowest head of all. */
+/* Every object of the token has a class, and each class is in order: the lowest metadata of all. */
 static struct km_record *next_of_all(const struct search *search, const struct km_token_state *token)
 {
     struct km_record *best = NULL;
@@ -671,13 +671,13 @@ static bool add_wanted(struct search *search, const Kml__Attr *attr)
     return true;
 }
 
-/* Advances `head`, whose attributes are sorted, past the wanted type. True if the value is equal. */
-static bool take_wanted(struct cursor *head, const Kml__Attr *wanted)
+/* Advances `metadata`, whose attributes are sorted, past the wanted type. True if the value is equal. */
+static bool take_wanted(struct cursor *metadata, const Kml__Attr *wanted)
 {
     struct cursor value;
     uint64_t type;
 
-    while (take_attr(head, &type, &value) && type <= wanted->type) {
+    while (take_attr(metadata, &type, &value) && type <= wanted->type) {
         if (type == wanted->type)
             return (size_t)(value.end - value.at) == wanted->value.len &&
                    (wanted->value.len == 0 || memcmp(value.at, wanted->value.data, wanted->value.len) == 0);
@@ -688,12 +688,12 @@ static bool take_wanted(struct cursor *head, const Kml__Attr *wanted)
 /* Reads the object at most once, whatever the template. */
 static bool matches(const struct search *search, const struct km_object *object)
 {
-    struct cursor head = {object->head, object->head + object->head_len};
+    struct cursor metadata = {object->metadata, object->metadata + object->metadata_len};
 
     if (object->is_private && !search->with_private)
         return false;
     for (size_t i = 0; i < search->n_wanted; i++)
-        if (!take_wanted(&head, search->wanted[i]))
+        if (!take_wanted(&metadata, search->wanted[i]))
             return false;
     return true;
 }

@@ -12,7 +12,7 @@
 Kml__Object km_object_record(const struct km_object *object)
 {
     Kml__Object record = KML__OBJECT__INIT;
-    record.head = (ProtobufCBinaryData){object->head_len, (uint8_t *)(uintptr_t)object->head};
+    record.metadata = (ProtobufCBinaryData){object->metadata_len, (uint8_t *)(uintptr_t)object->metadata};
     record.seal = (ProtobufCBinaryData){object->seal_len, (uint8_t *)(uintptr_t)object->seal};
     return record;
 }

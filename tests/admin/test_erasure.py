@@ -34,7 +34,7 @@ class Erasure(ClusterTest):
         """The key's seal, once the search finds it on all servers."""
         data = require_ok(self.cluster.operator().call(backup={})).backup.data
         records = log.Snapshot.FromString(data.removeprefix(b"KMSNAP")).objects
-        (seal,) = [r.seal for r in records if log.Head.FromString(r.head).id == key.id]
+        (seal,) = [r.seal for r in records if log.Head.FromString(r.metadata).id == key.id]
 
         for server in self.cluster.servers:
             wait_until(lambda: files_with(seal, server), f"server {server.name} stores the seal")

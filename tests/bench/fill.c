@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Puts many key pairs on a token of a server that is not running: one is made by the real back end, and each of them is
- * that one sealed anew under a head of its own; all go through the real store, and the whole is written as the server's
+ * that one sealed anew under a metadata of its own; all go through the real store, and the whole is written as the server's
  * snapshot. For tests of what a token with a hundred thousand keys costs.
  *   fill SERVER.CONF TOKEN-LABEL PAIRS
  * Pair i has the label "key i" and as CKA_ID the number in four bytes, most significant first.
@@ -38,7 +38,7 @@ static void need(bool is_good, const char *what)
 
 /* --- keys --- */
 
-static Kml__Head *make_head(CK_OBJECT_CLASS class)
+static Kml__Metadata *make_metadata(CK_OBJECT_CLASS class)
 {
     static CK_BYTE p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
     CK_BBOOL yes = CK_TRUE;
@@ -46,33 +46,33 @@ static Kml__Head *make_head(CK_OBJECT_CLASS class)
                             {class == CKO_PUBLIC_KEY ? CKA_VERIFY : CKA_SIGN, &yes, 1},
                             {CKA_EC_PARAMS, p256, sizeof(p256)}};
     Kml__Attr **secrets = NULL;
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     const char *reason = "";
     size_t n = 0;
     CK_RV rv = CKR_OK;
     Kmw__Template *t = km_template_from_ck(attrs, class == CKO_PUBLIC_KEY ? 3 : 2, &rv);
 
     need(t != NULL, "no template");
-    rv = km_template_new(t, KM_TP_GENERATE, km_mech(CKM_EC_KEY_PAIR_GEN), class, false, &head, &secrets, &n, &reason);
+    rv = km_template_new(t, KM_TP_GENERATE, km_mech(CKM_EC_KEY_PAIR_GEN), class, false, &metadata, &secrets, &n, &reason);
     need(rv == CKR_OK, reason);
     kmw__template__free_unpacked(t, NULL);
-    need(km_head_bytes(&head->token, token.id, KM_ID_LEN) == KM_OK &&
-             km_head_string(&head->owner, token.owner) == KM_OK,
+    need(km_metadata_bytes(&metadata->token, token.id, KM_ID_LEN) == KM_OK &&
+             km_metadata_string(&metadata->owner, token.owner) == KM_OK,
          "out of memory");
-    head->token_instance = token.instance;
-    head->created_ms = km_store_time_ms(store);
-    return head;
+    metadata->token_instance = token.instance;
+    metadata->created_ms = km_store_time_ms(store);
+    return metadata;
 }
 
-static Kml__Head *first_public, *first_private;
+static Kml__Metadata *first_public, *first_private;
 static Kml__Object first_objects[2];
 
 static void make_first(void)
 {
     CK_RV rv;
 
-    first_public = make_head(CKO_PUBLIC_KEY);
-    first_private = make_head(CKO_PRIVATE_KEY);
+    first_public = make_metadata(CKO_PUBLIC_KEY);
+    first_private = make_metadata(CKO_PRIVATE_KEY);
     for (int i = 0; i < 2; i++)
         kml__object__init(&first_objects[i]);
     need(backend->ops->generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), first_public, first_private, &first_objects[0],
@@ -80,18 +80,18 @@ static void make_first(void)
          "the back end makes no key");
 }
 
-static Kml__Head *another(const Kml__Head *first, unsigned number)
+static Kml__Metadata *another(const Kml__Metadata *first, unsigned number)
 {
     CK_BYTE id[4] = {(CK_BYTE)(number >> 24), (CK_BYTE)(number >> 16), (CK_BYTE)(number >> 8), (CK_BYTE)number};
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     char label[32];
     int len = snprintf(label, sizeof(label), "key %u", number);
 
-    need(km_head_dup(first, &head) == KM_OK && km_head_fresh_id(head) == KM_OK &&
-             km_head_put(head, CKA_LABEL, label, (size_t)len) == KM_OK &&
-             km_head_put(head, CKA_ID, id, sizeof(id)) == KM_OK,
+    need(km_metadata_dup(first, &metadata) == KM_OK && km_metadata_fresh_id(metadata) == KM_OK &&
+             km_metadata_put(metadata, CKA_LABEL, label, (size_t)len) == KM_OK &&
+             km_metadata_put(metadata, CKA_ID, id, sizeof(id)) == KM_OK,
          "out of memory");
-    return head;
+    return metadata;
 }
 
 /* Pairs first .. first + n - 1 as one packed command. */
@@ -103,16 +103,16 @@ static uint8_t *make_command(unsigned first, unsigned n, size_t *ret_len)
     uint8_t *packed;
 
     for (unsigned i = 0; i < n; i++) {
-        Kml__Head *public = another(first_public, first + i), *private = another(first_private, first + i);
+        Kml__Metadata *public = another(first_public, first + i), *private = another(first_private, first + i);
         for (unsigned k = 0; k < 2; k++) {
             list[2 * i + k] = &objects[2 * i + k];
             kml__object__init(list[2 * i + k]);
         }
-        need(km_head_pack(public, &objects[2 * i].head) == KM_OK, "out of memory");
+        need(km_metadata_pack(public, &objects[2 * i].metadata) == KM_OK, "out of memory");
         need(backend->ops->reseal(backend, &first_objects[1], private, list[2 * i + 1]) == KM_BE_OK,
              "the back end does not seal");
-        kml__head__free_unpacked(public, NULL);
-        kml__head__free_unpacked(private, NULL);
+        kml__metadata__free_unpacked(public, NULL);
+        kml__metadata__free_unpacked(private, NULL);
     }
     body.n_objects = 2 * n;
     body.objects = list;
@@ -125,7 +125,7 @@ static uint8_t *make_command(unsigned first, unsigned n, size_t *ret_len)
     need(packed != NULL, "out of memory");
     kml__command__pack(&command, packed);
     for (unsigned i = 0; i < 2 * n; i++) {
-        free(objects[i].head.data);
+        free(objects[i].metadata.data);
         free(objects[i].seal.data);
     }
     return packed;

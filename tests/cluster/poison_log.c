@@ -20,7 +20,7 @@ static size_t pack_bad_object(uint8_t ret[COMMAND_MAX])
     Kml__Origin origin = KML__ORIGIN__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
-    object.head = BYTES("\xf8\x07\x01"); /* field 127 */
+    object.metadata = BYTES("\xf8\x07\x01"); /* field 127 */
     object.seal = BYTES("SECRET");
     body.objects = (Kml__Object *[]){&object};
     body.n_objects = 1;

@@ -120,57 +120,57 @@ static Kmw__Template *template_new(bool is_creation)
     return t;
 }
 
-static void check_promises(const Kml__Head *head)
+static void check_promises(const Kml__Metadata *metadata)
 {
-    bool has_secret = head->class_ == CKO_PRIVATE_KEY || head->class_ == CKO_SECRET_KEY;
+    bool has_secret = metadata->class_ == CKO_PRIVATE_KEY || metadata->class_ == CKO_SECRET_KEY;
 
-    assert(head->id.len == KM_OBJECT_ID_LEN);
-    assert(km_head_ulong(head, CKA_CLASS, 99) == head->class_);
-    assert(head->is_session == !km_head_bool(head, CKA_TOKEN, true));
-    assert(head->is_private == km_head_bool(head, CKA_PRIVATE, !head->is_private));
-    for (size_t i = 0; i < head->n_attrs; i++) {
-        const Kml__Attr *attr = head->attrs[i];
-        const struct km_attr_row *row = km_attr_row(attr->type, head->class_, head->key_type);
-        assert(i == 0 || head->attrs[i - 1]->type < attr->type);
+    assert(metadata->id.len == KM_OBJECT_ID_LEN);
+    assert(km_metadata_ulong(metadata, CKA_CLASS, 99) == metadata->class_);
+    assert(metadata->is_session == !km_metadata_bool(metadata, CKA_TOKEN, true));
+    assert(metadata->is_private == km_metadata_bool(metadata, CKA_PRIVATE, !metadata->is_private));
+    for (size_t i = 0; i < metadata->n_attrs; i++) {
+        const Kml__Attr *attr = metadata->attrs[i];
+        const struct km_attr_row *row = km_attr_row(attr->type, metadata->class_, metadata->key_type);
+        assert(i == 0 || metadata->attrs[i - 1]->type < attr->type);
         assert(row != NULL && (row->flags & KM_AF_SECRET) == 0);
         assert(km_attr_is_valid(attr->type, attr->value.data, attr->value.len));
     }
     if (has_secret) {
-        assert(km_head_find(head, CKA_SENSITIVE) != NULL && km_head_find(head, CKA_EXTRACTABLE) != NULL);
-        assert(!km_head_bool(head, CKA_ALWAYS_SENSITIVE, true) || km_head_bool(head, CKA_SENSITIVE, false));
-        assert(!km_head_bool(head, CKA_NEVER_EXTRACTABLE, true) || !km_head_bool(head, CKA_EXTRACTABLE, true));
+        assert(km_metadata_find(metadata, CKA_SENSITIVE) != NULL && km_metadata_find(metadata, CKA_EXTRACTABLE) != NULL);
+        assert(!km_metadata_bool(metadata, CKA_ALWAYS_SENSITIVE, true) || km_metadata_bool(metadata, CKA_SENSITIVE, false));
+        assert(!km_metadata_bool(metadata, CKA_NEVER_EXTRACTABLE, true) || !km_metadata_bool(metadata, CKA_EXTRACTABLE, true));
     }
-    assert(!km_head_bool(head, CKA_TRUSTED, false));
+    assert(!km_metadata_bool(metadata, CKA_TRUSTED, false));
 }
 
 /* No one-way attribute went the wrong way. */
-static void check_narrower(const Kml__Head *old, const Kml__Head *new)
+static void check_narrower(const Kml__Metadata *old, const Kml__Metadata *new)
 {
     for (size_t i = 0; i < old->n_attrs; i++) {
         CK_ATTRIBUTE_TYPE type = old->attrs[i]->type;
         const struct km_attr_row *row = km_attr_row(type, old->class_, old->key_type);
-        bool was = km_head_bool(old, type, false), is = km_head_bool(new, type, false);
+        bool was = km_metadata_bool(old, type, false), is = km_metadata_bool(new, type, false);
         assert((row->flags & KM_AF_UP) == 0 || !was || is);
         assert((row->flags & KM_AF_DOWN) == 0 || was || !is);
         assert((row->flags & (KM_AF_SET | KM_AF_COPY)) != 0 || type == CKA_UNIQUE_ID || was == is);
     }
 }
 
-static void change(const Kml__Head *head, bool is_copy)
+static void change(const Kml__Metadata *metadata, bool is_copy)
 {
     Kmw__Template *t = template_new(false);
-    Kml__Head *changed = NULL;
+    Kml__Metadata *changed = NULL;
     const char *reason = NULL;
-    CK_RV rv = is_copy ? km_template_copy(head, t, false, &changed, &reason)
-                       : km_template_set(head, t, false, &changed, &reason);
+    CK_RV rv = is_copy ? km_template_copy(metadata, t, false, &changed, &reason)
+                       : km_template_set(metadata, t, false, &changed, &reason);
 
     if (rv == CKR_OK) {
         check_promises(changed);
-        check_narrower(head, changed);
-        if (is_copy && !head->is_session && changed->is_session &&
-            (head->class_ == CKO_PRIVATE_KEY || head->class_ == CKO_SECRET_KEY))
-            assert(!km_head_bool(head, CKA_SENSITIVE, true) && km_head_bool(head, CKA_EXTRACTABLE, false));
-        kml__head__free_unpacked(changed, NULL);
+        check_narrower(metadata, changed);
+        if (is_copy && !metadata->is_session && changed->is_session &&
+            (metadata->class_ == CKO_PRIVATE_KEY || metadata->class_ == CKO_SECRET_KEY))
+            assert(!km_metadata_bool(metadata, CKA_SENSITIVE, true) && km_metadata_bool(metadata, CKA_EXTRACTABLE, false));
+        kml__metadata__free_unpacked(changed, NULL);
     } else {
         assert(changed == NULL && reason != NULL);
     }
@@ -184,24 +184,24 @@ static bool one_round(void)
     bool is_creation = next(2);
     const struct km_mech *mech = km_mech(mechs[next(4)]);
     Kmw__Template *t = template_new(is_creation);
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     Kml__Attr **secrets = NULL;
     const char *reason = NULL;
     size_t n = 0;
     CK_RV rv = km_template_new(t, is_creation ? KM_TP_CREATE : KM_TP_GENERATE, mech, CKO_PUBLIC_KEY + next(3), false,
-                               &head, &secrets, &n, &reason);
+                               &metadata, &secrets, &n, &reason);
 
     kmw__template__free_unpacked(t, NULL);
     if (rv != CKR_OK) {
-        assert(head == NULL && secrets == NULL && reason != NULL);
+        assert(metadata == NULL && secrets == NULL && reason != NULL);
         return false;
     }
-    check_promises(head);
-    assert(n == 0 || head->class_ == CKO_PRIVATE_KEY || head->class_ == CKO_SECRET_KEY);
+    check_promises(metadata);
+    assert(n == 0 || metadata->class_ == CKO_PRIVATE_KEY || metadata->class_ == CKO_SECRET_KEY);
     for (int i = 0; i < 4; i++)
-        change(head, i % 2);
+        change(metadata, i % 2);
     km_template_secrets_free(secrets, n);
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     return true;
 }
 

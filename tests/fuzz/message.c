@@ -30,7 +30,7 @@ static const struct {
 } packed_fields[] = {
     {"kmf.Step", "request", &kmw__request__descriptor},   {"kmf.Log", "commands", &kml__command__descriptor},
     {"kmw.Batch", "messages", &kmw__request__descriptor}, {"kmw.Key", "sealed", &kml__object__descriptor},
-    {"kmw.HsmProve", "object", &kml__object__descriptor}, {"kml.Object", "head", &kml__head__descriptor},
+    {"kmw.HsmProve", "object", &kml__object__descriptor}, {"kml.Object", "metadata", &kml__metadata__descriptor},
 };
 
 static uint64_t scratch[SCRATCH_LEN / sizeof(uint64_t)];

@@ -44,10 +44,10 @@ static void count_forget(struct km_backend *backend, const Kml__Object *object)
     atomic_fetch_add(&kit_forgotten, 1);
 }
 
-static enum km_backend_result import(struct km_backend *backend, Kml__Head *head, Kml__Attr *const *secrets, size_t n,
+static enum km_backend_result import(struct km_backend *backend, Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
                                      Kml__Object *ret, CK_RV *ret_rv)
 {
-    return atomic_load(&kit_is_short) ? KM_BE_NO_MEMORY : builtin->import(backend, head, secrets, n, ret, ret_rv);
+    return atomic_load(&kit_is_short) ? KM_BE_NO_MEMORY : builtin->import(backend, metadata, secrets, n, ret, ret_rv);
 }
 
 /* --- a link to nobody --- */

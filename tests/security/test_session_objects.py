@@ -10,39 +10,39 @@ from fixture import single_bit_errors
 UNKNOWN_FIELD = b"\xb8\x3e\x01"
 
 
-def blob(head, seal):
-    return wire.Key(sealed=log.Object(head=head, seal=seal).SerializeToString())
+def blob(metadata, seal):
+    return wire.Key(sealed=log.Object(metadata=metadata, seal=seal).SerializeToString())
 
 
 def forgeries_of(obj):
     """Blobs that differ from a genuine session object in one respect, by description."""
     genuine = log.Object.FromString(obj.sealed)
-    altered = log.Head.FromString(genuine.head)
+    altered = log.Metadata.FromString(genuine.metadata)
     altered.expires_ms += 1
 
     # The first byte of a seal selects the back end.
     garbage = genuine.seal[:1] + os.urandom(len(genuine.seal) - 1)
     return {
-        "empty seal": blob(genuine.head, b""),
-        "truncated seal": blob(genuine.head, genuine.seal[:1]),
-        "garbage seal": blob(genuine.head, garbage),
-        "altered head": blob(altered.SerializeToString(), genuine.seal),
+        "empty seal": blob(genuine.metadata, b""),
+        "truncated seal": blob(genuine.metadata, genuine.seal[:1]),
+        "garbage seal": blob(genuine.metadata, garbage),
+        "altered metadata": blob(altered.SerializeToString(), genuine.seal),
     }
 
 
 def invented_head(client, **attributes):
-    """An encoded head with any attributes. Its other fields are those of a genuine object."""
+    """An encoded metadata with any attributes. Its other fields are those of a genuine object."""
     model = client.generate_aes(TOKEN=False, PRIVATE=False)
-    head = log.Head.FromString(log.Object.FromString(model.sealed).head)
+    metadata = log.Metadata.FromString(log.Object.FromString(model.sealed).metadata)
     for field in ("attrs", "lineage", "material"):
-        head.ClearField(field)
+        metadata.ClearField(field)
 
-    setattr(head, "class", attributes["CLASS"])
-    head.key_type = attributes.get("KEY_TYPE", 0)
-    head.backend = "builtin"
+    setattr(metadata, "class", attributes["CLASS"])
+    metadata.key_type = attributes.get("KEY_TYPE", 0)
+    metadata.backend = "builtin"
     for attr in template(**attributes).attrs:
-        head.attrs.add(type=attr.type, value=attr.value)
-    return head.SerializeToString()
+        metadata.attrs.add(type=attr.type, value=attr.value)
+    return metadata.SerializeToString()
 
 
 class Forgeries(ClusterTest):
@@ -135,14 +135,14 @@ class Forgeries(ClusterTest):
         ciphertext = self.assert_ok(encapsulate(public)).objects.ciphertext
         self.assert_verifies("decapsulate", private, decapsulate, "UNWRAPPING_KEY_HANDLE_INVALID")
 
-        head = invented_head(
+        metadata = invented_head(
             user,
             CLASS=ck.CKO_PUBLIC_KEY,
             KEY_TYPE=ck.CKK_ML_KEM,
             VALUE=attribute(public, "VALUE"),
             **public_template
         )
-        self.assert_refused(encapsulate(blob(head, b"")), "KEY_HANDLE_INVALID")
+        self.assert_refused(encapsulate(blob(metadata, b"")), "KEY_HANDLE_INVALID")
 
     def test_an_invented_trusted_key_wraps_nothing(self):
         user = self.user
@@ -156,7 +156,7 @@ class Forgeries(ClusterTest):
             "WRAP": True,
             "TRUSTED": True,
         }
-        head = invented_head(user, **trusted)
+        metadata = invented_head(user, **trusted)
         # SoftHSMv2 has OAEP with SHA-1 only.
         oaep = mechanism("RSA_PKCS_OAEP", hash=ck.CKM_SHA_1, mgf=ck.CKG_MGF1_SHA1)
 
@@ -164,7 +164,7 @@ class Forgeries(ClusterTest):
         self.assert_ok(user.wrap(genuine, key, oaep))
 
         presented = wire.Key(public_key=template(**trusted))
-        for forgery in (blob(head, b""), blob(head, b"\x01" * 80), presented):
+        for forgery in (blob(metadata, b""), blob(metadata, b"\x01" * 80), presented):
             self.assert_refused(user.wrap(forgery, key, oaep), "WRAPPING_KEY_HANDLE_INVALID")
 
     def test_every_byte_of_a_blob_is_authenticated(self):
@@ -189,9 +189,9 @@ class SessionObjects(ClusterTest):
 
     def test_an_invented_head_cannot_poison_the_log(self):
         attacker = self.cluster.connect("client/other", self.user.token)
-        head = invented_head(attacker, CLASS=ck.CKO_DATA, PRIVATE=False) + UNKNOWN_FIELD
+        metadata = invented_head(attacker, CLASS=ck.CKO_DATA, PRIVATE=False) + UNKNOWN_FIELD
 
-        self.assert_refused(attacker.copy(blob(head, b""), TOKEN=True), "OBJECT_HANDLE_INVALID")
+        self.assert_refused(attacker.copy(blob(metadata, b""), TOKEN=True), "OBJECT_HANDLE_INVALID")
         self.assert_ok(attacker.copy(attacker.generate_aes(TOKEN=False, PRIVATE=False), TOKEN=True))
 
         self.cluster.restart()
@@ -199,11 +199,11 @@ class SessionObjects(ClusterTest):
 
     def test_an_invented_data_object_is_refused_whatever_its_seal(self):
         data = {"CLASS": ck.CKO_DATA, "PRIVATE": False, "VALUE": b"value"}
-        head = invented_head(self.user, **data)
+        metadata = invented_head(self.user, **data)
 
         for seal in (b"", b"\x01" * 80, b"\x02" * 80, b"\xff"):
             with self.subTest(seal=seal[:1]):
-                reply = self.user.copy(blob(head, seal), TOKEN=True)
+                reply = self.user.copy(blob(metadata, seal), TOKEN=True)
                 self.assert_refused(reply, "OBJECT_HANDLE_INVALID")
         self.assert_ok(self.user.copy(made(self.user.create(TOKEN=True, **data)), TOKEN=True))
 

@@ -80,19 +80,19 @@ void hash_of(const struct client *op, uint8_t hash[32])
 
 static Kml__Object *object_of(const struct client *op, uint64_t version)
 {
-    Kml__Head head = KML__HEAD__INIT;
+    Kml__Metadata metadata = KML__METADATA__INIT;
     Kml__Object *object = malloc(sizeof(*object));
     uint8_t id[KM_ID_LEN], token[KM_ID_LEN], packed[256];
 
     id_bytes(thing_id(op->thing), id);
     id_bytes(TOKEN, token);
-    head.id = (ProtobufCBinaryData){KM_ID_LEN, id};
-    head.token = (ProtobufCBinaryData){KM_ID_LEN, token};
-    head.token_instance = 1;
-    head.version = version;
-    head.class_ = CKO_DATA;
+    metadata.id = (ProtobufCBinaryData){KM_ID_LEN, id};
+    metadata.token = (ProtobufCBinaryData){KM_ID_LEN, token};
+    metadata.token_instance = 1;
+    metadata.version = version;
+    metadata.class_ = CKO_DATA;
     kml__object__init(object);
-    object->head = bytes_of(packed, kml__head__pack(&head, packed));
+    object->metadata = bytes_of(packed, kml__metadata__pack(&metadata, packed));
     object->seal = bytes_of("sealed", 6);
     return object;
 }

@@ -25,30 +25,30 @@ struct km_backend *open_with(uint8_t byte)
 
 void object_free(Kml__Object *object)
 {
-    free(object->head.data);
+    free(object->metadata.data);
     free(object->seal.data);
     kml__object__init(object);
 }
 
-Kml__Head *head_of(const Kml__Object *object)
+Kml__Metadata *metadata_of(const Kml__Object *object)
 {
-    Kml__Head *head = kml__head__unpack(NULL, object->head.len, object->head.data);
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
 
-    assert_non_null(head);
-    return head;
+    assert_non_null(metadata);
+    return metadata;
 }
 
 void make_pair(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kml__Object *public, Kml__Object *private)
 {
-    Kml__Head *public_head = NULL, *head = NULL;
+    Kml__Metadata *public_metadata = NULL, *metadata = NULL;
     CK_RV rv = CKR_OK;
 
-    assert_int_equal(generate(public_template, type, CKO_PUBLIC_KEY, &public_head), CKR_OK);
-    assert_int_equal(generate(TMPL(A_STR(CKA_LABEL, "key"), A_BOOL(CKA_TOKEN, 1)), type, CKO_PRIVATE_KEY, &head),
+    assert_int_equal(generate(public_template, type, CKO_PUBLIC_KEY, &public_metadata), CKR_OK);
+    assert_int_equal(generate(TMPL(A_STR(CKA_LABEL, "key"), A_BOOL(CKA_TOKEN, 1)), type, CKO_PRIVATE_KEY, &metadata),
                      CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_head, head, public, private, &rv), KM_BE_OK);
-    kml__head__free_unpacked(public_head, NULL);
-    kml__head__free_unpacked(head, NULL);
+    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata, public, private, &rv), KM_BE_OK);
+    kml__metadata__free_unpacked(public_metadata, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     assert_int_equal(public->seal.len, 0);
     assert_true(private->seal.len > 49);
 }
@@ -65,18 +65,18 @@ void make_rsa(CK_ULONG bits, Kml__Object *public, Kml__Object *private)
 
 CK_RV import(Kmw__Template *t, Kml__Object *ret)
 {
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     Kml__Attr **secrets = NULL;
     size_t n = 0;
-    CK_RV rv = new_head(t, KM_TP_CREATE, 0, 0, &head, &secrets, &n);
+    CK_RV rv = new_metadata(t, KM_TP_CREATE, 0, 0, &metadata, &secrets, &n);
     enum km_backend_result result;
 
     if (rv != CKR_OK)
         return rv;
-    result = backend->ops->import(backend, head, secrets, n, ret, &rv);
+    result = backend->ops->import(backend, metadata, secrets, n, ret, &rv);
     assert_true(result == (rv == CKR_OK ? KM_BE_OK : KM_BE_ARG));
     km_template_secrets_free(secrets, n);
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     return rv;
 }
 
@@ -114,8 +114,8 @@ CK_RV use_key(const Kml__Object *object, struct call *c)
 
 EVP_PKEY *public_of(const Kml__Object *object)
 {
-    Kml__Head *head = head_of(object);
-    const Kml__Attr *info = km_head_find(head, CKA_PUBLIC_KEY_INFO);
+    Kml__Metadata *metadata = metadata_of(object);
+    const Kml__Attr *info = km_metadata_find(metadata, CKA_PUBLIC_KEY_INFO);
     const unsigned char *p;
     EVP_PKEY *pkey;
 
@@ -123,7 +123,7 @@ EVP_PKEY *public_of(const Kml__Object *object)
     p = info->value.data;
     pkey = d2i_PUBKEY(NULL, &p, (long)info->value.len);
     assert_non_null(pkey);
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     return pkey;
 }
 
@@ -188,13 +188,13 @@ void check_signature(const Kml__Object *public, const Kml__Object *private, CK_M
 
 CK_RV bring_public(Kmw__Template *t, Kml__Object *ret)
 {
-    Kml__Head *head = NULL;
-    CK_RV rv = create(t, &head);
+    Kml__Metadata *metadata = NULL;
+    CK_RV rv = create(t, &metadata);
 
     if (rv != CKR_OK)
         return rv;
-    assert_int_equal(km_head_pack(head, &ret->head), KM_OK);
-    kml__head__free_unpacked(head, NULL);
+    assert_int_equal(km_metadata_pack(metadata, &ret->metadata), KM_OK);
+    kml__metadata__free_unpacked(metadata, NULL);
     return CKR_OK;
 }
 

@@ -35,8 +35,8 @@ struct call {
 struct km_backend *open_with(uint8_t byte);
 /* Frees what is in the object. */
 void object_free(Kml__Object *object);
-/* The head of a record; freed by the caller. */
-Kml__Head *head_of(const Kml__Object *object);
+/* The metadata of a record; freed by the caller. */
+Kml__Metadata *metadata_of(const Kml__Object *object);
 /* Generates a key pair of the public template; the private key is a token object. */
 void make_pair(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kml__Object *public, Kml__Object *private);
 void make_ec(const char *oid, size_t len, Kml__Object *public, Kml__Object *private);

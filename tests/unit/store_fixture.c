@@ -227,23 +227,23 @@ static void put_bytes(Kml__Attr *attr, uint64_t type, const void *data, size_t l
     attr->value = (ProtobufCBinaryData){len, (uint8_t *)(size_t)data};
 }
 
-ProtobufCBinaryData head_of(const struct thing *thing)
+ProtobufCBinaryData metadata_of(const struct thing *thing)
 {
-    Kml__Head head = KML__HEAD__INIT;
+    Kml__Metadata metadata = KML__METADATA__INIT;
     Kml__Attr attrs[6], *pointers[6];
     uint8_t class[8], key_type[8], is_private = thing->is_private;
     size_t n = 0;
-    head.id = id_data(thing->id);
-    head.token = id_data(thing->token);
-    head.token_instance = thing->instance;
-    head.version = thing->version;
-    head.class_ = thing->class;
-    head.key_type = thing->key_type;
-    head.is_private = thing->is_private;
-    head.owner = (char *)(size_t)(thing->owner ? thing->owner : ALICE);
-    head.backend = (char[]){"builtin"};
+    metadata.id = id_data(thing->id);
+    metadata.token = id_data(thing->token);
+    metadata.token_instance = thing->instance;
+    metadata.version = thing->version;
+    metadata.class_ = thing->class;
+    metadata.key_type = thing->key_type;
+    metadata.is_private = thing->is_private;
+    metadata.owner = (char *)(size_t)(thing->owner ? thing->owner : ALICE);
+    metadata.backend = (char[]){"builtin"};
     if (thing->material)
-        head.material = (ProtobufCBinaryData){16, (uint8_t *)(size_t)thing->material};
+        metadata.material = (ProtobufCBinaryData){16, (uint8_t *)(size_t)thing->material};
     put_ulong(&attrs[n++], CKA_CLASS, thing->class, class);
     put_bytes(&attrs[n++], CKA_PRIVATE, &is_private, 1);
     if (thing->label)
@@ -253,19 +253,19 @@ ProtobufCBinaryData head_of(const struct thing *thing)
         put_bytes(&attrs[n++], CKA_ID, thing->cka_id, strlen(thing->cka_id));
     for (size_t i = 0; i < n; i++)
         pointers[i] = &attrs[i];
-    head.attrs = pointers;
-    head.n_attrs = n;
-    ProtobufCBinaryData packed = {kml__head__get_packed_size(&head), NULL};
+    metadata.attrs = pointers;
+    metadata.n_attrs = n;
+    ProtobufCBinaryData packed = {kml__metadata__get_packed_size(&metadata), NULL};
     packed.data = malloc(packed.len);
     assert_non_null(packed.data);
-    kml__head__pack(&head, packed.data);
+    kml__metadata__pack(&metadata, packed.data);
     return packed;
 }
 
 static void fill_object(Kml__Object *object, const struct thing *thing)
 {
     kml__object__init(object);
-    object->head = head_of(thing);
+    object->metadata = metadata_of(thing);
     if (thing->seal)
         object->seal = (ProtobufCBinaryData){strlen(thing->seal), (uint8_t *)(size_t)thing->seal};
 }
@@ -285,7 +285,7 @@ Kml__Result *object_create(struct fixture *f, const struct thing *things, size_t
     command.object_create = &body;
     Kml__Result *result = apply(f, &command, asker);
     for (size_t i = 0; i < n; i++)
-        free(objects[i].head.data);
+        free(objects[i].metadata.data);
     free(objects);
     free(pointers);
     return result;
@@ -302,7 +302,7 @@ static Kml__Result *replace(struct fixture *f, const struct thing *thing, uint64
     command.body_case = KML__COMMAND__BODY_OBJECT_REPLACE;
     command.object_replace = &body;
     Kml__Result *result = apply(f, &command, asker);
-    free(object.head.data);
+    free(object.metadata.data);
     return result;
 }
 

@@ -67,7 +67,7 @@ struct thing {
     const char *owner;          /* NULL: ALICE */
 };
 /* Packs the head; freed with free. */
-ProtobufCBinaryData head_of(const struct thing *thing);
+ProtobufCBinaryData metadata_of(const struct thing *thing);
 Kml__Result *object_create(struct fixture *f, const struct thing *things, size_t n, struct asker asker);
 Kml__Result *object_replace(struct fixture *f, const struct thing *thing, uint64_t expect_version);
 /* Replaces the version before that of `thing` on behalf of a client. */

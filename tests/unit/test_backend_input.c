@@ -36,16 +36,16 @@ static void import_secret(CK_KEY_TYPE type, Kml__Object *ret)
 
 static void generate_pair(CK_MECHANISM_TYPE type, Kmw__Template *template, Kml__Object *ret_public, Kml__Object *ret)
 {
-    Kml__Head *public_head = NULL;
-    Kml__Head *head = NULL;
+    Kml__Metadata *public_metadata = NULL;
+    Kml__Metadata *metadata = NULL;
     CK_RV rv;
 
-    assert_int_equal(generate(template, type, CKO_PUBLIC_KEY, &public_head), CKR_OK);
-    assert_int_equal(generate(TMPL(ALL_USES), type, CKO_PRIVATE_KEY, &head), CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_head, head, ret_public, ret, &rv), KM_BE_OK);
+    assert_int_equal(generate(template, type, CKO_PUBLIC_KEY, &public_metadata), CKR_OK);
+    assert_int_equal(generate(TMPL(ALL_USES), type, CKO_PRIVATE_KEY, &metadata), CKR_OK);
+    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata, ret_public, ret, &rv), KM_BE_OK);
 
-    kml__head__free_unpacked(public_head, NULL);
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(public_metadata, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
 }
 
 static int create_keys(void **state)
@@ -149,19 +149,19 @@ static struct outcome unwrap(CK_MECHANISM_TYPE type, ProtobufCBinaryData wrapped
     const struct km_mech *mech = km_mech(type);
     Kmw__Mechanism param = param_for(mech);
     Kml__Object object = KML__OBJECT__INIT;
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     struct outcome outcome;
     enum km_backend_result result;
 
-    assert_int_equal(new_head(template, KM_TP_UNWRAP, 0, 0, &head, NULL, NULL), CKR_OK);
+    assert_int_equal(new_metadata(template, KM_TP_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
     km_backend_set_reason(NULL);
-    result = backend->ops->unwrap(backend, key_for(mech), mech, &param, &wrapped, head, &object, &outcome.rv);
+    result = backend->ops->unwrap(backend, key_for(mech), mech, &param, &wrapped, metadata, &object, &outcome.rv);
     snprintf(outcome.reason, sizeof(outcome.reason), "%s", km_backend_reason());
     assert_harmless(result, mech, wrapped.len);
-    if (result == KM_BE_OK && head->key_type == CKK_RSA)
+    if (result == KM_BE_OK && metadata->key_type == CKK_RSA)
         assert_harmless(hsm_sign(backend, &object, CKM_RSA_PKCS, &(CK_RV){0}), mech, wrapped.len);
 
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     object_free(&object);
     return outcome;
 }
@@ -191,16 +191,16 @@ static CK_RV unwrap_value(ProtobufCBinaryData value, Kmw__Template *template)
 static CK_RV derive(const struct km_derivation *derivation, CK_ULONG len)
 {
     Kml__Object object = KML__OBJECT__INIT;
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     CK_RV rv;
 
-    assert_int_equal(new_head(TMPL(SECRET(CKK_GENERIC_SECRET), A_ULONG(CKA_VALUE_LEN, len)), KM_TP_DERIVE,
-                              derivation->mech->type, CKO_SECRET_KEY, &head, NULL, NULL),
+    assert_int_equal(new_metadata(TMPL(SECRET(CKK_GENERIC_SECRET), A_ULONG(CKA_VALUE_LEN, len)), KM_TP_DERIVE,
+                              derivation->mech->type, CKO_SECRET_KEY, &metadata, NULL, NULL),
                      CKR_OK);
     km_backend_set_reason(NULL);
-    (void)backend->ops->derive(backend, derivation, &head, 1, &object, &rv);
+    (void)backend->ops->derive(backend, derivation, &metadata, 1, &object, &rv);
 
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     object_free(&object);
     return rv;
 }
@@ -466,20 +466,20 @@ static void authenticated_unwrapping_never_truncates(void **state)
 /* SoftHSMv2 would refuse the point as well; the reason shows that it was never asked. */
 static void ecdh_refuses_a_point_off_the_curve(void **state)
 {
-    Kml__Head *peer = head_of(&ec_public);
+    Kml__Metadata *peer = metadata_of(&ec_public);
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
     struct km_derivation derivation = {.base = &ec, .mech = km_mech(CKM_ECDH1_DERIVE), .param = &param};
     (void)state;
 
     param.kdf = CKD_NULL;
-    param.public_data = km_head_find(peer, CKA_EC_POINT)->value;
+    param.public_data = km_metadata_find(peer, CKA_EC_POINT)->value;
     assert_int_equal(derive(&derivation, 32), CKR_OK);
 
     param.public_data.data[param.public_data.len - 1] ^= 1;
     assert_int_equal(derive(&derivation, 32), CKR_MECHANISM_PARAM_INVALID);
     if (backend != builtin)
         assert_non_null(strstr(km_backend_reason(), "curve"));
-    kml__head__free_unpacked(peer, NULL);
+    kml__metadata__free_unpacked(peer, NULL);
 }
 
 enum route { BY_UNWRAP, BY_DERIVE, BY_RESEAL, ROUTE_COUNT };
@@ -493,29 +493,29 @@ static void fingerprint_by(enum route route, ProtobufCBinaryData input, Kmw__Tem
     struct km_derivation derivation = {.base = &aes, .mech = km_mech(CKM_AES_ECB_ENCRYPT_DATA), .param = &param};
     Kml__Object old = KML__OBJECT__INIT;
     Kml__Object key = KML__OBJECT__INIT;
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     CK_RV rv;
 
-    assert_int_equal(new_head(template, KM_TP_UNWRAP, 0, 0, &head, NULL, NULL), CKR_OK);
+    assert_int_equal(new_metadata(template, KM_TP_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
     if (route == BY_RESEAL) /* a key from before there were fingerprints */
-        assert_int_equal(backend->ops->unwrap(backend, &aes, kwp, &param, &input, head, &old, &rv), KM_BE_OK);
+        assert_int_equal(backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &old, &rv), KM_BE_OK);
 
-    assert_int_equal(km_head_bytes(&head->material, "", KM_MATERIAL_WANTED), KM_OK);
+    assert_int_equal(km_metadata_bytes(&metadata->material, "", KM_MATERIAL_WANTED), KM_OK);
     if (route == BY_RESEAL) {
-        assert_int_equal(backend->ops->reseal(backend, &old, head, &key), KM_BE_OK);
+        assert_int_equal(backend->ops->reseal(backend, &old, metadata, &key), KM_BE_OK);
     } else if (route == BY_UNWRAP) {
-        assert_int_equal(backend->ops->unwrap(backend, &aes, kwp, &param, &input, head, &key, &rv), KM_BE_OK);
+        assert_int_equal(backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &key, &rv), KM_BE_OK);
     } else {
         param.shared_data = input;
-        assert_int_equal(backend->ops->derive(backend, &derivation, &head, 1, &key, &rv), KM_BE_OK);
+        assert_int_equal(backend->ops->derive(backend, &derivation, &metadata, 1, &key, &rv), KM_BE_OK);
     }
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
 
-    head = head_of(&key);
-    assert_int_equal(head->material.len, KM_MATERIAL_LEN);
-    memcpy(ret, head->material.data, KM_MATERIAL_LEN);
+    metadata = metadata_of(&key);
+    assert_int_equal(metadata->material.len, KM_MATERIAL_LEN);
+    memcpy(ret, metadata->material.data, KM_MATERIAL_LEN);
 
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     object_free(&old);
     object_free(&key);
 }

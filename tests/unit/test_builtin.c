@@ -23,17 +23,17 @@ static void no_byte_of_head_or_seal_can_change(void **state)
         assert_int_equal(use_key(&private, &c), CKR_DEVICE_ERROR);
         private.seal.data[i] ^= 0x10;
     }
-    for (size_t i = 0; i < private.head.len; i++) {
-        private.head.data[i] ^= 0x01;
+    for (size_t i = 0; i < private.metadata.len; i++) {
+        private.metadata.data[i] ^= 0x01;
         assert_int_equal(use_key(&private, &c), CKR_DEVICE_ERROR);
-        private.head.data[i] ^= 0x01;
+        private.metadata.data[i] ^= 0x01;
     }
     for (size_t len = 1; len < private.seal.len; len += 5) {
         Kml__Object cut = private;
         cut.seal.len = len;
         assert_int_equal(use_key(&cut, &c), CKR_DEVICE_ERROR);
     }
-    bare.head = private.head; /* and a private key is never taken for a public one */
+    bare.metadata = private.metadata; /* and a private key is never taken for a public one */
     assert_int_equal(use_key(&bare, &c), CKR_DEVICE_ERROR);
     backend = other;
     assert_int_equal(use_key(&private, &c), CKR_DEVICE_ERROR);
@@ -48,28 +48,28 @@ static void a_new_head_needs_and_gets_a_new_seal(void **state)
     Kml__Object public = KML__OBJECT__INIT, old = KML__OBJECT__INIT, new = KML__OBJECT__INIT, mixed;
     struct call c = {.type = CKM_ECDSA_SHA256, .op = SIGN, .data = TEXT("m")};
     Kmw__Template *t = TMPL(A_STR(CKA_LABEL, "renamed"));
-    Kml__Head *head, *next = NULL;
+    Kml__Metadata *metadata, *next = NULL;
     const char *reason;
     (void)state;
 
     make_ec(P256_OID, 10, &public, &old);
-    head = head_of(&old);
-    assert_int_equal(km_template_set(head, t, false, &next, &reason), CKR_OK);
+    metadata = metadata_of(&old);
+    assert_int_equal(km_template_set(metadata, t, false, &next, &reason), CKR_OK);
     assert_int_equal(next->version, 2);
     assert_int_equal(backend->ops->reseal(backend, &old, next, &new), KM_BE_OK);
     assert_int_equal(use_key(&new, &c), CKR_OK);
     assert_true(openssl_verifies(&public, "SHA256", "m", c.out, c.out_len, -1));
     free(c.out);
     mixed = old;
-    mixed.head = new.head;
+    mixed.metadata = new.metadata;
     assert_int_equal(use_key(&mixed, &c), CKR_DEVICE_ERROR);
     old.seal.data[40] ^= 1;
     object_free(&new);
     assert_int_equal(backend->ops->reseal(backend, &old, next, &new), KM_BE_BAD_RECORD);
     backend->ops->forget(backend, &old);
     kmw__template__free_unpacked(t, NULL);
-    kml__head__free_unpacked(head, NULL);
-    kml__head__free_unpacked(next, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
+    kml__metadata__free_unpacked(next, NULL);
     object_free(&public);
     object_free(&old);
 }
@@ -138,13 +138,13 @@ static void one_key_signs_on_many_threads(void **state)
     object_free(&private);
 }
 
-static enum km_pace pace_of(CK_MECHANISM_TYPE type, const Kml__Head *head, Kmw__Use__Operation operation,
+static enum km_pace pace_of(CK_MECHANISM_TYPE type, const Kml__Metadata *metadata, Kmw__Use__Operation operation,
                             size_t data_len, size_t aad_len)
 {
     Kmw__Mechanism param = {.aad.len = aad_len};
     Kmw__Use use = {.operation = operation, .mechanism = &param, .data.len = data_len};
 
-    return km_mech_pace(km_mech(type), head, &use);
+    return km_mech_pace(km_mech(type), metadata, &use);
 }
 
 static void long_operations_are_known(void **state)
@@ -164,15 +164,15 @@ static void long_operations_are_known(void **state)
     };
     static uint8_t modulus[512];
     Kml__Attr attr = KML__ATTR__INIT, *attrs[] = {&attr};
-    Kml__Head rsa = KML__HEAD__INIT, *head = NULL;
+    Kml__Metadata rsa = KML__METADATA__INIT, *metadata = NULL;
     (void)state;
 
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
         assert_int_equal(
-            generate(TMPL(A_BYTES(CKA_EC_PARAMS, rows[i].oid, rows[i].oid_len)), rows[i].make, CKO_PUBLIC_KEY, &head),
+            generate(TMPL(A_BYTES(CKA_EC_PARAMS, rows[i].oid, rows[i].oid_len)), rows[i].make, CKO_PUBLIC_KEY, &metadata),
             CKR_OK);
-        assert_int_equal(pace_of(rows[i].use, head, SIGN, 32, 0), rows[i].pace);
-        kml__head__free_unpacked(head, NULL);
+        assert_int_equal(pace_of(rows[i].use, metadata, SIGN, 32, 0), rows[i].pace);
+        kml__metadata__free_unpacked(metadata, NULL);
     }
     attr.type = CKA_MODULUS;
     attr.value = (ProtobufCBinaryData){256, modulus};

@@ -101,15 +101,15 @@ static void ecdsa_takes_known_signatures(void **state)
         uint8_t d[66], signature[132];
         size_t d_len = unhex(rows[i].d, d), len = unhex(rows[i].signature, signature);
         struct call c = {.type = rows[i].type, .op = VERIFY, .data = BYTES(rows[i].message, strlen(rows[i].message))};
-        Kml__Head *head;
+        Kml__Metadata *metadata;
         const Kml__Attr *point;
         assert_int_equal(
             import(TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC),
                         A_BYTES(CKA_EC_PARAMS, rows[i].oid, rows[i].oid_len), A_BYTES(CKA_VALUE, d, d_len)),
                    &private),
             CKR_OK);
-        head = head_of(&private);
-        point = km_head_find(head, CKA_EC_POINT);
+        metadata = metadata_of(&private);
+        point = km_metadata_find(metadata, CKA_EC_POINT);
         assert_int_equal(bring_public(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC),
                                            A_BYTES(CKA_EC_PARAMS, rows[i].oid, rows[i].oid_len),
                                            A_BYTES(CKA_EC_POINT, point->value.data, point->value.len)),
@@ -119,7 +119,7 @@ static void ecdsa_takes_known_signatures(void **state)
         assert_int_equal(use_key(&public, &c), CKR_OK);
         signature[len - 1] ^= 1;
         assert_int_equal(use_key(&public, &c), CKR_SIGNATURE_INVALID);
-        kml__head__free_unpacked(head, NULL);
+        kml__metadata__free_unpacked(metadata, NULL);
         object_free(&private);
         object_free(&public);
     }
@@ -333,18 +333,18 @@ static void a_curve_keeps_the_name_that_the_program_gave(void **state)
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
         Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, other = KML__OBJECT__INIT;
         size_t prefix = rows[i].public_len < 0x80 ? 2 : 3;
-        Kml__Head *heads[2], *head;
+        Kml__Metadata *heads[2], *metadata;
         const Kml__Attr *point;
         make_pair(rows[i].type, TMPL(A_BYTES(CKA_EC_PARAMS, rows[i].params, rows[i].params_len)), &public, &private);
-        heads[0] = head_of(&public);
-        heads[1] = head_of(&private);
+        heads[0] = metadata_of(&public);
+        heads[1] = metadata_of(&private);
         for (int k = 0; k < 2; k++) {
-            const Kml__Attr *params = km_head_find(heads[k], CKA_EC_PARAMS);
+            const Kml__Attr *params = km_metadata_find(heads[k], CKA_EC_PARAMS);
             assert_int_equal(params->value.len, rows[i].params_len);
             assert_memory_equal(params->value.data, rows[i].params, rows[i].params_len);
-            assert_int_equal(km_head_find(heads[k], CKA_EC_POINT)->value.len, prefix + rows[i].public_len);
+            assert_int_equal(km_metadata_find(heads[k], CKA_EC_POINT)->value.len, prefix + rows[i].public_len);
         }
-        point = km_head_find(heads[0], CKA_EC_POINT);
+        point = km_metadata_find(heads[0], CKA_EC_POINT);
         assert_int_equal(point->value.data[0], 0x04);
         assert_int_equal(point->value.data[prefix - 1], rows[i].public_len);
         assert_int_equal(bring_public(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, rows[i].key_type),
@@ -352,12 +352,12 @@ static void a_curve_keeps_the_name_that_the_program_gave(void **state)
                                            A_BYTES(CKA_EC_POINT, point->value.data + prefix, rows[i].public_len)),
                                       &other),
                          CKR_OK);
-        head = head_of(&other);
-        assert_int_equal(km_head_find(head, CKA_EC_POINT)->value.len, point->value.len);
-        assert_memory_equal(km_head_find(head, CKA_EC_POINT)->value.data, point->value.data, point->value.len);
-        kml__head__free_unpacked(head, NULL);
-        kml__head__free_unpacked(heads[0], NULL);
-        kml__head__free_unpacked(heads[1], NULL);
+        metadata = metadata_of(&other);
+        assert_int_equal(km_metadata_find(metadata, CKA_EC_POINT)->value.len, point->value.len);
+        assert_memory_equal(km_metadata_find(metadata, CKA_EC_POINT)->value.data, point->value.data, point->value.len);
+        kml__metadata__free_unpacked(metadata, NULL);
+        kml__metadata__free_unpacked(heads[0], NULL);
+        kml__metadata__free_unpacked(heads[1], NULL);
         object_free(&public);
         object_free(&private);
         object_free(&other);
@@ -368,17 +368,17 @@ static void a_curve_keeps_the_name_that_the_program_gave(void **state)
 static void a_misspelt_curve_is_written_right(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
-    Kml__Head *head;
+    Kml__Metadata *metadata;
     (void)state;
 
     make_pair(CKM_EC_MONTGOMERY_KEY_PAIR_GEN,
               TMPL(A_STR(CKA_EC_PARAMS, "\x13\x0b"
                                         "curve25519")),
               &public, &private);
-    head = head_of(&private);
-    assert_int_equal(km_head_find(head, CKA_EC_PARAMS)->value.len, 5);
-    assert_memory_equal(km_head_find(head, CKA_EC_PARAMS)->value.data, X25519_OID, 5);
-    kml__head__free_unpacked(head, NULL);
+    metadata = metadata_of(&private);
+    assert_int_equal(km_metadata_find(metadata, CKA_EC_PARAMS)->value.len, 5);
+    assert_memory_equal(km_metadata_find(metadata, CKA_EC_PARAMS)->value.data, X25519_OID, 5);
+    kml__metadata__free_unpacked(metadata, NULL);
     object_free(&public);
     object_free(&private);
 }

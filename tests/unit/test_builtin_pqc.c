@@ -83,7 +83,7 @@ static void every_parameter_set_makes_keys_that_come_in_again(void **state)
     for (size_t i = 0; i < ROWS; i++) {
         const struct row *row = &rows[i];
         Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, again = KML__OBJECT__INIT;
-        Kml__Head *head, *private_head, *again_head;
+        Kml__Metadata *metadata, *private_metadata, *again_metadata;
         Kmw__Template *secrets;
         const Kmw__Attr *value, *seed;
         const Kml__Attr *info;
@@ -97,11 +97,11 @@ static void every_parameter_set_makes_keys_that_come_in_again(void **state)
         if (domain->signature_len > 0)
             assert_int_equal(EVP_PKEY_get_size(pkey), domain->signature_len);
         EVP_PKEY_free(pkey);
-        head = head_of(&public);
-        private_head = head_of(&private);
-        assert_int_equal(km_head_find(head, CKA_VALUE)->value.len, domain->public_len);
-        assert_int_equal(km_head_ulong(private_head, CKA_PARAMETER_SET, 0), row->set);
-        assert_null(km_head_find(private_head, CKA_VALUE));
+        metadata = metadata_of(&public);
+        private_metadata = metadata_of(&private);
+        assert_int_equal(km_metadata_find(metadata, CKA_VALUE)->value.len, domain->public_len);
+        assert_int_equal(km_metadata_ulong(private_metadata, CKA_PARAMETER_SET, 0), row->set);
+        assert_null(km_metadata_find(private_metadata, CKA_VALUE));
         secrets = reveal(&private);
         value = km_attr_find(secrets->attrs, secrets->n_attrs, CKA_VALUE);
         seed = km_attr_find(secrets->attrs, secrets->n_attrs, CKA_SEED);
@@ -121,17 +121,17 @@ static void every_parameter_set_makes_keys_that_come_in_again(void **state)
                 t = TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, row->key_type),
                          A_ULONG(CKA_PARAMETER_SET, row->set), both[1]);
             assert_int_equal(import(t, &again), CKR_OK);
-            again_head = head_of(&again);
-            info = km_head_find(again_head, CKA_PUBLIC_KEY_INFO);
+            again_metadata = metadata_of(&again);
+            info = km_metadata_find(again_metadata, CKA_PUBLIC_KEY_INFO);
             assert_true(
-                km_head_find(head, CKA_PUBLIC_KEY_INFO)->value.len == info->value.len &&
-                memcmp(km_head_find(head, CKA_PUBLIC_KEY_INFO)->value.data, info->value.data, info->value.len) == 0);
-            kml__head__free_unpacked(again_head, NULL);
+                km_metadata_find(metadata, CKA_PUBLIC_KEY_INFO)->value.len == info->value.len &&
+                memcmp(km_metadata_find(metadata, CKA_PUBLIC_KEY_INFO)->value.data, info->value.data, info->value.len) == 0);
+            kml__metadata__free_unpacked(again_metadata, NULL);
             object_free(&again);
         }
         kmw__template__free_unpacked(secrets, NULL);
-        kml__head__free_unpacked(head, NULL);
-        kml__head__free_unpacked(private_head, NULL);
+        kml__metadata__free_unpacked(metadata, NULL);
+        kml__metadata__free_unpacked(private_metadata, NULL);
         object_free(&public);
         object_free(&private);
     }

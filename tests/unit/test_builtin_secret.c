@@ -233,7 +233,7 @@ static void hmac_gives_the_known_answer(void **state)
 
 static void secret_keys_are_generated_with_their_check_value(void **state)
 {
-    Kml__Head *head = NULL, *made;
+    Kml__Metadata *metadata = NULL, *made;
     Kml__Object object = KML__OBJECT__INIT;
     struct km_secret secret = KM_SECRET_EMPTY;
     uint8_t zeros[16] = {0};
@@ -241,20 +241,20 @@ static void secret_keys_are_generated_with_their_check_value(void **state)
     CK_RV rv;
     (void)state;
 
-    assert_int_equal(generate(TMPL(A_ULONG(CKA_VALUE_LEN, 32)), CKM_AES_KEY_GEN, CKO_SECRET_KEY, &head), CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(CKM_AES_KEY_GEN), NULL, head, NULL, &object, &rv),
+    assert_int_equal(generate(TMPL(A_ULONG(CKA_VALUE_LEN, 32)), CKM_AES_KEY_GEN, CKO_SECRET_KEY, &metadata), CKR_OK);
+    assert_int_equal(backend->ops->generate(backend, km_mech(CKM_AES_KEY_GEN), NULL, metadata, NULL, &object, &rv),
                      KM_BE_OK);
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     assert_int_equal(use_key(&object, &c), CKR_OK);
-    made = head_of(&object);
+    made = metadata_of(&object);
     assert_string_equal(made->backend, "builtin");
-    assert_int_equal(km_head_find(made, CKA_CHECK_VALUE)->value.len, 3);
-    assert_memory_equal(km_head_find(made, CKA_CHECK_VALUE)->value.data, c.out, 3);
+    assert_int_equal(km_metadata_find(made, CKA_CHECK_VALUE)->value.len, 3);
+    assert_memory_equal(km_metadata_find(made, CKA_CHECK_VALUE)->value.data, c.out, 3);
     free(c.out);
     assert_int_equal(backend->ops->reveal(backend, &object, &secret), KM_BE_OK);
     assert_true(secret.len > 32);
     km_secret_free(&secret);
-    kml__head__free_unpacked(made, NULL);
+    kml__metadata__free_unpacked(made, NULL);
     object_free(&object);
     /* what a program says of its key must be so */
     assert_int_equal(import(TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),

@@ -23,7 +23,7 @@ static void well_formed_messages_are_accepted(void **state)
     assert_null(CHECK(kmw__request, "\x08\x01\xea\x01\x06\x0a\x04\x0a\x00\x0a\x00"));
 
     /* ancestors_revised, packed and not packed */
-    assert_null(CHECK(kml__head, "\x92\x01\x02\x01\x02\x90\x01\x03"));
+    assert_null(CHECK(kml__metadata, "\x92\x01\x02\x01\x02\x90\x01\x03"));
 }
 
 static void a_singular_field_or_oneof_occurs_once(void **state)
@@ -64,7 +64,7 @@ static void fields_are_limited_and_take_bounded_memory(void **state)
     for (size_t i = 0; i < sizeof(attrs); i += 2)
         attrs[i] = 0x0a;
     assert_refused(km_message_check(&kmw__template__descriptor, attrs, sizeof(attrs)), "16384 fields");
-    assert_refused(km_message_check(&kml__head__descriptor, packed, sizeof(packed)), "16384 fields");
+    assert_refused(km_message_check(&kml__metadata__descriptor, packed, sizeof(packed)), "16384 fields");
 
     km_arena_init(&arena);
     assert_non_null(km_message_decode(&kmw__template__descriptor, &arena.allocator, attrs, sizeof(attrs) - 2));

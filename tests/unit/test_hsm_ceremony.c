@@ -134,7 +134,7 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
     Kml__Object next_public = KML__OBJECT__INIT, next = KML__OBJECT__INIT;
     struct km_backend *at_a, *at_b;
     struct km_hsm_status status;
-    Kml__Head *head;
+    Kml__Metadata *metadata;
     struct km_keyset_list listed;
     (void)state;
 
@@ -146,9 +146,9 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
 
     at_a = hsm_open(&a, builtin);
     at_b = hsm_open(&b, builtin);
-    head = head_of(&private);
-    head->version++;
-    assert_int_equal(km_hsm_rewrap(at_a, &private, head, &moved), KM_BE_OK);
+    metadata = metadata_of(&private);
+    metadata->version++;
+    assert_int_equal(km_hsm_rewrap(at_a, &private, metadata, &moved), KM_BE_OK);
     assert_int_equal(km_hsm_set_of(&moved), 2);
     check_signs(at_a, &public, &moved);
     assert_int_equal(km_hsm_prove(at_b, &moved), KM_BE_ELSEWHERE); /* it has not got the set yet */
@@ -182,7 +182,7 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
     check_signs(at_a, &public, &moved);
     assert_int_equal(km_hsm_prove(at_a, &private), KM_BE_ELSEWHERE);
     at_a->ops->close(at_a);
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     object_free(&public);
     object_free(&private);
     object_free(&moved);

@@ -100,16 +100,16 @@ static struct km_backend *open_bad(const char *how)
 static enum km_backend_result try_pair(void)
 {
     Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
-    Kml__Head *public_head = NULL, *head = NULL;
+    Kml__Metadata *public_metadata = NULL, *metadata = NULL;
     enum km_backend_result result;
     CK_RV rv;
 
-    assert_int_equal(generate(TMPL(A_STR(CKA_EC_PARAMS, P256_OID)), CKM_EC_KEY_PAIR_GEN, CKO_PUBLIC_KEY, &public_head),
+    assert_int_equal(generate(TMPL(A_STR(CKA_EC_PARAMS, P256_OID)), CKM_EC_KEY_PAIR_GEN, CKO_PUBLIC_KEY, &public_metadata),
                      CKR_OK);
-    assert_int_equal(generate(TMPL(A_BOOL(CKA_TOKEN, 1)), CKM_EC_KEY_PAIR_GEN, CKO_PRIVATE_KEY, &head), CKR_OK);
-    result = backend->ops->generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), public_head, head, &public, &private, &rv);
-    kml__head__free_unpacked(public_head, NULL);
-    kml__head__free_unpacked(head, NULL);
+    assert_int_equal(generate(TMPL(A_BOOL(CKA_TOKEN, 1)), CKM_EC_KEY_PAIR_GEN, CKO_PRIVATE_KEY, &metadata), CKR_OK);
+    result = backend->ops->generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), public_metadata, metadata, &public, &private, &rv);
+    kml__metadata__free_unpacked(public_metadata, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     object_free(&public);
     object_free(&private);
     return result;

@@ -33,15 +33,15 @@ static void make_and_sign(CK_MECHANISM_TYPE type)
 static void make_aes(void)
 {
     Kml__Object object = KML__OBJECT__INIT;
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     CK_RV rv;
 
     assert_int_equal(generate(TMPL(A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_ENCRYPT, 1)),
-                              CKM_AES_KEY_GEN, CKO_SECRET_KEY, &head),
+                              CKM_AES_KEY_GEN, CKO_SECRET_KEY, &metadata),
                      CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(CKM_AES_KEY_GEN), NULL, head, NULL, &object, &rv),
+    assert_int_equal(backend->ops->generate(backend, km_mech(CKM_AES_KEY_GEN), NULL, metadata, NULL, &object, &rv),
                      KM_BE_OK);
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     object_free(&object);
 }
 

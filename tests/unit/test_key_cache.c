@@ -12,17 +12,17 @@
 #define SEAL_LEN (KM_SEAL_OVERHEAD + 8)
 
 struct record {
-    uint8_t head[4], seal[SEAL_LEN];
+    uint8_t metadata[4], seal[SEAL_LEN];
     Kml__Object object;
 };
 
 static Kml__Object *record(struct record *r, unsigned number)
 {
     memset(r, 0, sizeof(*r));
-    memcpy(r->head, &number, sizeof(number));
+    memcpy(r->metadata, &number, sizeof(number));
     memcpy(r->seal + 1, &number, sizeof(number));
     kml__object__init(&r->object);
-    r->object.head = (ProtobufCBinaryData){sizeof(r->head), r->head};
+    r->object.metadata = (ProtobufCBinaryData){sizeof(r->metadata), r->metadata};
     r->object.seal = (ProtobufCBinaryData){sizeof(r->seal), r->seal};
     return &r->object;
 }
@@ -57,7 +57,7 @@ static void only_the_same_bytes_hit(void **state)
     put(cache, 1, false);
     assert_true(has(cache, 1));
     assert_false(has(cache, 2));
-    record(&r, 1)->head.data[0] ^= 1;
+    record(&r, 1)->metadata.data[0] ^= 1;
     assert_null(km_keycache_get(cache, &r.object));
     record(&r, 1)->seal.data[SEAL_LEN - 1] ^= 1;
     assert_null(km_keycache_get(cache, &r.object));
@@ -100,13 +100,13 @@ static void locked_memory_is_not_hoarded(void **state)
 
 static void large_records_are_not_kept(void **state)
 {
-    static uint8_t head[KM_KEYCACHE_RECORD_MAX];
+    static uint8_t metadata[KM_KEYCACHE_RECORD_MAX];
     struct km_keycache *cache = km_keycache_new(64);
     struct km_loaded *key = km_loaded_new(CKO_SECRET_KEY, CKK_AES);
     struct record r;
     (void)state;
 
-    record(&r, 1)->head = (ProtobufCBinaryData){sizeof(head), head};
+    record(&r, 1)->metadata = (ProtobufCBinaryData){sizeof(metadata), metadata};
     km_keycache_put(cache, &r.object, key);
     assert_int_equal(km_keycache_count(cache), 0);
 
@@ -120,14 +120,14 @@ static void put_descendant(struct km_keycache *cache, unsigned number, uint8_t a
     struct km_loaded *key = km_loaded_new(CKO_SECRET_KEY, CKK_AES);
     uint8_t id[16], packed[64];
     ProtobufCBinaryData ancestors = {sizeof(id), id};
-    Kml__Head head = KML__HEAD__INIT;
+    Kml__Metadata metadata = KML__METADATA__INIT;
     struct record r;
 
     memset(id, ancestor, sizeof(id));
-    head.is_session = true;
-    head.n_ancestors = 1;
-    head.ancestors = &ancestors;
-    record(&r, number)->head = (ProtobufCBinaryData){kml__head__pack(&head, packed), packed};
+    metadata.is_session = true;
+    metadata.n_ancestors = 1;
+    metadata.ancestors = &ancestors;
+    record(&r, number)->metadata = (ProtobufCBinaryData){kml__metadata__pack(&metadata, packed), packed};
     key->has_ancestors = true;
     km_keycache_put(cache, &r.object, key);
     km_loaded_release(key);

@@ -38,15 +38,15 @@ static void keys_are_made_in_the_hsm_and_sign(void **state)
 static void no_byte_of_a_record_can_change(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, bare = KML__OBJECT__INIT, cut;
-    Kml__Head *head;
+    Kml__Metadata *metadata;
     char id[33];
     CK_RV rv;
     (void)state;
 
     make_ec(P256_OID, 10, &public, &private);
-    head = head_of(&private);
+    metadata = metadata_of(&private);
     for (size_t i = 0; i < 16; i++)
-        snprintf(id + 2 * i, 3, "%02x", head->id.data[i]);
+        snprintf(id + 2 * i, 3, "%02x", metadata->id.data[i]);
     assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &rv), KM_BE_OK);
     for (size_t i = 0; i < private.seal.len; i++) {
         private.seal.data[i] ^= 0x10;
@@ -56,21 +56,21 @@ static void no_byte_of_a_record_can_change(void **state)
         assert_non_null(strstr(km_backend_reason(), id)); /* it says which key */
         private.seal.data[i] ^= 0x10;
     }
-    for (size_t i = 0; i < private.head.len; i++) {
-        private.head.data[i] ^= 0x01;
+    for (size_t i = 0; i < private.metadata.len; i++) {
+        private.metadata.data[i] ^= 0x01;
         assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &rv), KM_BE_BAD_RECORD);
         assert_non_null(strstr(km_backend_reason(), "the record of key"));
-        private.head.data[i] ^= 0x01;
+        private.metadata.data[i] ^= 0x01;
     }
     for (size_t len = 1; len < private.seal.len; len += 5) {
         cut = private;
         cut.seal.len = len;
         assert_int_equal(hsm_sign(backend, &cut, CKM_ECDSA, &rv), KM_BE_BAD_RECORD);
     }
-    bare.head = private.head; /* and a private key is never taken for a public one */
+    bare.metadata = private.metadata; /* and a private key is never taken for a public one */
     assert_int_not_equal(hsm_sign(backend, &bare, CKM_ECDSA, &rv), KM_BE_OK);
     assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &rv), KM_BE_OK);
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     object_free(&public);
     object_free(&private);
 }
@@ -174,24 +174,24 @@ static void imported_keys_sign_in_the_hsm(void **state)
 static void a_new_head_gets_a_new_tag_and_the_old_one_fits_no_more(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT, old = KML__OBJECT__INIT, new = KML__OBJECT__INIT, mixed;
-    Kml__Head *head, *next = NULL;
+    Kml__Metadata *metadata, *next = NULL;
     const char *reason;
     CK_RV rv;
     Kmw__Template *t = TMPL(A_STR(CKA_LABEL, "renamed"));
     (void)state;
 
     make_ec(P256_OID, 10, &public, &old);
-    head = head_of(&old);
-    assert_int_equal(km_template_set(head, t, false, &next, &reason), CKR_OK);
+    metadata = metadata_of(&old);
+    assert_int_equal(km_template_set(metadata, t, false, &next, &reason), CKR_OK);
     assert_int_equal(backend->ops->reseal(backend, &old, next, &new), KM_BE_OK);
     check_signature(&public, &new, CKM_ECDSA_SHA256, 0, 0, -1);
     mixed = old;
-    mixed.head = new.head;
+    mixed.metadata = new.metadata;
     assert_int_equal(hsm_sign(backend, &mixed, CKM_ECDSA, &rv), KM_BE_BAD_RECORD);
     backend->ops->forget(backend, &old);
     kmw__template__free_unpacked(t, NULL);
-    kml__head__free_unpacked(head, NULL);
-    kml__head__free_unpacked(next, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
+    kml__metadata__free_unpacked(next, NULL);
     object_free(&public);
     object_free(&old);
     object_free(&new);
@@ -205,16 +205,16 @@ static void equal_secrets_have_the_same_material(void **state)
 
     for (int i = 0; i < 3; i++) {
         Kml__Object old = KML__OBJECT__INIT, new = KML__OBJECT__INIT;
-        Kml__Head *head;
+        Kml__Metadata *metadata;
 
         import_at(backend, i < 2 ? TMPL(SECRET(CKK_AES, a)) : TMPL(SECRET(CKK_AES, b)), &old);
-        head = head_of(&old);
-        assert_int_equal(km_head_bytes(&head->material, "", KM_MATERIAL_WANTED), KM_OK);
-        assert_int_equal(backend->ops->reseal(backend, &old, head, &new), KM_BE_OK);
-        struct km_material material = km_material_of(CKO_SECRET_KEY, new.head.data, new.head.len);
+        metadata = metadata_of(&old);
+        assert_int_equal(km_metadata_bytes(&metadata->material, "", KM_MATERIAL_WANTED), KM_OK);
+        assert_int_equal(backend->ops->reseal(backend, &old, metadata, &new), KM_BE_OK);
+        struct km_material material = km_material_of(CKO_SECRET_KEY, new.metadata.data, new.metadata.len);
         assert_int_equal(material.len, KM_MATERIAL_LEN);
         memcpy(found[i], material.data, KM_MATERIAL_LEN);
-        kml__head__free_unpacked(head, NULL);
+        kml__metadata__free_unpacked(metadata, NULL);
         object_free(&old);
         object_free(&new);
     }
@@ -225,14 +225,14 @@ static void equal_secrets_have_the_same_material(void **state)
 static void make_pair_for(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kmw__Template *t, Kml__Object *public,
                           Kml__Object *private)
 {
-    Kml__Head *public_head = NULL, *head = NULL;
+    Kml__Metadata *public_metadata = NULL, *metadata = NULL;
     CK_RV rv = CKR_OK;
 
-    assert_int_equal(generate(public_template, type, CKO_PUBLIC_KEY, &public_head), CKR_OK);
-    assert_int_equal(generate(t, type, CKO_PRIVATE_KEY, &head), CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_head, head, public, private, &rv), KM_BE_OK);
-    kml__head__free_unpacked(public_head, NULL);
-    kml__head__free_unpacked(head, NULL);
+    assert_int_equal(generate(public_template, type, CKO_PUBLIC_KEY, &public_metadata), CKR_OK);
+    assert_int_equal(generate(t, type, CKO_PRIVATE_KEY, &metadata), CKR_OK);
+    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata, public, private, &rv), KM_BE_OK);
+    kml__metadata__free_unpacked(public_metadata, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
 }
 
 /* Agreed secrets: read by the program, or kept by the HSM. */
@@ -244,7 +244,7 @@ static void ecdh_gives_the_same_secret_as_elsewhere(void **state)
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
     struct km_derivation d = {.mech = km_mech(CKM_ECDH1_DERIVE), .param = &param};
     struct km_backend *hsm_backend = backend;
-    Kml__Head *heads[3] = {NULL}, *point;
+    Kml__Metadata *heads[3] = {NULL}, *point;
     struct km_secret a = KM_SECRET_EMPTY, b = KM_SECRET_EMPTY;
     struct call c = {.type = CKM_AES_CMAC, .op = SIGN, .data = TEXT("m")};
     CK_RV rv = CKR_OK;
@@ -263,16 +263,16 @@ static void ecdh_gives_the_same_secret_as_elsewhere(void **state)
                                       A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_SENSITIVE, 1), A_BOOL(CKA_EXTRACTABLE, 0))
                                : TMPL(A_ULONG(CKA_KEY_TYPE, CKK_AES), A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_SIGN, 1),
                                       A_BOOL(CKA_SENSITIVE, 0), A_BOOL(CKA_EXTRACTABLE, 1));
-        assert_int_equal(new_head(t, KM_TP_DERIVE, CKM_ECDH1_DERIVE, CKO_SECRET_KEY, &heads[i], NULL, NULL), CKR_OK);
+        assert_int_equal(new_metadata(t, KM_TP_DERIVE, CKM_ECDH1_DERIVE, CKO_SECRET_KEY, &heads[i], NULL, NULL), CKR_OK);
     }
-    point = head_of(&peer_public);
-    param.public_data = km_head_find(point, CKA_EC_POINT)->value;
+    point = metadata_of(&peer_public);
+    param.public_data = km_metadata_find(point, CKA_EC_POINT)->value;
     d.base = &private;
     assert_int_equal(backend->ops->derive(backend, &d, &heads[0], 1, &readable, &rv), KM_BE_OK);
     assert_int_equal(backend->ops->derive(backend, &d, &heads[1], 1, &kept, &rv), KM_BE_OK);
-    kml__head__free_unpacked(point, NULL);
-    point = head_of(&public);
-    param.public_data = km_head_find(point, CKA_EC_POINT)->value;
+    kml__metadata__free_unpacked(point, NULL);
+    point = metadata_of(&public);
+    param.public_data = km_metadata_find(point, CKA_EC_POINT)->value;
     d.base = &peer;
     assert_int_equal(builtin->ops->derive(builtin, &d, &heads[2], 1, &theirs, &rv), KM_BE_OK);
     assert_string_equal(heads[0]->backend, "builtin");
@@ -284,9 +284,9 @@ static void ecdh_gives_the_same_secret_as_elsewhere(void **state)
     compare(&theirs, &kept, c);
     km_secret_free(&a);
     km_secret_free(&b);
-    kml__head__free_unpacked(point, NULL);
+    kml__metadata__free_unpacked(point, NULL);
     for (int i = 0; i < 3; i++)
-        kml__head__free_unpacked(heads[i], NULL);
+        kml__metadata__free_unpacked(heads[i], NULL);
     object_free(&public);
     object_free(&private);
     object_free(&peer_public);
@@ -309,7 +309,7 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
     struct call c = {.type = CKM_AES_CMAC, .op = SIGN, .data = TEXT("m")};
     struct km_secret value = KM_SECRET_EMPTY;
     ProtobufCBinaryData wrapped = {0, NULL};
-    Kml__Head *heads[3] = {NULL};
+    Kml__Metadata *heads[3] = {NULL};
     CK_RV rv = CKR_OK;
     (void)state;
 
@@ -327,10 +327,10 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
         Kmw__Template *t =
             TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES), A_BOOL(CKA_SIGN, 1),
                  A_BOOL(CKA_TOKEN, i == 0), A_BOOL(CKA_SENSITIVE, i == 0), A_BOOL(CKA_EXTRACTABLE, i == 1));
-        assert_int_equal(new_head(t, KM_TP_UNWRAP, 0, 0, &heads[i], NULL, NULL), CKR_OK);
+        assert_int_equal(new_metadata(t, KM_TP_UNWRAP, 0, 0, &heads[i], NULL, NULL), CKR_OK);
     }
     assert_int_equal(backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[0], &kept, &rv), KM_BE_OK);
-    assert_int_equal(km_head_ulong(heads[0], CKA_VALUE_LEN, 0), 24);
+    assert_int_equal(km_metadata_ulong(heads[0], CKA_VALUE_LEN, 0), 24);
     compare(&key, &kept, c);
     assert_int_equal(backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[1], &readable, &rv), KM_BE_OK);
     assert_string_equal(heads[1]->backend, "builtin");
@@ -345,7 +345,7 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
     make_rsa(2048, &public, &rsa);
     backend = hsm_backend;
     assert_int_equal(builtin->ops->wrap(builtin, &here, &rsa, mech, &none, &wrapped.data, &wrapped.len, &rv), KM_BE_OK);
-    assert_int_equal(new_head(TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_RSA),
+    assert_int_equal(new_metadata(TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_RSA),
                                    A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_EXTRACTABLE, 0)),
                               KM_TP_UNWRAP, 0, 0, &heads[2], NULL, NULL),
                      CKR_OK);
@@ -353,7 +353,7 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
     check_signature(&public, &taken, CKM_SHA256_RSA_PKCS, 0, 0, -1);
     free(wrapped.data);
     for (int i = 0; i < 3; i++)
-        kml__head__free_unpacked(heads[i], NULL);
+        kml__metadata__free_unpacked(heads[i], NULL);
     object_free(&here);
     object_free(&there);
     object_free(&key);
@@ -380,13 +380,13 @@ static void unwrap_at(struct km_backend *at, const Kml__Object *with, CK_MECHANI
                       const Kmw__Mechanism *param, const ProtobufCBinaryData *wrapped, Kmw__Template *t,
                       Kml__Object *ret)
 {
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     CK_RV rv = CKR_OK;
 
-    assert_int_equal(new_head(t, KM_TP_UNWRAP, 0, 0, &head, NULL, NULL), CKR_OK);
-    if (at->ops->unwrap(at, with, km_mech(type), param, wrapped, head, ret, &rv) != KM_BE_OK)
+    assert_int_equal(new_metadata(t, KM_TP_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
+    if (at->ops->unwrap(at, with, km_mech(type), param, wrapped, metadata, ret, &rv) != KM_BE_OK)
         fail_msg("0x%lx: %s", rv, km_backend_reason());
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
 }
 
 #define TAKEN_EC                                                                                                       \
@@ -454,14 +454,14 @@ static void an_unwrapped_key_that_may_not_sign_has_its_public_half(void **state)
               TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC), A_BOOL(CKA_SIGN, 0),
                    A_BOOL(CKA_DERIVE, 1), A_BOOL(CKA_TOKEN, 1)),
               &back);
-    Kml__Head *before = head_of(&private), *after = head_of(&back);
-    const Kml__Attr *info = km_head_find(before, CKA_PUBLIC_KEY_INFO);
+    Kml__Metadata *before = metadata_of(&private), *after = metadata_of(&back);
+    const Kml__Attr *info = km_metadata_find(before, CKA_PUBLIC_KEY_INFO);
     assert_true(info->value.len > 0);
-    assert_memory_equal(info->value.data, km_head_find(after, CKA_PUBLIC_KEY_INFO)->value.data, info->value.len);
+    assert_memory_equal(info->value.data, km_metadata_find(after, CKA_PUBLIC_KEY_INFO)->value.data, info->value.len);
     assert_int_equal(km_hsm_prove(backend, &back), KM_BE_OK);
     assert_int_not_equal(hsm_sign(backend, &back, CKM_ECDSA, &rv), KM_BE_OK);
-    kml__head__free_unpacked(before, NULL);
-    kml__head__free_unpacked(after, NULL);
+    kml__metadata__free_unpacked(before, NULL);
+    kml__metadata__free_unpacked(after, NULL);
     free(wrapped.data);
     object_free(&wraps);
     object_free(&unwraps);
@@ -557,19 +557,19 @@ static void data_encrypted_by_a_key_of_the_hsm_is_a_new_key(void **state)
         for (int i = 0; i < 2; i++) {
             Kml__Object base = KML__OBJECT__INIT;
             struct km_derivation d = {.base = &base, .mech = km_mech(type), .param = &param};
-            Kml__Head *head = NULL;
+            Kml__Metadata *metadata = NULL;
             CK_RV rv = CKR_OK;
             import_at(at[i],
                       TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
                            A_BYTES(CKA_VALUE, value, 32), A_BOOL(CKA_DERIVE, 1), A_BOOL(CKA_TOKEN, 1)),
                       &base);
-            assert_int_equal(new_head(TMPL(A_ULONG(CKA_KEY_TYPE, CKK_AES), A_ULONG(CKA_VALUE_LEN, 16),
+            assert_int_equal(new_metadata(TMPL(A_ULONG(CKA_KEY_TYPE, CKK_AES), A_ULONG(CKA_VALUE_LEN, 16),
                                            A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1)),
-                                      KM_TP_DERIVE, type, CKO_SECRET_KEY, &head, NULL, NULL),
+                                      KM_TP_DERIVE, type, CKO_SECRET_KEY, &metadata, NULL, NULL),
                              CKR_OK);
-            if (at[i]->ops->derive(at[i], &d, &head, 1, &made[i], &rv) != KM_BE_OK)
+            if (at[i]->ops->derive(at[i], &d, &metadata, 1, &made[i], &rv) != KM_BE_OK)
                 fail_msg("0x%lx: %s", rv, km_backend_reason());
-            kml__head__free_unpacked(head, NULL);
+            kml__metadata__free_unpacked(metadata, NULL);
             object_free(&base);
         }
         compare(&made[0], &made[1], c);
@@ -583,7 +583,7 @@ static void a_key_that_was_extractable_can_never_leave_again(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT, old = KML__OBJECT__INIT, new = KML__OBJECT__INIT, wraps = KML__OBJECT__INIT;
     Kmw__Mechanism none = KMW__MECHANISM__INIT;
-    Kml__Head *head, *next = NULL;
+    Kml__Metadata *metadata, *next = NULL;
     Kmw__Template *t = TMPL(A_BOOL(CKA_EXTRACTABLE, 0));
     const char *reason;
     uint8_t *out = NULL;
@@ -593,8 +593,8 @@ static void a_key_that_was_extractable_can_never_leave_again(void **state)
 
     make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)),
                   TMPL(A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)), &public, &old);
-    head = head_of(&old);
-    assert_int_equal(km_template_set(head, t, false, &next, &reason), CKR_OK);
+    metadata = metadata_of(&old);
+    assert_int_equal(km_template_set(metadata, t, false, &next, &reason), CKR_OK);
     assert_int_equal(backend->ops->reseal(backend, &old, next, &new), KM_BE_OK);
     check_signature(&public, &new, CKM_ECDSA_SHA256, 0, 0, -1);
     new_kek(backend, CKA_WRAP, &wraps);
@@ -602,8 +602,8 @@ static void a_key_that_was_extractable_can_never_leave_again(void **state)
                      KM_BE_DENIED); /* by the HSM, whatever the service thinks */
     assert_int_equal(rv, CKR_KEY_UNEXTRACTABLE);
     kmw__template__free_unpacked(t, NULL);
-    kml__head__free_unpacked(head, NULL);
-    kml__head__free_unpacked(next, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
+    kml__metadata__free_unpacked(next, NULL);
     object_free(&public);
     object_free(&old);
     object_free(&new);
@@ -615,19 +615,19 @@ static void a_key_that_was_extractable_can_never_leave_again(void **state)
 static void refuse(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kmw__Template *t, const char *why)
 {
     Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
-    Kml__Head *public_head = NULL, *head = NULL;
+    Kml__Metadata *public_metadata = NULL, *metadata = NULL;
     CK_RV rv = CKR_OK;
 
     if (public_template != NULL)
-        assert_int_equal(generate(public_template, type, CKO_PUBLIC_KEY, &public_head), CKR_OK);
-    assert_int_equal(generate(t, type, public_head != NULL ? CKO_PRIVATE_KEY : CKO_SECRET_KEY, &head), CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_head, head, &public, &private, &rv),
+        assert_int_equal(generate(public_template, type, CKO_PUBLIC_KEY, &public_metadata), CKR_OK);
+    assert_int_equal(generate(t, type, public_metadata != NULL ? CKO_PRIVATE_KEY : CKO_SECRET_KEY, &metadata), CKR_OK);
+    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata, &public, &private, &rv),
                      KM_BE_UNSUPPORTED);
     if (strstr(km_backend_reason(), why) == NULL)
         fail_msg("\"%s\" does not say \"%s\"", km_backend_reason(), why);
-    if (public_head != NULL)
-        kml__head__free_unpacked(public_head, NULL);
-    kml__head__free_unpacked(head, NULL);
+    if (public_metadata != NULL)
+        kml__metadata__free_unpacked(public_metadata, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
 }
 
 static void what_the_hsm_cannot_keep_is_refused_with_a_reason(void **state)

@@ -383,10 +383,10 @@ static void an_object_is_created_replaced_and_destroyed(void **state)
     assert_memory_equal(old->token, id_of(1), KM_ID_LEN);
     assert_int_equal(old->seal_len, 6);
     assert_memory_equal(old->seal, "sealed", 6);
-    ProtobufCBinaryData head = head_of(&private_key);
-    assert_int_equal(old->head_len, head.len);
-    assert_memory_equal(old->head, head.data, head.len);
-    free(head.data);
+    ProtobufCBinaryData metadata = metadata_of(&private_key);
+    assert_int_equal(old->metadata_len, metadata.len);
+    assert_memory_equal(old->metadata, metadata.data, metadata.len);
+    free(metadata.data);
 
     struct thing changed = private_key;
     changed.version = 2;
@@ -499,13 +499,13 @@ static void a_replacement_must_follow_the_version_it_knew(void **state)
     assert_int_equal(rv_of(object_destroy(f, 2, 100)), CKR_OBJECT_HANDLE_INVALID); /* through another token */
 }
 
-/* A head as bytes, given to create as it is. */
+/* A metadata as bytes, given to create as it is. */
 static uint64_t create_raw(struct fixture *f, const uint8_t *data, size_t len)
 {
     Kml__Object object = KML__OBJECT__INIT, *pointer = &object;
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
-    object.head = (ProtobufCBinaryData){len, (uint8_t *)(size_t)data};
+    object.metadata = (ProtobufCBinaryData){len, (uint8_t *)(size_t)data};
     body.objects = &pointer;
     body.n_objects = 1;
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
@@ -517,8 +517,8 @@ static void heads_are_checked(void **state)
 {
     struct fixture *f = *state;
     rv_of(token_init(f, 1, 1, 0, nobody));
-    ProtobufCBinaryData good = head_of(&private_key);
-    Kml__Head *head = kml__head__unpack(NULL, good.len, good.data);
+    ProtobufCBinaryData good = metadata_of(&private_key);
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, good.len, good.data);
     uint8_t *bytes = malloc(good.len + 64);
     assert_int_equal(create_raw(f, NULL, 0), CKR_FUNCTION_REJECTED);
     assert_int_equal(create_raw(f, good.data, good.len - 1), CKR_FUNCTION_REJECTED);
@@ -531,27 +531,27 @@ static void heads_are_checked(void **state)
     memcpy(bytes + good.len - 18, good.data, 18); /* the id last: the same size, another order */
     assert_int_equal(create_raw(f, bytes, good.len), CKR_FUNCTION_REJECTED);
 
-    Kml__Attr *swap = head->attrs[0];
-    head->attrs[0] = head->attrs[1];
-    head->attrs[1] = swap;
-    assert_int_equal(create_raw(f, bytes, kml__head__pack(head, bytes)), CKR_FUNCTION_REJECTED);
-    head->attrs[1] = head->attrs[0];
-    head->attrs[0] = swap;
+    Kml__Attr *swap = metadata->attrs[0];
+    metadata->attrs[0] = metadata->attrs[1];
+    metadata->attrs[1] = swap;
+    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)), CKR_FUNCTION_REJECTED);
+    metadata->attrs[1] = metadata->attrs[0];
+    metadata->attrs[0] = swap;
 
-    head->class_ = CKO_SECRET_KEY;
-    assert_int_equal(create_raw(f, bytes, kml__head__pack(head, bytes)), CKR_FUNCTION_REJECTED);
-    head->class_ = CKO_PRIVATE_KEY;
-    head->key_type = CKK_RSA;
-    assert_int_equal(create_raw(f, bytes, kml__head__pack(head, bytes)), CKR_FUNCTION_REJECTED);
-    head->key_type = CKK_EC;
-    head->is_private = false;
-    assert_int_equal(create_raw(f, bytes, kml__head__pack(head, bytes)), CKR_FUNCTION_REJECTED);
-    head->is_private = true;
-    head->is_session = true;
-    assert_int_equal(create_raw(f, bytes, kml__head__pack(head, bytes)), CKR_FUNCTION_REJECTED);
-    head->is_session = false;
-    assert_int_equal(create_raw(f, bytes, kml__head__pack(head, bytes)), CKR_OK);
-    kml__head__free_unpacked(head, NULL);
+    metadata->class_ = CKO_SECRET_KEY;
+    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)), CKR_FUNCTION_REJECTED);
+    metadata->class_ = CKO_PRIVATE_KEY;
+    metadata->key_type = CKK_RSA;
+    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)), CKR_FUNCTION_REJECTED);
+    metadata->key_type = CKK_EC;
+    metadata->is_private = false;
+    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)), CKR_FUNCTION_REJECTED);
+    metadata->is_private = true;
+    metadata->is_session = true;
+    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)), CKR_FUNCTION_REJECTED);
+    metadata->is_session = false;
+    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)), CKR_OK);
+    kml__metadata__free_unpacked(metadata, NULL);
     free(good.data);
     free(bytes);
 }
@@ -629,17 +629,17 @@ static void a_head_with_unknown_fields_stops_it(void **state)
     Kml__Command command = KML__COMMAND__INIT;
     uint8_t bytes[256];
     rv_of(token_init(f, 1, 1, 0, nobody));
-    ProtobufCBinaryData head = head_of(&private_key);
-    memcpy(bytes, head.data, head.len);
-    memcpy(bytes + head.len, "\xf8\x07\x01", 3);
-    object.head = (ProtobufCBinaryData){head.len + 3, bytes};
+    ProtobufCBinaryData metadata = metadata_of(&private_key);
+    memcpy(bytes, metadata.data, metadata.len);
+    memcpy(bytes + metadata.len, "\xf8\x07\x01", 3);
+    object.metadata = (ProtobufCBinaryData){metadata.len + 3, bytes};
     body.objects = &pointer;
     body.n_objects = 1;
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;
     assert_int_equal(apply_error(f, &command), KM_ERR_VERSION);
     assert_null(km_store_object(f->store, id_of(100)));
-    free(head.data);
+    free(metadata.data);
 }
 
 static void an_index_is_applied_once(void **state)

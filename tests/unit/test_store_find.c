@@ -284,7 +284,7 @@ static size_t pack_key(uint8_t *out, uint64_t id, bool is_private, unsigned bits
                                         CKA_COPYABLE,
                                         CKA_DESTROYABLE,
                                         CKA_ALWAYS_AUTHENTICATE};
-    Kml__Head head = KML__HEAD__INIT;
+    Kml__Metadata metadata = KML__METADATA__INIT;
     Kml__Attr attrs[32], *pointers[32];
     struct template t = {.n = 0};
     static uint8_t modulus[512], spki[600], yes = 1;
@@ -318,22 +318,22 @@ static size_t pack_key(uint8_t *out, uint64_t id, bool is_private, unsigned bits
         }
     for (size_t i = 0; i < n; i++)
         pointers[i] = &attrs[i];
-    head.id = id_data(id * 0x9e3779b97f4a7c15u); /* spread like random ids */
-    head.token = id_data(1);
-    head.token_instance = 1;
-    head.version = 1;
-    head.class_ = is_private ? CKO_PRIVATE_KEY : CKO_PUBLIC_KEY;
-    head.key_type = bits ? CKK_RSA : CKK_EC;
-    head.is_private = is_private;
-    head.attrs = pointers;
-    head.n_attrs = n;
-    head.owner = (char[]){ALICE};
-    head.created_ms = 1700000000000;
-    head.backend = (char[]){"builtin"};
-    return kml__head__pack(&head, out);
+    metadata.id = id_data(id * 0x9e3779b97f4a7c15u); /* spread like random ids */
+    metadata.token = id_data(1);
+    metadata.token_instance = 1;
+    metadata.version = 1;
+    metadata.class_ = is_private ? CKO_PRIVATE_KEY : CKO_PUBLIC_KEY;
+    metadata.key_type = bits ? CKK_RSA : CKK_EC;
+    metadata.is_private = is_private;
+    metadata.attrs = pointers;
+    metadata.n_attrs = n;
+    metadata.owner = (char[]){ALICE};
+    metadata.created_ms = 1700000000000;
+    metadata.backend = (char[]){"builtin"};
+    return kml__metadata__pack(&metadata, out);
 }
 
-static void create_pair(struct fixture *f, uint64_t pair, unsigned bits, size_t *head_bytes, size_t *seal_bytes)
+static void create_pair(struct fixture *f, uint64_t pair, unsigned bits, size_t *metadata_bytes, size_t *seal_bytes)
 {
     uint8_t heads[2][2048], seal[1400];
     Kml__Object objects[2], *pointers[2] = {&objects[0], &objects[1]};
@@ -342,8 +342,8 @@ static void create_pair(struct fixture *f, uint64_t pair, unsigned bits, size_t 
     memset(seal, 's', sizeof(seal));
     for (int i = 0; i < 2; i++) {
         kml__object__init(&objects[i]);
-        objects[i].head = (ProtobufCBinaryData){pack_key(heads[i], 2 * pair + i, i == 1, bits), heads[i]};
-        *head_bytes += objects[i].head.len;
+        objects[i].metadata = (ProtobufCBinaryData){pack_key(heads[i], 2 * pair + i, i == 1, bits), heads[i]};
+        *metadata_bytes += objects[i].metadata.len;
     }
     objects[1].seal = (ProtobufCBinaryData){bits ? 1250 : 180, seal};
     *seal_bytes += objects[1].seal.len;
@@ -374,12 +374,12 @@ static double find_us(struct fixture *f, uint64_t pairs)
 
 static void measure(struct fixture *f, const char *name, unsigned bits, uint64_t pairs)
 {
-    size_t head_bytes = 0, seal_bytes = 0;
+    size_t metadata_bytes = 0, seal_bytes = 0;
     double few = 0;
     size_t before = mallinfo2().uordblks;
     double start = now_us();
     for (uint64_t i = 0; i < pairs; i++) {
-        create_pair(f, i, bits, &head_bytes, &seal_bytes);
+        create_pair(f, i, bits, &metadata_bytes, &seal_bytes);
         if (i == 99)
             few = find_us(f, 100);
     }
@@ -388,7 +388,7 @@ static void measure(struct fixture *f, const char *name, unsigned bits, uint64_t
     double many = find_us(f, pairs);
     print_message("%s, %llu pairs: %.0f bytes per pair beside the seal (heads %.0f), create %.1f us, "
                   "find among 100: %.2f us, among all: %.2f us\n",
-                  name, (unsigned long long)pairs, used, (double)head_bytes / (double)pairs, create, few, many);
+                  name, (unsigned long long)pairs, used, (double)metadata_bytes / (double)pairs, create, few, many);
 #if !SANITIZED /* whose allocator does not count, and whose time is its own */
     assert_true(used <= 2048);
     /* CPU time, which other load does not add to. A linear search would cost pairs / 100 times more. */

@@ -171,10 +171,10 @@ static void large_results_evict_only_their_own_identity(void **state)
         struct thing half = object_of(ALICE, id, NULL);
 
         assert_true(is_registered(f, first));
-        object.head = head_of(&half);
+        object.metadata = metadata_of(&half);
         last = as(f, ALICE);
         OK(apply(f, &command, last));
-        free(object.head.data);
+        free(object.metadata.data);
     }
 
     assert_false(is_registered(f, first));

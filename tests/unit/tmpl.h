@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Templates for tests: an array of CK_ATTRIBUTEs to a wire template and to a head, in one line each.
+ * Templates for tests: an array of CK_ATTRIBUTEs to a wire template and to a metadata, in one line each.
  */
 #ifndef KM_TESTS_TMPL_H
 #define KM_TESTS_TMPL_H
@@ -55,20 +55,20 @@ static inline Kmw__Template *tmpl(const CK_ATTRIBUTE *attrs, size_t n)
     return t;
 }
 
-/* What km_template_new answers; the head in `*ret_head` if it is not NULL. Frees the template. */
-static inline CK_RV new_head(Kmw__Template *t, enum km_template_phase phase, CK_MECHANISM_TYPE mech,
-                             CK_OBJECT_CLASS class, Kml__Head **ret_head, Kml__Attr ***ret_secrets, size_t *ret_n)
+/* What km_template_new answers; the metadata in `*ret_metadata` if it is not NULL. Frees the template. */
+static inline CK_RV new_metadata(Kmw__Template *t, enum km_template_phase phase, CK_MECHANISM_TYPE mech,
+                             CK_OBJECT_CLASS class, Kml__Metadata **ret_metadata, Kml__Attr ***ret_secrets, size_t *ret_n)
 {
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     Kml__Attr **secrets = NULL;
     const char *reason = NULL;
     size_t n = 0;
-    CK_RV rv = km_template_new(t, phase, km_mech(mech), class, false, &head, &secrets, &n, &reason);
+    CK_RV rv = km_template_new(t, phase, km_mech(mech), class, false, &metadata, &secrets, &n, &reason);
 
     kmw__template__free_unpacked(t, NULL);
     if (rv != CKR_OK) {
         assert_non_null(reason);
-        assert_null(head);
+        assert_null(metadata);
         return rv;
     }
     if (ret_secrets != NULL) {
@@ -77,21 +77,21 @@ static inline CK_RV new_head(Kmw__Template *t, enum km_template_phase phase, CK_
     } else {
         km_template_secrets_free(secrets, n);
     }
-    if (ret_head != NULL)
-        *ret_head = head;
+    if (ret_metadata != NULL)
+        *ret_metadata = metadata;
     else
-        kml__head__free_unpacked(head, NULL);
+        kml__metadata__free_unpacked(metadata, NULL);
     return rv;
 }
 
-static inline CK_RV create(Kmw__Template *t, Kml__Head **ret_head)
+static inline CK_RV create(Kmw__Template *t, Kml__Metadata **ret_metadata)
 {
-    return new_head(t, KM_TP_CREATE, 0, 0, ret_head, NULL, NULL);
+    return new_metadata(t, KM_TP_CREATE, 0, 0, ret_metadata, NULL, NULL);
 }
 
-static inline CK_RV generate(Kmw__Template *t, CK_MECHANISM_TYPE mech, CK_OBJECT_CLASS class, Kml__Head **ret_head)
+static inline CK_RV generate(Kmw__Template *t, CK_MECHANISM_TYPE mech, CK_OBJECT_CLASS class, Kml__Metadata **ret_metadata)
 {
-    return new_head(t, KM_TP_GENERATE, mech, class, ret_head, NULL, NULL);
+    return new_metadata(t, KM_TP_GENERATE, mech, class, ret_metadata, NULL, NULL);
 }
 
 #endif

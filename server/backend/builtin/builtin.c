@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The built-in back end: keys sealed under a master key, used in memory with OpenSSL. What comes in as an object is
- * believed only after its seal was checked against its head, or found in the cache with the very same bytes. Any
+ * believed only after its seal was checked against its metadata, or found in the cache with the very same bytes. Any
  * thread, all at once; the only locks are those of the keyring, the cache and a key's idle contexts.
  */
 #include "server/backend/builtin/builtin.h"
@@ -62,35 +62,35 @@ static enum km_backend_result builtin_mac(struct km_backend *backend, const char
 
 static void object_clear(Kml__Object *object)
 {
-    free(object->head.data);
+    free(object->metadata.data);
     free(object->seal.data);
     kml__object__init(object);
 }
 
 /* Keys with the same secret get the same material; it is keyed, so that nobody can try out secrets with it. */
-static enum km_err pack_head(struct builtin *b, const Kml__Head *head, const struct km_secret *secret,
+static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadata, const struct km_secret *secret,
                              ProtobufCBinaryData *ret)
 {
-    Kml__Head whole = *head;
+    Kml__Metadata whole = *metadata;
     uint8_t mac[32];
 
-    if (!secret || head->material.len != KM_MATERIAL_WANTED)
-        return km_head_pack(head, ret);
+    if (!secret || metadata->material.len != KM_MATERIAL_WANTED)
+        return km_metadata_pack(metadata, ret);
     if (builtin_mac(&b->base, "material", secret->data, secret->len, mac) != KM_BE_OK)
         return KM_ERR_CRYPTO;
     whole.material = (ProtobufCBinaryData){KM_MATERIAL_LEN, mac};
-    return km_head_pack(&whole, ret);
+    return km_metadata_pack(&whole, ret);
 }
 
-/* Packs the head and seals `secret` (NULL: none) under it. */
-static enum km_err make_object(struct builtin *b, const Kml__Head *head, const struct km_secret *secret,
+/* Packs the metadata and seals `secret` (NULL: none) under it. */
+static enum km_err make_object(struct builtin *b, const Kml__Metadata *metadata, const struct km_secret *secret,
                                Kml__Object *ret)
 {
     Kml__Object object = KML__OBJECT__INIT;
-    enum km_err err = pack_head(b, head, secret, &object.head);
+    enum km_err err = pack_metadata(b, metadata, secret, &object.metadata);
 
     if (err == KM_OK && secret)
-        err = km_keyring_seal(b->base.keyring, &object.head, secret, &object.seal);
+        err = km_keyring_seal(b->base.keyring, &object.metadata, secret, &object.seal);
     if (err == KM_OK)
         *ret = object;
     else
@@ -100,41 +100,41 @@ static enum km_err make_object(struct builtin *b, const Kml__Head *head, const s
 
 static enum km_err unseal(struct builtin *b, const Kml__Object *object, struct km_secret *ret)
 {
-    enum km_err err = km_keyring_unseal(b->base.keyring, &object->head, &object->seal, ret);
+    enum km_err err = km_keyring_unseal(b->base.keyring, &object->metadata, &object->seal, ret);
 
     if (err != KM_ERR_NOMEM)
         return err;
     km_keycache_age(b->cache, 0); /* locked memory may all be in the cache */
-    return km_keyring_unseal(b->base.keyring, &object->head, &object->seal, ret);
+    return km_keyring_unseal(b->base.keyring, &object->metadata, &object->seal, ret);
 }
 
-static enum km_err load_sealed(struct builtin *b, const Kml__Object *object, const Kml__Head *head,
+static enum km_err load_sealed(struct builtin *b, const Kml__Object *object, const Kml__Metadata *metadata,
                                struct km_loaded **ret)
 {
     struct km_secret secret = KM_SECRET_EMPTY;
     enum km_err err = unseal(b, object, &secret);
 
-    if (err == KM_OK && km_key_load(head, &secret, ret) != CKR_OK)
+    if (err == KM_OK && km_key_load(metadata, &secret, ret) != CKR_OK)
         err = KM_ERR_CRYPTO;
     km_secret_free(&secret);
     return err;
 }
 
-/* Public keys have no seal: they are what their head says. */
-static enum km_err load_public(const Kml__Head *head, struct km_loaded **ret)
+/* Public keys have no seal: they are what their metadata says. */
+static enum km_err load_public(const Kml__Metadata *metadata, struct km_loaded **ret)
 {
     struct km_loaded *key = NULL;
     EVP_PKEY *pkey = NULL;
 
-    if (head->class_ != CKO_PUBLIC_KEY || km_pubkey_load(head, &pkey) != CKR_OK)
+    if (metadata->class_ != CKO_PUBLIC_KEY || km_pubkey_load(metadata, &pkey) != CKR_OK)
         return KM_ERR_CORRUPT;
-    key = km_loaded_new(head->class_, head->key_type);
+    key = km_loaded_new(metadata->class_, metadata->key_type);
     if (!key) {
         EVP_PKEY_free(pkey);
         return KM_ERR_NOMEM;
     }
     key->pkey = pkey;
-    key->domain = km_head_domain(head);
+    key->domain = km_metadata_domain(metadata);
     key->len = key->domain ? key->domain->secret_len : (size_t)EVP_PKEY_get_size(pkey);
     *ret = key;
     return KM_OK;
@@ -144,26 +144,26 @@ static enum km_err load_public(const Kml__Head *head, struct km_loaded **ret)
 static enum km_err load(struct builtin *b, const Kml__Object *object, struct km_loaded **ret)
 {
     struct km_loaded *key = km_keycache_get(b->cache, object);
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     enum km_err err;
 
     if (key) {
         *ret = key;
         return KM_OK;
     }
-    head = kml__head__unpack(NULL, object->head.len, object->head.data);
-    if (!head)
+    metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    if (!metadata)
         return KM_ERR_CORRUPT;
     if (object->seal.len == 0) {
-        err = load_public(head, &key);
+        err = load_public(metadata, &key);
     } else {
-        err = load_sealed(b, object, head, &key);
+        err = load_sealed(b, object, metadata, &key);
         if (err == KM_OK) {
-            key->has_ancestors = head->n_ancestors > 0;
+            key->has_ancestors = metadata->n_ancestors > 0;
             km_keycache_put(b->cache, object, key);
         }
     }
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     if (err == KM_OK)
         *ret = key;
     return err;
@@ -183,13 +183,13 @@ enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Ob
     return result_of(err);
 }
 
-enum km_backend_result km_builtin_object(struct km_backend *backend, Kml__Head *head, const struct km_secret *secret,
+enum km_backend_result km_builtin_object(struct km_backend *backend, Kml__Metadata *metadata, const struct km_secret *secret,
                                          Kml__Object *ret, CK_RV *ret_rv)
 {
-    enum km_err err = km_head_string(&head->backend, backend->ops->class);
+    enum km_err err = km_metadata_string(&metadata->backend, backend->ops->class);
 
     if (err == KM_OK)
-        err = make_object(of(backend), head, secret, ret);
+        err = make_object(of(backend), metadata, secret, ret);
     *ret_rv = km_err_rv(err);
     return result_of(err);
 }
@@ -197,24 +197,24 @@ enum km_backend_result km_builtin_object(struct km_backend *backend, Kml__Head *
 /* --- the interface --- */
 
 static enum km_backend_result builtin_generate(struct km_backend *backend, const struct km_mech *mech,
-                                               Kml__Head *public_head, Kml__Head *head, Kml__Object *ret_public,
+                                               Kml__Metadata *public_metadata, Kml__Metadata *metadata, Kml__Object *ret_public,
                                                Kml__Object *ret_secret, CK_RV *ret_rv)
 {
     struct builtin *b = of(backend);
     struct km_secret secret = KM_SECRET_EMPTY;
     Kml__Object public_object = KML__OBJECT__INIT;
-    CK_RV rv = km_key_generate(&b->crypto, mech, public_head, head, &secret);
+    CK_RV rv = km_key_generate(&b->crypto, mech, public_metadata, metadata, &secret);
     enum km_err err;
 
     if (rv != CKR_OK)
         return answer(rv, ret_rv);
-    err = km_head_string(&head->backend, b->base.ops->class);
-    if (err == KM_OK && public_head)
-        err = make_object(b, public_head, NULL, &public_object);
+    err = km_metadata_string(&metadata->backend, b->base.ops->class);
+    if (err == KM_OK && public_metadata)
+        err = make_object(b, public_metadata, NULL, &public_object);
     if (err == KM_OK)
-        err = make_object(b, head, &secret, ret_secret);
+        err = make_object(b, metadata, &secret, ret_secret);
     km_secret_free(&secret);
-    if (err == KM_OK && public_head)
+    if (err == KM_OK && public_metadata)
         *ret_public = public_object;
     else
         object_clear(&public_object);
@@ -222,25 +222,25 @@ static enum km_backend_result builtin_generate(struct km_backend *backend, const
     return result_of(err);
 }
 
-static enum km_backend_result builtin_import(struct km_backend *backend, Kml__Head *head, Kml__Attr *const *secrets,
+static enum km_backend_result builtin_import(struct km_backend *backend, Kml__Metadata *metadata, Kml__Attr *const *secrets,
                                              size_t n, Kml__Object *ret, CK_RV *ret_rv)
 {
     struct builtin *b = of(backend);
     struct km_secret secret = KM_SECRET_EMPTY;
-    CK_RV rv = km_key_import(&b->crypto, head, secrets, n, &secret);
+    CK_RV rv = km_key_import(&b->crypto, metadata, secrets, n, &secret);
     enum km_err err;
 
     if (rv != CKR_OK)
         return answer(rv, ret_rv);
-    err = km_head_string(&head->backend, b->base.ops->class);
+    err = km_metadata_string(&metadata->backend, b->base.ops->class);
     if (err == KM_OK)
-        err = make_object(b, head, &secret, ret);
+        err = make_object(b, metadata, &secret, ret);
     km_secret_free(&secret);
     *ret_rv = km_err_rv(err);
     return result_of(err);
 }
 
-static enum km_backend_result builtin_reseal(struct km_backend *backend, const Kml__Object *old, const Kml__Head *head,
+static enum km_backend_result builtin_reseal(struct km_backend *backend, const Kml__Object *old, const Kml__Metadata *metadata,
                                              Kml__Object *ret)
 {
     struct builtin *b = of(backend);
@@ -248,7 +248,7 @@ static enum km_backend_result builtin_reseal(struct km_backend *backend, const K
     enum km_err err = unseal(b, old, &secret);
 
     if (err == KM_OK)
-        err = make_object(b, head, &secret, ret);
+        err = make_object(b, metadata, &secret, ret);
     km_secret_free(&secret);
     return result_of(err);
 }
@@ -321,13 +321,13 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
 static void builtin_forget(struct km_backend *backend, const Kml__Object *object)
 {
     struct km_keycache *cache = of(backend)->cache;
-    Kml__Head *head = kml__head__unpack(NULL, object->head.len, object->head.data);
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
 
     km_keycache_forget(cache, object);
-    if (head && head->id.len == KM_OBJECT_ID_LEN && !head->is_session)
-        km_keycache_forget_descendants(cache, head->id.data);
-    if (head)
-        kml__head__free_unpacked(head, NULL);
+    if (metadata && metadata->id.len == KM_OBJECT_ID_LEN && !metadata->is_session)
+        km_keycache_forget_descendants(cache, metadata->id.data);
+    if (metadata)
+        kml__metadata__free_unpacked(metadata, NULL);
 }
 
 static enum km_backend_result builtin_mac(struct km_backend *backend, const char *purpose, const uint8_t *data,
@@ -426,16 +426,16 @@ enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **re
 }
 
 /* P-256 and Ed25519 have fast code of their own in OpenSSL; other curves take longer than RSA-2048. */
-enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Head *head, const Kmw__Use *use)
+enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Metadata *metadata, const Kmw__Use *use)
 {
     bool is_private = use->operation != KMW__USE__OPERATION__VERIFY && use->operation != KMW__USE__OPERATION__ENCRYPT;
-    const struct km_domain *domain = km_key_type_is_pair(mech->key_type) ? km_head_domain(head) : NULL;
+    const struct km_domain *domain = km_key_type_is_pair(mech->key_type) ? km_metadata_domain(metadata) : NULL;
     size_t len = use->data.len + use->mechanism->aad.len + use->mechanism->label.len;
 
     if (len > (km_mech_is_slow_cipher(mech) ? SLOW_CIPHER_LEN : SLOW_LEN))
         return KM_PACE_SLOW;
     if (mech->key_type == CKK_RSA) {
-        const Kml__Attr *modulus = km_head_find(head, CKA_MODULUS);
+        const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
 
         if (!modulus || modulus->value.len > (is_private ? STEADY_RSA_LEN : QUICK_RSA_LEN))
             return KM_PACE_SLOW;

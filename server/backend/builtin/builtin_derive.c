@@ -26,7 +26,7 @@ static enum km_backend_result answer(CK_RV rv, CK_RV *ret_rv)
 
 static void object_clear(Kml__Object *object)
 {
-    free(object->head.data);
+    free(object->metadata.data);
     free(object->seal.data);
     kml__object__init(object);
 }
@@ -34,41 +34,41 @@ static void object_clear(Kml__Object *object)
 /* --- deriving --- */
 
 /* An AES key that does not say how long takes what comes, if that is a length of AES keys: `describe` sees to it. */
-static size_t wish_of(const struct km_derivation *d, const Kml__Head *head)
+static size_t wish_of(const struct km_derivation *d, const Kml__Metadata *metadata)
 {
-    return head->class_ == CKO_DATA ? d->data_len : km_head_ulong(head, CKA_VALUE_LEN, 0);
+    return metadata->class_ == CKO_DATA ? d->data_len : km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
 }
 
 /* One key (or data) of `value`. */
-static enum km_backend_result make_one(struct km_backend *backend, Kml__Head *head, const struct km_secret *value,
+static enum km_backend_result make_one(struct km_backend *backend, Kml__Metadata *metadata, const struct km_secret *value,
                                        Kml__Object *ret, CK_RV *ret_rv)
 {
     struct km_secret sealed = KM_SECRET_EMPTY;
     enum km_backend_result result;
     CK_RV rv;
 
-    if (head->class_ == CKO_DATA && (head->is_session || !head->is_private)) { /* the client's, or nobody's secret */
-        if (km_head_put(head, CKA_VALUE, value->data, value->len) != KM_OK)
+    if (metadata->class_ == CKO_DATA && (metadata->is_session || !metadata->is_private)) { /* the client's, or nobody's secret */
+        if (km_metadata_put(metadata, CKA_VALUE, value->data, value->len) != KM_OK)
             return answer(CKR_DEVICE_MEMORY, ret_rv);
-        return km_builtin_object(backend, head, NULL, ret, ret_rv);
+        return km_builtin_object(backend, metadata, NULL, ret, ret_rv);
     }
-    if (head->class_ == CKO_DATA)
-        km_head_drop(head, CKA_VALUE);
-    rv = head->class_ == CKO_DATA ? CKR_OK : km_secret_describe(km_builtin_crypto(backend), value, head);
-    if (rv == CKR_ATTRIBUTE_VALUE_INVALID && !km_head_find(head, CKA_CHECK_VALUE))
+    if (metadata->class_ == CKO_DATA)
+        km_metadata_drop(metadata, CKA_VALUE);
+    rv = metadata->class_ == CKO_DATA ? CKR_OK : km_secret_describe(km_builtin_crypto(backend), value, metadata);
+    if (rv == CKR_ATTRIBUTE_VALUE_INVALID && !km_metadata_find(metadata, CKA_CHECK_VALUE))
         rv = CKR_KEY_SIZE_RANGE; /* no key of this type is that long */
     if (rv == CKR_OK)
         rv = km_value_encode(value, &sealed);
     if (rv != CKR_OK)
         return answer(rv, ret_rv);
-    result = km_builtin_object(backend, head, &sealed, ret, ret_rv);
+    result = km_builtin_object(backend, metadata, &sealed, ret, ret_rv);
     km_secret_free(&sealed);
     return result;
 }
 
 /* Hands out `bytes` to the heads, one behind the other. */
 static enum km_backend_result share_out(struct km_backend *backend, const struct km_secret *bytes, const size_t *lens,
-                                        Kml__Head *const *heads, size_t n, Kml__Object *ret, CK_RV *ret_rv)
+                                        Kml__Metadata *const *heads, size_t n, Kml__Object *ret, CK_RV *ret_rv)
 {
     enum km_backend_result result = KM_BE_OK;
     struct km_secret value = KM_SECRET_EMPTY;
@@ -99,7 +99,7 @@ static CK_RV from_password(const struct km_derivation *d, size_t len, struct km_
 }
 
 enum km_backend_result km_builtin_derive(struct km_backend *backend, const struct km_derivation *d,
-                                         Kml__Head *const *heads, size_t n, Kml__Object *ret, CK_RV *ret_rv)
+                                         Kml__Metadata *const *heads, size_t n, Kml__Object *ret, CK_RV *ret_rv)
 {
     struct km_loaded *base = NULL, *other = NULL;
     struct km_secret bytes = KM_SECRET_EMPTY;
@@ -188,25 +188,25 @@ static CK_RV wrap_rsa_aes(struct km_backend *backend, struct km_loaded *with, co
 {
     static const Kmw__Mechanism none = KMW__MECHANISM__INIT;
     struct km_loaded *temporary = NULL;
-    uint8_t *head = NULL, *tail = NULL, *both = NULL;
-    size_t head_len = 0, tail_len = 0;
+    uint8_t *metadata = NULL, *tail = NULL, *both = NULL;
+    size_t metadata_len = 0, tail_len = 0;
     CK_RV rv = new_temporary(param, &temporary);
 
     if (rv == CKR_OK)
         rv = apply(backend, with, km_mech(CKM_RSA_PKCS_OAEP), param, KMW__USE__OPERATION__ENCRYPT, temporary->raw.data,
-                   temporary->len, &head, &head_len);
+                   temporary->len, &metadata, &metadata_len);
     if (rv == CKR_OK)
         rv = apply(backend, temporary, km_mech(CKM_AES_KEY_WRAP_KWP), &none, KMW__USE__OPERATION__ENCRYPT, bytes->data,
                    bytes->len, &tail, &tail_len);
     if (rv == CKR_OK)
-        rv = (both = malloc(head_len + tail_len)) ? CKR_OK : CKR_HOST_MEMORY;
+        rv = (both = malloc(metadata_len + tail_len)) ? CKR_OK : CKR_HOST_MEMORY;
     if (rv == CKR_OK) {
-        memcpy(both, head, head_len);
-        memcpy(both + head_len, tail, tail_len);
+        memcpy(both, metadata, metadata_len);
+        memcpy(both + metadata_len, tail, tail_len);
         *ret = both;
-        *ret_len = head_len + tail_len;
+        *ret_len = metadata_len + tail_len;
     }
-    free(head);
+    free(metadata);
     free(tail);
     km_loaded_release(temporary);
     return rv;
@@ -324,7 +324,7 @@ static CK_RV unwrap_rsa_aes(struct km_backend *backend, struct km_loaded *with, 
 
 enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__Object *with,
                                          const struct km_mech *mech, const Kmw__Mechanism *param,
-                                         const ProtobufCBinaryData *wrapped, Kml__Head *head, Kml__Object *ret,
+                                         const ProtobufCBinaryData *wrapped, Kml__Metadata *metadata, Kml__Object *ret,
                                          CK_RV *ret_rv)
 {
     struct km_secret bytes = KM_SECRET_EMPTY, sealed = KM_SECRET_EMPTY;
@@ -346,11 +346,11 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
 
     bool was_decrypted = rv != CKR_WRAPPED_KEY_LEN_RANGE; /* the ciphertext's length is public */
     if (rv == CKR_OK)
-        rv = km_key_take(km_builtin_crypto(backend), head, &bytes, pads_with_zeros(mech), &sealed);
+        rv = km_key_take(km_builtin_crypto(backend), metadata, &bytes, pads_with_zeros(mech), &sealed);
     if (rv != CKR_OK && was_decrypted && km_unwrap_is_malleable(mech))
         rv = km_unwrap_refusal();
 
-    result = rv == CKR_OK ? km_builtin_object(backend, head, &sealed, ret, ret_rv) : answer(rv, ret_rv);
+    result = rv == CKR_OK ? km_builtin_object(backend, metadata, &sealed, ret, ret_rv) : answer(rv, ret_rv);
     km_secret_free(&sealed);
     km_secret_free(&bytes);
     km_loaded_release(key);
@@ -360,19 +360,19 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
 /* --- encapsulating --- */
 
 /* The shared secret becomes a key; ML-KEM's has 32 bytes. */
-static enum km_backend_result make_shared(struct km_backend *backend, struct km_secret *secret, Kml__Head *head,
+static enum km_backend_result make_shared(struct km_backend *backend, struct km_secret *secret, Kml__Metadata *metadata,
                                           Kml__Object *ret, CK_RV *ret_rv)
 {
-    CK_ULONG wish = km_head_ulong(head, CKA_VALUE_LEN, secret->len);
+    CK_ULONG wish = km_metadata_ulong(metadata, CKA_VALUE_LEN, secret->len);
 
     if (wish == 0 || wish > secret->len)
         return answer(CKR_KEY_SIZE_RANGE, ret_rv);
     km_secret_shrink(secret, wish);
-    return make_one(backend, head, secret, ret, ret_rv);
+    return make_one(backend, metadata, secret, ret, ret_rv);
 }
 
 enum km_backend_result km_builtin_encapsulate(struct km_backend *backend, const Kml__Object *public_key,
-                                              const struct km_mech *mech, const Kmw__Mechanism *param, Kml__Head *head,
+                                              const struct km_mech *mech, const Kmw__Mechanism *param, Kml__Metadata *metadata,
                                               Kml__Object *ret, uint8_t **ret_ciphertext, size_t *ret_len,
                                               CK_RV *ret_rv)
 {
@@ -396,7 +396,7 @@ enum km_backend_result km_builtin_encapsulate(struct km_backend *backend, const 
     if (!ciphertext || km_secret_new(&secret, secret_len) != KM_OK ||
         EVP_PKEY_encapsulate(ctx, ciphertext, &len, secret.data, &secret_len) != 1)
         goto out;
-    result = make_shared(backend, &secret, head, ret, ret_rv);
+    result = make_shared(backend, &secret, metadata, ret, ret_rv);
     if (result == KM_BE_OK) {
         *ret_ciphertext = ciphertext;
         *ret_len = len;
@@ -413,7 +413,7 @@ out:
 
 enum km_backend_result km_builtin_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
                                               const struct km_mech *mech, const Kmw__Mechanism *param,
-                                              const ProtobufCBinaryData *ciphertext, Kml__Head *head, Kml__Object *ret,
+                                              const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata, Kml__Object *ret,
                                               CK_RV *ret_rv)
 {
     struct km_secret secret = KM_SECRET_EMPTY;
@@ -433,7 +433,7 @@ enum km_backend_result km_builtin_decapsulate(struct km_backend *backend, const 
         km_secret_new(&secret, len) != KM_OK ||
         EVP_PKEY_decapsulate(ctx, secret.data, &len, ciphertext->data, ciphertext->len) != 1)
         goto out;
-    result = make_shared(backend, &secret, head, ret, ret_rv);
+    result = make_shared(backend, &secret, metadata, ret, ret_rv);
 out:
     km_secret_free(&secret);
     EVP_PKEY_CTX_free(ctx);

@@ -111,7 +111,7 @@ void km_loaded_release(struct km_loaded *key)
         key->on_gone(key->arg, key->handle);
     EVP_PKEY_free(key->pkey);
     km_secret_free(&key->raw);
-    free(key->record.head.data);
+    free(key->record.metadata.data);
     free(key->record.seal.data);
     pthread_mutex_destroy(&key->lock);
     free(key);

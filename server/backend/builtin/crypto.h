@@ -62,7 +62,7 @@ struct km_loaded {
 
     /* the cache's (keycache.c) */
     atomic_uint refs;
-    Kml__Object record; /* copies of head and seal, which this key was proved to belong to */
+    Kml__Object record; /* copies of metadata and seal, which this key was proved to belong to */
     bool has_ancestors; /* set by who loads it: km_keycache_forget_descendants has to look at it */
 
     /* a key that is in an HSM: its handle, and who hears that the last reference has gone (p11/key.c) */
@@ -103,16 +103,16 @@ km_use_fn km_cipher_use, km_mac_use;
 /* Makes a key for the heads of a template, or takes one in, and completes the heads with what follows from it. On
  * success `*ret_secret` is what goes into the seal (keyform.c). Errors: the CKR_ of C_GenerateKey(Pair) and
  * C_CreateObject. */
-CK_RV km_key_generate(const struct km_crypto *crypto, const struct km_mech *mech, Kml__Head *public_head,
-                      Kml__Head *head, struct km_secret *ret_secret);
-CK_RV km_key_import(const struct km_crypto *crypto, Kml__Head *head, Kml__Attr *const *secrets, size_t n,
+CK_RV km_key_generate(const struct km_crypto *crypto, const struct km_mech *mech, Kml__Metadata *public_metadata,
+                      Kml__Metadata *metadata, struct km_secret *ret_secret);
+CK_RV km_key_import(const struct km_crypto *crypto, Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
                     struct km_secret *ret_secret);
 /* Completes the heads of a new key pair with what follows from the public key. Errors: km_pubkey_describe's. */
-CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Head *public_head, Kml__Head *head);
-/* Builds a private key from secret attributes and the head. Errors: CKR_TEMPLATE_INCOMPLETE,
+CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Metadata *public_metadata, Kml__Metadata *metadata);
+/* Builds a private key from secret attributes and the metadata. Errors: CKR_TEMPLATE_INCOMPLETE,
  * CKR_ATTRIBUTE_VALUE_INVALID, CKR_KEY_SIZE_RANGE, CKR_CURVE_NOT_SUPPORTED, CKR_DOMAIN_PARAMS_INVALID,
  * CKR_FUNCTION_FAILED. */
-CK_RV km_pair_build(const Kml__Head *head, Kml__Attr *const *secrets, size_t n, EVP_PKEY **ret);
+CK_RV km_pair_build(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n, EVP_PKEY **ret);
 /* Whether a key pair from a client is consistent: RSA factors are primes, the public key
  * belongs to the secret. False also for NULL and for numbers too long to check in bounded time. */
 bool km_pair_is_valid(EVP_PKEY *pkey);
@@ -123,14 +123,14 @@ BIGNUM *km_secret_bn_new(void);
 BIGNUM *km_secret_bn_decode(const ProtobufCBinaryData *value);
 /* The CKK_EC key with the private value `d`; NULL when `d` is not in 1 .. order-1. */
 EVP_PKEY *km_ec_from_scalar(const struct km_domain *domain, const BIGNUM *d);
-/* Completes a secret key's head: CKA_VALUE_LEN, CKA_CHECK_VALUE. Errors: CKR_ATTRIBUTE_VALUE_INVALID (they are there
+/* Completes a secret key's metadata: CKA_VALUE_LEN, CKA_CHECK_VALUE. Errors: CKR_ATTRIBUTE_VALUE_INVALID (they are there
  * and disagree), ... */
-CK_RV km_secret_describe(const struct km_crypto *crypto, const struct km_secret *value, Kml__Head *head);
+CK_RV km_secret_describe(const struct km_crypto *crypto, const struct km_secret *value, Kml__Metadata *metadata);
 /* What goes into the seal: a packed kmw.Template of the secret attributes. Errors: CKR_DEVICE_MEMORY,
  * CKR_FUNCTION_FAILED. */
 CK_RV km_key_encode(const EVP_PKEY *pkey, struct km_secret *ret);
 CK_RV km_value_encode(const struct km_secret *value, struct km_secret *ret);
 /* And back to a key that can be used. Errors: CKR_FUNCTION_FAILED, CKR_HOST_MEMORY. */
-CK_RV km_key_load(const Kml__Head *head, const struct km_secret *sealed, struct km_loaded **ret);
+CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *sealed, struct km_loaded **ret);
 
 #endif

@@ -45,10 +45,10 @@ CK_RV km_key_export(const struct km_loaded *key, struct km_secret *ret)
     return rv;
 }
 
-static CK_RV take_secret(const struct km_crypto *crypto, Kml__Head *head, const struct km_secret *bytes, bool is_padded,
+static CK_RV take_secret(const struct km_crypto *crypto, Kml__Metadata *metadata, const struct km_secret *bytes, bool is_padded,
                          struct km_secret *ret_secret)
 {
-    CK_ULONG wanted = km_head_ulong(head, CKA_VALUE_LEN, bytes->len);
+    CK_ULONG wanted = km_metadata_ulong(metadata, CKA_VALUE_LEN, bytes->len);
     struct km_secret value = KM_SECRET_EMPTY;
     CK_RV rv;
 
@@ -57,8 +57,8 @@ static CK_RV take_secret(const struct km_crypto *crypto, Kml__Head *head, const 
     if (km_secret_new(&value, wanted) != KM_OK)
         return CKR_DEVICE_MEMORY;
     memcpy(value.data, bytes->data, wanted);
-    rv = km_secret_describe(crypto, &value, head);
-    if (rv == CKR_ATTRIBUTE_VALUE_INVALID && !km_head_find(head, CKA_CHECK_VALUE))
+    rv = km_secret_describe(crypto, &value, metadata);
+    if (rv == CKR_ATTRIBUTE_VALUE_INVALID && !km_metadata_find(metadata, CKA_CHECK_VALUE))
         rv = CKR_WRAPPED_KEY_LEN_RANGE; /* no key of this type is that long */
     if (rv == CKR_OK)
         rv = km_value_encode(&value, ret_secret);
@@ -67,14 +67,14 @@ static CK_RV take_secret(const struct km_crypto *crypto, Kml__Head *head, const 
 }
 
 /* The right type, of a size that is kept here, and consistent in itself. */
-static CK_RV check_pair(EVP_PKEY *pkey, const Kml__Head *head)
+static CK_RV check_pair(EVP_PKEY *pkey, const Kml__Metadata *metadata)
 {
     const struct km_domain *domain = km_domain_of_pkey(pkey);
     bool is_rsa = EVP_PKEY_is_a(pkey, "RSA");
 
     if (!is_rsa && !domain)
         return EVP_PKEY_is_a(pkey, "EC") ? CKR_CURVE_NOT_SUPPORTED : CKR_WRAPPED_KEY_INVALID;
-    if ((is_rsa ? CKK_RSA : domain->key_type) != head->key_type)
+    if ((is_rsa ? CKK_RSA : domain->key_type) != metadata->key_type)
         return CKR_WRAPPED_KEY_INVALID;
     if (is_rsa && (EVP_PKEY_get_bits(pkey) < KM_RSA_BITS_MIN || EVP_PKEY_get_bits(pkey) > KM_RSA_BITS_MAX))
         return CKR_WRAPPED_KEY_LEN_RANGE;
@@ -127,7 +127,7 @@ static bool is_filled(const unsigned char *p, const unsigned char *end)
 }
 
 /* An outer SEQUENCE says how long PKCS#8 is; ciphers without padding of their own leave zeros behind it. */
-static CK_RV take_private(Kml__Head *head, const struct km_secret *bytes, bool is_padded, struct km_secret *ret_secret)
+static CK_RV take_private(Kml__Metadata *metadata, const struct km_secret *bytes, bool is_padded, struct km_secret *ret_secret)
 {
     const unsigned char *p = bytes->data;
     PKCS8_PRIV_KEY_INFO *info = d2i_PKCS8_PRIV_KEY_INFO(NULL, &p, (long)bytes->len);
@@ -135,11 +135,11 @@ static CK_RV take_private(Kml__Head *head, const struct km_secret *bytes, bool i
     CK_RV rv = CKR_WRAPPED_KEY_INVALID;
 
     if (pkey && (is_padded || is_filled(p, bytes->data + bytes->len)))
-        rv = check_pair(pkey, head);
-    if (rv == CKR_OK && head->key_type == CKK_EC)
+        rv = check_pair(pkey, metadata);
+    if (rv == CKR_OK && metadata->key_type == CKK_EC)
         rv = normalize_ec(&pkey);
     if (rv == CKR_OK)
-        rv = km_pubkey_describe(pkey, head);
+        rv = km_pubkey_describe(pkey, metadata);
     if (rv == CKR_OK)
         rv = km_key_encode(pkey, ret_secret);
     EVP_PKEY_free(pkey);
@@ -148,9 +148,9 @@ static CK_RV take_private(Kml__Head *head, const struct km_secret *bytes, bool i
     return rv;
 }
 
-CK_RV km_key_take(const struct km_crypto *crypto, Kml__Head *head, const struct km_secret *bytes, bool is_padded,
+CK_RV km_key_take(const struct km_crypto *crypto, Kml__Metadata *metadata, const struct km_secret *bytes, bool is_padded,
                   struct km_secret *ret_secret)
 {
-    return head->class_ == CKO_SECRET_KEY ? take_secret(crypto, head, bytes, is_padded, ret_secret)
-                                          : take_private(head, bytes, is_padded, ret_secret);
+    return metadata->class_ == CKO_SECRET_KEY ? take_secret(crypto, metadata, bytes, is_padded, ret_secret)
+                                          : take_private(metadata, bytes, is_padded, ret_secret);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The form in which keys are sealed: a packed kmw.Template of their secret attributes, so that revealing is unsealing.
- * The public part comes from the head, which the seal vouches for. Not PKCS#8: OpenSSL 3.0 takes 0.7 ms to decode one
+ * The public part comes from the metadata, which the seal vouches for. Not PKCS#8: OpenSSL 3.0 takes 0.7 ms to decode one
  * for P-256 and 1.2 ms for RSA-2048, and there may be many more keys than are kept loaded. Unpacking happens in locked
  * memory, which is wiped as a whole.
  */
@@ -163,9 +163,9 @@ static BIGNUM *number_in(const Kmw__Template *t, CK_ATTRIBUTE_TYPE type)
     return attr ? km_secret_bn_decode(&attr->value) : NULL;
 }
 
-static EVP_PKEY *load_rsa(const Kml__Head *head, const Kmw__Template *t)
+static EVP_PKEY *load_rsa(const Kml__Metadata *metadata, const Kmw__Template *t)
 {
-    const Kml__Attr *modulus = km_head_find(head, CKA_MODULUS), *exponent = km_head_find(head, CKA_PUBLIC_EXPONENT);
+    const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS), *exponent = km_metadata_find(metadata, CKA_PUBLIC_EXPONENT);
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
     BIGNUM *numbers[2 + RSA_SECRETS] = {NULL};
     EVP_PKEY *pkey = NULL;
@@ -190,9 +190,9 @@ static EVP_PKEY *load_rsa(const Kml__Head *head, const Kmw__Template *t)
     return pkey;
 }
 
-static EVP_PKEY *load_ec(const struct km_domain *domain, const Kml__Head *head, const Kmw__Template *t)
+static EVP_PKEY *load_ec(const struct km_domain *domain, const Kml__Metadata *metadata, const Kmw__Template *t)
 {
-    const Kml__Attr *point = km_head_find(head, CKA_EC_POINT);
+    const Kml__Attr *point = km_metadata_find(metadata, CKA_EC_POINT);
     const uint8_t *bare = point ? km_public_value(domain, point->value.data, point->value.len) : NULL;
     BIGNUM *d = number_in(t, CKA_VALUE);
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
@@ -216,27 +216,27 @@ static EVP_PKEY *load_raw(const struct km_domain *domain, const Kmw__Template *t
     return EVP_PKEY_new_raw_private_key_ex(NULL, domain->name, NULL, value->value.data, value->value.len);
 }
 
-static bool fill_pair(const Kml__Head *head, const Kmw__Template *t, struct km_loaded *key)
+static bool fill_pair(const Kml__Metadata *metadata, const Kmw__Template *t, struct km_loaded *key)
 {
-    key->domain = km_head_domain(head);
-    if (head->key_type == CKK_RSA) {
-        key->pkey = load_rsa(head, t);
+    key->domain = km_metadata_domain(metadata);
+    if (metadata->key_type == CKK_RSA) {
+        key->pkey = load_rsa(metadata, t);
         key->len = key->pkey ? (size_t)EVP_PKEY_get_size(key->pkey) : 0;
     } else if (key->domain) {
-        key->pkey = head->key_type == CKK_EC ? load_ec(key->domain, head, t) : load_raw(key->domain, t);
+        key->pkey = metadata->key_type == CKK_EC ? load_ec(key->domain, metadata, t) : load_raw(key->domain, t);
         key->len = key->domain->secret_len;
     }
     ERR_clear_error();
     return key->pkey != NULL;
 }
 
-static bool fill(const Kml__Head *head, const Kmw__Template *t, struct km_loaded *key)
+static bool fill(const Kml__Metadata *metadata, const Kmw__Template *t, struct km_loaded *key)
 {
     const Kmw__Attr *value = km_attr_find(t->attrs, t->n_attrs, CKA_VALUE);
 
-    if (head->class_ == CKO_PRIVATE_KEY)
-        return fill_pair(head, t, key);
-    if (head->class_ != CKO_SECRET_KEY || !value || value->value.len == 0 ||
+    if (metadata->class_ == CKO_PRIVATE_KEY)
+        return fill_pair(metadata, t, key);
+    if (metadata->class_ != CKO_SECRET_KEY || !value || value->value.len == 0 ||
         km_secret_new(&key->raw, value->value.len) != KM_OK)
         return false;
     memcpy(key->raw.data, value->value.data, value->value.len);
@@ -244,7 +244,7 @@ static bool fill(const Kml__Head *head, const Kmw__Template *t, struct km_loaded
     return true;
 }
 
-CK_RV km_key_load(const Kml__Head *head, const struct km_secret *sealed, struct km_loaded **ret)
+CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *sealed, struct km_loaded **ret)
 {
     struct arena arena = {.used = 0};
     ProtobufCAllocator allocator = {arena_alloc, arena_free, &arena};
@@ -254,10 +254,10 @@ CK_RV km_key_load(const Kml__Head *head, const struct km_secret *sealed, struct 
 
     if (km_secret_new(&arena.memory, 2 * sealed->len + 1024) != KM_OK)
         return CKR_HOST_MEMORY;
-    key = km_loaded_new(head->class_, head->key_type);
+    key = km_loaded_new(metadata->class_, metadata->key_type);
     t = kmw__template__unpack(&allocator, sealed->len, sealed->data);
     if (key && t)
-        rv = fill(head, t, key) ? CKR_OK : CKR_FUNCTION_FAILED;
+        rv = fill(metadata, t, key) ? CKR_OK : CKR_FUNCTION_FAILED;
     km_secret_free(&arena.memory);
     if (rv == CKR_OK)
         *ret = key;

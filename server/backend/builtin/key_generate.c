@@ -28,9 +28,9 @@ static int should_continue(EVP_PKEY_CTX *ctx)
     return !km_backend_is_cancelled();
 }
 
-static EVP_PKEY *generate_rsa(const Kml__Head *head)
+static EVP_PKEY *generate_rsa(const Kml__Metadata *metadata)
 {
-    const Kml__Attr *exponent = km_head_find(head, CKA_PUBLIC_EXPONENT);
+    const Kml__Attr *exponent = km_metadata_find(metadata, CKA_PUBLIC_EXPONENT);
     EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_name(NULL, "RSA", NULL);
     BIGNUM *e = exponent ? BN_bin2bn(exponent->value.data, (int)exponent->value.len, NULL) : NULL;
     EVP_PKEY *pkey = NULL;
@@ -38,7 +38,7 @@ static EVP_PKEY *generate_rsa(const Kml__Head *head)
     if (ctx)
         EVP_PKEY_CTX_set_cb(ctx, should_continue);
     if (!ctx || !e || EVP_PKEY_keygen_init(ctx) != 1 ||
-        EVP_PKEY_CTX_set_rsa_keygen_bits(ctx, (int)km_head_ulong(head, CKA_MODULUS_BITS, 0)) != 1 ||
+        EVP_PKEY_CTX_set_rsa_keygen_bits(ctx, (int)km_metadata_ulong(metadata, CKA_MODULUS_BITS, 0)) != 1 ||
         EVP_PKEY_CTX_set1_rsa_keygen_pubexp(ctx, e) != 1 || EVP_PKEY_generate(ctx, &pkey) != 1)
         pkey = NULL;
     BN_free(e);
@@ -79,12 +79,12 @@ static EVP_PKEY *generate_with_extra_bits(const struct km_domain *domain)
     return pkey;
 }
 
-static EVP_PKEY *generate_by_mech(const struct km_mech *mech, const Kml__Head *public_head)
+static EVP_PKEY *generate_by_mech(const struct km_mech *mech, const Kml__Metadata *public_metadata)
 {
-    const struct km_domain *domain = km_head_domain(public_head);
+    const struct km_domain *domain = km_metadata_domain(public_metadata);
 
     if (mech->key_type == CKK_RSA)
-        return generate_rsa(public_head);
+        return generate_rsa(public_metadata);
     if (!domain)
         return NULL;
     if (mech->type == CKM_EC_KEY_PAIR_GEN_W_EXTRA_BITS)
@@ -93,30 +93,30 @@ static EVP_PKEY *generate_by_mech(const struct km_mech *mech, const Kml__Head *p
 }
 
 /* The private key names its curve as its public key does, which has the name from the program. */
-static CK_RV share_domain(const Kml__Head *public_head, Kml__Head *head)
+static CK_RV share_domain(const Kml__Metadata *public_metadata, Kml__Metadata *metadata)
 {
-    CK_ATTRIBUTE_TYPE type = km_domain_attr(head->key_type);
-    const Kml__Attr *from = km_head_find(public_head, type), *there = km_head_find(head, type);
+    CK_ATTRIBUTE_TYPE type = km_domain_attr(metadata->key_type);
+    const Kml__Attr *from = km_metadata_find(public_metadata, type), *there = km_metadata_find(metadata, type);
 
     if (!from || (there && there->value.len > 0))
         return CKR_OK;
-    return km_head_put(head, type, from->value.data, from->value.len) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
+    return km_metadata_put(metadata, type, from->value.data, from->value.len) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
 }
 
-CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Head *public_head, Kml__Head *head)
+CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Metadata *public_metadata, Kml__Metadata *metadata)
 {
-    CK_RV rv = km_pubkey_describe(pkey, public_head);
+    CK_RV rv = km_pubkey_describe(pkey, public_metadata);
 
     if (rv == CKR_OK)
-        rv = share_domain(public_head, head);
-    return rv == CKR_OK ? km_pubkey_describe(pkey, head) : rv;
+        rv = share_domain(public_metadata, metadata);
+    return rv == CKR_OK ? km_pubkey_describe(pkey, metadata) : rv;
 }
 
-static CK_RV generate_pair(const struct km_mech *mech, Kml__Head *public_head, Kml__Head *head,
+static CK_RV generate_pair(const struct km_mech *mech, Kml__Metadata *public_metadata, Kml__Metadata *metadata,
                            struct km_secret *ret_secret)
 {
-    EVP_PKEY *pkey = generate_by_mech(mech, public_head);
-    CK_RV rv = pkey ? km_pair_describe(pkey, public_head, head) : CKR_FUNCTION_FAILED;
+    EVP_PKEY *pkey = generate_by_mech(mech, public_metadata);
+    CK_RV rv = pkey ? km_pair_describe(pkey, public_metadata, metadata) : CKR_FUNCTION_FAILED;
 
     if (rv == CKR_OK)
         rv = km_key_encode(pkey, ret_secret);
@@ -125,21 +125,21 @@ static CK_RV generate_pair(const struct km_mech *mech, Kml__Head *public_head, K
     return rv;
 }
 
-CK_RV km_key_generate(const struct km_crypto *crypto, const struct km_mech *mech, Kml__Head *public_head,
-                      Kml__Head *head, struct km_secret *ret_secret)
+CK_RV km_key_generate(const struct km_crypto *crypto, const struct km_mech *mech, Kml__Metadata *public_metadata,
+                      Kml__Metadata *metadata, struct km_secret *ret_secret)
 {
     struct km_secret value = KM_SECRET_EMPTY;
     CK_ULONG len;
     CK_RV rv;
 
     if ((mech->flags & CKF_GENERATE_KEY_PAIR) != 0)
-        return public_head ? generate_pair(mech, public_head, head, ret_secret) : CKR_TEMPLATE_INCOMPLETE;
-    len = km_head_ulong(head, CKA_VALUE_LEN, 0);
+        return public_metadata ? generate_pair(mech, public_metadata, metadata, ret_secret) : CKR_TEMPLATE_INCOMPLETE;
+    len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
     if ((mech->flags & CKF_GENERATE) == 0 || len == 0 || len > KM_GENERIC_SECRET_MAX)
         return CKR_MECHANISM_INVALID;
     if (km_secret_new(&value, len) != KM_OK)
         return CKR_DEVICE_MEMORY;
-    rv = RAND_priv_bytes(value.data, (int)len) == 1 ? km_secret_describe(crypto, &value, head) : CKR_FUNCTION_FAILED;
+    rv = RAND_priv_bytes(value.data, (int)len) == 1 ? km_secret_describe(crypto, &value, metadata) : CKR_FUNCTION_FAILED;
     if (rv == CKR_OK)
         rv = km_value_encode(&value, ret_secret);
     km_secret_free(&value);
@@ -174,28 +174,28 @@ static bool check_value_of(const struct km_crypto *crypto, const struct km_secre
     return is_done;
 }
 
-CK_RV km_secret_describe(const struct km_crypto *crypto, const struct km_secret *value, Kml__Head *head)
+CK_RV km_secret_describe(const struct km_crypto *crypto, const struct km_secret *value, Kml__Metadata *metadata)
 {
-    const Kml__Attr *given = km_head_find(head, CKA_CHECK_VALUE);
+    const Kml__Attr *given = km_metadata_find(metadata, CKA_CHECK_VALUE);
     uint8_t kcv[3];
 
-    if (!km_secret_len_is_good(head->key_type, value->len))
+    if (!km_secret_len_is_good(metadata->key_type, value->len))
         return CKR_ATTRIBUTE_VALUE_INVALID;
-    if (head->key_type == CKK_AES_XTS && CRYPTO_memcmp(value->data, value->data + value->len / 2, value->len / 2) == 0)
+    if (metadata->key_type == CKK_AES_XTS && CRYPTO_memcmp(value->data, value->data + value->len / 2, value->len / 2) == 0)
         return CKR_ATTRIBUTE_VALUE_INVALID; /* XTS with equal halves is not secure (SP 800-38E, FIPS 140 IG C.I) */
-    if (km_head_ulong(head, CKA_VALUE_LEN, value->len) != value->len)
+    if (km_metadata_ulong(metadata, CKA_VALUE_LEN, value->len) != value->len)
         return CKR_TEMPLATE_INCONSISTENT;
-    if (km_head_put_ulong(head, CKA_VALUE_LEN, value->len) != KM_OK)
+    if (km_metadata_put_ulong(metadata, CKA_VALUE_LEN, value->len) != KM_OK)
         return CKR_DEVICE_MEMORY;
     if (given && given->value.len == 0) { /* none wanted */
-        km_head_drop(head, CKA_CHECK_VALUE);
+        km_metadata_drop(metadata, CKA_CHECK_VALUE);
         return CKR_OK;
     }
-    if (!check_value_of(crypto, value, head->key_type, kcv))
+    if (!check_value_of(crypto, value, metadata->key_type, kcv))
         return CKR_FUNCTION_FAILED;
     if (given && (given->value.len != 3 || memcmp(given->value.data, kcv, 3) != 0))
         return CKR_ATTRIBUTE_VALUE_INVALID;
-    return km_head_put(head, CKA_CHECK_VALUE, kcv, 3) == KM_OK ? CKR_OK : CKR_DEVICE_MEMORY;
+    return km_metadata_put(metadata, CKA_CHECK_VALUE, kcv, 3) == KM_OK ? CKR_OK : CKR_DEVICE_MEMORY;
 }
 
 static const Kml__Attr *given_value(Kml__Attr *const *secrets, size_t n)
@@ -223,7 +223,7 @@ static CK_RV import_data(Kml__Attr *const *secrets, size_t n, struct km_secret *
     return rv;
 }
 
-static CK_RV import_secret(const struct km_crypto *crypto, Kml__Head *head, Kml__Attr *const *secrets, size_t n,
+static CK_RV import_secret(const struct km_crypto *crypto, Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
                            struct km_secret *ret_secret)
 {
     const Kml__Attr *given = given_value(secrets, n);
@@ -237,28 +237,28 @@ static CK_RV import_secret(const struct km_crypto *crypto, Kml__Head *head, Kml_
     if (km_secret_new(&value, given->value.len) != KM_OK)
         return CKR_DEVICE_MEMORY;
     memcpy(value.data, given->value.data, given->value.len);
-    rv = km_secret_describe(crypto, &value, head);
+    rv = km_secret_describe(crypto, &value, metadata);
     if (rv == CKR_OK)
         rv = km_value_encode(&value, ret_secret);
     km_secret_free(&value);
     return rv;
 }
 
-CK_RV km_key_import(const struct km_crypto *crypto, Kml__Head *head, Kml__Attr *const *secrets, size_t n,
+CK_RV km_key_import(const struct km_crypto *crypto, Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
                     struct km_secret *ret_secret)
 {
     EVP_PKEY *pkey = NULL;
     CK_RV rv;
 
-    if (head->class_ == CKO_DATA)
+    if (metadata->class_ == CKO_DATA)
         return import_data(secrets, n, ret_secret);
-    if (head->class_ == CKO_SECRET_KEY)
-        return import_secret(crypto, head, secrets, n, ret_secret);
-    if (head->class_ != CKO_PRIVATE_KEY)
+    if (metadata->class_ == CKO_SECRET_KEY)
+        return import_secret(crypto, metadata, secrets, n, ret_secret);
+    if (metadata->class_ != CKO_PRIVATE_KEY)
         return CKR_ATTRIBUTE_VALUE_INVALID;
-    rv = km_pair_build(head, secrets, n, &pkey);
+    rv = km_pair_build(metadata, secrets, n, &pkey);
     if (rv == CKR_OK)
-        rv = km_pubkey_describe(pkey, head);
+        rv = km_pubkey_describe(pkey, metadata);
     if (rv == CKR_OK)
         rv = km_key_encode(pkey, ret_secret);
     EVP_PKEY_free(pkey);

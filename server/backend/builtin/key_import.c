@@ -75,9 +75,9 @@ static BIGNUM *secret_number(Kml__Attr *const *secrets, size_t n, CK_ATTRIBUTE_T
     return value ? km_secret_bn_decode(value) : NULL;
 }
 
-static BIGNUM *public_number(const Kml__Head *head, CK_ATTRIBUTE_TYPE type)
+static BIGNUM *public_number(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 {
-    const Kml__Attr *attr = km_head_find(head, type);
+    const Kml__Attr *attr = km_metadata_find(metadata, type);
 
     return attr && attr->value.len > 0 ? BN_bin2bn(attr->value.data, (int)attr->value.len, NULL) : NULL;
 }
@@ -224,15 +224,15 @@ bool km_pair_is_valid(EVP_PKEY *pkey)
     return is_good;
 }
 
-static CK_RV build_rsa(const Kml__Head *head, Kml__Attr *const *secrets, size_t n, EVP_PKEY **ret)
+static CK_RV build_rsa(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n, EVP_PKEY **ret)
 {
     struct rsa_numbers r = {0};
     BN_CTX *ctx = BN_CTX_secure_new();
     EVP_PKEY *pkey = NULL;
     CK_RV rv = CKR_OK;
 
-    r.n = public_number(head, CKA_MODULUS);
-    r.e = public_number(head, CKA_PUBLIC_EXPONENT);
+    r.n = public_number(metadata, CKA_MODULUS);
+    r.e = public_number(metadata, CKA_PUBLIC_EXPONENT);
     r.d = secret_number(secrets, n, CKA_PRIVATE_EXPONENT);
     r.p = secret_number(secrets, n, CKA_PRIME_1);
     r.q = secret_number(secrets, n, CKA_PRIME_2);
@@ -364,20 +364,20 @@ static CK_RV build_raw(const struct km_domain *domain, Kml__Attr *const *secrets
     return CKR_ATTRIBUTE_VALUE_INVALID;
 }
 
-CK_RV km_pair_build(const Kml__Head *head, Kml__Attr *const *secrets, size_t n, EVP_PKEY **ret)
+CK_RV km_pair_build(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n, EVP_PKEY **ret)
 {
-    const struct km_domain *domain = km_head_domain(head);
-    const Kml__Attr *named = km_head_find(head, km_domain_attr(head->key_type));
+    const struct km_domain *domain = km_metadata_domain(metadata);
+    const Kml__Attr *named = km_metadata_find(metadata, km_domain_attr(metadata->key_type));
 
-    if (!km_key_type_is_pair(head->key_type))
+    if (!km_key_type_is_pair(metadata->key_type))
         return CKR_ATTRIBUTE_VALUE_INVALID;
-    if (head->key_type == CKK_RSA)
-        return build_rsa(head, secrets, n, ret);
+    if (metadata->key_type == CKK_RSA)
+        return build_rsa(metadata, secrets, n, ret);
     if (!named)
         return CKR_TEMPLATE_INCOMPLETE;
     if (!domain)
-        return km_domain_check(head->key_type, named->value.data, named->value.len);
-    if (head->key_type == CKK_EC)
+        return km_domain_check(metadata->key_type, named->value.data, named->value.len);
+    if (metadata->key_type == CKK_EC)
         return build_ec(domain, secrets, n, ret);
     return build_raw(domain, secrets, n, ret);
 }

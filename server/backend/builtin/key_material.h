@@ -32,10 +32,10 @@ CK_RV km_kdf_pbkdf2(const Kmw__Mechanism *param, struct km_secret *ret);
 /* What a wrapping mechanism is applied to: the value of a secret key, PKCS#8 of a private one. Errors:
  * CKR_KEY_NOT_WRAPPABLE, CKR_DEVICE_MEMORY. */
 CK_RV km_key_export(const struct km_loaded *key, struct km_secret *ret);
-/* And back: checks that the bytes are a key such as `head` says, completes the head, and makes what goes into the seal.
+/* And back: checks that the bytes are a key such as `metadata` says, completes the metadata, and makes what goes into the seal.
  * `is_padded`: the mechanism may have put bytes behind the value, which CKA_VALUE_LEN cuts off. Errors:
  * CKR_WRAPPED_KEY_INVALID, CKR_TEMPLATE_INCONSISTENT and those of C_CreateObject. */
-CK_RV km_key_take(const struct km_crypto *crypto, Kml__Head *head, const struct km_secret *bytes, bool is_padded,
+CK_RV km_key_take(const struct km_crypto *crypto, Kml__Metadata *metadata, const struct km_secret *bytes, bool is_padded,
                   struct km_secret *ret_secret);
 
 #endif

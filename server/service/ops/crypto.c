@@ -118,7 +118,7 @@ static enum km_flow execute_use(struct km_call *call)
 {
     const Kmw__Use *use = call->in->use;
     const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
-    enum km_pace pace = km_mech_pace(call->mech, key->facts.head, use);
+    enum km_pace pace = km_mech_pace(call->mech, key->facts.metadata, use);
     struct km_backend *hsm = km_router_hsm(call->service->backend);
     bool is_hsm = km_seal_is_hsm(&key->record.seal);
     if (may_share(call, hsm, is_hsm, pace))

@@ -19,7 +19,7 @@ static enum km_backend_result call_backend(struct km_call *call, Kml__Object *re
 {
     struct km_backend *backend = call->service->backend;
     const struct km_derivation from_password = {.mech = call->mech, .param = call->param};
-    Kml__Head **drafts = call->drafts;
+    Kml__Metadata **drafts = call->drafts;
 
     if (call->mech->scheme == KM_MS_PBKDF2)
         return backend->ops->derive(backend, &from_password, drafts, 1, records, ret_rv);

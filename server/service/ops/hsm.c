@@ -82,7 +82,7 @@ static enum km_flow execute_prove(struct km_call *call)
             return KM_FLOW_COMPUTE;
         Kml__Object *object =
             km_message_decode(&kml__object__descriptor, &call->arena.allocator, packed->data, packed->len);
-        if (!object || km_message_check(&kml__head__descriptor, object->head.data, object->head.len))
+        if (!object || km_message_check(&kml__metadata__descriptor, object->metadata.data, object->metadata.len))
             return km_call_rv(call, CKR_ARGUMENTS_BAD, "not an object");
         enum km_backend_result result = km_hsm_prove(hsm, object);
         if (result == KM_BE_GONE)

@@ -89,7 +89,7 @@ static void add_attribute(Kmw__Template *template, Kmw__Attr *storage, uint64_t 
 }
 
 /* The description comes from the vendor library's process, so it is checked like a client's template. */
-static enum km_flow draft_described(struct km_call *call, const Kml__Head *described, CK_OBJECT_CLASS class)
+static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *described, CK_OBJECT_CLASS class)
 {
     bool has_secret = class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY;
     const char *malformed = "the HSM's description of the object is malformed";
@@ -145,7 +145,7 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
         KM_STEP(draft_described(call, description->public_key, CKO_PUBLIC_KEY));
 
     /* A rescued native key gets its former object id back, by which `hsm orphans` recognizes it. */
-    if (kind != KMW__HSM_OBJECT__KIND__FOREIGN && km_head_set_id(call->drafts[0], in->object->id.data) != KM_OK)
+    if (kind != KMW__HSM_OBJECT__KIND__FOREIGN && km_metadata_set_id(call->drafts[0], in->object->id.data) != KM_OK)
         return no_memory(call);
 
     return description->locator ? km_call_encode(call, &description->locator->base, ret_locator) : KM_FLOW_GO;
@@ -153,8 +153,8 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
 
 /* --- what the token has already --- */
 
-/* True if the token has an object that agrees with `head` in class and in both attributes. */
-static bool token_has(struct km_call *call, const Kml__Head *head, CK_ATTRIBUTE_TYPE first, CK_ATTRIBUTE_TYPE second)
+/* True if the token has an object that agrees with `metadata` in class and in both attributes. */
+static bool token_has(struct km_call *call, const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE first, CK_ATTRIBUTE_TYPE second)
 {
     const CK_ATTRIBUTE_TYPE types[] = {CKA_CLASS, first, second};
     const struct km_object *found = NULL;
@@ -163,8 +163,8 @@ static bool token_has(struct km_call *call, const Kml__Head *head, CK_ATTRIBUTE_
     bool has_more;
 
     for (size_t i = 0; i < COUNT(types); i++)
-        if (km_head_find(head, types[i]))
-            template[n++] = (Kml__Attr *)(uintptr_t)km_head_find(head, types[i]);
+        if (km_metadata_find(metadata, types[i]))
+            template[n++] = (Kml__Attr *)(uintptr_t)km_metadata_find(metadata, types[i]);
 
     size_t n_found = km_store_find(call->service->store, call->token.id, template, n, true /* with_private */, NULL,
                                    &found, 1, &has_more);
@@ -213,7 +213,7 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
     KM_STEP(km_call_own_hsm(call, km_hsm_adopt(hsm, call->drafts[0], locator, &records[0])));
     KM_STEP(km_call_take_records(call, KM_BE_OK, CKR_OK, records));
 
-    *material = km_material_of(call->drafts[0]->class_, records[0].head.data, records[0].head.len);
+    *material = km_material_of(call->drafts[0]->class_, records[0].metadata.data, records[0].metadata.len);
     if (material->len == 0)
         return km_call_rv(call, CKR_FUNCTION_FAILED, "the key has no fingerprint; run `keymoot cluster upgrade`");
 
@@ -266,8 +266,8 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     if (call->n_drafts == 2 && token_has(call, call->drafts[1], CKA_PUBLIC_KEY_INFO, CKA_ID))
         call->n_drafts = 1;
     for (size_t i = 0; i < call->n_drafts; i++)
-        if (!km_head_has_secret(call->drafts[i]))
-            KM_STEP(km_call_encode(call, &call->drafts[i]->base, &records[i].head));
+        if (!km_metadata_has_secret(call->drafts[i]))
+            KM_STEP(km_call_encode(call, &call->drafts[i]->base, &records[i].metadata));
 
     body.objects = objects;
     body.n_objects = call->n_drafts;
@@ -293,25 +293,25 @@ static enum km_flow execute_adopt(struct km_call *call)
 
     KM_STEP(draft_objects(call, &locator));
     KM_STEP(authorize_drafts(call));
-    const Kml__Head *head = call->drafts[0];
+    const Kml__Metadata *metadata = call->drafts[0];
 
     Kmw__HsmAdoptReply *out = km_call_alloc(call, 1, sizeof(*out));
     if (!out)
         return no_memory(call);
     kmw__hsm_adopt_reply__init(out);
 
-    if (km_head_has_secret(head)) {
+    if (km_metadata_has_secret(metadata)) {
         KM_STEP(make_key_record(call, &locator, records, out));
         KM_STEP(check_claim(call, &records[0], out));
         KM_STEP(find_holders(call, &records[0], out));
     } else {
-        out->was_present = token_has(call, head, CKA_VALUE, CKA_ID);
+        out->was_present = token_has(call, metadata, CKA_VALUE, CKA_ID);
     }
 
     if (out->was_present)
         km_call_audit_number(call, "was_present", 1);
     else if (in->object->cka_label.len > 0)
-        out->shares_label = token_has(call, head, CKA_LABEL, CKA_TOKEN);
+        out->shares_label = token_has(call, metadata, CKA_LABEL, CKA_TOKEN);
 
     if (!out->was_present && !in->dry_run)
         KM_STEP(commit(call, records));

@@ -34,16 +34,16 @@ static Kml__CreationMark current_mark(struct km_service *service)
     return mark;
 }
 
-enum km_err km_hsm_mark_draft(struct km_service *service, Kml__Head *head)
+enum km_err km_hsm_mark_draft(struct km_service *service, Kml__Metadata *metadata)
 {
     if (!service->conf.hsm_mode || strcmp(service->conf.hsm_mode, "native") != 0)
         return KM_OK;
 
-    head->mark = malloc(sizeof(*head->mark));
-    if (!head->mark)
+    metadata->mark = malloc(sizeof(*metadata->mark));
+    if (!metadata->mark)
         return KM_ERR_NOMEM;
 
-    *head->mark = current_mark(service);
+    *metadata->mark = current_mark(service);
     return KM_OK;
 }
 

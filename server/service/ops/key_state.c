@@ -5,7 +5,7 @@
  * relies on the key whether it may still process what was protected before (verify, decrypt, unwrap); a server cannot
  * see when that was, so it refuses unless the state says otherwise.
  *
- * The state is no part of the sealed head: a key can be taken out of use while its HSM is away.
+ * The state is no part of the sealed metadata: a key can be taken out of use while its HSM is away.
  */
 #include "server/service/operations.h"
 
@@ -27,9 +27,9 @@ static bool is_key(uint64_t class)
     return class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY;
 }
 
-static ProtobufCBinaryData value_of(const Kml__Head *head, CK_ATTRIBUTE_TYPE type)
+static ProtobufCBinaryData value_of(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 {
-    const ProtobufCBinaryData *value = km_head_value(head, type);
+    const ProtobufCBinaryData *value = km_metadata_value(metadata, type);
 
     return value ? *value : (ProtobufCBinaryData){0, NULL};
 }
@@ -42,7 +42,7 @@ static ProtobufCBinaryData fingerprint_of(const struct km_object *key)
 static enum km_flow put_key(struct km_call *call, const struct km_resolved_object *key)
 {
     const struct km_object *object = key->stored;
-    const Kml__Head *head = key->facts.head;
+    const Kml__Metadata *metadata = key->facts.metadata;
     Kmw__KeyListReply *out = call->out.key_list;
 
     Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
@@ -54,15 +54,15 @@ static enum km_flow put_key(struct km_call *call, const struct km_resolved_objec
     info->fingerprint = fingerprint_of(object);
     info->class_ = object->class;
     info->key_type = object->key_type;
-    info->label = value_of(head, CKA_LABEL);
-    info->cka_id = value_of(head, CKA_ID);
+    info->label = value_of(metadata, CKA_LABEL);
+    info->cka_id = value_of(metadata, CKA_ID);
     info->state = (Kmw__KeyState)object->state;
     info->may_process = object->may_process;
-    info->backend = object->seal_len ? head->backend : (char *)(uintptr_t) ""; /* public keys are in no back end */
+    info->backend = object->seal_len ? metadata->backend : (char *)(uintptr_t) ""; /* public keys are in no back end */
     if (km_hsm_is_adopted(&key->record))
         info->backend = (char *)(uintptr_t) "adopted";
     info->key_set = km_hsm_set_of(&key->record);
-    info->since_ms = object->state_ms ? object->state_ms : head->created_ms;
+    info->since_ms = object->state_ms ? object->state_ms : metadata->created_ms;
     out->keys[out->n_keys++] = info;
     return KM_FLOW_GO;
 }
@@ -77,7 +77,7 @@ static enum km_flow reply_page(struct km_call *call, const struct km_page *page)
     kmw__key_list_reply__init(out);
     out->keys = keys;
     if (page->has_more)
-        out->next = page->objects[page->n_objects - 1].facts.head->id;
+        out->next = page->objects[page->n_objects - 1].facts.metadata->id;
     call->out.result_case = KMW__REPLY__RESULT_KEY_LIST;
     call->out.key_list = out;
 
@@ -164,7 +164,7 @@ static void select_copies(struct km_call *call, struct km_material material, str
             uint8_t *id = memcpy(id_bytes[body->n_ids], copy->id, KM_ID_LEN);
 
             body->ids[body->n_ids++] = (ProtobufCBinaryData){KM_ID_LEN, id};
-            bytes += copy->head_len + copy->seal_len;
+            bytes += copy->metadata_len + copy->seal_len;
         }
         km_object_unref(copy);
     }
@@ -229,7 +229,7 @@ static enum km_flow name_one_copy(struct km_call *call, struct km_material mater
         return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the token has no key with this fingerprint");
     KM_STEP(km_resolve_stored(call, stored, &key));
 
-    body->ids = (ProtobufCBinaryData *)(uintptr_t)&key.facts.head->id;
+    body->ids = (ProtobufCBinaryData *)(uintptr_t)&key.facts.metadata->id;
     body->n_ids = 1;
     return KM_FLOW_GO;
 }

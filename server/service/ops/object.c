@@ -13,20 +13,20 @@ static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
 {
     struct km_backend *backend = call->service->backend;
     const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
-    Kml__Head *head = call->drafts[0];
-    bool is_value_cleared = head->class_ == CKO_DATA && km_head_find(head, CKA_VALUE);
+    Kml__Metadata *metadata = call->drafts[0];
+    bool is_value_cleared = metadata->class_ == CKO_DATA && km_metadata_find(metadata, CKA_VALUE);
     CK_RV rv = CKR_OK;
 
     if (call->n_secrets > 0) {
-        enum km_backend_result result = backend->ops->import(backend, head, call->secrets, call->n_secrets, ret, &rv);
+        enum km_backend_result result = backend->ops->import(backend, metadata, call->secrets, call->n_secrets, ret, &rv);
         return km_call_take_records(call, result, rv, ret);
     }
     if (source && source->record.seal.len > 0 && !is_value_cleared)
-        return km_call_take_records(call, backend->ops->reseal(backend, &source->record, head, ret), CKR_OK, ret);
+        return km_call_take_records(call, backend->ops->reseal(backend, &source->record, metadata, ret), CKR_OK, ret);
 
-    if (head->is_session)
+    if (metadata->is_session)
         return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT, "session objects without a secret stay in the module");
-    return km_call_encode(call, &head->base, &ret->head);
+    return km_call_encode(call, &metadata->base, &ret->metadata);
 }
 
 /* --- create and copy --- */
@@ -121,7 +121,7 @@ static enum km_flow execute_destroy(struct km_call *call)
     Kml__Command command = KML__COMMAND__INIT;
 
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
-    body.id = call->listed[0].facts.head->id;
+    body.id = call->listed[0].facts.metadata->id;
     command.body_case = KML__COMMAND__BODY_OBJECT_DESTROY;
     command.object_destroy = &body;
     return km_change_commit(call, &command);
@@ -141,7 +141,7 @@ static enum km_flow parse_get(struct km_call *call)
 /* A request for the secrets of a sensitive key still gets the other attributes (PKCS#11 v3.2 5.7.5). */
 static enum km_flow prepare_get(struct km_call *call)
 {
-    if (call->in->object_get->with_secrets && !km_lineage_is_protected(call->keys[KM_KEY_MAIN]->facts.head))
+    if (call->in->object_get->with_secrets && !km_lineage_is_protected(call->keys[KM_KEY_MAIN]->facts.metadata))
         call->action = KM_ACTION_OBJECT_EXPORT;
     return KM_FLOW_GO;
 }

@@ -52,7 +52,7 @@ static const CK_ATTRIBUTE_TYPE copied[] = {
 /* --- finding --- */
 
 /* A copy of the key counts only if it permits everything that the record does. */
-static bool is_eligible(const struct km_hsm_object *key, const Kml__Head *head)
+static bool is_eligible(const struct km_hsm_object *key, const Kml__Metadata *metadata)
 {
     struct km_object_names names;
 
@@ -64,15 +64,15 @@ static bool is_eligible(const struct km_hsm_object *key, const Kml__Head *head)
         return false;
 
     for (size_t i = 0; i < COUNT(uses); i++)
-        if (km_head_bool(head, uses[i].type, false) && !km_object_flag(key, uses[i].type))
+        if (km_metadata_bool(metadata, uses[i].type, false) && !km_object_flag(key, uses[i].type))
             return false;
-    return head->class_ != CKO_PRIVATE_KEY || !km_object_flag(key, CKA_ALWAYS_AUTHENTICATE);
+    return metadata->class_ != CKO_PRIVATE_KEY || !km_object_flag(key, CKA_ALWAYS_AUTHENTICATE);
 }
 
 struct search {
     struct km_p11 *p11;
     CK_SESSION_HANDLE session;
-    const Kml__Head *head;
+    const Kml__Metadata *metadata;
     const Kmh__Locator *locator;
     bool includes_ineligible;
     int64_t deadline_ms;
@@ -83,8 +83,8 @@ struct search {
 static CK_RV search_by_name(const struct search *search, const ProtobufCBinaryData *id,
                             const ProtobufCBinaryData *label, CK_OBJECT_HANDLE *ret)
 {
-    CK_OBJECT_CLASS class = search->head->class_;
-    CK_KEY_TYPE type = search->head->key_type;
+    CK_OBJECT_CLASS class = search->metadata->class_;
+    CK_KEY_TYPE type = search->metadata->key_type;
     struct km_attrs attrs = {.n = 0};
     CK_OBJECT_HANDLE *handles;
     size_t n;
@@ -103,8 +103,8 @@ static CK_RV search_by_name(const struct search *search, const ProtobufCBinaryDa
         const struct km_hsm_object key = {search->p11, search->session, handles[(start + i) % n]};
         bool is_match = false;
 
-        if (search->includes_ineligible || is_eligible(&key, search->head))
-            rv = km_key_matches(&key, search->head, search->locator, &is_match);
+        if (search->includes_ineligible || is_eligible(&key, search->metadata))
+            rv = km_key_matches(&key, search->metadata, search->locator, &is_match);
         if (is_match)
             *ret = key.handle;
         if (is_match || km_now_ms() >= search->deadline_ms)
@@ -115,7 +115,7 @@ static CK_RV search_by_name(const struct search *search, const ProtobufCBinaryDa
     return rv;
 }
 
-CK_RV km_adopted_find(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Head *head,
+CK_RV km_adopted_find(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
                       const ProtobufCBinaryData *packed, CK_OBJECT_HANDLE *ret)
 {
     Kmh__Locator *locator = kmh__locator__unpack(NULL, packed->len, packed->data);
@@ -123,7 +123,7 @@ CK_RV km_adopted_find(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__
         return CKR_HOST_MEMORY;
 
     /* Tools that copy keys between HSMs often keep only one of the two names. */
-    const struct search search = {p11, session, head, locator, .deadline_ms = km_now_ms() + SEARCH_MS};
+    const struct search search = {p11, session, metadata, locator, .deadline_ms = km_now_ms() + SEARCH_MS};
     CK_RV rv = search_by_name(&search, &locator->id, &locator->label, ret);
     if (rv == CKR_OK && *ret == KM_NO_OBJECT && locator->id.len > 0)
         rv = search_by_name(&search, &locator->id, NULL, ret);
@@ -147,7 +147,7 @@ static CK_RV read_length(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE t
 }
 
 /* Copies an attribute in wire form, unless it is empty. */
-static CK_RV copy_attribute(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE type, Kml__Head *head)
+static CK_RV copy_attribute(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE type, Kml__Metadata *metadata)
 {
     CK_ATTRIBUTE attr = {type, NULL, 0};
     Kmw__Template *wire = NULL;
@@ -163,7 +163,7 @@ static CK_RV copy_attribute(const struct km_hsm_object *object, CK_ATTRIBUTE_TYP
     rv = object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &attr, 1);
     if (rv == CKR_OK)
         wire = km_template_from_ck(&attr, 1, &rv);
-    if (wire && km_head_put(head, type, wire->attrs[0]->value.data, wire->attrs[0]->value.len) != KM_OK)
+    if (wire && km_metadata_put(metadata, type, wire->attrs[0]->value.data, wire->attrs[0]->value.len) != KM_OK)
         rv = CKR_HOST_MEMORY;
 
     kmw__template__free_unpacked(wire, NULL);
@@ -171,56 +171,56 @@ static CK_RV copy_attribute(const struct km_hsm_object *object, CK_ATTRIBUTE_TYP
     return rv;
 }
 
-static CK_RV copy_attributes(const struct km_hsm_object *object, Kml__Head *head)
+static CK_RV copy_attributes(const struct km_hsm_object *object, Kml__Metadata *metadata)
 {
     CK_RV rv = CKR_OK;
 
     for (size_t i = 0; i < COUNT(copied) && rv == CKR_OK; i++) {
-        const struct km_attr_row *row = km_attr_row(copied[i], head->class_, head->key_type);
+        const struct km_attr_row *row = km_attr_row(copied[i], metadata->class_, metadata->key_type);
 
         if (row && !(row->flags & KM_AF_SECRET))
-            rv = copy_attribute(object, copied[i], head);
+            rv = copy_attribute(object, copied[i], metadata);
     }
     return rv;
 }
 
 /* Every use gets a value, so that no default can add one. */
-static CK_RV copy_uses(const struct km_hsm_object *object, Kml__Head *head)
+static CK_RV copy_uses(const struct km_hsm_object *object, Kml__Metadata *metadata)
 {
     for (size_t i = 0; i < COUNT(uses); i++) {
         CK_ULONG template_len = 0;
-        if (!km_attr_row(uses[i].type, head->class_, head->key_type))
+        if (!km_attr_row(uses[i].type, metadata->class_, metadata->key_type))
             continue;
 
-        CK_RV rv = copy_attribute(object, uses[i].type, head);
-        bool is_permitted = km_head_bool(head, uses[i].type, false);
+        CK_RV rv = copy_attribute(object, uses[i].type, metadata);
+        bool is_permitted = km_metadata_bool(metadata, uses[i].type, false);
         if (rv == CKR_OK && is_permitted && uses[i].template)
             rv = read_length(object, uses[i].template, &template_len);
         if (rv != CKR_OK)
             return rv;
 
-        if (km_head_put_bool(head, uses[i].type, is_permitted && template_len == 0) != KM_OK)
+        if (km_metadata_put_bool(metadata, uses[i].type, is_permitted && template_len == 0) != KM_OK)
             return CKR_HOST_MEMORY;
     }
     return CKR_OK;
 }
 
 /* The caller frees `*ret`, also on failure. */
-static CK_RV new_head(CK_OBJECT_CLASS class, CK_ULONG type, Kml__Head **ret)
+static CK_RV new_metadata(CK_OBJECT_CLASS class, CK_ULONG type, Kml__Metadata **ret)
 {
-    if (km_head_new(ret) != KM_OK)
+    if (km_metadata_new(ret) != KM_OK)
         return CKR_HOST_MEMORY;
 
-    Kml__Head *head = *ret;
-    head->class_ = class;
-    head->key_type = type;
-    km_head_drop(head, CKA_UNIQUE_ID);
+    Kml__Metadata *metadata = *ret;
+    metadata->class_ = class;
+    metadata->key_type = type;
+    km_metadata_drop(metadata, CKA_UNIQUE_ID);
 
     /* Tools leave out a certificate's subject, which is a required attribute. */
     bool is_certificate = class == CKO_CERTIFICATE;
-    if (km_head_put_ulong(head, CKA_CLASS, class) ||
-        km_head_put_ulong(head, is_certificate ? CKA_CERTIFICATE_TYPE : CKA_KEY_TYPE, type) ||
-        (is_certificate && km_head_put(head, CKA_SUBJECT, NULL, 0)))
+    if (km_metadata_put_ulong(metadata, CKA_CLASS, class) ||
+        km_metadata_put_ulong(metadata, is_certificate ? CKA_CERTIFICATE_TYPE : CKA_KEY_TYPE, type) ||
+        (is_certificate && km_metadata_put(metadata, CKA_SUBJECT, NULL, 0)))
         return CKR_HOST_MEMORY;
     return CKR_OK;
 }
@@ -255,14 +255,14 @@ static CK_RV find_public_object(const struct km_hsm_object *key, const Kmw__HsmO
 }
 
 /* Gives a public key that has no object the names of its private key, and the inverse uses. */
-static CK_RV mirror_private_key(const struct km_hsm_object *key, const Kml__Head *private_head, Kml__Head *head)
+static CK_RV mirror_private_key(const struct km_hsm_object *key, const Kml__Metadata *private_metadata, Kml__Metadata *metadata)
 {
     for (size_t i = 0; i < COUNT(uses); i++)
-        if (uses[i].inverse && km_head_put_bool(head, uses[i].inverse, km_head_bool(private_head, uses[i].type, false)))
+        if (uses[i].inverse && km_metadata_put_bool(metadata, uses[i].inverse, km_metadata_bool(private_metadata, uses[i].type, false)))
             return CKR_HOST_MEMORY;
 
-    CK_RV rv = copy_attribute(key, CKA_ID, head);
-    return rv == CKR_OK ? copy_attribute(key, CKA_LABEL, head) : rv;
+    CK_RV rv = copy_attribute(key, CKA_ID, metadata);
+    return rv == CKR_OK ? copy_attribute(key, CKA_LABEL, metadata) : rv;
 }
 
 static CK_RV describe_pair(const struct km_hsm_object *key, const Kmh__Call *call, Kmh__Description *description)
@@ -274,24 +274,24 @@ static CK_RV describe_pair(const struct km_hsm_object *key, const Kmh__Call *cal
     if (rv == CKR_OK)
         rv = km_pubkey_describe(public_key, description->object);
     if (rv == CKR_OK)
-        rv = new_head(CKO_PUBLIC_KEY, call->token_object->key_type, &description->public_key);
+        rv = new_metadata(CKO_PUBLIC_KEY, call->token_object->key_type, &description->public_key);
     if (rv == CKR_OK)
         rv = find_public_object(key, call->token_object, public_key, &public_object);
     if (rv != CKR_OK)
         goto out;
 
-    Kml__Head *head = description->public_key;
+    Kml__Metadata *metadata = description->public_key;
     if (public_object.handle == KM_NO_OBJECT) {
-        rv = mirror_private_key(key, description->object, head);
+        rv = mirror_private_key(key, description->object, metadata);
     } else {
-        rv = copy_attributes(&public_object, head);
+        rv = copy_attributes(&public_object, metadata);
         if (rv == CKR_OK)
-            rv = copy_uses(&public_object, head);
+            rv = copy_uses(&public_object, metadata);
     }
 
     if (rv == CKR_OK)
-        rv = km_pubkey_describe(public_key, head);
-    km_head_drop(head, CKA_MODULUS_BITS); /* read-only in a template */
+        rv = km_pubkey_describe(public_key, metadata);
+    km_metadata_drop(metadata, CKA_MODULUS_BITS); /* read-only in a template */
 out:
     EVP_PKEY_free(public_key);
     return rv;
@@ -314,34 +314,34 @@ static CK_RV check_not_in_key_set(const struct km_hsm_object *key, const Kmh__De
     return rv == CKR_OK && original != KM_NO_OBJECT ? CKR_ACTION_PROHIBITED : rv;
 }
 
-static bool is_supported(const Kml__Head *head)
+static bool is_supported(const Kml__Metadata *metadata)
 {
-    if (head->class_ == CKO_SECRET_KEY)
-        return km_secret_type_is_known(head->key_type);
-    if (head->key_type == CKK_EC || head->key_type == CKK_EC_EDWARDS)
-        return km_head_domain(head) != NULL;
-    return head->key_type == CKK_RSA;
+    if (metadata->class_ == CKO_SECRET_KEY)
+        return km_secret_type_is_known(metadata->key_type);
+    if (metadata->key_type == CKK_EC || metadata->key_type == CKK_EC_EDWARDS)
+        return km_metadata_domain(metadata) != NULL;
+    return metadata->key_type == CKK_RSA;
 }
 
 static CK_RV describe_key(const struct km_hsm_object *key, const Kmh__Call *call, Kmh__Description *description)
 {
-    Kml__Head *head = description->object;
+    Kml__Metadata *metadata = description->object;
     Kmh__Locator *locator = description->locator;
 
-    if (!is_supported(head))
+    if (!is_supported(metadata))
         return CKR_KEY_TYPE_INCONSISTENT;
-    if (head->class_ == CKO_PRIVATE_KEY && km_object_flag(key, CKA_ALWAYS_AUTHENTICATE))
+    if (metadata->class_ == CKO_PRIVATE_KEY && km_object_flag(key, CKA_ALWAYS_AUTHENTICATE))
         return CKR_FUNCTION_REJECTED;
 
-    CK_RV rv = copy_uses(key, head);
+    CK_RV rv = copy_uses(key, metadata);
     if (rv != CKR_OK)
         return rv;
 
-    if (head->class_ == CKO_PRIVATE_KEY) {
+    if (metadata->class_ == CKO_PRIVATE_KEY) {
         rv = describe_pair(key, call, description);
     } else {
         locator->check_value.len = KM_CHECK_VALUE_LEN;
-        rv = km_secret_identify(key, head->key_type, &locator->check_method, locator->check_value.data);
+        rv = km_secret_identify(key, metadata->key_type, &locator->check_method, locator->check_value.data);
     }
     return rv == CKR_OK ? check_not_in_key_set(key, description) : rv;
 }
@@ -355,7 +355,7 @@ static CK_RV describe(const struct km_hsm_object *object, const Kmh__Call *call,
 
     CK_RV rv = km_object_check_listed(object, listed);
     if (rv == CKR_OK)
-        rv = new_head(listed->class_, listed->key_type, &description.object);
+        rv = new_metadata(listed->class_, listed->key_type, &description.object);
     if (rv == CKR_OK)
         rv = copy_attributes(object, description.object);
 
@@ -369,8 +369,8 @@ static CK_RV describe(const struct km_hsm_object *object, const Kmh__Call *call,
 
     if (rv == CKR_OK)
         rv = km_answer_pack(ret, &description.base);
-    kml__head__free_unpacked(description.object, NULL);
-    kml__head__free_unpacked(description.public_key, NULL);
+    kml__metadata__free_unpacked(description.object, NULL);
+    kml__metadata__free_unpacked(description.public_key, NULL);
     return rv;
 }
 
@@ -407,14 +407,14 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Call *call, stru
 /* --- the record --- */
 
 /* A rescued native key keeps its fingerprint, the hash of its id, so that a revocation still applies. */
-static bool put_fingerprint(struct km_p11 *p11, Kml__Head *head, const ProtobufCBinaryData *packed)
+static bool put_fingerprint(struct km_p11 *p11, Kml__Metadata *metadata, const ProtobufCBinaryData *packed)
 {
     Kmh__Locator *locator = kmh__locator__unpack(NULL, packed->len, packed->data);
     if (!locator)
         return false;
 
-    bool is_rescued = km_bytes_are_equal(&locator->id, &head->id);
-    bool is_done = km_record_put_material(p11, head, is_rescued ? &locator->id : &locator->check_value);
+    bool is_rescued = km_bytes_are_equal(&locator->id, &metadata->id);
+    bool is_done = km_record_put_material(p11, metadata, is_rescued ? &locator->id : &locator->check_value);
     kmh__locator__free_unpacked(locator, NULL);
     return is_done;
 }
@@ -424,9 +424,9 @@ enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Call *call, struct 
     CK_SESSION_HANDLE session;
     struct km_keyset set;
 
-    if (!call->head)
+    if (!call->metadata)
         return KM_BE_ARG;
-    if (!put_fingerprint(p11, call->head, &call->data))
+    if (!put_fingerprint(p11, call->metadata, &call->data))
         return KM_BE_NO_MEMORY;
 
     CK_RV rv = CKR_WRAPPING_KEY_HANDLE_INVALID;
@@ -434,7 +434,7 @@ enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Call *call, struct 
         rv = km_session_take(&p11->library, &session);
 
     if (rv == CKR_OK) {
-        rv = km_record_make(p11, session, &set, call->head, KMH__SEAL__FORM__ADOPTED, &call->data, &ret->object);
+        rv = km_record_make(p11, session, &set, call->metadata, KMH__SEAL__FORM__ADOPTED, &call->data, &ret->object);
         km_session_give(&p11->library, session, rv);
     }
     return km_p11_judge(p11, rv, "sealing a record", KM_BE_GONE, ret_rv);

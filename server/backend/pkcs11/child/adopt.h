@@ -56,19 +56,19 @@ CK_RV km_secret_identify(const struct km_hsm_object *key, CK_KEY_TYPE type, uint
 /* Returns the public key in the attributes of a key of `type`, unproven, or NULL. The caller frees it. */
 EVP_PKEY *km_object_public_key(const struct km_hsm_object *object, CK_KEY_TYPE type);
 
-/* Finds and proves the public key of a private key. `head` has its type and curve; `hint` is a DER
+/* Finds and proves the public key of a private key. `metadata` has its type and curve; `hint` is a DER
  * SubjectPublicKeyInfo or empty. The caller frees `*ret`. CKR_KEY_FUNCTION_NOT_PERMITTED: the key permits
  * no proof. CKR_KEY_NEEDED: no candidate fits. */
-CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Head *head, const ProtobufCBinaryData *hint,
+CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Metadata *metadata, const ProtobufCBinaryData *hint,
                           EVP_PKEY **ret);
 
-/* Sets `*ret` if `key` has the content that `head` and `locator` describe. */
-CK_RV km_key_matches(const struct km_hsm_object *key, const Kml__Head *head, const Kmh__Locator *locator, bool *ret);
+/* Sets `*ret` if `key` has the content that `metadata` and `locator` describe. */
+CK_RV km_key_matches(const struct km_hsm_object *key, const Kml__Metadata *metadata, const Kmh__Locator *locator, bool *ret);
 
 /* --- adopt.c --- */
 
 /* Finds an adopted key by its packed kmh.Locator. `*ret` is KM_NO_OBJECT if it was not found. */
-CK_RV km_adopted_find(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Head *head,
+CK_RV km_adopted_find(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
                       const ProtobufCBinaryData *packed, CK_OBJECT_HANDLE *ret);
 
 #endif

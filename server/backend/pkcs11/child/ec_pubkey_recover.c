@@ -99,7 +99,7 @@ CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *
     return rv;
 }
 
-CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_domain *domain, Kml__Head *ret)
+CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_domain *domain, Kml__Metadata *ret)
 {
     EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(domain->name));
     BN_CTX *ctx = BN_CTX_new();
@@ -119,7 +119,7 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_
     if (rv == CKR_OK && (!found || EC_POINT_point2oct(group, found, POINT_CONVERSION_UNCOMPRESSED, point, sizeof(point),
                                                       ctx) != domain->public_len))
         rv = CKR_FUNCTION_FAILED;
-    if (rv == CKR_OK && km_head_put(ret, CKA_EC_POINT, point, domain->public_len) != KM_OK)
+    if (rv == CKR_OK && km_metadata_put(ret, CKA_EC_POINT, point, domain->public_len) != KM_OK)
         rv = CKR_HOST_MEMORY;
     for (int i = 0; i < 4; i++)
         EC_POINT_free(proofs[i / 2].keys[i % 2]);

@@ -193,19 +193,19 @@ EVP_PKEY *km_object_public_key(const struct km_hsm_object *object, CK_KEY_TYPE t
     CK_ATTRIBUTE_TYPE parts[] = {km_public_attr(type), type == CKK_RSA ? CKA_PUBLIC_EXPONENT : CKA_EC_PARAMS,
                                  CKA_PUBLIC_KEY_INFO};
     EVP_PKEY *key = NULL;
-    Kml__Head *head;
+    Kml__Metadata *metadata;
 
-    if (km_head_new(&head) != KM_OK)
+    if (km_metadata_new(&metadata) != KM_OK)
         return NULL;
-    head->class_ = CKO_PUBLIC_KEY;
-    head->key_type = type;
+    metadata->class_ = CKO_PUBLIC_KEY;
+    metadata->key_type = type;
 
     for (size_t i = 0; i < sizeof(parts) / sizeof(parts[0]); i++)
-        (void)km_p11_copy_attr(object->p11, object->session, object->handle, parts[i], head);
-    if (km_pubkey_load(head, &key) != CKR_OK)
-        key = decode_public_key(km_head_value(head, CKA_PUBLIC_KEY_INFO));
+        (void)km_p11_copy_attr(object->p11, object->session, object->handle, parts[i], metadata);
+    if (km_pubkey_load(metadata, &key) != CKR_OK)
+        key = decode_public_key(km_metadata_value(metadata, CKA_PUBLIC_KEY_INFO));
 
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     return key;
 }
 
@@ -259,19 +259,19 @@ static CK_RV prove_rsa(const struct km_hsm_object *key, struct proof *proof)
 static CK_RV prove_ecdsa(const struct km_hsm_object *key, const struct km_domain *domain, struct proof *proof)
 {
     CK_RV rv = CKR_HOST_MEMORY;
-    Kml__Head *head;
+    Kml__Metadata *metadata;
 
-    if (km_head_new(&head) != KM_OK)
+    if (km_metadata_new(&metadata) != KM_OK)
         return rv;
-    head->class_ = CKO_PUBLIC_KEY;
-    head->key_type = CKK_EC;
+    metadata->class_ = CKO_PUBLIC_KEY;
+    metadata->key_type = CKK_EC;
 
-    if (km_head_put(head, CKA_EC_PARAMS, domain->oid, domain->oid_len) == KM_OK)
-        rv = km_p11_ec_point(key->p11, key->handle, domain, head);
+    if (km_metadata_put(metadata, CKA_EC_PARAMS, domain->oid, domain->oid_len) == KM_OK)
+        rv = km_p11_ec_point(key->p11, key->handle, domain, metadata);
     if (rv == CKR_OK)
-        rv = km_pubkey_load(head, &proof->public_key);
+        rv = km_pubkey_load(metadata, &proof->public_key);
 
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     return rv;
 }
 
@@ -303,19 +303,19 @@ static CK_RV prove_ecdh(const struct km_hsm_object *key, const struct km_domain 
 }
 
 /* The caller frees `ret->public_key`. */
-static CK_RV make_proof(const struct km_hsm_object *key, const Kml__Head *head, struct proof *ret)
+static CK_RV make_proof(const struct km_hsm_object *key, const Kml__Metadata *metadata, struct proof *ret)
 {
-    const struct km_domain *domain = km_head_domain(head);
+    const struct km_domain *domain = km_metadata_domain(metadata);
 
     *ret = (struct proof){.kind = PROOF_PUBLIC_KEY};
     if (RAND_bytes(ret->challenge, CHALLENGE_LEN) != 1)
         return CKR_FUNCTION_FAILED;
 
-    if (head->key_type == CKK_RSA)
+    if (metadata->key_type == CKK_RSA)
         return prove_rsa(key, ret);
     if (!domain)
         return CKR_CURVE_NOT_SUPPORTED;
-    if (head->key_type == CKK_EC)
+    if (metadata->key_type == CKK_EC)
         return km_object_flag(key, CKA_SIGN) ? prove_ecdsa(key, domain, ret) : prove_ecdh(key, domain, ret);
 
     ret->kind = PROOF_EDDSA;
@@ -407,22 +407,22 @@ static CK_RV search_public_key(const struct km_hsm_object *key, CK_OBJECT_CLASS 
     return rv;
 }
 
-CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Head *head, const ProtobufCBinaryData *hint,
+CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Metadata *metadata, const ProtobufCBinaryData *hint,
                           EVP_PKEY **ret)
 {
     struct proof proof;
 
-    CK_RV rv = make_proof(key, head, &proof);
+    CK_RV rv = make_proof(key, metadata, &proof);
     if (rv != CKR_OK)
         return is_refusal(rv) ? CKR_KEY_FUNCTION_NOT_PERMITTED : rv;
 
     EVP_PKEY *found = proof.public_key;
     if (!found)
-        found = keep_if_proven(&proof, km_object_public_key(key, head->key_type));
+        found = keep_if_proven(&proof, km_object_public_key(key, metadata->key_type));
     if (!found)
-        rv = search_public_key(key, CKO_PUBLIC_KEY, head->key_type, &proof, &found);
+        rv = search_public_key(key, CKO_PUBLIC_KEY, metadata->key_type, &proof, &found);
     if (!found && rv == CKR_OK)
-        rv = search_public_key(key, CKO_CERTIFICATE, head->key_type, &proof, &found);
+        rv = search_public_key(key, CKO_CERTIFICATE, metadata->key_type, &proof, &found);
 
     /* The ECDH proof also fits the negated point, which would evade a revocation. */
     if (!found && rv == CKR_OK && proof.kind != PROOF_ECDH)
@@ -433,19 +433,19 @@ CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Head *head
     return rv == CKR_OK && !found ? CKR_KEY_NEEDED : rv;
 }
 
-static CK_RV match_private(const struct km_hsm_object *key, const Kml__Head *head, bool *ret)
+static CK_RV match_private(const struct km_hsm_object *key, const Kml__Metadata *metadata, bool *ret)
 {
     EVP_PKEY *expected = NULL;
     struct proof proof;
 
-    CK_RV rv = km_pubkey_load(head, &expected);
+    CK_RV rv = km_pubkey_load(metadata, &expected);
     if (rv != CKR_OK)
         return rv;
 
     /* Do not sign with a key whose attributes already show that it is another one. */
-    EVP_PKEY *stated = km_object_public_key(key, head->key_type);
+    EVP_PKEY *stated = km_object_public_key(key, metadata->key_type);
     if (!stated || EVP_PKEY_eq(stated, expected) == 1) {
-        rv = make_proof(key, head, &proof);
+        rv = make_proof(key, metadata, &proof);
         *ret = rv == CKR_OK && verify(&proof, expected);
         EVP_PKEY_free(proof.public_key);
     }
@@ -456,10 +456,10 @@ static CK_RV match_private(const struct km_hsm_object *key, const Kml__Head *hea
     return rv;
 }
 
-CK_RV km_key_matches(const struct km_hsm_object *key, const Kml__Head *head, const Kmh__Locator *locator, bool *ret)
+CK_RV km_key_matches(const struct km_hsm_object *key, const Kml__Metadata *metadata, const Kmh__Locator *locator, bool *ret)
 {
     *ret = false;
-    CK_RV rv = head->class_ == CKO_SECRET_KEY ? match_secret(key, locator, ret) : match_private(key, head, ret);
+    CK_RV rv = metadata->class_ == CKO_SECRET_KEY ? match_secret(key, locator, ret) : match_private(key, metadata, ret);
 
     if (is_refusal(rv) || (km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(key->p11)))
         return CKR_OK;

@@ -30,34 +30,34 @@ static const CK_ATTRIBUTE_TYPE *uses_of(CK_KEY_TYPE type)
     return type == CKK_RSA ? of_rsa : type == CKK_AES ? of_aes : km_key_type_is_pair(type) ? of_curves : of_hmac;
 }
 
-void km_key_template(const struct km_hsm_conf *conf, const Kml__Head *head, bool is_token, enum km_key_fate fate,
+void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token, enum km_key_fate fate,
                      struct km_key_text *text, struct km_attrs *ret)
 {
-    bool signs = km_head_bool(head, CKA_SIGN, false) || km_head_bool(head, CKA_SIGN_RECOVER, false);
+    bool signs = km_metadata_bool(metadata, CKA_SIGN, false) || km_metadata_bool(metadata, CKA_SIGN_RECOVER, false);
 
-    text->class = head->class_;
-    text->key_type = type_there(head->key_type);
+    text->class = metadata->class_;
+    text->key_type = type_there(metadata->key_type);
     km_attrs_ulong(ret, CKA_CLASS, &text->class);
     km_attrs_ulong(ret, CKA_KEY_TYPE, &text->key_type);
     km_attrs_bool(ret, CKA_TOKEN, is_token);
     if (is_token) {
-        km_attrs_bytes(ret, CKA_ID, head->id.data, head->id.len);
-        km_attrs_bytes(ret, CKA_LABEL, text->label, km_native_label(conf->cluster, head->mark, text->label));
+        km_attrs_bytes(ret, CKA_ID, metadata->id.data, metadata->id.len);
+        km_attrs_bytes(ret, CKA_LABEL, text->label, km_native_label(conf->cluster, metadata->mark, text->label));
     }
     km_attrs_bool(ret, CKA_PRIVATE, is_token || fate != KM_KF_STAYS || !conf->quirks.encrypts_private);
     km_attrs_bool(ret, CKA_SENSITIVE, fate != KM_KF_READ);
     km_attrs_bool(ret, CKA_EXTRACTABLE,
-                  fate != KM_KF_STAYS || km_head_bool(head, CKA_EXTRACTABLE, false) ||
+                  fate != KM_KF_STAYS || km_metadata_bool(metadata, CKA_EXTRACTABLE, false) ||
                       (is_token && conf->quirks.clones_by_export));
     for (const CK_ATTRIBUTE_TYPE *use = uses_of(text->key_type); *use != 0; use++)
-        km_attrs_bool(ret, *use, *use == CKA_SIGN ? signs || fate == KM_KF_ASKED : km_head_bool(head, *use, false));
+        km_attrs_bool(ret, *use, *use == CKA_SIGN ? signs || fate == KM_KF_ASKED : km_metadata_bool(metadata, *use, false));
 }
 
-enum km_keyset_role km_record_kek(const Kml__Head *head, bool is_moved)
+enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool is_moved)
 {
-    bool is_private = head->class_ == CKO_PRIVATE_KEY;
+    bool is_private = metadata->class_ == CKO_PRIVATE_KEY;
 
-    if (km_head_bool(head, CKA_EXTRACTABLE, false))
+    if (km_metadata_bool(metadata, CKA_EXTRACTABLE, false))
         return is_private ? KM_KR_PRIVATE_OPEN : KM_KR_SECRET_OPEN;
     if (is_moved)
         return is_private ? KM_KR_PRIVATE_TWIN : KM_KR_SECRET_TWIN;
@@ -65,18 +65,18 @@ enum km_keyset_role km_record_kek(const Kml__Head *head, bool is_moved)
 }
 
 CK_RV km_p11_unwrap_key(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
-                        const Kml__Head *head, const ProtobufCBinaryData *wrapped, bool is_moved, CK_OBJECT_HANDLE *ret)
+                        const Kml__Metadata *metadata, const ProtobufCBinaryData *wrapped, bool is_moved, CK_OBJECT_HANDLE *ret)
 {
     const struct km_hsm_quirks *quirks = &p11->library.conf->quirks;
     CK_MECHANISM mechanism = {quirks->wrap_mechanism, NULL, 0};
     struct km_attrs attrs = {.n = 0};
     struct km_key_text text;
 
-    km_key_template(p11->library.conf, head, false, is_moved ? KM_KF_WRAPPED : KM_KF_STAYS, &text, &attrs);
-    text.len = km_head_ulong(head, CKA_VALUE_LEN, 0);
+    km_key_template(p11->library.conf, metadata, false, is_moved ? KM_KF_WRAPPED : KM_KF_STAYS, &text, &attrs);
+    text.len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
     if (quirks->wants_value_len && text.len > 0)
         km_attrs_ulong(&attrs, CKA_VALUE_LEN, &text.len);
-    return p11->library.f->C_UnwrapKey(session, &mechanism, set->keys[km_record_kek(head, is_moved)], wrapped->data,
+    return p11->library.f->C_UnwrapKey(session, &mechanism, set->keys[km_record_kek(metadata, is_moved)], wrapped->data,
                                        wrapped->len, attrs.list, attrs.n, ret);
 }
 
@@ -123,10 +123,10 @@ void km_p11_bury(struct km_p11 *p11)
 /* --- loading --- */
 
 /* Native mode: the token object with this CKA_ID. */
-static CK_RV find_native(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Head *head,
+static CK_RV find_native(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
                          const ProtobufCBinaryData *id, CK_OBJECT_HANDLE *ret)
 {
-    CK_OBJECT_CLASS class = head->class_;
+    CK_OBJECT_CLASS class = metadata->class_;
     struct km_attrs attrs = {.n = 0};
     CK_ULONG n = 0;
     CK_RV rv;
@@ -139,7 +139,7 @@ static CK_RV find_native(struct km_p11 *p11, CK_SESSION_HANDLE session, const Km
     return rv;
 }
 
-CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Head *head, const Kmh__Seal *seal,
+CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Metadata *metadata, const Kmh__Seal *seal,
                    CK_OBJECT_HANDLE *ret)
 {
     CK_SESSION_HANDLE session;
@@ -148,20 +148,20 @@ CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__H
     if (rv != CKR_OK)
         return rv;
     if (seal->form == KMH__SEAL__FORM__NATIVE)
-        rv = find_native(p11, session, head, &seal->key, ret);
+        rv = find_native(p11, session, metadata, &seal->key, ret);
     else if (seal->form == KMH__SEAL__FORM__ADOPTED)
-        rv = km_adopted_find(p11, session, head, &seal->key, ret);
+        rv = km_adopted_find(p11, session, metadata, &seal->key, ret);
     else
-        rv = km_p11_unwrap_key(p11, session, set, head, &seal->key, false, ret);
+        rv = km_p11_unwrap_key(p11, session, set, metadata, &seal->key, false, ret);
     km_session_give(&p11->library, session, rv);
     return rv;
 }
 
-static CK_RV destroy_native(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Head *head,
+static CK_RV destroy_native(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
                             const ProtobufCBinaryData *id)
 {
     CK_OBJECT_HANDLE key;
-    CK_RV rv = find_native(p11, session, head, id, &key);
+    CK_RV rv = find_native(p11, session, metadata, id, &key);
 
     return rv == CKR_OK && key != KM_NO_OBJECT ? p11->library.f->C_DestroyObject(session, key) : rv;
 }
@@ -172,7 +172,7 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struc
     CK_SESSION_HANDLE session;
     struct km_keyset set;
     Kmh__Seal *seal;
-    Kml__Head *head;
+    Kml__Metadata *metadata;
     CK_RV rv;
 
     (void)ret;
@@ -183,32 +183,32 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struc
     result = km_record_open(p11, call->object, &seal, &set, ret_rv);
     if (result != KM_BE_OK)
         return result;
-    head = kml__head__unpack(NULL, call->object->head.len, call->object->head.data);
-    rv = head ? km_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
+    metadata = kml__metadata__unpack(NULL, call->object->metadata.len, call->object->metadata.data);
+    rv = metadata ? km_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
     if (rv == CKR_OK) {
-        rv = destroy_native(p11, session, head, &seal->key);
+        rv = destroy_native(p11, session, metadata, &seal->key);
         if (rv != CKR_OK) /* another HSM's destroying it may have been cloned at the same time */
-            rv = destroy_native(p11, session, head, &seal->key);
+            rv = destroy_native(p11, session, metadata, &seal->key);
         km_session_give(&p11->library, session, rv);
     }
-    if (head)
-        kml__head__free_unpacked(head, NULL);
+    if (metadata)
+        kml__metadata__free_unpacked(metadata, NULL);
     kmh__seal__free_unpacked(seal, NULL);
     return km_p11_judge(p11, rv, "destroying a key", KM_BE_DENIED, ret_rv);
 }
 
 /* Makes what is known about the key without asking the HSM. */
-static struct km_loaded *describe(struct km_p11 *p11, const Kml__Head *head, const Kmh__Seal *seal,
+static struct km_loaded *describe(struct km_p11 *p11, const Kml__Metadata *metadata, const Kmh__Seal *seal,
                                   CK_OBJECT_HANDLE handle)
 {
-    struct km_loaded *key = km_loaded_new(head->class_, head->key_type);
-    const Kml__Attr *modulus = km_head_find(head, CKA_MODULUS);
+    struct km_loaded *key = km_loaded_new(metadata->class_, metadata->key_type);
+    const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
 
     if (!key)
         return NULL;
-    key->domain = km_head_domain(head);
+    key->domain = km_metadata_domain(metadata);
     key->len = key->domain ? key->domain->secret_len : modulus ? modulus->value.len : 0;
-    key->has_ancestors = head->n_ancestors > 0;
+    key->has_ancestors = metadata->n_ancestors > 0;
     key->handle = handle;
     key->on_gone = seal->form == KMH__SEAL__FORM__RFC5649 ? on_gone : NULL; /* token objects stay */
     key->arg = p11;
@@ -221,7 +221,7 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
     CK_OBJECT_HANDLE handle = KM_NO_OBJECT;
     enum km_backend_result result;
     struct km_keyset set;
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
     Kmh__Seal *seal = NULL;
     CK_RV rv;
 
@@ -233,12 +233,12 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
     result = km_record_open(p11, object, &seal, &set, ret_rv);
     if (result != KM_BE_OK)
         return result;
-    head = kml__head__unpack(NULL, object->head.len, object->head.data);
-    rv = head ? km_p11_fetch(p11, &set, head, seal, &handle) : CKR_HOST_MEMORY;
+    metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    rv = metadata ? km_p11_fetch(p11, &set, metadata, seal, &handle) : CKR_HOST_MEMORY;
     if (km_fault_of(rv) == KM_FAULT_FULL) {
         km_keycache_age(p11->cache, 0);
         km_p11_bury(p11);
-        rv = head ? km_p11_fetch(p11, &set, head, seal, &handle) : CKR_HOST_MEMORY;
+        rv = metadata ? km_p11_fetch(p11, &set, metadata, seal, &handle) : CKR_HOST_MEMORY;
     }
     if (rv == CKR_OK && handle == KM_NO_OBJECT) {
         km_backend_set_reason("this HSM has not got the key (yet)");
@@ -247,15 +247,15 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
     } else if (rv != CKR_OK) {
         result = km_p11_judge(p11, rv, "loading a key", KM_BE_BAD_RECORD, ret_rv);
     } else {
-        key = describe(p11, head, seal, handle);
+        key = describe(p11, metadata, seal, handle);
         result = key ? KM_BE_OK : KM_BE_NO_MEMORY;
     }
     if (key) {
         km_keycache_put(p11->cache, object, key);
         *ret = key;
     }
-    if (head)
-        kml__head__free_unpacked(head, NULL);
+    if (metadata)
+        kml__metadata__free_unpacked(metadata, NULL);
     kmh__seal__free_unpacked(seal, NULL);
     return result;
 }

@@ -31,20 +31,20 @@ enum km_backend_result km_p11_refuse(CK_RV rv, const char *why, CK_RV *ret_rv)
     return KM_BE_UNSUPPORTED;
 }
 
-bool km_p11_is_readable(const Kml__Head *head)
+bool km_p11_is_readable(const Kml__Metadata *metadata)
 {
-    return head->class_ != CKO_PRIVATE_KEY && km_head_is_readable(head);
+    return metadata->class_ != CKO_PRIVATE_KEY && km_metadata_is_readable(metadata);
 }
 
-const char *km_p11_obstacle(const struct km_p11 *p11, const Kml__Head *head)
+const char *km_p11_obstacle(const struct km_p11 *p11, const Kml__Metadata *metadata)
 {
-    if (head->class_ != CKO_PRIVATE_KEY && head->class_ != CKO_SECRET_KEY)
+    if (metadata->class_ != CKO_PRIVATE_KEY && metadata->class_ != CKO_SECRET_KEY)
         return "an HSM keeps private and secret keys only";
-    if (km_head_is_readable(head))
+    if (km_metadata_is_readable(metadata))
         return "an HSM keeps no key that programs may read";
-    if (head->is_session && km_p11_is_native(p11))
+    if (metadata->is_session && km_p11_is_native(p11))
         return "an HSM in native mode keeps no session keys";
-    if (km_head_ulong(head, CKA_VALUE_LEN, 0) % SEMIBLOCK != 0)
+    if (km_metadata_ulong(metadata, CKA_VALUE_LEN, 0) % SEMIBLOCK != 0)
         return "an HSM keeps secrets whose length is a multiple of 8 only";
     return NULL;
 }
@@ -53,48 +53,48 @@ const char *km_p11_obstacle(const struct km_p11 *p11, const Kml__Head *head)
 
 /* Equal secrets wrap equally under one KEK, so all fingerprints come from KM_KR_SECRET, even if the
  * record uses another. It is the stricter KEK: what it unwraps is unextractable. */
-static bool needs_wrap_for_fingerprint(const Kml__Head *head)
+static bool needs_wrap_for_fingerprint(const Kml__Metadata *metadata)
 {
-    return head->material.len == KM_MATERIAL_WANTED && km_record_kek(head, false) == KM_KR_SECRET_OPEN;
+    return metadata->material.len == KM_MATERIAL_WANTED && km_record_kek(metadata, false) == KM_KR_SECRET_OPEN;
 }
 
-CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
+CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Metadata *metadata,
                   CK_OBJECT_HANDLE key, Kml__Object *ret)
 {
     CK_MECHANISM mechanism = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
-    CK_OBJECT_HANDLE kek = set->keys[km_record_kek(head, false)];
+    CK_OBJECT_HANDLE kek = set->keys[km_record_kek(metadata, false)];
     uint8_t wrapped[WRAPPED_MAX];
     CK_ULONG len = sizeof(wrapped);
     CK_RV rv;
 
     if (km_p11_is_native(p11))
-        return km_record_make(p11, session, set, head, KMH__SEAL__FORM__NATIVE, &head->id, ret);
+        return km_record_make(p11, session, set, metadata, KMH__SEAL__FORM__NATIVE, &metadata->id, ret);
 
-    if (needs_wrap_for_fingerprint(head)) {
+    if (needs_wrap_for_fingerprint(metadata)) {
         rv = p11->library.f->C_WrapKey(session, &mechanism, set->keys[KM_KR_SECRET], key, wrapped, &len);
         if (rv != CKR_OK)
             return rv;
-        if (!km_record_put_material(p11, head, &(ProtobufCBinaryData){len, wrapped}))
+        if (!km_record_put_material(p11, metadata, &(ProtobufCBinaryData){len, wrapped}))
             return CKR_HOST_MEMORY;
         len = sizeof(wrapped);
     }
 
     rv = p11->library.f->C_WrapKey(session, &mechanism, kek, key, wrapped, &len);
     return rv != CKR_OK ? rv
-                        : km_record_make(p11, session, set, head, KMH__SEAL__FORM__RFC5649,
+                        : km_record_make(p11, session, set, metadata, KMH__SEAL__FORM__RFC5649,
                                          &(ProtobufCBinaryData){len, wrapped}, ret);
 }
 
-CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
+CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Metadata *metadata,
                   CK_OBJECT_HANDLE key, Kml__Object *ret)
 {
-    CK_RV rv = km_p11_seal(p11, session, set, head, key, ret);
+    CK_RV rv = km_p11_seal(p11, session, set, metadata, key, ret);
 
     return rv == CKR_OK ? km_record_try(p11, ret, NULL, key) : rv;
 }
 
 CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object, CK_ATTRIBUTE_TYPE type,
-                       Kml__Head *head)
+                       Kml__Metadata *metadata)
 {
     uint8_t value[VALUE_MAX];
     CK_ATTRIBUTE attr = {type, value, sizeof(value)};
@@ -102,44 +102,44 @@ CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_
 
     if (rv != CKR_OK || attr.ulValueLen == 0 || attr.ulValueLen > sizeof(value))
         return rv == CKR_ATTRIBUTE_TYPE_INVALID || rv == CKR_ATTRIBUTE_SENSITIVE ? CKR_OK : rv;
-    return km_head_put(head, type, value, attr.ulValueLen) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
+    return km_metadata_put(metadata, type, value, attr.ulValueLen) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
 }
 
-CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, Kml__Head *head)
+CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, Kml__Metadata *metadata)
 {
-    const Kml__Attr *given = km_head_find(head, CKA_CHECK_VALUE);
+    const Kml__Attr *given = km_metadata_find(metadata, CKA_CHECK_VALUE);
 
     if (!given)
-        return km_p11_copy_attr(p11, session, key, CKA_CHECK_VALUE, head);
+        return km_p11_copy_attr(p11, session, key, CKA_CHECK_VALUE, metadata);
     if (given->value.len == 0)
-        km_head_drop(head, CKA_CHECK_VALUE);
+        km_metadata_drop(metadata, CKA_CHECK_VALUE);
     return CKR_OK;
 }
 
 /* --- generating --- */
 
 static CK_RV describe_pair(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE public,
-                           Kml__Head *public_head, Kml__Head *head)
+                           Kml__Metadata *public_metadata, Kml__Metadata *metadata)
 {
     EVP_PKEY *pkey = NULL;
-    CK_RV rv = km_p11_copy_attr(p11, session, public, km_public_attr(public_head->key_type), public_head);
+    CK_RV rv = km_p11_copy_attr(p11, session, public, km_public_attr(public_metadata->key_type), public_metadata);
 
-    if (rv == CKR_OK && public_head->key_type == CKK_RSA)
-        rv = km_p11_copy_attr(p11, session, public, CKA_PUBLIC_EXPONENT, public_head);
+    if (rv == CKR_OK && public_metadata->key_type == CKK_RSA)
+        rv = km_p11_copy_attr(p11, session, public, CKA_PUBLIC_EXPONENT, public_metadata);
     if (rv == CKR_OK)
-        rv = km_pubkey_load(public_head, &pkey);
+        rv = km_pubkey_load(public_metadata, &pkey);
     if (rv == CKR_OK)
-        rv = km_pair_describe(pkey, public_head, head);
+        rv = km_pair_describe(pkey, public_metadata, metadata);
     EVP_PKEY_free(pkey);
     return rv;
 }
 
 static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_mech *mech,
-                           Kml__Head *public_head, Kml__Head *head, CK_OBJECT_HANDLE *ret)
+                           Kml__Metadata *public_metadata, Kml__Metadata *metadata, CK_OBJECT_HANDLE *ret)
 {
-    const struct km_domain *domain = km_head_domain(public_head);
-    const Kml__Attr *exponent = km_head_find(public_head, CKA_PUBLIC_EXPONENT);
-    CK_ULONG bits = km_head_ulong(public_head, CKA_MODULUS_BITS, 0);
+    const struct km_domain *domain = km_metadata_domain(public_metadata);
+    const Kml__Attr *exponent = km_metadata_find(public_metadata, CKA_PUBLIC_EXPONENT);
+    CK_ULONG bits = km_metadata_ulong(public_metadata, CKA_MODULUS_BITS, 0);
     CK_MECHANISM mechanism = {mech->type, NULL, 0};
     struct km_attrs public_attrs = {.n = 0}, attrs = {.n = 0};
     CK_OBJECT_HANDLE public = KM_NO_OBJECT;
@@ -154,31 +154,31 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session, const 
     } else if (domain) {
         km_attrs_bytes(&public_attrs, CKA_EC_PARAMS, domain->oid, domain->oid_len);
     }
-    km_key_template(p11->library.conf, head, km_p11_is_native(p11), km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED,
+    km_key_template(p11->library.conf, metadata, km_p11_is_native(p11), km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED,
                     &text, &attrs);
     rv = p11->library.f->C_GenerateKeyPair(session, &mechanism, public_attrs.list, public_attrs.n, attrs.list, attrs.n,
                                            &public, ret);
     if (rv != CKR_OK)
         return rv;
-    rv = describe_pair(p11, session, public, public_head, head);
+    rv = describe_pair(p11, session, public, public_metadata, metadata);
     p11->library.f->C_DestroyObject(session, public);
     return rv;
 }
 
-static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_mech *mech, Kml__Head *head,
+static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_mech *mech, Kml__Metadata *metadata,
                              CK_OBJECT_HANDLE *ret)
 {
     CK_MECHANISM mechanism = {mech->key_type == CKK_AES ? CKM_AES_KEY_GEN : CKM_GENERIC_SECRET_KEY_GEN, NULL, 0};
-    CK_ULONG len = km_head_ulong(head, CKA_VALUE_LEN, 0);
+    CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
     struct km_attrs attrs = {.n = 0};
     struct km_key_text text;
     CK_RV rv;
 
-    km_key_template(p11->library.conf, head, km_p11_is_native(p11), km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED,
+    km_key_template(p11->library.conf, metadata, km_p11_is_native(p11), km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED,
                     &text, &attrs);
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
     rv = p11->library.f->C_GenerateKey(session, &mechanism, attrs.list, attrs.n, ret);
-    return rv == CKR_OK ? km_p11_describe_secret(p11, session, *ret, head) : rv;
+    return rv == CKR_OK ? km_p11_describe_secret(p11, session, *ret, metadata) : rv;
 }
 
 /* That the HSM cannot wrap such a key is our way of keeping it, nothing that the program asked for: it gets `rv`. */
@@ -198,10 +198,10 @@ static void clear_away(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_
 }
 
 static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech *mech, unsigned set_number,
-                                       Kml__Head *public_head, Kml__Head *head, Kml__Object *ret, CK_RV *ret_rv)
+                                       Kml__Metadata *public_metadata, Kml__Metadata *metadata, Kml__Object *ret, CK_RV *ret_rv)
 {
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
-    const char *why = km_p11_obstacle(p11, head);
+    const char *why = km_p11_obstacle(p11, metadata);
     CK_SESSION_HANDLE session;
     struct km_keyset set;
     CK_RV rv;
@@ -214,15 +214,15 @@ static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech 
     if (rv != CKR_OK)
         return km_p11_judge(p11, rv, "making a key", KM_BE_GONE, ret_rv);
     for (int tries = 0; tries < 2; tries++) { /* SoftHSMv2 2.6.1 fails now and then under load (its issue 573) */
-        rv = public_head ? generate_pair(p11, session, mech, public_head, head, &key)
-                         : generate_secret(p11, session, mech, head, &key);
+        rv = public_metadata ? generate_pair(p11, session, mech, public_metadata, metadata, &key)
+                         : generate_secret(p11, session, mech, metadata, &key);
         if (km_fault_of(rv) != KM_FAULT_UNCLEAR || key != KM_NO_OBJECT)
             break;
     }
     if (key == KM_NO_OBJECT)
         rv = km_p11_name_full(p11, rv);
     if (rv == CKR_OK)
-        rv = km_p11_keep(p11, session, &set, head, key, ret);
+        rv = km_p11_keep(p11, session, &set, metadata, key, ret);
     clear_away(p11, session, key, rv);
     return not_kept(km_p11_judge(p11, rv, "making a key", KM_BE_UNSUPPORTED, ret_rv), CKR_MECHANISM_INVALID, ret_rv);
 }
@@ -234,13 +234,13 @@ enum km_backend_result km_p11_generate(struct km_p11 *p11, Kmh__Call *call, stru
     enum km_backend_result result;
 
     *ret_rv = CKR_MECHANISM_INVALID;
-    if (!mech || !call->head || is_pair != (call->public_head != NULL))
+    if (!mech || !call->metadata || is_pair != (call->public_metadata != NULL))
         return KM_BE_ARG;
-    result = generate(p11, mech, call->number, call->public_head, call->head, &ret->object, ret_rv);
+    result = generate(p11, mech, call->number, call->public_metadata, call->metadata, &ret->object, ret_rv);
     if (result != KM_BE_OK || !is_pair)
         return result;
-    if (km_head_string(&call->public_head->backend, "hsm") == KM_OK &&
-        km_head_pack(call->public_head, &ret->public_object.head) == KM_OK)
+    if (km_metadata_string(&call->public_metadata->backend, "hsm") == KM_OK &&
+        km_metadata_pack(call->public_metadata, &ret->public_object.metadata) == KM_OK)
         return KM_BE_OK;
     return KM_BE_NO_MEMORY;
 }
@@ -249,50 +249,50 @@ bool km_p11_can_make(struct km_p11 *p11, const struct km_mech *mech, const uint8
 {
     const struct km_mech *generator =
         km_mech(mech->key_type == CKK_EC_EDWARDS ? CKM_EC_EDWARDS_KEY_PAIR_GEN : CKM_EC_MONTGOMERY_KEY_PAIR_GEN);
-    Kml__Head *public_head = NULL, *head = NULL;
+    Kml__Metadata *public_metadata = NULL, *metadata = NULL;
     Kml__Object object = KML__OBJECT__INIT;
     CK_RV rv;
     bool can = false;
 
     if (km_p11_is_native(p11)) /* it would stay there; that the mechanism is listed has to do */
         return true;
-    if (km_head_new(&public_head) == KM_OK && km_head_new(&head) == KM_OK &&
-        km_head_put(public_head, CKA_EC_PARAMS, oid, oid_len) == KM_OK) {
-        public_head->class_ = CKO_PUBLIC_KEY;
-        head->class_ = CKO_PRIVATE_KEY;
-        public_head->key_type = head->key_type = mech->key_type;
-        can = generate(p11, generator, 0, public_head, head, &object, &rv) == KM_BE_OK;
+    if (km_metadata_new(&public_metadata) == KM_OK && km_metadata_new(&metadata) == KM_OK &&
+        km_metadata_put(public_metadata, CKA_EC_PARAMS, oid, oid_len) == KM_OK) {
+        public_metadata->class_ = CKO_PUBLIC_KEY;
+        metadata->class_ = CKO_PRIVATE_KEY;
+        public_metadata->key_type = metadata->key_type = mech->key_type;
+        can = generate(p11, generator, 0, public_metadata, metadata, &object, &rv) == KM_BE_OK;
     }
-    free(object.head.data);
+    free(object.metadata.data);
     free(object.seal.data);
-    if (public_head)
-        kml__head__free_unpacked(public_head, NULL);
-    if (head)
-        kml__head__free_unpacked(head, NULL);
+    if (public_metadata)
+        kml__metadata__free_unpacked(public_metadata, NULL);
+    if (metadata)
+        kml__metadata__free_unpacked(metadata, NULL);
     return can;
 }
 
 /* --- importing --- */
 
-static void add_from_head(const Kml__Head *head, CK_ATTRIBUTE_TYPE type, struct km_attrs *attrs)
+static void add_from_metadata(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, struct km_attrs *attrs)
 {
-    const Kml__Attr *attr = km_head_find(head, type);
+    const Kml__Attr *attr = km_metadata_find(metadata, type);
 
     if (attr)
         km_attrs_bytes(attrs, type, attr->value.data, attr->value.len);
 }
 
-CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Head *head, const Kmw__Template *secrets,
+CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata, const Kmw__Template *secrets,
                     bool is_token, enum km_key_fate fate, CK_OBJECT_HANDLE *ret)
 {
-    const struct km_domain *domain = km_head_domain(head);
+    const struct km_domain *domain = km_metadata_domain(metadata);
     struct km_attrs attrs = {.n = 0};
     struct km_key_text text;
 
-    km_key_template(p11->library.conf, head, is_token, fate, &text, &attrs);
-    if (head->key_type == CKK_RSA) {
-        add_from_head(head, CKA_MODULUS, &attrs);
-        add_from_head(head, CKA_PUBLIC_EXPONENT, &attrs);
+    km_key_template(p11->library.conf, metadata, is_token, fate, &text, &attrs);
+    if (metadata->key_type == CKK_RSA) {
+        add_from_metadata(metadata, CKA_MODULUS, &attrs);
+        add_from_metadata(metadata, CKA_PUBLIC_EXPONENT, &attrs);
     } else if (domain) {
         km_attrs_bytes(&attrs, CKA_EC_PARAMS, domain->oid, domain->oid_len);
     }
@@ -310,12 +310,12 @@ void km_p11_secrets_free(Kmw__Template *t)
 }
 
 /* `secret` is what km_key_import and km_value_encode make. */
-static enum km_backend_result take_in(struct km_p11 *p11, unsigned set_number, Kml__Head *head,
+static enum km_backend_result take_in(struct km_p11 *p11, unsigned set_number, Kml__Metadata *metadata,
                                       const struct km_secret *secret, Kml__Object *ret, CK_RV *ret_rv)
 {
     Kmw__Template *secrets = kmw__template__unpack(NULL, secret->len, secret->data);
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
-    const char *why = km_p11_obstacle(p11, head);
+    const char *why = km_p11_obstacle(p11, metadata);
     CK_SESSION_HANDLE session;
     struct km_keyset set;
     CK_RV rv = secrets ? CKR_OK : CKR_HOST_MEMORY;
@@ -324,10 +324,10 @@ static enum km_backend_result take_in(struct km_p11 *p11, unsigned set_number, K
         rv = km_p11_set(p11, set_number, &set) ? km_session_take(&p11->library, &session)
                                                : CKR_WRAPPING_KEY_HANDLE_INVALID;
     if (rv == CKR_OK && !why) {
-        rv = km_p11_create(p11, session, head, secrets, km_p11_is_native(p11),
+        rv = km_p11_create(p11, session, metadata, secrets, km_p11_is_native(p11),
                            km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED, &key);
         if (rv == CKR_OK)
-            rv = km_p11_keep(p11, session, &set, head, key, ret);
+            rv = km_p11_keep(p11, session, &set, metadata, key, ret);
         clear_away(p11, session, key, rv);
     }
     km_p11_secrets_free(secrets);
@@ -343,18 +343,18 @@ enum km_backend_result km_p11_import(struct km_p11 *p11, Kmh__Call *call, struct
     enum km_backend_result result = KM_BE_ARG;
 
     *ret_rv = CKR_TEMPLATE_INCOMPLETE;
-    if (call->head)
-        *ret_rv = km_key_import(&p11->crypto, call->head, call->secrets, call->n_secrets, &secret);
+    if (call->metadata)
+        *ret_rv = km_key_import(&p11->crypto, call->metadata, call->secrets, call->n_secrets, &secret);
     if (*ret_rv == CKR_OK)
-        result = take_in(p11, call->number, call->head, &secret, &ret->object, ret_rv);
+        result = take_in(p11, call->number, call->metadata, &secret, &ret->object, ret_rv);
     km_secret_free(&secret);
     return result;
 }
 
 /* --- the same key in another record --- */
 
-/* Unwrapped so that it can be wrapped again, wrapped under what `to` and the head of `call` say. */
-static CK_RV move(struct km_p11 *p11, const struct km_keyset *from, const struct km_keyset *to, const Kml__Head *old,
+/* Unwrapped so that it can be wrapped again, wrapped under what `to` and the metadata of `call` say. */
+static CK_RV move(struct km_p11 *p11, const struct km_keyset *from, const struct km_keyset *to, const Kml__Metadata *old,
                   const Kmh__Seal *seal, const Kmh__Call *call, Kml__Object *ret)
 {
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
@@ -365,39 +365,39 @@ static CK_RV move(struct km_p11 *p11, const struct km_keyset *from, const struct
         return rv;
     rv = km_p11_unwrap_key(p11, session, from, old, &seal->key, true, &key);
     if (rv == CKR_OK)
-        rv = km_p11_seal(p11, session, to, call->head, key, ret);
+        rv = km_p11_seal(p11, session, to, call->metadata, key, ret);
     clear_away(p11, session, key, rv);
     return rv == CKR_OK ? km_record_try(p11, ret, call->object, KM_NO_OBJECT) : rv;
 }
 
 /* The wrapped key stays as it is; only the tag is new. */
-static CK_RV tag_anew(struct km_p11 *p11, const struct km_keyset *set, const Kmh__Seal *seal, Kml__Head *head,
+static CK_RV tag_anew(struct km_p11 *p11, const struct km_keyset *set, const Kmh__Seal *seal, Kml__Metadata *metadata,
                       Kml__Object *ret)
 {
     CK_SESSION_HANDLE session;
     CK_RV rv = km_session_take(&p11->library, &session);
 
     if (rv == CKR_OK) {
-        rv = km_record_make(p11, session, set, head, seal->form, &seal->key, ret);
+        rv = km_record_make(p11, session, set, metadata, seal->form, &seal->key, ret);
         km_session_give(&p11->library, session, rv);
     }
     return rv == CKR_OK ? km_record_try(p11, ret, NULL, KM_NO_OBJECT) : rv;
 }
 
-/* The record of `call`, proved, and its head. */
-static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Call *call, Kml__Head **ret_head,
+/* The record of `call`, proved, and its metadata. */
+static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Call *call, Kml__Metadata **ret_metadata,
                                        Kmh__Seal **ret_seal, struct km_keyset *ret_set, CK_RV *ret_rv)
 {
     enum km_backend_result result;
 
     *ret_rv = CKR_ARGUMENTS_BAD;
-    if (!call->object || !call->head)
+    if (!call->object || !call->metadata)
         return KM_BE_ARG;
     result = km_record_open(p11, call->object, ret_seal, ret_set, ret_rv);
     if (result != KM_BE_OK)
         return result;
-    *ret_head = kml__head__unpack(NULL, call->object->head.len, call->object->head.data);
-    if (*ret_head)
+    *ret_metadata = kml__metadata__unpack(NULL, call->object->metadata.len, call->object->metadata.data);
+    if (*ret_metadata)
         return KM_BE_OK;
     kmh__seal__free_unpacked(*ret_seal, NULL);
     return KM_BE_NO_MEMORY;
@@ -406,11 +406,11 @@ static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Call *call
 enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
 {
     bool is_adopted = call->object && km_hsm_is_adopted(call->object);
-    const char *why = call->head && !is_adopted ? km_p11_obstacle(p11, call->head) : NULL;
+    const char *why = call->metadata && !is_adopted ? km_p11_obstacle(p11, call->metadata) : NULL;
     enum km_backend_result result;
     Kmh__Seal *seal = NULL;
     struct km_keyset set;
-    Kml__Head *old;
+    Kml__Metadata *old;
     bool is_native;
     CK_RV rv = CKR_OK;
 
@@ -420,15 +420,15 @@ enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct
     if (result != KM_BE_OK)
         return result;
     is_native = seal->form == KMH__SEAL__FORM__NATIVE;
-    if (is_native && !km_bytes_are_equal(&seal->key, &call->head->id))
+    if (is_native && !km_bytes_are_equal(&seal->key, &call->metadata->id))
         result = km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode copies no keys", ret_rv);
     else if (is_native || is_adopted ||
-             (km_record_kek(old, false) == km_record_kek(call->head, false) && !needs_wrap_for_fingerprint(call->head)))
-        rv = tag_anew(p11, &set, seal, call->head, &ret->object);
+             (km_record_kek(old, false) == km_record_kek(call->metadata, false) && !needs_wrap_for_fingerprint(call->metadata)))
+        rv = tag_anew(p11, &set, seal, call->metadata, &ret->object);
     else /* the old record is extractable, so its key can be wrapped again */
         rv = move(p11, &set, &set, old, seal, call, &ret->object);
     kmh__seal__free_unpacked(seal, NULL);
-    kml__head__free_unpacked(old, NULL);
+    kml__metadata__free_unpacked(old, NULL);
     return result == KM_BE_OK ? km_p11_judge(p11, rv, "sealing a record", KM_BE_GONE, ret_rv) : result;
 }
 
@@ -436,7 +436,7 @@ enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Call *call, struct
 {
     struct km_keyset from, to;
     Kmh__Seal *seal = NULL;
-    Kml__Head *old;
+    Kml__Metadata *old;
     CK_RV rv;
     enum km_backend_result result = open_old(p11, call, &old, &seal, &from, ret_rv);
 
@@ -447,25 +447,25 @@ enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Call *call, struct
         km_backend_set_reason("records of key set %u are moved by the HSM where the newer one was made", from.number);
         result = KM_BE_ELSEWHERE;
     } else {
-        rv = seal->form != KMH__SEAL__FORM__RFC5649 ? tag_anew(p11, &to, seal, call->head, &ret->object)
+        rv = seal->form != KMH__SEAL__FORM__RFC5649 ? tag_anew(p11, &to, seal, call->metadata, &ret->object)
                                                     : move(p11, &from, &to, old, seal, call, &ret->object);
         result = km_p11_judge(p11, rv, "moving a key to another key set", KM_BE_BAD_RECORD, ret_rv);
     }
     kmh__seal__free_unpacked(seal, NULL);
-    kml__head__free_unpacked(old, NULL);
+    kml__metadata__free_unpacked(old, NULL);
     return result;
 }
 
 /* --- from other keys --- */
 
-/* A value that was made here becomes what the head wants: the program's to read, or a key of the HSM. */
+/* A value that was made here becomes what the metadata wants: the program's to read, or a key of the HSM. */
 static enum km_backend_result hand_over(struct km_p11 *p11, Kmh__Call *call, struct km_secret *value,
                                         struct km_answer *ret, CK_RV *ret_rv)
 {
     struct km_secret sealed = KM_SECRET_EMPTY;
     enum km_backend_result result;
 
-    if (km_p11_is_readable(call->head) || call->head->class_ == CKO_DATA) {
+    if (km_p11_is_readable(call->metadata) || call->metadata->class_ == CKO_DATA) {
         ret->message.data.data = malloc(value->len);
         if (!ret->message.data.data)
             return KM_BE_NO_MEMORY;
@@ -473,10 +473,10 @@ static enum km_backend_result hand_over(struct km_p11 *p11, Kmh__Call *call, str
         ret->message.data.len = value->len;
         return KM_BE_OK;
     }
-    *ret_rv = km_secret_describe(&p11->crypto, value, call->head);
+    *ret_rv = km_secret_describe(&p11->crypto, value, call->metadata);
     if (*ret_rv == CKR_OK)
         *ret_rv = km_value_encode(value, &sealed);
-    result = *ret_rv == CKR_OK ? take_in(p11, call->number, call->head, &sealed, &ret->object, ret_rv) : KM_BE_ARG;
+    result = *ret_rv == CKR_OK ? take_in(p11, call->number, call->metadata, &sealed, &ret->object, ret_rv) : KM_BE_ARG;
     km_secret_free(&sealed);
     return result;
 }
@@ -555,9 +555,9 @@ static CK_RV encrypt_data(struct km_p11 *p11, const struct km_loaded *base, cons
 
 /* The new key's bytes from what the HSM made. */
 static CK_RV finish(const struct km_mech *mech, const Kmw__Mechanism *param, const struct km_secret *made,
-                    const Kml__Head *head, struct km_secret *ret)
+                    const Kml__Metadata *metadata, struct km_secret *ret)
 {
-    CK_ULONG len = km_head_ulong(head, CKA_VALUE_LEN, made->len);
+    CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, made->len);
 
     if (len == 0 || len > KM_DERIVED_MAX || (mech->scheme != KM_MS_ECDH && len > made->len))
         return CKR_KEY_SIZE_RANGE;
@@ -578,7 +578,7 @@ enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Call *call, struct
     CK_RV rv;
 
     *ret_rv = CKR_MECHANISM_INVALID;
-    if (!mech || !call->object || !call->head || !call->param)
+    if (!mech || !call->object || !call->metadata || !call->param)
         return KM_BE_ARG;
     if (mech->scheme != KM_MS_ECDH && mech->scheme != KM_MS_ENCRYPT_DATA)
         return km_p11_refuse(CKR_MECHANISM_INVALID, "keys of an HSM derive by ECDH and CKM_AES_..._ENCRYPT_DATA only",
@@ -590,7 +590,7 @@ enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Call *call, struct
     km_loaded_release(base);
     result = km_p11_judge(p11, rv, "deriving a key", KM_BE_ARG, ret_rv);
     if (result == KM_BE_OK) {
-        *ret_rv = finish(mech, call->param, &made, call->head, &value);
+        *ret_rv = finish(mech, call->param, &made, call->metadata, &value);
         result = *ret_rv == CKR_OK ? hand_over(p11, call, &value, ret, ret_rv) : KM_BE_ARG;
     }
     km_secret_free(&value);

@@ -37,7 +37,7 @@ enum km_backend_result km_hsm_describe(struct km_backend *backend, const Kmw__Hs
 
 /* Makes the record of an adopted key from its draft, which is completed, and a packed kmh.Locator.
  * The caller frees both fields of `ret`. */
-enum km_backend_result km_hsm_adopt(struct km_backend *backend, Kml__Head *head, const ProtobufCBinaryData *locator,
+enum km_backend_result km_hsm_adopt(struct km_backend *backend, Kml__Metadata *metadata, const ProtobufCBinaryData *locator,
                                     Kml__Object *ret);
 
 /* Destroys a listed object. The caller has proven that it is an orphan. */

@@ -198,16 +198,16 @@ static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct
 
 static enum km_backend_result forget(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
 {
-    Kml__Head *head = call->object ? kml__head__unpack(NULL, call->object->head.len, call->object->head.data) : NULL;
+    Kml__Metadata *metadata = call->object ? kml__metadata__unpack(NULL, call->object->metadata.len, call->object->metadata.data) : NULL;
 
     (void)ret;
     (void)ret_rv;
     if (call->object)
         km_keycache_forget(p11->cache, call->object);
-    if (head && head->id.len == 16 && !head->is_session)
-        km_keycache_forget_descendants(p11->cache, head->id.data);
-    if (head)
-        kml__head__free_unpacked(head, NULL);
+    if (metadata && metadata->id.len == 16 && !metadata->is_session)
+        km_keycache_forget_descendants(p11->cache, metadata->id.data);
+    if (metadata)
+        kml__metadata__free_unpacked(metadata, NULL);
     km_p11_bury(p11);
     return KM_BE_OK;
 }
@@ -266,19 +266,19 @@ static enum km_backend_result make_random(struct km_p11 *p11, Kmh__Call *call, s
 /* --- proving --- */
 
 /* What a key of this type signs a nonce with, or NULL: loading it has to do. */
-static const struct km_mech *signing_mech(const Kml__Head *head)
+static const struct km_mech *signing_mech(const Kml__Metadata *metadata)
 {
-    if (head->class_ != CKO_PRIVATE_KEY || !km_head_bool(head, CKA_SIGN, false))
+    if (metadata->class_ != CKO_PRIVATE_KEY || !km_metadata_bool(metadata, CKA_SIGN, false))
         return NULL;
-    return km_mech(head->key_type == CKK_RSA  ? CKM_SHA256_RSA_PKCS
-                   : head->key_type == CKK_EC ? CKM_ECDSA_SHA256
+    return km_mech(metadata->key_type == CKK_RSA  ? CKM_SHA256_RSA_PKCS
+                   : metadata->key_type == CKK_EC ? CKM_ECDSA_SHA256
                                               : CKM_EDDSA);
 }
 
-bool km_p11_verifies(struct km_p11 *p11, const Kml__Head *head, const struct km_mech *mech, const Kmw__Use *signed_use,
+bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech, const Kmw__Use *signed_use,
                      const ProtobufCBinaryData *signature)
 {
-    struct km_loaded *public = km_loaded_new(CKO_PUBLIC_KEY, head->key_type);
+    struct km_loaded *public = km_loaded_new(CKO_PUBLIC_KEY, metadata->key_type);
     Kmw__Use use = *signed_use;
     uint8_t *nothing = NULL;
     size_t len = 0;
@@ -286,11 +286,11 @@ bool km_p11_verifies(struct km_p11 *p11, const Kml__Head *head, const struct km_
 
     use.operation = KMW__USE__OPERATION__VERIFY;
     use.signature = *signature;
-    if (public && km_pubkey_load(head, &public->pkey) == CKR_OK) {
-        public->domain = km_head_domain(head);
+    if (public && km_pubkey_load(metadata, &public->pkey) == CKR_OK) {
+        public->domain = km_metadata_domain(metadata);
         public->len = public->domain ? public->domain->secret_len : (size_t)EVP_PKEY_get_size(public->pkey);
-        rv = (head->key_type == CKK_RSA  ? km_rsa_use
-              : head->key_type == CKK_EC ? km_ec_use
+        rv = (metadata->key_type == CKK_RSA  ? km_rsa_use
+              : metadata->key_type == CKK_EC ? km_ec_use
                                          : km_message_use)(&p11->crypto, public, mech, &use, &nothing, &len);
     }
     km_loaded_release(public);
@@ -300,16 +300,16 @@ bool km_p11_verifies(struct km_p11 *p11, const Kml__Head *head, const struct km_
 enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
 {
     static Kmw__Mechanism plain = KMW__MECHANISM__INIT;
-    Kml__Head *head = call->object ? kml__head__unpack(NULL, call->object->head.len, call->object->head.data) : NULL;
+    Kml__Metadata *metadata = call->object ? kml__metadata__unpack(NULL, call->object->metadata.len, call->object->metadata.data) : NULL;
     /* Loading an adopted key proves it. */
-    const struct km_mech *mech = head && !km_hsm_is_adopted(call->object) ? signing_mech(head) : NULL;
+    const struct km_mech *mech = metadata && !km_hsm_is_adopted(call->object) ? signing_mech(metadata) : NULL;
     struct km_loaded *key = NULL;
     enum km_backend_result result;
     Kmw__Use use = KMW__USE__INIT;
     uint8_t nonce[NONCE_LEN];
 
     *ret_rv = CKR_ARGUMENTS_BAD;
-    if (!head)
+    if (!metadata)
         return KM_BE_ARG;
     km_keycache_forget(p11->cache, call->object); /* a loaded key proves nothing about the record */
     result = km_p11_load(p11, call->object, &key, ret_rv);
@@ -321,12 +321,12 @@ enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct 
         call->mechanism = mech->type;
         result = km_p11_use(p11, call, ret, ret_rv);
         call->use = NULL;
-        if (result == KM_BE_OK && !km_p11_verifies(p11, head, mech, &use, &ret->message.data)) {
+        if (result == KM_BE_OK && !km_p11_verifies(p11, metadata, mech, &use, &ret->message.data)) {
             km_backend_set_reason("the key in the HSM is not the one that its record describes");
             result = KM_BE_BAD_RECORD;
         }
     }
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     return result;
 }
 
@@ -399,9 +399,9 @@ void km_p11_call(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret)
         km_keycache_forget(p11->cache, call->object);
     ret->message.rv = rv;
     ret->message.reason = (char *)(uintptr_t)km_backend_reason(); /* this thread's, until its next call */
-    if (ret->object.head.len > 0)
+    if (ret->object.metadata.len > 0)
         ret->message.object = &ret->object;
-    if (ret->public_object.head.len > 0)
+    if (ret->public_object.metadata.len > 0)
         ret->message.public_object = &ret->public_object;
 }
 
@@ -410,9 +410,9 @@ void km_answer_clear(struct km_answer *answer)
     if (answer->message.data.data)
         km_wipe(answer->message.data.data, answer->message.data.len);
     free(answer->message.data.data);
-    free(answer->object.head.data);
+    free(answer->object.metadata.data);
     free(answer->object.seal.data);
-    free(answer->public_object.head.data);
+    free(answer->public_object.metadata.data);
     for (size_t i = 0; i < answer->message.n_offers; i++)
         free(answer->message.offers[i]);
     free(answer->message.offers);

@@ -70,11 +70,11 @@ bool km_p11_is_well(struct km_p11 *p11);
 bool km_p11_set(struct km_p11 *p11, unsigned number, struct km_keyset *ret);
 
 /* record.c. The tag is 32 bytes, made in the HSM. */
-/* Sets the fingerprint of `head`, if it asks for one, to a hash of `key`: the secret wrapped under
+/* Sets the fingerprint of `metadata`, if it asks for one, to a hash of `key`: the secret wrapped under
  * KM_KR_SECRET, or its id in native mode. False if hashing or allocation fails. */
-bool km_record_put_material(struct km_p11 *p11, Kml__Head *head, const ProtobufCBinaryData *key);
-/* Makes the record of a key that is wrapped (or a token object's id): packs the head. `ret` is malloc'ed. */
-CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
+bool km_record_put_material(struct km_p11 *p11, Kml__Metadata *metadata, const ProtobufCBinaryData *key);
+/* Makes the record of a key that is wrapped (or a token object's id): packs the metadata. `ret` is malloc'ed. */
+CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Metadata *metadata,
                      Kmh__Seal__Form form, const ProtobufCBinaryData *key, Kml__Object *ret);
 /* Reads a seal, proves nothing. NULL: it is none. Free with kmh__seal__free_unpacked. */
 Kmh__Seal *km_record_read(const Kml__Object *object);
@@ -90,18 +90,18 @@ struct km_key_text {
     CK_ULONG class, key_type, len;
     char label[KM_NATIVE_LABEL_SIZE];
 };
-/* What the HSM's key may do, as the head says. The template points into `text` and `head`. Token objects (native mode)
- * are found by the head's id. */
-void km_key_template(const struct km_hsm_conf *conf, const Kml__Head *head, bool is_token, enum km_key_fate fate,
+/* What the HSM's key may do, as the metadata says. The template points into `text` and `metadata`. Token objects (native mode)
+ * are found by the metadata's id. */
+void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token, enum km_key_fate fate,
                      struct km_key_text *text, struct km_attrs *ret);
 /* A reference to the record's key in the HSM (km_loaded_release). */
 enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object, struct km_loaded **ret,
                                    CK_RV *ret_rv);
-/* The KEK of a record with this head. `is_moved`: the one that unwraps it so that it can be wrapped again. */
-enum km_keyset_role km_record_kek(const Kml__Head *head, bool is_moved);
+/* The KEK of a record with this metadata. `is_moved`: the one that unwraps it so that it can be wrapped again. */
+enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool is_moved);
 /* Unwraps the key of an opened record: a session object. `is_moved`: it can be wrapped again. */
 CK_RV km_p11_unwrap_key(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
-                        const Kml__Head *head, const ProtobufCBinaryData *wrapped, bool is_moved,
+                        const Kml__Metadata *metadata, const ProtobufCBinaryData *wrapped, bool is_moved,
                         CK_OBJECT_HANDLE *ret);
 /* use.c. What an HSM is asked for. */
 struct km_plan {
@@ -122,24 +122,24 @@ bool km_p11_can_make(struct km_p11 *p11, const struct km_mech *mech, const uint8
 bool km_p11_is_native(const struct km_p11 *p11);
 /* KM_BE_UNSUPPORTED with `rv` and the reason. */
 enum km_backend_result km_p11_refuse(CK_RV rv, const char *why, CK_RV *ret_rv);
-/* Why the HSM could not keep a key as the head says it is; NULL: it can. */
-const char *km_p11_obstacle(const struct km_p11 *p11, const Kml__Head *head);
+/* Why the HSM could not keep a key as the metadata says it is; NULL: it can. */
+const char *km_p11_obstacle(const struct km_p11 *p11, const Kml__Metadata *metadata);
 /* Programs may read such a key, so its value is the built-in back end's. */
-bool km_p11_is_readable(const Kml__Head *head);
+bool km_p11_is_readable(const Kml__Metadata *metadata);
 /* Makes the record of `key` under `set` without trying it. `ret` is malloc'ed. */
-CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
+CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Metadata *metadata,
                   CK_OBJECT_HANDLE key, Kml__Object *ret);
 /* km_p11_seal followed by km_record_try. */
-CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Head *head,
+CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Metadata *metadata,
                   CK_OBJECT_HANDLE key, Kml__Object *ret);
 /* A key of these secret attributes, for `fate`. */
-CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Head *head, const Kmw__Template *secrets,
+CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata, const Kmw__Template *secrets,
                     bool is_token, enum km_key_fate fate, CK_OBJECT_HANDLE *ret);
-/* An attribute of an object in the HSM into the head; what the HSM does not tell is left out. */
+/* An attribute of an object in the HSM into the metadata; what the HSM does not tell is left out. */
 CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object, CK_ATTRIBUTE_TYPE type,
-                       Kml__Head *head);
+                       Kml__Metadata *metadata);
 /* CKA_CHECK_VALUE, unless the template said that none is wanted. */
-CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, Kml__Head *head);
+CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, Kml__Metadata *metadata);
 /* ECDH between `base` and the point in `param`, without a KDF. The caller frees `ret`, also on failure. */
 CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded *base, const struct km_mech *mech,
                    const Kmw__Mechanism *param, struct km_secret *ret);
@@ -151,18 +151,18 @@ void km_p11_secrets_free(Kmw__Template *t);
  * On failure, frees and empties `record`. Errors: KM_CKR_RECORD_FAILED, the HSM's. */
 CK_RV km_record_try(struct km_p11 *p11, Kml__Object *record, const Kml__Object *predecessor, CK_OBJECT_HANDLE original);
 #define KM_CKR_RECORD_FAILED (CKR_VENDOR_DEFINED | 0x4B4D0001) /* ends in km_p11_judge */
-/* Finds or unwraps the key of an opened record, with the uses that `head` permits. `*ret` is KM_NO_OBJECT
+/* Finds or unwraps the key of an opened record, with the uses that `metadata` permits. `*ret` is KM_NO_OBJECT
  * if the token object is missing. The caller destroys an unwrapped key. */
-CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Head *head, const Kmh__Seal *seal,
+CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Metadata *metadata, const Kmh__Seal *seal,
                    CK_OBJECT_HANDLE *ret);
-/* True if the public key in `head` verifies `signature` over the data of `signed_use`. */
-bool km_p11_verifies(struct km_p11 *p11, const Kml__Head *head, const struct km_mech *mech, const Kmw__Use *signed_use,
+/* True if the public key in `metadata` verifies `signature` over the data of `signed_use`. */
+bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech, const Kmw__Use *signed_use,
                      const ProtobufCBinaryData *signature);
 
 /* wrap.c. Whether keys leave an HSM by this mechanism, provided that it offers it. */
 bool km_p11_wraps_by(const struct km_mech *mech);
 /* recover.c. CKA_EC_POINT (bare) of an EC private key that may sign, into `ret`. */
-CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_domain *domain, Kml__Head *ret);
+CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_domain *domain, Kml__Metadata *ret);
 /* Pairwise consistency test: `key`, which must be allowed to sign, signs a random message, and
  * `public_key` verifies it. Errors: CKR_WRAPPED_KEY_INVALID, CKR_HOST_MEMORY, the HSM's. */
 CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *public_key);

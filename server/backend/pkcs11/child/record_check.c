@@ -25,15 +25,15 @@ struct response {
     CK_ULONG len;
 };
 
-static CK_ATTRIBUTE_TYPE test_use(const Kml__Head *head)
+static CK_ATTRIBUTE_TYPE test_use(const Kml__Metadata *metadata)
 {
-    return head->key_type == CKK_AES ? CKA_ENCRYPT : CKA_SIGN;
+    return metadata->key_type == CKK_AES ? CKA_ENCRYPT : CKA_SIGN;
 }
 
 /* Returns 0 for a key that can only be loaded. */
-static CK_MECHANISM_TYPE test_mechanism(const Kml__Head *head)
+static CK_MECHANISM_TYPE test_mechanism(const Kml__Metadata *metadata)
 {
-    switch (head->key_type) {
+    switch (metadata->key_type) {
     case CKK_AES:
         return CKM_AES_ECB;
     case CKK_RSA:
@@ -43,7 +43,7 @@ static CK_MECHANISM_TYPE test_mechanism(const Kml__Head *head)
     case CKK_EC_EDWARDS:
         return CKM_EDDSA;
     default:
-        return head->class_ == CKO_SECRET_KEY ? CKM_SHA256_HMAC : 0;
+        return metadata->class_ == CKO_SECRET_KEY ? CKM_SHA256_HMAC : 0;
     }
 }
 
@@ -62,7 +62,7 @@ static void unload(struct km_p11 *p11, struct test_key *key)
 }
 
 /* Unwraps the key again, permitting only the test's operation. Keeps `key` if the HSM refuses. */
-static void permit_test(struct km_p11 *p11, const struct km_keyset *set, Kml__Head *head, const Kmh__Seal *seal,
+static void permit_test(struct km_p11 *p11, const struct km_keyset *set, Kml__Metadata *metadata, const Kmh__Seal *seal,
                         struct test_key *key)
 {
     static const CK_ATTRIBUTE_TYPE uses[] = {CKA_DECRYPT, CKA_SIGN, CKA_VERIFY, CKA_WRAP, CKA_UNWRAP, CKA_DERIVE};
@@ -70,9 +70,9 @@ static void permit_test(struct km_p11 *p11, const struct km_keyset *set, Kml__He
     CK_OBJECT_HANDLE handle;
 
     for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++)
-        km_head_drop(head, uses[i]);
-    if (km_head_put(head, test_use(head), &yes, sizeof(yes)) != KM_OK ||
-        km_p11_fetch(p11, set, head, seal, &handle) != CKR_OK)
+        km_metadata_drop(metadata, uses[i]);
+    if (km_metadata_put(metadata, test_use(metadata), &yes, sizeof(yes)) != KM_OK ||
+        km_p11_fetch(p11, set, metadata, seal, &handle) != CKR_OK)
         return;
 
     unload(p11, key);
@@ -82,19 +82,19 @@ static void permit_test(struct km_p11 *p11, const struct km_keyset *set, Kml__He
 static CK_RV load_opened(struct km_p11 *p11, const Kml__Object *record, const struct km_keyset *set,
                          const Kmh__Seal *seal, struct test_key *ret)
 {
-    Kml__Head *head = kml__head__unpack(NULL, record->head.len, record->head.data);
-    if (!head)
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, record->metadata.len, record->metadata.data);
+    if (!metadata)
         return CKR_HOST_MEMORY;
 
-    CK_RV rv = km_p11_fetch(p11, set, head, seal, &ret->handle);
+    CK_RV rv = km_p11_fetch(p11, set, metadata, seal, &ret->handle);
     if (rv == CKR_OK && ret->handle == KM_NO_OBJECT)
         rv = KM_CKR_RECORD_FAILED;
 
     ret->is_temporary = rv == CKR_OK && seal->form == KMH__SEAL__FORM__RFC5649;
-    if (ret->is_temporary && test_mechanism(head) != 0 && !km_head_bool(head, test_use(head), false))
-        permit_test(p11, set, head, seal, ret);
+    if (ret->is_temporary && test_mechanism(metadata) != 0 && !km_metadata_bool(metadata, test_use(metadata), false))
+        permit_test(p11, set, metadata, seal, ret);
 
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     return rv;
 }
 
@@ -113,12 +113,12 @@ static CK_RV load(struct km_p11 *p11, const Kml__Object *record, struct test_key
     return rv;
 }
 
-static CK_RV respond(struct km_p11 *p11, const Kml__Head *head, CK_OBJECT_HANDLE key, uint8_t *challenge,
+static CK_RV respond(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJECT_HANDLE key, uint8_t *challenge,
                      struct response *ret)
 {
     const CK_FUNCTION_LIST *f = p11->library.f;
-    CK_MECHANISM mechanism = {test_mechanism(head), NULL, 0};
-    bool signs = test_use(head) == CKA_SIGN;
+    CK_MECHANISM mechanism = {test_mechanism(metadata), NULL, 0};
+    bool signs = test_use(metadata) == CKA_SIGN;
     CK_SESSION_HANDLE session;
 
     CK_RV rv = km_operation_session_take(&p11->library, &session);
@@ -133,68 +133,68 @@ static CK_RV respond(struct km_p11 *p11, const Kml__Head *head, CK_OBJECT_HANDLE
     return rv;
 }
 
-static CK_RV test_secret(struct km_p11 *p11, const Kml__Head *head, CK_OBJECT_HANDLE key, CK_OBJECT_HANDLE original,
+static CK_RV test_secret(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJECT_HANDLE key, CK_OBJECT_HANDLE original,
                          uint8_t *challenge)
 {
     struct response expected;
     struct response actual;
 
-    CK_RV rv = respond(p11, head, original, challenge, &expected);
+    CK_RV rv = respond(p11, metadata, original, challenge, &expected);
     if (rv != CKR_OK)
         return is_untestable(rv) ? CKR_OK : rv;
 
-    rv = respond(p11, head, key, challenge, &actual);
+    rv = respond(p11, metadata, key, challenge, &actual);
     if (rv == CKR_OK && (actual.len != expected.len || CRYPTO_memcmp(actual.data, expected.data, actual.len) != 0))
         return KM_CKR_RECORD_FAILED;
     return rv;
 }
 
-static CK_RV test_private(struct km_p11 *p11, const Kml__Head *head, CK_OBJECT_HANDLE key, uint8_t *challenge)
+static CK_RV test_private(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJECT_HANDLE key, uint8_t *challenge)
 {
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
     Kmw__Use use = KMW__USE__INIT;
     struct response response;
 
-    CK_RV rv = respond(p11, head, key, challenge, &response);
+    CK_RV rv = respond(p11, metadata, key, challenge, &response);
     if (rv != CKR_OK)
         return is_untestable(rv) ? CKR_OK : rv;
 
     const ProtobufCBinaryData signature = {response.len, response.data};
     use.mechanism = &param;
     use.data = (ProtobufCBinaryData){CHALLENGE_LEN, challenge};
-    return km_p11_verifies(p11, head, km_mech(test_mechanism(head)), &use, &signature) ? CKR_OK : KM_CKR_RECORD_FAILED;
+    return km_p11_verifies(p11, metadata, km_mech(test_mechanism(metadata)), &use, &signature) ? CKR_OK : KM_CKR_RECORD_FAILED;
 }
 
 static CK_RV compare(struct km_p11 *p11, const Kml__Object *record, const Kml__Object *predecessor,
                      CK_OBJECT_HANDLE original)
 {
-    Kml__Head *head = kml__head__unpack(NULL, record->head.len, record->head.data);
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, record->metadata.len, record->metadata.data);
     struct test_key old = {.handle = original};
     struct test_key key = {0};
     uint8_t challenge[CHALLENGE_LEN];
     CK_RV rv = CKR_HOST_MEMORY;
 
-    if (head && RAND_bytes(challenge, sizeof(challenge)) == 1)
+    if (metadata && RAND_bytes(challenge, sizeof(challenge)) == 1)
         rv = load(p11, record, &key);
-    if (rv != CKR_OK || test_mechanism(head) == 0)
+    if (rv != CKR_OK || test_mechanism(metadata) == 0)
         goto out;
     if (!key.is_temporary && key.handle == original) /* a native record leads to the object itself */
         goto out;
 
-    if (head->class_ == CKO_PRIVATE_KEY) {
-        rv = test_private(p11, head, key.handle, challenge);
+    if (metadata->class_ == CKO_PRIVATE_KEY) {
+        rv = test_private(p11, metadata, key.handle, challenge);
         goto out;
     }
 
     if (predecessor)
         rv = load(p11, predecessor, &old);
     if (rv == CKR_OK)
-        rv = test_secret(p11, head, key.handle, old.handle, challenge);
+        rv = test_secret(p11, metadata, key.handle, old.handle, challenge);
 
 out:
     unload(p11, &key);
     unload(p11, &old);
-    kml__head__free_unpacked(head, NULL);
+    kml__metadata__free_unpacked(metadata, NULL);
     return rv;
 }
 
@@ -206,7 +206,7 @@ CK_RV km_record_try(struct km_p11 *p11, Kml__Object *record, const Kml__Object *
     if (rv == CKR_OK)
         return CKR_OK;
 
-    free(record->head.data);
+    free(record->metadata.data);
     free(record->seal.data);
     kml__object__init(record);
 

@@ -51,11 +51,11 @@ bool km_p11_wraps_by(const struct km_mech *mech)
 /* The public key of a record without a seal. */
 static CK_RV bring_public(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Object *object, struct guest *ret)
 {
-    Kml__Head *head = kml__head__unpack(NULL, object->head.len, object->head.data);
-    const Kml__Attr *n = head ? km_head_find(head, CKA_MODULUS) : NULL;
-    const Kml__Attr *e = head ? km_head_find(head, CKA_PUBLIC_EXPONENT) : NULL;
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    const Kml__Attr *n = metadata ? km_metadata_find(metadata, CKA_MODULUS) : NULL;
+    const Kml__Attr *e = metadata ? km_metadata_find(metadata, CKA_PUBLIC_EXPONENT) : NULL;
     struct km_attrs attrs = {.n = 0};
-    CK_RV rv = !head ? CKR_HOST_MEMORY : CKR_WRAPPING_KEY_TYPE_INCONSISTENT;
+    CK_RV rv = !metadata ? CKR_HOST_MEMORY : CKR_WRAPPING_KEY_TYPE_INCONSISTENT;
 
     if (n && e) {
         km_attrs_ulong(&attrs, CKA_CLASS, &public_class);
@@ -69,8 +69,8 @@ static CK_RV bring_public(struct km_p11 *p11, CK_SESSION_HANDLE session, const K
         km_attrs_bool(&attrs, CKA_VERIFY, false);
         rv = p11->library.f->C_CreateObject(session, attrs.list, attrs.n, &ret->handle);
     }
-    if (head)
-        kml__head__free_unpacked(head, NULL);
+    if (metadata)
+        kml__metadata__free_unpacked(metadata, NULL);
     return rv;
 }
 
@@ -80,10 +80,10 @@ static CK_RV bring_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, const K
     Kmw__Template *secrets = kmw__template__unpack(NULL, call->data.len, call->data.data);
     CK_RV rv = CKR_HOST_MEMORY;
 
-    if (secrets && call->head->class_ == CKO_SECRET_KEY && km_head_ulong(call->head, CKA_VALUE_LEN, 0) % SEMIBLOCK != 0)
+    if (secrets && call->metadata->class_ == CKO_SECRET_KEY && km_metadata_ulong(call->metadata, CKA_VALUE_LEN, 0) % SEMIBLOCK != 0)
         rv = CKR_KEY_SIZE_RANGE; /* SoftHSMv2 would add zeros */
     else if (secrets)
-        rv = km_p11_create(p11, session, call->head, secrets, false /* token */, KM_KF_WRAPPED, &ret->handle);
+        rv = km_p11_create(p11, session, call->metadata, secrets, false /* token */, KM_KF_WRAPPED, &ret->handle);
     km_p11_secrets_free(secrets);
     return rv;
 }
@@ -111,7 +111,7 @@ static CK_RV wrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session, struct 
     CK_FUNCTION_LIST *f = p11->library.f;
     CK_MECHANISM generate = {CKM_AES_KEY_GEN, NULL, 0};
     CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
-    CK_ULONG len = bits / 8, head_len = *ret_len, tail_len;
+    CK_ULONG len = bits / 8, metadata_len = *ret_len, tail_len;
     CK_OBJECT_HANDLE temporary = KM_NO_OBJECT;
     struct km_attrs attrs = {.n = 0};
     CK_RV rv;
@@ -120,11 +120,11 @@ static CK_RV wrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session, struct 
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
     rv = f->C_GenerateKey(session, &generate, attrs.list, attrs.n, &temporary);
     if (rv == CKR_OK)
-        rv = f->C_WrapKey(session, &oaep->mechanism, with, temporary, ret, &head_len);
+        rv = f->C_WrapKey(session, &oaep->mechanism, with, temporary, ret, &metadata_len);
     if (rv == CKR_OK) {
-        tail_len = *ret_len - head_len;
-        rv = f->C_WrapKey(session, &kwp, temporary, key, ret + head_len, &tail_len);
-        *ret_len = head_len + tail_len;
+        tail_len = *ret_len - metadata_len;
+        rv = f->C_WrapKey(session, &kwp, temporary, key, ret + metadata_len, &tail_len);
+        *ret_len = metadata_len + tail_len;
     }
     if (temporary != KM_NO_OBJECT)
         f->C_DestroyObject(session, temporary);
@@ -159,7 +159,7 @@ enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Call *call, struct k
     CK_RV rv;
 
     *ret_rv = CKR_MECHANISM_INVALID;
-    if (!mech || !call->object || !call->param || (!call->other && !call->head))
+    if (!mech || !call->object || !call->param || (!call->other && !call->metadata))
         return KM_BE_ARG;
     if (!km_p11_wraps_by(mech))
         return km_p11_refuse(CKR_MECHANISM_INVALID, "an HSM wraps by AES key wrap and RSA only", ret_rv);
@@ -200,77 +200,77 @@ static CK_RV read_value(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT
 }
 
 /* Adds the public key, which signatures by `key` must prove. The template must not contradict it. */
-static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, Kml__Head *head)
+static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, Kml__Metadata *metadata)
 {
-    Kml__Head public = KML__HEAD__INIT;
+    Kml__Metadata public = KML__METADATA__INIT;
     const struct km_domain *domain;
     EVP_PKEY *pkey = NULL;
     CK_RV rv;
 
     public.class_ = CKO_PUBLIC_KEY;
-    public.key_type = head->key_type;
-    if (head->key_type == CKK_RSA) {
+    public.key_type = metadata->key_type;
+    if (metadata->key_type == CKK_RSA) {
         rv = km_p11_copy_attr(p11, session, key, CKA_MODULUS, &public);
         if (rv == CKR_OK)
             rv = km_p11_copy_attr(p11, session, key, CKA_PUBLIC_EXPONENT, &public);
     } else {
         rv = km_p11_copy_attr(p11, session, key, CKA_EC_PARAMS, &public);
-        domain = km_head_domain(&public);
+        domain = km_metadata_domain(&public);
         if (rv == CKR_OK)
             rv = domain && domain->key_type == CKK_EC ? km_p11_ec_point(p11, key, domain, &public)
                                                       : CKR_CURVE_NOT_SUPPORTED;
     }
     if (rv == CKR_OK)
         rv = km_pubkey_load(&public, &pkey);
-    if (rv == CKR_OK && head->key_type == CKK_RSA &&
+    if (rv == CKR_OK && metadata->key_type == CKK_RSA &&
         (EVP_PKEY_get_bits(pkey) < KM_RSA_BITS_MIN || EVP_PKEY_get_bits(pkey) > KM_RSA_BITS_MAX))
         rv = CKR_WRAPPED_KEY_LEN_RANGE;
-    if (rv == CKR_OK && head->key_type == CKK_RSA)
+    if (rv == CKR_OK && metadata->key_type == CKK_RSA)
         rv = km_p11_check_rsa_pair(p11, key, pkey);
     if (rv == CKR_OK)
-        rv = km_pubkey_describe(pkey, head);
+        rv = km_pubkey_describe(pkey, metadata);
     EVP_PKEY_free(pkey);
-    km_head_drop(&public, CKA_MODULUS);
-    km_head_drop(&public, CKA_PUBLIC_EXPONENT);
-    km_head_drop(&public, CKA_EC_PARAMS);
-    km_head_drop(&public, CKA_EC_POINT);
+    km_metadata_drop(&public, CKA_MODULUS);
+    km_metadata_drop(&public, CKA_PUBLIC_EXPONENT);
+    km_metadata_drop(&public, CKA_EC_PARAMS);
+    km_metadata_drop(&public, CKA_EC_POINT);
     free(public.attrs);
     return rv;
 }
 
 static CK_RV describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, CK_ULONG len,
-                             Kml__Head *head)
+                             Kml__Metadata *metadata)
 {
     if (len == 0) {
         km_backend_set_reason("the HSM does not tell how long the unwrapped key is: the template needs CKA_VALUE_LEN");
         return CKR_TEMPLATE_INCOMPLETE;
     }
-    if (km_head_ulong(head, CKA_VALUE_LEN, len) != len)
+    if (km_metadata_ulong(metadata, CKA_VALUE_LEN, len) != len)
         return CKR_TEMPLATE_INCONSISTENT;
-    if (!km_secret_len_is_good(head->key_type, len))
+    if (!km_secret_len_is_good(metadata->key_type, len))
         return CKR_WRAPPED_KEY_LEN_RANGE;
-    return km_head_put_ulong(head, CKA_VALUE_LEN, len) == KM_OK ? km_p11_describe_secret(p11, session, key, head)
+    return km_metadata_put_ulong(metadata, CKA_VALUE_LEN, len) == KM_OK ? km_p11_describe_secret(p11, session, key, metadata)
                                                                 : CKR_HOST_MEMORY;
 }
 
 /* The HSM forgets how long a secret is; a first record of it tells. */
 static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
-                              CK_OBJECT_HANDLE key, Kml__Head *head)
+                              CK_OBJECT_HANDLE key, Kml__Metadata *metadata)
 {
     Kml__Object first = KML__OBJECT__INIT;
     Kmh__Seal *seal;
     CK_RV rv;
 
-    if (head->class_ == CKO_PRIVATE_KEY)
-        return describe_private(p11, session, key, head);
-    rv = km_p11_seal(p11, session, set, head, key, &first);
+    if (metadata->class_ == CKO_PRIVATE_KEY)
+        return describe_private(p11, session, key, metadata);
+    rv = km_p11_seal(p11, session, set, metadata, key, &first);
     if (rv != CKR_OK)
         return rv;
     seal = km_record_read(&first);
-    rv = seal ? describe_secret(p11, session, key, seal->key.len - SEMIBLOCK, head) : CKR_HOST_MEMORY;
+    rv = seal ? describe_secret(p11, session, key, seal->key.len - SEMIBLOCK, metadata) : CKR_HOST_MEMORY;
     if (seal)
         kmh__seal__free_unpacked(seal, NULL);
-    free(first.head.data);
+    free(first.metadata.data);
     free(first.seal.data);
     return rv;
 }
@@ -327,7 +327,7 @@ static CK_RV bring_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, const 
         rv = check_wrapped_len(u);
     if (rv != CKR_OK)
         return rv;
-    km_key_template(p11->library.conf, u->call->head, fate == KM_KF_STAYS /* token */, fate, &text, &attrs);
+    km_key_template(p11->library.conf, u->call->metadata, fate == KM_KF_STAYS /* token */, fate, &text, &attrs);
     rv = u->mech->scheme == KM_MS_RSA_AES_WRAP
              ? unwrap_rsa_aes(p11, session, &plan, u->with, wrapped, &attrs, ret)
              : p11->library.f->C_UnwrapKey(session, &plan.mechanism, u->with->handle, wrapped->data, wrapped->len,
@@ -340,7 +340,7 @@ static CK_RV bring_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, const 
 static CK_ULONG native_len(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct unwrapping *u,
                            CK_OBJECT_HANDLE key)
 {
-    bool is_aes = u->call->head->key_type == CKK_AES; /* needs no padding */
+    bool is_aes = u->call->metadata->key_type == CKK_AES; /* needs no padding */
     CK_ULONG len = 0;
     CK_ATTRIBUTE attr = {CKA_VALUE_LEN, &len, sizeof(len)};
 
@@ -350,23 +350,23 @@ static CK_ULONG native_len(struct km_p11 *p11, CK_SESSION_HANDLE session, const 
         return u->call->data.len - SEMIBLOCK;
     if (u->mech->scheme == KM_MS_RSA_AES_WRAP && is_aes)
         return u->call->data.len - u->with->len - SEMIBLOCK;
-    return km_head_ulong(u->call->head, CKA_VALUE_LEN, 0);
+    return km_metadata_ulong(u->call->metadata, CKA_VALUE_LEN, 0);
 }
 
 static CK_RV describe_native(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct unwrapping *u,
                              CK_OBJECT_HANDLE key)
 {
     struct guest signer = {KM_NO_OBJECT, NULL};
-    Kml__Head *head = u->call->head;
+    Kml__Metadata *metadata = u->call->metadata;
     CK_RV rv;
 
-    if (head->class_ != CKO_PRIVATE_KEY)
-        return describe_secret(p11, session, key, native_len(p11, session, u, key), head);
-    if (km_head_bool(head, CKA_SIGN, false))
-        return describe_private(p11, session, key, head);
+    if (metadata->class_ != CKO_PRIVATE_KEY)
+        return describe_secret(p11, session, key, native_len(p11, session, u, key), metadata);
+    if (km_metadata_bool(metadata, CKA_SIGN, false))
+        return describe_private(p11, session, key, metadata);
     rv = bring_wrapped(p11, session, u, KM_KF_ASKED, &signer.handle); /* the one that stays may not sign */
     if (rv == CKR_OK)
-        rv = describe_private(p11, session, signer.handle, head);
+        rv = describe_private(p11, session, signer.handle, metadata);
     release(p11, session, &signer);
     return rv;
 }
@@ -380,22 +380,22 @@ static CK_RV unwrap_into_record(struct km_p11 *p11, CK_SESSION_HANDLE session, c
     if (!km_p11_set(p11, u->call->number, &set))
         return CKR_WRAPPING_KEY_HANDLE_INVALID;
     rv = km_p11_is_native(p11) ? describe_native(p11, session, u, key)
-                               : describe_wrapped(p11, session, &set, key, u->call->head);
-    return rv == CKR_OK ? km_p11_keep(p11, session, &set, u->call->head, key, ret) : rv;
+                               : describe_wrapped(p11, session, &set, key, u->call->metadata);
+    return rv == CKR_OK ? km_p11_keep(p11, session, &set, u->call->metadata, key, ret) : rv;
 }
 
-static enum km_key_fate fate_of(const struct km_p11 *p11, const Kml__Head *head)
+static enum km_key_fate fate_of(const struct km_p11 *p11, const Kml__Metadata *metadata)
 {
-    if (km_p11_is_readable(head))
+    if (km_p11_is_readable(metadata))
         return KM_KF_READ;
     if (km_p11_is_native(p11))
         return KM_KF_STAYS;
-    return head->class_ == CKO_PRIVATE_KEY ? KM_KF_ASKED : KM_KF_WRAPPED;
+    return metadata->class_ == CKO_PRIVATE_KEY ? KM_KF_ASKED : KM_KF_WRAPPED;
 }
 
 static CK_RV unwrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct unwrapping *u, struct km_answer *ret)
 {
-    enum km_key_fate fate = fate_of(p11, u->call->head);
+    enum km_key_fate fate = fate_of(p11, u->call->metadata);
     struct guest key = {KM_NO_OBJECT, NULL};
     CK_RV rv = bring_wrapped(p11, session, u, fate, &key.handle);
 
@@ -417,9 +417,9 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Call *call, struct
     CK_RV rv;
 
     *ret_rv = CKR_MECHANISM_INVALID;
-    if (!mech || !call->object || !call->head || !call->param)
+    if (!mech || !call->object || !call->metadata || !call->param)
         return KM_BE_ARG;
-    why = km_p11_is_readable(call->head) ? NULL : km_p11_obstacle(p11, call->head);
+    why = km_p11_is_readable(call->metadata) ? NULL : km_p11_obstacle(p11, call->metadata);
     if (why)
         return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, ret_rv);
     result = km_p11_load(p11, call->object, &with, ret_rv);

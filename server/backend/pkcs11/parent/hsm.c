@@ -89,41 +89,41 @@ static bool admit(struct hsm *h, uint32_t *ret_set)
 static void take_object(Kml__Object *from, Kml__Object *ret)
 {
     kml__object__init(ret);
-    ret->head = from->head;
+    ret->metadata = from->metadata;
     ret->seal = from->seal;
-    from->head = from->seal = (ProtobufCBinaryData){0, NULL};
+    from->metadata = from->seal = (ProtobufCBinaryData){0, NULL};
 }
 
-/* The caller's head becomes what the child made of it. Both are malloc'ed, so their contents change places. False: it
+/* The caller's metadata becomes what the child made of it. Both are malloc'ed, so their contents change places. False: it
  * is none, or another object's; the library can write what it likes into an answer. */
-static bool take_head(const Kml__Object *object, Kml__Head *head)
+static bool take_head(const Kml__Object *object, Kml__Metadata *metadata)
 {
-    Kml__Head *made = object ? kml__head__unpack(NULL, object->head.len, object->head.data) : NULL, old = *head;
+    Kml__Metadata *made = object ? kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data) : NULL, old = *metadata;
     bool is_same;
 
     if (!made)
         return false;
-    is_same = km_bytes_are_equal(&made->id, &head->id) && km_bytes_are_equal(&made->token, &head->token) &&
-              made->class_ == head->class_;
+    is_same = km_bytes_are_equal(&made->id, &metadata->id) && km_bytes_are_equal(&made->token, &metadata->token) &&
+              made->class_ == metadata->class_;
     if (is_same) {
-        *head = *made;
+        *metadata = *made;
         *made = old;
     }
-    kml__head__free_unpacked(made, NULL);
+    kml__metadata__free_unpacked(made, NULL);
     return is_same;
 }
 
-/* A call that makes one object for `head`; `public_head` with it or NULL. `ret_value`: what the HSM gave out instead of
+/* A call that makes one object for `metadata`; `public_metadata` with it or NULL. `ret_value`: what the HSM gave out instead of
  * an object, or NULL: that does not happen. */
-static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Head *public_head, Kml__Head *head,
+static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Metadata *public_metadata, Kml__Metadata *metadata,
                                    Kml__Object *ret_public, Kml__Object *ret, ProtobufCBinaryData *ret_value,
                                    CK_RV *ret_rv)
 {
     Kmh__Answer *answer;
     enum km_backend_result result;
 
-    call->public_head = public_head;
-    call->head = head;
+    call->public_metadata = public_metadata;
+    call->metadata = metadata;
 
     bool needs_current_set = ret && call->op != KMH__CALL__OP__RESEAL;
     *ret_rv = CKR_DEVICE_ERROR;
@@ -146,10 +146,10 @@ static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Head *pu
     if (ret_value && answer->data.len > 0) {
         *ret_value = answer->data;
         answer->data = (ProtobufCBinaryData){0, NULL};
-    } else if (ret && take_head(answer->object, head) &&
-               (!public_head || take_head(answer->public_object, public_head))) {
+    } else if (ret && take_head(answer->object, metadata) &&
+               (!public_metadata || take_head(answer->public_object, public_metadata))) {
         take_object(answer->object, ret);
-        if (public_head)
+        if (public_metadata)
             take_object(answer->public_object, ret_public);
     } else {
         km_backend_set_reason("the answer of the HSM's library is not what it was asked for");
@@ -164,17 +164,17 @@ out:
 /* --- the interface --- */
 
 static enum km_backend_result hsm_generate(struct km_backend *backend, const struct km_mech *mech,
-                                           Kml__Head *public_head, Kml__Head *head, Kml__Object *ret_public,
+                                           Kml__Metadata *public_metadata, Kml__Metadata *metadata, Kml__Object *ret_public,
                                            Kml__Object *ret_secret, CK_RV *ret_rv)
 {
     Kmh__Call call = KMH__CALL__INIT;
 
     call.op = KMH__CALL__OP__GENERATE;
     call.mechanism = mech->type;
-    return make(of(backend), &call, public_head, head, ret_public, ret_secret, NULL, ret_rv);
+    return make(of(backend), &call, public_metadata, metadata, ret_public, ret_secret, NULL, ret_rv);
 }
 
-static enum km_backend_result hsm_import(struct km_backend *backend, Kml__Head *head, Kml__Attr *const *secrets,
+static enum km_backend_result hsm_import(struct km_backend *backend, Kml__Metadata *metadata, Kml__Attr *const *secrets,
                                          size_t n, Kml__Object *ret, CK_RV *ret_rv)
 {
     Kmh__Call call = KMH__CALL__INIT;
@@ -182,36 +182,36 @@ static enum km_backend_result hsm_import(struct km_backend *backend, Kml__Head *
     call.op = KMH__CALL__OP__IMPORT;
     call.secrets = (Kml__Attr **)(uintptr_t)secrets;
     call.n_secrets = n;
-    return make(of(backend), &call, NULL, head, NULL, ret, NULL, ret_rv);
+    return make(of(backend), &call, NULL, metadata, NULL, ret, NULL, ret_rv);
 }
 
 static enum km_backend_result same_key(struct km_backend *backend, Kmh__Call__Op op, const Kml__Object *old,
-                                       const Kml__Head *head, Kml__Object *ret)
+                                       const Kml__Metadata *metadata, Kml__Object *ret)
 {
     Kmh__Call call = KMH__CALL__INIT;
     enum km_backend_result result = KM_BE_NO_MEMORY;
-    Kml__Head *copy = NULL;
+    Kml__Metadata *copy = NULL;
     CK_RV rv;
 
     call.op = op;
     call.object = (Kml__Object *)(uintptr_t)old;
-    if (km_head_dup(head, &copy) != KM_OK)
+    if (km_metadata_dup(metadata, &copy) != KM_OK)
         return result;
     result = make(of(backend), &call, NULL, copy, NULL, ret, NULL, &rv);
-    kml__head__free_unpacked(copy, NULL);
+    kml__metadata__free_unpacked(copy, NULL);
     return result;
 }
 
-static enum km_backend_result hsm_reseal(struct km_backend *backend, const Kml__Object *old, const Kml__Head *head,
+static enum km_backend_result hsm_reseal(struct km_backend *backend, const Kml__Object *old, const Kml__Metadata *metadata,
                                          Kml__Object *ret)
 {
-    return same_key(backend, KMH__CALL__OP__RESEAL, old, head, ret);
+    return same_key(backend, KMH__CALL__OP__RESEAL, old, metadata, ret);
 }
 
-enum km_backend_result km_hsm_rewrap(struct km_backend *backend, const Kml__Object *old, const Kml__Head *head,
+enum km_backend_result km_hsm_rewrap(struct km_backend *backend, const Kml__Object *old, const Kml__Metadata *metadata,
                                      Kml__Object *ret)
 {
-    return same_key(backend, KMH__CALL__OP__REWRAP, old, head, ret);
+    return same_key(backend, KMH__CALL__OP__REWRAP, old, metadata, ret);
 }
 
 static enum km_backend_result hsm_reveal(struct km_backend *backend, const Kml__Object *object, struct km_secret *ret)
@@ -305,7 +305,7 @@ void km_hsm_settle(struct km_backend *backend)
 }
 
 /* A value that the program may read becomes an object of the built-in back end. */
-static enum km_backend_result keep_readable(struct hsm *h, ProtobufCBinaryData *value, Kml__Head *head,
+static enum km_backend_result keep_readable(struct hsm *h, ProtobufCBinaryData *value, Kml__Metadata *metadata,
                                             Kml__Object *ret, CK_RV *ret_rv)
 {
     Kml__Attr attr = KML__ATTR__INIT, *secrets[] = {&attr};
@@ -313,23 +313,23 @@ static enum km_backend_result keep_readable(struct hsm *h, ProtobufCBinaryData *
 
     attr.type = CKA_VALUE;
     attr.value = *value;
-    result = h->builtin->ops->import(h->builtin, head, secrets, 1, ret, ret_rv);
+    result = h->builtin->ops->import(h->builtin, metadata, secrets, 1, ret, ret_rv);
     km_wipe(value->data, value->len);
     free(value->data);
     return result;
 }
 
-static enum km_backend_result make_from_key(struct hsm *h, Kmh__Call *call, Kml__Head *head, Kml__Object *ret,
+static enum km_backend_result make_from_key(struct hsm *h, Kmh__Call *call, Kml__Metadata *metadata, Kml__Object *ret,
                                             CK_RV *ret_rv)
 {
     ProtobufCBinaryData value = {0, NULL};
-    enum km_backend_result result = make(h, call, NULL, head, NULL, ret, &value, ret_rv);
+    enum km_backend_result result = make(h, call, NULL, metadata, NULL, ret, &value, ret_rv);
 
-    return result == KM_BE_OK && value.len > 0 ? keep_readable(h, &value, head, ret, ret_rv) : result;
+    return result == KM_BE_OK && value.len > 0 ? keep_readable(h, &value, metadata, ret, ret_rv) : result;
 }
 
 static enum km_backend_result hsm_derive(struct km_backend *backend, const struct km_derivation *d,
-                                         Kml__Head *const *heads, size_t n, Kml__Object *ret, CK_RV *ret_rv)
+                                         Kml__Metadata *const *heads, size_t n, Kml__Object *ret, CK_RV *ret_rv)
 {
     Kmh__Call call = KMH__CALL__INIT;
 
@@ -352,7 +352,7 @@ static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Ob
     ProtobufCBinaryData wrapped = {0, NULL};
     Kmh__Call call = KMH__CALL__INIT;
     enum km_backend_result result = KM_BE_OK;
-    Kml__Head *head = NULL;
+    Kml__Metadata *metadata = NULL;
 
     call.op = KMH__CALL__OP__WRAP;
     call.mechanism = mech->type;
@@ -361,19 +361,19 @@ static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Ob
     if (km_hsm_set_of(key) != 0) {
         call.other = (Kml__Object *)(uintptr_t)key;
     } else {
-        head = kml__head__unpack(NULL, key->head.len, key->head.data);
-        result = head ? h->builtin->ops->reveal(h->builtin, key, &secrets) : KM_BE_NO_MEMORY;
+        metadata = kml__metadata__unpack(NULL, key->metadata.len, key->metadata.data);
+        result = metadata ? h->builtin->ops->reveal(h->builtin, key, &secrets) : KM_BE_NO_MEMORY;
         call.data = (ProtobufCBinaryData){secrets.len, secrets.data};
     }
     if (result == KM_BE_OK)
-        result = make(h, &call, NULL, head, NULL, NULL, &wrapped, ret_rv);
+        result = make(h, &call, NULL, metadata, NULL, NULL, &wrapped, ret_rv);
     if (result == KM_BE_OK) {
         *ret = wrapped.data;
         *ret_len = wrapped.len;
     }
     km_secret_free(&secrets);
-    if (head)
-        kml__head__free_unpacked(head, NULL);
+    if (metadata)
+        kml__metadata__free_unpacked(metadata, NULL);
     return result;
 }
 
@@ -385,7 +385,7 @@ static bool may_depend_on_plaintext(enum km_backend_result result, CK_RV rv)
 
 static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__Object *with,
                                          const struct km_mech *mech, const Kmw__Mechanism *param,
-                                         const ProtobufCBinaryData *wrapped, Kml__Head *head, Kml__Object *ret,
+                                         const ProtobufCBinaryData *wrapped, Kml__Metadata *metadata, Kml__Object *ret,
                                          CK_RV *ret_rv)
 {
     Kmh__Call call = KMH__CALL__INIT;
@@ -396,7 +396,7 @@ static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__
     call.object = (Kml__Object *)(uintptr_t)with;
     call.param = (Kmw__Mechanism *)(uintptr_t)param;
     call.data = *wrapped;
-    result = make_from_key(of(backend), &call, head, ret, ret_rv);
+    result = make_from_key(of(backend), &call, metadata, ret, ret_rv);
 
     if (!km_unwrap_is_malleable(mech) || !may_depend_on_plaintext(result, *ret_rv))
         return result;
@@ -406,18 +406,18 @@ static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__
 }
 
 static enum km_backend_result hsm_encapsulate(struct km_backend *backend, const Kml__Object *public_key,
-                                              const struct km_mech *mech, const Kmw__Mechanism *param, Kml__Head *head,
+                                              const struct km_mech *mech, const Kmw__Mechanism *param, Kml__Metadata *metadata,
                                               Kml__Object *ret, uint8_t **ret_ciphertext, size_t *ret_len,
                                               CK_RV *ret_rv)
 {
     struct km_backend *builtin = of(backend)->builtin; /* a public key */
 
-    return builtin->ops->encapsulate(builtin, public_key, mech, param, head, ret, ret_ciphertext, ret_len, ret_rv);
+    return builtin->ops->encapsulate(builtin, public_key, mech, param, metadata, ret, ret_ciphertext, ret_len, ret_rv);
 }
 
 static enum km_backend_result hsm_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
                                               const struct km_mech *mech, const Kmw__Mechanism *param,
-                                              const ProtobufCBinaryData *ciphertext, Kml__Head *head, Kml__Object *ret,
+                                              const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata, Kml__Object *ret,
                                               CK_RV *ret_rv)
 {
     (void)backend;
@@ -425,7 +425,7 @@ static enum km_backend_result hsm_decapsulate(struct km_backend *backend, const 
     (void)mech;
     (void)param;
     (void)ciphertext;
-    (void)head;
+    (void)metadata;
     (void)ret;
     return unsupported(ret_rv, "an HSM decapsulates no keys");
 }
@@ -555,7 +555,7 @@ enum km_backend_result km_hsm_describe(struct km_backend *backend, const Kmw__Hs
     return result;
 }
 
-enum km_backend_result km_hsm_adopt(struct km_backend *backend, Kml__Head *head, const ProtobufCBinaryData *locator,
+enum km_backend_result km_hsm_adopt(struct km_backend *backend, Kml__Metadata *metadata, const ProtobufCBinaryData *locator,
                                     Kml__Object *ret)
 {
     Kmh__Call call = KMH__CALL__INIT;
@@ -563,7 +563,7 @@ enum km_backend_result km_hsm_adopt(struct km_backend *backend, Kml__Head *head,
 
     call.op = KMH__CALL__OP__ADOPT;
     call.data = *locator;
-    return make(of(backend), &call, NULL, head, NULL, ret, NULL, &rv);
+    return make(of(backend), &call, NULL, metadata, NULL, ret, NULL, &rv);
 }
 
 enum km_backend_result km_hsm_remove(struct km_backend *backend, Kmw__HsmObject *object)

@@ -139,9 +139,9 @@ enum km_backend_result km_hsm_retire(struct km_backend *backend, const struct km
 /* The record is gone for good, or never came about: what an HSM in native mode holds for it is destroyed. An HSM that
  * is away keeps it, and it is an orphan then. KM_BE_OK also if there was nothing to destroy. */
 enum km_backend_result km_hsm_destroy(struct km_backend *backend, const Kml__Object *object);
-/* The same key under the current set and under `head`, which is the record's head with a new version; needs the old
+/* The same key under the current set and under `metadata`, which is the record's metadata with a new version; needs the old
  * set's twin, which `km_hsm_rotate` left in the HSM where it ran: KM_BE_ELSEWHERE on the others. */
-enum km_backend_result km_hsm_rewrap(struct km_backend *backend, const Kml__Object *old, const Kml__Head *head,
+enum km_backend_result km_hsm_rewrap(struct km_backend *backend, const Kml__Object *old, const Kml__Metadata *metadata,
                                      Kml__Object *ret);
 
 /* --- the ceremony --- */
