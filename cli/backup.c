@@ -82,7 +82,7 @@ static void job_fini(struct job *job)
 static enum cli_exit read_identities(struct job *job)
 {
     const struct km_client_conf *conf = &job->conf;
-    char message[KM_FILE_MESSAGE_MAX];
+    struct km_error error = {0};
 
     enum cli_exit code = cluster_read_conf(job->config, &job->conf);
     if (code != CLI_OK)
@@ -93,9 +93,8 @@ static enum cli_exit read_identities(struct job *job)
     if (job->quorum > job->n_shares)
         return KM_LOG_FAILURE(CLI_USAGE, "--quorum %u exceeds the number of shares, %u", job->quorum, job->n_shares);
 
-    if (km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */, &job->signer, message,
-                   sizeof(message)) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s", message);
+    if (km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */, &job->signer, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
     return CLI_OK;
 }
 
@@ -203,16 +202,16 @@ static enum km_err describe_snapshot(struct job *job)
 static enum km_err add_master_key(struct job *job)
 {
     ProtobufCBinaryData *text = &job->payload.master_key_file;
-    char message[KM_FILE_MESSAGE_MAX];
+    struct km_error error = {0};
 
     enum km_err err = km_contents_read_master_key(&job->head, job->master_key_path, &job->master_key);
     if (err)
         return err;
     job->payload.master_key = (ProtobufCBinaryData){job->master_key.len, job->master_key.data};
 
-    err = km_file_read(job->master_key_path, MASTER_KEY_FILE_MAX, &text->data, &text->len, message, sizeof(message));
+    err = km_file_read(job->master_key_path, MASTER_KEY_FILE_MAX, &text->data, &text->len, &error);
     if (err)
-        km_log(KM_LOG_ERROR, "%s", message);
+        km_log(KM_LOG_ERROR, "%s", error.reason);
     return err;
 }
 
@@ -312,7 +311,7 @@ static enum km_err write_file(struct job *job, struct km_backup *ret)
 /* Succeeds only if the existing file is as good as the one that would be written now. */
 static enum km_err accept_existing_file(const struct job *job, struct km_backup *ret)
 {
-    char message[KM_FILE_MESSAGE_MAX];
+    struct km_error error = {0};
 
     if (read_own_file(job, ret) != KM_OK || ret->head->content_id.len != sizeof(job->content_id) ||
         memcmp(ret->head->content_id.data, job->content_id, sizeof(job->content_id)) != 0)
@@ -326,8 +325,8 @@ static enum km_err accept_existing_file(const struct job *job, struct km_backup 
                               "under another name",
                               job->out);
 
-    if (km_file_sync_parent(job->out, message, sizeof(message)) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_IO, "%s", message);
+    if (km_file_sync_parent(job->out, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
 
     printf("%s was written already, and no token has changed since.\n", job->out);
     return KM_OK;

@@ -57,20 +57,20 @@ static const char *find_config(const char *config)
 
 enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
 {
-    char message[MESSAGE_LEN] = "";
-    if (km_client_conf_read(find_config(config), ret, message, sizeof(message)) == KM_OK)
+    struct km_error error = {0};
+    if (km_client_conf_read(find_config(config), ret, &error) == KM_OK)
         return CLI_OK;
-    km_log(KM_LOG_ERROR, "%s%s", message, config ? "" : "; --config FILE or KEYMOOT_CONF names another file");
+    km_log(KM_LOG_ERROR, "%s%s", error.reason, config ? "" : "; --config FILE or KEYMOOT_CONF names another file");
     return CLI_CONF;
 }
 
 /* Takes `conf`, also on failure. */
 static enum cli_exit open_conf(const char *config, struct km_client_conf *conf, struct km_client **ret)
 {
-    char message[MESSAGE_LEN] = "";
-    if (km_client_new(conf, ret, message, sizeof(message)) == KM_OK)
+    struct km_error error = {0};
+    if (km_client_new(conf, ret, &error) == KM_OK)
         return CLI_OK;
-    km_log(KM_LOG_ERROR, "%s: %s", find_config(config), message);
+    km_log(KM_LOG_ERROR, "%s: %s", find_config(config), error.reason);
     km_client_conf_fini(conf);
     return CLI_CONF;
 }

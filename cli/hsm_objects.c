@@ -41,18 +41,18 @@ static enum cli_exit open_client(const char *config, struct km_client **ret)
                                        .connect_deadline_ms = CONNECT_MS,
                                        .n_servers = 1}};
     struct km_client_server *server = &self.client.servers[0];
-    char message[1024];
+    struct km_error error = {0};
 
-    if (km_conf_read_subset(config, settings, &self, message, sizeof(message)) != KM_OK) {
-        km_log(KM_LOG_ERROR, "%s; this command needs the server.conf of a server with an HSM", message);
+    if (km_conf_read_subset(config, settings, &self, &error) != KM_OK) {
+        km_log(KM_LOG_ERROR, "%s; this command needs the server.conf of a server with an HSM", error.reason);
         return CLI_CONF;
     }
 
     snprintf(server->name, sizeof(server->name), "%s", self.name);
     snprintf(server->address, sizeof(server->address), "%s", self.address);
-    enum km_err err = km_client_new(&self.client, ret, message, sizeof(message));
+    enum km_err err = km_client_new(&self.client, ret, &error);
     if (err)
-        km_log(KM_LOG_ERROR, "%s: %s", config, message);
+        km_log(KM_LOG_ERROR, "%s: %s", config, error.reason);
 
     km_conf_fini(settings, &self);
     return err ? CLI_CONF : CLI_OK;

@@ -239,7 +239,7 @@ static enum km_err write_pem(const char *path, mode_t mode, BIO *pem, bool repla
 static enum km_err write_pair(const char *cert_path, BIO *cert, const char *key_path, BIO *key, bool is_forced)
 {
     char pending[PKI_PATH_MAX + 16];
-    char message[KM_FILE_MESSAGE_MAX];
+    struct km_error error = {0};
 
     snprintf(pending, sizeof(pending), "%s.incomplete", cert_path);
     bool has_key = km_file_exists(key_path);
@@ -256,8 +256,8 @@ static enum km_err write_pair(const char *cert_path, BIO *cert, const char *key_
     enum km_err err = write_pem(pending, 0644, cert, km_file_exists(pending));
     if (!err)
         err = write_pem(key_path, 0600, key, has_key);
-    if (!err && km_file_rename(pending, cert_path, message, sizeof(message)) != KM_OK)
-        err = KM_LOG_FAILURE(KM_ERR_IO, "%s; run the command again", message);
+    if (!err && km_file_rename(pending, cert_path, &error) != KM_OK)
+        err = KM_LOG_FAILURE(KM_ERR_IO, "%s; run the command again", error.reason);
     return err;
 }
 

@@ -89,20 +89,20 @@ static void on_terminate(uv_signal_t *handle, int signal)
 static void on_hangup(uv_signal_t *handle, int signal)
 {
     struct daemon *daemon = handle->data;
-    char message[KM_SERVER_MESSAGE_MAX];
+    struct km_error error = {0};
     struct km_server_conf conf;
     (void)signal;
     if (daemon->is_stopping || !daemon->server)
         return;
     sd_notify(0, "RELOADING=1");
-    enum km_err err = km_server_conf_read(daemon->conf_path, &conf, message, sizeof(message));
+    enum km_err err = km_server_conf_read(daemon->conf_path, &conf, &error);
     if (!err) {
         km_log_set_level((enum km_log_level)conf.log_level);
         km_server_conf_fini(&conf);
-        err = km_server_reload(daemon->server, message, sizeof(message));
+        err = km_server_reload(daemon->server, &error);
     }
     if (err)
-        km_log(KM_LOG_ERROR, "reload: %s; going on as before", message);
+        km_log(KM_LOG_ERROR, "reload: %s; going on as before", error.reason);
     else
         km_log(KM_LOG_INFO, "certificates and log level were read again");
     sd_notify(0, "READY=1");
@@ -136,7 +136,7 @@ static void raise_limits(void)
 
 static int run(struct daemon *daemon)
 {
-    char message[KM_SERVER_MESSAGE_MAX] = "";
+    struct km_error error = {0};
     const struct km_server_conf *conf = &daemon->conf;
     enum km_err err = km_log_open("keymootd", conf->log, (enum km_log_level)conf->log_level);
     if (err) {
@@ -145,16 +145,15 @@ static int run(struct daemon *daemon)
     }
     raise_limits();
     uv_loop_init(&daemon->loop);
-    err = km_server_start(conf, &daemon->loop, false /* first start */, on_stopped, daemon, &daemon->server, message,
-                          sizeof(message));
+    err = km_server_start(conf, &daemon->loop, false /* first start */, on_stopped, daemon, &daemon->server, &error);
     if (err) {
         if (err == KM_ERR_CORRUPT)
-            snprintf(message + strlen(message), sizeof(message) - strlen(message),
+            snprintf(error.reason + strlen(error.reason), sizeof(error.reason) - strlen(error.reason),
                      " (with an empty folder, and `keymoot cluster replace` to take it in; or, if no server has more, "
                      "`keymoot recover`)");
-        km_log(KM_LOG_ERROR, "cannot start: %s", message);
+        km_log(KM_LOG_ERROR, "cannot start: %s", error.reason);
         if (strcmp(conf->log, "stderr"))
-            fprintf(stderr, "keymootd: cannot start: %s\n", message);
+            fprintf(stderr, "keymootd: cannot start: %s\n", error.reason);
         return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;
     }
     watch(daemon, &daemon->terminate, on_terminate, SIGTERM);
@@ -175,12 +174,12 @@ static int run(struct daemon *daemon)
 
 static int init(const struct km_server_conf *conf, bool is_join)
 {
-    char message[KM_SERVER_MESSAGE_MAX];
+    struct km_error error = {0};
     bool is_repeat = false;
 
-    enum km_err err = km_data_dir_init(conf, is_join, &is_repeat, message, sizeof(message));
+    enum km_err err = km_data_dir_init(conf, is_join, &is_repeat, &error);
     if (err) {
-        fprintf(stderr, "keymootd: %s\n", message);
+        fprintf(stderr, "keymootd: %s\n", error.reason);
         return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;
     }
 
@@ -216,7 +215,8 @@ int main(int argc, char **argv)
     static struct daemon daemon;
     struct km_dev_options dev = {0};
     bool is_check = false, is_init = false, is_join = false, is_dev = false;
-    char message[KM_SERVER_MESSAGE_MAX] = "", *end;
+    struct km_error error = {0};
+    char *end;
     hide_memory();
     int child = km_hsm_child(argv);
     if (child >= 0)
@@ -271,9 +271,9 @@ int main(int argc, char **argv)
         return misused(daemon.conf_path ? "--dir and --port are for --dev" : "--config FILE or --dev is needed");
     if ((is_join && !is_init) || (is_check && is_init))
         return misused(is_check ? "--check and --init do not go together" : "--join is for --init");
-    enum km_err err = km_server_conf_read(daemon.conf_path, &daemon.conf, message, sizeof(message));
+    enum km_err err = km_server_conf_read(daemon.conf_path, &daemon.conf, &error);
     if (err) {
-        fprintf(stderr, "keymootd: %s\n", message);
+        fprintf(stderr, "keymootd: %s\n", error.reason);
         return EXIT_CONF;
     }
     if (daemon.conf.sha1_signatures)

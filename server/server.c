@@ -154,26 +154,20 @@ static void on_fatal(void *arg, const char *why)
 
 /* --- starting --- */
 
-struct message {
-    char *text;
-    size_t len;
-};
-
 static enum km_err start_tls(const struct km_server_conf *conf, struct km_tls **ret_server, struct km_tls **ret_client,
-                             struct message m)
+                             struct km_error *error)
 {
     struct km_identity self;
     struct km_tls *server = NULL, *client = NULL;
     enum km_err err =
-        km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, true /* server */, &server, m.text, m.len);
+        km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, true /* server */, &server, error);
     if (!err)
-        err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* client */, &client, m.text,
-                         m.len);
+        err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* client */, &client, error);
     if (err)
         goto out;
     self = *km_tls_self(server);
     if (self.role != KM_ROLE_SERVER || strcmp(self.name, conf->name)) {
-        snprintf(m.text, m.len, "%s: is the certificate of %s, expected spiffe://%s/server/%s", conf->certificate,
+        km_error_set(error, "%s: is the certificate of %s, expected spiffe://%s/server/%s", conf->certificate,
                  self.uri, conf->cluster, conf->name);
         err = KM_ERR_IDENTITY;
         goto out;
@@ -189,14 +183,13 @@ out:
     return err;
 }
 
-static enum km_err start_backend(struct km_server *server, struct message m)
+static enum km_err start_backend(struct km_server *server, struct km_error *error)
 {
     struct km_secret master = KM_SECRET_EMPTY;
-    enum km_err err = km_master_key_read(server->conf->master_key, server->conf->cluster, &master, m.text, m.len);
-    char ignored[256]; /* after a rotation, the next key alone is enough */
+    enum km_err err = km_master_key_read(server->conf->master_key, server->conf->cluster, &master, error);
     if (err)
         err =
-            km_master_key_read(server->conf->next_master_key, server->conf->cluster, &master, ignored, sizeof(ignored));
+            km_master_key_read(server->conf->next_master_key, server->conf->cluster, &master, NULL);
     if (err)
         return err;
     struct km_backend *builtin = NULL;
@@ -204,23 +197,23 @@ static enum km_err start_backend(struct km_server *server, struct message m)
     err = km_builtin_open(&master, &builtin);
     km_secret_free(&master);
     if (err) {
-        snprintf(m.text, m.len, "the built-in back end cannot start: %s", km_err_text(err));
+        km_error_set(error, "the built-in back end cannot start: %s", km_err_text(err));
         return err;
     }
     if (server->conf->hsm.is_there)
-        err = km_hsm_open(&server->conf->hsm.conf, builtin, &router.hsm, m.text, m.len);
+        err = km_hsm_open(&server->conf->hsm.conf, builtin, &router.hsm, error);
     if (err) {
         builtin->ops->close(builtin);
         return err;
     }
     err = km_router_open(builtin, &router, &server->backend);
     if (err)
-        snprintf(m.text, m.len, "the back ends cannot start: %s", km_err_text(err));
+        km_error_set(error, "the back ends cannot start: %s", km_err_text(err));
     return err;
 }
 
 /* Opens the Raft log and the audit log while no command can replace the former. */
-static enum km_err open_logs(struct km_server *server, struct message m)
+static enum km_err open_logs(struct km_server *server, struct km_error *error)
 {
     const struct km_server_conf *conf = server->conf;
     char audit[DIR_MAX + 16];
@@ -234,43 +227,42 @@ static enum km_err open_logs(struct km_server *server, struct message m)
         err = km_data_dir_check_complete(&dir);
     if (!err)
         err = km_disk_sqlite_open(dir.log, conf->mark_dir, conf->cluster, conf->id, conf->name, server->loop,
-                                  &server->disk, dir.message, sizeof(dir.message));
+                                  &server->disk, &dir.error);
     if (!err)
-        err = km_audit_open(audit, conf->id, (enum km_audit_class)conf->audit, &server->audit, dir.message,
-                            sizeof(dir.message));
+        err = km_audit_open(audit, conf->id, (enum km_audit_class)conf->audit, &server->audit, &dir.error);
     if (!err)
         err = km_data_dir_activate(&dir, server->audit);
 
     if (err)
-        snprintf(m.text, m.len, "%s", dir.message);
+        km_error_set(error, "%s", dir.error.reason);
     km_data_dir_close(&dir);
     return err;
 }
 
-static enum km_err start_state(struct km_server *server, struct message m)
+static enum km_err start_state(struct km_server *server, struct km_error *error)
 {
-    enum km_err err = open_logs(server, m);
+    enum km_err err = open_logs(server, error);
     if (err)
         return err;
 
     server->store = km_store_new();
     err = server->store ? km_world_uv_new(server->loop, &server->world) : KM_ERR_NOMEM;
     if (err)
-        snprintf(m.text, m.len, "%s", km_err_text(err));
+        km_error_set(error, "%s", km_err_text(err));
     return err;
 }
 
-static enum km_err start_link(struct km_server *server, struct message m)
+static enum km_err start_link(struct km_server *server, struct km_error *error)
 {
     const struct km_server_conf *conf = server->conf;
     char dir[DIR_MAX + 16];
     EVP_PKEY *member_key = NULL;
 
     part_of(conf, "raft", dir);
-    enum km_err err = km_member_key_open(dir, &member_key, m.text, m.len);
+    enum km_err err = km_member_key_open(dir, &member_key, error);
     if (!err)
         err = km_peers_open(server->loop, conf->id, member_key, conf->peer_address, server->server_tls,
-                            server->client_tls, &server->link, m.text, m.len);
+                            server->client_tls, &server->link, error);
 
     EVP_PKEY_free(member_key);
     return err;
@@ -283,7 +275,7 @@ static unsigned erase_period_ms(const struct km_server_conf *conf)
     return conf->erase_within_s * 1000 / 4;
 }
 
-static enum km_err start_replica(struct km_server *server, bool is_first_start, struct message m)
+static enum km_err start_replica(struct km_server *server, bool is_first_start, struct km_error *error)
 {
     const struct km_server_conf *conf = server->conf;
     struct km_member self = {.id = conf->id};
@@ -294,10 +286,10 @@ static enum km_err start_replica(struct km_server *server, bool is_first_start, 
     snprintf(self.peer_address, sizeof(self.peer_address), "%s", conf->peer_address);
     enum km_err err = km_member_pack(&self, packed);
     if (err) {
-        snprintf(m.text, m.len, "name, zone or addresses are too long");
+        km_error_set(error, "name, zone or addresses are too long");
         return err;
     }
-    err = start_link(server, m);
+    err = start_link(server, error);
     if (err)
         return err;
     struct km_replica_conf replica = {.id = conf->id,
@@ -312,7 +304,7 @@ static enum km_err start_replica(struct km_server *server, bool is_first_start, 
                                       .n_peers = conf->n_members,
                                       .quota = &conf->quota};
     return km_replica_start(&replica, server->world, server->disk, server->link, server->store, on_fatal, server,
-                            &server->replica, m.text, m.len);
+                            &server->replica, error);
 }
 
 /* One identity gets half of a pool, and can use every core with it. With an HSM, key generation
@@ -326,7 +318,7 @@ static unsigned keygen_threads(const struct km_server_conf *conf, unsigned cores
     return 2 * cores;
 }
 
-static enum km_err start_service(struct km_server *server, struct message m)
+static enum km_err start_service(struct km_server *server, struct km_error *error)
 {
     const struct km_server_conf *conf = server->conf;
     unsigned cores = (unsigned)sysconf(_SC_NPROCESSORS_ONLN), usual = 2 * (cores + 2);
@@ -359,14 +351,13 @@ static enum km_err start_service(struct km_server *server, struct message m)
     enum km_err err = km_service_new(&service, server->store, server->replica, server->backend, server->audit,
                                      conf->access, &server->service);
     if (err) {
-        snprintf(m.text, m.len, "the service cannot start: %s", km_err_text(err));
+        km_error_set(error, "the service cannot start: %s", km_err_text(err));
         return err;
     }
-    return km_front_open(&front, server->server_tls, km_service_on_request, server->service, &server->front, m.text,
-                         m.len);
+    return km_front_open(&front, server->server_tls, km_service_on_request, server->service, &server->front, error);
 }
 
-static enum km_err start_web(struct km_server *server, struct message m)
+static enum km_err start_web(struct km_server *server, struct km_error *error)
 {
     if (!server->conf->web_address)
         return KM_OK;
@@ -376,7 +367,7 @@ static enum km_err start_web(struct km_server *server, struct message m)
                                           .front = server->front,
                                           .backend = server->backend,
                                           .certificate_end = km_tls_self(server->server_tls)->not_after};
-    return km_web_open(server->conf->web_address, km_metrics_pages, &server->metrics, &server->web, m.text, m.len);
+    return km_web_open(server->conf->web_address, km_metrics_pages, &server->metrics, &server->web, error);
 }
 
 static void on_given_up(void *arg, bool is_failed)
@@ -387,30 +378,29 @@ static void on_given_up(void *arg, bool is_failed)
 
 enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, bool is_first_start,
                             void (*on_stopped)(void *arg, bool is_failed), void *arg, struct km_server **ret,
-                            char *ret_message, size_t message_len)
+                            struct km_error *error)
 {
-    struct message m = {ret_message, message_len};
     struct km_server *server = calloc(1, sizeof(*server));
     bool is_gone = false;
     if (!server || uv_async_init(loop, &server->fatal, on_fatal_async)) {
         free(server);
-        snprintf(ret_message, message_len, "%s", km_err_text(KM_ERR_NOMEM));
+        km_error_set(error, "%s", km_err_text(KM_ERR_NOMEM));
         return KM_ERR_NOMEM;
     }
     server->conf = conf;
     server->loop = loop;
     server->fatal.data = server;
-    enum km_err err = start_tls(conf, &server->server_tls, &server->client_tls, m);
+    enum km_err err = start_tls(conf, &server->server_tls, &server->client_tls, error);
     if (!err)
-        err = start_backend(server, m);
+        err = start_backend(server, error);
     if (!err)
-        err = start_state(server, m);
+        err = start_state(server, error);
     if (!err)
-        err = start_replica(server, is_first_start, m);
+        err = start_replica(server, is_first_start, error);
     if (!err)
-        err = start_service(server, m);
+        err = start_service(server, error);
     if (!err)
-        err = start_web(server, m);
+        err = start_web(server, error);
     if (!err) {
         server->on_stopped = on_stopped;
         server->arg = arg;
@@ -425,17 +415,16 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
     return err;
 }
 
-enum km_err km_server_reload(struct km_server *server, char *ret_message, size_t message_len)
+enum km_err km_server_reload(struct km_server *server, struct km_error *error)
 {
-    struct message m = {ret_message, message_len};
     struct km_tls *server_tls = NULL, *client_tls = NULL;
-    enum km_err err = start_tls(server->conf, &server_tls, &client_tls, m);
+    enum km_err err = start_tls(server->conf, &server_tls, &client_tls, error);
     if (err)
         return err;
 
     err = km_peers_set_tls(server->link, server_tls, client_tls);
     if (err) {
-        snprintf(m.text, m.len, "cannot sign the new certificate's key with the member key");
+        km_error_set(error, "cannot sign the new certificate's key with the member key");
         km_tls_unref(server_tls);
         km_tls_unref(client_tls);
         return err;

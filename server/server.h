@@ -11,24 +11,23 @@
 
 #include <uv.h>
 
-#define KM_SERVER_MESSAGE_MAX 1024
 
 struct km_server;
 
 /* Starts everything. `conf` is borrowed as long as the server lives. `is_first_start`: just provisioned by this
  * process. `on_stopped` is called on the loop when all is down, after km_server_stop or after an error that ends the
- * server (then `is_failed`); the server is gone by then. Errors, with `ret_message`: those of the parts; nothing is
+ * server (then `is_failed`); the server is gone by then. Errors, with `error`: those of the parts; nothing is
  * left running. */
 enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, bool is_first_start,
                             void (*on_stopped)(void *arg, bool is_failed), void *arg, struct km_server **ret,
-                            char *ret_message, size_t message_len) KM_CHECKED;
+                            struct km_error *error) KM_CHECKED;
 
 /* Stops accepting, answers what is in work, hands leadership over, closes. */
 void km_server_stop(struct km_server *server);
 
-/* New connections use the certificates that now stand in the files. Errors, with `ret_message`: as km_tls_new; the old
+/* New connections use the certificates that now stand in the files. Errors, with `error`: as km_tls_new; the old
  * ones stay. */
-enum km_err km_server_reload(struct km_server *server, char *ret_message, size_t message_len) KM_CHECKED;
+enum km_err km_server_reload(struct km_server *server, struct km_error *error) KM_CHECKED;
 
 /* For --dev: the service, borrowed. */
 struct km_service *km_server_service(struct km_server *server);

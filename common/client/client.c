@@ -53,23 +53,22 @@ static bool is_same_file(const struct stat *a, const struct stat *b)
            a->st_mtim.tv_sec == b->st_mtim.tv_sec && a->st_mtim.tv_nsec == b->st_mtim.tv_nsec;
 }
 
-enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret, char *ret_message, size_t message_len)
+enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret, struct km_error *error)
 {
     struct km_tls *tls = NULL;
     enum km_err err;
     /* In a host process nothing of ours may run at its exit, and its openssl.cnf is not about us. */
     if (OPENSSL_init_ssl(OPENSSL_INIT_NO_ATEXIT | OPENSSL_INIT_NO_LOAD_CONFIG, NULL) != 1) {
-        snprintf(ret_message, message_len, "OpenSSL cannot be initialised");
+        km_error_set(error, "OpenSSL cannot be initialised");
         return KM_ERR_TLS;
     }
     struct km_client *client = calloc(1, sizeof(*client));
     if (!client) {
-        snprintf(ret_message, message_len, "out of memory");
+        km_error_set(error, "out of memory");
         return KM_ERR_NOMEM;
     }
     (void)stamp(conf, client->stamps);
-    err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */, &tls, ret_message,
-                     message_len);
+    err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */, &tls, error);
     if (err != KM_OK)
         goto out;
     km_pace_init(&client->pace);
@@ -78,7 +77,7 @@ enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret, c
     client->membership.n_configured = conf->n_servers;
     err = km_pool_new(&client->conf, tls, &client->pool);
     if (err != KM_OK) {
-        snprintf(ret_message, message_len, "out of memory");
+        km_error_set(error, "out of memory");
         goto out;
     }
     snprintf(client->program, sizeof(client->program), "%s", program_invocation_short_name);
@@ -95,7 +94,7 @@ out:
 static void renew(struct km_client *client)
 {
     struct stat stamps[N_FILES];
-    char message[256];
+    struct km_error error = {0};
     struct km_tls *tls;
     const struct km_client_conf *conf = &client->conf;
     bool is_renewed = false;
@@ -105,9 +104,8 @@ static void renew(struct km_client *client)
         is_renewed |= !is_same_file(&stamps[i], &client->stamps[i]);
     if (!is_renewed)
         return;
-    if (km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */, &tls, message,
-                   sizeof(message)) != KM_OK) {
-        km_log(KM_LOG_DEBUG, "renewed certificates are not taken: %s", message);
+    if (km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */, &tls, &error) != KM_OK) {
+        km_log(KM_LOG_DEBUG, "renewed certificates are not taken: %s", error.reason);
         return;
     }
     memcpy(client->stamps, stamps, sizeof(stamps));

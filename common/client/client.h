@@ -41,16 +41,14 @@ struct km_client_conf {
 };
 
 /* Reads client.conf. Errors as km_conf_read. Free with km_client_conf_fini. */
-enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret, char *ret_message,
-                                size_t message_len) KM_CHECKED;
+enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret, struct km_error *error) KM_CHECKED;
 void km_client_conf_fini(struct km_client_conf *conf);
 
 struct km_client;
 
 /* A client for `conf` (whose strings it takes over on success). Reads certificates and key now, connects lazily.
  * Thread-safe afterwards. Errors: as km_tls_new. */
-enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret, char *ret_message,
-                          size_t message_len) KM_CHECKED;
+enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret, struct km_error *error) KM_CHECKED;
 
 /* Closes every connection (C_Finalize); the client stays usable and reconnects on the next call. Reads renewed
  * certificates where they can be read. */

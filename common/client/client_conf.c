@@ -71,14 +71,14 @@ static const struct km_conf_row rows[] = {
 };
 /* clang-format on */
 
-enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret, char *ret_message, size_t message_len)
+enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret, struct km_error *error)
 {
     struct km_client_conf conf = {0};
-    enum km_err err = km_conf_read(path, rows, &conf, ret_message, message_len);
+    enum km_err err = km_conf_read(path, rows, &conf, error);
     if (err != KM_OK)
         return err;
     if (conf.n_servers == 0) {
-        snprintf(ret_message, message_len,
+        km_error_set(error,
                  "%s: [servers] is empty: expected at least one <name> = <zone> <host>:<port>", path);
         km_client_conf_fini(&conf);
         return KM_ERR_CONF;

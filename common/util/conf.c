@@ -33,8 +33,7 @@ struct reader {
     const char *path;
     const struct km_conf_row *rows;
     void *target;
-    char *message;
-    size_t message_len;
+    struct km_error *error;
     char *text;
     struct entry *entries; /* in file order */
     size_t n_entries;
@@ -52,7 +51,7 @@ static enum km_err fail(struct reader *r, unsigned line, const char *section, co
     char shown[FOUND_MAX + 4];
     snprintf(shown, sizeof(shown), "%.*s%s", FOUND_MAX, found, strlen(found) > FOUND_MAX ? "..." : "");
     km_sanitize_text(shown);
-    snprintf(r->message, r->message_len, "%s:%u: [%s]%s%s: found %s, expected %s", r->path, line, section,
+    km_error_set(r->error, "%s:%u: [%s]%s%s: found %s, expected %s", r->path, line, section,
              key[0] != '\0' ? " " : "", key, shown, expected);
     return KM_ERR_CONF;
 }
@@ -81,23 +80,23 @@ static enum km_err read_text(struct reader *r)
     enum km_err err = KM_ERR_IO;
     if (!r->text) {
         err = KM_ERR_NOMEM;
-        snprintf(r->message, r->message_len, "%s: %s", r->path, km_err_text(err));
+        km_error_set(r->error, "%s: %s", r->path, km_err_text(err));
         goto out;
     }
     if (file)
         n = fread(r->text, 1, FILE_MAX + 1, file);
     if (!file || ferror(file)) {
-        snprintf(r->message, r->message_len, "%s: cannot be read: %s", r->path, strerror(errno));
+        km_error_set(r->error, "%s: cannot be read: %s", r->path, strerror(errno));
         goto out;
     }
     if (n > FILE_MAX) {
-        snprintf(r->message, r->message_len, "%s: is larger than %u bytes, so no configuration", r->path, FILE_MAX);
+        km_error_set(r->error, "%s: is larger than %u bytes, so no configuration", r->path, FILE_MAX);
         err = KM_ERR_CONF;
         goto out;
     }
     r->text[n] = '\0';
     if (strlen(r->text) != n) {
-        snprintf(r->message, r->message_len, "%s: holds a NUL byte, so it is no text", r->path);
+        km_error_set(r->error, "%s: holds a NUL byte, so it is no text", r->path);
         err = KM_ERR_CONF;
         goto out;
     }
@@ -280,7 +279,7 @@ static enum km_err set_path(struct reader *r, void *field, const char *value)
     char copy[PATH_MAX], folder[PATH_MAX], whole[2 * PATH_MAX];
     snprintf(copy, sizeof(copy), "%s", r->path);
     if (!realpath(dirname(copy), folder)) {
-        snprintf(r->message, r->message_len, "%s: its folder cannot be read: %s", r->path, strerror(errno));
+        km_error_set(r->error, "%s: its folder cannot be read: %s", r->path, strerror(errno));
         return KM_ERR_IO;
     }
     snprintf(whole, sizeof(whole), "%s/%s", strcmp(folder, "/") == 0 ? "" : folder, value);
@@ -466,17 +465,16 @@ static void clear(const struct km_conf_row *rows, void *target)
 }
 
 static enum km_err read_file(const char *path, const struct km_conf_row *rows, bool ignores_unknown, void *target,
-                             char *ret_message, size_t message_len)
+                             struct km_error *error)
 {
     struct reader r = {.path = path,
                        .rows = rows,
                        .target = target,
-                       .message = ret_message,
-                       .message_len = message_len,
+                       .error = error,
                        .ignores_unknown = ignores_unknown};
     enum km_err err;
     clear(rows, target);
-    snprintf(ret_message, message_len, "%s: %s", path, km_err_text(KM_ERR_NOMEM));
+    km_error_set(error, "%s: %s", path, km_err_text(KM_ERR_NOMEM));
     if ((err = read_text(&r)) != KM_OK)
         goto out;
     if ((err = scan_text(&r)) != KM_OK)
@@ -487,7 +485,6 @@ static enum km_err read_file(const char *path, const struct km_conf_row *rows, b
         goto out;
     if ((err = set_absent(&r)) != KM_OK)
         goto out;
-    ret_message[0] = '\0';
 out:
     if (err != KM_OK)
         km_conf_fini(rows, target);
@@ -497,16 +494,14 @@ out:
     return err;
 }
 
-enum km_err km_conf_read(const char *path, const struct km_conf_row *rows, void *target, char *ret_message,
-                         size_t message_len)
+enum km_err km_conf_read(const char *path, const struct km_conf_row *rows, void *target, struct km_error *error)
 {
-    return read_file(path, rows, false /* ignores_unknown */, target, ret_message, message_len);
+    return read_file(path, rows, false /* ignores_unknown */, target, error);
 }
 
-enum km_err km_conf_read_subset(const char *path, const struct km_conf_row *rows, void *target, char *ret_message,
-                                size_t message_len)
+enum km_err km_conf_read_subset(const char *path, const struct km_conf_row *rows, void *target, struct km_error *error)
 {
-    return read_file(path, rows, true /* ignores_unknown */, target, ret_message, message_len);
+    return read_file(path, rows, true /* ignores_unknown */, target, error);
 }
 
 void km_conf_fini(const struct km_conf_row *rows, void *target)

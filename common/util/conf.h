@@ -34,14 +34,12 @@ struct km_conf_row {
 };
 
 /* Reads `path` into `target` by the table `rows` (ended by a row with section NULL). On failure `target` holds nothing
- * to free and `ret_message` (of `message_len` bytes) says "FILE:LINE: [section] key: found ..., expected ...". Unknown
+ * to free and `error` says "FILE:LINE: [section] key: found ..., expected ...". Unknown
  * sections and keys and doubled keys are errors. Errors: KM_ERR_CONF, KM_ERR_IO (cannot be read), KM_ERR_NOMEM. */
-enum km_err km_conf_read(const char *path, const struct km_conf_row *rows, void *target, char *ret_message,
-                         size_t message_len) KM_CHECKED;
+enum km_err km_conf_read(const char *path, const struct km_conf_row *rows, void *target, struct km_error *error) KM_CHECKED;
 
 /* As km_conf_read, but ignores the sections and keys that `rows` does not name. */
-enum km_err km_conf_read_subset(const char *path, const struct km_conf_row *rows, void *target, char *ret_message,
-                                size_t message_len) KM_CHECKED;
+enum km_err km_conf_read_subset(const char *path, const struct km_conf_row *rows, void *target, struct km_error *error) KM_CHECKED;
 
 /* Frees the strings that the table's rows put into `target` and zeroes them. Sections are the caller's. */
 void km_conf_fini(const struct km_conf_row *rows, void *target);

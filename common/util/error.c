@@ -6,7 +6,11 @@
 
 #include "common/pkcs11/cryptoki.h"
 
+#include <errno.h>
 #include <openssl/err.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
 
 static const struct {
     const char *text;
@@ -16,6 +20,55 @@ static const struct {
              KM_ERRORS(KM_ERR_ROW)
 #undef KM_ERR_ROW
 };
+
+static void set_reason(struct km_error *error, const char *format, va_list args)
+    __attribute__((format(printf, 2, 0)));
+
+static void set_reason(struct km_error *error, const char *format, va_list args)
+{
+    char reason[KM_ERROR_REASON_MAX];
+    int saved_errno = errno;
+
+    if (!error)
+        return;
+
+    /* The arguments may point into error->reason. */
+    vsnprintf(reason, sizeof(reason), format, args);
+    memcpy(error->reason, reason, strlen(reason) + 1);
+    errno = saved_errno;
+}
+
+void km_error_set(struct km_error *error, const char *format, ...)
+{
+    va_list args;
+
+    va_start(args, format);
+    set_reason(error, format, args);
+    va_end(args);
+}
+
+enum km_err km_fail(struct km_error *error, enum km_err err, const char *format, ...)
+{
+    va_list args;
+
+    va_start(args, format);
+    set_reason(error, format, args);
+    va_end(args);
+    return err;
+}
+
+unsigned long km_fail_rv(struct km_error *error, unsigned long rv, const char *format, ...)
+{
+    va_list args;
+
+    va_start(args, format);
+    set_reason(error, format, args);
+    va_end(args);
+
+    if (error)
+        error->rv = rv;
+    return rv;
+}
 
 const char *km_err_text(enum km_err err)
 {

@@ -40,6 +40,28 @@ enum km_err {
 
 #define KM_CHECKED __attribute__((warn_unused_result))
 
+#define KM_ERROR_REASON_MAX 1024 /* bytes, including the terminating NUL */
+
+/* The details of a failure. A function that can explain a failure takes `struct km_error *error` as
+ * its last parameter and fills it when it fails. The caller provides it, initialized with {0}. */
+struct km_error {
+    unsigned long rv; /* the CK_RV for the application; 0 (CKR_OK) if the function chose none */
+    char reason[KM_ERROR_REASON_MAX]; /* one line for a person; never contains a secret */
+};
+
+/* Sets the reason, truncating it if necessary. The arguments may include error->reason itself, to
+ * add context to it. `error` may be NULL. Preserves errno. */
+void km_error_set(struct km_error *error, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+
+/* Sets the reason as km_error_set does, and returns `err`. */
+enum km_err km_fail(struct km_error *error, enum km_err err, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+
+/* Sets the reason as km_error_set does, stores `rv` in error->rv, and returns `rv`. */
+unsigned long km_fail_rv(struct km_error *error, unsigned long rv, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+
 /* The text of `err`, never NULL; static storage. */
 const char *km_err_text(enum km_err err);
 

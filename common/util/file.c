@@ -20,9 +20,9 @@
 
 #define PRIVATE_MODE 0600
 
-static enum km_err fail(const char *verb, const char *path, char *ret_message, size_t message_len)
+static enum km_err fail(const char *verb, const char *path, struct km_error *error)
 {
-    snprintf(ret_message, message_len, "cannot %s %s: %s", verb, path, strerror(errno));
+    km_error_set(error, "cannot %s %s: %s", verb, path, strerror(errno));
     return KM_ERR_IO;
 }
 
@@ -34,13 +34,13 @@ static int open_parent(const char *path, int flags)
     return open(dirname(copy), flags | O_CLOEXEC, PRIVATE_MODE);
 }
 
-enum km_err km_file_sync_parent(const char *path, char *ret_message, size_t message_len)
+enum km_err km_file_sync_parent(const char *path, struct km_error *error)
 {
     enum km_err err = KM_OK;
 
     int fd = open_parent(path, O_RDONLY | O_DIRECTORY);
     if (fd < 0 || fsync(fd) != 0)
-        err = fail("sync the directory of", path, ret_message, message_len);
+        err = fail("sync the directory of", path, error);
 
     if (fd >= 0)
         close(fd);
@@ -106,27 +106,27 @@ static bool publish(int fd, const char *temporary, const char *path, enum km_fil
 }
 
 enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len, enum km_file_policy policy,
-                          char *ret_message, size_t message_len)
+                          struct km_error *error)
 {
     char temporary[PATH_MAX] = "";
     enum km_err err;
 
     int fd = open_temporary(path, policy, temporary);
     if (fd < 0)
-        return fail("create", path, ret_message, message_len);
+        return fail("create", path, error);
 
     if (fill(fd, mode, data, len) && publish(fd, temporary, path, policy)) {
         /* Drop the cached pages, so that a caller that reads the file back reads the medium. */
         posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
         close(fd);
-        return km_file_sync_parent(path, ret_message, message_len);
+        return km_file_sync_parent(path, error);
     }
 
     if (errno == EEXIST) {
-        snprintf(ret_message, message_len, "%s exists already and was left as it is; choose another name", path);
+        km_error_set(error, "%s exists already and was left as it is; choose another name", path);
         err = KM_ERR_EXISTS;
     } else {
-        err = fail("write", path, ret_message, message_len);
+        err = fail("write", path, error);
     }
 
     close(fd);
@@ -152,8 +152,7 @@ static bool read_exactly(int fd, uint8_t *data, size_t len)
     return true;
 }
 
-enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t *ret_len, char *ret_message,
-                         size_t message_len)
+enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
     uint8_t *data = NULL;
     enum km_err err = KM_OK;
@@ -162,24 +161,24 @@ enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
     if (fd < 0) {
         err = errno == ENOENT ? KM_ERR_NOT_FOUND : KM_ERR_IO;
-        fail("read", path, ret_message, message_len);
+        fail("read", path, error);
         return err;
     }
 
     if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode)) {
-        snprintf(ret_message, message_len, "cannot read %s: not a regular file", path);
+        km_error_set(error, "cannot read %s: not a regular file", path);
         err = KM_ERR_IO;
         goto out;
     }
     if ((uint64_t)st.st_size > len_max) {
-        snprintf(ret_message, message_len, "cannot read %s: larger than %zu bytes", path, len_max);
+        km_error_set(error, "cannot read %s: larger than %zu bytes", path, len_max);
         err = KM_ERR_TOO_LARGE;
         goto out;
     }
 
     data = calloc(1, (size_t)st.st_size + 1);
     if (!data || !read_exactly(fd, data, (size_t)st.st_size)) {
-        fail("read", path, ret_message, message_len);
+        fail("read", path, error);
         err = data ? KM_ERR_IO : KM_ERR_NOMEM;
         goto out;
     }
@@ -200,24 +199,24 @@ bool km_file_exists(const char *path)
     return lstat(path, &st) == 0 || (errno != ENOENT && errno != ENOTDIR);
 }
 
-enum km_err km_file_rename(const char *from, const char *to, char *ret_message, size_t message_len)
+enum km_err km_file_rename(const char *from, const char *to, struct km_error *error)
 {
     if (rename(from, to) != 0) {
-        snprintf(ret_message, message_len, "cannot rename %s to %s: %s", from, to, strerror(errno));
+        km_error_set(error, "cannot rename %s to %s: %s", from, to, strerror(errno));
         return KM_ERR_IO;
     }
-    return km_file_sync_parent(to, ret_message, message_len);
+    return km_file_sync_parent(to, error);
 }
 
-enum km_err km_directory_create(const char *path, char *ret_message, size_t message_len)
+enum km_err km_directory_create(const char *path, struct km_error *error)
 {
     struct stat st;
 
     if (stat(path, &st) == 0 && S_ISDIR(st.st_mode))
         return KM_OK;
     if (mkdir(path, 0700) != 0)
-        return fail("create the directory", path, ret_message, message_len);
-    return km_file_sync_parent(path, ret_message, message_len);
+        return fail("create the directory", path, error);
+    return km_file_sync_parent(path, error);
 }
 
 static int remove_entry(const char *path, const struct stat *st, int type, struct FTW *position)
@@ -227,9 +226,9 @@ static int remove_entry(const char *path, const struct stat *st, int type, struc
     return type == FTW_DP ? rmdir(path) : unlink(path);
 }
 
-enum km_err km_directory_remove(const char *path, char *ret_message, size_t message_len)
+enum km_err km_directory_remove(const char *path, struct km_error *error)
 {
     if (km_file_exists(path) && nftw(path, remove_entry, 16 /* descriptors */, FTW_DEPTH | FTW_PHYS) != 0)
-        return fail("remove", path, ret_message, message_len);
+        return fail("remove", path, error);
     return KM_OK;
 }

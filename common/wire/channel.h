@@ -36,10 +36,10 @@ struct km_tls;
 /* Reads certificate chain, private key (PEM; the key must not be readable by others) and trusted CA. `cluster` is the
  * only cluster whose identities are accepted. `is_server` tells which side's role this end plays in handshakes.
  * TLS 1.3 only; X25519MLKEM768 is preferred where OpenSSL has it; both sides present certificates.
- * Errors: KM_ERR_IO, KM_ERR_TLS, KM_ERR_IDENTITY; `ret_message` says which file and why. The caller frees with
+ * Errors: KM_ERR_IO, KM_ERR_TLS, KM_ERR_IDENTITY; `error` says which file and why. The caller frees with
  * km_tls_unref. */
 enum km_err km_tls_new(const char *cluster, const char *cert_path, const char *key_path, const char *ca_path,
-                       bool is_server, struct km_tls **ret, char *ret_message, size_t message_len) KM_CHECKED;
+                       bool is_server, struct km_tls **ret, struct km_error *error) KM_CHECKED;
 struct km_tls *km_tls_ref(struct km_tls *tls);
 void km_tls_unref(struct km_tls *tls);
 

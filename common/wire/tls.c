@@ -27,22 +27,6 @@
 #define CIPHERS "TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_GCM_SHA256"
 
 /* What a caller wants to be told; filled by fail(). */
-struct message {
-    char *text;
-    size_t len;
-};
-
-static enum km_err fail(struct message message, enum km_err err, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
-static enum km_err fail(struct message message, enum km_err err, const char *format, ...)
-{
-    va_list args;
-    va_start(args, format);
-    vsnprintf(message.text, message.len, format, args);
-    va_end(args);
-    return err;
-}
-
 static const char *last_reason(void)
 {
     const char *text = ERR_reason_error_string(ERR_peek_last_error());
@@ -146,23 +130,23 @@ static int ticket_cb(SSL *ssl, SSL_SESSION *session)
 
 /* --- reading files */
 
-static enum km_err read_certificates(SSL_CTX *ctx, const char *path, X509 **ret_leaf, struct message message)
+static enum km_err read_certificates(SSL_CTX *ctx, const char *path, X509 **ret_leaf, struct km_error *error)
 {
     enum km_err err = KM_OK;
     X509 *leaf = NULL, *next = NULL;
     BIO *file = BIO_new_file(path, "re");
     if (!file)
-        return fail(message, KM_ERR_IO, "%s: %s", path, strerror(errno));
+        return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
     leaf = PEM_read_bio_X509_AUX(file, NULL, no_passphrase, NULL);
     if (!leaf || SSL_CTX_use_certificate(ctx, leaf) != 1) {
-        err = fail(message, KM_ERR_TLS, "%s: no usable certificate: %s", path, last_reason());
+        err = km_fail(error, KM_ERR_TLS, "%s: no usable certificate: %s", path, last_reason());
         goto out;
     }
     for (int n = 1; (next = PEM_read_bio_X509(file, NULL, no_passphrase, NULL)); n++) {
         if (n == CHAIN_MAX || SSL_CTX_add0_chain_cert(ctx, next) != 1) {
             X509_free(next);
             err =
-                fail(message, KM_ERR_TLS, "%s: more than %d certificates, or one that cannot be used", path, CHAIN_MAX);
+                km_fail(error, KM_ERR_TLS, "%s: more than %d certificates, or one that cannot be used", path, CHAIN_MAX);
             goto out;
         }
     }
@@ -175,25 +159,25 @@ out:
 }
 
 /* The file's bytes, in memory made for secrets. */
-static enum km_err read_secret(const char *path, struct km_secret *ret, struct message message)
+static enum km_err read_secret(const char *path, struct km_secret *ret, struct km_error *error)
 {
     enum km_err err;
     struct stat st;
     struct km_secret bytes = KM_SECRET_EMPTY;
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
     if (fd < 0)
-        return fail(message, KM_ERR_IO, "%s: %s", path, strerror(errno));
+        return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
     if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode) || st.st_size <= 0 || st.st_size > KEY_FILE_MAX) {
-        err = fail(message, KM_ERR_IO, "%s: not a file of 1 to %d bytes", path, KEY_FILE_MAX);
+        err = km_fail(error, KM_ERR_IO, "%s: not a file of 1 to %d bytes", path, KEY_FILE_MAX);
         goto out;
     }
     if (st.st_mode & S_IRWXO) {
-        err = fail(message, KM_ERR_IO, "%s: open to others (mode %04o): chmod o= it", path, st.st_mode & 07777u);
+        err = km_fail(error, KM_ERR_IO, "%s: open to others (mode %04o): chmod o= it", path, st.st_mode & 07777u);
         goto out;
     }
     err = km_secret_new(&bytes, (size_t)st.st_size);
     if (err != KM_OK) {
-        err = fail(message, err, "%s: no locked memory for the key (see ulimit -l)", path);
+        err = km_fail(error, err, "%s: no locked memory for the key (see ulimit -l)", path);
         goto out;
     }
     size_t have = 0;
@@ -202,7 +186,7 @@ static enum km_err read_secret(const char *path, struct km_secret *ret, struct m
         if (n < 0 && errno == EINTR)
             n = 0;
         else if (n <= 0) {
-            err = fail(message, KM_ERR_IO, "%s: %s", path, n < 0 ? strerror(errno) : "shrank while it was read");
+            err = km_fail(error, KM_ERR_IO, "%s: %s", path, n < 0 ? strerror(errno) : "shrank while it was read");
             goto out;
         }
     }
@@ -213,43 +197,43 @@ out:
     return err;
 }
 
-static enum km_err read_key(SSL_CTX *ctx, const char *path, struct message message)
+static enum km_err read_key(SSL_CTX *ctx, const char *path, struct km_error *error)
 {
     struct km_secret bytes = KM_SECRET_EMPTY;
     EVP_PKEY *key = NULL;
     BIO *bio = NULL;
-    enum km_err err = read_secret(path, &bytes, message);
+    enum km_err err = read_secret(path, &bytes, error);
     if (err != KM_OK)
         return err;
     bio = BIO_new_mem_buf(bytes.data, (int)bytes.len);
     key = !bio ? NULL : PEM_read_bio_PrivateKey(bio, NULL, no_passphrase, NULL);
     if (!key)
-        err = fail(message, KM_ERR_TLS, "%s: no private key in PEM without a passphrase: %s", path, last_reason());
+        err = km_fail(error, KM_ERR_TLS, "%s: no private key in PEM without a passphrase: %s", path, last_reason());
     else if (SSL_CTX_use_PrivateKey(ctx, key) != 1 || SSL_CTX_check_private_key(ctx) != 1)
-        err = fail(message, KM_ERR_TLS, "%s: is not the key of the certificate", path);
+        err = km_fail(error, KM_ERR_TLS, "%s: is not the key of the certificate", path);
     EVP_PKEY_free(key);
     BIO_free(bio);
     km_secret_free(&bytes);
     return err;
 }
 
-static enum km_err read_trust(SSL_CTX *ctx, const char *path, bool is_server, struct message message)
+static enum km_err read_trust(SSL_CTX *ctx, const char *path, bool is_server, struct km_error *error)
 {
     enum km_err err = KM_OK;
     X509 *ca = NULL;
     int n = 0;
     BIO *file = BIO_new_file(path, "re");
     if (!file)
-        return fail(message, KM_ERR_IO, "%s: %s", path, strerror(errno));
+        return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
     while ((ca = PEM_read_bio_X509(file, NULL, no_passphrase, NULL))) {
         n++;
         if (X509_STORE_add_cert(SSL_CTX_get_cert_store(ctx), ca) != 1 ||
             (is_server && SSL_CTX_add_client_CA(ctx, ca) != 1))
-            err = fail(message, KM_ERR_TLS, "%s: certificate %d cannot be used: %s", path, n, last_reason());
+            err = km_fail(error, KM_ERR_TLS, "%s: certificate %d cannot be used: %s", path, n, last_reason());
         X509_free(ca);
     }
     if (n == 0)
-        err = fail(message, KM_ERR_TLS, "%s: no certificate in it", path);
+        err = km_fail(error, KM_ERR_TLS, "%s: no certificate in it", path);
     BIO_free(file);
     return err;
 }
@@ -301,14 +285,14 @@ static SSL_CTX *new_context(bool is_server)
     return ctx;
 }
 
-static enum km_err check_self(struct km_tls *tls, X509 *leaf, const char *path, struct message message)
+static enum km_err check_self(struct km_tls *tls, X509 *leaf, const char *path, struct km_error *error)
 {
     if (km_identity_of(leaf, &tls->self) != KM_OK)
-        return fail(message, KM_ERR_IDENTITY, "%s: not exactly one URI spiffe://<cluster>/<role>/<name> in it", path);
+        return km_fail(error, KM_ERR_IDENTITY, "%s: not exactly one URI spiffe://<cluster>/<role>/<name> in it", path);
     if (strcmp(tls->self.cluster, tls->cluster) != 0)
-        return fail(message, KM_ERR_IDENTITY, "%s: is for cluster %s, not %s", path, tls->self.cluster, tls->cluster);
+        return km_fail(error, KM_ERR_IDENTITY, "%s: is for cluster %s, not %s", path, tls->self.cluster, tls->cluster);
     if (tls->is_server && tls->self.role != KM_ROLE_SERVER)
-        return fail(message, KM_ERR_IDENTITY, "%s: a %s's certificate, not a server's", path,
+        return km_fail(error, KM_ERR_IDENTITY, "%s: a %s's certificate, not a server's", path,
                     km_role_text(tls->self.role));
     if (tls->self.not_after < (long long)time(NULL))
         km_log(KM_LOG_WARN, "%s: expired; others will refuse it", path);
@@ -316,37 +300,36 @@ static enum km_err check_self(struct km_tls *tls, X509 *leaf, const char *path, 
 }
 
 enum km_err km_tls_new(const char *cluster, const char *cert_path, const char *key_path, const char *ca_path,
-                       bool is_server, struct km_tls **ret, char *ret_message, size_t message_len)
+                       bool is_server, struct km_tls **ret, struct km_error *error)
 {
-    struct message message = {ret_message, message_len};
     enum km_err err;
     X509 *leaf = NULL;
     struct km_tls *tls = calloc(1, sizeof(*tls));
     if (!tls)
-        return fail(message, KM_ERR_NOMEM, "out of memory");
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
     atomic_init(&tls->refs, 1);
     tls->is_server = is_server;
     ERR_clear_error();
     if ((size_t)snprintf(tls->cluster, sizeof(tls->cluster), "%s", cluster) >= sizeof(tls->cluster)) {
-        err = fail(message, KM_ERR_IDENTITY, "name of the cluster longer than %d bytes", KM_NAME_MAX);
+        err = km_fail(error, KM_ERR_IDENTITY, "name of the cluster longer than %d bytes", KM_NAME_MAX);
         goto out;
     }
     tls->ctx = new_context(is_server);
     tls->bio = frame_method();
     if (!tls->ctx || !tls->bio) {
-        err = fail(message, KM_ERR_TLS, "OpenSSL cannot be set up for TLS 1.3: %s", last_reason());
+        err = km_fail(error, KM_ERR_TLS, "OpenSSL cannot be set up for TLS 1.3: %s", last_reason());
         goto out;
     }
-    err = read_certificates(tls->ctx, cert_path, &leaf, message);
+    err = read_certificates(tls->ctx, cert_path, &leaf, error);
     if (err != KM_OK)
         goto out;
-    err = check_self(tls, leaf, cert_path, message);
+    err = check_self(tls, leaf, cert_path, error);
     if (err != KM_OK)
         goto out;
-    err = read_key(tls->ctx, key_path, message);
+    err = read_key(tls->ctx, key_path, error);
     if (err != KM_OK)
         goto out;
-    err = read_trust(tls->ctx, ca_path, is_server, message);
+    err = read_trust(tls->ctx, ca_path, is_server, error);
     if (err != KM_OK)
         goto out;
     *ret = tls;

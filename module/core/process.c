@@ -121,7 +121,7 @@ static CK_RV prepare(void)
 {
     struct km_client_conf conf;
     const char *path = secure_getenv("KEYMOOT_CONF");
-    char message[512] = "";
+    struct km_error error = {0};
     enum km_err err;
 
     if (!is_prepared) {
@@ -138,20 +138,20 @@ static CK_RV prepare(void)
     err = km_log_open(LOG_NAME, "stderr", KM_LOG_WARN);
     if (err != KM_OK)
         goto out;
-    err = km_client_conf_read(path, &conf, message, sizeof(message));
+    err = km_client_conf_read(path, &conf, &error);
     if (err != KM_OK)
         goto out;
     if (conf.sha1_signatures)
         km_mech_allow_sha1_signatures();
     err = km_log_open(LOG_NAME, conf.log ? conf.log : "stderr", conf.log_level);
     if (err == KM_OK)
-        err = km_client_new(&conf, &km_process.client, message, sizeof(message));
+        err = km_client_new(&conf, &km_process.client, &error);
     if (err != KM_OK)
         km_client_conf_fini(&conf);
 out:
     if (err == KM_OK)
         return CKR_OK;
-    km_log(KM_LOG_ERROR, "C_Initialize: %s", message[0] != '\0' ? message : km_err_text(err));
+    km_log(KM_LOG_ERROR, "C_Initialize: %s", error.reason[0] != '\0' ? error.reason : km_err_text(err));
     return err == KM_ERR_NOMEM ? CKR_HOST_MEMORY : CKR_GENERAL_ERROR;
 }
 

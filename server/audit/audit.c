@@ -261,31 +261,32 @@ out:
 }
 
 /* Finds the end of the chain in the newest files and opens the newest for appending. */
-static enum km_err resume(struct km_audit *audit, long *ret_torn, char *ret_message, size_t message_len)
+static enum km_err resume(struct km_audit *audit, long *ret_torn, struct km_error *error)
 {
     uint64_t *files = NULL;
     size_t n = 0;
-    char path[4096], why[256];
+    char path[4096];
+    struct km_error cause = {0};
     enum km_err err = km_audit_files(audit->dir, &files, &n);
     if (err) {
-        snprintf(ret_message, message_len, "%s: %s", audit->dir, strerror(errno));
+        km_error_set(error, "%s: %s", audit->dir, strerror(errno));
         return err;
     }
     for (size_t i = n; i-- > 0 && audit->head.sequence == 0;) {
         long good;
         km_audit_file_name(audit->dir, files[i], path, sizeof(path));
         FILE *file = fopen(path, "re");
-        bool is_ok = file && km_audit_follow(file, &audit->head, false /* first known */, &good, why, sizeof(why));
+        bool is_ok = file && km_audit_follow(file, &audit->head, false /* first known */, &good, &cause);
         if (file)
             fclose(file);
         if (!file || (!is_ok && (i + 1 < n || !cut_torn(path, good, ret_torn)))) {
-            snprintf(ret_message, message_len, "%s: %s", path, file ? why : strerror(errno));
+            km_error_set(error, "%s: %s", path, file ? cause.reason : strerror(errno));
             err = file ? KM_ERR_CORRUPT : KM_ERR_IO;
             goto out;
         }
     }
     if (!open_file(audit, n > 0 ? files[n - 1] : 1)) {
-        snprintf(ret_message, message_len, "%s: %s", audit->dir, strerror(errno));
+        km_error_set(error, "%s: %s", audit->dir, strerror(errno));
         err = KM_ERR_IO;
     }
 out:
@@ -294,31 +295,31 @@ out:
 }
 
 enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_class class, struct km_audit **ret,
-                          char *ret_message, size_t message_len)
+                          struct km_error *error)
 {
     enum km_err err;
     long torn = 0;
     pthread_condattr_t attr;
     struct km_audit *audit = calloc(1, sizeof(*audit));
     if (!audit) {
-        snprintf(ret_message, message_len, "%s", km_err_text(KM_ERR_NOMEM));
+        km_error_set(error, "%s", km_err_text(KM_ERR_NOMEM));
         return KM_ERR_NOMEM;
     }
     audit->fd = -1;
     audit->server_id = server_id;
     audit->class = class;
     if (strlen(dir) >= sizeof(audit->dir)) {
-        snprintf(ret_message, message_len, "the audit folder's path is too long");
+        km_error_set(error, "the audit folder's path is too long");
         err = KM_ERR_IO;
         goto out;
     }
     strcpy(audit->dir, dir);
     if (mkdir(dir, 0700) && errno != EEXIST) {
-        snprintf(ret_message, message_len, "%s: %s", dir, strerror(errno));
+        km_error_set(error, "%s: %s", dir, strerror(errno));
         err = KM_ERR_IO;
         goto out;
     }
-    err = resume(audit, &torn, ret_message, message_len);
+    err = resume(audit, &torn, error);
     if (err)
         goto out;
     pthread_mutex_init(&audit->lock, NULL);
@@ -336,7 +337,7 @@ enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_cla
         km_log(KM_LOG_WARN, "audit: %s: %s", dir, reason);
     }
     if (pthread_create(&audit->thread, NULL, run, audit)) {
-        snprintf(ret_message, message_len, "cannot start a thread");
+        km_error_set(error, "cannot start a thread");
         err = KM_ERR_NOMEM;
         goto out;
     }

@@ -74,9 +74,9 @@ struct km_audit;
 
 /* Opens (or begins) the log in folder `dir`, which it makes if need be, and verifies its newest file. A torn tail, as a
  * power loss leaves one, is moved aside to FILE.torn and noted as a record of its own. Errors: KM_ERR_IO,
- * KM_ERR_CORRUPT, KM_ERR_NOMEM with `ret_message`. */
+ * KM_ERR_CORRUPT, KM_ERR_NOMEM with `error`. */
 enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_class class, struct km_audit **ret,
-                          char *ret_message, size_t message_len) KM_CHECKED;
+                          struct km_error *error) KM_CHECKED;
 /* Writes what waits, then frees. */
 void km_audit_close(struct km_audit *audit);
 
@@ -95,8 +95,8 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
 void km_audit_head(struct km_audit *audit, uint64_t *ret_sequence, uint8_t ret_hash[KM_AUDIT_HASH_LEN]);
 
 /* Verifies every file in folder `dir`: chain, numbers, hashes. `ret_sequence` and `ret_hash` are those of the last
- * record. Errors: KM_ERR_IO, KM_ERR_CORRUPT with `ret_message` ("FILE: record 17: ..."). */
+ * record. Errors: KM_ERR_IO, KM_ERR_CORRUPT with `error` ("FILE: record 17: ..."). */
 enum km_err km_audit_verify(const char *dir, uint64_t *ret_sequence, uint8_t ret_hash[KM_AUDIT_HASH_LEN],
-                            char *ret_message, size_t message_len) KM_CHECKED;
+                            struct km_error *error) KM_CHECKED;
 
 #endif

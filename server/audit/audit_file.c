@@ -64,8 +64,7 @@ static const char *check_line(const char *line, size_t len, const struct km_audi
     return NULL;
 }
 
-bool km_audit_follow(FILE *file, struct km_audit_chain *chain, bool is_first_known, long *ret_good, char *ret_message,
-                     size_t message_len)
+bool km_audit_follow(FILE *file, struct km_audit_chain *chain, bool is_first_known, long *ret_good, struct km_error *error)
 {
     char line[KM_AUDIT_LINE_MAX + 1];
     *ret_good = 0;
@@ -74,7 +73,7 @@ bool km_audit_follow(FILE *file, struct km_audit_chain *chain, bool is_first_kno
         size_t len = strlen(line); /* a zero byte ends the line early, which is then not whole */
         const char *wrong = check_line(line, len, chain, is_first_known, &next);
         if (wrong) {
-            snprintf(ret_message, message_len, "record %" PRIu64 ": %s", chain->sequence + 1, wrong);
+            km_error_set(error, "record %" PRIu64 ": %s", chain->sequence + 1, wrong);
             return false;
         }
         *chain = next;
@@ -82,7 +81,7 @@ bool km_audit_follow(FILE *file, struct km_audit_chain *chain, bool is_first_kno
         *ret_good += (long)len;
     }
     if (ferror(file)) {
-        snprintf(ret_message, message_len, "cannot be read: %s", strerror(errno));
+        km_error_set(error, "cannot be read: %s", strerror(errno));
         return false;
     }
     return true;
@@ -132,31 +131,32 @@ void km_audit_file_name(const char *dir, uint64_t first, char *ret, size_t ret_l
 }
 
 enum km_err km_audit_verify(const char *dir, uint64_t *ret_sequence, uint8_t ret_hash[KM_AUDIT_HASH_LEN],
-                            char *ret_message, size_t message_len)
+                            struct km_error *error)
 {
     struct km_audit_chain chain = {0};
     uint64_t *files = NULL;
     size_t n = 0;
     FILE *file = NULL;
-    char path[4096], why[256];
+    char path[4096];
+    struct km_error cause = {0};
     long good;
     enum km_err err = km_audit_files(dir, &files, &n);
     if (err) {
-        snprintf(ret_message, message_len, "%s: %s", dir, strerror(errno));
+        km_error_set(error, "%s: %s", dir, strerror(errno));
         goto out;
     }
     for (size_t i = 0; i < n; i++) {
         km_audit_file_name(dir, files[i], path, sizeof(path));
         file = fopen(path, "re");
         if (!file) {
-            snprintf(ret_message, message_len, "%s: %s", path, strerror(errno));
+            km_error_set(error, "%s: %s", path, strerror(errno));
             err = KM_ERR_IO;
             goto out;
         }
         bool is_ok = files[i] == chain.sequence + 1;
-        snprintf(why, sizeof(why), "the records before it are missing");
-        if (!is_ok || !km_audit_follow(file, &chain, true /* first known */, &good, why, sizeof(why))) {
-            snprintf(ret_message, message_len, "%s: %s", path, why);
+        km_error_set(&cause, "the records before it are missing");
+        if (!is_ok || !km_audit_follow(file, &chain, true /* first known */, &good, &cause)) {
+            km_error_set(error, "%s: %s", path, cause.reason);
             err = KM_ERR_CORRUPT;
             goto out;
         }

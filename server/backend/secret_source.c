@@ -33,23 +33,11 @@
 
 struct source {
     const char *prefix;
-    enum km_err (*read)(const char *rest, const char *cluster, struct km_secret *ret, char *message, size_t len);
+    enum km_err (*read)(const char *rest, const char *cluster, struct km_secret *ret, struct km_error *error);
 };
 
-static enum km_err fail(enum km_err err, char *message, size_t len, const char *format, ...)
-    __attribute__((format(printf, 4, 5)));
-static enum km_err fail(enum km_err err, char *message, size_t len, const char *format, ...)
-{
-    va_list args;
-
-    va_start(args, format);
-    vsnprintf(message, len, format, args);
-    va_end(args);
-    return err;
-}
-
 /* Reads a whole file that others must not be able to read. */
-static enum km_err read_private(const char *path, mode_t forbidden, struct km_secret *ret, char *message, size_t len)
+static enum km_err read_private(const char *path, mode_t forbidden, struct km_secret *ret, struct km_error *error)
 {
     struct km_secret content = KM_SECRET_EMPTY;
     struct stat st;
@@ -59,18 +47,18 @@ static enum km_err read_private(const char *path, mode_t forbidden, struct km_se
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
 
     if (fd < 0)
-        return fail(KM_ERR_IO, message, len, "%s: %s", path, strerror(errno));
+        return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
     err = km_secret_new(&content, SOURCE_MAX + 1);
     if (err != KM_OK) {
-        fail(err, message, len, "%s: no locked memory for the key (see the memlock limit)", path);
+        km_fail(error, err, "%s: no locked memory for the key (see the memlock limit)", path);
         goto out;
     }
     if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode)) {
-        err = fail(KM_ERR_CONF, message, len, "%s: is not a regular file", path);
+        err = km_fail(error, KM_ERR_CONF, "%s: is not a regular file", path);
         goto out;
     }
     if ((st.st_mode & forbidden) != 0) {
-        err = fail(KM_ERR_CONF, message, len, "%s: can be read by others than its owner (mode %03o, expected 600)",
+        err = km_fail(error, KM_ERR_CONF, "%s: can be read by others than its owner (mode %03o, expected 600)",
                    path, (unsigned)st.st_mode & 0777);
         goto out;
     }
@@ -78,13 +66,13 @@ static enum km_err read_private(const char *path, mode_t forbidden, struct km_se
         if (got < 0 && errno == EINTR)
             continue;
         if (got < 0) {
-            err = fail(KM_ERR_IO, message, len, "%s: %s", path, strerror(errno));
+            err = km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
             goto out;
         }
         n += (size_t)got;
     }
     if (n > SOURCE_MAX) {
-        err = fail(KM_ERR_CONF, message, len, "%s: is over %d bytes long", path, SOURCE_MAX);
+        err = km_fail(error, KM_ERR_CONF, "%s: is over %d bytes long", path, SOURCE_MAX);
         goto out;
     }
     if (n > 0 && content.data[n - 1] == '\n')
@@ -108,21 +96,21 @@ static int hex_digit(uint8_t c)
     return -1;
 }
 
-static enum km_err read_hex(const char *path, mode_t forbidden, struct km_secret *ret, char *message, size_t len)
+static enum km_err read_hex(const char *path, mode_t forbidden, struct km_secret *ret, struct km_error *error)
 {
     struct km_secret text = KM_SECRET_EMPTY, key = KM_SECRET_EMPTY;
-    enum km_err err = read_private(path, forbidden, &text, message, len);
+    enum km_err err = read_private(path, forbidden, &text, error);
 
     if (err == KM_OK) {
         err = km_secret_new(&key, KEY_LEN);
         if (err != KM_OK)
-            fail(err, message, len, "%s: no locked memory for the key (see the memlock limit)", path);
+            km_fail(error, err, "%s: no locked memory for the key (see the memlock limit)", path);
     }
     for (size_t i = 0; i < KEY_LEN && err == KM_OK; i++) {
         int high = text.len == 2 * KEY_LEN ? hex_digit(text.data[2 * i]) : -1;
         int low = high >= 0 ? hex_digit(text.data[2 * i + 1]) : -1;
         if (low < 0)
-            err = fail(KM_ERR_CONF, message, len, "%s: is not a master key: %d hexadecimal digits expected", path,
+            err = km_fail(error, KM_ERR_CONF, "%s: is not a master key: %d hexadecimal digits expected", path,
                        2 * KEY_LEN);
         else
             key.data[i] = (uint8_t)(high << 4 | low);
@@ -134,60 +122,58 @@ static enum km_err read_hex(const char *path, mode_t forbidden, struct km_secret
     return err;
 }
 
-static enum km_err read_file(const char *path, const char *cluster, struct km_secret *ret, char *message, size_t len)
+static enum km_err read_file(const char *path, const char *cluster, struct km_secret *ret, struct km_error *error)
 {
     (void)cluster;
-    return read_hex(path, OTHERS, ret, message, len);
+    return read_hex(path, OTHERS, ret, error);
 }
 
-static enum km_err credential_path(const char *name, char path[PATH_MAX], char *message, size_t len)
+static enum km_err credential_path(const char *name, char path[PATH_MAX], struct km_error *error)
 {
     const char *directory = getenv("CREDENTIALS_DIRECTORY");
 
     if (!directory || directory[0] == '\0')
-        return fail(KM_ERR_CONF, message, len,
+        return km_fail(error, KM_ERR_CONF,
                     "credential:%s: CREDENTIALS_DIRECTORY is not set (the unit needs LoadCredentialEncrypted=%s:...)",
                     name, name);
     if (strchr(name, '/') || name[0] == '.' || snprintf(path, PATH_MAX, "%s/%s", directory, name) >= PATH_MAX)
-        return fail(KM_ERR_CONF, message, len, "credential:%s: is not a credential's name", name);
+        return km_fail(error, KM_ERR_CONF, "credential:%s: is not a credential's name", name);
     return KM_OK;
 }
 
-static enum km_err read_credential(const char *name, const char *cluster, struct km_secret *ret, char *message,
-                                   size_t len)
+static enum km_err read_credential(const char *name, const char *cluster, struct km_secret *ret, struct km_error *error)
 {
     char path[PATH_MAX];
-    enum km_err err = credential_path(name, path, message, len);
+    enum km_err err = credential_path(name, path, error);
 
     (void)cluster;
     return err == KM_OK
-               ? read_hex(path, S_IRWXO, ret, message, len) /* systemd grants by ACL, whose mask shows as group bits */
+               ? read_hex(path, S_IRWXO, ret, error) /* systemd grants by ACL, whose mask shows as group bits */
                : err;
 }
 
 /* The salt need not be secret or random, only the cluster's own: all its servers must come to the same key. */
-static enum km_err read_passphrase(const char *path, const char *cluster, struct km_secret *ret, char *message,
-                                   size_t len)
+static enum km_err read_passphrase(const char *path, const char *cluster, struct km_secret *ret, struct km_error *error)
 {
     struct km_secret phrase = KM_SECRET_EMPTY, key = KM_SECRET_EMPTY;
     char salt[512];
     int salt_len = snprintf(salt, sizeof(salt), "keymoot master key v1 %s", cluster);
-    enum km_err err = read_private(path, OTHERS, &phrase, message, len);
+    enum km_err err = read_private(path, OTHERS, &phrase, error);
 
     if (err == KM_OK && (salt_len < 0 || (size_t)salt_len >= sizeof(salt)))
-        err = fail(KM_ERR_CONF, message, len, "the cluster's name is too long");
+        err = km_fail(error, KM_ERR_CONF, "the cluster's name is too long");
     if (err == KM_OK && phrase.len < PASSPHRASE_MIN)
-        err = fail(KM_ERR_CONF, message, len, "%s: the passphrase is shorter than %d bytes", path, PASSPHRASE_MIN);
+        err = km_fail(error, KM_ERR_CONF, "%s: the passphrase is shorter than %d bytes", path, PASSPHRASE_MIN);
     if (err == KM_OK) {
         err = km_secret_new(&key, KEY_LEN);
         if (err != KM_OK)
-            fail(err, message, len, "%s: no locked memory for the key (see the memlock limit)", path);
+            km_fail(error, err, "%s: no locked memory for the key (see the memlock limit)", path);
     }
     if (err == KM_OK &&
         EVP_PBE_scrypt((const char *)phrase.data, phrase.len, (const unsigned char *)salt, (size_t)salt_len, SCRYPT_N,
                        SCRYPT_R, SCRYPT_P, SCRYPT_MEMORY_MAX, key.data, KEY_LEN) != 1) {
         ERR_clear_error();
-        err = fail(KM_ERR_CRYPTO, message, len, "%s: scrypt failed (it needs 64 MiB of memory)", path);
+        err = km_fail(error, KM_ERR_CRYPTO, "%s: scrypt failed (it needs 64 MiB of memory)", path);
     }
     if (err == KM_OK)
         *ret = km_secret_take(&key);
@@ -199,14 +185,14 @@ static enum km_err read_passphrase(const char *path, const char *cluster, struct
 bool km_source_path(const char *source, char *ret)
 {
     const char *colon = strchr(source, ':');
-    char message[PATH_MAX];
+    struct km_error error = {0};
 
     if (strncmp(source, "credential:", 11) == 0)
-        return credential_path(source + 11, ret, message, sizeof(message)) == KM_OK;
+        return credential_path(source + 11, ret, &error) == KM_OK;
     return colon && snprintf(ret, PATH_MAX, "%s", colon + 1) < PATH_MAX;
 }
 
-enum km_err km_source_sync(const char *source, char *ret_message, size_t message_len)
+enum km_err km_source_sync(const char *source, struct km_error *error)
 {
     char path[PATH_MAX];
 
@@ -215,20 +201,20 @@ enum km_err km_source_sync(const char *source, char *ret_message, size_t message
         return KM_OK;
 
     if (!km_source_path(source, path))
-        return fail(KM_ERR_IO, ret_message, message_len, "%s names no file", source);
+        return km_fail(error, KM_ERR_IO, "%s names no file", source);
 
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
-    int error = fd < 0 || fsync(fd) != 0 ? errno : 0;
+    int saved_errno = fd < 0 || fsync(fd) != 0 ? errno : 0;
     if (fd >= 0)
         close(fd);
-    if (error)
-        return fail(KM_ERR_IO, ret_message, message_len, "cannot flush %s to the disk: %s", path, strerror(error));
+    if (saved_errno)
+        return km_fail(error, KM_ERR_IO, "cannot flush %s to the disk: %s", path, strerror(saved_errno));
 
-    return km_file_sync_parent(path, ret_message, message_len);
+    return km_file_sync_parent(path, error);
 }
 
 /* A line from the terminal, not shown while it is typed. */
-static enum km_err read_typed(const char *what, struct km_secret *ret, char *message, size_t len)
+static enum km_err read_typed(const char *what, struct km_secret *ret, struct km_error *error)
 {
     struct km_secret typed = KM_SECRET_EMPTY;
     struct termios old, hidden;
@@ -239,11 +225,11 @@ static enum km_err read_typed(const char *what, struct km_secret *ret, char *mes
     if (fd < 0 || tcgetattr(fd, &old) != 0) {
         if (fd >= 0)
             close(fd);
-        return fail(KM_ERR_CONF, message, len, "there is no terminal at which to type the %s", what);
+        return km_fail(error, KM_ERR_CONF, "there is no terminal at which to type the %s", what);
     }
     err = km_secret_new(&typed, SOURCE_MAX);
     if (err != KM_OK) {
-        fail(err, message, len, "no locked memory for the %s (see the memlock limit)", what);
+        km_fail(error, err, "no locked memory for the %s (see the memlock limit)", what);
     } else {
         hidden = old;
         hidden.c_lflag &= ~(tcflag_t)ECHO;
@@ -261,31 +247,30 @@ static enum km_err read_typed(const char *what, struct km_secret *ret, char *mes
     return err;
 }
 
-enum km_err km_pin_read(const char *source, struct km_secret *ret, char *ret_message, size_t message_len)
+enum km_err km_pin_read(const char *source, struct km_secret *ret, struct km_error *error)
 {
     char path[PATH_MAX];
     enum km_err err;
 
     if (strncmp(source, "file:", 5) == 0) {
-        err = read_private(source + 5, OTHERS, ret, ret_message, message_len);
+        err = read_private(source + 5, OTHERS, ret, error);
     } else if (strncmp(source, "credential:", 11) == 0) {
-        err = credential_path(source + 11, path, ret_message, message_len);
+        err = credential_path(source + 11, path, error);
         if (err == KM_OK)
-            err = read_private(path, S_IRWXO, ret, ret_message, message_len);
+            err = read_private(path, S_IRWXO, ret, error);
     } else if (strncmp(source, "terminal:", 9) == 0) {
-        err = read_typed(source + 9, ret, ret_message, message_len);
+        err = read_typed(source + 9, ret, error);
     } else {
-        return fail(KM_ERR_CONF, ret_message, message_len, "PIN source: expected file:/path or credential:NAME");
+        return km_fail(error, KM_ERR_CONF, "PIN source: expected file:/path or credential:NAME");
     }
     if (err == KM_OK && ret->len == 0) {
         km_secret_free(ret);
-        err = fail(KM_ERR_CONF, ret_message, message_len, "%s: holds no PIN", source);
+        err = km_fail(error, KM_ERR_CONF, "%s: holds no PIN", source);
     }
     return err;
 }
 
-enum km_err km_master_key_read(const char *source, const char *cluster, struct km_secret *ret, char *ret_message,
-                               size_t message_len)
+enum km_err km_master_key_read(const char *source, const char *cluster, struct km_secret *ret, struct km_error *error)
 {
     static const struct source sources[] = {
         {"file:", read_file},
@@ -296,8 +281,8 @@ enum km_err km_master_key_read(const char *source, const char *cluster, struct k
     for (size_t i = 0; i < sizeof(sources) / sizeof(sources[0]); i++) {
         size_t n = strlen(sources[i].prefix);
         if (strncmp(source, sources[i].prefix, n) == 0)
-            return sources[i].read(source + n, cluster, ret, ret_message, message_len);
+            return sources[i].read(source + n, cluster, ret, error);
     }
-    return fail(KM_ERR_CONF, ret_message, message_len,
+    return km_fail(error, KM_ERR_CONF,
                 "master key source \"%s\": expected file:/path, credential:NAME or passphrase-file:/path", source);
 }

@@ -177,14 +177,14 @@ static const char *check(const struct km_server_conf *conf, const char **ret_exp
     return NULL;
 }
 
-static enum km_err check_whole(const char *path, struct km_server_conf *conf, char *ret_message, size_t message_len)
+static enum km_err check_whole(const char *path, struct km_server_conf *conf, struct km_error *error)
 {
     const char *expected, *key = check(conf, &expected);
-    char why[KM_HSM_MESSAGE_MAX];
+    struct km_error cause = {0};
     if (key)
-        snprintf(ret_message, message_len, "%s: %s: expected %s", path, key, expected);
-    else if (!km_conf_hsm_check(&conf->hsm, conf->cluster, why, sizeof(why)))
-        snprintf(ret_message, message_len, "%s: %s", path, why);
+        km_error_set(error, "%s: %s: expected %s", path, key, expected);
+    else if (!km_conf_hsm_check(&conf->hsm, conf->cluster, &cause))
+        km_error_set(error, "%s: %s", path, cause.reason);
     else
         return KM_OK;
     return KM_ERR_CONF;
@@ -231,7 +231,7 @@ static bool list_protected_paths(const char *conf_path, struct km_server_conf *c
            copy_paths(conf->hsm.read_only, read_only, sizeof(read_only) / sizeof(read_only[0]));
 }
 
-enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret, char *ret_message, size_t message_len)
+enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret, struct km_error *error)
 {
     enum km_err err = KM_ERR_NOMEM;
     memset(ret, 0, sizeof(*ret));
@@ -239,9 +239,9 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret, ch
     ret->access = km_access_new();
     ret->levels = km_levels_new();
     ret->homes = km_homes_new();
-    snprintf(ret_message, message_len, "%s", km_err_text(err));
+    km_error_set(error, "%s", km_err_text(err));
     if (ret->access && ret->levels && ret->homes)
-        err = km_conf_read(path, rows, ret, ret_message, message_len);
+        err = km_conf_read(path, rows, ret, error);
     if (!err && !ret->mark_dir && !(ret->mark_dir = with_suffix(ret->data_dir, "-mark")))
         err = KM_ERR_NOMEM;
     if (!err && !ret->next_master_key && !(ret->next_master_key = with_suffix(ret->master_key, ".next")))
@@ -249,7 +249,7 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret, ch
     if (!err && !list_protected_paths(path, ret))
         err = KM_ERR_NOMEM;
     if (!err)
-        err = check_whole(path, ret, ret_message, message_len);
+        err = check_whole(path, ret, error);
     ret->model = "keymoot";
     if (err)
         km_server_conf_fini(ret);

@@ -40,10 +40,9 @@ struct km_server_conf {
     struct km_conf_hsm hsm;
 };
 
-/* Reads `path`. On failure `ret` holds nothing and `ret_message` says file, line, key and what was expected. Errors:
+/* Reads `path`. On failure `ret` holds nothing and `error` says file, line, key and what was expected. Errors:
  * KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. Free with km_server_conf_fini. */
-enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret, char *ret_message,
-                                size_t message_len) KM_CHECKED;
+enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret, struct km_error *error) KM_CHECKED;
 void km_server_conf_fini(struct km_server_conf *conf);
 
 #endif

@@ -81,28 +81,28 @@ const char *km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const cha
     return expected ? expected : append(hsm->quirks, name, value);
 }
 
-static bool find_preset(struct km_conf_hsm *hsm, char *ret_message, size_t message_len)
+static bool find_preset(struct km_conf_hsm *hsm, struct km_error *error)
 {
     const char *const *names = km_hsm_presets();
     if (km_hsm_preset(hsm->preset ? hsm->preset : "", &hsm->conf.quirks) == KM_OK)
         return true;
-    size_t at = (size_t)snprintf(ret_message, message_len, "hsm: preset: %s, expected one of",
+    km_error_set(error, "hsm: preset: %s, expected one of",
                                  hsm->preset ? hsm->preset : "is missing");
-    for (; *names && at < message_len; names++)
-        at += (size_t)snprintf(ret_message + at, message_len - at, " %s", *names);
+    for (; *names; names++)
+        km_error_set(error, "%s %s", error->reason, *names);
     return false;
 }
 
-bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, char *ret_message, size_t message_len)
+bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, struct km_error *error)
 {
     const char *missing = !hsm->library ? "library" : !hsm->token ? "token" : !hsm->pin ? "pin" : NULL;
     if (!hsm->is_there)
         return true;
     if (missing) {
-        snprintf(ret_message, message_len, "hsm: %s: is missing, and the section needs it", missing);
+        km_error_set(error, "hsm: %s: is missing, and the section needs it", missing);
         return false;
     }
-    if (!find_preset(hsm, ret_message, message_len))
+    if (!find_preset(hsm, error))
         return false;
     for (char **quirk = hsm->quirks; *quirk; quirk++) {
         char *value = strchr(*quirk, '=');
@@ -110,12 +110,12 @@ bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, char *ret_m
         const char *expected = km_hsm_quirk_set(&hsm->conf.quirks, *quirk, value + 1);
         *value = '=';
         if (expected) {
-            snprintf(ret_message, message_len, "hsm: %s: expected %s", *quirk, expected);
+            km_error_set(error, "hsm: %s: expected %s", *quirk, expected);
             return false;
         }
     }
     if (hsm->conf.quirks.mac == KM_HSM_MAC_RSA && hsm->conf.quirks.mode == KM_HSM_WRAP) {
-        snprintf(ret_message, message_len, "hsm: mac: rsa goes with native mode only");
+        km_error_set(error, "hsm: mac: rsa goes with native mode only");
         return false;
     }
     hsm->prove = hsm->prove ? hsm->prove : PROVE;

@@ -20,18 +20,16 @@ struct km_folder_identity {
 
 /* Opens `dir` and locks it for this process as long as `*ret_fd` is open. Errors: KM_ERR_NOT_FOUND, KM_ERR_BUSY,
  * KM_ERR_IO. */
-enum km_err km_folder_open(const char *dir, int *ret_fd, char *ret_message, size_t message_len) KM_CHECKED;
+enum km_err km_folder_open(const char *dir, int *ret_fd, struct km_error *error) KM_CHECKED;
 
 /* Reads and checks the identity file. Errors: KM_ERR_NOT_FOUND, KM_ERR_CORRUPT, KM_ERR_VERSION, KM_ERR_IO. */
-enum km_err km_folder_read_identity(int dir_fd, const char *dir, struct km_folder_identity *ret, char *ret_message,
-                                    size_t message_len) KM_CHECKED;
+enum km_err km_folder_read_identity(int dir_fd, const char *dir, struct km_folder_identity *ret, struct km_error *error) KM_CHECKED;
 
 /* Writes it, atomically and synced; it must not exist. Errors: KM_ERR_IO. */
-enum km_err km_folder_write_identity(int dir_fd, const struct km_folder_identity *identity, char *ret_message,
-                                     size_t message_len) KM_CHECKED;
+enum km_err km_folder_write_identity(int dir_fd, const struct km_folder_identity *identity, struct km_error *error) KM_CHECKED;
 
 /* Fills `ret` with a fresh instance. Errors: KM_ERR_ARG (a name that would not survive the file), KM_ERR_IO. */
 enum km_err km_folder_new_identity(const char *cluster, uint64_t server_id, const char *name,
-                                   struct km_folder_identity *ret, char *ret_message, size_t message_len) KM_CHECKED;
+                                   struct km_folder_identity *ret, struct km_error *error) KM_CHECKED;
 
 #endif

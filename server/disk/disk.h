@@ -46,9 +46,9 @@ struct km_disk_state {
 
 struct km_disk;
 struct km_disk_ops {
-    /* Reads and verifies everything. Errors: KM_ERR_CORRUPT with the reason in `ret_message` (the server must not vote,
+    /* Reads and verifies everything. Errors: KM_ERR_CORRUPT with the reason in `error` (the server must not vote,
      * lead or serve). */
-    enum km_err (*load)(struct km_disk *disk, struct km_disk_state *ret, char *ret_message, size_t message_len);
+    enum km_err (*load)(struct km_disk *disk, struct km_disk_state *ret, struct km_error *error);
     /* Writes term 1, vote 0 and entry 1 (the configuration) in one transaction. Errors: KM_ERR_EXISTS unless
      * pristine. */
     enum km_err (*bootstrap)(struct km_disk *disk, const struct raft_configuration *configuration);

@@ -9,10 +9,10 @@
 #include "server/disk/sql.h"
 
 /* Verifies snapshot and log against each other, against `meta` and against `mark`; writes nothing. On success `*ret` is
- * the caller's (km_disk_state_free). Errors, with the reason in `ret_message`: KM_ERR_CORRUPT, KM_ERR_IO, KM_ERR_NOMEM.
+ * the caller's (km_disk_state_free). Errors, with the reason in `error`: KM_ERR_CORRUPT, KM_ERR_IO, KM_ERR_NOMEM.
  */
 enum km_err km_disk_load(struct km_sql *sql, const struct km_sql_meta *meta, const struct km_mark *mark,
-                         struct km_disk_state *ret, char *ret_message, size_t message_len) KM_CHECKED;
+                         struct km_disk_state *ret, struct km_error *error) KM_CHECKED;
 
 /* Frees what libraft did not take over; the struct itself stays. */
 void km_disk_state_free(struct km_disk_state *state);

@@ -18,25 +18,23 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#define FAIL(error, ...) (snprintf(ret_message, message_len, __VA_ARGS__), (error))
-
-static enum km_err expect_empty(int dir_fd, const char *dir, char *ret_message, size_t message_len)
+static enum km_err expect_empty(int dir_fd, const char *dir, struct km_error *error)
 {
     if (faccessat(dir_fd, KM_FOLDER_IDENTITY, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
-        return FAIL(KM_ERR_EXISTS, "%s: is a server's data folder already", dir);
+        return km_fail(error, KM_ERR_EXISTS, "%s: is a server's data folder already", dir);
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *stream = fd >= 0 ? fdopendir(fd) : NULL;
     if (!stream) {
         if (fd >= 0)
             close(fd);
-        return FAIL(KM_ERR_IO, "%s: %s", dir, strerror(errno));
+        return km_fail(error, KM_ERR_IO, "%s: %s", dir, strerror(errno));
     }
     enum km_err err = KM_OK;
     struct dirent *entry;
     while (!err && (entry = readdir(stream)))
         if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0 &&
             strcmp(entry->d_name, "lost+found") != 0)
-            err = FAIL(KM_ERR_EXISTS, "%s: not empty (%s), and not a data folder: choose another one", dir,
+            err = km_fail(error, KM_ERR_EXISTS, "%s: not empty (%s), and not a data folder: choose another one", dir,
                        entry->d_name);
     closedir(stream);
     return err;
@@ -55,37 +53,37 @@ static bool sync_parent(const char *dir)
 }
 
 enum km_err km_disk_provision(const char *dir, const char *cluster, uint64_t server_id, const char *name,
-                              char *ret_message, size_t message_len)
+                              struct km_error *error)
 {
     struct km_folder_identity identity;
     int dir_fd = -1;
-    enum km_err err = km_folder_new_identity(cluster, server_id, name, &identity, ret_message, message_len);
+    enum km_err err = km_folder_new_identity(cluster, server_id, name, &identity, error);
     if (err)
         return err;
     if (mkdir(dir, 0700) != 0 && errno != EEXIST)
-        return FAIL(KM_ERR_IO, "%s: making it: %s", dir, strerror(errno));
-    err = km_folder_open(dir, &dir_fd, ret_message, message_len);
+        return km_fail(error, KM_ERR_IO, "%s: making it: %s", dir, strerror(errno));
+    err = km_folder_open(dir, &dir_fd, error);
     if (err)
         return err;
-    err = expect_empty(dir_fd, dir, ret_message, message_len);
+    err = expect_empty(dir_fd, dir, error);
     if (err)
         goto out;
     if (fchmod(dir_fd, 0700) != 0) {
-        err = FAIL(KM_ERR_IO, "%s: mode 0700: %s", dir, strerror(errno));
+        err = km_fail(error, KM_ERR_IO, "%s: mode 0700: %s", dir, strerror(errno));
         goto out;
     }
     struct km_sql_meta meta = {.first = 1};
     struct km_mark_state mark = {0};
     memcpy(meta.instance, identity.instance, sizeof(meta.instance));
     memcpy(mark.instance, identity.instance, sizeof(mark.instance));
-    err = km_sql_create(dir, &meta, ret_message, message_len);
+    err = km_sql_create(dir, &meta, error);
     if (err)
         goto out;
     if (km_mark_create(dir_fd, &mark) != KM_OK || fsync(dir_fd) != 0 || !sync_parent(dir)) {
-        err = FAIL(KM_ERR_IO, "%s: %s", dir, strerror(errno));
+        err = km_fail(error, KM_ERR_IO, "%s: %s", dir, strerror(errno));
         goto out;
     }
-    err = km_folder_write_identity(dir_fd, &identity, ret_message, message_len);
+    err = km_folder_write_identity(dir_fd, &identity, error);
 out:
     close(dir_fd);
     return err;

@@ -57,8 +57,7 @@ struct call {
     raft_id vote;
     const struct raft_configuration *configuration;
     struct km_disk_state *state;
-    char *message;
-    size_t message_len;
+    struct km_error *error;
     enum km_err err;
     bool is_done;
 };
@@ -128,7 +127,7 @@ static void answer_call(struct sqlite_disk *disk, struct call *call)
     enum km_err err = KM_OK;
     switch (call->kind) {
     case LOAD:
-        err = km_disk_writer_load(writer, call->state, call->message, call->message_len);
+        err = km_disk_writer_load(writer, call->state, call->error);
         break;
     case BOOTSTRAP:
         err = km_disk_writer_bootstrap(writer, call->configuration);
@@ -341,10 +340,10 @@ static enum km_err ask(struct sqlite_disk *disk, struct call *call)
     return call->err;
 }
 
-static enum km_err load(struct km_disk *base, struct km_disk_state *ret, char *ret_message, size_t message_len)
+static enum km_err load(struct km_disk *base, struct km_disk_state *ret, struct km_error *error)
 {
     struct sqlite_disk *disk = from_base(base);
-    struct call call = {.kind = LOAD, .state = ret, .message = ret_message, .message_len = message_len};
+    struct call call = {.kind = LOAD, .state = ret, .error = error};
     assert(!disk->is_loaded && !disk->is_closing);
     enum km_err err = ask(disk, &call);
     if (err)
@@ -495,16 +494,15 @@ static void free_unstarted(uv_handle_t *handle)
 }
 
 enum km_err km_disk_sqlite_open(const char *dir, const char *mark_dir, const char *cluster, uint64_t server_id,
-                                const char *name, uv_loop_t *loop, struct km_disk **ret, char *ret_message,
-                                size_t message_len)
+                                const char *name, uv_loop_t *loop, struct km_disk **ret, struct km_error *error)
 {
     struct sqlite_disk *disk = calloc(1, sizeof(*disk));
     if (!disk) {
-        snprintf(ret_message, message_len, "%s", km_err_text(KM_ERR_NOMEM));
+        km_error_set(error, "%s", km_err_text(KM_ERR_NOMEM));
         return KM_ERR_NOMEM;
     }
     enum km_err err =
-        km_disk_writer_open(dir, mark_dir, cluster, server_id, name, &disk->writer, ret_message, message_len);
+        km_disk_writer_open(dir, mark_dir, cluster, server_id, name, &disk->writer, error);
     if (err) {
         free(disk);
         return err;
@@ -523,13 +521,13 @@ enum km_err km_disk_sqlite_open(const char *dir, const char *mark_dir, const cha
     disk->async.data = disk;
     atomic_store(&disk->capacity, km_disk_writer_capacity(&disk->writer));
     if (uv_async_init(loop, &disk->async, on_async) != 0) {
-        snprintf(ret_message, message_len, "uv_async_init failed");
+        km_error_set(error, "uv_async_init failed");
         km_disk_writer_close(&disk->writer);
         free(disk);
         return KM_ERR_IO;
     }
     if (!km_thread_start(&disk->thread, NULL, "km-disk", storage_main, disk)) {
-        snprintf(ret_message, message_len, "starting the storage thread failed");
+        km_error_set(error, "starting the storage thread failed");
         km_disk_writer_close(&disk->writer);
         uv_close((uv_handle_t *)&disk->async, free_unstarted);
         return KM_ERR_NOMEM;

@@ -50,12 +50,10 @@ static void must_mark(struct km_disk_writer *writer, enum km_err err)
 
 /* --- start and end --- */
 
-#define FAIL(error, ...) (snprintf(ret_message, message_len, __VA_ARGS__), (error))
-
-static enum km_err check_files(const struct km_disk_writer *writer, char *ret_message, size_t message_len)
+static enum km_err check_files(const struct km_disk_writer *writer, struct km_error *error)
 {
     if (faccessat(writer->dir_fd, KM_FOLDER_DATABASE, F_OK, 0) != 0)
-        return FAIL(
+        return km_fail(error, 
             errno == ENOENT ? KM_ERR_CORRUPT : KM_ERR_IO,
             KM_FOLDER_DATABASE
             ": %s, but the folder was initialised: votes and entries are lost; rebuild this server under a new id",
@@ -64,31 +62,30 @@ static enum km_err check_files(const struct km_disk_writer *writer, char *ret_me
 }
 
 enum km_err km_disk_writer_open(const char *dir, const char *mark_dir, const char *cluster, uint64_t server_id,
-                                const char *name, struct km_disk_writer *ret, char *ret_message, size_t message_len)
+                                const char *name, struct km_disk_writer *ret, struct km_error *error)
 {
     struct km_folder_identity identity = {0};
     struct km_disk_writer writer = {.dir_fd = -1, .mark = {.fd = -1, .outside_fd = -1}, .dir = strdup(dir)};
-    enum km_err err = writer.dir ? KM_OK : FAIL(KM_ERR_NOMEM, "out of memory");
-    err = err ? err : km_folder_open(dir, &writer.dir_fd, ret_message, message_len);
-    err = err ? err : km_folder_read_identity(writer.dir_fd, dir, &identity, ret_message, message_len);
+    enum km_err err = writer.dir ? KM_OK : km_fail(error, KM_ERR_NOMEM, "out of memory");
+    err = err ? err : km_folder_open(dir, &writer.dir_fd, error);
+    err = err ? err : km_folder_read_identity(writer.dir_fd, dir, &identity, error);
     if (!err &&
         (strcmp(identity.cluster, cluster) != 0 || identity.server_id != server_id || strcmp(identity.name, name) != 0))
-        err = FAIL(KM_ERR_CONF,
+        err = km_fail(error, KM_ERR_CONF,
                    "%s: belongs to server %llu (%s) of cluster %s, but this is server %llu (%s) of cluster %s", dir,
                    (unsigned long long)identity.server_id, identity.name, identity.cluster,
                    (unsigned long long)server_id, name, cluster);
-    err = err ? err : check_files(&writer, ret_message, message_len);
-    err = err ? err : km_mark_open(writer.dir_fd, mark_dir, &writer.mark, ret_message, message_len);
+    err = err ? err : check_files(&writer, error);
+    err = err ? err : km_mark_open(writer.dir_fd, mark_dir, &writer.mark, error);
     if (!err && mark_dir && writer.mark.outside_fd < 0)
         km_log(
             KM_LOG_WARN,
             "mark_dir: %s: %s: without it only the other servers notice when an older copy of the data folder is put "
             "back",
             mark_dir, strerror(errno));
-    err = err ? err : km_sql_open(dir, identity.instance, &writer.sql, &writer.meta, ret_message, message_len);
+    err = err ? err : km_sql_open(dir, identity.instance, &writer.sql, &writer.meta, error);
     err = err ? err
-              : km_mark_check_vote(&writer.mark, identity.instance, writer.meta.term, writer.meta.vote, ret_message,
-                                   message_len);
+              : km_mark_check_vote(&writer.mark, identity.instance, writer.meta.term, writer.meta.vote, error);
     if (err) {
         km_disk_writer_close(&writer);
         return err;
@@ -125,11 +122,10 @@ static void write_mark(struct km_disk_writer *writer, bool is_synced)
         writer->synced_ms = km_now_ms();
 }
 
-enum km_err km_disk_writer_load(struct km_disk_writer *writer, struct km_disk_state *ret, char *ret_message,
-                                size_t message_len)
+enum km_err km_disk_writer_load(struct km_disk_writer *writer, struct km_disk_state *ret, struct km_error *error)
 {
     struct km_disk_state state = {0};
-    enum km_err err = km_disk_load(&writer->sql, &writer->meta, &writer->mark, &state, ret_message, message_len);
+    enum km_err err = km_disk_load(&writer->sql, &writer->meta, &writer->mark, &state, error);
     if (err)
         return err;
     if (writer->mark.is_damaged)

@@ -47,13 +47,11 @@ struct km_disk_writer {
 _Noreturn void km_disk_stop_process(const char *dir, const char *what, const char *why);
 
 enum km_err km_disk_writer_open(const char *dir, const char *mark_dir, const char *cluster, uint64_t server_id,
-                                const char *name, struct km_disk_writer *ret, char *ret_message,
-                                size_t message_len) KM_CHECKED;
+                                const char *name, struct km_disk_writer *ret, struct km_error *error) KM_CHECKED;
 void km_disk_writer_close(struct km_disk_writer *writer);
 
 /* disk.h's load and bootstrap. */
-enum km_err km_disk_writer_load(struct km_disk_writer *writer, struct km_disk_state *ret, char *ret_message,
-                                size_t message_len) KM_CHECKED;
+enum km_err km_disk_writer_load(struct km_disk_writer *writer, struct km_disk_state *ret, struct km_error *error) KM_CHECKED;
 enum km_err km_disk_writer_bootstrap(struct km_disk_writer *writer,
                                      const struct raft_configuration *configuration) KM_CHECKED;
 

@@ -23,16 +23,16 @@ static char *join(const char *directory, const char *name, char ret[PATH_MAX])
     return ret;
 }
 
-enum km_err km_old_log_supersede(const char *old_log, const char *new_log, char *ret_message, size_t message_len)
+enum km_err km_old_log_supersede(const char *old_log, const char *new_log, struct km_error *error)
 {
     char path[PATH_MAX];
     uint8_t *mark = NULL;
     size_t len = 0;
 
     enum km_err err =
-        km_file_read(join(old_log, KM_MARK_FILE, path), MARK_LEN_MAX, &mark, &len, ret_message, message_len);
+        km_file_read(join(old_log, KM_MARK_FILE, path), MARK_LEN_MAX, &mark, &len, error);
     if (!err)
-        err = km_file_write(join(new_log, PROOF_NAME, path), 0600, mark, len, KM_FILE_CREATE, ret_message, message_len);
+        err = km_file_write(join(new_log, PROOF_NAME, path), 0600, mark, len, KM_FILE_CREATE, error);
 
     free(mark);
     return err;
@@ -40,10 +40,10 @@ enum km_err km_old_log_supersede(const char *old_log, const char *new_log, char 
 
 static bool read_mark(const char *data_dir, const char *name, uint8_t **ret, size_t *ret_len)
 {
-    char message[KM_FILE_MESSAGE_MAX];
+    struct km_error error = {0};
     char path[PATH_MAX];
 
-    return km_file_read(join(data_dir, name, path), MARK_LEN_MAX, ret, ret_len, message, sizeof(message)) == KM_OK;
+    return km_file_read(join(data_dir, name, path), MARK_LEN_MAX, ret, ret_len, &error) == KM_OK;
 }
 
 bool km_old_log_is_superseded(const char *data_dir)
@@ -65,7 +65,7 @@ bool km_old_log_is_superseded(const char *data_dir)
 
 void km_old_log_remove(const char *data_dir)
 {
-    char message[KM_FILE_MESSAGE_MAX];
+    struct km_error error = {0};
     char old_log[PATH_MAX];
     char removing[PATH_MAX];
 
@@ -73,16 +73,16 @@ void km_old_log_remove(const char *data_dir)
     join(data_dir, "raft.removing", removing);
 
     /* Rename first: a partly removed directory would no longer match the proof. */
-    enum km_err err = km_directory_remove(removing, message, sizeof(message));
+    enum km_err err = km_directory_remove(removing, &error);
     if (!err && km_old_log_is_superseded(data_dir)) {
         km_log(KM_LOG_INFO, "removing %s: the recovered log has replaced it", old_log);
-        err = km_file_rename(old_log, removing, message, sizeof(message));
+        err = km_file_rename(old_log, removing, &error);
         if (!err)
-            err = km_directory_remove(removing, message, sizeof(message));
+            err = km_directory_remove(removing, &error);
     }
 
     if (err)
-        km_log(KM_LOG_ERROR, "%s; remove it by hand, because destroyed keys are not erased from it", message);
+        km_log(KM_LOG_ERROR, "%s; remove it by hand, because destroyed keys are not erased from it", error.reason);
     else if (km_file_exists(old_log))
         km_log(KM_LOG_WARN,
                "%s is kept because it may hold keys that the current log lacks; destroyed keys are not erased "

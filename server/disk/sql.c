@@ -241,7 +241,7 @@ void km_sql_close(struct km_sql *sql)
     memset(sql, 0, sizeof(*sql));
 }
 
-enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta, char *ret_message, size_t message_len)
+enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta, struct km_error *error)
 {
     struct km_sql sql = {.seed = km_crc32c(0, meta->instance, sizeof(meta->instance))};
     char pragma[64];
@@ -253,7 +253,7 @@ enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta, char 
     err = err ? err : km_sql_put_meta(&sql, meta);
     err = err ? err : km_sql_accept(&sql);
     if (err)
-        snprintf(ret_message, message_len, KM_FOLDER_DATABASE ": making it: %s", sql.error);
+        km_error_set(error, KM_FOLDER_DATABASE ": making it: %s", sql.error);
     km_sql_close(&sql);
     return err;
 }
@@ -288,7 +288,7 @@ static enum km_err get_meta(struct km_sql *sql, const uint8_t instance[KM_MARK_I
 }
 
 enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_MARK_INSTANCE_LEN], struct km_sql *ret,
-                        struct km_sql_meta *ret_meta, char *ret_message, size_t message_len)
+                        struct km_sql_meta *ret_meta, struct km_error *error)
 {
     memset(ret, 0, sizeof(*ret));
     ret->seed = km_crc32c(0, instance, KM_MARK_INSTANCE_LEN);
@@ -299,7 +299,7 @@ enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_MARK_INSTANCE
     if (err) {
         /* What SQLite itself finds wrong with the file says nothing of what to do. */
         bool is_damaged = err == KM_ERR_CORRUPT && !strstr(ret->error, "folder") && !strstr(ret->error, "rebuild");
-        snprintf(ret_message, message_len, KM_FOLDER_DATABASE ": %s%s", ret->error,
+        km_error_set(error, KM_FOLDER_DATABASE ": %s%s", ret->error,
                  is_damaged ? ": the file is damaged; rebuild this server under a new id" : "");
         km_sql_close(ret);
     }

@@ -53,11 +53,10 @@ struct km_sql_snapshot {
 };
 
 /* Makes the file in the folder `dir`, which must not have one. */
-enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta, char *ret_message,
-                          size_t message_len) KM_CHECKED;
+enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta, struct km_error *error) KM_CHECKED;
 /* Opens it, never makes it, checks SQLite's own structure and that `instance` wrote it. Errors also: KM_ERR_VERSION. */
 enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_MARK_INSTANCE_LEN], struct km_sql *ret,
-                        struct km_sql_meta *ret_meta, char *ret_message, size_t message_len) KM_CHECKED;
+                        struct km_sql_meta *ret_meta, struct km_error *error) KM_CHECKED;
 /* Until this is called, closing leaves the write-ahead log as it was found: what a refused start saw stays to be looked
  * at. What a killed process wrote may not be durable yet; this makes it so. */
 enum km_err km_sql_accept(struct km_sql *sql) KM_CHECKED;

@@ -137,28 +137,28 @@ static void open_outside(const char *outside, struct km_mark *mark)
     mark->is_outside = true;
 }
 
-enum km_err km_mark_open(int dir_fd, const char *outside, struct km_mark *ret, char *ret_message, size_t message_len)
+enum km_err km_mark_open(int dir_fd, const char *outside, struct km_mark *ret, struct km_error *error)
 {
     struct slots slots;
     enum km_err err = KM_ERR_CORRUPT;
     struct km_mark mark = {.fd = openat(dir_fd, KM_MARK_FILE, O_RDWR | O_CLOEXEC), .outside_fd = -1};
     if (mark.fd < 0 && errno == ENOENT) {
-        snprintf(ret_message, message_len,
+        km_error_set(error,
                  "mark: file missing: votes and entries may be missing too; rebuild this server under a new id");
         return KM_ERR_CORRUPT;
     }
     if (mark.fd < 0) {
-        snprintf(ret_message, message_len, "mark: %s", strerror(errno));
+        km_error_set(error, "mark: %s", strerror(errno));
         return KM_ERR_IO;
     }
     if (!read_slots(mark.fd, &slots)) {
-        snprintf(ret_message, message_len, "mark: reading: %s", strerror(errno));
+        km_error_set(error, "mark: reading: %s", strerror(errno));
         err = KM_ERR_IO;
     } else if (slots.is_newer) {
-        snprintf(ret_message, message_len, "mark: written by a newer keymoot");
+        km_error_set(error, "mark: written by a newer keymoot");
         err = KM_ERR_VERSION;
     } else if (slots.n_readable == 0) {
-        snprintf(ret_message, message_len,
+        km_error_set(error,
                  "mark: checksum differs in both slots: the file is damaged; rebuild this server under a new id");
     } else {
         mark.sequence = slots.sequence;
@@ -211,22 +211,22 @@ const char *km_mark_name(const struct km_mark *mark)
 }
 
 enum km_err km_mark_check_vote(const struct km_mark *mark, const uint8_t instance[KM_MARK_INSTANCE_LEN], uint64_t term,
-                               uint64_t vote, char *ret_message, size_t message_len)
+                               uint64_t vote, struct km_error *error)
 {
     const struct km_mark_state *state = &mark->state;
     if (memcmp(state->instance, instance, KM_MARK_INSTANCE_LEN) != 0) {
-        snprintf(ret_message, message_len, "mark: belongs to another data folder than raft.db and identity do");
+        km_error_set(error, "mark: belongs to another data folder than raft.db and identity do");
         return KM_ERR_CORRUPT;
     }
     if (term < state->term) {
-        snprintf(ret_message, message_len,
+        km_error_set(error,
                  "raft.db: the term is %llu, %s says %llu: the end of the log is lost or the file is old; rebuild this "
                  "server under a new id",
                  (unsigned long long)term, km_mark_name(mark), (unsigned long long)state->term);
         return KM_ERR_CORRUPT;
     }
     if (term == state->term && state->vote != 0 && vote != state->vote) {
-        snprintf(ret_message, message_len,
+        km_error_set(error,
                  "raft.db: the vote of term %llu is %llu, %s says %llu: the end of the log is lost or the file is old; "
                  "rebuild this server under a new id",
                  (unsigned long long)term, (unsigned long long)vote, km_mark_name(mark),

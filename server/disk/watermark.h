@@ -44,9 +44,8 @@ enum km_err km_mark_create(int dir_fd, const struct km_mark_state *state) KM_CHE
 
 /* Reads the newest readable slot, of the copy in the folder `outside`, too, which is made if it is missing. NULL: no
  * copy is kept; outside_fd is -1 with errno if that failed, which costs no more than what the copy is good for. Errors,
- * with the reason in `ret_message`: KM_ERR_CORRUPT (missing, cut, no slot readable), KM_ERR_VERSION, KM_ERR_IO. */
-enum km_err km_mark_open(int dir_fd, const char *outside, struct km_mark *ret, char *ret_message,
-                         size_t message_len) KM_CHECKED;
+ * with the reason in `error`: KM_ERR_CORRUPT (missing, cut, no slot readable), KM_ERR_VERSION, KM_ERR_IO. */
+enum km_err km_mark_open(int dir_fd, const char *outside, struct km_mark *ret, struct km_error *error) KM_CHECKED;
 
 /* Writes `state` to the slot that does not hold the newest one; with `is_synced` it is durable afterwards. Errors:
  * KM_ERR_IO. */
@@ -64,7 +63,7 @@ const char *km_mark_name(const struct km_mark *mark);
 /* Compares what the database says with the mark. Errors: KM_ERR_CORRUPT with the reason. Entries are compared by the
  * caller. */
 enum km_err km_mark_check_vote(const struct km_mark *mark, const uint8_t instance[KM_MARK_INSTANCE_LEN], uint64_t term,
-                               uint64_t vote, char *ret_message, size_t message_len) KM_CHECKED;
+                               uint64_t vote, struct km_error *error) KM_CHECKED;
 
 void km_mark_close(struct km_mark *mark);
 

@@ -519,11 +519,11 @@ static struct km_quota *new_connection_quota(const struct km_front_conf *conf)
 }
 
 enum km_err km_front_open(const struct km_front_conf *conf, struct km_tls *tls, km_front_handler on_request, void *arg,
-                          struct km_front **ret, char *ret_message, size_t message_len)
+                          struct km_front **ret, struct km_error *error)
 {
     struct km_front *front = calloc(1, sizeof(*front));
     if (!front) {
-        snprintf(ret_message, message_len, "out of memory");
+        km_error_set(error, "out of memory");
         return KM_ERR_NOMEM;
     }
     atomic_init(&front->refs, 1);
@@ -540,13 +540,13 @@ enum km_err km_front_open(const struct km_front_conf *conf, struct km_tls *tls, 
     static const struct km_pipe_events events = {on_open, on_message, on_end, on_tick};
     enum km_err err = KM_ERR_NOMEM;
     if (!front->conf.address || !front->connections || !front->buffers)
-        snprintf(ret_message, message_len, "out of memory");
+        km_error_set(error, "out of memory");
     else
         err = km_listener_open(&(struct km_listener_conf){.address = conf->address,
                                                           .thread = "km-desk",
                                                           .n_threads = km_listener_threads(),
                                                           .body_max = KM_FRAME_MAX},
-                               &events, front, &front->listener, ret_message, message_len);
+                               &events, front, &front->listener, error);
     if (err != KM_OK) {
         km_front_close(front);
         return err;

@@ -28,9 +28,9 @@ struct km_front_conf {
 typedef void (*km_front_handler)(void *arg, struct km_front_request *request, const struct km_identity *identity,
                                  const uint8_t *data, size_t len);
 
-/* Listens. `tls` is referenced. Errors: KM_ERR_NET with `ret_message` ("127.0.0.1:7101: address in use"). */
+/* Listens. `tls` is referenced. Errors: KM_ERR_NET with `error` ("127.0.0.1:7101: address in use"). */
 enum km_err km_front_open(const struct km_front_conf *conf, struct km_tls *tls, km_front_handler on_request, void *arg,
-                          struct km_front **ret, char *ret_message, size_t message_len) KM_CHECKED;
+                          struct km_front **ret, struct km_error *error) KM_CHECKED;
 
 /* Whether many other connections are waiting for the handler's thread. Only during the handler's call. */
 bool km_front_is_backlogged(const struct km_front_request *request);

@@ -20,30 +20,30 @@
 #define CONTEXT "keymoot member"
 #define SIGNED_LEN (sizeof(CONTEXT) + 8 + KM_TLS_KEY_LEN)
 
-static enum km_err create_key(const char *path, char *ret_message, size_t message_len)
+static enum km_err create_key(const char *path, struct km_error *error)
 {
     uint8_t seed[SEED_LEN];
 
     if (RAND_priv_bytes(seed, sizeof(seed)) != 1) {
-        snprintf(ret_message, message_len, "cannot create %s: the random generator failed", path);
+        km_error_set(error, "cannot create %s: the random generator failed", path);
         return KM_ERR_CRYPTO;
     }
 
-    enum km_err err = km_file_write(path, 0600, seed, sizeof(seed), KM_FILE_CREATE, ret_message, message_len);
+    enum km_err err = km_file_write(path, 0600, seed, sizeof(seed), KM_FILE_CREATE, error);
     km_wipe(seed, sizeof(seed));
     return err;
 }
 
-enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret, char *ret_message, size_t message_len)
+enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret, struct km_error *error)
 {
     char path[PATH_MAX];
     uint8_t *seed = NULL;
     size_t len = 0;
 
     snprintf(path, sizeof(path), "%s/member.key", directory);
-    enum km_err err = km_file_exists(path) ? KM_OK : create_key(path, ret_message, message_len);
+    enum km_err err = km_file_exists(path) ? KM_OK : create_key(path, error);
     if (!err)
-        err = km_file_read(path, SEED_LEN, &seed, &len, ret_message, message_len);
+        err = km_file_read(path, SEED_LEN, &seed, &len, error);
     if (err)
         return err;
 
@@ -51,7 +51,7 @@ enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret, char *ret_
     km_wipe(seed, len);
     free(seed);
     if (!key) {
-        snprintf(ret_message, message_len, "%s is damaged; rebuild this server under a new id", path);
+        km_error_set(error, "%s is damaged; rebuild this server under a new id", path);
         return KM_ERR_CORRUPT;
     }
 

@@ -33,8 +33,8 @@ struct km_hello {
 
 /* Reads `directory`/member.key, creating it first if it is missing. The caller frees `*ret` with
  * EVP_PKEY_free. Errors: those of km_file_read and km_file_write, KM_ERR_CORRUPT, KM_ERR_CRYPTO, all with
- * `ret_message`. */
-enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret, char *ret_message, size_t message_len) KM_CHECKED;
+ * `error`. */
+enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret, struct km_error *error) KM_CHECKED;
 
 /* Sets the keys and the signature of `hello`, whose id must be set. Errors: KM_ERR_CRYPTO. */
 enum km_err km_hello_sign(struct km_hello *hello, EVP_PKEY *member_key, const struct km_identity *self) KM_CHECKED;

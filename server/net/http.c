@@ -32,7 +32,7 @@ static struct {
 #undef X
 } mhd;
 
-static bool load(char *ret_message, size_t message_len)
+static bool load(struct km_error *error)
 {
     void *library = dlopen(LIBRARY, RTLD_NOW | RTLD_LOCAL); /* for good */
 #define X(name) *(void **)&mhd.name = library ? dlsym(library, #name) : NULL;
@@ -42,7 +42,7 @@ static bool load(char *ret_message, size_t message_len)
     if (library FUNCTIONS(X))
         return true;
 #undef X
-    snprintf(ret_message, message_len, "web_address needs a library: %s", dlerror());
+    km_error_set(error, "web_address needs a library: %s", dlerror());
     return false;
 }
 
@@ -117,14 +117,14 @@ static bool is_loopback(int fd)
 }
 
 enum km_err km_web_open(const char *address, const struct km_web_page *pages, void *arg, struct km_web **ret,
-                        char *ret_message, size_t message_len)
+                        struct km_error *error)
 {
     sigset_t old;
-    int fd = load(ret_message, message_len) ? km_listen_on(address, ret_message, message_len) : -1;
+    int fd = load(error) ? km_listen_on(address, error) : -1;
     if (fd < 0)
         return KM_ERR_NET;
     if (!is_loopback(fd)) {
-        snprintf(ret_message, message_len, "%s: what is told there is for this machine only: expected 127.0.0.1:<port>",
+        km_error_set(error, "%s: what is told there is for this machine only: expected 127.0.0.1:<port>",
                  address);
         close(fd);
         return KM_ERR_NET;
@@ -140,7 +140,7 @@ enum km_err km_web_open(const char *address, const struct km_web_page *pages, vo
         km_thread_free_signals(&old);
     }
     if (!web || !web->daemon) {
-        snprintf(ret_message, message_len, "%s: %s", address, km_err_text(KM_ERR_NOMEM));
+        km_error_set(error, "%s: %s", address, km_err_text(KM_ERR_NOMEM));
         if (!web) /* else it is the library's, which may have closed it */
             close(fd);
         free(web);

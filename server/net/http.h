@@ -22,10 +22,10 @@ struct km_web_page {
 
 struct km_web;
 
-/* `pages` and `arg` are borrowed until km_web_close. Errors, with `ret_message`: KM_ERR_NET (the address cannot be
+/* `pages` and `arg` are borrowed until km_web_close. Errors, with `error`: KM_ERR_NET (the address cannot be
  * listened on, or is not a loopback address), KM_ERR_NOMEM. */
 enum km_err km_web_open(const char *address, const struct km_web_page *pages, void *arg, struct km_web **ret,
-                        char *ret_message, size_t message_len) KM_CHECKED;
+                        struct km_error *error) KM_CHECKED;
 
 /* Waits for a page that is being written. NULL: nothing. */
 void km_web_close(struct km_web *web);

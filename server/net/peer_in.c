@@ -342,12 +342,12 @@ bool km_guests_keys(struct peers *p, uint64_t id, struct km_link_keys *ret)
     return g != NULL;
 }
 
-enum km_err km_guests_open(struct peers *p, const char *address, char *ret_message, size_t message_len)
+enum km_err km_guests_open(struct peers *p, const char *address, struct km_error *error)
 {
     static const struct km_pipe_events events = {on_open, on_message, on_end, on_tick};
     struct km_listener_conf conf = {
         .address = address, .thread = "km-peers", .n_threads = 1, .body_max = KM_FRAME_MAX, .needs_no_answer = true};
-    return km_listener_open(&conf, &events, p, &p->listener, ret_message, message_len);
+    return km_listener_open(&conf, &events, p, &p->listener, error);
 }
 
 void km_guests_close(struct peers *p)

@@ -184,13 +184,12 @@ static void fini(struct peers *p)
 }
 
 enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_key, const char *address,
-                          struct km_tls *server_tls, struct km_tls *client_tls, struct km_link **ret, char *ret_message,
-                          size_t message_len)
+                          struct km_tls *server_tls, struct km_tls *client_tls, struct km_link **ret, struct km_error *error)
 {
-    char why[200];
+    struct km_error cause = {0};
     struct peers *p = calloc(1, sizeof(*p));
     if (!p) {
-        snprintf(ret_message, message_len, "peers: out of memory");
+        km_error_set(error, "peers: out of memory");
         return KM_ERR_NOMEM;
     }
     p->link.ops = &ops;
@@ -205,15 +204,15 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
 
     p->hello.id = self_id;
     if (km_hello_sign(&p->hello, member_key, km_tls_self(client_tls)) != KM_OK || !EVP_PKEY_up_ref(member_key)) {
-        snprintf(ret_message, message_len, "peers: cannot sign with the member key");
+        km_error_set(error, "peers: cannot sign with the member key");
         fini(p);
         return KM_ERR_CRYPTO;
     }
     p->member_key = member_key;
 
-    enum km_err err = km_guests_open(p, address, why, sizeof(why));
+    enum km_err err = km_guests_open(p, address, &cause);
     if (err != KM_OK) {
-        snprintf(ret_message, message_len, "peer_address %s", why);
+        km_error_set(error, "peer_address %s", cause.reason);
         fini(p);
         return err;
     }

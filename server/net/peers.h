@@ -13,10 +13,9 @@
 #include <uv.h>
 
 /* Listens on `address` (host:port). Events run on `loop`'s thread. The process has to ignore SIGPIPE, as libuv asks.
- * `member_key` is referenced. Errors: KM_ERR_NET, KM_ERR_CRYPTO, KM_ERR_NOMEM, with `ret_message`. */
+ * `member_key` is referenced. Errors: KM_ERR_NET, KM_ERR_CRYPTO, KM_ERR_NOMEM, with `error`. */
 enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_key, const char *address,
-                          struct km_tls *server_tls, struct km_tls *client_tls, struct km_link **ret, char *ret_message,
-                          size_t message_len) KM_CHECKED;
+                          struct km_tls *server_tls, struct km_tls *client_tls, struct km_link **ret, struct km_error *error) KM_CHECKED;
 /* Takes renewed certificates for new connections, and reconnects if the key is new. Loop thread.
  * Errors: KM_ERR_CRYPTO; nothing has changed then. */
 enum km_err km_peers_set_tls(struct km_link *link, struct km_tls *server_tls, struct km_tls *client_tls) KM_CHECKED;

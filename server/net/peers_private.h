@@ -89,7 +89,7 @@ void km_dialled_reconnect(struct peers *p);
 void km_dialled_tick(struct peers *p);
 
 /* Our listener (peer_in.c). Errors: as km_listener_open. */
-enum km_err km_guests_open(struct peers *p, const char *address, char *ret_message, size_t message_len) KM_CHECKED;
+enum km_err km_guests_open(struct peers *p, const char *address, struct km_error *error) KM_CHECKED;
 /* Closes connections that km_peers_judge no longer accepts. */
 void km_guests_check(struct peers *p);
 /* When the member `id` last sent something on its own connection; 0: it has none. */

@@ -383,7 +383,7 @@ static void *stand_at_the_door(void *arg)
 
 /* --- listening */
 
-int km_listen_on(const char *address, char *ret_message, size_t message_len)
+int km_listen_on(const char *address, struct km_error *error)
 {
     const int on = 1;
     char host[256];
@@ -392,13 +392,13 @@ int km_listen_on(const char *address, char *ret_message, size_t message_len)
     int gai =
         km_address_split(address, host, sizeof(host), &port) ? getaddrinfo(host, port, &hints, &found) : EAI_NONAME;
     if (gai != 0) {
-        snprintf(ret_message, message_len, "%s: %s", address, gai_strerror(gai));
+        km_error_set(error, "%s: %s", address, gai_strerror(gai));
         return -1;
     }
     int fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0 || setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)) != 0 ||
         bind(fd, found->ai_addr, found->ai_addrlen) != 0 || listen(fd, SOMAXCONN) != 0) {
-        snprintf(ret_message, message_len, "%s: %s", address, strerror(errno));
+        km_error_set(error, "%s: %s", address, strerror(errno));
         if (fd >= 0)
             close(fd);
         fd = -1;
@@ -431,11 +431,11 @@ unsigned km_listener_threads(void)
 }
 
 enum km_err km_listener_open(const struct km_listener_conf *conf, const struct km_pipe_events *events, void *arg,
-                             struct km_listener **ret, char *ret_message, size_t message_len)
+                             struct km_listener **ret, struct km_error *error)
 {
     struct km_listener *listener = calloc(1, sizeof(*listener));
     if (!listener) {
-        snprintf(ret_message, message_len, "out of memory");
+        km_error_set(error, "out of memory");
         return KM_ERR_NOMEM;
     }
     listener->conf = *conf;
@@ -443,7 +443,7 @@ enum km_err km_listener_open(const struct km_listener_conf *conf, const struct k
     listener->events = *events;
     listener->arg = arg;
     listener->end = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-    listener->socket = km_listen_on(conf->address, ret_message, message_len);
+    listener->socket = km_listen_on(conf->address, error);
     bool is_open = listener->socket >= 0 && listener->end >= 0;
     while (is_open && listener->n_desks < conf->n_threads)
         is_open = open_desk(listener, conf->thread);
@@ -453,7 +453,7 @@ enum km_err km_listener_open(const struct km_listener_conf *conf, const struct k
         return KM_OK;
     }
     if (listener->socket >= 0)
-        snprintf(ret_message, message_len, "%s: no thread or no file descriptor is left", conf->address);
+        km_error_set(error, "%s: no thread or no file descriptor is left", conf->address);
     km_listener_close(listener);
     return KM_ERR_NET;
 }

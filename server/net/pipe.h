@@ -52,13 +52,13 @@ struct km_pipe_events {
     void (*on_tick)(void *arg);
 };
 
-/* A socket that listens on `address` (host:port) and does not block; -1 with the reason in `ret_message`. */
-int km_listen_on(const char *address, char *ret_message, size_t message_len);
+/* A socket that listens on `address` (host:port) and does not block; -1 with the reason in `error`. */
+int km_listen_on(const char *address, struct km_error *error);
 
 /* Listens; `conf` is copied. Events come on the listener's own threads, all of a pipe's but on_open on the same one.
- * Errors: KM_ERR_NET with `ret_message`, KM_ERR_NOMEM. */
+ * Errors: KM_ERR_NET with `error`, KM_ERR_NOMEM. */
 enum km_err km_listener_open(const struct km_listener_conf *conf, const struct km_pipe_events *events, void *arg,
-                             struct km_listener **ret, char *ret_message, size_t message_len) KM_CHECKED;
+                             struct km_listener **ret, struct km_error *error) KM_CHECKED;
 /* How many threads use this machine well where a message's work is cryptography. */
 unsigned km_listener_threads(void);
 /* Takes no more connections; on_open and on_tick are over. Pipes stay. */

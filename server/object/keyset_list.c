@@ -77,11 +77,10 @@ bool km_keyset_list_has(const struct km_keyset_list *list, const struct km_keyse
     return own && !own->is_damaged && memcmp(own->checks, set->checks, sizeof(own->checks)) == 0;
 }
 
-bool km_keyset_list_conflicts(const struct km_keyset_list *held, const struct km_keyset_list *listed, char *ret_reason,
-                              size_t size)
+bool km_keyset_list_conflicts(const struct km_keyset_list *held, const struct km_keyset_list *listed, struct km_error *error)
 {
     if (listed->n > 0 && held->mode != listed->mode) {
-        snprintf(ret_reason, size, "the cluster's key sets were made in %s mode; set mode = %s in [hsm] and restart",
+        km_error_set(error, "the cluster's key sets were made in %s mode; set mode = %s in [hsm] and restart",
                  km_hsm_mode_name(listed->mode), km_hsm_mode_name(listed->mode));
         return true;
     }
@@ -93,7 +92,7 @@ bool km_keyset_list_conflicts(const struct km_keyset_list *held, const struct km
         if (!own || set->is_retired || (!own->is_damaged && !km_keyset_conflicts(own, set)))
             continue;
 
-        snprintf(ret_reason, size, "key set %u in this HSM %s; run keymoot hsm discard, then keymoot hsm join",
+        km_error_set(error, "key set %u in this HSM %s; run keymoot hsm discard, then keymoot hsm join",
                  set->number,
                  own->is_damaged ? "has a duplicate label or an unusable key" : "differs from the cluster's");
         return true;
@@ -101,18 +100,17 @@ bool km_keyset_list_conflicts(const struct km_keyset_list *held, const struct km
     return false;
 }
 
-bool km_keyset_list_admits(const struct km_keyset_list *held, const struct km_keyset_list *listed, char *ret_reason,
-                           size_t size)
+bool km_keyset_list_admits(const struct km_keyset_list *held, const struct km_keyset_list *listed, struct km_error *error)
 {
     const struct km_keyset_info *current = &listed->sets[listed->n - 1];
 
-    if (km_keyset_list_conflicts(held, listed, ret_reason, size))
+    if (km_keyset_list_conflicts(held, listed, error))
         return false;
     if (km_keyset_list_has(held, current))
         return true;
 
     if (km_keyset_list_find(held, current->number)) {
-        snprintf(ret_reason, size, "key set %u in this HSM is incomplete; run keymoot hsm join", current->number);
+        km_error_set(error, "key set %u in this HSM is incomplete; run keymoot hsm join", current->number);
         return false;
     }
 
@@ -121,7 +119,7 @@ bool km_keyset_list_admits(const struct km_keyset_list *held, const struct km_ke
         if (!listed->sets[i].is_retired && km_keyset_list_has(held, &listed->sets[i]))
             return true;
 
-    snprintf(ret_reason, size, "this HSM lacks key set %u; run keymoot hsm join with a sponsor that has it%s",
+    km_error_set(error, "this HSM lacks key set %u; run keymoot hsm join with a sponsor that has it%s",
              current->number, km_keyset_list_newest(held) > current->number ? ", or restore a newer backup" : "");
     return false;
 }

@@ -6,6 +6,7 @@
 #ifndef KM_OBJECT_KEYSET_LIST_H
 #define KM_OBJECT_KEYSET_LIST_H
 
+#include "common/util/error.h"
 #include "common/wire/wire.pb-c.h"
 
 #include <stdbool.h>
@@ -66,12 +67,10 @@ bool km_keyset_list_has(const struct km_keyset_list *list, const struct km_keyse
 
 /* True if `held` has another mode than `listed`, or a damaged or different version of a set that is not
  * retired. Missing keys are no conflict. If true, `ret_reason` (`size` bytes) has the cause and the remedy. */
-bool km_keyset_list_conflicts(const struct km_keyset_list *held, const struct km_keyset_list *listed, char *ret_reason,
-                              size_t size);
+bool km_keyset_list_conflicts(const struct km_keyset_list *held, const struct km_keyset_list *listed, struct km_error *error);
 /* True if an HSM with the sets `held` may serve a cluster whose log has `listed`, which is not empty.
  * Otherwise `ret_reason` (`size` bytes) has the cause and the remedy. */
-bool km_keyset_list_admits(const struct km_keyset_list *held, const struct km_keyset_list *listed, char *ret_reason,
-                           size_t size);
+bool km_keyset_list_admits(const struct km_keyset_list *held, const struct km_keyset_list *listed, struct km_error *error);
 
 /* Storage for an encoded list. */
 struct km_keyset_message {

@@ -348,7 +348,7 @@ void km_io_free(struct km_io *io)
     free(io);
 }
 
-enum km_err km_io_check_state(const struct km_disk_state *state, char *ret_message, size_t message_len)
+enum km_err km_io_check_state(const struct km_disk_state *state, struct km_error *error)
 {
     const struct raft_snapshot *snapshot = state->snapshot;
     raft_index last = state->start_index + state->n_entries - 1;
@@ -356,16 +356,16 @@ enum km_err km_io_check_state(const struct km_disk_state *state, char *ret_messa
 
     if (state->start_index == 0 || (!snapshot && state->start_index != 1) ||
         (snapshot && state->start_index > snapshot->index + 1) || (snapshot && last < snapshot->index)) {
-        snprintf(ret_message, message_len, "log and snapshot do not join");
+        km_error_set(error, "log and snapshot do not join");
         return KM_ERR_CORRUPT;
     }
     if (state->term == 0 && (state->voted_for != 0 || snapshot || state->n_entries != 0)) {
-        snprintf(ret_message, message_len, "entries or a vote without a term");
+        km_error_set(error, "entries or a vote without a term");
         return KM_ERR_CORRUPT;
     }
     if (snapshot && (snapshot->index == 0 || snapshot->term == 0 || snapshot->term > state->term ||
                      snapshot->n_bufs != 1 || snapshot->configuration.n == 0)) {
-        snprintf(ret_message, message_len, "the snapshot's description is damaged");
+        km_error_set(error, "the snapshot's description is damaged");
         return KM_ERR_CORRUPT;
     }
     for (size_t i = 0; i < state->n_entries; i++) {
@@ -375,7 +375,7 @@ enum km_err km_io_check_state(const struct km_disk_state *state, char *ret_messa
         if (entry->term < term || entry->term == 0 || entry->term > state->term || entry->type < RAFT_COMMAND ||
             entry->type > RAFT_CHANGE || (is_first && entry->type != RAFT_CHANGE) ||
             (entry->type == RAFT_CHANGE && km_codec_check_configuration(entry->buf.base, entry->buf.len) != KM_OK)) {
-            snprintf(ret_message, message_len, "entry %llu is damaged", state->start_index + i);
+            km_error_set(error, "entry %llu is damaged", state->start_index + i);
             return KM_ERR_CORRUPT;
         }
         term = entry->term;

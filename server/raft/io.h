@@ -66,6 +66,6 @@ void km_io_on_link_lost(struct km_io *io, uint64_t id);
 void km_io_forget(struct km_io *io, uint64_t id);
 
 /* Entries and snapshot as libraft will take them unseen. Errors: KM_ERR_CORRUPT with the reason. */
-enum km_err km_io_check_state(const struct km_disk_state *state, char *ret_message, size_t message_len) KM_CHECKED;
+enum km_err km_io_check_state(const struct km_disk_state *state, struct km_error *error) KM_CHECKED;
 
 #endif

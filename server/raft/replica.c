@@ -400,13 +400,13 @@ static void io_after(void *arg)
 static const struct km_io_events io_events = {
     .send = io_send, .note = io_note, .level = io_level, .hears = io_hears, .after = io_after};
 
-static enum km_err start_raft(struct km_replica *replica, char *ret_message, size_t message_len)
+static enum km_err start_raft(struct km_replica *replica, struct km_error *error)
 {
     struct raft *raft = &replica->raft;
     int rv = raft_start(raft);
 
     if (rv != 0) {
-        snprintf(ret_message, message_len, "raft does not start: %s %s", raft_strerror(rv), raft_errmsg(raft));
+        km_error_set(error, "raft does not start: %s %s", raft_strerror(rv), raft_errmsg(raft));
         return KM_ERR_CORRUPT;
     }
     replica->is_started = true;
@@ -432,7 +432,7 @@ static void note_late_tick(struct km_replica *replica)
 static void on_tick(void *arg)
 {
     struct km_replica *replica = arg;
-    char message[256] = "";
+    struct km_error error = {0};
 
     if (replica->phase == KM_CLOSING || replica->is_fatal)
         return;
@@ -444,8 +444,8 @@ static void on_tick(void *arg)
         if (!km_claims_are_answered(replica)) { /* it may wait for days, and says for whom */
             km_replica_publish(replica);
             km_replica_note_majority(replica);
-        } else if (start_raft(replica, message, sizeof(message)) != KM_OK) {
-            km_replica_fatal(replica, message);
+        } else if (start_raft(replica, &error) != KM_OK) {
+            km_replica_fatal(replica, error.reason);
         }
         return;
     }
@@ -475,18 +475,17 @@ static void free_replica(struct km_replica *replica)
 
 enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world *world, struct km_disk *disk,
                              struct km_link *link, struct km_store *store, void (*on_fatal)(void *arg, const char *why),
-                             void *arg, struct km_replica **ret, char *ret_message, size_t message_len)
+                             void *arg, struct km_replica **ret, struct km_error *error)
 {
     struct km_disk_state state;
     struct km_replica *replica = NULL;
     enum km_err err;
 
     memset(&state, 0, sizeof(state));
-    ret_message[0] = 0;
-    err = disk->ops->load(disk, &state, ret_message, message_len);
+    err = disk->ops->load(disk, &state, error);
     if (err != KM_OK)
         return err;
-    err = km_io_check_state(&state, ret_message, message_len);
+    err = km_io_check_state(&state, error);
     if (err != KM_OK)
         return err; /* what was loaded is lost: the server does not go on */
 
@@ -560,7 +559,7 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world
     link->ops->listen(link, &km_replica_link_events, replica);
     km_replica_link_members(replica);
     world->set_wake(world, on_wake, replica);
-    err = conf->skip_boot_wait ? start_raft(replica, ret_message, message_len) : KM_OK;
+    err = conf->skip_boot_wait ? start_raft(replica, error) : KM_OK;
     if (err != KM_OK)
         goto out;
     world->set_timer(world, replica->conf.heartbeat_ms, on_tick, replica);

@@ -59,10 +59,10 @@ enum km_err km_member_unpack(const char *packed, struct km_member *ret) KM_CHECK
 
 /* Loads the disk and starts. The replica borrows world, disk, link and store until km_replica_stop's callback.
  * `on_fatal` is called (any thread) when the server must stop: unknown command, removed from the cluster.
- * Errors: KM_ERR_CORRUPT, KM_ERR_NOMEM with `ret_message`. */
+ * Errors: KM_ERR_CORRUPT, KM_ERR_NOMEM with `error`. */
 enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world *world, struct km_disk *disk,
                              struct km_link *link, struct km_store *store, void (*on_fatal)(void *arg, const char *why),
-                             void *arg, struct km_replica **ret, char *ret_message, size_t message_len) KM_CHECKED;
+                             void *arg, struct km_replica **ret, struct km_error *error) KM_CHECKED;
 
 /* Hands leadership over first if this server leads and others are up (bounded by two election timeouts), fails what
  * waits with KM_ERR_CLOSED, closes the disk, then calls `cb`, after which the replica is gone. */

@@ -254,11 +254,11 @@ static enum km_err decode(struct km_backup *backup)
 enum km_err km_backup_read(const char *path, struct km_backup *ret)
 {
     struct km_backup backup = {.path = path};
-    char message[KM_FILE_MESSAGE_MAX];
+    struct km_error error = {0};
 
-    enum km_err err = km_file_read(path, SIZE_MAX / 2, &backup.data, &backup.len, message, sizeof(message));
+    enum km_err err = km_file_read(path, SIZE_MAX / 2, &backup.data, &backup.len, &error);
     if (err)
-        return KM_LOG_FAILURE(err, "%s", message);
+        return KM_LOG_FAILURE(err, "%s", error.reason);
 
     err = decode(&backup);
     if (!err) {

@@ -105,7 +105,7 @@ enum km_err km_contents_read_master_key(const Kmw__BackupHead *head, const char 
 {
     static const char *const kinds[] = {"file", "passphrase-file"};
     char source[PATH_MAX + 32];
-    char message[PATH_MAX];
+    struct km_error error = {0};
     char check[KM_HEX_SIZE(KM_MASTER_CHECK_LEN)];
     enum km_err err = KM_OK;
 
@@ -113,7 +113,7 @@ enum km_err km_contents_read_master_key(const Kmw__BackupHead *head, const char 
         struct km_secret key = KM_SECRET_EMPTY;
 
         snprintf(source, sizeof(source), "%s:%s", kinds[i], path);
-        err = km_master_key_read(source, head->cluster, &key, message, sizeof(message));
+        err = km_master_key_read(source, head->cluster, &key, &error);
         if (!err && km_contents_needs_master_key(head, &key)) {
             *ret = km_secret_take(&key);
             return KM_OK;
@@ -122,7 +122,7 @@ enum km_err km_contents_read_master_key(const Kmw__BackupHead *head, const char 
     }
 
     if (err)
-        return KM_LOG_FAILURE(err, "%s", message);
+        return KM_LOG_FAILURE(err, "%s", error.reason);
 
     km_hex_encode(head->master_key_check.data, head->master_key_check.len, check, sizeof(check));
     return KM_LOG_FAILURE(KM_ERR_DENIED,

@@ -26,9 +26,6 @@
 #define LOG_NAME "raft"
 #define ORIGIN_MAX (64 * 1024)
 
-#define FAIL(dir, err, ...) (snprintf((dir)->message, sizeof((dir)->message), __VA_ARGS__), (err))
-#define MESSAGE(dir) (dir)->message, sizeof((dir)->message)
-
 static const struct {
     const char *command;
     const char *staging;
@@ -58,7 +55,7 @@ enum km_err km_data_dir_open(const struct km_server_conf *conf, struct km_data_d
 
     if (!km_file_exists(conf->data_dir))
         return KM_OK;
-    return km_folder_open(conf->data_dir, &ret->lock_fd, MESSAGE(ret));
+    return km_folder_open(conf->data_dir, &ret->lock_fd, &ret->error);
 }
 
 void km_data_dir_close(struct km_data_dir *dir)
@@ -99,10 +96,10 @@ static enum km_err write_origin(struct km_data_dir *dir, const char *staging, co
 
     char *text = format_origin(dir->conf, log);
     if (!text)
-        return FAIL(dir, KM_ERR_NOMEM, "out of memory");
+        return km_fail(&dir->error, KM_ERR_NOMEM, "out of memory");
 
     enum km_err err =
-        km_file_write(join(staging, "origin", path), 0600, text, strlen(text), KM_FILE_CREATE, MESSAGE(dir));
+        km_file_write(join(staging, "origin", path), 0600, text, strlen(text), KM_FILE_CREATE, &dir->error);
     free(text);
     return err;
 }
@@ -113,7 +110,7 @@ static enum km_err read_origin(struct km_data_dir *dir, char **ret)
     uint8_t *data = NULL;
     size_t len;
 
-    enum km_err err = km_file_read(join(dir->log, "origin", path), ORIGIN_MAX, &data, &len, MESSAGE(dir));
+    enum km_err err = km_file_read(join(dir->log, "origin", path), ORIGIN_MAX, &data, &len, &dir->error);
     *ret = (char *)data;
     return err;
 }
@@ -159,7 +156,7 @@ bool km_data_dir_is_half_recovered(const struct km_data_dir *dir)
 
 static enum km_err fail_interrupted(struct km_data_dir *dir, enum km_err err, enum km_origin origin)
 {
-    return FAIL(dir, err, "%s: `keymoot %s` was interrupted; run it again", dir->conf->data_dir,
+    return km_fail(&dir->error, err, "%s: `keymoot %s` was interrupted; run it again", dir->conf->data_dir,
                 origins[origin].command);
 }
 
@@ -176,7 +173,7 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
     const struct km_server_conf *conf = dir->conf;
 
     if (log->members && !includes_self(conf, log))
-        return FAIL(dir, KM_ERR_CONF,
+        return km_fail(&dir->error, KM_ERR_CONF,
                     "id %u is not under [members]; list all founding servers there, or join a running cluster "
                     "with `keymoot cluster init --join`",
                     conf->id);
@@ -184,17 +181,17 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
     /* The earlier run may have ended between its rename and the sync. */
     *ret_is_done = has_same_origin(dir, log);
     if (*ret_is_done)
-        return km_file_sync_parent(dir->log, MESSAGE(dir));
+        return km_file_sync_parent(dir->log, &dir->error);
 
     if (km_data_dir_is_half_recovered(dir))
         return fail_interrupted(dir, KM_ERR_EXISTS, KM_ORIGIN_RECOVER);
     if (log->origin == KM_ORIGIN_RECOVER && km_file_exists(dir->old_log))
-        return FAIL(dir, KM_ERR_EXISTS,
+        return km_fail(&dir->error, KM_ERR_EXISTS,
                     "this server was recovered already, and %s/raft.before-recover holds its state from before that; "
                     "to recover again, first move that directory to a safe place",
                     conf->data_dir);
     if (log->origin != KM_ORIGIN_RECOVER && has_log(dir))
-        return FAIL(dir, KM_ERR_EXISTS,
+        return km_fail(&dir->error, KM_ERR_EXISTS,
                     "%s already holds a server's data, possibly the only copy of its keys, and was not changed; "
                     "keep it, and set data_dir to a new directory if you want to start afresh",
                     conf->data_dir);
@@ -203,7 +200,7 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
     char staging[PATH_MAX];
     bool founds_empty_cluster = log->origin == KM_ORIGIN_INIT && log->members;
     if (founds_empty_cluster && km_file_exists(staging_path(dir, KM_ORIGIN_RESTORE, staging)))
-        return FAIL(dir, KM_ERR_EXISTS,
+        return km_fail(&dir->error, KM_ERR_EXISTS,
                     "%s: `keymoot restore` was interrupted; run it again, or set data_dir to a new directory "
                     "for an empty cluster",
                     conf->data_dir);
@@ -235,10 +232,10 @@ static enum km_err database_open(struct km_data_dir *dir, const char *path, stru
     const struct km_server_conf *conf = dir->conf;
 
     if (uv_loop_init(&ret->loop) != 0)
-        return FAIL(dir, KM_ERR_IO, "cannot create an event loop");
+        return km_fail(&dir->error, KM_ERR_IO, "cannot create an event loop");
 
     enum km_err err = km_disk_sqlite_open(path, NULL /* mark_dir */, conf->cluster, conf->id, conf->name, &ret->loop,
-                                          &ret->disk, MESSAGE(dir));
+                                          &ret->disk, &dir->error);
     if (err) {
         uv_run(&ret->loop, UV_RUN_DEFAULT);
         uv_loop_close(&ret->loop);
@@ -262,7 +259,7 @@ enum km_err km_data_dir_load(struct km_data_dir *dir, struct km_disk_state *ret)
     if (err)
         return err;
 
-    err = database.disk->ops->load(database.disk, ret, MESSAGE(dir));
+    err = database.disk->ops->load(database.disk, ret, &dir->error);
     database_close(&database);
     return err;
 }
@@ -280,10 +277,10 @@ static enum km_err write_database(struct km_data_dir *dir, const char *staging, 
     struct km_disk *disk = database.disk;
     err = disk->ops->bootstrap(disk, &snapshot->configuration);
     if (err)
-        snprintf(MESSAGE(dir), "%s: cannot write the members: %s", dir->conf->data_dir, km_err_text(err));
+        km_error_set(&dir->error, "%s: cannot write the members: %s", dir->conf->data_dir, km_err_text(err));
 
     if (!err && snapshot->n_bufs > 0) {
-        err = disk->ops->load(disk, &state, MESSAGE(dir));
+        err = disk->ops->load(disk, &state, &dir->error);
         if (!err)
             disk->ops->snapshot_put(disk, 0 /* trailing entries */, snapshot, NULL, NULL);
     }
@@ -317,7 +314,7 @@ static enum km_err write_content(struct km_data_dir *dir, const char *staging, c
     }
 
     if (err)
-        snprintf(MESSAGE(dir), "cannot encode the members and the state: %s", km_err_text(err));
+        km_error_set(&dir->error, "cannot encode the members and the state: %s", km_err_text(err));
     else
         err = write_database(dir, staging, &snapshot);
 
@@ -334,7 +331,7 @@ static enum km_err remove_staging(struct km_data_dir *dir)
     enum km_err err = KM_OK;
 
     for (enum km_origin origin = 0; origin < KM_ORIGINS && !err; origin++)
-        err = km_directory_remove(staging_path(dir, origin, staging), MESSAGE(dir));
+        err = km_directory_remove(staging_path(dir, origin, staging), &dir->error);
     return err;
 }
 
@@ -344,11 +341,11 @@ static enum km_err build(struct km_data_dir *dir, const char *staging, const str
 
     enum km_err err = remove_staging(dir);
     if (!err)
-        err = km_disk_provision(staging, conf->cluster, conf->id, conf->name, MESSAGE(dir));
+        err = km_disk_provision(staging, conf->cluster, conf->id, conf->name, &dir->error);
     if (!err && log->members)
         err = write_content(dir, staging, log);
     if (!err && log->supersedes_old_log)
-        err = km_old_log_supersede(dir->log, staging, MESSAGE(dir));
+        err = km_old_log_supersede(dir->log, staging, &dir->error);
     if (!err)
         err = write_origin(dir, staging, log);
     return err;
@@ -359,9 +356,9 @@ enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log 
     char staging[PATH_MAX];
     bool is_done = false;
 
-    enum km_err err = km_directory_create(dir->conf->data_dir, MESSAGE(dir));
+    enum km_err err = km_directory_create(dir->conf->data_dir, &dir->error);
     if (!err && dir->lock_fd < 0)
-        err = km_folder_open(dir->conf->data_dir, &dir->lock_fd, MESSAGE(dir));
+        err = km_folder_open(dir->conf->data_dir, &dir->lock_fd, &dir->error);
     if (!err)
         err = km_data_dir_check(dir, log, &is_done);
     if (err || is_done)
@@ -369,14 +366,14 @@ enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log 
 
     err = build(dir, staging_path(dir, log->origin, staging), log);
     if (!err && log->origin == KM_ORIGIN_RECOVER)
-        err = km_file_rename(dir->log, dir->old_log, MESSAGE(dir));
+        err = km_file_rename(dir->log, dir->old_log, &dir->error);
     if (!err)
-        err = km_file_rename(staging, dir->log, MESSAGE(dir));
+        err = km_file_rename(staging, dir->log, &dir->error);
 
     if (err) {
-        size_t len = strlen(dir->message);
+        size_t len = strlen(dir->error.reason);
 
-        snprintf(dir->message + len, sizeof(dir->message) - len, "; fix the cause and run `keymoot %s` again",
+        snprintf(dir->error.reason + len, sizeof(dir->error.reason) - len, "; fix the cause and run `keymoot %s` again",
                  origins[log->origin].command);
     }
     return err;
@@ -386,11 +383,10 @@ enum km_err km_data_dir_finish_recovery(struct km_data_dir *dir)
 {
     char staging[PATH_MAX];
 
-    return km_file_rename(staging_path(dir, KM_ORIGIN_RECOVER, staging), dir->log, MESSAGE(dir));
+    return km_file_rename(staging_path(dir, KM_ORIGIN_RECOVER, staging), dir->log, &dir->error);
 }
 
-enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bool *ret_is_repeat, char *ret_message,
-                             size_t message_len)
+enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bool *ret_is_repeat, struct km_error *error)
 {
     struct km_new_log log = {.origin = KM_ORIGIN_INIT, .source = ""};
     struct km_data_dir dir;
@@ -407,7 +403,7 @@ enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bo
         err = km_data_dir_create(&dir, &log);
 
     if (err)
-        snprintf(ret_message, message_len, "%s", dir.message);
+        km_error_set(error, "%s", dir.error.reason);
     km_data_dir_close(&dir);
     return err;
 }
@@ -444,14 +440,14 @@ enum km_err km_data_dir_activate(struct km_data_dir *dir, struct km_audit *audit
     err = audit_origin(origin, audit);
     free(origin);
     if (err)
-        return FAIL(dir, err, "cannot write to the audit log: %s", km_err_text(err));
+        return km_fail(&dir->error, err, "cannot write to the audit log: %s", km_err_text(err));
 
     /* The command may have ended between its rename and the sync. */
-    err = km_file_sync_parent(dir->log, MESSAGE(dir));
+    err = km_file_sync_parent(dir->log, &dir->error);
     if (err)
         return err;
 
     if (unlink(join(dir->log, "origin", path)) != 0)
-        return FAIL(dir, KM_ERR_IO, "cannot remove %s/raft/origin: %s", dir->conf->data_dir, strerror(errno));
-    return km_file_sync_parent(path, MESSAGE(dir));
+        return km_fail(&dir->error, KM_ERR_IO, "cannot remove %s/raft/origin: %s", dir->conf->data_dir, strerror(errno));
+    return km_file_sync_parent(path, &dir->error);
 }

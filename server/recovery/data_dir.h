@@ -31,7 +31,7 @@ struct km_data_dir {
     int lock_fd; /* -1 while the directory does not exist */
     char log[PATH_MAX];
     char old_log[PATH_MAX]; /* where `recover` keeps the log that it replaces */
-    char message[KM_FILE_MESSAGE_MAX];
+    struct km_error error;
 };
 
 /* Locks the data directory of `conf` (borrowed), if it exists, against other commands and against a
@@ -68,8 +68,7 @@ enum km_err km_data_dir_check_complete(struct km_data_dir *dir) KM_CHECKED;
 enum km_err km_data_dir_activate(struct km_data_dir *dir, struct km_audit *audit) KM_CHECKED;
 
 /* `cluster init`: creates an empty log for a founding member or, with `is_join`, for a server that will be
- * added. `ret_is_repeat` as in km_data_dir_check. Errors, with `ret_message`: as km_data_dir_create. */
-enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bool *ret_is_repeat, char *ret_message,
-                             size_t message_len) KM_CHECKED;
+ * added. `ret_is_repeat` as in km_data_dir_check. Errors, with `error`: as km_data_dir_create. */
+enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bool *ret_is_repeat, struct km_error *error) KM_CHECKED;
 
 #endif

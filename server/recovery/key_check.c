@@ -33,7 +33,7 @@ struct check {
 enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char *secret_path, struct km_backend **ret)
 {
     const int64_t deadline_ms = km_now_ms() + HSM_START_MAX_MS;
-    char message[KM_HSM_MESSAGE_MAX];
+    struct km_error error = {0};
     struct km_hsm_status status;
     struct km_backend *hsm = NULL;
     struct km_hsm_conf settings = conf->hsm.conf;
@@ -46,9 +46,9 @@ enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char 
     hidden[n] = secret_path ? realpath(secret_path, resolved) : NULL;
     settings.hidden = hidden;
 
-    enum km_err err = km_hsm_open(&settings, NULL /* builtin */, &hsm, message, sizeof(message));
+    enum km_err err = km_hsm_open(&settings, NULL /* builtin */, &hsm, &error);
     if (err)
-        return KM_LOG_FAILURE(err, "%s", message);
+        return KM_LOG_FAILURE(err, "%s", error.reason);
 
     do {
         usleep(POLL_INTERVAL_US);
@@ -68,7 +68,7 @@ enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char 
 enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHead *head)
 {
     char fingerprint[KM_KEYSET_FINGERPRINT_SIZE];
-    char reason[KM_HSM_MESSAGE_MAX];
+    struct km_error error = {0};
     struct km_hsm_status status;
     struct km_keyset_list listed;
 
@@ -82,8 +82,8 @@ enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHead *hea
                                   "it, or use another backup",
                                   status.label, set->number, km_keyset_fingerprint(set, fingerprint));
 
-    if (!km_keyset_list_admits(&status.sets, &listed, reason, sizeof(reason)))
-        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "the restored server would refuse HSM %s: %s", status.label, reason);
+    if (!km_keyset_list_admits(&status.sets, &listed, &error))
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "the restored server would refuse HSM %s: %s", status.label, error.reason);
     return KM_OK;
 }
 

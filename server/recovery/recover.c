@@ -107,7 +107,7 @@ static enum km_err replay(struct recovery *recovery)
 
     enum km_err err = km_data_dir_load(&recovery->dir, &recovery->disk);
     if (err)
-        return KM_LOG_FAILURE(err, "%s", recovery->dir.message);
+        return KM_LOG_FAILURE(err, "%s", recovery->dir.error.reason);
 
     if (disk->snapshot)
         err = km_store_restore(recovery->store, disk->snapshot->bufs[0].base, disk->snapshot->bufs[0].len);
@@ -230,7 +230,7 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
     log.supersedes_old_log = recovery->n_skipped == 0;
     err = km_data_dir_create(&recovery->dir, &log);
     if (err)
-        return KM_LOG_FAILURE(err, "%s", recovery->dir.message);
+        return KM_LOG_FAILURE(err, "%s", recovery->dir.error.reason);
 
     print_ready(recovery, "recovered");
     return KM_OK;
@@ -246,7 +246,7 @@ static enum km_err finish(struct recovery *recovery)
 
     enum km_err err = km_data_dir_finish_recovery(&recovery->dir);
     if (err)
-        return KM_LOG_FAILURE(err, "%s; fix the cause and run `keymoot recover` again", recovery->dir.message);
+        return KM_LOG_FAILURE(err, "%s; fix the cause and run `keymoot recover` again", recovery->dir.error.reason);
 
     print_ready(recovery, "recovered");
     return KM_OK;
@@ -269,7 +269,7 @@ static enum km_err run(struct recovery *recovery)
 
     enum km_err err = km_data_dir_check(&recovery->dir, &log, &is_done);
     if (err)
-        return KM_LOG_FAILURE(err, "%s", recovery->dir.message);
+        return KM_LOG_FAILURE(err, "%s", recovery->dir.error.reason);
     if (!is_done)
         return replace_log(recovery, log);
 
@@ -286,7 +286,7 @@ enum km_err km_recover(const struct km_server_conf *conf, const struct km_confir
 
     enum km_err err = km_data_dir_open(conf, &recovery.dir);
     if (err)
-        km_log(KM_LOG_ERROR, "%s", recovery.dir.message);
+        km_log(KM_LOG_ERROR, "%s", recovery.dir.error.reason);
     else
         err = run(&recovery);
 

@@ -82,7 +82,7 @@ int km_recovery_main(int argc, char **argv)
 {
     struct arguments arguments = {0};
     struct km_server_conf conf;
-    char message[KM_FILE_MESSAGE_MAX];
+    struct km_error error = {0};
 
     signal(SIGPIPE, SIG_IGN);
     signal(SIGXFSZ, SIG_IGN);
@@ -92,8 +92,8 @@ int km_recovery_main(int argc, char **argv)
 
     if (!parse(argc, argv, &arguments))
         return KM_LOG_FAILURE(EXIT_USAGE, "invalid arguments for %s; see `keymoot --help`", argv[0]);
-    if (arguments.config && km_server_conf_read(arguments.config, &conf, message, sizeof(message)) != KM_OK)
-        return KM_LOG_FAILURE(EXIT_CONF, "%s (--config takes a server.conf)", message);
+    if (arguments.config && km_server_conf_read(arguments.config, &conf, &error) != KM_OK)
+        return KM_LOG_FAILURE(EXIT_CONF, "%s (--config takes a server.conf)", error.reason);
 
     enum km_err err = run(argv[0], arguments.config ? &conf : NULL, &arguments);
     if (arguments.config)

@@ -94,14 +94,14 @@ static enum km_err read_head(struct job *job)
 /* Finds the master key as the server will. Errors, not logged: KM_ERR_DENIED if the server has another
  * key, else as km_master_key_read. */
 static enum km_err read_configured_key(const struct job *job, struct km_secret *ret,
-                                       char ret_message[KM_FILE_MESSAGE_MAX])
+                                       struct km_error *error)
 {
     const char *sources[] = {job->conf->next_master_key, job->conf->master_key};
     enum km_err err = KM_OK;
 
     for (size_t i = 0; i < sizeof(sources) / sizeof(sources[0]); i++) {
         km_secret_free(ret);
-        err = km_master_key_read(sources[i], job->conf->cluster, ret, ret_message, KM_FILE_MESSAGE_MAX);
+        err = km_master_key_read(sources[i], job->conf->cluster, ret, error);
         if (!err && km_contents_needs_master_key(job->backup.head, ret))
             return KM_OK;
     }
@@ -122,11 +122,11 @@ static const char *wrong_key_remedy(const struct job *job)
 static enum km_err find_master_key(struct job *job)
 {
     const char *path = job->options->master_key;
-    char message[KM_FILE_MESSAGE_MAX] = "no master key was given";
+    struct km_error error = {.reason = "no master key was given"};
 
     /* Verifying a backup from before a rotation must not require a change to server.conf. */
     bool uses_configured_key = job->conf && (job->is_restore || (!path && !job->backup.head->has_master_key));
-    if (uses_configured_key && read_configured_key(job, &job->master_key, message) == KM_ERR_DENIED)
+    if (uses_configured_key && read_configured_key(job, &job->master_key, &error) == KM_ERR_DENIED)
         return KM_LOG_FAILURE(KM_ERR_DENIED, "%s is not the master key that this backup needs; keep that key, and %s",
                               job->conf->master_key, wrong_key_remedy(job));
 
@@ -141,10 +141,10 @@ static enum km_err find_master_key(struct job *job)
     if (!job->backup.head->has_master_key)
         return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
                               "%s; the backup does not include its master key, so name its file with --master-key",
-                              message);
+                              error.reason);
     if (job->is_restore && !path)
         return KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "%s; add --master-key FILE to write the backup's master key there",
-                              message);
+                              error.reason);
     return KM_OK;
 }
 
@@ -250,7 +250,7 @@ static enum km_err write_master_key(struct job *job)
 {
     const ProtobufCBinaryData *text = &job->payload.master_key_file;
     const char *path = job->options->master_key;
-    char message[KM_FILE_MESSAGE_MAX];
+    struct km_error error = {0};
     enum km_err err;
 
     if (!path || !job->backup.head->has_master_key)
@@ -258,12 +258,12 @@ static enum km_err write_master_key(struct job *job)
 
     /* An existing file was checked earlier, but an interrupted run may not have synced it. */
     if (km_file_exists(path))
-        err = km_file_sync_parent(path, message, sizeof(message));
+        err = km_file_sync_parent(path, &error);
     else
-        err = km_file_write(path, 0600, text->data, text->len, KM_FILE_CREATE, message, sizeof(message));
+        err = km_file_write(path, 0600, text->data, text->len, KM_FILE_CREATE, &error);
 
     if (err)
-        km_log(KM_LOG_ERROR, "%s", message);
+        km_log(KM_LOG_ERROR, "%s", error.reason);
     return err;
 }
 
@@ -299,18 +299,18 @@ static enum km_err write_log(struct job *job, struct km_data_dir *dir, struct km
 
     err = km_data_dir_create(dir, &log);
     if (err)
-        km_log(KM_LOG_ERROR, "%s", dir->message);
+        km_log(KM_LOG_ERROR, "%s", dir->error.reason);
     return err;
 }
 
 static void print_result(struct job *job, bool is_repeat)
 {
     const struct km_server_conf *conf = job->conf;
-    char message[KM_FILE_MESSAGE_MAX];
+    struct km_error error = {0};
 
     if (job->keys.unchecked > 0)
         km_log(KM_LOG_WARN, "some HSM keys were not checked; they work only on servers whose HSM has them");
-    if (read_configured_key(job, &job->master_key, message) != KM_OK)
+    if (read_configured_key(job, &job->master_key, &error) != KM_OK)
         km_log(KM_LOG_WARN, "make sure that the server finds the backup's master key at %s", conf->master_key);
 
     printf("%s: %s as server %u (%s) in a cluster of %zu; start keymootd\n", conf->data_dir,
@@ -332,7 +332,7 @@ static enum km_err restore_authentic(struct job *job)
     if (!err)
         err = km_data_dir_check(&dir, &log, &is_done);
     if (err)
-        km_log(KM_LOG_ERROR, "%s", dir.message);
+        km_log(KM_LOG_ERROR, "%s", dir.error.reason);
 
     if (!err && !is_done)
         err = check_contents(job);

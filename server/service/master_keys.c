@@ -87,7 +87,7 @@ static struct km_key_file read_file(const char *source, const char *cluster, str
 {
     struct km_key_file file = {.source = source, .stamp = file_stamp(source)};
 
-    if (!is_missing(source) && km_master_key_read(source, cluster, ret, file.error, sizeof(file.error)) == KM_OK)
+    if (!is_missing(source) && km_master_key_read(source, cluster, ret, &file.error) == KM_OK)
         file.has_key = km_master_key_check(ret, file.check) == KM_OK;
     return file;
 }

@@ -11,7 +11,6 @@
 #include "server/store/store.h"
 
 #define KM_KEY_FILES 2 /* master_key, then next_master_key */
-#define KM_KEY_FILE_ERROR_MAX 256
 
 #define KM_MASTER_KEY_ONLY_IN_MEMORY                                                                                   \
     "the master key is only in memory, because its file was changed or removed; do not restart the "                   \
@@ -23,7 +22,7 @@ struct km_key_file {
     uint64_t stamp; /* changes with the file */
     bool has_key;
     uint8_t check[KM_MASTER_CHECK_LEN];
-    char error[KM_KEY_FILE_ERROR_MAX]; /* empty if it has a key or does not exist */
+    struct km_error error; /* empty if it has a key or does not exist */
 };
 
 struct km_master_keys;

@@ -82,11 +82,11 @@ struct km_client *km_witness_client(const struct km_witness_conf *conf, const ch
                                     .is_quiet = true,
                                     .n_servers = 1};
     struct km_client *ret = NULL;
-    char message[256];
+    struct km_error error = {0};
     snprintf(client.servers[0].name, sizeof(client.servers[0].name), "%s", name);
     snprintf(client.servers[0].address, sizeof(client.servers[0].address), "%s", address);
     bool has_memory = client.cluster && client.certificate && client.key && client.ca;
-    if (!has_memory || km_client_new(&client, &ret, message, sizeof(message)))
+    if (!has_memory || km_client_new(&client, &ret, &error))
         km_client_conf_fini(&client);
     return ret;
 }

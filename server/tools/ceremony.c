@@ -32,7 +32,8 @@ struct work {
     struct km_hsm_party party;
     struct km_cluster_keysets cluster; /* empty unless the cluster has answered */
     bool is_online;
-    char message[KM_HSM_MESSAGE_MAX], asks_so_pin[96];
+    struct km_error error;
+    char asks_so_pin[96];
 };
 
 __attribute__((format(printf, 1, 2))) static int failed(const char *format, ...)
@@ -50,11 +51,11 @@ __attribute__((format(printf, 1, 2))) static int failed(const char *format, ...)
 
 static bool read_file(const char *path, ProtobufCBinaryData *ret)
 {
-    char message[KM_FILE_MESSAGE_MAX];
+    struct km_error error = {0};
 
-    enum km_err err = km_file_read(path, FILE_MAX, &ret->data, &ret->len, message, sizeof(message));
+    enum km_err err = km_file_read(path, FILE_MAX, &ret->data, &ret->len, &error);
     if (err)
-        failed("%s", message);
+        failed("%s", error.reason);
     return !err;
 }
 
@@ -74,7 +75,7 @@ static bool is_replaceable(const char *path)
 
 static bool write_file(const char *path, const ProtobufCBinaryData *data)
 {
-    char message[KM_FILE_MESSAGE_MAX];
+    struct km_error error = {0};
 
     /* A mistyped --out must not replace a private key or a backup. */
     if (km_file_exists(path) && !is_replaceable(path)) {
@@ -82,9 +83,9 @@ static bool write_file(const char *path, const ProtobufCBinaryData *data)
         return false;
     }
 
-    enum km_err err = km_file_write(path, 0644, data->data, data->len, KM_FILE_REPLACE, message, sizeof(message));
+    enum km_err err = km_file_write(path, 0644, data->data, data->len, KM_FILE_REPLACE, &error);
     if (err)
-        failed("%s", message);
+        failed("%s", error.reason);
     return !err;
 }
 
@@ -142,10 +143,10 @@ static void notify_server(struct work *w)
 static bool check_hsm(struct work *w, struct km_keyset_list *ret_held)
 {
     read_cluster(w);
-    if (km_hsm_list_keysets(&w->conf.hsm.conf, ret_held, w->message))
+    if (km_hsm_list_keysets(&w->conf.hsm.conf, ret_held, &w->error))
         return false;
     return w->cluster.listed.n == 0 ||
-           km_keyset_list_admits(ret_held, &w->cluster.listed, w->message, sizeof(w->message));
+           km_keyset_list_admits(ret_held, &w->cluster.listed, &w->error);
 }
 
 /* --- the ceremony --- */
@@ -156,16 +157,16 @@ static int init(struct work *w)
 
     if (!check_hsm(w, &held))
         return failed(
-            "%s%s", w->message,
+            "%s%s", w->error.reason,
             w->cluster.listed.n > 0 ? " (the cluster has key sets; if all HSMs are lost, see keymoot hsm reset)" : "");
 
-    enum km_err err = km_hsm_init(&w->conf.hsm.conf, w->message);
+    enum km_err err = km_hsm_init(&w->conf.hsm.conf, &w->error);
     if (err == KM_ERR_EXISTS) {
-        printf("Nothing to do: %s.\n", w->message);
+        printf("Nothing to do: %s.\n", w->error.reason);
         return EXIT_SUCCESS;
     }
     if (err)
-        return failed("%s", w->message);
+        return failed("%s", w->error.reason);
 
     printf("Key set 1 is in the token %s: new keys of server %s live in this HSM now.\n%s\n", w->conf.hsm.token,
            w->conf.name,
@@ -181,8 +182,8 @@ static int request(struct work *w)
     ProtobufCBinaryData made = {0, NULL};
     const char *path = w->ask->out ? w->ask->out : usual;
     snprintf(usual, sizeof(usual), "%s.request", w->conf.name);
-    if (km_hsm_request(&w->conf.hsm.conf, &w->party, &made, fingerprint, w->message))
-        return failed("%s", w->message);
+    if (km_hsm_request(&w->conf.hsm.conf, &w->party, &made, fingerprint, &w->error))
+        return failed("%s", w->error.reason);
     bool is_written = write_file(path, &made);
     free(made.data);
     if (!is_written)
@@ -208,10 +209,10 @@ static int join(struct work *w)
 
     read_cluster(w);
     enum km_err err =
-        km_hsm_join(&w->conf.hsm.conf, &w->party, &grant, &w->cluster.listed, !w->ask->is_final, &sets, w->message);
+        km_hsm_join(&w->conf.hsm.conf, &w->party, &grant, &w->cluster.listed, !w->ask->is_final, &sets, &w->error);
     free(grant.data);
     if (err)
-        return failed("%s", w->message);
+        return failed("%s", w->error.reason);
 
     notify_server(w);
     if (sets > 0)
@@ -273,12 +274,12 @@ static bool check_request(struct work *w, const ProtobufCBinaryData *asked, char
     bool is_good =
         !attestation || (read_file(w->ask->attestation, &files.chain) && read_file(w->ask->anchor, &files.anchors));
     if (is_good &&
-        km_hsm_request_read(&w->conf.hsm.conf, &w->party, asked, attestation, ret_name, fingerprint, w->message)) {
-        failed("%s: %s", w->ask->in, w->message);
+        km_hsm_request_read(&w->conf.hsm.conf, &w->party, asked, attestation, ret_name, fingerprint, &w->error)) {
+        failed("%s: %s", w->ask->in, w->error.reason);
         is_good = false;
     }
     if (is_good && attestation)
-        printf("The transport key is attested by %s.\n", w->message);
+        printf("The transport key is attested by %s.\n", w->error.reason);
     free(files.chain.data);
     free(files.anchors.data);
     return is_good;
@@ -294,13 +295,13 @@ static int sponsor(struct work *w)
 
     struct km_keyset_list held;
     if (!check_hsm(w, &held))
-        return failed("%s", w->message);
+        return failed("%s", w->error.reason);
 
     if (read_file(w->ask->in, &asked) && check_request(w, &asked, name) && ask_fingerprint(w, name, typed)) {
         snprintf(usual, sizeof(usual), "%s.grant", name);
         const char *path = w->ask->out ? w->ask->out : usual;
-        if (km_hsm_sponsor(&w->conf.hsm.conf, &w->party, &asked, typed, so_pin(w), &grant, w->message))
-            failed("%s", w->message);
+        if (km_hsm_sponsor(&w->conf.hsm.conf, &w->party, &asked, typed, so_pin(w), &grant, &w->error))
+            failed("%s", w->error.reason);
         else if (write_file(path, &grant)) {
             printf("%s holds the key sets for the HSM of server %s, and for no other. There:\n"
                    "    keymoot hsm join --config SERVER.CONF %s\n",
@@ -337,7 +338,7 @@ static int rotate(struct work *w)
     struct km_keyset_list held;
 
     if (!check_hsm(w, &held))
-        return failed("%s", w->message);
+        return failed("%s", w->error.reason);
 
     unsigned current = km_keyset_list_newest(&w->cluster.listed);
     unsigned number = km_keyset_list_newest(&held);
@@ -347,8 +348,8 @@ static int rotate(struct work *w)
     else
         number = (number > current ? number : current) + 1;
 
-    if (km_hsm_rotate(&w->conf.hsm.conf, so_pin(w), number, w->message))
-        return failed("%s", w->message);
+    if (km_hsm_rotate(&w->conf.hsm.conf, so_pin(w), number, &w->error))
+        return failed("%s", w->error.reason);
 
     notify_server(w);
     printf("Key set %u is in the token %s.\n"
@@ -363,8 +364,8 @@ static int rotate(struct work *w)
 
 static int discard(struct work *w)
 {
-    if (!km_ceremony_discard(&w->conf, &w->ask->confirm, w->message))
-        return w->message[0] != '\0' ? failed("%s", w->message) : EXIT_FAILURE;
+    if (!km_ceremony_discard(&w->conf, &w->ask->confirm, &w->error))
+        return w->error.reason[0] != '\0' ? failed("%s", w->error.reason) : EXIT_FAILURE;
 
     w->is_online = true;
     notify_server(w);
@@ -433,14 +434,14 @@ int km_ceremony_run(const struct km_ceremony *ceremony)
     } commands[] = {{"init", init},       {"join", join},     {"sponsor", sponsor},
                     {"discard", discard}, {"rotate", rotate}, {"status", status}};
     struct work w = {.ask = ceremony};
-    char message[1024];
+    struct km_error error = {0};
     size_t i = 0;
     while (i < sizeof(commands) / sizeof(commands[0]) && strcmp(commands[i].name, ceremony->command))
         i++;
     if (i == sizeof(commands) / sizeof(commands[0]))
         return failed("no such command: %s", ceremony->command);
-    if (km_server_conf_read(ceremony->config, &w.conf, message, sizeof(message)))
-        return failed("%s", message);
+    if (km_server_conf_read(ceremony->config, &w.conf, &error))
+        return failed("%s", error.reason);
     w.party = (struct km_hsm_party){w.conf.certificate, w.conf.key, w.conf.ca};
     if (km_log_open("keymoot", "none", KM_LOG_ERROR)) /* what is wrong is said here, once */
         return failed("out of memory");

@@ -24,8 +24,8 @@ bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers,
 void km_cluster_keysets_print(const struct km_cluster_keysets *cluster, const struct km_keyset_list *held);
 
 /* `keymoot hsm discard`: lists the keys in this HSM that conflict with the cluster's, asks, and destroys
- * them. On failure `ret_message` says why, or is empty if the operator declined. */
+ * them. On failure `error` says why, or is empty if the operator declined. */
 bool km_ceremony_discard(const struct km_server_conf *conf, const struct km_confirm_options *options,
-                         char *ret_message);
+                         struct km_error *error);
 
 #endif

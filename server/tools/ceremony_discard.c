@@ -122,7 +122,7 @@ static bool is_unrelated(const struct km_keyset_info *own, const struct km_keyse
 }
 
 /* Unless another HSM agrees with the log, the log may be what is wrong, as after a restore of the wrong backup. */
-static enum km_err check_log_is_confirmed(const struct plan *plan, char *message)
+static enum km_err check_log_is_confirmed(const struct plan *plan, struct km_error *error)
 {
     const struct km_keyset_list *listed = &plan->cluster.listed;
 
@@ -131,8 +131,8 @@ static enum km_err check_log_is_confirmed(const struct plan *plan, char *message
 
     for (const struct km_keyset_info *set = listed->sets; set < listed->sets + listed->n; set++) {
         if (is_unrelated(km_keyset_list_find(&plan->sets.list, set->number), set, listed->mode))
-            return km_ceremony_fail(
-                KM_ERR_DENIED, message,
+            return km_fail(error, 
+                KM_ERR_DENIED,
                 "key set %u is kept: no other server's HSM has the cluster's, and another backup may need this one. "
                 "Start a server that has it, restore the matching backup, or see keymoot hsm reset",
                 set->number);
@@ -140,20 +140,20 @@ static enum km_err check_log_is_confirmed(const struct plan *plan, char *message
     return KM_OK;
 }
 
-static enum km_err make_plan(const struct km_server_conf *conf, struct plan *plan, char *message)
+static enum km_err make_plan(const struct km_server_conf *conf, struct plan *plan, struct km_error *error)
 {
     const struct km_keyset_list only_mode = {.mode = plan->sets.list.mode};
 
     if (!km_cluster_keysets_read(conf, true /* with_peers */, &plan->cluster))
-        return km_ceremony_fail(KM_ERR_NET, message,
+        return km_fail(error, KM_ERR_NET,
                                 "cannot read the cluster's key sets: server %s must be a member of a running cluster. "
                                 "For a spare HSM, initialise a new token instead",
                                 conf->name);
-    if (km_keyset_list_conflicts(&only_mode, &plan->cluster.listed, message, KM_HSM_MESSAGE_MAX))
+    if (km_keyset_list_conflicts(&only_mode, &plan->cluster.listed, error))
         return KM_ERR_CONF;
 
     select_keys(plan);
-    return check_log_is_confirmed(plan, message);
+    return check_log_is_confirmed(plan, error);
 }
 
 static void print_plan(const struct km_server_conf *conf, const struct plan *plan)
@@ -173,45 +173,45 @@ static void print_plan(const struct km_server_conf *conf, const struct plan *pla
 }
 
 static enum km_err destroy_keys(const struct km_server_conf *conf, struct km_library *library, struct plan *plan,
-                                char *message)
+                                struct km_error *error)
 {
     const char *confirmed[KM_KEYSET_KEYS_MAX];
 
     /* A set may have entered the log while the operator was reading. */
     memcpy(confirmed, plan->reasons, sizeof(confirmed));
-    enum km_err err = make_plan(conf, plan, message);
+    enum km_err err = make_plan(conf, plan, error);
     if (err == KM_OK && memcmp(confirmed, plan->reasons, sizeof(confirmed)) != 0)
-        err = km_ceremony_fail(KM_ERR_BUSY, message, "the cluster's key sets have changed; run the command again");
+        err = km_fail(error, KM_ERR_BUSY, "the cluster's key sets have changed; run the command again");
 
     for (size_t i = 0; i < plan->sets.n_keys && err == KM_OK; i++)
         if (plan->reasons[i])
-            err = km_ceremony_rv(km_object_destroy(library, plan->sets.keys[i].handle), message, "destroying a key");
+            err = km_ceremony_rv(km_object_destroy(library, plan->sets.keys[i].handle), error, "destroying a key");
 
     if (err == KM_OK)
         printf("Destroyed %zu keys. Run keymoot hsm join to get any that are missing.\n", plan->n_selected);
     return err;
 }
 
-bool km_ceremony_discard(const struct km_server_conf *conf, const struct km_confirm_options *options, char *ret_message)
+bool km_ceremony_discard(const struct km_server_conf *conf, const struct km_confirm_options *options, struct km_error *error)
 {
     enum km_confirmation answer = KM_DRY_RUN;
     struct km_library library;
     struct plan plan;
 
-    if (km_ceremony_open(&conf->hsm.conf, &library, &plan.sets, ret_message) != KM_OK)
+    if (km_ceremony_open(&conf->hsm.conf, &library, &plan.sets, error) != KM_OK)
         return false;
 
-    enum km_err err = make_plan(conf, &plan, ret_message);
+    enum km_err err = make_plan(conf, &plan, error);
     if (err == KM_OK && plan.n_selected == 0) {
         printf("No key in the token %s is known to conflict with the cluster's key sets.\n", conf->hsm.token);
     } else if (err == KM_OK) {
         print_plan(conf, &plan);
         answer = km_confirm(options, "Destroy these keys?");
-        ret_message[0] = '\0';
+        error->reason[0] = '\0';
     }
 
     if (answer == KM_CONFIRMED)
-        err = destroy_keys(conf, &library, &plan, ret_message);
+        err = destroy_keys(conf, &library, &plan, error);
     km_library_close(&library);
     return err == KM_OK && answer != KM_DECLINED;
 }

@@ -37,7 +37,7 @@ struct dev {
     struct km_server_conf conf;
     struct km_server *server;
     enum km_err token_err;
-    char message[KM_SERVER_MESSAGE_MAX];
+    struct km_error error;
     bool has_token, is_stopping, is_failed;
 };
 
@@ -223,7 +223,7 @@ static void make_token(uv_work_t *work)
 {
     struct dev *dev = work->data;
     dev->token_err =
-        km_dev_token(km_server_service(dev->server), dev->so_pin, dev->pin, dev->message, sizeof(dev->message));
+        km_dev_token(km_server_service(dev->server), dev->so_pin, dev->pin, &dev->error);
 }
 
 static void on_token(uv_work_t *work, int status)
@@ -232,7 +232,7 @@ static void on_token(uv_work_t *work, int status)
     (void)status;
     dev->has_token = true;
     if (dev->token_err) {
-        fail("the token cannot be made", dev->message);
+        fail("the token cannot be made", dev->error.reason);
         dev->is_failed = true;
         stop(dev);
     } else if (dev->is_stopping) {
@@ -251,18 +251,17 @@ static void watch(struct dev *dev, uv_signal_t *handle, int signal)
 
 static int serve(struct dev *dev)
 {
-    enum km_err err = km_server_conf_read(dev->conf_path, &dev->conf, dev->message, sizeof(dev->message));
+    enum km_err err = km_server_conf_read(dev->conf_path, &dev->conf, &dev->error);
     if (err)
-        return fail("configuration", dev->message);
+        return fail("configuration", dev->error.reason);
     dev->conf.model = "DEV";
     if (km_log_open("keymootd", "stderr", KM_LOG_WARN))
         return fail("log", "cannot be opened");
     uv_loop_init(&dev->loop);
-    err = km_data_dir_init(&dev->conf, false /* join */, &(bool){false} /* ret_is_repeat */, dev->message,
-                           sizeof(dev->message));
+    err = km_data_dir_init(&dev->conf, false /* join */, &(bool){false} /* ret_is_repeat */, &dev->error);
     if (!err)
         err = km_server_start(&dev->conf, &dev->loop, true /* first start */, on_stopped, dev, &dev->server,
-                              dev->message, sizeof(dev->message));
+                              &dev->error);
     if (!err) {
         watch(dev, &dev->terminate, SIGTERM);
         watch(dev, &dev->interrupt, SIGINT);
@@ -274,7 +273,7 @@ static int serve(struct dev *dev)
     uv_loop_close(&dev->loop);
     km_server_conf_fini(&dev->conf);
     if (err)
-        return fail("cannot start", dev->message);
+        return fail("cannot start", dev->error.reason);
     return dev->is_failed ? EXIT_FAILURE : EXIT_SUCCESS;
 }
 

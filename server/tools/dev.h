@@ -26,8 +26,7 @@ enum km_err km_dev_pki(const char *dir, const char *const *names, unsigned n) KM
 
 struct km_service;
 /* Initialises the free slot as token "dev" for client "app" through the service. Blocks; not on the loop thread.
- * Errors: KM_ERR_TIMEOUT, KM_ERR_DENIED with `ret_message`. */
-enum km_err km_dev_token(struct km_service *service, const char *so_pin, const char *pin, char *ret_message,
-                         unsigned message_len) KM_CHECKED;
+ * Errors: KM_ERR_TIMEOUT, KM_ERR_DENIED with `error`. */
+enum km_err km_dev_token(struct km_service *service, const char *so_pin, const char *pin, struct km_error *error) KM_CHECKED;
 
 #endif

@@ -18,8 +18,7 @@ struct maker {
     struct km_identity who;
     uint64_t session, number;
     uint8_t token[16];
-    char *message;
-    unsigned message_len;
+    struct km_error *error;
 };
 
 /* Asks until there is an answer; NULL when there is none, or a refusal. */
@@ -46,7 +45,7 @@ static Kmw__Reply *ask(struct maker *maker, Kmw__Request *request, bool is_chang
         free(reply_packed);
         if (!reply || reply->verdict == KMW__REPLY__VERDICT__ANSWER)
             break;
-        snprintf(maker->message, maker->message_len, "%s", reply->reason);
+        km_error_set(maker->error, "%s", reply->reason);
         kmw__reply__free_unpacked(reply, NULL);
         reply = NULL;
         nanosleep(&(struct timespec){0, 20000000}, NULL); /* BUSY and ELSEWHERE ask for a pause */
@@ -56,7 +55,7 @@ static Kmw__Reply *ask(struct maker *maker, Kmw__Request *request, bool is_chang
     if (reply && reply->rv == CKR_OK)
         return reply;
     if (reply) {
-        snprintf(maker->message, maker->message_len, "%s", reply->reason);
+        km_error_set(maker->error, "%s", reply->reason);
         kmw__reply__free_unpacked(reply, NULL);
     }
     return NULL;
@@ -129,11 +128,10 @@ static bool init_pin(struct maker *maker, const char *so_pin, const char *pin)
     return is_ok;
 }
 
-enum km_err km_dev_token(struct km_service *service, const char *so_pin, const char *pin, char *ret_message,
-                         unsigned message_len)
+enum km_err km_dev_token(struct km_service *service, const char *so_pin, const char *pin, struct km_error *error)
 {
-    struct maker maker = {.service = service, .message = ret_message, .message_len = message_len};
-    snprintf(ret_message, message_len, "no answer from the server");
+    struct maker maker = {.service = service, .error = error};
+    km_error_set(error, "no answer from the server");
     enum km_err err = km_identity_parse("spiffe://" KM_DEV_CLUSTER "/client/app", &maker.who);
     if (err)
         return err;

@@ -250,21 +250,22 @@ int main(int argc, char **argv)
     struct raft_configuration configuration;
     raft_index configuration_index = 0;
     uv_loop_t *loop = uv_default_loop();
-    char message[KM_DISK_MESSAGE_MAX] = "", dir[4096];
+    struct km_error error = {0};
+    char dir[4096];
     pthread_t threads[THREADS];
     bool is_closed = false;
 
     need(argc == 4, "fill SERVER.CONF TOKEN-LABEL PAIRS");
-    need(km_server_conf_read(argv[1], &conf, message, sizeof(message)) == KM_OK, message);
-    need(km_master_key_read(conf.master_key, conf.cluster, &master, message, sizeof(message)) == KM_OK, message);
+    need(km_server_conf_read(argv[1], &conf, &error) == KM_OK, error.reason);
+    need(km_master_key_read(conf.master_key, conf.cluster, &master, &error) == KM_OK, error.reason);
     need(km_builtin_open(&master, &backend) == KM_OK, "the back end does not open");
     store = km_store_new();
     need(store != NULL, "out of memory");
     snprintf(dir, sizeof(dir), "%s/raft", conf.data_dir);
-    need(km_disk_sqlite_open(dir, NULL, conf.cluster, conf.id, conf.name, loop, &disk, message, sizeof(message)) ==
+    need(km_disk_sqlite_open(dir, NULL, conf.cluster, conf.id, conf.name, loop, &disk, &error) ==
              KM_OK,
-         message);
-    need(disk->ops->load(disk, &state, message, sizeof(message)) == KM_OK, message);
+         error.reason);
+    need(disk->ops->load(disk, &state, &error) == KM_OK, error.reason);
     replay(&state, &configuration, &configuration_index);
     find_token(argv[2]);
     pairs = (unsigned)strtoul(argv[3], NULL, 10);

@@ -82,17 +82,16 @@ int main(int argc, char **argv)
     static struct km_server_conf conf;
     static struct km_disk_state state;
     struct km_disk *disk = NULL;
-    char message[KM_DISK_MESSAGE_MAX] = "usage: poison_log SERVER.CONF";
+    struct km_error error = {.reason = "usage: poison_log SERVER.CONF"};
     char dir[4096];
 
-    if (argc != 2 || km_server_conf_read(argv[1], &conf, message, sizeof(message)))
+    if (argc != 2 || km_server_conf_read(argv[1], &conf, &error))
         goto fail;
 
     snprintf(dir, sizeof(dir), "%s/raft", conf.data_dir);
-    if (km_disk_sqlite_open(dir, NULL, conf.cluster, conf.id, conf.name, uv_default_loop(), &disk, message,
-                            sizeof(message)))
+    if (km_disk_sqlite_open(dir, NULL, conf.cluster, conf.id, conf.name, uv_default_loop(), &disk, &error))
         goto fail;
-    if (disk->ops->load(disk, &state, message, sizeof(message)))
+    if (disk->ops->load(disk, &state, &error))
         goto fail;
 
     raft_index first = state.start_index + state.n_entries;
@@ -101,6 +100,6 @@ int main(int argc, char **argv)
     return EXIT_SUCCESS;
 
 fail:
-    fprintf(stderr, "%s\n", message);
+    fprintf(stderr, "%s\n", error.reason);
     return EXIT_FAILURE;
 }

@@ -82,7 +82,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
     static int fd = -1;
     static char path[64];
-    char message[512] = "";
+    struct km_error error = {0};
     struct target t;
     if (fd < 0) {
         fd = memfd_create("fuzz_conf", MFD_CLOEXEC);
@@ -91,13 +91,13 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     }
     assert(ftruncate(fd, 0) == 0 && pwrite(fd, data, len, 0) == (ssize_t)len);
 
-    enum km_err err = km_conf_read(path, rows, &t, message, sizeof(message));
+    enum km_err err = km_conf_read(path, rows, &t, &error);
     if (err == KM_OK) {
         assert(t.text != NULL && t.text[0] != '\0' && t.path[0] == '/' && t.number >= 1 && t.number <= 99);
-        assert(message[0] == '\0');
+        assert(error.reason[0] == '\0');
         km_conf_fini(rows, &t);
     } else
-        assert(strncmp(message, path, strlen(path)) == 0 && strchr(message, '\n') == NULL);
+        assert(strncmp(error.reason, path, strlen(path)) == 0 && strchr(error.reason, '\n') == NULL);
     assert(t.text == NULL && t.path == NULL);
     return 0;
 }

@@ -23,7 +23,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     Kmh__TransportKey key = KMH__TRANSPORT_KEY__INIT;
     Kmh__Seal seal = KMH__SEAL__INIT;
     uint8_t record[33 + 128] = {2};
-    char message[KM_HSM_MESSAGE_MAX];
+    struct km_error error = {0};
     ProtobufCBinaryData file;
     struct pki pki;
 
@@ -37,7 +37,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     genuine.len = kmh__transport_key__get_packed_size(&key);
     genuine.data = malloc(genuine.len);
     assert(genuine.data != NULL && kmh__transport_key__pack(&key, genuine.data) == genuine.len);
-    assert(km_signed_make(self, purpose, &key.base, &file, message) == KM_OK);
+    assert(km_signed_make(self, purpose, &key.base, &file, &error) == KM_OK);
     add(file.data, file.len);
     free(file.data);
 
@@ -51,17 +51,17 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
     const ProtobufCBinaryData file = {len, (uint8_t *)(uintptr_t)data};
     Kml__Object object = KML__OBJECT__INIT;
-    char message[KM_HSM_MESSAGE_MAX] = "";
+    struct km_error error = {0};
     ProtobufCBinaryData body = {0, NULL};
     struct km_identity who;
 
     object.seal = file;
     (void)km_hsm_set_of(&object);
-    if (km_signed_read(self, purpose, &file, &who, &body, message) == KM_OK) {
+    if (km_signed_read(self, purpose, &file, &who, &body, &error) == KM_OK) {
         assert(body.len == genuine.len && memcmp(body.data, genuine.data, body.len) == 0);
         free(body.data);
     } else {
-        assert(message[0] != '\0');
+        assert(error.reason[0] != '\0');
     }
     return 0;
 }

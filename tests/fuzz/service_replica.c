@@ -133,7 +133,7 @@ static void world_wake(struct km_world *world)
 
 /* --- disk --- */
 
-static enum km_err disk_load(struct km_disk *disk, struct km_disk_state *ret, char *ret_message, size_t message_len)
+static enum km_err disk_load(struct km_disk *disk, struct km_disk_state *ret, struct km_error *error)
 {
     struct raft_configuration members;
 
@@ -252,13 +252,13 @@ struct km_replica *replica_start(struct km_store *store, const struct snapshot *
         .set_wake = world_set_wake,
     };
     const struct km_replica_conf conf = {.id = 1, .self_address = ADDRESS, .skip_boot_wait = true};
-    char message[256];
+    struct km_error error = {0};
 
     sim.store = store;
     sim.snapshot = *snapshot;
     elapsed_ms = 0;
-    if (km_replica_start(&conf, &world, &disk, &link, store, on_fatal, NULL, &sim.replica, message, sizeof(message)))
-        fuzz_fail("cannot start the replica: %s", message);
+    if (km_replica_start(&conf, &world, &disk, &link, store, on_fatal, NULL, &sim.replica, &error))
+        fuzz_fail("cannot start the replica: %s", error.reason);
 
     while (!km_replica_is_leader(sim.replica) || !km_replica_is_fresh(sim.replica))
         replica_advance(HEARTBEAT_MS);

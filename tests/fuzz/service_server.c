@@ -218,7 +218,7 @@ void server_start(const Kmf__Script *script)
 {
     static const RAND_METHOD random_method = {.bytes = random_bytes};
     struct km_secret master_key = KM_SECRET_EMPTY;
-    char message[256];
+    struct km_error error = {0};
 
     /* An input must not draw the ids and keys of the initial state again. */
     random_state = saved.data ? 2 : 1;
@@ -238,8 +238,8 @@ void server_start(const Kmf__Script *script)
     server.backend->ops = &server.failing_ops;
 
     /* The audit log gets no writer thread: records are formatted and queued, but never written. */
-    if (km_audit_open(fuzz_directory(), 1, KM_AUDIT_BATCHED, &server.audit, message, sizeof(message)))
-        fuzz_fail("cannot open the audit log: %s", message);
+    if (km_audit_open(fuzz_directory(), 1, KM_AUDIT_BATCHED, &server.audit, &error))
+        fuzz_fail("cannot open the audit log: %s", error.reason);
 
     const struct km_service_conf conf = {
         .cluster = "fuzz",

@@ -16,9 +16,9 @@ static struct km_client client;
 static struct km_identity who;
 surface_tamper *surface_tampers;
 
-enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret, char *message, size_t len)
+enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret, struct km_error *error)
 {
-    (void)path, (void)message, (void)len;
+    (void)path, (void)error;
     memset(ret, 0, sizeof(*ret));
     ret->log = (char *)(uintptr_t) "none";
     return KM_OK;
@@ -29,9 +29,9 @@ void km_client_conf_fini(struct km_client_conf *conf)
     (void)conf;
 }
 
-enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret, char *message, size_t len)
+enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret, struct km_error *error)
 {
-    (void)conf, (void)message, (void)len;
+    (void)conf, (void)error;
     if (who.name[0] == '\0')
         assert(km_identity_parse("spiffe://loop/client/app", &who) == KM_OK);
     *ret = &client;

@@ -91,14 +91,15 @@ static void on_stop(uv_async_t *async)
 
 static void start_replica(void)
 {
-    char dir[128], message[512], packed[KM_MEMBER_PACKED_MAX];
+    char dir[128], packed[KM_MEMBER_PACKED_MAX];
+    struct km_error error = {0};
     struct raft_configuration configuration;
     const struct km_member self = {
         .id = 1, .name = "a", .zone = "a", .address = "127.0.0.1:1", .peer_address = "127.0.0.1:2"};
     snprintf(dir, sizeof(dir), "%s/raft", kit_dir);
     assert_int_equal(km_member_pack(&self, packed), KM_OK);
-    assert_int_equal(km_disk_provision(dir, "loop", 1, "a", message, sizeof(message)), KM_OK);
-    assert_int_equal(km_disk_sqlite_open(dir, NULL, "loop", 1, "a", &kit.loop, &kit.disk, message, sizeof(message)),
+    assert_int_equal(km_disk_provision(dir, "loop", 1, "a", &error), KM_OK);
+    assert_int_equal(km_disk_sqlite_open(dir, NULL, "loop", 1, "a", &kit.loop, &kit.disk, &error),
                      KM_OK);
     raft_configuration_init(&configuration);
     assert_int_equal(raft_configuration_add(&configuration, 1, packed, RAFT_VOTER), 0);
@@ -108,7 +109,7 @@ static void start_replica(void)
     const struct km_replica_conf conf = {
         .id = 1, .self_address = packed, .election_ms = 300, .heartbeat_ms = 30, .skip_boot_wait = true};
     assert_int_equal(km_replica_start(&conf, kit.world, kit.disk, &no_link, kit_store, on_fatal, NULL, &kit.replica,
-                                      message, sizeof(message)),
+                                      &error),
                      KM_OK);
 }
 
@@ -127,7 +128,8 @@ static void *run(void *arg)
 int kit_setup(void **state)
 {
     struct km_secret master = KM_SECRET_EMPTY;
-    char dir[128], message[512];
+    char dir[128];
+    struct km_error error = {0};
     const struct km_service_conf conf = {.cluster = "loop",
                                          .server_id = 1,
                                          .server_name = "a",
@@ -153,7 +155,7 @@ int kit_setup(void **state)
     counting.import = import;
     kit.backend->ops = &counting;
     snprintf(dir, sizeof(dir), "%s/audit", kit_dir);
-    assert_int_equal(km_audit_open(dir, 1, KM_AUDIT_BATCHED, &kit.audit, message, sizeof(message)), KM_OK);
+    assert_int_equal(km_audit_open(dir, 1, KM_AUDIT_BATCHED, &kit.audit, &error), KM_OK);
     kit.access = km_access_new();
     assert_null(km_access_add(kit.access, "app", "create"));
     assert_null(km_access_add(kit.access, "friend", "token:shared, token:attempts, token:tickets"));
@@ -161,7 +163,7 @@ int kit_setup(void **state)
     assert_int_equal(km_service_new(&conf, kit_store, kit.replica, kit.backend, kit.audit, kit.access, &kit_service),
                      KM_OK);
     assert_int_equal(km_replica_sync(kit.replica, 5000), KM_OK);
-    WAIT_UNTIL(km_service_is_well(kit_service, message));
+    WAIT_UNTIL(km_service_is_well(kit_service, error.reason));
     return 0;
 }
 

@@ -29,42 +29,42 @@ void folder_make(const struct node *node)
     struct km_folder_identity identity = {.cluster = CLUSTER, .server_id = node->id};
     struct km_sql_meta meta = {.first = 1};
     struct km_mark_state mark = {0};
-    char dir[32], message[256] = "";
+    char dir[32];
+    struct km_error error = {0};
     int dir_fd;
 
     names_of(node, dir, identity.name);
     for (size_t i = 0; i < sizeof(identity.instance); i++)
         meta.instance[i] = mark.instance[i] = identity.instance[i] = (uint8_t)rnd();
     dir_fd = open(dir, O_RDONLY | O_DIRECTORY);
-    if (km_sql_create(dir, &meta, message, sizeof(message)) != KM_OK || km_mark_create(dir_fd, &mark) != KM_OK ||
-        km_folder_write_identity(dir_fd, &identity, message, sizeof(message)) != KM_OK)
-        fail("server %llu: no folder: %s", (unsigned long long)node->id, message);
+    if (km_sql_create(dir, &meta, &error) != KM_OK || km_mark_create(dir_fd, &mark) != KM_OK ||
+        km_folder_write_identity(dir_fd, &identity, &error) != KM_OK)
+        fail("server %llu: no folder: %s", (unsigned long long)node->id, error.reason);
 }
 
-static enum km_err open_writer(const struct node *node, struct km_disk_writer *ret, char *ret_message,
-                               size_t message_len)
+static enum km_err open_writer(const struct node *node, struct km_disk_writer *ret, struct km_error *error)
 {
     char dir[32], name[32];
 
     names_of(node, dir, name);
-    return km_disk_writer_open(dir, NULL, CLUSTER, node->id, name, ret, ret_message, message_len);
+    return km_disk_writer_open(dir, NULL, CLUSTER, node->id, name, ret, error);
 }
 
 void folder_bootstrap(const struct node *node, const struct raft_configuration *configuration)
 {
     struct km_disk_writer writer;
-    char message[KM_DISK_MESSAGE_MAX] = "";
+    struct km_error error = {0};
 
-    if (open_writer(node, &writer, message, sizeof(message)) != KM_OK ||
+    if (open_writer(node, &writer, &error) != KM_OK ||
         km_disk_writer_bootstrap(&writer, configuration) != KM_OK)
-        fail("server %llu: its folder takes no first entry: %s", (unsigned long long)node->id, message);
+        fail("server %llu: its folder takes no first entry: %s", (unsigned long long)node->id, error.reason);
     km_disk_writer_close(&writer);
 }
 
-enum km_err folder_load(struct life *life, struct km_disk_state *ret, char *ret_message, size_t message_len)
+enum km_err folder_load(struct life *life, struct km_disk_state *ret, struct km_error *error)
 {
     struct km_disk_writer *writer = &life->writer;
-    enum km_err err = open_writer(life->node, writer, ret_message, message_len);
+    enum km_err err = open_writer(life->node, writer, error);
 
     if (err != KM_OK)
         return err;
@@ -73,7 +73,7 @@ enum km_err folder_load(struct life *life, struct km_disk_state *ret, char *ret_
         abort();
     if (sim.plants.no_mark)
         writer->mark.state.last = 0;
-    return km_disk_writer_load(writer, ret, ret_message, message_len);
+    return km_disk_writer_load(writer, ret, error);
 }
 
 struct disk_op *folder_next(struct disk_op *op)

@@ -200,11 +200,11 @@ static void enqueue(struct life *life, struct disk_op op)
 }
 
 /* What is read back is what was written, with or without the transaction that a crash interrupted. */
-static enum km_err load_folder(struct life *life, struct km_disk_state *ret, char *message, size_t message_len)
+static enum km_err load_folder(struct life *life, struct km_disk_state *ret, struct km_error *error)
 {
     struct node *node = life->node;
     struct disk_op *op = node->doubtful;
-    enum km_err err = folder_load(life, ret, message, message_len);
+    enum km_err err = folder_load(life, ret, error);
     const char *what;
 
     if (err != KM_OK)
@@ -219,12 +219,12 @@ static enum km_err load_folder(struct life *life, struct km_disk_state *ret, cha
     return KM_OK;
 }
 
-static enum km_err disk_load(struct km_disk *disk, struct km_disk_state *ret, char *message, size_t message_len)
+static enum km_err disk_load(struct km_disk *disk, struct km_disk_state *ret, struct km_error *error)
 {
     struct node *node = life_of(disk)->node;
 
     if (sim.has_folders)
-        return load_folder(life_of(disk), ret, message, message_len);
+        return load_folder(life_of(disk), ret, error);
     memset(ret, 0, sizeof(*ret));
     ret->term = node->term;
     ret->voted_for = node->vote;

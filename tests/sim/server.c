@@ -145,7 +145,7 @@ struct start {
     struct life *life;
     const struct km_replica_conf *conf;
     enum km_err err;
-    char message[512];
+    struct km_error error;
 };
 
 static void start(void *arg)
@@ -154,7 +154,7 @@ static void start(void *arg)
     struct life *life = s->life;
 
     s->err = km_replica_start(s->conf, &life->world, &life->disk, &life->link, life->store, on_fatal, life,
-                              &life->replica, s->message, sizeof(s->message));
+                              &life->replica, &s->error);
 }
 
 /* A start that fails is right for a damaged folder, if it says which file it was. */
@@ -185,7 +185,7 @@ void server_boot(struct node *node, bool is_first)
         .skip_boot_wait = is_first || sim.plants.no_boot_wait,
         .peers = peers,
     };
-    struct start s = {life, &conf, KM_ERR_IO, "raft.db: stopped by itself"};
+    struct start s = {life, &conf, KM_ERR_IO, {.reason = "raft.db: stopped by itself"}};
 
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         if (km_member_unpack(sim.nodes[i].address, &peers[i]) != KM_OK)
@@ -206,7 +206,7 @@ void server_boot(struct node *node, bool is_first)
     trace("server %llu: starts, term %llu, log %llu..%llu, snapshot %llu", (unsigned long long)node->id, node->term,
           node->start, node->start + node->n_entries - 1, node->snapshot.index);
     if (!process_run(start, &s, 0) || s.err != KM_OK) {
-        refuse(node, s.message);
+        refuse(node, s.error.reason);
         return;
     }
 

@@ -183,7 +183,7 @@ void disk_put_back(struct node *node, const struct node *copy);
 void folder_make(const struct node *node);
 void folder_bootstrap(const struct node *node, const struct raft_configuration *configuration);
 /* Opens it and reads it back, as a start does. */
-enum km_err folder_load(struct life *life, struct km_disk_state *ret, char *ret_message, size_t message_len);
+enum km_err folder_load(struct life *life, struct km_disk_state *ret, struct km_error *error);
 /* The first operation after `op`'s transaction. */
 struct disk_op *folder_next(struct disk_op *op);
 /* Writes the transaction that begins with `op`. */

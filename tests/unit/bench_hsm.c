@@ -208,7 +208,7 @@ int main(int argc, char **argv)
     static const int threads[] = {1, 16};
     Kml__Object public = KML__OBJECT__INIT, ec = KML__OBJECT__INIT, rsa = KML__OBJECT__INIT;
     int code = hsm_begin(argv);
-    char message[KM_HSM_MESSAGE_MAX] = "";
+    struct km_error error = {0};
     struct km_backend *builtin;
 
     if (code >= 0)
@@ -216,15 +216,15 @@ int main(int argc, char **argv)
     if (argc > 1)
         seconds = atof(argv[1]);
     softhsm_make(&hsm);
-    assert_int_equal(km_hsm_init(&hsm.conf, message), KM_OK);
+    assert_int_equal(km_hsm_init(&hsm.conf, &error), KM_OK);
     builtin = open_with(7);
     backend = hsm_open(&hsm, builtin);
     make_ec(P256_OID, 10, &public, &ec);
     object_free(&public);
     make_rsa(2048, &public, &rsa);
-    assert_int_equal(km_sandbox_enter(&hsm.conf, message), KM_OK); /* to load the library into this process */
-    assert_int_equal(km_library_open(&hsm.conf, &library, message), KM_OK);
-    assert_int_equal(km_library_login(&library, CKU_USER, hsm.conf.pin, message), KM_OK);
+    assert_int_equal(km_sandbox_enter(&hsm.conf, &error), KM_OK); /* to load the library into this process */
+    assert_int_equal(km_library_open(&hsm.conf, &library, &error), KM_OK);
+    assert_int_equal(km_library_login(&library, CKU_USER, hsm.conf.pin, &error), KM_OK);
     struct run runs[][2] = {
         {{.name = "P-256", .type = CKM_ECDSA, .key = make_here(CKM_EC_KEY_PAIR_GEN)},
          {.type = CKM_ECDSA, .object = &ec}},

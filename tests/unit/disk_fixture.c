@@ -197,20 +197,19 @@ static enum km_err open_only(struct kit *kit, const char *dir)
     kit->ack_fd = -1;
     if (uv_loop_init(&kit->loop) != 0)
         die("uv_loop_init");
-    return km_disk_sqlite_open(dir, kit_mark_dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &kit->loop, &kit->disk, kit->message,
-                               sizeof(kit->message));
+    return km_disk_sqlite_open(dir, kit_mark_dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &kit->loop, &kit->disk, &kit->error);
 }
 
 void kit_make(const char *dir)
 {
     struct kit kit;
     struct raft_configuration configuration;
-    char message[KM_DISK_MESSAGE_MAX];
+    struct km_error error = {0};
     make_configuration(&configuration);
-    if (km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, message, sizeof(message)) != KM_OK)
-        die(message);
+    if (km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &error) != KM_OK)
+        die(error.reason);
     if (open_only(&kit, dir) != KM_OK)
-        die(kit.message);
+        die(kit.error.reason);
     if (kit.disk->ops->bootstrap(kit.disk, &configuration) != KM_OK)
         die("bootstrap");
     finish(&kit);
@@ -220,7 +219,7 @@ void kit_make(const char *dir)
 enum km_err kit_open(struct kit *kit, const char *dir)
 {
     enum km_err err = open_only(kit, dir);
-    err = err ? err : kit->disk->ops->load(kit->disk, &kit->state, kit->message, sizeof(kit->message));
+    err = err ? err : kit->disk->ops->load(kit->disk, &kit->state, &kit->error);
     if (err) {
         finish(kit);
         return err;
@@ -236,7 +235,7 @@ const char *kit_begin(struct kit *kit)
 
     kit_make(dir);
     if (kit_open(kit, dir) != KM_OK) {
-        fprintf(stderr, "%s: %s\n", dir, kit->message);
+        fprintf(stderr, "%s: %s\n", dir, kit->error.reason);
         abort();
     }
     return dir;

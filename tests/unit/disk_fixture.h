@@ -16,7 +16,7 @@ struct kit {
     uv_loop_t loop;
     struct km_disk *disk;
     struct km_disk_state state; /* as loaded */
-    char message[KM_DISK_MESSAGE_MAX];
+    struct km_error error;
     uint64_t last, term; /* of the log as submitted */
     unsigned pending;    /* callbacks to come */
     uint64_t acked;      /* last entry whose callback came and that was not truncated */

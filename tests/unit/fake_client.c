@@ -289,11 +289,10 @@ struct km_client {
 };
 static struct km_client client;
 
-enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret, char *message, size_t len)
+enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret, struct km_error *error)
 {
     (void)path;
-    (void)message;
-    (void)len;
+    (void)error->reason;
     memset(ret, 0, sizeof(*ret));
     ret->log = (char *)"none";
     return KM_OK;
@@ -304,11 +303,10 @@ void km_client_conf_fini(struct km_client_conf *conf)
     (void)conf;
 }
 
-enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret, char *message, size_t len)
+enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret, struct km_error *error)
 {
     (void)conf;
-    (void)message;
-    (void)len;
+    (void)error->reason;
     *ret = &client;
     return KM_OK;
 }

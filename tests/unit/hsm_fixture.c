@@ -125,11 +125,11 @@ void hsm_wait(struct km_backend *backend, enum km_hsm_state state)
 
 struct km_backend *hsm_open(const struct hsm *hsm, struct km_backend *builtin)
 {
-    char message[KM_HSM_MESSAGE_MAX];
+    struct km_error error = {0};
     struct km_backend *backend = NULL;
 
-    if (km_hsm_open(&hsm->conf, builtin, &backend, message, sizeof(message)) != KM_OK)
-        fail_msg("%s", message);
+    if (km_hsm_open(&hsm->conf, builtin, &backend, &error) != KM_OK)
+        fail_msg("%s", error.reason);
     hsm_wait(backend, KM_HSM_UP);
     return backend;
 }

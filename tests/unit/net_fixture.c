@@ -185,7 +185,8 @@ void kit_server_start(struct kit_server *server, const char *name, int port)
 void kit_server_start_limited(struct kit_server *server, const char *name, int port, unsigned connections_max,
                               size_t buffer_bytes_max)
 {
-    char address[32], message[256] = "";
+    char address[32];
+    struct km_error error = {0};
     memset(server, 0, sizeof(*server));
     snprintf(address, sizeof(address), "127.0.0.1:%d", port);
     snprintf(server->name, sizeof(server->name), "%s", name);
@@ -200,9 +201,9 @@ void kit_server_start_limited(struct kit_server *server, const char *name, int p
         .buffer_bytes_max = buffer_bytes_max,
     };
     struct km_tls *tls = pki_tls(&kit.pki, name, &kit.pki, true);
-    enum km_err err = km_front_open(&conf, tls, on_request, server, &server->front, message, sizeof(message));
+    enum km_err err = km_front_open(&conf, tls, on_request, server, &server->front, &error);
     if (err != KM_OK)
-        fprintf(stderr, "%s\n", message);
+        fprintf(stderr, "%s\n", error.reason);
     assert(err == KM_OK);
     km_tls_unref(tls);
 }
@@ -235,7 +236,8 @@ struct km_client *kit_client(const char *who, struct kit_server *servers, size_t
 
 struct km_client *kit_client_with_timeout(const char *who, struct kit_server *servers, size_t n, unsigned timeout_ms)
 {
-    char cert[160], key[160], message[256] = "";
+    char cert[160], key[160];
+    struct km_error error = {0};
     struct pki *pki = strcmp(who, "foreign") == 0 ? &kit.foreign : &kit.pki;
     struct km_client *client = NULL;
     struct km_client_conf conf = {
@@ -254,9 +256,9 @@ struct km_client *kit_client_with_timeout(const char *who, struct kit_server *se
         snprintf(conf.servers[i].zone, sizeof(conf.servers[i].zone), "%s", servers[i].name);
         snprintf(conf.servers[i].address, sizeof(conf.servers[i].address), "127.0.0.1:%d", servers[i].port);
     }
-    enum km_err err = km_client_new(&conf, &client, message, sizeof(message));
+    enum km_err err = km_client_new(&conf, &client, &error);
     if (err != KM_OK)
-        fprintf(stderr, "%s\n", message);
+        fprintf(stderr, "%s\n", error.reason);
     assert(err == KM_OK);
     return client;
 }

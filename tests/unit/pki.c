@@ -100,12 +100,13 @@ void pki_issue(struct pki *pki, const char *file, const char *uri, int days)
 
 struct km_tls *pki_tls(struct pki *pki, const char *file, struct pki *trust, bool is_server)
 {
-    char cert[160], key[160], message[256] = "";
+    char cert[160], key[160];
+    struct km_error error = {0};
     struct km_tls *tls = NULL;
     enum km_err err = km_tls_new("c1", pki_path(pki, file, "crt", cert), pki_path(pki, file, "key", key),
-                                 trust->ca_path, is_server, &tls, message, sizeof(message));
+                                 trust->ca_path, is_server, &tls, &error);
     if (err != KM_OK)
-        fprintf(stderr, "%s\n", message);
+        fprintf(stderr, "%s\n", error.reason);
     assert(err == KM_OK);
     return tls;
 }

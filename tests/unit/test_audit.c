@@ -20,7 +20,8 @@
 #include <time.h>
 #include <unistd.h>
 
-static char dir[64], file[128], message[512];
+static char dir[64], file[128];
+static struct km_error error = {0};
 
 static int setup(void **state)
 {
@@ -47,8 +48,8 @@ static int teardown(void **state)
 static struct km_audit *open_log(enum km_audit_class class)
 {
     struct km_audit *audit;
-    if (km_audit_open(dir, 1, class, &audit, message, sizeof(message)))
-        fail_msg("%s", message);
+    if (km_audit_open(dir, 1, class, &audit, &error))
+        fail_msg("%s", error.reason);
     return audit;
 }
 
@@ -67,8 +68,8 @@ static uint64_t verified(void)
 {
     uint64_t sequence;
     uint8_t hash[KM_AUDIT_HASH_LEN];
-    if (km_audit_verify(dir, &sequence, hash, message, sizeof(message)))
-        fail_msg("%s", message);
+    if (km_audit_verify(dir, &sequence, hash, &error))
+        fail_msg("%s", error.reason);
     return sequence;
 }
 
@@ -85,7 +86,7 @@ static void what_was_written_verifies_and_goes_on(void **state)
     uint8_t head[KM_AUDIT_HASH_LEN], hash[KM_AUDIT_HASH_LEN];
     km_audit_head(audit, &sequence, head); /* each: durable when the call returns */
     assert_int_equal(sequence, 103);
-    assert_int_equal(km_audit_verify(dir, &again, hash, message, sizeof(message)), KM_OK);
+    assert_int_equal(km_audit_verify(dir, &again, hash, &error), KM_OK);
     assert_int_equal(again, 103);
     assert_memory_equal(head, hash, sizeof(hash));
     km_audit_close(audit);
@@ -106,14 +107,14 @@ static void a_changed_dropped_or_cut_record_is_found(void **state)
         assert_int_equal(pread(fd, &byte, 1, at), 1);
         uint8_t flipped = byte ^ 1;
         assert_int_equal(pwrite(fd, &flipped, 1, at), 1);
-        if (km_audit_verify(dir, &sequence, hash, message, sizeof(message)) == KM_OK)
+        if (km_audit_verify(dir, &sequence, hash, &error) == KM_OK)
             fail_msg("a flipped bit at %ld was not found", (long)at);
         assert_int_equal(pwrite(fd, &byte, 1, at), 1);
     }
     close(fd);
     assert_int_equal(verified(), 20);
     assert_int_equal(truncate(file, st.st_size - 5), 0);
-    assert_int_equal(km_audit_verify(dir, &sequence, hash, message, sizeof(message)), KM_ERR_CORRUPT);
+    assert_int_equal(km_audit_verify(dir, &sequence, hash, &error), KM_ERR_CORRUPT);
 }
 
 static void a_torn_end_is_moved_aside_and_noted(void **state)

@@ -71,11 +71,11 @@ static int free_keys(void **state)
 
 static int open_hsm(void **state)
 {
-    char message[KM_HSM_MESSAGE_MAX];
+    struct km_error error = {0};
 
     softhsm_make(&hsm);
-    if (km_hsm_init(&hsm.conf, message) != KM_OK)
-        fail_msg("%s", message);
+    if (km_hsm_init(&hsm.conf, &error) != KM_OK)
+        fail_msg("%s", error.reason);
 
     backend = hsm_open(&hsm, builtin);
     return create_keys(state);

@@ -180,12 +180,13 @@ static void strangers_and_impostors_are_refused_with_a_reason(void **state)
 static void a_clients_certificate_does_not_make_a_server(void **state)
 {
     (void)state;
-    char cert[160], key[160], message[256];
+    char cert[160], key[160];
+    struct km_error error = {0};
     struct km_tls *tls;
     pki_path(&pki, "app", "crt", cert);
     pki_path(&pki, "app", "key", key);
-    assert_int_equal(km_tls_new("c1", cert, key, pki.ca_path, true, &tls, message, sizeof(message)), KM_ERR_IDENTITY);
-    assert_non_null(strstr(message, "not a server's"));
+    assert_int_equal(km_tls_new("c1", cert, key, pki.ca_path, true, &tls, &error), KM_ERR_IDENTITY);
+    assert_non_null(strstr(error.reason, "not a server's"));
     /* The certificate is swapped underneath: one that its key usage betrays, then one that only its role does. */
     for (int i = 0; i < 2; i++) {
         struct km_tls *rogue = pki_tls(&pki, "srv", &pki, true);
@@ -204,18 +205,19 @@ static void a_clients_certificate_does_not_make_a_server(void **state)
 static void another_cluster_is_refused(void **state)
 {
     (void)state;
-    char cert[160], key[160], message[256];
+    char cert[160], key[160];
+    struct km_error error = {0};
     struct km_tls *foreign;
     assert_int_equal(km_tls_new("c2", pki_path(&pki, "c2app", "crt", cert), pki_path(&pki, "c2app", "key", key),
-                                pki.ca_path, false, &foreign, message, sizeof(message)),
+                                pki.ca_path, false, &foreign, &error),
                      KM_OK);
     struct pair pair = shake(foreign, pki_tls(&pki, "srv", &pki, true), "a", NULL);
     assert_int_equal(pair.client_err, KM_ERR_IDENTITY);
     pair_free(&pair);
-    assert_int_equal(km_tls_new("c1", cert, key, pki.ca_path, false, &foreign, message, sizeof(message)),
+    assert_int_equal(km_tls_new("c1", cert, key, pki.ca_path, false, &foreign, &error),
                      KM_ERR_IDENTITY);
     assert_int_equal(km_tls_new("c2", pki_path(&pki, "c2srv", "crt", cert), pki_path(&pki, "c2srv", "key", key),
-                                pki.ca_path, true, &foreign, message, sizeof(message)),
+                                pki.ca_path, true, &foreign, &error),
                      KM_OK);
     expect_refusal(shake(pki_tls(&pki, "app", &pki, false), foreign, "a", NULL), false, "another cluster");
 }
@@ -235,21 +237,22 @@ static void a_client_without_certificate_is_refused(void **state)
 static void bad_files_are_named(void **state)
 {
     (void)state;
-    char cert[160], key[160], other[160], message[256];
+    char cert[160], key[160], other[160];
+    struct km_error error = {0};
     struct km_tls *tls = NULL;
     pki_path(&pki, "app", "crt", cert);
     pki_path(&pki, "app", "key", key);
     pki_path(&pki, "srv", "key", other);
-    assert_int_equal(km_tls_new("c1", "/nonexistent", key, pki.ca_path, false, &tls, message, sizeof(message)),
+    assert_int_equal(km_tls_new("c1", "/nonexistent", key, pki.ca_path, false, &tls, &error),
                      KM_ERR_IO);
-    assert_non_null(strstr(message, "/nonexistent: No such file"));
-    assert_int_equal(km_tls_new("c1", key, key, pki.ca_path, false, &tls, message, sizeof(message)), KM_ERR_TLS);
-    assert_int_equal(km_tls_new("c1", cert, other, pki.ca_path, false, &tls, message, sizeof(message)), KM_ERR_TLS);
-    assert_non_null(strstr(message, "not the key"));
-    assert_int_equal(km_tls_new("c1", cert, cert, key, false, &tls, message, sizeof(message)), KM_ERR_TLS);
+    assert_non_null(strstr(error.reason, "/nonexistent: No such file"));
+    assert_int_equal(km_tls_new("c1", key, key, pki.ca_path, false, &tls, &error), KM_ERR_TLS);
+    assert_int_equal(km_tls_new("c1", cert, other, pki.ca_path, false, &tls, &error), KM_ERR_TLS);
+    assert_non_null(strstr(error.reason, "not the key"));
+    assert_int_equal(km_tls_new("c1", cert, cert, key, false, &tls, &error), KM_ERR_TLS);
     assert_int_equal(chmod(key, 0644), 0);
-    assert_int_equal(km_tls_new("c1", cert, key, pki.ca_path, false, &tls, message, sizeof(message)), KM_ERR_IO);
-    assert_non_null(strstr(message, "open to others"));
+    assert_int_equal(km_tls_new("c1", cert, key, pki.ca_path, false, &tls, &error), KM_ERR_IO);
+    assert_non_null(strstr(error.reason, "open to others"));
     assert_int_equal(chmod(key, 0600), 0);
     assert_null(tls);
 }

@@ -625,21 +625,21 @@ static void another_servers_certificate_at_an_address_is_refused(void **state)
 static const char good_conf[] = "cluster = c1\nzone = a\ncertificate = app.crt\nkey = app.key\nca = ca.crt\n"
                                 "[servers]\na = a 127.0.0.1:7101\nb = b [::1]:7102\n";
 
-static enum km_err read_conf(const char *text, struct km_client_conf *ret, char *message, size_t len)
+static enum km_err read_conf(const char *text, struct km_client_conf *ret, struct km_error *error)
 {
     char path[160];
     FILE *f = fopen(pki_path(&kit.pki, "client", "conf", path), "w");
     fputs(text, f);
     fclose(f);
-    return km_client_conf_read(path, ret, message, len);
+    return km_client_conf_read(path, ret, error);
 }
 
 static void client_conf_is_read_or_its_mistake_is_named(void **state)
 {
     (void)state;
     struct km_client_conf conf;
-    char message[512];
-    assert_int_equal(read_conf(good_conf, &conf, message, sizeof(message)), KM_OK);
+    struct km_error error = {0};
+    assert_int_equal(read_conf(good_conf, &conf, &error), KM_OK);
     assert_int_equal(conf.n_servers, 2);
     assert_string_equal(conf.servers[1].address, "[::1]:7102");
     assert_string_equal(conf.servers[1].zone, "b");
@@ -660,10 +660,10 @@ static void client_conf_is_read_or_its_mistake_is_named(void **state)
         "cluster = c1\ncertificate = x\nkey = x\nca = x\ndeadline_ms = soon\n[servers]\na = a 127.0.0.1:7101\n",
     };
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++) {
-        message[0] = '\0';
-        assert_int_equal(read_conf(bad[i], &conf, message, sizeof(message)), KM_ERR_CONF);
-        print_message("   %s\n", message);
-        assert_non_null(strstr(message, "client.conf"));
+        error.reason[0] = '\0';
+        assert_int_equal(read_conf(bad[i], &conf, &error), KM_ERR_CONF);
+        print_message("   %s\n", error.reason);
+        assert_non_null(strstr(error.reason, "client.conf"));
     }
 }
 

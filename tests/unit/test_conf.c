@@ -44,7 +44,7 @@ static const struct km_conf_row rows[] = {
 
 static char folder[] = "/tmp/km-test-conf-XXXXXX";
 static char path[sizeof(folder) + 8];
-static char message[512];
+static struct km_error error;
 
 static int make_folder(void **state)
 {
@@ -69,7 +69,7 @@ static enum km_err read_bytes(const char *text, size_t len, struct sample *ret)
     assert_int_equal(fwrite(text, 1, len, file), len);
     assert_int_equal(fclose(file), 0);
     memset(ret, 0, sizeof(*ret));
-    return km_conf_read(path, rows, ret, message, sizeof(message));
+    return km_conf_read(path, rows, ret, &error);
 }
 
 static void expect(const char *text, const char *wanted)
@@ -77,8 +77,8 @@ static void expect(const char *text, const char *wanted)
     struct sample s;
     enum km_err err = read_bytes(text, strlen(text), &s);
     assert_int_equal(err, KM_ERR_CONF);
-    assert_memory_equal(message, path, strlen(path));
-    assert_string_equal(message + strlen(path), wanted);
+    assert_memory_equal(error.reason, path, strlen(path));
+    assert_string_equal(error.reason + strlen(path), wanted);
     assert_null(s.cluster);
     assert_null(s.log);
     assert_null(s.key);
@@ -200,12 +200,12 @@ static void what_is_no_text_is_refused(void **state)
     (void)state;
     struct sample s;
     assert_int_equal(read_bytes("cluster = a\0b\n", 14, &s), KM_ERR_CONF);
-    assert_non_null(strstr(message, "NUL"));
+    assert_non_null(strstr(error.reason, "NUL"));
     size_t len = (1u << 20) + 1;
     char *large = malloc(len);
     memset(large, '\n', len);
     assert_int_equal(read_bytes(large, len, &s), KM_ERR_CONF);
-    assert_non_null(strstr(message, "larger than"));
+    assert_non_null(strstr(error.reason, "larger than"));
     free(large);
 }
 
@@ -213,10 +213,10 @@ static void a_missing_file_is_named(void **state)
 {
     (void)state;
     struct sample s;
-    assert_int_equal(km_conf_read("/nonexistent/x.conf", rows, &s, message, sizeof(message)), KM_ERR_IO);
-    assert_string_equal(message, "/nonexistent/x.conf: cannot be read: No such file or directory");
-    assert_int_equal(km_conf_read("/tmp", rows, &s, message, sizeof(message)), KM_ERR_IO);
-    assert_string_equal(message, "/tmp: cannot be read: Is a directory");
+    assert_int_equal(km_conf_read("/nonexistent/x.conf", rows, &s, &error), KM_ERR_IO);
+    assert_string_equal(error.reason, "/nonexistent/x.conf: cannot be read: No such file or directory");
+    assert_int_equal(km_conf_read("/tmp", rows, &s, &error), KM_ERR_IO);
+    assert_string_equal(error.reason, "/tmp: cannot be read: Is a directory");
 }
 
 int main(void)

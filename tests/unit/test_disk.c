@@ -16,13 +16,13 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-static char message[KM_DISK_MESSAGE_MAX];
+static struct km_error error;
 
 static void reopen(struct kit *kit, const char *dir)
 {
     kit_close(kit);
     if (kit_open(kit, dir) != KM_OK)
-        fail_msg("%s", kit->message);
+        fail_msg("%s", kit->error.reason);
 }
 
 static void assert_log(const struct kit *kit, uint64_t first, uint64_t last)
@@ -40,10 +40,10 @@ static void a_new_folder_is_pristine_and_bootstraps_once(void **state)
     struct stat folder;
     struct raft_configuration configuration;
     const char *dir = kit_folder();
-    assert_int_equal(km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, message, sizeof(message)), KM_OK);
+    assert_int_equal(km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &error), KM_OK);
     assert_int_equal(stat(dir, &folder), 0);
     assert_int_equal(folder.st_mode & 07777, 0700);
-    assert_int_equal(km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, message, sizeof(message)), KM_ERR_EXISTS);
+    assert_int_equal(km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &error), KM_ERR_EXISTS);
 
     assert_int_equal(kit_open(&kit, dir), KM_OK);
     assert_int_equal(kit.state.term, 0);
@@ -77,7 +77,7 @@ static void a_server_with_a_term_is_not_bootstrapped(void **state)
     struct kit kit;
     struct raft_configuration configuration;
     const char *dir = kit_folder();
-    assert_int_equal(km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, message, sizeof(message)), KM_OK);
+    assert_int_equal(km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &error), KM_OK);
     assert_int_equal(kit_open(&kit, dir), KM_OK);
     kit.disk->ops->set_term(kit.disk, 4); /* it joined and heard a leader */
     raft_configuration_init(&configuration);
@@ -102,27 +102,27 @@ static void bad_provisioning_is_refused_by_name(void **state)
         const char *name;
     } bad[] = {{"", 1, "a"}, {"c", 0, "a"}, {"c", 1, ""}, {"c d", 1, "a"}, {"c", 1, "a\nstate x"}, {"c", 1, long_name}};
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++)
-        assert_int_equal(km_disk_provision(dir, bad[i].cluster, bad[i].id, bad[i].name, message, sizeof(message)),
+        assert_int_equal(km_disk_provision(dir, bad[i].cluster, bad[i].id, bad[i].name, &error),
                          KM_ERR_ARG);
     assert_int_equal(access(dir, F_OK), -1);
 
     assert_int_equal(mkdir(dir, 0755), 0);
     snprintf(path, sizeof(path), "%s/precious", dir);
     fclose(fopen(path, "w"));
-    assert_int_equal(km_disk_provision(dir, "c", 1, "a", message, sizeof(message)), KM_ERR_EXISTS);
-    assert_non_null(strstr(message, "precious"));
+    assert_int_equal(km_disk_provision(dir, "c", 1, "a", &error), KM_ERR_EXISTS);
+    assert_non_null(strstr(error.reason, "precious"));
     assert_int_equal(unlink(path), 0);
-    assert_int_equal(km_disk_provision(dir, "c", 1, "a", message, sizeof(message)), KM_OK);
+    assert_int_equal(km_disk_provision(dir, "c", 1, "a", &error), KM_OK);
     snprintf(path, sizeof(path), "%s/no/such", dir);
-    assert_int_equal(km_disk_provision(path, "c", 1, "a", message, sizeof(message)), KM_ERR_IO);
+    assert_int_equal(km_disk_provision(path, "c", 1, "a", &error), KM_ERR_IO);
 
     /* A data folder is called one, in whatever order its files are listed. */
     for (int i = 0; i < 50; i++) {
         snprintf(path, sizeof(path), "%s/beside-%d", dir, i);
         fclose(fopen(path, "w"));
     }
-    assert_int_equal(km_disk_provision(dir, "c", 1, "a", message, sizeof(message)), KM_ERR_EXISTS);
-    assert_non_null(strstr(message, "data folder already"));
+    assert_int_equal(km_disk_provision(dir, "c", 1, "a", &error), KM_ERR_EXISTS);
+    assert_non_null(strstr(error.reason, "data folder already"));
 }
 
 static void another_servers_folder_is_refused(void **state)
@@ -140,12 +140,11 @@ static void another_servers_folder_is_refused(void **state)
     } other[] = {{"other", KIT_ID, KIT_NAME}, {KIT_CLUSTER, 2, KIT_NAME}, {KIT_CLUSTER, KIT_ID, "a2"}};
     for (size_t i = 0; i < 3; i++) {
         assert_int_equal(km_disk_sqlite_open(dir, NULL, other[i].cluster, other[i].id, other[i].name, &loop, &disk,
-                                             message, sizeof(message)),
+                                             &error),
                          KM_ERR_CONF);
-        assert_non_null(strstr(message, "belongs to server 3 (a3) of cluster moot"));
+        assert_non_null(strstr(error.reason, "belongs to server 3 (a3) of cluster moot"));
     }
-    assert_int_equal(km_disk_sqlite_open("/no/such/folder", NULL, KIT_CLUSTER, KIT_ID, KIT_NAME, &loop, &disk, message,
-                                         sizeof(message)),
+    assert_int_equal(km_disk_sqlite_open("/no/such/folder", NULL, KIT_CLUSTER, KIT_ID, KIT_NAME, &loop, &disk, &error),
                      KM_ERR_NOT_FOUND);
     assert_null(disk);
     assert_int_equal(uv_loop_close(&loop), 0);
@@ -159,7 +158,7 @@ static void a_folder_in_use_is_refused(void **state)
     kit_make(dir);
     assert_int_equal(kit_open(&kit, dir), KM_OK);
     assert_int_equal(kit_open(&second, dir), KM_ERR_BUSY);
-    assert_non_null(strstr(second.message, "in use"));
+    assert_non_null(strstr(second.error.reason, "in use"));
     kit_close(&kit);
     assert_int_equal(kit_open(&second, dir), KM_OK);
     kit_close(&second);
@@ -409,8 +408,8 @@ static void scrubbing_leaves_no_copy_of_a_deleted_row(void **state)
 
     (void)state;
     assert_int_equal(mkdir(dir, 0700), 0);
-    assert_int_equal(km_sql_create(dir, &meta, message, sizeof(message)), KM_OK);
-    assert_int_equal(km_sql_open(dir, meta.instance, &sql, &meta, message, sizeof(message)), KM_OK);
+    assert_int_equal(km_sql_create(dir, &meta, &error), KM_OK);
+    assert_int_equal(km_sql_open(dir, meta.instance, &sql, &meta, &error), KM_OK);
 
     for (int round = 0; round < 100; round++) {
         assert_int_equal(km_sql_begin(&sql), KM_OK);

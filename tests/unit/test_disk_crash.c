@@ -47,7 +47,7 @@ static void child(const char *dir, int ack_fd, uint64_t seed)
 {
     struct kit kit;
     if (kit_open(&kit, dir) != KM_OK) {
-        fprintf(stderr, "%s\n", kit.message);
+        fprintf(stderr, "%s\n", kit.error.reason);
         _exit(1);
     }
     kit.on_ack = tell;
@@ -146,7 +146,7 @@ static void every_acknowledged_entry_survives_kill_9(void **state)
 
         struct kit kit;
         if (kit_open(&kit, dir) != KM_OK)
-            fail_msg("round %d: %s", round, kit.message);
+            fail_msg("round %d: %s", round, kit.error.reason);
         uint64_t first = kit.state.start_index;
         if (kit.last < story.acked)
             fail_msg("round %d: acknowledged up to %llu, found %llu", round, (unsigned long long)story.acked,
@@ -182,9 +182,9 @@ static void truncate_and_vanish(const char *dir)
 {
     struct km_disk_writer writer;
     struct km_disk_state loaded;
-    char message[KM_DISK_MESSAGE_MAX];
-    if (km_disk_writer_open(dir, NULL, KIT_CLUSTER, KIT_ID, KIT_NAME, &writer, message, sizeof(message)) != KM_OK ||
-        km_disk_writer_load(&writer, &loaded, message, sizeof(message)) != KM_OK || writer.mark.state.last != 120)
+    struct km_error error = {0};
+    if (km_disk_writer_open(dir, NULL, KIT_CLUSTER, KIT_ID, KIT_NAME, &writer, &error) != KM_OK ||
+        km_disk_writer_load(&writer, &loaded, &error) != KM_OK || writer.mark.state.last != 120)
         _exit(1);
     km_disk_writer_begin(&writer);
     km_disk_writer_truncate(&writer, 100);
@@ -207,7 +207,7 @@ static void a_crash_between_truncation_and_mark_is_no_false_alarm(void **state)
     assert_int_equal(waitpid(pid, &status, 0), pid);
     assert_int_equal(status, 0);
     if (kit_open(&kit, dir) != KM_OK)
-        fail_msg("%s", kit.message);
+        fail_msg("%s", kit.error.reason);
     assert_int_equal(kit.last, 99);
     kit_close(&kit);
 }
@@ -272,7 +272,7 @@ static int check_acked(const char *dir, uint64_t acked)
 {
     struct kit kit;
     if (kit_open(&kit, dir) != KM_OK) {
-        printf("%s\n", kit.message);
+        printf("%s\n", kit.error.reason);
         return __LINE__;
     }
     int ret = kit.last >= acked && acked > 1 ? 0 : __LINE__;

@@ -33,7 +33,7 @@ static const char *path_in(const char *dir, const char *file)
 static void must_open(struct kit *kit, const char *dir)
 {
     if (kit_open(kit, dir) != KM_OK)
-        fail_msg("%s", kit->message);
+        fail_msg("%s", kit->error.reason);
 }
 
 /* Runs `work` on `dir` in a process that then vanishes without closing anything. */
@@ -105,11 +105,11 @@ static int make_bases(void **state)
 }
 
 /* Loads `dir`; the digest of what was loaded is in last_digest. */
-static enum km_err try_load(const char *dir, char *ret_message)
+static enum km_err try_load(const char *dir, struct km_error *error)
 {
     struct kit kit;
     enum km_err err = kit_open(&kit, dir);
-    strcpy(ret_message, kit.message);
+    strcpy(error->reason, kit.error.reason);
     if (err)
         return err;
     kit_digest(&kit.state, last_digest);
@@ -119,9 +119,9 @@ static enum km_err try_load(const char *dir, char *ret_message)
 
 static void digest_of(const char *base, char ret[65])
 {
-    char message[KM_DISK_MESSAGE_MAX];
-    if (try_load(kit_copy(base), message) != KM_OK)
-        fail_msg("%s", message);
+    struct km_error error = {0};
+    if (try_load(kit_copy(base), &error) != KM_OK)
+        fail_msg("%s", error.reason);
     strcpy(ret, last_digest);
 }
 
@@ -159,7 +159,8 @@ static int go_on(const char *dir)
 static int flip_bits(const char *what, const char *base, const char *file, int count, off_t within)
 {
     int detected = 0, later = 0, harmless = 0, silent = 0, went_on;
-    char expected[65], message[KM_DISK_MESSAGE_MAX];
+    char expected[65];
+    struct km_error error = {0};
     const char *scale = getenv("KM_TEST_FLIPS");
     count *= scale ? atoi(scale) : 1;
     digest_of(base, expected);
@@ -176,8 +177,8 @@ static int flip_bits(const char *what, const char *base, const char *file, int c
         byte ^= (uint8_t)(1 << bit % 8);
         assert_int_equal(pwrite(fd, &byte, 1, (off_t)(bit / 8)), 1);
         close(fd);
-        enum km_err err = try_load(dir, message);
-        if (err != KM_OK && err != KM_ERR_NOMEM && message[0] != 0) {
+        enum km_err err = try_load(dir, &error);
+        if (err != KM_OK && err != KM_ERR_NOMEM && error.reason[0] != 0) {
             detected++;
         } else if (err == KM_OK && strcmp(last_digest, expected) == 0) {
             went_on = go_on(dir);
@@ -215,12 +216,12 @@ static void no_flipped_bit_is_silent(void **state)
 
 static void refuses(const char *dir, const char *why)
 {
-    char message[KM_DISK_MESSAGE_MAX];
-    enum km_err err = try_load(dir, message);
+    struct km_error error = {0};
+    enum km_err err = try_load(dir, &error);
     if (err == KM_OK)
         fail_msg("loaded, expected \"%s\"", why);
-    printf("refused: %s\n", message);
-    if (!strstr(message, why))
+    printf("refused: %s\n", error.reason);
+    if (!strstr(error.reason, why))
         fail_msg("expected \"%s\"", why);
 }
 
@@ -332,7 +333,8 @@ static void missing_and_cut_files_are_refused_by_name(void **state)
 static void old_and_foreign_files_are_refused_by_name(void **state)
 {
     (void)state;
-    char other[96], expected[65], message[KM_DISK_MESSAGE_MAX];
+    char other[96], expected[65];
+    struct km_error error = {0};
     strcpy(other, kit_folder());
     kit_make(other);
 
@@ -367,7 +369,7 @@ static void old_and_foreign_files_are_refused_by_name(void **state)
     digest_of(live, expected);
     dir = kit_copy(live);
     replace(dir, "mark", closed);
-    assert_int_equal(try_load(dir, message), KM_OK);
+    assert_int_equal(try_load(dir, &error), KM_OK);
     assert_string_equal(last_digest, expected);
 }
 

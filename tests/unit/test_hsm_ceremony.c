@@ -17,12 +17,12 @@ static struct hsm a, b;
 static struct pki pki;
 static struct km_hsm_party party_a, party_b, client;
 static struct km_backend *builtin;
-static char message[KM_HSM_MESSAGE_MAX];
+static struct km_error error = {0};
 
 #define GOOD(call)                                                                                                     \
     do {                                                                                                               \
         if ((call) != KM_OK)                                                                                           \
-            fail_msg("%s", message);                                                                                   \
+            fail_msg("%s", error.reason);                                                                                   \
     } while (0)
 
 static void bring_sets(struct hsm *from, struct hsm *to, bool can_sponsor, unsigned expect)
@@ -31,12 +31,12 @@ static void bring_sets(struct hsm *from, struct hsm *to, bool can_sponsor, unsig
     char shown[KM_HSM_FINGERPRINT_LEN], read[KM_HSM_FINGERPRINT_LEN], name[65];
     unsigned n = 0;
 
-    GOOD(km_hsm_request(&to->conf, &party_b, &request, shown, message));
-    GOOD(km_hsm_request_read(&from->conf, &party_a, &request, NULL, name, read, message));
+    GOOD(km_hsm_request(&to->conf, &party_b, &request, shown, &error));
+    GOOD(km_hsm_request_read(&from->conf, &party_a, &request, NULL, name, read, &error));
     assert_string_equal(name, "b");
     assert_string_equal(shown, read);
-    GOOD(km_hsm_sponsor(&from->conf, &party_a, &request, shown, from->so_pin, &grant, message));
-    GOOD(km_hsm_join(&to->conf, &party_b, &grant, &(struct km_keyset_list){0}, can_sponsor, &n, message));
+    GOOD(km_hsm_sponsor(&from->conf, &party_a, &request, shown, from->so_pin, &grant, &error));
+    GOOD(km_hsm_join(&to->conf, &party_b, &grant, &(struct km_keyset_list){0}, can_sponsor, &n, &error));
     assert_int_equal(n, expect);
     free(request.data);
     free(grant.data);
@@ -45,9 +45,9 @@ static void bring_sets(struct hsm *from, struct hsm *to, bool can_sponsor, unsig
 static void the_first_key_set_is_made_once(void **state)
 {
     (void)state;
-    GOOD(km_hsm_init(&a.conf, message));
-    assert_int_equal(km_hsm_init(&a.conf, message), KM_ERR_EXISTS);
-    assert_non_null(strstr(message, "key set 1"));
+    GOOD(km_hsm_init(&a.conf, &error));
+    assert_int_equal(km_hsm_init(&a.conf, &error), KM_ERR_EXISTS);
+    assert_non_null(strstr(error.reason, "key set 1"));
 }
 
 /* Whoever brings in a transport key of his own would get the key sets. */
@@ -57,23 +57,23 @@ static void a_swapped_transport_key_is_refused(void **state)
     char shown[KM_HSM_FINGERPRINT_LEN], others[KM_HSM_FINGERPRINT_LEN];
     (void)state;
 
-    GOOD(km_hsm_request(&b.conf, &party_b, &request, shown, message));
-    GOOD(km_hsm_request(&b.conf, &party_b, &other, others, message));
+    GOOD(km_hsm_request(&b.conf, &party_b, &request, shown, &error));
+    GOOD(km_hsm_request(&b.conf, &party_b, &other, others, &error));
     assert_string_not_equal(shown, others);
     /* another key than the operator saw, though a server signed it */
-    assert_int_equal(km_hsm_sponsor(&a.conf, &party_a, &other, shown, a.so_pin, &grant, message), KM_ERR_DENIED);
-    assert_non_null(strstr(message, "fingerprint"));
-    assert_null(strstr(message, others)); /* or it is typed next */
+    assert_int_equal(km_hsm_sponsor(&a.conf, &party_a, &other, shown, a.so_pin, &grant, &error), KM_ERR_DENIED);
+    assert_non_null(strstr(error.reason, "fingerprint"));
+    assert_null(strstr(error.reason, others)); /* or it is typed next */
     /* any byte of the request */
     for (size_t i = 0; i < request.len; i += 13) {
         request.data[i] ^= 1;
-        assert_int_not_equal(km_hsm_sponsor(&a.conf, &party_a, &request, shown, a.so_pin, &grant, message), KM_OK);
+        assert_int_not_equal(km_hsm_sponsor(&a.conf, &party_a, &request, shown, a.so_pin, &grant, &error), KM_OK);
         assert_null(grant.data);
         request.data[i] ^= 1;
     }
     /* and nobody but a server asks */
     free(other.data);
-    assert_int_equal(km_hsm_request(&b.conf, &client, &other, others, message), KM_ERR_IDENTITY);
+    assert_int_equal(km_hsm_request(&b.conf, &client, &other, others, &error), KM_ERR_IDENTITY);
     free(request.data);
 }
 
@@ -88,14 +88,14 @@ static void a_swapped_exponent_is_refused(void **state)
     Kmh__TransportKey *key;
     (void)state;
 
-    GOOD(km_hsm_request(&b.conf, &party_b, &request, shown, message));
-    GOOD(km_signed_party(&b.conf, &party_b, &thief, message));
-    GOOD(km_signed_read(thief, purpose, &request, &who, &body, message));
+    GOOD(km_hsm_request(&b.conf, &party_b, &request, shown, &error));
+    GOOD(km_signed_party(&b.conf, &party_b, &thief, &error));
+    GOOD(km_signed_read(thief, purpose, &request, &who, &body, &error));
     key = kmh__transport_key__unpack(NULL, body.len, body.data);
     key->exponent.data[0] = 0; /* of 01 00 01 */
-    GOOD(km_signed_make(thief, purpose, &key->base, &forged, message));
-    assert_int_equal(km_hsm_sponsor(&a.conf, &party_a, &forged, shown, a.so_pin, &grant, message), KM_ERR_CORRUPT);
-    assert_non_null(strstr(message, "exponent"));
+    GOOD(km_signed_make(thief, purpose, &key->base, &forged, &error));
+    assert_int_equal(km_hsm_sponsor(&a.conf, &party_a, &forged, shown, a.so_pin, &grant, &error), KM_ERR_CORRUPT);
+    assert_non_null(strstr(error.reason, "exponent"));
     kmh__transport_key__free_unpacked(key, NULL);
     km_tls_unref(thief);
     free(request.data);
@@ -142,7 +142,7 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
     make_ec(P256_OID, 10, &public, &private);
     assert_int_equal(km_hsm_set_of(&private), 1);
     at_a->ops->close(at_a);
-    GOOD(km_hsm_rotate(&a.conf, a.so_pin, 2, message));
+    GOOD(km_hsm_rotate(&a.conf, a.so_pin, 2, &error));
 
     at_a = hsm_open(&a, builtin);
     at_b = hsm_open(&b, builtin);
@@ -215,9 +215,9 @@ static void a_rotation_without_the_so_leaves_nothing(void **state)
 {
     (void)state;
 
-    assert_int_equal(km_hsm_rotate(&a.conf, NULL, 3, message), KM_ERR_CONF);
-    assert_non_null(strstr(message, "--so-pin"));
-    assert_int_equal(km_hsm_rotate(&a.conf, a.pin, 3, message), KM_ERR_DENIED); /* the user's PIN */
+    assert_int_equal(km_hsm_rotate(&a.conf, NULL, 3, &error), KM_ERR_CONF);
+    assert_non_null(strstr(error.reason, "--so-pin"));
+    assert_int_equal(km_hsm_rotate(&a.conf, a.pin, 3, &error), KM_ERR_DENIED); /* the user's PIN */
     assert_int_equal(count_transport_keys(&a), 0);
 }
 

@@ -88,11 +88,11 @@ static void an_hsm_that_is_away_is_out_until_it_returns(void **state)
 static struct km_backend *open_bad(const char *how)
 {
     struct hsm bad = hsm;
-    char message[KM_HSM_MESSAGE_MAX];
+    struct km_error error = {0};
     struct km_backend *b = NULL;
 
     softhsm_through(&bad, bad_library, how);
-    assert_int_equal(km_hsm_open(&bad.conf, builtin, &b, message, sizeof(message)), KM_OK);
+    assert_int_equal(km_hsm_open(&bad.conf, builtin, &b, &error), KM_OK);
     return b;
 }
 
@@ -244,7 +244,8 @@ static void a_pin_gets_one_try(void **state)
 {
     struct hsm wrong = hsm;
     struct km_hsm_status status;
-    char message[KM_HSM_MESSAGE_MAX], path[96];
+    struct km_error error = {0};
+    char path[96];
     struct km_backend *b = NULL;
     FILE *f;
     (void)state;
@@ -253,7 +254,7 @@ static void a_pin_gets_one_try(void **state)
     f = fopen(path + 5, "w");
     assert_true(f != NULL && fputs("00000000", f) > 0 && fclose(f) == 0 && chmod(path + 5, 0600) == 0);
     wrong.conf.pin = path;
-    assert_int_equal(km_hsm_open(&wrong.conf, builtin, &b, message, sizeof(message)), KM_OK);
+    assert_int_equal(km_hsm_open(&wrong.conf, builtin, &b, &error), KM_OK);
     hsm_wait(b, KM_HSM_STOPPED);
     usleep(300000); /* leaves time for a second attempt, which must not come */
     km_hsm_status(b, &status);
@@ -310,7 +311,7 @@ static void a_tpm_that_makes_a_key_for_seconds_is_not_lost(void **state)
     Kml__Object rsa_public = KML__OBJECT__INIT, rsa = KML__OBJECT__INIT, public = KML__OBJECT__INIT,
                 private = KML__OBJECT__INIT;
     struct meanwhile meanwhile = {.key = &rsa};
-    char message[KM_HSM_MESSAGE_MAX];
+    struct km_error error = {0};
     struct km_hsm_status status;
     struct hsm tpm;
     pthread_t thread;
@@ -318,7 +319,7 @@ static void a_tpm_that_makes_a_key_for_seconds_is_not_lost(void **state)
 
     softhsm_make(&tpm);
     assert_int_equal(km_hsm_preset("tpm2", &tpm.conf.quirks), KM_OK);
-    assert_int_equal(km_hsm_init(&tpm.conf, message), KM_OK);
+    assert_int_equal(km_hsm_init(&tpm.conf, &error), KM_OK);
     softhsm_through(&tpm, bad_library, "BAD_HSM=slow");
     backend = hsm_open(&tpm, builtin);
     make_rsa(2048, &rsa_public, &rsa);
@@ -443,7 +444,8 @@ static void the_librarys_process_may_do_less_than_the_server(void **state)
 
 static void the_library_finds_no_way_to_the_servers_own_files(void **state)
 {
-    char folder[96], secret[112], how[128], message[KM_HSM_MESSAGE_MAX];
+    char folder[96], secret[112], how[128];
+    struct km_error error = {0};
     const char *hidden[] = {folder, NULL};
     struct hsm prying = hsm;
     FILE *f;
@@ -462,11 +464,11 @@ static void the_library_finds_no_way_to_the_servers_own_files(void **state)
     fclose(f);
     softhsm_through(&prying, bad_library, how);
     prying.conf.hidden = hidden;
-    assert_int_equal(km_hsm_open(&prying.conf, builtin, &backend, message, sizeof(message)), KM_OK);
+    assert_int_equal(km_hsm_open(&prying.conf, builtin, &backend, &error), KM_OK);
     hsm_wait(backend, KM_HSM_UP);
     backend->ops->close(backend);
     prying.conf.hidden = NULL; /* it does look */
-    assert_int_equal(km_hsm_open(&prying.conf, builtin, &backend, message, sizeof(message)), KM_OK);
+    assert_int_equal(km_hsm_open(&prying.conf, builtin, &backend, &error), KM_OK);
     hsm_wait(backend, KM_HSM_AWAY);
     backend->ops->close(backend);
 }
@@ -551,7 +553,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(keys_come_and_go_under_load_and_kills),
     };
     int code = hsm_begin(argv), failed;
-    char message[KM_HSM_MESSAGE_MAX] = "", here[200];
+    struct km_error error = {0};
+    char here[200];
 
     (void)argc;
     if (code >= 0)
@@ -559,8 +562,8 @@ int main(int argc, char **argv)
     assert_non_null(getcwd(here, sizeof(here)));
     snprintf(bad_library, sizeof(bad_library), "%s/tests/unit/.libs/bad_hsm.so", here);
     softhsm_make(&hsm);
-    if (km_hsm_init(&hsm.conf, message) != KM_OK) {
-        puts(message);
+    if (km_hsm_init(&hsm.conf, &error) != KM_OK) {
+        puts(error.reason);
         return 1;
     }
     builtin = open_with(7);

@@ -47,7 +47,8 @@ static void make_aes(void)
 
 static void serve(const char *family, bool has_aes)
 {
-    char message[KM_HSM_MESSAGE_MAX] = "", variable[64];
+    struct km_error error = {0};
+    char variable[64];
     struct hsm hsm;
 
     softhsm_make(&hsm);
@@ -55,8 +56,8 @@ static void serve(const char *family, bool has_aes)
     assert_int_equal(hsm.conf.quirks.mode, KM_HSM_NATIVE);
     snprintf(variable, sizeof(variable), "STRICT_HSM=%s", family);
     softhsm_through(&hsm, strict_library, variable);
-    if (km_hsm_init(&hsm.conf, message) != KM_OK)
-        fail_msg("%s", message);
+    if (km_hsm_init(&hsm.conf, &error) != KM_OK)
+        fail_msg("%s", error.reason);
     backend = hsm_open(&hsm, builtin);
     make_and_sign(CKM_ECDSA_SHA256);
     make_and_sign(CKM_SHA256_RSA_PKCS);

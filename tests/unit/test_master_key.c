@@ -17,7 +17,7 @@
 #define HEX "000102030405060708090a0b0c0d0e0f101112131415161718191A1B1C1D1E1F"
 
 static char folder[64];
-static char message[256];
+static struct km_error error;
 
 static const char *file(const char *name, const char *content, mode_t mode)
 {
@@ -38,9 +38,9 @@ static enum km_err read_from(const char *prefix, const char *rest, struct km_sec
 {
     char source[PATH_MAX + 32];
 
-    message[0] = '\0';
+    error.reason[0] = '\0';
     snprintf(source, sizeof(source), "%s%s", prefix, rest);
-    return km_master_key_read(source, "c1", ret, message, sizeof(message));
+    return km_master_key_read(source, "c1", ret, &error);
 }
 
 static void a_hex_file_of_ones_own_is_read(void **state)
@@ -61,17 +61,17 @@ static void files_that_others_read_or_that_are_no_key_are_refused(void **state)
     (void)state;
 
     assert_int_equal(read_from("file:", file("k", HEX, 0640), &key), KM_ERR_CONF);
-    assert_non_null(strstr(message, "640"));
+    assert_non_null(strstr(error.reason, "640"));
     assert_int_equal(read_from("file:", file("k", HEX "0", 0600), &key), KM_ERR_CONF);
     assert_int_equal(read_from("file:", file("k", "", 0600), &key), KM_ERR_CONF);
     assert_int_equal(
         read_from("file:", file("k", "xx0102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f", 0600), &key),
         KM_ERR_CONF);
-    assert_null(strstr(message, "xx01"));
+    assert_null(strstr(error.reason, "xx01"));
     assert_int_equal(read_from("file:", "/nonexistent/key", &key), KM_ERR_IO);
     assert_int_equal(read_from("file:", folder, &key), KM_ERR_CONF);
     assert_int_equal(read_from("", "hsm:/k", &key), KM_ERR_CONF);
-    assert_non_null(strstr(message, "file:/path"));
+    assert_non_null(strstr(error.reason, "file:/path"));
 }
 
 static void a_credential_is_found_by_name(void **state)
@@ -102,7 +102,7 @@ static void a_passphrase_gives_each_cluster_its_own_key(void **state)
     assert_int_equal(read_from("passphrase-file:", file("p", "correct horse", 0600), &b), KM_OK);
     assert_memory_equal(a.data, b.data, 32);
     snprintf(source, sizeof(source), "passphrase-file:%s", file("p", "correct horse", 0600));
-    assert_int_equal(km_master_key_read(source, "c2", &c, message, sizeof(message)), KM_OK);
+    assert_int_equal(km_master_key_read(source, "c2", &c, &error), KM_OK);
     assert_memory_not_equal(a.data, c.data, 32);
     km_secret_free(&a);
     km_secret_free(&b);

@@ -657,14 +657,15 @@ static void a_native_key_works_where_the_hsms_cloned_it(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
     struct km_backend *wrapping = backend, *other;
-    char message[KM_HSM_MESSAGE_MAX] = "", command[256];
+    struct km_error error = {0};
+    char command[256];
     struct hsm first, second;
     (void)state;
 
     softhsm_make(&first);
     softhsm_make(&second);
     first.conf.quirks.mode = second.conf.quirks.mode = KM_HSM_NATIVE;
-    assert_int_equal(km_hsm_init(&first.conf, message), KM_OK);
+    assert_int_equal(km_hsm_init(&first.conf, &error), KM_OK);
     snprintf(command, sizeof(command), "rm -r %s/tokens && cp -r %s/tokens %s/", second.dir, first.dir, second.dir);
     assert_int_equal(system(command), 0);
     backend = hsm_open(&first, builtin);
@@ -689,12 +690,12 @@ static void a_native_key_works_where_the_hsms_cloned_it(void **state)
 
 static int open_in(enum km_hsm_mode mode)
 {
-    char message[KM_HSM_MESSAGE_MAX] = "";
+    struct km_error error = {0};
 
     softhsm_make(&hsm);
     hsm.conf.quirks.mode = mode;
-    if (km_hsm_init(&hsm.conf, message) != KM_OK)
-        fail_msg("%s", message);
+    if (km_hsm_init(&hsm.conf, &error) != KM_OK)
+        fail_msg("%s", error.reason);
     backend = hsm_open(&hsm, builtin);
     return 0;
 }

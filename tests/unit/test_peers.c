@@ -84,7 +84,7 @@ static const struct km_link_events events = {.on_message = on_message, .on_state
 
 static void node_open(struct node *node, uint64_t id, const char *certificate, const char *address)
 {
-    char message[256] = "";
+    struct km_error error = {0};
     memset(node, 0, sizeof(*node));
     node->id = id;
     snprintf(node->name, sizeof(node->name), "s%u", (unsigned)id);
@@ -96,7 +96,7 @@ static void node_open(struct node *node, uint64_t id, const char *certificate, c
     node->client_tls = pki_tls(&pki, certificate != NULL ? certificate : node->name, &pki, false);
     EVP_PKEY *member_key = EVP_PKEY_Q_keygen(NULL, NULL, "ED25519");
     assert_int_equal(km_peers_open(&loop, id, member_key, node->address, node->server_tls, node->client_tls,
-                                   &node->link, message, sizeof(message)),
+                                   &node->link, &error),
                      KM_OK);
     EVP_PKEY_free(member_key);
     node->link->ops->listen(node->link, &events, node);

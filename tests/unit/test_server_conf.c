@@ -17,14 +17,14 @@ static const char good[] =
     "certificate = a.crt\nkey = a.key\nca = ca.crt\nmaster_key = file:/m\n";
 
 /* Reads `good` followed by `more`. */
-static enum km_err read_text(const char *more, struct km_server_conf *ret, char *message, size_t len)
+static enum km_err read_text(const char *more, struct km_server_conf *ret, struct km_error *error)
 {
     char path[] = "/tmp/keymoot-conf.XXXXXX";
     int fd = mkstemp(path);
     assert_true(fd >= 0);
     dprintf(fd, "%s%s", good, more);
     close(fd);
-    enum km_err err = km_server_conf_read(path, ret, message, len);
+    enum km_err err = km_server_conf_read(path, ret, error);
     unlink(path);
     return err;
 }
@@ -32,12 +32,13 @@ static enum km_err read_text(const char *more, struct km_server_conf *ret, char 
 static void the_sample_is_good(void **state)
 {
     struct km_server_conf conf;
-    char message[512], path[4096];
+    struct km_error error = {0};
+    char path[4096];
     const char *src = getenv("srcdir");
     (void)state;
     snprintf(path, sizeof(path), "%s/conf/server.conf", src ? src : "..");
-    if (km_server_conf_read(path, &conf, message, sizeof(message)))
-        fail_msg("%s", message);
+    if (km_server_conf_read(path, &conf, &error))
+        fail_msg("%s", error.reason);
     assert_string_equal(conf.cluster, "example");
     assert_int_equal(conf.n_members, 3);
     assert_string_equal(conf.members[2].peer_address, "127.0.0.1:7153");
@@ -48,11 +49,11 @@ static void the_sample_is_good(void **state)
 static void members_are_in_the_order_of_their_ids(void **state)
 {
     struct km_server_conf conf;
-    char message[512];
+    struct km_error error = {0};
     (void)state;
     assert_int_equal(read_text("[members]\n10 = x z 127.0.0.1:5 127.0.0.1:6\n2 = b z 127.0.0.1:3 127.0.0.1:4\n1 = a z "
                                "127.0.0.1:1 127.0.0.1:2\n",
-                               &conf, message, sizeof(message)),
+                               &conf, &error),
                      KM_OK);
     assert_int_equal(conf.members[0].id, 1);
     assert_int_equal(conf.members[1].id, 2);
@@ -84,12 +85,12 @@ static void mistakes_are_named(void **state)
         {"[hsm]\nprove = 0\n", "from 1 to 32"},
     };
     struct km_server_conf conf;
-    char message[512];
+    struct km_error error = {0};
     (void)state;
     for (size_t i = 0; i < sizeof(mistakes) / sizeof(mistakes[0]); i++) {
-        assert_int_equal(read_text(mistakes[i].text, &conf, message, sizeof(message)), KM_ERR_CONF);
-        if (!strstr(message, mistakes[i].said))
-            fail_msg("%s: %s", mistakes[i].text, message);
+        assert_int_equal(read_text(mistakes[i].text, &conf, &error), KM_ERR_CONF);
+        if (!strstr(error.reason, mistakes[i].said))
+            fail_msg("%s: %s", mistakes[i].text, error.reason);
     }
 }
 

@@ -38,20 +38,20 @@ static void flip(int dir_fd, off_t at)
 static void what_was_written_last_is_read(void **state)
 {
     (void)state;
-    char message[256];
+    struct km_error error = {0};
     struct km_mark mark;
     int dir_fd = new_folder();
     assert_int_equal(km_mark_create(dir_fd, &first), KM_OK);
     assert_int_equal(km_mark_create(dir_fd, &first), KM_ERR_IO);
     for (uint64_t i = 2; i < 12; i++) {
-        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, message, sizeof(message)), KM_OK);
+        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_OK);
         struct km_mark_state next = mark.state;
         next.vote = i;
         next.last = i * 10;
         assert_int_equal(km_mark_write(&mark, &next, i % 2), KM_OK);
         assert_int_equal(mark.is_dirty, i % 2 == 0);
         km_mark_close(&mark);
-        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, message, sizeof(message)), KM_OK);
+        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_OK);
         assert_memory_equal(&mark.state, &next, sizeof(next));
         assert_false(mark.is_damaged);
         km_mark_close(&mark);
@@ -62,19 +62,19 @@ static void what_was_written_last_is_read(void **state)
 static void one_damaged_slot_falls_back_and_is_mended(void **state)
 {
     (void)state;
-    char message[256];
+    struct km_error error = {0};
     struct km_mark mark;
     for (int slot = 0; slot < 2; slot++) {
         int dir_fd = new_folder();
         assert_int_equal(km_mark_create(dir_fd, &first), KM_OK);
         flip(dir_fd, slot * 4096 + 40);
-        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, message, sizeof(message)), KM_OK);
+        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_OK);
         assert_true(mark.is_damaged);
         struct km_mark_state next = mark.state;
         next.last = 77;
         assert_int_equal(km_mark_write(&mark, &next, true), KM_OK);
         km_mark_close(&mark);
-        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, message, sizeof(message)), KM_OK);
+        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_OK);
         assert_false(mark.is_damaged);
         assert_int_equal(mark.state.last, 77);
         km_mark_close(&mark);
@@ -85,38 +85,38 @@ static void one_damaged_slot_falls_back_and_is_mended(void **state)
 static void a_mark_without_a_readable_slot_is_refused(void **state)
 {
     (void)state;
-    char message[256];
+    struct km_error error = {0};
     struct km_mark mark;
     int dir_fd = new_folder();
-    assert_int_equal(km_mark_open(dir_fd, NULL, &mark, message, sizeof(message)), KM_ERR_CORRUPT);
-    assert_non_null(strstr(message, "missing"));
+    assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_ERR_CORRUPT);
+    assert_non_null(strstr(error.reason, "missing"));
     assert_int_equal(km_mark_create(dir_fd, &first), KM_OK);
     flip(dir_fd, 20);
     flip(dir_fd, 4096 + 60);
-    assert_int_equal(km_mark_open(dir_fd, NULL, &mark, message, sizeof(message)), KM_ERR_CORRUPT);
-    assert_non_null(strstr(message, "damaged"));
+    assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_ERR_CORRUPT);
+    assert_non_null(strstr(error.reason, "damaged"));
     int fd = openat(dir_fd, KM_MARK_FILE, O_RDWR | O_TRUNC);
     close(fd);
-    assert_int_equal(km_mark_open(dir_fd, NULL, &mark, message, sizeof(message)), KM_ERR_CORRUPT);
+    assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_ERR_CORRUPT);
     close(dir_fd);
 }
 
 static void a_lowered_mark_remembers_no_more_in_either_slot(void **state)
 {
     (void)state;
-    char message[256];
+    struct km_error error = {0};
     for (int slot = 0; slot < 2; slot++) {
         struct km_mark mark;
         int dir_fd = new_folder();
         assert_int_equal(km_mark_create(dir_fd, &first), KM_OK);
-        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, message, sizeof(message)), KM_OK);
+        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_OK);
         struct km_mark_state high = mark.state;
         high.last = 500;
         assert_int_equal(km_mark_write(&mark, &high, false), KM_OK);
         assert_int_equal(km_mark_lower(&mark, 300, 1), KM_OK);
         km_mark_close(&mark);
         flip(dir_fd, slot * 4096 + 3);
-        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, message, sizeof(message)), KM_OK);
+        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_OK);
         assert_int_equal(mark.state.last, 300);
         km_mark_close(&mark);
         close(dir_fd);
@@ -126,7 +126,7 @@ static void a_lowered_mark_remembers_no_more_in_either_slot(void **state)
 static void votes_and_terms_that_went_back_are_refused(void **state)
 {
     (void)state;
-    char message[256];
+    struct km_error error = {0};
     const struct km_mark mark = {.state = {.instance = "instance-of-test", .term = 7, .vote = 2}};
     const struct {
         const char *instance;
@@ -140,7 +140,7 @@ static void votes_and_terms_that_went_back_are_refused(void **state)
     };
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++)
         assert_int_equal(km_mark_check_vote(&mark, (const uint8_t *)cases[i].instance, cases[i].term, cases[i].vote,
-                                            message, sizeof(message)),
+                                            &error),
                          cases[i].expected);
 }
 

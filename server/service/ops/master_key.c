@@ -45,7 +45,7 @@ static void add_files(struct status *status, struct km_master_keys *keys)
 
         kmw__master_key_file__init(message);
         message->source = (char *)(uintptr_t)file->source;
-        message->error = file->error;
+        message->error = file->error.reason;
         if (file->has_key)
             message->check = (ProtobufCBinaryData){sizeof(file->check), file->check};
     }
@@ -177,7 +177,7 @@ static enum km_flow refuse_missing_key(struct km_call *call)
 static enum km_flow sync_key_file(struct km_call *call, ProtobufCBinaryData check)
 {
     struct km_key_file files[KM_KEY_FILES];
-    char message[KM_SERVICE_REASON_MAX];
+    struct km_error error = {0};
 
     km_master_keys_read_files(call->service->master_keys);
     km_master_keys_files(call->service->master_keys, files);
@@ -185,8 +185,8 @@ static enum km_flow sync_key_file(struct km_call *call, ProtobufCBinaryData chec
     for (size_t i = 0; i < KM_KEY_FILES; i++) {
         if (!files[i].has_key || !km_master_check_is(check, files[i].check))
             continue;
-        if (km_source_sync(files[i].source, message, sizeof(message)))
-            return km_call_rv(call, CKR_FUNCTION_FAILED, message);
+        if (km_source_sync(files[i].source, &error))
+            return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
         return KM_FLOW_GO;
     }
     return refuse_missing_key(call);

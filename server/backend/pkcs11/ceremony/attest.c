@@ -64,40 +64,40 @@ static X509 *find_leaf(const STACK_OF(X509) * chain, const Kmh__TransportKey *ke
     return NULL;
 }
 
-static enum km_err check_path(X509 *leaf, STACK_OF(X509) * chain, STACK_OF(X509) * anchors, char *message)
+static enum km_err check_path(X509 *leaf, STACK_OF(X509) * chain, STACK_OF(X509) * anchors, struct km_error *error)
 {
     X509_STORE_CTX *ctx = X509_STORE_CTX_new();
     enum km_err err = KM_OK;
 
     if (!ctx || X509_STORE_CTX_init(ctx, NULL, leaf, chain) != 1) {
         X509_STORE_CTX_free(ctx);
-        return km_ceremony_fail(KM_ERR_NOMEM, message, "%s", km_err_text(KM_ERR_NOMEM));
+        return km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
     }
     X509_STORE_CTX_set0_trusted_stack(ctx, anchors);
     X509_STORE_CTX_set_flags(ctx, X509_V_FLAG_PARTIAL_CHAIN); /* an anchor may be one device's certificate */
     if (X509_verify_cert(ctx) == 1)
-        X509_NAME_oneline(X509_get_issuer_name(leaf), message, KM_HSM_MESSAGE_MAX);
+        X509_NAME_oneline(X509_get_issuer_name(leaf), error->reason, sizeof(error->reason));
     else
-        err = km_ceremony_fail(KM_ERR_DENIED, message, "the attestation does not lead to the trust anchor: %s",
+        err = km_fail(error, KM_ERR_DENIED, "the attestation does not lead to the trust anchor: %s",
                                X509_verify_cert_error_string(X509_STORE_CTX_get_error(ctx)));
     X509_STORE_CTX_free(ctx);
     return err;
 }
 
 enum km_err km_attestation_check(const struct km_hsm_attestation *attestation, const Kmh__TransportKey *key,
-                                 char *message)
+                                 struct km_error *error)
 {
     STACK_OF(X509) *chain = read_certificates(&attestation->chain), *anchors = read_certificates(&attestation->anchors);
     X509 *leaf = find_leaf(chain, key);
     enum km_err err;
 
     if (sk_X509_num(chain) <= 0 || sk_X509_num(anchors) <= 0)
-        err = km_ceremony_fail(KM_ERR_CORRUPT, message, "the %s has no certificates, in PEM or as PKCS#7 in DER",
+        err = km_fail(error, KM_ERR_CORRUPT, "the %s has no certificates, in PEM or as PKCS#7 in DER",
                                sk_X509_num(chain) <= 0 ? "attestation" : "trust anchor's file");
     else if (!leaf)
-        err = km_ceremony_fail(KM_ERR_DENIED, message, "the attestation is for another key than the request's");
+        err = km_fail(error, KM_ERR_DENIED, "the attestation is for another key than the request's");
     else
-        err = check_path(leaf, chain, anchors, message);
+        err = check_path(leaf, chain, anchors, error);
     sk_X509_pop_free(chain, X509_free);
     sk_X509_pop_free(anchors, X509_free);
     ERR_clear_error();

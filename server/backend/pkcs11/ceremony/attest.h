@@ -12,6 +12,6 @@
  * `message` (KM_HSM_MESSAGE_MAX bytes) gets the name of that certificate's issuer, or what is wrong. Errors:
  * KM_ERR_CORRUPT (no certificates), KM_ERR_DENIED, KM_ERR_NOMEM. */
 enum km_err km_attestation_check(const struct km_hsm_attestation *attestation, const Kmh__TransportKey *key,
-                                 char *message) KM_CHECKED;
+                                 struct km_error *error) KM_CHECKED;
 
 #endif

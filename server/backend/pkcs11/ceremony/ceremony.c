@@ -13,58 +13,47 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum km_err km_ceremony_fail(enum km_err err, char *message, const char *format, ...)
-{
-    va_list args;
-
-    va_start(args, format);
-    vsnprintf(message, KM_HSM_MESSAGE_MAX, format, args);
-    va_end(args);
-    return err;
-}
-
-enum km_err km_ceremony_rv(CK_RV rv, char *message, const char *what)
+enum km_err km_ceremony_rv(CK_RV rv, struct km_error *error, const char *what)
 {
     enum km_fault fault = km_fault_of(rv);
 
     if (rv == CKR_OK)
         return KM_OK;
-    return km_ceremony_fail(fault == KM_FAULT_UNSUPPORTED || fault == KM_FAULT_INPUT ? KM_ERR_UNSUPPORTED
+    return km_fail(error, fault == KM_FAULT_UNSUPPORTED || fault == KM_FAULT_INPUT ? KM_ERR_UNSUPPORTED
                             : fault == KM_FAULT_DENIED                               ? KM_ERR_DENIED
                             : fault == KM_FAULT_FULL                                 ? KM_ERR_FULL
-                                                                                     : KM_ERR_IO,
-                            message, "%s: the HSM says %s", what, km_fault_text(rv));
+                                                                                     : KM_ERR_IO, "%s: the HSM says %s", what, km_fault_text(rv));
 }
 
 enum km_err km_ceremony_open(const struct km_hsm_conf *conf, struct km_library *ret, struct km_keysets *ret_sets,
-                             char *message)
+                             struct km_error *error)
 {
-    enum km_err err = km_library_open(conf, ret, message);
+    enum km_err err = km_library_open(conf, ret, error);
 
     if (err == KM_OK)
-        err = km_library_login(ret, CKU_USER, conf->pin, message);
+        err = km_library_login(ret, CKU_USER, conf->pin, error);
     if (err == KM_OK)
-        err = km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), message, "looking for key sets");
+        err = km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), error, "looking for key sets");
     if (err != KM_OK)
         km_library_close(ret);
     return err;
 }
 
-enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct km_keysets *sets, char *message)
+enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct km_keysets *sets, struct km_error *error)
 {
     if (km_keyset_list_newest(&sets->list) > 0)
         return KM_OK;
 
-    km_keysets_explain_none(sets, conf, message);
+    km_keysets_explain_none(sets, conf, error->reason);
     return KM_ERR_NOT_FOUND;
 }
 
-enum km_err km_hsm_list_keysets(const struct km_hsm_conf *conf, struct km_keyset_list *ret, char *ret_message)
+enum km_err km_hsm_list_keysets(const struct km_hsm_conf *conf, struct km_keyset_list *ret, struct km_error *error)
 {
     struct km_library library;
     struct km_keysets sets;
 
-    enum km_err err = km_ceremony_open(conf, &library, &sets, ret_message);
+    enum km_err err = km_ceremony_open(conf, &library, &sets, error);
     if (err != KM_OK)
         return err;
 
@@ -82,7 +71,7 @@ static bool can_generate(const struct km_keyset_list *held, unsigned number)
 }
 
 /* Completes set `number` and reads it back into `sets`. */
-static enum km_err complete_set(struct km_library *library, struct km_keysets *sets, unsigned number, char *message)
+static enum km_err complete_set(struct km_library *library, struct km_keysets *sets, unsigned number, struct km_error *error)
 {
     struct km_keyset set;
 
@@ -91,32 +80,32 @@ static enum km_err complete_set(struct km_library *library, struct km_keysets *s
         if (rv == CKR_OK)
             rv = km_keysets_find(library, NULL, sets);
         if (rv != CKR_OK)
-            return km_ceremony_rv(rv, message, "generating the key set");
+            return km_ceremony_rv(rv, error, "generating the key set");
     }
 
     if (km_keyset_get(sets, number, &set))
         return KM_OK;
-    km_keysets_explain_none(sets, library->conf, message);
+    km_keysets_explain_none(sets, library->conf, error->reason);
     return KM_ERR_CORRUPT;
 }
 
-enum km_err km_hsm_init(const struct km_hsm_conf *conf, char *ret_message)
+enum km_err km_hsm_init(const struct km_hsm_conf *conf, struct km_error *error)
 {
     struct km_library library;
     struct km_keysets sets;
 
-    enum km_err err = km_ceremony_open(conf, &library, &sets, ret_message);
+    enum km_err err = km_ceremony_open(conf, &library, &sets, error);
     if (err != KM_OK)
         return err;
 
     unsigned newest = km_keyset_list_newest(&sets.list);
     if (newest > 0)
-        err = km_ceremony_fail(KM_ERR_EXISTS, ret_message, "this HSM has key set %u of cluster %s already", newest,
+        err = km_fail(error, KM_ERR_EXISTS, "this HSM has key set %u of cluster %s already", newest,
                                conf->cluster);
     else if (sets.list.n > 0 && sets.list.sets[sets.list.n - 1].number > 1)
-        err = km_ceremony_require_set(conf, &sets, ret_message);
+        err = km_ceremony_require_set(conf, &sets, error);
     else
-        err = complete_set(&library, &sets, 1, ret_message);
+        err = complete_set(&library, &sets, 1, error);
 
     km_library_close(&library);
     return err;
@@ -145,7 +134,7 @@ static size_t find_missing_twins(const struct km_keysets *sets, unsigned number,
 
 /* Sends the KEKs from the HSM to itself, because only a new object can have another unwrap template. */
 static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__TransportKey *transport, const char *so_pin,
-                              unsigned number, char *message)
+                              unsigned number, struct km_error *error)
 {
     struct km_keyset_key twins[KM_KEYSET_KEYS_MAX];
     struct km_library library;
@@ -153,7 +142,7 @@ static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__Transpo
     CK_OBJECT_HANDLE public;
     CK_OBJECT_HANDLE private;
 
-    enum km_err err = km_transport_open(conf, transport, so_pin, &library, &sets, &public, message);
+    enum km_err err = km_transport_open(conf, transport, so_pin, &library, &sets, &public, error);
     if (err != KM_OK)
         return err;
 
@@ -169,30 +158,30 @@ static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__Transpo
     }
 
     km_library_close(&library);
-    return km_ceremony_rv(rv, message, "copying the old KEKs (only an HSM that may sponsor can rotate)");
+    return km_ceremony_rv(rv, error, "copying the old KEKs (only an HSM that may sponsor can rotate)");
 }
 
 /* Checks the preconditions, and generates `transport` if twins are missing. */
 static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so_pin, unsigned number,
-                                  Kmh__TransportKey *transport, char *message)
+                                  Kmh__TransportKey *transport, struct km_error *error)
 {
     struct km_keyset_key twins[KM_KEYSET_KEYS_MAX];
     struct km_library library;
     struct km_keysets sets;
 
-    enum km_err err = km_ceremony_open(conf, &library, &sets, message);
+    enum km_err err = km_ceremony_open(conf, &library, &sets, error);
     if (err != KM_OK)
         return err;
 
-    err = km_ceremony_require_set(conf, &sets, message);
+    err = km_ceremony_require_set(conf, &sets, error);
     if (err == KM_OK && sets.list.n == KM_KEYSETS_MAX && !km_keyset_list_find(&sets.list, number))
         err =
-            km_ceremony_fail(KM_ERR_FULL, message, "this HSM has %d key sets; run keymoot hsm retire", KM_KEYSETS_MAX);
+            km_fail(error, KM_ERR_FULL, "this HSM has %d key sets; run keymoot hsm retire", KM_KEYSETS_MAX);
 
     if (err == KM_OK && find_missing_twins(&sets, number, twins) > 0) {
-        err = km_transport_check_so_pin(conf, so_pin, message);
+        err = km_transport_check_so_pin(conf, so_pin, error);
         if (err == KM_OK)
-            err = km_transport_generate(&library, KM_TRANSPORT_ROTATION, transport, message);
+            err = km_transport_generate(&library, KM_TRANSPORT_ROTATION, transport, error);
     }
 
     km_library_close(&library);
@@ -200,36 +189,35 @@ static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so
 }
 
 /* Destroys the transport keys and then, unless `number` is 0, completes that set. */
-static enum km_err end_rotation(const struct km_hsm_conf *conf, unsigned number, char *message)
+static enum km_err end_rotation(const struct km_hsm_conf *conf, unsigned number, struct km_error *error)
 {
     struct km_library library;
     struct km_keysets sets;
 
-    enum km_err err = km_ceremony_open(conf, &library, &sets, message);
+    enum km_err err = km_ceremony_open(conf, &library, &sets, error);
     if (err != KM_OK)
         return err;
 
-    err = km_ceremony_rv(km_transport_clean(&library), message, "destroying the transport key");
+    err = km_ceremony_rv(km_transport_clean(&library), error, "destroying the transport key");
     if (err == KM_OK && number > 0)
-        err = complete_set(&library, &sets, number, message);
+        err = complete_set(&library, &sets, number, error);
 
     km_library_close(&library);
     return err;
 }
 
-enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, unsigned number, char *ret_message)
+enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, unsigned number, struct km_error *error)
 {
     Kmh__TransportKey transport = KMH__TRANSPORT_KEY__INIT;
-    char ignored[KM_HSM_MESSAGE_MAX];
 
-    enum km_err err = begin_rotation(conf, so_pin, number, &transport, ret_message);
+    enum km_err err = begin_rotation(conf, so_pin, number, &transport, error);
     if (err == KM_OK && transport.modulus.len > 0)
-        err = make_twins(conf, &transport, so_pin, number, ret_message);
+        err = make_twins(conf, &transport, so_pin, number, error);
 
     if (err == KM_OK)
-        err = end_rotation(conf, number, ret_message);
+        err = end_rotation(conf, number, error);
     else if (transport.modulus.len > 0)
-        end_rotation(conf, 0, ignored);
+        end_rotation(conf, 0, NULL);
 
     free(transport.modulus.data);
     free(transport.exponent.data);

@@ -8,15 +8,13 @@
 #include "server/backend/pkcs11/child/keyset.h"
 
 /* Writes the message and returns `err`. */
-enum km_err km_ceremony_fail(enum km_err err, char *message, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
 /* KM_OK for CKR_OK; else what the HSM said to `what`. */
-enum km_err km_ceremony_rv(CK_RV rv, char *message, const char *what);
+enum km_err km_ceremony_rv(CK_RV rv, struct km_error *error, const char *what);
 /* The library, logged in as the user, and the key sets there are. Close with km_library_close. */
 enum km_err km_ceremony_open(const struct km_hsm_conf *conf, struct km_library *ret, struct km_keysets *ret_sets,
-                             char *message) KM_CHECKED;
+                             struct km_error *error) KM_CHECKED;
 /* KM_ERR_NOT_FOUND, with the cause and the remedy, unless `sets` has a complete set. */
 enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct km_keysets *sets,
-                                    char *message) KM_CHECKED;
+                                    struct km_error *error) KM_CHECKED;
 
 #endif

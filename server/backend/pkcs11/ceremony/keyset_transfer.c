@@ -21,23 +21,23 @@
 
 enum km_err km_hsm_request(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
                            ProtobufCBinaryData *ret_request, char ret_fingerprint[KM_HSM_FINGERPRINT_LEN],
-                           char *ret_message)
+                           struct km_error *error)
 {
     Kmh__TransportKey key = KMH__TRANSPORT_KEY__INIT;
     struct km_library library;
     struct km_keysets sets;
     struct km_tls *self = NULL;
-    enum km_err err = km_signed_party(conf, party, &self, ret_message);
+    enum km_err err = km_signed_party(conf, party, &self, error);
 
     if (err != KM_OK)
         return err;
-    err = km_ceremony_open(conf, &library, &sets, ret_message);
+    err = km_ceremony_open(conf, &library, &sets, error);
     if (err == KM_OK) {
-        err = km_transport_generate(&library, KM_TRANSPORT_JOIN, &key, ret_message);
+        err = km_transport_generate(&library, KM_TRANSPORT_JOIN, &key, error);
         km_library_close(&library);
     }
     if (err == KM_OK)
-        err = km_signed_make(self, REQUEST, &key.base, ret_request, ret_message);
+        err = km_signed_make(self, REQUEST, &key.base, ret_request, error);
     if (err == KM_OK)
         km_signed_fingerprint(&key.modulus, ret_fingerprint);
     free(key.modulus.data);
@@ -58,10 +58,10 @@ static bool is_transport_key(const Kmh__TransportKey *key)
 }
 
 static enum km_err read_request(struct km_tls *self, const ProtobufCBinaryData *request, struct km_identity *ret_who,
-                                Kmh__TransportKey **ret, char *message)
+                                Kmh__TransportKey **ret, struct km_error *error)
 {
     ProtobufCBinaryData body = {0, NULL};
-    enum km_err err = km_signed_read(self, REQUEST, request, ret_who, &body, message);
+    enum km_err err = km_signed_read(self, REQUEST, request, ret_who, &body, error);
 
     if (err != KM_OK)
         return err;
@@ -73,24 +73,24 @@ static enum km_err read_request(struct km_tls *self, const ProtobufCBinaryData *
     }
     if (key)
         kmh__transport_key__free_unpacked(key, NULL);
-    return km_ceremony_fail(KM_ERR_CORRUPT, message,
+    return km_fail(error, KM_ERR_CORRUPT,
                             "the request has no transport key of %d bits and the exponent 65537", KM_TRANSPORT_BITS);
 }
 
 enum km_err km_hsm_request_read(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
                                 const ProtobufCBinaryData *request, const struct km_hsm_attestation *attestation,
-                                char *ret_name, char ret_fingerprint[KM_HSM_FINGERPRINT_LEN], char *ret_message)
+                                char *ret_name, char ret_fingerprint[KM_HSM_FINGERPRINT_LEN], struct km_error *error)
 {
     struct km_tls *self = NULL;
     Kmh__TransportKey *key = NULL;
     struct km_identity who;
-    enum km_err err = km_signed_party(conf, party, &self, ret_message);
+    enum km_err err = km_signed_party(conf, party, &self, error);
 
     if (err != KM_OK)
         return err;
-    err = read_request(self, request, &who, &key, ret_message);
+    err = read_request(self, request, &who, &key, error);
     if (err == KM_OK && attestation)
-        err = km_attestation_check(attestation, key, ret_message);
+        err = km_attestation_check(attestation, key, error);
     if (err == KM_OK) {
         snprintf(ret_name, KM_NAME_MAX + 1, "%s", who.name);
         km_signed_fingerprint(&key->modulus, ret_fingerprint);
@@ -145,48 +145,48 @@ static CK_RV fill_grant(struct km_library *library, const struct km_keysets *set
 }
 
 static enum km_err make_grant(const struct km_hsm_conf *conf, const Kmh__TransportKey *transport, const char *so_pin,
-                              struct grant *grant, char *message)
+                              struct grant *grant, struct km_error *error)
 {
     CK_OBJECT_HANDLE public = KM_NO_OBJECT;
     struct km_library library;
     struct km_keysets sets;
 
-    enum km_err err = km_transport_check_so_pin(conf, so_pin, message);
+    enum km_err err = km_transport_check_so_pin(conf, so_pin, error);
     if (err == KM_OK)
-        err = km_transport_open(conf, transport, so_pin, &library, &sets, &public, message);
+        err = km_transport_open(conf, transport, so_pin, &library, &sets, &public, error);
     if (err != KM_OK)
         return err;
 
-    err = km_ceremony_require_set(conf, &sets, message);
+    err = km_ceremony_require_set(conf, &sets, error);
     if (err == KM_OK)
-        err = km_ceremony_rv(fill_grant(&library, &sets, transport, public, grant), message, "wrapping the key sets");
+        err = km_ceremony_rv(fill_grant(&library, &sets, transport, public, grant), error, "wrapping the key sets");
 
     CK_RV rv = km_transport_clean(&library);
     if (err == KM_OK)
-        err = km_ceremony_rv(rv, message, "destroying the transport key");
+        err = km_ceremony_rv(rv, error, "destroying the transport key");
     km_library_close(&library);
     return err;
 }
 
 enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
                            const ProtobufCBinaryData *request, const char *fingerprint, const char *so_pin,
-                           ProtobufCBinaryData *ret_grant, char *ret_message)
+                           ProtobufCBinaryData *ret_grant, struct km_error *error)
 {
     char actual[KM_HSM_FINGERPRINT_LEN];
     struct grant *grant = NULL;
     Kmh__TransportKey *key = NULL;
     struct km_tls *self = NULL;
     struct km_identity who;
-    enum km_err err = km_signed_party(conf, party, &self, ret_message);
+    enum km_err err = km_signed_party(conf, party, &self, error);
 
     if (err != KM_OK)
         return err;
-    err = read_request(self, request, &who, &key, ret_message);
+    err = read_request(self, request, &who, &key, error);
     if (err != KM_OK)
         goto out;
     km_signed_fingerprint(&key->modulus, actual);
     if (!km_signed_is_same(fingerprint, actual)) {
-        err = km_ceremony_fail(KM_ERR_DENIED, ret_message,
+        err = km_fail(error, KM_ERR_DENIED,
                                "the request's transport key has another fingerprint than the one that you gave: do not "
                                "go on before you know why");
         goto out;
@@ -194,11 +194,11 @@ enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf, const struct km_hsm_p
 
     grant = calloc(1, sizeof(*grant));
     if (grant)
-        err = make_grant(conf, key, so_pin, grant, ret_message);
+        err = make_grant(conf, key, so_pin, grant, error);
     else
-        err = km_ceremony_fail(KM_ERR_NOMEM, ret_message, "out of memory");
+        err = km_fail(error, KM_ERR_NOMEM, "out of memory");
     if (err == KM_OK)
-        err = km_signed_make(self, GRANT, &grant->message.base, ret_grant, ret_message);
+        err = km_signed_make(self, GRANT, &grant->message.base, ret_grant, error);
 
 out:
     free(grant);
@@ -211,14 +211,14 @@ out:
 /* --- joining --- */
 
 static enum km_err check_grant(const struct km_keyset_list *granted, const struct km_keyset_list *held,
-                               const struct km_keyset_list *listed, char *message)
+                               const struct km_keyset_list *listed, struct km_error *error)
 {
     if (granted->n == 0)
-        return km_ceremony_fail(KM_ERR_CORRUPT, message, "the grant contains no key sets");
-    if (km_keyset_list_conflicts(granted, listed, message, KM_HSM_MESSAGE_MAX))
-        return km_ceremony_fail(KM_ERR_DENIED, message,
+        return km_fail(error, KM_ERR_CORRUPT, "the grant contains no key sets");
+    if (km_keyset_list_conflicts(granted, listed, error))
+        return km_fail(error, KM_ERR_DENIED,
                                 "the grant's key sets differ from the cluster's; choose a sponsor whose HSM is up");
-    if (km_keyset_list_conflicts(held, granted, message, KM_HSM_MESSAGE_MAX))
+    if (km_keyset_list_conflicts(held, granted, error))
         return KM_ERR_EXISTS;
     return KM_OK;
 }
@@ -249,13 +249,13 @@ static CK_RV import_key(struct km_library *library, CK_OBJECT_HANDLE transport, 
 
 /* Adds only the missing keys and destroys the transport key last, so the same grant can be used again. */
 static enum km_err import_grant(struct km_library *library, const struct km_keyset_list *held, const Kmh__Grant *grant,
-                                const struct km_keyset_list *listed, bool can_leave, unsigned *ret_sets, char *message)
+                                const struct km_keyset_list *listed, bool can_leave, unsigned *ret_sets, struct km_error *error)
 {
     struct km_keyset_list granted;
     CK_OBJECT_HANDLE transport;
 
     km_keyset_list_decode(grant->key_sets, &granted);
-    enum km_err err = check_grant(&granted, held, listed, message);
+    enum km_err err = check_grant(&granted, held, listed, error);
     if (err != KM_OK)
         return err;
 
@@ -269,8 +269,8 @@ static enum km_err import_grant(struct km_library *library, const struct km_keys
         if (km_keyset_list_has(held, set) || (in_log && in_log->is_retired))
             continue;
         if (transport == KM_NO_OBJECT)
-            return km_ceremony_fail(
-                KM_ERR_NOT_FOUND, message,
+            return km_fail(error, 
+                KM_ERR_NOT_FOUND,
                 "the grant is for a transport key that is not in this HSM: make a new request and have that granted");
 
         for (enum km_keyset_role role = 0; role < KM_KR_OF_SET && rv == CKR_OK; role++)
@@ -281,12 +281,12 @@ static enum km_err import_grant(struct km_library *library, const struct km_keys
 
     if (rv == CKR_OK && transport != KM_NO_OBJECT)
         rv = km_object_destroy(library, transport);
-    return km_ceremony_rv(rv, message, "importing the key sets");
+    return km_ceremony_rv(rv, error, "importing the key sets");
 }
 
 enum km_err km_hsm_join(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
                         const ProtobufCBinaryData *grant, const struct km_keyset_list *listed, bool can_sponsor,
-                        unsigned *ret_sets, char *ret_message)
+                        unsigned *ret_sets, struct km_error *error)
 {
     ProtobufCBinaryData body = {0, NULL};
     Kmh__Grant *granted = NULL;
@@ -294,21 +294,21 @@ enum km_err km_hsm_join(const struct km_hsm_conf *conf, const struct km_hsm_part
     struct km_library library;
     struct km_keysets sets;
     struct km_identity who;
-    enum km_err err = km_signed_party(conf, party, &self, ret_message);
+    enum km_err err = km_signed_party(conf, party, &self, error);
 
     if (err != KM_OK)
         return err;
-    err = km_signed_read(self, GRANT, grant, &who, &body, ret_message);
+    err = km_signed_read(self, GRANT, grant, &who, &body, error);
     km_tls_unref(self);
     if (err != KM_OK)
         return err;
     granted = kmh__grant__unpack(NULL, body.len, body.data);
     free(body.data);
     if (!granted)
-        return km_ceremony_fail(KM_ERR_CORRUPT, ret_message, "this is not a grant of key sets");
-    err = km_ceremony_open(conf, &library, &sets, ret_message);
+        return km_fail(error, KM_ERR_CORRUPT, "this is not a grant of key sets");
+    err = km_ceremony_open(conf, &library, &sets, error);
     if (err == KM_OK) {
-        err = import_grant(&library, &sets.list, granted, listed, can_sponsor, ret_sets, ret_message);
+        err = import_grant(&library, &sets.list, granted, listed, can_sponsor, ret_sets, error);
         km_library_close(&library);
     }
     kmh__grant__free_unpacked(granted, NULL);

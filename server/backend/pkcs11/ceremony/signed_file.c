@@ -17,14 +17,14 @@
 #include <string.h>
 
 enum km_err km_signed_party(const struct km_hsm_conf *conf, const struct km_hsm_party *party, struct km_tls **ret,
-                            char *message)
+                            struct km_error *error)
 {
     enum km_err err = km_tls_new(conf->cluster, party->certificate, party->key, party->ca, true /* server */, ret,
-                                 message, KM_HSM_MESSAGE_MAX);
+                                 error);
 
     if (err == KM_OK && (*ret)->self.role != KM_ROLE_SERVER) {
         km_tls_unref(*ret);
-        return km_ceremony_fail(KM_ERR_CONF, message, "%s: is not a server's certificate", party->certificate);
+        return km_fail(error, KM_ERR_CONF, "%s: is not a server's certificate", party->certificate);
     }
     return err;
 }
@@ -77,7 +77,7 @@ static bool add_intermediates(struct km_tls *self, Kmh__Signed *file)
 }
 
 enum km_err km_signed_make(struct km_tls *self, const char *purpose, const ProtobufCMessage *body,
-                           ProtobufCBinaryData *ret, char *message)
+                           ProtobufCBinaryData *ret, struct km_error *error)
 {
     Kmh__Signed file = KMH__SIGNED__INIT;
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
@@ -102,7 +102,7 @@ enum km_err km_signed_make(struct km_tls *self, const char *purpose, const Proto
     if (err == KM_OK)
         kmh__signed__pack(&file, ret->data);
     else
-        km_ceremony_fail(err, message, "signing the file: %s", km_err_text(err));
+        km_fail(error, err, "signing the file: %s", km_err_text(err));
     EVP_MD_CTX_free(ctx);
     OPENSSL_free(file.certificate.data);
     for (size_t i = 0; i < file.n_intermediates; i++)
@@ -143,7 +143,7 @@ static bool is_of_cluster(struct km_tls *self, X509 *cert, const Kmh__Signed *fi
 }
 
 enum km_err km_signed_read(struct km_tls *self, const char *purpose, const ProtobufCBinaryData *data,
-                           struct km_identity *ret_who, ProtobufCBinaryData *ret_body, char *message)
+                           struct km_identity *ret_who, ProtobufCBinaryData *ret_body, struct km_error *error)
 {
     Kmh__Signed *file = kmh__signed__unpack(NULL, data->len, data->data);
     const uint8_t *der = file ? file->certificate.data : NULL;
@@ -152,17 +152,17 @@ enum km_err km_signed_read(struct km_tls *self, const char *purpose, const Proto
     enum km_err err = KM_OK;
 
     if (!cert || !ctx || file->signature.len == 0)
-        err = km_ceremony_fail(KM_ERR_CORRUPT, message, "this is not a file of keymoot's HSM ceremony");
+        err = km_fail(error, KM_ERR_CORRUPT, "this is not a file of keymoot's HSM ceremony");
     else if (!is_of_cluster(self, cert, file, ret_who))
-        err = km_ceremony_fail(KM_ERR_DENIED, message, "the file was not signed by a server of cluster %s",
+        err = km_fail(error, KM_ERR_DENIED, "the file was not signed by a server of cluster %s",
                                self->cluster);
     else if (km_is_revoked(ret_who->name, ret_who->tls_key))
-        err = km_ceremony_fail(
-            KM_ERR_DENIED, message,
+        err = km_fail(error, 
+            KM_ERR_DENIED,
             "the file was signed with the revoked key of the removed server %s; a successor needs a new key",
             ret_who->name);
     else if (!signs(ctx, X509_get0_pubkey(cert), purpose, &file->body, &file->signature.data, &file->signature.len))
-        err = km_ceremony_fail(KM_ERR_DENIED, message,
+        err = km_fail(error, KM_ERR_DENIED,
                                "the file was changed after %s signed it, or is for another step", ret_who->uri);
     if (err == KM_OK) {
         *ret_body = file->body;

@@ -132,30 +132,30 @@ static CK_RV generate(struct km_library *library, enum km_transport_use use, Kmh
 }
 
 enum km_err km_transport_generate(struct km_library *library, enum km_transport_use use, Kmh__TransportKey *key,
-                                  char *message)
+                                  struct km_error *error)
 {
     key->oaep_hash = library->conf->quirks.oaep_hash;
-    return km_ceremony_rv(generate(library, use, key), message, "generating a transport key");
+    return km_ceremony_rv(generate(library, use, key), error, "generating a transport key");
 }
 
-enum km_err km_transport_check_so_pin(const struct km_hsm_conf *conf, const char *so_pin, char *message)
+enum km_err km_transport_check_so_pin(const struct km_hsm_conf *conf, const char *so_pin, struct km_error *error)
 {
     if (so_pin || !conf->quirks.has_trusted)
         return KM_OK;
-    return km_ceremony_fail(
-        KM_ERR_CONF, message,
+    return km_fail(error, 
+        KM_ERR_CONF,
         "this HSM wraps key sets to trusted keys only, which needs the SO PIN: --so-pin file:/path");
 }
 
 /* The SO's part, before the user logs in: the transport key, trusted. */
 static enum km_err trust(struct km_library *library, const Kmh__TransportKey *key, const char *so_pin,
-                         CK_OBJECT_HANDLE *ret, char *message)
+                         CK_OBJECT_HANDLE *ret, struct km_error *error)
 {
     CK_SESSION_HANDLE session;
     enum km_err err;
     CK_RV rv;
 
-    err = km_library_login(library, CKU_SO, so_pin, message);
+    err = km_library_login(library, CKU_SO, so_pin, error);
     if (err != KM_OK)
         return err;
     rv = km_session_take(library, &session);
@@ -164,30 +164,30 @@ static enum km_err trust(struct km_library *library, const Kmh__TransportKey *ke
         library->f->C_Logout(session);
         km_session_give(library, session, rv);
     }
-    return km_ceremony_rv(rv, message, "trusting the transport key");
+    return km_ceremony_rv(rv, error, "trusting the transport key");
 }
 
 enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__TransportKey *key, const char *so_pin,
                               struct km_library *ret, struct km_keysets *ret_sets, CK_OBJECT_HANDLE *ret_public,
-                              char *message)
+                              struct km_error *error)
 {
     CK_SESSION_HANDLE session;
-    enum km_err err = km_library_open(conf, ret, message);
+    enum km_err err = km_library_open(conf, ret, error);
     CK_RV rv;
 
     if (err == KM_OK && conf->quirks.has_trusted)
-        err = trust(ret, key, so_pin, ret_public, message);
+        err = trust(ret, key, so_pin, ret_public, error);
     if (err == KM_OK)
-        err = km_library_login(ret, CKU_USER, conf->pin, message);
+        err = km_library_login(ret, CKU_USER, conf->pin, error);
     if (err == KM_OK)
-        err = km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), message, "looking for key sets");
+        err = km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), error, "looking for key sets");
     if (err == KM_OK && !conf->quirks.has_trusted) {
         rv = km_session_take(ret, &session);
         if (rv == CKR_OK) {
             rv = import_public(ret, session, key, false, ret_public);
             km_session_give(ret, session, rv);
         }
-        err = km_ceremony_rv(rv, message, "importing the transport key");
+        err = km_ceremony_rv(rv, error, "importing the transport key");
     }
     if (err != KM_OK)
         km_library_close(ret);

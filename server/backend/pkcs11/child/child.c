@@ -78,7 +78,7 @@ static void *serve(void *arg)
 
 /* --- opening --- */
 
-static bool reply_opened(struct km_talk *talk, enum km_err err, char *message)
+static bool reply_opened(struct km_talk *talk, enum km_err err, struct km_error *error)
 {
     struct km_answer reply;
 
@@ -87,7 +87,7 @@ static bool reply_opened(struct km_talk *talk, enum km_err err, char *message)
     reply.message.result = err == KM_OK ? KM_BE_OK : KM_BE_GONE;
     reply.message.is_pin_refused = err == KM_ERR_DENIED;
     if (err != KM_OK)
-        reply.message.reason = message;
+        reply.message.reason = error->reason;
     return answer(talk, &reply);
 }
 
@@ -139,28 +139,28 @@ static const char **read_conf(const Kmh__Conf *from, struct km_hsm_conf *ret)
 
 static void serve_proxy(struct km_talk *parent, const struct km_hsm_conf *conf)
 {
-    char message[KM_HSM_MESSAGE_MAX];
+    struct km_error error = {0};
     struct km_library library;
-    enum km_err err = km_library_load(conf, &library, message);
+    enum km_err err = km_library_load(conf, &library, &error);
 
-    if (reply_opened(parent, err, message) && !err)
+    if (reply_opened(parent, err, &error) && !err)
         km_proxy_serve(parent, library.f);
 }
 
 /* Two calls: if the process dies in the second one, the server knows that a PIN was on its way. */
 static struct km_p11 *open_hsm(struct km_talk *keeper, const struct km_hsm_conf *conf)
 {
-    char message[KM_HSM_MESSAGE_MAX];
+    struct km_error error = {0};
     struct km_p11 *p11 = NULL;
     Kmh__Call *login;
-    enum km_err err = km_p11_open(conf, &p11, message);
+    enum km_err err = km_p11_open(conf, &p11, &error);
 
-    if (!reply_opened(keeper, err, message) || err != KM_OK)
+    if (!reply_opened(keeper, err, &error) || err != KM_OK)
         return NULL;
     login = next_call(keeper);
     if (login)
-        err = km_p11_login(p11, message);
-    if (login && reply_opened(keeper, err, message) && err == KM_OK) {
+        err = km_p11_login(p11, &error);
+    if (login && reply_opened(keeper, err, &error) && err == KM_OK) {
         kmh__call__free_unpacked(login, NULL);
         return p11;
     }
@@ -206,7 +206,7 @@ static void work(struct km_p11 *p11, struct worker *workers, unsigned n)
 static int run(unsigned n_pairs)
 {
     struct km_talk control;
-    char message[KM_HSM_MESSAGE_MAX];
+    struct km_error error = {0};
     const char **lists = NULL;
     struct km_hsm_conf conf;
     struct km_p11 *p11 = NULL;
@@ -218,10 +218,10 @@ static int run(unsigned n_pairs)
     if (first && first->conf)
         lists = read_conf(first->conf, &conf);
     if (lists) {
-        enum km_err err = km_sandbox_enter(&conf, message);
+        enum km_err err = km_sandbox_enter(&conf, &error);
 
         if (err)
-            reply_opened(&control, err, message);
+            reply_opened(&control, err, &error);
         else if (first->conf->is_proxy)
             serve_proxy(&control, &conf);
         else

@@ -46,20 +46,9 @@ const char *km_fault_text(CK_RV rv)
     return text;
 }
 
-static enum km_err fail(enum km_err err, char *message, const char *format, ...) __attribute__((format(printf, 3, 4)));
-static enum km_err fail(enum km_err err, char *message, const char *format, ...)
-{
-    va_list args;
-
-    va_start(args, format);
-    vsnprintf(message, KM_HSM_MESSAGE_MAX, format, args);
-    va_end(args);
-    return err;
-}
-
 /* --- opening --- */
 
-enum km_err km_library_load(const struct km_hsm_conf *conf, struct km_library *library, char *message)
+enum km_err km_library_load(const struct km_hsm_conf *conf, struct km_library *library, struct km_error *error)
 {
     CK_RV (*get)(CK_FUNCTION_LIST **);
 
@@ -69,17 +58,17 @@ enum km_err km_library_load(const struct km_hsm_conf *conf, struct km_library *l
         const char *value = strchr(*pair, '=');
         char name[128];
         if (!value || value == *pair || (size_t)(value - *pair) >= sizeof(name))
-            return fail(KM_ERR_CONF, message, "environment of the HSM's library: expected NAME=value");
+            return km_fail(error, KM_ERR_CONF, "environment of the HSM's library: expected NAME=value");
         memcpy(name, *pair, (size_t)(value - *pair));
         name[value - *pair] = '\0';
         setenv(name, value + 1, 1);
     }
     library->handle = dlopen(conf->library, RTLD_NOW | RTLD_LOCAL);
     if (!library->handle)
-        return fail(KM_ERR_CONF, message, "the HSM's library cannot be loaded: %s", dlerror());
+        return km_fail(error, KM_ERR_CONF, "the HSM's library cannot be loaded: %s", dlerror());
     *(void **)&get = dlsym(library->handle, "C_GetFunctionList");
     if (!get || get(&library->f) != CKR_OK)
-        return fail(KM_ERR_CONF, message, "%s: is not a PKCS#11 library", conf->library);
+        return km_fail(error, KM_ERR_CONF, "%s: is not a PKCS#11 library", conf->library);
     return KM_OK;
 }
 
@@ -102,7 +91,7 @@ static bool is_wanted(const CK_TOKEN_INFO *info, const char *token)
     return is_text(info->label, sizeof(info->label), token);
 }
 
-static enum km_err find_slot(struct km_library *library, char *message)
+static enum km_err find_slot(struct km_library *library, struct km_error *error)
 {
     CK_SLOT_ID slots[SLOTS_MAX];
     CK_ULONG n = SLOTS_MAX;
@@ -110,7 +99,7 @@ static enum km_err find_slot(struct km_library *library, char *message)
     int n_found = 0;
 
     if (rv != CKR_OK)
-        return fail(KM_ERR_IO, message, "the HSM does not list its tokens: %s", km_fault_text(rv));
+        return km_fail(error, KM_ERR_IO, "the HSM does not list its tokens: %s", km_fault_text(rv));
     for (CK_ULONG i = 0; i < n; i++) {
         CK_TOKEN_INFO info;
         if (library->f->C_GetTokenInfo(slots[i], &info) != CKR_OK || !is_wanted(&info, library->conf->token))
@@ -121,11 +110,11 @@ static enum km_err find_slot(struct km_library *library, char *message)
     }
     if (n_found == 1)
         return KM_OK;
-    return fail(KM_ERR_NOT_FOUND, message, "%s token \"%s\" among the HSM's %lu slots with a token",
+    return km_fail(error, KM_ERR_NOT_FOUND, "%s token \"%s\" among the HSM's %lu slots with a token",
                 n_found == 0 ? "no" : "more than one", library->conf->token, n);
 }
 
-enum km_err km_library_open(const struct km_hsm_conf *conf, struct km_library *ret, char *ret_message)
+enum km_err km_library_open(const struct km_hsm_conf *conf, struct km_library *ret, struct km_error *error)
 {
     CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
     enum km_err err;
@@ -135,18 +124,18 @@ enum km_err km_library_open(const struct km_hsm_conf *conf, struct km_library *r
     ret->conf = conf;
     pthread_mutex_init(&ret->lock, NULL);
     if (km_sandbox_is_entered())
-        err = km_library_load(conf, ret, ret_message);
+        err = km_library_load(conf, ret, error);
     else
-        err = km_proxy_open(conf, &ret->f, ret_message);
+        err = km_proxy_open(conf, &ret->f, error);
     if (err != KM_OK)
         return err;
     rv = ret->f->C_Initialize(&args);
     if (rv != CKR_OK && rv != CKR_CRYPTOKI_ALREADY_INITIALIZED)
-        return fail(KM_ERR_IO, ret_message, "the HSM's library does not start: %s", km_fault_text(rv));
+        return km_fail(error, KM_ERR_IO, "the HSM's library does not start: %s", km_fault_text(rv));
     ret->is_initialized = true;
-    err = find_slot(ret, ret_message);
+    err = find_slot(ret, error);
     if (err == KM_OK && km_token_trouble(&ret->token))
-        return fail(KM_ERR_IO, ret_message, "%s", km_token_trouble(&ret->token));
+        return km_fail(error, KM_ERR_IO, "%s", km_token_trouble(&ret->token));
     return err;
 }
 
@@ -173,7 +162,7 @@ const char *km_token_trouble(const CK_TOKEN_INFO *info)
     return NULL;
 }
 
-enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source, char *ret_message)
+enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source, struct km_error *error)
 {
     static const struct {
         CK_FLAGS locked, last;
@@ -186,11 +175,11 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
     CK_RV rv;
 
     if ((library->token.flags & flags[user].locked) != 0)
-        return fail(KM_ERR_DENIED, ret_message, "the HSM's %s is locked", who);
+        return km_fail(error, KM_ERR_DENIED, "the HSM's %s is locked", who);
     if ((library->token.flags & flags[user].last) != 0)
-        return fail(KM_ERR_DENIED, ret_message,
+        return km_fail(error, KM_ERR_DENIED,
                     "the HSM allows one more try of its %s before it locks: log in by hand first", who);
-    err = km_pin_read(source, &pin, ret_message, KM_HSM_MESSAGE_MAX);
+    err = km_pin_read(source, &pin, error);
     if (err != KM_OK)
         return KM_ERR_CONF;
     rv = km_session_take(library, &session);
@@ -202,8 +191,8 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
     if (rv == CKR_OK || rv == CKR_USER_ALREADY_LOGGED_IN)
         return KM_OK;
     if (km_fault_of(rv) == KM_FAULT_PIN)
-        return fail(KM_ERR_DENIED, ret_message, "the HSM refuses the %s of %s: %s", who, source, km_fault_text(rv));
-    return fail(KM_ERR_IO, ret_message, "the HSM's login fails: %s", km_fault_text(rv));
+        return km_fail(error, KM_ERR_DENIED, "the HSM refuses the %s of %s: %s", who, source, km_fault_text(rv));
+    return km_fail(error, KM_ERR_IO, "the HSM's login fails: %s", km_fault_text(rv));
 }
 
 /* --- sessions --- */

@@ -53,20 +53,20 @@ struct km_library {
 
 /* Sets the library's environment, loads it into this process, which must be in the sandbox, and sets `handle` and
  * `f`. `message` has KM_HSM_MESSAGE_MAX bytes. Errors: KM_ERR_CONF. */
-enum km_err km_library_load(const struct km_hsm_conf *conf, struct km_library *library, char *message) KM_CHECKED;
+enum km_err km_library_load(const struct km_hsm_conf *conf, struct km_library *library, struct km_error *error) KM_CHECKED;
 
 /* Loads the library, initialises it and finds the token. Outside the sandbox, a sandboxed child loads it, and the
- * restrictions of km_proxy_open apply. `conf` must live as long. `ret_message`: KM_HSM_MESSAGE_MAX bytes. Errors:
+ * restrictions of km_proxy_open apply. `conf` must live as long. `error`: KM_HSM_MESSAGE_MAX bytes. Errors:
  * KM_ERR_CONF (no such library), KM_ERR_NOT_FOUND (no such token), KM_ERR_IO (the HSM does not answer, or
  * km_token_trouble). Closing a half-opened one is fine. */
-enum km_err km_library_open(const struct km_hsm_conf *conf, struct km_library *ret, char *ret_message) KM_CHECKED;
+enum km_err km_library_open(const struct km_hsm_conf *conf, struct km_library *ret, struct km_error *error) KM_CHECKED;
 void km_library_close(struct km_library *library);
 /* Why a token that says this of itself is not to be used now (PKCS#11 v3.2 3.2), as static text; NULL: it is. */
 const char *km_token_trouble(const CK_TOKEN_INFO *info);
 /* Logs in with the PIN of `source`, once and never again. Errors: KM_ERR_DENIED (the PIN is refused, locked or was
  * wrong so often that the next mistake would lock it), KM_ERR_CONF (it cannot be read), KM_ERR_IO. */
 enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source,
-                             char *ret_message) KM_CHECKED;
+                             struct km_error *error) KM_CHECKED;
 
 /* A read-write session that no other thread has. */
 CK_RV km_session_take(struct km_library *library, CK_SESSION_HANDLE *ret);

@@ -428,12 +428,12 @@ void km_answer_clear(struct km_answer *answer)
 
 /* --- opening --- */
 
-enum km_err km_p11_open(const struct km_hsm_conf *conf, struct km_p11 **ret, char *ret_message)
+enum km_err km_p11_open(const struct km_hsm_conf *conf, struct km_p11 **ret, struct km_error *error)
 {
     struct km_p11 *p11 = calloc(1, sizeof(*p11));
     enum km_err err;
 
-    snprintf(ret_message, KM_HSM_MESSAGE_MAX, "%s", km_err_text(KM_ERR_NOMEM));
+    km_error_set(error, "%s", km_err_text(KM_ERR_NOMEM));
     if (!p11)
         return KM_ERR_NOMEM;
     pthread_rwlock_init(&p11->lock, NULL);
@@ -443,7 +443,7 @@ enum km_err km_p11_open(const struct km_hsm_conf *conf, struct km_p11 **ret, cha
     p11->cache = km_keycache_new(conf->cache > 0 ? conf->cache : CACHE_KEYS);
     err = p11->cache ? km_crypto_open(&p11->crypto) : KM_ERR_NOMEM;
     if (err == KM_OK)
-        err = km_library_open(conf, &p11->library, ret_message);
+        err = km_library_open(conf, &p11->library, error);
     if (err == KM_OK) {
         *ret = p11;
         return KM_OK;
@@ -452,22 +452,22 @@ enum km_err km_p11_open(const struct km_hsm_conf *conf, struct km_p11 **ret, cha
     return err;
 }
 
-enum km_err km_p11_login(struct km_p11 *p11, char *ret_message)
+enum km_err km_p11_login(struct km_p11 *p11, struct km_error *error)
 {
     const struct km_hsm_conf *conf = p11->library.conf;
-    enum km_err err = km_library_login(&p11->library, CKU_USER, conf->pin, ret_message);
+    enum km_err err = km_library_login(&p11->library, CKU_USER, conf->pin, error);
 
     if (err != KM_OK)
         return err == KM_ERR_CONF ? KM_ERR_DENIED
                                   : err; /* a PIN that cannot be read is a matter for the operator, too */
     if (look_for_sets(p11) != CKR_OK) {
-        snprintf(ret_message, KM_HSM_MESSAGE_MAX, "the HSM does not show its objects");
+        km_error_set(error, "the HSM does not show its objects");
         return KM_ERR_IO;
     }
     if (km_keyset_list_newest(&p11->sets.list) > 0)
         return KM_OK;
 
-    km_keysets_explain_none(&p11->sets, conf, ret_message);
+    km_keysets_explain_none(&p11->sets, conf, error->reason);
     return KM_ERR_NOT_FOUND;
 }
 

@@ -34,12 +34,12 @@ struct km_p11 {
     atomic_bool has_served; /* a TPM has made or used a key since this process began */
 };
 
-/* Opens library and token; `conf` must live as long. `ret_message`: KM_HSM_MESSAGE_MAX bytes. Errors:
+/* Opens library and token; `conf` must live as long. `error`: KM_HSM_MESSAGE_MAX bytes. Errors:
  * km_library_open's. */
-enum km_err km_p11_open(const struct km_hsm_conf *conf, struct km_p11 **ret, char *ret_message) KM_CHECKED;
+enum km_err km_p11_open(const struct km_hsm_conf *conf, struct km_p11 **ret, struct km_error *error) KM_CHECKED;
 /* Logs in and finds the key sets. Errors: KM_ERR_DENIED (the PIN is refused or cannot be read: never try again),
  * KM_ERR_IO, KM_ERR_NOT_FOUND (no key set). */
-enum km_err km_p11_login(struct km_p11 *p11, char *ret_message) KM_CHECKED;
+enum km_err km_p11_login(struct km_p11 *p11, struct km_error *error) KM_CHECKED;
 void km_p11_close(struct km_p11 *p11);
 
 /* What a call answers. Its memory is malloc'ed; km_answer_clear wipes and frees it. */

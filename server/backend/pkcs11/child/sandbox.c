@@ -157,22 +157,22 @@ static bool restrict_process(void)
 }
 
 /* Returns true if the library may be loaded although `part` failed with errno. */
-static bool tolerate(const struct km_hsm_conf *conf, const char *part, char *message)
+static bool tolerate(const struct km_hsm_conf *conf, const char *part, struct km_error *error)
 {
     if (conf->is_sandbox_optional)
         km_log(KM_LOG_WARN, "the HSM's library runs without %s: %s", part, strerror(errno));
     else
-        snprintf(message, KM_HSM_MESSAGE_MAX,
+        km_error_set(error,
                  "cannot confine the HSM's library with %s: %s; enable it, or set sandbox = optional in [hsm]", part,
                  strerror(errno));
     return conf->is_sandbox_optional;
 }
 
-enum km_err km_sandbox_enter(const struct km_hsm_conf *conf, char *ret_message)
+enum km_err km_sandbox_enter(const struct km_hsm_conf *conf, struct km_error *error)
 {
-    if (!restrict_process() && !tolerate(conf, "seccomp", ret_message))
+    if (!restrict_process() && !tolerate(conf, "seccomp", error))
         return KM_ERR_UNSUPPORTED;
-    if (!km_sandbox_restrict_files(conf) && !tolerate(conf, "Landlock", ret_message))
+    if (!km_sandbox_restrict_files(conf) && !tolerate(conf, "Landlock", error))
         return KM_ERR_UNSUPPORTED;
 
     is_entered = true;

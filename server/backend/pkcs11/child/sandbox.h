@@ -9,9 +9,9 @@
 #include "server/backend/pkcs11/parent/hsm.h"
 
 /* Confines this process and its descendants for good. Call it before the process has threads or secrets.
- * `ret_message` has KM_HSM_MESSAGE_MAX bytes. Errors: KM_ERR_UNSUPPORTED if a part of the sandbox cannot be
+ * `error` has KM_HSM_MESSAGE_MAX bytes. Errors: KM_ERR_UNSUPPORTED if a part of the sandbox cannot be
  * set up; with conf->is_sandbox_optional that is only logged. */
-enum km_err km_sandbox_enter(const struct km_hsm_conf *conf, char *ret_message) KM_CHECKED;
+enum km_err km_sandbox_enter(const struct km_hsm_conf *conf, struct km_error *error) KM_CHECKED;
 
 /* True if km_sandbox_enter has succeeded in this process. */
 bool km_sandbox_is_entered(void);

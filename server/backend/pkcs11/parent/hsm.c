@@ -41,6 +41,7 @@ static enum km_backend_result unsupported(CK_RV *ret_rv, const char *why)
 static void read_status(struct hsm *h, struct km_hsm_status *ret, struct km_keyset_list *ret_listed)
 {
     struct km_store *store = h->store;
+    struct km_error error = {0};
 
     ret_listed->n = 0;
     km_keeper_status(h->keeper, ret);
@@ -54,7 +55,8 @@ static void read_status(struct hsm *h, struct km_hsm_status *ret, struct km_keys
     if (ret_listed->n == 0) {
         ret->state = KM_HSM_STARTING;
         snprintf(ret->reason, sizeof(ret->reason), "its key set is not in the log yet");
-    } else if (!km_keyset_list_admits(&ret->sets, ret_listed, ret->reason, sizeof(ret->reason))) {
+    } else if (!km_keyset_list_admits(&ret->sets, ret_listed, &error)) {
+        snprintf(ret->reason, sizeof(ret->reason), "%.*s", (int)sizeof(ret->reason) - 1, error.reason);
         ret->state = KM_HSM_REFUSED;
     }
 }
@@ -578,13 +580,13 @@ enum km_backend_result km_hsm_remove(struct km_backend *backend, Kmw__HsmObject 
 /* --- what only HSMs have --- */
 
 enum km_err km_hsm_open(const struct km_hsm_conf *conf, struct km_backend *builtin, struct km_backend **ret,
-                        char *ret_message, size_t message_len)
+                        struct km_error *error)
 {
     struct hsm *h = calloc(1, sizeof(*h));
     enum km_err err = h ? km_keeper_new(conf, &h->keeper) : KM_ERR_NOMEM;
 
     if (err != KM_OK) {
-        snprintf(ret_message, message_len, "the HSM's keeper does not start: %s", km_err_text(err));
+        km_error_set(error, "the HSM's keeper does not start: %s", km_err_text(err));
         free(h);
         return err;
     }

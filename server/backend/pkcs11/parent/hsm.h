@@ -93,9 +93,9 @@ struct km_hsm_status {
 /* Starts the child process and returns; an HSM that is away now is used as soon as it is there. `builtin` makes the
  * objects of values that the HSM gives out (what ECDH and key derivation make for a program that wants to read it), and
  * is the caller's. Everything in `conf` is copied. Close with ops->close. Errors: KM_ERR_NOMEM, KM_ERR_IO (no child
- * process) with `ret_message`. */
+ * process) with `error`. */
 enum km_err km_hsm_open(const struct km_hsm_conf *conf, struct km_backend *builtin, struct km_backend **ret,
-                        char *ret_message, size_t message_len) KM_CHECKED;
+                        struct km_error *error) KM_CHECKED;
 /* Whether its library computes on this machine (quirks.is_software), as quickly as the built-in back end. */
 bool km_hsm_is_software(const struct km_backend *backend);
 /* Any thread; never waits for the HSM. */
@@ -146,7 +146,7 @@ enum km_backend_result km_hsm_rewrap(struct km_backend *backend, const Kml__Obje
 
 /* --- the ceremony --- */
 /* Each function opens the library in a sandbox, logs in and closes it again, and may run beside a running server.
- * All errors come with a message for the operator in `ret_message` (KM_HSM_MESSAGE_MAX bytes): KM_ERR_CONF (library,
+ * All errors come with a message for the operator in `error`: KM_ERR_CONF (library,
  * token, PIN), KM_ERR_EXISTS, KM_ERR_NOT_FOUND, KM_ERR_DENIED, KM_ERR_UNSUPPORTED (the HSM cannot), KM_ERR_CORRUPT (a
  * file is not what it should be), KM_ERR_IO (the HSM fails). `so_pin`: a source like `conf->pin`; needed where
  * quirks.has_trusted. */
@@ -158,16 +158,16 @@ struct km_hsm_party {
 
 /* Reads the check values of all key sets in the HSM. */
 enum km_err km_hsm_list_keysets(const struct km_hsm_conf *conf, struct km_keyset_list *ret,
-                                char *ret_message) KM_CHECKED;
+                                struct km_error *error) KM_CHECKED;
 
 /* Generates key set 1, or the rest of it after an interruption. KM_ERR_EXISTS: this HSM has a complete set. */
-enum km_err km_hsm_init(const struct km_hsm_conf *conf, char *ret_message) KM_CHECKED;
+enum km_err km_hsm_init(const struct km_hsm_conf *conf, struct km_error *error) KM_CHECKED;
 
 /* The new server: makes a transport key in its HSM and a request, signed with its certificate; public, malloc'ed. Show
  * the fingerprint. */
 enum km_err km_hsm_request(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
                            ProtobufCBinaryData *ret_request, char ret_fingerprint[KM_HSM_FINGERPRINT_LEN],
-                           char *ret_message) KM_CHECKED;
+                           struct km_error *error) KM_CHECKED;
 /* Two files of X.509 certificates, in PEM or as PKCS#7 in DER: what the new HSM says of its transport key, and whom the
  * operator believes. */
 struct km_hsm_attestation {
@@ -175,25 +175,25 @@ struct km_hsm_attestation {
 };
 /* Reads a request: who made it (its certificate must be a server's of this cluster), and the fingerprint to compare.
  * Needs no HSM. `ret_name` has KM_NAME_MAX + 1 bytes. With an `attestation` (NULL: none), that has to be for the
- * request's key, and `ret_message` names who issued it. */
+ * request's key, and `error` names who issued it. */
 enum km_err km_hsm_request_read(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
                                 const ProtobufCBinaryData *request, const struct km_hsm_attestation *attestation,
                                 char *ret_name, char ret_fingerprint[KM_HSM_FINGERPRINT_LEN],
-                                char *ret_message) KM_CHECKED;
+                                struct km_error *error) KM_CHECKED;
 /* The sponsor: wraps every key set to the request's transport key. `fingerprint`: what the operator read at the new
  * server; KM_ERR_DENIED when the request has another one. `ret_grant`: malloc'ed, no secret in the clear. */
 enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
                            const ProtobufCBinaryData *request, const char *fingerprint, const char *so_pin,
-                           ProtobufCBinaryData *ret_grant, char *ret_message) KM_CHECKED;
+                           ProtobufCBinaryData *ret_grant, struct km_error *error) KM_CHECKED;
 /* The new server again: imports the keys that its HSM lacks and verifies their check values. Changes nothing
  * if the grant conflicts with the HSM or with `listed`, the log's list (empty if unknown). Without
  * `can_sponsor`, the keys can never leave this HSM. `ret_sets`: how many sets were added or completed. */
 enum km_err km_hsm_join(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
                         const ProtobufCBinaryData *grant, const struct km_keyset_list *listed, bool can_sponsor,
-                        unsigned *ret_sets, char *ret_message) KM_CHECKED;
+                        unsigned *ret_sets, struct km_error *error) KM_CHECKED;
 
 /* Creates whatever is missing of key set `number`, and of the twins that km_hsm_rewrap needs for older sets. */
 enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, unsigned number,
-                          char *ret_message) KM_CHECKED;
+                          struct km_error *error) KM_CHECKED;
 
 #endif

@@ -382,7 +382,7 @@ static int start_child(const char *program)
     return rc;
 }
 
-static enum km_err load_in_child(const struct km_hsm_conf *conf, char *message)
+static enum km_err load_in_child(const struct km_hsm_conf *conf, struct km_error *error)
 {
     Kmh__Call request = KMH__CALL__INIT;
 
@@ -390,7 +390,7 @@ static enum km_err load_in_child(const struct km_hsm_conf *conf, char *message)
     int rc = request.conf ? start_child(conf->program) : ENOMEM;
     if (rc != 0) {
         kmh__conf__free_unpacked(request.conf, NULL);
-        snprintf(message, KM_HSM_MESSAGE_MAX, "cannot start a process for the HSM's library: %s", strerror(rc));
+        km_error_set(error, "cannot start a process for the HSM's library: %s", strerror(rc));
         return KM_ERR_IO;
     }
 
@@ -398,22 +398,22 @@ static enum km_err load_in_child(const struct km_hsm_conf *conf, char *message)
     Kmh__Answer *answer = exchange(&request.base, &kmh__answer__descriptor);
     kmh__conf__free_unpacked(request.conf, NULL);
     if (!answer) {
-        snprintf(message, KM_HSM_MESSAGE_MAX, "%s: the library ended its process while it was loaded", conf->library);
+        km_error_set(error, "%s: the library ended its process while it was loaded", conf->library);
         return KM_ERR_IO;
     }
 
     enum km_err err = answer->result == KM_BE_OK ? KM_OK : KM_ERR_CONF;
     if (err)
-        snprintf(message, KM_HSM_MESSAGE_MAX, "%s", answer->reason);
+        km_error_set(error, "%s", answer->reason);
     kmh__answer__free_unpacked(answer, NULL);
     return err;
 }
 
-enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret, char *ret_message)
+enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret, struct km_error *error)
 {
     assert(child == 0);
 
-    enum km_err err = load_in_child(conf, ret_message);
+    enum km_err err = load_in_child(conf, error);
     if (err) {
         km_proxy_close();
         return err;

@@ -12,8 +12,8 @@
 /* Starts a child that loads conf->library, and returns static functions that call it. Functions that no
  * command needs are NULL. Mechanism parameters must not contain pointers, and nested templates cannot be
  * read. Calls have no timeout; they return CKR_DEVICE_REMOVED once the child has died. One proxy per process,
- * one thread. `ret_message` has KM_HSM_MESSAGE_MAX bytes. Errors: KM_ERR_CONF (library or sandbox), KM_ERR_IO. */
-enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret, char *ret_message) KM_CHECKED;
+ * one thread. `error` has KM_HSM_MESSAGE_MAX bytes. Errors: KM_ERR_CONF (library or sandbox), KM_ERR_IO. */
+enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret, struct km_error *error) KM_CHECKED;
 
 /* Ends the child. */
 void km_proxy_close(void);

@@ -75,7 +75,7 @@ static int spawn(struct km_keeper *keeper, const int *fds, unsigned n)
 }
 
 /* With `n` pairs for one call at a time each, and the post's. */
-static enum km_err start(struct km_keeper *keeper, struct km_talk *talks, unsigned n, char *message)
+static enum km_err start(struct km_keeper *keeper, struct km_talk *talks, unsigned n, struct km_error *error)
 {
     int theirs[PAIRS_MAX + 1], pair[2], memory = km_trays_make(n), rc = 0;
     unsigned made = 0;
@@ -100,7 +100,7 @@ static enum km_err start(struct km_keeper *keeper, struct km_talk *talks, unsign
     }
     for (unsigned i = 0; i < made; i++)
         km_talk_fini(&talks[i]);
-    snprintf(message, KM_HSM_MESSAGE_MAX, "no process for the HSM's library: %s", strerror(rc));
+    km_error_set(error, "no process for the HSM's library: %s", strerror(rc));
     return KM_ERR_IO;
 }
 
@@ -174,25 +174,25 @@ enum km_err km_keeper_ask(struct km_talk *talk, const Kmh__Call *call, unsigned 
     return err ? err : km_keeper_receive(talk, timeout_ms, ret);
 }
 
-static void say(char *message, enum km_err err, const Kmh__Answer *answer)
+static void say(struct km_error *error, enum km_err err, const Kmh__Answer *answer)
 {
     if (err != KM_OK)
-        snprintf(message, KM_HSM_MESSAGE_MAX, "%s",
+        km_error_set(error, "%s",
                  err == KM_ERR_TIMEOUT ? "its library does not answer"
                                        : "its library ended the process that it runs in");
     else
-        snprintf(message, KM_HSM_MESSAGE_MAX, "%s", answer->reason);
+        km_error_set(error, "%s", answer->reason);
 }
 
 /* One step of opening. `*ret_refused`: the PIN is, or must not be tried again. */
-static bool step(struct km_keeper *keeper, Kmh__Call *call, bool is_login, bool *ret_refused, char *message)
+static bool step(struct km_keeper *keeper, Kmh__Call *call, bool is_login, bool *ret_refused, struct km_error *error)
 {
     Kmh__Answer *answer = NULL;
     enum km_err err = km_keeper_ask(&keeper->control, call, OPEN_MS, &answer);
     bool is_ok = err == KM_OK && answer->result == KM_BE_OK;
 
     if (!is_ok)
-        say(message, err, answer);
+        say(error, err, answer);
     *ret_refused = err == KM_OK ? answer->is_pin_refused : is_login && !keeper->did_log_in;
     if (answer)
         km_keeper_release(answer);
@@ -277,7 +277,7 @@ static enum km_err await_late_status(struct km_keeper *keeper, Kmh__Answer **ret
 }
 
 /* Asks for health. An answer that is late takes the HSM out of use at once, but may still come. */
-static bool is_well(struct km_keeper *keeper, char *message)
+static bool is_well(struct km_keeper *keeper, struct km_error *error)
 {
     Kmh__Call call = KMH__CALL__INIT;
     Kmh__Answer *answer = NULL;
@@ -298,7 +298,7 @@ static bool is_well(struct km_keeper *keeper, char *message)
     if (is_ok)
         km_keeper_take_status(keeper, answer->status);
     else
-        say(message, err, answer);
+        say(error, err, answer);
     if (answer)
         km_keeper_release(answer);
     return is_ok;
@@ -307,7 +307,7 @@ static bool is_well(struct km_keeper *keeper, char *message)
 /* --- the keeper's life --- */
 
 /* False: not now, or (`*ret_refused`) never. */
-static bool open_hsm(struct km_keeper *keeper, bool *ret_refused, char *message)
+static bool open_hsm(struct km_keeper *keeper, bool *ret_refused, struct km_error *error)
 {
     unsigned n = keeper->conf.sessions;
     struct km_talk talks[PAIRS_MAX];
@@ -315,7 +315,7 @@ static bool open_hsm(struct km_keeper *keeper, bool *ret_refused, char *message)
     Kmh__Answer *answer = NULL;
 
     *ret_refused = false;
-    if (start(keeper, talks, n + 1, message) != KM_OK)
+    if (start(keeper, talks, n + 1, error) != KM_OK)
         return false;
     keeper->control = talks[0];
     pthread_mutex_lock(&keeper->lock);
@@ -324,28 +324,28 @@ static bool open_hsm(struct km_keeper *keeper, bool *ret_refused, char *message)
     keeper->trouble[0] = '\0';
     pthread_mutex_unlock(&keeper->lock);
     call.conf = keeper->copy;
-    if (!step(keeper, &call, false, ret_refused, message))
+    if (!step(keeper, &call, false, ret_refused, error))
         return false;
     call.conf = NULL;
-    if (!step(keeper, &call, true, ret_refused, message))
+    if (!step(keeper, &call, true, ret_refused, error))
         return false;
     keeper->did_log_in = true;
 
     /* In wrap mode the child generates up to three trial keys. If that is slow, it is not repeated. */
     if (keeper->n_offers > 0 && keeper->has_slow_offers)
-        return is_well(keeper, message);
+        return is_well(keeper, error);
 
     int64_t start_ms = km_now_ms();
     unsigned timeout_ms = OPEN_MS + 3 * 1000 * keeper->conf.generate_timeout_s;
     call.op = KMH__CALL__OP__OFFERS;
     if (km_keeper_ask(&keeper->control, &call, timeout_ms, &answer) != KM_OK) {
-        say(message, KM_ERR_CLOSED, NULL);
+        say(error, KM_ERR_CLOSED, NULL);
         return false;
     }
     keeper->has_slow_offers = km_now_ms() - start_ms > CALL_MS;
     take_offers(keeper, answer);
     km_keeper_release(answer);
-    return is_well(keeper, message);
+    return is_well(keeper, error);
 }
 
 /* Until `ms` have passed or something is wrong. False: stop. */
@@ -364,24 +364,24 @@ static bool rest(struct km_keeper *keeper, unsigned ms)
 }
 
 /* A call that failed says that the process is to be replaced, whatever the probe says. */
-static bool take_trouble(struct km_keeper *keeper, char *message)
+static bool take_trouble(struct km_keeper *keeper, struct km_error *error)
 {
     bool is_troubled;
 
     pthread_mutex_lock(&keeper->lock);
     is_troubled = keeper->trouble[0] != '\0';
     if (is_troubled)
-        memcpy(message, keeper->trouble, sizeof(keeper->trouble));
+        memcpy(error->reason, keeper->trouble, sizeof(keeper->trouble));
     keeper->trouble[0] = '\0';
     pthread_mutex_unlock(&keeper->lock);
     return is_troubled;
 }
 
-static void watch(struct km_keeper *keeper, char *message)
+static void watch(struct km_keeper *keeper, struct km_error *error)
 {
     set_state(keeper, KM_HSM_UP, "");
     while (rest(keeper, PROBE_MS)) {
-        if (take_trouble(keeper, message) || !is_well(keeper, message))
+        if (take_trouble(keeper, error) || !is_well(keeper, error))
             break;
         set_state(keeper, KM_HSM_UP, "");
         km_keeper_recover_abandoned(keeper);
@@ -392,14 +392,14 @@ static void watch(struct km_keeper *keeper, char *message)
 static void *keep(void *arg)
 {
     struct km_keeper *keeper = arg;
-    char message[KM_HSM_MESSAGE_MAX] = "";
+    struct km_error error = {0};
     unsigned back_off = BACK_OFF_MIN_MS;
     bool is_refused = false, stops = false;
 
     while (!stops && !is_refused) {
-        if (open_hsm(keeper, &is_refused, message)) {
+        if (open_hsm(keeper, &is_refused, &error)) {
             back_off = BACK_OFF_MIN_MS;
-            watch(keeper, message);
+            watch(keeper, &error);
         }
         pthread_mutex_lock(&keeper->lock);
         keeper->trouble[0] = '\0';
@@ -407,7 +407,7 @@ static void *keep(void *arg)
         keeper->status.restarts += !stops;
         pthread_mutex_unlock(&keeper->lock);
         if (!stops)
-            set_state(keeper, is_refused ? KM_HSM_STOPPED : KM_HSM_AWAY, message);
+            set_state(keeper, is_refused ? KM_HSM_STOPPED : KM_HSM_AWAY, error.reason);
         end(keeper);
         stops = stops || is_refused || !rest(keeper, back_off);
         back_off = 2 * back_off < BACK_OFF_MAX_MS ? 2 * back_off : BACK_OFF_MAX_MS;
