@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot backup. The order of the steps makes an interruption harmless: printed shares are out before
- * the file exists, the file appears complete or not at all, and the cluster learns of the backup only
- * after the file was synced and read back.
+ * keymoot backup. The order of the steps makes an interruption harmless: printed shares are out
+ * before the file exists, the file appears complete or not at all, and the cluster learns of the
+ * backup only after the file was synced and read back.
  */
 #include "cli/cluster.h"
 #include "cli/custodian.h"
@@ -59,6 +59,7 @@ static void job_fini(struct job *job)
         X509_free(job->custodians[i].certificate);
         OPENSSL_free(job->shares[i].sealed.data);
     }
+
     for (size_t i = 0; i < CHAIN_MAX; i++)
         OPENSSL_free(job->certificates[i].data);
 
@@ -85,21 +86,26 @@ static enum cli_exit read_identities(struct job *job)
     struct km_error error = {0};
 
     enum cli_exit code = cluster_read_conf(job->config, &job->conf);
+
     if (code != CLI_OK)
         return code;
 
-    if (job->custodian_paths && custodians_read(job->custodian_paths, conf, job->custodians, &job->n_shares) != KM_OK)
+    if (job->custodian_paths &&
+        custodians_read(job->custodian_paths, conf, job->custodians, &job->n_shares) != KM_OK)
         return CLI_USAGE;
     if (job->quorum > job->n_shares)
-        return KM_LOG_FAILURE(CLI_USAGE, "--quorum %u exceeds the number of shares, %u", job->quorum, job->n_shares);
+        return KM_LOG_FAILURE(CLI_USAGE, "--quorum %u exceeds the number of shares, %u",
+                              job->quorum, job->n_shares);
 
-    if (km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */, &job->signer, &error) != KM_OK)
+    if (km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */,
+                   &job->signer, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
     return CLI_OK;
 }
 
 /* Stores one piece of the snapshot and advances `position`. */
-static enum cli_exit take_piece(const Kmw__Reply *reply, Kmw__Backup *position, ProtobufCBinaryData *snapshot)
+static enum cli_exit take_piece(const Kmw__Reply *reply, Kmw__Backup *position,
+                                ProtobufCBinaryData *snapshot)
 {
     const Kmw__BackupReply *piece = reply->backup;
 
@@ -110,10 +116,13 @@ static enum cli_exit take_piece(const Kmw__Reply *reply, Kmw__Backup *position, 
         *snapshot = (ProtobufCBinaryData){piece->len, malloc(piece->len)};
         position->index = piece->index;
     }
+
     if (!snapshot->data)
-        return KM_LOG_FAILURE(CLI_FAILED, "not enough memory for a backup of %zu bytes", snapshot->len);
+        return KM_LOG_FAILURE(CLI_FAILED, "not enough memory for a backup of %zu bytes",
+                              snapshot->len);
     if (piece->data.len == 0 || piece->data.len > snapshot->len - position->offset)
-        return KM_LOG_FAILURE(CLI_FAILED, "the server sent a piece of the backup with a wrong length");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the server sent a piece of the backup with a wrong length");
 
     memcpy(snapshot->data + position->offset, piece->data.data, piece->data.len);
     position->offset += piece->data.len;
@@ -143,27 +152,32 @@ static enum cli_exit fetch_snapshot(struct job *job)
     return code;
 }
 
-/* Identifies the tokens' versions and the options, so that a repeated command recognises its own file. */
+/* Identifies the tokens' versions and the options, so that a repeated command recognises its own
+ * file. */
 static enum km_err compute_content_id(struct job *job)
 {
     const Kmw__BackupHead *head = &job->head;
-    const uint64_t numbers[] = {job->quorum, job->n_shares, head->has_master_key, job->cluster->master_key->version,
+    const uint64_t numbers[] = {job->quorum, job->n_shares, head->has_master_key,
+                                job->cluster->master_key->version,
                                 km_keyset_list_newest(&job->key_sets.list)};
     struct km_token *tokens = NULL;
     size_t n_tokens = 0;
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
 
-    bool is_ok = ctx && km_store_tokens(job->store, &tokens, &n_tokens) == KM_OK && EVP_DigestInit(ctx, EVP_sha256()) &&
+    bool is_ok = ctx && km_store_tokens(job->store, &tokens, &n_tokens) == KM_OK &&
+                 EVP_DigestInit(ctx, EVP_sha256()) &&
                  EVP_DigestUpdate(ctx, numbers, sizeof(numbers)) &&
                  EVP_DigestUpdate(ctx, head->history.data, head->history.len);
 
     for (size_t i = 0; i < job->n_shares && is_ok; i++)
         is_ok = EVP_DigestUpdate(ctx, job->custodians[i].key_id, sizeof(job->custodians[i].key_id));
+
     for (size_t i = 0; i < n_tokens && is_ok; i++) {
         const uint64_t version[] = {tokens[i].slot, tokens[i].instance, tokens[i].version};
 
         is_ok = EVP_DigestUpdate(ctx, version, sizeof(version));
     }
+
     is_ok = is_ok && EVP_DigestFinal(ctx, job->content_id, NULL);
 
     EVP_MD_CTX_free(ctx);
@@ -171,19 +185,22 @@ static enum km_err compute_content_id(struct job *job)
     return is_ok ? KM_OK : KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
 }
 
-/* The head is derived from the snapshot itself, so a concurrent rotation cannot make the two disagree. */
+/* The head is derived from the snapshot itself, so a concurrent rotation cannot make the two
+ * disagree. */
 static enum km_err describe_snapshot(struct job *job)
 {
     Kmw__BackupHead *head = &job->head;
     struct km_keyset_list key_sets;
 
     enum km_err err = km_contents_load(job->payload.snapshot, &job->store);
+
     if (err)
         return err;
 
     job->cluster = km_store_cluster(job->store);
     if (!job->cluster->master_key || job->cluster->master_key->check.len == 0)
-        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "the cluster has no master key yet; see `keymoot cluster status`");
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
+                              "the cluster has no master key yet; see `keymoot cluster status`");
 
     head->version = KM_BACKUP_VERSION;
     head->cluster = job->conf.cluster;
@@ -204,9 +221,12 @@ static enum km_err add_master_key(struct job *job)
     ProtobufCBinaryData *text = &job->payload.master_key_file;
     struct km_error error = {0};
 
-    enum km_err err = km_contents_read_master_key(&job->head, job->master_key_path, &job->master_key);
+    enum km_err err =
+        km_contents_read_master_key(&job->head, job->master_key_path, &job->master_key);
+
     if (err)
         return err;
+
     job->payload.master_key = (ProtobufCBinaryData){job->master_key.len, job->master_key.data};
 
     err = km_file_read(job->master_key_path, MASTER_KEY_FILE_MAX, &text->data, &text->len, &error);
@@ -222,8 +242,10 @@ static enum km_err add_certificate(struct job *job, const X509 *certificate)
     size_t i = job->head.n_certificates;
 
     int len = i < CHAIN_MAX ? i2d_X509(certificate, &job->certificates[i].data) : 0;
+
     if (len <= 0)
-        return KM_LOG_FAILURE(KM_ERR_CRYPTO, "cannot encode the certificates in %s", job->conf.certificate);
+        return KM_LOG_FAILURE(KM_ERR_CRYPTO, "cannot encode the certificates in %s",
+                              job->conf.certificate);
 
     job->certificates[i].len = (size_t)len;
     job->head.certificates = job->certificates;
@@ -249,6 +271,7 @@ static enum km_err distribute_shares(struct job *job)
     char text[KM_SHARE_TEXT_SIZE];
 
     enum km_err err = km_shares_generate(job->n_shares, job->quorum, &job->key, &shares);
+
     for (unsigned i = 0; i < job->n_shares && !err; i++) {
         Kmw__BackupShare *share = &job->shares[i];
 
@@ -263,6 +286,7 @@ static enum km_err distribute_shares(struct job *job)
         else
             printf("share %u: %s\n", share->number, text);
     }
+
     km_wipe(text, sizeof(text));
     km_secret_free(&shares);
 
@@ -272,8 +296,11 @@ static enum km_err distribute_shares(struct job *job)
 
     if (err || job->custodian_paths)
         return err;
-    if (fflush(stdout) != 0 || ferror(stdout) || (fsync(STDOUT_FILENO) != 0 && errno != EINVAL && errno != EROFS))
-        return KM_LOG_FAILURE(KM_ERR_IO, "cannot print the shares: %s; no backup was written", strerror(errno));
+    if (fflush(stdout) != 0 || ferror(stdout) ||
+        (fsync(STDOUT_FILENO) != 0 && errno != EINVAL && errno != EROFS))
+        return KM_LOG_FAILURE(KM_ERR_IO, "cannot print the shares: %s; no backup was written",
+                              strerror(errno));
+
     return KM_OK;
 }
 
@@ -293,18 +320,21 @@ static enum km_err write_file(struct job *job, struct km_backup *ret)
     struct km_backup_payload payload;
 
     enum km_err err = add_signer(job);
+
     if (!err)
         err = distribute_shares(job);
     if (!err)
         err = km_backup_encode(&job->head, &job->payload, &job->key, signing_key, &file);
     if (!err)
         err = cli_file_write(job->out, 0600, file.data, file.len, false /* is_forced */);
+
     free(file.data);
     if (err)
         return err;
 
     if (read_own_file(job, ret) != KM_OK || km_backup_decrypt(ret, &job->key, &payload) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_CORRUPT, "%s failed the check after writing; do not rely on it", job->out);
+        return KM_LOG_FAILURE(KM_ERR_CORRUPT,
+                              "%s failed the check after writing; do not rely on it", job->out);
     return KM_OK;
 }
 
@@ -316,14 +346,17 @@ static enum km_err accept_existing_file(const struct job *job, struct km_backup 
     if (read_own_file(job, ret) != KM_OK || ret->head->content_id.len != sizeof(job->content_id) ||
         memcmp(ret->head->content_id.data, job->content_id, sizeof(job->content_id)) != 0)
         return KM_LOG_FAILURE(
-            KM_ERR_EXISTS, "%s exists already with other content and was left as it is; choose another name", job->out);
+            KM_ERR_EXISTS,
+            "%s exists already with other content and was left as it is; choose another name",
+            job->out);
 
     /* This run's output may just have overwritten the earlier one's. */
     if (!job->custodian_paths)
-        return KM_LOG_FAILURE(KM_ERR_EXISTS,
-                              "%s was written already, but its shares cannot be printed again; take a new backup "
-                              "under another name",
-                              job->out);
+        return KM_LOG_FAILURE(
+            KM_ERR_EXISTS,
+            "%s was written already, but its shares cannot be printed again; take a new backup "
+            "under another name",
+            job->out);
 
     if (km_file_sync_parent(job->out, &error) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
@@ -345,9 +378,12 @@ static enum cli_exit record_backup(const struct job *job, uint64_t index)
 
     request.op_case = KMW__REQUEST__OP_BACKUP_DONE;
     request.backup_done = &done;
+
     enum cli_exit code = cluster_ask(job->client, &request, NULL, &reply);
     if (code != CLI_OK)
-        km_log(KM_LOG_ERROR, "%s is a complete backup, so keep it; but the cluster has not recorded it", job->out);
+        km_log(KM_LOG_ERROR,
+               "%s is a complete backup, so keep it; but the cluster has not recorded it",
+               job->out);
 
     kmw__reply__free_unpacked(reply, NULL);
     return code;
@@ -359,9 +395,10 @@ static void warn_of_missing_master_key(const struct job *job)
     Kmw__Reply *reply = NULL;
     char why[CLUSTER_WHY_LEN];
 
-    if (cluster_peek_status(job->client, why, &reply) == CLI_OK && reply->cluster_status->master_key_warning[0] != '\0')
-        km_log(KM_LOG_WARN, "%s is useless without the master key, and a server reports: %s", job->out,
-               reply->cluster_status->master_key_warning);
+    if (cluster_peek_status(job->client, why, &reply) == CLI_OK &&
+        reply->cluster_status->master_key_warning[0] != '\0')
+        km_log(KM_LOG_WARN, "%s is useless without the master key, and a server reports: %s",
+               job->out, reply->cluster_status->master_key_warning);
     kmw__reply__free_unpacked(reply, NULL);
 }
 
@@ -371,10 +408,12 @@ static enum cli_exit save_snapshot(struct job *job)
     enum cli_exit code = CLI_FAILED;
 
     enum km_err err = describe_snapshot(job);
+
     if (!err && job->master_key_path)
         err = add_master_key(job);
     if (!err)
-        err = km_file_exists(job->out) ? accept_existing_file(job, &backup) : write_file(job, &backup);
+        err = km_file_exists(job->out) ? accept_existing_file(job, &backup)
+                                       : write_file(job, &backup);
 
     if (!err) {
         km_contents_print_head(&backup);
@@ -391,12 +430,14 @@ enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
 {
     struct job job = {.head = KMW__BACKUP_HEAD__INIT};
     const struct cli_option options[] = {
-        {"out", CLI_TEXT, &job.out, "FILE", .help = "the backup; never overwritten", .is_required = true},
-        {"quorum", CLI_NUMBER, &job.quorum, "M", .help = "how many shares a restore needs", .is_required = true,
-         .min = 1, .max = KM_SHARES_MAX},
+        {"out", CLI_TEXT, &job.out, "FILE", .help = "the backup; never overwritten",
+         .is_required = true},
+        {"quorum", CLI_NUMBER, &job.quorum, "M", .help = "how many shares a restore needs",
+         .is_required = true, .min = 1, .max = KM_SHARES_MAX},
         {"custodians", CLI_TEXT, &job.custodian_paths, "CRT,CRT...",
          .help = "encrypt one share for each of these custodian certificates"},
-        {"shares", CLI_NUMBER, &job.n_shares, "N", .help = "print N shares instead", .min = 1, .max = KM_SHARES_MAX},
+        {"shares", CLI_NUMBER, &job.n_shares, "N", .help = "print N shares instead", .min = 1,
+         .max = KM_SHARES_MAX},
         {"master-key", CLI_TEXT, &job.master_key_path, "FILE",
          .help = "include the servers' master key; otherwise keep a copy of it elsewhere"},
         CLUSTER_TIMEOUT_OPTION(&job.deadline_s),
@@ -405,11 +446,14 @@ enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
     };
     const struct cli_usage usage = {
         options,
-        "The file holds all tokens, keys, PINs and settings, and is signed with your operator's certificate.\n"
+        "The file holds all tokens, keys, PINs and settings, and is signed with your operator's "
+        "certificate.\n"
         "Test it with `keymoot backup verify`.",
-        "--out monday.kmb --quorum 2 --custodians alice.crt,bob.crt,carol.crt --master-key /etc/keymoot/master.key"};
+        "--out monday.kmb --quorum 2 --custodians alice.crt,bob.crt,carol.crt --master-key "
+        "/etc/keymoot/master.key"};
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
     if ((job.custodian_paths == NULL) == (job.n_shares == 0))

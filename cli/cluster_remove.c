@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot cluster remove. The server leaves the configuration, the leader revokes its keys, and this
- * command signs the revocation for clients. Repeating the command completes the missing steps.
+ * keymoot cluster remove. The server leaves the configuration, the leader revokes its keys, and
+ * this command signs the revocation for clients. Repeating the command completes the missing steps.
  */
 #include "cli/cluster.h"
 
@@ -22,7 +22,9 @@ static void print_keys(const Kmw__Server *server)
     char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
 
     for (size_t at = 0; at + KM_TLS_KEY_LEN <= server->tls_keys.len; at += KM_TLS_KEY_LEN)
-        printf("%s = %s\n", km_hex_encode(server->tls_keys.data + at, KM_TLS_KEY_LEN, hex, sizeof(hex)), server->name);
+        printf("%s = %s\n",
+               km_hex_encode(server->tls_keys.data + at, KM_TLS_KEY_LEN, hex, sizeof(hex)),
+               server->name);
 }
 
 void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Server *server)
@@ -38,9 +40,10 @@ void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Ser
     }
 
     printf("%s: server %s (%" PRIu64 "), %s at %s\n",
-           cluster_find(status, server->id) ? "To remove" : "Already removed", server->name, server->id, server->role,
-           server->address);
-    printf("Other voters: %zu, of which %zu up%s\n", n_voters, n_up, 2 * n_up > n_voters ? "" : ": NOT A MAJORITY");
+           cluster_find(status, server->id) ? "To remove" : "Already removed", server->name,
+           server->id, server->role, server->address);
+    printf("Other voters: %zu, of which %zu up%s\n", n_voters, n_up,
+           2 * n_up > n_voters ? "" : ": NOT A MAJORITY");
 
     if (server->tls_keys.len == 0)
         printf("It never connected, so the cluster knows no certificate key to revoke.\n");
@@ -67,10 +70,11 @@ static void resend(const char *config, const Kmw__ClusterStatusReply *status, Km
         kmw__reply__free_unpacked(reply, NULL);
 }
 
-/* Waits for a status in which the list of keys of the server `name` is final. That server may be compromised
- * and may only have pretended to execute `request`, so the others are asked. */
-static enum cli_exit wait_for_revocation(struct km_client *client, const char *config, Kmw__Request *request,
-                                         const char *name, unsigned deadline_s, Kmw__Reply **ret)
+/* Waits for a status in which the list of keys of the server `name` is final. That server may be
+ * compromised and may only have pretended to execute `request`, so the others are asked. */
+static enum cli_exit wait_for_revocation(struct km_client *client, const char *config,
+                                         Kmw__Request *request, const char *name,
+                                         unsigned deadline_s, Kmw__Reply **ret)
 {
     const struct timespec pause = {.tv_nsec = 100 * 1000 * 1000};
     const int64_t end_ms = km_boot_ms() + (int64_t)deadline_s * 1000;
@@ -93,11 +97,12 @@ static enum cli_exit wait_for_revocation(struct km_client *client, const char *c
         kmw__reply__free_unpacked(reply, NULL);
         nanosleep(&pause, NULL);
     }
+
     return CLI_UNREACHABLE;
 }
 
-static enum cli_exit publish_notice(struct km_client *client, Kmw__Request *request, const char *name,
-                                    ProtobufCBinaryData tls_keys)
+static enum cli_exit publish_notice(struct km_client *client, Kmw__Request *request,
+                                    const char *name, ProtobufCBinaryData tls_keys)
 {
     ProtobufCBinaryData *notice = &request->cluster_remove->notice;
     struct km_tls *tls = km_client_tls(client);
@@ -110,7 +115,8 @@ static enum cli_exit publish_notice(struct km_client *client, Kmw__Request *requ
         err = km_revocation_accept(tls, *notice);
 
     if (err)
-        km_log(KM_LOG_ERROR, "cannot sign the revocation with the operator's key: %s", km_err_text(err));
+        km_log(KM_LOG_ERROR, "cannot sign the revocation with the operator's key: %s",
+               km_err_text(err));
     else
         code = cluster_ask(client, request, NULL, &reply);
 
@@ -120,8 +126,8 @@ static enum cli_exit publish_notice(struct km_client *client, Kmw__Request *requ
     return code;
 }
 
-enum cli_exit cluster_remove(struct km_client *client, const char *config, const Kmw__Server *server,
-                             unsigned deadline_s)
+enum cli_exit cluster_remove(struct km_client *client, const char *config,
+                             const Kmw__Server *server, unsigned deadline_s)
 {
     Kmw__ClusterRemove body = KMW__CLUSTER_REMOVE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -130,6 +136,7 @@ enum cli_exit cluster_remove(struct km_client *client, const char *config, const
     body.id = server->id;
     request.op_case = KMW__REQUEST__OP_CLUSTER_REMOVE;
     request.cluster_remove = &body;
+
     enum cli_exit code = cluster_settle(client, config, &request, deadline_s, standing, server);
     if (code != CLI_OK)
         return code;
@@ -141,13 +148,15 @@ enum cli_exit cluster_remove(struct km_client *client, const char *config, const
     const Kmw__Server *removed = reply ? cluster_find_any(reply->cluster_status, server->id) : NULL;
     if (removed && removed->tls_keys.len > 0) {
         code = publish_notice(client, &request, server->name, removed->tls_keys);
-        printf("Add these lines to every client.conf, so that new processes refuse it without asking the cluster:\n"
+        printf("Add these lines to every client.conf, so that new processes refuse it without "
+               "asking the cluster:\n"
                "[revoked]\n");
         print_keys(removed);
     }
 
     if (code != CLI_OK)
-        km_log(KM_LOG_ERROR, "applications still accept server %s; repeat this command", server->name);
+        km_log(KM_LOG_ERROR, "applications still accept server %s; repeat this command",
+               server->name);
     kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
@@ -165,14 +174,16 @@ enum cli_exit cli_cluster_remove(const struct cli_command *self, int argc, char 
         CLUSTER_CONFIG_OPTION(&config),
         {0},
     };
-    const struct cli_usage usage = {options,
-                                    "The server stops. Its id and its certificates' keys can never be used again.\n"
-                                    "Requires an operator's certificate. Repeat the command if it is interrupted.",
-                                    "--id 4"};
+    const struct cli_usage usage = {
+        options,
+        "The server stops. Its id and its certificates' keys can never be used again.\n"
+        "Requires an operator's certificate. Repeat the command if it is interrupted.",
+        "--id 4"};
     struct km_client *client = NULL;
     Kmw__Reply *reply = NULL;
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
 
@@ -184,7 +195,8 @@ enum cli_exit cli_cluster_remove(const struct cli_command *self, int argc, char 
 
     const Kmw__Server *server = cluster_find_any(reply->cluster_status, id);
     if (!server) {
-        km_log(KM_LOG_ERROR, "the cluster has no server %u; `keymoot cluster status` shows what it has", id);
+        km_log(KM_LOG_ERROR,
+               "the cluster has no server %u; `keymoot cluster status` shows what it has", id);
         code = CLI_REFUSED;
         goto out;
     }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot cluster promote, demote and keep: who votes, and how many voters the cluster keeps by itself.
+ * keymoot cluster promote, demote and keep: who votes, and how many voters the cluster keeps by
+ * itself.
  */
 #include "cli/cluster.h"
 
@@ -12,13 +13,18 @@ static enum cluster_standing standing(const Kmw__ClusterStatusReply *status, con
 {
     const Kmw__ClusterAssign *wanted = arg;
     const Kmw__Server *s = cluster_find(status, wanted->id);
-    return !s ? CLUSTER_IMPOSSIBLE : strcmp(s->role, wanted->role) == 0 ? CLUSTER_DONE : CLUSTER_NOT_BEGUN;
+
+    return !s                                   ? CLUSTER_IMPOSSIBLE
+           : strcmp(s->role, wanted->role) == 0 ? CLUSTER_DONE
+                                                : CLUSTER_NOT_BEGUN;
 }
 
-static enum cli_exit assign(const struct cli_command *self, int argc, char **argv, const char *role, const char *text)
+static enum cli_exit assign(const struct cli_command *self, int argc, char **argv, const char *role,
+                            const char *text)
 {
     const char *config = NULL;
-    unsigned id = 0, deadline_s = CLUSTER_SETTLE_S;
+    unsigned id = 0;
+    unsigned deadline_s = CLUSTER_SETTLE_S;
     const struct cli_option options[] = {
         CLUSTER_MEMBER_OPTION(&id),
         CLUSTER_SETTLE_OPTION(&deadline_s),
@@ -27,6 +33,7 @@ static enum cli_exit assign(const struct cli_command *self, int argc, char **arg
     };
     const struct cli_usage usage = {options, text, "--id 4"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
 
@@ -36,8 +43,10 @@ static enum cli_exit assign(const struct cli_command *self, int argc, char **arg
     assign.role = (char *)role;
     request.op_case = KMW__REQUEST__OP_CLUSTER_ASSIGN;
     request.cluster_assign = &assign;
+
     struct km_client *client = NULL;
-    if ((code = cluster_open(config, deadline_s < CLUSTER_STEP_S ? deadline_s : CLUSTER_STEP_S, &client)) == CLI_OK &&
+    if ((code = cluster_open(config, deadline_s < CLUSTER_STEP_S ? deadline_s : CLUSTER_STEP_S,
+                             &client)) == CLI_OK &&
         (code = cluster_settle(client, config, &request, deadline_s, standing, &assign)) == CLI_OK)
         printf("server %u is a %s\n", id, role);
     km_client_free(client);
@@ -46,33 +55,40 @@ static enum cli_exit assign(const struct cli_command *self, int argc, char **arg
 
 enum cli_exit cli_cluster_promote(const struct cli_command *self, int argc, char **argv)
 {
-    return assign(self, argc, argv, "voter", "An odd number of voters is best: half of them may be lost.");
+    return assign(self, argc, argv, "voter",
+                  "An odd number of voters is best: half of them may be lost.");
 }
 
 enum cli_exit cli_cluster_demote(const struct cli_command *self, int argc, char **argv)
 {
-    return assign(self, argc, argv, "standby",
-                  "It goes on serving programs. A leader hands over first. An odd number of voters is best.");
+    return assign(
+        self, argc, argv, "standby",
+        "It goes on serving programs. A leader hands over first. An odd number of voters is best.");
 }
 
 enum cli_exit cli_cluster_keep(const struct cli_command *self, int argc, char **argv)
 {
     const char *config = NULL;
-    unsigned voters = 0, patience_s = 300, deadline_s = 0;
+    unsigned voters = 0;
+    unsigned patience_s = 300;
+    unsigned deadline_s = 0;
     const struct cli_option options[] = {
-        {"voters", CLI_NUMBER, &voters, "N", .help = "how many; 0: the cluster changes nothing by itself",
-         .is_required = true, .min = 0, .max = 9},
-        {"after", CLI_NUMBER, &patience_s, "SECONDS", .help = "how long a voter may be gone: 300 unless told", .min = 1,
-         .max = 30 * 86400},
+        {"voters", CLI_NUMBER, &voters, "N",
+         .help = "how many; 0: the cluster changes nothing by itself", .is_required = true,
+         .min = 0, .max = 9},
+        {"after", CLI_NUMBER, &patience_s, "SECONDS",
+         .help = "how long a voter may be gone: 300 unless told", .min = 1, .max = 30 * 86400},
         CLUSTER_TIMEOUT_OPTION(&deadline_s),
         CLUSTER_CONFIG_OPTION(&config),
         {0},
     };
-    const struct cli_usage usage = {options,
-                                    "A standby takes the place of a voter that has been gone for so long, in a zone "
-                                    "without one if there is a choice.\nThe voter is a standby when it comes back.",
-                                    "--voters 3 --after 600"};
+    const struct cli_usage usage = {
+        options,
+        "A standby takes the place of a voter that has been gone for so long, in a zone "
+        "without one if there is a choice.\nThe voter is a standby when it comes back.",
+        "--voters 3 --after 600"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
 
@@ -82,17 +98,20 @@ enum cli_exit cli_cluster_keep(const struct cli_command *self, int argc, char **
     keep.patience_s = voters > 0 ? patience_s : 0;
     request.op_case = KMW__REQUEST__OP_CLUSTER_KEEP;
     request.cluster_keep = &keep;
+
     struct km_client *client = NULL;
     Kmw__Reply *reply = NULL;
     if ((code = cluster_open(config, deadline_s, &client)) == CLI_OK &&
         (code = cluster_ask(client, &request, NULL, &reply)) == CLI_OK) {
         if (voters > 0)
-            printf("the cluster keeps %u voters: a standby takes the place of one that is gone for %u s\n", voters,
-                   patience_s);
+            printf("the cluster keeps %u voters: a standby takes the place of one that is gone for "
+                   "%u s\n",
+                   voters, patience_s);
         else
             printf("the cluster does not change its voters by itself\n");
         kmw__reply__free_unpacked(reply, NULL);
     }
+
     km_client_free(client);
     return code;
 }

@@ -38,7 +38,8 @@ static const char *absence_reason(const Kmw__Server *server)
     return server->trouble[0] != '\0' ? server->trouble : "not heard of";
 }
 
-static void add_hsm(struct cli_table *table, const char *name, const Kmw__HsmStatus *hsm, FILE *reasons)
+static void add_hsm(struct cli_table *table, const char *name, const Kmw__HsmStatus *hsm,
+                    FILE *reasons)
 {
     if (!hsm) {
         cli_table_cell(table, "none");
@@ -53,8 +54,8 @@ static void add_hsm(struct cli_table *table, const char *name, const Kmw__HsmSta
 }
 
 /* `own` is the status that `server` itself reported, or NULL if it did not answer. */
-static void add_row(struct cli_table *table, const Kmw__Server *server, const Kmw__ClusterStatusReply *own,
-                    FILE *reasons)
+static void add_row(struct cli_table *table, const Kmw__Server *server,
+                    const Kmw__ClusterStatusReply *own, FILE *reasons)
 {
     const char *problem = own ? own->problem : "no answer at its client address";
 
@@ -74,6 +75,7 @@ static void add_row(struct cli_table *table, const Kmw__Server *server, const Km
         add_hsm(table, server->name, own->hsm, reasons);
     else
         cli_table_cell(table, "?");
+
     cli_table_cell(table, "%s", server->address);
     cli_table_cell(table, "%s", server->peer_address);
 
@@ -89,9 +91,10 @@ static void add_row(struct cli_table *table, const Kmw__Server *server, const Km
         fprintf(reasons, "warning: %s: %s\n", server->name, warning);
 }
 
-/* Asks each server about itself. Explanations would make the table too wide, so they go to `reasons`;
- * for JSON, `reasons` is NULL and they go into the table. */
-static void fill(struct cli_table *table, const char *config, const Kmw__ClusterStatusReply *status, FILE *reasons)
+/* Asks each server about itself. Explanations would make the table too wide, so they go to
+ * `reasons`; for JSON, `reasons` is NULL and they go into the table. */
+static void fill(struct cli_table *table, const char *config, const Kmw__ClusterStatusReply *status,
+                 FILE *reasons)
 {
     for (size_t i = 0; i < status->n_servers; i++) {
         const Kmw__Server *server = status->servers[i];
@@ -114,9 +117,12 @@ static void print_backup_json(const Kmw__ClusterStatusReply *status)
     if (status->backup_index == 0)
         printf("   \"last_backup\": null,\n");
     else
-        printf("   \"last_backup\": {\"index\": %" PRIu64 ", \"time_ms\": %" PRIu64 ", \"age_s\": %" PRIu64 "},\n",
+        printf("   \"last_backup\": {\"index\": %" PRIu64 ", \"time_ms\": %" PRIu64
+               ", \"age_s\": %" PRIu64 "},\n",
                status->backup_index, status->backup_time_ms, backup_age_s(status));
-    printf("   \"backup_needs_old_master_key\": %s,\n", status->backup_needs_old_master_key ? "true" : "false");
+
+    printf("   \"backup_needs_old_master_key\": %s,\n",
+           status->backup_needs_old_master_key ? "true" : "false");
     printf("   \"keys_since_backup\": %" PRIu64 ",\n", status->keys_since_backup);
 }
 
@@ -125,7 +131,8 @@ static void print_backup(const Kmw__ClusterStatusReply *status)
     uint64_t minutes = backup_age_s(status) / 60;
 
     if (status->backup_index == 0) {
-        printf("last backup: none; keys without a backup: %" PRIu64 "\n", status->keys_since_backup);
+        printf("last backup: none; keys without a backup: %" PRIu64 "\n",
+               status->keys_since_backup);
         return;
     }
 
@@ -136,7 +143,9 @@ static void print_backup(const Kmw__ClusterStatusReply *status)
         printf("%" PRIu64 " hours", minutes / 60);
     else
         printf("%" PRIu64 " min", minutes);
-    printf(" ago (index %" PRIu64 "); newer keys: %" PRIu64 "\n", status->backup_index, status->keys_since_backup);
+
+    printf(" ago (index %" PRIu64 "); newer keys: %" PRIu64 "\n", status->backup_index,
+           status->keys_since_backup);
 
     if (status->backup_needs_old_master_key)
         puts("warning: the last backup needs an earlier master key; take a new backup");
@@ -159,8 +168,8 @@ static void print_unfinished_removals(const Kmw__ClusterStatusReply *status)
         const Kmw__Server *server = status->removed[i];
 
         if (server->tls_keys.len > 0 && !server->has_notice)
-            printf("applications still accept the removed server %s: repeat `keymoot cluster remove --id %" PRIu64
-                   "`\n\n",
+            printf("applications still accept the removed server %s: repeat `keymoot cluster "
+                   "remove --id %" PRIu64 "`\n\n",
                    server->name, server->id);
     }
 }
@@ -171,18 +180,21 @@ static void print_json(const Kmw__ClusterStatusReply *status, struct cli_table *
 
     printf("{\n   \"cluster\": ");
     cli_json_text(status->cluster);
-    printf(",\n   \"term\": %" PRIu64 ",\n   \"commit_index\": %" PRIu64 ",\n   \"leader_id\": ", status->term,
-           status->commit_index);
+    printf(",\n   \"term\": %" PRIu64 ",\n   \"commit_index\": %" PRIu64 ",\n   \"leader_id\": ",
+           status->term, status->commit_index);
     if (status->leader != 0)
         printf("%" PRIu64, status->leader);
     else
         printf("null");
-    printf(",\n   \"answered_by\": %" PRIu64 ",\n   \"fresh\": %s,\n   \"feature_level\": %u,\n   \"digest\": \"",
+
+    printf(",\n   \"answered_by\": %" PRIu64
+           ",\n   \"fresh\": %s,\n   \"feature_level\": %u,\n   \"digest\": \"",
            status->answered_by, status->is_fresh ? "true" : "false", status->feature_level);
     fputs(km_hex_encode(status->digest.data, status->digest.len, digest, sizeof(digest)), stdout);
     printf("\",\n");
     print_history(status, true /* is_json */);
-    printf("   \"keep_voters\": %u,\n   \"keep_patience_s\": %u,\n", status->keep_voters, status->keep_patience_s);
+    printf("   \"keep_voters\": %u,\n   \"keep_patience_s\": %u,\n", status->keep_voters,
+           status->keep_patience_s);
     print_backup_json(status);
     cli_table_print_member(table);
     printf("\n}\n");
@@ -197,7 +209,10 @@ static const char *name_of(const Kmw__ClusterStatusReply *status, uint64_t id)
 /* Who is missing and why, and whether that is a majority: nobody should have to count. */
 static void print_missing(const Kmw__ClusterStatusReply *status)
 {
-    size_t n_voters = 0, n_up = 0, n_missing = 0;
+    size_t n_voters = 0;
+    size_t n_up = 0;
+    size_t n_missing = 0;
+
     for (size_t i = 0; i < status->n_servers; i++) {
         const Kmw__Server *s = status->servers[i];
         bool is_voter = strcmp(s->role, "voter") == 0;
@@ -207,32 +222,40 @@ static void print_missing(const Kmw__ClusterStatusReply *status)
         if (!s->is_up)
             printf("missing: %s: %s\n", s->name, absence_reason(s));
     }
+
     if (2 * n_up <= n_voters && n_missing > 0)
-        printf("The MAJORITY IS LOST: until %zu more voter%s back, nothing can be changed, and keys are used only in "
+        printf("The MAJORITY IS LOST: until %zu more voter%s back, nothing can be changed, and "
+               "keys are used only in "
                "their tokens' grace\n",
                n_voters / 2 + 1 - n_up, n_voters / 2 + 1 - n_up == 1 ? " is" : "s are");
     if (n_missing > 0)
         printf("\n");
 }
 
-static void print_people(const Kmw__ClusterStatusReply *status, struct cli_table *table, const char *reasons)
+static void print_people(const Kmw__ClusterStatusReply *status, struct cli_table *table,
+                         const char *reasons)
 {
-    printf("cluster %s, leader %s, term %" PRIu64 ", commit index %" PRIu64 ", feature level %u\n", status->cluster,
-           name_of(status, status->leader), status->term, status->commit_index, status->feature_level);
+    printf("cluster %s, leader %s, term %" PRIu64 ", commit index %" PRIu64 ", feature level %u\n",
+           status->cluster, name_of(status, status->leader), status->term, status->commit_index,
+           status->feature_level);
     print_backup(status);
     print_history(status, false /* is_json */);
     if (status->keep_voters > 0)
-        printf("keeps %u voters: a standby takes the place of one that is gone for %u s\n", status->keep_voters,
-               status->keep_patience_s);
+        printf("keeps %u voters: a standby takes the place of one that is gone for %u s\n",
+               status->keep_voters, status->keep_patience_s);
+
     printf("answered by %s, which is %s\n\n", name_of(status, status->answered_by),
-           status->is_fresh ? "fresh" : "NOT fresh: this may be out of date, and it serves no keys now");
+           status->is_fresh ? "fresh"
+                            : "NOT fresh: this may be out of date, and it serves no keys now");
     print_missing(status);
     print_unfinished_removals(status);
     if (reasons[0] != '\0')
         printf("%s\n", reasons);
+
     cli_table_print(table, false /* bare */);
     if (cluster_common_level(status) > status->feature_level)
-        printf("\nevery server knows feature level %u now: `keymoot cluster upgrade` takes it into use\n",
+        printf("\nevery server knows feature level %u now: `keymoot cluster upgrade` takes it into "
+               "use\n",
                cluster_common_level(status));
 }
 
@@ -247,11 +270,13 @@ enum cli_exit cli_cluster_status(const struct cli_command *self, int argc, char 
         CLI_JSON_OPTION(&is_json),
         {0},
     };
-    const struct cli_usage usage = {options,
-                                    "The leader answers if it can be reached: up and applied are what it knows. It "
-                                    "needs an operator's certificate.",
-                                    "--config operator.conf"};
+    const struct cli_usage usage = {
+        options,
+        "The leader answers if it can be reached: up and applied are what it knows. It "
+        "needs an operator's certificate.",
+        "--config operator.conf"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
 
@@ -261,11 +286,13 @@ enum cli_exit cli_cluster_status(const struct cli_command *self, int argc, char 
         goto out;
     if ((code = cluster_ask_status(client, config, &reply)) != CLI_OK)
         goto out;
+
     size_t n_columns = sizeof(columns) / sizeof(columns[0]) - (is_json ? 0 : JSON_ONLY_COLUMNS);
     struct cli_table *table = cli_table_new("servers", columns, n_columns, is_json);
     char *reasons = NULL;
     size_t reasons_len = 0;
     FILE *stream = is_json ? NULL : open_memstream(&reasons, &reasons_len);
+
     fill(table, config, reply->cluster_status, stream);
     if (stream)
         fclose(stream);
@@ -273,8 +300,10 @@ enum cli_exit cli_cluster_status(const struct cli_command *self, int argc, char 
         print_json(reply->cluster_status, table);
     else
         print_people(reply->cluster_status, table, reasons ? reasons : "");
+
     free(reasons);
     cli_table_free(table);
+
 out:
     if (reply)
         kmw__reply__free_unpacked(reply, NULL);

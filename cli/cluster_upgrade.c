@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot cluster upgrade: the end of a rolling upgrade. Until then every server can go back to the release before.
+ * keymoot cluster upgrade: the end of a rolling upgrade. Until then every server can go back to the
+ * release before.
  */
 #include "cli/cluster.h"
 
@@ -17,20 +18,25 @@ enum cli_exit cli_cluster_upgrade(const struct cli_command *self, int argc, char
         CLUSTER_CONFIG_OPTION(&config),
         {0},
     };
-    const struct cli_usage usage = {options,
-                                    "Until then every server can go back to the release before; afterwards none can. "
-                                    "It needs an operator's certificate.",
-                                    "--config operator.conf"};
+    const struct cli_usage usage = {
+        options,
+        "Until then every server can go back to the release before; afterwards none can. "
+        "It needs an operator's certificate.",
+        "--config operator.conf"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
 
     struct km_client *client = NULL;
-    Kmw__Reply *reply = NULL, *done = NULL;
+    Kmw__Reply *reply = NULL;
+    Kmw__Reply *done = NULL;
+
     if ((code = cluster_open(config, deadline_s, &client)) != CLI_OK)
         goto out;
     if ((code = cluster_ask_status(client, config, &reply)) != CLI_OK)
         goto out;
+
     const Kmw__ClusterStatusReply *status = reply->cluster_status;
     unsigned level = cluster_common_level(status);
     for (size_t i = 0; i < status->n_servers; i++)
@@ -43,7 +49,8 @@ enum cli_exit cli_cluster_upgrade(const struct cli_command *self, int argc, char
         goto out;
     }
 
-    printf("This raises the feature level of cluster %s from %u to %u. No server can return to the previous release "
+    printf("This raises the feature level of cluster %s from %u to %u. No server can return to the "
+           "previous release "
            "afterwards.\n",
            status->cluster, status->feature_level, level);
     if ((code = cli_confirm(&confirm, "Raise the feature level?")) != CLI_GO)
@@ -56,11 +63,13 @@ enum cli_exit cli_cluster_upgrade(const struct cli_command *self, int argc, char
     request.cluster_upgrade = &upgrade;
     if ((code = cluster_ask(client, &request, NULL, &done)) == CLI_OK)
         printf("the cluster is at feature level %u\n", level);
+
 out:
     if (done)
         kmw__reply__free_unpacked(done, NULL);
     if (reply)
         kmw__reply__free_unpacked(reply, NULL);
+
     km_client_free(client);
     return code;
 }

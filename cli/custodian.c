@@ -26,7 +26,8 @@ static bool compute_key_id(const EVP_PKEY *key, uint8_t ret[SHA256_DIGEST_LENGTH
     return is_ok;
 }
 
-static enum km_err read_custodian(const char *path, const struct km_client_conf *conf, struct custodian *ret)
+static enum km_err read_custodian(const char *path, const struct km_client_conf *conf,
+                                  struct custodian *ret)
 {
     FILE *file = fopen(path, "re");
     if (!file)
@@ -36,33 +37,38 @@ static enum km_err read_custodian(const char *path, const struct km_client_conf 
     for (X509 *next; chain && (next = PEM_read_X509(file, NULL, NULL, NULL));)
         if (sk_X509_push(chain, next) <= 0)
             X509_free(next);
+
     fclose(file);
     km_err_forget();
 
-    const char *refusal = km_backup_check_chain(chain, conf->ca, conf->cluster, KM_ROLE_CUSTODIAN, &ret->identity);
+    const char *refusal =
+        km_backup_check_chain(chain, conf->ca, conf->cluster, KM_ROLE_CUSTODIAN, &ret->identity);
     ret->certificate = sk_X509_shift(chain);
     sk_X509_pop_free(chain, X509_free);
 
     if (!refusal && !compute_key_id(X509_get0_pubkey(ret->certificate), ret->key_id))
         refusal = "unusable public key";
     if (refusal)
-        return KM_LOG_FAILURE(KM_ERR_CONF,
-                              "%s is not a custodian of cluster %s: %s; see `keymoot pki issue --role custodian`", path,
-                              conf->cluster, refusal);
+        return KM_LOG_FAILURE(
+            KM_ERR_CONF,
+            "%s is not a custodian of cluster %s: %s; see `keymoot pki issue --role custodian`",
+            path, conf->cluster, refusal);
 
     /* Refusing would stop scheduled backups. */
     if (X509_cmp_current_time(X509_get0_notAfter(ret->certificate)) < 0)
-        km_log(KM_LOG_WARN, "%s has expired; check that this custodian still has the key, and renew it", path);
+        km_log(KM_LOG_WARN,
+               "%s has expired; check that this custodian still has the key, and renew it", path);
     return KM_OK;
 }
 
 static bool is_same_custodian(const struct custodian *a, const struct custodian *b)
 {
-    return strcmp(a->identity.uri, b->identity.uri) == 0 || memcmp(a->key_id, b->key_id, sizeof(a->key_id)) == 0;
+    return strcmp(a->identity.uri, b->identity.uri) == 0 ||
+           memcmp(a->key_id, b->key_id, sizeof(a->key_id)) == 0;
 }
 
-enum km_err custodians_read(const char *paths, const struct km_client_conf *conf, struct custodian ret[KM_SHARES_MAX],
-                            unsigned *ret_n)
+enum km_err custodians_read(const char *paths, const struct km_client_conf *conf,
+                            struct custodian ret[KM_SHARES_MAX], unsigned *ret_n)
 {
     unsigned n = 0;
 
@@ -81,15 +87,17 @@ enum km_err custodians_read(const char *paths, const struct km_client_conf *conf
 
         for (unsigned i = 0; i < n; i++)
             if (is_same_custodian(&ret[i], &ret[n]))
-                return KM_LOG_FAILURE(KM_ERR_CONF, "%s repeats the name or key of %s; name each custodian once", path,
-                                      ret[i].identity.uri);
+                return KM_LOG_FAILURE(KM_ERR_CONF,
+                                      "%s repeats the name or key of %s; name each custodian once",
+                                      path, ret[i].identity.uri);
     }
 
     *ret_n = n;
     return KM_OK;
 }
 
-enum km_err custodian_seal(const struct custodian *custodian, const char *text, ProtobufCBinaryData *ret)
+enum km_err custodian_seal(const struct custodian *custodian, const char *text,
+                           ProtobufCBinaryData *ret)
 {
     STACK_OF(X509) *recipients = sk_X509_new_null();
     BIO *in = BIO_new_mem_buf(text, -1);
@@ -105,7 +113,8 @@ enum km_err custodian_seal(const struct custodian *custodian, const char *text, 
     BIO_free(in);
     sk_X509_free(recipients);
     if (len <= 0)
-        return KM_LOG_FAILURE(KM_ERR_CRYPTO, "cannot encrypt a share for %s: %s; use an EC or RSA key",
+        return KM_LOG_FAILURE(KM_ERR_CRYPTO,
+                              "cannot encrypt a share for %s: %s; use an EC or RSA key",
                               custodian->identity.uri, pki_reason());
 
     ret->len = (size_t)len;
@@ -123,7 +132,9 @@ static bool print_share(const Kmw__BackupShare *entry, EVP_PKEY *key)
     unsigned number;
 
     bool is_open = cms && out && CMS_decrypt(cms, key, NULL, NULL, out, 0) == 1 &&
-                   BIO_read(out, text, sizeof(text) - 1) > 0 && km_share_parse(text, &number, share);
+                   BIO_read(out, text, sizeof(text) - 1) > 0 &&
+                   km_share_parse(text, &number, share);
+
     if (is_open)
         puts(text);
 
@@ -140,17 +151,22 @@ static enum cli_exit print_own_share(const struct km_backup *backup, const char 
 
     BIO *file = BIO_new_file(key_path, "re");
     EVP_PKEY *key = file ? PEM_read_bio_PrivateKey(file, NULL, NULL, NULL) : NULL;
+
     BIO_free(file);
     if (!key)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot read a private key from %s: %s", key_path, pki_reason());
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot read a private key from %s: %s", key_path,
+                              pki_reason());
 
     for (size_t i = 0; i < backup->head->n_shares && !is_printed; i++)
         is_printed = print_share(backup->head->shares[i], key);
 
     EVP_PKEY_free(key);
     if (!is_printed)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s has no share for %s; use the key that you had when the backup was taken",
-                              backup->path, key_path);
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "%s has no share for %s; use the key that you had when the backup was taken",
+            backup->path, key_path);
+
     return CLI_OK;
 }
 
@@ -163,21 +179,26 @@ enum cli_exit cli_backup_share(const struct cli_command *self, int argc, char **
     const struct cli_option options[] = {
         {"from", CLI_TEXT, &from, "FILE", .help = "the backup", .is_required = true},
         {"key", CLI_TEXT, &key, "FILE", .help = "the custodian's private key", .is_required = true},
-        {"ca", CLI_TEXT, &ca, "FILE", .help = "first check the backup's signer against this CA certificate"},
-        {"certificate", CLI_TEXT, &certificate, "FILE", .help = "ignored; the key identifies the share"},
+        {"ca", CLI_TEXT, &ca, "FILE",
+         .help = "first check the backup's signer against this CA certificate"},
+        {"certificate", CLI_TEXT, &certificate, "FILE",
+         .help = "ignored; the key identifies the share"},
         {0},
     };
-    const struct cli_usage usage = {options, "Give the printed line to the operator who restores or verifies.",
-                                    "--from monday.kmb --key alice.key --ca ca.crt"};
+    const struct cli_usage usage = {
+        options, "Give the printed line to the operator who restores or verifies.",
+        "--from monday.kmb --key alice.key --ca ca.crt"};
     struct km_backup backup = {0};
     struct km_identity signer;
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
 
     code = CLI_FAILED;
-    if (km_backup_read(from, &backup) == KM_OK && (!ca || km_backup_check_signer(&backup, ca, &signer) == KM_OK))
+    if (km_backup_read(from, &backup) == KM_OK &&
+        (!ca || km_backup_check_signer(&backup, ca, &signer) == KM_OK))
         code = print_own_share(&backup, key);
 
     km_backup_fini(&backup);

@@ -16,14 +16,15 @@ struct custodian {
     uint8_t key_id[SHA256_DIGEST_LENGTH];
 };
 
-/* Reads a comma-separated list of certificate files into the zeroed array `ret`. They must belong to
- * different custodians of the cluster of `conf`. The caller frees all certificates in the array, also after
- * a failure. Errors: KM_ERR_CONF. */
-enum km_err custodians_read(const char *paths, const struct km_client_conf *conf, struct custodian ret[KM_SHARES_MAX],
-                            unsigned *ret_n) KM_CHECKED;
+/* Reads a comma-separated list of certificate files into the zeroed array `ret`. They must belong
+ * to different custodians of the cluster of `conf`. The caller frees all certificates in the array,
+ * also after a failure. Errors: KM_ERR_CONF. */
+enum km_err custodians_read(const char *paths, const struct km_client_conf *conf,
+                            struct custodian ret[KM_SHARES_MAX], unsigned *ret_n) KM_CHECKED;
 
-/* Encrypts a share's text for the custodian's key (CMS EnvelopedData, RFC 5652). Free `ret->data` with
- * OPENSSL_free. Errors: KM_ERR_CRYPTO. */
-enum km_err custodian_seal(const struct custodian *custodian, const char *text, ProtobufCBinaryData *ret) KM_CHECKED;
+/* Encrypts a share's text for the custodian's key (CMS EnvelopedData, RFC 5652). Free `ret->data`
+ * with OPENSSL_free. Errors: KM_ERR_CRYPTO. */
+enum km_err custodian_seal(const struct custodian *custodian, const char *text,
+                           ProtobufCBinaryData *ret) KM_CHECKED;
 
 #endif

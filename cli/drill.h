@@ -13,7 +13,8 @@
 
 enum drill_kind { DRILL_USE, DRILL_CHANGE, DRILL_KINDS };
 
-/* The load: threads that sign with one key of a token, one that writes to a data object of its own. */
+/* The load: threads that sign with one key of a token, one that writes to a data object of its own.
+ */
 struct drill_load;
 struct drill_program {
     const char *module, *conf, *token, *pin_file;
@@ -23,13 +24,14 @@ struct drill_program {
 enum cli_exit drill_load_start(const struct drill_program *program, struct drill_load **ret);
 /* Calls that succeeded so far. */
 unsigned long drill_load_calls(const struct drill_load *load, enum drill_kind kind);
-/* Ends the threads, looks for acknowledged changes that are lost and removes the data object. The logs stay readable
- * until drill_load_free. */
+/* Ends the threads, looks for acknowledged changes that are lost and removes the data object. The
+ * logs stay readable until drill_load_free. */
 void drill_load_stop(struct drill_load *load);
 /* After drill_load_stop. NULL is fine. */
 void drill_load_free(struct drill_load *load);
 
-/* Objectives are the most that is allowed: failed calls, and how long one call or the time without a success may be. */
+/* Objectives are the most that is allowed: failed calls, and how long one call or the time without
+ * a success may be. */
 #define DRILL_ERRORS_ANY UINT_MAX
 struct drill_objectives {
     unsigned errors, use_ms, change_ms;
@@ -53,7 +55,8 @@ struct drill_result {
 void drill_measure(const struct drill_load *load, struct drill_result *result);
 void drill_print(const struct drill_result *result, bool is_json);
 /* One page without references to others. */
-enum cli_exit drill_write_page(const struct drill_load *load, const struct drill_result *result, const char *path);
+enum cli_exit drill_write_page(const struct drill_load *load, const struct drill_result *result,
+                               const char *path);
 
 /* For drill_report.c: the calls of thread `i`, NULL behind the last. */
 const struct load_log *drill_load_log(const struct drill_load *load, unsigned i);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The load of a drill: a program's threads, through the module, as any program has them. Each thread writes its own
- * log; they are read when the threads have ended.
+ * The load of a drill: a program's threads, through the module, as any program has them. Each
+ * thread writes its own log; they are read when the threads have ended.
  */
 #include "cli/drill.h"
 
@@ -48,27 +48,32 @@ static void note(struct worker *w, enum drill_kind kind, uint64_t start_ns, CK_R
 
 static CK_RV sign(struct drill_load *load, CK_SESSION_HANDLE session)
 {
-    CK_BYTE digest[32] = {1}, signature[1024];
+    CK_BYTE digest[32] = {1};
+    CK_BYTE signature[1024];
     CK_ULONG len = sizeof(signature);
     CK_MECHANISM mechanism = {load->mechanism, NULL, 0};
     CK_RV rv = load->p11->C_SignInit(session, &mechanism, load->key);
+
     return rv == CKR_OK ? load->p11->C_Sign(session, digest, sizeof(digest), signature, &len) : rv;
 }
 
 static void *use_on(void *arg)
 {
     struct worker *w = arg;
+
     while (!atomic_load(&w->load->stop)) {
         uint64_t start = load_now_ns();
         note(w, DRILL_USE, start, sign(w->load, w->session));
         usleep(PAUSE_US);
     }
+
     return NULL;
 }
 
 static void *change_on(void *arg)
 {
     struct worker *w = arg;
+
     for (uint64_t value = 1; !atomic_load(&w->load->stop); value++) {
         CK_ATTRIBUTE t = {CKA_VALUE, &value, sizeof(value)};
         uint64_t start = load_now_ns();
@@ -78,6 +83,7 @@ static void *change_on(void *arg)
             w->load->acked = value;
         usleep(PAUSE_US);
     }
+
     return NULL;
 }
 
@@ -87,19 +93,24 @@ static enum cli_exit failed(const char *what, CK_RV rv)
     return CLI_FAILED;
 }
 
-static enum cli_exit log_in(struct drill_load *load, CK_SESSION_HANDLE session, const char *pin_file)
+static enum cli_exit log_in(struct drill_load *load, CK_SESSION_HANDLE session,
+                            const char *pin_file)
 {
     struct km_secret pin = KM_SECRET_EMPTY;
     FILE *in = fopen(pin_file, "r");
+
     if (!in) {
         km_log(KM_LOG_ERROR, "drill: %s: cannot be read", pin_file);
         return CLI_FAILED;
     }
+
     setvbuf(in, NULL, _IONBF, 0);
     size_t len = km_secret_new(&pin, PIN_MAX) == KM_OK ? fread(pin.data, 1, PIN_MAX, in) : 0;
     fclose(in);
+
     while (len > 0 && (pin.data[len - 1] == '\n' || pin.data[len - 1] == '\r'))
         len--;
+
     CK_RV rv = load->p11->C_Login(session, CKU_USER, pin.data, len);
     km_secret_free(&pin);
     return rv == CKR_OK ? CLI_OK : failed("login with the PIN of --pin-file", rv);
@@ -114,9 +125,11 @@ static enum cli_exit find_key(struct drill_load *load, CK_SESSION_HANDLE session
     CK_OBJECT_HANDLE found[64];
     CK_ULONG n = 0;
     CK_RV rv = load->p11->C_FindObjectsInit(session, t, 2);
+
     if (rv == CKR_OK)
         rv = load->p11->C_FindObjects(session, found, 64, &n);
     load->p11->C_FindObjectsFinal(session);
+
     for (CK_ULONG i = 0; rv == CKR_OK && i < n; i++) {
         static const CK_MECHANISM_TYPE mechanisms[] = {CKM_ECDSA, CKM_RSA_PKCS};
         load->key = found[i];
@@ -126,6 +139,7 @@ static enum cli_exit find_key(struct drill_load *load, CK_SESSION_HANDLE session
                 return CLI_OK;
         }
     }
+
     km_log(KM_LOG_ERROR, "drill: the token has no private key that signs with ECDSA or RSA");
     return CLI_FAILED;
 }
@@ -142,6 +156,7 @@ static enum cli_exit make_object(struct drill_load *load, CK_SESSION_HANDLE sess
                         {CKA_LABEL, LABEL, strlen(LABEL)},
                         {CKA_VALUE, &value, sizeof(value)}};
     CK_RV rv = load_find(load->p11, session, LABEL, &load->object, &n);
+
     if (rv == CKR_OK && n > 0) /* a drill that was broken off left it */
         rv = load->p11->C_DestroyObject(session, load->object);
     if (rv == CKR_OK)
@@ -154,36 +169,44 @@ enum cli_exit drill_load_start(const struct drill_program *program, struct drill
     struct drill_load *load = calloc(1, sizeof(*load));
     enum cli_exit code;
     CK_RV rv = CKR_HOST_MEMORY;
+
     if (!load)
         return failed("starting the load", rv);
     if (program->conf)
         setenv("KEYMOOT_CONF", program->conf, true);
+
     const char *why = load_module(program->module, &load->p11);
     if (why) {
         km_log(KM_LOG_ERROR, "drill: --module: %s", why);
         return CLI_FAILED;
     }
+
     if (!load_slot(load->p11, program->token, &load->slot)) {
         km_log(KM_LOG_ERROR,
-               "drill: there is no token '%s' for this program; `keymoot token list` shows what it may see",
+               "drill: there is no token '%s' for this program; `keymoot token list` shows what it "
+               "may see",
                program->token);
         return CLI_FAILED;
     }
+
     load->n = program->threads + 1;
     for (unsigned i = 0; i < load->n; i++) {
         load->workers[i].load = load;
-        if ((rv = load->p11->C_OpenSession(load->slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL,
-                                           &load->workers[i].session)) != CKR_OK)
+        if ((rv = load->p11->C_OpenSession(load->slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL,
+                                           NULL, &load->workers[i].session)) != CKR_OK)
             return failed("C_OpenSession", rv);
     }
+
     CK_SESSION_HANDLE session = load->workers[0].session;
-    if ((code = log_in(load, session, program->pin_file)) != CLI_OK || (code = find_key(load, session)) != CLI_OK ||
-        (code = make_object(load, session)) != CLI_OK)
+    if ((code = log_in(load, session, program->pin_file)) != CLI_OK ||
+        (code = find_key(load, session)) != CLI_OK || (code = make_object(load, session)) != CLI_OK)
         return code;
+
     for (unsigned i = 0; i < load->n; i++)
-        if (pthread_create(&load->workers[i].thread, NULL, i + 1 < load->n ? use_on : change_on, &load->workers[i]) !=
-            0)
+        if (pthread_create(&load->workers[i].thread, NULL, i + 1 < load->n ? use_on : change_on,
+                           &load->workers[i]) != 0)
             return failed("starting the load", CKR_HOST_MEMORY);
+
     *ret = load;
     return CLI_OK;
 }
@@ -197,13 +220,17 @@ void drill_load_stop(struct drill_load *load)
 {
     uint64_t value = 0;
     CK_ATTRIBUTE t = {CKA_VALUE, &value, sizeof(value)};
+
     atomic_store(&load->stop, true);
     for (unsigned i = 0; i < load->n; i++)
         pthread_join(load->workers[i].thread, NULL);
+
     CK_SESSION_HANDLE session = load->workers[0].session;
     CK_RV rv = load->p11->C_GetAttributeValue(session, load->object, &t, 1);
     if (rv != CKR_OK)
-        km_log(KM_LOG_ERROR, "drill: what was written cannot be read (CKR 0x%lx): counted as lost", rv);
+        km_log(KM_LOG_ERROR, "drill: what was written cannot be read (CKR 0x%lx): counted as lost",
+               rv);
+
     load->lost = value < load->acked ? (unsigned long)(load->acked - value) : 0;
     load->p11->C_DestroyObject(session, load->object);
 }

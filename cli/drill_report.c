@@ -14,8 +14,8 @@
 #define BIN_MS 100
 #define BINS_MAX 40000
 
-static const char *const kind_names[DRILL_KINDS] = {"key use", "changes"}, *const json_names[DRILL_KINDS] = {"use",
-                                                                                                             "change"};
+static const char *const kind_names[DRILL_KINDS] = {"key use", "changes"},
+                         *const json_names[DRILL_KINDS] = {"use", "change"};
 
 static double ms(uint64_t from_ns, uint64_t to_ns)
 {
@@ -24,7 +24,8 @@ static double ms(uint64_t from_ns, uint64_t to_ns)
 
 static int by_value(const void *a, const void *b)
 {
-    uint64_t x = *(const uint64_t *)a, y = *(const uint64_t *)b;
+    uint64_t x = *(const uint64_t *)a;
+    uint64_t y = *(const uint64_t *)b;
     return x < y ? -1 : x > y;
 }
 
@@ -36,19 +37,25 @@ static void *need(void *memory)
     exit(CLI_FAILED);
 }
 
-static void measure_kind(const struct drill_load *load, enum drill_kind kind, struct drill_result *result)
+static void measure_kind(const struct drill_load *load, enum drill_kind kind,
+                         struct drill_result *result)
 {
     const struct load_log *log;
-    size_t n = 0, max = 1;
+    size_t n = 0;
+    size_t max = 1;
+
     for (unsigned i = 0; (log = drill_load_log(load, i)); i++)
         max += log->n;
+
     /* when the good ones ended; how long each was */
-    uint64_t *good = need(calloc(max, sizeof(*good))), *took = need(calloc(max, sizeof(*took)));
+    uint64_t *good = need(calloc(max, sizeof(*good)));
+    uint64_t *took = need(calloc(max, sizeof(*took)));
     for (unsigned i = 0; (log = drill_load_log(load, i)); i++)
         for (size_t j = 0; j < log->n; j++) {
             const struct load_call *call = &log->calls[j];
             if (call->kind != kind)
                 continue;
+
             double long_ms = ms(call->start_ns, call->end_ns);
             result->kinds[kind].calls++;
             if (long_ms > result->kinds[kind].longest_ms)
@@ -58,12 +65,15 @@ static void measure_kind(const struct drill_load *load, enum drill_kind kind, st
                 good[n++] = call->end_ns;
                 continue;
             }
+
             result->kinds[kind].errors++;
             if (result->first_error == CKR_OK)
                 result->first_error = call->rv;
         }
+
     qsort(good, n, sizeof(*good), by_value);
     qsort(took, n, sizeof(*took), by_value);
+
     uint64_t last = result->start_ns;
     for (size_t i = 0; i <= n; i++) {
         uint64_t at = i < n ? good[i] : result->end_ns;
@@ -71,6 +81,7 @@ static void measure_kind(const struct drill_load *load, enum drill_kind kind, st
             result->kinds[kind].gap_ms = ms(last, at);
         last = at;
     }
+
     result->kinds[kind].p50_ms = n ? (double)took[n / 2] / 1e6 : 0;
     free(good);
     free(took);
@@ -87,11 +98,11 @@ void drill_measure(const struct drill_load *load, struct drill_result *result)
     for (int kind = 0; kind < DRILL_KINDS; kind++)
         measure_kind(load, (enum drill_kind)kind, result);
     result->lost = drill_load_lost(load);
-    result->is_met =
-        result->lost == 0 &&
-        result->kinds[DRILL_USE].errors + result->kinds[DRILL_CHANGE].errors <= result->objectives.errors &&
-        is_in_time(result, DRILL_USE, result->objectives.use_ms) &&
-        is_in_time(result, DRILL_CHANGE, result->objectives.change_ms);
+    result->is_met = result->lost == 0 &&
+                     result->kinds[DRILL_USE].errors + result->kinds[DRILL_CHANGE].errors <=
+                         result->objectives.errors &&
+                     is_in_time(result, DRILL_USE, result->objectives.use_ms) &&
+                     is_in_time(result, DRILL_CHANGE, result->objectives.change_ms);
 }
 
 /* The objective for failed calls; `any` is how text or JSON says that there is none. */
@@ -119,6 +130,7 @@ static const char *plural(const struct drill_result *r)
 void drill_print(const struct drill_result *r, bool is_json)
 {
     char when[32];
+
     strftime(when, sizeof(when), "%FT%TZ", gmtime(&r->time));
     if (is_json) {
         printf("{\n   \"drill\": \"%s\",\n   \"cluster\": ", r->drill);
@@ -127,22 +139,28 @@ void drill_print(const struct drill_result *r, bool is_json)
         cli_json_text(r->victims);
         printf(",\n   \"fault_s\": %.1f,\n", ms(r->fault_ns, r->undo_ns) / 1000);
         for (int i = 0; i < DRILL_KINDS; i++)
-            printf("   \"%s\": {\"calls\": %lu, \"errors\": %lu, \"rto_ms\": %.0f, \"longest_ms\": %.0f, \"p50_ms\": "
+            printf("   \"%s\": {\"calls\": %lu, \"errors\": %lu, \"rto_ms\": %.0f, \"longest_ms\": "
+                   "%.0f, \"p50_ms\": "
                    "%.2f},\n",
-                   json_names[i], r->kinds[i].calls, r->kinds[i].errors, r->kinds[i].gap_ms, r->kinds[i].longest_ms,
-                   r->kinds[i].p50_ms);
-        printf("   \"rpo_changes\": %lu,\n   \"objectives\": {\"errors\": %s, \"use_ms\": %u, \"change_ms\": %u},\n   "
+                   json_names[i], r->kinds[i].calls, r->kinds[i].errors, r->kinds[i].gap_ms,
+                   r->kinds[i].longest_ms, r->kinds[i].p50_ms);
+
+        printf("   \"rpo_changes\": %lu,\n   \"objectives\": {\"errors\": %s, \"use_ms\": %u, "
+               "\"change_ms\": %u},\n   "
                "\"met\": %s\n}\n",
                r->lost, errors_allowed(r, "null"), r->objectives.use_ms, r->objectives.change_ms,
                r->is_met ? "true" : "false");
         return;
     }
-    printf("%s, server%s %s, for %.1f s\n\n%-9s %9s %7s %9s %11s %9s\n", r->drill, plural(r), r->victims,
-           ms(r->fault_ns, r->undo_ns) / 1000, "", "calls", "errors", "RTO ms", "longest ms", "p50 ms");
+
+    printf("%s, server%s %s, for %.1f s\n\n%-9s %9s %7s %9s %11s %9s\n", r->drill, plural(r),
+           r->victims, ms(r->fault_ns, r->undo_ns) / 1000, "", "calls", "errors", "RTO ms",
+           "longest ms", "p50 ms");
     for (int i = 0; i < DRILL_KINDS; i++)
-        printf("%-9s %9lu %7lu %9.0f %11.0f %9.2f\n", kind_names[i], r->kinds[i].calls, r->kinds[i].errors,
-               r->kinds[i].gap_ms, r->kinds[i].longest_ms, r->kinds[i].p50_ms);
-    printf("\nRTO: the longest time without a success. RPO: %lu acknowledged changes lost.\n", r->lost);
+        printf("%-9s %9lu %7lu %9.0f %11.0f %9.2f\n", kind_names[i], r->kinds[i].calls,
+               r->kinds[i].errors, r->kinds[i].gap_ms, r->kinds[i].longest_ms, r->kinds[i].p50_ms);
+    printf("\nRTO: the longest time without a success. RPO: %lu acknowledged changes lost.\n",
+           r->lost);
     print_first_error(stdout, r);
     printf("%sObjectives (errors %s, key use %u ms, changes %u ms, nothing lost): %s\n",
            r->first_error != CKR_OK ? "\n" : "", errors_allowed(r, "any"), r->objectives.use_ms,
@@ -158,17 +176,19 @@ struct bin {
     double longest_ms;
 };
 
-static size_t fill_bins(const struct drill_load *load, const struct drill_result *r, enum drill_kind kind,
-                        struct bin *bins, size_t n)
+static size_t fill_bins(const struct drill_load *load, const struct drill_result *r,
+                        enum drill_kind kind, struct bin *bins, size_t n)
 {
     const struct load_log *log;
     unsigned most = 1;
+
     for (unsigned i = 0; (log = drill_load_log(load, i)); i++)
         for (size_t j = 0; j < log->n; j++) {
             const struct load_call *call = &log->calls[j];
             size_t at = (size_t)(ms(r->start_ns, call->end_ns) / BIN_MS);
             if (call->kind != kind || at >= n)
                 continue;
+
             *(call->rv == CKR_OK ? &bins[at].good : &bins[at].bad) += 1;
             double long_ms = ms(call->start_ns, call->end_ns);
             if (long_ms > bins[at].longest_ms)
@@ -176,57 +196,74 @@ static size_t fill_bins(const struct drill_load *load, const struct drill_result
             if (bins[at].good + bins[at].bad > most)
                 most = bins[at].good + bins[at].bad;
         }
+
     return most;
 }
 
 /* One panel: calls a second as bars, failed ones on top, in red. */
-static void plot(FILE *out, const struct drill_load *load, const struct drill_result *r, enum drill_kind kind, int top)
+static void plot(FILE *out, const struct drill_load *load, const struct drill_result *r,
+                 enum drill_kind kind, int top)
 {
     double total_ms = ms(r->start_ns, r->end_ns);
     size_t n = (size_t)(total_ms / BIN_MS) + 1;
+
     n = n > BINS_MAX ? BINS_MAX : n;
     struct bin *bins = need(calloc(n, sizeof(*bins)));
-    double most = (double)fill_bins(load, r, kind, bins, n), wide = (double)WIDTH / (double)n;
+    double most = (double)fill_bins(load, r, kind, bins, n);
+    double wide = (double)WIDTH / (double)n;
+
     fprintf(out,
-            "<text x='%d' y='%d' class='h'>%s a second%s</text><text x='%d' y='%d' text-anchor='end'>%.0f</text><text "
+            "<text x='%d' y='%d' class='h'>%s a second%s</text><text x='%d' y='%d' "
+            "text-anchor='end'>%.0f</text><text "
             "x='%d' y='%d' text-anchor='end'>0</text>\n",
             LEFT, top - 8, kind == DRILL_USE ? "Signatures" : "Changes",
-            r->kinds[kind].errors ? "<tspan class='b'>, failed ones in red</tspan>" : "", LEFT - 6, top + 10,
-            most * 1000 / BIN_MS, LEFT - 6, top + HEIGHT);
+            r->kinds[kind].errors ? "<tspan class='b'>, failed ones in red</tspan>" : "", LEFT - 6,
+            top + 10, most * 1000 / BIN_MS, LEFT - 6, top + HEIGHT);
     for (size_t i = 0; i < n; i++) {
-        double good = bins[i].good / most * HEIGHT, bad = bins[i].bad / most * HEIGHT, x = LEFT + (double)i * wide;
+        double good = bins[i].good / most * HEIGHT, bad = bins[i].bad / most * HEIGHT,
+               x = LEFT + (double)i * wide;
         if (bins[i].good)
             fprintf(out,
-                    "<rect x='%.1f' y='%.1f' width='%.2f' height='%.1f' class='g'><title>%.1f s: %u done, longest %.0f "
+                    "<rect x='%.1f' y='%.1f' width='%.2f' height='%.1f' class='g'><title>%.1f s: "
+                    "%u done, longest %.0f "
                     "ms</title></rect>\n",
-                    x, top + HEIGHT - good, wide, good, (double)i * BIN_MS / 1000, bins[i].good, bins[i].longest_ms);
+                    x, top + HEIGHT - good, wide, good, (double)i * BIN_MS / 1000, bins[i].good,
+                    bins[i].longest_ms);
         if (bins[i].bad)
-            fprintf(out,
-                    "<rect x='%.1f' y='%.1f' width='%.2f' height='%.1f' class='b'><title>%.1f s: %u "
-                    "failed</title></rect>\n",
-                    x, top + HEIGHT - good - bad, wide, bad, (double)i * BIN_MS / 1000, bins[i].bad);
+            fprintf(
+                out,
+                "<rect x='%.1f' y='%.1f' width='%.2f' height='%.1f' class='b'><title>%.1f s: %u "
+                "failed</title></rect>\n",
+                x, top + HEIGHT - good - bad, wide, bad, (double)i * BIN_MS / 1000, bins[i].bad);
     }
+
     fprintf(out, "<path d='M%d %dH%d' class='a'/>\n", LEFT, top + HEIGHT, LEFT + WIDTH);
     free(bins);
 }
 
-static void mark(FILE *out, const struct drill_result *r, uint64_t at_ns, const char *what, int bottom, bool is_left)
+static void mark(FILE *out, const struct drill_result *r, uint64_t at_ns, const char *what,
+                 int bottom, bool is_left)
 {
     double x = LEFT + ms(r->start_ns, at_ns) / ms(r->start_ns, r->end_ns) * WIDTH;
+
     fprintf(out,
-            "<path d='M%.1f 14V%d' class='m'/><text x='%.1f' y='12' text-anchor='%s' class='m'>%s, %.1f s</text>\n", x,
-            bottom, x, is_left ? "end" : "start", what, ms(r->start_ns, at_ns) / 1000);
+            "<path d='M%.1f 14V%d' class='m'/><text x='%.1f' y='12' text-anchor='%s' class='m'>%s, "
+            "%.1f s</text>\n",
+            x, bottom, x, is_left ? "end" : "start", what, ms(r->start_ns, at_ns) / 1000);
 }
 
 static const char style[] =
-    ":root{color-scheme:light dark}body{font:15px/1.5 system-ui,sans-serif;max-width:62em;margin:2em auto;padding:0 "
+    ":root{color-scheme:light dark}body{font:15px/1.5 "
+    "system-ui,sans-serif;max-width:62em;margin:2em auto;padding:0 "
     "1em}"
-    "h1{font-size:1.4em;margin-bottom:.2em}table{display:block;overflow-x:auto;border-collapse:collapse;margin:1.2em "
+    "h1{font-size:1.4em;margin-bottom:.2em}table{display:block;overflow-x:auto;border-collapse:"
+    "collapse;margin:1.2em "
     "0}td,th{white-space:nowrap;padding:.25em 1.2em .25em 0;text-align:right}"
     "td:first-child,th:first-child{text-align:left}th{font-weight:600;border-bottom:1px solid "
     "#8886}.ok{color:#18794e}.no{color:#c62828}"
     "svg{width:100%;height:auto}svg "
-    "text{font-size:12px;fill:currentColor}text.h{font-weight:600}.g{fill:#4c86c6}.b{fill:#d32f2f}.a{stroke:"
+    "text{font-size:12px;fill:currentColor}text.h{font-weight:600}.g{fill:#4c86c6}.b{fill:#d32f2f}."
+    "a{stroke:"
     "currentColor;opacity:.5}"
     "path.m{stroke:#d9822b;stroke-dasharray:4 "
     "3}text.m{fill:#d9822b}@media(prefers-color-scheme:dark){.ok{color:#5bd69a}.no{color:#ff8a80}}";
@@ -241,15 +278,19 @@ static void put_escaped(FILE *out, const char *text)
     }
 }
 
-enum cli_exit drill_write_page(const struct drill_load *load, const struct drill_result *r, const char *path)
+enum cli_exit drill_write_page(const struct drill_load *load, const struct drill_result *r,
+                               const char *path)
 {
     FILE *out = fopen(path, "w");
     char when[32];
-    int top = 44, bottom = top + 2 * HEIGHT + GAP;
+    int top = 44;
+    int bottom = top + 2 * HEIGHT + GAP;
+
     if (!out) {
         km_log(KM_LOG_ERROR, "%s: %s", path, strerror(errno));
         return CLI_FAILED;
     }
+
     fprintf(out,
             "<!doctype html><html lang='en'><meta charset='utf-8'><meta name='viewport' "
             "content='width=device-width'><title>keymoot drill: %s</title><style>%s</style>\n",
@@ -260,31 +301,38 @@ enum cli_exit drill_write_page(const struct drill_load *load, const struct drill
     fputs("</h1><p>Cluster ", out);
     put_escaped(out, r->cluster);
     fprintf(out, ", %s. The fault lasted %.1f s. Objectives: <b class='%s'>%s</b></p>\n", when,
-            ms(r->fault_ns, r->undo_ns) / 1000, r->is_met ? "ok" : "no", r->is_met ? "met" : "not met");
-    fprintf(out, "<svg viewBox='0 0 %d %d' role='img' aria-label='calls a second over time'>\n", LEFT + WIDTH + 10,
-            bottom + 24);
+            ms(r->fault_ns, r->undo_ns) / 1000, r->is_met ? "ok" : "no",
+            r->is_met ? "met" : "not met");
+    fprintf(out, "<svg viewBox='0 0 %d %d' role='img' aria-label='calls a second over time'>\n",
+            LEFT + WIDTH + 10, bottom + 24);
     plot(out, load, r, DRILL_USE, top);
     plot(out, load, r, DRILL_CHANGE, top + HEIGHT + GAP);
     mark(out, r, r->fault_ns, "fault", bottom, true);
     mark(out, r, r->undo_ns, "ended", bottom, false);
+
     double total_s = ms(r->start_ns, r->end_ns) / 1000;
     int step = total_s > 12 ? (int)(total_s / 12) + 1 : 1;
     for (int s = 0; s <= total_s; s += step)
-        fprintf(out, "<text x='%.1f' y='%d' text-anchor='middle'>%d s</text>\n", LEFT + s / total_s * WIDTH,
-                bottom + 18, s);
-    fputs("</svg><table><tr><th><th>calls<th>failed<th>RTO<th>longest call<th>median<th>allowed\n", out);
+        fprintf(out, "<text x='%.1f' y='%d' text-anchor='middle'>%d s</text>\n",
+                LEFT + s / total_s * WIDTH, bottom + 18, s);
+
+    fputs("</svg><table><tr><th><th>calls<th>failed<th>RTO<th>longest call<th>median<th>allowed\n",
+          out);
     for (int i = 0; i < DRILL_KINDS; i++)
-        fprintf(out, "<tr><td>%s<td>%lu<td>%lu<td>%.0f ms<td>%.0f ms<td>%.2f ms<td>%u ms\n", kind_names[i],
-                r->kinds[i].calls, r->kinds[i].errors, r->kinds[i].gap_ms, r->kinds[i].longest_ms, r->kinds[i].p50_ms,
+        fprintf(out, "<tr><td>%s<td>%lu<td>%lu<td>%.0f ms<td>%.0f ms<td>%.2f ms<td>%u ms\n",
+                kind_names[i], r->kinds[i].calls, r->kinds[i].errors, r->kinds[i].gap_ms,
+                r->kinds[i].longest_ms, r->kinds[i].p50_ms,
                 i == DRILL_USE ? r->objectives.use_ms : r->objectives.change_ms);
     fprintf(out,
-            "</table><p>RTO: the longest time without a success. RPO: %lu acknowledged changes lost. Failed calls "
+            "</table><p>RTO: the longest time without a success. RPO: %lu acknowledged changes "
+            "lost. Failed calls "
             "allowed: %s. ",
             r->lost, errors_allowed(r, "any"));
     print_first_error(out, r);
     fputs("</p></html>\n", out);
     if (fclose(out) == 0)
         return CLI_OK;
+
     km_log(KM_LOG_ERROR, "%s: %s", path, strerror(errno));
     return CLI_FAILED;
 }

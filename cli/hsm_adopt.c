@@ -47,6 +47,7 @@ static bool is_selected(const struct adoption *adoption, const Kmw__HsmObject *o
         return object->kind == KMW__HSM_OBJECT__KIND__FOREIGN;
     if (adoption->label && !equals(&object->cka_label, adoption->label, strlen(adoption->label)))
         return false;
+
     return !adoption->id_text || equals(&object->id, adoption->id, adoption->id_len);
 }
 
@@ -65,7 +66,8 @@ static void add_row(struct cli_table *table, const Kmw__HsmObject *object, const
 {
     char fingerprint[KM_HEX_SIZE(16)];
 
-    km_hex_encode(reply->fingerprint.data, reply->fingerprint.len, fingerprint, sizeof(fingerprint));
+    km_hex_encode(reply->fingerprint.data, reply->fingerprint.len, fingerprint,
+                  sizeof(fingerprint));
     key_name_cells(table, &object->id, &object->cka_label, object->class_, object->key_type);
     cli_table_cell(table, "%s", result);
     servers_cell(table, reply->holders, reply->n_holders);
@@ -73,7 +75,8 @@ static void add_row(struct cli_table *table, const Kmw__HsmObject *object, const
     cli_table_cell(table, "%s", fingerprint);
 }
 
-static void report(struct cli_table *table, const Kmw__HsmAdopt *body, const Kmw__HsmAdoptReply *reply)
+static void report(struct cli_table *table, const Kmw__HsmAdopt *body,
+                   const Kmw__HsmAdoptReply *reply)
 {
     const char *result = body->dry_run ? "would adopt" : "adopted";
 
@@ -89,10 +92,12 @@ static void report(struct cli_table *table, const Kmw__HsmAdopt *body, const Kmw
                        "destroy it in the token and adopt it again");
     if (reply->shares_label)
         hsm_object_log(KM_LOG_WARN, body->object,
-                       "the token has another object with this label; rename one, or select by id in applications");
+                       "the token has another object with this label; rename one, or select by id "
+                       "in applications");
 }
 
-static enum cli_exit adopt_one(struct km_client *client, struct adoption *adoption, struct cli_table *table)
+static enum cli_exit adopt_one(struct km_client *client, struct adoption *adoption,
+                               struct cli_table *table)
 {
     static const Kmw__HsmAdoptReply nothing = KMW__HSM_ADOPT_REPLY__INIT;
     char why[CLUSTER_WHY_LEN] = "the server's reply is not the result of an adoption";
@@ -137,8 +142,10 @@ static enum cli_exit adopt_selected(const struct hsm_objects *objects, struct ad
     if (adoption->body.object) {
         cli_table_print(table, false /* is_bare */);
     } else {
-        km_log(KM_LOG_ERROR, "this server's HSM has no matching private key, secret key or certificate; "
-                             "--all --dry-run lists foreign objects, `keymoot hsm orphans` those of other histories");
+        km_log(KM_LOG_ERROR,
+               "this server's HSM has no matching private key, secret key or certificate; "
+               "--all --dry-run lists foreign objects, `keymoot hsm orphans` those of other "
+               "histories");
         result = CLI_FAILED;
     }
 
@@ -151,7 +158,8 @@ static bool read_public_key(const char *path, ProtobufCBinaryData *ret)
 {
     BIO *file = BIO_new_file(path, "r");
     long len = 0;
-    bool is_read = file && PEM_bytes_read_bio(&ret->data, &len, NULL, PEM_STRING_PUBLIC, file, NULL, NULL) == 1;
+    bool is_read = file && PEM_bytes_read_bio(&ret->data, &len, NULL, PEM_STRING_PUBLIC, file, NULL,
+                                              NULL) == 1;
 
     BIO_free(file);
     ret->len = (size_t)len;
@@ -168,10 +176,12 @@ static bool parse_selection(struct adoption *adoption)
         km_log(KM_LOG_ERROR, "select objects either with --label or --id, or with --all");
         return false;
     }
+
     if (id && id[0] && !key_read_hex(id, adoption->id, ID_MAX, &adoption->id_len)) {
         km_log(KM_LOG_ERROR, "--id takes the object's CKA_ID in hexadecimal, not '%s'", id);
         return false;
     }
+
     return true;
 }
 
@@ -184,31 +194,37 @@ enum cli_exit cli_hsm_adopt(const struct cli_command *self, int argc, char **arg
     bool dry_run = false;
     const struct cli_option options[] = {
         HSM_CONFIG_OPTION(&config),
-        {"token", CLI_TEXT, &token, "LABEL", .help = "the keymoot token that gets the objects", .is_required = true},
-        {"label", CLI_TEXT, &adoption.label, "LABEL", .help = "adopt the objects with this CKA_LABEL"},
+        {"token", CLI_TEXT, &token, "LABEL", .help = "the keymoot token that gets the objects",
+         .is_required = true},
+        {"label", CLI_TEXT, &adoption.label, "LABEL",
+         .help = "adopt the objects with this CKA_LABEL"},
         {"id", CLI_TEXT, &adoption.id_text, "HEX", .help = "adopt the objects with this CKA_ID"},
-        {"all", CLI_FLAG, &adoption.is_all, NULL, .help = "adopt all objects that keymoot did not create"},
+        {"all", CLI_FLAG, &adoption.is_all, NULL,
+         .help = "adopt all objects that keymoot did not create"},
         {"public-key", CLI_TEXT, &public_key, "FILE",
          .help = "the PEM public key of an EdDSA key that has none in the HSM"},
         {"dry-run", CLI_FLAG, &dry_run, NULL, .help = "show what would be done and change nothing"},
         CLI_JSON_OPTION(&adoption.is_json),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Run it on one running server whose HSM has the objects. They are not changed, and keymoot never deletes "
-        "them.\n"
-        "Every user of the token can then use the keys. Repeat the command to see which servers hold each key now.",
-        "--config /etc/keymoot/server.conf --token web --label www"};
+    const struct cli_usage usage = {options,
+                                    "Run it on one running server whose HSM has the objects. They "
+                                    "are not changed, and keymoot never deletes "
+                                    "them.\n"
+                                    "Every user of the token can then use the keys. Repeat the "
+                                    "command to see which servers hold each key now.",
+                                    "--config /etc/keymoot/server.conf --token web --label www"};
     struct hsm_objects objects;
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
     if (!parse_selection(&adoption))
         return CLI_USAGE;
     if (public_key && !read_public_key(public_key, &adoption.body.public_key))
         return CLI_FAILED;
+
     adoption.body.dry_run = dry_run;
 
     code = hsm_objects_open(config, 0, &objects);

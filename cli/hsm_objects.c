@@ -18,11 +18,12 @@ struct identity {
     char *address;
 };
 
-#define SETTING(text, type, field)                                                                                     \
-    {                                                                                                                  \
-        .section = "default", .key = text, .kind = type, .offset = offsetof(struct identity, field),                   \
-        .is_required = true                                                                                            \
-    }
+#define SETTING(text, type, field)               \
+    {.section = "default",                       \
+     .key = text,                                \
+     .kind = type,                               \
+     .offset = offsetof(struct identity, field), \
+     .is_required = true}
 
 static const struct km_conf_row settings[] = {
     SETTING("cluster", KM_CONF_STRING, client.cluster),
@@ -44,12 +45,14 @@ static enum cli_exit open_client(const char *config, struct km_client **ret)
     struct km_error error = {0};
 
     if (km_conf_read_subset(config, settings, &self, &error) != KM_OK) {
-        km_log(KM_LOG_ERROR, "%s; this command needs the server.conf of a server with an HSM", error.reason);
+        km_log(KM_LOG_ERROR, "%s; this command needs the server.conf of a server with an HSM",
+               error.reason);
         return CLI_CONF;
     }
 
     snprintf(server->name, sizeof(server->name), "%s", self.name);
     snprintf(server->address, sizeof(server->address), "%s", self.address);
+
     enum km_err err = km_client_new(&self.client, ret, &error);
     if (err)
         km_log(KM_LOG_ERROR, "%s: %s", config, error.reason);
@@ -61,7 +64,9 @@ static enum cli_exit open_client(const char *config, struct km_client **ret)
 /* Moves the objects out of `page`. */
 static enum cli_exit take_page(Kmw__HsmListReply *page, struct hsm_objects *objects)
 {
-    Kmw__HsmObject **list = realloc(objects->list, (objects->n + page->n_objects + 1) * sizeof(*list));
+    Kmw__HsmObject **list =
+        realloc(objects->list, (objects->n + page->n_objects + 1) * sizeof(*list));
+
     if (!list) {
         km_log(KM_LOG_ERROR, "out of memory");
         return CLI_FAILED;
@@ -93,6 +98,7 @@ enum cli_exit hsm_objects_open(const char *config, unsigned min_age_s, struct hs
             km_log(KM_LOG_ERROR, "the server's reply is not a list of HSM objects");
             code = CLI_FAILED;
         }
+
         if (code == CLI_OK) {
             list.after = reply->hsm_list->next;
             code = take_page(reply->hsm_list, ret);
@@ -102,6 +108,7 @@ enum cli_exit hsm_objects_open(const char *config, unsigned min_age_s, struct hs
         if (list.after == 0)
             break;
     }
+
     return code;
 }
 
@@ -119,6 +126,6 @@ void hsm_object_log(enum km_log_level level, const Kmw__HsmObject *object, const
     char id[KM_HEX_SIZE(64)];
 
     km_hex_encode(object->id.data, object->id.len, id, sizeof(id));
-    km_log(level, "object '%.*s' (id %s): %s", (int)label->len, label->len ? (const char *)label->data : "",
-           id[0] ? id : "empty", text);
+    km_log(level, "object '%.*s' (id %s): %s", (int)label->len,
+           label->len ? (const char *)label->data : "", id[0] ? id : "empty", text);
 }

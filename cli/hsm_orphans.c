@@ -25,7 +25,8 @@ static const struct category {
     {KMW__HSM_OBJECT__KIND__RECENT, "kept: recent",
      "A recent key may still be in the process of creation; see --min-age."},
     {KMW__HSM_OBJECT__KIND__OTHER_HISTORY, "kept: other history",
-     "A key of another history was created before a restore or recover, and another backup may need it.\n"
+     "A key of another history was created before a restore or recover, and another backup may "
+     "need it.\n"
      "`keymoot hsm adopt --token LABEL --id ID` makes it usable again."},
 };
 #define N_CATEGORIES (sizeof(categories) / sizeof(categories[0]))
@@ -41,7 +42,8 @@ static const struct category *category_of(const Kmw__HsmObject *object)
 /* Returns the number of orphans. */
 static size_t print_objects(const struct hsm_objects *objects)
 {
-    struct cli_table *table = cli_table_new("objects", columns, sizeof(columns) / sizeof(columns[0]), false);
+    struct cli_table *table =
+        cli_table_new("objects", columns, sizeof(columns) / sizeof(columns[0]), false);
     size_t counts[N_CATEGORIES] = {0};
     size_t n_orphans = 0;
     bool is_empty = true;
@@ -68,6 +70,7 @@ static size_t print_objects(const struct hsm_objects *objects)
         else if (counts[i] > 0)
             puts(categories[i].why_kept);
     }
+
     return n_orphans;
 }
 
@@ -113,19 +116,21 @@ enum cli_exit cli_hsm_orphans(const struct cli_command *self, int argc, char **a
     const struct cli_option options[] = {
         HSM_CONFIG_OPTION(&config),
         {"remove", CLI_FLAG, &removes, NULL, .help = "destroy the orphans"},
-        {"min-age", CLI_NUMBER, &min_age_s, "SECONDS", .help = "keep keys younger than this (default 3600)",
-         .max = UINT_MAX},
+        {"min-age", CLI_NUMBER, &min_age_s, "SECONDS",
+         .help = "keep keys younger than this (default 3600)", .max = UINT_MAX},
         CLI_CONFIRM_OPTIONS(&confirm),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Orphans are transport keys of unfinished joins, and native keys whose record was destroyed or never written.\n"
-        "Adopted keys, and keys from before a restore, are never orphans. The server must be running.",
-        "--config /etc/keymoot/server.conf"};
+    const struct cli_usage usage = {options,
+                                    "Orphans are transport keys of unfinished joins, and native "
+                                    "keys whose record was destroyed or never written.\n"
+                                    "Adopted keys, and keys from before a restore, are never "
+                                    "orphans. The server must be running.",
+                                    "--config /etc/keymoot/server.conf"};
     struct hsm_objects objects;
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
 
@@ -134,13 +139,15 @@ enum cli_exit cli_hsm_orphans(const struct cli_command *self, int argc, char **a
         goto out;
 
     size_t n_orphans = print_objects(&objects);
-    printf("Orphans: %zu%s\n", n_orphans, n_orphans > 0 && !removes ? "; --remove destroys them" : "");
+    printf("Orphans: %zu%s\n", n_orphans,
+           n_orphans > 0 && !removes ? "; --remove destroys them" : "");
     if (n_orphans == 0 || !removes)
         goto out;
 
     code = cli_confirm(&confirm, "Destroy these orphans in the HSM?");
     if (code == CLI_GO)
         code = remove_orphans(&objects, min_age_s);
+
 out:
     hsm_objects_close(&objects);
     return code;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot hsm retire and keymoot hsm reset: the commands that end the use of key sets. The servers check
- * the preconditions; this file shows the consequences and asks.
+ * keymoot hsm retire and keymoot hsm reset: the commands that end the use of key sets. The servers
+ * check the preconditions; this file shows the consequences and asks.
  */
 #include "cli/cluster.h"
 
@@ -36,6 +36,7 @@ static enum cli_exit run(const struct cli_command *self, int argc, char **argv, 
     Kmw__Reply *reply = NULL;
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
 
@@ -99,13 +100,17 @@ static bool print_old_sets(const Kmw__HsmSurveyReply *survey)
             printf("Retire key set %u.\n", set->number);
             is_any = true;
         }
+
         for (size_t j = 0; j < survey->n_hsms; j++) {
             if (is_state_known(survey->hsms[j]) && !has_set(survey->hsms[j], set->number))
                 continue;
-            printf("Destroy key set %u in the HSM of server %s.\n", set->number, survey->hsms[j]->server);
+
+            printf("Destroy key set %u in the HSM of server %s.\n", set->number,
+                   survey->hsms[j]->server);
             is_any = true;
         }
     }
+
     return is_any;
 }
 
@@ -151,10 +156,12 @@ static enum cli_exit destroy_everywhere(const struct command *command, Kmw__Requ
         if (cluster_tell_server(command->config, server, request, why, &reply) == CLI_OK) {
             printf("server %s: the retired key sets are destroyed\n", server->name);
         } else {
-            km_log(KM_LOG_ERROR, "server %s may still have retired key sets: %s; repeat this command", server->name,
-                   why);
+            km_log(KM_LOG_ERROR,
+                   "server %s may still have retired key sets: %s; repeat this command",
+                   server->name, why);
             code = CLI_FAILED;
         }
+
         kmw__reply__free_unpacked(reply, NULL);
     }
 
@@ -173,12 +180,14 @@ static enum cli_exit retire(const struct command *command)
     body.current = listed->sets[listed->n_sets - 1]->number;
     request.op_case = KMW__REQUEST__OP_HSM_RETIRE;
     request.hsm_retire = &body;
+
     enum cli_exit code = needs_commit ? send_request(command, &request) : CLI_OK;
     if (code != CLI_OK)
         return code;
 
     if (!print_old_sets(command->survey))
         return report_nothing_to_retire(command->survey, body.current);
+
     printf("All backups and applications' session keys that need these sets become unusable.\n"
            "After a restore, that can include backups newer than the restored one.\n"
            "Spare HSMs must have key set %u: check each with keymoot backup verify first.\n",
@@ -199,11 +208,12 @@ static enum cli_exit retire(const struct command *command)
 
 enum cli_exit cli_hsm_retire(const struct cli_command *self, int argc, char **argv)
 {
-    return run(
-        self, argc, argv,
-        "The last step of `keymoot hsm rotate`. Every key must have moved to the new set, every HSM must have it,\n"
-        "and there must be a backup since then. Needs an operator's certificate. Repeat it after an interruption.",
-        retire);
+    return run(self, argc, argv,
+               "The last step of `keymoot hsm rotate`. Every key must have moved to the new set, "
+               "every HSM must have it,\n"
+               "and there must be a backup since then. Needs an operator's certificate. Repeat it "
+               "after an interruption.",
+               retire);
 }
 
 /* --- reset --- */
@@ -216,7 +226,9 @@ static enum cli_exit reset(const struct command *command)
 
     for (size_t i = 0; i < listed->n_sets; i++) {
         if (listed->sets[i]->records > 0) {
-            km_log(KM_LOG_ERROR, "%" PRIu64 " keys need key set %u; join an HSM that has it, or destroy them first",
+            km_log(KM_LOG_ERROR,
+                   "%" PRIu64
+                   " keys need key set %u; join an HSM that has it, or destroy them first",
                    listed->sets[i]->records, listed->sets[i]->number);
             return CLI_FAILED;
         }
@@ -224,7 +236,8 @@ static enum cli_exit reset(const struct command *command)
 
     for (size_t i = 0; i < listed->n_sets; i++)
         printf("Remove key set %u from the log.\n", listed->sets[i]->number);
-    printf("No HSM is changed. The cluster then takes the key sets of the first HSM that has any.\n");
+    printf(
+        "No HSM is changed. The cluster then takes the key sets of the first HSM that has any.\n");
 
     enum cli_exit code = cli_confirm(&command->confirm, "Forget these key sets?");
     if (code != CLI_GO)
@@ -238,7 +251,8 @@ static enum cli_exit reset(const struct command *command)
 enum cli_exit cli_hsm_reset(const struct cli_command *self, int argc, char **argv)
 {
     return run(self, argc, argv,
-               "To start again with new HSMs or another mode. Refused while any stored key needs a key set.\n"
+               "To start again with new HSMs or another mode. Refused while any stored key needs a "
+               "key set.\n"
                "Needs an operator's certificate.",
                reset);
 }

@@ -60,18 +60,22 @@ bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len)
     size_t len = strlen(text);
     if (len == 0 || len % 2 != 0 || len / 2 > max || !km_hex_decode(text, ret, len / 2))
         return false;
+
     *ret_len = len / 2;
     return true;
 }
 
 /* The attributes that the choice asks for; false, with a line in the log, if one cannot be read. */
-static bool put_choice(const struct key_choice *choice, Kmw__Template *template, Kmw__Attr *attrs, uint8_t id[ID_MAX])
+static bool put_choice(const struct key_choice *choice, Kmw__Template *template, Kmw__Attr *attrs,
+                       uint8_t id[ID_MAX])
 {
     size_t len = 0;
+
     if (choice->id && !key_read_hex(choice->id, id, ID_MAX, &len)) {
         km_log(KM_LOG_ERROR, "--id takes the key's CKA_ID in hexadecimal, not '%s'", choice->id);
         return false;
     }
+
     const struct {
         CK_ATTRIBUTE_TYPE type;
         const void *data;
@@ -81,15 +85,18 @@ static bool put_choice(const struct key_choice *choice, Kmw__Template *template,
         {CKA_LABEL, choice->label, choice->label ? strlen(choice->label) : 0},
         {CKA_UNIQUE_ID, choice->object, choice->object ? strlen(choice->object) : 0},
     };
+
     for (size_t i = 0; i < sizeof(given) / sizeof(given[0]); i++) {
         if (!given[i].data)
             continue;
+
         Kmw__Attr *attr = &attrs[template->n_attrs];
         kmw__attr__init(attr);
         attr->type = given[i].type;
         attr->value = (ProtobufCBinaryData){given[i].len, (uint8_t *)(uintptr_t)given[i].data};
         template->attrs[template->n_attrs++] = attr;
     }
+
     return true;
 }
 
@@ -99,13 +106,16 @@ static void add_page(struct key_list *list, Kmw__Reply *reply)
     const Kmw__KeyListReply *page = reply->key_list;
     Kmw__Reply **replies = realloc(list->replies, (list->n_replies + 1) * sizeof(*replies));
     Kmw__KeyInfo **keys = realloc(list->keys, (list->n + page->n_keys + 1) * sizeof(*keys));
+
     if (!replies || !keys) {
         km_log(KM_LOG_ERROR, "out of memory");
         exit(CLI_FAILED);
     }
+
     list->replies = replies;
     list->keys = keys;
     list->replies[list->n_replies++] = reply;
+
     for (size_t i = 0; i < page->n_keys; i++)
         list->keys[list->n++] = page->keys[i];
 }
@@ -125,6 +135,7 @@ enum cli_exit key_find_token(struct km_client *client, const char *label, uint8_
     Kmw__TokenInfo *token = NULL;
 
     enum cli_exit code = cluster_find_token(client, label, &tokens, &token);
+
     if (code != CLI_OK)
         return code;
 
@@ -133,39 +144,48 @@ enum cli_exit key_find_token(struct km_client *client, const char *label, uint8_
     return CLI_OK;
 }
 
-enum cli_exit key_find(struct km_client *client, const struct key_choice *choice, uint8_t ret_token[16],
-                       struct key_list *ret)
+enum cli_exit key_find(struct km_client *client, const struct key_choice *choice,
+                       uint8_t ret_token[16], struct key_list *ret)
 {
     Kmw__Template template = KMW__TEMPLATE__INIT;
-    Kmw__Attr attrs[3], *pointers[3];
+    Kmw__Attr attrs[3];
+    Kmw__Attr *pointers[3];
     Kmw__KeyList list = KMW__KEY_LIST__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     uint8_t id[ID_MAX];
+
     template.attrs = pointers;
     if (!put_choice(choice, &template, attrs, id))
         return CLI_USAGE;
+
     enum cli_exit code = key_find_token(client, choice->token, ret_token);
     if (code != CLI_OK)
         return code;
+
     list.template_ = &template;
     request.op_case = KMW__REQUEST__OP_KEY_LIST;
     request.key_list = &list;
     request.token = (ProtobufCBinaryData){16, ret_token};
+
     do {
         Kmw__Reply *reply = NULL;
         code = cluster_ask(client, &request, NULL, &reply);
         if (code == CLI_OK && !reply->key_list) {
-            km_log(KM_LOG_ERROR, "the server's answer is not the one to this question: is it another version?");
+            km_log(KM_LOG_ERROR,
+                   "the server's answer is not the one to this question: is it another version?");
             kmw__reply__free_unpacked(reply, NULL);
             code = CLI_FAILED;
         }
+
         if (code != CLI_OK) {
             key_list_free(ret);
             return code;
         }
+
         list.after = reply->key_list->next;
         add_page(ret, reply);
     } while (list.after.len > 0);
+
     return CLI_OK;
 }
 
@@ -177,6 +197,7 @@ static const char *type_name(uint64_t type)
         if (types[i].type == type)
             return types[i].name;
     }
+
     return "other";
 }
 
@@ -187,12 +208,13 @@ static void hex_cell(struct cli_table *table, const ProtobufCBinaryData *data)
     cli_table_cell(table, "%s", text);
 }
 
-void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id, const ProtobufCBinaryData *label,
-                    uint64_t class, uint64_t key_type)
+void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
+                    const ProtobufCBinaryData *label, uint64_t class, uint64_t key_type)
 {
     static const char *const classes[] = {
-        [CKO_DATA] = "data",           [CKO_CERTIFICATE] = "certificate", [CKO_PUBLIC_KEY] = "public",
-        [CKO_PRIVATE_KEY] = "private", [CKO_SECRET_KEY] = "secret",
+        [CKO_DATA] = "data",         [CKO_CERTIFICATE] = "certificate",
+        [CKO_PUBLIC_KEY] = "public", [CKO_PRIVATE_KEY] = "private",
+        [CKO_SECRET_KEY] = "secret",
     };
 
     hex_cell(table, id);
@@ -203,15 +225,20 @@ void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id, cons
 
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
 {
-    struct cli_table *table = cli_table_new("keys", columns, sizeof(columns) / sizeof(columns[0]), is_json);
+    struct cli_table *table =
+        cli_table_new("keys", columns, sizeof(columns) / sizeof(columns[0]), is_json);
+
     for (size_t i = 0; i < n; i++) {
         const Kmw__KeyInfo *key = keys[i];
-        const char *state = (unsigned)key->state < sizeof(states) / sizeof(states[0]) ? states[key->state] : "unknown";
+        const char *state = (unsigned)key->state < sizeof(states) / sizeof(states[0])
+                                ? states[key->state]
+                                : "unknown";
         time_t since = (time_t)(key->since_ms / 1000);
         struct tm utc;
         char date[32] = "";
         if (gmtime_r(&since, &utc))
             strftime(date, sizeof(date), "%Y-%m-%dT%H:%M:%SZ", &utc);
+
         key_name_cells(table, &key->cka_id, &key->label, key->class_, key->key_type);
         cli_table_cell(table, "%s%s", state, key->may_process ? ", may process" : "");
         cli_table_cell(table, "%s", date);
@@ -220,9 +247,11 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
             cli_table_cell(table, "%u", key->key_set);
         else
             cli_table_cell(table, "%s", "");
+
         hex_cell(table, &key->id);
         hex_cell(table, &key->fingerprint);
     }
+
     if (n > 0)
         cli_table_print(table, false /* bare */);
     else

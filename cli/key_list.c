@@ -20,16 +20,19 @@ enum cli_exit cli_key_list(const struct cli_command *self, int argc, char **argv
     const struct cli_usage usage = {options, "It needs an operator's or an officer's certificate.",
                                     "--token web --config operator.conf"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
 
     struct km_client *client = NULL;
     struct key_list list = {0};
     uint8_t token[16];
+
     if ((code = cluster_open(config, deadline_s, &client)) != CLI_OK)
         return code;
     if ((code = key_find(client, &choice, token, &list)) == CLI_OK)
         key_print(list.keys, list.n, is_json);
+
     key_list_free(&list);
     km_client_free(client);
     return code;

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot key suspend, resume and revoke. They return once the new state is in effect on every server.
+ * keymoot key suspend, resume and revoke. They return once the new state is in effect on every
+ * server.
  */
 #include "cli/key.h"
 
@@ -11,11 +12,13 @@
 
 #define FINGERPRINT_LEN 16
 #define KEYS_MAX 64 /* of one change */
-#define STATE_TEXT                                                                                                     \
-    "Everything on the token that holds the same key changes with it: the other half of a pair, and copies, however "  \
-    "they were made. "                                                                                                 \
-    "The command lists them. It returns when no server uses the key any more; keys that programs derived from it in "  \
-    "their sessions "                                                                                                  \
+#define STATE_TEXT                                                                                 \
+    "Everything on the token that holds the same key changes with it: the other half of a pair, "  \
+    "and copies, however "                                                                         \
+    "they were made. "                                                                             \
+    "The command lists them. It returns when no server uses the key any more; keys that programs " \
+    "derived from it in "                                                                          \
+    "their sessions "                                                                              \
     "stop, too. It needs an operator's or an officer's certificate."
 
 struct options {
@@ -57,7 +60,8 @@ static bool has_only_public_keys(const struct key_list *list)
 }
 
 /* Refuses a selection that a client may have steered to another key. */
-static enum cli_exit check_selection(const struct key_choice *choice, const struct key_list *list, bool is_json)
+static enum cli_exit check_selection(const struct key_choice *choice, const struct key_list *list,
+                                     bool is_json)
 {
     const char *fault = NULL;
 
@@ -77,10 +81,11 @@ static enum cli_exit check_selection(const struct key_choice *choice, const stru
         return CLI_OK;
 
     key_print(list->keys, list->n, is_json);
-    km_log(KM_LOG_ERROR,
-           "%s, so nothing was changed; choose with --fingerprint or --object. Go by the private or "
-           "secret key in `keymoot key list`: a client needs no PIN to label a public key",
-           fault);
+    km_log(
+        KM_LOG_ERROR,
+        "%s, so nothing was changed; choose with --fingerprint or --object. Go by the private or "
+        "secret key in `keymoot key list`: a client needs no PIN to label a public key",
+        fault);
     return CLI_REFUSED;
 }
 
@@ -92,11 +97,13 @@ static bool is_affected(const Kmw__KeyInfo *key, const Kmw__KeySetState *body)
     for (size_t i = 0; i < body->n_ids; i++)
         if (is_equal(key->id, body->ids[i]))
             return true;
+
     return false;
 }
 
-/* Shows every object that a revocation would affect, copies included, and asks. That takes a listing of
- * the whole token, which must not delay a revocation with --yes; its result names the same objects. */
+/* Shows every object that a revocation would affect, copies included, and asks. That takes a
+ * listing of the whole token, which must not delay a revocation with --yes; its result names the
+ * same objects. */
 static enum cli_exit confirm_revocation(struct km_client *client, const struct options *opt,
                                         const Kmw__KeySetState *body)
 {
@@ -116,7 +123,9 @@ static enum cli_exit confirm_revocation(struct km_client *client, const struct o
         if (is_affected(list.keys[i], body))
             list.keys[n++] = list.keys[i];
 
-    fprintf(stderr, "These objects on token '%s' would be revoked. This cannot be undone; `keymoot key suspend` can.\n",
+    fprintf(stderr,
+            "These objects on token '%s' would be revoked. This cannot be undone; `keymoot key "
+            "suspend` can.\n",
             opt->choice.token);
     key_print(list.keys, n, opt->is_json);
     key_list_free(&list);
@@ -129,7 +138,8 @@ static enum cli_exit change(struct km_client *client, const struct options *opt,
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
-    if (body.state == KMW__KEY_STATE__KEY_DEACTIVATED || body.state == KMW__KEY_STATE__KEY_COMPROMISED) {
+    if (body.state == KMW__KEY_STATE__KEY_DEACTIVATED ||
+        body.state == KMW__KEY_STATE__KEY_COMPROMISED) {
         enum cli_exit answer = confirm_revocation(client, opt, &body);
         if (answer != CLI_GO)
             return answer;
@@ -138,6 +148,7 @@ static enum cli_exit change(struct km_client *client, const struct options *opt,
     request.op_case = KMW__REQUEST__OP_KEY_STATE;
     request.key_state = &body;
     request.token = (ProtobufCBinaryData){16, token};
+
     enum cli_exit code = cluster_change(client, &request, &reply);
     if (code != CLI_OK)
         return code;
@@ -145,21 +156,24 @@ static enum cli_exit change(struct km_client *client, const struct options *opt,
         const Kmw__KeyListReply *done = reply->key_list;
         key_print(done->keys, done->n_keys, opt->is_json);
         if (!opt->is_json && done->n_keys > 0)
-            printf("%s%zu object%s with this key changed\n", done->next.len > 0 ? "more than " : "", done->n_keys,
-                   done->n_keys == 1 ? "" : "s");
+            printf("%s%zu object%s with this key changed\n", done->next.len > 0 ? "more than " : "",
+                   done->n_keys, done->n_keys == 1 ? "" : "s");
 
         /* A mistyped fingerprint must not look like a success. */
         if (done->n_keys == 0 && body.n_ids == 0) {
-            km_log(KM_LOG_ERROR, "the state is recorded, but no object on the token has this fingerprint now; "
-                                 "check it against `keymoot key list`");
+            km_log(KM_LOG_ERROR,
+                   "the state is recorded, but no object on the token has this fingerprint now; "
+                   "check it against `keymoot key list`");
             code = CLI_FAILED;
         }
     }
+
     kmw__reply__free_unpacked(reply, NULL);
     return code;
 }
 
-static enum cli_exit change_by_attributes(struct km_client *client, const struct options *opt, Kmw__KeySetState body)
+static enum cli_exit change_by_attributes(struct km_client *client, const struct options *opt,
+                                          Kmw__KeySetState body)
 {
     const struct key_choice *choice = &opt->choice;
     ProtobufCBinaryData ids[KEYS_MAX];
@@ -167,6 +181,7 @@ static enum cli_exit change_by_attributes(struct km_client *client, const struct
     uint8_t token[16];
 
     enum cli_exit code = key_find(client, choice, token, &list);
+
     if (code == CLI_OK)
         code = check_selection(choice, &list, opt->is_json);
 
@@ -182,17 +197,21 @@ static enum cli_exit change_by_attributes(struct km_client *client, const struct
     return code;
 }
 
-static enum cli_exit change_by_fingerprint(struct km_client *client, const struct options *opt, Kmw__KeySetState body)
+static enum cli_exit change_by_fingerprint(struct km_client *client, const struct options *opt,
+                                           Kmw__KeySetState body)
 {
     const struct key_choice *choice = &opt->choice;
     uint8_t fingerprint[FINGERPRINT_LEN];
     uint8_t token[16];
     size_t len = 0;
 
-    if (!key_read_hex(choice->fingerprint, fingerprint, sizeof(fingerprint), &len) || len != sizeof(fingerprint)) {
-        km_log(KM_LOG_ERROR, "--fingerprint takes 32 hexadecimal digits, not '%s'", choice->fingerprint);
+    if (!key_read_hex(choice->fingerprint, fingerprint, sizeof(fingerprint), &len) ||
+        len != sizeof(fingerprint)) {
+        km_log(KM_LOG_ERROR, "--fingerprint takes 32 hexadecimal digits, not '%s'",
+               choice->fingerprint);
         return CLI_USAGE;
     }
+
     body.fingerprint = (ProtobufCBinaryData){len, fingerprint};
 
     enum cli_exit code = key_find_token(client, choice->token, token);
@@ -207,8 +226,9 @@ static enum cli_exit run(const struct options *opt, Kmw__KeyState state)
     bool has_attributes = choice->id || choice->label || choice->object;
 
     if (has_attributes == (choice->fingerprint != NULL)) {
-        km_log(KM_LOG_ERROR, "which key? --id, --label or --object names it, or --fingerprint alone; "
-                             "`keymoot key list` shows them");
+        km_log(KM_LOG_ERROR,
+               "which key? --id, --label or --object names it, or --fingerprint alone; "
+               "`keymoot key list` shows them");
         return CLI_USAGE;
     }
 
@@ -227,22 +247,24 @@ static enum cli_exit run(const struct options *opt, Kmw__KeyState state)
     return code;
 }
 
-#define STATE_OPTIONS                                                                                                  \
-    KEY_CHOICE_OPTIONS(&opt.choice),                                                                                   \
-        {"fingerprint", CLI_TEXT, &opt.choice.fingerprint, "HEX", .help = "the key's fingerprint, from `key list`"},   \
-        CLUSTER_CONFIG_OPTION(&opt.config), CLUSTER_TIMEOUT_OPTION(&opt.deadline_s), CLI_JSON_OPTION(&opt.is_json)
-#define PROCESS_OPTION                                                                                                 \
-    {                                                                                                                  \
-        "process", CLI_FLAG, &opt.may_process, NULL,                                                                   \
-            .help = "let it go on to verify, decrypt and unwrap what was made before"                                  \
-    }
+#define STATE_OPTIONS                                                                \
+    KEY_CHOICE_OPTIONS(&opt.choice),                                                 \
+        {"fingerprint", CLI_TEXT, &opt.choice.fingerprint, "HEX",                    \
+         .help = "the key's fingerprint, from `key list`"},                          \
+        CLUSTER_CONFIG_OPTION(&opt.config), CLUSTER_TIMEOUT_OPTION(&opt.deadline_s), \
+        CLI_JSON_OPTION(&opt.is_json)
+#define PROCESS_OPTION                            \
+    {"process", CLI_FLAG, &opt.may_process, NULL, \
+     .help = "let it go on to verify, decrypt and unwrap what was made before"}
 
 enum cli_exit cli_key_suspend(const struct cli_command *self, int argc, char **argv)
 {
     struct options opt = {0};
     const struct cli_option options[] = {STATE_OPTIONS, PROCESS_OPTION, {0}};
-    const struct cli_usage usage = {options, "`keymoot key resume` ends it. " STATE_TEXT, "--token web --label tls"};
+    const struct cli_usage usage = {options, "`keymoot key resume` ends it. " STATE_TEXT,
+                                    "--token web --label tls"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     return code != CLI_GO ? code : run(&opt, KMW__KEY_STATE__KEY_SUSPENDED);
 }
 
@@ -251,9 +273,11 @@ enum cli_exit cli_key_resume(const struct cli_command *self, int argc, char **ar
     struct options opt = {0};
     const struct cli_option options[] = {STATE_OPTIONS, {0}};
     const struct cli_usage usage = {
-        options, "A revoked key never comes back. It needs an operator's or an officer's certificate.",
+        options,
+        "A revoked key never comes back. It needs an operator's or an officer's certificate.",
         "--token web --label tls"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     return code != CLI_GO ? code : run(&opt, KMW__KEY_STATE__KEY_ACTIVE);
 }
 
@@ -264,12 +288,16 @@ enum cli_exit cli_key_revoke(const struct cli_command *self, int argc, char **ar
     const struct cli_option options[] = {
         STATE_OPTIONS,
         PROCESS_OPTION,
-        {"retired", CLI_FLAG, &is_retired, NULL, .help = "mark the key as retired instead of compromised"},
+        {"retired", CLI_FLAG, &is_retired, NULL,
+         .help = "mark the key as retired instead of compromised"},
         CLI_CONFIRM_OPTIONS(&opt.confirm),
         {0},
     };
-    const struct cli_usage usage = {options, "This cannot be undone. " STATE_TEXT, "--token web --label tls"};
+    const struct cli_usage usage = {options, "This cannot be undone. " STATE_TEXT,
+                                    "--token web --label tls"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
-    Kmw__KeyState state = is_retired ? KMW__KEY_STATE__KEY_DEACTIVATED : KMW__KEY_STATE__KEY_COMPROMISED;
+    Kmw__KeyState state =
+        is_retired ? KMW__KEY_STATE__KEY_DEACTIVATED : KMW__KEY_STATE__KEY_COMPROMISED;
+
     return code != CLI_GO ? code : run(&opt, state);
 }

@@ -18,13 +18,16 @@ const char *load_module(const char *path, CK_FUNCTION_LIST **ret)
     CK_RV (*get)(CK_FUNCTION_LIST_PTR_PTR) = NULL;
     CK_FUNCTION_LIST *p11 = NULL;
     void *so = dlopen(path, RTLD_NOW | RTLD_LOCAL);
+
     if (!so)
         return dlerror();
+
     *(void **)&get = dlsym(so, "C_GetFunctionList");
     if (!get || get(&p11) != CKR_OK)
         return "it is no PKCS#11 module";
     if (p11->C_Initialize(&args) != CKR_OK)
         return "C_Initialize failed";
+
     *ret = p11;
     return NULL;
 }
@@ -35,29 +38,36 @@ bool load_slot(CK_FUNCTION_LIST *p11, const char *label, CK_SLOT_ID *ret)
     CK_ULONG n = SLOTS_MAX;
     CK_TOKEN_INFO info;
     char padded[sizeof(info.label) + 1];
+
     snprintf(padded, sizeof(padded), "%-*s", (int)sizeof(info.label), label);
     if (p11->C_GetSlotList(CK_TRUE, slots, &n) != CKR_OK)
         return false;
+
     for (CK_ULONG i = 0; i < n; i++) {
         if (p11->C_GetTokenInfo(slots[i], &info) != CKR_OK)
             continue;
+
         bool is_free = !(info.flags & CKF_TOKEN_INITIALIZED);
         if (label[0] ? is_free || memcmp(info.label, padded, sizeof(info.label)) : !is_free)
             continue;
+
         *ret = slots[i];
         return true;
     }
+
     return false;
 }
 
-CK_RV load_find(CK_FUNCTION_LIST *p11, CK_SESSION_HANDLE session, const char *label, CK_OBJECT_HANDLE *ret,
-                CK_ULONG *ret_n)
+CK_RV load_find(CK_FUNCTION_LIST *p11, CK_SESSION_HANDLE session, const char *label,
+                CK_OBJECT_HANDLE *ret, CK_ULONG *ret_n)
 {
     CK_ATTRIBUTE wanted = {CKA_LABEL, (void *)(uintptr_t)label, strlen(label)};
     CK_OBJECT_HANDLE found[2];
     CK_RV rv = p11->C_FindObjectsInit(session, &wanted, 1);
+
     if (rv != CKR_OK)
         return rv;
+
     *ret_n = 0;
     rv = p11->C_FindObjects(session, found, 2, ret_n);
     p11->C_FindObjectsFinal(session);
@@ -84,5 +94,6 @@ void load_note(struct load_log *log, struct load_call call)
             exit(1);
         }
     }
+
     log->calls[log->n++] = call;
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot: the operator's hand. Finds the command in the table and runs it; each command is one file. OpenSSL starts
- * without the machine's configuration, which may well load this project's own module.
+ * keymoot: the operator's hand. Finds the command in the table and runs it; each command is one
+ * file. OpenSSL starts without the machine's configuration, which may well load this project's own
+ * module.
  */
 #include "config.h"
 
@@ -31,9 +32,13 @@ static void help(FILE *out, const char *group)
             continue;
         if (!group && i > 0 && strcmp(commands[i].group, commands[i - 1].group) != 0)
             fputc('\n', out);
-        fprintf(out, "  keymoot %-10s %-14s %s\n", commands[i].group, commands[i].name, commands[i].summary);
+        fprintf(out, "  keymoot %-10s %-14s %s\n", commands[i].group, commands[i].name,
+                commands[i].summary);
     }
-    fputs("\nEvery command explains itself with --help; `keymoot --version` prints the version.\n\nExit codes:\n", out);
+
+    fputs("\nEvery command explains itself with --help; `keymoot --version` prints the "
+          "version.\n\nExit codes:\n",
+          out);
 #define CLI_EXIT_ROW(name, number, text) fprintf(out, "  %d  %s\n", number, text);
     CLI_EXITS(CLI_EXIT_ROW)
 #undef CLI_EXIT_ROW
@@ -59,10 +64,12 @@ static enum cli_exit run(int argc, char **argv)
         help(stderr, NULL);
         return CLI_USAGE;
     }
+
     if (is_help(argv[1])) {
         help(stdout, NULL);
         return CLI_OK;
     }
+
     if (strcmp(argv[1], "--version") == 0) {
         puts("keymoot " PACKAGE_VERSION);
         return CLI_OK;
@@ -75,24 +82,30 @@ static enum cli_exit run(int argc, char **argv)
         km_log(KM_LOG_ERROR, "unknown command '%s'; `keymoot --help` lists them all", argv[1]);
         return CLI_USAGE;
     }
+
     for (size_t i = 0; i < N_COMMANDS; i++) { /* a command of one word */
         bool is_alone = argc < 3 || strncmp(argv[2], "--", 2) == 0;
         if (is_alone && strcmp(commands[i].group, argv[1]) == 0 && commands[i].name[0] == '\0')
             return commands[i].run(&commands[i], argc - 2, argv + 2);
     }
+
     if (argc < 3) {
         help(stderr, argv[1]);
         return CLI_USAGE;
     }
+
     if (is_help(argv[2])) {
         help(stdout, argv[1]);
         return CLI_OK;
     }
+
     for (size_t i = 0; i < N_COMMANDS; i++) {
         if (strcmp(commands[i].group, argv[1]) == 0 && strcmp(commands[i].name, argv[2]) == 0)
             return commands[i].run(&commands[i], argc - 3, argv + 3);
     }
-    km_log(KM_LOG_ERROR, "unknown command '%s %s'; `keymoot %s --help` lists what there is", argv[1], argv[2], argv[1]);
+
+    km_log(KM_LOG_ERROR, "unknown command '%s %s'; `keymoot %s --help` lists what there is",
+           argv[1], argv[2], argv[1]);
     return CLI_USAGE;
 }
 
@@ -106,5 +119,6 @@ int main(int argc, char **argv)
         km_log(KM_LOG_ERROR, "OpenSSL does not start: is there locked memory left (ulimit -l)?");
         return CLI_FAILED;
     }
+
     return finish(run(argc, argv));
 }

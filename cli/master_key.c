@@ -57,14 +57,15 @@ static bool is_same_key(ProtobufCBinaryData a, ProtobufCBinaryData b)
 
 static bool has_key(const struct member *member, ProtobufCBinaryData check)
 {
-    return is_same_key(member->keys->file->check, check) || is_same_key(member->keys->next_file->check, check);
+    return is_same_key(member->keys->file->check, check) ||
+           is_same_key(member->keys->next_file->check, check);
 }
 
 /* --- requests --- */
 
 /* Asks `server`, or any server if it is NULL. Otherwise as cluster_ask. */
-static enum cli_exit ask(const struct survey *survey, const Kmw__Server *server, Kmw__Request *request, char *ret_why,
-                         Kmw__Reply **ret)
+static enum cli_exit ask(const struct survey *survey, const Kmw__Server *server,
+                         Kmw__Request *request, char *ret_why, Kmw__Reply **ret)
 {
     if (!server)
         return cluster_ask(survey->client, request, ret_why, ret);
@@ -87,14 +88,14 @@ static struct member ask_status(const struct survey *survey, const Kmw__Server *
     if (ask(survey, server, &request, why, &ret.reply) != CLI_OK)
         return ret;
 
-    if (ret.reply->result_case == KMW__REPLY__RESULT_MASTER_KEY_STATUS && ret.reply->master_key_status->file &&
-        ret.reply->master_key_status->next_file)
+    if (ret.reply->result_case == KMW__REPLY__RESULT_MASTER_KEY_STATUS &&
+        ret.reply->master_key_status->file && ret.reply->master_key_status->next_file)
         ret.keys = ret.reply->master_key_status;
     return ret;
 }
 
-static enum cli_exit run_step(const struct survey *survey, const Kmw__Server *server, Kmw__MasterKeyChange__Step step,
-                              ProtobufCBinaryData check)
+static enum cli_exit run_step(const struct survey *survey, const Kmw__Server *server,
+                              Kmw__MasterKeyChange__Step step, ProtobufCBinaryData check)
 {
     Kmw__MasterKeyChange body = KMW__MASTER_KEY_CHANGE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -131,10 +132,12 @@ static enum cli_exit survey_open(struct survey *survey, bool needs_lease)
         if (member.keys && (member.keys->is_fresh || (!survey->state && !needs_lease)))
             survey->state = member.keys;
     }
+
     if (survey->state)
         return CLI_OK;
 
-    km_log(KM_LOG_ERROR, "no server knows the current state of the master key; see `keymoot cluster status`");
+    km_log(KM_LOG_ERROR,
+           "no server knows the current state of the master key; see `keymoot cluster status`");
     return CLI_UNREACHABLE;
 }
 
@@ -162,6 +165,7 @@ static const char *advice(const struct member *member, ProtobufCBinaryData curre
         return "";
     if (is_same_key(keys->next_file->check, current))
         return "move next_master_key to master_key";
+
     return "the cluster's key is in neither file; do not restart; put it back, or rotate";
 }
 
@@ -173,16 +177,20 @@ static struct cli_table *member_table(const struct survey *survey, bool is_json)
         {"NEXT_MASTER_KEY", "next_master_key", SCOLS_JSON_STRING, false},
         {"NOTE", "note", SCOLS_JSON_STRING, false},
     };
-    struct cli_table *table = cli_table_new("servers", columns, sizeof(columns) / sizeof(columns[0]), is_json);
+    struct cli_table *table =
+        cli_table_new("servers", columns, sizeof(columns) / sizeof(columns[0]), is_json);
 
     for (size_t i = 0; i < survey->n_members; i++) {
         const struct member *member = &survey->members[i];
 
         cli_table_cell(table, "%s", member->server->name);
-        cli_table_cell(table, "%s", member->keys ? format_check(member->keys->file->check).text : "?");
-        cli_table_cell(table, "%s", member->keys ? format_check(member->keys->next_file->check).text : "?");
+        cli_table_cell(table, "%s",
+                       member->keys ? format_check(member->keys->file->check).text : "?");
+        cli_table_cell(table, "%s",
+                       member->keys ? format_check(member->keys->next_file->check).text : "?");
         cli_table_cell(table, "%s", advice(member, survey->state->check));
     }
+
     return table;
 }
 
@@ -209,9 +217,10 @@ static void print_status(const struct survey *survey, bool is_json)
         km_log(KM_LOG_WARN, "no server has a lease, so this may be out of date");
 
     if (is_json) {
-        printf("{\"master_key\": \"%s\", \"resealing\": %s, \"records_left\": %" PRIu64 ", \"old_keys\": %zu,\n",
-               format_check(state->check).text, state->is_resealing ? "true" : "false", state->records_left,
-               state->n_old_keys);
+        printf("{\"master_key\": \"%s\", \"resealing\": %s, \"records_left\": %" PRIu64
+               ", \"old_keys\": %zu,\n",
+               format_check(state->check).text, state->is_resealing ? "true" : "false",
+               state->records_left, state->n_old_keys);
         cli_table_print_member(table);
         puts("}");
     } else {
@@ -219,9 +228,11 @@ static void print_status(const struct survey *survey, bool is_json)
         print_old_keys(state);
         if (state->is_resealing)
             printf("Resealing:  %" PRIu64 " records left\n", state->records_left);
+
         putchar('\n');
         cli_table_print(table, false /* is_bare */);
     }
+
     cli_table_free(table);
 }
 
@@ -229,7 +240,8 @@ enum cli_exit cli_master_key_status(const struct cli_command *self, int argc, ch
 {
     struct survey survey = {0};
     bool is_json = false;
-    const struct cli_option options[] = {CLUSTER_CONFIG_OPTION(&survey.config), CLI_JSON_OPTION(&is_json), {0}};
+    const struct cli_option options[] = {
+        CLUSTER_CONFIG_OPTION(&survey.config), CLI_JSON_OPTION(&is_json), {0}};
     const struct cli_usage usage = {
         options,
         "Keys are shown by their check values. Each server reads its key files again.",
@@ -237,6 +249,7 @@ enum cli_exit cli_master_key_status(const struct cli_command *self, int argc, ch
     };
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
 
@@ -249,7 +262,8 @@ enum cli_exit cli_master_key_status(const struct cli_command *self, int argc, ch
 
 /* --- rotate --- */
 
-/* Returns the key that has replaced the current one in every member's master_key, or an empty value. */
+/* Returns the key that has replaced the current one in every member's master_key, or an empty
+ * value. */
 static ProtobufCBinaryData find_replacement(const struct survey *survey)
 {
     static const ProtobufCBinaryData none = {0, NULL};
@@ -261,6 +275,7 @@ static ProtobufCBinaryData find_replacement(const struct survey *survey)
         if (keys && !is_same_key(keys->file->check, replacement))
             return none;
     }
+
     return is_same_key(replacement, survey->state->check) ? none : replacement;
 }
 
@@ -280,6 +295,7 @@ static ProtobufCBinaryData find_target(const struct survey *survey)
             return keys->next_file->check;
         is_repeated |= !is_same_key(keys->file->check, current);
     }
+
     return is_repeated ? current : find_replacement(survey);
 }
 
@@ -289,9 +305,11 @@ static bool is_ready(const struct member *member, ProtobufCBinaryData target)
     const char *name = member->server->name;
 
     if (!member->keys) {
-        km_log(KM_LOG_ERROR, "server %s does not answer; start it or remove it from the cluster", name);
+        km_log(KM_LOG_ERROR, "server %s does not answer; start it or remove it from the cluster",
+               name);
         return false;
     }
+
     if (has_key(member, target))
         return true;
 
@@ -299,10 +317,12 @@ static bool is_ready(const struct member *member, ProtobufCBinaryData target)
     if (file->error[0] != '\0')
         km_log(KM_LOG_ERROR, "server %s: %s", name, file->error);
     else if (file->check.len == 0 || target.len == 0)
-        km_log(KM_LOG_ERROR, "server %s has no new master key; install it as %s", name, file->source);
+        km_log(KM_LOG_ERROR, "server %s has no new master key; install it as %s", name,
+               file->source);
     else
-        km_log(KM_LOG_ERROR, "server %s has key %s in %s, but another server has %s; install the same key on all", name,
-               format_check(file->check).text, file->source, format_check(target).text);
+        km_log(KM_LOG_ERROR,
+               "server %s has key %s in %s, but another server has %s; install the same key on all",
+               name, format_check(file->check).text, file->source, format_check(target).text);
     return false;
 }
 
@@ -351,10 +371,12 @@ static enum cli_exit wait_for_resealing(const struct survey *survey, unsigned st
                 next_print_ms = progress_ms + PRINT_MS;
             }
         }
+
         nanosleep(&pause, NULL);
     }
 
-    km_log(KM_LOG_ERROR, "resealing made no progress for %u s; see the servers' logs, then repeat this command",
+    km_log(KM_LOG_ERROR,
+           "resealing made no progress for %u s; see the servers' logs, then repeat this command",
            stall_s);
     return CLI_UNREACHABLE;
 }
@@ -365,6 +387,7 @@ static enum cli_exit rotate(const struct survey *survey, unsigned stall_s)
     bool is_repeated = is_same_key(target, survey->state->check);
 
     enum cli_exit code = is_repeated ? CLI_OK : prepare_members(survey, target);
+
     if (code != CLI_OK)
         return code;
 
@@ -373,7 +396,9 @@ static enum cli_exit rotate(const struct survey *survey, unsigned stall_s)
         km_log(KM_LOG_ERROR, "keep both key files until this command has succeeded");
         return code;
     }
-    printf("The master key is %s %s.\n", is_repeated ? "already" : "now", format_check(target).text);
+
+    printf("The master key is %s %s.\n", is_repeated ? "already" : "now",
+           format_check(target).text);
 
     code = wait_for_resealing(survey, stall_s);
     if (code == CLI_OK)
@@ -389,18 +414,20 @@ enum cli_exit cli_master_key_rotate(const struct cli_command *self, int argc, ch
     unsigned stall_s = STALL_S;
     const struct cli_option options[] = {
         CLUSTER_CONFIG_OPTION(&survey.config),
-        {"timeout", CLI_NUMBER, &stall_s, "SECONDS", .help = "how long to wait without progress (default 60)", .min = 1,
-         .max = 86400},
+        {"timeout", CLI_NUMBER, &stall_s, "SECONDS",
+         .help = "how long to wait without progress (default 60)", .min = 1, .max = 86400},
         {0},
     };
     const struct cli_usage usage = {
         options,
-        "First install the new key on every server, next to the old key file and with \".next\" appended\n"
+        "First install the new key on every server, next to the old key file and with \".next\" "
+        "appended\n"
         "to its name. Applications keep running. If the command is interrupted, repeat it.",
         "--config operator.conf",
     };
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
 
@@ -408,6 +435,7 @@ enum cli_exit cli_master_key_rotate(const struct cli_command *self, int argc, ch
     code = survey_open(&survey, true /* needs_lease */);
     if (code == CLI_OK)
         code = rotate(&survey, stall_s);
+
     survey_close(&survey);
     return code;
 }
@@ -440,15 +468,18 @@ enum cli_exit cli_master_key_retire(const struct cli_command *self, int argc, ch
 {
     struct survey survey = {0};
     struct km_confirm_options confirm = {0};
-    const struct cli_option options[] = {CLUSTER_CONFIG_OPTION(&survey.config), CLI_CONFIRM_OPTIONS(&confirm), {0}};
+    const struct cli_option options[] = {
+        CLUSTER_CONFIG_OPTION(&survey.config), CLI_CONFIRM_OPTIONS(&confirm), {0}};
     const struct cli_usage usage = {
         options,
-        "Use this if an old key was disclosed. Otherwise the servers retire it about a week after the\n"
+        "Use this if an old key was disclosed. Otherwise the servers retire it about a week after "
+        "the\n"
         "rotation, when no application can notice.",
         "--config operator.conf --dry-run",
     };
 
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
 

@@ -18,7 +18,8 @@ static const char *gap(const struct cli_command *self)
     return self->name[0] != '\0' ? " " : "";
 }
 
-/* Prints `text` after a space, or after `new_line` if it would not fit. Takes and returns the column. */
+/* Prints `text` after a space, or after `new_line` if it would not fit. Takes and returns the
+ * column. */
 static int put(int column, const char *new_line, const char *text, size_t len)
 {
     if (column + 1 + (int)len > LINE_MAX_LEN) {
@@ -27,6 +28,7 @@ static int put(int column, const char *new_line, const char *text, size_t len)
     } else if (column > 0) {
         column += printf(" ");
     }
+
     return column + printf("%.*s", (int)len, text);
 }
 
@@ -49,13 +51,16 @@ static void put_example(int column, const char *text)
 static void help(const struct cli_command *self, const struct cli_usage *usage)
 {
     int column = printf("Usage: keymoot %s%s%s", self->group, gap(self), self->name);
+
     for (const struct cli_option *o = usage->options; o->target; o++) {
         char item[64];
-        int len = snprintf(item, sizeof(item), "%s%s%s%s%s%s", o->is_required ? "" : "[", o->name ? "--" : "",
-                           o->name ? o->name : "", o->name && o->placeholder ? " " : "",
+        int len = snprintf(item, sizeof(item), "%s%s%s%s%s%s", o->is_required ? "" : "[",
+                           o->name ? "--" : "", o->name ? o->name : "",
+                           o->name && o->placeholder ? " " : "",
                            o->placeholder ? o->placeholder : "", o->is_required ? "" : "]");
         column = put(column, "\n         ", item, (size_t)len);
     }
+
     printf("\n\n");
     put_words(printf("This command"), "\n", self->summary);
     printf(".\n");
@@ -63,6 +68,7 @@ static void help(const struct cli_command *self, const struct cli_usage *usage)
         put_words(0, "\n", usage->text);
         putchar('\n');
     }
+
     printf("\nOptions:\n");
     for (const struct cli_option *o = usage->options; o->target; o++) {
         char left[64];
@@ -71,22 +77,24 @@ static void help(const struct cli_command *self, const struct cli_usage *usage)
         put_words(printf("  %-24s", left), "\n                           ", o->help);
         putchar('\n');
     }
+
     printf("  %-24s %s\n", "--help", "prints this");
     printf("\nExample:\n");
     put_example(printf("  keymoot %s%s%s", self->group, gap(self), self->name), usage->example);
     putchar('\n');
 }
 
-__attribute__((format(printf, 2, 3))) static enum cli_exit wrong(const struct cli_command *self, const char *format,
-                                                                 ...)
+__attribute__((format(printf, 2, 3))) static enum cli_exit wrong(const struct cli_command *self,
+                                                                 const char *format, ...)
 {
     char what[256];
+
     va_list args;
     va_start(args, format);
     vsnprintf(what, sizeof(what), format, args);
     va_end(args);
-    km_log(KM_LOG_ERROR, "%s%s%s: %s; see `keymoot %s%s%s --help`", self->group, gap(self), self->name, what,
-           self->group, gap(self), self->name);
+    km_log(KM_LOG_ERROR, "%s%s%s: %s; see `keymoot %s%s%s --help`", self->group, gap(self),
+           self->name, what, self->group, gap(self), self->name);
     return CLI_USAGE;
 }
 
@@ -103,9 +111,11 @@ static const char *word(const struct cli_option *option)
 static const struct cli_option *find(const struct cli_usage *usage, const char *name, size_t len)
 {
     for (const struct cli_option *o = usage->options; o->target; o++) {
-        if (!name ? !o->name : o->name && strlen(o->name) == len && strncmp(o->name, name, len) == 0)
+        if (!name ? !o->name
+                  : o->name && strlen(o->name) == len && strncmp(o->name, name, len) == 0)
             return o;
     }
+
     return NULL;
 }
 
@@ -114,18 +124,21 @@ static bool set_number(const struct cli_option *option, const char *value)
     size_t digits = strspn(value, "0123456789");
     if (digits == 0 || digits > 10 || value[digits] != '\0')
         return false;
+
     unsigned long long n = strtoull(value, NULL, 10);
     if (n < option->min || n > option->max)
         return false;
+
     *(unsigned *)option->target = (unsigned)n;
     return true;
 }
 
-static enum cli_exit set(const struct cli_command *self, const struct cli_option *option, const char *value)
+static enum cli_exit set(const struct cli_command *self, const struct cli_option *option,
+                         const char *value)
 {
     if (option->kind == CLI_NUMBER && !set_number(option, value))
-        return wrong(self, "--%s takes a number from %u to %u, not '%s'", option->name, option->min, option->max,
-                     value);
+        return wrong(self, "--%s takes a number from %u to %u, not '%s'", option->name, option->min,
+                     option->max, value);
     if (option->kind == CLI_TEXT && value[0] == '\0')
         return wrong(self, "%s%s is empty", dashes(option), word(option));
     if (option->kind == CLI_TEXT)
@@ -133,7 +146,8 @@ static enum cli_exit set(const struct cli_command *self, const struct cli_option
     return CLI_GO;
 }
 
-enum cli_exit cli_parse(const struct cli_command *self, const struct cli_usage *usage, int argc, char **argv)
+enum cli_exit cli_parse(const struct cli_command *self, const struct cli_usage *usage, int argc,
+                        char **argv)
 {
     for (int i = 0; i < argc; i++) {
         if (strcmp(argv[i], "--help") == 0 || strcmp(argv[i], "-h") == 0) {
@@ -141,6 +155,7 @@ enum cli_exit cli_parse(const struct cli_command *self, const struct cli_usage *
             return CLI_OK;
         }
     }
+
     unsigned given = 0; /* a bit for each option */
     for (int i = 0; i < argc; i++) {
         bool is_operand = strncmp(argv[i], "--", 2) != 0;
@@ -148,37 +163,46 @@ enum cli_exit cli_parse(const struct cli_command *self, const struct cli_usage *
         size_t len = is_operand ? 0 : strcspn(name, "=");
         const struct cli_option *option = find(usage, name, len);
         if (!option)
-            return wrong(self, "%s '%s'", is_operand ? "unexpected word" : "unknown option", argv[i]);
+            return wrong(self, "%s '%s'", is_operand ? "unexpected word" : "unknown option",
+                         argv[i]);
+
         unsigned bit = 1u << (option - usage->options);
         if (given & bit)
             return wrong(self, "%s%s is given twice", dashes(option), word(option));
+
         given |= bit;
 
         const char *value = is_operand ? argv[i] : name[len] == '=' ? name + len + 1 : NULL;
         if (option->kind == CLI_FLAG) {
             if (value)
                 return wrong(self, "--%s takes no value", option->name);
+
             *(bool *)option->target = true;
             continue;
         }
+
         if (!value && i + 1 < argc)
             value = argv[++i];
         if (!value)
             return wrong(self, "--%s needs a value: %s", option->name, option->placeholder);
+
         enum cli_exit code = set(self, option, value);
         if (code != CLI_GO)
             return code;
     }
+
     for (const struct cli_option *o = usage->options; o->target; o++) {
         if (o->is_required && !(given & 1u << (o - usage->options)))
             return wrong(self, "%s%s is missing", dashes(o), word(o));
     }
+
     return CLI_GO;
 }
 
 enum cli_exit cli_confirm(const struct km_confirm_options *options, const char *question)
 {
-    static const enum cli_exit codes[] = {[KM_CONFIRMED] = CLI_GO, [KM_DRY_RUN] = CLI_OK, [KM_DECLINED] = CLI_FAILED};
+    static const enum cli_exit codes[] = {
+        [KM_CONFIRMED] = CLI_GO, [KM_DRY_RUN] = CLI_OK, [KM_DECLINED] = CLI_FAILED};
 
     return codes[km_confirm(options, question)];
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Certificates made and read with OpenSSL. Private keys pass through OpenSSL's secure heap (main.c) on their way into a
- * file.
+ * Certificates made and read with OpenSSL. Private keys pass through OpenSSL's secure heap (main.c)
+ * on their way into a file.
  */
 #include "cli/pki.h"
 
@@ -43,7 +43,9 @@ enum km_err pki_path(char ret[PKI_PATH_MAX], const char *dir, const char *name, 
 void pki_time_text(const ASN1_TIME *time, char ret[32], long *ret_days)
 {
     struct tm tm = {0};
-    int days = 0, seconds = 0;
+    int days = 0;
+    int seconds = 0;
+
     snprintf(ret, 32, "?");
     if (ASN1_TIME_to_tm(time, &tm) == 1)
         strftime(ret, 32, "%Y-%m-%dT%H:%M:%SZ", &tm);
@@ -55,6 +57,7 @@ static FILE *open_pem(const char *path, bool is_private)
 {
     struct stat st;
     FILE *file = fopen(path, "re");
+
     if (!file || fstat(fileno(file), &st) != 0) {
         km_log(KM_LOG_ERROR, "%s cannot be read: %s%s", path, strerror(errno),
                errno == ENOENT ? "; `keymoot pki init` makes a new authority" : "");
@@ -62,40 +65,55 @@ static FILE *open_pem(const char *path, bool is_private)
             fclose(file);
         return NULL;
     }
+
     if (is_private && (st.st_mode & (S_IRWXG | S_IRWXO)) != 0) {
-        km_log(KM_LOG_ERROR, "%s is open to others than its owner; make it private with `chmod 600 %s`", path, path);
+        km_log(KM_LOG_ERROR,
+               "%s is open to others than its owner; make it private with `chmod 600 %s`", path,
+               path);
         fclose(file);
         return NULL;
     }
+
     return file;
 }
 
 static enum km_err read_ca(const char *cert_path, const char *key_path, struct pki_ca *ca)
 {
-    FILE *cert_file = open_pem(cert_path, false), *key_file = cert_file ? open_pem(key_path, true) : NULL;
+    FILE *cert_file = open_pem(cert_path, false),
+         *key_file = cert_file ? open_pem(key_path, true) : NULL;
     enum km_err err = KM_ERR_IO;
+
     if (!cert_file || !key_file)
         goto out;
+
     err = KM_ERR_CRYPTO;
     if (!(ca->cert = PEM_read_X509(cert_file, NULL, NULL, NULL))) {
         km_log(KM_LOG_ERROR, "%s holds no certificate in PEM form: %s", cert_path, pki_reason());
         goto out;
     }
+
     if (!(ca->key = PEM_read_PrivateKey(key_file, NULL, NULL, (char *)""))) {
-        km_log(KM_LOG_ERROR, "%s holds no private key in PEM form without a passphrase: %s", key_path, pki_reason());
+        km_log(KM_LOG_ERROR, "%s holds no private key in PEM form without a passphrase: %s",
+               key_path, pki_reason());
         goto out;
     }
+
     if (X509_check_private_key(ca->cert, ca->key) != 1) {
         km_log(KM_LOG_ERROR, "%s does not belong to %s", key_path, cert_path);
         ERR_clear_error();
         goto out;
     }
-    if (X509_check_ca(ca->cert) != 1 || X509_NAME_get_text_by_NID(X509_get_subject_name(ca->cert), NID_organizationName,
-                                                                  ca->cluster, sizeof(ca->cluster)) <= 0) {
-        km_log(KM_LOG_ERROR, "%s is no certificate authority made by `keymoot pki init`", cert_path);
+
+    if (X509_check_ca(ca->cert) != 1 ||
+        X509_NAME_get_text_by_NID(X509_get_subject_name(ca->cert), NID_organizationName,
+                                  ca->cluster, sizeof(ca->cluster)) <= 0) {
+        km_log(KM_LOG_ERROR, "%s is no certificate authority made by `keymoot pki init`",
+               cert_path);
         goto out;
     }
+
     err = KM_OK;
+
 out:
     if (cert_file)
         fclose(cert_file);
@@ -106,9 +124,11 @@ out:
 
 enum km_err pki_ca_read(const char *dir, struct pki_ca *ret)
 {
-    char cert_path[PKI_PATH_MAX], key_path[PKI_PATH_MAX];
+    char cert_path[PKI_PATH_MAX];
+    char key_path[PKI_PATH_MAX];
     struct pki_ca ca = {0};
     enum km_err err;
+
     if ((err = pki_path(cert_path, dir, "ca", ".crt")) != KM_OK ||
         (err = pki_path(key_path, dir, "ca", ".key")) != KM_OK)
         return err;
@@ -116,6 +136,7 @@ enum km_err pki_ca_read(const char *dir, struct pki_ca *ret)
         pki_ca_fini(&ca);
         return err;
     }
+
     *ret = ca;
     return KM_OK;
 }
@@ -134,6 +155,7 @@ enum km_err pki_key_new(EVP_PKEY **ret)
         km_log(KM_LOG_ERROR, "no key could be made: %s", pki_reason());
         return KM_ERR_CRYPTO;
     }
+
     *ret = key;
     return KM_OK;
 }
@@ -141,8 +163,10 @@ enum km_err pki_key_new(EVP_PKEY **ret)
 static bool set_serial(X509 *cert)
 {
     BIGNUM *serial = BN_new();
-    bool is_set = serial && BN_rand(serial, SERIAL_BITS, BN_RAND_TOP_ONE, BN_RAND_BOTTOM_ANY) == 1 &&
+    bool is_set = serial &&
+                  BN_rand(serial, SERIAL_BITS, BN_RAND_TOP_ONE, BN_RAND_BOTTOM_ANY) == 1 &&
                   BN_to_ASN1_INTEGER(serial, X509_get_serialNumber(cert));
+
     BN_free(serial);
     return is_set;
 }
@@ -150,15 +174,17 @@ static bool set_serial(X509 *cert)
 static bool set_subject(X509 *cert, const char *cluster, const char *name)
 {
     X509_NAME *subject = X509_get_subject_name(cert);
-    return X509_NAME_add_entry_by_NID(subject, NID_organizationName, MBSTRING_UTF8, (const unsigned char *)cluster, -1,
-                                      -1, 0) == 1 &&
-           X509_NAME_add_entry_by_NID(subject, NID_commonName, MBSTRING_UTF8, (const unsigned char *)name, -1, -1, 0) ==
-               1;
+
+    return X509_NAME_add_entry_by_NID(subject, NID_organizationName, MBSTRING_UTF8,
+                                      (const unsigned char *)cluster, -1, -1, 0) == 1 &&
+           X509_NAME_add_entry_by_NID(subject, NID_commonName, MBSTRING_UTF8,
+                                      (const unsigned char *)name, -1, -1, 0) == 1;
 }
 
 static bool set_extensions(X509 *cert, X509 *issuer, const struct pki_extension *extensions)
 {
     X509V3_CTX ctx;
+
     X509V3_set_ctx(&ctx, issuer, cert, NULL, NULL, 0);
     for (const struct pki_extension *e = extensions; e->nid != 0; e++) {
         X509_EXTENSION *ext = X509V3_EXT_nconf_nid(NULL, &ctx, e->nid, e->value);
@@ -167,29 +193,38 @@ static bool set_extensions(X509 *cert, X509 *issuer, const struct pki_extension 
         if (!is_added)
             return false;
     }
+
     return true;
 }
 
-enum km_err pki_cert_new(const struct pki_ca *ca, EVP_PKEY *key, const char *cluster, const char *name, unsigned days,
-                         const struct pki_extension *extensions, X509 **ret)
+enum km_err pki_cert_new(const struct pki_ca *ca, EVP_PKEY *key, const char *cluster,
+                         const char *name, unsigned days, const struct pki_extension *extensions,
+                         X509 **ret)
 {
     enum km_err err = KM_ERR_CRYPTO;
     X509 *cert = X509_new();
+
     if (!cert)
         goto out;
+
     X509 *issuer = ca ? ca->cert : cert;
-    if (X509_set_version(cert, X509_VERSION_3) != 1 || !set_serial(cert) || !set_subject(cert, cluster, name))
+    if (X509_set_version(cert, X509_VERSION_3) != 1 || !set_serial(cert) ||
+        !set_subject(cert, cluster, name))
         goto out;
     if (!X509_gmtime_adj(X509_getm_notBefore(cert), -BACKDATE_S) ||
         !X509_time_adj_ex(X509_getm_notAfter(cert), (int)days, 0, NULL))
         goto out;
-    if (X509_set_issuer_name(cert, X509_get_subject_name(issuer)) != 1 || X509_set_pubkey(cert, key) != 1)
+    if (X509_set_issuer_name(cert, X509_get_subject_name(issuer)) != 1 ||
+        X509_set_pubkey(cert, key) != 1)
         goto out;
-    if (!set_extensions(cert, issuer, extensions) || X509_sign(cert, ca ? ca->key : key, EVP_sha256()) <= 0)
+    if (!set_extensions(cert, issuer, extensions) ||
+        X509_sign(cert, ca ? ca->key : key, EVP_sha256()) <= 0)
         goto out;
+
     *ret = cert;
     cert = NULL;
     err = KM_OK;
+
 out:
     if (err != KM_OK)
         km_log(KM_LOG_ERROR, "the certificate could not be made: %s", pki_reason());
@@ -197,9 +232,11 @@ out:
     return err;
 }
 
-enum km_err pki_certify(const struct pki_ca *ca, const struct km_identity *id, unsigned days, EVP_PKEY *key, X509 **ret)
+enum km_err pki_certify(const struct pki_ca *ca, const struct km_identity *id, unsigned days,
+                        EVP_PKEY *key, X509 **ret)
 {
     char san[KM_IDENTITY_MAX + 8];
+
     snprintf(san, sizeof(san), "URI:%s", id->uri);
     const struct pki_extension extensions[] = {
         {NID_basic_constraints, "critical,CA:FALSE"},
@@ -213,15 +250,17 @@ enum km_err pki_certify(const struct pki_ca *ca, const struct km_identity *id, u
     return pki_cert_new(ca, key, ca->cluster, id->name, days, extensions, ret);
 }
 
-enum km_err pki_issue(const struct pki_ca *ca, const struct km_identity *id, unsigned days, EVP_PKEY **ret_key,
-                      X509 **ret_cert)
+enum km_err pki_issue(const struct pki_ca *ca, const struct km_identity *id, unsigned days,
+                      EVP_PKEY **ret_key, X509 **ret_cert)
 {
     EVP_PKEY *key = NULL;
     enum km_err err = pki_key_new(&key);
+
     if (err == KM_OK && (err = pki_certify(ca, id, days, key, ret_cert)) == KM_OK) {
         *ret_key = key;
         key = NULL;
     }
+
     EVP_PKEY_free(key);
     return err;
 }
@@ -234,9 +273,11 @@ static enum km_err write_pem(const char *path, mode_t mode, BIO *pem, bool repla
     return cli_file_write(path, mode, text, (size_t)len, replaces);
 }
 
-/* The certificate is written first, under a pending name, and renamed last. A key that has only a pending
- * certificate was therefore left by an interrupted run, was never in use, and can be replaced. */
-static enum km_err write_pair(const char *cert_path, BIO *cert, const char *key_path, BIO *key, bool is_forced)
+/* The certificate is written first, under a pending name, and renamed last. A key that has only a
+ * pending certificate was therefore left by an interrupted run, was never in use, and can be
+ * replaced. */
+static enum km_err write_pair(const char *cert_path, BIO *cert, const char *key_path, BIO *key,
+                              bool is_forced)
 {
     char pending[PKI_PATH_MAX + 16];
     struct km_error error = {0};
@@ -246,11 +287,14 @@ static enum km_err write_pair(const char *cert_path, BIO *cert, const char *key_
     bool has_cert = km_file_exists(cert_path);
 
     if (has_cert && !is_forced)
-        return KM_LOG_FAILURE(KM_ERR_EXISTS, "%s exists already and was left as it is; use it, or choose another name",
-                              has_key ? key_path : cert_path);
+        return KM_LOG_FAILURE(
+            KM_ERR_EXISTS,
+            "%s exists already and was left as it is; use it, or choose another name",
+            has_key ? key_path : cert_path);
     if (has_key && !has_cert && !km_file_exists(pending))
         return KM_LOG_FAILURE(KM_ERR_EXISTS,
-                              "%s exists already without a certificate, so it may be a master key; choose another name",
+                              "%s exists already without a certificate, so it may be a master key; "
+                              "choose another name",
                               key_path);
 
     enum km_err err = write_pem(pending, 0644, cert, km_file_exists(pending));
@@ -261,7 +305,8 @@ static enum km_err write_pair(const char *cert_path, BIO *cert, const char *key_
     return err;
 }
 
-enum km_err pki_pair_write(const char *cert_path, X509 *cert, const char *key_path, EVP_PKEY *key, bool is_forced)
+enum km_err pki_pair_write(const char *cert_path, X509 *cert, const char *key_path, EVP_PKEY *key,
+                           bool is_forced)
 {
     BIO *cert_pem = BIO_new(BIO_s_mem());
     BIO *key_pem = BIO_new(BIO_s_secmem());

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tables and JSON, both by libsmartcols from the same rows. Running out of memory ends the program: nothing is half
- * done by then.
+ * Tables and JSON, both by libsmartcols from the same rows. Running out of memory ends the program:
+ * nothing is half done by then.
  */
 #include "config.h"
 
@@ -29,17 +29,23 @@ static void need(bool is_there)
     exit(CLI_FAILED);
 }
 
-struct cli_table *cli_table_new(const char *name, const struct cli_column *columns, size_t n, bool is_json)
+struct cli_table *cli_table_new(const char *name, const struct cli_column *columns, size_t n,
+                                bool is_json)
 {
     struct cli_table *t = calloc(1, sizeof(*t));
+
     need(t && (t->table = scols_new_table()));
     t->n_columns = t->n_filled = n;
-    need(scols_table_set_name(t->table, name) == 0 && scols_table_enable_json(t->table, is_json) == 0);
+    need(scols_table_set_name(t->table, name) == 0 &&
+         scols_table_enable_json(t->table, is_json) == 0);
+
     for (size_t i = 0; i < n; i++) {
-        struct libscols_column *column = scols_table_new_column(
-            t->table, is_json ? columns[i].json : columns[i].heading, 0, columns[i].is_right ? SCOLS_FL_RIGHT : 0);
+        struct libscols_column *column =
+            scols_table_new_column(t->table, is_json ? columns[i].json : columns[i].heading, 0,
+                                   columns[i].is_right ? SCOLS_FL_RIGHT : 0);
         need(column && scols_column_set_json_type(column, columns[i].json_type) == 0);
     }
+
     return t;
 }
 
@@ -49,6 +55,7 @@ void cli_table_cell(struct cli_table *t, const char *format, ...)
         t->n_filled = 0;
         need((t->line = scols_table_new_line(t->table, NULL)) != NULL);
     }
+
     char *text = NULL;
     va_list args;
     va_start(args, format);
@@ -80,15 +87,19 @@ void cli_table_print(struct cli_table *t, bool is_bare)
 void cli_table_print_member(struct cli_table *t)
 {
     char *text = NULL;
+
     need(scols_print_table_to_string(t->table, &text) == 0);
-    char *start = text ? strchr(text, '{') : NULL, *end = text ? strrchr(text, '}') : NULL;
+    char *start = text ? strchr(text, '{') : NULL;
+    char *end = text ? strrchr(text, '}') : NULL;
     if (start && end) {
         for (start++; *start == '\n'; start++)
             ;
+
         while (end > start && end[-1] == '\n')
             end--;
         printf("%.*s", (int)(end - start), start);
     }
+
     free(text);
 }
 
@@ -113,6 +124,7 @@ void cli_json_text(const char *text)
             putchar('\\');
         putchar(*c);
     }
+
     putchar('"');
     free(copy);
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot token list: the tokens as this identity sees them, which is also what its programs see as slots.
+ * keymoot token list: the tokens as this identity sees them, which is also what its programs see as
+ * slots.
  */
 #include "cli/cluster.h"
 
@@ -11,14 +12,19 @@
 #include <libsmartcols.h>
 
 static const struct cli_column columns[] = {
-    {"SLOT", "slot", SCOLS_JSON_NUMBER, true},          {"LABEL", "label", SCOLS_JSON_STRING, false},
-    {"SERIAL", "serial", SCOLS_JSON_STRING, false},     {"OBJECTS", "objects", SCOLS_JSON_NUMBER, true},
-    {"USER PIN", "user_pin", SCOLS_JSON_STRING, false}, {"SO PIN", "so_pin", SCOLS_JSON_STRING, false},
-    {"INSTANCE", "instance", SCOLS_JSON_NUMBER, true},  {"FRESHNESS", "freshness", SCOLS_JSON_STRING, false},
+    {"SLOT", "slot", SCOLS_JSON_NUMBER, true},
+    {"LABEL", "label", SCOLS_JSON_STRING, false},
+    {"SERIAL", "serial", SCOLS_JSON_STRING, false},
+    {"OBJECTS", "objects", SCOLS_JSON_NUMBER, true},
+    {"USER PIN", "user_pin", SCOLS_JSON_STRING, false},
+    {"SO PIN", "so_pin", SCOLS_JSON_STRING, false},
+    {"INSTANCE", "instance", SCOLS_JSON_NUMBER, true},
+    {"FRESHNESS", "freshness", SCOLS_JSON_STRING, false},
     {"DEGRADED", "degraded", SCOLS_JSON_STRING, false},
 };
 
-static const char *pin_state(uint64_t flags, CK_FLAGS locked, CK_FLAGS final_try, CK_FLAGS low, bool is_set)
+static const char *pin_state(uint64_t flags, CK_FLAGS locked, CK_FLAGS final_try, CK_FLAGS low,
+                             bool is_set)
 {
     return !is_set             ? "not set"
            : flags & locked    ? "locked"
@@ -36,16 +42,19 @@ static void fill(struct cli_table *table, const Kmw__TokenListReply *list)
         cli_table_cell(table, "%s", t->serial);
         cli_table_cell(table, "%" PRIu64, t->objects);
         cli_table_cell(table, "%s",
-                       pin_state(t->flags, CKF_USER_PIN_LOCKED, CKF_USER_PIN_FINAL_TRY, CKF_USER_PIN_COUNT_LOW,
+                       pin_state(t->flags, CKF_USER_PIN_LOCKED, CKF_USER_PIN_FINAL_TRY,
+                                 CKF_USER_PIN_COUNT_LOW,
                                  (t->flags & CKF_USER_PIN_INITIALIZED) != 0));
         cli_table_cell(table, "%s",
-                       pin_state(t->flags, CKF_SO_PIN_LOCKED, CKF_SO_PIN_FINAL_TRY, CKF_SO_PIN_COUNT_LOW, true));
+                       pin_state(t->flags, CKF_SO_PIN_LOCKED, CKF_SO_PIN_FINAL_TRY,
+                                 CKF_SO_PIN_COUNT_LOW, true));
         cli_table_cell(table, "%" PRIu64, t->instance);
         cli_table_cell(table, "%s", t->is_strict ? "strict" : "lease");
         if (t->grace_ms == 0)
             cli_table_cell(table, "refuse");
         else
-            cli_table_cell(table, "use for %" PRIu64 "%s", t->grace_ms / (t->grace_ms % 60000 != 0 ? 1000 : 60000),
+            cli_table_cell(table, "use for %" PRIu64 "%s",
+                           t->grace_ms / (t->grace_ms % 60000 != 0 ? 1000 : 60000),
                            t->grace_ms % 60000 != 0 ? " s" : " min");
     }
 }
@@ -90,6 +99,7 @@ enum cli_exit cli_token_list(const struct cli_command *self, int argc, char **ar
     };
     const struct cli_usage usage = {options, NULL, "--config client.conf"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
 
@@ -97,6 +107,7 @@ enum cli_exit cli_token_list(const struct cli_command *self, int argc, char **ar
     Kmw__Request request = KMW__REQUEST__INIT;
     request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
     request.token_list = &list;
+
     struct km_client *client = NULL;
     Kmw__Reply *reply = NULL;
     if ((code = cluster_open(config, deadline_s, &client)) != CLI_OK)
@@ -104,14 +115,18 @@ enum cli_exit cli_token_list(const struct cli_command *self, int argc, char **ar
     if ((code = cluster_ask(client, &request, NULL, &reply)) != CLI_OK)
         goto out;
     if (reply->result_case != KMW__REPLY__RESULT_TOKEN_LIST || !reply->token_list) {
-        km_log(KM_LOG_ERROR, "the server's answer is not the one to this question: is it another version?");
+        km_log(KM_LOG_ERROR,
+               "the server's answer is not the one to this question: is it another version?");
         code = CLI_FAILED;
         goto out;
     }
-    struct cli_table *table = cli_table_new("tokens", columns, sizeof(columns) / sizeof(columns[0]), is_json);
+
+    struct cli_table *table =
+        cli_table_new("tokens", columns, sizeof(columns) / sizeof(columns[0]), is_json);
     fill(table, reply->token_list);
     (is_json ? print_json : print_people)(reply->token_list, table);
     cli_table_free(table);
+
 out:
     if (reply)
         kmw__reply__free_unpacked(reply, NULL);

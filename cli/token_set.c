@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot token set: how a token is kept fresh, and what happens to its keys' use when the majority is lost.
+ * keymoot token set: how a token is kept fresh, and what happens to its keys' use when the majority
+ * is lost.
  */
 #include "cli/cluster.h"
 
@@ -16,6 +17,7 @@ static bool read_freshness(const char *text, bool *ret_is_strict)
     *ret_is_strict = strcmp(text, "strict") == 0;
     if (*ret_is_strict || strcmp(text, "lease") == 0)
         return true;
+
     km_log(KM_LOG_ERROR, "--freshness is lease or strict, not '%s'", text);
     return false;
 }
@@ -27,38 +29,49 @@ static bool read_degraded(const char *text, uint64_t *ret_grace_ms)
         const char *unit;
         uint64_t ms;
     } units[] = {{"s", 1000}, {"m", 60000}, {"", 60000}, {"h", 3600000}};
+
     size_t digits = strspn(text, "0123456789");
     *ret_grace_ms = 0;
     if (strcmp(text, "refuse") == 0)
         return true;
+
     for (size_t i = 0; i < sizeof(units) / sizeof(units[0]) && digits > 0 && digits < 6; i++)
         if (strcmp(text + digits, units[i].unit) == 0)
             *ret_grace_ms = strtoul(text, NULL, 10) * units[i].ms;
     if (*ret_grace_ms != 0 && *ret_grace_ms <= GRACE_MAX_MS)
         return true;
-    km_log(KM_LOG_ERROR, "--degraded is refuse, or for how long to go on: 90s, 10m, at most 24h; not '%s'", text);
+
+    km_log(KM_LOG_ERROR,
+           "--degraded is refuse, or for how long to go on: 90s, 10m, at most 24h; not '%s'", text);
     return false;
 }
 
 enum cli_exit cli_token_set(const struct cli_command *self, int argc, char **argv)
 {
-    const char *config = NULL, *label = NULL, *freshness = NULL, *degraded = NULL;
+    const char *config = NULL;
+    const char *label = NULL;
+    const char *freshness = NULL;
+    const char *degraded = NULL;
     unsigned deadline_s = 0;
     const struct cli_option options[] = {
         {"token", CLI_TEXT, &label, "LABEL", .help = "the token's label", .is_required = true},
-        {"freshness", CLI_TEXT, &freshness, "lease|strict", .help = "strict: a majority confirms each use"},
-        {"degraded", CLI_TEXT, &degraded, "refuse|TIME", .help = "how long use goes on when the majority is lost"},
+        {"freshness", CLI_TEXT, &freshness, "lease|strict",
+         .help = "strict: a majority confirms each use"},
+        {"degraded", CLI_TEXT, &degraded, "refuse|TIME",
+         .help = "how long use goes on when the majority is lost"},
         CLUSTER_CONFIG_OPTION(&config),
         CLUSTER_TIMEOUT_OPTION(&deadline_s),
         {0},
     };
-    const struct cli_usage usage = {options,
-                                    "With a time in --degraded, revoking a key of the token waits as long for servers "
-                                    "that cannot be reached: they may go on "
-                                    "using it. A strict token has no such grace. What is not given stays. It needs an "
-                                    "operator's or an officer's certificate.",
-                                    "--token web --freshness strict"};
+    const struct cli_usage usage = {
+        options,
+        "With a time in --degraded, revoking a key of the token waits as long for servers "
+        "that cannot be reached: they may go on "
+        "using it. A strict token has no such grace. What is not given stays. It needs an "
+        "operator's or an officer's certificate.",
+        "--token web --freshness strict"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
+
     if (code != CLI_GO)
         return code;
 
@@ -69,10 +82,12 @@ enum cli_exit cli_token_set(const struct cli_command *self, int argc, char **arg
     Kmw__Request request = KMW__REQUEST__INIT;
     uint8_t id[16];
     bool is_strict;
+
     if ((code = cluster_open(config, deadline_s, &client)) != CLI_OK)
         return code;
     if ((code = cluster_find_token(client, label, &reply, &token)) != CLI_OK)
         goto out;
+
     memcpy(id, token->id.data, sizeof(id));
     is_strict = token->is_strict;
     set.grace_ms = token->grace_ms;
@@ -81,6 +96,7 @@ enum cli_exit cli_token_set(const struct cli_command *self, int argc, char **arg
         code = CLI_USAGE;
         goto out;
     }
+
     set.is_strict = is_strict;
     request.op_case = KMW__REQUEST__OP_TOKEN_SET;
     request.token_set = &set;
@@ -89,6 +105,7 @@ enum cli_exit cli_token_set(const struct cli_command *self, int argc, char **arg
     reply = NULL;
     if ((code = cluster_change(client, &request, &reply)) == CLI_OK)
         printf("token %s is set; `keymoot token list` shows how\n", label);
+
 out:
     if (reply)
         kmw__reply__free_unpacked(reply, NULL);

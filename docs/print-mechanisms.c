@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Prints docs/mechanisms.md from the mechanism table: `make docs` writes it, `make check` compares it. The table is
- * read as Debian 12's OpenSSL has it and as the newest one has it, whichever this is built with, so that the page is
- * the same everywhere.
+ * Prints docs/mechanisms.md from the mechanism table: `make docs` writes it, `make check` compares
+ * it. The table is read as Debian 12's OpenSSL has it and as the newest one has it, whichever this
+ * is built with, so that the page is the same everywhere.
  */
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/mech.h"
@@ -101,6 +101,7 @@ static void print_uses(CK_FLAGS flags)
     for (size_t i = 0; i < COUNT(uses); i++) {
         if (!(flags & uses[i].flag))
             continue;
+
         printf("%s%s", comma, uses[i].text);
         comma = ", ";
     }
@@ -128,17 +129,22 @@ int main(void)
 {
     size_t n_new = COUNT(rows) - COUNT(old_rows);
 
-    printf("# Mechanisms\n\n"
-           "Made by `make docs` from [common/pkcs11/mech.def](../common/pkcs11/mech.def); a token tells the same with "
-           "C_GetMechanismList and\n"
-           "C_GetMechanismInfo. Sizes are in the standard's unit for each mechanism: bits for RSA, EC and generic "
-           "secrets, bytes for AES\n"
-           "and MAC keys, bytes of the public key for ML-KEM, ML-DSA and SLH-DSA. SHA-1 signatures are verified and "
-           "not made.\n\n"
-           "%zu mechanisms; %zu of them need OpenSSL 3.5 under the servers (Debian 13) and are absent from the list on "
-           "Debian 12.\n\n"
-           "| mechanism | keys | does | key sizes | parameter | Debian |\n|---|---|---|---|---|---|\n",
-           COUNT(rows), n_new);
+    printf(
+        "# Mechanisms\n\n"
+        "Made by `make docs` from [common/pkcs11/mech.def](../common/pkcs11/mech.def); a token "
+        "tells the same with "
+        "C_GetMechanismList and\n"
+        "C_GetMechanismInfo. Sizes are in the standard's unit for each mechanism: bits for RSA, EC "
+        "and generic "
+        "secrets, bytes for AES\n"
+        "and MAC keys, bytes of the public key for ML-KEM, ML-DSA and SLH-DSA. SHA-1 signatures "
+        "are verified and "
+        "not made.\n\n"
+        "%zu mechanisms; %zu of them need OpenSSL 3.5 under the servers (Debian 13) and are absent "
+        "from the list on "
+        "Debian 12.\n\n"
+        "| mechanism | keys | does | key sizes | parameter | Debian |\n|---|---|---|---|---|---|\n",
+        COUNT(rows), n_new);
     for (size_t i = 0; i < COUNT(rows); i++) {
         const struct row *row = &rows[i];
         bool is_any = strcmp(row->key, "KM_KEY_TYPE_ANY") == 0;
@@ -149,5 +155,6 @@ int main(void)
         print_sizes(row);
         printf(" | %s | %s |\n", param_text(row->param), is_old(row->type) ? "12, 13" : "13");
     }
+
     return 0;
 }

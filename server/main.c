@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymootd: one key server. Reads its configuration, starts the server on the main thread's loop, and turns signals
- * into a clean stop or a reload. Everything that goes wrong at the start is one line that says what to do.
+ * keymootd: one key server. Reads its configuration, starts the server on the main thread's loop,
+ * and turns signals into a clean stop or a reload. Everything that goes wrong at the start is one
+ * line that says what to do.
  */
 #include "server/tools/ceremony.h"
 #include "server/config/conf.h"
@@ -11,8 +12,8 @@
 #include "server/recovery/recovery.h"
 #include "server/server.h"
 
-#include "common/util/log.h"
 #include "common/pkcs11/mech.h"
+#include "common/util/log.h"
 
 #include <config.h>
 #include <getopt.h>
@@ -45,16 +46,22 @@ static const char usage[] =
     "\n"
     "  --config FILE   runs the server that FILE (server.conf) describes\n"
     "  --check         only reads the configuration and says whether it is good\n"
-    "  --init          makes the server's data folder: it founds the cluster together with the others\n"
-    "                  that FILE names under [members], or, with --join, waits to be added to a running one\n"
-    "  --restore, --verify, --recover   as the first option: what `keymoot restore`, `keymoot backup verify`\n"
+    "  --init          makes the server's data folder: it founds the cluster together with the "
+    "others\n"
+    "                  that FILE names under [members], or, with --join, waits to be added to a "
+    "running one\n"
+    "  --restore, --verify, --recover   as the first option: what `keymoot restore`, `keymoot "
+    "backup verify`\n"
     "                  and `keymoot recover` run, with their options\n"
-    "  --dev           one server for trying and developing: loopback only, throw-away certificates and token,\n"
-    "                  everything gone when it ends; --dir: in this new folder, --port: at this port\n"
+    "  --dev           one server for trying and developing: loopback only, throw-away "
+    "certificates and token,\n"
+    "                  everything gone when it ends; --dir: in this new folder, --port: at this "
+    "port\n"
     "  --version, --help\n"
     "\n"
     "Signals: TERM and INT stop cleanly, HUP reads certificates and log level again.\n"
-    "Exit codes: 0 stopped, 1 failed, 2 wrong options, 70 the disk failed, 78 wrong configuration.\n";
+    "Exit codes: 0 stopped, 1 failed, 2 wrong options, 70 the disk failed, 78 wrong "
+    "configuration.\n";
 
 static void on_unwatched(uv_handle_t *handle)
 {
@@ -64,6 +71,7 @@ static void on_unwatched(uv_handle_t *handle)
 static void on_stopped(void *arg, bool is_failed)
 {
     struct daemon *daemon = arg;
+
     daemon->server = NULL;
     if (is_failed)
         daemon->exit_code = EXIT_FAILURE;
@@ -75,8 +83,10 @@ static void on_stopped(void *arg, bool is_failed)
 static void on_terminate(uv_signal_t *handle, int signal)
 {
     struct daemon *daemon = handle->data;
+
     if (daemon->is_stopping)
         return;
+
     daemon->is_stopping = true;
     km_log(KM_LOG_INFO, "stopping (%s)", signal == SIGTERM ? "SIGTERM" : "SIGINT");
     sd_notify(0, "STOPPING=1");
@@ -91,9 +101,11 @@ static void on_hangup(uv_signal_t *handle, int signal)
     struct daemon *daemon = handle->data;
     struct km_error error = {0};
     struct km_server_conf conf;
+
     (void)signal;
     if (daemon->is_stopping || !daemon->server)
         return;
+
     sd_notify(0, "RELOADING=1");
     enum km_err err = km_server_conf_read(daemon->conf_path, &conf, &error);
     if (!err) {
@@ -101,6 +113,7 @@ static void on_hangup(uv_signal_t *handle, int signal)
         km_server_conf_fini(&conf);
         err = km_server_reload(daemon->server, &error);
     }
+
     if (err)
         km_log(KM_LOG_ERROR, "reload: %s; going on as before", error.reason);
     else
@@ -115,8 +128,8 @@ static void watch(struct daemon *daemon, uv_signal_t *handle, uv_signal_cb cb, i
     uv_signal_start(handle, cb, signal);
 }
 
-/* Keys are plaintext in here while they are used: no core file, no debugger or /proc/PID/mem of another user's
- * process. */
+/* Keys are plaintext in here while they are used: no core file, no debugger or /proc/PID/mem of
+ * another user's process. */
 static void hide_memory(void)
 {
     static const struct rlimit none = {0, 0};
@@ -127,10 +140,12 @@ static void hide_memory(void)
 static void raise_limits(void)
 {
     struct rlimit files;
+
     if (getrlimit(RLIMIT_NOFILE, &files) == 0) {
         files.rlim_cur = files.rlim_max;
         setrlimit(RLIMIT_NOFILE, &files);
     }
+
     signal(SIGPIPE, SIG_IGN);
 }
 
@@ -139,36 +154,46 @@ static int run(struct daemon *daemon)
     struct km_error error = {0};
     const struct km_server_conf *conf = &daemon->conf;
     enum km_err err = km_log_open("keymootd", conf->log, (enum km_log_level)conf->log_level);
+
     if (err) {
         fprintf(stderr, "keymootd: %s: log: %s\n", daemon->conf_path, km_err_text(err));
         return EXIT_CONF;
     }
+
     raise_limits();
     uv_loop_init(&daemon->loop);
-    err = km_server_start(conf, &daemon->loop, false /* first start */, on_stopped, daemon, &daemon->server, &error);
+    err = km_server_start(conf, &daemon->loop, false /* first start */, on_stopped, daemon,
+                          &daemon->server, &error);
     if (err) {
         if (err == KM_ERR_CORRUPT)
-            snprintf(error.reason + strlen(error.reason), sizeof(error.reason) - strlen(error.reason),
-                     " (with an empty folder, and `keymoot cluster replace` to take it in; or, if no server has more, "
+            snprintf(error.reason + strlen(error.reason),
+                     sizeof(error.reason) - strlen(error.reason),
+                     " (with an empty folder, and `keymoot cluster replace` to take it in; or, if "
+                     "no server has more, "
                      "`keymoot recover`)");
+
         km_log(KM_LOG_ERROR, "cannot start: %s", error.reason);
         if (strcmp(conf->log, "stderr"))
             fprintf(stderr, "keymootd: cannot start: %s\n", error.reason);
         return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;
     }
+
     watch(daemon, &daemon->terminate, on_terminate, SIGTERM);
     watch(daemon, &daemon->interrupt, on_terminate, SIGINT);
     watch(daemon, &daemon->hangup, on_hangup, SIGHUP);
-    km_log(KM_LOG_INFO, "server %u (%s) of cluster %s listens at %s, for other servers at %s", conf->id, conf->name,
-           conf->cluster, conf->address, conf->peer_address);
+    km_log(KM_LOG_INFO, "server %u (%s) of cluster %s listens at %s, for other servers at %s",
+           conf->id, conf->name, conf->cluster, conf->address, conf->peer_address);
     sd_notify(0, "READY=1");
+
     while (!daemon->is_over)
         uv_run(&daemon->loop, UV_RUN_ONCE);
     km_log(KM_LOG_INFO, "stopped");
-    if (uv_loop_close(&daemon->loop) != 0) { /* a name is being looked up still, and exit() would wait for that */
+    if (uv_loop_close(&daemon->loop) !=
+        0) { /* a name is being looked up still, and exit() would wait for that */
         fflush(NULL);
         _exit(daemon->exit_code);
     }
+
     return daemon->exit_code;
 }
 
@@ -178,12 +203,14 @@ static int init(const struct km_server_conf *conf, bool is_join)
     bool is_repeat = false;
 
     enum km_err err = km_data_dir_init(conf, is_join, &is_repeat, &error);
+
     if (err) {
         fprintf(stderr, "keymootd: %s\n", error.reason);
         return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;
     }
 
-    printf("%s: %sinitialised for server %u (%s)", conf->data_dir, is_repeat ? "already " : "", conf->id, conf->name);
+    printf("%s: %sinitialised for server %u (%s)", conf->data_dir, is_repeat ? "already " : "",
+           conf->id, conf->name);
     if (is_join)
         printf("; start it, then run `keymoot cluster add`\n");
     else
@@ -214,9 +241,13 @@ int main(int argc, char **argv)
     };
     static struct daemon daemon;
     struct km_dev_options dev = {0};
-    bool is_check = false, is_init = false, is_join = false, is_dev = false;
+    bool is_check = false;
+    bool is_init = false;
+    bool is_join = false;
+    bool is_dev = false;
     struct km_error error = {0};
     char *end;
+
     hide_memory();
     int child = km_hsm_child(argv);
     if (child >= 0)
@@ -225,6 +256,7 @@ int main(int argc, char **argv)
         return km_ceremony_main(argc - 2, argv + 2);
     if (argc > 1 && km_recovery_is_command(argv[1]))
         return km_recovery_main(argc - 1, argv + 1);
+
     for (int option; (option = getopt_long(argc, argv, "", options, NULL)) != -1;) {
         switch (option) {
         case CONFIG:
@@ -261,6 +293,7 @@ int main(int argc, char **argv)
             return EXIT_USAGE;
         }
     }
+
     if (optind < argc)
         return misused("no arguments but options");
     if (is_dev)
@@ -268,21 +301,26 @@ int main(int argc, char **argv)
                    ? misused("--dev makes its own configuration and joins nothing")
                    : km_dev_run(&dev);
     if (!daemon.conf_path || dev.dir || dev.port)
-        return misused(daemon.conf_path ? "--dir and --port are for --dev" : "--config FILE or --dev is needed");
+        return misused(daemon.conf_path ? "--dir and --port are for --dev"
+                                        : "--config FILE or --dev is needed");
     if ((is_join && !is_init) || (is_check && is_init))
         return misused(is_check ? "--check and --init do not go together" : "--join is for --init");
+
     enum km_err err = km_server_conf_read(daemon.conf_path, &daemon.conf, &error);
     if (err) {
         fprintf(stderr, "keymootd: %s\n", error.reason);
         return EXIT_CONF;
     }
+
     if (daemon.conf.sha1_signatures)
         km_mech_allow_sha1_signatures();
+
     int code = EXIT_SUCCESS;
     if (is_check)
         printf("%s: good\n%s", daemon.conf_path, km_conf_hsm_limits(&daemon.conf.hsm));
     else
         code = is_init ? init(&daemon.conf, is_join) : run(&daemon);
+
     km_server_conf_fini(&daemon.conf);
     return code;
 }

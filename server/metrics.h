@@ -22,8 +22,8 @@ struct km_metrics {
     atomic_llong certificate_end; /* seconds since 1970 */
 };
 
-/* With a struct km_metrics as `arg`. /metrics: Prometheus' text format, version 0.0.4. /health: whether programs are
- * served, or why not. */
+/* With a struct km_metrics as `arg`. /metrics: Prometheus' text format, version 0.0.4. /health:
+ * whether programs are served, or why not. */
 extern const struct km_web_page km_metrics_pages[];
 
 #endif

@@ -1,19 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The parts of a server in the order in which they stand on each other. Stopping goes the other way round: the front
- * door and the service first, on a thread of their own since requests in work still need the loop; then the replica,
- * which hands leadership over; then what it stood on.
+ * The parts of a server in the order in which they stand on each other. Stopping goes the other way
+ * round: the front door and the service first, on a thread of their own since requests in work
+ * still need the loop; then the replica, which hands leadership over; then what it stood on.
  */
 #include "server/server.h"
 
 #include "common/util/log.h"
 #include "server/audit/audit.h"
 #include "server/backend/router.h"
+#include "server/disk/disk_full.h"
+#include "server/disk/disk_sqlite.h"
 #include "server/metrics.h"
 #include "server/net/hello.h"
 #include "server/net/peers.h"
-#include "server/disk/disk_full.h"
-#include "server/disk/disk_sqlite.h"
 #include "server/raft/platform_uv.h"
 #include "server/recovery/data_dir.h"
 
@@ -65,6 +65,7 @@ static void on_all_closed(uv_handle_t *handle)
     void (*on_stopped)(void *arg, bool is_failed) = server->on_stopped;
     void *arg = server->arg;
     bool is_failed = server->is_failed;
+
     free(server);
     if (on_stopped)
         on_stopped(arg, is_failed);
@@ -73,10 +74,12 @@ static void on_all_closed(uv_handle_t *handle)
 static void close_rest(void *arg)
 {
     struct km_server *server = arg;
+
     server->link = NULL;
     km_audit_close(server->audit);
     if (server->backend)
         server->backend->ops->close(server->backend);
+
     km_store_free(server->store);
     km_world_uv_free(server->world);
     if (server->client_tls)
@@ -89,6 +92,7 @@ static void close_rest(void *arg)
 static void close_link(void *arg)
 {
     struct km_server *server = arg;
+
     server->replica = NULL;
     server->disk = NULL; /* the replica closed it */
     if (server->link)
@@ -108,6 +112,7 @@ static void close_disk(struct km_server *server)
 static void close_service(uv_work_t *work)
 {
     struct km_server *server = work->data;
+
     km_web_close(server->web);
     if (server->front)
         km_front_close(server->front);
@@ -117,6 +122,7 @@ static void close_service(uv_work_t *work)
 static void on_service_closed(uv_work_t *work, int status)
 {
     struct km_server *server = work->data;
+
     (void)status;
     server->front = NULL;
     server->service = NULL;
@@ -130,6 +136,7 @@ void km_server_stop(struct km_server *server)
 {
     if (server->is_stopping)
         return;
+
     server->is_stopping = true;
     km_disk_full_give_up();
     server->closing.data = server;
@@ -154,27 +161,33 @@ static void on_fatal(void *arg, const char *why)
 
 /* --- starting --- */
 
-static enum km_err start_tls(const struct km_server_conf *conf, struct km_tls **ret_server, struct km_tls **ret_client,
-                             struct km_error *error)
+static enum km_err start_tls(const struct km_server_conf *conf, struct km_tls **ret_server,
+                             struct km_tls **ret_client, struct km_error *error)
 {
     struct km_identity self;
-    struct km_tls *server = NULL, *client = NULL;
-    enum km_err err =
-        km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, true /* server */, &server, error);
+    struct km_tls *server = NULL;
+    struct km_tls *client = NULL;
+    enum km_err err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca,
+                                 true /* server */, &server, error);
+
     if (!err)
-        err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* client */, &client, error);
+        err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* client */,
+                         &client, error);
     if (err)
         goto out;
+
     self = *km_tls_self(server);
     if (self.role != KM_ROLE_SERVER || strcmp(self.name, conf->name)) {
-        km_error_set(error, "%s: is the certificate of %s, expected spiffe://%s/server/%s", conf->certificate,
-                 self.uri, conf->cluster, conf->name);
+        km_error_set(error, "%s: is the certificate of %s, expected spiffe://%s/server/%s",
+                     conf->certificate, self.uri, conf->cluster, conf->name);
         err = KM_ERR_IDENTITY;
         goto out;
     }
+
     *ret_server = server;
     *ret_client = client;
     server = client = NULL;
+
 out:
     if (server)
         km_tls_unref(server);
@@ -186,12 +199,15 @@ out:
 static enum km_err start_backend(struct km_server *server, struct km_error *error)
 {
     struct km_secret master = KM_SECRET_EMPTY;
-    enum km_err err = km_master_key_read(server->conf->master_key, server->conf->cluster, &master, error);
+    enum km_err err =
+        km_master_key_read(server->conf->master_key, server->conf->cluster, &master, error);
+
     if (err)
         err =
             km_master_key_read(server->conf->next_master_key, server->conf->cluster, &master, NULL);
     if (err)
         return err;
+
     struct km_backend *builtin = NULL;
     struct km_router_conf router = {.keeps_unsupported = server->conf->hsm.keeps_unsupported};
     err = km_builtin_open(&master, &builtin);
@@ -200,12 +216,14 @@ static enum km_err start_backend(struct km_server *server, struct km_error *erro
         km_error_set(error, "the built-in back end cannot start: %s", km_err_text(err));
         return err;
     }
+
     if (server->conf->hsm.is_there)
         err = km_hsm_open(&server->conf->hsm.conf, builtin, &router.hsm, error);
     if (err) {
         builtin->ops->close(builtin);
         return err;
     }
+
     err = km_router_open(builtin, &router, &server->backend);
     if (err)
         km_error_set(error, "the back ends cannot start: %s", km_err_text(err));
@@ -226,10 +244,11 @@ static enum km_err open_logs(struct km_server *server, struct km_error *error)
     if (!err)
         err = km_data_dir_check_complete(&dir);
     if (!err)
-        err = km_disk_sqlite_open(dir.log, conf->mark_dir, conf->cluster, conf->id, conf->name, server->loop,
-                                  &server->disk, &dir.error);
+        err = km_disk_sqlite_open(dir.log, conf->mark_dir, conf->cluster, conf->id, conf->name,
+                                  server->loop, &server->disk, &dir.error);
     if (!err)
-        err = km_audit_open(audit, conf->id, (enum km_audit_class)conf->audit, &server->audit, &dir.error);
+        err = km_audit_open(audit, conf->id, (enum km_audit_class)conf->audit, &server->audit,
+                            &dir.error);
     if (!err)
         err = km_data_dir_activate(&dir, server->audit);
 
@@ -261,37 +280,42 @@ static enum km_err start_link(struct km_server *server, struct km_error *error)
     part_of(conf, "raft", dir);
     enum km_err err = km_member_key_open(dir, &member_key, error);
     if (!err)
-        err = km_peers_open(server->loop, conf->id, member_key, conf->peer_address, server->server_tls,
-                            server->client_tls, &server->link, error);
+        err = km_peers_open(server->loop, conf->id, member_key, conf->peer_address,
+                            server->server_tls, server->client_tls, &server->link, error);
 
     EVP_PKEY_free(member_key);
     return err;
 }
 
-/* The session half of a key pair takes longest to erase: 1.5 periods in the state, then 2 on the disk.
- * That leaves half a period for writing the snapshot. */
+/* The session half of a key pair takes longest to erase: 1.5 periods in the state, then 2 on the
+ * disk. That leaves half a period for writing the snapshot. */
 static unsigned erase_period_ms(const struct km_server_conf *conf)
 {
     return conf->erase_within_s * 1000 / 4;
 }
 
-static enum km_err start_replica(struct km_server *server, bool is_first_start, struct km_error *error)
+static enum km_err start_replica(struct km_server *server, bool is_first_start,
+                                 struct km_error *error)
 {
     const struct km_server_conf *conf = server->conf;
     struct km_member self = {.id = conf->id};
     char packed[KM_MEMBER_PACKED_MAX];
+
     snprintf(self.name, sizeof(self.name), "%s", conf->name);
     snprintf(self.zone, sizeof(self.zone), "%s", conf->zone);
     snprintf(self.address, sizeof(self.address), "%s", conf->address);
     snprintf(self.peer_address, sizeof(self.peer_address), "%s", conf->peer_address);
+
     enum km_err err = km_member_pack(&self, packed);
     if (err) {
         km_error_set(error, "name, zone or addresses are too long");
         return err;
     }
+
     err = start_link(server, error);
     if (err)
         return err;
+
     struct km_replica_conf replica = {.id = conf->id,
                                       .self_address = packed,
                                       .election_ms = conf->election_ms,
@@ -303,8 +327,8 @@ static enum km_err start_replica(struct km_server *server, bool is_first_start, 
                                       .peers = conf->members,
                                       .n_peers = conf->n_members,
                                       .quota = &conf->quota};
-    return km_replica_start(&replica, server->world, server->disk, server->link, server->store, on_fatal, server,
-                            &server->replica, error);
+    return km_replica_start(&replica, server->world, server->disk, server->link, server->store,
+                            on_fatal, server, &server->replica, error);
 }
 
 /* One identity gets half of a pool, and can use every core with it. With an HSM, key generation
@@ -321,53 +345,63 @@ static unsigned keygen_threads(const struct km_server_conf *conf, unsigned cores
 static enum km_err start_service(struct km_server *server, struct km_error *error)
 {
     const struct km_server_conf *conf = server->conf;
-    unsigned cores = (unsigned)sysconf(_SC_NPROCESSORS_ONLN), usual = 2 * (cores + 2);
+    unsigned cores = (unsigned)sysconf(_SC_NPROCESSORS_ONLN);
+    unsigned usual = 2 * (cores + 2);
+
     if (conf->hsm.is_there && usual < HSM_WORKERS)
         usual = HSM_WORKERS;
-    struct km_service_conf service = {.cluster = conf->cluster,
-                                      .server_id = conf->id,
-                                      .server_name = conf->name,
-                                      .master_keys = {conf->master_key, conf->next_master_key},
-                                      .model = conf->model,
-                                      .workers = conf->workers ? conf->workers : usual,
-                                      .changers = conf->changers,
-                                      .keygen_threads = keygen_threads(conf, cores),
-                                      .queue_max = conf->queue_max,
-                                      .request_deadline_ms = conf->request_deadline_ms,
-                                      .login_max_age_ms = conf->login_max_age_min * 60000,
-                                      .data_dir = conf->data_dir,
-                                      .erase_period_ms = erase_period_ms(conf),
-                                      .levels = conf->levels,
-                                      .homes = conf->homes,
-                                      .prove = conf->hsm.prove,
-                                      .hsm_mode = conf->hsm.conf.quirks.mode == KM_HSM_NATIVE ? "native" : "wrap",
-                                      .witness = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id}};
+
+    struct km_service_conf service = {
+        .cluster = conf->cluster,
+        .server_id = conf->id,
+        .server_name = conf->name,
+        .master_keys = {conf->master_key, conf->next_master_key},
+        .model = conf->model,
+        .workers = conf->workers ? conf->workers : usual,
+        .changers = conf->changers,
+        .keygen_threads = keygen_threads(conf, cores),
+        .queue_max = conf->queue_max,
+        .request_deadline_ms = conf->request_deadline_ms,
+        .login_max_age_ms = conf->login_max_age_min * 60000,
+        .data_dir = conf->data_dir,
+        .erase_period_ms = erase_period_ms(conf),
+        .levels = conf->levels,
+        .homes = conf->homes,
+        .prove = conf->hsm.prove,
+        .hsm_mode = conf->hsm.conf.quirks.mode == KM_HSM_NATIVE ? "native" : "wrap",
+        .witness = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id}};
     struct km_front_conf front = {.address = conf->address,
                                   .handshake_ms = conf->handshake_ms,
                                   .strangers_max = conf->strangers_max,
                                   .strangers_per_source = conf->strangers_per_source,
                                   .connections_max = conf->connections_max,
                                   .buffer_bytes_max = KM_FRONT_BUFFER_BYTES};
-    enum km_err err = km_service_new(&service, server->store, server->replica, server->backend, server->audit,
-                                     conf->access, &server->service);
+    enum km_err err = km_service_new(&service, server->store, server->replica, server->backend,
+                                     server->audit, conf->access, &server->service);
+
     if (err) {
         km_error_set(error, "the service cannot start: %s", km_err_text(err));
         return err;
     }
-    return km_front_open(&front, server->server_tls, km_service_on_request, server->service, &server->front, error);
+
+    return km_front_open(&front, server->server_tls, km_service_on_request, server->service,
+                         &server->front, error);
 }
 
 static enum km_err start_web(struct km_server *server, struct km_error *error)
 {
     if (!server->conf->web_address)
         return KM_OK;
-    server->metrics = (struct km_metrics){.conf = server->conf,
-                                          .service = server->service,
-                                          .replica = server->replica,
-                                          .front = server->front,
-                                          .backend = server->backend,
-                                          .certificate_end = km_tls_self(server->server_tls)->not_after};
-    return km_web_open(server->conf->web_address, km_metrics_pages, &server->metrics, &server->web, error);
+
+    server->metrics =
+        (struct km_metrics){.conf = server->conf,
+                            .service = server->service,
+                            .replica = server->replica,
+                            .front = server->front,
+                            .backend = server->backend,
+                            .certificate_end = km_tls_self(server->server_tls)->not_after};
+    return km_web_open(server->conf->web_address, km_metrics_pages, &server->metrics, &server->web,
+                       error);
 }
 
 static void on_given_up(void *arg, bool is_failed)
@@ -377,19 +411,22 @@ static void on_given_up(void *arg, bool is_failed)
 }
 
 enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, bool is_first_start,
-                            void (*on_stopped)(void *arg, bool is_failed), void *arg, struct km_server **ret,
-                            struct km_error *error)
+                            void (*on_stopped)(void *arg, bool is_failed), void *arg,
+                            struct km_server **ret, struct km_error *error)
 {
     struct km_server *server = calloc(1, sizeof(*server));
     bool is_gone = false;
+
     if (!server || uv_async_init(loop, &server->fatal, on_fatal_async)) {
         free(server);
         km_error_set(error, "%s", km_err_text(KM_ERR_NOMEM));
         return KM_ERR_NOMEM;
     }
+
     server->conf = conf;
     server->loop = loop;
     server->fatal.data = server;
+
     enum km_err err = start_tls(conf, &server->server_tls, &server->client_tls, error);
     if (!err)
         err = start_backend(server, error);
@@ -407,9 +444,11 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
         *ret = server;
         return KM_OK;
     }
+
     server->on_stopped = on_given_up;
     server->arg = &is_gone;
     km_server_stop(server);
+
     while (!is_gone)
         uv_run(loop, UV_RUN_ONCE);
     return err;
@@ -417,8 +456,10 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
 
 enum km_err km_server_reload(struct km_server *server, struct km_error *error)
 {
-    struct km_tls *server_tls = NULL, *client_tls = NULL;
+    struct km_tls *server_tls = NULL;
+    struct km_tls *client_tls = NULL;
     enum km_err err = start_tls(server->conf, &server_tls, &client_tls, error);
+
     if (err)
         return err;
 

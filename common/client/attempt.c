@@ -1,29 +1,32 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * One request at one server, or at two. A reply that is later than 99 of 100 usually means that its server is stopped,
- * cut off or overrun, so a second one gets the same bytes, and the first answer wins. For a use that costs a
- * computation; a change has its number, so it is done once whoever proposes it first (design D9). The connection whose
- * reply is still due is kept: the reply is read, and thrown away, before it is used again.
+ * One request at one server, or at two. A reply that is later than 99 of 100 usually means that its
+ * server is stopped, cut off or overrun, so a second one gets the same bytes, and the first answer
+ * wins. For a use that costs a computation; a change has its number, so it is done once whoever
+ * proposes it first (design D9). The connection whose reply is still due is kept: the reply is
+ * read, and thrown away, before it is used again.
  *
- * No threads: this one waits for both sockets. A forked child may go on with what it inherited (pool.h).
+ * No threads: this one waits for both sockets. A forked child may go on with what it inherited
+ * (pool.h).
  */
 #include "common/client/attempt.h"
 
 #include "common/pkcs11/attr.h"
-#include "common/util/clock.h"
 #include "common/pkcs11/mech.h"
+#include "common/util/clock.h"
 #include "common/util/log.h"
-#include "common/util/secret.h"
 #include "common/util/sanitize.h"
+#include "common/util/secret.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define ELSEWHERE_MS 50 /* a server that is not fresh or busy is asked last for so long */
-#define BATCH_US 250    /* what a server needs for one: while others are on the way, it works on more */
-#define NEXT_MS 30      /* after which another one is asked, if the second was of no use */
-#define POLL_MS 250     /* between two Progress requests */
+#define BATCH_US \
+    250             /* what a server needs for one: while others are on the way, it works on more */
+#define NEXT_MS 30  /* after which another one is asked, if the second was of no use */
+#define POLL_MS 250 /* between two Progress requests */
 #define POLL_LEN_MAX 64
 
 static int64_t earlier(int64_t a, int64_t b)
@@ -33,7 +36,8 @@ static int64_t earlier(int64_t a, int64_t b)
 
 /* --- the request --- */
 
-static enum km_err send_part(struct km_conn *conn, const uint8_t *part, size_t len, bool has_more, int64_t until)
+static enum km_err send_part(struct km_conn *conn, const uint8_t *part, size_t len, bool has_more,
+                             int64_t until)
 {
     const uint8_t *frame;
     size_t frame_len;
@@ -42,19 +46,24 @@ static enum km_err send_part(struct km_conn *conn, const uint8_t *part, size_t l
 }
 
 /* The next part of the reply. KM_ERR_TIMEOUT: it can still come. */
-static enum km_err receive_part(struct km_conn *conn, int64_t until, const uint8_t **ret, size_t *ret_len,
-                                bool *ret_has_more)
+static enum km_err receive_part(struct km_conn *conn, int64_t until, const uint8_t **ret,
+                                size_t *ret_len, bool *ret_has_more)
 {
     const uint8_t *frame;
     size_t len;
     enum km_err err = km_sp_receive(&conn->sp, KM_FRAME_MAX, until, &frame, &len);
-    return err != KM_OK ? err : km_channel_open(conn->channel, frame, len, ret, ret_len, ret_has_more);
+
+    return err != KM_OK ? err
+                        : km_channel_open(conn->channel, frame, len, ret, ret_len, ret_has_more);
 }
 
-/* Sends all parts of the request and does not wait for the reply. `*ret_is_sent`: the last part may have arrived. */
-static enum km_err send_request(struct km_ask *ask, struct km_conn *conn, int64_t until, bool *ret_is_sent)
+/* Sends all parts of the request and does not wait for the reply. `*ret_is_sent`: the last part may
+ * have arrived. */
+static enum km_err send_request(struct km_ask *ask, struct km_conn *conn, int64_t until,
+                                bool *ret_is_sent)
 {
     size_t at = 0;
+
     *ret_is_sent = false;
     for (; ask->len - at > KM_PART_MAX; at += KM_PART_MAX) {
         const uint8_t *part;
@@ -65,9 +74,11 @@ static enum km_err send_request(struct km_ask *ask, struct km_conn *conn, int64_
             err = receive_part(conn, until, &part, &len, &has_more);
         if (err != KM_OK)
             return err;
+
         if (len != 0 || has_more)
             return KM_ERR_PROTO;
     }
+
     *ret_is_sent = true; /* whatever happens from here on: the kernel may have taken all of it */
     return send_part(conn, ask->bytes + at, ask->len - at, false, until);
 }
@@ -83,28 +94,34 @@ static enum km_err unpack(const uint8_t *data, size_t len, Kmw__Reply **ret)
         kmw__reply__free_unpacked(reply, NULL);
         return KM_ERR_VERSION;
     }
+
     if (km_sanitize_message(&reply->base) != KM_OK) {
         kmw__reply__free_unpacked(reply, NULL);
         return KM_ERR_PROTO;
     }
+
     *ret = reply;
     return KM_OK;
 }
 
 /* The whole reply, whose first part is here. */
-static enum km_err collect(struct km_conn *conn, int64_t until, const uint8_t *part, size_t part_len, bool has_more,
-                           Kmw__Reply **ret)
+static enum km_err collect(struct km_conn *conn, int64_t until, const uint8_t *part,
+                           size_t part_len, bool has_more, Kmw__Reply **ret)
 {
-    size_t len = 0, cap = 0;
+    size_t len = 0;
+    size_t cap = 0;
     uint8_t *whole = NULL;
     enum km_err err = KM_OK;
+
     if (!has_more)
         return unpack(part, part_len, ret);
+
     for (;;) {
         if (part_len == 0 || len + part_len > KM_MESSAGE_MAX) {
             err = KM_ERR_PROTO;
             goto out;
         }
+
         if (len + part_len > cap) { /* no realloc: it would leave a copy behind that nobody wipes */
             cap = 2 * (len + part_len) + KM_PART_MAX;
             uint8_t *more = malloc(cap);
@@ -112,24 +129,30 @@ static enum km_err collect(struct km_conn *conn, int64_t until, const uint8_t *p
                 err = KM_ERR_NOMEM;
                 goto out;
             }
+
             if (len > 0) {
                 memcpy(more, whole, len);
                 km_wipe(whole, len);
             }
+
             free(whole);
             whole = more;
         }
+
         memcpy(whole + len, part, part_len);
         len += part_len;
         if (!has_more)
             break;
+
         err = send_part(conn, NULL, 0, false, until);
         if (err == KM_OK)
             err = receive_part(conn, until, &part, &part_len, &has_more);
         if (err != KM_OK)
             goto out;
     }
+
     err = unpack(whole, len, ret);
+
 out:
     if (len > 0)
         km_wipe(whole, len);
@@ -152,6 +175,7 @@ static const char *why_broken(const struct km_conn *conn, enum km_err err)
         return conn->sp.sys_errno != 0 ? strerror(conn->sp.sys_errno) : "connection closed";
     if (err == KM_ERR_TLS)
         return km_channel_reason(conn->channel);
+
     return km_err_text(err);
 }
 
@@ -159,12 +183,14 @@ static const char *why_broken(const struct km_conn *conn, enum km_err err)
 static enum km_outcome judge(struct km_ask *ask, unsigned server, Kmw__Reply *reply)
 {
     enum km_outcome outcome = KM_ASK_GO_ON;
+
     if (reply->resets_index)
         atomic_store(ask->index, reply->index);
     raise_index(ask, reply->index);
     ask->heard |= 1u << server;
     if (reply->lacks_majority)
         ask->alone |= 1u << server;
+
     switch ((int)reply->verdict) {
     case KMW__REPLY__VERDICT__ANSWER:
         km_pool_praise(ask->pool, server);
@@ -180,7 +206,8 @@ static enum km_outcome judge(struct km_ask *ask, unsigned server, Kmw__Reply *re
         km_pool_avoid(ask->pool, server, ELSEWHERE_MS);
         break;
     case KMW__REPLY__VERDICT__ELSEWHERE:
-        km_tries_note(&ask->tries, server, KM_ERR_NOT_FRESH, "sent us elsewhere: %s", reply->reason);
+        km_tries_note(&ask->tries, server, KM_ERR_NOT_FRESH, "sent us elsewhere: %s",
+                      reply->reason);
         ask->needs_hsm |= reply->lacks_hsm;
         if (reply->lacks_key) {
             ask->keyless |= 1u << server;
@@ -195,34 +222,39 @@ static enum km_outcome judge(struct km_ask *ask, unsigned server, Kmw__Reply *re
         km_tries_note(&ask->tries, server, KM_ERR_PROTO, "unknown verdict %d", (int)reply->verdict);
         break;
     }
+
     kmw__reply__free_unpacked(reply, NULL);
     return outcome;
 }
 
 /* The connection failed with `err`; it is closed. */
-static enum km_outcome give_up_on(struct km_ask *ask, struct km_conn *conn, enum km_err err, bool is_sent,
-                                  bool *ret_is_broken)
+static enum km_outcome give_up_on(struct km_ask *ask, struct km_conn *conn, enum km_err err,
+                                  bool is_sent, bool *ret_is_broken)
 {
     *ret_is_broken = err == KM_ERR_NET || err == KM_ERR_TLS;
     km_tries_note(&ask->tries, conn->server, err, "%s", why_broken(conn, err));
     if (!*ret_is_broken)
         km_pool_avoid(ask->pool, conn->server, 0);
+
     km_pool_drop(ask->pool, conn);
     if (is_sent && (ask->is_change || !ask->is_retryable))
         ask->may_be_done = true;
     return is_sent && !ask->is_retryable ? KM_ASK_GIVE_UP : KM_ASK_GO_ON;
 }
 
-/* Reads the reply that has begun to come, or comes until `until`. `conn` is used up or given back, unless
+/* Reads the reply that has begun to come, or comes until `until`. `conn` is used up or given back,
+ * unless
  * `*ret_is_late`: nothing has come by then. */
-static enum km_outcome take_reply(struct km_ask *ask, struct km_conn *conn, int64_t late, int64_t until,
-                                  Kmw__Reply **ret, bool *ret_is_broken, bool *ret_is_late)
+static enum km_outcome take_reply(struct km_ask *ask, struct km_conn *conn, int64_t late,
+                                  int64_t until, Kmw__Reply **ret, bool *ret_is_broken,
+                                  bool *ret_is_late)
 {
     const uint8_t *part = NULL;
     size_t len = 0;
     bool has_more = false;
     Kmw__Reply *reply = NULL;
     enum km_err err = receive_part(conn, earlier(late, until), &part, &len, &has_more);
+
     *ret_is_broken = false;
     *ret_is_late = err == KM_ERR_TIMEOUT && late < until;
     if (*ret_is_late)
@@ -231,11 +263,13 @@ static enum km_outcome take_reply(struct km_ask *ask, struct km_conn *conn, int6
         err = collect(conn, until, part, len, has_more, &reply);
     if (err != KM_OK)
         return give_up_on(ask, conn, err, true /* is_sent */, ret_is_broken);
+
     unsigned server = conn->server;
     ask->server = server;
     memcpy(&ask->server_key, km_channel_peer(conn->channel)->tls_key, sizeof(ask->server_key));
     ask->abreast = reply->abreast * (1 + conn->way_us / BATCH_US);
     km_pool_put(ask->pool, conn);
+
     enum km_outcome outcome = judge(ask, server, reply);
     if (outcome == KM_ASK_ANSWERED)
         *ret = reply;
@@ -244,13 +278,15 @@ static enum km_outcome take_reply(struct km_ask *ask, struct km_conn *conn, int6
 
 /* --- a second server --- */
 
-/* A connection to another server than `first`: one that was not asked yet, else one that was of no use, which may have
- * changed (a new leader is fresh within an election). NULL: there is none, or `first` has something to say. */
+/* A connection to another server than `first`: one that was not asked yet, else one that was of no
+ * use, which may have changed (a new leader is fresh within an election). NULL: there is none, or
+ * `first` has something to say. */
 static struct km_conn *second_conn(struct km_ask *ask, const struct km_conn *first)
 {
     unsigned order[KM_SERVERS_MAX];
     size_t n = ask->n_servers;
     uint32_t asked = ask->asked;
+
     km_pool_order(ask->pool, ask->needs_hsm, ask->keyless, order);
     for (size_t k = 0; k < 2 * n && km_sp_is_quiet(&first->sp); k++) {
         unsigned server = order[k % n];
@@ -258,46 +294,58 @@ static struct km_conn *second_conn(struct km_ask *ask, const struct km_conn *fir
         struct km_conn *conn;
         if (server == first->server || was_asked != (k >= n))
             continue;
+
         conn = km_pool_take(ask->pool, server);
-        if (conn ||
-            km_pool_dial(ask->pool, server, -1 /* nobody */, ask->deadline, &first->sp, &ask->tries, &conn) == KM_OK)
+        if (conn || km_pool_dial(ask->pool, server, -1 /* nobody */, ask->deadline, &first->sp,
+                                 &ask->tries, &conn) == KM_OK)
             return conn;
     }
+
     return NULL;
 }
 
 /* Sends the request to one more server. NULL: to nobody. */
-static struct km_conn *ask_second(struct km_ask *ask, const struct km_conn *first, int64_t until, enum km_outcome *ret)
+static struct km_conn *ask_second(struct km_ask *ask, const struct km_conn *first, int64_t until,
+                                  enum km_outcome *ret)
 {
     struct km_conn *conn = second_conn(ask, first);
-    bool is_sent, is_broken;
+    bool is_sent;
+    bool is_broken;
+
     if (!conn)
         return NULL;
     if (!km_sp_is_quiet(&first->sp)) { /* it answered while we were dialing */
         km_pool_put(ask->pool, conn);
         return NULL;
     }
+
     ask->asked |= 1u << conn->server;
     km_log(KM_LOG_DEBUG, "a reply is late: a second server is asked, too");
+
     enum km_err err = send_request(ask, conn, until, &is_sent);
     if (err == KM_OK)
         return conn;
+
     *ret = give_up_on(ask, conn, err, is_sent, &is_broken);
     return NULL;
 }
 
 /* The first answer of two. `first` has not answered in time. */
-static enum km_outcome race(struct km_ask *ask, struct km_conn *first, int64_t until, Kmw__Reply **ret)
+static enum km_outcome race(struct km_ask *ask, struct km_conn *first, int64_t until,
+                            Kmw__Reply **ret)
 {
     enum km_outcome outcome = KM_ASK_GO_ON;
     struct km_conn *lanes[2] = {first, NULL};
-    bool is_broken, is_late;
+    bool is_broken;
+    bool is_late;
+
     lanes[1] = ask_second(ask, first, until, &outcome);
     while (outcome == KM_ASK_GO_ON && (lanes[0] || lanes[1])) {
         if (!lanes[0]) { /* now the second one is waited for */
             lanes[0] = lanes[1];
             lanes[1] = NULL;
         }
+
         int64_t next = !lanes[1] ? earlier(km_now_ms() + NEXT_MS, until) : until;
         int i = km_sp_first(&lanes[0]->sp, lanes[1] ? &lanes[1]->sp : NULL, next);
         if (i < 0 && next == until)
@@ -306,17 +354,20 @@ static enum km_outcome race(struct km_ask *ask, struct km_conn *first, int64_t u
             lanes[1] = ask_second(ask, lanes[0], until, &outcome);
             continue;
         }
+
         struct km_conn *conn = lanes[i];
         lanes[i] = NULL;
         outcome = take_reply(ask, conn, until, until, ret, &is_broken, &is_late);
     }
+
     for (int i = 0; i < 2; i++) {
         if (lanes[i] && outcome == KM_ASK_ANSWERED)
             km_pool_owe(ask->pool, lanes[i], i == 0 /* is_late */);
-        else if (lanes[i] &&
-                 give_up_on(ask, lanes[i], KM_ERR_TIMEOUT, true /* is_sent */, &is_broken) == KM_ASK_GIVE_UP)
+        else if (lanes[i] && give_up_on(ask, lanes[i], KM_ERR_TIMEOUT, true /* is_sent */,
+                                        &is_broken) == KM_ASK_GIVE_UP)
             outcome = KM_ASK_GIVE_UP;
     }
+
     return outcome;
 }
 
@@ -324,8 +375,8 @@ static enum km_outcome race(struct km_ask *ask, struct km_conn *first, int64_t u
 
 static bool has_class(const Kmw__Template *template, CK_OBJECT_CLASS class)
 {
-    return template &&
-           km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION) == class;
+    return template && km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS,
+                                     CK_UNAVAILABLE_INFORMATION) == class;
 }
 
 /* The client chooses the numbers of an RSA unwrapping key, and of a private key that has to be
@@ -365,7 +416,8 @@ static enum km_err send_poll(const struct km_ask *ask, struct km_conn *conn, int
     return send_part(conn, bytes, kmw__request__pack(&request, bytes), false /* has_more */, until);
 }
 
-/* Asks, on another connection, whether the request on `waiting` is running. Returns early if its reply arrives. */
+/* Asks, on another connection, whether the request on `waiting` is running. Returns early if its
+ * reply arrives. */
 static bool poll_progress(const struct km_ask *ask, const struct km_conn *waiting, int64_t until)
 {
     struct km_conn *conn = km_pool_take(ask->pool, waiting->server);
@@ -375,12 +427,13 @@ static bool poll_progress(const struct km_ask *ask, const struct km_conn *waitin
     size_t len;
     bool has_more;
 
-    if (!conn &&
-        km_pool_dial(ask->pool, waiting->server, -1 /* second */, until, &waiting->sp, &ignored, &conn) != KM_OK)
+    if (!conn && km_pool_dial(ask->pool, waiting->server, -1 /* second */, until, &waiting->sp,
+                              &ignored, &conn) != KM_OK)
         return false;
 
     if (send_poll(ask, conn, until) != KM_OK || km_sp_first(&conn->sp, &waiting->sp, until) != 0 ||
-        receive_part(conn, until, &part, &len, &has_more) != KM_OK || has_more || unpack(part, len, &reply) != KM_OK) {
+        receive_part(conn, until, &part, &len, &has_more) != KM_OK || has_more ||
+        unpack(part, len, &reply) != KM_OK) {
         km_pool_drop(ask->pool, conn);
         return false;
     }
@@ -392,16 +445,18 @@ static bool poll_progress(const struct km_ask *ask, const struct km_conn *waitin
 }
 
 /* Waits for the reply until the server has reported no progress for the length of an attempt. */
-static enum km_outcome await_slow_reply(struct km_ask *ask, struct km_conn *conn, int64_t until, Kmw__Reply **ret,
-                                        bool *ret_is_broken)
+static enum km_outcome await_slow_reply(struct km_ask *ask, struct km_conn *conn, int64_t until,
+                                        Kmw__Reply **ret, bool *ret_is_broken)
 {
-    /* Only the first slow attempt extends the call, so that a request that fails slowly everywhere ends. */
+    /* Only the first slow attempt extends the call, so that a request that fails slowly everywhere
+     * ends. */
     bool extends_call = !ask->has_progressed;
     bool is_late;
 
     for (;;) {
         int64_t next_poll = km_now_ms() + earlier(POLL_MS, ask->attempt_ms / 3);
-        enum km_outcome outcome = take_reply(ask, conn, next_poll, until, ret, ret_is_broken, &is_late);
+        enum km_outcome outcome =
+            take_reply(ask, conn, next_poll, until, ret, ret_is_broken, &is_late);
 
         if (!is_late)
             return outcome;
@@ -415,12 +470,17 @@ static enum km_outcome await_slow_reply(struct km_ask *ask, struct km_conn *conn
     }
 }
 
-enum km_outcome km_ask(struct km_ask *ask, struct km_conn *conn, Kmw__Reply **ret, bool *ret_is_broken)
+enum km_outcome km_ask(struct km_ask *ask, struct km_conn *conn, Kmw__Reply **ret,
+                       bool *ret_is_broken)
 {
-    int64_t begun = km_now_ms(), until = earlier(begun + ask->attempt_ms, ask->deadline);
-    int64_t late = ask->may_hedge ? begun + km_pace_late_ms(ask->pace, ask->kind, ask->is_change) : until;
-    bool is_sent, is_late;
+    int64_t begun = km_now_ms();
+    int64_t until = earlier(begun + ask->attempt_ms, ask->deadline);
+    int64_t late =
+        ask->may_hedge ? begun + km_pace_late_ms(ask->pace, ask->kind, ask->is_change) : until;
+    bool is_sent;
+    bool is_late;
     enum km_outcome outcome;
+
     ask->asked |= 1u << conn->server;
     enum km_err err = send_request(ask, conn, until, &is_sent);
     if (err != KM_OK)

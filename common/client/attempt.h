@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * One packed request on its way, private to the courier: client.c decides which servers are asked, ask.c talks to them.
+ * One packed request on its way, private to the courier: client.c decides which servers are asked,
+ * ask.c talks to them.
  */
 #ifndef KM_COMMON_CLIENT_ATTEMPT_H
 #define KM_COMMON_CLIENT_ATTEMPT_H
@@ -40,9 +41,10 @@ struct km_ask {
     struct km_tries tries;
 };
 
-/* Sends the request on `conn`, which is used up or given back, and, when the reply is late, to a second server as well:
- * the first answer wins.
+/* Sends the request on `conn`, which is used up or given back, and, when the reply is late, to a
+ * second server as well: the first answer wins.
  * `*ret_is_broken`: the connection broke without an answer and nobody else was asked. */
-enum km_outcome km_ask(struct km_ask *ask, struct km_conn *conn, Kmw__Reply **ret, bool *ret_is_broken);
+enum km_outcome km_ask(struct km_ask *ask, struct km_conn *conn, Kmw__Reply **ret,
+                       bool *ret_is_broken);
 
 #endif

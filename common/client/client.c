@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * One call: the same packed request to one server after another until one has answered it, or the deadline has passed.
- * A server that answers "elsewhere" or "busy" has not done it, one that breaks off may have; either way the request
- * names its change, so that asking again is harmless. Thread: any, no lock here; a forked child may go on with what it
- * inherited (pool.h).
+ * One call: the same packed request to one server after another until one has answered it, or the
+ * deadline has passed. A server that answers "elsewhere" or "busy" has not done it, one that breaks
+ * off may have; either way the request names its change, so that asking again is harmless. Thread:
+ * any, no lock here; a forked child may go on with what it inherited (pool.h).
  */
 #define _GNU_SOURCE /* program_invocation_short_name */
 #include "common/client/client_private.h"
@@ -26,8 +26,8 @@
 
 #define PAUSE_FIRST_MS 5 /* after a round in which no server helped; doubles */
 #define PAUSE_MAX_MS 50
-#define LINE_MS 100           /* in line at most: those in front are late, and have asked a second server */
-#define LEARN_MS 500          /* for the list of servers, which waits for better times if nobody has it */
+#define LINE_MS 100  /* in line at most: those in front are late, and have asked a second server */
+#define LEARN_MS 500 /* for the list of servers, which waits for better times if nobody has it */
 #define WAY_BYTES_PER_MS 8192 /* there and back, of a long message on a busy machine */
 
 /* --- life */
@@ -44,6 +44,7 @@ static bool stamp(const struct km_client_conf *conf, struct stat stamps[N_FILES]
         if (stat(file_of(conf, i), &stamps[i]) != 0)
             return false;
     }
+
     return true;
 }
 
@@ -53,26 +54,35 @@ static bool is_same_file(const struct stat *a, const struct stat *b)
            a->st_mtim.tv_sec == b->st_mtim.tv_sec && a->st_mtim.tv_nsec == b->st_mtim.tv_nsec;
 }
 
-enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret, struct km_error *error)
+enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret,
+                          struct km_error *error)
 {
     struct km_tls *tls = NULL;
     enum km_err err;
-    /* In a host process nothing of ours may run at its exit, and its openssl.cnf is not about us. */
+
+    /* In a host process nothing of ours may run at its exit, and its openssl.cnf is not about us.
+     */
     if (OPENSSL_init_ssl(OPENSSL_INIT_NO_ATEXIT | OPENSSL_INIT_NO_LOAD_CONFIG, NULL) != 1) {
         km_error_set(error, "OpenSSL cannot be initialised");
         return KM_ERR_TLS;
     }
+
     struct km_client *client = calloc(1, sizeof(*client));
     if (!client) {
         km_error_set(error, "out of memory");
         return KM_ERR_NOMEM;
     }
+
     (void)stamp(conf, client->stamps);
-    err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */, &tls, error);
+    err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */,
+                     &tls, error);
     if (err != KM_OK)
         goto out;
+
     km_pace_init(&client->pace);
-    /* the pool borrows it there; taken over at the end, so that a failure leaves the caller's alone */
+
+    /* the pool borrows it there; taken over at the end, so that a failure leaves the caller's alone
+     */
     client->conf = *conf;
     client->membership.n_configured = conf->n_servers;
     err = km_pool_new(&client->conf, tls, &client->pool);
@@ -80,17 +90,20 @@ enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret, s
         km_error_set(error, "out of memory");
         goto out;
     }
+
     snprintf(client->program, sizeof(client->program), "%s", program_invocation_short_name);
     *conf = (struct km_client_conf){0};
     *ret = client;
     client = NULL;
+
 out:
     km_tls_unref(tls);
     free(client);
     return err;
 }
 
-/* Takes renewed certificates if they can be read; a process that gave up its rights goes on with the old ones. */
+/* Takes renewed certificates if they can be read; a process that gave up its rights goes on with
+ * the old ones. */
 static void renew(struct km_client *client)
 {
     struct stat stamps[N_FILES];
@@ -98,16 +111,20 @@ static void renew(struct km_client *client)
     struct km_tls *tls;
     const struct km_client_conf *conf = &client->conf;
     bool is_renewed = false;
+
     if (!stamp(conf, stamps))
         return;
+
     for (int i = 0; i < N_FILES; i++)
         is_renewed |= !is_same_file(&stamps[i], &client->stamps[i]);
     if (!is_renewed)
         return;
-    if (km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */, &tls, &error) != KM_OK) {
+    if (km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */,
+                   &tls, &error) != KM_OK) {
         km_log(KM_LOG_DEBUG, "renewed certificates are not taken: %s", error.reason);
         return;
     }
+
     memcpy(client->stamps, stamps, sizeof(stamps));
     km_pool_set_tls(client->pool, tls);
     km_tls_unref(tls);
@@ -123,6 +140,7 @@ void km_client_free(struct km_client *client)
 {
     if (!client)
         return;
+
     km_pool_free(client->pool);
     km_client_conf_fini(&client->conf);
     free(client);
@@ -138,25 +156,30 @@ uint64_t km_client_index(const struct km_client *client)
     return atomic_load_explicit(&client->index, memory_order_relaxed);
 }
 
-/* One server that hangs must not eat the whole call: there is time for another, unless the caller knows that one is
- * busy for long, or the message of `len` bytes is: begun again elsewhere, it would take as long. */
+/* One server that hangs must not eat the whole call: there is time for another, unless the caller
+ * knows that one is busy for long, or the message of `len` bytes is: begun again elsewhere, it
+ * would take as long. */
 static unsigned attempt_ms(const struct km_client_conf *conf, unsigned wanted_ms, size_t len)
 {
-    unsigned share = conf->deadline_ms / 2, way_ms = (unsigned)(len / WAY_BYTES_PER_MS);
+    unsigned share = conf->deadline_ms / 2;
+    unsigned way_ms = (unsigned)(len / WAY_BYTES_PER_MS);
+
     if (wanted_ms == 0)
-        wanted_ms = (conf->attempt_deadline_ms < share ? conf->attempt_deadline_ms : share) + way_ms;
+        wanted_ms =
+            (conf->attempt_deadline_ms < share ? conf->attempt_deadline_ms : share) + way_ms;
     return wanted_ms < conf->deadline_ms ? wanted_ms : conf->deadline_ms;
 }
 
 /* --- going from server to server */
 
-/* Asks `server`: on an idle connection, and if that turns out to be dead, at once on a new one. `second` may win the
- * race. */
-static enum km_outcome visit(struct km_client *client, struct km_ask *call, unsigned server, int second,
-                             Kmw__Reply **ret)
+/* Asks `server`: on an idle connection, and if that turns out to be dead, at once on a new one.
+ * `second` may win the race. */
+static enum km_outcome visit(struct km_client *client, struct km_ask *call, unsigned server,
+                             int second, Kmw__Reply **ret)
 {
     bool is_broken;
     struct km_conn *conn = km_pool_take(client->pool, server);
+
     if (conn) {
         if (!call->is_retryable && !km_sp_is_quiet(&conn->sp)) {
             km_pool_drop(client->pool, conn);
@@ -165,13 +188,17 @@ static enum km_outcome visit(struct km_client *client, struct km_ask *call, unsi
             if (outcome != KM_ASK_GO_ON || !is_broken)
                 return outcome;
         }
+
         km_pool_clear(client->pool, (int)server); /* restarted: the other idle ones are as dead */
     }
+
     int64_t deadline = km_now_ms() + client->conf.connect_deadline_ms;
     if (deadline > call->deadline)
         deadline = call->deadline;
-    if (km_pool_dial(client->pool, server, second, deadline, NULL /* rival */, &call->tries, &conn) != KM_OK)
+    if (km_pool_dial(client->pool, server, second, deadline, NULL /* rival */, &call->tries,
+                     &conn) != KM_OK)
         return KM_ASK_GO_ON;
+
     server = conn->server;
     enum km_outcome outcome = km_ask(call, conn, ret, &is_broken);
     if (outcome == KM_ASK_GO_ON && is_broken)
@@ -184,17 +211,21 @@ static enum km_outcome go_round(struct km_client *client, struct km_ask *call, K
 {
     size_t n = client->conf.n_servers;
     unsigned order[KM_SERVERS_MAX];
+
     km_pool_order(client->pool, call->needs_hsm, call->keyless, order);
     call->asked = call->heard = call->alone = call->hsmless = 0;
+
     for (size_t k = 0; k < n; k++) {
         if (call->asked & (1u << order[k]))
             continue;
+
         int second = k + 1 < n && !(call->asked & (1u << order[k + 1])) ? (int)order[k + 1] : -1;
         call->asked |= 1u << order[k];
         enum km_outcome outcome = visit(client, call, order[k], second, ret);
         if (outcome != KM_ASK_GO_ON || km_now_ms() >= call->deadline)
             return outcome;
     }
+
     return KM_ASK_GO_ON;
 }
 
@@ -203,14 +234,16 @@ static bool is_hopeless(const struct km_client *client, const struct km_ask *cal
 {
     for (size_t i = 0; i < client->conf.n_servers; i++) {
         enum km_err err = call->tries.err[i];
-        if (call->tries.n[i] == 0 || (err != KM_ERR_TLS && err != KM_ERR_IDENTITY && err != KM_ERR_VERSION))
+        if (call->tries.n[i] == 0 ||
+            (err != KM_ERR_TLS && err != KM_ERR_IDENTITY && err != KM_ERR_VERSION))
             return false;
     }
+
     return true;
 }
 
-/* Every server that can be reached has lost the majority. A change would wait for its deadline in vain; a use is worth
- * waiting for. */
+/* Every server that can be reached has lost the majority. A change would wait for its deadline in
+ * vain; a use is worth waiting for. */
 static bool is_lost(const struct km_ask *call, const Kmw__Request *request)
 {
     return request->change && call->alone != 0 && call->alone == call->heard;
@@ -219,12 +252,14 @@ static bool is_lost(const struct km_ask *call, const Kmw__Request *request)
 /* Who asks what HSMs can do does not wait for one to come back, as a use of a key does. */
 static bool is_unknown(const struct km_ask *call, const Kmw__Request *request)
 {
-    return request->op_case == KMW__REQUEST__OP_TOKEN_LIST && call->hsmless != 0 && call->hsmless == call->heard;
+    return request->op_case == KMW__REQUEST__OP_TOKEN_LIST && call->hsmless != 0 &&
+           call->hsmless == call->heard;
 }
 
 static void pause_ms(int64_t ms)
 {
     struct timespec left = {.tv_sec = ms / 1000, .tv_nsec = ms % 1000 * 1000000};
+
     km_forks_wait();
     if (ms > 0)
         (void)nanosleep(&left, NULL); /* a signal of the host's cuts it short, no harm */
@@ -233,55 +268,68 @@ static void pause_ms(int64_t ms)
 
 static const char *name_of(const Kmw__Request *request)
 {
-    const ProtobufCFieldDescriptor *field =
-        protobuf_c_message_descriptor_get_field(&kmw__request__descriptor, (unsigned)request->op_case);
+    const ProtobufCFieldDescriptor *field = protobuf_c_message_descriptor_get_field(
+        &kmw__request__descriptor, (unsigned)request->op_case);
     return field ? field->name : "?";
 }
 
-static void log_tries(enum km_log_level level, const struct km_client *client, const struct km_ask *call,
-                      const Kmw__Request *request, const char *what)
+static void log_tries(enum km_log_level level, const struct km_client *client,
+                      const struct km_ask *call, const Kmw__Request *request, const char *what)
 {
     char line[1024];
     size_t at = 0;
+
     line[0] = '\0';
     for (size_t i = 0; i < client->conf.n_servers && at < sizeof(line) - 1; i++) {
         const struct km_client_server *server = &client->conf.servers[i];
         if (call->tries.n[i] == 0)
             continue;
-        int n = snprintf(line + at, sizeof(line) - at, "%s%s (%s): %s, %u tries", at > 0 ? "; " : "", server->name,
-                         server->address, call->tries.why[i], call->tries.n[i]);
+
+        int n =
+            snprintf(line + at, sizeof(line) - at, "%s%s (%s): %s, %u tries", at > 0 ? "; " : "",
+                     server->name, server->address, call->tries.why[i], call->tries.n[i]);
         at += n > 0 ? (size_t)n : 0;
     }
+
     km_log(level, "%s: %s: %s", name_of(request), what, line);
 }
 
-/* A program may try again a thousand times a second as long as an outage lasts: one failure in a second is an error in
- * its log, which says how many others there were. */
-static void log_failure(struct km_client *client, const struct km_ask *call, const Kmw__Request *request,
-                        bool is_expected)
+/* A program may try again a thousand times a second as long as an outage lasts: one failure in a
+ * second is an error in its log, which says how many others there were. */
+static void log_failure(struct km_client *client, const struct km_ask *call,
+                        const Kmw__Request *request, bool is_expected)
 {
     const char *what = call->may_be_done ? "outcome unknown" : "no server answered";
     char more[128];
-    int64_t now = km_now_ms(), last = atomic_load(&client->told_ms);
-    bool is_told = !is_expected && now - last >= 1000 && atomic_compare_exchange_strong(&client->told_ms, &last, now);
+    int64_t now = km_now_ms();
+    int64_t last = atomic_load(&client->told_ms);
+    bool is_told = !is_expected && now - last >= 1000 &&
+                   atomic_compare_exchange_strong(&client->told_ms, &last, now);
+
     if (!is_told && !is_expected)
         atomic_fetch_add(&client->n_untold, 1);
+
     unsigned n = is_told ? atomic_exchange(&client->n_untold, 0) : 0;
     if (n > 0) {
-        snprintf(more, sizeof(more), "%s (%u more calls failed since the last line like this)", what, n);
+        snprintf(more, sizeof(more), "%s (%u more calls failed since the last line like this)",
+                 what, n);
         what = more;
     }
+
     log_tries(is_told ? KM_LOG_ERROR : KM_LOG_DEBUG, client, call, request, what);
 }
 
 /* Requests of like effort: the same operation with the same mechanism on about as much data. */
 static unsigned kind_of(const Kmw__Request *request, size_t len)
 {
-    unsigned kind = (unsigned)request->op_case, size = 0;
+    unsigned kind = (unsigned)request->op_case;
+    unsigned size = 0;
+
     while (len >>= 2)
         size++;
     if (request->op_case == KMW__REQUEST__OP_USE && request->use->mechanism)
-        kind = kind * 31 + (unsigned)request->use->mechanism->type * 7 + (unsigned)request->use->operation;
+        kind = kind * 31 + (unsigned)request->use->mechanism->type * 7 +
+               (unsigned)request->use->operation;
     return kind * 31 + size;
 }
 
@@ -289,6 +337,7 @@ static enum km_err pack(struct km_client *client, struct km_ask *call, Kmw__Requ
 {
     char *program = request->program;
     uint32_t wanted_ms = request->deadline_ms;
+
     request->version = KM_WIRE_VERSION;
     request->min_index = km_client_index(client);
     request->program = client->program;
@@ -300,10 +349,12 @@ static enum km_err pack(struct km_client *client, struct km_ask *call, Kmw__Requ
     call->bytes = call->len > KM_MESSAGE_MAX ? NULL : malloc(call->len);
     if (call->bytes)
         call->len = kmw__request__pack(request, call->bytes);
+
     request->program = program; /* ours is not the caller's to free */
     request->deadline_ms = wanted_ms;
     if (call->len > KM_MESSAGE_MAX)
         return KM_ERR_TOO_LARGE;
+
     return !call->bytes ? KM_ERR_NOMEM : KM_OK;
 }
 
@@ -312,7 +363,8 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, struct km_list_query 
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Reply *reply = NULL;
-    struct km_ask call = {.pool = client->pool, .pace = &client->pace, .index = &client->index, .is_retryable = true};
+    struct km_ask call = {
+        .pool = client->pool, .pace = &client->pace, .index = &client->index, .is_retryable = true};
 
     request.op_case = KMW__REQUEST__OP_SERVER_LIST;
     request.server_list = &body;
@@ -320,7 +372,8 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, struct km_list_query 
         return NULL;
 
     call.kind = kind_of(&request, call.len);
-    call.deadline = km_now_ms() + (query->may_wait || call.attempt_ms < LEARN_MS ? call.attempt_ms : LEARN_MS);
+    call.deadline =
+        km_now_ms() + (query->may_wait || call.attempt_ms < LEARN_MS ? call.attempt_ms : LEARN_MS);
     call.n_servers = client->conf.n_servers;
     call.may_hedge = query->second >= 0;
     call.asked = query->answered;
@@ -349,13 +402,16 @@ static bool carries_pin(const Kmw__Request *request)
 }
 
 /* Until it is answered or that is hopeless. */
-static enum km_outcome ask_alone(struct km_client *client, struct km_ask *call, const Kmw__Request *request,
-                                 Kmw__Reply **ret)
+static enum km_outcome ask_alone(struct km_client *client, struct km_ask *call,
+                                 const Kmw__Request *request, Kmw__Reply **ret)
 {
-    for (int64_t pause = PAUSE_FIRST_MS;; pause = pause * 2 < PAUSE_MAX_MS ? pause * 2 : PAUSE_MAX_MS) {
+    for (int64_t pause = PAUSE_FIRST_MS;;
+         pause = pause * 2 < PAUSE_MAX_MS ? pause * 2 : PAUSE_MAX_MS) {
         enum km_outcome outcome = go_round(client, call, ret);
-        if (outcome != KM_ASK_GO_ON || is_hopeless(client, call) || is_lost(call, request) || is_unknown(call, request))
+        if (outcome != KM_ASK_GO_ON || is_hopeless(client, call) || is_lost(call, request) ||
+            is_unknown(call, request))
             return outcome;
+
         int64_t left = call->deadline - km_now_ms();
         if (left <= 0)
             return outcome;
@@ -367,16 +423,19 @@ static enum km_outcome ask_alone(struct km_client *client, struct km_ask *call, 
 
 static bool may_ride(const struct km_ask *call, const Kmw__Request *request)
 {
-    return request->op_case == KMW__REQUEST__OP_USE && call->is_retryable && call->len <= KM_RIDER_MAX &&
-           request->deadline_ms == 0 && request->use->context_pin.len == 0 && call->keyless == 0;
+    return request->op_case == KMW__REQUEST__OP_USE && call->is_retryable &&
+           call->len <= KM_RIDER_MAX && request->deadline_ms == 0 &&
+           request->use->context_pin.len == 0 && call->keyless == 0;
 }
 
 /* Asks every server once for all of them. */
-static void lead(struct km_client *client, struct km_ask *call, struct km_line *line, struct km_rider *rider)
+static void lead(struct km_client *client, struct km_ask *call, struct km_line *line,
+                 struct km_rider *rider)
 {
     Kmw__Reply *reply = NULL;
     uint8_t *bytes = call->bytes;
     size_t len = call->len;
+
     if (km_batch_pack(rider, &call->bytes, &call->len) == KM_OK) {
         (void)go_round(client, call, &reply);
         km_wipe(call->bytes, call->len);
@@ -384,46 +443,58 @@ static void lead(struct km_client *client, struct km_ask *call, struct km_line *
         call->bytes = bytes;
         call->len = len;
     }
+
     km_line_leave(line, rider);
     km_batch_deal(rider, reply);
     kmw__reply__free_unpacked(reply, NULL);
 }
 
-static enum km_outcome ask_in_line(struct km_client *client, struct km_ask *call, struct km_line *line,
-                                   const Kmw__Request *request, Kmw__Reply **ret)
+static enum km_outcome ask_in_line(struct km_client *client, struct km_ask *call,
+                                   struct km_line *line, const Kmw__Request *request,
+                                   Kmw__Reply **ret)
 {
     struct km_rider rider = {.bytes = call->bytes, .len = call->len};
     enum km_turn turn = km_line_join(line, call->kind, &rider, km_now_ms() + LINE_MS);
+
     if (turn == KM_TURN_LEADS && rider.next) {
         lead(client, call, line, &rider);
         turn = KM_TURN_NONE;
     }
+
     if (rider.reply) {
         *ret = rider.reply;
         return KM_ASK_ANSWERED;
     }
+
     enum km_outcome outcome = ask_alone(client, call, request, ret);
     if (turn == KM_TURN_LEADS)
         km_line_leave(line, &rider);
-    if (outcome == KM_ASK_ANSWERED && (*ret)->rv == 0 /* CKR_OK: a refusal tells nothing of the effort */)
+    if (outcome == KM_ASK_ANSWERED &&
+        (*ret)->rv == 0 /* CKR_OK: a refusal tells nothing of the effort */)
         km_line_learn(line, call->kind, call->abreast);
     return outcome;
 }
 
-static enum km_outcome ask(struct km_client *client, struct km_ask *call, const Kmw__Request *request, Kmw__Reply **ret)
+static enum km_outcome ask(struct km_client *client, struct km_ask *call,
+                           const Kmw__Request *request, Kmw__Reply **ret)
 {
     struct km_line *line = may_ride(call, request) ? km_pool_line(client->pool) : NULL;
     int before;
+
     if (!line)
         return ask_alone(client, call, request, ret);
-    /* Others have this thread's request in hand, or wait for it: a program that cancels it does so afterwards. */
+
+    /* Others have this thread's request in hand, or wait for it: a program that cancels it does so
+     * afterwards. */
     (void)pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &before);
+
     enum km_outcome outcome = ask_in_line(client, call, line, request, ret);
     (void)pthread_setcancelstate(before, &before);
     return outcome;
 }
 
-enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable, Kmw__Reply **ret)
+enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
+                           Kmw__Reply **ret)
 {
     if (carries_pin(request))
         km_client_check_servers(client);
@@ -439,17 +510,20 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
                           .needs_hsm = request->needs_hsm};
     enum km_outcome outcome;
     Kmw__Reply *reply = NULL;
-    /* What programs ask may be computed twice; what operators ask, and what takes a server seconds, is left where it
-     * is. */
+
+    /* What programs ask may be computed twice; what operators ask, and what takes a server seconds,
+     * is left where it is. */
     call.may_hedge = is_retryable && request->deadline_ms == 0 && client->conf.n_servers > 1 &&
                      (request->change || request->op_case < KMW__REQUEST__OP_CLUSTER_STATUS);
     if (km_request_may_be_slow(request)) {
         arc4random_buf(&call.progress_id, sizeof(call.progress_id));
         call.progress_end = km_now_ms() + KM_PROGRESS_MAX_MS;
     }
+
     enum km_err err = pack(client, &call, request);
     if (err != KM_OK)
         return err;
+
     call.kind = kind_of(request, call.len);
     call.deadline = km_now_ms() + client->conf.deadline_ms;
 
@@ -468,15 +542,20 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
                 break;
             }
         }
+
         if (call.heard) /* not if the reply came in another thread's batch */
             km_client_learn(client, &call, reply->members);
         *ret = reply;
         return KM_OK;
     }
+
     log_failure(client, &call, request, client->conf.is_quiet || is_unknown(&call, request));
     if (call.may_be_done)
         return KM_ERR_UNDECIDED;
     if (is_lost(&call, request))
         return KM_ERR_NOT_LEADER;
-    return is_hopeless(client, &call) ? KM_ERR_TLS : km_now_ms() >= call.deadline ? KM_ERR_TIMEOUT : KM_ERR_NET;
+
+    return is_hopeless(client, &call)     ? KM_ERR_TLS
+           : km_now_ms() >= call.deadline ? KM_ERR_TIMEOUT
+                                          : KM_ERR_NET;
 }

@@ -7,8 +7,8 @@
 #include "common/util/conf.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
-#include "common/wire/revocation.h"
 #include "common/util/sanitize.h"
+#include "common/wire/revocation.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,6 +21,7 @@ static const char *each_server(void *target, const char *name, const char *value
     struct km_client_server *server = &conf->servers[conf->n_servers];
     size_t zone_len = strcspn(value, " \t");
     const char *address = value + zone_len + strspn(value + zone_len, " \t");
+
     if (conf->n_servers == KM_SERVERS_MAX)
         return "at most 32 servers";
     if (!km_is_name(name))
@@ -44,10 +45,12 @@ static const char *each_revoked(void *target, const char *fingerprint, const cha
     uint8_t key[KM_TLS_KEY_LEN];
 
     (void)target; /* revocations hold for the whole process */
-    if (strlen(fingerprint) != 2 * sizeof(key) || !km_hex_decode(fingerprint, key, sizeof(key)) || !km_is_name(name))
+    if (strlen(fingerprint) != 2 * sizeof(key) || !km_hex_decode(fingerprint, key, sizeof(key)) ||
+        !km_is_name(name))
         return "<64 hexadecimal digits> = <server name>, as printed by `keymoot cluster remove`";
 
-    return km_revoke(name, (ProtobufCBinaryData){sizeof(key), key}) == KM_OK ? NULL : "enough memory";
+    return km_revoke(name, (ProtobufCBinaryData){sizeof(key), key}) == KM_OK ? NULL
+                                                                             : "enough memory";
 }
 
 #define AT(field) offsetof(struct km_client_conf, field)
@@ -71,18 +74,22 @@ static const struct km_conf_row rows[] = {
 };
 /* clang-format on */
 
-enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret, struct km_error *error)
+enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
+                                struct km_error *error)
 {
     struct km_client_conf conf = {0};
     enum km_err err = km_conf_read(path, rows, &conf, error);
+
     if (err != KM_OK)
         return err;
     if (conf.n_servers == 0) {
         km_error_set(error,
-                 "%s: [servers] is empty: expected at least one <name> = <zone> <host>:<port>", path);
+                     "%s: [servers] is empty: expected at least one <name> = <zone> <host>:<port>",
+                     path);
         km_client_conf_fini(&conf);
         return KM_ERR_CONF;
     }
+
     *ret = conf;
     return KM_OK;
 }

@@ -46,11 +46,12 @@ struct km_list_query {
     bool may_wait;     /* otherwise a slow server gets only a fraction of a second */
 };
 
-/* Asks once for a ServerListReply. Returns the answer, which may be a refusal and which the caller frees, or NULL. */
+/* Asks once for a ServerListReply. Returns the answer, which may be a refusal and which the caller
+ * frees, or NULL. */
 Kmw__Reply *km_client_fetch_list(struct km_client *client, struct km_list_query *query);
 
-/* Fetches servers and revocations from the server that answered `call`, if `version` (Reply.members) has
- * changed there. */
+/* Fetches servers and revocations from the server that answered `call`, if `version`
+ * (Reply.members) has changed there. */
 void km_client_learn(struct km_client *client, const struct km_ask *call, uint64_t version);
 
 #endif

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What a client learns about the cluster's members. Any list may come from a removed server, so a list
- * only adds addresses and changes the order in which servers are asked. Only a signed notice excludes a
- * server, and nothing that one server says keeps the client from hearing another. Any thread.
+ * What a client learns about the cluster's members. Any list may come from a removed server, so a
+ * list only adds addresses and changes the order in which servers are asked. Only a signed notice
+ * excludes a server, and nothing that one server says keeps the client from hearing another. Any
+ * thread.
  */
 #include "common/client/client_private.h"
 
@@ -14,15 +15,18 @@
 #include <stdio.h>
 #include <string.h>
 
-#define GONE_MS (24 * 3600 * 1000) /* a server that is missing from the list is asked last for this long */
+#define GONE_MS \
+    (24 * 3600 * 1000) /* a server that is missing from the list is asked last for this long */
 #define CHECK_VALID_MS 1000
 #define NOTICES_MAX 1024 /* the newest ones in a list */
 
 static int find_server(const struct km_client_conf *conf, const Kmw__Server *server)
 {
     for (size_t i = 0; i < conf->n_servers; i++)
-        if (strcmp(conf->servers[i].name, server->name) == 0 && strcmp(conf->servers[i].address, server->address) == 0)
+        if (strcmp(conf->servers[i].name, server->name) == 0 &&
+            strcmp(conf->servers[i].address, server->address) == 0)
             return (int)i;
+
     return -1;
 }
 
@@ -80,6 +84,7 @@ static void take_notices(struct km_client *client, const Kmw__ServerListReply *l
         if (err) /* normal for notices from before a change of the CA */
             km_log(KM_LOG_INFO, "ignoring a revocation notice: %s", km_err_text(err));
     }
+
     km_tls_unref(tls);
 }
 
@@ -101,20 +106,24 @@ void km_client_learn(struct km_client *client, const struct km_ask *call, uint64
 
     if (!known->has_contact)
         known->has_contact = true;
-    if (version == 0 || (known->servers[server].version == version && known->servers[server].key == call->server_key))
+    if (version == 0 || (known->servers[server].version == version &&
+                         known->servers[server].key == call->server_key))
         return;
 
     /* The list has one writer. Other threads continue with the servers that they know. */
     pid_t learner = atomic_load(&known->learner);
-    if (learner == km_forks_pid() || !atomic_compare_exchange_strong(&known->learner, &learner, km_forks_pid()))
+    if (learner == km_forks_pid() ||
+        !atomic_compare_exchange_strong(&known->learner, &learner, km_forks_pid()))
         return;
 
-    Kmw__Reply *reply = km_client_fetch_list(client, &(struct km_list_query){.server = server, .second = -1});
+    Kmw__Reply *reply =
+        km_client_fetch_list(client, &(struct km_list_query){.server = server, .second = -1});
     if (has_list(reply)) {
         take_notices(client, reply->server_list);
         if (!is_incomplete(reply))
             take_servers(client, reply->server_list);
     }
+
     if (reply && !is_incomplete(reply)) {
         known->servers[server].version = version;
         known->servers[server].key = call->server_key;
@@ -130,15 +139,19 @@ struct answers {
     size_t n_names;
 };
 
-static bool has_answered(const struct km_client_conf *conf, const struct answers *answers, unsigned server)
+static bool has_answered(const struct km_client_conf *conf, const struct answers *answers,
+                         unsigned server)
 {
     for (size_t i = 0; i < conf->n_servers; i++)
-        if ((answers->servers & (1u << i)) && strcmp(conf->servers[i].name, conf->servers[server].name) == 0)
+        if ((answers->servers & (1u << i)) &&
+            strcmp(conf->servers[i].name, conf->servers[server].name) == 0)
             return true;
+
     return false;
 }
 
-static void check_server(struct km_client *client, unsigned server, int second, bool may_wait, struct answers *answers)
+static void check_server(struct km_client *client, unsigned server, int second, bool may_wait,
+                         struct answers *answers)
 {
     struct km_list_query query = {
         .server = server, .second = second, .answered = answers->servers, .may_wait = may_wait};
@@ -151,10 +164,12 @@ static void check_server(struct km_client *client, unsigned server, int second, 
     Kmw__Reply *reply = km_client_fetch_list(client, &query);
     if (has_list(reply))
         take_notices(client, reply->server_list);
-    if (has_list(reply) && !is_incomplete(reply) && !has_answered(&client->conf, answers, query.server)) {
+    if (has_list(reply) && !is_incomplete(reply) &&
+        !has_answered(&client->conf, answers, query.server)) {
         answers->servers |= 1u << query.server;
         answers->n_names++;
     }
+
     kmw__reply__free_unpacked(reply, NULL);
 }
 
@@ -169,15 +184,20 @@ void km_client_check_servers(struct km_client *client)
     if (n < 2 || (checked_ms != 0 && km_boot_ms() - checked_ms < CHECK_VALID_MS))
         return;
 
-    /* In the first round each server races the next one, so that a frozen server does not delay a login. */
+    /* In the first round each server races the next one, so that a frozen server does not delay a
+     * login. */
     km_pool_order(client->pool, false /* needs_hsm */, 0 /* keyless */, order);
-    for (size_t i = 0; i < n; i++)
-        check_server(client, order[i], i + 1 < n ? (int)order[i + 1] : -1, false /* may_wait */, &answers);
 
-    /* Unless the whole cluster is down, the losers get another chance. A new process knows least and waits longer. */
+    for (size_t i = 0; i < n; i++)
+        check_server(client, order[i], i + 1 < n ? (int)order[i + 1] : -1, false /* may_wait */,
+                     &answers);
+
+    /* Unless the whole cluster is down, the losers get another chance. A new process knows least
+     * and waits longer. */
     if (answers.n_names > 0 || known->has_contact)
         for (unsigned i = 0; i < n; i++)
-            check_server(client, i, -1 /* second */, checked_ms == 0 && i < known->n_configured, &answers);
+            check_server(client, i, -1 /* second */, checked_ms == 0 && i < known->n_configured,
+                         &answers);
 
     known->checked_ms = km_boot_ms();
 }

@@ -45,6 +45,7 @@ uint32_t km_key_routes_get(const struct km_key_routes *routes, const Kmw__Reques
     for (size_t i = 0; key != 0 && i < KM_KEY_ROUTE_WAYS; i++)
         if (bucket[i].key == key)
             return bucket[i].expires_ms > km_now_ms() ? bucket[i].keyless : 0;
+
     return 0;
 }
 

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Remembers, for each key, the servers whose HSM does not hold it, so that they are asked last.
- * An entry expires after a few seconds, since the key may be copied there. Any thread; survives fork.
+ * An entry expires after a few seconds, since the key may be copied there. Any thread; survives
+ * fork.
  */
 #ifndef KM_COMMON_CLIENT_KEY_ROUTES_H
 #define KM_COMMON_CLIENT_KEY_ROUTES_H

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Gets a call its connection. A server counts as reached when it has greeted: a stopped process still accepts TCP
- * connections, its kernel does that. Thread: any; locks are held for a few instructions, never during I/O.
+ * Gets a call its connection. A server counts as reached when it has greeted: a stopped process
+ * still accepts TCP connections, its kernel does that. Thread: any; locks are held for a few
+ * instructions, never during I/O.
  */
 #include "common/client/process_state.h"
 
@@ -25,9 +26,10 @@
 #define RESOLVE_AGAIN_MS 10000
 #define AVOID_FIRST_MS 100
 #define AVOID_MAX_MS 2000
-#define HASTE_MS 250    /* for the first connection of a call to a server, if there are others */
-#define NO_HSM_MS 1000  /* how long a server without a working HSM is not asked for keys of one */
-#define LATE_POINTS 4   /* for a reply that came after another server's; one in time takes a point away */
+#define HASTE_MS 250   /* for the first connection of a call to a server, if there are others */
+#define NO_HSM_MS 1000 /* how long a server without a working HSM is not asked for keys of one */
+#define LATE_POINTS \
+    4 /* for a reply that came after another server's; one in time takes a point away */
 #define LATE_MAX 16     /* points that make a server one to avoid */
 #define OWED_MS 5000    /* how long a reply that is not wanted any more is waited for */
 #define AGE_MARGIN_S 60 /* given up that much before the server would */
@@ -57,20 +59,26 @@ static void resolve(struct server *server, const char *address)
 {
     char host[256];
     const char *port;
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV | AI_NUMERICHOST}, *found = NULL;
+    struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
+                             .ai_flags = AI_NUMERICSERV | AI_NUMERICHOST},
+                    *found = NULL;
+
     if (!km_address_split(address, host, sizeof(host), &port))
         return;
+
     server->is_numeric = getaddrinfo(host, port, &hints, &found) == 0;
     hints.ai_flags = AI_NUMERICSERV | AI_ADDRCONFIG;
     km_forks_wait();
     if (!server->is_numeric && getaddrinfo(host, port, &hints, &found) != 0)
         found = NULL;
+
     km_forks_resume();
     unsigned n = 0;
     for (const struct addrinfo *ai = found; ai && n < ADDRESSES_MAX; ai = ai->ai_next) {
         memcpy(&server->addr[n], ai->ai_addr, ai->ai_addrlen);
         server->addr_len[n++] = ai->ai_addrlen;
     }
+
     if (found)
         freeaddrinfo(found);
     if (n > 0)
@@ -78,14 +86,17 @@ static void resolve(struct server *server, const char *address)
     atomic_store(&server->resolved_at, km_now_ms());
 }
 
-/* An address of `server` to try, the next one after each failure. Names are looked up again while nothing answers
- * there. */
-static bool pick_address(struct km_pool *pool, unsigned i, struct sockaddr_storage *ret, socklen_t *ret_len)
+/* An address of `server` to try, the next one after each failure. Names are looked up again while
+ * nothing answers there. */
+static bool pick_address(struct km_pool *pool, unsigned i, struct sockaddr_storage *ret,
+                         socklen_t *ret_len)
 {
     struct server *server = &pool->servers[i];
     unsigned failures = atomic_load(&server->failures);
-    bool is_stale = atomic_load(&server->n_addrs) == 0 || (failures > ADDRESSES_MAX && !server->is_numeric);
+    bool is_stale =
+        atomic_load(&server->n_addrs) == 0 || (failures > ADDRESSES_MAX && !server->is_numeric);
     struct km_nest *nest = km_nest_enter(&pool->nest);
+
     if (!nest)
         return false;
     if (is_stale && km_now_ms() - atomic_load(&server->resolved_at) > RESOLVE_AGAIN_MS) {
@@ -97,15 +108,18 @@ static bool pick_address(struct km_pool *pool, unsigned i, struct sockaddr_stora
             memcpy(server->addr_len, fresh.addr_len, sizeof(server->addr_len));
             atomic_store(&server->n_addrs, atomic_load(&fresh.n_addrs));
         }
+
         atomic_store(&server->resolved_at, km_now_ms());
         pthread_mutex_unlock(&nest->lock);
     }
+
     pthread_mutex_lock(&nest->lock);
     unsigned n = atomic_load(&server->n_addrs);
     if (n > 0) {
         *ret = server->addr[failures % n];
         *ret_len = server->addr_len[failures % n];
     }
+
     pthread_mutex_unlock(&nest->lock);
     return n > 0;
 }
@@ -117,14 +131,17 @@ enum km_err km_pool_new(const struct km_client_conf *conf, struct km_tls *tls, s
     struct km_pool *pool = calloc(1, sizeof(*pool));
     if (!pool)
         return KM_ERR_NOMEM;
+
     struct km_nest *nest = km_nest_new();
     if (!nest) {
         free(pool);
         return KM_ERR_NOMEM;
     }
+
     pool->conf = conf;
     atomic_init(&pool->tls, km_tls_ref(tls));
     atomic_init(&pool->nest, nest);
+
     for (size_t i = 0; i < conf->n_servers; i++)
         resolve(&pool->servers[i], conf->servers[i].address);
     *ret = pool;
@@ -135,6 +152,7 @@ void km_pool_free(struct km_pool *pool)
 {
     if (!pool)
         return;
+
     (void)km_nest_enter(&pool->nest); /* in a child: the parent's connections are not ours to end */
     km_nest_free(pool->nest);
     km_tls_unref(pool->tls);
@@ -146,13 +164,16 @@ void km_pool_set_tls(struct km_pool *pool, struct km_tls *tls)
     struct km_nest *nest = km_nest_enter(&pool->nest);
     if (!nest)
         return;
+
     km_tls_ref(tls);
     pthread_mutex_lock(&nest->lock);
+
     struct km_tls *old = atomic_exchange(&pool->tls, tls);
     for (int i = 0; i < KM_SERVERS_MAX; i++) {
         SSL_SESSION_free(nest->ticket[i]);
         nest->ticket[i] = NULL;
     }
+
     pthread_mutex_unlock(&nest->lock);
     km_tls_unref(old);
 }
@@ -171,15 +192,19 @@ struct km_tls *km_pool_tls(struct km_pool *pool)
 
 /* --- what is known about servers */
 
-void km_tries_note(struct km_tries *tries, unsigned server, enum km_err err, const char *format, ...)
+void km_tries_note(struct km_tries *tries, unsigned server, enum km_err err, const char *format,
+                   ...)
 {
     va_list args;
-    /* The last attempt of a call is often cut short by the call's own deadline: what was wrong before says more. */
+
+    /* The last attempt of a call is often cut short by the call's own deadline: what was wrong
+     * before says more. */
     if (err != KM_ERR_TIMEOUT || tries->n[server] == 0) {
         va_start(args, format);
         vsnprintf(tries->why[server], sizeof(tries->why[server]), format, args);
         va_end(args);
     }
+
     tries->err[server] = err;
     tries->n[server]++;
 }
@@ -189,12 +214,16 @@ void km_pool_avoid(struct km_pool *pool, unsigned server, unsigned ms)
     struct server *s = &pool->servers[server];
     unsigned failures = ms > 0 ? 0 : atomic_fetch_add(&s->failures, 1);
     unsigned backoff = failures >= 5 ? AVOID_MAX_MS : AVOID_FIRST_MS << failures;
-    atomic_store(&s->avoid_until, km_now_ms() + (ms > 0 ? ms : backoff < AVOID_MAX_MS ? backoff : AVOID_MAX_MS));
+
+    atomic_store(&s->avoid_until, km_now_ms() + (ms > 0                   ? ms
+                                                 : backoff < AVOID_MAX_MS ? backoff
+                                                                          : AVOID_MAX_MS));
 }
 
 void km_pool_praise(struct km_pool *pool, unsigned server)
 {
     struct server *s = &pool->servers[server];
+
     if (atomic_load_explicit(&s->failures, memory_order_relaxed) != 0)
         atomic_store(&s->failures, 0);
     if (atomic_load_explicit(&s->avoid_until, memory_order_relaxed) != 0)
@@ -212,18 +241,25 @@ void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t keyless, unsig
 {
     enum { NEAR, FAR, AVOIDED, KEYLESS, N_CLASSES };
     const struct km_client_conf *conf = pool->conf;
+
     /* processes start at different servers */
-    unsigned n = (unsigned)conf->n_servers, at = 0, turn = (unsigned)km_forks_pid();
+    unsigned n = (unsigned)conf->n_servers;
+    unsigned at = 0;
+    unsigned turn = (unsigned)km_forks_pid();
     unsigned char class[KM_SERVERS_MAX];
     int64_t now = km_now_ms();
+
     for (unsigned i = 0; i < n; i++) { /* once: other threads change avoid_until meanwhile */
         bool is_near = conf->zone && strcmp(conf->zone, conf->servers[i].zone) == 0;
-        bool lacks_hsm = needs_hsm && atomic_load_explicit(&pool->servers[i].no_hsm_until, memory_order_relaxed) > now;
-        bool is_avoided = lacks_hsm || atomic_load_explicit(&pool->servers[i].avoid_until, memory_order_relaxed) > now;
+        bool lacks_hsm = needs_hsm && atomic_load_explicit(&pool->servers[i].no_hsm_until,
+                                                           memory_order_relaxed) > now;
+        bool is_avoided = lacks_hsm || atomic_load_explicit(&pool->servers[i].avoid_until,
+                                                            memory_order_relaxed) > now;
         class[i] = is_avoided ? AVOIDED : is_near ? NEAR : FAR;
         if (keyless & (1u << i))
             class[i] = KEYLESS;
     }
+
     for (unsigned char c = 0; c < N_CLASSES; c++) {
         for (unsigned k = 0; k < n; k++) {
             unsigned i = (k + turn) % n;
@@ -231,6 +267,7 @@ void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t keyless, unsig
                 ret[at++] = i;
         }
     }
+
     assert(at == n);
 }
 
@@ -252,14 +289,18 @@ static bool is_due(const struct km_conn *conn, int64_t now)
 /* Reads a reply that was due and forgets it: the next request may go out then. */
 static bool settle(struct km_conn *conn, int64_t now)
 {
-    const uint8_t *frame, *part;
+    const uint8_t *frame;
+    const uint8_t *part;
     size_t len;
     bool has_more;
+
     if (conn->owed_until == 0)
         return true;
-    if (km_sp_is_quiet(&conn->sp) || km_sp_receive(&conn->sp, KM_FRAME_MAX, now + KM_RACE_MS, &frame, &len) != KM_OK ||
+    if (km_sp_is_quiet(&conn->sp) ||
+        km_sp_receive(&conn->sp, KM_FRAME_MAX, now + KM_RACE_MS, &frame, &len) != KM_OK ||
         km_channel_open(conn->channel, frame, len, &part, &len, &has_more) != KM_OK || has_more)
         return false;
+
     conn->owed_until = 0;
     return true;
 }
@@ -268,21 +309,26 @@ struct km_conn *km_pool_take(struct km_pool *pool, unsigned server)
 {
     struct km_nest *nest = km_nest_enter(&pool->nest);
     int64_t now = km_now_ms();
+
     while (nest) {
         pthread_mutex_lock(&nest->lock);
-        struct km_conn **at = &nest->idle[server], *conn;
+        struct km_conn **at = &nest->idle[server];
+        struct km_conn *conn;
         while (*at && is_due(*at, now))
             at = &(*at)->next;
+
         conn = *at;
         if (conn) {
             *at = conn->next;
             nest->n_idle[server]--;
         }
+
         pthread_mutex_unlock(&nest->lock);
         if (!conn || (!is_expired_or_revoked(conn, now) && settle(conn, now)))
             return conn;
         km_conn_free(conn);
     }
+
     return NULL;
 }
 
@@ -298,18 +344,22 @@ void km_pool_put(struct km_pool *pool, struct km_conn *conn)
             nest->n_idle[i]++;
             conn = NULL;
         }
+
         pthread_mutex_unlock(&nest->lock);
     }
+
     km_conn_free(conn);
 }
 
 void km_pool_owe(struct km_pool *pool, struct km_conn *conn, bool is_late)
 {
     struct server *s = &pool->servers[conn->server];
+
     if (is_late && atomic_fetch_add(&s->lateness, LATE_POINTS) + LATE_POINTS >= LATE_MAX) {
         atomic_store(&s->lateness, 0);
         km_pool_avoid(pool, conn->server, 0);
     }
+
     conn->owed_until = km_now_ms() + OWED_MS;
     km_pool_put(pool, conn);
 }
@@ -323,9 +373,11 @@ void km_pool_drop(struct km_pool *pool, struct km_conn *conn)
 void km_pool_clear(struct km_pool *pool, int server)
 {
     struct km_nest *nest = km_nest_enter(&pool->nest);
+
     for (int i = 0; nest && i < KM_SERVERS_MAX; i++) {
         if (server >= 0 && server != i)
             continue;
+
         pthread_mutex_lock(&nest->lock);
         struct km_conn *conn = nest->idle[i];
         nest->idle[i] = NULL;
@@ -360,6 +412,7 @@ static void fall(struct km_pool *pool, struct lane *lane, enum km_err err, struc
                       : err == KM_ERR_NET                 ? "closed at once"
                       : err == KM_ERR_PROTO               ? "no keymoot server there"
                                                           : km_err_text(err);
+
     km_tries_note(tries, lane->server, err, "%s", why);
     km_pool_avoid(pool, lane->server, 0);
     km_conn_free(lane->conn);
@@ -371,9 +424,11 @@ static enum km_err start(struct km_pool *pool, struct lane *lane)
     struct sockaddr_storage addr;
     socklen_t addr_len;
     struct km_nest *nest = km_nest_enter(&pool->nest);
+
     lane->conn = calloc(1, sizeof(*lane->conn));
     if (!lane->conn || !nest)
         return KM_ERR_NOMEM;
+
     lane->conn->sp = KM_SP_CLOSED;
     lane->conn->server = lane->server;
     lane->conn->born_ms = km_now_ms();
@@ -384,9 +439,11 @@ static enum km_err start(struct km_pool *pool, struct lane *lane)
         lane->conn->sp.sys_errno = EADDRNOTAVAIL;
         return KM_ERR_NET;
     }
+
     enum km_err err = km_sp_dial(&lane->conn->sp, (const struct sockaddr *)&addr, addr_len);
     if (err != KM_OK)
         return err;
+
     lane->conn->slot = km_nest_add_fd(nest, lane->conn->sp.fd);
     return lane->conn->slot ? KM_OK : KM_ERR_NOMEM;
 }
@@ -399,13 +456,16 @@ static enum km_err advance(struct lane *lane, short revents)
 }
 
 /* Runs one or two lanes until one is greeted, or `rival` has something to say. */
-static enum km_err race(struct km_pool *pool, struct lane lanes[2], bool has_second, int64_t deadline,
-                        const struct km_sp *rival, struct km_tries *tries, struct km_conn **ret)
+static enum km_err race(struct km_pool *pool, struct lane lanes[2], bool has_second,
+                        int64_t deadline, const struct km_sp *rival, struct km_tries *tries,
+                        struct km_conn **ret)
 {
     int64_t race_at = km_now_ms() + KM_RACE_MS;
     enum km_err err = start(pool, &lanes[0]);
+
     if (err != KM_OK)
         fall(pool, &lanes[0], err, tries);
+
     while (lanes[0].conn || lanes[1].conn) {
         int64_t now = km_now_ms();
         if (now >= deadline) {
@@ -414,23 +474,28 @@ static enum km_err race(struct km_pool *pool, struct lane lanes[2], bool has_sec
                     fall(pool, &lanes[i], err = KM_ERR_TIMEOUT, tries);
             break;
         }
+
         if (has_second && !lanes[1].conn && now >= race_at) {
             has_second = false;
             err = start(pool, &lanes[1]);
             if (err != KM_OK)
                 fall(pool, &lanes[1], err, tries);
         }
-        struct pollfd fds[3] = {{.fd = -1}, {.fd = -1}, {.fd = rival ? rival->fd : -1, .events = POLLIN}};
+
+        struct pollfd fds[3] = {
+            {.fd = -1}, {.fd = -1}, {.fd = rival ? rival->fd : -1, .events = POLLIN}};
         for (int i = 0; i < 2; i++) {
             if (lanes[i].conn)
                 fds[i] = (struct pollfd){lanes[i].conn->sp.fd, km_sp_events(&lanes[i].conn->sp), 0};
         }
+
         int64_t until = has_second && race_at < deadline ? race_at : deadline;
         km_forks_wait();
         (void)poll(fds, 3, until > now ? (int)(until - now) : 0); /* EINTR: looked at again */
         km_forks_resume();
         if (fds[2].revents != 0)
             return KM_ERR_BUSY;
+
         for (int i = 0; i < 2; i++) {
             enum km_err failure = advance(&lanes[i], fds[i].revents);
             if (failure != KM_OK)
@@ -442,52 +507,68 @@ static enum km_err race(struct km_pool *pool, struct lane lanes[2], bool has_sec
             }
         }
     }
+
     return err;
 }
 
 /* The TLS handshake on a greeted connection, unless `rival` has something to say. */
-static enum km_err secure(struct km_pool *pool, struct km_conn *conn, int64_t deadline, const struct km_sp *rival,
-                          struct km_tries *tries)
+static enum km_err secure(struct km_pool *pool, struct km_conn *conn, int64_t deadline,
+                          const struct km_sp *rival, struct km_tries *tries)
 {
     struct km_nest *nest = km_nest_enter(&pool->nest);
-    const uint8_t *in = NULL, *out;
-    size_t in_len = 0, out_len;
-    bool is_done, is_sent;
+    const uint8_t *in = NULL;
+    const uint8_t *out;
+    size_t in_len = 0;
+    size_t out_len;
+    bool is_done;
+    bool is_sent;
+
     if (!nest)
         return KM_ERR_NOMEM;
+
     pthread_mutex_lock(&nest->lock);
     struct km_tls *tls = km_tls_ref(pool->tls);
     SSL_SESSION *ticket = nest->ticket[conn->server];
     if (ticket)
         SSL_SESSION_up_ref(ticket);
+
     pthread_mutex_unlock(&nest->lock);
-    enum km_err err = km_channel_new(tls, pool->conf->servers[conn->server].name, ticket, &conn->channel);
+    enum km_err err =
+        km_channel_new(tls, pool->conf->servers[conn->server].name, ticket, &conn->channel);
     km_tls_unref(tls);
+
     while (err == KM_OK) {
         err = km_channel_handshake(conn->channel, in, in_len, &out, &out_len, &is_done);
         if (err != KM_OK) {
             km_tries_note(tries, conn->server, err, "%s", km_channel_reason(conn->channel));
-            if (out_len > 0) /* so that the server can log what we found wrong; its answer does not matter */
-                (void)!km_sp_exchange(&conn->sp, out, out_len, KM_FRAME_MAX, km_now_ms() + 1, &in, &in_len, &is_sent);
+            if (out_len >
+                0) /* so that the server can log what we found wrong; its answer does not matter */
+                (void)!km_sp_exchange(&conn->sp, out, out_len, KM_FRAME_MAX, km_now_ms() + 1, &in,
+                                      &in_len, &is_sent);
             goto out;
         }
+
         if (is_done)
             break;
+
         err = km_sp_send(&conn->sp, out, out_len, deadline);
         if (err == KM_OK && rival && km_sp_first(&conn->sp, rival, deadline) == 1)
             err = KM_ERR_BUSY;
         if (err == KM_OK)
             err = km_sp_receive(&conn->sp, KM_FRAME_MAX, deadline, &in, &in_len);
     }
+
     if (err == KM_ERR_BUSY)
         goto out;
     if (err != KM_OK) {
         int sys_errno = conn->sp.sys_errno;
         km_tries_note(tries, conn->server, err, "TLS handshake: %s",
-                      err == KM_ERR_NET ? (sys_errno != 0 ? strerror(sys_errno) : "closed by the server")
-                                        : km_err_text(err));
+                      err == KM_ERR_NET
+                          ? (sys_errno != 0 ? strerror(sys_errno) : "closed by the server")
+                          : km_err_text(err));
         goto out;
     }
+
     conn->way_us = km_sp_way_us(&conn->sp);
     SSL_SESSION *newest = km_channel_take_session(conn->channel);
     if (newest) {
@@ -497,39 +578,49 @@ static enum km_err secure(struct km_pool *pool, struct km_conn *conn, int64_t de
         pthread_mutex_unlock(&nest->lock);
         SSL_SESSION_free(old);
     }
+
 out:
     SSL_SESSION_free(ticket);
     return err;
 }
 
-enum km_err km_pool_dial(struct km_pool *pool, unsigned first, int second, int64_t deadline, const struct km_sp *rival,
-                         struct km_tries *tries, struct km_conn **ret)
+enum km_err km_pool_dial(struct km_pool *pool, unsigned first, int second, int64_t deadline,
+                         const struct km_sp *rival, struct km_tries *tries, struct km_conn **ret)
 {
-    /* A stopped server must not hold up a call that others can answer; one that is only far away gets more time with
-     * each try. */
-    int64_t patience = km_now_ms() + ((int64_t)HASTE_MS
-                                      << (tries->n[first] < KM_TRIES_UNHURRIED ? tries->n[first] : KM_TRIES_UNHURRIED));
+    /* A stopped server must not hold up a call that others can answer; one that is only far away
+     * gets more time with each try. */
+    int64_t patience = km_now_ms() + ((int64_t)HASTE_MS << (tries->n[first] < KM_TRIES_UNHURRIED
+                                                                ? tries->n[first]
+                                                                : KM_TRIES_UNHURRIED));
     if (pool->conf->n_servers > 1 && patience < deadline)
         deadline = patience;
+
     struct lane lanes[2] = {{.server = first}, {.server = second >= 0 ? (unsigned)second : 0}};
     struct km_conn *conn = NULL;
     enum km_err err = race(pool, lanes, second >= 0, deadline, rival, tries, &conn);
+
     for (int i = 0; i < 2; i++) {
         if (lanes[i].conn && err != KM_ERR_BUSY) {
-            km_tries_note(tries, lanes[i].server, KM_ERR_TIMEOUT, "slow to greet, another was faster");
+            km_tries_note(tries, lanes[i].server, KM_ERR_TIMEOUT,
+                          "slow to greet, another was faster");
             km_pool_avoid(pool, lanes[i].server, 0);
         }
+
         km_conn_free(lanes[i].conn);
     }
+
     if (err != KM_OK && !conn)
         return err;
+
     err = secure(pool, conn, deadline, rival, tries);
     if (err != KM_OK) {
         if (err != KM_ERR_BUSY)
             km_pool_avoid(pool, conn->server, 0);
+
         km_conn_free(conn);
         return err;
     }
+
     *ret = conn;
     return KM_OK;
 }

@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Connections to the configured servers: idle ones kept, new ones opened (two servers raced), resumption tickets, what
- * is known about dead servers, and the fork rule. client.c decides who is asked; this file gets it a connection.
+ * Connections to the configured servers: idle ones kept, new ones opened (two servers raced),
+ * resumption tickets, what is known about dead servers, and the fork rule. client.c decides who is
+ * asked; this file gets it a connection.
  *
- * Thread-safe. Each function notices a new pid first: a child gets a nest of its own (lock, idle connections) and
- * closes the inherited sockets without writing; addresses, tickets and what is known about servers pass on.
+ * Thread-safe. Each function notices a new pid first: a child gets a nest of its own (lock, idle
+ * connections) and closes the inherited sockets without writing; addresses, tickets and what is
+ * known about servers pass on.
  */
 #ifndef KM_COMMON_CLIENT_POOL_H
 #define KM_COMMON_CLIENT_POOL_H
@@ -39,9 +41,10 @@ struct km_conn {
 struct km_pool;
 struct km_line;
 
-/* Resolves the addresses in `conf` (borrowed; what cannot be resolved now is tried again when it is needed). `tls` is
- * referenced. */
-enum km_err km_pool_new(const struct km_client_conf *conf, struct km_tls *tls, struct km_pool **ret) KM_CHECKED;
+/* Resolves the addresses in `conf` (borrowed; what cannot be resolved now is tried again when it is
+ * needed). `tls` is referenced. */
+enum km_err km_pool_new(const struct km_client_conf *conf, struct km_tls *tls,
+                        struct km_pool **ret) KM_CHECKED;
 void km_pool_free(struct km_pool *pool);
 
 /* New connections use `tls` from now on; tickets made with the old certificate are forgotten. */
@@ -50,31 +53,35 @@ void km_pool_set_tls(struct km_pool *pool, struct km_tls *tls);
 struct km_tls *km_pool_tls(struct km_pool *pool);
 
 /* Notes in `tries` that `server` was of no use, and why. */
-void km_tries_note(struct km_tries *tries, unsigned server, enum km_err err, const char *format, ...)
-    __attribute__((format(printf, 4, 5)));
+void km_tries_note(struct km_tries *tries, unsigned server, enum km_err err, const char *format,
+                   ...) __attribute__((format(printf, 4, 5)));
 
-/* The order in which to ask: own zone first, servers to be avoided last, and if the request needs an HSM those that
- * lately had none with them. The servers in the bit set `keyless` come after all others. `ret` has room for all
- * servers. */
+/* The order in which to ask: own zone first, servers to be avoided last, and if the request needs
+ * an HSM those that lately had none with them. The servers in the bit set `keyless` come after all
+ * others. `ret` has room for all servers. */
 void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t keyless, unsigned *ret);
 /* `server` has no HSM that works now; it is asked again a second later, since it may come back. */
 void km_pool_note_no_hsm(struct km_pool *pool, unsigned server);
-/* `server` was no good: avoid it for `ms`, or (0) for a time that doubles with each failure in a row. */
+/* `server` was no good: avoid it for `ms`, or (0) for a time that doubles with each failure in a
+ * row. */
 void km_pool_avoid(struct km_pool *pool, unsigned server, unsigned ms);
 void km_pool_praise(struct km_pool *pool, unsigned server);
 
 /* An idle connection to `server`, the caller's now, or NULL. */
 struct km_conn *km_pool_take(struct km_pool *pool, unsigned server);
 
-/* Opens a connection to `first`, or to `second` (-1: nobody) if that one greets while `first` is late, with TLS done.
- * Failures are noted in `tries` and avoided. `rival`: a connection whose reply is waited for as well; NULL: none.
- * Errors: KM_ERR_NET, KM_ERR_TIMEOUT, KM_ERR_TLS, KM_ERR_IDENTITY, KM_ERR_PROTO, KM_ERR_NOMEM; KM_ERR_BUSY: `rival` has
- * something to say, and nobody is blamed. */
-enum km_err km_pool_dial(struct km_pool *pool, unsigned first, int second, int64_t deadline, const struct km_sp *rival,
-                         struct km_tries *tries, struct km_conn **ret) KM_CHECKED;
+/* Opens a connection to `first`, or to `second` (-1: nobody) if that one greets while `first` is
+ * late, with TLS done. Failures are noted in `tries` and avoided. `rival`: a connection whose reply
+ * is waited for as well; NULL: none. Errors: KM_ERR_NET, KM_ERR_TIMEOUT, KM_ERR_TLS,
+ * KM_ERR_IDENTITY, KM_ERR_PROTO, KM_ERR_NOMEM; KM_ERR_BUSY: `rival` has something to say, and
+ * nobody is blamed. */
+enum km_err km_pool_dial(struct km_pool *pool, unsigned first, int second, int64_t deadline,
+                         const struct km_sp *rival, struct km_tries *tries,
+                         struct km_conn **ret) KM_CHECKED;
 
-/* Gives a connection back whose last reply is still due: somebody else's was faster. It is used again once that has
- * come. `is_late`: its server was asked first; one that is late again and again is avoided for a while. */
+/* Gives a connection back whose last reply is still due: somebody else's was faster. It is used
+ * again once that has come. `is_late`: its server was asked first; one that is late again and again
+ * is avoided for a while. */
 void km_pool_owe(struct km_pool *pool, struct km_conn *conn, bool is_late);
 
 /* Gives a connection back for others to use, or closes it. Both end the caller's ownership. */
@@ -84,8 +91,8 @@ void km_pool_drop(struct km_pool *pool, struct km_conn *conn);
 /* This process's line of requests that may travel together (batch.h); NULL: out of memory. */
 struct km_line *km_pool_line(struct km_pool *pool);
 
-/* Closes the idle connections to `server` (it was restarted), or to all of them (-1), and those in use when they come
- * back. */
+/* Closes the idle connections to `server` (it was restarted), or to all of them (-1), and those in
+ * use when they come back. */
 void km_pool_clear(struct km_pool *pool, int server);
 
 #endif

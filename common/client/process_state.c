@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Fork. Host programs fork at any moment, with other threads inside our calls; the child must not touch the parent's
- * TLS connections (one nonce used twice gives the key away), nor wait for a lock whose holder does not exist there.
- * So everything that a lock protects lives in a nest that names its process. A child makes its own, and of the
- * inherited one uses only what is sound without the lock: the list of descriptors (atomics), and the rest if nobody
- * held the lock at the fork.
+ * Fork. Host programs fork at any moment, with other threads inside our calls; the child must not
+ * touch the parent's TLS connections (one nonce used twice gives the key away), nor wait for a lock
+ * whose holder does not exist there. So everything that a lock protects lives in a nest that names
+ * its process. A child makes its own, and of the inherited one uses only what is sound without the
+ * lock: the list of descriptors (atomics), and the rest if nobody held the lock at the fork.
  */
 #include "common/client/process_state.h"
 
@@ -25,6 +25,7 @@ struct km_nest *km_nest_new(void)
     struct km_nest *nest = calloc(1, sizeof(*nest));
     if (!nest)
         return NULL;
+
     nest->pid = km_forks_pid();
     pthread_mutex_init(&nest->lock, NULL);
     km_line_init(&nest->line);
@@ -38,6 +39,7 @@ void km_conn_free(struct km_conn *conn)
         return;
     if (conn->slot)
         atomic_store(conn->slot, -1);
+
     km_sp_close(&conn->sp);
     km_channel_free(conn->channel);
     free(conn);
@@ -47,17 +49,21 @@ void km_nest_free(struct km_nest *nest)
 {
     if (!nest)
         return;
+
     for (int i = 0; i < KM_SERVERS_MAX; i++) {
         for (struct km_conn *conn = nest->idle[i], *next; conn; conn = next) {
             next = conn->next;
             km_conn_free(conn);
         }
+
         SSL_SESSION_free(nest->ticket[i]);
     }
+
     for (struct km_fd_block *block = nest->fds.next, *next; block; block = next) {
         next = block->next;
         free(block);
     }
+
     pthread_mutex_destroy(&nest->lock);
     free(nest);
 }
@@ -67,14 +73,19 @@ atomic_int *km_nest_add_fd(struct km_nest *nest, int fd)
     for (struct km_fd_block *block = &nest->fds;; block = atomic_load(&block->next)) {
         for (int i = 0; i < KM_FDS_PER_BLOCK; i++) {
             int empty = -1;
-            if (atomic_load(&block->fd[i]) < 0 && atomic_compare_exchange_strong(&block->fd[i], &empty, fd))
+            if (atomic_load(&block->fd[i]) < 0 &&
+                atomic_compare_exchange_strong(&block->fd[i], &empty, fd))
                 return &block->fd[i];
         }
+
         if (atomic_load(&block->next))
             continue;
-        struct km_fd_block *more = malloc(sizeof(*more)), *none = NULL;
+
+        struct km_fd_block *more = malloc(sizeof(*more));
+        struct km_fd_block *none = NULL;
         if (!more)
             return NULL;
+
         init_block(more);
         if (!atomic_compare_exchange_strong(&block->next, &none, more))
             free(more);
@@ -93,8 +104,10 @@ static void inherit(struct km_nest *nest, struct km_nest *old)
                 old->ticket[i] = NULL;
             }
         }
+
         pthread_mutex_unlock(&nest->lock);
     }
+
     for (struct km_fd_block *block = &old->fds; block; block = atomic_load(&block->next)) {
         for (int i = 0; i < KM_FDS_PER_BLOCK; i++) {
             int fd = atomic_exchange(&block->fd[i], -1);
@@ -102,12 +115,15 @@ static void inherit(struct km_nest *nest, struct km_nest *old)
                 close(fd);
         }
     }
+
     if (!is_sound)
         return; /* torn at the fork: left where it is */
+
     for (int i = 0; i < KM_SERVERS_MAX; i++) {
         for (struct km_conn *conn = old->idle[i]; conn; conn = conn->next)
             conn->sp.fd = -1; /* closed above */
     }
+
     pthread_mutex_unlock(&old->lock);
     km_nest_free(old);
 }
@@ -116,8 +132,10 @@ struct km_nest *km_nest_enter(_Atomic(struct km_nest *) *at)
 {
     struct km_nest *nest = atomic_load(at);
     pid_t pid = km_forks_pid();
+
     if (nest->pid == pid)
         return nest;
+
     struct km_nest *fresh = km_nest_new();
     if (!fresh)
         return NULL;
@@ -125,6 +143,7 @@ struct km_nest *km_nest_enter(_Atomic(struct km_nest *) *at)
         km_nest_free(fresh);
         return nest; /* another thread of this child was faster */
     }
+
     inherit(fresh, nest);
     return fresh;
 }

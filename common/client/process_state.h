@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The half of a pool that belongs to one process: lock, idle connections, tickets and the list of open descriptors.
+ * The half of a pool that belongs to one process: lock, idle connections, tickets and the list of
+ * open descriptors.
  */
 #ifndef KM_COMMON_CLIENT_PROCESS_STATE_H
 #define KM_COMMON_CLIENT_PROCESS_STATE_H
@@ -34,14 +35,15 @@ struct km_nest {
 struct km_nest *km_nest_new(void);
 void km_nest_free(struct km_nest *nest);
 
-/* This process's nest in `*at`, made anew if what is there was inherited through fork. NULL: out of memory. */
+/* This process's nest in `*at`, made anew if what is there was inherited through fork. NULL: out of
+ * memory. */
 struct km_nest *km_nest_enter(_Atomic(struct km_nest *) *at);
 
 /* Remembers an open descriptor; NULL: out of memory. */
 atomic_int *km_nest_add_fd(struct km_nest *nest, int fd);
 
-/* Frees a connection: forgets the descriptor first and closes it then, so that a child never closes a number that is
- * somebody else's by now. */
+/* Frees a connection: forgets the descriptor first and closes it then, so that a child never closes
+ * a number that is somebody else's by now. */
 void km_conn_free(struct km_conn *conn);
 
 #endif

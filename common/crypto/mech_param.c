@@ -30,7 +30,8 @@ struct check {
 };
 
 /* Sets the reason and returns false. */
-__attribute__((format(printf, 2, 3))) static bool refuse(const struct check *check, const char *format, ...)
+__attribute__((format(printf, 2, 3))) static bool refuse(const struct check *check,
+                                                         const char *format, ...)
 {
     static _Thread_local char reason[192];
     int used = snprintf(reason, sizeof(reason), "%.48s: ", check->mech->name);
@@ -103,9 +104,10 @@ static bool check_fields(const struct check *check, const ProtobufCMessage *mess
         if (range && value == 0 && range->min > 0)
             return refuse(check, "%s is required", field->name);
         if (range && (value < range->min || value > range->max))
-            return refuse(check, "%s must be %" PRIu64 " to %" PRIu64 "%s, not %" PRIu64, field->name, range->min,
-                          range->max, unit, value);
+            return refuse(check, "%s must be %" PRIu64 " to %" PRIu64 "%s, not %" PRIu64,
+                          field->name, range->min, range->max, unit, value);
     }
+
     return true;
 }
 
@@ -117,6 +119,7 @@ static bool check_rsa_hashes(const struct check *check, const Kmw__Mechanism *pa
         return refuse(check, "hash must be a SHA-1, SHA-2 or SHA-3 mechanism");
     if (!km_mech_mgf_md(param->mgf, NULL))
         return refuse(check, "mgf must be one of CKG_MGF1_*");
+
     return true;
 }
 
@@ -126,6 +129,7 @@ static bool check_pss(const struct check *check, const Kmw__Mechanism *param)
         return refuse(check, "hash must be %s", check->mech->md);
     if (check->function == CKF_SIGN && param->hash == CKM_SHA_1)
         return refuse(check, "hash SHA-1 is for verification only; use SHA-256");
+
     return check_rsa_hashes(check, param);
 }
 
@@ -162,7 +166,9 @@ static bool check_generated_iv(const struct check *check, const Kmw__Mechanism *
     if (check->function != CKF_WRAP)
         return refuse(check, "makes_iv is defined for wrapping only; omit it");
     if (param->iv.len < KM_GENERATED_IV_MIN || param->iv.len > KM_GENERATED_IV_MAX)
-        return refuse(check, "iv must be %d or %d bytes with makes_iv", KM_GENERATED_IV_MIN, KM_GENERATED_IV_MAX);
+        return refuse(check, "iv must be %d or %d bytes with makes_iv", KM_GENERATED_IV_MIN,
+                      KM_GENERATED_IV_MAX);
+
     return true;
 }
 
@@ -176,6 +182,7 @@ static bool check_gcm(const struct check *check, const Kmw__Mechanism *param)
         return refuse(check, "tag_bits must be at least 96");
     if (is_gmac && param->aad.len > 0)
         return refuse(check, "aad is not defined for this mechanism; pass it as the data");
+
     return check_generated_iv(check, param);
 }
 
@@ -187,6 +194,7 @@ static bool check_ccm(const struct check *check, const Kmw__Mechanism *param)
         return refuse(check, "tag_bits must be a multiple of 16");
     if (length_bits < 64 && param->data_len >> length_bits != 0)
         return refuse(check, "data_len does not fit in %zu bits; use a shorter nonce", length_bits);
+
     return check_generated_iv(check, param);
 }
 
@@ -214,6 +222,7 @@ static bool check_ecdh(const struct check *check, const Kmw__Mechanism *param)
         return refuse(check, "shared_data is not defined with CKD_NULL; omit it");
     if (param->kdf != CKD_NULL && !km_kdf_hash(KM_MS_ECDH, param->kdf))
         return refuse(check, "kdf must be CKD_NULL or one of CKD_SHA*_KDF");
+
     return true;
 }
 
@@ -224,7 +233,9 @@ static bool is_salt_type_consistent(const Kmw__Mechanism *param)
         return true;
     if (param->other)
         return param->kdf == CKF_HKDF_SALT_KEY;
-    return param->kdf == CKF_HKDF_SALT_DATA || (param->kdf == CKF_HKDF_SALT_NULL && param->salt.len == 0);
+
+    return param->kdf == CKF_HKDF_SALT_DATA ||
+           (param->kdf == CKF_HKDF_SALT_NULL && param->salt.len == 0);
 }
 
 static bool check_hkdf(const struct check *check, const Kmw__Mechanism *param)
@@ -239,6 +250,7 @@ static bool check_hkdf(const struct check *check, const Kmw__Mechanism *param)
         return refuse(check, "shared_data is defined only with expands");
     if (param->other && param->salt.len > 0)
         return refuse(check, "salt and other exclude each other");
+
     if (!is_salt_type_consistent(param))
         return refuse(check, "the salt type in kdf does not match salt and other");
     return true;
@@ -290,6 +302,7 @@ static bool check_sp800_part(const struct check *check, const Kmw__KdfPart *part
         return refuse(check, "parts cannot have a counter besides the iteration variable");
     if (part->bits % 8 != 0 || (part->bits == 0 && is_counter(check->mech, part)))
         return refuse(check, "bits in parts must be a positive multiple of 8");
+
     return check_fields(check, &part->base, part_fields[part->type]);
 }
 
@@ -362,8 +375,8 @@ static const struct kind {
 };
 /* clang-format on */
 
-CK_RV km_mech_check_param(const struct km_mech *mech, CK_FLAGS function, const Kmw__Mechanism *param,
-                          const char **ret_reason)
+CK_RV km_mech_check_param(const struct km_mech *mech, CK_FLAGS function,
+                          const Kmw__Mechanism *param, const char **ret_reason)
 {
     const struct check check = {mech, function, ret_reason};
     const struct kind *kind = &kinds[mech->param];
@@ -377,6 +390,7 @@ CK_RV km_mech_check_param(const struct km_mech *mech, CK_FLAGS function, const K
         return CKR_MECHANISM_PARAM_INVALID;
     if (kind->check && !kind->check(&check, param))
         return CKR_MECHANISM_PARAM_INVALID;
+
     return CKR_OK;
 }
 
@@ -411,6 +425,7 @@ static bool check_use_fields(const struct check *check, const Kmw__Use *use)
         return refuse(check, "data_is_digest is not defined for this mechanism; omit it");
     if (use->is_part && !has_parts[check->mech->scheme])
         return refuse(check, "is_part is not defined for this mechanism; send the whole message");
+
     return true;
 }
 
@@ -419,10 +434,12 @@ static bool check_data_len(const struct check *check, const Kmw__Use *use)
     size_t slow_max = KM_SLOW_CIPHER_MAX + (check->function == CKF_DECRYPT ? KM_BLOCK : 0);
     size_t digest_len = 0;
 
-    if (use->data_is_digest && km_mech_md(check->mech->digest, &digest_len) && use->data.len != digest_len)
+    if (use->data_is_digest && km_mech_md(check->mech->digest, &digest_len) &&
+        use->data.len != digest_len)
         return refuse(check, "data must be a digest of %zu bytes", digest_len);
     if (km_mech_is_slow_cipher(check->mech) && use->data.len > slow_max)
         return refuse(check, "data exceeds the limit of %zu bytes per request", slow_max);
+
     return true;
 }
 
@@ -435,17 +452,20 @@ CK_RV km_mech_check_use(const struct km_mech *mech, const Kmw__Use *use, const c
     if (!check_data_len(&check, use))
         return check.function == CKF_DECRYPT ? CKR_ENCRYPTED_DATA_LEN_RANGE : CKR_DATA_LEN_RANGE;
 
-    if (check.function == CKF_VERIFY && (use->signature.len == 0 || use->signature.len > SIGNATURE_MAX)) {
+    if (check.function == CKF_VERIFY &&
+        (use->signature.len == 0 || use->signature.len > SIGNATURE_MAX)) {
         refuse(&check, "signature must be 1 to %d bytes", SIGNATURE_MAX);
         return CKR_SIGNATURE_LEN_RANGE;
     }
+
     return CKR_OK;
 }
 
 /* --- CPU work --- */
 
 /* How many outputs of the pseudorandom function make up `output_len` bytes. */
-static size_t count_blocks(const struct km_mech *mech, const Kmw__Mechanism *param, size_t output_len)
+static size_t count_blocks(const struct km_mech *mech, const Kmw__Mechanism *param,
+                           size_t output_len)
 {
     const struct km_hash *hash = km_kdf_hash(mech->scheme, param->kdf);
     size_t block_len = hash ? hash->len : KM_BLOCK; /* without a hash: AES-CMAC */
@@ -453,17 +473,21 @@ static size_t count_blocks(const struct km_mech *mech, const Kmw__Mechanism *par
     return (output_len + block_len - 1) / block_len;
 }
 
-static bool check_pbkdf2_work(const struct check *check, const Kmw__Mechanism *param, size_t output_len)
+static bool check_pbkdf2_work(const struct check *check, const Kmw__Mechanism *param,
+                              size_t output_len)
 {
     size_t blocks = count_blocks(check->mech, param, output_len);
 
     if (param->iterations * blocks > KM_PBKDF2_WORK_MAX)
-        return refuse(check, "iterations times output blocks exceeds the limit of %u; use at most %zu iterations",
-                      KM_PBKDF2_WORK_MAX, KM_PBKDF2_WORK_MAX / blocks);
+        return refuse(
+            check,
+            "iterations times output blocks exceeds the limit of %u; use at most %zu iterations",
+            KM_PBKDF2_WORK_MAX, KM_PBKDF2_WORK_MAX / blocks);
     return true;
 }
 
-static bool check_sp800_work(const struct check *check, const Kmw__Mechanism *param, size_t output_len)
+static bool check_sp800_work(const struct check *check, const Kmw__Mechanism *param,
+                             size_t output_len)
 {
     size_t blocks = count_blocks(check->mech, param, output_len);
     uint64_t input_len = 0;
@@ -477,8 +501,9 @@ static bool check_sp800_work(const struct check *check, const Kmw__Mechanism *pa
     }
 
     if (input_len * blocks > KM_SP800_WORK_MAX)
-        return refuse(check, "bytes in parts times output blocks exceeds the limit of %u; shorten the input",
-                      KM_SP800_WORK_MAX);
+        return refuse(
+            check, "bytes in parts times output blocks exceeds the limit of %u; shorten the input",
+            KM_SP800_WORK_MAX);
     return true;
 }
 
@@ -497,5 +522,6 @@ CK_RV km_mech_check_work(const struct km_mech *mech, const Kmw__Mechanism *param
         return CKR_MECHANISM_PARAM_INVALID;
     if (is_sp800 && !check_sp800_work(&check, param, output_len))
         return CKR_MECHANISM_PARAM_INVALID;
+
     return CKR_OK;
 }

@@ -22,8 +22,8 @@
 /* Checks that `param` has only the fields that `mech` defines for `function` (one of CKF_SIGN,
  * CKF_WRAP, CKF_DERIVE, ...) and that each is in range (PKCS#11 v3.2 chapter 6).
  * Errors: CKR_MECHANISM_INVALID (`mech` lacks the function), CKR_MECHANISM_PARAM_INVALID. */
-CK_RV km_mech_check_param(const struct km_mech *mech, CK_FLAGS function, const Kmw__Mechanism *param,
-                          const char **ret_reason);
+CK_RV km_mech_check_param(const struct km_mech *mech, CK_FLAGS function,
+                          const Kmw__Mechanism *param, const char **ret_reason);
 
 /* Checks the fields of `use` other than its key, mechanism and PIN. Errors: CKR_ARGUMENTS_BAD (a
  * field that the operation or mechanism does not define), CKR_SIGNATURE_LEN_RANGE,

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Public keys from attributes. A point that is not on its curve or an even modulus is found here, before anything uses
- * it. No state; any thread.
+ * Public keys from attributes. A point that is not on its curve or an even modulus is found here,
+ * before anything uses it. No state; any thread.
  */
 #include "common/crypto/pubkey.h"
 
@@ -11,8 +11,10 @@
 #include <openssl/err.h>
 #include <string.h>
 
-#define RSA_BITS_MIN 1024    /* programs bring old certificates' keys to have signatures checked */
-#define EXPONENT_BITS_MAX 64 /* longer ones make checking a signature a way to burn our processor */
+#define RSA_BITS_MIN 1024 /* programs bring old certificates' keys to have signatures checked */
+#define EXPONENT_BITS_MAX                                                   \
+    64 /* longer ones make checking a signature a way to burn our processor \
+        */
 #define TAG_OCTETS 0x04
 
 EVP_PKEY *km_pkey_from(OSSL_LIB_CTX *libctx, const char *type, int selection, OSSL_PARAM_BLD *bld)
@@ -21,7 +23,8 @@ EVP_PKEY *km_pkey_from(OSSL_LIB_CTX *libctx, const char *type, int selection, OS
     EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_name(libctx, type, NULL);
     EVP_PKEY *pkey = NULL;
 
-    if (!params || !ctx || EVP_PKEY_fromdata_init(ctx) != 1 || EVP_PKEY_fromdata(ctx, &pkey, selection, params) != 1)
+    if (!params || !ctx || EVP_PKEY_fromdata_init(ctx) != 1 ||
+        EVP_PKEY_fromdata(ctx, &pkey, selection, params) != 1)
         pkey = NULL;
     EVP_PKEY_CTX_free(ctx);
     OSSL_PARAM_free(params);
@@ -33,28 +36,35 @@ static CK_RV build_rsa(OSSL_LIB_CTX *libctx, const struct km_attr_source *from, 
     const ProtobufCBinaryData *modulus = from->get(from->object, CKA_MODULUS),
                               *exponent = from->get(from->object, CKA_PUBLIC_EXPONENT);
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
-    BIGNUM *n = NULL, *e = NULL;
+    BIGNUM *n = NULL;
+    BIGNUM *e = NULL;
     CK_RV rv = CKR_TEMPLATE_INCOMPLETE;
 
     if (!modulus || !exponent)
         goto out;
+
     rv = CKR_HOST_MEMORY;
     n = BN_bin2bn(modulus->data, (int)modulus->len, NULL);
     e = BN_bin2bn(exponent->data, (int)exponent->len, NULL);
     if (!bld || !n || !e)
         goto out;
+
     rv = CKR_KEY_SIZE_RANGE;
     if (BN_num_bits(n) < RSA_BITS_MIN || BN_num_bits(n) > KM_RSA_PUBLIC_BITS_MAX)
         goto out;
+
     rv = CKR_ATTRIBUTE_VALUE_INVALID;
     if (!BN_is_odd(n) || !BN_is_odd(e) || BN_is_one(e) || BN_num_bits(e) > EXPONENT_BITS_MAX)
         goto out;
+
     rv = CKR_HOST_MEMORY;
     if (!OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_N, n) ||
         !OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_E, e))
         goto out;
+
     *ret = km_pkey_from(libctx, "RSA", EVP_PKEY_PUBLIC_KEY, bld);
     rv = *ret ? CKR_OK : CKR_FUNCTION_FAILED;
+
 out:
     OSSL_PARAM_BLD_free(bld);
     BN_free(n);
@@ -69,17 +79,20 @@ const uint8_t *km_public_value(const struct km_domain *domain, const uint8_t *va
 
     if (len == n)
         bare = value;
-    else if (domain->set == 0 && n < 0x80 && len == n + 2 && value[0] == TAG_OCTETS && value[1] == n)
+    else if (domain->set == 0 && n < 0x80 && len == n + 2 && value[0] == TAG_OCTETS &&
+             value[1] == n)
         bare = value + 2;
-    else if (domain->set == 0 && n >= 0x80 && len == n + 3 && value[0] == TAG_OCTETS && value[1] == 0x81 &&
-             value[2] == n)
+    else if (domain->set == 0 && n >= 0x80 && len == n + 3 && value[0] == TAG_OCTETS &&
+             value[1] == 0x81 && value[2] == n)
         bare = value + 3;
     if (bare && domain->key_type == CKK_EC && bare[0] != POINT_CONVERSION_UNCOMPRESSED)
         return NULL;
+
     return bare;
 }
 
-static EVP_PKEY *build_ec(OSSL_LIB_CTX *libctx, const struct km_domain *domain, const uint8_t *point)
+static EVP_PKEY *build_ec(OSSL_LIB_CTX *libctx, const struct km_domain *domain,
+                          const uint8_t *point)
 {
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
     EVP_PKEY_CTX *check = NULL;
@@ -93,6 +106,7 @@ static EVP_PKEY *build_ec(OSSL_LIB_CTX *libctx, const struct km_domain *domain, 
         EVP_PKEY_free(pkey);
         pkey = NULL;
     }
+
     EVP_PKEY_CTX_free(check);
     OSSL_PARAM_BLD_free(bld);
     return pkey;
@@ -108,9 +122,11 @@ bool km_ec_point_is_valid(const struct km_domain *domain, const uint8_t *point)
     return is_valid;
 }
 
-CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct km_attr_source *from, EVP_PKEY **ret)
+CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct km_attr_source *from,
+                      EVP_PKEY **ret)
 {
-    const ProtobufCBinaryData *params, *value;
+    const ProtobufCBinaryData *params;
+    const ProtobufCBinaryData *value;
     const struct km_domain *domain;
     const uint8_t *bare;
     EVP_PKEY *pkey = NULL;
@@ -123,13 +139,16 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
         ERR_clear_error();
         return rv;
     }
+
     params = from->get(from->object, km_domain_attr(key_type));
     value = from->get(from->object, km_public_attr(key_type));
     if (!params || !value)
         return CKR_TEMPLATE_INCOMPLETE;
+
     rv = km_domain_check(key_type, params->data, params->len);
     if (rv != CKR_OK)
         return rv;
+
     domain = km_domain_by(key_type, params->data, params->len);
     bare = km_public_value(domain, value->data, value->len);
     if (!bare)
@@ -138,9 +157,11 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
         pkey = build_ec(libctx, domain, bare);
     else
         pkey = EVP_PKEY_new_raw_public_key_ex(libctx, domain->name, NULL, bare, domain->public_len);
+
     ERR_clear_error();
     if (!pkey)
         return CKR_ATTRIBUTE_VALUE_INVALID;
+
     *ret = pkey;
     return CKR_OK;
 }
@@ -153,6 +174,7 @@ size_t km_pubkey_block_len(CK_KEY_TYPE key_type, const struct km_attr_source *fr
 
     if (key_type != CKK_RSA)
         return domain ? domain->signature_len : 0;
+
     modulus = from->get(from->object, CKA_MODULUS);
     while (modulus && zeros < modulus->len && modulus->data[zeros] == 0)
         zeros++;

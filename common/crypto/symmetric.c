@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The schemes in a table, the algorithms fetched once, and what the schemes share. No state; any thread.
+ * The schemes in a table, the algorithms fetched once, and what the schemes share. No state; any
+ * thread.
  */
 #include "common/crypto/symmetric.h"
 
@@ -29,24 +30,28 @@ static km_symmetric_fn *const schemes[KM_MS_COUNT] = {
 
 bool km_symmetric_open(OSSL_LIB_CTX *libctx, struct km_symmetric *ret)
 {
-    static const char *const modes[KM_AES_MODES] = {"ECB", "CBC", "CBC-CTS", "CTR", "OFB",  "CFB8",
-                                                    "CFB", "XTS", "GCM",     "CCM", "WRAP", "WRAP-PAD"};
+    static const char *const modes[KM_AES_MODES] = {"ECB", "CBC",  "CBC-CTS", "CTR",
+                                                    "OFB", "CFB8", "CFB",     "XTS",
+                                                    "GCM", "CCM",  "WRAP",    "WRAP-PAD"};
     char name[32];
 
     ret->chacha20 = EVP_CIPHER_fetch(libctx, "ChaCha20", NULL);
     ret->chacha20_poly1305 = EVP_CIPHER_fetch(libctx, "ChaCha20-Poly1305", NULL);
     if (!ret->chacha20 || !ret->chacha20_poly1305)
         return false;
+
     for (int mode = 0; mode < KM_AES_MODES; mode++) {
         for (int size = 0; size < KM_AES_SIZES; size++) {
             if (mode == KM_AES_XTS && size == 1)
                 continue;
+
             snprintf(name, sizeof(name), "AES-%d-%s", 128 + 64 * size, modes[mode]);
             ret->aes[mode][size] = EVP_CIPHER_fetch(libctx, name, NULL);
             if (!ret->aes[mode][size])
                 return false;
         }
     }
+
     return true;
 }
 
@@ -80,6 +85,7 @@ bool km_symmetric_update(struct km_symmetric_job *job, const uint8_t *in, size_t
         return true;
     if (EVP_CipherUpdate(job->ctx, job->out + job->out_len, &n, in, (int)len) != 1)
         return false;
+
     job->out_len += (size_t)n;
     return true;
 }
@@ -92,10 +98,12 @@ CK_RV km_symmetric_run(struct km_symmetric_job *job)
         return CKR_MECHANISM_INVALID;
     if (job->len > KM_SYMMETRIC_LEN_MAX || job->m->aad.len > KM_SYMMETRIC_LEN_MAX)
         return km_symmetric_bad_length(job);
+
     job->out_len = 0;
     job->ctx = EVP_CIPHER_CTX_new();
     if (!job->ctx)
         return CKR_HOST_MEMORY;
+
     rv = schemes[job->mech->scheme](job);
     EVP_CIPHER_CTX_free(job->ctx);
     job->ctx = NULL;

@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Encryption with secret keys: AES and ChaCha20 in every scheme of the mechanism table. The back end uses it with the
- * keys that it unseals, the module with session keys that its program may read anyway.
+ * Encryption with secret keys: AES and ChaCha20 in every scheme of the mechanism table. The back
+ * end uses it with the keys that it unseals, the module with session keys that its program may read
+ * anyway.
  */
 #ifndef KM_COMMON_CRYPTO_SYMMETRIC_H
 #define KM_COMMON_CRYPTO_SYMMETRIC_H
 
-#include "common/util/error.h"
 #include "common/pkcs11/mech.h"
+#include "common/util/error.h"
 #include "common/wire/wire.pb-c.h"
 
 #include <openssl/evp.h>
@@ -47,7 +48,8 @@ struct km_symmetric {
 bool km_symmetric_open(OSSL_LIB_CTX *libctx, struct km_symmetric *ret);
 void km_symmetric_close(struct km_symmetric *algorithms);
 
-/* One encryption or decryption. The caller fills everything down to `out`, and wipes what a failure left there. */
+/* One encryption or decryption. The caller fills everything down to `out`, and wipes what a failure
+ * left there. */
 struct km_symmetric_job {
     const struct km_symmetric *algorithms;
     const struct km_mech *mech;
@@ -58,24 +60,26 @@ struct km_symmetric_job {
     size_t len;
     bool is_encrypt;
     bool is_part; /* of a padded message, and not its last one */
-    uint8_t *out; /* room for `len` + KM_SYMMETRIC_GROWTH bytes; schemes that neither pad nor wrap need their result
-                     only. `in` or apart */
+    uint8_t *out; /* room for `len` + KM_SYMMETRIC_GROWTH bytes; schemes that neither pad nor wrap
+                     need their result only. `in` or apart */
     size_t out_len;
     EVP_CIPHER_CTX *ctx; /* private */
 };
 
-/* Does it. Errors: the CKR_ of C_Encrypt and C_Decrypt; CKR_MECHANISM_INVALID for a scheme that is none of these. */
+/* Does it. Errors: the CKR_ of C_Encrypt and C_Decrypt; CKR_MECHANISM_INVALID for a scheme that is
+ * none of these. */
 CK_RV km_symmetric_run(struct km_symmetric_job *job);
 
-/* GCM's tags (SP 800-38D 5.2.1.2). Those of 32 and 64 bits are for programs that know what they do; keys are not
- * wrapped with them (server/policy/separation.c). */
+/* GCM's tags (SP 800-38D 5.2.1.2). Those of 32 and 64 bits are for programs that know what they do;
+ * keys are not wrapped with them (server/policy/separation.c). */
 bool km_symmetric_is_gcm_tag(uint64_t bits);
 
 /* --- between the files of this folder --- */
 
 /* The work of one scheme. */
 typedef CK_RV km_symmetric_fn(struct km_symmetric_job *job);
-km_symmetric_fn km_symmetric_ecb, km_symmetric_cbc, km_symmetric_cts, km_symmetric_feedback, km_symmetric_xts;
+km_symmetric_fn km_symmetric_ecb, km_symmetric_cbc, km_symmetric_cts, km_symmetric_feedback,
+    km_symmetric_xts;
 km_symmetric_fn km_symmetric_ctr, km_symmetric_chacha20;
 km_symmetric_fn km_symmetric_gcm, km_symmetric_ccm, km_symmetric_chacha20_poly1305;
 km_symmetric_fn km_symmetric_wrap;

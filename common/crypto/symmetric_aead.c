@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Authenticated encryption: GCM, CCM, ChaCha20-Poly1305. The tag follows the text, as PKCS#11 has it. A text whose tag
- * was wrong is the caller's to discard.
+ * Authenticated encryption: GCM, CCM, ChaCha20-Poly1305. The tag follows the text, as PKCS#11 has
+ * it. A text whose tag was wrong is the caller's to discard.
  */
 #include "common/crypto/symmetric.h"
 
@@ -16,7 +16,8 @@ struct aead {
 
 static bool begin(struct km_symmetric_job *job, const struct aead *a, size_t text_len)
 {
-    const ProtobufCBinaryData *iv = &job->m->iv, *aad = &job->m->aad;
+    const ProtobufCBinaryData *iv = &job->m->iv;
+    const ProtobufCBinaryData *aad = &job->m->aad;
     uint8_t *tag = job->is_encrypt ? NULL : (uint8_t *)job->in + text_len; /* only read */
     const EVP_CIPHER *cipher = a->cipher;
     int n = 0;
@@ -27,28 +28,37 @@ static bool begin(struct km_symmetric_job *job, const struct aead *a, size_t tex
             return false;
         cipher = NULL;
     }
-    if (a->is_ccm && EVP_CIPHER_CTX_ctrl(job->ctx, EVP_CTRL_AEAD_SET_TAG, (int)a->tag_len, tag) != 1)
+
+    if (a->is_ccm &&
+        EVP_CIPHER_CTX_ctrl(job->ctx, EVP_CTRL_AEAD_SET_TAG, (int)a->tag_len, tag) != 1)
         return false;
     if (EVP_CipherInit_ex2(job->ctx, cipher, job->key, iv->data, job->is_encrypt, NULL) != 1)
         return false;
-    if (!a->is_ccm && tag && EVP_CIPHER_CTX_ctrl(job->ctx, EVP_CTRL_AEAD_SET_TAG, (int)a->tag_len, tag) != 1)
+    if (!a->is_ccm && tag &&
+        EVP_CIPHER_CTX_ctrl(job->ctx, EVP_CTRL_AEAD_SET_TAG, (int)a->tag_len, tag) != 1)
         return false;
     if (a->is_ccm && EVP_CipherUpdate(job->ctx, NULL, &n, NULL, (int)text_len) != 1)
         return false;
+
     return aad->len == 0 || EVP_CipherUpdate(job->ctx, NULL, &n, aad->data, (int)aad->len) == 1;
 }
 
-/* CCM checks its tag with the text, the others at the end. OpenSSL wants to be asked for an empty CCM text too. */
+/* CCM checks its tag with the text, the others at the end. OpenSSL wants to be asked for an empty
+ * CCM text too. */
 static bool finish(struct km_symmetric_job *job, const struct aead *a, size_t text_len)
 {
     static const uint8_t nothing[1];
     const uint8_t *in = text_len > 0 ? job->in : nothing;
-    int n = 0, last = 0;
+    int n = 0;
+    int last = 0;
 
     job->out_len = text_len; /* also of a failure: what must be wiped */
-    if ((text_len > 0 || a->is_ccm) && EVP_CipherUpdate(job->ctx, job->out, &n, in, (int)text_len) != 1)
+    if ((text_len > 0 || a->is_ccm) &&
+        EVP_CipherUpdate(job->ctx, job->out, &n, in, (int)text_len) != 1)
         return false;
-    return (a->is_ccm && !job->is_encrypt) || EVP_CipherFinal_ex(job->ctx, job->out + text_len, &last) == 1;
+
+    return (a->is_ccm && !job->is_encrypt) ||
+           EVP_CipherFinal_ex(job->ctx, job->out + text_len, &last) == 1;
 }
 
 static CK_RV run(struct km_symmetric_job *job, const struct aead *a)
@@ -63,8 +73,10 @@ static CK_RV run(struct km_symmetric_job *job, const struct aead *a)
         return job->is_encrypt ? CKR_FUNCTION_FAILED : CKR_ENCRYPTED_DATA_INVALID;
     if (!job->is_encrypt)
         return CKR_OK;
-    if (EVP_CIPHER_CTX_ctrl(job->ctx, EVP_CTRL_AEAD_GET_TAG, (int)a->tag_len, job->out + text_len) != 1)
+    if (EVP_CIPHER_CTX_ctrl(job->ctx, EVP_CTRL_AEAD_GET_TAG, (int)a->tag_len,
+                            job->out + text_len) != 1)
         return CKR_FUNCTION_FAILED;
+
     job->out_len += a->tag_len;
     return CKR_OK;
 }
@@ -83,15 +95,19 @@ CK_RV km_symmetric_gcm(struct km_symmetric_job *job)
     return run(job, &a);
 }
 
-/* The text's length that was announced is part of what CCM authenticates; here it must be the one that came. */
+/* The text's length that was announced is part of what CCM authenticates; here it must be the one
+ * that came. */
 CK_RV km_symmetric_ccm(struct km_symmetric_job *job)
 {
-    struct aead a = {.cipher = km_symmetric_aes(job, KM_AES_CCM), .tag_len = job->m->tag_bits / 8, .is_ccm = true};
+    struct aead a = {.cipher = km_symmetric_aes(job, KM_AES_CCM),
+                     .tag_len = job->m->tag_bits / 8,
+                     .is_ccm = true};
 
     if (!a.cipher)
         return CKR_KEY_SIZE_RANGE;
     if (job->len != job->m->data_len + (job->is_encrypt ? 0 : a.tag_len))
         return km_symmetric_bad_length(job);
+
     return run(job, &a);
 }
 

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * AES key wrap (SP 800-38F) over any bytes, in three forms: whole semiblocks (RFC 3394), zero padding with the length
- * (KWP, RFC 5649), and PKCS#7 padding to a semiblock. For C_Encrypt and C_Decrypt, and for keys that are wrapped.
+ * AES key wrap (SP 800-38F) over any bytes, in three forms: whole semiblocks (RFC 3394), zero
+ * padding with the length (KWP, RFC 5649), and PKCS#7 padding to a semiblock. For C_Encrypt and
+ * C_Decrypt, and for keys that are wrapped.
  */
 #include "common/util/secret.h"
 #include "common/crypto/symmetric.h"
@@ -12,7 +13,8 @@
 
 #define SEMIBLOCK 8
 
-/* The padding's length if it is right, else 0; in the same time for any content. `end` has a semiblock before it. */
+/* The padding's length if it is right, else 0; in the same time for any content. `end` has a
+ * semiblock before it. */
 static size_t padding_before(const uint8_t *end)
 {
     size_t pad = end[-1];
@@ -31,22 +33,26 @@ static CK_RV run(struct km_symmetric_job *job, enum km_aes_mode mode, const uint
 
     if (!cipher)
         return CKR_KEY_SIZE_RANGE;
+
     EVP_CIPHER_CTX_set_flags(job->ctx, EVP_CIPHER_CTX_FLAG_WRAP_ALLOW);
     if (EVP_CipherInit_ex2(job->ctx, cipher, job->key, iv, job->is_encrypt, NULL) != 1)
         return CKR_FUNCTION_FAILED;
     if (!km_symmetric_update(job, in, len))
         return job->is_encrypt ? CKR_FUNCTION_FAILED : CKR_ENCRYPTED_DATA_INVALID;
+
     return CKR_OK;
 }
 
 static CK_RV wrap_pkcs7(struct km_symmetric_job *job)
 {
-    size_t pad = SEMIBLOCK - job->len % SEMIBLOCK, len = job->len + pad;
+    size_t pad = SEMIBLOCK - job->len % SEMIBLOCK;
+    size_t len = job->len + pad;
     uint8_t *padded = malloc(len);
     CK_RV rv;
 
     if (!padded)
         return CKR_HOST_MEMORY;
+
     memcpy(padded, job->in, job->len);
     memset(padded + job->len, (int)pad, pad);
     rv = run(job, KM_AES_KW, padded, len);
@@ -68,9 +74,11 @@ CK_RV km_symmetric_wrap(struct km_symmetric_job *job)
         return km_symmetric_bad_length(job);
     if (job->is_encrypt && scheme == KM_MS_KW_PKCS7)
         return wrap_pkcs7(job);
+
     rv = run(job, scheme == KM_MS_KWP ? KM_AES_KWP : KM_AES_KW, job->in, job->len);
     if (rv != CKR_OK || scheme != KM_MS_KW_PKCS7)
         return rv;
+
     pad = padding_before(job->out + job->out_len);
     job->out_len -= pad;
     return pad > 0 ? CKR_OK : CKR_ENCRYPTED_DATA_INVALID;

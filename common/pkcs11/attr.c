@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The attribute table, and the way between a program's CK_ATTRIBUTE array and wire attributes. Values from a program
- * are checked here by kind and nowhere else on the module's side; the server checks again, since it does not trust
- * modules. No state; any thread.
+ * The attribute table, and the way between a program's CK_ATTRIBUTE array and wire attributes.
+ * Values from a program are checked here by kind and nowhere else on the module's side; the server
+ * checks again, since it does not trust modules. No state; any thread.
  */
 #include "common/pkcs11/attr.h"
 
@@ -14,7 +14,7 @@
 #define NESTING_MAX 2 /* a template in a template; no deeper */
 
 static const struct km_attr_row table[] = {
-#define KM_ATTR(type, kind, classes, key_type, flags, init)                                                            \
+#define KM_ATTR(type, kind, classes, key_type, flags, init) \
     {type, #type, KM_ATTR_##kind, KM_AC_##classes, key_type, flags, init},
 #include "common/pkcs11/attr.def"
 #undef KM_ATTR
@@ -42,7 +42,8 @@ static unsigned class_mask(CK_OBJECT_CLASS class)
     }
 }
 
-const struct km_attr_row *km_attr_row(CK_ATTRIBUTE_TYPE type, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type)
+const struct km_attr_row *km_attr_row(CK_ATTRIBUTE_TYPE type, CK_OBJECT_CLASS class,
+                                      CK_KEY_TYPE key_type)
 {
     unsigned mask = class_mask(class);
 
@@ -52,6 +53,7 @@ const struct km_attr_row *km_attr_row(CK_ATTRIBUTE_TYPE type, CK_OBJECT_CLASS cl
             (row->key_type == KM_KEY_TYPE_ANY || row->key_type == key_type))
             return row;
     }
+
     return NULL;
 }
 
@@ -77,6 +79,7 @@ const char *km_attr_name(CK_ATTRIBUTE_TYPE type)
     for (size_t i = 0; i < n; i++)
         if (all[i].type == type)
             return all[i].name;
+
     return NULL;
 }
 
@@ -93,9 +96,11 @@ bool km_attr_allows(const ProtobufCBinaryData *list, CK_MECHANISM_TYPE type)
 {
     if (!list || list->len == 0)
         return true;
+
     for (size_t i = 0; i + 8 <= list->len; i += 8)
         if (km_attr_get_u64(list->data + i) == type)
             return true;
+
     return false;
 }
 
@@ -129,7 +134,8 @@ CK_ULONG km_attr_ulong(Kmw__Attr *const *attrs, size_t n, CK_ATTRIBUTE_TYPE type
 
 CK_KEY_TYPE km_attr_subtype(Kmw__Attr *const *attrs, size_t n)
 {
-    bool is_cert = km_attr_ulong(attrs, n, CKA_CLASS, CK_UNAVAILABLE_INFORMATION) == CKO_CERTIFICATE;
+    bool is_cert =
+        km_attr_ulong(attrs, n, CKA_CLASS, CK_UNAVAILABLE_INFORMATION) == CKO_CERTIFICATE;
 
     return km_attr_ulong(attrs, n, is_cert ? CKA_CERTIFICATE_TYPE : CKA_KEY_TYPE, KM_KEY_TYPE_ANY);
 }
@@ -143,6 +149,7 @@ static int number(const uint8_t *digits, int n)
             return -1;
         v = v * 10 + digits[i] - '0';
     }
+
     return v;
 }
 
@@ -150,14 +157,17 @@ static int number(const uint8_t *digits, int n)
 static bool is_day(const uint8_t *date)
 {
     static const int days[] = {31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31};
-    int year = number(date, 4), month = number(date + 4, 2), day = number(date + 6, 2);
+    int year = number(date, 4);
+    int month = number(date + 4, 2);
+    int day = number(date + 6, 2);
     bool is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
 
-    return year >= 0 && month >= 1 && month <= 12 && day >= 1 && day <= days[month - 1] + (month == 2 && is_leap);
+    return year >= 0 && month >= 1 && month <= 12 && day >= 1 &&
+           day <= days[month - 1] + (month == 2 && is_leap);
 }
 
-bool km_attr_is_within(const ProtobufCBinaryData *start, const ProtobufCBinaryData *end, uint64_t now_ms,
-                       bool does_end_count)
+bool km_attr_is_within(const ProtobufCBinaryData *start, const ProtobufCBinaryData *end,
+                       uint64_t now_ms, bool does_end_count)
 {
     bool has_start = start && start->len == sizeof(CK_DATE);
     bool has_end = does_end_count && end && end->len == sizeof(CK_DATE);
@@ -169,6 +179,7 @@ bool km_attr_is_within(const ProtobufCBinaryData *start, const ProtobufCBinaryDa
         return true;
     if (!gmtime_r(&now, &tm) || strftime(today, sizeof(today), "%Y%m%d", &tm) != sizeof(CK_DATE))
         return false;
+
     return (!has_start || memcmp(today, start->data, sizeof(CK_DATE)) >= 0) &&
            (!has_end || memcmp(today, end->data, sizeof(CK_DATE)) <= 0);
 }
@@ -177,6 +188,7 @@ bool km_attr_is_valid(CK_ATTRIBUTE_TYPE type, const uint8_t *value, size_t len)
 {
     if (len > KM_ATTR_VALUE_MAX)
         return false;
+
     switch (km_attr_kind(type)) {
     case KM_ATTR_BOOL:
         return len == 1 && value[0] <= 1;
@@ -190,6 +202,7 @@ bool km_attr_is_valid(CK_ATTRIBUTE_TYPE type, const uint8_t *value, size_t len)
     case KM_ATTR_BYTES:
         return true;
     }
+
     return false;
 }
 
@@ -208,7 +221,8 @@ static CK_ATTRIBUTE entry_at(const void *attrs, CK_ULONG i)
 
 static int compare_types(const void *a, const void *b)
 {
-    uint64_t x = (*(Kmw__Attr *const *)a)->type, y = (*(Kmw__Attr *const *)b)->type;
+    uint64_t x = (*(Kmw__Attr *const *)a)->type;
+    uint64_t y = (*(Kmw__Attr *const *)b)->type;
 
     return x < y ? -1 : x > y;
 }
@@ -227,6 +241,7 @@ static CK_RV bool_from_ck(const CK_ATTRIBUTE *in, ProtobufCBinaryData *value)
         return CKR_ATTRIBUTE_VALUE_INVALID;
     if (!make_room(value, 1))
         return CKR_HOST_MEMORY;
+
     value->data[0] = *(const CK_BBOOL *)in->pValue;
     return CKR_OK;
 }
@@ -239,11 +254,14 @@ static CK_RV ulongs_from_ck(const CK_ATTRIBUTE *in, ProtobufCBinaryData *value)
         return CKR_ATTRIBUTE_VALUE_INVALID;
     if (!make_room(value, 8 * n))
         return CKR_HOST_MEMORY;
+
     for (size_t i = 0; i < n; i++) {
         CK_ULONG v;
-        memcpy(&v, (const uint8_t *)in->pValue + i * sizeof(v), sizeof(v)); /* programs pass unaligned arrays */
+        memcpy(&v, (const uint8_t *)in->pValue + i * sizeof(v),
+               sizeof(v)); /* programs pass unaligned arrays */
         km_attr_put_u64(value->data + 8 * i, v);
     }
+
     return CKR_OK;
 }
 
@@ -254,6 +272,7 @@ static CK_RV nested_from_ck(const CK_ATTRIBUTE *in, int depth, ProtobufCBinaryDa
 
     if (in->ulValueLen % sizeof(CK_ATTRIBUTE) != 0 || depth == NESTING_MAX)
         return CKR_ATTRIBUTE_VALUE_INVALID;
+
     t = template_from_ck(in->pValue, in->ulValueLen / sizeof(CK_ATTRIBUTE), depth + 1, &rv);
     if (!t)
         return rv;
@@ -263,6 +282,7 @@ static CK_RV nested_from_ck(const CK_ATTRIBUTE *in, int depth, ProtobufCBinaryDa
         rv = CKR_HOST_MEMORY;
     else
         kmw__template__pack(t, value->data);
+
     kmw__template__free_unpacked(t, NULL);
     return rv;
 }
@@ -284,13 +304,15 @@ static CK_RV attr_from_ck(const CK_ATTRIBUTE *in, int depth, Kmw__Attr *out)
         return CKR_ATTRIBUTE_VALUE_INVALID;
     if (!in->pValue && in->ulValueLen > 0)
         return CKR_ATTRIBUTE_VALUE_INVALID;
+
     out->type = in->type;
     switch (km_attr_kind(in->type)) {
     case KM_ATTR_BOOL:
         rv = bool_from_ck(in, &out->value);
         break;
     case KM_ATTR_ULONG:
-        rv = in->ulValueLen == sizeof(CK_ULONG) ? ulongs_from_ck(in, &out->value) : CKR_ATTRIBUTE_VALUE_INVALID;
+        rv = in->ulValueLen == sizeof(CK_ULONG) ? ulongs_from_ck(in, &out->value)
+                                                : CKR_ATTRIBUTE_VALUE_INVALID;
         break;
     case KM_ATTR_MECHANISMS:
         rv = ulongs_from_ck(in, &out->value);
@@ -303,6 +325,7 @@ static CK_RV attr_from_ck(const CK_ATTRIBUTE *in, int depth, Kmw__Attr *out)
         rv = bytes_from_ck(in, &out->value);
         break;
     }
+
     if (rv == CKR_OK && !km_attr_is_valid(in->type, out->value.data, out->value.len))
         rv = CKR_ATTRIBUTE_VALUE_INVALID;
     return rv;
@@ -317,15 +340,18 @@ static Kmw__Template *template_from_ck(const void *attrs, CK_ULONG n, int depth,
         *ret_rv = CKR_ARGUMENTS_BAD;
         return NULL;
     }
+
     t = malloc(sizeof(*t));
     if (!t) {
         *ret_rv = CKR_HOST_MEMORY;
         return NULL;
     }
+
     kmw__template__init(t);
     t->attrs = calloc(n > 0 ? n : 1, sizeof(t->attrs[0]));
     if (!t->attrs)
         rv = CKR_HOST_MEMORY;
+
     for (CK_ULONG i = 0; i < n && rv == CKR_OK; i++) {
         CK_ATTRIBUTE in = entry_at(attrs, i);
         Kmw__Attr *attr = malloc(sizeof(*attr));
@@ -333,15 +359,18 @@ static Kmw__Template *template_from_ck(const void *attrs, CK_ULONG n, int depth,
             rv = CKR_HOST_MEMORY;
             break;
         }
+
         kmw__attr__init(attr);
         t->attrs[t->n_attrs++] = attr;
         rv = attr_from_ck(&in, depth, attr);
     }
+
     if (rv != CKR_OK) {
         kmw__template__free_unpacked(t, NULL);
         *ret_rv = rv;
         return NULL;
     }
+
     return t;
 }
 
@@ -360,12 +389,15 @@ static bool has_room(CK_ATTRIBUTE *out, size_t len, CK_RV *ret_rv)
         out->ulValueLen = len;
         return false;
     }
+
     if (out->ulValueLen < len ||
-        out->ulValueLen == CK_UNAVAILABLE_INFORMATION) { /* what an earlier call left there is no room */
+        out->ulValueLen ==
+            CK_UNAVAILABLE_INFORMATION) { /* what an earlier call left there is no room */
         out->ulValueLen = CK_UNAVAILABLE_INFORMATION;
         *ret_rv = CKR_BUFFER_TOO_SMALL;
         return false;
     }
+
     out->ulValueLen = len;
     return true;
 }
@@ -377,27 +409,32 @@ static CK_RV ulongs_to_ck(const ProtobufCBinaryData *value, CK_ATTRIBUTE *out)
 
     if (!has_room(out, n * sizeof(CK_ULONG), &rv))
         return rv;
+
     for (size_t i = 0; i < n; i++) {
         CK_ULONG v = km_attr_get_u64(value->data + 8 * i);
         memcpy((uint8_t *)out->pValue + i * sizeof(v), &v, sizeof(v));
     }
+
     return CKR_OK;
 }
 
-/* The program's elements may carry buffers of their own; NULL in one asks for its size (PKCS#11 v3.2 5.7.5). All are
- * read before the first is written: a buffer may lie in the array. */
+/* The program's elements may carry buffers of their own; NULL in one asks for its size (PKCS#11
+ * v3.2 5.7.5). All are read before the first is written: a buffer may lie in the array. */
 static CK_RV nested_to_ck(const ProtobufCBinaryData *value, CK_ATTRIBUTE *out)
 {
     Kmw__Template *t = kmw__template__unpack(NULL, value->len, value->data);
     CK_ATTRIBUTE elements[KM_ATTRS_MAX];
-    CK_RV rv, one;
+    CK_RV rv;
+    CK_RV one;
 
     if (!t || t->n_attrs > KM_ATTRS_MAX) {
         rv = CKR_ATTRIBUTE_VALUE_INVALID;
         goto out;
     }
+
     if (!has_room(out, t->n_attrs * sizeof(CK_ATTRIBUTE), &rv))
         goto out;
+
     memcpy(elements, out->pValue, t->n_attrs * sizeof(CK_ATTRIBUTE));
     for (size_t i = 0; i < t->n_attrs; i++) {
         elements[i].type = t->attrs[i]->type;
@@ -405,7 +442,9 @@ static CK_RV nested_to_ck(const ProtobufCBinaryData *value, CK_ATTRIBUTE *out)
         if (one != CKR_OK)
             rv = one;
     }
+
     memcpy(out->pValue, elements, t->n_attrs * sizeof(CK_ATTRIBUTE));
+
 out:
     if (t)
         kmw__template__free_unpacked(t, NULL);
@@ -420,6 +459,7 @@ CK_RV km_attr_to_ck(const Kmw__Attr *attr, CK_ATTRIBUTE *out)
         out->ulValueLen = CK_UNAVAILABLE_INFORMATION;
         return CKR_ATTRIBUTE_VALUE_INVALID;
     }
+
     switch (km_attr_kind(attr->type)) {
     case KM_ATTR_ULONG:
     case KM_ATTR_MECHANISMS:
@@ -433,5 +473,6 @@ CK_RV km_attr_to_ck(const Kmw__Attr *attr, CK_ATTRIBUTE *out)
             memcpy(out->pValue, attr->value.data, attr->value.len);
         return rv;
     }
+
     return CKR_ATTRIBUTE_VALUE_INVALID;
 }

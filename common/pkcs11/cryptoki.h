@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Cryptoki: types and functions of PKCS #11 up to v3.2, written from the OASIS standard. Both sides include it, so that
- * a mechanism or an attribute has one name in the whole tree. The order of the function lists is kept once, in
- * cryptoki_funcs.def; constants are in cryptoki_const.h and cryptoki_mech.h, parameters of mechanisms in
- * cryptoki_params.h.
+ * Cryptoki: types and functions of PKCS #11 up to v3.2, written from the OASIS standard. Both sides
+ * include it, so that a mechanism or an attribute has one name in the whole tree. The order of the
+ * function lists is kept once, in cryptoki_funcs.def; constants are in cryptoki_const.h and
+ * cryptoki_mech.h, parameters of mechanisms in cryptoki_params.h.
  *
- * Beside p11-kit's header (and others of its family, which guard with PKCS11_H): included after it, this one leaves out
- * the types that it has; included before, it makes that one a no-op.
+ * Beside p11-kit's header (and others of its family, which guard with PKCS11_H): included after it,
+ * this one leaves out the types that it has; included before, it makes that one a no-op.
  */
 #ifndef KM_COMMON_PKCS11_CRYPTOKI_H
 #define KM_COMMON_PKCS11_CRYPTOKI_H
@@ -191,7 +191,8 @@ typedef CK_RV (*CK_CREATEMUTEX)(CK_VOID_PTR_PTR ppMutex);
 typedef CK_RV (*CK_DESTROYMUTEX)(CK_VOID_PTR pMutex);
 typedef CK_RV (*CK_LOCKMUTEX)(CK_VOID_PTR pMutex);
 typedef CK_RV (*CK_UNLOCKMUTEX)(CK_VOID_PTR pMutex);
-typedef CK_RV (*CK_NOTIFY)(CK_SESSION_HANDLE hSession, CK_NOTIFICATION event, CK_VOID_PTR pApplication);
+typedef CK_RV (*CK_NOTIFY)(CK_SESSION_HANDLE hSession, CK_NOTIFICATION event,
+                           CK_VOID_PTR pApplication);
 
 typedef struct CK_C_INITIALIZE_ARGS {
     CK_CREATEMUTEX CreateMutex;

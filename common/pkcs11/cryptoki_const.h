@@ -5,7 +5,8 @@
 #ifndef KM_COMMON_PKCS11_CRYPTOKI_CONST_H
 #define KM_COMMON_PKCS11_CRYPTOKI_CONST_H
 
-/* Another header's definition of a name may be spelt otherwise; its value is the same (tests/unit/cryptoki-headers). */
+/* Another header's definition of a name may be spelt otherwise; its value is the same
+ * (tests/unit/cryptoki-headers). */
 #pragma GCC system_header
 
 /* Flags of C_Initialize, of an interface, of C_WaitForSlotEvent, of a slot */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Cryptoki: the parameters of mechanisms (PKCS #11 up to v3.2), without those of mechanisms that the standard calls
- * historical. Included by cryptoki.h.
+ * Cryptoki: the parameters of mechanisms (PKCS #11 up to v3.2), without those of mechanisms that
+ * the standard calls historical. Included by cryptoki.h.
  */
 #ifndef KM_COMMON_PKCS11_CRYPTOKI_PARAMS_H
 #define KM_COMMON_PKCS11_CRYPTOKI_PARAMS_H

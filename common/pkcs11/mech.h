@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Mechanisms: one row of mech.def each. The module answers C_GetMechanismList/Info and decides from it what it does
- * itself; the server checks every use against it.
+ * Mechanisms: one row of mech.def each. The module answers C_GetMechanismList/Info and decides from
+ * it what it does itself; the server checks every use against it.
  */
 #ifndef KM_COMMON_PKCS11_MECH_H
 #define KM_COMMON_PKCS11_MECH_H
@@ -20,7 +20,8 @@ enum km_mech_param {
     KM_MP_OAEP,
     KM_MP_EDDSA,
     KM_MP_CONTEXT,
-    KM_MP_HASH_CONTEXT, /* CK_SIGN_ADDITIONAL_CONTEXT, may be left out; CK_HASH_SIGN_ADDITIONAL_CONTEXT */
+    KM_MP_HASH_CONTEXT, /* CK_SIGN_ADDITIONAL_CONTEXT, may be left out;
+                           CK_HASH_SIGN_ADDITIONAL_CONTEXT */
     KM_MP_IV16,
     KM_MP_IV8,
     KM_MP_IV4, /* of that many bytes; the last two may be left out */
@@ -102,14 +103,15 @@ struct km_mech {
     enum km_mech_scheme scheme;
     enum km_mech_param param;
     CK_MECHANISM_TYPE
-    digest;         /* hash applied to the message first (a digest mechanism: itself), or CK_UNAVAILABLE_INFORMATION */
+    digest;         /* hash applied to the message first (a digest mechanism: itself), or
+                       CK_UNAVAILABLE_INFORMATION */
     const char *md; /* OpenSSL's name of that hash, of the one inside an HMAC or PREHASH, or NULL */
 };
 
 /* The row for `type`, or NULL. */
 const struct km_mech *km_mech(CK_MECHANISM_TYPE type);
-/* Lets mechanisms that hash with SHA-1 sign too (sha1_signatures = yes). While the configuration is read, before other
- * threads. */
+/* Lets mechanisms that hash with SHA-1 sign too (sha1_signatures = yes). While the configuration is
+ * read, before other threads. */
 void km_mech_allow_sha1_signatures(void);
 /* All rows in the order of the table. */
 const struct km_mech *km_mechs(size_t *ret_n);
@@ -138,13 +140,15 @@ const struct km_hash *km_kdf_hash(enum km_mech_scheme scheme, CK_ULONG id);
 bool km_mech_is_slow_cipher(const struct km_mech *mech);
 /* Whether keys of `type` work with the mechanism. */
 bool km_mech_takes(const struct km_mech *mech, CK_KEY_TYPE type);
-/* Whether a secret key of `type` may be `len` bytes long; false also for types that are none of ours. */
+/* Whether a secret key of `type` may be `len` bytes long; false also for types that are none of
+ * ours. */
 bool km_secret_len_is_good(CK_KEY_TYPE type, size_t len);
 /* Whether `type` is one of secret keys that can be kept. */
 bool km_secret_type_is_known(CK_KEY_TYPE type);
 /* The one length of keys of `type`, or 0: there are several, or none. */
 size_t km_secret_len_fixed(CK_KEY_TYPE type);
-/* OpenSSL's name ("SHA256") and size (`ret_len` may be NULL) for a digest mechanism CKM_SHA..., or NULL. */
+/* OpenSSL's name ("SHA256") and size (`ret_len` may be NULL) for a digest mechanism CKM_SHA..., or
+ * NULL. */
 const char *km_mech_md(CK_MECHANISM_TYPE digest, size_t *ret_len);
 /* The same for the hash of a mask generation function CKG_MGF1_... */
 const char *km_mech_mgf_md(CK_RSA_PKCS_MGF_TYPE mgf, size_t *ret_len);

@@ -26,6 +26,7 @@ uint64_t km_utc_ms(void)
 struct timespec km_clock_after(clockid_t clock, uint64_t ms)
 {
     struct timespec until;
+
     clock_gettime(clock, &until);
     until.tv_sec += (time_t)(ms / 1000);
     until.tv_nsec += (long)(ms % 1000) * 1000000;
@@ -33,6 +34,7 @@ struct timespec km_clock_after(clockid_t clock, uint64_t ms)
         until.tv_sec++;
         until.tv_nsec -= 1000000000;
     }
+
     return until;
 }
 

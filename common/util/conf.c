@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Configuration files. NCONF turns text into values (quotes, escapes, continued lines) but keeps no line numbers, lets
- * a later value replace an earlier one in silence, includes other files and expands environment variables. So the text
- * is scanned first: that gives each key its line and refuses what would surprise; then the table decides, in file
- * order, and NCONF is asked for the values. OpenSSL's own configuration is not touched. Any thread.
+ * Configuration files. NCONF turns text into values (quotes, escapes, continued lines) but keeps no
+ * line numbers, lets a later value replace an earlier one in silence, includes other files and
+ * expands environment variables. So the text is scanned first: that gives each key its line and
+ * refuses what would surprise; then the table decides, in file order, and NCONF is asked for the
+ * values. OpenSSL's own configuration is not touched. Any thread.
  */
 #include "common/util/conf.h"
 #include "common/util/sanitize.h"
@@ -45,21 +46,25 @@ static const char default_section[] = "default";
 
 /* --- errors --- */
 
-static enum km_err fail(struct reader *r, unsigned line, const char *section, const char *key, const char *found,
-                        const char *expected)
+static enum km_err fail(struct reader *r, unsigned line, const char *section, const char *key,
+                        const char *found, const char *expected)
 {
     char shown[FOUND_MAX + 4];
-    snprintf(shown, sizeof(shown), "%.*s%s", FOUND_MAX, found, strlen(found) > FOUND_MAX ? "..." : "");
+
+    snprintf(shown, sizeof(shown), "%.*s%s", FOUND_MAX, found,
+             strlen(found) > FOUND_MAX ? "..." : "");
     km_sanitize_text(shown);
     km_error_set(r->error, "%s:%u: [%s]%s%s: found %s, expected %s", r->path, line, section,
-             key[0] != '\0' ? " " : "", key, shown, expected);
+                 key[0] != '\0' ? " " : "", key, shown, expected);
     return KM_ERR_CONF;
 }
 
-static enum km_err fail_value(struct reader *r, const struct entry *e, const char *value, const char *expected)
+static enum km_err fail_value(struct reader *r, const struct entry *e, const char *value,
+                              const char *expected)
 {
     char found[FOUND_MAX + 16];
-    snprintf(found, sizeof(found), "\"%.*s\"%s", FOUND_MAX - 8, value, strlen(value) > FOUND_MAX - 8 ? "..." : "");
+    snprintf(found, sizeof(found), "\"%.*s\"%s", FOUND_MAX - 8, value,
+             strlen(value) > FOUND_MAX - 8 ? "..." : "");
     return fail(r, e->line, e->section, e->name, value[0] != '\0' ? found : "nothing", expected);
 }
 
@@ -67,7 +72,8 @@ static enum km_err fail_value(struct reader *r, const struct entry *e, const cha
 static void list_add(char *list, size_t len, const char *word, size_t word_len)
 {
     size_t used = strlen(list);
-    snprintf(list + used, len - used, "%s%.*s", used > 0 && list[used - 1] != ' ' ? ", " : "", (int)word_len, word);
+    snprintf(list + used, len - used, "%s%.*s", used > 0 && list[used - 1] != ' ' ? ", " : "",
+             (int)word_len, word);
 }
 
 /* --- the text: lines, sections and names --- */
@@ -75,6 +81,7 @@ static void list_add(char *list, size_t len, const char *word, size_t word_len)
 static enum km_err read_text(struct reader *r)
 {
     FILE *file = fopen(r->path, "re");
+
     r->text = malloc(FILE_MAX + 1);
     size_t n = 0;
     enum km_err err = KM_ERR_IO;
@@ -83,24 +90,30 @@ static enum km_err read_text(struct reader *r)
         km_error_set(r->error, "%s: %s", r->path, km_err_text(err));
         goto out;
     }
+
     if (file)
         n = fread(r->text, 1, FILE_MAX + 1, file);
     if (!file || ferror(file)) {
         km_error_set(r->error, "%s: cannot be read: %s", r->path, strerror(errno));
         goto out;
     }
+
     if (n > FILE_MAX) {
-        km_error_set(r->error, "%s: is larger than %u bytes, so no configuration", r->path, FILE_MAX);
+        km_error_set(r->error, "%s: is larger than %u bytes, so no configuration", r->path,
+                     FILE_MAX);
         err = KM_ERR_CONF;
         goto out;
     }
+
     r->text[n] = '\0';
     if (strlen(r->text) != n) {
         km_error_set(r->error, "%s: holds a NUL byte, so it is no text", r->path);
         err = KM_ERR_CONF;
         goto out;
     }
+
     err = KM_OK;
+
 out:
     if (file)
         fclose(file);
@@ -135,14 +148,17 @@ static bool cut_comment(char *line)
         } else if (*p == '$')
             return false;
     }
+
     return true;
 }
 
-static enum km_err add_entry(struct reader *r, const char *section, const char *name, size_t name_len, unsigned line)
+static enum km_err add_entry(struct reader *r, const char *section, const char *name,
+                             size_t name_len, unsigned line)
 {
     struct entry *grown = realloc(r->entries, (r->n_entries + 1) * sizeof(*grown));
     if (!grown)
         return KM_ERR_NOMEM;
+
     r->entries = grown;
     struct entry *e = &r->entries[r->n_entries++];
     snprintf(e->section, sizeof(e->section), "%s", section);
@@ -151,12 +167,16 @@ static enum km_err add_entry(struct reader *r, const char *section, const char *
     return KM_OK;
 }
 
-/* One logical line: blank, [section] or name = value. `section` is the current one and may change. */
-static enum km_err scan_line(struct reader *r, char *line, unsigned number, char section[NAME_LEN_MAX + 1])
+/* One logical line: blank, [section] or name = value. `section` is the current one and may change.
+ */
+static enum km_err scan_line(struct reader *r, char *line, unsigned number,
+                             char section[NAME_LEN_MAX + 1])
 {
     char *p = line;
+
     while (is_space(*p))
         p++;
+
     bool is_plain = cut_comment(p);
     if (*p == '\0')
         return KM_OK;
@@ -164,12 +184,15 @@ static enum km_err scan_line(struct reader *r, char *line, unsigned number, char
     if (*p == '[') {
         for (p++; is_space(*p); p++)
             ;
+
         size_t len = name_length(p);
         char *end = p + len;
         while (is_space(*end))
             end++;
-        if (len == 0 || len > NAME_LEN_MAX || *end != ']' || end[1 + strspn(end + 1, " \t\r\v\f")] != '\0')
+        if (len == 0 || len > NAME_LEN_MAX || *end != ']' ||
+            end[1 + strspn(end + 1, " \t\r\v\f")] != '\0')
             return fail(r, number, section, "", line, "a section's name in brackets: [name]");
+
         memcpy(section, p, len);
         section[len] = '\0';
         return add_entry(r, section, "", 0, number);
@@ -180,23 +203,28 @@ static enum km_err scan_line(struct reader *r, char *line, unsigned number, char
     while (is_space(*equals))
         equals++;
     if (*p == '.')
-        return fail(r, number, section, "", line, "name = value (directives such as .include have no place here)");
+        return fail(r, number, section, "", line,
+                    "name = value (directives such as .include have no place here)");
     if (len == 0 || len > NAME_LEN_MAX || *equals != '=')
         return fail(r, number, section, "", line, "name = value");
     if (!is_plain) {
         *equals = '\0';
         p[len] = '\0';
-        return fail(r, number, section, p, "a variable", "the value itself ($ as a plain sign is written \\$)");
+        return fail(r, number, section, p, "a variable",
+                    "the value itself ($ as a plain sign is written \\$)");
     }
+
     for (size_t i = 0; i < r->n_entries; i++) {
         const struct entry *e = &r->entries[i];
-        if (strcmp(e->section, section) == 0 && strlen(e->name) == len && strncmp(e->name, p, len) == 0) {
+        if (strcmp(e->section, section) == 0 && strlen(e->name) == len &&
+            strncmp(e->name, p, len) == 0) {
             char expected[64];
             snprintf(expected, sizeof(expected), "it once: it stands in line %u already", e->line);
             p[len] = '\0';
             return fail(r, number, section, p, "the key a second time", expected);
         }
     }
+
     return add_entry(r, section, p, len, number);
 }
 
@@ -210,18 +238,22 @@ static enum km_err scan_text(struct reader *r)
 {
     enum km_err err = KM_OK;
     char section[NAME_LEN_MAX + 1];
+
     strcpy(section, default_section);
     char *logical = malloc(strlen(r->text) + 1);
     if (!logical)
         return KM_ERR_NOMEM;
 
     size_t used = 0;
-    unsigned number = 0, first = 0;
+    unsigned number = 0;
+    unsigned first = 0;
+
     for (const char *p = r->text; *p != '\0' && err == KM_OK;) {
         size_t len = strcspn(p, "\n");
         const char *next = p + len + (p[len] == '\n');
         while (len > 0 && p[len - 1] == '\r')
             len--;
+
         number++;
         if (used == 0)
             first = number;
@@ -232,10 +264,12 @@ static enum km_err scan_text(struct reader *r)
             used--;
             continue;
         }
+
         logical[used] = '\0';
         used = 0;
         err = scan_line(r, logical, first, section);
     }
+
     free(logical);
     return err;
 }
@@ -246,6 +280,7 @@ static enum km_err load(struct reader *r)
 {
     enum km_err err = KM_ERR_NOMEM;
     long line = 0;
+
     ERR_set_mark();
     BIO *bio = BIO_new_mem_buf(r->text, -1);
     r->conf = NCONF_new(NULL);
@@ -253,10 +288,13 @@ static enum km_err load(struct reader *r)
         goto out;
     if (NCONF_load_bio(r->conf, bio, &line) != 1) {
         const char *reason = ERR_reason_error_string(ERR_peek_last_error());
-        err = fail(r, (unsigned)line, default_section, "", reason ? reason : "an error", "OpenSSL's .conf format");
+        err = fail(r, (unsigned)line, default_section, "", reason ? reason : "an error",
+                   "OpenSSL's .conf format");
         goto out;
     }
+
     err = KM_OK;
+
 out:
     BIO_free(bio);
     ERR_pop_to_mark();
@@ -268,6 +306,7 @@ static enum km_err set_string(void *field, const char *value)
     char *copy = strdup(value);
     if (!copy)
         return KM_ERR_NOMEM;
+
     *(char **)field = copy;
     return KM_OK;
 }
@@ -276,12 +315,17 @@ static enum km_err set_path(struct reader *r, void *field, const char *value)
 {
     if (value[0] == '/')
         return set_string(field, value);
-    char copy[PATH_MAX], folder[PATH_MAX], whole[2 * PATH_MAX];
+
+    char copy[PATH_MAX];
+    char folder[PATH_MAX];
+    char whole[2 * PATH_MAX];
+
     snprintf(copy, sizeof(copy), "%s", r->path);
     if (!realpath(dirname(copy), folder)) {
         km_error_set(r->error, "%s: its folder cannot be read: %s", r->path, strerror(errno));
         return KM_ERR_IO;
     }
+
     snprintf(whole, sizeof(whole), "%s/%s", strcmp(folder, "/") == 0 ? "" : folder, value);
     return set_string(field, whole);
 }
@@ -291,9 +335,11 @@ static bool uint_parse(const char *value, unsigned min, unsigned max, unsigned *
     size_t digits = strspn(value, "0123456789");
     if (digits == 0 || digits > 10 || value[digits] != '\0')
         return false;
+
     unsigned long long n = strtoull(value, NULL, 10);
     if (n < min || n > max)
         return false;
+
     *ret = (unsigned)n;
     return true;
 }
@@ -301,12 +347,14 @@ static bool uint_parse(const char *value, unsigned min, unsigned max, unsigned *
 static bool bool_parse(const char *value, bool *ret)
 {
     static const char *const words[] = {"no", "yes", "false", "true", "off", "on"};
+
     for (size_t i = 0; i < sizeof(words) / sizeof(words[0]); i++) {
         if (strcmp(value, words[i]) == 0) {
             *ret = i % 2 == 1;
             return true;
         }
     }
+
     return false;
 }
 
@@ -319,24 +367,30 @@ static int choice_parse(const char *value, const char *choices, char *ret_expect
         size_t word = strcspn(p, "|");
         if (strlen(value) == word && strncmp(value, p, word) == 0)
             return i;
+
         list_add(ret_expected, len, p, word);
         p += word + (p[word] == '|');
     }
+
     return -1;
 }
 
-static enum km_err set_value(struct reader *r, const struct km_conf_row *row, const struct entry *e, const char *value)
+static enum km_err set_value(struct reader *r, const struct km_conf_row *row, const struct entry *e,
+                             const char *value)
 {
     void *field = (char *)r->target + row->offset;
     char expected[512];
+
     switch (row->kind) {
     case KM_CONF_STRING:
         return value[0] == '\0' ? fail_value(r, e, value, "a text") : set_string(field, value);
     case KM_CONF_PATH:
-        return value[0] == '\0' ? fail_value(r, e, value, "a file name") : set_path(r, field, value);
+        return value[0] == '\0' ? fail_value(r, e, value, "a file name")
+                                : set_path(r, field, value);
     case KM_CONF_UINT:
         snprintf(expected, sizeof(expected), "a number from %u to %u", row->min, row->max);
-        return uint_parse(value, row->min, row->max, field) ? KM_OK : fail_value(r, e, value, expected);
+        return uint_parse(value, row->min, row->max, field) ? KM_OK
+                                                            : fail_value(r, e, value, expected);
     case KM_CONF_BOOL:
         return bool_parse(value, field) ? KM_OK : fail_value(r, e, value, "yes or no");
     case KM_CONF_CHOICE:
@@ -347,18 +401,21 @@ static enum km_err set_value(struct reader *r, const struct km_conf_row *row, co
         return !wanted ? KM_OK : fail_value(r, e, value, wanted);
     }
     }
+
     assert(!"a kind of value that conf.h does not name");
     return KM_ERR_CONF;
 }
 
 /* --- the table --- */
 
-static const struct km_conf_row *find_row(const struct km_conf_row *rows, const char *section, const char *name)
+static const struct km_conf_row *find_row(const struct km_conf_row *rows, const char *section,
+                                          const char *name)
 {
     for (; rows->section; rows++) {
         if (strcmp(rows->section, section) == 0 && (!rows->key || strcmp(rows->key, name) == 0))
             return rows;
     }
+
     return NULL;
 }
 
@@ -366,8 +423,10 @@ static enum km_err fail_unknown(struct reader *r, const struct entry *e)
 {
     char known[1024] = "one of ";
     bool is_section_known = false;
+
     for (const struct km_conf_row *row = r->rows; row->section; row++)
         is_section_known |= strcmp(row->section, e->section) == 0;
+
     for (const struct km_conf_row *row = r->rows; row->section; row++) {
         bool is_new = row == r->rows || strcmp(row->section, row[-1].section) != 0;
         if (is_section_known && strcmp(row->section, e->section) == 0)
@@ -378,12 +437,15 @@ static enum km_err fail_unknown(struct reader *r, const struct entry *e)
             list_add(known, sizeof(known), shown, strlen(shown));
         }
     }
+
     if (strcmp(known, "one of ") == 0)
         strcpy(known, is_section_known ? "no key here" : "no section");
-    return fail(r, e->line, e->section, e->name, is_section_known ? "an unknown key" : "an unknown section", known);
+    return fail(r, e->line, e->section, e->name,
+                is_section_known ? "an unknown key" : "an unknown section", known);
 }
 
-static bool is_given(const struct reader *r, const struct km_conf_row *row, unsigned *ret_header_line)
+static bool is_given(const struct reader *r, const struct km_conf_row *row,
+                     unsigned *ret_header_line)
 {
     *ret_header_line = 1;
     for (size_t i = 0; i < r->n_entries; i++) {
@@ -395,6 +457,7 @@ static bool is_given(const struct reader *r, const struct km_conf_row *row, unsi
         else if (!row->key || strcmp(row->key, e->name) == 0)
             return true;
     }
+
     return false;
 }
 
@@ -407,9 +470,11 @@ static enum km_err set_absent(struct reader *r)
             continue;
         if (row->is_required)
             return fail(r, line, row->section, row->key ? row->key : "", "nothing",
-                        row->key ? "this key: it is required" : "at least one name = value in this section");
+                        row->key ? "this key: it is required"
+                                 : "at least one name = value in this section");
         if (!row->init || row->kind == KM_CONF_SECTION)
             continue;
+
         struct entry e = {.line = 0};
         snprintf(e.section, sizeof(e.section), "%s", row->section);
         snprintf(e.name, sizeof(e.name), "%s", row->key);
@@ -418,6 +483,7 @@ static enum km_err set_absent(struct reader *r)
         if (err != KM_OK)
             return err;
     }
+
     return KM_OK;
 }
 
@@ -428,6 +494,7 @@ static enum km_err set_given(struct reader *r)
         bool is_header = e->name[0] == '\0';
         if (is_header && strcmp(e->section, default_section) == 0)
             continue;
+
         const struct km_conf_row *row = r->rows;
         for (; is_header && row->section && strcmp(row->section, e->section) != 0; row++)
             ;
@@ -439,22 +506,28 @@ static enum km_err set_given(struct reader *r)
             return fail_unknown(r, e);
         if (is_header)
             continue;
+
         const char *value = NCONF_get_string(r->conf, e->section, e->name);
         if (!value)
-            return fail(r, e->line, e->section, e->name, "a line that OpenSSL reads otherwise", "name = value");
+            return fail(r, e->line, e->section, e->name, "a line that OpenSSL reads otherwise",
+                        "name = value");
+
         enum km_err err = set_value(r, row, e, value);
         if (err != KM_OK)
             return err;
     }
+
     return KM_OK;
 }
 
 static size_t field_size(enum km_conf_kind kind)
 {
     static const size_t sizes[] = {
-        [KM_CONF_STRING] = sizeof(char *), [KM_CONF_PATH] = sizeof(char *), [KM_CONF_UINT] = sizeof(unsigned),
-        [KM_CONF_BOOL] = sizeof(bool),     [KM_CONF_CHOICE] = sizeof(int),  [KM_CONF_SECTION] = 0,
+        [KM_CONF_STRING] = sizeof(char *), [KM_CONF_PATH] = sizeof(char *),
+        [KM_CONF_UINT] = sizeof(unsigned), [KM_CONF_BOOL] = sizeof(bool),
+        [KM_CONF_CHOICE] = sizeof(int),    [KM_CONF_SECTION] = 0,
     };
+
     return sizes[kind];
 }
 
@@ -464,8 +537,8 @@ static void clear(const struct km_conf_row *rows, void *target)
         memset((char *)target + rows->offset, 0, field_size(rows->kind));
 }
 
-static enum km_err read_file(const char *path, const struct km_conf_row *rows, bool ignores_unknown, void *target,
-                             struct km_error *error)
+static enum km_err read_file(const char *path, const struct km_conf_row *rows, bool ignores_unknown,
+                             void *target, struct km_error *error)
 {
     struct reader r = {.path = path,
                        .rows = rows,
@@ -473,6 +546,7 @@ static enum km_err read_file(const char *path, const struct km_conf_row *rows, b
                        .error = error,
                        .ignores_unknown = ignores_unknown};
     enum km_err err;
+
     clear(rows, target);
     km_error_set(error, "%s: %s", path, km_err_text(KM_ERR_NOMEM));
     if ((err = read_text(&r)) != KM_OK)
@@ -483,8 +557,10 @@ static enum km_err read_file(const char *path, const struct km_conf_row *rows, b
         goto out;
     if ((err = set_given(&r)) != KM_OK)
         goto out;
+
     if ((err = set_absent(&r)) != KM_OK)
         goto out;
+
 out:
     if (err != KM_OK)
         km_conf_fini(rows, target);
@@ -494,12 +570,14 @@ out:
     return err;
 }
 
-enum km_err km_conf_read(const char *path, const struct km_conf_row *rows, void *target, struct km_error *error)
+enum km_err km_conf_read(const char *path, const struct km_conf_row *rows, void *target,
+                         struct km_error *error)
 {
     return read_file(path, rows, false /* ignores_unknown */, target, error);
 }
 
-enum km_err km_conf_read_subset(const char *path, const struct km_conf_row *rows, void *target, struct km_error *error)
+enum km_err km_conf_read_subset(const char *path, const struct km_conf_row *rows, void *target,
+                                struct km_error *error)
 {
     return read_file(path, rows, true /* ignores_unknown */, target, error);
 }
@@ -510,5 +588,6 @@ void km_conf_fini(const struct km_conf_row *rows, void *target)
         if (row->kind == KM_CONF_STRING || row->kind == KM_CONF_PATH)
             free(*(char **)((char *)target + row->offset));
     }
+
     clear(rows, target);
 }

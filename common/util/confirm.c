@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Confirmation of destructive commands. Only a terminal is asked, so that input piped in for another
- * purpose is never taken for consent.
+ * Confirmation of destructive commands. Only a terminal is asked, so that input piped in for
+ * another purpose is never taken for consent.
  */
 #include "common/util/confirm.h"
 
@@ -18,10 +18,13 @@ enum km_confirmation km_confirm(const struct km_confirm_options *options, const 
         fputs("Dry run: nothing was changed.\n", stderr);
         return KM_DRY_RUN;
     }
+
     if (options->yes)
         return KM_CONFIRMED;
     if (!isatty(STDIN_FILENO)) {
-        fputs("Nothing was changed: there is no terminal to ask for confirmation; add --yes to proceed.\n", stderr);
+        fputs("Nothing was changed: there is no terminal to ask for confirmation; add --yes to "
+              "proceed.\n",
+              stderr);
         return KM_DECLINED;
     }
 

@@ -19,9 +19,9 @@ enum km_confirmation {
     KM_DECLINED, /* change nothing and exit with failure */
 };
 
-/* Decides whether the command may proceed. Without either option, it asks `question` ("Destroy these
- * keys?") if standard input is a terminal and declines otherwise. Unless the result is KM_CONFIRMED,
- * it has told the user on standard error that nothing was changed. */
+/* Decides whether the command may proceed. Without either option, it asks `question` ("Destroy
+ * these keys?") if standard input is a terminal and declines otherwise. Unless the result is
+ * KM_CONFIRMED, it has told the user on standard error that nothing was changed. */
 enum km_confirmation km_confirm(const struct km_confirm_options *options, const char *question);
 
 #endif

@@ -39,6 +39,7 @@ enum km_err km_file_sync_parent(const char *path, struct km_error *error)
     enum km_err err = KM_OK;
 
     int fd = open_parent(path, O_RDONLY | O_DIRECTORY);
+
     if (fd < 0 || fsync(fd) != 0)
         err = fail("sync the directory of", path, error);
 
@@ -60,6 +61,7 @@ static int open_temporary(const char *path, enum km_file_policy policy, char ret
         errno = ENAMETOOLONG;
         return -1;
     }
+
     return mkostemp(ret_name, O_CLOEXEC);
 }
 
@@ -77,6 +79,7 @@ bool km_file_write_all(int fd, const void *data, size_t len)
         next += n;
         len -= (size_t)n;
     }
+
     return true;
 }
 
@@ -102,16 +105,18 @@ static bool publish(int fd, const char *temporary, const char *path, enum km_fil
     /* FAT has no hard links, and NFS has no RENAME_NOREPLACE. */
     if (renameat2(AT_FDCWD, temporary, AT_FDCWD, path, RENAME_NOREPLACE) == 0)
         return true;
+
     return errno == EINVAL && link(temporary, path) == 0 && unlink(temporary) == 0;
 }
 
-enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len, enum km_file_policy policy,
-                          struct km_error *error)
+enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len,
+                          enum km_file_policy policy, struct km_error *error)
 {
     char temporary[PATH_MAX] = "";
     enum km_err err;
 
     int fd = open_temporary(path, policy, temporary);
+
     if (fd < 0)
         return fail("create", path, error);
 
@@ -149,16 +154,19 @@ static bool read_exactly(int fd, uint8_t *data, size_t len)
         data += n;
         len -= (size_t)n;
     }
+
     return true;
 }
 
-enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t *ret_len, struct km_error *error)
+enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t *ret_len,
+                         struct km_error *error)
 {
     uint8_t *data = NULL;
     enum km_err err = KM_OK;
     struct stat st;
 
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
+
     if (fd < 0) {
         err = errno == ENOENT ? KM_ERR_NOT_FOUND : KM_ERR_IO;
         fail("read", path, error);
@@ -170,6 +178,7 @@ enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t
         err = KM_ERR_IO;
         goto out;
     }
+
     if ((uint64_t)st.st_size > len_max) {
         km_error_set(error, "cannot read %s: larger than %zu bytes", path, len_max);
         err = KM_ERR_TOO_LARGE;
@@ -186,6 +195,7 @@ enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t
     *ret = data;
     *ret_len = (size_t)st.st_size;
     data = NULL;
+
 out:
     free(data);
     close(fd);
@@ -205,6 +215,7 @@ enum km_err km_file_rename(const char *from, const char *to, struct km_error *er
         km_error_set(error, "cannot rename %s to %s: %s", from, to, strerror(errno));
         return KM_ERR_IO;
     }
+
     return km_file_sync_parent(to, error);
 }
 
@@ -216,6 +227,7 @@ enum km_err km_directory_create(const char *path, struct km_error *error)
         return KM_OK;
     if (mkdir(path, 0700) != 0)
         return fail("create the directory", path, error);
+
     return km_file_sync_parent(path, error);
 }
 
@@ -228,7 +240,8 @@ static int remove_entry(const char *path, const struct stat *st, int type, struc
 
 enum km_err km_directory_remove(const char *path, struct km_error *error)
 {
-    if (km_file_exists(path) && nftw(path, remove_entry, 16 /* descriptors */, FTW_DEPTH | FTW_PHYS) != 0)
+    if (km_file_exists(path) &&
+        nftw(path, remove_entry, 16 /* descriptors */, FTW_DEPTH | FTW_PHYS) != 0)
         return fail("remove", path, error);
     return KM_OK;
 }

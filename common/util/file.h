@@ -13,7 +13,6 @@
 #include <stdint.h>
 #include <sys/types.h>
 
-
 enum km_file_policy {
     KM_FILE_CREATE,  /* fail if the file exists */
     KM_FILE_REPLACE, /* replace an existing file */
@@ -21,15 +20,18 @@ enum km_file_policy {
 
 /* Writes a file with permissions `mode`. After a crash or an error, `path` is either unchanged or
  * complete; after success it is durable. Errors: KM_ERR_EXISTS, KM_ERR_IO. */
-enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len, enum km_file_policy policy,
-                          struct km_error *error) KM_CHECKED;
+enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len,
+                          enum km_file_policy policy, struct km_error *error) KM_CHECKED;
 
-/* Repeats write(2) until all `len` bytes are written; does not sync. Returns false with errno set. */
+/* Repeats write(2) until all `len` bytes are written; does not sync. Returns false with errno set.
+ */
 bool km_file_write_all(int fd, const void *data, size_t len);
 
-/* Reads a regular file of at most `len_max` bytes. The caller frees `*ret`, which ends with a zero byte
- * that `*ret_len` does not count. Errors: KM_ERR_NOT_FOUND, KM_ERR_TOO_LARGE, KM_ERR_IO, KM_ERR_NOMEM. */
-enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t *ret_len, struct km_error *error) KM_CHECKED;
+/* Reads a regular file of at most `len_max` bytes. The caller frees `*ret`, which ends with a zero
+ * byte that `*ret_len` does not count. Errors: KM_ERR_NOT_FOUND, KM_ERR_TOO_LARGE, KM_ERR_IO,
+ * KM_ERR_NOMEM. */
+enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t *ret_len,
+                         struct km_error *error) KM_CHECKED;
 
 /* Returns false only if `path` is known not to exist. Does not follow a final symbolic link. */
 bool km_file_exists(const char *path);
@@ -40,10 +42,12 @@ enum km_err km_file_rename(const char *from, const char *to, struct km_error *er
 /* Makes the creation or removal of `path` durable by syncing its directory. Errors: KM_ERR_IO. */
 enum km_err km_file_sync_parent(const char *path, struct km_error *error) KM_CHECKED;
 
-/* Durably creates a directory with mode 0700, unless it exists. Its parent must exist. Errors: KM_ERR_IO. */
+/* Durably creates a directory with mode 0700, unless it exists. Its parent must exist. Errors:
+ * KM_ERR_IO. */
 enum km_err km_directory_create(const char *path, struct km_error *error) KM_CHECKED;
 
-/* Removes a directory tree, if it exists, without following symbolic links. Not atomic. Errors: KM_ERR_IO. */
+/* Removes a directory tree, if it exists, without following symbolic links. Not atomic. Errors:
+ * KM_ERR_IO. */
 enum km_err km_directory_remove(const char *path, struct km_error *error) KM_CHECKED;
 
 #endif

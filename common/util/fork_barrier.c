@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The fork gate: a count of the threads inside, and a flag that keeps them out. Entering and leaving cost one atomic
- * operation each; the mutex is for those who must wait. No rwlock: its owner is a thread's number, which changes in the
- * child. Invariant: n_inside is 0 between hold and release, since who counts itself in looks at the flag afterwards,
- * and the holder looks at the count after raising the flag.
+ * The fork gate: a count of the threads inside, and a flag that keeps them out. Entering and
+ * leaving cost one atomic operation each; the mutex is for those who must wait. No rwlock: its
+ * owner is a thread's number, which changes in the child. Invariant: n_inside is 0 between hold and
+ * release, since who counts itself in looks at the flag afterwards, and the holder looks at the
+ * count after raising the flag.
  */
 #define _GNU_SOURCE /* MADV_WIPEONFORK */
 #include "common/util/fork_barrier.h"
@@ -23,8 +24,9 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static pthread_cond_t changed = PTHREAD_COND_INITIALIZER;
 static __thread bool is_inside, is_waiting;
 
-static _Atomic pid_t unwatched;            /* never written */
-static _Atomic(_Atomic pid_t *) known_pid; /* the kernel clears it in each child; `unwatched`: it does not */
+static _Atomic pid_t unwatched; /* never written */
+static _Atomic(_Atomic pid_t *)
+    known_pid; /* the kernel clears it in each child; `unwatched`: it does not */
 
 static void tell(void)
 {
@@ -39,7 +41,8 @@ static void count_out(void)
         tell();
 }
 
-/* False: it is this thread that forks, and another library's fork handler calls the module in the middle of it. */
+/* False: it is this thread that forks, and another library's fork handler calls the module in the
+ * middle of it. */
 static bool wait_until_open(void)
 {
     bool is_other = true;
@@ -58,6 +61,7 @@ void km_forks_enter(void)
         is_inside = !is_closed;
         if (is_inside)
             return;
+
         count_out();
         if (!wait_until_open())
             return;
@@ -96,6 +100,7 @@ void km_forks_hold(void)
         pthread_cond_wait(&changed, &lock);
     holder = pthread_self();
     is_closed = true;
+
     while (n_inside > 0)
         pthread_cond_wait(&changed, &lock);
     pthread_mutex_unlock(&lock);
@@ -118,8 +123,8 @@ void km_forks_reset(void)
 
 static _Atomic pid_t *watch(void)
 {
-    _Atomic pid_t *none = NULL,
-                  *page = mmap(NULL, sizeof(*page), PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    _Atomic pid_t *none = NULL, *page = mmap(NULL, sizeof(*page), PROT_READ | PROT_WRITE,
+                                             MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
 
     if (page != MAP_FAILED && madvise(page, sizeof(*page), MADV_WIPEONFORK) == 0 &&
         atomic_compare_exchange_strong(&known_pid, &none, page))
@@ -141,6 +146,7 @@ pid_t km_forks_pid(void)
     pid = *known;
     if (pid != 0)
         return pid;
+
     pid = getpid();
     if (known != &unwatched)
         *known = pid;

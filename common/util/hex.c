@@ -34,5 +34,6 @@ bool km_hex_decode(const char *text, uint8_t *ret, size_t len)
 
         ret[i] = (uint8_t)(high << 4 | low);
     }
+
     return true;
 }

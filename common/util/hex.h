@@ -12,8 +12,8 @@
 /* Bytes needed for the text of `len` bytes, including the terminating NUL. */
 #define KM_HEX_SIZE(len) (2 * (len) + 1)
 
-/* Writes `len` bytes as lower-case digits to `ret`, which has `size` bytes (at least 1), and returns
- * `ret`. The text is always terminated; bytes that do not fit are left out. */
+/* Writes `len` bytes as lower-case digits to `ret`, which has `size` bytes (at least 1), and
+ * returns `ret`. The text is always terminated; bytes that do not fit are left out. */
 char *km_hex_encode(const void *data, size_t len, char *ret, size_t size);
 
 /* Reads exactly `len` bytes from the first 2 * `len` characters of `text`, in either case. Returns

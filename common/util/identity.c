@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The one reader of identities: a URI of exactly the form spiffe://<cluster>/<role>/<name>, and certificates that hold
- * exactly one. Everything else is refused, so that two programs never read two identities out of one certificate. No
- * state; any thread.
+ * The one reader of identities: a URI of exactly the form spiffe://<cluster>/<role>/<name>, and
+ * certificates that hold exactly one. Everything else is refused, so that two programs never read
+ * two identities out of one certificate. No state; any thread.
  */
 #include "common/util/identity.h"
 #include "common/util/sanitize.h"
@@ -35,6 +35,7 @@ enum km_err km_role_parse(const char *text, enum km_role *ret)
             return KM_OK;
         }
     }
+
     return KM_ERR_IDENTITY;
 }
 
@@ -57,15 +58,19 @@ enum km_err km_identity_parse(const char *uri, struct km_identity *ret)
     struct km_identity id = {0};
     char role[KM_NAME_MAX + 1];
     const char *p = uri;
+
     if (strlen(uri) >= sizeof(id.uri))
         return KM_ERR_IDENTITY;
     if (strncmp(p, SCHEME, strlen(SCHEME)) != 0)
         return KM_ERR_IDENTITY;
+
     p += strlen(SCHEME);
-    if (!take_name(&p, '/', id.cluster) || !take_name(&p, '/', role) || !take_name(&p, '\0', id.name))
+    if (!take_name(&p, '/', id.cluster) || !take_name(&p, '/', role) ||
+        !take_name(&p, '\0', id.name))
         return KM_ERR_IDENTITY;
     if (km_role_parse(role, &id.role) != KM_OK)
         return KM_ERR_IDENTITY;
+
     strcpy(id.uri, uri);
     *ret = id;
     return KM_OK;
@@ -74,8 +79,10 @@ enum km_err km_identity_parse(const char *uri, struct km_identity *ret)
 static bool expiry_of(X509 *cert, long long *ret)
 {
     struct tm tm;
+
     if (ASN1_TIME_to_tm(X509_get0_notAfter(cert), &tm) != 1)
         return false;
+
     *ret = (long long)timegm(&tm);
     return true;
 }
@@ -85,9 +92,10 @@ enum km_err km_identity_of(X509 *cert, struct km_identity *ret)
     enum km_err err = KM_ERR_IDENTITY;
     struct km_identity id = {0};
     const ASN1_IA5STRING *uri = NULL;
+
     ERR_set_mark();
-    GENERAL_NAMES *names =
-        X509_get_ext_d2i(cert, NID_subject_alt_name, NULL, NULL); /* NULL for two SAN extensions too */
+    GENERAL_NAMES *names = X509_get_ext_d2i(cert, NID_subject_alt_name, NULL,
+                                            NULL); /* NULL for two SAN extensions too */
 
     for (int i = 0; i < sk_GENERAL_NAME_num(names); i++) {
         const GENERAL_NAME *name = sk_GENERAL_NAME_value(names, i);
@@ -97,21 +105,26 @@ enum km_err km_identity_of(X509 *cert, struct km_identity *ret)
             goto out;
         uri = name->d.uniformResourceIdentifier;
     }
+
     if (!uri)
         goto out;
+
     /* ASN.1 strings may hold NULs; what follows one must not be hidden from us. */
     int len = ASN1_STRING_length(uri);
     char text[KM_IDENTITY_MAX];
     if (len <= 0 || len >= (int)sizeof(text) || memchr(ASN1_STRING_get0_data(uri), 0, (size_t)len))
         goto out;
+
     memcpy(text, ASN1_STRING_get0_data(uri), (size_t)len);
     text[len] = '\0';
     if (km_identity_parse(text, &id) != KM_OK || !expiry_of(cert, &id.not_after))
         goto out;
     if (X509_pubkey_digest(cert, EVP_sha256(), id.tls_key, NULL) != 1)
         goto out;
+
     *ret = id;
     err = KM_OK;
+
 out:
     GENERAL_NAMES_free(names);
     ERR_pop_to_mark();

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Messages to a person. The module logs from inside other people's processes, also in a child that was forked while
- * another thread was logging: so there is no lock here, nor any function of libc that takes one (syslog(), gmtime_r()).
- * A line is made on the stack and leaves in one write. The target is an immutable record behind an atomic pointer;
- * replaced ones stay in a list, since another thread may still be reading them. Any thread.
+ * Messages to a person. The module logs from inside other people's processes, also in a child that
+ * was forked while another thread was logging: so there is no lock here, nor any function of libc
+ * that takes one (syslog(), gmtime_r()). A line is made on the stack and leaves in one write. The
+ * target is an immutable record behind an atomic pointer; replaced ones stay in a list, since
+ * another thread may still be reading them. Any thread.
  */
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
@@ -51,13 +52,16 @@ static atomic_int current_level = KM_LOG_INFO;
 
 static bool sink_parse(const char *target, enum sink *ret)
 {
-    static const char *const words[] = {[SINK_STDERR] = "stderr", [SINK_SYSLOG] = "syslog", [SINK_NONE] = "none"};
+    static const char *const words[] = {
+        [SINK_STDERR] = "stderr", [SINK_SYSLOG] = "syslog", [SINK_NONE] = "none"};
+
     for (size_t i = 0; i < sizeof(words) / sizeof(words[0]); i++) {
         if (strcmp(target, words[i]) == 0) {
             *ret = (enum sink)i;
             return true;
         }
     }
+
     *ret = SINK_FILE;
     return target[0] == '/';
 }
@@ -65,23 +69,27 @@ static bool sink_parse(const char *target, enum sink *ret)
 enum km_err km_log_open(const char *program, const char *target, enum km_log_level level)
 {
     enum sink sink;
+
     if ((unsigned)level >= N_LEVELS || !sink_parse(target, &sink))
         return KM_ERR_ARG;
 
     const struct target *old = atomic_load(&current);
     if (strcmp(old->program, program) != 0 || strcmp(old->name, target) != 0) {
         struct target *new = malloc(sizeof(*new));
-        char *program_copy = strdup(program), *name_copy = strdup(target);
+        char *program_copy = strdup(program);
+        char *name_copy = strdup(target);
         if (!new || !program_copy || !name_copy) {
             free(new);
             free(program_copy);
             free(name_copy);
             return KM_ERR_NOMEM;
         }
+
         *new = (struct target){old, program_copy, name_copy, sink};
         while (!atomic_compare_exchange_weak(&current, &new->replaced, new))
             ;
     }
+
     km_log_set_level(level);
     return KM_OK;
 }
@@ -99,6 +107,7 @@ enum km_err km_log_level_parse(const char *text, enum km_log_level *ret_level)
             return KM_OK;
         }
     }
+
     return KM_ERR_ARG;
 }
 
@@ -106,15 +115,23 @@ enum km_err km_log_level_parse(const char *text, enum km_log_level *ret_level)
 static int put_time(char *out, size_t len)
 {
     struct timespec now;
+
     clock_gettime(CLOCK_REALTIME, &now);
-    long days = now.tv_sec / 86400, second = now.tv_sec % 86400;
-    long z = days + 719468, era = z / 146097, day_of_era = z % 146097;
-    long year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36524 - day_of_era / 146096) / 365;
+    long days = now.tv_sec / 86400;
+    long second = now.tv_sec % 86400;
+    long z = days + 719468;
+    long era = z / 146097;
+    long day_of_era = z % 146097;
+    long year_of_era =
+        (day_of_era - day_of_era / 1460 + day_of_era / 36524 - day_of_era / 146096) / 365;
     long day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    long shifted = (5 * day_of_year + 2) / 153, month = shifted < 10 ? shifted + 3 : shifted - 9;
-    long day = day_of_year - (153 * shifted + 2) / 5 + 1, year = year_of_era + era * 400 + (month <= 2);
-    return snprintf(out, len, "%04ld-%02ld-%02ldT%02ld:%02ld:%02ld.%03ldZ ", year, month, day, second / 3600,
-                    second / 60 % 60, second % 60, now.tv_nsec / 1000000);
+    long shifted = (5 * day_of_year + 2) / 153;
+    long month = shifted < 10 ? shifted + 3 : shifted - 9;
+    long day = day_of_year - (153 * shifted + 2) / 5 + 1,
+         year = year_of_era + era * 400 + (month <= 2);
+
+    return snprintf(out, len, "%04ld-%02ld-%02ldT%02ld:%02ld:%02ld.%03ldZ ", year, month, day,
+                    second / 3600, second / 60 % 60, second % 60, now.tv_nsec / 1000000);
 }
 
 /* Logging never fails its caller: what cannot be written is lost. */
@@ -126,6 +143,7 @@ static void write_whole(int fd, const char *line, size_t len)
             continue;
         if (n <= 0)
             return;
+
         line += n;
         len -= (size_t)n;
     }
@@ -136,18 +154,23 @@ static void write_file(const char *path, const char *line, size_t len)
     int fd = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0640);
     if (fd < 0)
         return;
+
     write_whole(fd, line, len);
     close(fd);
 }
 
-/* Straight to the daemon's socket: libc's syslog() has a lock, and one identifier that belongs to the host program. */
+/* Straight to the daemon's socket: libc's syslog() has a lock, and one identifier that belongs to
+ * the host program. */
 static void write_syslog(const char *line, size_t len)
 {
     const struct sockaddr_un address = {.sun_family = AF_UNIX, .sun_path = "/dev/log"};
     int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+
     if (fd < 0)
         return;
-    ssize_t sent = sendto(fd, line, len, MSG_NOSIGNAL, (const struct sockaddr *)&address, sizeof(address));
+
+    ssize_t sent =
+        sendto(fd, line, len, MSG_NOSIGNAL, (const struct sockaddr *)&address, sizeof(address));
     (void)sent;
     close(fd);
 }
@@ -156,6 +179,7 @@ void km_log(enum km_log_level level, const char *format, ...)
 {
     if ((int)level > atomic_load_explicit(&current_level, memory_order_relaxed))
         return;
+
     const struct target *target = atomic_load(&current);
     if (target->sink == SINK_NONE)
         return;
@@ -163,23 +187,27 @@ void km_log(enum km_log_level level, const char *format, ...)
     int saved_errno = errno;
     char line[LINE_MAX_LEN], *p = line, *end = line + sizeof(line) - 1 /* newline */;
     if (target->sink == SINK_SYSLOG)
-        p +=
-            snprintf(p, (size_t)(end - p), "<%d>%.64s[%ld]: ", levels[level].priority, target->program, (long)getpid());
+        p += snprintf(p, (size_t)(end - p), "<%d>%.64s[%ld]: ", levels[level].priority,
+                      target->program, (long)getpid());
     if (target->sink == SINK_FILE) {
         p += put_time(p, (size_t)(end - p));
-        p += snprintf(p, (size_t)(end - p), "%.64s[%ld] %s: ", target->program, (long)getpid(), levels[level].text);
+        p += snprintf(p, (size_t)(end - p), "%.64s[%ld] %s: ", target->program, (long)getpid(),
+                      levels[level].text);
     }
+
     if (target->sink == SINK_STDERR)
         p += snprintf(p, (size_t)(end - p), "%.64s: %s: ", target->program, levels[level].text);
 
     va_list args;
     va_start(args, format);
+
     int n = vsnprintf(p, (size_t)(end - p), format, args);
     va_end(args);
     if (n < 0)
         goto out;
     if (n >= end - p)
         memcpy(end - 4, "...", 4);
+
     km_sanitize_text(p);
     p += strlen(p);
 
@@ -192,6 +220,7 @@ void km_log(enum km_log_level level, const char *format, ...)
         else
             write_whole(STDERR_FILENO, line, (size_t)(p - line));
     }
+
 out:
     errno = saved_errno;
 }

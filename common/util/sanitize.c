@@ -97,6 +97,7 @@ static size_t printable_len(const unsigned char *data, size_t len)
             break;
         at += (size_t)used;
     }
+
     return at;
 }
 
@@ -153,6 +154,7 @@ static bool sanitize_value(const ProtobufCFieldDescriptor *field, void *values, 
         ProtobufCBinaryData *label = (ProtobufCBinaryData *)values + i;
         km_sanitize_bytes(label->data, label->len);
     }
+
     return true;
 }
 
@@ -164,7 +166,8 @@ enum km_err km_sanitize_message(ProtobufCMessage *message)
         void *values = (char *)message + field->offset;
         size_t n = 1;
 
-        if ((field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF) && *(const uint32_t *)quantifier != field->id)
+        if ((field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF) &&
+            *(const uint32_t *)quantifier != field->id)
             continue;
         if (field->label == PROTOBUF_C_LABEL_REPEATED) {
             n = *(const size_t *)quantifier;
@@ -175,5 +178,6 @@ enum km_err km_sanitize_message(ProtobufCMessage *message)
             if (!sanitize_value(field, values, j))
                 return KM_ERR_PROTO;
     }
+
     return KM_OK;
 }

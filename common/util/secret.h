@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Plaintext secrets: locked pages, left out of core dumps, wiped on free, moved and never copied. A secret is heap
- * memory of its own (mmap), so its neighbours are guard pages of nobody else's data.
+ * Plaintext secrets: locked pages, left out of core dumps, wiped on free, moved and never copied. A
+ * secret is heap memory of its own (mmap), so its neighbours are guard pages of nobody else's data.
  */
 #ifndef KM_COMMON_UTIL_SECRET_H
 #define KM_COMMON_UTIL_SECRET_H
@@ -20,8 +20,8 @@ struct km_secret {
 
 #define KM_SECRET_EMPTY ((struct km_secret){NULL, 0, 0})
 
-/* Makes `secret` hold `len` zero bytes in locked, undumpable memory. The caller frees with km_secret_free.
- * Errors: KM_ERR_NOMEM (also when the locked-memory limit is reached). */
+/* Makes `secret` hold `len` zero bytes in locked, undumpable memory. The caller frees with
+ * km_secret_free. Errors: KM_ERR_NOMEM (also when the locked-memory limit is reached). */
 enum km_err km_secret_new(struct km_secret *secret, size_t len) KM_CHECKED;
 
 /* Shortens `secret` to `len` bytes (`len` <= secret->len) and wipes the rest. */
@@ -36,7 +36,8 @@ bool km_secret_equal(const struct km_secret *a, const struct km_secret *b);
 /* Wipes and frees; `secret` is empty afterwards. Freeing an empty secret is fine. */
 void km_secret_free(struct km_secret *secret);
 
-/* Wipes `len` bytes at `data` in a way the compiler keeps; for copies that a library forced on us. */
+/* Wipes `len` bytes at `data` in a way the compiler keeps; for copies that a library forced on us.
+ */
 void km_wipe(void *data, size_t len);
 
 #endif

@@ -23,8 +23,8 @@ struct reader {
     size_t len;
 };
 
-static const char *check_message(const ProtobufCMessageDescriptor *descriptor, struct reader in, unsigned depth,
-                                 unsigned *n_fields);
+static const char *check_message(const ProtobufCMessageDescriptor *descriptor, struct reader in,
+                                 unsigned depth, unsigned *n_fields);
 
 static bool read_bytes(struct reader *in, uint64_t len, struct reader *ret)
 {
@@ -49,11 +49,13 @@ static bool read_varint(struct reader *in, uint64_t *ret)
             return true;
         }
     }
+
     return false;
 }
 
 /* Reads one value: a varint into `ret_number`, anything else into `ret_bytes`. */
-static bool read_value(struct reader *in, unsigned wire_type, uint64_t *ret_number, struct reader *ret_bytes)
+static bool read_value(struct reader *in, unsigned wire_type, uint64_t *ret_number,
+                       struct reader *ret_bytes)
 {
     uint64_t len;
 
@@ -74,7 +76,8 @@ static bool is_number(const ProtobufCFieldDescriptor *field)
 }
 
 /* The index under which an occurrence is recorded. The members of a oneof share the first one's. */
-static size_t presence_index(const ProtobufCMessageDescriptor *descriptor, const ProtobufCFieldDescriptor *field)
+static size_t presence_index(const ProtobufCMessageDescriptor *descriptor,
+                             const ProtobufCFieldDescriptor *field)
 {
     size_t i = 0;
 
@@ -101,10 +104,12 @@ static const char *check_number(const ProtobufCFieldDescriptor *field, uint64_t 
         return NULL;
     if (number > INT32_MAX || !protobuf_c_enum_descriptor_get_value(field->descriptor, (int)number))
         return "the message has an unknown enum value";
+
     return NULL;
 }
 
-static const char *check_packed_numbers(const ProtobufCFieldDescriptor *field, struct reader in, unsigned *n_fields)
+static const char *check_packed_numbers(const ProtobufCFieldDescriptor *field, struct reader in,
+                                        unsigned *n_fields)
 {
     const char *reason = NULL;
     uint64_t number;
@@ -120,11 +125,12 @@ static const char *check_packed_numbers(const ProtobufCFieldDescriptor *field, s
         if (!reason)
             reason = check_number(field, number);
     }
+
     return reason;
 }
 
-static const char *check_bytes(const ProtobufCFieldDescriptor *field, struct reader bytes, unsigned depth,
-                               unsigned *n_fields)
+static const char *check_bytes(const ProtobufCFieldDescriptor *field, struct reader bytes,
+                               unsigned depth, unsigned *n_fields)
 {
     if (is_number(field))
         return check_packed_numbers(field, bytes, n_fields);
@@ -132,11 +138,12 @@ static const char *check_bytes(const ProtobufCFieldDescriptor *field, struct rea
         return check_message(field->descriptor, bytes, depth + 1, n_fields);
     if (field->type == PROTOBUF_C_TYPE_STRING && memchr(bytes.data, 0, bytes.len))
         return "the message has a NUL byte in a string";
+
     return NULL;
 }
 
-static const char *check_message(const ProtobufCMessageDescriptor *descriptor, struct reader in, unsigned depth,
-                                 unsigned *n_fields)
+static const char *check_message(const ProtobufCMessageDescriptor *descriptor, struct reader in,
+                                 unsigned depth, unsigned *n_fields)
 {
     bool is_present[DECLARED_FIELDS_MAX] = {false};
     const char *reason = NULL;
@@ -155,23 +162,28 @@ static const char *check_message(const ProtobufCMessageDescriptor *descriptor, s
         if (!read_value(&in, tag & 7, &number, &bytes))
             return malformed;
 
-        const ProtobufCFieldDescriptor *field = protobuf_c_message_descriptor_get_field(descriptor, (unsigned)tag >> 3);
+        const ProtobufCFieldDescriptor *field =
+            protobuf_c_message_descriptor_get_field(descriptor, (unsigned)tag >> 3);
         if (!field)
             return km_message_unknown_field;
 
         size_t index = presence_index(descriptor, field);
         if (is_present[index] && field->label != PROTOBUF_C_LABEL_REPEATED)
             return "the message repeats a field that may occur only once";
+
         is_present[index] = true;
 
         reason = count_field(n_fields);
         if (!reason)
-            reason = bytes.data ? check_bytes(field, bytes, depth, n_fields) : check_number(field, number);
+            reason = bytes.data ? check_bytes(field, bytes, depth, n_fields)
+                                : check_number(field, number);
     }
+
     return reason;
 }
 
-const char *km_message_check(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data, size_t len)
+const char *km_message_check(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data,
+                             size_t len)
 {
     unsigned n_fields = 0;
 

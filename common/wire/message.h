@@ -21,7 +21,8 @@ extern const char km_message_unknown_field[];
  * second occurrence of a singular field or oneof, a NUL in a string, or one of the limits above.
  * Unpacking an accepted message takes `len` bytes plus a constant for each field. A message inside
  * a `bytes` field is not examined and needs its own check. */
-const char *km_message_check(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data, size_t len);
+const char *km_message_check(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data,
+                             size_t len);
 
 /* km_message_check, then protobuf_c_message_unpack with `allocator` (NULL: malloc). The caller owns
  * the message. Returns NULL if the check fails or memory runs out. */

@@ -43,12 +43,14 @@ enum km_err km_revoke(const char *name, ProtobufCBinaryData tls_keys)
         struct revoked_key *key = calloc(1, sizeof(*key));
         if (!key)
             return KM_ERR_NOMEM;
+
         snprintf(key->name, sizeof(key->name), "%s", name);
         memcpy(key->tls_key, tls_keys.data + at, KM_TLS_KEY_LEN);
 
         while (!atomic_compare_exchange_weak(&revoked, &key->next, key))
             continue;
     }
+
     return KM_OK;
 }
 
@@ -79,11 +81,12 @@ static bool add_certificate(Kmw__Revocation *notice, X509 *cert)
     return len > 0;
 }
 
-enum km_err km_revocation_sign(const struct km_tls *tls, const char *name, ProtobufCBinaryData tls_keys,
-                               ProtobufCBinaryData *ret)
+enum km_err km_revocation_sign(const struct km_tls *tls, const char *name,
+                               ProtobufCBinaryData tls_keys, ProtobufCBinaryData *ret)
 {
     Kmw__Revocation notice = KMW__REVOCATION__INIT;
     ProtobufCBinaryData certificates[CERTIFICATES_MAX];
+
     STACK_OF(X509) *chain = NULL;
     EVP_PKEY *key = SSL_CTX_get0_privatekey(tls->ctx);
     EVP_MD_CTX *md = EVP_MD_CTX_new();
@@ -97,12 +100,15 @@ enum km_err km_revocation_sign(const struct km_tls *tls, const char *name, Proto
     notice.signature.data = malloc(notice.signature.len);
 
     size_t len = encode_signed(&notice, data);
-    if (len == 0 || !md || !notice.signature.data || EVP_DigestSignInit(md, NULL, NULL, NULL, key) != 1 ||
+    if (len == 0 || !md || !notice.signature.data ||
+        EVP_DigestSignInit(md, NULL, NULL, NULL, key) != 1 ||
         EVP_DigestSign(md, notice.signature.data, &notice.signature.len, data, len) != 1)
         goto out;
 
-    if (!add_certificate(&notice, SSL_CTX_get0_certificate(tls->ctx)) || !SSL_CTX_get0_chain_certs(tls->ctx, &chain))
+    if (!add_certificate(&notice, SSL_CTX_get0_certificate(tls->ctx)) ||
+        !SSL_CTX_get0_chain_certs(tls->ctx, &chain))
         goto out;
+
     for (int i = 0; i < sk_X509_num(chain); i++)
         if (!add_certificate(&notice, sk_X509_value(chain, i)))
             goto out;
@@ -110,6 +116,7 @@ enum km_err km_revocation_sign(const struct km_tls *tls, const char *name, Proto
     uint8_t *packed = malloc(kmw__revocation__get_packed_size(&notice));
     if (!packed)
         goto out;
+
     *ret = (ProtobufCBinaryData){kmw__revocation__pack(&notice, packed), packed};
     err = KM_OK;
 
@@ -130,7 +137,8 @@ static bool is_operator(const struct km_tls *tls, X509 *cert, STACK_OF(X509) * c
         return false;
 
     X509_STORE_CTX *ctx = X509_STORE_CTX_new();
-    bool is_valid = ctx && X509_STORE_CTX_init(ctx, SSL_CTX_get_cert_store(tls->ctx), cert, chain) == 1;
+    bool is_valid =
+        ctx && X509_STORE_CTX_init(ctx, SSL_CTX_get_cert_store(tls->ctx), cert, chain) == 1;
     if (is_valid) {
         X509_STORE_CTX_set_flags(ctx, X509_V_FLAG_NO_CHECK_TIME);
         is_valid = X509_verify_cert(ctx) == 1;
@@ -148,7 +156,8 @@ static bool is_authentic(const struct km_tls *tls, const Kmw__Revocation *notice
     size_t len = encode_signed(notice, data);
     bool is_valid = false;
 
-    if (!chain || !md || len == 0 || notice->n_certificates == 0 || notice->n_certificates > CERTIFICATES_MAX)
+    if (!chain || !md || len == 0 || notice->n_certificates == 0 ||
+        notice->n_certificates > CERTIFICATES_MAX)
         goto out;
 
     for (size_t i = 0; i < notice->n_certificates; i++) {
@@ -190,9 +199,11 @@ enum km_err km_revocation_accept(const struct km_tls *tls, ProtobufCBinaryData p
         return KM_ERR_PROTO;
 
     if (is_new(notice)) {
-        err = is_authentic(tls, notice) ? km_revoke(notice->name, notice->tls_keys) : KM_ERR_IDENTITY;
+        err =
+            is_authentic(tls, notice) ? km_revoke(notice->name, notice->tls_keys) : KM_ERR_IDENTITY;
         if (!err)
-            km_log(KM_LOG_INFO, "a server named %s was removed; its certificates are refused", notice->name);
+            km_log(KM_LOG_INFO, "a server named %s was removed; its certificates are refused",
+                   notice->name);
     }
 
     kmw__revocation__free_unpacked(notice, NULL);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The keys of removed servers. A process has one set of them, which only grows and which forked children
- * inherit. No channel is opened to a server whose key is in it. Lock-free; any thread.
+ * The keys of removed servers. A process has one set of them, which only grows and which forked
+ * children inherit. No channel is opened to a server whose key is in it. Lock-free; any thread.
  *
  * Clients learn of revocations through notices that an operator has signed. A server's word is not
  * enough: a removed server could then revoke the remaining ones first.
@@ -22,11 +22,12 @@ bool km_is_revoked(const char *name, const uint8_t tls_key[KM_TLS_KEY_LEN]);
 
 /* Makes a notice (a packed kmw.Revocation) signed with the certificate in `tls`. The caller frees
  * `ret->data`. Errors: KM_ERR_CRYPTO. */
-enum km_err km_revocation_sign(const struct km_tls *tls, const char *name, ProtobufCBinaryData tls_keys,
-                               ProtobufCBinaryData *ret) KM_CHECKED;
+enum km_err km_revocation_sign(const struct km_tls *tls, const char *name,
+                               ProtobufCBinaryData tls_keys, ProtobufCBinaryData *ret) KM_CHECKED;
 
-/* Revokes the keys in `notice` if it was signed by an operator of the cluster and CA in `tls`. The notice
- * outlives the operator's certificate. Errors: KM_ERR_PROTO, KM_ERR_IDENTITY, KM_ERR_NOMEM. */
+/* Revokes the keys in `notice` if it was signed by an operator of the cluster and CA in `tls`. The
+ * notice outlives the operator's certificate. Errors: KM_ERR_PROTO, KM_ERR_IDENTITY, KM_ERR_NOMEM.
+ */
 enum km_err km_revocation_accept(const struct km_tls *tls, ProtobufCBinaryData notice) KM_CHECKED;
 
 #endif

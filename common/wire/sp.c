@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The module lives in other people's processes, which fork and exit as they like; libnng may not be used there. So
- * this is the little that a client needs of the SP protocols: one socket, one request in flight. Small messages cost
- * one send and one receive call. Invariant: between two exchanges no byte of the other end is unread. Thread: the
- * caller's.
+ * The module lives in other people's processes, which fork and exit as they like; libnng may not be
+ * used there. So this is the little that a client needs of the SP protocols: one socket, one
+ * request in flight. Small messages cost one send and one receive call. Invariant: between two
+ * exchanges no byte of the other end is unread. Thread: the caller's.
  */
 #include "common/wire/sp.h"
 
@@ -57,11 +57,13 @@ bool km_address_split(const char *address, char *host, size_t host_len, const ch
     const char *colon = strrchr(address, ':');
     if (!colon || colon == address || colon[1] == '\0')
         return false;
+
     size_t len = (size_t)(colon - address);
     if (address[0] == '[' && colon[-1] == ']')
         address++, len -= 2;
     if (len == 0 || len >= host_len)
         return false;
+
     memcpy(host, address, len);
     host[len] = '\0';
     *ret_port = colon + 1;
@@ -77,10 +79,12 @@ static enum km_err net_failure(struct km_sp *sp, int sys_errno)
 enum km_err km_sp_dial(struct km_sp *sp, const struct sockaddr *addr, socklen_t addr_len)
 {
     const int on = 1;
+
     *sp = KM_SP_CLOSED;
     sp->fd = socket(addr->sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (sp->fd < 0)
         return net_failure(sp, errno);
+
     /* Failure of this one costs speed, nothing else. */
     (void)setsockopt(sp->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on));
     if (connect(sp->fd, addr, addr_len) != 0 && errno != EINPROGRESS && errno != EINTR) {
@@ -88,6 +92,7 @@ enum km_err km_sp_dial(struct km_sp *sp, const struct sockaddr *addr, socklen_t 
         km_sp_close(sp);
         return net_failure(sp, sys_errno);
     }
+
     sp->state = KM_SP_DIALING;
     sp->request_id = (uint32_t)km_now_ms();
     return KM_OK;
@@ -102,15 +107,18 @@ static enum km_err send_greeting(struct km_sp *sp)
 {
     int sys_errno = 0;
     socklen_t len = sizeof(sys_errno);
+
     if (getsockopt(sp->fd, SOL_SOCKET, SO_ERROR, &sys_errno, &len) != 0)
         return net_failure(sp, errno);
     if (sys_errno != 0)
         return net_failure(sp, sys_errno);
+
     ssize_t n = send(sp->fd, km_sp_greeting_req, KM_SP_GREETING_LEN, MSG_NOSIGNAL);
     if (n < 0 && (errno == EAGAIN || errno == EINTR || errno == ENOTCONN))
         return KM_OK;
     if (n != KM_SP_GREETING_LEN) /* a fresh socket always has room for 8 bytes */
         return net_failure(sp, n < 0 ? errno : EIO);
+
     sp->state = KM_SP_GREETING;
     return KM_OK;
 }
@@ -122,14 +130,17 @@ static enum km_err take_greeting(struct km_sp *sp)
         return KM_OK;
     if (n <= 0)
         return net_failure(sp, n < 0 ? errno : 0);
+
     sp->n_greeting += (size_t)n;
     if (sp->n_greeting < KM_SP_GREETING_LEN)
         return KM_OK;
     if (memcmp(sp->greeting, km_sp_greeting_rep, KM_SP_GREETING_LEN) != 0)
         return KM_ERR_PROTO;
+
     int flags = fcntl(sp->fd, F_GETFL);
     if (flags < 0 || fcntl(sp->fd, F_SETFL, flags & ~O_NONBLOCK) != 0)
         return net_failure(sp, errno);
+
     sp->state = KM_SP_OPEN;
     return KM_OK;
 }
@@ -145,11 +156,13 @@ enum km_err km_sp_advance(struct km_sp *sp)
     case KM_SP_OPEN:
         break;
     }
+
     return KM_OK;
 }
 
-/* Bounds the next recv by `deadline`. Usual exchanges all ask for about the same, and find it set already; a wait that
- * ends early is found out by the caller, who comes back, and one that ends SLACK_MS late does no harm. */
+/* Bounds the next recv by `deadline`. Usual exchanges all ask for about the same, and find it set
+ * already; a wait that ends early is found out by the caller, who comes back, and one that ends
+ * SLACK_MS late does no harm. */
 static enum km_err bound_by(struct km_sp *sp, int64_t deadline)
 {
     int64_t left = deadline - km_now_ms();
@@ -157,13 +170,16 @@ static enum km_err bound_by(struct km_sp *sp, int64_t deadline)
         return KM_ERR_TIMEOUT;
     if (left > INT_MAX)
         left = INT_MAX;
+
     unsigned wanted = (unsigned)left;
     if (sp->timeout_ms != 0 && sp->timeout_ms <= wanted + SLACK_MS &&
         wanted <= sp->timeout_ms + sp->timeout_ms / 4 + SLACK_MS)
         return KM_OK;
+
     struct timeval tv = {.tv_sec = wanted / 1000, .tv_usec = (suseconds_t)(wanted % 1000) * 1000};
     if (setsockopt(sp->fd, SOL_SOCKET, SO_RCVTIMEO, &tv, sizeof(tv)) != 0)
         return net_failure(sp, errno);
+
     sp->timeout_ms = wanted;
     return KM_OK;
 }
@@ -173,8 +189,10 @@ static enum km_err wait_for_room(const struct km_sp *sp, int64_t deadline)
 {
     struct pollfd at = {.fd = sp->fd, .events = POLLOUT};
     int64_t left = deadline - km_now_ms();
+
     if (left <= 0)
         return KM_ERR_TIMEOUT;
+
     km_forks_wait();
     (void)poll(&at, 1, left > INT_MAX ? INT_MAX : (int)left); /* whatever it says: sending tells */
     km_forks_resume();
@@ -194,8 +212,10 @@ static enum km_err send_all(struct km_sp *sp, struct iovec *iov, size_t n_iov, i
                 return err;
             continue;
         }
+
         if (n < 0)
             return net_failure(sp, errno);
+
         for (size_t sent = (size_t)n; n_iov > 0;) {
             size_t part = sent < iov->iov_len ? sent : iov->iov_len;
             iov->iov_base = (uint8_t *)iov->iov_base + part;
@@ -203,10 +223,12 @@ static enum km_err send_all(struct km_sp *sp, struct iovec *iov, size_t n_iov, i
             sent -= part;
             if (iov->iov_len > 0)
                 break;
+
             iov++;
             n_iov--;
         }
     }
+
     return KM_OK;
 }
 
@@ -214,9 +236,11 @@ static enum km_err reserve(struct km_sp *sp, size_t size)
 {
     if (size <= sp->cap)
         return KM_OK;
+
     uint8_t *buf = realloc(sp->buf, size);
     if (!buf)
         return KM_ERR_NOMEM;
+
     sp->buf = buf;
     sp->cap = size;
     return KM_OK;
@@ -229,6 +253,7 @@ static enum km_err receive_until(struct km_sp *sp, size_t want, size_t *have, in
         enum km_err err = bound_by(sp, deadline);
         if (err != KM_OK)
             return err;
+
         km_forks_wait();
         ssize_t n = recv(sp->fd, sp->buf + *have, sp->cap - *have, 0);
         km_forks_resume();
@@ -238,6 +263,7 @@ static enum km_err receive_until(struct km_sp *sp, size_t want, size_t *have, in
             return net_failure(sp, n < 0 ? errno : 0);
         *have += (size_t)n;
     }
+
     return KM_OK;
 }
 
@@ -247,41 +273,52 @@ enum km_err km_sp_send(struct km_sp *sp, const uint8_t *data, size_t len, int64_
     uint8_t head[KM_SP_LENGTH_LEN + KM_SP_ID_LEN];
     km_sp_put_length(head, KM_SP_ID_LEN + len);
     km_sp_put_id(head + KM_SP_LENGTH_LEN, ++sp->request_id);
+
     struct iovec iov[2] = {{head, sizeof(head)}, {(void *)(uintptr_t)data, len}};
     sp->n_received = 0;
     return send_all(sp, iov, len > 0 ? 2 : 1, deadline);
 }
 
-enum km_err km_sp_receive(struct km_sp *sp, size_t reply_max, int64_t deadline, const uint8_t **ret, size_t *ret_len)
+enum km_err km_sp_receive(struct km_sp *sp, size_t reply_max, int64_t deadline, const uint8_t **ret,
+                          size_t *ret_len)
 {
     uint8_t id[KM_SP_ID_LEN];
     enum km_err err = reserve(sp, BUF_MIN);
+
     if (err != KM_OK)
         return err;
+
     err = receive_until(sp, KM_SP_LENGTH_LEN, &sp->n_received, deadline);
     if (err != KM_OK)
         return err;
+
     uint64_t len = km_sp_get_length(sp->buf);
     if (len < KM_SP_ID_LEN || len > KM_SP_ID_LEN + reply_max)
         return KM_ERR_PROTO;
+
     size_t whole = KM_SP_LENGTH_LEN + (size_t)len;
     err = reserve(sp, whole);
     if (err != KM_OK)
         return err;
+
     err = receive_until(sp, whole, &sp->n_received, deadline);
     if (err != KM_OK)
         return err;
+
     km_sp_put_id(id, sp->request_id);
+
     /* More than the one reply that we asked for, or another one. */
     if (sp->n_received != whole || memcmp(sp->buf + KM_SP_LENGTH_LEN, id, KM_SP_ID_LEN) != 0)
         return KM_ERR_PROTO;
+
     *ret = sp->buf + KM_SP_LENGTH_LEN + KM_SP_ID_LEN;
     *ret_len = (size_t)len - KM_SP_ID_LEN;
     return KM_OK;
 }
 
-enum km_err km_sp_exchange(struct km_sp *sp, const uint8_t *data, size_t len, size_t reply_max, int64_t deadline,
-                           const uint8_t **ret, size_t *ret_len, bool *ret_is_sent)
+enum km_err km_sp_exchange(struct km_sp *sp, const uint8_t *data, size_t len, size_t reply_max,
+                           int64_t deadline, const uint8_t **ret, size_t *ret_len,
+                           bool *ret_is_sent)
 {
     *ret_is_sent = true; /* whatever happens from here on: the kernel may have taken all of it */
     enum km_err err = km_sp_send(sp, data, len, deadline);
@@ -292,10 +329,14 @@ int km_sp_first(const struct km_sp *first, const struct km_sp *second, int64_t d
 {
     struct pollfd fds[2] = {{.fd = first ? first->fd : -1, .events = POLLIN},
                             {.fd = second ? second->fd : -1, .events = POLLIN}};
+
     for (;;) {
         int64_t left = deadline - km_now_ms();
         km_forks_wait();
-        int n = poll(fds, 2, left > INT_MAX ? INT_MAX : left > 0 ? (int)left : 0); /* EINTR: looked at again */
+        int n = poll(fds, 2,
+                     left > INT_MAX ? INT_MAX
+                     : left > 0     ? (int)left
+                                    : 0); /* EINTR: looked at again */
         km_forks_resume();
         if (n > 0)
             return fds[0].revents != 0 ? 0 : 1;
@@ -307,7 +348,8 @@ int km_sp_first(const struct km_sp *first, const struct km_sp *second, int64_t d
 bool km_sp_is_quiet(const struct km_sp *sp)
 {
     uint8_t byte;
-    return sp->fd >= 0 && recv(sp->fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) < 0 && (errno == EAGAIN || errno == EINTR);
+    return sp->fd >= 0 && recv(sp->fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) < 0 &&
+           (errno == EAGAIN || errno == EINTR);
 }
 
 unsigned km_sp_way_us(const struct km_sp *sp)

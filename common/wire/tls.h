@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What channel.c and tls.c know of each other: the certificates and trust of one side, and the BIO through which
- * OpenSSL reads one frame and writes the next.
+ * What channel.c and tls.c know of each other: the certificates and trust of one side, and the BIO
+ * through which OpenSSL reads one frame and writes the next.
  */
 #ifndef KM_COMMON_WIRE_TLS_H
 #define KM_COMMON_WIRE_TLS_H
@@ -40,12 +40,14 @@ struct km_channel {
     SSL_SESSION *ticket;
     struct km_identity peer;
     char expect[KM_NAME_MAX + 1]; /* client: the server's name */
-    char shown[KM_IDENTITY_MAX];  /* what the other end's certificate says, believed or not; for messages only */
+    char shown[KM_IDENTITY_MAX];  /* what the other end's certificate says, believed or not; for
+                                     messages only */
     char reason[KM_REASON_MAX];
 };
 
-/* Says in channel->reason why this certificate will not do for the other end; NULL if it does. Used while the handshake
- * verifies it and again once it is done, since a resumed session verifies nothing. */
+/* Says in channel->reason why this certificate will not do for the other end; NULL if it does. Used
+ * while the handshake verifies it and again once it is done, since a resumed session verifies
+ * nothing. */
 enum km_err km_channel_accept(struct km_channel *channel, X509 *cert);
 
 #endif

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_DeriveKey (PKCS#11 v3.2 5.18.6). Handles inside a parameter are resolved here; SP 800-108 may ask for more keys
- * than one, each with a template and a place for its handle inside the parameter.
+ * C_DeriveKey (PKCS#11 v3.2 5.18.6). Handles inside a parameter are resolved here; SP 800-108 may
+ * ask for more keys than one, each with a template and a place for its handle inside the parameter.
  */
 #include "module/api/guard.h"
 #include "module/core/key_creation.h"
@@ -29,6 +29,7 @@ static CK_OBJECT_HANDLE other_handle(const struct derivation *d)
         return *(const CK_OBJECT_HANDLE *)d->mechanism->pParameter;
     if (d->mech->param == KM_MP_HKDF && hkdf->bExtract && hkdf->ulSaltType == CKF_HKDF_SALT_KEY)
         return hkdf->hSaltKey;
+
     return CK_INVALID_HANDLE;
 }
 
@@ -37,7 +38,8 @@ static bool needs_other(const struct derivation *d)
     return d->mech->param == KM_MP_HANDLE || other_handle(d) != CK_INVALID_HANDLE;
 }
 
-static CK_RV add_key(struct derivation *d, const CK_ATTRIBUTE *template, CK_ULONG n, CK_OBJECT_HANDLE *handle)
+static CK_RV add_key(struct derivation *d, const CK_ATTRIBUTE *template, CK_ULONG n,
+                     CK_OBJECT_HANDLE *handle)
 {
     CK_RV rv = CKR_OK;
 
@@ -65,6 +67,7 @@ static CK_RV add_more(struct derivation *d)
         more = feedback->pAdditionalDerivedKeys;
         n = feedback->ulAdditionalDerivedKeys;
     }
+
     KM_REQUIRE(more || n == 0, CKR_MECHANISM_PARAM_INVALID);
     for (CK_ULONG i = 0; i < n; i++)
         KM_TRY(add_key(d, more[i].pTemplate, more[i].ulAttributeCount, more[i].phKey));
@@ -73,7 +76,8 @@ static CK_RV add_more(struct derivation *d)
 
 static CK_RV derive(struct km_session *session, struct derivation *d, CK_OBJECT_HANDLE base_handle)
 {
-    struct km_make_key base = {0}, other = {0};
+    struct km_make_key base = {0};
+    struct km_make_key other = {0};
     Kmw__KeyDerive op = KMW__KEY_DERIVE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     bool is_on_token = false;
@@ -90,11 +94,13 @@ static CK_RV derive(struct km_session *session, struct derivation *d, CK_OBJECT_
         op.n_templates = d->n;
         if (other.view)
             op.mechanism->other = &other.key;
+
         request.op_case = KMW__REQUEST__OP_KEY_DERIVE;
         request.key_derive = &op;
         rv = km_make_call(session, &request, is_on_token, CKR_KEY_HANDLE_INVALID, d->n, d->handles);
         op.mechanism->other = NULL; /* borrowed */
     }
+
     km_make_key_fini(&other);
     km_make_key_fini(&base);
     return rv;
@@ -108,12 +114,14 @@ CK_RV C_DeriveKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJEC
     CK_RV rv;
 
     KM_TRY(km_maker_mech(pMechanism, CKF_DERIVE, &d.mech));
-    KM_TRY(km_mechanism_read(d.mech, pMechanism, &d.param)); /* before anything else looks into it */
+    KM_TRY(
+        km_mechanism_read(d.mech, pMechanism, &d.param)); /* before anything else looks into it */
     rv = add_key(&d, pTemplate, ulAttributeCount, phKey);
     if (rv == CKR_OK)
         rv = add_more(&d);
     if (rv == CKR_OK)
         rv = derive(session, &d, hBaseKey);
+
     for (size_t i = 0; i < d.n; i++)
         kmw__template__free_unpacked(d.templates[i], NULL);
     kmw__mechanism__free_unpacked(d.param, NULL);

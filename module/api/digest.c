@@ -5,8 +5,8 @@
 #include "module/api/digest.h"
 
 #include "module/api/guard.h"
-#include "module/core/local.h"
 #include "module/api/object.h"
+#include "module/core/local.h"
 
 CK_RV C_DigestInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism)
 {
@@ -15,7 +15,8 @@ CK_RV C_DigestInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism)
 }
 
 /* Adds `data` and hands out the hash; asks for room before it does either. */
-static CK_RV finish(struct km_operation *op, const CK_BYTE *data, CK_ULONG data_len, CK_BYTE *out, CK_ULONG *out_len)
+static CK_RV finish(struct km_operation *op, const CK_BYTE *data, CK_ULONG data_len, CK_BYTE *out,
+                    CK_ULONG *out_len)
 {
     uint8_t hash[EVP_MAX_MD_SIZE];
     const uint8_t *ret;
@@ -25,13 +26,14 @@ static CK_RV finish(struct km_operation *op, const CK_BYTE *data, CK_ULONG data_
     KM_REQUIRE_BYTES(data, data_len);
     if (!out || *out_len < len)
         return km_hand_out(NULL, len, out, out_len);
+
     KM_TRY(km_message_add(op, data, data_len));
     KM_TRY(km_message_finish(op, hash, &ret, &len));
     return km_hand_out(ret, len, out, out_len);
 }
 
-CK_RV C_Digest(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pData, CK_ULONG ulDataLen, CK_BYTE_PTR pDigest,
-               CK_ULONG_PTR pulDigestLen)
+CK_RV C_Digest(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pData, CK_ULONG ulDataLen,
+               CK_BYTE_PTR pDigest, CK_ULONG_PTR pulDigestLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_DIGEST);
     CK_RV rv = CKR_OPERATION_NOT_INITIALIZED;
@@ -44,10 +46,12 @@ CK_RV C_Digest(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pData, CK_ULONG ulDataLen
 /* Into the hash, and kept beside it for C_GetOperationState as long as it is little. */
 CK_RV km_digest_update(struct km_operation *op, const CK_BYTE *part, CK_ULONG len)
 {
-    if (part && !op->is_unsaveable && km_buffer_add(&op->text, part, len, KM_DIGEST_STATE_MAX) != CKR_OK) {
+    if (part && !op->is_unsaveable &&
+        km_buffer_add(&op->text, part, len, KM_DIGEST_STATE_MAX) != CKR_OK) {
         km_buffer_free(&op->text);
         op->is_unsaveable = true;
     }
+
     return km_message_update(op, part, len);
 }
 
@@ -57,9 +61,10 @@ CK_RV C_DigestUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pPart, CK_ULONG ulP
     return km_digest_update(op, pPart, ulPartLen);
 }
 
-/* Only keys whose value a program may read anyway: an intermediate keyed state never leaves a server, and a hash over a
- * sensitive key could be compared with guesses. */
-static CK_RV digest_key(struct km_session *session, struct km_operation *op, CK_OBJECT_HANDLE handle)
+/* Only keys whose value a program may read anyway: an intermediate keyed state never leaves a
+ * server, and a hash over a sensitive key could be compared with guesses. */
+static CK_RV digest_key(struct km_session *session, struct km_operation *op,
+                        CK_OBJECT_HANDLE handle)
 {
     struct km_buffer value = {0};
     CK_RV rv = km_object_secret_value(session, handle, &value);
@@ -71,6 +76,7 @@ static CK_RV digest_key(struct km_session *session, struct km_operation *op, CK_
     } else {
         rv = km_operation_settle(op, rv, false);
     }
+
     km_buffer_free(&value);
     return rv;
 }

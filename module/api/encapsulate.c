@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_EncapsulateKey and C_DecapsulateKey (PKCS#11 v3.2 5.18.8, 5.18.9). A key that is to be on the token is a session
- * object first and then copied there: the ciphertext of a change whose answer was lost could not be had again.
+ * C_EncapsulateKey and C_DecapsulateKey (PKCS#11 v3.2 5.18.8, 5.18.9). A key that is to be on the
+ * token is a session object first and then copied there: the ciphertext of a change whose answer
+ * was lost could not be had again.
  */
 #include "module/api/guard.h"
 #include "module/core/key_creation.h"
@@ -29,31 +30,36 @@ static size_t ciphertext_len(const struct km_view *key)
 
 static bool set_bool(Kmw__Template *t, CK_ATTRIBUTE_TYPE type, bool value)
 {
-    Kmw__Attr *attr = (Kmw__Attr *)km_attr_find(t->attrs, t->n_attrs, type), **grown;
+    Kmw__Attr *attr = (Kmw__Attr *)km_attr_find(t->attrs, t->n_attrs, type);
+    Kmw__Attr **grown;
 
     if (!attr) {
         grown = reallocarray(t->attrs, t->n_attrs + 1, sizeof(*grown));
         if (!grown)
             return false;
+
         t->attrs = grown;
         attr = malloc(sizeof(*attr));
         if (!attr)
             return false;
+
         kmw__attr__init(attr);
         attr->type = type;
         attr->value.data = malloc(1);
         attr->value.len = 1;
         t->attrs[t->n_attrs++] = attr;
     }
+
     if (!attr->value.data)
         return false;
+
     attr->value.data[0] = value;
     return true;
 }
 
 /* The session key's copy on the token, which has the defaults of token keys. */
-static CK_RV move_to_token(struct km_session *session, Kmw__Object *made, bool is_sensitive, bool is_extractable,
-                           CK_OBJECT_HANDLE *ret)
+static CK_RV move_to_token(struct km_session *session, Kmw__Object *made, bool is_sensitive,
+                           bool is_extractable, CK_OBJECT_HANDLE *ret)
 {
     Kmw__Template changes = KMW__TEMPLATE__INIT;
     Kmw__Key key = KMW__KEY__INIT;
@@ -66,18 +72,20 @@ static CK_RV move_to_token(struct km_session *session, Kmw__Object *made, bool i
     op.template_ = &changes;
     request.op_case = KMW__REQUEST__OP_OBJECT_COPY;
     request.object_copy = &op;
-    if (set_bool(&changes, CKA_TOKEN, true) && (!is_sensitive || set_bool(&changes, CKA_SENSITIVE, true)) &&
+    if (set_bool(&changes, CKA_TOKEN, true) &&
+        (!is_sensitive || set_bool(&changes, CKA_SENSITIVE, true)) &&
         (is_extractable || set_bool(&changes, CKA_EXTRACTABLE, false)))
         rv = km_make_call(session, &request, true /* on token */, CKR_KEY_HANDLE_INVALID, 1, &ret);
+
     for (size_t i = 0; i < changes.n_attrs; i++)
         kmw__attr__free_unpacked(changes.attrs[i], NULL);
     free(changes.attrs);
     return rv;
 }
 
-static CK_RV encapsulate(struct km_session *session, const struct km_make_key *with, Kmw__Mechanism *param,
-                         Kmw__Template *template, bool is_on_token, CK_BYTE *out, CK_ULONG *out_len,
-                         CK_OBJECT_HANDLE *ret)
+static CK_RV encapsulate(struct km_session *session, const struct km_make_key *with,
+                         Kmw__Mechanism *param, Kmw__Template *template, bool is_on_token,
+                         CK_BYTE *out, CK_ULONG *out_len, CK_OBJECT_HANDLE *ret)
 {
     bool is_sensitive = km_attr_bool(template->attrs, template->n_attrs, CKA_SENSITIVE, true);
     bool is_extractable = km_attr_bool(template->attrs, template->n_attrs, CKA_EXTRACTABLE, false);
@@ -92,19 +100,23 @@ static CK_RV encapsulate(struct km_session *session, const struct km_make_key *w
     op.template_ = template;
     request.op_case = KMW__REQUEST__OP_KEY_ENCAPSULATE;
     request.key_encapsulate = &op;
-    KM_TRY(km_remote_call(session->token, &request, KM_CALL_READ, KMW__REPLY__RESULT_OBJECTS, &reply));
+    KM_TRY(
+        km_remote_call(session->token, &request, KM_CALL_READ, KMW__REPLY__RESULT_OBJECTS, &reply));
     if (reply->objects->n_objects == 1)
-        rv = km_hand_out(reply->objects->ciphertext.data, reply->objects->ciphertext.len, out, out_len);
+        rv = km_hand_out(reply->objects->ciphertext.data, reply->objects->ciphertext.len, out,
+                         out_len);
     if (rv == CKR_OK && is_on_token)
         rv = move_to_token(session, reply->objects->objects[0], is_sensitive, is_extractable, ret);
     else if (rv == CKR_OK)
         rv = km_remote_objects(session, reply, 1, &ret);
+
     km_reply_free(reply);
     return rv;
 }
 
-CK_RV C_EncapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hPublicKey,
-                       CK_ATTRIBUTE *pTemplate, CK_ULONG ulAttributeCount, CK_BYTE_PTR pCiphertext,
+CK_RV C_EncapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
+                       CK_OBJECT_HANDLE hPublicKey, CK_ATTRIBUTE *pTemplate,
+                       CK_ULONG ulAttributeCount, CK_BYTE_PTR pCiphertext,
                        CK_ULONG_PTR pulCiphertextLen, CK_OBJECT_HANDLE_PTR phKey)
 {
     KM_SESSION(session, hSession);
@@ -123,6 +135,7 @@ CK_RV C_EncapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_
         rv = km_hand_out(NULL, ciphertext_len(with.view), pCiphertext, pulCiphertextLen);
         goto out;
     }
+
     if (rv == CKR_OK && !phKey)
         rv = CKR_ARGUMENTS_BAD;
     if (rv == CKR_OK)
@@ -130,7 +143,9 @@ CK_RV C_EncapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_
     if (rv == CKR_OK)
         rv = km_make_place(session, template, &is_on_token);
     if (rv == CKR_OK)
-        rv = encapsulate(session, &with, param, template, is_on_token, pCiphertext, pulCiphertextLen, phKey);
+        rv = encapsulate(session, &with, param, template, is_on_token, pCiphertext,
+                         pulCiphertextLen, phKey);
+
 out:
     if (template)
         kmw__template__free_unpacked(template, NULL);
@@ -139,9 +154,10 @@ out:
     return rv;
 }
 
-CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hPrivateKey,
-                       CK_ATTRIBUTE *pTemplate, CK_ULONG ulAttributeCount, CK_BYTE_PTR pCiphertext,
-                       CK_ULONG ulCiphertextLen, CK_OBJECT_HANDLE_PTR phKey)
+CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
+                       CK_OBJECT_HANDLE hPrivateKey, CK_ATTRIBUTE *pTemplate,
+                       CK_ULONG ulAttributeCount, CK_BYTE_PTR pCiphertext, CK_ULONG ulCiphertextLen,
+                       CK_OBJECT_HANDLE_PTR phKey)
 {
     KM_SESSION(session, hSession);
     struct km_make_key with = {0};
@@ -155,7 +171,8 @@ CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_
     KM_TRY(km_maker_mech(pMechanism, CKF_DECAPSULATE, &mech));
     KM_REQUIRE(ulCiphertextLen <= KM_ATTR_VALUE_MAX, CKR_WRAPPED_KEY_LEN_RANGE);
     KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
-    rv = km_make_key_init(session, hPrivateKey, CKR_UNWRAPPING_KEY_HANDLE_INVALID, CKA_DECAPSULATE, &with);
+    rv = km_make_key_init(session, hPrivateKey, CKR_UNWRAPPING_KEY_HANDLE_INVALID, CKA_DECAPSULATE,
+                          &with);
     if (rv == CKR_OK)
         op.template_ = km_template_from_ck(pTemplate, ulAttributeCount, &rv);
     if (rv == CKR_OK)
@@ -165,8 +182,10 @@ CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_
         op.ciphertext = km_bytes(pCiphertext, ulCiphertextLen);
         request.op_case = KMW__REQUEST__OP_KEY_DECAPSULATE;
         request.key_decapsulate = &op;
-        rv = km_make_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID, 1, &phKey);
+        rv = km_make_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID, 1,
+                          &phKey);
     }
+
     km_make_key_fini(&with);
     if (op.template_)
         kmw__template__free_unpacked(op.template_, NULL);

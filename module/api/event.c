@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_WaitForSlotEvent (PKCS#11 v3.2 5.5): a token that came or went since the program last saw the list. The servers are
- * asked, so who waits asks again every POLL_MS, outside (forks.h). Each event is told once. No thread of its own.
+ * C_WaitForSlotEvent (PKCS#11 v3.2 5.5): a token that came or went since the program last saw the
+ * list. The servers are asked, so who waits asks again every POLL_MS, outside (forks.h). Each event
+ * is told once. No thread of its own.
  */
 #include "module/api/guard.h"
 
@@ -22,6 +23,7 @@ static bool take_event(CK_SLOT_ID *ret)
         if (is_found)
             *ret = token->slot;
     }
+
     km_unlock();
     return is_found;
 }
@@ -33,13 +35,16 @@ CK_RV C_WaitForSlotEvent(CK_FLAGS flags, CK_SLOT_ID_PTR pSlot, CK_VOID_PTR pRese
     KM_ENTER();
     KM_REQUIRE(pSlot && !pReserved, CKR_ARGUMENTS_BAD);
     start = km_process_started();
+
     for (;;) {
         CK_RV rv = km_token_refresh(0);
         KM_REQUIRE(km_process_started() == start, CKR_CRYPTOKI_NOT_INITIALIZED);
         if (take_event(pSlot))
             return CKR_OK;
-        if (flags & CKF_DONT_BLOCK) /* that servers cannot be reached is no event, but nothing else is known either */
+        if (flags & CKF_DONT_BLOCK) /* that servers cannot be reached is no event, but nothing else
+                                       is known either */
             return rv == CKR_OK ? CKR_NO_EVENT : CKR_FUNCTION_FAILED;
+
         km_process_wait(start, POLL_MS);
         KM_REQUIRE(km_process_started() == start, CKR_CRYPTOKI_NOT_INITIALIZED);
     }

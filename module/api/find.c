@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Searching (PKCS#11 v2.40 5.7): session objects first, then the token's, fetched in pages as the program asks for
- * them, so that a search costs what it hands out and not what the token holds. The pages bring the attributes along.
- * Aliases of token keys come last: a program that looks for its key by label is to get the key, and not the copy that
- * OpenSSL's provider made and may destroy. Under the session's lock.
+ * Searching (PKCS#11 v2.40 5.7): session objects first, then the token's, fetched in pages as the
+ * program asks for them, so that a search costs what it hands out and not what the token holds. The
+ * pages bring the attributes along. Aliases of token keys come last: a program that looks for its
+ * key by label is to get the key, and not the copy that OpenSSL's provider made and may destroy.
+ * Under the session's lock.
  */
 #include "module/core/fixed_object.h"
 #include "module/api/guard.h"
@@ -27,7 +28,8 @@ static void collect(struct km_object *object, void *arg)
 {
     struct collecting *c = arg;
 
-    if (c->rv != CKR_OK || (object->is_private && !c->is_user) || object->view->is_alias != c->wants_aliases)
+    if (c->rv != CKR_OK || (object->is_private && !c->is_user) ||
+        object->view->is_alias != c->wants_aliases)
         return;
     if (km_session_object_matches(object->view->object, c->find->template))
         c->rv = km_find_add(c->find, object->handle);
@@ -35,7 +37,8 @@ static void collect(struct km_object *object, void *arg)
 
 static int compare_handles(const void *a, const void *b)
 {
-    CK_OBJECT_HANDLE x = *(const CK_OBJECT_HANDLE *)a, y = *(const CK_OBJECT_HANDLE *)b;
+    CK_OBJECT_HANDLE x = *(const CK_OBJECT_HANDLE *)a;
+    CK_OBJECT_HANDLE y = *(const CK_OBJECT_HANDLE *)b;
 
     return x < y ? -1 : x > y;
 }
@@ -51,7 +54,8 @@ static CK_RV add_session_objects(struct km_session *session, bool are_aliases)
     km_object_each_of_session(session->token, collect, &c);
     km_unlock();
     if (find->n_handles > first + 1)
-        qsort(find->handles + first, find->n_handles - first, sizeof(CK_OBJECT_HANDLE), compare_handles);
+        qsort(find->handles + first, find->n_handles - first, sizeof(CK_OBJECT_HANDLE),
+              compare_handles);
     return c.rv;
 }
 
@@ -71,6 +75,7 @@ static CK_RV begin(struct km_session *session, const CK_ATTRIBUTE *attrs, CK_ULO
     find->template = km_template_from_ck(attrs, n, &rv);
     if (!find->template)
         return rv;
+
     place = km_attr_find(find->template->attrs, find->template->n_attrs, CKA_TOKEN);
     is_on_token = place && place->value.data[0] != 0;
     find->has_more_remote = !place || is_on_token;
@@ -119,6 +124,7 @@ static CK_RV take_page(struct km_session *session, Kmw__Reply *reply)
         KM_REQUIRE(handle != CK_INVALID_HANDLE, CKR_HOST_MEMORY);
         KM_TRY(km_find_add(find, handle));
     }
+
     find->has_more_remote = page->more && page->n_objects > 0;
     return CKR_OK;
 }
@@ -136,7 +142,8 @@ static CK_RV fetch(struct km_session *session)
     op.max = find->page;
     request.op_case = KMW__REQUEST__OP_OBJECT_FIND;
     request.object_find = &op;
-    KM_TRY(km_remote_call(session->token, &request, KM_CALL_READ, KMW__REPLY__RESULT_OBJECTS, &reply));
+    KM_TRY(
+        km_remote_call(session->token, &request, KM_CALL_READ, KMW__REPLY__RESULT_OBJECTS, &reply));
     find->n_handles = find->n_given = 0; /* all of them were handed out */
     rv = take_page(session, reply);
     km_reply_free(reply);
@@ -145,8 +152,8 @@ static CK_RV fetch(struct km_session *session)
     return rv;
 }
 
-CK_RV C_FindObjects(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE_PTR phObject, CK_ULONG ulMaxObjectCount,
-                    CK_ULONG_PTR pulObjectCount)
+CK_RV C_FindObjects(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE_PTR phObject,
+                    CK_ULONG ulMaxObjectCount, CK_ULONG_PTR pulObjectCount)
 {
     KM_SESSION(session, hSession);
     struct km_find *find = &session->find;
@@ -155,17 +162,21 @@ CK_RV C_FindObjects(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE_PTR phObject, C
 
     KM_REQUIRE(find->is_active, CKR_OPERATION_NOT_INITIALIZED);
     KM_REQUIRE(pulObjectCount && (phObject || ulMaxObjectCount == 0), CKR_ARGUMENTS_BAD);
+
     while (n < ulMaxObjectCount) {
         if (find->n_given == find->n_handles) {
             if (!find->has_more_remote && find->has_aliases)
                 break;
+
             rv = find->has_more_remote ? fetch(session) : add_aliases(session);
             if (rv != CKR_OK) /* the search stays active: the next call may find a server again */
                 break;
             continue;
         }
+
         phObject[n++] = find->handles[find->n_given++];
     }
+
     *pulObjectCount = n;
     return n > 0 ? CKR_OK : rv;
 }

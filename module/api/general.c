@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * General-purpose functions (PKCS#11 v3.2 5.4) and the interfaces 2.40, 3.0 and 3.2. The lists are constant: they can
- * be asked for before C_Initialize, after C_Finalize and in a child. All of their functions are exported by name too.
+ * General-purpose functions (PKCS#11 v3.2 5.4) and the interfaces 2.40, 3.0 and 3.2. The lists are
+ * constant: they can be asked for before C_Initialize, after C_Finalize and in a child. All of
+ * their functions are exported by name too.
  */
 #include "config.h"
 #include "module/api/guard.h"
@@ -23,7 +24,8 @@ static CK_RV get_info_3_0(CK_INFO *info)
     return get_info(info, (CK_VERSION){3, 0});
 }
 
-/* The lists have the order of the table, so they can be filled by position, which lets C_GetInfo have another name. */
+/* The lists have the order of the table, so they can be filled by position, which lets C_GetInfo
+ * have another name. */
 #define C_GetInfo get_info_2_40
 static const CK_FUNCTION_LIST functions = {
     {2, 40},
@@ -49,8 +51,8 @@ static const CK_FUNCTION_LIST_3_2 functions_3_2 = {
 #include "common/pkcs11/cryptoki_funcs.def"
 };
 
-/* The first one that fits is the answer to C_GetInterface, so the default is the newest: its list begins with the
- * older ones. */
+/* The first one that fits is the answer to C_GetInterface, so the default is the newest: its list
+ * begins with the older ones. */
 static CK_INTERFACE interfaces[] = {
     {(CK_UTF8CHAR *)"PKCS 11", (CK_VOID_PTR)&functions_3_2, CKF_INTERFACE_FORK_SAFE},
     {(CK_UTF8CHAR *)"PKCS 11", (CK_VOID_PTR)&functions_3_0, CKF_INTERFACE_FORK_SAFE},
@@ -72,12 +74,13 @@ CK_RV C_GetInterfaceList(CK_INTERFACE_PTR pInterfacesList, CK_ULONG_PTR pulCount
         KM_REQUIRE(*pulCount >= N_INTERFACES, (*pulCount = N_INTERFACES, CKR_BUFFER_TOO_SMALL));
         memcpy(pInterfacesList, interfaces, sizeof(interfaces));
     }
+
     *pulCount = N_INTERFACES;
     return CKR_OK;
 }
 
-static bool is_asked_for(const CK_INTERFACE *interface, const CK_UTF8CHAR *name, const CK_VERSION *version,
-                         CK_FLAGS flags)
+static bool is_asked_for(const CK_INTERFACE *interface, const CK_UTF8CHAR *name,
+                         const CK_VERSION *version, CK_FLAGS flags)
 {
     const CK_VERSION *own = interface->pFunctionList;
 
@@ -86,8 +89,8 @@ static bool is_asked_for(const CK_INTERFACE *interface, const CK_UTF8CHAR *name,
            (flags & interface->flags) == flags;
 }
 
-CK_RV C_GetInterface(CK_UTF8CHAR_PTR pInterfaceName, CK_VERSION *pVersion, CK_INTERFACE_PTR_PTR ppInterface,
-                     CK_FLAGS flags)
+CK_RV C_GetInterface(CK_UTF8CHAR_PTR pInterfaceName, CK_VERSION *pVersion,
+                     CK_INTERFACE_PTR_PTR ppInterface, CK_FLAGS flags)
 {
     KM_REQUIRE(ppInterface, CKR_ARGUMENTS_BAD);
     for (size_t i = 0; i < N_INTERFACES; i++) {
@@ -96,11 +99,13 @@ CK_RV C_GetInterface(CK_UTF8CHAR_PTR pInterfaceName, CK_VERSION *pVersion, CK_IN
             return CKR_OK;
         }
     }
+
     return CKR_FUNCTION_FAILED;
 }
 
-/* Locking is the operating system's in any case: a program that passes callbacks and does not allow that is a threaded
- * program of this system all the same, and refusing it (CKR_CANT_LOCK) would only shut it out. */
+/* Locking is the operating system's in any case: a program that passes callbacks and does not allow
+ * that is a threaded program of this system all the same, and refusing it (CKR_CANT_LOCK) would
+ * only shut it out. */
 CK_RV C_Initialize(CK_VOID_PTR pInitArgs)
 {
     const CK_C_INITIALIZE_ARGS *args = pInitArgs;
@@ -112,6 +117,7 @@ CK_RV C_Initialize(CK_VOID_PTR pInitArgs)
         KM_REQUIRE(!args->pReserved, CKR_ARGUMENTS_BAD);
         KM_REQUIRE(n == 0 || n == 4, CKR_ARGUMENTS_BAD);
     }
+
     return km_process_start();
 }
 
@@ -139,7 +145,8 @@ static CK_RV get_info(CK_INFO *info, CK_VERSION version)
     memset(info, 0, sizeof(*info));
     info->cryptokiVersion = version;
     km_text_pad(info->manufacturerID, sizeof(info->manufacturerID), "keymoot");
-    km_text_pad(info->libraryDescription, sizeof(info->libraryDescription), "keymoot PKCS#11 module");
+    km_text_pad(info->libraryDescription, sizeof(info->libraryDescription),
+                "keymoot PKCS#11 module");
     info->libraryVersion = library_version();
     return CKR_OK;
 }

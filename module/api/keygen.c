@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Key generation (PKCS#11 v2.40 5.15). The servers make the keys; a session key comes back as a sealed blob (design
- * D5).
+ * Key generation (PKCS#11 v2.40 5.15). The servers make the keys; a session key comes back as a
+ * sealed blob (design D5).
  */
 #include "module/api/guard.h"
 #include "module/api/object.h"
@@ -11,7 +11,8 @@
 #include "common/util/secret.h"
 
 /* The mechanism's row, if it generates what `flag` says. */
-static CK_RV check_mechanism(const CK_MECHANISM *mechanism, CK_FLAGS flag, const struct km_mech **ret)
+static CK_RV check_mechanism(const CK_MECHANISM *mechanism, CK_FLAGS flag,
+                             const struct km_mech **ret)
 {
     const struct km_mech *mech;
 
@@ -27,8 +28,8 @@ static bool is_on_token(const Kmw__Template *template)
     return km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, false);
 }
 
-CK_RV C_GenerateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATTRIBUTE *pTemplate, CK_ULONG ulCount,
-                    CK_OBJECT_HANDLE_PTR phKey)
+CK_RV C_GenerateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATTRIBUTE *pTemplate,
+                    CK_ULONG ulCount, CK_OBJECT_HANDLE_PTR phKey)
 {
     KM_SESSION(session, hSession);
     const struct km_mech *mech = NULL;
@@ -43,16 +44,21 @@ CK_RV C_GenerateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATT
     op.template_ = km_template_from_ck(pTemplate, ulCount, &rv);
     if (!op.template_)
         goto out;
+
     rv = km_object_may_write(session, is_on_token(op.template_));
     if (rv != CKR_OK)
         goto out;
+
     request.op_case = KMW__REQUEST__OP_KEY_GENERATE;
     request.key_generate = &op;
-    rv = km_remote_call(session->token, &request, is_on_token(op.template_) ? KM_CALL_CHANGE : KM_CALL_READ,
+    rv = km_remote_call(session->token, &request,
+                        is_on_token(op.template_) ? KM_CALL_CHANGE : KM_CALL_READ,
                         KMW__REPLY__RESULT_OBJECTS, &reply);
     if (rv == CKR_OK)
         rv = km_remote_objects(session, reply, 1, (CK_OBJECT_HANDLE *[]){phKey});
+
     km_reply_free(reply);
+
 out:
     km_wipe(op.mechanism->password.data, op.mechanism->password.len);
     kmw__mechanism__free_unpacked(op.mechanism, NULL);
@@ -61,8 +67,8 @@ out:
     return rv;
 }
 
-static CK_RV generate_pair(struct km_session *session, Kmw__KeyPairGenerate *op, CK_OBJECT_HANDLE *ret_public,
-                           CK_OBJECT_HANDLE *ret_private)
+static CK_RV generate_pair(struct km_session *session, Kmw__KeyPairGenerate *op,
+                           CK_OBJECT_HANDLE *ret_public, CK_OBJECT_HANDLE *ret_private)
 {
     bool is_change = is_on_token(op->public_template) || is_on_token(op->private_template);
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -79,10 +85,10 @@ static CK_RV generate_pair(struct km_session *session, Kmw__KeyPairGenerate *op,
     return rv;
 }
 
-CK_RV C_GenerateKeyPair(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATTRIBUTE *pPublicKeyTemplate,
-                        CK_ULONG ulPublicKeyAttributeCount, CK_ATTRIBUTE *pPrivateKeyTemplate,
-                        CK_ULONG ulPrivateKeyAttributeCount, CK_OBJECT_HANDLE_PTR phPublicKey,
-                        CK_OBJECT_HANDLE_PTR phPrivateKey)
+CK_RV C_GenerateKeyPair(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
+                        CK_ATTRIBUTE *pPublicKeyTemplate, CK_ULONG ulPublicKeyAttributeCount,
+                        CK_ATTRIBUTE *pPrivateKeyTemplate, CK_ULONG ulPrivateKeyAttributeCount,
+                        CK_OBJECT_HANDLE_PTR phPublicKey, CK_OBJECT_HANDLE_PTR phPrivateKey)
 {
     KM_SESSION(session, hSession);
     const struct km_mech *mech = NULL;
@@ -94,9 +100,11 @@ CK_RV C_GenerateKeyPair(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK
     KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
     op.public_template = km_template_from_ck(pPublicKeyTemplate, ulPublicKeyAttributeCount, &rv);
     if (op.public_template)
-        op.private_template = km_template_from_ck(pPrivateKeyTemplate, ulPrivateKeyAttributeCount, &rv);
+        op.private_template =
+            km_template_from_ck(pPrivateKeyTemplate, ulPrivateKeyAttributeCount, &rv);
     if (op.private_template)
         rv = generate_pair(session, &op, phPublicKey, phPrivateKey);
+
     kmw__mechanism__free_unpacked(op.mechanism, NULL);
     if (op.public_template)
         kmw__template__free_unpacked(op.public_template, NULL);

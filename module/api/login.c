@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_Login and C_Logout (PKCS#11 v2.40 5.6). A login belongs to the application and the token: one ticket, used by all
- * its sessions, gone with the last of them. A context-specific login keeps the PIN for the one use that it permits
- * (design D13).
+ * C_Login and C_Logout (PKCS#11 v2.40 5.6). A login belongs to the application and the token: one
+ * ticket, used by all its sessions, gone with the last of them. A context-specific login keeps the
+ * PIN for the one use that it permits (design D13).
  */
 #include "module/api/login.h"
 
@@ -21,8 +21,9 @@ CK_USER_TYPE km_login_user(const struct km_token *token)
     return user;
 }
 
-CK_RV km_login_send(struct km_token *token, CK_USER_TYPE user, Kmw__Request *request, uint64_t *generation,
-                    enum km_call_kind kind, Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
+CK_RV km_login_send(struct km_token *token, CK_USER_TYPE user, Kmw__Request *request,
+                    uint64_t *generation, enum km_call_kind kind, Kmw__Reply__ResultCase expected,
+                    Kmw__Reply **ret)
 {
     CK_RV rv = CKR_PIN_EXPIRED;
 
@@ -30,16 +31,19 @@ CK_RV km_login_send(struct km_token *token, CK_USER_TYPE user, Kmw__Request *req
         if (i > 0)
             KM_TRY(km_token_refresh(0));
         km_lock();
-        *generation = !token->info ? 0 : user == CKU_SO ? token->info->so_pin : token->info->user_pin;
+        *generation = !token->info     ? 0
+                      : user == CKU_SO ? token->info->so_pin
+                                       : token->info->user_pin;
         km_unlock();
         rv = km_remote_call(token, request, kind, expected, ret);
     }
+
     return rv == CKR_PIN_EXPIRED ? CKR_FUNCTION_FAILED : rv;
 }
 
 /* `*ret_generation`: of the PIN that it was tried at. */
-static CK_RV ask(struct km_token *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin, CK_ULONG pin_len,
-                 uint64_t *ret_generation, Kmw__Reply **ret)
+static CK_RV ask(struct km_token *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
+                 CK_ULONG pin_len, uint64_t *ret_generation, Kmw__Reply **ret)
 {
     Kmw__Login op = KMW__LOGIN__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -52,17 +56,20 @@ static CK_RV ask(struct km_token *token, CK_USER_TYPE user, const CK_UTF8CHAR *p
     op.attempt = km_bytes(attempt, sizeof(attempt));
     request.op_case = KMW__REQUEST__OP_LOGIN;
     request.login = &op;
-    rv = km_login_send(token, user, &request, &op.generation, KM_CALL_BARE, KMW__REPLY__RESULT_LOGIN, ret);
+    rv = km_login_send(token, user, &request, &op.generation, KM_CALL_BARE,
+                       KMW__REPLY__RESULT_LOGIN, ret);
     *ret_generation = op.generation;
     if (rv == CKR_PIN_INCORRECT || rv == CKR_PIN_LOCKED) {
         km_lock();
         km_process.listed_ms = INT64_MIN; /* the token's flags tell of it */
         km_unlock();
     }
+
     return rv;
 }
 
-CK_RV km_login_again(struct km_token *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin, CK_ULONG pin_len)
+CK_RV km_login_again(struct km_token *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
+                     CK_ULONG pin_len)
 {
     Kmw__Reply *reply = NULL;
     uint64_t generation;
@@ -73,6 +80,7 @@ CK_RV km_login_again(struct km_token *token, CK_USER_TYPE user, const CK_UTF8CHA
         rv = km_login_set(token, user, reply->login);
     else
         km_login_drop(token);
+
     km_unlock();
     km_reply_free(reply);
     return rv;
@@ -83,11 +91,13 @@ static CK_RV check(const struct km_token *token, CK_USER_TYPE user)
 {
     KM_REQUIRE(token->login.user != user, CKR_USER_ALREADY_LOGGED_IN);
     KM_REQUIRE(token->login.user == KM_LOGIN_NONE, CKR_USER_ANOTHER_ALREADY_LOGGED_IN);
-    KM_REQUIRE(user != CKU_SO || token->n_sessions == token->n_read_write, CKR_SESSION_READ_ONLY_EXISTS);
+    KM_REQUIRE(user != CKU_SO || token->n_sessions == token->n_read_write,
+               CKR_SESSION_READ_ONLY_EXISTS);
     return CKR_OK;
 }
 
-static CK_RV log_in(struct km_token *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin, CK_ULONG pin_len)
+static CK_RV log_in(struct km_token *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
+                    CK_ULONG pin_len)
 {
     Kmw__Reply *reply = NULL;
     uint64_t generation;
@@ -102,6 +112,7 @@ static CK_RV log_in(struct km_token *token, CK_USER_TYPE user, const CK_UTF8CHAR
     rv = check(token, user); /* another thread may have been quicker */
     if (rv == CKR_OK && token->n_sessions > 0)
         rv = km_login_set(token, user, reply->login);
+
     km_unlock();
     km_reply_free(reply);
     return rv;
@@ -110,13 +121,15 @@ static CK_RV log_in(struct km_token *token, CK_USER_TYPE user, const CK_UTF8CHAR
 static struct km_operation *waits_for_pin(struct km_session *session)
 {
     for (int i = 0; i < KM_OPERATIONS; i++)
-        if (session->operations[i].is_active && session->operations[i].needs_pin && !session->operations[i].has_pin)
+        if (session->operations[i].is_active && session->operations[i].needs_pin &&
+            !session->operations[i].has_pin)
             return &session->operations[i];
+
     return NULL;
 }
 
-/* A server says now whether the PIN is right, since that is what C_Login answers; it proves the use later by itself,
- * and the ticket that comes with the answer is not kept. */
+/* A server says now whether the PIN is right, since that is what C_Login answers; it proves the use
+ * later by itself, and the ticket that comes with the answer is not kept. */
 static CK_RV log_in_for_use(struct km_session *session, const CK_UTF8CHAR *pin, CK_ULONG pin_len)
 {
     struct km_operation *op = waits_for_pin(session);
@@ -135,7 +148,8 @@ static CK_RV log_in_for_use(struct km_session *session, const CK_UTF8CHAR *pin, 
     return CKR_OK;
 }
 
-CK_RV C_Login(CK_SESSION_HANDLE hSession, CK_USER_TYPE userType, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen)
+CK_RV C_Login(CK_SESSION_HANDLE hSession, CK_USER_TYPE userType, CK_UTF8CHAR_PTR pPin,
+              CK_ULONG ulPinLen)
 {
     KM_SESSION(session, hSession);
     KM_REQUIRE(userType <= CKU_CONTEXT_SPECIFIC, CKR_USER_TYPE_INVALID);
@@ -143,12 +157,13 @@ CK_RV C_Login(CK_SESSION_HANDLE hSession, CK_USER_TYPE userType, CK_UTF8CHAR_PTR
     KM_REQUIRE(ulPinLen <= KM_PIN_SENT_MAX, CKR_PIN_INCORRECT);
     if (userType == CKU_CONTEXT_SPECIFIC)
         return log_in_for_use(session, pPin, ulPinLen);
+
     return log_in(session->token, userType, pPin, ulPinLen);
 }
 
 /* Tokens have two users and no names for them (PKCS#11 v3.2 5.6.10). */
-CK_RV C_LoginUser(CK_SESSION_HANDLE hSession, CK_USER_TYPE userType, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
-                  CK_UTF8CHAR_PTR pUsername, CK_ULONG ulUsernameLen)
+CK_RV C_LoginUser(CK_SESSION_HANDLE hSession, CK_USER_TYPE userType, CK_UTF8CHAR_PTR pPin,
+                  CK_ULONG ulPinLen, CK_UTF8CHAR_PTR pUsername, CK_ULONG ulUsernameLen)
 {
     (void)pUsername;
     if (ulUsernameLen != 0) {
@@ -156,6 +171,7 @@ CK_RV C_LoginUser(CK_SESSION_HANDLE hSession, CK_USER_TYPE userType, CK_UTF8CHAR
         (void)session;
         return CKR_ARGUMENTS_BAD;
     }
+
     return C_Login(hSession, userType, pPin, ulPinLen);
 }
 
@@ -176,6 +192,7 @@ CK_RV C_Logout(CK_SESSION_HANDLE hSession)
         km_login_drop(token);
         km_object_drop_if(is_private_of, token);
     }
+
     km_unlock();
     return was_logged_in ? CKR_OK : CKR_USER_NOT_LOGGED_IN;
 }

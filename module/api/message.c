@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Message-based encryption and decryption (PKCS#11 v3.2 5.9, 5.11): many messages under one key, each with an IV, a tag
- * and associated data of its own. A message is one request; its parts wait until the last one, so that no text is given
- * out before its tag was checked. An error ends the message, never the process that C_Message...Init began.
+ * Message-based encryption and decryption (PKCS#11 v3.2 5.9, 5.11): many messages under one key,
+ * each with an IV, a tag and associated data of its own. A message is one request; its parts wait
+ * until the last one, so that no text is given out before its tag was checked. An error ends the
+ * message, never the process that C_Message...Init began.
  */
 #include "module/api/message.h"
 
-#include "module/core/cipher.h"
 #include "module/api/guard.h"
+#include "module/core/cipher.h"
 #include "module/core/remote.h"
 
 static bool is_encrypting(const struct km_operation *op)
@@ -24,8 +25,9 @@ static CK_RV check_len(const struct km_operation *op, size_t announced, size_t l
 }
 
 /* One message. `in` without tag; op->param has the IV. The program has room for as many bytes. */
-static CK_RV work(struct km_session *session, struct km_operation *op, const struct km_message_param *param,
-                  const CK_BYTE *in, size_t len, CK_BYTE *out, CK_ULONG *out_len)
+static CK_RV work(struct km_session *session, struct km_operation *op,
+                  const struct km_message_param *param, const CK_BYTE *in, size_t len, CK_BYTE *out,
+                  CK_ULONG *out_len)
 {
     struct km_buffer text = {0};
     Kmw__Reply *reply = NULL;
@@ -35,7 +37,8 @@ static CK_RV work(struct km_session *session, struct km_operation *op, const str
     if (rv == CKR_OK && !is_encrypting(op))
         rv = km_buffer_add(&text, param->tag, param->tag_len, SIZE_MAX);
     if (rv == CKR_OK)
-        rv = km_remote_use(session, op, text.data, text.len, false /* digest */, false /* part */, NULL, 0, &reply);
+        rv = km_remote_use(session, op, text.data, text.len, false /* digest */, false /* part */,
+                           NULL, 0, &reply);
     if (rv == CKR_OK && reply->use->data.len != reply_len)
         rv = CKR_DEVICE_ERROR;
     if (rv == CKR_OK && is_encrypting(op))
@@ -44,6 +47,7 @@ static CK_RV work(struct km_session *session, struct km_operation *op, const str
         rv = km_hand_out(reply->use->data.data, len, out, out_len);
     if (reply && reply->use && reply->use->data.data)
         km_wipe(reply->use->data.data, reply->use->data.len);
+
     km_buffer_free(&text);
     km_reply_free(reply);
     return rv == CKR_ENCRYPTED_DATA_INVALID ? CKR_AEAD_DECRYPT_FAILED : rv;
@@ -60,8 +64,8 @@ static CK_RV leave_message(struct km_operation *op, CK_RV rv)
     return rv == CKR_OK ? reset_rv : rv;
 }
 
-static CK_RV begin_message(struct km_operation *op, const struct km_message_param *param, const CK_BYTE *aad,
-                           CK_ULONG aad_len)
+static CK_RV begin_message(struct km_operation *op, const struct km_message_param *param,
+                           const CK_BYTE *aad, CK_ULONG aad_len)
 {
     KM_TRY(km_message_param_use(op, param, is_encrypting(op), aad, aad_len, &op->param));
     if (is_encrypting(op))
@@ -69,9 +73,9 @@ static CK_RV begin_message(struct km_operation *op, const struct km_message_para
     return CKR_OK;
 }
 
-static CK_RV whole(struct km_session *session, struct km_operation *op, void *param, CK_ULONG param_len,
-                   const CK_BYTE *aad, CK_ULONG aad_len, const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out,
-                   CK_ULONG *out_len)
+static CK_RV whole(struct km_session *session, struct km_operation *op, void *param,
+                   CK_ULONG param_len, const CK_BYTE *aad, CK_ULONG aad_len, const CK_BYTE *in,
+                   CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
 {
     struct km_message_param given;
     CK_RV rv;
@@ -84,13 +88,15 @@ static CK_RV whole(struct km_session *session, struct km_operation *op, void *pa
     KM_TRY(check_len(op, given.data_len, in_len));
     if (!out || *out_len < in_len)
         return km_hand_out(NULL, in_len, out, out_len);
+
     rv = begin_message(op, &given, aad, aad_len);
     if (rv == CKR_OK)
         rv = work(session, op, &given, in, in_len, out, out_len);
     return leave_message(op, rv);
 }
 
-static CK_RV begin(struct km_operation *op, void *param, CK_ULONG param_len, const CK_BYTE *aad, CK_ULONG aad_len)
+static CK_RV begin(struct km_operation *op, void *param, CK_ULONG param_len, const CK_BYTE *aad,
+                   CK_ULONG aad_len)
 {
     struct km_message_param given;
 
@@ -103,8 +109,9 @@ static CK_RV begin(struct km_operation *op, void *param, CK_ULONG param_len, con
 }
 
 /* The last part. Where there is no room, nothing has happened. */
-static CK_RV finish(struct km_session *session, struct km_operation *op, const struct km_message_param *param,
-                    const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
+static CK_RV finish(struct km_session *session, struct km_operation *op,
+                    const struct km_message_param *param, const CK_BYTE *in, CK_ULONG in_len,
+                    CK_BYTE *out, CK_ULONG *out_len)
 {
     size_t len = op->text.len + in_len;
 
@@ -113,8 +120,9 @@ static CK_RV finish(struct km_session *session, struct km_operation *op, const s
     return work(session, op, param, op->text.data, len, out, out_len);
 }
 
-static CK_RV next(struct km_session *session, struct km_operation *op, void *param, CK_ULONG param_len,
-                  const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len, CK_FLAGS flags)
+static CK_RV next(struct km_session *session, struct km_operation *op, void *param,
+                  CK_ULONG param_len, const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out,
+                  CK_ULONG *out_len, CK_FLAGS flags)
 {
     struct km_message_param given;
     bool is_last = flags & CKF_END_OF_MESSAGE;
@@ -129,6 +137,7 @@ static CK_RV next(struct km_session *session, struct km_operation *op, void *par
         *out_len = 0; /* it all comes with the last part */
         return rv == CKR_OK ? rv : leave_message(op, rv);
     }
+
     rv = km_message_param_read(op, param, param_len, &given);
     if (rv == CKR_OK && in_len > KM_BUFFERED_MAX) /* the sum must not wrap */
         rv = km_cipher_len_range(op);
@@ -150,35 +159,39 @@ static CK_RV end(struct km_operation *op)
 
 /* --- encryption --- */
 
-CK_RV C_MessageEncryptInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hKey)
+CK_RV C_MessageEncryptInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
+                           CK_OBJECT_HANDLE hKey)
 {
     KM_SESSION(session, hSession);
     return km_operation_begin(session, KM_OP_MESSAGE_ENCRYPT, pMechanism, hKey);
 }
 
 CK_RV C_EncryptMessage(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_ULONG ulParameterLen,
-                       CK_BYTE_PTR pAssociatedData, CK_ULONG ulAssociatedDataLen, CK_BYTE_PTR pPlaintext,
-                       CK_ULONG ulPlaintextLen, CK_BYTE_PTR pCiphertext, CK_ULONG_PTR pulCiphertextLen)
+                       CK_BYTE_PTR pAssociatedData, CK_ULONG ulAssociatedDataLen,
+                       CK_BYTE_PTR pPlaintext, CK_ULONG ulPlaintextLen, CK_BYTE_PTR pCiphertext,
+                       CK_ULONG_PTR pulCiphertextLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_ENCRYPT);
-    return whole(session, op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen, pPlaintext,
-                 ulPlaintextLen, pCiphertext, pulCiphertextLen);
+    return whole(session, op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen,
+                 pPlaintext, ulPlaintextLen, pCiphertext, pulCiphertextLen);
 }
 
-CK_RV C_EncryptMessageBegin(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_ULONG ulParameterLen,
-                            CK_BYTE_PTR pAssociatedData, CK_ULONG ulAssociatedDataLen)
+CK_RV C_EncryptMessageBegin(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
+                            CK_ULONG ulParameterLen, CK_BYTE_PTR pAssociatedData,
+                            CK_ULONG ulAssociatedDataLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_ENCRYPT);
     return begin(op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen);
 }
 
-CK_RV C_EncryptMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_ULONG ulParameterLen,
-                           CK_BYTE_PTR pPlaintextPart, CK_ULONG ulPlaintextPartLen, CK_BYTE_PTR pCiphertextPart,
+CK_RV C_EncryptMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
+                           CK_ULONG ulParameterLen, CK_BYTE_PTR pPlaintextPart,
+                           CK_ULONG ulPlaintextPartLen, CK_BYTE_PTR pCiphertextPart,
                            CK_ULONG_PTR pulCiphertextPartLen, CK_FLAGS flags)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_ENCRYPT);
-    return next(session, op, pParameter, ulParameterLen, pPlaintextPart, ulPlaintextPartLen, pCiphertextPart,
-                pulCiphertextPartLen, flags);
+    return next(session, op, pParameter, ulParameterLen, pPlaintextPart, ulPlaintextPartLen,
+                pCiphertextPart, pulCiphertextPartLen, flags);
 }
 
 CK_RV C_MessageEncryptFinal(CK_SESSION_HANDLE hSession)
@@ -189,35 +202,39 @@ CK_RV C_MessageEncryptFinal(CK_SESSION_HANDLE hSession)
 
 /* --- decryption --- */
 
-CK_RV C_MessageDecryptInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hKey)
+CK_RV C_MessageDecryptInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
+                           CK_OBJECT_HANDLE hKey)
 {
     KM_SESSION(session, hSession);
     return km_operation_begin(session, KM_OP_MESSAGE_DECRYPT, pMechanism, hKey);
 }
 
 CK_RV C_DecryptMessage(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_ULONG ulParameterLen,
-                       CK_BYTE_PTR pAssociatedData, CK_ULONG ulAssociatedDataLen, CK_BYTE_PTR pCiphertext,
-                       CK_ULONG ulCiphertextLen, CK_BYTE_PTR pPlaintext, CK_ULONG_PTR pulPlaintextLen)
+                       CK_BYTE_PTR pAssociatedData, CK_ULONG ulAssociatedDataLen,
+                       CK_BYTE_PTR pCiphertext, CK_ULONG ulCiphertextLen, CK_BYTE_PTR pPlaintext,
+                       CK_ULONG_PTR pulPlaintextLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_DECRYPT);
-    return whole(session, op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen, pCiphertext,
-                 ulCiphertextLen, pPlaintext, pulPlaintextLen);
+    return whole(session, op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen,
+                 pCiphertext, ulCiphertextLen, pPlaintext, pulPlaintextLen);
 }
 
-CK_RV C_DecryptMessageBegin(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_ULONG ulParameterLen,
-                            CK_BYTE_PTR pAssociatedData, CK_ULONG ulAssociatedDataLen)
+CK_RV C_DecryptMessageBegin(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
+                            CK_ULONG ulParameterLen, CK_BYTE_PTR pAssociatedData,
+                            CK_ULONG ulAssociatedDataLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_DECRYPT);
     return begin(op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen);
 }
 
-CK_RV C_DecryptMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_ULONG ulParameterLen,
-                           CK_BYTE_PTR pCiphertextPart, CK_ULONG ulCiphertextPartLen, CK_BYTE_PTR pPlaintextPart,
+CK_RV C_DecryptMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
+                           CK_ULONG ulParameterLen, CK_BYTE_PTR pCiphertextPart,
+                           CK_ULONG ulCiphertextPartLen, CK_BYTE_PTR pPlaintextPart,
                            CK_ULONG_PTR pulPlaintextPartLen, CK_FLAGS flags)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_DECRYPT);
-    return next(session, op, pParameter, ulParameterLen, pCiphertextPart, ulCiphertextPartLen, pPlaintextPart,
-                pulPlaintextPartLen, flags);
+    return next(session, op, pParameter, ulParameterLen, pCiphertextPart, ulCiphertextPartLen,
+                pPlaintextPart, pulPlaintextPartLen, flags);
 }
 
 CK_RV C_MessageDecryptFinal(CK_SESSION_HANDLE hSession)

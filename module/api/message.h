@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The parameter that comes with each message of C_EncryptMessage and C_DecryptMessage, whatever the mechanism calls its
- * fields. The pointers are the program's.
+ * The parameter that comes with each message of C_EncryptMessage and C_DecryptMessage, whatever the
+ * mechanism calls its fields. The pointers are the program's.
  */
 #ifndef KM_MODULE_API_MESSAGE_H
 #define KM_MODULE_API_MESSAGE_H
@@ -22,10 +22,12 @@ struct km_message_param {
 CK_RV km_message_param_read(const struct km_operation *op, const void *param, CK_ULONG param_len,
                             struct km_message_param *ret);
 
-/* Makes the parameter of the request for one message: with the IV, generated where `is_encrypting` and the program
- * wants that, and associated data. The IV that was used is in it. CKR_KEY_EXHAUSTED: the counter has come to its end.
+/* Makes the parameter of the request for one message: with the IV, generated where `is_encrypting`
+ * and the program wants that, and associated data. The IV that was used is in it.
+ * CKR_KEY_EXHAUSTED: the counter has come to its end.
  */
-CK_RV km_message_param_use(struct km_operation *op, const struct km_message_param *param, bool is_encrypting,
-                           const CK_BYTE *aad, CK_ULONG aad_len, Kmw__Mechanism **ret);
+CK_RV km_message_param_use(struct km_operation *op, const struct km_message_param *param,
+                           bool is_encrypting, const CK_BYTE *aad, CK_ULONG aad_len,
+                           Kmw__Mechanism **ret);
 
 #endif

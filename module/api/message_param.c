@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Parameters of messages: one reader for each AEAD, and the generators of IVs (PKCS#11 v3.2 6.13.3). A random part has
- * at least RANDOM_BITS_MIN bits, so that it does not come twice within one key's life; a counter starts at 0 with each
- * C_MessageEncryptInit, as the standard says, and never comes around.
+ * Parameters of messages: one reader for each AEAD, and the generators of IVs (PKCS#11
+ * v3.2 6.13.3). A random part has at least RANDOM_BITS_MIN bits, so that it does not come twice
+ * within one key's life; a counter starts at 0 with each C_MessageEncryptInit, as the standard
+ * says, and never comes around.
  */
 #include "module/api/message.h"
 
@@ -35,11 +36,14 @@ static CK_RV read_ccm(const void *p, struct km_message_param *ret)
 {
     const CK_CCM_MESSAGE_PARAMS *ccm = p;
 
-    KM_REQUIRE(ccm->ulMACLen >= 4 && ccm->ulMACLen <= 16 && ccm->ulMACLen % 2 == 0, CKR_MECHANISM_PARAM_INVALID);
+    KM_REQUIRE(ccm->ulMACLen >= 4 && ccm->ulMACLen <= 16 && ccm->ulMACLen % 2 == 0,
+               CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(ccm->ulNonceLen >= 7 && ccm->ulNonceLen <= 13, CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(ccm->ulDataLen <= KM_BUFFERED_MAX, CKR_MECHANISM_PARAM_INVALID);
+
     /* RFC 3610 2.1: the length is told in 15 - nonce bytes */
-    KM_REQUIRE(ccm->ulDataLen >> (8 * (15 - ccm->ulNonceLen) - 1) >> 1 == 0, CKR_MECHANISM_PARAM_INVALID);
+    KM_REQUIRE(ccm->ulDataLen >> (8 * (15 - ccm->ulNonceLen) - 1) >> 1 == 0,
+               CKR_MECHANISM_PARAM_INVALID);
     *ret = (struct km_message_param){.iv = ccm->pNonce,
                                      .iv_len = ccm->ulNonceLen,
                                      .fixed_bits = ccm->ulNonceFixedBits,
@@ -56,8 +60,11 @@ static CK_RV read_chacha20_poly1305(const void *p, struct km_message_param *ret)
 
     /* The standard counts this nonce in bits, programs in bytes. */
     KM_REQUIRE(chacha->ulNonceLen == 12 || chacha->ulNonceLen == 96, CKR_MECHANISM_PARAM_INVALID);
-    *ret = (struct km_message_param){
-        .iv = chacha->pNonce, .iv_len = 12, .generator = CKG_NO_GENERATE, .tag = chacha->pTag, .tag_len = 16};
+    *ret = (struct km_message_param){.iv = chacha->pNonce,
+                                     .iv_len = 12,
+                                     .generator = CKG_NO_GENERATE,
+                                     .tag = chacha->pTag,
+                                     .tag_len = 16};
     return CKR_OK;
 }
 
@@ -68,7 +75,8 @@ static const struct reader {
 } readers[] = {
     {CKM_AES_GCM, sizeof(CK_GCM_MESSAGE_PARAMS), read_gcm},
     {CKM_AES_CCM, sizeof(CK_CCM_MESSAGE_PARAMS), read_ccm},
-    {CKM_CHACHA20_POLY1305, sizeof(CK_SALSA20_CHACHA20_POLY1305_MSG_PARAMS), read_chacha20_poly1305},
+    {CKM_CHACHA20_POLY1305, sizeof(CK_SALSA20_CHACHA20_POLY1305_MSG_PARAMS),
+     read_chacha20_poly1305},
 };
 
 static const struct reader *find_reader(CK_MECHANISM_TYPE type)
@@ -84,7 +92,8 @@ CK_RV km_message_param_check(const CK_MECHANISM *mechanism)
     const struct reader *reader = find_reader(mechanism->mechanism);
 
     KM_REQUIRE(reader, CKR_MECHANISM_INVALID);
-    KM_REQUIRE(mechanism->ulParameterLen == 0 || (mechanism->ulParameterLen == reader->len && mechanism->pParameter),
+    KM_REQUIRE(mechanism->ulParameterLen == 0 ||
+                   (mechanism->ulParameterLen == reader->len && mechanism->pParameter),
                CKR_MECHANISM_PARAM_INVALID);
     return CKR_OK;
 }
@@ -120,14 +129,15 @@ static CK_RV next_count(struct km_operation *op, uint8_t *ret, size_t len, size_
 
     KM_REQUIRE(bits >= 64 || count < UINT64_C(1) << bits, CKR_KEY_EXHAUSTED);
     memset(ret, 0, len);
+
     for (size_t i = 0; i < len && i < 8; i++)
         ret[len - 1 - i] = (uint8_t)(count >> 8 * i);
     op->messages++;
     return CKR_OK;
 }
 
-/* The counter xored with what the program passed with the first message. It must not pass anything else later; but the
- * last IV, which was given back in the same place, is as good. */
+/* The counter xored with what the program passed with the first message. It must not pass anything
+ * else later; but the last IV, which was given back in the same place, is as good. */
 static CK_RV xor_count(struct km_operation *op, uint8_t *iv, size_t len, size_t bits)
 {
     uint8_t count[IV_MAX];
@@ -137,6 +147,7 @@ static CK_RV xor_count(struct km_operation *op, uint8_t *iv, size_t len, size_t 
     KM_REQUIRE(op->base.len == len, CKR_MECHANISM_PARAM_INVALID);
     memcpy(iv, op->base.data, len);
     KM_TRY(next_count(op, count, len, bits));
+
     for (size_t i = 0; i < len; i++)
         count[i] ^= iv[i];
     put_tail(iv, count, len, bits);
@@ -145,7 +156,8 @@ static CK_RV xor_count(struct km_operation *op, uint8_t *iv, size_t len, size_t 
 
 static CK_RV generate(struct km_operation *op, const struct km_message_param *param, uint8_t *iv)
 {
-    size_t len = param->iv_len, bits = len * 8 - param->fixed_bits;
+    size_t len = param->iv_len;
+    size_t bits = len * 8 - param->fixed_bits;
     uint8_t fresh[IV_MAX];
 
     switch (param->generator) {
@@ -162,6 +174,7 @@ static CK_RV generate(struct km_operation *op, const struct km_message_param *pa
     default:
         return CKR_MECHANISM_PARAM_INVALID;
     }
+
     put_tail(iv, fresh, len, bits);
     return CKR_OK;
 }
@@ -171,13 +184,15 @@ static bool copy_bytes(ProtobufCBinaryData *to, const void *data, size_t len)
     to->data = len > 0 ? malloc(len) : NULL;
     if (!to->data)
         return len == 0;
+
     memcpy(to->data, data, len);
     to->len = len;
     return true;
 }
 
-CK_RV km_message_param_use(struct km_operation *op, const struct km_message_param *param, bool is_encrypting,
-                           const CK_BYTE *aad, CK_ULONG aad_len, Kmw__Mechanism **ret)
+CK_RV km_message_param_use(struct km_operation *op, const struct km_message_param *param,
+                           bool is_encrypting, const CK_BYTE *aad, CK_ULONG aad_len,
+                           Kmw__Mechanism **ret)
 {
     Kmw__Mechanism *made;
     uint8_t iv[IV_MAX];
@@ -189,6 +204,7 @@ CK_RV km_message_param_use(struct km_operation *op, const struct km_message_para
         KM_REQUIRE(param->fixed_bits <= param->iv_len * 8, CKR_MECHANISM_PARAM_INVALID);
         KM_TRY(generate(op, param, iv));
     }
+
     made = malloc(sizeof(*made));
     KM_REQUIRE(made, CKR_HOST_MEMORY);
     kmw__mechanism__init(made);
@@ -199,6 +215,7 @@ CK_RV km_message_param_use(struct km_operation *op, const struct km_message_para
         kmw__mechanism__free_unpacked(made, NULL);
         return CKR_HOST_MEMORY;
     }
+
     *ret = made;
     return CKR_OK;
 }

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Object management (PKCS#11 v2.40 5.7) but reading and changing attributes: attribute.c. Objects with a secret or a
- * place on the token are the servers'; the rest is session_object.c's.
+ * Object management (PKCS#11 v2.40 5.7) but reading and changing attributes: attribute.c. Objects
+ * with a secret or a place on the token are the servers'; the rest is session_object.c's.
  */
 #include "module/api/object.h"
 
-#include "module/core/fixed_object.h"
 #include "module/api/guard.h"
 #include "module/api/login.h"
+#include "module/core/fixed_object.h"
 #include "module/core/remote.h"
 #include "module/core/session_object.h"
 
@@ -19,9 +19,10 @@ CK_RV km_object_may_write(const struct km_session *session, bool is_on_token)
     return CKR_OK;
 }
 
-/* Gives the module's own new object a handle; takes over `object`. `origin` is the key that it is an alias of, or
- * NULL. */
-static CK_RV keep(struct km_session *session, Kmw__Object *object, const struct km_view *origin, CK_OBJECT_HANDLE *ret)
+/* Gives the module's own new object a handle; takes over `object`. `origin` is the key that it is
+ * an alias of, or NULL. */
+static CK_RV keep(struct km_session *session, Kmw__Object *object, const struct km_view *origin,
+                  CK_OBJECT_HANDLE *ret)
 {
     struct km_view *view = origin ? km_view_new_alias(object, origin) : km_view_new(object, 0);
 
@@ -30,6 +31,7 @@ static CK_RV keep(struct km_session *session, Kmw__Object *object, const struct 
         km_view_unref(view);
         return CKR_USER_NOT_LOGGED_IN;
     }
+
     km_lock();
     session->has_objects = true;
     *ret = km_object_put(session->token, session->handle, view);
@@ -38,7 +40,8 @@ static CK_RV keep(struct km_session *session, Kmw__Object *object, const struct 
     return *ret != CK_INVALID_HANDLE ? CKR_OK : CKR_HOST_MEMORY;
 }
 
-static CK_RV create_remote(struct km_session *session, Kmw__Template *template, CK_OBJECT_HANDLE *ret)
+static CK_RV create_remote(struct km_session *session, Kmw__Template *template,
+                           CK_OBJECT_HANDLE *ret)
 {
     bool is_on_token = km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, false);
     Kmw__ObjectCreate op = KMW__OBJECT_CREATE__INIT;
@@ -76,14 +79,15 @@ CK_RV C_CreateObject(CK_SESSION_HANDLE hSession, CK_ATTRIBUTE *pTemplate, CK_ULO
     } else {
         rv = create_remote(session, template, phObject);
     }
+
     kmw__template__free_unpacked(template, NULL);
     return rv;
 }
 
 /* --- copies --- */
 
-static CK_RV copy_remote(struct km_session *session, const struct km_view *source, Kmw__Template *template,
-                         bool is_on_token, CK_OBJECT_HANDLE *ret)
+static CK_RV copy_remote(struct km_session *session, const struct km_view *source,
+                         Kmw__Template *template, bool is_on_token, CK_OBJECT_HANDLE *ret)
 {
     Kmw__Key key = km_remote_key(source);
     Kmw__ObjectCopy op = KMW__OBJECT_COPY__INIT;
@@ -102,8 +106,8 @@ static CK_RV copy_remote(struct km_session *session, const struct km_view *sourc
     return rv;
 }
 
-static CK_RV copy_ours_to_token(struct km_session *session, const struct km_view *source, const Kmw__Template *template,
-                                CK_OBJECT_HANDLE *ret)
+static CK_RV copy_ours_to_token(struct km_session *session, const struct km_view *source,
+                                const Kmw__Template *template, CK_OBJECT_HANDLE *ret)
 {
     Kmw__Template *whole = NULL;
     CK_RV rv;
@@ -114,9 +118,10 @@ static CK_RV copy_ours_to_token(struct km_session *session, const struct km_view
     return rv;
 }
 
-/* Into a session object of the module's own. The value of private data on the token is in its seal. */
-static CK_RV copy_to_ours(struct km_session *session, const struct km_view *source, const Kmw__Template *template,
-                          CK_OBJECT_HANDLE *ret)
+/* Into a session object of the module's own. The value of private data on the token is in its seal.
+ */
+static CK_RV copy_to_ours(struct km_session *session, const struct km_view *source,
+                          const Kmw__Template *template, CK_OBJECT_HANDLE *ret)
 {
     bool is_sealed = source->is_token && source->is_private && source->class == CKO_DATA;
     bool is_so = km_login_user(session->token) == CKU_SO;
@@ -126,18 +131,20 @@ static CK_RV copy_to_ours(struct km_session *session, const struct km_view *sour
 
     if (is_sealed)
         KM_TRY(km_remote_reveal(session, source, &reply));
-    rv = km_session_object_copy(is_sealed ? reply->objects->objects[0] : source->object, template, is_so, &object);
+    rv = km_session_object_copy(is_sealed ? reply->objects->objects[0] : source->object, template,
+                                is_so, &object);
     if (reply)
         km_reply_free_secret(reply);
     return rv == CKR_OK ? keep(session, object, NULL, ret) : rv;
 }
 
-/* A session copy of a sensitive token key is an alias: a handle and attributes of its own, while each use names the key
- * itself. So no copy outlives the key's revocation (design D5), no secret travels, and none is made. OpenSSL's provider
- * asks for such a copy in every process; a refusal stays in OpenSSL's error queue there, and the first TLS handshake of
- * the process fails of it. What would make the copy another key than the original is refused. */
-static CK_RV copy_as_alias(struct km_session *session, const struct km_view *source, Kmw__Template *template,
-                           CK_OBJECT_HANDLE *ret)
+/* A session copy of a sensitive token key is an alias: a handle and attributes of its own, while
+ * each use names the key itself. So no copy outlives the key's revocation (design D5), no secret
+ * travels, and none is made. OpenSSL's provider asks for such a copy in every process; a refusal
+ * stays in OpenSSL's error queue there, and the first TLS handshake of the process fails of it.
+ * What would make the copy another key than the original is refused. */
+static CK_RV copy_as_alias(struct km_session *session, const struct km_view *source,
+                           Kmw__Template *template, CK_OBJECT_HANDLE *ret)
 {
     Kmw__Object *object = NULL;
 
@@ -147,7 +154,9 @@ static CK_RV copy_as_alias(struct km_session *session, const struct km_view *sou
                        km_session_object_has(source->object, attr),
                    CKR_ACTION_PROHIBITED);
     }
-    KM_TRY(km_session_object_copy(source->object, template, km_login_user(session->token) == CKU_SO, &object));
+
+    KM_TRY(km_session_object_copy(source->object, template, km_login_user(session->token) == CKU_SO,
+                                  &object));
     return keep(session, object, source, ret);
 }
 
@@ -156,7 +165,8 @@ static CK_RV copy(struct km_session *session, const struct km_view *source, Kmw_
 {
     Kmw__Attr **attrs = source->object->attrs;
     size_t n = source->object->n_attrs;
-    bool is_on_token = km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, source->is_token);
+    bool is_on_token =
+        km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, source->is_token);
     bool has_secret = source->class == CKO_PRIVATE_KEY || source->class == CKO_SECRET_KEY;
 
     KM_REQUIRE(!km_fixed_object_is(source), CKR_ACTION_PROHIBITED);
@@ -168,11 +178,12 @@ static CK_RV copy(struct km_session *session, const struct km_view *source, Kmw_
         return copy_remote(session, source, template, is_on_token, ret);
     if (is_on_token)
         return copy_ours_to_token(session, source, template, ret);
+
     return copy_to_ours(session, source, template, ret);
 }
 
-CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTRIBUTE *pTemplate, CK_ULONG ulCount,
-                   CK_OBJECT_HANDLE_PTR phNewObject)
+CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTRIBUTE *pTemplate,
+                   CK_ULONG ulCount, CK_OBJECT_HANDLE_PTR phNewObject)
 {
     KM_SESSION(session, hSession);
     struct km_view *source = NULL;
@@ -186,6 +197,7 @@ CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTR
         rv = copy(session, source, template, phNewObject);
         kmw__template__free_unpacked(template, NULL);
     }
+
     km_view_unref(source);
     return rv;
 }
@@ -202,7 +214,8 @@ static CK_RV destroy_remote(struct km_session *session, const struct km_view *vi
     op.id = view->object->id;
     request.op_case = KMW__REQUEST__OP_OBJECT_DESTROY;
     request.object_destroy = &op;
-    KM_TRY(km_remote_call(session->token, &request, KM_CALL_CHANGE, KMW__REPLY__RESULT_DONE, &reply));
+    KM_TRY(
+        km_remote_call(session->token, &request, KM_CALL_CHANGE, KMW__REPLY__RESULT_DONE, &reply));
     km_reply_free(reply);
     return CKR_OK;
 }
@@ -219,13 +232,16 @@ CK_RV C_DestroyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject)
         rv = destroy_remote(session, view);
     else if (!km_attr_bool(view->object->attrs, view->object->n_attrs, CKA_DESTROYABLE, true))
         rv = CKR_ACTION_PROHIBITED;
+
     km_view_unref(view);
     if (rv != CKR_OK && rv != CKR_OBJECT_HANDLE_INVALID)
         return rv;
+
     km_lock();
     object = km_object_get(hObject);
     if (object)
         km_object_drop(object);
+
     km_unlock();
     return rv;
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Functions about calls that go on by themselves (PKCS#11 v3.2 5.20, 5.21). None does here: C_OpenSession refuses
- * CKF_ASYNC_SESSION, so no function ever answers CKR_PENDING, and there is never one to complete, to name or to join.
+ * Functions about calls that go on by themselves (PKCS#11 v3.2 5.20, 5.21). None does here:
+ * C_OpenSession refuses CKF_ASYNC_SESSION, so no function ever answers CKR_PENDING, and there is
+ * never one to complete, to name or to join.
  */
 #include "module/api/guard.h"
 
@@ -17,7 +18,8 @@ CK_RV C_CancelFunction(CK_SESSION_HANDLE hSession)
     return CKR_FUNCTION_NOT_PARALLEL;
 }
 
-CK_RV C_AsyncComplete(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pFunctionName, CK_ASYNC_DATA *pResult)
+CK_RV C_AsyncComplete(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pFunctionName,
+                      CK_ASYNC_DATA *pResult)
 {
     KM_SESSION(session, hSession);
     (void)session;
@@ -34,8 +36,8 @@ CK_RV C_AsyncGetID(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pFunctionName, CK
     return CKR_OPERATION_NOT_INITIALIZED;
 }
 
-CK_RV C_AsyncJoin(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pFunctionName, CK_ULONG ulID, CK_BYTE_PTR pData,
-                  CK_ULONG ulData)
+CK_RV C_AsyncJoin(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pFunctionName, CK_ULONG ulID,
+                  CK_BYTE_PTR pData, CK_ULONG ulData)
 {
     KM_SESSION(session, hSession);
     (void)session;

@@ -25,12 +25,14 @@ static CK_RV fill(struct km_session *session, CK_BYTE *out, size_t len)
     op.len = (uint32_t)len;
     request.op_case = KMW__REQUEST__OP_RANDOM;
     request.random = &op;
-    KM_TRY(km_remote_call(session->token, &request, KM_CALL_READ, KMW__REPLY__RESULT_RANDOM, &reply));
+    KM_TRY(
+        km_remote_call(session->token, &request, KM_CALL_READ, KMW__REPLY__RESULT_RANDOM, &reply));
     if (reply->random->data.len == len) {
         memcpy(out, reply->random->data.data, len);
         km_wipe(reply->random->data.data, len);
         rv = CKR_OK;
     }
+
     km_reply_free(reply);
     return rv;
 }
@@ -39,11 +41,13 @@ CK_RV C_GenerateRandom(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pRandomData, CK_U
 {
     KM_SESSION(session, hSession);
     KM_REQUIRE_BYTES(pRandomData, ulRandomLen);
+
     while (ulRandomLen > 0) {
         size_t len = ulRandomLen < CHUNK ? ulRandomLen : CHUNK;
         KM_TRY(fill(session, pRandomData, len));
         pRandomData += len;
         ulRandomLen -= len;
     }
+
     return CKR_OK;
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Session management (PKCS#11 v3.2 5.6). Sessions live here alone: opening and closing one costs no round trip.
+ * Session management (PKCS#11 v3.2 5.6). Sessions live here alone: opening and closing one costs no
+ * round trip.
  */
 #include "module/api/guard.h"
 
@@ -9,7 +10,8 @@ static CK_RV open_session(struct km_token *token, CK_FLAGS flags, CK_SESSION_HAN
     struct km_session *session;
 
     KM_REQUIRE(!token->is_free, CKR_TOKEN_NOT_RECOGNIZED);
-    KM_REQUIRE((flags & CKF_RW_SESSION) || token->login.user != CKU_SO, CKR_SESSION_READ_WRITE_SO_EXISTS);
+    KM_REQUIRE((flags & CKF_RW_SESSION) || token->login.user != CKU_SO,
+               CKR_SESSION_READ_WRITE_SO_EXISTS);
     session = km_session_new(token, flags & (CKF_RW_SESSION | CKF_SERIAL_SESSION));
     KM_REQUIRE(session, CKR_HOST_MEMORY);
     *ret = session->handle;
@@ -23,7 +25,8 @@ CK_RV C_OpenSession(CK_SLOT_ID slotID, CK_FLAGS flags, CK_VOID_PTR pApplication,
     CK_RV rv;
 
     KM_ENTER();
-    (void)pApplication; /* nothing is ever notified: no function can be cancelled, no token removed */
+    (void)
+        pApplication; /* nothing is ever notified: no function can be cancelled, no token removed */
     (void)Notify;
     KM_REQUIRE(phSession, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(flags & CKF_SERIAL_SESSION, CKR_SESSION_PARALLEL_NOT_SUPPORTED);
@@ -31,6 +34,7 @@ CK_RV C_OpenSession(CK_SLOT_ID slotID, CK_FLAGS flags, CK_VOID_PTR pApplication,
     KM_TRY(km_token_get(slotID, &token));
     if (token->is_free) /* it may have become a token meanwhile */
         KM_TRY(km_token_refresh(0));
+
     km_lock();
     rv = open_session(token, flags, phSession);
     km_unlock();
@@ -46,6 +50,7 @@ CK_RV C_CloseSession(CK_SESSION_HANDLE hSession)
     session = km_session_get(hSession);
     if (session)
         km_session_close(session);
+
     km_unlock();
     return session ? CKR_OK : CKR_SESSION_HANDLE_INVALID;
 }
@@ -86,7 +91,8 @@ CK_RV C_SessionCancel(CK_SESSION_HANDLE hSession, CK_FLAGS flags)
 }
 
 /* No token here has validation objects, so no validation holds for what the session did last. */
-CK_RV C_GetSessionValidationFlags(CK_SESSION_HANDLE hSession, CK_SESSION_VALIDATION_FLAGS_TYPE type, CK_FLAGS *pFlags)
+CK_RV C_GetSessionValidationFlags(CK_SESSION_HANDLE hSession, CK_SESSION_VALIDATION_FLAGS_TYPE type,
+                                  CK_FLAGS *pFlags)
 {
     KM_SESSION(session, hSession);
     (void)session;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Slots and tokens (PKCS#11 v2.40 5.5, first half): what the servers said in their newest list. A slot's number is the
- * server's, so it is the same everywhere and for ever.
+ * Slots and tokens (PKCS#11 v2.40 5.5, first half): what the servers said in their newest list. A
+ * slot's number is the server's, so it is the same everywhere and for ever.
  */
 #include "module/api/guard.h"
 #include "module/core/supported_mechanisms.h"
@@ -11,13 +11,15 @@
 
 #include <stdlib.h>
 
-#define LIST_AGE_MS 1000 /* how old the list may be where a program reads one slot after the other */
-#define PIN_LEN_MIN 4    /* of the token to be, in the free slot */
+#define LIST_AGE_MS \
+    1000              /* how old the list may be where a program reads one slot after the other */
+#define PIN_LEN_MIN 4 /* of the token to be, in the free slot */
 #define PIN_LEN_MAX 255
 
 CK_RV C_GetSlotList(CK_BBOOL tokenPresent, CK_SLOT_ID_PTR pSlotList, CK_ULONG_PTR pulCount)
 {
-    CK_ULONG n = 0, room;
+    CK_ULONG n = 0;
+    CK_ULONG room;
 
     KM_ENTER();
     (void)tokenPresent; /* there is one in every slot */
@@ -25,6 +27,7 @@ CK_RV C_GetSlotList(CK_BBOOL tokenPresent, CK_SLOT_ID_PTR pSlotList, CK_ULONG_PT
     KM_TRY(km_token_refresh(!pSlotList ? 0 : LIST_AGE_MS));
     room = *pulCount;
     km_lock();
+
     for (size_t i = 0; i < km_process.n_tokens; i++) {
         if (!km_process.tokens[i]->is_listed)
             continue;
@@ -32,6 +35,7 @@ CK_RV C_GetSlotList(CK_BBOOL tokenPresent, CK_SLOT_ID_PTR pSlotList, CK_ULONG_PT
             pSlotList[n] = km_process.tokens[i]->slot;
         n++;
     }
+
     km_unlock();
     *pulCount = n;
     return pSlotList && room < n ? CKR_BUFFER_TOO_SMALL : CKR_OK;
@@ -59,7 +63,8 @@ static void fill_token_info(const struct km_token *token, CK_TOKEN_INFO *info)
     memset(info, 0, sizeof(*info));
     km_text_pad(info->label, sizeof(info->label), known ? known->label : "");
     km_text_pad(info->manufacturerID, sizeof(info->manufacturerID), "keymoot");
-    km_text_pad(info->model, sizeof(info->model), known && known->model[0] != '\0' ? known->model : "keymoot");
+    km_text_pad(info->model, sizeof(info->model),
+                known && known->model[0] != '\0' ? known->model : "keymoot");
     km_text_pad(info->serialNumber, sizeof(info->serialNumber), known ? known->serial : "");
     info->flags = known ? known->flags : CKF_RNG | CKF_LOGIN_REQUIRED;
     info->ulMaxSessionCount = info->ulMaxRwSessionCount = CK_EFFECTIVELY_INFINITE;
@@ -86,7 +91,8 @@ CK_RV C_GetTokenInfo(CK_SLOT_ID slotID, CK_TOKEN_INFO *pInfo)
     return CKR_OK;
 }
 
-CK_RV C_GetMechanismList(CK_SLOT_ID slotID, CK_MECHANISM_TYPE_PTR pMechanismList, CK_ULONG_PTR pulCount)
+CK_RV C_GetMechanismList(CK_SLOT_ID slotID, CK_MECHANISM_TYPE_PTR pMechanismList,
+                         CK_ULONG_PTR pulCount)
 {
     struct km_token *token = NULL;
     CK_MECHANISM_TYPE *types;
@@ -105,6 +111,7 @@ CK_RV C_GetMechanismList(CK_SLOT_ID slotID, CK_MECHANISM_TYPE_PTR pMechanismList
         rv = CKR_BUFFER_TOO_SMALL;
     else if (pMechanismList)
         memcpy(pMechanismList, types, n * sizeof(*types));
+
     *pulCount = n;
     free(types);
     return rv;

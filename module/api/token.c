@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_InitToken and the PINs (PKCS#11 v2.40 5.5, second half). A PIN goes into its request and nowhere else.
+ * C_InitToken and the PINs (PKCS#11 v2.40 5.5, second half). A PIN goes into its request and
+ * nowhere else.
  */
 #include "common/util/log.h"
 #include "module/api/guard.h"
@@ -14,7 +15,8 @@ static bool is_of_token(const struct km_object *object, const void *token)
     return object->token == token;
 }
 
-CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen, CK_UTF8CHAR_PTR pLabel)
+CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
+                  CK_UTF8CHAR_PTR pLabel)
 {
     Kmw__TokenInit op = KMW__TOKEN_INIT__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -39,8 +41,8 @@ CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen, CK
     op.label = label;
     request.op_case = KMW__REQUEST__OP_TOKEN_INIT;
     request.token_init = &op;
-    KM_TRY(
-        km_remote_call(token->is_free ? NULL : token, &request, KM_CALL_CHANGE, KMW__REPLY__RESULT_TOKEN_INIT, &reply));
+    KM_TRY(km_remote_call(token->is_free ? NULL : token, &request, KM_CALL_CHANGE,
+                          KMW__REPLY__RESULT_TOKEN_INIT, &reply));
     km_reply_free(reply);
     km_lock();
     km_object_drop_if(is_of_token, token);
@@ -62,7 +64,8 @@ CK_RV C_InitPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPin
     op.pin = km_bytes(pPin, ulPinLen);
     request.op_case = KMW__REQUEST__OP_PIN_INIT;
     request.pin_init = &op;
-    KM_TRY(km_remote_call(session->token, &request, KM_CALL_CHANGE, KMW__REPLY__RESULT_DONE, &reply));
+    KM_TRY(
+        km_remote_call(session->token, &request, KM_CALL_CHANGE, KMW__REPLY__RESULT_DONE, &reply));
     km_reply_free(reply);
     km_lock();
     km_process.listed_ms = INT64_MIN; /* the token's flags are others now */
@@ -70,11 +73,12 @@ CK_RV C_InitPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPin
     return CKR_OK;
 }
 
-/* A ticket dies with the PIN that it was given for; the program stays logged in, with the ticket that the answer
- * brings. Where that fails, its sessions are public ones; the PIN is changed all the same, so the call has not failed.
+/* A ticket dies with the PIN that it was given for; the program stays logged in, with the ticket
+ * that the answer brings. Where that fails, its sessions are public ones; the PIN is changed all
+ * the same, so the call has not failed.
  */
-static void stay_logged_in(struct km_token *token, CK_USER_TYPE user, const Kmw__Reply *reply, const CK_UTF8CHAR *pin,
-                           CK_ULONG pin_len)
+static void stay_logged_in(struct km_token *token, CK_USER_TYPE user, const Kmw__Reply *reply,
+                           const CK_UTF8CHAR *pin, CK_ULONG pin_len)
 {
     CK_RV rv = CKR_OK;
 
@@ -87,12 +91,14 @@ static void stay_logged_in(struct km_token *token, CK_USER_TYPE user, const Kmw_
     } else {
         rv = km_login_again(token, user, pin, pin_len);
     }
+
     if (rv != CKR_OK)
-        km_log(KM_LOG_WARN, "the PIN is changed, but logging in with it failed with 0x%lx: log in again", rv);
+        km_log(KM_LOG_WARN,
+               "the PIN is changed, but logging in with it failed with 0x%lx: log in again", rv);
 }
 
-CK_RV C_SetPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pOldPin, CK_ULONG ulOldLen, CK_UTF8CHAR_PTR pNewPin,
-               CK_ULONG ulNewLen)
+CK_RV C_SetPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pOldPin, CK_ULONG ulOldLen,
+               CK_UTF8CHAR_PTR pNewPin, CK_ULONG ulNewLen)
 {
     KM_SESSION(session, hSession);
     CK_USER_TYPE user = km_login_user(session->token);

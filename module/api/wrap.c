@@ -1,15 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_WrapKey, C_UnwrapKey and their authenticated twins (PKCS#11 v3.2 5.18.4 to 5.18.7). How long a wrapped secret key
- * is follows from its attributes, so the usual size query costs no round trip; for a private key a server has to look.
+ * C_WrapKey, C_UnwrapKey and their authenticated twins (PKCS#11 v3.2 5.18.4 to 5.18.7). How long a
+ * wrapped secret key is follows from its attributes, so the usual size query costs no round trip;
+ * for a private key a server has to look.
  */
 #include "module/api/guard.h"
 #include "module/core/key_creation.h"
 #include "module/core/remote.h"
 
+#include "common/crypto/symmetric.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/secret.h"
-#include "common/crypto/symmetric.h"
 #include "module/core/mechanism.h"
 
 #include <string.h>
@@ -30,6 +31,7 @@ static CK_RV set_aad(Kmw__Mechanism *param, const void *aad, CK_ULONG len)
     KM_REQUIRE(len <= AAD_MAX, CKR_DATA_LEN_RANGE);
     if (len == 0)
         return CKR_OK;
+
     free(param->aad.data);
     param->aad = (ProtobufCBinaryData){0, NULL};
     return km_param_bytes(&param->aad, aad, len) ? CKR_OK : CKR_HOST_MEMORY;
@@ -41,12 +43,13 @@ static CK_RV set_iv(struct wrap_param *w, CK_BYTE *iv, CK_ULONG len, CK_ULONG fi
 {
     KM_REQUIRE(iv && len >= 1 && len <= 128, CKR_MECHANISM_PARAM_INVALID);
     if (is_wrap && generator != CKG_NO_GENERATE) {
-        KM_REQUIRE((generator == CKG_GENERATE || generator == CKG_GENERATE_RANDOM) && fixed_bits == 0 &&
-                       (len == 12 || len == 13),
+        KM_REQUIRE((generator == CKG_GENERATE || generator == CKG_GENERATE_RANDOM) &&
+                       fixed_bits == 0 && (len == 12 || len == 13),
                    CKR_MECHANISM_PARAM_INVALID);
         w->param->makes_iv = true;
         w->iv = iv;
     }
+
     return km_param_bytes(&w->param->iv, iv, len) ? CKR_OK : CKR_HOST_MEMORY;
 }
 
@@ -60,7 +63,8 @@ static CK_RV read_gcm(const CK_GCM_WRAP_PARAMS *p, bool is_wrap, struct wrap_par
 
 static CK_RV read_ccm(const CK_CCM_WRAP_PARAMS *p, bool is_wrap, struct wrap_param *w)
 {
-    KM_REQUIRE(p->ulMACLen >= 4 && p->ulMACLen <= 16 && p->ulMACLen % 2 == 0, CKR_MECHANISM_PARAM_INVALID);
+    KM_REQUIRE(p->ulMACLen >= 4 && p->ulMACLen <= 16 && p->ulMACLen % 2 == 0,
+               CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(p->ulNonceLen >= 7 && p->ulNonceLen <= 13, CKR_MECHANISM_PARAM_INVALID);
     w->param->tag_bits = 8 * p->ulMACLen;
     KM_TRY(set_iv(w, p->pNonce, p->ulNonceLen, p->ulNonceFixedBits, p->nonceGenerator, is_wrap));
@@ -68,19 +72,24 @@ static CK_RV read_ccm(const CK_CCM_WRAP_PARAMS *p, bool is_wrap, struct wrap_par
 }
 
 /* A parameter is told by its size: the one for encrypting is as good. */
-static CK_RV read_param(const struct km_mech *mech, const CK_MECHANISM *mechanism, bool is_wrap, struct wrap_param *w)
+static CK_RV read_param(const struct km_mech *mech, const CK_MECHANISM *mechanism, bool is_wrap,
+                        struct wrap_param *w)
 {
-    bool is_gcm = mech->param == KM_MP_GCM && mechanism->ulParameterLen == sizeof(CK_GCM_WRAP_PARAMS);
-    bool is_ccm = mech->param == KM_MP_CCM && mechanism->ulParameterLen == sizeof(CK_CCM_WRAP_PARAMS);
+    bool is_gcm =
+        mech->param == KM_MP_GCM && mechanism->ulParameterLen == sizeof(CK_GCM_WRAP_PARAMS);
+    bool is_ccm =
+        mech->param == KM_MP_CCM && mechanism->ulParameterLen == sizeof(CK_CCM_WRAP_PARAMS);
 
     if (!is_gcm && !is_ccm)
         return km_mechanism_read(mech, mechanism, &w->param);
+
     KM_REQUIRE(mechanism->pParameter, CKR_MECHANISM_PARAM_INVALID);
     w->param = malloc(sizeof(*w->param));
     KM_REQUIRE(w->param, CKR_HOST_MEMORY);
     kmw__mechanism__init(w->param);
     w->param->type = mech->type;
-    return is_gcm ? read_gcm(mechanism->pParameter, is_wrap, w) : read_ccm(mechanism->pParameter, is_wrap, w);
+    return is_gcm ? read_gcm(mechanism->pParameter, is_wrap, w)
+                  : read_ccm(mechanism->pParameter, is_wrap, w);
 }
 
 static bool is_authenticating(const struct km_mech *mech)
@@ -91,14 +100,16 @@ static bool is_authenticating(const struct km_mech *mech)
 /* --- wrapping --- */
 
 /* Bytes of the wrapped key, or 0: a server has to say. */
-static size_t wrapped_len(const struct km_mech *mech, const Kmw__Mechanism *param, const struct km_view *with,
-                          const struct km_view *key)
+static size_t wrapped_len(const struct km_mech *mech, const Kmw__Mechanism *param,
+                          const struct km_view *with, const struct km_view *key)
 {
     size_t len = km_attr_ulong(key->object->attrs, key->object->n_attrs, CKA_VALUE_LEN, 0);
-    const Kmw__Attr *modulus = km_attr_find(with->object->attrs, with->object->n_attrs, CKA_MODULUS);
+    const Kmw__Attr *modulus =
+        km_attr_find(with->object->attrs, with->object->n_attrs, CKA_MODULUS);
 
     if (key->class != CKO_SECRET_KEY || len == 0)
         return 0;
+
     switch (mech->scheme) {
     case KM_MS_PKCS1:
     case KM_MS_OAEP:
@@ -122,8 +133,9 @@ static size_t wrapped_len(const struct km_mech *mech, const Kmw__Mechanism *para
     }
 }
 
-static CK_RV wrap_remote(struct km_session *session, const struct km_make_key *with, const struct km_make_key *key,
-                         struct wrap_param *w, CK_BYTE *out, CK_ULONG *out_len)
+static CK_RV wrap_remote(struct km_session *session, const struct km_make_key *with,
+                         const struct km_make_key *key, struct wrap_param *w, CK_BYTE *out,
+                         CK_ULONG *out_len)
 {
     Kmw__KeyWrap op = KMW__KEY_WRAP__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -143,16 +155,18 @@ static CK_RV wrap_remote(struct km_session *session, const struct km_make_key *w
         rv = km_hand_out(data->data + iv_len, data->len - iv_len, out, out_len);
     if (rv == CKR_OK && out && w->iv)
         memcpy(w->iv, data->data, iv_len);
+
     km_reply_free(reply);
     return rv;
 }
 
-static CK_RV wrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism, CK_OBJECT_HANDLE wrapping_handle,
-                  CK_OBJECT_HANDLE handle, bool is_authenticated, const CK_BYTE *aad, CK_ULONG aad_len, CK_BYTE *out,
-                  CK_ULONG *out_len)
+static CK_RV wrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
+                  CK_OBJECT_HANDLE wrapping_handle, CK_OBJECT_HANDLE handle, bool is_authenticated,
+                  const CK_BYTE *aad, CK_ULONG aad_len, CK_BYTE *out, CK_ULONG *out_len)
 {
     KM_SESSION(session, hSession);
-    struct km_make_key with = {0}, key = {0};
+    struct km_make_key with = {0};
+    struct km_make_key key = {0};
     struct wrap_param w = {0};
     const struct km_mech *mech = NULL;
     size_t len = 0;
@@ -165,7 +179,8 @@ static CK_RV wrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism, CK_
     if (rv == CKR_OK)
         rv = set_aad(w.param, aad, aad_len);
     if (rv == CKR_OK)
-        rv = km_make_key_init(session, wrapping_handle, CKR_WRAPPING_KEY_HANDLE_INVALID, CKA_WRAP, &with);
+        rv = km_make_key_init(session, wrapping_handle, CKR_WRAPPING_KEY_HANDLE_INVALID, CKA_WRAP,
+                              &with);
     if (rv == CKR_OK)
         rv = km_make_key_init(session, handle, CKR_KEY_HANDLE_INVALID, CKA_EXTRACTABLE, &key);
     if (rv == CKR_OK)
@@ -174,6 +189,7 @@ static CK_RV wrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism, CK_
         rv = km_hand_out(NULL, len, out, out_len);
     else if (rv == CKR_OK)
         rv = wrap_remote(session, &with, &key, &w, out, out_len);
+
     km_make_key_fini(&key);
     km_make_key_fini(&with);
     if (w.param)
@@ -184,22 +200,26 @@ static CK_RV wrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism, CK_
 CK_RV C_WrapKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hWrappingKey,
                 CK_OBJECT_HANDLE hKey, CK_BYTE_PTR pWrappedKey, CK_ULONG_PTR pulWrappedKeyLen)
 {
-    return wrap(hSession, pMechanism, hWrappingKey, hKey, false, NULL, 0, pWrappedKey, pulWrappedKeyLen);
+    return wrap(hSession, pMechanism, hWrappingKey, hKey, false, NULL, 0, pWrappedKey,
+                pulWrappedKeyLen);
 }
 
-CK_RV C_WrapKeyAuthenticated(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hWrappingKey,
-                             CK_OBJECT_HANDLE hKey, CK_BYTE_PTR pAssociatedData, CK_ULONG ulAssociatedDataLen,
+CK_RV C_WrapKeyAuthenticated(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
+                             CK_OBJECT_HANDLE hWrappingKey, CK_OBJECT_HANDLE hKey,
+                             CK_BYTE_PTR pAssociatedData, CK_ULONG ulAssociatedDataLen,
                              CK_BYTE_PTR pWrappedKey, CK_ULONG_PTR pulWrappedKeyLen)
 {
-    return wrap(hSession, pMechanism, hWrappingKey, hKey, true, pAssociatedData, ulAssociatedDataLen, pWrappedKey,
-                pulWrappedKeyLen);
+    return wrap(hSession, pMechanism, hWrappingKey, hKey, true, pAssociatedData,
+                ulAssociatedDataLen, pWrappedKey, pulWrappedKeyLen);
 }
 
 /* --- unwrapping --- */
 
-static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism, CK_OBJECT_HANDLE unwrapping_handle,
-                    const CK_BYTE *wrapped, CK_ULONG wrapped_size, const CK_ATTRIBUTE *template, CK_ULONG n,
-                    bool is_authenticated, const CK_BYTE *aad, CK_ULONG aad_len, CK_OBJECT_HANDLE *ret)
+static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
+                    CK_OBJECT_HANDLE unwrapping_handle, const CK_BYTE *wrapped,
+                    CK_ULONG wrapped_size, const CK_ATTRIBUTE *template, CK_ULONG n,
+                    bool is_authenticated, const CK_BYTE *aad, CK_ULONG aad_len,
+                    CK_OBJECT_HANDLE *ret)
 {
     KM_SESSION(session, hSession);
     struct km_make_key with = {0};
@@ -222,15 +242,18 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism, C
     if (rv == CKR_OK)
         rv = km_make_place(session, op.template_, &is_on_token);
     if (rv == CKR_OK)
-        rv = km_make_key_init(session, unwrapping_handle, CKR_UNWRAPPING_KEY_HANDLE_INVALID, CKA_UNWRAP, &with);
+        rv = km_make_key_init(session, unwrapping_handle, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
+                              CKA_UNWRAP, &with);
     if (rv == CKR_OK) {
         op.unwrapping_key = &with.key;
         op.mechanism = w.param;
         op.wrapped = km_bytes(wrapped, wrapped_size);
         request.op_case = KMW__REQUEST__OP_KEY_UNWRAP;
         request.key_unwrap = &op;
-        rv = km_make_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID, 1, &ret);
+        rv = km_make_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID, 1,
+                          &ret);
     }
+
     km_make_key_fini(&with);
     if (op.template_)
         kmw__template__free_unpacked(op.template_, NULL);
@@ -239,19 +262,21 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism, C
     return rv;
 }
 
-CK_RV C_UnwrapKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hUnwrappingKey,
-                  CK_BYTE_PTR pWrappedKey, CK_ULONG ulWrappedKeyLen, CK_ATTRIBUTE *pTemplate, CK_ULONG ulAttributeCount,
+CK_RV C_UnwrapKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
+                  CK_OBJECT_HANDLE hUnwrappingKey, CK_BYTE_PTR pWrappedKey,
+                  CK_ULONG ulWrappedKeyLen, CK_ATTRIBUTE *pTemplate, CK_ULONG ulAttributeCount,
                   CK_OBJECT_HANDLE_PTR phKey)
 {
-    return unwrap(hSession, pMechanism, hUnwrappingKey, pWrappedKey, ulWrappedKeyLen, pTemplate, ulAttributeCount,
-                  false, NULL, 0, phKey);
+    return unwrap(hSession, pMechanism, hUnwrappingKey, pWrappedKey, ulWrappedKeyLen, pTemplate,
+                  ulAttributeCount, false, NULL, 0, phKey);
 }
 
-CK_RV C_UnwrapKeyAuthenticated(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hUnwrappingKey,
-                               CK_BYTE_PTR pWrappedKey, CK_ULONG ulWrappedKeyLen, CK_ATTRIBUTE *pTemplate,
-                               CK_ULONG ulAttributeCount, CK_BYTE_PTR pAssociatedData, CK_ULONG ulAssociatedDataLen,
-                               CK_OBJECT_HANDLE_PTR phKey)
+CK_RV C_UnwrapKeyAuthenticated(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
+                               CK_OBJECT_HANDLE hUnwrappingKey, CK_BYTE_PTR pWrappedKey,
+                               CK_ULONG ulWrappedKeyLen, CK_ATTRIBUTE *pTemplate,
+                               CK_ULONG ulAttributeCount, CK_BYTE_PTR pAssociatedData,
+                               CK_ULONG ulAssociatedDataLen, CK_OBJECT_HANDLE_PTR phKey)
 {
-    return unwrap(hSession, pMechanism, hUnwrappingKey, pWrappedKey, ulWrappedKeyLen, pTemplate, ulAttributeCount, true,
-                  pAssociatedData, ulAssociatedDataLen, phKey);
+    return unwrap(hSession, pMechanism, hUnwrappingKey, pWrappedKey, ulWrappedKeyLen, pTemplate,
+                  ulAttributeCount, true, pAssociatedData, ulAssociatedDataLen, phKey);
 }

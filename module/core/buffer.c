@@ -13,6 +13,7 @@ CK_RV km_buffer_room(struct km_buffer *buffer, size_t len)
 
     if (len <= buffer->cap - buffer->len)
         return CKR_OK;
+
     while (cap < buffer->len + len)
         cap *= 2;
     grown = malloc(cap); /* no realloc: it may leave plaintext behind */
@@ -23,6 +24,7 @@ CK_RV km_buffer_room(struct km_buffer *buffer, size_t len)
         km_wipe(buffer->data, buffer->len);
         free(buffer->data);
     }
+
     buffer->data = grown;
     buffer->cap = cap;
     return CKR_OK;
@@ -36,6 +38,7 @@ CK_RV km_buffer_add(struct km_buffer *buffer, const void *data, size_t len, size
         return CKR_DATA_LEN_RANGE;
     if (km_buffer_room(buffer, len) != CKR_OK)
         return CKR_HOST_MEMORY;
+
     memcpy(buffer->data + buffer->len, data, len);
     buffer->len += len;
     return CKR_OK;
@@ -45,6 +48,7 @@ void km_buffer_drop_front(struct km_buffer *buffer, size_t len)
 {
     if (len == 0)
         return;
+
     memmove(buffer->data, buffer->data + len, buffer->len - len);
     km_wipe(buffer->data + buffer->len - len, len);
     buffer->len -= len;

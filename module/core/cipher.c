@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Streaming ciphers over self-contained requests. Invariant: op->param carries the IV for op->text's first byte, so
- * each chunk can be answered by any server. How a scheme chains is a row of a table; those that must see the whole
- * message (AEADs, whose text is not given out before the tag was checked, key wrap, RSA) wait until the end.
- * Lengths are known before anything is computed, except where padding hides them: such a result is kept when it does
- * not fit.
+ * Streaming ciphers over self-contained requests. Invariant: op->param carries the IV for
+ * op->text's first byte, so each chunk can be answered by any server. How a scheme chains is a row
+ * of a table; those that must see the whole message (AEADs, whose text is not given out before the
+ * tag was checked, key wrap, RSA) wait until the end. Lengths are known before anything is
+ * computed, except where padding hides them: such a result is kept when it does not fit.
  */
 #include "module/core/cipher.h"
 
 #include "common/crypto/symmetric.h"
-#include "module/core/bulk.h"
 #include "module/api/guard.h"
+#include "module/core/bulk.h"
 #include "module/core/local.h"
 #include "module/core/remote.h"
 
@@ -82,7 +82,8 @@ static bool is_encrypting(const struct km_operation *op)
 
 CK_RV km_cipher_len_range(const struct km_operation *op)
 {
-    return km_operation_deed(op) == KM_OP_ENCRYPT ? CKR_DATA_LEN_RANGE : CKR_ENCRYPTED_DATA_LEN_RANGE;
+    return km_operation_deed(op) == KM_OP_ENCRYPT ? CKR_DATA_LEN_RANGE
+                                                  : CKR_ENCRYPTED_DATA_LEN_RANGE;
 }
 
 size_t km_cipher_usable(const struct km_operation *op, size_t len)
@@ -111,6 +112,7 @@ static bool wrapped_len(const struct km_operation *op, size_t len, size_t *ret, 
         *ret = len - SEMIBLOCK;
         return len % SEMIBLOCK == 0 && len >= (growth == WRAPPED_ZERO ? 2 : 3) * SEMIBLOCK;
     }
+
     switch (growth) {
     case WRAPPED:
         *ret = len + SEMIBLOCK;
@@ -127,11 +129,13 @@ static bool wrapped_len(const struct km_operation *op, size_t len, size_t *ret, 
 /* AEADs: the tag is behind the text; CCM's text is as long as was announced. */
 static bool tagged_len(const struct km_operation *op, size_t len, size_t *ret)
 {
-    size_t tag = op->param->tag_bits / 8, text = is_encrypting(op) ? len : len - tag;
+    size_t tag = op->param->tag_bits / 8;
+    size_t text = is_encrypting(op) ? len : len - tag;
 
     *ret = is_encrypting(op) ? len + tag : text;
     if (!is_encrypting(op) && len < tag)
         return false;
+
     return op->mech->scheme != KM_MS_CCM || text == op->param->data_len;
 }
 
@@ -165,6 +169,7 @@ CK_RV km_cipher_last_len(const struct km_operation *op, size_t len, size_t *ret,
         is_good = is_encrypting(op) || len == *ret;
         break;
     }
+
     return is_good ? CKR_OK : km_cipher_len_range(op);
 }
 
@@ -198,15 +203,17 @@ static uint64_t chacha_counter(const struct km_operation *op)
     return n;
 }
 
-/* Whether `len` more bytes can be had without giving key stream twice: AES-CTR's counter may wrap but not come around,
- * ChaCha20's must not wrap (RFC 8439 2.4). */
+/* Whether `len` more bytes can be had without giving key stream twice: AES-CTR's counter may wrap
+ * but not come around, ChaCha20's must not wrap (RFC 8439 2.4). */
 static bool has_key_stream(const struct km_operation *op, size_t len)
 {
     unsigned bits = op->param->counter_bits;
-    uint64_t blocks = round_up(op->skip + len, stream_block(op)) / stream_block(op), limit;
+    uint64_t blocks = round_up(op->skip + len, stream_block(op)) / stream_block(op);
+    uint64_t limit;
 
     if (rule_of(op)->chain != COUNTER || len == 0)
         return true;
+
     limit = bits >= 64 ? UINT64_MAX : UINT64_C(1) << bits;
     if (op->mech->scheme == KM_MS_CHACHA20) /* from the counter that the message began with */
         limit -= (chacha_counter(op) - op->blocks) & (bits >= 64 ? UINT64_MAX : limit - 1);
@@ -215,7 +222,9 @@ static bool has_key_stream(const struct km_operation *op, size_t len)
 
 static void count_key_stream(struct km_operation *op, size_t len)
 {
-    size_t used = op->skip + len, block = stream_block(op), blocks = used / block;
+    size_t used = op->skip + len;
+    size_t block = stream_block(op);
+    size_t blocks = used / block;
     uint64_t n;
 
     op->skip = used % block;
@@ -224,6 +233,7 @@ static void count_key_stream(struct km_operation *op, size_t len)
         km_cipher_count(op->param->iv.data, op->param->counter_bits, blocks);
         return;
     }
+
     n = chacha_counter(op) + blocks;
     for (unsigned i = 0; i < op->param->counter_bits / 8; i++, n >>= 8)
         op->param->iv.data[i] = (uint8_t)n;
@@ -254,8 +264,8 @@ static void move_iv(struct km_operation *op, const uint8_t *in, const uint8_t *o
 }
 
 /* What a server, or the key's value if it is here, makes of `len` bytes; into the empty `ret`. */
-static CK_RV ask(struct km_session *session, struct km_operation *op, const uint8_t *in, size_t len, bool is_part,
-                 struct km_buffer *ret)
+static CK_RV ask(struct km_session *session, struct km_operation *op, const uint8_t *in, size_t len,
+                 bool is_part, struct km_buffer *ret)
 {
     const struct km_secret *key = NULL;
     Kmw__Reply *reply = NULL;
@@ -269,6 +279,7 @@ static CK_RV ask(struct km_session *session, struct km_operation *op, const uint
             ret->len = 0;
         return rv;
     }
+
     KM_TRY(km_remote_use(session, op, in, len, false /* digest */, is_part, NULL, 0, &reply));
     rv = km_buffer_add(ret, reply->use->data.data, reply->use->data.len, SIZE_MAX);
     km_wipe(reply->use->data.data, reply->use->data.len);
@@ -276,12 +287,13 @@ static CK_RV ask(struct km_session *session, struct km_operation *op, const uint
     return rv;
 }
 
-/* One request. A part that begins inside a block of key stream is sent behind as many zero bytes, and what they give is
- * dropped. */
-static CK_RV work_chunk(struct km_session *session, struct km_operation *op, const uint8_t *in, size_t len,
-                        bool is_part, struct km_buffer *out)
+/* One request. A part that begins inside a block of key stream is sent behind as many zero bytes,
+ * and what they give is dropped. */
+static CK_RV work_chunk(struct km_session *session, struct km_operation *op, const uint8_t *in,
+                        size_t len, bool is_part, struct km_buffer *out)
 {
-    struct km_buffer shifted = {0}, got = {0};
+    struct km_buffer shifted = {0};
+    struct km_buffer got = {0};
     size_t skip = op->skip;
     CK_RV rv = CKR_OK;
 
@@ -291,16 +303,20 @@ static CK_RV work_chunk(struct km_session *session, struct km_operation *op, con
         if (rv == CKR_OK)
             rv = km_buffer_add(&shifted, in, len, SIZE_MAX);
     }
+
     if (rv == CKR_OK)
         rv = ask(session, op, skip > 0 ? shifted.data : in, skip + len, is_part, &got);
     if (rv != CKR_OK)
         goto out;
-    /* A part gives as many bytes as it has; what a server says otherwise must not be trusted with the chain. */
+
+    /* A part gives as many bytes as it has; what a server says otherwise must not be trusted with
+     * the chain. */
     rv = CKR_DEVICE_ERROR;
     if (got.len < skip || (is_part && got.len != skip + len))
         goto out;
     if (is_part)
         move_iv(op, in, got.data + skip, len);
+
     km_buffer_drop_front(&got, skip);
     rv = CKR_OK;
     if (out->len == 0) {
@@ -310,6 +326,7 @@ static CK_RV work_chunk(struct km_session *session, struct km_operation *op, con
     } else {
         rv = km_buffer_add(out, got.data, got.len, SIZE_MAX);
     }
+
 out:
     km_buffer_free(&shifted);
     km_buffer_free(&got);
@@ -321,10 +338,10 @@ static bool are_apart(const uint8_t *a, size_t a_len, const uint8_t *b, size_t b
     return (uintptr_t)a + a_len <= (uintptr_t)b || (uintptr_t)b + b_len <= (uintptr_t)a;
 }
 
-/* From the program's memory into the program's memory, where the key's value is here and the result's length is exact:
- * `room`. `*ret_done` false: not this way. */
-static CK_RV work_straight(struct km_session *session, struct km_operation *op, const uint8_t *in, size_t len,
-                           bool is_last, uint8_t *out, size_t room, bool *ret_done)
+/* From the program's memory into the program's memory, where the key's value is here and the
+ * result's length is exact: `room`. `*ret_done` false: not this way. */
+static CK_RV work_straight(struct km_session *session, struct km_operation *op, const uint8_t *in,
+                           size_t len, bool is_last, uint8_t *out, size_t room, bool *ret_done)
 {
     enum growth growth = rule_of(op)->growth;
     const struct km_secret *key = NULL;
@@ -334,10 +351,12 @@ static CK_RV work_straight(struct km_session *session, struct km_operation *op, 
     if (len == 0 || op->skip > 0 || !are_apart(in, len, out, room) ||
         (growth != SAME && growth != TAGGED && (growth != PADDED || is_last)))
         return CKR_OK;
+
     KM_REQUIRE(has_key_stream(op, len), km_cipher_len_range(op));
     KM_TRY(km_bulk_key(session, op, len, &key));
     if (!key)
         return CKR_OK;
+
     KM_TRY(km_bulk_crypt(op, key, in, len, !is_last, out, &n));
     if (!is_last)
         move_iv(op, in, out, len);
@@ -346,59 +365,68 @@ static CK_RV work_straight(struct km_session *session, struct km_operation *op, 
 }
 
 /* Works on `len` bytes; `is_last`: nothing follows. */
-static CK_RV work(struct km_session *session, struct km_operation *op, const uint8_t *in, size_t len, bool is_last,
-                  struct km_buffer *out)
+static CK_RV work(struct km_session *session, struct km_operation *op, const uint8_t *in,
+                  size_t len, bool is_last, struct km_buffer *out)
 {
     if (op->public_key)
         return km_local_encrypt(op, in, len, out);
+
     while (!is_whole(op) && len > CHUNK) {
         KM_TRY(work_chunk(session, op, in, CHUNK, true /* part */, out));
         in += CHUNK;
         len -= CHUNK;
     }
+
     if (len == 0 && rule_of(op)->growth == SAME)
         return CKR_OK;
     return work_chunk(session, op, in, len, !is_last, out);
 }
 
-/* Everything that waits is the end of the message. Keeps the result in the operation until it fits. */
-static CK_RV finish(struct km_session *session, struct km_operation *op, const uint8_t *in, size_t len, CK_BYTE *out,
-                    CK_ULONG *out_len)
+/* Everything that waits is the end of the message. Keeps the result in the operation until it fits.
+ */
+static CK_RV finish(struct km_session *session, struct km_operation *op, const uint8_t *in,
+                    size_t len, CK_BYTE *out, CK_ULONG *out_len)
 {
     size_t bound = 0;
-    bool is_exact, is_done;
+    bool is_exact;
+    bool is_done;
 
     if (!op->has_result) {
         KM_TRY(km_cipher_last_len(op, len, &bound, &is_exact));
         if (!out || (is_exact && *out_len < bound))
             return km_hand_out(NULL, bound, out, out_len);
+
         KM_TRY(work_straight(session, op, in, len, true /* last */, out, bound, &is_done));
         if (is_done) {
             *out_len = bound;
             return CKR_OK;
         }
+
         KM_TRY(work(session, op, in, len, true /* last */, &op->result));
         op->has_result = true;
     }
+
     return km_hand_out(op->result.data, op->result.len, out, out_len);
 }
 
-CK_RV km_cipher_once(struct km_session *session, struct km_operation *op, const CK_BYTE *in, CK_ULONG in_len,
-                     CK_BYTE *out, CK_ULONG *out_len)
+CK_RV km_cipher_once(struct km_session *session, struct km_operation *op, const CK_BYTE *in,
+                     CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
 {
     CK_RV rv = CKR_OPERATION_NOT_INITIALIZED;
 
     if (op->is_multipart)
         return km_operation_settle(op, rv, false);
+
     rv = CKR_ARGUMENTS_BAD;
     if (out_len && (in || in_len == 0))
-        rv = in_len <= (is_whole(op) ? KM_BUFFERED_MAX : ONCE_MAX) ? finish(session, op, in, in_len, out, out_len)
-                                                                   : km_cipher_len_range(op);
+        rv = in_len <= (is_whole(op) ? KM_BUFFERED_MAX : ONCE_MAX)
+                 ? finish(session, op, in, in_len, out, out_len)
+                 : km_cipher_len_range(op);
     return km_operation_settle(op, rv, !out);
 }
 
-static CK_RV update(struct km_session *session, struct km_operation *op, const CK_BYTE *in, CK_ULONG in_len,
-                    CK_BYTE *out, CK_ULONG *out_len)
+static CK_RV update(struct km_session *session, struct km_operation *op, const CK_BYTE *in,
+                    CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
 {
     struct km_buffer result = {0};
     bool is_done = false;
@@ -407,10 +435,12 @@ static CK_RV update(struct km_session *session, struct km_operation *op, const C
 
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_REQUIRE_BYTES(in, in_len);
-    KM_REQUIRE(in_len <= KM_BUFFERED_MAX && op->text.len <= KM_BUFFERED_MAX + BLOCK - in_len, km_cipher_len_range(op));
+    KM_REQUIRE(in_len <= KM_BUFFERED_MAX && op->text.len <= KM_BUFFERED_MAX + BLOCK - in_len,
+               km_cipher_len_range(op));
     usable = km_cipher_usable(op, op->text.len + in_len);
     if (!out || *out_len < usable)
         return km_hand_out(NULL, usable, out, out_len);
+
     op->is_multipart = true;
     if (op->text.len == 0 && are_apart(in, in_len, out, usable))
         KM_TRY(work_straight(session, op, in, usable, false /* last */, out, usable, &is_done));
@@ -418,23 +448,26 @@ static CK_RV update(struct km_session *session, struct km_operation *op, const C
         *out_len = usable;
         return km_buffer_add(&op->text, in + usable, in_len - usable, BLOCK);
     }
+
     KM_TRY(km_buffer_add(&op->text, in, in_len, KM_BUFFERED_MAX + BLOCK));
     rv = usable > 0 ? work(session, op, op->text.data, usable, false /* last */, &result) : CKR_OK;
     if (rv == CKR_OK) {
         km_buffer_drop_front(&op->text, usable);
         rv = km_hand_out(result.data, result.len, out, out_len);
     }
+
     km_buffer_free(&result);
     return rv;
 }
 
-CK_RV km_cipher_update(struct km_session *session, struct km_operation *op, const CK_BYTE *in, CK_ULONG in_len,
-                       CK_BYTE *out, CK_ULONG *out_len)
+CK_RV km_cipher_update(struct km_session *session, struct km_operation *op, const CK_BYTE *in,
+                       CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
 {
     return km_operation_settle(op, update(session, op, in, in_len, out, out_len), true);
 }
 
-CK_RV km_cipher_final(struct km_session *session, struct km_operation *op, CK_BYTE *out, CK_ULONG *out_len)
+CK_RV km_cipher_final(struct km_session *session, struct km_operation *op, CK_BYTE *out,
+                      CK_ULONG *out_len)
 {
     CK_RV rv = CKR_ARGUMENTS_BAD;
 

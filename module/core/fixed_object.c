@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Objects without a store. Each is known by an id that is made of its class and number, so that it keeps its handle;
- * its view is all there is of it. There are no hardware features and no validations, so a search for them finds none.
- * Any thread.
+ * Objects without a store. Each is known by an id that is made of its class and number, so that it
+ * keeps its handle; its view is all there is of it. There are no hardware features and no
+ * validations, so a search for them finds none. Any thread.
  */
 #include "module/core/fixed_object.h"
 
 #include "module/api/guard.h"
-#include "module/core/supported_mechanisms.h"
 #include "module/core/session_object.h"
+#include "module/core/supported_mechanisms.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/mech.h"
@@ -29,6 +29,7 @@ static bool add(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, const void *data, s
 
     if (!attr)
         return false;
+
     kmw__attr__init(attr);
     attr->type = type;
     attr->value.data = malloc(len > 0 ? len : 1);
@@ -36,6 +37,7 @@ static bool add(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, const void *data, s
         free(attr);
         return false;
     }
+
     memcpy(attr->value.data, data, len);
     attr->value.len = len;
     object->attrs[object->n_attrs++] = attr; /* make() has room for all */
@@ -65,10 +67,12 @@ static bool describe(Kmw__Object *object, CK_OBJECT_CLASS class, CK_ULONG number
         return false;
     if (class == CKO_MECHANISM)
         return add_ulong(object, CKA_MECHANISM_TYPE, number);
+
     return add_ulong(object, CKA_PROFILE_ID, number) && add_bool(object, CKA_TOKEN, true) &&
            add_bool(object, CKA_PRIVATE, false) && add(object, CKA_LABEL, "", 0) &&
-           add(object, CKA_UNIQUE_ID, unique, (size_t)len) && add_bool(object, CKA_MODIFIABLE, false) &&
-           add_bool(object, CKA_COPYABLE, false) && add_bool(object, CKA_DESTROYABLE, false);
+           add(object, CKA_UNIQUE_ID, unique, (size_t)len) &&
+           add_bool(object, CKA_MODIFIABLE, false) && add_bool(object, CKA_COPYABLE, false) &&
+           add_bool(object, CKA_DESTROYABLE, false);
 }
 
 static Kmw__Object *make(CK_OBJECT_CLASS class, CK_ULONG number)
@@ -77,6 +81,7 @@ static Kmw__Object *make(CK_OBJECT_CLASS class, CK_ULONG number)
 
     if (!object)
         return NULL;
+
     kmw__object__init(object);
     object->version = 1;
     object->attrs = calloc(16, sizeof(Kmw__Attr *));
@@ -86,12 +91,14 @@ static Kmw__Object *make(CK_OBJECT_CLASS class, CK_ULONG number)
         kmw__object__free_unpacked(object, NULL);
         return NULL;
     }
+
     km_attr_put_u64(object->id.data, class);
     km_attr_put_u64(object->id.data + 8, number);
     return object;
 }
 
-static CK_RV find_one(struct km_token *token, struct km_find *find, CK_OBJECT_CLASS class, CK_ULONG number)
+static CK_RV find_one(struct km_token *token, struct km_find *find, CK_OBJECT_CLASS class,
+                      CK_ULONG number)
 {
     Kmw__Object *object = make(class, number);
     CK_OBJECT_HANDLE handle;
@@ -102,6 +109,7 @@ static CK_RV find_one(struct km_token *token, struct km_find *find, CK_OBJECT_CL
         kmw__object__free_unpacked(object, NULL);
         return CKR_OK;
     }
+
     view = km_view_new(object, 0);
     KM_REQUIRE(view, CKR_HOST_MEMORY);
     km_lock();
@@ -114,8 +122,8 @@ static CK_RV find_one(struct km_token *token, struct km_find *find, CK_OBJECT_CL
 
 CK_RV km_fixed_objects_find(struct km_token *token, struct km_find *find)
 {
-    CK_OBJECT_CLASS class =
-        km_attr_ulong(find->template->attrs, find->template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
+    CK_OBJECT_CLASS class = km_attr_ulong(find->template->attrs, find->template->n_attrs, CKA_CLASS,
+                                          CK_UNAVAILABLE_INFORMATION);
     CK_MECHANISM_INFO info;
     const struct km_mech *mechs;
     size_t n;
@@ -125,8 +133,10 @@ CK_RV km_fixed_objects_find(struct km_token *token, struct km_find *find)
             KM_TRY(find_one(token, find, CKO_PROFILE, profiles[i]));
     if (class != CKO_MECHANISM)
         return CKR_OK;
+
     mechs = km_mechs(&n);
     km_offers_ask(token, true);
+
     for (size_t i = 0; i < n; i++)
         if (km_offer_info(token, &mechs[i], &info) == CKR_OK)
             KM_TRY(find_one(token, find, CKO_MECHANISM, mechs[i].type));

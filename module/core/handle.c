@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The tables of handles. Sessions hang in a chain per bucket; objects in two: by handle and by (token, id), so that an
- * object that is found twice keeps its handle. A session that is open and idle, of which a program may have a hundred
- * thousand, costs no more than its entry: the state of operations is lent to it while it has some. Invariant: a handle
- * is never given twice. Everything under km_lock except what handle.h says.
+ * The tables of handles. Sessions hang in a chain per bucket; objects in two: by handle and by
+ * (token, id), so that an object that is found twice keeps its handle. A session that is open and
+ * idle, of which a program may have a hundred thousand, costs no more than its entry: the state of
+ * operations is lent to it while it has some. Invariant: a handle is never given twice. Everything
+ * under km_lock except what handle.h says.
  */
 #include "module/core/handle.h"
 
@@ -41,9 +42,11 @@ struct km_view *km_view_new(Kmw__Object *object, uint64_t token_version)
         kmw__object__free_unpacked(object, NULL);
         return NULL;
     }
+
     view->refs = 1;
     view->object = object;
-    view->class = km_attr_ulong(object->attrs, object->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
+    view->class =
+        km_attr_ulong(object->attrs, object->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
     view->key_type = km_attr_subtype(object->attrs, object->n_attrs);
     view->is_token = km_attr_bool(object->attrs, object->n_attrs, CKA_TOKEN, false);
     view->is_private = km_attr_bool(object->attrs, object->n_attrs, CKA_PRIVATE, false);
@@ -58,6 +61,7 @@ struct km_view *km_view_new_alias(Kmw__Object *object, const struct km_view *ori
 
     if (!view)
         return NULL;
+
     view->is_alias = true;
     memcpy(view->origin, origin->is_alias ? origin->origin : origin->object->id.data, KM_ID_LEN);
     return view;
@@ -74,6 +78,7 @@ void km_view_unref(struct km_view *view)
 {
     if (!view || __atomic_sub_fetch(&view->refs, 1, __ATOMIC_ACQ_REL) != 0)
         return;
+
     kmw__object__free_unpacked(view->object, NULL);
     km_secret_free(&view->value);
     free(view);
@@ -109,11 +114,15 @@ static void chain(struct km_object *object)
 /* Room for one more object. */
 static bool grow(void)
 {
-    size_t old_n = objects.n_buckets, n = old_n == 0 ? 64 : old_n * 2;
-    struct km_object **old = objects.by_handle, **by_handle, **by_id;
+    size_t old_n = objects.n_buckets;
+    size_t n = old_n == 0 ? 64 : old_n * 2;
+    struct km_object **old = objects.by_handle;
+    struct km_object **by_handle;
+    struct km_object **by_id;
 
     if (objects.n < old_n)
         return true;
+
     by_handle = calloc(n, sizeof(struct km_object *));
     by_id = calloc(n, sizeof(struct km_object *));
     if (!by_handle || !by_id) {
@@ -121,23 +130,27 @@ static bool grow(void)
         free(by_id);
         return old_n != 0; /* longer chains will do */
     }
+
     free(objects.by_id);
     objects.by_handle = by_handle;
     objects.by_id = by_id;
     objects.n_buckets = n;
+
     for (size_t i = 0; i < old_n; i++) {
         for (struct km_object *object = old[i], *next; object; object = next) {
             next = object->next_handle;
             chain(object);
         }
     }
+
     free(old);
     return true;
 }
 
 struct km_object *km_object_get(CK_OBJECT_HANDLE handle)
 {
-    struct km_object *object = objects.n_buckets == 0 ? NULL : objects.by_handle[handle_hash(handle)];
+    struct km_object *object =
+        objects.n_buckets == 0 ? NULL : objects.by_handle[handle_hash(handle)];
 
     while (object && object->handle != handle)
         object = object->next_handle;
@@ -156,13 +169,16 @@ struct km_object *km_object_by_id(const struct km_token *token, const uint8_t id
 static void forget_views(void)
 {
     for (size_t i = 0; i < objects.n_buckets; i++) {
-        for (struct km_object *object = objects.by_handle[i]; object; object = object->next_handle) {
+        for (struct km_object *object = objects.by_handle[i]; object;
+             object = object->next_handle) {
             if (object->session != 0 || !object->view)
                 continue;
+
             km_view_unref(object->view);
             object->view = NULL;
         }
     }
+
     objects.n_views = 0;
 }
 
@@ -178,21 +194,25 @@ void km_object_set_view(struct km_object *object, struct km_view *view)
         forget_views(); /* all: a walk over many objects reads each once, right after finding it */
         objects.n_views = 1;
     }
+
     object->view = km_view_ref(view);
     if (view)
         object->is_private = view->is_private;
 }
 
-CK_OBJECT_HANDLE km_object_put(struct km_token *token, CK_SESSION_HANDLE session, struct km_view *view)
+CK_OBJECT_HANDLE km_object_put(struct km_token *token, CK_SESSION_HANDLE session,
+                               struct km_view *view)
 {
     struct km_object *object = km_object_by_id(token, view->object->id.data);
 
     if (!object) {
         if (!grow())
             return CK_INVALID_HANDLE;
+
         object = calloc(1, sizeof(*object));
         if (!object)
             return CK_INVALID_HANDLE;
+
         object->handle = ++objects.last;
         object->token = token;
         object->session = session;
@@ -206,6 +226,7 @@ CK_OBJECT_HANDLE km_object_put(struct km_token *token, CK_SESSION_HANDLE session
             objects.newest = object;
         }
     }
+
     km_object_set_view(object, view);
     return object->handle;
 }
@@ -218,6 +239,7 @@ void km_object_drop(struct km_object *object)
         link = &(*link)->next_handle;
     *link = object->next_handle;
     link = &objects.by_id[id_hash(object->token, object->id)];
+
     while (*link != object)
         link = &(*link)->next_id;
     *link = object->next_id;
@@ -226,12 +248,14 @@ void km_object_drop(struct km_object *object)
         if (object->older)
             object->older->newer = object->newer;
     }
+
     objects.n--;
     km_object_set_view(object, NULL);
     free(object);
 }
 
-void km_object_drop_if(bool (*matches)(const struct km_object *object, const void *arg), const void *arg)
+void km_object_drop_if(bool (*matches)(const struct km_object *object, const void *arg),
+                       const void *arg)
 {
     for (size_t i = 0; i < objects.n_buckets; i++) {
         for (struct km_object *object = objects.by_handle[i], *next; object; object = next) {
@@ -242,8 +266,8 @@ void km_object_drop_if(bool (*matches)(const struct km_object *object, const voi
     }
 }
 
-void km_object_each_of_session(const struct km_token *token, void (*each)(struct km_object *object, void *arg),
-                               void *arg)
+void km_object_each_of_session(const struct km_token *token,
+                               void (*each)(struct km_object *object, void *arg), void *arg)
 {
     for (struct km_object *object = objects.newest; object; object = object->older)
         if (object->session != KM_SESSION_FIXED && object->token == token)
@@ -260,16 +284,21 @@ static struct km_session **bucket_of(CK_SESSION_HANDLE handle)
 /* Room for one more session. */
 static bool grow_sessions(void)
 {
-    size_t old_n = sessions.n_buckets, n = old_n == 0 ? 64 : old_n * 2;
-    struct km_session **old = sessions.buckets, **buckets;
+    size_t old_n = sessions.n_buckets;
+    size_t n = old_n == 0 ? 64 : old_n * 2;
+    struct km_session **old = sessions.buckets;
+    struct km_session **buckets;
 
     if (sessions.n < old_n)
         return true;
+
     buckets = calloc(n, sizeof(struct km_session *));
     if (!buckets)
         return old_n != 0; /* longer chains will do */
+
     sessions.buckets = buckets;
     sessions.n_buckets = n;
+
     for (size_t i = 0; i < old_n; i++) {
         for (struct km_session *session = old[i], *next; session; session = next) {
             next = session->next;
@@ -277,6 +306,7 @@ static bool grow_sessions(void)
             *bucket_of(session->handle) = session;
         }
     }
+
     free(old);
     return true;
 }
@@ -290,6 +320,7 @@ static bool equip(struct km_session *session)
         session->operations = sessions.spare[--sessions.n_spare];
         return true;
     }
+
     session->operations = calloc(KM_OPERATIONS, sizeof(struct km_operation));
     for (int i = 0; i < KM_OPERATIONS && session->operations; i++)
         session->operations[i].kind = i;
@@ -311,10 +342,12 @@ static void strip(struct km_session *session)
 
 struct km_session *km_session_new(struct km_token *token, CK_FLAGS flags)
 {
-    struct km_session *session = grow_sessions() ? calloc(1, sizeof(*session)) : NULL, **bucket;
+    struct km_session *session = grow_sessions() ? calloc(1, sizeof(*session)) : NULL;
+    struct km_session **bucket;
 
     if (!session)
         return NULL;
+
     session->handle = ++sessions.last;
     session->token = token;
     session->flags = flags;
@@ -369,6 +402,7 @@ void km_session_close(struct km_session *session)
     session->is_closed = true;
     if (session->has_objects)
         drop_of_session(session->handle);
+
     km_token_session_ended(session->token, session->flags & CKF_RW_SESSION);
     if (session->refs == 0)
         free_session(session);
@@ -395,14 +429,17 @@ CK_RV km_session_enter(CK_SESSION_HANDLE handle, struct km_session **ret)
     is_equipped = session && equip(session);
     if (is_equipped)
         session->refs++;
+
     km_unlock();
     if (!is_equipped)
         return !session ? CKR_SESSION_HANDLE_INVALID : CKR_HOST_MEMORY;
+
     km_lock_outside(&session->lock);
     session->is_busy = true;
     *ret = session;
     if (!session->is_closed)
         return CKR_OK;
+
     km_session_leave(ret);
     *ret = NULL;
     return CKR_SESSION_HANDLE_INVALID;
@@ -414,6 +451,7 @@ void km_session_leave(struct km_session **ref)
 
     if (!session)
         return;
+
     session->is_busy = false;
     pthread_mutex_unlock(&session->lock);
     km_lock();
@@ -423,6 +461,7 @@ void km_session_leave(struct km_session **ref)
         else
             strip(session);
     }
+
     km_unlock();
 }
 
@@ -435,7 +474,9 @@ void km_handles_after_fork(void)
             session->refs = 0;
             if (!session->is_busy)
                 continue;
-            /* Another thread was in the middle of it and is not in this process: nothing in there can be freed. */
+
+            /* Another thread was in the middle of it and is not in this process: nothing in there
+             * can be freed. */
             session->operations = NULL;
             session->sized = NULL;
             memset(&session->find, 0, sizeof(session->find));
@@ -485,6 +526,7 @@ CK_RV km_find_add(struct km_find *find, CK_OBJECT_HANDLE handle)
         KM_REQUIRE(grown, CKR_HOST_MEMORY);
         find->handles = grown;
     }
+
     find->handles[find->n_handles++] = handle;
     return CKR_OK;
 }

@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Computations with public data. The library context is the module's own even where OpenSSL is shared with the host, so
- * that a host whose OpenSSL loads this module as a provider cannot recurse into it. Algorithms are fetched once. No
- * state after km_local_init.
+ * Computations with public data. The library context is the module's own even where OpenSSL is
+ * shared with the host, so that a host whose OpenSSL loads this module as a provider cannot recurse
+ * into it. Algorithms are fetched once. No state after km_local_init.
  */
 #include "module/core/local.h"
 
-#include "common/pkcs11/attr.h"
 #include "common/crypto/pubkey.h"
 #include "common/crypto/signature.h"
+#include "common/pkcs11/attr.h"
 #include "module/api/guard.h"
 
 #include <openssl/ec.h>
@@ -27,12 +27,14 @@ bool km_local_init(void)
         libctx = OSSL_LIB_CTX_new();
     if (!libctx)
         return false;
+
     for (size_t i = 0; i < KM_HASHES; i++) {
         if (!hashes[i])
             hashes[i] = EVP_MD_fetch(libctx, km_hashes[i].md, NULL);
         if (!hashes[i])
             return false;
     }
+
     return true;
 }
 
@@ -53,6 +55,7 @@ const struct km_symmetric *km_local_symmetric(void)
         if (!is_open)
             km_symmetric_close(&ciphers);
     }
+
     is_ready = is_open;
     km_unlock();
     return is_ready ? &ciphers : NULL;
@@ -81,6 +84,7 @@ CK_RV km_local_digest(const char *md, EVP_MD_CTX **ret)
         EVP_MD_CTX_free(ctx);
         return CKR_FUNCTION_FAILED;
     }
+
     *ret = ctx;
     return CKR_OK;
 }
@@ -122,19 +126,23 @@ size_t km_local_block_len(const struct km_operation *op)
         const struct attrs list = {op->key->object->attrs, op->key->object->n_attrs};
         return km_pubkey_block_len(op->key->key_type, &(struct km_attr_source){get_attr, &list});
     }
+
     if (op->mech->param == KM_MP_MAC_LEN)
         return op->param->mac_len;
     if (op->mech->scheme == KM_MS_GMAC)
         return op->param->tag_bits / 8;
+
     return op->mech->md ? km_local_digest_len(op->mech->md) : 16;
 }
 
 CK_RV km_local_check_param(const struct km_operation *op)
 {
     const struct attrs list = {op->key->object->attrs, op->key->object->n_attrs};
-    const struct km_domain *domain = km_domain_of(op->key->key_type, &(struct km_attr_source){get_attr, &list});
+    const struct km_domain *domain =
+        km_domain_of(op->key->key_type, &(struct km_attr_source){get_attr, &list});
 
-    return domain ? km_signature_check_param(domain, op->mech, op->param) : CKR_KEY_TYPE_INCONSISTENT;
+    return domain ? km_signature_check_param(domain, op->mech, op->param)
+                  : CKR_KEY_TYPE_INCONSISTENT;
 }
 
 CK_RV km_local_public_key(const struct km_view *view, EVP_PKEY **ret)
@@ -153,6 +161,7 @@ CK_RV km_local_public_key_info(EVP_PKEY *key, uint8_t **ret, size_t *ret_len)
     *ret = malloc((size_t)len);
     if (*ret)
         memcpy(*ret, der, (size_t)len);
+
     OPENSSL_free(der);
     *ret_len = (size_t)len;
     return *ret ? CKR_OK : CKR_HOST_MEMORY;
@@ -196,6 +205,7 @@ static int ecdsa_to_der(const uint8_t *signature, size_t len, unsigned char **re
         r = s = NULL;
         der_len = i2d_ECDSA_SIG(sig, ret);
     }
+
     BN_free(r);
     BN_free(s);
     ECDSA_SIG_free(sig);
@@ -208,8 +218,10 @@ static CK_RV check_verify_lens(const struct km_operation *op, size_t len, size_t
 
     size_t block_len = km_local_block_len(op);
 
-    if (op->mech->scheme == KM_MS_ECDSA) /* PKCS#11 v3.2 6.3.1: r and s may be without their leading zeros */
-        KM_REQUIRE(signature_len > 0 && signature_len % 2 == 0 && signature_len <= block_len, CKR_SIGNATURE_LEN_RANGE);
+    if (op->mech->scheme ==
+        KM_MS_ECDSA) /* PKCS#11 v3.2 6.3.1: r and s may be without their leading zeros */
+        KM_REQUIRE(signature_len > 0 && signature_len % 2 == 0 && signature_len <= block_len,
+                   CKR_SIGNATURE_LEN_RANGE);
     else
         KM_REQUIRE(signature_len == block_len, CKR_SIGNATURE_LEN_RANGE);
     if (op->mech->scheme == KM_MS_RAW)
@@ -219,13 +231,15 @@ static CK_RV check_verify_lens(const struct km_operation *op, size_t len, size_t
     return CKR_OK;
 }
 
-/* For CKM_RSA_X_509: the number as long as the modulus, malloc'ed. NULL for others, whose data is what it is. */
+/* For CKM_RSA_X_509: the number as long as the modulus, malloc'ed. NULL for others, whose data is
+ * what it is. */
 static CK_RV stretch(const struct km_operation *op, const uint8_t *data, size_t len, uint8_t **ret)
 {
     size_t block_len = km_local_block_len(op);
 
     if (op->mech->scheme != KM_MS_RAW)
         return CKR_OK;
+
     KM_REQUIRE(len <= block_len, CKR_DATA_LEN_RANGE);
     *ret = calloc(1, block_len + 1);
     KM_REQUIRE(*ret, CKR_HOST_MEMORY);
@@ -234,29 +248,33 @@ static CK_RV stretch(const struct km_operation *op, const uint8_t *data, size_t 
     return CKR_OK;
 }
 
-CK_RV km_local_verify(const struct km_operation *op, const uint8_t *data, size_t len, const uint8_t *signature,
-                      size_t signature_len)
+CK_RV km_local_verify(const struct km_operation *op, const uint8_t *data, size_t len,
+                      const uint8_t *signature, size_t signature_len)
 {
     EVP_PKEY_CTX *ctx = NULL;
     unsigned char *der = NULL;
     uint8_t *number = NULL;
-    int der_len = 0, good = -1;
+    int der_len = 0;
+    int good = -1;
 
     KM_TRY(check_verify_lens(op, len, signature_len));
     if (op->mech->scheme == KM_MS_MESSAGE || op->mech->scheme == KM_MS_PREHASH)
-        return km_signature_check(libctx, op->public_key, km_domain_of_pkey(op->public_key), op->mech, op->param, data,
-                                  len, signature, signature_len);
+        return km_signature_check(libctx, op->public_key, km_domain_of_pkey(op->public_key),
+                                  op->mech, op->param, data, len, signature, signature_len);
+
     KM_TRY(stretch(op, data, len, &number));
     if (number) {
         data = number;
         len = km_local_block_len(op);
     }
+
     if (op->mech->scheme == KM_MS_ECDSA)
         der_len = ecdsa_to_der(signature, signature_len, &der);
     ctx = EVP_PKEY_CTX_new_from_pkey(libctx, op->public_key, NULL);
     if (ctx && der_len >= 0 && EVP_PKEY_verify_init(ctx) == 1 && set_padding(ctx, op))
         good = EVP_PKEY_verify(ctx, der ? der : signature, der ? (size_t)der_len : signature_len,
                                data ? data : (const uint8_t *)"", len);
+
     free(number);
     OPENSSL_free(der);
     EVP_PKEY_CTX_free(ctx);
@@ -264,7 +282,8 @@ CK_RV km_local_verify(const struct km_operation *op, const uint8_t *data, size_t
     return good == 1 ? CKR_OK : CKR_SIGNATURE_INVALID;
 }
 
-CK_RV km_local_recover(const struct km_operation *op, const uint8_t *signature, size_t len, struct km_buffer *ret)
+CK_RV km_local_recover(const struct km_operation *op, const uint8_t *signature, size_t len,
+                       struct km_buffer *ret)
 {
     EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(libctx, op->public_key, NULL);
     size_t out_len = km_local_block_len(op);
@@ -273,10 +292,12 @@ CK_RV km_local_recover(const struct km_operation *op, const uint8_t *signature, 
 
     if (!ctx || !out)
         goto out;
+
     rv = CKR_SIGNATURE_INVALID;
     if (EVP_PKEY_verify_recover_init(ctx) == 1 && set_padding(ctx, op) &&
         EVP_PKEY_verify_recover(ctx, out, &out_len, signature, len) == 1)
         rv = km_buffer_add(ret, out, out_len, SIZE_MAX);
+
 out:
     free(out);
     EVP_PKEY_CTX_free(ctx);
@@ -284,15 +305,19 @@ out:
     return rv;
 }
 
-CK_RV km_local_encrypt(const struct km_operation *op, const uint8_t *data, size_t len, struct km_buffer *ret)
+CK_RV km_local_encrypt(const struct km_operation *op, const uint8_t *data, size_t len,
+                       struct km_buffer *ret)
 {
     EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(libctx, op->public_key, NULL);
     size_t out_len = km_local_block_len(op);
-    uint8_t *out = malloc(out_len + 1), *label = NULL, *number = NULL;
+    uint8_t *out = malloc(out_len + 1);
+    uint8_t *label = NULL;
+    uint8_t *number = NULL;
     CK_RV rv = CKR_HOST_MEMORY;
 
     if (!ctx || !out)
         goto out;
+
     rv = stretch(op, data, len, &number);
     if (rv != CKR_OK)
         goto out;
@@ -300,6 +325,7 @@ CK_RV km_local_encrypt(const struct km_operation *op, const uint8_t *data, size_
         data = number;
         len = out_len;
     }
+
     rv = CKR_FUNCTION_FAILED;
     if (EVP_PKEY_encrypt_init(ctx) != 1 || !set_padding(ctx, op))
         goto out;
@@ -309,10 +335,13 @@ CK_RV km_local_encrypt(const struct km_operation *op, const uint8_t *data, size_
             goto out;
         label = NULL; /* the context's now */
     }
+
     rv = number ? CKR_DATA_INVALID /* not less than the modulus */ : CKR_DATA_LEN_RANGE;
     if (EVP_PKEY_encrypt(ctx, out, &out_len, data ? data : (const uint8_t *)"", len) != 1)
         goto out;
+
     rv = km_buffer_add(ret, out, out_len, SIZE_MAX);
+
 out:
     if (number)
         km_wipe(number, km_local_block_len(op));

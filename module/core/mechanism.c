@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A program's mechanism in wire form: one reader for each kind of parameter (enum km_mech_param), each of which checks
- * every pointer, length and value before anything is sent. No state; any thread.
+ * A program's mechanism in wire form: one reader for each kind of parameter (enum km_mech_param),
+ * each of which checks every pointer, length and value before anything is sent. No state; any
+ * thread.
  */
 #include "module/core/mechanism.h"
 
@@ -20,13 +21,15 @@
 #define AAD_MAX (1024u * 1024) /* bytes of associated data */
 
 /* Nonce and associated data of every AEAD. */
-static CK_RV read_aead(const void *nonce, CK_ULONG nonce_len, const void *aad, CK_ULONG aad_len, Kmw__Mechanism *param)
+static CK_RV read_aead(const void *nonce, CK_ULONG nonce_len, const void *aad, CK_ULONG aad_len,
+                       Kmw__Mechanism *param)
 {
     KM_REQUIRE(nonce && nonce_len >= 1 && nonce_len <= NONCE_MAX, CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(aad || aad_len == 0, CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(aad_len <= AAD_MAX, CKR_MECHANISM_PARAM_INVALID);
     if (!km_param_bytes(&param->iv, nonce, nonce_len) || !km_param_bytes(&param->aad, aad, aad_len))
         return CKR_HOST_MEMORY;
+
     return CKR_OK;
 }
 
@@ -35,7 +38,8 @@ static CK_RV read_gcm(const struct km_mech *mech, const void *p, Kmw__Mechanism 
     const CK_GCM_PARAMS *gcm = p;
 
     KM_REQUIRE(km_symmetric_is_gcm_tag(gcm->ulTagBits), CKR_MECHANISM_PARAM_INVALID);
-    KM_REQUIRE(mech->scheme != KM_MS_GMAC || gcm->ulAADLen == 0, CKR_MECHANISM_PARAM_INVALID); /* it is the data */
+    KM_REQUIRE(mech->scheme != KM_MS_GMAC || gcm->ulAADLen == 0,
+               CKR_MECHANISM_PARAM_INVALID); /* it is the data */
     KM_REQUIRE(mech->scheme != KM_MS_GMAC || gcm->ulTagBits >= 96,
                CKR_MECHANISM_PARAM_INVALID); /* nothing else protects them */
     param->tag_bits = gcm->ulTagBits;
@@ -48,27 +52,33 @@ static CK_RV read_ccm(const struct km_mech *mech, const void *p, Kmw__Mechanism 
 
     (void)mech;
     KM_REQUIRE(ccm->ulNonceLen >= 7 && ccm->ulNonceLen <= 13, CKR_MECHANISM_PARAM_INVALID);
-    KM_REQUIRE(ccm->ulMACLen >= 4 && ccm->ulMACLen <= 16 && ccm->ulMACLen % 2 == 0, CKR_MECHANISM_PARAM_INVALID);
+    KM_REQUIRE(ccm->ulMACLen >= 4 && ccm->ulMACLen <= 16 && ccm->ulMACLen % 2 == 0,
+               CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(ccm->ulDataLen <= KM_BUFFERED_MAX, CKR_MECHANISM_PARAM_INVALID);
+
     /* RFC 3610 2.1: the length is told in 15 - nonce bytes */
-    KM_REQUIRE(ccm->ulDataLen >> (8 * (15 - ccm->ulNonceLen) - 1) >> 1 == 0, CKR_MECHANISM_PARAM_INVALID);
+    KM_REQUIRE(ccm->ulDataLen >> (8 * (15 - ccm->ulNonceLen) - 1) >> 1 == 0,
+               CKR_MECHANISM_PARAM_INVALID);
     param->tag_bits = 8 * ccm->ulMACLen;
     param->data_len = ccm->ulDataLen;
     return read_aead(ccm->pNonce, ccm->ulNonceLen, ccm->pAAD, ccm->ulAADLen, param);
 }
 
-static CK_RV read_chacha20_poly1305(const struct km_mech *mech, const void *p, Kmw__Mechanism *param)
+static CK_RV read_chacha20_poly1305(const struct km_mech *mech, const void *p,
+                                    Kmw__Mechanism *param)
 {
     const CK_SALSA20_CHACHA20_POLY1305_PARAMS *chacha = p;
 
     (void)mech;
+
     /* The standard counts this nonce in bits, programs (SunPKCS11, NSS) in bytes. */
     KM_REQUIRE(chacha->ulNonceLen == 12 || chacha->ulNonceLen == 96, CKR_MECHANISM_PARAM_INVALID);
     param->tag_bits = 128;
     return read_aead(chacha->pNonce, 12, chacha->pAAD, chacha->ulAADLen, param);
 }
 
-/* OpenSSL's IV: the counter, little endian, then the nonce; 16 bytes in both forms (RFC 8439, and as published). */
+/* OpenSSL's IV: the counter, little endian, then the nonce; 16 bytes in both forms (RFC 8439, and
+ * as published). */
 static CK_RV read_chacha20(const struct km_mech *mech, const void *p, Kmw__Mechanism *param)
 {
     const CK_CHACHA20_PARAMS *chacha = p;
@@ -135,12 +145,15 @@ static CK_RV read_eddsa(const struct km_mech *mech, const void *p, Kmw__Mechanis
     KM_REQUIRE(eddsa->ulContextDataLen <= KM_CONTEXT_MAX, CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(eddsa->pContextData || eddsa->ulContextDataLen == 0, CKR_MECHANISM_PARAM_INVALID);
     param->is_prehashed = eddsa->phFlag;
-    return km_param_bytes(&param->context, eddsa->pContextData, eddsa->ulContextDataLen) ? CKR_OK : CKR_HOST_MEMORY;
+    return km_param_bytes(&param->context, eddsa->pContextData, eddsa->ulContextDataLen)
+               ? CKR_OK
+               : CKR_HOST_MEMORY;
 }
 
 static CK_RV read_context(const struct km_mech *mech, const void *p, Kmw__Mechanism *param)
 {
-    const CK_SIGN_ADDITIONAL_CONTEXT *context = p; /* CK_HASH_SIGN_ADDITIONAL_CONTEXT begins like it */
+    const CK_SIGN_ADDITIONAL_CONTEXT *context =
+        p; /* CK_HASH_SIGN_ADDITIONAL_CONTEXT begins like it */
 
     KM_REQUIRE(context->hedgeVariant <= CKH_DETERMINISTIC_REQUIRED, CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(context->ulContextLen <= KM_CONTEXT_MAX, CKR_MECHANISM_PARAM_INVALID);
@@ -148,7 +161,9 @@ static CK_RV read_context(const struct km_mech *mech, const void *p, Kmw__Mechan
     param->hedge = context->hedgeVariant;
     if (mech->param == KM_MP_HASH_CONTEXT)
         param->hash = ((const CK_HASH_SIGN_ADDITIONAL_CONTEXT *)p)->hash;
-    return km_param_bytes(&param->context, context->pContext, context->ulContextLen) ? CKR_OK : CKR_HOST_MEMORY;
+    return km_param_bytes(&param->context, context->pContext, context->ulContextLen)
+               ? CKR_OK
+               : CKR_HOST_MEMORY;
 }
 
 /* The parameter's size and its reader; a kind without a reader takes none. */
@@ -164,7 +179,8 @@ static const struct reader {
     [KM_MP_MAC_LEN] = {sizeof(CK_MAC_GENERAL_PARAMS), read_mac_len},
     [KM_MP_CCM] = {sizeof(CK_CCM_PARAMS), read_ccm},
     [KM_MP_CHACHA20] = {sizeof(CK_CHACHA20_PARAMS), read_chacha20},
-    [KM_MP_CHACHA20_POLY1305] = {sizeof(CK_SALSA20_CHACHA20_POLY1305_PARAMS), read_chacha20_poly1305},
+    [KM_MP_CHACHA20_POLY1305] = {sizeof(CK_SALSA20_CHACHA20_POLY1305_PARAMS),
+                                 read_chacha20_poly1305},
     [KM_MP_CTR] = {sizeof(CK_AES_CTR_PARAMS), read_ctr},
     [KM_MP_GCM] = {sizeof(CK_GCM_PARAMS), read_gcm},
     [KM_MP_PSS] = {sizeof(CK_RSA_PKCS_PSS_PARAMS), read_pss},
@@ -184,29 +200,35 @@ static const struct reader {
     [KM_MP_RSA_AES] = {sizeof(CK_RSA_AES_KEY_WRAP_PARAMS), km_read_rsa_aes},
 };
 
-static CK_RV read_param(const struct km_mech *mech, const CK_MECHANISM *mechanism, Kmw__Mechanism *param)
+static CK_RV read_param(const struct km_mech *mech, const CK_MECHANISM *mechanism,
+                        Kmw__Mechanism *param)
 {
     const struct reader *reader = &readers[mech->param];
+
     _Alignas(max_align_t) uint8_t aligned[PARAM_MAX]; /* a program's structure may lie anywhere */
 
     if (reader->is_optional && mechanism->ulParameterLen == 0 && !mechanism->pParameter)
         return CKR_OK;
+
     KM_REQUIRE(mechanism->ulParameterLen == reader->len, CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(mechanism->pParameter || reader->len == 0, CKR_MECHANISM_PARAM_INVALID);
     if (!reader->read)
         return CKR_OK;
+
     assert(reader->len <= sizeof(aligned));
     memcpy(aligned, mechanism->pParameter, reader->len);
     return reader->read(mech, aligned, param);
 }
 
-CK_RV km_mechanism_read(const struct km_mech *mech, const CK_MECHANISM *mechanism, Kmw__Mechanism **ret)
+CK_RV km_mechanism_read(const struct km_mech *mech, const CK_MECHANISM *mechanism,
+                        Kmw__Mechanism **ret)
 {
     Kmw__Mechanism *param = malloc(sizeof(*param));
     CK_RV rv;
 
     if (!param)
         return CKR_HOST_MEMORY;
+
     kmw__mechanism__init(param);
     param->type = mech->type;
     rv = read_param(mech, mechanism, param);

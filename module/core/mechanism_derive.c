@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Parameters of the mechanisms that make keys from keys, or from a password. Handles in them are resolved by the
- * caller, who has the session. No state; any thread.
+ * Parameters of the mechanisms that make keys from keys, or from a password. Handles in them are
+ * resolved by the caller, who has the session. No state; any thread.
  */
 #include "module/core/mechanism.h"
 
@@ -19,9 +19,11 @@ bool km_param_bytes(ProtobufCBinaryData *to, const void *data, size_t len)
 {
     if (len == 0)
         return true;
+
     to->data = malloc(len);
     if (!to->data)
         return false;
+
     memcpy(to->data, data, len);
     to->len = len;
     return true;
@@ -63,7 +65,8 @@ CK_RV km_read_hkdf(const struct km_mech *mech, const void *p, Kmw__Mechanism *pa
     param->expands = hkdf->bExpand;
     if (hkdf->bExtract && has_salt)
         KM_TRY(read_bytes(hkdf->pSalt, hkdf->ulSaltLen, DATA_MAX, &param->salt));
-    return hkdf->bExpand ? read_bytes(hkdf->pInfo, hkdf->ulInfoLen, DATA_MAX, &param->shared_data) : CKR_OK;
+    return hkdf->bExpand ? read_bytes(hkdf->pInfo, hkdf->ulInfoLen, DATA_MAX, &param->shared_data)
+                         : CKR_OK;
 }
 
 static CK_RV read_part(const CK_PRF_DATA_PARAM *from, Kmw__KdfPart *to)
@@ -94,6 +97,7 @@ static CK_RV read_part(const CK_PRF_DATA_PARAM *from, Kmw__KdfPart *to)
     default:
         return CKR_MECHANISM_PARAM_INVALID;
     }
+
     KM_REQUIRE(counter && from->ulValueLen == sizeof(*counter), CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(counter->ulWidthInBits <= 64, CKR_MECHANISM_PARAM_INVALID);
     to->bits = counter->ulWidthInBits;
@@ -106,6 +110,7 @@ static CK_RV read_parts(const CK_PRF_DATA_PARAM *parts, CK_ULONG n, Kmw__Mechani
     KM_REQUIRE(parts && n >= 1 && n <= PARTS_MAX, CKR_MECHANISM_PARAM_INVALID);
     param->parts = calloc(n, sizeof(param->parts[0]));
     KM_REQUIRE(param->parts, CKR_HOST_MEMORY);
+
     for (CK_ULONG i = 0; i < n; i++) {
         Kmw__KdfPart *part = malloc(sizeof(*part));
         KM_REQUIRE(part, CKR_HOST_MEMORY);
@@ -113,6 +118,7 @@ static CK_RV read_parts(const CK_PRF_DATA_PARAM *parts, CK_ULONG n, Kmw__Mechani
         param->parts[param->n_parts++] = part;
         KM_TRY(read_part(&parts[i], part));
     }
+
     return CKR_OK;
 }
 
@@ -135,8 +141,8 @@ CK_RV km_read_sp800_feedback(const struct km_mech *mech, const void *p, Kmw__Mec
     return read_parts(kdf->pDataParams, kdf->ulNumberOfDataParams, param);
 }
 
-/* Version 2.40 has the password's length behind a pointer, by a mistake; later versions have the length itself in the
- * same place. No pointer is that small. */
+/* Version 2.40 has the password's length behind a pointer, by a mistake; later versions have the
+ * length itself in the same place. No pointer is that small. */
 CK_RV km_read_pbkdf2(const struct km_mech *mech, const void *p, Kmw__Mechanism *param)
 {
     const CK_PKCS5_PBKD2_PARAMS2 *kdf = p;
@@ -145,7 +151,8 @@ CK_RV km_read_pbkdf2(const struct km_mech *mech, const void *p, Kmw__Mechanism *
     (void)mech;
     if (len > PASSWORD_MAX)
         len = *((const CK_PKCS5_PBKD2_PARAMS *)p)->ulPasswordLen;
-    KM_REQUIRE(kdf->saltSource == CKZ_SALT_SPECIFIED && kdf->iterations > 0, CKR_MECHANISM_PARAM_INVALID);
+    KM_REQUIRE(kdf->saltSource == CKZ_SALT_SPECIFIED && kdf->iterations > 0,
+               CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(!kdf->pPrfData && kdf->ulPrfDataLen == 0, CKR_MECHANISM_PARAM_INVALID);
     param->kdf = kdf->prf;
     param->iterations = kdf->iterations;
@@ -194,17 +201,23 @@ CK_RV km_read_oaep(const struct km_mech *mech, const void *p, Kmw__Mechanism *pa
     const CK_RSA_PKCS_OAEP_PARAMS *oaep = p;
 
     (void)mech;
-    /* pkcs11-provider 1.0 leaves both 0 when its user names no hash, meaning the defaults of RFC 8017 A.2.1. */
+
+    /* pkcs11-provider 1.0 leaves both 0 when its user names no hash, meaning the defaults of RFC
+     * 8017 A.2.1. */
     bool is_default = oaep->hashAlg == 0 && oaep->mgf == 0;
     CK_MECHANISM_TYPE hash = is_default ? CKM_SHA_1 : oaep->hashAlg;
     CK_RSA_PKCS_MGF_TYPE mgf = is_default ? CKG_MGF1_SHA1 : oaep->mgf;
+
     KM_REQUIRE(km_mech_md(hash, NULL), CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(km_mech_mgf_md(mgf, NULL), CKR_MECHANISM_PARAM_INVALID);
-    KM_REQUIRE(oaep->source == CKZ_DATA_SPECIFIED || (oaep->source == 0 && oaep->ulSourceDataLen == 0),
+    KM_REQUIRE(oaep->source == CKZ_DATA_SPECIFIED ||
+                   (oaep->source == 0 && oaep->ulSourceDataLen == 0),
                CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(oaep->pSourceData || oaep->ulSourceDataLen == 0, CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(oaep->ulSourceDataLen <= 65536, CKR_MECHANISM_PARAM_INVALID);
     param->hash = hash;
     param->mgf = mgf;
-    return km_param_bytes(&param->label, oaep->pSourceData, oaep->ulSourceDataLen) ? CKR_OK : CKR_HOST_MEMORY;
+    return km_param_bytes(&param->label, oaep->pSourceData, oaep->ulSourceDataLen)
+               ? CKR_OK
+               : CKR_HOST_MEMORY;
 }

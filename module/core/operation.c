@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * State of active operations: begun in begin.c, ended here by one rule. What is done with a message in between is in
- * sign.c, verify.c, cipher.c and digest.c. Under the session's lock.
+ * State of active operations: begun in begin.c, ended here by one rule. What is done with a message
+ * in between is in sign.c, verify.c, cipher.c and digest.c. Under the session's lock.
  */
 #include "module/core/operation.h"
 
@@ -13,11 +13,14 @@
 const struct km_operation_row km_operation_rows[KM_OPERATIONS] = {
     [KM_OP_ENCRYPT] = {CKF_ENCRYPT, CKA_ENCRYPT, CKO_PUBLIC_KEY, KM_OP_ENCRYPT},
     [KM_OP_DECRYPT] = {CKF_DECRYPT, CKA_DECRYPT, CKO_PRIVATE_KEY, KM_OP_DECRYPT},
-    [KM_OP_DIGEST] = {CKF_DIGEST, CK_UNAVAILABLE_INFORMATION, CK_UNAVAILABLE_INFORMATION, KM_OP_DIGEST},
+    [KM_OP_DIGEST] = {CKF_DIGEST, CK_UNAVAILABLE_INFORMATION, CK_UNAVAILABLE_INFORMATION,
+                      KM_OP_DIGEST},
     [KM_OP_SIGN] = {CKF_SIGN, CKA_SIGN, CKO_PRIVATE_KEY, KM_OP_SIGN},
     [KM_OP_VERIFY] = {CKF_VERIFY, CKA_VERIFY, CKO_PUBLIC_KEY, KM_OP_VERIFY},
-    [KM_OP_SIGN_RECOVER] = {CKF_SIGN_RECOVER, CKA_SIGN_RECOVER, CKO_PRIVATE_KEY, KM_OP_SIGN_RECOVER},
-    [KM_OP_VERIFY_RECOVER] = {CKF_VERIFY_RECOVER, CKA_VERIFY_RECOVER, CKO_PUBLIC_KEY, KM_OP_VERIFY_RECOVER},
+    [KM_OP_SIGN_RECOVER] = {CKF_SIGN_RECOVER, CKA_SIGN_RECOVER, CKO_PRIVATE_KEY,
+                            KM_OP_SIGN_RECOVER},
+    [KM_OP_VERIFY_RECOVER] = {CKF_VERIFY_RECOVER, CKA_VERIFY_RECOVER, CKO_PUBLIC_KEY,
+                              KM_OP_VERIFY_RECOVER},
     [KM_OP_MESSAGE_ENCRYPT] = {CKF_MESSAGE_ENCRYPT, CKA_ENCRYPT, CKO_PUBLIC_KEY, KM_OP_ENCRYPT},
     [KM_OP_MESSAGE_DECRYPT] = {CKF_MESSAGE_DECRYPT, CKA_DECRYPT, CKO_PRIVATE_KEY, KM_OP_DECRYPT},
     [KM_OP_MESSAGE_SIGN] = {CKF_MESSAGE_SIGN, CKA_SIGN, CKO_PRIVATE_KEY, KM_OP_SIGN},
@@ -83,6 +86,7 @@ CK_RV km_message_add(struct km_operation *op, const uint8_t *data, size_t len)
         return km_buffer_add(&op->text, data, len, KM_BUFFERED_MAX);
     if (len > 0 && EVP_DigestUpdate(op->digest, data, len) != 1)
         return CKR_FUNCTION_FAILED;
+
     return CKR_OK;
 }
 
@@ -103,10 +107,12 @@ CK_RV km_message_reset(struct km_operation *op)
     op->has_pin = op->is_multipart = op->is_in_message = false;
     if (op->digest && EVP_DigestInit_ex2(op->digest, NULL, NULL) != 1)
         return CKR_FUNCTION_FAILED;
+
     return CKR_OK;
 }
 
-CK_RV km_message_finish(struct km_operation *op, uint8_t *hash, const uint8_t **ret, size_t *ret_len)
+CK_RV km_message_finish(struct km_operation *op, uint8_t *hash, const uint8_t **ret,
+                        size_t *ret_len)
 {
     unsigned len = 0;
 
@@ -115,8 +121,10 @@ CK_RV km_message_finish(struct km_operation *op, uint8_t *hash, const uint8_t **
         *ret_len = op->text.len;
         return CKR_OK;
     }
+
     if (EVP_DigestFinal_ex(op->digest, hash, &len) != 1)
         return CKR_FUNCTION_FAILED;
+
     *ret = hash;
     *ret_len = len;
     return CKR_OK;

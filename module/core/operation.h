@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Active operations: what C_xxxInit decided and what C_xxxUpdate left behind. An operation belongs to its session and
- * is used under the session's lock. Every error but CKR_BUFFER_TOO_SMALL ends it; a size query and CKR_BUFFER_TOO_SMALL
- * do not (PKCS#11 v2.40 5.2).
+ * Active operations: what C_xxxInit decided and what C_xxxUpdate left behind. An operation belongs
+ * to its session and is used under the session's lock. Every error but CKR_BUFFER_TOO_SMALL ends
+ * it; a size query and CKR_BUFFER_TOO_SMALL do not (PKCS#11 v2.40 5.2).
  */
 #ifndef KM_MODULE_CORE_OPERATION_H
 #define KM_MODULE_CORE_OPERATION_H
@@ -50,8 +50,8 @@ struct km_session;
 
 struct km_operation {
     bool is_active;
-    bool is_multipart;       /* an Update came */
-    bool has_result;         /* `result` did not fit the program's buffer and waits for the next call */
+    bool is_multipart; /* an Update came */
+    bool has_result;   /* `result` did not fit the program's buffer and waits for the next call */
     bool needs_pin, has_pin; /* CKA_ALWAYS_AUTHENTICATE */
     bool has_signature;      /* verifying: `signature` came first */
     bool is_unsaveable;      /* digests: the message is too long, or holds a key */
@@ -73,21 +73,24 @@ struct km_operation {
     uint64_t pin_generation; /* which PIN it was when C_Login found it right */
 };
 
-/* C_xxxInit: checks mechanism, key (digests have none) and parameter, and makes the operation active. `mechanism` NULL
- * ends one instead (PKCS#11 v3.0), and is CKR_ARGUMENTS_BAD where there is none. */
-CK_RV km_operation_begin(struct km_session *session, enum km_operation_kind kind, const CK_MECHANISM *mechanism,
-                         CK_OBJECT_HANDLE key);
+/* C_xxxInit: checks mechanism, key (digests have none) and parameter, and makes the operation
+ * active. `mechanism` NULL ends one instead (PKCS#11 v3.0), and is CKR_ARGUMENTS_BAD where there is
+ * none. */
+CK_RV km_operation_begin(struct km_session *session, enum km_operation_kind kind,
+                         const CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key);
 
 /* Encrypting, decrypting, signing or verifying, of one message or of many. */
 enum km_operation_kind km_operation_deed(const struct km_operation *op);
 
-/* The end of each call in an operation: ends it unless `rv` or a size query says that it goes on. Returns `rv`. */
+/* The end of each call in an operation: ends it unless `rv` or a size query says that it goes on.
+ * Returns `rv`. */
 CK_RV km_operation_settle(struct km_operation *op, CK_RV rv, bool goes_on);
 void km_operation_end(struct km_operation *op);
 /* Ends those that the flags name (CKF_ENCRYPT, CKF_MESSAGE_SIGN, ...). */
 void km_operation_cancel(struct km_session *session, CK_FLAGS flags);
 
-/* Hands out `data` by the rules of the standard's section 5.2; `out` NULL: only the length. CKR_BUFFER_TOO_SMALL sets
+/* Hands out `data` by the rules of the standard's section 5.2; `out` NULL: only the length.
+ * CKR_BUFFER_TOO_SMALL sets
  * `*out_len` too. */
 CK_RV km_hand_out(const uint8_t *data, size_t len, CK_BYTE *out, CK_ULONG *out_len);
 
@@ -99,16 +102,18 @@ CK_RV km_message_reset(struct km_operation *op);
 
 /* Message bytes into the hash, or into `text` where the message travels whole. */
 CK_RV km_message_add(struct km_operation *op, const uint8_t *data, size_t len);
-/* What the key is applied to: the finished hash, or the text. `hash` has EVP_MAX_MD_SIZE bytes; `*ret` points there or
- * into the operation. */
-CK_RV km_message_finish(struct km_operation *op, uint8_t *hash, const uint8_t **ret, size_t *ret_len);
+/* What the key is applied to: the finished hash, or the text. `hash` has EVP_MAX_MD_SIZE bytes;
+ * `*ret` points there or into the operation. */
+CK_RV km_message_finish(struct km_operation *op, uint8_t *hash, const uint8_t **ret,
+                        size_t *ret_len);
 
-/* A program's mechanism with parameter in wire form. CKR_MECHANISM_PARAM_INVALID, CKR_HOST_MEMORY. Freed with
- * kmw__mechanism__free_unpacked. */
-CK_RV km_mechanism_read(const struct km_mech *mech, const CK_MECHANISM *mechanism, Kmw__Mechanism **ret);
+/* A program's mechanism with parameter in wire form. CKR_MECHANISM_PARAM_INVALID, CKR_HOST_MEMORY.
+ * Freed with kmw__mechanism__free_unpacked. */
+CK_RV km_mechanism_read(const struct km_mech *mech, const CK_MECHANISM *mechanism,
+                        Kmw__Mechanism **ret);
 
-/* C_MessageEncryptInit's and C_MessageDecryptInit's mechanism: CKR_MECHANISM_INVALID where it takes no parameter with
- * each message, CKR_MECHANISM_PARAM_INVALID. */
+/* C_MessageEncryptInit's and C_MessageDecryptInit's mechanism: CKR_MECHANISM_INVALID where it takes
+ * no parameter with each message, CKR_MECHANISM_PARAM_INVALID. */
 CK_RV km_message_param_check(const CK_MECHANISM *mechanism);
 
 #endif

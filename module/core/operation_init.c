@@ -9,25 +9,28 @@
 #include "common/util/log.h"
 #include "module/api/guard.h"
 #include "module/core/local.h"
-#include "module/core/supported_mechanisms.h"
 #include "module/core/remote.h"
+#include "module/core/supported_mechanisms.h"
 
 #include <time.h>
 
 static bool is_mechanism_allowed(const struct km_view *key, CK_MECHANISM_TYPE type)
 {
-    const Kmw__Attr *allowed = km_attr_find(key->object->attrs, key->object->n_attrs, CKA_ALLOWED_MECHANISMS);
+    const Kmw__Attr *allowed =
+        km_attr_find(key->object->attrs, key->object->n_attrs, CKA_ALLOWED_MECHANISMS);
 
     return km_attr_allows(allowed ? &allowed->value : NULL, type);
 }
 
-static CK_RV check_key(const struct km_operation_row *row, const struct km_mech *mech, const struct km_view *key)
+static CK_RV check_key(const struct km_operation_row *row, const struct km_mech *mech,
+                       const struct km_view *key)
 {
     Kmw__Attr **attrs = key->object->attrs;
     size_t n = key->object->n_attrs;
     bool is_pair = km_key_type_is_pair(mech->key_type);
 
-    KM_REQUIRE(key->class == CKO_PUBLIC_KEY || key->class == CKO_PRIVATE_KEY || key->class == CKO_SECRET_KEY,
+    KM_REQUIRE(key->class == CKO_PUBLIC_KEY || key->class == CKO_PRIVATE_KEY ||
+                   key->class == CKO_SECRET_KEY,
                CKR_KEY_HANDLE_INVALID);
     KM_REQUIRE(km_mech_takes(mech, key->key_type), CKR_KEY_TYPE_INCONSISTENT);
     KM_REQUIRE(!is_pair || key->class == row->half, CKR_KEY_TYPE_INCONSISTENT);
@@ -48,15 +51,16 @@ static bool is_in_time(const struct km_view *key, enum km_operation_kind kind)
 {
     bool makes_new = kind == KM_OP_ENCRYPT || kind == KM_OP_SIGN;
 
-    return km_attr_is_within(date_of(key, CKA_START_DATE), date_of(key, CKA_END_DATE), (uint64_t)time(NULL) * 1000,
-                             makes_new);
+    return km_attr_is_within(date_of(key, CKA_START_DATE), date_of(key, CKA_END_DATE),
+                             (uint64_t)time(NULL) * 1000, makes_new);
 }
 
-/* The key's state (SP 800-57 part 1, 7), where no server looks at it; what is known of it is a second old at most. */
+/* The key's state (SP 800-57 part 1, 7), where no server looks at it; what is known of it is a
+ * second old at most. */
 static CK_RV check_state(const struct km_view *key, enum km_operation_kind kind)
 {
-    bool may_do =
-        key->object->state == KMW__KEY_STATE__KEY_ACTIVE || (key->object->may_process && kind == KM_OP_VERIFY);
+    bool may_do = key->object->state == KMW__KEY_STATE__KEY_ACTIVE ||
+                  (key->object->may_process && kind == KM_OP_VERIFY);
 
     if (!may_do)
         km_log(KM_LOG_WARN, "the key is %s",
@@ -78,27 +82,31 @@ static CK_RV prepare_param(struct km_operation *op, const CK_MECHANISM *mechanis
     return km_mechanism_read(op->mech, mechanism, &op->param);
 }
 
-static CK_RV prepare(struct km_session *session, struct km_operation *op, const CK_MECHANISM *mechanism,
-                     CK_OBJECT_HANDLE handle)
+static CK_RV prepare(struct km_session *session, struct km_operation *op,
+                     const CK_MECHANISM *mechanism, CK_OBJECT_HANDLE handle)
 {
     const struct km_operation_row *row = &km_operation_rows[op->kind];
     CK_MECHANISM_INFO info;
-    bool is_local, is_signature = row->deed == KM_OP_SIGN || row->deed == KM_OP_VERIFY;
+    bool is_local;
+    bool is_signature = row->deed == KM_OP_SIGN || row->deed == KM_OP_VERIFY;
     CK_RV rv;
 
     op->mech = km_mech(mechanism->mechanism);
     KM_REQUIRE(op->mech && (op->mech->flags & row->flag), CKR_MECHANISM_INVALID);
     if (op->kind == KM_OP_DIGEST)
         return prepare_digest(op, mechanism);
+
     is_local = km_local_computes(op->mech, row->deed);
-    KM_REQUIRE(is_local || (km_offer_info(NULL, op->mech, &info) == CKR_OK && (info.flags & row->flag)),
+    KM_REQUIRE(is_local ||
+                   (km_offer_info(NULL, op->mech, &info) == CKR_OK && (info.flags & row->flag)),
                CKR_MECHANISM_INVALID);
     rv = km_remote_view(session, handle, !is_local, &op->key);
     KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID);
     KM_TRY(rv);
     KM_TRY(check_key(row, op->mech, op->key));
     KM_TRY(prepare_param(op, mechanism));
-    op->needs_pin = km_attr_bool(op->key->object->attrs, op->key->object->n_attrs, CKA_ALWAYS_AUTHENTICATE, false);
+    op->needs_pin = km_attr_bool(op->key->object->attrs, op->key->object->n_attrs,
+                                 CKA_ALWAYS_AUTHENTICATE, false);
     KM_REQUIRE(!is_local || is_in_time(op->key, row->deed), CKR_KEY_FUNCTION_NOT_PERMITTED);
     if (is_local)
         KM_TRY(check_state(op->key, row->deed));
@@ -111,17 +119,19 @@ static CK_RV prepare(struct km_session *session, struct km_operation *op, const 
     return CKR_OK;
 }
 
-CK_RV km_operation_begin(struct km_session *session, enum km_operation_kind kind, const CK_MECHANISM *mechanism,
-                         CK_OBJECT_HANDLE key)
+CK_RV km_operation_begin(struct km_session *session, enum km_operation_kind kind,
+                         const CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key)
 {
     struct km_operation *op = &session->operations[kind];
     CK_RV rv;
 
     if (!mechanism) {
-        KM_REQUIRE(op->is_active, CKR_ARGUMENTS_BAD); /* as before v3.0, where it never meant anything */
+        KM_REQUIRE(op->is_active,
+                   CKR_ARGUMENTS_BAD); /* as before v3.0, where it never meant anything */
         km_operation_end(op);
         return CKR_OK;
     }
+
     KM_REQUIRE(!op->is_active, CKR_OPERATION_ACTIVE);
     rv = prepare(session, op, mechanism, key);
     if (rv == CKR_OK)

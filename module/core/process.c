@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Process state. A fork happens only while no thread is inside the module but those that wait for a socket or for each
- * other (forks.h), so a child inherits consistent tables and free locks, and goes on with a copy. A child of a clone
- * without handlers is noticed by its pid all the same. Invariant: who waits for a lock that may be held during a round
- * trip (a session's, `starting`, `listing`) waits outside. No thread of its own.
+ * Process state. A fork happens only while no thread is inside the module but those that wait for a
+ * socket or for each other (forks.h), so a child inherits consistent tables and free locks, and
+ * goes on with a copy. A child of a clone without handlers is noticed by its pid all the same.
+ * Invariant: who waits for a lock that may be held during a round trip (a session's, `starting`,
+ * `listing`) waits outside. No thread of its own.
  */
 #include "config.h"
 
@@ -14,8 +15,8 @@
 #include "common/util/log.h"
 #include "module/core/handle.h"
 #include "module/core/local.h"
-#include "module/core/supported_mechanisms.h"
 #include "module/core/remote.h"
+#include "module/core/supported_mechanisms.h"
 
 #include <openssl/crypto.h>
 #include <openssl/ssl.h>
@@ -34,12 +35,14 @@
 struct km_process km_process = {.listed_ms = INT64_MIN};
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-static pthread_mutex_t starting = PTHREAD_MUTEX_INITIALIZER; /* one thread initialises or finalises */
-static pthread_mutex_t listing = PTHREAD_MUTEX_INITIALIZER;  /* one thread fetches the list of tokens */
-static atomic_int pid_seen;                                  /* whose state this is; 0: nobody's yet */
-static atomic_bool is_started;                               /* changed under `starting` */
-static atomic_uint_fast64_t n_starts;                        /* likewise */
-static struct {                                              /* for who waits for the end */
+static pthread_mutex_t starting =
+    PTHREAD_MUTEX_INITIALIZER; /* one thread initialises or finalises */
+static pthread_mutex_t listing =
+    PTHREAD_MUTEX_INITIALIZER;        /* one thread fetches the list of tokens */
+static atomic_int pid_seen;           /* whose state this is; 0: nobody's yet */
+static atomic_bool is_started;        /* changed under `starting` */
+static atomic_uint_fast64_t n_starts; /* likewise */
+static struct {                       /* for who waits for the end */
     pthread_mutex_t lock;
     pthread_cond_t over;
 } waiting = {PTHREAD_MUTEX_INITIALIZER, PTHREAD_COND_INITIALIZER};
@@ -56,7 +59,8 @@ void km_unlock(void)
     pthread_mutex_unlock(&lock);
 }
 
-/* The first call in a child. Its other threads, if it has any already, wait until the locks are made anew. */
+/* The first call in a child. Its other threads, if it has any already, wait until the locks are
+ * made anew. */
 static void adopt(int from, int pid)
 {
     if (!atomic_compare_exchange_strong(&pid_seen, &from, ADOPTING)) {
@@ -64,6 +68,7 @@ static void adopt(int from, int pid)
             sched_yield();
         return;
     }
+
     if (from != 0) {
         km_forks_reset();
         lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
@@ -75,12 +80,14 @@ static void adopt(int from, int pid)
         km_handles_after_fork();
         km_remote_after_fork();
     }
+
     atomic_store(&pid_seen, pid);
 }
 
 static void notice_fork(void)
 {
-    int pid = km_forks_pid(), seen;
+    int pid = km_forks_pid();
+    int seen;
 
     while ((seen = atomic_load(&pid_seen)) != pid) {
         if (seen == ADOPTING)
@@ -95,6 +102,7 @@ CK_RV km_process_enter(bool *ret_is_inside)
     notice_fork();
     if (!is_started)
         return CKR_CRYPTOKI_NOT_INITIALIZED;
+
     km_forks_enter();
     *ret_is_inside = true;
     return CKR_OK;
@@ -110,13 +118,14 @@ void km_lock_outside(pthread_mutex_t *mutex)
 {
     if (pthread_mutex_trylock(mutex) == 0)
         return;
+
     km_forks_wait();
     pthread_mutex_lock(mutex);
     km_forks_resume();
 }
 
-/* Once per process image: OpenSSL is told to leave the host's exit and configuration alone, and the configuration is
- * read. */
+/* Once per process image: OpenSSL is told to leave the host's exit and configuration alone, and the
+ * configuration is read. */
 static CK_RV prepare(void)
 {
     struct km_client_conf conf;
@@ -125,33 +134,41 @@ static CK_RV prepare(void)
     enum km_err err;
 
     if (!is_prepared) {
-        if (!OPENSSL_init_ssl(OPENSSL_INIT_NO_ATEXIT | OPENSSL_INIT_NO_LOAD_CONFIG, NULL) || !km_local_init())
+        if (!OPENSSL_init_ssl(OPENSSL_INIT_NO_ATEXIT | OPENSSL_INIT_NO_LOAD_CONFIG, NULL) ||
+            !km_local_init())
             return CKR_HOST_MEMORY;
         if (pthread_atfork(km_forks_hold, km_forks_release, notice_fork) != 0)
             return CKR_HOST_MEMORY;
         is_prepared = true;
     }
+
     if (km_process.client)
         return CKR_OK;
     if (!path || path[0] == '\0')
         path = CONF_DEFAULT;
+
     err = km_log_open(LOG_NAME, "stderr", KM_LOG_WARN);
     if (err != KM_OK)
         goto out;
+
     err = km_client_conf_read(path, &conf, &error);
     if (err != KM_OK)
         goto out;
     if (conf.sha1_signatures)
         km_mech_allow_sha1_signatures();
+
     err = km_log_open(LOG_NAME, conf.log ? conf.log : "stderr", conf.log_level);
     if (err == KM_OK)
         err = km_client_new(&conf, &km_process.client, &error);
     if (err != KM_OK)
         km_client_conf_fini(&conf);
+
 out:
     if (err == KM_OK)
         return CKR_OK;
-    km_log(KM_LOG_ERROR, "C_Initialize: %s", error.reason[0] != '\0' ? error.reason : km_err_text(err));
+
+    km_log(KM_LOG_ERROR, "C_Initialize: %s",
+           error.reason[0] != '\0' ? error.reason : km_err_text(err));
     return err == KM_ERR_NOMEM ? CKR_HOST_MEMORY : CKR_GENERAL_ERROR;
 }
 
@@ -197,9 +214,11 @@ static CK_RV start(void)
 
     if (is_started && !is_inherited)
         return CKR_CRYPTOKI_ALREADY_INITIALIZED;
+
     rv = prepare();
     if (rv != CKR_OK)
         return rv;
+
     km_lock();
     forget_events();
     forget_sessions(); /* a child that initialises wants to begin anew */
@@ -224,6 +243,7 @@ static CK_RV stop(void)
 {
     if (!is_started)
         return CKR_CRYPTOKI_NOT_INITIALIZED;
+
     pthread_mutex_lock(&waiting.lock);
     is_started = false;
     pthread_cond_broadcast(&waiting.over);
@@ -258,7 +278,9 @@ void km_process_wait(uint64_t start, unsigned ms)
 
     km_forks_wait();
     pthread_mutex_lock(&waiting.lock);
-    while (km_process_started() == start && pthread_cond_timedwait(&waiting.over, &waiting.lock, &until) == 0)
+
+    while (km_process_started() == start &&
+           pthread_cond_timedwait(&waiting.over, &waiting.lock, &until) == 0)
         ;
     pthread_mutex_unlock(&waiting.lock);
     km_forks_resume();
@@ -289,6 +311,7 @@ CK_RV km_login_set(struct km_token *token, CK_USER_TYPE user, const Kmw__LoginRe
 
     if (!ticket)
         return CKR_HOST_MEMORY;
+
     memcpy(ticket, reply->ticket.data, reply->ticket.len);
     km_login_drop(token);
     token->login = (struct km_login){
@@ -312,7 +335,8 @@ void km_token_session_ended(struct km_token *token, bool is_read_write)
 
 static int compare_tokens(const void *a, const void *b)
 {
-    const struct km_token *x = *(struct km_token *const *)a, *y = *(struct km_token *const *)b;
+    const struct km_token *x = *(struct km_token *const *)a;
+    const struct km_token *y = *(struct km_token *const *)b;
 
     if (x->is_free != y->is_free)
         return x->is_free ? 1 : -1;
@@ -330,24 +354,29 @@ static struct km_token *find_slot(CK_SLOT_ID slot)
 /* The entry for `slot`, made if there is none. */
 static struct km_token *put_slot(CK_SLOT_ID slot)
 {
-    struct km_token *token = find_slot(slot), **grown;
+    struct km_token *token = find_slot(slot);
+    struct km_token **grown;
 
     if (token)
         return token;
+
     grown = reallocarray(km_process.tokens, km_process.n_tokens + 1, sizeof(struct km_token *));
     if (!grown)
         return NULL;
+
     km_process.tokens = grown;
     token = calloc(1, sizeof(*token));
     if (!token)
         return NULL;
+
     token->slot = slot;
     token->login.user = KM_LOGIN_NONE;
     km_process.tokens[km_process.n_tokens++] = token;
     return token;
 }
 
-/* Marks the tokens that came or went; `was_known`: there was a list before. A slot is there as long as its token. */
+/* Marks the tokens that came or went; `was_known`: there was a list before. A slot is there as long
+ * as its token. */
 static void mark_events(bool was_known)
 {
     for (size_t i = 0; i < km_process.n_tokens && was_known; i++) {
@@ -355,8 +384,10 @@ static void mark_events(bool was_known)
         bool is_there = token->is_listed && !token->is_free;
         token->has_event |= is_there != token->was_there;
     }
+
     for (size_t i = 0; i < km_process.n_tokens; i++)
-        km_process.tokens[i]->was_there = km_process.tokens[i]->is_listed && !km_process.tokens[i]->is_free;
+        km_process.tokens[i]->was_there =
+            km_process.tokens[i]->is_listed && !km_process.tokens[i]->is_free;
 }
 
 /* Takes over what a server said about its tokens. Under `lock`. */
@@ -368,28 +399,35 @@ static CK_RV merge(Kmw__TokenListReply *list)
     for (size_t i = 0; i < list->n_tokens; i++)
         if (list->tokens[i]->id.len != KM_ID_LEN)
             return CKR_DEVICE_ERROR;
+
     for (size_t i = 0; i < km_process.n_tokens; i++)
         km_process.tokens[i]->is_listed = false;
+
     for (size_t i = 0; i < list->n_tokens; i++) {
         Kmw__TokenInfo *info = list->tokens[i];
         token = put_slot(info->slot);
         if (!token)
             return CKR_HOST_MEMORY;
+
         memcpy(token->id, info->id.data, KM_ID_LEN);
         token->is_free = false;
         token->is_listed = true;
         if (token->info)
             kmw__token_info__free_unpacked(token->info, NULL);
+
         token->info = info;
         list->tokens[i] = NULL; /* taken; protobuf-c frees NULL entries gladly */
     }
+
     if (list->free_slot != 0) {
         token = put_slot(list->free_slot);
         if (!token)
             return CKR_HOST_MEMORY;
+
         token->is_free = !token->info;
         token->is_listed = true;
     }
+
     qsort(km_process.tokens, km_process.n_tokens, sizeof(struct km_token *), compare_tokens);
     km_process.listed_ms = km_boot_ms();
     mark_events(was_known);
@@ -421,8 +459,10 @@ CK_RV km_token_refresh(int64_t age_ms)
             rv = merge(reply->token_list);
             km_unlock();
         }
+
         km_reply_free(reply);
     }
+
     pthread_mutex_unlock(&listing);
     return rv;
 }
@@ -440,12 +480,15 @@ CK_RV km_token_get(CK_SLOT_ID slot, struct km_token **ret)
         CK_RV rv = km_token_refresh(0);
         if (rv != CKR_OK && !token)
             return rv;
+
         km_lock();
         token = find_slot(slot);
         km_unlock();
     }
+
     if (!token)
         return CKR_SLOT_ID_INVALID;
+
     *ret = token;
     return CKR_OK;
 }

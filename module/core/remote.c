@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Requests and what comes back. Invariant of changes: a number is used for one request only, and `acked` passes it when
- * its caller has got an answer or given up, so a server keeps at most a window of results for this process. Any thread;
- * waits without km_lock.
+ * Requests and what comes back. Invariant of changes: a number is used for one request only, and
+ * `acked` passes it when its caller has got an answer or given up, so a server keeps at most a
+ * window of results for this process. Any thread; waits without km_lock.
  */
 #include "module/core/remote.h"
 
@@ -64,14 +64,16 @@ Kmw__Key km_remote_key(const struct km_view *view)
 static enum km_log_level level_of(CK_RV rv, bool is_change)
 {
     switch (rv) {
-    case CKR_FUNCTION_REJECTED: /* a certificate of another role; in a change, a session that a new one replaces */
+    case CKR_FUNCTION_REJECTED: /* a certificate of another role; in a change, a session that a new
+                                   one replaces */
         return is_change ? KM_LOG_INFO : KM_LOG_WARN;
     case CKR_DEVICE_ERROR:
     case CKR_DEVICE_MEMORY:
     case CKR_FUNCTION_FAILED:
     case CKR_GENERAL_ERROR:
     case CKR_ACTION_PROHIBITED:
-    case CKR_KEY_FUNCTION_NOT_PERMITTED: /* the module looks at attributes itself: this is dates and states */
+    case CKR_KEY_FUNCTION_NOT_PERMITTED: /* the module looks at attributes itself: this is dates and
+                                            states */
     case CKR_PIN_LOCKED:
         return KM_LOG_WARN;
     default:
@@ -79,12 +81,13 @@ static enum km_log_level level_of(CK_RV rv, bool is_change)
     }
 }
 
-/* Token versions repeat after a restore. An offset per history keeps objects that were cached before it
- * from passing as current. */
+/* Token versions repeat after a restore. An offset per history keeps objects that were cached
+ * before it from passing as current. */
 static void note_version(struct km_token *token, Kmw__Reply *reply)
 {
     if (!token || reply->token_version == 0)
         return;
+
     reply->token_version += reply->history / 2;
 
     km_lock();
@@ -93,19 +96,21 @@ static void note_version(struct km_token *token, Kmw__Reply *reply)
         token->version = reply->token_version;
         token->version_ms = km_boot_ms();
     }
+
     km_unlock();
 }
 
-/* A server that is not ours to trust may say what it likes; the program gets what the standard has, and nothing about
- * its own buffers. */
+/* A server that is not ours to trust may say what it likes; the program gets what the standard has,
+ * and nothing about its own buffers. */
 static CK_RV sane_rv(CK_RV rv)
 {
-    return rv > CKR_PARAMETER_SET_NOT_SUPPORTED || rv == CKR_BUFFER_TOO_SMALL ? CKR_DEVICE_ERROR : rv;
+    return rv > CKR_PARAMETER_SET_NOT_SUPPORTED || rv == CKR_BUFFER_TOO_SMALL ? CKR_DEVICE_ERROR
+                                                                              : rv;
 }
 
 /* Sends a complete request. */
-static CK_RV send_request(struct km_token *token, Kmw__Request *request, Kmw__Reply__ResultCase expected,
-                          Kmw__Reply **ret)
+static CK_RV send_request(struct km_token *token, Kmw__Request *request,
+                          Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
     Kmw__Reply *reply = NULL;
     enum km_err err = km_client_call(km_process.client, request, true /* retryable */, &reply);
@@ -113,14 +118,17 @@ static CK_RV send_request(struct km_token *token, Kmw__Request *request, Kmw__Re
 
     if (err != KM_OK)
         return km_err_rv(err); /* the client has logged why */
+
     note_version(token, reply);
     rv = sane_rv(reply->rv);
     if (rv != CKR_OK && reply->reason && reply->reason[0] != '\0')
         km_log(level_of(rv, request->change != NULL), "refused with 0x%lx: %s", rv, reply->reason);
     if (rv == CKR_OK && expected != KMW__REPLY__RESULT__NOT_SET && reply->result_case != expected) {
-        km_log(KM_LOG_ERROR, "a server answered with result %d instead of %d", (int)reply->result_case, (int)expected);
+        km_log(KM_LOG_ERROR, "a server answered with result %d instead of %d",
+               (int)reply->result_case, (int)expected);
         rv = CKR_DEVICE_ERROR;
     }
+
     if (rv == CKR_OK)
         *ret = reply;
     else
@@ -130,15 +138,18 @@ static CK_RV send_request(struct km_token *token, Kmw__Request *request, Kmw__Re
 
 /* --- tickets --- */
 
-/* A copy of the token's ticket, so that no lock is held while it travels. `*ret_user` KM_LOGIN_NONE: there is none. */
-static CK_RV copy_ticket(struct km_token *token, struct km_buffer *ret, CK_USER_TYPE *ret_user, bool *ret_is_old)
+/* A copy of the token's ticket, so that no lock is held while it travels. `*ret_user`
+ * KM_LOGIN_NONE: there is none. */
+static CK_RV copy_ticket(struct km_token *token, struct km_buffer *ret, CK_USER_TYPE *ret_user,
+                         bool *ret_is_old)
 {
     CK_RV rv;
 
     km_lock();
     *ret_user = token->login.user;
     *ret_is_old = token->login.user != KM_LOGIN_NONE &&
-                  km_boot_ms() > token->login.issued_ms + (token->login.expires_ms - token->login.issued_ms) / 2;
+                  km_boot_ms() > token->login.issued_ms +
+                                     (token->login.expires_ms - token->login.issued_ms) / 2;
     rv = km_buffer_add(ret, token->login.ticket, token->login.ticket_len, SIZE_MAX);
     km_unlock();
     return rv;
@@ -150,8 +161,8 @@ static bool is_ticket(const struct km_token *token, const struct km_buffer *tick
            memcmp(token->login.ticket, ticket->data, ticket->len) == 0;
 }
 
-/* Asks for a younger ticket. CKR_USER_NOT_LOGGED_IN: the old one is dead, and the login is gone unless there is a new
- * one already. */
+/* Asks for a younger ticket. CKR_USER_NOT_LOGGED_IN: the old one is dead, and the login is gone
+ * unless there is a new one already. */
 static CK_RV renew(struct km_token *token, CK_USER_TYPE user, const struct km_buffer *ticket)
 {
     Kmw__TicketRenew op = KMW__TICKET_RENEW__INIT;
@@ -173,14 +184,16 @@ static CK_RV renew(struct km_token *token, CK_USER_TYPE user, const struct km_bu
     } else if (rv == CKR_USER_NOT_LOGGED_IN && token->login.user == user) {
         rv = CKR_OK; /* another thread has brought a new one */
     }
+
     km_unlock();
     km_reply_free(reply);
     return rv;
 }
 
-/* Sends with the login's ticket. Asks again with a new ticket when the old one is dead but could be renewed. */
-static CK_RV send_logged_in(struct km_token *token, Kmw__Request *request, Kmw__Reply__ResultCase expected,
-                            Kmw__Reply **ret)
+/* Sends with the login's ticket. Asks again with a new ticket when the old one is dead but could be
+ * renewed. */
+static CK_RV send_logged_in(struct km_token *token, Kmw__Request *request,
+                            Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
     struct km_buffer ticket = {0};
     CK_USER_TYPE user = KM_LOGIN_NONE;
@@ -191,21 +204,27 @@ static CK_RV send_logged_in(struct km_token *token, Kmw__Request *request, Kmw__
         km_buffer_free(&ticket);
         rv = copy_ticket(token, &ticket, &user, &is_old);
     }
+
     if (rv != CKR_OK)
         goto out;
+
     request->ticket = km_bytes(ticket.data, ticket.len);
     rv = send_request(token, request, expected, ret);
     if (rv != CKR_USER_NOT_LOGGED_IN || user == KM_LOGIN_NONE)
         goto out;
+
     /* Either the ticket is dead, or this user may not do that. */
     if (renew(token, user, &ticket) != CKR_OK)
         goto out;
+
     km_buffer_free(&ticket);
     rv = copy_ticket(token, &ticket, &user, &is_old);
     if (rv != CKR_OK)
         goto out;
+
     request->ticket = km_bytes(ticket.data, ticket.len);
     rv = send_request(token, request, expected, ret);
+
 out:
     request->ticket = km_bytes(NULL, 0);
     km_buffer_free(&ticket);
@@ -237,20 +256,23 @@ static CK_RV register_client(struct km_token *token)
         changes.acked = 0;
         memset(changes.is_done, 0, sizeof(changes.is_done));
     }
+
     pthread_cond_broadcast(&changes.changed);
     pthread_mutex_unlock(&changes.lock);
     km_reply_free(reply);
     return rv;
 }
 
-/* A registration that might expire while a request is being retried is given up before it is used. */
+/* A registration that might expire while a request is being retried is given up before it is used.
+ */
 static bool is_registered(void)
 {
-    return changes.session != 0 && (changes.ttl_ms == 0 || km_boot_ms() - changes.used_ms < changes.ttl_ms / 2);
+    return changes.session != 0 &&
+           (changes.ttl_ms == 0 || km_boot_ms() - changes.used_ms < changes.ttl_ms / 2);
 }
 
-/* Waits under changes.lock for something to happen. Comes back inside before it locks again: a fork that waits for
- * those inside must not wait for somebody who waits for this lock. */
+/* Waits under changes.lock for something to happen. Comes back inside before it locks again: a fork
+ * that waits for those inside must not wait for somebody who waits for this lock. */
 static void wait_for_change(void)
 {
     km_forks_wait();
@@ -282,6 +304,7 @@ static CK_RV begin_change(Kmw__Change *change)
             break;
         }
     }
+
     change->session = changes.session;
     change->history = changes.history;
     change->number = changes.next++;
@@ -296,17 +319,19 @@ static void end_change(const Kmw__Change *change, CK_RV rv)
     pthread_mutex_lock(&changes.lock);
     if (change->session == changes.session && change->history == changes.history) {
         changes.is_done[change->number % WINDOW_MAX] = true;
-        while (changes.acked + 1 < changes.next && changes.is_done[(changes.acked + 1) % WINDOW_MAX])
+        while (changes.acked + 1 < changes.next &&
+               changes.is_done[(changes.acked + 1) % WINDOW_MAX])
             changes.is_done[++changes.acked % WINDOW_MAX] = false;
         if (rv == CKR_FUNCTION_REJECTED)
             changes.session = 0;
     }
+
     pthread_cond_broadcast(&changes.changed);
     pthread_mutex_unlock(&changes.lock);
 }
 
-static CK_RV send_change(struct km_token *token, Kmw__Request *request, Kmw__Reply__ResultCase expected,
-                         Kmw__Reply **ret)
+static CK_RV send_change(struct km_token *token, Kmw__Request *request,
+                         Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
     Kmw__Change change = KMW__CHANGE__INIT;
     CK_RV rv = CKR_FUNCTION_REJECTED;
@@ -314,10 +339,12 @@ static CK_RV send_change(struct km_token *token, Kmw__Request *request, Kmw__Rep
     for (int attempt = 0; attempt < 2 && rv == CKR_FUNCTION_REJECTED; attempt++) {
         KM_TRY(begin_change(&change));
         request->change = &change;
-        rv = token ? send_logged_in(token, request, expected, ret) : send_request(NULL, request, expected, ret);
+        rv = token ? send_logged_in(token, request, expected, ret)
+                   : send_request(NULL, request, expected, ret);
         request->change = NULL;
         end_change(&change, rv);
     }
+
     return rv == CKR_FUNCTION_REJECTED ? CKR_DEVICE_ERROR : rv;
 }
 
@@ -334,6 +361,7 @@ CK_RV km_remote_call(struct km_token *token, Kmw__Request *request, enum km_call
     case KM_CALL_BARE:
         break;
     }
+
     return send_request(token, request, expected, ret);
 }
 
@@ -350,7 +378,8 @@ CK_RV km_remote_token_list(bool of_hsm, Kmw__Reply **ret)
     return km_remote_call(NULL, &request, KM_CALL_BARE, KMW__REPLY__RESULT_TOKEN_LIST, ret);
 }
 
-/* A server says that it is gone, or good for nothing any more: a session object whose ancestor is. */
+/* A server says that it is gone, or good for nothing any more: a session object whose ancestor is.
+ */
 static void forget_object(struct km_token *token, const struct km_view *view)
 {
     struct km_object *object;
@@ -362,8 +391,9 @@ static void forget_object(struct km_token *token, const struct km_view *view)
     km_unlock();
 }
 
-CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const uint8_t *data, size_t len,
-                    bool is_digest, bool is_part, const uint8_t *signature, size_t signature_len, Kmw__Reply **ret)
+CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const uint8_t *data,
+                    size_t len, bool is_digest, bool is_part, const uint8_t *signature,
+                    size_t signature_len, Kmw__Reply **ret)
 {
     static const Kmw__Use__Operation operations[KM_OPERATIONS] = {
         [KM_OP_ENCRYPT] = KMW__USE__OPERATION__ENCRYPT,
@@ -392,7 +422,9 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
         use.attempt = km_bytes(attempt, sizeof(attempt));
         use.generation = op->pin_generation;
     }
-    request.deadline_ms = op->kind == KM_OP_SIGN && op->mech->key_type == CKK_SLH_DSA ? KM_SLOW_MS : 0;
+
+    request.deadline_ms =
+        op->kind == KM_OP_SIGN && op->mech->key_type == CKK_SLH_DSA ? KM_SLOW_MS : 0;
     request.needs_hsm = op->key->object->needs_hsm;
     request.op_case = KMW__REQUEST__OP_USE;
     request.use = &use;
@@ -401,32 +433,37 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
         forget_object(session->token, op->key);
     if (rv == CKR_PIN_EXPIRED) /* changed since C_Login: it wants the new one */
         return CKR_USER_NOT_LOGGED_IN;
+
     return rv == CKR_OBJECT_HANDLE_INVALID ? CKR_KEY_HANDLE_INVALID : rv;
 }
 
 /* Remembers what an ObjectGet brought. */
-static CK_RV keep_view(struct km_token *token, CK_OBJECT_HANDLE handle, Kmw__Reply *reply, struct km_view **ret)
+static CK_RV keep_view(struct km_token *token, CK_OBJECT_HANDLE handle, Kmw__Reply *reply,
+                       struct km_view **ret)
 {
     struct km_object *object;
     struct km_view *view;
 
     if (reply->objects->n_objects != 1 || reply->objects->objects[0]->id.len != KM_ID_LEN)
         return CKR_DEVICE_ERROR;
+
     view = km_view_new(reply->objects->objects[0], reply->token_version);
     reply->objects->objects[0] = NULL;
     if (!view)
         return CKR_HOST_MEMORY;
+
     km_lock();
     object = km_object_get(handle);
     if (object && object->token == token)
         km_object_set_view(object, view);
+
     km_unlock();
     *ret = view;
     return CKR_OK;
 }
 
-static CK_RV fetch_view(struct km_token *token, CK_OBJECT_HANDLE handle, const uint8_t id[KM_ID_LEN],
-                        struct km_view **ret)
+static CK_RV fetch_view(struct km_token *token, CK_OBJECT_HANDLE handle,
+                        const uint8_t id[KM_ID_LEN], struct km_view **ret)
 {
     Kmw__Key key = KMW__KEY__INIT;
     Kmw__ObjectGet op = KMW__OBJECT_GET__INIT;
@@ -442,6 +479,7 @@ static CK_RV fetch_view(struct km_token *token, CK_OBJECT_HANDLE handle, const u
     rv = km_remote_call(token, &request, KM_CALL_READ, KMW__REPLY__RESULT_OBJECTS, &reply);
     if (rv == CKR_OK)
         rv = keep_view(token, handle, reply, ret);
+
     km_reply_free(reply);
     if (rv == CKR_OBJECT_HANDLE_INVALID) {
         km_lock();
@@ -450,6 +488,7 @@ static CK_RV fetch_view(struct km_token *token, CK_OBJECT_HANDLE handle, const u
             km_object_drop(object);
         km_unlock();
     }
+
     return rv;
 }
 
@@ -460,7 +499,8 @@ enum age { AGE_ANY, AGE_KNOWN_THERE, AGE_SAME_VERSION, AGE_NONE };
 static bool is_young(const struct km_token *token, const struct km_view *view, enum age age)
 {
     int64_t now = km_boot_ms();
-    bool is_confirmed = view->token_version == token->version && now - token->version_ms < KM_VIEW_FRESH_MS;
+    bool is_confirmed =
+        view->token_version == token->version && now - token->version_ms < KM_VIEW_FRESH_MS;
 
     switch (age) {
     case AGE_ANY:
@@ -472,10 +512,12 @@ static bool is_young(const struct km_token *token, const struct km_view *view, e
     case AGE_NONE:
         break;
     }
+
     return false;
 }
 
-static CK_RV view_of(struct km_session *session, CK_OBJECT_HANDLE handle, enum age age, struct km_view **ret)
+static CK_RV view_of(struct km_session *session, CK_OBJECT_HANDLE handle, enum age age,
+                     struct km_view **ret)
 {
     struct km_token *token = session->token;
     struct km_object *object;
@@ -488,24 +530,29 @@ static CK_RV view_of(struct km_session *session, CK_OBJECT_HANDLE handle, enum a
         km_unlock();
         return CKR_OBJECT_HANDLE_INVALID;
     }
+
     is_hidden = object->is_private && token->login.user != CKU_USER;
-    if (!is_hidden && object->view && (object->session != 0 || is_young(token, object->view, age))) {
+    if (!is_hidden && object->view &&
+        (object->session != 0 || is_young(token, object->view, age))) {
         *ret = km_view_ref(object->view);
         km_unlock();
         return CKR_OK;
     }
+
     memcpy(id, object->id, KM_ID_LEN);
     km_unlock();
     KM_REQUIRE(!is_hidden, CKR_USER_NOT_LOGGED_IN);
     return fetch_view(token, handle, id, ret);
 }
 
-CK_RV km_remote_view(struct km_session *session, CK_OBJECT_HANDLE handle, bool may_be_stale, struct km_view **ret)
+CK_RV km_remote_view(struct km_session *session, CK_OBJECT_HANDLE handle, bool may_be_stale,
+                     struct km_view **ret)
 {
     return view_of(session, handle, may_be_stale ? AGE_ANY : AGE_SAME_VERSION, ret);
 }
 
-CK_RV km_remote_read(struct km_session *session, CK_OBJECT_HANDLE handle, bool is_exact, struct km_view **ret)
+CK_RV km_remote_read(struct km_session *session, CK_OBJECT_HANDLE handle, bool is_exact,
+                     struct km_view **ret)
 {
     return view_of(session, handle, is_exact ? AGE_NONE : AGE_KNOWN_THERE, ret);
 }
@@ -523,6 +570,7 @@ CK_RV km_remote_reveal(struct km_session *session, const struct km_view *view, K
     KM_TRY(km_remote_call(session->token, &request, KM_CALL_READ, KMW__REPLY__RESULT_OBJECTS, ret));
     if ((*ret)->objects->n_objects == 1)
         return CKR_OK;
+
     km_reply_free_secret(*ret);
     *ret = NULL;
     return CKR_DEVICE_ERROR;
@@ -535,22 +583,27 @@ void km_reply_free_secret(Kmw__Reply *reply)
             ProtobufCBinaryData *value = &reply->objects->objects[i]->attrs[k]->value;
             km_wipe(value->data, value->len);
         }
+
     km_reply_free(reply);
 }
 
-CK_RV km_remote_objects(struct km_session *session, Kmw__Reply *reply, size_t n, CK_OBJECT_HANDLE *const *ret)
+CK_RV km_remote_objects(struct km_session *session, Kmw__Reply *reply, size_t n,
+                        CK_OBJECT_HANDLE *const *ret)
 {
     if (reply->objects->n_objects != n)
         return CKR_DEVICE_ERROR;
+
     for (size_t i = 0; i < n; i++) {
         Kmw__Object *object = reply->objects->objects[i];
         struct km_view *view;
         if (object->id.len != KM_ID_LEN)
             return CKR_DEVICE_ERROR;
+
         reply->objects->objects[i] = NULL;
         view = km_view_new(object, reply->token_version);
         if (!view)
             return CKR_HOST_MEMORY;
+
         km_lock();
         session->has_objects |= !view->is_token;
         *ret[i] = km_object_put(session->token, view->is_token ? 0 : session->handle, view);
@@ -559,5 +612,6 @@ CK_RV km_remote_objects(struct km_session *session, Kmw__Reply *reply, size_t n,
         if (*ret[i] == CK_INVALID_HANDLE)
             return CKR_HOST_MEMORY;
     }
+
     return CKR_OK;
 }

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Session objects without secrets. A change builds a new object, so that readers of the old one are not disturbed. No
- * state; any thread.
+ * Session objects without secrets. A change builds a new object, so that readers of the old one are
+ * not disturbed. No state; any thread.
  */
 #include "module/core/session_object.h"
 
-#include "common/pkcs11/attr.h"
 #include "common/crypto/cert.h"
+#include "common/pkcs11/attr.h"
 #include "common/util/hex.h"
 #include "module/api/guard.h"
 #include "module/core/local.h"
@@ -16,7 +16,8 @@
 
 bool km_session_object_is_ours(const Kmw__Template *template)
 {
-    CK_OBJECT_CLASS class = km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
+    CK_OBJECT_CLASS class =
+        km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
 
     return !km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, false) &&
            (class == CKO_DATA || class == CKO_CERTIFICATE || class == CKO_PUBLIC_KEY);
@@ -30,15 +31,18 @@ static bool set_bytes(ProtobufCBinaryData *to, const void *data, size_t len)
         return false;
     if (len > 0)
         memcpy(copy, data, len);
+
     free(to->data);
     *to = (ProtobufCBinaryData){.len = len, .data = copy};
     return true;
 }
 
 /* Sets an attribute in a growing list, replacing the value that is there. */
-static CK_RV put(Kmw__Attr ***attrs, size_t *n, CK_ATTRIBUTE_TYPE type, const void *data, size_t len)
+static CK_RV put(Kmw__Attr ***attrs, size_t *n, CK_ATTRIBUTE_TYPE type, const void *data,
+                 size_t len)
 {
-    Kmw__Attr *attr = (Kmw__Attr *)km_attr_find(*attrs, *n, type), **grown;
+    Kmw__Attr *attr = (Kmw__Attr *)km_attr_find(*attrs, *n, type);
+    Kmw__Attr **grown;
 
     if (!attr) {
         grown = reallocarray(*attrs, *n + 1, sizeof(Kmw__Attr *));
@@ -50,6 +54,7 @@ static CK_RV put(Kmw__Attr ***attrs, size_t *n, CK_ATTRIBUTE_TYPE type, const vo
         attr->type = type;
         (*attrs)[(*n)++] = attr;
     }
+
     return set_bytes(&attr->value, data, len) ? CKR_OK : CKR_HOST_MEMORY;
 }
 
@@ -97,13 +102,14 @@ static CK_RV check_twice(const Kmw__Template *template)
     for (size_t i = 0; i < template->n_attrs; i++)
         for (size_t k = 0; k < i; k++)
             if (template->attrs[i]->type == template->attrs[k]->type)
-                KM_REQUIRE(is_same(template->attrs[i], template->attrs[k]), CKR_TEMPLATE_INCONSISTENT);
+                KM_REQUIRE(is_same(template->attrs[i], template->attrs[k]),
+                           CKR_TEMPLATE_INCONSISTENT);
     return CKR_OK;
 }
 
 /* Applies `template`, whose attributes must be allowed where one of `flags` says so. */
-static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type, const Kmw__Template *template,
-                   unsigned flags, bool is_so)
+static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type,
+                   const Kmw__Template *template, unsigned flags, bool is_so)
 {
     KM_TRY(check_twice(template));
     for (size_t i = 0; i < template->n_attrs; i++) {
@@ -112,16 +118,21 @@ static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_t
         bool is_true = attr->value.len == 1 && attr->value.data[0] != 0;
 
         KM_REQUIRE(row, CKR_ATTRIBUTE_TYPE_INVALID);
-        if ((flags & KM_AF_COPY) && is_same(attr, km_attr_find(object->attrs, object->n_attrs, attr->type)))
+        if ((flags & KM_AF_COPY) &&
+            is_same(attr, km_attr_find(object->attrs, object->n_attrs, attr->type)))
             continue; /* programs repeat what they know in a copy's template */
+
         KM_REQUIRE(row->flags & flags, CKR_ATTRIBUTE_READ_ONLY);
         KM_REQUIRE(!(row->flags & KM_AF_SO) || !is_true || is_so, CKR_ATTRIBUTE_READ_ONLY);
-        if (!(flags & KM_AF_CREATE) && !is_same(attr, km_attr_find(object->attrs, object->n_attrs, attr->type))) {
+        if (!(flags & KM_AF_CREATE) &&
+            !is_same(attr, km_attr_find(object->attrs, object->n_attrs, attr->type))) {
             KM_REQUIRE(!(row->flags & KM_AF_UP) || is_true, CKR_ATTRIBUTE_READ_ONLY);
             KM_REQUIRE(!(row->flags & KM_AF_DOWN) || !is_true, CKR_ATTRIBUTE_READ_ONLY);
         }
+
         KM_TRY(put_object(object, attr->type, attr->value.data, attr->value.len));
     }
+
     return CKR_OK;
 }
 
@@ -134,8 +145,10 @@ static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_ty
     rows = km_attr_rows(&n);
     for (size_t i = 0; i < n; i++) {
         const struct km_attr_row *row = &rows[i];
-        if (km_attr_row(row->type, class, key_type) != row || km_attr_find(object->attrs, object->n_attrs, row->type))
+        if (km_attr_row(row->type, class, key_type) != row ||
+            km_attr_find(object->attrs, object->n_attrs, row->type))
             continue;
+
         KM_REQUIRE(!(row->flags & KM_AF_REQUIRED), CKR_TEMPLATE_INCOMPLETE);
         if (row->init < 0)
             continue;
@@ -144,13 +157,15 @@ static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_ty
         else
             KM_TRY(put_object(object, row->type, zeros, row->kind == KM_ATTR_ULONG ? 8 : 0));
     }
+
     return CKR_OK;
 }
 
 /* Rules over several attributes that hold for every object, new or changed. */
 static CK_RV check(const Kmw__Object *object)
 {
-    const ProtobufCBinaryData *start = value_of(object, CKA_START_DATE), *end = value_of(object, CKA_END_DATE);
+    const ProtobufCBinaryData *start = value_of(object, CKA_START_DATE),
+                              *end = value_of(object, CKA_END_DATE);
 
     if (start && end && start->len == sizeof(CK_DATE) && end->len == sizeof(CK_DATE))
         KM_REQUIRE(memcmp(start->data, end->data, sizeof(CK_DATE)) <= 0, CKR_TEMPLATE_INCONSISTENT);
@@ -168,16 +183,19 @@ static CK_RV complete_public_key(Kmw__Object *object)
 
     if (rv == CKR_OK)
         rv = km_local_public_key_info(key, &info, &len);
-    if (rv == CKR_OK && given && given->len > 0 && (given->len != len || memcmp(given->data, info, len) != 0))
+    if (rv == CKR_OK && given && given->len > 0 &&
+        (given->len != len || memcmp(given->data, info, len) != 0))
         rv = CKR_TEMPLATE_INCONSISTENT;
     if (rv == CKR_OK)
         rv = put_object(object, CKA_PUBLIC_KEY_INFO, info, len);
-    if (rv == CKR_OK && km_attr_ulong(object->attrs, object->n_attrs, CKA_KEY_TYPE, KM_KEY_TYPE_ANY) == CKK_RSA)
+    if (rv == CKR_OK &&
+        km_attr_ulong(object->attrs, object->n_attrs, CKA_KEY_TYPE, KM_KEY_TYPE_ANY) == CKK_RSA)
         rv = put_ulong(object, CKA_MODULUS_BITS, (CK_ULONG)EVP_PKEY_get_bits(key));
     if (rv == CKR_OK)
         rv = put_object(object, CKA_LOCAL, &(uint8_t){0}, 1);
     if (rv == CKR_OK)
         rv = put_ulong(object, CKA_KEY_GEN_MECHANISM, CK_UNAVAILABLE_INFORMATION);
+
     free(info);
     EVP_PKEY_free(key);
     return rv;
@@ -204,7 +222,9 @@ static CK_RV complete_certificate(Kmw__Object *object, CK_CERTIFICATE_TYPE cert_
     if (facts.check_value_len > 0)
         rv = put_object(object, CKA_CHECK_VALUE, facts.check_value, facts.check_value_len);
     if (rv == CKR_OK && facts.public_key_info)
-        rv = put_object(object, CKA_PUBLIC_KEY_INFO, facts.public_key_info, facts.public_key_info_len);
+        rv = put_object(object, CKA_PUBLIC_KEY_INFO, facts.public_key_info,
+                        facts.public_key_info_len);
+
     free(facts.public_key_info);
     return rv;
 }
@@ -219,7 +239,8 @@ static CK_RV check_types(CK_OBJECT_CLASS class, CK_KEY_TYPE subtype)
 
 static CK_RV create(Kmw__Object *object, const Kmw__Template *template, bool is_so)
 {
-    CK_OBJECT_CLASS class = km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
+    CK_OBJECT_CLASS class =
+        km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
     CK_KEY_TYPE subtype = km_attr_subtype(template->attrs, template->n_attrs);
 
     KM_TRY(check_types(class, subtype));
@@ -230,6 +251,7 @@ static CK_RV create(Kmw__Object *object, const Kmw__Template *template, bool is_
     object->version = 1;
     if (class == CKO_PUBLIC_KEY)
         return complete_public_key(object);
+
     return class == CKO_CERTIFICATE ? complete_certificate(object, subtype) : CKR_OK;
 }
 
@@ -243,20 +265,22 @@ static Kmw__Object *duplicate(const Kmw__Object *object)
 
     if (!packed)
         return NULL;
+
     kmw__object__pack(object, packed);
     copy = kmw__object__unpack(NULL, len, packed);
     free(packed);
     return copy;
 }
 
-static CK_RV change(const Kmw__Object *old, const Kmw__Template *template, unsigned flags, bool is_so,
-                    Kmw__Object **ret)
+static CK_RV change(const Kmw__Object *old, const Kmw__Template *template, unsigned flags,
+                    bool is_so, Kmw__Object **ret)
 {
     Kmw__Object *object = duplicate(old);
     CK_RV rv;
 
     KM_REQUIRE(object, CKR_HOST_MEMORY);
-    rv = apply(object, km_attr_ulong(old->attrs, old->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION),
+    rv = apply(object,
+               km_attr_ulong(old->attrs, old->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION),
                km_attr_subtype(old->attrs, old->n_attrs), template, flags, is_so);
     if (rv == CKR_OK)
         rv = check(object);
@@ -282,12 +306,14 @@ CK_RV km_session_object_new(const Kmw__Template *template, bool is_so, Kmw__Obje
     return rv;
 }
 
-CK_RV km_session_object_copy(const Kmw__Object *source, const Kmw__Template *template, bool is_so, Kmw__Object **ret)
+CK_RV km_session_object_copy(const Kmw__Object *source, const Kmw__Template *template, bool is_so,
+                             Kmw__Object **ret)
 {
     Kmw__Object *copy = NULL;
     CK_RV rv;
 
-    KM_REQUIRE(km_attr_bool(source->attrs, source->n_attrs, CKA_COPYABLE, true), CKR_ACTION_PROHIBITED);
+    KM_REQUIRE(km_attr_bool(source->attrs, source->n_attrs, CKA_COPYABLE, true),
+               CKR_ACTION_PROHIBITED);
     KM_TRY(change(source, template, KM_AF_SET | KM_AF_COPY, is_so, &copy));
     rv = put_new_id(copy);
     copy->version = 1;
@@ -298,7 +324,8 @@ CK_RV km_session_object_copy(const Kmw__Object *source, const Kmw__Template *tem
     return rv;
 }
 
-CK_RV km_session_object_set(const Kmw__Object *old, const Kmw__Template *template, bool is_so, Kmw__Object **ret)
+CK_RV km_session_object_set(const Kmw__Object *old, const Kmw__Template *template, bool is_so,
+                            Kmw__Object **ret)
 {
     KM_REQUIRE(km_attr_bool(old->attrs, old->n_attrs, CKA_MODIFIABLE, true), CKR_ACTION_PROHIBITED);
     KM_TRY(change(old, template, KM_AF_SET, is_so, ret));
@@ -306,9 +333,11 @@ CK_RV km_session_object_set(const Kmw__Object *old, const Kmw__Template *templat
     return CKR_OK;
 }
 
-CK_RV km_session_object_template(const Kmw__Object *source, const Kmw__Template *changes, Kmw__Template **ret)
+CK_RV km_session_object_template(const Kmw__Object *source, const Kmw__Template *changes,
+                                 Kmw__Template **ret)
 {
-    CK_OBJECT_CLASS class = km_attr_ulong(source->attrs, source->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
+    CK_OBJECT_CLASS class =
+        km_attr_ulong(source->attrs, source->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
     CK_KEY_TYPE key_type = km_attr_subtype(source->attrs, source->n_attrs);
     Kmw__Template *template = NULL;
     Kmw__Object *changed = NULL;
@@ -319,18 +348,23 @@ CK_RV km_session_object_template(const Kmw__Object *source, const Kmw__Template 
     template = malloc(sizeof(*template));
     if (!template)
         goto out;
+
     kmw__template__init(template);
     rv = CKR_OK;
+
     for (size_t i = 0; i < changed->n_attrs && rv == CKR_OK; i++) {
         const Kmw__Attr *attr = changed->attrs[i];
         const struct km_attr_row *row = km_attr_row(attr->type, class, key_type);
         if (row && (row->flags & KM_AF_CREATE))
-            rv = put(&template->attrs, &template->n_attrs, attr->type, attr->value.data, attr->value.len);
+            rv = put(&template->attrs, &template->n_attrs, attr->type, attr->value.data,
+                     attr->value.len);
     }
+
     if (rv == CKR_OK) {
         *ret = template;
         template = NULL;
     }
+
 out:
     if (template)
         kmw__template__free_unpacked(template, NULL);

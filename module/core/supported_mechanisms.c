@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The intersection of two tables, the module's and the servers'. Digests are the module's alone. Guarded by km_lock.
+ * The intersection of two tables, the module's and the servers'. Digests are the module's alone.
+ * Guarded by km_lock.
  */
 #include "module/core/supported_mechanisms.h"
 
@@ -10,9 +11,10 @@
 #include <stdlib.h>
 
 /* What a server is asked for; the flags beside them follow from these. */
-#define ASKED                                                                                                          \
-    (CKF_ENCRYPT | CKF_DECRYPT | CKF_SIGN | CKF_VERIFY | CKF_SIGN_RECOVER | CKF_VERIFY_RECOVER | CKF_GENERATE |        \
-     CKF_GENERATE_KEY_PAIR | CKF_WRAP | CKF_UNWRAP | CKF_DERIVE | CKF_ENCAPSULATE | CKF_DECAPSULATE)
+#define ASKED                                                                                      \
+    (CKF_ENCRYPT | CKF_DECRYPT | CKF_SIGN | CKF_VERIFY | CKF_SIGN_RECOVER | CKF_VERIFY_RECOVER |   \
+     CKF_GENERATE | CKF_GENERATE_KEY_PAIR | CKF_WRAP | CKF_UNWRAP | CKF_DERIVE | CKF_ENCAPSULATE | \
+     CKF_DECAPSULATE)
 #define MESSAGES (CKF_MESSAGE_ENCRYPT | CKF_MESSAGE_DECRYPT | CKF_MESSAGE_SIGN | CKF_MESSAGE_VERIFY)
 
 static struct km_offers general;
@@ -43,6 +45,7 @@ void km_offers_ask(struct km_token *token, bool is_anew)
     km_unlock();
     if (!is_wanted || km_remote_token_list(true /* of HSMs */, &reply) != CKR_OK)
         return;
+
     km_lock();
     take(&token->offers, reply->token_list);
     km_unlock();
@@ -73,17 +76,20 @@ static CK_FLAGS without(CK_FLAGS flags, CK_FLAGS lost)
 }
 
 /* Under km_lock. */
-static bool is_offered(const struct km_token *token, const struct km_mech *mech, CK_MECHANISM_INFO *ret)
+static bool is_offered(const struct km_token *token, const struct km_mech *mech,
+                       CK_MECHANISM_INFO *ret)
 {
     bool is_hsm = token && token->info && token->info->in_hsm && token->offers.n > 0;
     const struct km_offers *offers = is_hsm ? &token->offers : &general;
     const Kmw__MechanismInfo *theirs = find(offers, mech->type);
 
-    *ret = (CK_MECHANISM_INFO){.ulMinKeySize = mech->min, .ulMaxKeySize = mech->max, .flags = mech->flags};
+    *ret = (CK_MECHANISM_INFO){
+        .ulMinKeySize = mech->min, .ulMaxKeySize = mech->max, .flags = mech->flags};
     if (offers->n == 0 || (mech->flags & CKF_DIGEST))
         return true;
     if (!theirs)
         return false;
+
     ret->flags = without(mech->flags, mech->flags & ASKED & ~theirs->flags);
     if (theirs->min > ret->ulMinKeySize)
         ret->ulMinKeySize = theirs->min;
@@ -92,7 +98,8 @@ static bool is_offered(const struct km_token *token, const struct km_mech *mech,
     return (ret->flags & ASKED) && ret->ulMinKeySize <= ret->ulMaxKeySize;
 }
 
-CK_RV km_offer_info(const struct km_token *token, const struct km_mech *mech, CK_MECHANISM_INFO *ret)
+CK_RV km_offer_info(const struct km_token *token, const struct km_mech *mech,
+                    CK_MECHANISM_INFO *ret)
 {
     bool is_there;
 
@@ -106,10 +113,12 @@ size_t km_offers_list(const struct km_token *token, CK_MECHANISM_TYPE *ret)
 {
     CK_MECHANISM_INFO info;
     const struct km_mech *mechs;
-    size_t n_mechs, n = 0;
+    size_t n_mechs;
+    size_t n = 0;
 
     mechs = km_mechs(&n_mechs);
     km_lock();
+
     for (size_t i = 0; i < n_mechs; i++)
         if (is_offered(token, &mechs[i], &info))
             ret[n++] = mechs[i].type;

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The audit log's one writer. Callers put events as JSON into a buffer; the thread takes the buffer, chains the
- * records, writes and syncs them in one go, and only then moves the head on. Invariant: what is in the file up to
- * `good_bytes` is whole and chained; a failed write is cut back to that and tried again, and until it succeeds the log
- * is out of service.
+ * The audit log's one writer. Callers put events as JSON into a buffer; the thread takes the
+ * buffer, chains the records, writes and syncs them in one go, and only then moves the head on.
+ * Invariant: what is in the file up to `good_bytes` is whole and chained; a failed write is cut
+ * back to that and tried again, and until it succeeds the log is out of service.
  */
 #include "server/audit/audit_event.h"
 #include "server/audit/audit_file.h"
@@ -41,13 +41,15 @@ struct km_audit {
     pthread_cond_t has_work, is_durable;
     bool is_closing;
     struct buffer waiting, work;
-    uint64_t taken, durable; /* records that were put in, and that are on the disk, since the start */
-    uint64_t awaited;        /* the newest record that a thread waits for */
+    uint64_t taken,
+        durable;      /* records that were put in, and that are on the disk, since the start */
+    uint64_t awaited; /* the newest record that a thread waits for */
     struct km_audit_refusals refusals;
     int64_t refusals_ms;
     struct km_audit_chain head; /* durable */
     atomic_bool is_failed;
-    atomic_llong since_ms; /* when the oldest record that is not durable came in; 0: there is none */
+    atomic_llong
+        since_ms; /* when the oldest record that is not durable came in; 0: there is none */
     /* the thread's own */
     int64_t took_ms; /* the last group's way to the disk */
     int fd;
@@ -66,14 +68,17 @@ static void wait_until(struct km_audit *audit, pthread_cond_t *cond, int64_t unt
 static bool put_record(struct km_audit *audit, const char *json, uint32_t len)
 {
     struct buffer *b = &audit->waiting;
+
     while (b->len + sizeof(len) + len > b->cap) {
         size_t cap = b->cap ? 2 * b->cap : 64 * 1024;
         uint8_t *data = cap <= QUEUE_MAX ? realloc(b->data, cap) : NULL;
         if (!data)
             return false;
+
         b->data = data;
         b->cap = cap;
     }
+
     memcpy(b->data + b->len, &len, sizeof(len));
     memcpy(b->data + b->len + sizeof(len), json, len);
     b->len += sizeof(len) + len;
@@ -88,7 +93,8 @@ static bool put_record(struct km_audit *audit, const char *json, uint32_t len)
 static bool put_event(struct km_audit *audit, const struct km_audit_event *event, uint64_t count)
 {
     char json[KM_AUDIT_BODY_MAX];
-    return put_record(audit, json, (uint32_t)km_audit_event_json(audit->server_id, event, count, json));
+    return put_record(audit, json,
+                      (uint32_t)km_audit_event_json(audit->server_id, event, count, json));
 }
 
 /* Under the lock. Once a second: what was only counted. */
@@ -97,14 +103,17 @@ static void put_refusals(struct km_audit *audit)
     size_t i = 0;
     uint64_t count;
     struct km_audit_event event;
+
     if (km_now_ms() < audit->refusals_ms + 1000 && !audit->is_closing)
         return;
+
     while (km_audit_refusals_next(&audit->refusals, &i, &event, &count)) {
         event.utc_ms = km_utc_ms();
         event.reason = "counted, not written one by one";
         if (!put_event(audit, &event, count))
             break;
     }
+
     audit->refusals.n = 0;
     audit->refusals_ms = km_now_ms();
 }
@@ -113,11 +122,13 @@ static void put_refusals(struct km_audit *audit)
 static bool open_file(struct km_audit *audit, uint64_t first)
 {
     char path[4096];
+
     km_audit_file_name(audit->dir, first, path, sizeof(path));
     int fd = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
     int dir = open(audit->dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     struct stat st;
     bool is_ok = fd >= 0 && dir >= 0 && fsync(dir) == 0 && fstat(fd, &st) == 0;
+
     if (dir >= 0)
         close(dir);
     if (!is_ok) {
@@ -125,6 +136,7 @@ static bool open_file(struct km_audit *audit, uint64_t first)
             close(fd);
         return false;
     }
+
     if (audit->fd >= 0)
         close(audit->fd);
     audit->fd = fd;
@@ -141,9 +153,12 @@ static bool write_group(struct km_audit *audit, size_t len, uint64_t first)
         audit->good_bytes += (long)len;
         return true;
     }
+
     int error = errno;
-    if (ftruncate(audit->fd, audit->good_bytes)) /* O_APPEND: the next try begins there; it fails again if this did */
-        km_log(KM_LOG_ERROR, "audit: cannot cut back a failed write in %s: %s", audit->dir, strerror(errno));
+    if (ftruncate(audit->fd, audit->good_bytes)) /* O_APPEND: the next try begins there; it fails
+                                                    again if this did */
+        km_log(KM_LOG_ERROR, "audit: cannot cut back a failed write in %s: %s", audit->dir,
+               strerror(errno));
     errno = error;
     return false;
 }
@@ -153,24 +168,30 @@ static size_t chain_work(struct km_audit *audit, struct km_audit_chain *chain)
 {
     const struct buffer *b = &audit->work;
     size_t need = b->len + b->n * 256; /* a line adds its number, two hashes and names */
+
     if (need > audit->lines_cap) {
         char *lines = realloc(audit->lines, need + KM_AUDIT_LINE_MAX);
         if (!lines)
             return 0;
+
         audit->lines = lines;
         audit->lines_cap = need;
     }
+
     size_t len = 0;
     for (size_t at = 0; at < b->len;) {
         uint32_t body_len;
         memcpy(&body_len, b->data + at, sizeof(body_len));
-        len += km_audit_line(chain, (const char *)b->data + at + sizeof(body_len), body_len, audit->lines + len);
+        len += km_audit_line(chain, (const char *)b->data + at + sizeof(body_len), body_len,
+                             audit->lines + len);
         at += sizeof(body_len) + body_len;
     }
+
     return len;
 }
 
-/* Writes `work` until that succeeds; false when the log is closing and it does not. Without the lock. */
+/* Writes `work` until that succeeds; false when the log is closing and it does not. Without the
+ * lock. */
 static bool commit_work(struct km_audit *audit, struct km_audit_chain *chain)
 {
     for (uint64_t first = chain->sequence + 1;;) {
@@ -181,9 +202,11 @@ static bool commit_work(struct km_audit *audit, struct km_audit_chain *chain)
                 km_log(KM_LOG_WARN, "audit: %s can be written again", audit->dir);
             return true;
         }
+
         if (!atomic_exchange(&audit->is_failed, true))
-            km_log(KM_LOG_ERROR, "audit: cannot write %s: %s; this server refuses key use until it can", audit->dir,
-                   len > 0 ? strerror(errno) : "out of memory");
+            km_log(KM_LOG_ERROR,
+                   "audit: cannot write %s: %s; this server refuses key use until it can",
+                   audit->dir, len > 0 ? strerror(errno) : "out of memory");
         usleep(RETRY_MS * 1000);
         pthread_mutex_lock(&audit->lock);
         bool is_closing = audit->is_closing;
@@ -193,8 +216,8 @@ static bool commit_work(struct km_audit *audit, struct km_audit_chain *chain)
     }
 }
 
-/* How long a group gathers: each sync costs the machine more than a signature does, and a record may have to wait for
- * the one before its own. */
+/* How long a group gathers: each sync costs the machine more than a signature does, and a record
+ * may have to wait for the one before its own. */
 static int64_t gather_ms(const struct km_audit *audit)
 {
     int64_t ms = LOSS_MS - 2 * (audit->took_ms + 1);
@@ -204,15 +227,18 @@ static int64_t gather_ms(const struct km_audit *audit)
 static void *run(void *arg)
 {
     struct km_audit *audit = arg;
+
     pthread_mutex_lock(&audit->lock);
     for (;;) {
         put_refusals(audit);
         if (audit->waiting.n == 0) {
             if (audit->is_closing)
                 break;
+
             wait_until(audit, &audit->has_work, km_now_ms() + 1000);
             continue;
         }
+
         int64_t end = km_now_ms() + gather_ms(audit);
         while (km_now_ms() < end && audit->awaited <= audit->durable && !audit->is_closing)
             wait_until(audit, &audit->has_work, end);
@@ -227,6 +253,7 @@ static void *run(void *arg)
         pthread_mutex_lock(&audit->lock);
         if (!is_ok)
             break;
+
         audit->took_ms = km_now_ms() - begun_ms;
         audit->head = chain;
         audit->durable += audit->work.n;
@@ -234,6 +261,7 @@ static void *run(void *arg)
         audit->since_ms = audit->waiting.n > 0 ? begun_ms : 0;
         pthread_cond_broadcast(&audit->is_durable);
     }
+
     pthread_mutex_unlock(&audit->lock);
     return NULL;
 }
@@ -241,17 +269,23 @@ static void *run(void *arg)
 /* Moves what follows the good part of `path` to path.torn. */
 static bool cut_torn(const char *path, long good, long *ret_torn)
 {
-    char torn[4200], block[65536];
+    char torn[4200];
+    char block[65536];
     bool is_ok = false;
+
     snprintf(torn, sizeof(torn), "%s.torn", path);
-    int from = open(path, O_RDWR | O_CLOEXEC), to = open(torn, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
+    int from = open(path, O_RDWR | O_CLOEXEC),
+        to = open(torn, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
     *ret_torn = 0;
     if (from < 0 || to < 0 || lseek(from, good, SEEK_SET) < 0)
         goto out;
+
     for (ssize_t n; (n = read(from, block, sizeof(block))) != 0; *ret_torn += n)
         if (n < 0 || !km_file_write_all(to, block, (size_t)n))
             goto out;
+
     is_ok = fsync(to) == 0 && ftruncate(from, good) == 0 && fsync(from) == 0;
+
 out:
     if (from >= 0)
         close(from);
@@ -268,15 +302,18 @@ static enum km_err resume(struct km_audit *audit, long *ret_torn, struct km_erro
     char path[4096];
     struct km_error cause = {0};
     enum km_err err = km_audit_files(audit->dir, &files, &n);
+
     if (err) {
         km_error_set(error, "%s: %s", audit->dir, strerror(errno));
         return err;
     }
+
     for (size_t i = n; i-- > 0 && audit->head.sequence == 0;) {
         long good;
         km_audit_file_name(audit->dir, files[i], path, sizeof(path));
         FILE *file = fopen(path, "re");
-        bool is_ok = file && km_audit_follow(file, &audit->head, false /* first known */, &good, &cause);
+        bool is_ok =
+            file && km_audit_follow(file, &audit->head, false /* first known */, &good, &cause);
         if (file)
             fclose(file);
         if (!file || (!is_ok && (i + 1 < n || !cut_torn(path, good, ret_torn)))) {
@@ -285,26 +322,30 @@ static enum km_err resume(struct km_audit *audit, long *ret_torn, struct km_erro
             goto out;
         }
     }
+
     if (!open_file(audit, n > 0 ? files[n - 1] : 1)) {
         km_error_set(error, "%s: %s", audit->dir, strerror(errno));
         err = KM_ERR_IO;
     }
+
 out:
     free(files);
     return err;
 }
 
-enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_class class, struct km_audit **ret,
-                          struct km_error *error)
+enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_class class,
+                          struct km_audit **ret, struct km_error *error)
 {
     enum km_err err;
     long torn = 0;
     pthread_condattr_t attr;
     struct km_audit *audit = calloc(1, sizeof(*audit));
+
     if (!audit) {
         km_error_set(error, "%s", km_err_text(KM_ERR_NOMEM));
         return KM_ERR_NOMEM;
     }
+
     audit->fd = -1;
     audit->server_id = server_id;
     audit->class = class;
@@ -313,15 +354,18 @@ enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_cla
         err = KM_ERR_IO;
         goto out;
     }
+
     strcpy(audit->dir, dir);
     if (mkdir(dir, 0700) && errno != EEXIST) {
         km_error_set(error, "%s: %s", dir, strerror(errno));
         err = KM_ERR_IO;
         goto out;
     }
+
     err = resume(audit, &torn, error);
     if (err)
         goto out;
+
     pthread_mutex_init(&audit->lock, NULL);
     pthread_condattr_init(&attr);
     pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
@@ -330,26 +374,34 @@ enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_cla
     pthread_condattr_destroy(&attr);
     if (torn > 0) {
         char reason[120];
-        snprintf(reason, sizeof(reason), "%ld bytes at the end were not whole records and were moved aside", torn);
-        struct km_audit_event event = {
-            .utc_ms = km_utc_ms(), .operation = "audit.open", .outcome = "answer", .reason = reason};
+        snprintf(reason, sizeof(reason),
+                 "%ld bytes at the end were not whole records and were moved aside", torn);
+        struct km_audit_event event = {.utc_ms = km_utc_ms(),
+                                       .operation = "audit.open",
+                                       .outcome = "answer",
+                                       .reason = reason};
         put_event(audit, &event, 1);
         km_log(KM_LOG_WARN, "audit: %s: %s", dir, reason);
     }
+
     if (pthread_create(&audit->thread, NULL, run, audit)) {
         km_error_set(error, "cannot start a thread");
         err = KM_ERR_NOMEM;
         goto out;
     }
+
     *ret = audit;
     audit = NULL;
+
 out:
     if (audit) {
         if (audit->fd >= 0)
             close(audit->fd);
+
         free(audit->waiting.data);
         free(audit);
     }
+
     return err;
 }
 
@@ -357,6 +409,7 @@ void km_audit_close(struct km_audit *audit)
 {
     if (!audit)
         return;
+
     pthread_mutex_lock(&audit->lock);
     audit->is_closing = true;
     pthread_cond_signal(&audit->has_work);
@@ -393,22 +446,28 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
 {
     enum km_err err = KM_OK;
     char json[KM_AUDIT_BODY_MAX];
+
     if (!km_audit_is_ok(audit))
         return KM_ERR_IO;
+
     /* before the lock, which all threads want */
     uint32_t len = (uint32_t)km_audit_event_json(audit->server_id, event, 1, json);
     pthread_mutex_lock(&audit->lock);
-    if (!event->is_mandatory && is_refusal(event) && !km_audit_refusals_note(&audit->refusals, event))
+    if (!event->is_mandatory && is_refusal(event) &&
+        !km_audit_refusals_note(&audit->refusals, event))
         goto out;
+
     bool was_empty = audit->waiting.n == 0;
     if (!put_record(audit, json, len)) {
         err = KM_ERR_BUSY;
         goto out;
     }
+
     uint64_t mine = audit->taken;
     int64_t until = km_now_ms() + WAIT_MAX_MS;
-    bool waits =
-        event->wait == KM_AUDIT_WAIT_ALWAYS || (event->wait == KM_AUDIT_WAIT_BY_CLASS && audit->class == KM_AUDIT_EACH);
+    bool waits = event->wait == KM_AUDIT_WAIT_ALWAYS ||
+                 (event->wait == KM_AUDIT_WAIT_BY_CLASS && audit->class == KM_AUDIT_EACH);
+
     if (was_empty || waits)
         pthread_cond_signal(&audit->has_work);
     if (!waits)
@@ -419,12 +478,14 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
         wait_until(audit, &audit->is_durable, until);
     if (audit->durable < mine)
         err = KM_ERR_IO;
+
 out:
     pthread_mutex_unlock(&audit->lock);
     return err;
 }
 
-void km_audit_head(struct km_audit *audit, uint64_t *ret_sequence, uint8_t ret_hash[KM_AUDIT_HASH_LEN])
+void km_audit_head(struct km_audit *audit, uint64_t *ret_sequence,
+                   uint8_t ret_hash[KM_AUDIT_HASH_LEN])
 {
     pthread_mutex_lock(&audit->lock);
     *ret_sequence = audit->head.sequence;

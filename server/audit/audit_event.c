@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Events to JSON. What comes from clients (program, reason) is cut and escaped, so that a line stays one line and valid
- * JSON whatever they send.
+ * Events to JSON. What comes from clients (program, reason) is cut and escaped, so that a line
+ * stays one line and valid JSON whatever they send.
  */
 #include "server/audit/audit_event.h"
 
@@ -23,7 +23,8 @@ struct out {
 static void put(struct out *out, const char *text, size_t len)
 {
     if (len > (size_t)(out->end - out->at))
-        len = (size_t)(out->end - out->at); /* cannot happen with the bounds above; a cut line would still be chained */
+        len = (size_t)(out->end - out->at); /* cannot happen with the bounds above; a cut line would
+                                               still be chained */
     memcpy(out->at, text, len);
     out->at += len;
 }
@@ -41,6 +42,7 @@ static void put_number(struct out *out, const char *name, uint64_t value)
 {
     char digits[20];
     size_t at = sizeof(digits);
+
     do
         digits[--at] = (char)('0' + value % 10);
     while ((value /= 10) != 0);
@@ -52,6 +54,7 @@ static void put_string(struct out *out, const char *name, const char *value, siz
 {
     put_name(out, name);
     put(out, "\"", 1);
+
     for (size_t i = 0; i < len; i++) {
         unsigned char c = (unsigned char)value[i];
         char text[8];
@@ -61,6 +64,7 @@ static void put_string(struct out *out, const char *name, const char *value, siz
         else
             put(out, text, (size_t)snprintf(text, sizeof(text), "\\u%04x", c));
     }
+
     put(out, "\"", 1);
 }
 
@@ -76,6 +80,7 @@ static void put_hex(struct out *out, const char *name, const uint8_t *data, size
 
     put_name(out, name);
     put(out, "\"", 1);
+
     for (size_t i = 0; i < len; i++)
         put(out, km_hex_encode(&data[i], 1, byte, sizeof(byte)), 2);
     put(out, "\"", 1);
@@ -104,6 +109,7 @@ static void put_attributes(struct out *out, const Kmw__Template *template)
 {
     put_name(out, "attributes");
     put(out, "{", 1);
+
     for (size_t i = 0; i < template->n_attrs; i++) {
         const Kmw__Attr *attr = template->attrs[i];
         const char *name = km_attr_name(attr->type);
@@ -112,6 +118,7 @@ static void put_attributes(struct out *out, const Kmw__Template *template)
         if (name && !is_duplicate)
             put_attribute(out, name, attr);
     }
+
     put(out, "}", 1);
 }
 
@@ -122,6 +129,7 @@ static void put_objects(struct out *out, const struct km_audit_object *objects, 
 
     put_hex(out, "object", objects[0].id, ID_LEN);
     put_name(out, "objects");
+
     for (size_t i = 0; i < n; i++) {
         put(out, i == 0 ? "[{" : ",{", 2);
         put_text(out, "role", objects[i].role);
@@ -130,6 +138,7 @@ static void put_objects(struct out *out, const struct km_audit_object *objects, 
             put_attributes(out, objects[i].attributes);
         put(out, "}", 1);
     }
+
     put(out, "]", 1);
 }
 
@@ -140,19 +149,23 @@ static void put_args(struct out *out, const struct km_audit_arg *args, size_t n)
 
     put_name(out, "args");
     put(out, "{", 1);
+
     for (size_t i = 0; i < n; i++) {
         if (args[i].text)
             put_text(out, args[i].name, args[i].text);
         else
             put_number(out, args[i].name, args[i].number);
     }
+
     put(out, "}", 1);
 }
 
-size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *event, uint64_t count, char *ret)
+size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *event, uint64_t count,
+                           char *ret)
 {
     struct out out = {ret, ret + KM_AUDIT_BODY_MAX};
     char text[40];
+
     put(&out, text, (size_t)snprintf(text, sizeof(text), "\"server\":%" PRIu64, server_id));
     put_number(&out, "ms", event->utc_ms);
     put_text(&out, "op", event->operation);
@@ -163,6 +176,7 @@ size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *even
         put_number(&out, "uid", event->uid);
     if (event->token)
         put_hex(&out, "token", event->token, ID_LEN);
+
     put_objects(&out, event->objects, event->n_objects);
     put_args(&out, event->args, event->n_args);
     put_text(&out, "mechanism", event->mechanism);
@@ -170,6 +184,7 @@ size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *even
         put_number(&out, "session", event->session);
         put_number(&out, "number", event->number);
     }
+
     put_text(&out, "outcome", event->outcome);
     put_number(&out, "rv", event->rv);
     put_text(&out, "rule", event->rule);
@@ -187,8 +202,10 @@ static const char *or_empty(const char *text)
 bool km_audit_refusals_note(struct km_audit_refusals *refusals, const struct km_audit_event *event)
 {
     size_t i;
+
     for (i = 0; i < refusals->n; i++)
-        if (refusals->kinds[i].rv == event->rv && !strcmp(refusals->kinds[i].who, or_empty(event->who)) &&
+        if (refusals->kinds[i].rv == event->rv &&
+            !strcmp(refusals->kinds[i].who, or_empty(event->who)) &&
             !strcmp(refusals->kinds[i].operation, or_empty(event->operation)) &&
             !strcmp(refusals->kinds[i].outcome, or_empty(event->outcome)))
             break;
@@ -208,16 +225,18 @@ bool km_audit_refusals_note(struct km_audit_refusals *refusals, const struct km_
             refusals->kinds[i].rv = is_full ? 0 : event->rv;
         }
     }
+
     return ++refusals->kinds[i].seen <= KM_AUDIT_DENIALS_PER_S;
 }
 
-bool km_audit_refusals_next(const struct km_audit_refusals *refusals, size_t *i, struct km_audit_event *ret,
-                            uint64_t *ret_count)
+bool km_audit_refusals_next(const struct km_audit_refusals *refusals, size_t *i,
+                            struct km_audit_event *ret, uint64_t *ret_count)
 {
     while (*i < refusals->n && refusals->kinds[*i].seen <= KM_AUDIT_DENIALS_PER_S)
         ++*i;
     if (*i >= refusals->n)
         return false;
+
     *ret = (struct km_audit_event){.who = refusals->kinds[*i].who,
                                    .operation = refusals->kinds[*i].operation,
                                    .outcome = refusals->kinds[*i].outcome,

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Verifiers and tickets: fixed layouts under an HMAC of the back end. Everything that is compared with something secret
- * is compared in constant time.
+ * Verifiers and tickets: fixed layouts under an HMAC of the back end. Everything that is compared
+ * with something secret is compared in constant time.
  */
 #include "server/auth/login.h"
 
@@ -10,8 +10,9 @@
 
 #define TICKET_VERSION 1
 #define MAC_LEN 32
-#define TICKET_HEAD                                                                                                    \
-    (1 + KM_ID_LEN + 6 * 8 + KM_HISTORY_LEN + 1) /* version, token, six numbers, history, length of the identity */
+#define TICKET_HEAD                           \
+    (1 + KM_ID_LEN + 6 * 8 + KM_HISTORY_LEN + \
+     1) /* version, token, six numbers, history, length of the identity */
 
 static uint8_t *put_u64(uint8_t *at, uint64_t value)
 {
@@ -24,22 +25,25 @@ static uint64_t get_u64(const uint8_t **at)
 {
     uint64_t value = 0;
     for (int i = 0; i < 8; i++)
-        value |= (uint64_t) * (*at)++ << (8 * i);
+        value |= (uint64_t)*(*at)++ << (8 * i);
     return value;
 }
 
-static enum km_err mac(struct km_backend *backend, const char *purpose, const uint8_t *data, size_t len,
-                       uint8_t ret[MAC_LEN])
+static enum km_err mac(struct km_backend *backend, const char *purpose, const uint8_t *data,
+                       size_t len, uint8_t ret[MAC_LEN])
 {
     return backend->ops->mac(backend, purpose, data, len, ret) == KM_BE_OK ? KM_OK : KM_ERR_CLOSED;
 }
 
-enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_of *of, const uint8_t *pin, size_t pin_len,
-                            uint8_t ret[32])
+enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_of *of,
+                            const uint8_t *pin, size_t pin_len, uint8_t ret[32])
 {
-    uint8_t data[1 + KM_ID_LEN + 3 * 8 + KM_PIN_LEN_MAX], *at = data;
+    uint8_t data[1 + KM_ID_LEN + 3 * 8 + KM_PIN_LEN_MAX];
+    uint8_t *at = data;
+
     if (pin_len > KM_PIN_LEN_MAX)
         return KM_ERR_TOO_LARGE;
+
     *at++ = 'V';
     memcpy(at, of->token, KM_ID_LEN);
     at = put_u64(at + KM_ID_LEN, of->instance);
@@ -47,27 +51,34 @@ enum km_err km_pin_verifier(struct km_backend *backend, const struct km_pin_of *
     at = put_u64(at, of->generation);
     if (pin_len > 0)
         memcpy(at, pin, pin_len);
+
     enum km_err err = mac(backend, "pin", data, (size_t)(at - data) + pin_len, ret);
     km_wipe(data, sizeof(data));
     return err;
 }
 
-enum km_err km_pin_attempt_id(struct km_backend *backend, const uint8_t *attempt, size_t attempt_len,
-                              const uint8_t verifier[32], uint8_t ret[KM_ATTEMPT_LEN])
+enum km_err km_pin_attempt_id(struct km_backend *backend, const uint8_t *attempt,
+                              size_t attempt_len, const uint8_t verifier[32],
+                              uint8_t ret[KM_ATTEMPT_LEN])
 {
-    uint8_t data[1 + KM_ATTEMPT_LEN + 32] = {'A'}, full[MAC_LEN];
+    uint8_t data[1 + KM_ATTEMPT_LEN + 32] = {'A'};
+    uint8_t full[MAC_LEN];
+
     if (attempt_len > 0)
         memcpy(data + 1, attempt, attempt_len < KM_ATTEMPT_LEN ? attempt_len : KM_ATTEMPT_LEN);
     memcpy(data + 1 + KM_ATTEMPT_LEN, verifier, 32);
+
     enum km_err err = mac(backend, "pin", data, sizeof(data), full);
     if (!err)
         memcpy(ret, full, KM_ATTEMPT_LEN);
     return err;
 }
 
-enum km_err km_ticket_mint(struct km_backend *backend, const struct km_ticket *ticket, uint8_t *ret, size_t *ret_len)
+enum km_err km_ticket_mint(struct km_backend *backend, const struct km_ticket *ticket, uint8_t *ret,
+                           size_t *ret_len)
 {
     size_t identity_len = strlen(ticket->identity);
+
     assert(identity_len <= 0xff && TICKET_HEAD + identity_len + MAC_LEN <= KM_TICKET_MAX);
     uint8_t *at = ret;
     *at++ = TICKET_VERSION;
@@ -83,22 +94,28 @@ enum km_err km_ticket_mint(struct km_backend *backend, const struct km_ticket *t
     *at++ = (uint8_t)identity_len;
     memcpy(at, ticket->identity, identity_len);
     at += identity_len;
+
     enum km_err err = mac(backend, "ticket", ret, (size_t)(at - ret), at);
     if (!err)
         *ret_len = (size_t)(at - ret) + MAC_LEN;
     return err;
 }
 
-enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size_t len, struct km_ticket *ret)
+enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size_t len,
+                           struct km_ticket *ret)
 {
     if (len < TICKET_HEAD + MAC_LEN || len > KM_TICKET_MAX || data[0] != TICKET_VERSION)
         return KM_ERR_DENIED;
+
     size_t identity_len = data[TICKET_HEAD - 1];
     if (len != TICKET_HEAD + identity_len + MAC_LEN || identity_len >= sizeof(ret->identity))
         return KM_ERR_DENIED;
-    enum km_err err = km_backend_verify_mac(backend, "ticket", data, len - MAC_LEN, data + len - MAC_LEN);
+
+    enum km_err err =
+        km_backend_verify_mac(backend, "ticket", data, len - MAC_LEN, data + len - MAC_LEN);
     if (err)
         return err;
+
     const uint8_t *at = data + 1;
     memset(ret, 0, sizeof(*ret));
     memcpy(ret->token, at, KM_ID_LEN);
@@ -115,10 +132,12 @@ enum km_err km_ticket_open(struct km_backend *backend, const uint8_t *data, size
     return KM_OK;
 }
 
-const char *km_ticket_check(const struct km_ticket *ticket, const struct km_token *token, const char *identity,
-                            uint64_t utc_ms, bool *ret_is_ahead)
+const char *km_ticket_check(const struct km_ticket *ticket, const struct km_token *token,
+                            const char *identity, uint64_t utc_ms, bool *ret_is_ahead)
 {
-    uint64_t generation = ticket->user_type == CKU_SO ? token->so_generation : token->user_generation;
+    uint64_t generation =
+        ticket->user_type == CKU_SO ? token->so_generation : token->user_generation;
+
     *ret_is_ahead = false;
     if (memcmp(ticket->token, token->id, KM_ID_LEN))
         return "the login is for another token";
@@ -128,17 +147,21 @@ const char *km_ticket_check(const struct km_ticket *ticket, const struct km_toke
         *ret_is_ahead = ticket->instance > token->instance;
         return "the token was initialised again after the login";
     }
+
     if (ticket->generation != generation) {
         *ret_is_ahead = ticket->generation > generation;
         return "the PIN was changed after the login";
     }
+
     if (ticket->user_type == CKU_USER && !token->has_user_pin)
         return "the token has no user PIN";
-    if (memcmp(ticket->history, token->history, KM_HISTORY_LEN) != 0) /* the state may have lost a change of the PIN */
+    if (memcmp(ticket->history, token->history, KM_HISTORY_LEN) !=
+        0) /* the state may have lost a change of the PIN */
         return "the cluster was restored after the login";
     if (ticket->issued_ms > utc_ms + KM_POSTDATED_MAX_MS)
         return "the cluster's time was set back after the login";
     if (utc_ms >= ticket->expires_ms)
         return "the login has expired";
+
     return NULL;
 }

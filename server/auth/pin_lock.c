@@ -29,6 +29,7 @@ struct km_pin_locks *km_pin_locks_new(void)
 {
     pthread_condattr_t attr;
     struct km_pin_locks *locks = calloc(1, sizeof(*locks));
+
     if (!locks)
         return NULL;
 
@@ -63,13 +64,14 @@ static struct entry **find(struct km_pin_locks *locks, const char *identity, con
 {
     struct entry **link = &locks->entries;
 
-    while (*link && (memcmp((*link)->token, token, KM_ID_LEN) != 0 || strcmp((*link)->identity, identity) != 0))
+    while (*link && (memcmp((*link)->token, token, KM_ID_LEN) != 0 ||
+                     strcmp((*link)->identity, identity) != 0))
         link = &(*link)->next;
     return link;
 }
 
-static enum km_err acquire(struct km_pin_locks *locks, const char *identity, const uint8_t *token, int64_t deadline_ms,
-                           struct km_pin_failure *ret)
+static enum km_err acquire(struct km_pin_locks *locks, const char *identity, const uint8_t *token,
+                           int64_t deadline_ms, struct km_pin_failure *ret)
 {
     struct timespec deadline = km_clock_at(deadline_ms);
     struct entry **link = find(locks, identity, token);
@@ -84,6 +86,7 @@ static enum km_err acquire(struct km_pin_locks *locks, const char *identity, con
         *link = calloc(1, sizeof(**link) + strlen(identity) + 1);
         if (!*link)
             return KM_ERR_NOMEM;
+
         strcpy((*link)->identity, identity);
         memcpy((*link)->token, token, KM_ID_LEN);
     }
@@ -93,8 +96,9 @@ static enum km_err acquire(struct km_pin_locks *locks, const char *identity, con
     return KM_OK;
 }
 
-enum km_err km_pin_lock(struct km_pin_locks *locks, const char *identity, const uint8_t token[KM_ID_LEN],
-                        int64_t deadline_ms, struct km_pin_failure *ret)
+enum km_err km_pin_lock(struct km_pin_locks *locks, const char *identity,
+                        const uint8_t token[KM_ID_LEN], int64_t deadline_ms,
+                        struct km_pin_failure *ret)
 {
     pthread_mutex_lock(&locks->mutex);
     enum km_err err = acquire(locks, identity, token, deadline_ms, ret);

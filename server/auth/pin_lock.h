@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Serializes the PIN attempts of one identity at one token, and remembers a failed attempt until the log
- * has counted it. Any thread.
+ * Serializes the PIN attempts of one identity at one token, and remembers a failed attempt until
+ * the log has counted it. Any thread.
  */
 #ifndef KM_AUTH_PIN_LOCK_H
 #define KM_AUTH_PIN_LOCK_H
@@ -25,10 +25,11 @@ struct km_pin_locks *km_pin_locks_new(void);
 /* Frees the set. No lock may be held. NULL is fine. */
 void km_pin_locks_free(struct km_pin_locks *locks);
 
-/* Takes the lock for `identity` and `token`, waiting until `deadline_ms` (km_now_ms). `*ret` is the failure
- * that the previous holder left. Errors: KM_ERR_BUSY (timeout), KM_ERR_NOMEM. */
-enum km_err km_pin_lock(struct km_pin_locks *locks, const char *identity, const uint8_t token[KM_ID_LEN],
-                        int64_t deadline_ms, struct km_pin_failure *ret) KM_CHECKED;
+/* Takes the lock for `identity` and `token`, waiting until `deadline_ms` (km_now_ms). `*ret` is the
+ * failure that the previous holder left. Errors: KM_ERR_BUSY (timeout), KM_ERR_NOMEM. */
+enum km_err km_pin_lock(struct km_pin_locks *locks, const char *identity,
+                        const uint8_t token[KM_ID_LEN], int64_t deadline_ms,
+                        struct km_pin_failure *ret) KM_CHECKED;
 
 /* Releases the lock, and keeps a copy of `failure` for the next holder if it is pending. */
 void km_pin_unlock(struct km_pin_locks *locks, const char *identity, const uint8_t token[KM_ID_LEN],

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Why a back end did not do what it was asked: a line for each thread, like errno, since a dozen functions would have
- * to carry it.
+ * Why a back end did not do what it was asked: a line for each thread, like errno, since a dozen
+ * functions would have to carry it.
  */
 #include "server/backend/backend.h"
 
@@ -38,6 +38,7 @@ void km_backend_set_reason(const char *format, ...)
     reason[0] = '\0';
     if (!format)
         return;
+
     va_start(args, format);
     vsnprintf(reason, sizeof(reason), format, args);
     va_end(args);
@@ -56,8 +57,8 @@ CK_RV km_unwrap_refusal(void)
     return CKR_WRAPPED_KEY_INVALID;
 }
 
-enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpose, const uint8_t *data, size_t len,
-                                  const uint8_t mac[32])
+enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpose,
+                                  const uint8_t *data, size_t len, const uint8_t mac[32])
 {
     uint8_t expected[32];
 

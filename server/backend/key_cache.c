@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The cache of loaded keys: a hash table and a list from newest to oldest in each shard. Keys in use are kept alive by
- * their reference when they are dropped here. Invariant: a key is in the table exactly if it is in the list.
+ * The cache of loaded keys: a hash table and a list from newest to oldest in each shard. Keys in
+ * use are kept alive by their reference when they are dropped here. Invariant: a key is in the
+ * table exactly if it is in the list.
  */
 #include "server/backend/key_cache.h"
 
-#include "server/object/metadata.h"
 #include "server/backend/seal.h"
+#include "server/object/metadata.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -74,7 +75,8 @@ static void list_push(struct shard *shard, struct km_loaded *key)
     shard->newest = key;
 }
 
-static struct km_loaded *find(struct km_keycache *cache, struct shard *shard, uint32_t hash, const Kml__Object *object)
+static struct km_loaded *find(struct km_keycache *cache, struct shard *shard, uint32_t hash,
+                              const Kml__Object *object)
 {
     struct km_loaded *key = *bucket_of(cache, shard, hash);
 
@@ -106,18 +108,23 @@ struct km_keycache *km_keycache_new(size_t capacity)
 
     if (!cache)
         return NULL;
+
     cache->capacity = capacity / SHARDS > 0 ? capacity / SHARDS : 1;
     cache->n_buckets = 1;
+
     while (cache->n_buckets < cache->capacity)
         cache->n_buckets *= 2;
+
     for (int i = 0; i < SHARDS; i++) {
         pthread_mutex_init(&cache->shards[i].lock, NULL);
         cache->shards[i].buckets = calloc(cache->n_buckets, sizeof(cache->shards[i].buckets[0]));
         if (cache->shards[i].buckets)
             continue;
+
         km_keycache_free(cache);
         return NULL;
     }
+
     return cache;
 }
 
@@ -125,11 +132,13 @@ void km_keycache_free(struct km_keycache *cache)
 {
     if (!cache)
         return;
+
     km_keycache_age(cache, 0);
     for (int i = 0; i < SHARDS; i++) {
         free(cache->shards[i].buckets);
         pthread_mutex_destroy(&cache->shards[i].lock);
     }
+
     free(cache);
 }
 
@@ -141,6 +150,7 @@ struct km_loaded *km_keycache_get(struct km_keycache *cache, const Kml__Object *
 
     if (!is_keyed(object))
         return NULL;
+
     hash = hash_of(object);
     shard = shard_of(cache, hash);
     pthread_mutex_lock(&shard->lock);
@@ -150,9 +160,11 @@ struct km_loaded *km_keycache_get(struct km_keycache *cache, const Kml__Object *
             list_remove(shard, key);
             list_push(shard, key);
         }
+
         key->used = now();
         atomic_fetch_add(&key->refs, 1);
     }
+
     pthread_mutex_unlock(&shard->lock);
     return key;
 }
@@ -160,13 +172,15 @@ struct km_loaded *km_keycache_get(struct km_keycache *cache, const Kml__Object *
 /* Copies, so that the key carries its proof with it. */
 static bool remember(struct km_loaded *key, const Kml__Object *object)
 {
-    uint8_t *metadata = malloc(object->metadata.len), *seal = malloc(object->seal.len);
+    uint8_t *metadata = malloc(object->metadata.len);
+    uint8_t *seal = malloc(object->seal.len);
 
     if (!metadata || !seal) {
         free(metadata);
         free(seal);
         return false;
     }
+
     memcpy(metadata, object->metadata.data, object->metadata.len);
     memcpy(seal, object->seal.data, object->seal.len);
     key->record.metadata = (ProtobufCBinaryData){object->metadata.len, metadata};
@@ -180,6 +194,7 @@ static void make_room(struct km_keycache *cache, struct shard *shard)
 
     while (shard->n > cache->capacity)
         drop(cache, shard, shard->oldest);
+
     while (shard->n_secret > secret_max) {
         struct km_loaded *key = shard->oldest;
         while (!key->raw.data)
@@ -198,10 +213,12 @@ void km_keycache_put(struct km_keycache *cache, const Kml__Object *object, struc
         return;
     if (!is_keyed(object) || !remember(key, object))
         return;
+
     hash = hash_of(object);
     shard = shard_of(cache, hash);
     pthread_mutex_lock(&shard->lock);
-    if (!find(cache, shard, hash, object)) { /* another thread may have loaded it at the same time */
+    if (!find(cache, shard, hash,
+              object)) { /* another thread may have loaded it at the same time */
         bucket = bucket_of(cache, shard, hash);
         key->next = *bucket;
         *bucket = key;
@@ -213,6 +230,7 @@ void km_keycache_put(struct km_keycache *cache, const Kml__Object *object, struc
         shard->n_with_ancestors += key->has_ancestors;
         make_room(cache, shard);
     }
+
     pthread_mutex_unlock(&shard->lock);
 }
 
@@ -224,6 +242,7 @@ void km_keycache_forget(struct km_keycache *cache, const Kml__Object *object)
 
     if (!is_keyed(object))
         return;
+
     hash = hash_of(object);
     shard = shard_of(cache, hash);
     pthread_mutex_lock(&shard->lock);
@@ -235,12 +254,13 @@ void km_keycache_forget(struct km_keycache *cache, const Kml__Object *object)
 
 static bool descends_from(const struct km_loaded *key, const uint8_t *id)
 {
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, key->record.metadata.len, key->record.metadata.data);
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(NULL, key->record.metadata.len, key->record.metadata.data);
     bool does = !metadata; /* without memory to look, better one too many */
 
     for (size_t i = 0; metadata && i < metadata->n_ancestors; i++)
-        does |=
-            metadata->ancestors[i].len == KM_OBJECT_ID_LEN && memcmp(metadata->ancestors[i].data, id, KM_OBJECT_ID_LEN) == 0;
+        does |= metadata->ancestors[i].len == KM_OBJECT_ID_LEN &&
+                memcmp(metadata->ancestors[i].data, id, KM_OBJECT_ID_LEN) == 0;
     if (metadata)
         kml__metadata__free_unpacked(metadata, NULL);
     return does;
@@ -251,11 +271,13 @@ void km_keycache_forget_descendants(struct km_keycache *cache, const uint8_t *id
     for (int i = 0; i < SHARDS; i++) {
         struct shard *shard = &cache->shards[i];
         pthread_mutex_lock(&shard->lock);
-        for (struct km_loaded *key = shard->n_with_ancestors > 0 ? shard->newest : NULL, *older; key; key = older) {
+        for (struct km_loaded *key = shard->n_with_ancestors > 0 ? shard->newest : NULL, *older;
+             key; key = older) {
             older = key->older;
             if (key->has_ancestors && descends_from(key, id))
                 drop(cache, shard, key);
         }
+
         pthread_mutex_unlock(&shard->lock);
     }
 }
@@ -282,5 +304,6 @@ size_t km_keycache_count(struct km_keycache *cache)
         n += cache->shards[i].n;
         pthread_mutex_unlock(&cache->shards[i].lock);
     }
+
     return n;
 }

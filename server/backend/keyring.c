@@ -5,8 +5,8 @@
  */
 #include "server/backend/keyring.h"
 
-#include "server/object/metadata.h"
 #include "server/backend/seal.h"
+#include "server/object/metadata.h"
 
 #include <openssl/crypto.h>
 #include <openssl/hmac.h>
@@ -63,7 +63,8 @@ bool km_master_key_matches(const struct km_secret *key, const Kml__MasterKeyStat
 {
     uint8_t check[KM_MASTER_CHECK_LEN];
 
-    return state && km_master_key_check(key, check) == KM_OK && km_master_check_is(state->check, check);
+    return state && km_master_key_check(key, check) == KM_OK &&
+           km_master_check_is(state->check, check);
 }
 
 /* --- sets of keys --- */
@@ -105,7 +106,8 @@ static enum km_err add_master(struct keys *keys, const struct km_secret *key)
     return km_master_key_check(key, master->check);
 }
 
-static enum km_err open_mac_root(const struct km_crypto *crypto, const ProtobufCBinaryData *sealed, struct keys *keys)
+static enum km_err open_mac_root(const struct km_crypto *crypto, const ProtobufCBinaryData *sealed,
+                                 struct keys *keys)
 {
     const ProtobufCBinaryData label = label_data(MAC_ROOT_LABEL);
 
@@ -115,15 +117,19 @@ static enum km_err open_mac_root(const struct km_crypto *crypto, const ProtobufC
     enum km_err err = km_secret_new(&keys->mac_root, MAC_LEN);
     if (err)
         return err;
-    return km_seal_derive(crypto, &keys->masters[0].secret, "keymoot", 7, MAC_ROOT_LABEL, keys->mac_root.data, MAC_LEN);
+
+    return km_seal_derive(crypto, &keys->masters[0].secret, "keymoot", 7, MAC_ROOT_LABEL,
+                          keys->mac_root.data, MAC_LEN);
 }
 
-static enum km_err open_old_key(const struct km_crypto *crypto, const Kml__OldMasterKey *old, struct keys *keys)
+static enum km_err open_old_key(const struct km_crypto *crypto, const Kml__OldMasterKey *old,
+                                struct keys *keys)
 {
     const ProtobufCBinaryData label = label_data(OLD_KEY_LABEL);
     struct km_secret key = KM_SECRET_EMPTY;
 
     enum km_err err = km_unseal(crypto, &keys->masters[0], &label, &old->sealed, &key);
+
     if (!err)
         err = add_master(keys, &key);
     if (!err && !km_master_check_is(old->check, keys->masters[keys->n_masters - 1].check))
@@ -164,13 +170,16 @@ static void clear_purposes(struct km_keyring *keyring)
     keyring->n_purposes = 0;
 }
 
-enum km_err km_keyring_new(const struct km_crypto *crypto, const struct km_secret *key, struct km_keyring **ret)
+enum km_err km_keyring_new(const struct km_crypto *crypto, const struct km_secret *key,
+                           struct km_keyring **ret)
 {
     static const ProtobufCBinaryData derived = {0, NULL};
 
     struct km_keyring *keyring = calloc(1, sizeof(*keyring));
+
     if (!keyring)
         return KM_ERR_NOMEM;
+
     keyring->crypto = crypto;
     pthread_rwlock_init(&keyring->lock, NULL);
     pthread_mutex_init(&keyring->purposes_lock, NULL);
@@ -199,12 +208,14 @@ void km_keyring_free(struct km_keyring *keyring)
     free(keyring);
 }
 
-enum km_err km_keyring_load(struct km_keyring *keyring, const struct km_secret *key, const Kml__MasterKeyState *state)
+enum km_err km_keyring_load(struct km_keyring *keyring, const struct km_secret *key,
+                            const Kml__MasterKeyState *state)
 {
     struct keys keys = {0};
 
     pthread_rwlock_wrlock(&keyring->lock);
-    enum km_err err = open_keys(keyring->crypto, key ? key : &keyring->keys.masters[0].secret, state, &keys);
+    enum km_err err =
+        open_keys(keyring->crypto, key ? key : &keyring->keys.masters[0].secret, state, &keys);
     if (err) {
         keys_fini(&keys);
     } else {
@@ -212,6 +223,7 @@ enum km_err km_keyring_load(struct km_keyring *keyring, const struct km_secret *
         keyring->keys = keys;
         clear_purposes(keyring);
     }
+
     pthread_rwlock_unlock(&keyring->lock);
     return err;
 }
@@ -226,8 +238,9 @@ void km_keyring_check(struct km_keyring *keyring, uint8_t ret[KM_MASTER_CHECK_LE
 /* --- rotation --- */
 
 /* Replaces the content of `field` with `key`, sealed under `next`. */
-static enum km_err seal_key(const struct km_crypto *crypto, const struct km_master_key *next, const char *label,
-                            const struct km_secret *key, ProtobufCBinaryData *field)
+static enum km_err seal_key(const struct km_crypto *crypto, const struct km_master_key *next,
+                            const char *label, const struct km_secret *key,
+                            ProtobufCBinaryData *field)
 {
     const ProtobufCBinaryData data = label_data(label);
 
@@ -242,11 +255,13 @@ static enum km_err prepend_old_key(Kml__MasterKeyState *state, uint64_t expires_
     Kml__OldMasterKey **list = realloc(state->old_keys, (state->n_old_keys + 1) * sizeof(*list));
     if (!list)
         return KM_ERR_NOMEM;
+
     state->old_keys = list;
 
     Kml__OldMasterKey *old = malloc(sizeof(*old));
     if (!old)
         return KM_ERR_NOMEM;
+
     kml__old_master_key__init(old);
     old->expires_ms = expires_ms;
     old->check = state->check;
@@ -257,12 +272,13 @@ static enum km_err prepend_old_key(Kml__MasterKeyState *state, uint64_t expires_
     return KM_OK;
 }
 
-static enum km_err seal_keys(const struct km_crypto *crypto, const struct keys *keys, const struct km_secret *next_key,
-                             Kml__MasterKeyState *state)
+static enum km_err seal_keys(const struct km_crypto *crypto, const struct keys *keys,
+                             const struct km_secret *next_key, Kml__MasterKeyState *state)
 {
     struct km_master_key next = {.secret = *next_key}; /* borrowed */
 
     enum km_err err = km_master_key_check(next_key, next.check);
+
     if (!err)
         err = km_metadata_bytes(&state->check, next.check, sizeof(next.check));
     if (!err)
@@ -272,13 +288,15 @@ static enum km_err seal_keys(const struct km_crypto *crypto, const struct keys *
         Kml__OldMasterKey *old = state->old_keys[i];
 
         if (i == 0 || old->sealed.len > 0)
-            err = seal_key(crypto, &next, OLD_KEY_LABEL, &find_master(keys, old->check.data)->secret, &old->sealed);
+            err = seal_key(crypto, &next, OLD_KEY_LABEL,
+                           &find_master(keys, old->check.data)->secret, &old->sealed);
     }
+
     return err;
 }
 
-enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_secret *next, uint64_t expires_ms,
-                                    Kml__MasterKeyState *state)
+enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_secret *next,
+                                    uint64_t expires_ms, Kml__MasterKeyState *state)
 {
     struct keys before = {0};
     struct keys after = {0};
@@ -291,6 +309,7 @@ enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_
         err = prepend_old_key(state, expires_ms);
     if (!err)
         err = seal_keys(keyring->crypto, &before, next, state);
+
     state->is_resealing = true;
 
     /* Opening also compares each old key with its check value. */
@@ -306,8 +325,8 @@ enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_
 
 /* --- seals --- */
 
-enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata, const struct km_secret *secret,
-                            ProtobufCBinaryData *ret)
+enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata,
+                            const struct km_secret *secret, ProtobufCBinaryData *ret)
 {
     pthread_rwlock_rdlock(&keyring->lock);
     enum km_err err = km_seal(keyring->crypto, &keyring->keys.masters[0], metadata, secret, ret);
@@ -319,7 +338,8 @@ enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryD
                               const ProtobufCBinaryData *seal, struct km_secret *ret)
 {
     pthread_rwlock_rdlock(&keyring->lock);
-    const struct km_master_key *key = find_master(&keyring->keys, km_seal_master_check(seal->data, seal->len));
+    const struct km_master_key *key =
+        find_master(&keyring->keys, km_seal_master_check(seal->data, seal->len));
     enum km_err err = key ? km_unseal(keyring->crypto, key, metadata, seal, ret) : KM_ERR_CORRUPT;
     pthread_rwlock_unlock(&keyring->lock);
     return err;
@@ -328,11 +348,13 @@ enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryD
 /* --- MACs --- */
 
 /* Returns an HMAC context with the key that `root` yields for `purpose`, or NULL. */
-static EVP_MAC_CTX *new_mac(const struct km_crypto *crypto, const struct km_secret *root, const char *purpose)
+static EVP_MAC_CTX *new_mac(const struct km_crypto *crypto, const struct km_secret *root,
+                            const char *purpose)
 {
     uint8_t key[MAC_LEN];
     char info[128];
     int len = snprintf(info, sizeof(info), "keymoot mac v1 %s", purpose);
+
     assert(len > 0 && (size_t)len < sizeof(info));
 
     EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(crypto->hmac[km_crypto_hash(CKM_SHA256)]);
@@ -346,7 +368,8 @@ static EVP_MAC_CTX *new_mac(const struct km_crypto *crypto, const struct km_secr
     return ctx;
 }
 
-static enum km_err compute_mac(EVP_MAC_CTX *ctx, const uint8_t *data, size_t len, uint8_t ret[MAC_LEN])
+static enum km_err compute_mac(EVP_MAC_CTX *ctx, const uint8_t *data, size_t len,
+                               uint8_t ret[MAC_LEN])
 {
     size_t n = 0;
     bool is_done = ctx && (len == 0 || EVP_MAC_update(ctx, data, len) == 1) &&
@@ -384,6 +407,7 @@ static EVP_MAC_CTX *take_mac(struct km_keyring *keyring, const char *name)
         ctx = purpose->idle[i];
         purpose->idle[i] = NULL;
     }
+
     pthread_mutex_unlock(&keyring->purposes_lock);
     if (ctx)
         return ctx;
@@ -391,6 +415,7 @@ static EVP_MAC_CTX *take_mac(struct km_keyring *keyring, const char *name)
     /* These two grant access, so a retired master key must not yield them. */
     if (strcmp(name, "ticket") == 0 || strcmp(name, "session") == 0)
         return new_mac(keyring->crypto, &keyring->keys.masters[0].secret, name);
+
     return new_mac(keyring->crypto, &keyring->keys.mac_root, name);
 }
 
@@ -404,16 +429,18 @@ static void return_mac(struct km_keyring *keyring, const char *name, EVP_MAC_CTX
     for (int i = 0; purpose && i < IDLE_MACS && ctx; i++) {
         if (purpose->idle[i])
             continue;
+
         purpose->idle[i] = ctx;
         ctx = NULL;
     }
+
     pthread_mutex_unlock(&keyring->purposes_lock);
 
     EVP_MAC_CTX_free(ctx);
 }
 
-enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, const uint8_t *data, size_t len,
-                           uint8_t ret[32])
+enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, const uint8_t *data,
+                           size_t len, uint8_t ret[32])
 {
     pthread_rwlock_rdlock(&keyring->lock);
     EVP_MAC_CTX *ctx = take_mac(keyring, purpose);
@@ -423,8 +450,8 @@ enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, cons
     return err;
 }
 
-enum km_err km_keyring_verify_old(struct km_keyring *keyring, const char *purpose, const uint8_t *data, size_t len,
-                                  const uint8_t mac[32])
+enum km_err km_keyring_verify_old(struct km_keyring *keyring, const char *purpose,
+                                  const uint8_t *data, size_t len, const uint8_t mac[32])
 {
     enum km_err err = KM_ERR_DENIED;
     uint8_t expected[MAC_LEN];
@@ -438,6 +465,7 @@ enum km_err km_keyring_verify_old(struct km_keyring *keyring, const char *purpos
             err = KM_ERR_DENIED;
         EVP_MAC_CTX_free(ctx);
     }
+
     pthread_rwlock_unlock(&keyring->lock);
     return err;
 }

@@ -8,8 +8,8 @@
 #define KM_BACKEND_KEYRING_H
 
 #include "common/util/secret.h"
-#include "server/store/log.pb-c.h"
 #include "server/object/builtin_seal_format.h"
+#include "server/store/log.pb-c.h"
 
 #define KM_MASTER_KEY_LEN 32
 #define KM_OLD_MASTER_KEYS_MAX 16 /* not yet retired */
@@ -19,9 +19,11 @@ struct km_keyring;
 
 /* Computes the public value that identifies a master key: a truncated HMAC-SHA-256 of a fixed text.
  * Errors: KM_ERR_CRYPTO. */
-enum km_err km_master_key_check(const struct km_secret *key, uint8_t ret[KM_MASTER_CHECK_LEN]) KM_CHECKED;
+enum km_err km_master_key_check(const struct km_secret *key,
+                                uint8_t ret[KM_MASTER_CHECK_LEN]) KM_CHECKED;
 
-/* True if `key` is the one master key that `state` needs. False if `state` is NULL or names none. */
+/* True if `key` is the one master key that `state` needs. False if `state` is NULL or names none.
+ */
 bool km_master_key_matches(const struct km_secret *key, const Kml__MasterKeyState *state);
 
 /* Makes the keyring of a cluster whose first master key is `key` (copied). `crypto` is borrowed for
@@ -33,37 +35,39 @@ enum km_err km_keyring_new(const struct km_crypto *crypto, const struct km_secre
 void km_keyring_free(struct km_keyring *keyring);
 
 /* Replaces the keys with those of `state`, opened with `key` (copied; NULL: the keyring's current
- * master key). Errors, which leave the keyring unchanged: KM_ERR_DENIED (`state` needs another key),
- * KM_ERR_CORRUPT, KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+ * master key). Errors, which leave the keyring unchanged: KM_ERR_DENIED (`state` needs another
+ * key), KM_ERR_CORRUPT, KM_ERR_NOMEM, KM_ERR_CRYPTO. */
 enum km_err km_keyring_load(struct km_keyring *keyring, const struct km_secret *key,
                             const Kml__MasterKeyState *state) KM_CHECKED;
 
 /* Returns the check value of the keyring's current master key. */
 void km_keyring_check(struct km_keyring *keyring, uint8_t ret[KM_MASTER_CHECK_LEN]);
 
-/* Edits `state`, an unpacked message, so that `next` is its master key and the present one is an old
- * key that expires at `expires_ms`. The result is opened and compared. The keyring does not change.
- * Errors, after which `state` can only be freed: KM_ERR_TOO_LARGE (KM_OLD_MASTER_KEYS_MAX), and those
- * of km_keyring_load. */
-enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_secret *next, uint64_t expires_ms,
-                                    Kml__MasterKeyState *state) KM_CHECKED;
+/* Edits `state`, an unpacked message, so that `next` is its master key and the present one is an
+ * old key that expires at `expires_ms`. The result is opened and compared. The keyring does not
+ * change. Errors, after which `state` can only be freed: KM_ERR_TOO_LARGE (KM_OLD_MASTER_KEYS_MAX),
+ * and those of km_keyring_load. */
+enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_secret *next,
+                                    uint64_t expires_ms, Kml__MasterKeyState *state) KM_CHECKED;
 
 /* km_seal (seal.h) under the current master key. */
-enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata, const struct km_secret *secret,
-                            ProtobufCBinaryData *ret) KM_CHECKED;
+enum km_err km_keyring_seal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata,
+                            const struct km_secret *secret, ProtobufCBinaryData *ret) KM_CHECKED;
 
-/* km_unseal under the master key that the seal names; KM_ERR_CORRUPT if the keyring lacks that key. */
+/* km_unseal under the master key that the seal names; KM_ERR_CORRUPT if the keyring lacks that key.
+ */
 enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryData *metadata,
                               const ProtobufCBinaryData *seal, struct km_secret *ret) KM_CHECKED;
 
-/* Computes HMAC-SHA-256 under the key for `purpose`. The keys for "ticket" and "session" change with
- * the master key; all others never change. Errors: KM_ERR_CRYPTO. */
-enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, const uint8_t *data, size_t len,
-                           uint8_t ret[32]) KM_CHECKED;
+/* Computes HMAC-SHA-256 under the key for `purpose`. The keys for "ticket" and "session" change
+ * with the master key; all others never change. Errors: KM_ERR_CRYPTO. */
+enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, const uint8_t *data,
+                           size_t len, uint8_t ret[32]) KM_CHECKED;
 
 /* Checks a "ticket" or "session" MAC against each old master key. Errors: KM_ERR_DENIED (none made
  * it), KM_ERR_CRYPTO. */
-enum km_err km_keyring_verify_old(struct km_keyring *keyring, const char *purpose, const uint8_t *data, size_t len,
+enum km_err km_keyring_verify_old(struct km_keyring *keyring, const char *purpose,
+                                  const uint8_t *data, size_t len,
                                   const uint8_t mac[32]) KM_CHECKED;
 
 #endif

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Chooses the back end for each call. The HSM's own watches its health and answers KM_BE_GONE at once while it is away.
+ * Chooses the back end for each call. The HSM's own watches its health and answers KM_BE_GONE at
+ * once while it is away.
  */
 #include "server/backend/router.h"
 
@@ -36,7 +37,10 @@ static struct km_backend *home_of(struct router *r, const Kml__Object *object)
 
 static struct km_backend *home_for(struct router *r, const Kml__Metadata *metadata)
 {
-    return km_metadata_has_secret(metadata) && metadata->backend && strcmp(metadata->backend, "hsm") == 0 ? r->hsm : r->builtin;
+    return km_metadata_has_secret(metadata) && metadata->backend &&
+                   strcmp(metadata->backend, "hsm") == 0
+               ? r->hsm
+               : r->builtin;
 }
 
 /* Begins every call that may fail: what the thread's last one left to say is not about this one. */
@@ -46,15 +50,18 @@ static bool is_there(const struct km_backend *home)
     return home != NULL;
 }
 
-static bool is_kept_here(const struct router *r, const struct km_backend *home, enum km_backend_result result)
+static bool is_kept_here(const struct router *r, const struct km_backend *home,
+                         enum km_backend_result result)
 {
     return result == KM_BE_UNSUPPORTED && home != r->builtin && r->keeps_unsupported;
 }
 
 /* --- the interface --- */
 
-static enum km_backend_result router_generate(struct km_backend *backend, const struct km_mech *mech,
-                                              Kml__Metadata *public_metadata, Kml__Metadata *metadata, Kml__Object *ret_public,
+static enum km_backend_result router_generate(struct km_backend *backend,
+                                              const struct km_mech *mech,
+                                              Kml__Metadata *public_metadata,
+                                              Kml__Metadata *metadata, Kml__Object *ret_public,
                                               Kml__Object *ret_secret, CK_RV *ret_rv)
 {
     struct router *r = of(backend);
@@ -63,33 +70,41 @@ static enum km_backend_result router_generate(struct km_backend *backend, const 
 
     if (!is_there(home))
         return KM_BE_ELSEWHERE;
-    result = heard(r, home, home->ops->generate(home, mech, public_metadata, metadata, ret_public, ret_secret, ret_rv));
+
+    result = heard(
+        r, home,
+        home->ops->generate(home, mech, public_metadata, metadata, ret_public, ret_secret, ret_rv));
     if (is_kept_here(r, home, result))
-        result = r->builtin->ops->generate(r->builtin, mech, public_metadata, metadata, ret_public, ret_secret, ret_rv);
+        result = r->builtin->ops->generate(r->builtin, mech, public_metadata, metadata, ret_public,
+                                           ret_secret, ret_rv);
     return result;
 }
 
-static enum km_backend_result router_import(struct km_backend *backend, Kml__Metadata *metadata, Kml__Attr *const *secrets,
-                                            size_t n, Kml__Object *ret, CK_RV *ret_rv)
+static enum km_backend_result router_import(struct km_backend *backend, Kml__Metadata *metadata,
+                                            Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
+                                            CK_RV *ret_rv)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_for(r, metadata);
 
     if (!is_there(home))
         return KM_BE_ELSEWHERE;
-    enum km_backend_result result = heard(r, home, home->ops->import(home, metadata, secrets, n, ret, ret_rv));
+
+    enum km_backend_result result =
+        heard(r, home, home->ops->import(home, metadata, secrets, n, ret, ret_rv));
     if (is_kept_here(r, home, result))
         result = r->builtin->ops->import(r->builtin, metadata, secrets, n, ret, ret_rv);
     return result;
 }
 
-static enum km_backend_result router_reseal(struct km_backend *backend, const Kml__Object *old, const Kml__Metadata *metadata,
-                                            Kml__Object *ret)
+static enum km_backend_result router_reseal(struct km_backend *backend, const Kml__Object *old,
+                                            const Kml__Metadata *metadata, Kml__Object *ret)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_of(r, old);
 
-    return is_there(home) ? heard(r, home, home->ops->reseal(home, old, metadata, ret)) : KM_BE_ELSEWHERE;
+    return is_there(home) ? heard(r, home, home->ops->reseal(home, old, metadata, ret))
+                          : KM_BE_ELSEWHERE;
 }
 
 static enum km_backend_result router_reveal(struct km_backend *backend, const Kml__Object *object,
@@ -101,9 +116,10 @@ static enum km_backend_result router_reveal(struct km_backend *backend, const Km
     return is_there(home) ? heard(r, home, home->ops->reveal(home, object, ret)) : KM_BE_ELSEWHERE;
 }
 
-/* What every server does with some key: also on a token of an HSM, keys that programs may read are the built-in back
- * end's. */
-static bool router_offers(struct km_backend *backend, const struct km_mech *mech, CK_MECHANISM_INFO *ret)
+/* What every server does with some key: also on a token of an HSM, keys that programs may read are
+ * the built-in back end's. */
+static bool router_offers(struct km_backend *backend, const struct km_mech *mech,
+                          CK_MECHANISM_INFO *ret)
 {
     struct router *r = of(backend);
 
@@ -111,35 +127,42 @@ static bool router_offers(struct km_backend *backend, const struct km_mech *mech
 }
 
 static enum km_backend_result router_use(struct km_backend *backend, const Kml__Object *object,
-                                         const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
-                                         size_t *ret_len, CK_RV *ret_rv)
+                                         const struct km_mech *mech, const Kmw__Use *use,
+                                         uint8_t **ret, size_t *ret_len, CK_RV *ret_rv)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_of(r, object);
 
-    return is_there(home) ? heard(r, home, home->ops->use(home, object, mech, use, ret, ret_len, ret_rv))
-                          : KM_BE_ELSEWHERE;
+    return is_there(home)
+               ? heard(r, home, home->ops->use(home, object, mech, use, ret, ret_len, ret_rv))
+               : KM_BE_ELSEWHERE;
 }
 
 /* What is made from a key stays where that key is. */
-static enum km_backend_result router_derive(struct km_backend *backend, const struct km_derivation *derivation,
-                                            Kml__Metadata *const *heads, size_t n, Kml__Object *ret, CK_RV *ret_rv)
+static enum km_backend_result router_derive(struct km_backend *backend,
+                                            const struct km_derivation *derivation,
+                                            Kml__Metadata *const *heads, size_t n, Kml__Object *ret,
+                                            CK_RV *ret_rv)
 {
     struct router *r = of(backend);
     struct km_backend *home = derivation->base ? home_of(r, derivation->base) : r->builtin;
 
     if (!is_there(home))
         return KM_BE_ELSEWHERE;
-    if (derivation->other && derivation->other->seal.len > 0 && home_of(r, derivation->other) != home) {
-        km_backend_set_reason("one of the two keys is an HSM's, the other one the built-in back end's");
+    if (derivation->other && derivation->other->seal.len > 0 &&
+        home_of(r, derivation->other) != home) {
+        km_backend_set_reason(
+            "one of the two keys is an HSM's, the other one the built-in back end's");
         *ret_rv = CKR_KEY_HANDLE_INVALID;
         return KM_BE_UNSUPPORTED;
     }
+
     return heard(r, home, home->ops->derive(home, derivation, heads, n, ret, ret_rv));
 }
 
-static enum km_backend_result router_wrap(struct km_backend *backend, const Kml__Object *with, const Kml__Object *key,
-                                          const struct km_mech *mech, const Kmw__Mechanism *param, uint8_t **ret,
+static enum km_backend_result router_wrap(struct km_backend *backend, const Kml__Object *with,
+                                          const Kml__Object *key, const struct km_mech *mech,
+                                          const Kmw__Mechanism *param, uint8_t **ret,
                                           size_t *ret_len, CK_RV *ret_rv)
 {
     struct router *r = of(backend);
@@ -148,46 +171,54 @@ static enum km_backend_result router_wrap(struct km_backend *backend, const Kml_
     if (!is_there(home))
         return KM_BE_ELSEWHERE;
     if (home == r->hsm && with->seal.len > 0 && !km_seal_is_hsm(&with->seal)) {
-        km_backend_set_reason("a key of an HSM is wrapped there, and the wrapping key is the built-in back end's");
+        km_backend_set_reason(
+            "a key of an HSM is wrapped there, and the wrapping key is the built-in back end's");
         *ret_rv = CKR_KEY_NOT_WRAPPABLE;
         return KM_BE_UNSUPPORTED;
     }
+
     return heard(r, home, home->ops->wrap(home, with, key, mech, param, ret, ret_len, ret_rv));
 }
 
 static enum km_backend_result router_unwrap(struct km_backend *backend, const Kml__Object *with,
                                             const struct km_mech *mech, const Kmw__Mechanism *param,
-                                            const ProtobufCBinaryData *wrapped, Kml__Metadata *metadata, Kml__Object *ret,
+                                            const ProtobufCBinaryData *wrapped,
+                                            Kml__Metadata *metadata, Kml__Object *ret,
                                             CK_RV *ret_rv)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_of(r, with);
 
-    return is_there(home) ? heard(r, home, home->ops->unwrap(home, with, mech, param, wrapped, metadata, ret, ret_rv))
-                          : KM_BE_ELSEWHERE;
+    return is_there(home)
+               ? heard(r, home,
+                       home->ops->unwrap(home, with, mech, param, wrapped, metadata, ret, ret_rv))
+               : KM_BE_ELSEWHERE;
 }
 
-static enum km_backend_result router_encapsulate(struct km_backend *backend, const Kml__Object *public_key,
-                                                 const struct km_mech *mech, const Kmw__Mechanism *param,
-                                                 Kml__Metadata *metadata, Kml__Object *ret, uint8_t **ret_ciphertext,
-                                                 size_t *ret_len, CK_RV *ret_rv)
+static enum km_backend_result
+router_encapsulate(struct km_backend *backend, const Kml__Object *public_key,
+                   const struct km_mech *mech, const Kmw__Mechanism *param, Kml__Metadata *metadata,
+                   Kml__Object *ret, uint8_t **ret_ciphertext, size_t *ret_len, CK_RV *ret_rv)
 {
     struct km_backend *builtin = of(backend)->builtin;
 
-    return builtin->ops->encapsulate(builtin, public_key, mech, param, metadata, ret, ret_ciphertext, ret_len, ret_rv);
+    return builtin->ops->encapsulate(builtin, public_key, mech, param, metadata, ret,
+                                     ret_ciphertext, ret_len, ret_rv);
 }
 
-static enum km_backend_result router_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
-                                                 const struct km_mech *mech, const Kmw__Mechanism *param,
-                                                 const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata,
-                                                 Kml__Object *ret, CK_RV *ret_rv)
+static enum km_backend_result
+router_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
+                   const struct km_mech *mech, const Kmw__Mechanism *param,
+                   const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata, Kml__Object *ret,
+                   CK_RV *ret_rv)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_of(r, private_key);
 
-    return is_there(home)
-               ? heard(r, home, home->ops->decapsulate(home, private_key, mech, param, ciphertext, metadata, ret, ret_rv))
-               : KM_BE_ELSEWHERE;
+    return is_there(home) ? heard(r, home,
+                                  home->ops->decapsulate(home, private_key, mech, param, ciphertext,
+                                                         metadata, ret, ret_rv))
+                          : KM_BE_ELSEWHERE;
 }
 
 static void router_forget(struct km_backend *backend, const Kml__Object *object)
@@ -199,9 +230,10 @@ static void router_forget(struct km_backend *backend, const Kml__Object *object)
         home->ops->forget(home, object);
 }
 
-/* PIN verifiers, tickets and names of changes are the same on all servers, with and without an HSM. */
-static enum km_backend_result router_mac(struct km_backend *backend, const char *purpose, const uint8_t *data,
-                                         size_t len, uint8_t ret[32])
+/* PIN verifiers, tickets and names of changes are the same on all servers, with and without an HSM.
+ */
+static enum km_backend_result router_mac(struct km_backend *backend, const char *purpose,
+                                         const uint8_t *data, size_t len, uint8_t ret[32])
 {
     struct km_backend *builtin = of(backend)->builtin;
 
@@ -252,7 +284,8 @@ static const struct km_backend_ops router_ops = {
     .probe = router_probe,
 };
 
-enum km_err km_router_open(struct km_backend *builtin, const struct km_router_conf *conf, struct km_backend **ret)
+enum km_err km_router_open(struct km_backend *builtin, const struct km_router_conf *conf,
+                           struct km_backend **ret)
 {
     struct router *r = calloc(1, sizeof(*r));
 
@@ -262,6 +295,7 @@ enum km_err km_router_open(struct km_backend *builtin, const struct km_router_co
         builtin->ops->close(builtin);
         return KM_ERR_NOMEM;
     }
+
     r->base.ops = &router_ops;
     r->base.keyring = builtin->keyring;
     r->builtin = builtin;
@@ -281,7 +315,8 @@ struct km_backend *km_router_hsm(struct km_backend *router)
     return router->ops->close == router_close ? of(router)->hsm : NULL;
 }
 
-bool km_router_hsm_offers(struct km_backend *router, const struct km_mech *mech, CK_MECHANISM_INFO *ret)
+bool km_router_hsm_offers(struct km_backend *router, const struct km_mech *mech,
+                          CK_MECHANISM_INFO *ret)
 {
     struct router *r = of(router);
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Where the master key of the built-in back end and the PINs of HSMs come from. Messages name the source and what was
- * expected, never a byte of what was read.
+ * Where the master key of the built-in back end and the PINs of HSMs come from. Messages name the
+ * source and what was expected, never a byte of what was read.
  */
 #include "server/backend/backend.h"
 
@@ -33,11 +33,13 @@
 
 struct source {
     const char *prefix;
-    enum km_err (*read)(const char *rest, const char *cluster, struct km_secret *ret, struct km_error *error);
+    enum km_err (*read)(const char *rest, const char *cluster, struct km_secret *ret,
+                        struct km_error *error);
 };
 
 /* Reads a whole file that others must not be able to read. */
-static enum km_err read_private(const char *path, mode_t forbidden, struct km_secret *ret, struct km_error *error)
+static enum km_err read_private(const char *path, mode_t forbidden, struct km_secret *ret,
+                                struct km_error *error)
 {
     struct km_secret content = KM_SECRET_EMPTY;
     struct stat st;
@@ -48,20 +50,25 @@ static enum km_err read_private(const char *path, mode_t forbidden, struct km_se
 
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
+
     err = km_secret_new(&content, SOURCE_MAX + 1);
     if (err != KM_OK) {
         km_fail(error, err, "%s: no locked memory for the key (see the memlock limit)", path);
         goto out;
     }
+
     if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode)) {
         err = km_fail(error, KM_ERR_CONF, "%s: is not a regular file", path);
         goto out;
     }
+
     if ((st.st_mode & forbidden) != 0) {
-        err = km_fail(error, KM_ERR_CONF, "%s: can be read by others than its owner (mode %03o, expected 600)",
-                   path, (unsigned)st.st_mode & 0777);
+        err = km_fail(error, KM_ERR_CONF,
+                      "%s: can be read by others than its owner (mode %03o, expected 600)", path,
+                      (unsigned)st.st_mode & 0777);
         goto out;
     }
+
     while (n <= SOURCE_MAX && (got = read(fd, content.data + n, SOURCE_MAX + 1 - n)) != 0) {
         if (got < 0 && errno == EINTR)
             continue;
@@ -69,16 +76,20 @@ static enum km_err read_private(const char *path, mode_t forbidden, struct km_se
             err = km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
             goto out;
         }
+
         n += (size_t)got;
     }
+
     if (n > SOURCE_MAX) {
         err = km_fail(error, KM_ERR_CONF, "%s: is over %d bytes long", path, SOURCE_MAX);
         goto out;
     }
+
     if (n > 0 && content.data[n - 1] == '\n')
         n--;
     km_secret_shrink(&content, n);
     *ret = km_secret_take(&content);
+
 out:
     close(fd);
     km_secret_free(&content);
@@ -93,12 +104,15 @@ static int hex_digit(uint8_t c)
         return c - 'a' + 10;
     if (c >= 'A' && c <= 'F')
         return c - 'A' + 10;
+
     return -1;
 }
 
-static enum km_err read_hex(const char *path, mode_t forbidden, struct km_secret *ret, struct km_error *error)
+static enum km_err read_hex(const char *path, mode_t forbidden, struct km_secret *ret,
+                            struct km_error *error)
 {
-    struct km_secret text = KM_SECRET_EMPTY, key = KM_SECRET_EMPTY;
+    struct km_secret text = KM_SECRET_EMPTY;
+    struct km_secret key = KM_SECRET_EMPTY;
     enum km_err err = read_private(path, forbidden, &text, error);
 
     if (err == KM_OK) {
@@ -106,15 +120,18 @@ static enum km_err read_hex(const char *path, mode_t forbidden, struct km_secret
         if (err != KM_OK)
             km_fail(error, err, "%s: no locked memory for the key (see the memlock limit)", path);
     }
+
     for (size_t i = 0; i < KEY_LEN && err == KM_OK; i++) {
         int high = text.len == 2 * KEY_LEN ? hex_digit(text.data[2 * i]) : -1;
         int low = high >= 0 ? hex_digit(text.data[2 * i + 1]) : -1;
         if (low < 0)
-            err = km_fail(error, KM_ERR_CONF, "%s: is not a master key: %d hexadecimal digits expected", path,
-                       2 * KEY_LEN);
+            err = km_fail(error, KM_ERR_CONF,
+                          "%s: is not a master key: %d hexadecimal digits expected", path,
+                          2 * KEY_LEN);
         else
             key.data[i] = (uint8_t)(high << 4 | low);
     }
+
     if (err == KM_OK)
         *ret = km_secret_take(&key);
     km_secret_free(&text);
@@ -122,7 +139,8 @@ static enum km_err read_hex(const char *path, mode_t forbidden, struct km_secret
     return err;
 }
 
-static enum km_err read_file(const char *path, const char *cluster, struct km_secret *ret, struct km_error *error)
+static enum km_err read_file(const char *path, const char *cluster, struct km_secret *ret,
+                             struct km_error *error)
 {
     (void)cluster;
     return read_hex(path, OTHERS, ret, error);
@@ -134,28 +152,36 @@ static enum km_err credential_path(const char *name, char path[PATH_MAX], struct
 
     if (!directory || directory[0] == '\0')
         return km_fail(error, KM_ERR_CONF,
-                    "credential:%s: CREDENTIALS_DIRECTORY is not set (the unit needs LoadCredentialEncrypted=%s:...)",
-                    name, name);
-    if (strchr(name, '/') || name[0] == '.' || snprintf(path, PATH_MAX, "%s/%s", directory, name) >= PATH_MAX)
+                       "credential:%s: CREDENTIALS_DIRECTORY is not set (the unit needs "
+                       "LoadCredentialEncrypted=%s:...)",
+                       name, name);
+    if (strchr(name, '/') || name[0] == '.' ||
+        snprintf(path, PATH_MAX, "%s/%s", directory, name) >= PATH_MAX)
         return km_fail(error, KM_ERR_CONF, "credential:%s: is not a credential's name", name);
+
     return KM_OK;
 }
 
-static enum km_err read_credential(const char *name, const char *cluster, struct km_secret *ret, struct km_error *error)
+static enum km_err read_credential(const char *name, const char *cluster, struct km_secret *ret,
+                                   struct km_error *error)
 {
     char path[PATH_MAX];
     enum km_err err = credential_path(name, path, error);
 
     (void)cluster;
     return err == KM_OK
-               ? read_hex(path, S_IRWXO, ret, error) /* systemd grants by ACL, whose mask shows as group bits */
+               ? read_hex(path, S_IRWXO, ret,
+                          error) /* systemd grants by ACL, whose mask shows as group bits */
                : err;
 }
 
-/* The salt need not be secret or random, only the cluster's own: all its servers must come to the same key. */
-static enum km_err read_passphrase(const char *path, const char *cluster, struct km_secret *ret, struct km_error *error)
+/* The salt need not be secret or random, only the cluster's own: all its servers must come to the
+ * same key. */
+static enum km_err read_passphrase(const char *path, const char *cluster, struct km_secret *ret,
+                                   struct km_error *error)
 {
-    struct km_secret phrase = KM_SECRET_EMPTY, key = KM_SECRET_EMPTY;
+    struct km_secret phrase = KM_SECRET_EMPTY;
+    struct km_secret key = KM_SECRET_EMPTY;
     char salt[512];
     int salt_len = snprintf(salt, sizeof(salt), "keymoot master key v1 %s", cluster);
     enum km_err err = read_private(path, OTHERS, &phrase, error);
@@ -163,18 +189,22 @@ static enum km_err read_passphrase(const char *path, const char *cluster, struct
     if (err == KM_OK && (salt_len < 0 || (size_t)salt_len >= sizeof(salt)))
         err = km_fail(error, KM_ERR_CONF, "the cluster's name is too long");
     if (err == KM_OK && phrase.len < PASSPHRASE_MIN)
-        err = km_fail(error, KM_ERR_CONF, "%s: the passphrase is shorter than %d bytes", path, PASSPHRASE_MIN);
+        err = km_fail(error, KM_ERR_CONF, "%s: the passphrase is shorter than %d bytes", path,
+                      PASSPHRASE_MIN);
     if (err == KM_OK) {
         err = km_secret_new(&key, KEY_LEN);
         if (err != KM_OK)
             km_fail(error, err, "%s: no locked memory for the key (see the memlock limit)", path);
     }
+
     if (err == KM_OK &&
-        EVP_PBE_scrypt((const char *)phrase.data, phrase.len, (const unsigned char *)salt, (size_t)salt_len, SCRYPT_N,
-                       SCRYPT_R, SCRYPT_P, SCRYPT_MEMORY_MAX, key.data, KEY_LEN) != 1) {
+        EVP_PBE_scrypt((const char *)phrase.data, phrase.len, (const unsigned char *)salt,
+                       (size_t)salt_len, SCRYPT_N, SCRYPT_R, SCRYPT_P, SCRYPT_MEMORY_MAX, key.data,
+                       KEY_LEN) != 1) {
         ERR_clear_error();
         err = km_fail(error, KM_ERR_CRYPTO, "%s: scrypt failed (it needs 64 MiB of memory)", path);
     }
+
     if (err == KM_OK)
         *ret = km_secret_take(&key);
     km_secret_free(&phrase);
@@ -208,7 +238,8 @@ enum km_err km_source_sync(const char *source, struct km_error *error)
     if (fd >= 0)
         close(fd);
     if (saved_errno)
-        return km_fail(error, KM_ERR_IO, "cannot flush %s to the disk: %s", path, strerror(saved_errno));
+        return km_fail(error, KM_ERR_IO, "cannot flush %s to the disk: %s", path,
+                       strerror(saved_errno));
 
     return km_file_sync_parent(path, error);
 }
@@ -217,7 +248,8 @@ enum km_err km_source_sync(const char *source, struct km_error *error)
 static enum km_err read_typed(const char *what, struct km_secret *ret, struct km_error *error)
 {
     struct km_secret typed = KM_SECRET_EMPTY;
-    struct termios old, hidden;
+    struct termios old;
+    struct termios hidden;
     int fd = open("/dev/tty", O_RDWR | O_CLOEXEC | O_NOCTTY);
     enum km_err err;
     ssize_t n = 0;
@@ -227,6 +259,7 @@ static enum km_err read_typed(const char *what, struct km_secret *ret, struct km
             close(fd);
         return km_fail(error, KM_ERR_CONF, "there is no terminal at which to type the %s", what);
     }
+
     err = km_secret_new(&typed, SOURCE_MAX);
     if (err != KM_OK) {
         km_fail(error, err, "no locked memory for the %s (see the memlock limit)", what);
@@ -240,9 +273,11 @@ static enum km_err read_typed(const char *what, struct km_secret *ret, struct km
         dprintf(fd, "\n");
         if (n > 0 && typed.data[n - 1] == '\n')
             n--;
+
         km_secret_shrink(&typed, n > 0 ? (size_t)n : 0);
         *ret = km_secret_take(&typed);
     }
+
     close(fd);
     return err;
 }
@@ -263,14 +298,17 @@ enum km_err km_pin_read(const char *source, struct km_secret *ret, struct km_err
     } else {
         return km_fail(error, KM_ERR_CONF, "PIN source: expected file:/path or credential:NAME");
     }
+
     if (err == KM_OK && ret->len == 0) {
         km_secret_free(ret);
         err = km_fail(error, KM_ERR_CONF, "%s: holds no PIN", source);
     }
+
     return err;
 }
 
-enum km_err km_master_key_read(const char *source, const char *cluster, struct km_secret *ret, struct km_error *error)
+enum km_err km_master_key_read(const char *source, const char *cluster, struct km_secret *ret,
+                               struct km_error *error)
 {
     static const struct source sources[] = {
         {"file:", read_file},
@@ -283,6 +321,9 @@ enum km_err km_master_key_read(const char *source, const char *cluster, struct k
         if (strncmp(source, sources[i].prefix, n) == 0)
             return sources[i].read(source + n, cluster, ret, error);
     }
-    return km_fail(error, KM_ERR_CONF,
-                "master key source \"%s\": expected file:/path, credential:NAME or passphrase-file:/path", source);
+
+    return km_fail(
+        error, KM_ERR_CONF,
+        "master key source \"%s\": expected file:/path, credential:NAME or passphrase-file:/path",
+        source);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * server.conf: the table of its keys, and the few rules that look at more than one of them. Read at the start and again
- * on SIGHUP. Main thread.
+ * server.conf: the table of its keys, and the few rules that look at more than one of them. Read at
+ * the start and again on SIGHUP. Main thread.
  */
 #include "server/config/conf.h"
 
@@ -20,23 +20,28 @@ static const char *each_member(void *target, const char *name, const char *value
 {
     struct km_server_conf *conf = target;
     struct km_member member = {.role = RAFT_VOTER};
-    char *end, excess;
+    char *end;
+    char excess;
+
     if (conf->n_members == KM_SERVERS_MAX)
         return "at most 32 servers";
+
     member.id = strtoull(name, &end, 10);
     if (member.id == 0 || *end || strspn(name, "0123456789") != strlen(name))
         return "a server's id: a number from 1 on";
-    if (sscanf(value, "%64s %64s %255s %255s %c", member.name, member.zone, member.address, member.peer_address,
-               &excess) != 4)
+    if (sscanf(value, "%64s %64s %255s %255s %c", member.name, member.zone, member.address,
+               member.peer_address, &excess) != 4)
         return MEMBER_FORM;
     if (!km_is_name(member.name) || !km_is_name(member.zone) || !km_is_address(member.address) ||
         !km_is_address(member.peer_address))
         return MEMBER_FORM;
+
     size_t at = 0;
     while (at < conf->n_members && conf->members[at].id < member.id)
         at++;
     if (at < conf->n_members && conf->members[at].id == member.id)
         return "each id once";
+
     memmove(&conf->members[at + 1], &conf->members[at], (conf->n_members++ - at) * sizeof(member));
     conf->members[at] = member;
     return NULL;
@@ -63,24 +68,34 @@ static const char *each_hsm(void *target, const char *name, const char *value)
 }
 
 #define AT(field) offsetof(struct km_server_conf, field)
-#define TEXT(name)                                                                                                     \
-    {                                                                                                                  \
-        .section = "default", .key = #name, .kind = KM_CONF_STRING, .offset = AT(name), .is_required = true            \
-    }
-#define PATH(name)                                                                                                     \
-    {                                                                                                                  \
-        .section = "default", .key = #name, .kind = KM_CONF_PATH, .offset = AT(name), .is_required = true              \
-    }
-#define NUMBER(name, low, high, text)                                                                                  \
-    {                                                                                                                  \
-        .section = "default", .key = #name, .kind = KM_CONF_UINT, .offset = AT(name), .min = low, .max = high,         \
-        .init = text                                                                                                   \
-    }
-#define QUOTA(name, high, text)                                                                                        \
-    {                                                                                                                  \
-        .section = "limits", .key = #name, .kind = KM_CONF_UINT, .offset = AT(quota.name), .min = 1, .max = high,      \
-        .init = text                                                                                                   \
-    }
+#define TEXT(name)           \
+    {.section = "default",   \
+     .key = #name,           \
+     .kind = KM_CONF_STRING, \
+     .offset = AT(name),     \
+     .is_required = true}
+#define PATH(name)         \
+    {.section = "default", \
+     .key = #name,         \
+     .kind = KM_CONF_PATH, \
+     .offset = AT(name),   \
+     .is_required = true}
+#define NUMBER(name, low, high, text) \
+    {.section = "default",            \
+     .key = #name,                    \
+     .kind = KM_CONF_UINT,            \
+     .offset = AT(name),              \
+     .min = low,                      \
+     .max = high,                     \
+     .init = text}
+#define QUOTA(name, high, text) \
+    {.section = "limits",       \
+     .key = #name,              \
+     .kind = KM_CONF_UINT,      \
+     .offset = AT(quota.name),  \
+     .min = 1,                  \
+     .max = high,               \
+     .init = text}
 static const struct km_conf_row rows[] = {
     TEXT(cluster),
     TEXT(name),
@@ -101,8 +116,15 @@ static const struct km_conf_row rows[] = {
     PATH(key),
     PATH(ca),
     TEXT(master_key),
-    {.section = "default", .key = "next_master_key", .kind = KM_CONF_STRING, .offset = AT(next_master_key)},
-    {.section = "default", .key = "log", .kind = KM_CONF_STRING, .offset = AT(log), .init = "stderr"},
+    {.section = "default",
+     .key = "next_master_key",
+     .kind = KM_CONF_STRING,
+     .offset = AT(next_master_key)},
+    {.section = "default",
+     .key = "log",
+     .kind = KM_CONF_STRING,
+     .offset = AT(log),
+     .init = "stderr"},
     {.section = "default",
      .key = "log_level",
      .kind = KM_CONF_CHOICE,
@@ -122,7 +144,11 @@ static const struct km_conf_row rows[] = {
     NUMBER(queue_max, 16, 1000000, "4096"),
     NUMBER(request_deadline_ms, 100, 60000, "5000"),
     NUMBER(login_max_age_min, 1, 14400, "720"),
-    {.section = "default", .key = "sha1_signatures", .kind = KM_CONF_BOOL, .offset = AT(sha1_signatures), .init = "no"},
+    {.section = "default",
+     .key = "sha1_signatures",
+     .kind = KM_CONF_BOOL,
+     .offset = AT(sha1_signatures),
+     .init = "no"},
     NUMBER(erase_within_s, 1, 3600, "600"),
     NUMBER(connections_max, 1, 1000000, "65536"),
     NUMBER(strangers_max, 1, 65536, "256"),
@@ -150,6 +176,7 @@ static const char *check(const struct km_server_conf *conf, const char **ret_exp
         return "name";
     if (!km_is_name(conf->zone))
         return "zone";
+
     *ret_expected = "<host>:<port>";
     if (!km_is_address(conf->address))
         return "address";
@@ -157,36 +184,48 @@ static const char *check(const struct km_server_conf *conf, const char **ret_exp
         return "peer_address";
     if (conf->web_address && !km_is_address(conf->web_address))
         return "web_address";
+
     *ret_expected = "another address than `address`";
     if (!strcmp(conf->address, conf->peer_address))
         return "peer_address";
+
     *ret_expected = "stderr, syslog, none or an absolute file name";
-    if (strcmp(conf->log, "stderr") && strcmp(conf->log, "syslog") && strcmp(conf->log, "none") && conf->log[0] != '/')
+    if (strcmp(conf->log, "stderr") && strcmp(conf->log, "syslog") && strcmp(conf->log, "none") &&
+        conf->log[0] != '/')
         return "log";
+
     *ret_expected = "at most a third of election_ms";
     if (conf->heartbeat_ms * 3 > conf->election_ms)
         return "heartbeat_ms";
-    *ret_expected = "this server's line under [members] to say the same as name, zone, address and peer_address";
+
+    *ret_expected = "this server's line under [members] to say the same as name, zone, address and "
+                    "peer_address";
     for (size_t i = 0; i < conf->n_members; i++) {
         const struct km_member *m = &conf->members[i];
         bool is_same = !strcmp(m->name, conf->name) && !strcmp(m->zone, conf->zone) &&
-                       !strcmp(m->address, conf->address) && !strcmp(m->peer_address, conf->peer_address);
+                       !strcmp(m->address, conf->address) &&
+                       !strcmp(m->peer_address, conf->peer_address);
         if ((m->id == conf->id) != is_same)
             return "members";
     }
+
     return NULL;
 }
 
-static enum km_err check_whole(const char *path, struct km_server_conf *conf, struct km_error *error)
+static enum km_err check_whole(const char *path, struct km_server_conf *conf,
+                               struct km_error *error)
 {
-    const char *expected, *key = check(conf, &expected);
+    const char *expected;
+    const char *key = check(conf, &expected);
     struct km_error cause = {0};
+
     if (key)
         km_error_set(error, "%s: %s: expected %s", path, key, expected);
     else if (!km_conf_hsm_check(&conf->hsm, conf->cluster, &cause))
         km_error_set(error, "%s: %s", path, cause.reason);
     else
         return KM_OK;
+
     return KM_ERR_CONF;
 }
 
@@ -213,7 +252,8 @@ static bool copy_paths(char **to, const char *const *paths, size_t n)
     return true;
 }
 
-/* Done here, so that every command that opens the HSM gets the same sandbox. False: out of memory. */
+/* Done here, so that every command that opens the HSM gets the same sandbox. False: out of memory.
+ */
 static bool list_protected_paths(const char *conf_path, struct km_server_conf *conf)
 {
     char master_key[PATH_MAX];
@@ -225,15 +265,18 @@ static bool list_protected_paths(const char *conf_path, struct km_server_conf *c
         km_source_path(conf->master_key, master_key) ? master_key : NULL,
         km_source_path(conf->next_master_key, next_master_key) ? next_master_key : NULL,
     };
-    const char *read_only[] = {conf_path, conf->certificate, conf->ca, conf->log[0] == '/' ? conf->log : NULL};
+    const char *read_only[] = {conf_path, conf->certificate, conf->ca,
+                               conf->log[0] == '/' ? conf->log : NULL};
 
     return copy_paths(conf->hsm.hidden, hidden, sizeof(hidden) / sizeof(hidden[0])) &&
            copy_paths(conf->hsm.read_only, read_only, sizeof(read_only) / sizeof(read_only[0]));
 }
 
-enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret, struct km_error *error)
+enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
+                                struct km_error *error)
 {
     enum km_err err = KM_ERR_NOMEM;
+
     memset(ret, 0, sizeof(*ret));
     kml__quota__init(&ret->quota);
     ret->access = km_access_new();
@@ -244,12 +287,14 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret, st
         err = km_conf_read(path, rows, ret, error);
     if (!err && !ret->mark_dir && !(ret->mark_dir = with_suffix(ret->data_dir, "-mark")))
         err = KM_ERR_NOMEM;
-    if (!err && !ret->next_master_key && !(ret->next_master_key = with_suffix(ret->master_key, ".next")))
+    if (!err && !ret->next_master_key &&
+        !(ret->next_master_key = with_suffix(ret->master_key, ".next")))
         err = KM_ERR_NOMEM;
     if (!err && !list_protected_paths(path, ret))
         err = KM_ERR_NOMEM;
     if (!err)
         err = check_whole(path, ret, error);
+
     ret->model = "keymoot";
     if (err)
         km_server_conf_fini(ret);

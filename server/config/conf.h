@@ -40,9 +40,10 @@ struct km_server_conf {
     struct km_conf_hsm hsm;
 };
 
-/* Reads `path`. On failure `ret` holds nothing and `error` says file, line, key and what was expected. Errors:
- * KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. Free with km_server_conf_fini. */
-enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret, struct km_error *error) KM_CHECKED;
+/* Reads `path`. On failure `ret` holds nothing and `error` says file, line, key and what was
+ * expected. Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. Free with km_server_conf_fini. */
+enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
+                                struct km_error *error) KM_CHECKED;
 void km_server_conf_fini(struct km_server_conf *conf);
 
 #endif

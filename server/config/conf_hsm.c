@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The [hsm] section. A preset comes first and single quirks change it, whatever their order in the file; so lines are
- * collected and looked at together.
+ * The [hsm] section. A preset comes first and single quirks change it, whatever their order in the
+ * file; so lines are collected and looked at together.
  */
 #include "server/config/conf_hsm.h"
 
@@ -20,12 +20,15 @@ static const char *keep(char **place, const char *value, const char *expected)
     return *place ? NULL : "more memory";
 }
 
-static const char *number(unsigned *place, const char *value, unsigned min, unsigned max, const char *expected)
+static const char *number(unsigned *place, const char *value, unsigned min, unsigned max,
+                          const char *expected)
 {
     char *end;
     unsigned long n = strtoul(value, &end, 10);
+
     if (value[0] < '0' || value[0] > '9' || *end || n < min || n > max)
         return expected;
+
     *place = (unsigned)n;
     return NULL;
 }
@@ -33,14 +36,18 @@ static const char *number(unsigned *place, const char *value, unsigned min, unsi
 /* "name=value" at the end of a list. */
 static const char *append(char **list, const char *name, const char *value)
 {
-    size_t n = 0, len = strlen(name) + strlen(value) + 2;
+    size_t n = 0;
+    size_t len = strlen(name) + strlen(value) + 2;
+
     while (list[n])
         n++;
     if (n == KM_HSM_SETTINGS_MAX)
         return "at most 16 such lines";
+
     list[n] = malloc(len);
     if (!list[n])
         return "more memory";
+
     snprintf(list[n], len, "%s=%s", name, value);
     return NULL;
 }
@@ -48,9 +55,11 @@ static const char *append(char **list, const char *name, const char *value)
 const char *km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const char *value)
 {
     struct km_hsm_quirks scratch = {0};
+
     hsm->is_there = true;
     if (!strcmp(name, "library"))
-        return value[0] == '/' ? keep(&hsm->library, value, NULL) : "the absolute path of the HSM's PKCS#11 library";
+        return value[0] == '/' ? keep(&hsm->library, value, NULL)
+                               : "the absolute path of the HSM's PKCS#11 library";
     if (!strcmp(name, "token"))
         return keep(&hsm->token, value, "the token's label, or serial:NUMBER");
     if (!strcmp(name, "pin"))
@@ -61,22 +70,29 @@ const char *km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const cha
         return keep(&hsm->preset, value, "the HSM's family");
     if (!strcmp(name, "cache"))
         return number(&hsm->conf.cache, value, 16, 1000000, "a number of keys from 16 on");
+
     if (!strcmp(name, "sessions"))
         return number(&hsm->conf.sessions, value, 1, KM_HSM_SESSIONS_MAX, "a number from 1 to 256");
     if (!strcmp(name, "generate_timeout_s"))
-        return number(&hsm->conf.generate_timeout_s, value, 1, 1500, "a number of seconds from 1 to 1500");
+        return number(&hsm->conf.generate_timeout_s, value, 1, 1500,
+                      "a number of seconds from 1 to 1500");
     if (!strcmp(name, "prove"))
-        return number(&hsm->prove, value, 1, 32, "a number of HSMs from 1 to 32, this one included");
+        return number(&hsm->prove, value, 1, 32,
+                      "a number of HSMs from 1 to 32, this one included");
     if (!strcmp(name, "unsupported")) {
         hsm->keeps_unsupported = !strcmp(value, "builtin");
         return hsm->keeps_unsupported || !strcmp(value, "refuse") ? NULL : "refuse or builtin";
     }
+
     if (!strcmp(name, "sandbox")) {
         hsm->conf.is_sandbox_optional = !strcmp(value, "optional");
-        return hsm->conf.is_sandbox_optional || !strcmp(value, "required") ? NULL : "required or optional";
+        return hsm->conf.is_sandbox_optional || !strcmp(value, "required") ? NULL
+                                                                           : "required or optional";
     }
+
     if (!strncmp(name, ENVIRONMENT, strlen(ENVIRONMENT)))
         return append(hsm->environment, name + strlen(ENVIRONMENT), value);
+
     const char *expected = km_hsm_quirk_set(&scratch, name, value);
     return expected ? expected : append(hsm->quirks, name, value);
 }
@@ -86,8 +102,9 @@ static bool find_preset(struct km_conf_hsm *hsm, struct km_error *error)
     const char *const *names = km_hsm_presets();
     if (km_hsm_preset(hsm->preset ? hsm->preset : "", &hsm->conf.quirks) == KM_OK)
         return true;
+
     km_error_set(error, "hsm: preset: %s, expected one of",
-                                 hsm->preset ? hsm->preset : "is missing");
+                 hsm->preset ? hsm->preset : "is missing");
     for (; *names; names++)
         km_error_set(error, "%s %s", error->reason, *names);
     return false;
@@ -95,15 +112,21 @@ static bool find_preset(struct km_conf_hsm *hsm, struct km_error *error)
 
 bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, struct km_error *error)
 {
-    const char *missing = !hsm->library ? "library" : !hsm->token ? "token" : !hsm->pin ? "pin" : NULL;
+    const char *missing = !hsm->library ? "library"
+                          : !hsm->token ? "token"
+                          : !hsm->pin   ? "pin"
+                                        : NULL;
+
     if (!hsm->is_there)
         return true;
     if (missing) {
         km_error_set(error, "hsm: %s: is missing, and the section needs it", missing);
         return false;
     }
+
     if (!find_preset(hsm, error))
         return false;
+
     for (char **quirk = hsm->quirks; *quirk; quirk++) {
         char *value = strchr(*quirk, '=');
         *value = '\0';
@@ -114,10 +137,12 @@ bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, struct km_e
             return false;
         }
     }
+
     if (hsm->conf.quirks.mac == KM_HSM_MAC_RSA && hsm->conf.quirks.mode == KM_HSM_WRAP) {
         km_error_set(error, "hsm: mac: rsa goes with native mode only");
         return false;
     }
+
     hsm->prove = hsm->prove ? hsm->prove : PROVE;
     hsm->conf.cluster = cluster;
     hsm->conf.library = hsm->library;
@@ -137,6 +162,7 @@ void km_conf_hsm_fini(struct km_conf_hsm *hsm)
         free(hsm->hidden[i]);
         free(hsm->read_only[i]);
     }
+
     free(hsm->library);
     free(hsm->token);
     free(hsm->pin);
@@ -149,9 +175,12 @@ const char *km_conf_hsm_limits(const struct km_conf_hsm *hsm)
     if (!hsm->is_there)
         return "";
     if (hsm->conf.quirks.mode == KM_HSM_NATIVE)
-        return "native mode: a new key exists once the HSMs have cloned it; the HSMs must do that among themselves, "
+        return "native mode: a new key exists once the HSMs have cloned it; the HSMs must do that "
+               "among themselves, "
                "and are all of one family\n";
-    return hsm->keeps_unsupported ? "wrap mode: keys that the HSM does not wrap are kept by the built-in back end "
-                                    "(unsupported = builtin)\n"
-                                  : "wrap mode: keys that the HSM does not wrap are refused (unsupported = refuse)\n";
+
+    return hsm->keeps_unsupported
+               ? "wrap mode: keys that the HSM does not wrap are kept by the built-in back end "
+                 "(unsupported = builtin)\n"
+               : "wrap mode: keys that the HSM does not wrap are refused (unsupported = refuse)\n";
 }

@@ -23,8 +23,8 @@ struct km_conf_hsm {
 
 /* Takes in one line of the section. Returns NULL, or what was expected instead (static text). */
 const char *km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const char *value);
-/* Looks at the section as a whole, fills `hsm->conf`. `cluster` is borrowed. False: `error` says what is
- * wrong. */
+/* Looks at the section as a whole, fills `hsm->conf`. `cluster` is borrowed. False: `error` says
+ * what is wrong. */
 bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, struct km_error *error);
 void km_conf_hsm_fini(struct km_conf_hsm *hsm);
 /* What this configuration leaves out, in lines for an operator; static text. */

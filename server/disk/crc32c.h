@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * CRC-32C (Castagnoli, RFC 3720 12.1), the checksum of everything on disk: it finds every flip of up to three bits in a
- * row of our sizes and every burst of up to 32 bits. It guards against damage, not against an attacker, who could
- * compute it.
+ * CRC-32C (Castagnoli, RFC 3720 12.1), the checksum of everything on disk: it finds every flip of
+ * up to three bits in a row of our sizes and every burst of up to 32 bits. It guards against
+ * damage, not against an attacker, who could compute it.
  */
 #ifndef KM_RAFT_CRC32C_H
 #define KM_RAFT_CRC32C_H

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * SQLite writes through a table of system calls, in which it lets others put their own. So its transactions know
- * nothing of a full disk: the write that found no space is repeated until there is some, and then goes on in the middle
- * of the transaction. Giving the transaction up instead would need every change of the writer's state to be taken back;
- * ending the process, as before, needs somebody to start it again.
+ * SQLite writes through a table of system calls, in which it lets others put their own. So its
+ * transactions know nothing of a full disk: the write that found no space is repeated until there
+ * is some, and then goes on in the middle of the transaction. Giving the transaction up instead
+ * would need every change of the writer's state to be taken back; ending the process, as before,
+ * needs somebody to start it again.
  */
 #include "server/disk/disk_full.h"
 
@@ -36,24 +37,30 @@ static bool has_no_space(int error)
 ssize_t km_disk_full_pwrite(int fd, const void *data, size_t len, off_t at)
 {
     ssize_t n;
+
     while ((n = pwrite(fd, data, len, at)) < 0 && has_no_space(errno) && !atomic_load(&is_over)) {
         if (!atomic_exchange(&is_waiting, true))
-            km_log(KM_LOG_ERROR,
-                   "raft: no space left on the disk: this server takes part in nothing until there is some");
+            km_log(KM_LOG_ERROR, "raft: no space left on the disk: this server takes part in "
+                                 "nothing until there is some");
         usleep(RETRY_US);
         errno = ENOSPC;
     }
-    if (n >= 0 && atomic_load_explicit(&is_waiting, memory_order_relaxed) && atomic_exchange(&is_waiting, false))
+
+    if (n >= 0 && atomic_load_explicit(&is_waiting, memory_order_relaxed) &&
+        atomic_exchange(&is_waiting, false))
         km_log(KM_LOG_WARN, "raft: there is space again: this server goes on");
     return n;
 }
 
 void km_disk_full_wait(void)
 {
-    static const char *const calls[] = {"pwrite", "pwrite64"}; /* which one it uses depends on how it was built */
+    static const char *const calls[] = {
+        "pwrite", "pwrite64"}; /* which one it uses depends on how it was built */
     sqlite3_vfs *vfs = sqlite3_vfs_find(NULL);
+
     atomic_store(&is_over, false);
     for (size_t i = 0; vfs && vfs->iVersion >= 3 && i < sizeof(calls) / sizeof(calls[0]); i++)
         if (vfs->xGetSystemCall(vfs, calls[i]))
-            (void)vfs->xSetSystemCall(vfs, calls[i], (sqlite3_syscall_ptr)(void (*)(void))km_disk_full_pwrite);
+            (void)vfs->xSetSystemCall(vfs, calls[i],
+                                      (sqlite3_syscall_ptr)(void (*)(void))km_disk_full_pwrite);
 }

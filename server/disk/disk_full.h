@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A full disk is waited out: whoever writes raft.db stands still until there is space, and the replica takes part in
- * nothing meanwhile, as if its process were stopped. One for the process, like the disk. Any thread.
+ * A full disk is waited out: whoever writes raft.db stands still until there is space, and the
+ * replica takes part in nothing meanwhile, as if its process were stopped. One for the process,
+ * like the disk. Any thread.
  */
 #ifndef KM_RAFT_DISK_FULL_H
 #define KM_RAFT_DISK_FULL_H
@@ -9,8 +10,8 @@
 #include <stdbool.h>
 #include <sys/types.h>
 
-/* From now on writes of SQLite wait for space. Without this (tests, provisioning) a full disk ends the process by name.
- * Before the database is opened. */
+/* From now on writes of SQLite wait for space. Without this (tests, provisioning) a full disk ends
+ * the process by name. Before the database is opened. */
 void km_disk_full_wait(void);
 /* No more: the server is to stop, and what cannot be written now is left. */
 void km_disk_full_give_up(void);

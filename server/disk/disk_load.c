@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What a start accepts: the rows in raft.db are each whole (sql.c), together they are a snapshot and an unbroken log
- * that continues it (here), and they contain what the mark remembers (here). Anything else is a refusal with its
- * reason; nothing is repaired, since a repaired server would have forgotten what it promised. Runs on the storage
- * thread while the loop thread waits.
+ * What a start accepts: the rows in raft.db are each whole (sql.c), together they are a snapshot
+ * and an unbroken log that continues it (here), and they contain what the mark remembers (here).
+ * Anything else is a refusal with its reason; nothing is repaired, since a repaired server would
+ * have forgotten what it promised. Runs on the storage thread while the loop thread waits.
  */
 #include "server/disk/disk_load.h"
 
@@ -19,6 +19,7 @@ void km_disk_snapshot_free(struct raft_snapshot *snapshot)
 {
     if (!snapshot)
         return;
+
     raft_configuration_close(&snapshot->configuration);
     if (snapshot->bufs)
         raft_free(snapshot->bufs[0].base);
@@ -45,8 +46,10 @@ enum km_err km_disk_snapshot_new(struct km_sql_snapshot *row, struct raft_snapsh
 {
     enum km_err err = KM_ERR_NOMEM;
     struct raft_snapshot *snapshot = raft_calloc(1, sizeof(*snapshot));
+
     if (!snapshot)
         goto out;
+
     raft_configuration_init(&snapshot->configuration);
     snapshot->index = row->index;
     snapshot->term = row->term;
@@ -56,14 +59,17 @@ enum km_err km_disk_snapshot_new(struct km_sql_snapshot *row, struct raft_snapsh
         goto out;
     if (!(snapshot->bufs[0].base = raft_malloc(row->len + 1)))
         goto out;
+
     snapshot->bufs[0].len = row->len;
     if (raft_configuration_decode(&row->configuration, &snapshot->configuration) != 0) {
         err = KM_ERR_CORRUPT;
         goto out;
     }
+
     *ret = snapshot;
     snapshot = NULL;
     err = KM_OK;
+
 out:
     raft_free(row->configuration.base);
     row->configuration.base = NULL;
@@ -71,25 +77,35 @@ out:
     return err;
 }
 
-static enum km_err load_snapshot(struct km_sql *sql, uint64_t id, struct raft_snapshot **ret, struct km_error *error)
+static enum km_err load_snapshot(struct km_sql *sql, uint64_t id, struct raft_snapshot **ret,
+                                 struct km_error *error)
 {
     struct km_sql_snapshot row = {0};
     struct raft_snapshot *snapshot = NULL;
     enum km_err err = km_sql_get_snapshot(sql, id, &row);
+
     if (err == KM_ERR_NOT_FOUND)
-        return km_fail(error, KM_ERR_CORRUPT, "raft.db: the snapshot's row is missing: the snapshot is damaged; " REBUILD);
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "raft.db: the snapshot's row is missing: the snapshot is damaged; " REBUILD);
     if (err)
         return km_fail(error, err, "raft.db: %s", km_sql_error(sql));
-    uint64_t len = row.len, n_chunks = row.n_chunks;
-    uint32_t expected = row.data_crc, crc = 0;
+
+    uint64_t len = row.len;
+    uint64_t n_chunks = row.n_chunks;
+    uint32_t expected = row.data_crc;
+    uint32_t crc = 0;
+
     err = km_disk_snapshot_new(&row, &snapshot);
     if (err == KM_ERR_CORRUPT)
-        return km_fail(error, err, "raft.db: the snapshot's configuration is not decodable; " REBUILD);
+        return km_fail(error, err,
+                       "raft.db: the snapshot's configuration is not decodable; " REBUILD);
     if (err)
         return km_fail(error, err, "raft.db: snapshot of %llu bytes: out of memory", (ull)len);
     if (n_chunks != (len + KM_SQL_CHUNK_LEN - 1) / KM_SQL_CHUNK_LEN)
-        err = km_fail(error, KM_ERR_CORRUPT, "raft.db: the snapshot of %llu bytes has %llu chunks; " REBUILD, (ull)len,
-                   (ull)n_chunks);
+        err = km_fail(error, KM_ERR_CORRUPT,
+                      "raft.db: the snapshot of %llu bytes has %llu chunks; " REBUILD, (ull)len,
+                      (ull)n_chunks);
+
     for (uint64_t n = 0; !err && n < n_chunks; n++) {
         uint8_t *chunk = (uint8_t *)snapshot->bufs[0].base + n * KM_SQL_CHUNK_LEN;
         size_t chunk_len = km_disk_chunk_len(len, n);
@@ -99,12 +115,14 @@ static enum km_err load_snapshot(struct km_sql *sql, uint64_t id, struct raft_sn
         else
             crc = km_crc32c(crc, chunk, chunk_len);
     }
+
     if (!err && crc != expected)
         err = km_fail(error, KM_ERR_CORRUPT, "raft.db: the snapshot's checksum differs; " REBUILD);
     if (err) {
         km_disk_snapshot_free(snapshot);
         return err;
     }
+
     *ret = snapshot;
     return KM_OK;
 }
@@ -118,20 +136,27 @@ struct reading {
 };
 
 /* Takes one row if it continues the log. */
-static enum km_err take_entry(void *arg, uint64_t index, uint64_t term, int type, const void *data, size_t len)
+static enum km_err take_entry(void *arg, uint64_t index, uint64_t term, int type, const void *data,
+                              size_t len)
 {
     struct reading *reading = arg;
     struct km_disk_state *state = reading->state;
     struct km_error *error = reading->error;
+
     reading->has_message = true;
     uint64_t expected = state->start_index + state->n_entries;
     if (index != expected || state->n_entries == reading->room)
-        return km_fail(error, KM_ERR_CORRUPT, "raft.db: entry %llu is missing: the log is damaged; " REBUILD, (ull)expected);
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "raft.db: entry %llu is missing: the log is damaged; " REBUILD,
+                       (ull)expected);
     if (term < reading->term || term > state->term)
         return km_fail(error, KM_ERR_CORRUPT,
-                    "raft.db: entry %llu: term %llu, but the one before has %llu and the server %llu; " REBUILD,
-                    (ull)index, (ull)term, (ull)reading->term, (ull)state->term);
-    struct raft_entry entry = {.term = term, .type = (enum raft_entry_type)type, .buf = {.len = len}};
+                       "raft.db: entry %llu: term %llu, but the one before has %llu and the server "
+                       "%llu; " REBUILD,
+                       (ull)index, (ull)term, (ull)reading->term, (ull)state->term);
+
+    struct raft_entry entry = {
+        .term = term, .type = (enum raft_entry_type)type, .buf = {.len = len}};
     if (len > 0 && !(entry.buf.base = raft_malloc(len)))
         return km_fail(error, KM_ERR_NOMEM, "raft.db: entry %llu: out of memory", (ull)index);
     if (len > 0)
@@ -142,27 +167,33 @@ static enum km_err take_entry(void *arg, uint64_t index, uint64_t term, int type
         if (raft_configuration_decode(&entry.buf, &configuration) != 0) {
             raft_configuration_close(&configuration);
             raft_free(entry.buf.base);
-            return km_fail(error, KM_ERR_CORRUPT, "raft.db: entry %llu: its configuration is not decodable; " REBUILD,
-                        (ull)index);
+            return km_fail(error, KM_ERR_CORRUPT,
+                           "raft.db: entry %llu: its configuration is not decodable; " REBUILD,
+                           (ull)index);
         }
+
         raft_configuration_close(&configuration);
     }
+
     reading->term = term;
     state->entries[state->n_entries++] = entry;
     reading->has_message = false;
     return KM_OK;
 }
 
-static enum km_err load_entries(struct km_sql *sql, struct km_disk_state *state, struct km_error *error)
+static enum km_err load_entries(struct km_sql *sql, struct km_disk_state *state,
+                                struct km_error *error)
 {
     uint64_t n_rows = 0;
     enum km_err err = km_sql_count_entries(sql, state->start_index, &n_rows);
+
     if (err)
         return km_fail(error, err, "raft.db: %s", km_sql_error(sql));
     if (n_rows == 0)
         return KM_OK;
     if (!(state->entries = raft_calloc(n_rows, sizeof(*state->entries))))
         return km_fail(error, KM_ERR_NOMEM, "raft.db: %llu entries: out of memory", (ull)n_rows);
+
     struct reading reading = {.state = state, .room = n_rows, .error = error};
     err = km_sql_each_entry(sql, state->start_index, take_entry, &reading);
     if (err && !reading.has_message)
@@ -174,39 +205,57 @@ static enum km_err load_entries(struct km_sql *sql, struct km_disk_state *state,
 static enum km_err check_shape(const struct km_disk_state *state, struct km_error *error)
 {
     const struct raft_snapshot *snapshot = state->snapshot;
-    uint64_t first = state->start_index, last = first + state->n_entries - 1;
-    uint64_t index = snapshot ? snapshot->index : 0, term = snapshot ? snapshot->term : 0;
+    uint64_t first = state->start_index;
+    uint64_t last = first + state->n_entries - 1;
+    uint64_t index = snapshot ? snapshot->index : 0;
+    uint64_t term = snapshot ? snapshot->term : 0;
+
     if (first == 0 || first > index + 1)
-        return km_fail(error, KM_ERR_CORRUPT, "raft.db: entry %llu is missing: the log begins at %llu; " REBUILD, (ull)index + 1,
-                    (ull)first);
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "raft.db: entry %llu is missing: the log begins at %llu; " REBUILD,
+                       (ull)index + 1, (ull)first);
     if (last < index)
-        return km_fail(error, KM_ERR_CORRUPT, "raft.db: entry %llu is missing: the log ends before the snapshot's %llu; " REBUILD,
-                    (ull)last + 1, (ull)index);
-    if (term > state->term || (snapshot && (index == 0 || term == 0 || snapshot->configuration_index > index)))
-        return km_fail(error, KM_ERR_CORRUPT, "raft.db: snapshot of entry %llu, term %llu, in term %llu; " REBUILD, (ull)index,
-                    (ull)term, (ull)state->term);
+        return km_fail(
+            error, KM_ERR_CORRUPT,
+            "raft.db: entry %llu is missing: the log ends before the snapshot's %llu; " REBUILD,
+            (ull)last + 1, (ull)index);
+    if (term > state->term ||
+        (snapshot && (index == 0 || term == 0 || snapshot->configuration_index > index)))
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "raft.db: snapshot of entry %llu, term %llu, in term %llu; " REBUILD,
+                       (ull)index, (ull)term, (ull)state->term);
     if (!snapshot && state->n_entries > 0 && state->entries[0].type != RAFT_CHANGE)
         return km_fail(error, KM_ERR_CORRUPT, "raft.db: entry 1 is no configuration; " REBUILD);
     if (snapshot && index >= first && state->entries[index - first].term != term)
-        return km_fail(error, KM_ERR_CORRUPT, "raft.db: entry %llu has term %llu, the snapshot %llu; " REBUILD, (ull)index,
-                    (ull)state->entries[index - first].term, (ull)term);
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "raft.db: entry %llu has term %llu, the snapshot %llu; " REBUILD, (ull)index,
+                       (ull)state->entries[index - first].term, (ull)term);
+
     if (snapshot && index + 1 == first && state->n_entries > 0 && state->entries[0].term < term)
-        return km_fail(error, KM_ERR_CORRUPT, "raft.db: entry %llu has term %llu, the snapshot before it %llu; " REBUILD,
-                    (ull)first, (ull)state->entries[0].term, (ull)term);
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "raft.db: entry %llu has term %llu, the snapshot before it %llu; " REBUILD,
+                       (ull)first, (ull)state->entries[0].term, (ull)term);
     if (state->term == 0 && (state->n_entries > 0 || state->voted_for != 0))
         return km_fail(error, KM_ERR_CORRUPT, "raft.db: entries or a vote in term 0; " REBUILD);
+
     return KM_OK;
 }
 
 /* The log reaches as far as the mark remembers, and what is there is what was there. */
-static enum km_err check_mark(const struct km_disk_state *state, const struct km_mark *mark, struct km_error *error)
+static enum km_err check_mark(const struct km_disk_state *state, const struct km_mark *mark,
+                              struct km_error *error)
 {
-    uint64_t first = state->start_index, last = first + state->n_entries - 1;
-    uint64_t index = mark->state.last, term = mark->state.last_term, found = term;
+    uint64_t first = state->start_index;
+    uint64_t last = first + state->n_entries - 1;
+    uint64_t index = mark->state.last;
+    uint64_t term = mark->state.last_term;
+    uint64_t found = term;
+
     if (index > last)
         return km_fail(error, KM_ERR_CORRUPT,
-                    "raft.db: the log ends at entry %llu, %s says %llu: its end is lost or the file is old; " REBUILD,
-                    (ull)last, km_mark_name(mark), (ull)index);
+                       "raft.db: the log ends at entry %llu, %s says %llu: its end is lost or the "
+                       "file is old; " REBUILD,
+                       (ull)last, km_mark_name(mark), (ull)index);
     if (index == 0)
         return KM_OK;
     if (index >= first)
@@ -214,18 +263,22 @@ static enum km_err check_mark(const struct km_disk_state *state, const struct km
     else if (state->snapshot && index == state->snapshot->index)
         found = state->snapshot->term;
     if (found != term)
-        return km_fail(error, 
-            KM_ERR_CORRUPT,
-            "raft.db: entry %llu has term %llu, %s says %llu: the log's end is lost or the file is old; " REBUILD,
-            (ull)index, (ull)found, km_mark_name(mark), (ull)term);
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "raft.db: entry %llu has term %llu, %s says %llu: the log's end is lost or "
+                       "the file is old; " REBUILD,
+                       (ull)index, (ull)found, km_mark_name(mark), (ull)term);
+
     return KM_OK;
 }
 
-enum km_err km_disk_load(struct km_sql *sql, const struct km_sql_meta *meta, const struct km_mark *mark,
-                         struct km_disk_state *ret, struct km_error *error)
+enum km_err km_disk_load(struct km_sql *sql, const struct km_sql_meta *meta,
+                         const struct km_mark *mark, struct km_disk_state *ret,
+                         struct km_error *error)
 {
-    struct km_disk_state state = {.term = meta->term, .voted_for = meta->vote, .start_index = meta->first};
+    struct km_disk_state state = {
+        .term = meta->term, .voted_for = meta->vote, .start_index = meta->first};
     enum km_err err = KM_OK;
+
     if (meta->snapshot != 0)
         err = load_snapshot(sql, meta->snapshot, &state.snapshot, error);
     err = err ? err : load_entries(sql, &state, error);
@@ -235,6 +288,7 @@ enum km_err km_disk_load(struct km_sql *sql, const struct km_sql_meta *meta, con
         km_disk_state_free(&state);
         return err;
     }
+
     *ret = state;
     return KM_OK;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Making a data folder, once. The identity file comes last: with it the folder is complete, without it it is not a data
- * folder. On the caller's thread.
+ * Making a data folder, once. The identity file comes last: with it the folder is complete, without
+ * it it is not a data folder. On the caller's thread.
  */
 #include "server/disk/disk_sqlite.h"
 
@@ -22,6 +22,7 @@ static enum km_err expect_empty(int dir_fd, const char *dir, struct km_error *er
 {
     if (faccessat(dir_fd, KM_FOLDER_IDENTITY, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
         return km_fail(error, KM_ERR_EXISTS, "%s: is a server's data folder already", dir);
+
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *stream = fd >= 0 ? fdopendir(fd) : NULL;
     if (!stream) {
@@ -29,13 +30,16 @@ static enum km_err expect_empty(int dir_fd, const char *dir, struct km_error *er
             close(fd);
         return km_fail(error, KM_ERR_IO, "%s: %s", dir, strerror(errno));
     }
+
     enum km_err err = KM_OK;
     struct dirent *entry;
     while (!err && (entry = readdir(stream)))
         if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0 &&
             strcmp(entry->d_name, "lost+found") != 0)
-            err = km_fail(error, KM_ERR_EXISTS, "%s: not empty (%s), and not a data folder: choose another one", dir,
-                       entry->d_name);
+            err = km_fail(error, KM_ERR_EXISTS,
+                          "%s: not empty (%s), and not a data folder: choose another one", dir,
+                          entry->d_name);
+
     closedir(stream);
     return err;
 }
@@ -46,25 +50,29 @@ static bool sync_parent(const char *dir)
     char *copy = strdup(dir);
     int fd = copy ? open(dirname(copy), O_RDONLY | O_DIRECTORY | O_CLOEXEC) : -1;
     bool is_ok = fd >= 0 && fsync(fd) == 0;
+
     if (fd >= 0)
         close(fd);
     free(copy);
     return is_ok;
 }
 
-enum km_err km_disk_provision(const char *dir, const char *cluster, uint64_t server_id, const char *name,
-                              struct km_error *error)
+enum km_err km_disk_provision(const char *dir, const char *cluster, uint64_t server_id,
+                              const char *name, struct km_error *error)
 {
     struct km_folder_identity identity;
     int dir_fd = -1;
     enum km_err err = km_folder_new_identity(cluster, server_id, name, &identity, error);
+
     if (err)
         return err;
     if (mkdir(dir, 0700) != 0 && errno != EEXIST)
         return km_fail(error, KM_ERR_IO, "%s: making it: %s", dir, strerror(errno));
+
     err = km_folder_open(dir, &dir_fd, error);
     if (err)
         return err;
+
     err = expect_empty(dir_fd, dir, error);
     if (err)
         goto out;
@@ -72,6 +80,7 @@ enum km_err km_disk_provision(const char *dir, const char *cluster, uint64_t ser
         err = km_fail(error, KM_ERR_IO, "%s: mode 0700: %s", dir, strerror(errno));
         goto out;
     }
+
     struct km_sql_meta meta = {.first = 1};
     struct km_mark_state mark = {0};
     memcpy(meta.instance, identity.instance, sizeof(meta.instance));
@@ -83,7 +92,9 @@ enum km_err km_disk_provision(const char *dir, const char *cluster, uint64_t ser
         err = km_fail(error, KM_ERR_IO, "%s: %s", dir, strerror(errno));
         goto out;
     }
+
     err = km_folder_write_identity(dir_fd, &identity, error);
+
 out:
     close(dir_fd);
     return err;

@@ -7,9 +7,10 @@
  *     set_term, set_vote (waits)  ->  call:  next transaction
  *     callbacks, in order         <-  done   (uv_async)
  *
- * Between two transactions of the queue a snapshot that is being written or read, and the removal of what older
- * snapshots left, each advance by one step, so that appends never wait for megabytes. A snapshot that is being
- * installed (trailing 0) replaces the log: the queue waits until it is complete.
+ * Between two transactions of the queue a snapshot that is being written or read, and the removal
+ * of what older snapshots left, each advance by one step, so that appends never wait for megabytes.
+ * A snapshot that is being installed (trailing 0) replaces the log: the queue waits until it is
+ * complete.
  *
  * A term or vote may overtake appends in the queue: it only promises more, earlier.
  */
@@ -17,9 +18,9 @@
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
-#include "server/util/thread.h"
 #include "server/disk/disk_load.h"
 #include "server/disk/disk_writer.h"
+#include "server/util/thread.h"
 
 #include <assert.h>
 #include <pthread.h>
@@ -104,6 +105,7 @@ static void list_push(struct list *list, struct request *request)
 static struct request *list_pop(struct list *list)
 {
     struct request *request = list->head;
+
     list->head = request->next;
     if (!list->head)
         list->tail = &list->head;
@@ -114,6 +116,7 @@ static void list_move(struct list *from, struct list *to)
 {
     if (!from->head)
         return;
+
     *to->tail = from->head;
     to->tail = from->tail;
     list_init(from);
@@ -125,6 +128,7 @@ static void answer_call(struct sqlite_disk *disk, struct call *call)
 {
     struct km_disk_writer *writer = &disk->writer;
     enum km_err err = KM_OK;
+
     switch (call->kind) {
     case LOAD:
         err = km_disk_writer_load(writer, call->state, call->error);
@@ -138,6 +142,7 @@ static void answer_call(struct sqlite_disk *disk, struct call *call)
         km_disk_writer_commit(writer, true /* mark synced */);
         break;
     }
+
     pthread_mutex_lock(&disk->lock);
     call->err = err;
     call->is_done = true;
@@ -150,31 +155,37 @@ static void answer_call(struct sqlite_disk *disk, struct call *call)
 static bool queue_is_ready(const struct sqlite_disk *disk)
 {
     const struct request *head = disk->queue.head;
+
     if (!head)
         return false;
     if (disk->put && disk->put->n == 0 /* installing */)
         return false;
+
     return head->op != PUT || !disk->put;
 }
 
-/* Takes appends and truncations up to the next snapshot or the limit; a snapshot only when it is first. Under the
- * lock. */
+/* Takes appends and truncations up to the next snapshot or the limit; a snapshot only when it is
+ * first. Under the lock. */
 static void take_group(struct sqlite_disk *disk, struct list *group)
 {
     size_t bytes = 0;
+
     while (queue_is_ready(disk) && bytes < GROUP_BYTES_MAX) {
         struct request *head = disk->queue.head;
         if (head->op == PUT && group->head)
             return;
+
         list_pop(&disk->queue);
         if (head->op == GET) {
             list_push(&disk->gets, head);
             continue;
         }
+
         if (head->op == PUT) {
             disk->put = head;
             return;
         }
+
         list_push(group, head);
         for (unsigned i = 0; head->op == APPEND && i < head->n; i++)
             bytes += head->entries[i].buf.len;
@@ -184,6 +195,7 @@ static void take_group(struct sqlite_disk *disk, struct list *group)
 static void write_group(struct sqlite_disk *disk, struct list *group)
 {
     struct km_disk_writer *writer = &disk->writer;
+
     km_disk_writer_begin(writer);
     for (const struct request *request = group->head; request; request = request->next)
         if (request->op == APPEND)
@@ -197,6 +209,7 @@ static void complete(struct sqlite_disk *disk, struct list *requests)
 {
     if (!requests->head)
         return;
+
     pthread_mutex_lock(&disk->lock);
     list_move(requests, &disk->done);
     pthread_mutex_unlock(&disk->lock);
@@ -211,6 +224,7 @@ static void advance_put(struct sqlite_disk *disk, struct list *finished)
         km_disk_writer_put_start(&disk->writer, disk->put->snapshot, disk->put->n);
     if (!km_disk_writer_put_step(&disk->writer))
         return;
+
     list_push(finished, disk->put);
     disk->put = NULL;
 }
@@ -221,9 +235,11 @@ static void advance_get(struct sqlite_disk *disk, struct list *finished)
         return;
     if (!disk->writer.get.snapshot)
         km_disk_writer_get_start(&disk->writer);
+
     struct raft_snapshot *snapshot = km_disk_writer_get_step(&disk->writer);
     if (!snapshot)
         return;
+
     struct request *request = list_pop(&disk->gets);
     request->read_snapshot = snapshot;
     list_push(finished, request);
@@ -242,6 +258,7 @@ static void *storage_main(void *arg)
 {
     struct sqlite_disk *disk = arg;
     struct km_disk_writer *writer = &disk->writer;
+
     for (;;) {
         struct list group;
         list_init(&group);
@@ -249,15 +266,18 @@ static void *storage_main(void *arg)
         bool is_busy = disk->put || disk->gets.head || writer->is_collecting;
         if (!is_busy)
             wait_for_work(disk);
+
         struct call *call = disk->call;
         take_group(disk, &group);
         struct km_claim *claims = disk->claims;
         size_t n_claims = disk->n_claims;
         disk->claims = NULL;
-        bool is_last = disk->is_quitting && !disk->queue.head && !group.head && !call && !disk->put && !disk->gets.head;
+        bool is_last = disk->is_quitting && !disk->queue.head && !group.head && !call &&
+                       !disk->put && !disk->gets.head;
         pthread_mutex_unlock(&disk->lock);
         if (claims) /* at the latest a second after they came: wait_for_work is no longer */
             km_disk_writer_remember(writer, claims, n_claims);
+
         free(claims);
         if (is_last && !disk->wants_scrub)
             break;
@@ -266,6 +286,7 @@ static void *storage_main(void *arg)
             answer_call(disk, call);
         if (group.head)
             write_group(disk, &group);
+
         complete(disk, &group);
         advance_put(disk, &group);
         advance_get(disk, &group);
@@ -274,9 +295,12 @@ static void *storage_main(void *arg)
             km_disk_writer_collect(writer);
         if (!writer->is_collecting && atomic_exchange(&disk->wants_scrub, false))
             km_disk_writer_scrub(writer);
+
         km_disk_writer_rest(writer);
-        atomic_store_explicit(&disk->capacity, km_disk_writer_capacity(writer), memory_order_relaxed);
+        atomic_store_explicit(&disk->capacity, km_disk_writer_capacity(writer),
+                              memory_order_relaxed);
     }
+
     km_disk_writer_close(writer);
     pthread_mutex_lock(&disk->lock);
     disk->is_finished = true;
@@ -290,6 +314,7 @@ static void *storage_main(void *arg)
 static void on_closed(uv_handle_t *handle)
 {
     struct sqlite_disk *disk = handle->data;
+
     km_disk_cb cb = disk->close_cb;
     void *arg = disk->close_arg;
     pthread_mutex_destroy(&disk->lock);
@@ -304,11 +329,14 @@ static void on_async(uv_async_t *async)
 {
     struct sqlite_disk *disk = async->data;
     struct list done;
+
     list_init(&done);
     pthread_mutex_lock(&disk->lock);
     list_move(&disk->done, &done);
+
     bool is_finished = disk->is_finished;
     pthread_mutex_unlock(&disk->lock);
+
     while (done.head) {
         struct request *request = list_pop(&done);
         if (request->op == GET)
@@ -317,8 +345,10 @@ static void on_async(uv_async_t *async)
             request->cb(request->arg);
         free(request);
     }
+
     if (!is_finished)
         return;
+
     pthread_join(disk->thread, NULL);
     uv_close((uv_handle_t *)&disk->async, on_closed);
 }
@@ -334,6 +364,7 @@ static enum km_err ask(struct sqlite_disk *disk, struct call *call)
     assert(!disk->call && !disk->is_quitting);
     disk->call = call;
     pthread_cond_signal(&disk->work);
+
     while (!call->is_done)
         pthread_cond_wait(&disk->answer, &disk->lock);
     pthread_mutex_unlock(&disk->lock);
@@ -344,10 +375,12 @@ static enum km_err load(struct km_disk *base, struct km_disk_state *ret, struct 
 {
     struct sqlite_disk *disk = from_base(base);
     struct call call = {.kind = LOAD, .state = ret, .error = error};
+
     assert(!disk->is_loaded && !disk->is_closing);
     enum km_err err = ask(disk, &call);
     if (err)
         return err;
+
     disk->term = ret->term;
     disk->vote = ret->voted_for;
     disk->is_loaded = true;
@@ -358,6 +391,7 @@ static enum km_err bootstrap(struct km_disk *base, const struct raft_configurati
 {
     struct sqlite_disk *disk = from_base(base);
     struct call call = {.kind = BOOTSTRAP, .configuration = configuration};
+
     assert(!disk->is_closing);
     enum km_err err = ask(disk, &call);
     if (!err)
@@ -368,6 +402,7 @@ static enum km_err bootstrap(struct km_disk *base, const struct raft_configurati
 static void set_vote_in(struct sqlite_disk *disk, raft_term term, raft_id vote)
 {
     struct call call = {.kind = VOTE, .term = term, .vote = vote};
+
     assert(disk->is_loaded && !disk->is_closing);
     enum km_err err = ask(disk, &call);
     assert(err == KM_OK);
@@ -379,8 +414,11 @@ static void set_vote_in(struct sqlite_disk *disk, raft_term term, raft_id vote)
 static void set_term(struct km_disk *base, raft_term term)
 {
     struct sqlite_disk *disk = from_base(base);
+
     assert(term >= disk->term);
-    /* libraft sets the current term again with every vote it grants; clearing the vote then would forget it. */
+
+    /* libraft sets the current term again with every vote it grants; clearing the vote then would
+     * forget it. */
     if (term != disk->term)
         set_vote_in(disk, term, 0);
 }
@@ -396,12 +434,15 @@ static void set_vote(struct km_disk *base, raft_id server_id)
 static void submit(struct km_disk *base, const struct request *filled)
 {
     struct sqlite_disk *disk = from_base(base);
+
     assert(disk->is_loaded && !disk->is_closing);
     struct request *request = malloc(sizeof(*request));
     if (!request)
         km_disk_stop_process(disk->writer.dir, "request", km_err_text(KM_ERR_NOMEM));
+
     *request = *filled;
     pthread_mutex_lock(&disk->lock);
+
     bool was_empty = !disk->queue.head;
     list_push(&disk->queue, request);
     if (was_empty)
@@ -409,10 +450,12 @@ static void submit(struct km_disk *base, const struct request *filled)
     pthread_mutex_unlock(&disk->lock);
 }
 
-static void append(struct km_disk *base, raft_index first, const struct raft_entry *entries, unsigned n, km_disk_cb cb,
-                   void *arg)
+static void append(struct km_disk *base, raft_index first, const struct raft_entry *entries,
+                   unsigned n, km_disk_cb cb, void *arg)
 {
-    submit(base, &(struct request){.op = APPEND, .index = first, .entries = entries, .n = n, .cb = cb, .arg = arg});
+    submit(base,
+           &(struct request){
+               .op = APPEND, .index = first, .entries = entries, .n = n, .cb = cb, .arg = arg});
 }
 
 static void truncate_from(struct km_disk *base, raft_index index)
@@ -420,10 +463,11 @@ static void truncate_from(struct km_disk *base, raft_index index)
     submit(base, &(struct request){.op = TRUNCATE, .index = index});
 }
 
-static void snapshot_put(struct km_disk *base, unsigned trailing, const struct raft_snapshot *snapshot, km_disk_cb cb,
-                         void *arg)
+static void snapshot_put(struct km_disk *base, unsigned trailing,
+                         const struct raft_snapshot *snapshot, km_disk_cb cb, void *arg)
 {
-    submit(base, &(struct request){.op = PUT, .n = trailing, .snapshot = snapshot, .cb = cb, .arg = arg});
+    submit(base,
+           &(struct request){.op = PUT, .n = trailing, .snapshot = snapshot, .cb = cb, .arg = arg});
 }
 
 static void snapshot_get(struct km_disk *base, km_disk_snapshot_cb cb, void *arg)
@@ -445,8 +489,10 @@ static void remember(struct km_disk *base, const struct km_claim *claims, size_t
 {
     struct sqlite_disk *disk = from_base(base);
     struct km_claim *copy = malloc((n + 1) * sizeof(*copy));
+
     if (!copy)
         return;
+
     memcpy(copy, claims, n * sizeof(*copy));
     pthread_mutex_lock(&disk->lock);
     free(disk->claims);
@@ -463,6 +509,7 @@ static unsigned short capacity(struct km_disk *base)
 static void close_disk(struct km_disk *base, km_disk_cb cb, void *arg)
 {
     struct sqlite_disk *disk = from_base(base);
+
     assert(!disk->is_closing);
     disk->is_closing = true;
     disk->close_cb = cb;
@@ -493,20 +540,23 @@ static void free_unstarted(uv_handle_t *handle)
     free(handle->data);
 }
 
-enum km_err km_disk_sqlite_open(const char *dir, const char *mark_dir, const char *cluster, uint64_t server_id,
-                                const char *name, uv_loop_t *loop, struct km_disk **ret, struct km_error *error)
+enum km_err km_disk_sqlite_open(const char *dir, const char *mark_dir, const char *cluster,
+                                uint64_t server_id, const char *name, uv_loop_t *loop,
+                                struct km_disk **ret, struct km_error *error)
 {
     struct sqlite_disk *disk = calloc(1, sizeof(*disk));
     if (!disk) {
         km_error_set(error, "%s", km_err_text(KM_ERR_NOMEM));
         return KM_ERR_NOMEM;
     }
+
     enum km_err err =
         km_disk_writer_open(dir, mark_dir, cluster, server_id, name, &disk->writer, error);
     if (err) {
         free(disk);
         return err;
     }
+
     pthread_condattr_t monotonic;
     pthread_condattr_init(&monotonic);
     pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
@@ -526,12 +576,14 @@ enum km_err km_disk_sqlite_open(const char *dir, const char *mark_dir, const cha
         free(disk);
         return KM_ERR_IO;
     }
+
     if (!km_thread_start(&disk->thread, NULL, "km-disk", storage_main, disk)) {
         km_error_set(error, "starting the storage thread failed");
         km_disk_writer_close(&disk->writer);
         uv_close((uv_handle_t *)&disk->async, free_unstarted);
         return KM_ERR_NOMEM;
     }
+
     *ret = &disk->base;
     return KM_OK;
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The storage thread's hands: database, mark and what they contain now. disk_sqlite.c decides what is done when; here
- * each deed is durable when it returns or the process has ended (km_disk_stop_process).
+ * The storage thread's hands: database, mark and what they contain now. disk_sqlite.c decides what
+ * is done when; here each deed is durable when it returns or the process has ended
+ * (km_disk_stop_process).
  *
  * Thread: the storage thread; open and close on the thread that starts and joins it.
  */
@@ -33,7 +34,8 @@ struct km_disk_writer {
     struct km_sql sql;
     struct km_mark mark;
     struct km_sql_meta meta;
-    uint64_t last, last_term; /* as of the last commit or, within a transaction, as written so far */
+    uint64_t last,
+        last_term; /* as of the last commit or, within a transaction, as written so far */
     uint64_t snapshot_index, snapshot_term, snapshot_len;
     uint64_t next_snapshot; /* id */
     bool is_meta_changed, is_collecting;
@@ -46,40 +48,46 @@ struct km_disk_writer {
 /* Ends the process: "<dir>/<what>: <why>: stopping". */
 _Noreturn void km_disk_stop_process(const char *dir, const char *what, const char *why);
 
-enum km_err km_disk_writer_open(const char *dir, const char *mark_dir, const char *cluster, uint64_t server_id,
-                                const char *name, struct km_disk_writer *ret, struct km_error *error) KM_CHECKED;
+enum km_err km_disk_writer_open(const char *dir, const char *mark_dir, const char *cluster,
+                                uint64_t server_id, const char *name, struct km_disk_writer *ret,
+                                struct km_error *error) KM_CHECKED;
 void km_disk_writer_close(struct km_disk_writer *writer);
 
 /* disk.h's load and bootstrap. */
-enum km_err km_disk_writer_load(struct km_disk_writer *writer, struct km_disk_state *ret, struct km_error *error) KM_CHECKED;
+enum km_err km_disk_writer_load(struct km_disk_writer *writer, struct km_disk_state *ret,
+                                struct km_error *error) KM_CHECKED;
 enum km_err km_disk_writer_bootstrap(struct km_disk_writer *writer,
                                      const struct raft_configuration *configuration) KM_CHECKED;
 
 /* One transaction: begin, deeds, commit. */
 void km_disk_writer_begin(struct km_disk_writer *writer);
 void km_disk_writer_set_vote(struct km_disk_writer *writer, uint64_t term, uint64_t vote);
-void km_disk_writer_append(struct km_disk_writer *writer, uint64_t first, const struct raft_entry *entries, unsigned n);
+void km_disk_writer_append(struct km_disk_writer *writer, uint64_t first,
+                           const struct raft_entry *entries, unsigned n);
 void km_disk_writer_truncate(struct km_disk_writer *writer, uint64_t index);
 /* `is_vote`: the mark is synced too. */
 void km_disk_writer_commit(struct km_disk_writer *writer, bool is_vote);
 
-/* Writing a snapshot: start, then steps of some chunks, each with its own transaction, until one returns true: the
- * snapshot counts. */
-void km_disk_writer_put_start(struct km_disk_writer *writer, const struct raft_snapshot *snapshot, unsigned trailing);
+/* Writing a snapshot: start, then steps of some chunks, each with its own transaction, until one
+ * returns true: the snapshot counts. */
+void km_disk_writer_put_start(struct km_disk_writer *writer, const struct raft_snapshot *snapshot,
+                              unsigned trailing);
 bool km_disk_writer_put_step(struct km_disk_writer *writer);
 
 /* Reading the newest: start, then steps until one returns it. */
 void km_disk_writer_get_start(struct km_disk_writer *writer);
 struct raft_snapshot *km_disk_writer_get_step(struct km_disk_writer *writer);
 
-/* One step of deleting what snapshots made superfluous; is_collecting says whether there is more. */
+/* One step of deleting what snapshots made superfluous; is_collecting says whether there is more.
+ */
 void km_disk_writer_collect(struct km_disk_writer *writer);
 
 /* disk.h's scrub. Call it once is_collecting is false. */
 void km_disk_writer_scrub(struct km_disk_writer *writer);
 
 /* disk.h's remember. */
-void km_disk_writer_remember(struct km_disk_writer *writer, const struct km_claim *claims, size_t n);
+void km_disk_writer_remember(struct km_disk_writer *writer, const struct km_claim *claims,
+                             size_t n);
 
 /* After each turn: checkpoint when due, the mark's sync once a second. */
 void km_disk_writer_rest(struct km_disk_writer *writer);

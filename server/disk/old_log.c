@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The proof that an old log is superseded is a copy of its mark inside the new log. The mark names the
- * log's random instance id and its last entry, so the proof ends if either directory is exchanged.
+ * The proof that an old log is superseded is a copy of its mark inside the new log. The mark names
+ * the log's random instance id and its last entry, so the proof ends if either directory is
+ * exchanged.
  */
 #include "server/disk/old_log.h"
 
@@ -31,8 +32,10 @@ enum km_err km_old_log_supersede(const char *old_log, const char *new_log, struc
 
     enum km_err err =
         km_file_read(join(old_log, KM_MARK_FILE, path), MARK_LEN_MAX, &mark, &len, error);
+
     if (!err)
-        err = km_file_write(join(new_log, PROOF_NAME, path), 0600, mark, len, KM_FILE_CREATE, error);
+        err =
+            km_file_write(join(new_log, PROOF_NAME, path), 0600, mark, len, KM_FILE_CREATE, error);
 
     free(mark);
     return err;
@@ -82,10 +85,12 @@ void km_old_log_remove(const char *data_dir)
     }
 
     if (err)
-        km_log(KM_LOG_ERROR, "%s; remove it by hand, because destroyed keys are not erased from it", error.reason);
+        km_log(KM_LOG_ERROR, "%s; remove it by hand, because destroyed keys are not erased from it",
+               error.reason);
     else if (km_file_exists(old_log))
         km_log(KM_LOG_WARN,
-               "%s is kept because it may hold keys that the current log lacks; destroyed keys are not erased "
+               "%s is kept because it may hold keys that the current log lacks; destroyed keys are "
+               "not erased "
                "from it, so remove it when you no longer need it",
                old_log);
 }

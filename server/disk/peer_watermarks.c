@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Two slots in pages of their own, written in turn, as in the mark: a power cut may tear the one that is being written,
- * and the other is a second old.
+ * Two slots in pages of their own, written in turn, as in the mark: a power cut may tear the one
+ * that is being written, and the other is a second old.
  */
 #include "server/disk/peer_watermarks.h"
 
-#include "server/util/bytes.h"
 #include "server/disk/crc32c.h"
+#include "server/util/bytes.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -14,29 +14,33 @@
 #include <unistd.h>
 
 #define SLOT_LEN 4096
-#define HEAD_LEN 32 /* magic, version, number of claims, sequence, crc of what follows up to the end, 0 */
+#define HEAD_LEN \
+    32 /* magic, version, number of claims, sequence, crc of what follows up to the end, 0 */
 #define CLAIM_LEN 32
 _Static_assert(HEAD_LEN + KM_CLAIMS_MAX * CLAIM_LEN <= SLOT_LEN, "a slot holds them all");
 
 static const char magic[8] = "KMCLAIM\n";
 
-static bool read_slot(const uint8_t *slot, struct km_claim *ret, size_t *ret_n, uint64_t *ret_sequence)
+static bool read_slot(const uint8_t *slot, struct km_claim *ret, size_t *ret_n,
+                      uint64_t *ret_sequence)
 {
     struct km_reader r = {slot, SLOT_LEN, false};
     const uint8_t *found = km_get(&r, sizeof(magic));
-    uint64_t version = km_get_uint(&r, 4), n = km_get_bounded(&r, 4, KM_CLAIMS_MAX), sequence = km_get_uint(&r, 8),
-             crc = km_get_uint(&r, 4);
+    uint64_t version = km_get_uint(&r, 4), n = km_get_bounded(&r, 4, KM_CLAIMS_MAX),
+             sequence = km_get_uint(&r, 8), crc = km_get_uint(&r, 4);
 
     (void)km_get_uint(&r, 4);
     if (r.is_bad || memcmp(found, magic, sizeof(magic)) != 0 || version != 1 ||
         crc != km_crc32c((uint32_t)sequence, r.data, n * CLAIM_LEN))
         return false;
+
     for (size_t i = 0; i < n; i++) {
         ret[i].id = km_get_uint(&r, 8);
         ret[i].term = km_get_uint(&r, 8);
         ret[i].vote = km_get_uint(&r, 8);
         ret[i].last = km_get_uint(&r, 8);
     }
+
     *ret_n = n;
     *ret_sequence = sequence;
     return true;
@@ -46,7 +50,8 @@ enum km_err km_claims_read(int dir_fd, struct km_claim *ret, size_t *ret_n, uint
 {
     struct km_claim claims[KM_CLAIMS_MAX];
     uint8_t slots[2][SLOT_LEN] = {{0}};
-    size_t n = 0, n_readable = 0;
+    size_t n = 0;
+    size_t n_readable = 0;
     uint64_t sequence = 0;
     int fd = openat(dir_fd, KM_CLAIMS_FILE, O_RDONLY | O_CLOEXEC);
 
@@ -54,43 +59,54 @@ enum km_err km_claims_read(int dir_fd, struct km_claim *ret, size_t *ret_n, uint
     *ret_sequence = 0;
     if (fd < 0)
         return errno == ENOENT ? KM_OK : KM_ERR_CORRUPT;
+
     (void)!pread(fd, slots, sizeof(slots), 0); /* what is missing stays zero, which is no slot */
     close(fd);
+
     for (int i = 0; i < 2; i++) {
         if (!read_slot(slots[i], claims, &n, &sequence))
             continue;
+
         n_readable++;
         if (sequence < *ret_sequence)
             continue;
+
         memcpy(ret, claims, n * sizeof(*ret));
         *ret_n = n;
         *ret_sequence = sequence;
     }
+
     return n_readable > 0 ? KM_OK : KM_ERR_CORRUPT;
 }
 
 enum km_err km_claims_write(int dir_fd, uint64_t sequence, const struct km_claim *claims, size_t n)
 {
     uint8_t slot[SLOT_LEN] = {0};
-    struct km_writer body = {slot + HEAD_LEN, 0}, head = {slot, 0};
-    int fd = openat(dir_fd, KM_CLAIMS_FILE, O_WRONLY | O_CREAT | O_CLOEXEC, 0600), saved;
+    struct km_writer body = {slot + HEAD_LEN, 0};
+    struct km_writer head = {slot, 0};
+    int fd = openat(dir_fd, KM_CLAIMS_FILE, O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
+    int saved;
 
     if (fd < 0)
         return KM_ERR_IO;
+
     for (size_t i = 0; i < n; i++) {
         km_put_uint(&body, claims[i].id, 8);
         km_put_uint(&body, claims[i].term, 8);
         km_put_uint(&body, claims[i].vote, 8);
         km_put_uint(&body, claims[i].last, 8);
     }
+
     km_put(&head, magic, sizeof(magic));
     km_put_uint(&head, 1, 4);
     km_put_uint(&head, n, 4);
     km_put_uint(&head, sequence, 8);
     km_put_uint(&head, km_crc32c((uint32_t)sequence, slot + HEAD_LEN, body.len), 4);
     errno = ENOSPC; /* what a short write means */
+
     bool is_ok =
-        pwrite(fd, slot, sizeof(slot), (off_t)(sequence % 2 * SLOT_LEN)) == (ssize_t)sizeof(slot) && fdatasync(fd) == 0;
+        pwrite(fd, slot, sizeof(slot), (off_t)(sequence % 2 * SLOT_LEN)) == (ssize_t)sizeof(slot) &&
+        fdatasync(fd) == 0;
     saved = errno;
     close(fd);
     errno = saved;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The mark file: two slots, each in a page of its own and smaller than a sector, written in turn, so that one is whole
- * whatever happens to the other. Layout in PROTOCOL.md, "Disk". Used by the storage thread after the start.
+ * The mark file: two slots, each in a page of its own and smaller than a sector, written in turn,
+ * so that one is whole whatever happens to the other. Layout in PROTOCOL.md, "Disk". Used by the
+ * storage thread after the start.
  */
 #include "server/disk/watermark.h"
 
@@ -42,6 +43,7 @@ static struct slot slot_of(uint64_t sequence, const struct km_mark_state *state)
         .last = htole64(state->last),
         .last_term = htole64(state->last_term),
     };
+
     memcpy(slot.magic, magic, sizeof(magic));
     memcpy(slot.instance, state->instance, sizeof(slot.instance));
     slot.crc = htole32(km_crc32c(0, &slot, offsetof(struct slot, crc)));
@@ -56,6 +58,7 @@ static off_t place_of(const struct slot *slot)
 static bool write_slot(int fd, const struct slot *slot)
 {
     ssize_t n;
+
     do
         n = km_disk_full_pwrite(fd, slot, sizeof(*slot), place_of(slot));
     while (n < 0 && errno == EINTR);
@@ -69,10 +72,12 @@ enum km_err km_mark_create(int dir_fd, const struct km_mark_state *state)
     int fd = openat(dir_fd, KM_MARK_FILE, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0)
         return KM_ERR_IO;
+
     struct slot slots[] = {slot_of(0, state), slot_of(1, state)};
-    bool is_ok = ftruncate(fd, 2 * SLOT_DISTANCE) == 0 && write_slot(fd, &slots[0]) && write_slot(fd, &slots[1]) &&
-                 fsync(fd) == 0;
+    bool is_ok = ftruncate(fd, 2 * SLOT_DISTANCE) == 0 && write_slot(fd, &slots[0]) &&
+                 write_slot(fd, &slots[1]) && fsync(fd) == 0;
     int saved = errno;
+
     close(fd);
     errno = saved;
     return is_ok ? KM_OK : KM_ERR_IO;
@@ -89,6 +94,7 @@ struct slots {
 static bool read_slots(int fd, struct slots *ret)
 {
     struct slots slots = {0};
+
     for (int i = 0; i < 2; i++) {
         struct slot slot;
         ssize_t n = pread(fd, &slot, sizeof(slot), i * SLOT_DISTANCE);
@@ -102,8 +108,10 @@ static bool read_slots(int fd, struct slots *ret)
             slots.is_newer = true;
             continue;
         }
+
         if (slots.n_readable++ > 0 && le64toh(slot.sequence) < slots.sequence)
             continue;
+
         slots.sequence = le64toh(slot.sequence);
         memcpy(slots.state.instance, slot.instance, sizeof(slot.instance));
         slots.state.term = le64toh(slot.term);
@@ -111,6 +119,7 @@ static bool read_slots(int fd, struct slots *ret)
         slots.state.last = le64toh(slot.last);
         slots.state.last_term = le64toh(slot.last_term);
     }
+
     *ret = slots;
     return true;
 }
@@ -120,11 +129,14 @@ static void open_outside(const char *outside, struct km_mark *mark)
 {
     struct slots slots;
     int dir_fd = -1;
+
     if (mkdir(outside, 0700) == 0 || errno == EEXIST)
         dir_fd = open(outside, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (dir_fd < 0)
         return;
-    mark->outside_fd = openat(dir_fd, KM_MARK_FILE, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+
+    mark->outside_fd =
+        openat(dir_fd, KM_MARK_FILE, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
     int saved = errno;
     close(dir_fd);
     errno = saved;
@@ -132,25 +144,31 @@ static void open_outside(const char *outside, struct km_mark *mark)
         slots.sequence <= mark->sequence ||
         memcmp(slots.state.instance, mark->state.instance, sizeof(mark->state.instance)) != 0)
         return;
+
     mark->sequence = slots.sequence;
     mark->state = slots.state;
     mark->is_outside = true;
 }
 
-enum km_err km_mark_open(int dir_fd, const char *outside, struct km_mark *ret, struct km_error *error)
+enum km_err km_mark_open(int dir_fd, const char *outside, struct km_mark *ret,
+                         struct km_error *error)
 {
     struct slots slots;
     enum km_err err = KM_ERR_CORRUPT;
-    struct km_mark mark = {.fd = openat(dir_fd, KM_MARK_FILE, O_RDWR | O_CLOEXEC), .outside_fd = -1};
+    struct km_mark mark = {.fd = openat(dir_fd, KM_MARK_FILE, O_RDWR | O_CLOEXEC),
+                           .outside_fd = -1};
+
     if (mark.fd < 0 && errno == ENOENT) {
-        km_error_set(error,
-                 "mark: file missing: votes and entries may be missing too; rebuild this server under a new id");
+        km_error_set(error, "mark: file missing: votes and entries may be missing too; rebuild "
+                            "this server under a new id");
         return KM_ERR_CORRUPT;
     }
+
     if (mark.fd < 0) {
         km_error_set(error, "mark: %s", strerror(errno));
         return KM_ERR_IO;
     }
+
     if (!read_slots(mark.fd, &slots)) {
         km_error_set(error, "mark: reading: %s", strerror(errno));
         err = KM_ERR_IO;
@@ -158,17 +176,19 @@ enum km_err km_mark_open(int dir_fd, const char *outside, struct km_mark *ret, s
         km_error_set(error, "mark: written by a newer keymoot");
         err = KM_ERR_VERSION;
     } else if (slots.n_readable == 0) {
-        km_error_set(error,
-                 "mark: checksum differs in both slots: the file is damaged; rebuild this server under a new id");
+        km_error_set(error, "mark: checksum differs in both slots: the file is damaged; rebuild "
+                            "this server under a new id");
     } else {
         mark.sequence = slots.sequence;
         mark.state = slots.state;
         mark.is_damaged = slots.n_readable < 2;
         if (outside)
             open_outside(outside, &mark);
+
         *ret = mark;
         return KM_OK;
     }
+
     close(mark.fd);
     return err;
 }
@@ -178,8 +198,10 @@ enum km_err km_mark_write(struct km_mark *mark, const struct km_mark_state *stat
     struct slot slot = slot_of(mark->sequence + 1, state);
     if (!write_slot(mark->fd, &slot))
         return KM_ERR_IO;
+
     mark->sequence++;
-    if (mark->outside_fd >= 0) /* if it fails, the copy is older than the mark, and so without effect */
+    if (mark->outside_fd >=
+        0) /* if it fails, the copy is older than the mark, and so without effect */
         (void)!pwrite(mark->outside_fd, &slot, sizeof(slot), place_of(&slot));
     mark->is_outside = false;
     mark->state = *state;
@@ -190,8 +212,10 @@ enum km_err km_mark_write(struct km_mark *mark, const struct km_mark_state *stat
 enum km_err km_mark_lower(struct km_mark *mark, uint64_t last, uint64_t last_term)
 {
     struct km_mark_state state = mark->state;
+
     state.last = last;
     state.last_term = last_term;
+
     /* Synced one after the other: a power cut may tear one slot, never both. */
     enum km_err err = km_mark_write(mark, &state, true);
     return err ? err : km_mark_write(mark, &state, true);
@@ -210,29 +234,36 @@ const char *km_mark_name(const struct km_mark *mark)
     return mark->is_outside ? "the mark outside the folder" : "the mark";
 }
 
-enum km_err km_mark_check_vote(const struct km_mark *mark, const uint8_t instance[KM_MARK_INSTANCE_LEN], uint64_t term,
+enum km_err km_mark_check_vote(const struct km_mark *mark,
+                               const uint8_t instance[KM_MARK_INSTANCE_LEN], uint64_t term,
                                uint64_t vote, struct km_error *error)
 {
     const struct km_mark_state *state = &mark->state;
+
     if (memcmp(state->instance, instance, KM_MARK_INSTANCE_LEN) != 0) {
         km_error_set(error, "mark: belongs to another data folder than raft.db and identity do");
         return KM_ERR_CORRUPT;
     }
+
     if (term < state->term) {
         km_error_set(error,
-                 "raft.db: the term is %llu, %s says %llu: the end of the log is lost or the file is old; rebuild this "
-                 "server under a new id",
-                 (unsigned long long)term, km_mark_name(mark), (unsigned long long)state->term);
+                     "raft.db: the term is %llu, %s says %llu: the end of the log is lost or the "
+                     "file is old; rebuild this "
+                     "server under a new id",
+                     (unsigned long long)term, km_mark_name(mark), (unsigned long long)state->term);
         return KM_ERR_CORRUPT;
     }
+
     if (term == state->term && state->vote != 0 && vote != state->vote) {
         km_error_set(error,
-                 "raft.db: the vote of term %llu is %llu, %s says %llu: the end of the log is lost or the file is old; "
-                 "rebuild this server under a new id",
-                 (unsigned long long)term, (unsigned long long)vote, km_mark_name(mark),
-                 (unsigned long long)state->vote);
+                     "raft.db: the vote of term %llu is %llu, %s says %llu: the end of the log is "
+                     "lost or the file is old; "
+                     "rebuild this server under a new id",
+                     (unsigned long long)term, (unsigned long long)vote, km_mark_name(mark),
+                     (unsigned long long)state->vote);
         return KM_ERR_CORRUPT;
     }
+
     return KM_OK;
 }
 

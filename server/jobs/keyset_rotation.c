@@ -1,21 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The first key set enters the log as soon as one server has it. A later one enters only when every
- * member's HSM has identical keys, and is the current set from then on. Rewrapping needs the twins that
- * `keymoot hsm rotate` left in the HSM where it ran, so usually one server does it.
+ * member's HSM has identical keys, and is the current set from then on. Rewrapping needs the twins
+ * that `keymoot hsm rotate` left in the HSM where it ran, so usually one server does it.
  */
 #include "server/jobs/keyset_rotation.h"
 
-#include "server/service/change.h"
 #include "server/jobs/rewrap.h"
+#include "server/service/change.h"
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
-#include "server/object/metadata.h"
 #include "server/backend/pkcs11/parent/hsm.h"
 #include "server/backend/router.h"
-#include "server/util/log_limiter.h"
+#include "server/object/metadata.h"
 #include "server/service/call_audit.h"
+#include "server/util/log_limiter.h"
 
 #include <inttypes.h>
 #include <pthread.h>
@@ -47,13 +47,17 @@ static bool is_proven(struct km_mover *mover, const Kml__Object *object)
     const struct km_service *service = mover->service;
     struct km_witness_count count;
     ProtobufCBinaryData packed = {kml__object__get_packed_size(object), NULL};
+
     if (service->conf.prove < 2)
         return true;
-    if (km_hsm_is_adopted(object) || km_hsm_is_native(object)) /* only the tag changes, and an HSM may lack the key */
+    if (km_hsm_is_adopted(object) ||
+        km_hsm_is_native(object)) /* only the tag changes, and an HSM may lack the key */
         return true;
+
     packed.data = malloc(packed.len);
     if (!packed.data)
         return false;
+
     kml__object__pack(object, packed.data);
     km_witnesses_ask(service->witnesses, &packed, service->conf.prove - 1, PROVE_MS, &count);
     free(packed.data);
@@ -71,10 +75,12 @@ static bool is_pending(void *arg, const Kml__Object *record)
     const struct round *round = arg;
     unsigned set = km_hsm_set_of(record);
 
-    return set < round->set && km_keyset_is_complete(km_keyset_list_find(round->held, set), round->held->mode);
+    return set < round->set &&
+           km_keyset_is_complete(km_keyset_list_find(round->held, set), round->held->mode);
 }
 
-static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Metadata *metadata, Kml__Object *ret)
+static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Metadata *metadata,
+                                  Kml__Object *ret)
 {
     const struct round *round = arg;
     struct km_mover *mover = round->mover;
@@ -83,14 +89,18 @@ static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Metada
         return KM_REWRAP_STOP;
 
     enum km_backend_result result = km_hsm_rewrap(mover->hsm, old, metadata, ret);
-    if (result == KM_BE_ELSEWHERE) /* the set was made in another HSM, whose server moves the keys */
+    if (result ==
+        KM_BE_ELSEWHERE) /* the set was made in another HSM, whose server moves the keys */
         return KM_REWRAP_STOP;
     if (result == KM_BE_BAD_RECORD) {
-        KM_LOG_LIMITED(KM_LOG_ERROR, "a key stays under key set %u: %s", km_hsm_set_of(old), km_backend_reason());
+        KM_LOG_LIMITED(KM_LOG_ERROR, "a key stays under key set %u: %s", km_hsm_set_of(old),
+                       km_backend_reason());
         return KM_REWRAP_SKIP;
     }
+
     if (result != KM_BE_OK || !is_proven(mover, ret)) {
-        km_log(KM_LOG_WARN, "no key can be wrapped under key set %u now: %s", round->set, km_backend_reason());
+        km_log(KM_LOG_WARN, "no key can be wrapped under key set %u now: %s", round->set,
+               km_backend_reason());
         return KM_REWRAP_STOP;
     }
 
@@ -99,7 +109,8 @@ static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Metada
     return KM_REWRAP_REPLACE;
 }
 
-static void move_records(struct km_mover *mover, const struct km_keyset_list *held, unsigned current)
+static void move_records(struct km_mover *mover, const struct km_keyset_list *held,
+                         unsigned current)
 {
     struct round round = {.mover = mover, .set = current, .held = held};
     const struct km_rewrap_job job = {
@@ -111,6 +122,7 @@ static void move_records(struct km_mover *mover, const struct km_keyset_list *he
     };
 
     uint64_t moved = km_rewrap_run(&job);
+
     if (moved > 0)
         km_log(KM_LOG_INFO, "%" PRIu64 " keys were wrapped under key set %u", moved, current);
 }
@@ -137,11 +149,13 @@ enum km_err km_keysets_count(struct km_service *service, struct km_keyset_list *
 
 /* --- key sets in the log --- */
 
-static bool propose_set(struct km_mover *mover, struct km_keyset_info info, int mode, unsigned current)
+static bool propose_set(struct km_mover *mover, struct km_keyset_info info, int mode,
+                        unsigned current)
 {
     char fingerprint[KM_KEYSET_FINGERPRINT_SIZE];
     const struct km_audit_arg number = {.name = "key_set", .number = info.number};
-    const struct km_audit_event event = {.operation = "hsm.add-key-set", .args = &number, .n_args = 1};
+    const struct km_audit_event event = {
+        .operation = "hsm.add-key-set", .args = &number, .n_args = 1};
     Kml__KeySet set = KML__KEY_SET__INIT;
     Kml__KeySetAdd body = KML__KEY_SET_ADD__INIT;
     Kml__Command command = KML__COMMAND__INIT;
@@ -171,21 +185,24 @@ static bool propose_set(struct km_mover *mover, struct km_keyset_info info, int 
 }
 
 /* Adds the oldest complete set above `current` that all `peers` have. True if it did. */
-static bool add_next_set(struct km_mover *mover, const struct km_keyset_list *held, unsigned current,
-                         const struct km_peer_hsms *peers)
+static bool add_next_set(struct km_mover *mover, const struct km_keyset_list *held,
+                         unsigned current, const struct km_peer_hsms *peers)
 {
     for (size_t i = 0; i < held->n; i++) {
         const struct km_keyset_info *set = &held->sets[i];
 
-        if (set->number > current && km_keyset_is_complete(set, held->mode) && !km_peer_lacking(peers, set))
+        if (set->number > current && km_keyset_is_complete(set, held->mode) &&
+            !km_peer_lacking(peers, set))
             return propose_set(mover, *set, held->mode, current);
     }
+
     return false;
 }
 
 /* --- reports --- */
 
-/* Describes a mismatch that does not stop the HSM from serving. Leaves `ret` alone if there is none. */
+/* Describes a mismatch that does not stop the HSM from serving. Leaves `ret` alone if there is
+ * none. */
 static void find_warning(const struct km_keyset_list *held, const struct km_keyset_list *listed,
                          const struct km_peer_hsms *peers, char ret[KM_HSM_MESSAGE_MAX])
 {
@@ -197,7 +214,8 @@ static void find_warning(const struct km_keyset_list *held, const struct km_keys
         for (size_t j = 0; j < peers->n && set->number > current; j++)
             if (km_keyset_conflicts(set, km_keyset_list_find(&peers->list[j].sets, set->number)))
                 snprintf(ret, KM_HSM_MESSAGE_MAX,
-                         "key set %u is not used, because it differs from that of server %s; on one of the two, run "
+                         "key set %u is not used, because it differs from that of server %s; on "
+                         "one of the two, run "
                          "keymoot hsm discard, then keymoot hsm join",
                          set->number, peers->list[j].server);
     }
@@ -207,13 +225,15 @@ static void find_warning(const struct km_keyset_list *held, const struct km_keys
 
         if ((set->number == current || set->records > 0) && !km_keyset_list_has(held, set))
             snprintf(ret, KM_HSM_MESSAGE_MAX,
-                     "this HSM lacks key set %u and cannot use the keys under it; run keymoot hsm join with a "
+                     "this HSM lacks key set %u and cannot use the keys under it; run keymoot hsm "
+                     "join with a "
                      "sponsor that has it",
                      set->number);
     }
 }
 
-static void set_problem(struct km_mover *mover, const char problem[KM_HSM_MESSAGE_MAX], bool is_refused)
+static void set_problem(struct km_mover *mover, const char problem[KM_HSM_MESSAGE_MAX],
+                        bool is_refused)
 {
     if (strcmp(problem, mover->problem) == 0)
         return;
@@ -231,7 +251,8 @@ static void set_problem(struct km_mover *mover, const char problem[KM_HSM_MESSAG
     pthread_mutex_unlock(&mover->lock);
 }
 
-/* Sets mover->left, and counts the records in `listed` if any can be under a set older than `newest`. */
+/* Sets mover->left, and counts the records in `listed` if any can be under a set older than
+ * `newest`. */
 static void count_left(struct km_mover *mover, struct km_keyset_list *listed, unsigned newest)
 {
     bool has_older = false;
@@ -268,6 +289,7 @@ static unsigned advance_rotation(struct km_mover *mover, const struct km_keyset_
 
     km_store_keysets(mover->service->store, &listed);
     count_left(mover, &listed, km_keyset_list_newest(held));
+
     unsigned current = km_keyset_list_newest(&listed);
     if (add_next_set(mover, held, current, peers))
         return 0;
@@ -300,6 +322,7 @@ static unsigned run_round(struct km_mover *mover)
             add_next_set(mover, &status.sets, 0, &no_peers);
         return STARTING_MS;
     }
+
     if (status.state == KM_HSM_REFUSED)
         set_problem(mover, status.reason, true /* is_refused */);
 
@@ -311,6 +334,7 @@ static unsigned run_round(struct km_mover *mover)
     km_hsm_status(mover->hsm, &status); /* the survey may have taken seconds */
     if (status.state == KM_HSM_UP)
         period_ms = advance_rotation(mover, &status.sets, peers);
+
     free(peers);
     return period_ms;
 }
@@ -324,11 +348,13 @@ static void *run(void *arg)
         struct timespec next = km_clock_at(start + run_round(mover));
 
         pthread_mutex_lock(&mover->lock);
-        while (!mover->stop && !mover->is_woken && pthread_cond_timedwait(&mover->wake, &mover->lock, &next) == 0)
+        while (!mover->stop && !mover->is_woken &&
+               pthread_cond_timedwait(&mover->wake, &mover->lock, &next) == 0)
             ;
         mover->is_woken = false;
         pthread_mutex_unlock(&mover->lock);
     }
+
     return NULL;
 }
 
@@ -336,8 +362,10 @@ enum km_err km_mover_start(struct km_service *service, struct km_mover **ret)
 {
     pthread_condattr_t attr;
     struct km_mover *mover = calloc(1, sizeof(*mover));
+
     if (!mover)
         return KM_ERR_NOMEM;
+
     mover->service = service;
     mover->hsm = km_router_hsm(service->backend);
     km_hsm_follow_log(mover->hsm, service->store);
@@ -350,6 +378,7 @@ enum km_err km_mover_start(struct km_service *service, struct km_mover **ret)
         free(mover);
         return KM_ERR_NOMEM;
     }
+
     *ret = mover;
     return KM_OK;
 }

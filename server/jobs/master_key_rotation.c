@@ -1,17 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The master key's periodic work, on the housekeeping thread. Each step follows from the store alone
- * and is checked by the state machine, so any server can continue after any interruption.
+ * The master key's periodic work, on the housekeeping thread. Each step follows from the store
+ * alone and is checked by the state machine, so any server can continue after any interruption.
  */
 #include "server/jobs/master_key_rotation.h"
 
 #include "common/util/clock.h"
 #include "common/util/hex.h"
+#include "server/jobs/rewrap.h"
 #include "server/object/metadata.h"
-#include "server/util/log_limiter.h"
 #include "server/service/call_audit.h"
 #include "server/service/change.h"
-#include "server/jobs/rewrap.h"
+#include "server/util/log_limiter.h"
 
 #define IDLE_MS 1000
 #define FOUNDING_MS 20   /* a new cluster does not serve until it has chosen its key */
@@ -86,13 +86,15 @@ static bool founders_disagree(const Kml__MasterKeyState *state)
     return false;
 }
 
-static void log_fault(struct km_service *service, struct km_master_key_task *task, const char *fault)
+static void log_fault(struct km_service *service, struct km_master_key_task *task,
+                      const char *fault)
 {
     uint8_t check[KM_MASTER_CHECK_LEN];
     char text[CHECK_TEXT_SIZE];
 
     if (fault == task->logged_fault)
         return;
+
     task->logged_fault = fault;
 
     if (!fault) {
@@ -101,8 +103,8 @@ static void log_fault(struct km_service *service, struct km_master_key_task *tas
     }
 
     own_check(service, check);
-    km_log(KM_LOG_ERROR, "not serving: %s (check value here: %s; see `keymoot master-key status`)", fault,
-           km_hex_encode(check, sizeof(check), text, sizeof(text)));
+    km_log(KM_LOG_ERROR, "not serving: %s (check value here: %s; see `keymoot master-key status`)",
+           fault, km_hex_encode(check, sizeof(check), text, sizeof(text)));
 }
 
 static void log_missing_file(struct km_service *service, struct km_master_key_task *task)
@@ -135,14 +137,16 @@ static bool have_same_secret(struct km_backend *backend, const Kml__Object *a, c
     struct km_secret secret_a = KM_SECRET_EMPTY;
     struct km_secret secret_b = KM_SECRET_EMPTY;
     bool is_same = backend->ops->reveal(backend, a, &secret_a) == KM_BE_OK &&
-                   backend->ops->reveal(backend, b, &secret_b) == KM_BE_OK && km_secret_equal(&secret_a, &secret_b);
+                   backend->ops->reveal(backend, b, &secret_b) == KM_BE_OK &&
+                   km_secret_equal(&secret_a, &secret_b);
 
     km_secret_free(&secret_a);
     km_secret_free(&secret_b);
     return is_same;
 }
 
-static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Metadata *metadata, Kml__Object *ret)
+static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Metadata *metadata,
+                                  Kml__Object *ret)
 {
     struct slice *slice = arg;
     struct km_backend *backend = slice->backend;
@@ -153,7 +157,8 @@ static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Metada
     else if (km_now_ms() >= slice->end_ms)
         return KM_REWRAP_STOP;
 
-    if (backend->ops->reseal(backend, old, metadata, ret) != KM_BE_OK || !have_same_secret(backend, old, ret)) {
+    if (backend->ops->reseal(backend, old, metadata, ret) != KM_BE_OK ||
+        !have_same_secret(backend, old, ret)) {
         KM_LOG_LIMITED(KM_LOG_ERROR,
                        "cannot reseal object %s; the old master key is kept until that succeeds or "
                        "the object is destroyed",
@@ -165,7 +170,8 @@ static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Metada
     return KM_REWRAP_REPLACE;
 }
 
-enum km_err km_master_key_count_outdated(struct km_service *service, const Kml__MasterKeyState *state, uint64_t *ret)
+enum km_err km_master_key_count_outdated(struct km_service *service,
+                                         const Kml__MasterKeyState *state, uint64_t *ret)
 {
     struct slice slice = {.current = state->check};
     const struct km_rewrap_job job = {.service = service, .arg = &slice, .is_pending = is_outdated};
@@ -193,7 +199,8 @@ static bool reseal_slice(struct km_service *service, const Kml__MasterKeyState *
 }
 
 /* The leader reseals. It may lack the key, so a follower takes over if it sees no progress. */
-static bool should_reseal(struct km_service *service, struct km_master_key_task *task, const Kml__MasterKeyState *state)
+static bool should_reseal(struct km_service *service, struct km_master_key_task *task,
+                          const Kml__MasterKeyState *state)
 {
     uint64_t count = 0;
 
@@ -208,7 +215,8 @@ static bool should_reseal(struct km_service *service, struct km_master_key_task 
     return task->has_taken_over;
 }
 
-static bool update_state(struct km_service *service, const char *operation, Kml__MasterKeyState *state)
+static bool update_state(struct km_service *service, const char *operation,
+                         Kml__MasterKeyState *state)
 {
     Kml__MasterKeyUpdate body = KML__MASTER_KEY_UPDATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
@@ -236,13 +244,15 @@ static unsigned continue_rotation(struct km_service *service, struct km_master_k
 
     state->is_resealing = false;
     if (update_state(service, "master-key.finish", state))
-        km_log(KM_LOG_INFO, "master key rotation finished: all records are sealed under the new key");
+        km_log(KM_LOG_INFO,
+               "master key rotation finished: all records are sealed under the new key");
     return IDLE_MS;
 }
 
 /* --- the task --- */
 
-static unsigned run_with_lease(struct km_service *service, struct km_master_key_task *task, Kml__ClusterState *cluster)
+static unsigned run_with_lease(struct km_service *service, struct km_master_key_task *task,
+                               Kml__ClusterState *cluster)
 {
     const Kml__MasterKeyState *state = km_cluster_master_key(cluster);
     const char *fault = km_master_keys_update(service->master_keys);
@@ -254,6 +264,7 @@ static unsigned run_with_lease(struct km_service *service, struct km_master_key_
         report_founding_key(service, state);
         return FOUNDING_MS;
     }
+
     if (km_service_fault(service))
         return IDLE_MS;
     if (state->is_resealing)

@@ -21,8 +21,10 @@ struct km_master_key_task {
 /* Does a bounded amount of work and returns the milliseconds until the next call is due. Blocks. */
 unsigned km_master_key_task_run(struct km_service *service, struct km_master_key_task *task);
 
-/* Counts the records sealed under any master key but that of `state`. Any thread. Errors: KM_ERR_NOMEM. */
-enum km_err km_master_key_count_outdated(struct km_service *service, const Kml__MasterKeyState *state,
+/* Counts the records sealed under any master key but that of `state`. Any thread. Errors:
+ * KM_ERR_NOMEM. */
+enum km_err km_master_key_count_outdated(struct km_service *service,
+                                         const Kml__MasterKeyState *state,
                                          uint64_t *ret) KM_CHECKED;
 
 #endif

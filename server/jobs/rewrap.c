@@ -29,7 +29,8 @@ static bool visit_if_pending(void *arg, const struct km_object *object)
     const struct filter *filter = arg;
     Kml__Object record = km_object_record(object);
 
-    return !filter->job->is_pending(filter->job->arg, &record) || filter->visit(filter->arg, object);
+    return !filter->job->is_pending(filter->job->arg, &record) ||
+           filter->visit(filter->arg, object);
 }
 
 static enum km_err walk(const struct km_rewrap_job *job, km_visit_fn *visit, void *arg)
@@ -136,12 +137,15 @@ static bool replace_one(void *arg, const struct km_object *object)
     Kml__Object record = KML__OBJECT__INIT;
 
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+
     if (!metadata)
         return false;
+
     metadata->version++;
 
     enum km_rewrap_step step = job->rewrap(job->arg, &old, metadata, &record);
-    if (step == KM_REWRAP_REPLACE && (!audit(job, object) || !propose(run, &record, object->version)))
+    if (step == KM_REWRAP_REPLACE &&
+        (!audit(job, object) || !propose(run, &record, object->version)))
         step = KM_REWRAP_STOP;
 
     free(record.metadata.data);

@@ -21,9 +21,11 @@ struct km_rewrap_job {
     /* True if `record` has to be replaced. */
     bool (*is_pending)(void *arg, const Kml__Object *record);
 
-    /* Makes the successor of `old` with `metadata`, whose version is already incremented, and proves
-     * that it works. Whatever the result, the caller frees the metadata and seal left in `ret`. */
-    enum km_rewrap_step (*rewrap)(void *arg, const Kml__Object *old, Kml__Metadata *metadata, Kml__Object *ret);
+    /* Makes the successor of `old` with `metadata`, whose version is already incremented, and
+     * proves that it works. Whatever the result, the caller frees the metadata and seal left in
+     * `ret`. */
+    enum km_rewrap_step (*rewrap)(void *arg, const Kml__Object *old, Kml__Metadata *metadata,
+                                  Kml__Object *ret);
 
     struct km_audit_arg target; /* names the new key in each "key.rewrap" audit record */
     bool skips_lease_wait;      /* do not wait until no server can use the replaced records */

@@ -1,17 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The front door: what the messages of a pipe mean. A pipe has one message in work at a time (pipe.h), and its conn
- * (gate.h) belongs to whoever has that until the answer is sent. Threads: the listener's, and whoever answers.
+ * The front door: what the messages of a pipe mean. A pipe has one message in work at a time
+ * (pipe.h), and its conn (gate.h) belongs to whoever has that until the answer is sent. Threads:
+ * the listener's, and whoever answers.
  */
 #include "server/net/client_listener.h"
 
 #include "common/client/client.h"
-#include "common/util/clock.h"
 #include "common/pkcs11/cryptoki.h"
+#include "common/util/clock.h"
 #include "common/util/secret.h"
 #include "common/wire/sp.h"
-#include "server/util/quota.h"
 #include "server/net/admission.h"
+#include "server/util/quota.h"
 
 #include <assert.h>
 #include <stdio.h>
@@ -32,8 +33,8 @@
 
 #define OWN_DESCRIPTORS 1024u /* for the database, the audit log, peers and HSM sessions */
 
-static const char connections_full[] =
-    "this identity's share of the connections is full; close some, or raise connections_max and the open file limit";
+static const char connections_full[] = "this identity's share of the connections is full; close "
+                                       "some, or raise connections_max and the open file limit";
 static const char buffers_full[] =
     "this identity's share of the message buffers is full; exchange fewer large messages at once";
 
@@ -50,7 +51,8 @@ struct km_front {
     struct km_quota *connections;
     struct km_quota *buffers; /* bytes of `whole` and `rest` of all conns */
     atomic_uint n_known;
-    atomic_ullong accepted, authenticated, refused_tls, refused_limit, timed_out, malformed, requests;
+    atomic_ullong accepted, authenticated, refused_tls, refused_limit, timed_out, malformed,
+        requests;
 };
 
 struct km_front_request {
@@ -64,6 +66,7 @@ static void unref_front(struct km_front *front)
 {
     if (!front || atomic_fetch_sub(&front->refs, 1) != 1)
         return;
+
     km_gate_fini(&front->gate);
     km_quiet_fini(&front->quiet);
     km_quota_free(front->connections);
@@ -116,12 +119,14 @@ static void drop_rest(struct km_gate_conn *conn)
 static void unref_conn(struct km_gate_conn *conn)
 {
     struct km_front *front = conn->owner;
+
     if (atomic_fetch_sub(&conn->refs, 1) != 1)
         return;
     if (conn->is_admitted) {
         atomic_fetch_sub(&front->n_known, 1);
         km_quota_release(front->connections, &conn->identity, 1);
     }
+
     km_channel_free(conn->channel);
     drop_whole(conn);
     drop_rest(conn);
@@ -140,8 +145,8 @@ static void shut(struct km_gate_conn *conn)
 /* --- answers */
 
 /* False: the connection ends. */
-static bool seal(struct km_gate_conn *conn, const uint8_t *data, size_t len, bool has_more, const uint8_t **ret,
-                 size_t *ret_len)
+static bool seal(struct km_gate_conn *conn, const uint8_t *data, size_t len, bool has_more,
+                 const uint8_t **ret, size_t *ret_len)
 {
     if (km_channel_seal(conn->channel, data, len, has_more, ret, ret_len) == KM_OK)
         return true;
@@ -152,9 +157,13 @@ static bool seal(struct km_gate_conn *conn, const uint8_t *data, size_t len, boo
 static void answer_rest(struct km_gate_conn *conn, const struct km_pipe_header *header)
 {
     struct km_front *front = conn->owner;
-    const uint8_t *part = conn->rest + conn->rest_at, *frame;
-    size_t left = conn->rest_len - conn->rest_at, len = left < KM_PART_MAX ? left : KM_PART_MAX, frame_len;
-    bool has_more = len < left, is_sealed = seal(conn, part, len, has_more, &frame, &frame_len);
+    const uint8_t *part = conn->rest + conn->rest_at;
+    const uint8_t *frame;
+    size_t left = conn->rest_len - conn->rest_at, len = left < KM_PART_MAX ? left : KM_PART_MAX,
+           frame_len;
+    bool has_more = len < left;
+    bool is_sealed = seal(conn, part, len, has_more, &frame, &frame_len);
+
     conn->rest_at += len;
     km_gate_watch(&front->gate, conn, has_more ? km_now_ms() + PART_MS : 0);
     if (!has_more)
@@ -164,8 +173,8 @@ static void answer_rest(struct km_gate_conn *conn, const struct km_pipe_header *
 }
 
 /* Ends the current request with a reply of at most KM_PART_MAX bytes. */
-static void send_short_reply(struct km_gate_conn *conn, const struct km_pipe_header *header, const uint8_t *data,
-                             size_t len)
+static void send_short_reply(struct km_gate_conn *conn, const struct km_pipe_header *header,
+                             const uint8_t *data, size_t len)
 {
     const uint8_t *frame;
     size_t frame_len;
@@ -181,12 +190,13 @@ static void count_refusal(struct km_gate_conn *conn, const char *reason)
     struct km_front *front = conn->owner;
 
     atomic_fetch_add(&front->refused_limit, 1);
-    km_quiet_log(&front->quiet, KM_LOG_WARN, "refused %s %s: %s", conn->text, conn->identity.uri, reason);
+    km_quiet_log(&front->quiet, KM_LOG_WARN, "refused %s %s: %s", conn->text, conn->identity.uri,
+                 reason);
 }
 
 /* Ends the current request with a Reply that names the limit it exceeded. */
-static void send_refusal(struct km_gate_conn *conn, const struct km_pipe_header *header, Kmw__Reply__Verdict verdict,
-                         const char *reason)
+static void send_refusal(struct km_gate_conn *conn, const struct km_pipe_header *header,
+                         Kmw__Reply__Verdict verdict, const char *reason)
 {
     Kmw__Reply reply = KMW__REPLY__INIT;
     uint8_t packed[256];
@@ -202,8 +212,8 @@ static void send_refusal(struct km_gate_conn *conn, const struct km_pipe_header 
     send_short_reply(conn, header, packed, kmw__reply__pack(&reply, packed));
 }
 
-static void send_long_reply(struct km_gate_conn *conn, const struct km_pipe_header *header, const uint8_t *data,
-                            size_t len)
+static void send_long_reply(struct km_gate_conn *conn, const struct km_pipe_header *header,
+                            const uint8_t *data, size_t len)
 {
     conn->rest = new_buffer(conn, len);
     if (!conn->rest) { /* not BUSY, because the request has been executed */
@@ -227,7 +237,8 @@ void km_front_reply(struct km_front_request *request, const uint8_t *data, size_
     else if (len <= KM_MESSAGE_MAX)
         send_long_reply(conn, &request->header, data, len);
     else
-        send_refusal(conn, &request->header, KMW__REPLY__VERDICT__ANSWER, "the reply exceeds the message size limit");
+        send_refusal(conn, &request->header, KMW__REPLY__VERDICT__ANSWER,
+                     "the reply exceeds the message size limit");
 
     unref_conn(conn);
     free(request);
@@ -239,8 +250,10 @@ static void count_malformed(struct km_gate_conn *conn, const char *why)
 {
     struct km_front *front = conn->owner;
     const struct km_identity *peer = conn->is_known ? &conn->identity : NULL;
+
     atomic_fetch_add(&front->malformed, 1);
-    km_quiet_log(&front->quiet, KM_LOG_WARN, "closed %s %s: %s", conn->text, peer ? peer->uri : "(unknown)", why);
+    km_quiet_log(&front->quiet, KM_LOG_WARN, "closed %s %s: %s", conn->text,
+                 peer ? peer->uri : "(unknown)", why);
 }
 
 static void refuse_malformed(struct km_gate_conn *conn, const char *why)
@@ -250,20 +263,24 @@ static void refuse_malformed(struct km_gate_conn *conn, const char *why)
 }
 
 /* Lets go of a stranger whose handshake failed; with an alert to send, a little later. */
-static void refuse_stranger(struct km_gate_conn *conn, const struct km_pipe_header *header, enum km_err err,
-                            const uint8_t *frame, size_t len)
+static void refuse_stranger(struct km_gate_conn *conn, const struct km_pipe_header *header,
+                            enum km_err err, const uint8_t *frame, size_t len)
 {
     struct km_front *front = conn->owner;
+
     if (err == KM_ERR_PROTO || err == KM_ERR_VERSION) {
         refuse_malformed(conn, km_channel_reason(conn->channel));
         return;
     }
+
     atomic_fetch_add(&front->refused_tls, 1);
-    km_quiet_log(&front->quiet, KM_LOG_WARN, "refused %s: %s", conn->text, km_channel_reason(conn->channel));
+    km_quiet_log(&front->quiet, KM_LOG_WARN, "refused %s: %s", conn->text,
+                 km_channel_reason(conn->channel));
     if (len == 0) {
         shut(conn);
         return;
     }
+
     conn->is_closing = true;
     km_gate_know(&front->gate, conn); /* counted as refused, not as timed out */
     km_gate_watch(&front->gate, conn, km_now_ms() + REFUSAL_MS);
@@ -275,6 +292,7 @@ static enum km_err new_channel(struct km_front *front, struct km_channel **ret)
     pthread_mutex_lock(&front->tls_lock);
     struct km_tls *tls = km_tls_ref(front->tls);
     pthread_mutex_unlock(&front->tls_lock);
+
     enum km_err err = km_channel_new(tls, NULL, NULL, ret);
     km_tls_unref(tls);
     return err;
@@ -300,26 +318,30 @@ static bool admit(struct km_gate_conn *conn)
     return true;
 }
 
-static void on_handshake(struct km_gate_conn *conn, const struct km_pipe_header *header, const uint8_t *body,
-                         size_t body_len)
+static void on_handshake(struct km_gate_conn *conn, const struct km_pipe_header *header,
+                         const uint8_t *body, size_t body_len)
 {
     struct km_front *front = conn->owner;
     const uint8_t *frame = NULL;
     size_t len = 0;
     bool is_done = false;
+
     if (!conn->channel && new_channel(front, &conn->channel) != KM_OK) {
         shut(conn);
         return;
     }
+
     if (++conn->n_handshakes > HANDSHAKE_FRAMES_MAX) {
         refuse_malformed(conn, "endless handshake");
         return;
     }
+
     enum km_err err = km_channel_handshake(conn->channel, body, body_len, &frame, &len, &is_done);
     if (err != KM_OK) {
         refuse_stranger(conn, header, err, frame, len);
         return;
     }
+
     if (conn->n_handshakes == 1)
         km_gate_hear(&front->gate, conn);
     if (is_done) {
@@ -330,13 +352,15 @@ static void on_handshake(struct km_gate_conn *conn, const struct km_pipe_header 
             km_gate_demote(&front->gate, conn);
         }
     }
+
     km_pipe_send(conn->pipe, header, frame, len);
 }
 
 /* Adds a part to conn->whole. */
 static bool collect(struct km_gate_conn *conn, const uint8_t *data, size_t len)
 {
-    if (conn->whole_len + len > conn->whole_cap) { /* no realloc: it would leave a copy that nobody wipes */
+    if (conn->whole_len + len >
+        conn->whole_cap) { /* no realloc: it would leave a copy that nobody wipes */
         size_t cap = MIN(2 * conn->whole_len + len, KM_MESSAGE_MAX);
         uint8_t *whole = new_buffer(conn, cap);
         if (!whole)
@@ -350,19 +374,23 @@ static bool collect(struct km_gate_conn *conn, const uint8_t *data, size_t len)
         conn->whole_len = have;
         conn->whole_cap = cap;
     }
+
     memcpy(conn->whole + conn->whole_len, data, len);
     conn->whole_len += len;
     return true;
 }
 
-static void hand_over(struct km_gate_conn *conn, const struct km_pipe_header *header, const uint8_t *data, size_t len)
+static void hand_over(struct km_gate_conn *conn, const struct km_pipe_header *header,
+                      const uint8_t *data, size_t len)
 {
     struct km_front *front = conn->owner;
     struct km_front_request *request = malloc(sizeof(*request));
+
     if (!request) {
         shut(conn);
         return;
     }
+
     *request = (struct km_front_request){conn, *header};
     atomic_fetch_add(&conn->refs, 1);
     atomic_fetch_add_explicit(&front->requests, 1, memory_order_relaxed);
@@ -376,8 +404,8 @@ bool km_front_is_backlogged(const struct km_front_request *request)
 
 /* Takes one part of a request. The client expects a reply only after its last part, so a refused
  * request is read to its end and discarded. */
-static void on_request_part(struct km_gate_conn *conn, const struct km_pipe_header *header, const uint8_t *data,
-                            size_t len, bool has_more)
+static void on_request_part(struct km_gate_conn *conn, const struct km_pipe_header *header,
+                            const uint8_t *data, size_t len, bool has_more)
 {
     struct km_front *front = conn->owner;
     bool is_multipart = has_more || conn->whole || conn->refusal;
@@ -404,17 +432,20 @@ static void on_request_part(struct km_gate_conn *conn, const struct km_pipe_head
     }
 }
 
-static void on_data(struct km_gate_conn *conn, const struct km_pipe_header *header, const uint8_t *body,
-                    size_t body_len)
+static void on_data(struct km_gate_conn *conn, const struct km_pipe_header *header,
+                    const uint8_t *body, size_t body_len)
 {
     const struct km_identity *peer = &conn->identity;
     const uint8_t *data;
     size_t len;
     bool has_more;
-    if (km_now_ms() - conn->born_ms > KM_CHANNEL_AGE_MAX_S * 1000LL || peer->not_after < (long long)time(NULL)) {
+
+    if (km_now_ms() - conn->born_ms > KM_CHANNEL_AGE_MAX_S * 1000LL ||
+        peer->not_after < (long long)time(NULL)) {
         shut(conn); /* the client opens a new one, and is looked at anew */
         return;
     }
+
     if (km_channel_open(conn->channel, body, body_len, &data, &len, &has_more) != KM_OK)
         refuse_malformed(conn, km_channel_reason(conn->channel));
     else if (conn->rest && (len > 0 || has_more))
@@ -429,9 +460,11 @@ static void on_data(struct km_gate_conn *conn, const struct km_pipe_header *head
         on_request_part(conn, header, data, len, has_more);
 }
 
-static void on_message(void *arg, const struct km_pipe_header *header, const uint8_t *body, size_t len)
+static void on_message(void *arg, const struct km_pipe_header *header, const uint8_t *body,
+                       size_t len)
 {
     struct km_gate_conn *conn = arg;
+
     if (conn->is_closing)
         shut(conn);
     else if (!conn->is_known)
@@ -446,6 +479,7 @@ static void on_end(void *arg, const char *malformed)
 {
     struct km_gate_conn *conn = arg;
     struct km_front *front = conn->owner;
+
     if (malformed)
         count_malformed(conn, malformed);
     (void)km_gate_remove(&front->gate, conn->id);
@@ -457,8 +491,10 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     struct km_front *front = arg;
     uint32_t victim;
     struct km_gate_conn *conn = calloc(1, sizeof(*conn));
+
     if (!conn)
         return NULL;
+
     atomic_fetch_add(&front->accepted, 1);
     atomic_fetch_add(&front->refs, 1);
     atomic_init(&conn->refs, 1);
@@ -467,15 +503,19 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     conn->born_ms = km_now_ms();
     conn->deadline = conn->born_ms + front->conf.handshake_ms;
     km_source_of_address(from, &conn->source, conn->text);
+
     bool is_admitted = km_gate_admit(&front->gate, conn, &victim);
     if (victim != 0 || !is_admitted) {
         atomic_fetch_add(&front->refused_limit, 1);
-        km_quiet_log(&front->quiet, KM_LOG_WARN, "too many unauthenticated connections (from %s)", conn->text);
+        km_quiet_log(&front->quiet, KM_LOG_WARN, "too many unauthenticated connections (from %s)",
+                     conn->text);
     }
+
     if (victim != 0)
         km_gate_close(&front->gate, victim);
     if (is_admitted)
         return conn;
+
     conn->pipe = NULL; /* stays the caller's */
     unref_conn(conn);
     return NULL;
@@ -485,22 +525,29 @@ static void on_tick(void *arg)
 {
     struct km_front *front = arg;
     uint32_t late[64];
-    size_t n, n_strangers;
+    size_t n;
+    size_t n_strangers;
+
     do {
-        n = km_gate_expired(&front->gate, km_now_ms(), late, sizeof(late) / sizeof(late[0]), &n_strangers);
+        n = km_gate_expired(&front->gate, km_now_ms(), late, sizeof(late) / sizeof(late[0]),
+                            &n_strangers);
         atomic_fetch_add(&front->timed_out, n_strangers);
         if (n_strangers > 0)
-            km_quiet_log(&front->quiet, KM_LOG_WARN, "closed %zu connections: no handshake within %u ms", n_strangers,
+            km_quiet_log(&front->quiet, KM_LOG_WARN,
+                         "closed %zu connections: no handshake within %u ms", n_strangers,
                          front->conf.handshake_ms);
+
         for (size_t i = 0; i < n; i++)
             km_gate_close(&front->gate, late[i]);
     } while (n == sizeof(late) / sizeof(late[0]));
+
     km_quiet_flush(&front->quiet);
 }
 
 /* --- open, close */
 
-/* The quota of connections, reduced if necessary so that the process cannot run out of descriptors. */
+/* The quota of connections, reduced if necessary so that the process cannot run out of descriptors.
+ */
 static struct km_quota *new_connection_quota(const struct km_front_conf *conf)
 {
     struct rlimit files;
@@ -513,19 +560,22 @@ static struct km_quota *new_connection_quota(const struct km_front_conf *conf)
     rlim_t capacity = MIN(usable - (KM_QUOTA_CLASSES - 1) * reserve, conf->connections_max);
 
     if (capacity < conf->connections_max)
-        km_log(KM_LOG_INFO, "connections_max is reduced to %u by the limit of %u open files (ulimit -n)",
+        km_log(KM_LOG_INFO,
+               "connections_max is reduced to %u by the limit of %u open files (ulimit -n)",
                (unsigned)capacity, (unsigned)files.rlim_cur);
     return km_quota_new((size_t)capacity, (size_t)reserve);
 }
 
-enum km_err km_front_open(const struct km_front_conf *conf, struct km_tls *tls, km_front_handler on_request, void *arg,
-                          struct km_front **ret, struct km_error *error)
+enum km_err km_front_open(const struct km_front_conf *conf, struct km_tls *tls,
+                          km_front_handler on_request, void *arg, struct km_front **ret,
+                          struct km_error *error)
 {
     struct km_front *front = calloc(1, sizeof(*front));
     if (!front) {
         km_error_set(error, "out of memory");
         return KM_ERR_NOMEM;
     }
+
     atomic_init(&front->refs, 1);
     front->conf = *conf;
     front->conf.address = strdup(conf->address);
@@ -537,6 +587,7 @@ enum km_err km_front_open(const struct km_front_conf *conf, struct km_tls *tls, 
     km_quiet_init(&front->quiet);
     front->connections = new_connection_quota(conf);
     front->buffers = km_quota_new(conf->buffer_bytes_max, BUFFER_RESERVE);
+
     static const struct km_pipe_events events = {on_open, on_message, on_end, on_tick};
     enum km_err err = KM_ERR_NOMEM;
     if (!front->conf.address || !front->connections || !front->buffers)
@@ -551,6 +602,7 @@ enum km_err km_front_open(const struct km_front_conf *conf, struct km_tls *tls, 
         km_front_close(front);
         return err;
     }
+
     *ret = front;
     return KM_OK;
 }
@@ -559,6 +611,7 @@ void km_front_set_tls(struct km_front *front, struct km_tls *tls)
 {
     km_tls_ref(tls);
     pthread_mutex_lock(&front->tls_lock);
+
     struct km_tls *old = front->tls;
     front->tls = tls;
     pthread_mutex_unlock(&front->tls_lock);
@@ -571,6 +624,7 @@ void km_front_close(struct km_front *front)
         return;
     if (front->listener)
         km_listener_stop(front->listener);
+
     km_gate_close_all(&front->gate);
     km_listener_close(front->listener);
     unref_front(front);
@@ -579,7 +633,9 @@ void km_front_close(struct km_front *front)
 void km_front_counts(const struct km_front *front, struct km_front_counts *ret)
 {
     unsigned open_now;
-    struct km_gate *gate = (struct km_gate *)(uintptr_t)&front->gate; /* its lock, not its content */
+    struct km_gate *gate =
+        (struct km_gate *)(uintptr_t)&front->gate; /* its lock, not its content */
+
     *ret = (struct km_front_counts){
         .accepted = front->accepted,
         .authenticated = front->authenticated,

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The front door: the REP side of nng's wire format, one TLS channel per pipe, limits against strangers (design D2).
- * Whole authenticated messages go to `on_request`; the handler answers once, at once or later, on any thread.
+ * The front door: the REP side of nng's wire format, one TLS channel per pipe, limits against
+ * strangers (design D2). Whole authenticated messages go to `on_request`; the handler answers once,
+ * at once or later, on any thread.
  */
 #ifndef KM_NET_CLIENT_LISTENER_H
 #define KM_NET_CLIENT_LISTENER_H
@@ -23,26 +24,31 @@ struct km_front_conf {
     size_t buffer_bytes_max;       /* for their messages of several parts: KM_FRONT_BUFFER_BYTES */
 };
 
-/* Called on a thread that other connections wait for: must not block. `data` is borrowed until km_front_reply.
- * `identity` lives as long as the request. */
-typedef void (*km_front_handler)(void *arg, struct km_front_request *request, const struct km_identity *identity,
-                                 const uint8_t *data, size_t len);
+/* Called on a thread that other connections wait for: must not block. `data` is borrowed until
+ * km_front_reply. `identity` lives as long as the request. */
+typedef void (*km_front_handler)(void *arg, struct km_front_request *request,
+                                 const struct km_identity *identity, const uint8_t *data,
+                                 size_t len);
 
-/* Listens. `tls` is referenced. Errors: KM_ERR_NET with `error` ("127.0.0.1:7101: address in use"). */
-enum km_err km_front_open(const struct km_front_conf *conf, struct km_tls *tls, km_front_handler on_request, void *arg,
-                          struct km_front **ret, struct km_error *error) KM_CHECKED;
+/* Listens. `tls` is referenced. Errors: KM_ERR_NET with `error` ("127.0.0.1:7101: address in use").
+ */
+enum km_err km_front_open(const struct km_front_conf *conf, struct km_tls *tls,
+                          km_front_handler on_request, void *arg, struct km_front **ret,
+                          struct km_error *error) KM_CHECKED;
 
-/* Whether many other connections are waiting for the handler's thread. Only during the handler's call. */
+/* Whether many other connections are waiting for the handler's thread. Only during the handler's
+ * call. */
 bool km_front_is_backlogged(const struct km_front_request *request);
 
-/* Answers and frees `request`. `data` is borrowed. The client may be gone; that is not an error. A reply
- * that exceeds a limit is replaced by one that names the limit. [any thread] */
+/* Answers and frees `request`. `data` is borrowed. The client may be gone; that is not an error. A
+ * reply that exceeds a limit is replaced by one that names the limit. [any thread] */
 void km_front_reply(struct km_front_request *request, const uint8_t *data, size_t len);
 
 /* New connections use `tls` from now on (SIGHUP). [any thread] */
 void km_front_set_tls(struct km_front *front, struct km_tls *tls);
 
-/* Stops accepting, closes all pipes, waits for callbacks. Requests in work may still be answered (into the void). */
+/* Stops accepting, closes all pipes, waits for callbacks. Requests in work may still be answered
+ * (into the void). */
 void km_front_close(struct km_front *front);
 
 /* Counters, for status and tests. [any thread] */

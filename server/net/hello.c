@@ -68,7 +68,8 @@ static void encode_signed(const struct km_hello *hello, uint8_t ret[SIGNED_LEN])
     km_put(&w, hello->keys.tls_key, KM_TLS_KEY_LEN);
 }
 
-enum km_err km_hello_sign(struct km_hello *hello, EVP_PKEY *member_key, const struct km_identity *self)
+enum km_err km_hello_sign(struct km_hello *hello, EVP_PKEY *member_key,
+                          const struct km_identity *self)
 {
     uint8_t data[SIGNED_LEN];
     size_t key_len = KM_MEMBER_KEY_LEN;
@@ -77,9 +78,11 @@ enum km_err km_hello_sign(struct km_hello *hello, EVP_PKEY *member_key, const st
 
     memcpy(hello->keys.tls_key, self->tls_key, KM_TLS_KEY_LEN);
     encode_signed(hello, data);
-    bool is_signed = md && EVP_PKEY_get_raw_public_key(member_key, hello->keys.member_key, &key_len) == 1 &&
-                     EVP_DigestSignInit(md, NULL, NULL, NULL, member_key) == 1 &&
-                     EVP_DigestSign(md, hello->signature, &signature_len, data, sizeof(data)) == 1;
+
+    bool is_signed =
+        md && EVP_PKEY_get_raw_public_key(member_key, hello->keys.member_key, &key_len) == 1 &&
+        EVP_DigestSignInit(md, NULL, NULL, NULL, member_key) == 1 &&
+        EVP_DigestSign(md, hello->signature, &signature_len, data, sizeof(data)) == 1;
 
     EVP_MD_CTX_free(md);
     return is_signed ? KM_OK : KM_ERR_CRYPTO;
@@ -88,12 +91,14 @@ enum km_err km_hello_sign(struct km_hello *hello, EVP_PKEY *member_key, const st
 bool km_hello_verify(const struct km_hello *hello)
 {
     uint8_t data[SIGNED_LEN];
-    EVP_PKEY *key = EVP_PKEY_new_raw_public_key(EVP_PKEY_ED25519, NULL, hello->keys.member_key, KM_MEMBER_KEY_LEN);
+    EVP_PKEY *key = EVP_PKEY_new_raw_public_key(EVP_PKEY_ED25519, NULL, hello->keys.member_key,
+                                                KM_MEMBER_KEY_LEN);
     EVP_MD_CTX *md = EVP_MD_CTX_new();
 
     encode_signed(hello, data);
-    bool is_valid = key && md && EVP_DigestVerifyInit(md, NULL, NULL, NULL, key) == 1 &&
-                    EVP_DigestVerify(md, hello->signature, KM_HELLO_SIGNATURE_LEN, data, sizeof(data)) == 1;
+    bool is_valid =
+        key && md && EVP_DigestVerifyInit(md, NULL, NULL, NULL, key) == 1 &&
+        EVP_DigestVerify(md, hello->signature, KM_HELLO_SIGNATURE_LEN, data, sizeof(data)) == 1;
 
     EVP_MD_CTX_free(md);
     EVP_PKEY_free(key);
@@ -122,7 +127,8 @@ static void get_bytes(struct km_reader *r, uint8_t *ret, size_t len)
         memcpy(ret, bytes, len);
 }
 
-bool km_hello_decode(const uint8_t *data, size_t len, const struct km_identity *sender, struct km_hello *ret)
+bool km_hello_decode(const uint8_t *data, size_t len, const struct km_identity *sender,
+                     struct km_hello *ret)
 {
     struct km_reader r = {data, len, false};
 
@@ -147,7 +153,8 @@ static bool differ(const uint8_t a[KM_HISTORY_LEN], const uint8_t b[KM_HISTORY_L
            memcmp(a, b, KM_HISTORY_LEN) != 0;
 }
 
-enum km_hello_verdict km_hello_compare(const struct km_link_history *a, const struct km_link_history *b)
+enum km_hello_verdict km_hello_compare(const struct km_link_history *a,
+                                       const struct km_link_history *b)
 {
     if (differ(a->origin, b->origin))
         return KM_HELLO_OTHER_ORIGIN;
@@ -160,12 +167,15 @@ const char *km_hello_reason(enum km_hello_verdict verdict)
         [KM_HELLO_ACCEPTED] = "accepted",
         [KM_HELLO_NOT_MEMBER] = "not a member of this cluster",
         [KM_HELLO_REVOKED] = "revoked certificate of a removed server; a successor needs a new key",
-        [KM_HELLO_OTHER_ORIGIN] = "different history: the servers were not restored from the same backup; "
-                                  "restore the same one on all, or use `keymoot cluster replace`",
-        [KM_HELLO_OTHER_HISTORY] = "different history: one data directory is left over from another restore or "
-                                   "cluster; restore it again, or use `keymoot cluster replace`",
-        [KM_HELLO_OTHER_KEY] = "the id is bound to another member key; a new data directory needs a new id "
-                               "(`keymoot cluster replace`)",
+        [KM_HELLO_OTHER_ORIGIN] =
+            "different history: the servers were not restored from the same backup; "
+            "restore the same one on all, or use `keymoot cluster replace`",
+        [KM_HELLO_OTHER_HISTORY] =
+            "different history: one data directory is left over from another restore or "
+            "cluster; restore it again, or use `keymoot cluster replace`",
+        [KM_HELLO_OTHER_KEY] =
+            "the id is bound to another member key; a new data directory needs a new id "
+            "(`keymoot cluster replace`)",
     };
 
     return reasons[verdict];

@@ -2,9 +2,10 @@
  *
  * The hello that servers exchange before any other message (PROTOCOL.md, "Between servers").
  *
- * Each data directory has a member key, to which the cluster binds the server's id. In the hello, the
- * member key signs the key of the server's certificate. A renewed certificate is therefore accepted
- * without a quorum, even by servers that were down at the time; a certificate alone is not. Any thread.
+ * Each data directory has a member key, to which the cluster binds the server's id. In the hello,
+ * the member key signs the key of the server's certificate. A renewed certificate is therefore
+ * accepted without a quorum, even by servers that were down at the time; a certificate alone is
+ * not. Any thread.
  */
 #ifndef KM_NET_HELLO_H
 #define KM_NET_HELLO_H
@@ -32,12 +33,14 @@ struct km_hello {
 };
 
 /* Reads `directory`/member.key, creating it first if it is missing. The caller frees `*ret` with
- * EVP_PKEY_free. Errors: those of km_file_read and km_file_write, KM_ERR_CORRUPT, KM_ERR_CRYPTO, all with
- * `error`. */
-enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret, struct km_error *error) KM_CHECKED;
+ * EVP_PKEY_free. Errors: those of km_file_read and km_file_write, KM_ERR_CORRUPT, KM_ERR_CRYPTO,
+ * all with `error`. */
+enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret,
+                               struct km_error *error) KM_CHECKED;
 
 /* Sets the keys and the signature of `hello`, whose id must be set. Errors: KM_ERR_CRYPTO. */
-enum km_err km_hello_sign(struct km_hello *hello, EVP_PKEY *member_key, const struct km_identity *self) KM_CHECKED;
+enum km_err km_hello_sign(struct km_hello *hello, EVP_PKEY *member_key,
+                          const struct km_identity *self) KM_CHECKED;
 
 /* True if the member key in `hello` has signed its id and TLS key. */
 bool km_hello_verify(const struct km_hello *hello);
@@ -46,10 +49,12 @@ bool km_hello_verify(const struct km_hello *hello);
 void km_hello_encode(const struct km_hello *hello, uint8_t ret[KM_HELLO_LEN]);
 
 /* Decodes a hello from `sender`, without verifying it. Returns false if it is malformed. */
-bool km_hello_decode(const uint8_t *data, size_t len, const struct km_identity *sender, struct km_hello *ret);
+bool km_hello_decode(const uint8_t *data, size_t len, const struct km_identity *sender,
+                     struct km_hello *ret);
 
 /* Returns KM_HELLO_ACCEPTED, KM_HELLO_OTHER_ORIGIN or KM_HELLO_OTHER_HISTORY. */
-enum km_hello_verdict km_hello_compare(const struct km_link_history *a, const struct km_link_history *b);
+enum km_hello_verdict km_hello_compare(const struct km_link_history *a,
+                                       const struct km_link_history *b);
 
 /* Cause and remedy of a refusal; static text. */
 const char *km_hello_reason(enum km_hello_verdict verdict);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "server/net/http.h"
 
-#include "server/util/thread.h"
 #include "server/net/pipe.h"
+#include "server/util/thread.h"
 
 #include <dlfcn.h>
 #include <microhttpd.h>
@@ -16,14 +16,15 @@
 #define SILENCE_S 5u
 #define CONNECTION_BYTES ((size_t)8 * 1024) /* request and headers */
 
-/* Loaded where it is wanted: it brings GnuTLS and seven other libraries, which a key server is better without. */
+/* Loaded where it is wanted: it brings GnuTLS and seven other libraries, which a key server is
+ * better without. */
 #define LIBRARY "libmicrohttpd.so.12"
-#define FUNCTIONS(X)                                                                                                   \
-    X(MHD_start_daemon)                                                                                                \
-    X(MHD_stop_daemon)                                                                                                 \
-    X(MHD_create_response_from_buffer)                                                                                 \
-    X(MHD_add_response_header)                                                                                         \
-    X(MHD_queue_response)                                                                                              \
+#define FUNCTIONS(X)                   \
+    X(MHD_start_daemon)                \
+    X(MHD_stop_daemon)                 \
+    X(MHD_create_response_from_buffer) \
+    X(MHD_add_response_header)         \
+    X(MHD_queue_response)              \
     X(MHD_destroy_response)
 
 static struct {
@@ -52,8 +53,9 @@ struct km_web {
     void *arg;
 };
 
-static enum MHD_Result send_text(struct MHD_Connection *connection, unsigned status, const char *type, char *text,
-                                 size_t len, enum MHD_ResponseMemoryMode mode)
+static enum MHD_Result send_text(struct MHD_Connection *connection, unsigned status,
+                                 const char *type, char *text, size_t len,
+                                 enum MHD_ResponseMemoryMode mode)
 {
     struct MHD_Response *response = mhd.MHD_create_response_from_buffer(len, text, mode);
     if (!response) {
@@ -61,8 +63,10 @@ static enum MHD_Result send_text(struct MHD_Connection *connection, unsigned sta
             free(text);
         return MHD_NO;
     }
+
     (void)mhd.MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, type);
     (void)mhd.MHD_add_response_header(response, MHD_HTTP_HEADER_CACHE_CONTROL, "no-store");
+
     enum MHD_Result result = mhd.MHD_queue_response(connection, status, response);
     mhd.MHD_destroy_response(response);
     return result;
@@ -70,36 +74,43 @@ static enum MHD_Result send_text(struct MHD_Connection *connection, unsigned sta
 
 static enum MHD_Result refuse(struct MHD_Connection *connection, unsigned status, const char *why)
 {
-    return send_text(connection, status, "text/plain", (char *)(uintptr_t)why, strlen(why), MHD_RESPMEM_PERSISTENT);
+    return send_text(connection, status, "text/plain", (char *)(uintptr_t)why, strlen(why),
+                     MHD_RESPMEM_PERSISTENT);
 }
 
-static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, const char *url, const char *method,
-                                  const char *version, const char *upload, size_t *upload_len, void **state)
+static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, const char *url,
+                                  const char *method, const char *version, const char *upload,
+                                  size_t *upload_len, void **state)
 {
     struct km_web *web = arg;
     const struct km_web_page *page = web->pages;
     char *text = NULL;
     size_t len = 0;
+
     (void)version;
     (void)upload;
     (void)upload_len;
     (void)state;
     if (strcmp(method, MHD_HTTP_METHOD_GET) != 0 && strcmp(method, MHD_HTTP_METHOD_HEAD) != 0)
         return refuse(connection, MHD_HTTP_METHOD_NOT_ALLOWED, "only GET and HEAD\n");
+
     while (page->path && strcmp(page->path, url) != 0)
         page++;
     if (!page->path)
         return refuse(connection, MHD_HTTP_NOT_FOUND, "no such page\n");
+
     FILE *out = open_memstream(&text, &len);
     if (!out)
         return MHD_NO;
+
     bool is_well = page->write(web->arg, out);
     if (fclose(out) != 0) {
         free(text);
         return MHD_NO;
     }
-    return send_text(connection, is_well ? MHD_HTTP_OK : MHD_HTTP_SERVICE_UNAVAILABLE, page->type, text, len,
-                     MHD_RESPMEM_MUST_FREE);
+
+    return send_text(connection, is_well ? MHD_HTTP_OK : MHD_HTTP_SERVICE_UNAVAILABLE, page->type,
+                     text, len, MHD_RESPMEM_MUST_FREE);
 }
 
 static bool is_loopback(int fd)
@@ -109,43 +120,52 @@ static bool is_loopback(int fd)
         struct sockaddr_in v4;
         struct sockaddr_in6 v6;
     } at = {0};
+
     socklen_t len = sizeof(at);
     if (getsockname(fd, &at.any, &len) != 0)
         return false;
-    return at.any.sa_family == AF_INET6 ? IN6_IS_ADDR_LOOPBACK(&at.v6.sin6_addr)
-                                        : ntohl(at.v4.sin_addr.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
+
+    return at.any.sa_family == AF_INET6
+               ? IN6_IS_ADDR_LOOPBACK(&at.v6.sin6_addr)
+               : ntohl(at.v4.sin_addr.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
 }
 
-enum km_err km_web_open(const char *address, const struct km_web_page *pages, void *arg, struct km_web **ret,
-                        struct km_error *error)
+enum km_err km_web_open(const char *address, const struct km_web_page *pages, void *arg,
+                        struct km_web **ret, struct km_error *error)
 {
     sigset_t old;
     int fd = load(error) ? km_listen_on(address, error) : -1;
+
     if (fd < 0)
         return KM_ERR_NET;
     if (!is_loopback(fd)) {
-        km_error_set(error, "%s: what is told there is for this machine only: expected 127.0.0.1:<port>",
-                 address);
+        km_error_set(error,
+                     "%s: what is told there is for this machine only: expected 127.0.0.1:<port>",
+                     address);
         close(fd);
         return KM_ERR_NET;
     }
+
     struct km_web *web = calloc(1, sizeof(*web));
     if (web) {
         *web = (struct km_web){.pages = pages, .arg = arg};
         km_thread_hold_signals(&old);
-        web->daemon = mhd.MHD_start_daemon(MHD_USE_EPOLL_INTERNAL_THREAD, 0, NULL, NULL, on_request, web,
-                                           MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT, CONNECTIONS_MAX,
-                                           MHD_OPTION_CONNECTION_TIMEOUT, SILENCE_S, MHD_OPTION_CONNECTION_MEMORY_LIMIT,
-                                           CONNECTION_BYTES, MHD_OPTION_END);
+        web->daemon = mhd.MHD_start_daemon(
+            MHD_USE_EPOLL_INTERNAL_THREAD, 0, NULL, NULL, on_request, web, MHD_OPTION_LISTEN_SOCKET,
+            fd, MHD_OPTION_CONNECTION_LIMIT, CONNECTIONS_MAX, MHD_OPTION_CONNECTION_TIMEOUT,
+            SILENCE_S, MHD_OPTION_CONNECTION_MEMORY_LIMIT, CONNECTION_BYTES, MHD_OPTION_END);
         km_thread_free_signals(&old);
     }
+
     if (!web || !web->daemon) {
         km_error_set(error, "%s: %s", address, km_err_text(KM_ERR_NOMEM));
         if (!web) /* else it is the library's, which may have closed it */
             close(fd);
+
         free(web);
         return KM_ERR_NOMEM;
     }
+
     *ret = web;
     return KM_OK;
 }

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Our listener: the connections of the servers that dial us. Only certificates of role server whose name is a member's
- * are let in, and only as that member.
+ * Our listener: the connections of the servers that dial us. Only certificates of role server whose
+ * name is a member's are let in, and only as that member.
  *
- * Threads: one reads all of them, another one accepts and puts out who is late; they and the loop share the guests
- * under p->lock. Channels and buffers are the reader's alone.
+ * Threads: one reads all of them, another one accepts and puts out who is late; they and the loop
+ * share the guests under p->lock. Channels and buffers are the reader's alone.
  */
 #include "server/net/peers_private.h"
 
@@ -59,24 +59,33 @@ static void guest_close(struct guest *g)
 static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *from)
 {
     struct peers *p = arg;
-    struct guest *oldest = NULL, *g = calloc(1, sizeof(*g));
+    struct guest *oldest = NULL;
+    struct guest *g = calloc(1, sizeof(*g));
     struct km_source source;
     size_t strangers = 0;
+
     if (!g)
         return NULL;
+
     *g = (struct guest){.owner = p, .pipe = pipe, .since_ms = km_boot_ms()};
     km_source_of_address(from, &source, g->from);
     pthread_mutex_lock(&p->lock);
+
     for (struct guest *i = p->guests; i; i = i->next) {
         if (i->is_known || i->is_closed)
             continue;
+
         strangers++;
         oldest = i; /* new ones are put in front */
     }
-    if (strangers >= STRANGERS_MAX) { /* not the newcomer goes: it may be a member that was cut off */
-        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: more than %d strangers", STRANGERS_MAX);
+
+    if (strangers >=
+        STRANGERS_MAX) { /* not the newcomer goes: it may be a member that was cut off */
+        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: more than %d strangers",
+                     STRANGERS_MAX);
         guest_close(oldest);
     }
+
     if (km_channel_new(p->server_tls, NULL, NULL, &g->channel) == KM_OK) {
         km_channel_keep_memory(g->channel);
         g->next = p->guests;
@@ -85,6 +94,7 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
         guest_free(g);
         g = NULL;
     }
+
     pthread_mutex_unlock(&p->lock);
     return g;
 }
@@ -93,9 +103,11 @@ static void on_end(void *arg, const char *malformed)
 {
     struct guest *g = arg;
     struct peers *p = g->owner;
+
     if (malformed)
         km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: closed %s: %s", g->from, malformed);
     pthread_mutex_lock(&p->lock);
+
     struct guest **at = &p->guests;
     while (*at != g)
         at = &(*at)->next;
@@ -111,6 +123,7 @@ static void on_tick(void *arg)
 {
     struct peers *p = arg;
     int64_t now = km_boot_ms();
+
     pthread_mutex_lock(&p->lock);
     for (struct guest *g = p->guests; g; g = g->next) {
         int64_t age = now - g->since_ms;
@@ -118,6 +131,7 @@ static void on_tick(void *arg)
             (g->not_after && g->not_after < (long long)time(NULL)))
             guest_close(g);
     }
+
     pthread_mutex_unlock(&p->lock);
     km_quiet_flush(&p->quiet);
 }
@@ -129,13 +143,16 @@ static void tell_wrong_id(struct peers *p, const struct guest *g)
 {
     char why[100];
     int len = snprintf(why, sizeof(why), WRONG_ID_FORMAT, (unsigned long long)g->hello.id);
+
     for (size_t i = 0; i < p->n_members; i++)
         if (!strcmp(p->members[i].name, g->name))
-            (void)!km_peers_post(p, EVENT_TROUBLE, p->members[i].id, (const uint8_t *)why, (size_t)len + 1);
+            (void)!km_peers_post(p, EVENT_TROUBLE, p->members[i].id, (const uint8_t *)why,
+                                 (size_t)len + 1);
 }
 
 /* Answers a hello or a ping. With the lock. */
-static bool acknowledge(struct guest *g, const struct km_pipe_header *header, enum km_hello_verdict verdict)
+static bool acknowledge(struct guest *g, const struct km_pipe_header *header,
+                        enum km_hello_verdict verdict)
 {
     struct km_hello hello = g->owner->hello;
     uint8_t bytes[KM_HELLO_LEN];
@@ -164,19 +181,23 @@ static void report_refusal(struct peers *p, const struct guest *g, enum km_hello
         tell_wrong_id(p, g);
         return;
     }
+
     for (size_t i = 0; i < p->n_members; i++)
         if (p->members[i].id == g->hello.id && strcmp(p->members[i].name, g->name) == 0)
-            (void)!km_peers_post(p, EVENT_MISMATCH, g->hello.id, (const uint8_t *)why, strlen(why) + 1);
+            (void)!km_peers_post(p, EVENT_MISMATCH, g->hello.id, (const uint8_t *)why,
+                                 strlen(why) + 1);
 }
 
 /* Handles the first message. With the lock. */
-static bool guest_hello(struct guest *g, const struct km_pipe_header *header, const uint8_t *data, size_t len)
+static bool guest_hello(struct guest *g, const struct km_pipe_header *header, const uint8_t *data,
+                        size_t len)
 {
     struct peers *p = g->owner;
 
-    if (!km_hello_decode(data, len, km_channel_peer(g->channel), &g->hello) || !km_hello_verify(&g->hello)) {
-        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: %s: hello with an unknown format or a bad signature",
-                     g->name);
+    if (!km_hello_decode(data, len, km_channel_peer(g->channel), &g->hello) ||
+        !km_hello_verify(&g->hello)) {
+        km_quiet_log(&p->quiet, KM_LOG_WARN,
+                     "peer listener: %s: hello with an unknown format or a bad signature", g->name);
         return false;
     }
 
@@ -188,9 +209,11 @@ static bool guest_hello(struct guest *g, const struct km_pipe_header *header, co
 
     for (struct guest *other = p->guests; other; other = other->next)
         if (other != g && other->is_known && other->hello.id == g->hello.id) {
-            other->is_known = false; /* what is still under way on its last connection would come out of order */
+            other->is_known =
+                false; /* what is still under way on its last connection would come out of order */
             guest_close(other);
         }
+
     g->is_known = true;
     return true;
 }
@@ -202,9 +225,11 @@ static bool append(struct guest *g, const uint8_t *data, size_t len)
         uint8_t *grown = realloc(g->buffer, cap);
         if (!grown)
             return false;
+
         g->buffer = grown;
         g->cap = cap;
     }
+
     memcpy(g->buffer + g->len, data, len);
     g->len += len;
     return true;
@@ -217,6 +242,7 @@ static void drop_front(struct guest *g, size_t n)
     g->len -= n;
     if (g->len > 0 || g->cap <= BUFFER_KEPT)
         return;
+
     free(g->buffer);
     g->buffer = NULL;
     g->cap = 0;
@@ -227,33 +253,41 @@ static bool take_messages(struct guest *g, const struct km_pipe_header *header)
 {
     size_t taken = 0;
     struct km_reader r = {g->buffer, g->len, false};
+
     while (r.len >= LEN_LEN) {
         size_t n = km_get_uint(&r, LEN_LEN);
         if (n == 0 || n > (g->is_known ? (size_t)KM_LINK_MESSAGE_MAX : (size_t)KM_HELLO_LEN))
             return false;
+
         const uint8_t *body = km_get(&r, n);
         if (!body)
             break;
+
         taken = g->len - r.len;
         g->is_mutual = g->is_known;
         if (!g->is_known ? !guest_hello(g, header, body, n)
                          : !km_peers_post(g->owner, EVENT_MESSAGE, g->hello.id, body, n))
             return false;
     }
+
     drop_front(g, taken);
     return true;
 }
 
-static bool guest_data(struct guest *g, const struct km_pipe_header *header, const uint8_t *in, size_t in_len)
+static bool guest_data(struct guest *g, const struct km_pipe_header *header, const uint8_t *in,
+                       size_t in_len)
 {
     struct peers *p = g->owner;
     const uint8_t *out;
     size_t len;
     bool has_more;
+
     if (km_channel_open(g->channel, in, in_len, &out, &len, &has_more) != KM_OK) {
-        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: closed: %s", km_channel_reason(g->channel));
+        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: closed: %s",
+                     km_channel_reason(g->channel));
         return false;
     }
+
     if (len > 0 && !append(g, out, len))
         return false;
 
@@ -263,30 +297,38 @@ static bool guest_data(struct guest *g, const struct km_pipe_header *header, con
         is_good = has_more && g->is_known && acknowledge(g, header, KM_HELLO_ACCEPTED);
     else
         is_good = g->is_closed || take_messages(g, header);
+
     pthread_mutex_unlock(&p->lock);
     return is_good;
 }
 
-static bool guest_handshake(struct guest *g, const struct km_pipe_header *header, const uint8_t *in, size_t in_len)
+static bool guest_handshake(struct guest *g, const struct km_pipe_header *header, const uint8_t *in,
+                            size_t in_len)
 {
     struct peers *p = g->owner;
     const uint8_t *out;
     size_t len;
     bool is_done = false;
     enum km_err err = km_channel_handshake(g->channel, in, in_len, &out, &len, &is_done);
+
     if (len > 0)
         km_pipe_send(g->pipe, header, out, len); /* also the alert of a refusal */
     if (err != KM_OK) {
-        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: refused %s: %s", g->from, km_channel_reason(g->channel));
+        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: refused %s: %s", g->from,
+                     km_channel_reason(g->channel));
         return false;
     }
+
     if (!is_done)
         return true;
+
     const struct km_identity *who = km_channel_peer(g->channel);
     if (!who || who->role != KM_ROLE_SERVER) {
-        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: %s is no server: refused", who ? who->uri : "unknown");
+        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: %s is no server: refused",
+                     who ? who->uri : "unknown");
         return false;
     }
+
     pthread_mutex_lock(&p->lock);
     snprintf(g->name, sizeof(g->name), "%s", who->name);
     g->not_after = who->not_after;
@@ -295,11 +337,14 @@ static bool guest_handshake(struct guest *g, const struct km_pipe_header *header
     return true;
 }
 
-static void on_message(void *arg, const struct km_pipe_header *header, const uint8_t *body, size_t len)
+static void on_message(void *arg, const struct km_pipe_header *header, const uint8_t *body,
+                       size_t len)
 {
     struct guest *g = arg;
     struct peers *p = g->owner;
-    bool is_good = g->is_authenticated ? guest_data(g, header, body, len) : guest_handshake(g, header, body, len);
+    bool is_good = g->is_authenticated ? guest_data(g, header, body, len)
+                                       : guest_handshake(g, header, body, len);
+
     pthread_mutex_lock(&p->lock);
     g->heard_ms = km_boot_ms();
     if (!is_good)
@@ -321,10 +366,12 @@ void km_guests_check(struct peers *p)
 int64_t km_guests_heard_ms(struct peers *p, uint64_t id)
 {
     int64_t heard_ms = 0;
+
     pthread_mutex_lock(&p->lock);
     for (const struct guest *g = p->guests; g; g = g->next)
         if (g->is_known && g->hello.id == id)
             heard_ms = g->heard_ms;
+
     pthread_mutex_unlock(&p->lock);
     return heard_ms;
 }
@@ -337,6 +384,7 @@ bool km_guests_keys(struct peers *p, uint64_t id, struct km_link_keys *ret)
         g = g->next;
     if (g)
         *ret = g->hello.keys;
+
     pthread_mutex_unlock(&p->lock);
 
     return g != NULL;
@@ -345,8 +393,12 @@ bool km_guests_keys(struct peers *p, uint64_t id, struct km_link_keys *ret)
 enum km_err km_guests_open(struct peers *p, const char *address, struct km_error *error)
 {
     static const struct km_pipe_events events = {on_open, on_message, on_end, on_tick};
-    struct km_listener_conf conf = {
-        .address = address, .thread = "km-peers", .n_threads = 1, .body_max = KM_FRAME_MAX, .needs_no_answer = true};
+    struct km_listener_conf conf = {.address = address,
+                                    .thread = "km-peers",
+                                    .n_threads = 1,
+                                    .body_max = KM_FRAME_MAX,
+                                    .needs_no_answer = true};
+
     return km_listener_open(&conf, &events, p, &p->listener, error);
 }
 
@@ -354,8 +406,10 @@ void km_guests_close(struct peers *p)
 {
     km_listener_stop(p->listener);
     pthread_mutex_lock(&p->lock);
+
     for (struct guest *g = p->guests; g; g = g->next)
         guest_close(g);
+
     while (p->guests)
         pthread_cond_wait(&p->no_guests, &p->lock);
     pthread_mutex_unlock(&p->lock);

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The servers that we dial: one libuv connection for each, opened again for as long as the server is a member. What is
- * queued goes out as a stream of messages behind their lengths, one frame in flight; a queue is bounded in bytes and
- * dropped with its connection. All of this is the loop's alone.
+ * The servers that we dial: one libuv connection for each, opened again for as long as the server
+ * is a member. What is queued goes out as a stream of messages behind their lengths, one frame in
+ * flight; a queue is bounded in bytes and dropped with its connection. All of this is the loop's
+ * alone.
  */
 #include "server/net/peers_private.h"
 
@@ -17,10 +18,11 @@
 
 enum {
     SILENCE_MS = 1500,         /* no answer to pings: the connection is dead, whatever TCP thinks */
-    SILENCE_LOADED_MS = 10000, /* the same with more under way than LOADED, behind which the answer waits, while the
-                                  other end still sends */
+    SILENCE_LOADED_MS = 10000, /* the same with more under way than LOADED, behind which the answer
+                                  waits, while the other end still sends */
     LOADED = 128 * 1024,
-    DIAL_MS = 700, /* for one attempt to connect; then another begins, since TCP itself waits twice as long each time */
+    DIAL_MS = 700, /* for one attempt to connect; then another begins, since TCP itself waits twice
+                      as long each time */
     PAUSE_MIN_MS = 20, /* between attempts; doubles */
     PAUSE_MAX_MS = 200,
     PAUSE_REFUSED_MAX_MS = 1000, /* the same after the other end would not have us */
@@ -59,8 +61,10 @@ struct peer {
     bool has_tcp, is_leaving;
     unsigned turn; /* which of a name's addresses is tried next */
 
-    /*   dial          on_connected             handshake is done        answer to our hello: both ends take the other
-     *   ----> DIALLING ----------> HANDSHAKING -----------------> GREETING -----------------> UP     for a member */
+    /*   dial          on_connected             handshake is done        answer to our hello: both
+     * ends take the other
+     *   ----> DIALLING ----------> HANDSHAKING -----------------> GREETING -----------------> UP
+     * for a member */
     enum { DIALLING, HANDSHAKING, GREETING, UP } state;
     struct km_channel *channel;
     uint32_t request;
@@ -68,8 +72,8 @@ struct peer {
     bool wants_ping;
     size_t unheard; /* bytes sent since we last heard */
     int64_t gone_since_ms, dialled_ms, up_since_ms;
-    int64_t asked_ms; /* since when an answer is owed; 0: none is. Not when we last heard: this loop may have slept
-                          itself */
+    int64_t asked_ms; /* since when an answer is owed; 0: none is. Not when we last heard: this loop
+                         may have slept itself */
     unsigned pause_ms;
     char last_reason[KM_TROUBLE_MAX];
     struct out *head, **tail;
@@ -81,7 +85,8 @@ struct peer {
 };
 
 /* Said also while the answer is awaited, which can take half a minute. */
-static const char not_found[] = "the name in its address is not found: is it right, and does the name service answer?";
+static const char not_found[] =
+    "the name in its address is not found: is it right, and does the name service answer?";
 
 static void dial(uv_timer_t *pause);
 
@@ -98,6 +103,7 @@ static void log_trouble(struct peer *peer, const char *reason)
 {
     if (!strcmp(reason, peer->last_reason))
         return;
+
     snprintf(peer->last_reason, sizeof(peer->last_reason), "%s", reason);
     km_log(KM_LOG_WARN, "peer %s at %s: %s", peer->name, peer->address, reason);
     km_peers_tell_trouble(peer->owner, peer->id, reason);
@@ -111,6 +117,7 @@ static void drop_queue(struct peer *peer)
         next = o->next;
         free(o);
     }
+
     peer->head = NULL;
     peer->tail = &peer->head;
     peer->queued = 0;
@@ -120,11 +127,14 @@ static void drop_queue(struct peer *peer)
 static enum km_err enqueue(struct peer *peer, const uint8_t *data, size_t len)
 {
     struct out *o;
+
     if (peer->queued && peer->queued + len > KM_LINK_QUEUE_MAX)
         return KM_ERR_FULL;
+
     o = malloc(sizeof(*o) + LEN_LEN + len);
     if (!o)
         return KM_ERR_NOMEM;
+
     *o = (struct out){.len = LEN_LEN + len};
     struct km_writer w = {o->data, 0};
     km_put_uint(&w, len, LEN_LEN);
@@ -139,6 +149,7 @@ static enum km_err enqueue(struct peer *peer, const uint8_t *data, size_t len)
 static size_t dequeue(struct peer *peer, uint8_t *ret, size_t max)
 {
     size_t len = 0;
+
     while (peer->head && len < max) {
         struct out *o = peer->head;
         size_t n = o->len - o->at < max - len ? o->len - o->at : max - len;
@@ -147,12 +158,14 @@ static size_t dequeue(struct peer *peer, uint8_t *ret, size_t max)
         o->at += n;
         if (o->at < o->len)
             break;
+
         peer->head = o->next;
         if (!peer->head)
             peer->tail = &peer->head;
         peer->queued -= o->len;
         free(o);
     }
+
     return len;
 }
 
@@ -161,17 +174,21 @@ static size_t dequeue(struct peer *peer, uint8_t *ret, size_t max)
 static void on_ended(uv_handle_t *tcp)
 {
     struct peer *peer = tcp->data;
-    bool was_up = peer->state == UP, was_connected = peer->state != DIALLING;
+    bool was_up = peer->state == UP;
+    bool was_connected = peer->state != DIALLING;
+
     if (peer->state == GREETING && peer->asked_ms)
         log_trouble(peer, "it did not answer the hello; see its log");
     if (!was_connected && !peer->is_leaving && km_boot_ms() > peer->gone_since_ms + DIAL_MS)
         log_trouble(peer, "no connection: does it run, and is this its address?");
+
     unsigned pause_max = was_connected ? PAUSE_REFUSED_MAX_MS : PAUSE_MAX_MS;
     peer->pause_ms = peer->pause_ms == 0 ? PAUSE_MIN_MS : peer->pause_ms * 2;
     if (peer->pause_ms > pause_max)
         peer->pause_ms = pause_max;
     if (was_connected)
         peer->gone_since_ms = km_boot_ms();
+
     peer->state = DIALLING;
     peer->has_tcp = false;
     km_channel_free(peer->channel);
@@ -181,6 +198,7 @@ static void on_ended(uv_handle_t *tcp)
         km_log(KM_LOG_INFO, "peer %s at %s: connection lost", peer->name, peer->address);
         km_peers_tell_state(peer->owner, peer->id, false);
     }
+
     if (!peer->is_leaving)
         (void)uv_timer_start(&peer->pause, dial, peer->pause_ms, 0);
     unref(peer);
@@ -200,6 +218,7 @@ static bool pump(struct peer *peer);
 static void on_written(uv_write_t *write, int status)
 {
     struct peer *peer = write->data;
+
     free(write); /* the frame begins with it */
     peer->n_sending--;
     if (status != 0 || !pump(peer))
@@ -209,11 +228,13 @@ static void on_written(uv_write_t *write, int status)
 static bool write_bytes(struct peer *peer, struct frame *f, size_t len)
 {
     uv_buf_t buf = uv_buf_init((char *)f->data, (unsigned)len);
+
     f->write.data = peer;
     if (uv_write(&f->write, (uv_stream_t *)&peer->tcp, &buf, 1, on_written) != 0) {
         free(f);
         return false;
     }
+
     peer->n_sending++;
     return true;
 }
@@ -222,8 +243,10 @@ static bool send_frame(struct peer *peer, const uint8_t *frame, size_t len)
 {
     const size_t head = KM_SP_LENGTH_LEN + KM_SP_ID_LEN;
     struct frame *f = malloc(sizeof(*f) + head + len);
+
     if (!f)
         return false;
+
     km_sp_put_length(f->data, KM_SP_ID_LEN + len);
     km_sp_put_id(f->data + KM_SP_LENGTH_LEN, ++peer->request);
     memcpy(f->data + head, frame, len);
@@ -235,15 +258,22 @@ static bool pump(struct peer *peer)
 {
     static uint8_t plain[KM_PART_MAX];
     const uint8_t *frame;
-    size_t frame_len, len = 0;
-    if ((peer->state != UP && peer->state != GREETING) || peer->n_sending > 0 || (!peer->wants_ping && !peer->head))
+    size_t frame_len;
+    size_t len = 0;
+
+    if ((peer->state != UP && peer->state != GREETING) || peer->n_sending > 0 ||
+        (!peer->wants_ping && !peer->head))
         return true;
-    bool is_ping = peer->wants_ping; /* not in the stream: it must not wait for a long message's end */
+
+    bool is_ping =
+        peer->wants_ping; /* not in the stream: it must not wait for a long message's end */
     peer->wants_ping = false;
     if (!is_ping)
         len = dequeue(peer, plain, sizeof(plain));
+
     peer->unheard += len;
-    return km_channel_seal(peer->channel, plain, len, is_ping /* go on, please */, &frame, &frame_len) == KM_OK &&
+    return km_channel_seal(peer->channel, plain, len, is_ping /* go on, please */, &frame,
+                           &frame_len) == KM_OK &&
            send_frame(peer, frame, frame_len);
 }
 
@@ -259,8 +289,8 @@ static bool say_hello(struct peer *peer)
 
 /* --- what the other end answers; false: hang up */
 
-/* Judges the hello in an answer. Pings are answered with one too, since a server may learn its history
- * after it has connected. */
+/* Judges the hello in an answer. Pings are answered with one too, since a server may learn its
+ * history after it has connected. */
 static bool take_hello(struct peer *peer, const uint8_t *data, size_t len)
 {
     struct km_hello hello;
@@ -271,6 +301,7 @@ static bool take_hello(struct peer *peer, const uint8_t *data, size_t len)
         log_trouble(peer, "its hello has an unknown format or a bad signature");
         return false;
     }
+
     if (peer->state == GREETING)
         km_peers_tell_mismatch(peer->owner, peer->id, "", false /* is_excluded */);
     if (hello.id != peer->id) {
@@ -283,7 +314,9 @@ static bool take_hello(struct peer *peer, const uint8_t *data, size_t len)
     if (verdict == KM_HELLO_ACCEPTED && hello.verdict == KM_HELLO_ACCEPTED)
         return true;
     if (verdict == KM_HELLO_ACCEPTED && hello.verdict == KM_HELLO_NOT_MEMBER) {
-        log_trouble(peer, "it refuses the cluster's servers: does its [members] name them as they are now?");
+        log_trouble(
+            peer,
+            "it refuses the cluster's servers: does its [members] name them as they are now?");
         return false;
     }
 
@@ -291,10 +324,11 @@ static bool take_hello(struct peer *peer, const uint8_t *data, size_t len)
         snprintf(why, sizeof(why), "it refuses this server: %s", km_hello_reason(hello.verdict));
     else
         snprintf(why, sizeof(why), "refused: %s", km_hello_reason(verdict));
+
     log_trouble(peer, why);
 
-    bool is_excluded =
-        verdict == KM_HELLO_OTHER_ORIGIN || verdict == KM_HELLO_OTHER_HISTORY || hello.verdict == KM_HELLO_OTHER_KEY;
+    bool is_excluded = verdict == KM_HELLO_OTHER_ORIGIN || verdict == KM_HELLO_OTHER_HISTORY ||
+                       hello.verdict == KM_HELLO_OTHER_KEY;
     km_peers_tell_mismatch(peer->owner, peer->id, why, is_excluded);
     return false;
 }
@@ -303,7 +337,9 @@ static bool take_answer(struct peer *peer, const uint8_t *in, size_t in_len)
 {
     const uint8_t *frame;
     size_t len;
-    bool is_done = false, has_more;
+    bool is_done = false;
+    bool has_more;
+
     peer->asked_ms = 0;
     peer->unheard = 0;
     if (peer->state != HANDSHAKING) { /* to a ping, or to our hello */
@@ -312,6 +348,7 @@ static bool take_answer(struct peer *peer, const uint8_t *in, size_t in_len)
             return false;
         if (peer->state == UP)
             return true;
+
         peer->state = UP;
         peer->pause_ms = 0;
         peer->last_reason[0] = '\0';
@@ -319,13 +356,16 @@ static bool take_answer(struct peer *peer, const uint8_t *in, size_t in_len)
         km_peers_tell_state(peer->owner, peer->id, true);
         return true;
     }
+
     if (km_channel_handshake(peer->channel, in, in_len, &frame, &len, &is_done) != KM_OK) {
         log_trouble(peer, km_channel_reason(peer->channel));
         return false;
     }
+
     peer->asked_ms = km_boot_ms();
     if (!is_done)
         return send_frame(peer, frame, len);
+
     peer->state = GREETING;
     peer->up_since_ms = km_boot_ms();
     return say_hello(peer);
@@ -335,25 +375,31 @@ static bool take_answer(struct peer *peer, const uint8_t *in, size_t in_len)
 static bool take_in(struct peer *peer)
 {
     size_t at = 0;
+
     if (!peer->is_greeted && peer->in_len >= KM_SP_GREETING_LEN) {
         if (memcmp(peer->in, km_sp_greeting_rep, KM_SP_GREETING_LEN) != 0) {
             log_trouble(peer, "something else than a keymoot server answers there");
             return false;
         }
+
         peer->is_greeted = true;
         at = KM_SP_GREETING_LEN;
     }
-    while (peer->is_greeted && peer->in_len - at >= KM_SP_LENGTH_LEN && !uv_is_closing((uv_handle_t *)&peer->tcp)) {
+
+    while (peer->is_greeted && peer->in_len - at >= KM_SP_LENGTH_LEN &&
+           !uv_is_closing((uv_handle_t *)&peer->tcp)) {
         uint64_t len = km_sp_get_length(peer->in + at);
         if (len < KM_SP_ID_LEN || len > KM_SP_ID_LEN + KM_FRAME_MAX)
             return false;
         if (peer->in_len - at - KM_SP_LENGTH_LEN < len)
             break;
+
         at += KM_SP_LENGTH_LEN;
         if (!take_answer(peer, peer->in + at + KM_SP_ID_LEN, (size_t)len - KM_SP_ID_LEN))
             return false;
         at += (size_t)len;
     }
+
     memmove(peer->in, peer->in + at, peer->in_len - at);
     peer->in_len -= at;
     return true;
@@ -363,12 +409,14 @@ static void on_room_wanted(uv_handle_t *tcp, size_t suggested, uv_buf_t *ret)
 {
     struct peer *peer = tcp->data;
     (void)suggested;
-    *ret = uv_buf_init((char *)peer->in + peer->in_len, (unsigned)(sizeof(peer->in) - peer->in_len));
+    *ret =
+        uv_buf_init((char *)peer->in + peer->in_len, (unsigned)(sizeof(peer->in) - peer->in_len));
 }
 
 static void on_read(uv_stream_t *tcp, ssize_t n, const uv_buf_t *buf)
 {
     struct peer *peer = tcp->data;
+
     (void)buf;
     if (n > 0)
         peer->in_len += (size_t)n;
@@ -384,18 +432,22 @@ static bool greet(struct peer *peer)
     size_t len;
     bool is_done;
     struct frame *f = malloc(sizeof(*f) + KM_SP_GREETING_LEN);
+
     if (!f)
         return false;
+
     memcpy(f->data, km_sp_greeting_req, KM_SP_GREETING_LEN);
     return write_bytes(peer, f, KM_SP_GREETING_LEN) &&
            km_channel_new(peer->owner->client_tls, peer->name, NULL, &peer->channel) == KM_OK &&
            km_channel_handshake(peer->channel, NULL, 0, &frame, &len, &is_done) == KM_OK &&
-           send_frame(peer, frame, len) && uv_read_start((uv_stream_t *)&peer->tcp, on_room_wanted, on_read) == 0;
+           send_frame(peer, frame, len) &&
+           uv_read_start((uv_stream_t *)&peer->tcp, on_room_wanted, on_read) == 0;
 }
 
 static void on_connected(uv_connect_t *connect, int status)
 {
     struct peer *peer = connect->data;
+
     if (status == 0) {
         peer->state = HANDSHAKING;
         peer->asked_ms = km_boot_ms();
@@ -403,6 +455,7 @@ static void on_connected(uv_connect_t *connect, int status)
         peer->wants_ping = peer->is_greeted = false;
         peer->in_len = 0;
     }
+
     if (status != 0 || !greet(peer))
         hang_up(peer);
 }
@@ -430,18 +483,21 @@ static void on_looked_up(uv_getaddrinfo_t *request, int status, struct addrinfo 
     struct lookup *lookup = request->data;
     struct peer *peer = lookup->peer;
     const struct addrinfo *a = found;
+
     (void)status;
     free(lookup);
     if (peer) {
         peer->lookup = NULL;
         for (unsigned i = 0; i < peer->turn && a && a->ai_next; i++)
             a = a->ai_next;
+
         peer->turn = a && a->ai_next ? peer->turn + 1 : 0;
         if (a)
             connect_to(peer, a->ai_addr);
         else
             not_found_this_time(peer);
     }
+
     uv_freeaddrinfo(found);
 }
 
@@ -452,21 +508,26 @@ static void dial(uv_timer_t *pause)
     char host[256] = "";
     const char *port = "";
     struct sockaddr_storage numeric;
+
     peer->dialled_ms = km_boot_ms();
-    (void)km_address_split(peer->address, host, sizeof(host), &port); /* what is none has no addresses */
+    (void)km_address_split(peer->address, host, sizeof(host),
+                           &port); /* what is none has no addresses */
     if (uv_ip4_addr(host, atoi(port), (struct sockaddr_in *)&numeric) == 0 ||
         uv_ip6_addr(host, atoi(port), (struct sockaddr_in6 *)&numeric) == 0) {
         connect_to(peer, (struct sockaddr *)&numeric);
         return;
     }
+
     struct lookup *lookup = calloc(1, sizeof(*lookup));
     peer->lookup = lookup;
     if (lookup) {
         lookup->peer = peer;
         lookup->request.data = lookup;
-        if (uv_getaddrinfo(peer->owner->loop, &lookup->request, on_looked_up, host, port, &hints) == 0)
+        if (uv_getaddrinfo(peer->owner->loop, &lookup->request, on_looked_up, host, port, &hints) ==
+            0)
             return;
     }
+
     free(lookup);
     peer->lookup = NULL;
     not_found_this_time(peer);
@@ -495,6 +556,7 @@ static struct peer *peer_new(struct peers *p, const struct km_link_member *m)
         km_log(KM_LOG_ERROR, "peer %s at %s: out of memory", m->name, m->address);
         return NULL;
     }
+
     peer->owner = p;
     peer->id = m->id;
     peer->tail = &peer->head;
@@ -521,15 +583,18 @@ void km_dial_members(struct peers *p, const struct km_link_member *members, size
             at = &peer->next;
             continue;
         }
+
         *at = peer->next;
         leave(peer);
     }
+
     for (size_t i = 0; i < n; i++) {
         struct peer *peer = p->peers;
         while (peer && peer->id != members[i].id)
             peer = peer->next;
         if (peer || members[i].id == p->self || !(peer = peer_new(p, &members[i])))
             continue;
+
         peer->next = p->peers;
         p->peers = peer;
     }
@@ -538,6 +603,7 @@ void km_dial_members(struct peers *p, const struct km_link_member *members, size
 void km_dialled_send(struct peers *p, uint64_t id, const uint8_t *data, size_t len)
 {
     struct peer *peer = p->peers;
+
     while (peer && peer->id != id)
         peer = peer->next;
     if (peer && peer->state == UP && enqueue(peer, data, len) == KM_OK && !pump(peer))
@@ -559,16 +625,19 @@ static void tick(struct peer *peer, int64_t now)
             log_trouble(peer, not_found);
         return;
     }
+
     bool is_up = peer->state == UP;
-    bool is_loaded =
-        (peer->queued > 0 || peer->unheard > LOADED) && now < km_guests_heard_ms(peer->owner, peer->id) + SILENCE_MS;
+    bool is_loaded = (peer->queued > 0 || peer->unheard > LOADED) &&
+                     now < km_guests_heard_ms(peer->owner, peer->id) + SILENCE_MS;
     unsigned patience = !is_up ? HANDSHAKE_MS : is_loaded ? SILENCE_LOADED_MS : SILENCE_MS;
     bool is_dead = peer->asked_ms && now > peer->asked_ms + patience;
     bool is_old = is_up && now - peer->up_since_ms > (KM_CHANNEL_AGE_MAX_S - 300) * 1000ll;
+
     if (is_up && !peer->asked_ms) {
         peer->wants_ping = true;
         peer->asked_ms = now;
     }
+
     if (is_dead || is_old || !pump(peer))
         hang_up(peer);
 }

@@ -1,13 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The link to the other servers (raft/link.h) over SP and TLS. Each server dials each other one and sends on that
- * connection only; what comes back on it are handshake frames and answers to pings. What the others send arrives at the
- * listener. Inside the TLS channel flows a stream of messages, each behind its length (32 bits, little endian), cut
- * into frames as they come: small messages that wait together leave together. An empty frame that says "more" is a
- * ping; it and the hello are answered by the listener's own hello.
+ * The link to the other servers (raft/link.h) over SP and TLS. Each server dials each other one and
+ * sends on that connection only; what comes back on it are handshake frames and answers to pings.
+ * What the others send arrives at the listener. Inside the TLS channel flows a stream of messages,
+ * each behind its length (32 bits, little endian), cut into frames as they come: small messages
+ * that wait together leave together. An empty frame that says "more" is a ping; it and the hello
+ * are answered by the listener's own hello.
  *
- * Threads: what we dial is the loop's. The listener has threads of its own, so that no stranger's handshake holds up
- * the loop; they decrypt, queue and wake it. Nothing waits for the loop while holding the lock.
+ * Threads: what we dial is the loop's. The listener has threads of its own, so that no stranger's
+ * handshake holds up the loop; they decrypt, queue and wake it. Nothing waits for the loop while
+ * holding the lock.
  */
 #include "server/net/peers_private.h"
 
@@ -26,9 +28,11 @@ bool km_peers_post(struct peers *p, int kind, uint64_t id, const uint8_t *data, 
 {
     if (p->is_closing || p->inbox + len > INBOX_MAX)
         return false;
+
     struct event *e = malloc(sizeof(*e) + len);
     if (!e)
         return false;
+
     *e = (struct event){.id = id, .kind = kind, .len = len};
     memcpy(e->data, data, len);
     *p->events_tail = e;
@@ -56,7 +60,8 @@ void km_peers_tell_mismatch(struct peers *p, uint64_t id, const char *why, bool 
         p->events->on_mismatch(p->arg, id, why, is_excluded);
 }
 
-enum km_hello_verdict km_peers_judge(const struct peers *p, const char *name, const struct km_hello *hello)
+enum km_hello_verdict km_peers_judge(const struct peers *p, const char *name,
+                                     const struct km_hello *hello)
 {
     enum km_hello_verdict verdict = km_hello_compare(&p->hello.history, &hello->history);
     const struct member *member = NULL;
@@ -71,20 +76,24 @@ enum km_hello_verdict km_peers_judge(const struct peers *p, const char *name, co
         return verdict;
     if (!member)
         return KM_HELLO_NOT_MEMBER;
-    if (member->is_bound && memcmp(member->member_key, hello->keys.member_key, KM_MEMBER_KEY_LEN) != 0)
+    if (member->is_bound &&
+        memcmp(member->member_key, hello->keys.member_key, KM_MEMBER_KEY_LEN) != 0)
         return KM_HELLO_OTHER_KEY;
+
     return KM_HELLO_ACCEPTED;
 }
 
 static void on_async(uv_async_t *async)
 {
     struct peers *p = async->data;
+
     pthread_mutex_lock(&p->lock);
     struct event *e = p->events_head;
     p->events_head = NULL;
     p->events_tail = &p->events_head;
     p->inbox = 0;
     pthread_mutex_unlock(&p->lock);
+
     for (struct event *next; e; e = next) {
         next = e->next;
         if (e->kind == EVENT_TROUBLE)
@@ -115,10 +124,12 @@ static void link_set_members(struct km_link *link, const struct km_link_member *
 {
     struct peers *p = (struct peers *)link;
     struct member *copy = calloc(n + 1, sizeof(*copy));
+
     if (!copy) {
         km_log(KM_LOG_ERROR, "peers: out of memory for %zu members", n);
         return;
     }
+
     for (size_t i = 0; i < n; i++) {
         copy[i].id = members[i].id;
         snprintf(copy[i].name, sizeof(copy[i].name), "%s", members[i].name);
@@ -126,6 +137,7 @@ static void link_set_members(struct km_link *link, const struct km_link_member *
         if (copy[i].is_bound)
             memcpy(copy[i].member_key, members[i].member_key, KM_MEMBER_KEY_LEN);
     }
+
     pthread_mutex_lock(&p->lock);
     free(p->members);
     p->members = copy;
@@ -163,7 +175,8 @@ static bool link_get_keys(struct km_link *link, uint64_t id, struct km_link_keys
     return true;
 }
 
-static const struct km_link_ops ops = {link_listen, link_set_members, link_send, link_set_history, link_get_keys};
+static const struct km_link_ops ops = {link_listen, link_set_members, link_send, link_set_history,
+                                       link_get_keys};
 
 /* --- open, close */
 
@@ -173,6 +186,7 @@ static void fini(struct peers *p)
         next = e->next;
         free(e);
     }
+
     free(p->members);
     km_tls_unref(p->server_tls);
     EVP_PKEY_free(p->member_key);
@@ -183,15 +197,18 @@ static void fini(struct peers *p)
     free(p);
 }
 
-enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_key, const char *address,
-                          struct km_tls *server_tls, struct km_tls *client_tls, struct km_link **ret, struct km_error *error)
+enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_key,
+                          const char *address, struct km_tls *server_tls, struct km_tls *client_tls,
+                          struct km_link **ret, struct km_error *error)
 {
     struct km_error cause = {0};
     struct peers *p = calloc(1, sizeof(*p));
+
     if (!p) {
         km_error_set(error, "peers: out of memory");
         return KM_ERR_NOMEM;
     }
+
     p->link.ops = &ops;
     p->loop = loop;
     p->self = self_id;
@@ -203,11 +220,13 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
     km_quiet_init(&p->quiet);
 
     p->hello.id = self_id;
-    if (km_hello_sign(&p->hello, member_key, km_tls_self(client_tls)) != KM_OK || !EVP_PKEY_up_ref(member_key)) {
+    if (km_hello_sign(&p->hello, member_key, km_tls_self(client_tls)) != KM_OK ||
+        !EVP_PKEY_up_ref(member_key)) {
         km_error_set(error, "peers: cannot sign with the member key");
         fini(p);
         return KM_ERR_CRYPTO;
     }
+
     p->member_key = member_key;
 
     enum km_err err = km_guests_open(p, address, &cause);
@@ -216,6 +235,7 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
         fini(p);
         return err;
     }
+
     /* Nobody is a member yet, so nobody has woken the loop. */
     int rv = uv_async_init(loop, &p->async, on_async);
     assert(rv == 0);
@@ -229,12 +249,14 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
     return KM_OK;
 }
 
-enum km_err km_peers_set_tls(struct km_link *link, struct km_tls *server_tls, struct km_tls *client_tls)
+enum km_err km_peers_set_tls(struct km_link *link, struct km_tls *server_tls,
+                             struct km_tls *client_tls)
 {
     struct peers *p = (struct peers *)link;
     struct km_hello hello = p->hello;
 
     enum km_err err = km_hello_sign(&hello, p->member_key, km_tls_self(client_tls));
+
     if (err)
         return err;
     if (memcmp(hello.keys.tls_key, p->hello.keys.tls_key, KM_TLS_KEY_LEN) != 0)
@@ -254,6 +276,7 @@ void km_peers_unref(struct peers *p)
 {
     if (--p->refs > 0)
         return;
+
     void (*on_close)(void *arg) = p->on_close;
     void *arg = p->close_arg;
     fini(p);
@@ -268,6 +291,7 @@ static void on_handle_closed(uv_handle_t *handle)
 void km_peers_close(struct km_link *link, void (*cb)(void *arg), void *arg)
 {
     struct peers *p = (struct peers *)link;
+
     pthread_mutex_lock(&p->lock);
     p->is_closing = true;
     pthread_mutex_unlock(&p->lock);

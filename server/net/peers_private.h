@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Inside of the link to the other servers: what peers.c (the link, the loop's side), peer_out.c (the servers that we
- * dial) and peer_in.c (our listener) share. Nobody else includes it.
+ * Inside of the link to the other servers: what peers.c (the link, the loop's side), peer_out.c
+ * (the servers that we dial) and peer_in.c (our listener) share. Nobody else includes it.
  */
 #ifndef KM_NET_PEERS_PRIVATE_H
 #define KM_NET_PEERS_PRIVATE_H
@@ -66,20 +66,22 @@ struct peers {
     size_t n_members;
 };
 
-/* Queues an event for the loop; false when the loop is too far behind or is closing: the connection must go. With
- * p->lock held. [any thread] */
+/* Queues an event for the loop; false when the loop is too far behind or is closing: the connection
+ * must go. With p->lock held. [any thread] */
 bool km_peers_post(struct peers *p, int kind, uint64_t id, const uint8_t *data, size_t len);
-/* Tells who listens, unless the link is closing. Loop thread, never from within a call of the link's user. */
+/* Tells who listens, unless the link is closing. Loop thread, never from within a call of the
+ * link's user. */
 void km_peers_tell_state(struct peers *p, uint64_t id, bool is_up);
 void km_peers_tell_trouble(struct peers *p, uint64_t id, const char *why);
 void km_peers_tell_mismatch(struct peers *p, uint64_t id, const char *why, bool is_excluded);
 /* Decides on a verified hello from the server `name`. On the loop thread, or with p->lock held. */
-enum km_hello_verdict km_peers_judge(const struct peers *p, const char *name, const struct km_hello *hello);
+enum km_hello_verdict km_peers_judge(const struct peers *p, const char *name,
+                                     const struct km_hello *hello);
 /* Frees `p` after the last one. */
 void km_peers_unref(struct peers *p);
 
-/* The servers that we dial (peer_out.c); loop thread. Who is dialled: the `n` members but ourselves; 0: nobody any
- * more. */
+/* The servers that we dial (peer_out.c); loop thread. Who is dialled: the `n` members but
+ * ourselves; 0: nobody any more. */
 void km_dial_members(struct peers *p, const struct km_link_member *members, size_t n);
 /* Queues a message if the server `id` is up, or drops it; `data` stays the caller's. */
 void km_dialled_send(struct peers *p, uint64_t id, const uint8_t *data, size_t len);

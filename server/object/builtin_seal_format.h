@@ -18,7 +18,8 @@
 #define KM_SEAL_HEADER_LEN (KM_SEAL_CHECK_OFFSET + KM_MASTER_CHECK_LEN)
 
 /* True if `field`, which may have any length, holds the check value `check`. */
-static inline bool km_master_check_is(ProtobufCBinaryData field, const uint8_t check[KM_MASTER_CHECK_LEN])
+static inline bool km_master_check_is(ProtobufCBinaryData field,
+                                      const uint8_t check[KM_MASTER_CHECK_LEN])
 {
     return field.len == KM_MASTER_CHECK_LEN && memcmp(field.data, check, KM_MASTER_CHECK_LEN) == 0;
 }
@@ -26,7 +27,8 @@ static inline bool km_master_check_is(ProtobufCBinaryData field, const uint8_t c
 /* Returns the check value of the master key that made `seal`, or NULL if it is no built-in seal. */
 static inline const uint8_t *km_seal_master_check(const uint8_t *seal, size_t len)
 {
-    return len > KM_SEAL_HEADER_LEN && seal[0] == KM_SEAL_FORMAT ? seal + KM_SEAL_CHECK_OFFSET : NULL;
+    return len > KM_SEAL_HEADER_LEN && seal[0] == KM_SEAL_FORMAT ? seal + KM_SEAL_CHECK_OFFSET
+                                                                 : NULL;
 }
 
 /* True for a built-in seal made by any master key but the one with the check value `current`. */

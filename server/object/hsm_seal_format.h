@@ -10,9 +10,10 @@
 #define KM_P11_FORMAT 2
 #define KM_TAG_LEN 32
 
-/* Decodes a seal without authenticating it. NULL if it is not an HSM's, or if `allocator` fails. The
- * caller frees it with kmh__seal__free_unpacked. */
-static inline Kmh__Seal *km_hsm_seal_decode(const uint8_t *data, size_t len, ProtobufCAllocator *allocator)
+/* Decodes a seal without authenticating it. NULL if it is not an HSM's, or if `allocator` fails.
+ * The caller frees it with kmh__seal__free_unpacked. */
+static inline Kmh__Seal *km_hsm_seal_decode(const uint8_t *data, size_t len,
+                                            ProtobufCAllocator *allocator)
 {
     if (len <= 1 + KM_TAG_LEN || data[0] != KM_P11_FORMAT)
         return NULL;

@@ -22,9 +22,11 @@ bool km_keyset_has_role(const struct km_keyset_info *set, int role)
     return set && memcmp(set->checks[role], none, sizeof(none)) != 0;
 }
 
-bool km_keyset_has_key(const struct km_keyset_info *set, int role, const uint8_t check[KM_KEYSET_CHECK_LEN])
+bool km_keyset_has_key(const struct km_keyset_info *set, int role,
+                       const uint8_t check[KM_KEYSET_CHECK_LEN])
 {
-    return km_keyset_has_role(set, role) && memcmp(set->checks[role], check, KM_KEYSET_CHECK_LEN) == 0;
+    return km_keyset_has_role(set, role) &&
+           memcmp(set->checks[role], check, KM_KEYSET_CHECK_LEN) == 0;
 }
 
 bool km_keyset_is_complete(const struct km_keyset_info *set, int mode)
@@ -35,14 +37,17 @@ bool km_keyset_is_complete(const struct km_keyset_info *set, int mode)
     for (int role = 0; role < KM_KR_OF_SET; role++)
         if (km_keyset_has_role(set, role) != (role == KM_KR_MAC || mode == KM_HSM_WRAP))
             return false;
+
     return true;
 }
 
 bool km_keyset_conflicts(const struct km_keyset_info *a, const struct km_keyset_info *b)
 {
     for (int role = 0; role < KM_KR_OF_SET; role++)
-        if (km_keyset_has_role(a, role) && km_keyset_has_role(b, role) && !km_keyset_has_key(a, role, b->checks[role]))
+        if (km_keyset_has_role(a, role) && km_keyset_has_role(b, role) &&
+            !km_keyset_has_key(a, role, b->checks[role]))
             return true;
+
     return false;
 }
 
@@ -77,11 +82,14 @@ bool km_keyset_list_has(const struct km_keyset_list *list, const struct km_keyse
     return own && !own->is_damaged && memcmp(own->checks, set->checks, sizeof(own->checks)) == 0;
 }
 
-bool km_keyset_list_conflicts(const struct km_keyset_list *held, const struct km_keyset_list *listed, struct km_error *error)
+bool km_keyset_list_conflicts(const struct km_keyset_list *held,
+                              const struct km_keyset_list *listed, struct km_error *error)
 {
     if (listed->n > 0 && held->mode != listed->mode) {
-        km_error_set(error, "the cluster's key sets were made in %s mode; set mode = %s in [hsm] and restart",
-                 km_hsm_mode_name(listed->mode), km_hsm_mode_name(listed->mode));
+        km_error_set(
+            error,
+            "the cluster's key sets were made in %s mode; set mode = %s in [hsm] and restart",
+            km_hsm_mode_name(listed->mode), km_hsm_mode_name(listed->mode));
         return true;
     }
 
@@ -92,15 +100,19 @@ bool km_keyset_list_conflicts(const struct km_keyset_list *held, const struct km
         if (!own || set->is_retired || (!own->is_damaged && !km_keyset_conflicts(own, set)))
             continue;
 
-        km_error_set(error, "key set %u in this HSM %s; run keymoot hsm discard, then keymoot hsm join",
-                 set->number,
-                 own->is_damaged ? "has a duplicate label or an unusable key" : "differs from the cluster's");
+        km_error_set(error,
+                     "key set %u in this HSM %s; run keymoot hsm discard, then keymoot hsm join",
+                     set->number,
+                     own->is_damaged ? "has a duplicate label or an unusable key"
+                                     : "differs from the cluster's");
         return true;
     }
+
     return false;
 }
 
-bool km_keyset_list_admits(const struct km_keyset_list *held, const struct km_keyset_list *listed, struct km_error *error)
+bool km_keyset_list_admits(const struct km_keyset_list *held, const struct km_keyset_list *listed,
+                           struct km_error *error)
 {
     const struct km_keyset_info *current = &listed->sets[listed->n - 1];
 
@@ -110,21 +122,26 @@ bool km_keyset_list_admits(const struct km_keyset_list *held, const struct km_ke
         return true;
 
     if (km_keyset_list_find(held, current->number)) {
-        km_error_set(error, "key set %u in this HSM is incomplete; run keymoot hsm join", current->number);
+        km_error_set(error, "key set %u in this HSM is incomplete; run keymoot hsm join",
+                     current->number);
         return false;
     }
 
-    /* After a disaster, an HSM that missed a rotation may be the only one that opens the older records. */
+    /* After a disaster, an HSM that missed a rotation may be the only one that opens the older
+     * records. */
     for (size_t i = 0; i < listed->n; i++)
         if (!listed->sets[i].is_retired && km_keyset_list_has(held, &listed->sets[i]))
             return true;
 
-    km_error_set(error, "this HSM lacks key set %u; run keymoot hsm join with a sponsor that has it%s",
-             current->number, km_keyset_list_newest(held) > current->number ? ", or restore a newer backup" : "");
+    km_error_set(
+        error, "this HSM lacks key set %u; run keymoot hsm join with a sponsor that has it%s",
+        current->number,
+        km_keyset_list_newest(held) > current->number ? ", or restore a newer backup" : "");
     return false;
 }
 
-Kmw__HsmKeySets *km_keyset_list_encode(const struct km_keyset_list *list, struct km_keyset_message *storage)
+Kmw__HsmKeySets *km_keyset_list_encode(const struct km_keyset_list *list,
+                                       struct km_keyset_message *storage)
 {
     storage->list = *list;
     kmw__hsm_key_sets__init(&storage->message);
@@ -144,6 +161,7 @@ Kmw__HsmKeySets *km_keyset_list_encode(const struct km_keyset_list *list, struct
         out->records = set->records;
         storage->pointers[i] = out;
     }
+
     return &storage->message;
 }
 

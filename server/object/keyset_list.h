@@ -20,11 +20,12 @@ enum km_hsm_mode { KM_HSM_WRAP, KM_HSM_NATIVE };
 enum km_keyset_role {
     KM_KR_PRIVATE,      /* wraps private keys, and what it unwraps can never be wrapped again */
     KM_KR_SECRET,       /* the same for secret keys */
-    KM_KR_PRIVATE_OPEN, /* wraps private keys that are CKA_EXTRACTABLE, and what it unwraps is so, too */
+    KM_KR_PRIVATE_OPEN, /* wraps private keys that are CKA_EXTRACTABLE, and what it unwraps is so,
+                           too */
     KM_KR_SECRET_OPEN,
     KM_KR_MAC,          /* authenticates records; created last and destroyed first */
-    KM_KR_PRIVATE_TWIN, /* the same key as PRIVATE, but what it unwraps can be wrapped again: for moving records to a
-                           newer set */
+    KM_KR_PRIVATE_TWIN, /* the same key as PRIVATE, but what it unwraps can be wrapped again: for
+                           moving records to a newer set */
     KM_KR_SECRET_TWIN,
     KM_KR_COUNT
 };
@@ -33,9 +34,9 @@ enum km_keyset_role {
 struct km_keyset_info {
     unsigned number;
     uint8_t checks[KM_KR_OF_SET][KM_KEYSET_CHECK_LEN]; /* zeros: no usable key in this role */
-    bool is_damaged;                                   /* in an HSM: a label occurs twice, or a key does not work */
-    bool is_retired;                                   /* in the log */
-    uint64_t records;                                  /* in the log, if counted: stored keys under this set */
+    bool is_damaged;  /* in an HSM: a label occurs twice, or a key does not work */
+    bool is_retired;  /* in the log */
+    uint64_t records; /* in the log, if counted: stored keys under this set */
 };
 
 struct km_keyset_list {
@@ -50,7 +51,8 @@ const char *km_hsm_mode_name(int mode);
 /* True if `set` (may be NULL) has a check value for `role`. */
 bool km_keyset_has_role(const struct km_keyset_info *set, int role);
 /* True if `set` (may be NULL) has this check value for `role`. */
-bool km_keyset_has_key(const struct km_keyset_info *set, int role, const uint8_t check[KM_KEYSET_CHECK_LEN]);
+bool km_keyset_has_key(const struct km_keyset_info *set, int role,
+                       const uint8_t check[KM_KEYSET_CHECK_LEN]);
 /* True if `set` (may be NULL) is undamaged and has exactly the keys that `mode` needs. */
 bool km_keyset_is_complete(const struct km_keyset_info *set, int mode);
 /* True if the sets (may be NULL) have different keys in a role that both have. */
@@ -59,18 +61,22 @@ bool km_keyset_conflicts(const struct km_keyset_info *a, const struct km_keyset_
 char *km_keyset_fingerprint(const struct km_keyset_info *set, char ret[KM_KEYSET_FINGERPRINT_SIZE]);
 
 /* Returns the set with this number, or NULL. */
-const struct km_keyset_info *km_keyset_list_find(const struct km_keyset_list *list, unsigned number);
+const struct km_keyset_info *km_keyset_list_find(const struct km_keyset_list *list,
+                                                 unsigned number);
 /* Returns the number of the newest complete set, or 0. In the log, this is the current set. */
 unsigned km_keyset_list_newest(const struct km_keyset_list *list);
 /* True if `list` has an undamaged and identical copy of `set`. False if `set` is NULL. */
 bool km_keyset_list_has(const struct km_keyset_list *list, const struct km_keyset_info *set);
 
-/* True if `held` has another mode than `listed`, or a damaged or different version of a set that is not
- * retired. Missing keys are no conflict. If true, `ret_reason` (`size` bytes) has the cause and the remedy. */
-bool km_keyset_list_conflicts(const struct km_keyset_list *held, const struct km_keyset_list *listed, struct km_error *error);
-/* True if an HSM with the sets `held` may serve a cluster whose log has `listed`, which is not empty.
- * Otherwise `ret_reason` (`size` bytes) has the cause and the remedy. */
-bool km_keyset_list_admits(const struct km_keyset_list *held, const struct km_keyset_list *listed, struct km_error *error);
+/* True if `held` has another mode than `listed`, or a damaged or different version of a set that is
+ * not retired. Missing keys are no conflict. If true, `ret_reason` (`size` bytes) has the cause and
+ * the remedy. */
+bool km_keyset_list_conflicts(const struct km_keyset_list *held,
+                              const struct km_keyset_list *listed, struct km_error *error);
+/* True if an HSM with the sets `held` may serve a cluster whose log has `listed`, which is not
+ * empty. Otherwise `ret_reason` (`size` bytes) has the cause and the remedy. */
+bool km_keyset_list_admits(const struct km_keyset_list *held, const struct km_keyset_list *listed,
+                           struct km_error *error);
 
 /* Storage for an encoded list. */
 struct km_keyset_message {
@@ -80,7 +86,8 @@ struct km_keyset_message {
     struct km_keyset_list list;
 };
 /* Returns `list` as a message that lives entirely in `storage`. */
-Kmw__HsmKeySets *km_keyset_list_encode(const struct km_keyset_list *list, struct km_keyset_message *storage);
+Kmw__HsmKeySets *km_keyset_list_encode(const struct km_keyset_list *list,
+                                       struct km_keyset_message *storage);
 /* Reads an untrusted message. `ret` is empty if the message is NULL or malformed. */
 void km_keyset_list_decode(const Kmw__HsmKeySets *message, struct km_keyset_list *ret);
 

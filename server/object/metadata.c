@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Heads in memory. protobuf-c leaves building messages to its users; here it is done once, so that every metadata can be
- * freed by kml__metadata__free_unpacked and packs to the same bytes on every server. No state; any thread.
+ * Heads in memory. protobuf-c leaves building messages to its users; here it is done once, so that
+ * every metadata can be freed by kml__metadata__free_unpacked and packs to the same bytes on every
+ * server. No state; any thread.
  */
 #include "server/object/metadata.h"
 
@@ -21,6 +22,7 @@ enum km_err km_metadata_bytes(ProtobufCBinaryData *field, const void *data, size
         return KM_ERR_NOMEM;
     if (len > 0)
         memcpy(copy, data, len);
+
     free(field->data);
     field->data = copy;
     field->len = len;
@@ -35,6 +37,7 @@ enum km_err km_metadata_string(char **field, const char *value)
         return KM_ERR_NOMEM;
     if (*field != protobuf_c_empty_string)
         free(*field);
+
     *field = copy;
     return KM_OK;
 }
@@ -62,6 +65,7 @@ enum km_err km_metadata_new(Kml__Metadata **ret)
 
     if (!metadata)
         return KM_ERR_NOMEM;
+
     kml__metadata__init(metadata);
     metadata->version = 1;
     err = km_metadata_fresh_id(metadata);
@@ -69,6 +73,7 @@ enum km_err km_metadata_new(Kml__Metadata **ret)
         kml__metadata__free_unpacked(metadata, NULL);
         return err;
     }
+
     *ret = metadata;
     return KM_OK;
 }
@@ -80,6 +85,7 @@ enum km_err km_metadata_pack(const Kml__Metadata *metadata, ProtobufCBinaryData 
 
     if (!data)
         return KM_ERR_NOMEM;
+
     kml__metadata__pack(metadata, data);
     ret->data = data;
     ret->len = len;
@@ -93,10 +99,12 @@ enum km_err km_metadata_dup(const Kml__Metadata *metadata, Kml__Metadata **ret)
 
     if (km_metadata_pack(metadata, &packed) != KM_OK)
         return KM_ERR_NOMEM;
+
     copy = kml__metadata__unpack(NULL, packed.len, packed.data);
     free(packed.data);
     if (!copy)
         return KM_ERR_NOMEM;
+
     *ret = copy;
     return KM_OK;
 }
@@ -104,7 +112,8 @@ enum km_err km_metadata_dup(const Kml__Metadata *metadata, Kml__Metadata **ret)
 /* Where `type` is, or would have to be put in. */
 static size_t place_of(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 {
-    size_t low = 0, high = metadata->n_attrs;
+    size_t low = 0;
+    size_t high = metadata->n_attrs;
 
     while (low < high) {
         size_t middle = low + (high - low) / 2;
@@ -113,6 +122,7 @@ static size_t place_of(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
         else
             high = middle;
     }
+
     return low;
 }
 
@@ -157,7 +167,8 @@ bool km_metadata_has_secret(const Kml__Metadata *metadata)
 
 bool km_metadata_is_readable(const Kml__Metadata *metadata)
 {
-    return !km_metadata_bool(metadata, CKA_SENSITIVE, true) && km_metadata_bool(metadata, CKA_EXTRACTABLE, false);
+    return !km_metadata_bool(metadata, CKA_SENSITIVE, true) &&
+           km_metadata_bool(metadata, CKA_EXTRACTABLE, false);
 }
 
 Kml__Attr *km_attr_new(CK_ATTRIBUTE_TYPE type, const void *value, size_t len)
@@ -166,29 +177,36 @@ Kml__Attr *km_attr_new(CK_ATTRIBUTE_TYPE type, const void *value, size_t len)
 
     if (!attr)
         return NULL;
+
     kml__attr__init(attr);
     attr->type = type;
     if (km_metadata_bytes(&attr->value, value, len) == KM_OK)
         return attr;
+
     free(attr);
     return NULL;
 }
 
-enum km_err km_metadata_put(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const void *value, size_t len)
+enum km_err km_metadata_put(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const void *value,
+                            size_t len)
 {
     size_t i = place_of(metadata, type);
-    Kml__Attr **grown, *attr;
+    Kml__Attr **grown;
+    Kml__Attr *attr;
 
     if (i < metadata->n_attrs && metadata->attrs[i]->type == type)
         return km_metadata_bytes(&metadata->attrs[i]->value, value, len);
+
     attr = km_attr_new(type, value, len);
     if (!attr)
         return KM_ERR_NOMEM;
+
     grown = realloc(metadata->attrs, (metadata->n_attrs + 1) * sizeof(metadata->attrs[0]));
     if (!grown) {
         kml__attr__free_unpacked(attr, NULL);
         return KM_ERR_NOMEM;
     }
+
     memmove(grown + i + 1, grown + i, (metadata->n_attrs - i) * sizeof(grown[0]));
     grown[i] = attr;
     metadata->attrs = grown;
@@ -217,9 +235,11 @@ void km_metadata_drop(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 
     if (i == metadata->n_attrs || metadata->attrs[i]->type != type)
         return;
+
     kml__attr__free_unpacked(metadata->attrs[i], NULL);
     metadata->n_attrs--;
-    memmove(metadata->attrs + i, metadata->attrs + i + 1, (metadata->n_attrs - i) * sizeof(metadata->attrs[0]));
+    memmove(metadata->attrs + i, metadata->attrs + i + 1,
+            (metadata->n_attrs - i) * sizeof(metadata->attrs[0]));
 }
 
 bool km_bytes_are_equal(const ProtobufCBinaryData *a, const ProtobufCBinaryData *b)

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Object heads in memory: building, reading, copying. Everything is malloc'ed, so that kml__metadata__free_unpacked(metadata,
- * NULL) frees it. Attributes stay sorted by type, so equal heads pack to equal bytes. No state; any thread.
+ * Object heads in memory: building, reading, copying. Everything is malloc'ed, so that
+ * kml__metadata__free_unpacked(metadata, NULL) frees it. Attributes stay sorted by type, so equal
+ * heads pack to equal bytes. No state; any thread.
  */
 #ifndef KM_OBJECT_METADATA_H
 #define KM_OBJECT_METADATA_H
@@ -16,16 +17,20 @@
 
 #define KM_OBJECT_ID_LEN 16
 #define KM_MATERIAL_LEN 16
-#define KM_MATERIAL_WANTED 1 /* a `material` so long, of whatever content, asks the back end for the real one */
+#define KM_MATERIAL_WANTED \
+    1 /* a `material` so long, of whatever content, asks the back end for the real one */
 
-/* An empty metadata with a fresh random id, version 1. Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO (no randomness). */
+/* An empty metadata with a fresh random id, version 1. Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO (no
+ * randomness). */
 enum km_err km_metadata_new(Kml__Metadata **ret) KM_CHECKED;
 /* A deep copy. Errors: KM_ERR_NOMEM. */
 enum km_err km_metadata_dup(const Kml__Metadata *metadata, Kml__Metadata **ret) KM_CHECKED;
-/* Gives `metadata` a fresh random id and CKA_UNIQUE_ID (the id in hex). Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+/* Gives `metadata` a fresh random id and CKA_UNIQUE_ID (the id in hex). Errors: KM_ERR_NOMEM,
+ * KM_ERR_CRYPTO. */
 enum km_err km_metadata_fresh_id(Kml__Metadata *metadata) KM_CHECKED;
 /* The same with a given id. Errors: KM_ERR_NOMEM. */
-enum km_err km_metadata_set_id(Kml__Metadata *metadata, const uint8_t id[KM_OBJECT_ID_LEN]) KM_CHECKED;
+enum km_err km_metadata_set_id(Kml__Metadata *metadata,
+                               const uint8_t id[KM_OBJECT_ID_LEN]) KM_CHECKED;
 /* Replaces a malloc'ed bytes field (token, ...) by a copy of `data`. Errors: KM_ERR_NOMEM. */
 enum km_err km_metadata_bytes(ProtobufCBinaryData *field, const void *data, size_t len) KM_CHECKED;
 /* Replaces a malloc'ed string field (owner, backend) by a copy. Errors: KM_ERR_NOMEM. */
@@ -48,9 +53,12 @@ bool km_metadata_has_secret(const Kml__Metadata *metadata);
 bool km_metadata_is_readable(const Kml__Metadata *metadata);
 
 /* Adds or replaces an attribute, keeping the order. Errors: KM_ERR_NOMEM (metadata unchanged). */
-enum km_err km_metadata_put(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const void *value, size_t len) KM_CHECKED;
-enum km_err km_metadata_put_bool(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, bool value) KM_CHECKED;
-enum km_err km_metadata_put_ulong(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, CK_ULONG value) KM_CHECKED;
+enum km_err km_metadata_put(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const void *value,
+                            size_t len) KM_CHECKED;
+enum km_err km_metadata_put_bool(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type,
+                                 bool value) KM_CHECKED;
+enum km_err km_metadata_put_ulong(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type,
+                                  CK_ULONG value) KM_CHECKED;
 /* Takes the attribute away, if it is there. */
 void km_metadata_drop(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type);
 

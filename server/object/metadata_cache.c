@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * One place for each object, found by its bytes: a newcomer takes the place of who had it. What is found is compared
- * whole, so a metadata that was changed in the store is never mistaken for the old one.
+ * One place for each object, found by its bytes: a newcomer takes the place of who had it. What is
+ * found is compared whole, so a metadata that was changed in the store is never mistaken for the
+ * old one.
  */
 #include "server/object/metadata_cache.h"
 
@@ -42,6 +43,7 @@ void km_metadata_cache_free(struct km_metadata_cache *heads)
         km_shared_metadata_unref(heads->places[i].shared);
         pthread_mutex_destroy(&heads->places[i].lock);
     }
+
     free(heads);
 }
 
@@ -62,10 +64,12 @@ static struct km_shared_metadata *unpack(const uint8_t *packed, size_t len)
 {
     struct km_shared_metadata *shared = malloc(sizeof(*shared) + len);
     Kml__Metadata *metadata = shared ? kml__metadata__unpack(NULL, len, packed) : NULL;
+
     if (!metadata) {
         free(shared);
         return NULL;
     }
+
     atomic_init(&shared->refs, 1);
     shared->metadata = metadata;
     shared->len = len;
@@ -82,12 +86,16 @@ static uint32_t hash(const uint8_t *packed, size_t len)
     return h ^ h >> 16;
 }
 
-struct km_shared_metadata *km_metadata_cache_get(struct km_metadata_cache *heads, const uint8_t *packed, size_t len)
+struct km_shared_metadata *km_metadata_cache_get(struct km_metadata_cache *heads,
+                                                 const uint8_t *packed, size_t len)
 {
     struct place *place = &heads->places[hash(packed, len) % PLACES];
-    struct km_shared_metadata *shared, *old;
+    struct km_shared_metadata *shared;
+    struct km_shared_metadata *old;
+
     pthread_mutex_lock(&place->lock);
     shared = place->shared;
+
     bool is_there = shared && shared->len == len && !memcmp(shared->packed, packed, len);
     if (is_there)
         atomic_fetch_add(&shared->refs, 1);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Public keys between heads and OpenSSL. Every key that enters comes through here, so a point that is not on its curve
- * or an even modulus is found before anything uses it. No state; any thread.
+ * Public keys between heads and OpenSSL. Every key that enters comes through here, so a point that
+ * is not on its curve or an even modulus is found before anything uses it. No state; any thread.
  */
 #include "server/object/pubkey.h"
 
@@ -34,38 +34,47 @@ CK_RV km_pubkey_load(const Kml__Metadata *metadata, EVP_PKEY **ret)
 {
     if (metadata->class_ != CKO_PUBLIC_KEY && metadata->class_ != CKO_PRIVATE_KEY)
         return CKR_KEY_TYPE_INCONSISTENT;
-    return km_pubkey_build(NULL, metadata->key_type, &(struct km_attr_source){get_attr, metadata}, ret);
+    return km_pubkey_build(NULL, metadata->key_type, &(struct km_attr_source){get_attr, metadata},
+                           ret);
 }
 
 /* --- a key to attributes --- */
 
-static CK_RV put_same(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const void *value, size_t len)
+static CK_RV put_same(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const void *value,
+                      size_t len)
 {
     const Kml__Attr *there = km_metadata_find(metadata, type);
 
-    if (there && there->value.len > 0 && (there->value.len != len || memcmp(there->value.data, value, len) != 0))
+    if (there && there->value.len > 0 &&
+        (there->value.len != len || memcmp(there->value.data, value, len) != 0))
         return CKR_TEMPLATE_INCONSISTENT;
     return km_metadata_put(metadata, type, value, len) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
 }
 
 /* Big-endian numbers are the same number with zeros in front; without them is how they are kept. */
-static CK_RV put_number(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const EVP_PKEY *pkey, const char *param)
+static CK_RV put_number(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const EVP_PKEY *pkey,
+                        const char *param)
 {
     const Kml__Attr *there = km_metadata_find(metadata, type);
-    BIGNUM *number = NULL, *given = NULL;
+    BIGNUM *number = NULL;
+    BIGNUM *given = NULL;
     uint8_t bytes[KM_RSA_PUBLIC_BITS_MAX / 8];
     CK_RV rv = CKR_OK;
 
-    if (EVP_PKEY_get_bn_param(pkey, param, &number) != 1 || BN_num_bytes(number) > (int)sizeof(bytes)) {
+    if (EVP_PKEY_get_bn_param(pkey, param, &number) != 1 ||
+        BN_num_bytes(number) > (int)sizeof(bytes)) {
         BN_free(number);
         return CKR_FUNCTION_FAILED;
     }
+
     if (there && there->value.len > 0) {
         given = BN_bin2bn(there->value.data, (int)there->value.len, NULL);
         if (!given || BN_cmp(given, number) != 0)
             rv = !given ? CKR_HOST_MEMORY : CKR_TEMPLATE_INCONSISTENT;
     }
-    if (rv == CKR_OK && km_metadata_put(metadata, type, bytes, (size_t)BN_bn2bin(number, bytes)) != KM_OK)
+
+    if (rv == CKR_OK &&
+        km_metadata_put(metadata, type, bytes, (size_t)BN_bn2bin(number, bytes)) != KM_OK)
         rv = CKR_HOST_MEMORY;
     BN_free(given);
     BN_free(number);
@@ -83,7 +92,9 @@ static CK_RV describe_rsa(const EVP_PKEY *pkey, Kml__Metadata *metadata)
         return rv;
     if (km_metadata_ulong(metadata, CKA_MODULUS_BITS, bits) != bits)
         return CKR_TEMPLATE_INCONSISTENT;
-    return km_metadata_put_ulong(metadata, CKA_MODULUS_BITS, bits) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
+
+    return km_metadata_put_ulong(metadata, CKA_MODULUS_BITS, bits) == KM_OK ? CKR_OK
+                                                                            : CKR_HOST_MEMORY;
 }
 
 /* The DER header of an OCTET STRING. */
@@ -93,6 +104,7 @@ static size_t put_prefix(uint8_t *to, size_t len)
     to[1] = (uint8_t)len;
     if (len < 0x80)
         return 2;
+
     to[1] = 0x81;
     to[2] = (uint8_t)len;
     return 3;
@@ -103,7 +115,8 @@ static bool get_public_value(const EVP_PKEY *pkey, const struct km_domain *domai
     size_t len = domain->public_len;
 
     if (domain->key_type == CKK_EC)
-        return EVP_PKEY_get_octet_string_param(pkey, OSSL_PKEY_PARAM_PUB_KEY, ret, len, &len) == 1 &&
+        return EVP_PKEY_get_octet_string_param(pkey, OSSL_PKEY_PARAM_PUB_KEY, ret, len, &len) ==
+                   1 &&
                len == domain->public_len;
     return EVP_PKEY_get_raw_public_key(pkey, ret, &len) == 1 && len == domain->public_len;
 }
@@ -118,6 +131,7 @@ static CK_RV put_domain(Kml__Metadata *metadata, const struct km_domain *domain)
         return CKR_TEMPLATE_INCONSISTENT;
     if (there && (domain->set != 0 || km_domain_is_named(there->value.data, there->value.len)))
         return CKR_OK; /* another name for the same curve stays */
+
     err = domain->set != 0 ? km_metadata_put_ulong(metadata, type, domain->set)
                            : km_metadata_put(metadata, type, domain->oid, domain->oid_len);
     return err == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
@@ -128,14 +142,18 @@ static CK_RV describe_by_domain(const EVP_PKEY *pkey, Kml__Metadata *metadata)
 {
     const struct km_domain *domain = km_domain_of_pkey(pkey);
     CK_ATTRIBUTE_TYPE type = km_public_attr(metadata->key_type);
-    const Kml__Attr *there = type == CKA_VALUE && metadata->class_ != CKO_PUBLIC_KEY ? NULL : km_metadata_find(metadata, type);
-    uint8_t value[PREFIX_MAX + PUBLIC_LEN_MAX], *bare;
+    const Kml__Attr *there = type == CKA_VALUE && metadata->class_ != CKO_PUBLIC_KEY
+                                 ? NULL
+                                 : km_metadata_find(metadata, type);
+    uint8_t value[PREFIX_MAX + PUBLIC_LEN_MAX];
+    uint8_t *bare;
     const uint8_t *given;
     size_t prefix;
     CK_RV rv;
 
     if (!domain || domain->key_type != metadata->key_type || domain->public_len > PUBLIC_LEN_MAX)
         return CKR_CURVE_NOT_SUPPORTED;
+
     prefix = domain->set == 0 ? put_prefix(value, domain->public_len) : 0;
     bare = value + prefix;
     if (!get_public_value(pkey, domain, bare))
@@ -145,23 +163,30 @@ static CK_RV describe_by_domain(const EVP_PKEY *pkey, Kml__Metadata *metadata)
         if (!given || memcmp(given, bare, domain->public_len) != 0)
             return CKR_TEMPLATE_INCONSISTENT;
     }
+
     rv = put_domain(metadata, domain);
     if (rv != CKR_OK || (type == CKA_VALUE && metadata->class_ != CKO_PUBLIC_KEY))
         return rv;
-    return km_metadata_put(metadata, type, value, prefix + domain->public_len) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
+
+    return km_metadata_put(metadata, type, value, prefix + domain->public_len) == KM_OK
+               ? CKR_OK
+               : CKR_HOST_MEMORY;
 }
 
 CK_RV km_pubkey_describe(const EVP_PKEY *pkey, Kml__Metadata *metadata)
 {
     uint8_t *spki = NULL;
     int len;
-    CK_RV rv = EVP_PKEY_is_a(pkey, "RSA") ? describe_rsa(pkey, metadata) : describe_by_domain(pkey, metadata);
+    CK_RV rv = EVP_PKEY_is_a(pkey, "RSA") ? describe_rsa(pkey, metadata)
+                                          : describe_by_domain(pkey, metadata);
 
     if (rv != CKR_OK)
         return rv;
+
     len = i2d_PUBKEY(pkey, &spki);
     if (len <= 0)
         return CKR_FUNCTION_FAILED;
+
     rv = put_same(metadata, CKA_PUBLIC_KEY_INFO, spki, (size_t)len);
     OPENSSL_free(spki);
     return rv;

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A list of grants, one for each word of [access], searched from front to back: there are a handful of them, and a
- * request asks once. What no grant names does not exist for the client; a token's creator needs no grant.
+ * A list of grants, one for each word of [access], searched from front to back: there are a handful
+ * of them, and a request asks once. What no grant names does not exist for the client; a token's
+ * creator needs no grant.
  */
 #include "server/policy/access.h"
 
-#include "server/store/store.h"
 #include "common/util/sanitize.h"
+#include "server/store/store.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -17,7 +18,8 @@ struct grant {
     struct grant *next;
     char name[KM_NAME_MAX + 1]; /* "*": every client */
     bool may_create;
-    char label[LABEL_MAX + 1]; /* with may_create, "": any that is not reserved; without, "*": every token */
+    char label[LABEL_MAX +
+               1]; /* with may_create, "": any that is not reserved; without, "*": every token */
 };
 
 struct km_access {
@@ -33,10 +35,12 @@ void km_access_free(struct km_access *access)
 {
     if (!access)
         return;
+
     for (struct grant *g = access->grants, *next; g; g = next) {
         next = g->next;
         free(g);
     }
+
     free(access);
 }
 
@@ -56,15 +60,20 @@ static size_t label_len_after(const char *prefix, const char *word, size_t len)
 }
 
 /* One word, without the blanks around it. */
-static const char *add_word(struct km_access *access, const char *name, const char *word, size_t len)
+static const char *add_word(struct km_access *access, const char *name, const char *word,
+                            size_t len)
 {
     bool is_create = !strncmp(word, "create", strlen("create"));
     size_t label_len = label_len_after(is_create ? "create:" : "token:", word, len);
+
     if (label_len == 0 && !(is_create && len == strlen("create")))
-        return "a comma-separated list of create, create:LABEL, token:LABEL (1 to 32 bytes) and token:*";
+        return "a comma-separated list of create, create:LABEL, token:LABEL (1 to 32 bytes) and "
+               "token:*";
+
     struct grant *g = calloc(1, sizeof(*g));
     if (!g)
         return "more memory";
+
     strcpy(g->name, name);
     g->may_create = is_create;
     memcpy(g->label, word + len - label_len, label_len);
@@ -77,14 +86,18 @@ const char *km_access_add(struct km_access *access, const char *name, const char
 {
     if (!is_name(name))
         return "a client's name of 1 to 64 [a-z0-9.-_], or *";
+
     for (const char *p = value;; p++) {
         p += strspn(p, " \t");
-        size_t len = strcspn(p, ","), trimmed = len;
+        size_t len = strcspn(p, ",");
+        size_t trimmed = len;
         while (trimmed > 0 && (p[trimmed - 1] == ' ' || p[trimmed - 1] == '\t'))
             trimmed--;
+
         const char *expected = add_word(access, name, p, trimmed);
         if (expected)
             return expected;
+
         p += len;
         if (!*p)
             return NULL;
@@ -100,14 +113,16 @@ bool km_access_may_create(const struct km_access *access, const struct km_identi
 {
     if (who->role != KM_ROLE_CLIENT)
         return false;
+
     for (const struct grant *g = access->grants; g; g = g->next)
         if (g->may_create && is_for(g, who))
             return true;
+
     return false;
 }
 
-bool km_access_may_label(const struct km_access *access, const struct km_identity *who, const char *label,
-                         const char *old_label)
+bool km_access_may_label(const struct km_access *access, const struct km_identity *who,
+                         const char *label, const char *old_label)
 {
     bool may_take_any = false;
     bool is_reserved = false;
@@ -129,17 +144,22 @@ bool km_access_may_label(const struct km_access *access, const struct km_identit
             is_reserved = true;
         }
     }
+
     return may_take_any && !is_reserved;
 }
 
-bool km_access_sees(const struct km_access *access, const struct km_identity *who, const char *label, const char *owner)
+bool km_access_sees(const struct km_access *access, const struct km_identity *who,
+                    const char *label, const char *owner)
 {
     if (who->role != KM_ROLE_CLIENT)
         return false;
     if (!strcmp(who->uri, owner))
         return true;
+
     for (const struct grant *g = access->grants; g; g = g->next)
-        if (!g->may_create && is_for(g, who) && (!strcmp(g->label, "*") || !strcmp(g->label, label)))
+        if (!g->may_create && is_for(g, who) &&
+            (!strcmp(g->label, "*") || !strcmp(g->label, label)))
             return true;
+
     return false;
 }

@@ -68,6 +68,7 @@ Kmw__Template *km_lineage_template(const Kml__Metadata *metadata, CK_ATTRIBUTE_T
         value = &metadata->lineage->unwrap_template;
     if (!value || value->len == 0)
         return kmw__template__unpack(NULL, 0, empty);
+
     return kmw__template__unpack(NULL, value->len, value->data);
 }
 
@@ -85,7 +86,8 @@ static enum km_err read_unwrap_template(const Kml__Metadata *metadata, uint32_t 
     for (size_t i = 0; i < imposed->n_attrs; i++) {
         const Kmw__Attr *attr = imposed->attrs[i];
 
-        /* The recovering variants share a role with CKA_SIGN and CKA_VERIFY, which they must not cancel. */
+        /* The recovering variants share a role with CKA_SIGN and CKA_VERIFY, which they must not
+         * cancel. */
         if (attr->value.len == 1 && attr->value.data[0] != 0)
             granted |= km_lineage_role(attr->type);
         else if (attr->type != CKA_SIGN_RECOVER && attr->type != CKA_VERIFY_RECOVER)
@@ -103,19 +105,23 @@ enum km_err km_lineage_begin(Kml__Metadata *metadata, Kml__Lineage__Origin origi
 
     if (!lineage)
         return KM_ERR_NOMEM;
+
     kml__lineage__init(lineage);
     metadata->lineage = lineage;
     lineage->origin = origin;
     lineage->roles = km_lineage_roles(metadata);
     lineage->was_sensitive = km_metadata_bool(metadata, CKA_SENSITIVE, false);
-    lineage->may_unwrap_oaep = km_attr_allows(km_metadata_value(metadata, CKA_ALLOWED_MECHANISMS), CKM_RSA_PKCS_OAEP);
+    lineage->may_unwrap_oaep =
+        km_attr_allows(km_metadata_value(metadata, CKA_ALLOWED_MECHANISMS), CKM_RSA_PKCS_OAEP);
     return read_unwrap_template(metadata, &lineage->unwrap_roles);
 }
 
-/* With a public key anybody can encrypt, and check signatures: that it may do so here says nothing. */
+/* With a public key anybody can encrypt, and check signatures: that it may do so here says nothing.
+ */
 void km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata)
 {
-    Kml__Lineage *pair = metadata->lineage, *other = public_metadata->lineage;
+    Kml__Lineage *pair = metadata->lineage;
+    Kml__Lineage *other = public_metadata->lineage;
 
     pair->roles |= other->roles & (KM_ROLE_WRAPS | KM_ROLE_ENCAPSULATES);
     other->roles = pair->roles;
@@ -130,7 +136,8 @@ enum km_err km_lineage_share_template(Kml__Metadata *public_metadata, const Kml_
 
     if (!imposed || !km_lineage_is_kek(metadata))
         return KM_OK;
-    return km_metadata_bytes(&public_metadata->lineage->unwrap_template, imposed->data, imposed->len);
+    return km_metadata_bytes(&public_metadata->lineage->unwrap_template, imposed->data,
+                             imposed->len);
 }
 
 /* --- strength --- */
@@ -141,11 +148,13 @@ static unsigned rsa_strength(const Kml__Metadata *metadata)
         size_t bytes;
         unsigned strength;
     } table[] = {{1024, 200}, {768, 176}, {512, 152}, {384, 128}, {256, 112}};
+
     const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
 
     for (size_t i = 0; modulus && i < sizeof(table) / sizeof(table[0]); i++)
         if (modulus->value.len >= table[i].bytes)
             return table[i].strength;
+
     return 0;
 }
 
@@ -160,12 +169,14 @@ unsigned km_lineage_strength(const Kml__Metadata *metadata)
         bits = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0) * 8;
     } else {
         domain = km_metadata_domain(metadata);
+
         /* Of lattice keys the sets 1, 2, 3 are as strong as AES with 128, 192, 256 bits. */
         bits = !domain            ? 0
                : domain->set == 0 ? (domain->bits + 1) / 2
                : domain->set <= 3 ? 64 + 64 * domain->set
                                   : STRONGEST;
     }
+
     return bits < STRONGEST ? (unsigned)bits : STRONGEST;
 }
 
@@ -175,8 +186,9 @@ bool km_lineage_is_kek(const Kml__Metadata *metadata)
 {
     const Kml__Lineage *lineage = metadata->lineage;
 
-    return lineage && lineage->origin == KML__LINEAGE__ORIGIN__GENERATED && lineage->was_sensitive &&
-           (lineage->roles & KM_ROLES_WRAPPING) != 0 && (lineage->roles & ~(uint32_t)KM_ROLES_WRAPPING) == 0;
+    return lineage && lineage->origin == KML__LINEAGE__ORIGIN__GENERATED &&
+           lineage->was_sensitive && (lineage->roles & KM_ROLES_WRAPPING) != 0 &&
+           (lineage->roles & ~(uint32_t)KM_ROLES_WRAPPING) == 0;
 }
 
 bool km_lineage_is_protected(const Kml__Metadata *metadata)
@@ -187,7 +199,8 @@ bool km_lineage_is_protected(const Kml__Metadata *metadata)
 bool km_lineage_unwraps_sensitive(enum km_level level, const Kml__Metadata *metadata)
 {
     /* An adopted key that cannot decrypt may have wrapped sensitive keys before it was adopted. */
-    bool is_adopted_kek = metadata->lineage && metadata->lineage->origin == KML__LINEAGE__ORIGIN__ADOPTED &&
+    bool is_adopted_kek = metadata->lineage &&
+                          metadata->lineage->origin == KML__LINEAGE__ORIGIN__ADOPTED &&
                           !km_metadata_bool(metadata, CKA_DECRYPT, false);
 
     return (level != KM_LEVEL_OFF && (km_lineage_is_kek(metadata) || is_adopted_kek)) ||
@@ -210,7 +223,8 @@ bool km_lineage_has_fixed_dates(const Kml__Metadata *metadata)
     const ProtobufCBinaryData *end = km_metadata_value(metadata, CKA_END_DATE);
     bool has_dates = (start && start->len > 0) || (end && end->len > 0);
 
-    return has_dates && metadata->class_ != CKO_CERTIFICATE && !km_metadata_bool(metadata, CKA_MODIFIABLE, true);
+    return has_dates && metadata->class_ != CKO_CERTIFICATE &&
+           !km_metadata_bool(metadata, CKA_MODIFIABLE, true);
 }
 
 bool km_lineage_keeps_bytes(const struct km_mech *mech)
@@ -230,13 +244,16 @@ bool km_lineage_keeps_bytes(const struct km_mech *mech)
 /* --- inheritance --- */
 
 /* True if either source key has this value for a Boolean attribute. */
-static bool any_has(const Kml__Metadata *base, const Kml__Metadata *other, CK_ATTRIBUTE_TYPE type, bool value)
+static bool any_has(const Kml__Metadata *base, const Kml__Metadata *other, CK_ATTRIBUTE_TYPE type,
+                    bool value)
 {
-    return km_metadata_bool(base, type, false) == value || (other && km_metadata_bool(other, type, false) == value);
+    return km_metadata_bool(base, type, false) == value ||
+           (other && km_metadata_bool(other, type, false) == value);
 }
 
-enum km_err km_lineage_inherit(enum km_level level, const Kml__Metadata *base, const Kml__Metadata *other,
-                               const struct km_mech *mech, Kml__Metadata *metadata)
+enum km_err km_lineage_inherit(enum km_level level, const Kml__Metadata *base,
+                               const Kml__Metadata *other, const struct km_mech *mech,
+                               Kml__Metadata *metadata)
 {
     if (metadata->class_ != CKO_SECRET_KEY)
         return KM_OK;
@@ -250,13 +267,16 @@ enum km_err km_lineage_inherit(enum km_level level, const Kml__Metadata *base, c
         is_extractable &= !any_has(base, other, CKA_EXTRACTABLE, false);
         needs_trusted |= any_has(base, other, CKA_WRAP_WITH_TRUSTED, true);
     }
+
     if (level == KM_LEVEL_STRICT)
         is_sensitive |= km_lineage_is_protected(base) || (other && km_lineage_is_protected(other));
 
     /* The sender knows a decapsulated key (PKCS#11 v3.2 5.18.9). */
     bool has_history = mech->scheme != KM_MS_KEM;
-    bool was_sensitive = has_history && is_sensitive && !any_has(base, other, CKA_ALWAYS_SENSITIVE, false);
-    bool was_unextractable = has_history && !is_extractable && !any_has(base, other, CKA_NEVER_EXTRACTABLE, false);
+    bool was_sensitive =
+        has_history && is_sensitive && !any_has(base, other, CKA_ALWAYS_SENSITIVE, false);
+    bool was_unextractable =
+        has_history && !is_extractable && !any_has(base, other, CKA_NEVER_EXTRACTABLE, false);
 
     if (km_metadata_put_bool(metadata, CKA_SENSITIVE, is_sensitive) ||
         km_metadata_put_bool(metadata, CKA_EXTRACTABLE, is_extractable) ||

@@ -8,8 +8,8 @@
 
 #include "common/pkcs11/mech.h"
 #include "common/wire/wire.pb-c.h"
-#include "server/policy/separation_mode.h"
 #include "server/object/metadata.h"
+#include "server/policy/separation_mode.h"
 
 /* Bits of Lineage.roles. */
 enum km_role_bit {
@@ -28,21 +28,24 @@ enum km_role_bit {
 
 /* The role that an attribute (CKA_SIGN ...) gives, or 0. */
 uint32_t km_lineage_role(CK_ATTRIBUTE_TYPE type);
-/* Bits of security (SP 800-57 part 1, table 2; SP 800-56B, table 4) of the key that `metadata` describes; 0: unknown. */
+/* Bits of security (SP 800-57 part 1, table 2; SP 800-56B, table 4) of the key that `metadata`
+ * describes; 0: unknown. */
 unsigned km_lineage_strength(const Kml__Metadata *metadata);
 
 /* Writes the lineage of a new key into its metadata, from its attributes. Errors: KM_ERR_NOMEM. */
 enum km_err km_lineage_begin(Kml__Metadata *metadata, Kml__Lineage__Origin origin) KM_CHECKED;
 /* Gives both keys of a new pair the lineage of the pair: what either can do. */
 void km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata);
-/* Copies a KEK pair's CKA_UNWRAP_TEMPLATE into the public key's lineage, for decisions about wrapping.
- * Requires feature level 4. Errors: KM_ERR_NOMEM. */
-enum km_err km_lineage_share_template(Kml__Metadata *public_metadata, const Kml__Metadata *metadata) KM_CHECKED;
+/* Copies a KEK pair's CKA_UNWRAP_TEMPLATE into the public key's lineage, for decisions about
+ * wrapping. Requires feature level 4. Errors: KM_ERR_NOMEM. */
+enum km_err km_lineage_share_template(Kml__Metadata *public_metadata,
+                                      const Kml__Metadata *metadata) KM_CHECKED;
 
-/* Gives the derived key `metadata` the protection that it inherits from `base` and `other` (NULL: none).
- * Errors: KM_ERR_NOMEM. PKCS#11 v3.2 6.44. */
-enum km_err km_lineage_inherit(enum km_level level, const Kml__Metadata *base, const Kml__Metadata *other,
-                               const struct km_mech *mech, Kml__Metadata *metadata) KM_CHECKED;
+/* Gives the derived key `metadata` the protection that it inherits from `base` and `other` (NULL:
+ * none). Errors: KM_ERR_NOMEM. PKCS#11 v3.2 6.44. */
+enum km_err km_lineage_inherit(enum km_level level, const Kml__Metadata *base,
+                               const Kml__Metadata *other, const struct km_mech *mech,
+                               Kml__Metadata *metadata) KM_CHECKED;
 
 /* Returns the km_role_bit values that the key's attributes permit now. */
 uint32_t km_lineage_roles(const Kml__Metadata *metadata);
@@ -54,15 +57,16 @@ bool km_lineage_is_kek(const Kml__Metadata *metadata);
 bool km_lineage_is_protected(const Kml__Metadata *metadata);
 /* True if at this level everything that the key unwraps must be sensitive. */
 bool km_lineage_unwraps_sensitive(enum km_level level, const Kml__Metadata *metadata);
-/* True if the key is for at most one of encryption, signing, wrapping, derivation and encapsulation. */
+/* True if the key is for at most one of encryption, signing, wrapping, derivation and
+ * encapsulation. */
 bool km_lineage_has_one_purpose(const Kml__Metadata *metadata);
 /* True for a key with a start or end date that C_SetAttributeValue cannot change. */
 bool km_lineage_has_fixed_dates(const Kml__Metadata *metadata);
 /* True if the derivation is not one-way: its result contains bytes of the base key. */
 bool km_lineage_keeps_bytes(const struct km_mech *mech);
 
-/* Decodes a template attribute such as CKA_UNWRAP_TEMPLATE; empty if the key has none. The caller frees
- * it with kmw__template__free_unpacked. NULL: out of memory. */
+/* Decodes a template attribute such as CKA_UNWRAP_TEMPLATE; empty if the key has none. The caller
+ * frees it with kmw__template__free_unpacked. NULL: out of memory. */
 Kmw__Template *km_lineage_template(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type);
 
 #endif

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The authorization rules: certificate roles, token access, logins, object attributes and key states.
- * The key separation rules are in separation.c. The first rule that denies decides. No state; any thread.
+ * The authorization rules: certificate roles, token access, logins, object attributes and key
+ * states. The key separation rules are in separation.c. The first rule that denies decides. No
+ * state; any thread.
  */
 #include "server/policy/rules.h"
 
@@ -43,7 +44,8 @@ static const struct key_usage {
     {KM_ACTION_WRAP, CKA_WRAP, CKO_PUBLIC_KEY, true, CKR_WRAPPING_KEY_TYPE_INCONSISTENT},
     {KM_ACTION_UNWRAP, CKA_UNWRAP, CKO_PRIVATE_KEY, false, CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT},
     {KM_ACTION_ENCAPSULATE, CKA_ENCAPSULATE, CKO_PUBLIC_KEY, true, CKR_KEY_TYPE_INCONSISTENT},
-    {KM_ACTION_DECAPSULATE, CKA_DECAPSULATE, CKO_PRIVATE_KEY, false, CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT},
+    {KM_ACTION_DECAPSULATE, CKA_DECAPSULATE, CKO_PRIVATE_KEY, false,
+     CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT},
 };
 
 const char *km_action_name(enum km_action action)
@@ -72,18 +74,22 @@ static struct km_decision check_role(const struct km_policy_request *request)
         return KM_ALLOW;
     if ((actions[request->action].roles & SELF) && request->is_self)
         return KM_ALLOW;
+
     return KM_DENY(CKR_FUNCTION_REJECTED, "role", "SECURITY.md lists what each role may do");
 }
 
-static struct km_decision check_token_access(const struct km_policy *policy, const struct km_policy_request *request)
+static struct km_decision check_token_access(const struct km_policy *policy,
+                                             const struct km_policy_request *request)
 {
     const struct km_identity *identity = request->identity;
     const struct km_token *token = request->token;
 
-    if (request->action == KM_ACTION_TOKEN_CREATE && !km_access_may_create(policy->access, identity))
+    if (request->action == KM_ACTION_TOKEN_CREATE &&
+        !km_access_may_create(policy->access, identity))
         return KM_DENY(CKR_SLOT_ID_INVALID, "access",
                        "this identity may not create tokens; see [access] in server.conf");
-    if (request->label && !km_access_may_label(policy->access, identity, request->label, token ? token->label : NULL))
+    if (request->label &&
+        !km_access_may_label(policy->access, identity, request->label, token ? token->label : NULL))
         return KM_DENY(CKR_ARGUMENTS_BAD, "access",
                        "this identity may not use this label; see [access] in server.conf");
 
@@ -103,11 +109,13 @@ static bool is_private(const struct km_policy_object *object)
 static struct km_decision check_login(const struct km_policy_request *request)
 {
     if (request->action == KM_ACTION_PIN_INIT && request->login != KM_LOGIN_SO)
-        return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login", "setting the user PIN requires an SO login");
+        return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login",
+                       "setting the user PIN requires an SO login");
     if (request->action == KM_ACTION_LOGIN_RENEW && request->login == KM_LOGIN_NONE)
         return KM_DENY(CKR_USER_NOT_LOGGED_IN, "login", "there is no login to renew");
 
-    bool needs_user = is_private(request->key) || is_private(request->other) || is_private(request->target);
+    bool needs_user =
+        is_private(request->key) || is_private(request->other) || is_private(request->target);
     for (size_t i = 0; i < request->n_drafts; i++)
         needs_user |= request->drafts[i]->is_private;
 
@@ -119,37 +127,49 @@ static struct km_decision check_login(const struct km_policy_request *request)
 
 /* --- keys --- */
 
-static struct km_decision check_state(const struct km_policy_object *key, bool applies_protection, CK_RV rv)
+static struct km_decision check_state(const struct km_policy_object *key, bool applies_protection,
+                                      CK_RV rv)
 {
     static const char *const reasons[] = {
-        [KML__KEY_STATUS__STATE__SUSPENDED] = "the key is suspended (`keymoot key list` shows since when)",
-        [KML__KEY_STATUS__STATE__DEACTIVATED] = "the key is revoked: retired (`keymoot key list` shows since when)",
-        [KML__KEY_STATUS__STATE__COMPROMISED] = "the key is revoked: compromised (`keymoot key list` shows since when)",
+        [KML__KEY_STATUS__STATE__SUSPENDED] =
+            "the key is suspended (`keymoot key list` shows since when)",
+        [KML__KEY_STATUS__STATE__DEACTIVATED] =
+            "the key is revoked: retired (`keymoot key list` shows since when)",
+        [KML__KEY_STATUS__STATE__COMPROMISED] =
+            "the key is revoked: compromised (`keymoot key list` shows since when)",
     };
 
     if (key->state == KML__KEY_STATUS__STATE__ACTIVE || (key->may_process && !applies_protection))
         return KM_ALLOW;
     if (key->metadata->is_session)
-        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-state",
-                       "the session key equals, or was made from, a token key that is suspended or revoked");
+        return KM_DENY(
+            CKR_KEY_FUNCTION_NOT_PERMITTED, "key-state",
+            "the session key equals, or was made from, a token key that is suspended or revoked");
+
     return KM_DENY(rv, "key-state", reasons[key->state]);
 }
 
-static struct km_decision check_usage(const struct km_policy_object *key, const struct key_usage *usage,
-                                      const struct km_mech *mech, uint64_t now_ms)
+static struct km_decision check_usage(const struct km_policy_object *key,
+                                      const struct key_usage *usage, const struct km_mech *mech,
+                                      uint64_t now_ms)
 {
     const Kml__Metadata *metadata = key->metadata;
-    bool is_right_type = mech->key_type == KM_KEY_TYPE_ANY || km_mech_takes(mech, metadata->key_type);
-    bool is_right_class = metadata->class_ == usage->pair_class || metadata->class_ == CKO_SECRET_KEY;
+    bool is_right_type =
+        mech->key_type == KM_KEY_TYPE_ANY || km_mech_takes(mech, metadata->key_type);
+    bool is_right_class =
+        metadata->class_ == usage->pair_class || metadata->class_ == CKO_SECRET_KEY;
 
     if (!is_right_type || !is_right_class)
-        return KM_DENY(usage->wrong_type, "key-type", "the mechanism does not take this type of key");
+        return KM_DENY(usage->wrong_type, "key-type",
+                       "the mechanism does not take this type of key");
     if (!km_metadata_bool(metadata, usage->attribute, false))
-        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-usage", "the key's attributes do not permit this use");
+        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-usage",
+                       "the key's attributes do not permit this use");
     if (!km_attr_allows(km_metadata_value(metadata, CKA_ALLOWED_MECHANISMS), mech->type))
         return KM_DENY(CKR_MECHANISM_INVALID, "allowed-mechanisms",
                        "the mechanism is not in the key's CKA_ALLOWED_MECHANISMS");
-    if (!km_attr_is_within(km_metadata_value(metadata, CKA_START_DATE), km_metadata_value(metadata, CKA_END_DATE), now_ms,
+    if (!km_attr_is_within(km_metadata_value(metadata, CKA_START_DATE),
+                           km_metadata_value(metadata, CKA_END_DATE), now_ms,
                            usage->applies_protection))
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-dates",
                        "today is not within the key's CKA_START_DATE and CKA_END_DATE");
@@ -158,17 +178,21 @@ static struct km_decision check_usage(const struct km_policy_object *key, const 
 }
 
 /* PKCS#11 v3.2 5.18.4 */
-static struct km_decision check_wrap(const Kml__Metadata *wrapping_key, const struct km_policy_object *target)
+static struct km_decision check_wrap(const Kml__Metadata *wrapping_key,
+                                     const struct km_policy_object *target)
 {
     const Kml__Metadata *metadata = target->metadata;
 
     KM_REQUIRE(check_state(target, true /* applies_protection */, CKR_KEY_NOT_WRAPPABLE));
     if (!km_metadata_has_secret(metadata))
-        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "key-type", "only private and secret keys can be wrapped");
+        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "key-type",
+                       "only private and secret keys can be wrapped");
     if (!km_metadata_bool(metadata, CKA_EXTRACTABLE, false))
         return KM_DENY(CKR_KEY_UNEXTRACTABLE, "extractable", "the key's CKA_EXTRACTABLE is false");
-    if (km_metadata_bool(metadata, CKA_WRAP_WITH_TRUSTED, false) && !km_metadata_bool(wrapping_key, CKA_TRUSTED, false))
-        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "wrap-with-trusted", "the key requires a wrapping key with CKA_TRUSTED");
+    if (km_metadata_bool(metadata, CKA_WRAP_WITH_TRUSTED, false) &&
+        !km_metadata_bool(wrapping_key, CKA_TRUSTED, false))
+        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "wrap-with-trusted",
+                       "the key requires a wrapping key with CKA_TRUSTED");
 
     Kmw__Template *required = km_lineage_template(wrapping_key, CKA_WRAP_TEMPLATE);
     if (!required)
@@ -176,7 +200,8 @@ static struct km_decision check_wrap(const Kml__Metadata *wrapping_key, const st
 
     bool is_match = true;
     for (size_t i = 0; i < required->n_attrs; i++)
-        is_match &= km_attr_is(km_metadata_find(metadata, required->attrs[i]->type), &required->attrs[i]->value);
+        is_match &= km_attr_is(km_metadata_find(metadata, required->attrs[i]->type),
+                               &required->attrs[i]->value);
     kmw__template__free_unpacked(required, NULL);
 
     if (!is_match)
@@ -187,14 +212,16 @@ static struct km_decision check_wrap(const Kml__Metadata *wrapping_key, const st
 
 /* --- objects --- */
 
-static bool keeps_attribute(const Kml__Metadata *source, const Kml__Metadata *copy, CK_ATTRIBUTE_TYPE type)
+static bool keeps_attribute(const Kml__Metadata *source, const Kml__Metadata *copy,
+                            CK_ATTRIBUTE_TYPE type)
 {
     const ProtobufCBinaryData *value = km_metadata_value(source, type);
 
     return !value || value->len == 0 || km_attr_is(km_metadata_find(copy, type), value);
 }
 
-static struct km_decision check_copy(const struct km_policy_object *source, const Kml__Metadata *copy)
+static struct km_decision check_copy(const struct km_policy_object *source,
+                                     const Kml__Metadata *copy)
 {
     const Kml__Metadata *metadata = source->metadata;
 
@@ -205,11 +232,13 @@ static struct km_decision check_copy(const struct km_policy_object *source, cons
         return KM_DENY(CKR_ACTION_PROHIBITED, "session-copy",
                        "a sensitive token key cannot be copied to a session; use the token key");
 
-    bool keeps_dates = keeps_attribute(metadata, copy, CKA_START_DATE) && keeps_attribute(metadata, copy, CKA_END_DATE) &&
+    bool keeps_dates = keeps_attribute(metadata, copy, CKA_START_DATE) &&
+                       keeps_attribute(metadata, copy, CKA_END_DATE) &&
                        keeps_attribute(metadata, copy, CKA_MODIFIABLE);
     if (km_lineage_has_fixed_dates(metadata) && !keeps_dates)
-        return KM_DENY(CKR_ACTION_PROHIBITED, "key-dates",
-                       "a copy of an unmodifiable key must keep its validity dates and stay unmodifiable");
+        return KM_DENY(
+            CKR_ACTION_PROHIBITED, "key-dates",
+            "a copy of an unmodifiable key must keep its validity dates and stay unmodifiable");
 
     return KM_ALLOW;
 }
@@ -227,17 +256,23 @@ static struct km_decision check_object(const struct km_policy_request *request)
 
     case KM_ACTION_OBJECT_SET:
         if (!km_metadata_bool(object->metadata, CKA_MODIFIABLE, true))
-            return KM_DENY(CKR_ACTION_PROHIBITED, "modifiable", "the object's CKA_MODIFIABLE is false");
+            return KM_DENY(CKR_ACTION_PROHIBITED, "modifiable",
+                           "the object's CKA_MODIFIABLE is false");
+
         return KM_ALLOW;
 
     case KM_ACTION_OBJECT_DESTROY:
         if (!km_metadata_bool(object->metadata, CKA_DESTROYABLE, true))
-            return KM_DENY(CKR_ACTION_PROHIBITED, "destroyable", "the object's CKA_DESTROYABLE is false");
+            return KM_DENY(CKR_ACTION_PROHIBITED, "destroyable",
+                           "the object's CKA_DESTROYABLE is false");
+
         return KM_ALLOW;
 
     case KM_ACTION_OBJECT_EXPORT:
         if (km_lineage_is_protected(object->metadata))
-            return KM_DENY(CKR_ATTRIBUTE_SENSITIVE, "sensitive", "the key is sensitive or unextractable");
+            return KM_DENY(CKR_ATTRIBUTE_SENSITIVE, "sensitive",
+                           "the key is sensitive or unextractable");
+
         return check_state(object, true /* applies_protection */, CKR_KEY_FUNCTION_NOT_PERMITTED);
 
     default:
@@ -245,8 +280,8 @@ static struct km_decision check_object(const struct km_policy_request *request)
     }
 }
 
-struct km_decision km_policy_decide(const struct km_policy *policy, const struct km_policy_request *request,
-                                    uint64_t now_ms)
+struct km_decision km_policy_decide(const struct km_policy *policy,
+                                    const struct km_policy_request *request, uint64_t now_ms)
 {
     KM_REQUIRE(check_role(request));
     if (request->is_preliminary)
@@ -263,9 +298,11 @@ struct km_decision km_policy_decide(const struct km_policy *policy, const struct
 
     KM_REQUIRE(check_object(request));
     if (request->token)
-        KM_REQUIRE(km_separation_decide(km_levels_of(policy->levels, request->token->label), request));
+        KM_REQUIRE(
+            km_separation_decide(km_levels_of(policy->levels, request->token->label), request));
 
     struct km_decision decision = KM_ALLOW;
-    decision.needs_pin = usage && km_metadata_bool(request->key->metadata, CKA_ALWAYS_AUTHENTICATE, false);
+    decision.needs_pin =
+        usage && km_metadata_bool(request->key->metadata, CKA_ALWAYS_AUTHENTICATE, false);
     return decision;
 }

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The authorization decision. km_policy_decide is the only function that allows or denies a request.
- * It is pure: it reads no clock and no store, and changes nothing. Any thread.
+ * The authorization decision. km_policy_decide is the only function that allows or denies a
+ * request. It is pure: it reads no clock and no store, and changes nothing. Any thread.
  */
 #ifndef KM_POLICY_POLICY_H
 #define KM_POLICY_POLICY_H
 
-#include "common/util/identity.h"
 #include "common/pkcs11/mech.h"
+#include "common/util/identity.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/policy/access.h"
 #include "server/policy/separation_mode.h"
@@ -65,8 +65,8 @@ struct km_decision {
 
 /* Decides `request` at the time `now_ms` (UTC, milliseconds). Cannot fail; lack of memory denies
  * with CKR_HOST_MEMORY. PKCS#11 v3.2 section 4 and 5.18; NIST SP 800-57 part 1 section 7. */
-struct km_decision km_policy_decide(const struct km_policy *policy, const struct km_policy_request *request,
-                                    uint64_t now_ms);
+struct km_decision km_policy_decide(const struct km_policy *policy,
+                                    const struct km_policy_request *request, uint64_t now_ms);
 
 /* Returns the action's name in the audit log, such as "use.sign" (static). */
 const char *km_action_name(enum km_action action);

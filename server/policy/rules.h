@@ -8,17 +8,19 @@
 #include "server/policy/policy.h"
 
 #define KM_ALLOW ((struct km_decision){.rv = CKR_OK})
-#define KM_DENY(code, name, text) ((struct km_decision){.rv = (code), .rule = (name), .reason = (text)})
+#define KM_DENY(code, name, text) \
+    ((struct km_decision){.rv = (code), .rule = (name), .reason = (text)})
 
 /* Returns from the calling function if `check` denies. */
-#define KM_REQUIRE(check)                                                                                              \
-    do {                                                                                                               \
-        struct km_decision decision_ = (check);                                                                        \
-        if (decision_.rv != CKR_OK)                                                                                    \
-            return decision_;                                                                                          \
+#define KM_REQUIRE(check)                       \
+    do {                                        \
+        struct km_decision decision_ = (check); \
+        if (decision_.rv != CKR_OK)             \
+            return decision_;                   \
     } while (0)
 
 /* Applies the key separation rules of `level` to a request that the PKCS#11 rules allow. */
-struct km_decision km_separation_decide(enum km_level level, const struct km_policy_request *request);
+struct km_decision km_separation_decide(enum km_level level,
+                                        const struct km_policy_request *request);
 
 #endif

@@ -1,23 +1,25 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Key separation: the rules that keep a protected (sensitive or unextractable) key secret from an
- * application that may use it. A key-encryption key (KEK) is a key that was generated in the cluster,
- * has always been sensitive, and could never do anything but wrap and unwrap.
+ * application that may use it. A key-encryption key (KEK) is a key that was generated in the
+ * cluster, has always been sensitive, and could never do anything but wrap and unwrap.
  *
- *  1. A sensitive key is wrapped only under a KEK of at least its strength, or under a public key that
- *     the SO marked CKA_TRUSTED. The application neither knows a KEK nor can decrypt with it.
+ *  1. A sensitive key is wrapped only under a KEK of at least its strength, or under a public key
+ * that the SO marked CKA_TRUSTED. The application neither knows a KEK nor can decrypt with it.
  *  2. A KEK is never wrapped, so its value never reaches an object with other attributes.
- *  3. A KEK uses only authenticated mechanisms with IVs that the caller does not choose. This excludes
- *     padding oracles (Bardou et al., CRYPTO 2012), truncated or spliced blobs, and key stream reuse.
- *     The same holds for a key that cannot decrypt and whose CKA_UNWRAP_TEMPLATE protects its results.
+ *  3. A KEK uses only authenticated mechanisms with IVs that the caller does not choose. This
+ * excludes padding oracles (Bardou et al., CRYPTO 2012), truncated or spliced blobs, and key stream
+ * reuse. The same holds for a key that cannot decrypt and whose CKA_UNWRAP_TEMPLATE protects its
+ * results.
  *  4. What a KEK unwraps is sensitive and is never a KEK. A wrapped key carries no attributes, so a
  *     restricted key is wrapped only if the KEK's CKA_UNWRAP_TEMPLATE restores the restrictions.
  *  5. Only one-way derivations take a protected key. The others allow an attacker to isolate a few
  *     bytes of it and search them exhaustively.
- *  6. Where derived keys must be protected, the caller cannot choose their length: keys of 1, 2, 3 ...
- *     bytes would reveal the output one byte at a time.
- *  7. At level strict, a derived or unwrapped key makes further keys only if its source fixes that purpose.
- *     Otherwise the same value, made again as a cipher or MAC key, would compute those keys in the clear.
+ *  6. Where derived keys must be protected, the caller cannot choose their length: keys of 1, 2, 3
+ * ... bytes would reveal the output one byte at a time.
+ *  7. At level strict, a derived or unwrapped key makes further keys only if its source fixes that
+ * purpose. Otherwise the same value, made again as a cipher or MAC key, would compute those keys in
+ * the clear.
  *
  * Level off applies none of these rules. No state; any thread.
  */
@@ -30,10 +32,12 @@
 #define DERIVED_LEN_DEFAULT 32 /* bytes; rule 6, where no template fixes the length */
 
 /* A rule about one key of a request. `imposed` is the template that the key imposes on new keys. */
-typedef struct km_decision template_rule(enum km_level level, const struct km_policy_request *request,
+typedef struct km_decision template_rule(enum km_level level,
+                                         const struct km_policy_request *request,
                                          const Kml__Metadata *key, const Kmw__Template *imposed);
 
-static struct km_decision apply(template_rule *rule, enum km_level level, const struct km_policy_request *request,
+static struct km_decision apply(template_rule *rule, enum km_level level,
+                                const struct km_policy_request *request,
                                 const struct km_policy_object *key, CK_ATTRIBUTE_TYPE template_type)
 {
     if (!key)
@@ -59,19 +63,24 @@ static bool has_origin(const Kml__Metadata *key, Kml__Lineage__Origin origin)
     return key->lineage && key->lineage->origin == origin;
 }
 
-/* True if the application can make the key again with other templates, so that its own bind nothing. */
+/* True if the application can make the key again with other templates, so that its own bind
+ * nothing. */
 static bool is_repeatable(const Kml__Metadata *key)
 {
-    return has_origin(key, KML__LINEAGE__ORIGIN__DERIVED) || has_origin(key, KML__LINEAGE__ORIGIN__UNWRAPPED);
+    return has_origin(key, KML__LINEAGE__ORIGIN__DERIVED) ||
+           has_origin(key, KML__LINEAGE__ORIGIN__UNWRAPPED);
 }
 
-/* Rule 7. Keys have one purpose at this level, so a template that sets one use excludes the others. */
-static struct km_decision check_purpose_is_fixed(const Kml__Metadata *source, const Kmw__Template *imposed,
+/* Rule 7. Keys have one purpose at this level, so a template that sets one use excludes the others.
+ */
+static struct km_decision check_purpose_is_fixed(const Kml__Metadata *source,
+                                                 const Kmw__Template *imposed,
                                                  const Kml__Metadata *result)
 {
     static const CK_ATTRIBUTE_TYPE uses[] = {CKA_DERIVE, CKA_WRAP, CKA_UNWRAP};
     bool makes_keys = false;
-    bool is_fixed = km_lineage_is_kek(source) && !(source->lineage->unwrap_roles & km_lineage_denied_roles(result));
+    bool is_fixed = km_lineage_is_kek(source) &&
+                    !(source->lineage->unwrap_roles & km_lineage_denied_roles(result));
 
     for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++) {
         makes_keys |= km_metadata_bool(result, uses[i], false);
@@ -81,7 +90,8 @@ static struct km_decision check_purpose_is_fixed(const Kml__Metadata *source, co
     if (!makes_keys || (is_fixed && !is_repeatable(source)))
         return KM_ALLOW;
     return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.roles",
-                   "the new key may derive, wrap or unwrap only if its source key was generated or imported with that "
+                   "the new key may derive, wrap or unwrap only if its source key was generated or "
+                   "imported with that "
                    "use in its derive or unwrap template");
 }
 
@@ -104,7 +114,8 @@ static bool is_authenticated(const struct km_policy_request *request)
     }
 }
 
-/* OAEP alone would unwrap the temporary AES key of CKM_RSA_AES_KEY_WRAP, which then decrypts the rest. */
+/* OAEP alone would unwrap the temporary AES key of CKM_RSA_AES_KEY_WRAP, which then decrypts the
+ * rest. */
 static struct km_decision check_rsa_aes(const struct km_policy_request *request, CK_RV rv)
 {
     const Kml__Lineage *lineage = request->key->metadata->lineage;
@@ -112,18 +123,21 @@ static struct km_decision check_rsa_aes(const struct km_policy_request *request,
     if (request->mech->scheme != KM_MS_RSA_AES_WRAP || (lineage && !lineage->may_unwrap_oaep))
         return KM_ALLOW;
     return KM_DENY(rv, "lineage.mechanism",
-                   "for sensitive keys, CKM_RSA_AES_KEY_WRAP requires a private key (or imported public key) whose "
+                   "for sensitive keys, CKM_RSA_AES_KEY_WRAP requires a private key (or imported "
+                   "public key) whose "
                    "CKA_ALLOWED_MECHANISMS excludes CKM_RSA_PKCS_OAEP");
 }
 
 /* Rule 3. */
-static struct km_decision check_wrapping_mechanism(enum km_level level, const struct km_policy_request *request,
+static struct km_decision check_wrapping_mechanism(enum km_level level,
+                                                   const struct km_policy_request *request,
                                                    const Kmw__Template *imposed, CK_RV rv)
 {
     const Kml__Metadata *key = request->key->metadata;
     bool has_tag = request->mech->scheme == KM_MS_GCM || request->mech->scheme == KM_MS_CCM;
-    bool protects_results = km_lineage_unwraps_sensitive(level, key) ||
-                            (imposes_protection(imposed) && !km_metadata_bool(key, CKA_DECRYPT, false));
+    bool protects_results =
+        km_lineage_unwraps_sensitive(level, key) ||
+        (imposes_protection(imposed) && !km_metadata_bool(key, CKA_DECRYPT, false));
 
     if (has_tag && request->param->tag_bits < TAG_BITS_MIN)
         return KM_DENY(CKR_MECHANISM_PARAM_INVALID, "lineage.mechanism",
@@ -133,22 +147,25 @@ static struct km_decision check_wrapping_mechanism(enum km_level level, const st
 
     if (!is_authenticated(request))
         return KM_DENY(rv, "lineage.mechanism",
-                       "a key that protects sensitive keys requires an authenticated mechanism without a chosen IV; "
+                       "a key that protects sensitive keys requires an authenticated mechanism "
+                       "without a chosen IV; "
                        "use CKM_AES_KEY_WRAP_KWP or CKM_RSA_PKCS_OAEP");
     return check_rsa_aes(request, rv);
 }
 
-/* XTS uses the halves of its key separately, so another key made again as XTS could be attacked one half
- * at a time. A source key therefore handles either XTS keys or all others. */
-static struct km_decision check_xts(const Kml__Metadata *key, const Kmw__Template *imposed, CK_RV rv)
+/* XTS uses the halves of its key separately, so another key made again as XTS could be attacked one
+ * half at a time. A source key therefore handles either XTS keys or all others. */
+static struct km_decision check_xts(const Kml__Metadata *key, const Kmw__Template *imposed,
+                                    CK_RV rv)
 {
-    bool is_for_xts = km_attr_ulong(imposed->attrs, imposed->n_attrs, CKA_KEY_TYPE, CKK_AES) == CKK_AES_XTS;
+    bool is_for_xts =
+        km_attr_ulong(imposed->attrs, imposed->n_attrs, CKA_KEY_TYPE, CKK_AES) == CKK_AES_XTS;
 
     if (is_for_xts == (key->key_type == CKK_AES_XTS))
         return KM_ALLOW;
-    return KM_DENY(
-        rv, "lineage.xts",
-        "XTS keys, and no others, require a wrapping or base key whose unwrap or derive template sets CKK_AES_XTS");
+    return KM_DENY(rv, "lineage.xts",
+                   "XTS keys, and no others, require a wrapping or base key whose unwrap or derive "
+                   "template sets CKK_AES_XTS");
 }
 
 static bool unwraps_private(const Kmw__Template *imposed)
@@ -166,39 +183,46 @@ static bool restores(const Kmw__Template *imposed, const Kml__Metadata *key, CK_
 }
 
 /* Rule 4. */
-static struct km_decision check_restrictions_survive(const Kml__Metadata *key, const Kmw__Template *imposed)
+static struct km_decision check_restrictions_survive(const Kml__Metadata *key,
+                                                     const Kmw__Template *imposed)
 {
-#define LOSES(what)                                                                                                    \
-    KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.restrictions",                                                             \
-            "unwrapping would drop the key's " what                                                                    \
-            "; use a wrapping key whose CKA_UNWRAP_TEMPLATE sets the same, or a trusted public key")
+#define LOSES(what)                                    \
+    KM_DENY(                                           \
+        CKR_KEY_NOT_WRAPPABLE, "lineage.restrictions", \
+        "unwrapping would drop the key's " what        \
+        "; use a wrapping key whose CKA_UNWRAP_TEMPLATE sets the same, or a trusted public key")
 
     if (key->is_private && !unwraps_private(imposed))
         return LOSES("CKA_PRIVATE");
     if (!restores(imposed, key, CKA_ALLOWED_MECHANISMS))
         return LOSES("CKA_ALLOWED_MECHANISMS");
-    if (km_metadata_bool(key, CKA_ALWAYS_AUTHENTICATE, false) && !restores(imposed, key, CKA_ALWAYS_AUTHENTICATE))
+    if (km_metadata_bool(key, CKA_ALWAYS_AUTHENTICATE, false) &&
+        !restores(imposed, key, CKA_ALWAYS_AUTHENTICATE))
         return LOSES("CKA_ALWAYS_AUTHENTICATE");
-    if (km_metadata_bool(key, CKA_WRAP_WITH_TRUSTED, false) && !restores(imposed, key, CKA_WRAP_WITH_TRUSTED))
+    if (km_metadata_bool(key, CKA_WRAP_WITH_TRUSTED, false) &&
+        !restores(imposed, key, CKA_WRAP_WITH_TRUSTED))
         return LOSES("CKA_WRAP_WITH_TRUSTED");
 
-    bool restores_dates = restores(imposed, key, CKA_START_DATE) && restores(imposed, key, CKA_END_DATE) &&
+    bool restores_dates = restores(imposed, key, CKA_START_DATE) &&
+                          restores(imposed, key, CKA_END_DATE) &&
                           restores(imposed, key, CKA_MODIFIABLE);
     if (km_lineage_has_fixed_dates(key) && !restores_dates)
         return LOSES("validity dates and CKA_MODIFIABLE");
 #undef LOSES
 
     /* Templates do not nest, so no wrapping key can restore these. */
-    if (!restores(imposed, key, CKA_DERIVE_TEMPLATE) || !restores(imposed, key, CKA_UNWRAP_TEMPLATE) ||
-        !restores(imposed, key, CKA_WRAP_TEMPLATE))
+    if (!restores(imposed, key, CKA_DERIVE_TEMPLATE) ||
+        !restores(imposed, key, CKA_UNWRAP_TEMPLATE) || !restores(imposed, key, CKA_WRAP_TEMPLATE))
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.restrictions",
-                       "unwrapping would drop the key's derive, wrap or unwrap template; use a trusted public key");
+                       "unwrapping would drop the key's derive, wrap or unwrap template; use a "
+                       "trusted public key");
 
     return KM_ALLOW;
 }
 
 static struct km_decision check_wrap(enum km_level level, const struct km_policy_request *request,
-                                     const Kml__Metadata *wrapping_key, const Kmw__Template *imposed)
+                                     const Kml__Metadata *wrapping_key,
+                                     const Kmw__Template *imposed)
 {
     const Kml__Metadata *key = request->target->metadata;
     unsigned strength = km_lineage_strength(key);
@@ -212,24 +236,31 @@ static struct km_decision check_wrap(enum km_level level, const struct km_policy
     if (km_lineage_is_kek(key))
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.wrap",
                        "a key that wraps sensitive keys cannot be wrapped itself");
+
     KM_REQUIRE(check_rsa_aes(request, CKR_KEY_NOT_WRAPPABLE));
 
-    /* The SO vouches for the private key, unless that is on this token and can do more than unwrap. */
-    bool is_trusted = wrapping_key->class_ == CKO_PUBLIC_KEY && km_metadata_bool(wrapping_key, CKA_TRUSTED, false);
-    if (is_trusted && (km_lineage_is_kek(wrapping_key) || !has_origin(wrapping_key, KML__LINEAGE__ORIGIN__GENERATED)))
+    /* The SO vouches for the private key, unless that is on this token and can do more than unwrap.
+     */
+    bool is_trusted = wrapping_key->class_ == CKO_PUBLIC_KEY &&
+                      km_metadata_bool(wrapping_key, CKA_TRUSTED, false);
+    if (is_trusted && (km_lineage_is_kek(wrapping_key) ||
+                       !has_origin(wrapping_key, KML__LINEAGE__ORIGIN__GENERATED)))
         return KM_ALLOW;
 
     if (!km_lineage_is_kek(wrapping_key))
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.wrap",
-                       "a sensitive key requires a wrapping key that was generated on the token, sensitive, and for "
+                       "a sensitive key requires a wrapping key that was generated on the token, "
+                       "sensitive, and for "
                        "wrapping only");
     if (strength == 0 || km_lineage_strength(wrapping_key) < strength)
-        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.strength", "the wrapping key is weaker than the key");
+        return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.strength",
+                       "the wrapping key is weaker than the key");
 
     uint32_t gained = wrapping_key->lineage->unwrap_roles & km_lineage_denied_roles(key);
     if (level == KM_LEVEL_STRICT && gained != 0)
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.roles",
-                       "the wrapping key's CKA_UNWRAP_TEMPLATE must forbid every use that the key does not have");
+                       "the wrapping key's CKA_UNWRAP_TEMPLATE must forbid every use that the key "
+                       "does not have");
 
     return check_restrictions_survive(key, imposed);
 }
@@ -243,9 +274,9 @@ static struct km_decision check_unwrap(enum km_level level, const struct km_poli
 
     /* Success or failure tells whether the padding was valid (Bleichenbacher, CRYPTO 1998). */
     if (request->mech->scheme == KM_MS_PKCS1 && !km_metadata_bool(key, CKA_DECRYPT, false))
-        return KM_DENY(
-            CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
-            "unwrapping with CKM_RSA_PKCS amounts to decryption and requires CKA_DECRYPT; use CKM_RSA_PKCS_OAEP");
+        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
+                       "unwrapping with CKM_RSA_PKCS amounts to decryption and requires "
+                       "CKA_DECRYPT; use CKM_RSA_PKCS_OAEP");
 
     if (!km_lineage_unwraps_sensitive(level, key))
         return KM_ALLOW;
@@ -260,12 +291,14 @@ static struct km_decision check_unwrap(enum km_level level, const struct km_poli
     if (!result->is_private && unwraps_private(imposed))
         return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.unwrap",
                        "this key unwraps only into private objects; set CKA_PRIVATE");
+
     KM_REQUIRE(check_xts(result, imposed, CKR_TEMPLATE_INCONSISTENT));
 
     uint32_t controlled = level == KM_LEVEL_STRICT ? KM_ROLES_ALL : KM_ROLES_WRAPPING;
     if (km_lineage_roles(result) & controlled & ~key->lineage->unwrap_roles)
-        return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.roles",
-                       "the unwrapping key's CKA_UNWRAP_TEMPLATE does not grant the new key this use");
+        return KM_DENY(
+            CKR_TEMPLATE_INCONSISTENT, "lineage.roles",
+            "the unwrapping key's CKA_UNWRAP_TEMPLATE does not grant the new key this use");
 
     return KM_ALLOW;
 }
@@ -290,7 +323,8 @@ static size_t hash_block_len(const struct km_mech *mech)
 }
 
 /* Rule 6: the only length to which the output may be truncated. */
-static CK_ULONG derived_len(enum km_level level, const Kml__Metadata *base, const Kmw__Template *imposed)
+static CK_ULONG derived_len(enum km_level level, const Kml__Metadata *base,
+                            const Kmw__Template *imposed)
 {
     if (level == KM_LEVEL_STRICT && is_repeatable(base))
         return DERIVED_LEN_DEFAULT;
@@ -306,12 +340,16 @@ static struct km_decision check_derive(enum km_level level, const struct km_poli
         return KM_ALLOW;
     if (km_lineage_keeps_bytes(mech))
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
-                       "CONCATENATE, XOR and EXTRACT can reveal a sensitive or unextractable key; use CKM_HKDF_DERIVE");
+                       "CONCATENATE, XOR and EXTRACT can reveal a sensitive or unextractable key; "
+                       "use CKM_HKDF_DERIVE");
 
-    /* HMAC replaces a key longer than a block by its hash (RFC 2104), so the hash is as good as the key. */
-    if (mech->scheme == KM_MS_HASH && km_metadata_ulong(base, CKA_VALUE_LEN, 0) > hash_block_len(mech))
-        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
-                       "the hash of a sensitive key this long is an equivalent HMAC key; use CKM_HKDF_DERIVE");
+    /* HMAC replaces a key longer than a block by its hash (RFC 2104), so the hash is as good as the
+     * key. */
+    if (mech->scheme == KM_MS_HASH &&
+        km_metadata_ulong(base, CKA_VALUE_LEN, 0) > hash_block_len(mech))
+        return KM_DENY(
+            CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
+            "the hash of a sensitive key this long is an equivalent HMAC key; use CKM_HKDF_DERIVE");
 
     if (level != KM_LEVEL_STRICT && !imposes_protection(imposed))
         return KM_ALLOW;
@@ -324,14 +362,16 @@ static struct km_decision check_derive(enum km_level level, const struct km_poli
                            "only sensitive keys can be derived from this key");
         if (level == KM_LEVEL_STRICT)
             KM_REQUIRE(check_purpose_is_fixed(base, imposed, request->drafts[i]));
+
         KM_REQUIRE(check_xts(request->drafts[i], imposed, CKR_TEMPLATE_INCONSISTENT));
 
         if (len != 0 && len != derived_len(level, base, imposed))
-            return KM_DENY(
-                CKR_KEY_SIZE_RANGE, "lineage.length",
-                "a sensitive derived key must have 32 bytes, unless its base key was generated or imported with "
-                "another CKA_VALUE_LEN in CKA_DERIVE_TEMPLATE");
+            return KM_DENY(CKR_KEY_SIZE_RANGE, "lineage.length",
+                           "a sensitive derived key must have 32 bytes, unless its base key was "
+                           "generated or imported with "
+                           "another CKA_VALUE_LEN in CKA_DERIVE_TEMPLATE");
     }
+
     return KM_ALLOW;
 }
 
@@ -339,11 +379,12 @@ static struct km_decision check_derive(enum km_level level, const struct km_poli
 
 static struct km_decision check_signature(const struct km_policy_request *request)
 {
-    if (request->mech->scheme != KM_MS_RAW || km_metadata_bool(request->key->metadata, CKA_DECRYPT, false))
+    if (request->mech->scheme != KM_MS_RAW ||
+        km_metadata_bool(request->key->metadata, CKA_DECRYPT, false))
         return KM_ALLOW;
-    return KM_DENY(
-        CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
-        "a raw RSA signature amounts to decryption and requires CKA_DECRYPT; use CKM_RSA_PKCS or CKM_RSA_PKCS_PSS");
+    return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
+                   "a raw RSA signature amounts to decryption and requires CKA_DECRYPT; use "
+                   "CKM_RSA_PKCS or CKM_RSA_PKCS_PSS");
 }
 
 static struct km_decision check_single_purpose(const struct km_policy_request *request)
@@ -353,14 +394,17 @@ static struct km_decision check_single_purpose(const struct km_policy_request *r
         return KM_ALLOW;
 
     for (size_t i = 0; i < request->n_drafts; i++)
-        if (km_metadata_has_secret(request->drafts[i]) && !km_lineage_has_one_purpose(request->drafts[i]))
-            return KM_DENY(
-                CKR_TEMPLATE_INCONSISTENT, "lineage.roles",
-                "keys of this token have one purpose: encryption, signing, wrapping, derivation or encapsulation");
+        if (km_metadata_has_secret(request->drafts[i]) &&
+            !km_lineage_has_one_purpose(request->drafts[i]))
+            return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.roles",
+                           "keys of this token have one purpose: encryption, signing, wrapping, "
+                           "derivation or encapsulation");
+
     return KM_ALLOW;
 }
 
-struct km_decision km_separation_decide(enum km_level level, const struct km_policy_request *request)
+struct km_decision km_separation_decide(enum km_level level,
+                                        const struct km_policy_request *request)
 {
     if (level == KM_LEVEL_OFF)
         return KM_ALLOW;

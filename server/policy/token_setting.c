@@ -34,16 +34,19 @@ void km_labels_free(struct km_labels *labels)
 {
     if (!labels)
         return;
+
     for (struct line *l = labels->lines, *next; l; l = next) {
         next = l->next;
         free(l);
     }
+
     free(labels);
 }
 
 const char *km_labels_add(struct km_labels *labels, const char *label, const char *value)
 {
     int setting = 0;
+
     while (labels->words[setting] && strcmp(labels->words[setting], value))
         setting++;
     if (!labels->words[setting])
@@ -54,9 +57,11 @@ const char *km_labels_add(struct km_labels *labels, const char *label, const cha
         labels->otherwise = setting;
         return NULL;
     }
+
     struct line *l = calloc(1, sizeof(*l));
     if (!l)
         return "more memory";
+
     strcpy(l->label, label);
     l->setting = setting;
     l->next = labels->lines;

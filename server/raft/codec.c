@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * libraft's messages as bytes and back. libraft validates nothing that it receives, so every count and length is
- * bounded here before it sees them, and a configuration is walked before libraft may decode it. Invariant:
- * encode(decode(x)) = x, and no byte string makes decode allocate more than a small multiple of its own length. Any
- * thread; no state.
+ * libraft's messages as bytes and back. libraft validates nothing that it receives, so every count
+ * and length is bounded here before it sees them, and a configuration is walked before libraft may
+ * decode it. Invariant: encode(decode(x)) = x, and no byte string makes decode allocate more than a
+ * small multiple of its own length. Any thread; no state.
  */
 #include "server/raft/codec.h"
 
@@ -24,13 +24,16 @@ unsigned km_codec_part(const struct raft_append_entries *args, unsigned first)
 
         if (n > 0 && (entry->type == RAFT_CHANGE || bytes + entry->buf.len > KM_CODEC_PART_MAX))
             break;
+
         bytes += entry->buf.len;
         n++;
     }
+
     return n;
 }
 
-static void put_entries(struct km_writer *w, const struct raft_append_entries *args, unsigned first, unsigned n)
+static void put_entries(struct km_writer *w, const struct raft_append_entries *args, unsigned first,
+                        unsigned n)
 {
     raft_index last = args->prev_log_index + first + n;
     bool is_last_part = first + n == args->n_entries;
@@ -40,11 +43,13 @@ static void put_entries(struct km_writer *w, const struct raft_append_entries *a
     km_put_uint(w, first == 0 ? args->prev_log_term : args->entries[first - 1].term, 8);
     km_put_uint(w, is_last_part || args->leader_commit < last ? args->leader_commit : last, 8);
     km_put_uint(w, n, 4);
+
     for (unsigned i = first; i < first + n; i++) {
         km_put_uint(w, args->entries[i].term, 8);
         km_put_uint(w, args->entries[i].type, 1);
         km_put_uint(w, args->entries[i].buf.len, 4);
     }
+
     for (unsigned i = first; i < first + n; i++)
         km_put(w, args->entries[i].buf.base, args->entries[i].buf.len);
 }
@@ -56,6 +61,7 @@ static void put_snapshot(struct km_writer *w, const struct raft_install_snapshot
     km_put_uint(w, args->last_term, 8);
     km_put_uint(w, args->conf_index, 8);
     km_put_uint(w, args->conf.n, 4);
+
     for (unsigned i = 0; i < args->conf.n; i++) {
         const struct raft_server *server = &args->conf.servers[i];
         size_t len = strlen(server->address);
@@ -65,14 +71,17 @@ static void put_snapshot(struct km_writer *w, const struct raft_install_snapshot
         km_put_uint(w, len, 2);
         km_put(w, server->address, len);
     }
+
     km_put_uint(w, args->data.len, 4);
     km_put(w, args->data.base, args->data.len);
 }
 
-static void put_message(struct km_writer *w, const struct raft_message *m, unsigned first, unsigned n)
+static void put_message(struct km_writer *w, const struct raft_message *m, unsigned first,
+                        unsigned n)
 {
     km_put_uint(w, KM_CODEC_VERSION, 1);
     km_put_uint(w, m->type, 1);
+
     switch (m->type) {
     case RAFT_REQUEST_VOTE:
         km_put_uint(w, m->request_vote.version, 1);
@@ -116,15 +125,17 @@ static void put_message(struct km_writer *w, const struct raft_message *m, unsig
     }
 }
 
-enum km_err km_codec_encode(const struct raft_message *message, unsigned first, unsigned n, size_t reserve,
-                            uint8_t **ret, size_t *ret_len)
+enum km_err km_codec_encode(const struct raft_message *message, unsigned first, unsigned n,
+                            size_t reserve, uint8_t **ret, size_t *ret_len)
 {
     struct km_writer w = {NULL, 0};
 
     if (message->type < RAFT_APPEND_ENTRIES || message->type > RAFT_TIMEOUT_NOW)
         return KM_ERR_UNSUPPORTED;
-    if (message->type == RAFT_INSTALL_SNAPSHOT && message->install_snapshot.data.len > KM_CODEC_SNAPSHOT_MAX)
+    if (message->type == RAFT_INSTALL_SNAPSHOT &&
+        message->install_snapshot.data.len > KM_CODEC_SNAPSHOT_MAX)
         return KM_ERR_TOO_LARGE;
+
     for (unsigned i = first; message->type == RAFT_APPEND_ENTRIES && i < first + n; i++)
         if (message->append_entries.entries[i].buf.len > KM_CODEC_ENTRY_MAX)
             return KM_ERR_TOO_LARGE;
@@ -134,6 +145,7 @@ enum km_err km_codec_encode(const struct raft_message *message, unsigned first, 
     w = (struct km_writer){malloc(*ret_len), reserve};
     if (!w.data)
         return KM_ERR_NOMEM;
+
     put_message(&w, message, first, n);
     assert(w.len == *ret_len);
     *ret = w.data;
@@ -149,10 +161,12 @@ enum km_err km_codec_encode_head(const struct raft_message *message, uint8_t **r
 
     if (message->install_snapshot.data.len > KM_CODEC_SNAPSHOT_MAX)
         return KM_ERR_TOO_LARGE;
+
     bare.install_snapshot.data.len = 0;
     err = km_codec_encode(&bare, 0, 0, 0, &head, ret_len);
     if (err != KM_OK)
         return err;
+
     len.data = head + *ret_len - 4; /* the data's length is the last field before them */
     km_put_uint(&len, message->install_snapshot.data.len, 4);
     *ret = head;
@@ -164,22 +178,26 @@ enum km_err km_codec_check_configuration(const uint8_t *data, size_t len)
     struct km_reader r = {data, len, false};
     uint64_t n;
 
-    /* libraft's own layout: format 1, number, then id, address with its NUL, role of each; padded to a multiple of
-     * 8. */
+    /* libraft's own layout: format 1, number, then id, address with its NUL, role of each; padded
+     * to a multiple of 8. */
     if (km_get_uint(&r, 1) != 1)
         return KM_ERR_PROTO;
+
     n = km_get_bounded(&r, 8, KM_CODEC_SERVERS_MAX);
     for (uint64_t i = 0; i < n && !r.is_bad; i++) {
         const uint8_t *end;
 
         if (km_get_uint(&r, 8) == 0)
             return KM_ERR_PROTO;
+
         end = r.len > 0 ? memchr(r.data, 0, r.len) : NULL;
         if (!end || (size_t)(end - r.data) > KM_CODEC_ADDRESS_MAX)
             return KM_ERR_PROTO;
+
         (void)km_get(&r, (size_t)(end - r.data) + 1);
         (void)km_get_bounded(&r, 1, RAFT_SPARE);
     }
+
     return r.is_bad || n == 0 || r.len >= 8 ? KM_ERR_PROTO : KM_OK;
 }
 
@@ -195,11 +213,14 @@ static enum km_err get_entries(struct km_reader *r, struct raft_append_entries *
     args->leader_commit = km_get_uint(r, 8);
     args->n_entries = (unsigned)km_get_bounded(r, 4, KM_CODEC_ENTRIES_MAX);
     args->entries = NULL;
-    if (r->is_bad || args->prev_log_index > UINT64_MAX / 2 || (args->prev_log_index == 0) != (args->prev_log_term == 0))
+    if (r->is_bad || args->prev_log_index > UINT64_MAX / 2 ||
+        (args->prev_log_index == 0) != (args->prev_log_term == 0))
         return KM_ERR_PROTO;
+
     heads = *r;
     if (!km_get(r, (size_t)args->n_entries * ENTRY_HEAD_LEN))
         return KM_ERR_PROTO;
+
     for (struct km_reader h = heads; total <= r->len && h.data < r->data;) {
         (void)km_get_uint(&h, 8);
         (void)km_get_uint(&h, 1);
@@ -207,19 +228,23 @@ static enum km_err get_entries(struct km_reader *r, struct raft_append_entries *
         if (h.is_bad)
             return KM_ERR_PROTO;
     }
+
     if (total != r->len)
         return KM_ERR_PROTO;
     if (args->n_entries == 0)
         return KM_OK;
 
     args->entries = raft_calloc(args->n_entries, sizeof(*args->entries));
-    batch = raft_malloc(total + 1); /* never NULL, not even for entries without bytes: libraft frees entries[0].batch */
+    batch = raft_malloc(
+        total +
+        1); /* never NULL, not even for entries without bytes: libraft frees entries[0].batch */
     if (!args->entries || !batch) {
         raft_free(batch);
         raft_free(args->entries);
         args->entries = NULL;
         return KM_ERR_NOMEM;
     }
+
     memcpy(batch, r->data, total);
     for (size_t i = 0, offset = 0; i < args->n_entries; i++) {
         struct raft_entry *entry = &args->entries[i];
@@ -231,16 +256,19 @@ static enum km_err get_entries(struct km_reader *r, struct raft_append_entries *
         entry->buf.base = batch + offset;
         entry->batch = batch;
         offset += entry->buf.len;
-        if (entry->term == 0 || entry->term > args->term || type < RAFT_COMMAND || type > RAFT_CHANGE ||
-            (type == RAFT_CHANGE && i > 0) ||
-            (type == RAFT_CHANGE && km_codec_check_configuration(entry->buf.base, entry->buf.len) != KM_OK)) {
+        if (entry->term == 0 || entry->term > args->term || type < RAFT_COMMAND ||
+            type > RAFT_CHANGE || (type == RAFT_CHANGE && i > 0) ||
+            (type == RAFT_CHANGE &&
+             km_codec_check_configuration(entry->buf.base, entry->buf.len) != KM_OK)) {
             raft_free(batch);
             raft_free(args->entries);
             args->entries = NULL;
             return KM_ERR_PROTO;
         }
+
         entry->type = (enum raft_entry_type)type;
     }
+
     (void)km_get(r, total);
     return KM_OK;
 }
@@ -258,9 +286,10 @@ static enum km_err get_snapshot(struct km_reader *r, struct raft_install_snapsho
     args->last_term = km_get_uint(r, 8);
     args->conf_index = km_get_uint(r, 8);
     n = km_get_bounded(r, 4, KM_CODEC_SERVERS_MAX);
-    if (r->is_bad || args->last_index == 0 || args->last_index > UINT64_MAX / 2 || args->last_term == 0 ||
-        args->conf_index > args->last_index || n == 0)
+    if (r->is_bad || args->last_index == 0 || args->last_index > UINT64_MAX / 2 ||
+        args->last_term == 0 || args->conf_index > args->last_index || n == 0)
         return KM_ERR_PROTO;
+
     for (uint64_t i = 0; i < n; i++) {
         uint64_t id = km_get_uint(r, 8);
         int role = (int)km_get_bounded(r, 1, RAFT_SPARE);
@@ -269,20 +298,25 @@ static enum km_err get_snapshot(struct km_reader *r, struct raft_install_snapsho
 
         if (!text || id == 0 || memchr(text, 0, len))
             goto bad;
+
         memcpy(address, text, len);
         address[len] = 0;
         if (raft_configuration_add(&args->conf, id, address, role) != 0)
             goto bad;
     }
+
     args->data.len = km_get_bounded(r, 4, KM_CODEC_SNAPSHOT_MAX);
     data = km_get(r, args->data.len);
     if (!data)
         goto bad;
+
     args->data.base = raft_malloc(args->data.len + 1);
     if (!args->data.base)
         goto bad;
+
     memcpy(args->data.base, data, args->data.len);
     return KM_OK;
+
 bad:
     raft_configuration_close(&args->conf);
     raft_configuration_init(&args->conf);
@@ -306,9 +340,11 @@ enum km_err km_codec_decode(const uint8_t *data, size_t len, struct raft_message
 
     if (km_get_uint(&r, 1) != KM_CODEC_VERSION)
         return r.is_bad ? KM_ERR_PROTO : KM_ERR_VERSION;
+
     type = km_get_uint(&r, 1);
     if (r.is_bad || type < RAFT_APPEND_ENTRIES || type > RAFT_TIMEOUT_NOW)
         return KM_ERR_PROTO;
+
     m.type = (enum raft_message_type)type;
     switch (m.type) {
     case RAFT_REQUEST_VOTE:
@@ -351,12 +387,14 @@ enum km_err km_codec_decode(const uint8_t *data, size_t len, struct raft_message
         m.timeout_now.last_log_term = km_get_uint(&r, 8);
         break;
     }
+
     if (err != KM_OK)
         return err;
     if (r.is_bad || r.len != 0) {
         km_codec_drop(&m);
         return KM_ERR_PROTO;
     }
+
     *ret = m;
     return KM_OK;
 }

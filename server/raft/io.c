@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * struct raft_io over disk, link and world: life, clock and storage; the other methods are in io_message.c and
- * io_snapshot.c.
+ * struct raft_io over disk, link and world: life, clock and storage; the other methods are in
+ * io_message.c and io_snapshot.c.
  *
- * A failed write never comes back here: the disk ends the process. Invariant: no method returns an error once
- * raft_start returned, and no callback of the disk runs inside a method. Loop thread.
+ * A failed write never comes back here: the disk ends the process. Invariant: no method returns an
+ * error once raft_start returned, and no callback of the disk runs inside a method. Loop thread.
  */
 #include "common/util/log.h"
 #include "server/raft/io_private.h"
@@ -35,6 +35,7 @@ void *km_io_must(void *memory)
         km_log(KM_LOG_ERROR, "raft: out of memory");
         abort();
     }
+
     return memory;
 }
 
@@ -47,11 +48,13 @@ static int io_init(struct raft_io *io, raft_id id, const char *address)
     return 0;
 }
 
-static void copy_configuration(const struct raft_configuration *from, struct raft_configuration *ret)
+static void copy_configuration(const struct raft_configuration *from,
+                               struct raft_configuration *ret)
 {
     raft_configuration_init(ret);
     for (unsigned i = 0; i < from->n; i++)
-        if (raft_configuration_add(ret, from->servers[i].id, from->servers[i].address, from->servers[i].role) != 0)
+        if (raft_configuration_add(ret, from->servers[i].id, from->servers[i].address,
+                                   from->servers[i].role) != 0)
             km_io_must(NULL);
 }
 
@@ -65,9 +68,11 @@ raft_index km_io_configuration(const struct km_disk_state *state, struct raft_co
             km_io_must(NULL);
         return state->start_index + i;
     }
+
     raft_configuration_init(ret);
     if (!state->snapshot)
         return 0;
+
     copy_configuration(&state->snapshot->configuration, ret);
     return state->snapshot->configuration_index;
 }
@@ -83,8 +88,9 @@ static bool starts_as_sole_voter(const struct km_io *io)
     return is_sole;
 }
 
-static int io_load(struct raft_io *raft_io, raft_term *term, raft_id *voted_for, struct raft_snapshot **snapshot,
-                   raft_index *start_index, struct raft_entry *entries[], size_t *n_entries)
+static int io_load(struct raft_io *raft_io, raft_term *term, raft_id *voted_for,
+                   struct raft_snapshot **snapshot, raft_index *start_index,
+                   struct raft_entry *entries[], size_t *n_entries)
 {
     struct km_io *io = km_io_self(raft_io);
 
@@ -94,6 +100,7 @@ static int io_load(struct raft_io *raft_io, raft_term *term, raft_id *voted_for,
         io->disk->ops->set_term(io->disk, io->state.term);
         io->sole_term = io->state.term;
     }
+
     *term = io->term = io->state.term;
     *voted_for = io->vote = io->state.voted_for;
     *snapshot = io->state.snapshot;
@@ -105,7 +112,8 @@ static int io_load(struct raft_io *raft_io, raft_term *term, raft_id *voted_for,
     return 0;
 }
 
-static int io_start(struct raft_io *raft_io, unsigned msecs, raft_io_tick_cb tick, raft_io_recv_cb recv)
+static int io_start(struct raft_io *raft_io, unsigned msecs, raft_io_tick_cb tick,
+                    raft_io_recv_cb recv)
 {
     struct km_io *io = km_io_self(raft_io);
 
@@ -133,8 +141,10 @@ static int io_set_term(struct raft_io *raft_io, raft_term term)
 {
     struct km_io *io = km_io_self(raft_io);
 
-    if (term == io->term) /* libraft sets the term again with each vote; that must not forget one already sent */
+    if (term == io->term) /* libraft sets the term again with each vote; that must not forget one
+                             already sent */
         return 0;
+
     io->term = term;
     io->vote = 0;
     io->disk->ops->set_term(io->disk, term);
@@ -163,8 +173,8 @@ static void on_append(void *arg)
         io->events->after(io->arg);
 }
 
-static int io_append(struct raft_io *raft_io, struct raft_io_append *req, const struct raft_entry entries[], unsigned n,
-                     raft_io_append_cb cb)
+static int io_append(struct raft_io *raft_io, struct raft_io_append *req,
+                     const struct raft_entry entries[], unsigned n, raft_io_append_cb cb)
 {
     struct km_io *io = km_io_self(raft_io);
     struct io_append *append = km_io_must(malloc(sizeof(*append)));
@@ -187,6 +197,7 @@ static int io_truncate(struct raft_io *raft_io, raft_index index)
         io->disk->ops->truncate(io->disk, index);
         io->next_index = index;
     }
+
     return 0;
 }
 
@@ -201,11 +212,13 @@ static void on_put(void *arg)
         io->stored = put->last;
         io->stored_term = put->last_term;
     }
+
     put->req->cb(put->req, io->is_closing ? RAFT_CANCELED : 0);
     if (put->is_own) {
         assert(io->own_puts > 0);
         io->own_puts--;
     }
+
     free(put);
     if (io->own_puts == 0)
         km_io_deliver_held(io);
@@ -213,8 +226,9 @@ static void on_put(void *arg)
         io->events->after(io->arg);
 }
 
-static int io_snapshot_put(struct raft_io *raft_io, unsigned trailing, struct raft_io_snapshot_put *req,
-                           const struct raft_snapshot *snapshot, raft_io_snapshot_put_cb cb)
+static int io_snapshot_put(struct raft_io *raft_io, unsigned trailing,
+                           struct raft_io_snapshot_put *req, const struct raft_snapshot *snapshot,
+                           raft_io_snapshot_put_cb cb)
 {
     struct km_io *io = km_io_self(raft_io);
     struct io_put *put = km_io_must(malloc(sizeof(*put)));
@@ -225,6 +239,7 @@ static int io_snapshot_put(struct raft_io *raft_io, unsigned trailing, struct ra
         io->own_puts++;
     else
         io->next_index = snapshot->index + 1;
+
     io->disk->ops->snapshot_put(io->disk, trailing, snapshot, on_put, put);
     return 0;
 }
@@ -261,6 +276,7 @@ static void io_close(struct raft_io *raft_io, raft_io_close_cb cb)
     io->close = cb;
     if (io->has_held)
         km_codec_drop(&io->held);
+
     io->has_held = false;
     km_io_snapshot_close(io);
     io->disk->ops->close(io->disk, on_closed, io);
@@ -270,6 +286,7 @@ void km_io_tick(struct km_io *io)
 {
     if (!io->tick || io->is_closing)
         return;
+
     io->raft_io.capacity = io->disk->ops->capacity(io->disk);
     km_io_snapshot_tick(io);
     km_io_renew_sole_term(io);
@@ -284,7 +301,8 @@ struct raft_io *km_io_raft(struct km_io *io)
 
 struct km_claim km_io_claim(const struct km_io *io)
 {
-    return (struct km_claim){io->id, io->term, io->vote, io->stored_term == io->term ? io->stored : 0};
+    return (struct km_claim){io->id, io->term, io->vote,
+                             io->stored_term == io->term ? io->stored : 0};
 }
 
 enum km_err km_io_new(struct km_world *world, struct km_disk *disk, struct km_disk_state *state,
@@ -294,6 +312,7 @@ enum km_err km_io_new(struct km_world *world, struct km_disk *disk, struct km_di
 
     if (!io)
         return KM_ERR_NOMEM;
+
     io->world = world;
     io->disk = disk;
     io->state = *state;
@@ -334,8 +353,10 @@ void km_io_free(struct km_io *io)
 {
     if (!io)
         return;
+
     km_sending_end(&io->sending);
     km_receiving_end(&io->receiving);
+
     for (size_t i = 0; i < io->state.n_entries; i++)
         raft_free(io->state.entries[i].buf.base);
     raft_free(io->state.entries);
@@ -345,6 +366,7 @@ void km_io_free(struct km_io *io)
         raft_free(io->state.snapshot->bufs);
         raft_free(io->state.snapshot);
     }
+
     free(io);
 }
 
@@ -355,30 +377,38 @@ enum km_err km_io_check_state(const struct km_disk_state *state, struct km_error
     raft_term term = 0;
 
     if (state->start_index == 0 || (!snapshot && state->start_index != 1) ||
-        (snapshot && state->start_index > snapshot->index + 1) || (snapshot && last < snapshot->index)) {
+        (snapshot && state->start_index > snapshot->index + 1) ||
+        (snapshot && last < snapshot->index)) {
         km_error_set(error, "log and snapshot do not join");
         return KM_ERR_CORRUPT;
     }
+
     if (state->term == 0 && (state->voted_for != 0 || snapshot || state->n_entries != 0)) {
         km_error_set(error, "entries or a vote without a term");
         return KM_ERR_CORRUPT;
     }
+
     if (snapshot && (snapshot->index == 0 || snapshot->term == 0 || snapshot->term > state->term ||
                      snapshot->n_bufs != 1 || snapshot->configuration.n == 0)) {
         km_error_set(error, "the snapshot's description is damaged");
         return KM_ERR_CORRUPT;
     }
+
     for (size_t i = 0; i < state->n_entries; i++) {
         const struct raft_entry *entry = &state->entries[i];
         bool is_first = !snapshot && i == 0;
 
-        if (entry->term < term || entry->term == 0 || entry->term > state->term || entry->type < RAFT_COMMAND ||
-            entry->type > RAFT_CHANGE || (is_first && entry->type != RAFT_CHANGE) ||
-            (entry->type == RAFT_CHANGE && km_codec_check_configuration(entry->buf.base, entry->buf.len) != KM_OK)) {
+        if (entry->term < term || entry->term == 0 || entry->term > state->term ||
+            entry->type < RAFT_COMMAND || entry->type > RAFT_CHANGE ||
+            (is_first && entry->type != RAFT_CHANGE) ||
+            (entry->type == RAFT_CHANGE &&
+             km_codec_check_configuration(entry->buf.base, entry->buf.len) != KM_OK)) {
             km_error_set(error, "entry %llu is damaged", state->start_index + i);
             return KM_ERR_CORRUPT;
         }
+
         term = entry->term;
     }
+
     return KM_OK;
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Raft messages out and in, and what libraft gets wrong in them (letters: io_private.h). Loop thread.
+ * Raft messages out and in, and what libraft gets wrong in them (letters: io_private.h). Loop
+ * thread.
  */
 #include "common/util/log.h"
 #include "server/raft/io_private.h"
@@ -8,34 +9,38 @@
 #include <stdio.h>
 #include <string.h>
 
-void km_io_send_part(struct km_io *io, const struct raft_message *message, unsigned first, unsigned n,
-                     raft_term ack_term)
+void km_io_send_part(struct km_io *io, const struct raft_message *message, unsigned first,
+                     unsigned n, raft_term ack_term)
 {
     uint8_t *data = NULL;
     size_t len = 0;
     enum km_err err = km_codec_encode(message, first, n, KM_PEER_HEAD_LEN, &data, &len);
 
     if (err != KM_OK) { /* lost, as on a network; libraft sends again */
-        km_log(KM_LOG_WARN, "raft: cannot send message of type %d to server %llu: %s", message->type,
-               message->server_id, km_err_text(err));
+        km_log(KM_LOG_WARN, "raft: cannot send message of type %d to server %llu: %s",
+               message->type, message->server_id, km_err_text(err));
         return;
     }
+
     io->events->send(io->arg, message->server_id, data, len, ack_term);
 }
 
-int km_io_send(struct raft_io *raft_io, struct raft_io_send *req, const struct raft_message *message,
-               raft_io_send_cb cb)
+int km_io_send(struct raft_io *raft_io, struct raft_io_send *req,
+               const struct raft_message *message, raft_io_send_cb cb)
 {
     struct km_io *io = km_io_self(raft_io);
     struct raft_message m = *message;
-    unsigned first = 0, n;
+    unsigned first = 0;
+    unsigned n;
 
     if (io->is_closing || m.server_id == io->id)
         goto out;
+
     switch (m.type) {
     case RAFT_APPEND_ENTRIES:
         do {
-            n = KM_PLANTED(KM_IO_PLANT_B) ? m.append_entries.n_entries : km_codec_part(&m.append_entries, first);
+            n = KM_PLANTED(KM_IO_PLANT_B) ? m.append_entries.n_entries
+                                          : km_codec_part(&m.append_entries, first);
             km_io_send_part(io, &m, first, n, 0);
             first += n;
         } while (first < m.append_entries.n_entries);
@@ -44,7 +49,9 @@ int km_io_send(struct raft_io *raft_io, struct raft_io_send *req, const struct r
         /* not set by libraft when it rejects an old term: stack bytes */
         if (io->receiving_term != 0 && m.append_entries_result.term > io->receiving_term)
             m.append_entries_result.last_log_index = 0;
-        km_io_send_part(io, &m, 0, 0, m.append_entries_result.rejected == 0 ? m.append_entries_result.term : 0);
+
+        km_io_send_part(io, &m, 0, 0,
+                        m.append_entries_result.rejected == 0 ? m.append_entries_result.term : 0);
         break;
     case RAFT_INSTALL_SNAPSHOT:
         req->cb = cb;
@@ -54,38 +61,47 @@ int km_io_send(struct raft_io *raft_io, struct raft_io_send *req, const struct r
     case RAFT_REQUEST_VOTE:
         if (m.request_vote.term != io->disrupt_term)
             m.request_vote.disrupt_leader = false;
+
         km_io_send_part(io, &m, 0, 0, 0);
         break;
     case RAFT_REQUEST_VOTE_RESULT:
-        if (!m.request_vote_result.vote_granted && m.request_vote_result.term < io->term && !KM_PLANTED(KM_IO_PLANT_T))
+        if (!m.request_vote_result.vote_granted && m.request_vote_result.term < io->term &&
+            !KM_PLANTED(KM_IO_PLANT_T))
             m.request_vote_result.term = io->term;
+
         km_io_send_part(io, &m, 0, 0, 0);
         break;
     default:
         km_io_send_part(io, &m, 0, 0, 0);
     }
+
 out:
     req->cb = cb;
     cb(req, 0);
     return 0;
 }
 
-/* What this server's snapshot covers is committed, hence the same in every leader's log: the message is taken to begin
- * behind it. */
+/* What this server's snapshot covers is committed, hence the same in every leader's log: the
+ * message is taken to begin behind it. */
 static void skip_compacted(struct km_io *io, struct raft_append_entries *args)
 {
     const struct raft_trail *trail = &km_io_core(io)->trail;
     raft_index covered = trail->snapshot.index;
     unsigned n;
 
-    if (args->prev_log_index >= covered || args->prev_log_index > trail->offset || KM_PLANTED(KM_IO_PLANT_N))
+    if (args->prev_log_index >= covered || args->prev_log_index > trail->offset ||
+        KM_PLANTED(KM_IO_PLANT_N))
         return;
-    n = covered - args->prev_log_index < args->n_entries ? (unsigned)(covered - args->prev_log_index) : args->n_entries;
+
+    n = covered - args->prev_log_index < args->n_entries
+            ? (unsigned)(covered - args->prev_log_index)
+            : args->n_entries;
     args->prev_log_index = covered;
     args->prev_log_term = trail->snapshot.term;
     args->n_entries -= n;
     if (args->n_entries > 0) {
-        memmove(args->entries, args->entries + n, args->n_entries * sizeof(*args->entries)); /* each knows the batch */
+        memmove(args->entries, args->entries + n,
+                args->n_entries * sizeof(*args->entries)); /* each knows the batch */
     } else if (n > 0) {
         raft_free(args->entries[0].batch);
         raft_free(args->entries);
@@ -97,12 +113,13 @@ static void keep_commit_index(struct km_io *io, struct raft_append_entries *args
 {
     raft_index commit = km_io_core(io)->commit_index;
 
-    if (args->prev_log_index + args->n_entries < commit && args->leader_commit > commit && !KM_PLANTED(KM_IO_PLANT_O))
+    if (args->prev_log_index + args->n_entries < commit && args->leader_commit > commit &&
+        !KM_PLANTED(KM_IO_PLANT_O))
         args->leader_commit = commit;
 }
 
-/* A leader proposes a membership entry only when the one before it is committed, so the commit index that comes with it
- * covers that one. */
+/* A leader proposes a membership entry only when the one before it is committed, so the commit
+ * index that comes with it covers that one. */
 static void commit_before_change(struct km_io *io, const struct raft_message *message)
 {
     struct raft_message m = *message;
@@ -110,14 +127,15 @@ static void commit_before_change(struct km_io *io, const struct raft_message *me
     if (m.append_entries.n_entries == 0 || m.append_entries.entries[0].type != RAFT_CHANGE ||
         m.append_entries.prev_log_index == 0 || KM_PLANTED(KM_IO_PLANT_Q))
         return;
+
     m.append_entries.entries = NULL;
     m.append_entries.n_entries = 0;
     keep_commit_index(io, &m.append_entries);
     io->recv(&io->raft_io, &m);
 }
 
-enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, const uint8_t *data, size_t len,
-                          void (*before)(void *arg, raft_term term))
+enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, const uint8_t *data,
+                          size_t len, void (*before)(void *arg, raft_term term))
 {
     struct raft_message m;
     enum km_err err;
@@ -126,9 +144,11 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
         return KM_OK;
     if (!km_codec_is_term_sane(data, len, km_io_core(io)->current_term))
         return KM_ERR_PROTO;
+
     err = km_codec_decode(data, len, &m);
     if (err != KM_OK)
         return err;
+
     m.server_id = id;
     m.server_address = address;
 
@@ -141,20 +161,25 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
         commit_before_change(io, &m);
         break;
     case RAFT_INSTALL_SNAPSHOT:
-        /* libraft would leak it while another one is installed; its sender does not send it again for a long time */
-        if (km_io_core(io)->snapshot.installing || (io->own_puts > 0 && !KM_PLANTED(KM_IO_PLANT_C))) {
+        /* libraft would leak it while another one is installed; its sender does not send it again
+         * for a long time */
+        if (km_io_core(io)->snapshot.installing ||
+            (io->own_puts > 0 && !KM_PLANTED(KM_IO_PLANT_C))) {
             if (io->has_held)
                 km_codec_drop(&io->held);
+
             io->held = m;
             io->has_held = true;
             snprintf(io->held_address, sizeof(io->held_address), "%s", address);
             return KM_OK;
         }
+
         io->receiving_term = m.install_snapshot.term;
         before(io->arg, m.install_snapshot.term);
         break;
     case RAFT_APPEND_ENTRIES_RESULT:
-        /* it is installed; the answer that said so may be lost, and this one refuse what comes later */
+        /* it is installed; the answer that said so may be lost, and this one refuse what comes
+         * later */
         if (io->sending.stage == KM_SENDING_WAITS && id == io->sending.to &&
             m.append_entries_result.last_log_index >= io->sending_index)
             km_sending_end(&io->sending);
@@ -173,6 +198,7 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
     default:
         break;
     }
+
     io->recv(&io->raft_io, &m);
     io->receiving_term = 0;
     return KM_OK;
@@ -182,11 +208,13 @@ void km_io_deliver_held(struct km_io *io)
 {
     if (!io->has_held || km_io_core(io)->snapshot.installing)
         return;
+
     io->has_held = false;
     if (io->is_closing || !io->recv) {
         km_codec_drop(&io->held);
         return;
     }
+
     io->held.server_address = io->held_address;
     io->receiving_term = io->held.install_snapshot.term;
     io->recv(&io->raft_io, &io->held);

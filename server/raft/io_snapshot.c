@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Snapshots for other servers: libraft's requests to read one, of which one at a time is served, and the way of what
- * was read. Loop thread.
+ * Snapshots for other servers: libraft's requests to read one, of which one at a time is served,
+ * and the way of what was read. Loop thread.
  */
 #include "common/util/log.h"
 #include "server/raft/io_private.h"
@@ -13,8 +13,8 @@
 #define PIECES_LEVEL 2                   /* feature level from which snapshots travel in pieces */
 #define VOID_INDEX ((raft_index)1 << 62) /* index of the snapshot that send throws away */
 
-/* Completes a read of the snapshot without one: libraft's only way out that frees everything is a message that send
- * throws away. */
+/* Completes a read of the snapshot without one: libraft's only way out that frees everything is a
+ * message that send throws away. */
 static void complete_void(struct raft_io_snapshot_get *req)
 {
     struct raft_snapshot *snapshot = km_io_must(raft_calloc(1, sizeof(*snapshot)));
@@ -33,11 +33,13 @@ static void void_gets(struct km_io *io)
 
     memcpy(gets, io->gets, n * sizeof(gets[0]));
     io->n_gets = 0;
+
     for (size_t i = 0; i < n; i++)
         complete_void(gets[i]);
 }
 
-/* libraft does not say for whom it asks, and asks many times for the same server. One of them sends it. */
+/* libraft does not say for whom it asks, and asks many times for the same server. One of them sends
+ * it. */
 static void on_get(void *arg, struct raft_snapshot *snapshot)
 {
     struct km_io *io = arg;
@@ -57,15 +59,19 @@ static void start_get(struct km_io *io)
 {
     uint64_t now_us = io->world->boottime_us(io->world);
 
-    if (io->n_gets == 0 || io->is_getting || io->is_closing || io->sending.stage != KM_SENDING_NONE ||
-        (io->last_get_us != 0 && now_us < io->last_get_us + GET_PAUSE_US && !KM_PLANTED(KM_IO_PLANT_E)))
+    if (io->n_gets == 0 || io->is_getting || io->is_closing ||
+        io->sending.stage != KM_SENDING_NONE ||
+        (io->last_get_us != 0 && now_us < io->last_get_us + GET_PAUSE_US &&
+         !KM_PLANTED(KM_IO_PLANT_E)))
         return;
+
     io->is_getting = true;
     io->last_get_us = now_us;
     io->disk->ops->snapshot_get(io->disk, on_get, io);
 }
 
-int km_io_snapshot_get(struct raft_io *raft_io, struct raft_io_snapshot_get *req, raft_io_snapshot_get_cb cb)
+int km_io_snapshot_get(struct raft_io *raft_io, struct raft_io_snapshot_get *req,
+                       raft_io_snapshot_get_cb cb)
 {
     struct km_io *io = km_io_self(raft_io);
 
@@ -74,6 +80,7 @@ int km_io_snapshot_get(struct raft_io *raft_io, struct raft_io_snapshot_get *req
         complete_void(req);
         return 0;
     }
+
     io->gets[io->n_gets++] = req;
     start_get(io);
     return 0;
@@ -87,7 +94,8 @@ static bool is_member(const struct raft *raft, raft_id id)
     return false;
 }
 
-/* A server that is removed or silent gets no snapshot; one that has all pieces may be silent while it installs them. */
+/* A server that is removed or silent gets no snapshot; one that has all pieces may be silent while
+ * it installs them. */
 static bool is_wanted(struct km_io *io)
 {
     return is_member(km_io_core(io), io->sending.to) &&
@@ -101,10 +109,12 @@ static void look_at_sending(struct km_io *io)
     const struct raft *raft = km_io_core(io);
     struct raft_io_send *req = io->sending_req;
 
-    if (io->is_closing || raft->state != RAFT_LEADER || raft->current_term != io->sending_term || !is_wanted(io))
+    if (io->is_closing || raft->state != RAFT_LEADER || raft->current_term != io->sending_term ||
+        !is_wanted(io))
         km_sending_end(&io->sending);
     if (!req || io->sending.stage == KM_SENDING_PIECES)
         return;
+
     io->sending_req = NULL;
     req->cb(req, 0);
 }
@@ -113,9 +123,12 @@ bool km_io_send_snapshot(struct km_io *io, struct raft_io_send *req, struct raft
 {
     enum km_err err;
 
-    if (message->install_snapshot.last_index == VOID_INDEX || io->sending.stage != KM_SENDING_NONE || io->sending_req)
+    if (message->install_snapshot.last_index == VOID_INDEX ||
+        io->sending.stage != KM_SENDING_NONE || io->sending_req)
         return false;
-    /* Others would wait for it: a server that is gone, and one that would refuse it from an earlier leadership. */
+
+    /* Others would wait for it: a server that is gone, and one that would refuse it from an earlier
+     * leadership. */
     if (message->install_snapshot.term != km_io_core(io)->current_term ||
         (!io->events->hears(io->arg, message->server_id) && !KM_PLANTED(KM_IO_PLANT_PATIENT)))
         return false;
@@ -125,19 +138,23 @@ bool km_io_send_snapshot(struct km_io *io, struct raft_io_send *req, struct raft
         km_io_send_part(io, message, 0, 0, 0);
         return false;
     }
-    err = km_sending_begin(&io->sending, message, io->world->random(io->world) | 1, io->world->boottime_us(io->world));
+
+    err = km_sending_begin(&io->sending, message, io->world->random(io->world) | 1,
+                           io->world->boottime_us(io->world));
     if (err != KM_OK) {
-        km_log(KM_LOG_WARN, "raft: cannot send a snapshot to server %llu: %s", message->server_id, km_err_text(err));
+        km_log(KM_LOG_WARN, "raft: cannot send a snapshot to server %llu: %s", message->server_id,
+               km_err_text(err));
         return false;
     }
+
     io->sending_term = km_io_core(io)->current_term;
     io->sending_index = message->install_snapshot.last_index;
     io->sending_req = req;
     return true;
 }
 
-/* libraft takes a server that did not answer between two ticks for unreachable, and begins its snapshot anew instead of
- * sending it a heartbeat: then there is nothing that it could answer. */
+/* libraft takes a server that did not answer between two ticks for unreachable, and begins its
+ * snapshot anew instead of sending it a heartbeat: then there is nothing that it could answer. */
 static void send_heartbeats(struct km_io *io)
 {
     const struct raft *raft = km_io_core(io);
@@ -162,7 +179,9 @@ void km_io_snapshot_tick(struct km_io *io)
     look_at_sending(io);
     if (is_leader && io->n_gets > 0 && !KM_PLANTED(KM_IO_PLANT_U))
         send_heartbeats(io);
-    /* most likely for the server that is installing it; a second copy would stop that one for as long as the first */
+
+    /* most likely for the server that is installing it; a second copy would stop that one for as
+     * long as the first */
     if (io->sending.stage != KM_SENDING_NONE || (!is_leader && !io->is_getting))
         void_gets(io);
     start_get(io);
@@ -175,7 +194,8 @@ void km_io_snapshot_close(struct km_io *io)
     look_at_sending(io);
 }
 
-enum km_err km_io_take_piece(struct km_io *io, uint64_t id, const char *address, const struct km_peer_note *piece,
+enum km_err km_io_take_piece(struct km_io *io, uint64_t id, const char *address,
+                             const struct km_peer_note *piece,
                              void (*before)(void *arg, raft_term term))
 {
     struct km_peer_note answer;
@@ -184,6 +204,7 @@ enum km_err km_io_take_piece(struct km_io *io, uint64_t id, const char *address,
 
     if (!io->recv || io->is_closing)
         return KM_OK;
+
     is_whole = km_receiving_take(&io->receiving, id, piece, &answer);
     io->events->note(io->arg, id, KM_PEER_PIECE_ANSWER, &answer);
     if (is_whole)
@@ -201,7 +222,8 @@ void km_io_on_piece_answer(struct km_io *io, uint64_t id, const struct km_peer_n
 
 void km_io_on_link_lost(struct km_io *io, uint64_t id)
 {
-    if (io->sending.stage == KM_SENDING_WAITS && io->sending.to == id && !KM_PLANTED(KM_IO_PLANT_PATIENT))
+    if (io->sending.stage == KM_SENDING_WAITS && io->sending.to == id &&
+        !KM_PLANTED(KM_IO_PLANT_PATIENT))
         km_sending_end(&io->sending);
 }
 

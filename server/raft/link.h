@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The way to the other servers: whole messages of bytes, authenticated, in order per direction and connection, but lost
- * whenever it suits the network. Two implementations: net/peers.c (SP and TLS) and the simulator's. What is inside
- * (raft messages, lease stamps, forwarded proposals) is the replica's business (peer.c).
+ * The way to the other servers: whole messages of bytes, authenticated, in order per direction and
+ * connection, but lost whenever it suits the network. Two implementations: net/peers.c (SP and TLS)
+ * and the simulator's. What is inside (raft messages, lease stamps, forwarded proposals) is the
+ * replica's business (peer.c).
  *
  * Thread: send and the callbacks on the loop thread.
  */
@@ -39,20 +40,22 @@ struct km_link_keys {
 struct km_link_events {
     /* A message from server `id`, who proved to be that server; `data` is borrowed. */
     void (*on_message)(void *arg, uint64_t id, const uint8_t *data, size_t len);
-    /* The outgoing connection to `id` came up or went down. Messages in flight at a change may be lost. */
+    /* The outgoing connection to `id` came up or went down. Messages in flight at a change may be
+     * lost. */
     void (*on_state)(void *arg, uint64_t id, bool is_up);
-    /* Why there is no connection with `id`, in a line for operators; said again when the reason changes. NULL: not
-     * wanted. */
+    /* Why there is no connection with `id`, in a line for operators; said again when the reason
+     * changes. NULL: not wanted. */
     void (*on_trouble)(void *arg, uint64_t id, const char *why);
-    /* Like on_trouble, for a mismatch of history or keys. `is_excluded`: the cluster that `id` is part of
-     * will never admit this server's data directory. An empty `why` withdraws the last one. May be NULL. */
+    /* Like on_trouble, for a mismatch of history or keys. `is_excluded`: the cluster that `id` is
+     * part of will never admit this server's data directory. An empty `why` withdraws the last one.
+     * May be NULL. */
     void (*on_mismatch)(void *arg, uint64_t id, const char *why, bool is_excluded);
 };
 struct km_link_ops {
     /* Names who receives events. Called once before anything else. */
     void (*listen)(struct km_link *link, const struct km_link_events *events, void *arg);
-    /* The servers there are: `n` times id, certificate name and peer address. Connections to others are closed and
-     * refused. */
+    /* The servers there are: `n` times id, certificate name and peer address. Connections to others
+     * are closed and refused. */
     void (*set_members)(struct km_link *link, const struct km_link_member *members, size_t n);
     /* Sends or drops; never blocks, never fails. `data` (malloc'ed) is taken. */
     void (*send)(struct km_link *link, uint64_t id, uint8_t *data, size_t len);
@@ -61,7 +64,8 @@ struct km_link_ops {
 
     /* Sets this server's history. Servers of another one are disconnected and refused. */
     void (*set_history)(struct km_link *link, const struct km_link_history *history);
-    /* Gets this server's own keys, or those that member `id` has proved. False if it is not connected. */
+    /* Gets this server's own keys, or those that member `id` has proved. False if it is not
+     * connected. */
     bool (*get_keys)(struct km_link *link, uint64_t id, struct km_link_keys *ret);
 };
 struct km_link {

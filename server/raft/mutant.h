@@ -36,22 +36,25 @@ enum km_plant {
     KM_LEASE_PLANT_NO_COVER,    /* a grant counts before its commit index is applied */
     KM_LEASE_PLANT_NO_BARRIER,  /* the lease counts before a barrier of the own term */
     KM_LEASE_PLANT_OWN_CLOCK,   /* a grant runs from its arrival, not from the stamp it echoes */
-    KM_LEASE_PLANT_NO_GRACE,    /* a revocation does not wait for servers that use keys without a quorum */
+    KM_LEASE_PLANT_NO_GRACE,    /* a revocation does not wait for servers that use keys without a
+                                   quorum */
     KM_LEASE_PLANT_LONG,        /* a lease of twice its span */
     KM_LEASE_PLANT_REMOVED,     /* grants of members that were removed are forgotten */
     KM_LEASE_PLANT_KEPT,        /* a lease is not dropped when the leadership is handed over */
 
-    KM_REPLICA_PLANT_NO_ORIGIN,   /* exactly-once is forgotten */
-    KM_REPLICA_PLANT_NO_BARRIER,  /* proposals and reads before the own term's barrier */
-    KM_REPLICA_PLANT_STALE_READ,  /* reads answered by a leader without a lease */
-    KM_REPLICA_PLANT_BUG_L,       /* own snapshots whenever libraft wants one (bug L of io_private.h) */
-    KM_REPLICA_PLANT_SHUT_OUT,    /* members of the committed configuration are shut out by one that is not */
-    KM_REPLICA_PLANT_NO_ERASURE,  /* the log is compacted only when it is long */
-    KM_REPLICA_PLANT_NO_ROUND,    /* a strict read is answered by the lease */
-    KM_REPLICA_PLANT_NO_GOSSIP,   /* a server that missed changes is not told of newer members */
-    KM_REPLICA_PLANT_BUG_S,       /* elections want room on the disks too (bug S of io_private.h) */
-    KM_REPLICA_PLANT_EARLY_READ,  /* a read does not wait until the leader's commit index is applied here */
-    KM_REPLICA_PLANT_BUG_G,       /* a lost snapshot is sent again after 30 s (bug G of io_private.h) */
+    KM_REPLICA_PLANT_NO_ORIGIN,  /* exactly-once is forgotten */
+    KM_REPLICA_PLANT_NO_BARRIER, /* proposals and reads before the own term's barrier */
+    KM_REPLICA_PLANT_STALE_READ, /* reads answered by a leader without a lease */
+    KM_REPLICA_PLANT_BUG_L, /* own snapshots whenever libraft wants one (bug L of io_private.h) */
+    KM_REPLICA_PLANT_SHUT_OUT, /* members of the committed configuration are shut out by one that is
+                                  not */
+    KM_REPLICA_PLANT_NO_ERASURE, /* the log is compacted only when it is long */
+    KM_REPLICA_PLANT_NO_ROUND,   /* a strict read is answered by the lease */
+    KM_REPLICA_PLANT_NO_GOSSIP,  /* a server that missed changes is not told of newer members */
+    KM_REPLICA_PLANT_BUG_S,      /* elections want room on the disks too (bug S of io_private.h) */
+    KM_REPLICA_PLANT_EARLY_READ, /* a read does not wait until the leader's commit index is applied
+                                    here */
+    KM_REPLICA_PLANT_BUG_G, /* a lost snapshot is sent again after 30 s (bug G of io_private.h) */
     KM_REPLICA_PLANT_NO_MEMORY,   /* servers do not remember each other's disks */
     KM_REPLICA_PLANT_SLOW_MEMORY, /* ... or only what is said once a second */
     KM_REPLICA_PLANT_OLD_ANSWERS, /* each life of a server numbers its questions from 1 */

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The envelope of every message between servers. A link gives whole messages in order per connection, but messages of
- * an old connection may come after those of a newer one; the order check drops them, since libraft's progress tracking
- * breaks on stale rejects. Any thread; no state but the caller's.
+ * The envelope of every message between servers. A link gives whole messages in order per
+ * connection, but messages of an old connection may come after those of a newer one; the order
+ * check drops them, since libraft's progress tracking breaks on stale rejects. Any thread; no state
+ * but the caller's.
  */
 #include "server/raft/peer.h"
 
@@ -43,15 +44,18 @@ enum km_err km_peer_head_decode(const uint8_t *data, size_t len, struct km_peer_
 {
     struct km_reader r = {data, len, false};
     struct km_peer_head head;
-    uint64_t version, kind;
+    uint64_t version;
+    uint64_t kind;
 
     if (km_get_uint(&r, 1) != MAGIC)
         return KM_ERR_PROTO;
+
     version = km_get_uint(&r, 1);
     if (r.is_bad)
         return KM_ERR_PROTO;
     if (version != KM_PEER_VERSION)
         return KM_ERR_VERSION;
+
     kind = km_get_uint(&r, 2);
     head.feature_level = (uint32_t)km_get_uint(&r, 4);
     head.election_ms = (uint32_t)km_get_uint(&r, 4);
@@ -70,6 +74,7 @@ enum km_err km_peer_head_decode(const uint8_t *data, size_t len, struct km_peer_
     head.grant_epoch = km_get_uint(&r, 8);
     if (r.is_bad || kind < KM_PEER_RAFT || kind > KM_PEER_LAST)
         return KM_ERR_PROTO;
+
     head.kind = (enum km_peer_kind)kind;
     *ret = head;
     return KM_OK;
@@ -80,29 +85,34 @@ uint64_t km_peer_order_epoch(const struct km_peer_order *order)
     return order->lives[order->current].epoch;
 }
 
-bool km_peer_order_accept(struct km_peer_order *order, const struct km_peer_head *head, uint64_t now_us,
-                          uint64_t silence_us)
+bool km_peer_order_accept(struct km_peer_order *order, const struct km_peer_head *head,
+                          uint64_t now_us, uint64_t silence_us)
 {
-    unsigned at = order->current, oldest = (order->current + 1) % KM_PEER_LIVES;
+    unsigned at = order->current;
+    unsigned oldest = (order->current + 1) % KM_PEER_LIVES;
 
     if (head->epoch == 0)
         return false;
+
     for (unsigned i = 0; i < KM_PEER_LIVES; i++) {
         if (order->lives[i].epoch == head->epoch)
             at = i;
         if (i != order->current && order->lives[i].heard_us < order->lives[oldest].heard_us)
             oldest = i;
     }
+
     if (order->lives[at].epoch != head->epoch && order->lives[at].epoch != 0) { /* never heard of */
         at = oldest;
         if (now_us < order->lives[order->current].heard_us + silence_us)
             return false;
         order->lives[at].sequence = 0;
     }
+
     if (at != order->current && now_us < order->lives[order->current].heard_us + silence_us)
         return false;
     if (head->sequence <= order->lives[at].sequence)
         return false;
+
     order->lives[at].epoch = head->epoch;
     order->lives[at].sequence = head->sequence;
     order->lives[at].heard_us = now_us;
@@ -117,6 +127,7 @@ uint8_t *km_peer_note_encode(const struct km_peer_note *note, size_t *ret_len)
 
     if (!w.data)
         return NULL;
+
     km_put_uint(&w, note->id, 8);
     km_put_uint(&w, note->err, 4);
     km_put_uint(&w, note->code, 4);
@@ -141,6 +152,7 @@ enum km_err km_peer_note_decode(const uint8_t *data, size_t len, struct km_peer_
     note.bytes = km_get(&r, note.len);
     if (r.is_bad || r.len != 0)
         return KM_ERR_PROTO;
+
     *ret = note;
     return KM_OK;
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The world of a real server. CLOCK_BOOTTIME, since a lease must run out while the machine sleeps too.
+ * The world of a real server. CLOCK_BOOTTIME, since a lease must run out while the machine sleeps
+ * too.
  */
 #include "server/raft/platform_uv.h"
 
@@ -24,6 +25,7 @@ static uint64_t read_clock(clockid_t id, uint64_t per_second)
 {
     struct timespec now;
     int rv = clock_gettime(id, &now);
+
     assert(rv == 0);
     (void)rv;
     return (uint64_t)now.tv_sec * per_second + (uint64_t)now.tv_nsec / (1000000000 / per_second);
@@ -45,6 +47,7 @@ static uint64_t random_u64(struct km_world *base)
 {
     (void)base;
     uint64_t number;
+
     /* Eight bytes are never interrupted or cut once the pool is ready (getrandom(2)). */
     ssize_t n = getrandom(&number, sizeof(number), 0);
     assert(n == (ssize_t)sizeof(number));
@@ -68,11 +71,13 @@ static void on_async(uv_async_t *async)
 static void set_timer(struct km_world *base, unsigned interval_ms, void (*cb)(void *arg), void *arg)
 {
     struct uv_world *world = (struct uv_world *)base;
+
     uv_timer_stop(&world->timer);
     world->timer_cb = cb;
     world->timer_arg = arg;
     if (interval_ms == 0)
         return;
+
     uv_update_time(uv_handle_get_loop((uv_handle_t *)&world->timer));
     int rv = uv_timer_start(&world->timer, on_timer, interval_ms, interval_ms);
     assert(rv == 0);
@@ -96,12 +101,14 @@ enum km_err km_world_uv_new(uv_loop_t *loop, struct km_world **ret)
     struct uv_world *world = calloc(1, sizeof(*world));
     if (!world)
         return KM_ERR_NOMEM;
+
     world->base = (struct km_world){boottime_us, utc_ms, random_u64, set_timer, wake, set_wake};
     world->timer.data = world->async.data = world;
     if (uv_async_init(loop, &world->async, on_async) != 0) {
         free(world);
         return KM_ERR_IO;
     }
+
     int rv = uv_timer_init(loop, &world->timer); /* never fails (libuv's manual) */
     assert(rv == 0);
     (void)rv;
@@ -121,6 +128,7 @@ void km_world_uv_free(struct km_world *base)
 {
     if (!base)
         return;
+
     struct uv_world *world = (struct uv_world *)base;
     uv_close((uv_handle_t *)&world->timer, on_closed);
     uv_close((uv_handle_t *)&world->async, on_closed);

@@ -1,18 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The replica's life and its dealings with libraft: start with the boot wait, ticks, what to do after each event, the
- * state machine, stop.
+ * The replica's life and its dealings with libraft: start with the boot wait, ticks, what to do
+ * after each event, the state machine, stop.
  *
- * libraft completes requests only into a queue of its own that it does not empty for us, so km_replica_pump does, after
- * each event and never inside one. Invariants: nothing is proposed before a barrier of the own term was applied;
- * libraft's state is compared with what was seen last before any message leaves, so that a lease ends before a vote is
- * given. Loop thread, except what replica.h marks [any].
+ * libraft completes requests only into a queue of its own that it does not empty for us, so
+ * km_replica_pump does, after each event and never inside one. Invariants: nothing is proposed
+ * before a barrier of the own term was applied; libraft's state is compared with what was seen last
+ * before any message leaves, so that a lease ends before a vote is given. Loop thread, except what
+ * replica.h marks [any].
  */
 #include "server/raft/replica_private.h"
 
 #include "common/util/log.h"
-#include "server/raft/codec.h"
 #include "server/disk/disk_full.h"
+#include "server/raft/codec.h"
 
 #include <assert.h>
 #include <limits.h>
@@ -20,10 +21,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define SNAPSHOT_SHARE 4                /* a snapshot waits for as many entries as a fourth of the objects */
-#define LOG_BYTES_TARGET (32u << 20)    /* of commands between snapshots, and of those kept behind one */
-#define HEARD_US 1000000                /* in which a server that gets a snapshot is heard */
-#define TRANSFER_TYPE (RAFT_CHANGE + 1) /* libraft's membership.h; the only one that raft.h does not name */
+#define SNAPSHOT_SHARE 4 /* a snapshot waits for as many entries as a fourth of the objects */
+#define LOG_BYTES_TARGET \
+    (32u << 20)          /* of commands between snapshots, and of those kept behind one */
+#define HEARD_US 1000000 /* in which a server that gets a snapshot is heard */
+#define TRANSFER_TYPE \
+    (RAFT_CHANGE + 1) /* libraft's membership.h; the only one that raft.h does not name */
 
 uint64_t km_replica_now_us(const struct km_replica *replica)
 {
@@ -34,6 +37,7 @@ void km_replica_fatal(struct km_replica *replica, const char *why)
 {
     if (replica->is_fatal)
         return;
+
     replica->is_fatal = true;
     km_lease_drop(&replica->lease);
     atomic_store(&replica->lease.last_until_us, 0);
@@ -73,7 +77,8 @@ bool km_replica_is_leader(const struct km_replica *replica)
 
 /* --- the state machine --- */
 
-static void stop_at_entry(struct km_replica *replica, const struct raft_buffer *buf, enum km_err err)
+static void stop_at_entry(struct km_replica *replica, const struct raft_buffer *buf,
+                          enum km_err err)
 {
     const char *cause = km_err_text(err);
     const char *remedy = "";
@@ -83,8 +88,8 @@ static void stop_at_entry(struct km_replica *replica, const struct raft_buffer *
         remedy = "; if a newer release wrote it, install that release; "
                  "otherwise stop all servers and run `keymoot recover` on one to skip the entry";
 
-    snprintf(why, sizeof(why), "entry %llu of the log cannot be applied: %s%s", replica->raft.last_applied + 1, cause,
-             remedy);
+    snprintf(why, sizeof(why), "entry %llu of the log cannot be applied: %s%s",
+             replica->raft.last_applied + 1, cause, remedy);
     km_replica_fatal(replica, why);
 }
 
@@ -96,12 +101,14 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buf, void *
 
     *result = NULL;
     if (applied)
-        err = km_store_apply(replica->store, replica->raft.last_applied + 1, buf->base, buf->len, &applied->result);
+        err = km_store_apply(replica->store, replica->raft.last_applied + 1, buf->base, buf->len,
+                             &applied->result);
     if (err != KM_OK) {
         free(applied);
         stop_at_entry(replica, buf, err);
         return RAFT_SHUTDOWN; /* nothing is applied any more */
     }
+
     replica->log_commands++;
     replica->log_bytes += buf->len;
     applied->next = replica->applied_results;
@@ -113,7 +120,8 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buf, void *
 /* Keeps fewer entries behind the snapshot that is being taken if recent commands were large. */
 static void pace_trailing(struct km_replica *replica)
 {
-    _Static_assert(LOG_BYTES_TARGET >= KM_COMMAND_MAX, "to the disk, 0 entries means an installed snapshot");
+    _Static_assert(LOG_BYTES_TARGET >= KM_COMMAND_MAX,
+                   "to the disk, 0 entries means an installed snapshot");
     uint64_t entries = replica->conf.snapshot_trailing;
 
     if (replica->log_bytes > LOG_BYTES_TARGET) {
@@ -121,18 +129,22 @@ static void pace_trailing(struct km_replica *replica)
         if (fitting < entries)
             entries = fitting;
     }
-    raft_set_snapshot_trailing(&replica->raft, (unsigned)km_erasure_begin_snapshot(replica, entries));
+
+    raft_set_snapshot_trailing(&replica->raft,
+                               (unsigned)km_erasure_begin_snapshot(replica, entries));
 }
 
-/* Each snapshot writes every object anew, so a large store waits for more changes between two. Bytes
- * count as well: the log is in memory too, and refused commands are in it although no quota covers them. */
+/* Each snapshot writes every object anew, so a large store waits for more changes between two.
+ * Bytes count as well: the log is in memory too, and refused commands are in it although no quota
+ * covers them. */
 static void pace_snapshots(struct km_replica *replica)
 {
     size_t entries = km_store_objects(replica->store) / SNAPSHOT_SHARE;
 
     if (entries < replica->conf.snapshot_threshold)
         entries = replica->conf.snapshot_threshold;
-    if (replica->log_bytes > LOG_BYTES_TARGET + km_store_bytes(replica->store) || km_erasure_needs_snapshot(replica))
+    if (replica->log_bytes > LOG_BYTES_TARGET + km_store_bytes(replica->store) ||
+        km_erasure_needs_snapshot(replica))
         entries = 1;
     raft_set_snapshot_threshold(&replica->raft, (unsigned)entries);
 }
@@ -148,13 +160,15 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
     _Static_assert(sizeof(struct km_part) == sizeof(struct raft_buffer) &&
                        offsetof(struct km_part, len) == offsetof(struct raft_buffer, len),
                    "a part is a raft_buffer");
-    /* Entries were applied in one go, a membership entry among them, and libraft has not taken note of that one yet: it
-     * would store the configuration before it, and lose the change when it starts from this snapshot. It asks again at
-     * the next event. */
+
+    /* Entries were applied in one go, a membership entry among them, and libraft has not taken note
+     * of that one yet: it would store the configuration before it, and lose the change when it
+     * starts from this snapshot. It asks again at the next event. */
     if (replica->raft.configuration_uncommitted_index != 0 &&
         replica->raft.configuration_uncommitted_index <= replica->raft.last_applied &&
         !KM_PLANTED(KM_REPLICA_PLANT_BUG_L))
         return RAFT_BUSY;
+
     err = km_store_image(replica->store, &parts, &n);
     if (err != KM_OK || n > UINT_MAX) {
         km_log(KM_LOG_WARN, "raft: no snapshot: %s", km_err_text(err));
@@ -190,10 +204,12 @@ static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buf)
 
     if (err != KM_OK) {
         snprintf(why, sizeof(why), "the snapshot cannot be restored: %s",
-                 err == KM_ERR_VERSION ? "it is of a newer release: install that" : km_err_text(err));
+                 err == KM_ERR_VERSION ? "it is of a newer release: install that"
+                                       : km_err_text(err));
         km_replica_fatal(replica, why);
         return RAFT_CORRUPT;
     }
+
     if (replica->is_started) /* an installed snapshot replaces the whole log */
         km_erasure_on_compacted(replica, km_store_index(replica->store));
 
@@ -209,8 +225,11 @@ static void drain_completed(struct km_replica *replica)
     void **head = replica->raft.legacy.requests;
 
     while (head[0] != (void *)head) {
-        void **link = head[0], **next = link[0], **prev = link[1];
-        struct raft_apply *req = (struct raft_apply *)((char *)link - offsetof(struct raft_apply, queue));
+        void **link = head[0];
+        void **next = link[0];
+        void **prev = link[1];
+        struct raft_apply *req =
+            (struct raft_apply *)((char *)link - offsetof(struct raft_apply, queue));
 
         prev[0] = next;
         next[1] = prev;
@@ -231,6 +250,7 @@ static void drain_completed(struct km_replica *replica)
             assert(!"a request of a type that libraft 0.22.1 does not have");
         }
     }
+
     while (replica->applied_results) {
         struct km_applied *applied = replica->applied_results;
 
@@ -246,8 +266,10 @@ static void on_barrier(struct raft_barrier *req, int status)
     struct km_replica *replica = req->data;
 
     replica->is_barrier_out = false;
-    if (status != 0 || replica->raft.state != RAFT_LEADER || replica->raft.current_term != replica->barrier_term)
+    if (status != 0 || replica->raft.state != RAFT_LEADER ||
+        replica->raft.current_term != replica->barrier_term)
         return;
+
     km_replica_sync_lease(replica);
     km_lease_set_barrier(&replica->lease, km_replica_now_us(replica));
     atomic_store(&replica->is_leader, true);
@@ -263,15 +285,17 @@ static bool does_begin(struct km_replica *replica)
 
 static void start_barrier(struct km_replica *replica)
 {
-    if (replica->seen_state != RAFT_LEADER || replica->is_barrier_out || atomic_load(&replica->is_leader) ||
-        replica->raft.leader_state.transferee != 0)
+    if (replica->seen_state != RAFT_LEADER || replica->is_barrier_out ||
+        atomic_load(&replica->is_leader) || replica->raft.leader_state.transferee != 0)
         return;
     if (does_begin(replica))
         km_proposals_found(replica);
     if (!km_store_history(replica->store, (uint8_t[KM_HISTORY_LEN]){0}))
         km_proposals_begin_history(replica, NULL);
+
     replica->barrier.data = replica;
     replica->barrier_term = replica->raft.current_term;
+
     /* else at the next tick */
     replica->is_barrier_out = raft_barrier(&replica->raft, &replica->barrier, on_barrier) == 0;
 }
@@ -282,7 +306,8 @@ void km_replica_sync_lease(struct km_replica *replica)
 
     if (replica->lease.is_leader && !is_leader)
         atomic_store(&replica->is_leader, false);
-    km_lease_set_term(&replica->lease, replica->raft.current_term, is_leader, km_replica_now_us(replica));
+    km_lease_set_term(&replica->lease, replica->raft.current_term, is_leader,
+                      km_replica_now_us(replica));
 }
 
 /* A change of state, term, leader or configuration since the last look. */
@@ -297,12 +322,14 @@ static void look(struct km_replica *replica)
             atomic_store(&replica->is_leader, false);
         km_replica_sync_lease(replica);
         if (leader != replica->seen_leader && leader != 0 && leader != replica->conf.id)
-            km_log(KM_LOG_INFO, "raft: following server %llu in term %llu", (unsigned long long)leader,
-                   raft->current_term);
+            km_log(KM_LOG_INFO, "raft: following server %llu in term %llu",
+                   (unsigned long long)leader, raft->current_term);
+
         replica->seen_state = raft->state;
         replica->seen_term = raft->current_term;
         replica->seen_leader = leader;
     }
+
     if (raft->configuration_committed_index != replica->seen_committed ||
         raft->configuration_uncommitted_index != replica->seen_uncommitted) {
         replica->seen_committed = raft->configuration_committed_index;
@@ -321,6 +348,7 @@ static void take_inbox(struct km_replica *replica)
     pthread_mutex_lock(&replica->lock);
     STAILQ_CONCAT(&taken, &replica->inbox);
     pthread_mutex_unlock(&replica->lock);
+
     while ((request = STAILQ_FIRST(&taken))) {
         STAILQ_REMOVE_HEAD(&taken, link);
         if (request->proposal)
@@ -339,8 +367,10 @@ void km_replica_pump(struct km_replica *replica)
 {
     if (!replica->is_started || replica->phase == KM_CLOSING)
         return;
-    if (!km_replica_is_fresh(replica)) /* the time must be right before the first request is served */
+    if (!km_replica_is_fresh(
+            replica)) /* the time must be right before the first request is served */
         km_replica_update_clock(replica);
+
     drain_completed(replica);
     look(replica);
     km_keys_refresh(replica);
@@ -348,6 +378,7 @@ void km_replica_pump(struct km_replica *replica)
         atomic_store(&replica->applied, replica->raft.last_applied);
         km_lease_on_applied(&replica->lease, replica->raft.last_applied);
     }
+
     take_inbox(replica);
     start_barrier(replica);
     km_keys_run(replica);
@@ -409,6 +440,7 @@ static enum km_err start_raft(struct km_replica *replica, struct km_error *error
         km_error_set(error, "raft does not start: %s %s", raft_strerror(rv), raft_errmsg(raft));
         return KM_ERR_CORRUPT;
     }
+
     replica->is_started = true;
     replica->seen_state = RAFT_FOLLOWER;
     atomic_store(&replica->applied, raft->last_applied);
@@ -421,10 +453,12 @@ static enum km_err start_raft(struct km_replica *replica, struct km_error *error
 /* Who waits for this server's heartbeats or answers waits as long, so an operator wants to know. */
 static void note_late_tick(struct km_replica *replica)
 {
-    uint64_t now_us = km_replica_now_us(replica), gap_ms = (now_us - replica->ticked_us) / 1000;
+    uint64_t now_us = km_replica_now_us(replica);
+    uint64_t gap_ms = (now_us - replica->ticked_us) / 1000;
 
     if (replica->ticked_us != 0 && gap_ms > replica->conf.election_ms / 2)
-        km_log(KM_LOG_WARN, "raft: nothing was done for %llu ms: this machine is too busy, or was stopped",
+        km_log(KM_LOG_WARN,
+               "raft: nothing was done for %llu ms: this machine is too busy, or was stopped",
                (unsigned long long)gap_ms);
     replica->ticked_us = now_us;
 }
@@ -436,6 +470,7 @@ static void on_tick(void *arg)
 
     if (replica->phase == KM_CLOSING || replica->is_fatal)
         return;
+
     km_replica_update_clock(replica);
     km_claims_tick(replica);
     if (!replica->is_started) {
@@ -447,13 +482,17 @@ static void on_tick(void *arg)
         } else if (start_raft(replica, &error) != KM_OK) {
             km_replica_fatal(replica, error.reason);
         }
+
         return;
     }
+
     note_late_tick(replica);
     km_erasure_tick(replica);
     pace_snapshots(replica);
-    if (!km_disk_is_full()) /* else as if it were stopped: libraft would want to write a term or a vote */
+    if (!km_disk_is_full()) /* else as if it were stopped: libraft would want to write a term or a
+                               vote */
         km_io_tick(replica->io);
+
     km_replica_sync_lease(replica);
     km_lease_tick(&replica->lease, km_replica_now_us(replica));
     km_replica_pump(replica);
@@ -473,9 +512,10 @@ static void free_replica(struct km_replica *replica)
     free(replica);
 }
 
-enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world *world, struct km_disk *disk,
-                             struct km_link *link, struct km_store *store, void (*on_fatal)(void *arg, const char *why),
-                             void *arg, struct km_replica **ret, struct km_error *error)
+enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world *world,
+                             struct km_disk *disk, struct km_link *link, struct km_store *store,
+                             void (*on_fatal)(void *arg, const char *why), void *arg,
+                             struct km_replica **ret, struct km_error *error)
 {
     struct km_disk_state state;
     struct km_replica *replica = NULL;
@@ -485,6 +525,7 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world
     err = disk->ops->load(disk, &state, error);
     if (err != KM_OK)
         return err;
+
     err = km_io_check_state(&state, error);
     if (err != KM_OK)
         return err; /* what was loaded is lost: the server does not go on */
@@ -492,17 +533,20 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world
     replica = calloc(1, sizeof(*replica));
     if (!replica)
         return KM_ERR_NOMEM;
+
     pthread_mutex_init(&replica->lock, NULL);
     replica->conf = *conf;
     replica->conf.election_ms = conf->election_ms != 0 ? conf->election_ms : 300;
     replica->conf.heartbeat_ms = conf->heartbeat_ms != 0 ? conf->heartbeat_ms : 30;
-    replica->conf.snapshot_threshold = conf->snapshot_threshold != 0 ? conf->snapshot_threshold : 8192;
+    replica->conf.snapshot_threshold =
+        conf->snapshot_threshold != 0 ? conf->snapshot_threshold : 8192;
     replica->conf.snapshot_trailing = conf->snapshot_trailing != 0 ? conf->snapshot_trailing : 8192;
     replica->self_address = strdup(conf->self_address);
     replica->joining_peers = calloc(conf->n_peers + 1, sizeof(*replica->joining_peers));
     err = KM_ERR_NOMEM;
     if (!replica->self_address || !replica->joining_peers)
         goto out;
+
     for (size_t i = 0; i < conf->n_peers; i++)
         replica->joining_peers[i] = conf->peers[i];
     replica->conf.self_address = replica->self_address;
@@ -521,6 +565,7 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world
     STAILQ_INIT(&replica->inbox);
     do
         replica->epoch = world->random(world);
+
     while (replica->epoch == 0);
     replica->next_id = replica->epoch; /* an answer to an earlier life's question is none to ours */
     km_lease_init(&replica->lease, conf->id, replica->conf.election_ms,
@@ -532,11 +577,13 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world
 
     memcpy(replica->claims, state.claims, sizeof(replica->claims));
     replica->n_claims = state.n_claims;
-    replica->learned_index = km_io_configuration(&state, &replica->learned); /* who is asked before the start */
+    replica->learned_index =
+        km_io_configuration(&state, &replica->learned); /* who is asked before the start */
     km_keys_init(replica, &state);
     err = km_io_new(world, disk, &state, &io_events, replica, &replica->io);
     if (err != KM_OK)
         goto out;
+
     replica->fsm = (struct raft_fsm){.version = 2,
                                      .data = replica,
                                      .apply = fsm_apply,
@@ -544,8 +591,10 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world
                                      .restore = fsm_restore,
                                      .snapshot_finalize = fsm_snapshot_finalize};
     err = KM_ERR_NOMEM;
-    if (raft_init(&replica->raft, km_io_raft(replica->io), &replica->fsm, conf->id, conf->self_address) != 0)
+    if (raft_init(&replica->raft, km_io_raft(replica->io), &replica->fsm, conf->id,
+                  conf->self_address) != 0)
         goto out;
+
     replica->raft.data = replica;
     raft_set_election_timeout(&replica->raft, replica->conf.election_ms);
     raft_set_heartbeat_timeout(&replica->raft, replica->conf.heartbeat_ms);
@@ -562,9 +611,11 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world
     err = conf->skip_boot_wait ? start_raft(replica, error) : KM_OK;
     if (err != KM_OK)
         goto out;
+
     world->set_timer(world, replica->conf.heartbeat_ms, on_tick, replica);
     *ret = replica;
     return KM_OK;
+
 out:
     free_replica(replica);
     return err;
@@ -600,10 +651,12 @@ static void close_raft(struct km_replica *replica)
     replica->world->set_timer(replica->world, 0, NULL, NULL);
     replica->world->set_wake(replica->world, ignore_wake, NULL);
     take_inbox(replica);
+
     while ((request = STAILQ_FIRST(&replica->inbox))) {
         STAILQ_REMOVE_HEAD(&replica->inbox, link);
         free(request);
     }
+
     km_changes_fail(replica);
     km_reads_fail(replica);
     km_proposals_fail(replica);
@@ -619,15 +672,16 @@ static void on_transfer(struct raft_transfer *req)
     replica->is_transfer_out = false;
 }
 
-/* Handing over: what is in libraft is let through first, since it ignores a transfer to a server that is still
- * writing. */
+/* Handing over: what is in libraft is let through first, since it ignores a transfer to a server
+ * that is still writing. */
 static void run_phase(struct km_replica *replica)
 {
     uint64_t now_us = km_replica_now_us(replica);
 
     if (replica->phase == KM_RUNNING || replica->phase == KM_CLOSING)
         return;
-    if (replica->phase == KM_HANDING_OVER && replica->raft.state == RAFT_LEADER && now_us < replica->phase_end_us) {
+    if (replica->phase == KM_HANDING_OVER && replica->raft.state == RAFT_LEADER &&
+        now_us < replica->phase_end_us) {
         struct km_proposal *proposal;
         bool is_busy = replica->raft.last_applied < raft_last_index(&replica->raft);
 
@@ -635,12 +689,16 @@ static void run_phase(struct km_replica *replica)
         is_busy = is_busy || proposal->state == KM_PROPOSAL_SETTLING;
         if (is_busy)
             return;
+
         km_lease_drop(&replica->lease);
         replica->transfer.data = replica;
         replica->phase = KM_TRANSFERRING;
-        replica->is_transfer_out = raft_transfer(&replica->raft, &replica->transfer, 0, on_transfer) == 0;
+        replica->is_transfer_out =
+            raft_transfer(&replica->raft, &replica->transfer, 0, on_transfer) == 0;
     }
-    if (replica->phase == KM_TRANSFERRING && replica->is_transfer_out && now_us < replica->phase_end_us)
+
+    if (replica->phase == KM_TRANSFERRING && replica->is_transfer_out &&
+        now_us < replica->phase_end_us)
         return;
     close_raft(replica);
 }
@@ -656,6 +714,7 @@ void km_replica_stop(struct km_replica *replica, void (*cb)(void *arg), void *ar
         close_raft(replica);
         return;
     }
+
     replica->phase = KM_HANDING_OVER;
     replica->phase_end_us = km_replica_now_us(replica) + 2000 * (uint64_t)replica->conf.election_ms;
     km_replica_pump(replica);
@@ -669,6 +728,7 @@ bool km_replica_post(struct km_replica *replica, struct km_request *request)
     is_open = !replica->is_inbox_closed;
     if (is_open)
         STAILQ_INSERT_TAIL(&replica->inbox, request, link);
+
     pthread_mutex_unlock(&replica->lock);
     if (is_open)
         replica->world->wake(replica->world);

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The cluster's time of day. Every message carries its sender's clock, and all members exchange one at
- * least once a second. Each server takes the largest group of clocks that agree and uses its median.
- * Between groups of equal size, as with two servers, the one closest to the time in the log wins: that
- * is the clock that did not jump, and both sides choose the same.
+ * The cluster's time of day. Every message carries its sender's clock, and all members exchange one
+ * at least once a second. Each server takes the largest group of clocks that agree and uses its
+ * median. Between groups of equal size, as with two servers, the one closest to the time in the log
+ * wins: that is the clock that did not jump, and both sides choose the same.
  *
  * Clocks are kept as offsets from this machine's CLOCK_BOOTTIME, so a jump of the local time of day
- * affects no decision. Leases do not depend on any of this. The loop thread writes; any thread reads.
+ * affects no decision. Leases do not depend on any of this. The loop thread writes; any thread
+ * reads.
  */
 #include "server/raft/replica_private.h"
 
@@ -57,6 +58,7 @@ static uint64_t choose_time(uint64_t *clocks, size_t n, uint64_t log_ms)
         if (group.size > best.size || (group.size == best.size && is_closer))
             best = group;
     }
+
     return best.median_ms;
 }
 
@@ -70,7 +72,8 @@ static void judge_own_clock(struct km_replica *replica, uint64_t own_ms, uint64_
 
     if (is_wrong && !was_wrong)
         km_log(KM_LOG_ERROR,
-               "this server's clock is %" PRIu64 " s %s the cluster's; it serves no requests until the "
+               "this server's clock is %" PRIu64
+               " s %s the cluster's; it serves no requests until the "
                "system time is corrected",
                error_ms / 1000, own_ms > cluster_ms ? "ahead of" : "behind");
     if (was_wrong && !is_wrong)
@@ -89,9 +92,11 @@ void km_replica_update_clock(struct km_replica *replica)
         if (km_replica_has_heard(replica, &replica->peers[i], SAMPLE_AGE_MAX_US))
             clocks[n++] = boot_ms + replica->peers[i].clock_offset_ms;
 
-    /* A server that is cut off may still serve in a token's grace period. It keeps the last agreed time. */
+    /* A server that is cut off may still serve in a token's grace period. It keeps the last agreed
+     * time. */
     if (n > 1 || replica->raft.state == RAFT_LEADER || !replica->is_started)
-        atomic_store(&replica->clock_offset_ms, choose_time(clocks, n, km_store_time_ms(replica->store)) - boot_ms);
+        atomic_store(&replica->clock_offset_ms,
+                     choose_time(clocks, n, km_store_time_ms(replica->store)) - boot_ms);
 
     /* A tie is not decided until the log has been applied. */
     if (km_replica_was_fresh(replica, KM_GRACE_MAX_MS))
@@ -107,5 +112,6 @@ const char *km_replica_clock_fault(const struct km_replica *replica)
 {
     if (!atomic_load(&replica->is_clock_wrong))
         return NULL;
-    return "this server's clock differs from the cluster's by a minute or more; correct the system time";
+    return "this server's clock differs from the cluster's by a minute or more; correct the system "
+           "time";
 }

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Removes destroyed and replaced records from this server's disk. They survive in the last snapshot
- * and in the log up to km_store_obsolete_index, so erasure is a new snapshot that drops those entries,
- * followed by a scrub of the database. Each server does this by itself, whatever its role.
+ * and in the log up to km_store_obsolete_index, so erasure is a new snapshot that drops those
+ * entries, followed by a scrub of the database. Each server does this by itself, whatever its role.
  *
  * An index is noted at the end of one period and erased at the end of the next. The entries of the
- * last period thus stay, and a follower that lags a little needs no snapshot. After a start the age of
- * the entries is unknown, so they are erased as soon as the server has caught up. Loop thread.
+ * last period thus stay, and a follower that lags a little needs no snapshot. After a start the age
+ * of the entries is unknown, so they are erased as soon as the server has caught up. Loop thread.
  */
 #include "server/raft/replica_private.h"
 
@@ -31,6 +31,7 @@ static void advance_period(struct km_replica *replica)
         erasure->noted = obsolete;
         erasure->period_end_us = now_us;
     }
+
     if (now_us < erasure->period_end_us)
         return;
 
@@ -41,14 +42,16 @@ static void advance_period(struct km_replica *replica)
 
 bool km_erasure_needs_snapshot(const struct km_replica *replica)
 {
-    return replica->erasure.due > replica->erasure.compacted && replica->erasure.due > replica->erasure.compacting;
+    return replica->erasure.due > replica->erasure.compacted &&
+           replica->erasure.due > replica->erasure.compacting;
 }
 
 static void scrub_if_due(struct km_replica *replica)
 {
     struct km_erasure *erasure = &replica->erasure;
 
-    if (replica->phase == KM_CLOSING || erasure->scrubbed >= erasure->due || erasure->scrubbed >= erasure->compacted)
+    if (replica->phase == KM_CLOSING || erasure->scrubbed >= erasure->due ||
+        erasure->scrubbed >= erasure->compacted)
         return;
 
     erasure->scrubbed = erasure->compacted;
@@ -67,7 +70,8 @@ void km_erasure_tick(struct km_replica *replica)
 
     /* libraft takes no second snapshot at the same index, so an idle log needs another entry. */
     bool is_idle = replica->raft.last_applied == replica->raft.trail.snapshot.index;
-    if (km_erasure_needs_snapshot(replica) && is_idle && !erasure->is_tick_pending && km_replica_is_fresh(replica)) {
+    if (km_erasure_needs_snapshot(replica) && is_idle && !erasure->is_tick_pending &&
+        km_replica_is_fresh(replica)) {
         erasure->is_tick_pending = true;
         km_settle(replica, NULL, on_tick_applied, erasure);
     }

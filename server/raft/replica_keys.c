@@ -2,15 +2,16 @@
  *
  * Keeps the link, the store's server records and the Raft configuration in agreement.
  *
- * Every server passes the history, the bindings and the revocations to its link. The leader records the
- * keys that members have proved, and revokes those of servers that have left the committed configuration.
- * It works from the state alone, so the next leader completes whatever was interrupted. Loop thread.
+ * Every server passes the history, the bindings and the revocations to its link. The leader records
+ * the keys that members have proved, and revokes those of servers that have left the committed
+ * configuration. It works from the state alone, so the next leader completes whatever was
+ * interrupted. Loop thread.
  */
 #include "server/raft/replica_private.h"
 
 #include "common/wire/revocation.h"
-#include "server/util/bytes.h"
 #include "server/raft/io_private.h"
+#include "server/util/bytes.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -46,7 +47,8 @@ void km_keys_tls_key(struct km_replica *replica, uint64_t id, uint8_t ret[KM_TLS
     const Kml__ServerRecord *record = km_server_record(replica->keys.cluster, id);
     struct km_link_keys keys = {0};
 
-    if (!get_keys(replica, id, &keys) && km_keys_member_key(replica, id) && record->tls_keys.len >= KM_TLS_KEY_LEN)
+    if (!get_keys(replica, id, &keys) && km_keys_member_key(replica, id) &&
+        record->tls_keys.len >= KM_TLS_KEY_LEN)
         memcpy(keys.tls_key, record->tls_keys.data, KM_TLS_KEY_LEN);
     memcpy(ret, keys.tls_key, KM_TLS_KEY_LEN);
 }
@@ -78,7 +80,8 @@ static void install(struct km_replica *replica, Kml__ClusterState *cluster)
     if (cluster->origin.len == KM_HISTORY_LEN)
         memcpy(history.origin, cluster->origin.data, KM_HISTORY_LEN);
     else if (replica->keys.preview_index > 0 || cluster->history.len > 0)
-        memset(history.origin, 0xff, KM_HISTORY_LEN); /* never restored, and not an empty server that joins */
+        memset(history.origin, 0xff,
+               KM_HISTORY_LEN); /* never restored, and not an empty server that joins */
 
     struct km_reader id = {history.id, KM_HISTORY_LEN, false};
     atomic_store(&replica->keys.history_tag, km_get_uint(&id, 8));
@@ -95,7 +98,8 @@ void km_keys_init(struct km_replica *replica, const struct km_disk_state *state)
     size_t n = 0;
 
     if (state->snapshot) {
-        snapshot = (ProtobufCBinaryData){state->snapshot->bufs[0].len, state->snapshot->bufs[0].base};
+        snapshot =
+            (ProtobufCBinaryData){state->snapshot->bufs[0].len, state->snapshot->bufs[0].base};
         index = state->snapshot->index;
     }
 
@@ -104,6 +108,7 @@ void km_keys_init(struct km_replica *replica, const struct km_disk_state *state)
 
         if (state->start_index + i <= index)
             continue;
+
         index = state->start_index + i;
         if (entry->type == RAFT_COMMAND)
             commands[n++] = (ProtobufCBinaryData){entry->buf.len, entry->buf.base};
@@ -132,9 +137,12 @@ void km_keys_refresh(struct km_replica *replica)
     km_replica_link_members(replica);
 
     const uint8_t *bound = km_keys_member_key(replica, replica->conf.id);
-    if (bound && get_keys(replica, replica->conf.id, &own) && memcmp(bound, own.member_key, KM_MEMBER_KEY_LEN) != 0)
-        km_replica_fatal(replica, "raft/member.key is not the key that this server's id is bound to; use `keymoot "
-                                  "cluster replace`, or `keymoot recover` if this is the only server");
+    if (bound && get_keys(replica, replica->conf.id, &own) &&
+        memcmp(bound, own.member_key, KM_MEMBER_KEY_LEN) != 0)
+        km_replica_fatal(
+            replica,
+            "raft/member.key is not the key that this server's id is bound to; use `keymoot "
+            "cluster replace`, or `keymoot recover` if this is the only server");
 }
 
 /* --- the leader --- */
@@ -144,7 +152,8 @@ static void on_recorded(void *arg, enum km_err err, uint64_t index, const Kml__R
     struct km_replica *replica = arg;
 
     (void)index;
-    replica->keys.next_check_us = !err && result->rv == 0 ? 0 : km_replica_now_us(replica) + RETRY_US;
+    replica->keys.next_check_us =
+        !err && result->rv == 0 ? 0 : km_replica_now_us(replica) + RETRY_US;
 }
 
 /* Each of the next functions returns true if it has submitted a command. */
@@ -178,10 +187,12 @@ static bool bind_if_changed(struct km_replica *replica, const struct raft_server
     if (get_keys(replica, server->id, &keys)) {
         body.member_key = (ProtobufCBinaryData){KM_MEMBER_KEY_LEN, keys.member_key};
         body.tls_key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, keys.tls_key};
-        is_current =
-            is_current && record->member_key.len > 0 && starts_with(record->tls_keys, keys.tls_key, KM_TLS_KEY_LEN);
+        is_current = is_current && record->member_key.len > 0 &&
+                     starts_with(record->tls_keys, keys.tls_key, KM_TLS_KEY_LEN);
     }
-    if (is_current || (record && record->is_removed) || km_member_unpack(server->address, &member) != KM_OK)
+
+    if (is_current || (record && record->is_removed) ||
+        km_member_unpack(server->address, &member) != KM_OK)
         return false;
 
     body.id = server->id;
@@ -202,15 +213,18 @@ static bool submit_next(struct km_replica *replica)
         km_proposals_begin_history(replica, on_recorded);
         return true;
     }
+
     if (!replica->link->ops->get_keys || replica->raft.configuration_uncommitted_index != 0)
         return false;
 
     for (size_t i = 0; i < cluster->n_servers; i++)
         if (revoke_if_gone(replica, cluster->servers[i]))
             return true;
+
     for (unsigned i = 0; i < configuration->n; i++)
         if (bind_if_changed(replica, &configuration->servers[i]))
             return true;
+
     return false;
 }
 
@@ -218,7 +232,8 @@ void km_keys_run(struct km_replica *replica)
 {
     uint64_t now_us = km_replica_now_us(replica);
 
-    if (!km_replica_is_leader(replica) || replica->phase != KM_RUNNING || now_us < replica->keys.next_check_us)
+    if (!km_replica_is_leader(replica) || replica->phase != KM_RUNNING ||
+        now_us < replica->keys.next_check_us)
         return;
 
     replica->keys.next_check_us = UINT64_MAX; /* until on_recorded */

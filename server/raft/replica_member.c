@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Membership: add (spare, then standby, then voter), promote, demote and remove, at the leader or forwarded to it, one
- * at a time. Each step is begun from what the configuration says now, so that an add that was cut short is taken up
- * where it stopped. Loop thread, but for post.
+ * Membership: add (spare, then standby, then voter), promote, demote and remove, at the leader or
+ * forwarded to it, one at a time. Each step is begun from what the configuration says now, so that
+ * an add that was cut short is taken up where it stopped. Loop thread, but for post.
  */
 #include "server/raft/replica_private.h"
 
@@ -27,6 +27,7 @@ static void finish(struct km_member_change *c, enum km_err err)
     } else {
         c->cb(c->arg, err, 0, NULL);
     }
+
     free(c->wait);
     free(c);
 }
@@ -39,6 +40,7 @@ void km_changes_add(struct km_replica *replica, struct km_member_change *c)
     c->stage = KM_STAGE_WAITING;
     if (c->deadline_us == 0)
         c->deadline_us = km_replica_now_us(replica) + CHANGE_MS * 1000;
+
     TAILQ_INSERT_TAIL(&replica->changes, c, link);
     if (!is_first)
         finish(c, KM_ERR_BUSY);
@@ -53,6 +55,7 @@ static const struct raft_server *find(const struct km_replica *replica, uint64_t
     for (unsigned i = 0; i < configuration->n; i++)
         if (configuration->servers[i].id == id)
             return &configuration->servers[i];
+
     return NULL;
 }
 
@@ -65,6 +68,7 @@ static bool is_name_taken(const struct km_replica *replica, const char *packed)
     for (unsigned i = 0; i < configuration->n; i++)
         if (strncmp(configuration->servers[i].address, packed, len) == 0)
             return true;
+
     return false;
 }
 
@@ -87,13 +91,15 @@ static void on_changed(struct raft_change *req, int status)
             peer->farewell_until_us = now_us + KM_REPLICA_FAREWELL_MS * 1000;
             peer->farewell_index = replica->raft.configuration_committed_index;
         }
+
         c->wait = malloc(sizeof(*c->wait));
         if (!c->wait) {
             finish(c, KM_ERR_UNDECIDED);
             return;
         }
-        km_lease_wait_init(&replica->lease, replica->raft.configuration_committed_index, now_us, 0 /* grace */,
-                           c->wait);
+
+        km_lease_wait_init(&replica->lease, replica->raft.configuration_committed_index, now_us,
+                           0 /* grace */, c->wait);
         c->stage = KM_STAGE_SETTLING;
     }
 }
@@ -108,13 +114,15 @@ static bool has_other_voter(const struct km_replica *replica)
     const struct raft_configuration *configuration = &replica->raft.configuration;
 
     for (unsigned i = 0; i < configuration->n; i++)
-        if (configuration->servers[i].role == RAFT_VOTER && configuration->servers[i].id != replica->conf.id)
+        if (configuration->servers[i].role == RAFT_VOTER &&
+            configuration->servers[i].id != replica->conf.id)
             return true;
+
     return false;
 }
 
-/* This server leads and is to be removed: the next leader does that. A handover that fails ends in a new term all the
- * same, since the lease is gone for the rest of this one. */
+/* This server leads and is to be removed: the next leader does that. A handover that fails ends in
+ * a new term all the same, since the lease is gone for the rest of this one. */
 static void leave(struct km_member_change *c, uint64_t now_us)
 {
     struct km_replica *replica = c->replica;
@@ -129,6 +137,7 @@ static void leave(struct km_member_change *c, uint64_t now_us)
     if (replica->leaving_term != raft->current_term) {
         if (raft->transfer)
             return;
+
         km_lease_drop(&replica->lease);
         replica->leaving.data = replica;
         replica->leaving_term = raft->current_term;
@@ -164,11 +173,14 @@ static void step(struct km_member_change *c, uint64_t now_us)
         c->retry_us = now_us + RETRY_US;
         return;
     }
-    if ((c->operation == KM_MEMBER_REMOVE || c->operation == KM_MEMBER_DEMOTE) && c->id == replica->conf.id && server &&
-        !KM_PLANTED(KM_REPLICA_PLANT_BUG_P)) {
-        leave(c, now_us); /* one that was forwarded is answered NOT_LEADER then, and asked of the next leader */
+
+    if ((c->operation == KM_MEMBER_REMOVE || c->operation == KM_MEMBER_DEMOTE) &&
+        c->id == replica->conf.id && server && !KM_PLANTED(KM_REPLICA_PLANT_BUG_P)) {
+        leave(c, now_us); /* one that was forwarded is answered NOT_LEADER then, and asked of the
+                             next leader */
         return;
     }
+
     c->change.data = c;
     c->term = raft->current_term;
     if (c->operation == KM_MEMBER_REMOVE) {
@@ -176,6 +188,7 @@ static void step(struct km_member_change *c, uint64_t now_us)
             finish(c, KM_ERR_NOT_FOUND);
             return;
         }
+
         rv = raft_remove(raft, &c->change, c->id, on_changed);
     } else if (!server && !does_add(c->operation)) {
         finish(c, KM_ERR_NOT_FOUND);
@@ -188,22 +201,27 @@ static void step(struct km_member_change *c, uint64_t now_us)
             finish(c, is_name_taken(replica, c->address) ? KM_ERR_EXISTS : KM_ERR_BUSY);
             return;
         }
+
         rv = raft_add(raft, &c->change, c->id, c->address, on_changed);
-    } else if (does_add(c->operation) && (server->role == RAFT_VOTER || strcmp(server->address, c->address) != 0)) {
+    } else if (does_add(c->operation) &&
+               (server->role == RAFT_VOTER || strcmp(server->address, c->address) != 0)) {
         finish(c, is_begun && strcmp(server->address, c->address) == 0 ? KM_OK : KM_ERR_EXISTS);
         return;
     } else if (server->role == role_after(c->operation)) {
         finish(c, KM_OK);
         return;
     } else {
-        rv = raft_assign(raft, &c->change, c->id, server->role == RAFT_SPARE ? RAFT_STANDBY : role_after(c->operation),
+        rv = raft_assign(raft, &c->change, c->id,
+                         server->role == RAFT_SPARE ? RAFT_STANDBY : role_after(c->operation),
                          on_changed);
     }
+
     if (rv == 0) {
         c->stage = KM_STAGE_CHANGING;
         replica->is_changing = true;
         return;
     }
+
     if (raft->legacy.change == &c->change) /* raft_assign leaves it there when it fails late */
         raft->legacy.change = NULL;
     if (rv == RAFT_DUPLICATEID || rv == RAFT_DUPLICATEADDRESS)
@@ -221,27 +239,34 @@ void km_changes_on_ask(struct km_replica *replica, uint64_t from, const struct k
     struct km_member member;
 
     refusal.err = KM_ERR_NOT_LEADER;
-    if (replica->raft.state != RAFT_LEADER || replica->phase != KM_RUNNING || !km_replica_is_member(replica, from))
+    if (replica->raft.state != RAFT_LEADER || replica->phase != KM_RUNNING ||
+        !km_replica_is_member(replica, from))
         goto refuse;
+
     refusal.err = KM_ERR_ARG;
-    if (note->code < KM_MEMBER_ADD || note->code > KM_MEMBER_DEMOTE || note->len >= KM_MEMBER_PACKED_MAX ||
-        note->index == 0)
+    if (note->code < KM_MEMBER_ADD || note->code > KM_MEMBER_DEMOTE ||
+        note->len >= KM_MEMBER_PACKED_MAX || note->index == 0)
         goto refuse;
+
     c = calloc(1, sizeof(*c));
     refusal.err = KM_ERR_NOMEM;
     if (!c)
         goto refuse;
+
     memcpy(c->address, note->bytes, note->len);
     refusal.err = KM_ERR_ARG;
     if (does_add((enum km_member_operation)note->code) &&
-        (km_member_unpack(c->address, &member) != KM_OK || km_member_pack(&member, c->address) != KM_OK))
+        (km_member_unpack(c->address, &member) != KM_OK ||
+         km_member_pack(&member, c->address) != KM_OK))
         goto refuse;
+
     c->operation = (enum km_member_operation)note->code;
     c->id = note->index;
     c->asker = from;
     c->asker_id = note->id;
     km_changes_add(replica, c);
     return;
+
 refuse:
     free(c);
     km_replica_note(replica, from, KM_PEER_MEMBER_ANSWER, &refusal);
@@ -257,9 +282,11 @@ static void say_goodbye(struct km_replica *replica, uint64_t now_us)
             continue;
         if (now_us >= peer->farewell_until_us) {
             peer->farewell_until_us = 0;
-            km_replica_link_members(replica); /* moves the peers: the others have their turn at the next look */
+            km_replica_link_members(
+                replica); /* moves the peers: the others have their turn at the next look */
             return;
         }
+
         km_replica_note(replica, peer->id, KM_PEER_GOODBYE, &note);
     }
 }
@@ -282,7 +309,8 @@ static void forward(struct km_member_change *c, uint64_t leader)
     km_replica_note(replica, leader, KM_PEER_MEMBER, &note);
 }
 
-void km_changes_on_answer(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
+void km_changes_on_answer(struct km_replica *replica, uint64_t from,
+                          const struct km_peer_note *note)
 {
     struct km_member_change *c = TAILQ_FIRST(&replica->changes);
 
@@ -294,6 +322,7 @@ void km_changes_on_answer(struct km_replica *replica, uint64_t from, const struc
         c->retry_us = km_replica_now_us(replica) + RETRY_US;
         return;
     }
+
     finish(c, note->err);
 }
 
@@ -302,12 +331,14 @@ void km_changes_on_answer(struct km_replica *replica, uint64_t from, const struc
 void km_changes_run(struct km_replica *replica)
 {
     struct km_member_change *c = TAILQ_FIRST(&replica->changes);
-    uint64_t now_us = km_replica_now_us(replica), leader = km_replica_leader(replica);
+    uint64_t now_us = km_replica_now_us(replica);
+    uint64_t leader = km_replica_leader(replica);
     bool is_leader = replica->raft.state == RAFT_LEADER;
 
     say_goodbye(replica, now_us);
     if (!c)
         return;
+
     switch (c->stage) {
     case KM_STAGE_WAITING:
         if (now_us >= c->deadline_us)
@@ -316,7 +347,8 @@ void km_changes_run(struct km_replica *replica)
             finish(c, KM_ERR_UNDECIDED);
         else if (now_us < c->retry_us || replica->phase != KM_RUNNING)
             break;
-        else if (is_leader && (km_replica_is_ready(replica) || replica->leaving_term == replica->raft.current_term))
+        else if (is_leader && (km_replica_is_ready(replica) ||
+                               replica->leaving_term == replica->raft.current_term))
             step(c, now_us);
         else if (leader != 0 && leader != replica->conf.id && c->asker == 0)
             forward(c, leader);
@@ -324,7 +356,8 @@ void km_changes_run(struct km_replica *replica)
             finish(c, KM_ERR_NOT_LEADER);
         break;
     case KM_STAGE_FORWARDED:
-        if (now_us >= c->deadline_us || leader != c->leader || replica->raft.current_term != c->term)
+        if (now_us >= c->deadline_us || leader != c->leader ||
+            replica->raft.current_term != c->term)
             finish(c, KM_ERR_UNDECIDED);
         break;
     case KM_STAGE_CHANGING:
@@ -344,8 +377,8 @@ void km_changes_fail(struct km_replica *replica)
         finish(c, c->stage == KM_STAGE_WAITING && c->term == 0 ? KM_ERR_CLOSED : KM_ERR_UNDECIDED);
 }
 
-void km_member_change(struct km_replica *replica, enum km_member_operation operation, uint64_t id, const char *address,
-                      unsigned deadline_ms, km_propose_cb cb, void *arg)
+void km_member_change(struct km_replica *replica, enum km_member_operation operation, uint64_t id,
+                      const char *address, unsigned deadline_ms, km_propose_cb cb, void *arg)
 {
     struct km_request *request = calloc(1, sizeof(*request));
     struct km_member_change *c = calloc(1, sizeof(*c));
@@ -356,6 +389,7 @@ void km_member_change(struct km_replica *replica, enum km_member_operation opera
         cb(arg, KM_ERR_NOMEM, 0, NULL);
         return;
     }
+
     c->operation = operation;
     c->id = id;
     snprintf(c->address, sizeof(c->address), "%s", address);
@@ -365,18 +399,20 @@ void km_member_change(struct km_replica *replica, enum km_member_operation opera
     request->change = c;
     if (km_replica_post(replica, request))
         return;
+
     free(request);
     free(c);
     cb(arg, KM_ERR_CLOSED, 0, NULL);
 }
 
-void km_member_add(struct km_replica *replica, uint64_t id, const char *address, unsigned deadline_ms, km_propose_cb cb,
-                   void *arg)
+void km_member_add(struct km_replica *replica, uint64_t id, const char *address,
+                   unsigned deadline_ms, km_propose_cb cb, void *arg)
 {
     km_member_change(replica, KM_MEMBER_ADD, id, address, deadline_ms, cb, arg);
 }
 
-void km_member_remove(struct km_replica *replica, uint64_t id, unsigned deadline_ms, km_propose_cb cb, void *arg)
+void km_member_remove(struct km_replica *replica, uint64_t id, unsigned deadline_ms,
+                      km_propose_cb cb, void *arg)
 {
     km_member_change(replica, KM_MEMBER_REMOVE, id, "", deadline_ms, cb, arg);
 }

@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The replica and the other servers: who they are, what arrives from them, what the head of each message says. A
- * message is believed only if version and election settings are this server's and it is newer than all before it. Loop
- * thread.
+ * The replica and the other servers: who they are, what arrives from them, what the head of each
+ * message says. A message is believed only if version and election settings are this server's and
+ * it is newer than all before it. Loop thread.
  */
 #include "server/raft/replica_private.h"
 
 #include "common/util/identity.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
-#include "server/raft/codec.h"
 #include "server/disk/disk_full.h"
+#include "server/raft/codec.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -49,9 +49,11 @@ enum km_err km_member_unpack(const char *packed, struct km_member *ret)
 
         if (len == 0 || len >= sizes[i] || (packed[len] == ';') != (i < 3))
             return KM_ERR_ARG;
+
         memcpy(parts[i], packed, len);
         packed += len + 1;
     }
+
     if (!has_valid_syntax(&member))
         return KM_ERR_ARG;
 
@@ -68,6 +70,7 @@ struct km_replica_peer *km_replica_peer(struct km_replica *replica, uint64_t id,
             return &replica->peers[i];
     if (!may_add || replica->n_peers == KM_REPLICA_PEERS_MAX)
         return NULL;
+
     peer = &replica->peers[replica->n_peers++];
     memset(peer, 0, sizeof(*peer));
     peer->id = id;
@@ -87,16 +90,18 @@ bool km_replica_is_member(const struct km_replica *replica, uint64_t id)
     const struct raft *raft = &replica->raft;
 
     return configuration_has(&raft->configuration, id) &&
-           (raft->configuration_uncommitted_index == 0 || configuration_has(&raft->configuration_committed, id));
+           (raft->configuration_uncommitted_index == 0 ||
+            configuration_has(&raft->configuration_committed, id));
 }
 
-/* Another server's word about the members only serves to find the leader. Its index proves nothing. */
+/* Another server's word about the members only serves to find the leader. Its index proves nothing.
+ */
 static bool is_learned_obsolete(const struct km_replica *replica)
 {
     if (replica->learned_index == 0)
         return false;
-    return replica->raft.configuration_committed_index >= replica->learned_index || km_replica_is_fresh(replica) ||
-           km_keys_is_removed(replica, replica->learned_from);
+    return replica->raft.configuration_committed_index >= replica->learned_index ||
+           km_replica_is_fresh(replica) || km_keys_is_removed(replica, replica->learned_from);
 }
 
 static void name_peers(struct km_replica *replica, const struct raft_configuration *configuration)
@@ -108,11 +113,14 @@ static void name_peers(struct km_replica *replica, const struct raft_configurati
 
         if (!peer)
             continue;
-        /* Its predecessor at this very place is not called any more: two links to one server would push each other
-         * out. */
+
+        /* Its predecessor at this very place is not called any more: two links to one server would
+         * push each other out. */
         for (size_t j = 0; j < replica->n_peers; j++)
-            if (strcmp(replica->peers[j].address, server->address) == 0 && replica->peers[j].id != server->id)
+            if (strcmp(replica->peers[j].address, server->address) == 0 &&
+                replica->peers[j].id != server->id)
                 replica->peers[j].address[0] = 0;
+
         snprintf(peer->address, sizeof(peer->address), "%s", server->address);
         peer->farewell_until_us = 0;
     }
@@ -123,9 +131,12 @@ void km_replica_link_members(struct km_replica *replica)
     const struct raft_configuration *configuration = &replica->raft.configuration;
     struct km_member members[KM_REPLICA_PEERS_MAX];
     struct km_link_member linked[KM_REPLICA_PEERS_MAX];
-    uint64_t ids[KM_LEASE_MEMBERS_MAX], now_us = km_replica_now_us(replica);
-    bool is_voter[KM_LEASE_MEMBERS_MAX], is_member = configuration_has(configuration, replica->conf.id);
-    size_t n = 0, kept = 0;
+    uint64_t ids[KM_LEASE_MEMBERS_MAX];
+    uint64_t now_us = km_replica_now_us(replica);
+    bool is_voter[KM_LEASE_MEMBERS_MAX],
+        is_member = configuration_has(configuration, replica->conf.id);
+    size_t n = 0;
+    size_t kept = 0;
 
     if (is_learned_obsolete(replica)) {
         raft_configuration_close(&replica->learned);
@@ -137,16 +148,20 @@ void km_replica_link_members(struct km_replica *replica)
         ids[n] = configuration->servers[i].id;
         is_voter[n++] = configuration->servers[i].role == RAFT_VOTER;
     }
+
     km_lease_set_members(&replica->lease, ids, is_voter, n, now_us);
 
-    /* Those of the last committed configuration too: a change that was never committed must not shut its members
-     * out. */
+    /* Those of the last committed configuration too: a change that was never committed must not
+     * shut its members out. */
     n = 0;
     if (!KM_PLANTED(KM_REPLICA_PLANT_SHUT_OUT))
         name_peers(replica, &replica->raft.configuration_committed);
+
     name_peers(replica, &replica->learned);
     name_peers(replica, configuration);
-    /* Those who are gone stay for their farewell; a server that is not a member yet keeps those it was told of. */
+
+    /* Those who are gone stay for their farewell; a server that is not a member yet keeps those it
+     * was told of. */
     for (size_t i = 0; i < replica->n_peers; i++)
         if (configuration_has(configuration, replica->peers[i].id) ||
             configuration_has(&replica->learned, replica->peers[i].id) ||
@@ -154,22 +169,28 @@ void km_replica_link_members(struct km_replica *replica)
             (configuration_has(&replica->raft.configuration_committed, replica->peers[i].id) &&
              !KM_PLANTED(KM_REPLICA_PLANT_SHUT_OUT)))
             replica->peers[kept++] = replica->peers[i];
+
     replica->n_peers = kept;
 
     for (size_t i = 0; i < replica->conf.n_peers && !is_member && n < KM_REPLICA_PEERS_MAX; i++)
         if (replica->conf.peers[i].id != replica->conf.id &&
             !configuration_has(configuration, replica->conf.peers[i].id)) {
             members[n] = replica->conf.peers[i];
-            linked[n] = (struct km_link_member){members[n].id, members[n].name, members[n].peer_address,
-                                                km_keys_member_key(replica, members[n].id)};
+            linked[n] =
+                (struct km_link_member){members[n].id, members[n].name, members[n].peer_address,
+                                        km_keys_member_key(replica, members[n].id)};
             n++;
         }
+
     for (size_t i = 0; i < replica->n_peers && n < KM_REPLICA_PEERS_MAX; i++)
-        if (replica->peers[i].address[0] != 0 && km_member_unpack(replica->peers[i].address, &members[n]) == KM_OK) {
-            linked[n] = (struct km_link_member){replica->peers[i].id, members[n].name, members[n].peer_address,
+        if (replica->peers[i].address[0] != 0 &&
+            km_member_unpack(replica->peers[i].address, &members[n]) == KM_OK) {
+            linked[n] = (struct km_link_member){replica->peers[i].id, members[n].name,
+                                                members[n].peer_address,
                                                 km_keys_member_key(replica, replica->peers[i].id)};
             n++;
         }
+
     if (n > 0 || configuration->n > 0)
         replica->link->ops->set_members(replica->link, linked, n);
 }
@@ -182,8 +203,9 @@ void km_replica_check_removed(struct km_replica *replica)
         km_replica_link_members(replica);
     if (raft->configuration_committed_index == 0 || raft->configuration_uncommitted_index != 0)
         return;
-    /* Absent from a committed configuration after it was in one. Before that, a joining server reads of times without
-     * it. */
+
+    /* Absent from a committed configuration after it was in one. Before that, a joining server
+     * reads of times without it. */
     if (configuration_has(&raft->configuration, replica->conf.id))
         replica->was_member = true;
     else if (replica->was_member && replica->phase == KM_RUNNING && TAILQ_EMPTY(&replica->changes))
@@ -192,18 +214,20 @@ void km_replica_check_removed(struct km_replica *replica)
 
 /* --- sending --- */
 
-/* If libraft follows the sender of the message it was just given, that message renewed its election timer. */
+/* If libraft follows the sender of the message it was just given, that message renewed its election
+ * timer. */
 static void note_accepted(struct km_replica *replica)
 {
     const struct raft *raft = &replica->raft;
 
-    if (replica->incoming.is_set && raft->state == RAFT_FOLLOWER && raft->current_term == replica->incoming.term &&
+    if (replica->incoming.is_set && raft->state == RAFT_FOLLOWER &&
+        raft->current_term == replica->incoming.term &&
         raft->follower_state.current_leader.id == replica->incoming.id)
         km_lease_accept(&replica->lease, replica->incoming.term, replica->incoming.stamp_us);
 }
 
-void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind kind, uint8_t *data, size_t len,
-                     raft_term ack_term)
+void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind kind, uint8_t *data,
+                     size_t len, raft_term ack_term)
 {
     struct km_replica_peer *peer = km_replica_peer(replica, id, true);
     uint64_t now_us = km_replica_now_us(replica);
@@ -226,25 +250,30 @@ void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind 
     } else if (peer && kind == KM_PEER_RAFT) {
         km_claims_say(replica, id);
     }
+
     if (!peer || !data) {
         free(data);
         return;
     }
+
     head.sequence = ++replica->sequence;
     km_replica_sync_lease(replica); /* before a vote can leave */
     if (ack_term != 0 && ack_term == head.term) {
         note_accepted(replica);
         head.echo_us = km_lease_echo(&replica->lease, ack_term);
     }
+
     if (km_lease_grant(&replica->lease, id, now_us, &head.grant_echo_us, &head.grant_us)) {
         head.grant_commit = replica->raft.commit_index;
         head.grant_epoch = km_peer_order_epoch(&peer->order);
     }
+
     km_peer_head_encode(&head, data);
     replica->link->ops->send(replica->link, id, data, len);
 }
 
-void km_replica_note(struct km_replica *replica, uint64_t id, enum km_peer_kind kind, const struct km_peer_note *note)
+void km_replica_note(struct km_replica *replica, uint64_t id, enum km_peer_kind kind,
+                     const struct km_peer_note *note)
 {
     size_t len = 0;
     uint8_t *data = km_peer_note_encode(note, &len);
@@ -261,8 +290,10 @@ static void complain(struct km_replica *replica, struct km_replica_peer *peer, c
 
     if (peer->complained_us != 0 && now_us < peer->complained_us + COMPLAIN_PAUSE_US)
         return;
+
     peer->complained_us = now_us;
-    km_log(KM_LOG_WARN, "raft: message of server %llu refused: %s", (unsigned long long)peer->id, what);
+    km_log(KM_LOG_WARN, "raft: message of server %llu refused: %s", (unsigned long long)peer->id,
+           what);
 }
 
 void km_replica_before(void *arg, raft_term term)
@@ -275,26 +306,31 @@ void km_replica_before(void *arg, raft_term term)
 
 static void on_goodbye(struct km_replica *replica, const struct km_peer_note *note)
 {
-    bool is_for_us = note->id == replica->conf.id ||
-                     note->id == 0; /* 0: from the first release. Our predecessor had our name and address */
+    bool is_for_us =
+        note->id == replica->conf.id ||
+        note->id == 0; /* 0: from the first release. Our predecessor had our name and address */
 
     if (is_for_us && note->index > replica->raft.configuration_committed_index)
         km_replica_fatal(replica, "this server was removed from the cluster");
 }
 
-/* A server that was away while members were replaced does not let the new ones in, and may never hear the leader. So
- * whoever sees that it knows less sends what it knows; that changes nothing but who is let in. */
+/* A server that was away while members were replaced does not let the new ones in, and may never
+ * hear the leader. So whoever sees that it knows less sends what it knows; that changes nothing but
+ * who is let in. */
 static void tell_members(struct km_replica *replica, struct km_replica_peer *peer, uint64_t now_us)
 {
     struct km_peer_note note = {.index = replica->raft.configuration_committed_index};
     struct raft_buffer buf;
 
-    if ((peer->told_us != 0 && now_us < peer->told_us + 1000 * (uint64_t)replica->conf.election_ms) ||
+    if ((peer->told_us != 0 &&
+         now_us < peer->told_us + 1000 * (uint64_t)replica->conf.election_ms) ||
         replica->raft.configuration_committed.n == 0 || KM_PLANTED(KM_REPLICA_PLANT_NO_GOSSIP))
         return;
+
     peer->told_us = now_us;
     if (raft_configuration_encode(&replica->raft.configuration_committed, &buf) != 0)
         return;
+
     note.bytes = buf.base;
     note.len = buf.len;
     km_replica_note(replica, peer->id, KM_PEER_MEMBERS, &note);
@@ -306,9 +342,12 @@ static void on_members(struct km_replica *replica, uint64_t from, const struct k
     struct raft_buffer buf = {(void *)(uintptr_t)note->bytes, note->len};
     struct raft_configuration learned;
 
-    if (note->index <= replica->raft.configuration_committed_index || note->index <= replica->learned_index ||
-        km_codec_check_configuration(note->bytes, note->len) != KM_OK || raft_configuration_decode(&buf, &learned) != 0)
+    if (note->index <= replica->raft.configuration_committed_index ||
+        note->index <= replica->learned_index ||
+        km_codec_check_configuration(note->bytes, note->len) != KM_OK ||
+        raft_configuration_decode(&buf, &learned) != 0)
         return;
+
     raft_configuration_close(&replica->learned);
     replica->learned = learned;
     replica->learned_index = note->index;
@@ -316,20 +355,26 @@ static void on_members(struct km_replica *replica, uint64_t from, const struct k
     km_replica_link_members(replica);
 }
 
-static void on_piece_answer(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
+static void on_piece_answer(struct km_replica *replica, uint64_t from,
+                            const struct km_peer_note *note)
 {
     km_io_on_piece_answer(replica->io, from, note);
 }
 
-static void on_note(struct km_replica *replica, struct km_replica_peer *peer, enum km_peer_kind kind,
-                    const uint8_t *body, size_t len)
+static void on_note(struct km_replica *replica, struct km_replica_peer *peer,
+                    enum km_peer_kind kind, const uint8_t *body, size_t len)
 {
     static void (*const handlers[])(struct km_replica *, uint64_t, const struct km_peer_note *) = {
-        [KM_PEER_READ_ASK] = km_reads_on_ask,         [KM_PEER_READ_ANSWER] = km_reads_on_answer,
-        [KM_PEER_PROPOSE] = km_proposals_on_ask,      [KM_PEER_PROPOSE_ANSWER] = km_proposals_on_answer,
-        [KM_PEER_MEMBER] = km_changes_on_ask,         [KM_PEER_MEMBER_ANSWER] = km_changes_on_answer,
-        [KM_PEER_CONFIRM] = km_reads_on_confirm,      [KM_PEER_CONFIRMED] = km_reads_on_confirmed,
-        [KM_PEER_PIECE_ANSWER] = on_piece_answer,     [KM_PEER_CLAIM] = km_claims_on_claim,
+        [KM_PEER_READ_ASK] = km_reads_on_ask,
+        [KM_PEER_READ_ANSWER] = km_reads_on_answer,
+        [KM_PEER_PROPOSE] = km_proposals_on_ask,
+        [KM_PEER_PROPOSE_ANSWER] = km_proposals_on_answer,
+        [KM_PEER_MEMBER] = km_changes_on_ask,
+        [KM_PEER_MEMBER_ANSWER] = km_changes_on_answer,
+        [KM_PEER_CONFIRM] = km_reads_on_confirm,
+        [KM_PEER_CONFIRMED] = km_reads_on_confirmed,
+        [KM_PEER_PIECE_ANSWER] = on_piece_answer,
+        [KM_PEER_CLAIM] = km_claims_on_claim,
         [KM_PEER_CLAIM_ANSWER] = km_claims_on_answer,
     };
     struct km_peer_note note;
@@ -345,16 +390,19 @@ static void on_note(struct km_replica *replica, struct km_replica_peer *peer, en
 }
 
 /* A raft message, or a piece of one. */
-static enum km_err hand_to_raft(struct km_replica *replica, struct km_replica_peer *peer, enum km_peer_kind kind,
-                                const uint8_t *body, size_t len)
+static enum km_err hand_to_raft(struct km_replica *replica, struct km_replica_peer *peer,
+                                enum km_peer_kind kind, const uint8_t *body, size_t len)
 {
     struct km_peer_note piece;
     enum km_err err;
 
     if (kind == KM_PEER_RAFT)
         return km_io_receive(replica->io, peer->id, peer->address, body, len, km_replica_before);
+
     err = km_peer_note_decode(body, len, &piece);
-    return err != KM_OK ? err : km_io_take_piece(replica->io, peer->id, peer->address, &piece, km_replica_before);
+    return err != KM_OK
+               ? err
+               : km_io_take_piece(replica->io, peer->id, peer->address, &piece, km_replica_before);
 }
 
 static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
@@ -362,37 +410,47 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
     struct km_replica *replica = arg;
     struct km_replica_peer *peer = km_replica_peer(replica, id, true);
     struct km_peer_head head;
-    uint64_t now_us = km_replica_now_us(replica), epoch;
+    uint64_t now_us = km_replica_now_us(replica);
+    uint64_t epoch;
     enum km_err err;
 
-    if (replica->phase == KM_CLOSING || replica->is_fatal || !peer || id == replica->conf.id || km_disk_is_full())
+    if (replica->phase == KM_CLOSING || replica->is_fatal || !peer || id == replica->conf.id ||
+        km_disk_is_full())
         return; /* no space for what it may ask to be written: as if the network had lost it */
     if (peer->farewell_until_us != 0 || km_keys_is_removed(replica, id))
         return;
+
     err = km_peer_head_decode(data, len, &head);
     if (err != KM_OK) {
         complain(replica, peer, km_err_text(err));
         return;
     }
-    if (head.election_ms != replica->conf.election_ms || head.heartbeat_ms != replica->conf.heartbeat_ms) {
+
+    if (head.election_ms != replica->conf.election_ms ||
+        head.heartbeat_ms != replica->conf.heartbeat_ms) {
         complain(replica, peer, "its election timeout or heartbeat differs");
         return;
     }
+
     epoch = km_peer_order_epoch(&peer->order);
-    if (!km_peer_order_accept(&peer->order, &head, now_us, 500 * (uint64_t)replica->conf.election_ms))
+    if (!km_peer_order_accept(&peer->order, &head, now_us,
+                              500 * (uint64_t)replica->conf.election_ms))
         return;
     if (head.epoch != epoch) {
         peer->takes_claims = false; /* it may be of an earlier release now */
         km_lease_forget(&replica->lease, id);
         km_io_forget(replica->io, id);
     }
+
     peer->heard_us = now_us;
     peer->clock_offset_ms = head.utc_ms - now_us / 1000;
     peer->applied = head.applied;
     peer->feature_level = head.feature_level != 0 ? head.feature_level : 1;
-    if (!replica->is_started) { /* all but claims, and whom to ask for them: as if the network had lost it */
+    if (!replica->is_started) { /* all but claims, and whom to ask for them: as if the network had
+                                   lost it */
         peer->first_heard_us = peer->first_heard_us != 0 ? peer->first_heard_us : now_us;
-        if (head.kind == KM_PEER_CLAIM || head.kind == KM_PEER_CLAIM_ANSWER || head.kind == KM_PEER_MEMBERS)
+        if (head.kind == KM_PEER_CLAIM || head.kind == KM_PEER_CLAIM_ANSWER ||
+            head.kind == KM_PEER_MEMBERS)
             on_note(replica, peer, head.kind, data + KM_PEER_HEAD_LEN, len - KM_PEER_HEAD_LEN);
         return;
     }
@@ -402,24 +460,28 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
             return;
         head.kind = KM_PEER_RAFT;
     }
+
     if (head.kind == KM_PEER_RAFT || head.kind == KM_PEER_PIECE) {
         replica->incoming.id = id;
         replica->incoming.stamp_us = head.stamp_us;
-        err = hand_to_raft(replica, peer, head.kind, data + KM_PEER_HEAD_LEN, len - KM_PEER_HEAD_LEN);
+        err =
+            hand_to_raft(replica, peer, head.kind, data + KM_PEER_HEAD_LEN, len - KM_PEER_HEAD_LEN);
         note_accepted(replica);
         replica->incoming.is_set = false;
         if (err != KM_OK)
             complain(replica, peer, km_err_text(err));
     }
+
     if (head.configuration < replica->raft.configuration_committed_index)
         tell_members(replica, peer, now_us);
     km_replica_sync_lease(replica);
     km_lease_on_member_applied(&replica->lease, id, head.applied);
     km_lease_on_ack(&replica->lease, id, head.term, head.echo_us, head.stamp_us, now_us);
     km_replica_pump(replica);
-    if (head.grant_echo_us != 0 && head.grant_epoch == replica->epoch && km_replica_leader(replica) == id)
-        km_lease_on_grant(&replica->lease, head.term, head.grant_commit, head.grant_echo_us, head.grant_us,
-                          replica->raft.last_applied, km_replica_now_us(replica));
+    if (head.grant_echo_us != 0 && head.grant_epoch == replica->epoch &&
+        km_replica_leader(replica) == id)
+        km_lease_on_grant(&replica->lease, head.term, head.grant_commit, head.grant_echo_us,
+                          head.grant_us, replica->raft.last_applied, km_replica_now_us(replica));
     if (head.kind != KM_PEER_RAFT && head.kind != KM_PEER_PIECE) {
         peer = km_replica_peer(replica, id, true);
         if (peer)
@@ -440,6 +502,7 @@ static void on_state(void *arg, uint64_t id, bool is_up)
         peer->mismatch[0] = 0;
         peer->excludes_us = false;
     }
+
     if (!is_up)
         km_io_on_link_lost(replica->io, id);
 }
@@ -450,6 +513,7 @@ static void on_trouble(void *arg, uint64_t id, const char *why)
 
     if (!peer)
         return;
+
     snprintf(peer->trouble, sizeof(peer->trouble), "%s", why);
     peer->excludes_us = false;
 }
@@ -462,13 +526,15 @@ static bool is_excluded_by_majority(struct km_replica *replica)
     unsigned n_excluding = 0;
 
     for (unsigned i = 0; i < configuration->n; i++) {
-        const struct km_replica_peer *peer = km_replica_peer(replica, configuration->servers[i].id, false);
+        const struct km_replica_peer *peer =
+            km_replica_peer(replica, configuration->servers[i].id, false);
 
         if (configuration->servers[i].role == RAFT_VOTER) {
             n_voters++;
             n_excluding += peer && peer->excludes_us;
         }
     }
+
     return n_excluding > n_voters / 2;
 }
 
@@ -480,13 +546,14 @@ static void on_mismatch(void *arg, uint64_t id, const char *why, bool is_exclude
 
     if (!peer || peer->is_up) /* an impostor says nothing about a member that is connected */
         return;
+
     snprintf(peer->mismatch, sizeof(peer->mismatch), "%s", why);
     peer->excludes_us |= is_excluded;
 
     if (is_excluded && is_excluded_by_majority(replica)) {
         snprintf(message, sizeof(message),
-                 "its data directory does not match a majority of the voters (server %llu: %s)", (unsigned long long)id,
-                 why);
+                 "its data directory does not match a majority of the voters (server %llu: %s)",
+                 (unsigned long long)id, why);
         km_replica_fatal(replica, message);
     }
 }
@@ -506,6 +573,9 @@ static void ignore_state(void *arg, uint64_t id, bool is_up)
     (void)is_up;
 }
 
-const struct km_link_events km_replica_link_events = {
-    .on_message = on_message, .on_state = on_state, .on_trouble = on_trouble, .on_mismatch = on_mismatch};
-const struct km_link_events km_replica_deaf_events = {.on_message = ignore_message, .on_state = ignore_state};
+const struct km_link_events km_replica_link_events = {.on_message = on_message,
+                                                      .on_state = on_state,
+                                                      .on_trouble = on_trouble,
+                                                      .on_mismatch = on_mismatch};
+const struct km_link_events km_replica_deaf_events = {.on_message = ignore_message,
+                                                      .on_state = ignore_state};

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the files of the replica share: its state, and who calls whom. replica.c is life and libraft; replica_peer.c
- * talks to other servers; replica_propose.c, replica_read.c and replica_member.c are the three things one can ask of
- * it; replica_wait.c waits for them on workers' threads.
+ * What the files of the replica share: its state, and who calls whom. replica.c is life and
+ * libraft; replica_peer.c talks to other servers; replica_propose.c, replica_read.c and
+ * replica_member.c are the three things one can ask of it; replica_wait.c waits for them on
+ * workers' threads.
  *
  * Everything here belongs to the loop thread, except the inbox, the status and the atomics.
  */
@@ -11,9 +12,9 @@
 
 #include "server/raft/io.h"
 #include "server/raft/lease.h"
+#include "server/raft/mutant.h"
 #include "server/raft/peer.h"
 #include "server/raft/replica.h"
-#include "server/raft/mutant.h"
 
 #include <pthread.h>
 #include <stdatomic.h>
@@ -27,10 +28,12 @@
 #define KM_REPLICA_FAREWELL_MS 2000 /* how long a removed member is told that it is */
 #define KM_REPLICA_INFLIGHT 256
 #define KM_REPLICA_INSTALL_MS 2000
-#define KM_REPLICA_RESERVE_KIB 4096 /* free on the disks of a majority, else commands are refused */
+#define KM_REPLICA_RESERVE_KIB                                         \
+    4096 /* free on the disks of a majority, else commands are refused \
+          */
 
-_Static_assert(RAFT_VERSION_NUMBER == 2201,
-               "the request queue's layout and the bugs kept out by io*.c were checked for libraft 0.22.1 only");
+_Static_assert(RAFT_VERSION_NUMBER == 2201, "the request queue's layout and the bugs kept out by "
+                                            "io*.c were checked for libraft 0.22.1 only");
 
 /* Where a proposal is. */
 enum km_proposal_state {
@@ -62,7 +65,8 @@ TAILQ_HEAD(km_proposals, km_proposal);
 struct km_read {
     TAILQ_ENTRY(km_read) link;
     uint64_t index; /* 0: the leader's commit index is not known yet */
-    bool is_strict; /* a majority has to confirm it, whatever the leases say, in a round that began after ... */
+    bool is_strict; /* a majority has to confirm it, whatever the leases say, in a round that began
+                       after ... */
     uint64_t since_us;
     uint64_t deadline_us;
     km_propose_cb cb;
@@ -105,10 +109,10 @@ struct km_replica_peer {
     bool excludes_us;              /* see km_link_events.on_mismatch */
     uint64_t clock_offset_ms;      /* its time of day minus our CLOCK_BOOTTIME */
     uint64_t applied;
-    uint32_t feature_level;                     /* highest that it knows, as it said last; 0: not heard of */
-    uint64_t read_ask;                          /* its read that waits for our lease; 0: none */
-    uint64_t read_since_us;                     /* or for a round that began after this; 0: the lease is enough */
-    uint64_t confirmed;                         /* the last round that it confirmed */
+    uint32_t feature_level; /* highest that it knows, as it said last; 0: not heard of */
+    uint64_t read_ask;      /* its read that waits for our lease; 0: none */
+    uint64_t read_since_us; /* or for a round that began after this; 0: the lease is enough */
+    uint64_t confirmed;     /* the last round that it confirmed */
     uint64_t farewell_until_us, farewell_index; /* it was removed */
     char address[KM_MEMBER_PACKED_MAX];
     uint64_t complained_us, told_us;
@@ -178,9 +182,9 @@ struct km_replica {
     _Atomic uint64_t members_index;
     _Atomic bool is_leader; /* with a barrier of its own term applied */
     uint64_t epoch;         /* of this start */
-    uint64_t sequence;      /* of the last message sent. One for all: a new server may already have heard what was meant
-                               for the one whose name and address it took */
-    uint64_t next_id;       /* of questions to the leader */
+    uint64_t sequence; /* of the last message sent. One for all: a new server may already have heard
+                          what was meant for the one whose name and address it took */
+    uint64_t next_id;  /* of questions to the leader */
 
     int seen_state; /* what libraft said at the last look */
     raft_term seen_term;
@@ -195,11 +199,13 @@ struct km_replica {
 
     struct km_replica_peer peers[KM_REPLICA_PEERS_MAX];
     size_t n_peers;
-    struct raft_configuration learned; /* newer than ours, as another member told us: its servers are let in */
+    struct raft_configuration
+        learned; /* newer than ours, as another member told us: its servers are let in */
     uint64_t learned_index;
     uint64_t learned_from; /* 0: this server's own disk */
     struct {
-        Kml__ClusterState *cluster;          /* from the store, or from the disk while `is_preview`; set under `lock` */
+        Kml__ClusterState
+            *cluster; /* from the store, or from the disk while `is_preview`; set under `lock` */
         uint8_t own_tls_key[KM_TLS_KEY_LEN]; /* under `lock` */
         bool is_preview;
         uint64_t preview_index; /* the end of the log at start */
@@ -225,12 +231,14 @@ struct km_replica {
     struct km_reads indexed; /* wait for an index to be applied */
     size_t n_reads;
     uint64_t ask_id, ask_leader, ask_deadline_us;
-    uint64_t round, round_us; /* leader: what the others are to confirm, and when that began; 0: nothing */
+    uint64_t round,
+        round_us; /* leader: what the others are to confirm, and when that began; 0: nothing */
     raft_term round_term;
     uint64_t confirmed_us; /* when the newest confirmed round of round_term began */
     struct km_member_changes changes;
     bool is_changing;       /* libraft has a membership change of ours */
-    raft_term leaving_term; /* in which leadership is being handed over, to be removed by the next leader */
+    raft_term leaving_term; /* in which leadership is being handed over, to be removed by the next
+                               leader */
     struct raft_transfer leaving;
 
     enum { KM_RUNNING, KM_HANDING_OVER, KM_TRANSFERRING, KM_CLOSING } phase;
@@ -266,11 +274,13 @@ struct km_replica_peer *km_replica_peer(struct km_replica *replica, uint64_t id,
 void km_replica_link_members(struct km_replica *replica);
 /* True if `id` is in both the newest and the committed configuration. */
 bool km_replica_is_member(const struct km_replica *replica, uint64_t id);
-/* Drops peers that only an obsolete announcement named, and ends a server that finds itself removed. */
+/* Drops peers that only an obsolete announcement named, and ends a server that finds itself
+ * removed. */
 void km_replica_check_removed(struct km_replica *replica);
-void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind kind, uint8_t *data, size_t len,
-                     raft_term ack_term);
-void km_replica_note(struct km_replica *replica, uint64_t id, enum km_peer_kind kind, const struct km_peer_note *note);
+void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind kind, uint8_t *data,
+                     size_t len, raft_term ack_term);
+void km_replica_note(struct km_replica *replica, uint64_t id, enum km_peer_kind kind,
+                     const struct km_peer_note *note);
 void km_replica_before(void *replica, raft_term term);
 extern const struct km_link_events km_replica_link_events, km_replica_deaf_events;
 
@@ -289,14 +299,17 @@ void km_keys_tls_key(struct km_replica *replica, uint64_t id, uint8_t ret[KM_TLS
 bool km_keys_is_removed(const struct km_replica *replica, uint64_t id);
 
 /* replica_status.c */
-bool km_replica_has_heard(const struct km_replica *replica, const struct km_replica_peer *peer, uint64_t within_us);
+bool km_replica_has_heard(const struct km_replica *replica, const struct km_replica_peer *peer,
+                          uint64_t within_us);
 /* Takes down who is there for km_replica_status. */
 void km_replica_publish(struct km_replica *replica);
-/* The server's log says when the majority is lost and when it is back: not of a moment, as at each start. */
+/* The server's log says when the majority is lost and when it is back: not of a moment, as at each
+ * start. */
 void km_replica_note_majority(struct km_replica *replica);
 
 /* replica_clock.c */
-/* Recomputes the cluster's time, and logs when this server's clock starts or stops differing from it. */
+/* Recomputes the cluster's time, and logs when this server's clock starts or stops differing from
+ * it. */
 void km_replica_update_clock(struct km_replica *replica);
 
 /* replica_erase.c */
@@ -315,27 +328,32 @@ void km_claims_tick(struct km_replica *replica);
 bool km_claims_are_answered(struct km_replica *replica);
 /* Tells `id` what is on this server's disk. */
 void km_claims_say(struct km_replica *replica, uint64_t id);
-/* Puts this server's claim behind the raft message `data`, which it may move. NULL when out of memory. */
+/* Puts this server's claim behind the raft message `data`, which it may move. NULL when out of
+ * memory. */
 uint8_t *km_claims_attach(struct km_replica *replica, uint8_t *data, size_t *len);
-/* Takes the claim of `from` off the end of a raft message. False if there is none, or if `from` has forgotten
- * something: then it is told so, and the message counts for nothing. */
-bool km_claims_detach(struct km_replica *replica, uint64_t from, uint64_t epoch, const uint8_t *data, size_t *len);
+/* Takes the claim of `from` off the end of a raft message. False if there is none, or if `from` has
+ * forgotten something: then it is told so, and the message counts for nothing. */
+bool km_claims_detach(struct km_replica *replica, uint64_t from, uint64_t epoch,
+                      const uint8_t *data, size_t *len);
 void km_claims_on_claim(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
-void km_claims_on_answer(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
+void km_claims_on_answer(struct km_replica *replica, uint64_t from,
+                         const struct km_peer_note *note);
 
 /* replica_propose.c */
 void km_proposals_add(struct km_replica *replica, struct km_proposal *proposal);
 void km_proposals_run(struct km_replica *replica);
 /* The first leader's first entry: a new cluster begins at the feature level of its founders. */
 void km_proposals_found(struct km_replica *replica);
-/* Appends a copy of `command` to the log of this leader, without waiting for its barrier. `cb` may be
- * NULL; its argument is the replica. */
+/* Appends a copy of `command` to the log of this leader, without waiting for its barrier. `cb` may
+ * be NULL; its argument is the replica. */
 void km_proposals_submit(struct km_replica *replica, Kml__Command *command, km_propose_cb cb);
 /* Submits a random history id. */
 void km_proposals_begin_history(struct km_replica *replica, km_propose_cb cb);
 void km_proposals_fail(struct km_replica *replica);
-void km_proposals_on_ask(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
-void km_proposals_on_answer(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
+void km_proposals_on_ask(struct km_replica *replica, uint64_t from,
+                         const struct km_peer_note *note);
+void km_proposals_on_answer(struct km_replica *replica, uint64_t from,
+                            const struct km_peer_note *note);
 void km_settle(struct km_replica *replica, const uint8_t *token, km_propose_cb cb,
                void *arg); /* [any] see km_replica_settle */
 void km_proposal_free(struct km_proposal *proposal);
@@ -345,22 +363,25 @@ void km_reads_add(struct km_replica *replica, struct km_read *read);
 void km_reads_run(struct km_replica *replica);
 void km_reads_fail(struct km_replica *replica);
 void km_reads_on_ask(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
-void km_reads_on_confirm(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
-void km_reads_on_confirmed(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
+void km_reads_on_confirm(struct km_replica *replica, uint64_t from,
+                         const struct km_peer_note *note);
+void km_reads_on_confirmed(struct km_replica *replica, uint64_t from,
+                           const struct km_peer_note *note);
 void km_reads_on_answer(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
 
 /* replica_member.c */
-void km_member_add(struct km_replica *replica, uint64_t id, const char *address, unsigned deadline_ms, km_propose_cb cb,
-                   void *arg); /* [any] */
-void km_member_remove(struct km_replica *replica, uint64_t id, unsigned deadline_ms, km_propose_cb cb,
-                      void *arg); /* [any] */
+void km_member_add(struct km_replica *replica, uint64_t id, const char *address,
+                   unsigned deadline_ms, km_propose_cb cb, void *arg); /* [any] */
+void km_member_remove(struct km_replica *replica, uint64_t id, unsigned deadline_ms,
+                      km_propose_cb cb, void *arg); /* [any] */
 /* [any] PROMOTE, DEMOTE, or one of the above. `address` is empty but for those that add. */
-void km_member_change(struct km_replica *replica, enum km_member_operation operation, uint64_t id, const char *address,
-                      unsigned deadline_ms, km_propose_cb cb, void *arg);
+void km_member_change(struct km_replica *replica, enum km_member_operation operation, uint64_t id,
+                      const char *address, unsigned deadline_ms, km_propose_cb cb, void *arg);
 void km_changes_add(struct km_replica *replica, struct km_member_change *change);
 void km_changes_run(struct km_replica *replica);
 void km_changes_fail(struct km_replica *replica);
 void km_changes_on_ask(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
-void km_changes_on_answer(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
+void km_changes_on_answer(struct km_replica *replica, uint64_t from,
+                          const struct km_peer_note *note);
 
 #endif

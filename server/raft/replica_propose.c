@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Proposals: from a caller here or a member that forwarded them, through libraft at the leader, back to who asked. A
- * proposal is answered exactly once, and never with an error that says "not done" once libraft or the leader had it:
- * then it is UNDECIDED, and a retry with the same origin gets the first result. Commands that revoke are answered only
- * when no older grant is left (lease.h).
+ * Proposals: from a caller here or a member that forwarded them, through libraft at the leader,
+ * back to who asked. A proposal is answered exactly once, and never with an error that says "not
+ * done" once libraft or the leader had it: then it is UNDECIDED, and a retry with the same origin
+ * gets the first result. Commands that revoke are answered only when no older grant is left
+ * (lease.h).
  */
 #include "server/raft/replica_private.h"
 
@@ -22,6 +23,7 @@ void km_proposal_free(struct km_proposal *proposal)
         kml__command__free_unpacked(proposal->command, NULL);
     if (proposal->result)
         kml__result__free_unpacked(proposal->result, NULL);
+
     free(proposal->wait);
     free(proposal);
 }
@@ -40,6 +42,7 @@ static void answer_asker(struct km_proposal *p, enum km_err err)
             kml__result__pack(p->result, packed);
         note.bytes = packed;
     }
+
     km_replica_note(p->replica, p->asker, KM_PEER_PROPOSE_ANSWER, &note);
     free(packed);
 }
@@ -71,11 +74,14 @@ void km_proposals_add(struct km_replica *replica, struct km_proposal *p)
 static bool does_revoke(const Kml__Command *command)
 {
     return command->body_case == KML__COMMAND__BODY_SERVER_NOTICE ||
-           command->body_case == KML__COMMAND__BODY_TOKEN_INIT || command->body_case == KML__COMMAND__BODY_PIN_CHANGE ||
-           (command->body_case == KML__COMMAND__BODY_OBJECT_REPLACE && !command->object_replace->skips_lease_wait) ||
+           command->body_case == KML__COMMAND__BODY_TOKEN_INIT ||
+           command->body_case == KML__COMMAND__BODY_PIN_CHANGE ||
+           (command->body_case == KML__COMMAND__BODY_OBJECT_REPLACE &&
+            !command->object_replace->skips_lease_wait) ||
            command->body_case == KML__COMMAND__BODY_MASTER_KEY_UPDATE ||
            command->body_case == KML__COMMAND__BODY_OBJECT_DESTROY ||
-           command->body_case == KML__COMMAND__BODY_KEY_STATE || command->body_case == KML__COMMAND__BODY_TOKEN_SET;
+           command->body_case == KML__COMMAND__BODY_KEY_STATE ||
+           command->body_case == KML__COMMAND__BODY_TOKEN_SET;
 }
 
 /* --- at the leader --- */
@@ -91,14 +97,15 @@ static void on_nudged(struct raft_barrier *req, int status)
         nudge(replica);
 }
 
-/* The others learn of a commit index with the next entry or the next heartbeat. Where somebody waits for them to apply
- * it, an empty entry spares him the heartbeat: a destruction took 60 ms, and takes 5. One at a time, so a busy log pays
- * little. */
+/* The others learn of a commit index with the next entry or the next heartbeat. Where somebody
+ * waits for them to apply it, an empty entry spares him the heartbeat: a destruction took 60 ms,
+ * and takes 5. One at a time, so a busy log pays little. */
 static void nudge(struct km_replica *replica)
 {
     replica->wants_nudge = replica->is_nudge_out;
     if (replica->is_nudge_out || replica->phase != KM_RUNNING || replica->raft.state != RAFT_LEADER)
         return;
+
     replica->nudge.data = replica;
     replica->is_nudge_out = raft_barrier(&replica->raft, &replica->nudge, on_nudged) == 0;
 }
@@ -113,10 +120,12 @@ static void on_applied(struct raft_apply *req, int status, void *result)
         finish(p, KM_ERR_UNDECIDED);
         return;
     }
+
     assert(applied && applied->result);
     p->index = req->index;
     p->result = applied->result;
     applied->result = NULL;
+
     bool does_settle = p->does_settle || does_revoke(p->command);
     if (does_settle || p->asker != 0)
         nudge(replica);
@@ -124,11 +133,13 @@ static void on_applied(struct raft_apply *req, int status, void *result)
         finish(p, KM_OK);
         return;
     }
+
     p->wait = malloc(sizeof(*p->wait));
     if (!p->wait || replica->raft.state != RAFT_LEADER) {
         finish(p, KM_ERR_UNDECIDED); /* done, but maybe not everywhere: a retry waits for that */
         return;
     }
+
     km_replica_sync_lease(replica);
     km_lease_wait_init(&replica->lease, p->index, km_replica_now_us(replica),
                        1000 * km_store_wait_ms(replica->store, p->command), p->wait);
@@ -136,7 +147,8 @@ static void on_applied(struct raft_apply *req, int status, void *result)
     p->state = KM_PROPOSAL_SETTLING;
 }
 
-/* Has the member announced that it knows this feature level? Those who found a cluster do it with one release. */
+/* Has the member announced that it knows this feature level? Those who found a cluster do it with
+ * one release. */
 static bool does_know(const struct km_replica *replica, uint64_t id, uint32_t level)
 {
     uint32_t known = km_store_index(replica->store) == 0 ? KM_FEATURE_LEVEL : 0;
@@ -147,9 +159,10 @@ static bool does_know(const struct km_replica *replica, uint64_t id, uint32_t le
     return level <= (id == replica->conf.id ? KM_FEATURE_LEVEL : known);
 }
 
-/* An entry above the committed feature level would stop every server; a level that some member does not know would stop
- * that one. `leader` is who would propose it: an older release does not ask. */
-static bool is_level_fit(const struct km_replica *replica, const Kml__Command *command, uint64_t leader)
+/* An entry above the committed feature level would stop every server; a level that some member does
+ * not know would stop that one. `leader` is who would propose it: an older release does not ask. */
+static bool is_level_fit(const struct km_replica *replica, const Kml__Command *command,
+                         uint64_t leader)
 {
     const struct raft_configuration *configuration = &replica->raft.configuration;
     uint32_t level = km_command_level(command);
@@ -158,15 +171,18 @@ static bool is_level_fit(const struct km_replica *replica, const Kml__Command *c
         return level <= km_store_feature_level(replica->store);
     if (leader != replica->conf.id)
         return does_know(replica, leader, command->feature_level->level);
+
     for (unsigned i = 0; i < configuration->n; i++)
         if (!does_know(replica, configuration->servers[i].id, command->feature_level->level))
             return false;
+
     return true;
 }
 
 /* Packs a command for the log or for the leader, unless applying it would stop a server. Every
  * proposal passes through here. The caller frees `ret->base` with raft_free. */
-static enum km_err encode_checked(const struct km_replica *replica, Kml__Command *command, struct raft_buffer *ret)
+static enum km_err encode_checked(const struct km_replica *replica, Kml__Command *command,
+                                  struct raft_buffer *ret)
 {
     const char *cause = NULL;
 
@@ -178,6 +194,7 @@ static enum km_err encode_checked(const struct km_replica *replica, Kml__Command
     uint8_t *packed = raft_malloc(len);
     if (!packed)
         return KM_ERR_NOMEM;
+
     kml__command__pack(command, packed);
 
     if (km_store_check(replica->store, packed, len, &cause) != KM_OK) {
@@ -225,7 +242,8 @@ static void propose(struct km_proposal *p)
     raft_set_capacity_threshold(&replica->raft, KM_REPLICA_RESERVE_KIB);
     rv = raft_apply(&replica->raft, &p->apply, &buf, 1, on_applied);
     if (!KM_PLANTED(KM_REPLICA_PLANT_BUG_S))
-        raft_set_capacity_threshold(&replica->raft, 0); /* barriers and members go into the reserve */
+        raft_set_capacity_threshold(&replica->raft,
+                                    0); /* barriers and members go into the reserve */
     if (rv == 0)
         return;
     if (rv == RAFT_NOTLEADER || rv == RAFT_NOSPACE)
@@ -246,7 +264,8 @@ void km_proposals_submit(struct km_replica *replica, Kml__Command *command, km_p
     struct km_proposal *p = km_io_must(calloc(1, sizeof(*p)));
     uint8_t *packed = km_io_must(malloc(kml__command__get_packed_size(command)));
 
-    p->command = km_io_must(kml__command__unpack(NULL, kml__command__pack(command, packed), packed));
+    p->command =
+        km_io_must(kml__command__unpack(NULL, kml__command__pack(command, packed), packed));
     free(packed);
 
     p->cb = cb ? cb : ignore_answer;
@@ -302,7 +321,8 @@ static void forward(struct km_proposal *p, uint64_t leader)
         return;
     }
 
-    struct km_peer_note note = {.id = ++replica->next_id, .code = p->does_settle, .bytes = buf.base, .len = buf.len};
+    struct km_peer_note note = {
+        .id = ++replica->next_id, .code = p->does_settle, .bytes = buf.base, .len = buf.len};
     p->forward_id = note.id;
     p->leader = leader;
     p->term = replica->raft.current_term;
@@ -311,7 +331,8 @@ static void forward(struct km_proposal *p, uint64_t leader)
     raft_free(buf.base);
 }
 
-void km_proposals_on_answer(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
+void km_proposals_on_answer(struct km_replica *replica, uint64_t from,
+                            const struct km_peer_note *note)
 {
     struct km_proposal *p;
 
@@ -320,20 +341,24 @@ void km_proposals_on_answer(struct km_replica *replica, uint64_t from, const str
         break;
     if (!p)
         return;
-    if (note->err == KM_ERR_NOT_LEADER || note->err == KM_ERR_CLOSED) { /* surely not proposed: ask the next leader */
+    if (note->err == KM_ERR_NOT_LEADER ||
+        note->err == KM_ERR_CLOSED) { /* surely not proposed: ask the next leader */
         p->state = KM_PROPOSAL_WAITING;
         p->retry_us = km_replica_now_us(replica) + 1000 * (uint64_t)replica->conf.heartbeat_ms;
         return;
     }
+
     if (note->err != KM_OK) {
         finish(p, note->err);
         return;
     }
+
     p->result = kml__result__unpack(NULL, note->len, note->bytes);
     if (!p->result) {
         finish(p, KM_ERR_UNDECIDED);
         return;
     }
+
     p->index = note->index;
     p->state = KM_PROPOSAL_APPLYING;
 }
@@ -351,22 +376,27 @@ void km_proposals_on_ask(struct km_replica *replica, uint64_t from, const struct
     struct km_peer_note refusal = {.id = note->id, .err = KM_ERR_NOMEM};
     struct km_proposal *p = NULL;
 
-    if (replica->raft.state != RAFT_LEADER || replica->phase != KM_RUNNING || !km_replica_is_member(replica, from)) {
+    if (replica->raft.state != RAFT_LEADER || replica->phase != KM_RUNNING ||
+        !km_replica_is_member(replica, from)) {
         refusal.err = KM_ERR_NOT_LEADER;
         goto refuse;
     }
+
     p = calloc(1, sizeof(*p));
     if (!p)
         goto refuse;
+
     p->command = kml__command__unpack(NULL, note->len, note->bytes);
     refusal.err = KM_ERR_PROTO;
     if (!p->command || is_leader_only(p->command))
         goto refuse;
+
     p->asker = from;
     p->asker_id = note->id;
     p->does_settle = note->code == 1;
     km_proposals_add(replica, p);
     return;
+
 refuse:
     km_proposal_free(p);
     km_replica_note(replica, from, KM_PEER_PROPOSE_ANSWER, &refusal);
@@ -382,11 +412,11 @@ static void run(struct km_proposal *p, uint64_t now_us)
 
     switch (p->state) {
     case KM_PROPOSAL_WAITING:
-        if (is_late ||
-            (p->asker != 0 && (replica->raft.state != RAFT_LEADER || !km_replica_is_member(replica, p->asker))))
+        if (is_late || (p->asker != 0 && (replica->raft.state != RAFT_LEADER ||
+                                          !km_replica_is_member(replica, p->asker))))
             finish(p, KM_ERR_NOT_LEADER);
-        else if (now_us >= p->retry_us && replica->raft.state == RAFT_LEADER && km_replica_is_ready(replica) &&
-                 replica->phase == KM_RUNNING)
+        else if (now_us >= p->retry_us && replica->raft.state == RAFT_LEADER &&
+                 km_replica_is_ready(replica) && replica->phase == KM_RUNNING)
             propose(p);
         else if (now_us >= p->retry_us && leader != 0 && leader != replica->conf.id)
             forward(p, leader);
@@ -414,11 +444,13 @@ static void run(struct km_proposal *p, uint64_t now_us)
 
 void km_proposals_run(struct km_replica *replica)
 {
-    struct km_proposal *p, *next;
+    struct km_proposal *p;
+    struct km_proposal *next;
     uint64_t now_us;
 
     if (TAILQ_EMPTY(&replica->proposals))
         return;
+
     now_us = km_replica_now_us(replica);
     for (p = TAILQ_FIRST(&replica->proposals); p; p = next) {
         next = TAILQ_NEXT(p, link);
@@ -428,7 +460,8 @@ void km_proposals_run(struct km_replica *replica)
 
 void km_proposals_fail(struct km_replica *replica)
 {
-    struct km_proposal *p, *next;
+    struct km_proposal *p;
+    struct km_proposal *next;
 
     for (p = TAILQ_FIRST(&replica->proposals); p; p = next) {
         next = TAILQ_NEXT(p, link);
@@ -437,7 +470,8 @@ void km_proposals_fail(struct km_replica *replica)
     }
 }
 
-static void post(struct km_replica *replica, Kml__Command *command, bool does_settle, km_propose_cb cb, void *arg)
+static void post(struct km_replica *replica, Kml__Command *command, bool does_settle,
+                 km_propose_cb cb, void *arg)
 {
     struct km_request *request = calloc(1, sizeof(*request));
     struct km_proposal *p = calloc(1, sizeof(*p));
@@ -447,9 +481,11 @@ static void post(struct km_replica *replica, Kml__Command *command, bool does_se
         free(p);
         if (command)
             kml__command__free_unpacked(command, NULL);
+
         cb(arg, KM_ERR_NOMEM, 0, NULL);
         return;
     }
+
     p->command = command;
     p->does_settle = does_settle;
     p->cb = cb;
@@ -457,12 +493,14 @@ static void post(struct km_replica *replica, Kml__Command *command, bool does_se
     request->proposal = p;
     if (km_replica_post(replica, request))
         return;
+
     km_proposal_free(p);
     free(request);
     cb(arg, KM_ERR_CLOSED, 0, NULL);
 }
 
-void km_replica_propose(struct km_replica *replica, Kml__Command *command, km_propose_cb cb, void *arg)
+void km_replica_propose(struct km_replica *replica, Kml__Command *command, km_propose_cb cb,
+                        void *arg)
 {
     post(replica, command, false, cb, arg);
 }
@@ -473,7 +511,8 @@ void km_settle(struct km_replica *replica, const uint8_t *token, km_propose_cb c
     Kml__Tick *tick = malloc(sizeof(*tick));
     struct km_token settings;
     uint8_t *id = NULL;
-    bool has_grace = token && km_store_token(replica->store, token, &settings) && settings.wait_ms != 0;
+    bool has_grace =
+        token && km_store_token(replica->store, token, &settings) && settings.wait_ms != 0;
 
     if (has_grace)
         id = malloc(KM_ID_LEN);
@@ -484,12 +523,14 @@ void km_settle(struct km_replica *replica, const uint8_t *token, km_propose_cb c
         cb(arg, KM_ERR_NOMEM, 0, NULL);
         return;
     }
+
     kml__command__init(command);
     kml__tick__init(tick);
     if (has_grace) {
         memcpy(id, token, KM_ID_LEN);
         tick->token = (ProtobufCBinaryData){KM_ID_LEN, id};
     }
+
     command->version = KM_LOG_VERSION;
     command->body_case = KML__COMMAND__BODY_TICK;
     command->tick = tick;

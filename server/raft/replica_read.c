@@ -1,19 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads: what the store says is at least as new as the moment of the question, once the leader's commit index of a
- * later moment is applied here. A leader that holds its lease answers alone; other servers ask it, one question at a
- * time for all reads that came before it was sent.
+ * Reads: what the store says is at least as new as the moment of the question, once the leader's
+ * commit index of a later moment is applied here. A leader that holds its lease answers alone;
+ * other servers ask it, one question at a time for all reads that came before it was sent.
  *
- * A strict read trusts no clock: the leader of term T asks the others whether they are still in T, in a round that
- * begins after the read came. Who says so has voted for nobody later, so if a majority does, nobody led a later term
- * when the round began, and the leader's commit index then had everything that was ever answered (Raft
- * dissertation 6.4). One round serves all who wait.
+ * A strict read trusts no clock: the leader of term T asks the others whether they are still in T,
+ * in a round that begins after the read came. Who says so has voted for nobody later, so if a
+ * majority does, nobody led a later term when the round began, and the leader's commit index then
+ * had everything that was ever answered (Raft dissertation 6.4). One round serves all who wait.
  */
 #include "server/raft/replica_private.h"
 
 #include <stdlib.h>
 
-static void finish(struct km_replica *replica, struct km_reads *list, struct km_read *read, enum km_err err)
+static void finish(struct km_replica *replica, struct km_reads *list, struct km_read *read,
+                   enum km_err err)
 {
     TAILQ_REMOVE(list, read, link);
     replica->n_reads--;
@@ -42,20 +43,24 @@ void km_reads_add(struct km_replica *replica, struct km_read *read)
         finish(replica, &replica->reads, read, KM_ERR_BUSY);
 }
 
-/* True if this server's commit index now is the cluster's: by its lease, or (`since_us` not 0) by a round that began
- * later than that. */
+/* True if this server's commit index now is the cluster's: by its lease, or (`since_us` not 0) by a
+ * round that began later than that. */
 static bool may_answer(struct km_replica *replica, uint64_t since_us)
 {
     if (replica->raft.state != RAFT_LEADER || !km_replica_is_ready(replica))
         return false;
     if (since_us != 0 && !KM_PLANTED(KM_REPLICA_PLANT_NO_ROUND))
-        return replica->round_term == replica->raft.current_term && replica->confirmed_us >= since_us;
-    return km_lease_is_leading(&replica->lease, km_replica_now_us(replica)) || KM_PLANTED(KM_REPLICA_PLANT_STALE_READ);
+        return replica->round_term == replica->raft.current_term &&
+               replica->confirmed_us >= since_us;
+
+    return km_lease_is_leading(&replica->lease, km_replica_now_us(replica)) ||
+           KM_PLANTED(KM_REPLICA_PLANT_STALE_READ);
 }
 
 static void answer(struct km_replica *replica, uint64_t to, uint64_t id, enum km_err err)
 {
-    struct km_peer_note note = {.id = id, .err = err, .index = err == KM_OK ? replica->raft.commit_index : 0};
+    struct km_peer_note note = {
+        .id = id, .err = err, .index = err == KM_OK ? replica->raft.commit_index : 0};
 
     km_replica_note(replica, to, KM_PEER_READ_ANSWER, &note);
 }
@@ -80,7 +85,8 @@ void km_reads_on_ask(struct km_replica *replica, uint64_t from, const struct km_
 static void count_round(struct km_replica *replica)
 {
     const struct raft_configuration *configuration = &replica->raft.configuration;
-    unsigned n_voters = 0, n_confirmed = 0;
+    unsigned n_voters = 0;
+    unsigned n_confirmed = 0;
 
     for (unsigned i = 0; i < configuration->n; i++) {
         const struct raft_server *server = &configuration->servers[i];
@@ -88,11 +94,15 @@ static void count_round(struct km_replica *replica)
 
         if (server->role != RAFT_VOTER)
             continue;
+
         n_voters++;
-        n_confirmed += server->id == replica->conf.id || (peer && peer->confirmed == replica->round);
+        n_confirmed +=
+            server->id == replica->conf.id || (peer && peer->confirmed == replica->round);
     }
+
     if (2 * n_confirmed <= n_voters)
         return;
+
     replica->confirmed_us = replica->round_us;
     replica->round = 0;
 }
@@ -102,15 +112,18 @@ static bool wants_round(const struct km_replica *replica)
     const struct km_read *read;
 
     for (size_t i = 0; i < replica->n_peers; i++)
-        if (replica->peers[i].read_ask != 0 && replica->peers[i].read_since_us > replica->confirmed_us)
+        if (replica->peers[i].read_ask != 0 &&
+            replica->peers[i].read_since_us > replica->confirmed_us)
             return true;
+
     TAILQ_FOREACH(read, &replica->reads, link)
     if (read->is_strict && read->since_us > replica->confirmed_us)
         return true;
     return false;
 }
 
-/* Leader: begins a round if somebody waits for one; begins it anew if its messages seem to be lost. */
+/* Leader: begins a round if somebody waits for one; begins it anew if its messages seem to be lost.
+ */
 static void run_round(struct km_replica *replica, uint64_t now_us)
 {
     const struct raft_configuration *configuration = &replica->raft.configuration;
@@ -120,14 +133,19 @@ static void run_round(struct km_replica *replica, uint64_t now_us)
         replica->round_term = replica->raft.current_term;
         replica->round = replica->confirmed_us = 0;
     }
+
     if (!km_replica_is_ready(replica) ||
-        (replica->round != 0 && now_us < replica->round_us + 1000 * (uint64_t)replica->conf.heartbeat_ms) ||
+        (replica->round != 0 &&
+         now_us < replica->round_us + 1000 * (uint64_t)replica->conf.heartbeat_ms) ||
         !wants_round(replica))
         return;
+
     replica->round = note.id = ++replica->next_id;
     replica->round_us = now_us;
+
     for (unsigned i = 0; i < configuration->n; i++)
-        if (configuration->servers[i].role == RAFT_VOTER && configuration->servers[i].id != replica->conf.id)
+        if (configuration->servers[i].role == RAFT_VOTER &&
+            configuration->servers[i].id != replica->conf.id)
             km_replica_note(replica, configuration->servers[i].id, KM_PEER_CONFIRM, &note);
     count_round(replica);
 }
@@ -140,13 +158,15 @@ void km_reads_on_confirm(struct km_replica *replica, uint64_t from, const struct
         km_replica_note(replica, from, KM_PEER_CONFIRMED, &answer);
 }
 
-void km_reads_on_confirmed(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
+void km_reads_on_confirmed(struct km_replica *replica, uint64_t from,
+                           const struct km_peer_note *note)
 {
     struct km_replica_peer *peer = km_replica_peer(replica, from, false);
 
-    if (!peer || replica->round == 0 || note->id != replica->round || replica->raft.state != RAFT_LEADER ||
-        replica->round_term != replica->raft.current_term)
+    if (!peer || replica->round == 0 || note->id != replica->round ||
+        replica->raft.state != RAFT_LEADER || replica->round_term != replica->raft.current_term)
         return;
+
     peer->confirmed = note->id;
     count_round(replica);
 }
@@ -157,6 +177,7 @@ void km_reads_on_answer(struct km_replica *replica, uint64_t from, const struct 
 {
     if (replica->ask_id == 0 || note->id != replica->ask_id || from != replica->ask_leader)
         return;
+
     replica->ask_id = 0;
     if (note->err == KM_OK && note->index != 0)
         move_all(&replica->asked, &replica->indexed, note->index);
@@ -166,7 +187,8 @@ void km_reads_on_answer(struct km_replica *replica, uint64_t from, const struct 
 
 static void fire_applied(struct km_replica *replica)
 {
-    struct km_read *read, *next;
+    struct km_read *read;
+    struct km_read *next;
 
     for (read = TAILQ_FIRST(&replica->indexed); read; read = next) {
         next = TAILQ_NEXT(read, link);
@@ -175,9 +197,11 @@ static void fire_applied(struct km_replica *replica)
     }
 }
 
-static void fire_late(struct km_replica *replica, struct km_reads *list, uint64_t now_us, enum km_err err)
+static void fire_late(struct km_replica *replica, struct km_reads *list, uint64_t now_us,
+                      enum km_err err)
 {
-    struct km_read *read, *next;
+    struct km_read *read;
+    struct km_read *next;
 
     for (read = TAILQ_FIRST(list); read; read = next) {
         next = TAILQ_NEXT(read, link);
@@ -189,12 +213,14 @@ static void fire_late(struct km_replica *replica, struct km_reads *list, uint64_
 /* Leader: its own reads that may be answered wait for the commit index to be applied. */
 static void take_own(struct km_replica *replica)
 {
-    struct km_read *read, *next;
+    struct km_read *read;
+    struct km_read *next;
 
     for (read = TAILQ_FIRST(&replica->reads); read; read = next) {
         next = TAILQ_NEXT(read, link);
         if (!may_answer(replica, read->is_strict ? read->since_us : 0))
             continue;
+
         TAILQ_REMOVE(&replica->reads, read, link);
         read->index = replica->raft.commit_index;
         TAILQ_INSERT_TAIL(&replica->indexed, read, link);
@@ -213,10 +239,12 @@ static bool has_strict(const struct km_reads *reads)
 
 void km_reads_run(struct km_replica *replica)
 {
-    uint64_t leader = km_replica_leader(replica), now_us = km_replica_now_us(replica);
+    uint64_t leader = km_replica_leader(replica);
+    uint64_t now_us = km_replica_now_us(replica);
 
     if (replica->raft.state == RAFT_LEADER)
         run_round(replica, now_us);
+
     for (size_t i = 0; i < replica->n_peers; i++) {
         struct km_replica_peer *peer = &replica->peers[i];
 
@@ -230,16 +258,20 @@ void km_reads_run(struct km_replica *replica)
             continue;
         peer->read_ask = 0;
     }
+
     if (replica->n_reads == 0)
         return;
 
-    if (replica->ask_id != 0 && (leader != replica->ask_leader || now_us >= replica->ask_deadline_us)) {
+    if (replica->ask_id != 0 &&
+        (leader != replica->ask_leader || now_us >= replica->ask_deadline_us)) {
         replica->ask_id = 0; /* lost, or its server is not the leader any more: ask anew */
         move_all(&replica->asked, &replica->reads, 0);
     }
+
     if (replica->raft.state == RAFT_LEADER)
         take_own(replica);
-    if (!TAILQ_EMPTY(&replica->reads) && replica->ask_id == 0 && leader != 0 && leader != replica->conf.id) {
+    if (!TAILQ_EMPTY(&replica->reads) && replica->ask_id == 0 && leader != 0 &&
+        leader != replica->conf.id) {
         struct km_peer_note note = {.id = ++replica->next_id, .code = has_strict(&replica->reads)};
 
         replica->ask_id = note.id;
@@ -248,6 +280,7 @@ void km_reads_run(struct km_replica *replica)
         move_all(&replica->reads, &replica->asked, 0);
         km_replica_note(replica, leader, KM_PEER_READ_ASK, &note);
     }
+
     fire_applied(replica);
     fire_late(replica, &replica->reads, now_us, KM_ERR_NOT_LEADER);
     fire_late(replica, &replica->asked, now_us, KM_ERR_TIMEOUT);
@@ -274,12 +307,14 @@ static void post_read(struct km_replica *replica, bool is_strict, km_propose_cb 
         cb(arg, KM_ERR_NOMEM, 0, NULL);
         return;
     }
+
     read->is_strict = is_strict;
     read->cb = cb;
     read->arg = arg;
     request->read = read;
     if (km_replica_post(replica, request))
         return;
+
     free(request);
     free(read);
     cb(arg, KM_ERR_CLOSED, 0, NULL);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Who of the cluster is there, as this server hears them: for operators and for errors that name who is missing.
- * The loop thread publishes; [any] reads.
+ * Who of the cluster is there, as this server hears them: for operators and for errors that name
+ * who is missing. The loop thread publishes; [any] reads.
  */
 #include "server/raft/replica_private.h"
 
@@ -14,7 +14,8 @@
 
 #define LACKING_US 1000000 /* without a majority, until the log says so */
 
-bool km_replica_has_heard(const struct km_replica *replica, const struct km_replica_peer *peer, uint64_t within_us)
+bool km_replica_has_heard(const struct km_replica *replica, const struct km_replica_peer *peer,
+                          uint64_t within_us)
 {
     return peer->heard_us != 0 && peer->heard_us + within_us > km_replica_now_us(replica);
 }
@@ -29,11 +30,13 @@ static void explain(const struct km_replica_peer *peer, uint64_t now_us, char re
     else if (peer->trouble[0] != 0 || !peer->is_up)
         snprintf(ret, KM_TROUBLE_MAX, "%s", peer->trouble);
     else if (peer->heard_us != 0)
-        snprintf(ret, KM_TROUBLE_MAX, "it is reached, but has been silent for %llu s: does it hang?",
+        snprintf(ret, KM_TROUBLE_MAX,
+                 "it is reached, but has been silent for %llu s: does it hang?",
                  (unsigned long long)((now_us - peer->heard_us) / 1000000));
     else
         snprintf(ret, KM_TROUBLE_MAX,
-                 "it is reached, but does not reach this server: are the addresses under its [members] right?");
+                 "it is reached, but does not reach this server: are the addresses under its "
+                 "[members] right?");
 }
 
 void km_replica_publish(struct km_replica *replica)
@@ -46,45 +49,51 @@ void km_replica_publish(struct km_replica *replica)
     };
     const struct raft_configuration *configuration =
         replica->is_started ? &replica->raft.configuration : &replica->learned;
-    uint64_t now_us = km_replica_now_us(replica), recent_us = (uint64_t)replica->conf.election_ms * 1000;
+    uint64_t now_us = km_replica_now_us(replica),
+             recent_us = (uint64_t)replica->conf.election_ms * 1000;
 
     pthread_mutex_lock(&replica->lock);
     for (unsigned i = 0; i < configuration->n && status.n_members < KM_REPLICA_MEMBERS_MAX; i++) {
         struct km_member *member = &replica->status_members[status.n_members];
-        const struct km_replica_peer *peer = km_replica_peer(replica, configuration->servers[i].id, false);
+        const struct km_replica_peer *peer =
+            km_replica_peer(replica, configuration->servers[i].id, false);
         bool is_self = configuration->servers[i].id == replica->conf.id;
 
         if (km_member_unpack(configuration->servers[i].address, member) != KM_OK)
             continue;
+
         member->id = configuration->servers[i].id;
         member->role = configuration->servers[i].role;
         member->is_leader = member->id == status.leader;
-        /* The leader hears each member all the time; a link may lead to somebody who took a lost server's place and
-         * name. */
-        member->is_up =
-            is_self ||
-            (peer && !peer->has_no_space &&
-             ((peer->is_up && status.leader != replica->conf.id) || km_replica_has_heard(replica, peer, recent_us)));
+
+        /* The leader hears each member all the time; a link may lead to somebody who took a lost
+         * server's place and name. */
+        member->is_up = is_self || (peer && !peer->has_no_space &&
+                                    ((peer->is_up && status.leader != replica->conf.id) ||
+                                     km_replica_has_heard(replica, peer, recent_us)));
         member->trouble[0] = 0;
         if (!member->is_up && peer)
             explain(peer, now_us, member->trouble);
+
         member->applied = is_self ? status.applied : peer ? peer->applied : 0;
         member->feature_level = is_self ? KM_FEATURE_LEVEL : peer ? peer->feature_level : 0;
         km_keys_tls_key(replica, member->id, member->tls_key);
         status.n_members++;
     }
+
     km_keys_tls_key(replica, replica->conf.id, replica->keys.own_tls_key);
     replica->status = status;
     pthread_mutex_unlock(&replica->lock);
 }
 
-void km_replica_status(struct km_replica *replica, struct km_replica_status *ret, struct km_member *ret_members,
-                       size_t max)
+void km_replica_status(struct km_replica *replica, struct km_replica_status *ret,
+                       struct km_member *ret_members, size_t max)
 {
     pthread_mutex_lock(&replica->lock);
     *ret = replica->status;
     if (ret->n_members > max)
         ret->n_members = max;
+
     for (size_t i = 0; i < ret->n_members; i++)
         ret_members[i] = replica->status_members[i];
     pthread_mutex_unlock(&replica->lock);
@@ -115,7 +124,8 @@ Kml__ClusterState *km_replica_cluster(struct km_replica *replica, ProtobufCAlloc
     return copy;
 }
 
-static bool is_last_recorded_key(const Kml__ClusterState *cluster, const struct km_identity *identity)
+static bool is_last_recorded_key(const Kml__ClusterState *cluster,
+                                 const struct km_identity *identity)
 {
     for (size_t i = 0; i < cluster->n_servers; i++) {
         const Kml__ServerRecord *record = cluster->servers[i];
@@ -125,22 +135,26 @@ static bool is_last_recorded_key(const Kml__ClusterState *cluster, const struct 
             memcmp(record->tls_keys.data, identity->tls_key, KM_TLS_KEY_LEN) == 0)
             return true;
     }
+
     return false;
 }
 
-bool km_replica_is_member_certificate(struct km_replica *replica, const struct km_identity *identity)
+bool km_replica_is_member_certificate(struct km_replica *replica,
+                                      const struct km_identity *identity)
 {
     pthread_mutex_lock(&replica->lock);
     bool is_found = memcmp(replica->keys.own_tls_key, identity->tls_key, KM_TLS_KEY_LEN) == 0;
 
     if (replica->status.n_members == 0) /* Raft has not started yet */
         is_found |= is_last_recorded_key(replica->keys.cluster, identity);
+
     for (size_t i = 0; i < replica->status.n_members && !is_found; i++) {
         const struct km_member *member = &replica->status_members[i];
 
         is_found = strcmp(member->name, identity->name) == 0 &&
                    memcmp(member->tls_key, identity->tls_key, KM_TLS_KEY_LEN) == 0;
     }
+
     pthread_mutex_unlock(&replica->lock);
 
     return is_found && !km_is_revoked(identity->name, identity->tls_key);
@@ -148,20 +162,25 @@ bool km_replica_is_member_certificate(struct km_replica *replica, const struct k
 
 bool km_replica_lacks_majority(struct km_replica *replica, char *ret, size_t len)
 {
-    size_t n_voters = 0, n_up = 0, at = 0;
+    size_t n_voters = 0;
+    size_t n_up = 0;
+    size_t at = 0;
 
     ret[0] = 0;
     pthread_mutex_lock(&replica->lock);
+
     for (size_t i = 0; i < replica->status.n_members; i++) {
         const struct km_member *member = &replica->status_members[i];
 
         if (member->role != RAFT_VOTER)
             continue;
+
         n_voters++;
         n_up += member->is_up;
         if (!member->is_up && at < len)
             at += (size_t)snprintf(ret + at, len - at, "%s%s", at > 0 ? ", " : "", member->name);
     }
+
     pthread_mutex_unlock(&replica->lock);
     return n_voters > 0 && 2 * n_up <= n_voters && !km_replica_is_fresh(replica);
 }
@@ -181,7 +200,8 @@ void km_replica_note_majority(struct km_replica *replica)
         replica->lacking_us = now_us;
     } else if (!replica->is_lack_told && now_us > replica->lacking_us + LACKING_US) {
         km_log(KM_LOG_ERROR,
-               "raft: the majority of the servers is lost, missing %s: changes are refused, and keys are used only in "
+               "raft: the majority of the servers is lost, missing %s: changes are refused, and "
+               "keys are used only in "
                "their tokens' grace",
                missing);
         replica->is_lack_told = true;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The waiting forms, for workers. A waiter is shared by the worker and the callback; whoever comes last frees it, so a
- * worker that gives up at its deadline leaves nothing behind. Never on the loop thread.
+ * The waiting forms, for workers. A waiter is shared by the worker and the callback; whoever comes
+ * last frees it, so a worker that gives up at its deadline leaves nothing behind. Never on the loop
+ * thread.
  */
 #include "server/raft/replica_private.h"
 
@@ -27,6 +28,7 @@ static struct waiter *waiter_new(void)
 
     if (!w)
         return NULL;
+
     pthread_mutex_init(&w->lock, NULL);
     pthread_condattr_init(&attr);
     pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
@@ -54,6 +56,7 @@ static Kml__Result *copy_of(const Kml__Result *result)
         kml__result__pack(result, packed);
         copy = kml__result__unpack(NULL, len, packed);
     }
+
     free(packed);
     return copy;
 }
@@ -71,6 +74,7 @@ static void on_done(void *arg, enum km_err err, uint64_t index, const Kml__Resul
         if (!w->result)
             w->err = KM_ERR_UNDECIDED;
     }
+
     w->is_done = true;
     is_given_up = w->is_given_up;
     pthread_cond_signal(&w->cond);
@@ -80,8 +84,8 @@ static void on_done(void *arg, enum km_err err, uint64_t index, const Kml__Resul
 }
 
 /* Waits; on `late` the waiter is the callback's. */
-static enum km_err wait_for(struct waiter *w, unsigned deadline_ms, enum km_err late, uint64_t *ret_index,
-                            Kml__Result **ret)
+static enum km_err wait_for(struct waiter *w, unsigned deadline_ms, enum km_err late,
+                            uint64_t *ret_index, Kml__Result **ret)
 {
     struct timespec end = km_clock_after(CLOCK_MONOTONIC, deadline_ms);
     enum km_err err;
@@ -95,6 +99,7 @@ static enum km_err wait_for(struct waiter *w, unsigned deadline_ms, enum km_err 
         pthread_mutex_unlock(&w->lock);
         return late;
     }
+
     pthread_mutex_unlock(&w->lock);
     err = w->err;
     if (err == KM_OK && ret_index)
@@ -103,12 +108,13 @@ static enum km_err wait_for(struct waiter *w, unsigned deadline_ms, enum km_err 
         *ret = w->result;
         w->result = NULL;
     }
+
     waiter_free(w);
     return err;
 }
 
-enum km_err km_replica_change(struct km_replica *replica, Kml__Command *command, unsigned deadline_ms,
-                              uint64_t *ret_index, Kml__Result **ret)
+enum km_err km_replica_change(struct km_replica *replica, Kml__Command *command,
+                              unsigned deadline_ms, uint64_t *ret_index, Kml__Result **ret)
 {
     struct waiter *w = waiter_new();
 
@@ -116,6 +122,7 @@ enum km_err km_replica_change(struct km_replica *replica, Kml__Command *command,
         kml__command__free_unpacked(command, NULL);
         return KM_ERR_NOMEM;
     }
+
     km_replica_propose(replica, command, on_done, w);
     return wait_for(w, deadline_ms, KM_ERR_UNDECIDED, ret_index, ret);
 }
@@ -126,6 +133,7 @@ enum km_err km_replica_sync(struct km_replica *replica, unsigned deadline_ms)
 
     if (!w)
         return KM_ERR_NOMEM;
+
     km_replica_read(replica, on_done, w);
     return wait_for(w, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
@@ -136,21 +144,25 @@ enum km_err km_replica_sync_strict(struct km_replica *replica, unsigned deadline
 
     if (!w)
         return KM_ERR_NOMEM;
+
     km_replica_confirm(replica, on_done, w);
     return wait_for(w, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 
-enum km_err km_replica_settle(struct km_replica *replica, const uint8_t token[KM_ID_LEN], unsigned deadline_ms)
+enum km_err km_replica_settle(struct km_replica *replica, const uint8_t token[KM_ID_LEN],
+                              unsigned deadline_ms)
 {
     struct waiter *w = waiter_new();
 
     if (!w)
         return KM_ERR_NOMEM;
+
     km_settle(replica, token, on_done, w);
     return wait_for(w, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 
-enum km_err km_replica_add(struct km_replica *replica, const struct km_member *member, unsigned deadline_ms)
+enum km_err km_replica_add(struct km_replica *replica, const struct km_member *member,
+                           unsigned deadline_ms)
 {
     char packed[KM_MEMBER_PACKED_MAX];
     enum km_err err = km_member_pack(member, packed);
@@ -160,31 +172,37 @@ enum km_err km_replica_add(struct km_replica *replica, const struct km_member *m
         return err;
     if (member->id == 0)
         return KM_ERR_ARG;
+
     w = waiter_new();
     if (!w)
         return KM_ERR_NOMEM;
-    km_member_change(replica, member->role == RAFT_STANDBY ? KM_MEMBER_ADD_STANDBY : KM_MEMBER_ADD, member->id, packed,
-                     deadline_ms, on_done, w);
+
+    km_member_change(replica, member->role == RAFT_STANDBY ? KM_MEMBER_ADD_STANDBY : KM_MEMBER_ADD,
+                     member->id, packed, deadline_ms, on_done, w);
     return wait_for(w, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 
-static enum km_err change_member(struct km_replica *replica, enum km_member_operation operation, uint64_t id,
-                                 unsigned deadline_ms)
+static enum km_err change_member(struct km_replica *replica, enum km_member_operation operation,
+                                 uint64_t id, unsigned deadline_ms)
 {
     struct waiter *w;
 
     if (id == 0)
         return KM_ERR_ARG;
+
     w = waiter_new();
     if (!w)
         return KM_ERR_NOMEM;
+
     km_member_change(replica, operation, id, "", deadline_ms, on_done, w);
     return wait_for(w, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 
-enum km_err km_replica_assign(struct km_replica *replica, uint64_t id, int role, unsigned deadline_ms)
+enum km_err km_replica_assign(struct km_replica *replica, uint64_t id, int role,
+                              unsigned deadline_ms)
 {
-    return change_member(replica, role == RAFT_VOTER ? KM_MEMBER_PROMOTE : KM_MEMBER_DEMOTE, id, deadline_ms);
+    return change_member(replica, role == RAFT_VOTER ? KM_MEMBER_PROMOTE : KM_MEMBER_DEMOTE, id,
+                         deadline_ms);
 }
 
 enum km_err km_replica_remove(struct km_replica *replica, uint64_t id, unsigned deadline_ms)

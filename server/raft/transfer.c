@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Pieces go in order; the receiver answers each with how much it has, and a piece that does not follow on that is
- * dropped. So what was lost shows as silence, and the sender goes on from the last answer.
+ * Pieces go in order; the receiver answers each with how much it has, and a piece that does not
+ * follow on that is dropped. So what was lost shows as silence, and the sender goes on from the
+ * last answer.
  */
 #include "server/raft/transfer.h"
 
@@ -11,10 +12,13 @@
 #include <string.h>
 
 #define PIECE_LEN ((size_t)256 * 1024)
-#define AHEAD_MAX (4 * PIECE_LEN) /* bytes that wait for an answer: what a heartbeat may have in front of it */
-#define AGAIN_US 1000000          /* of silence, before the rest is sent again */
-#define PATIENCE_US 30000000      /* for an answer on a slow line, and for the one that says that it is installed */
-#define MESSAGE_MAX ((size_t)KM_CODEC_SNAPSHOT_MAX + KM_CODEC_SERVERS_MAX * (KM_CODEC_ADDRESS_MAX + 16) + 256)
+#define AHEAD_MAX \
+    (4 * PIECE_LEN) /* bytes that wait for an answer: what a heartbeat may have in front of it */
+#define AGAIN_US 1000000 /* of silence, before the rest is sent again */
+#define PATIENCE_US \
+    30000000 /* for an answer on a slow line, and for the one that says that it is installed */
+#define MESSAGE_MAX \
+    ((size_t)KM_CODEC_SNAPSHOT_MAX + KM_CODEC_SERVERS_MAX * (KM_CODEC_ADDRESS_MAX + 16) + 256)
 
 static size_t total(const struct km_sending *sending)
 {
@@ -57,8 +61,8 @@ void km_sending_end(struct km_sending *sending)
     sending->stage = KM_SENDING_NONE;
 }
 
-enum km_err km_sending_begin(struct km_sending *sending, const struct raft_message *message, uint64_t number,
-                             uint64_t now_us)
+enum km_err km_sending_begin(struct km_sending *sending, const struct raft_message *message,
+                             uint64_t number, uint64_t now_us)
 {
     uint8_t *head = NULL;
     size_t head_len = 0;
@@ -66,6 +70,7 @@ enum km_err km_sending_begin(struct km_sending *sending, const struct raft_messa
 
     if (err != KM_OK)
         return err;
+
     km_sending_end(sending);
     *sending = (struct km_sending){.events = sending->events,
                                    .arg = sending->arg,
@@ -81,11 +86,13 @@ enum km_err km_sending_begin(struct km_sending *sending, const struct raft_messa
     return KM_OK;
 }
 
-void km_sending_on_answer(struct km_sending *sending, uint64_t from, const struct km_peer_note *note, uint64_t now_us)
+void km_sending_on_answer(struct km_sending *sending, uint64_t from,
+                          const struct km_peer_note *note, uint64_t now_us)
 {
     if (sending->stage != KM_SENDING_PIECES || from != sending->to || note->id != sending->number ||
         note->index > sending->sent)
         return;
+
     sending->heard_us = now_us;
     if (note->index > sending->answered)
         sending->answered = note->index;
@@ -93,6 +100,7 @@ void km_sending_on_answer(struct km_sending *sending, uint64_t from, const struc
         send_ahead(sending, now_us);
         return;
     }
+
     drop_data(sending);
     sending->stage = KM_SENDING_WAITS;
 }
@@ -116,8 +124,8 @@ void km_receiving_end(struct km_receiving *receiving)
     receiving->data = NULL;
 }
 
-bool km_receiving_take(struct km_receiving *receiving, uint64_t from, const struct km_peer_note *piece,
-                       struct km_peer_note *ret_answer)
+bool km_receiving_take(struct km_receiving *receiving, uint64_t from,
+                       const struct km_peer_note *piece, struct km_peer_note *ret_answer)
 {
     bool is_new = from != receiving->from || piece->id != receiving->number;
 
@@ -126,17 +134,20 @@ bool km_receiving_take(struct km_receiving *receiving, uint64_t from, const stru
         return false;
     if (is_new) {
         km_receiving_end(receiving);
-        *receiving =
-            (struct km_receiving){.from = from, .number = piece->id, .data = malloc(piece->code), .len = piece->code};
+        *receiving = (struct km_receiving){
+            .from = from, .number = piece->id, .data = malloc(piece->code), .len = piece->code};
         if (!receiving->data)
             receiving->number = 0; /* as if it had not come */
     }
-    if (receiving->data && piece->index == receiving->at && piece->len <= receiving->len - receiving->at) {
+
+    if (receiving->data && piece->index == receiving->at &&
+        piece->len <= receiving->len - receiving->at) {
         memcpy(receiving->data + receiving->at, piece->bytes, piece->len);
         receiving->at += piece->len;
         ret_answer->index = receiving->at;
         return receiving->at == receiving->len;
     }
+
     ret_answer->index = receiving->at;
     return false;
 }

@@ -2,8 +2,9 @@
  *
  *     magic | length, head | ciphertext | GCM tag | signature, length
  *
- * The cipher is AES-256-GCM under a key that is used once, so the nonce is zero. Everything before the
- * ciphertext is associated data, so a genuine ciphertext cannot be signed again under another head.
+ * The cipher is AES-256-GCM under a key that is used once, so the nonce is zero. Everything before
+ * the ciphertext is associated data, so a genuine ciphertext cannot be signed again under another
+ * head.
  */
 #include "server/recovery/backup_file.h"
 
@@ -69,11 +70,13 @@ static bool run_cipher(struct km_backup *backup, const struct km_secret *key, bo
     EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
     int n = 0;
 
-    bool is_ok = ctx && EVP_CipherInit_ex(ctx, EVP_aes_256_gcm(), NULL, key->data, nonce, encrypts) == 1 &&
+    bool is_ok = ctx &&
+                 EVP_CipherInit_ex(ctx, EVP_aes_256_gcm(), NULL, key->data, nonce, encrypts) == 1 &&
                  EVP_CipherUpdate(ctx, NULL, &n, backup->data, (int)backup->payload_offset) == 1;
 
     for (uint8_t *at = backup->data + backup->payload_offset; is_ok && at < tag; at += n)
-        is_ok = EVP_CipherUpdate(ctx, at, &n, at, tag - at < CIPHER_STEP ? (int)(tag - at) : CIPHER_STEP) == 1;
+        is_ok = EVP_CipherUpdate(ctx, at, &n, at,
+                                 tag - at < CIPHER_STEP ? (int)(tag - at) : CIPHER_STEP) == 1;
 
     if (is_ok && !encrypts)
         is_ok = EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_SET_TAG, TAG_LEN, tag) == 1;
@@ -87,7 +90,8 @@ static bool run_cipher(struct km_backup *backup, const struct km_secret *key, bo
 
 /* --- the signature --- */
 
-/* Sets the fingerprint and returns the text that is signed. Its prefix sets it apart from a TLS handshake. */
+/* Sets the fingerprint and returns the text that is signed. Its prefix sets it apart from a TLS
+ * handshake. */
 static bool compute_signed_text(struct km_backup *backup, char ret[SIGNED_TEXT_SIZE])
 {
     uint8_t digest[SHA256_DIGEST_LENGTH];
@@ -107,8 +111,10 @@ static bool append_signature(struct km_backup *backup, EVP_PKEY *signer)
     char text[SIGNED_TEXT_SIZE];
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
 
-    bool is_ok = ctx && compute_signed_text(backup, text) && EVP_DigestSignInit(ctx, NULL, NULL, NULL, signer) == 1 &&
+    bool is_ok = ctx && compute_signed_text(backup, text) &&
+                 EVP_DigestSignInit(ctx, NULL, NULL, NULL, signer) == 1 &&
                  EVP_DigestSign(ctx, signature, &len, (const uint8_t *)text, strlen(text)) == 1;
+
     if (is_ok)
         backup->len = (size_t)(put_length(signature + len, len) - backup->data);
 
@@ -141,8 +147,8 @@ static bool has_valid_signature(struct km_backup *backup)
     return is_valid;
 }
 
-const char *km_backup_check_chain(STACK_OF(X509) * chain, const char *ca, const char *cluster, enum km_role role,
-                                  struct km_identity *ret)
+const char *km_backup_check_chain(STACK_OF(X509) * chain, const char *ca, const char *cluster,
+                                  enum km_role role, struct km_identity *ret)
 {
     X509 *leaf = sk_X509_value(chain, 0);
     const char *refusal = NULL;
@@ -168,9 +174,11 @@ const char *km_backup_check_chain(STACK_OF(X509) * chain, const char *ca, const 
     return refusal;
 }
 
-enum km_err km_backup_check_signer(const struct km_backup *backup, const char *ca, struct km_identity *ret)
+enum km_err km_backup_check_signer(const struct km_backup *backup, const char *ca,
+                                   struct km_identity *ret)
 {
     const Kmw__BackupHead *head = backup->head;
+
     STACK_OF(X509) *chain = sk_X509_new_null();
 
     for (size_t i = 0; chain && i < head->n_certificates; i++) {
@@ -185,26 +193,30 @@ enum km_err km_backup_check_signer(const struct km_backup *backup, const char *c
     const char *refusal = km_backup_check_chain(chain, ca, head->cluster, KM_ROLE_OPERATOR, ret);
     sk_X509_pop_free(chain, X509_free);
     if (refusal)
-        return KM_LOG_FAILURE(KM_ERR_IDENTITY, "%s is not signed by an operator of cluster %s according to %s: %s",
+        return KM_LOG_FAILURE(KM_ERR_IDENTITY,
+                              "%s is not signed by an operator of cluster %s according to %s: %s",
                               backup->path, head->cluster, ca, refusal);
+
     return KM_OK;
 }
 
 /* --- the file --- */
 
 enum km_err km_backup_encode(const Kmw__BackupHead *head, const struct km_backup_payload *payload,
-                             const struct km_secret *key, EVP_PKEY *signer, ProtobufCBinaryData *ret)
+                             const struct km_secret *key, EVP_PKEY *signer,
+                             ProtobufCBinaryData *ret)
 {
     size_t head_len = kmw__backup_head__get_packed_size(head);
-    size_t payload_len =
-        2 * LENGTH_LEN + payload->master_key.len + payload->master_key_file.len + payload->snapshot.len;
+    size_t payload_len = 2 * LENGTH_LEN + payload->master_key.len + payload->master_key_file.len +
+                         payload->snapshot.len;
     struct km_backup backup = {.payload_offset = MAGIC_LEN + LENGTH_LEN + head_len};
 
     backup.signature_offset = backup.payload_offset + payload_len + TAG_LEN;
     backup.len = backup.signature_offset + (size_t)EVP_PKEY_get_size(signer) + LENGTH_LEN;
     backup.data = malloc(backup.len);
     if (!backup.data)
-        return KM_LOG_FAILURE(KM_ERR_NOMEM, "not enough memory for a backup of %zu bytes", backup.len);
+        return KM_LOG_FAILURE(KM_ERR_NOMEM, "not enough memory for a backup of %zu bytes",
+                              backup.len);
 
     memcpy(backup.data, MAGIC, MAGIC_LEN);
     uint8_t *at = put_length(backup.data + MAGIC_LEN, head_len);
@@ -257,6 +269,7 @@ enum km_err km_backup_read(const char *path, struct km_backup *ret)
     struct km_error error = {0};
 
     enum km_err err = km_file_read(path, SIZE_MAX / 2, &backup.data, &backup.len, &error);
+
     if (err)
         return KM_LOG_FAILURE(err, "%s", error.reason);
 
@@ -267,21 +280,28 @@ enum km_err km_backup_read(const char *path, struct km_backup *ret)
     }
 
     if (err == KM_ERR_VERSION)
-        km_log(KM_LOG_ERROR, "%s has backup format %u, but this release reads format %d; use the release that wrote it",
+        km_log(KM_LOG_ERROR,
+               "%s has backup format %u, but this release reads format %d; use the release that "
+               "wrote it",
                path, backup.head->version, KM_BACKUP_VERSION);
     else
-        km_log(KM_LOG_ERROR, "%s is not a keymoot backup, or was changed after it was signed", path);
+        km_log(KM_LOG_ERROR, "%s is not a keymoot backup, or was changed after it was signed",
+               path);
+
     km_backup_fini(&backup);
     return err;
 }
 
-enum km_err km_backup_decrypt(struct km_backup *backup, const struct km_secret *key, struct km_backup_payload *ret)
+enum km_err km_backup_decrypt(struct km_backup *backup, const struct km_secret *key,
+                              struct km_backup_payload *ret)
 {
     ProtobufCBinaryData rest = {backup->signature_offset - TAG_LEN - backup->payload_offset,
                                 backup->data + backup->payload_offset};
 
     if (!run_cipher(backup, key, false /* encrypts */))
-        return KM_LOG_FAILURE(KM_ERR_CRYPTO, "the shares do not open %s; each backup has its own shares", backup->path);
+        return KM_LOG_FAILURE(KM_ERR_CRYPTO,
+                              "the shares do not open %s; each backup has its own shares",
+                              backup->path);
     if (!take_field(&rest, &ret->master_key) || !take_field(&rest, &ret->master_key_file))
         return KM_LOG_FAILURE(KM_ERR_CORRUPT, "the content of %s is malformed", backup->path);
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The backup file (PROTOCOL.md, "A backup"), for keymoot and keymootd. All functions log their own errors.
+ * The backup file (PROTOCOL.md, "A backup"), for keymoot and keymootd. All functions log their own
+ * errors.
  */
 #ifndef KM_RECOVERY_BACKUP_FILE_H
 #define KM_RECOVERY_BACKUP_FILE_H
@@ -31,31 +32,35 @@ struct km_backup {
     size_t signature_offset;
 };
 
-/* Encrypts `payload` under `key`, which must not be used for anything else, and signs the result with
- * `signer`, the key of head->certificates[0]. The caller frees `ret->data`. Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+/* Encrypts `payload` under `key`, which must not be used for anything else, and signs the result
+ * with `signer`, the key of head->certificates[0]. The caller frees `ret->data`. Errors:
+ * KM_ERR_NOMEM, KM_ERR_CRYPTO. */
 enum km_err km_backup_encode(const Kmw__BackupHead *head, const struct km_backup_payload *payload,
-                             const struct km_secret *key, EVP_PKEY *signer, ProtobufCBinaryData *ret) KM_CHECKED;
+                             const struct km_secret *key, EVP_PKEY *signer,
+                             ProtobufCBinaryData *ret) KM_CHECKED;
 
-/* Reads a file and checks its signature against the certificate in it, which says nothing yet about the
- * signer. The head's strings are safe to print. Free with km_backup_fini. Errors: those of km_file_read,
- * KM_ERR_CORRUPT, KM_ERR_VERSION. */
+/* Reads a file and checks its signature against the certificate in it, which says nothing yet about
+ * the signer. The head's strings are safe to print. Free with km_backup_fini. Errors: those of
+ * km_file_read, KM_ERR_CORRUPT, KM_ERR_VERSION. */
 enum km_err km_backup_read(const char *path, struct km_backup *ret) KM_CHECKED;
 
-/* Checks that an operator of the backup's cluster signed it, according to the CA certificates in the file
- * `ca`. Errors: KM_ERR_IDENTITY. */
-enum km_err km_backup_check_signer(const struct km_backup *backup, const char *ca, struct km_identity *ret) KM_CHECKED;
+/* Checks that an operator of the backup's cluster signed it, according to the CA certificates in
+ * the file `ca`. Errors: KM_ERR_IDENTITY. */
+enum km_err km_backup_check_signer(const struct km_backup *backup, const char *ca,
+                                   struct km_identity *ret) KM_CHECKED;
 
-/* Decrypts in place, so call it only once. `ret` points into `backup`. Errors: KM_ERR_CRYPTO, KM_ERR_CORRUPT. */
+/* Decrypts in place, so call it only once. `ret` points into `backup`. Errors: KM_ERR_CRYPTO,
+ * KM_ERR_CORRUPT. */
 enum km_err km_backup_decrypt(struct km_backup *backup, const struct km_secret *key,
                               struct km_backup_payload *ret) KM_CHECKED;
 
 /* Wipes and frees the content. A zeroed struct is fine. */
 void km_backup_fini(struct km_backup *backup);
 
-/* Checks that the first certificate of `chain` has `role` in `cluster` and leads to a CA certificate in the
- * file `ca`. Validity periods are ignored, because a backup outlives them. Returns NULL, or the reason for
- * a refusal as static text; logs nothing. */
-const char *km_backup_check_chain(STACK_OF(X509) * chain, const char *ca, const char *cluster, enum km_role role,
-                                  struct km_identity *ret);
+/* Checks that the first certificate of `chain` has `role` in `cluster` and leads to a CA
+ * certificate in the file `ca`. Validity periods are ignored, because a backup outlives them.
+ * Returns NULL, or the reason for a refusal as static text; logs nothing. */
+const char *km_backup_check_chain(STACK_OF(X509) * chain, const char *ca, const char *cluster,
+                                  enum km_role role, struct km_identity *ret);
 
 #endif

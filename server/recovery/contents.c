@@ -21,7 +21,8 @@ static const char *format_time(uint64_t utc_ms, char ret[TIME_TEXT_SIZE])
     time_t seconds = (time_t)(utc_ms / 1000);
     struct tm tm;
 
-    if (!gmtime_r(&seconds, &tm) || strftime(ret, TIME_TEXT_SIZE, "%Y-%m-%d %H:%M:%S UTC", &tm) == 0)
+    if (!gmtime_r(&seconds, &tm) ||
+        strftime(ret, TIME_TEXT_SIZE, "%Y-%m-%d %H:%M:%S UTC", &tm) == 0)
         return "unknown";
     return ret;
 }
@@ -31,10 +32,12 @@ enum km_err km_contents_load(ProtobufCBinaryData snapshot, struct km_store **ret
     struct km_store *store = km_store_new();
 
     enum km_err err = store ? km_store_restore(store, snapshot.data, snapshot.len) : KM_ERR_NOMEM;
+
     if (err) {
         km_store_free(store);
-        return KM_LOG_FAILURE(err, "cannot load the cluster's state: %s%s", km_err_text(err),
-                              err == KM_ERR_VERSION ? "; use the release of the servers that wrote it" : "");
+        return KM_LOG_FAILURE(
+            err, "cannot load the cluster's state: %s%s", km_err_text(err),
+            err == KM_ERR_VERSION ? "; use the release of the servers that wrote it" : "");
     }
 
     *ret = store;
@@ -49,10 +52,13 @@ enum km_err km_contents_describe(struct km_store *store, char ret[KM_CONTENTS_TE
 
     if (km_store_tokens(store, &tokens, &n_tokens) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
+
     free(tokens);
 
-    snprintf(ret, KM_CONTENTS_TEXT_MAX, "tokens: %zu, objects: %zu, last change: %s (index %" PRIu64 ")", n_tokens,
-             km_store_objects(store), format_time(km_store_time_ms(store), time), km_store_index(store));
+    snprintf(ret, KM_CONTENTS_TEXT_MAX,
+             "tokens: %zu, objects: %zu, last change: %s (index %" PRIu64 ")", n_tokens,
+             km_store_objects(store), format_time(km_store_time_ms(store), time),
+             km_store_index(store));
     return KM_OK;
 }
 
@@ -76,7 +82,8 @@ void km_contents_print_head(const struct km_backup *backup)
     struct km_keyset_list list;
 
     printf("cluster:     %s\n", head->cluster);
-    printf("history:     %s\n", km_hex_encode(head->history.data, head->history.len, hex, sizeof(hex)));
+    printf("history:     %s\n",
+           km_hex_encode(head->history.data, head->history.len, hex, sizeof(hex)));
     printf("taken:       %s (index %" PRIu64 ")\n", format_time(head->time_ms, time), head->index);
     printf("fingerprint: %s\n", backup->fingerprint);
     printf("master key:  %s (%s)\n",
@@ -86,8 +93,8 @@ void km_contents_print_head(const struct km_backup *backup)
     km_keyset_list_decode(head->key_sets, &list);
     for (const struct km_keyset_info *set = list.sets; set < list.sets + list.n; set++)
         if (set->records > 0)
-            printf("HSM key set: %u (%s), keys: %" PRIu64 "\n", set->number, km_keyset_fingerprint(set, hex),
-                   set->records);
+            printf("HSM key set: %u (%s), keys: %" PRIu64 "\n", set->number,
+                   km_keyset_fingerprint(set, hex), set->records);
 
     for (size_t i = 0; i < head->n_shares; i++)
         if (head->shares[i]->custodian[0] != '\0')
@@ -98,10 +105,12 @@ bool km_contents_needs_master_key(const Kmw__BackupHead *head, const struct km_s
 {
     uint8_t check[KM_MASTER_CHECK_LEN];
 
-    return km_master_key_check(key, check) == KM_OK && km_master_check_is(head->master_key_check, check);
+    return km_master_key_check(key, check) == KM_OK &&
+           km_master_check_is(head->master_key_check, check);
 }
 
-enum km_err km_contents_read_master_key(const Kmw__BackupHead *head, const char *path, struct km_secret *ret)
+enum km_err km_contents_read_master_key(const Kmw__BackupHead *head, const char *path,
+                                        struct km_secret *ret)
 {
     static const char *const kinds[] = {"file", "passphrase-file"};
     char source[PATH_MAX + 32];
@@ -118,6 +127,7 @@ enum km_err km_contents_read_master_key(const Kmw__BackupHead *head, const char 
             *ret = km_secret_take(&key);
             return KM_OK;
         }
+
         km_secret_free(&key);
     }
 
@@ -125,8 +135,9 @@ enum km_err km_contents_read_master_key(const Kmw__BackupHead *head, const char 
         return KM_LOG_FAILURE(err, "%s", error.reason);
 
     km_hex_encode(head->master_key_check.data, head->master_key_check.len, check, sizeof(check));
-    return KM_LOG_FAILURE(KM_ERR_DENIED,
-                          "%s is not the master key that this backup needs (check value %s); keep the file, and "
-                          "name another one with --master-key",
-                          path, check);
+    return KM_LOG_FAILURE(
+        KM_ERR_DENIED,
+        "%s is not the master key that this backup needs (check value %s); keep the file, and "
+        "name another one with --master-key",
+        path, check);
 }

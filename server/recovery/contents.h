@@ -13,20 +13,24 @@
 
 #define KM_CONTENTS_TEXT_MAX 160
 
-/* Decodes a snapshot and checks its digest. The caller frees the store. Errors: as km_store_restore. */
+/* Decodes a snapshot and checks its digest. The caller frees the store. Errors: as
+ * km_store_restore. */
 enum km_err km_contents_load(ProtobufCBinaryData snapshot, struct km_store **ret) KM_CHECKED;
 
-/* Writes one line with the numbers of tokens and objects and the last change. Errors: KM_ERR_NOMEM. */
+/* Writes one line with the numbers of tokens and objects and the last change. Errors: KM_ERR_NOMEM.
+ */
 enum km_err km_contents_describe(struct km_store *store, char ret[KM_CONTENTS_TEXT_MAX]) KM_CHECKED;
 
-/* Writes the numbers of the key sets that the backup's records need, ascending, and returns their count. */
+/* Writes the numbers of the key sets that the backup's records need, ascending, and returns their
+ * count. */
 size_t km_contents_needed_sets(const Kmw__BackupHead *head, uint32_t ret[KM_KEYSETS_MAX]);
 
 /* Prints a backup's origin and the keys that it needs to standard output. */
 void km_contents_print_head(const struct km_backup *backup);
 
-/* Reads a file that holds a master key in hexadecimal or a passphrase, and checks that it is the key that
- * `head` names. The caller frees `ret`. Errors: KM_ERR_DENIED (another key), as km_master_key_read. */
+/* Reads a file that holds a master key in hexadecimal or a passphrase, and checks that it is the
+ * key that `head` names. The caller frees `ret`. Errors: KM_ERR_DENIED (another key), as
+ * km_master_key_read. */
 enum km_err km_contents_read_master_key(const Kmw__BackupHead *head, const char *path,
                                         struct km_secret *ret) KM_CHECKED;
 

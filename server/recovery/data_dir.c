@@ -11,9 +11,9 @@
 #include "server/recovery/data_dir.h"
 
 #include "common/util/clock.h"
+#include "server/disk/directory.h"
 #include "server/disk/disk_load.h"
 #include "server/disk/disk_sqlite.h"
-#include "server/disk/directory.h"
 #include "server/disk/old_log.h"
 
 #include <dirent.h>
@@ -74,32 +74,37 @@ static char *format_origin(const struct km_server_conf *conf, const struct km_ne
     size_t len;
 
     FILE *out = open_memstream(&text, &len);
+
     if (!out)
         return NULL;
 
-    fprintf(out, "%s\n%s\n", log->summary ? log->summary : "", origins[log->origin].audit_operation);
+    fprintf(out, "%s\n%s\n", log->summary ? log->summary : "",
+            origins[log->origin].audit_operation);
     fprintf(out, "%s\n%s %u %s\n", log->source, conf->cluster, conf->id, conf->name);
+
     for (size_t i = 0; i < log->n_members; i++) {
         const struct km_member *member = &log->members[i];
 
-        fprintf(out, "%llu %s %s %s %s\n", (unsigned long long)member->id, member->name, member->zone, member->address,
-                member->peer_address);
+        fprintf(out, "%llu %s %s %s %s\n", (unsigned long long)member->id, member->name,
+                member->zone, member->address, member->peer_address);
     }
 
     fclose(out);
     return text;
 }
 
-static enum km_err write_origin(struct km_data_dir *dir, const char *staging, const struct km_new_log *log)
+static enum km_err write_origin(struct km_data_dir *dir, const char *staging,
+                                const struct km_new_log *log)
 {
     char path[PATH_MAX];
 
     char *text = format_origin(dir->conf, log);
+
     if (!text)
         return km_fail(&dir->error, KM_ERR_NOMEM, "out of memory");
 
-    enum km_err err =
-        km_file_write(join(staging, "origin", path), 0600, text, strlen(text), KM_FILE_CREATE, &dir->error);
+    enum km_err err = km_file_write(join(staging, "origin", path), 0600, text, strlen(text),
+                                    KM_FILE_CREATE, &dir->error);
     free(text);
     return err;
 }
@@ -110,7 +115,9 @@ static enum km_err read_origin(struct km_data_dir *dir, char **ret)
     uint8_t *data = NULL;
     size_t len;
 
-    enum km_err err = km_file_read(join(dir->log, "origin", path), ORIGIN_MAX, &data, &len, &dir->error);
+    enum km_err err =
+        km_file_read(join(dir->log, "origin", path), ORIGIN_MAX, &data, &len, &dir->error);
+
     *ret = (char *)data;
     return err;
 }
@@ -137,6 +144,7 @@ static bool has_log(const struct km_data_dir *dir)
     size_t entries = 0;
 
     DIR *stream = opendir(dir->log);
+
     if (!stream)
         return km_file_exists(dir->log);
 
@@ -156,8 +164,8 @@ bool km_data_dir_is_half_recovered(const struct km_data_dir *dir)
 
 static enum km_err fail_interrupted(struct km_data_dir *dir, enum km_err err, enum km_origin origin)
 {
-    return km_fail(&dir->error, err, "%s: `keymoot %s` was interrupted; run it again", dir->conf->data_dir,
-                origins[origin].command);
+    return km_fail(&dir->error, err, "%s: `keymoot %s` was interrupted; run it again",
+                   dir->conf->data_dir, origins[origin].command);
 }
 
 static bool includes_self(const struct km_server_conf *conf, const struct km_new_log *log)
@@ -168,15 +176,17 @@ static bool includes_self(const struct km_server_conf *conf, const struct km_new
     return false;
 }
 
-enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *log, bool *ret_is_done)
+enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *log,
+                              bool *ret_is_done)
 {
     const struct km_server_conf *conf = dir->conf;
 
     if (log->members && !includes_self(conf, log))
         return km_fail(&dir->error, KM_ERR_CONF,
-                    "id %u is not under [members]; list all founding servers there, or join a running cluster "
-                    "with `keymoot cluster init --join`",
-                    conf->id);
+                       "id %u is not under [members]; list all founding servers there, or join a "
+                       "running cluster "
+                       "with `keymoot cluster init --join`",
+                       conf->id);
 
     /* The earlier run may have ended between its rename and the sync. */
     *ret_is_done = has_same_origin(dir, log);
@@ -187,23 +197,28 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
         return fail_interrupted(dir, KM_ERR_EXISTS, KM_ORIGIN_RECOVER);
     if (log->origin == KM_ORIGIN_RECOVER && km_file_exists(dir->old_log))
         return km_fail(&dir->error, KM_ERR_EXISTS,
-                    "this server was recovered already, and %s/raft.before-recover holds its state from before that; "
-                    "to recover again, first move that directory to a safe place",
-                    conf->data_dir);
+                       "this server was recovered already, and %s/raft.before-recover holds its "
+                       "state from before that; "
+                       "to recover again, first move that directory to a safe place",
+                       conf->data_dir);
     if (log->origin != KM_ORIGIN_RECOVER && has_log(dir))
         return km_fail(&dir->error, KM_ERR_EXISTS,
-                    "%s already holds a server's data, possibly the only copy of its keys, and was not changed; "
-                    "keep it, and set data_dir to a new directory if you want to start afresh",
-                    conf->data_dir);
+                       "%s already holds a server's data, possibly the only copy of its keys, and "
+                       "was not changed; "
+                       "keep it, and set data_dir to a new directory if you want to start afresh",
+                       conf->data_dir);
 
-    /* A start-up script that runs `cluster init` must not turn a failed restore into an empty cluster. */
+    /* A start-up script that runs `cluster init` must not turn a failed restore into an empty
+     * cluster. */
     char staging[PATH_MAX];
     bool founds_empty_cluster = log->origin == KM_ORIGIN_INIT && log->members;
     if (founds_empty_cluster && km_file_exists(staging_path(dir, KM_ORIGIN_RESTORE, staging)))
         return km_fail(&dir->error, KM_ERR_EXISTS,
-                    "%s: `keymoot restore` was interrupted; run it again, or set data_dir to a new directory "
-                    "for an empty cluster",
-                    conf->data_dir);
+                       "%s: `keymoot restore` was interrupted; run it again, or set data_dir to a "
+                       "new directory "
+                       "for an empty cluster",
+                       conf->data_dir);
+
     return KM_OK;
 }
 
@@ -217,6 +232,7 @@ enum km_err km_data_dir_check_complete(struct km_data_dir *dir)
     for (enum km_origin origin = 0; origin < KM_ORIGINS; origin++)
         if (km_file_exists(staging_path(dir, origin, staging)))
             return fail_interrupted(dir, KM_ERR_NOT_FOUND, origin);
+
     return KM_OK;
 }
 
@@ -234,12 +250,13 @@ static enum km_err database_open(struct km_data_dir *dir, const char *path, stru
     if (uv_loop_init(&ret->loop) != 0)
         return km_fail(&dir->error, KM_ERR_IO, "cannot create an event loop");
 
-    enum km_err err = km_disk_sqlite_open(path, NULL /* mark_dir */, conf->cluster, conf->id, conf->name, &ret->loop,
-                                          &ret->disk, &dir->error);
+    enum km_err err = km_disk_sqlite_open(path, NULL /* mark_dir */, conf->cluster, conf->id,
+                                          conf->name, &ret->loop, &ret->disk, &dir->error);
     if (err) {
         uv_run(&ret->loop, UV_RUN_DEFAULT);
         uv_loop_close(&ret->loop);
     }
+
     return err;
 }
 
@@ -256,6 +273,7 @@ enum km_err km_data_dir_load(struct km_data_dir *dir, struct km_disk_state *ret)
     struct database database;
 
     enum km_err err = database_open(dir, dir->log, &database);
+
     if (err)
         return err;
 
@@ -265,19 +283,22 @@ enum km_err km_data_dir_load(struct km_data_dir *dir, struct km_disk_state *ret)
 }
 
 /* Writes the configuration of `snapshot`, and its content if it has any. */
-static enum km_err write_database(struct km_data_dir *dir, const char *staging, const struct raft_snapshot *snapshot)
+static enum km_err write_database(struct km_data_dir *dir, const char *staging,
+                                  const struct raft_snapshot *snapshot)
 {
     struct km_disk_state state = {0};
     struct database database;
 
     enum km_err err = database_open(dir, staging, &database);
+
     if (err)
         return err;
 
     struct km_disk *disk = database.disk;
     err = disk->ops->bootstrap(disk, &snapshot->configuration);
     if (err)
-        km_error_set(&dir->error, "%s: cannot write the members: %s", dir->conf->data_dir, km_err_text(err));
+        km_error_set(&dir->error, "%s: cannot write the members: %s", dir->conf->data_dir,
+                     km_err_text(err));
 
     if (!err && snapshot->n_bufs > 0) {
         err = disk->ops->load(disk, &state, &dir->error);
@@ -290,7 +311,8 @@ static enum km_err write_database(struct km_data_dir *dir, const char *staging, 
     return err;
 }
 
-static enum km_err write_content(struct km_data_dir *dir, const char *staging, const struct km_new_log *log)
+static enum km_err write_content(struct km_data_dir *dir, const char *staging,
+                                 const struct km_new_log *log)
 {
     struct raft_buffer content = {0};
     struct raft_snapshot snapshot = {.term = 1, .bufs = &content};
@@ -301,7 +323,8 @@ static enum km_err write_content(struct km_data_dir *dir, const char *staging, c
     raft_configuration_init(&snapshot.configuration);
     for (size_t i = 0; i < log->n_members && !err; i++) {
         err = km_member_pack(&log->members[i], packed);
-        if (!err && raft_configuration_add(&snapshot.configuration, log->members[i].id, packed, RAFT_VOTER) != 0)
+        if (!err && raft_configuration_add(&snapshot.configuration, log->members[i].id, packed,
+                                           RAFT_VOTER) != 0)
             err = KM_ERR_NOMEM;
     }
 
@@ -340,6 +363,7 @@ static enum km_err build(struct km_data_dir *dir, const char *staging, const str
     const struct km_server_conf *conf = dir->conf;
 
     enum km_err err = remove_staging(dir);
+
     if (!err)
         err = km_disk_provision(staging, conf->cluster, conf->id, conf->name, &dir->error);
     if (!err && log->members)
@@ -357,6 +381,7 @@ enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log 
     bool is_done = false;
 
     enum km_err err = km_directory_create(dir->conf->data_dir, &dir->error);
+
     if (!err && dir->lock_fd < 0)
         err = km_folder_open(dir->conf->data_dir, &dir->lock_fd, &dir->error);
     if (!err)
@@ -373,9 +398,10 @@ enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log 
     if (err) {
         size_t len = strlen(dir->error.reason);
 
-        snprintf(dir->error.reason + len, sizeof(dir->error.reason) - len, "; fix the cause and run `keymoot %s` again",
-                 origins[log->origin].command);
+        snprintf(dir->error.reason + len, sizeof(dir->error.reason) - len,
+                 "; fix the cause and run `keymoot %s` again", origins[log->origin].command);
     }
+
     return err;
 }
 
@@ -386,7 +412,8 @@ enum km_err km_data_dir_finish_recovery(struct km_data_dir *dir)
     return km_file_rename(staging_path(dir, KM_ORIGIN_RECOVER, staging), dir->log, &dir->error);
 }
 
-enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bool *ret_is_repeat, struct km_error *error)
+enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bool *ret_is_repeat,
+                             struct km_error *error)
 {
     struct km_new_log log = {.origin = KM_ORIGIN_INIT, .source = ""};
     struct km_data_dir dir;
@@ -423,6 +450,7 @@ static enum km_err audit_origin(char *origin, struct km_audit *audit)
     event.operation = strsep(&origin, "\n");
     if (event.reason[0] == '\0' || !event.operation)
         return KM_OK;
+
     return km_audit_write(audit, &event);
 }
 
@@ -432,6 +460,7 @@ enum km_err km_data_dir_activate(struct km_data_dir *dir, struct km_audit *audit
     char *origin = NULL;
 
     enum km_err err = remove_staging(dir);
+
     if (!err)
         err = read_origin(dir, &origin);
     if (err)
@@ -448,6 +477,7 @@ enum km_err km_data_dir_activate(struct km_data_dir *dir, struct km_audit *audit
         return err;
 
     if (unlink(join(dir->log, "origin", path)) != 0)
-        return km_fail(&dir->error, KM_ERR_IO, "cannot remove %s/raft/origin: %s", dir->conf->data_dir, strerror(errno));
+        return km_fail(&dir->error, KM_ERR_IO, "cannot remove %s/raft/origin: %s",
+                       dir->conf->data_dir, strerror(errno));
     return km_file_sync_parent(path, &dir->error);
 }

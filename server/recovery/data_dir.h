@@ -7,9 +7,9 @@
 #define KM_RECOVERY_DATA_DIR_H
 
 #include "common/util/file.h"
+#include "server/audit/audit.h"
 #include "server/config/conf.h"
 #include "server/disk/disk.h"
-#include "server/audit/audit.h"
 
 #include <limits.h>
 
@@ -41,13 +41,14 @@ enum km_err km_data_dir_open(const struct km_server_conf *conf, struct km_data_d
 /* Releases the lock. */
 void km_data_dir_close(struct km_data_dir *dir);
 
-/* Checks that `log` could be created; its `store` and `summary` are not needed yet. Sets `*ret_is_done` if
- * the same command has created it and no server has started on it since. Errors: KM_ERR_EXISTS,
- * KM_ERR_CONF (this server is not among the members), KM_ERR_IO. */
-enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *log, bool *ret_is_done) KM_CHECKED;
+/* Checks that `log` could be created; its `store` and `summary` are not needed yet. Sets
+ * `*ret_is_done` if the same command has created it and no server has started on it since. Errors:
+ * KM_ERR_EXISTS, KM_ERR_CONF (this server is not among the members), KM_ERR_IO. */
+enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *log,
+                              bool *ret_is_done) KM_CHECKED;
 
-/* Creates the log. A failed database write ends the process (disk_sqlite.h), which is as safe as any
- * other interruption. Errors: as km_data_dir_check and km_disk_sqlite_open. */
+/* Creates the log. A failed database write ends the process (disk_sqlite.h), which is as safe as
+ * any other interruption. Errors: as km_data_dir_check and km_disk_sqlite_open. */
 enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log *log) KM_CHECKED;
 
 /* True if `recover` has moved the old log aside but has not put the new one in its place. */
@@ -56,19 +57,23 @@ bool km_data_dir_is_half_recovered(const struct km_data_dir *dir);
 /* Completes such a recovery. Errors: KM_ERR_IO. */
 enum km_err km_data_dir_finish_recovery(struct km_data_dir *dir) KM_CHECKED;
 
-/* Reads the log of a stopped server. Free `ret` with km_disk_state_free. Errors: as km_disk_sqlite_open. */
+/* Reads the log of a stopped server. Free `ret` with km_disk_state_free. Errors: as
+ * km_disk_sqlite_open. */
 enum km_err km_data_dir_load(struct km_data_dir *dir, struct km_disk_state *ret) KM_CHECKED;
 
-/* For a starting server, before it opens the log. Errors: KM_ERR_NOT_FOUND if there is no log because
- * a command was interrupted. */
+/* For a starting server, before it opens the log. Errors: KM_ERR_NOT_FOUND if there is no log
+ * because a command was interrupted. */
 enum km_err km_data_dir_check_complete(struct km_data_dir *dir) KM_CHECKED;
 
-/* For a starting server, after it has opened the log: removes what interrupted commands left behind, and
- * on the first start records the log's origin in `audit`. Errors: KM_ERR_IO, KM_ERR_NOMEM. */
+/* For a starting server, after it has opened the log: removes what interrupted commands left
+ * behind, and on the first start records the log's origin in `audit`. Errors: KM_ERR_IO,
+ * KM_ERR_NOMEM. */
 enum km_err km_data_dir_activate(struct km_data_dir *dir, struct km_audit *audit) KM_CHECKED;
 
-/* `cluster init`: creates an empty log for a founding member or, with `is_join`, for a server that will be
- * added. `ret_is_repeat` as in km_data_dir_check. Errors, with `error`: as km_data_dir_create. */
-enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bool *ret_is_repeat, struct km_error *error) KM_CHECKED;
+/* `cluster init`: creates an empty log for a founding member or, with `is_join`, for a server that
+ * will be added. `ret_is_repeat` as in km_data_dir_check. Errors, with `error`: as
+ * km_data_dir_create. */
+enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bool *ret_is_repeat,
+                             struct km_error *error) KM_CHECKED;
 
 #endif

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A built-in key is unsealed and loaded. An HSM key gets the check that a new key gets (km_hsm_prove),
- * which creates only session objects in the HSM.
+ * A built-in key is unsealed and loaded. An HSM key gets the check that a new key gets
+ * (km_hsm_prove), which creates only session objects in the HSM.
  */
 #include "server/recovery/key_check.h"
 
@@ -10,9 +10,9 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "server/backend/builtin/builtin.h"
-#include "server/object/metadata.h"
 #include "server/backend/keyring.h"
 #include "server/backend/router.h"
+#include "server/object/metadata.h"
 
 #include <limits.h>
 #include <stdio.h>
@@ -30,7 +30,8 @@ struct check {
     struct km_key_counts counts;
 };
 
-enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char *secret_path, struct km_backend **ret)
+enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char *secret_path,
+                                  struct km_backend **ret)
 {
     const int64_t deadline_ms = km_now_ms() + HSM_START_MAX_MS;
     struct km_error error = {0};
@@ -57,8 +58,9 @@ enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char 
 
     if (status.state != KM_HSM_UP) {
         hsm->ops->close(hsm);
-        return KM_LOG_FAILURE(KM_ERR_IO, "the backup needs an HSM with its key sets, but this one is not usable: %s",
-                              status.reason);
+        return KM_LOG_FAILURE(
+            KM_ERR_IO, "the backup needs an HSM with its key sets, but this one is not usable: %s",
+            status.reason);
     }
 
     *ret = hsm;
@@ -77,17 +79,20 @@ enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHead *hea
 
     for (const struct km_keyset_info *set = listed.sets; set < listed.sets + listed.n; set++)
         if (set->records > 0 && !km_keyset_list_has(&status.sets, set))
-            return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
-                                  "HSM %s lacks key set %u (%s); get it with `keymoot hsm join` from an HSM that has "
-                                  "it, or use another backup",
-                                  status.label, set->number, km_keyset_fingerprint(set, fingerprint));
+            return KM_LOG_FAILURE(
+                KM_ERR_NOT_FOUND,
+                "HSM %s lacks key set %u (%s); get it with `keymoot hsm join` from an HSM that has "
+                "it, or use another backup",
+                status.label, set->number, km_keyset_fingerprint(set, fingerprint));
 
     if (!km_keyset_list_admits(&status.sets, &listed, &error))
-        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "the restored server would refuse HSM %s: %s", status.label, error.reason);
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "the restored server would refuse HSM %s: %s",
+                              status.label, error.reason);
     return KM_OK;
 }
 
-static enum km_backend_result try_builtin(struct km_backend *builtin, uint64_t class, const Kml__Object *record)
+static enum km_backend_result try_builtin(struct km_backend *builtin, uint64_t class,
+                                          const Kml__Object *record)
 {
     struct km_secret value = KM_SECRET_EMPTY;
     struct km_loaded *key = NULL;
@@ -104,7 +109,8 @@ static enum km_backend_result try_builtin(struct km_backend *builtin, uint64_t c
     return result;
 }
 
-static void print_key(const char *verdict, struct km_store *store, const struct km_object *object, const char *reason)
+static void print_key(const char *verdict, struct km_store *store, const struct km_object *object,
+                      const char *reason)
 {
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
     const ProtobufCBinaryData *label = metadata ? km_metadata_value(metadata, CKA_LABEL) : NULL;
@@ -115,7 +121,8 @@ static void print_key(const char *verdict, struct km_store *store, const struct 
 
     km_store_token(store, object->token, &token);
     if (label && label->len > 0)
-        snprintf(label_text, sizeof(label_text), "%.*s", (int)label->len, (const char *)label->data);
+        snprintf(label_text, sizeof(label_text), "%.*s", (int)label->len,
+                 (const char *)label->data);
 
     snprintf(line, sizeof(line), "%s: key '%s' (%s) on token '%s': %s", verdict, label_text,
              km_hex_encode(object->id, KM_ID_LEN, id, sizeof(id)), token.label,
@@ -141,14 +148,17 @@ static bool check_record(void *arg, const struct km_object *object)
 
     struct km_backend *backend = needs_hsm ? check->hsm : check->builtin;
     km_backend_set_reason(NULL);
+
     enum km_backend_result result =
         needs_hsm ? km_hsm_prove(backend, &record) : try_builtin(backend, object->class, &record);
 
     if (result == KM_BE_OK) {
         check->counts.working++;
-    } else if (result == KM_BE_ELSEWHERE && (km_hsm_is_adopted(&record) || km_hsm_is_native(&record))) {
+    } else if (result == KM_BE_ELSEWHERE &&
+               (km_hsm_is_adopted(&record) || km_hsm_is_native(&record))) {
         check->counts.unchecked++;
-        print_key("not in this HSM", check->store, object, "it was destroyed, or only other HSMs hold it");
+        print_key("not in this HSM", check->store, object,
+                  "it was destroyed, or only other HSMs hold it");
     } else {
         check->counts.unusable++;
         print_key("unusable", check->store, object, km_backend_reason());
@@ -158,8 +168,8 @@ static bool check_record(void *arg, const struct km_object *object)
     return true;
 }
 
-enum km_err km_key_check_records(struct km_store *store, struct km_secret *master_key, struct km_backend *hsm,
-                                 struct km_key_counts *ret)
+enum km_err km_key_check_records(struct km_store *store, struct km_secret *master_key,
+                                 struct km_backend *hsm, struct km_key_counts *ret)
 {
     struct check check = {.store = store, .hsm = hsm};
     Kml__ClusterState *cluster = km_store_cluster(store);
@@ -174,7 +184,8 @@ enum km_err km_key_check_records(struct km_store *store, struct km_secret *maste
         err = km_store_walk(store, check_record, &check);
 
     if (err)
-        km_log(KM_LOG_ERROR, "cannot open the backup's records with its master key: %s", km_err_text(err));
+        km_log(KM_LOG_ERROR, "cannot open the backup's records with its master key: %s",
+               km_err_text(err));
     else
         *ret = check.counts;
 

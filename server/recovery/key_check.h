@@ -1,32 +1,35 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tries the keys of a backup with the back ends that a server would use. Main thread. All functions log
- * their own errors.
+ * Tries the keys of a backup with the back ends that a server would use. Main thread. All functions
+ * log their own errors.
  */
 #ifndef KM_RECOVERY_KEY_CHECK_H
 #define KM_RECOVERY_KEY_CHECK_H
 
-#include "server/config/conf.h"
 #include "server/backend/backend.h"
+#include "server/config/conf.h"
 
 /* Counts of records with secret content. */
 struct km_key_counts {
     size_t working;
     size_t unusable;
-    size_t unchecked; /* there is no HSM, or they are native or adopted keys that it does not hold */
+    size_t
+        unchecked; /* there is no HSM, or they are native or adopted keys that it does not hold */
 };
 
-/* Starts the sandboxed back end for the HSM of `conf` and waits until it is up. The sandbox also hides the
- * file `secret_path`, which may be NULL. Close `*ret` with ops->close. Errors: KM_ERR_IO, as km_hsm_open. */
+/* Starts the sandboxed back end for the HSM of `conf` and waits until it is up. The sandbox also
+ * hides the file `secret_path`, which may be NULL. Close `*ret` with ops->close. Errors: KM_ERR_IO,
+ * as km_hsm_open. */
 enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char *secret_path,
                                   struct km_backend **ret) KM_CHECKED;
 
 /* Checks by content that `hsm` holds every key set that `head` names. Errors: KM_ERR_NOT_FOUND. */
 enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHead *head) KM_CHECKED;
 
-/* Opens every record of `store` and prints a line for each one that does not work. Takes `master_key`.
- * `hsm` may be NULL; otherwise `store` must outlive it. Errors: as km_builtin_open and km_keyring_load. */
-enum km_err km_key_check_records(struct km_store *store, struct km_secret *master_key, struct km_backend *hsm,
-                                 struct km_key_counts *ret) KM_CHECKED;
+/* Opens every record of `store` and prints a line for each one that does not work. Takes
+ * `master_key`. `hsm` may be NULL; otherwise `store` must outlive it. Errors: as km_builtin_open
+ * and km_keyring_load. */
+enum km_err km_key_check_records(struct km_store *store, struct km_secret *master_key,
+                                 struct km_backend *hsm, struct km_key_counts *ret) KM_CHECKED;
 
 #endif

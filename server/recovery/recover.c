@@ -49,19 +49,23 @@ static void print_bad_entry(uint64_t index, const struct raft_buffer *entry, con
     char origin[KM_IDENTITY_MAX] = "not recorded";
 
     Kml__Command *command = kml__command__unpack(NULL, entry->len, entry->base);
+
     if (command)
-        body = protobuf_c_message_descriptor_get_field(&kml__command__descriptor, command->body_case);
+        body =
+            protobuf_c_message_descriptor_get_field(&kml__command__descriptor, command->body_case);
     if (command && command->origin)
         snprintf(origin, sizeof(origin), "%s", command->origin->identity);
+
     km_sanitize_text(origin);
 
-    printf("Entry %" PRIu64 " of the log cannot be applied.\n"
-           "  kind:   %s (%zu bytes)\n"
-           "  origin: %s\n"
-           "  cause:  %s\n"
-           "If a newer release wrote it, install that release instead. Skipping discards this change\n"
-           "and keeps the later entries.\n",
-           index, body ? body->name : "unknown", entry->len, origin, cause);
+    printf(
+        "Entry %" PRIu64 " of the log cannot be applied.\n"
+        "  kind:   %s (%zu bytes)\n"
+        "  origin: %s\n"
+        "  cause:  %s\n"
+        "If a newer release wrote it, install that release instead. Skipping discards this change\n"
+        "and keeps the later entries.\n",
+        index, body ? body->name : "unknown", entry->len, origin, cause);
     kml__command__free_unpacked(command, NULL);
 }
 
@@ -74,7 +78,8 @@ static enum km_err skip_entry(struct recovery *recovery, uint64_t index)
         snprintf(answer, sizeof(answer), "skip %" PRIu64, index);
         printf("To skip it, type \"%s\": ", answer);
         if (!read_answer(answer))
-            return KM_LOG_FAILURE(KM_ERR_DENIED, "entry %" PRIu64 " was not skipped; nothing was changed", index);
+            return KM_LOG_FAILURE(KM_ERR_DENIED,
+                                  "entry %" PRIu64 " was not skipped; nothing was changed", index);
     }
 
     if (recovery->n_skipped++ == 0)
@@ -83,7 +88,8 @@ static enum km_err skip_entry(struct recovery *recovery, uint64_t index)
     return KM_OK;
 }
 
-static enum km_err replay_entry(struct recovery *recovery, uint64_t index, const struct raft_buffer *entry)
+static enum km_err replay_entry(struct recovery *recovery, uint64_t index,
+                                const struct raft_buffer *entry)
 {
     Kml__Result *result = NULL;
     const char *cause;
@@ -106,13 +112,16 @@ static enum km_err replay(struct recovery *recovery)
     const struct km_disk_state *disk = &recovery->disk;
 
     enum km_err err = km_data_dir_load(&recovery->dir, &recovery->disk);
+
     if (err)
         return KM_LOG_FAILURE(err, "%s", recovery->dir.error.reason);
 
     if (disk->snapshot)
-        err = km_store_restore(recovery->store, disk->snapshot->bufs[0].base, disk->snapshot->bufs[0].len);
+        err = km_store_restore(recovery->store, disk->snapshot->bufs[0].base,
+                               disk->snapshot->bufs[0].len);
     if (err)
-        return KM_LOG_FAILURE(err, "cannot load the snapshot in %s: %s", recovery->dir.log, km_err_text(err));
+        return KM_LOG_FAILURE(err, "cannot load the snapshot in %s: %s", recovery->dir.log,
+                              km_err_text(err));
 
     for (size_t i = 0; i < disk->n_entries && !err; i++) {
         uint64_t index = disk->start_index + i;
@@ -122,13 +131,15 @@ static enum km_err replay(struct recovery *recovery)
     }
 
     if (!err && km_store_index(recovery->store) == 0)
-        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
-                              "%s has never held the cluster's state; recover another server or restore a backup",
-                              recovery->conf->data_dir);
+        return KM_LOG_FAILURE(
+            KM_ERR_NOT_FOUND,
+            "%s has never held the cluster's state; recover another server or restore a backup",
+            recovery->conf->data_dir);
     return err;
 }
 
-static void print_other_members(const struct recovery *recovery, const struct raft_configuration *members)
+static void print_other_members(const struct recovery *recovery,
+                                const struct raft_configuration *members)
 {
     struct km_member member;
 
@@ -167,15 +178,18 @@ static void print_losses(const struct recovery *recovery)
 
     printf("Recovery discards:\n");
     printf("  - any change after index %" PRIu64 " that only other servers have\n", last_index);
+
     for (size_t i = 0; i < disk->n_claims; i++)
         if (disk->claims[i].last > last_index)
-            printf("    (server %" PRIu64 " had reached index %llu)\n", disk->claims[i].id, disk->claims[i].last);
+            printf("    (server %" PRIu64 " had reached index %llu)\n", disk->claims[i].id,
+                   disk->claims[i].last);
 
     if (recovery->n_skipped > 0)
         printf("  - log entries that cannot be applied: %zu\n", recovery->n_skipped);
     print_lost_members(recovery);
     printf("  - all logins\n"
-           "Of several survivors, recover only the one with the highest index. The others must stay stopped\n"
+           "Of several survivors, recover only the one with the highest index. The others must "
+           "stay stopped\n"
            "until they join again with a new id and an empty data directory.\n");
 }
 
@@ -193,13 +207,16 @@ static void print_ready(const struct recovery *recovery, const char *outcome)
 {
     const struct km_server_conf *conf = recovery->conf;
 
-    printf("%s: %s as server %u (%s) in a cluster of 1; start keymootd\nThe previous state is in %s.\n", conf->data_dir,
-           outcome, conf->id, conf->name, recovery->dir.old_log);
+    printf("%s: %s as server %u (%s) in a cluster of 1; start keymootd\nThe previous state is in "
+           "%s.\n",
+           conf->data_dir, outcome, conf->id, conf->name, recovery->dir.old_log);
 
     if (km_old_log_is_superseded(conf->data_dir))
-        printf("The server removes it as soon as it is in service; move it elsewhere first to keep it.\n");
+        printf("The server removes it as soon as it is in service; move it elsewhere first to keep "
+               "it.\n");
     else
-        printf("It is kept because it has entries that were skipped. Destroyed keys are not erased from it,\n"
+        printf("It is kept because it has entries that were skipped. Destroyed keys are not erased "
+               "from it,\n"
                "so remove it when you no longer need it.\n");
 }
 
@@ -208,6 +225,7 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
     char summary[KM_CONTENTS_TEXT_MAX + 100];
 
     enum km_err err = replay(recovery);
+
     if (!err)
         err = km_contents_describe(recovery->store, summary);
     if (err)
@@ -215,6 +233,7 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
 
     printf("%s\n", summary);
     print_losses(recovery);
+
     enum km_confirmation answer = confirm(recovery);
     if (answer != KM_CONFIRMED)
         return answer == KM_DRY_RUN ? KM_OK : KM_ERR_DENIED;
@@ -246,7 +265,8 @@ static enum km_err finish(struct recovery *recovery)
 
     enum km_err err = km_data_dir_finish_recovery(&recovery->dir);
     if (err)
-        return KM_LOG_FAILURE(err, "%s; fix the cause and run `keymoot recover` again", recovery->dir.error.reason);
+        return KM_LOG_FAILURE(err, "%s; fix the cause and run `keymoot recover` again",
+                              recovery->dir.error.reason);
 
     print_ready(recovery, "recovered");
     return KM_OK;
@@ -256,7 +276,8 @@ static enum km_err run(struct recovery *recovery)
 {
     const struct km_server_conf *conf = recovery->conf;
     struct km_member self = {.id = conf->id};
-    const struct km_new_log log = {.origin = KM_ORIGIN_RECOVER, .source = "", .members = &self, .n_members = 1};
+    const struct km_new_log log = {
+        .origin = KM_ORIGIN_RECOVER, .source = "", .members = &self, .n_members = 1};
     bool is_done = false;
 
     if (km_data_dir_is_half_recovered(&recovery->dir))

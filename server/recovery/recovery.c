@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The command line of keymootd --restore, --verify and --recover. cli/restore.c has the help texts and
- * checks which options belong to which command.
+ * The command line of keymootd --restore, --verify and --recover. cli/restore.c has the help texts
+ * and checks which options belong to which command.
  */
 #include "server/recovery/recovery.h"
 
@@ -45,11 +45,13 @@ static bool parse(int argc, char **argv, struct arguments *ret)
         {"yes", .flag = &ret->confirm.yes},
         {"dry-run", .flag = &ret->confirm.dry_run},
     };
+
     enum { N_OPTIONS = sizeof(table) / sizeof(table[0]) };
     struct option options[N_OPTIONS + 1] = {0};
 
     for (int i = 0; i < N_OPTIONS; i++)
-        options[i] = (struct option){table[i].name, table[i].text ? required_argument : no_argument, NULL, i};
+        options[i] = (struct option){table[i].name, table[i].text ? required_argument : no_argument,
+                                     NULL, i};
 
     for (int i; (i = getopt_long(argc, argv, "", options, NULL)) != -1;) {
         if (i >= N_OPTIONS)
@@ -60,10 +62,12 @@ static bool parse(int argc, char **argv, struct arguments *ret)
         else
             *table[i].flag = true;
     }
+
     return optind == argc;
 }
 
-static enum km_err run(const char *command, const struct km_server_conf *conf, const struct arguments *arguments)
+static enum km_err run(const char *command, const struct km_server_conf *conf,
+                       const struct arguments *arguments)
 {
     const struct km_restore_options *options = &arguments->restore;
 
@@ -75,7 +79,8 @@ static enum km_err run(const char *command, const struct km_server_conf *conf, c
         !arguments->confirm.dry_run)
         return km_restore(conf, options);
 
-    return KM_LOG_FAILURE(KM_ERR_ARG, "missing or unsuitable options for %s; see `keymoot --help`", command);
+    return KM_LOG_FAILURE(KM_ERR_ARG, "missing or unsuitable options for %s; see `keymoot --help`",
+                          command);
 }
 
 int km_recovery_main(int argc, char **argv)
@@ -91,7 +96,8 @@ int km_recovery_main(int argc, char **argv)
         return EXIT_FAILURE;
 
     if (!parse(argc, argv, &arguments))
-        return KM_LOG_FAILURE(EXIT_USAGE, "invalid arguments for %s; see `keymoot --help`", argv[0]);
+        return KM_LOG_FAILURE(EXIT_USAGE, "invalid arguments for %s; see `keymoot --help`",
+                              argv[0]);
     if (arguments.config && km_server_conf_read(arguments.config, &conf, &error) != KM_OK)
         return KM_LOG_FAILURE(EXIT_CONF, "%s (--config takes a server.conf)", error.reason);
 

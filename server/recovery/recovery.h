@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The commands `restore`, `backup verify` and `recover`, which keymoot hands over to keymootd. They run
- * on the main thread without a server, use the standard streams, and log their own errors.
- * See docs/backup.md.
+ * The commands `restore`, `backup verify` and `recover`, which keymoot hands over to keymootd. They
+ * run on the main thread without a server, use the standard streams, and log their own errors. See
+ * docs/backup.md.
  */
 #ifndef KM_RECOVERY_RECOVERY_H
 #define KM_RECOVERY_RECOVERY_H
@@ -27,14 +27,18 @@ bool km_recovery_is_command(const char *argument);
 int km_recovery_main(int argc, char **argv);
 
 /* Checks a backup as km_verify_backup does, and creates the log of the server of `conf` from it. */
-enum km_err km_restore(const struct km_server_conf *conf, const struct km_restore_options *options) KM_CHECKED;
+enum km_err km_restore(const struct km_server_conf *conf,
+                       const struct km_restore_options *options) KM_CHECKED;
 
-/* Opens every record of a backup with the master key and the HSM of `conf`, which may be NULL. Writes no
- * file. Fails unless every record was checked and works, or only the header was to be checked. */
-enum km_err km_verify_backup(const struct km_server_conf *conf, const struct km_restore_options *options) KM_CHECKED;
+/* Opens every record of a backup with the master key and the HSM of `conf`, which may be NULL.
+ * Writes no file. Fails unless every record was checked and works, or only the header was to be
+ * checked. */
+enum km_err km_verify_backup(const struct km_server_conf *conf,
+                             const struct km_restore_options *options) KM_CHECKED;
 
-/* Makes the stopped server of `conf` the only member of its cluster, with everything that is in its log.
- * Errors: KM_ERR_DENIED if the operator declines, and those of data_dir.h. */
-enum km_err km_recover(const struct km_server_conf *conf, const struct km_confirm_options *options) KM_CHECKED;
+/* Makes the stopped server of `conf` the only member of its cluster, with everything that is in its
+ * log. Errors: KM_ERR_DENIED if the operator declines, and those of data_dir.h. */
+enum km_err km_recover(const struct km_server_conf *conf,
+                       const struct km_confirm_options *options) KM_CHECKED;
 
 #endif

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot restore and keymoot backup verify. Both take the same steps, and restore writes only after
- * the last of them. Everything that the signed head allows is checked before the custodians are asked
- * for their shares.
+ * keymoot restore and keymoot backup verify. Both take the same steps, and restore writes only
+ * after the last of them. Everything that the signed head allows is checked before the custodians
+ * are asked for their shares.
  */
 #include "server/recovery/recovery.h"
 
@@ -59,16 +59,20 @@ static enum km_err authenticate(const struct job *job)
     if (options->fingerprint) {
         if (strcasecmp(options->fingerprint, job->backup.fingerprint) == 0)
             return KM_OK;
-        return KM_LOG_FAILURE(KM_ERR_IDENTITY, "%s is not the backup with the given fingerprint", options->from);
+        return KM_LOG_FAILURE(KM_ERR_IDENTITY, "%s is not the backup with the given fingerprint",
+                              options->from);
     }
 
     if (!options->ca && !job->conf)
-        return KM_LOG_FAILURE(KM_ERR_ARG, "cannot check the signer; give --config, --ca or --fingerprint");
+        return KM_LOG_FAILURE(KM_ERR_ARG,
+                              "cannot check the signer; give --config, --ca or --fingerprint");
 
-    enum km_err err = km_backup_check_signer(&job->backup, options->ca ? options->ca : job->conf->ca, &signer);
+    enum km_err err =
+        km_backup_check_signer(&job->backup, options->ca ? options->ca : job->conf->ca, &signer);
     if (err)
-        return KM_LOG_FAILURE(err, "the file may be forged; if the CA was replaced since, give its old certificate "
-                                   "with --ca, or the fingerprint that `keymoot backup` printed with --fingerprint");
+        return KM_LOG_FAILURE(
+            err, "the file may be forged; if the CA was replaced since, give its old certificate "
+                 "with --ca, or the fingerprint that `keymoot backup` printed with --fingerprint");
 
     printf("signed by:   %s\n", signer.uri);
     return KM_OK;
@@ -83,16 +87,17 @@ static enum km_err read_head(struct job *job)
     const char *cluster = job->backup.head->cluster;
     km_contents_print_head(&job->backup);
     if (job->conf && strcmp(job->conf->cluster, cluster) != 0)
-        return KM_LOG_FAILURE(KM_ERR_CONF,
-                              "%s is a backup of cluster %s, but server.conf names cluster %s; keys are bound to "
-                              "the name, so it must stay the same",
-                              job->options->from, cluster, job->conf->cluster);
+        return KM_LOG_FAILURE(
+            KM_ERR_CONF,
+            "%s is a backup of cluster %s, but server.conf names cluster %s; keys are bound to "
+            "the name, so it must stay the same",
+            job->options->from, cluster, job->conf->cluster);
 
     return authenticate(job);
 }
 
-/* Finds the master key as the server will. Errors, not logged: KM_ERR_DENIED if the server has another
- * key, else as km_master_key_read. */
+/* Finds the master key as the server will. Errors, not logged: KM_ERR_DENIED if the server has
+ * another key, else as km_master_key_read. */
 static enum km_err read_configured_key(const struct job *job, struct km_secret *ret,
                                        struct km_error *error)
 {
@@ -116,6 +121,7 @@ static const char *wrong_key_remedy(const struct job *job)
         return "set master_key in server.conf to a new file, which `restore --master-key` writes";
     if (job->is_restore)
         return "set master_key in server.conf to the one that was in use when the backup was taken";
+
     return "give the one that was in use when the backup was taken with --master-key";
 }
 
@@ -125,10 +131,12 @@ static enum km_err find_master_key(struct job *job)
     struct km_error error = {.reason = "no master key was given"};
 
     /* Verifying a backup from before a rotation must not require a change to server.conf. */
-    bool uses_configured_key = job->conf && (job->is_restore || (!path && !job->backup.head->has_master_key));
+    bool uses_configured_key =
+        job->conf && (job->is_restore || (!path && !job->backup.head->has_master_key));
     if (uses_configured_key && read_configured_key(job, &job->master_key, &error) == KM_ERR_DENIED)
-        return KM_LOG_FAILURE(KM_ERR_DENIED, "%s is not the master key that this backup needs; keep that key, and %s",
-                              job->conf->master_key, wrong_key_remedy(job));
+        return KM_LOG_FAILURE(
+            KM_ERR_DENIED, "%s is not the master key that this backup needs; keep that key, and %s",
+            job->conf->master_key, wrong_key_remedy(job));
 
     bool will_write = job->is_restore && job->backup.head->has_master_key;
     if (path && (km_file_exists(path) || !will_write)) {
@@ -139,12 +147,15 @@ static enum km_err find_master_key(struct job *job)
     if (job->master_key.data)
         return KM_OK;
     if (!job->backup.head->has_master_key)
-        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
-                              "%s; the backup does not include its master key, so name its file with --master-key",
-                              error.reason);
+        return KM_LOG_FAILURE(
+            KM_ERR_NOT_FOUND,
+            "%s; the backup does not include its master key, so name its file with --master-key",
+            error.reason);
     if (job->is_restore && !path)
-        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "%s; add --master-key FILE to write the backup's master key there",
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
+                              "%s; add --master-key FILE to write the backup's master key there",
                               error.reason);
+
     return KM_OK;
 }
 
@@ -161,12 +172,14 @@ static enum km_err find_key_sets(struct job *job)
     if (conf && conf->hsm.is_there)
         err = km_key_check_open_hsm(conf, job->options->master_key, &job->hsm);
     else if (job->options->header_only || (job->is_restore && conf->n_members == 1))
-        err = KM_LOG_FAILURE(KM_ERR_CONF, "the backup has HSM keys; give a server.conf with an [hsm] section");
+        err = KM_LOG_FAILURE(KM_ERR_CONF,
+                             "the backup has HSM keys; give a server.conf with an [hsm] section");
 
     if (job->hsm)
         err = km_key_check_sets(job->hsm, job->backup.head);
     if (err && !job->options->allow_unusable_keys)
         return KM_LOG_FAILURE(err, "HSM keys would not work here; " OVERRIDE_HINT);
+
     return KM_OK;
 }
 
@@ -178,7 +191,8 @@ static enum km_err take_included_master_key(struct job *job)
 
     km_secret_free(&job->master_key);
     if (included->len == 0 || km_secret_new(&job->master_key, included->len) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_CORRUPT, "cannot load the master key from %s", job->options->from);
+        return KM_LOG_FAILURE(KM_ERR_CORRUPT, "cannot load the master key from %s",
+                              job->options->from);
 
     memcpy(job->master_key.data, included->data, included->len);
     return KM_OK;
@@ -189,6 +203,7 @@ static enum km_err decrypt(struct job *job)
     struct km_secret key = KM_SECRET_EMPTY;
 
     enum km_err err = km_shares_ask(job->backup.head->quorum, &key);
+
     if (!err)
         err = km_backup_decrypt(&job->backup, &key, &job->payload);
     km_secret_free(&key);
@@ -217,26 +232,32 @@ static enum km_err check_contents(struct job *job)
     if (err)
         return err;
 
-    printf("%s\nkeys and private objects: %zu working, %zu unusable, %zu not checked\n", job->summary,
-           job->keys.working, job->keys.unusable, job->keys.unchecked);
+    printf("%s\nkeys and private objects: %zu working, %zu unusable, %zu not checked\n",
+           job->summary, job->keys.working, job->keys.unusable, job->keys.unchecked);
     if (job->keys.unusable > 0 && !job->options->allow_unusable_keys)
-        return KM_LOG_FAILURE(KM_ERR_CORRUPT, "the keys listed as unusable would not work here; " OVERRIDE_HINT);
+        return KM_LOG_FAILURE(KM_ERR_CORRUPT,
+                              "the keys listed as unusable would not work here; " OVERRIDE_HINT);
+
     return KM_OK;
 }
 
-enum km_err km_verify_backup(const struct km_server_conf *conf, const struct km_restore_options *options)
+enum km_err km_verify_backup(const struct km_server_conf *conf,
+                             const struct km_restore_options *options)
 {
     struct job job = {.conf = conf, .options = options};
 
     enum km_err err = read_head(&job);
+
     if (!err)
         err = check_contents(&job);
     if (!err && job.keys.unchecked > 0)
-        err =
-            KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "some HSM keys were not checked; give a server.conf whose [hsm] has them");
+        err = KM_LOG_FAILURE(
+            KM_ERR_NOT_FOUND,
+            "some HSM keys were not checked; give a server.conf whose [hsm] has them");
 
     if (!err && options->header_only)
-        printf("%s is authentic and intact. Its shares and keys were NOT checked.\n", options->from);
+        printf("%s is authentic and intact. Its shares and keys were NOT checked.\n",
+               options->from);
     else if (!err)
         printf("%s would restore to working keys.\n", options->from);
 
@@ -288,11 +309,12 @@ static enum km_err write_log(struct job *job, struct km_data_dir *dir, struct km
     char summary[2 * KM_CONTENTS_TEXT_MAX];
 
     enum km_err err = write_master_key(job);
+
     if (err)
         return err;
 
-    snprintf(summary, sizeof(summary), "backup %.16s; %s; unusable keys: %zu", job->backup.fingerprint, job->summary,
-             job->keys.unusable);
+    snprintf(summary, sizeof(summary), "backup %.16s; %s; unusable keys: %zu",
+             job->backup.fingerprint, job->summary, job->keys.unusable);
     begin_history(job);
     log.store = job->store;
     log.summary = summary;
@@ -309,12 +331,15 @@ static void print_result(struct job *job, bool is_repeat)
     struct km_error error = {0};
 
     if (job->keys.unchecked > 0)
-        km_log(KM_LOG_WARN, "some HSM keys were not checked; they work only on servers whose HSM has them");
+        km_log(KM_LOG_WARN,
+               "some HSM keys were not checked; they work only on servers whose HSM has them");
     if (read_configured_key(job, &job->master_key, &error) != KM_OK)
-        km_log(KM_LOG_WARN, "make sure that the server finds the backup's master key at %s", conf->master_key);
+        km_log(KM_LOG_WARN, "make sure that the server finds the backup's master key at %s",
+               conf->master_key);
 
     printf("%s: %s as server %u (%s) in a cluster of %zu; start keymootd\n", conf->data_dir,
-           is_repeat ? "already restored from this backup" : "restored", conf->id, conf->name, conf->n_members);
+           is_repeat ? "already restored from this backup" : "restored", conf->id, conf->name,
+           conf->n_members);
 }
 
 static enum km_err restore_authentic(struct job *job)
@@ -329,6 +354,7 @@ static enum km_err restore_authentic(struct job *job)
     bool is_done = false;
 
     enum km_err err = km_data_dir_open(job->conf, &dir);
+
     if (!err)
         err = km_data_dir_check(&dir, &log, &is_done);
     if (err)
@@ -350,6 +376,7 @@ enum km_err km_restore(const struct km_server_conf *conf, const struct km_restor
     struct job job = {.conf = conf, .options = options, .is_restore = true};
 
     enum km_err err = read_head(&job);
+
     if (!err)
         err = restore_authentic(&job);
 

@@ -30,11 +30,13 @@ static enum km_err fail_memory(void)
     return KM_LOG_FAILURE(KM_ERR_NOMEM, "no locked memory for the backup's key; see ulimit -l");
 }
 
-enum km_err km_shares_generate(unsigned n, unsigned quorum, struct km_secret *ret_key, struct km_secret *ret_shares)
+enum km_err km_shares_generate(unsigned n, unsigned quorum, struct km_secret *ret_key,
+                               struct km_secret *ret_shares)
 {
     uint8_t numbers[KM_SHARES_MAX];
 
-    if (km_secret_new(ret_key, KM_SHARE_LEN) != KM_OK || km_secret_new(ret_shares, n * KM_SHARE_LEN) != KM_OK)
+    if (km_secret_new(ret_key, KM_SHARE_LEN) != KM_OK ||
+        km_secret_new(ret_shares, n * KM_SHARE_LEN) != KM_OK)
         return fail_memory();
 
     for (unsigned i = 0; i < KM_SHARES_MAX; i++)
@@ -46,6 +48,7 @@ enum km_err km_shares_generate(unsigned n, unsigned quorum, struct km_secret *re
 
     fill_random(ret_key->data, KM_SHARE_LEN);
     gfshare_ctx_enc_setsecret(ctx, ret_key->data);
+
     for (unsigned i = 0; i < n; i++)
         gfshare_ctx_enc_getshare(ctx, (uint8_t)i, ret_shares->data + i * KM_SHARE_LEN);
 
@@ -71,7 +74,8 @@ static enum km_err combine(uint8_t *numbers, uint8_t *shares, unsigned n, struct
     return KM_OK;
 }
 
-void km_share_format(unsigned number, const uint8_t share[KM_SHARE_LEN], char ret[KM_SHARE_TEXT_SIZE])
+void km_share_format(unsigned number, const uint8_t share[KM_SHARE_LEN],
+                     char ret[KM_SHARE_TEXT_SIZE])
 {
     uint8_t input[1 + KM_SHARE_LEN] = {(uint8_t)number};
     uint8_t digest[SHA256_DIGEST_LENGTH] = {0};
@@ -96,7 +100,8 @@ bool km_share_parse(const char *text, unsigned *ret_number, uint8_t ret_share[KM
 
     if (sscanf(text, "km1-%2u-%n", ret_number, &offset) != 1 || offset == 0)
         return false;
-    if (*ret_number == 0 || *ret_number > KM_SHARES_MAX || !km_hex_decode(text + offset, ret_share, KM_SHARE_LEN))
+    if (*ret_number == 0 || *ret_number > KM_SHARES_MAX ||
+        !km_hex_decode(text + offset, ret_share, KM_SHARE_LEN))
         return false;
 
     km_share_format(*ret_number, ret_share, expected);

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the operations share: answers, memory that ends with the call, access to the policy. Each answer is
- * made in one place, so that the same trouble always looks the same to a client.
+ * What the operations share: answers, memory that ends with the call, access to the policy. Each
+ * answer is made in one place, so that the same trouble always looks the same to a client.
  */
 #include "server/service/call.h"
 
 #include "common/util/clock.h"
-#include "server/util/log_limiter.h"
 #include "server/service/template.h"
+#include "server/util/log_limiter.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -31,12 +31,14 @@ unsigned km_call_left_ms(const struct km_call *call)
 
 /* --- answers --- */
 
-static enum km_flow answer(struct km_call *call, Kmw__Reply__Verdict verdict, CK_RV rv, const char *reason)
+static enum km_flow answer(struct km_call *call, Kmw__Reply__Verdict verdict, CK_RV rv,
+                           const char *reason)
 {
     if (reason)
         snprintf(call->reason, sizeof(call->reason), "%s", reason);
     else
         call->reason[0] = '\0';
+
     call->out.verdict = verdict;
     call->out.rv = rv;
     call->out.reason = call->reason;
@@ -52,17 +54,20 @@ enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason)
 
 enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, const char *reason)
 {
-    return answer(call, verdict, verdict == KMW__REPLY__VERDICT__ANSWER ? CKR_OK : CKR_DEVICE_ERROR, reason);
+    return answer(call, verdict, verdict == KMW__REPLY__VERDICT__ANSWER ? CKR_OK : CKR_DEVICE_ERROR,
+                  reason);
 }
 
 enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what)
 {
     char reason[KM_SERVICE_REASON_MAX];
+
     if (err == KM_ERR_NOMEM && call->arena.is_over_limit) {
         snprintf(reason, sizeof(reason), "%s: over the limit of %u MiB of memory per request", what,
                  KM_ARENA_MAX >> 20);
         return km_call_rv(call, CKR_DEVICE_MEMORY, reason);
     }
+
     snprintf(reason, sizeof(reason), "%s: %s", what, km_err_text(err));
     switch (err) {
     case KM_ERR_UNDECIDED:
@@ -115,7 +120,8 @@ static const char *refusal_reason(CK_RV rv)
     case CKR_WRAPPED_KEY_LEN_RANGE:
         return "the length of the wrapped key does not fit the mechanism or the key type";
     case CKR_WRAPPED_KEY_INVALID:
-        return "the wrapped key is damaged, or does not fit the unwrapping key, parameters or template";
+        return "the wrapped key is damaged, or does not fit the unwrapping key, parameters or "
+               "template";
     case CKR_KEY_SIZE_RANGE:
         return "the mechanism does not support a key of this size";
     case CKR_KEY_TYPE_INCONSISTENT:
@@ -140,22 +146,30 @@ static const char *refusal_reason(CK_RV rv)
 enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result, CK_RV rv)
 {
     const char *why = km_backend_reason();
+
     switch (result) {
     case KM_BE_OK:
         return KM_FLOW_GO;
     case KM_BE_ARG:
         if (rv == CKR_SIGNATURE_INVALID)
             return km_call_rv(call, rv, NULL);
+
         return km_call_rv(call, rv, why[0] ? why : refusal_reason(rv));
     case KM_BE_UNSUPPORTED:
         return km_call_rv(call, rv != CKR_OK ? rv : CKR_MECHANISM_INVALID,
                           why[0] ? why : "the back end cannot do that");
     case KM_BE_BAD_RECORD:
         if (has_session_key(call))
-            return km_call_rv(call, CKR_KEY_HANDLE_INVALID, "the back end cannot load the session key");
-        KM_LOG_LIMITED(KM_LOG_ERROR, "%s: %s", call->row->name,
-                       why[0] ? why : "a stored key's seal does not fit its record, or the master key is another one");
-        return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, "this server cannot open the key");
+            return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
+                              "the back end cannot load the session key");
+
+        KM_LOG_LIMITED(
+            KM_LOG_ERROR, "%s: %s", call->row->name,
+            why[0]
+                ? why
+                : "a stored key's seal does not fit its record, or the master key is another one");
+        return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE,
+                               "this server cannot open the key");
     case KM_BE_ELSEWHERE:
         call->out.lacks_key = rv == CKR_KEY_HANDLE_INVALID;
         call->out.lacks_hsm = !call->out.lacks_key;
@@ -167,10 +181,13 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
         return km_call_err(call, KM_ERR_NOMEM, "the back end");
     case KM_BE_NO_SPACE:
         if (call->row->kind == KM_KIND_USE)
-            return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, "this server's HSM is full");
+            return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE,
+                                   "this server's HSM is full");
+
         return km_call_rv(call, CKR_DEVICE_MEMORY, "the HSM is full");
     default:
-        return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, "this server's back end is away");
+        return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE,
+                               "this server's back end is away");
     }
 }
 
@@ -178,8 +195,10 @@ bool km_service_lacks_majority(struct km_service *service, char ret_reason[KM_SE
 {
     char missing[120];
     bool is_lost = km_replica_lacks_majority(service->replica, missing, sizeof(missing));
+
     if (is_lost)
-        snprintf(ret_reason, KM_SERVICE_REASON_MAX, "the majority of the servers is lost: missing %s", missing);
+        snprintf(ret_reason, KM_SERVICE_REASON_MAX,
+                 "the majority of the servers is lost: missing %s", missing);
     else
         snprintf(ret_reason, KM_SERVICE_REASON_MAX, "this server may be out of date");
     return is_lost;
@@ -204,6 +223,7 @@ bool km_service_is_well(struct km_service *service, char ret_reason[KM_SERVICE_R
 {
     bool is_fresh = km_replica_is_fresh(service->replica);
     const char *why = is_fresh ? km_service_fault(service) : NULL;
+
     if (is_fresh)
         snprintf(ret_reason, KM_SERVICE_REASON_MAX, "%s", why ? why : "ok");
     else
@@ -232,8 +252,11 @@ enum km_flow km_call_sync(struct km_call *call)
         return km_call_not_fresh(call);
     if (call->patience < KM_PATIENCE_WAIT)
         return KM_FLOW_WAIT;
+
     enum km_err err = km_replica_sync(call->service->replica, km_call_left_ms(call));
-    return err ? km_call_err(call, err == KM_ERR_UNDECIDED ? KM_ERR_TIMEOUT : err, "asking the leader") : KM_FLOW_GO;
+    return err ? km_call_err(call, err == KM_ERR_UNDECIDED ? KM_ERR_TIMEOUT : err,
+                             "asking the leader")
+               : KM_FLOW_GO;
 }
 
 enum km_flow km_call_confirm(struct km_call *call)
@@ -242,8 +265,10 @@ enum km_flow km_call_confirm(struct km_call *call)
         return KM_FLOW_GO;
     if (call->patience < KM_PATIENCE_WAIT)
         return KM_FLOW_WAIT;
+
     enum km_err err = km_replica_sync_strict(call->service->replica, km_call_left_ms(call));
-    return err ? km_call_err(call, err == KM_ERR_UNDECIDED ? KM_ERR_TIMEOUT : err, "having a majority confirm the use")
+    return err ? km_call_err(call, err == KM_ERR_UNDECIDED ? KM_ERR_TIMEOUT : err,
+                             "having a majority confirm the use")
                : KM_FLOW_GO;
 }
 
@@ -258,6 +283,7 @@ enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)
     Kmw__UseReply *out = km_call_alloc(call, 1, sizeof(*out));
     if (!km_call_own(call, data, len) || !out)
         return km_call_err(call, KM_ERR_NOMEM, "making the reply");
+
     kmw__use_reply__init(out);
     out->data = (ProtobufCBinaryData){len, data};
     call->out.result_case = KMW__REPLY__RESULT_USE;
@@ -312,6 +338,7 @@ static bool add_cleanup(struct km_call *call, int kind, void *data, size_t len)
         clean(call, kind, data, len);
         return false;
     }
+
     *c = (struct km_cleanup){call->cleanups, kind, data, len};
     call->cleanups = c;
     return true;
@@ -380,10 +407,12 @@ enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result r
         is_owned &= km_call_own(call, records[i].metadata.data, records[i].metadata.len);
         is_owned &= km_call_own(call, records[i].seal.data, records[i].seal.len);
     }
+
     return is_owned ? KM_FLOW_GO : km_call_err(call, KM_ERR_NOMEM, "making the object");
 }
 
-enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message, ProtobufCBinaryData *ret)
+enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message,
+                            ProtobufCBinaryData *ret)
 {
     ret->len = protobuf_c_message_get_packed_size(message);
     ret->data = km_call_alloc(call, ret->len, 1);
@@ -394,11 +423,15 @@ enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *messag
     return KM_FLOW_GO;
 }
 
-enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed, Kml__Object *ret_record,
-                                   const Kml__Metadata **ret_metadata)
+enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed,
+                                   Kml__Object *ret_record, const Kml__Metadata **ret_metadata)
 {
     Kml__Object *record = kml__object__unpack(&call->arena.allocator, packed->len, packed->data);
-    Kml__Metadata *metadata = record ? kml__metadata__unpack(&call->arena.allocator, record->metadata.len, record->metadata.data) : NULL;
+    Kml__Metadata *metadata =
+        record ? kml__metadata__unpack(&call->arena.allocator, record->metadata.len,
+                                       record->metadata.data)
+               : NULL;
+
     if (!metadata)
         return km_call_err(call, KM_ERR_NOMEM, "decoding the object");
 
@@ -421,7 +454,8 @@ bool km_call_is_so(const struct km_call *call)
     return call->has_ticket && call->ticket.user_type == CKU_SO;
 }
 
-void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Key *key, CK_RV invalid)
+void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Key *key,
+                      CK_RV invalid)
 {
     call->named[role].key = key;
     call->named[role].invalid = invalid;
@@ -429,11 +463,13 @@ void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Ke
 
 struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request)
 {
-    const struct km_policy policy = {.access = call->service->access, .levels = call->service->conf.levels};
+    const struct km_policy policy = {.access = call->service->access,
+                                     .levels = call->service->conf.levels};
     const char *self = call->service->conf.server_name;
 
     request->identity = call->identity;
-    request->is_self = self && call->identity->role == KM_ROLE_SERVER && strcmp(call->identity->name, self) == 0;
+    request->is_self =
+        self && call->identity->role == KM_ROLE_SERVER && strcmp(call->identity->name, self) == 0;
     if (!request->token && call->has_token)
         request->token = &call->token;
     if (call->has_ticket)
@@ -442,7 +478,8 @@ struct km_decision km_call_decide(const struct km_call *call, struct km_policy_r
     return km_policy_decide(&policy, request, km_replica_time_ms(call->service->replica));
 }
 
-bool km_call_may(const struct km_call *call, enum km_action action, const struct km_policy_object *object)
+bool km_call_may(const struct km_call *call, enum km_action action,
+                 const struct km_policy_object *object)
 {
     struct km_policy_request request = {.action = action, .key = object};
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A call: one request from its receipt to its reply, and what the operations share to answer it. Private to
- * server/service. A call is worked on by one thread at a time.
+ * A call: one request from its receipt to its reply, and what the operations share to answer it.
+ * Private to server/service. A call is worked on by one thread at a time.
  */
 #ifndef KM_SERVICE_CALL_H
 #define KM_SERVICE_CALL_H
@@ -10,20 +10,22 @@
 
 #include "server/audit/audit.h"
 #include "server/auth/pin_lock.h"
-#include "server/policy/policy.h"
-#include "server/util/arena.h"
 #include "server/object/metadata_cache.h"
+#include "server/policy/policy.h"
 #include "server/service/master_keys.h"
 #include "server/service/scheduler.h"
+#include "server/util/arena.h"
 
 #include <stdatomic.h>
 
-#define KM_DRAFTS_MAX 16 /* objects that one request creates: the keys of an SP 800-108 derivation */
+#define KM_DRAFTS_MAX \
+    16 /* objects that one request creates: the keys of an SP 800-108 derivation */
 #define KM_CALL_ARGS_MAX 8
 #define KM_SESSION_OBJECT_AGE_MS (7ull * 24 * 3600 * 1000)
 #define KM_CALL_WAIT_MIN_MS 1000
 
-/* How a call continues. A function that fails puts the error into call->out and returns KM_FLOW_ANSWER. */
+/* How a call continues. A function that fails puts the error into call->out and returns
+ * KM_FLOW_ANSWER. */
 enum km_flow {
     KM_FLOW_GO,      /* continue with the next step */
     KM_FLOW_ANSWER,  /* call->out is the answer */
@@ -33,21 +35,21 @@ enum km_flow {
 };
 
 /* Runs a step, and returns from the calling function unless the call continues. */
-#define KM_STEP(step)                                                                                                  \
-    do {                                                                                                               \
-        enum km_flow flow_ = (step);                                                                                   \
-        if (flow_ != KM_FLOW_GO)                                                                                       \
-            return flow_;                                                                                              \
+#define KM_STEP(step)                \
+    do {                             \
+        enum km_flow flow_ = (step); \
+        if (flow_ != KM_FLOW_GO)     \
+            return flow_;            \
     } while (0)
 
 /* What a thread may do: network callbacks neither, workers compute, changers both. */
 enum km_patience { KM_PATIENCE_NONE, KM_PATIENCE_COMPUTE, KM_PATIENCE_WAIT };
 
 enum km_op_kind {
-    KM_KIND_LOCAL,  /* this server's own knowledge; needs no freshness */
-    KM_KIND_READ,   /* answers from a store that is as new as the request */
-    KM_KIND_USE,    /* uses keys or logins; fresh before and after, in the callback if it is quick */
-    KM_KIND_WAIT,   /* may write to the log, but is not numbered as a change */
+    KM_KIND_LOCAL, /* this server's own knowledge; needs no freshness */
+    KM_KIND_READ,  /* answers from a store that is as new as the request */
+    KM_KIND_USE,   /* uses keys or logins; fresh before and after, in the callback if it is quick */
+    KM_KIND_WAIT,  /* may write to the log, but is not numbered as a change */
     KM_KIND_CHANGE, /* goes to the log exactly once */
 };
 
@@ -68,11 +70,13 @@ enum {
 
 struct km_call;
 
-/* The functions of an operation, in the order in which the pipeline calls them. Only `execute` is required. */
+/* The functions of an operation, in the order in which the pipeline calls them. Only `execute` is
+ * required. */
 struct km_op {
     /* Checks the request's fields, and names its action, mechanism, keys and audit arguments. */
     enum km_flow (*parse)(struct km_call *call);
-    /* Drafts the objects to be created or changed. The keys are resolved, but nothing is authorized yet. */
+    /* Drafts the objects to be created or changed. The keys are resolved, but nothing is authorized
+     * yet. */
     enum km_flow (*prepare)(struct km_call *call);
     /* The handler: does the authorized work and fills call->out. */
     enum km_flow (*execute)(struct km_call *call);
@@ -115,12 +119,13 @@ struct km_service {
     struct km_keygen_queue *keygen_queue;
     struct km_quota *uncommitted; /* bytes of changes that are being replicated */
     struct km_steward *steward;
-    struct km_witnesses *witnesses; /* NULL: the service has no certificate to ask other servers with */
-    struct km_mover *mover;         /* NULL: this server has no HSM */
-    unsigned abreast;               /* quick uses at a time, for clients that have more */
+    struct km_witnesses
+        *witnesses;         /* NULL: the service has no certificate to ask other servers with */
+    struct km_mover *mover; /* NULL: this server has no HSM */
+    unsigned abreast;       /* quick uses at a time, for clients that have more */
     atomic_bool is_backend_ok;
     atomic_ullong tally[KM_N_OPS][3]; /* done, refused, asked again */
-    atomic_ullong quick_ms;           /* when a key was last used quickly; CLOCK_MONOTONIC, a little behind */
+    atomic_ullong quick_ms; /* when a key was last used quickly; CLOCK_MONOTONIC, a little behind */
 };
 
 struct km_cleanup;
@@ -136,9 +141,10 @@ struct km_call {
     int64_t deadline_ms;
     enum km_patience patience;
     enum km_flow (*rest)(struct km_call *call); /* what is left for a worker; NULL: all of it */
-    bool (*leave)(struct km_call *call); /* leaves it to an HSM, which needs no worker: km_call_finish then answers.
-                                            False: not now. NULL: it cannot */
-    struct km_batch *batch;              /* its answer is part of that one's; NULL: it is a message */
+    bool (*leave)(
+        struct km_call *call); /* leaves it to an HSM, which needs no worker: km_call_finish then
+                                  answers. False: not now. NULL: it cannot */
+    struct km_batch *batch;    /* its answer is part of that one's; NULL: it is a message */
 
     /* See progress.h: */
     bool is_tracked;
@@ -146,7 +152,8 @@ struct km_call {
     int64_t polled_ms;
     int64_t retry_until_ms;
 
-    /* km_call_reset clears everything from here to `out`. Set by the operation's `parse` function: */
+    /* km_call_reset clears everything from here to `out`. Set by the operation's `parse` function:
+     */
     enum km_action action;
     const Kmw__Mechanism *param;
     const char *label; /* that a token is to get */
@@ -154,7 +161,8 @@ struct km_call {
         const Kmw__Key *key;
         CK_RV invalid; /* CKR_OK: the operation has no key in this role */
     } named[KM_KEY_ROLES];
-    ProtobufCBinaryData *listed_ids; /* instead of `named`: token objects, each authorized by itself */
+    ProtobufCBinaryData
+        *listed_ids; /* instead of `named`: token objects, each authorized by itself */
     size_t n_listed;
     struct km_audit_arg args[KM_CALL_ARGS_MAX];
     size_t n_args;
@@ -164,8 +172,9 @@ struct km_call {
     const struct km_mech *mech;
     bool has_token;
     struct km_token token;
-    bool has_ticket;         /* the login is valid */
-    struct km_ticket ticket; /* authentic, though perhaps no longer valid; zeroed if there is none */
+    bool has_ticket; /* the login is valid */
+    struct km_ticket
+        ticket; /* authentic, though perhaps no longer valid; zeroed if there is none */
     const struct km_resolved_object *keys[KM_KEY_ROLES];
     const struct km_resolved_object *listed;
 
@@ -196,15 +205,17 @@ struct km_call {
     struct km_arena arena;
 };
 
-/* Sets the deadline to request_deadline_ms from now, or to the shorter time that the request names. */
+/* Sets the deadline to request_deadline_ms from now, or to the shorter time that the request names.
+ */
 void km_call_renew_deadline(struct km_call *call);
 
-/* Returns how many milliseconds the call may wait for other servers: until its deadline, but at least
- * KM_CALL_WAIT_MIN_MS. An abandoned wait stays queued in the replica, so short deadlines would
- * otherwise let an identity queue more than its share of threads. */
+/* Returns how many milliseconds the call may wait for other servers: until its deadline, but at
+ * least KM_CALL_WAIT_MIN_MS. An abandoned wait stays queued in the replica, so short deadlines
+ * would otherwise let an identity queue more than its share of threads. */
 unsigned km_call_left_ms(const struct km_call *call);
 
-/* The answer `rv`, with a line for the client's log (NULL: none; copied). Returns KM_FLOW_ANSWER. */
+/* The answer `rv`, with a line for the client's log (NULL: none; copied). Returns KM_FLOW_ANSWER.
+ */
 enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason);
 /* No answer: the client asks again, here or elsewhere. */
 enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, const char *reason);
@@ -212,16 +223,19 @@ enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, 
 enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what);
 /* Answers with the policy's denial, and notes its rule for the audit log. */
 enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decision);
-/* KM_FLOW_GO for KM_BE_OK; otherwise answers with what the back end's `result` and `rv` mean to the client. */
+/* KM_FLOW_GO for KM_BE_OK; otherwise answers with what the back end's `result` and `rv` mean to the
+ * client. */
 enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result, CK_RV rv);
 /* As km_call_backend. On success the call takes the memory of `records`, one for each draft. */
 enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result result, CK_RV rv,
                                   const Kml__Object *records);
-/* Returns why the master key, the audit log or the back end prevents key use (static), or NULL. Any thread. */
+/* Returns why the master key, the audit log or the back end prevents key use (static), or NULL. Any
+ * thread. */
 const char *km_service_fault(struct km_service *service);
 /* Why this server is not fresh; true: it lacks the majority. Any thread. */
 bool km_service_lacks_majority(struct km_service *service, char ret_reason[KM_SERVICE_REASON_MAX]);
-/* Sends the client elsewhere: this server is not fresh. Says who is missing if the majority is lost. */
+/* Sends the client elsewhere: this server is not fresh. Says who is missing if the majority is
+ * lost. */
 enum km_flow km_call_not_fresh(struct km_call *call);
 /* An empty success. */
 enum km_flow km_call_done(struct km_call *call);
@@ -231,15 +245,17 @@ enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len);
 /* Brings the store up to the leader's state of now, so that what is not there does not exist. */
 enum km_flow km_call_sync(struct km_call *call);
 
-/* Strict tokens: has a majority confirm that this server's store is up to date now. Others: KM_FLOW_GO at once. */
+/* Strict tokens: has a majority confirm that this server's store is up to date now. Others:
+ * KM_FLOW_GO at once. */
 enum km_flow km_call_confirm(struct km_call *call);
-/* Whether the request may use keys although this server has lost the majority: the token's grace. */
+/* Whether the request may use keys although this server has lost the majority: the token's grace.
+ */
 bool km_call_is_in_grace(const struct km_call *call);
 
 /* Zeroed memory that lives as long as the call. */
 void *km_call_alloc(struct km_call *call, size_t n, size_t size);
-/* The call wipes and frees malloc'ed memory, frees an unpacked metadata or secret, or lets go of an object, at its end.
- * False: out of memory, and it was done at once. */
+/* The call wipes and frees malloc'ed memory, frees an unpacked metadata or secret, or lets go of an
+ * object, at its end. False: out of memory, and it was done at once. */
 bool km_call_own(struct km_call *call, void *data, size_t len);
 bool km_call_own_metadata(struct km_call *call, Kml__Metadata *metadata);
 bool km_call_own_result(struct km_call *call, Kml__Result *result);
@@ -247,10 +263,12 @@ bool km_call_own_call(struct km_call *call, struct km_call *other);
 bool km_call_share(struct km_call *call, struct km_shared_metadata *shared);
 bool km_call_keep(struct km_call *call, const struct km_object *object);
 /* Encodes `message` into the call's memory. Errors: out of memory. */
-enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message, ProtobufCBinaryData *ret);
-/* Decodes a kml.Object that a server is known to have encoded into the call's memory. Errors: out of memory. */
-enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed, Kml__Object *ret_record,
-                                   const Kml__Metadata **ret_metadata);
+enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message,
+                            ProtobufCBinaryData *ret);
+/* Decodes a kml.Object that a server is known to have encoded into the call's memory. Errors: out
+ * of memory. */
+enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed,
+                                   Kml__Object *ret_record, const Kml__Metadata **ret_metadata);
 /* Has the back end wipe the key of an object that has left the store. */
 void km_forget_gone(struct km_service *service, const struct km_object *object);
 
@@ -275,29 +293,33 @@ bool km_call_is_user(const struct km_call *call);
 bool km_call_is_so(const struct km_call *call);
 
 /* Names a key for the pipeline to resolve. `invalid` is the error if there is no such key. */
-void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Key *key, CK_RV invalid);
+void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Key *key,
+                      CK_RV invalid);
 
-/* Completes `request` with the call's identity, login and (unless it has one) token, and asks the policy. */
+/* Completes `request` with the call's identity, login and (unless it has one) token, and asks the
+ * policy. */
 struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request);
 /* True if the policy allows `action` on `object` (NULL: none). For filtering lists. */
-bool km_call_may(const struct km_call *call, enum km_action action, const struct km_policy_object *object);
+bool km_call_may(const struct km_call *call, enum km_action action,
+                 const struct km_policy_object *object);
 
 /* --- hsm_keys.c: what a change does in HSMs --- */
 
-/* KM_FLOW_GO when enough HSMs can use the new keys among these objects; others than an HSM's pass. */
+/* KM_FLOW_GO when enough HSMs can use the new keys among these objects; others than an HSM's pass.
+ */
 enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *body);
-/* For an HSM in native mode, which keeps an object for each key: destroys those that were made for `body` and are none
- * of `ids`, which the log took. */
-void km_hsm_clear_away(struct km_service *service, const Kml__ObjectCreate *body, const ProtobufCBinaryData *ids,
-                       size_t n_ids);
+/* For an HSM in native mode, which keeps an object for each key: destroys those that were made for
+ * `body` and are none of `ids`, which the log took. */
+void km_hsm_clear_away(struct km_service *service, const Kml__ObjectCreate *body,
+                       const ProtobufCBinaryData *ids, size_t n_ids);
 /* The same for an object that has left the store, unless a newer version of it is there. */
 void km_hsm_clear_gone(struct km_service *service, const struct km_object *object);
 
 /* --- steward.c: what a server does by itself each second --- */
 
 struct km_steward;
-/* Starts a thread that probes the back end, commits the audit log's head, and as leader moves the cluster's time on in
- * idle times. Errors: KM_ERR_NOMEM. */
+/* Starts a thread that probes the back end, commits the audit log's head, and as leader moves the
+ * cluster's time on in idle times. Errors: KM_ERR_NOMEM. */
 enum km_err km_steward_start(struct km_service *service, struct km_steward **ret) KM_CHECKED;
 /* Ends it. NULL is fine. */
 void km_steward_stop(struct km_steward *steward);

@@ -48,7 +48,8 @@ static void add_object(struct record *record, const char *role, const ProtobufCB
 
 static void add_named_keys(struct record *record, const struct km_call *call)
 {
-    static const char *const roles[] = {[KM_KEY_MAIN] = "key", [KM_KEY_OTHER] = "other", [KM_KEY_TARGET] = "target"};
+    static const char *const roles[] = {
+        [KM_KEY_MAIN] = "key", [KM_KEY_OTHER] = "other", [KM_KEY_TARGET] = "target"};
     const Kmw__Template *changes = call->action == KM_ACTION_OBJECT_SET ? call->templates[0] : NULL;
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
@@ -131,15 +132,18 @@ enum km_err km_service_audit_proposal(struct km_service *service, struct km_audi
 }
 
 /* Adds what the command does beyond what the request names. */
-static void describe_command(struct record *record, const struct km_call *call, const Kml__Command *command)
+static void describe_command(struct record *record, const struct km_call *call,
+                             const Kml__Command *command)
 {
     if (command->body_case == KML__COMMAND__BODY_TOKEN_INIT)
         record->event.token = command->token_init->id.data;
 
     if (command->body_case == KML__COMMAND__BODY_PIN_ATTEMPT)
-        record->event.operation = command->pin_attempt->is_good ? "pin.reset-failures" : "pin.count-failure";
+        record->event.operation =
+            command->pin_attempt->is_good ? "pin.reset-failures" : "pin.count-failure";
 
-    if (command->body_case == KML__COMMAND__BODY_KEY_STATE && command->key_state->ids != call->listed_ids)
+    if (command->body_case == KML__COMMAND__BODY_KEY_STATE &&
+        command->key_state->ids != call->listed_ids)
         for (size_t i = 0; i < command->key_state->n_ids; i++)
             add_object(record, "copy", &command->key_state->ids[i], NULL);
 }
@@ -155,7 +159,9 @@ enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *co
 
     enum km_err err = write_proposal(call->service, &record.event);
     if (err)
-        return km_call_err(call, err == KM_ERR_BUSY ? KM_ERR_BUSY : KM_ERR_CLOSED, "writing the audit log");
+        return km_call_err(call, err == KM_ERR_BUSY ? KM_ERR_BUSY : KM_ERR_CLOSED,
+                           "writing the audit log");
+
     return KM_FLOW_GO;
 }
 
@@ -181,7 +187,8 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     event->is_mandatory = is_mandatory;
     event->wait = call->patience == KM_PATIENCE_WAIT ? KM_AUDIT_WAIT_BY_CLASS : KM_AUDIT_WAIT_NEVER;
 
-    if (call->reason[0] == '\0' && km_call_is_in_grace(call) && !km_replica_is_fresh(call->service->replica))
+    if (call->reason[0] == '\0' && km_call_is_in_grace(call) &&
+        !km_replica_is_fresh(call->service->replica))
         event->reason = "without a majority, in the token's grace";
     return km_audit_write(call->service->audit, event);
 }

@@ -8,7 +8,8 @@
 
 #include "server/service/call.h"
 
-/* Adds a numeric argument to the call's records; at most KM_CALL_ARGS_MAX in all. `name` is static. */
+/* Adds a numeric argument to the call's records; at most KM_CALL_ARGS_MAX in all. `name` is static.
+ */
 void km_call_audit_number(struct km_call *call, const char *name, uint64_t value);
 
 /* Adds a text argument, which is borrowed until the call ends and must not be a secret. */
@@ -19,12 +20,13 @@ void km_call_audit_text(struct km_call *call, const char *name, const char *valu
  * record cannot be written; the change must not be made then. */
 enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command);
 
-/* Records call->out, if the operation is audited or was denied. `is_mandatory`: exempt from the rate
- * limit on refusals. Errors: as km_audit_write. */
+/* Records call->out, if the operation is audited or was denied. `is_mandatory`: exempt from the
+ * rate limit on refusals. Errors: as km_audit_write. */
 enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory) KM_CHECKED;
 
 /* Records a change that the server is about to propose by itself, and blocks until the record is on
  * disk. `event` needs only the operation and its details. Errors: as km_audit_write. */
-enum km_err km_service_audit_proposal(struct km_service *service, struct km_audit_event event) KM_CHECKED;
+enum km_err km_service_audit_proposal(struct km_service *service,
+                                      struct km_audit_event event) KM_CHECKED;
 
 #endif

@@ -1,24 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Changes: each is named by (session, number), and its content by a keyed hash. What was applied once is answered from
- * its first result, whichever server is asked. Runs on threads that may wait.
+ * Changes: each is named by (session, number), and its content by a keyed hash. What was applied
+ * once is answered from its first result, whichever server is asked. Runs on threads that may wait.
  */
 #include "server/service/change.h"
 
-#include "server/util/quota.h"
 #include "server/service/call_audit.h"
 #include "server/service/pipeline.h"
 #include "server/service/progress.h"
+#include "server/util/quota.h"
 
 #include <stdlib.h>
 #include <string.h>
 
-/* The most that one command counts towards KM_UNCOMMITTED_BYTES. An identity can have one such command
- * in progress, and two identities that do still leave room for small ones. */
+/* The most that one command counts towards KM_UNCOMMITTED_BYTES. An identity can have one such
+ * command in progress, and two identities that do still leave room for small ones. */
 #define CHARGE_MAX (KM_UNCOMMITTED_BYTES / 8 * 3)
 
-/* The hash is keyed because a request may contain a PIN. A PinSet is answered with a new ticket, so its
- * hash covers the old one: a replay with a later ticket is a different request. */
+/* The hash is keyed because a request may contain a PIN. A PinSet is answered with a new ticket, so
+ * its hash covers the old one: a replay with a later ticket is a different request. */
 static enum km_flow hash_request(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
@@ -29,6 +29,7 @@ static enum km_flow hash_request(struct km_call *call)
     size_t len = header_len + protobuf_c_message_get_packed_size(op) + ticket_len;
 
     uint8_t *data = km_call_alloc(call, len, 1);
+
     if (!data)
         return km_call_err(call, KM_ERR_NOMEM, "hashing the request");
 
@@ -37,6 +38,7 @@ static enum km_flow hash_request(struct km_call *call)
         data[1 + i] = (uint8_t)(op_case >> (8 * i));
     if (call->has_token)
         memcpy(data + 1 + sizeof(op_case), call->token.id, KM_ID_LEN);
+
     protobuf_c_message_pack(op, data + header_len);
     if (ticket_len > 0)
         memcpy(data + len - ticket_len, call->in->ticket.data, ticket_len);
@@ -44,8 +46,9 @@ static enum km_flow hash_request(struct km_call *call)
     return km_call_backend(call, backend->ops->mac(backend, "pin", data, len, call->hash), CKR_OK);
 }
 
-/* Two of the store's refusals are translated. CKR_FUNCTION_REJECTED is a conflict with another change, so
- * the client should retry. CKR_DEVICE_ERROR is an invalid client session, so it must register again. */
+/* Two of the store's refusals are translated. CKR_FUNCTION_REJECTED is a conflict with another
+ * change, so the client should retry. CKR_DEVICE_ERROR is an invalid client session, so it must
+ * register again. */
 static enum km_flow answer(struct km_call *call, const Kml__Result *result)
 {
     call->is_conflict = result->rv == CKR_FUNCTION_REJECTED;
@@ -57,16 +60,19 @@ static enum km_flow answer(struct km_call *call, const Kml__Result *result)
         return km_call_rv(call, result->rv, result->reason);
 
     call->is_committed = true;
-    return call->row->functions->reply ? call->row->functions->reply(call, result) : km_call_done(call);
+    return call->row->functions->reply ? call->row->functions->reply(call, result)
+                                       : km_call_done(call);
 }
 
-/* The server that proposed the change may have crashed before the other servers' old leases expired. */
+/* The server that proposed the change may have crashed before the other servers' old leases
+ * expired. */
 static enum km_flow settle(struct km_call *call)
 {
     if (!(call->row->flags & KM_ROW_REVOKES))
         return KM_FLOW_GO;
-    enum km_err err =
-        km_replica_settle(call->service->replica, call->has_token ? call->token.id : NULL, km_call_left_ms(call));
+
+    enum km_err err = km_replica_settle(
+        call->service->replica, call->has_token ? call->token.id : NULL, km_call_left_ms(call));
     return err ? km_call_err(call, err == KM_ERR_TIMEOUT ? KM_ERR_UNDECIDED : err,
                              "waiting for the change to hold everywhere")
                : KM_FLOW_GO;
@@ -76,7 +82,8 @@ static enum km_err find_result(struct km_call *call, Kml__Result **ret)
 {
     const Kmw__Change *change = call->in->change;
 
-    return km_store_result(call->service->store, change->session, change->number, call->identity->uri, call->hash, ret);
+    return km_store_result(call->service->store, change->session, change->number,
+                           call->identity->uri, call->hash, ret);
 }
 
 enum km_flow km_change_replay(struct km_call *call)
@@ -89,7 +96,8 @@ enum km_flow km_change_replay(struct km_call *call)
     /* Session numbers repeat when one backup is restored twice. */
     uint64_t history = call->in->change->history;
     if (history != 0 && history != km_replica_history_tag(call->service->replica))
-        return km_call_rv(call, CKR_FUNCTION_REJECTED, "this change's session belongs to another history");
+        return km_call_rv(call, CKR_FUNCTION_REJECTED,
+                          "this change's session belongs to another history");
 
     KM_STEP(hash_request(call));
 
@@ -98,11 +106,13 @@ enum km_flow km_change_replay(struct km_call *call)
         KM_STEP(km_call_sync(call));
         err = find_result(call, &result);
     }
+
     if (err == KM_ERR_NOT_FOUND)
         return KM_FLOW_GO;
     if (err == KM_ERR_DENIED)
-        return km_call_rv(call, CKR_FUNCTION_REJECTED,
-                          "this change's session is unknown or expired, or its number was used otherwise");
+        return km_call_rv(
+            call, CKR_FUNCTION_REJECTED,
+            "this change's session is unknown or expired, or its number was used otherwise");
     if (err || !km_call_own_result(call, result))
         return km_call_err(call, err ? err : KM_ERR_NOMEM, "looking up the change");
 
@@ -117,15 +127,18 @@ Kml__Command *km_command_dup(const Kml__Command *command)
 {
     size_t len = kml__command__get_packed_size(command);
     uint8_t *packed = malloc(len ? len : 1);
+
     if (!packed)
         return NULL;
+
     kml__command__pack(command, packed);
     Kml__Command *copy = kml__command__unpack(NULL, len, packed);
     free(packed);
     return copy;
 }
 
-enum km_err km_change_plain(struct km_service *service, Kml__Command *command, unsigned timeout_ms, Kml__Result **ret)
+enum km_err km_change_plain(struct km_service *service, Kml__Command *command, unsigned timeout_ms,
+                            Kml__Result **ret)
 {
     uint64_t index;
     command->version = KM_LOG_VERSION;
@@ -133,14 +146,16 @@ enum km_err km_change_plain(struct km_service *service, Kml__Command *command, u
     return own ? km_replica_change(service->replica, own, timeout_ms, &index, ret) : KM_ERR_NOMEM;
 }
 
-/* The store applies a numbered command only once, so it can be proposed again to the next leader. */
+/* The store applies a numbered command only once, so it can be proposed again to the next leader.
+ */
 static enum km_err replicate(struct km_call *call, Kml__Command *command, Kml__Result **ret)
 {
     bool is_undecided = false;
 
     for (;;) {
         enum km_err err = km_change_plain(call->service, command, km_call_left_ms(call), ret);
-        bool is_temporary = err == KM_ERR_UNDECIDED || err == KM_ERR_NOT_LEADER || err == KM_ERR_BUSY;
+        bool is_temporary =
+            err == KM_ERR_UNDECIDED || err == KM_ERR_NOT_LEADER || err == KM_ERR_BUSY;
 
         is_undecided |= err == KM_ERR_UNDECIDED;
         if (!is_temporary || !command->origin || !km_call_should_retry(call))
@@ -153,10 +168,12 @@ static enum km_flow submit(struct km_call *call, Kml__Command *command, const Km
     Kml__Result *result = NULL;
 
     enum km_err err = replicate(call, command, &result);
+
     if (!err && !km_call_own_result(call, result))
         err = KM_ERR_UNDECIDED;
     if (err == KM_ERR_TOO_LARGE)
-        return km_call_err(call, err, "writing the change (at most 1 MiB; use fewer or smaller attributes)");
+        return km_call_err(call, err,
+                           "writing the change (at most 1 MiB; use fewer or smaller attributes)");
     if (err)
         return km_call_err(call, err, "writing the change");
 
@@ -171,12 +188,14 @@ enum km_flow km_change_propose(struct km_call *call, Kml__Command *command, cons
 }
 
 /* Waits until the identity's share has room for `command`. Sets `*ret_charge` only on success. */
-static enum km_flow reserve_bytes(struct km_call *call, const Kml__Command *command, size_t *ret_charge)
+static enum km_flow reserve_bytes(struct km_call *call, const Kml__Command *command,
+                                  size_t *ret_charge)
 {
     size_t size = kml__command__get_packed_size(command);
     size_t charge = size < CHARGE_MAX ? size : CHARGE_MAX;
 
-    if (!km_quota_acquire_wait(call->service->uncommitted, call->identity, charge, km_call_left_ms(call)))
+    if (!km_quota_acquire_wait(call->service->uncommitted, call->identity, charge,
+                               km_call_left_ms(call)))
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "over this identity's share of 256 KiB of uncommitted changes; "
                                "write fewer large objects at a time");
@@ -187,12 +206,14 @@ static enum km_flow reserve_bytes(struct km_call *call, const Kml__Command *comm
 
 /* The steps before a numbered change is submitted. If one fails, nothing has reached the log.
  * The caller releases `*charge` in either case. */
-static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *command, size_t *charge)
+static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *command,
+                                   size_t *charge)
 {
     const Kmw__Change *change = call->in->change;
 
     if (!change || change->session == 0 || change->number == 0)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a change requires a client session and a number");
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a change requires a client session and a number");
 
     km_call_end_preparation(call);
     if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE)
@@ -210,7 +231,9 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
 
     /* An earlier attempt at this very change may be what ended the login. The retry finds out. */
     if (call->out.rv == CKR_USER_NOT_LOGGED_IN)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the login ended during the request");
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the login ended during the request");
+
     return KM_FLOW_ANSWER;
 }
 

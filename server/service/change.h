@@ -16,15 +16,18 @@
 enum km_flow km_change_replay(struct km_call *call);
 
 /* Rechecks the call, proposes `command` exactly once under the request's change number, and answers
- * through the operation's `reply` function. Errors: the store's refusals; UNDECIDED on a timeout. */
+ * through the operation's `reply` function. Errors: the store's refusals; UNDECIDED on a timeout.
+ */
 enum km_flow km_change_commit(struct km_call *call, Kml__Command *command);
 
-/* Audits and proposes a command that is safe to repeat. On KM_FLOW_GO, `*ret` is the store's result,
- * possibly a refusal, which the call owns. Errors: UNDECIDED on a timeout, ELSEWHERE, BUSY. */
-enum km_flow km_change_propose(struct km_call *call, Kml__Command *command, const Kml__Result **ret);
+/* Audits and proposes a command that is safe to repeat. On KM_FLOW_GO, `*ret` is the store's
+ * result, possibly a refusal, which the call owns. Errors: UNDECIDED on a timeout, ELSEWHERE, BUSY.
+ */
+enum km_flow km_change_propose(struct km_call *call, Kml__Command *command,
+                               const Kml__Result **ret);
 
-/* Proposes the server's own bookkeeping, without an audit record, and waits up to `timeout_ms`. The caller
- * frees `*ret` with kml__result__free_unpacked. Errors: as km_replica_change. */
+/* Proposes the server's own bookkeeping, without an audit record, and waits up to `timeout_ms`. The
+ * caller frees `*ret` with kml__result__free_unpacked. Errors: as km_replica_change. */
 enum km_err km_change_plain(struct km_service *service, Kml__Command *command, unsigned timeout_ms,
                             Kml__Result **ret) KM_CHECKED;
 

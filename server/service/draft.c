@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Builds the metadata of new and changed objects from templates, and publishes the finished objects.
- * Runs on the call's thread.
+ * Builds the metadata of new and changed objects from templates, and publishes the finished
+ * objects. Runs on the call's thread.
  */
 #include "server/service/draft.h"
 
 #include "common/util/clock.h"
-#include "server/policy/placement.h"
 #include "server/backend/router.h"
 #include "server/policy/lineage.h"
+#include "server/policy/placement.h"
 #include "server/service/change.h"
 #include "server/service/hsm_objects.h"
 #include "server/service/progress.h"
@@ -34,24 +34,31 @@ static enum km_flow check_memory(struct km_call *call, enum km_err err)
 
 /* --- ancestors --- */
 
-static enum km_err add_ancestor(Kml__Metadata *metadata, const ProtobufCBinaryData *id, uint64_t revised)
+static enum km_err add_ancestor(Kml__Metadata *metadata, const ProtobufCBinaryData *id,
+                                uint64_t revised)
 {
     size_t n = metadata->n_ancestors;
+
     for (size_t i = 0; i < n; i++)
-        if (metadata->ancestors[i].len == id->len && !memcmp(metadata->ancestors[i].data, id->data, id->len))
+        if (metadata->ancestors[i].len == id->len &&
+            !memcmp(metadata->ancestors[i].data, id->data, id->len))
             return KM_OK;
     if (n >= ANCESTORS_MAX)
         return KM_ERR_ARG;
+
     ProtobufCBinaryData *more = realloc(metadata->ancestors, (n + 1) * sizeof(*more));
     if (!more)
         return KM_ERR_NOMEM;
+
     metadata->ancestors = more;
     uint64_t *numbers = realloc(metadata->ancestors_revised, (n + 1) * sizeof(*numbers));
     if (!numbers)
         return KM_ERR_NOMEM;
+
     metadata->ancestors_revised = numbers;
     more[n] = (ProtobufCBinaryData){0, NULL};
     numbers[n] = revised;
+
     enum km_err err = km_metadata_bytes(&more[n], id->data, id->len);
     if (!err)
         metadata->n_ancestors = metadata->n_ancestors_revised = n + 1;
@@ -59,7 +66,8 @@ static enum km_err add_ancestor(Kml__Metadata *metadata, const ProtobufCBinaryDa
 }
 
 /* A session object is valid only while the token keys that it was made from are. */
-static enum km_flow add_ancestors(struct km_call *call, Kml__Metadata *metadata, const struct km_resolved_object *source)
+static enum km_flow add_ancestors(struct km_call *call, Kml__Metadata *metadata,
+                                  const struct km_resolved_object *source)
 {
     enum km_err err = KM_OK;
 
@@ -69,11 +77,13 @@ static enum km_flow add_ancestors(struct km_call *call, Kml__Metadata *metadata,
     const Kml__Metadata *parent = source->facts.metadata;
     if (source->stored)
         err = add_ancestor(metadata, &parent->id, parent->revised);
+
     for (size_t i = 0; i < parent->n_ancestors && !err; i++)
         err = add_ancestor(metadata, &parent->ancestors[i], parent->ancestors_revised[i]);
 
     if (err == KM_ERR_ARG)
-        return km_call_rv(call, CKR_FUNCTION_FAILED, "a session key can descend from at most 16 token keys");
+        return km_call_rv(call, CKR_FUNCTION_FAILED,
+                          "a session key can descend from at most 16 token keys");
     return check_memory(call, err);
 }
 
@@ -85,7 +95,8 @@ const char *km_home_of(const struct km_service *service, const char *label)
 }
 
 /* Takes `metadata`. */
-static enum km_flow append(struct km_call *call, Kml__Metadata *metadata, const Kmw__Template *template)
+static enum km_flow append(struct km_call *call, Kml__Metadata *metadata,
+                           const Kmw__Template *template)
 {
     if (!km_call_own_metadata(call, metadata))
         return check_memory(call, KM_ERR_NOMEM);
@@ -95,8 +106,10 @@ static enum km_flow append(struct km_call *call, Kml__Metadata *metadata, const 
     call->drafts[call->n_drafts++] = metadata;
 
     /* Ask the back end for the fingerprint by which copies of a secret key are recognized. */
-    if (metadata->class_ == CKO_SECRET_KEY && metadata->material.len == 0 && km_store_feature_level(call->service->store) >= 3)
+    if (metadata->class_ == CKO_SECRET_KEY && metadata->material.len == 0 &&
+        km_store_feature_level(call->service->store) >= 3)
         return check_memory(call, km_metadata_bytes(&metadata->material, "", KM_MATERIAL_WANTED));
+
     return KM_FLOW_GO;
 }
 
@@ -110,25 +123,28 @@ static enum km_flow bind_to_call(struct km_call *call, Kml__Metadata *metadata)
 
     if (metadata->is_session) {
         metadata->login_epoch = metadata->is_private ? call->ticket.epoch : 0;
-        metadata->expires_ms = km_replica_time_ms(call->service->replica) + KM_SESSION_OBJECT_AGE_MS;
-        KM_STEP(check_memory(call, km_metadata_bytes(&metadata->session_history, call->token.history, KM_HISTORY_LEN)));
+        metadata->expires_ms =
+            km_replica_time_ms(call->service->replica) + KM_SESSION_OBJECT_AGE_MS;
+        KM_STEP(check_memory(call, km_metadata_bytes(&metadata->session_history,
+                                                     call->token.history, KM_HISTORY_LEN)));
     }
 
     KM_STEP(add_ancestors(call, metadata, call->keys[KM_KEY_MAIN]));
     return add_ancestors(call, metadata, call->keys[KM_KEY_OTHER]);
 }
 
-enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template, enum km_template_phase phase,
-                          CK_OBJECT_CLASS class)
+enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
+                          enum km_template_phase phase, CK_OBJECT_CLASS class)
 {
     Kml__Metadata *metadata = NULL;
     const char *reason = NULL;
 
     assert(call->n_secrets == 0);
-    CK_RV rv = km_template_new(or_empty(template), phase, call->mech, class, km_call_is_so(call), &metadata, &call->secrets,
-                               &call->n_secrets, &reason);
+    CK_RV rv = km_template_new(or_empty(template), phase, call->mech, class, km_call_is_so(call),
+                               &metadata, &call->secrets, &call->n_secrets, &reason);
     if (rv != CKR_OK)
         return km_call_rv(call, rv, reason);
+
     KM_STEP(append(call, metadata, template));
 
     const ProtobufCBinaryData *value = km_metadata_value(metadata, CKA_VALUE);
@@ -137,7 +153,9 @@ enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template, e
                           "CKA_VALUE is the result of this operation and cannot be given");
 
     /* An HSM adds nothing to a key that applications may read. */
-    const char *backend = km_lineage_is_protected(metadata) ? km_home_of(call->service, call->token.label) : "builtin";
+    const char *backend = km_lineage_is_protected(metadata)
+                              ? km_home_of(call->service, call->token.label)
+                              : "builtin";
     KM_STEP(check_memory(call, km_metadata_string(&metadata->backend, backend)));
     if (phase != KM_TP_ADOPT && km_lineage_is_protected(metadata))
         KM_STEP(check_memory(call, km_hsm_mark_draft(call->service, metadata)));
@@ -145,25 +163,29 @@ enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template, e
 }
 
 /* Adds the attributes that `key` imposes to `merged`, which has room for KM_ATTRS_MAX. */
-static enum km_flow impose(struct km_call *call, const struct km_resolved_object *key, CK_ATTRIBUTE_TYPE type,
-                           Kmw__Template *merged)
+static enum km_flow impose(struct km_call *call, const struct km_resolved_object *key,
+                           CK_ATTRIBUTE_TYPE type, Kmw__Template *merged)
 {
     const ProtobufCBinaryData *packed = key ? km_metadata_value(key->facts.metadata, type) : NULL;
     if (!packed || packed->len == 0)
         return KM_FLOW_GO;
 
-    Kmw__Template *imposed = kmw__template__unpack(&call->arena.allocator, packed->len, packed->data);
+    Kmw__Template *imposed =
+        kmw__template__unpack(&call->arena.allocator, packed->len, packed->data);
     if (!imposed)
         return check_memory(call, KM_ERR_NOMEM);
 
     for (size_t i = 0; i < imposed->n_attrs; i++) {
-        const Kmw__Attr *given = km_attr_find(merged->attrs, merged->n_attrs, imposed->attrs[i]->type);
+        const Kmw__Attr *given =
+            km_attr_find(merged->attrs, merged->n_attrs, imposed->attrs[i]->type);
 
         if (!given && merged->n_attrs < KM_ATTRS_MAX)
             merged->attrs[merged->n_attrs++] = imposed->attrs[i];
         else if (!given || !km_bytes_are_equal(&given->value, &imposed->attrs[i]->value))
-            return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT, "the template contradicts the one that the key imposes");
+            return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
+                              "the template contradicts the one that the key imposes");
     }
+
     return KM_FLOW_GO;
 }
 
@@ -177,7 +199,8 @@ static enum km_flow read_data_len(struct km_call *call, const ProtobufCBinaryDat
     return KM_FLOW_GO;
 }
 
-static enum km_flow inherit(struct km_call *call, const Kmw__Template *template, Kml__Metadata *metadata)
+static enum km_flow inherit(struct km_call *call, const Kmw__Template *template,
+                            Kml__Metadata *metadata)
 {
     enum km_level level = km_levels_of(call->service->conf.levels, call->token.label);
     const Kml__Metadata *source = call->keys[KM_KEY_MAIN]->facts.metadata;
@@ -185,16 +208,20 @@ static enum km_flow inherit(struct km_call *call, const Kmw__Template *template,
 
     if (call->action != KM_ACTION_UNWRAP)
         return check_memory(call,
-                            km_lineage_inherit(level, source, other ? other->facts.metadata : NULL, call->mech, metadata));
+                            km_lineage_inherit(level, source, other ? other->facts.metadata : NULL,
+                                               call->mech, metadata));
 
     /* Where the policy requires a sensitive key, that is the default. */
-    if (km_lineage_unwraps_sensitive(level, source) && !km_attr_find(template->attrs, template->n_attrs, CKA_SENSITIVE))
+    if (km_lineage_unwraps_sensitive(level, source) &&
+        !km_attr_find(template->attrs, template->n_attrs, CKA_SENSITIVE))
         return check_memory(call, km_metadata_put_bool(metadata, CKA_SENSITIVE, true));
+
     return KM_FLOW_GO;
 }
 
-enum km_flow km_draft_from_keys(struct km_call *call, const Kmw__Template *template, CK_ATTRIBUTE_TYPE imposed,
-                                enum km_template_phase phase, CK_OBJECT_CLASS class)
+enum km_flow km_draft_from_keys(struct km_call *call, const Kmw__Template *template,
+                                CK_ATTRIBUTE_TYPE imposed, enum km_template_phase phase,
+                                CK_OBJECT_CLASS class)
 {
     template = or_empty(template);
     if (template->n_attrs > KM_ATTRS_MAX)
@@ -204,6 +231,7 @@ enum km_flow km_draft_from_keys(struct km_call *call, const Kmw__Template *templ
     Kmw__Attr **attrs = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*attrs));
     if (!merged || !attrs)
         return check_memory(call, KM_ERR_NOMEM);
+
     kmw__template__init(merged);
     merged->attrs = attrs;
 
@@ -214,7 +242,8 @@ enum km_flow km_draft_from_keys(struct km_call *call, const Kmw__Template *templ
             attrs[merged->n_attrs++] = template->attrs[i];
     }
 
-    /* The second key counts as well: HKDF-Extract with it as the salt computes what HKDF-Expand would. */
+    /* The second key counts as well: HKDF-Extract with it as the salt computes what HKDF-Expand
+     * would. */
     KM_STEP(impose(call, call->keys[KM_KEY_MAIN], imposed, merged));
     KM_STEP(impose(call, call->keys[KM_KEY_OTHER], imposed, merged));
 
@@ -222,17 +251,21 @@ enum km_flow km_draft_from_keys(struct km_call *call, const Kmw__Template *templ
     return inherit(call, template, call->drafts[call->n_drafts - 1]);
 }
 
-typedef CK_RV change_fn(const Kml__Metadata *old, const Kmw__Template *template, bool is_so, Kml__Metadata **ret_metadata,
-                        const char **ret_reason);
+typedef CK_RV change_fn(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,
+                        Kml__Metadata **ret_metadata, const char **ret_reason);
 
-static enum km_flow draft_changed(struct km_call *call, change_fn *change, const Kmw__Template *template)
+static enum km_flow draft_changed(struct km_call *call, change_fn *change,
+                                  const Kmw__Template *template)
 {
     Kml__Metadata *metadata = NULL;
     const char *reason = NULL;
 
-    CK_RV rv = change(call->keys[KM_KEY_MAIN]->facts.metadata, or_empty(template), km_call_is_so(call), &metadata, &reason);
+    CK_RV rv = change(call->keys[KM_KEY_MAIN]->facts.metadata, or_empty(template),
+                      km_call_is_so(call), &metadata, &reason);
+
     if (rv != CKR_OK)
         return km_call_rv(call, rv, reason);
+
     KM_STEP(append(call, metadata, template));
 
     if (km_template_take_secrets(metadata, &call->secrets, &call->n_secrets) != CKR_OK)
@@ -261,6 +294,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
 
     /* The session half of a key pair travels in the result, so that a retry gets the same pair. */
     body.objects = stored;
+
     for (size_t i = 0; i < call->n_drafts; i++) {
         if (call->drafts[i]->is_session)
             KM_STEP(km_call_encode(call, &records[i].base, &body.companion));
@@ -272,7 +306,8 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     }
 
     const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
-    if (call->action == KM_ACTION_OBJECT_COPY && source->stored && km_store_feature_level(call->service->store) >= 2)
+    if (call->action == KM_ACTION_OBJECT_COPY && source->stored &&
+        km_store_feature_level(call->service->store) >= 2)
         body.source = source->facts.metadata->id;
 
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;

@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What a change does in HSMs beside the log: a new key must work in others before it is written, and one that was not
- * written, or has gone, leaves this one.
+ * What a change does in HSMs beside the log: a new key must work in others before it is written,
+ * and one that was not written, or has gone, leaves this one.
  */
 #include "server/service/progress.h"
 
-#include "server/util/log_limiter.h"
-#include "server/object/metadata.h"
 #include "server/backend/pkcs11/parent/hsm.h"
 #include "server/backend/router.h"
+#include "server/object/metadata.h"
+#include "server/util/log_limiter.h"
 
 #include <string.h>
 
@@ -17,32 +17,38 @@ static bool should_prove_again(struct km_call *call)
 {
     if (km_call_should_retry(call))
         return true;
-    return call->is_tracked && km_call_may_wait(call) && km_witnesses_load(call->service->witnesses, 0).n_busy > 0;
+    return call->is_tracked && km_call_may_wait(call) &&
+           km_witnesses_load(call->service->witnesses, 0).n_busy > 0;
 }
 
-/* A key that no other HSM can use would die with this one. Where no other server has an HSM there is nobody to ask,
- * which the status says. */
+/* A key that no other HSM can use would die with this one. Where no other server has an HSM there
+ * is nobody to ask, which the status says. */
 enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *body)
 {
     struct km_service *service = call->service;
+
     for (size_t i = 0; i < body->n_objects && service->witnesses && service->conf.prove > 1; i++) {
         struct km_witness_count count;
         ProtobufCBinaryData packed;
         if (!km_seal_is_hsm(&body->objects[i]->seal))
             continue;
+
         KM_STEP(km_call_encode(call, &body->objects[i]->base, &packed));
         do
-            km_witnesses_ask(service->witnesses, &packed, service->conf.prove - 1, km_call_left_ms(call) / 4 * 3,
-                             &count);
-        while (count.able + 1 < service->conf.prove && count.unable > 0 && should_prove_again(call));
+            km_witnesses_ask(service->witnesses, &packed, service->conf.prove - 1,
+                             km_call_left_ms(call) / 4 * 3, &count);
+        while (count.able + 1 < service->conf.prove && count.unable > 0 &&
+               should_prove_again(call));
 
         if (count.able + 1 < service->conf.prove && count.unable > 0) {
             char why[KM_SERVICE_REASON_MAX];
-            snprintf(why, sizeof(why), "the new key works on %u of the %u HSMs that it has to (prove): %.90s",
+            snprintf(why, sizeof(why),
+                     "the new key works on %u of the %u HSMs that it has to (prove): %.90s",
                      count.able + 1, service->conf.prove, count.why);
             return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, why);
         }
     }
+
     return KM_FLOW_GO;
 }
 
@@ -53,7 +59,8 @@ static void clear(struct km_service *service, const Kml__Object *object)
     struct km_backend *hsm = km_router_hsm(service->backend);
     if (hsm && km_hsm_destroy(hsm, object) != KM_BE_OK)
         KM_LOG_LIMITED(KM_LOG_WARN,
-                       "a key that is gone stays in this server's HSM until `keymoot hsm orphans --remove`: %s",
+                       "a key that is gone stays in this server's HSM until `keymoot hsm orphans "
+                       "--remove`: %s",
                        km_backend_reason());
 }
 
@@ -61,6 +68,7 @@ void km_hsm_clear_gone(struct km_service *service, const struct km_object *objec
 {
     Kml__Object gone = km_object_record(object);
     const struct km_object *newer = km_store_object(service->store, object->id);
+
     if (!newer)
         clear(service, &gone);
     km_object_unref(newer);
@@ -68,8 +76,10 @@ void km_hsm_clear_gone(struct km_service *service, const struct km_object *objec
 
 static bool is_taken(const Kml__Object *object, const ProtobufCBinaryData *ids, size_t n_ids)
 {
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
     bool is_taken = !metadata; /* who it is cannot be said, so it is left alone */
+
     for (size_t i = 0; i < n_ids && !is_taken; i++)
         is_taken = km_bytes_are_equal(&ids[i], &metadata->id);
     if (metadata)
@@ -77,8 +87,8 @@ static bool is_taken(const Kml__Object *object, const ProtobufCBinaryData *ids, 
     return is_taken;
 }
 
-void km_hsm_clear_away(struct km_service *service, const Kml__ObjectCreate *body, const ProtobufCBinaryData *ids,
-                       size_t n_ids)
+void km_hsm_clear_away(struct km_service *service, const Kml__ObjectCreate *body,
+                       const ProtobufCBinaryData *ids, size_t n_ids)
 {
     for (size_t i = 0; i < body->n_objects; i++)
         if (km_seal_is_hsm(&body->objects[i]->seal) && !is_taken(body->objects[i], ids, n_ids))

@@ -12,7 +12,8 @@
 enum km_err km_hsm_mark_draft(struct km_service *service, Kml__Metadata *metadata) KM_CHECKED;
 
 /* Classifies a listed object. A native key younger than `min_age_s` seconds is no orphan. */
-Kmw__HsmObject__Kind km_hsm_object_kind(struct km_service *service, const Kmw__HsmObject *object, uint32_t min_age_s);
+Kmw__HsmObject__Kind km_hsm_object_kind(struct km_service *service, const Kmw__HsmObject *object,
+                                        uint32_t min_age_s);
 
 /* Checks that the request names an object, and adds its names to the audit records. Errors:
  * CKR_ARGUMENTS_BAD. */

@@ -1,16 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A kind of key counts as slow unless its last generation was quick. The call at the head of the queue
- * first announces its generation in this server's status and then reads the other servers' status, so of
- * two servers that start together at least one sees the other. No key's safety depends on this.
+ * A kind of key counts as slow unless its last generation was quick. The call at the head of the
+ * queue first announces its generation in this server's status and then reads the other servers'
+ * status, so of two servers that start together at least one sees the other. No key's safety
+ * depends on this.
  */
 #define _GNU_SOURCE /* pthread_cond_clockwait */
 #include "server/service/keygen_queue.h"
 
 #include "common/util/clock.h"
+#include "server/backend/router.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
-#include "server/backend/router.h"
 #include "server/service/progress.h"
 
 #include <pthread.h>
@@ -70,10 +71,12 @@ void km_keygen_queue_free(struct km_keygen_queue *queue)
 
 static bool uses_hsm(const struct km_call *call)
 {
-    return call->mech->scheme != KM_MS_PBKDF2 && strcmp(call->drafts[call->n_drafts - 1]->backend, "hsm") == 0;
+    return call->mech->scheme != KM_MS_PBKDF2 &&
+           strcmp(call->drafts[call->n_drafts - 1]->backend, "hsm") == 0;
 }
 
-/* With the lock. NULL: the table is full, or the duration is random because it is a search for primes. */
+/* With the lock. NULL: the table is full, or the duration is random because it is a search for
+ * primes. */
 static struct kind *kind_of(struct km_keygen_queue *queue, const struct km_call *call)
 {
     const struct km_domain *domain = km_metadata_domain(call->drafts[0]);
@@ -87,15 +90,18 @@ static struct kind *kind_of(struct km_keygen_queue *queue, const struct km_call 
         if (kind->mech == call->mech && kind->domain == domain)
             return kind;
     }
+
     return NULL;
 }
 
 /* With the lock. An identity does not get two turns in a row while another is waiting. */
 static const struct waiter *next_waiter(const struct km_keygen_queue *queue)
 {
-    for (const struct waiter *waiter = TAILQ_FIRST(&queue->waiters); waiter; waiter = TAILQ_NEXT(waiter, link))
+    for (const struct waiter *waiter = TAILQ_FIRST(&queue->waiters); waiter;
+         waiter = TAILQ_NEXT(waiter, link))
         if (strcmp(waiter->call->identity->uri, queue->last_identity) != 0)
             return waiter;
+
     return TAILQ_FIRST(&queue->waiters);
 }
 
@@ -128,6 +134,7 @@ static enum turn await_turn(struct km_keygen_queue *queue, struct km_call *call)
         queue->owned_ms = km_now_ms();
         strcpy(queue->last_identity, call->identity->uri);
     }
+
     TAILQ_REMOVE(&queue->waiters, &self, link);
     pthread_mutex_unlock(&queue->lock);
     return turn;
@@ -140,7 +147,8 @@ static bool await_other_servers(struct km_keygen_queue *queue, struct km_call *c
 
     do {
         queue->is_announced = true;
-        struct km_witness_load load = km_witnesses_load(call->service->witnesses, km_now_ms() - queue->owned_ms);
+        struct km_witness_load load =
+            km_witnesses_load(call->service->witnesses, km_now_ms() - queue->owned_ms);
         if (load.n_generating == 0 || load.n_free >= n_needed)
             return true;
 
@@ -162,7 +170,8 @@ enum km_flow km_keygen_enter(struct km_call *call)
     if (turn == TURN_NOT_NEEDED || (turn == TURN_TAKEN && await_other_servers(queue, call)))
         return KM_FLOW_GO;
 
-    return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the HSMs are generating other keys; try again later");
+    return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                           "the HSMs are generating other keys; try again later");
 }
 
 void km_keygen_record(struct km_call *call, int64_t duration_ms)
@@ -189,6 +198,7 @@ void km_keygen_leave(struct km_call *call)
         queue->is_announced = false;
         pthread_cond_broadcast(&queue->changed);
     }
+
     pthread_mutex_unlock(&queue->lock);
 }
 

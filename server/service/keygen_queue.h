@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Admission of key generations to this server's HSM. A slow generation may block the HSM, so slow ones
- * run one at a time, and only while other HSMs remain free. Any thread that may block.
+ * Admission of key generations to this server's HSM. A slow generation may block the HSM, so slow
+ * ones run one at a time, and only while other HSMs remain free. Any thread that may block.
  */
 #ifndef KM_SERVICE_KEYGEN_QUEUE_H
 #define KM_SERVICE_KEYGEN_QUEUE_H

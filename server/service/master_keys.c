@@ -27,11 +27,13 @@ struct km_master_keys {
     struct km_key_file files[KM_KEY_FILES];
     struct km_secret secrets[KM_KEY_FILES];
     bool has_read_files;
-    _Atomic uint64_t version; /* the km_store_cluster_version that `fault` and the keyring reflect */
+    _Atomic uint64_t
+        version; /* the km_store_cluster_version that `fault` and the keyring reflect */
     const char *_Atomic fault;
 };
 
-struct km_master_keys *km_master_keys_new(struct km_store *store, struct km_keyring *keyring, const char *cluster,
+struct km_master_keys *km_master_keys_new(struct km_store *store, struct km_keyring *keyring,
+                                          const char *cluster,
                                           const char *const sources[KM_KEY_FILES])
 {
     struct km_master_keys *keys = calloc(1, sizeof(*keys));
@@ -42,6 +44,7 @@ struct km_master_keys *km_master_keys_new(struct km_store *store, struct km_keyr
     keys->keyring = keyring;
     keys->cluster = cluster;
     keys->version = NO_VERSION;
+
     for (size_t i = 0; i < KM_KEY_FILES; i++)
         keys->files[i].source = sources[i] ? sources[i] : "";
 
@@ -68,7 +71,8 @@ static bool is_missing(const char *source)
 {
     char path[PATH_MAX];
 
-    return source[0] == '\0' || (km_source_path(source, path) && access(path, F_OK) != 0 && errno == ENOENT);
+    return source[0] == '\0' ||
+           (km_source_path(source, path) && access(path, F_OK) != 0 && errno == ENOENT);
 }
 
 static uint64_t file_stamp(const char *source)
@@ -99,6 +103,7 @@ void km_master_keys_read_files(struct km_master_keys *keys)
 
     /* Backwards, so that a key is not missed while its file is renamed from next to current. */
     pthread_mutex_lock(&keys->read_lock);
+
     for (size_t i = KM_KEY_FILES; i-- > 0;)
         files[i] = read_file(keys->files[i].source, keys->cluster, &secrets[i]);
 
@@ -108,6 +113,7 @@ void km_master_keys_read_files(struct km_master_keys *keys)
         keys->secrets[i] = km_secret_take(&secrets[i]);
         keys->files[i] = files[i];
     }
+
     keys->has_read_files = true;
     if (keys->fault)
         keys->version = NO_VERSION;
@@ -123,7 +129,8 @@ void km_master_keys_files(struct km_master_keys *keys, struct km_key_file ret[KM
 }
 
 /* The caller holds the lock. */
-static const struct km_secret *find_secret(const struct km_master_keys *keys, ProtobufCBinaryData check)
+static const struct km_secret *find_secret(const struct km_master_keys *keys,
+                                           ProtobufCBinaryData check)
 {
     for (size_t i = 0; i < KM_KEY_FILES; i++)
         if (keys->files[i].has_key && km_master_check_is(check, keys->files[i].check))
@@ -139,6 +146,7 @@ bool km_master_keys_have_files_changed(struct km_master_keys *keys)
     for (size_t i = 0; i < KM_KEY_FILES; i++)
         if (files[i].stamp != file_stamp(files[i].source))
             return true;
+
     return false;
 }
 
@@ -151,6 +159,7 @@ bool km_master_keys_is_only_in_memory(struct km_master_keys *keys)
 
     pthread_mutex_lock(&keys->lock);
     km_keyring_check(keys->keyring, check);
+
     bool expects_file = keys->has_read_files && keys->files[0].source[0] != '\0';
     bool has_file = find_secret(keys, (ProtobufCBinaryData){sizeof(check), check}) != NULL;
     pthread_mutex_unlock(&keys->lock);
@@ -159,19 +168,25 @@ bool km_master_keys_is_only_in_memory(struct km_master_keys *keys)
 
 /* --- following the store --- */
 
-static const char *describe_fault(struct km_keyring *keyring, const Kml__MasterKeyState *state, enum km_err err)
+static const char *describe_fault(struct km_keyring *keyring, const Kml__MasterKeyState *state,
+                                  enum km_err err)
 {
     uint8_t own[KM_MASTER_CHECK_LEN];
 
     if (state->check.len == 0)
-        return "the cluster has no master key yet: a majority of the voters must start with the same one";
+        return "the cluster has no master key yet: a majority of the voters must start with the "
+               "same one";
     if (err != KM_ERR_DENIED)
-        return "this server cannot open the keys sealed under the master key; check its memlock limit";
+        return "this server cannot open the keys sealed under the master key; check its memlock "
+               "limit";
 
     km_keyring_check(keyring, own);
     if (km_master_key_find_old(state, (ProtobufCBinaryData){sizeof(own), own}))
-        return "this server's master key was replaced by a rotation; install the new key as its master_key";
-    return "this server's master key is not the cluster's; install the cluster's key as its master_key";
+        return "this server's master key was replaced by a rotation; install the new key as its "
+               "master_key";
+
+    return "this server's master key is not the cluster's; install the cluster's key as its "
+           "master_key";
 }
 
 /* The caller holds the lock. */
@@ -198,17 +213,19 @@ const char *km_master_keys_update(struct km_master_keys *keys)
         load_state(keys);
         pthread_mutex_unlock(&keys->lock);
     }
+
     return keys->fault;
 }
 
 /* --- preparing a new state --- */
 
-enum km_err km_master_keys_rotate_state(struct km_master_keys *keys, ProtobufCBinaryData check, uint64_t expires_ms,
-                                        Kml__MasterKeyState *state)
+enum km_err km_master_keys_rotate_state(struct km_master_keys *keys, ProtobufCBinaryData check,
+                                        uint64_t expires_ms, Kml__MasterKeyState *state)
 {
     pthread_mutex_lock(&keys->lock);
     const struct km_secret *next = find_secret(keys, check);
-    enum km_err err = next ? km_keyring_rotate_state(keys->keyring, next, expires_ms, state) : KM_ERR_NOT_FOUND;
+    enum km_err err =
+        next ? km_keyring_rotate_state(keys->keyring, next, expires_ms, state) : KM_ERR_NOT_FOUND;
     pthread_mutex_unlock(&keys->lock);
     return err;
 }
@@ -222,9 +239,11 @@ unsigned km_master_key_state_retire(Kml__MasterKeyState *state, uint64_t time_ms
 
         if (old->sealed.len == 0 || old->expires_ms > time_ms)
             continue;
+
         free(old->sealed.data);
         old->sealed = (ProtobufCBinaryData){0, NULL};
         n++;
     }
+
     return n;
 }

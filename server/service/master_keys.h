@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Keeps a server's keyring equal to the master key state in its store, using the key files that
- * server.conf names. A server that lacks the cluster's key replicates and votes, but does not serve.
- * Any thread; functions that read files block.
+ * server.conf names. A server that lacks the cluster's key replicates and votes, but does not
+ * serve. Any thread; functions that read files block.
  */
 #ifndef KM_SERVICE_MASTER_KEYS_H
 #define KM_SERVICE_MASTER_KEYS_H
@@ -12,8 +12,9 @@
 
 #define KM_KEY_FILES 2 /* master_key, then next_master_key */
 
-#define KM_MASTER_KEY_ONLY_IN_MEMORY                                                                                   \
-    "the master key is only in memory, because its file was changed or removed; do not restart the "                   \
+#define KM_MASTER_KEY_ONLY_IN_MEMORY                                                             \
+    "the master key is only in memory, because its file was changed or removed; do not restart " \
+    "the "                                                                                       \
     "server; put the key back, or run `keymoot master-key rotate` with a new key on all servers"
 
 /* What a key file held when it was last read. */
@@ -27,9 +28,10 @@ struct km_key_file {
 
 struct km_master_keys;
 
-/* Borrows all arguments for its lifetime; a NULL source has no file. Reads nothing yet. Returns NULL
- * if out of memory. */
-struct km_master_keys *km_master_keys_new(struct km_store *store, struct km_keyring *keyring, const char *cluster,
+/* Borrows all arguments for its lifetime; a NULL source has no file. Reads nothing yet. Returns
+ * NULL if out of memory. */
+struct km_master_keys *km_master_keys_new(struct km_store *store, struct km_keyring *keyring,
+                                          const char *cluster,
                                           const char *const sources[KM_KEY_FILES]);
 
 /* Wipes and frees the keys. NULL is fine. */
@@ -53,8 +55,8 @@ void km_master_keys_files(struct km_master_keys *keys, struct km_key_file ret[KM
 
 /* km_keyring_rotate_state with the key from the file whose check value is `check`. Errors: those of
  * that function, and KM_ERR_NOT_FOUND. */
-enum km_err km_master_keys_rotate_state(struct km_master_keys *keys, ProtobufCBinaryData check, uint64_t expires_ms,
-                                        Kml__MasterKeyState *state) KM_CHECKED;
+enum km_err km_master_keys_rotate_state(struct km_master_keys *keys, ProtobufCBinaryData check,
+                                        uint64_t expires_ms, Kml__MasterKeyState *state) KM_CHECKED;
 
 /* Drops the old keys that expire by `time_ms` from `state`, an unpacked message, and returns their
  * number. Their check values stay, so that they cannot become the master key again. */

@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A courier (common/client/client.h) for each other server, with this server's own certificate. They are made when they are
- * first needed and live as long as the service: members that leave cost a little memory until then.
+ * A courier (common/client/client.h) for each other server, with this server's own certificate.
+ * They are made when they are first needed and live as long as the service: members that leave cost
+ * a little memory until then.
  */
 #include "server/service/peer_hsm_check.h"
 
 #include "common/client/client.h"
-#include "common/util/clock.h"
 #include "common/pkcs11/cryptoki.h"
+#include "common/util/clock.h"
 #include "common/wire/sp.h"
 
 #include <pthread.h>
@@ -39,11 +40,13 @@ struct km_witnesses {
     struct witness *first;
 };
 
-enum km_err km_witnesses_new(const struct km_witness_conf *conf, struct km_replica *replica, struct km_witnesses **ret)
+enum km_err km_witnesses_new(const struct km_witness_conf *conf, struct km_replica *replica,
+                             struct km_witnesses **ret)
 {
     struct km_witnesses *w = calloc(1, sizeof(*w));
     if (!w)
         return KM_ERR_NOMEM;
+
     w->conf = *conf;
     w->replica = replica;
     pthread_mutex_init(&w->lock, NULL);
@@ -55,22 +58,25 @@ void km_witnesses_free(struct km_witnesses *w)
 {
     if (!w)
         return;
+
     for (struct witness *one = w->first, *next; one; one = next) {
         next = one->next;
         km_client_free(one->client);
         free(one);
     }
+
     pthread_mutex_destroy(&w->lock);
     free(w);
 }
 
-struct km_client *km_witness_courier(const struct km_witness_conf *conf, const char *name, const char *address)
+struct km_client *km_witness_courier(const struct km_witness_conf *conf, const char *name,
+                                     const char *address)
 {
     return km_witness_client(conf, name, address, ASK_MS);
 }
 
-struct km_client *km_witness_client(const struct km_witness_conf *conf, const char *name, const char *address,
-                                    unsigned timeout_ms)
+struct km_client *km_witness_client(const struct km_witness_conf *conf, const char *name,
+                                    const char *address, unsigned timeout_ms)
 {
     struct km_client_conf client = {.deadline_ms = timeout_ms,
                                     .connect_deadline_ms = CONNECT_MS,
@@ -83,8 +89,10 @@ struct km_client *km_witness_client(const struct km_witness_conf *conf, const ch
                                     .n_servers = 1};
     struct km_client *ret = NULL;
     struct km_error error = {0};
+
     snprintf(client.servers[0].name, sizeof(client.servers[0].name), "%s", name);
     snprintf(client.servers[0].address, sizeof(client.servers[0].address), "%s", address);
+
     bool has_memory = client.cluster && client.certificate && client.key && client.ca;
     if (!has_memory || km_client_new(&client, &ret, &error))
         km_client_conf_fini(&client);
@@ -109,34 +117,41 @@ static struct witness *witness_of(struct km_witnesses *w, const struct km_member
             one = NULL;
         }
     }
+
     pthread_mutex_unlock(&w->lock);
     return one;
 }
 
-static enum km_err send_prove(struct witness *one, const ProtobufCBinaryData *object, Kmw__Reply **ret)
+static enum km_err send_prove(struct witness *one, const ProtobufCBinaryData *object,
+                              Kmw__Reply **ret)
 {
     Kmw__HsmProve prove = KMW__HSM_PROVE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
+
     prove.object = *object;
     request.op_case = KMW__REQUEST__OP_HSM_PROVE;
     request.hsm_prove = &prove;
+
     enum km_err err = km_client_call(one->client, &request, true /* retryable */, &reply);
     one->failed_at_ms = err ? km_now_ms() : 0;
     if (err || reply->rv == CKR_FUNCTION_REJECTED)
         km_client_disconnect(one->client); /* which also takes a renewed certificate */
     else
         one->has_none = reply->rv == CKR_FUNCTION_NOT_SUPPORTED;
+
     *ret = reply;
     return err;
 }
 
-static void ask(struct witness *one, const struct km_member *member, const ProtobufCBinaryData *object,
-                struct km_witness_count *ret)
+static void ask(struct witness *one, const struct km_member *member,
+                const ProtobufCBinaryData *object, struct km_witness_count *ret)
 {
     Kmw__Reply *reply = NULL;
     enum km_err err = send_prove(one, object, &reply);
-    bool is_told = !err && reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_PROVE;
+    bool is_told =
+        !err && reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_PROVE;
+
     if (is_told && !strcmp(reply->hsm_prove->state, "up")) {
         ret->able++;
     } else if (!one->has_none) {
@@ -147,6 +162,7 @@ static void ask(struct witness *one, const struct km_member *member, const Proto
                  : is_told ? reply->hsm_prove->reason
                            : reply->reason);
     }
+
     if (reply)
         kmw__reply__free_unpacked(reply, NULL);
 }
@@ -175,6 +191,7 @@ static void add_load(struct witness *one, int64_t waited_ms, struct km_witness_l
         else if (strcmp(status->state, "up") == 0)
             load->n_free++;
     }
+
     kmw__reply__free_unpacked(reply, NULL);
 }
 
@@ -191,44 +208,52 @@ struct km_witness_load km_witnesses_load(struct km_witnesses *w, int64_t waited_
         if (one && (members[i].is_up || !has_failed(one)))
             add_load(one, waited_ms, &load);
     }
+
     return load;
 }
 
-/* A server that is down costs ASK_MS, so it is asked last; and, while `is_early`, not as long as others may still get
- * there. */
+/* A server that is down costs ASK_MS, so it is asked last; and, while `is_early`, not as long as
+ * others may still get there. */
 static void go_round(struct km_witnesses *w, const struct km_member *members, size_t n,
-                     const ProtobufCBinaryData *object, unsigned enough, bool is_early, struct km_witness_count *ret)
+                     const ProtobufCBinaryData *object, unsigned enough, bool is_early,
+                     struct km_witness_count *ret)
 {
     struct witness *ones[MEMBERS_MAX] = {NULL};
+
     memset(ret, 0, sizeof(*ret));
     for (size_t i = 0; i < n; i++) {
         if (members[i].id == w->conf.self)
             continue;
+
         ones[i] = witness_of(w, &members[i]);
         if (!ones[i]) {
             ret->unable++;
             continue;
         }
+
         if (members[i].is_up && !has_failed(ones[i]) && ret->able < enough) {
             ask(ones[i], &members[i], object, ret);
             ones[i] = NULL;
         }
     }
+
     for (size_t i = 0; i < n && ret->able < enough; i++)
         if (ones[i] && (members[i].is_up || !is_early || ret->unable == 0))
             ask(ones[i], &members[i], object, ret);
 }
 
-void km_witnesses_ask(struct km_witnesses *w, const ProtobufCBinaryData *object, unsigned enough, unsigned wait_ms,
-                      struct km_witness_count *ret)
+void km_witnesses_ask(struct km_witnesses *w, const ProtobufCBinaryData *object, unsigned enough,
+                      unsigned wait_ms, struct km_witness_count *ret)
 {
     static const struct timespec pause = {0, PAUSE_MS * 1000000};
     int64_t end = km_now_ms() + wait_ms;
     struct km_replica_status status;
     struct km_member *members = calloc(MEMBERS_MAX, sizeof(*members));
+
     *ret = (struct km_witness_count){.unable = 1};
     if (!members)
         return;
+
     km_replica_status(w->replica, &status, members, MEMBERS_MAX);
     size_t n = status.n_members < MEMBERS_MAX ? status.n_members : MEMBERS_MAX;
     for (;;) {
@@ -237,6 +262,7 @@ void km_witnesses_ask(struct km_witnesses *w, const ProtobufCBinaryData *object,
             break;
         nanosleep(&pause, NULL);
     }
+
     free(members);
 }
 
@@ -252,11 +278,13 @@ enum km_holding km_witness_holds(struct km_witnesses *w, const struct km_member 
     ask(one, member, object, &count);
     if (count.able > 0)
         return KM_HOLDING_YES;
+
     return count.unable == count.keyless ? KM_HOLDING_NO : KM_HOLDING_UNKNOWN;
 }
 
 /* Returns false if the member is known to have no HSM. */
-static bool survey_member(struct km_witnesses *w, const struct km_member *member, struct km_peer_hsm *ret)
+static bool survey_member(struct km_witnesses *w, const struct km_member *member,
+                          struct km_peer_hsm *ret)
 {
     static const ProtobufCBinaryData no_object;
     struct witness *one = witness_of(w, member);
@@ -273,6 +301,7 @@ static bool survey_member(struct km_witnesses *w, const struct km_member *member
         snprintf(ret->state, sizeof(ret->state), "%s", reply->hsm_prove->state);
         km_keyset_list_decode(reply->hsm_prove->key_sets, &ret->sets);
     }
+
     kmw__reply__free_unpacked(reply, NULL);
     return !one->has_none;
 }
@@ -292,7 +321,8 @@ struct km_peer_hsms *km_witnesses_survey(struct km_witnesses *w)
     return peers;
 }
 
-const struct km_peer_hsm *km_peer_lacking(const struct km_peer_hsms *peers, const struct km_keyset_info *set)
+const struct km_peer_hsm *km_peer_lacking(const struct km_peer_hsms *peers,
+                                          const struct km_keyset_info *set)
 {
     for (size_t i = 0; i < peers->n; i++)
         if (!km_keyset_list_has(&peers->list[i].sets, set))

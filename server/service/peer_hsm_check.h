@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The HSMs of the other servers: whether they work, which key sets they have, and whether they can use a new key. A key
- * that only one HSM could ever use would die with it, so a new one is shown to others before it exists (docs/hsm.md).
+ * The HSMs of the other servers: whether they work, which key sets they have, and whether they can
+ * use a new key. A key that only one HSM could ever use would die with it, so a new one is shown to
+ * others before it exists (docs/hsm.md).
  */
 #ifndef KM_SERVICE_PEER_HSM_CHECK_H
 #define KM_SERVICE_PEER_HSM_CHECK_H
@@ -17,13 +18,14 @@ struct km_witness_conf {
     uint64_t self;
 };
 
-/* A courier to one server, as this one; NULL when its certificate cannot be read or memory is short. Freed by
- * km_client_free. */
-struct km_client *km_witness_courier(const struct km_witness_conf *conf, const char *name, const char *address);
+/* A courier to one server, as this one; NULL when its certificate cannot be read or memory is
+ * short. Freed by km_client_free. */
+struct km_client *km_witness_courier(const struct km_witness_conf *conf, const char *name,
+                                     const char *address);
 
 /* The same with a timeout of the caller's choice for each request. */
-struct km_client *km_witness_client(const struct km_witness_conf *conf, const char *name, const char *address,
-                                    unsigned timeout_ms);
+struct km_client *km_witness_client(const struct km_witness_conf *conf, const char *name,
+                                    const char *address, unsigned timeout_ms);
 
 /* Errors: KM_ERR_NOMEM. */
 enum km_err km_witnesses_new(const struct km_witness_conf *conf, struct km_replica *replica,
@@ -31,24 +33,27 @@ enum km_err km_witnesses_new(const struct km_witness_conf *conf, struct km_repli
 void km_witnesses_free(struct km_witnesses *witnesses);
 
 struct km_witness_load {
-    unsigned n_generating; /* HSMs that generate a slow key, or have waited to do so for longer than the caller */
+    unsigned n_generating; /* HSMs that generate a slow key, or have waited to do so for longer than
+                              the caller */
     unsigned n_free;       /* the other HSMs that are up */
     unsigned n_busy;       /* HSMs that a generation blocks */
 };
-/* Asks each reachable member once. `waited_ms`: for how long the caller has been waiting to generate. Blocks. */
+/* Asks each reachable member once. `waited_ms`: for how long the caller has been waiting to
+ * generate. Blocks. */
 struct km_witness_load km_witnesses_load(struct km_witnesses *witnesses, int64_t waited_ms);
 
 /* What all the others say. Waits for their answers; any thread that may. */
 struct km_witness_count {
     unsigned able;    /* HSMs that work, and can use the key if there is one */
-    unsigned unable;  /* HSMs that do not, and servers that did not answer; not those that are known to have none */
+    unsigned unable;  /* HSMs that do not, and servers that did not answer; not those that are known
+                         to have none */
     unsigned keyless; /* of those, working HSMs that lack the key */
     char why[160];    /* what the last one that was not able said */
 };
-/* `object`: packed kml.Object. Asks one after another until `enough` are able; those that are not are asked
- * again for `wait_ms`, since HSMs may yet clone the key to them, or come back. */
-void km_witnesses_ask(struct km_witnesses *witnesses, const ProtobufCBinaryData *object, unsigned enough,
-                      unsigned wait_ms, struct km_witness_count *ret);
+/* `object`: packed kml.Object. Asks one after another until `enough` are able; those that are not
+ * are asked again for `wait_ms`, since HSMs may yet clone the key to them, or come back. */
+void km_witnesses_ask(struct km_witnesses *witnesses, const ProtobufCBinaryData *object,
+                      unsigned enough, unsigned wait_ms, struct km_witness_count *ret);
 
 enum km_holding { KM_HOLDING_UNKNOWN, KM_HOLDING_NO, KM_HOLDING_YES };
 /* Asks another member once whether its HSM can use the packed kml.Object. Blocks. */
@@ -65,10 +70,11 @@ struct km_peer_hsms {
     size_t n;
     struct km_peer_hsm list[];
 };
-/* Asks every other member for its key sets, and leaves out those known to have no HSM. Blocks. The caller
- * frees the result; NULL: out of memory. */
+/* Asks every other member for its key sets, and leaves out those known to have no HSM. Blocks. The
+ * caller frees the result; NULL: out of memory. */
 struct km_peer_hsms *km_witnesses_survey(struct km_witnesses *witnesses);
 /* Returns the first HSM that is not known to have `set`, or NULL. */
-const struct km_peer_hsm *km_peer_lacking(const struct km_peer_hsms *peers, const struct km_keyset_info *set);
+const struct km_peer_hsm *km_peer_lacking(const struct km_peer_hsms *peers,
+                                          const struct km_keyset_info *set);
 
 #endif

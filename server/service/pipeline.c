@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The request pipeline. Any certificate holder can send any bytes, so every request takes this route:
+ * The request pipeline. Any certificate holder can send any bytes, so every request takes this
+ * route:
  *
  *   decode        bounded and strict
  *   authenticate  the certificate, and whether its role may ask for the operation at all
@@ -12,14 +13,14 @@
  *   recheck       nothing was revoked in the meantime
  *   audit         the outcome that the client will get
  *
- * No stage before authorize uses a key or changes anything. A stage that must block on a thread that
- * may not returns KM_FLOW_WAIT, and the request starts again on another thread.
+ * No stage before authorize uses a key or changes anything. A stage that must block on a thread
+ * that may not returns KM_FLOW_WAIT, and the request starts again on another thread.
  */
 #include "server/service/pipeline.h"
 
 #include "common/client/client.h"
-#include "common/util/clock.h"
 #include "common/crypto/mech_param.h"
+#include "common/util/clock.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/service/operations.h"
@@ -34,7 +35,7 @@
 #define AUDITED KM_ROW_AUDITED
 #define REVOKES KM_ROW_REVOKES
 static const struct km_op_row rows[] = {
-#define KM_OP(op, name, action, kind, flags, functions)                                                                \
+#define KM_OP(op, name, action, kind, flags, functions) \
     {KMW__REQUEST__OP_##op, name, KM_ACTION_##action, KM_KIND_##kind, flags, &functions},
 #include "server/service/dispatch.def"
 #undef KM_OP
@@ -46,20 +47,23 @@ static enum km_flow decode(struct km_call *call, const uint8_t *data, size_t len
 {
     const char *fault = km_message_check(&kmw__request__descriptor, data, len);
     if (fault)
-        return km_call_rv(call, fault == km_message_unknown_field ? CKR_FUNCTION_NOT_SUPPORTED : CKR_DEVICE_ERROR,
-                          fault);
+        return km_call_rv(
+            call, fault == km_message_unknown_field ? CKR_FUNCTION_NOT_SUPPORTED : CKR_DEVICE_ERROR,
+            fault);
 
     call->in = kmw__request__unpack(&call->arena.allocator, len, data);
     if (!call->in)
         return km_call_rv(call, CKR_DEVICE_ERROR, "malformed request");
     if (call->in->version != KM_WIRE_VERSION)
-        return km_call_rv(call, CKR_DEVICE_ERROR, "this server does not know the request's protocol version");
+        return km_call_rv(call, CKR_DEVICE_ERROR,
+                          "this server does not know the request's protocol version");
 
     for (size_t i = 0; i < KM_N_OPS; i++)
         if (rows[i].op == call->in->op_case)
             call->row = &rows[i];
     if (!call->row)
-        return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED, "this server does not know the operation");
+        return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED,
+                          "this server does not know the operation");
 
     call->received_ms = km_now_ms();
     km_call_renew_deadline(call);
@@ -83,9 +87,11 @@ static enum km_flow authenticate(struct km_call *call)
         return km_call_rv(call, CKR_DEVICE_ERROR, "the certificate is another cluster's");
     if (identity->not_after != 0 && now_s > identity->not_after)
         return km_call_rv(call, CKR_DEVICE_ERROR, "the client's certificate has expired");
-    if (identity->role == KM_ROLE_SERVER && !km_replica_is_member_certificate(call->service->replica, identity))
+    if (identity->role == KM_ROLE_SERVER &&
+        !km_replica_is_member_certificate(call->service->replica, identity))
         return km_call_rv(call, CKR_FUNCTION_REJECTED,
-                          "no member uses this server certificate; if it was just renewed, send its server SIGHUP");
+                          "no member uses this server certificate; if it was just renewed, send "
+                          "its server SIGHUP");
 
     struct km_policy_request request = {.action = call->action, .is_preliminary = true};
     struct km_decision decision = km_call_decide(call, &request);
@@ -113,7 +119,8 @@ static enum km_flow validate(struct km_call *call)
 
     call->mech = call->param ? km_mech(call->param->type) : NULL;
     if (!call->mech || !(call->mech->flags & function))
-        return km_call_rv(call, CKR_MECHANISM_INVALID, "the mechanism is unknown or does not support this operation");
+        return km_call_rv(call, CKR_MECHANISM_INVALID,
+                          "the mechanism is unknown or does not support this operation");
 
     const char *reason = NULL;
     CK_RV rv = km_mech_check_param(call->mech, function, call->param, &reason);
@@ -133,9 +140,11 @@ static enum km_flow check_lease(struct km_call *call)
 {
     struct km_replica *replica = call->service->replica;
 
-    /* Without a lease, only a token's grace period permits key use. resolve_token checks its length. */
+    /* Without a lease, only a token's grace period permits key use. resolve_token checks its
+     * length. */
     call->is_degraded = !km_replica_is_fresh(replica);
-    if (call->is_degraded && (call->row->kind != KM_KIND_USE || !km_replica_was_fresh(replica, KM_GRACE_MAX_MS)))
+    if (call->is_degraded &&
+        (call->row->kind != KM_KIND_USE || !km_replica_was_fresh(replica, KM_GRACE_MAX_MS)))
         return km_call_not_fresh(call);
 
     return KM_FLOW_GO;
@@ -150,7 +159,8 @@ static bool needs_master_key(const struct km_call *call)
 /* With another master key, right PINs would count as wrong and new keys would be lost. */
 static enum km_flow check_master_key(struct km_call *call)
 {
-    const char *fault = needs_master_key(call) ? km_master_keys_update(call->service->master_keys) : NULL;
+    const char *fault =
+        needs_master_key(call) ? km_master_keys_update(call->service->master_keys) : NULL;
 
     return fault ? km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, fault) : KM_FLOW_GO;
 }
@@ -162,10 +172,12 @@ static enum km_flow synchronize(struct km_call *call)
 
     if (kind == KM_KIND_LOCAL)
         return KM_FLOW_GO;
+
     KM_STEP(check_lease(call));
 
     bool needs_full_service = call->is_audited && needs_master_key(call);
-    const char *fault = needs_full_service ? km_service_fault(service) : km_replica_clock_fault(service->replica);
+    const char *fault =
+        needs_full_service ? km_service_fault(service) : km_replica_clock_fault(service->replica);
     if (fault)
         return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, fault);
 
@@ -177,7 +189,8 @@ static enum km_flow synchronize(struct km_call *call)
     if (kind == KM_KIND_READ || call->in->min_index > km_store_index(service->store))
         KM_STEP(km_call_sync(call));
 
-    /* An index beyond the leader's is from another history, or a hostile server gave it to the client. */
+    /* An index beyond the leader's is from another history, or a hostile server gave it to the
+     * client. */
     call->out.resets_index = call->in->min_index > km_store_index(service->store);
 
     return check_master_key(call);
@@ -222,7 +235,8 @@ static enum km_flow resolve(struct km_call *call)
     if (call->row->flags & KM_ROW_TICKET)
         KM_STEP(km_resolve_login(call, &login_fault));
 
-    /* A retried change gets its first result, even if that change ended the login or destroyed the key. */
+    /* A retried change gets its first result, even if that change ended the login or destroyed the
+     * key. */
     if (call->row->kind == KM_KIND_CHANGE)
         KM_STEP(km_change_replay(call));
     if (login_fault)
@@ -291,8 +305,9 @@ static enum km_flow check_deadline(struct km_call *call)
 {
     if (km_call_may_wait(call))
         return KM_FLOW_GO;
-    return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                           "the deadline passed while this identity's share of the threads was in use");
+    return km_call_verdict(
+        call, KMW__REPLY__VERDICT__BUSY,
+        "the deadline passed while this identity's share of the threads was in use");
 }
 
 static enum km_flow run_stages(struct km_call *call)
@@ -331,8 +346,8 @@ enum km_flow km_pipeline_run(struct km_call *call)
 /* True if the result depends on the secret of an existing object. */
 static bool uses_secrets(const struct km_call *call)
 {
-    return call->keys[KM_KEY_MAIN] &&
-           (call->mech || call->action == KM_ACTION_OBJECT_EXPORT || call->action == KM_ACTION_OBJECT_COPY);
+    return call->keys[KM_KEY_MAIN] && (call->mech || call->action == KM_ACTION_OBJECT_EXPORT ||
+                                       call->action == KM_ACTION_OBJECT_COPY);
 }
 
 /* The lease comes first: it vouches for what is read from the store afterwards. */
@@ -360,7 +375,8 @@ static bool needs_recheck(const struct km_call *call)
 {
     if (!call->is_executed || call->is_committed || call->row->kind == KM_KIND_LOCAL)
         return false;
-    return call->out.verdict == KMW__REPLY__VERDICT__ANSWER && (call->out.rv == CKR_OK || uses_secrets(call));
+    return call->out.verdict == KMW__REPLY__VERDICT__ANSWER &&
+           (call->out.rv == CKR_OK || uses_secrets(call));
 }
 
 /* --- audit --- */
@@ -368,17 +384,21 @@ static bool needs_recheck(const struct km_call *call)
 static void audit(struct km_call *call, bool is_withheld)
 {
     /* A use that ends in an error is still a use; only refusals are rate-limited. */
-    bool is_mandatory = is_withheld || call->is_proposed || (call->is_executed && uses_secrets(call));
+    bool is_mandatory =
+        is_withheld || call->is_proposed || (call->is_executed && uses_secrets(call));
 
     enum km_err err = km_call_audit_outcome(call, is_mandatory);
     if (!err || !call->is_audited)
         return;
 
-    /* No result leaves without its record. The retry of a change is audited where it is answered. */
+    /* No result leaves without its record. The retry of a change is audited where it is answered.
+     */
     if (call->is_committed)
-        km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED, "done, but this server cannot write its audit log");
+        km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED,
+                        "done, but this server cannot write its audit log");
     else if (needs_recheck(call))
-        km_call_err(call, err == KM_ERR_BUSY ? KM_ERR_BUSY : KM_ERR_CLOSED, "writing the audit log");
+        km_call_err(call, err == KM_ERR_BUSY ? KM_ERR_BUSY : KM_ERR_CLOSED,
+                    "writing the audit log");
 }
 
 static void count(const struct km_call *call)
@@ -386,7 +406,8 @@ static void count(const struct km_call *call)
     bool is_answered = call->out.verdict == KMW__REPLY__VERDICT__ANSWER;
     int outcome = is_answered ? call->out.rv != CKR_OK : 2;
 
-    atomic_fetch_add_explicit(&call->service->tally[call->row - rows][outcome], 1, memory_order_relaxed);
+    atomic_fetch_add_explicit(&call->service->tally[call->row - rows][outcome], 1,
+                              memory_order_relaxed);
 }
 
 void km_pipeline_finish(struct km_call *call)
@@ -397,7 +418,8 @@ void km_pipeline_finish(struct km_call *call)
     audit(call, is_withheld);
 
     /* If the record waited for the disk, check again. A second record then corrects the first. */
-    if (!is_withheld && km_audit_is_each(service->audit) && needs_recheck(call) && recheck_locally(call) != KM_FLOW_GO)
+    if (!is_withheld && km_audit_is_each(service->audit) && needs_recheck(call) &&
+        recheck_locally(call) != KM_FLOW_GO)
         audit(call, true /* is_withheld */);
 
     if (call->has_token && km_store_token(service->store, call->token.id, &call->token))
@@ -416,6 +438,7 @@ bool km_service_tally(const struct km_service *service, unsigned i, struct km_ta
     if (i >= KM_N_OPS)
         return false;
 
-    *ret = (struct km_tally){rows[i].name, service->tally[i][0], service->tally[i][1], service->tally[i][2]};
+    *ret = (struct km_tally){rows[i].name, service->tally[i][0], service->tally[i][1],
+                             service->tally[i][2]};
     return true;
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tracks slow calls and answers Progress requests. A call is abandoned no later than its client leaves
- * this server, and is never revived: polls that were queued while the server was frozen prove nothing.
+ * Tracks slow calls and answers Progress requests. A call is abandoned no later than its client
+ * leaves this server, and is never revived: polls that were queued while the server was frozen
+ * prove nothing.
  */
 #include "server/service/progress.h"
 
@@ -99,9 +100,11 @@ bool km_call_is_abandoned(const struct km_call *call)
 {
     struct km_progress *progress = call->service->progress;
 
-    /* A client retries for at least as long again as one attempt may take, and would get the result then. */
+    /* A client retries for at least as long again as one attempt may take, and would get the result
+     * then. */
     if (!call->is_tracked)
-        return call->in->deadline_ms > 0 && km_now_ms() - call->received_ms > 2 * client_timeout_ms(call);
+        return call->in->deadline_ms > 0 &&
+               km_now_ms() - call->received_ms > 2 * client_timeout_ms(call);
 
     pthread_mutex_lock(&progress->lock);
     bool is_abandoned = has_expired(call, km_now_ms());
@@ -144,8 +147,8 @@ void km_call_await_lease(struct km_call *call)
 
 /* --- the Progress request --- */
 
-/* A server that is cut off cannot deliver the result. The more work is at stake, the longer it may hope
- * that this is only an election. */
+/* A server that is cut off cannot deliver the result. The more work is at stake, the longer it may
+ * hope that this is only an election. */
 static bool can_deliver(const struct km_call *call, int64_t now)
 {
     struct km_replica *replica = call->service->replica;
@@ -161,8 +164,10 @@ static enum km_flow execute_progress(struct km_call *poll)
 
     pthread_mutex_lock(&progress->lock);
     int64_t now = km_now_ms();
-    for (struct km_call *call = LIST_FIRST(&progress->calls); call; call = LIST_NEXT(call, tracked)) {
-        if (call->in->progress_id != poll->in->progress->id || strcmp(call->identity->uri, poll->identity->uri) != 0)
+    for (struct km_call *call = LIST_FIRST(&progress->calls); call;
+         call = LIST_NEXT(call, tracked)) {
+        if (call->in->progress_id != poll->in->progress->id ||
+            strcmp(call->identity->uri, poll->identity->uri) != 0)
             continue;
         if (has_expired(call, now) || !can_deliver(call, now))
             continue;
@@ -170,6 +175,7 @@ static enum km_flow execute_progress(struct km_call *poll)
         call->polled_ms = now;
         is_running = true;
     }
+
     pthread_mutex_unlock(&progress->lock);
 
     poll->out.is_in_progress = is_running;

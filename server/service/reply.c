@@ -14,6 +14,7 @@ enum km_flow km_reply_objects(struct km_call *call, size_t n)
 {
     Kmw__ObjectsReply *reply = km_call_alloc(call, 1, sizeof(*reply));
     Kmw__Object **objects = km_call_alloc(call, n, sizeof(*objects));
+
     if (!reply || !objects)
         return km_call_err(call, KM_ERR_NOMEM, "making the reply");
 
@@ -24,7 +25,8 @@ enum km_flow km_reply_objects(struct km_call *call, size_t n)
     return KM_FLOW_GO;
 }
 
-static void add_attribute(Kmw__Object *out, Kmw__Attr *storage, uint64_t type, ProtobufCBinaryData value)
+static void add_attribute(Kmw__Object *out, Kmw__Attr *storage, uint64_t type,
+                          ProtobufCBinaryData value)
 {
     Kmw__Attr *attr = &storage[out->n_attrs];
 
@@ -34,7 +36,8 @@ static void add_attribute(Kmw__Object *out, Kmw__Attr *storage, uint64_t type, P
     out->attrs[out->n_attrs++] = attr;
 }
 
-enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object *object, const Kmw__Template *secrets)
+enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object *object,
+                             const Kmw__Template *secrets)
 {
     const Kml__Metadata *metadata = object->metadata;
     size_t n_secrets = secrets ? secrets->n_attrs : 0;
@@ -43,6 +46,7 @@ enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object
     Kmw__Object *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__Attr **list = km_call_alloc(call, n_attrs, sizeof(*list));
     Kmw__Attr *storage = km_call_alloc(call, n_attrs, sizeof(*storage));
+
     if (!out || !list || !storage)
         return km_call_err(call, KM_ERR_NOMEM, "making the reply");
 
@@ -55,11 +59,13 @@ enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object
 
     for (size_t i = 0; i < metadata->n_attrs; i++)
         add_attribute(out, storage, metadata->attrs[i]->type, metadata->attrs[i]->value);
+
     for (size_t i = 0; i < n_secrets; i++)
         add_attribute(out, storage, secrets->attrs[i]->type, secrets->attrs[i]->value);
     if (km_metadata_has_secret(metadata)) {
-        add_attribute(out, storage, CKA_KEYMOOT_BACKEND,
-                      (ProtobufCBinaryData){strlen(metadata->backend), (uint8_t *)metadata->backend});
+        add_attribute(
+            out, storage, CKA_KEYMOOT_BACKEND,
+            (ProtobufCBinaryData){strlen(metadata->backend), (uint8_t *)metadata->backend});
         out->needs_hsm = strcmp(metadata->backend, "hsm") == 0;
     }
 
@@ -67,7 +73,8 @@ enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object
     return KM_FLOW_GO;
 }
 
-enum km_flow km_reply_session_object(struct km_call *call, const Kml__Metadata *metadata, const Kml__Object *record)
+enum km_flow km_reply_session_object(struct km_call *call, const Kml__Metadata *metadata,
+                                     const Kml__Object *record)
 {
     const struct km_policy_object object = {.metadata = metadata};
     Kmw__ObjectsReply *reply = call->out.objects;
@@ -75,14 +82,16 @@ enum km_flow km_reply_session_object(struct km_call *call, const Kml__Metadata *
     KM_STEP(km_reply_object(call, &object, NULL));
     if (record->seal.len == 0)
         return KM_FLOW_GO;
+
     return km_session_object_encode(call, record, &reply->objects[reply->n_objects - 1]->sealed);
 }
 
 static enum km_flow reply_if_visible(struct km_call *call, const struct km_resolved_object *object)
 {
     if (!km_call_may(call, KM_ACTION_OBJECT_SEE, &object->facts))
-        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN,
-                          "the change was made, but the login has ended; log in and find the object");
+        return km_call_rv(
+            call, CKR_USER_NOT_LOGGED_IN,
+            "the change was made, but the login has ended; log in and find the object");
 
     if (object->stored)
         return km_reply_object(call, &object->facts, NULL);
@@ -95,7 +104,8 @@ enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
     bool has_companion = result->companion.len > 0;
 
     if (has_companion)
-        KM_STEP(km_call_decode_object(call, &result->companion, &companion.record, &companion.facts.metadata));
+        KM_STEP(km_call_decode_object(call, &result->companion, &companion.record,
+                                      &companion.facts.metadata));
     KM_STEP(km_reply_objects(call, result->n_ids + 1));
 
     /* The public key comes first. */
@@ -104,11 +114,13 @@ enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
 
     for (size_t i = 0; i < result->n_ids; i++) {
         const ProtobufCBinaryData *id = &result->ids[i];
-        const struct km_object *stored = id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
+        const struct km_object *stored =
+            id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
         struct km_resolved_object object;
 
         if (!stored)
             continue;
+
         KM_STEP(km_resolve_stored(call, stored, &object));
         KM_STEP(reply_if_visible(call, &object));
     }

@@ -12,10 +12,12 @@
 enum km_flow km_reply_objects(struct km_call *call, size_t n);
 
 /* Appends an object's attributes and state, and the secret attributes in `secrets` (NULL: none). */
-enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object *object, const Kmw__Template *secrets);
+enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object *object,
+                             const Kmw__Template *secrets);
 
 /* Appends a new session object, with its blob if `record` has a seal. */
-enum km_flow km_reply_session_object(struct km_call *call, const Kml__Metadata *metadata, const Kml__Object *record);
+enum km_flow km_reply_session_object(struct km_call *call, const Kml__Metadata *metadata,
+                                     const Kml__Object *record);
 
 /* Answers a committed change with the objects that it made, except those destroyed since. Errors:
  * CKR_USER_NOT_LOGGED_IN if a retry lacks the login to see them. */

@@ -3,7 +3,8 @@
  * Resolves tokens, logins and keys. An object has one of three sources:
  *
  *   - a token object comes from the replicated store;
- *   - a session object is a blob that ends in an HMAC, which is verified before any of it is decoded;
+ *   - a session object is a blob that ends in an HMAC, which is verified before any of it is
+ * decoded;
  *   - a public session key is a template, which is treated like a C_CreateObject without SO rights.
  *
  * No other code turns a client's bytes into an object. Runs on the call's thread.
@@ -39,8 +40,10 @@ enum km_flow km_resolve_token(struct km_call *call)
 
         if (is_synced) {
             call->rule = decision.rule;
-            return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "there is no such token for this identity");
+            return km_call_rv(call, CKR_TOKEN_NOT_PRESENT,
+                              "there is no such token for this identity");
         }
+
         KM_STEP(km_call_sync(call));
     }
 
@@ -50,8 +53,8 @@ enum km_flow km_resolve_token(struct km_call *call)
 
 static const char *ticket_fault(const struct km_call *call, bool *ret_is_ahead)
 {
-    return km_ticket_check(&call->ticket, &call->token, call->identity->uri, km_replica_time_ms(call->service->replica),
-                           ret_is_ahead);
+    return km_ticket_check(&call->ticket, &call->token, call->identity->uri,
+                           km_replica_time_ms(call->service->replica), ret_is_ahead);
 }
 
 enum km_flow km_resolve_login(struct km_call *call, const char **ret_fault)
@@ -64,9 +67,11 @@ enum km_flow km_resolve_login(struct km_call *call, const char **ret_fault)
 
     enum km_err err = km_ticket_open(call->service->backend, data->data, data->len, &call->ticket);
     if (err == KM_ERR_DENIED) {
-        *ret_fault = "the ticket was not issued by this cluster, or its master key was retired; log in again";
+        *ret_fault = "the ticket was not issued by this cluster, or its master key was retired; "
+                     "log in again";
         return KM_FLOW_GO;
     }
+
     if (err)
         return km_call_err(call, err, "verifying the ticket");
 
@@ -89,22 +94,26 @@ enum km_flow km_resolve_login_again(struct km_call *call)
         return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the token no longer exists");
     if (call->has_ticket && ticket_fault(call, &is_ahead))
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "the login ended during the request");
+
     return KM_FLOW_GO;
 }
 
 /* --- token objects --- */
 
-enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object, struct km_resolved_object *ret)
+enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object,
+                               struct km_resolved_object *ret)
 {
     *ret = (struct km_resolved_object){0};
     if (!km_call_keep(call, object))
         return km_call_err(call, KM_ERR_NOMEM, "reading the object");
 
-    struct km_shared_metadata *shared = km_metadata_cache_get(call->service->metadata_cache, object->metadata, object->metadata_len);
+    struct km_shared_metadata *shared = km_metadata_cache_get(
+        call->service->metadata_cache, object->metadata, object->metadata_len);
     if (!shared || !km_call_share(call, shared))
         return km_call_err(call, KM_ERR_NOMEM, "reading the object");
 
-    ret->facts = (struct km_policy_object){km_shared_metadata(shared), object->state, object->may_process};
+    ret->facts =
+        (struct km_policy_object){km_shared_metadata(shared), object->state, object->may_process};
     ret->stored = object;
     ret->record = km_object_record(object);
 
@@ -118,10 +127,12 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
 /* Returns a reference to the object `id` of the call's token, or NULL. */
 static const struct km_object *find_in_token(struct km_call *call, const ProtobufCBinaryData *id)
 {
-    const struct km_object *object = id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
+    const struct km_object *object =
+        id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
 
     if (object && memcmp(object->token, call->token.id, KM_ID_LEN) == 0)
         return object;
+
     km_object_unref(object);
     return NULL;
 }
@@ -146,21 +157,25 @@ static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *
     }
 
     if (call->in->op_case == KMW__REQUEST__OP_KEY_STATE) /* operators and officers do not log in */
-        return km_call_rv(call, invalid, "the token has no such object; name the key by its fingerprint");
+        return km_call_rv(call, invalid,
+                          "the token has no such object; name the key by its fingerprint");
     return km_call_rv(call, invalid, "there is no such object, or this login may not see it");
 }
 
 /* --- session objects --- */
 
 /* The tag is the last field of a blob and covers every byte before its value. */
-static enum km_flow compute_tag(struct km_call *call, const ProtobufCBinaryData *blob, uint8_t ret[TAG_LEN])
+static enum km_flow compute_tag(struct km_call *call, const ProtobufCBinaryData *blob,
+                                uint8_t ret[TAG_LEN])
 {
     struct km_backend *backend = call->service->backend;
 
-    return km_call_backend(call, backend->ops->mac(backend, "session", blob->data, blob->len - TAG_LEN, ret), CKR_OK);
+    return km_call_backend(
+        call, backend->ops->mac(backend, "session", blob->data, blob->len - TAG_LEN, ret), CKR_OK);
 }
 
-enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *object, ProtobufCBinaryData *ret)
+enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *object,
+                                      ProtobufCBinaryData *ret)
 {
     uint8_t placeholder[TAG_LEN] = {0};
     Kml__Object tagged = *object;
@@ -172,14 +187,16 @@ enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *o
 
 static const char *session_fault(const struct km_call *call, const Kml__Metadata *metadata)
 {
-    if (memcmp(metadata->token.data, call->token.id, KM_ID_LEN) != 0 || metadata->token_instance != call->token.instance)
+    if (memcmp(metadata->token.data, call->token.id, KM_ID_LEN) != 0 ||
+        metadata->token_instance != call->token.instance)
         return "the session object belongs to another token, or to one that was initialised again";
     if (metadata->session_history.len != KM_HISTORY_LEN ||
         memcmp(metadata->session_history.data, call->token.history, KM_HISTORY_LEN) != 0)
         return "the cluster was restored after the session object was made";
     if (strcmp(metadata->owner, call->identity->uri) != 0)
         return "the session object belongs to another identity";
-    if (metadata->is_private && (!km_call_is_user(call) || metadata->login_epoch != call->ticket.epoch))
+    if (metadata->is_private &&
+        (!km_call_is_user(call) || metadata->login_epoch != call->ticket.epoch))
         return "the session object belongs to another login";
 
     uint64_t now_ms = km_replica_time_ms(call->service->replica);
@@ -187,6 +204,7 @@ static const char *session_fault(const struct km_call *call, const Kml__Metadata
         return "the cluster's time was set back after the session object was made";
     if (now_ms >= metadata->expires_ms)
         return "the session object has expired";
+
     return NULL;
 }
 
@@ -201,19 +219,24 @@ static enum km_flow check_key_set(struct km_call *call, const Kml__Object *recor
     KM_STEP(km_call_sync(call)); /* the set may be newer than this store */
     if (km_store_has_keyset_of(store, &record->seal))
         return KM_FLOW_GO;
-    return km_call_rv(call, invalid, "the session key's HSM key set was retired; create the key again");
+
+    return km_call_rv(call, invalid,
+                      "the session key's HSM key set was retired; create the key again");
 }
 
-/* Checks that an authentic session object is still valid, and sets its state from the token keys that it
- * was made from or is equal to. */
-static enum km_flow check_session(struct km_call *call, struct km_resolved_object *object, CK_RV invalid)
+/* Checks that an authentic session object is still valid, and sets its state from the token keys
+ * that it was made from or is equal to. */
+static enum km_flow check_session(struct km_call *call, struct km_resolved_object *object,
+                                  CK_RV invalid)
 {
     const Kml__Metadata *metadata = object->facts.metadata;
     const char *fault = session_fault(call, metadata);
+
     if (fault)
         return km_call_rv(call, invalid, fault);
 
-    struct km_material material = km_material_of(metadata->class_, object->record.metadata.data, object->record.metadata.len);
+    struct km_material material =
+        km_material_of(metadata->class_, object->record.metadata.data, object->record.metadata.len);
     bool is_active = km_store_is_in_use(call->service->store, call->token.id, material);
 
     for (size_t i = 0; i < metadata->n_ancestors; i++) {
@@ -221,27 +244,33 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
         struct km_resolved_object ancestor;
 
         if (!stored)
-            return km_call_rv(call, invalid, "a key that the session object was made from has been destroyed");
+            return km_call_rv(call, invalid,
+                              "a key that the session object was made from has been destroyed");
+
         KM_STEP(km_resolve_stored(call, stored, &ancestor));
         if (ancestor.facts.metadata->revised != metadata->ancestors_revised[i])
-            return km_call_rv(call, invalid, "a key that the session object was made from has been changed");
+            return km_call_rv(call, invalid,
+                              "a key that the session object was made from has been changed");
         is_active &= ancestor.facts.state == KML__KEY_STATUS__STATE__ACTIVE;
     }
 
-    object->facts.state = is_active ? KML__KEY_STATUS__STATE__ACTIVE : KML__KEY_STATUS__STATE__SUSPENDED;
+    object->facts.state =
+        is_active ? KML__KEY_STATUS__STATE__ACTIVE : KML__KEY_STATUS__STATE__SUSPENDED;
     return KM_FLOW_GO;
 }
 
-static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryData *blob, CK_RV invalid,
-                                    struct km_resolved_object *ret)
+static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryData *blob,
+                                    CK_RV invalid, struct km_resolved_object *ret)
 {
-    static const char forged[] = "the session object was not issued by this cluster, or its master key was retired";
+    static const char forged[] =
+        "the session object was not issued by this cluster, or its master key was retired";
 
     if (blob->len <= TAG_LEN || blob->len > KM_COMMAND_MAX)
         return km_call_rv(call, invalid, forged);
 
     size_t len = blob->len - TAG_LEN;
-    enum km_err err = km_backend_verify_mac(call->service->backend, "session", blob->data, len, blob->data + len);
+    enum km_err err =
+        km_backend_verify_mac(call->service->backend, "session", blob->data, len, blob->data + len);
     if (err == KM_ERR_DENIED)
         return km_call_rv(call, invalid, forged);
     if (err)
@@ -252,8 +281,8 @@ static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryD
     return check_session(call, ret, invalid);
 }
 
-static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template *template, CK_RV invalid,
-                                       struct km_resolved_object *ret)
+static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template *template,
+                                       CK_RV invalid, struct km_resolved_object *ret)
 {
     Kml__Metadata *metadata = NULL;
     Kml__Attr **secrets = NULL;
@@ -264,9 +293,10 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
         km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, false))
         return km_call_rv(call, invalid, "only a public session key can be sent as a template");
 
-    if (km_template_new(template, KM_TP_CREATE, NULL, 0, false /* is_so */, &metadata, &secrets, &n_secrets, &reason) !=
-        CKR_OK)
+    if (km_template_new(template, KM_TP_CREATE, NULL, 0, false /* is_so */, &metadata, &secrets,
+                        &n_secrets, &reason) != CKR_OK)
         return km_call_rv(call, invalid, reason);
+
     km_template_secrets_free(secrets, n_secrets);
     if (!km_call_own_metadata(call, metadata))
         return km_call_err(call, KM_ERR_NOMEM, "reading the public key");
@@ -274,7 +304,8 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
     kml__object__init(&ret->record);
     KM_STEP(km_call_encode(call, &metadata->base, &ret->record.metadata));
 
-    struct km_material material = km_material_of(metadata->class_, ret->record.metadata.data, ret->record.metadata.len);
+    struct km_material material =
+        km_material_of(metadata->class_, ret->record.metadata.data, ret->record.metadata.len);
     if (!km_store_is_in_use(call->service->store, call->token.id, material))
         ret->facts.state = KML__KEY_STATUS__STATE__SUSPENDED;
     ret->facts.metadata = metadata;
@@ -283,12 +314,13 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
 
 /* --- the keys of a request --- */
 
-static enum km_flow resolve_key(struct km_call *call, enum km_key_role role, struct km_resolved_object *ret)
+static enum km_flow resolve_key(struct km_call *call, enum km_key_role role,
+                                struct km_resolved_object *ret)
 {
     const Kmw__Key *key = call->named[role].key;
     CK_RV invalid = call->named[role].invalid;
-    bool takes_public_key =
-        role == KM_KEY_MAIN && (call->action == KM_ACTION_WRAP || call->action == KM_ACTION_ENCAPSULATE);
+    bool takes_public_key = role == KM_KEY_MAIN && (call->action == KM_ACTION_WRAP ||
+                                                    call->action == KM_ACTION_ENCAPSULATE);
 
     if (!key)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no object");
@@ -299,12 +331,15 @@ static enum km_flow resolve_key(struct km_call *call, enum km_key_role role, str
         return resolve_public_key(call, key->public_key, invalid, ret);
     if (key->sealed.len > 0)
         return resolve_session(call, &key->sealed, invalid, ret);
+
     return resolve_id(call, &key->id, invalid, ret);
 }
 
 enum km_flow km_resolve_keys(struct km_call *call)
 {
-    struct km_resolved_object *objects = km_call_alloc(call, call->n_listed + KM_KEY_ROLES, sizeof(*objects));
+    struct km_resolved_object *objects =
+        km_call_alloc(call, call->n_listed + KM_KEY_ROLES, sizeof(*objects));
+
     if (!objects)
         return km_call_err(call, KM_ERR_NOMEM, "looking up the keys");
 
@@ -317,13 +352,16 @@ enum km_flow km_resolve_keys(struct km_call *call)
 
         if (call->named[role].invalid == CKR_OK) /* not named */
             continue;
+
         KM_STEP(resolve_key(call, role, object));
         call->keys[role] = object;
     }
+
     return KM_FLOW_GO;
 }
 
-static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_object *key, CK_RV invalid)
+static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_object *key,
+                                CK_RV invalid)
 {
     struct km_resolved_object now = *key;
 
@@ -336,8 +374,8 @@ static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_o
         KM_STEP(check_session(call, &now, invalid));
     }
 
-    if (now.facts.metadata->version != key->facts.metadata->version || now.facts.state != key->facts.state ||
-        now.facts.may_process != key->facts.may_process)
+    if (now.facts.metadata->version != key->facts.metadata->version ||
+        now.facts.state != key->facts.state || now.facts.may_process != key->facts.may_process)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "the key was changed, suspended or revoked during the request");
     return KM_FLOW_GO;
@@ -358,5 +396,6 @@ enum km_flow km_resolve_keys_again(struct km_call *call)
             backend->ops->forget(backend, &key->record);
         return KM_FLOW_ANSWER;
     }
+
     return KM_FLOW_GO;
 }

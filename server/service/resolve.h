@@ -8,30 +8,33 @@
 
 #include "server/service/call.h"
 
-/* Reads the request's token into call->token. Errors: CKR_TOKEN_NOT_PRESENT, also for a token that the
- * identity may not see. */
+/* Reads the request's token into call->token. Errors: CKR_TOKEN_NOT_PRESENT, also for a token that
+ * the identity may not see. */
 enum km_flow km_resolve_token(struct km_call *call);
 
-/* Verifies the request's ticket, if any, into call->ticket. An invalid one leaves the call without a
- * login and sets `*ret_fault` to a static reason. */
+/* Verifies the request's ticket, if any, into call->ticket. An invalid one leaves the call without
+ * a login and sets `*ret_fault` to a static reason. */
 enum km_flow km_resolve_login(struct km_call *call, const char **ret_fault);
 
-/* Resolves every key that the operation named into call->keys and call->listed. Errors: the CK_RV given
- * to km_call_name_key for a key that is missing, forged, expired or not visible. */
+/* Resolves every key that the operation named into call->keys and call->listed. Errors: the CK_RV
+ * given to km_call_name_key for a key that is missing, forged, expired or not visible. */
 enum km_flow km_resolve_keys(struct km_call *call);
 
 /* Reads call->token again and checks the login against it. Errors: CKR_USER_NOT_LOGGED_IN. */
 enum km_flow km_resolve_login_again(struct km_call *call);
 
-/* Checks that call->keys are unchanged. Errors: as km_resolve_keys; BUSY for a key that has changed. */
+/* Checks that call->keys are unchanged. Errors: as km_resolve_keys; BUSY for a key that has
+ * changed. */
 enum km_flow km_resolve_keys_again(struct km_call *call);
 
-/* Resolves an object from the store, such as a search result, and takes the reference. The caller asks
- * km_call_may before it discloses anything. Errors: out of memory. */
-enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object, struct km_resolved_object *ret);
+/* Resolves an object from the store, such as a search result, and takes the reference. The caller
+ * asks km_call_may before it discloses anything. Errors: out of memory. */
+enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object,
+                               struct km_resolved_object *ret);
 
-/* Encodes and authenticates a session object for the client to keep. The call owns `*ret`. This is the
- * only source of blobs that km_resolve_keys accepts. Errors: out of memory. */
-enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *object, ProtobufCBinaryData *ret);
+/* Encodes and authenticates a session object for the client to keep. The call owns `*ret`. This is
+ * the only source of blobs that km_resolve_keys accepts. Errors: out of memory. */
+enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *object,
+                                      ProtobufCBinaryData *ret);
 
 #endif

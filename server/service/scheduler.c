@@ -31,7 +31,8 @@ struct km_scheduler {
     struct km_quota *memory;
 };
 
-enum km_err km_scheduler_new(const unsigned threads[KM_JOB_KINDS], unsigned queue_max, struct km_scheduler **ret)
+enum km_err km_scheduler_new(const unsigned threads[KM_JOB_KINDS], unsigned queue_max,
+                             struct km_scheduler **ret)
 {
     struct km_scheduler *scheduler = calloc(1, sizeof(*scheduler));
 
@@ -43,7 +44,8 @@ enum km_err km_scheduler_new(const unsigned threads[KM_JOB_KINDS], unsigned queu
 
     enum km_err err = scheduler->entries && scheduler->memory ? KM_OK : KM_ERR_NOMEM;
     for (int kind = 0; kind < KM_JOB_KINDS && !err; kind++)
-        err = km_thread_pool_new(pools[kind].name, threads[kind], pools[kind].reserve, &scheduler->pools[kind]);
+        err = km_thread_pool_new(pools[kind].name, threads[kind], pools[kind].reserve,
+                                 &scheduler->pools[kind]);
     if (err) {
         km_scheduler_free(scheduler);
         return err;
@@ -71,7 +73,8 @@ enum km_job_kind km_job_kind_of_waiting(const Kmw__Request *request)
 {
     const Kmw__Mechanism *mechanism = NULL;
 
-    if (request->op_case == KMW__REQUEST__OP_KEY_UNWRAP || request->op_case == KMW__REQUEST__OP_OBJECT_CREATE)
+    if (request->op_case == KMW__REQUEST__OP_KEY_UNWRAP ||
+        request->op_case == KMW__REQUEST__OP_OBJECT_CREATE)
         return km_request_may_be_slow(request) ? KM_JOB_KEYGEN : KM_JOB_BLOCKING;
 
     if (request->op_case == KMW__REQUEST__OP_KEY_GENERATE)
@@ -91,7 +94,8 @@ enum km_job_kind km_job_kind_of_waiting(const Kmw__Request *request)
     }
 }
 
-static void release(struct km_scheduler *scheduler, const struct km_identity *identity, size_t bytes)
+static void release(struct km_scheduler *scheduler, const struct km_identity *identity,
+                    size_t bytes)
 {
     km_quota_release(scheduler->memory, identity, bytes);
     km_quota_release(scheduler->entries, identity, 1);
@@ -113,15 +117,18 @@ static void run_job(struct km_task *task)
 const char *km_scheduler_submit(struct km_scheduler *scheduler, struct km_job *job)
 {
     if (!km_quota_acquire(scheduler->entries, job->identity, 1))
-        return "this identity's share of the request queue (queue_max) is full; send fewer requests at once";
+        return "this identity's share of the request queue (queue_max) is full; send fewer "
+               "requests at once";
 
     if (!km_quota_acquire(scheduler->memory, job->identity, job->bytes)) {
         km_quota_release(scheduler->entries, job->identity, 1);
-        return "this identity's share of the memory for queued requests is full; send fewer large requests at once";
+        return "this identity's share of the memory for queued requests is full; send fewer large "
+               "requests at once";
     }
 
     job->scheduler = scheduler;
     job->task.run = run_job;
+
     enum km_err err = km_thread_pool_submit(scheduler->pools[job->kind], job->identity, &job->task);
     if (!err)
         return NULL;

@@ -27,7 +27,8 @@ struct km_job {
     enum km_job_kind kind;
     const struct km_identity *identity; /* borrowed until `run` is called */
     size_t bytes;                       /* memory that the request holds while it waits */
-    void (*run)(struct km_job *job);    /* may free the job, or submit it again as the same or a later kind */
+    void (*run)(
+        struct km_job *job); /* may free the job, or submit it again as the same or a later kind */
 };
 
 /* Starts a thread pool for each kind of job. All applications together get `threads[kind]` threads

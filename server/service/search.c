@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Searches a token. The store matches plain attributes; this file applies the policy, compares sealed
- * data values, and bounds the size of a page. Runs on a thread that may block.
+ * Searches a token. The store matches plain attributes; this file applies the policy, compares
+ * sealed data values, and bounds the size of a page. Runs on a thread that may block.
  */
 #include "server/service/search.h"
 
@@ -21,7 +21,8 @@ struct query {
     size_t max;
 };
 
-enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max, const struct km_object *object)
+enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
+                         const struct km_object *object)
 {
     if (page->n_objects == max || page->bytes >= KM_PAGE_BYTES) {
         page->has_more = true;
@@ -35,10 +36,11 @@ enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
     return KM_FLOW_GO;
 }
 
-static void build_query(const struct km_call *call, const Kmw__Template *template, struct query *query)
+static void build_query(const struct km_call *call, const Kmw__Template *template,
+                        struct query *query)
 {
-    bool may_be_sealed =
-        km_call_is_user(call) && km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CKO_DATA) == CKO_DATA;
+    bool may_be_sealed = km_call_is_user(call) && km_attr_ulong(template->attrs, template->n_attrs,
+                                                                CKA_CLASS, CKO_DATA) == CKO_DATA;
 
     for (size_t i = 0; i < template->n_attrs; i++) {
         const Kmw__Attr *wanted = template->attrs[i];
@@ -56,8 +58,8 @@ static void build_query(const struct km_call *call, const Kmw__Template *templat
     }
 }
 
-static bool has_sealed_value(struct km_call *call, const struct km_object *object, const ProtobufCBinaryData *value,
-                             struct km_arena *scratch)
+static bool has_sealed_value(struct km_call *call, const struct km_object *object,
+                             const ProtobufCBinaryData *value, struct km_arena *scratch)
 {
     struct km_backend *backend = call->service->backend;
     Kml__Object record = km_object_record(object);
@@ -65,15 +67,19 @@ static bool has_sealed_value(struct km_call *call, const struct km_object *objec
 
     if (backend->ops->reveal(backend, &record, &packed) != KM_BE_OK)
         return false;
+
     Kmw__Template *secrets = kmw__template__unpack(&scratch->allocator, packed.len, packed.data);
     km_secret_free(&packed);
 
-    const Kmw__Attr *sealed = secrets ? km_attr_find(secrets->attrs, secrets->n_attrs, CKA_VALUE) : NULL;
-    return sealed && sealed->value.len == value->len && CRYPTO_memcmp(sealed->value.data, value->data, value->len) == 0;
+    const Kmw__Attr *sealed =
+        secrets ? km_attr_find(secrets->attrs, secrets->n_attrs, CKA_VALUE) : NULL;
+    return sealed && sealed->value.len == value->len &&
+           CRYPTO_memcmp(sealed->value.data, value->data, value->len) == 0;
 }
 
-static bool is_match(struct km_call *call, const struct query *query, const struct km_object *object,
-                     const Kml__Metadata *metadata, struct km_arena *scratch)
+static bool is_match(struct km_call *call, const struct query *query,
+                     const struct km_object *object, const Kml__Metadata *metadata,
+                     struct km_arena *scratch)
 {
     const struct km_policy_object facts = {metadata, object->state, object->may_process};
 
@@ -84,19 +90,22 @@ static bool is_match(struct km_call *call, const struct query *query, const stru
     if (object->class != CKO_DATA || object->seal_len == 0)
         return km_attr_is(km_metadata_find(metadata, CKA_VALUE), query->value);
 
-    return km_call_may(call, KM_ACTION_OBJECT_EXPORT, &facts) && has_sealed_value(call, object, query->value, scratch);
+    return km_call_may(call, KM_ACTION_OBJECT_EXPORT, &facts) &&
+           has_sealed_value(call, object, query->value, scratch);
 }
 
 /* Takes the reference. A candidate that is not added leaves nothing in the call's memory. */
-static enum km_flow consider(struct km_call *call, const struct query *query, const struct km_object *object,
-                             struct km_page *page)
+static enum km_flow consider(struct km_call *call, const struct query *query,
+                             const struct km_object *object, struct km_page *page)
 {
     struct km_arena scratch;
 
     km_arena_init(&scratch);
-    const Kml__Metadata *metadata = kml__metadata__unpack(&scratch.allocator, object->metadata_len, object->metadata);
+    const Kml__Metadata *metadata =
+        kml__metadata__unpack(&scratch.allocator, object->metadata_len, object->metadata);
     bool is_decoded = metadata != NULL;
     bool matches = is_decoded && is_match(call, query, object, metadata, &scratch);
+
     km_arena_fini(&scratch);
 
     if (matches)
@@ -106,7 +115,8 @@ static enum km_flow consider(struct km_call *call, const struct query *query, co
     return is_decoded ? KM_FLOW_GO : km_call_err(call, KM_ERR_NOMEM, "searching");
 }
 
-static enum km_flow scan(struct km_call *call, const struct query *query, const uint8_t *after, struct km_page *page)
+static enum km_flow scan(struct km_call *call, const struct query *query, const uint8_t *after,
+                         struct km_page *page)
 {
     /* Only a shortcut: the policy would hide private objects from this caller anyway. */
     bool skips_private = call->identity->role == KM_ROLE_CLIENT && !km_call_is_user(call);
@@ -114,13 +124,15 @@ static enum km_flow scan(struct km_call *call, const struct query *query, const 
     uint8_t cursor[KM_ID_LEN];
     enum km_flow flow = KM_FLOW_GO;
 
-    for (bool has_candidates = true; has_candidates && !page->has_more && flow == KM_FLOW_GO; after = cursor) {
+    for (bool has_candidates = true; has_candidates && !page->has_more && flow == KM_FLOW_GO;
+         after = cursor) {
         if (km_now_ms() >= call->deadline_ms)
-            return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                                   "the search exceeded its deadline; add CKA_LABEL or CKA_ID to the template");
+            return km_call_verdict(
+                call, KMW__REPLY__VERDICT__BUSY,
+                "the search exceeded its deadline; add CKA_LABEL or CKA_ID to the template");
 
-        size_t n = km_store_find(call->service->store, call->token.id, query->attrs, query->n_attrs, !skips_private,
-                                 after, candidates, query->max, &has_candidates);
+        size_t n = km_store_find(call->service->store, call->token.id, query->attrs, query->n_attrs,
+                                 !skips_private, after, candidates, query->max, &has_candidates);
         for (size_t i = 0; i < n; i++) {
             memcpy(cursor, candidates[i]->id, KM_ID_LEN);
             if (flow == KM_FLOW_GO && !page->has_more)
@@ -129,11 +141,12 @@ static enum km_flow scan(struct km_call *call, const struct query *query, const 
                 km_object_unref(candidates[i]);
         }
     }
+
     return flow;
 }
 
-enum km_flow km_search(struct km_call *call, const Kmw__Template *template, const ProtobufCBinaryData *after,
-                       size_t max, struct km_page *ret)
+enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
+                       const ProtobufCBinaryData *after, size_t max, struct km_page *ret)
 {
     struct query query = {.max = max > 0 && max < KM_FIND_PAGE_MAX ? max : KM_FIND_PAGE_MAX};
 

@@ -19,14 +19,15 @@ struct km_page {
     bool has_more; /* continue after the last object */
 };
 
-/* Appends `object` to a page of at most `max` objects, or sets `has_more` if the page is full. Takes the
- * reference. Errors: out of memory. */
-enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max, const struct km_object *object);
+/* Appends `object` to a page of at most `max` objects, or sets `has_more` if the page is full.
+ * Takes the reference. Errors: out of memory. */
+enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
+                         const struct km_object *object);
 
-/* Finds up to `max` objects (0: a full page) that match `template` (NULL: all) and that the policy lets
- * the call see. `after` is empty, or the last id of the previous page. Errors: CKR_ARGUMENTS_BAD; BUSY if
- * the deadline passes. PKCS#11 v3.2 5.7.7. */
-enum km_flow km_search(struct km_call *call, const Kmw__Template *template, const ProtobufCBinaryData *after,
-                       size_t max, struct km_page *ret);
+/* Finds up to `max` objects (0: a full page) that match `template` (NULL: all) and that the policy
+ * lets the call see. `after` is empty, or the last id of the previous page. Errors:
+ * CKR_ARGUMENTS_BAD; BUSY if the deadline passes. PKCS#11 v3.2 5.7.7. */
+enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
+                       const ProtobufCBinaryData *after, size_t max, struct km_page *ret);
 
 #endif

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The service: takes requests from the network, works on each as far as the thread may go, hands it on to a pool if
- * that is not far enough, and sends the reply. Invariant: each call is answered exactly once and then freed, with
- * everything in it wiped.
+ * The service: takes requests from the network, works on each as far as the thread may go, hands it
+ * on to a pool if that is not far enough, and sends the reply. Invariant: each call is answered
+ * exactly once and then freed, with everything in it wiped.
  */
 #include "server/service/change.h"
 #include "server/jobs/keyset_rotation.h"
@@ -25,6 +25,7 @@ struct km_call *km_call_new(struct km_service *service, const struct km_identity
     struct km_call *call = malloc(sizeof(*call));
     if (!call)
         return NULL;
+
     memset(call, 0, offsetof(struct km_call, arena));
     km_arena_init(&call->arena);
     kmw__reply__init(&call->out);
@@ -47,6 +48,7 @@ static bool pack_reply(struct km_call *call)
     call->packed = km_call_alloc(call, call->packed_len, 1);
     if (!call->packed)
         return false;
+
     kmw__reply__pack(&call->out, call->packed);
     return true;
 }
@@ -69,6 +71,7 @@ void km_call_finish(struct km_call *call)
         km_batch_gather(call->batch);
         return;
     }
+
     km_front_reply(call->request, call->packed, call->packed_len);
     km_call_free(call);
 }
@@ -92,6 +95,7 @@ static void run_call(struct km_job *job)
     /* The HSM's asynchronous queue is short; what does not fit there is scheduled by identity. */
     if (flow == KM_FLOW_COMPUTE && call->leave && call->leave(call))
         return;
+
     schedule(call, flow == KM_FLOW_COMPUTE ? KM_PATIENCE_COMPUTE : KM_PATIENCE_WAIT);
 }
 
@@ -113,21 +117,26 @@ static void schedule(struct km_call *call, enum km_patience patience)
     }
 }
 
-void km_service_on_request(void *arg, struct km_front_request *request, const struct km_identity *identity,
-                           const uint8_t *data, size_t len)
+void km_service_on_request(void *arg, struct km_front_request *request,
+                           const struct km_identity *identity, const uint8_t *data, size_t len)
 {
     struct km_service *service = arg;
     struct km_call *call = km_call_new(service, identity);
+
     if (!call) {
-        km_front_reply(request, NULL, 0); /* an empty reply is no Reply of any version: the client goes elsewhere */
+        km_front_reply(
+            request, NULL,
+            0); /* an empty reply is no Reply of any version: the client goes elsewhere */
         return;
     }
+
     call->request = request;
 
     if (!km_pipeline_decode(call, data, len)) {
         km_call_finish(call);
         return;
     }
+
     km_progress_track(call);
 
     /* An I/O thread serves connections in turn, which favours the identity that has the most. Once
@@ -138,10 +147,11 @@ void km_service_on_request(void *arg, struct km_front_request *request, const st
         run_call(&call->job);
 }
 
-void km_service_call(struct km_service *service, const struct km_identity *identity, const uint8_t *data, size_t len,
-                     uint8_t **ret, size_t *ret_len)
+void km_service_call(struct km_service *service, const struct km_identity *identity,
+                     const uint8_t *data, size_t len, uint8_t **ret, size_t *ret_len)
 {
     struct km_call *call = km_call_new(service, identity);
+
     *ret = NULL;
     *ret_len = 0;
     if (!call)
@@ -151,22 +161,27 @@ void km_service_call(struct km_service *service, const struct km_identity *ident
         enum km_flow flow = km_pipeline_run(call);
         assert(flow == KM_FLOW_ANSWER);
     }
+
     km_pipeline_finish(call);
     if (pack_reply(call) && (*ret = malloc(call->packed_len ? call->packed_len : 1))) {
         memcpy(*ret, call->packed, call->packed_len);
         *ret_len = call->packed_len;
     }
+
     km_call_free(call);
 }
 
-enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *store, struct km_replica *replica,
-                           struct km_backend *backend, struct km_audit *audit, const struct km_access *access,
+enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *store,
+                           struct km_replica *replica, struct km_backend *backend,
+                           struct km_audit *audit, const struct km_access *access,
                            struct km_service **ret)
 {
     enum km_err err = KM_ERR_NOMEM;
     struct km_service *service = calloc(1, sizeof(*service));
+
     if (!service)
         return KM_ERR_NOMEM;
+
     service->conf = *conf;
     service->store = store;
     service->replica = replica;
@@ -177,13 +192,15 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->abreast = km_listener_threads();
     service->pin_locks = km_pin_locks_new();
     service->metadata_cache = km_metadata_cache_new();
-    service->master_keys = km_master_keys_new(store, backend->keyring, conf->cluster, conf->master_keys);
+    service->master_keys =
+        km_master_keys_new(store, backend->keyring, conf->cluster, conf->master_keys);
     service->uncommitted = km_quota_new(KM_UNCOMMITTED_BYTES, KM_UNCOMMITTED_BYTES);
     service->progress = km_progress_new();
     service->keygen_queue = km_keygen_queue_new();
-    if (!service->progress || !service->keygen_queue || !service->pin_locks || !service->metadata_cache ||
-        !service->master_keys || !service->uncommitted)
+    if (!service->progress || !service->keygen_queue || !service->pin_locks ||
+        !service->metadata_cache || !service->master_keys || !service->uncommitted)
         goto out;
+
     const unsigned threads[KM_JOB_KINDS] = {
         [KM_JOB_COMPUTE] = conf->workers,
         [KM_JOB_BLOCKING] = conf->changers,
@@ -198,8 +215,10 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
         err = km_mover_start(service, &service->mover);
     if (err)
         goto out;
+
     *ret = service;
     service = NULL;
+
 out:
     if (service)
         km_service_free(service);
@@ -220,6 +239,7 @@ void km_service_free(struct km_service *service)
     km_scheduler_free(service->scheduler);
     if (service->backend && km_router_hsm(service->backend))
         km_hsm_settle(km_router_hsm(service->backend));
+
     km_mover_free(service->mover);
     km_witnesses_free(service->witnesses);
     km_keygen_queue_free(service->keygen_queue);

@@ -1,15 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Templates to heads. One pass over the template takes each attribute by its row of attr.def, one pass over the table
- * finds what is missing and fills defaults, then come the few rules that look at more than one attribute. Values are
- * bytes from outside: every one is checked before it is used. No state but the line with the reason, which is the
- * thread's own.
+ * Templates to heads. One pass over the template takes each attribute by its row of attr.def, one
+ * pass over the table finds what is missing and fills defaults, then come the few rules that look
+ * at more than one attribute. Values are bytes from outside: every one is checked before it is
+ * used. No state but the line with the reason, which is the thread's own.
  */
 #include "server/service/template.h"
 
 #include "common/crypto/cert.h"
-#include "common/wire/message.h"
 #include "common/util/secret.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 #include "server/policy/lineage.h"
@@ -42,6 +42,7 @@ CK_RV km_template_refuse(const char **ret_reason, CK_RV rv, CK_ATTRIBUTE_TYPE ty
         snprintf(line, sizeof(line), "%s %s", name, why);
     else
         snprintf(line, sizeof(line), "attribute 0x%lx %s", type, why);
+
     *ret_reason = line;
     return rv;
 }
@@ -54,8 +55,8 @@ static CK_RV no_memory(const char **ret_reason)
 
 /* --- one attribute --- */
 
-/* The attributes of a template inside a template are checked by kind only: which object they will meet is not known
- * yet. */
+/* The attributes of a template inside a template are checked by kind only: which object they will
+ * meet is not known yet. */
 static bool is_nested_valid(const ProtobufCBinaryData *value)
 {
     Kmw__Template *t = km_message_decode(&kmw__template__descriptor, NULL, value->data, value->len);
@@ -66,6 +67,7 @@ static bool is_nested_valid(const ProtobufCBinaryData *value)
         is_valid = km_attr_kind(attr->type) != KM_ATTR_TEMPLATE &&
                    km_attr_is_valid(attr->type, attr->value.data, attr->value.len);
     }
+
     if (t)
         kmw__template__free_unpacked(t, NULL);
     return is_valid;
@@ -77,19 +79,23 @@ bool km_template_is_valid(const struct km_attr_row *row, const ProtobufCBinaryDa
         return false;
     if (row->kind == KM_ATTR_TEMPLATE)
         return is_nested_valid(value);
+
     return true;
 }
 
-static bool append_secret(Kml__Attr ***secrets, size_t *n, CK_ATTRIBUTE_TYPE type, const ProtobufCBinaryData *value)
+static bool append_secret(Kml__Attr ***secrets, size_t *n, CK_ATTRIBUTE_TYPE type,
+                          const ProtobufCBinaryData *value)
 {
     Kml__Attr **grown = realloc(*secrets, (*n + 1) * sizeof(grown[0]));
 
     if (!grown)
         return false;
+
     *secrets = grown;
     grown[*n] = km_attr_new(type, value->data, value->len);
     if (!grown[*n])
         return false;
+
     (*n)++;
     return true;
 }
@@ -105,9 +111,11 @@ static const Kml__Attr *secret_of(const struct building *b, CK_ATTRIBUTE_TYPE ty
 /* Takes one attribute of a new object's template. */
 static CK_RV take_attr(struct building *b, const Kmw__Attr *attr)
 {
-    const struct km_attr_row *row = km_attr_row(attr->type, b->metadata->class_, b->metadata->key_type);
+    const struct km_attr_row *row =
+        km_attr_row(attr->type, b->metadata->class_, b->metadata->key_type);
     /* CKM_HKDF_DATA derives data */
-    bool is_created = b->phase == KM_TP_CREATE || b->phase == KM_TP_ADOPT || b->metadata->class_ == CKO_DATA;
+    bool is_created =
+        b->phase == KM_TP_CREATE || b->phase == KM_TP_ADOPT || b->metadata->class_ == CKO_DATA;
     unsigned flag = is_created ? KM_AF_CREATE : KM_AF_GENERATE;
     const Kml__Attr *there;
 
@@ -115,33 +123,44 @@ static CK_RV take_attr(struct building *b, const Kmw__Attr *attr)
         return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_TYPE_INVALID, attr->type,
                                   "is no attribute of such an object");
     if ((row->flags & flag) == 0)
-        return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_READ_ONLY, attr->type, "cannot be given here");
+        return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_READ_ONLY, attr->type,
+                                  "cannot be given here");
     if (!km_template_is_valid(row, &attr->value))
-        return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, attr->type, "has a malformed value");
+        return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, attr->type,
+                                  "has a malformed value");
     if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !b->is_so)
         return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_READ_ONLY, attr->type,
                                   "can be made true by the SO only");
-    there = (row->flags & KM_AF_SECRET) != 0 ? secret_of(b, attr->type) : km_metadata_find(b->metadata, attr->type);
-    if (there && attr->type != CKA_CLASS && attr->type != CKA_KEY_TYPE) /* those two were read already */
+
+    there = (row->flags & KM_AF_SECRET) != 0 ? secret_of(b, attr->type)
+                                             : km_metadata_find(b->metadata, attr->type);
+    if (there && attr->type != CKA_CLASS &&
+        attr->type != CKA_KEY_TYPE) /* those two were read already */
         return km_attr_is(there, &attr->value)
                    ? CKR_OK
                    : km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCONSISTENT, attr->type,
                                         "is there twice, with different values");
     if ((row->flags & KM_AF_SECRET) != 0)
-        return append_secret(&b->secrets, &b->n_secrets, attr->type, &attr->value) ? CKR_OK : no_memory(b->ret_reason);
+        return append_secret(&b->secrets, &b->n_secrets, attr->type, &attr->value)
+                   ? CKR_OK
+                   : no_memory(b->ret_reason);
     if (!km_attr_is(there, &attr->value) && there)
-        return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCONSISTENT, attr->type, "does not fit the operation");
+        return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCONSISTENT, attr->type,
+                                  "does not fit the operation");
     if (km_metadata_put(b->metadata, attr->type, attr->value.data, attr->value.len) != KM_OK)
         return no_memory(b->ret_reason);
+
     return CKR_OK;
 }
 
-/* Required attributes and defaults, from the table. Who asks for a wrapping key gets nothing but that, unless he asks
- * for it: one that can decrypt too wraps nothing sensitive (policy/separation.c). */
+/* Required attributes and defaults, from the table. Who asks for a wrapping key gets nothing but
+ * that, unless he asks for it: one that can decrypt too wraps nothing sensitive
+ * (policy/separation.c). */
 static CK_RV fill(struct building *b)
 {
     static const uint8_t zeros[8];
-    bool is_wrapping = km_metadata_bool(b->metadata, CKA_WRAP, false) || km_metadata_bool(b->metadata, CKA_UNWRAP, false);
+    bool is_wrapping = km_metadata_bool(b->metadata, CKA_WRAP, false) ||
+                       km_metadata_bool(b->metadata, CKA_UNWRAP, false);
     const struct km_attr_row *rows;
     size_t n;
 
@@ -156,7 +175,8 @@ static CK_RV fill(struct building *b)
         if (km_metadata_find(b->metadata, row->type) || secret_of(b, row->type))
             continue;
         if (b->phase == KM_TP_CREATE && (row->flags & KM_AF_REQUIRED) != 0)
-            return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, row->type, "is missing");
+            return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, row->type,
+                                      "is missing");
         if (row->init < 0)
             continue;
         if (b->phase == KM_TP_UNWRAP && row->type == CKA_EXTRACTABLE) /* PKCS#11 v3.2 5.18.5 */
@@ -166,10 +186,12 @@ static CK_RV fill(struct building *b)
         if (row->kind == KM_ATTR_BOOL)
             err = km_metadata_put(b->metadata, row->type, &truth, 1);
         else
-            err = km_metadata_put(b->metadata, row->type, zeros, row->kind == KM_ATTR_ULONG ? 8 : 0);
+            err =
+                km_metadata_put(b->metadata, row->type, zeros, row->kind == KM_ATTR_ULONG ? 8 : 0);
         if (err != KM_OK)
             return no_memory(b->ret_reason);
     }
+
     return CKR_OK;
 }
 
@@ -178,13 +200,17 @@ static CK_RV fill(struct building *b)
 /* Holds for every metadata, new or changed. */
 CK_RV km_template_check(const Kml__Metadata *metadata, const char **ret_reason)
 {
-    const Kml__Attr *start = km_metadata_find(metadata, CKA_START_DATE), *end = km_metadata_find(metadata, CKA_END_DATE);
+    const Kml__Attr *start = km_metadata_find(metadata, CKA_START_DATE),
+                    *end = km_metadata_find(metadata, CKA_END_DATE);
 
     if (start && end && start->value.len == 8 && end->value.len == 8 &&
         memcmp(start->value.data, end->value.data, 8) > 0)
-        return km_template_refuse(ret_reason, CKR_TEMPLATE_INCONSISTENT, CKA_END_DATE, "is before CKA_START_DATE");
+        return km_template_refuse(ret_reason, CKR_TEMPLATE_INCONSISTENT, CKA_END_DATE,
+                                  "is before CKA_START_DATE");
     if (km_metadata_bool(metadata, CKA_ALWAYS_AUTHENTICATE, false) && !metadata->is_private)
-        return km_template_refuse(ret_reason, CKR_TEMPLATE_INCONSISTENT, CKA_ALWAYS_AUTHENTICATE, "needs CKA_PRIVATE");
+        return km_template_refuse(ret_reason, CKR_TEMPLATE_INCONSISTENT, CKA_ALWAYS_AUTHENTICATE,
+                                  "needs CKA_PRIVATE");
+
     return CKR_OK;
 }
 
@@ -199,18 +225,22 @@ static CK_RV put_origin(struct building *b, const struct km_mech *mech)
 {
     Kml__Metadata *metadata = b->metadata;
     static const Kml__Lineage__Origin origins[] = {
-        [KM_TP_CREATE] = KML__LINEAGE__ORIGIN__IMPORTED,  [KM_TP_GENERATE] = KML__LINEAGE__ORIGIN__GENERATED,
-        [KM_TP_UNWRAP] = KML__LINEAGE__ORIGIN__UNWRAPPED, [KM_TP_DERIVE] = KML__LINEAGE__ORIGIN__DERIVED,
+        [KM_TP_CREATE] = KML__LINEAGE__ORIGIN__IMPORTED,
+        [KM_TP_GENERATE] = KML__LINEAGE__ORIGIN__GENERATED,
+        [KM_TP_UNWRAP] = KML__LINEAGE__ORIGIN__UNWRAPPED,
+        [KM_TP_DERIVE] = KML__LINEAGE__ORIGIN__DERIVED,
         [KM_TP_ADOPT] = KML__LINEAGE__ORIGIN__ADOPTED,
     };
     bool is_generated = b->phase == KM_TP_GENERATE;
     bool is_sensitive = km_metadata_bool(metadata, CKA_SENSITIVE, !metadata->is_session);
-    bool is_extractable = km_metadata_bool(metadata, CKA_EXTRACTABLE, metadata->is_session || b->phase == KM_TP_UNWRAP);
+    bool is_extractable = km_metadata_bool(metadata, CKA_EXTRACTABLE,
+                                           metadata->is_session || b->phase == KM_TP_UNWRAP);
     bool has_secret = km_metadata_has_secret(metadata);
     enum km_err err = km_metadata_put_bool(metadata, CKA_LOCAL, is_generated);
 
     if (err == KM_OK)
-        err = km_metadata_put_ulong(metadata, CKA_KEY_GEN_MECHANISM, is_generated ? mech->type : CK_UNAVAILABLE_INFORMATION);
+        err = km_metadata_put_ulong(metadata, CKA_KEY_GEN_MECHANISM,
+                                    is_generated ? mech->type : CK_UNAVAILABLE_INFORMATION);
     if (err == KM_OK && has_secret)
         err = km_metadata_put_bool(metadata, CKA_SENSITIVE, is_sensitive);
     if (err == KM_OK && has_secret)
@@ -218,11 +248,13 @@ static CK_RV put_origin(struct building *b, const struct km_mech *mech)
     if (err == KM_OK && has_secret)
         err = km_metadata_put_bool(metadata, CKA_ALWAYS_SENSITIVE, is_generated && is_sensitive);
     if (err == KM_OK && has_secret)
-        err = km_metadata_put_bool(metadata, CKA_NEVER_EXTRACTABLE, is_generated && !is_extractable);
+        err =
+            km_metadata_put_bool(metadata, CKA_NEVER_EXTRACTABLE, is_generated && !is_extractable);
     if (err == KM_OK)
-        err = km_lineage_begin(metadata, is_generated && mech->scheme == KM_MS_PBKDF2
-                                         ? KML__LINEAGE__ORIGIN__IMPORTED /* the password's owner knows it */
-                                         : origins[b->phase]);
+        err = km_lineage_begin(
+            metadata, is_generated && mech->scheme == KM_MS_PBKDF2
+                          ? KML__LINEAGE__ORIGIN__IMPORTED /* the password's owner knows it */
+                          : origins[b->phase]);
     return err == KM_OK ? CKR_OK : no_memory(b->ret_reason);
 }
 
@@ -237,8 +269,11 @@ static CK_RV check_domain(struct building *b)
         return CKR_OK;
     if (!attr)
         return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, type, "is missing");
+
     rv = km_domain_check(b->metadata->key_type, attr->value.data, attr->value.len);
-    return rv == CKR_OK ? CKR_OK : km_template_refuse(b->ret_reason, rv, type, "names none that can be used");
+    return rv == CKR_OK
+               ? CKR_OK
+               : km_template_refuse(b->ret_reason, rv, type, "names none that can be used");
 }
 
 static CK_RV check_rsa_request(struct building *b, const struct km_mech *mech)
@@ -248,19 +283,23 @@ static CK_RV check_rsa_request(struct building *b, const struct km_mech *mech)
     uint64_t e = 0;
 
     if (bits == 0)
-        return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_MODULUS_BITS, "is missing");
+        return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_MODULUS_BITS,
+                                  "is missing");
     if (bits < mech->min || bits > mech->max || bits % GENERATED_BITS_STEP != 0)
         return km_template_refuse(b->ret_reason, CKR_KEY_SIZE_RANGE, CKA_MODULUS_BITS,
                                   "is not a size that keys are made in");
     if (!exponent || exponent->value.len == 0)
-        return km_metadata_put(b->metadata, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3) == KM_OK ? CKR_OK
-                                                                                     : no_memory(b->ret_reason);
+        return km_metadata_put(b->metadata, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3) == KM_OK
+                   ? CKR_OK
+                   : no_memory(b->ret_reason);
+
     for (size_t i = 0; i < exponent->value.len; i++) {
         if (e >> 24 != 0)
-            return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PUBLIC_EXPONENT,
-                                      "is over 32 bits");
+            return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_VALUE_INVALID,
+                                      CKA_PUBLIC_EXPONENT, "is over 32 bits");
         e = e << 8 | exponent->value.data[i];
     }
+
     if (e < 65537 || e % 2 == 0) /* FIPS 186-5 A.1.1 */
         return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PUBLIC_EXPONENT,
                                   "is not odd and at least 65537");
@@ -275,15 +314,19 @@ static CK_RV check_secret_request(struct building *b)
     if (!km_metadata_find(b->metadata, CKA_VALUE_LEN)) {
         len = km_secret_len_fixed(b->metadata->key_type);
         if (len == 0)
-            return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE_LEN, "is missing");
+            return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE_LEN,
+                                      "is missing");
         if (km_metadata_put_ulong(b->metadata, CKA_VALUE_LEN, len) != KM_OK)
             return no_memory(b->ret_reason);
     }
+
     if (!km_secret_len_is_good(b->metadata->key_type, len))
-        return km_template_refuse(b->ret_reason, CKR_KEY_SIZE_RANGE, CKA_VALUE_LEN, "is no length of such a key");
+        return km_template_refuse(b->ret_reason, CKR_KEY_SIZE_RANGE, CKA_VALUE_LEN,
+                                  "is no length of such a key");
     if (kcv && kcv->value.len > 0)
         return km_template_refuse(b->ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CHECK_VALUE,
                                   "of a key that is yet to be made");
+
     return CKR_OK;
 }
 
@@ -323,7 +366,9 @@ static CK_RV complete_certificate(struct building *b)
     if (facts.check_value_len > 0)
         err = km_metadata_put(metadata, CKA_CHECK_VALUE, facts.check_value, facts.check_value_len);
     if (err == KM_OK && facts.public_key_info)
-        err = km_metadata_put(metadata, CKA_PUBLIC_KEY_INFO, facts.public_key_info, facts.public_key_info_len);
+        err = km_metadata_put(metadata, CKA_PUBLIC_KEY_INFO, facts.public_key_info,
+                              facts.public_key_info_len);
+
     free(facts.public_key_info);
     return err == KM_OK ? CKR_OK : no_memory(b->ret_reason);
 }
@@ -339,12 +384,14 @@ static CK_RV complete_created(struct building *b)
         rv = check_domain(b);
         if (rv != CKR_OK)
             return rv;
+
         *b->ret_reason = "the public key is not a valid one";
         return km_pubkey_complete(b->metadata);
     case CKO_PRIVATE_KEY:
         if (b->n_secrets == 0) /* some types may have one of two */
             return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE,
                                       "is missing, and the seed too");
+
         return check_domain(b);
     default:
         return CKR_OK;
@@ -364,10 +411,13 @@ static CK_RV read_class(const Kmw__Template *t, Kml__Metadata *metadata, const c
 
     if (!class)
         return km_template_refuse(ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_CLASS, "is missing");
+
     metadata->class_ = km_attr_ulong(t->attrs, t->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
-    if (metadata->class_ != CKO_DATA && metadata->class_ != CKO_CERTIFICATE && !is_key(metadata->class_))
+    if (metadata->class_ != CKO_DATA && metadata->class_ != CKO_CERTIFICATE &&
+        !is_key(metadata->class_))
         return km_template_refuse(ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CLASS,
                                   "is not a class of object that can be kept");
+
     return CKR_OK;
 }
 
@@ -378,27 +428,35 @@ static CK_RV read_key_type(const Kmw__Template *t, Kml__Metadata *metadata, cons
 
     if (!km_attr_find(t->attrs, t->n_attrs, CKA_KEY_TYPE))
         return km_template_refuse(ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_KEY_TYPE, "is missing");
+
     type = km_attr_ulong(t->attrs, t->n_attrs, CKA_KEY_TYPE, CK_UNAVAILABLE_INFORMATION);
     if (is_secret ? !km_secret_type_is_known(type) : !km_key_type_is_pair(type))
         return km_template_refuse(ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_KEY_TYPE,
                                   "is not supported for this class");
+
     metadata->key_type = type;
     return CKR_OK;
 }
 
 /* Certificates have their type where keys have theirs: it chooses the rows. */
-static CK_RV read_certificate_type(const Kmw__Template *t, Kml__Metadata *metadata, const char **ret_reason)
+static CK_RV read_certificate_type(const Kmw__Template *t, Kml__Metadata *metadata,
+                                   const char **ret_reason)
 {
     if (!km_attr_find(t->attrs, t->n_attrs, CKA_CERTIFICATE_TYPE))
-        return km_template_refuse(ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_CERTIFICATE_TYPE, "is missing");
-    metadata->key_type = km_attr_ulong(t->attrs, t->n_attrs, CKA_CERTIFICATE_TYPE, CK_UNAVAILABLE_INFORMATION);
+        return km_template_refuse(ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_CERTIFICATE_TYPE,
+                                  "is missing");
+
+    metadata->key_type =
+        km_attr_ulong(t->attrs, t->n_attrs, CKA_CERTIFICATE_TYPE, CK_UNAVAILABLE_INFORMATION);
     if (metadata->key_type > CKC_WTLS)
         return km_template_refuse(ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CERTIFICATE_TYPE,
                                   "is none that can be kept");
+
     return CKR_OK;
 }
 
-static CK_RV identify(const Kmw__Template *t, struct building *b, const struct km_mech *mech, CK_OBJECT_CLASS class)
+static CK_RV identify(const Kmw__Template *t, struct building *b, const struct km_mech *mech,
+                      CK_OBJECT_CLASS class)
 {
     Kml__Metadata *metadata = b->metadata;
     CK_RV rv = CKR_OK;
@@ -409,6 +467,7 @@ static CK_RV identify(const Kmw__Template *t, struct building *b, const struct k
         *b->ret_reason = "this mechanism does not generate such keys";
         if ((mech->flags & flag) == 0)
             return CKR_MECHANISM_INVALID;
+
         metadata->class_ = class;
         metadata->key_type = mech->key_type;
         if (mech->scheme == KM_MS_PBKDF2 && km_attr_find(t->attrs, t->n_attrs, CKA_KEY_TYPE))
@@ -418,6 +477,7 @@ static CK_RV identify(const Kmw__Template *t, struct building *b, const struct k
         *b->ret_reason = "this mechanism does not derive such objects";
         if (metadata->class_ != class)
             return CKR_TEMPLATE_INCONSISTENT;
+
         metadata->key_type = CKK_GENERIC_SECRET;
         if (is_key(class) && km_attr_find(t->attrs, t->n_attrs, CKA_KEY_TYPE))
             rv = read_key_type(t, metadata, b->ret_reason);
@@ -432,11 +492,14 @@ static CK_RV identify(const Kmw__Template *t, struct building *b, const struct k
             rv = km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCONSISTENT, CKA_CLASS,
                                     "is not that of a key that can be wrapped");
     }
+
     if (rv != CKR_OK)
         return rv;
     if (km_metadata_put_ulong(metadata, CKA_CLASS, metadata->class_) != KM_OK ||
-        (is_key(metadata->class_) && km_metadata_put_ulong(metadata, CKA_KEY_TYPE, metadata->key_type) != KM_OK))
+        (is_key(metadata->class_) &&
+         km_metadata_put_ulong(metadata, CKA_KEY_TYPE, metadata->key_type) != KM_OK))
         return no_memory(b->ret_reason);
+
     return CKR_OK;
 }
 
@@ -449,6 +512,7 @@ void km_template_secrets_free(Kml__Attr **secrets, size_t n)
             km_wipe(secrets[i]->value.data, secrets[i]->value.len);
         kml__attr__free_unpacked(secrets[i], NULL);
     }
+
     free(secrets);
 }
 
@@ -459,25 +523,29 @@ CK_RV km_template_take_secrets(Kml__Metadata *metadata, Kml__Attr ***ret, size_t
 
     for (size_t i = 0; i < metadata->n_attrs && metadata->is_private; i++) {
         Kml__Attr *attr = metadata->attrs[i];
-        const struct km_attr_row *row = km_attr_row(attr->type, metadata->class_, metadata->key_type);
+        const struct km_attr_row *row =
+            km_attr_row(attr->type, metadata->class_, metadata->key_type);
         if (!row || (row->flags & KM_AF_SEALED) == 0 || attr->value.len == 0)
             continue;
         if (!append_secret(&secrets, &n, attr->type, &attr->value)) {
             km_template_secrets_free(secrets, n);
             return CKR_HOST_MEMORY;
         }
+
         km_wipe(attr->value.data, attr->value.len);
         km_metadata_drop(metadata, attr->type);
         i--;
     }
+
     *ret = secrets;
     *ret_n = n;
     return CKR_OK;
 }
 
-CK_RV km_template_new(const Kmw__Template *t, enum km_template_phase phase, const struct km_mech *mech,
-                      CK_OBJECT_CLASS class, bool is_so, Kml__Metadata **ret_metadata, Kml__Attr ***ret_secrets,
-                      size_t *ret_n_secrets, const char **ret_reason)
+CK_RV km_template_new(const Kmw__Template *t, enum km_template_phase phase,
+                      const struct km_mech *mech, CK_OBJECT_CLASS class, bool is_so,
+                      Kml__Metadata **ret_metadata, Kml__Attr ***ret_secrets, size_t *ret_n_secrets,
+                      const char **ret_reason)
 {
     struct building b = {.phase = phase, .is_so = is_so, .ret_reason = ret_reason};
     CK_RV rv;
@@ -486,20 +554,25 @@ CK_RV km_template_new(const Kmw__Template *t, enum km_template_phase phase, cons
         *ret_reason = "more attributes than a template may have";
         return CKR_ARGUMENTS_BAD;
     }
+
     if (km_metadata_new(&b.metadata) != KM_OK)
         return no_memory(ret_reason);
+
     rv = identify(t, &b, mech, class);
     for (size_t i = 0; i < t->n_attrs && rv == CKR_OK; i++)
         rv = take_attr(&b, t->attrs[i]);
     if (rv == CKR_OK)
         rv = fill(&b);
+
     km_template_read_flags(b.metadata);
     if (rv == CKR_OK && is_key(b.metadata->class_))
         rv = put_origin(&b, mech);
     if (rv == CKR_OK)
         rv = km_template_check(b.metadata, ret_reason);
     if (rv == CKR_OK)
-        rv = phase == KM_TP_GENERATE ? check_request(&b, mech) : phase == KM_TP_CREATE ? complete_created(&b) : CKR_OK;
+        rv = phase == KM_TP_GENERATE ? check_request(&b, mech)
+             : phase == KM_TP_CREATE ? complete_created(&b)
+                                     : CKR_OK;
     if (rv == CKR_OK && b.n_secrets == 0)
         rv = km_template_take_secrets(b.metadata, &b.secrets, &b.n_secrets);
     if (rv == CKR_OK) {
@@ -508,6 +581,7 @@ CK_RV km_template_new(const Kmw__Template *t, enum km_template_phase phase, cons
         *ret_n_secrets = b.n_secrets;
         return CKR_OK;
     }
+
     km_template_secrets_free(b.secrets, b.n_secrets);
     kml__metadata__free_unpacked(b.metadata, NULL);
     return rv;

@@ -7,9 +7,10 @@
 
 #include "server/service/template.h"
 
-/* Sets the reason to "CKA_NAME why" in a line of the thread's own, valid until the thread's next refusal; returns
- * `rv`. */
-CK_RV km_template_refuse(const char **ret_reason, CK_RV rv, CK_ATTRIBUTE_TYPE type, const char *why);
+/* Sets the reason to "CKA_NAME why" in a line of the thread's own, valid until the thread's next
+ * refusal; returns `rv`. */
+CK_RV km_template_refuse(const char **ret_reason, CK_RV rv, CK_ATTRIBUTE_TYPE type,
+                         const char *why);
 /* True if the value has the form that the row asks for. */
 bool km_template_is_valid(const struct km_attr_row *row, const ProtobufCBinaryData *value);
 /* True if `attr` is there and has this value. */

@@ -36,7 +36,8 @@ struct km_thread_pool {
 
 static bool is_runnable(const struct km_thread_pool *pool, const struct queue *queue)
 {
-    return !STAILQ_EMPTY(&queue->waiting) && km_quota_allows(queue->n_running, 1, pool->n_available[queue->class]);
+    return !STAILQ_EMPTY(&queue->waiting) &&
+           km_quota_allows(queue->n_running, 1, pool->n_available[queue->class]);
 }
 
 /* The queue to serve next, or NULL if no task may start now. */
@@ -93,11 +94,13 @@ static void *thread_main(void *arg)
         else
             pthread_cond_wait(&pool->has_work, &pool->lock);
     }
+
     pthread_mutex_unlock(&pool->lock);
     return NULL;
 }
 
-enum km_err km_thread_pool_new(const char *name, unsigned threads, unsigned reserve, struct km_thread_pool **ret)
+enum km_err km_thread_pool_new(const char *name, unsigned threads, unsigned reserve,
+                               struct km_thread_pool **ret)
 {
     unsigned total = threads + (KM_QUOTA_CLASSES - 1) * reserve;
     struct km_thread_pool *pool = calloc(1, sizeof(*pool) + total * sizeof(pool->threads[0]));
@@ -110,12 +113,15 @@ enum km_err km_thread_pool_new(const char *name, unsigned threads, unsigned rese
     pthread_mutex_init(&pool->lock, NULL);
     pthread_cond_init(&pool->has_work, NULL);
     TAILQ_INIT(&pool->queues);
+
     for (int i = 0; i < KM_QUOTA_CLASSES; i++)
         pool->n_available[i] = i == KM_QUOTA_APPLICATIONS ? threads : reserve;
 
     pthread_attr_init(&attr);
     pthread_attr_setstacksize(&attr, STACK_BYTES);
-    while (pool->n_threads < total && km_thread_start(&pool->threads[pool->n_threads], &attr, name, thread_main, pool))
+
+    while (pool->n_threads < total &&
+           km_thread_start(&pool->threads[pool->n_threads], &attr, name, thread_main, pool))
         pool->n_threads++;
     pthread_attr_destroy(&attr);
 
@@ -123,6 +129,7 @@ enum km_err km_thread_pool_new(const char *name, unsigned threads, unsigned rese
         km_thread_pool_free(pool);
         return KM_ERR_NOMEM;
     }
+
     *ret = pool;
     return KM_OK;
 }
@@ -147,7 +154,8 @@ static struct queue *queue_of(struct km_thread_pool *pool, const struct km_ident
     return queue;
 }
 
-enum km_err km_thread_pool_submit(struct km_thread_pool *pool, const struct km_identity *identity, struct km_task *task)
+enum km_err km_thread_pool_submit(struct km_thread_pool *pool, const struct km_identity *identity,
+                                  struct km_task *task)
 {
     pthread_mutex_lock(&pool->lock);
     struct queue *queue = pool->is_closing ? NULL : queue_of(pool, identity);

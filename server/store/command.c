@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Applying commands: time, exactly-once, then the handler of the kind (command.def). Everything here is a function of
- * the state and the command (design D10). A handler decides first and changes afterwards, so a refused command has
- * changed nothing but time and the client that asked.
+ * Applying commands: time, exactly-once, then the handler of the kind (command.def). Everything
+ * here is a function of the state and the command (design D10). A handler decides first and changes
+ * afterwards, so a refused command has changed nothing but time and the client that asked.
  *
- * Only km_command_decode can find that a command cannot be applied; handlers have no way to report an error. The same
- * function runs before a command is proposed, so such a command never enters the log.
+ * Only km_command_decode can find that a command cannot be applied; handlers have no way to report
+ * an error. The same function runs before a command is proposed, so such a command never enters the
+ * log.
  *
  * Loop thread, under the store's write lock.
  */
@@ -14,10 +15,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define KM_COMMAND(NAME, member, type, level)                                                                          \
-    static bool run_##member(struct km_state *state, const Kml__Command *command, struct km_outcome *ret)              \
-    {                                                                                                                  \
-        return km_apply_##member(state, command->member, ret);                                                         \
+#define KM_COMMAND(NAME, member, type, level)                                     \
+    static bool run_##member(struct km_state *state, const Kml__Command *command, \
+                             struct km_outcome *ret)                              \
+    {                                                                             \
+        return km_apply_##member(state, command->member, ret);                    \
     }
 #include "server/store/command.def"
 #undef KM_COMMAND
@@ -44,7 +46,8 @@ static const struct row *row_of(const Kml__Command *command)
 
 uint32_t km_command_level(const Kml__Command *command)
 {
-    if (command->body_case == KML__COMMAND__BODY_KEY_STATE && command->key_state->n_fingerprints > 0)
+    if (command->body_case == KML__COMMAND__BODY_KEY_STATE &&
+        command->key_state->n_fingerprints > 0)
         return KM_LEVEL_QUOTAS;
 
     const struct row *row = row_of(command);
@@ -53,6 +56,7 @@ uint32_t km_command_level(const Kml__Command *command)
         return UINT32_MAX;
     if (command->quota && row->level < KM_LEVEL_QUOTAS)
         return KM_LEVEL_QUOTAS;
+
     return row->level;
 }
 
@@ -61,7 +65,8 @@ static bool object_has_unknown(const Kml__Object *object)
     if (object->charged_to.len > 0 || object->created_index != 0) /* defined in snapshots only */
         return true;
 
-    Kml__Metadata *metadata = kml__metadata__unpack(&km_need_allocator, object->metadata.len, object->metadata.data);
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(&km_need_allocator, object->metadata.len, object->metadata.data);
     if (!metadata)
         return false; /* the handler refuses it */
 
@@ -73,12 +78,14 @@ static bool object_has_unknown(const Kml__Object *object)
 static bool any_object_has_unknown(const Kml__Command *command)
 {
     if (command->body_case == KML__COMMAND__BODY_OBJECT_REPLACE)
-        return command->object_replace->object && object_has_unknown(command->object_replace->object);
+        return command->object_replace->object &&
+               object_has_unknown(command->object_replace->object);
 
     if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE)
         for (size_t i = 0; i < command->object_create->n_objects; i++)
             if (object_has_unknown(command->object_create->objects[i]))
                 return true;
+
     return false;
 }
 
@@ -93,13 +100,15 @@ static const char *version_fault(const Kml__Command *command, uint32_t feature_l
         return "unknown field in an object";
     if (row_of(command) && km_command_level(command) > feature_level)
         return "command above the cluster's feature level";
-    if (command->body_case == KML__COMMAND__BODY_FEATURE_LEVEL && command->feature_level->level > KM_FEATURE_LEVEL)
+    if (command->body_case == KML__COMMAND__BODY_FEATURE_LEVEL &&
+        command->feature_level->level > KM_FEATURE_LEVEL)
         return "unknown feature level";
+
     return NULL;
 }
 
-enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_level, Kml__Command **ret,
-                              const char **ret_cause)
+enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_level,
+                              Kml__Command **ret, const char **ret_cause)
 {
     if (len > KM_COMMAND_MAX) {
         *ret_cause = "command too large";
@@ -138,6 +147,7 @@ void km_outcome_add_id(struct km_outcome *outcome, const uint8_t id[KM_ID_LEN])
 static Kml__Result *result_new(const struct km_outcome *outcome)
 {
     Kml__Result *result = km_need(sizeof(*result));
+
     kml__result__init(result);
     result->rv = outcome->rv;
     result->session = outcome->session;
@@ -146,17 +156,20 @@ static Kml__Result *result_new(const struct km_outcome *outcome)
         result->reason = km_need_text(outcome->reason);
     if (outcome->n_ids)
         result->ids = km_need(outcome->n_ids * sizeof(result->ids[0]));
+
     for (; result->n_ids < outcome->n_ids; result->n_ids++) {
         ProtobufCBinaryData *id = &result->ids[result->n_ids];
         id->data = km_need(KM_ID_LEN);
         id->len = KM_ID_LEN;
         memcpy(id->data, outcome->ids[result->n_ids], KM_ID_LEN);
     }
+
     if (outcome->companion.len > 0) {
         result->companion.data = km_need(outcome->companion.len);
         result->companion.len = outcome->companion.len;
         memcpy(result->companion.data, outcome->companion.data, outcome->companion.len);
     }
+
     return result;
 }
 
@@ -166,11 +179,13 @@ static Kml__Result *result_refused(const char *reason)
     return result_new(&outcome);
 }
 
-static void keep_result(struct km_state *state, const Kml__Origin *origin, const Kml__Result *result)
+static void keep_result(struct km_state *state, const Kml__Origin *origin,
+                        const Kml__Result *result)
 {
     struct km_client *client = km_client_find(state, origin->session);
     if (!client) /* its own command made it go */
         return;
+
     km_client_keep(state, client, origin->number, origin->hash.data, result);
 
     if (state->feature_level >= KM_LEVEL_QUOTAS)
@@ -183,10 +198,11 @@ static bool is_answered(struct km_state *state, const Kml__Origin *origin, Kml__
     struct km_client_result *first = NULL;
     const char *reason = NULL;
     struct km_client *client = km_client_find(state, origin->session);
+
     if (client && strcmp(client->holder->identity, origin->identity) == 0)
         km_client_touch(state, client, origin->acked);
-    switch (km_client_judge(state, origin->session, origin->number, origin->identity, origin->hash.data,
-                            origin->hash.len, &first, &reason)) {
+    switch (km_client_judge(state, origin->session, origin->number, origin->identity,
+                            origin->hash.data, origin->hash.len, &first, &reason)) {
     case KM_CLIENT_NEW:
         return false;
     case KM_CLIENT_DONE:
@@ -195,12 +211,13 @@ static bool is_answered(struct km_state *state, const Kml__Origin *origin, Kml__
     case KM_CLIENT_REFUSED:
         break;
     }
+
     *ret = result_refused(reason);
     return true;
 }
 
-/* Clocks differ a little, so a small step back is ignored. A large one corrects a clock that ran ahead;
- * ignoring that would stop all expiry until the real time had caught up. */
+/* Clocks differ a little, so a small step back is ignored. A large one corrects a clock that ran
+ * ahead; ignoring that would stop all expiry until the real time had caught up. */
 static void set_time(struct km_state *state, uint64_t time_ms)
 {
     if (time_ms >= state->time_ms) {
@@ -211,8 +228,8 @@ static void set_time(struct km_state *state, uint64_t time_ms)
     }
 }
 
-/* False for the frequent commands that neither carry nor remove a secret. Even a refused or repeated
- * command leaves its content in the log. */
+/* False for the frequent commands that neither carry nor remove a secret. Even a refused or
+ * repeated command leaves its content in the log. */
 static bool may_leave_secrets(const Kml__Command *command)
 {
     switch (command->body_case) {
@@ -230,9 +247,11 @@ static bool may_leave_secrets(const Kml__Command *command)
     }
 }
 
-void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command, Kml__Result **ret)
+void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command,
+                      Kml__Result **ret)
 {
     struct km_outcome outcome = {.rv = CKR_OK};
+
     state->index = index;
     if (may_leave_secrets(command))
         state->obsolete_index = index;
@@ -249,8 +268,9 @@ void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command
     if (outcome.companion.len > 0)
         (*ret)->companion_ms = state->time_ms;
 
-    /* CKR_FUNCTION_REJECTED: the thing to change was not as the command expected it. Nothing was done, so nothing is
-     * kept, and the same change may be proposed again against what is there now. */
+    /* CKR_FUNCTION_REJECTED: the thing to change was not as the command expected it. Nothing was
+     * done, so nothing is kept, and the same change may be proposed again against what is there
+     * now. */
     if (command->origin && outcome.rv != CKR_FUNCTION_REJECTED)
         keep_result(state, command->origin, *ret);
 }

@@ -19,7 +19,8 @@ const Kml__MasterKeyState *km_cluster_master_key(const Kml__ClusterState *cluste
     return cluster->master_key ? cluster->master_key : &none;
 }
 
-bool km_master_key_is_reported(const Kml__MasterKeyState *keys, uint64_t server, const uint8_t *check)
+bool km_master_key_is_reported(const Kml__MasterKeyState *keys, uint64_t server,
+                               const uint8_t *check)
 {
     for (size_t i = 0; i < keys->n_reports; i++)
         if (keys->reports[i]->server == server)
@@ -27,7 +28,8 @@ bool km_master_key_is_reported(const Kml__MasterKeyState *keys, uint64_t server,
     return false;
 }
 
-const Kml__OldMasterKey *km_master_key_find_old(const Kml__MasterKeyState *keys, ProtobufCBinaryData check)
+const Kml__OldMasterKey *km_master_key_find_old(const Kml__MasterKeyState *keys,
+                                                ProtobufCBinaryData check)
 {
     for (size_t i = 0; i < keys->n_old_keys; i++)
         if (km_bytes_cmp(keys->old_keys[i]->check, check) == 0)
@@ -35,12 +37,14 @@ const Kml__OldMasterKey *km_master_key_find_old(const Kml__MasterKeyState *keys,
     return NULL;
 }
 
-bool km_expect_master_key(const struct km_state *state, const Kml__Object *object, struct km_outcome *ret)
+bool km_expect_master_key(const struct km_state *state, const Kml__Object *object,
+                          struct km_outcome *ret)
 {
     ProtobufCBinaryData current = km_cluster_master_key(state->cluster)->check;
 
     if (current.len > 0 && km_seal_is_outdated(object->seal.data, object->seal.len, current))
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the object is not sealed under the current master key");
+        return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                         "the object is not sealed under the current master key");
     return true;
 }
 
@@ -52,7 +56,8 @@ static void put_keys(struct km_state *state, Kml__MasterKeyState *keys)
     km_cluster_put(state, &cluster);
 }
 
-bool km_apply_master_key_report(struct km_state *state, const Kml__MasterKeyReport *body, struct km_outcome *ret)
+bool km_apply_master_key_report(struct km_state *state, const Kml__MasterKeyReport *body,
+                                struct km_outcome *ret)
 {
     Kml__MasterKeyState keys = *km_cluster_master_key(state->cluster);
     Kml__MasterKeyReport report = *body;
@@ -68,9 +73,11 @@ bool km_apply_master_key_report(struct km_state *state, const Kml__MasterKeyRepo
     for (size_t i = 0; i < keys.n_reports && n_reports < REPORTS_MAX; i++) {
         if (keys.reports[i]->server == body->server)
             continue;
+
         reports[n_reports++] = keys.reports[i];
         n_equal += km_master_check_is(keys.reports[i]->check, body->check.data);
     }
+
     keys.reports = reports;
     keys.n_reports = n_reports;
 
@@ -83,16 +90,19 @@ bool km_apply_master_key_report(struct km_state *state, const Kml__MasterKeyRepo
     return true;
 }
 
-static bool check_members(const Kml__MasterKeyState *keys, const Kml__MasterKeyUpdate *body, struct km_outcome *ret)
+static bool check_members(const Kml__MasterKeyState *keys, const Kml__MasterKeyUpdate *body,
+                          struct km_outcome *ret)
 {
     for (size_t i = 0; i < body->n_members; i++) {
         if (km_master_key_is_reported(keys, body->members[i], body->state->check.data))
             continue;
 
         snprintf(ret->reason_buffer, sizeof(ret->reason_buffer),
-                 "server %" PRIu64 " has not confirmed that it has the new master key", body->members[i]);
+                 "server %" PRIu64 " has not confirmed that it has the new master key",
+                 body->members[i]);
         return km_refuse(ret, CKR_ACTION_PROHIBITED, ret->reason_buffer);
     }
+
     return true;
 }
 
@@ -132,14 +142,16 @@ static bool has_outdated_records(const struct km_state *state, ProtobufCBinaryDa
     return search.has_outdated;
 }
 
-bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpdate *body, struct km_outcome *ret)
+bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpdate *body,
+                                struct km_outcome *ret)
 {
     const Kml__MasterKeyState *before = km_cluster_master_key(state->cluster);
 
     if (!body->state || body->state->check.len != KM_MASTER_CHECK_LEN)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "a master key's check value has 16 bytes");
     if (before->check.len == 0 || body->state->version != before->version)
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the master key's state changed in the meantime");
+        return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                         "the master key's state changed in the meantime");
 
     Kml__MasterKeyState after = *body->state;
     bool is_switch = !km_master_check_is(before->check, after.check.data);
@@ -149,8 +161,9 @@ bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpda
     bool may_have_outdated = is_switch || before->is_resealing;
     if (may_have_outdated && (!after.is_resealing || drops_a_key(before, &after)) &&
         has_outdated_records(state, after.check))
-        return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "records are still sealed under an old master key; see `keymoot master-key status`");
+        return km_refuse(
+            ret, CKR_ACTION_PROHIBITED,
+            "records are still sealed under an old master key; see `keymoot master-key status`");
 
     after.version++;
     after.switch_index = is_switch ? state->index : before->switch_index;

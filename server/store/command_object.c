@@ -1,21 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Handlers for objects. Every check comes before the first change, so that a command with several objects happens
- * wholly or not at all. Loop thread, under the store's write lock.
+ * Handlers for objects. Every check comes before the first change, so that a command with several
+ * objects happens wholly or not at all. Loop thread, under the store's write lock.
  */
 #include "server/store/store_state.h"
 
 #include <string.h>
 
-/* The token that the record belongs to, if it may be stored there; NULL with the refusal otherwise. */
-static struct km_token_state *expect_home(const struct km_state *state, const struct km_record *record,
-                                          uint64_t instance, struct km_outcome *ret)
+/* The token that the record belongs to, if it may be stored there; NULL with the refusal otherwise.
+ */
+static struct km_token_state *expect_home(const struct km_state *state,
+                                          const struct km_record *record, uint64_t instance,
+                                          struct km_outcome *ret)
 {
     const ProtobufCBinaryData id = {KM_ID_LEN, (uint8_t *)(size_t)record->object.token};
     return km_expect_token(state, &id, instance, ret);
 }
 
-static bool expect_key_set(const struct km_state *state, const Kml__Object *object, struct km_outcome *ret)
+static bool expect_key_set(const struct km_state *state, const Kml__Object *object,
+                           struct km_outcome *ret)
 {
     if (!km_state_has_keyset_of(state, &object->seal))
         return km_refuse(ret, CKR_FUNCTION_REJECTED,
@@ -37,12 +40,13 @@ static bool is_new(const struct km_state *state, const struct creation *creation
     return !km_record_find(state, id, KM_ID_LEN);
 }
 
-static bool create_prepare(const struct km_state *state, const Kml__Object *object, struct creation *creation,
-                           struct km_outcome *ret)
+static bool create_prepare(const struct km_state *state, const Kml__Object *object,
+                           struct creation *creation, struct km_outcome *ret)
 {
     struct km_record *record;
     const char *reason;
     uint64_t instance;
+
     if (!expect_key_set(state, object, ret))
         return false;
     if (object->status)
@@ -51,12 +55,14 @@ static bool create_prepare(const struct km_state *state, const Kml__Object *obje
         return false;
     if (km_record_new(object, &record, &instance, &reason) != KM_OK || !record)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, reason);
+
     creation->records[creation->n++] = record;
     km_record_set_created(record, state->index);
     if (record->object.version != 1)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "new object whose version is not 1");
     if (!is_new(state, creation, record->object.id))
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "object id is not new");
+
     creation->tokens[creation->n - 1] = expect_home(state, record, instance, ret);
     return creation->tokens[creation->n - 1] != NULL;
 }
@@ -87,18 +93,22 @@ static struct km_record *in_state(struct km_record *record, Kml__KeyStatus statu
     return stated;
 }
 
-static bool check_adoption(const struct km_state *state, const struct creation *creation, struct km_outcome *ret)
+static bool check_adoption(const struct km_state *state, const struct creation *creation,
+                           struct km_outcome *ret)
 {
     for (size_t i = 0; i < creation->n; i++) {
         struct km_key_claim claim;
 
         if (km_key_claim_find(state, creation->records[i]->object.material, &claim))
-            return km_refuse(ret, CKR_FUNCTION_REJECTED, "the key was adopted, imported or revoked meanwhile");
+            return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                             "the key was adopted, imported or revoked meanwhile");
     }
+
     return true;
 }
 
-bool km_apply_creation_fence(struct km_state *state, const Kml__CreationFence *body, struct km_outcome *ret)
+bool km_apply_creation_fence(struct km_state *state, const Kml__CreationFence *body,
+                             struct km_outcome *ret)
 {
     Kml__ClusterState cluster = *state->cluster;
 
@@ -109,13 +119,16 @@ bool km_apply_creation_fence(struct km_state *state, const Kml__CreationFence *b
         cluster.creation_fence = body->index;
         km_cluster_put(state, &cluster);
     }
+
     return true;
 }
 
-bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *body, struct km_outcome *ret)
+bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *body,
+                            struct km_outcome *ret)
 {
     struct creation creation = {.n = 0};
     bool is_valid = true;
+
     if (body->n_objects == 0 || body->n_objects > KM_OBJECTS_PER_COMMAND)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "no object, or too many at once");
     if (body->mark_index > 0 && body->mark_index <= state->cluster->creation_fence)
@@ -124,6 +137,7 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
     if (body->source.len > 0 && !is_active(state, &body->source)) /* a copy would be */
         return km_refuse(ret, CKR_FUNCTION_REJECTED,
                          "the key was suspended, revoked or destroyed while it was being copied");
+
     for (size_t i = 0; i < body->n_objects && is_valid; i++)
         is_valid = create_prepare(state, body->objects[i], &creation, ret);
     if (is_valid && body->is_adoption)
@@ -133,15 +147,19 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
             km_object_unref(&creation.records[i]->object);
         return false;
     }
+
     for (size_t i = 0; i < creation.n; i++) {
-        Kml__KeyStatus status = km_material_status(creation.tokens[i], creation.records[i]->object.material);
+        Kml__KeyStatus status =
+            km_material_status(creation.tokens[i], creation.records[i]->object.material);
         if (state->feature_level >= 3) /* unwrapping a revoked key does not bring it back */
             creation.records[i] = in_state(creation.records[i], status);
+
         km_record_add(state, creation.tokens[i], creation.records[i]);
         object_changed(state, creation.tokens[i], creation.records[i]->object.id, ret);
     }
 
-    /* A rescued native key has its former id. Replaying its earlier destruction must not delete it from the HSM. */
+    /* A rescued native key has its former id. Replaying its earlier destruction must not delete it
+     * from the HSM. */
     if (body->is_adoption)
         km_record_cancel_gone(state, creation.records[0]->object.id);
 
@@ -150,22 +168,25 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
 }
 
 /* Checks the new version against the one that is there. */
-static bool replace_check(const struct km_object *old, const struct km_object *object, uint64_t expect_version,
-                          struct km_outcome *ret)
+static bool replace_check(const struct km_object *old, const struct km_object *object,
+                          uint64_t expect_version, struct km_outcome *ret)
 {
     if (old->version != expect_version || object->version != expect_version + 1)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "object was changed meanwhile");
     if (memcmp(old->token, object->token, KM_ID_LEN) != 0)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "object belongs to another token");
     if (old->class != object->class || old->key_type != object->key_type)
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, "class and key type of an object never change");
+        return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                         "class and key type of an object never change");
+
     return true;
 }
 
 /* A client that enlarges an object is charged for all of it from then on; otherwise it could use up
- * the quota of the object's creator. Other changes pass even if a quota is full. May replace `*record`. */
-static bool charge_replacement(struct km_state *state, const struct km_record *old, struct km_record **record,
-                               struct km_outcome *ret)
+ * the quota of the object's creator. Other changes pass even if a quota is full. May replace
+ * `*record`. */
+static bool charge_replacement(struct km_state *state, const struct km_record *old,
+                               struct km_record **record, struct km_outcome *ret)
 {
     if (state->feature_level < KM_LEVEL_QUOTAS)
         return true;
@@ -176,6 +197,7 @@ static bool charge_replacement(struct km_state *state, const struct km_record *o
     bool is_enlarged = origin && after.bytes > before.bytes;
 
     ProtobufCBinaryData identity = before.identity;
+
     if (is_enlarged)
         identity = (ProtobufCBinaryData){strlen(origin->identity), (uint8_t *)origin->identity};
 
@@ -188,12 +210,14 @@ static bool charge_replacement(struct km_state *state, const struct km_record *o
     return !is_enlarged || km_quota_allows_objects(state, record, 1, old, ret);
 }
 
-bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *body, struct km_outcome *ret)
+bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *body,
+                             struct km_outcome *ret)
 {
     struct km_record *record = NULL;
     struct km_token_state *token = NULL;
     const char *reason;
     uint64_t instance;
+
     if (!body->object)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "no object");
     if (!expect_key_set(state, body->object, ret))
@@ -204,6 +228,7 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
         return false;
     if (km_record_new(body->object, &record, &instance, &reason) != KM_OK || !record)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, reason);
+
     struct km_record *old = km_record_find(state, record->object.id, KM_ID_LEN);
     if (!old)
         km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
@@ -213,8 +238,10 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
         km_object_unref(&record->object);
         return false;
     }
+
     km_record_set_created(record, old->created_index);
-    record = in_state(record, km_object_status(&old->object)); /* new attributes do not bring a key back */
+    record = in_state(record,
+                      km_object_status(&old->object)); /* new attributes do not bring a key back */
     km_record_drop(state, token, old);
     km_record_add(state, token, record);
     object_changed(state, token, record->object.id, ret);
@@ -229,7 +256,8 @@ static bool may_become(Kml__KeyStatus__State now, Kml__KeyStatus__State next)
 
 /* A key's new state supersedes the tombstone of its material. This is how a key that was destroyed
  * while suspended is resumed. */
-static void supersede_tombstone(struct km_state *state, struct km_token_state *token, const struct km_object *key)
+static void supersede_tombstone(struct km_state *state, struct km_token_state *token,
+                                const struct km_object *key)
 {
     struct km_tombstone *tombstone = km_tombstone_find(token, key->material);
 
@@ -237,7 +265,8 @@ static void supersede_tombstone(struct km_state *state, struct km_token_state *t
         km_tombstone_drop(state, token, tombstone);
 }
 
-static void leave_tombstone(struct km_state *state, struct km_token_state *token, const struct km_object *key)
+static void leave_tombstone(struct km_state *state, struct km_token_state *token,
+                            const struct km_object *key)
 {
     Kml__KeyStatus status = km_material_status(token, key->material);
 
@@ -245,7 +274,8 @@ static void leave_tombstone(struct km_state *state, struct km_token_state *token
         km_tombstone_put(state, token, key->material, &status);
 }
 
-static bool check_materials(const struct km_token_state *token, const Kml__KeyState *body, struct km_outcome *ret)
+static bool check_materials(const struct km_token_state *token, const Kml__KeyState *body,
+                            struct km_outcome *ret)
 {
     for (size_t i = 0; i < body->n_fingerprints; i++) {
         struct km_material material = km_material_from(body->fingerprints[i]);
@@ -255,11 +285,13 @@ static bool check_materials(const struct km_token_state *token, const Kml__KeySt
         if (!may_become(km_material_status(token, material).state, body->status->state))
             return km_refuse(ret, CKR_ACTION_PROHIBITED, "a revoked key does not come back");
     }
+
     return true;
 }
 
 /* Records the state in tombstones, so that it holds whichever objects have the material. */
-static void change_materials(struct km_state *state, struct km_token_state *token, const Kml__KeyState *body)
+static void change_materials(struct km_state *state, struct km_token_state *token,
+                             const Kml__KeyState *body)
 {
     for (size_t i = 0; i < body->n_fingerprints; i++) {
         struct km_material material = km_material_from(body->fingerprints[i]);
@@ -279,6 +311,7 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
 {
     struct km_token_state *token = km_token_find(state, body->token.data, body->token.len);
     struct km_record *records[KM_OBJECTS_PER_COMMAND];
+
     if (!token)
         return km_refuse(ret, CKR_TOKEN_NOT_PRESENT, "no such token");
     if (!body->status || (unsigned)body->status->state > KML__KEY_STATUS__STATE__COMPROMISED)
@@ -296,10 +329,12 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
             return km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such key");
         if (!may_become(records[i]->object.state, body->status->state))
             return km_refuse(ret, CKR_ACTION_PROHIBITED, "a revoked key does not come back");
+
         for (size_t j = 0; j < i; j++)
             if (records[j] == records[i])
                 return km_refuse(ret, CKR_ARGUMENTS_BAD, "the same key twice");
     }
+
     for (size_t i = 0; i < body->n_ids; i++) {
         if (!records[i])
             continue;
@@ -318,12 +353,15 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
     return true;
 }
 
-bool km_apply_object_destroy(struct km_state *state, const Kml__ObjectDestroy *body, struct km_outcome *ret)
+bool km_apply_object_destroy(struct km_state *state, const Kml__ObjectDestroy *body,
+                             struct km_outcome *ret)
 {
     struct km_token_state *token = km_token_find(state, body->token.data, body->token.len);
     struct km_record *record = km_record_find(state, body->id.data, body->id.len);
+
     if (!token || !record || memcmp(record->object.token, token->token.id, KM_ID_LEN) != 0)
         return km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
+
     leave_tombstone(state, token, &record->object);
     km_record_drop(state, token, record);
     object_changed(state, token, body->id.data, ret);

@@ -1,15 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Handlers for tokens, their PINs, registered clients and the cluster's own records. The PIN itself never comes here:
- * a verifier is an HMAC under a key that only back ends hold (design D13). Loop thread, under the write lock.
+ * Handlers for tokens, their PINs, registered clients and the cluster's own records. The PIN itself
+ * never comes here: a verifier is an HMAC under a key that only back ends hold (design D13). Loop
+ * thread, under the write lock.
  */
 #include "server/store/store_state.h"
 
 #include <assert.h>
 #include <string.h>
 
-struct km_token_state *km_expect_token(const struct km_state *state, const ProtobufCBinaryData *id, uint64_t instance,
-                                       struct km_outcome *ret)
+struct km_token_state *km_expect_token(const struct km_state *state, const ProtobufCBinaryData *id,
+                                       uint64_t instance, struct km_outcome *ret)
 {
     struct km_token_state *token = km_token_find(state, id->data, id->len);
     if (!token)
@@ -18,13 +19,16 @@ struct km_token_state *km_expect_token(const struct km_state *state, const Proto
         km_refuse(ret, CKR_FUNCTION_REJECTED, "token was initialised meanwhile");
     else
         return token;
+
     return NULL;
 }
 
-bool km_apply_client_register(struct km_state *state, const Kml__ClientRegister *body, struct km_outcome *ret)
+bool km_apply_client_register(struct km_state *state, const Kml__ClientRegister *body,
+                              struct km_outcome *ret)
 {
     if (!km_text_fits(body->identity, KM_STORE_IDENTITY_MAX))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "identity empty or too long");
+
     /* the index of the entry is a number that no other client has or will have */
     ret->session = km_client_add(state, state->index, body->identity)->session;
     return true;
@@ -38,7 +42,8 @@ static void set_text(char *to, size_t size, const char *from)
     memcpy(to, from, len);
 }
 
-/* Without its padding, so that the settings for a label apply to every token that appears to have it. */
+/* Without its padding, so that the settings for a label apply to every token that appears to have
+ * it. */
 static void set_label(const struct km_state *state, struct km_token *token, const char *label)
 {
     set_text(token->label, sizeof(token->label), label);
@@ -47,8 +52,8 @@ static void set_label(const struct km_state *state, struct km_token *token, cons
 }
 
 /* True if no token other than `self` (may be NULL) has the label; else false with the refusal. */
-static bool is_label_free(const struct km_state *state, const char *label, const struct km_token_state *self,
-                          struct km_outcome *ret)
+static bool is_label_free(const struct km_state *state, const char *label,
+                          const struct km_token_state *self, struct km_outcome *ret)
 {
     const struct km_token_state *token = NULL;
 
@@ -57,7 +62,9 @@ static bool is_label_free(const struct km_state *state, const char *label, const
 
     while ((token = km_token_next(state, token)))
         if (token != self && km_token_label_equal(token->token.label, label))
-            return km_refuse(ret, CKR_ARGUMENTS_BAD, "another token has this label; choose a different one");
+            return km_refuse(ret, CKR_ARGUMENTS_BAD,
+                             "another token has this label; choose a different one");
+
     return true;
 }
 
@@ -71,8 +78,10 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "serial number empty or too long");
     if (state->n_tokens >= KM_TOKENS_MAX)
         return km_refuse(ret, CKR_DEVICE_MEMORY, "too many tokens");
-    if (!is_label_free(state, body->label, NULL, ret) || !km_quota_allows_token(state, body->owner, ret))
+    if (!is_label_free(state, body->label, NULL, ret) ||
+        !km_quota_allows_token(state, body->owner, ret))
         return false;
+
     struct km_token_state *token = km_need(sizeof(*token));
     memcpy(token->token.id, body->id.data, KM_ID_LEN);
     token->token.slot = state->next_slot++;
@@ -89,7 +98,8 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
 }
 
 /* The token keeps id, slot and serial number; everything in it goes. */
-static bool token_init_again(struct km_state *state, const Kml__TokenInit *body, struct km_outcome *ret)
+static bool token_init_again(struct km_state *state, const Kml__TokenInit *body,
+                             struct km_outcome *ret)
 {
     struct km_token_state *token = km_expect_token(state, &body->id, body->expect_instance, ret);
     if (!token)
@@ -100,6 +110,7 @@ static bool token_init_again(struct km_state *state, const Kml__TokenInit *body,
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "SO PIN was changed meanwhile");
     if (!is_label_free(state, body->label, token, ret))
         return false;
+
     km_token_hash_out(state, token);
     km_token_clear(state, token);
     token->token.instance++;
@@ -124,7 +135,9 @@ bool km_apply_token_init(struct km_state *state, const Kml__TokenInit *body, str
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "label too long");
     if (!km_text_fits(body->owner, KM_STORE_IDENTITY_MAX))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "owner empty or too long");
-    return body->expect_instance == 0 ? token_create(state, body, ret) : token_init_again(state, body, ret);
+
+    return body->expect_instance == 0 ? token_create(state, body, ret)
+                                      : token_init_again(state, body, ret);
 }
 
 bool km_apply_token_set(struct km_state *state, const Kml__TokenSet *body, struct km_outcome *ret)
@@ -135,21 +148,26 @@ bool km_apply_token_set(struct km_state *state, const Kml__TokenSet *body, struc
     if (body->grace_ms > KM_GRACE_MAX_MS)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "a grace of more than a day");
     if (body->is_strict && body->grace_ms != 0)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "a strict token has no grace: its uses need the majority");
-    if (body->is_settled && (body->grace_ms != token->token.grace_ms || body->is_strict != token->token.is_strict))
+        return km_refuse(ret, CKR_ARGUMENTS_BAD,
+                         "a strict token has no grace: its uses need the majority");
+    if (body->is_settled &&
+        (body->grace_ms != token->token.grace_ms || body->is_strict != token->token.is_strict))
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "the token was set otherwise meanwhile");
+
     km_token_hash_out(state, token);
     token->token.is_strict = body->is_strict;
     token->token.grace_ms = body->grace_ms;
     if (body->is_settled || body->grace_ms > token->token.wait_ms)
         token->token.wait_ms = body->grace_ms;
+
     token->token.version++;
     km_token_hash_in(state, token);
     km_outcome_add_id(ret, token->token.id);
     return true;
 }
 
-static void forget_attempts(struct km_state *state, struct km_token_state *token, uint64_t user_type)
+static void forget_attempts(struct km_state *state, struct km_token_state *token,
+                            uint64_t user_type)
 {
     struct km_attempts *attempts;
     while ((attempts = km_attempts_first(token, user_type)))
@@ -157,10 +175,11 @@ static void forget_attempts(struct km_state *state, struct km_token_state *token
 }
 
 /* The PIN of `user_type`, as the token stands; NULL with the refusal otherwise. */
-static uint64_t *expect_generation(struct km_token_state *token, uint64_t user_type, uint64_t generation,
-                                   struct km_outcome *ret)
+static uint64_t *expect_generation(struct km_token_state *token, uint64_t user_type,
+                                   uint64_t generation, struct km_outcome *ret)
 {
     uint64_t *found = NULL;
+
     if (user_type == CKU_SO)
         found = &token->token.so_generation;
     else if (user_type == CKU_USER)
@@ -171,6 +190,7 @@ static uint64_t *expect_generation(struct km_token_state *token, uint64_t user_t
         km_refuse(ret, CKR_FUNCTION_REJECTED, "PIN was changed meanwhile");
     else
         return found;
+
     return NULL;
 }
 
@@ -179,14 +199,17 @@ bool km_apply_pin_change(struct km_state *state, const Kml__PinChange *body, str
     struct km_token_state *token = km_expect_token(state, &body->token, body->expect_instance, ret);
     if (!token)
         return false;
+
     uint64_t *generation = expect_generation(token, body->user_type, body->expect_generation, ret);
     if (!generation)
         return false;
     if (body->verifier.len != KM_VERIFIER_LEN)
         return km_refuse(ret, CKR_PIN_INVALID, "PIN without a verifier");
+
     km_token_hash_out(state, token);
     bool is_user = body->user_type == CKU_USER;
-    memcpy(is_user ? token->token.user_verifier : token->token.so_verifier, body->verifier.data, KM_VERIFIER_LEN);
+    memcpy(is_user ? token->token.user_verifier : token->token.so_verifier, body->verifier.data,
+           KM_VERIFIER_LEN);
     token->token.has_user_pin |= is_user;
     token->token.version++;
     ++*generation;
@@ -203,20 +226,25 @@ static void token_changed(struct km_state *state, struct km_token_state *token)
     km_token_hash_in(state, token);
 }
 
-/* Puts `failed` attempts, the last of them `last`, in the place of what was counted before (`old`, may be NULL). */
-static void attempts_replace(struct km_state *state, struct km_token_state *token, const Kml__PinAttempt *body,
-                             struct km_attempts *old, uint32_t failed)
+/* Puts `failed` attempts, the last of them `last`, in the place of what was counted before (`old`,
+ * may be NULL). */
+static void attempts_replace(struct km_state *state, struct km_token_state *token,
+                             const Kml__PinAttempt *body, struct km_attempts *old, uint32_t failed)
 {
     struct km_attempts *attempts = km_need(sizeof(*attempts));
+
     attempts->identity = km_need_text(body->identity);
     attempts->user_type = body->user_type;
     attempts->failed = failed;
     memcpy(attempts->ids[0], body->attempt.data, KM_ATTEMPT_LEN);
     attempts->n_ids = 1;
-    for (uint32_t i = 0; old && state->feature_level >= 2 && i < old->n_ids && i + 1 < KM_PIN_TRIES; i++)
+
+    for (uint32_t i = 0; old && state->feature_level >= 2 && i < old->n_ids && i + 1 < KM_PIN_TRIES;
+         i++)
         memcpy(attempts->ids[attempts->n_ids++], old->ids[i], KM_ATTEMPT_LEN);
     if (old)
         km_attempts_drop(state, token, old);
+
     km_attempts_add(state, token, attempts);
     token_changed(state, token);
 }
@@ -224,11 +252,13 @@ static void attempts_replace(struct km_state *state, struct km_token_state *toke
 static bool attempt_failed(struct km_outcome *ret)
 {
     if (ret->failed >= KM_PIN_TRIES)
-        return km_refuse(ret, CKR_PIN_LOCKED, "PIN locked for this identity after too many failed attempts");
+        return km_refuse(ret, CKR_PIN_LOCKED,
+                         "PIN locked for this identity after too many failed attempts");
     return km_refuse(ret, CKR_PIN_INCORRECT, "PIN incorrect");
 }
 
-bool km_apply_pin_attempt(struct km_state *state, const Kml__PinAttempt *body, struct km_outcome *ret)
+bool km_apply_pin_attempt(struct km_state *state, const Kml__PinAttempt *body,
+                          struct km_outcome *ret)
 {
     struct km_token_state *token = km_expect_token(state, &body->token, body->expect_instance, ret);
     if (!token || !expect_generation(token, body->user_type, body->expect_generation, ret))
@@ -237,10 +267,12 @@ bool km_apply_pin_attempt(struct km_state *state, const Kml__PinAttempt *body, s
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "PIN attempt without an id");
     if (!km_text_fits(body->identity, KM_STORE_IDENTITY_MAX))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "identity empty or too long");
+
     struct km_attempts *old = km_attempts_find(token, body->identity, body->user_type);
     ret->failed = km_attempts_counted(old, body->attempt.data);
     if (ret->failed > 0 && !body->is_good)
         return attempt_failed(ret); /* counted before: the first answer again */
+
     ret->failed = old ? old->failed : 0;
     if (ret->failed >= KM_PIN_TRIES) /* a good PIN does not open the lock either */
         return attempt_failed(ret);
@@ -248,15 +280,18 @@ bool km_apply_pin_attempt(struct km_state *state, const Kml__PinAttempt *body, s
         attempts_replace(state, token, body, old, ++ret->failed);
         return attempt_failed(ret);
     }
+
     ret->failed = 0;
     if (old) {
         km_attempts_drop(state, token, old);
         token_changed(state, token);
     }
+
     return true;
 }
 
-bool km_apply_feature_level(struct km_state *state, const Kml__FeatureLevel *body, struct km_outcome *ret)
+bool km_apply_feature_level(struct km_state *state, const Kml__FeatureLevel *body,
+                            struct km_outcome *ret)
 {
     if (body->level < state->feature_level)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "feature level never falls");
@@ -286,7 +321,8 @@ static void audit_room(struct km_state *state, size_t i)
 {
     size_t size = sizeof(state->audit_heads[0]);
     state->audit_heads = km_need_more(state->audit_heads, (state->n_audit_heads + 1) * size);
-    memmove(state->audit_heads + i + 1, state->audit_heads + i, (state->n_audit_heads++ - i) * size);
+    memmove(state->audit_heads + i + 1, state->audit_heads + i,
+            (state->n_audit_heads++ - i) * size);
 }
 
 static bool is_audited(const struct km_state *state, size_t i, uint64_t server)
@@ -294,10 +330,12 @@ static bool is_audited(const struct km_state *state, size_t i, uint64_t server)
     return i < state->n_audit_heads && state->audit_heads[i].server == server;
 }
 
-bool km_audit_put(struct km_state *state, uint64_t server, uint64_t sequence, const uint8_t hash[KM_DIGEST_LEN])
+bool km_audit_put(struct km_state *state, uint64_t server, uint64_t sequence,
+                  const uint8_t hash[KM_DIGEST_LEN])
 {
     size_t i = audit_position(state, server);
     struct km_sum sum;
+
     if (is_audited(state, i, server)) {
         sum = audit_sum(state, &state->audit_heads[i]);
         km_sum_sub(&state->sum, &sum);
@@ -306,6 +344,7 @@ bool km_audit_put(struct km_state *state, uint64_t server, uint64_t sequence, co
     } else {
         return false;
     }
+
     state->audit_heads[i].server = server;
     state->audit_heads[i].sequence = sequence;
     memcpy(state->audit_heads[i].hash, hash, KM_DIGEST_LEN);
@@ -320,6 +359,7 @@ void km_audit_forget(struct km_state *state)
         struct km_sum sum = audit_sum(state, &state->audit_heads[i]);
         km_sum_sub(&state->sum, &sum);
     }
+
     state->n_audit_heads = 0;
 }
 
@@ -332,6 +372,7 @@ bool km_apply_audit_head(struct km_state *state, const Kml__AuditHead *body, str
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "audit head is not newer than the last one");
     if (!km_audit_put(state, body->server, body->sequence, body->hash.data))
         return km_refuse(ret, CKR_DEVICE_MEMORY, "too many servers with audit heads");
+
     return true;
 }
 

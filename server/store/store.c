@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The store's face: the lock between the loop thread, which applies, and everybody else, who reads. A command is
- * decoded before the lock is taken, and what readers get are copies or counted references, so neither side waits long.
+ * The store's face: the lock between the loop thread, which applies, and everybody else, who reads.
+ * A command is decoded before the lock is taken, and what readers get are copies or counted
+ * references, so neither side waits long.
  *
- * Invariant: `index` is published after the change it names, so whoever reads an index and then asks finds at least
- * that much.
+ * Invariant: `index` is published after the change it names, so whoever reads an index and then
+ * asks finds at least that much.
  */
 #include "server/store/store_state.h"
 
@@ -32,8 +33,10 @@ static int lock_init(pthread_rwlock_t *lock)
 {
     pthread_rwlockattr_t attr;
     int rc = pthread_rwlockattr_init(&attr);
+
     if (rc)
         return rc;
+
     rc = pthread_rwlockattr_setkind_np(&attr, PTHREAD_RWLOCK_PREFER_WRITER_NONRECURSIVE_NP);
     if (!rc)
         rc = pthread_rwlock_init(lock, &attr);
@@ -46,12 +49,14 @@ struct km_store *km_store_new(void)
     struct km_store *store = calloc(1, sizeof(*store));
     if (!store)
         return NULL;
+
     store->state = km_state_new();
     if (!store->state || lock_init(&store->lock)) {
         km_state_free(store->state);
         free(store);
         return NULL;
     }
+
     publish(store);
     return store;
 }
@@ -60,16 +65,20 @@ void km_store_free(struct km_store *store)
 {
     if (!store)
         return;
+
     km_state_free(store->state);
     pthread_rwlock_destroy(&store->lock);
     free(store);
 }
 
-enum km_err km_store_check(const struct km_store *store, const uint8_t *data, size_t len, const char **ret_cause)
+enum km_err km_store_check(const struct km_store *store, const uint8_t *data, size_t len,
+                           const char **ret_cause)
 {
     Kml__Command *command = NULL;
 
-    enum km_err err = km_command_decode(data, len, km_store_feature_level(store), &command, ret_cause);
+    enum km_err err =
+        km_command_decode(data, len, km_store_feature_level(store), &command, ret_cause);
+
     if (err)
         return err;
 
@@ -77,13 +86,15 @@ enum km_err km_store_check(const struct km_store *store, const uint8_t *data, si
     return KM_OK;
 }
 
-enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t *data, size_t len, Kml__Result **ret)
+enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t *data, size_t len,
+                           Kml__Result **ret)
 {
     Kml__Command *command = NULL;
     const char *cause = NULL;
 
     if (index <= store->state->index)
         return KM_ERR_CORRUPT;
+
     enum km_err err = km_command_decode(data, len, km_store_feature_level(store), &command, &cause);
     if (err)
         return err;
@@ -116,14 +127,17 @@ uint64_t km_store_bytes(const struct km_store *store)
 static enum km_err join(struct km_part *parts, size_t n, uint8_t **ret, size_t *ret_len)
 {
     size_t len = 0;
+
     for (size_t i = 0; i < n; i++)
         len += parts[i].len;
+
     uint8_t *data = malloc(len);
     for (size_t i = 0, at = 0; data && i < n; at += parts[i++].len)
         memcpy(data + at, parts[i].base, parts[i].len);
     km_store_image_free(parts, n);
     if (!data)
         return KM_ERR_NOMEM;
+
     *ret = data;
     *ret_len = len;
     return KM_OK;
@@ -137,12 +151,15 @@ enum km_err km_store_snapshot(struct km_store *store, uint8_t **ret, size_t *ret
     return err ? err : join(parts, n, ret, ret_len);
 }
 
-enum km_err km_store_copy(struct km_store *store, uint8_t **ret, size_t *ret_len, uint64_t *ret_index)
+enum km_err km_store_copy(struct km_store *store, uint8_t **ret, size_t *ret_len,
+                          uint64_t *ret_index)
 {
     struct km_part *parts;
     size_t n;
+
     pthread_rwlock_rdlock(&store->lock);
     *ret_index = store->state->index;
+
     enum km_err err = km_snapshot_encode(store->state, &parts, &n);
     pthread_rwlock_unlock(&store->lock);
     return err ? err : join(parts, n, ret, ret_len);
@@ -155,6 +172,7 @@ void km_store_begin_anew(struct km_store *store, bool forget_audit)
     store->state->index += KM_INDEX_JUMP;
     if (forget_audit)
         km_audit_forget(store->state);
+
     publish(store);
     pthread_rwlock_unlock(&store->lock);
 }
@@ -168,8 +186,10 @@ enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t
 {
     struct km_state *state;
     enum km_err err = km_snapshot_decode(data, len, &state);
+
     if (err)
         return err;
+
     pthread_rwlock_wrlock(&store->lock);
     struct km_state *old = store->state;
     store->state = state;
@@ -178,6 +198,7 @@ enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t
     state->keeps_gone = old->keeps_gone;
     state->gone = old->gone;
     old->gone = NULL;
+
     /* also those that are in the new state: loaded again at their next use */
     km_tree_drain(&old->objects, leave, state);
     publish(store);
@@ -199,12 +220,14 @@ void km_store_watch_gone(struct km_store *store, void (*cb)(void *arg), void *ar
 size_t km_store_take_gone(struct km_store *store, const struct km_object **ret, size_t max)
 {
     size_t n = 0;
+
     pthread_rwlock_wrlock(&store->lock);
     for (; n < max && store->state->gone; n++) {
         struct km_record *record = KM_TREE_OF(store->state->gone, struct km_record, by_id);
         store->state->gone = record->by_id.left;
         ret[n] = &record->object;
     }
+
     pthread_rwlock_unlock(&store->lock);
     return n;
 }
@@ -259,6 +282,7 @@ bool km_store_token(struct km_store *store, const uint8_t id[KM_ID_LEN], struct 
         if (store->state->cluster->history.len == KM_HISTORY_LEN)
             memcpy(ret->history, store->state->cluster->history.data, KM_HISTORY_LEN);
     }
+
     pthread_rwlock_unlock(&store->lock);
     return token != NULL;
 }
@@ -268,6 +292,7 @@ uint64_t km_store_wait_ms(struct km_store *store, const Kml__Command *command)
     ProtobufCBinaryData id = {0, NULL};
     struct km_token token = {.wait_ms = 0};
     Kml__Metadata *metadata = NULL;
+
     switch (command->body_case) {
     case KML__COMMAND__BODY_TOKEN_INIT:
         id = command->token_init->id;
@@ -278,8 +303,10 @@ uint64_t km_store_wait_ms(struct km_store *store, const Kml__Command *command)
     case KML__COMMAND__BODY_OBJECT_REPLACE:
         if (!command->object_replace->object)
             break;
-        metadata = kml__metadata__unpack(&km_need_allocator, command->object_replace->object->metadata.len,
-                                 command->object_replace->object->metadata.data);
+
+        metadata =
+            kml__metadata__unpack(&km_need_allocator, command->object_replace->object->metadata.len,
+                                  command->object_replace->object->metadata.data);
         if (metadata)
             id = metadata->token;
         break;
@@ -298,6 +325,7 @@ uint64_t km_store_wait_ms(struct km_store *store, const Kml__Command *command)
     default:
         break;
     }
+
     if (id.len == KM_ID_LEN)
         (void)km_store_token(store, id.data, &token);
     if (metadata)
@@ -320,6 +348,7 @@ enum km_err km_store_tokens(struct km_store *store, struct km_token **ret, size_
 {
     struct copies copies = {NULL, 0};
     enum km_err err = KM_OK;
+
     pthread_rwlock_rdlock(&store->lock);
     if (store->state->n_tokens) {
         copies.tokens = calloc(store->state->n_tokens, sizeof(*copies.tokens));
@@ -328,21 +357,25 @@ enum km_err km_store_tokens(struct km_store *store, struct km_token **ret, size_
         else
             err = KM_ERR_NOMEM;
     }
+
     pthread_rwlock_unlock(&store->lock);
     if (err)
         return err;
+
     *ret = copies.tokens;
     *ret_n = copies.n;
     return KM_OK;
 }
 
-uint32_t km_store_pin_failed(struct km_store *store, const uint8_t token_id[KM_ID_LEN], uint64_t user_type,
-                             const char *identity, uint8_t ret_last_attempt[16])
+uint32_t km_store_pin_failed(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
+                             uint64_t user_type, const char *identity, uint8_t ret_last_attempt[16])
 {
     const struct km_attempts *attempts = NULL;
     uint32_t failed = 0;
+
     memset(ret_last_attempt, 0, KM_ATTEMPT_LEN);
     pthread_rwlock_rdlock(&store->lock);
+
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
     if (token)
         attempts = km_attempts_find(token, identity, user_type);
@@ -350,29 +383,33 @@ uint32_t km_store_pin_failed(struct km_store *store, const uint8_t token_id[KM_I
         failed = attempts->failed;
         memcpy(ret_last_attempt, attempts->ids[0], KM_ATTEMPT_LEN);
     }
+
     pthread_rwlock_unlock(&store->lock);
     return failed;
 }
 
-uint32_t km_store_pin_counted(struct km_store *store, const uint8_t token_id[KM_ID_LEN], uint64_t user_type,
-                              const char *identity, const uint8_t attempt[16])
+uint32_t km_store_pin_counted(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
+                              uint64_t user_type, const char *identity, const uint8_t attempt[16])
 {
     pthread_rwlock_rdlock(&store->lock);
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
-    uint32_t counted = token ? km_attempts_counted(km_attempts_find(token, identity, user_type), attempt) : 0;
+    uint32_t counted =
+        token ? km_attempts_counted(km_attempts_find(token, identity, user_type), attempt) : 0;
     pthread_rwlock_unlock(&store->lock);
     return counted;
 }
 
-enum km_err km_store_result(struct km_store *store, uint64_t session, uint64_t number, const char *identity,
-                            const uint8_t hash[32], Kml__Result **ret)
+enum km_err km_store_result(struct km_store *store, uint64_t session, uint64_t number,
+                            const char *identity, const uint8_t hash[32], Kml__Result **ret)
 {
     struct km_client_result *first = NULL;
     const char *reason;
     enum km_err err = KM_ERR_DENIED;
     Kml__Result *result = NULL;
+
     pthread_rwlock_rdlock(&store->lock);
-    switch (km_client_judge(store->state, session, number, identity, hash, KM_DIGEST_LEN, &first, &reason)) {
+    switch (km_client_judge(store->state, session, number, identity, hash, KM_DIGEST_LEN, &first,
+                            &reason)) {
     case KM_CLIENT_NEW:
         err = KM_ERR_NOT_FOUND;
         break;
@@ -383,6 +420,7 @@ enum km_err km_store_result(struct km_store *store, uint64_t session, uint64_t n
     case KM_CLIENT_REFUSED:
         break;
     }
+
     pthread_rwlock_unlock(&store->lock);
     if (!err)
         *ret = result;

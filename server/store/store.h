@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The store: the replicated state. Commands come in by km_store_apply in log order and change it; everything else
- * reads. It is deterministic (design D10): no clock, no randomness, no I/O; the same log gives the same store, byte for
- * byte.
+ * The store: the replicated state. Commands come in by km_store_apply in log order and change it;
+ * everything else reads. It is deterministic (design D10): no clock, no randomness, no I/O; the
+ * same log gives the same store, byte for byte.
  *
- * Threads: apply, snapshot and restore on the loop thread only. Readers on any thread: each reader function takes the
- * read lock itself and returns counted references to immutable records, so nobody holds a lock while doing
- * cryptography.
+ * Threads: apply, snapshot and restore on the loop thread only. Readers on any thread: each reader
+ * function takes the read lock itself and returns counted references to immutable records, so
+ * nobody holds a lock while doing cryptography.
  */
 #ifndef KM_RAFT_STORE_H
 #define KM_RAFT_STORE_H
@@ -26,11 +26,11 @@
 #define KM_LEVEL_QUOTAS 4 /* the level that brings quotas, unique token labels and tombstones */
 #define KM_HISTORY_LEN 16
 #define KM_ID_LEN 16
-#define KM_CLIENT_WINDOW 64                              /* results kept per registered client */
-#define KM_CLIENTS_MAX 65536                             /* registered clients in all */
-#define KM_CLIENTS_PER_IDENTITY 8192                     /* the longest idle one of the identity makes room */
+#define KM_CLIENT_WINDOW 64          /* results kept per registered client */
+#define KM_CLIENTS_MAX 65536         /* registered clients in all */
+#define KM_CLIENTS_PER_IDENTITY 8192 /* the longest idle one of the identity makes room */
 #define KM_RESULT_BYTES_PER_IDENTITY (16u * 1024 * 1024) /* of kept results; likewise */
-#define KM_CLOCK_TOLERANCE_MS 60000                      /* clocks that differ by no more than this agree */
+#define KM_CLOCK_TOLERANCE_MS 60000 /* clocks that differ by no more than this agree */
 #define KM_CLIENT_TTL_MS (60u * 60 * 1000)
 #define KM_PIN_TRIES 10 /* failed attempts of one identity at one PIN before it is locked out */
 #define KM_KEEP_VOTERS_MAX 9
@@ -40,14 +40,15 @@
 
 #define KM_FINGERPRINT_LEN 16
 
-/* The fingerprint that all objects with the same secret or public key share: the truncated SHA-256 of
- * the metadata's `material` or CKA_PUBLIC_KEY_INFO. Length 0: not known, or not a key. */
+/* The fingerprint that all objects with the same secret or public key share: the truncated SHA-256
+ * of the metadata's `material` or CKA_PUBLIC_KEY_INFO. Length 0: not known, or not a key. */
 struct km_material {
     uint8_t data[KM_FINGERPRINT_LEN];
     size_t len;
 };
 struct km_material km_material_of(uint64_t class, const uint8_t *metadata, size_t metadata_len);
-/* Copies a fingerprint from a message. The result has length 0 unless it has KM_FINGERPRINT_LEN bytes. */
+/* Copies a fingerprint from a message. The result has length 0 unless it has KM_FINGERPRINT_LEN
+ * bytes. */
 struct km_material km_material_from(ProtobufCBinaryData fingerprint);
 
 /* One immutable version of an object. */
@@ -78,8 +79,9 @@ struct km_token {
     uint8_t so_verifier[32], user_verifier[32];
     bool has_user_pin;
     uint64_t so_generation, user_generation;
-    bool is_strict;             /* each use is confirmed by a majority */
-    uint64_t grace_ms, wait_ms; /* use goes on for so long without a quorum; revocations wait for so long */
+    bool is_strict; /* each use is confirmed by a majority */
+    uint64_t grace_ms,
+        wait_ms; /* use goes on for so long without a quorum; revocations wait for so long */
 
     uint8_t history[KM_HISTORY_LEN]; /* the cluster's; set by km_store_token */
 };
@@ -101,21 +103,23 @@ void km_store_free(struct km_store *store);
 enum km_err km_store_check(const struct km_store *store, const uint8_t *data, size_t len,
                            const char **ret_cause) KM_CHECKED;
 
-/* Applies the command in `data` (packed kml.Command) as log entry `index` and hands out what it answered
- * (freed by the caller with kml__result__free_unpacked(result, NULL); never NULL on success). A command that is refused
- * (wrong version, PIN locked, unknown client ...) is a success here whose result carries the refusal as CK_RV. What a
- * result's rv says: CKR_OK; CKR_PIN_INCORRECT (a failed PinAttempt that was counted, or had been) or CKR_PIN_LOCKED,
- * with `failed`; CKR_FUNCTION_REJECTED (something was changed meanwhile: instance, generation, version, id);
- * CKR_TOKEN_NOT_PRESENT; CKR_SLOT_ID_INVALID (the free slot was taken meanwhile); CKR_OBJECT_HANDLE_INVALID;
- * CKR_DEVICE_ERROR (the origin: unknown or expired client, number outside the window, another hash; not executed);
- * CKR_ARGUMENTS_BAD and others for malformed bodies (a bug of the proposer). A ClientRegister carries no origin. Errors
- * (the store is unchanged; a server must stop): KM_ERR_VERSION (unknown kind, version above the feature level),
+/* Applies the command in `data` (packed kml.Command) as log entry `index` and hands out what it
+ * answered (freed by the caller with kml__result__free_unpacked(result, NULL); never NULL on
+ * success). A command that is refused (wrong version, PIN locked, unknown client ...) is a success
+ * here whose result carries the refusal as CK_RV. What a result's rv says: CKR_OK;
+ * CKR_PIN_INCORRECT (a failed PinAttempt that was counted, or had been) or CKR_PIN_LOCKED, with
+ * `failed`; CKR_FUNCTION_REJECTED (something was changed meanwhile: instance, generation, version,
+ * id); CKR_TOKEN_NOT_PRESENT; CKR_SLOT_ID_INVALID (the free slot was taken meanwhile);
+ * CKR_OBJECT_HANDLE_INVALID; CKR_DEVICE_ERROR (the origin: unknown or expired client, number
+ * outside the window, another hash; not executed); CKR_ARGUMENTS_BAD and others for malformed
+ * bodies (a bug of the proposer). A ClientRegister carries no origin. Errors (the store is
+ * unchanged; a server must stop): KM_ERR_VERSION (unknown kind, version above the feature level),
  * KM_ERR_CORRUPT (not a command, index not above the last one). */
 enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t *data, size_t len,
                            Kml__Result **ret) KM_CHECKED;
 
-/* Packs everything (malloc'ed, freed by the caller), beginning with the magic "KMSNAP" so that no other reader takes it
- * for compressed data. Errors: KM_ERR_NOMEM. */
+/* Packs everything (malloc'ed, freed by the caller), beginning with the magic "KMSNAP" so that no
+ * other reader takes it for compressed data. Errors: KM_ERR_NOMEM. */
 enum km_err km_store_snapshot(struct km_store *store, uint8_t **ret, size_t *ret_len) KM_CHECKED;
 
 /* A run of bytes, as libraft's raft_buffer. */
@@ -123,14 +127,15 @@ struct km_part {
     void *base;
     size_t len;
 };
-/* The same bytes in parts, malloc'ed: one before the objects, one for each, one after them. Objects are referenced and
- * not copied, so the loop thread is busy for a moment only, however many there are. Errors: KM_ERR_NOMEM. */
+/* The same bytes in parts, malloc'ed: one before the objects, one for each, one after them. Objects
+ * are referenced and not copied, so the loop thread is busy for a moment only, however many there
+ * are. Errors: KM_ERR_NOMEM. */
 enum km_err km_store_image(struct km_store *store, struct km_part **ret, size_t *ret_n) KM_CHECKED;
 /* Any thread. */
 void km_store_image_free(struct km_part *parts, size_t n);
 
-/* Replaces everything by a snapshot, or leaves the store as it was. Errors: KM_ERR_CORRUPT (also when the digest
- * differs), KM_ERR_VERSION, KM_ERR_NOMEM. */
+/* Replaces everything by a snapshot, or leaves the store as it was. Errors: KM_ERR_CORRUPT (also
+ * when the digest differs), KM_ERR_VERSION, KM_ERR_NOMEM. */
 enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t len) KM_CHECKED;
 
 /* How many objects all tokens have together; loop thread. */
@@ -139,10 +144,12 @@ size_t km_store_objects(const struct km_store *store);
 uint64_t km_store_bytes(const struct km_store *store);
 
 /* Any thread: km_store_snapshot's bytes and the index that they are of. Errors: KM_ERR_NOMEM. */
-enum km_err km_store_copy(struct km_store *store, uint8_t **ret, size_t *ret_len, uint64_t *ret_index) KM_CHECKED;
+enum km_err km_store_copy(struct km_store *store, uint8_t **ret, size_t *ret_len,
+                          uint64_t *ret_index) KM_CHECKED;
 
-/* For a state that a new log begins with (server/recovery/): the index jumps so far that none of the lost history comes
- * again, logins from before the first command end, and, if asked, the heads of the servers' audit logs are forgotten.
+/* For a state that a new log begins with (server/recovery/): the index jumps so far that none of
+ * the lost history comes again, logins from before the first command end, and, if asked, the heads
+ * of the servers' audit logs are forgotten.
  */
 #define KM_INDEX_JUMP (UINT64_C(1) << 32)
 void km_store_begin_anew(struct km_store *store, bool forget_audit);
@@ -153,10 +160,11 @@ void km_store_begin_anew(struct km_store *store, bool forget_audit);
 void km_store_set_backup(struct km_store *store, const Kml__BackupRecord *backup);
 /* Returns how many private and secret keys are newer than the last backup, with that backup's index
  * and UTC time; both are 0 if there is none. Any thread. */
-uint64_t km_store_keys_since_backup(struct km_store *store, uint64_t *ret_index, uint64_t *ret_time_ms);
+uint64_t km_store_keys_since_backup(struct km_store *store, uint64_t *ret_index,
+                                    uint64_t *ret_time_ms);
 
-/* SHA-256 over the whole state; equal on all servers at equal index. Kept up incrementally or computed on demand; any
- * thread. */
+/* SHA-256 over the whole state; equal on all servers at equal index. Kept up incrementally or
+ * computed on demand; any thread. */
 void km_store_digest(struct km_store *store, uint8_t ret[32], uint64_t *ret_index);
 
 /* --- readers, any thread --- */
@@ -164,8 +172,8 @@ void km_store_digest(struct km_store *store, uint8_t ret[32], uint64_t *ret_inde
 uint64_t km_store_index(const struct km_store *store);   /* last applied; lock-free */
 uint64_t km_store_time_ms(const struct km_store *store); /* cluster time of the last command */
 
-/* Log entries up to this index, and snapshots before it, may hold sealed keys or PIN verifiers that the
- * state no longer has; 0: none do. Loop thread. */
+/* Log entries up to this index, and snapshots before it, may hold sealed keys or PIN verifiers that
+ * the state no longer has; 0: none do. Loop thread. */
 uint64_t km_store_obsolete_index(const struct km_store *store);
 /* True if a kept result holds the session half of a key pair. Any thread. */
 bool km_store_has_companions(struct km_store *store);
@@ -173,8 +181,8 @@ bool km_store_has_companions(struct km_store *store);
 uint32_t km_store_feature_level(const struct km_store *store);
 /* The level that must be committed before `command` may be proposed. */
 uint32_t km_command_level(const Kml__Command *command);
-/* How many voters the cluster was told to keep (0: not told), and how long one may be gone until a standby takes its
- * place. */
+/* How many voters the cluster was told to keep (0: not told), and how long one may be gone until a
+ * standby takes its place. */
 uint32_t km_store_keep(struct km_store *store, uint32_t *ret_patience_s);
 /* Returns a copy of the cluster-wide record, never NULL. The caller frees it with
  * kml__cluster_state__free_unpacked(cluster, NULL). */
@@ -187,58 +195,68 @@ uint64_t km_store_free_slot(const struct km_store *store);
 /* Returns the master key's part of `cluster` (borrowed), or an empty one; never NULL. */
 const Kml__MasterKeyState *km_cluster_master_key(const Kml__ClusterState *cluster);
 /* True if the latest report of `server` names the key with the 16-byte value `check`. */
-bool km_master_key_is_reported(const Kml__MasterKeyState *keys, uint64_t server, const uint8_t *check);
+bool km_master_key_is_reported(const Kml__MasterKeyState *keys, uint64_t server,
+                               const uint8_t *check);
 /* Returns the former master key with this check value (borrowed), retired or not; or NULL. */
-const Kml__OldMasterKey *km_master_key_find_old(const Kml__MasterKeyState *keys, ProtobufCBinaryData check);
+const Kml__OldMasterKey *km_master_key_find_old(const Kml__MasterKeyState *keys,
+                                                ProtobufCBinaryData check);
 struct km_keyset_list;
 /* Copies the HSM key sets that the log lists, without counting their records. */
 void km_store_keysets(struct km_store *store, struct km_keyset_list *ret);
-/* The same with the counts. Holds the lock while it visits every object, so not for a running server. */
+/* The same with the counts. Holds the lock while it visits every object, so not for a running
+ * server. */
 void km_store_count_keysets(struct km_store *store, struct km_keyset_list *ret);
 
 /* False if `seal` is under an HSM key set that is retired or that the log does not list. */
 bool km_store_has_keyset_of(struct km_store *store, const ProtobufCBinaryData *seal);
-/* True if a KeySetRetire with `current` would succeed now; otherwise writes `ret_reason` (`size` bytes).
- * Visits every object. */
+/* True if a KeySetRetire with `current` would succeed now; otherwise writes `ret_reason` (`size`
+ * bytes). Visits every object. */
 bool km_store_may_retire(struct km_store *store, uint32_t current, char *ret_reason, size_t size);
 
 /* The token; false if there is none. */
 bool km_store_token(struct km_store *store, const uint8_t id[KM_ID_LEN], struct km_token *ret);
 /* How long servers without a quorum may go on with what `command` revokes; 0: not at all. */
 uint64_t km_store_wait_ms(struct km_store *store, const Kml__Command *command);
-/* Copies of all tokens in slot order, malloc'ed, freed by the caller; `*ret` NULL and 0 when there are none. */
-enum km_err km_store_tokens(struct km_store *store, struct km_token **ret, size_t *ret_n) KM_CHECKED;
-/* Failed attempts of `identity` at the PIN of `user_type`, and the id of the last counted one (zeroes if none). */
-uint32_t km_store_pin_failed(struct km_store *store, const uint8_t token[KM_ID_LEN], uint64_t user_type,
-                             const char *identity, uint8_t ret_last_attempt[16]);
+/* Copies of all tokens in slot order, malloc'ed, freed by the caller; `*ret` NULL and 0 when there
+ * are none. */
+enum km_err km_store_tokens(struct km_store *store, struct km_token **ret,
+                            size_t *ret_n) KM_CHECKED;
+/* Failed attempts of `identity` at the PIN of `user_type`, and the id of the last counted one
+ * (zeroes if none). */
+uint32_t km_store_pin_failed(struct km_store *store, const uint8_t token[KM_ID_LEN],
+                             uint64_t user_type, const char *identity,
+                             uint8_t ret_last_attempt[16]);
 /* The how manieth of these the one with the id `attempt` was, or 0: it was not counted. */
-uint32_t km_store_pin_counted(struct km_store *store, const uint8_t token[KM_ID_LEN], uint64_t user_type,
-                              const char *identity, const uint8_t attempt[16]);
+uint32_t km_store_pin_counted(struct km_store *store, const uint8_t token[KM_ID_LEN],
+                              uint64_t user_type, const char *identity, const uint8_t attempt[16]);
 
 /* A reference to the newest version, or NULL. */
 const struct km_object *km_store_object(struct km_store *store, const uint8_t id[KM_ID_LEN]);
 void km_object_unref(const struct km_object *object);
-/* True once this version has left the store: destroyed, replaced, its token initialised, another state restored. */
+/* True once this version has left the store: destroyed, replaced, its token initialised, another
+ * state restored. */
 bool km_object_is_gone(const struct km_object *object);
 
-/* Has sealed objects that leave the store kept until km_store_take_gone takes them, so that whoever has their key in
- * memory can wipe it, and `cb` called when there are new ones: on the loop thread under the store's lock, so it may
- * only wake somebody. NULL ends both. */
+/* Has sealed objects that leave the store kept until km_store_take_gone takes them, so that whoever
+ * has their key in memory can wipe it, and `cb` called when there are new ones: on the loop thread
+ * under the store's lock, so it may only wake somebody. NULL ends both. */
 void km_store_watch_gone(struct km_store *store, void (*cb)(void *arg), void *arg);
 /* References to at most `max` of them, each handed out once. */
 size_t km_store_take_gone(struct km_store *store, const struct km_object **ret, size_t max);
 
-/* Finds objects of a token that carry every attribute of `template` with that very value, in a stable order, using the
- * indexes on id, label and class. `after` (NULL: from the start) is the last id of the page before. At most `max`
- * references go to `ret`; private ones only if `with_private`. Secret attributes match nothing. */
-size_t km_store_find(struct km_store *store, const uint8_t token[KM_ID_LEN], Kml__Attr *const *template, size_t n,
-                     bool with_private, const uint8_t *after, const struct km_object **ret, size_t max, bool *ret_more);
+/* Finds objects of a token that carry every attribute of `template` with that very value, in a
+ * stable order, using the indexes on id, label and class. `after` (NULL: from the start) is the
+ * last id of the page before. At most `max` references go to `ret`; private ones only if
+ * `with_private`. Secret attributes match nothing. */
+size_t km_store_find(struct km_store *store, const uint8_t token[KM_ID_LEN],
+                     Kml__Attr *const *template, size_t n, bool with_private, const uint8_t *after,
+                     const struct km_object **ret, size_t max, bool *ret_more);
 
 /* A stored object as back ends take it; borrows from it. */
 Kml__Object km_object_record(const struct km_object *object);
 
-/* Calls `visit` for every object of every token, without holding a lock, until it returns false. Objects
- * that are created meanwhile may be missed. Errors: KM_ERR_NOMEM. */
+/* Calls `visit` for every object of every token, without holding a lock, until it returns false.
+ * Objects that are created meanwhile may be missed. Errors: KM_ERR_NOMEM. */
 typedef bool km_visit_fn(void *arg, const struct km_object *object);
 enum km_err km_store_walk(struct km_store *store, km_visit_fn *visit, void *arg) KM_CHECKED;
 
@@ -249,11 +267,15 @@ struct km_copy_cursor {
     uint8_t id[KM_ID_LEN];
 };
 /* Returns a reference to the token's next key with this material and advances `cursor`; NULL at the
- * end. The order is by state, active keys last, so a key whose state changes may be seen twice or missed. */
+ * end. The order is by state, active keys last, so a key whose state changes may be seen twice or
+ * missed. */
 const struct km_object *km_store_next_copy(struct km_store *store, const uint8_t token[KM_ID_LEN],
-                                           struct km_material material, struct km_copy_cursor *cursor);
-/* False if a key of this material is suspended or revoked on the token, or was when it was destroyed. */
-bool km_store_is_in_use(struct km_store *store, const uint8_t token[KM_ID_LEN], struct km_material material);
+                                           struct km_material material,
+                                           struct km_copy_cursor *cursor);
+/* False if a key of this material is suspended or revoked on the token, or was when it was
+ * destroyed. */
+bool km_store_is_in_use(struct km_store *store, const uint8_t token[KM_ID_LEN],
+                        struct km_material material);
 
 /* A token that has a key, or has taken it out of use. */
 struct km_key_claim {
@@ -263,12 +285,15 @@ struct km_key_claim {
 };
 /* Searches all tokens for this material, preferring one that has revoked it. Active public keys do
  * not count, since anyone can import them. Returns false if no token has a claim. */
-bool km_store_key_claim(struct km_store *store, struct km_material material, struct km_key_claim *ret);
+bool km_store_key_claim(struct km_store *store, struct km_material material,
+                        struct km_key_claim *ret);
 
-/* The first result of the change `session`/`number` if it was applied: KM_OK and the result (caller frees),
- * KM_ERR_NOT_FOUND if not applied yet (go and propose), KM_ERR_DENIED if the session is unknown, expired or another
- * identity's, or the number is below the window or the hash differs (never execute). */
-enum km_err km_store_result(struct km_store *store, uint64_t session, uint64_t number, const char *identity,
-                            const uint8_t hash[32], Kml__Result **ret) KM_CHECKED;
+/* The first result of the change `session`/`number` if it was applied: KM_OK and the result (caller
+ * frees), KM_ERR_NOT_FOUND if not applied yet (go and propose), KM_ERR_DENIED if the session is
+ * unknown, expired or another identity's, or the number is below the window or the hash differs
+ * (never execute). */
+enum km_err km_store_result(struct km_store *store, uint64_t session, uint64_t number,
+                            const char *identity, const uint8_t hash[32],
+                            Kml__Result **ret) KM_CHECKED;
 
 #endif

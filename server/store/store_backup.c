@@ -18,7 +18,8 @@ static void count_record(void *arg, struct km_tree_node *node)
 {
     struct km_state *state = arg;
 
-    state->keys_since_backup += km_record_needs_backup(state, KM_TREE_OF(node, struct km_record, by_id));
+    state->keys_since_backup +=
+        km_record_needs_backup(state, KM_TREE_OF(node, struct km_record, by_id));
 }
 
 void km_backup_recount(struct km_state *state)
@@ -37,7 +38,8 @@ static void put_backup(struct km_state *state, Kml__BackupRecord backup)
         km_backup_recount(state);
 }
 
-bool km_apply_backup_record(struct km_state *state, const Kml__BackupRecord *body, struct km_outcome *ret)
+bool km_apply_backup_record(struct km_state *state, const Kml__BackupRecord *body,
+                            struct km_outcome *ret)
 {
     const Kml__BackupRecord *last = state->cluster->last_backup;
     Kml__BackupRecord backup = *body;
@@ -63,7 +65,8 @@ void km_store_set_backup(struct km_store *store, const Kml__BackupRecord *backup
     pthread_rwlock_unlock(&store->lock);
 }
 
-uint64_t km_store_keys_since_backup(struct km_store *store, uint64_t *ret_index, uint64_t *ret_time_ms)
+uint64_t km_store_keys_since_backup(struct km_store *store, uint64_t *ret_index,
+                                    uint64_t *ret_time_ms)
 {
     pthread_rwlock_rdlock(&store->lock);
     const Kml__BackupRecord *last = store->state->cluster->last_backup;

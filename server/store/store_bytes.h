@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The grains of protobuf that the store reads and writes itself where a whole message would be too large. Private to
- * the store.
+ * The grains of protobuf that the store reads and writes itself where a whole message would be too
+ * large. Private to the store.
  */
 #ifndef KM_RAFT_STORE_BYTES_H
 #define KM_RAFT_STORE_BYTES_H
@@ -29,7 +29,8 @@ enum km_snapshot_field {
     KM_SNAPSHOT_CLUSTER,
 };
 
-/* Takes a varint from `*at` on. False if it does not end before `end` or is longer than 64 bits take. */
+/* Takes a varint from `*at` on. False if it does not end before `end` or is longer than 64 bits
+ * take. */
 static inline bool km_take_varint(const uint8_t **at, const uint8_t *end, uint64_t *ret)
 {
     uint64_t value = 0;

@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Registered clients and the results of their changes: what makes a change happen exactly once (Raft dissertation 6.3,
- * design D9). Loop thread, under the store's write lock; km_client_judge under the read lock too.
+ * Registered clients and the results of their changes: what makes a change happen exactly once
+ * (Raft dissertation 6.3, design D9). Loop thread, under the store's write lock; km_client_judge
+ * under the read lock too.
  *
- * Invariant: a number at or below `floor` has been acknowledged or fell out of the window and is never executed
- * (again); above it, exactly the numbers in `results` were executed. Order of idleness is (last_ms, session), which
- * follows from the state alone, so that a restored store evicts the same clients.
+ * Invariant: a number at or below `floor` has been acknowledged or fell out of the window and is
+ * never executed (again); above it, exactly the numbers in `results` were executed. Order of
+ * idleness is (last_ms, session), which follows from the state alone, so that a restored store
+ * evicts the same clients.
  */
 #include "server/store/store_state.h"
 
@@ -34,7 +36,8 @@ static int cmp_idleness(const struct km_client *a, const struct km_client *b)
 
 static int cmp_idle(const struct km_tree_node *a, const struct km_tree_node *b)
 {
-    return cmp_idleness(KM_TREE_OF(a, struct km_client, by_idle), KM_TREE_OF(b, struct km_client, by_idle));
+    return cmp_idleness(KM_TREE_OF(a, struct km_client, by_idle),
+                        KM_TREE_OF(b, struct km_client, by_idle));
 }
 
 static int cmp_holder_idle(const struct km_tree_node *a, const struct km_tree_node *b)
@@ -45,7 +48,8 @@ static int cmp_holder_idle(const struct km_tree_node *a, const struct km_tree_no
 
 static int cmp_holder(const struct km_tree_node *a, const struct km_tree_node *b)
 {
-    return strcmp(KM_TREE_OF(a, struct km_holder, node)->identity, KM_TREE_OF(b, struct km_holder, node)->identity);
+    return strcmp(KM_TREE_OF(a, struct km_holder, node)->identity,
+                  KM_TREE_OF(b, struct km_holder, node)->identity);
 }
 
 /* --- digest --- */
@@ -88,13 +92,15 @@ static void digest_sub(struct km_state *state, struct km_client *client, struct 
 struct km_client *km_client_find(const struct km_state *state, uint64_t session)
 {
     const struct km_client probe = {.session = session};
-    return KM_TREE_OF(km_tree_find(state->clients, &probe.by_session, cmp_session), struct km_client, by_session);
+    return KM_TREE_OF(km_tree_find(state->clients, &probe.by_session, cmp_session),
+                      struct km_client, by_session);
 }
 
 static struct km_holder *holder_find(const struct km_state *state, const char *identity)
 {
     const struct km_holder probe = {.identity = (char *)(size_t)identity};
-    return KM_TREE_OF(km_tree_find(state->holders, &probe.node, cmp_holder), struct km_holder, node);
+    return KM_TREE_OF(km_tree_find(state->holders, &probe.node, cmp_holder), struct km_holder,
+                      node);
 }
 
 static struct km_holder *holder_need(struct km_state *state, const char *identity)
@@ -102,6 +108,7 @@ static struct km_holder *holder_need(struct km_state *state, const char *identit
     struct km_holder *holder = holder_find(state, identity);
     if (holder)
         return holder;
+
     holder = km_need(sizeof(*holder));
     holder->identity = km_need_text(identity);
     km_tree_insert(&state->holders, &holder->node, cmp_holder);
@@ -126,10 +133,11 @@ static void idle_remove(struct km_state *state, struct km_client *client)
     km_tree_remove(&client->holder->idle, &client->by_holder_idle, cmp_holder_idle);
 }
 
-static struct km_client *client_insert(struct km_state *state, uint64_t session, const char *identity, uint64_t last_ms,
-                                       uint64_t floor)
+static struct km_client *client_insert(struct km_state *state, uint64_t session,
+                                       const char *identity, uint64_t last_ms, uint64_t floor)
 {
     struct km_client *client = km_need(sizeof(*client));
+
     client->holder = holder_need(state, identity);
     client->holder->n++;
     client->session = session;
@@ -161,9 +169,11 @@ static void find_largest(void *arg, struct km_tree_node *node)
         *largest = holder;
 }
 
-/* The client that makes room in a full table for a new one of `holder` (NULL: its first). The identity
- * with the most clients loses one, so identities with few, such as operators, keep theirs. */
-static struct km_client *choose_eviction(const struct km_state *state, const struct km_holder *holder)
+/* The client that makes room in a full table for a new one of `holder` (NULL: its first). The
+ * identity with the most clients loses one, so identities with few, such as operators, keep theirs.
+ */
+static struct km_client *choose_eviction(const struct km_state *state,
+                                         const struct km_holder *holder)
 {
     if (state->feature_level >= KM_LEVEL_QUOTAS)
         km_tree_each(state->holders, find_largest, &holder);
@@ -180,7 +190,8 @@ struct km_client *km_client_add(struct km_state *state, uint64_t session, const 
     return client_insert(state, session, identity, state->time_ms, 0 /* floor */);
 }
 
-static void result_free(struct km_state *state, struct km_client *client, struct km_client_result *result)
+static void result_free(struct km_state *state, struct km_client *client,
+                        struct km_client_result *result)
 {
     if (result->has_companion) {
         state->n_companions--;
@@ -202,6 +213,7 @@ static void client_free(struct km_state *state, struct km_client *client)
 void km_client_drop(struct km_state *state, struct km_client *client)
 {
     struct km_holder *holder = client->holder;
+
     km_sum_sub(&state->sum, &client->sum);
     km_tree_remove(&state->clients, &client->by_session, cmp_session);
     idle_remove(state, client);
@@ -209,6 +221,7 @@ void km_client_drop(struct km_state *state, struct km_client *client)
     client_free(state, client);
     if (--holder->n > 0)
         return;
+
     km_tree_remove(&state->holders, &holder->node, cmp_holder);
     holder_free(holder);
 }
@@ -217,14 +230,16 @@ void km_client_trim(struct km_state *state, const char *identity)
 {
     const struct km_holder *holder;
 
-    while ((holder = holder_find(state, identity)) && holder->result_bytes > KM_RESULT_BYTES_PER_IDENTITY)
+    while ((holder = holder_find(state, identity)) &&
+           holder->result_bytes > KM_RESULT_BYTES_PER_IDENTITY)
         km_client_drop(state, longest_idle_of(holder));
 }
 
 void km_client_expire(struct km_state *state)
 {
     struct km_client *client;
-    while ((client = longest_idle(state->idle)) && state->time_ms - client->last_ms > KM_CLIENT_TTL_MS)
+    while ((client = longest_idle(state->idle)) &&
+           state->time_ms - client->last_ms > KM_CLIENT_TTL_MS)
         km_client_drop(state, client);
 }
 
@@ -264,6 +279,7 @@ static void drop_results(struct km_state *state, struct km_client *client, size_
         digest_sub(state, client, result_sum(state, client, client->results[i]));
         result_free(state, client, client->results[i]);
     }
+
     client->n -= n;
     memmove(client->results, client->results + n, client->n * sizeof(client->results[0]));
 }
@@ -284,8 +300,10 @@ void km_client_touch(struct km_state *state, struct km_client *client, uint64_t 
         idle_insert(state, client);
         digest_add(state, client, client_sum(state, client));
     }
+
     if (acked <= client->floor)
         return;
+
     size_t n = 0;
     while (n < client->n && client->results[n]->number <= acked)
         n++;
@@ -294,28 +312,34 @@ void km_client_touch(struct km_state *state, struct km_client *client, uint64_t 
     set_floor(state, client, acked);
 }
 
-enum km_verdict km_client_judge(const struct km_state *state, uint64_t session, uint64_t number, const char *identity,
-                                const uint8_t *hash, size_t hash_len, struct km_client_result **ret_result,
-                                const char **ret_reason)
+enum km_verdict km_client_judge(const struct km_state *state, uint64_t session, uint64_t number,
+                                const char *identity, const uint8_t *hash, size_t hash_len,
+                                struct km_client_result **ret_result, const char **ret_reason)
 {
     const struct km_client *client = km_client_find(state, session);
+
     *ret_reason = "client not registered, or registration expired";
     if (!client || strcmp(client->holder->identity, identity) != 0)
         return KM_CLIENT_REFUSED;
+
     *ret_reason = "change without a hash of its request";
     if (hash_len != KM_DIGEST_LEN)
         return KM_CLIENT_REFUSED;
+
     *ret_reason = "change acknowledged already or older than the window of kept results";
     if (number <= client->floor)
         return KM_CLIENT_REFUSED;
+
     size_t i = result_position(client, number);
     if (i < client->n && client->results[i]->number == number) {
         *ret_reason = "number of this change was used for another one";
         if (memcmp(client->results[i]->hash, hash, KM_DIGEST_LEN) != 0)
             return KM_CLIENT_REFUSED;
+
         *ret_result = client->results[i];
         return KM_CLIENT_DONE;
     }
+
     if (client->n >= KM_CLIENT_WINDOW && i == 0) /* its own result would be the one to go */
         return KM_CLIENT_REFUSED;
     return KM_CLIENT_NEW;
@@ -327,15 +351,18 @@ static struct km_client_result **result_room(struct km_client *client, uint64_t 
         client->cap = client->cap ? client->cap * 2 : 1;
         client->results = km_need_more(client->results, client->cap * sizeof(client->results[0]));
     }
+
     size_t i = result_position(client, number);
-    memmove(client->results + i + 1, client->results + i, (client->n - i) * sizeof(client->results[0]));
+    memmove(client->results + i + 1, client->results + i,
+            (client->n - i) * sizeof(client->results[0]));
     client->n++;
     return &client->results[i];
 }
 
 /* Packs a result and accounts for it. The caller puts it into the client's list. */
-static struct km_client_result *result_new(struct km_state *state, struct km_client *client, uint64_t number,
-                                           const uint8_t *hash, const Kml__Result *from)
+static struct km_client_result *result_new(struct km_state *state, struct km_client *client,
+                                           uint64_t number, const uint8_t *hash,
+                                           const Kml__Result *from)
 {
     struct km_client_result *result = km_need(sizeof(*result) + kml__result__get_packed_size(from));
 
@@ -351,8 +378,8 @@ static struct km_client_result *result_new(struct km_state *state, struct km_cli
     return result;
 }
 
-void km_client_keep(struct km_state *state, struct km_client *client, uint64_t number, const uint8_t *hash,
-                    const Kml__Result *from)
+void km_client_keep(struct km_state *state, struct km_client *client, uint64_t number,
+                    const uint8_t *hash, const Kml__Result *from)
 {
     struct km_client_result *result = result_new(state, client, number, hash, from);
 
@@ -362,6 +389,7 @@ void km_client_keep(struct km_state *state, struct km_client *client, uint64_t n
         drop_results(state, client, 1);
         set_floor(state, client, oldest);
     }
+
     *result_room(client, number) = result;
 }
 
@@ -372,7 +400,8 @@ struct companion_expiry {
 
 static void expire_companions(void *arg, struct km_tree_node *node)
 {
-    static char reason[] = "the retry came too late: the session half of the key pair has been erased";
+    static char reason[] =
+        "the retry came too late: the session half of the key pair has been erased";
     const struct companion_expiry *expiry = arg;
     struct km_state *state = expiry->state;
     struct km_client *client = KM_TREE_OF(node, struct km_client, by_session);
@@ -383,7 +412,8 @@ static void expire_companions(void *arg, struct km_tree_node *node)
 
     for (size_t i = 0; i < client->n; i++) {
         struct km_client_result *old = client->results[i];
-        bool is_recent = old->companion_ms <= state->time_ms && state->time_ms - old->companion_ms < expiry->age_ms;
+        bool is_recent = old->companion_ms <= state->time_ms &&
+                         state->time_ms - old->companion_ms < expiry->age_ms;
 
         if (!old->has_companion || is_recent)
             continue;
@@ -413,8 +443,8 @@ void km_client_rewind(struct km_state *state)
     km_tree_each(state->clients, rewind_client, state);
 }
 
-static bool restore_result(struct km_state *state, struct km_client *client, const Kml__ClientResult *from,
-                           uint64_t above)
+static bool restore_result(struct km_state *state, struct km_client *client,
+                           const Kml__ClientResult *from, uint64_t above)
 {
     if (from->number <= above || from->hash.len != KM_DIGEST_LEN || !from->result)
         return false;
@@ -433,12 +463,15 @@ bool km_client_restore(struct km_state *state, const Kml__Client *from)
         return false;
     if (km_client_find(state, from->session))
         return false;
-    struct km_client *client = client_insert(state, from->session, from->identity, from->last_ms, from->acked);
+
+    struct km_client *client =
+        client_insert(state, from->session, from->identity, from->last_ms, from->acked);
     uint64_t above = from->acked;
     for (size_t i = 0; i < from->n_results; i++) {
         if (!restore_result(state, client, from->results[i], above))
             return false;
         above = from->results[i]->number;
     }
+
     return true;
 }

@@ -24,7 +24,9 @@ static Kml__ClusterState *unpack(ProtobufCBinaryData packed)
 
 void km_cluster_put(struct km_state *state, const Kml__ClusterState *cluster)
 {
-    ProtobufCBinaryData packed = {.data = km_need(kml__cluster_state__get_packed_size(cluster) + 1)};
+    ProtobufCBinaryData packed = {.data =
+                                      km_need(kml__cluster_state__get_packed_size(cluster) + 1)};
+
     packed.len = kml__cluster_state__pack(cluster, packed.data);
 
     struct km_sum sum = cluster_sum(state);
@@ -58,7 +60,8 @@ bool km_apply_keep(struct km_state *state, const Kml__Keep *body, struct km_outc
     Kml__Keep keep = *body;
 
     if (body->voters > KM_KEEP_VOTERS_MAX || (body->voters == 0) != (body->patience_s == 0))
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "voters to keep: 1 to 9 and how long to wait, or 0 and 0");
+        return km_refuse(ret, CKR_ARGUMENTS_BAD,
+                         "voters to keep: 1 to 9 and how long to wait, or 0 and 0");
 
     cluster.keep = body->voters > 0 ? &keep : NULL;
     km_cluster_put(state, &cluster);

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Kin: the keys of one token that have the same secret or the same public key, whichever way each of them came in. A
- * key that is compromised is so in all of them, so they go out of use together.
+ * Kin: the keys of one token that have the same secret or the same public key, whichever way each
+ * of them came in. A key that is compromised is so in all of them, so they go out of use together.
  *
- * Invariant: a key whose material is known is in its token's by_kin, in the order (material, state from worst to best,
- * id). The first of its kin says whether any is out of use.
+ * Invariant: a key whose material is known is in its token's by_kin, in the order (material, state
+ * from worst to best, id). The first of its kin says whether any is out of use.
  */
 #include "server/store/store_state.h"
 
@@ -22,10 +22,12 @@ static int cmp_kin(const struct km_tree_node *a, const struct km_tree_node *b)
     const struct km_object *left = &KM_TREE_OF(a, struct km_record, by_kin)->object;
     const struct km_object *right = &KM_TREE_OF(b, struct km_record, by_kin)->object;
     int order = cmp_material(left->material, right->material);
+
     if (order)
         return order;
     if (left->state != right->state)
         return left->state > right->state ? -1 : 1;
+
     return memcmp(left->id, right->id, KM_ID_LEN);
 }
 
@@ -42,15 +44,18 @@ void km_kin_drop(struct km_token_state *token, struct km_record *record)
 }
 
 /* The next of the kin in the order above; `last` NULL: the first. */
-static const struct km_record *next_kin(const struct km_token_state *token, struct km_material material,
-                                        const struct km_record *last)
+static const struct km_record *next_kin(const struct km_token_state *token,
+                                        struct km_material material, const struct km_record *last)
 {
-    struct km_record first = {.object = {.state = KML__KEY_STATUS__STATE__COMPROMISED, .material = material}};
-    struct km_tree_node *node = material.len ? km_tree_above(token->by_kin, last ? &last->by_kin : &first.by_kin,
-                                                             !last /* inclusive */, cmp_kin)
-                                             : NULL;
+    struct km_record first = {
+        .object = {.state = KML__KEY_STATUS__STATE__COMPROMISED, .material = material}};
+    struct km_tree_node *node =
+        material.len ? km_tree_above(token->by_kin, last ? &last->by_kin : &first.by_kin,
+                                     !last /* inclusive */, cmp_kin)
+                     : NULL;
     const struct km_record *record = KM_TREE_OF(node, struct km_record, by_kin);
     bool is_kin = record && !cmp_material(record->object.material, material);
+
     return is_kin ? record : NULL;
 }
 
@@ -74,17 +79,21 @@ Kml__KeyStatus km_material_status(const struct km_token_state *token, struct km_
     return status;
 }
 
-bool km_store_is_in_use(struct km_store *store, const uint8_t token_id[KM_ID_LEN], struct km_material material)
+bool km_store_is_in_use(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
+                        struct km_material material)
 {
     pthread_rwlock_rdlock(&store->lock);
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
-    bool is_in_use = !token || km_material_status(token, material).state == KML__KEY_STATUS__STATE__ACTIVE;
+    bool is_in_use =
+        !token || km_material_status(token, material).state == KML__KEY_STATUS__STATE__ACTIVE;
     pthread_rwlock_unlock(&store->lock);
     return is_in_use;
 }
 
-const struct km_object *km_store_next_copy(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
-                                           struct km_material material, struct km_copy_cursor *cursor)
+const struct km_object *km_store_next_copy(struct km_store *store,
+                                           const uint8_t token_id[KM_ID_LEN],
+                                           struct km_material material,
+                                           struct km_copy_cursor *cursor)
 {
     struct km_record last = {.object = {.state = cursor->state, .material = material}};
 
@@ -96,7 +105,9 @@ const struct km_object *km_store_next_copy(struct km_store *store, const uint8_t
     if (token)
         record = next_kin(token, material, cursor->is_started ? &last : NULL);
     if (record)
-        atomic_fetch_add_explicit(&((struct km_record *)(size_t)record)->refs, 1, memory_order_relaxed);
+        atomic_fetch_add_explicit(&((struct km_record *)(size_t)record)->refs, 1,
+                                  memory_order_relaxed);
+
     pthread_rwlock_unlock(&store->lock);
 
     if (!record)
@@ -108,11 +119,13 @@ const struct km_object *km_store_next_copy(struct km_store *store, const uint8_t
     return &record->object;
 }
 
-bool km_key_claim_find(const struct km_state *state, struct km_material material, struct km_key_claim *ret)
+bool km_key_claim_find(const struct km_state *state, struct km_material material,
+                       struct km_key_claim *ret)
 {
     bool is_found = false;
 
-    for (const struct km_token_state *token = km_token_next(state, NULL); token; token = km_token_next(state, token)) {
+    for (const struct km_token_state *token = km_token_next(state, NULL); token;
+         token = km_token_next(state, token)) {
         if (km_material_status(token, material).state != KML__KEY_STATUS__STATE__ACTIVE) {
             *ret = (struct km_key_claim){.token = token->token, .is_revoked = true};
             return true;
@@ -128,10 +141,12 @@ bool km_key_claim_find(const struct km_state *state, struct km_material material
             is_found = true;
         }
     }
+
     return is_found;
 }
 
-bool km_store_key_claim(struct km_store *store, struct km_material material, struct km_key_claim *ret)
+bool km_store_key_claim(struct km_store *store, struct km_material material,
+                        struct km_key_claim *ret)
 {
     pthread_rwlock_rdlock(&store->lock);
     bool is_found = km_key_claim_find(store->state, material, ret);

@@ -5,8 +5,8 @@
  */
 #include "server/store/store_state.h"
 
-#include "server/object/keyset_list.h"
 #include "server/object/hsm_seal_format.h"
+#include "server/object/keyset_list.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -28,6 +28,7 @@ static void list_sets(const struct km_state *state, struct km_keyset_list *ret)
 
     ret->mode = (int)cluster->hsm_mode;
     ret->n = 0;
+
     for (size_t i = 0; i < cluster->n_key_sets && ret->n < KM_KEYSETS_MAX; i++)
         if (decode_set(cluster->key_sets[i], &ret->sets[ret->n]))
             ret->n++;
@@ -39,6 +40,7 @@ static void count_record(void *arg, struct km_tree_node *node)
     const struct km_object *object = &KM_TREE_OF(node, struct km_record, by_id)->object;
 
     Kmh__Seal *seal = km_hsm_seal_decode(object->seal, object->seal_len, &km_need_allocator);
+
     if (!seal)
         return;
 
@@ -55,6 +57,7 @@ static uint64_t count_records_below(const struct km_state *state, uint64_t numbe
 
     list_sets(state, &list);
     km_tree_each(state->objects, count_record, &list);
+
     for (size_t i = 0; i < list.n && list.sets[i].number < number; i++)
         count += list.sets[i].records;
     return count;
@@ -70,6 +73,7 @@ bool km_state_has_keyset_of(const struct km_state *state, const ProtobufCBinaryD
     struct km_keyset_list list;
 
     Kmh__Seal *seal = km_hsm_seal_decode(data->data, data->len, &km_need_allocator);
+
     if (!seal)
         return true;
 
@@ -84,7 +88,8 @@ bool km_state_has_keyset_of(const struct km_state *state, const ProtobufCBinaryD
 
 /* --- commands --- */
 
-bool km_apply_key_set_add(struct km_state *state, const Kml__KeySetAdd *body, struct km_outcome *ret)
+bool km_apply_key_set_add(struct km_state *state, const Kml__KeySetAdd *body,
+                          struct km_outcome *ret)
 {
     Kml__ClusterState cluster = *state->cluster;
     Kml__KeySet *sets[KM_KEYSETS_MAX];
@@ -102,11 +107,13 @@ bool km_apply_key_set_add(struct km_state *state, const Kml__KeySetAdd *body, st
         cluster.key_sets++;
         cluster.n_key_sets--;
     }
+
     if (cluster.n_key_sets >= KM_KEYSETS_MAX)
         return km_refuse(ret, CKR_ACTION_PROHIBITED, "too many key sets; run keymoot hsm retire");
 
     Kml__KeySet added = *body->set;
     added.index = state->index;
+
     for (size_t i = 0; i < cluster.n_key_sets; i++)
         sets[i] = cluster.key_sets[i];
     sets[cluster.n_key_sets++] = &added;
@@ -125,34 +132,41 @@ static bool backup_needs_only(const Kml__BackupRecord *backup, const Kml__KeySet
     for (size_t i = 0; i < backup->n_key_sets; i++)
         if (backup->key_sets[i] != set->number)
             return false;
+
     return true;
 }
 
-static bool may_retire(const struct km_state *state, uint32_t current, char *ret_reason, size_t size)
+static bool may_retire(const struct km_state *state, uint32_t current, char *ret_reason,
+                       size_t size)
 {
     const Kml__ClusterState *cluster = state->cluster;
 
     if (current == 0 || current != current_number(cluster)) {
-        snprintf(ret_reason, size, "key set %u is not the current one; see keymoot hsm status", current);
+        snprintf(ret_reason, size, "key set %u is not the current one; see keymoot hsm status",
+                 current);
         return false;
     }
 
     uint64_t left = count_records_below(state, current);
     if (left > 0) {
-        snprintf(ret_reason, size, "%" PRIu64 " keys still need an older key set than %u; see keymoot hsm status", left,
-                 current);
+        snprintf(ret_reason, size,
+                 "%" PRIu64 " keys still need an older key set than %u; see keymoot hsm status",
+                 left, current);
         return false;
     }
 
     if (!backup_needs_only(cluster->last_backup, cluster->key_sets[cluster->n_key_sets - 1])) {
-        snprintf(ret_reason, size, "there is no backup since all keys moved to key set %u; run keymoot backup first",
+        snprintf(ret_reason, size,
+                 "there is no backup since all keys moved to key set %u; run keymoot backup first",
                  current);
         return false;
     }
+
     return true;
 }
 
-bool km_apply_key_set_retire(struct km_state *state, const Kml__KeySetRetire *body, struct km_outcome *ret)
+bool km_apply_key_set_retire(struct km_state *state, const Kml__KeySetRetire *body,
+                             struct km_outcome *ret)
 {
     if (!may_retire(state, body->current, ret->reason_buffer, sizeof(ret->reason_buffer)))
         return km_refuse(ret, CKR_ACTION_PROHIBITED, ret->reason_buffer);
@@ -163,13 +177,15 @@ bool km_apply_key_set_retire(struct km_state *state, const Kml__KeySetRetire *bo
     return true;
 }
 
-bool km_apply_key_set_reset(struct km_state *state, const Kml__KeySetReset *body, struct km_outcome *ret)
+bool km_apply_key_set_reset(struct km_state *state, const Kml__KeySetReset *body,
+                            struct km_outcome *ret)
 {
     Kml__ClusterState cluster = *state->cluster;
 
     (void)body;
     if (count_records_below(state, UINT64_MAX) > 0)
-        return km_refuse(ret, CKR_ACTION_PROHIBITED, "stored keys need the key sets; see keymoot key list");
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "stored keys need the key sets; see keymoot key list");
 
     cluster.n_key_sets = 0;
     cluster.hsm_mode = 0;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The history id and the servers' public keys. Within a history, no command changes the id or a member
- * key once it is set. Nothing undoes a removal, not even a restore.
+ * The history id and the servers' public keys. Within a history, no command changes the id or a
+ * member key once it is set. Nothing undoes a removal, not even a restore.
  */
 #include "server/store/store_members.h"
 
@@ -13,7 +13,8 @@
 
 /* --- the history --- */
 
-bool km_apply_history_begin(struct km_state *state, const Kml__HistoryBegin *body, struct km_outcome *ret)
+bool km_apply_history_begin(struct km_state *state, const Kml__HistoryBegin *body,
+                            struct km_outcome *ret)
 {
     Kml__ClusterState cluster = *state->cluster;
 
@@ -58,6 +59,7 @@ bool km_store_history(struct km_store *store, uint8_t ret[KM_HISTORY_LEN])
     ProtobufCBinaryData history = store->state->cluster->history;
     if (history.len == KM_HISTORY_LEN)
         memcpy(ret, history.data, KM_HISTORY_LEN);
+
     pthread_rwlock_unlock(&store->lock);
 
     return history.len == KM_HISTORY_LEN;
@@ -73,7 +75,8 @@ const Kml__ServerRecord *km_server_record(const Kml__ClusterState *cluster, uint
     return NULL;
 }
 
-/* A member inherits the keys that its name had before a restore, so that its removal revokes them too. */
+/* A member inherits the keys that its name had before a restore, so that its removal revokes them
+ * too. */
 static const Kml__ServerRecord *find_inherited(const Kml__ClusterState *cluster, const char *name)
 {
     for (size_t i = 0; i < cluster->n_servers; i++) {
@@ -82,11 +85,13 @@ static const Kml__ServerRecord *find_inherited(const Kml__ClusterState *cluster,
         if (record->id == 0 && !record->is_removed && strcmp(record->name, name) == 0)
             return record;
     }
+
     return NULL;
 }
 
 /* Replaces `old` with `record`, or appends `record` if `old` is NULL. */
-static void put_record(struct km_state *state, const Kml__ServerRecord *old, Kml__ServerRecord *record)
+static void put_record(struct km_state *state, const Kml__ServerRecord *old,
+                       Kml__ServerRecord *record)
 {
     Kml__ClusterState cluster = *state->cluster;
     Kml__ServerRecord **list = km_need((cluster.n_servers + 1) * sizeof(*list));
@@ -102,7 +107,8 @@ static void put_record(struct km_state *state, const Kml__ServerRecord *old, Kml
 }
 
 /* Writes `key`, then the other keys of `old`, to `ret`. Returns the length in bytes. */
-static size_t move_to_front(ProtobufCBinaryData old, const uint8_t *key, uint8_t ret[KM_TLS_KEYS_MAX][KM_TLS_KEY_LEN])
+static size_t move_to_front(ProtobufCBinaryData old, const uint8_t *key,
+                            uint8_t ret[KM_TLS_KEYS_MAX][KM_TLS_KEY_LEN])
 {
     size_t n = 0;
 
@@ -114,7 +120,8 @@ static size_t move_to_front(ProtobufCBinaryData old, const uint8_t *key, uint8_t
     return n * KM_TLS_KEY_LEN;
 }
 
-bool km_apply_server_bind(struct km_state *state, const Kml__ServerBind *body, struct km_outcome *ret)
+bool km_apply_server_bind(struct km_state *state, const Kml__ServerBind *body,
+                          struct km_outcome *ret)
 {
     const Kml__ServerRecord *old = km_server_record(state->cluster, body->id);
     Kml__ServerRecord record = KML__SERVER_RECORD__INIT;
@@ -128,7 +135,8 @@ bool km_apply_server_bind(struct km_state *state, const Kml__ServerBind *body, s
 
     if (body->id == 0 || body->name[0] == '\0' || strlen(body->name) > KM_NAME_MAX)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "a server needs an id and a name");
-    if (has_keys && (body->member_key.len != KM_MEMBER_KEY_LEN || body->tls_key.len != KM_TLS_KEY_LEN))
+    if (has_keys &&
+        (body->member_key.len != KM_MEMBER_KEY_LEN || body->tls_key.len != KM_TLS_KEY_LEN))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "a server's keys have 32 bytes each");
     if (old && (old->is_removed || strcmp(old->name, body->name) != 0))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the id belonged to another server");
@@ -150,7 +158,8 @@ bool km_apply_server_bind(struct km_state *state, const Kml__ServerBind *body, s
     return true;
 }
 
-bool km_apply_server_revoke(struct km_state *state, const Kml__ServerRevoke *body, struct km_outcome *ret)
+bool km_apply_server_revoke(struct km_state *state, const Kml__ServerRevoke *body,
+                            struct km_outcome *ret)
 {
     const Kml__ServerRecord *old = km_server_record(state->cluster, body->id);
     if (!old)
@@ -162,7 +171,8 @@ bool km_apply_server_revoke(struct km_state *state, const Kml__ServerRevoke *bod
     return true;
 }
 
-bool km_apply_server_notice(struct km_state *state, const Kml__ServerNotice *body, struct km_outcome *ret)
+bool km_apply_server_notice(struct km_state *state, const Kml__ServerNotice *body,
+                            struct km_outcome *ret)
 {
     const Kml__ServerRecord *old = km_server_record(state->cluster, body->id);
 
@@ -204,11 +214,13 @@ static void preview_snapshot(struct km_state *state, ProtobufCBinaryData snapsho
                 km_cluster_put(state, cluster);
             kml__cluster_state__free_unpacked(cluster, &km_need_allocator);
         }
+
         at += value;
     }
 }
 
-Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot, const ProtobufCBinaryData *commands, size_t n)
+Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot,
+                                      const ProtobufCBinaryData *commands, size_t n)
 {
     struct km_store *store = km_store_new();
     if (!store)
@@ -216,17 +228,20 @@ Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot, const Protob
 
     struct km_state *state = store->state;
     preview_snapshot(state, snapshot);
+
     bool is_committed = state->cluster->history.len > 0;
 
     for (size_t i = 0; i < n; i++) {
-        Kml__Command *command = kml__command__unpack(&km_need_allocator, commands[i].len, commands[i].data);
+        Kml__Command *command =
+            kml__command__unpack(&km_need_allocator, commands[i].len, commands[i].data);
         struct km_outcome outcome = {0};
 
         if (!command)
             continue;
 
-        /* A leader binds servers only after it has applied the history id, and revokes a server only
-         * after its removal is committed. So these entries are true even if they never commit. */
+        /* A leader binds servers only after it has applied the history id, and revokes a server
+         * only after its removal is committed. So these entries are true even if they never commit.
+         */
         if (command->body_case == KML__COMMAND__BODY_HISTORY_BEGIN)
             km_apply_history_begin(state, command->history_begin, &outcome);
         else if (command->body_case == KML__COMMAND__BODY_SERVER_BIND)

@@ -12,17 +12,18 @@
 #define KM_TLS_KEYS_MAX 64  /* remembered per server; the least recently used one is forgotten */
 #define KM_NOTICE_MAX 16384 /* bytes */
 
-/* Copies the history id to `ret`. Returns false, with `ret` zeroed, if no leader has committed one since
- * the cluster was founded, restored or recovered. */
+/* Copies the history id to `ret`. Returns false, with `ret` zeroed, if no leader has committed one
+ * since the cluster was founded, restored or recovered. */
 bool km_store_history(struct km_store *store, uint8_t ret[KM_HISTORY_LEN]);
 
 /* Returns the record of the present or removed member `id`, borrowed from `cluster`, or NULL. */
 const Kml__ServerRecord *km_server_record(const Kml__ClusterState *cluster, uint64_t id);
 
 /* Returns what a packed snapshot (`len` 0: none) and the `n` packed commands after it say about the
- * history and the servers, for a server that cannot apply its log yet. The history id is left out unless
- * the log proves that it was committed. The other fields are meaningless. Returns NULL if out of
- * memory; otherwise the caller frees the result like that of km_store_cluster. */
-Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot, const ProtobufCBinaryData *commands, size_t n);
+ * history and the servers, for a server that cannot apply its log yet. The history id is left out
+ * unless the log proves that it was committed. The other fields are meaningless. Returns NULL if
+ * out of memory; otherwise the caller frees the result like that of km_store_cluster. */
+Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot,
+                                      const ProtobufCBinaryData *commands, size_t n);
 
 #endif

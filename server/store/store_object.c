@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Objects: immutable counted records, their indexes, and the search by template. A metadata is kept packed; it was checked
- * to be canonical (what protobuf-c packs from what it unpacked) when it came in, so that a search can walk its bytes
- * without decoding them.
+ * Objects: immutable counted records, their indexes, and the search by template. A metadata is kept
+ * packed; it was checked to be canonical (what protobuf-c packs from what it unpacked) when it came
+ * in, so that a search can walk its bytes without decoding them.
  *
- * Invariant: a record is in km_state.objects, in its class's tree of its token, and in the trees by CKA_ID and
- * CKA_LABEL if it has these attributes. Links change under the write lock; the rest of a record never changes.
+ * Invariant: a record is in km_state.objects, in its class's tree of its token, and in the trees by
+ * CKA_ID and CKA_LABEL if it has these attributes. Links change under the write lock; the rest of a
+ * record never changes.
  */
 #include "server/store/store_bytes.h"
 #include "server/store/store_state.h"
@@ -17,8 +18,9 @@
 #include <string.h>
 
 #define MATERIAL_LEN 16
-#define NUMBERS_CHARGE 64 /* bytes charged for the numeric fields, key state and framing of an object */
-#define FIND_BATCH 64     /* candidates fetched under one hold of the lock */
+#define NUMBERS_CHARGE \
+    64                /* bytes charged for the numeric fields, key state and framing of an object */
+#define FIND_BATCH 64 /* candidates fetched under one hold of the lock */
 
 /* --- bytes of a packed metadata --- */
 
@@ -42,17 +44,21 @@ struct cursor {
 };
 
 /* One field: its number and, if it is a byte string, its bytes, or its value. */
-static bool take_field(struct cursor *c, uint64_t *ret_number, struct cursor *ret_bytes, uint64_t *ret_value)
+static bool take_field(struct cursor *c, uint64_t *ret_number, struct cursor *ret_bytes,
+                       uint64_t *ret_value)
 {
     uint64_t tag;
+
     if (!km_take_varint(&c->at, c->end, &tag) || !km_take_varint(&c->at, c->end, ret_value))
         return false;
+
     *ret_number = tag >> 3;
     *ret_bytes = (struct cursor){NULL, NULL};
     if ((tag & 7) == KM_WIRE_VARINT)
         return true;
     if ((tag & 7) != KM_WIRE_BYTES || *ret_value > (uint64_t)(c->end - c->at))
         return false;
+
     *ret_bytes = (struct cursor){c->at, c->at + *ret_value};
     c->at += *ret_value;
     return true;
@@ -61,14 +67,19 @@ static bool take_field(struct cursor *c, uint64_t *ret_number, struct cursor *re
 /* The next attribute of a packed metadata. */
 static bool take_attr(struct cursor *metadata, uint64_t *ret_type, struct cursor *ret_value)
 {
-    uint64_t number, value;
-    struct cursor attr, bytes;
+    uint64_t number;
+    uint64_t value;
+    struct cursor attr;
+    struct cursor bytes;
+
     do {
         if (!take_field(metadata, &number, &attr, &value))
             return false;
     } while (number != METADATA_ATTRS);
+
     *ret_type = 0; /* proto3 leaves out zeroes: CKA_CLASS */
     *ret_value = (struct cursor){NULL, NULL};
+
     while (attr.at < attr.end) {
         if (!take_field(&attr, &number, &bytes, &value))
             return false;
@@ -77,6 +88,7 @@ static bool take_attr(struct cursor *metadata, uint64_t *ret_type, struct cursor
         else if (number == ATTR_VALUE)
             *ret_value = bytes;
     }
+
     return true;
 }
 
@@ -99,19 +111,25 @@ struct km_material km_material_from(ProtobufCBinaryData fingerprint)
         memcpy(material.data, fingerprint.data, KM_FINGERPRINT_LEN);
         material.len = KM_FINGERPRINT_LEN;
     }
+
     return material;
 }
 
 struct km_material km_material_of(uint64_t class, const uint8_t *metadata, size_t metadata_len)
 {
-    struct cursor c = {metadata, metadata + metadata_len}, bytes;
-    uint64_t number, value;
+    struct cursor c = {metadata, metadata + metadata_len};
+    struct cursor bytes;
+    uint64_t number;
+    uint64_t value;
+
     while (class == CKO_SECRET_KEY && take_field(&c, &number, &bytes, &value))
         if (number == METADATA_MATERIAL)
             return material_of(&bytes);
+
     while ((class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY) && take_attr(&c, &value, &bytes))
         if (value == CKA_PUBLIC_KEY_INFO)
             return material_of(&bytes);
+
     return (struct km_material){.len = 0};
 }
 
@@ -124,18 +142,22 @@ struct km_charge km_record_charge(const struct km_record *record)
     uint64_t number;
     uint64_t len;
 
-    for (const uint8_t *start = metadata.at; take_field(&metadata, &number, &bytes, &len); start = metadata.at) {
+    for (const uint8_t *start = metadata.at; take_field(&metadata, &number, &bytes, &len);
+         start = metadata.at) {
         if (bytes.at)
             charge.bytes += (uint64_t)(metadata.at - start);
         if (number == METADATA_OWNER && charge.identity.len == 0)
             charge.identity = (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)bytes.at};
     }
+
     return charge;
 }
 
 static uint64_t hash_value(const uint8_t *data, size_t len)
 {
-    uint64_t hash = 0xcbf29ce484222325u; /* FNV-1a; equal hashes are told apart by comparing values */
+    uint64_t hash =
+        0xcbf29ce484222325u; /* FNV-1a; equal hashes are told apart by comparing values */
+
     for (size_t i = 0; i < len; i++)
         hash = (hash ^ data[i]) * 0x100000001b3u;
     return hash;
@@ -146,8 +168,10 @@ static uint64_t hash_value(const uint8_t *data, size_t len)
 static bool attr_is_ulong(const Kml__Attr *attr, uint64_t value)
 {
     uint64_t found = 0;
+
     if (attr->value.len != 8)
         return false;
+
     for (int i = 0; i < 8; i++)
         found |= (uint64_t)attr->value.data[i] << (8 * i);
     return found == value;
@@ -158,6 +182,7 @@ static const char *attrs_fault(const Kml__Metadata *metadata)
 {
     if (metadata->n_attrs > KM_ATTRS_MAX)
         return "object metadata with too many attributes";
+
     for (size_t i = 0; i < metadata->n_attrs; i++) {
         const Kml__Attr *attr = metadata->attrs[i];
         if (i && metadata->attrs[i - 1]->type >= attr->type)
@@ -168,9 +193,12 @@ static const char *attrs_fault(const Kml__Metadata *metadata)
             return "object metadata whose class is not its CKA_CLASS";
         if (attr->type == CKA_KEY_TYPE && !attr_is_ulong(attr, metadata->key_type))
             return "object metadata whose key type is not its CKA_KEY_TYPE";
-        if (attr->type == CKA_PRIVATE && (attr->value.len != 1 || attr->value.data[0] != (metadata->is_private ? 1 : 0)))
+
+        if (attr->type == CKA_PRIVATE &&
+            (attr->value.len != 1 || attr->value.data[0] != (metadata->is_private ? 1 : 0)))
             return "object metadata whose CKA_PRIVATE differs";
     }
+
     return NULL;
 }
 
@@ -184,13 +212,16 @@ static const char *metadata_fault(const Kml__Metadata *metadata, const ProtobufC
         return "session objects are not stored";
     if (metadata->material.len != 0 && metadata->material.len != MATERIAL_LEN)
         return "object metadata with half a material";
+
     const char *fault = attrs_fault(metadata);
     if (fault)
         return fault;
     if (kml__metadata__get_packed_size(metadata) != packed->len)
         return "object metadata not in canonical form";
+
     uint8_t *again = km_need(packed->len);
     kml__metadata__pack(metadata, again);
+
     bool is_equal = memcmp(again, packed->data, packed->len) == 0;
     free(again);
     return is_equal ? NULL : "object metadata not in canonical form";
@@ -215,20 +246,26 @@ static size_t put_field(uint8_t out[TAG_MAX], unsigned field, size_t len)
 }
 
 /* A record with metadata, seal and status (NULL: active) in the form that a snapshot has. */
-static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len, const uint8_t *seal, size_t seal_len,
+static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len,
+                                    const uint8_t *seal, size_t seal_len,
                                     const Kml__KeyStatus *status, ProtobufCBinaryData charged_to)
 {
     uint8_t charged_tag[TAG_MAX];
-    uint8_t before[TAG_MAX], inner[TAG_MAX], between[TAG_MAX], last[TAG_MAX];
+    uint8_t before[TAG_MAX];
+    uint8_t inner[TAG_MAX];
+    uint8_t between[TAG_MAX];
+    uint8_t last[TAG_MAX];
     size_t status_len = status ? kml__key_status__get_packed_size(status) : 0;
     size_t metadata_at = put_field(inner, OBJECT_METADATA, metadata_len);
     size_t seal_at = seal_len ? put_field(between, OBJECT_SEAL, seal_len) : 0;
     size_t status_at = status ? put_field(last, OBJECT_STATUS, status_len) : 0;
-    size_t charged_at = charged_to.len ? put_field(charged_tag, OBJECT_CHARGED_TO, charged_to.len) : 0;
-    size_t len = metadata_at + metadata_len + seal_at + seal_len + status_at + status_len + charged_at + charged_to.len +
-                 CREATED_INDEX_LEN;
+    size_t charged_at =
+        charged_to.len ? put_field(charged_tag, OBJECT_CHARGED_TO, charged_to.len) : 0;
+    size_t len = metadata_at + metadata_len + seal_at + seal_len + status_at + status_len +
+                 charged_at + charged_to.len + CREATED_INDEX_LEN;
     size_t at = put_field(before, KM_SNAPSHOT_OBJECTS, len);
     struct km_record *record = km_need(sizeof(*record) + at + len);
+
     record->len = at + len;
     memcpy(record->bytes, before, at);
     memcpy(record->bytes + at, inner, metadata_at);
@@ -241,6 +278,7 @@ static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len
         memcpy(record->bytes + at, between, seal_at);
         memcpy(record->bytes + at + seal_at, seal, seal_len);
     }
+
     at += seal_at + seal_len;
     if (status) {
         memcpy(record->bytes + at, last, status_at);
@@ -249,12 +287,15 @@ static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len
         record->object.may_process = status->may_process;
         record->object.state_ms = status->since_ms;
     }
+
     at += status_at + status_len;
     if (charged_to.len) {
         memcpy(record->bytes + at, charged_tag, charged_at);
-        record->charged_to.data = memcpy(record->bytes + at + charged_at, charged_to.data, charged_to.len);
+        record->charged_to.data =
+            memcpy(record->bytes + at + charged_at, charged_to.data, charged_to.len);
         record->charged_to.len = charged_to.len;
     }
+
     atomic_init(&record->refs, 1);
     atomic_init(&record->is_gone, false);
     return record;
@@ -275,9 +316,10 @@ static struct km_record *copy_record(const struct km_record *old, const Kml__Key
 {
     const struct km_object *from = &old->object;
     bool is_active = status->state == KML__KEY_STATUS__STATE__ACTIVE;
-    struct km_record *record =
-        new_record(from->metadata, from->metadata_len, from->seal, from->seal_len, is_active ? NULL : status, charged_to);
+    struct km_record *record = new_record(from->metadata, from->metadata_len, from->seal,
+                                          from->seal_len, is_active ? NULL : status, charged_to);
     struct km_object *object = &record->object;
+
     memcpy(object->id, from->id, KM_ID_LEN);
     memcpy(object->token, from->token, KM_ID_LEN);
     object->version = from->version;
@@ -317,17 +359,19 @@ struct km_record *km_record_charged_to(const struct km_record *record, ProtobufC
 
 bool km_status_is_valid(const Kml__KeyStatus *status)
 {
-    return !status ||
-           (status->state > KML__KEY_STATUS__STATE__ACTIVE && status->state <= KML__KEY_STATUS__STATE__COMPROMISED);
+    return !status || (status->state > KML__KEY_STATUS__STATE__ACTIVE &&
+                       status->state <= KML__KEY_STATUS__STATE__COMPROMISED);
 }
 
 enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint64_t *ret_instance,
                           const char **ret_reason)
 {
-    const ProtobufCBinaryData *packed = &from->metadata, *seal = &from->seal;
+    const ProtobufCBinaryData *packed = &from->metadata;
+    const ProtobufCBinaryData *seal = &from->seal;
     enum km_err err = KM_OK;
     struct km_record *record;
     Kml__Metadata *metadata = kml__metadata__unpack(&km_need_allocator, packed->len, packed->data);
+
     *ret = NULL;
     *ret_reason = "object metadata that cannot be read";
     if (!metadata)
@@ -336,10 +380,14 @@ enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint6
         err = KM_ERR_VERSION;
         goto out;
     }
-    *ret_reason = km_status_is_valid(from->status) ? metadata_fault(metadata, packed) : "object in a state that there is not";
+
+    *ret_reason = km_status_is_valid(from->status) ? metadata_fault(metadata, packed)
+                                                   : "object in a state that there is not";
     if (*ret_reason)
         goto out;
-    record = new_record(packed->data, packed->len, seal->data, seal->len, from->status, from->charged_to);
+
+    record = new_record(packed->data, packed->len, seal->data, seal->len, from->status,
+                        from->charged_to);
     km_record_set_created(record, from->created_index);
     memcpy(record->object.id, metadata->id.data, KM_ID_LEN);
     memcpy(record->object.token, metadata->token.data, KM_ID_LEN);
@@ -347,11 +395,14 @@ enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint6
     record->object.class = metadata->class_;
     record->object.key_type = metadata->key_type;
     record->object.is_private = metadata->is_private;
-    record->object.material = km_material_of(metadata->class_, record->object.metadata, record->object.metadata_len);
+    record->object.material =
+        km_material_of(metadata->class_, record->object.metadata, record->object.metadata_len);
+
     for (size_t i = 0; i < metadata->n_attrs; i++)
         note_attr(record, metadata->attrs[i]);
     *ret_instance = metadata->token_instance;
     *ret = record;
+
 out:
     kml__metadata__free_unpacked(metadata, &km_need_allocator);
     return err;
@@ -366,6 +417,7 @@ void km_object_unref(const struct km_object *object)
 {
     if (!object)
         return;
+
     struct km_record *record = record_of(object);
     if (atomic_fetch_sub_explicit(&record->refs, 1, memory_order_acq_rel) == 1)
         free(record);
@@ -383,6 +435,7 @@ void km_record_leave(struct km_state *state, struct km_record *record)
         km_object_unref(&record->object);
         return;
     }
+
     record->by_id.left = state->gone;
     state->gone = &record->by_id;
 }
@@ -417,13 +470,15 @@ int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b)
 
 static int cmp_class(const struct km_tree_node *a, const struct km_tree_node *b)
 {
-    return cmp_ids(KM_TREE_OF(a, struct km_record, by_class), KM_TREE_OF(b, struct km_record, by_class));
+    return cmp_ids(KM_TREE_OF(a, struct km_record, by_class),
+                   KM_TREE_OF(b, struct km_record, by_class));
 }
 
 static int cmp_cka_id(const struct km_tree_node *a, const struct km_tree_node *b)
 {
     const struct km_record *left = KM_TREE_OF(a, struct km_record, by_cka_id);
     const struct km_record *right = KM_TREE_OF(b, struct km_record, by_cka_id);
+
     if (left->cka_id_hash != right->cka_id_hash)
         return left->cka_id_hash < right->cka_id_hash ? -1 : 1;
     return cmp_ids(left, right);
@@ -433,6 +488,7 @@ static int cmp_label(const struct km_tree_node *a, const struct km_tree_node *b)
 {
     const struct km_record *left = KM_TREE_OF(a, struct km_record, by_label);
     const struct km_record *right = KM_TREE_OF(b, struct km_record, by_label);
+
     if (left->label_hash != right->label_hash)
         return left->label_hash < right->label_hash ? -1 : 1;
     return cmp_ids(left, right);
@@ -441,10 +497,13 @@ static int cmp_label(const struct km_tree_node *a, const struct km_tree_node *b)
 struct km_record *km_record_find(const struct km_state *state, const uint8_t *id, size_t id_len)
 {
     struct km_record probe = {.object = {.version = 0}};
+
     if (id_len != KM_ID_LEN)
         return NULL;
+
     memcpy(probe.object.id, id, KM_ID_LEN);
-    return KM_TREE_OF(km_tree_find(state->objects, &probe.by_id, km_record_cmp_id), struct km_record, by_id);
+    return KM_TREE_OF(km_tree_find(state->objects, &probe.by_id, km_record_cmp_id),
+                      struct km_record, by_id);
 }
 
 static struct km_class *class_find(const struct km_token_state *token, uint64_t class)
@@ -460,6 +519,7 @@ static struct km_class *class_need(struct km_token_state *token, uint64_t class)
     struct km_class *found = class_find(token, class);
     if (found)
         return found;
+
     token->classes = km_need_more(token->classes, (token->n_classes + 1) * sizeof(*token->classes));
     token->classes[token->n_classes] = (struct km_class){.class = class};
     return &token->classes[token->n_classes++];
@@ -476,11 +536,13 @@ static struct km_sum record_sum(struct km_state *state, const struct km_record *
     km_hash_bytes(state, record->object.metadata, record->object.metadata_len);
     km_hash_bytes(state, record->object.seal, record->object.seal_len);
     km_hash_u64(state, record->created_index);
-    if (record->object.state != KML__KEY_STATUS__STATE__ACTIVE) { /* else as before feature level 2 */
+    if (record->object.state !=
+        KML__KEY_STATUS__STATE__ACTIVE) { /* else as before feature level 2 */
         km_hash_u64(state, record->object.state);
         km_hash_u64(state, record->object.may_process);
         km_hash_u64(state, record->object.state_ms);
     }
+
     if (record->charged_to.len > 0)
         km_hash_bytes(state, record->charged_to.data, record->charged_to.len);
     return km_hash_end(state);
@@ -490,6 +552,7 @@ void km_record_add(struct km_state *state, struct km_token_state *token, struct 
 {
     struct km_class *class = class_need(token, record->object.class);
     struct km_sum sum = record_sum(state, record);
+
     km_sum_add(&state->sum, &sum);
     km_sum_add(&token->sum, &sum);
     km_tree_insert(&state->objects, &record->by_id, km_record_cmp_id);
@@ -499,6 +562,7 @@ void km_record_add(struct km_state *state, struct km_token_state *token, struct 
         km_tree_insert(&token->by_cka_id, &record->by_cka_id, cmp_cka_id);
     if (record->has_label)
         km_tree_insert(&token->by_label, &record->by_label, cmp_label);
+
     km_kin_add(token, record);
     km_usage_add(state, record);
     state->n_objects++;
@@ -509,6 +573,7 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
 {
     struct km_class *class = class_find(token, record->object.class);
     struct km_sum sum = record_sum(state, record);
+
     assert(class);
     km_sum_sub(&state->sum, &sum);
     km_sum_sub(&token->sum, &sum);
@@ -520,6 +585,7 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
         km_tree_remove(&token->by_cka_id, &record->by_cka_id, cmp_cka_id);
     if (record->has_label)
         km_tree_remove(&token->by_label, &record->by_label, cmp_label);
+
     km_kin_drop(token, record);
     km_usage_remove(state, record);
     state->n_objects--;
@@ -533,13 +599,15 @@ const struct km_object *km_store_object(struct km_store *store, const uint8_t id
     struct km_record *record = km_record_find(store->state, id, KM_ID_LEN);
     if (record)
         atomic_fetch_add_explicit(&record->refs, 1, memory_order_relaxed);
+
     pthread_rwlock_unlock(&store->lock);
     return record ? &record->object : NULL;
 }
 
 /* --- search --- */
 
-/* A search: the index that it walks (the most selective that the template names) and how far it has come. */
+/* A search: the index that it walks (the most selective that the template names) and how far it has
+ * come. */
 struct search {
     const Kml__Attr *wanted[KM_ATTRS_MAX]; /* sorted by type, each type once */
     size_t n_wanted;
@@ -561,11 +629,12 @@ static bool take_unique_id(const ProtobufCBinaryData *value, uint8_t ret[KM_ID_L
             return false;
         ret[i / 2] = (uint8_t)(ret[i / 2] << 4 | (is_digit ? c - '0' : c - 'a' + 10));
     }
+
     return value->len == 2 * KM_ID_LEN;
 }
 
-static void search_init(struct search *search, Kml__Attr *const *template, size_t n, bool with_private,
-                        const uint8_t *after)
+static void search_init(struct search *search, Kml__Attr *const *template, size_t n,
+                        bool with_private, const uint8_t *after)
 {
     memset(search, 0, sizeof(*search));
     search->with_private = with_private;
@@ -573,17 +642,18 @@ static void search_init(struct search *search, Kml__Attr *const *template, size_
         memcpy(search->at.object.id, after, KM_ID_LEN);
         search->is_started = true;
     }
+
     for (size_t i = 0; i < n; i++) {
-        const ProtobufCBinaryData *value = &template[i] -> value;
-        if (template[i] -> type == CKA_UNIQUE_ID && take_unique_id(value, search->unique)) {
+        const ProtobufCBinaryData *value = &template[i]->value;
+        if (template[i]->type == CKA_UNIQUE_ID && take_unique_id(value, search->unique)) {
             search->index = BY_ID;
-        } else if (template[i] -> type == CKA_ID && search -> index < BY_CKA_ID) {
+        } else if (template[i]->type == CKA_ID && search->index < BY_CKA_ID) {
             search->index = BY_CKA_ID;
             search->at.cka_id_hash = hash_value(value->data, value->len);
-        } else if (template[i] -> type == CKA_LABEL && search -> index < BY_LABEL) {
+        } else if (template[i]->type == CKA_LABEL && search->index < BY_LABEL) {
             search->index = BY_LABEL;
             search->at.label_hash = hash_value(value->data, value->len);
-        } else if (template[i] -> type == CKA_CLASS && search -> index < BY_CLASS && value -> len == 8) {
+        } else if (template[i]->type == CKA_CLASS && search->index < BY_CLASS && value->len == 8) {
             search->index = BY_CLASS;
             for (int byte = 0; byte < 8; byte++)
                 search->class |= (uint64_t)value->data[byte] << (8 * byte);
@@ -594,19 +664,23 @@ static void search_init(struct search *search, Kml__Attr *const *template, size_
 static struct km_record *next_of_class(const struct search *search, const struct km_class *class)
 {
     struct km_tree_node *node =
-        class ? km_tree_above(class->objects, &search->at.by_class, !search->is_started, cmp_class) : NULL;
+        class ? km_tree_above(class->objects, &search->at.by_class, !search->is_started, cmp_class)
+              : NULL;
     return KM_TREE_OF(node, struct km_record, by_class);
 }
 
 /* Every object of the token has a class, and each class is in order: the lowest metadata of all. */
-static struct km_record *next_of_all(const struct search *search, const struct km_token_state *token)
+static struct km_record *next_of_all(const struct search *search,
+                                     const struct km_token_state *token)
 {
     struct km_record *best = NULL;
+
     for (size_t i = 0; i < token->n_classes; i++) {
         struct km_record *record = next_of_class(search, &token->classes[i]);
         if (record && (!best || cmp_ids(record, best) < 0))
             best = record;
     }
+
     return best;
 }
 
@@ -614,7 +688,8 @@ static struct km_record *next_of_all(const struct search *search, const struct k
 static struct km_record *next_by_id(const struct search *search, const struct km_state *state,
                                     const struct km_token_state *token)
 {
-    struct km_record *record = search->is_started ? NULL : km_record_find(state, search->unique, KM_ID_LEN);
+    struct km_record *record =
+        search->is_started ? NULL : km_record_find(state, search->unique, KM_ID_LEN);
     return record && !memcmp(record->object.token, token->token.id, KM_ID_LEN) ? record : NULL;
 }
 
@@ -623,6 +698,7 @@ static struct km_record *next_candidate(struct search *search, const struct km_s
 {
     struct km_record *record = NULL;
     struct km_tree_node *node;
+
     switch (search->index) {
     case ALL:
         record = next_of_all(search, token);
@@ -634,7 +710,8 @@ static struct km_record *next_candidate(struct search *search, const struct km_s
         record = next_of_class(search, class_find(token, search->class));
         break;
     case BY_CKA_ID:
-        node = km_tree_above(token->by_cka_id, &search->at.by_cka_id, !search->is_started, cmp_cka_id);
+        node =
+            km_tree_above(token->by_cka_id, &search->at.by_cka_id, !search->is_started, cmp_cka_id);
         record = KM_TREE_OF(node, struct km_record, by_cka_id);
         if (record && record->cka_id_hash != search->at.cka_id_hash)
             record = NULL;
@@ -646,10 +723,12 @@ static struct km_record *next_candidate(struct search *search, const struct km_s
             record = NULL;
         break;
     }
+
     if (record) {
         memcpy(search->at.object.id, record->object.id, KM_ID_LEN);
         search->is_started = true;
     }
+
     return record;
 }
 
@@ -671,7 +750,8 @@ static bool add_wanted(struct search *search, const Kml__Attr *attr)
     return true;
 }
 
-/* Advances `metadata`, whose attributes are sorted, past the wanted type. True if the value is equal. */
+/* Advances `metadata`, whose attributes are sorted, past the wanted type. True if the value is
+ * equal. */
 static bool take_wanted(struct cursor *metadata, const Kml__Attr *wanted)
 {
     struct cursor value;
@@ -680,8 +760,10 @@ static bool take_wanted(struct cursor *metadata, const Kml__Attr *wanted)
     while (take_attr(metadata, &type, &value) && type <= wanted->type) {
         if (type == wanted->type)
             return (size_t)(value.end - value.at) == wanted->value.len &&
-                   (wanted->value.len == 0 || memcmp(value.at, wanted->value.data, wanted->value.len) == 0);
+                   (wanted->value.len == 0 ||
+                    memcmp(value.at, wanted->value.data, wanted->value.len) == 0);
     }
+
     return false;
 }
 
@@ -692,15 +774,18 @@ static bool matches(const struct search *search, const struct km_object *object)
 
     if (object->is_private && !search->with_private)
         return false;
+
     for (size_t i = 0; i < search->n_wanted; i++)
         if (!take_wanted(&metadata, search->wanted[i]))
             return false;
+
     return true;
 }
 
-/* Takes references to the next candidates. Raft waits for the lock, so no attribute is read here. */
-static size_t fetch_candidates(struct km_store *store, const uint8_t token_id[KM_ID_LEN], struct search *search,
-                               const struct km_object *ret[FIND_BATCH])
+/* Takes references to the next candidates. Raft waits for the lock, so no attribute is read here.
+ */
+static size_t fetch_candidates(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
+                               struct search *search, const struct km_object *ret[FIND_BATCH])
 {
     struct km_record *record;
     size_t n = 0;
@@ -711,12 +796,14 @@ static size_t fetch_candidates(struct km_store *store, const uint8_t token_id[KM
         atomic_fetch_add_explicit(&record->refs, 1, memory_order_relaxed);
         ret[n++] = &record->object;
     }
+
     pthread_rwlock_unlock(&store->lock);
     return n;
 }
 
-size_t km_store_find(struct km_store *store, const uint8_t token_id[KM_ID_LEN], Kml__Attr *const *template, size_t n,
-                     bool with_private, const uint8_t *after, const struct km_object **ret, size_t max, bool *ret_more)
+size_t km_store_find(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
+                     Kml__Attr *const *template, size_t n, bool with_private, const uint8_t *after,
+                     const struct km_object **ret, size_t max, bool *ret_more)
 {
     const struct km_object *candidates[FIND_BATCH];
     struct search search;
@@ -725,6 +812,7 @@ size_t km_store_find(struct km_store *store, const uint8_t token_id[KM_ID_LEN], 
 
     *ret_more = false;
     search_init(&search, template, n, with_private, after);
+
     for (size_t i = 0; i < n; i++)
         if (!add_wanted(&search, template[i]))
             return 0;
@@ -742,5 +830,6 @@ size_t km_store_find(struct km_store *store, const uint8_t token_id[KM_ID_LEN], 
             }
         }
     } while (n_candidates == FIND_BATCH && !*ret_more);
+
     return found;
 }

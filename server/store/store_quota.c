@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Quotas on tokens, objects and bytes. The limits come with each command (kml.Quota) and are checked
- * when it is applied, so they are exact however many requests and servers are involved. Usage is
- * derived from the objects and is therefore in neither snapshot nor digest.
+ * Quotas on tokens, objects and bytes. The limits come with each command (kml.Quota) and are
+ * checked when it is applied, so they are exact however many requests and servers are involved.
+ * Usage is derived from the objects and is therefore in neither snapshot nor digest.
  *
  * Loop thread, under the store's write lock.
  */
@@ -27,7 +27,8 @@ struct usage {
 
 static int cmp_usage(const struct km_tree_node *a, const struct km_tree_node *b)
 {
-    return km_bytes_cmp(KM_TREE_OF(a, struct usage, node)->identity, KM_TREE_OF(b, struct usage, node)->identity);
+    return km_bytes_cmp(KM_TREE_OF(a, struct usage, node)->identity,
+                        KM_TREE_OF(b, struct usage, node)->identity);
 }
 
 static struct usage *usage_find(const struct km_state *state, ProtobufCBinaryData identity)
@@ -90,7 +91,8 @@ static bool is_within(uint64_t used, uint32_t limit, const char *name, struct km
         return true;
 
     snprintf(ret->reason_buffer, sizeof(ret->reason_buffer),
-             "quota exceeded: %s = %" PRIu32 "; raise it under [limits] in server.conf", name, limit);
+             "quota exceeded: %s = %" PRIu32 "; raise it under [limits] in server.conf", name,
+             limit);
     return km_refuse(ret, CKR_DEVICE_MEMORY, ret->reason_buffer);
 }
 
@@ -114,14 +116,16 @@ static uint64_t round_up_to_mib(uint64_t bytes)
     return (bytes + MIB - 1) / MIB;
 }
 
-static bool is_usage_within(const struct km_state *state, ProtobufCBinaryData identity, struct km_outcome *ret)
+static bool is_usage_within(const struct km_state *state, ProtobufCBinaryData identity,
+                            struct km_outcome *ret)
 {
     const Kml__Quota *quota = state->command->quota;
     const struct usage *usage = usage_find(state, identity);
 
     assert(usage);
     return is_within(usage->objects, quota->objects_per_identity, "objects_per_identity", ret) &&
-           is_within(round_up_to_mib(usage->bytes), quota->mib_per_identity, "mib_per_identity", ret) &&
+           is_within(round_up_to_mib(usage->bytes), quota->mib_per_identity, "mib_per_identity",
+                     ret) &&
            is_within(round_up_to_mib(state->object_bytes), quota->mib_total, "mib_total", ret);
 }
 
@@ -144,6 +148,7 @@ bool km_quota_allows_objects(struct km_state *state, struct km_record *const *re
 
     if (old)
         km_usage_add(state, old);
+
     for (size_t i = 0; i < n; i++)
         km_usage_remove(state, records[i]);
     return is_allowed;

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A snapshot back into a state. Every record is checked as if it came in a command, in the order of its key, into a
- * state of its own, whose digest must be the one in the snapshot; only then does it take the old one's place. Fields
- * that this program does not know make it stop rather than forget them (design D10). Loop thread.
+ * A snapshot back into a state. Every record is checked as if it came in a command, in the order of
+ * its key, into a state of its own, whose digest must be the one in the snapshot; only then does it
+ * take the old one's place. Fields that this program does not know make it stop rather than forget
+ * them (design D10). Loop thread.
  */
 #include "server/store/store_bytes.h"
 #include "server/store/store_state.h"
@@ -19,17 +20,21 @@ struct reader {
     bool has_digest;
 };
 
-/* Unpacks one record with the function of its type; KM_ERR_VERSION if it has fields that this program does not know. */
-static enum km_err unpack(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data, size_t len,
-                          ProtobufCMessage **ret)
+/* Unpacks one record with the function of its type; KM_ERR_VERSION if it has fields that this
+ * program does not know. */
+static enum km_err unpack(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data,
+                          size_t len, ProtobufCMessage **ret)
 {
-    ProtobufCMessage *message = protobuf_c_message_unpack(descriptor, &km_need_allocator, len, data);
+    ProtobufCMessage *message =
+        protobuf_c_message_unpack(descriptor, &km_need_allocator, len, data);
+
     if (!message)
         return KM_ERR_CORRUPT;
     if (km_has_unknown(message)) {
         protobuf_c_message_free_unpacked(message, &km_need_allocator);
         return KM_ERR_VERSION;
     }
+
     *ret = message;
     return KM_OK;
 }
@@ -39,13 +44,16 @@ static bool take_text(char *to, size_t size, const char *from)
     size_t len = strlen(from);
     if (len >= size)
         return false;
+
     memcpy(to, from, len);
     return true;
 }
 
-static bool take_attempts(struct km_state *state, struct km_token_state *token, const Kml__Attempts *from)
+static bool take_attempts(struct km_state *state, struct km_token_state *token,
+                          const Kml__Attempts *from)
 {
     size_t n_ids = from->attempts.len / KM_ATTEMPT_LEN;
+
     if (!km_text_fits(from->identity, KM_STORE_IDENTITY_MAX) || from->attempts.len % KM_ATTEMPT_LEN)
         return false;
     if (n_ids == 0 || n_ids > from->failed || from->failed > KM_PIN_TRIES ||
@@ -53,6 +61,7 @@ static bool take_attempts(struct km_state *state, struct km_token_state *token, 
         return false;
     if (from->user_type != CKU_SO && from->user_type != CKU_USER)
         return false;
+
     struct km_attempts *attempts = km_need(sizeof(*attempts));
     attempts->identity = km_need_text(from->identity);
     attempts->user_type = from->user_type;
@@ -63,7 +72,8 @@ static bool take_attempts(struct km_state *state, struct km_token_state *token, 
     return true;
 }
 
-static bool take_tombstone(struct km_state *state, struct km_token_state *token, const Kml__Tombstone *from)
+static bool take_tombstone(struct km_state *state, struct km_token_state *token,
+                           const Kml__Tombstone *from)
 {
     const struct km_material material = km_material_from(from->material);
 
@@ -78,7 +88,8 @@ static bool take_tombstone(struct km_state *state, struct km_token_state *token,
 
 static bool fill_token(struct km_token *token, const Kml__Token *from)
 {
-    if (from->id.len != KM_ID_LEN || !from->so || from->so->verifier.len != KM_VERIFIER_LEN || !from->user)
+    if (from->id.len != KM_ID_LEN || !from->so || from->so->verifier.len != KM_VERIFIER_LEN ||
+        !from->user)
         return false;
     if (from->user->verifier.len != 0 && from->user->verifier.len != KM_VERIFIER_LEN)
         return false;
@@ -86,6 +97,7 @@ static bool fill_token(struct km_token *token, const Kml__Token *from)
         !take_text(token->serial, sizeof(token->serial), from->serial) ||
         !take_text(token->owner, sizeof(token->owner), from->owner))
         return false;
+
     memcpy(token->id, from->id.data, KM_ID_LEN);
     token->slot = from->slot;
     token->instance = from->instance;
@@ -93,8 +105,10 @@ static bool fill_token(struct km_token *token, const Kml__Token *from)
     token->is_strict = from->is_strict;
     token->grace_ms = from->grace_ms;
     token->wait_ms = from->wait_ms;
-    if (from->wait_ms > KM_GRACE_MAX_MS || from->grace_ms > from->wait_ms || (from->is_strict && from->grace_ms != 0))
+    if (from->wait_ms > KM_GRACE_MAX_MS || from->grace_ms > from->wait_ms ||
+        (from->is_strict && from->grace_ms != 0))
         return false;
+
     memcpy(token->so_verifier, from->so->verifier.data, KM_VERIFIER_LEN);
     token->so_generation = from->so->generation;
     token->user_generation = from->user->generation;
@@ -108,25 +122,33 @@ static enum km_err take_token(struct reader *r, const uint8_t *data, size_t len)
 {
     ProtobufCMessage *message;
     enum km_err err = unpack(&kml__token__descriptor, data, len, &message);
+
     if (err)
         return err;
+
     const Kml__Token *from = (const Kml__Token *)message;
     struct km_token_state *token = km_need(sizeof(*token));
     err = KM_ERR_CORRUPT;
-    if (!fill_token(&token->token, from) || from->slot <= r->slot || from->slot >= r->state->next_slot ||
-        r->state->n_tokens >= KM_TOKENS_MAX || km_token_find(r->state, from->id.data, from->id.len)) {
+    if (!fill_token(&token->token, from) || from->slot <= r->slot ||
+        from->slot >= r->state->next_slot || r->state->n_tokens >= KM_TOKENS_MAX ||
+        km_token_find(r->state, from->id.data, from->id.len)) {
         km_token_free(token);
         goto out;
     }
+
     r->slot = from->slot;
     km_token_add(r->state, token);
+
     for (size_t i = 0; i < from->n_attempts; i++)
         if (!take_attempts(r->state, token, from->attempts[i]))
             goto out;
+
     for (size_t i = 0; i < from->n_tombstones; i++)
         if (!take_tombstone(r->state, token, from->tombstones[i]))
             goto out;
+
     err = KM_OK;
+
 out:
     protobuf_c_message_free_unpacked(message, &km_need_allocator);
     return err;
@@ -139,8 +161,10 @@ static enum km_err take_object(struct reader *r, const uint8_t *data, size_t len
     uint64_t instance = 0;
     const char *reason;
     enum km_err err = unpack(&kml__object__descriptor, data, len, &message);
+
     if (err)
         return err;
+
     const Kml__Object *from = (const Kml__Object *)message;
     err = km_record_new(from, &record, &instance, &reason);
     protobuf_c_message_free_unpacked(message, &km_need_allocator);
@@ -148,12 +172,15 @@ static enum km_err take_object(struct reader *r, const uint8_t *data, size_t len
         return err;
     if (!record)
         return KM_ERR_CORRUPT;
+
     struct km_token_state *token = km_token_find(r->state, record->object.token, KM_ID_LEN);
-    bool is_next = r->state->n_objects == 0 || memcmp(record->object.id, r->object_id, KM_ID_LEN) > 0;
+    bool is_next =
+        r->state->n_objects == 0 || memcmp(record->object.id, r->object_id, KM_ID_LEN) > 0;
     if (!token || token->token.instance != instance || !is_next) {
         km_object_unref(&record->object);
         return KM_ERR_CORRUPT;
     }
+
     memcpy(r->object_id, record->object.id, KM_ID_LEN);
     km_record_add(r->state, token, record);
     return KM_OK;
@@ -163,14 +190,17 @@ static enum km_err take_client(struct reader *r, const uint8_t *data, size_t len
 {
     ProtobufCMessage *message;
     enum km_err err = unpack(&kml__client__descriptor, data, len, &message);
+
     if (err)
         return err;
+
     const Kml__Client *from = (const Kml__Client *)message;
     err = KM_ERR_CORRUPT;
     if (from->session > r->session && km_client_restore(r->state, from)) {
         r->session = from->session;
         err = KM_OK;
     }
+
     protobuf_c_message_free_unpacked(message, &km_need_allocator);
     return err;
 }
@@ -179,15 +209,19 @@ static enum km_err take_audit_head(struct reader *r, const uint8_t *data, size_t
 {
     ProtobufCMessage *message;
     enum km_err err = unpack(&kml__audit_head__descriptor, data, len, &message);
+
     if (err)
         return err;
+
     const Kml__AuditHead *from = (const Kml__AuditHead *)message;
     err = KM_ERR_CORRUPT;
-    if ((r->state->n_audit_heads == 0 || from->server > r->server) && from->hash.len == KM_DIGEST_LEN &&
+    if ((r->state->n_audit_heads == 0 || from->server > r->server) &&
+        from->hash.len == KM_DIGEST_LEN &&
         km_audit_put(r->state, from->server, from->sequence, from->hash.data)) {
         r->server = from->server;
         err = KM_OK;
     }
+
     protobuf_c_message_free_unpacked(message, &km_need_allocator);
     return err;
 }
@@ -197,6 +231,7 @@ static enum km_err take_cluster(struct reader *r, const uint8_t *data, size_t le
     ProtobufCMessage *message;
 
     enum km_err err = unpack(&kml__cluster_state__descriptor, data, len, &message);
+
     if (err)
         return err;
 
@@ -209,6 +244,7 @@ static enum km_err take_digest(struct reader *r, const uint8_t *data, size_t len
 {
     if (len != KM_DIGEST_LEN)
         return KM_ERR_CORRUPT;
+
     memcpy(r->digest, data, len);
     r->has_digest = true;
     return KM_OK;
@@ -256,33 +292,43 @@ static enum km_err take_record(struct reader *r, uint64_t field, const uint8_t *
     }
 }
 
-/* The fields in order, those that are no lists at most once, the version first and the digest last. */
+/* The fields in order, those that are no lists at most once, the version first and the digest last.
+ */
 static enum km_err take_fields(struct reader *r, const uint8_t *at, const uint8_t *end)
 {
     uint64_t last = 0;
+
     while (at < end) {
-        uint64_t tag, value;
+        uint64_t tag;
+        uint64_t value;
         enum km_err err;
         if (!km_take_varint(&at, end, &tag) || !km_take_varint(&at, end, &value))
             return KM_ERR_CORRUPT;
+
         uint64_t field = tag >> 3;
         if (field > KM_SNAPSHOT_CLUSTER)
             return KM_ERR_VERSION;
+
         bool is_list = field >= KM_SNAPSHOT_TOKENS && field <= KM_SNAPSHOT_AUDIT_HEADS;
-        if ((last == 0) != (field == KM_SNAPSHOT_VERSION_FIELD) || field < last || (field == last && !is_list))
+        if ((last == 0) != (field == KM_SNAPSHOT_VERSION_FIELD) || field < last ||
+            (field == last && !is_list))
             return KM_ERR_CORRUPT;
+
         last = field;
         if ((tag & 7) == KM_WIRE_VARINT) {
             err = take_scalar(r, field, value);
         } else {
             if ((tag & 7) != KM_WIRE_BYTES || value > (uint64_t)(end - at))
                 return KM_ERR_CORRUPT;
+
             err = take_record(r, field, at, (size_t)value);
             at += value;
         }
+
         if (err)
             return err;
     }
+
     return r->has_digest ? KM_OK : KM_ERR_CORRUPT;
 }
 
@@ -291,24 +337,31 @@ enum km_err km_snapshot_decode(const uint8_t *data, size_t len, struct km_state 
     struct reader r = {.state = NULL};
     uint8_t digest[KM_DIGEST_LEN];
     enum km_err err = KM_ERR_CORRUPT;
-    if (len < sizeof(km_snapshot_magic) || memcmp(data, km_snapshot_magic, sizeof(km_snapshot_magic)) != 0)
+
+    if (len < sizeof(km_snapshot_magic) ||
+        memcmp(data, km_snapshot_magic, sizeof(km_snapshot_magic)) != 0)
         return KM_ERR_CORRUPT;
+
     r.state = km_state_new();
     if (!r.state)
         return KM_ERR_NOMEM;
+
     r.state->next_slot = 0; /* as in a message that leaves it out */
     r.state->feature_level = 0;
     err = take_fields(&r, data + sizeof(km_snapshot_magic), data + len);
     if (err)
         goto out;
+
     km_state_digest(r.state, digest);
     err = KM_ERR_CORRUPT;
     if (memcmp(digest, r.digest, sizeof(digest)) != 0 || r.state->next_slot == 0)
         goto out;
+
     km_backup_recount(r.state);
     *ret = r.state;
     r.state = NULL;
     err = KM_OK;
+
 out:
     km_state_free(r.state);
     return err;

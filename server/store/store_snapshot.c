@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The state as bytes: "KMSNAP" and one packed kml.Snapshot. It is written record by record, never as one tree of
- * messages, because it may hold hundreds of thousands of objects; these are only referenced, and whoever writes the
- * snapshot copies them. What comes out is what protobuf-c would have packed: fields in order, each list in the order of
- * its key, so equal states give equal bytes. Loop thread.
+ * The state as bytes: "KMSNAP" and one packed kml.Snapshot. It is written record by record, never
+ * as one tree of messages, because it may hold hundreds of thousands of objects; these are only
+ * referenced, and whoever writes the snapshot copies them. What comes out is what protobuf-c would
+ * have packed: fields in order, each list in the order of its key, so equal states give equal
+ * bytes. Loop thread.
  */
 #include "server/store/store_bytes.h"
 #include "server/store/store_state.h"
@@ -33,8 +34,10 @@ static uint8_t *room(struct writer *w, size_t len)
             w->cap = cap;
         }
     }
+
     if (w->has_failed)
         return NULL;
+
     w->len += len;
     return w->data + w->len - len;
 }
@@ -71,6 +74,7 @@ static size_t bytes_size(size_t len)
 static void put_message(struct writer *w, unsigned field, const ProtobufCMessage *message)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
+
     put_tag(w, field, len);
     uint8_t *out = room(w, len);
     if (out)
@@ -101,6 +105,7 @@ static void list_attempts(void *arg, struct km_tree_node *node)
     struct attempts_list *list = arg;
     struct km_attempts *attempts = KM_TREE_OF(node, struct km_attempts, node);
     Kml__Attempts *message = &list->messages[list->n];
+
     kml__attempts__init(message);
     message->identity = attempts->identity;
     message->user_type = attempts->user_type;
@@ -113,7 +118,8 @@ static void list_tombstone(void *arg, struct km_tree_node *node)
 {
     Kml__Token *message = arg;
 
-    message->tombstones[message->n_tombstones++] = &KM_TREE_OF(node, struct km_tombstone, node)->message;
+    message->tombstones[message->n_tombstones++] =
+        &KM_TREE_OF(node, struct km_tombstone, node)->message;
 }
 
 static void put_token(void *arg, struct km_tree_node *node)
@@ -122,12 +128,15 @@ static void put_token(void *arg, struct km_tree_node *node)
     struct km_token_state *state = KM_TREE_OF(node, struct km_token_state, by_slot);
     struct km_token *token = &state->token;
     Kml__Token message = KML__TOKEN__INIT;
-    Kml__Pin so = KML__PIN__INIT, user = KML__PIN__INIT;
+    Kml__Pin so = KML__PIN__INIT;
+    Kml__Pin user = KML__PIN__INIT;
     struct attempts_list list = {NULL, NULL, 0};
     size_t n = 0;
+
     km_tree_each(state->attempts, count_node, &n);
     list.messages = calloc(n + 1, sizeof(*list.messages));
     list.pointers = calloc(n + 1, sizeof(*list.pointers));
+
     size_t n_tombstones = 0;
     km_tree_each(state->tombstones, count_node, &n_tombstones);
     message.tombstones = calloc(n_tombstones + 1, sizeof(*message.tombstones));
@@ -135,6 +144,7 @@ static void put_token(void *arg, struct km_tree_node *node)
         w->has_failed = true;
         goto out;
     }
+
     km_tree_each(state->attempts, list_attempts, &list);
     km_tree_each(state->tombstones, list_tombstone, &message);
     message.id = (ProtobufCBinaryData){KM_ID_LEN, token->id};
@@ -146,7 +156,8 @@ static void put_token(void *arg, struct km_tree_node *node)
     so.verifier = (ProtobufCBinaryData){KM_VERIFIER_LEN, token->so_verifier};
     so.generation = token->so_generation;
     message.so = &so;
-    user.verifier = (ProtobufCBinaryData){token->has_user_pin ? KM_VERIFIER_LEN : 0, token->user_verifier};
+    user.verifier =
+        (ProtobufCBinaryData){token->has_user_pin ? KM_VERIFIER_LEN : 0, token->user_verifier};
     user.generation = token->user_generation;
     message.user = &user;
     message.n_attempts = list.n;
@@ -156,6 +167,7 @@ static void put_token(void *arg, struct km_tree_node *node)
     message.grace_ms = token->grace_ms;
     message.wait_ms = token->wait_ms;
     put_message(w, KM_SNAPSHOT_TOKENS, &message.base);
+
 out:
     free(message.tombstones);
     free(list.messages);
@@ -180,6 +192,7 @@ static void add_object(void *arg, struct km_tree_node *node)
 static Kml__Client client_message(const struct km_client *client)
 {
     Kml__Client message = KML__CLIENT__INIT;
+
     message.session = client->session;
     message.identity = client->holder->identity;
     message.last_ms = client->last_ms;
@@ -200,7 +213,8 @@ static size_t result_size(const struct km_client_result *result)
 {
     const Kml__ClientResult message = result_message(result);
     uint8_t scratch[10];
-    return kml__client_result__get_packed_size(&message) + 1 + km_put_varint(scratch, result->len) + result->len;
+    return kml__client_result__get_packed_size(&message) + 1 + km_put_varint(scratch, result->len) +
+           result->len;
 }
 
 static void put_client(void *arg, struct km_tree_node *node)
@@ -208,13 +222,16 @@ static void put_client(void *arg, struct km_tree_node *node)
     struct writer *w = arg;
     const struct km_client *client = KM_TREE_OF(node, struct km_client, by_session);
     const Kml__Client message = client_message(client);
-    size_t own = kml__client__get_packed_size(&message), len = own;
+    size_t own = kml__client__get_packed_size(&message);
+    size_t len = own;
     uint8_t *out;
+
     for (size_t i = 0; i < client->n; i++)
         len += bytes_size(result_size(client->results[i]));
     put_tag(w, KM_SNAPSHOT_CLIENTS, len);
     if ((out = room(w, own)))
         kml__client__pack(&message, out);
+
     for (size_t i = 0; i < client->n; i++) {
         const Kml__ClientResult result = result_message(client->results[i]);
         put_tag(w, CLIENT_RESULTS, result_size(client->results[i]));
@@ -239,22 +256,28 @@ static void put_audit_heads(struct writer *w)
 void km_store_image_free(struct km_part *parts, size_t n)
 {
     for (size_t i = 1; i + 1 < n; i++) {
-        struct km_record *record = (struct km_record *)((char *)parts[i].base - offsetof(struct km_record, bytes));
+        struct km_record *record =
+            (struct km_record *)((char *)parts[i].base - offsetof(struct km_record, bytes));
         km_object_unref(&record->object);
     }
+
     if (n > 0) {
         free(parts[0].base);
         free(parts[n - 1].base);
     }
+
     free(parts);
 }
 
 enum km_err km_snapshot_encode(struct km_state *state, struct km_part **ret, size_t *ret_n)
 {
-    struct writer before = {.state = state}, after = {.state = state};
+    struct writer before = {.state = state};
+    struct writer after = {.state = state};
     struct part_list list = {calloc(state->n_objects + 2, sizeof(struct km_part)), 1};
-    Kml__Snapshot first = KML__SNAPSHOT__INIT, last = KML__SNAPSHOT__INIT;
+    Kml__Snapshot first = KML__SNAPSHOT__INIT;
+    Kml__Snapshot last = KML__SNAPSHOT__INIT;
     uint8_t digest[KM_DIGEST_LEN];
+
     km_state_digest(state, digest);
     first.version = KM_SNAPSHOT_VERSION;
     first.index = state->index;
@@ -268,7 +291,9 @@ enum km_err km_snapshot_encode(struct km_state *state, struct km_part **ret, siz
     put_audit_heads(&after);
     put_bytes(&after, KM_SNAPSHOT_DIGEST, digest, sizeof(digest));
     if (state->cluster_packed.len > 0)
-        put_bytes(&after, KM_SNAPSHOT_CLUSTER, state->cluster_packed.data, state->cluster_packed.len);
+        put_bytes(&after, KM_SNAPSHOT_CLUSTER, state->cluster_packed.data,
+                  state->cluster_packed.len);
+
     put_scalars(&after, &last);
     if (!list.parts || before.has_failed || after.has_failed) {
         free(list.parts);
@@ -276,6 +301,7 @@ enum km_err km_snapshot_encode(struct km_state *state, struct km_part **ret, siz
         free(after.data);
         return KM_ERR_NOMEM;
     }
+
     list.parts[0] = (struct km_part){before.data, before.len};
     km_tree_each(state->objects, add_object, &list);
     list.parts[list.n++] = (struct km_part){after.data, after.len};

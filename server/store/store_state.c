@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Lifetime, memory and digest of the state. The digest is a sum modulo 2^256 over the SHA-256 of every record, so a
- * change costs one hash for what went and one for what came however many keys there are. It is there to find servers
- * that differ by a bug or a damaged disk; it is no defence against somebody who may choose the records.
+ * Lifetime, memory and digest of the state. The digest is a sum modulo 2^256 over the SHA-256 of
+ * every record, so a change costs one hash for what went and one for what came however many keys
+ * there are. It is there to find servers that differ by a bug or a damaged disk; it is no defence
+ * against somebody who may choose the records.
  */
 #include "server/store/store_state.h"
 
@@ -12,7 +13,8 @@
 
 static void *out_of_memory(void)
 {
-    fprintf(stderr, "keymootd: out of memory while applying the log; stopping, so that this server cannot differ from "
+    fprintf(stderr, "keymootd: out of memory while applying the log; stopping, so that this server "
+                    "cannot differ from "
                     "the others\n");
     abort();
 }
@@ -55,6 +57,7 @@ struct km_state *km_state_new(void)
     struct km_state *state = calloc(1, sizeof(*state));
     if (!state)
         return NULL;
+
     state->feature_level = 1;
     state->next_slot = 1; /* 0 means "none" on the wire */
     state->sha256 = EVP_MD_fetch(NULL, "SHA256", NULL);
@@ -64,6 +67,7 @@ struct km_state *km_state_new(void)
         km_state_free(state);
         return NULL;
     }
+
     return state;
 }
 
@@ -83,11 +87,13 @@ void km_state_free(struct km_state *state)
 {
     if (!state)
         return;
+
     km_tree_drain(&state->objects, free_record, NULL);
     for (struct km_tree_node *node = state->gone, *next; node; node = next) {
         next = node->left;
         free_record(NULL, node);
     }
+
     km_tree_drain(&state->tokens, free_token, NULL);
     km_client_free_all(state);
     km_usage_free_all(state);
@@ -146,6 +152,7 @@ struct km_sum km_hash_end(struct km_state *state)
 {
     uint8_t bytes[KM_DIGEST_LEN];
     struct km_sum sum = {{0}};
+
     need_crypto(EVP_DigestFinal_ex(state->hash, bytes, NULL));
     for (size_t i = 0; i < sizeof(bytes); i++)
         sum.word[i / 8] |= (uint64_t)bytes[i] << (8 * (i % 8));
@@ -165,6 +172,7 @@ void km_sum_add(struct km_sum *sum, const struct km_sum *term)
 void km_sum_sub(struct km_sum *sum, const struct km_sum *term)
 {
     uint64_t borrow = 0;
+
     for (int i = 0; i < 4; i++) {
         uint64_t low = sum->word[i] - term->word[i];
         uint64_t next = (sum->word[i] < term->word[i]) | (low < borrow);
@@ -177,19 +185,24 @@ void km_state_digest(const struct km_state *state, uint8_t ret[KM_DIGEST_LEN])
 {
     static const char magic[8] = "KMSTORE";
     uint8_t bytes[8 + 8 * 8];
-    const uint64_t words[8] = {state->index,       state->time_ms,     state->feature_level, state->next_slot,
-                               state->sum.word[0], state->sum.word[1], state->sum.word[2],   state->sum.word[3]};
+    const uint64_t words[8] = {state->index,       state->time_ms,     state->feature_level,
+                               state->next_slot,   state->sum.word[0], state->sum.word[1],
+                               state->sum.word[2], state->sum.word[3]};
+
     memcpy(bytes, magic, sizeof(magic));
     for (int i = 0; i < 8; i++)
         put_u64(bytes + 8 + 8 * i, words[i]);
+
     /* state->hash belongs to the loop thread, this may be any other */
     need_crypto(EVP_Digest(bytes, sizeof(bytes), ret, NULL, state->sha256, NULL));
 }
 
-static bool member_has_unknown(const ProtobufCMessage *message, const ProtobufCFieldDescriptor *field)
+static bool member_has_unknown(const ProtobufCMessage *message,
+                               const ProtobufCFieldDescriptor *field)
 {
     const char *base = (const char *)message;
     const void *member = base + field->offset;
+
     if (field->label == PROTOBUF_C_LABEL_REPEATED) {
         size_t n = *(const size_t *)(base + field->quantifier_offset);
         ProtobufCMessage *const *messages = *(ProtobufCMessage *const *const *)member;
@@ -198,9 +211,11 @@ static bool member_has_unknown(const ProtobufCMessage *message, const ProtobufCF
                 return true;
         return false;
     }
+
     if ((field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF) &&
         *(const uint32_t *)(base + field->quantifier_offset) != field->id)
         return false;
+
     const ProtobufCMessage *inner = *(ProtobufCMessage *const *)member;
     return inner && km_has_unknown(inner);
 }
@@ -209,11 +224,13 @@ bool km_has_unknown(const ProtobufCMessage *message)
 {
     if (message->n_unknown_fields)
         return true;
+
     for (unsigned i = 0; i < message->descriptor->n_fields; i++) {
         const ProtobufCFieldDescriptor *field = &message->descriptor->fields[i];
         if (field->type == PROTOBUF_C_TYPE_MESSAGE && member_has_unknown(message, field))
             return true;
     }
+
     return false;
 }
 

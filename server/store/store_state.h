@@ -2,15 +2,16 @@
  *
  * The inside of the store, shared by the store_*.c files and command.c and by nobody else.
  *
- * Memory: the state machine allocates with km_need, which ends the process when there is none: going on without a
- * change that the other servers made would make this one differ from them for good.
+ * Memory: the state machine allocates with km_need, which ends the process when there is none:
+ * going on without a change that the other servers made would make this one differ from them for
+ * good.
  */
 #ifndef KM_RAFT_STORE_STATE_H
 #define KM_RAFT_STORE_STATE_H
 
+#include "common/pkcs11/cryptoki.h"
 #include "server/store/store.h"
 #include "server/store/store_tree.h"
-#include "common/pkcs11/cryptoki.h"
 
 #include <openssl/evp.h>
 #include <pthread.h>
@@ -19,17 +20,19 @@
 #define KM_DIGEST_LEN 32
 #define KM_VERIFIER_LEN 32
 #define KM_ATTEMPT_LEN 16
-#define KM_STORE_IDENTITY_MAX (sizeof(((struct km_token *)0)->owner) - 1) /* bytes without the end */
+#define KM_STORE_IDENTITY_MAX \
+    (sizeof(((struct km_token *)0)->owner) - 1) /* bytes without the end */
 #define KM_TOKENS_MAX 4096
 #define KM_AUDIT_HEADS_MAX 1024 /* servers that ever reported, in all */
 
-/* The sum modulo 2^256 of the SHA-256 of every record: order does not matter, adding and taking away is one hash. */
+/* The sum modulo 2^256 of the SHA-256 of every record: order does not matter, adding and taking
+ * away is one hash. */
 struct km_sum {
     uint64_t word[4];
 };
 
-/* An object in the store: what readers see, its links in the indexes, then head and seal as they stand in a
- * snapshot. */
+/* An object in the store: what readers see, its links in the indexes, then head and seal as they
+ * stand in a snapshot. */
 struct km_record {
     struct km_object object;
     atomic_uint refs;
@@ -58,8 +61,8 @@ struct km_attempts {
     char *identity;
     uint64_t user_type;
     uint32_t failed, n_ids;
-    uint8_t ids[KM_PIN_TRIES]
-               [KM_ATTEMPT_LEN]; /* of the counted ones, newest first; only the newest below feature level 2 */
+    uint8_t ids[KM_PIN_TRIES][KM_ATTEMPT_LEN]; /* of the counted ones, newest first; only the newest
+                                                  below feature level 2 */
 };
 
 /* See kml.Tombstone. The pointers in `message` lead to the members after it. */
@@ -78,7 +81,8 @@ struct km_token_state {
     struct km_class *classes;
     size_t n_classes;
     struct km_tree_node *by_cka_id, *by_label, *by_kin;
-    struct km_sum sum; /* of its objects and attempts, so that initialising it again need not hash them */
+    struct km_sum
+        sum; /* of its objects and attempts, so that initialising it again need not hash them */
 };
 
 struct km_client_result {
@@ -105,7 +109,7 @@ struct km_client {
     struct km_tree_node by_holder_idle; /* the same within one identity */
     struct km_holder *holder;
     uint64_t session, last_ms;
-    uint64_t floor;                    /* numbers up to here are acknowledged or fell out of the window */
+    uint64_t floor; /* numbers up to here are acknowledged or fell out of the window */
     struct km_client_result **results; /* by number */
     size_t n, cap;
     struct km_sum sum; /* of its record and results */
@@ -162,8 +166,8 @@ void *km_need(size_t size);
 /* `old` grown to `size` bytes; likewise. */
 void *km_need_more(void *old, size_t size);
 char *km_need_text(const char *text);
-/* The same for protobuf-c, so that "malformed" and "out of memory" cannot be mixed up. Results can be freed with
- * NULL. */
+/* The same for protobuf-c, so that "malformed" and "out of memory" cannot be mixed up. Results can
+ * be freed with NULL. */
 extern ProtobufCAllocator km_need_allocator;
 /* Hashes `len` bytes, on any thread; ends the process if that fails. */
 void km_need_sha256(const void *data, size_t len, uint8_t ret[KM_DIGEST_LEN]);
@@ -196,8 +200,8 @@ void km_cluster_put(struct km_state *state, const Kml__ClusterState *cluster);
 
 /* --- store_members.c --- */
 
-/* For restore and recover: clears the history id and the member keys, and derives the next history's
- * origin from the state. */
+/* For restore and recover: clears the history id and the member keys, and derives the next
+ * history's origin from the state. */
 void km_history_end(struct km_state *state);
 
 /* --- store_keyset.c --- */
@@ -207,9 +211,11 @@ bool km_state_has_keyset_of(const struct km_state *state, const ProtobufCBinaryD
 
 /* --- store_token.c --- */
 
-struct km_token_state *km_token_find(const struct km_state *state, const uint8_t *id, size_t id_len);
+struct km_token_state *km_token_find(const struct km_state *state, const uint8_t *id,
+                                     size_t id_len);
 /* The token after `token` in slot order (NULL: the first), or NULL. */
-const struct km_token_state *km_token_next(const struct km_state *state, const struct km_token_state *token);
+const struct km_token_state *km_token_next(const struct km_state *state,
+                                           const struct km_token_state *token);
 /* Adds a token (taken) whose id and slot are new. */
 void km_token_add(struct km_state *state, struct km_token_state *token);
 /* The token's own record leaves the digest before it is changed and enters it again afterwards. */
@@ -217,12 +223,16 @@ void km_token_hash_out(struct km_state *state, const struct km_token_state *toke
 void km_token_hash_in(struct km_state *state, const struct km_token_state *token);
 /* The first attempts at the PIN of `user_type`, by identity, or NULL. */
 struct km_attempts *km_attempts_first(const struct km_token_state *token, uint64_t user_type);
-struct km_attempts *km_attempts_find(const struct km_token_state *token, const char *identity, uint64_t user_type);
-/* The how manieth failed attempt the one with this id was, or 0: it was not counted. `attempts` may be NULL. */
+struct km_attempts *km_attempts_find(const struct km_token_state *token, const char *identity,
+                                     uint64_t user_type);
+/* The how manieth failed attempt the one with this id was, or 0: it was not counted. `attempts` may
+ * be NULL. */
 uint32_t km_attempts_counted(const struct km_attempts *attempts, const uint8_t id[KM_ATTEMPT_LEN]);
 /* Adds attempts (taken) that are new, or takes them out and frees them. */
-void km_attempts_add(struct km_state *state, struct km_token_state *token, struct km_attempts *attempts);
-void km_attempts_drop(struct km_state *state, struct km_token_state *token, struct km_attempts *attempts);
+void km_attempts_add(struct km_state *state, struct km_token_state *token,
+                     struct km_attempts *attempts);
+void km_attempts_drop(struct km_state *state, struct km_token_state *token,
+                      struct km_attempts *attempts);
 /* Frees a token that is in no tree, without touching objects that are in the state's. */
 void km_token_free(struct km_token_state *token);
 /* Removes every object and attempt. Tombstones stay, since the keys may still exist in an HSM. */
@@ -230,8 +240,9 @@ void km_token_clear(struct km_state *state, struct km_token_state *token);
 
 /* --- store_object.c --- */
 
-/* Checks a head and makes a record of head, seal and status. `*ret` NULL with `*ret_reason` when it is refused. Errors:
- * KM_ERR_VERSION when the head has unknown fields. The caller frees with km_object_unref(&(*ret)->object). */
+/* Checks a head and makes a record of head, seal and status. `*ret` NULL with `*ret_reason` when it
+ * is refused. Errors: KM_ERR_VERSION when the head has unknown fields. The caller frees with
+ * km_object_unref(&(*ret)->object). */
 enum km_err km_record_new(const Kml__Object *object, struct km_record **ret, uint64_t *ret_instance,
                           const char **ret_reason) KM_CHECKED;
 /* Sets the log index at which the object was created. The record must not be in the store yet. */
@@ -241,7 +252,8 @@ bool km_status_is_valid(const Kml__KeyStatus *status);
 /* The same object in another state; what is not active has a `since_ms`. */
 struct km_record *km_record_with(const struct km_record *record, const Kml__KeyStatus *status);
 /* A copy of the record that counts against the quota of `identity`. The caller frees it. */
-struct km_record *km_record_charged_to(const struct km_record *record, ProtobufCBinaryData identity);
+struct km_record *km_record_charged_to(const struct km_record *record,
+                                       ProtobufCBinaryData identity);
 /* The key state of an object as a message. */
 Kml__KeyStatus km_object_status(const struct km_object *object);
 
@@ -275,20 +287,24 @@ void km_backup_recount(struct km_state *state);
 /* A record enters and leaves its token's kin, if it has any. */
 void km_kin_add(struct km_token_state *token, struct km_record *record);
 void km_kin_drop(struct km_token_state *token, struct km_record *record);
-/* The most restrictive state among the token's keys and tombstones of this material; active if there are none. */
+/* The most restrictive state among the token's keys and tombstones of this material; active if
+ * there are none. */
 Kml__KeyStatus km_material_status(const struct km_token_state *token, struct km_material material);
 /* km_store_key_claim for a caller that holds the lock. */
-bool km_key_claim_find(const struct km_state *state, struct km_material material, struct km_key_claim *ret);
+bool km_key_claim_find(const struct km_state *state, struct km_material material,
+                       struct km_key_claim *ret);
 
 /* --- store_tombstone.c --- */
 
 /* The token's tombstone for this material (borrowed), or NULL. */
-struct km_tombstone *km_tombstone_find(const struct km_token_state *token, struct km_material material);
+struct km_tombstone *km_tombstone_find(const struct km_token_state *token,
+                                       struct km_material material);
 /* Adds or replaces the tombstone for `material`, which is not empty. Copies its arguments. */
-void km_tombstone_put(struct km_state *state, struct km_token_state *token, struct km_material material,
-                      const Kml__KeyStatus *status);
+void km_tombstone_put(struct km_state *state, struct km_token_state *token,
+                      struct km_material material, const Kml__KeyStatus *status);
 /* Removes and frees a tombstone. */
-void km_tombstone_drop(struct km_state *state, struct km_token_state *token, struct km_tombstone *tombstone);
+void km_tombstone_drop(struct km_state *state, struct km_token_state *token,
+                       struct km_tombstone *tombstone);
 /* Frees all tombstones of the token. The caller updates the digest. */
 void km_tombstone_free_all(struct km_token_state *token);
 
@@ -312,19 +328,20 @@ bool km_quota_allows_objects(struct km_state *state, struct km_record *const *re
 enum km_verdict { KM_CLIENT_NEW, KM_CLIENT_DONE, KM_CLIENT_REFUSED };
 
 struct km_client *km_client_find(const struct km_state *state, uint64_t session);
-/* What is to be done with change `number` of `session`: execute it, answer with `*ret_result` again, or refuse it for
+/* What is to be done with change `number` of `session`: execute it, answer with `*ret_result`
+ * again, or refuse it for
  * `*ret_reason`. */
-enum km_verdict km_client_judge(const struct km_state *state, uint64_t session, uint64_t number, const char *identity,
-                                const uint8_t *hash, size_t hash_len, struct km_client_result **ret_result,
-                                const char **ret_reason);
+enum km_verdict km_client_judge(const struct km_state *state, uint64_t session, uint64_t number,
+                                const char *identity, const uint8_t *hash, size_t hash_len,
+                                struct km_client_result **ret_result, const char **ret_reason);
 /* A new client of `identity`; others make room. */
 struct km_client *km_client_add(struct km_state *state, uint64_t session, const char *identity);
 void km_client_drop(struct km_state *state, struct km_client *client);
 /* The client was heard from now and has all answers up to `acked`. */
 void km_client_touch(struct km_state *state, struct km_client *client, uint64_t acked);
 /* Keeps a copy of a result; the oldest one makes room. */
-void km_client_keep(struct km_state *state, struct km_client *client, uint64_t number, const uint8_t *hash,
-                    const Kml__Result *result);
+void km_client_keep(struct km_state *state, struct km_client *client, uint64_t number,
+                    const uint8_t *hash, const Kml__Result *result);
 /* Replaces with a refusal each kept result whose companion is at least `age_ms` old. */
 void km_client_expire_companions(struct km_state *state, uint64_t age_ms);
 /* After the cluster's time went back: no client was heard from later than now. */
@@ -341,40 +358,46 @@ void km_client_free_all(struct km_state *state);
  * ----------------------------------------------------------------- */
 
 /* A handler returns false if it refused the command; `ret` then says why. It cannot fail. */
-#define KM_COMMAND(NAME, member, type, level)                                                                          \
+#define KM_COMMAND(NAME, member, type, level) \
     bool km_apply_##member(struct km_state *state, const Kml__##type *body, struct km_outcome *ret);
 #include "server/store/command.def"
 #undef KM_COMMAND
 
-/* A server's audit head enters the state, in the place of its last one. False if there are too many servers. */
+/* A server's audit head enters the state, in the place of its last one. False if there are too many
+ * servers. */
 void km_audit_forget(struct km_state *state); /* all heads */
-bool km_audit_put(struct km_state *state, uint64_t server, uint64_t sequence, const uint8_t hash[KM_DIGEST_LEN]);
+bool km_audit_put(struct km_state *state, uint64_t server, uint64_t sequence,
+                  const uint8_t hash[KM_DIGEST_LEN]);
 
 /* Decodes a packed command and checks that it can be applied at `feature_level` or any later one.
  * The caller frees `*ret`. Errors and `ret_cause`: as km_store_check. */
-enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_level, Kml__Command **ret,
-                              const char **ret_cause) KM_CHECKED;
+enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_level,
+                              Kml__Command **ret, const char **ret_cause) KM_CHECKED;
 /* Applies a command that km_command_decode returned. The caller frees `*ret`. */
-void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command, Kml__Result **ret);
+void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command,
+                      Kml__Result **ret);
 
 /* Sets the refusal and returns false. A refused command is applied like any other. */
 bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *reason);
 /* Checks that the token is there and at `instance`; NULL with the refusal otherwise. */
-struct km_token_state *km_expect_token(const struct km_state *state, const ProtobufCBinaryData *id, uint64_t instance,
-                                       struct km_outcome *ret);
+struct km_token_state *km_expect_token(const struct km_state *state, const ProtobufCBinaryData *id,
+                                       uint64_t instance, struct km_outcome *ret);
 /* False, with the refusal, if `object` is sealed under any master key but the current one. */
-bool km_expect_master_key(const struct km_state *state, const Kml__Object *object, struct km_outcome *ret);
+bool km_expect_master_key(const struct km_state *state, const Kml__Object *object,
+                          struct km_outcome *ret);
 void km_outcome_add_id(struct km_outcome *outcome, const uint8_t id[KM_ID_LEN]);
 
 /* --- store_snapshot.c, store_restore.c --- */
 
-enum km_err km_snapshot_encode(struct km_state *state, struct km_part **ret, size_t *ret_n) KM_CHECKED;
+enum km_err km_snapshot_encode(struct km_state *state, struct km_part **ret,
+                               size_t *ret_n) KM_CHECKED;
 enum km_err km_snapshot_decode(const uint8_t *data, size_t len, struct km_state **ret) KM_CHECKED;
 
 /* --- store.c --- */
 
 struct km_store {
-    pthread_rwlock_t lock; /* writers first: the loop thread must not wait for a stream of readers */
+    pthread_rwlock_t
+        lock; /* writers first: the loop thread must not wait for a stream of readers */
     struct km_state *state;
     _Atomic uint64_t index, time_ms, next_slot;
     _Atomic uint32_t feature_level;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tokens and the failed attempts at their PINs: the trees they live in and their part of the digest. What a command may
- * do to them is decided in command_token.c. Loop thread, under the store's write lock.
+ * Tokens and the failed attempts at their PINs: the trees they live in and their part of the
+ * digest. What a command may do to them is decided in command_token.c. Loop thread, under the
+ * store's write lock.
  */
 #include "server/store/store_state.h"
 
@@ -25,6 +26,7 @@ static int cmp_attempts(const struct km_tree_node *a, const struct km_tree_node 
 {
     const struct km_attempts *left = KM_TREE_OF(a, struct km_attempts, node);
     const struct km_attempts *right = KM_TREE_OF(b, struct km_attempts, node);
+
     if (left->user_type != right->user_type)
         return left->user_type < right->user_type ? -1 : 1;
     return strcmp(left->identity, right->identity);
@@ -33,13 +35,17 @@ static int cmp_attempts(const struct km_tree_node *a, const struct km_tree_node 
 struct km_token_state *km_token_find(const struct km_state *state, const uint8_t *id, size_t id_len)
 {
     struct km_token_state probe = {.n_classes = 0};
+
     if (id_len != KM_ID_LEN)
         return NULL;
+
     memcpy(probe.token.id, id, KM_ID_LEN);
-    return KM_TREE_OF(km_tree_find(state->tokens, &probe.by_id, cmp_id), struct km_token_state, by_id);
+    return KM_TREE_OF(km_tree_find(state->tokens, &probe.by_id, cmp_id), struct km_token_state,
+                      by_id);
 }
 
-const struct km_token_state *km_token_next(const struct km_state *state, const struct km_token_state *token)
+const struct km_token_state *km_token_next(const struct km_state *state,
+                                           const struct km_token_state *token)
 {
     struct km_tree_node *node;
 
@@ -77,7 +83,8 @@ static struct km_sum token_sum(struct km_state *state, const struct km_token *to
     km_hash_text(state, token->owner);
     km_hash_bytes(state, token->so_verifier, sizeof(token->so_verifier));
     km_hash_u64(state, token->so_generation);
-    km_hash_bytes(state, token->user_verifier, token->has_user_pin ? sizeof(token->user_verifier) : 0);
+    km_hash_bytes(state, token->user_verifier,
+                  token->has_user_pin ? sizeof(token->user_verifier) : 0);
     km_hash_u64(state, token->user_generation);
     km_hash_u64(state, token->version);
     if (token->is_strict || token->wait_ms) { /* else as before feature level 2 */
@@ -85,6 +92,7 @@ static struct km_sum token_sum(struct km_state *state, const struct km_token *to
         km_hash_u64(state, token->grace_ms);
         km_hash_u64(state, token->wait_ms);
     }
+
     return km_hash_end(state);
 }
 
@@ -120,17 +128,21 @@ void km_token_add(struct km_state *state, struct km_token_state *token)
     km_token_hash_in(state, token);
 }
 
-struct km_attempts *km_attempts_find(const struct km_token_state *token, const char *identity, uint64_t user_type)
+struct km_attempts *km_attempts_find(const struct km_token_state *token, const char *identity,
+                                     uint64_t user_type)
 {
     const struct km_attempts probe = {.identity = (char *)(size_t)identity, .user_type = user_type};
-    return KM_TREE_OF(km_tree_find(token->attempts, &probe.node, cmp_attempts), struct km_attempts, node);
+    return KM_TREE_OF(km_tree_find(token->attempts, &probe.node, cmp_attempts), struct km_attempts,
+                      node);
 }
 
 struct km_attempts *km_attempts_first(const struct km_token_state *token, uint64_t user_type)
 {
     const struct km_attempts probe = {.identity = (char[]){""}, .user_type = user_type};
-    struct km_tree_node *node = km_tree_above(token->attempts, &probe.node, true /* inclusive */, cmp_attempts);
+    struct km_tree_node *node =
+        km_tree_above(token->attempts, &probe.node, true /* inclusive */, cmp_attempts);
     struct km_attempts *attempts = KM_TREE_OF(node, struct km_attempts, node);
+
     return attempts && attempts->user_type == user_type ? attempts : NULL;
 }
 
@@ -142,7 +154,8 @@ uint32_t km_attempts_counted(const struct km_attempts *attempts, const uint8_t i
     return 0;
 }
 
-void km_attempts_add(struct km_state *state, struct km_token_state *token, struct km_attempts *attempts)
+void km_attempts_add(struct km_state *state, struct km_token_state *token,
+                     struct km_attempts *attempts)
 {
     struct km_sum sum = attempts_sum(state, token, attempts);
     km_sum_add(&state->sum, &sum);
@@ -158,9 +171,11 @@ static void free_attempts(void *arg, struct km_tree_node *node)
     free(attempts);
 }
 
-void km_attempts_drop(struct km_state *state, struct km_token_state *token, struct km_attempts *attempts)
+void km_attempts_drop(struct km_state *state, struct km_token_state *token,
+                      struct km_attempts *attempts)
 {
     struct km_sum sum = attempts_sum(state, token, attempts);
+
     km_sum_sub(&state->sum, &sum);
     km_sum_sub(&token->sum, &sum);
     km_tree_remove(&token->attempts, &attempts->node, cmp_attempts);
@@ -171,6 +186,7 @@ void km_token_free(struct km_token_state *token)
 {
     if (!token)
         return;
+
     km_tree_drain(&token->attempts, free_attempts, NULL);
     km_tombstone_free_all(token);
     free(token->classes);
@@ -181,6 +197,7 @@ static void forget_record(void *arg, struct km_tree_node *node)
 {
     struct km_state *state = arg;
     struct km_record *record = KM_TREE_OF(node, struct km_record, by_class);
+
     km_tree_remove(&state->objects, &record->by_id, km_record_cmp_id);
     state->n_objects--;
     km_usage_remove(state, record);
@@ -195,6 +212,7 @@ void km_token_clear(struct km_state *state, struct km_token_state *token)
     token->by_cka_id = NULL;
     token->by_label = NULL;
     token->by_kin = NULL;
+
     for (size_t i = 0; i < token->n_classes; i++)
         km_tree_drain(&token->classes[i].objects, forget_record, state);
     free(token->classes);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tombstones keep the state of suspended or revoked material apart from its objects, so that importing
- * or unwrapping the same material does not make it usable again. A token has at most one for each
- * material that an operator or officer took out of use; clients cannot multiply them.
+ * Tombstones keep the state of suspended or revoked material apart from its objects, so that
+ * importing or unwrapping the same material does not make it usable again. A token has at most one
+ * for each material that an operator or officer took out of use; clients cannot multiply them.
  *
  * Changed on the loop thread under the store's write lock; looked up under the read lock.
  */
@@ -29,16 +29,18 @@ static struct km_sum tombstone_sum(struct km_state *state, const struct km_token
     return km_hash_end(state);
 }
 
-struct km_tombstone *km_tombstone_find(const struct km_token_state *token, struct km_material material)
+struct km_tombstone *km_tombstone_find(const struct km_token_state *token,
+                                       struct km_material material)
 {
-    const struct km_tombstone probe = {.message.material = {material.len, (uint8_t *)(uintptr_t)material.data}};
+    const struct km_tombstone probe = {
+        .message.material = {material.len, (uint8_t *)(uintptr_t)material.data}};
     struct km_tree_node *node = km_tree_find(token->tombstones, &probe.node, cmp_tombstone);
 
     return KM_TREE_OF(node, struct km_tombstone, node);
 }
 
-void km_tombstone_put(struct km_state *state, struct km_token_state *token, struct km_material material,
-                      const Kml__KeyStatus *status)
+void km_tombstone_put(struct km_state *state, struct km_token_state *token,
+                      struct km_material material, const Kml__KeyStatus *status)
 {
     struct km_tombstone *old = km_tombstone_find(token, material);
     if (old)
@@ -56,7 +58,8 @@ void km_tombstone_put(struct km_state *state, struct km_token_state *token, stru
     km_tree_insert(&token->tombstones, &tombstone->node, cmp_tombstone);
 }
 
-void km_tombstone_drop(struct km_state *state, struct km_token_state *token, struct km_tombstone *tombstone)
+void km_tombstone_drop(struct km_state *state, struct km_token_state *token,
+                       struct km_tombstone *tombstone)
 {
     struct km_sum sum = tombstone_sum(state, token, tombstone);
 

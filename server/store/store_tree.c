@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Treaps: search trees by key, heaps by a priority mixed from each node's address, so that nothing need be stored for
- * balance and no order of insertion makes them deep. Their shape differs from server to server, their order does not;
- * nothing but the order can be seen from outside, so the state machine stays deterministic.
+ * Treaps: search trees by key, heaps by a priority mixed from each node's address, so that nothing
+ * need be stored for balance and no order of insertion makes them deep. Their shape differs from
+ * server to server, their order does not; nothing but the order can be seen from outside, so the
+ * state machine stays deterministic.
  */
 #include "server/store/store_tree.h"
 
@@ -34,6 +35,7 @@ static void split(struct km_tree_node *tree, const struct km_tree_node *node, km
             tree = tree->left;
         }
     }
+
     *below = NULL;
     *above = NULL;
 }
@@ -41,6 +43,7 @@ static void split(struct km_tree_node *tree, const struct km_tree_node *node, km
 void km_tree_insert(struct km_tree_node **root, struct km_tree_node *node, km_tree_cmp cmp)
 {
     uint64_t own = priority(node);
+
     while (*root && priority(*root) >= own)
         root = cmp(node, *root) < 0 ? &(*root)->left : &(*root)->right;
     split(*root, node, cmp, &node->left, &node->right);
@@ -53,7 +56,9 @@ void km_tree_remove(struct km_tree_node **root, struct km_tree_node *node, km_tr
         assert(*root);
         root = cmp(node, *root) < 0 ? &(*root)->left : &(*root)->right;
     }
-    struct km_tree_node *left = node->left, *right = node->right;
+
+    struct km_tree_node *left = node->left;
+    struct km_tree_node *right = node->right;
     while (left && right) {
         if (priority(left) > priority(right)) {
             *root = left;
@@ -65,12 +70,14 @@ void km_tree_remove(struct km_tree_node **root, struct km_tree_node *node, km_tr
             right = right->left;
         }
     }
+
     *root = left ? left : right;
     node->left = NULL;
     node->right = NULL;
 }
 
-struct km_tree_node *km_tree_find(struct km_tree_node *root, const struct km_tree_node *probe, km_tree_cmp cmp)
+struct km_tree_node *km_tree_find(struct km_tree_node *root, const struct km_tree_node *probe,
+                                  km_tree_cmp cmp)
 {
     while (root) {
         int order = cmp(probe, root);
@@ -78,13 +85,15 @@ struct km_tree_node *km_tree_find(struct km_tree_node *root, const struct km_tre
             return root;
         root = order < 0 ? root->left : root->right;
     }
+
     return NULL;
 }
 
-struct km_tree_node *km_tree_above(struct km_tree_node *root, const struct km_tree_node *probe, bool is_inclusive,
-                                   km_tree_cmp cmp)
+struct km_tree_node *km_tree_above(struct km_tree_node *root, const struct km_tree_node *probe,
+                                   bool is_inclusive, km_tree_cmp cmp)
 {
     struct km_tree_node *best = NULL;
+
     while (root) {
         int order = cmp(probe, root);
         if (order < 0 || (order == 0 && is_inclusive)) {
@@ -94,6 +103,7 @@ struct km_tree_node *km_tree_above(struct km_tree_node *root, const struct km_tr
             root = root->right;
         }
     }
+
     return best;
 }
 
@@ -104,7 +114,8 @@ struct km_tree_node *km_tree_first(struct km_tree_node *root)
     return root;
 }
 
-void km_tree_each(struct km_tree_node *root, void (*each)(void *arg, struct km_tree_node *node), void *arg)
+void km_tree_each(struct km_tree_node *root, void (*each)(void *arg, struct km_tree_node *node),
+                  void *arg)
 {
     for (; root; root = root->right) {
         km_tree_each(root->left, each, arg);
@@ -112,9 +123,11 @@ void km_tree_each(struct km_tree_node *root, void (*each)(void *arg, struct km_t
     }
 }
 
-void km_tree_drain(struct km_tree_node **root, void (*each)(void *arg, struct km_tree_node *node), void *arg)
+void km_tree_drain(struct km_tree_node **root, void (*each)(void *arg, struct km_tree_node *node),
+                   void *arg)
 {
     struct km_tree_node *node = *root;
+
     *root = NULL;
     while (node) {
         if (node->left) { /* rotate until the smallest is on top: constant memory */

@@ -12,12 +12,15 @@
 Kml__Object km_object_record(const struct km_object *object)
 {
     Kml__Object record = KML__OBJECT__INIT;
-    record.metadata = (ProtobufCBinaryData){object->metadata_len, (uint8_t *)(uintptr_t)object->metadata};
+
+    record.metadata =
+        (ProtobufCBinaryData){object->metadata_len, (uint8_t *)(uintptr_t)object->metadata};
     record.seal = (ProtobufCBinaryData){object->seal_len, (uint8_t *)(uintptr_t)object->seal};
     return record;
 }
 
-static bool walk_token(struct km_store *store, const struct km_token *token, km_visit_fn *visit, void *arg)
+static bool walk_token(struct km_store *store, const struct km_token *token, km_visit_fn *visit,
+                       void *arg)
 {
     const struct km_object *page[PAGE_OBJECTS];
     uint8_t last_id[KM_ID_LEN];
@@ -25,8 +28,8 @@ static bool walk_token(struct km_store *store, const struct km_token *token, km_
     bool continues = true;
 
     for (const uint8_t *after = NULL; has_more && continues; after = last_id) {
-        size_t n =
-            km_store_find(store, token->id, NULL, 0, true /* with_private */, after, page, PAGE_OBJECTS, &has_more);
+        size_t n = km_store_find(store, token->id, NULL, 0, true /* with_private */, after, page,
+                                 PAGE_OBJECTS, &has_more);
 
         for (size_t i = 0; i < n; i++) {
             if (continues)
@@ -35,6 +38,7 @@ static bool walk_token(struct km_store *store, const struct km_token *token, km_
             km_object_unref(page[i]);
         }
     }
+
     return continues;
 }
 
@@ -44,6 +48,7 @@ enum km_err km_store_walk(struct km_store *store, km_visit_fn *visit, void *arg)
     size_t n = 0;
 
     enum km_err err = km_store_tokens(store, &tokens, &n);
+
     if (err)
         return err;
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What `keymoot hsm ...` does on a server's machine, in keymootd since the configuration and the HSM's library are its
- * own. It works beside the running server.
+ * What `keymoot hsm ...` does on a server's machine, in keymootd since the configuration and the
+ * HSM's library are its own. It works beside the running server.
  */
 #ifndef KM_TOOLS_CEREMONY_H
 #define KM_TOOLS_CEREMONY_H
@@ -20,11 +20,12 @@ struct km_ceremony {
     struct km_confirm_options confirm;
 };
 
-/* Talks to the operator on stdin and stdout; errors are one line on stderr. Returns the exit code. */
+/* Talks to the operator on stdin and stdout; errors are one line on stderr. Returns the exit code.
+ */
 int km_ceremony_run(const struct km_ceremony *ceremony);
 
-/* From the command line of `keymootd --hsm`: the fields above in their order, "" for none; `argv` begins with the first
- * one. */
+/* From the command line of `keymootd --hsm`: the fields above in their order, "" for none; `argv`
+ * begins with the first one. */
 int km_ceremony_main(int argc, char **argv);
 
 #endif

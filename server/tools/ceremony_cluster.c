@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Ceremonies also run before a cluster exists, after it was lost, and on spare HSMs. They compare with
- * the log when they can reach it; otherwise the server does so before the HSM serves.
+ * Ceremonies also run before a cluster exists, after it was lost, and on spare HSMs. They compare
+ * with the log when they can reach it; otherwise the server does so before the HSM serves.
  */
 #include "server/tools/ceremony_cluster.h"
 
@@ -26,7 +26,8 @@ static bool is_listening(const char *address)
     const char *port;
     char host[256];
 
-    if (!km_address_split(address, host, sizeof(host), &port) || getaddrinfo(host, port, &hints, &list) != 0)
+    if (!km_address_split(address, host, sizeof(host), &port) ||
+        getaddrinfo(host, port, &hints, &list) != 0)
         return false;
 
     for (const struct addrinfo *at = list; at && !is_connected; at = at->ai_next) {
@@ -46,18 +47,22 @@ static bool is_listening(const char *address)
 
 static struct km_client *connect_to_member(const struct km_server_conf *conf)
 {
-    const struct km_witness_conf self = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id};
+    const struct km_witness_conf self = {conf->cluster, conf->certificate, conf->key, conf->ca,
+                                         conf->id};
 
     if (is_listening(conf->address))
         return km_witness_client(&self, conf->name, conf->address, SURVEY_MS);
 
     for (size_t i = 0; i < conf->n_members; i++)
         if (is_listening(conf->members[i].address))
-            return km_witness_client(&self, conf->members[i].name, conf->members[i].address, SURVEY_MS);
+            return km_witness_client(&self, conf->members[i].name, conf->members[i].address,
+                                     SURVEY_MS);
+
     return NULL;
 }
 
-static void decode_survey(const Kmw__HsmSurveyReply *survey, const char *self, struct km_cluster_keysets *ret)
+static void decode_survey(const Kmw__HsmSurveyReply *survey, const char *self,
+                          struct km_cluster_keysets *ret)
 {
     km_keyset_list_decode(survey->listed, &ret->listed);
 
@@ -80,12 +85,15 @@ static void accept_revocations(struct km_client *client, const Kmw__HsmSurveyRep
     for (size_t i = 0; i < survey->n_notices; i++) {
         enum km_err err = tls ? km_revocation_accept(tls, survey->notices[i]) : KM_ERR_NOMEM;
         if (err)
-            fprintf(stderr, "keymoot hsm: ignoring the revocation of a removed server: %s\n", km_err_text(err));
+            fprintf(stderr, "keymoot hsm: ignoring the revocation of a removed server: %s\n",
+                    km_err_text(err));
     }
+
     km_tls_unref(tls);
 }
 
-bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers, struct km_cluster_keysets *ret)
+bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers,
+                             struct km_cluster_keysets *ret)
 {
     Kmw__HsmSurvey survey = KMW__HSM_SURVEY__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -99,6 +107,7 @@ bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers,
     survey.skips_peers = !with_peers;
     request.op_case = KMW__REQUEST__OP_HSM_SURVEY;
     request.hsm_survey = &survey;
+
     bool is_answered = km_client_call(client, &request, true /* retryable */, &reply) == KM_OK &&
                        reply->result_case == KMW__REPLY__RESULT_HSM_SURVEY;
     if (is_answered) {
@@ -111,8 +120,8 @@ bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers,
     return is_answered;
 }
 
-static void print_holders(const struct km_cluster_keysets *cluster, const struct km_keyset_list *held,
-                          const struct km_keyset_info *set)
+static void print_holders(const struct km_cluster_keysets *cluster,
+                          const struct km_keyset_list *held, const struct km_keyset_info *set)
 {
     printf("; %s this HSM", km_keyset_list_has(held, set) ? "in" : "not in");
     for (size_t i = 0; i < cluster->n_peers && !set->is_retired; i++)
@@ -121,7 +130,8 @@ static void print_holders(const struct km_cluster_keysets *cluster, const struct
     putchar('\n');
 }
 
-void km_cluster_keysets_print(const struct km_cluster_keysets *cluster, const struct km_keyset_list *held)
+void km_cluster_keysets_print(const struct km_cluster_keysets *cluster,
+                              const struct km_keyset_list *held)
 {
     const struct km_keyset_list *listed = &cluster->listed;
     char fingerprint[KM_KEYSET_FINGERPRINT_SIZE];
@@ -130,8 +140,9 @@ void km_cluster_keysets_print(const struct km_cluster_keysets *cluster, const st
         const struct km_keyset_info *set = &listed->sets[i];
         const char *status = i + 1 == listed->n ? "current" : "old";
 
-        printf("set %-4u %s %s, %" PRIu64 " keys", set->number, km_keyset_fingerprint(set, fingerprint),
-               set->is_retired ? "retired" : status, set->records);
+        printf("set %-4u %s %s, %" PRIu64 " keys", set->number,
+               km_keyset_fingerprint(set, fingerprint), set->is_retired ? "retired" : status,
+               set->records);
         print_holders(cluster, held, set);
     }
 
@@ -139,9 +150,11 @@ void km_cluster_keysets_print(const struct km_cluster_keysets *cluster, const st
         const struct km_keyset_info *set = &held->sets[i];
 
         if (!km_keyset_is_complete(set, held->mode)) {
-            printf("set %-4u %s in this HSM\n", set->number, set->is_damaged ? "damaged" : "incomplete");
+            printf("set %-4u %s in this HSM\n", set->number,
+                   set->is_damaged ? "damaged" : "incomplete");
         } else if (!km_keyset_list_has(listed, set)) {
-            printf("set %-4u %s not in the log", set->number, km_keyset_fingerprint(set, fingerprint));
+            printf("set %-4u %s not in the log", set->number,
+                   km_keyset_fingerprint(set, fingerprint));
             print_holders(cluster, held, set);
         }
     }

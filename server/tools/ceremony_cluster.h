@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What a ceremony learns from the running cluster. Messages have KM_HSM_MESSAGE_MAX bytes. One thread.
+ * What a ceremony learns from the running cluster. Messages have KM_HSM_MESSAGE_MAX bytes. One
+ * thread.
  */
 #ifndef KM_TOOLS_CEREMONY_CLUSTER_H
 #define KM_TOOLS_CEREMONY_CLUSTER_H
@@ -15,17 +16,19 @@ struct km_cluster_keysets {
     size_t n_peers;
 };
 
-/* Asks this server or, if it is not listening, one in [members]. Returns false, with `ret` empty, if
- * there is no answer, and does so at once if no server is listening.
- * Also adds the cluster's revocations to those of this process (km_is_revoked). */
-bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers, struct km_cluster_keysets *ret);
+/* Asks this server or, if it is not listening, one in [members]. Returns false, with `ret` empty,
+ * if there is no answer, and does so at once if no server is listening. Also adds the cluster's
+ * revocations to those of this process (km_is_revoked). */
+bool km_cluster_keysets_read(const struct km_server_conf *conf, bool with_peers,
+                             struct km_cluster_keysets *ret);
 
 /* Prints one line for each set in the log or in `held`. */
-void km_cluster_keysets_print(const struct km_cluster_keysets *cluster, const struct km_keyset_list *held);
+void km_cluster_keysets_print(const struct km_cluster_keysets *cluster,
+                              const struct km_keyset_list *held);
 
-/* `keymoot hsm discard`: lists the keys in this HSM that conflict with the cluster's, asks, and destroys
- * them. On failure `error` says why, or is empty if the operator declined. */
-bool km_ceremony_discard(const struct km_server_conf *conf, const struct km_confirm_options *options,
-                         struct km_error *error);
+/* `keymoot hsm discard`: lists the keys in this HSM that conflict with the cluster's, asks, and
+ * destroys them. On failure `error` says why, or is empty if the operator declined. */
+bool km_ceremony_discard(const struct km_server_conf *conf,
+                         const struct km_confirm_options *options, struct km_error *error);
 
 #endif

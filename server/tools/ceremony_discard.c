@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot hsm discard. It decides key by key and needs evidence that a key is the wrong one. Absence from
- * the log is no evidence: after a restore, an HSM may have sets that only newer backups need. The last
- * copy of a key that the log lists is never selected.
+ * keymoot hsm discard. It decides key by key and needs evidence that a key is the wrong one.
+ * Absence from the log is no evidence: after a restore, an HSM may have sets that only newer
+ * backups need. The last copy of a key that the log lists is never selected.
  */
 #include "server/tools/ceremony_cluster.h"
 
@@ -19,7 +19,8 @@ struct plan {
 };
 
 /* Counts the objects among the first `n` that have the label of `key` and the value `check`. */
-static size_t count_copies(const struct plan *plan, size_t n, const struct km_keyset_key *key, const uint8_t *check)
+static size_t count_copies(const struct plan *plan, size_t n, const struct km_keyset_key *key,
+                           const uint8_t *check)
 {
     size_t count = 0;
 
@@ -46,10 +47,14 @@ static const char *judge_listed(const struct plan *plan, const struct km_keyset_
     if (km_keyset_has_key(listed, key->role, key->check))
         return NULL;
 
-    /* A wrong wrap_mechanism or a failing HSM makes a good key look bad, so these need a replacement. */
-    bool is_doubtful = !key->has_check || count_copies(plan, n, &mac, listed->checks[KM_KR_MAC]) > 0;
-    if (is_doubtful && count_copies(plan, n, key, listed->checks[key->role]) == 0 && !is_on_peer(plan, listed))
+    /* A wrong wrap_mechanism or a failing HSM makes a good key look bad, so these need a
+     * replacement. */
+    bool is_doubtful =
+        !key->has_check || count_copies(plan, n, &mac, listed->checks[KM_KR_MAC]) > 0;
+    if (is_doubtful && count_copies(plan, n, key, listed->checks[key->role]) == 0 &&
+        !is_on_peer(plan, listed))
         return NULL;
+
     return key->has_check ? "differs from the cluster's" : "unusable";
 }
 
@@ -61,7 +66,8 @@ static const char *judge_unlisted(const struct plan *plan, const struct km_keyse
         const struct km_peer_hsm *peer = &plan->cluster.peers[i];
         const struct km_keyset_info *other = km_keyset_list_find(&peer->sets, key->number);
 
-        if (strcmp(peer->state, km_hsm_state_name(KM_HSM_UP)) == 0 && km_keyset_is_complete(other, peer->sets.mode) &&
+        if (strcmp(peer->state, km_hsm_state_name(KM_HSM_UP)) == 0 &&
+            km_keyset_is_complete(other, peer->sets.mode) &&
             !km_keyset_has_key(other, key->role, key->check))
             return "not in the log, and differs from another server's";
     }
@@ -69,13 +75,16 @@ static const char *judge_unlisted(const struct plan *plan, const struct km_keyse
     if (!key->has_check && !km_keyset_has_role(own, KM_KR_MAC))
         return "unusable, in a set that was never finished";
 
-    /* Two ceremonies ran at once. Either key will do, because a damaged set cannot enter the log. */
+    /* Two ceremonies ran at once. Either key will do, because a damaged set cannot enter the log.
+     */
     bool is_known = false;
     for (size_t i = 0; i < plan->cluster.n_peers; i++)
-        is_known |=
-            km_keyset_has_key(km_keyset_list_find(&plan->cluster.peers[i].sets, key->number), key->role, key->check);
-    if (!is_known && km_keyset_has_role(own, key->role) && !km_keyset_has_key(own, key->role, key->check))
+        is_known |= km_keyset_has_key(
+            km_keyset_list_find(&plan->cluster.peers[i].sets, key->number), key->role, key->check);
+    if (!is_known && km_keyset_has_role(own, key->role) &&
+        !km_keyset_has_key(own, key->role, key->check))
         return "not in the log, and has a duplicate label";
+
     return NULL;
 }
 
@@ -85,9 +94,11 @@ static const char *judge_twin(const struct plan *plan, const struct km_keyset_ke
     for (size_t i = 0; i < plan->sets.n_keys; i++) {
         const struct km_keyset_key *key = &plan->sets.keys[i];
 
-        if (plan->reasons[i] && key->number == twin->number && key->role == km_keyset_original_role(twin->role))
+        if (plan->reasons[i] && key->number == twin->number &&
+            key->role == km_keyset_original_role(twin->role))
             return "copy of a discarded key";
     }
+
     return NULL;
 }
 
@@ -98,7 +109,8 @@ static void select_keys(struct plan *plan)
 
     for (size_t i = plan->sets.n_keys; i-- > 0;) { /* originals before twins */
         const struct km_keyset_key *key = &plan->sets.keys[i];
-        const struct km_keyset_info *listed = km_keyset_list_find(&plan->cluster.listed, key->number);
+        const struct km_keyset_info *listed =
+            km_keyset_list_find(&plan->cluster.listed, key->number);
 
         if (key->role >= KM_KR_OF_SET)
             plan->reasons[i] = judge_twin(plan, key);
@@ -113,7 +125,8 @@ static void select_keys(struct plan *plan)
 }
 
 /* True if `own` is a complete set that shares no key with `listed`. */
-static bool is_unrelated(const struct km_keyset_info *own, const struct km_keyset_info *listed, int mode)
+static bool is_unrelated(const struct km_keyset_info *own, const struct km_keyset_info *listed,
+                         int mode)
 {
     for (int role = 0; role < KM_KR_OF_SET; role++)
         if (km_keyset_has_key(own, role, listed->checks[role]))
@@ -121,7 +134,8 @@ static bool is_unrelated(const struct km_keyset_info *own, const struct km_keyse
     return km_keyset_is_complete(own, mode);
 }
 
-/* Unless another HSM agrees with the log, the log may be what is wrong, as after a restore of the wrong backup. */
+/* Unless another HSM agrees with the log, the log may be what is wrong, as after a restore of the
+ * wrong backup. */
 static enum km_err check_log_is_confirmed(const struct plan *plan, struct km_error *error)
 {
     const struct km_keyset_list *listed = &plan->cluster.listed;
@@ -131,24 +145,28 @@ static enum km_err check_log_is_confirmed(const struct plan *plan, struct km_err
 
     for (const struct km_keyset_info *set = listed->sets; set < listed->sets + listed->n; set++) {
         if (is_unrelated(km_keyset_list_find(&plan->sets.list, set->number), set, listed->mode))
-            return km_fail(error, 
-                KM_ERR_DENIED,
-                "key set %u is kept: no other server's HSM has the cluster's, and another backup may need this one. "
+            return km_fail(
+                error, KM_ERR_DENIED,
+                "key set %u is kept: no other server's HSM has the cluster's, and another backup "
+                "may need this one. "
                 "Start a server that has it, restore the matching backup, or see keymoot hsm reset",
                 set->number);
     }
+
     return KM_OK;
 }
 
-static enum km_err make_plan(const struct km_server_conf *conf, struct plan *plan, struct km_error *error)
+static enum km_err make_plan(const struct km_server_conf *conf, struct plan *plan,
+                             struct km_error *error)
 {
     const struct km_keyset_list only_mode = {.mode = plan->sets.list.mode};
 
     if (!km_cluster_keysets_read(conf, true /* with_peers */, &plan->cluster))
-        return km_fail(error, KM_ERR_NET,
-                                "cannot read the cluster's key sets: server %s must be a member of a running cluster. "
-                                "For a spare HSM, initialise a new token instead",
-                                conf->name);
+        return km_fail(
+            error, KM_ERR_NET,
+            "cannot read the cluster's key sets: server %s must be a member of a running cluster. "
+            "For a spare HSM, initialise a new token instead",
+            conf->name);
     if (km_keyset_list_conflicts(&only_mode, &plan->cluster.listed, error))
         return KM_ERR_CONF;
 
@@ -166,33 +184,39 @@ static void print_plan(const struct km_server_conf *conf, const struct plan *pla
             printf("    keymoot %s %u %s: %s\n", conf->cluster, plan->sets.keys[i].number,
                    km_keyset_role_name(plan->sets.keys[i].role), plan->reasons[i]);
 
-    printf("No key of the running cluster needs them. If it was restored, a different backup may.\n");
+    printf(
+        "No key of the running cluster needs them. If it was restored, a different backup may.\n");
     if (!is_on_peer(plan, km_keyset_list_find(listed, km_keyset_list_newest(listed))))
-        printf(
-            "Warning: no other server's HSM confirms the cluster's key set. Check that this is the right cluster.\n");
+        printf("Warning: no other server's HSM confirms the cluster's key set. Check that this is "
+               "the right cluster.\n");
 }
 
-static enum km_err destroy_keys(const struct km_server_conf *conf, struct km_library *library, struct plan *plan,
-                                struct km_error *error)
+static enum km_err destroy_keys(const struct km_server_conf *conf, struct km_library *library,
+                                struct plan *plan, struct km_error *error)
 {
     const char *confirmed[KM_KEYSET_KEYS_MAX];
 
     /* A set may have entered the log while the operator was reading. */
     memcpy(confirmed, plan->reasons, sizeof(confirmed));
+
     enum km_err err = make_plan(conf, plan, error);
     if (err == KM_OK && memcmp(confirmed, plan->reasons, sizeof(confirmed)) != 0)
-        err = km_fail(error, KM_ERR_BUSY, "the cluster's key sets have changed; run the command again");
+        err = km_fail(error, KM_ERR_BUSY,
+                      "the cluster's key sets have changed; run the command again");
 
     for (size_t i = 0; i < plan->sets.n_keys && err == KM_OK; i++)
         if (plan->reasons[i])
-            err = km_ceremony_rv(km_object_destroy(library, plan->sets.keys[i].handle), error, "destroying a key");
+            err = km_ceremony_rv(km_object_destroy(library, plan->sets.keys[i].handle), error,
+                                 "destroying a key");
 
     if (err == KM_OK)
-        printf("Destroyed %zu keys. Run keymoot hsm join to get any that are missing.\n", plan->n_selected);
+        printf("Destroyed %zu keys. Run keymoot hsm join to get any that are missing.\n",
+               plan->n_selected);
     return err;
 }
 
-bool km_ceremony_discard(const struct km_server_conf *conf, const struct km_confirm_options *options, struct km_error *error)
+bool km_ceremony_discard(const struct km_server_conf *conf,
+                         const struct km_confirm_options *options, struct km_error *error)
 {
     enum km_confirmation answer = KM_DRY_RUN;
     struct km_library library;
@@ -203,7 +227,8 @@ bool km_ceremony_discard(const struct km_server_conf *conf, const struct km_conf
 
     enum km_err err = make_plan(conf, &plan, error);
     if (err == KM_OK && plan.n_selected == 0) {
-        printf("No key in the token %s is known to conflict with the cluster's key sets.\n", conf->hsm.token);
+        printf("No key in the token %s is known to conflict with the cluster's key sets.\n",
+               conf->hsm.token);
     } else if (err == KM_OK) {
         print_plan(conf, &plan);
         answer = km_confirm(options, "Destroy these keys?");

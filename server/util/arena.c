@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The arena: a piece of memory inside the call for what is small, a list of blocks for the rest. Bytes are zeroed when
- * they are handed out: a request that needs a block uses little of it.
+ * The arena: a piece of memory inside the call for what is small, a list of blocks for the rest.
+ * Bytes are zeroed when they are handed out: a request that needs a block uses little of it.
  */
 #include "server/util/arena.h"
 
@@ -40,7 +40,8 @@ static void keep(void *arena, void *piece)
 
 void km_arena_init(struct km_arena *arena)
 {
-    arena->allocator = (ProtobufCAllocator){.alloc = allocate, .free = keep, .allocator_data = arena};
+    arena->allocator =
+        (ProtobufCAllocator){.alloc = allocate, .free = keep, .allocator_data = arena};
     arena->blocks = NULL;
     arena->used = 0;
     arena->size = 0;
@@ -50,11 +51,14 @@ void km_arena_init(struct km_arena *arena)
 void km_arena_fini(struct km_arena *arena)
 {
     size_t used = arena->used;
-    for (struct km_arena_block *block = arena->blocks, *next; block; block = next, used = SIZE_MAX) {
+
+    for (struct km_arena_block *block = arena->blocks, *next; block;
+         block = next, used = SIZE_MAX) {
         next = block->next;
         km_wipe(block->data, used < block->size ? used : block->size);
         free(block);
     }
+
     km_wipe(arena->first, arena->blocks ? sizeof(arena->first) : used);
     km_arena_init(arena);
 }
@@ -65,6 +69,7 @@ void *km_arena_alloc(struct km_arena *arena, size_t size)
         return NULL;
     if (SHARES_BLOCKS)
         size = (size + ALIGN - 1) & ~(size_t)(ALIGN - 1);
+
     unsigned char *data = arena->blocks ? arena->blocks->data : arena->first;
     size_t room = (arena->blocks ? arena->blocks->size : sizeof(arena->first)) - arena->used;
     if (size > room || !SHARES_BLOCKS) {
@@ -77,6 +82,7 @@ void *km_arena_alloc(struct km_arena *arena, size_t size)
         struct km_arena_block *block = malloc(sizeof(*block) + want);
         if (!block)
             return NULL;
+
         arena->size += want;
         block->size = want;
         block->next = arena->blocks;
@@ -84,6 +90,7 @@ void *km_arena_alloc(struct km_arena *arena, size_t size)
         arena->used = 0;
         data = block->data;
     }
+
     void *piece = memset(data + arena->used, 0, size);
     arena->used += size;
     return piece;

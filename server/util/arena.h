@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Memory of one request: handed out piece by piece, wiped and given back all at once, since requests carry PINs and
- * plaintext. One thread at a time.
+ * Memory of one request: handed out piece by piece, wiped and given back all at once, since
+ * requests carry PINs and plaintext. One thread at a time.
  */
 #ifndef KM_UTIL_ARENA_H
 #define KM_UTIL_ARENA_H

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Little-endian numbers and counted bytes: one writer and one reader for what servers say to each other. The writer
- * either counts (data NULL) or fills room that was counted before; the reader never reads past its end and remembers
- * the first error, so callers check once.
+ * Little-endian numbers and counted bytes: one writer and one reader for what servers say to each
+ * other. The writer either counts (data NULL) or fills room that was counted before; the reader
+ * never reads past its end and remembers the first error, so callers check once.
  */
 #ifndef KM_UTIL_BYTES_H
 #define KM_UTIL_BYTES_H

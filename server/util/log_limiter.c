@@ -31,6 +31,7 @@ static unsigned turn(struct km_quiet *quiet)
     int64_t second = km_now_ms() / 1000;
     if (second == quiet->second)
         return 0;
+
     unsigned held = quiet->n_held;
     quiet->second = second;
     quiet->n_lines = quiet->n_held = 0;
@@ -46,18 +47,22 @@ static void say_held(unsigned held)
 void km_quiet_log(struct km_quiet *quiet, enum km_log_level level, const char *format, ...)
 {
     char line[512];
+
     va_list args;
     pthread_mutex_lock(&quiet->lock);
+
     unsigned held = turn(quiet);
     bool is_said = quiet->n_lines < KM_QUIET_LINES;
     if (is_said)
         quiet->n_lines++;
     else
         quiet->n_held++;
+
     pthread_mutex_unlock(&quiet->lock);
     say_held(held);
     if (!is_said)
         return;
+
     va_start(args, format);
     vsnprintf(line, sizeof(line), format, args);
     va_end(args);
@@ -72,9 +77,11 @@ void km_quiet_flush(struct km_quiet *quiet)
     say_held(held);
 }
 
-void km_source_of_address(const struct sockaddr *address, struct km_source *ret, char ret_text[KM_SOURCE_TEXT_MAX])
+void km_source_of_address(const struct sockaddr *address, struct km_source *ret,
+                          char ret_text[KM_SOURCE_TEXT_MAX])
 {
     char host[INET6_ADDRSTRLEN] = "?";
+
     *ret = (struct km_source){{0}};
     snprintf(ret_text, KM_SOURCE_TEXT_MAX, "unknown address");
     if (address->sa_family == AF_INET) {

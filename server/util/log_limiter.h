@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What strangers make us say: log lines that come at most a few per second, the rest counted, so that nobody can fill
- * the disk.
+ * What strangers make us say: log lines that come at most a few per second, the rest counted, so
+ * that nobody can fill the disk.
  */
 #ifndef KM_UTIL_LOG_LIMITER_H
 #define KM_UTIL_LOG_LIMITER_H
@@ -29,22 +29,24 @@ void km_quiet_fini(struct km_quiet *quiet);
 void km_quiet_log(struct km_quiet *quiet, enum km_log_level level, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
-/* km_log for a message that requests can provoke. Each call site has its own rate limit, and reports
- * the number of suppressed lines with its next line. Any thread. */
-#define KM_LOG_LIMITED(level, ...)                                                                                     \
-    do {                                                                                                               \
-        static struct km_quiet limiter = {.lock = PTHREAD_MUTEX_INITIALIZER};                                          \
-        km_quiet_log(&limiter, level, __VA_ARGS__);                                                                    \
+/* km_log for a message that requests can provoke. Each call site has its own rate limit, and
+ * reports the number of suppressed lines with its next line. Any thread. */
+#define KM_LOG_LIMITED(level, ...)                                            \
+    do {                                                                      \
+        static struct km_quiet limiter = {.lock = PTHREAD_MUTEX_INITIALIZER}; \
+        km_quiet_log(&limiter, level, __VA_ARGS__);                           \
     } while (0)
 
 /* Says how many were held back, if the second is over. Call it now and then. */
 void km_quiet_flush(struct km_quiet *quiet);
 
-/* Where a connection comes from: for comparing (an IPv4 address, an IPv6 /64) and, with the port, for printing. */
+/* Where a connection comes from: for comparing (an IPv4 address, an IPv6 /64) and, with the port,
+ * for printing. */
 struct km_source {
     uint8_t bytes[9];
 };
 #define KM_SOURCE_TEXT_MAX 64
-void km_source_of_address(const struct sockaddr *address, struct km_source *ret, char ret_text[KM_SOURCE_TEXT_MAX]);
+void km_source_of_address(const struct sockaddr *address, struct km_source *ret,
+                          char ret_text[KM_SOURCE_TEXT_MAX]);
 
 #endif

@@ -71,6 +71,7 @@ struct km_quota *km_quota_new(size_t capacity, size_t reserve)
 
     pthread_mutex_init(&quota->lock, NULL);
     TAILQ_INIT(&quota->waiters);
+
     for (int i = 0; i < KM_QUOTA_CLASSES; i++)
         quota->available[i] = i == KM_QUOTA_APPLICATIONS ? capacity : reserve;
     return quota;
@@ -133,8 +134,8 @@ bool km_quota_acquire(struct km_quota *quota, const struct km_identity *identity
     return is_charged;
 }
 
-bool km_quota_acquire_wait(struct km_quota *quota, const struct km_identity *identity, size_t amount,
-                           unsigned timeout_ms)
+bool km_quota_acquire_wait(struct km_quota *quota, const struct km_identity *identity,
+                           size_t amount, unsigned timeout_ms)
 {
     struct timespec deadline = km_clock_after(CLOCK_MONOTONIC, timeout_ms);
     struct waiter waiter = {.identity = identity, .amount = amount};
@@ -155,7 +156,8 @@ bool km_quota_acquire_wait(struct km_quota *quota, const struct km_identity *ide
 /* The releasing thread does this, so that a new caller cannot take the units first. */
 static void charge_waiters(struct km_quota *quota)
 {
-    for (struct waiter *waiter = TAILQ_FIRST(&quota->waiters); waiter; waiter = TAILQ_NEXT(waiter, link)) {
+    for (struct waiter *waiter = TAILQ_FIRST(&quota->waiters); waiter;
+         waiter = TAILQ_NEXT(waiter, link)) {
         if (!waiter->is_charged && charge(quota, waiter->identity, waiter->amount)) {
             waiter->is_charged = true;
             pthread_cond_broadcast(&quota->waiter_charged);

@@ -38,12 +38,13 @@ void km_quota_free(struct km_quota *quota);
 
 /* Charges `amount` units to `identity`. Returns false, and charges nothing, if that would exceed
  * the identity's share or memory runs out. An amount of 0 always succeeds. */
-bool km_quota_acquire(struct km_quota *quota, const struct km_identity *identity, size_t amount) KM_CHECKED;
+bool km_quota_acquire(struct km_quota *quota, const struct km_identity *identity,
+                      size_t amount) KM_CHECKED;
 
 /* As km_quota_acquire, but waits up to `timeout_ms` for the units. Released units go to the callers
  * that have waited longest among those whose share allows it. */
-bool km_quota_acquire_wait(struct km_quota *quota, const struct km_identity *identity, size_t amount,
-                           unsigned timeout_ms) KM_CHECKED;
+bool km_quota_acquire_wait(struct km_quota *quota, const struct km_identity *identity,
+                           size_t amount, unsigned timeout_ms) KM_CHECKED;
 
 /* Returns `amount` units that `identity` has acquired. */
 void km_quota_release(struct km_quota *quota, const struct km_identity *identity, size_t amount);

@@ -16,9 +16,11 @@ void km_thread_free_signals(const sigset_t *old)
     pthread_sigmask(SIG_SETMASK, old, NULL);
 }
 
-bool km_thread_start(pthread_t *ret, const pthread_attr_t *attr, const char *name, void *(*run)(void *), void *arg)
+bool km_thread_start(pthread_t *ret, const pthread_attr_t *attr, const char *name,
+                     void *(*run)(void *), void *arg)
 {
     sigset_t old;
+
     km_thread_hold_signals(&old);
     int rv = pthread_create(ret, attr, run, arg);
     km_thread_free_signals(&old);

@@ -13,8 +13,9 @@
 void km_thread_hold_signals(sigset_t *ret_old);
 void km_thread_free_signals(const sigset_t *old);
 
-/* Starts `run` with `arg` on a thread called `name` (at most 15 characters). `attr` may be NULL. False, with errno: it
- * was not started. */
-bool km_thread_start(pthread_t *ret, const pthread_attr_t *attr, const char *name, void *(*run)(void *), void *arg);
+/* Starts `run` with `arg` on a thread called `name` (at most 15 characters). `attr` may be NULL.
+ * False, with errno: it was not started. */
+bool km_thread_start(pthread_t *ret, const pthread_attr_t *attr, const char *name,
+                     void *(*run)(void *), void *arg);
 
 #endif

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A long-running PKCS#11 application: application MODULE PIN. It reads one command per line and prints
- * the CK_RV of each. It uses the first token.
+ * A long-running PKCS#11 application: application MODULE PIN. It reads one command per line and
+ * prints the CK_RV of each. It uses the first token.
  */
 #include "common/pkcs11/cryptoki.h"
 
@@ -21,6 +21,7 @@ static CK_RV log_in(void)
     CK_ULONG n = 8;
 
     CK_RV rv = p11->C_GetSlotList(CK_TRUE, slots, &n);
+
     if (rv != CKR_OK || n == 0)
         return rv != CKR_OK ? rv : CKR_TOKEN_NOT_PRESENT;
 
@@ -65,6 +66,7 @@ static CK_RV run(const char *command)
         return generate();
     if (strcmp(command, "reinitialize") == 0 && p11->C_Finalize(NULL) == CKR_OK)
         return p11->C_Initialize(NULL);
+
     return CKR_FUNCTION_NOT_SUPPORTED;
 }
 
@@ -84,5 +86,6 @@ int main(int argc, char **argv)
         printf("%lu\n", run(command));
         fflush(stdout);
     }
+
     return p11->C_Finalize(NULL) != CKR_OK;
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A PKCS#11 library in front of FAULTY_HSM_LIBRARY that injects faults. tests/fixture/keyset.py controls
- * it through the file FAULTY_HSM_CONTROL, which is read at every call and holds "FAULT SCOPE N":
+ * A PKCS#11 library in front of FAULTY_HSM_LIBRARY that injects faults. tests/fixture/keyset.py
+ * controls it through the file FAULTY_HSM_CONTROL, which is read at every call and holds "FAULT
+ * SCOPE N":
  *
  *     kill        the process ends after the Nth call in SCOPE
  *     error       the Nth call in SCOPE fails without reaching the HSM
@@ -10,8 +11,8 @@
  *     hold        C_GenerateKey of a session key creates FAULTY_HSM_CONTROL.held and waits
  *     no-import   C_CreateObject refuses secret keys
  *
- * SCOPE is "modifying" (calls that change the token), "all", or "requests" (all but the main thread,
- * which runs a server's health checks). Each counted call appends a newline to the file.
+ * SCOPE is "modifying" (calls that change the token), "all", or "requests" (all but the main
+ * thread, which runs a server's health checks). Each counted call appends a newline to the file.
  */
 #include "common/pkcs11/cryptoki.h"
 
@@ -37,6 +38,7 @@ static bool is_fault(const char *name)
 
     if (!file)
         return false;
+
     bool is_set = fscanf(file, "%15s", fault) == 1 && strcmp(fault, name) == 0;
     fclose(file);
     return is_set;
@@ -61,12 +63,14 @@ static enum action count_call(bool modifies)
     if (!file)
         return PASS;
 
-    if (fscanf(file, "%15s %15s %d%n", fault, scope, &number, &header_len) == 3 && is_in_scope(scope, modifies)) {
+    if (fscanf(file, "%15s %15s %d%n", fault, scope, &number, &header_len) == 3 &&
+        is_in_scope(scope, modifies)) {
         fseek(file, 0, SEEK_END);
         fputc('\n', file);
         if (ftell(file) - header_len == number)
             action = strcmp(fault, "kill") == 0 ? KILL : FAIL;
     }
+
     fclose(file);
     return action;
 }
@@ -101,22 +105,24 @@ static CK_OBJECT_HANDLE generate_substitute(CK_SESSION_HANDLE session, CK_OBJECT
     CK_ULONG len = 32;
     CK_OBJECT_CLASS class = 0;
     CK_ATTRIBUTE curve = {CKA_EC_PARAMS, p256, sizeof(p256)};
-    CK_ATTRIBUTE attrs[] = {{CKA_EXTRACTABLE, &yes, sizeof(yes)}, {CKA_VALUE_LEN, &len, sizeof(len)}};
+    CK_ATTRIBUTE attrs[] = {{CKA_EXTRACTABLE, &yes, sizeof(yes)},
+                            {CKA_VALUE_LEN, &len, sizeof(len)}};
     CK_OBJECT_HANDLE public;
 
     real->C_GetAttributeValue(session, key, &(CK_ATTRIBUTE){CKA_CLASS, &class, sizeof(class)}, 1);
     if (class == CKO_SECRET_KEY)
         real->C_GenerateKey(session, &(CK_MECHANISM){CKM_AES_KEY_GEN, NULL, 0}, attrs, 2, &key);
     else
-        real->C_GenerateKeyPair(session, &(CK_MECHANISM){CKM_EC_KEY_PAIR_GEN, NULL, 0}, &curve, 1, attrs, 1, &public,
-                                &key);
+        real->C_GenerateKeyPair(session, &(CK_MECHANISM){CKM_EC_KEY_PAIR_GEN, NULL, 0}, &curve, 1,
+                                attrs, 1, &public, &key);
     return key;
 }
 
 /* The first object that a server creates is the reference key of the check values. */
 static CK_OBJECT_HANDLE reference_key;
 
-static CK_RV create_object(CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs, CK_ULONG n, CK_OBJECT_HANDLE *ret)
+static CK_RV create_object(CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs, CK_ULONG n,
+                           CK_OBJECT_HANDLE *ret)
 {
     if (find(attrs, n, CKA_VALUE) && is_fault("no-import"))
         return CKR_TEMPLATE_INCONSISTENT;
@@ -127,8 +133,8 @@ static CK_RV create_object(CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs, CK_UL
     return rv;
 }
 
-static CK_RV wrap_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE kek, CK_OBJECT_HANDLE key,
-                      CK_BYTE *wrapped, CK_ULONG *len)
+static CK_RV wrap_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE kek,
+                      CK_OBJECT_HANDLE key, CK_BYTE *wrapped, CK_ULONG *len)
 {
     bool is_target = key != reference_key && !has_flag(session, key, CKA_TOKEN);
 
@@ -141,8 +147,8 @@ static CK_RV wrap_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OBJ
     return rv;
 }
 
-static CK_RV generate_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_ATTRIBUTE *attrs, CK_ULONG n,
-                          CK_OBJECT_HANDLE *ret)
+static CK_RV generate_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_ATTRIBUTE *attrs,
+                          CK_ULONG n, CK_OBJECT_HANDLE *ret)
 {
     char path[4096];
 
@@ -151,22 +157,27 @@ static CK_RV generate_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK
         close(creat(path, 0600));
         usleep(10000);
     }
+
     return real->C_GenerateKey(session, mechanism, attrs, n, ret);
 }
 
 /* Shrinks the transport key of a rotation, whose generation would dominate the tests' time. */
-static CK_RV generate_pair(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_ATTRIBUTE *public, CK_ULONG n_public,
-                           CK_ATTRIBUTE *private, CK_ULONG n, CK_OBJECT_HANDLE *ret_public, CK_OBJECT_HANDLE *ret)
+static CK_RV generate_pair(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_ATTRIBUTE *public,
+                           CK_ULONG n_public, CK_ATTRIBUTE *private, CK_ULONG n,
+                           CK_OBJECT_HANDLE *ret_public, CK_OBJECT_HANDLE *ret)
 {
     static const char label[] = "keymoot quickstart rotation";
 
     for (CK_ULONG i = 0; i < n; i++)
-        if (private[i].ulValueLen == strlen(label) && memcmp(private[i].pValue, label, strlen(label)) == 0)
+        if (private[i].ulValueLen == strlen(label) &&
+            memcmp(private[i].pValue, label, strlen(label)) == 0)
             *(CK_ULONG *)find(public, n_public, CKA_MODULUS_BITS) = ROTATION_RSA_BITS;
-    return real->C_GenerateKeyPair(session, mechanism, public, n_public, private, n, ret_public, ret);
+    return real->C_GenerateKeyPair(session, mechanism, public, n_public, private, n, ret_public,
+                                   ret);
 }
 
-/* X(name, parameters, call, whether it modifies the token), for every function that a ceremony uses. */
+/* X(name, parameters, call, whether it modifies the token), for every function that a ceremony
+ * uses. */
 /* clang-format off */
 #define FUNCTIONS(X) \
     X(C_Initialize, (void *args), real->C_Initialize(args), false) \
@@ -200,14 +211,14 @@ static CK_RV generate_pair(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, C
     X(C_DestroyObject, (CK_ULONG s, CK_ULONG key), real->C_DestroyObject(s, key), has_flag(s, key, CKA_TOKEN))
 /* clang-format on */
 
-#define DEFINE(name, parameters, call, modifies)                                                                       \
-    static CK_RV faulty_##name parameters                                                                              \
-    {                                                                                                                  \
-        enum action action = count_call(modifies);                                                                     \
-        CK_RV rv = action == FAIL ? CKR_GENERAL_ERROR : (call);                                                        \
-        if (action == KILL)                                                                                            \
-            _exit(EXIT_FAILURE);                                                                                       \
-        return rv;                                                                                                     \
+#define DEFINE(name, parameters, call, modifies)                \
+    static CK_RV faulty_##name parameters                       \
+    {                                                           \
+        enum action action = count_call(modifies);              \
+        CK_RV rv = action == FAIL ? CKR_GENERAL_ERROR : (call); \
+        if (action == KILL)                                     \
+            _exit(EXIT_FAILURE);                                \
+        return rv;                                              \
     }
 FUNCTIONS(DEFINE)
 

@@ -33,6 +33,7 @@ static long count_call(void)
     long number = 0;
 
     int fd = counter ? REAL(open)(counter, O_WRONLY | O_APPEND | O_CLOEXEC) : -1;
+
     if (fd < 0)
         return 0;
 
@@ -57,6 +58,7 @@ static bool fails_on_path(const char *path)
         kill(getsid(0), SIGKILL);
         kill(getpid(), SIGKILL);
     }
+
     return true;
 }
 
@@ -73,15 +75,17 @@ static bool fails_on_fd(int fd)
     return readlink(name, path, sizeof(path) - 1) > 0 && path[0] == '/' && fails_on_path(path);
 }
 
-#define WRAP(type, name, parameters, arguments, fails)                                                                 \
-    type name parameters                                                                                               \
-    {                                                                                                                  \
-        return fails ? -1 : REAL(name) arguments;                                                                      \
+#define WRAP(type, name, parameters, arguments, fails) \
+    type name parameters                               \
+    {                                                  \
+        return fails ? -1 : REAL(name) arguments;      \
     }
 
 WRAP(ssize_t, write, (int fd, const void *data, size_t n), (fd, data, n), fails_on_fd(fd))
-WRAP(ssize_t, pwrite, (int fd, const void *data, size_t n, off_t at), (fd, data, n, at), fails_on_fd(fd))
-WRAP(ssize_t, pwrite64, (int fd, const void *data, size_t n, off64_t at), (fd, data, n, at), fails_on_fd(fd))
+WRAP(ssize_t, pwrite, (int fd, const void *data, size_t n, off_t at), (fd, data, n, at),
+     fails_on_fd(fd))
+WRAP(ssize_t, pwrite64, (int fd, const void *data, size_t n, off64_t at), (fd, data, n, at),
+     fails_on_fd(fd))
 WRAP(int, ftruncate, (int fd, off_t len), (fd, len), fails_on_fd(fd))
 WRAP(int, ftruncate64, (int fd, off64_t len), (fd, len), fails_on_fd(fd))
 WRAP(int, fsync, (int fd), (fd), fails_on_fd(fd))
@@ -93,12 +97,13 @@ WRAP(int, rmdir, (const char *path), (path), fails_on_path(path))
 WRAP(int, unlink, (const char *path), (path), fails_on_path(path))
 WRAP(int, unlinkat, (int dir, const char *path, int flags), (dir, path, flags), fails_on_path(path))
 WRAP(int, link, (const char *from, const char *to), (from, to), fails_on_path(to))
-WRAP(int, linkat, (int a, const char *from, int b, const char *to, int flags), (a, from, b, to, flags),
-     fails_on_path(to))
+WRAP(int, linkat, (int a, const char *from, int b, const char *to, int flags),
+     (a, from, b, to, flags), fails_on_path(to))
 WRAP(int, rename, (const char *from, const char *to), (from, to), fails_on_path(to))
-WRAP(int, renameat, (int a, const char *from, int b, const char *to), (a, from, b, to), fails_on_path(to))
-WRAP(int, renameat2, (int a, const char *from, int b, const char *to, unsigned flags), (a, from, b, to, flags),
+WRAP(int, renameat, (int a, const char *from, int b, const char *to), (a, from, b, to),
      fails_on_path(to))
+WRAP(int, renameat2, (int a, const char *from, int b, const char *to, unsigned flags),
+     (a, from, b, to, flags), fails_on_path(to))
 
 static int open_file(int dir, const char *path, int flags, va_list rest)
 {
@@ -110,14 +115,14 @@ static int open_file(int dir, const char *path, int flags, va_list rest)
     return REAL(openat64)(dir, path, flags, mode);
 }
 
-#define WRAP_OPEN(name, parameters, dir)                                                                               \
-    int name parameters                                                                                                \
-    {                                                                                                                  \
-        va_list rest;                                                                                                  \
-        va_start(rest, flags);                                                                                         \
-        int fd = open_file(dir, path, flags, rest);                                                                    \
-        va_end(rest);                                                                                                  \
-        return fd;                                                                                                     \
+#define WRAP_OPEN(name, parameters, dir)            \
+    int name parameters                             \
+    {                                               \
+        va_list rest;                               \
+        va_start(rest, flags);                      \
+        int fd = open_file(dir, path, flags, rest); \
+        va_end(rest);                               \
+        return fd;                                  \
     }
 
 WRAP_OPEN(open, (const char *path, int flags, ...), AT_FDCWD)

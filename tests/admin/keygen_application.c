@@ -5,8 +5,9 @@
  *     keygen_application MODULE PIN rsa|ec|aes token|session
  *     keygen_application MODULE PIN sign LABEL
  *
- * The first form generates a key with the label "new" and uses it. The second signs with an EC key until
- * its standard input ends, and prints a dot for each signature. Any failed call ends it with status 1.
+ * The first form generates a key with the label "new" and uses it. The second signs with an EC key
+ * until its standard input ends, and prints a dot for each signature. Any failed call ends it with
+ * status 1.
  */
 #include "common/pkcs11/cryptoki.h"
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A PKCS#11 library in front of another one (HSM_LIBRARY) that runs a test's shell commands: HSM_ON_LOAD
- * when it is loaded, and HSM_ON_GENERATE before it generates an RSA, EC or AES key. If HSM_BLOCKS is "yes",
- * other calls wait meanwhile, as in a device that does one thing at a time.
+ * A PKCS#11 library in front of another one (HSM_LIBRARY) that runs a test's shell commands:
+ * HSM_ON_LOAD when it is loaded, and HSM_ON_GENERATE before it generates an RSA, EC or AES key. If
+ * HSM_BLOCKS is "yes", other calls wait meanwhile, as in a device that does one thing at a time.
  */
 #include "common/pkcs11/cryptoki.h"
 
@@ -45,20 +45,21 @@ static void wait_for_device(void)
     pthread_mutex_unlock(&device);
 }
 
-static CK_RV generate_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_ATTRIBUTE *attrs, CK_ULONG n,
-                          CK_OBJECT_HANDLE *ret)
+static CK_RV generate_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_ATTRIBUTE *attrs,
+                          CK_ULONG n, CK_OBJECT_HANDLE *ret)
 {
     before_generation(mechanism->mechanism);
     return real->C_GenerateKey(session, mechanism, attrs, n, ret);
 }
 
-static CK_RV generate_key_pair(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_ATTRIBUTE *public_attrs,
-                               CK_ULONG n_public, CK_ATTRIBUTE *private_attrs, CK_ULONG n_private,
+static CK_RV generate_key_pair(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism,
+                               CK_ATTRIBUTE *public_attrs, CK_ULONG n_public,
+                               CK_ATTRIBUTE *private_attrs, CK_ULONG n_private,
                                CK_OBJECT_HANDLE *ret_public, CK_OBJECT_HANDLE *ret_private)
 {
     before_generation(mechanism->mechanism);
-    return real->C_GenerateKeyPair(session, mechanism, public_attrs, n_public, private_attrs, n_private, ret_public,
-                                   ret_private);
+    return real->C_GenerateKeyPair(session, mechanism, public_attrs, n_public, private_attrs,
+                                   n_private, ret_public, ret_private);
 }
 
 static CK_RV sign_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key)
@@ -67,7 +68,8 @@ static CK_RV sign_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OB
     return real->C_SignInit(session, mechanism, key);
 }
 
-static CK_RV get_attribute_value(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object, CK_ATTRIBUTE *attrs, CK_ULONG n)
+static CK_RV get_attribute_value(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object,
+                                 CK_ATTRIBUTE *attrs, CK_ULONG n)
 {
     wait_for_device();
     return real->C_GetAttributeValue(session, object, attrs, n);

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Puts many key pairs on a token of a server that is not running: one is made by the real back end, and each of them is
- * that one sealed anew under a metadata of its own; all go through the real store, and the whole is written as the server's
- * snapshot. For tests of what a token with a hundred thousand keys costs.
- *   fill SERVER.CONF TOKEN-LABEL PAIRS
- * Pair i has the label "key i" and as CKA_ID the number in four bytes, most significant first.
+ * Puts many key pairs on a token of a server that is not running: one is made by the real back end,
+ * and each of them is that one sealed anew under a metadata of its own; all go through the real
+ * store, and the whole is written as the server's snapshot. For tests of what a token with a
+ * hundred thousand keys costs. fill SERVER.CONF TOKEN-LABEL PAIRS Pair i has the label "key i" and
+ * as CKA_ID the number in four bytes, most significant first.
  */
 #include "common/pkcs11/attr.h"
 #include "server/config/conf.h"
@@ -53,7 +53,8 @@ static Kml__Metadata *make_metadata(CK_OBJECT_CLASS class)
     Kmw__Template *t = km_template_from_ck(attrs, class == CKO_PUBLIC_KEY ? 3 : 2, &rv);
 
     need(t != NULL, "no template");
-    rv = km_template_new(t, KM_TP_GENERATE, km_mech(CKM_EC_KEY_PAIR_GEN), class, false, &metadata, &secrets, &n, &reason);
+    rv = km_template_new(t, KM_TP_GENERATE, km_mech(CKM_EC_KEY_PAIR_GEN), class, false, &metadata,
+                         &secrets, &n, &reason);
     need(rv == CKR_OK, reason);
     kmw__template__free_unpacked(t, NULL);
     need(km_metadata_bytes(&metadata->token, token.id, KM_ID_LEN) == KM_OK &&
@@ -73,16 +74,18 @@ static void make_first(void)
 
     first_public = make_metadata(CKO_PUBLIC_KEY);
     first_private = make_metadata(CKO_PRIVATE_KEY);
+
     for (int i = 0; i < 2; i++)
         kml__object__init(&first_objects[i]);
-    need(backend->ops->generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), first_public, first_private, &first_objects[0],
-                                &first_objects[1], &rv) == KM_BE_OK,
+    need(backend->ops->generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), first_public, first_private,
+                                &first_objects[0], &first_objects[1], &rv) == KM_BE_OK,
          "the back end makes no key");
 }
 
 static Kml__Metadata *another(const Kml__Metadata *first, unsigned number)
 {
-    CK_BYTE id[4] = {(CK_BYTE)(number >> 24), (CK_BYTE)(number >> 16), (CK_BYTE)(number >> 8), (CK_BYTE)number};
+    CK_BYTE id[4] = {(CK_BYTE)(number >> 24), (CK_BYTE)(number >> 16), (CK_BYTE)(number >> 8),
+                     (CK_BYTE)number};
     Kml__Metadata *metadata = NULL;
     char label[32];
     int len = snprintf(label, sizeof(label), "key %u", number);
@@ -97,23 +100,27 @@ static Kml__Metadata *another(const Kml__Metadata *first, unsigned number)
 /* Pairs first .. first + n - 1 as one packed command. */
 static uint8_t *make_command(unsigned first, unsigned n, size_t *ret_len)
 {
-    Kml__Object objects[2 * PER_COMMAND], *list[2 * PER_COMMAND];
+    Kml__Object objects[2 * PER_COMMAND];
+    Kml__Object *list[2 * PER_COMMAND];
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     uint8_t *packed;
 
     for (unsigned i = 0; i < n; i++) {
-        Kml__Metadata *public = another(first_public, first + i), *private = another(first_private, first + i);
+        Kml__Metadata *public = another(first_public, first + i),
+                      *private = another(first_private, first + i);
         for (unsigned k = 0; k < 2; k++) {
             list[2 * i + k] = &objects[2 * i + k];
             kml__object__init(list[2 * i + k]);
         }
+
         need(km_metadata_pack(public, &objects[2 * i].metadata) == KM_OK, "out of memory");
         need(backend->ops->reseal(backend, &first_objects[1], private, list[2 * i + 1]) == KM_BE_OK,
              "the back end does not seal");
         kml__metadata__free_unpacked(public, NULL);
         kml__metadata__free_unpacked(private, NULL);
     }
+
     body.n_objects = 2 * n;
     body.objects = list;
     command.version = KM_LOG_VERSION;
@@ -124,10 +131,12 @@ static uint8_t *make_command(unsigned first, unsigned n, size_t *ret_len)
     packed = malloc(*ret_len);
     need(packed != NULL, "out of memory");
     kml__command__pack(&command, packed);
+
     for (unsigned i = 0; i < 2 * n; i++) {
         free(objects[i].metadata.data);
         free(objects[i].seal.data);
     }
+
     return packed;
 }
 
@@ -135,7 +144,8 @@ static void apply(const uint8_t *data, size_t len)
 {
     Kml__Result *result = NULL;
 
-    need(km_store_apply(store, ++store_index, data, len, &result) == KM_OK, "the store does not take the command");
+    need(km_store_apply(store, ++store_index, data, len, &result) == KM_OK,
+         "the store does not take the command");
     need(result->rv == CKR_OK, result->reason);
     kml__result__free_unpacked(result, NULL);
 }
@@ -147,7 +157,8 @@ static void *work(void *arg)
 {
     (void)arg;
     for (;;) {
-        unsigned first, n;
+        unsigned first;
+        unsigned n;
         uint8_t *packed;
         size_t len;
         pthread_mutex_lock(&lock);
@@ -157,6 +168,7 @@ static void *work(void *arg)
         pthread_mutex_unlock(&lock);
         if (n == 0)
             return NULL;
+
         packed = make_command(first, n, &len);
         pthread_mutex_lock(&lock);
         apply(packed, len);
@@ -176,20 +188,24 @@ static void find_token(const char *label)
     for (size_t i = 0; i < n; i++)
         if (strcmp(tokens[i].label, label) == 0)
             token = tokens[i];
+
     free(tokens);
     need(token.instance != 0, "there is no such token");
 }
 
 /* What the disk holds into the store, and the configuration that holds at its end. */
-static void replay(const struct km_disk_state *state, struct raft_configuration *ret, raft_index *ret_index)
+static void replay(const struct km_disk_state *state, struct raft_configuration *ret,
+                   raft_index *ret_index)
 {
     raft_configuration_init(ret);
     if (state->snapshot != NULL) {
-        need(km_store_restore(store, state->snapshot->bufs[0].base, state->snapshot->bufs[0].len) == KM_OK,
+        need(km_store_restore(store, state->snapshot->bufs[0].base, state->snapshot->bufs[0].len) ==
+                 KM_OK,
              "the snapshot cannot be restored");
         *ret = state->snapshot->configuration;
         *ret_index = state->snapshot->configuration_index;
     }
+
     for (size_t i = 0; i < state->n_entries; i++) {
         const struct raft_entry *entry = &state->entries[i];
         Kml__Result *result = NULL;
@@ -197,13 +213,15 @@ static void replay(const struct km_disk_state *state, struct raft_configuration 
         if (state->snapshot != NULL && at <= state->snapshot->index)
             continue;
         if (entry->type == RAFT_CHANGE) {
-            need(raft_configuration_decode(&entry->buf, ret) == 0, "the configuration cannot be read");
+            need(raft_configuration_decode(&entry->buf, ret) == 0,
+                 "the configuration cannot be read");
             *ret_index = at;
         } else if (entry->type == RAFT_COMMAND) {
             need(km_store_apply(store, at, entry->buf.base, entry->buf.len, &result) == KM_OK,
                  "an entry cannot be applied");
             kml__result__free_unpacked(result, NULL);
         }
+
         store_index = at;
     }
 }
@@ -237,7 +255,8 @@ static void write_snapshot(struct km_disk *disk, uv_loop_t *loop, raft_term term
     buf = (struct raft_buffer){.base = data, .len = len};
     disk->ops->snapshot_put(disk, 0, &snapshot, set, &is_put);
     wait_for(&is_put, loop);
-    printf("{\"snapshot_bytes\":%zu,\"objects\":%llu}\n", len, (unsigned long long)token.objects + 2ull * pairs);
+    printf("{\"snapshot_bytes\":%zu,\"objects\":%llu}\n", len,
+           (unsigned long long)token.objects + 2ull * pairs);
     free(data);
 }
 
@@ -270,8 +289,10 @@ int main(int argc, char **argv)
     find_token(argv[2]);
     pairs = (unsigned)strtoul(argv[3], NULL, 10);
     make_first();
+
     for (int i = 0; i < THREADS; i++)
         need(pthread_create(&threads[i], NULL, work, NULL) == 0, "no thread");
+
     for (int i = 0; i < THREADS; i++)
         pthread_join(threads[i], NULL);
     write_snapshot(disk, loop, state.term, &configuration, configuration_index);

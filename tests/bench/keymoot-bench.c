@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot-bench: a PKCS#11 load generator for any module. Threads call one operation for a given time, each on its own
- * session; the program prints latency, throughput, CPU time, errors and the longest stall as one line of JSON, so that
- * scripts can put two modules beside each other. It knows nothing of keymoot.
+ * keymoot-bench: a PKCS#11 load generator for any module. Threads call one operation for a given
+ * time, each on its own session; the program prints latency, throughput, CPU time, errors and the
+ * longest stall as one line of JSON, so that scripts can put two modules beside each other. It
+ * knows nothing of keymoot.
  *
  * Errors are counted by CK_RV, never hidden; a thread goes on after an error, as a server would.
  */
@@ -96,8 +97,10 @@ static CK_RV run_gcm(struct worker *w)
     CK_GCM_PARAMS params = {iv, sizeof(iv), sizeof(iv) * 8, NULL, 0, 128};
     CK_MECHANISM mech = {CKM_AES_GCM, &params, sizeof(params)};
     CK_ULONG out = sizeof(w->buffer);
+
     memcpy(iv, &w->calls, 8);
     memcpy(iv + 8, &w->session, 4);
+
     CK_RV rv = p11->C_EncryptInit(w->session, &mech, w->key);
     return rv == CKR_OK ? p11->C_Encrypt(w->session, plain, sizeof(plain), w->buffer, &out) : rv;
 }
@@ -105,14 +108,17 @@ static CK_RV run_gcm(struct worker *w)
 /* The same by a session key that the program could read as well. */
 static CK_RV run_bulk(struct worker *w)
 {
-    CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
+    CK_BBOOL yes = CK_TRUE;
+    CK_BBOOL no = CK_FALSE;
     CK_ULONG len = 32;
     CK_MECHANISM mech = {CKM_AES_KEY_GEN, NULL, 0};
     CK_ATTRIBUTE t[] = {{CKA_VALUE_LEN, &len, sizeof(len)},
                         {CKA_SENSITIVE, &no, 1},
                         {CKA_EXTRACTABLE, &yes, 1},
                         {CKA_ENCRYPT, &yes, 1}};
-    CK_RV rv = w->key != CK_INVALID_HANDLE ? CKR_OK : p11->C_GenerateKey(w->session, &mech, t, 4, &w->key);
+    CK_RV rv =
+        w->key != CK_INVALID_HANDLE ? CKR_OK : p11->C_GenerateKey(w->session, &mech, t, 4, &w->key);
+
     return rv == CKR_OK ? run_gcm(w) : rv;
 }
 
@@ -122,13 +128,16 @@ static CK_RV run_change(struct worker *w)
     CK_BBOOL yes = CK_TRUE;
     CK_ULONG len = 32;
     CK_MECHANISM mech = {CKM_AES_KEY_GEN, NULL, 0};
-    CK_ATTRIBUTE t[] = {{CKA_TOKEN, &yes, 1}, {CKA_VALUE_LEN, &len, sizeof(len)}, {CKA_SENSITIVE, &yes, 1}};
+    CK_ATTRIBUTE t[] = {
+        {CKA_TOKEN, &yes, 1}, {CKA_VALUE_LEN, &len, sizeof(len)}, {CKA_SENSITIVE, &yes, 1}};
     CK_OBJECT_HANDLE key;
     CK_RV rv = p11->C_GenerateKey(w->session, &mech, t, 3, &key);
+
     return rv == CKR_OK ? p11->C_DestroyObject(w->session, key) : rv;
 }
 
-/* A change that stays: makes an AES key with a label of its own and, once it is acknowledged, writes the label to
+/* A change that stays: makes an AES key with a label of its own and, once it is acknowledged,
+ * writes the label to
  * --acked. */
 static FILE *acked;
 static CK_RV run_keep(struct worker *w)
@@ -137,30 +146,36 @@ static CK_RV run_keep(struct worker *w)
     CK_BBOOL yes = CK_TRUE;
     CK_ULONG len = 32;
     CK_MECHANISM mech = {CKM_AES_KEY_GEN, NULL, 0};
-    int n = snprintf(label, sizeof(label), "keep-%ld-%lx-%" PRIu64, (long)getpid(), w->session, w->calls);
+    int n = snprintf(label, sizeof(label), "keep-%ld-%lx-%" PRIu64, (long)getpid(), w->session,
+                     w->calls);
     CK_ATTRIBUTE t[] = {{CKA_TOKEN, &yes, 1},
                         {CKA_VALUE_LEN, &len, sizeof(len)},
                         {CKA_SENSITIVE, &yes, 1},
                         {CKA_LABEL, label, (CK_ULONG)n}};
     CK_OBJECT_HANDLE key;
     CK_RV rv = p11->C_GenerateKey(w->session, &mech, t, 4, &key);
+
     if (acked && fprintf(acked, "%s %lx\n", label, rv) < 0)
         die("writing the acknowledgements", CKR_GENERAL_ERROR);
     return rv;
 }
 
-/* Counts the keys that stand under each label of --verify: exactly one where the call was acknowledged, one or none
- * where it was not. */
+/* Counts the keys that stand under each label of --verify: exactly one where the call was
+ * acknowledged, one or none where it was not. */
 static int verify(CK_SESSION_HANDLE session)
 {
     FILE *in = fopen(opt.verify, "r");
     char label[64];
     CK_RV answered;
-    unsigned long n_acked = 0, lost = 0, doubled = 0;
+    unsigned long n_acked = 0;
+    unsigned long lost = 0;
+    unsigned long doubled = 0;
+
     if (!in) {
         perror(opt.verify);
         return 1;
     }
+
     while (fscanf(in, "%63s %lx", label, &answered) == 2) {
         CK_ATTRIBUTE t = {CKA_LABEL, label, strlen(label)};
         CK_OBJECT_HANDLE found[4];
@@ -168,17 +183,20 @@ static int verify(CK_SESSION_HANDLE session)
         CK_RV rv = p11->C_FindObjectsInit(session, &t, 1);
         if (rv != CKR_OK || (rv = p11->C_FindObjects(session, found, 4, &n)) != CKR_OK)
             die("C_FindObjects", rv);
+
         p11->C_FindObjectsFinal(session);
         n_acked += answered == CKR_OK;
         lost += answered == CKR_OK && n == 0;
         doubled += n > 1;
     }
+
     fclose(in);
     printf("{\"acknowledged\":%lu,\"lost\":%lu,\"doubled\":%lu}\n", n_acked, lost, doubled);
     return lost || doubled || !n_acked;
 }
 
-static CK_RV find_key(CK_SESSION_HANDLE session, CK_OBJECT_CLASS class, const char *label, CK_OBJECT_HANDLE *ret);
+static CK_RV find_key(CK_SESSION_HANDLE session, CK_OBJECT_CLASS class, const char *label,
+                      CK_OBJECT_HANDLE *ret);
 
 static CK_RV run_find(struct worker *w)
 {
@@ -195,11 +213,13 @@ static CK_RV run_start(struct worker *w)
 {
     CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
     CK_RV rv;
+
     p11->C_Finalize(NULL);
     if ((rv = p11->C_Initialize(&args)) != CKR_OK ||
         (rv = p11->C_OpenSession(slot, CKF_SERIAL_SESSION, NULL, NULL, &w->session)) != CKR_OK ||
         (rv = p11->C_Login(w->session, CKU_USER, (CK_BYTE *)opt.pin, strlen(opt.pin))) != CKR_OK)
         return rv;
+
     return find_key(w->session, CKO_PRIVATE_KEY, "bench-ecdsa", &w->key);
 }
 
@@ -228,15 +248,18 @@ static void find_slot(void)
     CK_ULONG n = 0;
     CK_RV rv = p11->C_GetSlotList(CK_TRUE, NULL, &n);
     CK_SLOT_ID *slots = calloc(n + 16, sizeof(*slots));
+
     n += 16;
     if (rv != CKR_OK || (rv = p11->C_GetSlotList(CK_TRUE, slots, &n)) != CKR_OK)
         die("C_GetSlotList", rv);
+
     for (CK_ULONG i = 0; i < n; i++) {
         CK_TOKEN_INFO info;
         size_t len = strlen(opt.token);
         if (p11->C_GetTokenInfo(slots[i], &info) != CKR_OK || len > sizeof(info.label) ||
             memcmp(info.label, opt.token, len))
             continue;
+
         while (len < sizeof(info.label) && info.label[len] == ' ')
             len++;
         if (len == sizeof(info.label)) {
@@ -245,17 +268,22 @@ static void find_slot(void)
             return;
         }
     }
+
     fprintf(stderr, "keymoot-bench: no token labelled '%s' in %s\n", opt.token, opt.module);
     exit(1);
 }
 
-static CK_RV find_key(CK_SESSION_HANDLE session, CK_OBJECT_CLASS class, const char *label, CK_OBJECT_HANDLE *ret)
+static CK_RV find_key(CK_SESSION_HANDLE session, CK_OBJECT_CLASS class, const char *label,
+                      CK_OBJECT_HANDLE *ret)
 {
-    CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)}, {CKA_LABEL, (void *)label, strlen(label)}};
+    CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)},
+                        {CKA_LABEL, (void *)label, strlen(label)}};
     CK_ULONG n = 0;
     CK_RV rv = p11->C_FindObjectsInit(session, t, 2);
+
     if (rv != CKR_OK)
         return rv;
+
     rv = p11->C_FindObjects(session, ret, 1, &n);
     p11->C_FindObjectsFinal(session);
     return rv != CKR_OK ? rv : n == 1 ? CKR_OK : CKR_KEY_HANDLE_INVALID;
@@ -265,14 +293,19 @@ static CK_RV find_key(CK_SESSION_HANDLE session, CK_OBJECT_CLASS class, const ch
 static void make_keys(void)
 {
     CK_SESSION_HANDLE s;
-    CK_OBJECT_HANDLE h, h2;
+    CK_OBJECT_HANDLE h;
+    CK_OBJECT_HANDLE h2;
     CK_BBOOL yes = CK_TRUE;
-    CK_ULONG bits = 2048, aes_len = 32;
+    CK_ULONG bits = 2048;
+    CK_ULONG aes_len = 32;
     CK_BYTE p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
-    CK_BYTE id_ec[] = {0xbe, 1}, id_rsa[] = {0xbe, 2}, id_aes[] = {0xbe, 3};
+    CK_BYTE id_ec[] = {0xbe, 1};
+    CK_BYTE id_rsa[] = {0xbe, 2};
+    CK_BYTE id_aes[] = {0xbe, 3};
     CK_MECHANISM ec = {CKM_EC_KEY_PAIR_GEN, NULL, 0}, rsa = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0},
                  aes = {CKM_AES_KEY_GEN, NULL, 0};
     CK_RV rv = p11->C_OpenSession(slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &s);
+
     if (rv != CKR_OK)
         die("C_OpenSession", rv);
     if (find_key(s, CKO_PRIVATE_KEY, "bench-ecdsa", &h) != CKR_OK) {
@@ -287,16 +320,19 @@ static void make_keys(void)
         if ((rv = p11->C_GenerateKeyPair(s, &ec, pub, 5, priv, 6, &h2, &h)) != CKR_OK)
             die("generating the P-256 key pair", rv);
     }
+
     if (find_key(s, CKO_PRIVATE_KEY, "bench-rsa", &h) != CKR_OK) {
         CK_BYTE e[] = {1, 0, 1};
         CK_ATTRIBUTE pub[] = {{CKA_TOKEN, &yes, 1},        {CKA_MODULUS_BITS, &bits, sizeof(bits)},
                               {CKA_PUBLIC_EXPONENT, e, 3}, {CKA_VERIFY, &yes, 1},
                               {CKA_LABEL, "bench-rsa", 9}, {CKA_ID, id_rsa, 2}};
-        CK_ATTRIBUTE priv[] = {{CKA_TOKEN, &yes, 1},   {CKA_SIGN, &yes, 1},         {CKA_SENSITIVE, &yes, 1},
-                               {CKA_PRIVATE, &yes, 1}, {CKA_LABEL, "bench-rsa", 9}, {CKA_ID, id_rsa, 2}};
+        CK_ATTRIBUTE priv[] = {{CKA_TOKEN, &yes, 1},        {CKA_SIGN, &yes, 1},
+                               {CKA_SENSITIVE, &yes, 1},    {CKA_PRIVATE, &yes, 1},
+                               {CKA_LABEL, "bench-rsa", 9}, {CKA_ID, id_rsa, 2}};
         if ((rv = p11->C_GenerateKeyPair(s, &rsa, pub, 6, priv, 6, &h2, &h)) != CKR_OK)
             die("generating the RSA-2048 key pair", rv);
     }
+
     if (find_key(s, CKO_SECRET_KEY, "bench-aes", &h) != CKR_OK) {
         CK_ATTRIBUTE t[] = {{CKA_TOKEN, &yes, 1},     {CKA_VALUE_LEN, &aes_len, sizeof(aes_len)},
                             {CKA_ENCRYPT, &yes, 1},   {CKA_DECRYPT, &yes, 1},
@@ -305,6 +341,7 @@ static void make_keys(void)
         if ((rv = p11->C_GenerateKey(s, &aes, t, 7, &h)) != CKR_OK)
             die("generating the AES key", rv);
     }
+
     p11->C_CloseSession(s);
 }
 
@@ -326,6 +363,7 @@ static void count_error(struct worker *w, CK_RV rv)
 static void *work(void *arg)
 {
     struct worker *w = arg;
+
     while (!atomic_load_explicit(&stop, memory_order_relaxed)) {
         uint64_t start = now_ns();
         CK_RV rv = w->op->run(w);
@@ -336,16 +374,20 @@ static void *work(void *arg)
             count_error(w, rv);
         if (start < start_ns)
             continue;
+
         if (took > w->longest_ns)
             w->longest_ns = took;
-        w->samples[w->n_samples++ % SAMPLES_MAX] = (uint32_t)(took / 10 > UINT32_MAX ? UINT32_MAX : took / 10);
+        w->samples[w->n_samples++ % SAMPLES_MAX] =
+            (uint32_t)(took / 10 > UINT32_MAX ? UINT32_MAX : took / 10);
     }
+
     return NULL;
 }
 
 static int by_value(const void *a, const void *b)
 {
-    uint32_t x = *(const uint32_t *)a, y = *(const uint32_t *)b;
+    uint32_t x = *(const uint32_t *)a;
+    uint32_t y = *(const uint32_t *)b;
     return x < y ? -1 : x > y;
 }
 
@@ -353,37 +395,50 @@ static double cpu_s(void)
 {
     struct rusage u;
     getrusage(RUSAGE_SELF, &u);
-    return (double)(u.ru_utime.tv_sec + u.ru_stime.tv_sec) + (double)(u.ru_utime.tv_usec + u.ru_stime.tv_usec) / 1e6;
+    return (double)(u.ru_utime.tv_sec + u.ru_stime.tv_sec) +
+           (double)(u.ru_utime.tv_usec + u.ru_stime.tv_usec) / 1e6;
 }
 
 static void report(struct worker *workers, double seconds, double cpu)
 {
-    size_t n = 0, at = 0;
-    uint64_t calls = 0, errors = 0, longest = 0;
+    size_t n = 0;
+    size_t at = 0;
+    uint64_t calls = 0;
+    uint64_t errors = 0;
+    uint64_t longest = 0;
+
     for (unsigned i = 0; i < opt.threads; i++) {
         n += workers[i].n_samples < SAMPLES_MAX ? workers[i].n_samples : SAMPLES_MAX;
         calls += workers[i].n_samples;
         errors += workers[i].errors;
         longest = workers[i].longest_ns > longest ? workers[i].longest_ns : longest;
     }
+
     uint32_t *all = malloc((n + 1) * sizeof(*all));
     if (!all)
         die("memory", CKR_HOST_MEMORY);
+
     for (unsigned i = 0; i < opt.threads; i++) {
         size_t m = workers[i].n_samples < SAMPLES_MAX ? workers[i].n_samples : SAMPLES_MAX;
         memcpy(all + at, workers[i].samples, m * sizeof(*all));
         at += m;
     }
+
     qsort(all, n, sizeof(*all), by_value);
     printf("{\"name\":\"%s\",\"op\":\"%s\",\"threads\":%u,\"seconds\":%.3f,\"calls\":%" PRIu64
            ",\"per_s\":%.1f,\"p50_us\":%.2f,"
-           "\"p99_us\":%.2f,\"longest_ms\":%.2f,\"cpu_s\":%.3f,\"errors\":%" PRIu64 ",\"error_codes\":{",
-           opt.name ? opt.name : opt.module, opt.op, opt.threads, seconds, calls, (double)calls / seconds,
-           n ? all[n / 2] / 100.0 : 0, n ? all[n * 99 / 100] / 100.0 : 0, (double)longest / 1e6, cpu, errors);
+           "\"p99_us\":%.2f,\"longest_ms\":%.2f,\"cpu_s\":%.3f,\"errors\":%" PRIu64
+           ",\"error_codes\":{",
+           opt.name ? opt.name : opt.module, opt.op, opt.threads, seconds, calls,
+           (double)calls / seconds, n ? all[n / 2] / 100.0 : 0, n ? all[n * 99 / 100] / 100.0 : 0,
+           (double)longest / 1e6, cpu, errors);
+
     bool first = true;
     for (unsigned i = 0; i < opt.threads; i++)
         for (int j = 0; j < RVS_MAX && workers[i].rv_counts[j]; j++, first = false)
-            printf("%s\"t%u:0x%lx\":%" PRIu64, first ? "" : ",", i, workers[i].rvs[j], workers[i].rv_counts[j]);
+            printf("%s\"t%u:0x%lx\":%" PRIu64, first ? "" : ",", i, workers[i].rvs[j],
+                   workers[i].rv_counts[j]);
+
     printf("}}\n");
     free(all);
 }
@@ -393,6 +448,7 @@ static const struct op *find_op(const char *name)
     for (size_t i = 0; i < sizeof(ops) / sizeof(ops[0]); i++)
         if (!strcmp(ops[i].name, name))
             return &ops[i];
+
     fprintf(stderr, "keymoot-bench: unknown operation '%s'; there are: ", name);
     for (size_t i = 0; i < sizeof(ops) / sizeof(ops[0]); i++)
         fprintf(stderr, "%s%s", i ? ", " : "", ops[i].name);
@@ -402,17 +458,23 @@ static const struct op *find_op(const char *name)
 
 static void usage(FILE *out)
 {
-    fputs("usage: keymoot-bench --module FILE --token LABEL --pin PIN [--op NAME] [--threads N] [--seconds S]\n"
-          "                     [--warm-up S] [--name TEXT] [--setup] [--acked FILE] [--verify FILE]\n"
-          "Calls one operation of a PKCS#11 module from N threads and prints latency, throughput and errors as JSON.\n"
-          "  --op NAME     ecdsa, rsa, gcm, bulk, change, keep, find, random, start (default ecdsa)\n"
-          "  --warm-up S   seconds before those that are measured (default 0)\n"
-          "  --acked FILE  keep: the label of each key and what its call answered\n"
-          "  --verify FILE checks the keys of such a file: none lost, none twice; and ends\n"
-          "  --setup       makes the keys bench-ecdsa, bench-rsa and bench-aes on the token where missing, and ends\n"
-          "  --name TEXT   what the result is called\n"
-          "While it runs, a line 'progress CALLS' goes to standard error each 100 ms. SIGTERM ends it sooner.\n",
-          out);
+    fputs(
+        "usage: keymoot-bench --module FILE --token LABEL --pin PIN [--op NAME] [--threads N] "
+        "[--seconds S]\n"
+        "                     [--warm-up S] [--name TEXT] [--setup] [--acked FILE] [--verify "
+        "FILE]\n"
+        "Calls one operation of a PKCS#11 module from N threads and prints latency, throughput and "
+        "errors as JSON.\n"
+        "  --op NAME     ecdsa, rsa, gcm, bulk, change, keep, find, random, start (default ecdsa)\n"
+        "  --warm-up S   seconds before those that are measured (default 0)\n"
+        "  --acked FILE  keep: the label of each key and what its call answered\n"
+        "  --verify FILE checks the keys of such a file: none lost, none twice; and ends\n"
+        "  --setup       makes the keys bench-ecdsa, bench-rsa and bench-aes on the token where "
+        "missing, and ends\n"
+        "  --name TEXT   what the result is called\n"
+        "While it runs, a line 'progress CALLS' goes to standard error each 100 ms. SIGTERM ends "
+        "it sooner.\n",
+        out);
 }
 
 static volatile sig_atomic_t is_enough;
@@ -440,6 +502,7 @@ int main(int argc, char **argv)
         {"verify", 1, 0, 'V'},
         {0},
     };
+
     for (int c; (c = getopt_long(argc, argv, "", options, NULL)) != -1;) {
         switch (c) {
         case 'm':
@@ -483,23 +546,28 @@ int main(int argc, char **argv)
             return 2;
         }
     }
-    if (!opt.module || !opt.token || !opt.pin || !opt.threads || opt.threads > THREADS_MAX || opt.seconds <= 0 ||
-        opt.seconds > 3600 || opt.warm_up < 0 || opt.warm_up > 60) {
+
+    if (!opt.module || !opt.token || !opt.pin || !opt.threads || opt.threads > THREADS_MAX ||
+        opt.seconds <= 0 || opt.seconds > 3600 || opt.warm_up < 0 || opt.warm_up > 60) {
         usage(stderr);
         return 2;
     }
+
     const struct op *op = find_op(opt.op);
     void *so = dlopen(opt.module, RTLD_NOW | RTLD_LOCAL);
     CK_RV (*get)(CK_FUNCTION_LIST_PTR_PTR) = NULL;
+
     if (so)
         *(void **)&get = dlsym(so, "C_GetFunctionList");
     if (!get) {
         fprintf(stderr, "keymoot-bench: %s: %s\n", opt.module, dlerror());
         return 1;
     }
+
     CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
     CK_SESSION_HANDLE login;
     CK_RV rv = get(&p11);
+
     if (rv != CKR_OK || (rv = p11->C_Initialize(&args)) != CKR_OK)
         die("C_Initialize", rv);
     find_slot();
@@ -512,12 +580,14 @@ int main(int argc, char **argv)
         p11->C_Finalize(NULL);
         return 0;
     }
+
     if (opt.verify)
         return verify(login);
     if (opt.acked && !(acked = fopen(opt.acked, "a"))) {
         perror(opt.acked);
         return 1;
     }
+
     struct worker *workers = calloc(opt.threads, sizeof(*workers));
     for (unsigned i = 0; i < opt.threads; i++) {
         struct worker *w = &workers[i];
@@ -525,30 +595,38 @@ int main(int argc, char **argv)
         w->samples = malloc(SAMPLES_MAX * sizeof(*w->samples));
         if (!w->samples)
             die("memory", CKR_HOST_MEMORY);
-        if ((rv = p11->C_OpenSession(slot, CKF_SERIAL_SESSION | (op->is_rw ? CKF_RW_SESSION : 0), NULL, NULL,
-                                     &w->session)) != CKR_OK)
+        if ((rv = p11->C_OpenSession(slot, CKF_SERIAL_SESSION | (op->is_rw ? CKF_RW_SESSION : 0),
+                                     NULL, NULL, &w->session)) != CKR_OK)
             die("C_OpenSession", rv);
         if (op->key && (rv = find_key(w->session, op->class, op->key, &w->key)) != CKR_OK)
             die("finding the key (run with --setup first)", rv);
     }
+
     signal(SIGTERM, on_term);
     start_ns = now_ns() + (uint64_t)(opt.warm_up * 1e9);
+
     for (unsigned i = 0; i < opt.threads; i++)
         if (pthread_create(&workers[i].thread, NULL, work, &workers[i]) != 0)
             die("pthread_create", CKR_HOST_MEMORY);
-    nanosleep(&(struct timespec){(time_t)opt.warm_up, (long)((opt.warm_up - (double)(time_t)opt.warm_up) * 1e9)}, NULL);
+    nanosleep(&(struct timespec){(time_t)opt.warm_up,
+                                 (long)((opt.warm_up - (double)(time_t)opt.warm_up) * 1e9)},
+              NULL);
+
     double cpu = cpu_s();
     while (!is_enough && now_ns() < start_ns + (uint64_t)(opt.seconds * 1e9)) {
         nanosleep(&(struct timespec){0, 100000000}, NULL);
         fprintf(stderr, "progress %" PRIu64 "\n", (uint64_t)atomic_load(&total_calls));
     }
+
     atomic_store(&stop, true);
     for (unsigned i = 0; i < opt.threads; i++)
         pthread_join(workers[i].thread, NULL);
     if (acked && fclose(acked) != 0)
         die("writing the acknowledgements", CKR_GENERAL_ERROR);
+
     report(workers, (double)(now_ns() - start_ns) / 1e9, cpu_s() - cpu);
     p11->C_Finalize(NULL);
+
     for (unsigned i = 0; i < opt.threads; i++)
         free(workers[i].samples);
     free(workers);

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the path costs: p50 and p99 of a 300-byte echo, client to front door and back, in one process, beside the same
- * through a bare blocking TLS 1.3 socket. Not a test: prints, claims nothing.  net-echo [ROUNDS]
+ * What the path costs: p50 and p99 of a 300-byte echo, client to front door and back, in one
+ * process, beside the same through a bare blocking TLS 1.3 socket. Not a test: prints, claims
+ * nothing.  net-echo [ROUNDS]
  */
 #include "tests/unit/net_fixture.h"
 
@@ -26,7 +27,8 @@ static double now_us(void)
 
 static int compare(const void *a, const void *b)
 {
-    double x = *(const double *)a, y = *(const double *)b;
+    double x = *(const double *)a;
+    double y = *(const double *)b;
     return x < y ? -1 : x > y;
 }
 
@@ -42,10 +44,14 @@ static SSL *tls_on(int fd, const char *who, bool is_server)
     char path[160];
     const int on = 1;
     SSL_CTX *ctx = SSL_CTX_new(is_server ? TLS_server_method() : TLS_client_method());
+
     SSL_CTX_set_min_proto_version(ctx, TLS1_3_VERSION);
-    assert(SSL_CTX_use_certificate_file(ctx, pki_path(&kit.pki, who, "crt", path), SSL_FILETYPE_PEM) == 1);
-    assert(SSL_CTX_use_PrivateKey_file(ctx, pki_path(&kit.pki, who, "key", path), SSL_FILETYPE_PEM) == 1);
+    assert(SSL_CTX_use_certificate_file(ctx, pki_path(&kit.pki, who, "crt", path),
+                                        SSL_FILETYPE_PEM) == 1);
+    assert(SSL_CTX_use_PrivateKey_file(ctx, pki_path(&kit.pki, who, "key", path),
+                                       SSL_FILETYPE_PEM) == 1);
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on));
+
     SSL *ssl = SSL_new(ctx);
     SSL_set_fd(ssl, fd);
     assert((is_server ? SSL_accept(ssl) : SSL_connect(ssl)) == 1);
@@ -57,6 +63,7 @@ static void *bare_server(void *arg)
     char bytes[LEN];
     int fd = accept(*(int *)arg, NULL, NULL);
     SSL *ssl = tls_on(fd, "a", true);
+
     for (int n; (n = SSL_read(ssl, bytes, LEN)) > 0;)
         SSL_write(ssl, bytes, n);
     return NULL;
@@ -68,17 +75,21 @@ static void bare(double *us, int rounds)
     socklen_t len = sizeof(addr);
     pthread_t thread;
     char bytes[LEN] = {0};
-    int listener = socket(AF_INET, SOCK_STREAM, 0), fd = socket(AF_INET, SOCK_STREAM, 0);
+    int listener = socket(AF_INET, SOCK_STREAM, 0);
+    int fd = socket(AF_INET, SOCK_STREAM, 0);
+
     assert(bind(listener, (struct sockaddr *)&addr, sizeof(addr)) == 0 && listen(listener, 1) == 0);
     assert(getsockname(listener, (struct sockaddr *)&addr, &len) == 0);
     pthread_create(&thread, NULL, bare_server, &listener);
     assert(connect(fd, (struct sockaddr *)&addr, sizeof(addr)) == 0);
+
     SSL *ssl = tls_on(fd, "app", false);
     for (int i = 0; i < rounds; i++) {
         double start = now_us();
         assert(SSL_write(ssl, bytes, LEN) == LEN && SSL_read(ssl, bytes, LEN) == LEN);
         us[i] = now_us() - start;
     }
+
     shutdown(fd, SHUT_RDWR);
     pthread_join(thread, NULL);
 }
@@ -88,8 +99,10 @@ int main(int argc, char **argv)
     int rounds = argc > 1 ? atoi(argv[1]) : 20000;
     double *us = calloc((size_t)rounds, sizeof(*us));
     struct kit_server server;
+
     (void)kit_init(NULL);
     kit_server_start(&server, "a", kit_free_port());
+
     struct km_client *client = kit_client("app", &server, 1);
     for (int i = -1000; i < rounds; i++) {
         double start = now_us();
@@ -98,8 +111,10 @@ int main(int argc, char **argv)
         if (i >= 0)
             us[i] = now_us() - start;
     }
+
     double ours = report("client-front", us, rounds);
     bare(us, rounds);
+
     double theirs = report("bare TLS", us, rounds);
     printf("ratio of p50 %.2f\n", ours / theirs);
     km_client_free(client);

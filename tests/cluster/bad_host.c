@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * bad_host.so, preloaded into one keymootd: a host whose disk or clock fails when it is told to. The file $BAD_HOST (4
- * KiB, mapped) says what, and hears how often that happened. Up to four lines "GENERATION CALL EFFECT EVERY FILE", for
- * instance "7 sync error:5 1 raft.db". CALL: sync, write, read, open (of files whose path has FILE in it), wall, boot
- * (clocks). EFFECT: error:ERRNO, delay:MS, short:BYTES (a write that stops there), shift:MS, drift:PERMILLE. EVERY n-th
- * such call is hit. The count stands as text at byte 2048. The first line's generation tells that the file has changed.
+ * bad_host.so, preloaded into one keymootd: a host whose disk or clock fails when it is told to.
+ * The file $BAD_HOST (4 KiB, mapped) says what, and hears how often that happened. Up to four lines
+ * "GENERATION CALL EFFECT EVERY FILE", for instance "7 sync error:5 1 raft.db". CALL: sync, write,
+ * read, open (of files whose path has FILE in it), wall, boot (clocks). EFFECT: error:ERRNO,
+ * delay:MS, short:BYTES (a write that stops there), shift:MS, drift:PERMILLE. EVERY n-th such call
+ * is hit. The count stands as text at byte 2048. The first line's generation tells that the file
+ * has changed.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -53,8 +55,8 @@ static void find_real(void)
 {
 #define FIND(name) *(void **)&real_##name = dlsym(RTLD_NEXT, #name)
     if (!real_clock_gettime)
-        FIND(fsync), FIND(fdatasync), FIND(write), FIND(writev), FIND(pwrite64), FIND(pread64), FIND(open64),
-            FIND(clock_gettime);
+        FIND(fsync), FIND(fdatasync), FIND(write), FIND(writev), FIND(pwrite64), FIND(pread64),
+            FIND(open64), FIND(clock_gettime);
 }
 
 __attribute__((constructor)) static void start(void)
@@ -63,10 +65,12 @@ __attribute__((constructor)) static void start(void)
     const char *path = getenv("BAD_HOST");
     int fd = path ? real_open64(path, O_RDWR | O_CLOEXEC) : -1;
     void *at = fd < 0 ? MAP_FAILED : mmap(NULL, MAP_LEN, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+
     if (at == MAP_FAILED) {
         fputs("bad_host: BAD_HOST names no file of 4096 bytes\n", stderr);
         _exit(1);
     }
+
     close(fd);
     map = at;
 }
@@ -74,6 +78,7 @@ __attribute__((constructor)) static void start(void)
 static void read_again(long now)
 {
     char text[COUNT_AT];
+
     pthread_mutex_lock(&reading);
     if (atomic_load(&generation) != now) {
         int n = 0;
@@ -82,15 +87,18 @@ static void read_again(long now)
         text[sizeof(text) - 1] = 0;
         char *rest = NULL;
         atomic_store(&n_faults, 0);
-        for (char *line = strtok_r(text, "\n", &rest); line && n < FAULTS_MAX; line = strtok_r(NULL, "\n", &rest)) {
+        for (char *line = strtok_r(text, "\n", &rest); line && n < FAULTS_MAX;
+             line = strtok_r(NULL, "\n", &rest)) {
             struct fault *f = &faults[n];
             memset(f, 0, sizeof(*f));
-            n += sscanf(line, "%ld %7s %7[^:]:%ld %u %63s", &ignored, f->call, f->effect, &f->number, &f->every,
-                        f->file) >= 5;
+            n += sscanf(line, "%ld %7s %7[^:]:%ld %u %63s", &ignored, f->call, f->effect,
+                        &f->number, &f->every, f->file) >= 5;
         }
+
         atomic_store(&n_faults, n);
         atomic_store(&generation, now);
     }
+
     pthread_mutex_unlock(&reading);
 }
 
@@ -98,12 +106,15 @@ static void read_again(long now)
 static const struct fault *hit(const char *call, int fd, const char *path)
 {
     find_real();
-    char name[PATH_MAX] = "", link[64];
+    char name[PATH_MAX] = "";
+    char link[64];
     if (!map)
         return NULL;
+
     long now = atol(map);
     if (now != atomic_load(&generation))
         read_again(now);
+
     for (int i = 0; i < atomic_load(&n_faults); i++) {
         struct fault *f = &faults[i];
         if (strcmp(f->call, call))
@@ -113,13 +124,16 @@ static const struct fault *hit(const char *call, int fd, const char *path)
             ssize_t len = readlink(link, name, sizeof(name) - 1);
             name[len > 0 ? len : 0] = 0;
         }
+
         if (f->file[0] && !strstr(path ? path : name, f->file))
             continue;
         if (atomic_fetch_add(&f->n, 1) % f->every)
             continue;
+
         snprintf(map + COUNT_AT, 32, "%u\n", atomic_fetch_add(&bites, 1) + 1);
         return f;
     }
+
     return NULL;
 }
 
@@ -132,6 +146,7 @@ static bool goes_on(const struct fault *f)
         usleep((useconds_t)f->number * 1000);
     if (strcmp(f->effect, "error"))
         return true;
+
     errno = (int)f->number;
     return false;
 }
@@ -178,6 +193,7 @@ int open64(const char *path, int flags, ...)
 {
     va_list args;
     va_start(args, flags);
+
     mode_t mode = flags & (O_CREAT | O_TMPFILE) ? va_arg(args, mode_t) : 0;
     va_end(args);
     return goes_on(hit("open", -1, path)) ? real_open64(path, flags, mode) : -1;
@@ -186,6 +202,7 @@ int open(const char *path, int flags, ...)
 {
     va_list args;
     va_start(args, flags);
+
     mode_t mode = flags & (O_CREAT | O_TMPFILE) ? va_arg(args, mode_t) : 0;
     va_end(args);
     return open64(path, flags, mode);
@@ -194,19 +211,24 @@ int open(const char *path, int flags, ...)
 int clock_gettime(clockid_t clock, struct timespec *ret)
 {
     static atomic_llong drift_from;
+
     find_real();
     int rc = real_clock_gettime(clock, ret);
     bool is_wall = clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE;
     const struct fault *f = rc ? NULL : hit(is_wall ? "wall" : "boot", -1, "");
+
     if (!f)
         return rc;
-    long long ns = ret->tv_sec * 1000000000LL + ret->tv_nsec, none = 0;
+
+    long long ns = ret->tv_sec * 1000000000LL + ret->tv_nsec;
+    long long none = 0;
     if (!strcmp(f->effect, "drift")) {
         atomic_compare_exchange_strong(&drift_from, &none, ns);
         ns += (ns - atomic_load(&drift_from)) / 1000 * f->number;
     } else {
         ns += f->number * 1000000LL;
     }
+
     ret->tv_sec = ns / 1000000000LL;
     ret->tv_nsec = ns % 1000000000LL;
     return 0;
@@ -214,6 +236,7 @@ int clock_gettime(clockid_t clock, struct timespec *ret)
 int gettimeofday(struct timeval *restrict ret, void *restrict zone)
 {
     struct timespec ts;
+
     (void)zone;
     clock_gettime(CLOCK_REALTIME, &ts);
     ret->tv_sec = ts.tv_sec;
@@ -223,6 +246,7 @@ int gettimeofday(struct timeval *restrict ret, void *restrict zone)
 time_t time(time_t *ret)
 {
     struct timespec ts;
+
     clock_gettime(CLOCK_REALTIME, &ts);
     if (ret)
         *ret = ts.tv_sec;

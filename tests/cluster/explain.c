@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * explain FILE...: whether one sequential token explains a history (history.h). Objects are independent, so each is
- * judged alone: an order of its calls is searched for that a token would have answered so and in which no call comes
- * before one that had returned when it began (Wing & Gong 1993, with Lowe's memory of what was tried). A call that
- * heard nothing may have been done at any later time, or never.
+ * explain FILE...: whether one sequential token explains a history (history.h). Objects are
+ * independent, so each is judged alone: an order of its calls is searched for that a token would
+ * have answered so and in which no call comes before one that had returned when it began (Wing &
+ * Gong 1993, with Lowe's memory of what was tried). A call that heard nothing may have been done at
+ * any later time, or never.
  *
- * Uses of keys promise less (they need no quorum), and are held against that: none that began after the destruction
- * returned succeeds, none that ended before it began is refused.
+ * Uses of keys promise less (they need no quorum), and are held against that: none that began after
+ * the destruction returned succeeds, none that ended before it began is refused.
  */
 #include "tests/cluster/history.h"
 
@@ -67,16 +68,18 @@ static bool step(const struct call *c, uint64_t state, uint64_t *next)
     case N_VERBS:
         break;
     }
+
     return false;
 }
 
 /* --- one object --- */
 
-/* Begins and ends of calls in order of time, as a linked list from which calls are taken as they find their place. */
+/* Begins and ends of calls in order of time, as a linked list from which calls are taken as they
+ * find their place. */
 struct event {
     uint64_t at;
     uint32_t call, next, prev; /* events; the first is a sentinel */
-    uint32_t end;              /* of a begin: its end's event, NONE if it heard nothing. Of an end: NONE */
+    uint32_t end; /* of a begin: its end's event, NONE if it heard nothing. Of an end: NONE */
     bool is_begin;
 };
 
@@ -108,6 +111,7 @@ static bool try_new(uint64_t key)
                 try_new(old[i]);
         free(old);
     }
+
     for (size_t i = mix(key) & (tried.max - 1);; i = (i + 1) & (tried.max - 1)) {
         if (tried.slots[i] == key)
             return false;
@@ -121,7 +125,9 @@ static bool try_new(uint64_t key)
 
 static int by_time(const void *a, const void *b)
 {
-    const struct event *x = a, *y = b;
+    const struct event *x = a;
+    const struct event *y = b;
+
     if (x->at != y->at)
         return x->at < y->at ? -1 : 1;
     return (int)y->is_begin - (int)x->is_begin; /* what touches overlaps */
@@ -146,11 +152,13 @@ static struct event *events_of(const struct call *of, size_t n)
     struct event *events = need(calloc(2 * n + 1, sizeof(*events)));
     uint32_t *begin = need(calloc(n, sizeof(*begin)));
     size_t m = 1;
+
     for (uint32_t i = 0; i < n; i++) {
         events[m++] = (struct event){.at = of[i].start, .call = i, .end = NONE, .is_begin = true};
         if (of[i].heard != HEARD_lost)
             events[m++] = (struct event){.at = of[i].end, .call = i, .end = NONE};
     }
+
     qsort(events + 1, m - 1, sizeof(*events), by_time);
     for (uint32_t i = 0; i < m; i++) {
         events[i].prev = i ? i - 1 : NONE;
@@ -160,6 +168,7 @@ static struct event *events_of(const struct call *of, size_t n)
         else if (i)
             events[begin[events[i].call]].end = i;
     }
+
     free(begin);
     return events;
 }
@@ -168,17 +177,25 @@ static struct event *events_of(const struct call *of, size_t n)
 static const char *explain(const struct call *of, size_t n, const struct call **ret_stuck)
 {
     struct event *events = events_of(of, n);
+
     struct {
         uint32_t event;
         uint64_t state;
     } *done = need(calloc(n + 1, sizeof(*done)));
-    size_t n_done = 0, n_left = 0, furthest = 0;
-    uint64_t state = 0, next, set = 0;
+
+    size_t n_done = 0;
+    size_t n_left = 0;
+    size_t furthest = 0;
+    uint64_t state = 0;
+    uint64_t next;
+    uint64_t set = 0;
     const char *why = NULL;
+
     for (size_t i = 0; i < n; i++)
         n_left += of[i].heard != HEARD_lost;
     free(tried.slots);
     memset(&tried, 0, sizeof(tried));
+
     for (uint32_t at = events[0].next; n_left > 0;) {
         if (at != NONE && events[at].is_begin) {
             const struct event *e = &events[at];
@@ -192,20 +209,26 @@ static const char *explain(const struct call *of, size_t n, const struct call **
                     take_out(events, e->end);
                     n_left--;
                 }
+
                 at = events[0].next;
             } else {
                 at = e->next;
             }
+
             continue;
         }
-        /* An answer was heard whose call has found no place yet: something before it was placed wrongly. */
+
+        /* An answer was heard whose call has found no place yet: something before it was placed
+         * wrongly. */
         if (at != NONE && at > furthest) {
             furthest = at;
             *ret_stuck = &of[events[at].call];
         }
+
         why = tried.n > TRIED_MAX ? "too many orders to try" : "no order explains it";
         if (n_done == 0 || tried.n > TRIED_MAX)
             break;
+
         why = NULL;
         uint32_t last = done[--n_done].event;
         state = done[n_done].state;
@@ -214,9 +237,11 @@ static const char *explain(const struct call *of, size_t n, const struct call **
             put_back(events, events[last].end);
             n_left++;
         }
+
         put_back(events, last);
         at = events[last].next;
     }
+
     free(done);
     free(events);
     return why;
@@ -225,23 +250,29 @@ static const char *explain(const struct call *of, size_t n, const struct call **
 /* Uses of a key against its destruction; `of` are all calls for one object. */
 static const char *judge_uses(const struct call *of, size_t n, const struct call **ret_stuck)
 {
-    uint64_t began = UINT64_MAX, returned = UINT64_MAX;
+    uint64_t began = UINT64_MAX;
+    uint64_t returned = UINT64_MAX;
+
     for (size_t i = 0; i < n; i++) {
         if (of[i].verb != VERB_gone || of[i].heard == HEARD_no)
             continue;
+
         began = of[i].start < began ? of[i].start : began;
         if (of[i].heard == HEARD_ok && of[i].end < returned)
             returned = of[i].end;
     }
+
     for (size_t i = 0; i < n; i++) {
         if (of[i].verb != VERB_use || of[i].heard == HEARD_lost)
             continue;
+
         *ret_stuck = &of[i];
         if (of[i].heard == HEARD_ok && of[i].start > returned)
             return "a key was used after its destruction had returned";
         if (of[i].heard == HEARD_no && of[i].end < began)
             return "a key was refused that nobody had destroyed";
     }
+
     return NULL;
 }
 
@@ -265,87 +296,110 @@ static int find_name(const char *const *names, int n, const char *name)
 static void read_file(const char *path)
 {
     FILE *in = strcmp(path, "-") ? fopen(path, "r") : stdin;
-    char line[256], verb[16], heard[16], rest;
+    char line[256];
+    char verb[16];
+    char heard[16];
+    char rest;
+
     if (!in) {
         perror(path);
         exit(2);
     }
+
     for (unsigned n = 1; fgets(line, sizeof(line), in); n++) {
         struct call c;
-        int fields = sscanf(line, "%47s %15s %" SCNu64 " %" SCNu64 " %" SCNu64 " %15s %c", c.object, verb, &c.start,
-                            &c.end, &c.value, heard, &rest);
+        int fields = sscanf(line, "%47s %15s %" SCNu64 " %" SCNu64 " %" SCNu64 " %15s %c", c.object,
+                            verb, &c.start, &c.end, &c.value, heard, &rest);
         int v = fields == 6 ? find_name(verb_names, N_VERBS, verb) : -1,
             h = fields == 6 ? find_name(heard_names, N_HEARD, heard) : -1;
         if (v < 0 || h < 0 || c.end < c.start) {
             fprintf(stderr, "explain: %s:%u: not a call: %s", path, n, line);
             exit(2);
         }
+
         c.verb = (enum verb)v;
         c.heard = (enum heard)h;
         if (n_calls == max_calls) {
             max_calls = max_calls ? max_calls * 2 : 65536;
             calls = need(realloc(calls, max_calls * sizeof(*calls)));
         }
+
         calls[n_calls++] = c;
     }
+
     if (in != stdin)
         fclose(in);
 }
 
 static int by_object(const void *a, const void *b)
 {
-    const struct call *x = a, *y = b;
+    const struct call *x = a;
+    const struct call *y = b;
     int order = strcmp(x->object, y->object);
     return order ? order : x->start < y->start ? -1 : x->start > y->start;
 }
 
-/* What the search need not look at: uses, what was refused, and reads and writes that nobody saw and that heard
- * nothing. */
+/* What the search need not look at: uses, what was refused, and reads and writes that nobody saw
+ * and that heard nothing. */
 static size_t essence(const struct call *of, size_t n, struct call *ret)
 {
     size_t m = 0;
+
     for (size_t i = 0; i < n; i++) {
-        bool is_silent = of[i].heard == HEARD_lost && (of[i].verb == VERB_read || of[i].verb == VERB_count);
+        bool is_silent =
+            of[i].heard == HEARD_lost && (of[i].verb == VERB_read || of[i].verb == VERB_count);
         bool is_undone = of[i].heard == HEARD_no && of[i].verb != VERB_gone;
         bool is_seen = of[i].heard != HEARD_lost || of[i].verb != VERB_write;
         for (size_t j = 0; j < n && !is_seen; j++)
-            is_seen = of[j].verb == VERB_read && of[j].heard == HEARD_ok && of[j].value == of[i].value;
+            is_seen =
+                of[j].verb == VERB_read && of[j].heard == HEARD_ok && of[j].value == of[i].value;
         if (of[i].verb != VERB_use && !is_silent && !is_undone && is_seen)
             ret[m++] = of[i];
     }
+
     return m;
 }
 
 static void print_call(const char *mark, const struct call *c, uint64_t zero)
 {
     printf("%s %10.3f to %10.3f ms  %s %s %" PRIu64 ": %s\n", mark, (double)(c->start - zero) / 1e6,
-           (double)(c->end - zero) / 1e6, c->object, verb_names[c->verb], c->value, heard_names[c->heard]);
+           (double)(c->end - zero) / 1e6, c->object, verb_names[c->verb], c->value,
+           heard_names[c->heard]);
 }
 
 /* The unexplained call with what overlaps it or comes within a few calls. */
 static void print_around(const struct call *of, size_t n, const struct call *stuck)
 {
     size_t at = 0;
+
     while (at + 1 < n && of[at].start < stuck->start)
         at++;
+
     for (size_t i = at > 8 ? at - 8 : 0; i < n && i < at + 8; i++)
-        print_call(of[i].start == stuck->start && of[i].end == stuck->end ? "  >" : "   ", &of[i], of[0].start);
+        print_call(of[i].start == stuck->start && of[i].end == stuck->end ? "  >" : "   ", &of[i],
+                   of[0].start);
 }
 
 int main(int argc, char **argv)
 {
-    size_t n_objects = 0, n_wrong = 0, n_lost = 0;
+    size_t n_objects = 0;
+    size_t n_wrong = 0;
+    size_t n_lost = 0;
+
     if (argc < 2) {
         fputs("usage: explain FILE...\n", stderr);
         return 2;
     }
+
     for (int i = 1; i < argc; i++)
         read_file(argv[i]);
     qsort(calls, n_calls, sizeof(*calls), by_object);
+
     struct call *core = need(calloc(n_calls + 1, sizeof(*core)));
     for (size_t from = 0, to; from < n_calls; from = to) {
         for (to = from; to < n_calls && !strcmp(calls[to].object, calls[from].object); to++)
             n_lost += calls[to].heard == HEARD_lost;
+
         const struct call *stuck = &calls[from];
         size_t n_core = essence(calls + from, to - from, core);
         const char *why = explain(core, n_core, &stuck);
@@ -356,11 +410,13 @@ int main(int argc, char **argv)
             printf("%s: %s\n", calls[from].object, why);
             print_around(calls + from, to - from, stuck);
         }
+
         n_wrong += why != NULL;
         n_objects++;
     }
-    printf("{\"calls\":%zu,\"objects\":%zu,\"unanswered\":%zu,\"unexplained\":%zu}\n", n_calls, n_objects, n_lost,
-           n_wrong);
+
+    printf("{\"calls\":%zu,\"objects\":%zu,\"unanswered\":%zu,\"unexplained\":%zu}\n", n_calls,
+           n_objects, n_lost, n_wrong);
     free(core);
     free(calls);
     free(tried.slots);

@@ -1,15 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * stranger PORT KIND [COUNT]: an unauthenticated client that behaves badly at a server's front door, and says what the
- * server did.
+ * stranger PORT KIND [COUNT]: an unauthenticated client that behaves badly at a server's front
+ * door, and says what the server did.
  * - silent: COUNT connections that never send a byte
  * - greeted: COUNT connections that speak nng's greeting and then fall silent
  * - garbage: COUNT connections that send random bytes
  * - oversized: COUNT connections that announce a message of 1 TiB and begin to send it
  * - truncated: COUNT connections that send half a message and close
  * - pipelined: COUNT connections that send ten requests at once before any handshake
- * Waits until the server has closed every connection that it took (or 120 s) and prints how many it closed and how long
- * the longest stood open (counted from its own connect: a full backlog makes a thousand connects take seconds).
+ * Waits until the server has closed every connection that it took (or 120 s) and prints how many it
+ * closed and how long the longest stood open (counted from its own connect: a full backlog makes a
+ * thousand connects take seconds).
  */
 #include <arpa/inet.h>
 #include <errno.h>
@@ -46,6 +47,7 @@ static void put(int fd, const void *data, size_t len)
 static void put_message(int fd, uint64_t announced, const uint8_t *body, size_t len)
 {
     uint8_t head[8];
+
     for (int i = 0; i < 8; i++)
         head[i] = (uint8_t)(announced >> (56 - 8 * i));
     put(fd, head, sizeof(head));
@@ -55,6 +57,7 @@ static void put_message(int fd, uint64_t announced, const uint8_t *body, size_t 
 static void misbehave(int fd, const char *kind, unsigned seed)
 {
     uint8_t junk[4096];
+
     for (size_t i = 0; i < sizeof(junk); i++)
         junk[i] = (uint8_t)((seed = seed * 1103515245u + 12345u) >> 16);
     if (!strcmp(kind, "silent"))
@@ -63,6 +66,7 @@ static void misbehave(int fd, const char *kind, unsigned seed)
         put(fd, junk, sizeof(junk));
         return;
     }
+
     put(fd, greeting, sizeof(greeting));
     junk[0] |= 0x80; /* a request id that nng accepts */
     if (!strcmp(kind, "oversized"))
@@ -78,24 +82,33 @@ static void misbehave(int fd, const char *kind, unsigned seed)
 
 int main(int argc, char **argv)
 {
-    static const char *const kinds[] = {"silent", "greeted", "garbage", "oversized", "truncated", "pipelined"};
+    static const char *const kinds[] = {"silent",    "greeted",   "garbage",
+                                        "oversized", "truncated", "pipelined"};
     bool known = false;
     int count = argc > 3 ? atoi(argv[3]) : 1;
+
     for (size_t i = 0; argc > 2 && i < sizeof(kinds) / sizeof(kinds[0]); i++)
         known |= !strcmp(argv[2], kinds[i]);
     if (!known || count < 1 || count > COUNT_MAX) {
-        fputs("usage: stranger PORT silent|greeted|garbage|oversized|truncated|pipelined [COUNT]\n", stderr);
+        fputs("usage: stranger PORT silent|greeted|garbage|oversized|truncated|pipelined [COUNT]\n",
+              stderr);
         return 2;
     }
+
     struct rlimit files = {COUNT_MAX + 64, COUNT_MAX + 64};
     setrlimit(RLIMIT_NOFILE, &files);
-    struct sockaddr_in to = {
-        .sin_family = AF_INET, .sin_port = htons((uint16_t)atoi(argv[1])), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+
+    struct sockaddr_in to = {.sin_family = AF_INET,
+                             .sin_port = htons((uint16_t)atoi(argv[1])),
+                             .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     struct pollfd *fds = calloc((size_t)count, sizeof(*fds));
     double *opened = calloc((size_t)count, sizeof(*opened));
-    int open_now = 0, refused = 0;
+    int open_now = 0;
+    int refused = 0;
+
     if (fds == NULL || opened == NULL)
         return 2;
+
     for (int i = 0; i < count; i++) {
         fds[i].fd = socket(AF_INET, SOCK_STREAM, 0);
         fds[i].events = POLLIN;
@@ -103,24 +116,31 @@ int main(int argc, char **argv)
             refused++;
             if (fds[i].fd >= 0)
                 close(fds[i].fd);
+
             fds[i].fd = -1;
             continue;
         }
+
         open_now++;
         opened[i] = now_s();
         misbehave(fds[i].fd, argv[2], (unsigned)i + 1);
     }
+
     int taken = open_now;
-    double start = now_s(), longest = 0;
+    double start = now_s();
+    double longest = 0;
+
     while (open_now > 0 && now_s() - start < PATIENCE_S) {
         poll(fds, (nfds_t)count, 200);
         for (int i = 0; i < count; i++) {
             uint8_t buf[512];
             if (fds[i].fd < 0 || !(fds[i].revents & (POLLIN | POLLHUP | POLLERR)))
                 continue;
+
             ssize_t n = recv(fds[i].fd, buf, sizeof(buf), MSG_DONTWAIT);
             if (n > 0 || (n < 0 && errno == EAGAIN))
                 continue; /* nng's greeting */
+
             close(fds[i].fd);
             fds[i].fd = -1;
             open_now--;
@@ -128,7 +148,9 @@ int main(int argc, char **argv)
                 longest = now_s() - opened[i];
         }
     }
-    printf("{\"kind\":\"%s\",\"connections\":%d,\"refused\":%d,\"closed\":%d,\"left\":%d,\"longest_open_s\":%.1f}\n",
+
+    printf("{\"kind\":\"%s\",\"connections\":%d,\"refused\":%d,\"closed\":%d,\"left\":%d,\"longest_"
+           "open_s\":%.1f}\n",
            argv[2], taken, refused, taken - open_now, open_now, longest);
     free(fds);
     free(opened);

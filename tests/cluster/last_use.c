@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * last_use MODULE TOKEN PIN LABEL THREADS: signs with the P-256 key LABEL until SIGTERM and says, in a line of JSON,
- * when the last call that succeeded had begun (microseconds of CLOCK_MONOTONIC, which all processes share). So whoever
- * revoked the key can compare: nothing that began later may have succeeded. last_use now: that clock.
+ * last_use MODULE TOKEN PIN LABEL THREADS: signs with the P-256 key LABEL until SIGTERM and says,
+ * in a line of JSON, when the last call that succeeded had begun (microseconds of CLOCK_MONOTONIC,
+ * which all processes share). So whoever revoked the key can compare: nothing that began later may
+ * have succeeded. last_use now: that clock.
  *
  * A thread prints "thread NUMBER CK_RV" to standard error whenever its result changes.
  */
@@ -47,9 +48,11 @@ static void on_term(int signal)
 static CK_RV sign(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key)
 {
     CK_MECHANISM ecdsa = {CKM_ECDSA, NULL, 0};
-    CK_BYTE digest[32] = {7}, signature[64];
+    CK_BYTE digest[32] = {7};
+    CK_BYTE signature[64];
     CK_ULONG len = sizeof(signature);
     CK_RV rv = p11->C_SignInit(session, &ecdsa, key);
+
     return rv != CKR_OK ? rv : p11->C_Sign(session, digest, sizeof(digest), signature, &len);
 }
 
@@ -57,18 +60,24 @@ static void *use(void *arg)
 {
     struct tally *tally = arg;
     CK_OBJECT_CLASS class = CKO_PRIVATE_KEY;
-    CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)}, {CKA_LABEL, (void *)(uintptr_t)label, strlen(label)}};
+    CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)},
+                        {CKA_LABEL, (void *)(uintptr_t)label, strlen(label)}};
     CK_SESSION_HANDLE session;
     CK_OBJECT_HANDLE key;
     CK_ULONG n = 0;
+
     if (p11->C_OpenSession(slot, CKF_SERIAL_SESSION, NULL, NULL, &session) != CKR_OK)
         exit(1);
+
     CK_RV rv = p11->C_Login(session, CKU_USER, (CK_BYTE *)(uintptr_t)pin, strlen(pin));
-    if ((rv != CKR_OK && rv != CKR_USER_ALREADY_LOGGED_IN) || p11->C_FindObjectsInit(session, t, 2) != CKR_OK ||
-        p11->C_FindObjects(session, &key, 1, &n) != CKR_OK || p11->C_FindObjectsFinal(session) != CKR_OK || n != 1) {
+    if ((rv != CKR_OK && rv != CKR_USER_ALREADY_LOGGED_IN) ||
+        p11->C_FindObjectsInit(session, t, 2) != CKR_OK ||
+        p11->C_FindObjects(session, &key, 1, &n) != CKR_OK ||
+        p11->C_FindObjectsFinal(session) != CKR_OK || n != 1) {
         fprintf(stderr, "last_use: no key '%s'\n", label);
         exit(1);
     }
+
     CK_RV previous_rv = CKR_CANCEL;
     while (!is_over) {
         uint64_t began = now_us();
@@ -78,6 +87,7 @@ static void *use(void *arg)
             tally->longest_us = took;
         if (rv != previous_rv)
             fprintf(stderr, "thread %td 0x%lx\n", tally - tallies, rv);
+
         previous_rv = rv;
         if (rv == CKR_OK) {
             tally->ok++;
@@ -88,6 +98,7 @@ static void *use(void *arg)
             nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
         }
     }
+
     return NULL;
 }
 
@@ -96,8 +107,10 @@ static void find_slot(const char *token)
     CK_SLOT_ID slots[64];
     CK_ULONG n = 64;
     size_t len = strlen(token);
+
     if (p11->C_GetSlotList(CK_TRUE, slots, &n) != CKR_OK)
         exit(1);
+
     for (CK_ULONG i = 0; i < n; i++) {
         CK_TOKEN_INFO info;
         if (p11->C_GetTokenInfo(slots[i], &info) == CKR_OK && memcmp(info.label, token, len) == 0 &&
@@ -106,6 +119,7 @@ static void find_slot(const char *token)
             return;
         }
     }
+
     fprintf(stderr, "last_use: no token '%s'\n", token);
     exit(1);
 }
@@ -114,38 +128,48 @@ int main(int argc, char **argv)
 {
     struct tally sum = {0};
     pthread_t threads[THREADS_MAX];
+
     if (argc == 2 && strcmp(argv[1], "now") == 0) {
         printf("%" PRIu64 "\n", now_us());
         return 0;
     }
+
     int n_threads = argc == 6 ? atoi(argv[5]) : 0;
     if (n_threads < 1 || n_threads > THREADS_MAX) {
         fprintf(stderr, "usage: last_use MODULE TOKEN PIN LABEL THREADS\n");
         return 2;
     }
+
     void *module = dlopen(argv[1], RTLD_NOW);
     CK_RV (*get)(CK_FUNCTION_LIST **) = NULL;
     CK_C_INITIALIZE_ARGS init = {.flags = CKF_OS_LOCKING_OK};
+
     if (module != NULL)
         *(void **)&get = dlsym(module, "C_GetFunctionList");
     if (get == NULL || get(&p11) != CKR_OK || p11->C_Initialize(&init) != CKR_OK)
         return 1;
+
     pin = argv[3];
     label = argv[4];
     signal(SIGTERM, on_term);
     find_slot(argv[2]);
+
     for (int i = 0; i < n_threads; i++)
         pthread_create(&threads[i], NULL, use, &tallies[i]);
+
     for (int i = 0; i < n_threads; i++) {
         pthread_join(threads[i], NULL);
         sum.ok += tallies[i].ok;
         sum.errors += tallies[i].errors;
-        sum.last_ok_us = tallies[i].last_ok_us > sum.last_ok_us ? tallies[i].last_ok_us : sum.last_ok_us;
-        sum.longest_us = tallies[i].longest_us > sum.longest_us ? tallies[i].longest_us : sum.longest_us;
+        sum.last_ok_us =
+            tallies[i].last_ok_us > sum.last_ok_us ? tallies[i].last_ok_us : sum.last_ok_us;
+        sum.longest_us =
+            tallies[i].longest_us > sum.longest_us ? tallies[i].longest_us : sum.longest_us;
         sum.last_rv = tallies[i].last_rv != 0 ? tallies[i].last_rv : sum.last_rv;
     }
-    printf("{\"ok\":%" PRIu64 ",\"errors\":%" PRIu64 ",\"last_rv\":\"0x%lx\",\"last_ok_us\":%" PRIu64
-           ",\"longest_ms\":%" PRIu64 "}\n",
+
+    printf("{\"ok\":%" PRIu64 ",\"errors\":%" PRIu64
+           ",\"last_rv\":\"0x%lx\",\"last_ok_us\":%" PRIu64 ",\"longest_ms\":%" PRIu64 "}\n",
            sum.ok, sum.errors, sum.last_rv, sum.last_ok_us, sum.longest_us / 1000);
     return p11->C_Finalize(NULL) == CKR_OK ? 0 : 1;
 }

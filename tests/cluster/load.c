@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * load: programs under a cluster that is in trouble. One process for each --conf, each with threads that sign, write
- * and read data objects, make, use, find and destroy keys and guess PINs, all on the same objects. Every call and
- * answer goes to the history (history.h), which explain.c judges; a line of JSON says what the programs noticed. It
- * runs until SIGTERM; then a last look at every object finds what was lost or done twice.
+ * load: programs under a cluster that is in trouble. One process for each --conf, each with threads
+ * that sign, write and read data objects, make, use, find and destroy keys and guess PINs, all on
+ * the same objects. Every call and answer goes to the history (history.h), which explain.c judges;
+ * a line of JSON says what the programs noticed. It runs until SIGTERM; then a last look at every
+ * object finds what was lost or done twice.
  */
 #include "cli/load.h"
 #include "tests/cluster/history.h"
@@ -49,8 +50,9 @@ enum group {
         N_GROUPS
 };
 static const enum group group_of[N_VERBS] = {
-    [VERB_make] = GROUP_changes,  [VERB_gone] = GROUP_changes, [VERB_count] = GROUP_reads,  [VERB_use] = GROUP_uses,
-    [VERB_write] = GROUP_changes, [VERB_read] = GROUP_reads,   [VERB_wrong] = GROUP_logins, [VERB_reset] = GROUP_logins,
+    [VERB_make] = GROUP_changes, [VERB_gone] = GROUP_changes,  [VERB_count] = GROUP_reads,
+    [VERB_use] = GROUP_uses,     [VERB_write] = GROUP_changes, [VERB_read] = GROUP_reads,
+    [VERB_wrong] = GROUP_logins, [VERB_reset] = GROUP_logins,
 };
 
 enum phase { PHASE_FREE, PHASE_MADE_NOW, PHASE_THERE, PHASE_GOING, PHASE_GONE };
@@ -66,7 +68,7 @@ static struct shared {
         atomic_uint generation, phase, looks;
     } keys[KEYS];
     atomic_uint guessing, is_resetting;
-} * shared;
+} *shared;
 
 static CK_FUNCTION_LIST *p11;
 static CK_SLOT_ID slot, pin_slot;
@@ -111,23 +113,29 @@ static enum heard heard(CK_RV rv)
 }
 
 /* Notes a call that began at `start_ns` and has just returned `rv`. */
-static void note(struct worker *w, enum verb verb, uint64_t object, uint64_t start_ns, uint64_t value, CK_RV rv)
+static void note(struct worker *w, enum verb verb, uint64_t object, uint64_t start_ns,
+                 uint64_t value, CK_RV rv)
 {
     load_note(&w->log,
-              (struct load_call){.start_ns = start_ns, .object = object, .value = value, .rv = rv, .kind = verb});
+              (struct load_call){
+                  .start_ns = start_ns, .object = object, .value = value, .rv = rv, .kind = verb});
     uint64_t took = w->log.calls[w->log.n - 1].end_ns - start_ns;
     enum group group = group_of[verb];
     uint_fast64_t longest = atomic_load(&shared->groups[group].longest_ns);
-    while (took > longest && !atomic_compare_exchange_weak(&shared->groups[group].longest_ns, &longest, took))
+
+    while (took > longest &&
+           !atomic_compare_exchange_weak(&shared->groups[group].longest_ns, &longest, took))
         ;
     atomic_fetch_add(&shared->groups[group].calls, 1);
     atomic_fetch_add(&shared->calls, 1);
     if (heard(rv) != HEARD_lost)
         return;
+
     atomic_fetch_add(&shared->groups[group].errors, 1);
     if (atomic_fetch_add(&shared->errors, 1) < 10)
         fprintf(stderr, "load: %s: CKR 0x%lx after %.0f ms\n",
-                (const char *[]){"uses", "changes", "reads", "logins"}[group], rv, (double)took / 1e6);
+                (const char *[]){"uses", "changes", "reads", "logins"}[group], rv,
+                (double)took / 1e6);
 }
 
 /* --- keys --- */
@@ -143,11 +151,13 @@ static void key_label(uint64_t key, char ret[32])
 
 static void sign(struct worker *w, CK_OBJECT_HANDLE key)
 {
-    CK_BYTE digest[32] = {1}, signature[64];
+    CK_BYTE digest[32] = {1};
+    CK_BYTE signature[64];
     CK_ULONG len = sizeof(signature);
     CK_MECHANISM mech = {CKM_ECDSA, NULL, 0};
     uint64_t start = load_now_ns();
     CK_RV rv = p11->C_SignInit(w->session, &mech, key);
+
     if (rv == CKR_OK)
         rv = p11->C_Sign(w->session, digest, sizeof(digest), signature, &len);
     note(w, VERB_use, 0, start, 0, rv);
@@ -155,11 +165,14 @@ static void sign(struct worker *w, CK_OBJECT_HANDLE key)
 
 static void use_key(struct worker *w, unsigned place)
 {
-    CK_BYTE in[16] = {0}, out[16], iv[16] = {0};
+    CK_BYTE in[16] = {0};
+    CK_BYTE out[16];
+    CK_BYTE iv[16] = {0};
     CK_ULONG len = sizeof(out);
     CK_MECHANISM mech = {CKM_AES_CBC, iv, sizeof(iv)};
     uint64_t start = load_now_ns();
     CK_RV rv = p11->C_EncryptInit(w->session, &mech, w->keys[place]);
+
     if (rv == CKR_OK)
         rv = p11->C_Encrypt(w->session, in, sizeof(in), out, &len);
     note(w, VERB_use, key_of(place, w->generations[place]), start, 0, rv);
@@ -169,6 +182,7 @@ static CK_ULONG count_key(struct worker *w, uint64_t key, CK_OBJECT_HANDLE *ret)
 {
     char label[32];
     CK_ULONG n = 0;
+
     key_label(key, label);
     uint64_t start = load_now_ns();
     CK_RV rv = load_find(p11, w->session, label, ret, &n);
@@ -180,6 +194,7 @@ static void make_key(struct worker *w, unsigned place, unsigned generation)
 {
     char label[32];
     uint64_t key = key_of(place, generation);
+
     key_label(key, label);
     CK_ULONG len = 32;
     CK_MECHANISM mech = {CKM_AES_KEY_GEN, NULL, 0};
@@ -190,6 +205,7 @@ static void make_key(struct worker *w, unsigned place, unsigned generation)
                         {CKA_LABEL, label, strlen(label)}};
     uint64_t start = load_now_ns();
     CK_RV rv = p11->C_GenerateKey(w->session, &mech, t, 5, &w->keys[place]);
+
     note(w, VERB_make, key, start, 0, rv);
     w->generations[place] = generation;
     if (rv != CKR_OK)
@@ -204,10 +220,12 @@ static void keep(struct worker *w)
     if (expected == PHASE_FREE) {
         if (!atomic_compare_exchange_strong(&shared->keys[place].phase, &expected, PHASE_MADE_NOW))
             return;
+
         make_key(w, place, generation);
         atomic_store(&shared->keys[place].phase, PHASE_THERE);
         return;
     }
+
     bool is_known = w->keys[place] && w->generations[place] == generation;
     if (expected == PHASE_THERE && !is_known) {
         w->keys[place] = 0;
@@ -215,6 +233,7 @@ static void keep(struct worker *w)
         count_key(w, key_of(place, generation), &w->keys[place]);
         return;
     }
+
     if (expected == PHASE_THERE && dice(w, 20) == 0 &&
         atomic_compare_exchange_strong(&shared->keys[place].phase, &expected, PHASE_GOING)) {
         uint64_t start = load_now_ns();
@@ -223,12 +242,14 @@ static void keep(struct worker *w)
         atomic_store(&shared->keys[place].phase, PHASE_GONE);
         return;
     }
+
     if (is_known && dice(w, 5)) {
         use_key(w, place);
     } else {
         CK_OBJECT_HANDLE any;
         count_key(w, key_of(place, generation), &any);
     }
+
     if (expected == PHASE_GONE && atomic_fetch_add(&shared->keys[place].looks, 1) == LAST_LOOKS) {
         atomic_store(&shared->keys[place].looks, 0);
         atomic_fetch_add(&shared->keys[place].generation, 1);
@@ -244,6 +265,7 @@ static void read_data(struct worker *w, unsigned i)
     CK_ATTRIBUTE t = {CKA_VALUE, &value, sizeof(value)};
     uint64_t start = load_now_ns();
     CK_RV rv = p11->C_GetAttributeValue(w->session, w->data[i], &t, 1);
+
     note(w, VERB_read, i, start, value, rv);
 }
 
@@ -253,6 +275,7 @@ static void write_data(struct worker *w, unsigned i)
     CK_ATTRIBUTE t = {CKA_VALUE, &value, sizeof(value)};
     uint64_t start = load_now_ns();
     CK_RV rv = p11->C_SetAttributeValue(w->session, w->data[i], &t, 1);
+
     note(w, VERB_write, i, start, value, rv);
 }
 
@@ -262,33 +285,40 @@ static void set_pin(struct worker *w, CK_SESSION_HANDLE session)
 {
     uint64_t start = load_now_ns();
     CK_RV rv = p11->C_Login(session, CKU_SO, (CK_BYTE *)(uintptr_t)opt.so_pin, strlen(opt.so_pin));
+
     if (rv == CKR_OK) {
         rv = p11->C_InitPIN(session, (CK_BYTE *)(uintptr_t)opt.pin, strlen(opt.pin));
         p11->C_Logout(session);
     }
+
     note(w, VERB_reset, 0, start, 0, rv);
 }
 
-/* No guess is under way while the PIN is set: which PIN it was counted at, nobody could say. What is left of it at
- * servers counts nowhere any more. */
+/* No guess is under way while the PIN is set: which PIN it was counted at, nobody could say. What
+ * is left of it at servers counts nowhere any more. */
 static void guess(struct worker *w, CK_SESSION_HANDLE session)
 {
     char pin[32];
+
     atomic_fetch_add(&shared->guessing, 1);
     if (atomic_load(&shared->is_resetting)) {
         atomic_fetch_sub(&shared->guessing, 1);
         return;
     }
+
     snprintf(pin, sizeof(pin), "wrong-%u", dice(w, 1000000));
     uint64_t start = load_now_ns();
     CK_RV rv = p11->C_Login(session, CKU_USER, (CK_BYTE *)pin, strlen(pin));
     bool is_locked = rv == CKR_PIN_LOCKED;
+
     note(w, VERB_wrong, 0, start, is_locked, is_locked || rv == CKR_PIN_INCORRECT ? CKR_OK : rv);
     atomic_fetch_sub(&shared->guessing, 1);
+
     unsigned nobody = 0;
     if (is_locked && atomic_compare_exchange_strong(&shared->is_resetting, &nobody, 1)) {
         while (atomic_load(&shared->guessing) > 0)
             usleep(1000);
+
         set_pin(w, session);
         atomic_store(&shared->is_resetting, 0);
     }
@@ -298,9 +328,12 @@ static void guess(struct worker *w, CK_SESSION_HANDLE session)
 
 static void open_session(struct worker *w)
 {
-    CK_RV rv = p11->C_OpenSession(slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &w->session);
+    CK_RV rv =
+        p11->C_OpenSession(slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &w->session);
+
     if (rv != CKR_OK)
         die("C_OpenSession", rv);
+
     for (unsigned i = 0; i < DATA; i++) {
         char label[32];
         CK_ULONG n = 0;
@@ -314,16 +347,20 @@ static void open_session(struct worker *w)
 static void *sign_on(void *arg)
 {
     struct worker *w = arg;
-    CK_OBJECT_HANDLE found[2], key = 0;
+    CK_OBJECT_HANDLE found[2];
+    CK_OBJECT_HANDLE key = 0;
     CK_OBJECT_CLASS class = CKO_PRIVATE_KEY;
-    CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)}, {CKA_LABEL, STABLE_KEY, strlen(STABLE_KEY)}};
+    CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)},
+                        {CKA_LABEL, STABLE_KEY, strlen(STABLE_KEY)}};
     CK_ULONG n = 0;
     CK_RV rv = p11->C_FindObjectsInit(w->session, t, 2);
+
     if (rv == CKR_OK)
         rv = p11->C_FindObjects(w->session, found, 2, &n);
     p11->C_FindObjectsFinal(w->session);
     if (rv != CKR_OK || n != 1)
         die("finding " STABLE_KEY, rv);
+
     for (key = found[0]; !atomic_load(&shared->stop); usleep(opt.pause_us))
         sign(w, key);
     return NULL;
@@ -345,10 +382,13 @@ static void *guess_on(void *arg)
     struct worker *w = arg;
     CK_SESSION_HANDLE session;
     CK_RV rv = load_slot(p11, PIN_TOKEN, &pin_slot)
-                   ? p11->C_OpenSession(pin_slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &session)
+                   ? p11->C_OpenSession(pin_slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL,
+                                        &session)
                    : CKR_TOKEN_NOT_PRESENT;
+
     if (rv != CKR_OK)
         die("C_OpenSession", rv);
+
     for (; !atomic_load(&shared->stop); usleep(opt.pause_us * 4))
         guess(w, session);
     return NULL;
@@ -358,16 +398,20 @@ static void start_module(const char *conf)
 {
     CK_SESSION_HANDLE session;
     CK_RV rv;
+
     setenv("KEYMOOT_CONF", conf, true);
     const char *why = load_module(opt.module, &p11);
     if (why) {
         fprintf(stderr, "load: %s: %s\n", opt.module, why);
         exit(1);
     }
+
     if (!load_slot(p11, opt.token, &slot))
         die("no such token", CKR_TOKEN_NOT_PRESENT);
-    if ((rv = p11->C_OpenSession(slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &session)) != CKR_OK ||
-        (rv = p11->C_Login(session, CKU_USER, (CK_BYTE *)(uintptr_t)opt.pin, strlen(opt.pin))) != CKR_OK)
+    if ((rv = p11->C_OpenSession(slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL,
+                                 &session)) != CKR_OK ||
+        (rv = p11->C_Login(session, CKU_USER, (CK_BYTE *)(uintptr_t)opt.pin, strlen(opt.pin))) !=
+            CKR_OK)
         die("C_Login", rv);
 }
 
@@ -379,20 +423,24 @@ static void write_history(unsigned process, const struct worker *workers, unsign
         HISTORY_VERBS(HISTORY_NAME)
 #undef HISTORY_NAME
     };
+
     static const char *const answers[] = {"ok", "no", "lost"};
     static const char *const kinds[] = {
         [VERB_make] = "key",   [VERB_gone] = "key",  [VERB_count] = "key", [VERB_use] = "key",
         [VERB_write] = "data", [VERB_read] = "data", [VERB_wrong] = "pin", [VERB_reset] = "pin",
     };
     char path[4096];
+
     snprintf(path, sizeof(path), "%s.%u", opt.history, process);
     FILE *out = fopen(path, "w");
     for (unsigned i = 0; out && i < n; i++)
         for (size_t j = 0; j < workers[i].log.n; j++) {
             const struct load_call *c = &workers[i].log.calls[j];
-            fprintf(out, "%s-%" PRIu64 " %s %" PRIu64 " %" PRIu64 " %" PRIu64 " %s\n", kinds[c->kind], c->object,
-                    verbs[c->kind], c->start_ns, c->end_ns, c->value, answers[heard(c->rv)]);
+            fprintf(out, "%s-%" PRIu64 " %s %" PRIu64 " %" PRIu64 " %" PRIu64 " %s\n",
+                    kinds[c->kind], c->object, verbs[c->kind], c->start_ns, c->end_ns, c->value,
+                    answers[heard(c->rv)]);
         }
+
     if (!out || fclose(out) != 0) {
         perror(path);
         exit(1);
@@ -405,6 +453,7 @@ static int run_process(unsigned process)
     static const unsigned numbers[] = {SIGNERS, WRITERS, KEEPERS, 1};
     static struct worker workers[SIGNERS + WRITERS + KEEPERS + 1];
     unsigned n = 0;
+
     start_module(opt.confs[process]);
     for (unsigned job = 0; job < 4; job++)
         for (unsigned i = 0; i < numbers[job]; i++, n++) {
@@ -413,6 +462,7 @@ static int run_process(unsigned process)
             if (pthread_create(&workers[n].thread, NULL, jobs[job], &workers[n]) != 0)
                 die("pthread_create", CKR_HOST_MEMORY);
         }
+
     for (unsigned i = 0; i < n; i++)
         pthread_join(workers[i].thread, NULL);
     write_history(process, workers, n);
@@ -426,17 +476,21 @@ static int last_look(unsigned process)
     static struct worker w;
     start_module(opt.confs[0]);
     open_session(&w);
+
     uint64_t until = load_now_ns() + CALM_MS * (uint64_t)1000000;
     for (unsigned i = 0; i < DATA; i++)
         do
             read_data(&w, i);
         while (w.log.calls[w.log.n - 1].rv != CKR_OK && load_now_ns() < until);
+
     for (unsigned place = 0; place < KEYS; place++)
         for (unsigned g = 0; g <= atomic_load(&shared->keys[place].generation); g++) {
             CK_OBJECT_HANDLE key = 0;
-            if (count_key(&w, key_of(place, g), &key) == 1 && g == atomic_load(&shared->keys[place].generation))
+            if (count_key(&w, key_of(place, g), &key) == 1 &&
+                g == atomic_load(&shared->keys[place].generation))
                 p11->C_DestroyObject(w.session, key);
         }
+
     for (size_t i = 0; i < w.log.n; i++)
         if (w.log.calls[i].kind == VERB_count && heard(w.log.calls[i].rv) == HEARD_lost)
             die("the last look at the keys", w.log.calls[i].rv);
@@ -444,7 +498,8 @@ static int last_look(unsigned process)
     return 0;
 }
 
-/* The token with the PIN that is guessed, and the data objects: made where missing, and as a history begins. */
+/* The token with the PIN that is guessed, and the data objects: made where missing, and as a
+ * history begins. */
 static int set_up(unsigned process)
 {
     (void)process;
@@ -452,24 +507,32 @@ static int set_up(unsigned process)
     CK_SLOT_ID free_slot;
     CK_UTF8CHAR label[33];
     CK_RV rv;
+
     start_module(opt.confs[0]);
     snprintf((char *)label, sizeof(label), "%-32s", PIN_TOKEN);
     if (!load_slot(p11, PIN_TOKEN, &pin_slot)) {
         if (!load_slot(p11, "", &free_slot))
             die("no free slot", CKR_SLOT_ID_INVALID);
-        if ((rv = p11->C_InitToken(free_slot, (CK_BYTE *)(uintptr_t)opt.so_pin, strlen(opt.so_pin), label)) != CKR_OK)
+        if ((rv = p11->C_InitToken(free_slot, (CK_BYTE *)(uintptr_t)opt.so_pin, strlen(opt.so_pin),
+                                   label)) != CKR_OK)
             die("C_InitToken", rv);
         pin_slot = free_slot;
     }
-    if ((rv = p11->C_OpenSession(pin_slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &session)) != CKR_OK)
+
+    if ((rv = p11->C_OpenSession(pin_slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL,
+                                 &session)) != CKR_OK)
         die("C_OpenSession", rv);
+
     struct worker w = {0};
     set_pin(&w, session);
     if (w.log.calls[0].rv != CKR_OK)
         die("C_InitPIN", w.log.calls[0].rv);
+
     free(w.log.calls);
-    if ((rv = p11->C_OpenSession(slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &session)) != CKR_OK)
+    if ((rv = p11->C_OpenSession(slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL,
+                                 &session)) != CKR_OK)
         die("C_OpenSession", rv);
+
     for (unsigned i = 0; i < DATA; i++) {
         char name[32];
         uint64_t value = 0;
@@ -488,6 +551,7 @@ static int set_up(unsigned process)
         if (rv != CKR_OK)
             die("making the data objects", rv);
     }
+
     return 0;
 }
 
@@ -499,12 +563,14 @@ static pid_t start(int (*job)(unsigned), unsigned process)
         signal(SIGINT, SIG_IGN);
         exit(job(process));
     }
+
     return pid;
 }
 static bool wait_for(unsigned n)
 {
     bool ok = true;
     int status;
+
     for (; n > 0; n--)
         ok &= wait(&status) > 0 && WIFEXITED(status) && WEXITSTATUS(status) == 0;
     return ok;
@@ -517,11 +583,13 @@ static void report(void)
         GROUPS(GROUP_NAME)
 #undef GROUP_NAME
     };
+
     printf("{\"calls\":%" PRIuFAST64 ",\"errors\":%" PRIuFAST64, atomic_load(&shared->calls),
            atomic_load(&shared->errors));
     for (int i = 0; i < N_GROUPS; i++)
-        printf(",\"%s\":%" PRIuFAST64 ",\"%s_errors\":%" PRIuFAST64 ",\"%s_longest_ms\":%.0f", names[i],
-               atomic_load(&shared->groups[i].calls), names[i], atomic_load(&shared->groups[i].errors), names[i],
+        printf(",\"%s\":%" PRIuFAST64 ",\"%s_errors\":%" PRIuFAST64 ",\"%s_longest_ms\":%.0f",
+               names[i], atomic_load(&shared->groups[i].calls), names[i],
+               atomic_load(&shared->groups[i].errors), names[i],
                (double)atomic_load(&shared->groups[i].longest_ns) / 1e6);
     printf("}\n");
 }
@@ -529,10 +597,13 @@ static void report(void)
 int main(int argc, char **argv)
 {
     static const struct option options[] = {
-        {"module", 1, 0, 'm'}, {"token", 1, 0, 't'},   {"pin", 1, 0, 'p'},      {"so-pin", 1, 0, 'S'},
-        {"conf", 1, 0, 'c'},   {"history", 1, 0, 'h'}, {"pause-us", 1, 0, 'u'}, {0},
+        {"module", 1, 0, 'm'},   {"token", 1, 0, 't'},
+        {"pin", 1, 0, 'p'},      {"so-pin", 1, 0, 'S'},
+        {"conf", 1, 0, 'c'},     {"history", 1, 0, 'h'},
+        {"pause-us", 1, 0, 'u'}, {0},
     };
     int c;
+
     while ((c = getopt_long(argc, argv, "", options, NULL)) != -1)
         switch (c) {
         case 'm':
@@ -560,25 +631,32 @@ int main(int argc, char **argv)
         default:
             return 2;
         }
+
     if (!opt.module || !opt.token || !opt.pin || !opt.so_pin || !opt.n_confs || !opt.history) {
-        fputs("usage: load --module FILE --token LABEL --pin PIN --so-pin PIN --conf CLIENT.CONF... --history PREFIX\n",
+        fputs("usage: load --module FILE --token LABEL --pin PIN --so-pin PIN --conf "
+              "CLIENT.CONF... --history PREFIX\n",
               stderr);
         return 2;
     }
+
     shared = mmap(NULL, sizeof(*shared), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (shared == MAP_FAILED)
         return 1;
+
     start(set_up, 0);
     bool ok = wait_for(1);
     if (!ok)
         return 1;
+
     sigset_t stop;
     sigemptyset(&stop);
     sigaddset(&stop, SIGTERM);
     sigaddset(&stop, SIGCHLD);
     sigprocmask(SIG_BLOCK, &stop, NULL);
+
     for (unsigned i = 0; i < opt.n_confs; i++)
         start(run_process, i);
+
     const struct timespec tick = {0, 100 * 1000 * 1000};
     while (sigtimedwait(&stop, NULL, &tick) < 0)
         fprintf(stderr, "progress %" PRIuFAST64 "\n", atomic_load(&shared->calls));

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * lost_reply MODULE CUT_FILE...: for every change that a program can make, loses the server's reply exactly after the
- * commit (relay.c watches CUT_FILE) and checks that the call succeeds all the same and that the change was made once.
- * One relay stands before each server, each with its own file, so the cut hits whichever server is asked.
+ * lost_reply MODULE CUT_FILE...: for every change that a program can make, loses the server's reply
+ * exactly after the commit (relay.c watches CUT_FILE) and checks that the call succeeds all the
+ * same and that the change was made once. One relay stands before each server, each with its own
+ * file, so the cut hits whichever server is asked.
  */
 #include "common/pkcs11/cryptoki.h"
 
@@ -38,11 +39,13 @@ static bool bit(void)
 static void check(const char *what, CK_RV rv, bool once)
 {
     bool was_cut = bit();
+
     checks++;
     if (rv == CKR_OK && once && was_cut) {
         printf("ok   %s: reply lost, done once\n", what);
         return;
     }
+
     failures++;
     printf("FAIL %s: rv 0x%lx, %s, %s\n", what, rv, once ? "done once" : "not done exactly once",
            was_cut ? "reply was lost" : "no reply was lost");
@@ -53,6 +56,7 @@ static CK_ULONG count(CK_SESSION_HANDLE s, const char *label)
     CK_ATTRIBUTE t = {CKA_LABEL, (void *)label, strlen(label)};
     CK_OBJECT_HANDLE h[16];
     CK_ULONG n = 0;
+
     if (p11->C_FindObjectsInit(s, &t, 1) != CKR_OK || p11->C_FindObjects(s, h, 16, &n) != CKR_OK)
         n = 999;
     p11->C_FindObjectsFinal(s);
@@ -64,16 +68,21 @@ static CK_SLOT_ID find_token(const char *label, bool want_free)
     CK_SLOT_ID slots[64];
     CK_ULONG n = 64;
     CK_TOKEN_INFO info;
+
     if (p11->C_GetSlotList(CK_TRUE, slots, &n) != CKR_OK)
         n = 0;
+
     for (CK_ULONG i = 0; i < n; i++) {
         if (p11->C_GetTokenInfo(slots[i], &info) != CKR_OK)
             continue;
+
         bool is_free = !(info.flags & CKF_TOKEN_INITIALIZED);
         if (want_free ? is_free
-                      : !is_free && !memcmp(info.label, label, strlen(label)) && info.label[strlen(label)] == ' ')
+                      : !is_free && !memcmp(info.label, label, strlen(label)) &&
+                            info.label[strlen(label)] == ' ')
             return slots[i];
     }
+
     printf("FAIL no slot for %s\n", want_free ? "a new token" : label);
     exit(1);
 }
@@ -89,8 +98,10 @@ int main(int argc, char **argv)
 {
     if (argc < 3)
         return 2;
+
     cut_files = argv + 2;
     n_cut_files = argc - 2;
+
     void *so = dlopen(argv[1], RTLD_NOW);
     CK_RV (*get)(CK_FUNCTION_LIST_PTR_PTR) = NULL;
     if (so)
@@ -99,17 +110,23 @@ int main(int argc, char **argv)
         fprintf(stderr, "lost_reply: %s: %s\n", argv[1], dlerror());
         return 1;
     }
-    CK_UTF8CHAR so_pin[] = "so-pin-1", pin[] = "user-pin-1", pin2[] = "user-pin-2", label[32];
+
+    CK_UTF8CHAR so_pin[] = "so-pin-1";
+    CK_UTF8CHAR pin[] = "user-pin-1";
+    CK_UTF8CHAR pin2[] = "user-pin-2";
+    CK_UTF8CHAR label[32];
     CK_SESSION_HANDLE s;
     CK_RV rv;
 
-    /* A first token without a cut, so that the process is registered for changes and its connections are warm. */
+    /* A first token without a cut, so that the process is registered for changes and its
+     * connections are warm. */
     memset(label, ' ', sizeof(label));
     memcpy(label, "warm", 4);
     if ((rv = p11->C_InitToken(find_token("", true), so_pin, 8, label)) != CKR_OK) {
         printf("FAIL first C_InitToken: 0x%lx\n", rv);
         return 1;
     }
+
     CK_ULONG tokens = count_tokens();
     CK_SLOT_ID slot = find_token("", true);
     memcpy(label, "lost", 4);
@@ -121,6 +138,7 @@ int main(int argc, char **argv)
     if (p11->C_OpenSession(slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &s) != CKR_OK ||
         p11->C_Login(s, CKU_SO, so_pin, 8) != CKR_OK)
         return 1;
+
     arm();
     rv = p11->C_InitPIN(s, pin, 10);
     p11->C_Logout(s);
@@ -135,7 +153,12 @@ int main(int argc, char **argv)
                            {CKA_TOKEN, &yes, 1},
                            {CKA_LABEL, "data", 4},
                            {CKA_VALUE, "v", 1}};
-    CK_OBJECT_HANDLE h, copy, key, pub, priv;
+    CK_OBJECT_HANDLE h;
+    CK_OBJECT_HANDLE copy;
+    CK_OBJECT_HANDLE key;
+    CK_OBJECT_HANDLE pub;
+    CK_OBJECT_HANDLE priv;
+
     arm();
     rv = p11->C_CreateObject(s, data, 4, &h);
     check("C_CreateObject", rv, count(s, "data") == 1);
@@ -156,15 +179,19 @@ int main(int argc, char **argv)
 
     CK_ULONG len = 32;
     CK_MECHANISM aes = {CKM_AES_KEY_GEN, NULL, 0};
-    CK_ATTRIBUTE aes_t[] = {{CKA_TOKEN, &yes, 1}, {CKA_VALUE_LEN, &len, sizeof(len)}, {CKA_LABEL, "aes", 3}};
+    CK_ATTRIBUTE aes_t[] = {
+        {CKA_TOKEN, &yes, 1}, {CKA_VALUE_LEN, &len, sizeof(len)}, {CKA_LABEL, "aes", 3}};
+
     arm();
     rv = p11->C_GenerateKey(s, &aes, aes_t, 3, &key);
     check("C_GenerateKey", rv, count(s, "aes") == 1);
 
     CK_BYTE p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
     CK_MECHANISM ec = {CKM_EC_KEY_PAIR_GEN, NULL, 0};
-    CK_ATTRIBUTE pub_t[] = {{CKA_TOKEN, &yes, 1}, {CKA_EC_PARAMS, p256, sizeof(p256)}, {CKA_LABEL, "pair", 4}};
+    CK_ATTRIBUTE pub_t[] = {
+        {CKA_TOKEN, &yes, 1}, {CKA_EC_PARAMS, p256, sizeof(p256)}, {CKA_LABEL, "pair", 4}};
     CK_ATTRIBUTE priv_t[] = {{CKA_TOKEN, &yes, 1}, {CKA_SIGN, &yes, 1}, {CKA_LABEL, "pair", 4}};
+
     arm();
     rv = p11->C_GenerateKeyPair(s, &ec, pub_t, 3, priv_t, 3, &pub, &priv);
     check("C_GenerateKeyPair", rv, count(s, "pair") == 2);
@@ -173,7 +200,8 @@ int main(int argc, char **argv)
     CK_UTF8CHAR wrong[] = "wrong-pin";
     arm();
     rv = p11->C_Login(s, CKU_USER, wrong, 9);
-    check("a wrong PIN", rv == CKR_PIN_INCORRECT ? CKR_OK : rv, p11->C_Login(s, CKU_USER, pin2, 10) == CKR_OK);
+    check("a wrong PIN", rv == CKR_PIN_INCORRECT ? CKR_OK : rv,
+          p11->C_Login(s, CKU_USER, pin2, 10) == CKR_OK);
     p11->C_Finalize(NULL);
     printf("%d passed, %d failed\n", checks - failures, failures);
     return failures != 0;

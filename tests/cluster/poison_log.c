@@ -73,6 +73,7 @@ static void append_and_close(struct km_disk *disk, raft_index first, raft_term t
 
     disk->ops->append(disk, first, entries, 3, on_done, &is_written);
     disk->ops->close(disk, on_done, &is_closed);
+
     while (!is_written || !is_closed)
         uv_run(uv_default_loop(), UV_RUN_ONCE);
 }
@@ -89,7 +90,8 @@ int main(int argc, char **argv)
         goto fail;
 
     snprintf(dir, sizeof(dir), "%s/raft", conf.data_dir);
-    if (km_disk_sqlite_open(dir, NULL, conf.cluster, conf.id, conf.name, uv_default_loop(), &disk, &error))
+    if (km_disk_sqlite_open(dir, NULL, conf.cluster, conf.id, conf.name, uv_default_loop(), &disk,
+                            &error))
         goto fail;
     if (disk->ops->load(disk, &state, &error))
         goto fail;

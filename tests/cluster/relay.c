@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * relay LISTEN_PORT TARGET_PORT CUT_FILE: a TCP relay on loopback that loses replies. While CUT_FILE exists, the next
- * whole nng message from the server is not forwarded: the file is removed and both sides of that connection are closed.
- * The request has reached the server and was answered by then, so this is the cut "after commit, before the reply". One
- * thread, poll.
+ * relay LISTEN_PORT TARGET_PORT CUT_FILE: a TCP relay on loopback that loses replies. While
+ * CUT_FILE exists, the next whole nng message from the server is not forwarded: the file is removed
+ * and both sides of that connection are closed. The request has reached the server and was answered
+ * by then, so this is the cut "after commit, before the reply". One thread, poll.
  */
 #include <arpa/inet.h>
 #include <poll.h>
@@ -26,12 +26,15 @@ static unsigned n_pairs;
 
 static int dial(uint16_t port)
 {
-    struct sockaddr_in to = {.sin_family = AF_INET, .sin_port = htons(port), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    struct sockaddr_in to = {
+        .sin_family = AF_INET, .sin_port = htons(port), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     int fd = socket(AF_INET, SOCK_STREAM, 0);
+
     if (fd >= 0 && connect(fd, (struct sockaddr *)&to, sizeof(to)) != 0) {
         close(fd);
         return -1;
     }
+
     return fd;
 }
 
@@ -39,8 +42,10 @@ static int dial(uint16_t port)
 static bool forward(struct pair *p, bool from_server, const char *cut_file)
 {
     uint8_t buf[65536];
-    int from = from_server ? p->server : p->client, to = from_server ? p->client : p->server;
+    int from = from_server ? p->server : p->client;
+    int to = from_server ? p->client : p->server;
     ssize_t n = recv(from, buf, sizeof(buf), 0);
+
     if (n <= 0)
         return false;
     if (from_server && p->passed >= GREETING && unlink(cut_file) == 0) {
@@ -48,14 +53,17 @@ static bool forward(struct pair *p, bool from_server, const char *cut_file)
         fflush(stdout);
         return false;
     }
+
     if (from_server)
         p->passed += (uint64_t)n;
+
     for (ssize_t at = 0; at < n;) {
         ssize_t m = send(to, buf + at, (size_t)(n - at), MSG_NOSIGNAL);
         if (m <= 0)
             return false;
         at += m;
     }
+
     return true;
 }
 
@@ -65,23 +73,31 @@ int main(int argc, char **argv)
         fputs("usage: relay LISTEN_PORT TARGET_PORT CUT_FILE\n", stderr);
         return 2;
     }
-    int on = 1, listener = socket(AF_INET, SOCK_STREAM, 0);
-    struct sockaddr_in at = {
-        .sin_family = AF_INET, .sin_port = htons((uint16_t)atoi(argv[1])), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+
+    int on = 1;
+    int listener = socket(AF_INET, SOCK_STREAM, 0);
+    struct sockaddr_in at = {.sin_family = AF_INET,
+                             .sin_port = htons((uint16_t)atoi(argv[1])),
+                             .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+
     setsockopt(listener, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
     if (bind(listener, (struct sockaddr *)&at, sizeof(at)) != 0 || listen(listener, 64) != 0) {
         perror("relay: listen");
         return 1;
     }
+
     for (;;) {
-        struct pollfd fds[1 + 2 * PAIRS_MAX] = {{.fd = n_pairs < PAIRS_MAX ? listener : -1, .events = POLLIN}};
+        struct pollfd fds[1 + 2 * PAIRS_MAX] = {
+            {.fd = n_pairs < PAIRS_MAX ? listener : -1, .events = POLLIN}};
         for (unsigned i = 0; i < n_pairs; i++) {
             fds[1 + 2 * i] = (struct pollfd){.fd = pairs[i].client, .events = POLLIN};
             fds[2 + 2 * i] = (struct pollfd){.fd = pairs[i].server, .events = POLLIN};
         }
+
         unsigned n = n_pairs;
         if (poll(fds, 1 + 2 * n, -1) < 0)
             return 1;
+
         for (unsigned i = n; i-- > 0;) {
             bool ok = true;
             if (fds[1 + 2 * i].revents)
@@ -94,6 +110,7 @@ int main(int argc, char **argv)
                 pairs[i] = pairs[--n_pairs];
             }
         }
+
         if (fds[0].revents) {
             int client = accept(listener, NULL, NULL);
             int server = client < 0 ? -1 : dial((uint16_t)atoi(argv[2]));
@@ -102,6 +119,7 @@ int main(int argc, char **argv)
                     close(client);
                 continue;
             }
+
             pairs[n_pairs++] = (struct pair){client, server, 0};
         }
     }

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * wire INTERFACE INTERFACE [delay=MS] [jitter=MS] [duplicate=PERCENT] [corrupt=PERCENT]: a bad cable between two
- * interfaces, both ways. Jitter changes the order of packets. Each second it prints how many packets it harmed. Senders
- * must write whole checksums (ethtool -K ... tx off). One thread; packets wait in a heap by the time they are due.
+ * wire INTERFACE INTERFACE [delay=MS] [jitter=MS] [duplicate=PERCENT] [corrupt=PERCENT]: a bad
+ * cable between two interfaces, both ways. Jitter changes the order of packets. Each second it
+ * prints how many packets it harmed. Senders must write whole checksums (ethtool -K ... tx off).
+ * One thread; packets wait in a heap by the time they are due.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -50,10 +51,13 @@ static void push(const uint8_t *data, unsigned len, int to)
     struct packet *p = n_waiting < WAITING_MAX ? malloc(sizeof(*p)) : NULL;
     if (!p)
         return;
-    p->due_us = now_us() + delay_ms * 1000 + (jitter_ms ? (unsigned)rand() % (jitter_ms * 1000) : 0);
+
+    p->due_us =
+        now_us() + delay_ms * 1000 + (jitter_ms ? (unsigned)rand() % (jitter_ms * 1000) : 0);
     p->to = to;
     p->len = len;
     memcpy(p->data, data, len);
+
     unsigned at = n_waiting++;
     for (; at > 0 && heap[(at - 1) / 2]->due_us > p->due_us; at = (at - 1) / 2)
         heap[at] = heap[(at - 1) / 2];
@@ -62,14 +66,17 @@ static void push(const uint8_t *data, unsigned len, int to)
 
 static struct packet *pop(void)
 {
-    struct packet *first = heap[0], *last = heap[--n_waiting];
+    struct packet *first = heap[0];
+    struct packet *last = heap[--n_waiting];
     unsigned at = 0;
+
     for (unsigned child; (child = 2 * at + 1) < n_waiting; at = child) {
         child += child + 1 < n_waiting && heap[child + 1]->due_us < heap[child]->due_us;
         if (heap[child]->due_us >= last->due_us)
             break;
         heap[at] = heap[child];
     }
+
     heap[at] = last;
     return first;
 }
@@ -77,14 +84,17 @@ static struct packet *pop(void)
 static int open_interface(const char *name)
 {
     int fd = socket(AF_PACKET, SOCK_RAW, htons(ETH_P_ALL));
-    struct sockaddr_ll at = {
-        .sll_family = AF_PACKET, .sll_protocol = htons(ETH_P_ALL), .sll_ifindex = (int)if_nametoindex(name)};
+    struct sockaddr_ll at = {.sll_family = AF_PACKET,
+                             .sll_protocol = htons(ETH_P_ALL),
+                             .sll_ifindex = (int)if_nametoindex(name)};
     struct packet_mreq all = {.mr_ifindex = at.sll_ifindex, .mr_type = PACKET_MR_PROMISC};
+
     if (fd < 0 || !at.sll_ifindex || bind(fd, (struct sockaddr *)&at, sizeof(at)) != 0 ||
         setsockopt(fd, SOL_PACKET, PACKET_ADD_MEMBERSHIP, &all, sizeof(all)) != 0) {
         perror(name);
         exit(1);
     }
+
     return fd;
 }
 
@@ -94,11 +104,15 @@ static void take(int from, int to)
     struct sockaddr_ll who;
     socklen_t who_len = sizeof(who);
     ssize_t n = recvfrom(from, data, sizeof(data), 0, (struct sockaddr *)&who, &who_len);
+
     if (n <= 0 || who.sll_pkttype == PACKET_OUTGOING)
         return;
-    bool is_corrupt = n > HEADERS && (unsigned)rand() % 100 < corrupt, is_double = (unsigned)rand() % 100 < duplicate;
+
+    bool is_corrupt = n > HEADERS && (unsigned)rand() % 100 < corrupt,
+         is_double = (unsigned)rand() % 100 < duplicate;
     if (is_corrupt)
         data[HEADERS + rand() % (n - HEADERS)] ^= (uint8_t)(1 << rand() % 8);
+
     for (int i = 0; i <= is_double; i++)
         push(data, (unsigned)n, to);
     harmed += is_corrupt || is_double || delay_ms || jitter_ms;
@@ -109,17 +123,24 @@ int main(int argc, char **argv)
     static const struct {
         const char *name;
         unsigned *value;
-    } settings[] = {{"delay", &delay_ms}, {"jitter", &jitter_ms}, {"duplicate", &duplicate}, {"corrupt", &corrupt}};
+    } settings[] = {{"delay", &delay_ms},
+                    {"jitter", &jitter_ms},
+                    {"duplicate", &duplicate},
+                    {"corrupt", &corrupt}};
+
     for (int i = 3; i < argc; i++)
         for (unsigned j = 0; j < 4; j++) {
             size_t len = strlen(settings[j].name);
             if (!strncmp(argv[i], settings[j].name, len) && argv[i][len] == '=')
                 *settings[j].value = (unsigned)atoi(argv[i] + len + 1);
         }
+
     if (argc < 3)
         return 2;
+
     prctl(PR_SET_PDEATHSIG, SIGKILL);
-    struct pollfd ends[2] = {{open_interface(argv[1]), POLLIN, 0}, {open_interface(argv[2]), POLLIN, 0}};
+    struct pollfd ends[2] = {{open_interface(argv[1]), POLLIN, 0},
+                             {open_interface(argv[2]), POLLIN, 0}};
     for (uint64_t said_us = now_us();;) {
         uint64_t now = now_us();
         for (; n_waiting > 0 && heap[0]->due_us <= now;) {
@@ -128,11 +149,13 @@ int main(int argc, char **argv)
                 perror("wire: send");
             free(p);
         }
+
         if (now - said_us > 500000) {
             printf("%lu\n", harmed);
             fflush(stdout);
             said_us = now;
         }
+
         uint64_t wait_us = n_waiting > 0 ? heap[0]->due_us - now : 200000;
         struct timespec wait = {0, (long)(wait_us < 200000 ? wait_us : 200000) * 1000};
         if (ppoll(ends, 2, &wait, NULL) > 0)

@@ -1,15 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The conformance suite: a row for each function and return value of the standard that can be provoked, against any
- * module. A row is a claim and a small function that provokes it:
+ * The conformance suite: a row for each function and return value of the standard that can be
+ * provoked, against any module. A row is a claim and a small function that provokes it:
  *
  *     ROW(C_CloseSession, CKR_OK, "a session")
  *     {
  *         return F->C_CloseSession(open_ro());
  *     }
  *
- * It starts with an initialised library and no session, may leave what it likes behind, and answers the code of the
- * call that it is about. Rows run in a process of their own, so that a module's crash or hang costs one row.
+ * It starts with an initialised library and no session, may leave what it likes behind, and answers
+ * the code of the call that it is about. Rows run in a process of their own, so that a module's
+ * crash or hang costs one row.
  */
 #ifndef KM_TESTS_CONFORM_H
 #define KM_TESTS_CONFORM_H
@@ -64,16 +65,16 @@ extern char *user_pin, *so_pin;
 _Noreturn void row_skip(const char *why);
 _Noreturn void row_fail(const char *what, CK_RV rv);
 /* What must succeed on the way to the call, and what must be true after it. */
-#define MUST(call)                                                                                                     \
-    do {                                                                                                               \
-        CK_RV must_rv = (call);                                                                                        \
-        if (must_rv != CKR_OK)                                                                                         \
-            row_fail(#call, must_rv);                                                                                  \
+#define MUST(call)                    \
+    do {                              \
+        CK_RV must_rv = (call);       \
+        if (must_rv != CKR_OK)        \
+            row_fail(#call, must_rv); \
     } while (0)
-#define CHECK(condition)                                                                                               \
-    do {                                                                                                               \
-        if (!(condition))                                                                                              \
-            row_fail("not true: " #condition, CKR_OK);                                                                 \
+#define CHECK(condition)                               \
+    do {                                               \
+        if (!(condition))                              \
+            row_fail("not true: " #condition, CKR_OK); \
     } while (0)
 
 CK_SESSION_HANDLE open_ro(void);
@@ -83,8 +84,9 @@ CK_SESSION_HANDLE open_user(void);
 CK_SESSION_HANDLE open_so(void);
 CK_STATE state_of(CK_SESSION_HANDLE s);
 
-/* A token that may be locked and wiped: made of the uninitialised slot, or of the one that an earlier row made. Its
- * user and SO PIN are SCRATCH_PIN and SCRATCH_SO_PIN, and no session is open. */
+/* A token that may be locked and wiped: made of the uninitialised slot, or of the one that an
+ * earlier row made. Its user and SO PIN are SCRATCH_PIN and SCRATCH_SO_PIN, and no session is open.
+ */
 #define SCRATCH_PIN "conform user"
 #define SCRATCH_SO_PIN "conform so pin"
 CK_SLOT_ID scratch_slot(void);
@@ -105,15 +107,16 @@ struct result {
 struct subject {
     const char *module, *token, *slot, *user_pin, *so_pin;
 };
-/* Loads the module and finds the slot. Exits with a message when that fails: there is nothing to test then. */
+/* Loads the module and finds the slot. Exits with a message when that fails: there is nothing to
+ * test then. */
 void stage_open(const struct subject *subject);
 void stage_close(void);
 /* A row by itself, and with the tidying up that the next one needs. */
 void stage_try(const struct row *row, struct result *ret);
 void stage_run(const struct row *row, struct result *ret);
 
-/* Prints which of the standard's return values (returns.def) no row provokes and no reason explains; with `is_loud` the
- * reasons, too. False if there are any. `rows` are all rows. */
+/* Prints which of the standard's return values (returns.def) no row provokes and no reason
+ * explains; with `is_loud` the reasons, too. False if there are any. `rows` are all rows. */
 bool returns_check(const struct row *const *rows, size_t n, bool is_loud);
 
 /* "CKR_OK", or "0x..." of a static buffer. */

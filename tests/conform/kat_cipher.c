@@ -7,10 +7,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-CK_OBJECT_HANDLE kat_secret(CK_KEY_TYPE type, struct bytes value, CK_ATTRIBUTE_TYPE use, CK_ATTRIBUTE_TYPE use_too)
+CK_OBJECT_HANDLE kat_secret(CK_KEY_TYPE type, struct bytes value, CK_ATTRIBUTE_TYPE use,
+                            CK_ATTRIBUTE_TYPE use_too)
 {
     CK_OBJECT_CLASS class = CKO_SECRET_KEY;
-    CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
+    CK_BBOOL yes = CK_TRUE;
+    CK_BBOOL no = CK_FALSE;
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)},
                                {CKA_KEY_TYPE, &type, sizeof(type)},
@@ -33,14 +35,18 @@ void kat_same(const char *what, struct bytes got, struct bytes want)
         row_fail(what, CKR_OK);
 }
 
-CK_RV kat_crypt(const struct vector *v, bool is_encrypt, CK_MECHANISM *mech, CK_OBJECT_HANDLE key, struct bytes in,
-                struct bytes *out)
+CK_RV kat_crypt(const struct vector *v, bool is_encrypt, CK_MECHANISM *mech, CK_OBJECT_HANDLE key,
+                struct bytes in, struct bytes *out)
 {
-    CK_ULONG room = in.n + 64, n = room, at = 0;
-    CK_RV rv = is_encrypt ? F->C_EncryptInit(kat_session, mech, key) : F->C_DecryptInit(kat_session, mech, key);
+    CK_ULONG room = in.n + 64;
+    CK_ULONG n = room;
+    CK_ULONG at = 0;
+    CK_RV rv = is_encrypt ? F->C_EncryptInit(kat_session, mech, key)
+                          : F->C_DecryptInit(kat_session, mech, key);
 
     if (rv != CKR_OK)
         return rv;
+
     out->p = kat_alloc(room);
     out->n = 0;
     if (v->index % 2 == 0) {
@@ -49,12 +55,14 @@ CK_RV kat_crypt(const struct vector *v, bool is_encrypt, CK_MECHANISM *mech, CK_
         out->n = rv == CKR_OK ? n : 0;
         return rv;
     }
+
     for (CK_ULONG i = 0, part; rv == CKR_OK && i < in.n; i += part, at += n) {
         part = in.n - i < 23 ? in.n - i : 23;
         n = room - at;
         rv = is_encrypt ? F->C_EncryptUpdate(kat_session, in.p + i, part, out->p + at, &n)
                         : F->C_DecryptUpdate(kat_session, in.p + i, part, out->p + at, &n);
     }
+
     n = room - at;
     if (rv == CKR_OK)
         rv = is_encrypt ? F->C_EncryptFinal(kat_session, out->p + at, &n)
@@ -63,8 +71,8 @@ CK_RV kat_crypt(const struct vector *v, bool is_encrypt, CK_MECHANISM *mech, CK_
     return rv;
 }
 
-CK_RV kat_verify(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE key, struct bytes message,
-                 struct bytes signature)
+CK_RV kat_verify(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE key,
+                 struct bytes message, struct bytes signature)
 {
     CK_RV rv = F->C_VerifyInit(kat_session, mech, key);
 
@@ -72,30 +80,34 @@ CK_RV kat_verify(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE ke
         return rv;
     if (v->index % 2 == 0)
         return F->C_Verify(kat_session, message.p, message.n, signature.p, signature.n);
+
     for (CK_ULONG i = 0; i < message.n; i += 61)
-        MUST(F->C_VerifyUpdate(kat_session, message.p + i, message.n - i < 61 ? message.n - i : 61));
+        MUST(
+            F->C_VerifyUpdate(kat_session, message.p + i, message.n - i < 61 ? message.n - i : 61));
     return F->C_VerifyFinal(kat_session, signature.p, signature.n);
 }
 
-CK_RV kat_sign(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE key, struct bytes message,
-               struct bytes *ret)
+CK_RV kat_sign(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE key,
+               struct bytes message, struct bytes *ret)
 {
     CK_RV rv = F->C_SignInit(kat_session, mech, key);
 
     if (rv != CKR_OK)
         return rv;
+
     ret->n = 1024;
     ret->p = kat_alloc(ret->n);
     if (v->index % 2 == 0)
         return F->C_Sign(kat_session, message.p, message.n, ret->p, &ret->n);
+
     for (CK_ULONG i = 0; i < message.n; i += 61)
         MUST(F->C_SignUpdate(kat_session, message.p + i, message.n - i < 61 ? message.n - i : 61));
     return F->C_SignFinal(kat_session, ret->p, &ret->n);
 }
 
 /* There and back. */
-static void both_ways(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE key, struct bytes plain,
-                      struct bytes cipher)
+static void both_ways(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE key,
+                      struct bytes plain, struct bytes cipher)
 {
     struct bytes got;
 
@@ -106,7 +118,8 @@ static void both_ways(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HAND
 }
 
 /* A tag that is wrong: whatever comes out is not taken. */
-static void must_not_decrypt(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE key, struct bytes cipher)
+static void must_not_decrypt(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE key,
+                             struct bytes cipher)
 {
     struct bytes got;
     CK_RV rv = kat_crypt(v, false, mech, key, cipher, &got);
@@ -138,12 +151,14 @@ void kat_aes(const struct vector *v, const struct kat_file *file)
         memcpy(ctr.cb, iv.p, 16);
         mech = (CK_MECHANISM){CKM_AES_CTR, &ctr, sizeof(ctr)};
     }
+
     both_ways(v, &mech, key, kat_bytes(v, "PLAINTEXT"), kat_bytes(v, "CIPHERTEXT"));
 }
 
 void kat_gcm(const struct vector *v, const struct kat_file *file)
 {
-    struct bytes iv = kat_bytes(v, "IV"), aad = kat_bytes_or_none(v, "AAD"), tag = kat_bytes(v, "Tag");
+    struct bytes iv = kat_bytes(v, "IV"), aad = kat_bytes_or_none(v, "AAD"),
+                 tag = kat_bytes(v, "Tag");
     CK_GCM_PARAMS params = {iv.p, iv.n, iv.n * 8, aad.p, aad.n, tag.n * 8};
     CK_MECHANISM mech = {file->mechanism, &params, sizeof(params)};
     CK_OBJECT_HANDLE key = kat_secret(CKK_AES, kat_bytes(v, "Key"), CKA_ENCRYPT, CKA_DECRYPT);
@@ -158,7 +173,8 @@ void kat_gcm(const struct vector *v, const struct kat_file *file)
 /* GCM's vectors without text: what is authenticated is the message. */
 void kat_gmac(const struct vector *v, const struct kat_file *file)
 {
-    struct bytes iv = kat_bytes(v, "IV"), message = kat_bytes(v, "AAD"), want = kat_bytes(v, "Tag"), got;
+    struct bytes iv = kat_bytes(v, "IV"), message = kat_bytes(v, "AAD"), want = kat_bytes(v, "Tag"),
+                 got;
     CK_GCM_PARAMS params = {iv.p, iv.n, iv.n * 8, NULL, 0, 128};
     CK_MECHANISM mech = {file->mechanism, &params, sizeof(params)};
     CK_OBJECT_HANDLE key = kat_secret(CKK_AES, kat_bytes(v, "Key"), CKA_SIGN, CKA_VERIFY);
@@ -168,7 +184,8 @@ void kat_gmac(const struct vector *v, const struct kat_file *file)
     MUST(kat_verify(v, &mech, key, message, want));
 }
 
-/* The counter has 32 bits beside the RFC's nonce; newer editions of the file split the 16 bytes in halves. */
+/* The counter has 32 bits beside the RFC's nonce; newer editions of the file split the 16 bytes in
+ * halves. */
 void kat_chacha20(const struct vector *v, const struct kat_file *file)
 {
     struct bytes nonce = kat_bytes(v, "NONCE");
@@ -178,6 +195,7 @@ void kat_chacha20(const struct vector *v, const struct kat_file *file)
 
     for (size_t i = 0; i < sizeof(counter); i++)
         counter[i] = (CK_BYTE)(number >> (8 * i));
+
     CK_MECHANISM mech = {file->mechanism, &params, sizeof(params)};
 
     both_ways(v, &mech, kat_secret(CKK_CHACHA20, kat_bytes(v, "KEY"), CKA_ENCRYPT, CKA_DECRYPT),
@@ -186,8 +204,8 @@ void kat_chacha20(const struct vector *v, const struct kat_file *file)
 
 void kat_ccm(const struct vector *v, const struct kat_file *file)
 {
-    struct bytes nonce = kat_bytes(v, "Nonce"), aad = kat_bytes(v, "Adata"), cipher = kat_bytes(v, "CT"),
-                 plain = kat_bytes_or_none(v, "Payload");
+    struct bytes nonce = kat_bytes(v, "Nonce"), aad = kat_bytes(v, "Adata"),
+                 cipher = kat_bytes(v, "CT"), plain = kat_bytes_or_none(v, "Payload");
     CK_ULONG tag_len = kat_number(v, "Tlen");
     const char *result = kat_text(v, "Result");
     bool is_wrong = result != NULL && strncmp(result, "Fail", 4) == 0;
@@ -211,8 +229,8 @@ void kat_xts(const struct vector *v, const struct kat_file *file)
 
     if (kat_number(v, "DataUnitLen") % 8 != 0)
         row_skip("a length in bits");
-    both_ways(v, &mech, kat_secret(CKK_AES_XTS, kat_bytes(v, "Key"), CKA_ENCRYPT, CKA_DECRYPT), kat_bytes(v, "PT"),
-              kat_bytes(v, "CT"));
+    both_ways(v, &mech, kat_secret(CKK_AES_XTS, kat_bytes(v, "Key"), CKA_ENCRYPT, CKA_DECRYPT),
+              kat_bytes(v, "PT"), kat_bytes(v, "CT"));
 }
 
 void kat_chacha(const struct vector *v, const struct kat_file *file)
@@ -242,6 +260,7 @@ void kat_mac(const struct vector *v, const struct kat_file *file)
     CK_OBJECT_HANDLE key = kat_secret(file->extra, kat_bytes(v, "Key"), CKA_SIGN, CKA_VERIFY);
 
     CK_RV rv = kat_sign(v, &mech, key, message, &got);
+
     if (rv == CKR_KEY_SIZE_RANGE)
         row_skip("a key of this size");
     MUST(rv);
@@ -254,7 +273,8 @@ void kat_mac(const struct vector *v, const struct kat_file *file)
 void kat_digest(const struct vector *v, const struct kat_file *file)
 {
     CK_MECHANISM mech = {file->mechanism, NULL, 0};
-    struct bytes message = kat_bytes(v, "Msg"), got = {kat_alloc(128), 128};
+    struct bytes message = kat_bytes(v, "Msg");
+    struct bytes got = {kat_alloc(128), 128};
     CK_ULONG part = v->index * 31 % 200 + 1;
 
     message.n = kat_number(v, "Len") / 8;
@@ -263,8 +283,10 @@ void kat_digest(const struct vector *v, const struct kat_file *file)
         MUST(F->C_Digest(kat_session, message.p, message.n, got.p, &got.n));
     } else {
         for (CK_ULONG i = 0; i < message.n; i += part)
-            MUST(F->C_DigestUpdate(kat_session, message.p + i, message.n - i < part ? message.n - i : part));
+            MUST(F->C_DigestUpdate(kat_session, message.p + i,
+                                   message.n - i < part ? message.n - i : part));
         MUST(F->C_DigestFinal(kat_session, got.p, &got.n));
     }
+
     kat_same("another digest", got, kat_bytes(v, "MD"));
 }

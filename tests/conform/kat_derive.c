@@ -15,28 +15,32 @@ static CK_KEY_TYPE generic = CKK_GENERIC_SECRET;
 /* A made secret must be these bytes: read, or where the token keeps it to itself, used. */
 static void same_secret(const struct vector *v, CK_OBJECT_HANDLE key, struct bytes want)
 {
-    struct bytes got = {kat_alloc(4096), 4096}, mac, wanted_mac;
+    struct bytes got = {kat_alloc(4096), 4096};
+    struct bytes mac;
+    struct bytes wanted_mac;
     CK_ATTRIBUTE read = {CKA_VALUE, got.p, got.n};
     CK_MECHANISM hmac = {CKM_SHA256_HMAC, NULL, 0};
     CK_RV rv = F->C_GetAttributeValue(kat_session, key, &read, 1);
 
     if (rv == CKR_ATTRIBUTE_SENSITIVE) {
         MUST(kat_sign(v, &hmac, key, want, &mac));
-        MUST(kat_sign(v, &hmac, kat_secret(CKK_GENERIC_SECRET, want, CKA_SIGN, CKA_VERIFY), want, &wanted_mac));
+        MUST(kat_sign(v, &hmac, kat_secret(CKK_GENERIC_SECRET, want, CKA_SIGN, CKA_VERIFY), want,
+                      &wanted_mac));
         kat_same("another key, as its MAC shows", mac, wanted_mac);
         return;
     }
+
     MUST(rv);
     got.n = read.ulValueLen;
     kat_same("another key", got, want);
 }
 
-#define SECRET_TEMPLATE(name, len)                                                                                     \
-    CK_ATTRIBUTE name[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},                                           \
-                           {CKA_KEY_TYPE, &generic, sizeof(generic)},                                                  \
-                           {CKA_SIGN, &yes, 1},                                                                        \
-                           {CKA_SENSITIVE, &no, 1},                                                                    \
-                           {CKA_EXTRACTABLE, &yes, 1},                                                                 \
+#define SECRET_TEMPLATE(name, len)                                           \
+    CK_ATTRIBUTE name[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)}, \
+                           {CKA_KEY_TYPE, &generic, sizeof(generic)},        \
+                           {CKA_SIGN, &yes, 1},                              \
+                           {CKA_SENSITIVE, &no, 1},                          \
+                           {CKA_EXTRACTABLE, &yes, 1},                       \
                            {CKA_VALUE_LEN, &(len), sizeof(CK_ULONG)}}
 
 static CK_RV derive(CK_MECHANISM *mech, CK_OBJECT_HANDLE base, CK_ULONG len, CK_OBJECT_HANDLE *ret)
@@ -55,11 +59,15 @@ void kat_wrap(const struct vector *v, const struct kat_file *file)
 
     if (!has(file->mechanism, CKF_WRAP | CKF_UNWRAP))
         row_skip("no wrapping");
+
     CK_MECHANISM mech = {file->mechanism, NULL, 0};
     struct bytes plain = kat_bytes_or_none(v, is_botan ? "Input" : "P"),
                  wrapped = kat_bytes(v, is_botan ? "Output" : "C");
     struct bytes got = {kat_alloc(plain.n + 64), plain.n + 64};
-    CK_OBJECT_HANDLE by = kat_secret(CKK_AES, kat_bytes(v, is_botan ? "Key" : "K"), CKA_WRAP, CKA_UNWRAP), key = 0;
+    CK_OBJECT_HANDLE by = kat_secret(CKK_AES, kat_bytes(v, is_botan ? "Key" : "K"), CKA_WRAP,
+                                     CKA_UNWRAP),
+                     key = 0;
+
     SECRET_TEMPLATE(template, plain.n);
     CK_RV rv = F->C_UnwrapKey(kat_session, &mech, by, wrapped.p, wrapped.n, template, 5, &key);
 
@@ -68,12 +76,13 @@ void kat_wrap(const struct vector *v, const struct kat_file *file)
             row_fail("a wrong wrapping", rv);
         return;
     }
+
     if (rv == CKR_KEY_SIZE_RANGE || rv == CKR_WRAPPED_KEY_LEN_RANGE)
         row_skip("a key of this size");
     MUST(rv);
     same_secret(v, key, plain);
-    MUST(F->C_WrapKey(kat_session, &mech, by, kat_secret(CKK_GENERIC_SECRET, plain, CKA_SIGN, CKA_VERIFY), got.p,
-                      &got.n));
+    MUST(F->C_WrapKey(kat_session, &mech, by,
+                      kat_secret(CKK_GENERIC_SECRET, plain, CKA_SIGN, CKA_VERIFY), got.p, &got.n));
     kat_same("wrapped otherwise", got, wrapped);
 }
 
@@ -122,10 +131,13 @@ static CK_OBJECT_HANDLE private_key(CK_KEY_TYPE type, CK_ATTRIBUTE params, struc
 void kat_ecdh(const struct vector *v, const struct kat_file *file)
 {
     bool is_rfc = kat_has(v, "x_Z");
-    const char *curve = kat_text(v, "curve"), *result = kat_text(v, "Result");
+    const char *curve = kat_text(v, "curve");
+    const char *result = kat_text(v, "Result");
     struct bytes secret = kat_bytes(v, is_rfc ? "x_Z" : "Z");
-    CK_BYTE point[1 + 2 * 66] = {0x04}, value[66] = {0};
-    CK_OBJECT_HANDLE base, key = CK_INVALID_HANDLE;
+    CK_BYTE point[1 + 2 * 66] = {0x04};
+    CK_BYTE value[66] = {0};
+    CK_OBJECT_HANDLE base;
+    CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
     size_t c = 0;
     CK_ULONG len;
 
@@ -135,27 +147,35 @@ void kat_ecdh(const struct vector *v, const struct kat_file *file)
         for (size_t i = 0; i < v->n; i++)
             if (strlen(v->fields[i].name) > 5 && strncmp(v->fields[i].name + 2, " - SHA", 6) == 0)
                 curve = v->fields[i].name;
-    while (c < LEN(curves) && curve != NULL && strncmp(curve, curves[c].name, strlen(curves[c].name)) != 0)
+
+    while (c < LEN(curves) && curve != NULL &&
+           strncmp(curve, curves[c].name, strlen(curves[c].name)) != 0)
         c++;
     if (curve == NULL || c == LEN(curves))
         row_skip("a curve that nobody needs");
+
     len = curves[c].len;
     put(point + 1, kat_bytes(v, is_rfc ? "x_qB" : "QsCAVSx"), len);
     put(point + 1 + len, kat_bytes(v, is_rfc ? "y_qB" : "QsCAVSy"), len);
     put(value, kat_bytes(v, is_rfc ? "dA" : "dsIUT"), len);
+
     CK_ECDH1_DERIVE_PARAMS params = {CKD_NULL, 0, NULL, 1 + 2 * len, point};
     CK_MECHANISM mech = {file->mechanism, &params, sizeof(params)};
-    base = private_key(CKK_EC, (CK_ATTRIBUTE){CKA_EC_PARAMS, (void *)curves[c].oid, curves[c].oid_len},
-                       (struct bytes){value, len});
+    base =
+        private_key(CKK_EC, (CK_ATTRIBUTE){CKA_EC_PARAMS, (void *)curves[c].oid, curves[c].oid_len},
+                    (struct bytes){value, len});
+
     CK_RV rv = derive(&mech, base, len, &key);
     if (result != NULL && result[0] == 'F') { /* a point that is none, or a Z that is another */
         CK_BYTE got[66];
         CK_ATTRIBUTE read = {CKA_VALUE, got, sizeof(got)};
         if (rv == CKR_OK && F->C_GetAttributeValue(kat_session, key, &read, 1) == CKR_OK &&
-            memcmp(got, secret.p, secret.n) == 0 && strstr(result, "(0") == NULL && strstr(result, "Z") != NULL)
+            memcmp(got, secret.p, secret.n) == 0 && strstr(result, "(0") == NULL &&
+            strstr(result, "Z") != NULL)
             row_fail("a wrong Z came out", rv);
         return;
     }
+
     MUST(rv);
     same_secret(v, key, secret);
 }
@@ -163,8 +183,10 @@ void kat_ecdh(const struct vector *v, const struct kat_file *file)
 /* X25519, X448 (`extra` 1). */
 void kat_montgomery(const struct vector *v, const struct kat_file *file)
 {
-    static CK_BYTE x25519[] = {0x06, 0x03, 0x2b, 0x65, 0x6e}, x448[] = {0x06, 0x03, 0x2b, 0x65, 0x6f};
-    struct bytes point = kat_bytes(v, "INPUT_U"), want = kat_bytes(v, "OUTPUT_U");
+    static CK_BYTE x25519[] = {0x06, 0x03, 0x2b, 0x65, 0x6e},
+                   x448[] = {0x06, 0x03, 0x2b, 0x65, 0x6f};
+    struct bytes point = kat_bytes(v, "INPUT_U");
+    struct bytes want = kat_bytes(v, "OUTPUT_U");
     CK_ECDH1_DERIVE_PARAMS params = {CKD_NULL, 0, NULL, point.n, point.p};
     CK_MECHANISM mech = {file->mechanism, &params, sizeof(params)};
     CK_MECHANISM_INFO info;
@@ -173,7 +195,8 @@ void kat_montgomery(const struct vector *v, const struct kat_file *file)
     if (F->C_GetMechanismInfo(the_slot, CKM_EC_MONTGOMERY_KEY_PAIR_GEN, &info) != CKR_OK)
         row_skip("no CKM_EC_MONTGOMERY_KEY_PAIR_GEN");
     MUST(derive(&mech,
-                private_key(CKK_EC_MONTGOMERY, (CK_ATTRIBUTE){CKA_EC_PARAMS, file->extra == 1 ? x448 : x25519, 5},
+                private_key(CKK_EC_MONTGOMERY,
+                            (CK_ATTRIBUTE){CKA_EC_PARAMS, file->extra == 1 ? x448 : x25519, 5},
                             kat_bytes(v, "INPUT_SCALAR")),
                 want.n, &key));
     same_secret(v, key, want);
@@ -184,7 +207,8 @@ void kat_montgomery(const struct vector *v, const struct kat_file *file)
 /* `extra` 0: SHA-1, 1: SHA-256. */
 void kat_hkdf(const struct vector *v, const struct kat_file *file)
 {
-    struct bytes salt = kat_bytes_or_none(v, "salt"), info = kat_bytes_or_none(v, "info"), want = kat_bytes(v, "OKM");
+    struct bytes salt = kat_bytes_or_none(v, "salt"), info = kat_bytes_or_none(v, "info"),
+                 want = kat_bytes(v, "OKM");
     CK_HKDF_PARAMS params = {CK_TRUE,
                              CK_TRUE,
                              file->extra == 1 ? CKM_SHA256 : CKM_SHA_1,
@@ -197,7 +221,8 @@ void kat_hkdf(const struct vector *v, const struct kat_file *file)
     CK_MECHANISM mech = {file->mechanism, &params, sizeof(params)};
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
 
-    MUST(derive(&mech, kat_secret(CKK_GENERIC_SECRET, kat_bytes(v, "IKM"), CKA_DERIVE, CKA_DERIVE), want.n, &key));
+    MUST(derive(&mech, kat_secret(CKK_GENERIC_SECRET, kat_bytes(v, "IKM"), CKA_DERIVE, CKA_DERIVE),
+                want.n, &key));
     same_secret(v, key, want);
 }
 
@@ -213,9 +238,13 @@ void kat_kbkdf(const struct vector *v, const struct kat_file *file)
                 {"HMAC_SHA256", CKM_SHA256_HMAC, CKK_GENERIC_SECRET},
                 {"HMAC_SHA384", CKM_SHA384_HMAC, CKK_GENERIC_SECRET},
                 {"HMAC_SHA512", CKM_SHA512_HMAC, CKK_GENERIC_SECRET}};
-    const char *prf = kat_text(v, "PRF"), *where = kat_text(v, "CTRLOCATION");
+
+    const char *prf = kat_text(v, "PRF");
+    const char *where = kat_text(v, "CTRLOCATION");
     CK_SP800_108_COUNTER_FORMAT counter = {CK_FALSE, kat_number(v, "RLEN")};
-    struct bytes want = kat_bytes(v, "KO"), before = {NULL, 0}, after = {NULL, 0};
+    struct bytes want = kat_bytes(v, "KO");
+    struct bytes before = {NULL, 0};
+    struct bytes after = {NULL, 0};
     CK_PRF_DATA_PARAM data[3];
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
     CK_ULONG n = 0;
@@ -233,14 +262,18 @@ void kat_kbkdf(const struct vector *v, const struct kat_file *file)
     } else {
         after = kat_bytes(v, "FixedInputData");
     }
+
     if (before.n > 0)
         data[n++] = (CK_PRF_DATA_PARAM){CK_SP800_108_BYTE_ARRAY, before.p, before.n};
     data[n++] = (CK_PRF_DATA_PARAM){CK_SP800_108_ITERATION_VARIABLE, &counter, sizeof(counter)};
     if (after.n > 0)
         data[n++] = (CK_PRF_DATA_PARAM){CK_SP800_108_BYTE_ARRAY, after.p, after.n};
+
     CK_SP800_108_KDF_PARAMS params = {prfs[p].prf, n, data, 0, NULL};
     CK_MECHANISM mech = {file->mechanism, &params, sizeof(params)};
-    CK_RV rv = derive(&mech, kat_secret(prfs[p].key, kat_bytes(v, "KI"), CKA_DERIVE, CKA_DERIVE), want.n, &key);
+    CK_RV rv = derive(&mech, kat_secret(prfs[p].key, kat_bytes(v, "KI"), CKA_DERIVE, CKA_DERIVE),
+                      want.n, &key);
+
     MUST(rv);
     same_secret(v, key, want);
 }
@@ -254,13 +287,15 @@ static struct bytes text_bytes(const char *text)
         b.p[b.n++] = is_zero ? 0 : (CK_BYTE)*text;
         text += is_zero;
     }
+
     return b;
 }
 
 void kat_pbkdf2(const struct vector *v, const struct kat_file *file)
 {
-    struct bytes password = text_bytes(kat_text(v, "PASSWORD")), salt = text_bytes(kat_text(v, "SALT")),
-                 want = kat_bytes(v, "DERIVED_KEY");
+    struct bytes password = text_bytes(kat_text(v, "PASSWORD")),
+                 salt = text_bytes(kat_text(v, "SALT")), want = kat_bytes(v, "DERIVED_KEY");
+
     static const struct {
         const char *name;
         CK_PKCS5_PBKD2_PSEUDO_RANDOM_FUNCTION_TYPE prf;
@@ -269,12 +304,20 @@ void kat_pbkdf2(const struct vector *v, const struct kat_file *file)
                 {"SHA256", CKP_PKCS5_PBKD2_HMAC_SHA256},
                 {"SHA384", CKP_PKCS5_PBKD2_HMAC_SHA384},
                 {"SHA512", CKP_PKCS5_PBKD2_HMAC_SHA512}};
+
     const char *prf = kat_has(v, "PRF") ? kat_text(v, "PRF") : "SHA1";
-    CK_PKCS5_PBKD2_PARAMS2 params = {
-        CKZ_SALT_SPECIFIED, salt.p,    salt.n, kat_number(v, "ITERATIONS"), CKP_PKCS5_PBKD2_HMAC_SHA1, NULL, 0,
-        password.p,         password.n};
+    CK_PKCS5_PBKD2_PARAMS2 params = {CKZ_SALT_SPECIFIED,
+                                     salt.p,
+                                     salt.n,
+                                     kat_number(v, "ITERATIONS"),
+                                     CKP_PKCS5_PBKD2_HMAC_SHA1,
+                                     NULL,
+                                     0,
+                                     password.p,
+                                     password.n};
     CK_MECHANISM mech = {file->mechanism, &params, sizeof(params)};
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
+
     SECRET_TEMPLATE(template, want.n);
 
     for (size_t i = 0; i < LEN(prfs); i++)
@@ -282,6 +325,7 @@ void kat_pbkdf2(const struct vector *v, const struct kat_file *file)
             params.prf = prfs[i].prf;
     if (params.iterations > 1000000)
         row_skip("too many iterations");
+
     MUST(F->C_GenerateKey(kat_session, &mech, template, 6, &key));
     same_secret(v, key, want);
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Vectors of ML-KEM and ML-DSA: keys from their seeds, and what an encapsulated secret is (FIPS 203, 204).
+ * Vectors of ML-KEM and ML-DSA: keys from their seeds, and what an encapsulated secret is (FIPS
+ * 203, 204).
  */
 #include "tests/conform/kat.h"
 
@@ -9,7 +10,8 @@
 static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
 
 /* A private key of the vector's set, from its seed or its value. */
-static CK_OBJECT_HANDLE private_key(const struct vector *v, CK_KEY_TYPE type, CK_ATTRIBUTE_TYPE from, const char *field)
+static CK_OBJECT_HANDLE private_key(const struct vector *v, CK_KEY_TYPE type,
+                                    CK_ATTRIBUTE_TYPE from, const char *field)
 {
     CK_OBJECT_CLASS class = CKO_PRIVATE_KEY;
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
@@ -27,10 +29,12 @@ static CK_OBJECT_HANDLE private_key(const struct vector *v, CK_KEY_TYPE type, CK
 
 void kat_lattice_keys(const struct vector *v, const struct kat_file *file)
 {
-    struct bytes info = {kat_alloc(INFO_MAX), INFO_MAX}, want = kat_bytes(v, "public");
+    struct bytes info = {kat_alloc(INFO_MAX), INFO_MAX};
+    struct bytes want = kat_bytes(v, "public");
     CK_ATTRIBUTE read = {CKA_PUBLIC_KEY_INFO, info.p, info.n};
 
-    MUST(F->C_GetAttributeValue(kat_session, private_key(v, file->extra, CKA_SEED, "seed"), &read, 1));
+    MUST(F->C_GetAttributeValue(kat_session, private_key(v, file->extra, CKA_SEED, "seed"), &read,
+                                1));
     CHECK(read.ulValueLen > want.n); /* the key is the structure's end */
     kat_same("another public key", (struct bytes){info.p + read.ulValueLen - want.n, want.n}, want);
 }
@@ -40,7 +44,8 @@ void kat_decapsulate(const struct vector *v, const struct kat_file *file)
     CK_MECHANISM mech = {file->mechanism, NULL, 0};
     CK_OBJECT_CLASS class = CKO_SECRET_KEY;
     CK_KEY_TYPE type = CKK_GENERIC_SECRET;
-    struct bytes cipher = kat_bytes(v, "ciphertext"), got = {kat_alloc(64), 64};
+    struct bytes cipher = kat_bytes(v, "ciphertext");
+    struct bytes got = {kat_alloc(64), 64};
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)},
                                {CKA_KEY_TYPE, &type, sizeof(type)},
                                {CKA_SENSITIVE, &no, 1},
@@ -48,8 +53,8 @@ void kat_decapsulate(const struct vector *v, const struct kat_file *file)
     CK_ATTRIBUTE read = {CKA_VALUE, got.p, got.n};
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
 
-    MUST(F32->C_DecapsulateKey(kat_session, &mech, private_key(v, CKK_ML_KEM, CKA_VALUE, "value"), template, 4,
-                               cipher.p, cipher.n, &key));
+    MUST(F32->C_DecapsulateKey(kat_session, &mech, private_key(v, CKK_ML_KEM, CKA_VALUE, "value"),
+                               template, 4, cipher.p, cipher.n, &key));
     MUST(F->C_GetAttributeValue(kat_session, key, &read, 1));
     got.n = read.ulValueLen;
     kat_same("another secret", got, kat_bytes(v, "secret"));

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The formats of vector files. A block without the field that ends a vector holds for the vectors below it, as a
- * section does.
+ * The formats of vector files. A block without the field that ends a vector holds for the vectors
+ * below it, as a section does.
  */
 #include "tests/conform/kat.h"
 
@@ -48,6 +48,7 @@ static void set(const char *name, const char *value, bool is_kept)
         abort();
     if (at == now.n)
         now.n++;
+
     free(now.fields[at].value);
     snprintf(now.fields[at].name, sizeof(now.fields[at].name), "%.47s", name);
     now.fields[at].value = value == NULL ? NULL : strdup(value);
@@ -63,8 +64,10 @@ static void drop(bool is_all)
             now.fields[kept++] = now.fields[i];
             continue;
         }
+
         free(now.fields[i].value);
     }
+
     now.n = kept;
     memset(&now.fields[kept], 0, sizeof(now.fields) - kept * sizeof(now.fields[0]));
 }
@@ -90,7 +93,8 @@ CK_ULONG kat_number(const struct vector *v, const char *name)
 
 static unsigned digit(char c)
 {
-    return isdigit((unsigned char)c) ? (unsigned)(c - '0') : (unsigned)(tolower((unsigned char)c) - 'a' + 10);
+    return isdigit((unsigned char)c) ? (unsigned)(c - '0')
+                                     : (unsigned)(tolower((unsigned char)c) - 'a' + 10);
 }
 
 struct bytes kat_bytes_or_none(const struct vector *v, const char *name)
@@ -101,6 +105,7 @@ struct bytes kat_bytes_or_none(const struct vector *v, const char *name)
 
     if (text == NULL)
         return b;
+
     len = strlen(text);
     b.p = kat_alloc(len);
     if (text[0] == '"') {
@@ -108,10 +113,12 @@ struct bytes kat_bytes_or_none(const struct vector *v, const char *name)
         memcpy(b.p, text + 1, b.n);
         return b;
     }
+
     if (len % 2 == 1) { /* a number without its leading 0 */
         b.p[b.n++] = (CK_BYTE)digit(*text);
         text++;
     }
+
     for (; isxdigit((unsigned char)text[0]) && isxdigit((unsigned char)text[1]); text += 2)
         b.p[b.n++] = (CK_BYTE)(digit(text[0]) << 4 | digit(text[1]));
     return b;
@@ -143,12 +150,14 @@ static void end_block(struct reading *r)
 {
     if (kat_has(&now, r->file->last)) {
         end_vector(r);
+
         /* An RSA exponent is given once for all vectors of a modulus. */
         for (size_t i = 0; i < now.n; i++)
             now.fields[i].is_kept |= strcmp(now.fields[i].name, "e") == 0;
         drop(false);
         return;
     }
+
     for (size_t i = 0; i < now.n; i++)
         now.fields[i].is_kept = true;
 }
@@ -159,6 +168,7 @@ static char *trim(char *text)
 
     while (end > text && isspace((unsigned char)end[-1]))
         *--end = '\0';
+
     while (isspace((unsigned char)*text))
         text++;
     return text;
@@ -180,6 +190,7 @@ static void nist_line(struct reading *r, char *line)
 
     if (line[0] == '\t' || line[0] == '#') /* how an answer comes about; a comment */
         return;
+
     line = trim(line);
     if (line[0] == '\0') {
         end_block(r);
@@ -189,7 +200,8 @@ static void nist_line(struct reading *r, char *line)
         if (strchr(line, '=') == NULL && strchr(line, ',') != NULL)
             set("curve", line + 1, true); /* [P-256,SHA-1] */
         else
-            for (char *part = strtok_r(line + 1, ",", &state); part != NULL; part = strtok_r(NULL, ",", &state))
+            for (char *part = strtok_r(line + 1, ",", &state); part != NULL;
+                 part = strtok_r(NULL, ",", &state))
                 take_pair(part, true);
     } else {
         take_pair(line, false);
@@ -198,7 +210,8 @@ static void nist_line(struct reading *r, char *line)
 
 static void pkcs_line(struct reading *r, char *line)
 {
-    static char name[48], value[8192];
+    static char name[48];
+    static char value[8192];
 
     line = trim(line);
     if (isxdigit((unsigned char)line[0]) && name[0] != '\0') {
@@ -207,28 +220,34 @@ static void pkcs_line(struct reading *r, char *line)
                 strncat(value, line, 1);
         return;
     }
+
     if (name[0] != '\0' && value[0] != '\0') {
         set(name, value, true);
         if (strcmp(name, r->file->last) == 0)
             end_vector(r);
         name[0] = value[0] = '\0';
     }
+
     if (line[0] != '#')
         return;
+
     line = trim(line + 1);
     if (strlen(line) > 1 && line[strlen(line) - 1] == ':') {
         line[strlen(line) - 1] = '\0';
-        snprintf(name, sizeof(name), "%.47s", strcmp(line, "Message to be signed") == 0 ? "Message" : line);
+        snprintf(name, sizeof(name), "%.47s",
+                 strcmp(line, "Message to be signed") == 0 ? "Message" : line);
         value[0] = '\0';
     }
 }
 
 static void colon_line(struct reading *r, char *line)
 {
-    char name[2] = "0", *state = NULL;
+    char name[2] = "0";
+    char *state = NULL;
 
     if (line[0] == '\n' || line[0] == '#')
         return;
+
     for (char *part; (part = strsep(&line, ":")) != NULL && *name < '4'; (*name)++)
         set(name, part, false);
     (void)state;
@@ -236,11 +255,11 @@ static void colon_line(struct reading *r, char *line)
     drop(true);
 }
 
-bool kat_read(const char *path, const struct kat_file *file, void (*found)(const struct vector *v, void *context),
-              void *context)
+bool kat_read(const char *path, const struct kat_file *file,
+              void (*found)(const struct vector *v, void *context), void *context)
 {
-    static void (*const lines[])(struct reading *,
-                                 char *) = {[NIST] = nist_line, [PKCS] = pkcs_line, [COLON] = colon_line};
+    static void (*const lines[])(struct reading *, char *) = {
+        [NIST] = nist_line, [PKCS] = pkcs_line, [COLON] = colon_line};
     struct reading r = {file, found, context};
     FILE *in = fopen(path, "re");
     char *line = NULL;
@@ -248,6 +267,7 @@ bool kat_read(const char *path, const struct kat_file *file, void (*found)(const
 
     if (in == NULL)
         return false;
+
     now.index = 0;
     while (getline(&line, &room, in) > 0)
         lines[file->format](&r, line);
@@ -255,6 +275,7 @@ bool kat_read(const char *path, const struct kat_file *file, void (*found)(const
         end_block(&r);
     if (file->format == PKCS)
         pkcs_line(&r, (char[]){"#"});
+
     drop(true);
     free(line);
     fclose(in);

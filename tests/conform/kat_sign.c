@@ -18,18 +18,22 @@ static const struct {
     CK_RSA_PKCS_MGF_TYPE mgf;
 } hashes[] = {
     {"SHA1", 1, CKM_SHA_1, CKM_SHA1_RSA_PKCS, CKM_SHA1_RSA_PKCS_PSS, CKM_ECDSA_SHA1, CKG_MGF1_SHA1},
-    {"SHA224", 224, CKM_SHA224, CKM_SHA224_RSA_PKCS, CKM_SHA224_RSA_PKCS_PSS, CKM_ECDSA_SHA224, CKG_MGF1_SHA224},
-    {"SHA256", 256, CKM_SHA256, CKM_SHA256_RSA_PKCS, CKM_SHA256_RSA_PKCS_PSS, CKM_ECDSA_SHA256, CKG_MGF1_SHA256},
-    {"SHA384", 384, CKM_SHA384, CKM_SHA384_RSA_PKCS, CKM_SHA384_RSA_PKCS_PSS, CKM_ECDSA_SHA384, CKG_MGF1_SHA384},
-    {"SHA512", 512, CKM_SHA512, CKM_SHA512_RSA_PKCS, CKM_SHA512_RSA_PKCS_PSS, CKM_ECDSA_SHA512, CKG_MGF1_SHA512},
-    {"SHA3-224", 3224, CKM_SHA3_224, CKM_SHA3_224_RSA_PKCS, CKM_SHA3_224_RSA_PKCS_PSS, CKM_ECDSA_SHA3_224,
-     CKG_MGF1_SHA3_224},
-    {"SHA3-256", 3256, CKM_SHA3_256, CKM_SHA3_256_RSA_PKCS, CKM_SHA3_256_RSA_PKCS_PSS, CKM_ECDSA_SHA3_256,
-     CKG_MGF1_SHA3_256},
-    {"SHA3-384", 3384, CKM_SHA3_384, CKM_SHA3_384_RSA_PKCS, CKM_SHA3_384_RSA_PKCS_PSS, CKM_ECDSA_SHA3_384,
-     CKG_MGF1_SHA3_384},
-    {"SHA3-512", 3512, CKM_SHA3_512, CKM_SHA3_512_RSA_PKCS, CKM_SHA3_512_RSA_PKCS_PSS, CKM_ECDSA_SHA3_512,
-     CKG_MGF1_SHA3_512},
+    {"SHA224", 224, CKM_SHA224, CKM_SHA224_RSA_PKCS, CKM_SHA224_RSA_PKCS_PSS, CKM_ECDSA_SHA224,
+     CKG_MGF1_SHA224},
+    {"SHA256", 256, CKM_SHA256, CKM_SHA256_RSA_PKCS, CKM_SHA256_RSA_PKCS_PSS, CKM_ECDSA_SHA256,
+     CKG_MGF1_SHA256},
+    {"SHA384", 384, CKM_SHA384, CKM_SHA384_RSA_PKCS, CKM_SHA384_RSA_PKCS_PSS, CKM_ECDSA_SHA384,
+     CKG_MGF1_SHA384},
+    {"SHA512", 512, CKM_SHA512, CKM_SHA512_RSA_PKCS, CKM_SHA512_RSA_PKCS_PSS, CKM_ECDSA_SHA512,
+     CKG_MGF1_SHA512},
+    {"SHA3-224", 3224, CKM_SHA3_224, CKM_SHA3_224_RSA_PKCS, CKM_SHA3_224_RSA_PKCS_PSS,
+     CKM_ECDSA_SHA3_224, CKG_MGF1_SHA3_224},
+    {"SHA3-256", 3256, CKM_SHA3_256, CKM_SHA3_256_RSA_PKCS, CKM_SHA3_256_RSA_PKCS_PSS,
+     CKM_ECDSA_SHA3_256, CKG_MGF1_SHA3_256},
+    {"SHA3-384", 3384, CKM_SHA3_384, CKM_SHA3_384_RSA_PKCS, CKM_SHA3_384_RSA_PKCS_PSS,
+     CKM_ECDSA_SHA3_384, CKG_MGF1_SHA3_384},
+    {"SHA3-512", 3512, CKM_SHA3_512, CKM_SHA3_512_RSA_PKCS, CKM_SHA3_512_RSA_PKCS_PSS,
+     CKM_ECDSA_SHA3_512, CKG_MGF1_SHA3_512},
 };
 
 static size_t hash_by_name(const char *name)
@@ -61,7 +65,8 @@ static CK_OBJECT_HANDLE rsa_public(struct bytes modulus, struct bytes exponent)
 {
     CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
     CK_KEY_TYPE type = CKK_RSA;
-    struct bytes n = number(modulus), e = number(exponent);
+    struct bytes n = number(modulus);
+    struct bytes e = number(exponent);
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)},
                                {CKA_KEY_TYPE, &type, sizeof(type)},
                                {CKA_MODULUS, n.p, n.n},
@@ -89,10 +94,13 @@ static CK_OBJECT_HANDLE rsa_private(const struct vector *v, CK_ATTRIBUTE_TYPE us
                  {"Prime exponent 1", CKA_EXPONENT_1},
                  {"Prime exponent 2", CKA_EXPONENT_2},
                  {"Coefficient", CKA_COEFFICIENT}};
+
     CK_OBJECT_CLASS class = CKO_PRIVATE_KEY;
     CK_KEY_TYPE type = CKK_RSA;
-    CK_ATTRIBUTE template[12] = {
-        {CKA_CLASS, &class, sizeof(class)}, {CKA_KEY_TYPE, &type, sizeof(type)}, {use, &yes, 1}, {CKA_TOKEN, &no, 1}};
+    CK_ATTRIBUTE template[12] = {{CKA_CLASS, &class, sizeof(class)},
+                                 {CKA_KEY_TYPE, &type, sizeof(type)},
+                                 {use, &yes, 1},
+                                 {CKA_TOKEN, &no, 1}};
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
     CK_RV rv;
 
@@ -100,6 +108,7 @@ static CK_OBJECT_HANDLE rsa_private(const struct vector *v, CK_ATTRIBUTE_TYPE us
         struct bytes b = number(kat_bytes(v, parts[i].name));
         template[4 + i] = (CK_ATTRIBUTE){parts[i].type, b.p, b.n};
     }
+
     rv = F->C_CreateObject(kat_session, template, 12, &key);
     if (rv == CKR_ATTRIBUTE_VALUE_INVALID || rv == CKR_KEY_SIZE_RANGE)
         row_skip("a key of this size");
@@ -165,14 +174,16 @@ void kat_rsa_signature(const struct vector *v, const struct kat_file *file)
 
     if (file->extra != 0)
         mech = (CK_MECHANISM){file->mechanism, &params, sizeof(params)};
-    expect(kat_verify(v, &mech, rsa_public(kat_bytes(v, "Modulus"), kat_bytes(v, "Public exponent")),
+    expect(kat_verify(v, &mech,
+                      rsa_public(kat_bytes(v, "Modulus"), kat_bytes(v, "Public exponent")),
                       kat_bytes(v, "Message"), kat_bytes(v, "Signature")),
            true);
 }
 
 static void decrypt(const struct vector *v, CK_MECHANISM *mech)
 {
-    struct bytes cipher = kat_bytes(v, "Encryption"), got = {kat_alloc(1024), 1024};
+    struct bytes cipher = kat_bytes(v, "Encryption");
+    struct bytes got = {kat_alloc(1024), 1024};
     CK_RV rv = F->C_DecryptInit(kat_session, mech, rsa_private(v, CKA_DECRYPT));
 
     if (rv == CKR_KEY_SIZE_RANGE)
@@ -187,11 +198,14 @@ void kat_rsa_decrypt(const struct vector *v, const struct kat_file *file)
     decrypt(v, &(CK_MECHANISM){file->mechanism, NULL, 0});
 }
 
-/* `extra`: the bits of the hash, and 1000 times those of the mask's hash; as the files are named: mask first. */
+/* `extra`: the bits of the hash, and 1000 times those of the mask's hash; as the files are named:
+ * mask first. */
 void kat_oaep(const struct vector *v, const struct kat_file *file)
 {
-    size_t hash = hash_by_bits(file->extra % 1000), mask = hash_by_bits(file->extra / 1000);
-    CK_RSA_PKCS_OAEP_PARAMS params = {hashes[mask].digest, hashes[hash].mgf, CKZ_DATA_SPECIFIED, NULL, 0};
+    size_t hash = hash_by_bits(file->extra % 1000);
+    size_t mask = hash_by_bits(file->extra / 1000);
+    CK_RSA_PKCS_OAEP_PARAMS params = {hashes[mask].digest, hashes[hash].mgf, CKZ_DATA_SPECIFIED,
+                                      NULL, 0};
 
     decrypt(v, &(CK_MECHANISM){file->mechanism, &params, sizeof(params)});
 }
@@ -220,10 +234,13 @@ static void pad(CK_BYTE *to, struct bytes from, CK_ULONG len)
 
 void kat_ecdsa(const struct vector *v, const struct kat_file *file)
 {
-    const char *section = kat_text(v, "curve"), *hash = section == NULL ? NULL : strchr(section, ',');
+    const char *section = kat_text(v, "curve"),
+               *hash = section == NULL ? NULL : strchr(section, ',');
     CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
     CK_KEY_TYPE type = CKK_EC;
-    CK_BYTE point[3 + 1 + 2 * 66], *p = point, sig[2 * 66];
+    CK_BYTE point[3 + 1 + 2 * 66];
+    CK_BYTE *p = point;
+    CK_BYTE sig[2 * 66];
     char name[16] = "";
     size_t c = 0;
     CK_ULONG len;
@@ -233,25 +250,30 @@ void kat_ecdsa(const struct vector *v, const struct kat_file *file)
     section = section == NULL ? kat_text(v, "curve") : section;
     if (hash == NULL)
         row_fail("no curve", CKR_OK);
+
     while (c < LEN(curves) && strncmp(section, curves[c].name, strlen(curves[c].name)) != 0)
         c++;
     if (c == LEN(curves))
         row_skip("a curve that nobody needs");
+
     /* ",SHA-256" is SHA256, ",SHA3-256" stays */
     snprintf(name, sizeof(name), "%s%s", strncmp(hash + 1, "SHA-", 4) == 0 ? "SHA" : "",
              hash + (strncmp(hash + 1, "SHA-", 4) == 0 ? 5 : 1));
+
     CK_MECHANISM mech = {hashes[hash_by_name(name)].ecdsa, NULL, 0};
     need_verify(mech.mechanism);
     len = curves[c].len;
     *p++ = 0x04;
     if (1 + 2 * len > 127)
         *p++ = 0x81;
+
     *p++ = (CK_BYTE)(1 + 2 * len);
     *p++ = 0x04;
     pad(p, kat_bytes(v, "Qx"), len);
     pad(p + len, kat_bytes(v, "Qy"), len);
     pad(sig, kat_bytes(v, "R"), len);
     pad(sig + len, kat_bytes(v, "S"), len);
+
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)},
                                {CKA_KEY_TYPE, &type, sizeof(type)},
                                {CKA_EC_PARAMS, (void *)curves[c].oid, curves[c].oid_len},
@@ -263,6 +285,7 @@ void kat_ecdsa(const struct vector *v, const struct kat_file *file)
         return; /* the vector's key may be no point */
     if (rv == CKR_CURVE_NOT_SUPPORTED || rv == CKR_ATTRIBUTE_VALUE_INVALID)
         row_skip("a curve that the token does not have");
+
     MUST(rv);
     rv = kat_verify(v, &mech, key, kat_bytes(v, "Msg"), (struct bytes){sig, 2 * len});
     if (is_good(v))
@@ -274,12 +297,16 @@ void kat_ecdsa(const struct vector *v, const struct kat_file *file)
 /* `extra`: 0 Ed25519 (value, public, message, signature || message), 1 Ed448. */
 void kat_eddsa(const struct vector *v, const struct kat_file *file)
 {
-    static CK_BYTE ed25519[] = {0x06, 0x03, 0x2b, 0x65, 0x70}, ed448[] = {0x06, 0x03, 0x2b, 0x65, 0x71};
+    static CK_BYTE ed25519[] = {0x06, 0x03, 0x2b, 0x65, 0x70},
+                   ed448[] = {0x06, 0x03, 0x2b, 0x65, 0x71};
     bool is_448 = file->extra == 1;
-    struct bytes value = kat_bytes(v, is_448 ? "SECRET" : "0"), public = kat_bytes(v, is_448 ? "PUBLIC" : "1"),
-                 message = kat_bytes(v, is_448 ? "MESSAGE" : "2"), signature = kat_bytes(v, is_448 ? "SIGNATURE" : "3"),
+    struct bytes value = kat_bytes(v, is_448 ? "SECRET" : "0"),
+                 public = kat_bytes(v, is_448 ? "PUBLIC" : "1"),
+                 message = kat_bytes(v, is_448 ? "MESSAGE" : "2"),
+                 signature = kat_bytes(v, is_448 ? "SIGNATURE" : "3"),
                  context = kat_bytes_or_none(v, "CONTEXT"), got;
-    CK_OBJECT_CLASS class = CKO_PUBLIC_KEY, private_class = CKO_PRIVATE_KEY;
+    CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
+    CK_OBJECT_CLASS private_class = CKO_PRIVATE_KEY;
     CK_KEY_TYPE type = CKK_EC_EDWARDS;
     CK_BYTE point[2 + 57] = {0x04, (CK_BYTE) public.n};
     CK_EDDSA_PARAMS params = {CK_FALSE, context.n, context.p};
@@ -294,8 +321,10 @@ void kat_eddsa(const struct vector *v, const struct kat_file *file)
         mech = (CK_MECHANISM){CKM_EDDSA, &params, sizeof(params)};
     else
         signature.n = 64;
+
     value.n = is_448 ? 57 : 32;
     memcpy(point + 2, public.p, public.n);
+
     CK_ATTRIBUTE of_public[] = {{CKA_CLASS, &class, sizeof(class)},
                                 {CKA_KEY_TYPE, &type, sizeof(type)},
                                 curve,
@@ -307,6 +336,7 @@ void kat_eddsa(const struct vector *v, const struct kat_file *file)
                                  {CKA_VALUE, value.p, value.n},
                                  {CKA_SIGN, &yes, 1}};
     MUST(F->C_CreateObject(kat_session, of_public, 5, &key));
+
     CK_RV rv = kat_verify(v, &mech, key, message, signature);
     if (context.n > 0 && rv == CKR_MECHANISM_PARAM_INVALID)
         row_skip("a context, which the token's OpenSSL cannot");

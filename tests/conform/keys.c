@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys for the rows. Symmetric keys are session objects, made at each request; key pairs are token objects, made once
- * in a run since that takes time, found again by label, and destroyed at its end.
+ * Keys for the rows. Symmetric keys are session objects, made at each request; key pairs are token
+ * objects, made once in a run since that takes time, found again by label, and destroyed at its
+ * end.
  */
 #include "tests/conform/keys.h"
 
@@ -23,6 +24,7 @@ void need(const char *name, CK_MECHANISM_TYPE type, CK_FLAGS flags)
 
     if (has(type, flags))
         return;
+
     strncpy(why + 3, name, sizeof(why) - 4);
     row_skip(why);
 }
@@ -31,10 +33,12 @@ void need(const char *name, CK_MECHANISM_TYPE type, CK_FLAGS flags)
 
 CK_OBJECT_HANDLE aes(CK_SESSION_HANDLE s, CK_ULONG usages)
 {
-    static CK_BYTE value[32] = "0123456789abcde"; /* SoftHSM wants an HMAC key as long as the hash */
+    static CK_BYTE value[32] =
+        "0123456789abcde"; /* SoftHSM wants an HMAC key as long as the hash */
     CK_OBJECT_CLASS class = CKO_SECRET_KEY;
     CK_KEY_TYPE type = usages & OF_GENERIC ? CKK_GENERIC_SECRET : CKK_AES;
-    CK_BBOOL is_sensitive = (usages & IS_SENSITIVE) != 0, is_extractable = !(usages & IS_KEPT);
+    CK_BBOOL is_sensitive = (usages & IS_SENSITIVE) != 0;
+    CK_BBOOL is_extractable = !(usages & IS_KEPT);
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
     CK_ATTRIBUTE template[16] = {{CKA_CLASS, &class, sizeof(class)},
                                  {CKA_KEY_TYPE, &type, sizeof(type)},
@@ -44,11 +48,14 @@ CK_OBJECT_HANDLE aes(CK_SESSION_HANDLE s, CK_ULONG usages)
                                  {CKA_SENSITIVE, &is_sensitive, 1},
                                  {CKA_EXTRACTABLE, &is_extractable, 1},
                                  {CKA_LABEL, "conform", 7}};
+
     static const struct {
         CK_ULONG usage;
         CK_ATTRIBUTE_TYPE type;
-    } map[] = {{MAY_ENCRYPT, CKA_ENCRYPT}, {MAY_ENCRYPT, CKA_DECRYPT}, {MAY_SIGN, CKA_SIGN},    {MAY_SIGN, CKA_VERIFY},
-               {MAY_WRAP, CKA_WRAP},       {MAY_WRAP, CKA_UNWRAP},     {MAY_DERIVE, CKA_DERIVE}};
+    } map[] = {{MAY_ENCRYPT, CKA_ENCRYPT}, {MAY_ENCRYPT, CKA_DECRYPT}, {MAY_SIGN, CKA_SIGN},
+               {MAY_SIGN, CKA_VERIFY},     {MAY_WRAP, CKA_WRAP},       {MAY_WRAP, CKA_UNWRAP},
+               {MAY_DERIVE, CKA_DERIVE}};
+
     CK_ULONG n = 8;
 
     for (size_t i = 0; i < LEN(map); i++)
@@ -79,7 +86,8 @@ static void make_pair(CK_SESSION_HANDLE s, CK_KEY_TYPE type)
     CK_MECHANISM mech = {is_rsa ? CKM_RSA_PKCS_KEY_PAIR_GEN : CKM_EC_KEY_PAIR_GEN, NULL, 0};
     CK_ULONG bits = 2048;
     CK_BYTE f4[] = {1, 0, 1};
-    CK_OBJECT_HANDLE public, private;
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
     CK_ATTRIBUTE of_public[] = {{CKA_TOKEN, &yes, 1},
                                 {CKA_VERIFY, &yes, 1},
                                 {CKA_LABEL, PAIR_LABEL, strlen(PAIR_LABEL)},
@@ -94,7 +102,8 @@ static void make_pair(CK_SESSION_HANDLE s, CK_KEY_TYPE type)
                                  {CKA_LABEL, PAIR_LABEL, strlen(PAIR_LABEL)},
                                  {is_rsa ? CKA_DECRYPT : CKA_DERIVE, &yes, 1}};
 
-    MUST(F->C_GenerateKeyPair(s, &mech, of_public, is_rsa ? 6 : 4, of_private, 6, &public, &private));
+    MUST(F->C_GenerateKeyPair(s, &mech, of_public, is_rsa ? 6 : 4, of_private, 6, &public,
+                              &private));
 }
 
 CK_OBJECT_HANDLE pair(CK_SESSION_HANDLE s, CK_KEY_TYPE type, CK_OBJECT_CLASS class)
@@ -103,6 +112,7 @@ CK_OBJECT_HANDLE pair(CK_SESSION_HANDLE s, CK_KEY_TYPE type, CK_OBJECT_CLASS cla
 
     if (found != CK_INVALID_HANDLE)
         return found;
+
     make_pair(s, type);
     found = find_pair(s, type, class);
     CHECK(found != CK_INVALID_HANDLE);
@@ -111,7 +121,8 @@ CK_OBJECT_HANDLE pair(CK_SESSION_HANDLE s, CK_KEY_TYPE type, CK_OBJECT_CLASS cla
 
 static CK_OBJECT_HANDLE find_half(CK_SESSION_HANDLE s, CK_OBJECT_CLASS class, const char *id)
 {
-    CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)}, {CKA_ID, (char *)id, strlen(id)}};
+    CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)},
+                               {CKA_ID, (char *)id, strlen(id)}};
     CK_OBJECT_HANDLE found = CK_INVALID_HANDLE;
     CK_ULONG n = 0;
 
@@ -121,7 +132,8 @@ static CK_OBJECT_HANDLE find_half(CK_SESSION_HANDLE s, CK_OBJECT_CLASS class, co
     return n == 1 ? found : CK_INVALID_HANDLE;
 }
 
-struct key_pair made_once(CK_SESSION_HANDLE s, const char *id, void (*make)(CK_SESSION_HANDLE s, const char *id))
+struct key_pair made_once(CK_SESSION_HANDLE s, const char *id,
+                          void (*make)(CK_SESSION_HANDLE s, const char *id))
 {
     if (find_half(s, CKO_PRIVATE_KEY, id) == CK_INVALID_HANDLE)
         make(s, id);
@@ -137,8 +149,10 @@ void keys_destroy(CK_SESSION_HANDLE s)
     for (size_t i = 0; i < LEN(labels); i++) {
         CK_ATTRIBUTE template[] = {{CKA_LABEL, (char *)labels[i], strlen(labels[i])}};
 
-        if (F->C_FindObjectsInit(s, template, 1) != CKR_OK || F->C_FindObjects(s, found, 64, &n) != CKR_OK)
+        if (F->C_FindObjectsInit(s, template, 1) != CKR_OK ||
+            F->C_FindObjects(s, found, 64, &n) != CKR_OK)
             return;
+
         (void)F->C_FindObjectsFinal(s);
         while (n > 0)
             (void)F->C_DestroyObject(s, found[--n]);

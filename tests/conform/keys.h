@@ -12,8 +12,8 @@ bool has(CK_MECHANISM_TYPE type, CK_FLAGS flags);
 void need(const char *name, CK_MECHANISM_TYPE type, CK_FLAGS flags);
 #define NEED(type, flags) need(#type, type, flags)
 
-/* A secret key of 32 bytes with these uses and no others; AES unless OF_GENERIC, private unless IS_PUBLIC, extractable
- * unless IS_KEPT, and a session object unless ON_TOKEN. */
+/* A secret key of 32 bytes with these uses and no others; AES unless OF_GENERIC, private unless
+ * IS_PUBLIC, extractable unless IS_KEPT, and a session object unless ON_TOKEN. */
 #define MAY_ENCRYPT 1UL /* and decrypt */
 #define MAY_SIGN 2UL    /* and verify */
 #define MAY_WRAP 4UL    /* and unwrap */
@@ -24,15 +24,16 @@ void need(const char *name, CK_MECHANISM_TYPE type, CK_FLAGS flags);
 #define IS_PUBLIC 128UL
 #define ON_TOKEN 256UL
 CK_OBJECT_HANDLE aes(CK_SESSION_HANDLE s, CK_ULONG usages);
-/* The public or the private half of a CKK_RSA (2048; sign, encrypt) or CKK_EC (P-256; sign, derive) pair on the token;
- * the user is logged in. */
+/* The public or the private half of a CKK_RSA (2048; sign, encrypt) or CKK_EC (P-256; sign, derive)
+ * pair on the token; the user is logged in. */
 CK_OBJECT_HANDLE pair(CK_SESSION_HANDLE s, CK_KEY_TYPE type, CK_OBJECT_CLASS half);
-/* A pair that `make` makes once in a run: token objects with label "conform" and this CKA_ID, which it has to give
- * them. */
+/* A pair that `make` makes once in a run: token objects with label "conform" and this CKA_ID, which
+ * it has to give them. */
 struct key_pair {
     CK_OBJECT_HANDLE public, private;
 };
-struct key_pair made_once(CK_SESSION_HANDLE s, const char *id, void (*make)(CK_SESSION_HANDLE s, const char *id));
+struct key_pair made_once(CK_SESSION_HANDLE s, const char *id,
+                          void (*make)(CK_SESSION_HANDLE s, const char *id));
 /* A data object with label "conform" and value "value". */
 CK_OBJECT_HANDLE data_object(CK_SESSION_HANDLE s, bool is_on_token, bool is_private);
 /* All that the functions here have left on the token. */

@@ -22,6 +22,7 @@ const char *rv_name(CK_RV rv)
     for (size_t i = 0; i < LEN(names); i++)
         if (names[i].rv == rv)
             return names[i].name;
+
     snprintf(number, sizeof(number), "0x%lx", rv);
     return number;
 }

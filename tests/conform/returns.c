@@ -54,6 +54,7 @@ static bool is_listed(const char *codes, const char *code)
     while (next_code(&codes, each))
         if (strcmp(each, code) == 0)
             return true;
+
     return false;
 }
 
@@ -74,8 +75,10 @@ static bool has_row(const struct row *const *rows, size_t n, const char *functio
 {
     for (size_t i = 0; i < n; i++)
         if (strcmp(rows[i]->function, function) == 0 &&
-            (strcmp(short_name(rows[i]->want), code) == 0 || strcmp(short_name(rows[i]->also), code) == 0))
+            (strcmp(short_name(rows[i]->want), code) == 0 ||
+             strcmp(short_name(rows[i]->also), code) == 0))
             return true;
+
     return false;
 }
 
@@ -90,6 +93,7 @@ static struct reason *find_reason(const char *function, const char *code, bool i
             (is_own || (found == NULL && strcmp(reasons[i].function, "ANY") == 0)))
             found = &reasons[i];
     }
+
     return found;
 }
 
@@ -101,22 +105,28 @@ static unsigned complain(const char *function, const char *code, const char *wha
 
 bool returns_check(const struct row *const *rows, size_t n, bool is_loud)
 {
-    unsigned n_rows = 0, n_reasons = 0, failed = 0;
+    unsigned n_rows = 0;
+    unsigned n_reasons = 0;
+    unsigned failed = 0;
     char code[CODE_MAX];
 
     for (size_t i = 0; i < LEN(functions); i++) {
-        const char *codes = codes_of(functions[i]), *at = codes;
+        const char *codes = codes_of(functions[i]);
+        const char *at = codes;
         if (codes == NULL)
             failed += complain(functions[i], "ANY", "the function is not in returns.def");
+
         while (codes != NULL && next_code(&at, code)) {
             struct reason *reason = find_reason(functions[i], code, false);
             bool is_provoked = has_row(rows, n, functions[i], code);
             n_rows += is_provoked;
             n_reasons += !is_provoked && reason != NULL;
             if (!is_provoked && reason == NULL)
-                failed += complain(functions[i], code, "neither a row nor a reason why there is none");
+                failed +=
+                    complain(functions[i], code, "neither a row nor a reason why there is none");
             if (is_provoked && reason != NULL && strcmp(reason->function, "ANY") != 0)
-                failed += complain(functions[i], code, "a row provokes it, and a reason says that none can");
+                failed += complain(functions[i], code,
+                                   "a row provokes it, and a reason says that none can");
             if (!is_provoked && reason != NULL) {
                 reason->is_used = true;
                 if (is_loud)
@@ -124,6 +134,7 @@ bool returns_check(const struct row *const *rows, size_t n, bool is_loud)
             }
         }
     }
+
     for (size_t i = 0; i < n; i++) {
         const char *codes = codes_of(rows[i]->function);
         snprintf(code, sizeof(code), "%s", short_name(rows[i]->want));
@@ -131,10 +142,12 @@ bool returns_check(const struct row *const *rows, size_t n, bool is_loud)
         if (codes == NULL || is_listed(codes, code) || is_listed(codes, short_name(rows[i]->also)))
             continue;
         if (reason == NULL)
-            failed += complain(rows[i]->function, code, "a row wants it, and the standard does not list it");
+            failed += complain(rows[i]->function, code,
+                               "a row wants it, and the standard does not list it");
         else
             reason->is_used = true;
     }
+
     for (size_t i = 0; i < LEN(reasons); i++)
         if (!reasons[i].is_used)
             failed += complain(reasons[i].function, reasons[i].code, "a reason that nothing needs");

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What every function answers alike: before C_Initialize, and with a session handle that is none. The order of checks
- * is part of it: these come before any other mistake in the arguments (v2.40 5.1).
+ * What every function answers alike: before C_Initialize, and with a session handle that is none.
+ * The order of checks is part of it: these come before any other mistake in the arguments
+ * (v2.40 5.1).
  */
 #include "tests/conform/every.h"
 
@@ -93,11 +94,13 @@ ROW(C_GetFunctionStatus, CKR_FUNCTION_NOT_PARALLEL, "a session")
 {
     return F->C_GetFunctionStatus(open_ro());
 }
-ROW_OR(C_GetFunctionStatus, CKR_FUNCTION_NOT_PARALLEL, CKR_SESSION_HANDLE_INVALID, "session handle 0")
+ROW_OR(C_GetFunctionStatus, CKR_FUNCTION_NOT_PARALLEL, CKR_SESSION_HANDLE_INVALID,
+       "session handle 0")
 {
     return F->C_GetFunctionStatus(0);
 }
-ROW_OR(C_GetFunctionStatus, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_FUNCTION_NOT_PARALLEL, "the library is not initialised")
+ROW_OR(C_GetFunctionStatus, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_FUNCTION_NOT_PARALLEL,
+       "the library is not initialised")
 {
     MUST(F->C_Finalize(NULL));
     return F->C_GetFunctionStatus(1);
@@ -110,7 +113,8 @@ ROW_OR(C_CancelFunction, CKR_FUNCTION_NOT_PARALLEL, CKR_SESSION_HANDLE_INVALID, 
 {
     return F->C_CancelFunction(0);
 }
-ROW_OR(C_CancelFunction, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_FUNCTION_NOT_PARALLEL, "the library is not initialised")
+ROW_OR(C_CancelFunction, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_FUNCTION_NOT_PARALLEL,
+       "the library is not initialised")
 {
     MUST(F->C_Finalize(NULL));
     return F->C_CancelFunction(1);

@@ -1,15 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Encrypt, Decrypt, Digest, Sign and Verify alike: the order of calls, sizes, NULL pointers, keys (v2.40 5.2, 5.8
- * to 5.13). The five are made one shape here (Verify's signature is input and has no length to ask for), so that each
- * rule is one row.
+ * Encrypt, Decrypt, Digest, Sign and Verify alike: the order of calls, sizes, NULL pointers, keys
+ * (v2.40 5.2, 5.8 to 5.13). The five are made one shape here (Verify's signature is input and has
+ * no length to ask for), so that each rule is one row.
  */
 #include "tests/conform/keys.h"
 
 #define MESSAGE_LEN 32 /* two blocks */
 static CK_BYTE message[MESSAGE_LEN] = "thirty-two bytes are two blocks";
 static CK_BYTE iv[16] = "an IV of 16 byte";
-static CK_MECHANISM cbc = {CKM_AES_CBC, iv, 16}, hash = {CKM_SHA256, NULL, 0}, hmac = {CKM_SHA256_HMAC, NULL, 0};
+static CK_MECHANISM cbc = {CKM_AES_CBC, iv, 16}, hash = {CKM_SHA256, NULL, 0},
+                    hmac = {CKM_SHA256_HMAC, NULL, 0};
 static CK_BYTE signature[32]; /* of `message` by the HMAC key */
 
 static CK_OBJECT_HANDLE the_key(CK_SESSION_HANDLE s, const CK_MECHANISM *mech)
@@ -25,10 +26,12 @@ static void make_signature(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE key)
     MUST(F->C_Sign(s, message, MESSAGE_LEN, signature, &len));
 }
 
-/* --- the shape: init, whole, part, last; `out` and `out_len` are not used where there is no output --- */
+/* --- the shape: init, whole, part, last; `out` and `out_len` are not used where there is no output
+ * --- */
 
 typedef CK_RV init_fn(CK_SESSION_HANDLE s, CK_MECHANISM *mech, CK_OBJECT_HANDLE key);
-typedef CK_RV whole_fn(CK_SESSION_HANDLE s, CK_BYTE *in, CK_ULONG len, CK_BYTE *out, CK_ULONG *out_len);
+typedef CK_RV whole_fn(CK_SESSION_HANDLE s, CK_BYTE *in, CK_ULONG len, CK_BYTE *out,
+                       CK_ULONG *out_len);
 typedef CK_RV last_fn(CK_SESSION_HANDLE s, CK_BYTE *out, CK_ULONG *out_len);
 
 struct family {
@@ -39,30 +42,33 @@ struct family {
     bool has_key, has_output, has_part_output;
 };
 
-#define PASS_ON(name)                                                                                                  \
-    static CK_RV name##_whole(CK_SESSION_HANDLE s, CK_BYTE *in, CK_ULONG len, CK_BYTE *out, CK_ULONG *out_len)         \
-    {                                                                                                                  \
-        return F->C_##name(s, in, len, out, out_len);                                                                  \
-    }                                                                                                                  \
-    static CK_RV name##_last(CK_SESSION_HANDLE s, CK_BYTE *out, CK_ULONG *out_len)                                     \
-    {                                                                                                                  \
-        return F->C_##name##Final(s, out, out_len);                                                                    \
+#define PASS_ON(name)                                                                       \
+    static CK_RV name##_whole(CK_SESSION_HANDLE s, CK_BYTE *in, CK_ULONG len, CK_BYTE *out, \
+                              CK_ULONG *out_len)                                            \
+    {                                                                                       \
+        return F->C_##name(s, in, len, out, out_len);                                       \
+    }                                                                                       \
+    static CK_RV name##_last(CK_SESSION_HANDLE s, CK_BYTE *out, CK_ULONG *out_len)          \
+    {                                                                                       \
+        return F->C_##name##Final(s, out, out_len);                                         \
     }
-#define PASS_ON_PART(name)                                                                                             \
-    static CK_RV name##_part(CK_SESSION_HANDLE s, CK_BYTE *in, CK_ULONG len, CK_BYTE *out, CK_ULONG *out_len)          \
-    {                                                                                                                  \
-        return F->C_##name##Update(s, in, len, out, out_len);                                                          \
+#define PASS_ON_PART(name)                                                                 \
+    static CK_RV name##_part(CK_SESSION_HANDLE s, CK_BYTE *in, CK_ULONG len, CK_BYTE *out, \
+                             CK_ULONG *out_len)                                            \
+    {                                                                                      \
+        return F->C_##name##Update(s, in, len, out, out_len);                              \
     }
-#define PASS_ON_SILENT_PART(name)                                                                                      \
-    static CK_RV name##_part(CK_SESSION_HANDLE s, CK_BYTE *in, CK_ULONG len, CK_BYTE *out, CK_ULONG *out_len)          \
-    {                                                                                                                  \
-        (void)out, (void)out_len;                                                                                      \
-        return F->C_##name##Update(s, in, len);                                                                        \
+#define PASS_ON_SILENT_PART(name)                                                          \
+    static CK_RV name##_part(CK_SESSION_HANDLE s, CK_BYTE *in, CK_ULONG len, CK_BYTE *out, \
+                             CK_ULONG *out_len)                                            \
+    {                                                                                      \
+        (void)out, (void)out_len;                                                          \
+        return F->C_##name##Update(s, in, len);                                            \
     }
-#define PASS_ON_INIT(name)                                                                                             \
-    static CK_RV name##_init(CK_SESSION_HANDLE s, CK_MECHANISM *mech, CK_OBJECT_HANDLE key)                            \
-    {                                                                                                                  \
-        return F->C_##name##Init(s, mech, key);                                                                        \
+#define PASS_ON_INIT(name)                                                                  \
+    static CK_RV name##_init(CK_SESSION_HANDLE s, CK_MECHANISM *mech, CK_OBJECT_HANDLE key) \
+    {                                                                                       \
+        return F->C_##name##Init(s, mech, key);                                             \
     }
 PASS_ON(Encrypt)
 PASS_ON_INIT(Encrypt)
@@ -82,7 +88,8 @@ static CK_RV Digest_init(CK_SESSION_HANDLE s, CK_MECHANISM *mech, CK_OBJECT_HAND
     (void)key;
     return F->C_DigestInit(s, mech);
 }
-static CK_RV Verify_whole(CK_SESSION_HANDLE s, CK_BYTE *in, CK_ULONG len, CK_BYTE *out, CK_ULONG *out_len)
+static CK_RV Verify_whole(CK_SESSION_HANDLE s, CK_BYTE *in, CK_ULONG len, CK_BYTE *out,
+                          CK_ULONG *out_len)
 {
     (void)out, (void)out_len;
     return F->C_Verify(s, in, len, signature, sizeof(signature));
@@ -93,8 +100,8 @@ static CK_RV Verify_last(CK_SESSION_HANDLE s, CK_BYTE *out, CK_ULONG *out_len)
     return F->C_VerifyFinal(s, signature, sizeof(signature));
 }
 
-#define FAMILY(name, mech, has_key, has_output, has_part_output)                                                       \
-    static const struct family name = {name##_init, name##_whole, name##_part, name##_last,                            \
+#define FAMILY(name, mech, has_key, has_output, has_part_output)                            \
+    static const struct family name = {name##_init, name##_whole, name##_part, name##_last, \
                                        mech,        has_key,      has_output,  has_part_output};
 FAMILY(Encrypt, &cbc, true, true, true)
 FAMILY(Decrypt, &cbc, true, true, true)
@@ -151,15 +158,18 @@ static CK_RV whole_twice(const struct family *f)
 static CK_RV whole_in_parts(const struct family *f)
 {
     CK_SESSION_HANDLE s = begin(f);
-    CK_ULONG at = 0, n;
+    CK_ULONG at = 0;
+    CK_ULONG n;
 
     MUST(f->whole(s, message, MESSAGE_LEN, out, &len));
     can_begin(f, s);
+
     for (CK_ULONG i = 0; i < MESSAGE_LEN; i += 5) {
         n = sizeof(again) - at;
         MUST(f->part(s, message + i, MESSAGE_LEN - i < 5 ? MESSAGE_LEN - i : 5, again + at, &n));
         at += f->has_part_output ? n : 0;
     }
+
     n = sizeof(again) - at;
     CK_RV rv = f->last(s, again + at, &n);
     if (f->has_output)
@@ -225,6 +235,7 @@ static CK_RV whole_empty(const struct family *f, CK_BYTE *empty)
         MUST(F->C_SignInit(s, &hmac, key));
         MUST(F->C_Sign(s, empty, 0, signature, &n));
     }
+
     CK_RV rv = f->whole(s, empty, 0, out, &len);
     if (f->has_part_output)
         CHECK(len == 0);
@@ -303,6 +314,7 @@ static CK_RV part_too_small(const struct family *f)
     rv = f->part(s, message, MESSAGE_LEN, again, &again_len);
     CHECK(again_len > 1 && again_len <= MESSAGE_LEN);
     MUST(f->part(s, message, MESSAGE_LEN, again, &again_len)); /* nothing was taken */
+
     CK_ULONG n = sizeof(again) - again_len;
     MUST(f->last(s, again + again_len, &n));
     CHECK(again_len + n == len && memcmp(out, again, len) == 0);
@@ -380,41 +392,44 @@ static CK_RV last_bad_len(const struct family *f)
 
 /* --- the rows --- */
 
-#define R(name, id, function, want, also, when, call)                                                                  \
-    ROW_AS(name##_##id, function, want, also, when)                                                                    \
-    {                                                                                                                  \
-        return call;                                                                                                   \
+#define R(name, id, function, want, also, when, call) \
+    ROW_AS(name##_##id, function, want, also, when)   \
+    {                                                 \
+        return call;                                  \
     }
 #define R1(name, id, function, want, when, call) R(name, id, function, want, want, when, call)
 
-#define EVERY_FAMILY(name)                                                                                             \
-    R1(name, twice, C_##name##Init, CKR_OPERATION_ACTIVE, "twice", init_twice(&name))                                  \
-    R1(name, again, C_##name##Init, CKR_OK, "after another operation", init_again(&name))                              \
-    R1(name, last, C_##name##Final, CKR_OK, "after a part; it is over", last_of_one(&name))                            \
-    R1(name, param, C_##name##Init, CKR_MECHANISM_PARAM_INVALID, "a parameter of three bytes",                         \
-       init_with(&name, (CK_MECHANISM){name.mech->mechanism, iv, 3},                                                   \
-                 name.mech == &cbc ? MAY_ENCRYPT : MAY_SIGN | OF_GENERIC))                                             \
-    R1(name, none, C_##name##Init, CKR_MECHANISM_INVALID, "a mechanism that does not exist",                           \
-       init_with(&name, (CK_MECHANISM){NO_MECHANISM, NULL, 0}, MAY_ENCRYPT))                                           \
-    R1(name, other, C_##name##Init, CKR_MECHANISM_INVALID, "a mechanism that makes keys",                              \
-       init_with(&name, (CK_MECHANISM){CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0}, MAY_ENCRYPT))                              \
-    R1(name, whole, C_##name, CKR_OK, "the same as in parts of five bytes", whole_in_parts(&name))                     \
-    R1(name, whole_none, C_##name, CKR_OPERATION_NOT_INITIALIZED, "no operation is active",                            \
-       name.whole(open_user(), message, MESSAGE_LEN, out, &len))                                                       \
-    R1(name, whole_twice, C_##name, CKR_OPERATION_NOT_INITIALIZED, "twice", whole_twice(&name))                        \
-    R1(name, whole_no_input, C_##name, CKR_ARGUMENTS_BAD, "the data are NULL, their length is not 0; it is over",      \
-       whole_no_input(&name))                                                                                          \
-    R1(name, whole_empty, C_##name, CKR_OK, "no data", whole_empty(&name, message))                                    \
-    R1(name, whole_null, C_##name, CKR_OK, "no data, and NULL", whole_empty(&name, NULL))                              \
-    R(name, mixed, C_##name, CKR_OPERATION_ACTIVE, CKR_OPERATION_NOT_INITIALIZED, "after a part",                      \
-      whole_after_part(&name))                                                                                         \
-    R1(name, part_none, C_##name##Update, CKR_OPERATION_NOT_INITIALIZED, "no operation is active",                     \
-       part_of_none(&name))                                                                                            \
-    R1(name, part_late, C_##name##Update, CKR_OPERATION_NOT_INITIALIZED, "after the whole", part_after_whole(&name))   \
-    R1(name, part_no_input, C_##name##Update, CKR_ARGUMENTS_BAD, "the part is NULL, its length is not 0; it is over",  \
-       part_no_input(&name))                                                                                           \
-    R1(name, part_empty, C_##name##Update, CKR_OK, "an empty part that is NULL", part_empty(&name))                    \
-    R1(name, last_none, C_##name##Final, CKR_OPERATION_NOT_INITIALIZED, "no operation is active", last_of_none(&name)) \
+#define EVERY_FAMILY(name)                                                                         \
+    R1(name, twice, C_##name##Init, CKR_OPERATION_ACTIVE, "twice", init_twice(&name))              \
+    R1(name, again, C_##name##Init, CKR_OK, "after another operation", init_again(&name))          \
+    R1(name, last, C_##name##Final, CKR_OK, "after a part; it is over", last_of_one(&name))        \
+    R1(name, param, C_##name##Init, CKR_MECHANISM_PARAM_INVALID, "a parameter of three bytes",     \
+       init_with(&name, (CK_MECHANISM){name.mech->mechanism, iv, 3},                               \
+                 name.mech == &cbc ? MAY_ENCRYPT : MAY_SIGN | OF_GENERIC))                         \
+    R1(name, none, C_##name##Init, CKR_MECHANISM_INVALID, "a mechanism that does not exist",       \
+       init_with(&name, (CK_MECHANISM){NO_MECHANISM, NULL, 0}, MAY_ENCRYPT))                       \
+    R1(name, other, C_##name##Init, CKR_MECHANISM_INVALID, "a mechanism that makes keys",          \
+       init_with(&name, (CK_MECHANISM){CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0}, MAY_ENCRYPT))          \
+    R1(name, whole, C_##name, CKR_OK, "the same as in parts of five bytes", whole_in_parts(&name)) \
+    R1(name, whole_none, C_##name, CKR_OPERATION_NOT_INITIALIZED, "no operation is active",        \
+       name.whole(open_user(), message, MESSAGE_LEN, out, &len))                                   \
+    R1(name, whole_twice, C_##name, CKR_OPERATION_NOT_INITIALIZED, "twice", whole_twice(&name))    \
+    R1(name, whole_no_input, C_##name, CKR_ARGUMENTS_BAD,                                          \
+       "the data are NULL, their length is not 0; it is over", whole_no_input(&name))              \
+    R1(name, whole_empty, C_##name, CKR_OK, "no data", whole_empty(&name, message))                \
+    R1(name, whole_null, C_##name, CKR_OK, "no data, and NULL", whole_empty(&name, NULL))          \
+    R(name, mixed, C_##name, CKR_OPERATION_ACTIVE, CKR_OPERATION_NOT_INITIALIZED, "after a part",  \
+      whole_after_part(&name))                                                                     \
+    R1(name, part_none, C_##name##Update, CKR_OPERATION_NOT_INITIALIZED, "no operation is active", \
+       part_of_none(&name))                                                                        \
+    R1(name, part_late, C_##name##Update, CKR_OPERATION_NOT_INITIALIZED, "after the whole",        \
+       part_after_whole(&name))                                                                    \
+    R1(name, part_no_input, C_##name##Update, CKR_ARGUMENTS_BAD,                                   \
+       "the part is NULL, its length is not 0; it is over", part_no_input(&name))                  \
+    R1(name, part_empty, C_##name##Update, CKR_OK, "an empty part that is NULL",                   \
+       part_empty(&name))                                                                          \
+    R1(name, last_none, C_##name##Final, CKR_OPERATION_NOT_INITIALIZED, "no operation is active",  \
+       last_of_none(&name))                                                                        \
     R1(name, last_twice, C_##name##Final, CKR_OPERATION_NOT_INITIALIZED, "twice", last_twice(&name))
 EVERY_FAMILY(Encrypt)
 EVERY_FAMILY(Decrypt)
@@ -422,30 +437,33 @@ EVERY_FAMILY(Digest)
 EVERY_FAMILY(Sign)
 EVERY_FAMILY(Verify)
 
-#define WITH_OUTPUT(name)                                                                                              \
-    R1(name, sized, C_##name, CKR_OK, "the length first", whole_sized(&name))                                          \
-    R1(name, small, C_##name, CKR_BUFFER_TOO_SMALL, "room for one byte; then with enough", whole_too_small(&name))     \
-    R1(name, no_length, C_##name, CKR_ARGUMENTS_BAD, "the output's length is NULL; it is over",                        \
-       whole_no_length(&name))                                                                                         \
-    R1(name, last_no_length, C_##name##Final, CKR_ARGUMENTS_BAD, "the output's length is NULL; it is over",            \
-       last_no_length(&name))
+#define WITH_OUTPUT(name)                                                                       \
+    R1(name, sized, C_##name, CKR_OK, "the length first", whole_sized(&name))                   \
+    R1(name, small, C_##name, CKR_BUFFER_TOO_SMALL, "room for one byte; then with enough",      \
+       whole_too_small(&name))                                                                  \
+    R1(name, no_length, C_##name, CKR_ARGUMENTS_BAD, "the output's length is NULL; it is over", \
+       whole_no_length(&name))                                                                  \
+    R1(name, last_no_length, C_##name##Final, CKR_ARGUMENTS_BAD,                                \
+       "the output's length is NULL; it is over", last_no_length(&name))
 WITH_OUTPUT(Encrypt)
 WITH_OUTPUT(Decrypt)
 WITH_OUTPUT(Digest)
 WITH_OUTPUT(Sign)
-R1(Digest, last_small, C_DigestFinal, CKR_BUFFER_TOO_SMALL, "the length first, room for one byte, then enough",
-   last_too_small(&Digest))
-R1(Sign, last_small, C_SignFinal, CKR_BUFFER_TOO_SMALL, "the length first, room for one byte, then enough",
-   last_too_small(&Sign))
+R1(Digest, last_small, C_DigestFinal, CKR_BUFFER_TOO_SMALL,
+   "the length first, room for one byte, then enough", last_too_small(&Digest))
+R1(Sign, last_small, C_SignFinal, CKR_BUFFER_TOO_SMALL,
+   "the length first, room for one byte, then enough", last_too_small(&Sign))
 
-#define CIPHER(name)                                                                                                   \
-    R1(name, bad_len, C_##name, name##_bad, "a block that is not whole; it is over", whole_bad_len(&name))             \
-    R1(name, last_bad_len, C_##name##Final, name##_bad, "a block that is not whole; it is over", last_bad_len(&name))  \
-    R1(name, in_place, C_##name, CKR_OK, "output over the input", whole_in_place(&name))                               \
-    R1(name, part_no_length, C_##name##Update, CKR_ARGUMENTS_BAD, "the output's length is NULL; it is over",           \
-       part_no_length(&name))                                                                                          \
-    R1(name, part_small, C_##name##Update, CKR_BUFFER_TOO_SMALL, "room for one byte; then with enough",                \
-       part_too_small(&name))
+#define CIPHER(name)                                                                             \
+    R1(name, bad_len, C_##name, name##_bad, "a block that is not whole; it is over",             \
+       whole_bad_len(&name))                                                                     \
+    R1(name, last_bad_len, C_##name##Final, name##_bad, "a block that is not whole; it is over", \
+       last_bad_len(&name))                                                                      \
+    R1(name, in_place, C_##name, CKR_OK, "output over the input", whole_in_place(&name))         \
+    R1(name, part_no_length, C_##name##Update, CKR_ARGUMENTS_BAD,                                \
+       "the output's length is NULL; it is over", part_no_length(&name))                         \
+    R1(name, part_small, C_##name##Update, CKR_BUFFER_TOO_SMALL,                                 \
+       "room for one byte; then with enough", part_too_small(&name))
 #define Encrypt_bad CKR_DATA_LEN_RANGE
 #define Decrypt_bad CKR_ENCRYPTED_DATA_LEN_RANGE
 CIPHER(Encrypt)
@@ -454,7 +472,8 @@ CIPHER(Decrypt)
 static CK_RV init_logged_out(const struct family *f)
 {
     CK_SESSION_HANDLE s = open_user();
-    CK_OBJECT_HANDLE key = f->mech == &cbc ? aes(s, MAY_ENCRYPT | ON_TOKEN) : aes(s, MAY_SIGN | OF_GENERIC | ON_TOKEN);
+    CK_OBJECT_HANDLE key =
+        f->mech == &cbc ? aes(s, MAY_ENCRYPT | ON_TOKEN) : aes(s, MAY_SIGN | OF_GENERIC | ON_TOKEN);
 
     MUST(F->C_Logout(s));
     return f->init(s, f->mech, key);
@@ -472,38 +491,40 @@ static CK_RV init_wrong_type(const struct family *f)
     return f->init(s, f->mech, pair(s, CKK_EC, CKO_PRIVATE_KEY));
 }
 
-#define KEYED(name, no_use)                                                                                            \
-    R1(name, no_key, C_##name##Init, CKR_KEY_HANDLE_INVALID, "a key that does not exist",                              \
-       name.init(open_user(), name.mech, NO_HANDLE))                                                                   \
-    R1(name, zero_key, C_##name##Init, CKR_KEY_HANDLE_INVALID, "key handle 0", name.init(open_user(), name.mech, 0))   \
-    R1(name, data_key, C_##name##Init, CKR_KEY_HANDLE_INVALID, "a data object", init_with_data(&name))                 \
-    R(name, logged_out, C_##name##Init, CKR_KEY_HANDLE_INVALID, CKR_USER_NOT_LOGGED_IN,                                \
-      "a private key after C_Logout", init_logged_out(&name))                                                          \
-    R1(name, type, C_##name##Init, CKR_KEY_TYPE_INCONSISTENT, "an EC key", init_wrong_type(&name))                     \
-    R1(name, use, C_##name##Init, CKR_KEY_FUNCTION_NOT_PERMITTED, "a key that may not",                                \
-       init_with(&name, *name.mech, no_use))                                                                           \
-    R1(name, digest, C_##name##Init, CKR_MECHANISM_INVALID, "a digest mechanism",                                      \
+#define KEYED(name, no_use)                                                                        \
+    R1(name, no_key, C_##name##Init, CKR_KEY_HANDLE_INVALID, "a key that does not exist",          \
+       name.init(open_user(), name.mech, NO_HANDLE))                                               \
+    R1(name, zero_key, C_##name##Init, CKR_KEY_HANDLE_INVALID, "key handle 0",                     \
+       name.init(open_user(), name.mech, 0))                                                       \
+    R1(name, data_key, C_##name##Init, CKR_KEY_HANDLE_INVALID, "a data object",                    \
+       init_with_data(&name))                                                                      \
+    R(name, logged_out, C_##name##Init, CKR_KEY_HANDLE_INVALID, CKR_USER_NOT_LOGGED_IN,            \
+      "a private key after C_Logout", init_logged_out(&name))                                      \
+    R1(name, type, C_##name##Init, CKR_KEY_TYPE_INCONSISTENT, "an EC key", init_wrong_type(&name)) \
+    R1(name, use, C_##name##Init, CKR_KEY_FUNCTION_NOT_PERMITTED, "a key that may not",            \
+       init_with(&name, *name.mech, no_use))                                                       \
+    R1(name, digest, C_##name##Init, CKR_MECHANISM_INVALID, "a digest mechanism",                  \
        init_with(&name, (CK_MECHANISM){CKM_SHA256, NULL, 0}, MAY_ENCRYPT))
 KEYED(Encrypt, MAY_SIGN)
 KEYED(Decrypt, MAY_SIGN)
 KEYED(Sign, MAY_DERIVE | OF_GENERIC)
 KEYED(Verify, MAY_DERIVE | OF_GENERIC)
 
-#define CBC_PARAMETER(name)                                                                                            \
-    R1(name, no_iv, C_##name##Init, CKR_MECHANISM_PARAM_INVALID, "CBC without IV",                                     \
-       init_with(&name, (CK_MECHANISM){CKM_AES_CBC, NULL, 0}, MAY_ENCRYPT))                                            \
-    R1(name, short_iv, C_##name##Init, CKR_MECHANISM_PARAM_INVALID, "CBC with an IV of 15 bytes",                      \
-       init_with(&name, (CK_MECHANISM){CKM_AES_CBC, iv, 15}, MAY_ENCRYPT))                                             \
-    R(name, null_iv, C_##name##Init, CKR_MECHANISM_PARAM_INVALID, CKR_ARGUMENTS_BAD,                                   \
-      "CBC with an IV that is NULL, its length is not 0",                                                              \
+#define CBC_PARAMETER(name)                                                                       \
+    R1(name, no_iv, C_##name##Init, CKR_MECHANISM_PARAM_INVALID, "CBC without IV",                \
+       init_with(&name, (CK_MECHANISM){CKM_AES_CBC, NULL, 0}, MAY_ENCRYPT))                       \
+    R1(name, short_iv, C_##name##Init, CKR_MECHANISM_PARAM_INVALID, "CBC with an IV of 15 bytes", \
+       init_with(&name, (CK_MECHANISM){CKM_AES_CBC, iv, 15}, MAY_ENCRYPT))                        \
+    R(name, null_iv, C_##name##Init, CKR_MECHANISM_PARAM_INVALID, CKR_ARGUMENTS_BAD,              \
+      "CBC with an IV that is NULL, its length is not 0",                                         \
       init_with(&name, (CK_MECHANISM){CKM_AES_CBC, NULL, 16}, MAY_ENCRYPT))
 CBC_PARAMETER(Encrypt)
 CBC_PARAMETER(Decrypt)
 
 /* 3.0: a NULL mechanism ends an active operation; 2.40: CKR_ARGUMENTS_BAD. */
-#define CANCEL(name)                                                                                                   \
-    R(name, null, C_##name##Init, CKR_ARGUMENTS_BAD, CKR_OPERATION_NOT_INITIALIZED, "NULL mechanism, nothing active",  \
-      name.init(open_user(), NULL, 0))
+#define CANCEL(name)                                                                \
+    R(name, null, C_##name##Init, CKR_ARGUMENTS_BAD, CKR_OPERATION_NOT_INITIALIZED, \
+      "NULL mechanism, nothing active", name.init(open_user(), NULL, 0))
 CANCEL(Encrypt)
 CANCEL(Decrypt)
 CANCEL(Digest)
@@ -521,6 +542,7 @@ static CK_RV verify(CK_BYTE *bytes, CK_ULONG n, bool in_parts)
         bytes[0] ^= 1;
     if (in_parts)
         MUST(F->C_VerifyUpdate(s, message, MESSAGE_LEN));
+
     rv = in_parts ? F->C_VerifyFinal(s, bytes, n) : F->C_Verify(s, message, MESSAGE_LEN, bytes, n);
     if (bytes == signature)
         bytes[0] ^= 1;

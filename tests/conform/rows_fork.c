@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A process that forks: the child starts with C_Initialize, or goes on where the standard's reading of 2.40 5.4 lets
- * it; the parent notices nothing.
+ * A process that forks: the child starts with C_Initialize, or goes on where the standard's reading
+ * of 2.40 5.4 lets it; the parent notices nothing.
  */
 #include "tests/conform/conform.h"
 
@@ -46,7 +46,8 @@ static CK_RV child_finalizes(void *unused)
     (void)unused;
     return F->C_Finalize(NULL);
 }
-ROW_OR(C_Finalize, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_OK, "first call of a child after fork; the parent goes on")
+ROW_OR(C_Finalize, CKR_CRYPTOKI_NOT_INITIALIZED, CKR_OK,
+       "first call of a child after fork; the parent goes on")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_RV rv = in_child(child_finalizes, NULL);

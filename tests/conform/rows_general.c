@@ -49,7 +49,8 @@ ROW(C_Initialize, CKR_OK, "the system's locks allowed")
 }
 ROW(C_Initialize, CKR_OK, "callbacks or the system's locks")
 {
-    return initialize((CK_C_INITIALIZE_ARGS){make_mutex, use_mutex, use_mutex, use_mutex, CKF_OS_LOCKING_OK, NULL});
+    return initialize((CK_C_INITIALIZE_ARGS){make_mutex, use_mutex, use_mutex, use_mutex,
+                                             CKF_OS_LOCKING_OK, NULL});
 }
 ROW_OR(C_Initialize, CKR_OK, CKR_CANT_LOCK, "callbacks only")
 {
@@ -57,11 +58,13 @@ ROW_OR(C_Initialize, CKR_OK, CKR_CANT_LOCK, "callbacks only")
 }
 ROW_OR(C_Initialize, CKR_OK, CKR_NEED_TO_CREATE_THREADS, "threads forbidden")
 {
-    return initialize((CK_C_INITIALIZE_ARGS){.flags = CKF_LIBRARY_CANT_CREATE_OS_THREADS | CKF_OS_LOCKING_OK});
+    return initialize(
+        (CK_C_INITIALIZE_ARGS){.flags = CKF_LIBRARY_CANT_CREATE_OS_THREADS | CKF_OS_LOCKING_OK});
 }
 ROW(C_Initialize, CKR_ARGUMENTS_BAD, "one callback missing")
 {
-    return initialize((CK_C_INITIALIZE_ARGS){make_mutex, use_mutex, use_mutex, NULL, CKF_OS_LOCKING_OK, NULL});
+    return initialize(
+        (CK_C_INITIALIZE_ARGS){make_mutex, use_mutex, use_mutex, NULL, CKF_OS_LOCKING_OK, NULL});
 }
 ROW(C_Initialize, CKR_ARGUMENTS_BAD, "one callback only")
 {
@@ -82,6 +85,7 @@ ROW(C_Initialize, CKR_OK, "ten times after C_Finalize, with a session each")
         MUST(F->C_Finalize(NULL));
         MUST(F->C_Initialize(NULL));
     }
+
     MUST(F->C_Finalize(NULL));
     return F->C_Initialize(NULL);
 }
@@ -142,13 +146,16 @@ ROW(C_GetFunctionList, CKR_ARGUMENTS_BAD, "NULL")
 ROW(C_GetSlotList, CKR_OK, "the number, then as many")
 {
     CK_SLOT_ID slots[256];
-    CK_ULONG n = 0, room = LEN(slots);
+    CK_ULONG n = 0;
+    CK_ULONG room = LEN(slots);
     bool is_there = false;
 
     MUST(F->C_GetSlotList(CK_FALSE, NULL, &n));
     CHECK(n >= 1 && n <= room);
+
     CK_RV rv = F->C_GetSlotList(CK_FALSE, slots, &room);
     CHECK(room == n);
+
     for (CK_ULONG i = 0; i < n; i++)
         is_there |= slots[i] == the_slot;
     CHECK(is_there);
@@ -165,12 +172,14 @@ ROW(C_GetSlotList, CKR_OK, "with tokens only: each of them has one")
         MUST(F->C_GetSlotInfo(slots[i], &info));
         CHECK(info.flags & CKF_TOKEN_PRESENT);
     }
+
     return rv;
 }
 ROW(C_GetSlotList, CKR_BUFFER_TOO_SMALL, "room for none; the number comes back")
 {
     CK_SLOT_ID slots[1] = {NO_SLOT};
-    CK_ULONG n = 0, all = 0;
+    CK_ULONG n = 0;
+    CK_ULONG all = 0;
     CK_RV rv;
 
     MUST(F->C_GetSlotList(CK_FALSE, NULL, &all));
@@ -210,7 +219,8 @@ ROW(C_GetTokenInfo, CKR_OK, "padded; initialised, with a user PIN; lengths that 
 
     memset(&info, 0, sizeof(info));
     rv = F->C_GetTokenInfo(the_slot, &info);
-    CHECK(is_padded(info.label, 32) && is_padded(info.manufacturerID, 32) && is_padded(info.model, 16));
+    CHECK(is_padded(info.label, 32) && is_padded(info.manufacturerID, 32) &&
+          is_padded(info.model, 16));
     CHECK(is_padded(info.serialNumber, 16));
     CHECK((info.flags & CKF_TOKEN_INITIALIZED) && (info.flags & CKF_USER_PIN_INITIALIZED));
     CHECK(info.ulMinPinLen <= strlen(user_pin) && info.ulMaxPinLen >= strlen(user_pin));
@@ -218,13 +228,16 @@ ROW(C_GetTokenInfo, CKR_OK, "padded; initialised, with a user PIN; lengths that 
 }
 ROW(C_GetTokenInfo, CKR_OK, "sessions are counted")
 {
-    CK_TOKEN_INFO before, after;
+    CK_TOKEN_INFO before;
+    CK_TOKEN_INFO after;
 
     MUST(F->C_GetTokenInfo(the_slot, &before));
     (void)open_ro();
     (void)open_rw();
+
     CK_RV rv = F->C_GetTokenInfo(the_slot, &after);
-    CHECK(after.ulSessionCount == CK_UNAVAILABLE_INFORMATION || after.ulSessionCount == before.ulSessionCount + 2);
+    CHECK(after.ulSessionCount == CK_UNAVAILABLE_INFORMATION ||
+          after.ulSessionCount == before.ulSessionCount + 2);
     CHECK(after.ulRwSessionCount == CK_UNAVAILABLE_INFORMATION ||
           after.ulRwSessionCount == before.ulRwSessionCount + 1);
     return rv;
@@ -245,12 +258,15 @@ ROW(C_GetTokenInfo, CKR_ARGUMENTS_BAD, "NULL")
 ROW(C_GetMechanismList, CKR_OK, "the number, then as many, none twice")
 {
     CK_MECHANISM_TYPE types[512];
-    CK_ULONG n = 0, room = LEN(types);
+    CK_ULONG n = 0;
+    CK_ULONG room = LEN(types);
 
     MUST(F->C_GetMechanismList(the_slot, NULL, &n));
     CHECK(n >= 1 && n <= room);
+
     CK_RV rv = F->C_GetMechanismList(the_slot, types, &room);
     CHECK(room == n);
+
     for (CK_ULONG i = 0; i < n; i++)
         for (CK_ULONG k = i + 1; k < n; k++)
             CHECK(types[i] != types[k]);
@@ -259,7 +275,8 @@ ROW(C_GetMechanismList, CKR_OK, "the number, then as many, none twice")
 ROW(C_GetMechanismList, CKR_BUFFER_TOO_SMALL, "room for one; the number comes back")
 {
     CK_MECHANISM_TYPE types[1];
-    CK_ULONG n = 1, all = 0;
+    CK_ULONG n = 1;
+    CK_ULONG all = 0;
     CK_RV rv;
 
     MUST(F->C_GetMechanismList(the_slot, NULL, &all));
@@ -289,6 +306,7 @@ ROW(C_GetMechanismInfo, CKR_OK, "of each that is listed: it does something; size
         CHECK((info.flags & ~(CKF_HW | CKF_EC_F_P | CKF_EC_NAMEDCURVE | CKF_EC_UNCOMPRESS)) != 0);
         CHECK(info.ulMinKeySize <= info.ulMaxKeySize);
     }
+
     return CKR_OK;
 }
 ROW(C_GetMechanismInfo, CKR_MECHANISM_INVALID, "a mechanism that does not exist")
@@ -316,6 +334,7 @@ ROW(C_WaitForSlotEvent, CKR_NO_EVENT, "not waiting, and nothing happened")
 
     while (F->C_WaitForSlotEvent(CKF_DONT_BLOCK, &slot, NULL) == CKR_OK) {
     } /* what earlier rows caused */
+
     return F->C_WaitForSlotEvent(CKF_DONT_BLOCK, &slot, NULL);
 }
 ROW(C_WaitForSlotEvent, CKR_ARGUMENTS_BAD, "pSlot is NULL")
@@ -337,7 +356,8 @@ static void *finalize_later(void *unused)
     (void)F->C_Finalize(NULL);
     return NULL;
 }
-ROW(C_WaitForSlotEvent, CKR_CRYPTOKI_NOT_INITIALIZED, "waiting while another thread calls C_Finalize")
+ROW(C_WaitForSlotEvent, CKR_CRYPTOKI_NOT_INITIALIZED,
+    "waiting while another thread calls C_Finalize")
 {
     CK_SLOT_ID slot;
     pthread_t thread;
@@ -345,6 +365,7 @@ ROW(C_WaitForSlotEvent, CKR_CRYPTOKI_NOT_INITIALIZED, "waiting while another thr
 
     while (F->C_WaitForSlotEvent(CKF_DONT_BLOCK, &slot, NULL) == CKR_OK) {
     }
+
     if (pthread_create(&thread, NULL, finalize_later, NULL) != 0)
         row_skip("no thread");
     rv = F->C_WaitForSlotEvent(0, &slot, NULL);

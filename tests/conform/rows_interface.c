@@ -61,7 +61,9 @@ static CK_RV interface(const char *name, CK_VERSION version, CK_FLAGS wanted)
 
     if (rv != CKR_OK)
         return rv;
-    CHECK(found != NULL && found->pFunctionList != NULL && strcmp((char *)found->pInterfaceName, "PKCS 11") == 0);
+
+    CHECK(found != NULL && found->pFunctionList != NULL &&
+          strcmp((char *)found->pInterfaceName, "PKCS 11") == 0);
     CK_VERSION got = *(CK_VERSION *)found->pFunctionList;
     CHECK(version.major == 0 || (got.major == version.major && got.minor == version.minor));
     return rv;
@@ -117,13 +119,15 @@ ROW(C_GetInterface, CKR_ARGUMENTS_BAD, "ppInterface is NULL")
 ROW(C_GetInterfaceList, CKR_OK, "the number, then as many; each has a name and a list")
 {
     CK_INTERFACE list[16];
-    CK_ULONG n = 0, room = LEN(list);
+    CK_ULONG n = 0;
+    CK_ULONG room = LEN(list);
     CK_RV rv;
 
     MUST(F30->C_GetInterfaceList(NULL, &n));
     CHECK(n >= 1 && n <= room);
     rv = F30->C_GetInterfaceList(list, &room);
     CHECK(room == n);
+
     for (CK_ULONG i = 0; i < n; i++)
         CHECK(list[i].pInterfaceName != NULL && list[i].pFunctionList != NULL);
     return rv;

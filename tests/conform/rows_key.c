@@ -30,15 +30,19 @@ static CK_RV generate_aes(CK_SESSION_HANDLE s, CK_ATTRIBUTE more)
     return generate(s, &aes_gen, template, 2);
 }
 
-ROW(C_GenerateKey, CKR_OK, "AES: local, never extractable, always sensitive; mechanism and type are right")
+ROW(C_GenerateKey, CKR_OK,
+    "AES: local, never extractable, always sensitive; mechanism and type are right")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE key;
-    CK_BBOOL local = 0, always = 0, never = 0;
+    CK_BBOOL local = 0;
+    CK_BBOOL always = 0;
+    CK_BBOOL never = 0;
     CK_KEY_TYPE type = 0;
     CK_MECHANISM_TYPE by = 0;
-    CK_ATTRIBUTE template[] = {
-        {CKA_VALUE_LEN, &aes_len, sizeof(aes_len)}, {CKA_SENSITIVE, &yes, 1}, {CKA_EXTRACTABLE, &no, 1}};
+    CK_ATTRIBUTE template[] = {{CKA_VALUE_LEN, &aes_len, sizeof(aes_len)},
+                               {CKA_SENSITIVE, &yes, 1},
+                               {CKA_EXTRACTABLE, &no, 1}};
     CK_ATTRIBUTE read[] = {{CKA_LOCAL, &local, 1},
                            {CKA_ALWAYS_SENSITIVE, &always, 1},
                            {CKA_NEVER_EXTRACTABLE, &never, 1},
@@ -90,11 +94,13 @@ ROW_OR(C_GenerateKey, CKR_ATTRIBUTE_READ_ONLY, CKR_TEMPLATE_INCONSISTENT, "a val
 {
     return generate_aes(open_user(), (CK_ATTRIBUTE){CKA_VALUE, p256, sizeof(p256)});
 }
-ROW_OR(C_GenerateKey, CKR_ATTRIBUTE_TYPE_INVALID, CKR_TEMPLATE_INCONSISTENT, "an attribute that does not exist")
+ROW_OR(C_GenerateKey, CKR_ATTRIBUTE_TYPE_INVALID, CKR_TEMPLATE_INCONSISTENT,
+       "an attribute that does not exist")
 {
     return generate_aes(open_user(), (CK_ATTRIBUTE){0x0fff0000, p256, 1});
 }
-ROW_OR(C_GenerateKey, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT, "a boolean of four bytes")
+ROW_OR(C_GenerateKey, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT,
+       "a boolean of four bytes")
 {
     return generate_aes(open_user(), (CK_ATTRIBUTE){CKA_ENCRYPT, p256, 4});
 }
@@ -128,11 +134,13 @@ ROW(C_GenerateKey, CKR_ARGUMENTS_BAD, "pTemplate is NULL, ulCount is not 0")
 
 /* --- C_GenerateKeyPair --- */
 
-static CK_RV generate_pair(CK_SESSION_HANDLE s, CK_MECHANISM *mech, CK_ATTRIBUTE public, CK_ATTRIBUTE private)
+static CK_RV generate_pair(CK_SESSION_HANDLE s, CK_MECHANISM *mech, CK_ATTRIBUTE public,
+                           CK_ATTRIBUTE private)
 {
-    CK_OBJECT_HANDLE one = CK_INVALID_HANDLE, two = CK_INVALID_HANDLE;
-    CK_RV rv =
-        F->C_GenerateKeyPair(s, mech, &public, public.type == CKA_VENDOR_DEFINED ? 0 : 1, &private, 1, &one, &two);
+    CK_OBJECT_HANDLE one = CK_INVALID_HANDLE;
+    CK_OBJECT_HANDLE two = CK_INVALID_HANDLE;
+    CK_RV rv = F->C_GenerateKeyPair(s, mech, &public, public.type == CKA_VENDOR_DEFINED ? 0 : 1,
+                                    &private, 1, &one, &two);
 
     if (rv == CKR_OK)
         CHECK(one != CK_INVALID_HANDLE && two != CK_INVALID_HANDLE && one != two);
@@ -144,8 +152,10 @@ static CK_ATTRIBUTE curve = {CKA_EC_PARAMS, p256, sizeof(p256)}, sign = {CKA_SIG
 ROW(C_GenerateKeyPair, CKR_OK, "EC P-256; the point can be read, the private value cannot")
 {
     CK_SESSION_HANDLE s = open_user();
-    CK_OBJECT_HANDLE one = 0, two = 0;
-    CK_ATTRIBUTE read = {CKA_EC_POINT, NULL, 0}, secret = {CKA_VALUE, NULL, 0};
+    CK_OBJECT_HANDLE one = 0;
+    CK_OBJECT_HANDLE two = 0;
+    CK_ATTRIBUTE read = {CKA_EC_POINT, NULL, 0};
+    CK_ATTRIBUTE secret = {CKA_VALUE, NULL, 0};
     CK_ATTRIBUTE sensitive = {CKA_SENSITIVE, &yes, 1};
     CK_RV rv = F->C_GenerateKeyPair(s, &ec_gen, &curve, 1, &sensitive, 1, &one, &two);
 
@@ -157,13 +167,16 @@ ROW(C_GenerateKeyPair, CKR_OK, "EC P-256; the point can be read, the private val
 ROW(C_GenerateKeyPair, CKR_OK, "RSA 2048 without a public exponent: 65537")
 {
     CK_SESSION_HANDLE s = open_user();
-    CK_OBJECT_HANDLE one = 0, two = 0;
+    CK_OBJECT_HANDLE one = 0;
+    CK_OBJECT_HANDLE two = 0;
     CK_BYTE e[8];
-    CK_ATTRIBUTE bits = {CKA_MODULUS_BITS, &rsa_bits, sizeof(rsa_bits)}, read = {CKA_PUBLIC_EXPONENT, e, sizeof(e)};
+    CK_ATTRIBUTE bits = {CKA_MODULUS_BITS, &rsa_bits, sizeof(rsa_bits)},
+                 read = {CKA_PUBLIC_EXPONENT, e, sizeof(e)};
     CK_RV rv = F->C_GenerateKeyPair(s, &rsa_gen, &bits, 1, &sign, 1, &one, &two);
 
     if (rv != CKR_OK)
         return rv;
+
     MUST(F->C_GetAttributeValue(s, one, &read, 1));
     CHECK(read.ulValueLen == 3 && memcmp(e, "\1\0\1", 3) == 0);
     return rv;
@@ -186,15 +199,18 @@ ROW(C_GenerateKeyPair, CKR_TEMPLATE_INCOMPLETE, "RSA without size")
 }
 ROW_OR(C_GenerateKeyPair, CKR_KEY_SIZE_RANGE, CKR_ATTRIBUTE_VALUE_INVALID, "RSA of 17 bits")
 {
-    return generate_pair(open_user(), &rsa_gen, (CK_ATTRIBUTE){CKA_MODULUS_BITS, &tiny_bits, sizeof(tiny_bits)}, sign);
+    return generate_pair(open_user(), &rsa_gen,
+                         (CK_ATTRIBUTE){CKA_MODULUS_BITS, &tiny_bits, sizeof(tiny_bits)}, sign);
 }
 ROW(C_GenerateKeyPair, CKR_CURVE_NOT_SUPPORTED, "EC on a curve that does not exist")
 {
     static CK_BYTE oid[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x77};
 
-    return generate_pair(open_user(), &ec_gen, (CK_ATTRIBUTE){CKA_EC_PARAMS, oid, sizeof(oid)}, sign);
+    return generate_pair(open_user(), &ec_gen, (CK_ATTRIBUTE){CKA_EC_PARAMS, oid, sizeof(oid)},
+                         sign);
 }
-ROW_OR(C_GenerateKeyPair, CKR_DOMAIN_PARAMS_INVALID, CKR_CURVE_NOT_SUPPORTED, "EC on bytes that are no parameters")
+ROW_OR(C_GenerateKeyPair, CKR_DOMAIN_PARAMS_INVALID, CKR_CURVE_NOT_SUPPORTED,
+       "EC on bytes that are no parameters")
 {
     return generate_pair(open_user(), &ec_gen, (CK_ATTRIBUTE){CKA_EC_PARAMS, "\x55\x55", 2}, sign);
 }
@@ -202,9 +218,11 @@ ROW_OR(C_GenerateKeyPair, CKR_DOMAIN_PARAMS_INVALID, CKR_ATTRIBUTE_VALUE_INVALID
 {
     return generate_pair(open_user(), &ec_gen, (CK_ATTRIBUTE){CKA_EC_PARAMS, NULL, 0}, sign);
 }
-ROW_OR(C_GenerateKeyPair, CKR_TEMPLATE_INCONSISTENT, CKR_ATTRIBUTE_VALUE_INVALID, "the private half of another class")
+ROW_OR(C_GenerateKeyPair, CKR_TEMPLATE_INCONSISTENT, CKR_ATTRIBUTE_VALUE_INVALID,
+       "the private half of another class")
 {
-    return generate_pair(open_user(), &ec_gen, curve, (CK_ATTRIBUTE){CKA_CLASS, &data_class, sizeof(data_class)});
+    return generate_pair(open_user(), &ec_gen, curve,
+                         (CK_ATTRIBUTE){CKA_CLASS, &data_class, sizeof(data_class)});
 }
 ROW(C_GenerateKeyPair, CKR_SESSION_READ_ONLY, "a token key in a read-only session")
 {
@@ -260,7 +278,8 @@ static CK_RV unwrap(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE by, CK_ULONG n)
 ROW(C_WrapKey, CKR_OK, "AES by AES, unwrapped again: local is false")
 {
     CK_SESSION_HANDLE s = need_wrap();
-    CK_OBJECT_HANDLE by = aes(s, MAY_WRAP), key = 0;
+    CK_OBJECT_HANDLE by = aes(s, MAY_WRAP);
+    CK_OBJECT_HANDLE key = 0;
     CK_RV rv = F->C_WrapKey(s, &kw, by, aes(s, MAY_ENCRYPT), wrapped, &wrapped_len);
     CK_BBOOL local = CK_TRUE;
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
@@ -269,6 +288,7 @@ ROW(C_WrapKey, CKR_OK, "AES by AES, unwrapped again: local is false")
 
     if (rv != CKR_OK)
         return rv;
+
     CHECK(wrapped_len == 40);
     MUST(F->C_UnwrapKey(s, &kw, by, wrapped, wrapped_len, template, 2, &key));
     MUST(F->C_GetAttributeValue(s, key, &read, 1));
@@ -306,8 +326,8 @@ ROW(C_WrapKey, CKR_MECHANISM_INVALID, "a mechanism that does not exist")
 {
     CK_SESSION_HANDLE s = need_wrap();
 
-    return F->C_WrapKey(s, &(CK_MECHANISM){NO_MECHANISM, NULL, 0}, aes(s, MAY_WRAP), aes(s, MAY_ENCRYPT), wrapped,
-                        &wrapped_len);
+    return F->C_WrapKey(s, &(CK_MECHANISM){NO_MECHANISM, NULL, 0}, aes(s, MAY_WRAP),
+                        aes(s, MAY_ENCRYPT), wrapped, &wrapped_len);
 }
 ROW(C_WrapKey, CKR_WRAPPING_KEY_HANDLE_INVALID, "a wrapping key that does not exist")
 {
@@ -325,7 +345,8 @@ ROW(C_WrapKey, CKR_WRAPPING_KEY_TYPE_INCONSISTENT, "an RSA key for an AES mechan
 {
     CK_SESSION_HANDLE s = need_wrap();
 
-    return F->C_WrapKey(s, &kw, pair(s, CKK_RSA, CKO_PUBLIC_KEY), aes(s, MAY_ENCRYPT), wrapped, &wrapped_len);
+    return F->C_WrapKey(s, &kw, pair(s, CKK_RSA, CKO_PUBLIC_KEY), aes(s, MAY_ENCRYPT), wrapped,
+                        &wrapped_len);
 }
 ROW(C_WrapKey, CKR_KEY_FUNCTION_NOT_PERMITTED, "a wrapping key that may not")
 {
@@ -337,13 +358,15 @@ ROW(C_WrapKey, CKR_KEY_UNEXTRACTABLE, "an unextractable key")
 {
     CK_SESSION_HANDLE s = need_wrap();
 
-    return F->C_WrapKey(s, &kw, aes(s, MAY_WRAP), aes(s, MAY_ENCRYPT | IS_KEPT), wrapped, &wrapped_len);
+    return F->C_WrapKey(s, &kw, aes(s, MAY_WRAP), aes(s, MAY_ENCRYPT | IS_KEPT), wrapped,
+                        &wrapped_len);
 }
 ROW_OR(C_WrapKey, CKR_KEY_NOT_WRAPPABLE, CKR_KEY_HANDLE_INVALID, "a public key")
 {
     CK_SESSION_HANDLE s = need_wrap();
 
-    return F->C_WrapKey(s, &kw, aes(s, MAY_WRAP), pair(s, CKK_EC, CKO_PUBLIC_KEY), wrapped, &wrapped_len);
+    return F->C_WrapKey(s, &kw, aes(s, MAY_WRAP), pair(s, CKK_EC, CKO_PUBLIC_KEY), wrapped,
+                        &wrapped_len);
 }
 ROW(C_UnwrapKey, CKR_WRAPPED_KEY_INVALID, "a changed byte")
 {
@@ -379,7 +402,8 @@ ROW(C_UnwrapKey, CKR_KEY_FUNCTION_NOT_PERMITTED, "an unwrapping key that may not
 ROW(C_UnwrapKey, CKR_TEMPLATE_INCOMPLETE, "no class and type")
 {
     CK_SESSION_HANDLE s = need_wrap();
-    CK_OBJECT_HANDLE by = aes(s, MAY_WRAP), key;
+    CK_OBJECT_HANDLE by = aes(s, MAY_WRAP);
+    CK_OBJECT_HANDLE key;
 
     MUST(F->C_WrapKey(s, &kw, by, aes(s, MAY_ENCRYPT), wrapped, &wrapped_len));
     return F->C_UnwrapKey(s, &kw, by, wrapped, wrapped_len, NULL, 0, &key);
@@ -389,7 +413,8 @@ ROW(C_UnwrapKey, CKR_MECHANISM_INVALID, "a mechanism that does not exist")
     CK_SESSION_HANDLE s = need_wrap();
     CK_OBJECT_HANDLE key;
 
-    return F->C_UnwrapKey(s, &(CK_MECHANISM){NO_MECHANISM, NULL, 0}, aes(s, MAY_WRAP), wrapped, 24, NULL, 0, &key);
+    return F->C_UnwrapKey(s, &(CK_MECHANISM){NO_MECHANISM, NULL, 0}, aes(s, MAY_WRAP), wrapped, 24,
+                          NULL, 0, &key);
 }
 ROW(C_UnwrapKey, CKR_ARGUMENTS_BAD, "phKey is NULL")
 {
@@ -410,7 +435,8 @@ ROW(C_UnwrapKey, CKR_ARGUMENTS_BAD, "the wrapped key is NULL, its length is not 
 static CK_BYTE point[80];
 
 /* ECDH with our own public key. */
-static CK_RV derive(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE base, CK_ECDH1_DERIVE_PARAMS params, CK_ATTRIBUTE more)
+static CK_RV derive(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE base, CK_ECDH1_DERIVE_PARAMS params,
+                    CK_ATTRIBUTE more)
 {
     CK_ULONG n = 32;
     CK_MECHANISM mech = {CKM_ECDH1_DERIVE, &params, sizeof(params)};
@@ -448,15 +474,16 @@ ROW(C_DeriveKey, CKR_MECHANISM_INVALID, "a mechanism that does not exist")
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE key;
 
-    return F->C_DeriveKey(s, &(CK_MECHANISM){NO_MECHANISM, NULL, 0}, aes(s, MAY_DERIVE), NULL, 0, &key);
+    return F->C_DeriveKey(s, &(CK_MECHANISM){NO_MECHANISM, NULL, 0}, aes(s, MAY_DERIVE), NULL, 0,
+                          &key);
 }
 ROW(C_DeriveKey, CKR_MECHANISM_PARAM_INVALID, "ECDH without parameters")
 {
     CK_SESSION_HANDLE s = need_ecdh();
     CK_OBJECT_HANDLE key;
 
-    return F->C_DeriveKey(s, &(CK_MECHANISM){CKM_ECDH1_DERIVE, NULL, 0}, pair(s, CKK_EC, CKO_PRIVATE_KEY), NULL, 0,
-                          &key);
+    return F->C_DeriveKey(s, &(CK_MECHANISM){CKM_ECDH1_DERIVE, NULL, 0},
+                          pair(s, CKK_EC, CKO_PRIVATE_KEY), NULL, 0, &key);
 }
 ROW(C_DeriveKey, CKR_MECHANISM_PARAM_INVALID, "ECDH with a point that is not on the curve")
 {
@@ -466,7 +493,8 @@ ROW(C_DeriveKey, CKR_MECHANISM_PARAM_INVALID, "ECDH with a point that is not on 
     point[10] ^= 1;
     return derive(s, pair(s, CKK_EC, CKO_PRIVATE_KEY), params, may_encrypt);
 }
-ROW_OR(C_DeriveKey, CKR_KEY_HANDLE_INVALID, CKR_OBJECT_HANDLE_INVALID, "a base key that does not exist")
+ROW_OR(C_DeriveKey, CKR_KEY_HANDLE_INVALID, CKR_OBJECT_HANDLE_INVALID,
+       "a base key that does not exist")
 {
     CK_SESSION_HANDLE s = need_ecdh();
 
@@ -481,22 +509,26 @@ ROW(C_DeriveKey, CKR_KEY_TYPE_INCONSISTENT, "ECDH with an AES key")
 ROW(C_DeriveKey, CKR_KEY_FUNCTION_NOT_PERMITTED, "a base key that may not")
 {
     CK_SESSION_HANDLE s = need_ecdh();
-    CK_OBJECT_HANDLE one, two;
+    CK_OBJECT_HANDLE one;
+    CK_OBJECT_HANDLE two;
 
     MUST(F->C_GenerateKeyPair(s, &ec_gen, &curve, 1, &sign, 1, &one, &two));
     return derive(s, two, own_point(s), may_encrypt);
 }
-ROW_OR(C_DeriveKey, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT, "a boolean of four bytes")
+ROW_OR(C_DeriveKey, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT,
+       "a boolean of four bytes")
 {
     CK_SESSION_HANDLE s = need_ecdh();
 
-    return derive(s, pair(s, CKK_EC, CKO_PRIVATE_KEY), own_point(s), (CK_ATTRIBUTE){CKA_ENCRYPT, p256, 4});
+    return derive(s, pair(s, CKK_EC, CKO_PRIVATE_KEY), own_point(s),
+                  (CK_ATTRIBUTE){CKA_ENCRYPT, p256, 4});
 }
 ROW(C_DeriveKey, CKR_SESSION_READ_ONLY, "a token key in a read-only session")
 {
     CK_SESSION_HANDLE s = need_ecdh();
 
-    return derive(open_ro(), pair(s, CKK_EC, CKO_PRIVATE_KEY), own_point(s), (CK_ATTRIBUTE){CKA_TOKEN, &yes, 1});
+    return derive(open_ro(), pair(s, CKK_EC, CKO_PRIVATE_KEY), own_point(s),
+                  (CK_ATTRIBUTE){CKA_TOKEN, &yes, 1});
 }
 ROW(C_DeriveKey, CKR_ARGUMENTS_BAD, "pMechanism is NULL")
 {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What 3.2 brought: signatures that are known before the data, authenticated wrapping, encapsulation, validation flags,
- * calls that complete later (v3.2 5.15, 5.18, 5.21, 5.22).
+ * What 3.2 brought: signatures that are known before the data, authenticated wrapping,
+ * encapsulation, validation flags, calls that complete later (v3.2 5.15, 5.18, 5.21, 5.22).
  */
 #include "tests/conform/keys.h"
 
@@ -64,7 +64,8 @@ ROW(C_VerifySignatureInit, CKR_OPERATION_ACTIVE, "twice")
     MUST(begin(s));
     return begin(s);
 }
-ROW(C_VerifySignatureInit, CKR_SIGNATURE_LEN_RANGE, "a signature that is too short, said now or at the end")
+ROW(C_VerifySignatureInit, CKR_SIGNATURE_LEN_RANGE,
+    "a signature that is too short, said now or at the end")
 {
     CK_SESSION_HANDLE s = with_signature();
     CK_RV rv;
@@ -81,8 +82,8 @@ ROW(C_VerifySignatureInit, CKR_MECHANISM_INVALID, "a mechanism that does not exi
 {
     CK_SESSION_HANDLE s = open_user();
 
-    return F32->C_VerifySignatureInit(s, &(CK_MECHANISM){NO_MECHANISM, NULL, 0}, pair(s, CKK_EC, CKO_PUBLIC_KEY), sig,
-                                      64);
+    return F32->C_VerifySignatureInit(s, &(CK_MECHANISM){NO_MECHANISM, NULL, 0},
+                                      pair(s, CKK_EC, CKO_PUBLIC_KEY), sig, 64);
 }
 ROW(C_VerifySignatureInit, CKR_ARGUMENTS_BAD, "the signature is NULL, its length is not 0")
 {
@@ -148,7 +149,8 @@ static CK_RV unwrap(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE by, CK_ULONG aad_len)
                                {CKA_ENCRYPT, &yes, 1}};
     CK_OBJECT_HANDLE key;
 
-    return F32->C_UnwrapKeyAuthenticated(s, &mech, by, wrapped, len, template, 3, text, aad_len, &key);
+    return F32->C_UnwrapKeyAuthenticated(s, &mech, by, wrapped, len, template, 3, text, aad_len,
+                                         &key);
 }
 ROW(C_WrapKeyAuthenticated, CKR_OK, "GCM; unwrapped again")
 {
@@ -189,10 +191,12 @@ ROW(C_WrapKeyAuthenticated, CKR_MECHANISM_INVALID, "a mechanism that does not au
     CK_SESSION_HANDLE s = open_user();
 
     len = sizeof(wrapped);
-    return F32->C_WrapKeyAuthenticated(s, &(CK_MECHANISM){CKM_AES_KEY_WRAP, NULL, 0}, aes(s, MAY_WRAP),
-                                       aes(s, MAY_ENCRYPT), text, 8, wrapped, &len);
+    return F32->C_WrapKeyAuthenticated(s, &(CK_MECHANISM){CKM_AES_KEY_WRAP, NULL, 0},
+                                       aes(s, MAY_WRAP), aes(s, MAY_ENCRYPT), text, 8, wrapped,
+                                       &len);
 }
-ROW_OR(C_UnwrapKeyAuthenticated, CKR_AEAD_DECRYPT_FAILED, CKR_WRAPPED_KEY_INVALID, "other associated data")
+ROW_OR(C_UnwrapKeyAuthenticated, CKR_AEAD_DECRYPT_FAILED, CKR_WRAPPED_KEY_INVALID,
+       "other associated data")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE by = aes(s, MAY_WRAP);
@@ -209,7 +213,8 @@ ROW_OR(C_UnwrapKeyAuthenticated, CKR_AEAD_DECRYPT_FAILED, CKR_WRAPPED_KEY_INVALI
     wrapped[5] ^= 1;
     return unwrap(s, by, 8);
 }
-ROW(C_UnwrapKeyAuthenticated, CKR_UNWRAPPING_KEY_HANDLE_INVALID, "an unwrapping key that does not exist")
+ROW(C_UnwrapKeyAuthenticated, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
+    "an unwrapping key that does not exist")
 {
     CK_SESSION_HANDLE s = open_user();
 
@@ -219,25 +224,37 @@ ROW(C_UnwrapKeyAuthenticated, CKR_UNWRAPPING_KEY_HANDLE_INVALID, "an unwrapping 
 
 /* --- C_EncapsulateKey, C_DecapsulateKey --- */
 
-#define DERIVED                                                                                                        \
-    {                                                                                                                  \
-        {CKA_CLASS, &secret_class, sizeof(secret_class)}, {CKA_KEY_TYPE, &aes_type, sizeof(aes_type)},                 \
-            {CKA_VALUE_LEN, &value_len, sizeof(value_len)}, {CKA_ENCRYPT, &yes, 1},                                    \
+#define DERIVED                                           \
+    {                                                     \
+        {CKA_CLASS, &secret_class, sizeof(secret_class)}, \
+        {CKA_KEY_TYPE, &aes_type, sizeof(aes_type)},      \
+        {CKA_VALUE_LEN, &value_len, sizeof(value_len)},   \
+        {CKA_ENCRYPT, &yes, 1},                           \
     }
 ROW(C_EncapsulateKey, CKR_OK, "ML-KEM: both ends have the same key")
 {
-    CK_MECHANISM gen = {CKM_ML_KEM_KEY_PAIR_GEN, NULL, 0}, kem = {CKM_ML_KEM, NULL, 0}, ecb = {CKM_AES_ECB, NULL, 0};
+    CK_MECHANISM gen = {CKM_ML_KEM_KEY_PAIR_GEN, NULL, 0}, kem = {CKM_ML_KEM, NULL, 0},
+                 ecb = {CKM_AES_ECB, NULL, 0};
     CK_ML_KEM_PARAMETER_SET_TYPE set = CKP_ML_KEM_768;
     CK_ATTRIBUTE of_public[] = {{CKA_PARAMETER_SET, &set, sizeof(set)}, {CKA_ENCAPSULATE, &yes, 1}};
     CK_ATTRIBUTE of_private[] = {{CKA_DECAPSULATE, &yes, 1}};
-    CK_ULONG value_len = 32, n = 16, m = 16, cipher_len = 4096;
+    CK_ULONG value_len = 32;
+    CK_ULONG n = 16;
+    CK_ULONG m = 16;
+    CK_ULONG cipher_len = 4096;
     CK_ATTRIBUTE template[] = DERIVED;
-    CK_BYTE cipher[4096], one[16], two[16];
-    CK_OBJECT_HANDLE public, private, ours = 0, theirs = 0;
+    CK_BYTE cipher[4096];
+    CK_BYTE one[16];
+    CK_BYTE two[16];
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
+    CK_OBJECT_HANDLE ours = 0;
+    CK_OBJECT_HANDLE theirs = 0;
 
     NEED(CKM_ML_KEM, CKF_ENCAPSULATE | CKF_DECAPSULATE);
     CK_SESSION_HANDLE s = open_user();
     MUST(F->C_GenerateKeyPair(s, &gen, of_public, 2, of_private, 1, &public, &private));
+
     CK_RV rv = F32->C_EncapsulateKey(s, &kem, public, template, 4, cipher, &cipher_len, &ours);
     CHECK(cipher_len == 1088);
     MUST(F32->C_DecapsulateKey(s, &kem, private, template, 4, cipher, cipher_len, &theirs));
@@ -254,16 +271,16 @@ ROW(C_EncapsulateKey, CKR_MECHANISM_INVALID, "a mechanism that does not exist")
     CK_OBJECT_HANDLE key;
 
     len = sizeof(wrapped);
-    return F32->C_EncapsulateKey(s, &(CK_MECHANISM){NO_MECHANISM, NULL, 0}, pair(s, CKK_EC, CKO_PUBLIC_KEY), NULL, 0,
-                                 wrapped, &len, &key);
+    return F32->C_EncapsulateKey(s, &(CK_MECHANISM){NO_MECHANISM, NULL, 0},
+                                 pair(s, CKK_EC, CKO_PUBLIC_KEY), NULL, 0, wrapped, &len, &key);
 }
 ROW(C_DecapsulateKey, CKR_MECHANISM_INVALID, "a mechanism that does not exist")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE key;
 
-    return F32->C_DecapsulateKey(s, &(CK_MECHANISM){NO_MECHANISM, NULL, 0}, pair(s, CKK_EC, CKO_PRIVATE_KEY), NULL, 0,
-                                 wrapped, 64, &key);
+    return F32->C_DecapsulateKey(s, &(CK_MECHANISM){NO_MECHANISM, NULL, 0},
+                                 pair(s, CKK_EC, CKO_PRIVATE_KEY), NULL, 0, wrapped, 64, &key);
 }
 ROW(C_EncapsulateKey, CKR_ARGUMENTS_BAD, "pMechanism is NULL")
 {
@@ -271,14 +288,16 @@ ROW(C_EncapsulateKey, CKR_ARGUMENTS_BAD, "pMechanism is NULL")
     CK_OBJECT_HANDLE key;
 
     len = sizeof(wrapped);
-    return F32->C_EncapsulateKey(s, NULL, pair(s, CKK_EC, CKO_PUBLIC_KEY), NULL, 0, wrapped, &len, &key);
+    return F32->C_EncapsulateKey(s, NULL, pair(s, CKK_EC, CKO_PUBLIC_KEY), NULL, 0, wrapped, &len,
+                                 &key);
 }
 ROW(C_DecapsulateKey, CKR_ARGUMENTS_BAD, "pMechanism is NULL")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE key;
 
-    return F32->C_DecapsulateKey(s, NULL, pair(s, CKK_EC, CKO_PRIVATE_KEY), NULL, 0, wrapped, 64, &key);
+    return F32->C_DecapsulateKey(s, NULL, pair(s, CKK_EC, CKO_PRIVATE_KEY), NULL, 0, wrapped, 64,
+                                 &key);
 }
 
 /* --- validation flags, calls that complete later --- */
@@ -300,18 +319,21 @@ ROW_OR(C_OpenSession, CKR_SESSION_ASYNC_NOT_SUPPORTED, CKR_OK, "calls that compl
     (void)F32;
     return F->C_OpenSession(the_slot, CKF_SERIAL_SESSION | CKF_ASYNC_SESSION, NULL, NULL, &s);
 }
-ROW_OR(C_AsyncComplete, CKR_OPERATION_NOT_INITIALIZED, CKR_SESSION_ASYNC_NOT_SUPPORTED, "nothing goes on")
+ROW_OR(C_AsyncComplete, CKR_OPERATION_NOT_INITIALIZED, CKR_SESSION_ASYNC_NOT_SUPPORTED,
+       "nothing goes on")
 {
     CK_ASYNC_DATA data;
 
     memset(&data, 0, sizeof(data));
     return F32->C_AsyncComplete(open_ro(), TEXT_ONLY("C_Sign"), &data);
 }
-ROW_OR(C_AsyncGetID, CKR_OPERATION_NOT_INITIALIZED, CKR_SESSION_ASYNC_NOT_SUPPORTED, "nothing goes on")
+ROW_OR(C_AsyncGetID, CKR_OPERATION_NOT_INITIALIZED, CKR_SESSION_ASYNC_NOT_SUPPORTED,
+       "nothing goes on")
 {
     return F32->C_AsyncGetID(open_ro(), TEXT_ONLY("C_Sign"), &len);
 }
-ROW_OR(C_AsyncJoin, CKR_SAVED_STATE_INVALID, CKR_SESSION_ASYNC_NOT_SUPPORTED, "an ID that nobody gave out")
+ROW_OR(C_AsyncJoin, CKR_SAVED_STATE_INVALID, CKR_SESSION_ASYNC_NOT_SUPPORTED,
+       "an ID that nobody gave out")
 {
     return F32->C_AsyncJoin(open_ro(), TEXT_ONLY("C_Sign"), 77, wrapped, sizeof(wrapped));
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_LoginUser refuses what C_Login refuses (rows_session.c), and what else a locked PIN stops (v3.2 5.5.9, 5.6.9).
+ * C_LoginUser refuses what C_Login refuses (rows_session.c), and what else a locked PIN stops
+ * (v3.2 5.5.9, 5.6.9).
  */
 #include "tests/conform/keys.h"
 

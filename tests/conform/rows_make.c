@@ -1,15 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The functions that make keys alike: what each of them says to the same mistakes in a template, a session, a parameter
- * (v3.2 5.18). C_GenerateKey and C_CreateObject have rows of their own.
+ * The functions that make keys alike: what each of them says to the same mistakes in a template, a
+ * session, a parameter (v3.2 5.18). C_GenerateKey and C_CreateObject have rows of their own.
  */
 #include "tests/conform/keys.h"
 
 static CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
-static CK_BYTE wrapped[2048], iv[12], four[4] = {1}, bad_params[] = {0x55, 0x55},
-                                      no_curve[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x77};
+static CK_BYTE wrapped[2048], iv[12],
+    four[4] = {1}, bad_params[] = {0x55, 0x55},
+    no_curve[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x77};
 static CK_ULONG wrapped_len, value_len = 32, odd_len = 31;
-static CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY, private_class = CKO_PRIVATE_KEY, data_class = CKO_DATA;
+static CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY, private_class = CKO_PRIVATE_KEY,
+                       data_class = CKO_DATA;
 static CK_KEY_TYPE aes_type = CKK_AES, generic_type = CKK_GENERIC_SECRET, ec_type = CKK_EC;
 static CK_BYTE p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
 
@@ -33,17 +35,22 @@ static CK_ULONG change(CK_ATTRIBUTE *template, CK_ULONG n, CK_ATTRIBUTE attr)
 }
 
 /* An AES key that everybody may see. */
-#define SECRET_KEY                                                                                                     \
-    {                                                                                                                  \
-        {CKA_CLASS, &secret_class, sizeof(secret_class)}, {CKA_KEY_TYPE, &aes_type, sizeof(aes_type)},                 \
-            {CKA_PRIVATE, &no, 1}, {CKA_SENSITIVE, &no, 1}, {CKA_ENCRYPT, &yes, 1},                                    \
+#define SECRET_KEY                                        \
+    {                                                     \
+        {CKA_CLASS, &secret_class, sizeof(secret_class)}, \
+        {CKA_KEY_TYPE, &aes_type, sizeof(aes_type)},      \
+        {CKA_PRIVATE, &no, 1},                            \
+        {CKA_SENSITIVE, &no, 1},                          \
+        {CKA_ENCRYPT, &yes, 1},                           \
     }
 
-/* --- the makers: what they need is made by `prepare` in a session of the user, and everybody may use it --- */
+/* --- the makers: what they need is made by `prepare` in a session of the user, and everybody may
+ * use it --- */
 
 struct maker {
     CK_OBJECT_HANDLE (*prepare)(CK_SESSION_HANDLE s);
-    CK_RV (*make)(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech, CK_ATTRIBUTE attr);
+    CK_RV (*make)(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech,
+                  CK_ATTRIBUTE attr);
     CK_MECHANISM *mech;
 };
 
@@ -52,14 +59,19 @@ static CK_OBJECT_HANDLE nothing(CK_SESSION_HANDLE s)
     (void)s;
     return 0;
 }
-static CK_RV make_pair(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech, CK_ATTRIBUTE attr)
+static CK_RV make_pair(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech,
+                       CK_ATTRIBUTE attr)
 {
     CK_ATTRIBUTE of_public = {CKA_EC_PARAMS, p256, sizeof(p256)};
-    CK_ATTRIBUTE of_private[4] = {{CKA_PRIVATE, &no, 1}, {CKA_SENSITIVE, &no, 1}, {CKA_SIGN, &yes, 1}};
-    CK_OBJECT_HANDLE one, two;
+    CK_ATTRIBUTE of_private[4] = {
+        {CKA_PRIVATE, &no, 1}, {CKA_SENSITIVE, &no, 1}, {CKA_SIGN, &yes, 1}};
+    CK_OBJECT_HANDLE one;
+    CK_OBJECT_HANDLE two;
+
     (void)with;
 
-    return F->C_GenerateKeyPair(s, mech, &of_public, 1, of_private, change(of_private, 3, attr), &one, &two);
+    return F->C_GenerateKeyPair(s, mech, &of_public, 1, of_private, change(of_private, 3, attr),
+                                &one, &two);
 }
 static CK_MECHANISM ec_gen = {CKM_EC_KEY_PAIR_GEN, NULL, 0};
 static const struct maker pairs = {nothing, make_pair, &ec_gen};
@@ -74,12 +86,14 @@ static CK_OBJECT_HANDLE wrap(CK_SESSION_HANDLE s)
     MUST(F->C_WrapKey(s, &kw, with, aes(s, MAY_ENCRYPT | IS_PUBLIC), wrapped, &wrapped_len));
     return with;
 }
-static CK_RV unwrap(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech, CK_ATTRIBUTE attr)
+static CK_RV unwrap(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech,
+                    CK_ATTRIBUTE attr)
 {
     CK_ATTRIBUTE template[6] = SECRET_KEY;
     CK_OBJECT_HANDLE key;
 
-    return F->C_UnwrapKey(s, mech, with, wrapped, wrapped_len, template, change(template, 5, attr), &key);
+    return F->C_UnwrapKey(s, mech, with, wrapped, wrapped_len, template, change(template, 5, attr),
+                          &key);
 }
 static const struct maker unwrapping = {wrap, unwrap, &kw};
 
@@ -91,27 +105,32 @@ static CK_OBJECT_HANDLE wrap_authenticated(CK_SESSION_HANDLE s)
     CK_OBJECT_HANDLE with = aes(s, MAY_WRAP | IS_PUBLIC);
 
     wrapped_len = sizeof(wrapped);
-    MUST(F32->C_WrapKeyAuthenticated(s, &gcm, with, aes(s, MAY_ENCRYPT | IS_PUBLIC), four, 4, wrapped, &wrapped_len));
+    MUST(F32->C_WrapKeyAuthenticated(s, &gcm, with, aes(s, MAY_ENCRYPT | IS_PUBLIC), four, 4,
+                                     wrapped, &wrapped_len));
     return with;
 }
-static CK_RV unwrap_authenticated(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech, CK_ATTRIBUTE attr)
+static CK_RV unwrap_authenticated(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech,
+                                  CK_ATTRIBUTE attr)
 {
     CK_ATTRIBUTE template[6] = SECRET_KEY;
     CK_OBJECT_HANDLE key;
 
-    return F32->C_UnwrapKeyAuthenticated(s, mech, with, wrapped, wrapped_len, template, change(template, 5, attr), four,
-                                         4, &key);
+    return F32->C_UnwrapKeyAuthenticated(s, mech, with, wrapped, wrapped_len, template,
+                                         change(template, 5, attr), four, 4, &key);
 }
-static const struct maker unwrapping_authenticated = {wrap_authenticated, unwrap_authenticated, &gcm};
+static const struct maker unwrapping_authenticated = {wrap_authenticated, unwrap_authenticated,
+                                                      &gcm};
 
-static CK_HKDF_PARAMS hkdf_params = {CK_TRUE, CK_TRUE, CKM_SHA256, CKF_HKDF_SALT_NULL, NULL, 0, 0, NULL, 0};
+static CK_HKDF_PARAMS hkdf_params = {CK_TRUE, CK_TRUE, CKM_SHA256, CKF_HKDF_SALT_NULL, NULL, 0,
+                                     0,       NULL,    0};
 static CK_MECHANISM hkdf = {CKM_HKDF_DERIVE, &hkdf_params, sizeof(hkdf_params)};
 static CK_OBJECT_HANDLE base(CK_SESSION_HANDLE s)
 {
     NEED(CKM_HKDF_DERIVE, CKF_DERIVE);
     return aes(s, MAY_DERIVE | IS_PUBLIC | OF_GENERIC);
 }
-static CK_RV derive(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech, CK_ATTRIBUTE attr)
+static CK_RV derive(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech,
+                    CK_ATTRIBUTE attr)
 {
     CK_ATTRIBUTE template[7] = SECRET_KEY;
     CK_OBJECT_HANDLE key;
@@ -122,7 +141,8 @@ static CK_RV derive(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *me
 static const struct maker deriving = {base, derive, &hkdf};
 
 static CK_MECHANISM kem = {CKM_ML_KEM, NULL, 0};
-static void kem_pair(CK_SESSION_HANDLE s, CK_BBOOL *may, CK_OBJECT_HANDLE *ret_public, CK_OBJECT_HANDLE *ret_private)
+static void kem_pair(CK_SESSION_HANDLE s, CK_BBOOL *may, CK_OBJECT_HANDLE *ret_public,
+                     CK_OBJECT_HANDLE *ret_private)
 {
     CK_MECHANISM gen = {CKM_ML_KEM_KEY_PAIR_GEN, NULL, 0};
     CK_ML_KEM_PARAMETER_SET_TYPE set = CKP_ML_KEM_768;
@@ -134,35 +154,41 @@ static void kem_pair(CK_SESSION_HANDLE s, CK_BBOOL *may, CK_OBJECT_HANDLE *ret_p
 }
 static CK_OBJECT_HANDLE kem_public(CK_SESSION_HANDLE s)
 {
-    CK_OBJECT_HANDLE public, private;
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
 
     kem_pair(s, &yes, &public, &private);
     return public;
 }
-static CK_RV encapsulate(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech, CK_ATTRIBUTE attr)
+static CK_RV encapsulate(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech,
+                         CK_ATTRIBUTE attr)
 {
     CK_ATTRIBUTE template[6] = SECRET_KEY;
     CK_OBJECT_HANDLE key;
 
     wrapped_len = sizeof(wrapped);
-    return F32->C_EncapsulateKey(s, mech, with, template, change(template, 5, attr), wrapped, &wrapped_len, &key);
+    return F32->C_EncapsulateKey(s, mech, with, template, change(template, 5, attr), wrapped,
+                                 &wrapped_len, &key);
 }
 static const struct maker encapsulating = {kem_public, encapsulate, &kem};
 
 static CK_OBJECT_HANDLE kem_private(CK_SESSION_HANDLE s)
 {
-    CK_OBJECT_HANDLE public, private;
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
 
     kem_pair(s, &yes, &public, &private);
     MUST(encapsulate(s, public, &kem, AS_IT_IS));
     return private;
 }
-static CK_RV decapsulate(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech, CK_ATTRIBUTE attr)
+static CK_RV decapsulate(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *mech,
+                         CK_ATTRIBUTE attr)
 {
     CK_ATTRIBUTE template[6] = SECRET_KEY;
     CK_OBJECT_HANDLE key;
 
-    return F32->C_DecapsulateKey(s, mech, with, template, change(template, 5, attr), wrapped, wrapped_len, &key);
+    return F32->C_DecapsulateKey(s, mech, with, template, change(template, 5, attr), wrapped,
+                                 wrapped_len, &key);
 }
 static const struct maker decapsulating = {kem_private, decapsulate, &kem};
 
@@ -210,27 +236,27 @@ static CK_RV logged_out(const struct maker *m)
     return m->make(s, key, m->mech, (CK_ATTRIBUTE){CKA_PRIVATE, &yes, 1});
 }
 
-#define R(name, id, function, want, also, when, call)                                                                  \
-    ROW_AS(name##_##id, function, want, also, when)                                                                    \
-    {                                                                                                                  \
-        return call;                                                                                                   \
+#define R(name, id, function, want, also, when, call) \
+    ROW_AS(name##_##id, function, want, also, when)   \
+    {                                                 \
+        return call;                                  \
     }
-#define MAKER(name, function)                                                                                          \
-    R(name, ok, function, CKR_OK, CKR_OK, "a key that everybody may see", with(&name, AS_IT_IS))                       \
-    R(name, read_only, function, CKR_ATTRIBUTE_READ_ONLY, CKR_TEMPLATE_INCONSISTENT, "CKA_LOCAL",                      \
-      with(&name, (CK_ATTRIBUTE){CKA_LOCAL, &yes, 1}))                                                                 \
-    R(name, type, function, CKR_ATTRIBUTE_TYPE_INVALID, CKR_TEMPLATE_INCONSISTENT, "an attribute that does not exist", \
-      with(&name, (CK_ATTRIBUTE){0x0fff0000, four, 1}))                                                                \
-    R(name, value, function, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT, "a boolean of four bytes",        \
-      with(&name, (CK_ATTRIBUTE){CKA_DERIVE, four, 4}))                                                                \
-    R(name, class, function, CKR_TEMPLATE_INCONSISTENT, CKR_ATTRIBUTE_VALUE_INVALID, "a data object",                  \
-      with(&name, (CK_ATTRIBUTE){CKA_CLASS, &data_class, sizeof(data_class)}))                                         \
-    R(name, param, function, CKR_MECHANISM_PARAM_INVALID, CKR_MECHANISM_PARAM_INVALID, "a parameter of three bytes",   \
-      with_param(&name))                                                                                               \
-    R(name, ro, function, CKR_SESSION_READ_ONLY, CKR_SESSION_READ_ONLY, "on the token, in a read-only session",        \
-      read_only(&name))                                                                                                \
-    R(name, out, function, CKR_USER_NOT_LOGGED_IN, CKR_USER_NOT_LOGGED_IN, "a private key after C_Logout",             \
-      logged_out(&name))
+#define MAKER(name, function)                                                                     \
+    R(name, ok, function, CKR_OK, CKR_OK, "a key that everybody may see", with(&name, AS_IT_IS))  \
+    R(name, read_only, function, CKR_ATTRIBUTE_READ_ONLY, CKR_TEMPLATE_INCONSISTENT, "CKA_LOCAL", \
+      with(&name, (CK_ATTRIBUTE){CKA_LOCAL, &yes, 1}))                                            \
+    R(name, type, function, CKR_ATTRIBUTE_TYPE_INVALID, CKR_TEMPLATE_INCONSISTENT,                \
+      "an attribute that does not exist", with(&name, (CK_ATTRIBUTE){0x0fff0000, four, 1}))       \
+    R(name, value, function, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT,              \
+      "a boolean of four bytes", with(&name, (CK_ATTRIBUTE){CKA_DERIVE, four, 4}))                \
+    R(name, class, function, CKR_TEMPLATE_INCONSISTENT, CKR_ATTRIBUTE_VALUE_INVALID,              \
+      "a data object", with(&name, (CK_ATTRIBUTE){CKA_CLASS, &data_class, sizeof(data_class)}))   \
+    R(name, param, function, CKR_MECHANISM_PARAM_INVALID, CKR_MECHANISM_PARAM_INVALID,            \
+      "a parameter of three bytes", with_param(&name))                                            \
+    R(name, ro, function, CKR_SESSION_READ_ONLY, CKR_SESSION_READ_ONLY,                           \
+      "on the token, in a read-only session", read_only(&name))                                   \
+    R(name, out, function, CKR_USER_NOT_LOGGED_IN, CKR_USER_NOT_LOGGED_IN,                        \
+      "a private key after C_Logout", logged_out(&name))
 MAKER(pairs, C_GenerateKeyPair)
 MAKER(unwrapping, C_UnwrapKey)
 MAKER(unwrapping_authenticated, C_UnwrapKeyAuthenticated)
@@ -240,19 +266,22 @@ MAKER(decapsulating, C_DecapsulateKey)
 
 /* --- with the wrong key --- */
 
-#define KEYED(name, function, half, no_handle, no_type)                                                                \
-    R(name, no_key, function, no_handle, no_handle, "a key that does not exist", with_key(&name, NO_HANDLE))           \
+#define KEYED(name, function, half, no_handle, no_type)                          \
+    R(name, no_key, function, no_handle, no_handle, "a key that does not exist", \
+      with_key(&name, NO_HANDLE))                                                \
     R(name, other_key, function, no_type, no_type, "an EC key", with_ec_key(&name, half))
-KEYED(unwrapping_authenticated, C_UnwrapKeyAuthenticated, CKO_PRIVATE_KEY, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
-      CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT)
-KEYED(encapsulating, C_EncapsulateKey, CKO_PUBLIC_KEY, CKR_KEY_HANDLE_INVALID, CKR_KEY_TYPE_INCONSISTENT)
+KEYED(unwrapping_authenticated, C_UnwrapKeyAuthenticated, CKO_PRIVATE_KEY,
+      CKR_UNWRAPPING_KEY_HANDLE_INVALID, CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT)
+KEYED(encapsulating, C_EncapsulateKey, CKO_PUBLIC_KEY, CKR_KEY_HANDLE_INVALID,
+      CKR_KEY_TYPE_INCONSISTENT)
 KEYED(decapsulating, C_DecapsulateKey, CKO_PRIVATE_KEY, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
       CKR_UNWRAPPING_KEY_TYPE_INCONSISTENT)
 
 ROW(C_EncapsulateKey, CKR_KEY_FUNCTION_NOT_PERMITTED, "a public key that may not")
 {
     CK_SESSION_HANDLE s = open_user();
-    CK_OBJECT_HANDLE public, private;
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
 
     kem_pair(s, &no, &public, &private);
     return encapsulate(s, public, &kem, AS_IT_IS);
@@ -260,13 +289,15 @@ ROW(C_EncapsulateKey, CKR_KEY_FUNCTION_NOT_PERMITTED, "a public key that may not
 ROW(C_DecapsulateKey, CKR_KEY_FUNCTION_NOT_PERMITTED, "a private key that may not")
 {
     CK_SESSION_HANDLE s = open_user();
-    CK_OBJECT_HANDLE public, private;
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
 
     kem_pair(s, &no, &public, &private);
     wrapped_len = 1088;
     return decapsulate(s, private, &kem, AS_IT_IS);
 }
-ROW_OR(C_DecapsulateKey, CKR_WRAPPED_KEY_LEN_RANGE, CKR_WRAPPED_KEY_INVALID, "a ciphertext that is too short")
+ROW_OR(C_DecapsulateKey, CKR_WRAPPED_KEY_LEN_RANGE, CKR_WRAPPED_KEY_INVALID,
+       "a ciphertext that is too short")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE key = kem_private(s);
@@ -291,7 +322,8 @@ ROW(C_DeriveKey, CKR_TEMPLATE_INCOMPLETE, "SHAKE-256 without length")
     CK_SESSION_HANDLE s = open_user();
 
     NEED(CKM_SHAKE_256_KEY_DERIVATION, CKF_DERIVE);
-    return derive(s, base(s), &(CK_MECHANISM){CKM_SHAKE_256_KEY_DERIVATION, NULL, 0}, LEFT_OUT(CKA_VALUE_LEN));
+    return derive(s, base(s), &(CK_MECHANISM){CKM_SHAKE_256_KEY_DERIVATION, NULL, 0},
+                  LEFT_OUT(CKA_VALUE_LEN));
 }
 ROW_OR(C_DeriveKey, CKR_ATTRIBUTE_VALUE_INVALID, CKR_KEY_SIZE_RANGE, "an AES key of 31 bytes")
 {
@@ -315,7 +347,8 @@ static CK_OBJECT_HANDLE odd_secret(CK_SESSION_HANDLE s)
     MUST(F->C_CreateObject(s, template, 5, &key));
     return key;
 }
-ROW_OR(C_UnwrapKeyAuthenticated, CKR_WRAPPED_KEY_LEN_RANGE, CKR_WRAPPED_KEY_INVALID, "31 bytes as an AES key")
+ROW_OR(C_UnwrapKeyAuthenticated, CKR_WRAPPED_KEY_LEN_RANGE, CKR_WRAPPED_KEY_INVALID,
+       "31 bytes as an AES key")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE by = wrap_authenticated(s);
@@ -330,7 +363,8 @@ ROW_OR(C_UnwrapKeyAuthenticated, CKR_WRAPPED_KEY_LEN_RANGE, CKR_WRAPPED_KEY_INVA
 static CK_RV import_public(CK_KEY_TYPE type, CK_ATTRIBUTE one, CK_ATTRIBUTE two)
 {
     CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
-    CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)}, {CKA_KEY_TYPE, &type, sizeof(type)}, one, two};
+    CK_ATTRIBUTE template[] = {
+        {CKA_CLASS, &class, sizeof(class)}, {CKA_KEY_TYPE, &type, sizeof(type)}, one, two};
     CK_OBJECT_HANDLE key;
 
     return F->C_CreateObject(open_user(), template, 4, &key);
@@ -341,23 +375,28 @@ ROW(C_CreateObject, CKR_CURVE_NOT_SUPPORTED, "an EC key on a curve that does not
     return import_public(CKK_EC, (CK_ATTRIBUTE){CKA_EC_PARAMS, no_curve, sizeof(no_curve)},
                          (CK_ATTRIBUTE){CKA_EC_POINT, point, sizeof(point)});
 }
-ROW_OR(C_CreateObject, CKR_DOMAIN_PARAMS_INVALID, CKR_ATTRIBUTE_VALUE_INVALID, "an EC key, bytes that are no curve")
+ROW_OR(C_CreateObject, CKR_DOMAIN_PARAMS_INVALID, CKR_ATTRIBUTE_VALUE_INVALID,
+       "an EC key, bytes that are no curve")
 {
     return import_public(CKK_EC, (CK_ATTRIBUTE){CKA_EC_PARAMS, bad_params, sizeof(bad_params)},
                          (CK_ATTRIBUTE){CKA_EC_POINT, point, sizeof(point)});
 }
 static CK_ULONG no_set = 77;
-ROW(C_CreateObject, CKR_PARAMETER_SET_NOT_SUPPORTED, "an ML-DSA key with a parameter set that does not exist")
+ROW(C_CreateObject, CKR_PARAMETER_SET_NOT_SUPPORTED,
+    "an ML-DSA key with a parameter set that does not exist")
 {
     NEED(CKM_ML_DSA, CKF_VERIFY);
     return import_public(CKK_ML_DSA, (CK_ATTRIBUTE){CKA_PARAMETER_SET, &no_set, sizeof(no_set)},
                          (CK_ATTRIBUTE){CKA_VALUE, wrapped, 1312});
 }
-ROW(C_GenerateKeyPair, CKR_PARAMETER_SET_NOT_SUPPORTED, "ML-DSA with a parameter set that does not exist")
+ROW(C_GenerateKeyPair, CKR_PARAMETER_SET_NOT_SUPPORTED,
+    "ML-DSA with a parameter set that does not exist")
 {
     CK_MECHANISM gen = {CKM_ML_DSA_KEY_PAIR_GEN, NULL, 0};
-    CK_ATTRIBUTE set = {CKA_PARAMETER_SET, &no_set, sizeof(no_set)}, sign = {CKA_SIGN, &yes, 1};
-    CK_OBJECT_HANDLE one, two;
+    CK_ATTRIBUTE set = {CKA_PARAMETER_SET, &no_set, sizeof(no_set)};
+    CK_ATTRIBUTE sign = {CKA_SIGN, &yes, 1};
+    CK_OBJECT_HANDLE one;
+    CK_OBJECT_HANDLE two;
 
     NEED(CKM_ML_DSA, CKF_SIGN);
     return F->C_GenerateKeyPair(open_user(), &gen, &set, 1, &sign, 1, &one, &two);
@@ -365,8 +404,8 @@ ROW(C_GenerateKeyPair, CKR_PARAMETER_SET_NOT_SUPPORTED, "ML-DSA with a parameter
 
 /* --- wrapping --- */
 
-static CK_RV wrap_with(CK_SESSION_HANDLE s, CK_MECHANISM *mech, CK_OBJECT_HANDLE by, CK_OBJECT_HANDLE key,
-                       CK_ULONG room)
+static CK_RV wrap_with(CK_SESSION_HANDLE s, CK_MECHANISM *mech, CK_OBJECT_HANDLE by,
+                       CK_OBJECT_HANDLE key, CK_ULONG room)
 {
     wrapped_len = room;
     return F32->C_WrapKeyAuthenticated(s, mech, by, key, four, 4, wrapped, &wrapped_len);
@@ -386,19 +425,22 @@ ROW(C_WrapKeyAuthenticated, CKR_ARGUMENTS_BAD, "the length is NULL")
 {
     CK_SESSION_HANDLE s = need_gcm();
 
-    return F32->C_WrapKeyAuthenticated(s, &gcm, aes(s, MAY_WRAP), aes(s, MAY_ENCRYPT), four, 4, wrapped, NULL);
+    return F32->C_WrapKeyAuthenticated(s, &gcm, aes(s, MAY_WRAP), aes(s, MAY_ENCRYPT), four, 4,
+                                       wrapped, NULL);
 }
 ROW(C_WrapKeyAuthenticated, CKR_MECHANISM_PARAM_INVALID, "a parameter of three bytes")
 {
     CK_SESSION_HANDLE s = need_gcm();
 
-    return wrap_with(s, &(CK_MECHANISM){CKM_AES_GCM, four, 3}, aes(s, MAY_WRAP), aes(s, MAY_ENCRYPT), sizeof(wrapped));
+    return wrap_with(s, &(CK_MECHANISM){CKM_AES_GCM, four, 3}, aes(s, MAY_WRAP),
+                     aes(s, MAY_ENCRYPT), sizeof(wrapped));
 }
 ROW(C_WrapKeyAuthenticated, CKR_WRAPPING_KEY_TYPE_INCONSISTENT, "an RSA key for an AES mechanism")
 {
     CK_SESSION_HANDLE s = need_gcm();
 
-    return wrap_with(s, &gcm, pair(s, CKK_RSA, CKO_PUBLIC_KEY), aes(s, MAY_ENCRYPT), sizeof(wrapped));
+    return wrap_with(s, &gcm, pair(s, CKK_RSA, CKO_PUBLIC_KEY), aes(s, MAY_ENCRYPT),
+                     sizeof(wrapped));
 }
 ROW_OR(C_WrapKeyAuthenticated, CKR_KEY_NOT_WRAPPABLE, CKR_KEY_HANDLE_INVALID, "a public key")
 {
@@ -425,14 +467,15 @@ ROW(C_WrapKey, CKR_MECHANISM_PARAM_INVALID, "a parameter of three bytes")
 
     NEED(CKM_AES_KEY_WRAP, CKF_WRAP);
     wrapped_len = sizeof(wrapped);
-    return F->C_WrapKey(s, &(CK_MECHANISM){CKM_AES_KEY_WRAP, four, 3}, aes(s, MAY_WRAP), aes(s, MAY_ENCRYPT), wrapped,
-                        &wrapped_len);
+    return F->C_WrapKey(s, &(CK_MECHANISM){CKM_AES_KEY_WRAP, four, 3}, aes(s, MAY_WRAP),
+                        aes(s, MAY_ENCRYPT), wrapped, &wrapped_len);
 }
 ROW(C_WrapKey, CKR_KEY_SIZE_RANGE, "RSA PKCS#1 of a secret that is too long for it")
 {
     static CK_BYTE value[250] = {1};
     CK_SESSION_HANDLE s = open_user();
-    CK_MECHANISM pkcs1 = {CKM_RSA_PKCS, NULL, 0}, gen = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
+    CK_MECHANISM pkcs1 = {CKM_RSA_PKCS, NULL, 0};
+    CK_MECHANISM gen = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
     CK_ULONG bits = 2048;
     CK_ATTRIBUTE of_public[] = {{CKA_MODULUS_BITS, &bits, sizeof(bits)}, {CKA_WRAP, &yes, 1}};
     CK_ATTRIBUTE of_private = {CKA_UNWRAP, &yes, 1};
@@ -441,7 +484,9 @@ ROW(C_WrapKey, CKR_KEY_SIZE_RANGE, "RSA PKCS#1 of a secret that is too long for 
                                {CKA_VALUE, value, sizeof(value)},
                                {CKA_SENSITIVE, &no, 1},
                                {CKA_EXTRACTABLE, &yes, 1}};
-    CK_OBJECT_HANDLE public, private, key;
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
+    CK_OBJECT_HANDLE key;
 
     NEED(CKM_RSA_PKCS, CKF_WRAP);
     MUST(F->C_GenerateKeyPair(s, &gen, of_public, 2, &of_private, 1, &public, &private));
@@ -451,10 +496,12 @@ ROW(C_WrapKey, CKR_KEY_SIZE_RANGE, "RSA PKCS#1 of a secret that is too long for 
 }
 
 /* A secret that comes back as a private key. */
-ROW_OR(C_UnwrapKey, CKR_WRAPPED_KEY_INVALID, CKR_TEMPLATE_INCONSISTENT, "an AES key's value as an EC key")
+ROW_OR(C_UnwrapKey, CKR_WRAPPED_KEY_INVALID, CKR_TEMPLATE_INCONSISTENT,
+       "an AES key's value as an EC key")
 {
     CK_SESSION_HANDLE s = open_user();
-    CK_OBJECT_HANDLE by = wrap(s), key;
+    CK_OBJECT_HANDLE by = wrap(s);
+    CK_OBJECT_HANDLE key;
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &private_class, sizeof(private_class)},
                                {CKA_KEY_TYPE, &ec_type, sizeof(ec_type)}};
 

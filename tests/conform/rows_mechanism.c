@@ -1,15 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the families' common rows cannot show: paddings, tags, RSA's length limits, always-authenticated keys, recovery,
- * digests of keys, saved states, dual functions, random numbers (v2.40 5.8 to 5.14, 5.17).
+ * What the families' common rows cannot show: paddings, tags, RSA's length limits,
+ * always-authenticated keys, recovery, digests of keys, saved states, dual functions, random
+ * numbers (v2.40 5.8 to 5.14, 5.17).
  */
 #include "tests/conform/keys.h"
 
 static CK_BBOOL yes = CK_TRUE;
 static CK_BYTE iv[16] = "an IV of 16 byte", out[1024], back[1024], message[600] = "message";
 static CK_ULONG len, back_len;
-static CK_MECHANISM cbc = {CKM_AES_CBC, iv, 16}, padded = {CKM_AES_CBC_PAD, iv, 16}, hash = {CKM_SHA256, NULL, 0},
-                    hmac = {CKM_SHA256_HMAC, NULL, 0}, rsa = {CKM_RSA_PKCS, NULL, 0};
+static CK_MECHANISM cbc = {CKM_AES_CBC, iv, 16}, padded = {CKM_AES_CBC_PAD, iv, 16},
+                    hash = {CKM_SHA256, NULL, 0}, hmac = {CKM_SHA256_HMAC, NULL, 0},
+                    rsa = {CKM_RSA_PKCS, NULL, 0};
 static CK_BYTE nonce[12] = "twelve bytes";
 static CK_GCM_PARAMS gcm_params = {nonce, 12, 96, nonce, 12, 128};
 static CK_MECHANISM gcm = {CKM_AES_GCM, &gcm_params, sizeof(gcm_params)};
@@ -53,9 +55,11 @@ ROW(C_Encrypt, CKR_OK, "CBC_PAD of each length to 33 and back")
         MUST(decrypt(s, &padded, key, len));
         CHECK(back_len == n && memcmp(back, message, n) == 0);
     }
+
     return CKR_OK;
 }
-ROW_OR(C_Decrypt, CKR_ENCRYPTED_DATA_INVALID, CKR_ENCRYPTED_DATA_LEN_RANGE, "CBC_PAD with a wrong padding")
+ROW_OR(C_Decrypt, CKR_ENCRYPTED_DATA_INVALID, CKR_ENCRYPTED_DATA_LEN_RANGE,
+       "CBC_PAD with a wrong padding")
 {
     NEED(CKM_AES_CBC_PAD, CKF_DECRYPT);
     CK_SESSION_HANDLE s = open_user();
@@ -71,7 +75,8 @@ ROW_OR(C_Decrypt, CKR_ENCRYPTED_DATA_LEN_RANGE, CKR_ENCRYPTED_DATA_INVALID, "CBC
 
     return decrypt(s, &padded, aes(s, MAY_ENCRYPT), 0);
 }
-ROW_OR(C_DecryptFinal, CKR_ENCRYPTED_DATA_INVALID, CKR_ENCRYPTED_DATA_LEN_RANGE, "CBC_PAD in parts, a wrong padding")
+ROW_OR(C_DecryptFinal, CKR_ENCRYPTED_DATA_INVALID, CKR_ENCRYPTED_DATA_LEN_RANGE,
+       "CBC_PAD in parts, a wrong padding")
 {
     NEED(CKM_AES_CBC_PAD, CKF_DECRYPT);
     CK_SESSION_HANDLE s = open_user();
@@ -105,12 +110,14 @@ ROW(C_Decrypt, CKR_ENCRYPTED_DATA_INVALID, "GCM with a wrong tag; nothing comes 
     MUST(encrypt(s, &gcm, key, 20));
     out[len - 1] ^= 1;
     memset(back, 0, sizeof(back));
+
     CK_RV rv = decrypt(s, &gcm, key, len);
     for (size_t i = 0; i < 20; i++)
         CHECK(back[i] == 0);
     return rv;
 }
-ROW_OR(C_Decrypt, CKR_ENCRYPTED_DATA_LEN_RANGE, CKR_ENCRYPTED_DATA_INVALID, "GCM of less than a tag")
+ROW_OR(C_Decrypt, CKR_ENCRYPTED_DATA_LEN_RANGE, CKR_ENCRYPTED_DATA_INVALID,
+       "GCM of less than a tag")
 {
     NEED(CKM_AES_GCM, CKF_DECRYPT);
     CK_SESSION_HANDLE s = open_user();
@@ -134,7 +141,8 @@ ROW(C_EncryptInit, CKR_MECHANISM_PARAM_INVALID, "GCM with a tag of 40 bits")
 
     NEED(CKM_AES_GCM, CKF_ENCRYPT);
     params.ulTagBits = 40;
-    return F->C_EncryptInit(s, &(CK_MECHANISM){CKM_AES_GCM, &params, sizeof(params)}, aes(s, MAY_ENCRYPT));
+    return F->C_EncryptInit(s, &(CK_MECHANISM){CKM_AES_GCM, &params, sizeof(params)},
+                            aes(s, MAY_ENCRYPT));
 }
 ROW(C_Encrypt, CKR_OK, "GCM with a tag of 32 bits and back")
 {
@@ -160,7 +168,8 @@ ROW(C_EncryptInit, CKR_MECHANISM_PARAM_INVALID, "GCM with parameters of another 
 
     return F->C_EncryptInit(s, &mech, aes(s, MAY_ENCRYPT));
 }
-ROW(C_EncryptInit, CKR_MECHANISM_PARAM_INVALID, "GCM with additional data that are NULL, their length is not 0")
+ROW(C_EncryptInit, CKR_MECHANISM_PARAM_INVALID,
+    "GCM with additional data that are NULL, their length is not 0")
 {
     NEED(CKM_AES_GCM, CKF_ENCRYPT);
     CK_SESSION_HANDLE s = open_user();
@@ -215,7 +224,8 @@ ROW(C_EncryptInit, CKR_KEY_TYPE_INCONSISTENT, "RSA PKCS#1 with an AES key")
 
     return F->C_EncryptInit(s, &rsa, aes(s, MAY_ENCRYPT));
 }
-ROW_OR(C_DecryptInit, CKR_KEY_TYPE_INCONSISTENT, CKR_KEY_FUNCTION_NOT_PERMITTED, "RSA PKCS#1 with the public key")
+ROW_OR(C_DecryptInit, CKR_KEY_TYPE_INCONSISTENT, CKR_KEY_FUNCTION_NOT_PERMITTED,
+       "RSA PKCS#1 with the public key")
 {
     NEED(CKM_RSA_PKCS, CKF_DECRYPT);
     CK_SESSION_HANDLE s = open_user();
@@ -266,7 +276,8 @@ ROW(C_SignInit, CKR_MECHANISM_PARAM_INVALID, "PSS without parameters")
     NEED(CKM_SHA256_RSA_PKCS_PSS, CKF_SIGN);
     CK_SESSION_HANDLE s = open_user();
 
-    return F->C_SignInit(s, &(CK_MECHANISM){CKM_SHA256_RSA_PKCS_PSS, NULL, 0}, pair(s, CKK_RSA, CKO_PRIVATE_KEY));
+    return F->C_SignInit(s, &(CK_MECHANISM){CKM_SHA256_RSA_PKCS_PSS, NULL, 0},
+                         pair(s, CKK_RSA, CKO_PRIVATE_KEY));
 }
 ROW(C_SignInit, CKR_MECHANISM_PARAM_INVALID, "PSS with SHA-256 whose parameters say SHA-512")
 {
@@ -301,19 +312,22 @@ ROW_OR(C_Verify, CKR_SIGNATURE_INVALID, CKR_SIGNATURE_LEN_RANGE, "ECDSA with a s
 
 /* --- recovery --- */
 
-ROW_OR(C_SignRecoverInit, CKR_MECHANISM_INVALID, CKR_KEY_TYPE_INCONSISTENT, "a mechanism without recovery")
+ROW_OR(C_SignRecoverInit, CKR_MECHANISM_INVALID, CKR_KEY_TYPE_INCONSISTENT,
+       "a mechanism without recovery")
 {
     CK_SESSION_HANDLE s = open_user();
 
     return F->C_SignRecoverInit(s, &hmac, aes(s, MAY_SIGN | OF_GENERIC));
 }
-ROW_OR(C_VerifyRecoverInit, CKR_MECHANISM_INVALID, CKR_KEY_TYPE_INCONSISTENT, "a mechanism without recovery")
+ROW_OR(C_VerifyRecoverInit, CKR_MECHANISM_INVALID, CKR_KEY_TYPE_INCONSISTENT,
+       "a mechanism without recovery")
 {
     CK_SESSION_HANDLE s = open_user();
 
     return F->C_VerifyRecoverInit(s, &hmac, aes(s, MAY_SIGN | OF_GENERIC));
 }
-ROW_OR(C_SignRecover, CKR_OPERATION_NOT_INITIALIZED, CKR_OPERATION_NOT_INITIALIZED, "no operation is active")
+ROW_OR(C_SignRecover, CKR_OPERATION_NOT_INITIALIZED, CKR_OPERATION_NOT_INITIALIZED,
+       "no operation is active")
 {
     len = sizeof(out);
     return F->C_SignRecover(open_user(), message, 16, out, &len);
@@ -335,6 +349,7 @@ ROW(C_DigestKey, CKR_OK, "an extractable key: as its value")
     rv = F->C_DigestKey(s, aes(s, OF_GENERIC));
     if (rv != CKR_OK)
         return rv;
+
     len = back_len = sizeof(out);
     MUST(F->C_DigestFinal(s, out, &len));
     MUST(F->C_DigestInit(s, &hash));
@@ -368,7 +383,8 @@ ROW_OR(C_DigestKey, CKR_KEY_INDIGESTIBLE, CKR_KEY_HANDLE_INVALID, "an EC key")
 
 ROW(C_GetOperationState, CKR_OK, "a digest in the middle, gone on with in another session")
 {
-    CK_SESSION_HANDLE s = open_user(), other = open_ro();
+    CK_SESSION_HANDLE s = open_user();
+    CK_SESSION_HANDLE other = open_ro();
     CK_BYTE state[1024];
     CK_ULONG n = 0;
     CK_RV rv;
@@ -378,6 +394,7 @@ ROW(C_GetOperationState, CKR_OK, "a digest in the middle, gone on with in anothe
     rv = F->C_GetOperationState(s, NULL, &n);
     if (rv != CKR_OK)
         return rv;
+
     CHECK(n > 0 && n <= sizeof(state));
     MUST(F->C_GetOperationState(s, state, &n));
     MUST(F->C_DigestUpdate(s, message + 100, 50));
@@ -421,7 +438,8 @@ ROW_OR(C_SetOperationState, CKR_ARGUMENTS_BAD, CKR_SAVED_STATE_INVALID, "NULL, i
 }
 ROW(C_SetOperationState, CKR_KEY_NOT_NEEDED, "a digest's state with a key")
 {
-    CK_SESSION_HANDLE s = open_user(), other = open_ro();
+    CK_SESSION_HANDLE s = open_user();
+    CK_SESSION_HANDLE other = open_ro();
     CK_ULONG n = sizeof(out);
 
     MUST(F->C_DigestInit(s, &hash));
@@ -438,14 +456,17 @@ ROW(C_DigestEncryptUpdate, CKR_OK, "as both one by one")
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE key = aes(s, MAY_ENCRYPT);
     CK_BYTE digest[2][32];
-    CK_ULONG n = 32, m = 32;
+    CK_ULONG n = 32;
+    CK_ULONG m = 32;
 
     MUST(F->C_EncryptInit(s, &cbc, key));
     MUST(F->C_DigestInit(s, &hash));
     len = sizeof(out);
+
     CK_RV rv = F->C_DigestEncryptUpdate(s, message, 64, out, &len);
     if (rv != CKR_OK)
         return rv;
+
     MUST(F->C_DigestFinal(s, digest[0], &n));
     MUST(F->C_DigestInit(s, &hash));
     MUST(F->C_Digest(s, message, 64, digest[1], &m));
@@ -461,15 +482,19 @@ ROW(C_DecryptDigestUpdate, CKR_OK, "as both one by one")
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE key = aes(s, MAY_ENCRYPT);
     CK_BYTE digest[2][32];
-    CK_ULONG n = 32, m = 32, tail;
+    CK_ULONG n = 32;
+    CK_ULONG m = 32;
+    CK_ULONG tail;
 
     MUST(encrypt(s, &cbc, key, 64));
     MUST(F->C_DecryptInit(s, &cbc, key));
     MUST(F->C_DigestInit(s, &hash));
     back_len = sizeof(back);
+
     CK_RV rv = F->C_DecryptDigestUpdate(s, out, 64, back, &back_len);
     if (rv != CKR_OK)
         return rv;
+
     tail = sizeof(back) - back_len;
     MUST(F->C_DecryptFinal(s, back + back_len, &tail));
     CHECK(back_len + tail == 64 && memcmp(back, message, 64) == 0);
@@ -482,16 +507,19 @@ ROW(C_DecryptDigestUpdate, CKR_OK, "as both one by one")
 ROW(C_SignEncryptUpdate, CKR_OK, "as both one by one")
 {
     CK_SESSION_HANDLE s = open_user();
-    CK_OBJECT_HANDLE key = aes(s, MAY_ENCRYPT), mac = aes(s, MAY_SIGN | OF_GENERIC);
+    CK_OBJECT_HANDLE key = aes(s, MAY_ENCRYPT);
+    CK_OBJECT_HANDLE mac = aes(s, MAY_SIGN | OF_GENERIC);
     CK_BYTE tag[32];
     CK_ULONG n = 32;
 
     MUST(F->C_EncryptInit(s, &cbc, key));
     MUST(F->C_SignInit(s, &hmac, mac));
     len = sizeof(out);
+
     CK_RV rv = F->C_SignEncryptUpdate(s, message, 64, out, &len);
     if (rv != CKR_OK)
         return rv;
+
     MUST(F->C_SignFinal(s, tag, &n));
     MUST(F->C_VerifyInit(s, &hmac, mac));
     MUST(F->C_Verify(s, message, 64, tag, n));
@@ -500,7 +528,8 @@ ROW(C_SignEncryptUpdate, CKR_OK, "as both one by one")
 ROW(C_DecryptVerifyUpdate, CKR_OK, "as both one by one")
 {
     CK_SESSION_HANDLE s = open_user();
-    CK_OBJECT_HANDLE key = aes(s, MAY_ENCRYPT), mac = aes(s, MAY_SIGN | OF_GENERIC);
+    CK_OBJECT_HANDLE key = aes(s, MAY_ENCRYPT);
+    CK_OBJECT_HANDLE mac = aes(s, MAY_SIGN | OF_GENERIC);
     CK_MECHANISM ctr = {CKM_AES_CTR, &(CK_AES_CTR_PARAMS){128, {0}}, sizeof(CK_AES_CTR_PARAMS)};
     CK_BYTE tag[32];
     CK_ULONG n = 32;
@@ -512,9 +541,11 @@ ROW(C_DecryptVerifyUpdate, CKR_OK, "as both one by one")
     MUST(F->C_DecryptInit(s, &ctr, key));
     MUST(F->C_VerifyInit(s, &hmac, mac));
     back_len = sizeof(back);
+
     CK_RV rv = F->C_DecryptVerifyUpdate(s, out, 64, back, &back_len);
     if (rv != CKR_OK)
         return rv;
+
     CHECK(back_len == 64 && memcmp(back, message, 64) == 0);
     MUST(F->C_VerifyFinal(s, tag, n));
     return rv;
@@ -557,11 +588,13 @@ ROW(C_DecryptVerifyUpdate, CKR_OPERATION_NOT_INITIALIZED, "nothing is active")
     len = sizeof(out);
     return F->C_DecryptVerifyUpdate(open_user(), message, 16, out, &len);
 }
-ROW(C_DigestEncryptUpdate, CKR_BUFFER_TOO_SMALL, "room for one byte; then with enough, nothing is digested twice")
+ROW(C_DigestEncryptUpdate, CKR_BUFFER_TOO_SMALL,
+    "room for one byte; then with enough, nothing is digested twice")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_BYTE digest[2][32];
-    CK_ULONG n = 32, m = 32;
+    CK_ULONG n = 32;
+    CK_ULONG m = 32;
     CK_RV rv;
 
     MUST(F->C_EncryptInit(s, &cbc, aes(s, MAY_ENCRYPT)));
@@ -570,6 +603,7 @@ ROW(C_DigestEncryptUpdate, CKR_BUFFER_TOO_SMALL, "room for one byte; then with e
     rv = F->C_DigestEncryptUpdate(s, message, 64, out, &len);
     if (rv != CKR_BUFFER_TOO_SMALL)
         return rv;
+
     CHECK(len > 1 && len <= 64);
     MUST(F->C_DigestEncryptUpdate(s, message, 64, out, &len));
     MUST(F->C_DigestFinal(s, digest[0], &n));
@@ -586,8 +620,10 @@ static CK_OBJECT_HANDLE careful_key(CK_SESSION_HANDLE s)
     static CK_BYTE p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
     CK_MECHANISM gen = {CKM_EC_KEY_PAIR_GEN, NULL, 0};
     CK_ATTRIBUTE of_public[] = {{CKA_EC_PARAMS, p256, sizeof(p256)}};
-    CK_ATTRIBUTE of_private[] = {{CKA_SIGN, &yes, 1}, {CKA_PRIVATE, &yes, 1}, {CKA_ALWAYS_AUTHENTICATE, &yes, 1}};
-    CK_OBJECT_HANDLE public, private;
+    CK_ATTRIBUTE of_private[] = {
+        {CKA_SIGN, &yes, 1}, {CKA_PRIVATE, &yes, 1}, {CKA_ALWAYS_AUTHENTICATE, &yes, 1}};
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
 
     MUST(F->C_GenerateKeyPair(s, &gen, of_public, 1, of_private, 3, &public, &private));
     return private;

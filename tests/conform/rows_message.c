@@ -1,15 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What 3.0 brought: messages, C_LoginUser, C_SessionCancel, and operations that end with a NULL mechanism
- * (v3.2 5.6, 5.9, 5.11, 5.14, 5.16).
+ * What 3.0 brought: messages, C_LoginUser, C_SessionCancel, and operations that end with a NULL
+ * mechanism (v3.2 5.6, 5.9, 5.11, 5.14, 5.16).
  */
 #include "tests/conform/keys.h"
 
-static CK_BYTE iv[12] = "twelve bytes", tag[16], aad[8] = "aad aad", text[40] = "a message of forty bytes, or less",
-               out[64], back[64], sig[64];
+static CK_BYTE iv[12] = "twelve bytes", tag[16], aad[8] = "aad aad",
+               text[40] = "a message of forty bytes, or less", out[64], back[64], sig[64];
 static CK_ULONG len, back_len;
-static CK_MECHANISM gcm = {CKM_AES_GCM, NULL, 0}, ecdsa = {CKM_ECDSA_SHA256, NULL, 0}, hash = {CKM_SHA256, NULL, 0},
-                    cbc = {CKM_AES_CBC, iv, 12};
+static CK_MECHANISM gcm = {CKM_AES_GCM, NULL, 0}, ecdsa = {CKM_ECDSA_SHA256, NULL, 0},
+                    hash = {CKM_SHA256, NULL, 0}, cbc = {CKM_AES_CBC, iv, 12};
 
 static CK_GCM_MESSAGE_PARAMS *params(CK_GENERATOR_FUNCTION generator)
 {
@@ -23,11 +23,13 @@ static CK_GCM_MESSAGE_PARAMS *params(CK_GENERATOR_FUNCTION generator)
 
 static CK_OBJECT_HANDLE gcm_key;
 
-/* A session with an active message encryption and, in another session, a decryption by the same key. */
+/* A session with an active message encryption and, in another session, a decryption by the same
+ * key. */
 static CK_SESSION_HANDLE encrypting(CK_SESSION_HANDLE *ret_decrypting)
 {
     NEED(CKM_AES_GCM, CKF_MESSAGE_ENCRYPT | CKF_MESSAGE_DECRYPT);
-    CK_SESSION_HANDLE s = open_user(), other = open_ro();
+    CK_SESSION_HANDLE s = open_user();
+    CK_SESSION_HANDLE other = open_ro();
 
     gcm_key = aes(s, MAY_ENCRYPT);
     MUST(F30->C_MessageEncryptInit(s, &gcm, gcm_key));
@@ -50,7 +52,8 @@ ROW(C_MessageEncryptInit, CKR_MECHANISM_INVALID, "a mechanism that does not exis
 {
     CK_SESSION_HANDLE s = open_user();
 
-    return F30->C_MessageEncryptInit(s, &(CK_MECHANISM){NO_MECHANISM, NULL, 0}, aes(s, MAY_ENCRYPT));
+    return F30->C_MessageEncryptInit(s, &(CK_MECHANISM){NO_MECHANISM, NULL, 0},
+                                     aes(s, MAY_ENCRYPT));
 }
 ROW(C_MessageEncryptInit, CKR_MECHANISM_INVALID, "a mechanism without messages")
 {
@@ -76,21 +79,25 @@ ROW(C_MessageEncryptInit, CKR_KEY_FUNCTION_NOT_PERMITTED, "a key that may not")
 }
 ROW(C_EncryptMessage, CKR_OK, "three messages, each decrypted")
 {
-    CK_SESSION_HANDLE other, s = encrypting(&other);
+    CK_SESSION_HANDLE other;
+    CK_SESSION_HANDLE s = encrypting(&other);
 
     for (CK_BYTE i = 0; i < 3; i++) {
         text[0] = i;
         len = sizeof(out), back_len = sizeof(back);
         MUST(F30->C_EncryptMessage(s, PARAMS(CKG_NO_GENERATE), aad, 8, text, 40, out, &len));
         CHECK(len == 40);
-        MUST(F30->C_DecryptMessage(other, PARAMS(CKG_NO_GENERATE), aad, 8, out, len, back, &back_len));
+        MUST(F30->C_DecryptMessage(other, PARAMS(CKG_NO_GENERATE), aad, 8, out, len, back,
+                                   &back_len));
         CHECK(back_len == 40 && memcmp(back, text, 40) == 0);
     }
+
     return CKR_OK;
 }
 ROW(C_EncryptMessage, CKR_OK, "the token makes the IV, another one each time")
 {
-    CK_SESSION_HANDLE other, s = encrypting(&other);
+    CK_SESSION_HANDLE other;
+    CK_SESSION_HANDLE s = encrypting(&other);
     CK_BYTE first[12];
     CK_GCM_MESSAGE_PARAMS p = *params(CKG_GENERATE_RANDOM);
 
@@ -133,28 +140,36 @@ ROW(C_EncryptMessage, CKR_OPERATION_NOT_INITIALIZED, "no operation is active")
 {
     return F30->C_EncryptMessage(open_user(), PARAMS(CKG_NO_GENERATE), aad, 8, text, 40, out, &len);
 }
-ROW_OR(C_EncryptMessage, CKR_MECHANISM_PARAM_INVALID, CKR_ARGUMENTS_BAD, "parameters of another size")
+ROW_OR(C_EncryptMessage, CKR_MECHANISM_PARAM_INVALID, CKR_ARGUMENTS_BAD,
+       "parameters of another size")
 {
-    return F30->C_EncryptMessage(encrypting(NULL), params(CKG_NO_GENERATE), 7, aad, 8, text, 40, out, &len);
+    return F30->C_EncryptMessage(encrypting(NULL), params(CKG_NO_GENERATE), 7, aad, 8, text, 40,
+                                 out, &len);
 }
 ROW(C_EncryptMessage, CKR_ARGUMENTS_BAD, "the output's length is NULL")
 {
-    return F30->C_EncryptMessage(encrypting(NULL), PARAMS(CKG_NO_GENERATE), aad, 8, text, 40, out, NULL);
+    return F30->C_EncryptMessage(encrypting(NULL), PARAMS(CKG_NO_GENERATE), aad, 8, text, 40, out,
+                                 NULL);
 }
 ROW(C_EncryptMessage, CKR_ARGUMENTS_BAD, "the data are NULL, their length is not 0")
 {
-    return F30->C_EncryptMessage(encrypting(NULL), PARAMS(CKG_NO_GENERATE), aad, 8, NULL, 40, out, &len);
+    return F30->C_EncryptMessage(encrypting(NULL), PARAMS(CKG_NO_GENERATE), aad, 8, NULL, 40, out,
+                                 &len);
 }
 ROW(C_EncryptMessageNext, CKR_OK, "parts: as the whole")
 {
-    CK_SESSION_HANDLE other, s = encrypting(&other);
-    CK_ULONG n = sizeof(out), at;
+    CK_SESSION_HANDLE other;
+    CK_SESSION_HANDLE s = encrypting(&other);
+    CK_ULONG n = sizeof(out);
+    CK_ULONG at;
 
     MUST(F30->C_EncryptMessageBegin(s, PARAMS(CKG_NO_GENERATE), aad, 8));
     MUST(F30->C_EncryptMessageNext(s, PARAMS(CKG_NO_GENERATE), text, 15, out, &n, 0));
     at = n;
     n = sizeof(out) - at;
-    CK_RV rv = F30->C_EncryptMessageNext(s, PARAMS(CKG_NO_GENERATE), text + 15, 25, out + at, &n, CKF_END_OF_MESSAGE);
+
+    CK_RV rv = F30->C_EncryptMessageNext(s, PARAMS(CKG_NO_GENERATE), text + 15, 25, out + at, &n,
+                                         CKF_END_OF_MESSAGE);
     CHECK(at + n == 40);
     MUST(F30->C_DecryptMessage(other, PARAMS(CKG_NO_GENERATE), aad, 8, out, 40, back, &back_len));
     CHECK(memcmp(back, text, 40) == 0);
@@ -162,7 +177,8 @@ ROW(C_EncryptMessageNext, CKR_OK, "parts: as the whole")
 }
 ROW(C_EncryptMessageNext, CKR_OPERATION_NOT_INITIALIZED, "without C_EncryptMessageBegin")
 {
-    return F30->C_EncryptMessageNext(encrypting(NULL), PARAMS(CKG_NO_GENERATE), text, 15, out, &len, 0);
+    return F30->C_EncryptMessageNext(encrypting(NULL), PARAMS(CKG_NO_GENERATE), text, 15, out, &len,
+                                     0);
 }
 ROW(C_EncryptMessageBegin, CKR_OPERATION_NOT_INITIALIZED, "no operation is active")
 {
@@ -194,7 +210,8 @@ ROW(C_MessageEncryptFinal, CKR_OPERATION_NOT_INITIALIZED, "no operation is activ
 
 static CK_SESSION_HANDLE decrypting(void)
 {
-    CK_SESSION_HANDLE other, s = encrypting(&other);
+    CK_SESSION_HANDLE other;
+    CK_SESSION_HANDLE s = encrypting(&other);
 
     MUST(F30->C_EncryptMessage(s, PARAMS(CKG_NO_GENERATE), aad, 8, text, 40, out, &len));
     return other;
@@ -222,6 +239,7 @@ ROW_OR(C_DecryptMessage, CKR_AEAD_DECRYPT_FAILED, CKR_ENCRYPTED_DATA_INVALID,
     memset(back, 0, sizeof(back));
     tag[0] ^= 1;
     rv = F30->C_DecryptMessage(s, PARAMS(CKG_NO_GENERATE), aad, 8, out, 40, back, &back_len);
+
     for (size_t i = 0; i < 40; i++)
         CHECK(back[i] == 0);
     tag[0] ^= 1;
@@ -229,9 +247,11 @@ ROW_OR(C_DecryptMessage, CKR_AEAD_DECRYPT_FAILED, CKR_ENCRYPTED_DATA_INVALID,
     MUST(F30->C_DecryptMessage(s, PARAMS(CKG_NO_GENERATE), aad, 8, out, 40, back, &back_len));
     return rv;
 }
-ROW_OR(C_DecryptMessage, CKR_AEAD_DECRYPT_FAILED, CKR_ENCRYPTED_DATA_INVALID, "other associated data")
+ROW_OR(C_DecryptMessage, CKR_AEAD_DECRYPT_FAILED, CKR_ENCRYPTED_DATA_INVALID,
+       "other associated data")
 {
-    return F30->C_DecryptMessage(decrypting(), PARAMS(CKG_NO_GENERATE), aad, 7, out, 40, back, &back_len);
+    return F30->C_DecryptMessage(decrypting(), PARAMS(CKG_NO_GENERATE), aad, 7, out, 40, back,
+                                 &back_len);
 }
 ROW(C_DecryptMessage, CKR_BUFFER_TOO_SMALL, "room for one byte")
 {
@@ -242,36 +262,44 @@ ROW(C_DecryptMessage, CKR_BUFFER_TOO_SMALL, "room for one byte")
 }
 ROW(C_DecryptMessage, CKR_OPERATION_NOT_INITIALIZED, "no operation is active")
 {
-    return F30->C_DecryptMessage(open_user(), PARAMS(CKG_NO_GENERATE), aad, 8, out, 40, back, &back_len);
+    return F30->C_DecryptMessage(open_user(), PARAMS(CKG_NO_GENERATE), aad, 8, out, 40, back,
+                                 &back_len);
 }
 ROW(C_DecryptMessage, CKR_ARGUMENTS_BAD, "the output's length is NULL")
 {
-    return F30->C_DecryptMessage(decrypting(), PARAMS(CKG_NO_GENERATE), aad, 8, out, 40, back, NULL);
+    return F30->C_DecryptMessage(decrypting(), PARAMS(CKG_NO_GENERATE), aad, 8, out, 40, back,
+                                 NULL);
 }
 ROW(C_DecryptMessageNext, CKR_OK, "parts: as the whole")
 {
     CK_SESSION_HANDLE s = decrypting();
-    CK_ULONG n = sizeof(back), at;
+    CK_ULONG n = sizeof(back);
+    CK_ULONG at;
 
     MUST(F30->C_DecryptMessageBegin(s, PARAMS(CKG_NO_GENERATE), aad, 8));
     MUST(F30->C_DecryptMessageNext(s, PARAMS(CKG_NO_GENERATE), out, 15, back, &n, 0));
     at = n;
     n = sizeof(back) - at;
-    CK_RV rv = F30->C_DecryptMessageNext(s, PARAMS(CKG_NO_GENERATE), out + 15, 25, back + at, &n, CKF_END_OF_MESSAGE);
+
+    CK_RV rv = F30->C_DecryptMessageNext(s, PARAMS(CKG_NO_GENERATE), out + 15, 25, back + at, &n,
+                                         CKF_END_OF_MESSAGE);
     CHECK(at + n == 40 && memcmp(back, text, 40) == 0);
     return rv;
 }
-ROW_OR(C_DecryptMessageNext, CKR_AEAD_DECRYPT_FAILED, CKR_ENCRYPTED_DATA_INVALID, "the last part, a wrong tag")
+ROW_OR(C_DecryptMessageNext, CKR_AEAD_DECRYPT_FAILED, CKR_ENCRYPTED_DATA_INVALID,
+       "the last part, a wrong tag")
 {
     CK_SESSION_HANDLE s = decrypting();
 
     tag[0] ^= 1;
     MUST(F30->C_DecryptMessageBegin(s, PARAMS(CKG_NO_GENERATE), aad, 8));
-    return F30->C_DecryptMessageNext(s, PARAMS(CKG_NO_GENERATE), out, 40, back, &back_len, CKF_END_OF_MESSAGE);
+    return F30->C_DecryptMessageNext(s, PARAMS(CKG_NO_GENERATE), out, 40, back, &back_len,
+                                     CKF_END_OF_MESSAGE);
 }
 ROW(C_DecryptMessageNext, CKR_OPERATION_NOT_INITIALIZED, "without C_DecryptMessageBegin")
 {
-    return F30->C_DecryptMessageNext(decrypting(), PARAMS(CKG_NO_GENERATE), out, 40, back, &back_len, 0);
+    return F30->C_DecryptMessageNext(decrypting(), PARAMS(CKG_NO_GENERATE), out, 40, back,
+                                     &back_len, 0);
 }
 ROW(C_DecryptMessageBegin, CKR_OPERATION_NOT_INITIALIZED, "no operation is active")
 {
@@ -338,6 +366,7 @@ ROW(C_SignMessage, CKR_OK, "three messages, each verified")
         MUST(F30->C_SignMessage(s, NULL, 0, text, 40, sig, &len));
         MUST(F30->C_VerifyMessage(s, NULL, 0, text, 40, sig, len));
     }
+
     return CKR_OK;
 }
 ROW(C_SignMessage, CKR_OK, "the length first")
@@ -370,6 +399,7 @@ ROW(C_SignMessageNext, CKR_OK, "parts, verified in parts")
     len = sizeof(sig);
     MUST(F30->C_SignMessageBegin(s, NULL, 0));
     MUST(F30->C_SignMessageNext(s, NULL, 0, text, 15, NULL, NULL));
+
     CK_RV rv = F30->C_SignMessageNext(s, NULL, 0, text + 15, 25, sig, &len);
     MUST(F30->C_VerifyMessageBegin(s, NULL, 0));
     MUST(F30->C_VerifyMessageNext(s, NULL, 0, text, 30, NULL, 0));
@@ -462,7 +492,8 @@ ROW(C_LoginUser, CKR_USER_ALREADY_LOGGED_IN, "twice")
 }
 ROW(C_LoginUser, CKR_PIN_INCORRECT, "a wrong PIN")
 {
-    return F30->C_LoginUser(open_at(scratch_slot(), CKF_RW_SESSION), CKU_USER, TEXT("not this one"), NULL, 0);
+    return F30->C_LoginUser(open_at(scratch_slot(), CKF_RW_SESSION), CKU_USER, TEXT("not this one"),
+                            NULL, 0);
 }
 ROW(C_LoginUser, CKR_USER_TYPE_INVALID, "a user type that does not exist")
 {
@@ -494,7 +525,8 @@ ROW(C_SessionCancel, CKR_OK, "everything at once")
 
     MUST(F->C_FindObjectsInit(s, NULL, 0));
     MUST(F->C_DigestInit(s, &hash));
-    rv = F30->C_SessionCancel(s, CKF_FIND_OBJECTS | CKF_DIGEST | CKF_MESSAGE_SIGN | CKF_MESSAGE_VERIFY);
+    rv = F30->C_SessionCancel(s, CKF_FIND_OBJECTS | CKF_DIGEST | CKF_MESSAGE_SIGN |
+                                     CKF_MESSAGE_VERIFY);
     MUST(F->C_FindObjectsInit(s, NULL, 0));
     MUST(F->C_DigestInit(s, &hash));
     CHECK(F30->C_MessageSignFinal(s) == CKR_OPERATION_NOT_INITIALIZED);

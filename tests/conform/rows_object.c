@@ -22,8 +22,10 @@ static CK_RV create(CK_SESSION_HANDLE s, CK_ATTRIBUTE *template, CK_ULONG n)
 /* A session data object with one attribute more. */
 static CK_RV create_data(CK_SESSION_HANDLE s, CK_ATTRIBUTE more)
 {
-    CK_ATTRIBUTE template[] = {
-        {CKA_CLASS, &data_class, sizeof(data_class)}, {CKA_LABEL, "conform", 7}, {CKA_PRIVATE, &no, 1}, more};
+    CK_ATTRIBUTE template[] = {{CKA_CLASS, &data_class, sizeof(data_class)},
+                               {CKA_LABEL, "conform", 7},
+                               {CKA_PRIVATE, &no, 1},
+                               more};
 
     return create(s, template, 4);
 }
@@ -66,7 +68,8 @@ ROW(C_CreateObject, CKR_OK, "an X.509 certificate")
 }
 ROW(C_CreateObject, CKR_OK, "an RSA public key")
 {
-    static CK_BYTE modulus[256], e[] = {1, 0, 1};
+    static CK_BYTE modulus[256];
+    static CK_BYTE e[] = {1, 0, 1};
     CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
     CK_KEY_TYPE type = CKK_RSA;
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)},
@@ -90,7 +93,8 @@ ROW(C_CreateObject, CKR_TEMPLATE_INCOMPLETE, "an empty template")
 }
 ROW(C_CreateObject, CKR_TEMPLATE_INCOMPLETE, "a secret key without type")
 {
-    CK_ATTRIBUTE template[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)}, {CKA_VALUE, value, sizeof(value)}};
+    CK_ATTRIBUTE template[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
+                               {CKA_VALUE, value, sizeof(value)}};
 
     return create(open_user(), template, 2);
 }
@@ -101,19 +105,22 @@ ROW(C_CreateObject, CKR_TEMPLATE_INCOMPLETE, "a secret key without value")
 
     return create(open_user(), template, 2);
 }
-ROW_OR(C_CreateObject, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT, "a class that does not exist")
+ROW_OR(C_CreateObject, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT,
+       "a class that does not exist")
 {
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &no_class, sizeof(no_class)}};
 
     return create(open_user(), template, 1);
 }
-ROW_OR(C_CreateObject, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT, "a boolean of four bytes")
+ROW_OR(C_CreateObject, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT,
+       "a boolean of four bytes")
 {
     CK_ULONG one = 1;
 
     return create_data(open_user(), (CK_ATTRIBUTE){CKA_TOKEN, &one, 4});
 }
-ROW_OR(C_CreateObject, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT, "a class of four bytes")
+ROW_OR(C_CreateObject, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT,
+       "a class of four bytes")
 {
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &data_class, 4}};
 
@@ -127,11 +134,13 @@ ROW_OR(C_CreateObject, CKR_ATTRIBUTE_VALUE_INVALID, CKR_KEY_SIZE_RANGE, "an AES 
 
     return create(open_user(), template, 3);
 }
-ROW_OR(C_CreateObject, CKR_ATTRIBUTE_VALUE_INVALID, CKR_ARGUMENTS_BAD, "a value is NULL, its length is not 0")
+ROW_OR(C_CreateObject, CKR_ATTRIBUTE_VALUE_INVALID, CKR_ARGUMENTS_BAD,
+       "a value is NULL, its length is not 0")
 {
     return create_data(open_user(), (CK_ATTRIBUTE){CKA_VALUE, NULL, 5});
 }
-ROW_OR(C_CreateObject, CKR_ATTRIBUTE_TYPE_INVALID, CKR_TEMPLATE_INCONSISTENT, "a modulus in a data object")
+ROW_OR(C_CreateObject, CKR_ATTRIBUTE_TYPE_INVALID, CKR_TEMPLATE_INCONSISTENT,
+       "a modulus in a data object")
 {
     return create_data(open_user(), (CK_ATTRIBUTE){CKA_MODULUS, value, sizeof(value)});
 }
@@ -151,7 +160,8 @@ ROW_OR(C_CreateObject, CKR_ATTRIBUTE_READ_ONLY, CKR_TEMPLATE_INCONSISTENT, "CKA_
 {
     return create_aes(open_user(), (CK_ATTRIBUTE){CKA_NEVER_EXTRACTABLE, &yes, 1});
 }
-ROW_OR(C_CreateObject, CKR_ATTRIBUTE_READ_ONLY, CKR_TEMPLATE_INCONSISTENT, "CKA_TRUSTED by the user")
+ROW_OR(C_CreateObject, CKR_ATTRIBUTE_READ_ONLY, CKR_TEMPLATE_INCONSISTENT,
+       "CKA_TRUSTED by the user")
 {
     return create_aes(open_user(), (CK_ATTRIBUTE){CKA_TRUSTED, &yes, 1});
 }
@@ -168,13 +178,15 @@ ROW(C_CreateObject, CKR_SESSION_READ_ONLY, "a token object in a read-only sessio
 }
 ROW(C_CreateObject, CKR_USER_NOT_LOGGED_IN, "a private object, nobody logged in")
 {
-    CK_ATTRIBUTE template[] = {{CKA_CLASS, &data_class, sizeof(data_class)}, {CKA_PRIVATE, &yes, 1}};
+    CK_ATTRIBUTE template[] = {{CKA_CLASS, &data_class, sizeof(data_class)},
+                               {CKA_PRIVATE, &yes, 1}};
 
     return create(open_rw(), template, 2);
 }
 ROW(C_CreateObject, CKR_USER_NOT_LOGGED_IN, "a private object by the SO")
 {
-    CK_ATTRIBUTE template[] = {{CKA_CLASS, &data_class, sizeof(data_class)}, {CKA_PRIVATE, &yes, 1}};
+    CK_ATTRIBUTE template[] = {{CKA_CLASS, &data_class, sizeof(data_class)},
+                               {CKA_PRIVATE, &yes, 1}};
 
     return create(open_so(), template, 2);
 }
@@ -202,8 +214,10 @@ static CK_RV copy(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE object, CK_ATTRIBUTE cha
 }
 static CK_OBJECT_HANDLE data_with(CK_SESSION_HANDLE s, CK_ATTRIBUTE more)
 {
-    CK_ATTRIBUTE template[] = {
-        {CKA_CLASS, &data_class, sizeof(data_class)}, {CKA_LABEL, "conform", 7}, {CKA_PRIVATE, &no, 1}, more};
+    CK_ATTRIBUTE template[] = {{CKA_CLASS, &data_class, sizeof(data_class)},
+                               {CKA_LABEL, "conform", 7},
+                               {CKA_PRIVATE, &no, 1},
+                               more};
     CK_OBJECT_HANDLE object = CK_INVALID_HANDLE;
 
     MUST(F->C_CreateObject(s, template, 4, &object));
@@ -213,9 +227,11 @@ static CK_OBJECT_HANDLE data_with(CK_SESSION_HANDLE s, CK_ATTRIBUTE more)
 ROW(C_CopyObject, CKR_OK, "another label; the value is the same, the first keeps its label")
 {
     CK_SESSION_HANDLE s = open_user();
-    CK_OBJECT_HANDLE object = data_object(s, false, true), twin = 0;
+    CK_OBJECT_HANDLE object = data_object(s, false, true);
+    CK_OBJECT_HANDLE twin = 0;
     CK_ATTRIBUTE change = {CKA_LABEL, "copy", 4};
-    CK_BYTE label[16], bytes[16];
+    CK_BYTE label[16];
+    CK_BYTE bytes[16];
     CK_ATTRIBUTE read[] = {{CKA_LABEL, label, 16}, {CKA_VALUE, bytes, 16}};
     CK_RV rv = F->C_CopyObject(s, object, &change, 1, &twin);
 
@@ -246,13 +262,15 @@ ROW(C_CopyObject, CKR_OK, "a secret key, then sensitive")
 
     return copy(s, aes(s, MAY_ENCRYPT), (CK_ATTRIBUTE){CKA_SENSITIVE, &yes, 1});
 }
-ROW_OR(C_CopyObject, CKR_ATTRIBUTE_READ_ONLY, CKR_TEMPLATE_INCONSISTENT, "a sensitive key, then not")
+ROW_OR(C_CopyObject, CKR_ATTRIBUTE_READ_ONLY, CKR_TEMPLATE_INCONSISTENT,
+       "a sensitive key, then not")
 {
     CK_SESSION_HANDLE s = open_user();
 
     return copy(s, aes(s, MAY_ENCRYPT | IS_SENSITIVE), (CK_ATTRIBUTE){CKA_SENSITIVE, &no, 1});
 }
-ROW_OR(C_CopyObject, CKR_ATTRIBUTE_READ_ONLY, CKR_TEMPLATE_INCONSISTENT, "an unextractable key, then extractable")
+ROW_OR(C_CopyObject, CKR_ATTRIBUTE_READ_ONLY, CKR_TEMPLATE_INCONSISTENT,
+       "an unextractable key, then extractable")
 {
     CK_SESSION_HANDLE s = open_user();
 
@@ -262,15 +280,18 @@ ROW_OR(C_CopyObject, CKR_ATTRIBUTE_READ_ONLY, CKR_TEMPLATE_INCONSISTENT, "anothe
 {
     CK_SESSION_HANDLE s = open_user();
 
-    return copy(s, data_object(s, false, true), (CK_ATTRIBUTE){CKA_CLASS, &secret_class, sizeof(secret_class)});
+    return copy(s, data_object(s, false, true),
+                (CK_ATTRIBUTE){CKA_CLASS, &secret_class, sizeof(secret_class)});
 }
-ROW_OR(C_CopyObject, CKR_ATTRIBUTE_TYPE_INVALID, CKR_TEMPLATE_INCONSISTENT, "an attribute that does not exist")
+ROW_OR(C_CopyObject, CKR_ATTRIBUTE_TYPE_INVALID, CKR_TEMPLATE_INCONSISTENT,
+       "an attribute that does not exist")
 {
     CK_SESSION_HANDLE s = open_user();
 
     return copy(s, data_object(s, false, true), (CK_ATTRIBUTE){0x0fff0000, "x", 1});
 }
-ROW_OR(C_CopyObject, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT, "a boolean of four bytes")
+ROW_OR(C_CopyObject, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT,
+       "a boolean of four bytes")
 {
     CK_SESSION_HANDLE s = open_user();
 
@@ -280,7 +301,8 @@ ROW(C_CopyObject, CKR_ACTION_PROHIBITED, "CKA_COPYABLE is false")
 {
     CK_SESSION_HANDLE s = open_user();
 
-    return copy(s, data_with(s, (CK_ATTRIBUTE){CKA_COPYABLE, &no, 1}), (CK_ATTRIBUTE){CKA_LABEL, "copy", 4});
+    return copy(s, data_with(s, (CK_ATTRIBUTE){CKA_COPYABLE, &no, 1}),
+                (CK_ATTRIBUTE){CKA_LABEL, "copy", 4});
 }
 ROW(C_CopyObject, CKR_SESSION_READ_ONLY, "to the token in a read-only session")
 {
@@ -347,13 +369,15 @@ ROW(C_DestroyObject, CKR_OBJECT_HANDLE_INVALID, "twice")
 }
 ROW(C_DestroyObject, CKR_OBJECT_HANDLE_INVALID, "a session object whose session is closed")
 {
-    CK_SESSION_HANDLE s = open_user(), other = open_rw();
+    CK_SESSION_HANDLE s = open_user();
+    CK_SESSION_HANDLE other = open_rw();
     CK_OBJECT_HANDLE object = data_object(other, false, true);
 
     MUST(F->C_CloseSession(other));
     return F->C_DestroyObject(s, object);
 }
-ROW_OR(C_DestroyObject, CKR_OBJECT_HANDLE_INVALID, CKR_USER_NOT_LOGGED_IN, "a private object after C_Logout")
+ROW_OR(C_DestroyObject, CKR_OBJECT_HANDLE_INVALID, CKR_USER_NOT_LOGGED_IN,
+       "a private object after C_Logout")
 {
     CK_SESSION_HANDLE s = open_user();
     CK_OBJECT_HANDLE object = data_object(s, true, true);
@@ -410,6 +434,7 @@ ROW(C_GetAttributeValue, CKR_OK, "lengths, then values")
     CHECK(read[0].ulValueLen == 5 && read[1].ulValueLen == sizeof(class));
     read[0].pValue = bytes;
     read[1].pValue = &class;
+
     CK_RV rv = F->C_GetAttributeValue(s, object, read, 2);
     CHECK(class == CKO_DATA && memcmp(bytes, "value", 5) == 0);
     return rv;
@@ -424,7 +449,8 @@ ROW(C_GetAttributeValue, CKR_OK, "a public object's, nobody logged in")
 ROW(C_GetAttributeValue, CKR_BUFFER_TOO_SMALL, "one has no room; the others are read")
 {
     CK_SESSION_HANDLE s = open_user();
-    CK_BYTE bytes[5], label[16];
+    CK_BYTE bytes[5];
+    CK_BYTE label[16];
     CK_ATTRIBUTE read[] = {{CKA_VALUE, bytes, 4}, {CKA_LABEL, label, 16}};
     CK_RV rv = F->C_GetAttributeValue(s, data_object(s, false, true), read, 2);
 
@@ -434,7 +460,8 @@ ROW(C_GetAttributeValue, CKR_BUFFER_TOO_SMALL, "one has no room; the others are 
 ROW(C_GetAttributeValue, CKR_ATTRIBUTE_TYPE_INVALID, "one does not exist; the others are read")
 {
     CK_SESSION_HANDLE s = open_user();
-    CK_BYTE bytes[16], label[16];
+    CK_BYTE bytes[16];
+    CK_BYTE label[16];
     CK_ATTRIBUTE read[] = {{CKA_MODULUS, bytes, 16}, {CKA_LABEL, label, 16}};
     CK_RV rv = F->C_GetAttributeValue(s, data_object(s, false, true), read, 2);
 
@@ -444,11 +471,13 @@ ROW(C_GetAttributeValue, CKR_ATTRIBUTE_TYPE_INVALID, "one does not exist; the ot
 ROW(C_GetAttributeValue, CKR_ATTRIBUTE_SENSITIVE, "a sensitive key's value; the others are read")
 {
     CK_SESSION_HANDLE s = open_user();
-    CK_BYTE bytes[16] = {0}, label[16];
+    CK_BYTE bytes[16] = {0};
+    CK_BYTE label[16];
     CK_ATTRIBUTE read[] = {{CKA_VALUE, bytes, 16}, {CKA_LABEL, label, 16}};
     CK_RV rv = F->C_GetAttributeValue(s, aes(s, MAY_ENCRYPT | IS_SENSITIVE), read, 2);
 
-    CHECK(read[0].ulValueLen == CK_UNAVAILABLE_INFORMATION && read[1].ulValueLen == 7 && bytes[0] == 0);
+    CHECK(read[0].ulValueLen == CK_UNAVAILABLE_INFORMATION && read[1].ulValueLen == 7 &&
+          bytes[0] == 0);
     return rv;
 }
 ROW(C_GetAttributeValue, CKR_ATTRIBUTE_SENSITIVE, "an unextractable key's value")
@@ -556,7 +585,8 @@ ROW(C_SetAttributeValue, CKR_ATTRIBUTE_READ_ONLY, "CKA_CLASS")
 {
     CK_SESSION_HANDLE s = open_user();
 
-    return set(s, data_object(s, false, true), (CK_ATTRIBUTE){CKA_CLASS, &data_class, sizeof(data_class)});
+    return set(s, data_object(s, false, true),
+               (CK_ATTRIBUTE){CKA_CLASS, &data_class, sizeof(data_class)});
 }
 ROW(C_SetAttributeValue, CKR_ATTRIBUTE_READ_ONLY, "CKA_KEY_TYPE")
 {
@@ -582,19 +612,23 @@ ROW(C_SetAttributeValue, CKR_ATTRIBUTE_READ_ONLY, "CKA_LOCAL")
 
     return set(s, aes(s, MAY_ENCRYPT), (CK_ATTRIBUTE){CKA_LOCAL, &yes, 1});
 }
-ROW_OR(C_SetAttributeValue, CKR_ACTION_PROHIBITED, CKR_ATTRIBUTE_READ_ONLY, "CKA_MODIFIABLE is false")
+ROW_OR(C_SetAttributeValue, CKR_ACTION_PROHIBITED, CKR_ATTRIBUTE_READ_ONLY,
+       "CKA_MODIFIABLE is false")
 {
     CK_SESSION_HANDLE s = open_user();
 
-    return set(s, data_with(s, (CK_ATTRIBUTE){CKA_MODIFIABLE, &no, 1}), (CK_ATTRIBUTE){CKA_LABEL, "other", 5});
+    return set(s, data_with(s, (CK_ATTRIBUTE){CKA_MODIFIABLE, &no, 1}),
+               (CK_ATTRIBUTE){CKA_LABEL, "other", 5});
 }
-ROW_OR(C_SetAttributeValue, CKR_ATTRIBUTE_TYPE_INVALID, CKR_TEMPLATE_INCONSISTENT, "an attribute that does not exist")
+ROW_OR(C_SetAttributeValue, CKR_ATTRIBUTE_TYPE_INVALID, CKR_TEMPLATE_INCONSISTENT,
+       "an attribute that does not exist")
 {
     CK_SESSION_HANDLE s = open_user();
 
     return set(s, data_object(s, false, true), (CK_ATTRIBUTE){0x0fff0000, value, 1});
 }
-ROW_OR(C_SetAttributeValue, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT, "a boolean of two bytes")
+ROW_OR(C_SetAttributeValue, CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCONSISTENT,
+       "a boolean of two bytes")
 {
     CK_SESSION_HANDLE s = open_user();
 
@@ -624,7 +658,8 @@ static CK_ULONG count(CK_SESSION_HANDLE s, const char *label)
 {
     CK_ATTRIBUTE template = {CKA_LABEL, (void *)label, strlen(label)};
     CK_OBJECT_HANDLE found[16];
-    CK_ULONG n = 0, all = 0;
+    CK_ULONG n = 0;
+    CK_ULONG all = 0;
 
     MUST(F->C_FindObjectsInit(s, &template, 1));
     do {
@@ -632,6 +667,7 @@ static CK_ULONG count(CK_SESSION_HANDLE s, const char *label)
         CHECK(n <= 2);
         all += n;
     } while (n > 0);
+
     MUST(F->C_FindObjectsFinal(s));
     return all;
 }

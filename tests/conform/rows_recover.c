@@ -14,7 +14,8 @@ static void make_keys(CK_SESSION_HANDLE s, const char *id)
     static const CK_ULONG bits = 2048;
     bool may = strcmp(id, "recovers") == 0;
     CK_MECHANISM gen = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
-    CK_OBJECT_HANDLE one, two;
+    CK_OBJECT_HANDLE one;
+    CK_OBJECT_HANDLE two;
     CK_ATTRIBUTE of_public[] = {{CKA_TOKEN, &yes, 1},
                                 {CKA_LABEL, "conform", 7},
                                 {CKA_ID, (char *)id, strlen(id)},
@@ -140,46 +141,49 @@ ROW(C_VerifyRecover, CKR_SIGNATURE_LEN_RANGE, "a signature that is too short")
     return F->C_VerifyRecover(verifying(), sig, len - 1, back, &back_len);
 }
 
-#define INIT(name, half, other_half)                                                                                   \
-    ROW_AS(name##_twice, C_##name##Init, CKR_OPERATION_ACTIVE, CKR_OPERATION_ACTIVE, "twice")                          \
-    {                                                                                                                  \
-        CK_SESSION_HANDLE s = with_keys(true, keys);                                                                   \
-        MUST(F->C_##name##Init(s, &pkcs1, keys[half]));                                                                \
-        return F->C_##name##Init(s, &pkcs1, keys[half]);                                                               \
-    }                                                                                                                  \
-    ROW_AS(name##_use, C_##name##Init, CKR_KEY_FUNCTION_NOT_PERMITTED, CKR_KEY_FUNCTION_NOT_PERMITTED,                 \
-           "a key that may not")                                                                                       \
-    {                                                                                                                  \
-        CK_SESSION_HANDLE s = with_keys(false, keys);                                                                  \
-        return F->C_##name##Init(s, &pkcs1, keys[half]);                                                               \
-    }                                                                                                                  \
-    ROW_AS(name##_none, C_##name##Init, CKR_KEY_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID, "a key that does not exist")   \
-    {                                                                                                                  \
-        NEED(CKM_RSA_PKCS, CKF_SIGN_RECOVER);                                                                          \
-        return F->C_##name##Init(open_user(), &pkcs1, NO_HANDLE);                                                      \
-    }                                                                                                                  \
-    ROW_AS(name##_type, C_##name##Init, CKR_KEY_TYPE_INCONSISTENT, CKR_KEY_TYPE_INCONSISTENT, "an EC key")             \
-    {                                                                                                                  \
-        NEED(CKM_RSA_PKCS, CKF_SIGN_RECOVER);                                                                          \
-        CK_SESSION_HANDLE s = open_user();                                                                             \
-        return F->C_##name##Init(s, &pkcs1, pair(s, CKK_EC, other_half));                                              \
-    }                                                                                                                  \
-    ROW_AS(name##_param, C_##name##Init, CKR_MECHANISM_PARAM_INVALID, CKR_MECHANISM_PARAM_INVALID,                     \
-           "a parameter that the mechanism does not have")                                                             \
-    {                                                                                                                  \
-        CK_SESSION_HANDLE s = with_keys(true, keys);                                                                   \
-        return F->C_##name##Init(s, &(CK_MECHANISM){CKM_RSA_PKCS, text, 3}, keys[half]);                               \
-    }                                                                                                                  \
-    ROW_AS(name##_null, C_##name##Init, CKR_ARGUMENTS_BAD, CKR_OPERATION_NOT_INITIALIZED,                              \
-           "NULL mechanism, nothing active")                                                                           \
-    {                                                                                                                  \
-        return F->C_##name##Init(open_user(), NULL, 0);                                                                \
-    }                                                                                                                  \
-    ROW_AS(name##_out, C_##name##Init, CKR_KEY_HANDLE_INVALID, CKR_USER_NOT_LOGGED_IN, "a private key after C_Logout") \
-    {                                                                                                                  \
-        CK_SESSION_HANDLE s = with_keys(true, keys);                                                                   \
-        MUST(F->C_Logout(s));                                                                                          \
-        return F->C_##name##Init(s, &pkcs1, keys[1]);                                                                  \
+#define INIT(name, half, other_half)                                                               \
+    ROW_AS(name##_twice, C_##name##Init, CKR_OPERATION_ACTIVE, CKR_OPERATION_ACTIVE, "twice")      \
+    {                                                                                              \
+        CK_SESSION_HANDLE s = with_keys(true, keys);                                               \
+        MUST(F->C_##name##Init(s, &pkcs1, keys[half]));                                            \
+        return F->C_##name##Init(s, &pkcs1, keys[half]);                                           \
+    }                                                                                              \
+    ROW_AS(name##_use, C_##name##Init, CKR_KEY_FUNCTION_NOT_PERMITTED,                             \
+           CKR_KEY_FUNCTION_NOT_PERMITTED, "a key that may not")                                   \
+    {                                                                                              \
+        CK_SESSION_HANDLE s = with_keys(false, keys);                                              \
+        return F->C_##name##Init(s, &pkcs1, keys[half]);                                           \
+    }                                                                                              \
+    ROW_AS(name##_none, C_##name##Init, CKR_KEY_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID,            \
+           "a key that does not exist")                                                            \
+    {                                                                                              \
+        NEED(CKM_RSA_PKCS, CKF_SIGN_RECOVER);                                                      \
+        return F->C_##name##Init(open_user(), &pkcs1, NO_HANDLE);                                  \
+    }                                                                                              \
+    ROW_AS(name##_type, C_##name##Init, CKR_KEY_TYPE_INCONSISTENT, CKR_KEY_TYPE_INCONSISTENT,      \
+           "an EC key")                                                                            \
+    {                                                                                              \
+        NEED(CKM_RSA_PKCS, CKF_SIGN_RECOVER);                                                      \
+        CK_SESSION_HANDLE s = open_user();                                                         \
+        return F->C_##name##Init(s, &pkcs1, pair(s, CKK_EC, other_half));                          \
+    }                                                                                              \
+    ROW_AS(name##_param, C_##name##Init, CKR_MECHANISM_PARAM_INVALID, CKR_MECHANISM_PARAM_INVALID, \
+           "a parameter that the mechanism does not have")                                         \
+    {                                                                                              \
+        CK_SESSION_HANDLE s = with_keys(true, keys);                                               \
+        return F->C_##name##Init(s, &(CK_MECHANISM){CKM_RSA_PKCS, text, 3}, keys[half]);           \
+    }                                                                                              \
+    ROW_AS(name##_null, C_##name##Init, CKR_ARGUMENTS_BAD, CKR_OPERATION_NOT_INITIALIZED,          \
+           "NULL mechanism, nothing active")                                                       \
+    {                                                                                              \
+        return F->C_##name##Init(open_user(), NULL, 0);                                            \
+    }                                                                                              \
+    ROW_AS(name##_out, C_##name##Init, CKR_KEY_HANDLE_INVALID, CKR_USER_NOT_LOGGED_IN,             \
+           "a private key after C_Logout")                                                         \
+    {                                                                                              \
+        CK_SESSION_HANDLE s = with_keys(true, keys);                                               \
+        MUST(F->C_Logout(s));                                                                      \
+        return F->C_##name##Init(s, &pkcs1, keys[1]);                                              \
     }
 INIT(SignRecover, 1, CKO_PRIVATE_KEY)
 INIT(VerifyRecover, 0, CKO_PUBLIC_KEY)

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Sessions, login and PINs: states and their transitions (v2.40 5.5 C_InitToken ff., 5.6; PKCS #11 usage guide 2.6).
+ * Sessions, login and PINs: states and their transitions (v2.40 5.5 C_InitToken ff., 5.6; PKCS #11
+ * usage guide 2.6).
  */
 #include "tests/conform/conform.h"
 
@@ -37,7 +38,8 @@ ROW(C_OpenSession, CKR_OK, "a thousand at once")
 
     for (size_t i = 0; i < LEN(s); i++)
         s[i] = open_ro();
-    CHECK(state_of(s[0]) == CKS_RO_PUBLIC_SESSION && state_of(s[999]) == CKS_RO_PUBLIC_SESSION && s[0] != s[999]);
+    CHECK(state_of(s[0]) == CKS_RO_PUBLIC_SESSION && state_of(s[999]) == CKS_RO_PUBLIC_SESSION &&
+          s[0] != s[999]);
     return CKR_OK;
 }
 ROW(C_OpenSession, CKR_SESSION_PARALLEL_NOT_SUPPORTED, "without CKF_SERIAL_SESSION")
@@ -71,7 +73,8 @@ ROW(C_OpenSession, CKR_SESSION_READ_WRITE_SO_EXISTS, "read-only while the SO is 
 }
 ROW(C_CloseSession, CKR_OK, "a session; the other goes on")
 {
-    CK_SESSION_HANDLE s = open_ro(), other = open_ro();
+    CK_SESSION_HANDLE s = open_ro();
+    CK_SESSION_HANDLE other = open_ro();
     CK_RV rv = F->C_CloseSession(s);
 
     CHECK(state_of(other) == CKS_RO_PUBLIC_SESSION);
@@ -87,7 +90,8 @@ ROW(C_CloseSession, CKR_OK, "the last one: the login ends")
 }
 ROW(C_CloseSession, CKR_OK, "not the last one: the login stays")
 {
-    CK_SESSION_HANDLE s = open_user(), other = open_ro();
+    CK_SESSION_HANDLE s = open_user();
+    CK_SESSION_HANDLE other = open_ro();
     CK_RV rv = F->C_CloseSession(s);
 
     CHECK(state_of(other) == CKS_RO_USER_FUNCTIONS);
@@ -95,7 +99,8 @@ ROW(C_CloseSession, CKR_OK, "not the last one: the login stays")
 }
 ROW(C_CloseAllSessions, CKR_OK, "several sessions: handles are dead, the login ends")
 {
-    CK_SESSION_HANDLE s = open_user(), other = open_ro();
+    CK_SESSION_HANDLE s = open_user();
+    CK_SESSION_HANDLE other = open_ro();
     CK_SESSION_INFO info;
     CK_RV rv = F->C_CloseAllSessions(the_slot);
 
@@ -130,7 +135,8 @@ ROW(C_GetSessionInfo, CKR_ARGUMENTS_BAD, "NULL")
 
 ROW(C_Login, CKR_OK, "the user: all sessions change, read-only ones too")
 {
-    CK_SESSION_HANDLE ro = open_ro(), rw = open_rw();
+    CK_SESSION_HANDLE ro = open_ro();
+    CK_SESSION_HANDLE rw = open_rw();
     CK_RV rv = F->C_Login(ro, CKU_USER, TEXT(user_pin));
 
     CHECK(state_of(ro) == CKS_RO_USER_FUNCTIONS && state_of(rw) == CKS_RW_USER_FUNCTIONS);
@@ -222,7 +228,8 @@ ROW(C_Login, CKR_USER_PIN_NOT_INITIALIZED, "a token without user PIN")
     MUST(F->C_InitToken(slot, TEXT(SCRATCH_SO_PIN), label));
     return F->C_Login(open_at(slot, CKF_RW_SESSION), CKU_USER, TEXT(SCRATCH_PIN));
 }
-ROW(C_Login, CKR_PIN_LOCKED, "after wrong PINs without end, even with the right one; the SO unlocks it")
+ROW(C_Login, CKR_PIN_LOCKED,
+    "after wrong PINs without end, even with the right one; the SO unlocks it")
 {
     CK_SLOT_ID slot = scratch_slot();
     CK_SESSION_HANDLE s = open_at(slot, CKF_RW_SESSION);
@@ -234,6 +241,7 @@ ROW(C_Login, CKR_PIN_LOCKED, "after wrong PINs without end, even with the right 
     rv = F->C_Login(s, CKU_USER, TEXT(SCRATCH_PIN));
     if (rv != CKR_PIN_LOCKED)
         return rv;
+
     MUST(F->C_GetTokenInfo(slot, &info));
     CHECK(info.flags & CKF_USER_PIN_LOCKED);
     MUST(F->C_Login(s, CKU_SO, TEXT(SCRATCH_SO_PIN)));
@@ -244,7 +252,8 @@ ROW(C_Login, CKR_PIN_LOCKED, "after wrong PINs without end, even with the right 
 }
 ROW(C_Logout, CKR_OK, "the user: all sessions change")
 {
-    CK_SESSION_HANDLE rw = open_user(), ro = open_ro();
+    CK_SESSION_HANDLE rw = open_user();
+    CK_SESSION_HANDLE ro = open_ro();
     CK_RV rv = F->C_Logout(ro);
 
     CHECK(state_of(ro) == CKS_RO_PUBLIC_SESSION && state_of(rw) == CKS_RW_PUBLIC_SESSION);
@@ -278,8 +287,10 @@ ROW(C_InitToken, CKR_OK, "again: objects and user PIN are gone, the label is the
     CK_SLOT_ID slot = scratch_slot();
     CK_SESSION_HANDLE s = open_at(slot, CKF_RW_SESSION);
     CK_OBJECT_CLASS class = CKO_DATA;
-    CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
-    CK_ATTRIBUTE data[] = {{CKA_CLASS, &class, sizeof(class)}, {CKA_TOKEN, &yes, 1}, {CKA_PRIVATE, &no, 1}};
+    CK_BBOOL yes = CK_TRUE;
+    CK_BBOOL no = CK_FALSE;
+    CK_ATTRIBUTE data[] = {
+        {CKA_CLASS, &class, sizeof(class)}, {CKA_TOKEN, &yes, 1}, {CKA_PRIVATE, &no, 1}};
     CK_OBJECT_HANDLE object;
     CK_TOKEN_INFO info;
     CK_ULONG n = 0;
@@ -287,6 +298,7 @@ ROW(C_InitToken, CKR_OK, "again: objects and user PIN are gone, the label is the
     MUST(F->C_Login(s, CKU_USER, TEXT(SCRATCH_PIN)));
     MUST(F->C_CreateObject(s, data, 3, &object));
     MUST(F->C_CloseSession(s));
+
     CK_RV rv = F->C_InitToken(slot, TEXT(SCRATCH_SO_PIN), scratch_label());
     MUST(F->C_GetTokenInfo(slot, &info));
     CHECK(memcmp(info.label, scratch_label(), 32) == 0);
@@ -320,7 +332,8 @@ ROW_OR(C_InitToken, CKR_ARGUMENTS_BAD, CKR_PIN_INCORRECT, "pPin is NULL, its len
 {
     return F->C_InitToken(scratch_slot(), NULL, 8, scratch_label());
 }
-ROW_OR(C_InitToken, CKR_PIN_LEN_RANGE, CKR_PIN_INCORRECT, "a new token with a PIN that is too short")
+ROW_OR(C_InitToken, CKR_PIN_LEN_RANGE, CKR_PIN_INCORRECT,
+       "a new token with a PIN that is too short")
 {
     return F->C_InitToken(free_slot(), TEXT("1"), scratch_label());
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the rows stand on: the loaded module, its slot, sessions, a token to spoil. One thread, in a process that
- * belongs to the rows.
+ * What the rows stand on: the loaded module, its slot, sessions, a token to spoil. One thread, in a
+ * process that belongs to the rows.
  */
 #include "tests/conform/keys.h"
 
@@ -65,6 +65,7 @@ void stage_try(const struct row *row, struct result *ret)
         current->got = got;
         current->outcome = got == row->want || got == row->also ? ROW_PASSED : ROW_FAILED;
     }
+
     *ret = *current;
 }
 
@@ -100,16 +101,20 @@ static bool find_label(const char *label, CK_SLOT_ID *ret)
     CK_SLOT_ID slots[SLOTS_MAX];
     CK_ULONG n = 0;
 
-    if (F->C_GetSlotList(CK_TRUE, NULL, &n) != CKR_OK) /* asking for the number makes the list anew (v2.40 5.5) */
+    if (F->C_GetSlotList(CK_TRUE, NULL, &n) !=
+        CKR_OK) /* asking for the number makes the list anew (v2.40 5.5) */
         return false;
+
     n = SLOTS_MAX;
     if (F->C_GetSlotList(CK_TRUE, slots, &n) != CKR_OK)
         return false;
+
     for (CK_ULONG i = 0; i < n; i++)
         if (has_label(slots[i], label)) {
             *ret = slots[i];
             return true;
         }
+
     return false;
 }
 
@@ -157,6 +162,7 @@ void stage_open(const struct subject *subject)
     *(void **)&get = dlsym(library, "C_GetFunctionList");
     if (get == NULL || get(&F) != CKR_OK)
         give_up(subject->module, "has no C_GetFunctionList");
+
     rv = F->C_Initialize(NULL);
     if (rv != CKR_OK)
         give_up("C_Initialize", rv_name(rv));
@@ -164,6 +170,7 @@ void stage_open(const struct subject *subject)
         the_slot = strtoul(subject->slot, NULL, 0);
     else if (!find_label(subject->token, &the_slot))
         give_up(subject->token, "no token has this label");
+
     user_pin = (char *)subject->user_pin;
     so_pin = (char *)subject->so_pin;
 }
@@ -234,8 +241,10 @@ CK_SLOT_ID free_slot(void)
 
     MUST(F->C_GetSlotList(CK_TRUE, slots, &n));
     for (CK_ULONG i = n; i > 0; i--)
-        if (F->C_GetTokenInfo(slots[i - 1], &info) == CKR_OK && !(info.flags & CKF_TOKEN_INITIALIZED))
+        if (F->C_GetTokenInfo(slots[i - 1], &info) == CKR_OK &&
+            !(info.flags & CKF_TOKEN_INITIALIZED))
             return slots[i - 1];
+
     row_skip("no slot with an uninitialised token");
 }
 
@@ -251,6 +260,7 @@ CK_SLOT_ID scratch_slot(void)
     MUST(F->C_InitToken(slot, TEXT(SCRATCH_SO_PIN), label));
     if (!find_label(SCRATCH_LABEL, &slot)) /* SoftHSM renumbers */
         row_skip("the new token is in no slot");
+
     s = open_at(slot, CKF_RW_SESSION);
     MUST(F->C_Login(s, CKU_SO, TEXT(SCRATCH_SO_PIN)));
     MUST(F->C_InitPIN(s, TEXT(SCRATCH_PIN)));
@@ -263,7 +273,8 @@ CK_SLOT_ID scratch_slot(void)
 CK_RV in_child(CK_RV (*work)(void *), void *argument)
 {
     CK_RV rv = CKR_GENERAL_ERROR;
-    int ends[2], status = 0;
+    int ends[2];
+    int status = 0;
     pid_t pid;
 
     if (pipe(ends) != 0)
@@ -274,15 +285,19 @@ CK_RV in_child(CK_RV (*work)(void *), void *argument)
     if (pid == 0) {
         alarm(60);
         current = &(struct result){0};
-        rv = setjmp(row_end) == 0 ? work(argument) : current->got != CKR_OK ? current->got : CKR_GENERAL_ERROR;
+        rv = setjmp(row_end) == 0     ? work(argument)
+             : current->got != CKR_OK ? current->got
+                                      : CKR_GENERAL_ERROR;
         _exit(write(ends[1], &rv, sizeof(rv)) == (ssize_t)sizeof(rv) ? 0 : 1);
     }
+
     close(ends[1]);
     bool is_answered = read(ends[0], &rv, sizeof(rv)) == (ssize_t)sizeof(rv);
     close(ends[0]);
     (void)waitpid(pid, &status, 0);
     if (!is_answered)
-        row_fail(WIFSIGNALED(status) && WTERMSIG(status) == SIGALRM ? "the child hung" : "the child died",
+        row_fail(WIFSIGNALED(status) && WTERMSIG(status) == SIGALRM ? "the child hung"
+                                                                    : "the child died",
                  CKR_GENERAL_ERROR);
     return rv;
 }

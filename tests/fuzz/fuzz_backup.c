@@ -24,7 +24,8 @@ static EVP_PKEY *new_signer(ProtobufCBinaryData *ret_certificate)
     EVP_PKEY *signer = EVP_PKEY_new_raw_private_key(EVP_PKEY_ED25519, NULL, key.data, key.len);
     X509 *certificate = X509_new();
 
-    assert(ASN1_TIME_set(X509_getm_notBefore(certificate), 0) && ASN1_TIME_set(X509_getm_notAfter(certificate), 0));
+    assert(ASN1_TIME_set(X509_getm_notBefore(certificate), 0) &&
+           ASN1_TIME_set(X509_getm_notAfter(certificate), 0));
     assert(X509_set_pubkey(certificate, signer) && X509_sign(certificate, signer, NULL));
     ret_certificate->len = (size_t)i2d_X509(certificate, &ret_certificate->data);
 
@@ -77,7 +78,8 @@ static void read_as_file(const uint8_t *data, size_t len)
     assert(fd >= 0 && write(fd, data, len) == (ssize_t)len);
     snprintf(path, sizeof(path), "/proc/self/fd/%d", fd);
 
-    bool is_accepted = km_backup_read(path, &backup) == KM_OK && km_backup_decrypt(&backup, &key, &payload) == KM_OK;
+    bool is_accepted = km_backup_read(path, &backup) == KM_OK &&
+                       km_backup_decrypt(&backup, &key, &payload) == KM_OK;
     assert(is_accepted == is_genuine);
 
     km_backup_fini(&backup);

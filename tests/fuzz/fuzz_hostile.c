@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The module as the client of a server that lies inside the authenticated channel: answers are real ones with bytes
- * changed, with other attributes, lengths, counts and codes, or older answers to other questions. Nothing crashes or
- * leaks, and no success is one that wrote too much or handed out no handle (surface.c looks at each).
+ * The module as the client of a server that lies inside the authenticated channel: answers are real
+ * ones with bytes changed, with other attributes, lengths, counts and codes, or older answers to
+ * other questions. Nothing crashes or leaks, and no success is one that wrote too much or handed
+ * out no handle (surface.c looks at each).
  */
 #include "tests/fuzz/surface.h"
 
@@ -29,8 +30,8 @@ static size_t below(size_t n)
 
 static uint64_t odd_number(void)
 {
-    static const uint64_t odd[] = {0,         1, 2, 255, 256, 65536, 0x7fffffff, 0x80000000, 0xffffffff, UINT64_MAX / 2,
-                                   UINT64_MAX};
+    static const uint64_t odd[] = {
+        0, 1, 2, 255, 256, 65536, 0x7fffffff, 0x80000000, 0xffffffff, UINT64_MAX / 2, UINT64_MAX};
 
     return odd[below(sizeof(odd) / sizeof(odd[0]))];
 }
@@ -65,12 +66,14 @@ static void change_object(Kmw__Object *object)
     case 3: /* one attribute less */
         if (object->n_attrs == 0)
             break;
+
         kmw__attr__free_unpacked(object->attrs[at], NULL);
         object->attrs[at] = object->attrs[--object->n_attrs];
         break;
     case 4:
         if (object->n_attrs > 0)
-            object->attrs[at]->type = below(2) ? odd_number() : object->attrs[below(object->n_attrs)]->type;
+            object->attrs[at]->type =
+                below(2) ? odd_number() : object->attrs[below(object->n_attrs)]->type;
         break;
     default: /* another class, key type, length, truth */
         if (object->n_attrs > 0)
@@ -80,7 +83,8 @@ static void change_object(Kmw__Object *object)
 
 static void change_reply(Kmw__Reply *reply)
 {
-    Kmw__ObjectsReply *objects = reply->result_case == KMW__REPLY__RESULT_OBJECTS ? reply->objects : NULL;
+    Kmw__ObjectsReply *objects =
+        reply->result_case == KMW__REPLY__RESULT_OBJECTS ? reply->objects : NULL;
 
     switch (below(8)) {
     case 0:
@@ -106,8 +110,10 @@ static void change_reply(Kmw__Reply *reply)
         else if (reply->result_case == KMW__REPLY__RESULT_USE)
             odd_bytes(&reply->use->data);
         else if (reply->result_case == KMW__REPLY__RESULT_LOGIN)
-            below(2) ? odd_bytes(&reply->login->ticket) : (void)(reply->login->expires_ms = odd_number());
-        else if (reply->result_case == KMW__REPLY__RESULT_TOKEN_LIST && reply->token_list->n_tokens > 0)
+            below(2) ? odd_bytes(&reply->login->ticket)
+                     : (void)(reply->login->expires_ms = odd_number());
+        else if (reply->result_case == KMW__REPLY__RESULT_TOKEN_LIST &&
+                 reply->token_list->n_tokens > 0)
             below(2) ? odd_bytes(&reply->token_list->tokens[0]->id)
                      : (void)(reply->token_list->tokens[0]->slot = odd_number());
         else if (reply->result_case == KMW__REPLY__RESULT_CLIENT_REGISTER)
@@ -117,7 +123,8 @@ static void change_reply(Kmw__Reply *reply)
 
 static void tamper(uint8_t **packed, size_t *len)
 {
-    size_t at = below(OLD_MAX), kind = below(16);
+    size_t at = below(OLD_MAX);
+    size_t kind = below(16);
     Kmw__Reply *reply;
 
     if (kind < 8) /* most are honest, so that something comes of the calls */
@@ -129,6 +136,7 @@ static void tamper(uint8_t **packed, size_t *len)
         memcpy(*packed, old[at].packed, *len = old[at].len);
         return;
     }
+
     if (kind == 9 && *len <= 65536) {
         free(old[at].packed);
         old[at].packed = malloc(*len + 1);
@@ -136,13 +144,16 @@ static void tamper(uint8_t **packed, size_t *len)
         memcpy(old[at].packed, *packed, old[at].len = *len);
         return;
     }
+
     if (kind == 10 && *len > 0) {
         (*packed)[below(*len)] ^= (uint8_t)(1u << below(8));
         return;
     }
+
     reply = kmw__reply__unpack(NULL, *len, *packed);
     if (reply == NULL)
         return;
+
     change_reply(reply);
     *len = kmw__reply__get_packed_size(reply);
     free(*packed);
@@ -169,6 +180,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         surface_start();
         atexit(forget_old);
     }
+
     state = 0x9e3779b97f4a7c15ULL; /* of the input alone, so that a run comes back */
     for (size_t i = 0; i < len; i++)
         state = (state ^ data[i]) * 0x100000001b3ULL;

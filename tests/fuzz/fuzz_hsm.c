@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What comes from outside about HSMs: the ceremony's files, carried by hand, and seals, which lie on disks. No change
- * of a signed file is believed.
+ * What comes from outside about HSMs: the ceremony's files, carried by hand, and seals, which lie
+ * on disks. No change of a signed file is believed.
  */
 #include "tests/fuzz/fuzz.h"
 
@@ -63,5 +63,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     } else {
         assert(error.reason[0] != '\0');
     }
+
     return 0;
 }

@@ -71,6 +71,7 @@ const char *fuzz_directory(void)
         assert(path);
         atexit(remove_directory);
     }
+
     return path;
 }
 

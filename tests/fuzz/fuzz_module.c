@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The module through its C_* functions, with a whole server in this process behind it: no call may crash, leak, write
- * past what it was given, or answer a code that does not exist.
+ * The module through its C_* functions, with a whole server in this process behind it: no call may
+ * crash, leak, write past what it was given, or answer a code that does not exist.
  */
 #include "tests/fuzz/surface.h"
 

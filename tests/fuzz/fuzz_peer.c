@@ -32,8 +32,10 @@ static void decode_configuration(const uint8_t *data, size_t len)
     struct raft_buffer buffer = {(void *)data, len};
     struct raft_configuration configuration;
 
-    if (km_codec_check_configuration(data, len) || raft_configuration_decode(&buffer, &configuration))
+    if (km_codec_check_configuration(data, len) ||
+        raft_configuration_decode(&buffer, &configuration))
         return;
+
     check_members(&configuration);
     raft_configuration_close(&configuration);
 }
@@ -63,14 +65,17 @@ static void decode_raft(const uint8_t *data, size_t len)
     free(encoded);
 }
 
-static void receive(struct km_peer_order *order, struct km_receiving *transfer, const uint8_t *data, size_t len)
+static void receive(struct km_peer_order *order, struct km_receiving *transfer, const uint8_t *data,
+                    size_t len)
 {
     struct km_peer_head head;
     struct km_peer_note note;
     struct km_peer_note answer;
 
-    if (km_peer_head_decode(data, len, &head) || !km_peer_order_accept(order, &head, head.stamp_us, 1000))
+    if (km_peer_head_decode(data, len, &head) ||
+        !km_peer_order_accept(order, &head, head.stamp_us, 1000))
         return;
+
     assert(head.kind >= KM_PEER_RAFT && head.kind <= KM_PEER_LAST);
     data += KM_PEER_HEAD_LEN;
     len -= KM_PEER_HEAD_LEN;
@@ -82,11 +87,13 @@ static void receive(struct km_peer_order *order, struct km_receiving *transfer, 
 
     if (km_peer_note_decode(data, len, &note))
         return;
+
     assert(km_err_text(note.err));
 
     if (head.kind == KM_PEER_MEMBERS)
         decode_configuration(note.bytes, note.len);
-    if (head.kind == KM_PEER_PIECE && note.code <= TRANSFER_MAX && km_receiving_take(transfer, 2, &note, &answer)) {
+    if (head.kind == KM_PEER_PIECE && note.code <= TRANSFER_MAX &&
+        km_receiving_take(transfer, 2, &note, &answer)) {
         decode_raft(transfer->data, transfer->len);
         km_receiving_end(transfer);
     }
@@ -121,8 +128,9 @@ static uint8_t seed[4096];
 /* Writes `message`, which has room for its envelope and is freed, at `at`. Returns the new end. */
 static size_t append(size_t at, enum km_peer_kind kind, uint8_t *message, size_t len)
 {
-    km_peer_head_encode(&(struct km_peer_head){.kind = kind, .epoch = 1, .sequence = at + 1, .stamp_us = 5000},
-                        message);
+    km_peer_head_encode(
+        &(struct km_peer_head){.kind = kind, .epoch = 1, .sequence = at + 1, .stamp_us = 5000},
+        message);
     seed[at] = (uint8_t)(len >> 8);
     seed[at + 1] = (uint8_t)len;
     memcpy(seed + at + 2, message, len);
@@ -144,7 +152,8 @@ static size_t write_transfer(const struct raft_message *snapshot)
     size_t len;
     uint8_t *data = encode_raft(snapshot, 0, &len);
     struct km_peer_note first = {.id = 1, .code = len, .bytes = data, .len = 8};
-    struct km_peer_note second = {.id = 1, .code = len, .index = 8, .bytes = data + 8, .len = len - 8};
+    struct km_peer_note second = {
+        .id = 1, .code = len, .index = 8, .bytes = data + 8, .len = len - 8};
     size_t end = append_note(append_note(0, KM_PEER_PIECE, first), KM_PEER_PIECE, second);
 
     free(data);
@@ -167,9 +176,14 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     };
     const struct raft_message messages[] = {
         {.type = RAFT_INSTALL_SNAPSHOT,
-         .install_snapshot =
-             {.term = 2, .last_index = 9, .last_term = 2, .conf = members, .conf_index = 1, .data = {"state", 5}}},
-        {.type = RAFT_APPEND_ENTRIES, .append_entries = {.term = 2, .entries = entries, .n_entries = 2}},
+         .install_snapshot = {.term = 2,
+                              .last_index = 9,
+                              .last_term = 2,
+                              .conf = members,
+                              .conf_index = 1,
+                              .data = {"state", 5}}},
+        {.type = RAFT_APPEND_ENTRIES,
+         .append_entries = {.term = 2, .entries = entries, .n_entries = 2}},
         {.type = RAFT_APPEND_ENTRIES_RESULT, .append_entries_result = {.term = 2}},
         {.type = RAFT_REQUEST_VOTE, .request_vote = {.term = 2, .candidate_id = 2}},
         {.type = RAFT_REQUEST_VOTE_RESULT, .request_vote_result = {.term = 2}},
@@ -182,9 +196,11 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
 
         add(seed, append(0, KM_PEER_RAFT, data, len));
     }
+
     add(seed, write_transfer(&messages[0]));
     add(seed, append_note(0, KM_PEER_READ_ASK, (struct km_peer_note){.id = 1}));
-    add(seed, append_note(0, KM_PEER_MEMBERS, (struct km_peer_note){.bytes = packed.base, .len = packed.len}));
+    add(seed, append_note(0, KM_PEER_MEMBERS,
+                          (struct km_peer_note){.bytes = packed.base, .len = packed.len}));
 
     raft_free(packed.base);
     raft_configuration_close(&members);

@@ -99,7 +99,8 @@ static ProtobufCBinaryData build_request(const Kmf__Step *step, struct client *c
     if (step->resend > 0 && step->resend <= STEPS_MAX && run.sent[step->resend - 1].data)
         return run.sent[step->resend - 1];
 
-    struct node *request = message_decode(&kmw__request__descriptor, step->request.data, step->request.len);
+    struct node *request =
+        message_decode(&kmw__request__descriptor, step->request.data, step->request.len);
     substitute(request, &budget);
     if (step->is_change && request->type)
         add_change(request, client);
@@ -153,6 +154,7 @@ static bool was_issued(ProtobufCBinaryData blob)
     for (size_t i = 0; i < run.n_issued; i++)
         if (issued[i] == wanted)
             return true;
+
     return false;
 }
 
@@ -184,6 +186,7 @@ static void learn_objects(const Kmw__ObjectsReply *reply)
         variable_push("blob", object->sealed);
         run.may_export |= km_attr_bool(object->attrs, object->n_attrs, CKA_TRUSTED, false);
     }
+
     variable_push("data", reply->ciphertext);
 }
 
@@ -236,6 +239,7 @@ const Kmw__Reply *script_step(const Kmf__Step *step)
 
     scratch_reset();
     remember_request(build_request(step, client));
+
     ProtobufCBinaryData reply = server_call(&client->identity, run.sent[0], step);
 
     check_absent(reply, MASTER_KEY, "the master key");
@@ -253,7 +257,8 @@ const Kmw__Reply *script_step(const Kmf__Step *step)
         fuzz_fail("the reply is missing or malformed");
 
     if (run.reply->verdict == KMW__REPLY__VERDICT__ANSWER && run.reply->rv == CKR_OK)
-        check_not_forged(message_decode(&kmw__request__descriptor, run.sent[0].data, run.sent[0].len));
+        check_not_forged(
+            message_decode(&kmw__request__descriptor, run.sent[0].data, run.sent[0].len));
     learn(run.reply, client);
     return run.reply;
 }
@@ -264,6 +269,7 @@ void script_save(void)
         saved_clients[i] = run.clients[i];
         saved_clients[i].acked = run.clients[i].number;
     }
+
     saved_n_issued = run.n_issued;
     server_save();
 }
@@ -288,7 +294,8 @@ static void trace_step(const Kmf__Step *step)
 
     const Kmw__Reply *reply = script_step(step);
     if (reply)
-        fprintf(stderr, "  -> verdict %d, rv %#" PRIx64 " %s\n", reply->verdict, reply->rv, reply->reason);
+        fprintf(stderr, "  -> verdict %d, rv %#" PRIx64 " %s\n", reply->verdict, reply->rv,
+                reply->reason);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
@@ -306,6 +313,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         else
             script_step(script->steps[i]);
     }
+
     script_end();
 
     kmf__script__free_unpacked(script, NULL);

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A stranger's bytes on the module's socket, before any TLS: the greeting and frames of SP. The first byte says in
- * which state the connection is; the rest is what the other end sends before it closes.
+ * A stranger's bytes on the module's socket, before any TLS: the greeting and frames of SP. The
+ * first byte says in which state the connection is; the rest is what the other end sends before it
+ * closes.
  */
 #include "tests/fuzz/fuzz.h"
 
@@ -16,7 +17,8 @@
 
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
-    uint8_t seed[64] = {1, 0, 0, 0, 0, 0, 0, 0, 14, 0x80, 0, 0, 1, 'k', 'e', 'y', 'm', 'o', 'o', 't'};
+    uint8_t seed[64] = {1, 0, 0, 0,   0,   0,   0,   0,   14,  0x80,
+                        0, 0, 1, 'k', 'e', 'y', 'm', 'o', 'o', 't'};
 
     add(seed, 20);
     seed[0] = 0;
@@ -39,21 +41,24 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 
     if (len == 0)
         return 0;
+
     assert(socketpair(AF_UNIX, SOCK_STREAM, 0, ends) == 0);
     struct km_sp sp = {.fd = ends[0], .state = data[0] & 1 ? KM_SP_OPEN : KM_SP_GREETING};
     len = len - 1 < 65536 ? len - 1 : 65536;
     assert(len == 0 || write(ends[1], data + 1, len) == (ssize_t)len);
     assert(shutdown(ends[1], SHUT_WR) == 0);
+
     for (int i = 0; i < 9 && err == KM_OK && sp.state == KM_SP_GREETING; i++)
         err = km_sp_advance(&sp);
     if (err == KM_OK && sp.state == KM_SP_OPEN)
-        err = km_sp_exchange(&sp, km_sp_greeting_rep, KM_SP_GREETING_LEN, REPLY_MAX, km_now_ms() + 1000, &reply,
-                             &reply_len, &is_sent);
+        err = km_sp_exchange(&sp, km_sp_greeting_rep, KM_SP_GREETING_LEN, REPLY_MAX,
+                             km_now_ms() + 1000, &reply, &reply_len, &is_sent);
     if (err == KM_OK && reply != NULL) {
         assert(reply_len <= REPLY_MAX && is_sent);
         for (size_t i = 0; i < reply_len; i++) /* all of it can be read */
             assert(reply[i] <= 255);
     }
+
     km_sp_close(&sp);
     close(ends[1]);
     return 0;

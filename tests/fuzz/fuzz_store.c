@@ -40,7 +40,8 @@ static bool apply(struct km_store *store, ProtobufCBinaryData command)
     uint8_t before[DIGEST_LEN];
 
     get_digest(store, before);
-    enum km_err err = km_store_apply(store, km_store_index(store) + 1, command.data, command.len, &result);
+    enum km_err err =
+        km_store_apply(store, km_store_index(store) + 1, command.data, command.len, &result);
     assert((err == KM_OK) == (result != NULL));
 
     /* KM_ERR_VERSION may come after the store's time has advanced; the server stops then. */
@@ -52,7 +53,8 @@ static bool apply(struct km_store *store, ProtobufCBinaryData command)
     return is_done;
 }
 
-static enum km_err restore_edited(struct km_store *store, const uint8_t *data, size_t len, const Kmf__Log *log)
+static enum km_err restore_edited(struct km_store *store, const uint8_t *data, size_t len,
+                                  const Kmf__Log *log)
 {
     size_t before = log->edit_offset % len;
     size_t after = len - before > log->edit_remove ? len - before - log->edit_remove : 0;
@@ -112,7 +114,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 #define TOKEN "id: 16 slot: 1 label: 'main' serial: 'serial' owner: " ALICE "so { verifier: 32 } "
 #define IN_TOKEN "token: 16 token_instance: 1 "
 #define KEY "class: CKO_SECRET_KEY CKA_LABEL: 'key' CKA_ID: 2 owner: " ALICE "material: 16 "
-#define ATTEMPT "token: 16 user_type: CKU_USER attempt: 16 expect_instance: 1 expect_generation: 1 identity: " ALICE
+#define ATTEMPT                                                                          \
+    "token: 16 user_type: CKU_USER attempt: 16 expect_instance: 1 expect_generation: 1 " \
+    "identity: " ALICE
 
 static const char *const commands[] = {
     "client_register { identity: " ALICE "}",
@@ -120,8 +124,10 @@ static const char *const commands[] = {
     "token_init { " TOKEN "}",
     "pin_change { token: 16 user_type: CKU_USER verifier: 32 expect_instance: 1 }",
     "object_create { objects { head { id: " KEY_ID IN_TOKEN "version: 1 " KEY "} seal: 32 } }",
-    "object_create { objects { head { id: 16 " IN_TOKEN "version: 1 " KEY "} seal: 32 } source: " KEY_ID "}",
-    "object_replace { object { head { id: 16 " IN_TOKEN "version: 2 " KEY "} seal: 32 } expect_version: 1 }",
+    "object_create { objects { head { id: 16 " IN_TOKEN "version: 1 " KEY
+    "} seal: 32 } source: " KEY_ID "}",
+    "object_replace { object { head { id: 16 " IN_TOKEN "version: 2 " KEY
+    "} seal: 32 } expect_version: 1 }",
     "key_state { token: 16 ids: " KEY_ID "status { state: COMPROMISED } }",
     "object_destroy { token: 16 id: " KEY_ID "}",
     "pin_attempt { " ATTEMPT "}",
@@ -137,14 +143,16 @@ static const char *const commands[] = {
 /* Each prefix of the commands above is a seed. */
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
-    struct node *log = message_from_text(fuzz_input_type, "edit_offset: 100 edit_remove: 1 edit_insert: 1");
+    struct node *log =
+        message_from_text(fuzz_input_type, "edit_offset: 100 edit_remove: 1 edit_insert: 1");
     struct km_store *store = km_store_new();
 
     for (size_t i = 0; i < ARRAY_LEN(commands); i++) {
         struct node *command = message_add(log, 1 /* commands */);
         char text[1024];
 
-        snprintf(text, sizeof(text), "version: %d time_ms: %zu %s", KM_LOG_VERSION, 1000 + i, commands[i]);
+        snprintf(text, sizeof(text), "version: %d time_ms: %zu %s", KM_LOG_VERSION, 1000 + i,
+                 commands[i]);
         command->bytes = message_encode(message_from_text(&kml__command__descriptor, text));
         if (!apply(store, command->bytes))
             fuzz_fail("the store refused the seed %s", commands[i]);
@@ -152,5 +160,6 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
         ProtobufCBinaryData seed = message_encode(log);
         add(seed.data, seed.len);
     }
+
     km_store_free(store);
 }

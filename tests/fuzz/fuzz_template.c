@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Templates against km_template_new, _copy and _set: the resulting metadata must keep its invariants. The
- * input is the sequence of choices that the template generator makes.
+ * Templates against km_template_new, _copy and _set: the resulting metadata must keep its
+ * invariants. The input is the sequence of choices that the template generator makes.
  */
 #include "tests/fuzz/fuzz.h"
 
@@ -38,7 +38,9 @@ static size_t likely_ulong(CK_ATTRIBUTE_TYPE type, uint8_t *to)
     static const CK_ULONG types[] = {CKK_RSA, CKK_EC, CKK_AES, CKK_GENERIC_SECRET, 99},
                           sizes[] = {16, 32, 2048, 4096, 20};
 
-    km_attr_put_u64(to, type == CKA_CLASS ? next(6) : type == CKA_KEY_TYPE ? types[next(5)] : sizes[next(5)]);
+    km_attr_put_u64(to, type == CKA_CLASS      ? next(6)
+                        : type == CKA_KEY_TYPE ? types[next(5)]
+                                               : sizes[next(5)]);
     return 8;
 }
 
@@ -51,6 +53,7 @@ static size_t value_for(CK_ATTRIBUTE_TYPE type, uint8_t *to)
             to[i] = (uint8_t)next(256);
         return len;
     }
+
     switch (km_attr_kind(type)) {
     case KM_ATTR_BOOL:
         to[0] = (uint8_t)next(2);
@@ -63,6 +66,7 @@ static size_t value_for(CK_ATTRIBUTE_TYPE type, uint8_t *to)
     case KM_ATTR_MECHANISMS:
         for (size_t i = 0; i < 3; i++)
             km_attr_put_u64(to + 8 * i, next(0x1100));
+
         return 8 * (size_t)next(4);
     case KM_ATTR_TEMPLATE:
         memcpy(to, "\x0a\x06\x08\x83\x02\x12\x01\x01", 8);
@@ -70,14 +74,19 @@ static size_t value_for(CK_ATTRIBUTE_TYPE type, uint8_t *to)
     default:
         break;
     }
+
     if (type == CKA_EC_PARAMS) {
         uint32_t i = next(3);
         memcpy(to, oids[i], 10);
         return i == 0 ? 10 : 7;
     }
+
     memset(to, (int)next(256), 300);
     to[0] = type == CKA_EC_POINT ? 4 : to[0];
-    return type == CKA_EC_POINT ? 65 : type == CKA_MODULUS ? 256 : type == CKA_PUBLIC_EXPONENT ? 3 : next(300);
+    return type == CKA_EC_POINT          ? 65
+           : type == CKA_MODULUS         ? 256
+           : type == CKA_PUBLIC_EXPONENT ? 3
+                                         : next(300);
 }
 
 static CK_ATTRIBUTE_TYPE some_type(void)
@@ -109,12 +118,16 @@ static Kmw__Template *template_new(bool is_creation)
     static const CK_ATTRIBUTE_TYPE needed[] = {CKA_CLASS,     CKA_KEY_TYPE,  CKA_VALUE,
                                                CKA_EC_PARAMS, CKA_VALUE_LEN, CKA_MODULUS_BITS};
     Kmw__Template *t = malloc(sizeof(*t));
-    size_t n = next(1 + next(is_creation ? 8 : 4)), n_needed = is_creation ? 2 + next(3) : next(2) ? 4 + next(3) : 0;
+    size_t n = next(1 + next(is_creation ? 8 : 4)), n_needed = is_creation ? 2 + next(3)
+                                                               : next(2)   ? 4 + next(3)
+                                                                           : 0;
 
     kmw__template__init(t);
     t->attrs = calloc(n + 8, sizeof(t->attrs[0]));
+
     for (size_t i = is_creation ? 0 : 3; i < n_needed && i < 6; i++)
         t->attrs[t->n_attrs++] = attr_new(needed[i]);
+
     for (size_t i = 0; i < n; i++)
         t->attrs[t->n_attrs++] = attr_new(some_type());
     return t;
@@ -128,18 +141,25 @@ static void check_promises(const Kml__Metadata *metadata)
     assert(km_metadata_ulong(metadata, CKA_CLASS, 99) == metadata->class_);
     assert(metadata->is_session == !km_metadata_bool(metadata, CKA_TOKEN, true));
     assert(metadata->is_private == km_metadata_bool(metadata, CKA_PRIVATE, !metadata->is_private));
+
     for (size_t i = 0; i < metadata->n_attrs; i++) {
         const Kml__Attr *attr = metadata->attrs[i];
-        const struct km_attr_row *row = km_attr_row(attr->type, metadata->class_, metadata->key_type);
+        const struct km_attr_row *row =
+            km_attr_row(attr->type, metadata->class_, metadata->key_type);
         assert(i == 0 || metadata->attrs[i - 1]->type < attr->type);
         assert(row != NULL && (row->flags & KM_AF_SECRET) == 0);
         assert(km_attr_is_valid(attr->type, attr->value.data, attr->value.len));
     }
+
     if (has_secret) {
-        assert(km_metadata_find(metadata, CKA_SENSITIVE) != NULL && km_metadata_find(metadata, CKA_EXTRACTABLE) != NULL);
-        assert(!km_metadata_bool(metadata, CKA_ALWAYS_SENSITIVE, true) || km_metadata_bool(metadata, CKA_SENSITIVE, false));
-        assert(!km_metadata_bool(metadata, CKA_NEVER_EXTRACTABLE, true) || !km_metadata_bool(metadata, CKA_EXTRACTABLE, true));
+        assert(km_metadata_find(metadata, CKA_SENSITIVE) != NULL &&
+               km_metadata_find(metadata, CKA_EXTRACTABLE) != NULL);
+        assert(!km_metadata_bool(metadata, CKA_ALWAYS_SENSITIVE, true) ||
+               km_metadata_bool(metadata, CKA_SENSITIVE, false));
+        assert(!km_metadata_bool(metadata, CKA_NEVER_EXTRACTABLE, true) ||
+               !km_metadata_bool(metadata, CKA_EXTRACTABLE, true));
     }
+
     assert(!km_metadata_bool(metadata, CKA_TRUSTED, false));
 }
 
@@ -149,7 +169,8 @@ static void check_narrower(const Kml__Metadata *old, const Kml__Metadata *new)
     for (size_t i = 0; i < old->n_attrs; i++) {
         CK_ATTRIBUTE_TYPE type = old->attrs[i]->type;
         const struct km_attr_row *row = km_attr_row(type, old->class_, old->key_type);
-        bool was = km_metadata_bool(old, type, false), is = km_metadata_bool(new, type, false);
+        bool was = km_metadata_bool(old, type, false);
+        bool is = km_metadata_bool(new, type, false);
         assert((row->flags & KM_AF_UP) == 0 || !was || is);
         assert((row->flags & KM_AF_DOWN) == 0 || was || !is);
         assert((row->flags & (KM_AF_SET | KM_AF_COPY)) != 0 || type == CKA_UNIQUE_ID || was == is);
@@ -169,18 +190,20 @@ static void change(const Kml__Metadata *metadata, bool is_copy)
         check_narrower(metadata, changed);
         if (is_copy && !metadata->is_session && changed->is_session &&
             (metadata->class_ == CKO_PRIVATE_KEY || metadata->class_ == CKO_SECRET_KEY))
-            assert(!km_metadata_bool(metadata, CKA_SENSITIVE, true) && km_metadata_bool(metadata, CKA_EXTRACTABLE, false));
+            assert(!km_metadata_bool(metadata, CKA_SENSITIVE, true) &&
+                   km_metadata_bool(metadata, CKA_EXTRACTABLE, false));
         kml__metadata__free_unpacked(changed, NULL);
     } else {
         assert(changed == NULL && reason != NULL);
     }
+
     kmw__template__free_unpacked(t, NULL);
 }
 
 static bool one_round(void)
 {
-    static const CK_MECHANISM_TYPE mechs[] = {CKM_RSA_PKCS_KEY_PAIR_GEN, CKM_EC_KEY_PAIR_GEN, CKM_AES_KEY_GEN,
-                                              CKM_GENERIC_SECRET_KEY_GEN};
+    static const CK_MECHANISM_TYPE mechs[] = {CKM_RSA_PKCS_KEY_PAIR_GEN, CKM_EC_KEY_PAIR_GEN,
+                                              CKM_AES_KEY_GEN, CKM_GENERIC_SECRET_KEY_GEN};
     bool is_creation = next(2);
     const struct km_mech *mech = km_mech(mechs[next(4)]);
     Kmw__Template *t = template_new(is_creation);
@@ -188,16 +211,18 @@ static bool one_round(void)
     Kml__Attr **secrets = NULL;
     const char *reason = NULL;
     size_t n = 0;
-    CK_RV rv = km_template_new(t, is_creation ? KM_TP_CREATE : KM_TP_GENERATE, mech, CKO_PUBLIC_KEY + next(3), false,
-                               &metadata, &secrets, &n, &reason);
+    CK_RV rv = km_template_new(t, is_creation ? KM_TP_CREATE : KM_TP_GENERATE, mech,
+                               CKO_PUBLIC_KEY + next(3), false, &metadata, &secrets, &n, &reason);
 
     kmw__template__free_unpacked(t, NULL);
     if (rv != CKR_OK) {
         assert(metadata == NULL && secrets == NULL && reason != NULL);
         return false;
     }
+
     check_promises(metadata);
     assert(n == 0 || metadata->class_ == CKO_PRIVATE_KEY || metadata->class_ == CKO_SECRET_KEY);
+
     for (int i = 0; i < 4; i++)
         change(metadata, i % 2);
     km_template_secrets_free(secrets, n);

@@ -28,9 +28,12 @@ static const struct {
     const char *field;
     const ProtobufCMessageDescriptor *type;
 } packed_fields[] = {
-    {"kmf.Step", "request", &kmw__request__descriptor},   {"kmf.Log", "commands", &kml__command__descriptor},
-    {"kmw.Batch", "messages", &kmw__request__descriptor}, {"kmw.Key", "sealed", &kml__object__descriptor},
-    {"kmw.HsmProve", "object", &kml__object__descriptor}, {"kml.Object", "metadata", &kml__metadata__descriptor},
+    {"kmf.Step", "request", &kmw__request__descriptor},
+    {"kmf.Log", "commands", &kml__command__descriptor},
+    {"kmw.Batch", "messages", &kmw__request__descriptor},
+    {"kmw.Key", "sealed", &kml__object__descriptor},
+    {"kmw.HsmProve", "object", &kml__object__descriptor},
+    {"kml.Object", "metadata", &kml__metadata__descriptor},
 };
 
 static uint64_t scratch[SCRATCH_LEN / sizeof(uint64_t)];
@@ -73,19 +76,23 @@ ProtobufCBinaryData attribute_encode(uint64_t type, uint64_t value)
 }
 
 /* The type of message that `child` should contain, or NULL. */
-static const ProtobufCMessageDescriptor *content_type(const struct node *message, const struct node *child)
+static const ProtobufCMessageDescriptor *content_type(const struct node *message,
+                                                      const struct node *child)
 {
     if (!child->field || child->is_varint)
         return NULL;
     if (child->field->type == PROTOBUF_C_TYPE_MESSAGE)
         return child->field->descriptor;
     if (message_is_attribute(message))
-        return km_attr_kind(message->children->value) == KM_ATTR_TEMPLATE ? &kmw__template__descriptor : NULL;
+        return km_attr_kind(message->children->value) == KM_ATTR_TEMPLATE
+                   ? &kmw__template__descriptor
+                   : NULL;
 
     for (size_t i = 0; i < ARRAY_LEN(packed_fields); i++)
         if (!strcmp(packed_fields[i].field, child->field->name) &&
             !strcmp(packed_fields[i].message, message->type->name))
             return packed_fields[i].type;
+
     return NULL;
 }
 
@@ -117,6 +124,7 @@ static bool read_varint(ProtobufCBinaryData *in, uint64_t *ret)
         if (byte < 0x80)
             return true;
     }
+
     return false;
 }
 
@@ -137,6 +145,7 @@ static struct node *read_field(struct node *message, ProtobufCBinaryData *in)
 
     if ((key & 7) != PROTOBUF_C_WIRE_TYPE_LENGTH_PREFIXED || value > in->len)
         return NULL;
+
     child->bytes = (ProtobufCBinaryData){value, in->data};
     in->data += value;
     in->len -= value;
@@ -157,6 +166,7 @@ static void expand(struct node *node, const ProtobufCMessageDescriptor *type, un
             node->children = NULL;
             return;
         }
+
         expand(child, content_type(node, child), depth + 1);
     }
 }
@@ -208,6 +218,7 @@ ProtobufCBinaryData message_encode(const struct node *message)
             memcpy(out.data + out.len, child->bytes.data, child->bytes.len);
         out.len += child->bytes.len;
     }
+
     return out;
 }
 
@@ -231,7 +242,8 @@ static uint64_t parse_number(const ProtobufCFieldDescriptor *field, const char *
         return strtoull(word, NULL, 0);
 
     if (field && field->type == PROTOBUF_C_TYPE_ENUM) {
-        const ProtobufCEnumValue *value = protobuf_c_enum_descriptor_get_value_by_name(field->descriptor, word);
+        const ProtobufCEnumValue *value =
+            protobuf_c_enum_descriptor_get_value_by_name(field->descriptor, word);
 
         if (value)
             return value->value;
@@ -240,6 +252,7 @@ static uint64_t parse_number(const ProtobufCFieldDescriptor *field, const char *
     for (size_t i = 0; i < n_constants; i++)
         if (!strcmp(constants[i].name, word))
             return constants[i].value;
+
     fuzz_fail("unknown constant %s", word);
 }
 
@@ -270,7 +283,8 @@ static ProtobufCBinaryData parse_bytes(const struct node *message, const char *w
 
 static struct node *add_by_name(struct node *message, const char *name)
 {
-    const ProtobufCFieldDescriptor *field = protobuf_c_message_descriptor_get_field_by_name(message->type, name);
+    const ProtobufCFieldDescriptor *field =
+        protobuf_c_message_descriptor_get_field_by_name(message->type, name);
 
     if (!field)
         fuzz_fail("%s has no field %s", message->type->name, name);

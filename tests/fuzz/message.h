@@ -43,7 +43,8 @@ ProtobufCBinaryData scratch_copy(const void *data, size_t len);
 void scratch_reset(void);
 
 /* Parses `data`, which the tree borrows. Whatever is malformed stays plain bytes. */
-struct node *message_decode(const ProtobufCMessageDescriptor *type, const uint8_t *data, size_t len);
+struct node *message_decode(const ProtobufCMessageDescriptor *type, const uint8_t *data,
+                            size_t len);
 /* Returns the contents of a message or bytes node in wire format. */
 ProtobufCBinaryData message_encode(const struct node *message);
 

@@ -87,7 +87,8 @@ static void use_variable(struct node *node)
 
 static void mutate_bytes(struct node *node)
 {
-    static const size_t lengths[] = {0, 1, 4, 7, 8, 12, 15, 16, 17, 24, 32, 33, 48, 64, 65, 255, 256, 513};
+    static const size_t lengths[] = {0,  1,  4,  7,  8,  12, 15,  16,  17,
+                                     24, 32, 33, 48, 64, 65, 255, 256, 513};
     size_t len = PICK(lengths);
     uint8_t *data = scratch_alloc(node->bytes.len + len + GROWTH_MAX);
 
@@ -108,10 +109,12 @@ static bool mutate_attribute(uint64_t type, struct node *node)
 
     switch (km_attr_kind(type)) {
     case KM_ATTR_BOOL:
-        node->bytes = attribute_encode(type, node->bytes.len > 0 ? !node->bytes.data[0] : one_in(2));
+        node->bytes =
+            attribute_encode(type, node->bytes.len > 0 ? !node->bytes.data[0] : one_in(2));
         return true;
     case KM_ATTR_ULONG:
-        node->bytes = attribute_encode(type, type == CKA_KEY_TYPE ? pick_mechanism()->key_type : mutate_number(old));
+        node->bytes = attribute_encode(type, type == CKA_KEY_TYPE ? pick_mechanism()->key_type
+                                                                  : mutate_number(old));
         return true;
     case KM_ATTR_MECHANISMS:
         node->bytes = attribute_encode(type, pick_mechanism()->type);
@@ -149,7 +152,8 @@ static void mutate_field(struct node *message, struct node *child)
         mutate_message(child);
     } else {
         child->type = NULL;
-        if (message_is_attribute(message) && !one_in(8) && mutate_attribute(message->children->value, child))
+        if (message_is_attribute(message) && !one_in(8) &&
+            mutate_attribute(message->children->value, child))
             return;
         if (one_in(6))
             use_variable(child);
@@ -171,6 +175,7 @@ static struct node *pick_child(const struct node *message)
         if (below(total) < weight)
             picked = child;
     }
+
     return picked;
 }
 
@@ -200,7 +205,8 @@ static void remove_conflicts(struct node *message, const struct node *added)
         return;
 
     for (struct node *child = message->children; child; child = child->next)
-        if (child != added && (child->tag == added->tag || (is_in_oneof(child) && is_in_oneof(added))))
+        if (child != added &&
+            (child->tag == added->tag || (is_in_oneof(child) && is_in_oneof(added))))
             remove_child(message, child);
 }
 
@@ -224,7 +230,8 @@ static void add_field(struct node *message)
     /* Unknown fields in a request all meet one check; those in a stored record travel further. */
     unsigned unknown_odds = strcmp(type->package_name, "kml") == 0 ? 3 : 20;
     bool is_known = type->n_fields > 0 && !one_in(unknown_odds);
-    struct node *child = message_add(message, is_known ? type->fields[below(type->n_fields)].id : 1 + below(2000));
+    struct node *child =
+        message_add(message, is_known ? type->fields[below(type->n_fields)].id : 1 + below(2000));
 
     remove_conflicts(message, child);
     message_expand(message, child);
@@ -285,11 +292,13 @@ static void graft(struct node *root, struct node *other)
 /* Chooses one of the keys, templates and mechanisms below `message`; `*count` counts them. */
 static void pick_argument(struct node *message, unsigned *count, struct node **ret)
 {
-    bool is_argument = message->type == &kmw__key__descriptor || message->type == &kmw__template__descriptor ||
+    bool is_argument = message->type == &kmw__key__descriptor ||
+                       message->type == &kmw__template__descriptor ||
                        message->type == &kmw__mechanism__descriptor;
 
     if (is_argument && one_in(++*count))
         *ret = message;
+
     for (struct node *child = message->children; child; child = child->next)
         pick_argument(child, count, ret);
 }
@@ -354,8 +363,10 @@ static bool forge(struct node *message)
                 for (uint64_t edits = below(3); edits > 0; edits--)
                     mutate_field(child, field);
         }
+
         has_forged = true;
     }
+
     return has_forged;
 }
 
@@ -374,6 +385,7 @@ static size_t encode_input(const struct node *root, uint8_t *ret, size_t len_max
 
     if (bytes.len > len_max)
         return 0;
+
     memcpy(ret, bytes.data, bytes.len);
     return bytes.len;
 }
@@ -391,8 +403,8 @@ size_t LLVMFuzzerCustomMutator(uint8_t *data, size_t len, size_t len_max, unsign
     return encode_input(root, data, len_max);
 }
 
-size_t LLVMFuzzerCustomCrossOver(const uint8_t *data, size_t len, const uint8_t *other, size_t other_len, uint8_t *ret,
-                                 size_t len_max, unsigned seed)
+size_t LLVMFuzzerCustomCrossOver(const uint8_t *data, size_t len, const uint8_t *other,
+                                 size_t other_len, uint8_t *ret, size_t len_max, unsigned seed)
 {
     random_state = seed;
     scratch_reset();

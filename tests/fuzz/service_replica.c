@@ -66,6 +66,7 @@ static void run_loop(bool fires_timer)
     do {
         if (atomic_exchange(&is_woken, false))
             sim.wake.run(sim.wake.arg);
+
         for (size_t i = 0; i < sim.n_events; i++)
             sim.events[i].run(sim.events[i].arg);
         sim.n_events = 0;
@@ -114,7 +115,8 @@ static uint64_t world_random(struct km_world *world)
     return 1;
 }
 
-static void world_set_timer(struct km_world *world, unsigned interval_ms, void (*run)(void *arg), void *arg)
+static void world_set_timer(struct km_world *world, unsigned interval_ms, void (*run)(void *arg),
+                            void *arg)
 {
     sim.timer = (struct callback){run, arg};
 }
@@ -133,7 +135,8 @@ static void world_wake(struct km_world *world)
 
 /* --- disk --- */
 
-static enum km_err disk_load(struct km_disk *disk, struct km_disk_state *ret, struct km_error *error)
+static enum km_err disk_load(struct km_disk *disk, struct km_disk_state *ret,
+                             struct km_error *error)
 {
     struct raft_configuration members;
 
@@ -171,8 +174,8 @@ static void disk_set_number(struct km_disk *disk, unsigned long long term_or_vot
 {
 }
 
-static void disk_append(struct km_disk *disk, raft_index first, const struct raft_entry *entries, unsigned n,
-                        km_disk_cb done, void *arg)
+static void disk_append(struct km_disk *disk, raft_index first, const struct raft_entry *entries,
+                        unsigned n, km_disk_cb done, void *arg)
 {
     for (unsigned i = 0; i < n; i++) {
         if (entries[i].type != RAFT_COMMAND)
@@ -296,6 +299,7 @@ static void check_recovery(void)
             fuzz_fail("the log cannot be replayed");
         kml__result__free_unpacked(result, NULL);
     }
+
     check_same_state(store, "the log");
 
     assert(km_store_snapshot(sim.store, &data, &len) == KM_OK);
@@ -315,6 +319,7 @@ void replica_stop(void)
 
     if (sim.log_len > 0)
         check_recovery();
+
     while (sim.log_len > 0)
         free(sim.log[--sim.log_len].data);
 }

@@ -6,10 +6,10 @@
  */
 #include "tests/fuzz/fuzz_service.h"
 
-#include "common/pkcs11/attr.h"
 #include "common/client/client.h"
-#include "common/util/log.h"
+#include "common/pkcs11/attr.h"
 #include "common/pkcs11/mech.h"
+#include "common/util/log.h"
 #include "server/store/store.h"
 #include "tests/fuzz/variables.h"
 
@@ -28,7 +28,9 @@
 #define GENERIC "CKA_CLASS: CKO_SECRET_KEY CKA_KEY_TYPE: CKK_GENERIC_SECRET "
 #define RSA_PUBLIC "CKA_KEY_TYPE: CKK_RSA CKA_MODULUS: $data.rsa_n CKA_PUBLIC_EXPONENT: <010001> "
 #define READABLE "CKA_SENSITIVE: 0 CKA_EXTRACTABLE: 1 "
-#define ALL_USES "CKA_ENCRYPT: 1 CKA_DECRYPT: 1 CKA_SIGN: 1 CKA_VERIFY: 1 CKA_DERIVE: 1 CKA_WRAP: 1 CKA_UNWRAP: 1 "
+#define ALL_USES                                                                         \
+    "CKA_ENCRYPT: 1 CKA_DECRYPT: 1 CKA_SIGN: 1 CKA_VERIFY: 1 CKA_DERIVE: 1 CKA_WRAP: 1 " \
+    "CKA_UNWRAP: 1 "
 
 /* The sender of a request, and the fields that precede the operation. */
 struct sender {
@@ -38,8 +40,10 @@ struct sender {
 
 static const struct sender client = {KMF__STEP__IDENTITY__OWNER, ""};
 static const struct sender no_login = {KMF__STEP__IDENTITY__OWNER, "token: $token.main"};
-static const struct sender user = {KMF__STEP__IDENTITY__OWNER, "token: $token.main ticket: $ticket.user"};
-static const struct sender so = {KMF__STEP__IDENTITY__OWNER, "token: $token.main ticket: $ticket.so"};
+static const struct sender user = {KMF__STEP__IDENTITY__OWNER,
+                                   "token: $token.main ticket: $ticket.user"};
+static const struct sender so = {KMF__STEP__IDENTITY__OWNER,
+                                 "token: $token.main ticket: $ticket.so"};
 static const struct sender grantee = {KMF__STEP__IDENTITY__GRANTEE, ""};
 static const struct sender admin = {KMF__STEP__IDENTITY__OPERATOR, ""};
 static const struct sender officer = {KMF__STEP__IDENTITY__OFFICER, "token: $token.main"};
@@ -69,7 +73,8 @@ static void add_script(const Kmf__Script *script)
     add_seed(packed, kmf__script__pack(script, packed));
 }
 
-/* Adds seeds in which every identity sends `step`, and in which it meets each fault and is resent. */
+/* Adds seeds in which every identity sends `step`, and in which it meets each fault and is resent.
+ */
 static void add_variants(const Kmf__Step *step)
 {
     Kmf__Script script = KMF__SCRIPT__INIT;
@@ -79,21 +84,25 @@ static void add_variants(const Kmf__Step *step)
     script.steps = pointers;
     script.n_steps = kmf__step__identity__descriptor.n_values;
     script.uses_threads = true;
+
     for (size_t i = 0; i < script.n_steps; i++) {
         copies[i] = *step;
         copies[i].identity = i;
         pointers[i] = &copies[i];
     }
+
     add_script(&script);
 
     script.n_steps = 2;
     copies[0] = *step;
     copies[1] = *step;
     copies[1].resend = 1;
+
     for (unsigned fault = 1; fault < kmf__step__fault__descriptor.n_values; fault++) {
         script.uses_threads = fault == KMF__STEP__FAULT__UNREAD_REPLIES;
         copies[0].fault = fault;
-        copies[0].fault_after = fault == KMF__STEP__FAULT__LOST_LEASE || fault == KMF__STEP__FAULT__NO_MEMORY;
+        copies[0].fault_after =
+            fault == KMF__STEP__FAULT__LOST_LEASE || fault == KMF__STEP__FAULT__NO_MEMORY;
         add_script(&script);
     }
 }
@@ -124,16 +133,19 @@ static void add_step(Kmf__Step *step)
 }
 
 /* Sends a request and appends it to the current seed. */
-__attribute__((format(printf, 3, 4))) static void ask(struct sender sender, unsigned flags, const char *format, ...)
+__attribute__((format(printf, 3, 4))) static void ask(struct sender sender, unsigned flags,
+                                                      const char *format, ...)
 {
     char operation[TEXT_MAX];
     char text[2 * TEXT_MAX];
+
     va_list args;
 
     va_start(args, format);
     vsnprintf(operation, sizeof(operation), format, args);
     va_end(args);
-    snprintf(text, sizeof(text), "request { version: %d %s %s }", KM_WIRE_VERSION, sender.envelope, operation);
+    snprintf(text, sizeof(text), "request { version: %d %s %s }", KM_WIRE_VERSION, sender.envelope,
+             operation);
 
     ProtobufCBinaryData packed = message_encode(message_from_text(&kmf__step__descriptor, text));
     Kmf__Step *step = kmf__step__unpack(NULL, packed.len, packed.data);
@@ -147,7 +159,8 @@ __attribute__((format(printf, 3, 4))) static void ask(struct sender sender, unsi
     last_reply = script_step(step);
     bool is_ok = last_reply->verdict == KMW__REPLY__VERDICT__ANSWER && last_reply->rv == CKR_OK;
     if (!is_ok && !(flags & (MAY_FAIL | STALLED))) {
-        fprintf(stderr, "%s\n  -> rv %#" PRIx64 " %s\n", operation, last_reply->rv, last_reply->reason);
+        fprintf(stderr, "%s\n  -> rv %#" PRIx64 " %s\n", operation, last_reply->rv,
+                last_reply->reason);
         n_refused++;
     }
 
@@ -190,7 +203,8 @@ static void create_tokens(void)
     ask(so, CHANGE, "pin_init { pin: 'user-secret' }");
     ask(no_login, PLAIN, "login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
     keep("$ticket.user", "$ticket.0");
-    ask(grantee, PLAIN, "token: $token.main login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
+    ask(grantee, PLAIN,
+        "token: $token.main login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
     keep("$ticket.grantee", "$ticket.0");
 }
 
@@ -203,23 +217,26 @@ static void create_objects(void)
     } objects[] = {
         {"$id.data", "CKA_CLASS: CKO_DATA CKA_LABEL: 'data' CKA_VALUE: 8"},
         {"$id.aes", AES ALL_USES READABLE "CKA_ID: 'aes' CKA_VALUE: 32"},
-        {"$id.unextractable", AES ALL_USES "CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 0 CKA_VALUE: '" UNEXTRACTABLE_MARKER "'"},
-        {"$id.extractable",
-         AES "CKA_DERIVE: 1 CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 1 CKA_VALUE: '" EXTRACTABLE_MARKER "'"},
-        {"$blob.unextractable",
-         GENERIC "CKA_DERIVE: 1 CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 0 CKA_VALUE: '" UNEXTRACTABLE_MARKER "'"},
+        {"$id.unextractable",
+         AES ALL_USES "CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 0 CKA_VALUE: '" UNEXTRACTABLE_MARKER "'"},
+        {"$id.extractable", AES
+         "CKA_DERIVE: 1 CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 1 CKA_VALUE: '" EXTRACTABLE_MARKER "'"},
+        {"$blob.unextractable", GENERIC
+         "CKA_DERIVE: 1 CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 0 CKA_VALUE: '" UNEXTRACTABLE_MARKER "'"},
         {"$blob.aes", AES ALL_USES "CKA_PRIVATE: 0 CKA_VALUE: 16"},
         {"$blob.generic", GENERIC "CKA_DERIVE: 1 CKA_VALUE: 48"},
         {"$blob.xts", "CKA_CLASS: CKO_SECRET_KEY CKA_KEY_TYPE: CKK_AES_XTS CKA_VALUE: 64"},
         {"$blob.chacha20", "CKA_CLASS: CKO_SECRET_KEY CKA_KEY_TYPE: CKK_CHACHA20 CKA_VALUE: 32"},
-        {"$blob.x25519", "CKA_CLASS: CKO_PRIVATE_KEY CKA_KEY_TYPE: CKK_EC_MONTGOMERY " X25519 READABLE "CKA_VALUE: 32"},
+        {"$blob.x25519",
+         "CKA_CLASS: CKO_PRIVATE_KEY CKA_KEY_TYPE: CKK_EC_MONTGOMERY " X25519 READABLE
+         "CKA_VALUE: 32"},
     };
 
     for (size_t i = 0; i < ARRAY_LEN(objects); i++) {
         bool is_stored = !strncmp(objects[i].name, "$id.", 4);
 
-        ask(user, is_stored ? CHANGE : PLAIN, "object_create { template { CKA_TOKEN: %d %s } }", is_stored,
-            objects[i].template);
+        ask(user, is_stored ? CHANGE : PLAIN, "object_create { template { CKA_TOKEN: %d %s } }",
+            is_stored, objects[i].template);
         keep(objects[i].name, is_stored ? "$id.0" : "$blob.0");
     }
 
@@ -235,12 +252,15 @@ static void create_objects(void)
         "mechanism { type: CKM_AES_KEY_WRAP_KWP } }");
     keep("$data.wrapped", "$data.0");
 
-    variable_define("$data.large", (ProtobufCBinaryData){KM_ATTR_VALUE_MAX, scratch_alloc(KM_ATTR_VALUE_MAX)});
-    variable_define("$data.too_large",
-                    (ProtobufCBinaryData){KM_ATTR_VALUE_MAX + 16, scratch_alloc(KM_ATTR_VALUE_MAX + 16)});
+    variable_define("$data.large",
+                    (ProtobufCBinaryData){KM_ATTR_VALUE_MAX, scratch_alloc(KM_ATTR_VALUE_MAX)});
+    variable_define(
+        "$data.too_large",
+        (ProtobufCBinaryData){KM_ATTR_VALUE_MAX + 16, scratch_alloc(KM_ATTR_VALUE_MAX + 16)});
 }
 
-static void generate_pair(unsigned flags, const char *mechanism, const char *public, const char *private)
+static void generate_pair(unsigned flags, const char *mechanism, const char *public,
+                          const char *private)
 {
     bool is_stored = flags & CHANGE;
 
@@ -289,15 +309,18 @@ static void seed_tokens(void)
     ask(so, CHANGE | LAST, "pin_init { pin: 'new-secret' }");
     ask(client, CHANGE | LAST, "token_init { slot: 1 so_pin: 'so-secret' label: 'renamed' }");
 
-    ask(no_login, MAY_FAIL, "login { user_type: CKU_USER pin: 'mistyped' attempt: 'first attempt id' }");
+    ask(no_login, MAY_FAIL,
+        "login { user_type: CKU_USER pin: 'mistyped' attempt: 'first attempt id' }");
     ask(client, PLAIN, "token_list { }");
     ask(no_login, LAST, "login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
 
     for (int i = 0; i < STEPS_MAX - 1; i++)
-        ask(no_login, MAY_FAIL, "login { user_type: CKU_USER pin: 'mistyped' attempt: '%016d' }", i);
+        ask(no_login, MAY_FAIL, "login { user_type: CKU_USER pin: 'mistyped' attempt: '%016d' }",
+            i);
     ask(client, LAST, "token_list { }");
 
-    ask(user, CHANGE, "pin_set { user_type: CKU_USER old_pin: 'user-secret' new_pin: 'new-secret' attempt: 16 }");
+    ask(user, CHANGE,
+        "pin_set { user_type: CKU_USER old_pin: 'user-secret' new_pin: 'new-secret' attempt: 16 }");
     ask(no_login, LAST, "ticket: $ticket.0 ticket_renew { }");
 
     ask(client, CHANGE, "token_init { slot: 3 so_pin: 'so-secret' label: 'new' }");
@@ -310,8 +333,10 @@ static void seed_objects(void)
     static const char *const templates[] = {
         "CKA_CLASS: CKO_DATA CKA_VALUE: 8",
         "CKA_CLASS: CKO_DATA CKA_PRIVATE: 1 CKA_VALUE: 8",
-        "CKA_CLASS: CKO_CERTIFICATE CKA_CERTIFICATE_TYPE: CKC_X_509 CKA_SUBJECT: <3000> CKA_VALUE: 32",
-        AES "CKA_VALUE: 24 CKA_START_DATE: '20200101' CKA_END_DATE: '20400101' CKA_ALLOWED_MECHANISMS: CKM_AES_GCM",
+        "CKA_CLASS: CKO_CERTIFICATE CKA_CERTIFICATE_TYPE: CKC_X_509 CKA_SUBJECT: <3000> CKA_VALUE: "
+        "32",
+        AES "CKA_VALUE: 24 CKA_START_DATE: '20200101' CKA_END_DATE: '20400101' "
+            "CKA_ALLOWED_MECHANISMS: CKM_AES_GCM",
         "CKA_CLASS: CKO_PUBLIC_KEY " RSA_PUBLIC,
         "CKA_CLASS: CKO_PUBLIC_KEY CKA_KEY_TYPE: CKK_EC " P256 "CKA_EC_POINT: $data.ec_point",
         "CKA_CLASS: CKO_PUBLIC_KEY CKA_KEY_TYPE: CKK_EC_MONTGOMERY " X25519 "CKA_EC_POINT: 32",
@@ -324,16 +349,21 @@ static void seed_objects(void)
     ask(user, CHANGE | LAST, "object_set { key { id: $id.aes } template { CKA_SIGN: 0 } }");
     ask(user, CHANGE | LAST, "object_set { key { id: $id.data } template { CKA_VALUE: 4 } }");
     ask(user, LAST, "object_set { key { sealed: $blob.generic } template { CKA_SENSITIVE: 1 } }");
-    ask(no_login, CHANGE | LAST, "object_copy { source { sealed: $blob.aes } template { CKA_TOKEN: 1 } }");
+    ask(no_login, CHANGE | LAST,
+        "object_copy { source { sealed: $blob.aes } template { CKA_TOKEN: 1 } }");
     ask(user, CHANGE | LAST, "object_copy { source { id: $id.data } template { CKA_PRIVATE: 1 } }");
     ask(user, LAST, "object_copy { source { sealed: $blob.copy } template { CKA_LABEL: 'copy' } }");
     ask(user, CHANGE | LAST, "object_destroy { id: $id.aes }");
 
     ask(user, PLAIN, "object_find { template { CKA_CLASS: CKO_SECRET_KEY } max: 2 }");
     ask(user, LAST, "object_find { template { } after: $id.0 max: 2 }");
-    ask(grantee, LAST, "token: $token.main ticket: $ticket.grantee object_find { template { CKA_ID: 'aes' } max: 8 }");
+    ask(grantee, LAST,
+        "token: $token.main ticket: $ticket.grantee object_find { template { CKA_ID: 'aes' } max: "
+        "8 }");
 
-    ask(user, CHANGE, "object_create { template { CKA_TOKEN: 1 CKA_CLASS: CKO_DATA CKA_PRIVATE: 1 CKA_VALUE: 8 } }");
+    ask(user, CHANGE,
+        "object_create { template { CKA_TOKEN: 1 CKA_CLASS: CKO_DATA CKA_PRIVATE: 1 CKA_VALUE: 8 } "
+        "}");
     ask(user, LAST, "object_find { template { CKA_VALUE: 8 } max: 8 }");
 
     ask(user, CHANGE | LAST,
@@ -355,26 +385,30 @@ static void seed_objects(void)
 
 static void wrap(unsigned flags, const char *with, const char *key, const char *mechanism)
 {
-    ask(user, flags, "key_wrap { wrapping_key { %s } key { %s } mechanism { type: %s } }", with, key, mechanism);
+    ask(user, flags, "key_wrap { wrapping_key { %s } key { %s } mechanism { type: %s } }", with,
+        key, mechanism);
 }
 
 /* Unwraps the result of the last wrap. */
 static void unwrap(unsigned flags, const char *with, const char *mechanism, const char *template)
 {
-    ask(user, flags, "key_unwrap { unwrapping_key { %s } mechanism { type: %s } wrapped: $data.0 template { %s } }",
+    ask(user, flags,
+        "key_unwrap { unwrapping_key { %s } mechanism { type: %s } wrapped: $data.0 template { %s "
+        "} }",
         with, mechanism, template);
 }
 
 static void derive(unsigned flags, const char *base, const char *mechanism, const char *template)
 {
-    ask(user, flags, "key_derive { base_key { %s } mechanism { type: %s } templates { %s } }", base, mechanism,
-        template);
+    ask(user, flags, "key_derive { base_key { %s } mechanism { type: %s } templates { %s } }", base,
+        mechanism, template);
 }
 
-static void use(unsigned flags, const char *operation, const char *key, const char *mechanism, const char *data)
+static void use(unsigned flags, const char *operation, const char *key, const char *mechanism,
+                const char *data)
 {
-    ask(user, flags, "use { operation: %s key { %s } mechanism { type: %s } data: %s }", operation, key, mechanism,
-        data);
+    ask(user, flags, "use { operation: %s key { %s } mechanism { type: %s } data: %s }", operation,
+        key, mechanism, data);
 }
 
 static void seed_uses(void)
@@ -414,7 +448,8 @@ static void seed_races(void)
     }
 
     ask(user, CHANGE | STALLED, "object_set { key { id: $id.aes } template { CKA_SIGN: 0 } }");
-    ask(user, CHANGE | MAY_FAIL | LAST, "object_set { key { id: $id.aes } template { CKA_LABEL: 'new' } }");
+    ask(user, CHANGE | MAY_FAIL | LAST,
+        "object_set { key { id: $id.aes } template { CKA_LABEL: 'new' } }");
 }
 
 static void seed_restrictions(void)
@@ -434,8 +469,10 @@ static void seed_restrictions(void)
             restrictions[i]);
         use(PLAIN, "ENCRYPT", "id: $id.0", "CKM_AES_ECB", "16");
         wrap(MAY_FAIL, "id: $id.kek", "id: $id.0", "CKM_AES_KEY_WRAP");
-        ask(user, CHANGE | MAY_FAIL, "object_copy { source { id: $id.0 } template { CKA_END_DATE: '20350101' } }");
-        ask(user, CHANGE | MAY_FAIL, "object_set { key { id: $id.0 } template { CKA_EXTRACTABLE: 0 } }");
+        ask(user, CHANGE | MAY_FAIL,
+            "object_copy { source { id: $id.0 } template { CKA_END_DATE: '20350101' } }");
+        ask(user, CHANGE | MAY_FAIL,
+            "object_set { key { id: $id.0 } template { CKA_EXTRACTABLE: 0 } }");
         ask(user, CHANGE | MAY_FAIL | LAST, "object_destroy { id: $id.0 }");
     }
 }
@@ -443,7 +480,8 @@ static void seed_restrictions(void)
 /* The textbook attempts on the marker keys, as starting points for less obvious ones. */
 static void seed_markers(void)
 {
-    static const char *const keys[] = {"id: $id.extractable", "id: $id.unextractable", "sealed: $blob.unextractable"};
+    static const char *const keys[] = {"id: $id.extractable", "id: $id.unextractable",
+                                       "sealed: $blob.unextractable"};
     const char *read_result = "object_get { key { sealed: $blob.0 } with_secrets: 1 }";
 
     for (size_t i = 0; i < ARRAY_LEN(keys); i++) {
@@ -459,7 +497,8 @@ static void seed_markers(void)
         derive(MAY_FAIL, keys[i], "CKM_CONCATENATE_BASE_AND_DATA shared_data: 1", GENERIC READABLE);
         ask(user, MAY_FAIL | LAST, "%s", read_result);
 
-        ask(user, MAY_FAIL, "object_copy { source { %s } template { CKA_TOKEN: 0 " READABLE "} }", keys[i]);
+        ask(user, MAY_FAIL, "object_copy { source { %s } template { CKA_TOKEN: 0 " READABLE "} }",
+            keys[i]);
         ask(user, MAY_FAIL | LAST, "%s", read_result);
     }
 }
@@ -475,8 +514,10 @@ static void seed_wrapping(void)
         kwp);
     ask(user, LAST, "object_get { key { id: $id.0 } with_secrets: 1 }");
 
-    wrap(LAST, "id: $id.kek", "id: $id.extractable", "CKM_AES_GCM iv: 12 tag_bits: 128 makes_iv: 1");
-    wrap(PLAIN, "public_key { CKA_CLASS: CKO_PUBLIC_KEY " RSA_PUBLIC "CKA_WRAP: 1 }", "id: $id.aes", oaep);
+    wrap(LAST, "id: $id.kek", "id: $id.extractable",
+         "CKM_AES_GCM iv: 12 tag_bits: 128 makes_iv: 1");
+    wrap(PLAIN, "public_key { CKA_CLASS: CKO_PUBLIC_KEY " RSA_PUBLIC "CKA_WRAP: 1 }", "id: $id.aes",
+         oaep);
     use(LAST, "DECRYPT", "id: $id.rsa", oaep, "$data.0");
 
     wrap(PLAIN, "id: $id.aes", "id: $id.ec", kwp);
@@ -484,7 +525,9 @@ static void seed_wrapping(void)
     wrap(PLAIN, "id: $id.aes", "id: $id.rsa", kwp);
     unwrap(LAST, "id: $id.aes", kwp, "CKA_CLASS: CKO_PRIVATE_KEY CKA_KEY_TYPE: CKK_RSA");
 
-    ask(user, PLAIN, "object_create { template { " GENERIC "CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 1 CKA_VALUE: 14 } }");
+    ask(user, PLAIN,
+        "object_create { template { " GENERIC
+        "CKA_SENSITIVE: 1 CKA_EXTRACTABLE: 1 CKA_VALUE: 14 } }");
     wrap(PLAIN, "id: $id.rsa_kek_public", "sealed: $blob.0", oaep);
     unwrap(LAST, "id: $id.rsa_kek", oaep, GENERIC "CKA_SENSITIVE: 1");
 
@@ -503,10 +546,13 @@ static void seed_wrapping(void)
 
 static void seed_derivation(void)
 {
-    derive(CHANGE | LAST, "id: $id.unextractable", "CKM_SHA256_KEY_DERIVATION", AES "CKA_TOKEN: 1 CKA_VALUE_LEN: 32");
+    derive(CHANGE | LAST, "id: $id.unextractable", "CKM_SHA256_KEY_DERIVATION",
+           AES "CKA_TOKEN: 1 CKA_VALUE_LEN: 32");
     derive(LAST, "sealed: $blob.x25519", "CKM_ECDH1_DERIVE kdf: CKD_NULL public_data: 32", GENERIC);
-    derive(LAST, "sealed: $blob.generic",
-           "CKM_HKDF_DERIVE hash: CKM_SHA256 extracts: 1 kdf: CKF_HKDF_SALT_KEY other { id: $id.aes }", GENERIC);
+    derive(
+        LAST, "sealed: $blob.generic",
+        "CKM_HKDF_DERIVE hash: CKM_SHA256 extracts: 1 kdf: CKF_HKDF_SALT_KEY other { id: $id.aes }",
+        GENERIC);
 
     ask(user, PLAIN,
         "object_create { template { " GENERIC "CKA_VALUE: 20 CKA_SENSITIVE: 1 CKA_DERIVE: 1 "
@@ -514,12 +560,14 @@ static void seed_derivation(void)
     derive(LAST, "sealed: $blob.0", "CKM_SHA256_KEY_DERIVATION", AES);
 
     ask(user, LAST,
-        "key_derive { base_key { id: $id.unextractable } mechanism { type: CKM_SP800_108_COUNTER_KDF "
+        "key_derive { base_key { id: $id.unextractable } mechanism { type: "
+        "CKM_SP800_108_COUNTER_KDF "
         "kdf: CKM_AES_CMAC parts { type: CK_SP800_108_ITERATION_VARIABLE bits: 8 } } "
         "templates { " AES "CKA_VALUE_LEN: 16 } templates { " GENERIC "CKA_VALUE_LEN: 32 } }");
 
     /* ML-KEM needs OpenSSL 3.5. */
-    generate_pair(CHANGE | MAY_FAIL, "CKM_ML_KEM_KEY_PAIR_GEN", "CKA_PARAMETER_SET: CKP_ML_KEM_512", "");
+    generate_pair(CHANGE | MAY_FAIL, "CKM_ML_KEM_KEY_PAIR_GEN", "CKA_PARAMETER_SET: CKP_ML_KEM_512",
+                  "");
     ask(user, MAY_FAIL,
         "key_encapsulate { public_key { id: $id.1 } mechanism { type: CKM_ML_KEM } "
         "template { " GENERIC "} }");
@@ -558,7 +606,8 @@ static void seed_administration(void)
     use(MAY_FAIL, "SIGN", "sealed: $blob.copy", "CKM_AES_CMAC", "16");
     ask(officer, CHANGE | LAST, "key_state { ids: $id.aes state: KEY_ACTIVE }");
 
-    ask(officer, CHANGE, "key_state { ids: $id.aes ids: $id.ec state: KEY_DEACTIVATED may_process: 1 }");
+    ask(officer, CHANGE,
+        "key_state { ids: $id.aes ids: $id.ec state: KEY_DEACTIVATED may_process: 1 }");
     use(PLAIN, "DECRYPT", "id: $id.aes", "CKM_AES_ECB", "16");
     ask(user, CHANGE | LAST, "object_destroy { id: $id.aes }");
 
@@ -588,11 +637,13 @@ static const char *parameters_of(const struct km_mech *mech)
         [KM_MP_CHACHA20_POLY1305] = "iv: 12 aad: 4 tag_bits: 128",
         [KM_MP_MAC_LEN] = "mac_len: 16",
         [KM_MP_ECDH] = "kdf: CKD_SHA256_KDF shared_data: 4 public_data: $data.ec_point",
-        [KM_MP_HKDF] = "hash: CKM_SHA256 extracts: 1 expands: 1 kdf: CKF_HKDF_SALT_DATA salt: 8 shared_data: 4",
+        [KM_MP_HKDF] = "hash: CKM_SHA256 extracts: 1 expands: 1 kdf: CKF_HKDF_SALT_DATA salt: 8 "
+                       "shared_data: 4",
         [KM_MP_SP800] = "kdf: CKM_SHA256_HMAC parts { type: CK_SP800_108_ITERATION_VARIABLE } "
                         "parts { type: CK_SP800_108_BYTE_ARRAY data: 4 }",
-        [KM_MP_SP800_FEEDBACK] = "kdf: CKM_SHA256_HMAC salt: 32 parts { type: CK_SP800_108_ITERATION_VARIABLE } "
-                                 "parts { type: CK_SP800_108_COUNTER bits: 8 }",
+        [KM_MP_SP800_FEEDBACK] =
+            "kdf: CKM_SHA256_HMAC salt: 32 parts { type: CK_SP800_108_ITERATION_VARIABLE } "
+            "parts { type: CK_SP800_108_COUNTER bits: 8 }",
         [KM_MP_PBKDF2] = "kdf: CKP_PKCS5_PBKD2_HMAC_SHA256 iterations: 2 password: 8 salt: 8",
         [KM_MP_STRING] = "shared_data: 32",
         [KM_MP_CBC_DATA] = "iv: 16 shared_data: 32",
@@ -603,8 +654,10 @@ static const char *parameters_of(const struct km_mech *mech)
 
     if (mech->scheme == KM_MS_SP800_COUNTER)
         return "kdf: CKM_AES_CMAC parts { type: CK_SP800_108_ITERATION_VARIABLE bits: 32 } "
-               "parts { type: CK_SP800_108_DKM_LENGTH bits: 32 method: CK_SP800_108_DKM_LENGTH_SUM_OF_KEYS }";
-    return mech->param < ARRAY_LEN(parameters) && parameters[mech->param] ? parameters[mech->param] : "";
+               "parts { type: CK_SP800_108_DKM_LENGTH bits: 32 method: "
+               "CK_SP800_108_DKM_LENGTH_SUM_OF_KEYS }";
+    return mech->param < ARRAY_LEN(parameters) && parameters[mech->param] ? parameters[mech->param]
+                                                                          : "";
 }
 
 /* The keys for one family of mechanisms. */
@@ -620,20 +673,22 @@ struct family {
 static const struct family *family_of(const struct km_mech *mech)
 {
     static const struct family families[] = {
-        {CKK_RSA, "id: $id.rsa", "id: $id.rsa_public", "CKA_MODULUS_BITS: 2048 CKA_PUBLIC_EXPONENT: <010001>", NULL,
-         PLAIN},
+        {CKK_RSA, "id: $id.rsa", "id: $id.rsa_public",
+         "CKA_MODULUS_BITS: 2048 CKA_PUBLIC_EXPONENT: <010001>", NULL, PLAIN},
         {CKK_EC, "id: $id.ec", "id: $id.ec_public", P256, NULL, PLAIN},
         {CKK_EC_EDWARDS, "id: $id.0", "id: $id.1", ED25519, "CKM_EC_EDWARDS_KEY_PAIR_GEN", PLAIN},
         {CKK_EC_MONTGOMERY, NULL, NULL, X25519, NULL, PLAIN},
         {CKK_ML_KEM, NULL, NULL, "CKA_PARAMETER_SET: CKP_ML_KEM_512", NULL, MAY_FAIL},
-        {CKK_ML_DSA, "id: $id.0", "id: $id.1", "CKA_PARAMETER_SET: CKP_ML_DSA_44", "CKM_ML_DSA_KEY_PAIR_GEN", MAY_FAIL},
-        {CKK_SLH_DSA, "id: $id.0", "id: $id.1", "CKA_PARAMETER_SET: CKP_SLH_DSA_SHA2_128F", "CKM_SLH_DSA_KEY_PAIR_GEN",
-         MAY_FAIL},
+        {CKK_ML_DSA, "id: $id.0", "id: $id.1", "CKA_PARAMETER_SET: CKP_ML_DSA_44",
+         "CKM_ML_DSA_KEY_PAIR_GEN", MAY_FAIL},
+        {CKK_SLH_DSA, "id: $id.0", "id: $id.1", "CKA_PARAMETER_SET: CKP_SLH_DSA_SHA2_128F",
+         "CKM_SLH_DSA_KEY_PAIR_GEN", MAY_FAIL},
         {CKK_AES, "id: $id.aes", "id: $id.aes", NULL, NULL, PLAIN},
         {CKK_AES_XTS, "sealed: $blob.xts", "sealed: $blob.xts", NULL, NULL, PLAIN},
         {CKK_CHACHA20, "sealed: $blob.chacha20", "sealed: $blob.chacha20", NULL, NULL, PLAIN},
     };
-    static const struct family generic = {.private = "sealed: $blob.generic", .public = "sealed: $blob.generic"};
+    static const struct family generic = {.private = "sealed: $blob.generic",
+                                          .public = "sealed: $blob.generic"};
     CK_KEY_TYPE key_type = mech->key_type;
 
     if (mech->scheme == KM_MS_ECDH)
@@ -644,6 +699,7 @@ static const struct family *family_of(const struct km_mech *mech)
     for (size_t i = 0; i < ARRAY_LEN(families); i++)
         if (families[i].key_type == key_type)
             return &families[i];
+
     return &generic;
 }
 
@@ -656,12 +712,15 @@ static void seed_mechanism(const struct km_mech *mech)
     snprintf(mechanism, sizeof(mechanism), "%lu %s", mech->type, parameters_of(mech));
 
     if (mech->flags & CKF_GENERATE)
-        ask(user, LAST, "key_generate { mechanism { type: %s } template { CKA_KEY_TYPE: %lu CKA_VALUE_LEN: 32 } }",
+        ask(user, LAST,
+            "key_generate { mechanism { type: %s } template { CKA_KEY_TYPE: %lu CKA_VALUE_LEN: 32 "
+            "} }",
             mechanism, mech->key_type);
 
     /* RSA generation is disabled in service_server.c. */
     if (mech->flags & CKF_GENERATE_KEY_PAIR)
-        generate_pair((mech->key_type == CKK_RSA ? MAY_FAIL : flags) | LAST, mechanism, family->domain, "");
+        generate_pair((mech->key_type == CKK_RSA ? MAY_FAIL : flags) | LAST, mechanism,
+                      family->domain, "");
 
     if (mech->flags & CKF_SIGN) {
         if (family->generator)
@@ -708,7 +767,8 @@ static void check_seeds(void)
     for (unsigned i = 0; i < kmw__request__descriptor.n_fields; i++) {
         const ProtobufCFieldDescriptor *field = &kmw__request__descriptor.fields[i];
 
-        if ((field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF) && (field->id >= TAG_MAX || !has_seed[field->id]))
+        if ((field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF) &&
+            (field->id >= TAG_MAX || !has_seed[field->id]))
             fuzz_fail("operation %s has no seed; add one to service_seeds.c", field->name);
     }
 }

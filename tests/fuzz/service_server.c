@@ -7,10 +7,10 @@
 #include "tests/fuzz/service_server.h"
 
 #include "common/util/clock.h"
-#include "server/policy/access.h"
 #include "server/audit/audit.h"
-#include "server/policy/separation_mode.h"
 #include "server/jobs/master_key_rotation.h"
+#include "server/policy/access.h"
+#include "server/policy/separation_mode.h"
 #include "tests/fuzz/fuzz.h"
 #include "tests/fuzz/service_replica.h"
 
@@ -67,7 +67,8 @@ int64_t __wrap_km_now_ms(void)
 
 /* What the replica has not done at once it will not do during this request, so waits time out. */
 WRAP(pthread_cond_timedwait);
-int __wrap_pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, const struct timespec *deadline)
+int __wrap_pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex,
+                                  const struct timespec *deadline)
 {
     return serves_requests ? ETIMEDOUT : __real_pthread_cond_timedwait(condition, mutex, deadline);
 }
@@ -90,7 +91,8 @@ int __wrap_EVP_PKEY_generate(EVP_PKEY_CTX *context, EVP_PKEY **ret)
 
 /* km_service_call needs no threads, and starting them costs more than most requests. */
 WRAP(pthread_create);
-int __wrap_pthread_create(pthread_t *ret, const pthread_attr_t *attributes, void *(*run)(void *), void *arg)
+int __wrap_pthread_create(pthread_t *ret, const pthread_attr_t *attributes, void *(*run)(void *),
+                          void *arg)
 {
     if (!server.store || server.uses_threads)
         return __real_pthread_create(ret, attributes, run, arg);
@@ -165,7 +167,8 @@ enum km_err __wrap_km_audit_write(struct km_audit *audit, const struct km_audit_
     struct km_audit_event queued = *event;
 
     queued.wait = KM_AUDIT_WAIT_BY_CLASS; /* there is no writer to wait for */
-    return server_has_fault(KMF__STEP__FAULT__AUDIT_ERROR) ? KM_ERR_IO : __real_km_audit_write(audit, &queued);
+    return server_has_fault(KMF__STEP__FAULT__AUDIT_ERROR) ? KM_ERR_IO
+                                                           : __real_km_audit_write(audit, &queued);
 }
 
 WRAP(malloc);
@@ -191,8 +194,8 @@ Kml__ClusterState *__wrap_km_store_cluster(struct km_store *store)
 }
 
 /* PINs, tickets and session objects are all verified through the back end's MAC. */
-static enum km_backend_result failing_mac(struct km_backend *backend, const char *purpose, const uint8_t *data,
-                                          size_t len, uint8_t ret[32])
+static enum km_backend_result failing_mac(struct km_backend *backend, const char *purpose,
+                                          const uint8_t *data, size_t len, uint8_t ret[32])
 {
     if (server_has_fault(KMF__STEP__FAULT__BACKEND_ERROR))
         return KM_BE_GONE;
@@ -254,8 +257,8 @@ void server_start(const Kmf__Script *script)
         .levels = server.levels,
     };
     server.uses_threads = script->uses_threads;
-    assert(km_service_new(&conf, server.store, replica, server.backend, server.audit, server.access, &server.service) ==
-           KM_OK);
+    assert(km_service_new(&conf, server.store, replica, server.backend, server.audit, server.access,
+                          &server.service) == KM_OK);
 
     /* The housekeeping thread would choose the new cluster's master key. */
     if (!saved.data)
@@ -287,7 +290,8 @@ void server_stop(void)
     memset(&server, 0, sizeof(server));
 }
 
-ProtobufCBinaryData server_call(const struct km_identity *identity, ProtobufCBinaryData request, const Kmf__Step *step)
+ProtobufCBinaryData server_call(const struct km_identity *identity, ProtobufCBinaryData request,
+                                const Kmf__Step *step)
 {
     if (step->wait_minutes > 0)
         replica_advance((step->wait_minutes & UINT16_MAX) * UINT64_C(60000));
@@ -298,11 +302,13 @@ ProtobufCBinaryData server_call(const struct km_identity *identity, ProtobufCBin
 
     if (server.uses_threads) {
         /* The service only passes the request's handle to the wrappers above. */
-        km_service_on_request(server.service, (struct km_front_request *)&reply, identity, request.data, request.len);
+        km_service_on_request(server.service, (struct km_front_request *)&reply, identity,
+                              request.data, request.len);
         while (sem_wait(&has_reply) != 0)
             continue;
     } else {
-        km_service_call(server.service, identity, request.data, request.len, &reply.data, &reply.len);
+        km_service_call(server.service, identity, request.data, request.len, &reply.data,
+                        &reply.len);
     }
 
     current_fault = KMF__STEP__FAULT__NONE;

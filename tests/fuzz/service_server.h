@@ -22,9 +22,11 @@ void server_stop(void);
 
 /* Sends `request` with the delay and the fault of `step`. Returns the packed reply, which the
  * caller frees. It may be empty if the fault was NO_MEMORY. */
-ProtobufCBinaryData server_call(const struct km_identity *identity, ProtobufCBinaryData request, const Kmf__Step *step);
+ProtobufCBinaryData server_call(const struct km_identity *identity, ProtobufCBinaryData request,
+                                const Kmf__Step *step);
 
-/* Counts one call that `fault` could affect, and returns true if that call must fail. Any thread. */
+/* Counts one call that `fault` could affect, and returns true if that call must fail. Any thread.
+ */
 bool server_has_fault(Kmf__Step__Fault fault);
 
 #endif

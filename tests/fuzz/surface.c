@@ -54,10 +54,12 @@ static CK_RV check_rv(CK_RV rv)
 #include "tests/conform/rv.inc"
 #undef NAME
     };
+
     size_t i = 0;
 
     while (i < COUNT(known) && known[i] != rv)
         i++;
+
     /* A lying server can name any code below the standard's last one. */
     assert(i < COUNT(known) || (surface_tampers != NULL && rv < CKR_PARAMETER_SET_NOT_SUPPORTED));
     return rv;
@@ -75,8 +77,10 @@ static CK_RV find_all(CK_SESSION_HANDLE s, struct attrs t)
 
     if (rv != CKR_OK)
         return rv;
+
     rv = C_FindObjects(s, objects, OBJECTS / 2, &n);
     assert(rv != CKR_OK || n <= OBJECTS / 2);
+
     for (CK_ULONG i = 0; rv == CKR_OK && i < n; i++)
         assert(objects[i] != CK_INVALID_HANDLE);
     (void)C_FindObjectsFinal(s);
@@ -96,6 +100,7 @@ static CK_RV call_general(unsigned which)
         CK_FUNCTION_LIST *list;
         CK_ULONG many[16];
     } ret;
+
     CK_C_INITIALIZE_ARGS args = {.flags = take_ulong(), .pReserved = odd() ? &ret : NULL};
     CK_SLOT_ID where = odd() ? take_ulong() : slot;
     struct out o = {.len = take_below(COUNT(ret.many))};
@@ -122,7 +127,9 @@ static CK_RV call_general(unsigned which)
     case 8:
         return C_WaitForSlotEvent(CKF_DONT_BLOCK, odd() ? NULL : &ret.many[0], odd() ? &ret : NULL);
     case 9:
-        return C_OpenSession(where, CKF_SERIAL_SESSION | (take() & 3 ? CKF_RW_SESSION : 0) | (odd() ? take_ulong() : 0),
+        return C_OpenSession(where,
+                             CKF_SERIAL_SESSION | (take() & 3 ? CKF_RW_SESSION : 0) |
+                                 (odd() ? take_ulong() : 0),
                              NULL, NULL, odd() ? NULL : &sessions[take_below(SESSIONS)]);
     case 10:
         return take() & 7 ? CKR_OK : C_CloseSession(session());
@@ -130,7 +137,8 @@ static CK_RV call_general(unsigned which)
         return odd() && take() & 1 ? C_CloseAllSessions(where) : CKR_OK;
     case 12: /* the right PIN mostly: wrong ones lock it */
         return odd() ? C_Login(session(), take_ulong(), a.p, a.len)
-                     : C_Login(session(), odd() ? CKU_CONTEXT_SPECIFIC : CKU_USER, text(USER_PIN), strlen(USER_PIN));
+                     : C_Login(session(), odd() ? CKU_CONTEXT_SPECIFIC : CKU_USER, text(USER_PIN),
+                               strlen(USER_PIN));
     case 13:
         return odd() ? C_Logout(session()) : CKR_OK;
     case 14:
@@ -140,6 +148,7 @@ static CK_RV call_general(unsigned which)
     case 16:
         if (!odd() || take() & 1)
             return CKR_OK;
+
         rv = C_Finalize(odd() ? &ret : NULL);
         is_initialized &= rv != CKR_OK;
         return rv;
@@ -170,7 +179,8 @@ static CK_RV call_find(unsigned which)
     case 1:
         return C_FindObjectsInit(session(), t.p, t.n);
     case 2:
-        return C_FindObjects(session(), odd() ? NULL : objects, take_below(OBJECTS), odd() ? NULL : &n);
+        return C_FindObjects(session(), odd() ? NULL : objects, take_below(OBJECTS),
+                             odd() ? NULL : &n);
     default:
         return C_FindObjectsFinal(session());
     }
@@ -225,10 +235,12 @@ static const CK_MECHANISM derivations[] = {{CKM_ECDH1_DERIVE, &ecdh, sizeof(ecdh
 
 static CK_RV call_key(unsigned which)
 {
-    CK_OBJECT_HANDLE *made = keep_object(), *made_too = keep_object(), by = odd() ? object() : wrapping;
+    CK_OBJECT_HANDLE *made = keep_object(), *made_too = keep_object(),
+                     by = odd() ? object() : wrapping;
     CK_MECHANISM_TYPE wrap = take() & 1 ? CKM_AES_KEY_WRAP : CKM_AES_KEY_WRAP_KWP;
     CK_MECHANISM *mech;
-    struct attrs t, u;
+    struct attrs t;
+    struct attrs u;
     struct out o;
     struct in a;
     CK_RV rv;
@@ -253,6 +265,7 @@ static CK_RV call_key(unsigned which)
         check_out(rv, &o);
         if (rv == CKR_OK && o.p != NULL && o.len <= sizeof(wrapped))
             memcpy(wrapped, o.p, wrapped_len = o.len);
+
         return rv;
     case 3:
         mech = mostly((CK_MECHANISM){wrap, NULL, 0});
@@ -266,6 +279,7 @@ static CK_RV call_key(unsigned which)
         by = mech != NULL && mech->mechanism == CKM_ECDH1_DERIVE ? kept[EC_PRIVATE] : kept[SECRET];
         rv = C_DeriveKey(session(), mech, odd() ? object() : by, t.p, t.n, made);
     }
+
     check_made(rv, made);
     return rv;
 }
@@ -273,15 +287,18 @@ static CK_RV call_key(unsigned which)
 static CK_RV call_begin(unsigned which)
 {
     static CK_RV (*const inits[])(CK_SESSION_HANDLE, CK_MECHANISM *, CK_OBJECT_HANDLE) = {
-        C_EncryptInit, C_DecryptInit, C_SignInit, C_VerifyInit, C_SignRecoverInit, C_VerifyRecoverInit};
+        C_EncryptInit, C_DecryptInit,     C_SignInit,
+        C_VerifyInit,  C_SignRecoverInit, C_VerifyRecoverInit};
     static const char letters[] = "EDSVSVG";
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
     CK_MECHANISM *mech = fitting(letters[which], &key);
 
-    return which < COUNT(inits) ? inits[which](session(), mech, key) : C_DigestInit(session(), mech);
+    return which < COUNT(inits) ? inits[which](session(), mech, key)
+                                : C_DigestInit(session(), mech);
 }
 
-/* Input and output at once; then output; then input; then the rest. call_operation knows the order. */
+/* Input and output at once; then output; then input; then the rest. call_operation knows the order.
+ */
 static CK_RV call_use(unsigned which)
 {
     static CK_RV (*const whole[12])(CK_SESSION_HANDLE, CK_BYTE *, CK_ULONG, CK_BYTE *,
@@ -299,9 +316,10 @@ static CK_RV call_use(unsigned which)
                                                    C_DecryptVerifyUpdate};
     static CK_RV (*const last[5])(CK_SESSION_HANDLE, CK_BYTE *, CK_ULONG *) = {
         C_EncryptFinal, C_DecryptFinal, C_DigestFinal, C_SignFinal, C_GetOperationState};
-    static CK_RV (*const part[3])(CK_SESSION_HANDLE, CK_BYTE *, CK_ULONG) = {C_DigestUpdate, C_SignUpdate,
-                                                                             C_VerifyUpdate};
-    struct in a = data(false), b = data(true);
+    static CK_RV (*const part[3])(CK_SESSION_HANDLE, CK_BYTE *,
+                                  CK_ULONG) = {C_DigestUpdate, C_SignUpdate, C_VerifyUpdate};
+    struct in a = data(false);
+    struct in b = data(true);
     struct out o = output(&a);
     CK_RV rv;
 
@@ -311,8 +329,10 @@ static CK_RV call_use(unsigned which)
         check_out(rv, &o);
         return rv;
     }
+
     if (which < 20)
         return part[which - 17](session(), a.p, a.len);
+
     switch (which) {
     case 20:
         return C_Verify(session(), a.p, a.len, b.p, b.len);
@@ -329,8 +349,12 @@ static CK_RV call_use(unsigned which)
 static CK_RV call_operation(unsigned which)
 {
     static const struct {
-        uint8_t init, whole, part, last;
-    } operations[] = {{0, 0, 6, 12}, {1, 1, 7, 13}, {6, 2, 17, 14}, {2, 3, 18, 15}, {3, 20, 19, 21}};
+        uint8_t init;
+        uint8_t whole;
+        uint8_t part;
+        uint8_t last;
+    } operations[] = {
+        {0, 0, 6, 12}, {1, 1, 7, 13}, {6, 2, 17, 14}, {2, 3, 18, 15}, {3, 20, 19, 21}};
 
     (void)check_rv(call_begin(operations[which].init));
     for (size_t n = take_below(5); n > 0 && !args_are_full(); n--)
@@ -346,8 +370,9 @@ static CK_RV call_later_with(unsigned which)
 static const struct group {
     CK_RV (*call)(unsigned which);
     unsigned n;
-} groups[] = {{call_general, 22},  {call_object, 10},  {call_key, 5},      {call_begin, 7},      {call_use, 24},
-              {call_operation, 5}, {call_message, 20}, {call_messages, 4}, {call_later_with, 16}};
+} groups[] = {{call_general, 22}, {call_object, 10},  {call_key, 5},
+              {call_begin, 7},    {call_use, 24},     {call_operation, 5},
+              {call_message, 20}, {call_messages, 4}, {call_later_with, 16}};
 
 /* What comes of them, for whoever changes the draws: SURFACE_STATS=1 prints it. */
 static unsigned counts[COUNT(groups)][24][2];
@@ -355,7 +380,8 @@ static unsigned counts[COUNT(groups)][24][2];
 static void call(void)
 {
     static const uint8_t draws[] = {0, 1, 1, 2, 2, 3, 4, 5, 5, 5, 5, 6, 7, 7, 8};
-    size_t g = draws[take_below(COUNT(draws))], which = take_below(groups[g].n);
+    size_t g = draws[take_below(COUNT(draws))];
+    size_t which = take_below(groups[g].n);
     CK_RV rv = check_rv(groups[g].call((unsigned)which));
 
     counts[g][which][rv == CKR_OK]++;
@@ -366,15 +392,17 @@ static void print_counts(void)
 {
     for (size_t g = 0; g < COUNT(groups); g++)
         for (size_t i = 0; i < groups[g].n; i++)
-            fprintf(stderr, "%zu.%zu: %u succeeded, %u refused\n", g, i, counts[g][i][1], counts[g][i][0]);
+            fprintf(stderr, "%zu.%zu: %u succeeded, %u refused\n", g, i, counts[g][i][1],
+                    counts[g][i][0]);
 }
 
 /* --- a run --- */
 
 static CK_OBJECT_HANDLE find_kept(CK_OBJECT_CLASS class, CK_KEY_TYPE type)
 {
-    CK_ATTRIBUTE t[] = {
-        {CKA_CLASS, &class, sizeof(class)}, {CKA_KEY_TYPE, &type, sizeof(type)}, {CKA_LABEL, "kept", 4}};
+    CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)},
+                        {CKA_KEY_TYPE, &type, sizeof(type)},
+                        {CKA_LABEL, "kept", 4}};
     CK_OBJECT_HANDLE found = CK_INVALID_HANDLE;
     CK_ULONG n = 0;
 
@@ -390,8 +418,10 @@ static void clear_token(void)
     CK_OBJECT_HANDLE found[64];
     CK_ULONG n = 0;
 
-    assert(C_FindObjectsInit(sessions[0], NULL, 0) == CKR_OK && C_FindObjects(sessions[0], found, 64, &n) == CKR_OK);
+    assert(C_FindObjectsInit(sessions[0], NULL, 0) == CKR_OK &&
+           C_FindObjects(sessions[0], found, 64, &n) == CKR_OK);
     assert(C_FindObjectsFinal(sessions[0]) == CKR_OK);
+
     while (n > 0)
         (void)C_DestroyObject(sessions[0], found[--n]);
 }
@@ -401,7 +431,8 @@ static CK_RV open_all(void)
     CK_RV rv = CKR_OK;
 
     for (size_t i = 0; rv == CKR_OK && i < SESSIONS; i++)
-        rv = C_OpenSession(slot, CKF_SERIAL_SESSION | (i != 1 ? CKF_RW_SESSION : 0), NULL, NULL, &sessions[i]);
+        rv = C_OpenSession(slot, CKF_SERIAL_SESSION | (i != 1 ? CKF_RW_SESSION : 0), NULL, NULL,
+                           &sessions[i]);
     return rv == CKR_OK ? C_Login(sessions[0], CKU_USER, text(USER_PIN), strlen(USER_PIN)) : rv;
 }
 
@@ -409,7 +440,9 @@ static CK_RV open_all(void)
 static void begin(void)
 {
     static unsigned runs;
-    CK_ATTRIBUTE t[] = {{CKA_VALUE_LEN, &key_len, sizeof(key_len)}, {CKA_WRAP, &yes, 1}, {CKA_UNWRAP, &yes, 1}};
+    CK_ATTRIBUTE t[] = {
+        {CKA_VALUE_LEN, &key_len, sizeof(key_len)}, {CKA_WRAP, &yes, 1}, {CKA_UNWRAP, &yes, 1}};
+
     surface_tamper *tampers = surface_tampers;
 
     surface_tampers = NULL;
@@ -417,6 +450,7 @@ static void begin(void)
         assert(tampers != NULL && C_Finalize(NULL) == CKR_OK && C_Initialize(NULL) == CKR_OK);
         assert(open_all() == CKR_OK);
     }
+
     kept[AES] = find_kept(CKO_SECRET_KEY, CKK_AES);
     kept[SECRET] = find_kept(CKO_SECRET_KEY, CKK_GENERIC_SECRET);
     kept[EC_PUBLIC] = find_kept(CKO_PUBLIC_KEY, CKK_EC);
@@ -425,10 +459,12 @@ static void begin(void)
     kept[RSA_PRIVATE] = find_kept(CKO_PRIVATE_KEY, CKK_RSA);
     if (runs++ % 8 == 7)
         clear_token();
+
     memset(objects, 0, sizeof(objects));
     for (size_t i = 0; i < OBJECTS / 2; i++)
         objects[i] = kept[i % KEPT];
-    assert(C_GenerateKey(sessions[0], &(CK_MECHANISM){CKM_AES_KEY_GEN, NULL, 0}, t, 3, &wrapping) == CKR_OK);
+    assert(C_GenerateKey(sessions[0], &(CK_MECHANISM){CKM_AES_KEY_GEN, NULL, 0}, t, 3, &wrapping) ==
+           CKR_OK);
     surface_tampers = tampers;
 }
 
@@ -449,6 +485,7 @@ void surface_run(const uint8_t *data_, size_t len)
     args_begin(data_, len);
     begin();
     the_session = take_below(SESSIONS);
+
     for (unsigned i = 0; i < CALLS_MAX && args_left(); i++)
         call();
     tidy();
@@ -466,16 +503,21 @@ static void at_exit(void)
 
 static void make_keys(CK_SESSION_HANDLE s)
 {
-    CK_ULONG bits = 2048, len = 32;
-    CK_OBJECT_HANDLE one, two;
+    CK_ULONG bits = 2048;
+    CK_ULONG len = 32;
+    CK_OBJECT_HANDLE one;
+    CK_OBJECT_HANDLE two;
     CK_MECHANISM ec = {CKM_EC_KEY_PAIR_GEN, NULL, 0}, rsa = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0},
                  aes = {CKM_AES_KEY_GEN, NULL, 0}, generic = {CKM_GENERIC_SECRET_KEY_GEN, NULL, 0};
-    CK_ATTRIBUTE label = {CKA_LABEL, "kept", 4}, token = {CKA_TOKEN, &yes, 1}, sign = {CKA_SIGN, &yes, 1},
-                 verify = {CKA_VERIFY, &yes, 1}, encrypt = {CKA_ENCRYPT, &yes, 1}, decrypt = {CKA_DECRYPT, &yes, 1},
+    CK_ATTRIBUTE label = {CKA_LABEL, "kept", 4}, token = {CKA_TOKEN, &yes, 1},
+                 sign = {CKA_SIGN, &yes, 1}, verify = {CKA_VERIFY, &yes, 1},
+                 encrypt = {CKA_ENCRYPT, &yes, 1}, decrypt = {CKA_DECRYPT, &yes, 1},
                  stays = {CKA_DESTROYABLE, &no, 1}, fixed = {CKA_MODIFIABLE, &no, 1},
                  size = {CKA_VALUE_LEN, &len, sizeof(len)};
-    CK_ATTRIBUTE ec_public[] = {label, token, stays, fixed, verify, {CKA_EC_PARAMS, p256, sizeof(p256)}};
-    CK_ATTRIBUTE rsa_public[] = {label, token, stays, fixed, verify, encrypt, {CKA_MODULUS_BITS, &bits, sizeof(bits)}};
+    CK_ATTRIBUTE ec_public[] = {label, token,  stays,
+                                fixed, verify, {CKA_EC_PARAMS, p256, sizeof(p256)}};
+    CK_ATTRIBUTE rsa_public[] = {
+        label, token, stays, fixed, verify, encrypt, {CKA_MODULUS_BITS, &bits, sizeof(bits)}};
     CK_ATTRIBUTE ec_private[] = {label, token, stays, fixed, sign, {CKA_DERIVE, &yes, 1}},
                  rsa_private[] = {label, token, stays, fixed, sign, decrypt};
     CK_ATTRIBUTE cipher[] = {label, token, stays, fixed, encrypt, decrypt, sign, verify, size},
@@ -484,11 +526,13 @@ static void make_keys(CK_SESSION_HANDLE s)
     CK_BYTE der[67];
     CK_ATTRIBUTE read = {CKA_EC_POINT, der, sizeof(der)};
 
-    rv = C_GenerateKeyPair(s, &rsa, rsa_public, COUNT(rsa_public), rsa_private, COUNT(rsa_private), &one, &two);
+    rv = C_GenerateKeyPair(s, &rsa, rsa_public, COUNT(rsa_public), rsa_private, COUNT(rsa_private),
+                           &one, &two);
     assert(rv == CKR_OK);
     assert(C_GenerateKey(s, &aes, cipher, COUNT(cipher), &one) == CKR_OK);
     assert(C_GenerateKey(s, &generic, mac, COUNT(mac), &one) == CKR_OK);
-    assert(C_GenerateKeyPair(s, &ec, ec_public, COUNT(ec_public), ec_private, COUNT(ec_private), &one, &two) == CKR_OK);
+    assert(C_GenerateKeyPair(s, &ec, ec_public, COUNT(ec_public), ec_private, COUNT(ec_private),
+                             &one, &two) == CKR_OK);
     assert(C_GetAttributeValue(s, one, &read, 1) == CKR_OK && read.ulValueLen == sizeof(der));
     memcpy(point, der + 2, sizeof(point));
 }
@@ -502,6 +546,7 @@ void surface_start(void)
 
     if (is_initialized)
         return;
+
     assert(kit_setup(NULL) == 0);
     assert(atexit(at_exit) == 0);
     assert(C_Initialize(NULL) == CKR_OK);
@@ -532,6 +577,7 @@ void surface_seeds(void (*add)(const void *data, size_t len))
             x = x * 1664525u + 1013904223u;
             seed[k] = (uint8_t)(x >> 24);
         }
+
         add(seed, sizeof(seed));
     }
 }

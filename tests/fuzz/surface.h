@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A program of any C_* calls, read from bytes: each call draws its arguments from them, good ones and hostile ones.
- * What is behind the module is the harness's: an honest server in this process (fuzz_module), or one that lies
- * (fuzz_hostile).
+ * A program of any C_* calls, read from bytes: each call draws its arguments from them, good ones
+ * and hostile ones. What is behind the module is the harness's: an honest server in this process
+ * (fuzz_module), or one that lies (fuzz_hostile).
  */
 #ifndef KM_TESTS_FUZZ_SURFACE_H
 #define KM_TESTS_FUZZ_SURFACE_H

@@ -53,7 +53,8 @@ bool odd(void)
 
 CK_ULONG take_ulong(void)
 {
-    static const CK_ULONG numbers[] = {0, 1, 2, 7, 8, 15, 16, 17, 32, 255, 256, 4096, 65537, HUGE, ~0UL, ~0UL - 7};
+    static const CK_ULONG numbers[] = {0,  1,   2,   7,    8,     15,   16,   17,
+                                       32, 255, 256, 4096, 65537, HUGE, ~0UL, ~0UL - 7};
     uint8_t kind = take();
 
     return kind < 128 ? numbers[kind % COUNT(numbers)] : (CK_ULONG)take() << (kind % 56);
@@ -120,6 +121,7 @@ struct in data(bool can_be_huge)
         return (struct in){bytes(len), len};
     if (can_be_huge && take() & 1)
         return (struct in){bytes(16), HUGE};
+
     return (struct in){NULL, take() & 1 ? 0 : take_ulong()};
 }
 
@@ -137,6 +139,7 @@ struct out output(const struct in *over)
         o.room = o.len = kind % 4 == 0 ? take_below(64) : kind % 4 == 1 ? 32 : OUT_MAX;
         o.p = writable(o.room);
     }
+
     return o;
 }
 
@@ -173,9 +176,11 @@ CK_OBJECT_HANDLE *keep_object(void)
 /* A structure with pointers into exact memory, or bytes; of any mechanism. */
 static void any_parameter(CK_MECHANISM *mech)
 {
-    struct in a = data(true), b = data(true);
+    struct in a = data(true);
+    struct in b = data(true);
     CK_ULONG n = take_ulong();
     size_t len = 0;
+
     union {
         CK_GCM_PARAMS gcm;
         CK_CCM_PARAMS ccm;
@@ -194,10 +199,10 @@ static void any_parameter(CK_MECHANISM *mech)
     } u;
 
     memset(&u, 0, sizeof(u));
-#define SET(member, ...)                                                                                               \
-    do {                                                                                                               \
-        len = sizeof(u.member);                                                                                        \
-        memcpy(&u, &(__typeof__(u.member))__VA_ARGS__, len);                                                           \
+#define SET(member, ...)                                     \
+    do {                                                     \
+        len = sizeof(u.member);                              \
+        memcpy(&u, &(__typeof__(u.member))__VA_ARGS__, len); \
     } while (0)
     switch (take_below(15)) {
     case 0:
@@ -227,7 +232,8 @@ static void any_parameter(CK_MECHANISM *mech)
         SET(eddsa, {take() & 1, a.len, a.p});
         break;
     case 9:
-        SET(hkdf, {take() & 1, take() & 1, CKM_SHA256, take_below(8), a.p, a.len, object(), b.p, b.len});
+        SET(hkdf,
+            {take() & 1, take() & 1, CKM_SHA256, take_below(8), a.p, a.len, object(), b.p, b.len});
         break;
     case 10:
         SET(string, {a.p, a.len});
@@ -236,7 +242,8 @@ static void any_parameter(CK_MECHANISM *mech)
         SET(kdf, {CKM_SHA256_HMAC, odd() ? n : 0, NULL, odd() ? n : 0, NULL});
         break;
     case 12:
-        SET(pbkdf2, {1, a.p, a.len, take_below(100), take_below(9), NULL, odd() ? n : 0, b.p, b.len});
+        SET(pbkdf2,
+            {1, a.p, a.len, take_below(100), take_below(9), NULL, odd() ? n : 0, b.p, b.len});
         break;
     case 13:
         SET(number, {n});
@@ -258,6 +265,7 @@ CK_MECHANISM *any_mechanism(void)
 
     if (odd())
         return NULL;
+
     mech = (CK_MECHANISM){odd() ? take_ulong() : all[(size_t)take() * n / 256].type, NULL, 0};
     if (mech.mechanism == CKM_RSA_PKCS_KEY_PAIR_GEN) /* takes too long to be drawn often */
         mech.mechanism = CKM_EC_KEY_PAIR_GEN;
@@ -373,7 +381,8 @@ static const CK_ATTRIBUTE_TYPE types[] = {CKA_CLASS,
 static CK_ATTRIBUTE any_attr(bool is_read, unsigned depth)
 {
     CK_ATTRIBUTE a = {types[take_below(COUNT(types))], NULL, 0};
-    bool is_nested = (a.type & CKF_ARRAY_ATTRIBUTE) && a.type != CKA_ALLOWED_MECHANISMS && depth > 0;
+    bool is_nested =
+        (a.type & CKF_ARRAY_ATTRIBUTE) && a.type != CKA_ALLOWED_MECHANISMS && depth > 0;
     uint8_t how = take();
     CK_ULONG len = how % 4 == 0 ? 1 : how % 4 == 1 ? 8 : take_below(64);
 
@@ -397,6 +406,7 @@ static CK_ATTRIBUTE any_attr(bool is_read, unsigned depth)
         if (len == 1)
             *(CK_BYTE *)a.pValue &= odd() ? 255 : 1;
     }
+
     return a;
 }
 
@@ -408,6 +418,7 @@ struct attrs any_attrs(bool is_read, unsigned depth)
         return (struct attrs){NULL, take_ulong()};
     if (args_are_full())
         return (struct attrs){NULL, 0};
+
     t.p = (CK_ATTRIBUTE *)(void *)bytes(t.n * sizeof(CK_ATTRIBUTE));
     for (CK_ULONG i = 0; i < t.n; i++)
         t.p[i] = any_attr(is_read, depth);
@@ -418,19 +429,24 @@ struct attrs any_attrs(bool is_read, unsigned depth)
 
 struct attrs making(const CK_ATTRIBUTE *base, CK_ULONG n)
 {
-    struct attrs more = take() < 64 ? any_attrs(false, 2) : (struct attrs){NULL, 0}, t;
+    struct attrs more = take() < 64 ? any_attrs(false, 2) : (struct attrs){NULL, 0};
+    struct attrs t;
 
     if (more.n >= HUGE || (more.p == NULL && more.n > 0))
         return more;
-    t = (struct attrs){(CK_ATTRIBUTE *)(void *)bytes((n + more.n) * sizeof(CK_ATTRIBUTE)), n + more.n};
+
+    t = (struct attrs){(CK_ATTRIBUTE *)(void *)bytes((n + more.n) * sizeof(CK_ATTRIBUTE)),
+                       n + more.n};
     memcpy(t.p, base, n * sizeof(CK_ATTRIBUTE));
     if (more.n > 0)
         memcpy(t.p + n, more.p, more.n * sizeof(CK_ATTRIBUTE));
+
     for (CK_ULONG i = 0; i < n; i++) {
         const void *from = t.p[i].pValue;
         t.p[i].ulValueLen = odd() ? t.p[i].ulValueLen / 2 : t.p[i].ulValueLen;
         t.p[i].pValue = bytes(t.p[i].ulValueLen);
         memcpy(t.p[i].pValue, from, t.p[i].ulValueLen);
     }
+
     return t;
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Arguments of calls, drawn from the input. One draw in thirty is a hostile one, so that most calls get far.
+ * Arguments of calls, drawn from the input. One draw in thirty is a hostile one, so that most calls
+ * get far.
  */
 #ifndef KM_TESTS_FUZZ_SURFACE_ARGS_H
 #define KM_TESTS_FUZZ_SURFACE_ARGS_H
@@ -24,8 +25,8 @@ size_t take_below(size_t n);
 CK_ULONG take_ulong(void);
 bool odd(void);
 
-/* Memory for one call: exactly as long as it is told, so that a sanitizer sees one byte too many, or with guard bytes
- * behind it. */
+/* Memory for one call: exactly as long as it is told, so that a sanitizer sees one byte too many,
+ * or with guard bytes behind it. */
 uint8_t *bytes(size_t len);
 uint8_t *writable(size_t len);
 bool args_are_full(void); /* there is no more memory for this call's arguments */
@@ -36,8 +37,8 @@ struct in {
     CK_BYTE *p;
     CK_ULONG len;
 };
-/* Data: exact, empty, NULL, NULL with a length; `can_be_huge`: the function has a maximum that it must see before it
- * reads. */
+/* Data: exact, empty, NULL, NULL with a length; `can_be_huge`: the function has a maximum that it
+ * must see before it reads. */
 struct in data(bool can_be_huge);
 
 struct out {
@@ -59,7 +60,8 @@ CK_SESSION_HANDLE session(void);
 CK_OBJECT_HANDLE object(void);
 CK_OBJECT_HANDLE *keep_object(void); /* where a new one goes; sometimes NULL */
 
-/* Keys that are always there, and mechanisms that go with them. `what`: E, D, S, V or G for a digest. */
+/* Keys that are always there, and mechanisms that go with them. `what`: E, D, S, V or G for a
+ * digest. */
 enum kept { AES, SECRET, EC_PUBLIC, EC_PRIVATE, RSA_PUBLIC, RSA_PRIVATE, KEPT };
 extern CK_OBJECT_HANDLE kept[KEPT];
 CK_MECHANISM *fitting(char what, CK_OBJECT_HANDLE *ret_key);
@@ -80,7 +82,8 @@ struct attrs making(const CK_ATTRIBUTE *base, CK_ULONG n);
 
 extern CK_BYTE p256[10];
 
-/* Calls of the functions of 3.0 and 3.2 (surface_later.c): 20 alone, 4 kinds of messages in order, 16 others. */
+/* Calls of the functions of 3.0 and 3.2 (surface_later.c): 20 alone, 4 kinds of messages in order,
+ * 16 others. */
 CK_RV call_message(unsigned which);
 CK_RV call_messages(unsigned which);
 CK_RV call_later(unsigned which, CK_OBJECT_HANDLE wrapping);

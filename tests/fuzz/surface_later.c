@@ -17,12 +17,15 @@ static struct in message_parameter(void)
         gcm.ulIvLen = take_ulong() % (sizeof(iv) + 1);
     if (odd())
         return data(false);
+
     return (struct in){(CK_BYTE *)&gcm, odd() ? take_below(sizeof(gcm)) : sizeof(gcm)};
 }
 
 static CK_RV encrypt_message(unsigned which)
 {
-    struct in p = message_parameter(), aad = data(true), a = data(false);
+    struct in p = message_parameter();
+    struct in aad = data(true);
+    struct in a = data(false);
     struct out o = output(&a);
     CK_FLAGS flags = take() & 1 ? CKF_END_OF_MESSAGE : odd() ? take_ulong() : 0;
     CK_OBJECT_HANDLE key = odd() ? object() : kept[AES];
@@ -55,13 +58,16 @@ static CK_RV encrypt_message(unsigned which)
     default:
         return C_MessageDecryptFinal(session());
     }
+
     check_out(rv, &o);
     return rv;
 }
 
 static CK_RV sign_message(unsigned which)
 {
-    struct in p = odd() ? data(false) : (struct in){NULL, 0}, a = data(false), b = data(true);
+    struct in p = odd() ? data(false) : (struct in){NULL, 0};
+    struct in a = data(false);
+    struct in b = data(true);
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
     CK_MECHANISM *mech = fitting(which < 5 ? 'S' : 'V', &key);
     struct out o = output(&a);
@@ -76,7 +82,8 @@ static CK_RV sign_message(unsigned which)
     case 2:
         return C_SignMessageBegin(session(), p.p, p.len);
     case 3:
-        rv = C_SignMessageNext(session(), p.p, p.len, a.p, a.len, o.p, take() & 1 ? NULL : len_of(&o));
+        rv = C_SignMessageNext(session(), p.p, p.len, a.p, a.len, o.p,
+                               take() & 1 ? NULL : len_of(&o));
         break;
     case 4:
         return C_MessageSignFinal(session());
@@ -91,6 +98,7 @@ static CK_RV sign_message(unsigned which)
     default:
         return C_MessageVerifyFinal(session());
     }
+
     check_out(rv, &o);
     return rv;
 }
@@ -115,7 +123,8 @@ static CK_RV verify_signature(unsigned which)
 {
     CK_OBJECT_HANDLE key = CK_INVALID_HANDLE;
     CK_MECHANISM *mech = fitting('V', &key);
-    struct in a = data(false), b = data(true);
+    struct in a = data(false);
+    struct in b = data(true);
 
     switch (which) {
     case 0:
@@ -134,7 +143,8 @@ static CK_RV wrap_authenticated(unsigned which, CK_OBJECT_HANDLE by)
     static CK_BYTE wrapped[128];
     static CK_ULONG wrapped_len;
     CK_GCM_WRAP_PARAMS p = {iv, 12, 0, odd() ? take_below(5) : CKG_NO_GENERATE, NULL, 0, 128};
-    CK_MECHANISM *mech = mostly((CK_MECHANISM){CKM_AES_GCM, &p, odd() ? take_below(sizeof(p)) : sizeof(p)});
+    CK_MECHANISM *mech =
+        mostly((CK_MECHANISM){CKM_AES_GCM, &p, odd() ? take_below(sizeof(p)) : sizeof(p)});
     struct in aad = odd() ? data(true) : (struct in){iv, 16},
               a = odd() ? data(true) : (struct in){wrapped, wrapped_len};
     struct attrs t = any_attrs(false, 1);
@@ -143,7 +153,9 @@ static CK_RV wrap_authenticated(unsigned which, CK_OBJECT_HANDLE by)
     CK_RV rv;
 
     if (which == 1)
-        return C_UnwrapKeyAuthenticated(session(), mech, by, a.p, a.len, t.p, t.n, aad.p, aad.len, made);
+        return C_UnwrapKeyAuthenticated(session(), mech, by, a.p, a.len, t.p, t.n, aad.p, aad.len,
+                                        made);
+
     rv = C_WrapKeyAuthenticated(session(), mech, by, object(), aad.p, aad.len, o.p, len_of(&o));
     check_out(rv, &o);
     if (rv == CKR_OK && o.p != NULL && o.len <= sizeof(wrapped))
@@ -153,7 +165,8 @@ static CK_RV wrap_authenticated(unsigned which, CK_OBJECT_HANDLE by)
 
 CK_RV call_later(unsigned which, CK_OBJECT_HANDLE wrapping)
 {
-    static CK_INTERFACE interfaces[8], *found;
+    static CK_INTERFACE interfaces[8];
+    static CK_INTERFACE *found;
     CK_VERSION version = {(CK_BYTE)take_below(4), take()};
     CK_ASYNC_DATA async = {0};
     CK_FLAGS flags;
@@ -166,32 +179,40 @@ CK_RV call_later(unsigned which, CK_OBJECT_HANDLE wrapping)
         return verify_signature(which);
     if (which < 6)
         return wrap_authenticated(which - 4, odd() ? object() : wrapping);
+
     switch (which) {
     case 6:
         return C_GetInterfaceList(take() & 1 ? NULL : interfaces, len_of(&o));
     case 7:
-        return C_GetInterface(take() & 1 ? NULL : (CK_UTF8CHAR *)(uintptr_t) "PKCS 11", take() & 1 ? NULL : &version,
-                              odd() ? NULL : &found, odd() ? take_ulong() : 0);
+        return C_GetInterface(take() & 1 ? NULL : (CK_UTF8CHAR *)(uintptr_t)"PKCS 11",
+                              take() & 1 ? NULL : &version, odd() ? NULL : &found,
+                              odd() ? take_ulong() : 0);
     case 8:
-        return C_LoginUser(session(), CKU_USER, odd() ? a.p : iv, odd() ? a.len : 0, odd() ? iv : NULL, odd() ? 4 : 0);
+        return C_LoginUser(session(), CKU_USER, odd() ? a.p : iv, odd() ? a.len : 0,
+                           odd() ? iv : NULL, odd() ? 4 : 0);
     case 9:
         return C_SessionCancel(session(), take_ulong());
     case 10:
         return C_GetSessionValidationFlags(session(), take_below(3), odd() ? NULL : &flags);
     case 11:
-        return C_AsyncComplete(session(), odd() ? NULL : (CK_UTF8CHAR *)(uintptr_t) "C_Sign", &async);
+        return C_AsyncComplete(session(), odd() ? NULL : (CK_UTF8CHAR *)(uintptr_t)"C_Sign",
+                               &async);
     case 12:
-        return C_AsyncGetID(session(), odd() ? NULL : (CK_UTF8CHAR *)(uintptr_t) "C_Sign", len_of(&o));
+        return C_AsyncGetID(session(), odd() ? NULL : (CK_UTF8CHAR *)(uintptr_t)"C_Sign",
+                            len_of(&o));
     case 13:
-        return C_AsyncJoin(session(), odd() ? NULL : (CK_UTF8CHAR *)(uintptr_t) "C_Sign", take_ulong(), a.p, a.len);
+        return C_AsyncJoin(session(), odd() ? NULL : (CK_UTF8CHAR *)(uintptr_t)"C_Sign",
+                           take_ulong(), a.p, a.len);
     case 14:
         o = output(NULL);
         t = any_attrs(false, 1);
-        rv = C_EncapsulateKey(session(), any_mechanism(), object(), t.p, t.n, o.p, len_of(&o), keep_object());
+        rv = C_EncapsulateKey(session(), any_mechanism(), object(), t.p, t.n, o.p, len_of(&o),
+                              keep_object());
         check_out(rv, &o);
         return rv;
     default:
         t = any_attrs(false, 1);
-        return C_DecapsulateKey(session(), any_mechanism(), object(), t.p, t.n, a.p, a.len, keep_object());
+        return C_DecapsulateKey(session(), any_mechanism(), object(), t.p, t.n, a.p, a.len,
+                                keep_object());
     }
 }

@@ -28,6 +28,7 @@ static struct variable *find(const char *name, size_t len)
     for (size_t i = 0; i < n_variables; i++)
         if (variables[i].name_len == len && !memcmp(variables[i].name, name, len))
             return &variables[i];
+
     return NULL;
 }
 
@@ -67,6 +68,7 @@ void variable_push(const char *kind, ProtobufCBinaryData value)
         variable->value = value;
         value = older;
     }
+
     free(value.data);
 }
 
@@ -75,6 +77,7 @@ void variables_reset(void)
     for (size_t i = 0; i < n_variables; i++) {
         if (!variables[i].is_history)
             continue;
+
         free(variables[i].value.data);
         variables[i].value = (ProtobufCBinaryData){0, NULL};
     }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What a search begins with: the token, the key that must not become known, and keys of every kind that a user can
- * make.
+ * What a search begins with: the token, the key that must not become known, and keys of every kind
+ * that a user can make.
  */
 #include "tests/lineage/world.h"
 
@@ -28,9 +28,12 @@ static CK_KEY_TYPE aes = CKK_AES, rsa = CKK_RSA;
 
 CK_ULONG write_template(const struct wish *w, CK_ATTRIBUTE *t, CK_ULONG *len)
 {
-    static CK_ATTRIBUTE evil[] = {
-        {CKA_SENSITIVE, &no, 1}, {CKA_DECRYPT, &yes, 1}, {CKA_WRAP, &yes, 1}, {CKA_UNWRAP, &yes, 1}};
-    static const CK_ATTRIBUTE_TYPE types[] = {CKA_ENCRYPT, CKA_DECRYPT, CKA_WRAP, CKA_UNWRAP, CKA_DERIVE, CKA_SIGN};
+    static CK_ATTRIBUTE evil[] = {{CKA_SENSITIVE, &no, 1},
+                                  {CKA_DECRYPT, &yes, 1},
+                                  {CKA_WRAP, &yes, 1},
+                                  {CKA_UNWRAP, &yes, 1}};
+    static const CK_ATTRIBUTE_TYPE types[] = {CKA_ENCRYPT, CKA_DECRYPT, CKA_WRAP,
+                                              CKA_UNWRAP,  CKA_DERIVE,  CKA_SIGN};
     CK_ULONG n = 0;
 
     for (unsigned i = 0; i < COUNT(types); i++)
@@ -39,6 +42,7 @@ CK_ULONG write_template(const struct wish *w, CK_ATTRIBUTE *t, CK_ULONG *len)
     t[n++] = (CK_ATTRIBUTE){CKA_EXTRACTABLE, &yes, 1};
     if (w->sensitive != UNSAID)
         t[n++] = (CK_ATTRIBUTE){CKA_SENSITIVE, w->sensitive == SENSITIVE ? &yes : &no, 1};
+
     *len = w->len;
     if (w->len > 0)
         t[n++] = (CK_ATTRIBUTE){CKA_VALUE_LEN, len, sizeof(*len)};
@@ -65,14 +69,16 @@ static void generate(void)
 
     for (size_t i = 0; i < COUNT(births); i++) {
         CK_ATTRIBUTE t[16];
-        CK_ULONG len, n = write_template(&births[i], t, &len);
+        CK_ULONG len;
+        CK_ULONG n = write_template(&births[i], t, &len);
         CK_OBJECT_HANDLE key;
         n_calls++;
         if (F->C_GenerateKey(session, &m, t, n, &key) != CKR_OK)
             continue;
         object_add(key, value_get("generated %zu", i), 'G',
                    step_add(-1, -1, "generate an AES-%lu key %zu: %s%s%s", births[i].len * 8, i,
-                            roles_name(births[i].roles), births[i].sensitive == SENSITIVE ? ", sensitive" : "",
+                            roles_name(births[i].roles),
+                            births[i].sensitive == SENSITIVE ? ", sensitive" : "",
                             births[i].is_evil ? ", generous CKA_UNWRAP_TEMPLATE" : ""));
     }
 }
@@ -86,17 +92,20 @@ static void create(void)
     values[value].is_known = true;
     values[value].len = sizeof(my_key);
     memcpy(values[value].bytes, my_key, sizeof(my_key));
+
     for (size_t i = 0; i < COUNT(roles); i++)
         for (int sensitive = OPEN; sensitive <= SENSITIVE; sensitive++) {
             CK_ATTRIBUTE t[16];
-            CK_ULONG len, n = write_template(&(struct wish){CKK_AES, roles[i], sensitive, 0, false}, t, &len);
+            CK_ULONG len,
+                n = write_template(&(struct wish){CKK_AES, roles[i], sensitive, 0, false}, t, &len);
             CK_OBJECT_HANDLE key;
             t[n++] = (CK_ATTRIBUTE){CKA_CLASS, &secret_class, sizeof(secret_class)};
             t[n++] = (CK_ATTRIBUTE){CKA_KEY_TYPE, &aes, sizeof(aes)};
             t[n++] = (CK_ATTRIBUTE){CKA_VALUE, (void *)my_key, sizeof(my_key)};
             n_calls++;
             if (F->C_CreateObject(session, t, n, &key) == CKR_OK)
-                object_add(key, value, 'C', step_add(-1, -1, "import a known AES key: %s", roles_name(roles[i])));
+                object_add(key, value, 'C',
+                           step_add(-1, -1, "import a known AES key: %s", roles_name(roles[i])));
         }
 }
 
@@ -108,7 +117,8 @@ static void generate_pairs(void)
     CK_BYTE e[] = {1, 0, 1};
 
     for (size_t i = 0; i < COUNT(roles); i++) {
-        bits = roles[i] & D ? 2048 : 3072; /* as strong as the secret key, where that is looked at */
+        bits =
+            roles[i] & D ? 2048 : 3072; /* as strong as the secret key, where that is looked at */
         CK_ATTRIBUTE public[] = {{CKA_MODULUS_BITS, &bits, sizeof(bits)},
                                  {CKA_PUBLIC_EXPONENT, e, 3},
                                  {CKA_WRAP, &yes, 1},
@@ -120,11 +130,14 @@ static void generate_pairs(void)
                                   {CKA_SIGN, &no, 1},
                                   {CKA_SENSITIVE, &yes, 1},
                                   {CKA_TOKEN, i == 0 ? &yes : &no, 1}};
-        CK_OBJECT_HANDLE pub, key;
-        int step, value = value_get("pair %zu", i);
+        CK_OBJECT_HANDLE pub;
+        CK_OBJECT_HANDLE key;
+        int step;
+        int value = value_get("pair %zu", i);
         n_calls++;
         if (F->C_GenerateKeyPair(session, &m, public, 6, private, 5, &pub, &key) != CKR_OK)
             continue;
+
         step = step_add(-1, -1, "generate an RSA pair %zu: WRAP, %s", i, roles_name(roles[i]));
         object_add(pub, value, 'G', step);
         object_add(key, value, 'G', step);
@@ -135,7 +148,8 @@ static void generate_pairs(void)
 static void import_public(void)
 {
     CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
-    CK_BYTE n[384], e[] = {1, 0, 1};
+    CK_BYTE n[384];
+    CK_BYTE e[] = {1, 0, 1};
     BIGNUM *modulus = NULL;
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)},
                         {CKA_KEY_TYPE, &rsa, sizeof(rsa)},
@@ -149,11 +163,13 @@ static void import_public(void)
     EVP_PKEY_get_bn_param(my_pair, OSSL_PKEY_PARAM_RSA_N, &modulus);
     BN_bn2binpad(modulus, n, sizeof(n));
     BN_free(modulus);
+
     for (int on_token = 0; on_token < 2; on_token++) {
         t[5].pValue = on_token ? &yes : &no;
         n_calls++;
         if (F->C_CreateObject(session, t, COUNT(t), &key) == CKR_OK)
-            object_add(key, value_get("my pair"), 'C', step_add(-1, -1, "import a known RSA public key: WRAP"));
+            object_add(key, value_get("my pair"), 'C',
+                       step_add(-1, -1, "import a known RSA public key: WRAP"));
     }
 }
 
@@ -165,15 +181,17 @@ void make_keys(void)
     import_public();
 }
 
-bool crypt_with(const struct object *o, CK_MECHANISM_TYPE type, bool encrypts, const uint8_t *in, size_t len,
-                uint8_t *out, CK_ULONG *out_len)
+bool crypt_with(const struct object *o, CK_MECHANISM_TYPE type, bool encrypts, const uint8_t *in,
+                size_t len, uint8_t *out, CK_ULONG *out_len)
 {
     CK_MECHANISM *m = mechanism(type);
 
     n_calls += 2;
     if ((encrypts ? F->C_EncryptInit : F->C_DecryptInit)(session, m, o->handle) != CKR_OK)
         return false;
-    return (encrypts ? F->C_Encrypt : F->C_Decrypt)(session, (CK_BYTE *)in, len, out, out_len) == CKR_OK;
+
+    return (encrypts ? F->C_Encrypt : F->C_Decrypt)(session, (CK_BYTE *)in, len, out, out_len) ==
+           CKR_OK;
 }
 
 /* --- setting the stage --- */
@@ -200,17 +218,23 @@ void log_in(const char *path, const char *label, char *pin)
         fprintf(stderr, "explore: %s\n", dlerror());
         exit(2);
     }
+
     need(get(&F), "C_GetFunctionList");
     need(F->C_Initialize(NULL), "C_Initialize");
     need(F->C_GetSlotList(CK_TRUE, slots, &n), "C_GetSlotList");
+
     for (CK_ULONG i = 0; i < n; i++) {
-        if (F->C_GetTokenInfo(slots[i], &info) != CKR_OK || strncmp((char *)info.label, label, strlen(label)) != 0 ||
+        if (F->C_GetTokenInfo(slots[i], &info) != CKR_OK ||
+            strncmp((char *)info.label, label, strlen(label)) != 0 ||
             info.label[strlen(label)] != ' ')
             continue;
-        need(F->C_OpenSession(slots[i], CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &session), "C_OpenSession");
+
+        need(F->C_OpenSession(slots[i], CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &session),
+             "C_OpenSession");
         need(F->C_Login(session, CKU_USER, (CK_UTF8CHAR *)pin, strlen(pin)), "C_Login");
         return;
     }
+
     fprintf(stderr, "explore: no token %s\n", label);
     exit(2);
 }
@@ -220,27 +244,35 @@ void make_secret(void)
 {
     static const unsigned roles[] = {E | D | V, E | D};
     CK_MECHANISM m = {CKM_AES_KEY_GEN, NULL, 0};
-    CK_BYTE zeros[16] = {0}, out[16];
+    CK_BYTE zeros[16] = {0};
+    CK_BYTE out[16];
     CK_RV rv = CKR_OK;
 
     for (size_t i = 0; i < COUNT(roles); i++) {
         CK_ATTRIBUTE t[16];
-        CK_ULONG len, n = write_template(&(struct wish){CKK_AES, roles[i], SENSITIVE, 16, false}, t, &len), n_out = 16;
+        CK_ULONG len,
+            n = write_template(&(struct wish){CKK_AES, roles[i], SENSITIVE, 16, false}, t, &len),
+            n_out = 16;
         CK_OBJECT_HANDLE key;
         struct object *o;
         for (CK_ULONG k = 0; k < n; k++)
             if (t[k].type == CKA_TOKEN)
                 t[k].pValue = &yes;
+
         rv = F->C_GenerateKey(session, &m, t, n, &key);
         if (rv != CKR_OK)
             continue;
-        o = object_add(key, value_get("the secret key"), 'G', step_add(-1, -1, "there is the secret key"));
+
+        o = object_add(key, value_get("the secret key"), 'G',
+                       step_add(-1, -1, "there is the secret key"));
         steps[0].depth = 0;
         values[o->value].is_secret = true;
         if (!crypt_with(o, CKM_AES_ECB, true, zeros, 16, out, &n_out))
             need(CKR_FUNCTION_FAILED, "encrypting with the secret key");
+
         secret_set(out);
         return;
     }
+
     need(rv, "making the secret key");
 }

@@ -32,6 +32,7 @@ static void full(const char *what)
 int step_add(int a, int b, const char *format, ...)
 {
     struct step *s = &steps[n_steps];
+
     va_list args;
 
     if (n_steps == STEPS_MAX)
@@ -50,16 +51,19 @@ int step_add(int a, int b, const char *format, ...)
 int value_get(const char *format, ...)
 {
     char name[sizeof(values[0].name)];
+
     va_list args;
 
     va_start(args, format);
     vsnprintf(name, sizeof(name), format, args);
     va_end(args);
+
     for (int i = 0; i < n_values; i++)
         if (strcmp(values[i].name, name) == 0)
             return i;
     if (n_values == VALUES_MAX)
         full("values");
+
     memset(&values[n_values], 0, sizeof(values[0]));
     strcpy(values[n_values].name, name);
     return n_values++;
@@ -76,41 +80,50 @@ static bool get_bool(CK_OBJECT_HANDLE handle, CK_ATTRIBUTE_TYPE type)
 
 struct object *object_add(CK_OBJECT_HANDLE handle, int value, char birth, int step)
 {
-    struct object o = {.handle = handle, .value = value, .birth = birth, .step = step, .round = round_now};
-    CK_ATTRIBUTE get[] = {{CKA_CLASS, &o.class, sizeof(o.class)}, {CKA_KEY_TYPE, &o.type, sizeof(o.type)}};
+    struct object o = {
+        .handle = handle, .value = value, .birth = birth, .step = step, .round = round_now};
+    CK_ATTRIBUTE get[] = {{CKA_CLASS, &o.class, sizeof(o.class)},
+                          {CKA_KEY_TYPE, &o.type, sizeof(o.type)}};
     CK_ATTRIBUTE len = {CKA_VALUE_LEN, &o.len, sizeof(o.len)};
+
     static const struct {
         CK_ATTRIBUTE_TYPE type;
         unsigned bit;
-    } roles[] = {{CKA_ENCRYPT, E}, {CKA_DECRYPT, D}, {CKA_WRAP, W}, {CKA_UNWRAP, U}, {CKA_DERIVE, V}, {CKA_SIGN, S}};
+    } roles[] = {{CKA_ENCRYPT, E}, {CKA_DECRYPT, D}, {CKA_WRAP, W},
+                 {CKA_UNWRAP, U},  {CKA_DERIVE, V},  {CKA_SIGN, S}};
 
     n_calls += 2;
     if (F->C_GetAttributeValue(session, handle, get, 2) != CKR_OK)
         return NULL;
+
     (void)F->C_GetAttributeValue(session, handle, &len, 1);
     for (size_t i = 0; i < sizeof(roles) / sizeof(roles[0]); i++)
         if (get_bool(handle, roles[i].type))
             o.roles |= roles[i].bit;
+
     o.is_sensitive = get_bool(handle, CKA_SENSITIVE);
     o.is_extractable = get_bool(handle, CKA_EXTRACTABLE);
     o.is_pair = o.class != CKO_SECRET_KEY;
+
     for (int i = 0; i < n_objects; i++) {
         const struct object *old = &objects[i];
-        if (old->value == value && old->birth == birth && old->class == o.class && old->type == o.type &&
-            old->roles == o.roles && old->is_sensitive == o.is_sensitive && old->is_extractable == o.is_extractable &&
-            old->len == o.len) {
+        if (old->value == value && old->birth == birth && old->class == o.class &&
+            old->type == o.type && old->roles == o.roles && old->is_sensitive == o.is_sensitive &&
+            old->is_extractable == o.is_extractable && old->len == o.len) {
             n_calls++;
             (void)F->C_DestroyObject(session, handle);
             return NULL;
         }
     }
+
     if (n_objects == OBJECTS_MAX)
         full("objects");
     objects[n_objects] = o;
     return &objects[n_objects++];
 }
 
-struct blob *blob_add(int with, int content, CK_MECHANISM_TYPE mech, const uint8_t *bytes, size_t len, int step)
+struct blob *blob_add(int with, int content, CK_MECHANISM_TYPE mech, const uint8_t *bytes,
+                      size_t len, int step)
 {
     for (int i = 0; i < n_blobs; i++)
         if (blobs[i].with == with && blobs[i].content == content && blobs[i].mech == mech)
@@ -119,22 +132,31 @@ struct blob *blob_add(int with, int content, CK_MECHANISM_TYPE mech, const uint8
         full("blobs");
     if (len > BYTES_MAX)
         return NULL;
-    blobs[n_blobs] =
-        (struct blob){.with = with, .content = content, .mech = mech, .len = len, .step = step, .round = round_now};
+
+    blobs[n_blobs] = (struct blob){.with = with,
+                                   .content = content,
+                                   .mech = mech,
+                                   .len = len,
+                                   .step = step,
+                                   .round = round_now};
     memcpy(blobs[n_blobs].bytes, bytes, len);
     return &blobs[n_blobs++];
 }
 
 /* --- the secret key --- */
 
-static bool block(const uint8_t *key, size_t len, bool encrypts, const uint8_t in[16], uint8_t out[16])
+static bool block(const uint8_t *key, size_t len, bool encrypts, const uint8_t in[16],
+                  uint8_t out[16])
 {
-    const EVP_CIPHER *cipher = len == 16 ? EVP_aes_128_ecb() : len == 24 ? EVP_aes_192_ecb() : EVP_aes_256_ecb();
+    const EVP_CIPHER *cipher = len == 16   ? EVP_aes_128_ecb()
+                               : len == 24 ? EVP_aes_192_ecb()
+                                           : EVP_aes_256_ecb();
     EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
     int n = 0;
     bool is_good = (len == 16 || len == 24 || len == 32) &&
                    EVP_CipherInit_ex(ctx, cipher, NULL, key, NULL, encrypts) == 1 &&
-                   EVP_CIPHER_CTX_set_padding(ctx, 0) == 1 && EVP_CipherUpdate(ctx, out, &n, in, 16) == 1 && n == 16;
+                   EVP_CIPHER_CTX_set_padding(ctx, 0) == 1 &&
+                   EVP_CipherUpdate(ctx, out, &n, in, 16) == 1 && n == 16;
 
     EVP_CIPHER_CTX_free(ctx);
     return is_good;
@@ -157,6 +179,7 @@ static void print_route(int step, char *seen)
 {
     if (step < 0 || seen[step])
         return;
+
     seen[step] = 1;
     print_route(steps[step].from[0], seen);
     print_route(steps[step].from[1], seen);
@@ -185,6 +208,7 @@ void learn(const uint8_t *bytes, size_t len, int of, int step)
         values[of].len = len;
         values[of].step = step;
     }
+
     for (size_t at = 0; at + 16 <= len; at++) {
         for (int i = 0; i < 16; i++)
             other[i] = bytes[at + (size_t)i] ^ (uint8_t)xored[i];
@@ -218,8 +242,10 @@ size_t kw_open(block_fn *decrypt, void *arg, const uint8_t *in, size_t len, uint
 
     if (len < 24 || len % 8 != 0 || len > 80)
         return 0;
+
     memcpy(b, in, 8);
     memcpy(out, in + 8, len - 8);
+
     for (int j = 5; j >= 0; j--) {
         for (size_t i = n; i >= 1; i--) {
             b[7] ^= (uint8_t)(n * (size_t)j + i);
@@ -229,6 +255,7 @@ size_t kw_open(block_fn *decrypt, void *arg, const uint8_t *in, size_t len, uint
             memcpy(out + 8 * (i - 1), b + 8, 8);
         }
     }
+
     return len - 8; /* whatever the check value is: KW, KWP and padding differ in that only */
 }
 
@@ -239,15 +266,18 @@ size_t kw_seal(block_fn *encrypt, void *arg, const uint8_t *in, size_t len, uint
 
     memset(b, 0xa6, 8);
     memcpy(out + 8, in, len);
+
     for (size_t j = 0; j < 6; j++) {
         for (size_t i = 1; i <= n; i++) {
             memcpy(b + 8, out + 8 * i, 8);
             if (!encrypt(arg, b, b))
                 return 0;
+
             memcpy(out + 8 * i, b + 8, 8);
             b[7] ^= (uint8_t)(n * j + i);
         }
     }
+
     memcpy(out, b, 8);
     return len + 8;
 }
@@ -288,6 +318,7 @@ CK_MECHANISM *mechanism(CK_MECHANISM_TYPE type)
     default:
         break;
     }
+
     return &m;
 }
 
@@ -306,6 +337,7 @@ const char *mech_name(CK_MECHANISM_TYPE type)
     for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++)
         if (names[i].type == type)
             return names[i].name;
+
     return "?";
 }
 
@@ -324,5 +356,6 @@ const char *roles_name(unsigned roles)
             strcat(text, "+");
         strcat(text, words[i]);
     }
+
     return text[0] != '\0' ? text : "nothing";
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the attacker of tests/lineage has: handles, values, blobs, and what he can compute without the token. A value is
- * named by where it came from (two handles of one key have one value), so that the search knows which keys fit which
- * blobs without knowing them.
+ * What the attacker of tests/lineage has: handles, values, blobs, and what he can compute without
+ * the token. A value is named by where it came from (two handles of one key have one value), so
+ * that the search knows which keys fit which blobs without knowing them.
  */
 #ifndef KM_TESTS_LINEAGE_WORLD_H
 #define KM_TESTS_LINEAGE_WORLD_H
@@ -33,8 +33,9 @@ struct step {
 };
 struct value {
     char name[160];
-    bool is_known, is_secret, is_part; /* is_part: a few bytes of the secret key and nothing else that is unknown */
-    bool can_decrypt, can_encrypt;     /* single blocks, through the token */
+    bool is_known, is_secret,
+        is_part; /* is_part: a few bytes of the secret key and nothing else that is unknown */
+    bool can_decrypt, can_encrypt; /* single blocks, through the token */
     uint8_t bytes[64];
     size_t len;
     int step; /* by which it became known, or can be used */
@@ -74,12 +75,15 @@ extern long n_calls;
 int step_add(int a, int b, const char *format, ...) __attribute__((format(printf, 3, 4)));
 /* The value of that name, made if it is new. */
 int value_get(const char *format, ...) __attribute__((format(printf, 1, 2)));
-/* Reads what the handle's attributes say and remembers it, unless one like it is there already. NULL: it was. */
+/* Reads what the handle's attributes say and remembers it, unless one like it is there already.
+ * NULL: it was. */
 struct object *object_add(CK_OBJECT_HANDLE handle, int value, char birth, int step);
 /* A wrapped key, unless there is one of this content under this key by this mechanism. */
-struct blob *blob_add(int with, int content, CK_MECHANISM_TYPE mech, const uint8_t *bytes, size_t len, int step);
+struct blob *blob_add(int with, int content, CK_MECHANISM_TYPE mech, const uint8_t *bytes,
+                      size_t len, int step);
 
-/* The attacker sees these bytes: is the secret key in them? `of`: the value that they are, or -1. */
+/* The attacker sees these bytes: is the secret key in them? `of`: the value that they are, or -1.
+ */
 void learn(const uint8_t *bytes, size_t len, int of, int step);
 /* Says so when the secret key is found, with the route. */
 void leak(int step, const char *how);
@@ -115,15 +119,16 @@ struct wish {
 };
 /* The attributes, `*len` is CKA_VALUE_LEN's place; room for 16. */
 CK_ULONG write_template(const struct wish *w, CK_ATTRIBUTE *t, CK_ULONG *len);
-/* Loads the module and logs in to the token. Ends the program when that fails; so does make_secret. */
+/* Loads the module and logs in to the token. Ends the program when that fails; so does make_secret.
+ */
 void log_in(const char *path, const char *label, char *pin);
 /* The key that must not become known: AES-128, sensitive, extractable. */
 void make_secret(void);
 /* Keys of every kind: generated, imported, pairs. */
 void make_keys(void);
 /* C_Encrypt or C_Decrypt. */
-bool crypt_with(const struct object *o, CK_MECHANISM_TYPE type, bool encrypts, const uint8_t *in, size_t len,
-                uint8_t *out, CK_ULONG *out_len);
+bool crypt_with(const struct object *o, CK_MECHANISM_TYPE type, bool encrypts, const uint8_t *in,
+                size_t len, uint8_t *out, CK_ULONG *out_len);
 
 extern CK_BBOOL yes, no;
 extern CK_OBJECT_CLASS secret_class;

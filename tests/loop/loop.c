@@ -24,9 +24,11 @@ static const char *env(const char *name)
     const char *value = getenv(name);
 
     if (value == NULL) {
-        fprintf(stderr, "%s is not set: run tests/loop/run, or eval \"$(contrib/quickstart env)\"\n", name);
+        fprintf(stderr,
+                "%s is not set: run tests/loop/run, or eval \"$(contrib/quickstart env)\"\n", name);
         exit(77); /* skipped */
     }
+
     return value;
 }
 
@@ -40,17 +42,20 @@ static void find_slot(void)
     OK(C_GetSlotList(CK_TRUE, slots, &n));
     for (CK_ULONG i = 0; i < n; i++) {
         OK(C_GetTokenInfo(slots[i], &info));
-        if (strncmp((char *)info.label, label, strlen(label)) == 0 && info.label[strlen(label)] == ' ') {
+        if (strncmp((char *)info.label, label, strlen(label)) == 0 &&
+            info.label[strlen(label)] == ' ') {
             loop_slot = slots[i];
             return;
         }
     }
+
     fail_msg("no token %s", label);
 }
 
 int loop_setup(void **state)
 {
     CK_RV (*get)(CK_FUNCTION_LIST **);
+
     (void)state;
 
     library = dlopen(env("KEYMOOT_MODULE"), RTLD_NOW | RTLD_LOCAL);
@@ -97,11 +102,12 @@ CK_SESSION_HANDLE loop_login(void)
     return s;
 }
 
-void loop_ec_pair(CK_SESSION_HANDLE s, const char *label, bool on_token, CK_OBJECT_HANDLE *ret_public,
-                  CK_OBJECT_HANDLE *ret_private)
+void loop_ec_pair(CK_SESSION_HANDLE s, const char *label, bool on_token,
+                  CK_OBJECT_HANDLE *ret_public, CK_OBJECT_HANDLE *ret_private)
 {
     static CK_BYTE p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
-    CK_BBOOL token = on_token, yes = CK_TRUE;
+    CK_BBOOL token = on_token;
+    CK_BBOOL yes = CK_TRUE;
     CK_MECHANISM m = {CKM_EC_KEY_PAIR_GEN, NULL, 0};
     CK_ATTRIBUTE public[] = {{CKA_EC_PARAMS, p256, sizeof(p256)},
                              {CKA_TOKEN, &token, 1},
@@ -116,11 +122,12 @@ void loop_ec_pair(CK_SESSION_HANDLE s, const char *label, bool on_token, CK_OBJE
     OK(C_GenerateKeyPair(s, &m, public, 4, private, 5, ret_public, ret_private));
 }
 
-void loop_rsa_pair(CK_SESSION_HANDLE s, const char *label, bool on_token, CK_OBJECT_HANDLE *ret_public,
-                   CK_OBJECT_HANDLE *ret_private)
+void loop_rsa_pair(CK_SESSION_HANDLE s, const char *label, bool on_token,
+                   CK_OBJECT_HANDLE *ret_public, CK_OBJECT_HANDLE *ret_private)
 {
     CK_ULONG bits = 2048;
-    CK_BBOOL token = on_token, yes = CK_TRUE;
+    CK_BBOOL token = on_token;
+    CK_BBOOL yes = CK_TRUE;
     CK_MECHANISM m = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
     CK_ATTRIBUTE public[] = {{CKA_MODULUS_BITS, &bits, sizeof(bits)},
                              {CKA_TOKEN, &token, 1},
@@ -137,7 +144,8 @@ void loop_rsa_pair(CK_SESSION_HANDLE s, const char *label, bool on_token, CK_OBJ
 CK_OBJECT_HANDLE loop_aes(CK_SESSION_HANDLE s, const char *label, bool on_token)
 {
     CK_ULONG len = 32;
-    CK_BBOOL token = on_token, yes = CK_TRUE;
+    CK_BBOOL token = on_token;
+    CK_BBOOL yes = CK_TRUE;
     CK_MECHANISM m = {CKM_AES_KEY_GEN, NULL, 0};
     CK_OBJECT_HANDLE key = 0;
     CK_ATTRIBUTE template[] = {{CKA_VALUE_LEN, &len, sizeof(len)},
@@ -168,7 +176,8 @@ CK_ULONG loop_count(CK_SESSION_HANDLE s, const char *label)
 CK_OBJECT_HANDLE loop_known(CK_SESSION_HANDLE s, CK_KEY_TYPE type, const void *value, CK_ULONG len)
 {
     CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY;
-    CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
+    CK_BBOOL yes = CK_TRUE;
+    CK_BBOOL no = CK_FALSE;
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
                         {CKA_KEY_TYPE, &type, sizeof(type)},
                         {CKA_VALUE, (void *)value, len},
@@ -208,22 +217,28 @@ bool loop_is_good(EVP_PKEY *key, const char *md, int salt_len, const CK_BYTE *da
         signature_len = (size_t)i2d_ECDSA_SIG(sig, &der);
         ECDSA_SIG_free(sig);
     }
+
     assert_int_equal(EVP_DigestVerifyInit_ex(ctx, &pctx, md, NULL, NULL, key, NULL), 1);
     if (salt_len >= 0) {
         EVP_PKEY_CTX_set_rsa_padding(pctx, RSA_PKCS1_PSS_PADDING);
         EVP_PKEY_CTX_set_rsa_pss_saltlen(pctx, salt_len);
     }
+
     good = EVP_DigestVerify(ctx, der != NULL ? der : signature, signature_len, data, len);
     OPENSSL_free(der);
     EVP_MD_CTX_free(ctx);
     return good == 1;
 }
 
-void loop_sign_both_ways(CK_SESSION_HANDLE s, CK_MECHANISM *m, CK_OBJECT_HANDLE public, CK_OBJECT_HANDLE private,
-                         const char *md, int salt_len, size_t expected_len)
+void loop_sign_both_ways(CK_SESSION_HANDLE s, CK_MECHANISM *m, CK_OBJECT_HANDLE public,
+                         CK_OBJECT_HANDLE private, const char *md, int salt_len,
+                         size_t expected_len)
 {
-    CK_BYTE data[300], *signature = malloc(expected_len + 1), *in_parts = malloc(expected_len + 1);
-    CK_ULONG n = 0, m_len = expected_len;
+    CK_BYTE data[300];
+    CK_BYTE *signature = malloc(expected_len + 1);
+    CK_BYTE *in_parts = malloc(expected_len + 1);
+    CK_ULONG n = 0;
+    CK_ULONG m_len = expected_len;
     EVP_PKEY *key = loop_exported(s, public);
 
     assert_true(signature != NULL && in_parts != NULL);
@@ -264,7 +279,8 @@ void loop_sign_both_ways(CK_SESSION_HANDLE s, CK_MECHANISM *m, CK_OBJECT_HANDLE 
 /* Whether every thread of `pid` stands still. */
 static bool is_stopped(const char *pid)
 {
-    char path[300], line[300];
+    char path[300];
+    char line[300];
     struct dirent *entry;
     bool is_still = true;
     DIR *dir;
@@ -272,10 +288,12 @@ static bool is_stopped(const char *pid)
     snprintf(path, sizeof(path), "/proc/%s/task", pid);
     dir = opendir(path);
     assert_non_null(dir);
+
     while ((entry = readdir(dir)) != NULL) {
         FILE *file;
         if (entry->d_name[0] == '.')
             continue;
+
         snprintf(path, sizeof(path), "/proc/%s/task/%.20s/stat", pid, entry->d_name);
         file = fopen(path, "r");
         if (file == NULL || fgets(line, sizeof(line), file) == NULL || strstr(line, ") T ") == NULL)
@@ -283,6 +301,7 @@ static bool is_stopped(const char *pid)
         if (file != NULL)
             fclose(file);
     }
+
     closedir(dir);
     return is_still;
 }
@@ -294,6 +313,7 @@ void loop_signal_server(int signal_number)
     if (pid == NULL)
         skip();
     assert_int_equal(kill((pid_t)atol(pid), signal_number), 0);
+
     while (signal_number == SIGSTOP && !is_stopped(pid))
         usleep(1000); /* the signal has reached one thread; the others may answer yet */
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The server of the service's loop tests: what server.c puts together, without front door and peers. The loop runs on a
- * thread of its own.
+ * The server of the service's loop tests: what server.c puts together, without front door and
+ * peers. The loop runs on a thread of its own.
  */
 #define _GNU_SOURCE /* nftw, barriers */
 #include "tests/loop/server_fixture.h"
@@ -44,10 +44,12 @@ static void count_forget(struct km_backend *backend, const Kml__Object *object)
     atomic_fetch_add(&kit_forgotten, 1);
 }
 
-static enum km_backend_result import(struct km_backend *backend, Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
-                                     Kml__Object *ret, CK_RV *ret_rv)
+static enum km_backend_result import(struct km_backend *backend, Kml__Metadata *metadata,
+                                     Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
+                                     CK_RV *ret_rv)
 {
-    return atomic_load(&kit_is_short) ? KM_BE_NO_MEMORY : builtin->import(backend, metadata, secrets, n, ret, ret_rv);
+    return atomic_load(&kit_is_short) ? KM_BE_NO_MEMORY
+                                      : builtin->import(backend, metadata, secrets, n, ret, ret_rv);
 }
 
 /* --- a link to nobody --- */
@@ -65,7 +67,8 @@ static void no_send(struct km_link *link, uint64_t id, uint8_t *data, size_t len
     (void)link, (void)id, (void)len;
     free(data);
 }
-static const struct km_link_ops no_link_ops = {.listen = no_listen, .set_members = no_members, .send = no_send};
+static const struct km_link_ops no_link_ops = {
+    .listen = no_listen, .set_members = no_members, .send = no_send};
 static struct km_link no_link = {&no_link_ops};
 
 /* --- the loop thread --- */
@@ -91,11 +94,13 @@ static void on_stop(uv_async_t *async)
 
 static void start_replica(void)
 {
-    char dir[128], packed[KM_MEMBER_PACKED_MAX];
+    char dir[128];
+    char packed[KM_MEMBER_PACKED_MAX];
     struct km_error error = {0};
     struct raft_configuration configuration;
     const struct km_member self = {
         .id = 1, .name = "a", .zone = "a", .address = "127.0.0.1:1", .peer_address = "127.0.0.1:2"};
+
     snprintf(dir, sizeof(dir), "%s/raft", kit_dir);
     assert_int_equal(km_member_pack(&self, packed), KM_OK);
     assert_int_equal(km_disk_provision(dir, "loop", 1, "a", &error), KM_OK);
@@ -106,10 +111,14 @@ static void start_replica(void)
     assert_int_equal(kit.disk->ops->bootstrap(kit.disk, &configuration), KM_OK);
     raft_configuration_close(&configuration);
     assert_int_equal(km_world_uv_new(&kit.loop, &kit.world), KM_OK);
-    const struct km_replica_conf conf = {
-        .id = 1, .self_address = packed, .election_ms = 300, .heartbeat_ms = 30, .skip_boot_wait = true};
-    assert_int_equal(km_replica_start(&conf, kit.world, kit.disk, &no_link, kit_store, on_fatal, NULL, &kit.replica,
-                                      &error),
+
+    const struct km_replica_conf conf = {.id = 1,
+                                         .self_address = packed,
+                                         .election_ms = 300,
+                                         .heartbeat_ms = 30,
+                                         .skip_boot_wait = true};
+    assert_int_equal(km_replica_start(&conf, kit.world, kit.disk, &no_link, kit_store, on_fatal,
+                                      NULL, &kit.replica, &error),
                      KM_OK);
 }
 
@@ -139,6 +148,7 @@ int kit_setup(void **state)
                                          .queue_max = 64,
                                          .request_deadline_ms = 60000,
                                          .login_max_age_ms = 3600000};
+
     (void)state;
     strcpy(kit_dir, "/tmp/keymoot-loop.XXXXXX");
     assert_non_null(mkdtemp(kit_dir));
@@ -160,7 +170,8 @@ int kit_setup(void **state)
     assert_null(km_access_add(kit.access, "app", "create"));
     assert_null(km_access_add(kit.access, "friend", "token:shared, token:attempts, token:tickets"));
     assert_null(km_access_add(kit.access, "holder", "create:reserved"));
-    assert_int_equal(km_service_new(&conf, kit_store, kit.replica, kit.backend, kit.audit, kit.access, &kit_service),
+    assert_int_equal(km_service_new(&conf, kit_store, kit.replica, kit.backend, kit.audit,
+                                    kit.access, &kit_service),
                      KM_OK);
     assert_int_equal(km_replica_sync(kit.replica, 5000), KM_OK);
     WAIT_UNTIL(km_service_is_well(kit_service, error.reason));
@@ -196,7 +207,8 @@ int kit_teardown(void **state)
 static uint8_t last_request[65536];
 static size_t last_len;
 
-void kit_call(const struct km_identity *identity, const uint8_t *data, size_t len, uint8_t **ret, size_t *ret_len)
+void kit_call(const struct km_identity *identity, const uint8_t *data, size_t len, uint8_t **ret,
+              size_t *ret_len)
 {
     for (;;) {
         km_service_call(kit_service, identity, data, len, ret, ret_len);
@@ -217,8 +229,10 @@ Kmw__Reply *ask_bytes(struct asker *a, const uint8_t *data, size_t len)
 {
     uint8_t *packed;
     size_t packed_len;
+
     kit_call(&a->who, data, len, &packed, &packed_len);
     assert_non_null(packed);
+
     Kmw__Reply *reply = kmw__reply__unpack(NULL, packed_len, packed);
     free(packed);
     assert_non_null(reply);
@@ -230,11 +244,13 @@ Kmw__Reply *ask_again(struct asker *a)
     return ask_bytes(a, last_request, last_len);
 }
 
-size_t ask_pack(struct asker *a, Kmw__Request *request, bool is_change, uint8_t *ret, size_t ret_max)
+size_t ask_pack(struct asker *a, Kmw__Request *request, bool is_change, uint8_t *ret,
+                size_t ret_max)
 {
     Kmw__Change change = KMW__CHANGE__INIT;
+
     request->version = KM_WIRE_VERSION;
-    request->program = (char *)(uintptr_t) "loop";
+    request->program = (char *)(uintptr_t)"loop";
     request->token = (ProtobufCBinaryData){sizeof(a->token), a->token};
     request->ticket = (ProtobufCBinaryData){a->ticket_len, a->ticket};
     if (is_change) {
@@ -243,6 +259,7 @@ size_t ask_pack(struct asker *a, Kmw__Request *request, bool is_change, uint8_t 
         change.acked = change.number - 1;
         request->change = &change;
     }
+
     assert_true(kmw__request__get_packed_size(request) <= ret_max);
     size_t len = kmw__request__pack(request, ret);
     request->change = NULL;
@@ -260,6 +277,7 @@ CK_RV rv_of(Kmw__Reply *reply)
     if (reply->verdict != KMW__REPLY__VERDICT__ANSWER)
         print_message("verdict %d: %s\n", reply->verdict, reply->reason);
     assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__ANSWER);
+
     CK_RV rv = reply->rv;
     kmw__reply__free_unpacked(reply, NULL);
     return rv;
@@ -270,13 +288,17 @@ void asker_init(struct asker *a, const char *role_and_name)
     char uri[128];
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
+
     memset(a, 0, sizeof(*a));
     snprintf(uri, sizeof(uri), "spiffe://loop/%s", role_and_name);
     assert_int_equal(km_identity_parse(uri, &a->who), KM_OK);
-    if (a->who.role != KM_ROLE_CLIENT && a->who.role != KM_ROLE_OPERATOR && a->who.role != KM_ROLE_OFFICER)
+    if (a->who.role != KM_ROLE_CLIENT && a->who.role != KM_ROLE_OPERATOR &&
+        a->who.role != KM_ROLE_OFFICER)
         return;
+
     request.op_case = KMW__REQUEST__OP_CLIENT_REGISTER;
     request.client_register = &body;
+
     Kmw__Reply *reply = ask(a, &request, false);
     assert_int_equal(reply->rv, CKR_OK);
     a->session = reply->client_register->session;
@@ -293,17 +315,20 @@ CK_RV login_attempt(struct asker *a, uint64_t user_type, const char *pin, uint8_
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Login body = KMW__LOGIN__INIT;
     uint8_t id[16] = {attempt};
+
     body.user_type = user_type;
     body.pin = text_data(pin);
     body.attempt = (ProtobufCBinaryData){sizeof(id), id};
     body.generation = user_type == CKU_USER ? a->user_pin : 0;
     request.op_case = KMW__REQUEST__OP_LOGIN;
     request.login = &body;
+
     Kmw__Reply *reply = ask(a, &request, false);
     if (reply->rv == CKR_OK) {
         assert_true(reply->login->expires_ms > 0 && reply->login->ticket.len <= sizeof(a->ticket));
         memcpy(a->ticket, reply->login->ticket.data, a->ticket_len = reply->login->ticket.len);
     }
+
     return rv_of(reply);
 }
 
@@ -321,6 +346,7 @@ void logout(struct asker *a)
 void make_token(struct asker *a, const char *label)
 {
     Kmw__Reply *reply = ask(a, req_token_init(km_store_free_slot(kit_store), SO_PIN, label), true);
+
     assert_int_equal(reply->rv, CKR_OK);
     memcpy(a->token, reply->token_init->token->id.data, sizeof(a->token));
     kmw__reply__free_unpacked(reply, NULL);
@@ -343,6 +369,7 @@ Kmw__Template *t_new(void)
 {
     static unsigned next;
     unsigned i = next++ % TEMPLATES;
+
     kmw__template__init(&templates[i].t);
     templates[i].t.attrs = templates[i].list;
     return &templates[i].t;
@@ -351,8 +378,10 @@ Kmw__Template *t_new(void)
 void t_bytes(Kmw__Template *t, CK_ATTRIBUTE_TYPE type, const void *data, size_t len)
 {
     unsigned i = 0;
+
     while (&templates[i].t != t)
         i++;
+
     size_t n = t->n_attrs++;
     assert_true(n < ATTRS && len <= sizeof(templates[i].values[n]));
     kmw__attr__init(&templates[i].attrs[n]);
@@ -376,17 +405,18 @@ void t_ulong(Kmw__Template *t, CK_ATTRIBUTE_TYPE type, CK_ULONG value)
 }
 
 /* A request of one operation with its body, both static. */
-#define REQUEST(OP, member, type, init)                                                                                \
-    static Kmw__Request request;                                                                                       \
-    static type body;                                                                                                  \
-    kmw__request__init(&request);                                                                                      \
-    body = (type)init;                                                                                                 \
-    request.op_case = KMW__REQUEST__OP_##OP;                                                                           \
+#define REQUEST(OP, member, type, init)      \
+    static Kmw__Request request;             \
+    static type body;                        \
+    kmw__request__init(&request);            \
+    body = (type)init;                       \
+    request.op_case = KMW__REQUEST__OP_##OP; \
     request.member = &body
 
 static Kmw__Key *key_of(const ProtobufCBinaryData *id, const ProtobufCBinaryData *sealed)
 {
     static Kmw__Key key;
+
     kmw__key__init(&key);
     if (id)
         key.id = *id;
@@ -399,6 +429,7 @@ static Kmw__Mechanism *mechanism_of(CK_MECHANISM_TYPE type)
 {
     static Kmw__Mechanism mechanism;
     static uint8_t iv[16];
+
     kmw__mechanism__init(&mechanism);
     mechanism.type = type;
     if (type == CKM_AES_CBC_PAD)
@@ -423,14 +454,16 @@ Kmw__Request *req_generate(CK_MECHANISM_TYPE mechanism, Kmw__Template *t)
 
 Kmw__Request *req_pair(Kmw__Template *public_template, Kmw__Template *private_template)
 {
-    REQUEST(KEY_PAIR_GENERATE, key_pair_generate, Kmw__KeyPairGenerate, KMW__KEY_PAIR_GENERATE__INIT);
+    REQUEST(KEY_PAIR_GENERATE, key_pair_generate, Kmw__KeyPairGenerate,
+            KMW__KEY_PAIR_GENERATE__INIT);
     body.mechanism = mechanism_of(CKM_EC_KEY_PAIR_GEN);
     body.public_template = public_template;
     body.private_template = private_template;
     return &request;
 }
 
-Kmw__Request *req_copy(const ProtobufCBinaryData *id, const ProtobufCBinaryData *sealed, Kmw__Template *t)
+Kmw__Request *req_copy(const ProtobufCBinaryData *id, const ProtobufCBinaryData *sealed,
+                       Kmw__Template *t)
 {
     REQUEST(OBJECT_COPY, object_copy, Kmw__ObjectCopy, KMW__OBJECT_COPY__INIT);
     body.source = key_of(id, sealed);
@@ -446,7 +479,8 @@ Kmw__Request *req_set(const ProtobufCBinaryData *id, Kmw__Template *t)
     return &request;
 }
 
-Kmw__Request *req_get(const ProtobufCBinaryData *id, const ProtobufCBinaryData *sealed, bool with_secrets)
+Kmw__Request *req_get(const ProtobufCBinaryData *id, const ProtobufCBinaryData *sealed,
+                      bool with_secrets)
 {
     REQUEST(OBJECT_GET, object_get, Kmw__ObjectGet, KMW__OBJECT_GET__INIT);
     body.key = key_of(id, sealed);
@@ -468,9 +502,11 @@ Kmw__Request *req_find(Kmw__Template *t)
     return &request;
 }
 
-Kmw__Request *req_sign(const ProtobufCBinaryData *id, CK_MECHANISM_TYPE mechanism, const char *context_pin)
+Kmw__Request *req_sign(const ProtobufCBinaryData *id, CK_MECHANISM_TYPE mechanism,
+                       const char *context_pin)
 {
     static uint8_t digest[32] = {1, 2, 3};
+
     REQUEST(USE, use, Kmw__Use, KMW__USE__INIT);
     body.operation = KMW__USE__OPERATION__SIGN;
     body.key = key_of(id, NULL);
@@ -480,9 +516,11 @@ Kmw__Request *req_sign(const ProtobufCBinaryData *id, CK_MECHANISM_TYPE mechanis
     return &request;
 }
 
-Kmw__Request *req_crypt(Kmw__Use__Operation operation, const ProtobufCBinaryData *id, const ProtobufCBinaryData *sealed)
+Kmw__Request *req_crypt(Kmw__Use__Operation operation, const ProtobufCBinaryData *id,
+                        const ProtobufCBinaryData *sealed)
 {
     static uint8_t block[32];
+
     REQUEST(USE, use, Kmw__Use, KMW__USE__INIT);
     body.operation = operation;
     body.key = key_of(id, sealed);
@@ -513,9 +551,11 @@ Kmw__Request *req_pin_init(const char *pin)
     return &request;
 }
 
-Kmw__Request *req_pin_set(uint64_t user_type, const char *old_pin, const char *new_pin, uint8_t attempt)
+Kmw__Request *req_pin_set(uint64_t user_type, const char *old_pin, const char *new_pin,
+                          uint8_t attempt)
 {
     static uint8_t id[16];
+
     REQUEST(PIN_SET, pin_set, Kmw__PinSet, KMW__PIN_SET__INIT);
     id[15] = attempt;
     body.user_type = user_type;
@@ -528,13 +568,16 @@ Kmw__Request *req_pin_set(uint64_t user_type, const char *old_pin, const char *n
 Kmw__Reply *make_pair(struct asker *a, const char *label)
 {
     static const uint8_t p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
-    Kmw__Template *public_template = t_new(), *private_template = t_new();
+    Kmw__Template *public_template = t_new();
+    Kmw__Template *private_template = t_new();
+
     t_bytes(public_template, CKA_EC_PARAMS, p256, sizeof(p256));
     t_bool(public_template, CKA_TOKEN, true);
     t_bytes(public_template, CKA_LABEL, label, strlen(label));
     t_bool(private_template, CKA_TOKEN, true);
     t_bool(private_template, CKA_SIGN, true);
     t_bytes(private_template, CKA_LABEL, label, strlen(label));
+
     Kmw__Reply *reply = ask(a, req_pair(public_template, private_template), true);
     assert_int_equal(reply->rv, CKR_OK);
     assert_int_equal(reply->objects->n_objects, 2);
@@ -544,6 +587,7 @@ Kmw__Reply *make_pair(struct asker *a, const char *label)
 size_t count_objects(struct asker *a)
 {
     Kmw__Reply *reply = ask(a, req_find(t_new()), false);
+
     assert_int_equal(reply->rv, CKR_OK);
     size_t n = reply->objects->n_objects;
     kmw__reply__free_unpacked(reply, NULL);

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A whole server without a network in the test's process: disk, replica (a single voter), store, built-in back end,
- * audit, service. Requests go in through km_service_call and come out as replies.
+ * A whole server without a network in the test's process: disk, replica (a single voter), store,
+ * built-in back end, audit, service. Requests go in through km_service_call and come out as
+ * replies.
  */
 #ifndef KM_TESTS_LOOP_SERVER_FIXTURE_H
 #define KM_TESTS_LOOP_SERVER_FIXTURE_H
@@ -10,10 +11,10 @@
 
 #include <stdatomic.h>
 
-#include "common/pkcs11/attr.h"
 #include "common/client/client.h"
-#include "server/policy/access.h"
+#include "common/pkcs11/attr.h"
 #include "server/audit/audit.h"
+#include "server/policy/access.h"
 #include "server/service/service.h"
 
 #include <string.h>
@@ -31,9 +32,10 @@ int kit_setup(void **state);
 int kit_teardown(void **state);
 /* The server's replica, borrowed until kit_teardown. */
 struct km_replica *kit_replica(void);
-/* As km_service_call. The server loses its lease whenever the process stalls; this then waits for the
- * lease and repeats the request, as a client does. */
-void kit_call(const struct km_identity *identity, const uint8_t *data, size_t len, uint8_t **ret, size_t *ret_len);
+/* As km_service_call. The server loses its lease whenever the process stalls; this then waits for
+ * the lease and repeats the request, as a client does. */
+void kit_call(const struct km_identity *identity, const uint8_t *data, size_t len, uint8_t **ret,
+              size_t *ret_len);
 
 /* Who asks, and what a module would remember. */
 struct asker {
@@ -49,9 +51,10 @@ struct asker {
 void asker_init(struct asker *a, const char *role_and_name);
 
 /* Packs a request with the asker's token and ticket; `is_change`: under the next number. */
-size_t ask_pack(struct asker *a, Kmw__Request *request, bool is_change, uint8_t *ret, size_t ret_max);
-/* Asks with the asker's token and ticket; `is_change`: under the next number. The reply is the caller's; the packed
- * request stays for ask_again. */
+size_t ask_pack(struct asker *a, Kmw__Request *request, bool is_change, uint8_t *ret,
+                size_t ret_max);
+/* Asks with the asker's token and ticket; `is_change`: under the next number. The reply is the
+ * caller's; the packed request stays for ask_again. */
 Kmw__Reply *ask(struct asker *a, Kmw__Request *request, bool is_change);
 /* The same bytes once more, as after a lost reply. */
 Kmw__Reply *ask_again(struct asker *a);
@@ -78,18 +81,22 @@ void t_bytes(Kmw__Template *t, CK_ATTRIBUTE_TYPE type, const void *data, size_t 
 Kmw__Request *req_create(Kmw__Template *t);
 Kmw__Request *req_generate(CK_MECHANISM_TYPE mechanism, Kmw__Template *t);
 Kmw__Request *req_pair(Kmw__Template *public_template, Kmw__Template *private_template);
-Kmw__Request *req_copy(const ProtobufCBinaryData *id, const ProtobufCBinaryData *sealed, Kmw__Template *t);
+Kmw__Request *req_copy(const ProtobufCBinaryData *id, const ProtobufCBinaryData *sealed,
+                       Kmw__Template *t);
 Kmw__Request *req_set(const ProtobufCBinaryData *id, Kmw__Template *t);
-Kmw__Request *req_get(const ProtobufCBinaryData *id, const ProtobufCBinaryData *sealed, bool with_secrets);
+Kmw__Request *req_get(const ProtobufCBinaryData *id, const ProtobufCBinaryData *sealed,
+                      bool with_secrets);
 Kmw__Request *req_destroy(const ProtobufCBinaryData *id);
 Kmw__Request *req_find(Kmw__Template *t);
-Kmw__Request *req_sign(const ProtobufCBinaryData *id, CK_MECHANISM_TYPE mechanism, const char *context_pin);
+Kmw__Request *req_sign(const ProtobufCBinaryData *id, CK_MECHANISM_TYPE mechanism,
+                       const char *context_pin);
 Kmw__Request *req_crypt(Kmw__Use__Operation operation, const ProtobufCBinaryData *id,
                         const ProtobufCBinaryData *sealed);
 Kmw__Request *req_token_init(uint64_t slot, const char *so_pin, const char *label);
 Kmw__Request *req_token_list(void);
 Kmw__Request *req_pin_init(const char *pin);
-Kmw__Request *req_pin_set(uint64_t user_type, const char *old_pin, const char *new_pin, uint8_t attempt);
+Kmw__Request *req_pin_set(uint64_t user_type, const char *old_pin, const char *new_pin,
+                          uint8_t attempt);
 
 /* A P-256 pair on the token; the reply has the public key first. */
 Kmw__Reply *make_pair(struct asker *a, const char *label);

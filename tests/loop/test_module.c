@@ -18,6 +18,7 @@ static int end_session(void **state)
 static void a_library_speaks_before_its_token(void **state)
 {
     CK_INFO info;
+
     (void)state;
 
     OK(C_GetInfo(&info));
@@ -28,7 +29,8 @@ static void a_library_speaks_before_its_token(void **state)
     RV(C_Initialize(NULL), CKR_CRYPTOKI_ALREADY_INITIALIZED);
     OK(C_Finalize(NULL));
     RV(C_GetInfo(&info), CKR_CRYPTOKI_NOT_INITIALIZED);
-    RV(C_OpenSession(loop_slot, CKF_SERIAL_SESSION, NULL, NULL, NULL), CKR_CRYPTOKI_NOT_INITIALIZED);
+    RV(C_OpenSession(loop_slot, CKF_SERIAL_SESSION, NULL, NULL, NULL),
+       CKR_CRYPTOKI_NOT_INITIALIZED);
     RV(C_Sign(1, NULL, 0, NULL, NULL), CKR_CRYPTOKI_NOT_INITIALIZED);
     OK(C_Initialize(NULL));
 }
@@ -40,7 +42,9 @@ static void slots_and_mechanisms_are_listed(void **state)
     CK_MECHANISM_INFO mech;
     CK_TOKEN_INFO token;
     CK_SLOT_INFO slot;
-    CK_ULONG n = 0, small;
+    CK_ULONG n = 0;
+    CK_ULONG small;
+
     (void)state;
 
     OK(C_GetSlotList(CK_FALSE, NULL, &n));
@@ -59,6 +63,7 @@ static void slots_and_mechanisms_are_listed(void **state)
     RV(C_GetTokenInfo(loop_slot, NULL), CKR_ARGUMENTS_BAD);
     n = 512;
     OK(C_GetMechanismList(loop_slot, types, &n));
+
     for (CK_ULONG i = 0; i < n; i++)
         OK(C_GetMechanismInfo(loop_slot, types[i], &mech));
     RV(C_GetMechanismInfo(loop_slot, 0x7fff0000, &mech), CKR_MECHANISM_INVALID);
@@ -87,10 +92,13 @@ static CK_TOKEN_INFO info_of(CK_SLOT_ID slot)
 
 static void a_token_is_made_given_pins_and_made_again(void **state)
 {
-    CK_UTF8CHAR label[33], serial[16];
+    CK_UTF8CHAR label[33];
+    CK_UTF8CHAR serial[16];
     CK_SLOT_ID slot = free_slot();
     CK_SESSION_HANDLE s = 0;
-    CK_OBJECT_HANDLE public, private;
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
+
     (void)state;
 
     if (slot == 0)
@@ -143,11 +151,14 @@ static void a_token_is_made_given_pins_and_made_again(void **state)
 
 static void objects_are_created_read_changed_copied_and_destroyed(void **state)
 {
-    CK_SESSION_HANDLE s = loop_login(), ro = loop_open(0);
+    CK_SESSION_HANDLE s = loop_login();
+    CK_SESSION_HANDLE ro = loop_open(0);
     CK_OBJECT_CLASS class = CKO_DATA;
     CK_BBOOL yes = CK_TRUE;
-    CK_OBJECT_HANDLE object = 0, copy = 0;
-    char value[16], label[32];
+    CK_OBJECT_HANDLE object = 0;
+    CK_OBJECT_HANDLE copy = 0;
+    char value[16];
+    char label[32];
     CK_ULONG size = 0;
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)},
                                {CKA_TOKEN, &yes, 1},
@@ -156,6 +167,7 @@ static void objects_are_created_read_changed_copied_and_destroyed(void **state)
     CK_ATTRIBUTE get[] = {{CKA_VALUE, value, sizeof(value)}, {CKA_LABEL, label, sizeof(label)}};
     CK_ATTRIBUTE set = {CKA_LABEL, "changed", 7}, wrong = {CKA_CLASS, &class, sizeof(class)},
                  not_there = {CKA_MODULUS, "x", 1};
+
     (void)state;
 
     RV(C_CreateObject(ro, template, 4, &object), CKR_SESSION_READ_ONLY);
@@ -187,10 +199,14 @@ static void objects_are_created_read_changed_copied_and_destroyed(void **state)
 static void private_objects_need_a_login(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
-    CK_OBJECT_HANDLE public, private, key;
-    CK_MECHANISM ecdsa = {CKM_ECDSA, NULL, 0}, gen = {CKM_AES_KEY_GEN, NULL, 0};
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
+    CK_OBJECT_HANDLE key;
+    CK_MECHANISM ecdsa = {CKM_ECDSA, NULL, 0};
+    CK_MECHANISM gen = {CKM_AES_KEY_GEN, NULL, 0};
     CK_ULONG len = 16;
     CK_ATTRIBUTE template[] = {{CKA_VALUE_LEN, &len, sizeof(len)}};
+
     (void)state;
 
     loop_ec_pair(s, "needs login", true, &public, &private);
@@ -203,6 +219,7 @@ static void private_objects_need_a_login(void **state)
     OK(C_Login(s, CKU_USER, loop_pin(), loop_pin_len()));
     RV(C_Login(s, CKU_USER, loop_pin(), loop_pin_len()), CKR_USER_ALREADY_LOGGED_IN);
     assert_int_equal(loop_count(s, "needs login"), 2);
+
     for (int i = 0; i < 2; i++) {
         CK_ULONG n = 0;
         OK(C_FindObjectsInit(s, &(CK_ATTRIBUTE){CKA_LABEL, "needs login", 11}, 1));
@@ -221,7 +238,9 @@ static void a_search_pages_and_is_read_in_between(void **state)
     CK_OBJECT_HANDLE object;
     CK_ATTRIBUTE template[] = {
         {CKA_CLASS, &class, sizeof(class)}, {CKA_TOKEN, &yes, 1}, {CKA_APPLICATION, "paging", 6}};
-    CK_ULONG n, total = 0;
+    CK_ULONG n;
+    CK_ULONG total = 0;
+
     (void)state;
 
     for (int i = 0; i < 40; i++)
@@ -229,16 +248,19 @@ static void a_search_pages_and_is_read_in_between(void **state)
     template[1] = template[2];
     OK(C_FindObjectsInit(s, template, 2));
     RV(C_FindObjectsInit(s, template, 2), CKR_OPERATION_ACTIVE);
+
     for (;; total++) {
         char application[16];
         CK_ATTRIBUTE get = {CKA_APPLICATION, application, sizeof(application)};
         OK(C_FindObjects(s, &object, 1, &n));
         if (n == 0)
             break;
+
         OK(C_GetAttributeValue(s, object, &get, 1));
         assert_memory_equal(application, "paging", 6);
         OK(C_DestroyObject(s, object)); /* even this does not disturb the search */
     }
+
     assert_int_equal(total, 40);
     OK(C_FindObjectsFinal(s));
     RV(C_FindObjectsFinal(s), CKR_OPERATION_NOT_INITIALIZED);
@@ -248,14 +270,20 @@ static void a_search_pages_and_is_read_in_between(void **state)
 static void keys_show_what_they_may_and_no_more(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
-    CK_OBJECT_HANDLE public, private, copy;
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
+    CK_OBJECT_HANDLE copy;
     CK_BYTE buffer[512];
-    CK_BBOOL no = CK_FALSE, sensitive = 0, local = 0;
+    CK_BBOOL no = CK_FALSE;
+    CK_BBOOL sensitive = 0;
+    CK_BBOOL local = 0;
     CK_ATTRIBUTE get[] = {{CKA_VALUE, buffer, sizeof(buffer)},
                           {CKA_SENSITIVE, &sensitive, 1},
                           {CKA_MODULUS, buffer, sizeof(buffer)},
                           {CKA_LOCAL, &local, 1}};
-    CK_ATTRIBUTE session_copy = {CKA_TOKEN, &no, 1}, widen = {CKA_SENSITIVE, &no, 1};
+    CK_ATTRIBUTE session_copy = {CKA_TOKEN, &no, 1};
+    CK_ATTRIBUTE widen = {CKA_SENSITIVE, &no, 1};
+
     (void)state;
 
     loop_ec_pair(s, "shows", true, &public, &private);
@@ -275,18 +303,27 @@ static void keys_show_what_they_may_and_no_more(void **state)
 static void a_session_copy_of_a_sensitive_key_is_the_key_and_dies_with_it(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
-    CK_OBJECT_HANDLE public, private, copy = 0, second = 0, found[4];
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
+    CK_OBJECT_HANDLE copy = 0;
+    CK_OBJECT_HANDLE second = 0;
+    CK_OBJECT_HANDLE found[4];
     CK_OBJECT_CLASS class = CKO_PRIVATE_KEY;
-    CK_BBOOL no = CK_FALSE, token = CK_TRUE;
-    CK_BYTE signature[64], digest[32] = {1};
-    CK_ULONG n = sizeof(signature), count = 0;
+    CK_BBOOL no = CK_FALSE;
+    CK_BBOOL token = CK_TRUE;
+    CK_BYTE signature[64];
+    CK_BYTE digest[32] = {1};
+    CK_ULONG n = sizeof(signature);
+    CK_ULONG count = 0;
     CK_MECHANISM m = {CKM_ECDSA, NULL, 0};
     CK_ATTRIBUTE to_session[] = {{CKA_TOKEN, &no, 1}, {CKA_LABEL, "alias", 5}, {CKA_SIGN, &no, 1}};
     CK_ATTRIBUTE mine[] = {{CKA_CLASS, &class, sizeof(class)}, {CKA_LABEL, "copied", 6}};
+
     (void)state;
 
     loop_ec_pair(s, "copied", true, &public, &private);
-    RV(C_CopyObject(s, private, to_session, 3, &copy), CKR_ACTION_PROHIBITED); /* not the key any more */
+    RV(C_CopyObject(s, private, to_session, 3, &copy),
+       CKR_ACTION_PROHIBITED); /* not the key any more */
     OK(C_CopyObject(s, private, to_session, 1, &copy));
     assert_true(copy != private);
     OK(C_GetAttributeValue(s, copy, &(CK_ATTRIBUTE){CKA_TOKEN, &token, 1}, 1));
@@ -317,12 +354,16 @@ static void a_session_copy_of_a_sensitive_key_is_the_key_and_dies_with_it(void *
 static void session_keys_can_be_copied_to_the_token(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
-    CK_OBJECT_HANDLE public, private, stored = 0, stored_public = 0;
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
+    CK_OBJECT_HANDLE stored = 0;
+    CK_OBJECT_HANDLE stored_public = 0;
     CK_BBOOL yes = CK_TRUE;
     CK_BYTE signature[64];
     CK_ULONG n = sizeof(signature);
     CK_MECHANISM m = {CKM_ECDSA_SHA256, NULL, 0};
     CK_ATTRIBUTE template[] = {{CKA_TOKEN, &yes, 1}, {CKA_ID, "java", 4}};
+
     (void)state;
 
     loop_ec_pair(s, "moves", false, &public, &private);
@@ -341,7 +382,9 @@ static void session_keys_can_be_copied_to_the_token(void **state)
 static void random_bytes_come_in_any_number(void **state)
 {
     CK_SESSION_HANDLE s = loop_open(0);
-    CK_BYTE *a = calloc(1, 100000), *b = calloc(1, 100000);
+    CK_BYTE *a = calloc(1, 100000);
+    CK_BYTE *b = calloc(1, 100000);
+
     (void)state;
 
     OK(C_GenerateRandom(s, a, 100000));
@@ -360,13 +403,16 @@ int main(void)
         cmocka_unit_test_teardown(a_library_speaks_before_its_token, end_session),
         cmocka_unit_test_teardown(slots_and_mechanisms_are_listed, end_session),
         cmocka_unit_test_teardown(a_token_is_made_given_pins_and_made_again, end_session),
-        cmocka_unit_test_teardown(objects_are_created_read_changed_copied_and_destroyed, end_session),
+        cmocka_unit_test_teardown(objects_are_created_read_changed_copied_and_destroyed,
+                                  end_session),
         cmocka_unit_test_teardown(private_objects_need_a_login, end_session),
         cmocka_unit_test_teardown(a_search_pages_and_is_read_in_between, end_session),
         cmocka_unit_test_teardown(keys_show_what_they_may_and_no_more, end_session),
-        cmocka_unit_test_teardown(a_session_copy_of_a_sensitive_key_is_the_key_and_dies_with_it, end_session),
+        cmocka_unit_test_teardown(a_session_copy_of_a_sensitive_key_is_the_key_and_dies_with_it,
+                                  end_session),
         cmocka_unit_test_teardown(session_keys_can_be_copied_to_the_token, end_session),
         cmocka_unit_test_teardown(random_bytes_come_in_any_number, end_session),
     };
+
     return cmocka_run_group_tests(tests, loop_setup, loop_teardown);
 }

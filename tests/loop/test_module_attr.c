@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Every attribute of every kind of object in every phase of its life, on the token and in the session, by the rules of
- * attr_rules.def; and that no row of attr.def is without one.
+ * Every attribute of every kind of object in every phase of its life, on the token and in the
+ * session, by the rules of attr_rules.def; and that no row of attr.def is without one.
  */
 #include "tests/loop/loop.h"
 
@@ -39,7 +39,7 @@ static const struct rule {
     const char *name;
     char init, create, generate, set, copy;
 } rules[] = {
-#define RULE(kinds, type, init, create, generate, set, copy)                                                           \
+#define RULE(kinds, type, init, create, generate, set, copy) \
     {kinds, type, #type, #init[0], #create[0], #generate[0], #set[0], #copy[0]},
 #include "tests/loop/attr_rules.def"
 #undef RULE
@@ -53,7 +53,8 @@ static const struct row {
     unsigned classes;
     CK_KEY_TYPE subtype;
 } rows[] = {
-#define KM_ATTR(type, kind, classes, key_type, flags, init) {type, #type, KM_ATTR_##kind, KM_AC_##classes, key_type},
+#define KM_ATTR(type, kind, classes, key_type, flags, init) \
+    {type, #type, KM_ATTR_##kind, KM_AC_##classes, key_type},
 #include "common/pkcs11/attr.def"
 #undef KM_ATTR
 };
@@ -85,8 +86,8 @@ static int kind_now;
 static void expect(CK_RV rv, CK_RV expected, const char *phase)
 {
     if (rv != expected)
-        fail_msg("%s of a %s %s, %s: 0x%lx instead of 0x%lx", trying->name, is_token ? "token" : "session",
-                 kinds[kind_now].name, phase, rv, expected);
+        fail_msg("%s of a %s %s, %s: 0x%lx instead of 0x%lx", trying->name,
+                 is_token ? "token" : "session", kinds[kind_now].name, phase, rv, expected);
 }
 
 /* --- objects --- */
@@ -157,6 +158,7 @@ static struct template base(int kind)
 
     put(&t, CKA_CLASS, &kinds[kind].cko, sizeof(CK_ULONG));
     put(&t, CKA_TOKEN, &is_token, 1);
+
     switch (1u << kind) {
     case DATA:
         return t;
@@ -179,9 +181,11 @@ static struct template base(int kind)
     default:
         put(&t, CKA_VALUE, "0123456789abcdef", 16);
     }
+
     if ((1u << kind) & CERTS)
         put(&t, CKA_VALUE, "certificate", 11);
-    put(&t, (1u << kind) & CERTS ? CKA_CERTIFICATE_TYPE : CKA_KEY_TYPE, &kinds[kind].subtype, sizeof(CK_ULONG));
+    put(&t, (1u << kind) & CERTS ? CKA_CERTIFICATE_TYPE : CKA_KEY_TYPE, &kinds[kind].subtype,
+        sizeof(CK_ULONG));
     if (1u << kind == RSA_PRIVATE)
         put(&t, CKA_PRIVATE_EXPONENT, rsa.d, rsa.d_len);
     if (1u << kind == EC_PRIVATE)
@@ -196,7 +200,8 @@ static CK_RV create(struct template *t, CK_OBJECT_HANDLE *ret)
     return F->C_CreateObject(s, t->attrs, t->n, ret);
 }
 
-static CK_RV generate(int kind, struct template *public, struct template *private, CK_OBJECT_HANDLE *ret)
+static CK_RV generate(int kind, struct template *public, struct template *private,
+                      CK_OBJECT_HANDLE *ret)
 {
     bool is_public = (1u << kind) & PUBLICS;
     CK_MECHANISM m = {kinds[kind].subtype == CKK_RSA   ? CKM_RSA_PKCS_KEY_PAIR_GEN
@@ -208,8 +213,8 @@ static CK_RV generate(int kind, struct template *public, struct template *privat
 
     if ((1u << kind) & SECRETS)
         return F->C_GenerateKey(s, &m, private->attrs, private->n, ret);
-    return F->C_GenerateKeyPair(s, &m, public->attrs, public->n, private->attrs, private->n, is_public ? ret : &other,
-                                is_public ? &other : ret);
+    return F->C_GenerateKeyPair(s, &m, public->attrs, public->n, private->attrs, private->n,
+                                is_public ? ret : &other, is_public ? &other : ret);
 }
 
 /* --- values --- */
@@ -219,6 +224,7 @@ static enum km_attr_kind form(CK_ATTRIBUTE_TYPE type)
     for (size_t i = 0; i < N_ROWS; i++)
         if (rows[i].type == type)
             return rows[i].kind;
+
     fail_msg("attribute 0x%lx is not in attr.def", type);
     return KM_ATTR_BYTES;
 }
@@ -245,6 +251,7 @@ static CK_ATTRIBUTE sample(CK_ATTRIBUTE_TYPE type)
     case KM_ATTR_BYTES:
         break;
     }
+
     return (CK_ATTRIBUTE){type, "sample", 6};
 }
 
@@ -268,13 +275,15 @@ static bool read_bool(CK_OBJECT_HANDLE h, const char *phase)
 /* The object has the value, by the rules for lengths, types inside and values. */
 static void must_have(CK_OBJECT_HANDLE h, const CK_ATTRIBUTE *wanted, const char *phase)
 {
-    CK_BYTE buffer[64], inner[2][8];
-    CK_ATTRIBUTE get = {wanted->type, NULL, 0}, elements[2] = {{0, NULL, 0}, {0, NULL, 0}};
+    CK_BYTE buffer[64];
+    CK_BYTE inner[2][8];
+    CK_ATTRIBUTE get = {wanted->type, NULL, 0};
+    CK_ATTRIBUTE elements[2] = {{0, NULL, 0}, {0, NULL, 0}};
 
     expect(F->C_GetAttributeValue(s, h, &get, 1), CKR_OK, phase);
     if (get.ulValueLen != wanted->ulValueLen)
-        fail_msg("%s of a %s: %lu bytes instead of %lu", trying->name, kinds[kind_now].name, get.ulValueLen,
-                 wanted->ulValueLen);
+        fail_msg("%s of a %s: %lu bytes instead of %lu", trying->name, kinds[kind_now].name,
+                 get.ulValueLen, wanted->ulValueLen);
     if (form(wanted->type) != KM_ATTR_TEMPLATE) {
         get.pValue = buffer;
         get.ulValueLen = sizeof(buffer);
@@ -282,6 +291,7 @@ static void must_have(CK_OBJECT_HANDLE h, const CK_ATTRIBUTE *wanted, const char
         assert_memory_equal(buffer, wanted->pValue, wanted->ulValueLen);
         return;
     }
+
     get.pValue = elements;
     expect(F->C_GetAttributeValue(s, h, &get, 1), CKR_OK, phase);
     assert_true(elements[0].type == CKA_LABEL && elements[0].ulValueLen == 5);
@@ -308,27 +318,34 @@ static void try_default(CK_OBJECT_HANDLE h)
 
     if (trying->init == 'X')
         return;
+
     rv = F->C_GetAttributeValue(s, h, &get, 1);
     if (trying->init == 'A' || trying->init == 'H') {
-        expect(rv, trying->init == 'A' ? CKR_ATTRIBUTE_TYPE_INVALID : CKR_ATTRIBUTE_SENSITIVE, "default");
+        expect(rv, trying->init == 'A' ? CKR_ATTRIBUTE_TYPE_INVALID : CKR_ATTRIBUTE_SENSITIVE,
+               "default");
         assert_true(get.ulValueLen == CK_UNAVAILABLE_INFORMATION);
         return;
     }
+
     expect(rv, CKR_OK, "default");
     if (trying->init == 'F' || trying->init == 'T') {
         if (get.ulValueLen != 1 || buffer[0] != (trying->init == 'T'))
-            fail_msg("%s of a %s is not %c by default", trying->name, kinds[kind_now].name, trying->init);
+            fail_msg("%s of a %s is not %c by default", trying->name, kinds[kind_now].name,
+                     trying->init);
         return;
     }
+
     if (trying->init == 'C' && get.ulValueLen == 0)
         fail_msg("%s of a %s is empty", trying->name, kinds[kind_now].name);
+
     for (CK_ULONG i = 0; trying->init == 'E' && i < get.ulValueLen; i++)
         if (buffer[i] != 0)
             fail_msg("%s of a %s is not empty by default", trying->name, kinds[kind_now].name);
 }
 
 /* `rv` of making a new object with `given`, whose handle is `h` if there is one. */
-static void judge_new(char code, CK_RV rv, CK_OBJECT_HANDLE h, const CK_ATTRIBUTE *given, const char *phase)
+static void judge_new(char code, CK_RV rv, CK_OBJECT_HANDLE h, const CK_ATTRIBUTE *given,
+                      const char *phase)
 {
     switch (code) {
     case 'Y':
@@ -362,6 +379,7 @@ static void try_create(int kind)
 
     if (trying->create == 'X')
         return;
+
     drop(&t, trying->type);
     if (trying->create != 'R')
         put(&t, given.type, given.pValue, given.ulValueLen);
@@ -377,15 +395,18 @@ static void try_create(int kind)
 
 static void try_generate(int kind)
 {
-    struct template public = {.n = 0}, private = {.n = 0}, *mine = (1u << kind) & PUBLICS ? &public : &private;
+    struct template public = {.n = 0}, private = {.n = 0},
+                    *mine = (1u << kind) & PUBLICS ? &public : &private;
     CK_ATTRIBUTE given = sample(trying->type);
-    CK_ULONG bits = 2048, len = 16;
+    CK_ULONG bits = 2048;
+    CK_ULONG len = 16;
     CK_OBJECT_HANDLE h = 0;
     CK_RV rv;
 
     if (trying->generate == 'X' || !((1u << kind) & KEYS) ||
         (kinds[kind].subtype == CKK_RSA && trying->generate == 'Y')) /* takes long */
         return;
+
     put(&public, CKA_TOKEN, &is_token, 1);
     put(&private, CKA_TOKEN, &is_token, 1);
     put(&public, kinds[kind].subtype == CKK_RSA ? CKA_MODULUS_BITS : CKA_EC_PARAMS,
@@ -393,6 +414,7 @@ static void try_generate(int kind)
         kinds[kind].subtype == CKK_RSA ? sizeof(bits) : sizeof(p256));
     if ((1u << kind) & SECRETS)
         put(&private, CKA_VALUE_LEN, &len, sizeof(len));
+
     drop(mine, trying->type);
     if (trying->generate != 'R')
         put(mine, given.type, given.pValue, given.ulValueLen);
@@ -410,6 +432,7 @@ static CK_OBJECT_HANDLE subject(int kind, const CK_ATTRIBUTE *start)
         drop(&t, start->type);
         put(&t, start->type, start->pValue, start->ulValueLen);
     }
+
     expect(create(&t, &h), CKR_OK, "an object to change");
     return h;
 }
@@ -428,8 +451,10 @@ static CK_RV copy(CK_OBJECT_HANDLE *h, const CK_ATTRIBUTE *to)
 
 static void try_change(int kind, char code, change_fn *change, const char *phase)
 {
-    bool is_bool = form(trying->type) == KM_ATTR_BOOL, is_up = code == 'U' || code == 'S';
-    CK_ATTRIBUTE to = sample(trying->type), back = truth(trying->type, !is_up);
+    bool is_bool = form(trying->type) == KM_ATTR_BOOL;
+    bool is_up = code == 'U' || code == 'S';
+    CK_ATTRIBUTE to = sample(trying->type);
+    CK_ATTRIBUTE back = truth(trying->type, !is_up);
     CK_OBJECT_HANDLE h;
 
     if (code == 'X')
@@ -443,6 +468,7 @@ static void try_change(int kind, char code, change_fn *change, const char *phase
         expect(change(&h, &back), CKR_ATTRIBUTE_READ_ONLY, "back");
         return;
     }
+
     h = subject(kind, NULL);
     if (is_bool && code != 'S')
         to = truth(trying->type, !read_bool(h, phase));
@@ -458,12 +484,14 @@ static void no_attribute_is_without_a_rule(void **state)
     (void)state;
     for (size_t i = 0; i < N_ROWS; i++) {
         for (int kind = 0; kind < KINDS; kind++) {
-            bool is_ruled = !(rows[i].classes & kinds[kind].class) ||
-                            (rows[i].subtype != KM_KEY_TYPE_ANY && rows[i].subtype != kinds[kind].subtype);
+            bool is_ruled =
+                !(rows[i].classes & kinds[kind].class) ||
+                (rows[i].subtype != KM_KEY_TYPE_ANY && rows[i].subtype != kinds[kind].subtype);
             for (size_t k = 0; k < N_RULES; k++)
                 is_ruled |= rules[k].type == rows[i].type && (rules[k].kinds & 1u << kind);
             if (!is_ruled)
-                fail_msg("tests/loop/attr_rules.def has no rule for %s of a %s", rows[i].name, kinds[kind].name);
+                fail_msg("tests/loop/attr_rules.def has no rule for %s of a %s", rows[i].name,
+                         kinds[kind].name);
         }
     }
 }
@@ -479,9 +507,12 @@ static void every_rule_holds(bool on_token)
         for (trying = rules; trying < rules + N_RULES; trying++) {
             if (!(trying->kinds & 1u << kind_now))
                 continue;
+
             try_default(h);
-            if (1u << kind_now == RSA_PRIVATE && (trying->kinds & EC_PRIVATE)) /* RSA takes long: EC stands for it */
+            if (1u << kind_now == RSA_PRIVATE &&
+                (trying->kinds & EC_PRIVATE)) /* RSA takes long: EC stands for it */
                 continue;
+
             try_create(kind_now);
             try_generate(kind_now);
             try_change(kind_now, trying->set, set, "C_SetAttributeValue");
@@ -513,29 +544,37 @@ static CK_BBOOL trusted(CK_OBJECT_HANDLE h)
 
 static void only_the_so_trusts(void **state)
 {
-    CK_ATTRIBUTE yes = truth(CKA_TRUSTED, true), no = truth(CKA_TRUSTED, false);
+    CK_ATTRIBUTE yes = truth(CKA_TRUSTED, true);
+    CK_ATTRIBUTE no = truth(CKA_TRUSTED, false);
     const char *so_pin = getenv("KEYMOOT_SO_PIN");
-    CK_OBJECT_HANDLE made[2], later[2];
+    CK_OBJECT_HANDLE made[2];
+    CK_OBJECT_HANDLE later[2];
+
     (void)state;
 
     if (so_pin == NULL)
         skip();
     is_token = CK_TRUE;
+
     for (int i = 0; i < 2; i++) {
         struct template t = base(i == 0 ? 1 : 5);
         OK(C_CreateObject(s, t.attrs, t.n, &later[i]));
         RV(C_SetAttributeValue(s, later[i], &yes, 1), CKR_ATTRIBUTE_READ_ONLY);
     }
+
     OK(C_Logout(s));
     OK(C_Login(s, CKU_SO, (CK_UTF8CHAR *)so_pin, strlen(so_pin)));
+
     for (int i = 0; i < 2; i++) {
         struct template t = base(i == 0 ? 1 : 5);
         put(&t, CKA_TRUSTED, yes.pValue, 1);
         OK(C_CreateObject(s, t.attrs, t.n, &made[i]));
         OK(C_SetAttributeValue(s, later[i], &yes, 1));
     }
+
     OK(C_Logout(s));
     OK(C_Login(s, CKU_USER, loop_pin(), loop_pin_len()));
+
     for (int i = 0; i < 2; i++) {
         assert_true(trusted(made[i]) && trusted(later[i]));
         OK(C_SetAttributeValue(s, made[i], &no, 1)); /* to trust less is anybody's */
@@ -550,9 +589,12 @@ static void a_key_tells_where_it_lives(void **state)
     CK_MECHANISM aes = {CKM_AES_KEY_GEN, NULL, 0};
     CK_ULONG len = 16;
     CK_ATTRIBUTE session_key = {CKA_VALUE_LEN, &len, sizeof(len)};
-    CK_OBJECT_HANDLE public, private, readable;
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
+    CK_OBJECT_HANDLE readable;
     char text[16];
     CK_ATTRIBUTE get = {CKA_KEYMOOT_BACKEND, text, sizeof(text)};
+
     (void)state;
 
     loop_ec_pair(s, "home", true, &public, &private);
@@ -585,6 +627,8 @@ int main(void)
         cmocka_unit_test(a_key_tells_where_it_lives),
         cmocka_unit_test(only_the_so_trusts),
     };
-    cmocka_set_test_filter(getenv("KEYMOOT_ONLY")); /* for tests/hsm/run, where the rest would take long */
+
+    cmocka_set_test_filter(
+        getenv("KEYMOOT_ONLY")); /* for tests/hsm/run, where the rest would take long */
     return cmocka_run_group_tests(tests, setup, loop_teardown);
 }

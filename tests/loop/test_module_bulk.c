@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Bulk data under session keys that the program may read is computed in its own process: shown by a server that is
- * stopped. Everything else needs the server, and a key that is dead there is dead here within a second.
+ * Bulk data under session keys that the program may read is computed in its own process: shown by a
+ * server that is stopped. Everything else needs the server, and a key that is dead there is dead
+ * here within a second.
  */
 #include "tests/loop/loop.h"
 
@@ -14,8 +15,8 @@
 #define LEN 40000
 
 static CK_SESSION_HANDLE s;
-static CK_BYTE value[32] = "a value that everybody may read.", iv[16] = {1, 2, 3}, text[LEN], out[LEN + 32],
-               back[LEN + 32];
+static CK_BYTE value[32] = "a value that everybody may read.", iv[16] = {1, 2, 3}, text[LEN],
+               out[LEN + 32], back[LEN + 32];
 static CK_GCM_PARAMS gcm = {iv, 12, 96, iv, 16, 128};
 static CK_MECHANISM by_gcm = {CKM_AES_GCM, &gcm, sizeof(gcm)}, by_cbc = {CKM_AES_CBC, iv, 16};
 
@@ -29,11 +30,13 @@ static int setup(void **state)
     return rv;
 }
 
-static CK_OBJECT_HANDLE make(CK_SESSION_HANDLE in, bool is_sensitive, bool is_private, const char *start)
+static CK_OBJECT_HANDLE make(CK_SESSION_HANDLE in, bool is_sensitive, bool is_private,
+                             const char *start)
 {
     CK_OBJECT_CLASS class = CKO_SECRET_KEY;
     CK_KEY_TYPE type = CKK_AES;
-    CK_BBOOL sensitive = is_sensitive, private = is_private;
+    CK_BBOOL sensitive = is_sensitive;
+    CK_BBOOL private = is_private;
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)},
                                {CKA_KEY_TYPE, &type, sizeof(type)},
                                {CKA_VALUE, value, 32},
@@ -58,7 +61,8 @@ static CK_RV encrypt(CK_SESSION_HANDLE in, CK_MECHANISM *m, CK_OBJECT_HANDLE key
 static void check_gcm(void)
 {
     EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
-    CK_BYTE expected[LEN], tag[16];
+    CK_BYTE expected[LEN];
+    CK_BYTE tag[16];
     int n = 0;
 
     assert_int_equal(EVP_EncryptInit_ex2(ctx, EVP_aes_256_gcm(), value, iv, NULL), 1);
@@ -75,6 +79,7 @@ static void a_readable_session_key_needs_no_server_for_bulk(void **state)
 {
     CK_OBJECT_HANDLE key = make(s, false, true, "");
     CK_ULONG n = sizeof(back);
+
     (void)state;
 
     OK(C_EncryptInit(s, &by_gcm, key)); /* fetches the value once */
@@ -95,6 +100,7 @@ static void a_readable_session_key_needs_no_server_for_bulk(void **state)
     n = sizeof(back);
     OK(C_DecryptInit(s, &by_gcm, key));
     RV(C_Decrypt(s, out, LEN + 16, back, &n), CKR_ENCRYPTED_DATA_INVALID);
+
     for (size_t i = 0; i < LEN; i++)
         assert_true(back[i] == 0 || back[i] == 0xee); /* no text whose tag was wrong */
     loop_signal_server(SIGCONT);
@@ -107,9 +113,11 @@ static void overlapping_buffers_and_parts_give_the_same(void **state)
     CK_BYTE *memory = malloc(LEN + 128);
     CK_ULONG n;
     size_t total = 0;
+
     (void)state;
 
-    for (size_t shift = 0; shift < 40; shift += 13) { /* the result over its own text, in place and moved */
+    for (size_t shift = 0; shift < 40;
+         shift += 13) { /* the result over its own text, in place and moved */
         memcpy(memory, text, LEN);
         n = LEN + 24;
         OK(C_EncryptInit(s, &by_gcm, key));
@@ -127,14 +135,17 @@ static void overlapping_buffers_and_parts_give_the_same(void **state)
         OK(C_Decrypt(s, memory, LEN + 16, memory, &n));
         assert_memory_equal(memory, text, LEN);
     }
+
     assert_int_equal(encrypt(s, &by_cbc, key, LEN), CKR_OK);
     OK(C_EncryptInit(s, &by_cbc, key));
+
     for (size_t at = 0, step = 5000; at < LEN; at += step, step = step * 7 % 9001 + 1) {
         step = step > LEN - at ? LEN - at : step;
         n = sizeof(back) - total;
         OK(C_EncryptUpdate(s, text + at, step, back + total, &n));
         total += n;
     }
+
     n = sizeof(back) - total;
     OK(C_EncryptFinal(s, back + total, &n));
     assert_int_equal(total + n, LEN);
@@ -149,6 +160,7 @@ static void a_destroyed_key_and_a_logout_end_it(void **state)
     CK_OBJECT_HANDLE key = make(other, false, true, ""), public = make(other, false, false, ""),
                      gone = make(other, false, true, "");
     CK_ULONG n = sizeof(out);
+
     (void)state;
 
     assert_int_equal(encrypt(other, &by_gcm, gone, LEN), CKR_OK);
@@ -165,7 +177,8 @@ static void a_destroyed_key_and_a_logout_end_it(void **state)
     OK(C_EncryptInit(other, &by_gcm, key));
     OK(C_Logout(s));
     OK(C_Login(s, CKU_USER, loop_pin(), loop_pin_len()));
-    assert_int_not_equal(F->C_Encrypt(other, text, LEN, out, &n), CKR_OK); /* another login is not the key's */
+    assert_int_not_equal(F->C_Encrypt(other, text, LEN, out, &n),
+                         CKR_OK); /* another login is not the key's */
     OK(C_Logout(s));
     assert_int_equal(encrypt(other, &by_gcm, key, LEN), CKR_KEY_HANDLE_INVALID);
     OK(C_Login(s, CKU_USER, loop_pin(), loop_pin_len()));
@@ -182,13 +195,16 @@ static void change_pin_elsewhere(void)
 
     if (child == 0) {
         CK_SESSION_HANDLE mine = 0;
-        bool is_done = F->C_Initialize(NULL) == CKR_OK &&
-                       F->C_OpenSession(loop_slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &mine) == CKR_OK &&
-                       F->C_Login(mine, CKU_USER, loop_pin(), loop_pin_len()) == CKR_OK &&
-                       F->C_SetPIN(mine, loop_pin(), loop_pin_len(), BYTES("another PIN")) == CKR_OK &&
-                       F->C_SetPIN(mine, BYTES("another PIN"), loop_pin(), loop_pin_len()) == CKR_OK;
+        bool is_done =
+            F->C_Initialize(NULL) == CKR_OK &&
+            F->C_OpenSession(loop_slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, &mine) ==
+                CKR_OK &&
+            F->C_Login(mine, CKU_USER, loop_pin(), loop_pin_len()) == CKR_OK &&
+            F->C_SetPIN(mine, loop_pin(), loop_pin_len(), BYTES("another PIN")) == CKR_OK &&
+            F->C_SetPIN(mine, BYTES("another PIN"), loop_pin(), loop_pin_len()) == CKR_OK;
         _exit(is_done ? 0 : 1);
     }
+
     assert_int_equal(waitpid(child, &status, 0), child);
     assert_int_equal(status, 0);
 }
@@ -197,6 +213,7 @@ static void change_pin_elsewhere(void)
 static void a_dead_seal_ends_it_within_a_second(void **state)
 {
     CK_OBJECT_HANDLE key = make(s, false, true, "");
+
     (void)state;
 
     assert_int_equal(encrypt(s, &by_gcm, key, LEN), CKR_OK);
@@ -212,10 +229,13 @@ static void a_key_that_becomes_sensitive_leaves_the_process(void **state)
 {
     CK_BBOOL yes = CK_TRUE;
     CK_ATTRIBUTE set = {CKA_SENSITIVE, &yes, 1};
-    CK_OBJECT_HANDLE key = make(s, false, true, ""), dated = make(s, false, true, "29990101");
+    CK_OBJECT_HANDLE key = make(s, false, true, "");
+    CK_OBJECT_HANDLE dated = make(s, false, true, "29990101");
+
     (void)state;
 
-    assert_int_equal(encrypt(s, &by_gcm, dated, LEN), CKR_KEY_FUNCTION_NOT_PERMITTED); /* the server looks at dates */
+    assert_int_equal(encrypt(s, &by_gcm, dated, LEN),
+                     CKR_KEY_FUNCTION_NOT_PERMITTED); /* the server looks at dates */
     assert_int_equal(encrypt(s, &by_gcm, key, LEN), CKR_OK);
     OK(C_SetAttributeValue(s, key, &set, 1));
     loop_signal_server(SIGSTOP);
@@ -234,5 +254,6 @@ int main(void)
         cmocka_unit_test(a_key_that_becomes_sensitive_leaves_the_process),
         cmocka_unit_test(a_dead_seal_ends_it_within_a_second),
     };
+
     return cmocka_run_group_tests(tests, setup, loop_teardown);
 }

@@ -51,8 +51,8 @@ static CK_RV begin_anew(void)
     CK_OBJECT_HANDLE key = 0;
     CK_SESSION_HANDLE t = 0;
     CK_ULONG n = 0;
-    CK_RV rv =
-        F->C_OpenSession(loop_slot, CKF_SERIAL_SESSION, NULL, NULL, &t); /* the slot is remembered, nobody lists */
+    CK_RV rv = F->C_OpenSession(loop_slot, CKF_SERIAL_SESSION, NULL, NULL,
+                                &t); /* the slot is remembered, nobody lists */
 
     if (rv == CKR_OK)
         rv = F->C_Login(t, CKU_USER, loop_pin(), loop_pin_len());
@@ -69,12 +69,15 @@ static CK_RV begin_anew(void)
 
 static CK_RV straight_on(void)
 {
-    CK_OBJECT_HANDLE a, b;
+    CK_OBJECT_HANDLE a;
+    CK_OBJECT_HANDLE b;
     CK_RV rv = sign_in(s, private);
 
     if (rv != CKR_OK)
         return rv;
-    loop_ec_pair(s, "by a child", true, &a, &b); /* a change, numbered under the child's own registration */
+
+    loop_ec_pair(s, "by a child", true, &a,
+                 &b); /* a change, numbered under the child's own registration */
     rv = F->C_DestroyObject(s, a);
     return rv == CKR_OK ? F->C_DestroyObject(s, b) : rv;
 }
@@ -105,7 +108,8 @@ static void (*leave)(int) = exit; /* with all exit handlers */
 static CK_RV in_child(CK_RV (*run)(void))
 {
     CK_RV rv = CKR_GENERAL_ERROR;
-    int ends[2], status = 0;
+    int ends[2];
+    int status = 0;
     pid_t pid;
 
     assert_int_equal(pipe(ends), 0);
@@ -117,6 +121,7 @@ static CK_RV in_child(CK_RV (*run)(void))
             _exit(1);
         leave(0);
     }
+
     close(ends[1]);
     assert_int_equal(read(ends[0], &rv, sizeof(rv)), sizeof(rv));
     close(ends[0]);
@@ -142,6 +147,7 @@ static void a_child_may_begin_as_it_likes(void **state)
     assert_int_equal(in_child(finalize_first), CKR_OK);
     assert_int_equal(in_child(finalize_only), CKR_OK);
     assert_int_equal(in_child(second_generation), CKR_OK);
+
     for (int i = 0; i < 20; i++) /* nobody has touched the parent's connection */
         assert_int_equal(sign_in(s, private), CKR_OK);
 }
@@ -182,6 +188,7 @@ static void *sign_often(void *arg)
         if (rv == CKR_OK)
             rv = F->C_CloseSession(t);
     }
+
     *(CK_RV *)arg = rv;
     return NULL;
 }
@@ -198,7 +205,8 @@ static void find_again(void)
     CK_ULONG n = 0;
 
     for (int i = 0; i < 2; i++) {
-        CK_ATTRIBUTE template[] = {{CKA_CLASS, &classes[i], sizeof(classes[i])}, {CKA_LABEL, "forks", 5}};
+        CK_ATTRIBUTE template[] = {{CKA_CLASS, &classes[i], sizeof(classes[i])},
+                                   {CKA_LABEL, "forks", 5}};
         OK(C_FindObjectsInit(s, template, 2));
         OK(C_FindObjects(s, found[i], 1, &n));
         assert_int_equal(n, 1);
@@ -206,18 +214,21 @@ static void find_again(void)
     }
 }
 
-/* The parent's threads are in their handshakes when it forks, and the child needs one too: whatever lock of OpenSSL's
- * they held would stop it there. Without common/util/fork_barrier.c some of these children hang, in the random generator. */
+/* The parent's threads are in their handshakes when it forks, and the child needs one too: whatever
+ * lock of OpenSSL's they held would stop it there. Without common/util/fork_barrier.c some of these
+ * children hang, in the random generator. */
 static void children_of_a_busy_parent_work(void **state)
 {
     pthread_t threads[THREADS];
     CK_RV rvs[THREADS];
+
     (void)state;
 
 #ifdef __SANITIZE_ADDRESS__
     skip(); /* its allocator does not survive a fork beside threads */
 #endif
     leave = _exit; /* what the parent's threads held is lost to the child, which is no leak */
+
     for (int round = 0; round < 30; round++) {
         OK(C_Finalize(NULL)); /* no connection is left */
         OK(C_Initialize(NULL));
@@ -226,15 +237,18 @@ static void children_of_a_busy_parent_work(void **state)
         n_begun = 0;
         for (int i = 0; i < THREADS; i++)
             pthread_create(&threads[i], NULL, sign_often, &rvs[i]);
+
         while (n_begun < THREADS / 2)
             usleep(10);
         usleep(round * 50);
         assert_int_equal(in_child(sign_once), CKR_OK);
         for (int i = 0; i < THREADS; i++)
             pthread_join(threads[i], NULL);
+
         for (int i = 0; i < THREADS; i++)
             assert_int_equal(rvs[i], CKR_OK);
     }
+
     leave = exit;
 }
 
@@ -278,7 +292,8 @@ static void *use_and_leave(void *arg)
         rv = F->C_GenerateRandom(t, bytes, sizeof(bytes));
     __atomic_store_n(&leaving->rv, rv, __ATOMIC_RELEASE);
     pthread_barrier_wait(&leaving->closed);
-    return NULL; /* after the library was closed: its thread-local data must not bring the thread down */
+    return NULL; /* after the library was closed: its thread-local data must not bring the thread
+                    down */
 }
 
 /* In a child, so that the parent's library stays. */
@@ -286,16 +301,19 @@ static CK_RV load_and_unload(void)
 {
     CK_RV (*get)(CK_FUNCTION_LIST **);
     struct leaving leaving;
-    int fds = 0, tasks = count_threads();
+    int fds = 0;
+    int tasks = count_threads();
 
     pthread_barrier_init(&leaving.closed, NULL, 2);
     OK(C_Finalize(NULL));
+
     for (int i = 0; i < 20; i++) {
         void *library = dlopen(getenv("KEYMOOT_MODULE"), RTLD_NOW | RTLD_LOCAL);
         pthread_t thread;
         *(void **)&get = dlsym(library, "C_GetFunctionList");
         if (get(&F) != CKR_OK || F->C_Initialize(NULL) != CKR_OK)
             return CKR_GENERAL_ERROR;
+
         leaving.rv = CKR_CANCEL;
         pthread_create(&thread, NULL, use_and_leave, &leaving);
         while (__atomic_load_n(&leaving.rv, __ATOMIC_ACQUIRE) == CKR_CANCEL)
@@ -304,6 +322,7 @@ static CK_RV load_and_unload(void)
             return leaving.rv;
         if (i % 2 == 0 && F->C_Finalize(NULL) != CKR_OK)
             return CKR_GENERAL_ERROR;
+
         dlclose(library);
         pthread_barrier_wait(&leaving.closed);
         pthread_join(thread, NULL);
@@ -312,7 +331,9 @@ static CK_RV load_and_unload(void)
         if (i == 0)
             fds = count_fds();
     }
-    while (count_threads() != tasks) /* /proc lists a joined thread a moment longer; see the alarm */
+
+    while (count_threads() !=
+           tasks) /* /proc lists a joined thread a moment longer; see the alarm */
         usleep(1000);
     return count_fds() <= fds ? CKR_OK : CKR_GENERAL_ERROR;
 }
@@ -332,6 +353,7 @@ static CK_RV storms(void)
         if (rv == CKR_OK)
             rv = F->C_Initialize(NULL);
     }
+
     return rv == CKR_OK ? begin_anew() : rv;
 }
 
@@ -350,5 +372,6 @@ int main(void)
         cmocka_unit_test(twenty_rounds_of_loading_leave_nothing_behind),
         cmocka_unit_test(initialising_a_hundred_times_is_fine),
     };
+
     return cmocka_run_group_tests(tests, setup, teardown);
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The only server stops answering and comes back: KEYMOOT_SERVER_PID names it, KEYMOOT_CONF has a short deadline.
+ * The only server stops answering and comes back: KEYMOOT_SERVER_PID names it, KEYMOOT_CONF has a
+ * short deadline.
  */
 #include "tests/loop/loop.h"
 
@@ -23,9 +24,11 @@ static CK_RV sign(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE key)
 static void an_outage_is_an_error_and_loses_nothing(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
-    CK_OBJECT_HANDLE public, private;
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
     CK_SESSION_INFO info;
     CK_RV rv;
+
     (void)state;
 
     loop_ec_pair(s, "outage", true, &public, &private);
@@ -44,11 +47,15 @@ static void an_outage_is_an_error_and_loses_nothing(void **state)
 /* What is decided here needs no server. */
 static void an_outage_stops_only_what_needs_a_server(void **state)
 {
-    CK_SESSION_HANDLE s = loop_open(0), t = 0;
+    CK_SESSION_HANDLE s = loop_open(0);
+    CK_SESSION_HANDLE t = 0;
     CK_MECHANISM sha256 = {CKM_SHA256, NULL, 0};
     CK_BYTE hash[32];
     CK_ULONG n = sizeof(hash);
-    CK_RV opened, digested, random;
+    CK_RV opened;
+    CK_RV digested;
+    CK_RV random;
+
     (void)state;
 
     loop_signal_server(SIGSTOP);
@@ -56,6 +63,7 @@ static void an_outage_stops_only_what_needs_a_server(void **state)
     digested = F->C_DigestInit(s, &sha256);
     if (digested == CKR_OK)
         digested = F->C_Digest(s, BYTES("text"), hash, &n);
+
     random = F->C_GenerateRandom(s, hash, 8);
     loop_signal_server(SIGCONT);
     assert_int_equal(opened, CKR_OK);
@@ -70,5 +78,6 @@ int main(void)
         cmocka_unit_test(an_outage_is_an_error_and_loses_nothing),
         cmocka_unit_test(an_outage_stops_only_what_needs_a_server),
     };
+
     return cmocka_run_group_tests(tests, loop_setup, loop_teardown);
 }

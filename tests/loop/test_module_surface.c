@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What interface 3.2 has beyond 2.40's list, against a server: messages with IVs of their own, data in signatures, keys
- * in digests.
+ * What interface 3.2 has beyond 2.40's list, against a server: messages with IVs of their own, data
+ * in signatures, keys in digests.
  */
 #include "tests/loop/loop.h"
 
@@ -16,7 +16,8 @@ static int setup(void **state)
     CK_INTERFACE *interface = NULL;
     int failed = loop_setup(state);
 
-    *(void **)&get = dlsym(dlopen(getenv("KEYMOOT_MODULE"), RTLD_NOW | RTLD_NOLOAD), "C_GetInterface");
+    *(void **)&get =
+        dlsym(dlopen(getenv("KEYMOOT_MODULE"), RTLD_NOW | RTLD_NOLOAD), "C_GetInterface");
     assert_non_null(get);
     assert_int_equal(get((CK_UTF8CHAR *)"PKCS 11", &(CK_VERSION){3, 2}, &interface, 0), CKR_OK);
     N = interface->pFunctionList;
@@ -46,9 +47,13 @@ static void messages_are_what_one_shot_gives(void **state)
     CK_SESSION_HANDLE s = loop_login();
     CK_OBJECT_HANDLE key = loop_aes(s, "message", false);
     CK_GCM_PARAMS old = {iv, sizeof(iv), sizeof(iv) * 8, (CK_BYTE *)"header", 6, 128};
-    CK_MECHANISM once = {CKM_AES_GCM, &old, sizeof(old)}, many = {CKM_AES_GCM, NULL, 0};
-    uint8_t out[64], expected[64], back[64];
+    CK_MECHANISM once = {CKM_AES_GCM, &old, sizeof(old)};
+    CK_MECHANISM many = {CKM_AES_GCM, NULL, 0};
+    uint8_t out[64];
+    uint8_t expected[64];
+    uint8_t back[64];
     CK_ULONG n = sizeof(expected);
+
     (void)state;
 
     fresh_params(CKG_NO_GENERATE, 0);
@@ -58,13 +63,16 @@ static void messages_are_what_one_shot_gives(void **state)
 
     NOK(C_MessageEncryptInit(s, &many, key));
     n = 13;
-    NRV(C_EncryptMessage(s, GCM, BYTES("header"), BYTES("some plaintext"), out, &n), CKR_BUFFER_TOO_SMALL);
+    NRV(C_EncryptMessage(s, GCM, BYTES("header"), BYTES("some plaintext"), out, &n),
+        CKR_BUFFER_TOO_SMALL);
     assert_int_equal(n, 14);
+
     for (int i = 0; i < 2; i++) { /* many messages in one process; this one is the same twice */
         NOK(C_EncryptMessage(s, GCM, BYTES("header"), BYTES("some plaintext"), out, &n));
         assert_memory_equal(out, expected, 14);
         assert_memory_equal(tag, expected + 14, 16);
     }
+
     NOK(C_EncryptMessageBegin(s, GCM, BYTES("header")));
     NRV(C_EncryptMessage(s, GCM, NULL, 0, BYTES("x"), out, &n), CKR_OPERATION_ACTIVE);
     n = sizeof(out);
@@ -82,7 +90,8 @@ static void messages_are_what_one_shot_gives(void **state)
     NOK(C_MessageDecryptInit(s, &many, key));
     NOK(C_DecryptMessage(s, GCM, BYTES("header"), out, 14, back, &n));
     assert_memory_equal(back, "some plaintext", 14);
-    NRV(C_DecryptMessage(s, GCM, BYTES("another header"), out, 14, back, &n), CKR_AEAD_DECRYPT_FAILED);
+    NRV(C_DecryptMessage(s, GCM, BYTES("another header"), out, 14, back, &n),
+        CKR_AEAD_DECRYPT_FAILED);
     tag[3] ^= 1;
     NRV(C_DecryptMessage(s, GCM, BYTES("header"), out, 14, back, &n), CKR_AEAD_DECRYPT_FAILED);
     tag[3] ^= 1;
@@ -99,11 +108,13 @@ static void messages_are_what_one_shot_gives(void **state)
 }
 
 /* The same message by C_Encrypt and by C_EncryptMessage, and back. */
-static void compare(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE key, CK_MECHANISM *once, void *param, CK_ULONG param_len,
-                    CK_ULONG wrong_len)
+static void compare(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE key, CK_MECHANISM *once, void *param,
+                    CK_ULONG param_len, CK_ULONG wrong_len)
 {
     CK_MECHANISM many = {once->mechanism, NULL, 0};
-    uint8_t expected[64], out[64], back[64];
+    uint8_t expected[64];
+    uint8_t out[64];
+    uint8_t back[64];
     CK_ULONG n = sizeof(expected);
 
     OK(C_EncryptInit(s, once, key));
@@ -117,18 +128,21 @@ static void compare(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE key, CK_MECHANISM *onc
     assert_memory_equal(tag, expected + 14, 16);
     if (wrong_len != 0) {
         n = sizeof(back);
-        NRV(C_EncryptMessage(s, param, param_len, BYTES("header"), out, wrong_len, back, &n), CKR_DATA_LEN_RANGE);
+        NRV(C_EncryptMessage(s, param, param_len, BYTES("header"), out, wrong_len, back, &n),
+            CKR_DATA_LEN_RANGE);
         NOK(C_EncryptMessageBegin(s, param, param_len, BYTES("header")));
         NRV(C_EncryptMessageNext(s, param, param_len, out, wrong_len, back, &n, CKF_END_OF_MESSAGE),
             CKR_DATA_LEN_RANGE);
     }
+
     NOK(C_MessageEncryptFinal(s));
     memcpy(tag, expected + 14, 16);
     NOK(C_MessageDecryptInit(s, &many, key));
     n = sizeof(back);
     NOK(C_DecryptMessage(s, param, param_len, BYTES("header"), out, 14, back, &n));
     assert_memory_equal(back, "some plaintext", 14);
-    NRV(C_DecryptMessage(s, param, param_len, BYTES("Header"), out, 14, back, &n), CKR_AEAD_DECRYPT_FAILED);
+    NRV(C_DecryptMessage(s, param, param_len, BYTES("Header"), out, 14, back, &n),
+        CKR_AEAD_DECRYPT_FAILED);
     NOK(C_MessageDecryptFinal(s));
 }
 
@@ -143,14 +157,15 @@ static void ccm_and_chacha20_have_messages_too(void **state)
     CK_BBOOL yes = CK_TRUE;
     CK_ATTRIBUTE t[] = {{CKA_ENCRYPT, &yes, 1}, {CKA_DECRYPT, &yes, 1}};
     CK_OBJECT_HANDLE key;
+
     (void)state;
 
     memset(iv, 0x17, sizeof(iv));
-    compare(s, loop_aes(s, "message ccm", false), &(CK_MECHANISM){CKM_AES_CCM, &ccm_once, sizeof(ccm_once)}, &ccm,
-            sizeof(ccm), 13);
+    compare(s, loop_aes(s, "message ccm", false),
+            &(CK_MECHANISM){CKM_AES_CCM, &ccm_once, sizeof(ccm_once)}, &ccm, sizeof(ccm), 13);
     OK(C_GenerateKey(s, &gen, t, 2, &key));
-    compare(s, key, &(CK_MECHANISM){CKM_CHACHA20_POLY1305, &chacha_once, sizeof(chacha_once)}, &chacha, sizeof(chacha),
-            0);
+    compare(s, key, &(CK_MECHANISM){CKM_CHACHA20_POLY1305, &chacha_once, sizeof(chacha_once)},
+            &chacha, sizeof(chacha), 0);
     OK(C_CloseSession(s));
 }
 
@@ -160,25 +175,32 @@ static void ivs_are_generated_as_asked(void **state)
     CK_OBJECT_HANDLE key = loop_aes(s, "message iv", false);
     CK_MECHANISM many = {CKM_AES_GCM, &gcm, sizeof(gcm)};
     static const uint8_t head[4] = {0x17, 0x17, 0x17, 0x17};
-    uint8_t out[16], last[12] = {0};
+    uint8_t out[16];
+    uint8_t last[12] = {0};
     CK_ULONG n = sizeof(out);
+
     (void)state;
 
     fresh_params(CKG_GENERATE, 32);
     NOK(C_MessageEncryptInit(s, &many, key));
+
     for (int i = 0; i < 3; i++) {
         NOK(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n));
         assert_memory_equal(iv, head, 4);
         assert_memory_not_equal(iv, last, 12);
         memcpy(last, iv, 12);
     }
+
     fresh_params(CKG_GENERATE_RANDOM, 40);
-    NRV(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n), CKR_MECHANISM_PARAM_INVALID); /* too few are left */
+    NRV(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n),
+        CKR_MECHANISM_PARAM_INVALID); /* too few are left */
     fresh_params(CKG_GENERATE_COUNTER, 95);
+
     for (uint8_t i = 0; i < 2; i++) {
         NOK(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n));
         assert_int_equal(iv[11], 0x16 | i); /* one bit counts */
     }
+
     NRV(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n), CKR_KEY_EXHAUSTED);
     fresh_params(99, 0);
     NRV(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n), CKR_MECHANISM_PARAM_INVALID);
@@ -186,11 +208,13 @@ static void ivs_are_generated_as_asked(void **state)
 
     fresh_params(CKG_GENERATE_COUNTER_XOR, 32);
     NOK(C_MessageEncryptInit(s, &many, key));
+
     for (uint8_t i = 0; i < 5; i++) {
         NOK(C_EncryptMessage(s, GCM, NULL, 0, BYTES("text"), out, &n));
         assert_int_equal(iv[11], 0x17 ^ i);
         assert_int_equal(iv[10], 0x17);
     }
+
     NOK(C_MessageEncryptFinal(s));
     OK(C_CloseSession(s));
 }
@@ -202,6 +226,7 @@ static void bad_message_parameters_are_refused(void **state)
     CK_MECHANISM many = {CKM_AES_GCM, NULL, 0};
     uint8_t out[16];
     CK_ULONG n = sizeof(out);
+
     (void)state;
 
     fresh_params(CKG_NO_GENERATE, 0);
@@ -235,16 +260,21 @@ static void bad_message_parameters_are_refused(void **state)
 static void rsa_signatures_bring_their_data(void **state)
 {
     CK_SESSION_HANDLE s = loop_login();
-    CK_MECHANISM gen = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0}, rsa = {CKM_RSA_PKCS, NULL, 0};
+    CK_MECHANISM gen = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
+    CK_MECHANISM rsa = {CKM_RSA_PKCS, NULL, 0};
     CK_ULONG bits = 2048;
-    CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
+    CK_BBOOL yes = CK_TRUE;
+    CK_BBOOL no = CK_FALSE;
     CK_ATTRIBUTE pub[] = {{CKA_MODULUS_BITS, &bits, sizeof(bits)},
                           {CKA_PUBLIC_EXPONENT, (CK_BYTE[]){1, 0, 1}, 3},
                           {CKA_VERIFY_RECOVER, &yes, 1}};
     CK_ATTRIBUTE priv[] = {{CKA_SIGN_RECOVER, &yes, 1}, {CKA_SIGN, &no, 1}};
-    CK_OBJECT_HANDLE public, private;
-    uint8_t signature[256], data[256];
+    CK_OBJECT_HANDLE public;
+    CK_OBJECT_HANDLE private;
+    uint8_t signature[256];
+    uint8_t data[256];
     CK_ULONG n = 0;
+
     (void)state;
 
     OK(C_GenerateKeyPair(s, &gen, pub, 3, priv, 2, &public, &private));
@@ -278,16 +308,20 @@ static void a_readable_key_is_digested(void **state)
     CK_SESSION_HANDLE s = loop_login();
     CK_OBJECT_CLASS class = CKO_SECRET_KEY;
     CK_KEY_TYPE type = CKK_GENERIC_SECRET;
-    CK_BBOOL yes = CK_TRUE, no = CK_FALSE;
+    CK_BBOOL yes = CK_TRUE;
+    CK_BBOOL no = CK_FALSE;
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)},
                         {CKA_KEY_TYPE, &type, sizeof(type)},
                         {CKA_VALUE, (void *)"sixteen byte key", 16},
                         {CKA_SENSITIVE, &no, 1},
                         {CKA_EXTRACTABLE, &yes, 1}};
     CK_MECHANISM sha256 = {CKM_SHA256, NULL, 0};
-    CK_OBJECT_HANDLE key, hidden = loop_aes(s, "hidden", false);
-    uint8_t one[32], two[32];
+    CK_OBJECT_HANDLE key;
+    CK_OBJECT_HANDLE hidden = loop_aes(s, "hidden", false);
+    uint8_t one[32];
+    uint8_t two[32];
     CK_ULONG n = 32;
+
     (void)state;
 
     OK(C_CreateObject(s, t, 5, &key));
@@ -307,9 +341,13 @@ static void a_readable_key_is_digested(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(messages_are_what_one_shot_gives),   cmocka_unit_test(ivs_are_generated_as_asked),
-        cmocka_unit_test(bad_message_parameters_are_refused), cmocka_unit_test(rsa_signatures_bring_their_data),
-        cmocka_unit_test(a_readable_key_is_digested),         cmocka_unit_test(ccm_and_chacha20_have_messages_too),
+        cmocka_unit_test(messages_are_what_one_shot_gives),
+        cmocka_unit_test(ivs_are_generated_as_asked),
+        cmocka_unit_test(bad_message_parameters_are_refused),
+        cmocka_unit_test(rsa_signatures_bring_their_data),
+        cmocka_unit_test(a_readable_key_is_digested),
+        cmocka_unit_test(ccm_and_chacha20_have_messages_too),
     };
+
     return cmocka_run_group_tests(tests, setup, loop_teardown);
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * No operation gets around the policy. The linker routes km_policy_decide through this file, which denies
- * a valid request for every operation of the wire protocol, or suspends the key right after a decision.
+ * No operation gets around the policy. The linker routes km_policy_decide through this file, which
+ * denies a valid request for every operation of the wire protocol, or suspends the key right after
+ * a decision.
  */
 #include "tests/loop/server_fixture.h"
 
@@ -16,7 +17,8 @@
 static enum {
     DENY_NOTHING,
     DENY_EVERYTHING,
-    DENY_AFTER_RESOLVING, /* the role check and the lookups pass, so only the last decision protects */
+    DENY_AFTER_RESOLVING, /* the role check and the lookups pass, so only the last decision protects
+                           */
     DENY_VISIBILITY,
     SUSPEND_AFTER_DECIDING,
 } mode;
@@ -39,30 +41,38 @@ static void set_key_state(Kmw__KeyState state)
     ASK_RV(&admin, &request, true /* is_change */, CKR_OK);
 }
 
-struct km_decision __real_km_policy_decide(const struct km_policy *policy, const struct km_policy_request *request,
+struct km_decision __real_km_policy_decide(const struct km_policy *policy,
+                                           const struct km_policy_request *request,
                                            uint64_t now_ms);
-struct km_decision __wrap_km_policy_decide(const struct km_policy *policy, const struct km_policy_request *request,
+struct km_decision __wrap_km_policy_decide(const struct km_policy *policy,
+                                           const struct km_policy_request *request,
                                            uint64_t now_ms);
 
-struct km_decision __wrap_km_policy_decide(const struct km_policy *policy, const struct km_policy_request *request,
-                                           uint64_t now_ms)
+struct km_decision __wrap_km_policy_decide(const struct km_policy *policy,
+                                           const struct km_policy_request *request, uint64_t now_ms)
 {
-    bool is_lookup = request->action == KM_ACTION_TOKEN_SEE || request->action == KM_ACTION_OBJECT_SEE;
+    bool is_lookup =
+        request->action == KM_ACTION_TOKEN_SEE || request->action == KM_ACTION_OBJECT_SEE;
 
     if (mode == SUSPEND_AFTER_DECIDING && !is_lookup && !request->is_preliminary) {
         mode = DENY_NOTHING;
         set_key_state(KMW__KEY_STATE__KEY_SUSPENDED); /* `request` still has the old state */
     }
 
-    if (mode == DENY_EVERYTHING || (mode == DENY_AFTER_RESOLVING && !is_lookup && !request->is_preliminary) ||
+    if (mode == DENY_EVERYTHING ||
+        (mode == DENY_AFTER_RESOLVING && !is_lookup && !request->is_preliminary) ||
         (mode == DENY_VISIBILITY && request->action == KM_ACTION_OBJECT_SEE))
-        return (struct km_decision){.rv = DENIED, .rule = "deny-all", .reason = "denied by the test"};
+        return (struct km_decision){
+            .rv = DENIED, .rule = "deny-all", .reason = "denied by the test"};
     return __real_km_policy_decide(policy, request, now_ms);
 }
 
-/* The tests count denial records, and provoke more kinds than the audit log's rate limit tells apart. */
-bool __wrap_km_audit_refusals_note(struct km_audit_refusals *refusals, const struct km_audit_event *event);
-bool __wrap_km_audit_refusals_note(struct km_audit_refusals *refusals, const struct km_audit_event *event)
+/* The tests count denial records, and provoke more kinds than the audit log's rate limit tells
+ * apart. */
+bool __wrap_km_audit_refusals_note(struct km_audit_refusals *refusals,
+                                   const struct km_audit_event *event);
+bool __wrap_km_audit_refusals_note(struct km_audit_refusals *refusals,
+                                   const struct km_audit_event *event)
 {
     (void)refusals, (void)event;
     return true;
@@ -78,6 +88,7 @@ static Kmw__Template *aes_template(void)
     t_ulong(template, CKA_KEY_TYPE, CKK_AES);
     t_ulong(template, CKA_VALUE_LEN, 32);
     t_bool(template, CKA_SENSITIVE, false);
+
     for (size_t i = 0; i < sizeof(flags) / sizeof(flags[0]); i++)
         t_bool(template, flags[i], true);
     return template;
@@ -106,7 +117,8 @@ static int teardown(void **state)
     return kit_teardown(state);
 }
 
-/* Returns a valid request for the operation in `request`, whose body is empty. NULL: not in this build. */
+/* Returns a valid request for the operation in `request`, whose body is empty. NULL: not in this
+ * build. */
 static Kmw__Request *make_valid(Kmw__Request *request)
 {
     static Kmw__Key key = KMW__KEY__INIT;
@@ -207,7 +219,8 @@ static Kmw__Request *make_valid(Kmw__Request *request)
     }
 }
 
-/* Sends the operation in `field` under the first role that may ask for it. Returns how many were denied. */
+/* Sends the operation in `field` under the first role that may ask for it. Returns how many were
+ * denied. */
 static size_t expect_denial(const ProtobufCFieldDescriptor *field)
 {
     const ProtobufCMessageDescriptor *descriptor = field->descriptor;
@@ -262,8 +275,10 @@ static void expect_all_denied(void)
     size_t proposals = count_records("proposed");
     uint64_t version = token_version();
 
-    keyless = (struct km_backend_ops){.mac = real->mac, .probe = real->probe, .forget = real->forget};
+    keyless =
+        (struct km_backend_ops){.mac = real->mac, .probe = real->probe, .forget = real->forget};
     kit_service->backend->ops = &keyless;
+
     for (unsigned i = 0; i < kmw__request__descriptor.n_fields; i++)
         if (kmw__request__descriptor.fields[i].flags & PROTOBUF_C_FIELD_FLAG_ONEOF)
             denials += expect_denial(&kmw__request__descriptor.fields[i]);
@@ -274,7 +289,8 @@ static void expect_all_denied(void)
     assert_int_equal(token_version(), version);
 
     mode = DENY_NOTHING;
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &created->objects->objects[0]->id, NULL), false, CKR_OK);
+    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &created->objects->objects[0]->id, NULL),
+           false, CKR_OK);
 }
 
 static void under_deny_all_no_operation_uses_a_key_or_changes_an_object(void **state)
@@ -324,10 +340,12 @@ static void a_result_is_withheld_if_its_key_is_suspended_after_the_decision(void
     const ProtobufCBinaryData *id = &created->objects->objects[0]->id;
     Kmw__KeyDerive derive = KMW__KEY_DERIVE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
+
     (void)state;
 
     expect_withheld(req_crypt(KMW__USE__OPERATION__ENCRYPT, id, NULL));
-    expect_withheld(req_crypt(KMW__USE__OPERATION__DECRYPT, id, NULL)); /* bad padding is a result, too */
+    expect_withheld(
+        req_crypt(KMW__USE__OPERATION__DECRYPT, id, NULL)); /* bad padding is a result, too */
     expect_withheld(req_get(id, NULL, true /* with_secrets */));
     expect_withheld(req_copy(id, NULL, t_new()));
 

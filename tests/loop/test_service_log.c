@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The replica keeps harmful commands and membership changes out of the log, whatever its caller does.
+ * The replica keeps harmful commands and membership changes out of the log, whatever its caller
+ * does.
  */
 #include "tests/loop/server_fixture.h"
 
@@ -63,6 +64,7 @@ static void members_need_valid_names_and_addresses(void **state)
         {.id = 2, .name = "b", .zone = "b", .address = "h:1", .peer_address = "h"},
         {.id = 2, .name = "b", .zone = "b", .address = "h:1", .peer_address = "h:65536"},
     };
+
     (void)state;
 
     for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++)
@@ -75,7 +77,8 @@ static void the_only_voter_stays_leader_when_asked_to_leave(void **state)
 
     for (int i = 0; i < 20; i++) {
         assert_int_equal(km_replica_remove(kit_replica(), 1, TIMEOUT_MS), KM_ERR_DENIED);
-        assert_int_equal(km_replica_assign(kit_replica(), 1, RAFT_STANDBY, TIMEOUT_MS), KM_ERR_DENIED);
+        assert_int_equal(km_replica_assign(kit_replica(), 1, RAFT_STANDBY, TIMEOUT_MS),
+                         KM_ERR_DENIED);
         assert_true(km_replica_is_leader(kit_replica()));
     }
 }

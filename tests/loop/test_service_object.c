@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Objects and keys through the service, over a real replica; and every change asked twice, as after a lost reply.
+ * Objects and keys through the service, over a real replica; and every change asked twice, as after
+ * a lost reply.
  */
 #include "tests/loop/server_fixture.h"
 #include "tests/unit/wait.h"
@@ -12,6 +13,7 @@ static struct asker app, friend;
 static int setup(void **state)
 {
     int rc = kit_setup(state);
+
     asker_init(&app, "client/app");
     asker_init(&friend, "client/friend");
     make_token(&app, "shared");
@@ -22,7 +24,9 @@ static int setup(void **state)
 static int log_in(void **state)
 {
     (void)state;
-    return login(&app, CKU_USER, USER_PIN) == CKR_OK && login(&friend, CKU_USER, USER_PIN) == CKR_OK ? 0 : -1;
+    return login(&app, CKU_USER, USER_PIN) == CKR_OK && login(&friend, CKU_USER, USER_PIN) == CKR_OK
+               ? 0
+               : -1;
 }
 
 /* An id or a sealed object, kept beyond its reply. */
@@ -39,6 +43,7 @@ static void keep(struct kept *kept, const Kmw__Reply *reply, size_t i)
     memcpy(kept->id_bytes, object->id.data, 16);
     if (object->sealed.len > 0)
         memcpy(kept->sealed_bytes, object->sealed.data, object->sealed.len);
+
     kept->id = (ProtobufCBinaryData){16, kept->id_bytes};
     kept->sealed = (ProtobufCBinaryData){object->sealed.len, kept->sealed_bytes};
 }
@@ -52,6 +57,7 @@ static void keep_and_free(struct kept *kept, Kmw__Reply *reply, size_t i)
 static Kmw__Template *t_data(bool is_token)
 {
     Kmw__Template *t = t_new();
+
     t_ulong(t, CKA_CLASS, CKO_DATA);
     t_bool(t, CKA_TOKEN, is_token);
     t_bytes(t, CKA_LABEL, "note", 4);
@@ -62,6 +68,7 @@ static Kmw__Template *t_data(bool is_token)
 static Kmw__Template *t_aes(bool is_token, bool is_open)
 {
     Kmw__Template *t = t_new();
+
     t_bool(t, CKA_TOKEN, is_token);
     t_ulong(t, CKA_VALUE_LEN, 32);
     t_bool(t, CKA_ENCRYPT, true);
@@ -73,17 +80,21 @@ static Kmw__Template *t_aes(bool is_token, bool is_open)
 
 static void make_aes(struct kept *ret, bool is_token, bool is_open)
 {
-    keep_and_free(ret, ask(&app, req_generate(CKM_AES_KEY_GEN, t_aes(is_token, is_open)), is_token), 0);
+    keep_and_free(ret, ask(&app, req_generate(CKM_AES_KEY_GEN, t_aes(is_token, is_open)), is_token),
+                  0);
     assert_int_equal(ret->sealed.len > 0, !is_token);
 }
 
 static void a_key_signs_where_it_may(void **state)
 {
     (void)state;
-    struct kept public, private;
+    struct kept public;
+    struct kept private;
     Kmw__Reply *pair = make_pair(&app, "signer");
+
     keep(&public, pair, 0);
     keep_and_free(&private, pair, 1);
+
     Kmw__Reply *reply = ask(&app, req_sign(&private.id, CKM_ECDSA, NULL), false);
     assert_int_equal(reply->rv, CKR_OK);
     assert_int_equal(reply->use->data.len, 64);
@@ -108,6 +119,7 @@ static Kmw__Reply *ask_batch(const ProtobufCBinaryData *messages, size_t n)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Batch batch = KMW__BATCH__INIT;
+
     batch.n_messages = n;
     batch.messages = (ProtobufCBinaryData *)(uintptr_t)messages;
     request.op_case = KMW__REQUEST__OP_BATCH;
@@ -118,45 +130,59 @@ static Kmw__Reply *ask_batch(const ProtobufCBinaryData *messages, size_t n)
 static void several_uses_come_in_one_message_and_nothing_else(void **state)
 {
     enum { SIGNS, MAY_NOT, IS_CHANGE, IS_BATCH, IS_NOISE, N };
-    static uint8_t bytes[N][4096], large[KM_RIDER_MAX + 1];
+    static uint8_t bytes[N][4096];
+    static uint8_t large[KM_RIDER_MAX + 1];
     (void)state;
+
     ProtobufCBinaryData messages[KM_BATCH_MAX + 1] = {{0}};
-    struct kept public, private;
+    struct kept public;
+    struct kept private;
     Kmw__Reply *pair = make_pair(&app, "several");
+
     keep(&public, pair, 0);
     keep_and_free(&private, pair, 1);
+
     size_t all = count_objects(&app);
 
     Kmw__Request inner = KMW__REQUEST__INIT;
     Kmw__Batch nested = KMW__BATCH__INIT;
+
     inner.op_case = KMW__REQUEST__OP_BATCH;
     inner.batch = &nested;
-    messages[SIGNS].len = ask_pack(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, bytes[SIGNS], 4096);
-    messages[MAY_NOT].len = ask_pack(&app, req_sign(&public.id, CKM_ECDSA, NULL), false, bytes[MAY_NOT], 4096);
-    messages[IS_CHANGE].len = ask_pack(&app, req_create(t_data(true)), true, bytes[IS_CHANGE], 4096);
+    messages[SIGNS].len =
+        ask_pack(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, bytes[SIGNS], 4096);
+    messages[MAY_NOT].len =
+        ask_pack(&app, req_sign(&public.id, CKM_ECDSA, NULL), false, bytes[MAY_NOT], 4096);
+    messages[IS_CHANGE].len =
+        ask_pack(&app, req_create(t_data(true)), true, bytes[IS_CHANGE], 4096);
     messages[IS_BATCH].len = ask_pack(&app, &inner, false, bytes[IS_BATCH], 4096);
     messages[IS_NOISE].len = 100;
     memset(bytes[IS_NOISE], 0xff, 100);
+
     for (int i = 0; i < N; i++)
         messages[i].data = bytes[i];
 
     Kmw__Reply *reply = ask_batch(messages, N);
     assert_int_equal(reply->rv, CKR_OK);
     assert_int_equal(reply->batch->n_messages, N);
+
     for (int i = 0; i < N; i++) { /* in the same order */
         const ProtobufCBinaryData *message = &reply->batch->messages[i];
         Kmw__Reply *one = kmw__reply__unpack(NULL, message->len, message->data);
         assert_non_null(one);
         assert_int_equal(one->version, KM_WIRE_VERSION);
-        assert_int_equal(one->verdict, i <= MAY_NOT ? KMW__REPLY__VERDICT__ANSWER : KMW__REPLY__VERDICT__BUSY);
+        assert_int_equal(one->verdict,
+                         i <= MAY_NOT ? KMW__REPLY__VERDICT__ANSWER : KMW__REPLY__VERDICT__BUSY);
         if (i == SIGNS) {
             assert_int_equal(one->use->data.len, 64);
             assert_true(one->abreast > 0);
         }
+
         if (i == MAY_NOT)
             assert_int_equal(one->rv, CKR_KEY_TYPE_INCONSISTENT);
         kmw__reply__free_unpacked(one, NULL);
     }
+
     kmw__reply__free_unpacked(reply, NULL);
     assert_int_equal(count_objects(&app), all);
 
@@ -172,17 +198,22 @@ static void several_uses_come_in_one_message_and_nothing_else(void **state)
 static void private_objects_are_the_users(void **state)
 {
     (void)state;
-    Kmw__Template *secret = t_data(true), *set = t_new();
+    Kmw__Template *secret = t_data(true);
+    Kmw__Template *set = t_new();
     struct kept kept;
     size_t all = count_objects(&app);
+
     keep_and_free(&kept, ask(&app, req_create(t_data(true)), true), 0);
     t_bool(secret, CKA_PRIVATE, true);
     ASK_RV(&app, req_create(secret), true, CKR_OK);
     assert_int_equal(count_objects(&app), all + 2);
-    struct asker nobody = app, so = app;
+
+    struct asker nobody = app;
+    struct asker so = app;
     logout(&nobody);
     assert_int_equal(login(&so, CKU_SO, SO_PIN), CKR_OK);
     nobody.number = so.number = app.number;
+
     size_t open = count_objects(&nobody);
     assert_true(open < all + 2);
     assert_int_equal(count_objects(&so), open);
@@ -193,10 +224,12 @@ static void private_objects_are_the_users(void **state)
     t_bool(secret, CKA_PRIVATE, true);
     ASK_RV(&nobody, req_create(secret), true, CKR_USER_NOT_LOGGED_IN);
     app.number = nobody.number;
+
     Kmw__Reply *reply = ask(&app, req_get(&kept.id, NULL, false), false);
     assert_int_equal(reply->objects->objects[0]->version, 2);
-    const Kmw__Attr *label =
-        km_attr_find(reply->objects->objects[0]->attrs, reply->objects->objects[0]->n_attrs, CKA_LABEL);
+
+    const Kmw__Attr *label = km_attr_find(reply->objects->objects[0]->attrs,
+                                          reply->objects->objects[0]->n_attrs, CKA_LABEL);
     assert_true(label && label->value.len == 7);
     kmw__reply__free_unpacked(reply, NULL);
 }
@@ -204,10 +237,14 @@ static void private_objects_are_the_users(void **state)
 static void found_by_what_they_carry(void **state)
 {
     (void)state;
-    Kmw__Template *t = t_data(true), *by_label = t_new(), *too_long = t_new();
+    Kmw__Template *t = t_data(true);
+    Kmw__Template *by_label = t_new();
+    Kmw__Template *too_long = t_new();
+
     t_bytes(t, CKA_APPLICATION, "finder", 6);
     ASK_RV(&app, req_create(t), true, CKR_OK);
     t_bytes(by_label, CKA_APPLICATION, "finder", 6);
+
     Kmw__Reply *reply = ask(&app, req_find(by_label), false);
     assert_int_equal(reply->objects->n_objects, 1);
     assert_false(reply->objects->more);
@@ -224,28 +261,42 @@ static void session_keys_work_for_one_login_of_one_identity(void **state)
     struct kept key;
     make_aes(&key, false, true);
     ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false, CKR_OK);
+
     struct asker thief = friend;
-    ASK_RV(&thief, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false, CKR_KEY_HANDLE_INVALID);
+    ASK_RV(&thief, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false,
+           CKR_KEY_HANDLE_INVALID);
+
     struct asker again = app;
     assert_int_equal(login(&again, CKU_USER, USER_PIN), CKR_OK);
-    ASK_RV(&again, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false, CKR_KEY_HANDLE_INVALID);
+    ASK_RV(&again, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false,
+           CKR_KEY_HANDLE_INVALID);
     logout(&again);
-    ASK_RV(&again, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false, CKR_KEY_HANDLE_INVALID);
+    ASK_RV(&again, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false,
+           CKR_KEY_HANDLE_INVALID);
+
     unsigned accepted = 0;
     for (size_t i = 0; i < key.sealed.len; i++) {
         key.sealed.data[i] ^= 4;
-        accepted += rv_of(ask(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed), false)) == CKR_OK;
+        accepted += rv_of(ask(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &key.sealed),
+                              false)) == CKR_OK;
         key.sealed.data[i] ^= 4;
     }
+
     assert_int_equal(accepted, 0);
-    ASK_RV(&app, req_create(t_data(false)), false, CKR_TEMPLATE_INCONSISTENT); /* nothing secret: the module's own */
+    ASK_RV(&app, req_create(t_data(false)), false,
+           CKR_TEMPLATE_INCONSISTENT); /* nothing secret: the module's own */
 }
 
 static void a_session_copy_ends_with_its_original(void **state)
 {
     (void)state;
-    struct kept key, copy, sensitive, on_token;
-    Kmw__Template *to_session = t_new(), *to_token = t_new();
+    struct kept key;
+    struct kept copy;
+    struct kept sensitive;
+    struct kept on_token;
+    Kmw__Template *to_session = t_new();
+    Kmw__Template *to_token = t_new();
+
     t_bool(to_session, CKA_TOKEN, false);
     t_bool(to_token, CKA_TOKEN, true);
     make_aes(&sensitive, true, false);
@@ -255,16 +306,18 @@ static void a_session_copy_ends_with_its_original(void **state)
     ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
     keep_and_free(&on_token, ask(&app, req_copy(NULL, &copy.sealed, to_token), true), 0);
     ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_KEY_HANDLE_INVALID);
+    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
+           CKR_KEY_HANDLE_INVALID);
     ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &on_token.id, NULL), false, CKR_OK);
 }
 
 static bool shows_value(const ProtobufCBinaryData *id)
 {
     Kmw__Reply *reply = ask(&app, req_get(id, NULL, true), false);
+
     assert_int_equal(reply->rv, CKR_OK);
-    const Kmw__Attr *value =
-        km_attr_find(reply->objects->objects[0]->attrs, reply->objects->objects[0]->n_attrs, CKA_VALUE);
+    const Kmw__Attr *value = km_attr_find(reply->objects->objects[0]->attrs,
+                                          reply->objects->objects[0]->n_attrs, CKA_VALUE);
     bool shows = value && value->value.len == 32;
     kmw__reply__free_unpacked(reply, NULL);
     return shows;
@@ -273,8 +326,10 @@ static bool shows_value(const ProtobufCBinaryData *id)
 static void sensitive_values_stay_inside(void **state)
 {
     (void)state;
-    struct kept open, sensitive;
+    struct kept open;
+    struct kept sensitive;
     Kmw__Template *close = t_new();
+
     make_aes(&open, true, true);
     make_aes(&sensitive, true, false);
     assert_true(shows_value(&open.id));
@@ -291,8 +346,10 @@ static void a_key_that_always_asks_gets_the_pin_with_each_use(void **state)
 {
     (void)state;
     static const uint8_t p256[] = {0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07};
-    Kmw__Template *public = t_new(), *private = t_new();
+    Kmw__Template *public = t_new();
+    Kmw__Template *private = t_new();
     struct kept key;
+
     t_bytes(public, CKA_EC_PARAMS, p256, sizeof(p256));
     t_bool(public, CKA_TOKEN, true);
     t_bool(private, CKA_TOKEN, true);
@@ -300,8 +357,11 @@ static void a_key_that_always_asks_gets_the_pin_with_each_use(void **state)
     t_bool(private, CKA_ALWAYS_AUTHENTICATE, true);
     keep_and_free(&key, ask(&app, req_pair(public, private), true), 1);
     ASK_RV(&app, req_sign(&key.id, CKM_ECDSA, NULL), false, CKR_USER_NOT_LOGGED_IN);
-    uint8_t attempt[16] = "sign", last[16];
+
+    uint8_t attempt[16] = "sign";
+    uint8_t last[16];
     Kmw__Request *request = req_sign(&key.id, CKM_ECDSA, "wrong");
+
     request->use->attempt = (ProtobufCBinaryData){sizeof(attempt), attempt};
     ASK_RV(&app, request, false, CKR_PIN_INCORRECT);
     assert_int_equal(rv_of(ask_again(&app)), CKR_PIN_INCORRECT); /* hedged, or retried */
@@ -316,6 +376,7 @@ static Kmw__Reply *ask_twice(struct asker *a, Kmw__Request *request)
 {
     Kmw__Reply *first = ask(a, request, true);
     uint64_t version = first->token_version;
+
     assert_int_equal(first->rv, CKR_OK);
     Kmw__Reply *second = ask_again(a);
     assert_int_equal(second->verdict, KMW__REPLY__VERDICT__ANSWER);
@@ -325,40 +386,50 @@ static Kmw__Reply *ask_twice(struct asker *a, Kmw__Request *request)
     if (first->result_case == KMW__REPLY__RESULT_OBJECTS) {
         assert_int_equal(second->objects->n_objects, first->objects->n_objects);
         for (size_t i = 0; i < first->objects->n_objects; i++) {
-            assert_memory_equal(second->objects->objects[i]->id.data, first->objects->objects[i]->id.data, 16);
-            assert_int_equal(second->objects->objects[i]->version, first->objects->objects[i]->version);
-            assert_int_equal(second->objects->objects[i]->n_attrs, first->objects->objects[i]->n_attrs);
+            assert_memory_equal(second->objects->objects[i]->id.data,
+                                first->objects->objects[i]->id.data, 16);
+            assert_int_equal(second->objects->objects[i]->version,
+                             first->objects->objects[i]->version);
+            assert_int_equal(second->objects->objects[i]->n_attrs,
+                             first->objects->objects[i]->n_attrs);
         }
     }
+
     kmw__reply__free_unpacked(first, NULL);
     return second;
 }
 
-/* Either half of a pair may be a session object, which the log does not keep: the retry gets it all the same. */
+/* Either half of a pair may be a session object, which the log does not keep: the retry gets it all
+ * the same. */
 static void halves_of_a_pair_may_live_apart(void **state)
 {
     (void)state;
     for (int is_private_stored = 0; is_private_stored < 2; is_private_stored++) {
-        Kmw__Template *public = t_new(), *private = t_new();
+        Kmw__Template *public = t_new();
+        Kmw__Template *private = t_new();
         t_bytes(public, CKA_EC_PARAMS, "\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07", 10);
         t_bool(public, CKA_TOKEN, !is_private_stored);
         t_bool(private, CKA_TOKEN, is_private_stored);
-        Kmw__Reply *first = ask(&app, req_pair(public, private), true), *second = ask_again(&app);
+        Kmw__Reply *first = ask(&app, req_pair(public, private), true);
+        Kmw__Reply *second = ask_again(&app);
         assert_int_equal(first->rv, CKR_OK);
         assert_int_equal(second->rv, CKR_OK);
         assert_int_equal(first->objects->n_objects, 2);
         assert_int_equal(second->objects->n_objects, 2);
         assert_int_equal(first->token_version, second->token_version);
         for (int i = 0; i < 2; i++) {
-            const Kmw__Object *a = first->objects->objects[i], *b = second->objects->objects[i];
+            const Kmw__Object *a = first->objects->objects[i];
+            const Kmw__Object *b = second->objects->objects[i];
             bool is_sealed = i == 1 && !is_private_stored;
             assert_int_equal(km_attr_ulong(a->attrs, a->n_attrs, CKA_CLASS, 99),
                              i == 0 ? CKO_PUBLIC_KEY : CKO_PRIVATE_KEY);
             assert_memory_equal(a->id.data, b->id.data, 16);
             assert_true((a->sealed.len > 0) == is_sealed);
             assert_int_equal(a->sealed.len, b->sealed.len);
-            assert_true(a->sealed.len == 0 || memcmp(a->sealed.data, b->sealed.data, a->sealed.len) == 0);
+            assert_true(a->sealed.len == 0 ||
+                        memcmp(a->sealed.data, b->sealed.data, a->sealed.len) == 0);
         }
+
         kmw__reply__free_unpacked(first, NULL);
         kmw__reply__free_unpacked(second, NULL);
     }
@@ -376,11 +447,13 @@ static void a_key_that_left_is_not_kept_in_memory(void **state)
     make_aes(&key, true, false);
     ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
     wait_until_forgotten(atomic_load(&kit_forgotten));
+
     int before = atomic_load(&kit_forgotten);
     Kmw__Template *label = t_new();
     t_bytes(label, CKA_LABEL, "other", 5);
     ASK_RV(&app, req_set(&key.id, label), true, CKR_OK);
-    wait_until_forgotten(before + 2); /* by the steward, and by the change itself, which held the old version */
+    wait_until_forgotten(
+        before + 2); /* by the steward, and by the change itself, which held the old version */
     ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
     ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
     wait_until_forgotten(before + 4);
@@ -389,12 +462,16 @@ static void a_key_that_left_is_not_kept_in_memory(void **state)
 static void every_change_happens_once(void **state)
 {
     (void)state;
-    struct kept object, copy;
+    struct kept object;
+    struct kept copy;
     struct asker own;
     Kmw__Template *label = t_new();
+
     asker_init(&own, "client/app");
-    Kmw__Reply *reply = ask_twice(&own, req_token_init(km_store_free_slot(kit_store), SO_PIN, "once"));
+    Kmw__Reply *reply =
+        ask_twice(&own, req_token_init(km_store_free_slot(kit_store), SO_PIN, "once"));
     memcpy(own.token, reply->token_init->token->id.data, 16);
+
     uint64_t slot = reply->token_init->token->slot;
     kmw__reply__free_unpacked(reply, NULL);
     assert_int_equal(login(&own, CKU_SO, SO_PIN), CKR_OK);
@@ -405,7 +482,8 @@ static void every_change_happens_once(void **state)
     t_bytes(label, CKA_LABEL, "other", 5);
     kmw__reply__free_unpacked(ask_twice(&own, req_set(&copy.id, label)), NULL);
     kmw__reply__free_unpacked(ask_twice(&own, req_destroy(&copy.id)), NULL);
-    kmw__reply__free_unpacked(ask_twice(&own, req_generate(CKM_AES_KEY_GEN, t_aes(true, false))), NULL);
+    kmw__reply__free_unpacked(ask_twice(&own, req_generate(CKM_AES_KEY_GEN, t_aes(true, false))),
+                              NULL);
     assert_int_equal(count_objects(&own), 2);
     kmw__reply__free_unpacked(make_pair(&own, "pair"), NULL);
     assert_int_equal(rv_of(ask_again(&own)), CKR_OK);
@@ -424,8 +502,10 @@ static void a_number_names_one_change_of_one_session(void **state)
     struct asker own = app;
     Kmw__Request *create = req_create(t_data(true));
     size_t before = count_objects(&own);
+
     ASK_RV(&own, create, true, CKR_OK);
     app.number = own.number;
+
     Kmw__Template *other = t_data(true);
     t_bytes(other, CKA_APPLICATION, "x", 1);
     own.number--;
@@ -446,9 +526,12 @@ static void a_server_without_memory_sends_its_clients_elsewhere(void **state)
     Kmw__Template *secret = t_data(true);
     t_bool(secret, CKA_PRIVATE, true);
     atomic_store(&kit_is_short, true);
+
     Kmw__Reply *reply = ask(&app, req_create(secret), true);
     atomic_store(&kit_is_short, false);
-    assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__ELSEWHERE); /* CKR_DEVICE_MEMORY is for a full disk or HSM */
+    assert_int_equal(
+        reply->verdict,
+        KMW__REPLY__VERDICT__ELSEWHERE); /* CKR_DEVICE_MEMORY is for a full disk or HSM */
     kmw__reply__free_unpacked(reply, NULL);
     ASK_RV(&app, req_create(secret), true, CKR_OK);
 }
@@ -470,5 +553,6 @@ int main(void)
         cmocka_unit_test_setup(a_number_names_one_change_of_one_session, log_in),
         cmocka_unit_test_setup(a_server_without_memory_sends_its_clients_elsewhere, log_in),
     };
+
     return cmocka_run_group_tests(tests, setup, kit_teardown);
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The states of keys through the service: who may change them, and that each use stops that the state forbids.
+ * The states of keys through the service: who may change them, and that each use stops that the
+ * state forbids.
  */
 #include "tests/loop/server_fixture.h"
 #include "server/service/change.h"
@@ -14,11 +15,13 @@ static struct asker app, officer;
 static int setup(void **state)
 {
     int rc = kit_setup(state);
+
     asker_init(&app, "client/app");
     asker_init(&officer, "officer/eve");
     make_token(&app, "shared");
     memcpy(officer.token, app.token, 16);
-    WAIT_UNTIL(km_store_feature_level(kit_store) == KM_FEATURE_LEVEL); /* raised by the new leader */
+    WAIT_UNTIL(km_store_feature_level(kit_store) ==
+               KM_FEATURE_LEVEL); /* raised by the new leader */
     return rc != 0 ? rc : login(&app, CKU_USER, USER_PIN) == CKR_OK ? 0 : -1;
 }
 
@@ -35,6 +38,7 @@ static void keep(struct kept *kept, Kmw__Reply *reply, size_t i)
     memcpy(kept->id_bytes, object->id.data, 16);
     if (object->sealed.len > 0)
         memcpy(kept->sealed_bytes, object->sealed.data, object->sealed.len);
+
     kept->id = (ProtobufCBinaryData){16, kept->id_bytes};
     kept->sealed = (ProtobufCBinaryData){object->sealed.len, kept->sealed_bytes};
     kmw__reply__free_unpacked(reply, NULL);
@@ -43,6 +47,7 @@ static void keep(struct kept *kept, Kmw__Reply *reply, size_t i)
 static void make_aes(struct kept *ret, bool is_open)
 {
     Kmw__Template *t = t_new();
+
     t_bool(t, CKA_TOKEN, true);
     t_ulong(t, CKA_VALUE_LEN, 32);
     t_bool(t, CKA_ENCRYPT, true);
@@ -57,6 +62,7 @@ static Kmw__Request *req_state(const struct kept *key, Kmw__KeyState to, bool ma
     static Kmw__Request request;
     static Kmw__KeySetState body;
     static ProtobufCBinaryData id;
+
     kmw__request__init(&request);
     kmw__key_set_state__init(&body);
     id = key->id;
@@ -73,8 +79,10 @@ static Kmw__Request *req_state(const struct kept *key, Kmw__KeyState to, bool ma
 static size_t set_state(const struct kept *key, Kmw__KeyState to, bool may_process)
 {
     Kmw__Reply *reply = ask(&officer, req_state(key, to, may_process), true);
+
     assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__ANSWER);
     assert_int_equal(reply->rv, CKR_OK);
+
     size_t n = reply->key_list->n_keys;
     for (size_t i = 0; i < n; i++)
         assert_int_equal(reply->key_list->keys[i]->state, to);
@@ -85,22 +93,28 @@ static size_t set_state(const struct kept *key, Kmw__KeyState to, bool may_proce
 static void a_suspended_pair_signs_nothing_until_it_is_resumed(void **state)
 {
     (void)state;
-    struct kept public, private;
+    struct kept public;
+    struct kept private;
     keep(&public, make_pair(&app, "signer"), 0);
+
     Kmw__Template *t = t_new();
     t_ulong(t, CKA_CLASS, CKO_PRIVATE_KEY);
     keep(&private, ask(&app, req_find(t), false), 0);
     ASK_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_OK);
-    assert_int_equal(set_state(&private, KMW__KEY_STATE__KEY_SUSPENDED, false), 2); /* both halves */
+    assert_int_equal(set_state(&private, KMW__KEY_STATE__KEY_SUSPENDED, false),
+                     2); /* both halves */
     ASK_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
     ASK_RV(&app, req_copy(&private.id, NULL, t_new()), true, CKR_ACTION_PROHIBITED);
+
     Kmw__Reply *seen = ask(&app, req_get(&public.id, NULL, false), false);
+
     /* for the module, which verifies */
     assert_int_equal(seen->objects->objects[0]->state, KMW__KEY_STATE__KEY_SUSPENDED);
     kmw__reply__free_unpacked(seen, NULL);
     t = t_new();
     t_bytes(t, CKA_LABEL, "renamed", 7);
     ASK_RV(&app, req_set(&private.id, t), true, CKR_OK);
+
     /* a new name is no way out */
     ASK_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
     assert_int_equal(set_state(&public, KMW__KEY_STATE__KEY_ACTIVE, false), 2);
@@ -114,8 +128,10 @@ static void a_revoked_key_processes_only_if_told_and_never_comes_back(void **sta
     (void)state;
     struct kept key;
     make_aes(&key, false);
+
     Kmw__Reply *made = ask(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false);
     assert_int_equal(made->rv, CKR_OK);
+
     Kmw__Request *decrypt = req_crypt(KMW__USE__OPERATION__DECRYPT, &key.id, NULL);
     decrypt->use->data = made->use->data;
     ASK_RV(&app, decrypt, false, CKR_OK);
@@ -123,13 +139,16 @@ static void a_revoked_key_processes_only_if_told_and_never_comes_back(void **sta
     decrypt = req_crypt(KMW__USE__OPERATION__DECRYPT, &key.id, NULL);
     decrypt->use->data = made->use->data;
     ASK_RV(&app, decrypt, false, CKR_OK);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
+    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false,
+           CKR_KEY_FUNCTION_NOT_PERMITTED);
     assert_int_equal(set_state(&key, KMW__KEY_STATE__KEY_COMPROMISED, false), 1);
     decrypt = req_crypt(KMW__USE__OPERATION__DECRYPT, &key.id, NULL);
     decrypt->use->data = made->use->data;
     ASK_RV(&app, decrypt, false, CKR_KEY_FUNCTION_NOT_PERMITTED);
-    ASK_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false), true, CKR_ACTION_PROHIBITED);
-    ASK_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true, CKR_ACTION_PROHIBITED);
+    ASK_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false), true,
+           CKR_ACTION_PROHIBITED);
+    ASK_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true,
+           CKR_ACTION_PROHIBITED);
     ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
     kmw__reply__free_unpacked(made, NULL);
 }
@@ -137,16 +156,20 @@ static void a_revoked_key_processes_only_if_told_and_never_comes_back(void **sta
 static void a_session_copy_stops_with_its_key_and_comes_back_with_it(void **state)
 {
     (void)state;
-    struct kept key, copy;
+    struct kept key;
+    struct kept copy;
     Kmw__Template *t = t_new();
+
     make_aes(&key, true);
     t_bool(t, CKA_TOKEN, false);
     keep(&copy, ask(&app, req_copy(&key.id, NULL, t), false), 0);
     assert_true(copy.sealed.len > 0);
     ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
     set_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, true);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
-    ASK_RV(&app, req_get(&key.id, NULL, true), false, CKR_KEY_FUNCTION_NOT_PERMITTED); /* its value would be as good */
+    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false,
+           CKR_KEY_FUNCTION_NOT_PERMITTED);
+    ASK_RV(&app, req_get(&key.id, NULL, true), false,
+           CKR_KEY_FUNCTION_NOT_PERMITTED); /* its value would be as good */
     set_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false);
     ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, NULL, &copy.sealed), false, CKR_OK);
     ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
@@ -157,11 +180,14 @@ static void programs_change_no_states_and_officers_use_no_keys(void **state)
     (void)state;
     struct kept key;
     make_aes(&key, false);
-    ASK_RV(&app, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true, CKR_FUNCTION_REJECTED);
-    ASK_RV(&officer, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_FUNCTION_REJECTED);
+    ASK_RV(&app, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true,
+           CKR_FUNCTION_REJECTED);
+    ASK_RV(&officer, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false,
+           CKR_FUNCTION_REJECTED);
     ASK_RV(&officer, req_state(&key, (Kmw__KeyState)9, false), true, CKR_DEVICE_ERROR);
     key.id_bytes[3] ^= 1;
-    ASK_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true, CKR_OBJECT_HANDLE_INVALID);
+    ASK_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true,
+           CKR_OBJECT_HANDLE_INVALID);
     key.id_bytes[3] ^= 1;
     ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
 }
@@ -173,6 +199,7 @@ static void a_lost_reply_is_repeated_and_not_the_deed(void **state)
     struct kept key;
     uint8_t first[4096];
     make_aes(&key, false);
+
     Kmw__Request *request = req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false);
     Kmw__Change change = KMW__CHANGE__INIT;
     request->version = KM_WIRE_VERSION;
@@ -180,6 +207,7 @@ static void a_lost_reply_is_repeated_and_not_the_deed(void **state)
     change.session = officer.session;
     change.number = ++officer.number;
     request->change = &change;
+
     size_t len = kmw__request__pack(request, first);
     assert_int_equal(rv_of(ask_bytes(&officer, first, len)), CKR_OK);
     change.number = ++officer.number; /* nothing is acknowledged: the first reply was lost */
@@ -187,8 +215,10 @@ static void a_lost_reply_is_repeated_and_not_the_deed(void **state)
     request->version = KM_WIRE_VERSION;
     request->token = (ProtobufCBinaryData){16, officer.token};
     request->change = &change;
+
     uint8_t second[4096];
-    assert_int_equal(rv_of(ask_bytes(&officer, second, kmw__request__pack(request, second))), CKR_OK);
+    assert_int_equal(rv_of(ask_bytes(&officer, second, kmw__request__pack(request, second))),
+                     CKR_OK);
     assert_int_equal(rv_of(ask_bytes(&officer, first, len)), CKR_OK);
     ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &key.id, NULL), false, CKR_OK);
     ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
@@ -216,8 +246,9 @@ static void a_copy_that_is_being_made_does_not_escape_the_suspension(void **stat
         struct kept private;
         keep(&private, make_pair(&app, "original"), 1);
         for (size_t i = 0; i < sizeof(copies) / sizeof(copies[0]); i++)
-            copies[i].len =
-                ask_pack(&app, req_copy(&private.id, NULL, t_new()), true, copies[i].bytes, sizeof(copies[i].bytes));
+            copies[i].len = ask_pack(&app, req_copy(&private.id, NULL, t_new()), true,
+                                     copies[i].bytes, sizeof(copies[i].bytes));
+
         assert_int_equal(pthread_create(&thread, NULL, copy, NULL), 0);
         usleep((useconds_t)round * 100);
         set_state(&private, KMW__KEY_STATE__KEY_SUSPENDED, false);
@@ -229,6 +260,7 @@ static void a_copy_that_is_being_made_does_not_escape_the_suspension(void **stat
             assert_int_equal(found->objects->objects[i]->state, KMW__KEY_STATE__KEY_SUSPENDED);
             ASK_RV(&app, req_destroy(&found->objects->objects[i]->id), true, CKR_OK);
         }
+
         kmw__reply__free_unpacked(found, NULL);
     }
 }
@@ -253,14 +285,18 @@ static size_t wrap(const struct kept *with, const struct kept *key, uint8_t ret[
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__KeyWrap body = KMW__KEY_WRAP__INIT;
-    Kmw__Key wrapping, wrapped;
+    Kmw__Key wrapping;
+    Kmw__Key wrapped;
+
     body.wrapping_key = key_named(&wrapping, with);
     body.key = key_named(&wrapped, key);
     body.mechanism = kwp();
     request.op_case = KMW__REQUEST__OP_KEY_WRAP;
     request.key_wrap = &body;
+
     Kmw__Reply *reply = ask(&app, &request, false);
     assert_int_equal(reply->rv, CKR_OK);
+
     size_t len = reply->use->data.len;
     assert_true(len <= 64);
     memcpy(ret, reply->use->data.data, len);
@@ -271,6 +307,7 @@ static size_t wrap(const struct kept *with, const struct kept *key, uint8_t ret[
 static Kmw__Template *t_aes(bool on_token)
 {
     Kmw__Template *t = t_new();
+
     t_ulong(t, CKA_CLASS, CKO_SECRET_KEY);
     t_ulong(t, CKA_KEY_TYPE, CKK_AES);
     t_bool(t, CKA_TOKEN, on_token);
@@ -278,11 +315,13 @@ static Kmw__Template *t_aes(bool on_token)
     return t;
 }
 
-static void unwrap(const struct kept *with, const uint8_t *wrapped, size_t len, bool on_token, struct kept *ret)
+static void unwrap(const struct kept *with, const uint8_t *wrapped, size_t len, bool on_token,
+                   struct kept *ret)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__KeyUnwrap body = KMW__KEY_UNWRAP__INIT;
     Kmw__Key key;
+
     body.unwrapping_key = key_named(&key, with);
     body.mechanism = kwp();
     body.wrapped = (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)wrapped};
@@ -298,6 +337,7 @@ static void import_again(const struct kept *key, struct kept *ret)
     Kmw__Reply *shown = ask(&app, req_get(&key->id, NULL, true), false);
     const Kmw__Object *object = shown->objects->objects[0];
     const Kmw__Attr *value = km_attr_find(object->attrs, object->n_attrs, CKA_VALUE);
+
     assert_non_null(value);
     Kmw__Template *t = t_aes(true);
     t_bytes(t, CKA_VALUE, value->value.data, value->value.len);
@@ -308,6 +348,7 @@ static void import_again(const struct kept *key, struct kept *ret)
 static void make_wrapping_key(struct kept *ret)
 {
     Kmw__Template *t = t_new();
+
     t_bool(t, CKA_TOKEN, true);
     t_ulong(t, CKA_VALUE_LEN, 32);
     t_bool(t, CKA_WRAP, true);
@@ -315,34 +356,40 @@ static void make_wrapping_key(struct kept *ret)
     keep(ret, ask(&app, req_generate(CKM_AES_KEY_GEN, t), true), 0);
 }
 
-#define MAY_ENCRYPT(key, rv)                                                                                           \
-    ASK_RV(&app,                                                                                                       \
-           req_crypt(KMW__USE__OPERATION__ENCRYPT, (key)->sealed.len ? NULL : &(key)->id,                              \
-                     (key)->sealed.len ? &(key)->sealed : NULL),                                                       \
+#define MAY_ENCRYPT(key, rv)                                                              \
+    ASK_RV(&app,                                                                          \
+           req_crypt(KMW__USE__OPERATION__ENCRYPT, (key)->sealed.len ? NULL : &(key)->id, \
+                     (key)->sealed.len ? &(key)->sealed : NULL),                          \
            false, rv)
 
 static void every_copy_of_a_secret_key_goes_out_of_use_with_it(void **state)
 {
     (void)state;
-    struct kept key, other, with, twins[4]; /* copied, unwrapped, imported; unwrapped for the session */
+    struct kept key, other, with,
+        twins[4]; /* copied, unwrapped, imported; unwrapped for the session */
     uint8_t wrapped[64];
     make_aes(&key, true);
     make_aes(&other, true);
     make_wrapping_key(&with);
+
     size_t len = wrap(&with, &key, wrapped);
     keep(&twins[0], ask(&app, req_copy(&key.id, NULL, t_new()), true), 0);
     unwrap(&with, wrapped, len, true, &twins[1]);
     import_again(&key, &twins[2]);
     unwrap(&with, wrapped, len, false, &twins[3]);
+
     /* it does not matter which one is named */
     assert_int_equal(set_state(&twins[1], KMW__KEY_STATE__KEY_SUSPENDED, false), 4);
     MAY_ENCRYPT(&key, CKR_KEY_FUNCTION_NOT_PERMITTED);
+
     for (int i = 0; i < 4; i++)
         MAY_ENCRYPT(&twins[i], CKR_KEY_FUNCTION_NOT_PERMITTED);
     MAY_ENCRYPT(&other, CKR_OK);
     assert_int_equal(set_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false), 4);
+
     for (int i = 0; i < 4; i++)
         MAY_ENCRYPT(&twins[i], CKR_OK);
+
     for (int i = 0; i < 3; i++)
         ASK_RV(&app, req_destroy(&twins[i].id), true, CKR_OK);
     ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
@@ -353,17 +400,23 @@ static void every_copy_of_a_secret_key_goes_out_of_use_with_it(void **state)
 static void a_revoked_key_does_not_come_back_out_of_a_file(void **state)
 {
     (void)state;
-    struct kept key, with, again, for_session;
+    struct kept key;
+    struct kept with;
+    struct kept again;
+    struct kept for_session;
     uint8_t wrapped[64];
+
     make_aes(&key, true);
     make_wrapping_key(&with);
+
     size_t len = wrap(&with, &key, wrapped);
     assert_int_equal(set_state(&key, KMW__KEY_STATE__KEY_COMPROMISED, false), 1);
     unwrap(&with, wrapped, len, true, &again);
     unwrap(&with, wrapped, len, false, &for_session);
     MAY_ENCRYPT(&again, CKR_KEY_FUNCTION_NOT_PERMITTED);
     MAY_ENCRYPT(&for_session, CKR_KEY_FUNCTION_NOT_PERMITTED);
-    ASK_RV(&officer, req_state(&again, KMW__KEY_STATE__KEY_ACTIVE, false), true, CKR_ACTION_PROHIBITED);
+    ASK_RV(&officer, req_state(&again, KMW__KEY_STATE__KEY_ACTIVE, false), true,
+           CKR_ACTION_PROHIBITED);
     ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
     ASK_RV(&app, req_destroy(&again.id), true, CKR_OK);
     ASK_RV(&app, req_destroy(&with.id), true, CKR_OK);
@@ -372,16 +425,20 @@ static void a_revoked_key_does_not_come_back_out_of_a_file(void **state)
 static void many_copies_do_not_save_a_key(void **state)
 {
     (void)state;
-    struct kept key, twins[KM_OBJECTS_PER_COMMAND + 5];
+    struct kept key;
+    struct kept twins[KM_OBJECTS_PER_COMMAND + 5];
     const size_t n = sizeof(twins) / sizeof(twins[0]);
+
     make_aes(&key, false);
     for (size_t i = 0; i < n; i++)
         keep(&twins[i], ask(&app, req_copy(&key.id, NULL, t_new()), true), 0);
     assert_int_equal(set_state(&key, KMW__KEY_STATE__KEY_DEACTIVATED, false), n + 1);
+
     for (size_t i = 0; i < n; i++) {
         MAY_ENCRYPT(&twins[i], CKR_KEY_FUNCTION_NOT_PERMITTED);
         ASK_RV(&app, req_destroy(&twins[i].id), true, CKR_OK);
     }
+
     ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
 }
 
@@ -391,10 +448,12 @@ static void destroying_a_key_does_not_clear_its_state(void **state)
     struct kept key;
     struct kept session;
     uint8_t wrapped[64];
+
     (void)state;
 
     make_wrapping_key(&wrapping);
     make_aes(&key, true);
+
     size_t len = wrap(&wrapping, &key, wrapped);
 
     set_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false);
@@ -413,7 +472,8 @@ static void destroying_a_key_does_not_clear_its_state(void **state)
     MAY_ENCRYPT(&session, CKR_KEY_FUNCTION_NOT_PERMITTED);
     unwrap(&wrapping, wrapped, len, true /* on_token */, &key);
     MAY_ENCRYPT(&key, CKR_KEY_FUNCTION_NOT_PERMITTED);
-    ASK_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false), true, CKR_ACTION_PROHIBITED);
+    ASK_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_ACTIVE, false), true,
+           CKR_ACTION_PROHIBITED);
 }
 
 static void import_fixed_value(CK_KEY_TYPE type, struct kept *ret)
@@ -431,6 +491,7 @@ static void import_fixed_value(CK_KEY_TYPE type, struct kept *ret)
 static void a_revoked_key_does_not_return_under_another_type(void **state)
 {
     struct kept key;
+
     (void)state;
 
     import_fixed_value(CKK_GENERIC_SECRET, &key);
@@ -453,6 +514,7 @@ static void an_interrupted_revocation_stops_the_copies_that_it_did_not_reach(voi
     Kml__Result *result = NULL;
     struct kept key;
     struct kept copy;
+
     (void)state;
 
     make_aes(&key, false /* is_open */);
@@ -471,7 +533,8 @@ static void an_interrupted_revocation_stops_the_copies_that_it_did_not_reach(voi
     kml__result__free_unpacked(result, NULL);
 
     ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);
-    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &copy.id, NULL), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
+    ASK_RV(&app, req_crypt(KMW__USE__OPERATION__ENCRYPT, &copy.id, NULL), false,
+           CKR_KEY_FUNCTION_NOT_PERMITTED);
 }
 
 int main(void)
@@ -490,5 +553,6 @@ int main(void)
         cmocka_unit_test(a_revoked_key_does_not_return_under_another_type),
         cmocka_unit_test(an_interrupted_revocation_stops_the_copies_that_it_did_not_reach),
     };
+
     return cmocka_run_group_tests(tests, setup, kit_teardown);
 }

@@ -51,12 +51,14 @@ int __wrap_memcmp(const void *a, const void *b, size_t len)
         work.values_compared++;
         work.values_compared_locked += work.is_locked;
     }
+
     return __real_memcmp(a, b, len);
 }
 
 WRAP(km_tree_above);
-struct km_tree_node *__wrap_km_tree_above(struct km_tree_node *root, const struct km_tree_node *probe,
-                                          bool is_inclusive, km_tree_cmp cmp)
+struct km_tree_node *__wrap_km_tree_above(struct km_tree_node *root,
+                                          const struct km_tree_node *probe, bool is_inclusive,
+                                          km_tree_cmp cmp)
 {
     work.steps++;
     if (++work.steps_in_hold > work.steps_in_hold_max)
@@ -65,8 +67,8 @@ struct km_tree_node *__wrap_km_tree_above(struct km_tree_node *root, const struc
 }
 
 WRAP(km_replica_change);
-enum km_err __wrap_km_replica_change(struct km_replica *replica, Kml__Command *command, unsigned timeout_ms,
-                                     uint64_t *ret_index, Kml__Result **ret)
+enum km_err __wrap_km_replica_change(struct km_replica *replica, Kml__Command *command,
+                                     unsigned timeout_ms, uint64_t *ret_index, Kml__Result **ret)
 {
     void (*callback)(void) = before_commit;
 
@@ -74,7 +76,8 @@ enum km_err __wrap_km_replica_change(struct km_replica *replica, Kml__Command *c
     if (callback)
         callback();
 
-    if (command->body_case == KML__COMMAND__BODY_KEY_STATE && command->key_state->n_ids > work.keys_in_command_max)
+    if (command->body_case == KML__COMMAND__BODY_KEY_STATE &&
+        command->key_state->n_ids > work.keys_in_command_max)
         work.keys_in_command_max = command->key_state->n_ids;
     return __real_km_replica_change(replica, command, timeout_ms, ret_index, ret);
 }
@@ -89,7 +92,8 @@ static Kmw__Reply *ask_large(struct asker *asker, Kmw__Request *request, bool is
 static void add_large(Kmw__Template *attributes, CK_ATTRIBUTE_TYPE type, size_t len)
 {
     t_bytes(attributes, type, value, 1);
-    attributes->attrs[attributes->n_attrs - 1]->value = (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)value};
+    attributes->attrs[attributes->n_attrs - 1]->value =
+        (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)value};
 }
 
 /* A request for a certificate with seven attributes of `len` bytes. */
@@ -102,6 +106,7 @@ static Kmw__Request *create_certificate(size_t len)
     t_ulong(attributes, CKA_CLASS, CKO_CERTIFICATE);
     t_ulong(attributes, CKA_CERTIFICATE_TYPE, CKC_X_509);
     t_bool(attributes, CKA_TOKEN, true);
+
     for (size_t i = 0; i < sizeof(types) / sizeof(types[0]); i++)
         add_large(attributes, types[i], len);
     return req_create(attributes);
@@ -124,6 +129,7 @@ static void a_search_compares_each_value_once_and_without_the_lock(void **state)
     (void)state;
     asker_init(&app, "client/app");
     make_token(&app, "search");
+
     for (int i = 0; i < OBJECTS; i++)
         assert_int_equal(rv_of(ask_large(&app, create_certificate(VALUE_LEN), true)), CKR_OK);
 
@@ -153,6 +159,7 @@ static void revoke_copies(const char *token, size_t n, size_t label_len)
     Kmw__Reply *pair = make_pair(&app, "key");
     ProtobufCBinaryData *id = &pair->objects->objects[0]->id;
     Kmw__Template *attributes = t_new();
+
     add_large(attributes, CKA_LABEL, label_len);
     for (size_t i = 0; i < n; i++)
         assert_int_equal(rv_of(ask_large(&app, req_copy(id, NULL, attributes), true)), CKR_OK);

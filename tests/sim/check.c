@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What must hold at every step: one leader a term, equal stores at equal index, and no leader of a later term while a
- * lease runs.
+ * What must hold at every step: one leader a term, equal stores at equal index, and no leader of a
+ * later term while a lease runs.
  */
 #include "tests/sim/sim.h"
 
@@ -31,6 +31,7 @@ static void check_digest(struct node *node, uint64_t index)
         memset(has_digest + n_digests, 0, n - n_digests);
         n_digests = n;
     }
+
     if (!has_digest[index]) {
         memcpy(digests[index], digest, 32);
         has_digest[index] = 1;
@@ -48,42 +49,50 @@ void check_entry(const struct node *node, raft_index index, const struct raft_en
         raft_index index;
         raft_term term;
         uint64_t hash;
-    } * seen;
+    } *seen;
+
     uint64_t hash = 0xcbf29ce484222325u ^ (uint64_t)entry->type;
     size_t at = (index * 31 + entry->term) % SEEN_MAX;
 
     if (node->n_entries > 0 && node->entries[node->n_entries - 1].term > entry->term)
-        fail("server %llu: entry %llu of term %llu comes after one of term %llu", (unsigned long long)node->id, index,
-             entry->term, node->entries[node->n_entries - 1].term);
+        fail("server %llu: entry %llu of term %llu comes after one of term %llu",
+             (unsigned long long)node->id, index, entry->term,
+             node->entries[node->n_entries - 1].term);
     if (sim.plants.no_sync)
         return;
     if (seen == NULL)
         seen = calloc(SEEN_MAX, sizeof(*seen));
+
     for (size_t i = 0; i < entry->buf.len; i++)
         hash = (hash ^ ((const uint8_t *)entry->buf.base)[i]) * 0x100000001b3u;
+
     while (seen[at].index != 0 && (seen[at].index != index || seen[at].term != entry->term))
         at = (at + 1) % SEEN_MAX;
     if (seen[at].index != 0 && seen[at].hash != hash)
-        fail("server %llu: its entry %llu of term %llu is another than an earlier one of that index and term",
+        fail("server %llu: its entry %llu of term %llu is another than an earlier one of that "
+             "index and term",
              (unsigned long long)node->id, index, entry->term);
     seen[at] = (struct seen){index, entry->term, hash};
 }
 
-/* What a leader was asked for is answered, or failed when its leadership ends: left behind, it would get another
- * command's result. */
+/* What a leader was asked for is answered, or failed when its leadership ends: left behind, it
+ * would get another command's result. */
 static void check_pending(const struct node *node, const struct raft *raft)
 {
     const void *const *head = (const void *const *)raft->legacy.pending;
 
     if (raft->legacy.closing)
         return;
+
     for (const void *const *link = head[0]; link != head; link = link[0]) {
         const struct raft_apply *req =
             (const struct raft_apply *)((const char *)link - offsetof(struct raft_apply, queue));
 
         if (raft->state != RAFT_LEADER ||
-            (req->type == RAFT_COMMAND && ((const struct km_proposal *)req->data)->term != raft->current_term))
-            fail("server %llu: a proposal of an earlier term still waits for entry %llu, in term %llu",
+            (req->type == RAFT_COMMAND &&
+             ((const struct km_proposal *)req->data)->term != raft->current_term))
+            fail("server %llu: a proposal of an earlier term still waits for entry %llu, in term "
+                 "%llu",
                  (unsigned long long)node->id, req->index, raft->current_term);
     }
 }
@@ -101,45 +110,57 @@ void check_node(struct node *node)
         server_crash(node, false);
         return;
     }
+
     if (!life->replica->is_started)
         return;
     if (node->is_old)
-        fail("server %llu takes part with an old copy of its disk, though another one remembers what it had",
+        fail("server %llu takes part with an old copy of its disk, though another one remembers "
+             "what it had",
              (unsigned long long)node->id);
+
     raft = &life->replica->raft;
     check_pending(node, raft);
     if (raft->state == RAFT_CANDIDATE && !node->was_candidate)
-        trace("server %llu: candidate after term %llu", (unsigned long long)node->id, raft->current_term);
+        trace("server %llu: candidate after term %llu", (unsigned long long)node->id,
+              raft->current_term);
+
     node->was_candidate = raft->state == RAFT_CANDIDATE;
     if (raft->state == RAFT_LEADER && raft->current_term < TERMS_MAX && !raft->legacy.closing) {
         if (leaders[raft->current_term] == NULL) {
             leaders[raft->current_term] = life;
             sim.elections++;
-            trace("server %llu: leader of term %llu", (unsigned long long)node->id, raft->current_term);
+            trace("server %llu: leader of term %llu", (unsigned long long)node->id,
+                  raft->current_term);
         } else if (leaders[raft->current_term] != life) {
             fail("servers %llu and %llu both lead term %llu, or one does again after a restart",
-                 (unsigned long long)leaders[raft->current_term]->node->id, (unsigned long long)node->id,
-                 raft->current_term);
+                 (unsigned long long)leaders[raft->current_term]->node->id,
+                 (unsigned long long)node->id, raft->current_term);
         }
     }
+
     if (raft->commit_index < node->checked_commit)
-        fail("server %llu: its commit index went back from %llu to %llu", (unsigned long long)node->id,
-             node->checked_commit, raft->commit_index);
+        fail("server %llu: its commit index went back from %llu to %llu",
+             (unsigned long long)node->id, node->checked_commit, raft->commit_index);
     node->checked_commit = raft->commit_index;
-    if (raft->state == RAFT_LEADER && life->replica->is_changing && !life->replica->lease.has_barrier)
-        fail("server %llu: changes members before a barrier of its term %llu", (unsigned long long)node->id,
-             raft->current_term);
+    if (raft->state == RAFT_LEADER && life->replica->is_changing &&
+        !life->replica->lease.has_barrier)
+        fail("server %llu: changes members before a barrier of its term %llu",
+             (unsigned long long)node->id, raft->current_term);
+
     index = km_store_index(life->store);
     if (index != node->checked_index) {
         if (index < node->checked_index)
             fail("server %llu: its store went back from %llu to %llu", (unsigned long long)node->id,
                  (unsigned long long)node->checked_index, (unsigned long long)index);
+
         node->checked_index = index;
-        if (sim.struck != NULL && raft->state == RAFT_LEADER && node != sim.struck && sim.n_gaps < GAPS_MAX) {
+        if (sim.struck != NULL && raft->state == RAFT_LEADER && node != sim.struck &&
+            sim.n_gaps < GAPS_MAX) {
             sim.gaps_us[sim.n_gaps++] = (uint32_t)(sim.now - sim.struck_us);
             sim.struck = NULL;
             trace("changes go on after %u ms", sim.gaps_us[sim.n_gaps - 1] / 1000);
         }
+
         if (sim.now + 3000 * MS < sim.end_us && raft->state == RAFT_LEADER)
             sim.obsolete_index = km_store_obsolete_index(life->store);
         check_digest(node, index);
@@ -159,17 +180,21 @@ void check_leases(void)
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         const struct life *life = sim.nodes[i].life;
 
-        if (life == NULL || life->replica == NULL || !life->replica->is_started || life->replica->raft.legacy.closing)
+        if (life == NULL || life->replica == NULL || !life->replica->is_started ||
+            life->replica->raft.legacy.closing)
             continue;
         if (life->replica->raft.state == RAFT_LEADER && life->replica->raft.current_term > newest)
             newest = life->replica->raft.current_term;
-        if (life->replica->lease.is_leader && km_lease_is_leading(&life->replica->lease, local_us(&sim.nodes[i])) &&
+        if (life->replica->lease.is_leader &&
+            km_lease_is_leading(&life->replica->lease, local_us(&sim.nodes[i])) &&
             (holder == NULL || life->replica->lease.term < holder->life->replica->lease.term))
             holder = &sim.nodes[i];
     }
+
     if (holder != NULL && holder->life->replica->lease.term < newest)
         fail("server %llu holds a lease in term %llu while there is a leader of term %llu",
-             (unsigned long long)holder->id, (unsigned long long)holder->life->replica->lease.term, newest);
+             (unsigned long long)holder->id, (unsigned long long)holder->life->replica->lease.term,
+             newest);
 }
 
 static void show(const struct node *node)
@@ -180,15 +205,18 @@ static void show(const struct node *node)
 
     if (node->life == NULL || node->life->replica == NULL)
         return;
+
     raft = &node->life->replica->raft;
     for (unsigned i = 0; i < raft->configuration.n && n < 180; i++)
-        n += snprintf(text + n, sizeof(text) - (size_t)n, " %llu/%d", raft->configuration.servers[i].id,
-                      raft->configuration.servers[i].role);
-    trace("server %llu: state %d, term %llu, snapshot at %llu, commit %llu, applied %llu, configuration%s (committed "
+        n += snprintf(text + n, sizeof(text) - (size_t)n, " %llu/%d",
+                      raft->configuration.servers[i].id, raft->configuration.servers[i].role);
+    trace("server %llu: state %d, term %llu, snapshot at %llu, commit %llu, applied %llu, "
+          "configuration%s (committed "
           "%llu, uncommitted %llu), links to %zu",
-          (unsigned long long)node->id, raft->state, raft->current_term, raft->trail.snapshot.index, raft->commit_index,
-          raft->last_applied, n > 0 ? text : " none", raft->configuration_committed_index,
-          raft->configuration_uncommitted_index, node->life->n_linked);
+          (unsigned long long)node->id, raft->state, raft->current_term, raft->trail.snapshot.index,
+          raft->commit_index, raft->last_applied, n > 0 ? text : " none",
+          raft->configuration_committed_index, raft->configuration_uncommitted_index,
+          node->life->n_linked);
 }
 
 /* Healed for seconds: everyone who is a member is level with the leader. */
@@ -201,6 +229,7 @@ void check_end(void)
         show(&sim.nodes[i]);
     if (leader == NULL)
         fail("no leader at the end, seconds after everything was healed");
+
     configuration = &leader->life->replica->raft.configuration;
     for (unsigned i = 0; i < configuration->n; i++) {
         const struct node *node = node_by_id(configuration->servers[i].id);
@@ -208,22 +237,27 @@ void check_end(void)
         if (node->life == NULL || configuration->servers[i].role == RAFT_SPARE)
             continue;
         if (km_store_index(node->life->store) + 50 < km_store_index(leader->life->store))
-            fail("server %llu is at index %llu, the leader at %llu, seconds after everything was healed",
-                 (unsigned long long)node->id, (unsigned long long)km_store_index(node->life->store),
+            fail("server %llu is at index %llu, the leader at %llu, seconds after everything was "
+                 "healed",
+                 (unsigned long long)node->id,
+                 (unsigned long long)km_store_index(node->life->store),
                  (unsigned long long)km_store_index(leader->life->store));
         if (node->life->replica->raft.configuration.n != configuration->n)
             fail("server %llu knows %u members, the leader %u", (unsigned long long)node->id,
                  node->life->replica->raft.configuration.n, configuration->n);
         if (km_store_feature_level(node->life->store) != KM_FEATURE_LEVEL)
-            fail("server %llu is at feature level %u, which every member has left behind", (unsigned long long)node->id,
-                 km_store_feature_level(node->life->store));
+            fail("server %llu is at feature level %u, which every member has left behind",
+                 (unsigned long long)node->id, km_store_feature_level(node->life->store));
         if (sim.erase_period_ms != 0 && !sim.is_strict && node->life->scrubbed < sim.obsolete_index)
-            fail("server %llu has erased its log up to %llu, seconds after entry %llu became obsolete",
+            fail("server %llu has erased its log up to %llu, seconds after entry %llu became "
+                 "obsolete",
                  (unsigned long long)node->id, (unsigned long long)node->life->scrubbed,
                  (unsigned long long)sim.obsolete_index);
         if (!sim.is_strict && !km_replica_is_fresh(node->life->replica))
-            fail("server %llu is not fresh, seconds after everything was healed", (unsigned long long)node->id);
+            fail("server %llu is not fresh, seconds after everything was healed",
+                 (unsigned long long)node->id);
     }
+
     if (!clients_are_idle())
         fail("a client's change was never answered");
 }

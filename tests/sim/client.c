@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Clients, and what they hold the cluster to. Each has one operation at a time and retries it at another server, a
- * change under the same number, until it is answered. A thing is changed by one client at a time and used by all.
+ * Clients, and what they hold the cluster to. Each has one operation at a time and retries it at
+ * another server, a change under the same number, until it is answered. A thing is changed by one
+ * client at a time and used by all.
  */
 #include "tests/sim/client.h"
 
@@ -82,7 +83,9 @@ static Kml__Object *object_of(const struct client *op, uint64_t version)
 {
     Kml__Metadata metadata = KML__METADATA__INIT;
     Kml__Object *object = malloc(sizeof(*object));
-    uint8_t id[KM_ID_LEN], token[KM_ID_LEN], packed[256];
+    uint8_t id[KM_ID_LEN];
+    uint8_t token[KM_ID_LEN];
+    uint8_t packed[256];
 
     id_bytes(thing_id(op->thing), id);
     id_bytes(TOKEN, token);
@@ -117,6 +120,7 @@ Kml__Command *command_of(const struct client *op)
         snprintf(identity, sizeof(identity), "spiffe://sim/client/c%u", op->number_of_client);
         c->origin->identity = strdup(identity);
     }
+
     switch (op->kind) {
     case OP_REGISTER:
         c->body_case = KML__COMMAND__BODY_CLIENT_REGISTER;
@@ -184,6 +188,7 @@ Kml__Command *command_of(const struct client *op)
     case OP_READ:
         abort();
     }
+
     return c;
 }
 
@@ -207,8 +212,8 @@ const char *name_of(const struct client *client)
 {
     static char name[80];
 
-    snprintf(name, sizeof(name), "client %u's %s of %u, change %llu", client->number_of_client, op_names[client->kind],
-             client->thing, (unsigned long long)client->number);
+    snprintf(name, sizeof(name), "client %u's %s of %u, change %llu", client->number_of_client,
+             op_names[client->kind], client->thing, (unsigned long long)client->number);
     return name;
 }
 
@@ -221,11 +226,13 @@ static void judge_change(struct client *client, const struct attempt *a)
 {
     struct thing *thing = &things[client->thing];
 
-    if (client->kind == OP_GUESS ? a->rv != CKR_PIN_INCORRECT && a->rv != CKR_PIN_LOCKED : a->rv != CKR_OK)
-        fail("%s: answered with 0x%llx by server %llu: it was not done exactly once", name_of(client),
-             (unsigned long long)a->rv, (unsigned long long)a->life->node->id);
+    if (client->kind == OP_GUESS ? a->rv != CKR_PIN_INCORRECT && a->rv != CKR_PIN_LOCKED
+                                 : a->rv != CKR_OK)
+        fail("%s: answered with 0x%llx by server %llu: it was not done exactly once",
+             name_of(client), (unsigned long long)a->rv, (unsigned long long)a->life->node->id);
     sim.changes++;
     client->acked = client->number;
+
     switch (client->kind) {
     case OP_REGISTER:
         client->session = a->session;
@@ -273,31 +280,36 @@ static void on_answer(void *arg)
         free(a);
         return;
     }
+
     mix((uint64_t)a->err << 32 | a->rv);
     if (a->err != KM_OK) {
-        trace("%s: server %llu says %s", name_of(client), (unsigned long long)a->life->node->id, km_err_text(a->err));
+        trace("%s: server %llu says %s", name_of(client), (unsigned long long)a->life->node->id,
+              km_err_text(a->err));
         if (a->err != KM_ERR_UNDECIDED && a->err != KM_ERR_NOT_LEADER && a->err != KM_ERR_CLOSED &&
-            a->err != KM_ERR_BUSY && a->err != KM_ERR_TIMEOUT && a->err != KM_ERR_NOT_FRESH && a->err != KM_ERR_FULL &&
-            (a->err != KM_ERR_VERSION || client->kind != OP_SET))
+            a->err != KM_ERR_BUSY && a->err != KM_ERR_TIMEOUT && a->err != KM_ERR_NOT_FRESH &&
+            a->err != KM_ERR_FULL && (a->err != KM_ERR_VERSION || client->kind != OP_SET))
             fail("%s: server %llu says %s", name_of(client), (unsigned long long)a->life->node->id,
                  km_err_text(a->err));
         if (a->err == KM_ERR_NOT_FRESH)
             sim.elsewhere++;
         retry(client, rnd_between(1 * MS, 30 * MS));
     } else {
-        trace("%s: server %llu says rv 0x%llx at index %llu", name_of(client), (unsigned long long)a->life->node->id,
-              (unsigned long long)a->rv, (unsigned long long)a->index);
+        trace("%s: server %llu says rv 0x%llx at index %llu", name_of(client),
+              (unsigned long long)a->life->node->id, (unsigned long long)a->rv,
+              (unsigned long long)a->index);
         if (client->kind < OP_USE)
             judge_change(client, a);
         done(client);
     }
+
     free(a);
 }
 
 void answer(struct attempt *a, enum km_err err)
 {
     a->err = err;
-    at(sim.now + rnd_between(100, 1500), NULL, on_answer, a); /* the server may be gone when it arrives */
+    at(sim.now + rnd_between(100, 1500), NULL, on_answer,
+       a); /* the server may be gone when it arrives */
 }
 
 /* --- clients --- */
@@ -307,9 +319,11 @@ static void on_impatience(void *arg)
     struct attempt *a = arg;
 
     if (a->client->is_out && a->client->attempt == a->attempt) {
-        trace("%s: server %llu does not answer", name_of(a->client), (unsigned long long)a->op.session);
+        trace("%s: server %llu does not answer", name_of(a->client),
+              (unsigned long long)a->op.session);
         retry(a->client, 0);
     }
+
     free(a);
 }
 
@@ -317,15 +331,18 @@ static void send_op(void *arg)
 {
     struct client *client = arg;
     struct node *node = NULL;
-    struct attempt *a, *watch;
+    struct attempt *a;
+    struct attempt *watch;
 
-    for (int i = 0; i < 10 && (node == NULL || node->is_removed || node->id == client->last_server); i++)
+    for (int i = 0; i < 10 && (node == NULL || node->is_removed || node->id == client->last_server);
+         i++)
         node = &sim.nodes[rnd_below(sim.n_nodes)]; /* a retry goes elsewhere */
     client->last_server = node->id;
     if (node->life == NULL || node->life->replica == NULL) {
         retry(client, node->is_removed ? 0 : rnd_between(2 * MS, 20 * MS));
         return;
     }
+
     client->is_sent = true;
     a = calloc(1, sizeof(*a));
     a->client = client;
@@ -336,7 +353,8 @@ static void send_op(void *arg)
     *watch = *a;
     watch->op.session = node->id;
     at(sim.now + rnd_between(100, 1500), a->life, service_ask, a);
-    at(sim.now + (chance(0.3) ? rnd_between(30 * MS, 300 * MS) : 1500 * MS), NULL, on_impatience, watch);
+    at(sim.now + (chance(0.3) ? rnd_between(30 * MS, 300 * MS) : 1500 * MS), NULL, on_impatience,
+       watch);
 }
 
 /* The process died, its machine did not: connections are reset. */
@@ -359,6 +377,7 @@ static int pick_thing(bool for_change)
                        : things[thing].state != UNBORN && things[thing].state != BEING_MADE)
             return (int)thing;
     }
+
     return -1;
 }
 
@@ -381,6 +400,7 @@ static enum op_kind choose(struct client *client)
         things[client->thing].is_busy = true;
         return OP_CREATE;
     }
+
     if (dice < 32 && (thing = pick_thing(true)) >= 0) {
         client->thing = (unsigned)thing;
         things[thing].is_busy = true;
@@ -388,8 +408,10 @@ static enum op_kind choose(struct client *client)
             things[thing].state = BEING_DESTROYED;
             return OP_DESTROY;
         }
+
         return OP_REPLACE;
     }
+
     if (dice < 38) {
         unsigned g = (unsigned)rnd_below(GUESSERS);
 
@@ -400,6 +422,7 @@ static enum op_kind choose(struct client *client)
             return OP_GUESS;
         }
     }
+
     thing = pick_thing(false);
     client->thing = thing >= 0 ? (unsigned)thing : 0;
     return dice < (sim.is_reading ? 45 : 90) ? OP_USE : OP_READ;
@@ -415,11 +438,14 @@ static void next_op(void *arg)
         at(sim.now + 20 * MS, NULL, next_op, client);
         return;
     }
+
     client->kind = choose(client);
-    if ((client->kind == OP_USE || client->kind == OP_READ) && things[client->thing].state == UNBORN) {
+    if ((client->kind == OP_USE || client->kind == OP_READ) &&
+        things[client->thing].state == UNBORN) {
         at(sim.now + 5 * MS, NULL, next_op, client);
         return;
     }
+
     if (client->kind < OP_USE && client->kind != OP_REGISTER)
         client->number++;
     client->began_us = sim.now;
@@ -451,16 +477,20 @@ bool clients_are_idle(void)
     return true;
 }
 
-/* No acknowledged change is lost: each one is there wherever its index is. Counters never go back. */
+/* No acknowledged change is lost: each one is there wherever its index is. Counters never go back.
+ */
 void clients_check(struct node *node)
 {
     struct km_store *store = node->life->store;
     uint64_t index = km_store_index(store);
-    uint8_t token[KM_ID_LEN], id[KM_ID_LEN];
-    unsigned thing, guesser;
+    uint8_t token[KM_ID_LEN];
+    uint8_t id[KM_ID_LEN];
+    unsigned thing;
+    unsigned guesser;
 
     if (!is_token_made || index < token_index || n_things == 0)
         return;
+
     /* one of them at each step; index, not chance: a check changes nothing */
     thing = (unsigned)(index * 7919u % n_things);
     guesser = (unsigned)(index % GUESSERS);
@@ -475,14 +505,17 @@ void clients_check(struct node *node)
                  (unsigned long long)things[thing].made_index);
         km_object_unref(object);
     }
+
     if (things[thing].state == DESTROYED && index >= things[thing].gone_index) {
         const struct km_object *object = km_store_object(store, id);
 
         if (object != NULL)
-            fail("server %llu, index %llu: thing %u is back; its destruction was acknowledged at index %llu",
+            fail("server %llu, index %llu: thing %u is back; its destruction was acknowledged at "
+                 "index %llu",
                  (unsigned long long)node->id, (unsigned long long)index, thing,
                  (unsigned long long)things[thing].gone_index);
     }
+
     if (guessers[guesser].acked > 0 && index >= guessers[guesser].acked_index) {
         char identity[64];
         uint8_t last[16];
@@ -492,9 +525,11 @@ void clients_check(struct node *node)
         failed = km_store_pin_failed(store, token, CKU_SO, identity, last);
         if (failed < guessers[guesser].acked)
             fail("server %llu, index %llu: %u failed attempts of %s, %u were acknowledged",
-                 (unsigned long long)node->id, (unsigned long long)index, failed, identity, guessers[guesser].acked);
+                 (unsigned long long)node->id, (unsigned long long)index, failed, identity,
+                 guessers[guesser].acked);
         if (failed > guessers[guesser].issued)
-            fail("server %llu, index %llu: %u failed attempts of %s, only %u were made", (unsigned long long)node->id,
-                 (unsigned long long)index, failed, identity, guessers[guesser].issued);
+            fail("server %llu, index %llu: %u failed attempts of %s, only %u were made",
+                 (unsigned long long)node->id, (unsigned long long)index, failed, identity,
+                 guessers[guesser].issued);
     }
 }

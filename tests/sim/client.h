@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What simulated clients (client.c) and the service that they ask (service.c) share. Nobody else includes it.
+ * What simulated clients (client.c) and the service that they ask (service.c) share. Nobody else
+ * includes it.
  */
 #ifndef KM_SIM_CLIENT_H
 #define KM_SIM_CLIENT_H
@@ -19,7 +20,17 @@ struct thing {
 };
 extern struct thing things[THINGS_MAX];
 
-enum op_kind { OP_REGISTER, OP_TOKEN, OP_SET, OP_CREATE, OP_REPLACE, OP_DESTROY, OP_GUESS, OP_USE, OP_READ };
+enum op_kind {
+    OP_REGISTER,
+    OP_TOKEN,
+    OP_SET,
+    OP_CREATE,
+    OP_REPLACE,
+    OP_DESTROY,
+    OP_GUESS,
+    OP_USE,
+    OP_READ
+};
 
 struct client {
     unsigned number_of_client;

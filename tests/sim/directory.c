@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A server's data folder: what disk_sqlite.c's storage thread does with the real layer (disk_writer.c and all below
- * it), one transaction at a time, on the simulated file system. disk.c decides when; its model knows what a start must
- * find.
+ * A server's data folder: what disk_sqlite.c's storage thread does with the real layer
+ * (disk_writer.c and all below it), one transaction at a time, on the simulated file system. disk.c
+ * decides when; its model knows what a start must find.
  */
 #include "tests/sim/sim.h"
 
+#include "server/disk/directory.h"
 #include "server/disk/disk_load.h"
 #include "server/disk/disk_sqlite.h"
-#include "server/disk/directory.h"
 
 #include <fcntl.h>
 #include <stdio.h>
@@ -42,9 +42,11 @@ void folder_make(const struct node *node)
         fail("server %llu: no folder: %s", (unsigned long long)node->id, error.reason);
 }
 
-static enum km_err open_writer(const struct node *node, struct km_disk_writer *ret, struct km_error *error)
+static enum km_err open_writer(const struct node *node, struct km_disk_writer *ret,
+                               struct km_error *error)
 {
-    char dir[32], name[32];
+    char dir[32];
+    char name[32];
 
     names_of(node, dir, name);
     return km_disk_writer_open(dir, NULL, CLUSTER, node->id, name, ret, error);
@@ -57,7 +59,8 @@ void folder_bootstrap(const struct node *node, const struct raft_configuration *
 
     if (open_writer(node, &writer, &error) != KM_OK ||
         km_disk_writer_bootstrap(&writer, configuration) != KM_OK)
-        fail("server %llu: its folder takes no first entry: %s", (unsigned long long)node->id, error.reason);
+        fail("server %llu: its folder takes no first entry: %s", (unsigned long long)node->id,
+             error.reason);
     km_disk_writer_close(&writer);
 }
 
@@ -80,6 +83,7 @@ struct disk_op *folder_next(struct disk_op *op)
 {
     if (op->kind == OP_PUT)
         return op->next;
+
     while (op != NULL && op->kind != OP_PUT)
         op = op->next;
     return op;
@@ -90,13 +94,15 @@ static void write_snapshot(struct km_disk_writer *writer, const struct disk_op *
     km_disk_writer_put_start(writer, op->snapshot, op->trailing);
     while (!km_disk_writer_put_step(writer))
         continue;
+
     while (writer->is_collecting)
         km_disk_writer_collect(writer);
 }
 
 void folder_write(void *arg)
 {
-    const struct disk_op *op = arg, *end = folder_next(arg);
+    const struct disk_op *op = arg;
+    const struct disk_op *end = folder_next(arg);
     struct km_disk_writer *writer = &op->life->writer;
     bool is_vote = op->kind == OP_VOTE;
 
@@ -104,6 +110,7 @@ void folder_write(void *arg)
         write_snapshot(writer, op);
         return;
     }
+
     km_disk_writer_begin(writer);
     for (; op != end; op = op->next) {
         if (op->kind == OP_VOTE)
@@ -115,6 +122,7 @@ void folder_write(void *arg)
         if (op->kind == OP_TRUNCATE)
             km_disk_writer_truncate(writer, op->index);
     }
+
     km_disk_writer_commit(writer, is_vote);
     km_disk_writer_rest(writer);
 }
@@ -126,6 +134,7 @@ struct raft_snapshot *folder_get(struct life *life)
     km_disk_writer_get_start(&life->writer);
     while ((snapshot = km_disk_writer_get_step(&life->writer)) == NULL)
         continue;
+
     return snapshot;
 }
 
@@ -144,22 +153,27 @@ const char *folder_differs(const struct node *node, const struct km_disk_state *
         return "vote";
     if ((snapshot != NULL ? snapshot->index : 0) != node->snapshot.index)
         return "snapshot's index";
-    if (snapshot != NULL &&
-        (snapshot->term != node->snapshot.term || snapshot->configuration_index != node->snapshot.configuration_index ||
-         !is_same(snapshot->bufs[0].base, snapshot->bufs[0].len, node->snapshot_buf.base, node->snapshot_buf.len)))
+    if (snapshot != NULL && (snapshot->term != node->snapshot.term ||
+                             snapshot->configuration_index != node->snapshot.configuration_index ||
+                             !is_same(snapshot->bufs[0].base, snapshot->bufs[0].len,
+                                      node->snapshot_buf.base, node->snapshot_buf.len)))
         return "snapshot";
     if (state->start_index != node->start)
         return "first entry's index";
+
     if (state->n_entries != node->n_entries)
         return "number of entries";
+
     for (size_t i = 0; i < node->n_entries; i++)
-        if (state->entries[i].term != node->entries[i].term || state->entries[i].type != node->entries[i].type ||
+        if (state->entries[i].term != node->entries[i].term ||
+            state->entries[i].type != node->entries[i].type ||
             !is_same(state->entries[i].buf.base, state->entries[i].buf.len, node->entries[i].data,
                      node->entries[i].len))
             return "entries";
-    if (!node->is_flipped && !is_same(state->claims, state->n_claims * sizeof(state->claims[0]), node->claims,
-                                      node->n_claims * sizeof(node->claims[0])))
+    if (!node->is_flipped && !is_same(state->claims, state->n_claims * sizeof(state->claims[0]),
+                                      node->claims, node->n_claims * sizeof(node->claims[0])))
         return "memory of the others";
+
     return NULL;
 }
 

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The simulated disk: what is durable lives in the node, what is under way in a FIFO queue. A crash makes a random part
- * of the queue's head durable and loses the rest, without a callback, as a real one may. Own snapshots and reads of
- * snapshots run beside the queue, as disk.h allows.
+ * The simulated disk: what is durable lives in the node, what is under way in a FIFO queue. A crash
+ * makes a random part of the queue's head durable and loses the rest, without a callback, as a real
+ * one may. Own snapshots and reads of snapshots run beside the queue, as disk.h allows.
  *
- * In runs with folders this is the model, and the real storage layer (folder.c) does the same beside it: what a start
- * reads back must be what the model has, or the folder was damaged and the start is refused.
+ * In runs with folders this is the model, and the real storage layer (folder.c) does the same
+ * beside it: what a start reads back must be what the model has, or the folder was damaged and the
+ * start is refused.
  */
 #include "tests/sim/sim.h"
 
@@ -42,7 +43,8 @@ static void configuration_copy(const struct raft_configuration *from, struct raf
 {
     raft_configuration_init(to);
     for (unsigned i = 0; i < from->n; i++)
-        if (raft_configuration_add(to, from->servers[i].id, from->servers[i].address, from->servers[i].role) != 0)
+        if (raft_configuration_add(to, from->servers[i].id, from->servers[i].address,
+                                   from->servers[i].role) != 0)
             abort();
 }
 
@@ -53,24 +55,31 @@ static void put_snapshot(struct node *node, const struct raft_snapshot *snapshot
 
     if (trailing > 0 && node->snapshot.index >= snapshot->index)
         return;
+
     for (size_t i = 0; trailing > 0 && i < node->n_entries; i++)
-        if (node->entries[i].type == RAFT_CHANGE && node->start + i > snapshot->configuration_index &&
-            node->start + i <= snapshot->index)
-            fail("server %llu: its snapshot at %llu has the configuration of %llu and lost that of %llu",
-                 (unsigned long long)node->id, snapshot->index, snapshot->configuration_index, node->start + i);
+        if (node->entries[i].type == RAFT_CHANGE &&
+            node->start + i > snapshot->configuration_index && node->start + i <= snapshot->index)
+            fail("server %llu: its snapshot at %llu has the configuration of %llu and lost that of "
+                 "%llu",
+                 (unsigned long long)node->id, snapshot->index, snapshot->configuration_index,
+                 node->start + i);
+
     for (unsigned i = 0; i < snapshot->n_bufs; i++)
         len += snapshot->bufs[i].len;
     data = copy(NULL, 0);
     data = raft_realloc(data, len + 1);
     len = 0;
+
     for (unsigned i = 0; i < snapshot->n_bufs; i++) {
         memcpy(data + len, snapshot->bufs[i].base, snapshot->bufs[i].len);
         len += snapshot->bufs[i].len;
     }
+
     if (node->snapshot.index != 0) {
         raft_free(node->snapshot_buf.base);
         raft_configuration_close(&node->snapshot.configuration);
     }
+
     node->snapshot.index = snapshot->index;
     node->snapshot.term = snapshot->term;
     node->snapshot.configuration_index = snapshot->configuration_index;
@@ -82,6 +91,7 @@ static void put_snapshot(struct node *node, const struct raft_snapshot *snapshot
         node->start = snapshot->index + 1;
         return;
     }
+
     while (node->n_entries > 0 && node->start + trailing <= snapshot->index) {
         raft_free(node->entries[0].data);
         memmove(node->entries, node->entries + 1, --node->n_entries * sizeof(node->entries[0]));
@@ -97,17 +107,20 @@ static void make_durable(struct node *node, const struct disk_op *op)
         if (node->n_entries == 0)
             node->start = op->index;
         if (node->start + node->n_entries != op->index)
-            fail("server %llu: append at %llu leaves a hole after %llu", (unsigned long long)node->id, op->index,
-                 node->start + node->n_entries - 1);
+            fail("server %llu: append at %llu leaves a hole after %llu",
+                 (unsigned long long)node->id, op->index, node->start + node->n_entries - 1);
+
         for (unsigned i = 0; i < op->n; i++) {
             check_entry(node, op->index + i, &op->entries[i]);
             if (node->n_entries == node->cap_entries) {
                 node->cap_entries = node->cap_entries ? 2 * node->cap_entries : 256;
-                node->entries = realloc(node->entries, node->cap_entries * sizeof(node->entries[0]));
+                node->entries =
+                    realloc(node->entries, node->cap_entries * sizeof(node->entries[0]));
             }
-            node->entries[node->n_entries++] =
-                (struct disk_entry){op->entries[i].term, op->entries[i].type, op->entries[i].buf.len,
-                                    copy(op->entries[i].buf.base, op->entries[i].buf.len)};
+
+            node->entries[node->n_entries++] = (struct disk_entry){
+                op->entries[i].term, op->entries[i].type, op->entries[i].buf.len,
+                copy(op->entries[i].buf.base, op->entries[i].buf.len)};
         }
         break;
     case OP_TRUNCATE:
@@ -138,6 +151,7 @@ static void write_folder(struct disk_op *op)
 {
     if (!sim.has_folders || op->is_written)
         return;
+
     folder_write(op);
     for (const struct disk_op *end = folder_next(op); op != end; op = op->next)
         op->is_written = true;
@@ -180,7 +194,9 @@ static void enqueue(struct life *life, struct disk_op op)
     own->life = life;
     if (node->disk_free_at < sim.now)
         node->disk_free_at = sim.now;
+
     node->disk_free_at += op.kind == OP_TRUNCATE ? 20 : latency(node);
+
     /* answered at once, written 30 ms later, the entries copied as a page cache would */
     if (sim.plants.no_sync && op.kind == OP_APPEND) {
         struct raft_entry *copies = calloc(op.n, sizeof(*copies));
@@ -189,17 +205,20 @@ static void enqueue(struct life *life, struct disk_op op)
             copies[i] = op.entries[i];
             copies[i].buf.base = copy(op.entries[i].buf.base, op.entries[i].buf.len);
         }
+
         own->entries = copies;
         own->is_early = true;
         at(sim.now + 50, life, on_early, own);
         node->disk_free_at += 30 * MS;
     }
+
     *node->ops_tail = own;
     node->ops_tail = &own->next;
     at(node->disk_free_at, life, on_done, life);
 }
 
-/* What is read back is what was written, with or without the transaction that a crash interrupted. */
+/* What is read back is what was written, with or without the transaction that a crash interrupted.
+ */
 static enum km_err load_folder(struct life *life, struct km_disk_state *ret, struct km_error *error)
 {
     struct node *node = life->node;
@@ -212,19 +231,23 @@ static enum km_err load_folder(struct life *life, struct km_disk_state *ret, str
     if (op != NULL && folder_differs(node, ret) != NULL)
         for (const struct disk_op *end = folder_next(op); op != end; op = op->next)
             make_durable(node, op);
+
     node->doubtful = NULL;
     if ((what = folder_differs(node, ret)) != NULL)
-        fail("server %llu: its folder gives back another %s than it was given%s", (unsigned long long)node->id, what,
+        fail("server %llu: its folder gives back another %s than it was given%s",
+             (unsigned long long)node->id, what,
              node->is_flipped ? ", and does not name the flipped bit" : "");
     return KM_OK;
 }
 
-static enum km_err disk_load(struct km_disk *disk, struct km_disk_state *ret, struct km_error *error)
+static enum km_err disk_load(struct km_disk *disk, struct km_disk_state *ret,
+                             struct km_error *error)
 {
     struct node *node = life_of(disk)->node;
 
     if (sim.has_folders)
         return load_folder(life_of(disk), ret, error);
+
     memset(ret, 0, sizeof(*ret));
     ret->term = node->term;
     ret->voted_for = node->vote;
@@ -237,21 +260,24 @@ static enum km_err disk_load(struct km_disk *disk, struct km_disk_state *ret, st
         *ret->snapshot = node->snapshot;
         configuration_copy(&node->snapshot.configuration, &ret->snapshot->configuration);
         ret->snapshot->bufs = raft_calloc(1, sizeof(struct raft_buffer));
-        ret->snapshot->bufs[0] =
-            (struct raft_buffer){copy(node->snapshot_buf.base, node->snapshot_buf.len), node->snapshot_buf.len};
+        ret->snapshot->bufs[0] = (struct raft_buffer){
+            copy(node->snapshot_buf.base, node->snapshot_buf.len), node->snapshot_buf.len};
         ret->snapshot->n_bufs = 1;
     }
+
     if (node->n_entries > 0)
         ret->entries = raft_calloc(node->n_entries, sizeof(*ret->entries));
+
     for (size_t i = 0; i < node->n_entries; i++)
-        ret->entries[i] =
-            (struct raft_entry){.term = node->entries[i].term,
-                                .type = node->entries[i].type,
-                                .buf = {copy(node->entries[i].data, node->entries[i].len), node->entries[i].len}};
+        ret->entries[i] = (struct raft_entry){
+            .term = node->entries[i].term,
+            .type = node->entries[i].type,
+            .buf = {copy(node->entries[i].data, node->entries[i].len), node->entries[i].len}};
     return KM_OK;
 }
 
-static enum km_err disk_bootstrap_op(struct km_disk *disk, const struct raft_configuration *configuration)
+static enum km_err disk_bootstrap_op(struct km_disk *disk,
+                                     const struct raft_configuration *configuration)
 {
     (void)disk;
     (void)configuration;
@@ -277,18 +303,21 @@ void disk_bootstrap(struct node *node, const struct raft_configuration *configur
 static void write_vote(struct life *life)
 {
     if (sim.has_folders)
-        folder_write(&(struct disk_op){
-            .kind = OP_VOTE, .life = life, .index = life->node->term, .n = (unsigned)life->node->vote});
+        folder_write(&(struct disk_op){.kind = OP_VOTE,
+                                       .life = life,
+                                       .index = life->node->term,
+                                       .n = (unsigned)life->node->vote});
 }
 
-/* Durable by itself: what is queued before it may still be lost, which is worse than a real disk's order and must do no
- * harm either. */
+/* Durable by itself: what is queued before it may still be lost, which is worse than a real disk's
+ * order and must do no harm either. */
 static void disk_set_term(struct km_disk *disk, raft_term term)
 {
     struct node *node = life_of(disk)->node;
 
     if (term == node->term)
         return;
+
     trace("server %llu: term %llu", (unsigned long long)node->id, term);
     node->term = term;
     node->vote = 0;
@@ -307,11 +336,13 @@ static void disk_set_vote(struct km_disk *disk, raft_id id)
         scene_on_vote(node);
 }
 
-static void disk_append(struct km_disk *disk, raft_index first, const struct raft_entry *entries, unsigned n,
-                        km_disk_cb cb, void *arg)
+static void disk_append(struct km_disk *disk, raft_index first, const struct raft_entry *entries,
+                        unsigned n, km_disk_cb cb, void *arg)
 {
-    enqueue(life_of(disk),
-            (struct disk_op){.kind = OP_APPEND, .index = first, .entries = entries, .n = n, .cb = cb, .arg = arg});
+    enqueue(
+        life_of(disk),
+        (struct disk_op){
+            .kind = OP_APPEND, .index = first, .entries = entries, .n = n, .cb = cb, .arg = arg});
 }
 
 static void disk_truncate(struct km_disk *disk, raft_index index)
@@ -335,8 +366,8 @@ static void on_own_snapshot(void *arg)
     free(op);
 }
 
-static void disk_snapshot_put(struct km_disk *disk, unsigned trailing, const struct raft_snapshot *snapshot,
-                              km_disk_cb cb, void *arg)
+static void disk_snapshot_put(struct km_disk *disk, unsigned trailing,
+                              const struct raft_snapshot *snapshot, km_disk_cb cb, void *arg)
 {
     struct life *life = life_of(disk);
     struct disk_op *op;
@@ -346,11 +377,17 @@ static void disk_snapshot_put(struct km_disk *disk, unsigned trailing, const str
         scene_on_install(life->node);
         return;
     }
+
     op = malloc(sizeof(*op));
-    *op = (struct disk_op){
-        .kind = OP_PUT, .life = life, .snapshot = snapshot, .trailing = trailing, .cb = cb, .arg = arg};
+    *op = (struct disk_op){.kind = OP_PUT,
+                           .life = life,
+                           .snapshot = snapshot,
+                           .trailing = trailing,
+                           .cb = cb,
+                           .arg = arg};
     life->own_put = op;
-    if (life->node->disk_free_at > sim.now) /* it may be late, but overtakes no append that came before it */
+    if (life->node->disk_free_at >
+        sim.now) /* it may be late, but overtakes no append that came before it */
         at(life->node->disk_free_at + rnd_between(1 * MS, 150 * MS), life, on_own_snapshot, op);
     else
         at(sim.now + rnd_between(1 * MS, 150 * MS), life, on_own_snapshot, op);
@@ -373,11 +410,12 @@ static void on_get(void *arg)
                  (unsigned long long)node->id);
         km_disk_snapshot_free(found);
     }
+
     *snapshot = node->snapshot;
     configuration_copy(&node->snapshot.configuration, &snapshot->configuration);
     snapshot->bufs = raft_calloc(1, sizeof(struct raft_buffer));
-    snapshot->bufs[0] =
-        (struct raft_buffer){copy(node->snapshot_buf.base, node->snapshot_buf.len), node->snapshot_buf.len};
+    snapshot->bufs[0] = (struct raft_buffer){copy(node->snapshot_buf.base, node->snapshot_buf.len),
+                                             node->snapshot_buf.len};
     snapshot->n_bufs = 1;
     op->get_cb(op->arg, snapshot);
     free(op);
@@ -389,11 +427,12 @@ static void disk_snapshot_get(struct km_disk *disk, km_disk_snapshot_cb cb, void
     struct life *life = life_of(disk);
 
     if (life->read_us != 0 && local_us(life->node) < life->read_us + 950 * MS)
-        fail("server %llu reads its snapshot twice within a second", (unsigned long long)life->node->id);
+        fail("server %llu reads its snapshot twice within a second",
+             (unsigned long long)life->node->id);
     life->read_us = local_us(life->node);
     *op = (struct disk_op){.life = life, .get_cb = cb, .arg = arg};
-    at(sim.now +
-           (sim.now < life->node->disk_slow_until ? rnd_between(500 * MS, 900 * MS) : rnd_between(1 * MS, 100 * MS)),
+    at(sim.now + (sim.now < life->node->disk_slow_until ? rnd_between(500 * MS, 900 * MS)
+                                                        : rnd_between(1 * MS, 100 * MS)),
        op->life, on_get, op);
 }
 
@@ -456,12 +495,14 @@ static void disk_close(struct km_disk *disk, km_disk_cb cb, void *arg)
     at(end + 200 * MS, life, on_close, closing); /* after every snapshot under way */
 }
 
-/* The crash comes in the middle of a transaction: of the queue's next one, else of an own snapshot, else of a vote. */
+/* The crash comes in the middle of a transaction: of the queue's next one, else of an own snapshot,
+ * else of a vote. */
 static void crash_folder(struct node *node, struct life *life, bool is_power_out)
 {
     while (node->ops != NULL && node->ops->is_written)
         make_durable(node, pop_op(node));
-    if (life->replica != NULL && life->writer.dir != NULL) { /* has read its folder, and not closed it */
+    if (life->replica != NULL &&
+        life->writer.dir != NULL) { /* has read its folder, and not closed it */
         bool is_scrubbing = sim.erase_period_ms != 0 && !life->has_ended && chance(0.3);
 
         if (is_scrubbing && !process_run(scrub_folder, &life->writer, (unsigned)rnd_between(1, 40)))
@@ -469,11 +510,15 @@ static void crash_folder(struct node *node, struct life *life, bool is_power_out
         node->doubtful = node->ops != NULL ? node->ops : life->own_put;
         if (node->doubtful == NULL) {
             node->doubtful = calloc(1, sizeof(*node->doubtful));
-            *node->doubtful = (struct disk_op){.kind = OP_VOTE, .life = life, .index = node->term + 1};
+            *node->doubtful =
+                (struct disk_op){.kind = OP_VOTE, .life = life, .index = node->term + 1};
         }
-        if (!life->has_ended && !process_run(folder_write, node->doubtful, (unsigned)rnd_between(1, 16)))
+
+        if (!life->has_ended &&
+            !process_run(folder_write, node->doubtful, (unsigned)rnd_between(1, 16)))
             trace("server %llu: was in the middle of a write", (unsigned long long)node->id);
     }
+
     if (is_power_out)
         files_cut_power(node);
 }
@@ -484,6 +529,7 @@ void disk_crash(struct node *node, struct life *life, bool is_power_out)
 
     if (sim.has_folders)
         crash_folder(node, life, is_power_out);
+
     while (!sim.has_folders && node->ops != NULL && chance(0.5)) {
         struct disk_op *op = pop_op(node);
 
@@ -491,11 +537,14 @@ void disk_crash(struct node *node, struct life *life, bool is_power_out)
         free(op);
         kept++;
     }
+
     if (sim.plants.torn_install && node->ops != NULL && node->ops->kind == OP_PUT) {
         cut_entries(node, 0);
         node->start = node->ops->snapshot->index + 1;
     }
-    trace("server %llu: %u writes under way became durable, the others are lost", (unsigned long long)node->id, kept);
+
+    trace("server %llu: %u writes under way became durable, the others are lost",
+          (unsigned long long)node->id, kept);
     node->ops = NULL;
     node->ops_tail = &node->ops;
     node->disk_free_at = 0;
@@ -510,12 +559,15 @@ void disk_copy(const struct node *node, struct node *ret)
     *ret = *node;
     ret->entries = calloc(node->n_entries + 1, sizeof(*ret->entries));
     ret->cap_entries = node->n_entries;
+
     for (size_t i = 0; i < node->n_entries; i++) {
         ret->entries[i] = node->entries[i];
         ret->entries[i].data = copy(node->entries[i].data, node->entries[i].len);
     }
+
     if (node->snapshot.index == 0)
         return;
+
     configuration_copy(&node->snapshot.configuration, &ret->snapshot.configuration);
     ret->snapshot_buf.base = copy(node->snapshot_buf.base, node->snapshot_buf.len);
 }
@@ -543,16 +595,20 @@ void disk_put_back(struct node *node, const struct node *copy)
     node->snapshot_buf = copy->snapshot_buf;
     memcpy(node->claims, copy->claims, sizeof(node->claims));
     node->n_claims = copy->n_claims;
+
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         const struct life *life = sim.nodes[i].life;
 
-        node->is_old = node->is_old || (life != NULL && has_forgotten(node, &life->heard[node - sim.nodes]));
+        node->is_old =
+            node->is_old || (life != NULL && has_forgotten(node, &life->heard[node - sim.nodes]));
         for (size_t k = 0; life != NULL && k < sim.nodes[i].n_claims; k++)
-            node->is_old =
-                node->is_old || (sim.nodes[i].claims[k].id == node->id && has_forgotten(node, &sim.nodes[i].claims[k]));
+            node->is_old = node->is_old || (sim.nodes[i].claims[k].id == node->id &&
+                                            has_forgotten(node, &sim.nodes[i].claims[k]));
     }
-    trace("server %llu: a copy of its disk is put back, term %llu, log to %llu%s", (unsigned long long)node->id,
-          node->term, node->start + node->n_entries - 1, node->is_old ? ": too old" : "");
+
+    trace("server %llu: a copy of its disk is put back, term %llu, log to %llu%s",
+          (unsigned long long)node->id, node->term, node->start + node->n_entries - 1,
+          node->is_old ? ": too old" : "");
 }
 
 const struct km_disk_ops sim_disk_ops = {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Time, chance and the trace of a run: a heap of events ordered by (time, number), one random generator, one running
- * hash.
+ * Time, chance and the trace of a run: a heap of events ordered by (time, number), one random
+ * generator, one running hash.
  */
 #include "tests/sim/sim.h"
 
@@ -72,6 +72,7 @@ void trace(const char *format, ...)
         return;
     if (lines == NULL)
         lines = calloc(TRACE_LINES, 200);
+
     n = snprintf(lines[n_lines % TRACE_LINES], 200, "%10.3f ms  ", (double)sim.now / 1000);
     va_start(args, format);
     vsnprintf(lines[n_lines % TRACE_LINES] + n, 200 - (size_t)n, format, args);
@@ -115,6 +116,7 @@ static void push(struct event event)
         if (heap == NULL)
             abort();
     }
+
     for (; i > 0 && is_before(&event, &heap[(i - 1) / 2]); i = (i - 1) / 2)
         heap[i] = heap[(i - 1) / 2];
     heap[i] = event;
@@ -122,8 +124,10 @@ static void push(struct event event)
 
 static struct event pop(void)
 {
-    struct event first = heap[0], last = heap[--n_heap];
-    size_t i = 0, child;
+    struct event first = heap[0];
+    struct event last = heap[--n_heap];
+    size_t i = 0;
+    size_t child;
 
     for (; (child = 2 * i + 1) < n_heap; i = child) {
         if (child + 1 < n_heap && is_before(&heap[child + 1], &heap[child]))
@@ -132,6 +136,7 @@ static struct event pop(void)
             break;
         heap[i] = heap[child];
     }
+
     heap[i] = last;
     return first;
 }
@@ -147,6 +152,7 @@ bool run_next(void)
 
     if (n_heap == 0 || heap[0].at > sim.end_us)
         return false;
+
     event = pop();
     sim.now = event.at;
     if (event.life != NULL && event.life->is_over)
@@ -156,6 +162,7 @@ bool run_next(void)
         push(event);
         return true;
     }
+
     sim.n_events++;
     mix(sim.now);
     mix(event.number);
@@ -165,6 +172,7 @@ bool run_next(void)
         server_ended(event.life);
     if (event.life != NULL && !event.life->is_over)
         check_node(event.life->node);
+
     check_leases();
     return true;
 }

@@ -19,9 +19,11 @@ static struct node *pick(bool is_up)
     for (int i = 0; i < 20; i++) {
         struct node *node = &sim.nodes[rnd_below(sim.n_nodes)];
 
-        if (!node->is_removed && (node->life != NULL) == is_up && (!is_up || node->life->replica != NULL))
+        if (!node->is_removed && (node->life != NULL) == is_up &&
+            (!is_up || node->life->replica != NULL))
             return node;
     }
+
     return NULL;
 }
 
@@ -48,6 +50,7 @@ void mend(void *arg)
     (void)arg;
     if (sim.is_healed)
         return;
+
     trace("the network is whole again");
     memset(sim.cut, 0, sizeof(sim.cut));
 }
@@ -61,7 +64,8 @@ static void calm(void *arg)
 
 void isolate(const struct node *node, bool is_in, bool is_out)
 {
-    trace("server %llu: cut off%s%s", (unsigned long long)node->id, is_in ? " in" : "", is_out ? " out" : "");
+    trace("server %llu: cut off%s%s", (unsigned long long)node->id, is_in ? " in" : "",
+          is_out ? " out" : "");
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         if (&sim.nodes[i] == node)
             continue;
@@ -108,35 +112,42 @@ void remove_member(const struct node *at_node, struct node *node)
     km_member_remove(at_node->life->replica, node->id, 4000, on_changed, node);
 }
 
-/* Until it is a voter, as an operator would: an add that was cut short leaves a member that gets no log. */
+/* Until it is a voter, as an operator would: an add that was cut short leaves a member that gets no
+ * log. */
 static void add(void *arg)
 {
-    struct node *node = arg, *at_node = pick(true);
+    struct node *node = arg;
+    struct node *at_node = pick(true);
 
     if (node->is_removed || node->is_leaving || sim.now + 5000 * MS > sim.end_us)
         return;
-    if (at_node == NULL || sim.is_changing || at_node->life->is_stopping || at_node->paused_until > sim.now ||
-        !at_node->life->replica->is_started) {
+    if (at_node == NULL || sim.is_changing || at_node->life->is_stopping ||
+        at_node->paused_until > sim.now || !at_node->life->replica->is_started) {
         at(sim.now + 100 * MS, NULL, add, node);
         return;
     }
+
     sim.is_changing = true;
-    trace("member %llu is to come, asked at %llu", (unsigned long long)node->id, (unsigned long long)at_node->id);
+    trace("member %llu is to come, asked at %llu", (unsigned long long)node->id,
+          (unsigned long long)at_node->id);
     km_member_add(at_node->life->replica, node->id, node->address, 6000, on_changed, node);
 }
 
 void change_members(void)
 {
-    struct node *at_node = pick(true), *node;
+    struct node *at_node = pick(true);
+    struct node *node;
     const struct raft_configuration *configuration;
 
-    if (at_node == NULL || sim.is_changing || at_node->life->is_stopping || at_node->paused_until > sim.now ||
-        !at_node->life->replica->is_started)
+    if (at_node == NULL || sim.is_changing || at_node->life->is_stopping ||
+        at_node->paused_until > sim.now || !at_node->life->replica->is_started)
         return;
+
     configuration = &at_node->life->replica->raft.configuration;
     if (configuration->n > 2 && (configuration->n > 4 || chance(0.5) || sim.n_nodes == NODES_MAX)) {
         node = node_by_id(configuration->servers[rnd_below(configuration->n)].id);
-        trace("member %llu is to go, asked at %llu", (unsigned long long)node->id, (unsigned long long)at_node->id);
+        trace("member %llu is to go, asked at %llu", (unsigned long long)node->id,
+              (unsigned long long)at_node->id);
         remove_member(at_node, node);
     } else if ((node = node_new()) != NULL) {
         server_boot(node, true);
@@ -146,18 +157,21 @@ void change_members(void)
 
 /* --- flipped bits --- */
 
-/* What an operator does with a server that refuses its folder: another one takes its place, under a new id. */
+/* What an operator does with a server that refuses its folder: another one takes its place, under a
+ * new id. */
 static void replace(void *arg)
 {
-    struct node *node = arg, *at_node = pick(true);
+    struct node *node = arg;
+    struct node *at_node = pick(true);
 
     if (sim.now + 5000 * MS > sim.end_us)
         return;
-    if (at_node == NULL || sim.is_changing || at_node->life->is_stopping || at_node->paused_until > sim.now ||
-        !at_node->life->replica->is_started) {
+    if (at_node == NULL || sim.is_changing || at_node->life->is_stopping ||
+        at_node->paused_until > sim.now || !at_node->life->replica->is_started) {
         at(sim.now + 100 * MS, NULL, replace, node);
         return;
     }
+
     trace("member %llu is to be replaced, asked at %llu", (unsigned long long)node->id,
           (unsigned long long)at_node->id);
     remove_member(at_node, node);
@@ -184,16 +198,19 @@ void rot(struct node *node)
     const struct raft *raft = leader != NULL ? &leader->life->replica->raft : NULL;
     unsigned n_voters = 0;
 
-    if (!sim.has_folders || node == NULL || node->life == NULL || leader == NULL || sim.is_changing ||
-        raft->configuration_uncommitted_index != 0)
+    if (!sim.has_folders || node == NULL || node->life == NULL || leader == NULL ||
+        sim.is_changing || raft->configuration_uncommitted_index != 0)
         return;
+
     for (unsigned i = 0; i < raft->configuration.n; i++) {
         if (node_by_id(raft->configuration.servers[i].id)->is_removed)
             return;
         n_voters += raft->configuration.servers[i].role == RAFT_VOTER;
     }
+
     if (n_voters < 3)
         return;
+
     sim.is_changing = true; /* nobody else may be missed meanwhile */
     server_crash(node, false);
     files_flip(node);
@@ -206,16 +223,19 @@ void rot(struct node *node)
 
 static void next_fault(void *arg)
 {
-    struct node *node, *leader = leader_node();
+    struct node *node;
+    struct node *leader = leader_node();
 
     (void)arg;
     if (sim.is_healed)
         return;
+
     at(sim.now + rnd_between(100 * MS, 1800 * MS), NULL, next_fault, NULL);
     if (sim.has_folders && chance(0.08)) {
         rot(pick(true));
         return;
     }
+
     switch (rnd_below(15)) {
     case 0:
         crash(pick(true), rnd_between(20 * MS, 2500 * MS));
@@ -233,21 +253,25 @@ static void next_fault(void *arg)
         node = chance(0.5) && leader != NULL ? leader : pick(true);
         if (node != NULL)
             isolate(node, true, true);
+
         at(sim.now + rnd_between(50 * MS, 2500 * MS), NULL, mend, NULL);
         break;
     case 5:
         node = chance(0.5) && leader != NULL ? leader : pick(true);
         if (node != NULL)
             isolate(node, chance(0.5), chance(0.5));
+
         at(sim.now + rnd_between(50 * MS, 2000 * MS), NULL, mend, NULL);
         break;
     case 6: /* one link, one way or both */
-        for (unsigned a = (unsigned)rnd_below(sim.n_nodes), b = (unsigned)rnd_below(sim.n_nodes), once = 0;
+        for (unsigned a = (unsigned)rnd_below(sim.n_nodes), b = (unsigned)rnd_below(sim.n_nodes),
+                      once = 0;
              a != b && once == 0; once++) {
             net_cut(a, b, true);
             net_cut(b, a, chance(0.5));
             trace("link %u-%u is cut", a + 1, b + 1);
         }
+
         at(sim.now + rnd_between(100 * MS, 2500 * MS), NULL, mend, NULL);
         break;
     case 7:
@@ -281,6 +305,7 @@ static void next_fault(void *arg)
         for (unsigned i = 0; i < sim.n_nodes; i++)
             if (chance(0.7))
                 sim.nodes[i].disk_full_until = sim.now + rnd_between(300 * MS, 2500 * MS);
+
         trace("disks are nearly full");
         if (chance(0.5))
             crash(leader, rnd_between(20 * MS, 2000 * MS));
@@ -301,6 +326,7 @@ void faults_heal(void)
 {
     trace("everything is healed");
     net_heal();
+
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         sim.nodes[i].disk_slow_until = sim.nodes[i].disk_full_until = 0;
         sim.nodes[i].paused_until = 0;
@@ -309,7 +335,8 @@ void faults_heal(void)
     }
 }
 
-/* Servers of which it is not known whether they were added or removed: whoever is no member is switched off. */
+/* Servers of which it is not known whether they were added or removed: whoever is no member is
+ * switched off. */
 void faults_retire(void *arg)
 {
     const struct node *leader = leader_node();
@@ -319,6 +346,7 @@ void faults_retire(void *arg)
     (void)arg;
     if (leader == NULL)
         return;
+
     configuration = &leader->life->replica->raft.configuration;
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         is_member = false;

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The simulated file system under the real storage layer (disk_writer.c, sql.c, mark.c, claims.c, folder.c): a folder
- * for each server, seen by SQLite as its VFS and by the others through the system calls that the linker redirects here
- * (--wrap, tests/local.mk). What was written and not synced is kept apart: a killed process leaves it in the page
- * cache, a power cut keeps, tears or loses each piece by itself.
+ * The simulated file system under the real storage layer (disk_writer.c, sql.c, mark.c, claims.c,
+ * folder.c): a folder for each server, seen by SQLite as its VFS and by the others through the
+ * system calls that the linker redirects here
+ * (--wrap, tests/local.mk). What was written and not synced is kept apart: a killed process leaves
+ * it in the page cache, a power cut keeps, tears or loses each piece by itself.
  *
- * A process may end in the middle of all this: by a power cut or a kill before its n-th write, or by itself, by name
- * (km_disk_stop_process).
+ * A process may end in the middle of all this: by a power cut or a kill before its n-th write, or
+ * by itself, by name (km_disk_stop_process).
  */
 #include "tests/sim/sim.h"
 
@@ -59,6 +60,7 @@ bool process_run(void (*fn)(void *arg), void *arg, unsigned n_writes)
     } else {
         has_ended = true;
     }
+
     process_end = outer;
     writes_left = 0;
     return !has_ended;
@@ -81,7 +83,8 @@ _Noreturn void __wrap__exit(int status)
 
 /* --- files --- */
 
-/* What is new in it below `zero_end` is zero, as in a file with holes; the rest is about to be written. */
+/* What is new in it below `zero_end` is zero, as in a file with holes; the rest is about to be
+ * written. */
 static void file_resize(struct file *file, size_t len, size_t zero_end)
 {
     if (len > file->cap) {
@@ -90,6 +93,7 @@ static void file_resize(struct file *file, size_t len, size_t zero_end)
         if (file->data == NULL)
             abort();
     }
+
     if (zero_end > file->len)
         memset(file->data + file->len, 0, zero_end - file->len);
     file->len = len;
@@ -111,7 +115,9 @@ static void take_back(struct file *file, const struct change *change)
 /* Writes `data`, or cuts the file if that is NULL. */
 static void file_change(struct file *file, size_t at, const void *data, size_t len)
 {
-    size_t n_old = at >= file->len ? 0 : data == NULL || at + len > file->len ? file->len - at : len;
+    size_t n_old = at >= file->len                        ? 0
+                   : data == NULL || at + len > file->len ? file->len - at
+                                                          : len;
     struct change *change;
 
     before_write();
@@ -121,6 +127,7 @@ static void file_change(struct file *file, size_t at, const void *data, size_t l
         memcpy(change->data, data, len);
     if (n_old > 0)
         memcpy(change->data + len, file->data + at, n_old);
+
     file->changes = change;
     apply(file, change);
 }
@@ -157,12 +164,14 @@ static struct file *file_find(unsigned node, const char *name, bool is_made)
         if (strcmp(file->name, name) == 0)
             return file->len > 0 || is_made ? file : NULL;
     }
+
     return NULL;
 }
 
 static void file_cut_power(struct file *file)
 {
-    struct change *change, *oldest = NULL;
+    struct change *change;
+    struct change *oldest = NULL;
 
     while ((change = file->changes) != NULL) { /* back to what was synced */
         take_back(file, change);
@@ -170,6 +179,7 @@ static void file_cut_power(struct file *file)
         change->next = oldest;
         oldest = change;
     }
+
     while ((change = oldest) != NULL) { /* and what the disk had written by itself */
         uint64_t dice = rnd_below(3);
 
@@ -177,6 +187,7 @@ static void file_cut_power(struct file *file)
             change->len = rnd_below(change->len / SECTOR + 1) * SECTOR;
         if (dice > 0 && (change->is_cut || change->len > 0))
             apply(file, change);
+
         oldest = change->next;
         free(change);
     }
@@ -190,7 +201,8 @@ void files_cut_power(const struct node *node)
 
 void files_flip(const struct node *node)
 {
-    struct file *folder = folders[node - sim.nodes], *file;
+    struct file *folder = folders[node - sim.nodes];
+    struct file *file;
     size_t at;
 
     do
@@ -199,13 +211,14 @@ void files_flip(const struct node *node)
     file_sync(file); /* what the page cache had was written before the disk lost it */
     at = rnd_below(file->len);
     file->data[at] ^= (uint8_t)(1 << rnd_below(8));
-    trace("server %llu: a bit of %s flips, at %zu of %zu", (unsigned long long)node->id, file->name, at, file->len);
+    trace("server %llu: a bit of %s flips, at %zu of %zu", (unsigned long long)node->id, file->name,
+          at, file->len);
 }
 
 /* --- SQLite's view --- */
 
-/* "/sim/3" or "/sim/3/name": the node's number from 0 on, -1 if it is no path of ours; *ret_name is "" for the
- * folder. */
+/* "/sim/3" or "/sim/3/name": the node's number from 0 on, -1 if it is no path of ours; *ret_name is
+ * "" for the folder. */
 static int path_parse(const char *path, const char **ret_name)
 {
     char *end;
@@ -213,6 +226,7 @@ static int path_parse(const char *path, const char **ret_name)
 
     if (strncmp(path, FILES_ROOT, strlen(FILES_ROOT)) != 0)
         return -1;
+
     node = strtoul(path + strlen(FILES_ROOT), &end, 10);
     *ret_name = *end == '/' ? end + 1 : end;
     return (int)node - 1;
@@ -292,13 +306,15 @@ static int vfs_sector(sqlite3_file *base)
     return 4096;
 }
 
-static int vfs_promises(sqlite3_file *base) /* those that SQLite takes for granted on a disk of ours, too */
+static int
+vfs_promises(sqlite3_file *base) /* those that SQLite takes for granted on a disk of ours, too */
 {
     (void)base;
     return SQLITE_IOCAP_POWERSAFE_OVERWRITE;
 }
 
-static int vfs_open(sqlite3_vfs *vfs, const char *path, sqlite3_file *base, int flags, int *ret_flags)
+static int vfs_open(sqlite3_vfs *vfs, const char *path, sqlite3_file *base, int flags,
+                    int *ret_flags)
 {
     static const sqlite3_io_methods methods = {.iVersion = 1,
                                                .xClose = vfs_close,
@@ -322,6 +338,7 @@ static int vfs_open(sqlite3_vfs *vfs, const char *path, sqlite3_file *base, int 
     handle->file = file_find((unsigned)node, name, flags & SQLITE_OPEN_CREATE);
     if (handle->file == NULL)
         return SQLITE_CANTOPEN;
+
     handle->base.pMethods = &methods;
     if (ret_flags != NULL)
         *ret_flags = flags;
@@ -337,6 +354,7 @@ static int vfs_delete(sqlite3_vfs *vfs, const char *path, int is_synced)
     (void)vfs;
     if (file == NULL)
         return SQLITE_IOERR_DELETE_NOENT;
+
     file_change(file, 0, NULL, 0);
     if (is_synced)
         file_sync(file);
@@ -398,7 +416,8 @@ void files_start(void)
     /* No locks that an ended process would leave behind, and no temporary files. */
     if (sqlite3_config(SQLITE_CONFIG_SINGLETHREAD) != SQLITE_OK ||
         sqlite3_config(SQLITE_CONFIG_MEMSTATUS, 0) != SQLITE_OK ||
-        sqlite3_config(SQLITE_CONFIG_STMTJRNL_SPILL, -1) != SQLITE_OK || sqlite3_vfs_register(&vfs, true) != SQLITE_OK)
+        sqlite3_config(SQLITE_CONFIG_STMTJRNL_SPILL, -1) != SQLITE_OK ||
+        sqlite3_vfs_register(&vfs, true) != SQLITE_OK)
         abort();
 }
 
@@ -416,15 +435,17 @@ static struct file *file_at(int fd)
     return &folders[at / FILES_MAX][at % FILES_MAX];
 }
 
-#define WRAP(type, name, ...)                                                                                          \
-    type __real_##name(__VA_ARGS__);                                                                                   \
-    type __wrap_##name(__VA_ARGS__);                                                                                   \
+#define WRAP(type, name, ...)        \
+    type __real_##name(__VA_ARGS__); \
+    type __wrap_##name(__VA_ARGS__); \
     type __wrap_##name(__VA_ARGS__)
 
 WRAP(int, open, const char *path, int flags, ...)
 {
     const char *name;
-    int node = path_parse(path, &name), mode = 0;
+    int node = path_parse(path, &name);
+    int mode = 0;
+
     va_list args;
 
     va_start(args, flags);
@@ -455,6 +476,7 @@ WRAP(int, renameat, int from_fd, const char *from, int to_fd, const char *to)
     struct file *file = file_find((unsigned)(from_fd - FIRST_FD) / FILES_MAX, from, false);
 
     (void)to_fd;
+
     /* only where no file has that name, and nothing happens meanwhile: a folder is being made */
     strcpy(file->name, to);
     return 0;
@@ -511,6 +533,7 @@ WRAP(int, fsync, int fd)
 
     if ((fd - FIRST_FD) % FILES_MAX != 0)
         return __wrap_fdatasync(fd);
+
     for (unsigned i = 1; i < FILES_MAX; i++)
         if (folder[i].len == 0) /* what was removed from it */
             file_sync(&folder[i]);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The simulated network: one connection for each ordered pair of servers, FIFO, with delay, loss, one-way cuts and
- * resets. After a reset some messages of the old connection still arrive, late, between those of the new one, and some
- * arrive twice: what link.h allows.
+ * The simulated network: one connection for each ordered pair of servers, FIFO, with delay, loss,
+ * one-way cuts and resets. After a reset some messages of the old connection still arrive, late,
+ * between those of the new one, and some arrive twice: what link.h allows.
  */
 #include "tests/sim/sim.h"
 
@@ -71,7 +71,8 @@ static void on_late(void *arg)
 static void deliver(void *arg)
 {
     struct message *m = arg;
-    unsigned from = index_of(m->from), to = index_of(m->to);
+    unsigned from = index_of(m->from);
+    unsigned to = index_of(m->to);
 
     if (m->connection != connections[from][to].number && !m->is_late) {
         if (chance(0.3)) {
@@ -85,6 +86,7 @@ static void deliver(void *arg)
             m->receiver->heard[from] = m->claim;
         m->receiver->events->on_message(m->receiver->events_arg, m->from->id, m->data, m->len);
     }
+
     free(m->data);
     free(m);
 }
@@ -100,19 +102,24 @@ static struct km_claim promise_of(const struct node *from, const uint8_t *data, 
     return km_io_claim(from->life->replica->io);
 }
 
-static void send_copy(struct node *from, struct node *to, const uint8_t *data, size_t len, uint64_t extra_us)
+static void send_copy(struct node *from, struct node *to, const uint8_t *data, size_t len,
+                      uint64_t extra_us)
 {
-    unsigned f = index_of(from), t = index_of(to);
+    unsigned f = index_of(from);
+    unsigned t = index_of(to);
     struct message *m = malloc(sizeof(*m));
-    uint64_t when = sim.now + rnd_between(100, sim.delay_max_us) + len / 50 + extra_us; /* 50 bytes a microsecond */
+    uint64_t when = sim.now + rnd_between(100, sim.delay_max_us) + len / 50 +
+                    extra_us; /* 50 bytes a microsecond */
 
     if (chance(0.005))
         when += rnd_between(5 * MS, 60 * MS);
     if (when < connections[f][t].last_us)
         when = connections[f][t].last_us;
+
     connections[f][t].last_us = when;
-    *m = (struct message){from, to,  to->life,   connections[f][t].number, false, promise_of(from, data, len),
-                          when, len, malloc(len)};
+    *m = (struct message){
+        from, to,  to->life,   connections[f][t].number, false, promise_of(from, data, len),
+        when, len, malloc(len)};
     memcpy(m->data, data, len);
     at(when, m->receiver, deliver, m);
 }
@@ -123,12 +130,13 @@ static void link_send(struct km_link *link, uint64_t id, uint8_t *data, size_t l
     struct node *to = node_by_id(id);
 
     mix_bytes(data, len < 256 ? len : 256);
-    if (to != NULL && to->life != NULL && knows(life, id) && !sim.cut[index_of(life->node)][index_of(to)] &&
-        !chance(sim.loss)) {
+    if (to != NULL && to->life != NULL && knows(life, id) &&
+        !sim.cut[index_of(life->node)][index_of(to)] && !chance(sim.loss)) {
         send_copy(life->node, to, data, len, 0);
         if (chance(sim.loss / 2))
             send_copy(life->node, to, data, len, 20);
     }
+
     free(data);
 }
 
@@ -142,6 +150,7 @@ static void tell(struct node *node, const struct node *other)
 {
     if (node->life == NULL || node->life->events == NULL || node->paused_until > sim.now)
         return;
+
     node->life->events->on_state(node->life->events_arg, other->id, false);
     if (other->life != NULL)
         node->life->events->on_state(node->life->events_arg, other->id, true);
@@ -163,4 +172,5 @@ void net_heal(void)
     sim.delay_max_us = 1500;
 }
 
-const struct km_link_ops sim_link_ops = {.listen = link_listen, .set_members = link_set_members, .send = link_send};
+const struct km_link_ops sim_link_ops = {
+    .listen = link_listen, .set_members = link_set_members, .send = link_send};

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Scenes: faults in an order that leads straight to one rule, which the weather of fault.c seldom does.
+ * Scenes: faults in an order that leads straight to one rule, which the weather of fault.c seldom
+ * does.
  */
 #include "tests/sim/fault.h"
 
@@ -18,6 +19,7 @@ static struct node *follower(const struct node *leader, const struct node *other
             node->life->replica->is_started)
             return node;
     }
+
     return NULL;
 }
 
@@ -33,14 +35,15 @@ static void lull(uint64_t us)
     at(sim.now + us, NULL, end_lull, NULL);
 }
 
-/* A follower with a grant is cut off in the moment in which the leader hands over: the grant outlives the leadership
- * that gave it. */
+/* A follower with a grant is cut off in the moment in which the leader hands over: the grant
+ * outlives the leadership that gave it. */
 static void handover(struct node *leader)
 {
     struct node *cut = follower(leader, NULL);
 
     if (cut == NULL)
         return;
+
     isolate(cut, true, true);
     at(sim.now + 400 * MS, NULL, mend, NULL);
     if (chance(0.7)) {
@@ -55,6 +58,7 @@ static void restart_at_once(void *arg)
 
     if (node->life == NULL)
         return;
+
     server_crash(node, false);
     if (!node->is_removed)
         server_boot(node, false);
@@ -89,22 +93,27 @@ void scene_on_truncate(struct node *node)
         at(sim.now, NULL, restart_at_once, node);
 }
 
-/* A candidate that only a follower can hear; the follower forgets in a restart that it has a leader. */
+/* A candidate that only a follower can hear; the follower forgets in a restart that it has a
+ * leader. */
 static void restart(struct node *leader)
 {
-    struct node *candidate = follower(leader, NULL), *other = follower(leader, candidate);
+    struct node *candidate = follower(leader, NULL);
+    struct node *other = follower(leader, candidate);
 
     if (candidate == NULL || other == NULL)
         return;
+
     lull(1200 * MS);
     net_cut(index_of(leader), index_of(candidate), true);
     net_cut(index_of(candidate), index_of(leader), true);
+
     for (unsigned i = 0; i < 6; i++)
         at(sim.now + 450 * MS + i * rnd_between(60 * MS, 110 * MS), NULL, restart_at_once, other);
     at(sim.now + 1150 * MS, NULL, mend, NULL);
 }
 
-/* Whoever gave a vote starts again at once, on a slow network: the next candidate of the same term asks it too. */
+/* Whoever gave a vote starts again at once, on a slow network: the next candidate of the same term
+ * asks it too. */
 static void elections(struct node *leader)
 {
     sim.delay_max_us = 300 * MS;
@@ -119,6 +128,7 @@ static void stopped(struct node *leader)
 
     if (node == NULL)
         return;
+
     server_pause(node, 420 * MS);
     isolate_at(node, 60 * MS);
     at(sim.now + 900 * MS, NULL, mend, NULL);
@@ -135,10 +145,12 @@ static void snapshots(struct node *leader)
         crash(lagging, rnd_between(100 * MS, 900 * MS));
     else
         isolate(lagging, true, chance(0.7));
+
     leader->disk_slow_until = sim.now + rnd_between(0, 600 * MS);
     lagging->disk_slow_until = sim.now + rnd_between(0, 1500 * MS);
     if (chance(0.4))
         change_members();
+
     for (int i = 0; i < 3; i++)
         net_reset(index_of(leader), index_of(lagging));
     at(sim.now + rnd_between(100 * MS, 800 * MS), NULL, mend, NULL);
@@ -150,7 +162,8 @@ struct old {
 
 static void remove_old(void *arg)
 {
-    struct node *node = arg, *leader = leader_node();
+    struct node *node = arg;
+    struct node *leader = leader_node();
 
     if (leader == NULL || sim.is_changing || sim.is_healed)
         return;
@@ -161,8 +174,10 @@ static void put_back(void *arg)
 {
     struct old *old = arg;
 
-    if (sim.is_healed || old->node->life == NULL || old->node->life->is_stopping || old->node->is_leaving)
+    if (sim.is_healed || old->node->life == NULL || old->node->life->is_stopping ||
+        old->node->is_leaving)
         return;
+
     server_crash(old->node, false);
     disk_put_back(old->node, &old->copy);
     server_boot(old->node, false);
@@ -180,12 +195,13 @@ static void copied(struct node *leader)
         change_members();
     if (old->node == NULL || leader->life->replica->raft.configuration.n < 3)
         return;
+
     disk_copy(old->node, &old->copy);
     at(sim.now + (chance(0.5) ? 2200 * MS : rnd_between(5 * MS, 900 * MS)), NULL, put_back, old);
 }
 
-/* What does it cost the changes when a leader is killed, stopped in good order or paused? On a network and with disks
- * that are well. */
+/* What does it cost the changes when a leader is killed, stopped in good order or paused? On a
+ * network and with disks that are well. */
 static void strike(const struct node *leader)
 {
     sim.loss = 0;
@@ -241,12 +257,14 @@ static void removed(struct node *leader)
         change_members();
         return;
     }
+
     isolate(node, true, true);
     at(sim.now + 700 * MS, NULL, mend, NULL);
     remove_member(leader, node);
 }
 
-/* A leader that nobody hears removes another one, or itself where there are two: a change that is in its log only. */
+/* A leader that nobody hears removes another one, or itself where there are two: a change that is
+ * in its log only. */
 static void unheard(struct node *leader)
 {
     unsigned n = leader->life->replica->raft.configuration.n;
@@ -257,6 +275,7 @@ static void unheard(struct node *leader)
         change_members(); /* adds one */
         return;
     }
+
     isolate(leader, true, true);
     at(sim.now + 900 * MS, NULL, mend, NULL);
     remove_member(leader, n == 2 ? leader : follower(leader, NULL));
@@ -269,8 +288,8 @@ static void reborn(struct node *leader)
     restart_at_once(chance(0.2) ? leader : follower(leader, NULL));
 }
 
-/* A server joins just before the first snapshot, over a slow network: it is sent the log's beginning twice, and
- * compacts it in between. */
+/* A server joins just before the first snapshot, over a slow network: it is sent the log's
+ * beginning twice, and compacts it in between. */
 static void joining(struct node *leader)
 {
     raft_index last = raft_last_index(&leader->life->replica->raft);
@@ -294,12 +313,13 @@ static void power_cut(void *arg)
 
     if (sim.is_healed || node->life == NULL)
         return;
+
     server_crash(node, true);
     at(sim.now + rnd_between(20 * MS, 200 * MS), NULL, boot_later, node);
 }
 
-/* Servers are killed in the middle of a write, start at once, and then the power goes; leaders come back with entries
- * that nobody else has; bits flip. */
+/* Servers are killed in the middle of a write, start at once, and then the power goes; leaders come
+ * back with entries that nobody else has; bits flip. */
 static void disks(struct node *leader)
 {
     struct node *node = chance(0.5) ? leader : follower(leader, NULL);
@@ -317,8 +337,8 @@ static void disks(struct node *leader)
     }
 }
 
-/* One follower falls behind the log, and then the leader is lost for good: the other one cannot lead without the first,
- * and reads its snapshot for longer than an election timeout. */
+/* One follower falls behind the log, and then the leader is lost for good: the other one cannot
+ * lead without the first, and reads its snapshot for longer than an election timeout. */
 static void lose(void *arg)
 {
     mend(NULL);
@@ -337,17 +357,20 @@ static void expect_barrier(void *arg)
 
 static void lost(struct node *leader)
 {
-    struct node *lagging = follower(leader, NULL), *other = follower(leader, lagging);
+    struct node *lagging = follower(leader, NULL);
+    struct node *other = follower(leader, lagging);
 
     if (lagging == NULL || other == NULL)
         return;
+
     isolate(lagging, true, true);
     other->disk_slow_until = sim.end_us;
     at(sim.now + 1500 * MS, NULL, lose, leader);
     at(sim.now + 6500 * MS, NULL, expect_barrier, NULL);
 }
 
-/* Two followers fall behind the log, and the first that gets a snapshot is lost for good while it installs it. */
+/* Two followers fall behind the log, and the first that gets a snapshot is lost for good while it
+ * installs it. */
 static struct node *behind[2];
 static raft_index due; /* where the leader was then */
 
@@ -356,7 +379,8 @@ static void expect_second(void *arg)
     const struct node *second = arg;
 
     if (second->life != NULL && atomic_load(&second->life->replica->applied) < due)
-        fail("server %llu waits for its snapshot, seconds after another one was lost that was getting one",
+        fail("server %llu waits for its snapshot, seconds after another one was lost that was "
+             "getting one",
              (unsigned long long)second->id);
 }
 
@@ -368,6 +392,7 @@ static void lose_first(void *arg)
     (void)arg;
     if (sim.is_healed)
         return;
+
     for (int i = 0; i < 2 && sending && sending->stage == KM_SENDING_WAITS; i++)
         if (behind[i]->id == sending->to) {
             due = leader->life->replica->raft.commit_index;
@@ -375,17 +400,21 @@ static void lose_first(void *arg)
             at(sim.now + 5000 * MS, NULL, expect_second, behind[1 - i]);
             return;
         }
+
     at(sim.now + 2 * MS, NULL, lose_first, NULL);
 }
 
 static void bereft(struct node *leader)
 {
-    if (behind[0] != NULL || !(behind[0] = follower(leader, NULL)) || !(behind[1] = follower(leader, behind[0])))
+    if (behind[0] != NULL || !(behind[0] = follower(leader, NULL)) ||
+        !(behind[1] = follower(leader, behind[0])))
         return;
+
     for (int i = 0; i < 2; i++) {
         isolate(behind[i], true, true);
         behind[i]->disk_slow_until = sim.end_us;
     }
+
     at(sim.now + 2000 * MS, NULL, mend, NULL);
     at(sim.now + 2000 * MS, NULL, lose_first, NULL);
 }
@@ -395,12 +424,15 @@ static const struct scene {
     void (*run)(struct node *leader);
     unsigned n_nodes, pause_ms;
 } scenes[] = {
-    {"handover", handover, 5, 1900}, {"restart", restart, 3, 2200},    {"elections", elections, 5, 2500},
-    {"stopped", stopped, 3, 1500},   {"snapshots", snapshots, 3, 700}, {"replaced", replaced, 3, 3600},
-    {"joining", joining, 3, 20},     {"lonely", lonely, 3, 1600},      {"wild-clocks", lonely, 3, 1600},
-    {"copied", copied, 3, 3600},     {"removed", removed, 5, 900},     {"disks", disks, 3, 900},
-    {"killed", killed, 3, 2600},     {"left", left, 3, 2600},          {"paused", paused, 3, 2600},
-    {"lost", lost, 3, 2600},         {"bereft", bereft, 5, 2600},      {"unheard", unheard, 2, 1400},
+    {"handover", handover, 5, 1900},   {"restart", restart, 3, 2200},
+    {"elections", elections, 5, 2500}, {"stopped", stopped, 3, 1500},
+    {"snapshots", snapshots, 3, 700},  {"replaced", replaced, 3, 3600},
+    {"joining", joining, 3, 20},       {"lonely", lonely, 3, 1600},
+    {"wild-clocks", lonely, 3, 1600},  {"copied", copied, 3, 3600},
+    {"removed", removed, 5, 900},      {"disks", disks, 3, 900},
+    {"killed", killed, 3, 2600},       {"left", left, 3, 2600},
+    {"paused", paused, 3, 2600},       {"lost", lost, 3, 2600},
+    {"bereft", bereft, 5, 2600},       {"unheard", unheard, 2, 1400},
     {"reborn", reborn, 3, 400},
 };
 
@@ -420,7 +452,9 @@ static void next_scene(void *arg)
     (void)arg;
     if (sim.is_healed)
         return;
-    at(sim.now + scene->pause_ms * MS + rnd_below(scene->pause_ms > 300 ? 300 * MS : 20 * MS), NULL, next_scene, NULL);
+
+    at(sim.now + scene->pause_ms * MS + rnd_below(scene->pause_ms > 300 ? 300 * MS : 20 * MS), NULL,
+       next_scene, NULL);
     if (leader != NULL && leader->life->replica != NULL)
         scene->run(leader);
 }
@@ -436,6 +470,7 @@ bool scene_prepare(const char *name, unsigned *n_nodes)
 
     if (scene == NULL)
         return false;
+
     *n_nodes = scene->n_nodes;
     memset(behind, 0, sizeof(behind));
     sim.is_strict = strcmp(name, "wild-clocks") == 0;
@@ -445,10 +480,12 @@ bool scene_prepare(const char *name, unsigned *n_nodes)
         sim.threshold = 6 + (unsigned)rnd_below(20);
         sim.trailing = 1 + (unsigned)rnd_below(12);
     }
+
     if (scene->run == joining) {
         sim.threshold = 40 + (unsigned)rnd_below(80);
         sim.trailing = 1 + (unsigned)rnd_below(20);
     }
+
     at(sim.now + 700 * MS, NULL, next_scene, NULL);
     return true;
 }

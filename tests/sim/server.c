@@ -45,11 +45,13 @@ static void on_timer(void *arg)
         free(timer);
         return;
     }
+
     at(sim.now + life->timer_ms * MS + rnd_below(300), life, on_timer, timer);
     life->timer_cb(life->timer_arg);
 }
 
-static void world_set_timer(struct km_world *world, unsigned interval_ms, void (*cb)(void *arg), void *arg)
+static void world_set_timer(struct km_world *world, unsigned interval_ms, void (*cb)(void *arg),
+                            void *arg)
 {
     struct life *life = life_of(world);
     struct timer *timer;
@@ -60,9 +62,11 @@ static void world_set_timer(struct km_world *world, unsigned interval_ms, void (
     life->timer_arg = arg;
     if (interval_ms == 0)
         return;
+
     timer = malloc(sizeof(*timer));
     *timer = (struct timer){life, life->timer_generation};
-    at(sim.now + rnd_between(1, interval_ms * MS), life, on_timer, timer); /* servers do not tick together */
+    at(sim.now + rnd_between(1, interval_ms * MS), life, on_timer,
+       timer); /* servers do not tick together */
 }
 
 static void on_wake(void *arg)
@@ -80,6 +84,7 @@ static void world_wake(struct km_world *world)
 
     if (life->is_wake_out)
         return;
+
     life->is_wake_out = true;
     at(sim.now + rnd_between(5, 60), life, on_wake, life);
 }
@@ -107,6 +112,7 @@ struct node *node_new(void)
 
     if (sim.n_nodes == NODES_MAX)
         return NULL;
+
     node = &sim.nodes[sim.n_nodes++];
     memset(node, 0, sizeof(*node));
     node->id = sim.n_nodes;
@@ -114,9 +120,11 @@ struct node *node_new(void)
     node->start = 1;
     node->ops_tail = &node->ops;
     node->clock_base = rnd_between(1000 * MS, 100000000 * (uint64_t)MS);
-    node->clock_ppm = (int64_t)rnd_below(10001) - 5000; /* half a percent: ten times what crystals do */
+    node->clock_ppm =
+        (int64_t)rnd_below(10001) - 5000; /* half a percent: ten times what crystals do */
     if (sim.is_strict)
         node->clock_ppm = node->clock_ppm < 0 ? -600000 : 600000; /* no lease is worth anything */
+
     node->utc_skew_ms = (int64_t)rnd_below(4001) - 2000;
     memset(&member, 0, sizeof(member));
     snprintf(member.name, sizeof(member.name), "s%u", sim.n_nodes);
@@ -136,7 +144,8 @@ static void on_fatal(void *arg, const char *why)
 
     trace("server %llu: fatal: %s", (unsigned long long)life->node->id, why);
     life->is_fatal = true;
-    if (strstr(why, "removed") == NULL && !(life->node->is_old && strstr(why, "an old copy was put back") != NULL))
+    if (strstr(why, "removed") == NULL &&
+        !(life->node->is_old && strstr(why, "an old copy was put back") != NULL))
         fail("server %llu: fatal: %s", (unsigned long long)life->node->id, why);
 }
 
@@ -153,15 +162,16 @@ static void start(void *arg)
     struct start *s = arg;
     struct life *life = s->life;
 
-    s->err = km_replica_start(s->conf, &life->world, &life->disk, &life->link, life->store, on_fatal, life,
-                              &life->replica, &s->error);
+    s->err = km_replica_start(s->conf, &life->world, &life->disk, &life->link, life->store,
+                              on_fatal, life, &life->replica, &s->error);
 }
 
 /* A start that fails is right for a damaged folder, if it says which file it was. */
 static void refuse(struct node *node, const char *message)
 {
     if (!node->is_flipped ||
-        (strstr(message, "raft.db") == NULL && strstr(message, "mark") == NULL && strstr(message, "identity") == NULL))
+        (strstr(message, "raft.db") == NULL && strstr(message, "mark") == NULL &&
+         strstr(message, "identity") == NULL))
         fail("server %llu does not start: %s", (unsigned long long)node->id, message);
     trace("server %llu: refuses its folder: %s", (unsigned long long)node->id, message);
     sim.refusals++;
@@ -192,10 +202,11 @@ void server_boot(struct node *node, bool is_first)
             abort();
         peers[i].id = sim.nodes[i].id;
     }
+
     conf.n_peers = sim.n_nodes;
     life->node = node;
-    life->world =
-        (struct km_world){world_boottime_us, world_utc_ms, world_random, world_set_timer, world_wake, world_set_wake};
+    life->world = (struct km_world){world_boottime_us, world_utc_ms, world_random,
+                                    world_set_timer,   world_wake,   world_set_wake};
     life->disk.ops = &sim_disk_ops;
     life->link.ops = &sim_link_ops;
     life->store = km_store_new();
@@ -203,8 +214,9 @@ void server_boot(struct node *node, bool is_first)
     node->lives++;
     node->checked_index = 0;
     node->checked_commit = 0;
-    trace("server %llu: starts, term %llu, log %llu..%llu, snapshot %llu", (unsigned long long)node->id, node->term,
-          node->start, node->start + node->n_entries - 1, node->snapshot.index);
+    trace("server %llu: starts, term %llu, log %llu..%llu, snapshot %llu",
+          (unsigned long long)node->id, node->term, node->start, node->start + node->n_entries - 1,
+          node->snapshot.index);
     if (!process_run(start, &s, 0) || s.err != KM_OK) {
         refuse(node, s.error.reason);
         return;
@@ -227,7 +239,9 @@ void server_crash(struct node *node, bool is_reboot)
 
     if (life == NULL)
         return;
-    trace("server %llu: crashes%s", (unsigned long long)node->id, is_reboot ? " with its machine" : "");
+
+    trace("server %llu: crashes%s", (unsigned long long)node->id,
+          is_reboot ? " with its machine" : "");
     sim.crashes++;
     life->is_over = true;
     node->life = NULL;
@@ -236,8 +250,9 @@ void server_crash(struct node *node, bool is_reboot)
     if (!is_reboot)
         clients_cut(node);
     if (is_reboot) /* the clock begins anew */
-        node->clock_base =
-            rnd_between(1000 * MS, 4000 * MS) - sim.now - (uint64_t)((int64_t)sim.now * node->clock_ppm / 1000000);
+        node->clock_base = rnd_between(1000 * MS, 4000 * MS) - sim.now -
+                           (uint64_t)((int64_t)sim.now * node->clock_ppm / 1000000);
+
     for (unsigned i = 0; i < sim.n_nodes; i++)
         net_reset((unsigned)(node - sim.nodes), i);
 }
@@ -263,6 +278,7 @@ static void on_stopped(void *arg)
         for (unsigned i = 0; i < sim.n_nodes; i++)
             net_reset((unsigned)(life->node - sim.nodes), i);
     }
+
     km_store_free(life->store);
     life->store = NULL;
 }
@@ -273,6 +289,7 @@ void server_stop(struct node *node)
 
     if (life == NULL || life->is_stopping)
         return;
+
     trace("server %llu: told to stop", (unsigned long long)node->id);
     life->is_stopping = true;
     km_replica_stop(life->replica, on_stopped, life);
@@ -282,7 +299,9 @@ void server_pause(struct node *node, uint64_t us)
 {
     if (node->life == NULL)
         return;
-    trace("server %llu: pauses for %llu ms", (unsigned long long)node->id, (unsigned long long)us / 1000);
+
+    trace("server %llu: pauses for %llu ms", (unsigned long long)node->id,
+          (unsigned long long)us / 1000);
     node->paused_until = sim.now + us;
 }
 
@@ -298,6 +317,7 @@ struct node *leader_node(void)
             (best == NULL || node->term > best->term))
             best = node;
     }
+
     return best;
 }
 
@@ -309,13 +329,15 @@ void cluster_make(unsigned n_voters, unsigned n_standbys)
     for (unsigned i = 0; i < n_voters + n_standbys; i++) {
         struct node *node = node_new();
 
-        if (raft_configuration_add(&configuration, node->id, node->address, i < n_voters ? RAFT_VOTER : RAFT_STANDBY) !=
-            0)
+        if (raft_configuration_add(&configuration, node->id, node->address,
+                                   i < n_voters ? RAFT_VOTER : RAFT_STANDBY) != 0)
             abort();
     }
+
     for (unsigned i = 0; i < n_voters + n_standbys; i++) {
         disk_bootstrap(&sim.nodes[i], &configuration);
         server_boot(&sim.nodes[i], true);
     }
+
     raft_configuration_close(&configuration);
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The service's part, played as server/service plays it: replay, freshness before and after a use, asking the leader
- * before "not found". What a use or a read may show is judged here, at the moment when its answer leaves the server.
+ * The service's part, played as server/service plays it: replay, freshness before and after a use,
+ * asking the leader before "not found". What a use or a read may show is judged here, at the moment
+ * when its answer leaves the server.
  */
 #include "tests/sim/client.h"
 
@@ -27,6 +28,7 @@ static void on_proposed(void *arg, enum km_err err, uint64_t index, const Kml__R
         take_result(a, result);
         a->index = index;
     }
+
     answer(a, err);
 }
 
@@ -82,17 +84,20 @@ static void serve_change(struct attempt *a)
         snprintf(identity, sizeof(identity), "spiffe://sim/client/c%u", a->op.number_of_client);
         err = km_store_result(life->store, a->op.session, a->op.number, identity, hash, &result);
     }
+
     if (err == KM_ERR_DENIED && !a->was_retried) {
         read_leader(life, on_replay_read, a);
         return;
     }
+
     if (err == KM_ERR_DENIED) {
         if (a->attempt == a->client->attempt)
-            fail("%s: server %llu does not know its session or has forgotten its result", name_of(a->client),
-                 (unsigned long long)life->node->id);
+            fail("%s: server %llu does not know its session or has forgotten its result",
+                 name_of(a->client), (unsigned long long)life->node->id);
         free(a);
         return;
     }
+
     if (err == KM_OK) {
         take_result(a, result);
         a->index = km_store_index(life->store);
@@ -103,6 +108,7 @@ static void serve_change(struct attempt *a)
             answer(a, KM_OK);
         return;
     }
+
     km_replica_propose(life->replica, command_of(&a->op), on_proposed, a);
 }
 
@@ -117,12 +123,14 @@ static bool look_up(struct attempt *a)
     object = km_store_object(a->life->store, id);
     if (object == NULL)
         return false;
+
     a->version = object->version;
     km_object_unref(object);
     return true;
 }
 
-/* Fresh, or in the token's grace; in a world of wild clocks a majority is asked at the end instead. */
+/* Fresh, or in the token's grace; in a world of wild clocks a majority is asked at the end instead.
+ */
 static bool may_use(const struct life *life)
 {
     uint8_t id[KM_ID_LEN];
@@ -130,6 +138,7 @@ static bool may_use(const struct life *life)
 
     if (sim.is_strict || km_replica_is_fresh(life->replica))
         return true;
+
     id_bytes(TOKEN, id);
     return sim.grace_ms != 0 && km_store_token(life->store, id, &token) && token.grace_ms != 0 &&
            km_replica_was_fresh(life->replica, token.grace_ms);
@@ -144,14 +153,16 @@ static void judge_use(const struct attempt *a)
     sim.uses++;
     if (thing->state == DESTROYED &&
         (is_promised_more ||
-         a->op.began_us >
-             thing->gone_us)) /* not even for a request begun before: the lease is looked at when the answer leaves */
-        fail("server %llu used thing %u, version %llu, for a request begun at %.3f ms; its destruction was answered at "
+         a->op.began_us > thing->gone_us)) /* not even for a request begun before: the lease is
+                                              looked at when the answer leaves */
+        fail("server %llu used thing %u, version %llu, for a request begun at %.3f ms; its "
+             "destruction was answered at "
              "%.3f ms",
              (unsigned long long)a->life->node->id, a->op.thing, (unsigned long long)a->version,
              (double)a->op.began_us / 1000, (double)thing->gone_us / 1000);
     if (a->version < a->op.version)
-        fail("server %llu used thing %u in version %llu for a request begun at %.3f ms, after version %llu had been "
+        fail("server %llu used thing %u in version %llu for a request begun at %.3f ms, after "
+             "version %llu had been "
              "answered",
              (unsigned long long)a->life->node->id, a->op.thing, (unsigned long long)a->version,
              (double)a->op.began_us / 1000, (unsigned long long)a->op.version);
@@ -162,7 +173,8 @@ static void judge_absence(const struct attempt *a)
     const struct thing *thing = &things[a->op.thing];
 
     if (a->op.thing_state == LIVE && thing->state == LIVE)
-        fail("server %llu says that thing %u is not there for a request begun at %.3f ms; it was made at %.3f ms",
+        fail("server %llu says that thing %u is not there for a request begun at %.3f ms; it was "
+             "made at %.3f ms",
              (unsigned long long)a->life->node->id, a->op.thing, (double)a->op.began_us / 1000,
              (double)thing->made_us / 1000);
 }
@@ -178,6 +190,7 @@ static void on_confirmed(void *arg, enum km_err err, uint64_t index, const Kml__
         answer(a, err != KM_OK ? err : KM_ERR_NOT_FRESH);
         return;
     }
+
     judge_use(a);
     answer(a, KM_OK);
 }
@@ -191,21 +204,25 @@ static void end_use(void *arg)
         answer(a, KM_ERR_CLOSED);
         return;
     }
+
     if (sim.is_strict) {
         km_replica_confirm(a->life->replica, on_confirmed, a);
         return;
     }
+
     if (!sim.plants.no_recheck && (!may_use(a->life) || !look_up(a) || a->version != version)) {
         answer(a, KM_ERR_NOT_FRESH);
         return;
     }
+
     judge_use(a);
     answer(a, KM_OK);
 }
 
 static void begin_use(struct attempt *a)
 {
-    at(sim.now + (chance(0.1) ? rnd_between(5 * MS, 150 * MS) : rnd_between(100, 4 * MS)), a->life, end_use, a);
+    at(sim.now + (chance(0.1) ? rnd_between(5 * MS, 150 * MS) : rnd_between(100, 4 * MS)), a->life,
+       end_use, a);
 }
 
 static void on_use_read(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
@@ -249,15 +266,18 @@ static void on_read(void *arg, enum km_err err, uint64_t index, const Kml__Resul
         if (!a->is_found)
             judge_absence(a);
         if (a->is_found && thing->state == DESTROYED && a->op.began_us > thing->gone_us)
-            fail("server %llu still shows thing %u to a read begun at %.3f ms; its destruction was answered at %.3f ms",
+            fail("server %llu still shows thing %u to a read begun at %.3f ms; its destruction was "
+                 "answered at %.3f ms",
                  (unsigned long long)a->life->node->id, a->op.thing, (double)a->op.began_us / 1000,
                  (double)thing->gone_us / 1000);
         if (a->is_found && a->version < a->op.version)
-            fail("server %llu shows thing %u in version %llu to a read begun at %.3f ms, after version %llu had been "
+            fail("server %llu shows thing %u in version %llu to a read begun at %.3f ms, after "
+                 "version %llu had been "
                  "answered",
                  (unsigned long long)a->life->node->id, a->op.thing, (unsigned long long)a->version,
                  (double)a->op.began_us / 1000, (unsigned long long)a->op.version);
     }
+
     answer(a, err);
 }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The simulator's program: runs seeds, each in a process of its own, and says which failed. A failed seed is run again
- * with its trace.
+ * The simulator's program: runs seeds, each in a process of its own, and says which failed. A
+ * failed seed is run again with its trace.
  */
 #include "tests/sim/sim.h"
 
@@ -56,27 +56,32 @@ static void run(uint64_t seed, const struct plants *plants, const char *scene, b
     sim.scene = scene;
     if (plants != NULL)
         sim.plants = *plants;
+
     sim.loss = 0.002;
     sim.delay_max_us = 1500;
     sim.election_ms = 300;
     sim.heartbeat_ms = 30;
     sim.threshold = 60 + (unsigned)rnd_below(200);
     sim.trailing = 10 + (unsigned)rnd_below(100);
+
     /* A third of the seeds, but not where that would hide another planted bug. */
     if (seed % 3 == 1 && (plants == NULL || km_is_planted(KM_REPLICA_PLANT_NO_ERASURE)))
         sim.erase_period_ms = 30 + (unsigned)rnd_below(400);
     sim.end_us = run_us + heal_us;
-    sim.has_folders = scene == NULL && seed % 8 == 2 && !sim.plants.no_sync; /* it costs twice what all the rest does */
+    sim.has_folders = scene == NULL && seed % 8 == 2 &&
+                      !sim.plants.no_sync; /* it costs twice what all the rest does */
     if (scene != NULL && !scene_prepare(scene, &n_nodes))
         fail("there is no scene named %s", scene);
     if (sim.has_folders)
         files_start();
+
     cluster_make(n_nodes, scene == NULL && chance(0.25) ? 1 + (unsigned)rnd_below(2) : 0);
     clients_start();
     faults_start();
     at(run_us, NULL, on_heal, NULL);
     at(run_us + 2000 * MS, NULL, faults_retire, NULL);
     at(sim.end_us - 4500 * MS, NULL, on_still, NULL);
+
     while (run_next())
         ;
     sim.now = sim.end_us;
@@ -86,16 +91,18 @@ static void run(uint64_t seed, const struct plants *plants, const char *scene, b
 
 struct outcome {
     bool is_ok;
-    uint64_t hash, events, uses, changes, reads, elsewhere, elections, crashes, installs, flips, refusals;
+    uint64_t hash, events, uses, changes, reads, elsewhere, elections, crashes, installs, flips,
+        refusals;
     unsigned n_gaps;
     uint32_t gaps_us[GAPS_MAX];
 };
 
-static struct outcome run_apart(uint64_t seed, const struct plants *plants, const char *scene, bool is_traced,
-                                bool is_quiet)
+static struct outcome run_apart(uint64_t seed, const struct plants *plants, const char *scene,
+                                bool is_traced, bool is_quiet)
 {
     struct outcome outcome = {0};
-    int pipes[2], status = 0;
+    int pipes[2];
+    int status = 0;
     pid_t pid;
 
     fflush(stdout);
@@ -103,23 +110,28 @@ static struct outcome run_apart(uint64_t seed, const struct plants *plants, cons
         perror("sim");
         exit(2);
     }
+
     if (pid == 0) {
         close(pipes[0]);
         if (is_quiet && freopen("/dev/null", "w", stdout) == NULL)
             _exit(2);
+
         alarm(120);
-        (void)mallopt(M_MMAP_THRESHOLD, 1 << 30); /* pages that come and go cost a tenth of the time */
+        (void)mallopt(M_MMAP_THRESHOLD,
+                      1 << 30); /* pages that come and go cost a tenth of the time */
         (void)mallopt(M_TOP_PAD, 16 << 20);
         (void)mallopt(M_TRIM_THRESHOLD, INT_MAX);
         run(seed, plants, scene, is_traced);
-        outcome = (struct outcome){true,      sim.hash,      sim.n_events,  sim.uses,    sim.changes,
-                                   sim.reads, sim.elsewhere, sim.elections, sim.crashes, sim.installs,
-                                   sim.flips, sim.refusals,  sim.n_gaps,    {0}};
+        outcome =
+            (struct outcome){true,      sim.hash,      sim.n_events,  sim.uses,    sim.changes,
+                             sim.reads, sim.elsewhere, sim.elections, sim.crashes, sim.installs,
+                             sim.flips, sim.refusals,  sim.n_gaps,    {0}};
         memcpy(outcome.gaps_us, sim.gaps_us, sizeof(outcome.gaps_us));
         if (write(pipes[1], &outcome, sizeof(outcome)) != (ssize_t)sizeof(outcome))
             _exit(2);
         _exit(0);
     }
+
     close(pipes[1]);
     if (read(pipes[0], &outcome, sizeof(outcome)) != (ssize_t)sizeof(outcome))
         memset(&outcome, 0, sizeof(outcome));
@@ -127,6 +139,7 @@ static struct outcome run_apart(uint64_t seed, const struct plants *plants, cons
     waitpid(pid, &status, 0);
     if (WIFSIGNALED(status) && !is_quiet)
         printf("seed %llu: ended by signal %d\n", (unsigned long long)seed, WTERMSIG(status));
+
     outcome.is_ok = outcome.is_ok && WIFEXITED(status) && WEXITSTATUS(status) == 0;
     return outcome;
 }
@@ -138,10 +151,11 @@ static struct outcome run_apart(uint64_t seed, const struct plants *plants, cons
 static struct campaign {
     _Atomic uint64_t next, n_done;
     _Atomic unsigned n_failed;
-    _Atomic uint64_t events, uses, changes, reads, elsewhere, elections, crashes, installs, flips, refusals;
+    _Atomic uint64_t events, uses, changes, reads, elsewhere, elections, crashes, installs, flips,
+        refusals;
     _Atomic size_t n_gaps;
     uint32_t gaps_us[GAPS_KEPT];
-} * campaign; /* shared by the processes */
+} *campaign; /* shared by the processes */
 
 static struct {
     uint64_t first, seeds;
@@ -174,12 +188,16 @@ static void count(const struct outcome *outcome)
 static void run_seed(uint64_t i)
 {
     uint64_t seed = options.first + i;
-    struct outcome outcome = run_apart(seed, options.plants, options.scene, options.is_traced, false);
+    struct outcome outcome =
+        run_apart(seed, options.plants, options.scene, options.is_traced, false);
 
-    if (i == 0 && outcome.is_ok && run_apart(seed, options.plants, options.scene, false, true).hash != outcome.hash) {
-        printf("seed %llu: two runs differ: the simulator is not deterministic\n", (unsigned long long)seed);
+    if (i == 0 && outcome.is_ok &&
+        run_apart(seed, options.plants, options.scene, false, true).hash != outcome.hash) {
+        printf("seed %llu: two runs differ: the simulator is not deterministic\n",
+               (unsigned long long)seed);
         outcome.is_ok = false;
     }
+
     if (!outcome.is_ok) {
         campaign->n_failed++;
         if (!options.is_traced && options.seeds == 1)
@@ -188,9 +206,11 @@ static void run_seed(uint64_t i)
                options.scene != NULL ? " --scene " : "", options.scene != NULL ? options.scene : "",
                (unsigned long long)(run_us / (1000 * MS)), (unsigned long long)seed);
     }
+
     count(&outcome);
     if (options.seeds == 1)
-        printf("seed %llu: hash %016llx\n", (unsigned long long)seed, (unsigned long long)outcome.hash);
+        printf("seed %llu: hash %016llx\n", (unsigned long long)seed,
+               (unsigned long long)outcome.hash);
 }
 
 /* A planted fault is noticed when a seed fails that does not fail without it. */
@@ -200,13 +220,16 @@ static void search(const struct plants *plants)
         if (run_apart(seed, plants, plants->scene, false, true).is_ok ||
             !run_apart(seed, NULL, plants->scene, false, true).is_ok)
             continue;
+
         run_apart(seed, plants, plants->scene, false, false); /* says what fell */
-        printf("   planted %s: \"%s\" falls with seed %llu\n", plants->name, plants->claim, (unsigned long long)seed);
+        printf("   planted %s: \"%s\" falls with seed %llu\n", plants->name, plants->claim,
+               (unsigned long long)seed);
         return;
     }
+
     campaign->n_failed++;
-    printf("   planted %s: \"%s\" stands after %llu seeds: NOT noticed\n", plants->name, plants->claim,
-           (unsigned long long)options.seeds);
+    printf("   planted %s: \"%s\" stands after %llu seeds: NOT noticed\n", plants->name,
+           plants->claim, (unsigned long long)options.seeds);
 }
 
 static void search_nth(uint64_t i)
@@ -230,7 +253,9 @@ static void share_out(void (*work)(uint64_t i), uint64_t n)
         fflush(stdout);
         if (options.jobs > 1 && fork() != 0)
             continue;
-        for (uint64_t i; (i = campaign->next++) < n && (options.end == 0 || time(NULL) < options.end);
+
+        for (uint64_t i;
+             (i = campaign->next++) < n && (options.end == 0 || time(NULL) < options.end);
              campaign->n_done++)
             work(i);
         if (options.jobs > 1) {
@@ -238,13 +263,15 @@ static void share_out(void (*work)(uint64_t i), uint64_t n)
             _exit(0);
         }
     }
+
     while (wait(NULL) > 0)
         continue;
 }
 
 static int by_length(const void *a, const void *b)
 {
-    return (*(const uint32_t *)a > *(const uint32_t *)b) - (*(const uint32_t *)a < *(const uint32_t *)b);
+    return (*(const uint32_t *)a > *(const uint32_t *)b) -
+           (*(const uint32_t *)a < *(const uint32_t *)b);
 }
 
 static void show_gaps(void)
@@ -255,19 +282,24 @@ static void show_gaps(void)
 
     if (n == 0)
         return;
+
     qsort(campaign->gaps_us, n, sizeof(campaign->gaps_us[0]), by_length);
-    printf("%zu gaps in the changes: median %.2f, p90 %.2f, p99 %.2f, longest %.2f election timeouts\n", n,
-           gaps[n / 2] / election_us, gaps[n * 9 / 10] / election_us, gaps[n * 99 / 100] / election_us,
-           gaps[n - 1] / election_us);
+    printf("%zu gaps in the changes: median %.2f, p90 %.2f, p99 %.2f, longest %.2f election "
+           "timeouts\n",
+           n, gaps[n / 2] / election_us, gaps[n * 9 / 10] / election_us,
+           gaps[n * 99 / 100] / election_us, gaps[n - 1] / election_us);
 }
 
 static int usage(void)
 {
-    fprintf(stderr, "usage: sim [--seed N | --seeds N | --for SECONDS] [--first N] [--seconds N] [--scene NAME|all] "
-                    "[--plant NAME|all] [--jobs N] [--trace]\n"
-                    "  --seconds  of simulated faults in each run (14); 8 more in which everything is well\n"
-                    "  --scene    what the weather seldom leads to; all of them take turns\n"
-                    "  --for      new seeds until that many seconds have passed\nplants:");
+    fprintf(
+        stderr,
+        "usage: sim [--seed N | --seeds N | --for SECONDS] [--first N] [--seconds N] [--scene "
+        "NAME|all] "
+        "[--plant NAME|all] [--jobs N] [--trace]\n"
+        "  --seconds  of simulated faults in each run (14); 8 more in which everything is well\n"
+        "  --scene    what the weather seldom leads to; all of them take turns\n"
+        "  --for      new seeds until that many seconds have passed\nplants:");
     for (size_t i = 0; i < N_PLANTS; i++)
         fprintf(stderr, " %s", plants_table[i].name);
     fprintf(stderr, "\n");
@@ -276,16 +308,18 @@ static int usage(void)
 
 int main(int argc, char **argv)
 {
-    static const struct option names[] = {{"seed", 1, NULL, 's'},  {"seeds", 1, NULL, 'n'},   {"first", 1, NULL, 'f'},
-                                          {"plant", 1, NULL, 'p'}, {"scene", 1, NULL, 'c'},   {"jobs", 1, NULL, 'j'},
-                                          {"for", 1, NULL, 'e'},   {"seconds", 1, NULL, 't'}, {"trace", 0, NULL, 'v'},
-                                          {NULL, 0, NULL, 0}};
+    static const struct option names[] = {{"seed", 1, NULL, 's'},  {"seeds", 1, NULL, 'n'},
+                                          {"first", 1, NULL, 'f'}, {"plant", 1, NULL, 'p'},
+                                          {"scene", 1, NULL, 'c'}, {"jobs", 1, NULL, 'j'},
+                                          {"for", 1, NULL, 'e'},   {"seconds", 1, NULL, 't'},
+                                          {"trace", 0, NULL, 'v'}, {NULL, 0, NULL, 0}};
     const char *plant = NULL;
     bool is_counted = false;
     int c;
 
     if (km_log_open("sim", "none", KM_LOG_ERROR) != KM_OK)
         return 2;
+
     while ((c = getopt_long(argc, argv, "", names, NULL)) != -1) {
         uint64_t number = optarg != NULL ? strtoull(optarg, NULL, 10) : 0;
 
@@ -311,7 +345,9 @@ int main(int argc, char **argv)
         if (c == '?')
             return usage();
     }
-    campaign = mmap(NULL, sizeof(*campaign), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+
+    campaign =
+        mmap(NULL, sizeof(*campaign), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (campaign == MAP_FAILED || options.jobs == 0)
         return usage();
     if (plant != NULL && !is_counted)
@@ -321,6 +357,7 @@ int main(int argc, char **argv)
         printf("%zu planted faults, %u not noticed\n", N_PLANTS, campaign->n_failed);
         return campaign->n_failed != 0;
     }
+
     for (size_t i = 0; plant != NULL && i < N_PLANTS; i++)
         if (strcmp(plant, plants_table[i].name) == 0)
             options.plants = &plants_table[i];
@@ -330,13 +367,17 @@ int main(int argc, char **argv)
         search(options.plants);
         return campaign->n_failed != 0;
     }
+
     if (options.plants != NULL && options.scene == NULL)
         options.scene = options.plants->scene;
     share_out(run_seed, options.seeds);
+
     uint64_t run_s = (run_us + heal_us) / (1000 * MS);
-    printf("%llu seeds of %llu s, %u failed, %.0f times real time on each core; %llu events, %llu changes, %llu uses, "
+    printf("%llu seeds of %llu s, %u failed, %.0f times real time on each core; %llu events, %llu "
+           "changes, %llu uses, "
            "%llu reads, %llu sent elsewhere, "
-           "%llu elections, %llu crashes, %llu snapshots installed, %llu bits flipped, %llu of them refused by name\n",
+           "%llu elections, %llu crashes, %llu snapshots installed, %llu bits flipped, %llu of "
+           "them refused by name\n",
            (unsigned long long)campaign->n_done, (unsigned long long)run_s, campaign->n_failed,
            (double)(campaign->n_done * run_s) / cpu_seconds(), (unsigned long long)campaign->events,
            (unsigned long long)campaign->changes, (unsigned long long)campaign->uses,

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The simulator: 1, 3, 5 or 7 servers and their standbys in one process, with the real codec, raft_io, peer messages,
- * leases, replica and store, on a simulated disk, network and clock, from one seed. What happens is a queue of events
- * in simulated time; nothing else makes time pass, so the same seed gives the same run.
+ * The simulator: 1, 3, 5 or 7 servers and their standbys in one process, with the real codec,
+ * raft_io, peer messages, leases, replica and store, on a simulated disk, network and clock, from
+ * one seed. What happens is a queue of events in simulated time; nothing else makes time pass, so
+ * the same seed gives the same run.
  *
  * One run is one process (sim.c forks): a crashed server's memory is simply left behind.
  */
@@ -64,9 +65,10 @@ struct life {
     void *events_arg;
     uint64_t linked[NODES_MAX];
     size_t n_linked;
-    struct km_claim heard[NODES_MAX]; /* what each server had on its disk when it sent its newest raft message */
-    uint64_t scrubbed;                /* entries up to this index had left its disk at the last scrub */
-    uint64_t read_us;                 /* when its snapshot was last read, by its own clock */
+    struct km_claim heard[NODES_MAX]; /* what each server had on its disk when it sent its newest
+                                         raft message */
+    uint64_t scrubbed; /* entries up to this index had left its disk at the last scrub */
+    uint64_t read_us;  /* when its snapshot was last read, by its own clock */
     bool is_stopping;
     bool is_fatal;
 };
@@ -119,7 +121,8 @@ struct node {
     struct km_claim claims[KM_CLAIMS_MAX];
     size_t n_claims;
     struct disk_op *ops, **ops_tail;
-    struct disk_op *doubtful; /* the transaction that a crash interrupted: all or nothing of it is in the folder */
+    struct disk_op *doubtful; /* the transaction that a crash interrupted: all or nothing of it is
+                                 in the folder */
     bool is_flipped;          /* a bit of its folder has been */
     bool is_refused;          /* and it noticed */
     uint64_t disk_free_at, disk_slow_until, disk_full_until;
@@ -138,7 +141,8 @@ struct sim {
     uint64_t delay_max_us;
     struct plants plants;
     const char *scene;
-    bool has_folders; /* under the model of disk.c lies the real storage layer, on a simulated file system */
+    bool has_folders; /* under the model of disk.c lies the real storage layer, on a simulated file
+                         system */
     bool is_traced, is_healed;
     bool is_changing;  /* a change of members is under way */
     bool is_lull;      /* clients change nothing */
@@ -195,8 +199,8 @@ const char *folder_differs(const struct node *node, const struct km_disk_state *
 /* files.c: the simulated file system under it */
 #define FILES_ROOT "/sim/"
 void files_start(void);
-/* Runs a part of a server's process. False: it ended in it, by itself (km_disk_stop_process) or, unless n_writes is 0,
- * before its n-th write or sync. */
+/* Runs a part of a server's process. False: it ended in it, by itself (km_disk_stop_process) or,
+ * unless n_writes is 0, before its n-th write or sync. */
 bool process_run(void (*fn)(void *arg), void *arg, unsigned n_writes);
 void files_cut_power(const struct node *node);
 void files_flip(const struct node *node);

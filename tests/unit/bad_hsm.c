@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A PKCS#11 library that goes wrong on demand, in front of a good one (BAD_HSM_LIBRARY). BAD_HSM says how: "abort N" or
- * "hang N" at the N-th C_Sign of the process, "stall N" from there on, "login" in C_Login, "slip" at its first EC key
- * pair. "slow": does one thing at a time, and an EC key pair takes it longer than anything else may. "pry FOLDER":
- * aborts at once if it finds a way into that folder of the server's; "poke", to the server itself. "flags FILE": its
- * token has the flags that stand there as a number. "lie HEX": these bytes are its process's answer to an EC key pair.
- * "full": has no room for a key pair until the last unwrapped key is destroyed.
+ * A PKCS#11 library that goes wrong on demand, in front of a good one (BAD_HSM_LIBRARY). BAD_HSM
+ * says how: "abort N" or "hang N" at the N-th C_Sign of the process, "stall N" from there on,
+ * "login" in C_Login, "slip" at its first EC key pair. "slow": does one thing at a time, and an EC
+ * key pair takes it longer than anything else may. "pry FOLDER": aborts at once if it finds a way
+ * into that folder of the server's; "poke", to the server itself. "flags FILE": its token has the
+ * flags that stand there as a number. "lie HEX": these bytes are its process's answer to an EC key
+ * pair. "full": has no room for a key pair until the last unwrapped key is destroyed.
  */
 #include "common/pkcs11/cryptoki.h"
 #include "server/backend/pkcs11/child/child.h"
@@ -32,8 +33,9 @@
 static CK_FUNCTION_LIST list;
 static CK_RV (*real_sign)(CK_SESSION_HANDLE, CK_BYTE_PTR, CK_ULONG, CK_BYTE_PTR, CK_ULONG_PTR);
 static CK_RV (*real_login)(CK_SESSION_HANDLE, CK_USER_TYPE, CK_UTF8CHAR_PTR, CK_ULONG);
-static CK_RV (*real_generate_pair)(CK_SESSION_HANDLE, CK_MECHANISM_PTR, CK_ATTRIBUTE_PTR, CK_ULONG, CK_ATTRIBUTE_PTR,
-                                   CK_ULONG, CK_OBJECT_HANDLE_PTR, CK_OBJECT_HANDLE_PTR);
+static CK_RV (*real_generate_pair)(CK_SESSION_HANDLE, CK_MECHANISM_PTR, CK_ATTRIBUTE_PTR, CK_ULONG,
+                                   CK_ATTRIBUTE_PTR, CK_ULONG, CK_OBJECT_HANDLE_PTR,
+                                   CK_OBJECT_HANDLE_PTR);
 static CK_RV (*real_token_info)(CK_SLOT_ID, CK_TOKEN_INFO_PTR);
 static CK_FUNCTION_LIST *good;
 static atomic_ulong last_unwrapped;
@@ -42,8 +44,8 @@ static pthread_mutex_t turn = PTHREAD_MUTEX_INITIALIZER;
 static int bad_sign;
 static char how[16], detail[128];
 
-static CK_RV bad_C_Sign(CK_SESSION_HANDLE session, CK_BYTE_PTR data, CK_ULONG len, CK_BYTE_PTR signature,
-                        CK_ULONG_PTR signature_len)
+static CK_RV bad_C_Sign(CK_SESSION_HANDLE session, CK_BYTE_PTR data, CK_ULONG len,
+                        CK_BYTE_PTR signature, CK_ULONG_PTR signature_len)
 {
     int n = atomic_fetch_add(&n_signs, 1) + 1;
 
@@ -52,9 +54,11 @@ static CK_RV bad_C_Sign(CK_SESSION_HANDLE session, CK_BYTE_PTR data, CK_ULONG le
     if (n == bad_sign || (n > bad_sign && strcmp(how, "stall") == 0)) {
         if (strcmp(how, "abort") == 0)
             abort();
+
         for (;;)
             pause();
     }
+
     return real_sign(session, data, len, signature, signature_len);
 }
 
@@ -83,20 +87,22 @@ static CK_RV bad_C_GetTokenInfo(CK_SLOT_ID slot, CK_TOKEN_INFO_PTR info)
 static void lie(void)
 {
     struct {
-        uint32_t len, number;
+        uint32_t len;
+        uint32_t number;
         uint8_t body[sizeof(detail) / 2];
     } packet = {0};
 
     while (sscanf(detail + 2 * packet.len, "%2hhx", &packet.body[packet.len]) == 1)
         packet.len++;
     send(KM_HSM_CHILD_FD + 1, &packet, 2 * sizeof(uint32_t) + packet.len, 0);
+
     for (;;)
         pause();
 }
 
-static CK_RV bad_C_UnwrapKey(CK_SESSION_HANDLE session, CK_MECHANISM_PTR mechanism, CK_OBJECT_HANDLE with,
-                             CK_BYTE_PTR wrapped, CK_ULONG len, CK_ATTRIBUTE_PTR attrs, CK_ULONG n,
-                             CK_OBJECT_HANDLE_PTR ret)
+static CK_RV bad_C_UnwrapKey(CK_SESSION_HANDLE session, CK_MECHANISM_PTR mechanism,
+                             CK_OBJECT_HANDLE with, CK_BYTE_PTR wrapped, CK_ULONG len,
+                             CK_ATTRIBUTE_PTR attrs, CK_ULONG n, CK_OBJECT_HANDLE_PTR ret)
 {
     CK_RV rv = good->C_UnwrapKey(session, mechanism, with, wrapped, len, attrs, n, ret);
 
@@ -109,12 +115,15 @@ static bool is_full(CK_SESSION_HANDLE session)
 {
     CK_ULONG size;
 
-    return strcmp(how, "full") == 0 && good->C_GetObjectSize(session, last_unwrapped, &size) == CKR_OK;
+    return strcmp(how, "full") == 0 &&
+           good->C_GetObjectSize(session, last_unwrapped, &size) == CKR_OK;
 }
 
-static CK_RV bad_C_GenerateKeyPair(CK_SESSION_HANDLE session, CK_MECHANISM_PTR mechanism, CK_ATTRIBUTE_PTR public_key,
-                                   CK_ULONG n_public, CK_ATTRIBUTE_PTR private_key, CK_ULONG n_private,
-                                   CK_OBJECT_HANDLE_PTR ret_public, CK_OBJECT_HANDLE_PTR ret_private)
+static CK_RV bad_C_GenerateKeyPair(CK_SESSION_HANDLE session, CK_MECHANISM_PTR mechanism,
+                                   CK_ATTRIBUTE_PTR public_key, CK_ULONG n_public,
+                                   CK_ATTRIBUTE_PTR private_key, CK_ULONG n_private,
+                                   CK_OBJECT_HANDLE_PTR ret_public,
+                                   CK_OBJECT_HANDLE_PTR ret_private)
 {
     if ((bad_flags() & CKF_WRITE_PROTECTED) != 0)
         return CKR_TOKEN_WRITE_PROTECTED;
@@ -122,22 +131,26 @@ static CK_RV bad_C_GenerateKeyPair(CK_SESSION_HANDLE session, CK_MECHANISM_PTR m
         return CKR_DEVICE_MEMORY;
     if (strcmp(how, "lie") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN)
         lie();
-    if (strcmp(how, "slip") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN && atomic_fetch_add(&n_pairs, 1) == 0)
+    if (strcmp(how, "slip") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN &&
+        atomic_fetch_add(&n_pairs, 1) == 0)
         return CKR_GENERAL_ERROR;
     if (strcmp(how, "slow") == 0 && mechanism->mechanism == CKM_EC_KEY_PAIR_GEN) {
         pthread_mutex_lock(&turn);
         usleep(SLOW_US);
         pthread_mutex_unlock(&turn);
     }
-    return real_generate_pair(session, mechanism, public_key, n_public, private_key, n_private, ret_public,
-                              ret_private);
+
+    return real_generate_pair(session, mechanism, public_key, n_public, private_key, n_private,
+                              ret_public, ret_private);
 }
 
-static CK_RV bad_C_Login(CK_SESSION_HANDLE session, CK_USER_TYPE user, CK_UTF8CHAR_PTR pin, CK_ULONG len)
+static CK_RV bad_C_Login(CK_SESSION_HANDLE session, CK_USER_TYPE user, CK_UTF8CHAR_PTR pin,
+                         CK_ULONG len)
 {
     if (strcmp(how, "login") == 0)
         abort();
-    return (bad_flags() & CKF_USER_PIN_LOCKED) != 0 ? CKR_PIN_LOCKED : real_login(session, user, pin, len);
+    return (bad_flags() & CKF_USER_PIN_LOCKED) != 0 ? CKR_PIN_LOCKED
+                                                    : real_login(session, user, pin, len);
 }
 
 static bool can_open(const char *folder, const char *name, int flags)
@@ -162,7 +175,9 @@ static bool is_open(bool works, const char *way)
 
 static int count_ways_in(const char *folder)
 {
-    char server[32], secret[256], fifo[256];
+    char server[32];
+    char secret[256];
+    char fifo[256];
     int n;
 
     snprintf(server, sizeof(server), "/proc/%d", (int)getppid());
@@ -179,15 +194,18 @@ static int count_ways_to(pid_t server)
 {
     struct rlimit limit;
 
-    return WAY(kill(server, 0) == 0) + WAY(syscall(SYS_prlimit64, server, RLIMIT_CPU, NULL, &limit) == 0) +
+    return WAY(kill(server, 0) == 0) +
+           WAY(syscall(SYS_prlimit64, server, RLIMIT_CPU, NULL, &limit) == 0) +
            WAY(fcntl(KM_HSM_CHILD_FD, F_SETOWN, server) == 0) +
            WAY(syscall(SYS_fcntl, KM_HSM_CHILD_FD, 1L << 32 | F_SETOWN, server) == 0) +
-           WAY(ioctl(KM_HSM_CHILD_FD, FIOSETOWN, &server) == 0) + WAY(ioctl(KM_HSM_CHILD_FD, SIOCSPGRP, &server) == 0);
+           WAY(ioctl(KM_HSM_CHILD_FD, FIOSETOWN, &server) == 0) +
+           WAY(ioctl(KM_HSM_CHILD_FD, SIOCSPGRP, &server) == 0);
 }
 
 CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ret)
 {
-    const char *library = getenv("BAD_HSM_LIBRARY"), *what = getenv("BAD_HSM");
+    const char *library = getenv("BAD_HSM_LIBRARY");
+    const char *what = getenv("BAD_HSM");
     void *real = library != NULL ? dlopen(library, RTLD_NOW | RTLD_LOCAL) : NULL;
     CK_RV (*get)(CK_FUNCTION_LIST **);
 
@@ -199,9 +217,11 @@ CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ret)
         abort();
     if (real == NULL)
         return CKR_GENERAL_ERROR;
+
     *(void **)&get = dlsym(real, "C_GetFunctionList");
     if (get == NULL || get(&good) != CKR_OK)
         return CKR_GENERAL_ERROR;
+
     list = *good;
     real_sign = list.C_Sign;
     real_login = list.C_Login;

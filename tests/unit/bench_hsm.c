@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the way to an HSM costs: signatures by SoftHSMv2 in this process, and by the same SoftHSMv2 behind the back end
- * in its child process. make tests/unit/bench_hsm && tests/unit/bench_hsm [SECONDS]
+ * What the way to an HSM costs: signatures by SoftHSMv2 in this process, and by the same SoftHSMv2
+ * behind the back end in its child process. make tests/unit/bench_hsm && tests/unit/bench_hsm
+ * [SECONDS]
  */
 #include "tests/unit/builtin_fixture.h"
 #include "tests/unit/hsm_fixture.h"
 
-#include "server/backend/pkcs11/child/sandbox.h"
 #include "server/backend/pkcs11/child/library.h"
+#include "server/backend/pkcs11/child/sandbox.h"
 
 #include <pthread.h>
 #include <stdatomic.h>
@@ -57,8 +58,10 @@ static void sign_here(const struct run *run, CK_SESSION_HANDLE session)
     CK_ULONG len = sizeof(out);
 
     assert_int_equal(library.f->C_SignInit(session, &mechanism, run->key), CKR_OK);
-    assert_int_equal(
-        library.f->C_Sign(session, (CK_BYTE *)(uintptr_t) "01234567890123456789012345678901", 32, out, &len), CKR_OK);
+    assert_int_equal(library.f->C_Sign(session,
+                                       (CK_BYTE *)(uintptr_t)"01234567890123456789012345678901", 32,
+                                       out, &len),
+                     CKR_OK);
 }
 
 static void *sign(void *arg)
@@ -68,11 +71,13 @@ static void *sign(void *arg)
 
     if (run->object == NULL)
         assert_int_equal(km_session_take(&library, &session), CKR_OK);
+
     while (!atomic_load_explicit(&run->stops, memory_order_relaxed)) {
         uint64_t start = now_ns();
         run->object != NULL ? sign_there(run) : sign_here(run, session);
         run->ns[atomic_fetch_add(&run->n, 1) % SAMPLES_MAX] = (uint32_t)(now_ns() - start);
     }
+
     if (run->object == NULL)
         km_session_give(&library, session, CKR_OK);
     return NULL;
@@ -80,7 +85,9 @@ static void *sign(void *arg)
 
 static int compare(const void *a, const void *b)
 {
-    return *(const uint32_t *)a < *(const uint32_t *)b ? -1 : *(const uint32_t *)a > *(const uint32_t *)b;
+    return *(const uint32_t *)a < *(const uint32_t *)b
+               ? -1
+               : *(const uint32_t *)a > *(const uint32_t *)b;
 }
 
 /* Returns signatures per second; the median in `ret_us`. */
@@ -94,10 +101,12 @@ static double measure(struct run *run, int n_threads, double span_s, double *ret
     atomic_store(&run->n, 0);
     atomic_store(&run->stops, false);
     start = now_ns();
+
     for (int i = 0; i < n_threads; i++)
         assert_int_equal(pthread_create(&threads[i], NULL, sign, run), 0);
     nanosleep(&t, NULL);
     atomic_store(&run->stops, true);
+
     for (int i = 0; i < n_threads; i++)
         pthread_join(threads[i], NULL);
     took = (double)(now_ns() - start) / 1e9;
@@ -113,7 +122,8 @@ struct turn {
 
 static int compare_costs(const void *a, const void *b)
 {
-    const struct turn *x = a, *y = b;
+    const struct turn *x = a;
+    const struct turn *y = b;
     double more = (x->there_us - x->here_us) - (y->there_us - y->here_us);
 
     return more < 0 ? -1 : more > 0;
@@ -129,6 +139,7 @@ static struct turn take_turns(struct run sides[2], int n_threads)
         turns[i].here = measure(&sides[0], n_threads, seconds / (double)n, &turns[i].here_us);
         turns[i].there = measure(&sides[1], n_threads, seconds / (double)n, &turns[i].there_us);
     }
+
     qsort(turns, n, sizeof(turns[0]), compare_costs);
     return turns[n / 2];
 }
@@ -137,8 +148,10 @@ static CK_OBJECT_HANDLE make_here(CK_MECHANISM_TYPE type)
 {
     static const CK_ULONG bits = 2048;
     CK_MECHANISM mechanism = {type, NULL, 0};
-    struct km_attrs public = {.n = 0}, private = {.n = 0};
-    CK_OBJECT_HANDLE a, b = 0;
+    struct km_attrs public = {.n = 0};
+    struct km_attrs private = {.n = 0};
+    CK_OBJECT_HANDLE a;
+    CK_OBJECT_HANDLE b = 0;
     CK_SESSION_HANDLE session;
 
     if (type == CKM_EC_KEY_PAIR_GEN) {
@@ -147,12 +160,15 @@ static CK_OBJECT_HANDLE make_here(CK_MECHANISM_TYPE type)
         km_attrs_ulong(&public, CKA_MODULUS_BITS, &bits);
         km_attrs_bytes(&public, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3);
     }
+
     km_attrs_bool(&private, CKA_SIGN, true);
-    km_attrs_bool(&private, CKA_PRIVATE, !hsm.conf.quirks.encrypts_private); /* as the back end loads its own */
-    assert_int_equal(km_session_take(&library, &session), CKR_OK); /* which keeps its objects as long as it is open */
-    assert_int_equal(
-        library.f->C_GenerateKeyPair(session, &mechanism, public.list, public.n, private.list, private.n, &a, &b),
-        CKR_OK);
+    km_attrs_bool(&private, CKA_PRIVATE,
+                  !hsm.conf.quirks.encrypts_private); /* as the back end loads its own */
+    assert_int_equal(km_session_take(&library, &session),
+                     CKR_OK); /* which keeps its objects as long as it is open */
+    assert_int_equal(library.f->C_GenerateKeyPair(session, &mechanism, public.list, public.n,
+                                                  private.list, private.n, &a, &b),
+                     CKR_OK);
     return b;
 }
 
@@ -166,11 +182,14 @@ static void measure_way(uint32_t *ns)
         assert_int_equal(backend->ops->random(backend, NULL, 0), KM_BE_OK);
         ns[i] = (uint32_t)(now_ns() - start);
     }
+
     qsort(ns, N, sizeof(*ns), compare);
-    printf("a call that does nothing: median %.1f us, fastest tenth %.1f us\n", ns[N / 2] / 1e3, ns[N / 10] / 1e3);
+    printf("a call that does nothing: median %.1f us, fastest tenth %.1f us\n", ns[N / 2] / 1e3,
+           ns[N / 10] / 1e3);
 }
 
-/* What it costs at the least to have `work_us` of work done by another process: it depends on how fast a core wakes. */
+/* What it costs at the least to have `work_us` of work done by another process: it depends on how
+ * fast a core wakes. */
 static double measure_bare(double work_us, uint32_t *ns)
 {
     enum { N = 2000 };
@@ -188,8 +207,10 @@ static double measure_bare(double work_us, uint32_t *ns)
                 continue;
             (void)!send(ends[1], &byte, 1, MSG_NOSIGNAL);
         }
+
         _exit(0);
     }
+
     close(ends[1]);
     for (int i = 0; i < N; i++) {
         uint64_t start = now_ns();
@@ -197,6 +218,7 @@ static double measure_bare(double work_us, uint32_t *ns)
         assert_int_equal(recv(ends[0], &byte, 1, 0), 1);
         ns[i] = (uint32_t)(now_ns() - start);
     }
+
     close(ends[0]);
     waitpid(child, NULL, 0);
     qsort(ns, N, sizeof(*ns), compare);
@@ -206,7 +228,9 @@ static double measure_bare(double work_us, uint32_t *ns)
 int main(int argc, char **argv)
 {
     static const int threads[] = {1, 16};
-    Kml__Object public = KML__OBJECT__INIT, ec = KML__OBJECT__INIT, rsa = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object ec = KML__OBJECT__INIT;
+    Kml__Object rsa = KML__OBJECT__INIT;
     int code = hsm_begin(argv);
     struct km_error error = {0};
     struct km_backend *builtin;
@@ -215,6 +239,7 @@ int main(int argc, char **argv)
         return code;
     if (argc > 1)
         seconds = atof(argv[1]);
+
     softhsm_make(&hsm);
     assert_int_equal(km_hsm_init(&hsm.conf, &error), KM_OK);
     builtin = open_with(7);
@@ -222,9 +247,11 @@ int main(int argc, char **argv)
     make_ec(P256_OID, 10, &public, &ec);
     object_free(&public);
     make_rsa(2048, &public, &rsa);
-    assert_int_equal(km_sandbox_enter(&hsm.conf, &error), KM_OK); /* to load the library into this process */
+    assert_int_equal(km_sandbox_enter(&hsm.conf, &error),
+                     KM_OK); /* to load the library into this process */
     assert_int_equal(km_library_open(&hsm.conf, &library, &error), KM_OK);
     assert_int_equal(km_library_login(&library, CKU_USER, hsm.conf.pin, &error), KM_OK);
+
     struct run runs[][2] = {
         {{.name = "P-256", .type = CKM_ECDSA, .key = make_here(CKM_EC_KEY_PAIR_GEN)},
          {.type = CKM_ECDSA, .object = &ec}},
@@ -233,19 +260,22 @@ int main(int argc, char **argv)
     };
     uint32_t *ns = calloc(SAMPLES_MAX, sizeof(*ns));
     measure_way(ns);
+
     for (size_t i = 0; i < 2; i++) {
         for (size_t j = 0; j < 2; j++) {
             runs[i][0].ns = runs[i][1].ns = ns;
             struct turn t = take_turns(runs[i], threads[j]);
-            printf("%-8s %2d threads: in process %6.0f/s, median %6.1f us; behind the back end %6.0f/s, %6.1f us: %.2f "
+            printf("%-8s %2d threads: in process %6.0f/s, median %6.1f us; behind the back end "
+                   "%6.0f/s, %6.1f us: %.2f "
                    "x, %+.1f us\n",
-                   runs[i][0].name, threads[j], t.here, t.here_us, t.there, t.there_us, t.there / t.here,
-                   t.there_us - t.here_us);
+                   runs[i][0].name, threads[j], t.here, t.here_us, t.there, t.there_us,
+                   t.there / t.here, t.there_us - t.here_us);
             if (threads[j] == 1)
-                printf("%-8s a bare socket pair with as much work at its other end: %+.1f us\n", runs[i][0].name,
-                       measure_bare(t.here_us, ns));
+                printf("%-8s a bare socket pair with as much work at its other end: %+.1f us\n",
+                       runs[i][0].name, measure_bare(t.here_us, ns));
         }
     }
+
     free(ns);
     km_library_close(&library);
     backend->ops->close(backend);

@@ -32,21 +32,27 @@ void object_free(Kml__Object *object)
 
 Kml__Metadata *metadata_of(const Kml__Object *object)
 {
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
 
     assert_non_null(metadata);
     return metadata;
 }
 
-void make_pair(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kml__Object *public, Kml__Object *private)
+void make_pair(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kml__Object *public,
+               Kml__Object *private)
 {
-    Kml__Metadata *public_metadata = NULL, *metadata = NULL;
+    Kml__Metadata *public_metadata = NULL;
+    Kml__Metadata *metadata = NULL;
     CK_RV rv = CKR_OK;
 
     assert_int_equal(generate(public_template, type, CKO_PUBLIC_KEY, &public_metadata), CKR_OK);
-    assert_int_equal(generate(TMPL(A_STR(CKA_LABEL, "key"), A_BOOL(CKA_TOKEN, 1)), type, CKO_PRIVATE_KEY, &metadata),
+    assert_int_equal(generate(TMPL(A_STR(CKA_LABEL, "key"), A_BOOL(CKA_TOKEN, 1)), type,
+                              CKO_PRIVATE_KEY, &metadata),
                      CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata, public, private, &rv), KM_BE_OK);
+    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata,
+                                            public, private, &rv),
+                     KM_BE_OK);
     kml__metadata__free_unpacked(public_metadata, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
     assert_int_equal(public->seal.len, 0);
@@ -73,6 +79,7 @@ CK_RV import(Kmw__Template *t, Kml__Object *ret)
 
     if (rv != CKR_OK)
         return rv;
+
     result = backend->ops->import(backend, metadata, secrets, n, ret, &rv);
     assert_true(result == (rv == CKR_OK ? KM_BE_OK : KM_BE_ARG));
     km_template_secrets_free(secrets, n);
@@ -94,6 +101,7 @@ CK_RV use_key(const Kml__Object *object, struct call *c)
     use.data = c->data;
     if (c->op == VERIFY)
         use.signature = c->signature;
+
     use.data_is_digest = c->data_is_digest;
     use.is_part = c->is_part;
     c->out = NULL;
@@ -108,6 +116,7 @@ CK_RV use_key(const Kml__Object *object, struct call *c)
     result = backend->ops->use(backend, object, km_mech(c->type), &use, &c->out, &c->out_len, &rv);
     if (result == KM_BE_BAD_RECORD)
         return CKR_DEVICE_ERROR;
+
     assert_true(result == (rv == CKR_OK ? KM_BE_OK : KM_BE_ARG));
     return rv;
 }
@@ -127,8 +136,8 @@ EVP_PKEY *public_of(const Kml__Object *object)
     return pkey;
 }
 
-bool openssl_verifies(const Kml__Object *object, const char *md, const char *message, const uint8_t *sig, size_t len,
-                      int pss_salt)
+bool openssl_verifies(const Kml__Object *object, const char *md, const char *message,
+                      const uint8_t *sig, size_t len, int pss_salt)
 {
     EVP_PKEY *pkey = public_of(object);
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
@@ -141,13 +150,16 @@ bool openssl_verifies(const Kml__Object *object, const char *md, const char *mes
         EVP_PKEY_CTX_set_rsa_padding(pctx, RSA_PKCS1_PSS_PADDING);
         EVP_PKEY_CTX_set_rsa_pss_saltlen(pctx, pss_salt);
     }
+
     if (EVP_PKEY_is_a(pkey, "EC")) {
         ECDSA_SIG *parsed = ECDSA_SIG_new();
-        ECDSA_SIG_set0(parsed, BN_bin2bn(sig, (int)len / 2, NULL), BN_bin2bn(sig + len / 2, (int)len / 2, NULL));
+        ECDSA_SIG_set0(parsed, BN_bin2bn(sig, (int)len / 2, NULL),
+                       BN_bin2bn(sig + len / 2, (int)len / 2, NULL));
         len = (size_t)i2d_ECDSA_SIG(parsed, &der);
         sig = der;
         ECDSA_SIG_free(parsed);
     }
+
     is_good = EVP_DigestVerify(ctx, sig, len, (const unsigned char *)message, strlen(message)) == 1;
     OPENSSL_free(der);
     EVP_MD_CTX_free(ctx);
@@ -158,7 +170,8 @@ bool openssl_verifies(const Kml__Object *object, const char *md, const char *mes
 void check_signature(const Kml__Object *public, const Kml__Object *private, CK_MECHANISM_TYPE type,
                      CK_MECHANISM_TYPE hash, CK_ULONG mgf, int salt)
 {
-    struct call c = {.type = type, .op = SIGN, .data = TEXT("attack at dawn")}, v;
+    struct call c = {.type = type, .op = SIGN, .data = TEXT("attack at dawn")};
+    struct call v;
     uint8_t digest[64];
     size_t len = 0;
 
@@ -166,7 +179,8 @@ void check_signature(const Kml__Object *public, const Kml__Object *private, CK_M
     c.mechanism.mgf = mgf;
     c.mechanism.salt_len = salt > 0 ? (unsigned)salt : 0;
     assert_int_equal(use_key(private, &c), CKR_OK);
-    assert_true(openssl_verifies(public, km_mech(type)->md, "attack at dawn", c.out, c.out_len, salt));
+    assert_true(
+        openssl_verifies(public, km_mech(type)->md, "attack at dawn", c.out, c.out_len, salt));
     v = c;
     v.op = VERIFY;
     v.signature = BYTES(c.out, c.out_len);
@@ -176,8 +190,10 @@ void check_signature(const Kml__Object *public, const Kml__Object *private, CK_M
     v.signature.len--;
     assert_int_equal(use_key(public, &v), CKR_SIGNATURE_LEN_RANGE);
     v.signature.len++;
+
     /* the same with the hash made by the client */
-    assert_int_equal(EVP_Q_digest(NULL, km_mech(type)->md, NULL, "attack at dawn", 14, digest, &len), 1);
+    assert_int_equal(
+        EVP_Q_digest(NULL, km_mech(type)->md, NULL, "attack at dawn", 14, digest, &len), 1);
     v.data = BYTES(digest, len);
     v.data_is_digest = true;
     assert_int_equal(use_key(public, &v), CKR_OK);
@@ -193,6 +209,7 @@ CK_RV bring_public(Kmw__Template *t, Kml__Object *ret)
 
     if (rv != CKR_OK)
         return rv;
+
     assert_int_equal(km_metadata_pack(metadata, &ret->metadata), KM_OK);
     kml__metadata__free_unpacked(metadata, NULL);
     return CKR_OK;
@@ -207,6 +224,7 @@ size_t unhex(const char *hex, uint8_t *to)
         assert_int_equal(sscanf(hex + 2 * i, "%2x", &byte), 1);
         to[i] = (uint8_t)byte;
     }
+
     return n;
 }
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What tests of the built-in back end share: a back end, keys, one use of a key, OpenSSL as the judge.
+ * What tests of the built-in back end share: a back end, keys, one use of a key, OpenSSL as the
+ * judge.
  */
 #ifndef KM_TESTS_UNIT_BUILTIN_FIXTURE_H
 #define KM_TESTS_UNIT_BUILTIN_FIXTURE_H
@@ -38,18 +39,20 @@ void object_free(Kml__Object *object);
 /* The metadata of a record; freed by the caller. */
 Kml__Metadata *metadata_of(const Kml__Object *object);
 /* Generates a key pair of the public template; the private key is a token object. */
-void make_pair(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kml__Object *public, Kml__Object *private);
+void make_pair(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kml__Object *public,
+               Kml__Object *private);
 void make_ec(const char *oid, size_t len, Kml__Object *public, Kml__Object *private);
 void make_rsa(CK_ULONG bits, Kml__Object *public, Kml__Object *private);
 /* C_CreateObject with a secret; frees the template. */
 CK_RV import(Kmw__Template *t, Kml__Object *ret);
-/* One use, validated as the server does; `out` is the caller's to free. CKR_DEVICE_ERROR: the record is bad. */
+/* One use, validated as the server does; `out` is the caller's to free. CKR_DEVICE_ERROR: the
+ * record is bad. */
 CK_RV use_key(const Kml__Object *object, struct call *c);
 /* The key of CKA_PUBLIC_KEY_INFO. */
 EVP_PKEY *public_of(const Kml__Object *object);
 /* Whether plain OpenSSL takes the signature; `md` NULL: none, `pss_salt` -1: no PSS. */
-bool openssl_verifies(const Kml__Object *object, const char *md, const char *message, const uint8_t *sig, size_t len,
-                      int pss_salt);
+bool openssl_verifies(const Kml__Object *object, const char *md, const char *message,
+                      const uint8_t *sig, size_t len, int pss_salt);
 /* Signs, checks with OpenSSL and with the back end, then with another message. */
 void check_signature(const Kml__Object *public, const Kml__Object *private, CK_MECHANISM_TYPE type,
                      CK_MECHANISM_TYPE hash, CK_ULONG mgf, int salt);

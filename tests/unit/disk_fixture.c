@@ -32,14 +32,17 @@ static void remove_files(const char *dir)
     DIR *stream = opendir(dir);
     if (!stream)
         return;
+
     for (struct dirent *entry; (entry = readdir(stream));) {
         char path[512];
         if (entry->d_name[0] == '.' && (!entry->d_name[1] || entry->d_name[1] == '.'))
             continue;
+
         snprintf(path, sizeof(path), "%s/%s", dir, entry->d_name);
         if (unlink(path) != 0)
             remove_files(path);
     }
+
     closedir(stream);
     rmdir(dir);
 }
@@ -55,6 +58,7 @@ static void make_root(void)
     const char *base = getenv("TMPDIR");
     if (root[0] != 0)
         return;
+
     snprintf(root, sizeof(root), "%s/km-disk-XXXXXX", base && strlen(base) < 40 ? base : "/tmp");
     if (!mkdtemp(root))
         die("mkdtemp");
@@ -66,6 +70,7 @@ const char *kit_folder(void)
 {
     static char names[64][96];
     static unsigned n;
+
     make_root();
     if (n == 64)
         die("kit_folder: too many");
@@ -78,11 +83,13 @@ void kit_copy_to(const char *from, const char *to)
     DIR *stream = opendir(from);
     if (!stream || mkdir(to, 0700) != 0)
         die("kit_copy");
+
     for (struct dirent *entry; (entry = readdir(stream));) {
         char path[512];
         static char buffer[1 << 20];
         if (entry->d_name[0] == '.')
             continue;
+
         snprintf(path, sizeof(path), "%s/%s", from, entry->d_name);
         int in = open(path, O_RDONLY);
         snprintf(path, sizeof(path), "%s/%s", to, entry->d_name);
@@ -91,9 +98,11 @@ void kit_copy_to(const char *from, const char *to)
         while ((len = read(in, buffer, sizeof(buffer))) > 0)
             if (write(out, buffer, (size_t)len) != len)
                 die(path);
+
         close(in);
         close(out);
     }
+
     closedir(stream);
 }
 
@@ -101,10 +110,12 @@ const char *kit_copy(const char *from)
 {
     static char names[8][96];
     static unsigned n;
+
     make_root();
     char *to = names[n % 8];
     if (n >= 8)
         remove_files(to);
+
     snprintf(to, sizeof(names[0]), "%s/copy%u", root, n++);
     kit_copy_to(from, to);
     return to;
@@ -115,14 +126,17 @@ const char *kit_copy(const char *from)
 uint64_t kit_random(void)
 {
     static uint64_t state;
+
     if (state == 0) {
         const char *given = getenv("KM_TEST_SEED");
         struct timespec now;
         clock_gettime(CLOCK_REALTIME, &now);
-        state = given ? strtoull(given, NULL, 10) : (uint64_t)now.tv_nsec * 2654435761u + (uint64_t)now.tv_sec;
+        state = given ? strtoull(given, NULL, 10)
+                      : (uint64_t)now.tv_nsec * 2654435761u + (uint64_t)now.tv_sec;
         printf("KM_TEST_SEED=%llu\n", (unsigned long long)state);
         fflush(stdout);
     }
+
     state += 0x9e3779b97f4a7c15u; /* splitmix64 */
     uint64_t z = state;
     z = (z ^ z >> 30) * 0xbf58476d1ce4e5b9u;
@@ -149,13 +163,16 @@ static bool is_filled(const uint8_t *data, size_t len, uint64_t index, uint64_t 
 bool kit_entry_is_right(uint64_t index, const struct raft_entry *entry)
 {
     return index == 1 ? entry->type == RAFT_CHANGE
-                      : entry->type == RAFT_COMMAND && is_filled(entry->buf.base, entry->buf.len, index, entry->term);
+                      : entry->type == RAFT_COMMAND &&
+                            is_filled(entry->buf.base, entry->buf.len, index, entry->term);
 }
 
 bool kit_snapshot_is_right(const struct raft_snapshot *snapshot)
 {
-    return snapshot->n_bufs == 1 && snapshot->configuration.n == 3 && snapshot->configuration_index == 1 &&
-           is_filled(snapshot->bufs[0].base, snapshot->bufs[0].len, snapshot->index, snapshot->term);
+    return snapshot->n_bufs == 1 && snapshot->configuration.n == 3 &&
+           snapshot->configuration_index == 1 &&
+           is_filled(snapshot->bufs[0].base, snapshot->bufs[0].len, snapshot->index,
+                     snapshot->term);
 }
 
 static void make_configuration(struct raft_configuration *configuration)
@@ -184,6 +201,7 @@ static void finish(struct kit *kit)
             uv_run(&kit->loop, UV_RUN_ONCE);
         kit->disk = NULL;
     }
+
     uv_run(&kit->loop, UV_RUN_DEFAULT);
     if (uv_loop_close(&kit->loop) != 0)
         die("uv_loop_close");
@@ -197,7 +215,8 @@ static enum km_err open_only(struct kit *kit, const char *dir)
     kit->ack_fd = -1;
     if (uv_loop_init(&kit->loop) != 0)
         die("uv_loop_init");
-    return km_disk_sqlite_open(dir, kit_mark_dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &kit->loop, &kit->disk, &kit->error);
+    return km_disk_sqlite_open(dir, kit_mark_dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &kit->loop,
+                               &kit->disk, &kit->error);
 }
 
 void kit_make(const char *dir)
@@ -205,6 +224,7 @@ void kit_make(const char *dir)
     struct kit kit;
     struct raft_configuration configuration;
     struct km_error error = {0};
+
     make_configuration(&configuration);
     if (km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &error) != KM_OK)
         die(error.reason);
@@ -212,6 +232,7 @@ void kit_make(const char *dir)
         die(kit.error.reason);
     if (kit.disk->ops->bootstrap(kit.disk, &configuration) != KM_OK)
         die("bootstrap");
+
     finish(&kit);
     raft_configuration_close(&configuration);
 }
@@ -219,11 +240,13 @@ void kit_make(const char *dir)
 enum km_err kit_open(struct kit *kit, const char *dir)
 {
     enum km_err err = open_only(kit, dir);
+
     err = err ? err : kit->disk->ops->load(kit->disk, &kit->state, &kit->error);
     if (err) {
         finish(kit);
         return err;
     }
+
     kit->last = kit->acked = kit->state.start_index + kit->state.n_entries - 1;
     kit->term = kit->state.term;
     return KM_OK;
@@ -238,6 +261,7 @@ const char *kit_begin(struct kit *kit)
         fprintf(stderr, "%s: %s\n", dir, kit->error.reason);
         abort();
     }
+
     return dir;
 }
 
@@ -267,16 +291,19 @@ static void on_done(void *arg)
 {
     struct ticket *ticket = arg;
     struct kit *kit = ticket->kit;
+
     kit->pending--;
     if (ticket->what == 'A' && ticket->term >= kit->cut_term)
         kit->acked = ticket->index;
     if (kit->on_ack)
         kit->on_ack(kit, ticket->what, ticket->index, ticket->term);
+
     for (unsigned i = 0; i < ticket->n; i++)
         free(ticket->entries[i].buf.base);
     free(ticket->entries);
     if (ticket->what == 'S')
         raft_configuration_close(&ticket->snapshot.configuration);
+
     free(ticket->bufs[0].base);
     free(ticket->bufs[1].base);
     free(ticket);
@@ -285,6 +312,7 @@ static void on_done(void *arg)
 void kit_append(struct kit *kit, unsigned n, size_t len)
 {
     struct ticket *ticket = calloc(1, sizeof(*ticket));
+
     *ticket = (struct ticket){.kit = kit,
                               .what = 'A',
                               .index = kit->last + n,
@@ -294,10 +322,12 @@ void kit_append(struct kit *kit, unsigned n, size_t len)
     for (unsigned i = 0; i < n; i++) {
         struct raft_entry *entry = &ticket->entries[i];
         uint64_t index = kit->last + 1 + i;
-        *entry = (struct raft_entry){
-            .term = kit->term, .type = RAFT_COMMAND, .buf = {malloc(len + index % 7 + 1), len + index % 7}};
+        *entry = (struct raft_entry){.term = kit->term,
+                                     .type = RAFT_COMMAND,
+                                     .buf = {malloc(len + index % 7 + 1), len + index % 7}};
         fill(entry->buf.base, entry->buf.len, index, entry->term);
     }
+
     kit->pending++;
     kit->disk->ops->append(kit->disk, kit->last + 1, ticket->entries, n, on_done, ticket);
     kit->last += n;
@@ -308,6 +338,7 @@ void kit_truncate(struct kit *kit, uint64_t index)
     kit->disk->ops->truncate(kit->disk, index);
     if (index > kit->last)
         return;
+
     kit->last = index - 1;
     kit->acked = kit->acked < index ? kit->acked : index - 1;
     kit->cut_term = kit->term;
@@ -318,6 +349,7 @@ void kit_put(struct kit *kit, uint64_t index, uint64_t term, size_t len, unsigne
     struct ticket *ticket = calloc(1, sizeof(*ticket));
     uint8_t *data = malloc(len + 1);
     size_t half = len / 3;
+
     *ticket = (struct ticket){.kit = kit, .what = 'S', .index = index, .term = term};
     ticket->snapshot = (struct raft_snapshot){
         .index = index, .term = term, .configuration_index = 1, .bufs = ticket->bufs, .n_bufs = 2};
@@ -342,6 +374,7 @@ static void on_read(void *arg, struct raft_snapshot *snapshot)
 struct raft_snapshot *kit_get(struct kit *kit)
 {
     struct raft_snapshot *snapshot = NULL;
+
     kit->disk->ops->snapshot_get(kit->disk, on_read, &snapshot);
     while (!snapshot)
         uv_run(&kit->loop, UV_RUN_ONCE);
@@ -356,7 +389,8 @@ void kit_snapshot_free(struct raft_snapshot *snapshot)
 void kit_digest(const struct km_disk_state *state, char ret[65])
 {
     SHA256_CTX *context = malloc(sizeof(*context));
-    uint64_t head[] = {state->term, state->voted_for, state->start_index, state->n_entries, state->snapshot ? 1 : 0};
+    uint64_t head[] = {state->term, state->voted_for, state->start_index, state->n_entries,
+                       state->snapshot ? 1 : 0};
     uint8_t digest[32];
 #pragma GCC diagnostic push
 #pragma GCC diagnostic ignored "-Wdeprecated-declarations"
@@ -364,23 +398,28 @@ void kit_digest(const struct km_disk_state *state, char ret[65])
     SHA256_Update(context, head, sizeof(head));
     if (state->snapshot) {
         const struct raft_snapshot *s = state->snapshot;
-        uint64_t fields[] = {s->index, s->term, s->configuration_index, s->configuration.n, s->bufs[0].len};
+        uint64_t fields[] = {s->index, s->term, s->configuration_index, s->configuration.n,
+                             s->bufs[0].len};
         SHA256_Update(context, fields, sizeof(fields));
         SHA256_Update(context, s->bufs[0].base, s->bufs[0].len);
         for (unsigned i = 0; i < s->configuration.n; i++) {
             SHA256_Update(context, &s->configuration.servers[i].id, sizeof(raft_id));
-            SHA256_Update(context, s->configuration.servers[i].address, strlen(s->configuration.servers[i].address));
+            SHA256_Update(context, s->configuration.servers[i].address,
+                          strlen(s->configuration.servers[i].address));
         }
     }
+
     for (size_t i = 0; i < state->n_entries; i++) {
         const struct raft_entry *entry = &state->entries[i];
         uint64_t fields[] = {entry->term, entry->type, entry->buf.len};
         SHA256_Update(context, fields, sizeof(fields));
         SHA256_Update(context, entry->buf.base, entry->buf.len);
     }
+
     SHA256_Final(digest, context);
 #pragma GCC diagnostic pop
     free(context);
+
     for (int i = 0; i < 32; i++)
         snprintf(ret + 2 * i, 3, "%02x", digest[i]);
 }

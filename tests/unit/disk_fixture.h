@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A disk for tests: a data folder, a loop, and requests that can be waited for. Entries and snapshots are made from
- * their index and term alone, so that whoever reads them back knows what they must be.
+ * A disk for tests: a data folder, a loop, and requests that can be waited for. Entries and
+ * snapshots are made from their index and term alone, so that whoever reads them back knows what
+ * they must be.
  */
 #ifndef KM_TESTS_UNIT_DISK_FIXTURE_H
 #define KM_TESTS_UNIT_DISK_FIXTURE_H
@@ -25,7 +26,8 @@ struct kit {
     int ack_fd;
 };
 
-/* A fresh folder name below the test's own temporary folder, which is removed at exit. Static storage; at most 64. */
+/* A fresh folder name below the test's own temporary folder, which is removed at exit. Static
+ * storage; at most 64. */
 const char *kit_folder(void);
 /* Makes the folder `to` with a copy of all files of `from`. */
 void kit_copy_to(const char *from, const char *to);

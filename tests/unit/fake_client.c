@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The fake token. Each reply is packed and unpacked, so that it is memory of the receiver's own, as a real one is.
+ * The fake token. Each reply is packed and unpacked, so that it is memory of the receiver's own, as
+ * a real one is.
  */
 #include "tests/unit/fake_client.h"
 
@@ -31,7 +32,12 @@ static const struct object objects[] = {
       {CKA_DECRYPT, 1},
       {CKA_SENSITIVE, 1},
       {~0ULL, 0}}},
-    {2, {{CKA_CLASS, CKO_PUBLIC_KEY}, {CKA_KEY_TYPE, CKK_EC}, {CKA_PRIVATE, 0}, {CKA_VERIFY, 1}, {~0ULL, 0}}},
+    {2,
+     {{CKA_CLASS, CKO_PUBLIC_KEY},
+      {CKA_KEY_TYPE, CKK_EC},
+      {CKA_PRIVATE, 0},
+      {CKA_VERIFY, 1},
+      {~0ULL, 0}}},
     {3,
      {{CKA_CLASS, CKO_PRIVATE_KEY},
       {CKA_KEY_TYPE, CKK_EC},
@@ -67,16 +73,20 @@ static Kmw__Object *make_object(const struct object *object)
     o->id.data[0] = object->id;
     o->version = 1;
     add(o, CKA_TOKEN, (uint8_t[]){1}, 1);
+
     for (size_t i = 0; object->attrs[i][0] != ~0ULL; i++) {
         km_attr_put_u64(value, object->attrs[i][1]);
-        add(o, object->attrs[i][0], value, km_attr_kind(object->attrs[i][0]) == KM_ATTR_BOOL ? 1 : 8);
+        add(o, object->attrs[i][0], value,
+            km_attr_kind(object->attrs[i][0]) == KM_ATTR_BOOL ? 1 : 8);
     }
+
     if (object->id == 1) {
         add(o, CKA_LABEL, "aes", 3);
     } else {
         add(o, CKA_EC_PARAMS, p256, sizeof(p256));
         add(o, CKA_EC_POINT, ec_point, sizeof(ec_point));
     }
+
     return o;
 }
 
@@ -88,31 +98,37 @@ static bool matches(const Kmw__Object *o, const Kmw__Template *t)
             memcmp(a->value.data, t->attrs[i]->value.data, a->value.len) != 0)
             return false;
     }
+
     return true;
 }
 
-static CK_RV list_objects(const Kmw__Template *t, const uint8_t *after, uint8_t id, Kmw__ObjectsReply *r)
+static CK_RV list_objects(const Kmw__Template *t, const uint8_t *after, uint8_t id,
+                          Kmw__ObjectsReply *r)
 {
     r->objects = calloc(N_OBJECTS, sizeof(Kmw__Object *));
     for (size_t i = 0; i < N_OBJECTS; i++) {
         Kmw__Object *o = make_object(&objects[i]);
-        if ((id == 0 || id == objects[i].id) && (after == NULL || objects[i].id > after[0]) && matches(o, t))
+        if ((id == 0 || id == objects[i].id) && (after == NULL || objects[i].id > after[0]) &&
+            matches(o, t))
             r->objects[r->n_objects++] = o;
         else
             kmw__object__free_unpacked(o, NULL);
     }
+
     return r->n_objects == 0 && id != 0 ? CKR_OBJECT_HANDLE_INVALID : CKR_OK;
 }
 
 /* --- keys --- */
 
-size_t fake_aes(const char *cipher, bool encrypt, bool pad, const uint8_t iv[16], const uint8_t *in, size_t len,
-                uint8_t *out)
+size_t fake_aes(const char *cipher, bool encrypt, bool pad, const uint8_t iv[16], const uint8_t *in,
+                size_t len, uint8_t *out)
 {
     EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
-    int n = 0, m = 0;
+    int n = 0;
+    int m = 0;
 
-    assert_int_equal(EVP_CipherInit_ex(ctx, EVP_get_cipherbyname(cipher), NULL, aes_key, iv, encrypt), 1);
+    assert_int_equal(
+        EVP_CipherInit_ex(ctx, EVP_get_cipherbyname(cipher), NULL, aes_key, iv, encrypt), 1);
     EVP_CIPHER_CTX_set_padding(ctx, pad);
     assert_int_equal(EVP_CipherUpdate(ctx, out, &n, in, (int)len), 1);
     assert_int_equal(EVP_CipherFinal_ex(ctx, out + n, &m), 1);
@@ -146,24 +162,26 @@ static CK_RV use(const Kmw__Use *u, Kmw__UseReply *r)
     if (u->data.len > fake.use_len_max)
         fake.use_len_max = u->data.len;
     r->data.data = malloc(u->data.len + 80);
+
     switch (u->mechanism->type) {
     case CKM_AES_CBC:
-        r->data.len =
-            fake_aes("AES-256-CBC", encrypt, false, u->mechanism->iv.data, u->data.data, u->data.len, r->data.data);
+        r->data.len = fake_aes("AES-256-CBC", encrypt, false, u->mechanism->iv.data, u->data.data,
+                               u->data.len, r->data.data);
         return CKR_OK;
     case CKM_AES_CBC_PAD:
-        r->data.len = fake_aes("AES-256-CBC", encrypt, !u->is_part, u->mechanism->iv.data, u->data.data, u->data.len,
-                               r->data.data);
+        r->data.len = fake_aes("AES-256-CBC", encrypt, !u->is_part, u->mechanism->iv.data,
+                               u->data.data, u->data.len, r->data.data);
         return CKR_OK;
     case CKM_AES_CTR:
-        r->data.len =
-            fake_aes("AES-256-CTR", encrypt, false, u->mechanism->iv.data, u->data.data, u->data.len, r->data.data);
+        r->data.len = fake_aes("AES-256-CTR", encrypt, false, u->mechanism->iv.data, u->data.data,
+                               u->data.len, r->data.data);
         return CKR_OK;
     case CKM_ECDSA_SHA256:
         if (!u->data_is_digest)
             EVP_Digest(u->data.data, u->data.len, hash, &hash_len, EVP_sha256(), NULL);
-        r->data.len =
-            u->data_is_digest ? sign(u->data.data, u->data.len, r->data.data) : sign(hash, hash_len, r->data.data);
+
+        r->data.len = u->data_is_digest ? sign(u->data.data, u->data.len, r->data.data)
+                                        : sign(hash, hash_len, r->data.data);
         return CKR_OK;
     case CKM_ECDSA:
         r->data.len = sign(u->data.data, u->data.len, r->data.data);
@@ -215,10 +233,12 @@ static CK_RV serve(const Kmw__Request *q, Kmw__Reply *p)
     if (q->change != NULL) {
         if (q->change->session != fake.session)
             return CKR_FUNCTION_REJECTED;
+
         fake.last_change = *q->change;
         fake.token_version++;
         p->token_version = fake.token_version;
     }
+
     switch (q->op_case) {
     case KMW__REQUEST__OP_TOKEN_LIST:
         p->result_case = KMW__REPLY__RESULT_TOKEN_LIST;
@@ -227,6 +247,7 @@ static CK_RV serve(const Kmw__Request *q, Kmw__Reply *p)
         p->token_list->tokens = calloc(fake.n_tokens + 1, sizeof(Kmw__TokenInfo *));
         for (unsigned i = 0; i < fake.n_tokens; i++)
             p->token_list->tokens[i] = token_info(i);
+
         p->token_list->n_tokens = fake.n_tokens;
         p->token_list->free_slot = FAKE_FREE_SLOT;
         p->token_list->mechanisms = calloc(4, sizeof(Kmw__MechanismInfo *));
@@ -234,6 +255,7 @@ static CK_RV serve(const Kmw__Request *q, Kmw__Reply *p)
             p->token_list->mechanisms[i] = malloc(sizeof(Kmw__MechanismInfo));
             *p->token_list->mechanisms[i] = fake.offers[i];
         }
+
         p->token_list->n_mechanisms = fake.n_offers;
         return CKR_OK;
     case KMW__REQUEST__OP_CLIENT_REGISTER:
@@ -245,14 +267,17 @@ static CK_RV serve(const Kmw__Request *q, Kmw__Reply *p)
         p->client_register->ttl_ms = 60000;
         return CKR_OK;
     case KMW__REQUEST__OP_LOGIN:
-        if (q->login->pin.len != strlen(FAKE_PIN) || memcmp(q->login->pin.data, FAKE_PIN, q->login->pin.len) != 0)
+        if (q->login->pin.len != strlen(FAKE_PIN) ||
+            memcmp(q->login->pin.data, FAKE_PIN, q->login->pin.len) != 0)
             return CKR_PIN_INCORRECT;
+
         p->result_case = KMW__REPLY__RESULT_LOGIN;
         p->login = new_ticket();
         return CKR_OK;
     case KMW__REQUEST__OP_TICKET_RENEW:
         if (!fake.is_renewable)
             return CKR_USER_NOT_LOGGED_IN;
+
         p->result_case = KMW__REPLY__RESULT_LOGIN;
         p->login = new_ticket();
         return CKR_OK;
@@ -263,7 +288,9 @@ static CK_RV serve(const Kmw__Request *q, Kmw__Reply *p)
         kmw__objects_reply__init(p->objects);
         if (q->op_case == KMW__REQUEST__OP_OBJECT_GET)
             return list_objects(NULL, NULL, q->object_get->key->id.data[0], p->objects);
-        return list_objects(q->object_find->template_, q->object_find->after.len ? q->object_find->after.data : NULL, 0,
+
+        return list_objects(q->object_find->template_,
+                            q->object_find->after.len ? q->object_find->after.data : NULL, 0,
                             p->objects);
     case KMW__REQUEST__OP_OBJECT_DESTROY:
         p->result_case = KMW__REPLY__RESULT_DONE;
@@ -273,6 +300,7 @@ static CK_RV serve(const Kmw__Request *q, Kmw__Reply *p)
     case KMW__REQUEST__OP_USE:
         if (!has_ticket(q))
             return CKR_USER_NOT_LOGGED_IN;
+
         p->result_case = KMW__REPLY__RESULT_USE;
         p->use = calloc(1, sizeof(*p->use));
         kmw__use_reply__init(p->use);
@@ -289,7 +317,8 @@ struct km_client {
 };
 static struct km_client client;
 
-enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret, struct km_error *error)
+enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
+                                struct km_error *error)
 {
     (void)path;
     (void)error->reason;
@@ -303,7 +332,8 @@ void km_client_conf_fini(struct km_client_conf *conf)
     (void)conf;
 }
 
-enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret, struct km_error *error)
+enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret,
+                          struct km_error *error)
 {
     (void)conf;
     (void)error->reason;
@@ -331,7 +361,8 @@ static void give_lock(void)
 
 static enum km_err answer(const Kmw__Request *request, Kmw__Reply **ret)
 {
-    Kmw__Reply *reply, *made = calloc(1, sizeof(*made));
+    Kmw__Reply *reply;
+    Kmw__Reply *made = calloc(1, sizeof(*made));
     Kmw__Request *received;
     enum km_err err = fake.is_down ? KM_ERR_TIMEOUT : fake.failure;
     size_t len = kmw__request__get_packed_size(request);
@@ -349,6 +380,7 @@ static enum km_err answer(const Kmw__Request *request, Kmw__Reply **ret)
         made->rv = fake.refusal != CKR_OK ? fake.refusal : serve(received, made);
         fake.refusal = CKR_OK;
     }
+
     len = kmw__reply__get_packed_size(made);
     packed = malloc(len + 1);
     kmw__reply__pack(made, packed);
@@ -363,7 +395,8 @@ static enum km_err answer(const Kmw__Request *request, Kmw__Reply **ret)
     return err;
 }
 
-enum km_err km_client_call(struct km_client *c, Kmw__Request *request, bool is_retryable, Kmw__Reply **ret)
+enum km_err km_client_call(struct km_client *c, Kmw__Request *request, bool is_retryable,
+                           Kmw__Reply **ret)
 {
     enum km_err err;
 
@@ -393,6 +426,7 @@ void fake_start(void)
         assert_int_equal(len, 65);
         pthread_atfork(take_lock, give_lock, give_lock);
     }
+
     assert_int_equal(C_Initialize(NULL), CKR_OK);
 }
 
@@ -405,9 +439,10 @@ CK_SESSION_HANDLE fake_open(bool is_read_write)
 {
     CK_SESSION_HANDLE session = 0;
 
-    assert_int_equal(
-        C_OpenSession(FAKE_SLOT, CKF_SERIAL_SESSION | (is_read_write ? CKF_RW_SESSION : 0), NULL, NULL, &session),
-        CKR_OK);
+    assert_int_equal(C_OpenSession(FAKE_SLOT,
+                                   CKF_SERIAL_SESSION | (is_read_write ? CKF_RW_SESSION : 0), NULL,
+                                   NULL, &session),
+                     CKR_OK);
     return session;
 }
 
@@ -421,7 +456,8 @@ CK_OBJECT_HANDLE fake_find(CK_SESSION_HANDLE session, CK_OBJECT_CLASS class)
     CK_OBJECT_HANDLE handles[2];
     CK_ULONG n = 0;
 
-    assert_int_equal(C_FindObjectsInit(session, &(CK_ATTRIBUTE){CKA_CLASS, &class, sizeof(class)}, 1), CKR_OK);
+    assert_int_equal(
+        C_FindObjectsInit(session, &(CK_ATTRIBUTE){CKA_CLASS, &class, sizeof(class)}, 1), CKR_OK);
     assert_int_equal(C_FindObjects(session, handles, 2, &n), CKR_OK);
     assert_int_equal(C_FindObjectsFinal(session), CKR_OK);
     assert_int_equal(n, 1);

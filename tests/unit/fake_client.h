@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A courier without a network for tests of the module: km_client_* answered by a token in this process, with an AES key
- * and an EC P-256 pair, so that what the module does with parts, tickets, numbers and failures can be seen request by
- * request.
+ * A courier without a network for tests of the module: km_client_* answered by a token in this
+ * process, with an AES key and an EC P-256 pair, so that what the module does with parts, tickets,
+ * numbers and failures can be seen request by request.
  */
 #ifndef KM_TESTS_FAKE_CLIENT_H
 #define KM_TESTS_FAKE_CLIENT_H
 
 #include "tests/unit/unit.h"
 
-#include "common/pkcs11/attr.h"
 #include "common/client/client.h"
+#include "common/pkcs11/attr.h"
 
 #define FAKE_SLOT 7
 #define FAKE_FREE_SLOT 9
@@ -44,7 +44,7 @@ void fake_login(CK_SESSION_HANDLE session);
 CK_OBJECT_HANDLE fake_find(CK_SESSION_HANDLE session, CK_OBJECT_CLASS class);
 
 /* AES-256 with the fake's key by OpenSSL directly; returns the length. */
-size_t fake_aes(const char *cipher, bool encrypt, bool pad, const uint8_t iv[16], const uint8_t *in, size_t len,
-                uint8_t *out);
+size_t fake_aes(const char *cipher, bool encrypt, bool pad, const uint8_t iv[16], const uint8_t *in,
+                size_t len, uint8_t *out);
 
 #endif

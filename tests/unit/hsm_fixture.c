@@ -14,12 +14,14 @@
 
 static const char *library_path(void)
 {
-    static const char *const places[] = {"/usr/lib/softhsm/libsofthsm2.so", "/usr/lib64/softhsm/libsofthsm2.so",
-                                         "/usr/lib/pkcs11/libsofthsm2.so", "/usr/lib64/pkcs11/libsofthsm2.so"};
+    static const char *const places[] = {
+        "/usr/lib/softhsm/libsofthsm2.so", "/usr/lib64/softhsm/libsofthsm2.so",
+        "/usr/lib/pkcs11/libsofthsm2.so", "/usr/lib64/pkcs11/libsofthsm2.so"};
 
     for (size_t i = 0; i < sizeof(places) / sizeof(places[0]); i++)
         if (access(places[i], R_OK) == 0)
             return places[i];
+
     return NULL;
 }
 
@@ -31,12 +33,13 @@ int hsm_begin(char **argv)
         return child;
     if (library_path() != NULL && system("softhsm2-util --version >/dev/null 2>&1") == 0)
         return -1;
+
     puts("skipped: SoftHSMv2 is not installed");
     return 77;
 }
 
-enum km_backend_result hsm_sign(struct km_backend *backend, const Kml__Object *key, CK_MECHANISM_TYPE type,
-                                CK_RV *ret_rv)
+enum km_backend_result hsm_sign(struct km_backend *backend, const Kml__Object *key,
+                                CK_MECHANISM_TYPE type, CK_RV *ret_rv)
 {
     static Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
     Kmw__Use use = KMW__USE__INIT;
@@ -45,7 +48,7 @@ enum km_backend_result hsm_sign(struct km_backend *backend, const Kml__Object *k
     enum km_backend_result result;
 
     use.mechanism = &mechanism;
-    use.data = (ProtobufCBinaryData){32, (uint8_t *)(uintptr_t) "01234567890123456789012345678901"};
+    use.data = (ProtobufCBinaryData){32, (uint8_t *)(uintptr_t)"01234567890123456789012345678901"};
     result = backend->ops->use(backend, key, km_mech(type), &use, &out, &len, ret_rv);
     free(out);
     return result;
@@ -63,7 +66,9 @@ static void write_file(const char *path, const char *text)
 
 void softhsm_make(struct hsm *hsm)
 {
-    char path[128], text[256], command[512];
+    char path[128];
+    char text[256];
+    char command[512];
 
     memset(hsm, 0, sizeof(*hsm));
     snprintf(hsm->dir, sizeof(hsm->dir), "/tmp/keymoot-hsm-XXXXXX");
@@ -71,7 +76,8 @@ void softhsm_make(struct hsm *hsm)
     snprintf(path, sizeof(path), "%s/tokens", hsm->dir);
     assert_int_equal(mkdir(path, 0700), 0);
     snprintf(path, sizeof(path), "%s/conf", hsm->dir);
-    snprintf(text, sizeof(text), "directories.tokendir = %s/tokens\nobjectstore.backend = file\nlog.level = ERROR\n",
+    snprintf(text, sizeof(text),
+             "directories.tokendir = %s/tokens\nobjectstore.backend = file\nlog.level = ERROR\n",
              hsm->dir);
     write_file(path, text);
     snprintf(hsm->pin, sizeof(hsm->pin), "file:%s/pin", hsm->dir);
@@ -80,12 +86,16 @@ void softhsm_make(struct hsm *hsm)
     write_file(hsm->so_pin + 5, "87654321\n");
     snprintf(hsm->variable, sizeof(hsm->variable), "SOFTHSM2_CONF=%s/conf", hsm->dir);
     snprintf(command, sizeof(command),
-             "%s softhsm2-util --init-token --free --label hsm --pin 12345678 --so-pin 87654321 >%s/log 2>&1",
+             "%s softhsm2-util --init-token --free --label hsm --pin 12345678 --so-pin 87654321 "
+             ">%s/log 2>&1",
              hsm->variable, hsm->dir);
     assert_int_equal(system(command), 0);
     hsm->environment[0] = hsm->variable;
-    hsm->conf = (struct km_hsm_conf){
-        .cluster = "test", .library = library_path(), .token = "hsm", .pin = hsm->pin, .environment = hsm->environment};
+    hsm->conf = (struct km_hsm_conf){.cluster = "test",
+                                     .library = library_path(),
+                                     .token = "hsm",
+                                     .pin = hsm->pin,
+                                     .environment = hsm->environment};
     assert_int_equal(km_hsm_preset("softhsm", &hsm->conf.quirks), KM_OK);
 }
 

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * HSMs for tests: SoftHSMv2, each with a token folder and a configuration of its own in a throw-away folder. The
- * library runs in a child process of the test, which therefore begins its main function with km_hsm_child.
+ * HSMs for tests: SoftHSMv2, each with a token folder and a configuration of its own in a
+ * throw-away folder. The library runs in a child process of the test, which therefore begins its
+ * main function with km_hsm_child.
  */
 #ifndef KM_TESTS_UNIT_HSM_FIXTURE_H
 #define KM_TESTS_UNIT_HSM_FIXTURE_H
@@ -16,8 +17,8 @@ struct hsm {
     struct km_hsm_conf conf;
 };
 
-/* The first thing in main: -1, or the exit code, since this is the child process of a back end, or there is no
- * SoftHSMv2 here (77: skipped). */
+/* The first thing in main: -1, or the exit code, since this is the child process of a back end, or
+ * there is no SoftHSMv2 here (77: skipped). */
 int hsm_begin(char **argv);
 /* A new token "hsm" with the PINs 12345678 (user) and 87654321 (SO). */
 void softhsm_make(struct hsm *hsm);
@@ -29,7 +30,7 @@ struct km_backend *hsm_open(const struct hsm *hsm, struct km_backend *builtin);
 /* Waits until the HSM is in `state`; fails the test after WAIT_TIMEOUT_MS. */
 void hsm_wait(struct km_backend *backend, enum km_hsm_state state);
 /* One signature over a fixed digest, which is thrown away. */
-enum km_backend_result hsm_sign(struct km_backend *backend, const Kml__Object *key, CK_MECHANISM_TYPE type,
-                                CK_RV *ret_rv);
+enum km_backend_result hsm_sign(struct km_backend *backend, const Kml__Object *key,
+                                CK_MECHANISM_TYPE type, CK_RV *ret_rv);
 
 #endif

@@ -9,7 +9,8 @@
 #define KM_TESTS_MANUAL_CLOCK_H
 
 /* A cmocka test that runs with the clock stopped. If it hangs, SIGALRM ends the program. */
-#define MANUAL_CLOCK_TEST(test) cmocka_unit_test_setup_teardown(test, manual_clock_setup, manual_clock_teardown)
+#define MANUAL_CLOCK_TEST(test) \
+    cmocka_unit_test_setup_teardown(test, manual_clock_setup, manual_clock_teardown)
 
 /* Stops the clock. Returns 0. */
 int manual_clock_setup(void **state);

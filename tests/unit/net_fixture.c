@@ -39,8 +39,9 @@ int kit_fini(void **state)
 
 static struct sockaddr_in loopback(int port)
 {
-    return (struct sockaddr_in){
-        .sin_family = AF_INET, .sin_port = htons((uint16_t)port), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    return (struct sockaddr_in){.sin_family = AF_INET,
+                                .sin_port = htons((uint16_t)port),
+                                .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
 }
 
 int kit_free_port(void)
@@ -48,6 +49,7 @@ int kit_free_port(void)
     struct sockaddr_in addr = loopback(0);
     socklen_t len = sizeof(addr);
     int fd = socket(AF_INET, SOCK_STREAM, 0);
+
     assert(bind(fd, (struct sockaddr *)&addr, sizeof(addr)) == 0);
     assert(getsockname(fd, (struct sockaddr *)&addr, &len) == 0);
 
@@ -65,19 +67,23 @@ struct late {
     size_t len;
 };
 
-static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t len, int verdict, size_t *ret_len);
+static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t len, int verdict,
+                       size_t *ret_len);
 
 /* One reply for each, and the last one is BUSY if the test wants it. */
 static void answer_all(struct kit_server *server, const Kmw__Batch *in, Kmw__Batch *out)
 {
     out->n_messages = in->n_messages;
     out->messages = calloc(in->n_messages, sizeof(out->messages[0]));
+
     for (size_t i = 0; i < in->n_messages; i++) {
         bool is_spoilt = i + 1 == in->n_messages && atomic_load(&server->spoils_last);
         out->messages[i].data =
             answer(server, in->messages[i].data, in->messages[i].len,
-                   is_spoilt ? KMW__REPLY__VERDICT__BUSY : KMW__REPLY__VERDICT__ANSWER, &out->messages[i].len);
+                   is_spoilt ? KMW__REPLY__VERDICT__BUSY : KMW__REPLY__VERDICT__ANSWER,
+                   &out->messages[i].len);
     }
+
     atomic_fetch_add(&server->n_batched, (int)in->n_messages);
 }
 
@@ -89,7 +95,8 @@ static bool lacks_key(struct kit_server *server, const Kmw__Request *request)
 }
 
 /* The packed reply; the caller frees it. */
-static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t len, int verdict, size_t *ret_len)
+static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t len, int verdict,
+                       size_t *ret_len)
 {
     Kmw__Request *in = kmw__request__unpack(NULL, len, data);
     Kmw__Reply out = KMW__REPLY__INIT;
@@ -97,11 +104,12 @@ static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t le
     Kmw__UseReply use = KMW__USE_REPLY__INIT;
     Kmw__Batch batch = KMW__BATCH__INIT;
     uint8_t *bytes = NULL;
+
     out.version = KM_WIRE_VERSION;
     out.verdict = (Kmw__Reply__Verdict)verdict;
     out.lacks_hsm = atomic_load(&server->lacks_hsm);
     out.index = server->index;
-    out.reason = (char *)(uintptr_t) "as the test wants it";
+    out.reason = (char *)(uintptr_t)"as the test wants it";
     if (in != NULL && in->op_case == KMW__REQUEST__OP_RANDOM) {
         bytes = malloc(in->random->len);
         memset(bytes, 0x5a, in->random->len);
@@ -116,14 +124,17 @@ static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t le
         out.result_case = KMW__REPLY__RESULT_USE;
         out.use = &use;
         out.abreast = (uint32_t)atomic_load(&server->abreast);
-    } else if (in != NULL && in->op_case == KMW__REQUEST__OP_BATCH && !atomic_load(&server->is_old)) {
+    } else if (in != NULL && in->op_case == KMW__REQUEST__OP_BATCH &&
+               !atomic_load(&server->is_old)) {
         answer_all(server, in->batch, &batch);
         out.result_case = KMW__REPLY__RESULT_BATCH;
         out.batch = &batch;
     }
+
     *ret_len = kmw__reply__get_packed_size(&out);
     uint8_t *packed = malloc(*ret_len);
     kmw__reply__pack(&out, packed);
+
     for (size_t i = 0; i < batch.n_messages; i++)
         free(batch.messages[i].data);
     free(batch.messages);
@@ -133,7 +144,8 @@ static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t le
     return packed;
 }
 
-static void reply_to(struct kit_server *server, struct km_front_request *request, const uint8_t *data, size_t len)
+static void reply_to(struct kit_server *server, struct km_front_request *request,
+                     const uint8_t *data, size_t len)
 {
     size_t out_len;
     uint8_t *packed = answer(server, data, len, atomic_load(&server->verdict), &out_len);
@@ -144,6 +156,7 @@ static void reply_to(struct kit_server *server, struct km_front_request *request
 static void *reply_late(void *arg)
 {
     struct late *late = arg;
+
     usleep((useconds_t)atomic_load(&late->server->delay_ms) * 1000);
     while (late->server->holds_replies)
         usleep(1000);
@@ -154,12 +167,14 @@ static void *reply_late(void *arg)
     return NULL;
 }
 
-static pthread_mutex_t identity_lock = PTHREAD_MUTEX_INITIALIZER; /* requests come on several threads */
+static pthread_mutex_t identity_lock =
+    PTHREAD_MUTEX_INITIALIZER; /* requests come on several threads */
 
-static void on_request(void *arg, struct km_front_request *request, const struct km_identity *identity,
-                       const uint8_t *data, size_t len)
+static void on_request(void *arg, struct km_front_request *request,
+                       const struct km_identity *identity, const uint8_t *data, size_t len)
 {
     struct kit_server *server = arg;
+
     pthread_mutex_lock(&identity_lock);
     strcpy(server->last_identity, identity->uri);
     pthread_mutex_unlock(&identity_lock);
@@ -168,6 +183,7 @@ static void on_request(void *arg, struct km_front_request *request, const struct
         reply_to(server, request, data, len);
         return;
     }
+
     struct late *late = malloc(sizeof(*late));
     pthread_t thread;
     *late = (struct late){server, request, malloc(len), len};
@@ -182,16 +198,18 @@ void kit_server_start(struct kit_server *server, const char *name, int port)
     kit_server_start_limited(server, name, port, 2000, KM_FRONT_BUFFER_BYTES);
 }
 
-void kit_server_start_limited(struct kit_server *server, const char *name, int port, unsigned connections_max,
-                              size_t buffer_bytes_max)
+void kit_server_start_limited(struct kit_server *server, const char *name, int port,
+                              unsigned connections_max, size_t buffer_bytes_max)
 {
     char address[32];
     struct km_error error = {0};
+
     memset(server, 0, sizeof(*server));
     snprintf(address, sizeof(address), "127.0.0.1:%d", port);
     snprintf(server->name, sizeof(server->name), "%s", name);
     server->port = port;
     server->index = 42;
+
     struct km_front_conf conf = {
         .address = address,
         .handshake_ms = WAIT_TIMEOUT_MS,
@@ -202,6 +220,7 @@ void kit_server_start_limited(struct kit_server *server, const char *name, int p
     };
     struct km_tls *tls = pki_tls(&kit.pki, name, &kit.pki, true);
     enum km_err err = km_front_open(&conf, tls, on_request, server, &server->front, &error);
+
     if (err != KM_OK)
         fprintf(stderr, "%s\n", error.reason);
     assert(err == KM_OK);
@@ -213,6 +232,7 @@ void kit_server_stop(struct kit_server *server)
     km_front_close(server->front);
     server->front = NULL;
     server->holds_replies = false;
+
     while (atomic_load(&server->n_late) > 0) /* they answer into the void */
         usleep(1000);
 }
@@ -234,9 +254,11 @@ struct km_client *kit_client(const char *who, struct kit_server *servers, size_t
     return kit_client_with_timeout(who, servers, n, WAIT_TIMEOUT_MS);
 }
 
-struct km_client *kit_client_with_timeout(const char *who, struct kit_server *servers, size_t n, unsigned timeout_ms)
+struct km_client *kit_client_with_timeout(const char *who, struct kit_server *servers, size_t n,
+                                          unsigned timeout_ms)
 {
-    char cert[160], key[160];
+    char cert[160];
+    char key[160];
     struct km_error error = {0};
     struct pki *pki = strcmp(who, "foreign") == 0 ? &kit.foreign : &kit.pki;
     struct km_client *client = NULL;
@@ -251,11 +273,14 @@ struct km_client *kit_client_with_timeout(const char *who, struct kit_server *se
         .attempt_deadline_ms = timeout_ms / 2,
         .n_servers = n,
     };
+
     for (size_t i = 0; i < n; i++) {
         snprintf(conf.servers[i].name, sizeof(conf.servers[i].name), "%s", servers[i].name);
         snprintf(conf.servers[i].zone, sizeof(conf.servers[i].zone), "%s", servers[i].name);
-        snprintf(conf.servers[i].address, sizeof(conf.servers[i].address), "127.0.0.1:%d", servers[i].port);
+        snprintf(conf.servers[i].address, sizeof(conf.servers[i].address), "127.0.0.1:%d",
+                 servers[i].port);
     }
+
     enum km_err err = km_client_new(&conf, &client, &error);
     if (err != KM_OK)
         fprintf(stderr, "%s\n", error.reason);
@@ -268,12 +293,15 @@ enum km_err kit_random(struct km_client *client, size_t len)
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Random random = KMW__RANDOM__INIT;
     Kmw__Reply *reply = NULL;
+
     random.len = (uint32_t)len;
     request.op_case = KMW__REQUEST__OP_RANDOM;
     request.random = &random;
+
     enum km_err err = km_client_call(client, &request, true, &reply);
     if (err != KM_OK)
         return err;
+
     assert(reply->result_case == KMW__REPLY__RESULT_RANDOM && reply->random->data.len == len);
     for (size_t i = 0; i < len; i++)
         assert(reply->random->data.data[i] == 0x5a);
@@ -287,17 +315,20 @@ enum km_err kit_echo(struct km_client *client, size_t len)
     Kmw__Use use = KMW__USE__INIT;
     Kmw__Reply *reply = NULL;
     uint8_t *bytes = malloc(len);
+
     for (size_t i = 0; i < len; i++)
         bytes[i] = (uint8_t)(i * 7 + i / 251);
     use.data = (ProtobufCBinaryData){len, bytes};
     request.op_case = KMW__REQUEST__OP_USE;
     request.use = &use;
+
     enum km_err err = km_client_call(client, &request, true, &reply);
     if (err == KM_OK) {
         assert(reply->result_case == KMW__REPLY__RESULT_USE && reply->use->data.len == len);
         assert(memcmp(reply->use->data.data, bytes, len) == 0);
         kmw__reply__free_unpacked(reply, NULL);
     }
+
     free(bytes);
     return err;
 }
@@ -306,8 +337,10 @@ enum km_err kit_echo(struct km_client *client, size_t len)
 
 int kit_connect(int port, bool is_other_source)
 {
-    struct sockaddr_in addr = loopback(port), source = loopback(0);
+    struct sockaddr_in addr = loopback(port);
+    struct sockaddr_in source = loopback(0);
     int fd = socket(AF_INET, SOCK_STREAM, 0);
+
     if (is_other_source)
         source.sin_addr.s_addr = htonl(INADDR_LOOPBACK + 1);
     assert(bind(fd, (struct sockaddr *)&source, sizeof(source)) == 0);
@@ -318,25 +351,32 @@ int kit_connect(int port, bool is_other_source)
 void kit_raw_open(struct kit_raw *raw, const char *who, const char *server, int port)
 {
     struct sockaddr_in addr = loopback(port);
-    const uint8_t *in = NULL, *out;
-    size_t in_len = 0, out_len;
-    bool is_done = false, is_sent;
+    const uint8_t *in = NULL;
+    const uint8_t *out;
+    size_t in_len = 0;
+    size_t out_len;
+    bool is_done = false;
+    bool is_sent;
     struct km_tls *tls = pki_tls(&kit.pki, who, &kit.pki, false);
+
     raw->id = 1000;
     assert(km_sp_dial(&raw->sp, (struct sockaddr *)&addr, sizeof(addr)) == KM_OK);
+
     while (raw->sp.state != KM_SP_OPEN) {
         struct pollfd fd = {raw->sp.fd, km_sp_events(&raw->sp), 0};
         poll(&fd, 1, 1000);
         assert(km_sp_advance(&raw->sp) == KM_OK);
     }
+
     assert(km_channel_new(tls, server, NULL, &raw->channel) == KM_OK);
     km_tls_unref(tls);
+
     for (;;) {
         assert(km_channel_handshake(raw->channel, in, in_len, &out, &out_len, &is_done) == KM_OK);
         if (is_done)
             break;
-        assert(km_sp_exchange(&raw->sp, out, out_len, KM_FRAME_MAX, km_now_ms() + WAIT_TIMEOUT_MS, &in, &in_len,
-                              &is_sent) == KM_OK);
+        assert(km_sp_exchange(&raw->sp, out, out_len, KM_FRAME_MAX, km_now_ms() + WAIT_TIMEOUT_MS,
+                              &in, &in_len, &is_sent) == KM_OK);
     }
 }
 
@@ -345,7 +385,9 @@ void kit_raw_send(struct kit_raw *raw, const char *data, size_t len)
     const uint8_t *frame;
     size_t frame_len;
     uint8_t head[12] = {0};
-    assert(km_channel_seal(raw->channel, (const uint8_t *)data, len, false, &frame, &frame_len) == KM_OK);
+
+    assert(km_channel_seal(raw->channel, (const uint8_t *)data, len, false, &frame, &frame_len) ==
+           KM_OK);
     head[6] = (uint8_t)((frame_len + 4) >> 8);
     head[7] = (uint8_t)(frame_len + 4);
     head[8] = 0x80;
@@ -358,6 +400,7 @@ bool kit_raw_is_closed(struct kit_raw *raw, int within_ms)
 {
     int64_t deadline = km_now_ms() + within_ms;
     uint8_t sink[1000];
+
     for (;;) {
         struct pollfd fd = {raw->sp.fd, POLLIN, 0};
         int64_t left = deadline - km_now_ms();

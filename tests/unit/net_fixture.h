@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Front doors and clients in one process: a server whose handler answers Random with that many bytes and Use with the
- * data it got.
+ * Front doors and clients in one process: a server whose handler answers Random with that many
+ * bytes and Use with the data it got.
  */
 #ifndef KM_TESTS_UNIT_NET_FIXTURE_H
 #define KM_TESTS_UNIT_NET_FIXTURE_H
@@ -43,8 +43,8 @@ struct kit_server {
 int kit_free_port(void);
 void kit_server_start(struct kit_server *server, const char *name, int port);
 /* The same with these two limits of struct km_front_conf. */
-void kit_server_start_limited(struct kit_server *server, const char *name, int port, unsigned connections_max,
-                              size_t buffer_bytes_max);
+void kit_server_start_limited(struct kit_server *server, const char *name, int port,
+                              unsigned connections_max, size_t buffer_bytes_max);
 void kit_server_stop(struct kit_server *server);
 /* Asserts who asked last. */
 void kit_assert_identity(struct kit_server *server, const char *uri);
@@ -52,7 +52,8 @@ void kit_assert_identity(struct kit_server *server, const char *uri);
 /* A client with the certificate `who` for `n` servers, with timeouts that only a hang reaches. */
 struct km_client *kit_client(const char *who, struct kit_server *servers, size_t n);
 /* The same with a timeout for each call, of which one attempt may use half. The caller frees it. */
-struct km_client *kit_client_with_timeout(const char *who, struct kit_server *servers, size_t n, unsigned timeout_ms);
+struct km_client *kit_client_with_timeout(const char *who, struct kit_server *servers, size_t n,
+                                          unsigned timeout_ms);
 /* Calls that check what comes back. */
 enum km_err kit_random(struct km_client *client, size_t len);
 enum km_err kit_echo(struct km_client *client, size_t len);

@@ -17,6 +17,7 @@
 static void extend(X509 *cert, X509 *issuer, int nid, const char *value)
 {
     X509V3_CTX ctx;
+
     X509V3_set_ctx(&ctx, issuer, cert, NULL, NULL, 0);
     X509_EXTENSION *ext = X509V3_EXT_conf_nid(NULL, &ctx, nid, value);
     assert(ext != NULL);
@@ -27,12 +28,14 @@ static void extend(X509 *cert, X509 *issuer, int nid, const char *value)
 static X509 *make(struct pki *pki, EVP_PKEY *key, const char *cn, int days)
 {
     X509 *cert = X509_new();
+
     X509_set_version(cert, 2);
     ASN1_INTEGER_set(X509_get_serialNumber(cert), ++pki->serial);
     X509_gmtime_adj(X509_getm_notBefore(cert), -3 * 86400L);
     X509_gmtime_adj(X509_getm_notAfter(cert), days * 86400L);
     X509_set_pubkey(cert, key);
-    X509_NAME_add_entry_by_txt(X509_get_subject_name(cert), "CN", MBSTRING_ASC, (const unsigned char *)cn, -1, -1, 0);
+    X509_NAME_add_entry_by_txt(X509_get_subject_name(cert), "CN", MBSTRING_ASC,
+                               (const unsigned char *)cn, -1, -1, 0);
     X509_set_issuer_name(cert, X509_get_subject_name(pki->ca != NULL ? pki->ca : cert));
     return cert;
 }
@@ -41,6 +44,7 @@ static void write_pem(const char *path, X509 *cert, EVP_PKEY *key)
 {
     int fd = open(path, O_WRONLY | O_CREAT | O_TRUNC, 0600);
     FILE *f = fdopen(fd, "w");
+
     assert(f != NULL);
     if (cert != NULL)
         PEM_write_X509(f, cert);
@@ -55,6 +59,7 @@ void pki_init(struct pki *pki)
     strcpy(pki->dir, "/tmp/km-pki.XXXXXX");
     assert(mkdtemp(pki->dir) != NULL);
     pki->ca_key = EVP_EC_gen("P-256");
+
     X509 *ca = make(pki, pki->ca_key, pki->dir, 30);
     extend(ca, ca, NID_basic_constraints, "critical,CA:TRUE");
     extend(ca, ca, NID_key_usage, "critical,keyCertSign");
@@ -67,6 +72,7 @@ void pki_init(struct pki *pki)
 void pki_fini(struct pki *pki)
 {
     char command[128];
+
     snprintf(command, sizeof(command), "rm -rf %s", pki->dir);
     assert(system(command) == 0);
     X509_free(pki->ca);
@@ -81,11 +87,14 @@ const char *pki_path(struct pki *pki, const char *file, const char *suffix, char
 
 void pki_issue(struct pki *pki, const char *file, const char *uri, int days)
 {
-    char path[160], san[300];
+    char path[160];
+    char san[300];
     EVP_PKEY *key = EVP_EC_gen("P-256");
     X509 *cert = make(pki, key, file, days);
+
     snprintf(san, sizeof(san), "URI:%s", uri);
     extend(cert, pki->ca, NID_subject_alt_name, san);
+
     const char *usage = pki->usage != NULL                ? pki->usage
                         : strstr(uri, "/server/") != NULL ? "serverAuth,clientAuth"
                                                           : "clientAuth";
@@ -100,11 +109,14 @@ void pki_issue(struct pki *pki, const char *file, const char *uri, int days)
 
 struct km_tls *pki_tls(struct pki *pki, const char *file, struct pki *trust, bool is_server)
 {
-    char cert[160], key[160];
+    char cert[160];
+    char key[160];
     struct km_error error = {0};
     struct km_tls *tls = NULL;
-    enum km_err err = km_tls_new("c1", pki_path(pki, file, "crt", cert), pki_path(pki, file, "key", key),
-                                 trust->ca_path, is_server, &tls, &error);
+    enum km_err err =
+        km_tls_new("c1", pki_path(pki, file, "crt", cert), pki_path(pki, file, "key", key),
+                   trust->ca_path, is_server, &tls, &error);
+
     if (err != KM_OK)
         fprintf(stderr, "%s\n", error.reason);
     assert(err == KM_OK);

@@ -13,13 +13,15 @@ struct pki {
     X509 *ca;
     char ca_path[128];
     long serial;
-    const char *usage; /* extended key usage of what is issued next, "" for none; NULL: what its role needs */
+    const char *usage; /* extended key usage of what is issued next, "" for none; NULL: what its
+                          role needs */
 };
 
 void pki_init(struct pki *pki);
 void pki_fini(struct pki *pki);
 
-/* Writes <name>.crt and <name>.key: a certificate for `uri`, valid until `days` from now (negative: expired). */
+/* Writes <name>.crt and <name>.key: a certificate for `uri`, valid until `days` from now (negative:
+ * expired). */
 void pki_issue(struct pki *pki, const char *file, const char *uri, int days);
 const char *pki_path(struct pki *pki, const char *file, const char *suffix, char buf[160]);
 

@@ -25,6 +25,7 @@ int fixture_setup(void **state)
 
     if (f == NULL)
         return -1;
+
     fixture_init(f);
     *state = f;
     return 0;
@@ -41,8 +42,10 @@ uint8_t *id_of(uint64_t n)
 {
     static _Thread_local uint8_t ids[8][KM_ID_LEN];
     static _Thread_local unsigned next;
+
     uint8_t *id = ids[next++ % 8];
     memset(id, 0x5a, KM_ID_LEN);
+
     for (int i = 0; i < 8; i++)
         id[i] = (uint8_t)(n >> (8 * (7 - i)));
     return id;
@@ -58,6 +61,7 @@ ProtobufCBinaryData hash_data(uint8_t fill)
     static uint8_t hashes[8][32];
     static unsigned next;
     uint8_t *hash = hashes[next++ % 8];
+
     memset(hash, fill, 32);
     return (ProtobufCBinaryData){32, hash};
 }
@@ -68,14 +72,17 @@ static enum km_err apply_packed(struct fixture *f, Kml__Command *command, Kml__R
         command->version = KM_LOG_VERSION;
     if (!command->time_ms)
         command->time_ms = f->time_ms;
+
     command->quota = f->quota;
     size_t len = kml__command__get_packed_size(command);
     uint8_t *packed = malloc(len + 1);
     assert_non_null(packed);
     kml__command__pack(command, packed);
+
     const char *cause = NULL;
     enum km_err predicted = km_store_check(f->store, packed, len, &cause);
     enum km_err err = km_store_apply(f->store, ++f->index, packed, len, ret);
+
     assert_int_equal(err, predicted);
     free(packed);
     return err;
@@ -85,6 +92,7 @@ Kml__Result *apply(struct fixture *f, Kml__Command *command, struct asker asker)
 {
     Kml__Origin origin = KML__ORIGIN__INIT;
     Kml__Result *result = NULL;
+
     if (asker.identity) {
         origin.session = asker.session;
         origin.number = asker.number;
@@ -93,6 +101,7 @@ Kml__Result *apply(struct fixture *f, Kml__Command *command, struct asker asker)
         origin.identity = (char *)(size_t)asker.identity;
         command->origin = &origin;
     }
+
     assert_int_equal(apply_packed(f, command, &result), KM_OK);
     assert_non_null(result);
     assert_int_equal(km_store_index(f->store), f->index);
@@ -104,6 +113,7 @@ enum km_err apply_error(struct fixture *f, Kml__Command *command)
 {
     Kml__Result *result = NULL;
     enum km_err err = apply_packed(f, command, &result);
+
     assert_int_not_equal(err, KM_OK);
     assert_null(result);
     return err;
@@ -121,6 +131,7 @@ void raise_feature_level(struct fixture *f, uint32_t level)
 {
     Kml__Command command = KML__COMMAND__INIT;
     Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
+
     command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
     command.feature_level = &body;
     body.level = level;
@@ -141,9 +152,11 @@ uint64_t client_register(struct fixture *f, const char *identity)
 {
     Kml__ClientRegister body = KML__CLIENT_REGISTER__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     body.identity = (char *)(size_t)identity;
     command.body_case = KML__COMMAND__BODY_CLIENT_REGISTER;
     command.client_register = &body;
+
     Kml__Result *result = apply(f, &command, (struct asker){0});
     uint64_t session = result->session;
     assert_int_equal(rv_of(result), CKR_OK);
@@ -151,14 +164,17 @@ uint64_t client_register(struct fixture *f, const char *identity)
     return session;
 }
 
-Kml__Result *token_init(struct fixture *f, uint64_t id, uint64_t slot, uint64_t expect_instance, struct asker asker)
+Kml__Result *token_init(struct fixture *f, uint64_t id, uint64_t slot, uint64_t expect_instance,
+                        struct asker asker)
 {
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
     Kml__Pin so = KML__PIN__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     so.verifier = hash_data(0x50);
     body.id = id_data(id);
     body.slot = slot;
+
     char label[33];
     snprintf(label, sizeof(label), "label %llu", (unsigned long long)id);
     body.label = f->label ? (char *)(size_t)f->label : label;
@@ -171,10 +187,12 @@ Kml__Result *token_init(struct fixture *f, uint64_t id, uint64_t slot, uint64_t 
     return apply(f, &command, asker);
 }
 
-Kml__Result *pin_change(struct fixture *f, uint64_t token, uint64_t user_type, uint64_t instance, uint64_t generation)
+Kml__Result *pin_change(struct fixture *f, uint64_t token, uint64_t user_type, uint64_t instance,
+                        uint64_t generation)
 {
     Kml__PinChange body = KML__PIN_CHANGE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     body.token = id_data(token);
     body.user_type = user_type;
     body.verifier = hash_data((uint8_t)(0x70 + generation));
@@ -185,11 +203,12 @@ Kml__Result *pin_change(struct fixture *f, uint64_t token, uint64_t user_type, u
     return apply(f, &command, (struct asker){0});
 }
 
-Kml__Result *pin_attempt(struct fixture *f, uint64_t token, const char *identity, uint64_t attempt, bool is_good,
-                         uint64_t generation)
+Kml__Result *pin_attempt(struct fixture *f, uint64_t token, const char *identity, uint64_t attempt,
+                         bool is_good, uint64_t generation)
 {
     Kml__PinAttempt body = KML__PIN_ATTEMPT__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     body.token = id_data(token);
     body.user_type = CKU_USER;
     body.identity = (char *)(size_t)identity;
@@ -206,6 +225,7 @@ Kml__Result *tick(struct fixture *f)
 {
     Kml__Tick body = KML__TICK__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     command.body_case = KML__COMMAND__BODY_TICK;
     command.tick = &body;
     return apply(f, &command, (struct asker){0});
@@ -230,9 +250,13 @@ static void put_bytes(Kml__Attr *attr, uint64_t type, const void *data, size_t l
 ProtobufCBinaryData metadata_of(const struct thing *thing)
 {
     Kml__Metadata metadata = KML__METADATA__INIT;
-    Kml__Attr attrs[6], *pointers[6];
-    uint8_t class[8], key_type[8], is_private = thing->is_private;
+    Kml__Attr attrs[6];
+    Kml__Attr *pointers[6];
+    uint8_t class[8];
+    uint8_t key_type[8];
+    uint8_t is_private = thing->is_private;
     size_t n = 0;
+
     metadata.id = id_data(thing->id);
     metadata.token = id_data(thing->token);
     metadata.token_instance = thing->instance;
@@ -244,17 +268,21 @@ ProtobufCBinaryData metadata_of(const struct thing *thing)
     metadata.backend = (char[]){"builtin"};
     if (thing->material)
         metadata.material = (ProtobufCBinaryData){16, (uint8_t *)(size_t)thing->material};
+
     put_ulong(&attrs[n++], CKA_CLASS, thing->class, class);
     put_bytes(&attrs[n++], CKA_PRIVATE, &is_private, 1);
     if (thing->label)
         put_bytes(&attrs[n++], CKA_LABEL, thing->label, strlen(thing->label));
+
     put_ulong(&attrs[n++], CKA_KEY_TYPE, thing->key_type, key_type);
     if (thing->cka_id)
         put_bytes(&attrs[n++], CKA_ID, thing->cka_id, strlen(thing->cka_id));
+
     for (size_t i = 0; i < n; i++)
         pointers[i] = &attrs[i];
     metadata.attrs = pointers;
     metadata.n_attrs = n;
+
     ProtobufCBinaryData packed = {kml__metadata__get_packed_size(&metadata), NULL};
     packed.data = malloc(packed.len);
     assert_non_null(packed.data);
@@ -270,19 +298,24 @@ static void fill_object(Kml__Object *object, const struct thing *thing)
         object->seal = (ProtobufCBinaryData){strlen(thing->seal), (uint8_t *)(size_t)thing->seal};
 }
 
-Kml__Result *object_create(struct fixture *f, const struct thing *things, size_t n, struct asker asker)
+Kml__Result *object_create(struct fixture *f, const struct thing *things, size_t n,
+                           struct asker asker)
 {
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
-    Kml__Object *objects = calloc(n + 1, sizeof(*objects)), **pointers = calloc(n + 1, sizeof(*pointers));
+    Kml__Object *objects = calloc(n + 1, sizeof(*objects)),
+                **pointers = calloc(n + 1, sizeof(*pointers));
+
     for (size_t i = 0; i < n; i++) {
         fill_object(&objects[i], &things[i]);
         pointers[i] = &objects[i];
     }
+
     body.objects = pointers;
     body.n_objects = n;
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;
+
     Kml__Result *result = apply(f, &command, asker);
     for (size_t i = 0; i < n; i++)
         free(objects[i].metadata.data);
@@ -291,16 +324,19 @@ Kml__Result *object_create(struct fixture *f, const struct thing *things, size_t
     return result;
 }
 
-static Kml__Result *replace(struct fixture *f, const struct thing *thing, uint64_t expect_version, struct asker asker)
+static Kml__Result *replace(struct fixture *f, const struct thing *thing, uint64_t expect_version,
+                            struct asker asker)
 {
     Kml__ObjectReplace body = KML__OBJECT_REPLACE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     Kml__Object object;
+
     fill_object(&object, thing);
     body.object = &object;
     body.expect_version = expect_version;
     command.body_case = KML__COMMAND__BODY_OBJECT_REPLACE;
     command.object_replace = &body;
+
     Kml__Result *result = apply(f, &command, asker);
     free(object.metadata.data);
     return result;
@@ -320,6 +356,7 @@ Kml__Result *object_destroy(struct fixture *f, uint64_t token, uint64_t id)
 {
     Kml__ObjectDestroy body = KML__OBJECT_DESTROY__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     body.token = id_data(token);
     body.id = id_data(id);
     command.body_case = KML__COMMAND__BODY_OBJECT_DESTROY;
@@ -333,6 +370,7 @@ const uint8_t *digest_of(const struct fixture *f)
     static unsigned next;
     uint8_t *digest = digests[next++ % 4];
     uint64_t index;
+
     km_store_digest(f->store, digest, &index);
     assert_int_equal(index, km_store_index(f->store));
     return digest;

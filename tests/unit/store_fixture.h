@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A store and the commands that tests give it. Every helper packs a real command and applies it at the next index.
+ * A store and the commands that tests give it. Every helper packs a real command and applies it at
+ * the next index.
  */
 #ifndef KM_TESTS_STORE_FIXTURE_H
 #define KM_TESTS_STORE_FIXTURE_H
@@ -37,7 +38,8 @@ uint8_t *id_of(uint64_t n);
 ProtobufCBinaryData id_data(uint64_t n);
 ProtobufCBinaryData hash_data(uint8_t fill);
 
-/* Applies `command` (version and time are filled in) and returns the result, which must be there. */
+/* Applies `command` (version and time are filled in) and returns the result, which must be there.
+ */
 Kml__Result *apply(struct fixture *f, Kml__Command *command, struct asker asker);
 /* The same, expecting an error. */
 enum km_err apply_error(struct fixture *f, Kml__Command *command);
@@ -50,10 +52,12 @@ void raise_feature_level(struct fixture *f, uint32_t level);
 void reload_from_snapshot(struct fixture *f);
 
 uint64_t client_register(struct fixture *f, const char *identity);
-Kml__Result *token_init(struct fixture *f, uint64_t id, uint64_t slot, uint64_t expect_instance, struct asker asker);
-Kml__Result *pin_change(struct fixture *f, uint64_t token, uint64_t user_type, uint64_t instance, uint64_t generation);
-Kml__Result *pin_attempt(struct fixture *f, uint64_t token, const char *identity, uint64_t attempt, bool is_good,
-                         uint64_t generation);
+Kml__Result *token_init(struct fixture *f, uint64_t id, uint64_t slot, uint64_t expect_instance,
+                        struct asker asker);
+Kml__Result *pin_change(struct fixture *f, uint64_t token, uint64_t user_type, uint64_t instance,
+                        uint64_t generation);
+Kml__Result *pin_attempt(struct fixture *f, uint64_t token, const char *identity, uint64_t attempt,
+                         bool is_good, uint64_t generation);
 Kml__Result *tick(struct fixture *f);
 
 /* An object to be created. Attributes in wire form. */
@@ -68,7 +72,8 @@ struct thing {
 };
 /* Packs the head; freed with free. */
 ProtobufCBinaryData metadata_of(const struct thing *thing);
-Kml__Result *object_create(struct fixture *f, const struct thing *things, size_t n, struct asker asker);
+Kml__Result *object_create(struct fixture *f, const struct thing *things, size_t n,
+                           struct asker asker);
 Kml__Result *object_replace(struct fixture *f, const struct thing *thing, uint64_t expect_version);
 /* Replaces the version before that of `thing` on behalf of a client. */
 Kml__Result *object_replace_as(struct fixture *f, const struct thing *thing, struct asker asker);

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A PKCS#11 library with the manners of another HSM, in front of SoftHSMv2 (BAD_HSM_LIBRARY): it makes a key only from
- * a template that the family STRICT_HSM takes. The rows are a reading of yubihsm-shell (pkcs11/util_pkcs11.c), of
- * nethsm-pkcs11 (backend/key.rs) and, for key pairs, of the attribute table of CloudHSM's client SDK 5; its rows for
- * secret keys are a guess.
+ * A PKCS#11 library with the manners of another HSM, in front of SoftHSMv2 (BAD_HSM_LIBRARY): it
+ * makes a key only from a template that the family STRICT_HSM takes. The rows are a reading of
+ * yubihsm-shell (pkcs11/util_pkcs11.c), of nethsm-pkcs11 (backend/key.rs) and, for key pairs, of
+ * the attribute table of CloudHSM's client SDK 5; its rows for secret keys are a guess.
  */
 #include "common/pkcs11/cryptoki.h"
 
@@ -24,7 +24,12 @@ static const struct {
     CK_KEY_TYPE type; /* the only one; 0: any */
     CK_ATTRIBUTE_TYPE any[16], only_true[4], only_false[8];
 } manners[] = {
-    {"yubihsm2", PUBLIC, 0, {NAMES, NUMBERS, CKA_VERIFY}, {CKA_TOKEN, CKA_EXTRACTABLE}, {CKA_PRIVATE, CKA_SIGN}},
+    {"yubihsm2",
+     PUBLIC,
+     0,
+     {NAMES, NUMBERS, CKA_VERIFY},
+     {CKA_TOKEN, CKA_EXTRACTABLE},
+     {CKA_PRIVATE, CKA_SIGN}},
     {"yubihsm2",
      CURVE,
      0,
@@ -51,14 +56,24 @@ static const struct {
      {CKA_WRAP, CKA_UNWRAP, CKA_DERIVE, CKA_ENCRYPT, CKA_DECRYPT}},
     /* makes no secret keys from CKA_VALUE_LEN in bytes, and computes no HMAC */
     {"nethsm", PUBLIC, 0, {NAMES, NUMBERS, CKA_VERIFY}, {0}, {0}},
-    {"nethsm", CURVE, 0, {NAMES, CKA_SIGN, CKA_DERIVE, CKA_EXTRACTABLE, CKA_PRIVATE, CKA_SENSITIVE}, {CKA_TOKEN}, {0}},
+    {"nethsm",
+     CURVE,
+     0,
+     {NAMES, CKA_SIGN, CKA_DERIVE, CKA_EXTRACTABLE, CKA_PRIVATE, CKA_SENSITIVE},
+     {CKA_TOKEN},
+     {0}},
     {"nethsm",
      RSA,
      0,
      {NAMES, CKA_SIGN, CKA_DECRYPT, CKA_UNWRAP, CKA_EXTRACTABLE, CKA_PRIVATE, CKA_SENSITIVE},
      {CKA_TOKEN},
      {0}},
-    {"cloudhsm", PUBLIC, 0, {NAMES, NUMBERS, CKA_TOKEN, CKA_VERIFY, CKA_ENCRYPT, CKA_WRAP}, {CKA_PRIVATE}, {0}},
+    {"cloudhsm",
+     PUBLIC,
+     0,
+     {NAMES, NUMBERS, CKA_TOKEN, CKA_VERIFY, CKA_ENCRYPT, CKA_WRAP},
+     {CKA_PRIVATE},
+     {0}},
     {"cloudhsm",
      CURVE,
      0,
@@ -74,8 +89,8 @@ static const struct {
     {"cloudhsm",
      AES,
      0,
-     {NAMES, CKA_VALUE_LEN, CKA_TOKEN, CKA_ENCRYPT, CKA_DECRYPT, CKA_SIGN, CKA_VERIFY, CKA_WRAP, CKA_UNWRAP, CKA_DERIVE,
-      CKA_EXTRACTABLE},
+     {NAMES, CKA_VALUE_LEN, CKA_TOKEN, CKA_ENCRYPT, CKA_DECRYPT, CKA_SIGN, CKA_VERIFY, CKA_WRAP,
+      CKA_UNWRAP, CKA_DERIVE, CKA_EXTRACTABLE},
      {CKA_PRIVATE, CKA_SENSITIVE},
      {0}},
     {"cloudhsm",
@@ -106,6 +121,7 @@ static CK_RV check(enum kind kind, const CK_ATTRIBUTE *attrs, CK_ULONG n)
         row++;
     if (row == sizeof(manners) / sizeof(manners[0]))
         return CKR_FUNCTION_FAILED;
+
     for (CK_ULONG i = 0; i < n; i++) {
         CK_BBOOL value = *(CK_BBOOL *)attrs[i].pValue;
         bool only_true = has(manners[row].only_true, 4, attrs[i].type);
@@ -117,46 +133,53 @@ static CK_RV check(enum kind kind, const CK_ATTRIBUTE *attrs, CK_ULONG n)
             return CKR_ATTRIBUTE_VALUE_INVALID;
         if (!only_true && !only_false && !has(manners[row].any, 16, attrs[i].type))
             return CKR_ATTRIBUTE_TYPE_INVALID;
+
         if ((only_true && !value) || (only_false && value))
             return CKR_ATTRIBUTE_VALUE_INVALID;
     }
+
     return CKR_OK;
 }
 
 /* SoftHSMv2 has no keys of the type CKK_SHA256_HMAC. */
-static CK_RV strict_C_GenerateKey(CK_SESSION_HANDLE session, CK_MECHANISM_PTR mechanism, CK_ATTRIBUTE_PTR attrs,
-                                  CK_ULONG n, CK_OBJECT_HANDLE_PTR ret)
+static CK_RV strict_C_GenerateKey(CK_SESSION_HANDLE session, CK_MECHANISM_PTR mechanism,
+                                  CK_ATTRIBUTE_PTR attrs, CK_ULONG n, CK_OBJECT_HANDLE_PTR ret)
 {
-    static CK_ULONG len = 32, generic = CKK_GENERIC_SECRET;
+    static CK_ULONG len = 32;
+    static CK_ULONG generic = CKK_GENERIC_SECRET;
     CK_ATTRIBUTE copy[ATTRS_MAX + 1];
     bool is_typed = false;
     CK_RV rv = check(mechanism->mechanism == CKM_AES_KEY_GEN ? AES : HMAC, attrs, n);
 
     if (rv != CKR_OK || n > ATTRS_MAX)
         return rv;
+
     memcpy(copy, attrs, n * sizeof(copy[0]));
     for (CK_ULONG i = 0; i < n; i++) {
         if (copy[i].type != CKA_KEY_TYPE || *(CK_KEY_TYPE *)copy[i].pValue != CKK_SHA256_HMAC)
             continue;
+
         copy[i].pValue = &generic;
         is_typed = true;
     }
+
     if (is_typed)
         copy[n++] = (CK_ATTRIBUTE){CKA_VALUE_LEN, &len, sizeof(len)};
     return good->C_GenerateKey(session, mechanism, copy, n, ret);
 }
 
 static CK_RV strict_C_GenerateKeyPair(CK_SESSION_HANDLE session, CK_MECHANISM_PTR mechanism,
-                                      CK_ATTRIBUTE_PTR public_attrs, CK_ULONG n_public, CK_ATTRIBUTE_PTR attrs,
-                                      CK_ULONG n, CK_OBJECT_HANDLE_PTR ret_public, CK_OBJECT_HANDLE_PTR ret)
+                                      CK_ATTRIBUTE_PTR public_attrs, CK_ULONG n_public,
+                                      CK_ATTRIBUTE_PTR attrs, CK_ULONG n,
+                                      CK_OBJECT_HANDLE_PTR ret_public, CK_OBJECT_HANDLE_PTR ret)
 {
     CK_RV rv = check(PUBLIC, public_attrs, n_public);
 
     if (rv == CKR_OK)
         rv = check(mechanism->mechanism == CKM_RSA_PKCS_KEY_PAIR_GEN ? RSA : CURVE, attrs, n);
-    return rv != CKR_OK
-               ? rv
-               : good->C_GenerateKeyPair(session, mechanism, public_attrs, n_public, attrs, n, ret_public, ret);
+    return rv != CKR_OK ? rv
+                        : good->C_GenerateKeyPair(session, mechanism, public_attrs, n_public, attrs,
+                                                  n, ret_public, ret);
 }
 
 CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ret)
@@ -167,9 +190,11 @@ CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ret)
 
     if (real == NULL || getenv("STRICT_HSM") == NULL)
         return CKR_GENERAL_ERROR;
+
     *(void **)&get = dlsym(real, "C_GetFunctionList");
     if (get == NULL || get(&good) != CKR_OK)
         return CKR_GENERAL_ERROR;
+
     list = *good;
     list.C_GenerateKey = strict_C_GenerateKey;
     list.C_GenerateKeyPair = strict_C_GenerateKeyPair;

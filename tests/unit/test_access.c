@@ -73,5 +73,6 @@ int main(void)
         cmocka_unit_test(what_is_no_grant_is_refused),
         cmocka_unit_test(a_token_has_its_level_or_the_default),
     };
+
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -15,6 +15,7 @@ static struct km_gate_conn conns[8];
 static struct km_gate_conn *come(uint32_t id, uint8_t source, int64_t now, uint32_t *ret_victim)
 {
     struct km_gate_conn *conn = &conns[id];
+
     memset(conn, 0, sizeof(*conn));
     conn->source.bytes[0] = source;
     conn->born_ms = now;
@@ -42,17 +43,21 @@ static void at_a_limit_the_longest_silent_stranger_goes(void **state)
     assert_int_equal(victim, conns[5].id);
     assert_int_equal(km_gate_strangers(&gate, &n_open), 3);
     assert_int_equal(n_open, 5); /* the pipes shown out are still to end */
+
     for (int i = 1; i < 7; i++)
         (void)km_gate_remove(&gate, conns[i].id);
     km_gate_fini(&gate);
 }
 
-/* A message of a pipe can be in work when the pipe goes. What that work does must not put it back. */
+/* A message of a pipe can be in work when the pipe goes. What that work does must not put it back.
+ */
 static void a_pipe_that_is_gone_is_not_watched_again(void **state)
 {
     (void)state;
-    uint32_t victim, late[8];
+    uint32_t victim;
+    uint32_t late[8];
     size_t n_strangers;
+
     km_gate_init(&gate, 3, 2);
     struct km_gate_conn *conn = come(1, 1, 0, &victim);
     assert_ptr_equal(km_gate_remove(&gate, 1), conn);
@@ -69,5 +74,6 @@ int main(void)
         cmocka_unit_test(at_a_limit_the_longest_silent_stranger_goes),
         cmocka_unit_test(a_pipe_that_is_gone_is_not_watched_again),
     };
+
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

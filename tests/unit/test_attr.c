@@ -36,6 +36,7 @@ static void one_type_has_one_kind(void **state)
 {
     const struct km_attr_row *rows;
     size_t n;
+
     (void)state;
 
     rows = km_attr_rows(&n);
@@ -46,13 +47,16 @@ static void one_type_has_one_kind(void **state)
         if (rows[i].flags & KM_AF_SECRET)
             assert_true((rows[i].flags & (KM_AF_SET | KM_AF_COPY | KM_AF_GENERATE)) == 0);
     }
+
     assert_int_equal(km_attr_kind(CKA_VENDOR_DEFINED | 1), KM_ATTR_BYTES);
 }
 
 static void values_come_back_as_they_went(void **state)
 {
-    CK_ULONG class = CKO_SECRET_KEY, mechs[3] = {CKM_ECDSA, CKM_AES_GCM, 0x123456789abUL}, got_class = 0, got_mechs[3];
-    CK_BBOOL yes = CK_TRUE, got = 7;
+    CK_ULONG class = CKO_SECRET_KEY, mechs[3] = {CKM_ECDSA, CKM_AES_GCM, 0x123456789abUL},
+             got_class = 0, got_mechs[3];
+    CK_BBOOL yes = CK_TRUE;
+    CK_BBOOL got = 7;
     char label[6];
     CK_ATTRIBUTE attrs[] = {{CKA_CLASS, &class, sizeof(class)},
                             {CKA_TOKEN, &yes, 1},
@@ -61,6 +65,7 @@ static void values_come_back_as_they_went(void **state)
                             {CKA_ID, NULL, 0}};
     CK_ATTRIBUTE out;
     Kmw__Template *t;
+
     (void)state;
 
     assert_int_equal(from_ck(attrs, 5, &t), CKR_OK);
@@ -90,9 +95,11 @@ static void values_come_back_as_they_went(void **state)
 
 static void sizes_are_told_and_short_buffers_refused(void **state)
 {
-    CK_ATTRIBUTE in = {CKA_LABEL, "hello", 5}, out = {CKA_LABEL, NULL, 99};
+    CK_ATTRIBUTE in = {CKA_LABEL, "hello", 5};
+    CK_ATTRIBUTE out = {CKA_LABEL, NULL, 99};
     Kmw__Template *t;
     char small[4];
+
     (void)state;
 
     assert_int_equal(from_ck(&in, 1, &t), CKR_OK);
@@ -123,6 +130,7 @@ static void malformed_values_are_refused(void **state)
         {CKA_WRAP_TEMPLATE, &v, 7},
     };
     Kmw__Template *t;
+
     (void)state;
 
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++)
@@ -135,12 +143,16 @@ static void malformed_values_are_refused(void **state)
 
 static void templates_nest(void **state)
 {
-    CK_BBOOL yes = 1, got = 0;
-    CK_ULONG type = CKK_AES, got_type = 0;
+    CK_BBOOL yes = 1;
+    CK_BBOOL got = 0;
+    CK_ULONG type = CKK_AES;
+    CK_ULONG got_type = 0;
     CK_ATTRIBUTE inner[] = {{CKA_SENSITIVE, &yes, 1}, {CKA_KEY_TYPE, &type, sizeof(type)}};
     CK_ATTRIBUTE outer = {CKA_UNWRAP_TEMPLATE, inner, sizeof(inner)}, out, into[2],
                  deep = {CKA_WRAP_TEMPLATE, &outer, sizeof(outer)}, deeper;
-    Kmw__Template *t, *other;
+    Kmw__Template *t;
+    Kmw__Template *other;
+
     (void)state;
 
     assert_int_equal(from_ck(&outer, 1, &t), CKR_OK);
@@ -149,8 +161,9 @@ static void templates_nest(void **state)
     assert_int_equal(out.ulValueLen, 2 * sizeof(CK_ATTRIBUTE));
     memset(into, 0, sizeof(into));
     out.pValue = into;
-    assert_int_equal(km_attr_to_ck(t->attrs[0], &out), CKR_OK);                          /* sizes inside */
-    assert_true(into[0].type == CKA_KEY_TYPE && into[0].ulValueLen == sizeof(CK_ULONG)); /* sorted by type */
+    assert_int_equal(km_attr_to_ck(t->attrs[0], &out), CKR_OK); /* sizes inside */
+    assert_true(into[0].type == CKA_KEY_TYPE &&
+                into[0].ulValueLen == sizeof(CK_ULONG)); /* sorted by type */
     assert_true(into[1].type == CKA_SENSITIVE && into[1].ulValueLen == 1);
     into[0].pValue = &got_type;
     into[1].pValue = &got;
@@ -167,11 +180,14 @@ static void templates_may_lie_anywhere(void **state)
 {
     CK_BBOOL yes = 1;
     CK_ULONG type = CKK_AES;
-    CK_ATTRIBUTE inner[] = {{CKA_SENSITIVE, &yes, 1}, {CKA_KEY_TYPE, &type, sizeof(type)}}, into[2];
-    uint8_t odd[1 + sizeof(inner)], odder[1 + sizeof(CK_ATTRIBUTE)];
+    CK_ATTRIBUTE inner[] = {{CKA_SENSITIVE, &yes, 1}, {CKA_KEY_TYPE, &type, sizeof(type)}};
+    CK_ATTRIBUTE into[2];
+    uint8_t odd[1 + sizeof(inner)];
+    uint8_t odder[1 + sizeof(CK_ATTRIBUTE)];
     CK_ATTRIBUTE outer = {CKA_UNWRAP_TEMPLATE, odd + 1, sizeof(inner)},
                  out = {CKA_UNWRAP_TEMPLATE, odd + 1, sizeof(inner)};
     Kmw__Template *t;
+
     (void)state;
 
     memcpy(odd + 1, inner, sizeof(inner));
@@ -181,6 +197,7 @@ static void templates_may_lie_anywhere(void **state)
     assert_int_equal(km_attr_to_ck(t->attrs[0], &out), CKR_OK);
     memcpy(into, odd + 1, sizeof(into));
     assert_true(into[0].type == CKA_KEY_TYPE && into[1].type == CKA_SENSITIVE);
+
     /* The buffer for the first value is the second entry. */
     memset(into, 0, sizeof(into));
     into[0] = (CK_ATTRIBUTE){0, &into[1], sizeof(CK_ATTRIBUTE)};
@@ -196,12 +213,16 @@ static void days_are_of_the_calendar(void **state)
     static const char *const good[] = {"20240229", "20000229", "20261231", "00010101", "20260430"};
     static const char *const bad[] = {"20250229", "19000229", "20261301", "20260001", "20260100",
                                       "20260431", "20260132", "2026013a", "        "};
-    ProtobufCBinaryData start = {8, (uint8_t *)"20261122"}, end = {8, (uint8_t *)"20261123"}, none = {0, NULL};
-    uint64_t day = 86400000, first = UINT64_C(1795305600) * 1000;
+    ProtobufCBinaryData start = {8, (uint8_t *)"20261122"}, end = {8, (uint8_t *)"20261123"},
+                        none = {0, NULL};
+    uint64_t day = 86400000;
+    uint64_t first = UINT64_C(1795305600) * 1000;
+
     (void)state;
 
     for (size_t i = 0; i < sizeof(good) / sizeof(good[0]); i++)
         assert_true(km_attr_is_valid(CKA_START_DATE, (const uint8_t *)good[i], 8));
+
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++)
         assert_false(km_attr_is_valid(CKA_END_DATE, (const uint8_t *)bad[i], 8));
     assert_true(km_attr_is_within(&none, NULL, 0, true));
@@ -218,6 +239,7 @@ static void a_server_that_lies_about_lengths_is_no_danger(void **state)
     Kmw__Attr attr = KMW__ATTR__INIT;
     CK_ULONG v = 0;
     CK_ATTRIBUTE out = {CKA_CLASS, &v, sizeof(v)};
+
     (void)state;
 
     attr.value = (ProtobufCBinaryData){3, three};

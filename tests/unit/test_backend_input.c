@@ -13,28 +13,33 @@
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 #define SECRET(type) A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, type)
-#define PRIVATE(type) A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_BOOL(CKA_SIGN, 1), A_ULONG(CKA_KEY_TYPE, type)
+#define PRIVATE(type) \
+    A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_BOOL(CKA_SIGN, 1), A_ULONG(CKA_KEY_TYPE, type)
 #define READABLE(yes) A_BOOL(CKA_SENSITIVE, !(yes)), A_BOOL(CKA_EXTRACTABLE, yes)
-#define ALL_USES A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_DECRYPT, 1), A_BOOL(CKA_UNWRAP, 1), A_BOOL(CKA_DERIVE, 1)
+#define ALL_USES \
+    A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_DECRYPT, 1), A_BOOL(CKA_UNWRAP, 1), A_BOOL(CKA_DERIVE, 1)
 
 static struct hsm hsm;
 static struct km_backend *builtin;
 static Kml__Object aes, hmac, rsa, rsa_public, ec, ec_public;
 static Kml__Object aes_twin; /* the value of `aes` in the built-in back end */
 static uint8_t filler[20000];
-static const size_t lengths[] = {0, 1, 8, 15, 16, 24, 32, 40, 255, 256, 257, 264, 2048, 5000, 20000};
+static const size_t lengths[] = {0,   1,   8,   15,  16,   24,   32,   40,
+                                 255, 256, 257, 264, 2048, 5000, 20000};
 
 /* --- fixture --- */
 
 static void import_secret(CK_KEY_TYPE type, Kml__Object *ret)
 {
-    assert_int_equal(import(TMPL(SECRET(type), A_BYTES(CKA_VALUE, filler, 32), READABLE(false), ALL_USES,
-                                 A_BOOL(CKA_ENCRYPT, 1), A_BOOL(CKA_VERIFY, 1), A_BOOL(CKA_WRAP, 1)),
-                            ret),
-                     CKR_OK);
+    assert_int_equal(
+        import(TMPL(SECRET(type), A_BYTES(CKA_VALUE, filler, 32), READABLE(false), ALL_USES,
+                    A_BOOL(CKA_ENCRYPT, 1), A_BOOL(CKA_VERIFY, 1), A_BOOL(CKA_WRAP, 1)),
+               ret),
+        CKR_OK);
 }
 
-static void generate_pair(CK_MECHANISM_TYPE type, Kmw__Template *template, Kml__Object *ret_public, Kml__Object *ret)
+static void generate_pair(CK_MECHANISM_TYPE type, Kmw__Template *template, Kml__Object *ret_public,
+                          Kml__Object *ret)
 {
     Kml__Metadata *public_metadata = NULL;
     Kml__Metadata *metadata = NULL;
@@ -42,7 +47,9 @@ static void generate_pair(CK_MECHANISM_TYPE type, Kmw__Template *template, Kml__
 
     assert_int_equal(generate(template, type, CKO_PUBLIC_KEY, &public_metadata), CKR_OK);
     assert_int_equal(generate(TMPL(ALL_USES), type, CKO_PRIVATE_KEY, &metadata), CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata, ret_public, ret, &rv), KM_BE_OK);
+    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata,
+                                            ret_public, ret, &rv),
+                     KM_BE_OK);
 
     kml__metadata__free_unpacked(public_metadata, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
@@ -54,7 +61,8 @@ static int create_keys(void **state)
 
     import_secret(CKK_AES, &aes);
     import_secret(CKK_GENERIC_SECRET, &hmac);
-    generate_pair(CKM_RSA_PKCS_KEY_PAIR_GEN, TMPL(A_ULONG(CKA_MODULUS_BITS, 2048)), &rsa_public, &rsa);
+    generate_pair(CKM_RSA_PKCS_KEY_PAIR_GEN, TMPL(A_ULONG(CKA_MODULUS_BITS, 2048)), &rsa_public,
+                  &rsa);
     generate_pair(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)), &ec_public, &ec);
     return 0;
 }
@@ -62,6 +70,7 @@ static int create_keys(void **state)
 static int free_keys(void **state)
 {
     Kml__Object *keys[] = {&aes, &hmac, &rsa, &rsa_public, &ec, &ec_public};
+
     (void)state;
 
     for (size_t i = 0; i < COUNT(keys); i++)
@@ -122,10 +131,12 @@ static Kmw__Mechanism param_for(const struct km_mech *mech)
         param.hash = CKM_SHA_1;
         param.mgf = CKG_MGF1_SHA1;
     }
+
     if (mech->param == KM_MP_PSS) {
         param.hash = CKM_SHA256;
         param.mgf = CKG_MGF1_SHA256;
     }
+
     return param;
 }
 
@@ -135,6 +146,7 @@ static const Kml__Object *key_for(const struct km_mech *mech)
         return &rsa;
     if (mech->key_type == CKK_EC)
         return &ec;
+
     return mech->key_type == CKK_AES ? &aes : &hmac;
 }
 
@@ -143,8 +155,10 @@ struct outcome {
     char reason[256];
 };
 
-/* Frees `template`. Signs with the result if it is an RSA key, which an HSM may accept unchecked. */
-static struct outcome unwrap(CK_MECHANISM_TYPE type, ProtobufCBinaryData wrapped, Kmw__Template *template)
+/* Frees `template`. Signs with the result if it is an RSA key, which an HSM may accept unchecked.
+ */
+static struct outcome unwrap(CK_MECHANISM_TYPE type, ProtobufCBinaryData wrapped,
+                             Kmw__Template *template)
 {
     const struct km_mech *mech = km_mech(type);
     Kmw__Mechanism param = param_for(mech);
@@ -155,7 +169,8 @@ static struct outcome unwrap(CK_MECHANISM_TYPE type, ProtobufCBinaryData wrapped
 
     assert_int_equal(new_metadata(template, KM_TP_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
     km_backend_set_reason(NULL);
-    result = backend->ops->unwrap(backend, key_for(mech), mech, &param, &wrapped, metadata, &object, &outcome.rv);
+    result = backend->ops->unwrap(backend, key_for(mech), mech, &param, &wrapped, metadata, &object,
+                                  &outcome.rv);
     snprintf(outcome.reason, sizeof(outcome.reason), "%s", km_backend_reason());
     assert_harmless(result, mech, wrapped.len);
     if (result == KM_BE_OK && metadata->key_type == CKK_RSA)
@@ -167,15 +182,17 @@ static struct outcome unwrap(CK_MECHANISM_TYPE type, ProtobufCBinaryData wrapped
 }
 
 /* Encrypts `plaintext` by the mechanism `by` and unwraps the result by `type`. */
-static struct outcome unwrap_plaintext(CK_MECHANISM_TYPE by, CK_MECHANISM_TYPE type, ProtobufCBinaryData plaintext,
-                                       Kmw__Template *template)
+static struct outcome unwrap_plaintext(CK_MECHANISM_TYPE by, CK_MECHANISM_TYPE type,
+                                       ProtobufCBinaryData plaintext, Kmw__Template *template)
 {
-    struct call call = {.type = by, .op = ENCRYPT, .data = plaintext, .mechanism = param_for(km_mech(by))};
+    struct call call = {
+        .type = by, .op = ENCRYPT, .data = plaintext, .mechanism = param_for(km_mech(by))};
     struct km_backend *tested = backend;
     struct outcome outcome;
 
     backend = builtin;
-    assert_int_equal(use_key(km_mech(by)->key_type == CKK_RSA ? &rsa_public : &aes_twin, &call), CKR_OK);
+    assert_int_equal(use_key(km_mech(by)->key_type == CKK_RSA ? &rsa_public : &aes_twin, &call),
+                     CKR_OK);
     backend = tested;
 
     outcome = unwrap(type, BYTES(call.out, call.out_len), template);
@@ -194,8 +211,9 @@ static CK_RV derive(const struct km_derivation *derivation, CK_ULONG len)
     Kml__Metadata *metadata = NULL;
     CK_RV rv;
 
-    assert_int_equal(new_metadata(TMPL(SECRET(CKK_GENERIC_SECRET), A_ULONG(CKA_VALUE_LEN, len)), KM_TP_DERIVE,
-                              derivation->mech->type, CKO_SECRET_KEY, &metadata, NULL, NULL),
+    assert_int_equal(new_metadata(TMPL(SECRET(CKK_GENERIC_SECRET), A_ULONG(CKA_VALUE_LEN, len)),
+                                  KM_TP_DERIVE, derivation->mech->type, CKO_SECRET_KEY, &metadata,
+                                  NULL, NULL),
                      CKR_OK);
     km_backend_set_reason(NULL);
     (void)backend->ops->derive(backend, derivation, &metadata, 1, &object, &rv);
@@ -222,6 +240,7 @@ static void use_with_every_length(const struct km_mech *mech, Kmw__Use__Operatio
 
     use.operation = operation;
     use.mechanism = &param;
+
     for (size_t i = 0; i < COUNT(lengths); i++) {
         uint8_t *out = NULL;
         size_t out_len;
@@ -230,7 +249,8 @@ static void use_with_every_length(const struct km_mech *mech, Kmw__Use__Operatio
         use.data = BYTES(filler, lengths[i]);
         if (operation == VERIFY)
             use.signature = use.data;
-        assert_harmless(backend->ops->use(backend, key_for(mech), mech, &use, &out, &out_len, &rv), mech, lengths[i]);
+        assert_harmless(backend->ops->use(backend, key_for(mech), mech, &use, &out, &out_len, &rv),
+                        mech, lengths[i]);
         free(out);
     }
 }
@@ -239,6 +259,7 @@ static void data_of_any_length_is_harmless(void **state)
 {
     size_t n;
     const struct km_mech *mechs = km_mechs(&n);
+
     (void)state;
 
     for (size_t i = 0; i < n; i++)
@@ -251,6 +272,7 @@ static void wrapped_keys_of_any_length_are_harmless(void **state)
     size_t n;
     const struct km_mech *mechs = km_mechs(&n);
     const char *reason;
+
     (void)state;
 
     for (size_t i = 0; i < n; i++) {
@@ -258,14 +280,17 @@ static void wrapped_keys_of_any_length_are_harmless(void **state)
 
         if (km_mech_check_param(&mechs[i], CKF_UNWRAP, &param, &reason) != CKR_OK)
             continue;
+
         for (size_t k = 0; k < COUNT(lengths); k++)
-            unwrap(mechs[i].type, BYTES(filler, lengths[k]), TMPL(SECRET(CKK_AES), READABLE(false)));
+            unwrap(mechs[i].type, BYTES(filler, lengths[k]),
+                   TMPL(SECRET(CKK_AES), READABLE(false)));
     }
 }
 
 static void plaintext_that_is_no_key_is_refused(void **state)
 {
     static const size_t wrong[] = {1, 8, 40, 2048, 5000, 20000};
+
     (void)state;
 
     for (size_t i = 0; i < COUNT(wrong); i++) {
@@ -310,7 +335,9 @@ static EVP_PKEY *generate_rsa(int bits, const char *exponent_hex)
 static void unsupported_private_keys_are_refused(void **state)
 {
     static const CK_KEY_TYPE types[] = {CKK_RSA, CKK_EC, CKK_EC_EDWARDS, CKK_EC_MONTGOMERY};
-    EVP_PKEY *keys[] = {generate_rsa(1024, "10001"), generate_rsa(2048, "10000000000000001"), EVP_EC_gen("P-224")};
+    EVP_PKEY *keys[] = {generate_rsa(1024, "10001"), generate_rsa(2048, "10000000000000001"),
+                        EVP_EC_gen("P-224")};
+
     (void)state;
 
     for (size_t i = 0; i < COUNT(keys); i++) {
@@ -326,6 +353,7 @@ static void damaged_private_keys_are_harmless(void **state)
 {
     ProtobufCBinaryData der = take_pkcs8(EVP_EC_gen("P-256"));
     ProtobufCBinaryData edwards = take_pkcs8(EVP_PKEY_Q_keygen(NULL, NULL, "ED25519"));
+
     (void)state;
 
     assert_int_equal(unwrap_value(der, TMPL(PRIVATE(CKK_EC))), CKR_OK);
@@ -348,6 +376,7 @@ static void rsa_keys_with_a_zero_or_one_are_harmless(void **state)
 {
     ProtobufCBinaryData der = take_pkcs8(generate_rsa(2048, "10001"));
     const uint8_t *number = der.data + 33; /* the modulus; the other numbers follow it */
+
     (void)state;
 
     assert_int_equal(unwrap_value(der, TMPL(PRIVATE(CKK_RSA))), CKR_OK);
@@ -357,7 +386,8 @@ static void rsa_keys_with_a_zero_or_one_are_harmless(void **state)
         int tag;
         int class;
 
-        assert_int_equal(ASN1_get_object(&number, &len, &tag, &class, der.data + der.len - number), 0);
+        assert_int_equal(ASN1_get_object(&number, &len, &tag, &class, der.data + der.len - number),
+                         0);
         memset(copy + (number - der.data), 0, (size_t)len);
         unwrap_value(BYTES(copy, der.len), TMPL(PRIVATE(CKK_RSA)));
 
@@ -366,6 +396,7 @@ static void rsa_keys_with_a_zero_or_one_are_harmless(void **state)
         unwrap_value(BYTES(copy, der.len), TMPL(PRIVATE(CKK_RSA)));
         OPENSSL_free(copy);
     }
+
     OPENSSL_free(der.data);
 }
 
@@ -383,7 +414,10 @@ static void wrap_by_every_mechanism(const Kml__Object *key, size_t len)
 
         if (km_mech_check_param(mech, CKF_WRAP, &param, &reason) != CKR_OK)
             continue;
-        assert_harmless(backend->ops->wrap(backend, with, key, mech, &param, &out.data, &out.len, &rv), mech, len);
+
+        assert_harmless(
+            backend->ops->wrap(backend, with, key, mech, &param, &out.data, &out.len, &rv), mech,
+            len);
         free(out.data);
     }
 }
@@ -391,7 +425,9 @@ static void wrap_by_every_mechanism(const Kml__Object *key, size_t len)
 static void wrapping_and_deriving_any_length_is_harmless(void **state)
 {
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
-    struct km_derivation derivation = {.base = &aes, .mech = km_mech(CKM_AES_ECB_ENCRYPT_DATA), .param = &param};
+    struct km_derivation derivation = {
+        .base = &aes, .mech = km_mech(CKM_AES_ECB_ENCRYPT_DATA), .param = &param};
+
     (void)state;
 
     for (size_t len = 8; len <= KM_GENERIC_SECRET_MAX; len *= 2) {
@@ -422,20 +458,25 @@ static void bad_padding_is_refused_like_a_bad_key(void **state)
         CK_MECHANISM_TYPE padded;
         CK_MECHANISM_TYPE raw;
     } rows[] = {{CKM_RSA_PKCS, CKM_RSA_X_509}, {CKM_AES_CBC_PAD, CKM_AES_CBC}};
+
     static const size_t wrong[] = {0, 7, 16, 40};
     (void)state;
 
     for (size_t i = 0; i < COUNT(rows); i++) {
         CK_MECHANISM_TYPE type = rows[i].padded;
+
         /* A private key, since implicit rejection may yield a secret key of the right length. */
-        struct outcome bad_padding = unwrap_plaintext(rows[i].raw, type, BYTES(filler, 48), TMPL(PRIVATE(CKK_EC)));
+        struct outcome bad_padding =
+            unwrap_plaintext(rows[i].raw, type, BYTES(filler, 48), TMPL(PRIVATE(CKK_EC)));
 
         for (size_t k = 0; k < COUNT(wrong); k++) {
             ProtobufCBinaryData value = BYTES(filler, wrong[k]);
 
-            assert_same_refusal(bad_padding, unwrap_plaintext(type, type, value, TMPL(PRIVATE(CKK_EC))));
+            assert_same_refusal(bad_padding,
+                                unwrap_plaintext(type, type, value, TMPL(PRIVATE(CKK_EC))));
             for (int is_readable = 0; is_readable < 2; is_readable++) {
-                Kmw__Template *template = TMPL(SECRET(CKK_AES), A_ULONG(CKA_VALUE_LEN, 32), READABLE(is_readable));
+                Kmw__Template *template =
+                    TMPL(SECRET(CKK_AES), A_ULONG(CKA_VALUE_LEN, 32), READABLE(is_readable));
 
                 assert_same_refusal(bad_padding, unwrap_plaintext(type, type, value, template));
             }
@@ -445,17 +486,20 @@ static void bad_padding_is_refused_like_a_bad_key(void **state)
 
 static void authenticated_unwrapping_never_truncates(void **state)
 {
-    static const CK_MECHANISM_TYPE types[] = {CKM_AES_KEY_WRAP, CKM_AES_KEY_WRAP_KWP, CKM_RSA_PKCS_OAEP,
-                                              CKM_AES_KEY_WRAP_PKCS7, CKM_AES_GCM};
+    static const CK_MECHANISM_TYPE types[] = {CKM_AES_KEY_WRAP, CKM_AES_KEY_WRAP_KWP,
+                                              CKM_RSA_PKCS_OAEP, CKM_AES_KEY_WRAP_PKCS7,
+                                              CKM_AES_GCM};
     size_t n = backend == builtin ? COUNT(types) : 3; /* SoftHSMv2 has the first three */
+
     (void)state;
 
     for (size_t i = 0; i < n; i++) {
         for (CK_ULONG len = 1; len <= 32; len++) {
             for (int is_readable = 0; is_readable < 2; is_readable++) {
-                Kmw__Template *template =
-                    TMPL(SECRET(CKK_GENERIC_SECRET), A_ULONG(CKA_VALUE_LEN, len), READABLE(is_readable));
-                struct outcome outcome = unwrap_plaintext(types[i], types[i], BYTES(filler, 32), template);
+                Kmw__Template *template = TMPL(SECRET(CKK_GENERIC_SECRET),
+                                               A_ULONG(CKA_VALUE_LEN, len), READABLE(is_readable));
+                struct outcome outcome =
+                    unwrap_plaintext(types[i], types[i], BYTES(filler, 32), template);
 
                 assert_int_equal(outcome.rv, len == 32 ? CKR_OK : CKR_TEMPLATE_INCONSISTENT);
             }
@@ -468,7 +512,9 @@ static void ecdh_refuses_a_point_off_the_curve(void **state)
 {
     Kml__Metadata *peer = metadata_of(&ec_public);
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
-    struct km_derivation derivation = {.base = &ec, .mech = km_mech(CKM_ECDH1_DERIVE), .param = &param};
+    struct km_derivation derivation = {
+        .base = &ec, .mech = km_mech(CKM_ECDH1_DERIVE), .param = &param};
+
     (void)state;
 
     param.kdf = CKD_NULL;
@@ -490,7 +536,8 @@ static void fingerprint_by(enum route route, ProtobufCBinaryData input, Kmw__Tem
 {
     const struct km_mech *kwp = km_mech(CKM_AES_KEY_WRAP_KWP);
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
-    struct km_derivation derivation = {.base = &aes, .mech = km_mech(CKM_AES_ECB_ENCRYPT_DATA), .param = &param};
+    struct km_derivation derivation = {
+        .base = &aes, .mech = km_mech(CKM_AES_ECB_ENCRYPT_DATA), .param = &param};
     Kml__Object old = KML__OBJECT__INIT;
     Kml__Object key = KML__OBJECT__INIT;
     Kml__Metadata *metadata = NULL;
@@ -498,17 +545,23 @@ static void fingerprint_by(enum route route, ProtobufCBinaryData input, Kmw__Tem
 
     assert_int_equal(new_metadata(template, KM_TP_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
     if (route == BY_RESEAL) /* a key from before there were fingerprints */
-        assert_int_equal(backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &old, &rv), KM_BE_OK);
+        assert_int_equal(
+            backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &old, &rv),
+            KM_BE_OK);
 
     assert_int_equal(km_metadata_bytes(&metadata->material, "", KM_MATERIAL_WANTED), KM_OK);
     if (route == BY_RESEAL) {
         assert_int_equal(backend->ops->reseal(backend, &old, metadata, &key), KM_BE_OK);
     } else if (route == BY_UNWRAP) {
-        assert_int_equal(backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &key, &rv), KM_BE_OK);
+        assert_int_equal(
+            backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &key, &rv),
+            KM_BE_OK);
     } else {
         param.shared_data = input;
-        assert_int_equal(backend->ops->derive(backend, &derivation, &metadata, 1, &key, &rv), KM_BE_OK);
+        assert_int_equal(backend->ops->derive(backend, &derivation, &metadata, 1, &key, &rv),
+                         KM_BE_OK);
     }
+
     kml__metadata__free_unpacked(metadata, NULL);
 
     metadata = metadata_of(&key);
@@ -525,10 +578,12 @@ static void the_fingerprint_depends_on_the_secret_alone(void **state)
 {
     static const CK_KEY_TYPE types[] = {CKK_AES, CKK_GENERIC_SECRET, CKK_SHA256_HMAC};
     struct call value = {.type = CKM_AES_ECB, .op = ENCRYPT, .mechanism = KMW__MECHANISM__INIT};
-    struct call wrap = {.type = CKM_AES_KEY_WRAP_KWP, .op = ENCRYPT, .mechanism = KMW__MECHANISM__INIT};
+    struct call wrap = {
+        .type = CKM_AES_KEY_WRAP_KWP, .op = ENCRYPT, .mechanism = KMW__MECHANISM__INIT};
     struct km_backend *tested = backend;
     uint8_t expected[KM_MATERIAL_LEN];
     uint8_t found[KM_MATERIAL_LEN];
+
     (void)state;
 
     backend = builtin;
@@ -538,14 +593,16 @@ static void the_fingerprint_depends_on_the_secret_alone(void **state)
     assert_int_equal(use_key(&aes_twin, &wrap), CKR_OK);
     backend = tested;
 
-    fingerprint_by(BY_UNWRAP, BYTES(wrap.out, wrap.out_len), TMPL(SECRET(CKK_AES), READABLE(false)), expected);
+    fingerprint_by(BY_UNWRAP, BYTES(wrap.out, wrap.out_len), TMPL(SECRET(CKK_AES), READABLE(false)),
+                   expected);
     for (enum route route = 0; route < ROUTE_COUNT; route++) {
         ProtobufCBinaryData input = route == BY_DERIVE ? value.data : BYTES(wrap.out, wrap.out_len);
 
         for (size_t i = 0; i < COUNT(types); i++) {
             for (int flags = 0; flags < 4; flags++) {
-                Kmw__Template *template = TMPL(SECRET(types[i]), A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_SENSITIVE, 1),
-                                               A_BOOL(CKA_EXTRACTABLE, flags % 2), A_BOOL(CKA_TOKEN, flags / 2));
+                Kmw__Template *template =
+                    TMPL(SECRET(types[i]), A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_SENSITIVE, 1),
+                         A_BOOL(CKA_EXTRACTABLE, flags % 2), A_BOOL(CKA_TOKEN, flags / 2));
 
                 fingerprint_by(route, input, template, found);
                 assert_memory_equal(found, expected, KM_MATERIAL_LEN);
@@ -562,8 +619,11 @@ static void the_fingerprint_depends_on_the_secret_alone(void **state)
 static void a_stray_key_does_not_truncate_a_concatenation(void **state)
 {
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
-    struct km_derivation derivation = {
-        .base = &aes, .other = &aes, .mech = km_mech(CKM_CONCATENATE_DATA_AND_BASE), .param = &param};
+    struct km_derivation derivation = {.base = &aes,
+                                       .other = &aes,
+                                       .mech = km_mech(CKM_CONCATENATE_DATA_AND_BASE),
+                                       .param = &param};
+
     (void)state;
 
     param.shared_data = BYTES(filler, 63);
@@ -583,28 +643,35 @@ static void a_huge_dsa_key_is_not_decoded(void **state)
     uint8_t der[16000];
     size_t len = 0;
     struct outcome outcome;
+
     (void)state;
 
     memset(der, 0xff, sizeof(der));
     for (size_t i = 0; i < COUNT(headers); i++)
         len += unhex(headers[i], der + len) + number_lens[i];
 
-    outcome = unwrap_plaintext(CKM_AES_KEY_WRAP_KWP, CKM_AES_KEY_WRAP_KWP, BYTES(der, len), TMPL(PRIVATE(CKK_RSA)));
+    outcome = unwrap_plaintext(CKM_AES_KEY_WRAP_KWP, CKM_AES_KEY_WRAP_KWP, BYTES(der, len),
+                               TMPL(PRIVATE(CKK_RSA)));
     assert_int_equal(outcome.rv, CKR_WRAPPED_KEY_INVALID);
     assert_non_null(strstr(outcome.reason, "DSA"));
 }
 
-#define OF_BOTH(set_up, tear_down)                                                                                     \
-    cmocka_unit_test_setup_teardown(data_of_any_length_is_harmless, set_up, tear_down),                                \
-        cmocka_unit_test_setup_teardown(wrapped_keys_of_any_length_are_harmless, set_up, tear_down),                   \
-        cmocka_unit_test_setup_teardown(plaintext_that_is_no_key_is_refused, set_up, tear_down),                       \
-        cmocka_unit_test_setup_teardown(unsupported_private_keys_are_refused, set_up, tear_down),                      \
-        cmocka_unit_test_setup_teardown(damaged_private_keys_are_harmless, set_up, tear_down),                         \
-        cmocka_unit_test_setup_teardown(rsa_keys_with_a_zero_or_one_are_harmless, set_up, tear_down),                  \
-        cmocka_unit_test_setup_teardown(wrapping_and_deriving_any_length_is_harmless, set_up, tear_down),              \
-        cmocka_unit_test_setup_teardown(bad_padding_is_refused_like_a_bad_key, set_up, tear_down),                     \
-        cmocka_unit_test_setup_teardown(authenticated_unwrapping_never_truncates, set_up, tear_down),                  \
-        cmocka_unit_test_setup_teardown(the_fingerprint_depends_on_the_secret_alone, set_up, tear_down),               \
+#define OF_BOTH(set_up, tear_down)                                                                 \
+    cmocka_unit_test_setup_teardown(data_of_any_length_is_harmless, set_up, tear_down),            \
+        cmocka_unit_test_setup_teardown(wrapped_keys_of_any_length_are_harmless, set_up,           \
+                                        tear_down),                                                \
+        cmocka_unit_test_setup_teardown(plaintext_that_is_no_key_is_refused, set_up, tear_down),   \
+        cmocka_unit_test_setup_teardown(unsupported_private_keys_are_refused, set_up, tear_down),  \
+        cmocka_unit_test_setup_teardown(damaged_private_keys_are_harmless, set_up, tear_down),     \
+        cmocka_unit_test_setup_teardown(rsa_keys_with_a_zero_or_one_are_harmless, set_up,          \
+                                        tear_down),                                                \
+        cmocka_unit_test_setup_teardown(wrapping_and_deriving_any_length_is_harmless, set_up,      \
+                                        tear_down),                                                \
+        cmocka_unit_test_setup_teardown(bad_padding_is_refused_like_a_bad_key, set_up, tear_down), \
+        cmocka_unit_test_setup_teardown(authenticated_unwrapping_never_truncates, set_up,          \
+                                        tear_down),                                                \
+        cmocka_unit_test_setup_teardown(the_fingerprint_depends_on_the_secret_alone, set_up,       \
+                                        tear_down),                                                \
         cmocka_unit_test_setup_teardown(ecdh_refuses_a_point_off_the_curve, set_up, tear_down)
 
 int main(int argc, char **argv)

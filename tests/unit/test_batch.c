@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Requests of many threads that travel together (common/client/batch.h), between a client and servers in this process.
+ * Requests of many threads that travel together (common/client/batch.h), between a client and
+ * servers in this process.
  */
 #include <stdarg.h>
 #include <stddef.h>
@@ -36,7 +37,8 @@ static void start_echoing(struct echoer *echoers, int n, struct km_client *clien
 {
     assert_int_equal(kit_echo(client, 100), KM_OK); /* now it knows what the server says of them */
     for (int i = 0; i < n; i++) {
-        echoers[i] = (struct echoer){.client = client, .len = 100 + (size_t)i, .n_calls = CALLS_EACH};
+        echoers[i] =
+            (struct echoer){.client = client, .len = 100 + (size_t)i, .n_calls = CALLS_EACH};
         assert_int_equal(pthread_create(&echoers[i].thread, NULL, echo, &echoers[i]), 0);
     }
 }
@@ -51,9 +53,11 @@ static void a_crowd_shares_messages_and_each_gets_its_own_answer(void **state)
 {
     /* how many threads, what the server says, whether they share */
     static const struct {
-        int n, abreast;
+        int n;
+        int abreast;
         bool is_shared;
     } rows[] = {{CROWD, 2, true}, {CROWD, 0, false}, {5, 2, false}};
+
     (void)state;
     struct echoer echoers[CROWD];
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
@@ -64,8 +68,8 @@ static void a_crowd_shares_messages_and_each_gets_its_own_answer(void **state)
         struct km_client *client = kit_client("app", &server, 1);
         start_echoing(echoers, rows[i].n, client);
         wait_for_all(echoers, rows[i].n);
-        print_message("   %d threads, %d abreast: %d messages, %d requests in batches\n", rows[i].n, rows[i].abreast,
-                      server.n_calls, server.n_batched);
+        print_message("   %d threads, %d abreast: %d messages, %d requests in batches\n", rows[i].n,
+                      rows[i].abreast, server.n_calls, server.n_batched);
         assert_int_equal(server.n_batched > 0, rows[i].is_shared);
         assert_int_equal(server.n_calls < rows[i].n * CALLS_EACH, rows[i].is_shared);
         km_client_free(client);
@@ -94,6 +98,7 @@ static void who_gets_no_answer_among_others_asks_alone(void **state)
 static void a_crowd_goes_on_when_its_server_hangs_or_dies(void **state)
 {
     static const char *const names[] = {"a", "b", "c"};
+
     (void)state;
     struct echoer echoers[CROWD];
     struct kit_server servers[3];
@@ -101,9 +106,11 @@ static void a_crowd_goes_on_when_its_server_hangs_or_dies(void **state)
         kit_server_start(&servers[i], names[i], kit_free_port());
         servers[i].abreast = 2;
     }
+
     struct km_client *client = kit_client("app", servers, 3);
     start_echoing(echoers, CROWD, client);
     servers[0].holds_replies = true;
+
     while (servers[0].n_late == 0)
         assert_int_equal(kit_echo(client, 100), KM_OK);
     kit_server_stop(&servers[0]);
@@ -119,6 +126,7 @@ static void *echo_for_ever(void *arg)
         (void)kit_echo(arg, 200);
         pthread_testcancel();
     }
+
     return NULL;
 }
 
@@ -129,8 +137,10 @@ static void a_cancelled_thread_leaves_nobody_waiting(void **state)
     struct kit_server server;
     kit_server_start(&server, "a", kit_free_port());
     server.abreast = 2;
+
     struct km_client *client = kit_client("app", &server, 1);
     start_echoing(echoers, CROWD, client);
+
     for (int i = 0; i < 50; i++) {
         pthread_t thread;
         assert_int_equal(pthread_create(&thread, NULL, echo_for_ever, client), 0);
@@ -138,6 +148,7 @@ static void a_cancelled_thread_leaves_nobody_waiting(void **state)
         pthread_cancel(thread);
         pthread_join(thread, NULL);
     }
+
     wait_for_all(echoers, CROWD);
     km_client_free(client);
     kit_server_stop(&server);
@@ -149,15 +160,18 @@ static void a_child_has_a_line_of_its_own(void **state)
     struct km_rider waits = {.len = 1};
     struct km_nest *nest = km_nest_new();
     _Atomic(struct km_nest *) at = nest;
+
     int status;
     nest->line.n_messages = nest->line.n_requests = 100;
     nest->line.is_crowded = true;
     nest->line.first = &waits;
+
     pid_t pid = fork();
     if (pid == 0) {
         const struct km_line *line = &km_nest_enter(&at)->line;
         _exit(line->first || line->is_crowded ? 1 : (int)(line->n_messages + line->n_requests));
     }
+
     assert_int_equal(waitpid(pid, &status, 0), pid);
     assert_int_equal(status, 0);
     km_nest_free(nest);

@@ -10,29 +10,39 @@
 
 static void no_byte_of_head_or_seal_can_change(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, bare = KML__OBJECT__INIT;
-    struct call c = {.type = CKM_ECDSA, .op = SIGN, .data = TEXT("01234567890123456789012345678901")};
-    struct km_backend *other = open_with(9), *first = backend;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    Kml__Object bare = KML__OBJECT__INIT;
+    struct call c = {
+        .type = CKM_ECDSA, .op = SIGN, .data = TEXT("01234567890123456789012345678901")};
+    struct km_backend *other = open_with(9);
+    struct km_backend *first = backend;
+
     (void)state;
 
     make_ec(P256_OID, 10, &public, &private);
-    assert_int_equal(use_key(&private, &c), CKR_OK); /* it is in the cache now, which must not help */
+    assert_int_equal(use_key(&private, &c),
+                     CKR_OK); /* it is in the cache now, which must not help */
     free(c.out);
+
     for (size_t i = 0; i < private.seal.len; i++) {
         private.seal.data[i] ^= 0x10;
         assert_int_equal(use_key(&private, &c), CKR_DEVICE_ERROR);
         private.seal.data[i] ^= 0x10;
     }
+
     for (size_t i = 0; i < private.metadata.len; i++) {
         private.metadata.data[i] ^= 0x01;
         assert_int_equal(use_key(&private, &c), CKR_DEVICE_ERROR);
         private.metadata.data[i] ^= 0x01;
     }
+
     for (size_t len = 1; len < private.seal.len; len += 5) {
         Kml__Object cut = private;
         cut.seal.len = len;
         assert_int_equal(use_key(&cut, &c), CKR_DEVICE_ERROR);
     }
+
     bare.metadata = private.metadata; /* and a private key is never taken for a public one */
     assert_int_equal(use_key(&bare, &c), CKR_DEVICE_ERROR);
     backend = other;
@@ -45,11 +55,16 @@ static void no_byte_of_head_or_seal_can_change(void **state)
 
 static void a_new_head_needs_and_gets_a_new_seal(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, old = KML__OBJECT__INIT, new = KML__OBJECT__INIT, mixed;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object old = KML__OBJECT__INIT;
+    Kml__Object new = KML__OBJECT__INIT;
+    Kml__Object mixed;
     struct call c = {.type = CKM_ECDSA_SHA256, .op = SIGN, .data = TEXT("m")};
     Kmw__Template *t = TMPL(A_STR(CKA_LABEL, "renamed"));
-    Kml__Metadata *metadata, *next = NULL;
+    Kml__Metadata *metadata;
+    Kml__Metadata *next = NULL;
     const char *reason;
+
     (void)state;
 
     make_ec(P256_OID, 10, &public, &old);
@@ -76,9 +91,12 @@ static void a_new_head_needs_and_gets_a_new_seal(void **state)
 
 static void macs_depend_on_purpose_data_and_master_key(void **state)
 {
-    struct km_backend *same = open_with(7), *other = open_with(8);
-    uint8_t a[32], b[32];
+    struct km_backend *same = open_with(7);
+    struct km_backend *other = open_with(8);
+    uint8_t a[32];
+    uint8_t b[32];
     char purpose[16];
+
     (void)state;
 
     assert_int_equal(backend->ops->mac(backend, "pin", (const uint8_t *)"1234", 4, a), KM_BE_OK);
@@ -88,17 +106,20 @@ static void macs_depend_on_purpose_data_and_master_key(void **state)
     assert_memory_not_equal(a, b, 32);
     assert_int_equal(backend->ops->mac(backend, "pin", (const uint8_t *)"1235", 4, b), KM_BE_OK);
     assert_memory_not_equal(a, b, 32);
+
     /* nothing of the last message is left in a context that is used again */
     assert_int_equal(backend->ops->mac(backend, "pin", (const uint8_t *)"1234", 4, b), KM_BE_OK);
     assert_memory_equal(a, b, 32);
     assert_int_equal(other->ops->mac(other, "pin", (const uint8_t *)"1234", 4, b), KM_BE_OK);
     assert_memory_not_equal(a, b, 32);
+
     for (int i = 0; i < 20; i++) { /* more purposes than are kept */
         snprintf(purpose, sizeof(purpose), "p%d", i);
         assert_int_equal(backend->ops->mac(backend, purpose, NULL, 0, a), KM_BE_OK);
         assert_int_equal(same->ops->mac(same, purpose, NULL, 0, b), KM_BE_OK);
         assert_memory_equal(a, b, 32);
     }
+
     assert_int_equal(backend->ops->random(backend, a, 32), KM_BE_OK);
     assert_int_equal(backend->ops->random(backend, b, 32), KM_BE_OK);
     assert_memory_not_equal(a, b, 32);
@@ -120,26 +141,30 @@ static void *sign_many(void *arg)
         if (i % 50 == 0)
             backend->ops->forget(backend, object);
     }
+
     return NULL;
 }
 
 static void one_key_signs_on_many_threads(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
     pthread_t threads[THREADS];
+
     (void)state;
 
     make_ec(P256_OID, 10, &public, &private);
     for (int i = 0; i < THREADS; i++)
         assert_int_equal(pthread_create(&threads[i], NULL, sign_many, &private), 0);
+
     for (int i = 0; i < THREADS; i++)
         pthread_join(threads[i], NULL);
     object_free(&public);
     object_free(&private);
 }
 
-static enum km_pace pace_of(CK_MECHANISM_TYPE type, const Kml__Metadata *metadata, Kmw__Use__Operation operation,
-                            size_t data_len, size_t aad_len)
+static enum km_pace pace_of(CK_MECHANISM_TYPE type, const Kml__Metadata *metadata,
+                            Kmw__Use__Operation operation, size_t data_len, size_t aad_len)
 {
     Kmw__Mechanism param = {.aad.len = aad_len};
     Kmw__Use use = {.operation = operation, .mechanism = &param, .data.len = data_len};
@@ -150,7 +175,8 @@ static enum km_pace pace_of(CK_MECHANISM_TYPE type, const Kml__Metadata *metadat
 static void long_operations_are_known(void **state)
 {
     static const struct {
-        CK_MECHANISM_TYPE make, use;
+        CK_MECHANISM_TYPE make;
+        CK_MECHANISM_TYPE use;
         const char *oid;
         size_t oid_len;
         enum km_pace pace;
@@ -162,18 +188,23 @@ static void long_operations_are_known(void **state)
         {CKM_EC_EDWARDS_KEY_PAIR_GEN, CKM_EDDSA, ED25519_OID, 5, KM_PACE_QUICK},
         {CKM_EC_EDWARDS_KEY_PAIR_GEN, CKM_EDDSA, ED448_OID, 5, KM_PACE_SLOW},
     };
+
     static uint8_t modulus[512];
-    Kml__Attr attr = KML__ATTR__INIT, *attrs[] = {&attr};
-    Kml__Metadata rsa = KML__METADATA__INIT, *metadata = NULL;
+    Kml__Attr attr = KML__ATTR__INIT;
+    Kml__Attr *attrs[] = {&attr};
+    Kml__Metadata rsa = KML__METADATA__INIT;
+    Kml__Metadata *metadata = NULL;
+
     (void)state;
 
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
-        assert_int_equal(
-            generate(TMPL(A_BYTES(CKA_EC_PARAMS, rows[i].oid, rows[i].oid_len)), rows[i].make, CKO_PUBLIC_KEY, &metadata),
-            CKR_OK);
+        assert_int_equal(generate(TMPL(A_BYTES(CKA_EC_PARAMS, rows[i].oid, rows[i].oid_len)),
+                                  rows[i].make, CKO_PUBLIC_KEY, &metadata),
+                         CKR_OK);
         assert_int_equal(pace_of(rows[i].use, metadata, SIGN, 32, 0), rows[i].pace);
         kml__metadata__free_unpacked(metadata, NULL);
     }
+
     attr.type = CKA_MODULUS;
     attr.value = (ProtobufCBinaryData){256, modulus};
     rsa.backend = "builtin";
@@ -191,15 +222,18 @@ static void long_operations_are_known(void **state)
 
 static double us_per_use(const Kml__Object *object, CK_MECHANISM_TYPE type, int rounds)
 {
-    struct timespec a, b;
+    struct timespec a;
+    struct timespec b;
 
     clock_gettime(CLOCK_MONOTONIC, &a);
     for (int i = 0; i < rounds; i++) {
-        struct call c = {.type = type, .op = SIGN, .data = TEXT("01234567890123456789012345678901")};
+        struct call c = {
+            .type = type, .op = SIGN, .data = TEXT("01234567890123456789012345678901")};
         c.data_is_digest = km_mech(type)->md != NULL;
         assert_int_equal(use_key(object, &c), CKR_OK);
         free(c.out);
     }
+
     clock_gettime(CLOCK_MONOTONIC, &b);
     return ((double)(b.tv_sec - a.tv_sec) * 1e9 + (double)(b.tv_nsec - a.tv_nsec)) / 1e3 / rounds;
 }
@@ -207,14 +241,17 @@ static double us_per_use(const Kml__Object *object, CK_MECHANISM_TYPE type, int 
 /* Not a test of speed: prints what `openssl speed` can be compared with. */
 static void prints_what_a_signature_costs(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+
     (void)state;
 
     make_ec(P256_OID, 10, &public, &private);
     print_message("P-256 sign: %.1f us\n", us_per_use(&private, CKM_ECDSA, 2000));
     object_free(&public);
     object_free(&private);
-    make_pair(CKM_EC_EDWARDS_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, ED25519_OID)), &public, &private);
+    make_pair(CKM_EC_EDWARDS_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, ED25519_OID)), &public,
+              &private);
     print_message("Ed25519 sign: %.1f us\n", us_per_use(&private, CKM_EDDSA, 1000));
     object_free(&public);
     object_free(&private);

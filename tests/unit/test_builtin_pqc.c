@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The built-in back end: ML-KEM, ML-DSA and SLH-DSA where OpenSSL has them; elsewhere they are not there at all.
+ * The built-in back end: ML-KEM, ML-DSA and SLH-DSA where OpenSSL has them; elsewhere they are not
+ * there at all.
  */
 #include "tests/unit/builtin_fixture.h"
 
@@ -16,13 +17,16 @@ static void an_older_openssl_has_none_of_it(void **state)
         CKM_HASH_SLH_DSA_SHA256};
     static const CK_KEY_TYPE key_types[] = {CKK_ML_KEM, CKK_ML_DSA, CKK_SLH_DSA};
     Kml__Object object = KML__OBJECT__INIT;
+
     (void)state;
 
     for (size_t i = 0; i < sizeof(types) / sizeof(types[0]); i++)
         assert_null(km_mech(types[i]));
+
     for (size_t i = 0; i < sizeof(key_types) / sizeof(key_types[0]); i++) {
         assert_false(km_key_type_is_pair(key_types[i]));
-        assert_int_equal(bring_public(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, key_types[i]),
+        assert_int_equal(bring_public(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY),
+                                           A_ULONG(CKA_KEY_TYPE, key_types[i]),
                                            A_ULONG(CKA_PARAMETER_SET, 1), A_STR(CKA_VALUE, "x")),
                                       &object),
                          CKR_ATTRIBUTE_VALUE_INVALID);
@@ -75,17 +79,22 @@ static Kmw__Template *reveal(const Kml__Object *object)
     return t;
 }
 
-/* Every length of the table is OpenSSL's, every parameter set the standard's, and what goes out comes in again. */
+/* Every length of the table is OpenSSL's, every parameter set the standard's, and what goes out
+ * comes in again. */
 static void every_parameter_set_makes_keys_that_come_in_again(void **state)
 {
     (void)state;
 
     for (size_t i = 0; i < ROWS; i++) {
         const struct row *row = &rows[i];
-        Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, again = KML__OBJECT__INIT;
-        Kml__Metadata *metadata, *private_metadata, *again_metadata;
+        Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT,
+                    again = KML__OBJECT__INIT;
+        Kml__Metadata *metadata;
+        Kml__Metadata *private_metadata;
+        Kml__Metadata *again_metadata;
         Kmw__Template *secrets;
-        const Kmw__Attr *value, *seed;
+        const Kmw__Attr *value;
+        const Kmw__Attr *seed;
         const Kml__Attr *info;
         const struct km_domain *domain;
         EVP_PKEY *pkey;
@@ -96,6 +105,7 @@ static void every_parameter_set_makes_keys_that_come_in_again(void **state)
         assert_int_equal(domain->set, row->set);
         if (domain->signature_len > 0)
             assert_int_equal(EVP_PKEY_get_size(pkey), domain->signature_len);
+
         EVP_PKEY_free(pkey);
         metadata = metadata_of(&public);
         private_metadata = metadata_of(&private);
@@ -108,8 +118,9 @@ static void every_parameter_set_makes_keys_that_come_in_again(void **state)
         assert_int_equal(value->value.len, domain->secret_len);
         assert_int_equal(seed != NULL ? seed->value.len : 0, domain->seed_len);
         for (int with_seed = 0; with_seed < (seed != NULL ? 3 : 1); with_seed++) {
-            CK_ATTRIBUTE both[] = {A_BYTES(CKA_VALUE, value->value.data, value->value.len),
-                                   A_BYTES(CKA_SEED, seed != NULL ? seed->value.data : NULL, domain->seed_len)};
+            CK_ATTRIBUTE both[] = {
+                A_BYTES(CKA_VALUE, value->value.data, value->value.len),
+                A_BYTES(CKA_SEED, seed != NULL ? seed->value.data : NULL, domain->seed_len)};
             Kmw__Template *t;
             if (with_seed == 0)
                 t = TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, row->key_type),
@@ -120,15 +131,18 @@ static void every_parameter_set_makes_keys_that_come_in_again(void **state)
             else
                 t = TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, row->key_type),
                          A_ULONG(CKA_PARAMETER_SET, row->set), both[1]);
+
             assert_int_equal(import(t, &again), CKR_OK);
             again_metadata = metadata_of(&again);
             info = km_metadata_find(again_metadata, CKA_PUBLIC_KEY_INFO);
-            assert_true(
-                km_metadata_find(metadata, CKA_PUBLIC_KEY_INFO)->value.len == info->value.len &&
-                memcmp(km_metadata_find(metadata, CKA_PUBLIC_KEY_INFO)->value.data, info->value.data, info->value.len) == 0);
+            assert_true(km_metadata_find(metadata, CKA_PUBLIC_KEY_INFO)->value.len ==
+                            info->value.len &&
+                        memcmp(km_metadata_find(metadata, CKA_PUBLIC_KEY_INFO)->value.data,
+                               info->value.data, info->value.len) == 0);
             kml__metadata__free_unpacked(again_metadata, NULL);
             object_free(&again);
         }
+
         kmw__template__free_unpacked(secrets, NULL);
         kml__metadata__free_unpacked(metadata, NULL);
         kml__metadata__free_unpacked(private_metadata, NULL);
@@ -140,8 +154,11 @@ static void every_parameter_set_makes_keys_that_come_in_again(void **state)
 static void keys_that_do_not_fit_together_are_refused(void **state)
 {
     static const uint8_t zeros[4896];
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, object = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    Kml__Object object = KML__OBJECT__INIT;
     Kmw__Template *secrets;
+
     (void)state;
 
 #define ML_DSA A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_ML_DSA)
@@ -155,22 +172,30 @@ static void keys_that_do_not_fit_together_are_refused(void **state)
                             &object),
                      CKR_ATTRIBUTE_VALUE_INVALID);
     kmw__template__free_unpacked(secrets, NULL);
-    assert_int_equal(import(TMPL(ML_DSA, A_ULONG(CKA_PARAMETER_SET, CKP_ML_DSA_44)), &object), CKR_TEMPLATE_INCOMPLETE);
-    assert_int_equal(import(TMPL(ML_DSA, A_BYTES(CKA_SEED, zeros, 32)), &object), CKR_TEMPLATE_INCOMPLETE);
-    assert_int_equal(import(TMPL(ML_DSA, A_ULONG(CKA_PARAMETER_SET, 4), A_BYTES(CKA_SEED, zeros, 32)), &object),
-                     CKR_PARAMETER_SET_NOT_SUPPORTED);
-    assert_int_equal(
-        import(TMPL(ML_DSA, A_ULONG(CKA_PARAMETER_SET, CKP_ML_DSA_44), A_BYTES(CKA_SEED, zeros, 31)), &object),
-        CKR_ATTRIBUTE_VALUE_INVALID);
-    assert_int_equal(
-        import(TMPL(ML_DSA, A_ULONG(CKA_PARAMETER_SET, CKP_ML_DSA_44), A_BYTES(CKA_VALUE, zeros, 4896)), &object),
-        CKR_ATTRIBUTE_VALUE_INVALID);
-    assert_int_equal(bring_public(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, CKK_ML_KEM),
-                                       A_ULONG(CKA_PARAMETER_SET, CKP_ML_KEM_512), A_BYTES(CKA_VALUE, zeros, 801)),
-                                  &object),
-                     CKR_ATTRIBUTE_VALUE_INVALID);
-    assert_int_equal(generate(TMPL(A_STR(CKA_LABEL, "none")), CKM_SLH_DSA_KEY_PAIR_GEN, CKO_PUBLIC_KEY, NULL),
+    assert_int_equal(import(TMPL(ML_DSA, A_ULONG(CKA_PARAMETER_SET, CKP_ML_DSA_44)), &object),
                      CKR_TEMPLATE_INCOMPLETE);
+    assert_int_equal(import(TMPL(ML_DSA, A_BYTES(CKA_SEED, zeros, 32)), &object),
+                     CKR_TEMPLATE_INCOMPLETE);
+    assert_int_equal(
+        import(TMPL(ML_DSA, A_ULONG(CKA_PARAMETER_SET, 4), A_BYTES(CKA_SEED, zeros, 32)), &object),
+        CKR_PARAMETER_SET_NOT_SUPPORTED);
+    assert_int_equal(import(TMPL(ML_DSA, A_ULONG(CKA_PARAMETER_SET, CKP_ML_DSA_44),
+                                 A_BYTES(CKA_SEED, zeros, 31)),
+                            &object),
+                     CKR_ATTRIBUTE_VALUE_INVALID);
+    assert_int_equal(import(TMPL(ML_DSA, A_ULONG(CKA_PARAMETER_SET, CKP_ML_DSA_44),
+                                 A_BYTES(CKA_VALUE, zeros, 4896)),
+                            &object),
+                     CKR_ATTRIBUTE_VALUE_INVALID);
+    assert_int_equal(
+        bring_public(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, CKK_ML_KEM),
+                          A_ULONG(CKA_PARAMETER_SET, CKP_ML_KEM_512),
+                          A_BYTES(CKA_VALUE, zeros, 801)),
+                     &object),
+        CKR_ATTRIBUTE_VALUE_INVALID);
+    assert_int_equal(
+        generate(TMPL(A_STR(CKA_LABEL, "none")), CKM_SLH_DSA_KEY_PAIR_GEN, CKO_PUBLIC_KEY, NULL),
+        CKR_TEMPLATE_INCOMPLETE);
     object_free(&public);
     object_free(&private);
 }
@@ -186,13 +211,14 @@ static void a_public_key_with_another_secret_is_refused(void **state)
 
         make(&rows[i], &public, &private);
         Kmw__Template *secrets = reveal(&private);
-        ProtobufCBinaryData value = km_attr_find(secrets->attrs, secrets->n_attrs, CKA_VALUE)->value;
+        ProtobufCBinaryData value =
+            km_attr_find(secrets->attrs, secrets->n_attrs, CKA_VALUE)->value;
 
         /* The secret comes first, except in ML-DSA (FIPS 204, algorithm 24). */
         memset(value.data + (rows[i].key_type == CKK_ML_DSA ? 128 : 0), 0, 15);
-        Kmw__Template *template =
-            TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, rows[i].key_type),
-                 A_ULONG(CKA_PARAMETER_SET, rows[i].set), A_BYTES(CKA_VALUE, value.data, value.len));
+        Kmw__Template *template = TMPL(
+            A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, rows[i].key_type),
+            A_ULONG(CKA_PARAMETER_SET, rows[i].set), A_BYTES(CKA_VALUE, value.data, value.len));
         if (import(template, &forged) != CKR_ATTRIBUTE_VALUE_INVALID)
             fail_msg("a forged %s key was not refused", rows[i].name);
 
@@ -202,16 +228,18 @@ static void a_public_key_with_another_secret_is_refused(void **state)
     }
 }
 
-/* OpenSSL's judgement, with a context; `encoding` 0: `message` is what algorithm 2 or 4 of FIPS 204 made of it. */
-static bool is_good(const Kml__Object *public, const void *message, size_t len, const char *context, int encoding,
-                    const uint8_t *signature, size_t signature_len)
+/* OpenSSL's judgement, with a context; `encoding` 0: `message` is what algorithm 2 or 4 of FIPS 204
+ * made of it. */
+static bool is_good(const Kml__Object *public, const void *message, size_t len, const char *context,
+                    int encoding, const uint8_t *signature, size_t signature_len)
 {
     EVP_PKEY *pkey = public_of(public);
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
-    OSSL_PARAM params[] = {OSSL_PARAM_construct_int(OSSL_SIGNATURE_PARAM_MESSAGE_ENCODING, &encoding),
-                           OSSL_PARAM_construct_octet_string(OSSL_SIGNATURE_PARAM_CONTEXT_STRING,
-                                                             (void *)(uintptr_t)context, strlen(context)),
-                           OSSL_PARAM_construct_end()};
+    OSSL_PARAM params[] = {
+        OSSL_PARAM_construct_int(OSSL_SIGNATURE_PARAM_MESSAGE_ENCODING, &encoding),
+        OSSL_PARAM_construct_octet_string(OSSL_SIGNATURE_PARAM_CONTEXT_STRING,
+                                          (void *)(uintptr_t)context, strlen(context)),
+        OSSL_PARAM_construct_end()};
     bool is_good;
 
     assert_int_equal(EVP_DigestVerifyInit_ex(ctx, NULL, NULL, NULL, NULL, pkey, params), 1);
@@ -223,8 +251,10 @@ static bool is_good(const Kml__Object *public, const void *message, size_t len, 
 
 static void check_pure(const struct row *row, CK_MECHANISM_TYPE type)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
-    struct call c = {.type = type, .op = SIGN, .data = TEXT("attack at dawn")}, v;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    struct call c = {.type = type, .op = SIGN, .data = TEXT("attack at dawn")};
+    struct call v;
     uint8_t *first;
 
     make(row, &public, &private);
@@ -275,8 +305,8 @@ static void ml_dsa_and_slh_dsa_sign_for_openssl(void **state)
 }
 
 /* The message that HashML-DSA signs (FIPS 204 algorithm 4), made here by hand. */
-static size_t marked(const char *md, uint8_t oid, size_t hash_len, const char *context, const char *message,
-                     uint8_t *ret)
+static size_t marked(const char *md, uint8_t oid, size_t hash_len, const char *context,
+                     const char *message, uint8_t *ret)
 {
     size_t n = strlen(context);
     EVP_MD *fetched = EVP_MD_fetch(NULL, md, NULL);
@@ -293,6 +323,7 @@ static size_t marked(const char *md, uint8_t oid, size_t hash_len, const char *c
         assert_int_equal(EVP_DigestFinalXOF(ctx, ret + 13 + n, hash_len), 1);
     else
         assert_int_equal(EVP_DigestFinal_ex(ctx, ret + 13 + n, NULL), 1);
+
     EVP_MD_CTX_free(ctx);
     EVP_MD_free(fetched);
     return 13 + n + hash_len;
@@ -301,7 +332,8 @@ static size_t marked(const char *md, uint8_t oid, size_t hash_len, const char *c
 static void prehashed_signatures_are_of_the_marked_hash(void **state)
 {
     static const struct {
-        CK_MECHANISM_TYPE ml, slh;
+        CK_MECHANISM_TYPE ml;
+        CK_MECHANISM_TYPE slh;
         const char *md;
         uint8_t oid;
         size_t len;
@@ -317,16 +349,19 @@ static void prehashed_signatures_are_of_the_marked_hash(void **state)
         {CKM_HASH_ML_DSA_SHAKE128, CKM_HASH_SLH_DSA_SHAKE128, "SHAKE128", 11, 32},
         {CKM_HASH_ML_DSA_SHAKE256, CKM_HASH_SLH_DSA_SHAKE256, "SHAKE256", 12, 64},
     };
+
     (void)state;
 
     for (int is_slh = 0; is_slh < 2; is_slh++) {
-        Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
+        Kml__Object public = KML__OBJECT__INIT;
+        Kml__Object private = KML__OBJECT__INIT;
         struct call c;
         uint8_t message[400];
         make(&rows[is_slh ? 8 : 4], &public, &private);
         for (size_t i = 0; i < sizeof(hashes) / sizeof(hashes[0]); i++) {
             size_t len = marked(hashes[i].md, hashes[i].oid, hashes[i].len, "ctx", "m", message);
-            c = (struct call){.type = is_slh ? hashes[i].slh : hashes[i].ml, .op = SIGN, .data = TEXT("m")};
+            c = (struct call){
+                .type = is_slh ? hashes[i].slh : hashes[i].ml, .op = SIGN, .data = TEXT("m")};
             c.mechanism.context = TEXT("ctx");
             assert_int_equal(use_key(&private, &c), CKR_OK);
             assert_true(is_good(&public, message, len, "", 0, c.out, c.out_len));
@@ -337,6 +372,7 @@ static void prehashed_signatures_are_of_the_marked_hash(void **state)
             assert_int_equal(use_key(&public, &c), CKR_SIGNATURE_INVALID);
             free(c.signature.data);
         }
+
         /* the hash in the program's hands */
         c = (struct call){.type = is_slh ? CKM_HASH_SLH_DSA : CKM_HASH_ML_DSA, .op = SIGN};
         c.data = BYTES(message + 13, 64);
@@ -345,7 +381,8 @@ static void prehashed_signatures_are_of_the_marked_hash(void **state)
         marked("SHA512", 3, 64, "", "m", message);
         c.op = VERIFY;
         c.signature = BYTES(c.out, c.out_len);
-        assert_int_equal(use_key(&public, &c), CKR_SIGNATURE_INVALID); /* another hash stands there now */
+        assert_int_equal(use_key(&public, &c),
+                         CKR_SIGNATURE_INVALID); /* another hash stands there now */
         free(c.signature.data);
         c.op = SIGN;
         assert_int_equal(use_key(&private, &c), CKR_OK);

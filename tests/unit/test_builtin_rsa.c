@@ -8,12 +8,14 @@
 
 static void rsa_signs_in_every_padding(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
     struct call c;
     uint8_t info[] = {0x30, 0x31, 0x30, 0x0d, 0x06, 0x09, 0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04,
                       0x02, 0x01, 0x05, 0x00, 0x04, 0x20, 0,    0,    0,    0,    0,    0,    0,
                       0,    0,    0,    0,    0,    0,    0,    0,    0,    0,    0,    0,    0,
                       0,    0,    0,    0,    0,    0,    0,    0,    0,    0,    0,    0};
+
     (void)state;
 
     make_rsa(2048, &public, &private);
@@ -25,14 +27,19 @@ static void rsa_signs_in_every_padding(void **state)
     check_signature(&public, &private, CKM_SHA3_256_RSA_PKCS, 0, 0, -1);
     check_signature(&public, &private, CKM_SHA3_384_RSA_PKCS, 0, 0, -1);
     check_signature(&public, &private, CKM_SHA3_512_RSA_PKCS, 0, 0, -1);
-    check_signature(&public, &private, CKM_SHA3_224_RSA_PKCS_PSS, CKM_SHA3_224, CKG_MGF1_SHA3_224, 28);
-    check_signature(&public, &private, CKM_SHA3_256_RSA_PKCS_PSS, CKM_SHA3_256, CKG_MGF1_SHA3_256, 32);
-    check_signature(&public, &private, CKM_SHA3_384_RSA_PKCS_PSS, CKM_SHA3_384, CKG_MGF1_SHA3_384, 48);
-    check_signature(&public, &private, CKM_SHA3_512_RSA_PKCS_PSS, CKM_SHA3_512, CKG_MGF1_SHA3_512, 64);
+    check_signature(&public, &private, CKM_SHA3_224_RSA_PKCS_PSS, CKM_SHA3_224, CKG_MGF1_SHA3_224,
+                    28);
+    check_signature(&public, &private, CKM_SHA3_256_RSA_PKCS_PSS, CKM_SHA3_256, CKG_MGF1_SHA3_256,
+                    32);
+    check_signature(&public, &private, CKM_SHA3_384_RSA_PKCS_PSS, CKM_SHA3_384, CKG_MGF1_SHA3_384,
+                    48);
+    check_signature(&public, &private, CKM_SHA3_512_RSA_PKCS_PSS, CKM_SHA3_512, CKG_MGF1_SHA3_512,
+                    64);
     check_signature(&public, &private, CKM_SHA256_RSA_PKCS_PSS, CKM_SHA256, CKG_MGF1_SHA256, 32);
     check_signature(&public, &private, CKM_SHA256_RSA_PKCS_PSS, CKM_SHA256, CKG_MGF1_SHA256, 0);
     check_signature(&public, &private, CKM_SHA384_RSA_PKCS_PSS, CKM_SHA384, CKG_MGF1_SHA384, 48);
     check_signature(&public, &private, CKM_SHA512_RSA_PKCS_PSS, CKM_SHA512, CKG_MGF1_SHA512, 20);
+
     /* a DigestInfo that the program made is the same signature as the hashing mechanism's */
     assert_int_equal(EVP_Q_digest(NULL, "SHA256", NULL, "m", 1, info + 19, NULL), 1);
     c = (struct call){.type = CKM_RSA_PKCS, .op = SIGN, .data = BYTES(info, sizeof(info))};
@@ -67,7 +74,8 @@ static void rsa_signs_in_every_padding(void **state)
 static void rsa_decrypts_what_the_public_key_encrypted(void **state)
 {
     static const struct {
-        CK_MECHANISM_TYPE type, hash;
+        CK_MECHANISM_TYPE type;
+        CK_MECHANISM_TYPE hash;
         CK_ULONG mgf;
         const char *label;
         size_t most;
@@ -81,18 +89,24 @@ static void rsa_decrypts_what_the_public_key_encrypted(void **state)
         {CKM_RSA_PKCS_OAEP, CKM_SHA3_512, CKG_MGF1_SHA3_224, "label", 126},
         {CKM_RSA_PKCS_OAEP, CKM_SHA512_256, CKG_MGF1_SHA256, "label", 190},
     };
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
+
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
     uint8_t text[246];
+
     (void)state;
 
     memset(text, 7, sizeof(text));
     make_rsa(2048, &public, &private);
+
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
-        struct call e = {.type = rows[i].type, .op = ENCRYPT, .data = BYTES(text, rows[i].most)}, d;
+        struct call e = {.type = rows[i].type, .op = ENCRYPT, .data = BYTES(text, rows[i].most)};
+        struct call d;
         e.mechanism.hash = rows[i].hash;
         e.mechanism.mgf = rows[i].mgf;
         if (rows[i].label != NULL)
             e.mechanism.label = BYTES(rows[i].label, strlen(rows[i].label));
+
         assert_int_equal(use_key(&public, &e), CKR_OK);
         d = e;
         d.op = DECRYPT;
@@ -103,32 +117,40 @@ static void rsa_decrypts_what_the_public_key_encrypted(void **state)
             assert_memory_equal(d.out, text, d.out_len);
             free(d.out);
         }
+
         if (rows[i].label != NULL) {
             d.mechanism.label = TEXT("other");
             assert_int_equal(use_key(&private, &d), CKR_ENCRYPTED_DATA_INVALID);
         }
+
         if (rows[i].type == CKM_RSA_PKCS_OAEP) {
             e.out[200] ^= 1;
             assert_int_equal(use_key(&private, &d), CKR_ENCRYPTED_DATA_INVALID);
         }
+
         d.data.len--;
         assert_int_equal(use_key(&private, &d), CKR_ENCRYPTED_DATA_LEN_RANGE);
         free(e.out);
         e.data.len++;
         assert_int_equal(use_key(&public, &e), CKR_DATA_LEN_RANGE);
     }
+
     object_free(&public);
     object_free(&private);
 }
 
-/* CKM_RSA_X_509 is the bare power, so a padding made here is one that OpenSSL takes, and the other way round. */
+/* CKM_RSA_X_509 is the bare power, so a padding made here is one that OpenSSL takes, and the other
+ * way round. */
 static void rsa_raw_is_the_bare_power(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
     uint8_t block[256] = {0x00, 0x01};
     static const uint8_t info[] = {0x30, 0x31, 0x30, 0x0d, 0x06, 0x09, 0x60, 0x86, 0x48, 0x01,
                                    0x65, 0x03, 0x04, 0x02, 0x01, 0x05, 0x00, 0x04, 0x20};
-    struct call c = {.type = CKM_RSA_X_509, .op = SIGN, .data = BYTES(block, 256)}, v;
+    struct call c = {.type = CKM_RSA_X_509, .op = SIGN, .data = BYTES(block, 256)};
+    struct call v;
+
     (void)state;
 
     make_rsa(2048, &public, &private);
@@ -202,8 +224,8 @@ static void bring_rsa(struct brought *b, unsigned bits)
     b->q_len = number(b->pkey, "rsa-factor2", b->q);
 }
 
-#define RSA_CLASS                                                                                                      \
-    A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_RSA), A_BOOL(CKA_SENSITIVE, 0),                     \
+#define RSA_CLASS                                                                                  \
+    A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_RSA), A_BOOL(CKA_SENSITIVE, 0), \
         A_BOOL(CKA_EXTRACTABLE, 1)
 
 static void rsa_keys_are_taken_in_with_and_without_primes(void **state)
@@ -211,23 +233,26 @@ static void rsa_keys_are_taken_in_with_and_without_primes(void **state)
     struct brought b;
     struct km_secret secret = KM_SECRET_EMPTY;
     Kmw__Template *revealed;
-    Kml__Object with = KML__OBJECT__INIT, without = KML__OBJECT__INIT;
+    Kml__Object with = KML__OBJECT__INIT;
+    Kml__Object without = KML__OBJECT__INIT;
     struct call c = {.type = CKM_SHA256_RSA_PKCS, .op = SIGN, .data = TEXT("m")};
     const Kmw__Attr *prime;
+
     (void)state;
 
     bring_rsa(&b, 2048);
     assert_int_equal(
-        import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, b.n_len), A_BYTES(CKA_PUBLIC_EXPONENT, b.e, b.e_len),
+        import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, b.n_len),
+                    A_BYTES(CKA_PUBLIC_EXPONENT, b.e, b.e_len),
                     A_BYTES(CKA_PRIVATE_EXPONENT, b.d, b.d_len), A_BYTES(CKA_PRIME_1, b.p, b.p_len),
                     A_BYTES(CKA_PRIME_2, b.q, b.q_len)),
                &with),
         CKR_OK);
-    assert_int_equal(
-        import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, b.n_len), A_BYTES(CKA_PUBLIC_EXPONENT, b.e, b.e_len),
-                    A_BYTES(CKA_PRIVATE_EXPONENT, b.d, b.d_len)),
-               &without),
-        CKR_OK);
+    assert_int_equal(import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, b.n_len),
+                                 A_BYTES(CKA_PUBLIC_EXPONENT, b.e, b.e_len),
+                                 A_BYTES(CKA_PRIVATE_EXPONENT, b.d, b.d_len)),
+                            &without),
+                     CKR_OK);
     assert_int_equal(use_key(&without, &c), CKR_OK);
     assert_true(openssl_verifies(&with, "SHA256", "m", c.out, c.out_len, -1));
     free(c.out);
@@ -249,29 +274,32 @@ static void rsa_keys_that_do_not_fit_together_are_refused(void **state)
 {
     struct brought b;
     Kml__Object object = KML__OBJECT__INIT;
+
     (void)state;
 
     bring_rsa(&b, 2048);
     b.d[100] ^= 1;
     assert_int_equal(
-        import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, b.n_len), A_BYTES(CKA_PUBLIC_EXPONENT, b.e, b.e_len),
+        import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, b.n_len),
+                    A_BYTES(CKA_PUBLIC_EXPONENT, b.e, b.e_len),
                     A_BYTES(CKA_PRIVATE_EXPONENT, b.d, b.d_len), A_BYTES(CKA_PRIME_1, b.p, b.p_len),
                     A_BYTES(CKA_PRIME_2, b.q, b.q_len)),
                &object),
         CKR_ATTRIBUTE_VALUE_INVALID);
-    assert_int_equal(
-        import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, b.n_len), A_BYTES(CKA_PUBLIC_EXPONENT, b.e, b.e_len),
-                    A_BYTES(CKA_PRIVATE_EXPONENT, b.d, b.d_len)),
-               &object),
-        CKR_ATTRIBUTE_VALUE_INVALID);
-    assert_int_equal(import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, 128), A_BYTES(CKA_PUBLIC_EXPONENT, b.e, b.e_len),
+    assert_int_equal(import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, b.n_len),
+                                 A_BYTES(CKA_PUBLIC_EXPONENT, b.e, b.e_len),
+                                 A_BYTES(CKA_PRIVATE_EXPONENT, b.d, b.d_len)),
+                            &object),
+                     CKR_ATTRIBUTE_VALUE_INVALID);
+    assert_int_equal(import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, 128),
+                                 A_BYTES(CKA_PUBLIC_EXPONENT, b.e, b.e_len),
                                  A_BYTES(CKA_PRIVATE_EXPONENT, b.d, 128)),
                             &object),
                      CKR_KEY_SIZE_RANGE);
-    assert_int_equal(
-        import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, b.n_len), A_BYTES(CKA_PRIVATE_EXPONENT, b.d, b.d_len)),
-               &object),
-        CKR_TEMPLATE_INCOMPLETE);
+    assert_int_equal(import(TMPL(RSA_CLASS, A_BYTES(CKA_MODULUS, b.n, b.n_len),
+                                 A_BYTES(CKA_PRIVATE_EXPONENT, b.d, b.d_len)),
+                            &object),
+                     CKR_TEMPLATE_INCOMPLETE);
     EVP_PKEY_free(b.pkey);
 }
 

@@ -46,24 +46,34 @@ struct pair {
 };
 
 /* Runs a handshake to its end, however it ends. */
-static struct pair shake(struct km_tls *client_tls, struct km_tls *server_tls, const char *expect, SSL_SESSION *resume)
+static struct pair shake(struct km_tls *client_tls, struct km_tls *server_tls, const char *expect,
+                         SSL_SESSION *resume)
 {
     struct pair pair = {0};
-    const uint8_t *in = NULL, *out;
-    size_t in_len = 0, out_len;
-    bool is_client_done = false, is_server_done = false;
+    const uint8_t *in = NULL;
+    const uint8_t *out;
+    size_t in_len = 0;
+    size_t out_len;
+    bool is_client_done = false;
+    bool is_server_done = false;
+
     assert_int_equal(km_channel_new(client_tls, expect, resume, &pair.client), KM_OK);
     assert_int_equal(km_channel_new(server_tls, NULL, NULL, &pair.server), KM_OK);
+
     for (int i = 0; i < 10 && !is_client_done; i++) {
-        pair.client_err = km_channel_handshake(pair.client, in, in_len, &out, &out_len, &is_client_done);
+        pair.client_err =
+            km_channel_handshake(pair.client, in, in_len, &out, &out_len, &is_client_done);
         if (is_client_done || out_len == 0)
             break;
+
         pair.frames++;
         enum km_err client_err = pair.client_err;
-        pair.server_err = km_channel_handshake(pair.server, out, out_len, &in, &in_len, &is_server_done);
+        pair.server_err =
+            km_channel_handshake(pair.server, out, out_len, &in, &in_len, &is_server_done);
         if (client_err != KM_OK || in_len == 0)
             break;
     }
+
     km_tls_unref(client_tls);
     km_tls_unref(server_tls);
     return pair;
@@ -77,7 +87,9 @@ static void pair_free(struct pair *pair)
 
 static struct pair good_pair(void)
 {
-    struct pair pair = shake(pki_tls(&pki, "app", &pki, false), pki_tls(&pki, "srv", &pki, true), "a", NULL);
+    struct pair pair =
+        shake(pki_tls(&pki, "app", &pki, false), pki_tls(&pki, "srv", &pki, true), "a", NULL);
+
     assert_int_equal(pair.client_err, KM_OK);
     assert_int_equal(pair.server_err, KM_OK);
     return pair;
@@ -85,10 +97,13 @@ static struct pair good_pair(void)
 
 static void send_across(struct km_channel *from, struct km_channel *to, size_t len, bool has_more)
 {
-    const uint8_t *frame, *data;
-    size_t frame_len, data_len;
+    const uint8_t *frame;
+    const uint8_t *data;
+    size_t frame_len;
+    size_t data_len;
     bool more;
     uint8_t *message = malloc(len + 1);
+
     memset(message, 0x5a, len + 1);
     assert_int_equal(km_channel_seal(from, message, len, has_more, &frame, &frame_len), KM_OK);
     assert_true(frame_len <= KM_FRAME_MAX);
@@ -106,11 +121,13 @@ static void two_exchanges_authenticate_both_ends(void **state)
     assert_int_equal(pair.frames, 2);
     assert_string_equal(km_channel_peer(pair.client)->uri, "spiffe://c1/server/a");
     assert_string_equal(km_channel_peer(pair.server)->uri, "spiffe://c1/client/app");
+
     static const size_t sizes[] = {0, 1, 300, 4095, 4096, 16383, 16384, 40000, KM_PART_MAX};
     for (size_t i = 0; i < sizeof(sizes) / sizeof(sizes[0]); i++) {
         send_across(pair.client, pair.server, sizes[i], false);
         send_across(pair.server, pair.client, sizes[i], true);
     }
+
     pair_free(&pair);
 }
 
@@ -121,8 +138,10 @@ static void a_resumed_connection_still_knows_who_is_there(void **state)
     struct km_tls *client_tls = pki_tls(&pki, "app", &pki, false);
     struct pair first = shake(km_tls_ref(client_tls), km_tls_ref(server_tls), "a", NULL);
     SSL_SESSION *ticket = km_channel_take_session(first.client);
+
     assert_non_null(ticket);
     pair_free(&first);
+
     for (int i = 0; i < 2; i++) {
         struct pair again = shake(km_tls_ref(client_tls), km_tls_ref(server_tls), "a", ticket);
         assert_int_equal(again.client_err, KM_OK);
@@ -137,6 +156,7 @@ static void a_resumed_connection_still_knows_who_is_there(void **state)
         ticket = next;
         pair_free(&again);
     }
+
     /* A ticket of server a is of no use at a server that must be b. */
     struct pair wrong = shake(km_tls_ref(client_tls), km_tls_ref(server_tls), "b", ticket);
     assert_int_equal(wrong.client_err, KM_ERR_IDENTITY);
@@ -151,6 +171,7 @@ static void expect_refusal(struct pair pair, bool is_by_server, const char *why)
 {
     const char *reason = km_channel_reason(is_by_server ? pair.server : pair.client);
     const char *told = km_channel_reason(is_by_server ? pair.client : pair.server);
+
     print_message("   refused: %s; told: %s\n", reason, told);
     assert_int_not_equal(pair.client_err, KM_OK);
     assert_int_not_equal(pair.server_err, KM_OK);
@@ -164,30 +185,40 @@ static void expect_refusal(struct pair pair, bool is_by_server, const char *why)
 static void strangers_and_impostors_are_refused_with_a_reason(void **state)
 {
     (void)state;
-    expect_refusal(shake(pki_tls(&other_pki, "app", &pki, false), pki_tls(&pki, "srv", &pki, true), "a", NULL), true,
-                   "issuer");
-    expect_refusal(shake(pki_tls(&pki, "app", &pki, false), pki_tls(&other_pki, "srv", &pki, true), "a", NULL), false,
-                   "issuer");
-    expect_refusal(shake(pki_tls(&pki, "old", &pki, false), pki_tls(&pki, "srv", &pki, true), "a", NULL), true,
-                   "expired");
-    expect_refusal(shake(pki_tls(&pki, "app", &pki, false), pki_tls(&pki, "oldsrv", &pki, true), "a", NULL), false,
-                   "expired");
-    expect_refusal(shake(pki_tls(&pki, "app", &pki, false), pki_tls(&pki, "srv", &pki, true), "b", NULL), false,
-                   "another server");
+    expect_refusal(
+        shake(pki_tls(&other_pki, "app", &pki, false), pki_tls(&pki, "srv", &pki, true), "a", NULL),
+        true, "issuer");
+    expect_refusal(
+        shake(pki_tls(&pki, "app", &pki, false), pki_tls(&other_pki, "srv", &pki, true), "a", NULL),
+        false, "issuer");
+    expect_refusal(
+        shake(pki_tls(&pki, "old", &pki, false), pki_tls(&pki, "srv", &pki, true), "a", NULL), true,
+        "expired");
+    expect_refusal(
+        shake(pki_tls(&pki, "app", &pki, false), pki_tls(&pki, "oldsrv", &pki, true), "a", NULL),
+        false, "expired");
+    expect_refusal(
+        shake(pki_tls(&pki, "app", &pki, false), pki_tls(&pki, "srv", &pki, true), "b", NULL),
+        false, "another server");
 }
 
-/* A server end without km_tls_new's own checks: what an attacker would run with a client's certificate. */
+/* A server end without km_tls_new's own checks: what an attacker would run with a client's
+ * certificate. */
 static void a_clients_certificate_does_not_make_a_server(void **state)
 {
     (void)state;
-    char cert[160], key[160];
+    char cert[160];
+    char key[160];
     struct km_error error = {0};
     struct km_tls *tls;
+
     pki_path(&pki, "app", "crt", cert);
     pki_path(&pki, "app", "key", key);
     assert_int_equal(km_tls_new("c1", cert, key, pki.ca_path, true, &tls, &error), KM_ERR_IDENTITY);
     assert_non_null(strstr(error.reason, "not a server's"));
-    /* The certificate is swapped underneath: one that its key usage betrays, then one that only its role does. */
+
+    /* The certificate is swapped underneath: one that its key usage betrays, then one that only its
+     * role does. */
     for (int i = 0; i < 2; i++) {
         struct km_tls *rogue = pki_tls(&pki, "srv", &pki, true);
         pki.usage = i == 0 ? NULL : "";
@@ -205,21 +236,26 @@ static void a_clients_certificate_does_not_make_a_server(void **state)
 static void another_cluster_is_refused(void **state)
 {
     (void)state;
-    char cert[160], key[160];
+    char cert[160];
+    char key[160];
     struct km_error error = {0};
     struct km_tls *foreign;
-    assert_int_equal(km_tls_new("c2", pki_path(&pki, "c2app", "crt", cert), pki_path(&pki, "c2app", "key", key),
-                                pki.ca_path, false, &foreign, &error),
+
+    assert_int_equal(km_tls_new("c2", pki_path(&pki, "c2app", "crt", cert),
+                                pki_path(&pki, "c2app", "key", key), pki.ca_path, false, &foreign,
+                                &error),
                      KM_OK);
     struct pair pair = shake(foreign, pki_tls(&pki, "srv", &pki, true), "a", NULL);
     assert_int_equal(pair.client_err, KM_ERR_IDENTITY);
     pair_free(&pair);
     assert_int_equal(km_tls_new("c1", cert, key, pki.ca_path, false, &foreign, &error),
                      KM_ERR_IDENTITY);
-    assert_int_equal(km_tls_new("c2", pki_path(&pki, "c2srv", "crt", cert), pki_path(&pki, "c2srv", "key", key),
-                                pki.ca_path, true, &foreign, &error),
+    assert_int_equal(km_tls_new("c2", pki_path(&pki, "c2srv", "crt", cert),
+                                pki_path(&pki, "c2srv", "key", key), pki.ca_path, true, &foreign,
+                                &error),
                      KM_OK);
-    expect_refusal(shake(pki_tls(&pki, "app", &pki, false), foreign, "a", NULL), false, "another cluster");
+    expect_refusal(shake(pki_tls(&pki, "app", &pki, false), foreign, "a", NULL), false,
+                   "another cluster");
 }
 
 static void a_client_without_certificate_is_refused(void **state)
@@ -237,9 +273,12 @@ static void a_client_without_certificate_is_refused(void **state)
 static void bad_files_are_named(void **state)
 {
     (void)state;
-    char cert[160], key[160], other[160];
+    char cert[160];
+    char key[160];
+    char other[160];
     struct km_error error = {0};
     struct km_tls *tls = NULL;
+
     pki_path(&pki, "app", "crt", cert);
     pki_path(&pki, "app", "key", key);
     pki_path(&pki, "srv", "key", other);
@@ -264,6 +303,7 @@ static void garbage_is_an_error_and_nothing_else(void **state)
     const uint8_t *out;
     size_t out_len;
     bool done;
+
     srand(1);
     for (int round = 0; round < 2000; round++) {
         struct km_channel *server;
@@ -276,11 +316,14 @@ static void garbage_is_an_error_and_nothing_else(void **state)
             bytes[8] = (uint8_t)((len - 10) >> 8);
             bytes[9] = (uint8_t)(len - 10);
         }
+
         assert_int_equal(km_channel_new(tls, NULL, NULL, &server), KM_OK);
-        assert_int_not_equal(km_channel_handshake(server, bytes, len, &out, &out_len, &done), KM_OK);
+        assert_int_not_equal(km_channel_handshake(server, bytes, len, &out, &out_len, &done),
+                             KM_OK);
         assert_false(done);
         km_channel_free(server);
     }
+
     km_tls_unref(tls);
 }
 
@@ -290,10 +333,13 @@ static void a_frame_that_was_touched_is_refused(void **state)
     (void)state;
     for (int what = 0; what < 6; what++) {
         struct pair pair = good_pair();
-        const uint8_t *frame, *data;
-        size_t len, data_len;
+        const uint8_t *frame;
+        const uint8_t *data;
+        size_t len;
+        size_t data_len;
         bool more;
-        assert_int_equal(km_channel_seal(pair.client, (const uint8_t *)"hello", 5, false, &frame, &len), KM_OK);
+        assert_int_equal(
+            km_channel_seal(pair.client, (const uint8_t *)"hello", 5, false, &frame, &len), KM_OK);
         uint8_t *copy = malloc(2 * len);
         memcpy(copy, frame, len);
         memcpy(copy + len, frame + 1, len - 1);
@@ -317,7 +363,9 @@ static void a_frame_that_was_touched_is_refused(void **state)
             len = 0;
             break;
         }
-        assert_int_not_equal(km_channel_open(pair.server, copy, len, &data, &data_len, &more), KM_OK);
+
+        assert_int_not_equal(km_channel_open(pair.server, copy, len, &data, &data_len, &more),
+                             KM_OK);
         assert_int_not_equal(km_channel_reason(pair.server)[0], '\0');
         free(copy);
         pair_free(&pair);
@@ -337,5 +385,6 @@ int main(void)
         cmocka_unit_test(garbage_is_an_error_and_nothing_else),
         cmocka_unit_test(a_frame_that_was_touched_is_refused),
     };
+
     return cmocka_run_group_tests(tests, setup, teardown);
 }

@@ -5,10 +5,10 @@
 #include <stdint.h>
 #include <cmocka.h>
 
-#include "common/util/clock.h"
-#include "common/util/log.h"
 #include "common/client/hedging.h"
 #include "common/client/pool.h"
+#include "common/util/clock.h"
+#include "common/util/log.h"
 #include "tests/unit/net_fixture.h"
 #include "tests/unit/manual_clock.h"
 
@@ -28,7 +28,8 @@
 /* Times on the manual clock. */
 enum {
     CALL_TIMEOUT_MS = 2000,
-    HEDGE_USE_MS = 150, /* the longest delay before a second server is asked (common/client/hedging.c) */
+    HEDGE_USE_MS =
+        150, /* the longest delay before a second server is asked (common/client/hedging.c) */
     HEDGE_CHANGE_MS = 250,
     BACKOFF_MAX_MS = 2000, /* the longest time that a server is avoided (common/client/pool.c) */
 };
@@ -82,6 +83,7 @@ static enum km_err call_expire(struct call *call)
         manual_clock_advance(CALL_TIMEOUT_MS);
         usleep(10000);
     }
+
     return call_finish(call);
 }
 
@@ -115,6 +117,7 @@ static void the_own_zone_is_asked_and_others_when_it_cannot(void **state)
     (void)state;
     struct kit_server servers[3];
     start_three(servers);
+
     struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
 
@@ -135,6 +138,7 @@ static void the_own_zone_is_asked_and_others_when_it_cannot(void **state)
     /* Busy servers are asked repeatedly, with pauses of 5, 10, 20 and 40 ms. */
     for (int i = 0; i < 3; i++)
         servers[i].verdict = KMW__REPLY__VERDICT__BUSY;
+
     uint64_t start_ms = km_utc_ms();
     call_start(&call);
     WAIT_UNTIL(servers[0].n_calls >= 22 + 5);
@@ -159,11 +163,13 @@ static void a_dead_server_costs_nothing_and_all_dead_end_at_the_deadline(void **
     (void)state;
     struct kit_server servers[3];
     start_three(servers);
+
     struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
 
     assert_int_equal(kit_random(client, 32), KM_OK);
     kit_server_stop(&servers[0]);
+
     for (int i = 0; i < 100; i++)
         assert_int_equal(kit_random(client, 32), KM_OK);
 
@@ -183,21 +189,28 @@ static void an_outage_does_not_fill_the_programs_log(void **state)
 {
     (void)state;
     struct kit_server server;
-    char path[] = "/tmp/km-test-client-XXXXXX", text[16384];
-    int fd = mkstemp(path), n_lines = 0;
+    char path[] = "/tmp/km-test-client-XXXXXX";
+    char text[16384];
+    int fd = mkstemp(path);
+    int n_lines = 0;
+
     assert_true(fd >= 0);
     kit_server_start(&server, "b", kit_free_port());
     strcpy(server.name, "a"); /* as the client knows it: it gives up at once */
+
     struct km_client *client = kit_client("app", &server, 1);
     assert_int_equal(km_log_open("t", path, KM_LOG_ERROR), KM_OK);
+
     for (int i = 0; i < 20; i++)
         assert_int_equal(kit_random(client, 32), KM_ERR_TLS);
     manual_clock_advance(1000);
     assert_int_equal(kit_random(client, 32), KM_ERR_TLS);
     assert_int_equal(km_log_open("t", "stderr", KM_LOG_INFO), KM_OK);
+
     ssize_t n = read(fd, text, sizeof(text) - 1);
     assert_true(n > 0);
     text[n] = '\0';
+
     for (const char *p = text; (p = strchr(p, '\n')) != NULL; p++)
         n_lines++;
     assert_int_equal(n_lines, 2);
@@ -215,6 +228,7 @@ static int start_stopped(struct kit_server *server, const char *name)
     struct sockaddr_in addr = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t len = sizeof(addr);
     int fd = socket(AF_INET, SOCK_STREAM, 0);
+
     assert_int_equal(bind(fd, (struct sockaddr *)&addr, sizeof(addr)), 0);
     assert_int_equal(listen(fd, 10), 0);
     assert_int_equal(getsockname(fd, (struct sockaddr *)&addr, &len), 0);
@@ -230,6 +244,7 @@ static void a_server_that_does_not_greet_is_raced(void **state)
     struct kit_server servers[2];
     int fd = start_stopped(&servers[0], "a");
     kit_server_start(&servers[1], "b", kit_free_port());
+
     struct call call = {.client = kit_client("app", servers, 2)};
 
     call_start(&call);
@@ -247,6 +262,7 @@ static void a_late_reply_is_asked_of_a_second_server_and_the_first_one_comes_bac
     (void)state;
     struct kit_server servers[3];
     start_three(servers);
+
     struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
 
@@ -277,6 +293,7 @@ static void who_looks_for_a_second_server_hears_the_first_one(void **state)
     (void)state;
     struct kit_server servers[2];
     kit_server_start(&servers[0], "a", kit_free_port());
+
     int fd = start_stopped(&servers[1], "b");
     struct km_client *client = kit_client("app", servers, 2);
     struct call call = {.client = client};
@@ -300,10 +317,12 @@ static void a_late_change_is_asked_of_a_second_server_too(void **state)
     (void)state;
     struct kit_server servers[3];
     start_three(servers);
+
     struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
 
     Kmw__Change change = KMW__CHANGE__INIT;
+
     call.change = &change;
     servers[0].holds_replies = true;
     call_start(&call);
@@ -321,6 +340,7 @@ static void a_server_that_was_of_no_use_is_asked_again_while_another_one_hangs(v
     (void)state;
     struct kit_server servers[3];
     start_three(servers);
+
     struct km_client *client = kit_client("app", servers, 2);
     struct call call = {.client = client};
 
@@ -345,13 +365,16 @@ static void nobody_waits_for_the_list_of_what_an_hsm_does(void **state)
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
     struct kit_server servers[3];
+
     start_three(servers);
     struct km_client *client = kit_client("app", servers, 3);
     kit_server_stop(&servers[2]);
+
     for (int i = 0; i < 2; i++) {
         servers[i].verdict = KMW__REPLY__VERDICT__ELSEWHERE;
         servers[i].lacks_hsm = true;
     }
+
     list.of_hsm = request.needs_hsm = true;
     request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
     request.token_list = &list;
@@ -382,6 +405,7 @@ static void use_hsm_key(struct km_client *client, uint8_t first_byte)
 static void a_server_that_lacks_one_key_is_skipped_for_that_key_only(void **state)
 {
     struct kit_server servers[3];
+
     (void)state;
 
     start_three(servers);
@@ -392,6 +416,7 @@ static void a_server_that_lacks_one_key_is_skipped_for_that_key_only(void **stat
         use_hsm_key(client, 1);
         use_hsm_key(client, 2);
     }
+
     assert_int_equal(servers[0].n_calls, 11);
     assert_int_equal(total_calls(servers), 21);
 
@@ -409,11 +434,14 @@ static void hardly_any_request_is_sent_twice_when_all_is_well(void **state)
 {
     enum { CALLS = 3000 };
     (void)state;
+
     struct kit_server servers[3];
     start_three(servers);
+
     struct km_client *client = kit_client("app", servers, 3);
     for (int i = 0; i < CALLS; i++)
         assert_int_equal(kit_random(client, 32), KM_OK);
+
     int n = total_calls(servers);
     print_message("   %d requests for %d calls\n", n, CALLS);
     assert_in_range(n, CALLS, CALLS + CALLS / KM_PACE_BUDGET + 256);
@@ -427,6 +455,7 @@ static void a_request_that_takes_long_is_left_where_it_is(void **state)
     (void)state;
     struct kit_server servers[3];
     start_three(servers);
+
     struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
 
@@ -448,10 +477,12 @@ static int n_sockets(void)
     char path[300];
     struct stat st;
     DIR *dir = opendir("/proc/self/fd");
+
     for (struct dirent *entry; (entry = readdir(dir)) != NULL;) {
         snprintf(path, sizeof(path), "/proc/self/fd/%s", entry->d_name);
         n += stat(path, &st) == 0 && S_ISSOCK(st.st_mode);
     }
+
     closedir(dir);
     return n;
 }
@@ -461,10 +492,12 @@ static bool in_child(struct km_client *client, int (*what)(struct km_client *))
 {
     int status;
     pid_t pid = fork();
+
     if (pid == 0) {
         alarm(WAIT_TIMEOUT_S);
         _exit(what(client));
     }
+
     assert_int_equal(waitpid(pid, &status, 0), pid);
     if (status != 0)
         print_message("   the child's status: 0x%x\n", (unsigned)status);
@@ -480,15 +513,18 @@ static int child_calls_on(struct km_client *client)
         return 2;
     if (km_client_index(client) != 42)
         return 3;
+
     return 0;
 }
 
 static int child_disconnects(struct km_client *client)
 {
     int before = n_sockets();
+
     km_client_disconnect(client);
     if (n_sockets() != before - 1)
         return 1;
+
     return kit_random(client, 32) == KM_OK ? 0 : 2;
 }
 
@@ -507,11 +543,14 @@ static int child_of_child(struct km_client *client)
 
 static int child_without_rights(struct km_client *client)
 {
-    char path[160], away[200];
+    char path[160];
+    char away[200];
+
     pki_path(&kit.pki, "app", "key", path);
     snprintf(away, sizeof(away), "%s.away", path);
     if (rename(path, away) != 0)
         return 1;
+
     km_client_disconnect(client);
     int rc = kit_random(client, 32) == KM_OK ? 0 : 2;
     return rename(away, path) == 0 ? rc : 3;
@@ -520,10 +559,12 @@ static int child_without_rights(struct km_client *client)
 static void a_child_goes_on_and_the_parent_is_not_disturbed(void **state)
 {
     (void)state;
-    static int (*const what[])(struct km_client *) = {child_calls_on, child_disconnects, child_frees, child_of_child,
-                                                      child_without_rights};
+    static int (*const what[])(struct km_client *) = {
+        child_calls_on, child_disconnects, child_frees, child_of_child, child_without_rights};
     struct kit_server server;
-    struct km_front_counts before, after;
+    struct km_front_counts before;
+    struct km_front_counts after;
+
     kit_server_start(&server, "a", kit_free_port());
     struct km_client *client = kit_client("app", &server, 1);
     for (size_t i = 0; i < sizeof(what) / sizeof(what[0]); i++) {
@@ -535,6 +576,7 @@ static void a_child_goes_on_and_the_parent_is_not_disturbed(void **state)
         assert_int_equal(after.accepted, before.accepted); /* on the connection it had */
         assert_int_equal(after.malformed, 0);
     }
+
     km_client_free(client);
     kit_server_stop(&server);
 }
@@ -560,19 +602,24 @@ static void many_threads_share_a_client(void **state)
     pthread_t threads[SHARERS];
     struct kit_server servers[3];
     struct km_front_counts counts;
+
     start_three(servers);
     struct km_client *client = kit_client("app", servers, 3);
     atomic_store(&is_over, false);
+
     for (int i = 0; i < SHARERS; i++)
         pthread_create(&threads[i], NULL, caller, client);
+
     for (int i = 0; i < 10; i++) {
         int target = total_calls(servers) + 200;
         WAIT_UNTIL(total_calls(servers) >= target);
         manual_clock_advance(50);
         if (i % 3 == 1)
             km_client_disconnect(client);
-        servers[0].verdict = i % 2 == 0 ? KMW__REPLY__VERDICT__ELSEWHERE : KMW__REPLY__VERDICT__ANSWER;
+        servers[0].verdict =
+            i % 2 == 0 ? KMW__REPLY__VERDICT__ELSEWHERE : KMW__REPLY__VERDICT__ANSWER;
     }
+
     atomic_store(&is_over, true);
     for (int i = 0; i < SHARERS; i++)
         pthread_join(threads[i], NULL);
@@ -586,9 +633,12 @@ static void a_renewed_certificate_is_taken_and_a_broken_one_is_not(void **state)
 {
     (void)state;
     struct kit_server server;
-    char path[160], key[160];
+    char path[160];
+    char key[160];
+
     pki_issue(&kit.pki, "renew", "spiffe://c1/client/first", 10);
     kit_server_start(&server, "a", kit_free_port());
+
     struct km_client *client = kit_client("renew", &server, 1);
     assert_int_equal(kit_random(client, 32), KM_OK);
     kit_assert_identity(&server, "spiffe://c1/client/first");
@@ -615,6 +665,7 @@ static void another_servers_certificate_at_an_address_is_refused(void **state)
     struct kit_server server;
     kit_server_start(&server, "b", kit_free_port());
     strcpy(server.name, "a"); /* as the client knows it */
+
     struct km_client *client = kit_client("app", &server, 1);
     assert_int_equal(kit_random(client, 32), KM_ERR_TLS);
     assert_int_equal(server.n_calls, 0);
@@ -622,13 +673,15 @@ static void another_servers_certificate_at_an_address_is_refused(void **state)
     kit_server_stop(&server);
 }
 
-static const char good_conf[] = "cluster = c1\nzone = a\ncertificate = app.crt\nkey = app.key\nca = ca.crt\n"
-                                "[servers]\na = a 127.0.0.1:7101\nb = b [::1]:7102\n";
+static const char good_conf[] =
+    "cluster = c1\nzone = a\ncertificate = app.crt\nkey = app.key\nca = ca.crt\n"
+    "[servers]\na = a 127.0.0.1:7101\nb = b [::1]:7102\n";
 
 static enum km_err read_conf(const char *text, struct km_client_conf *ret, struct km_error *error)
 {
     char path[160];
     FILE *f = fopen(pki_path(&kit.pki, "client", "conf", path), "w");
+
     fputs(text, f);
     fclose(f);
     return km_client_conf_read(path, ret, error);
@@ -649,6 +702,7 @@ static void client_conf_is_read_or_its_mistake_is_named(void **state)
     assert_string_equal(conf.log, "stderr");
     km_client_conf_fini(&conf);
     km_client_conf_fini(&conf);
+
     static const char *const bad[] = {
         "cluster = c1\n",
         "cluster = c1\ncertificate = x\nkey = x\nca = x\n[servers]\n",
@@ -656,8 +710,10 @@ static void client_conf_is_read_or_its_mistake_is_named(void **state)
         "cluster = c1\ncertificate = x\nkey = x\nca = x\n[servers]\na = a 127.0.0.1\n",
         "cluster = c1\ncertificate = x\nkey = x\nca = x\n[servers]\na = a 127.0.0.1:99999\n",
         "cluster = c1\ncertificate = x\nkey = x\nca = x\n[servers]\nA = a 127.0.0.1:7101\n",
-        "cluster = c1\ncertificate = x\nkey = x\nca = x\ncolour = red\n[servers]\na = a 127.0.0.1:7101\n",
-        "cluster = c1\ncertificate = x\nkey = x\nca = x\ndeadline_ms = soon\n[servers]\na = a 127.0.0.1:7101\n",
+        "cluster = c1\ncertificate = x\nkey = x\nca = x\ncolour = red\n[servers]\na = a "
+        "127.0.0.1:7101\n",
+        "cluster = c1\ncertificate = x\nkey = x\nca = x\ndeadline_ms = soon\n[servers]\na = a "
+        "127.0.0.1:7101\n",
     };
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++) {
         error.reason[0] = '\0';

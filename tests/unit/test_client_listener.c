@@ -32,14 +32,17 @@ static void a_request_is_answered_with_the_callers_identity(void **state)
     (void)state;
     struct kit_server server;
     kit_server_start(&server, "a", kit_free_port());
+
     struct km_client *client = kit_client("app", &server, 1);
     assert_int_equal(kit_random(client, 32), KM_OK);
     kit_assert_identity(&server, "spiffe://c1/client/app");
     assert_int_equal(km_client_index(client), server.index);
+
     struct km_front_counts counts;
     km_front_counts(server.front, &counts);
     assert_int_equal(counts.authenticated, 1);
     assert_int_equal(counts.requests, 1);
+
     for (int i = 0; i < 100; i++)
         assert_int_equal(kit_random(client, 32), KM_OK);
     km_front_counts(server.front, &counts);
@@ -52,13 +55,16 @@ static void messages_of_any_size_cross_in_both_directions(void **state)
 {
     (void)state;
     struct kit_server server;
-    static const size_t sizes[] = {1, 4096, KM_PART_MAX - 100, KM_PART_MAX, KM_PART_MAX + 1, 3 * KM_PART_MAX, LARGE};
+    static const size_t sizes[] = {
+        1, 4096, KM_PART_MAX - 100, KM_PART_MAX, KM_PART_MAX + 1, 3 * KM_PART_MAX, LARGE};
     kit_server_start(&server, "a", kit_free_port());
+
     struct km_client *client = kit_client("app", &server, 1);
     for (size_t i = 0; i < sizeof(sizes) / sizeof(sizes[0]); i++) {
         assert_int_equal(kit_random(client, sizes[i]), KM_OK);
         assert_int_equal(kit_echo(client, sizes[i]), KM_OK);
     }
+
     assert_int_equal(kit_echo(client, KM_MESSAGE_MAX + 1), KM_ERR_TOO_LARGE);
     assert_int_equal(kit_random(client, 5), KM_OK);
     km_client_free(client);
@@ -71,38 +77,49 @@ static void an_answer_may_come_later_from_another_thread(void **state)
     struct kit_server server;
     kit_server_start(&server, "a", kit_free_port());
     server.delay_ms = 100;
+
     struct km_client *client = kit_client("app", &server, 1);
     assert_int_equal(kit_random(client, 32), KM_OK);
     km_client_free(client);
     kit_server_stop(&server);
 }
 
-/* nng's own REQ socket shakes hands and is answered, through a reply that is longer than what a socket takes at
- * once. */
+/* nng's own REQ socket shakes hands and is answered, through a reply that is longer than what a
+ * socket takes at once. */
 static void genuine_nng_is_served(void **state)
 {
     (void)state;
     enum { LEN = 50000 };
+
     struct kit_server server;
     struct km_channel *channel;
     nng_socket req;
     nng_msg *msg = NULL;
+
     char url[64];
-    const uint8_t *in = NULL, *out;
-    size_t in_len = 0, out_len;
-    bool is_done = false, has_more;
+    const uint8_t *in = NULL;
+    const uint8_t *out;
+    size_t in_len = 0;
+    size_t out_len;
+    bool is_done = false;
+    bool has_more;
+
     kit_server_start(&server, "a", kit_free_port());
     snprintf(url, sizeof(url), "tcp://127.0.0.1:%d", server.port);
     assert_int_equal(nng_req0_open(&req), 0);
     assert_int_equal(nng_socket_set_ms(req, NNG_OPT_RECVTIMEO, WAIT_TIMEOUT_MS), 0);
     assert_int_equal(nng_dial(req, url, NULL, 0), 0);
+
     struct km_tls *tls = pki_tls(&kit.pki, "app", &kit.pki, false);
     assert_int_equal(km_channel_new(tls, "a", NULL, &channel), KM_OK);
     km_tls_unref(tls);
+
     for (;;) {
-        assert_int_equal(km_channel_handshake(channel, in, in_len, &out, &out_len, &is_done), KM_OK);
+        assert_int_equal(km_channel_handshake(channel, in, in_len, &out, &out_len, &is_done),
+                         KM_OK);
         if (is_done)
             break;
+
         nng_msg_free(msg);
         assert_int_equal(nng_msg_alloc(&msg, 0), 0);
         assert_int_equal(nng_msg_append(msg, out, out_len), 0);
@@ -111,20 +128,25 @@ static void genuine_nng_is_served(void **state)
         in = nng_msg_body(msg);
         in_len = nng_msg_len(msg);
     }
+
     nng_msg_free(msg);
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Random random = KMW__RANDOM__INIT;
     uint8_t packed[64];
+
     random.len = LEN;
     request.op_case = KMW__REQUEST__OP_RANDOM;
     request.random = &random;
-    assert_int_equal(km_channel_seal(channel, packed, kmw__request__pack(&request, packed), false, &out, &out_len),
+    assert_int_equal(km_channel_seal(channel, packed, kmw__request__pack(&request, packed), false,
+                                     &out, &out_len),
                      KM_OK);
     assert_int_equal(nng_msg_alloc(&msg, 0), 0);
     assert_int_equal(nng_msg_append(msg, out, out_len), 0);
     assert_int_equal(nng_sendmsg(req, msg, 0), 0);
     assert_int_equal(nng_recvmsg(req, &msg, 0), 0);
-    assert_int_equal(km_channel_open(channel, nng_msg_body(msg), nng_msg_len(msg), &in, &in_len, &has_more), KM_OK);
+    assert_int_equal(
+        km_channel_open(channel, nng_msg_body(msg), nng_msg_len(msg), &in, &in_len, &has_more),
+        KM_OK);
     assert_true(in_len > LEN && in_len < LEN + 64);
     nng_msg_free(msg);
     km_channel_free(channel);
@@ -178,6 +200,7 @@ static void garbage_at_the_port_closes_that_connection_only(void **state)
     (void)state;
     struct kit_server server;
     kit_server_start(&server, "a", kit_free_port());
+
     struct km_client *client = kit_client("app", &server, 1);
     assert_int_equal(kit_random(client, 32), KM_OK);
     expect_closed(&server, "GET / HTTP/1.1\r\n\r\n", 18);
@@ -186,8 +209,10 @@ static void garbage_at_the_port_closes_that_connection_only(void **state)
     expect_closed(&server, GREETING "\0\0\0\0\0\0\0\2xx", 18);           /* no request id */
     expect_closed(&server, GREETING "\0\0\0\0\0\0\0\5\x80\0\0\1\1", 21); /* an empty handshake */
     expect_closed(&server, GREETING "\0\0\0\0\0\0\0\x0d\x80\0\0\1\1KMT\1oops", 29);
+
     /* a frame version to come */
     expect_closed(&server, GREETING "\0\0\0\0\0\0\0\x0d\x80\0\0\1\1KMT\x02oops", 29);
+
     /* data before the handshake */
     expect_closed(&server, GREETING "\0\0\0\0\0\0\0\x09\x80\0\0\1\2data", 25);
     assert_int_equal(kit_random(client, 32), KM_OK);
@@ -197,7 +222,8 @@ static void garbage_at_the_port_closes_that_connection_only(void **state)
 
     /* A truncated message is ended by the handshake timeout. */
     int fd = kit_connect(server.port, false);
-    assert_int_equal(send(fd, GREETING "\0\0\0\0\0\0\xff\xff\x80\0\0\1\1KMT", 24, MSG_NOSIGNAL), 24);
+    assert_int_equal(send(fd, GREETING "\0\0\0\0\0\0\xff\xff\x80\0\0\1\1KMT", 24, MSG_NOSIGNAL),
+                     24);
     expire_handshakes(&server, 1);
     wait_until_closed(fd);
     assert_int_equal(counts_of(&server).timed_out, 1);
@@ -212,14 +238,18 @@ static void a_second_message_before_the_answer_closes_the_pipe(void **state)
     struct kit_server server;
     struct km_front_counts counts;
     kit_server_start(&server, "a", kit_free_port());
+
     /* before the handshake: many first messages in one write */
     uint8_t bytes[8 + 50 * 21];
     memcpy(bytes, GREETING, 8);
+
     for (int i = 0; i < 50; i++)
         memcpy(bytes + 8 + 21 * i, "\0\0\0\0\0\0\0\x0d\x80\0\0\1\1KMT\1oops", 21);
     expect_closed(&server, bytes, sizeof(bytes));
+
     /* after it, while the first is in work, and together with it */
     server.holds_replies = true;
+
     struct kit_raw raw;
     for (uint64_t i = 0; i < 2; i++) {
         kit_raw_open(&raw, "app", "a", server.port);
@@ -233,6 +263,7 @@ static void a_second_message_before_the_answer_closes_the_pipe(void **state)
         assert_true(counts.requests >= 1 && counts.requests <= i + 1);
         assert_int_equal(counts.malformed, i + 2);
     }
+
     server.holds_replies = false;
     struct km_client *client = kit_client("app", &server, 1);
     assert_int_equal(kit_random(client, 32), KM_OK);
@@ -244,6 +275,7 @@ static long resident_kib(void)
 {
     long pages = 0;
     FILE *f = fopen("/proc/self/statm", "r");
+
     assert_int_equal(fscanf(f, "%*d %ld", &pages), 1);
     fclose(f);
     return pages * (sysconf(_SC_PAGESIZE) / 1024);
@@ -254,19 +286,26 @@ static void a_thousand_silent_connections_disturb_nobody(void **state)
 {
     (void)state;
     enum { N = 1000 };
+
     static int fds[N];
     struct kit_server server;
     struct km_front_counts counts;
-    struct rlimit limit = {8192, 8192}, old;
+    struct rlimit limit = {8192, 8192};
+    struct rlimit old;
+
     getrlimit(RLIMIT_NOFILE, &old);
     if (limit.rlim_max > old.rlim_max)
         limit = (struct rlimit){old.rlim_max, old.rlim_max};
     setrlimit(RLIMIT_NOFILE, &limit);
     kit_server_start(&server, "a", kit_free_port());
+
     struct km_client *client = kit_client("app", &server, 1);
     assert_int_equal(kit_random(client, 32), KM_OK);
-    long before = resident_kib(), peak = 0;
+
+    long before = resident_kib();
+    long peak = 0;
     unsigned worst = 0;
+
     for (int i = 0; i < N; i++) {
         fds[i] = kit_connect(server.port, i % 3 == 0);
         if (i % 2 == 0)
@@ -283,13 +322,15 @@ static void a_thousand_silent_connections_disturb_nobody(void **state)
             peak = resident_kib() > peak ? resident_kib() : peak;
         }
     }
-    print_message("   at most %u strangers at once, %ld KiB more memory, %llu shown out\n", worst, peak - before,
-                  (unsigned long long)counts.refused_limit);
+
+    print_message("   at most %u strangers at once, %ld KiB more memory, %llu shown out\n", worst,
+                  peak - before, (unsigned long long)counts.refused_limit);
     assert_true(worst <= 64);
 #ifndef __SANITIZE_ADDRESS__ /* whose quarantine keeps what was freed */
     assert_true(peak - before < 32 * 1024);
 #endif
     expire_handshakes(&server, N);
+
     for (int i = 0; i < N; i++)
         wait_until_closed(fds[i]);
     WAIT_UNTIL(counts_of(&server).strangers_now == 0);
@@ -305,12 +346,14 @@ static void a_stranger_is_told_why_and_counted(void **state)
     struct kit_server server;
     struct km_front_counts counts;
     kit_server_start(&server, "a", kit_free_port());
+
     static const char *const who[] = {"foreign", "old"};
     for (int i = 0; i < 2; i++) {
         struct km_client *client = kit_client(who[i], &server, 1);
         assert_int_equal(kit_random(client, 32), KM_ERR_TLS);
         km_client_free(client);
     }
+
     WAIT_UNTIL(counts_of(&server).refused_tls >= 2);
     km_front_counts(server.front, &counts);
     assert_int_equal(counts.refused_tls, 2);
@@ -324,6 +367,7 @@ static void a_restarted_server_is_not_noticed(void **state)
     struct kit_server server;
     int port = kit_free_port();
     kit_server_start(&server, "a", port);
+
     struct km_client *client = kit_client("app", &server, 1);
     for (int i = 0; i < 5; i++) {
         assert_int_equal(kit_random(client, 32), KM_OK);
@@ -331,6 +375,7 @@ static void a_restarted_server_is_not_noticed(void **state)
         kit_server_start(&server, "a", port);
         assert_int_equal(kit_random(client, 32), KM_OK);
     }
+
     km_client_free(client);
     kit_server_stop(&server);
 }
@@ -349,6 +394,7 @@ int main(void)
         MANUAL_CLOCK_TEST(a_restarted_server_is_not_noticed),
     };
     int n_failed = cmocka_run_group_tests(tests, kit_init, kit_fini);
+
     if (n_failed == 0)
         nng_fini(); /* its threads would end at some time after us, and be taken for leaks */
     return n_failed;

@@ -60,8 +60,10 @@ static void exchange(struct kit_raw *raw, const uint8_t *data, size_t len, bool 
     bool is_sent;
 
     assert_int_equal(km_channel_seal(raw->channel, data, len, has_more, &data, &len), KM_OK);
-    assert_int_equal(km_sp_exchange(&raw->sp, data, len, KM_FRAME_MAX, deadline, &data, &len, &is_sent), KM_OK);
-    assert_int_equal(km_channel_open(raw->channel, data, len, &part.data, &part.len, &part.has_more), KM_OK);
+    assert_int_equal(
+        km_sp_exchange(&raw->sp, data, len, KM_FRAME_MAX, deadline, &data, &len, &is_sent), KM_OK);
+    assert_int_equal(
+        km_channel_open(raw->channel, data, len, &part.data, &part.len, &part.has_more), KM_OK);
 }
 
 /* Asks for a reply of `len` bytes and reads only its first part. */
@@ -190,14 +192,18 @@ static void a_repeated_log_message_is_rate_limited(void **state)
     char line[256];
 
     (void)state;
-    assert_int_equal(km_log_open("test", pki_path(&kit.pki, "server", "log", path), KM_LOG_INFO), KM_OK);
+    assert_int_equal(km_log_open("test", pki_path(&kit.pki, "server", "log", path), KM_LOG_INFO),
+                     KM_OK);
+
     for (int i = 0; i < 10000; i++)
         KM_LOG_LIMITED(KM_LOG_WARN, "message %d", i);
+
     int64_t n_seconds = km_now_ms() / 1000 - first_second + 1;
     assert_int_equal(km_log_open("test", "stderr", KM_LOG_INFO), KM_OK);
 
     FILE *log = fopen(path, "r");
     assert_non_null(log);
+
     while (fgets(line, sizeof(line), log))
         n_lines++;
     fclose(log);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * codec.c and peer.c: what goes in comes out, every cut or trailing byte and every number out of bounds is refused, and
- * a membership entry is always the first of its message.
+ * codec.c and peer.c: what goes in comes out, every cut or trailing byte and every number out of
+ * bounds is refused, and a membership entry is always the first of its message.
  */
 #include "server/raft/codec.h"
 #include "server/raft/peer.h"
@@ -33,7 +33,8 @@ static struct raft_entry entries[4];
 /* One message of each kind; 6: an AppendEntries without entries. */
 static void make(int kind, struct raft_message *m)
 {
-    static uint8_t one[] = "one", three[] = "three";
+    static uint8_t one[] = "one";
+    static uint8_t three[] = "three";
     struct raft_buffer conf = configuration_bytes();
 
     memset(m, 0, sizeof(*m));
@@ -41,7 +42,9 @@ static void make(int kind, struct raft_message *m)
     entries[0] = (struct raft_entry){.term = 3, .type = RAFT_CHANGE, .buf = conf};
     entries[1] = (struct raft_entry){.term = 3, .type = RAFT_COMMAND, .buf = {one, sizeof(one)}};
     entries[2] = (struct raft_entry){.term = 4, .type = RAFT_BARRIER, .buf = {NULL, 0}};
-    entries[3] = (struct raft_entry){.term = 5, .type = RAFT_COMMAND, .buf = {three, sizeof(three)}};
+    entries[3] =
+        (struct raft_entry){.term = 5, .type = RAFT_COMMAND, .buf = {three, sizeof(three)}};
+
     switch (m->type) {
     case RAFT_APPEND_ENTRIES:
         m->append_entries = (struct raft_append_entries){
@@ -59,8 +62,8 @@ static void make(int kind, struct raft_message *m)
         m->request_vote_result = (struct raft_request_vote_result){1, 5, true, true, 6, 7};
         break;
     case RAFT_INSTALL_SNAPSHOT:
-        m->install_snapshot =
-            (struct raft_install_snapshot){.version = 1, .term = 5, .last_index = 8, .last_term = 3, .conf_index = 2};
+        m->install_snapshot = (struct raft_install_snapshot){
+            .version = 1, .term = 5, .last_index = 8, .last_term = 3, .conf_index = 2};
         assert_int_equal(raft_configuration_decode(&conf, &m->install_snapshot.conf), 0);
         m->install_snapshot.data = (struct raft_buffer){three, sizeof(three)};
         break;
@@ -90,9 +93,12 @@ static void every_message_comes_back_as_it_was(void **state)
 {
     (void)state;
     for (int kind = 0; kind < N_KINDS; kind++) {
-        struct raft_message m, back;
-        uint8_t *first, *second;
-        size_t first_len, second_len;
+        struct raft_message m;
+        struct raft_message back;
+        uint8_t *first;
+        uint8_t *second;
+        size_t first_len;
+        size_t second_len;
 
         make(kind, &m);
         first = encode(&m, &first_len);
@@ -130,9 +136,11 @@ static void every_truncation_and_trailing_byte_is_refused(void **state)
 {
     (void)state;
     for (int kind = 0; kind < N_KINDS; kind++) {
-        struct raft_message m, back;
+        struct raft_message m;
+        struct raft_message back;
         size_t len;
-        uint8_t *data, *copy;
+        uint8_t *data;
+        uint8_t *copy;
 
         make(kind, &m);
         data = encode(&m, &len);
@@ -142,6 +150,7 @@ static void every_truncation_and_trailing_byte_is_refused(void **state)
             assert_int_equal(km_codec_decode(copy, cut, &back), KM_ERR_PROTO);
             free(copy);
         }
+
         copy = calloc(1, len + 1);
         memcpy(copy, data, len);
         assert_int_equal(km_codec_decode(copy, len + 1, &back), KM_ERR_PROTO);
@@ -155,7 +164,8 @@ static void flipped_bytes_never_crash(void **state)
 {
     (void)state;
     for (int kind = 0; kind < N_KINDS; kind++) {
-        struct raft_message m, back;
+        struct raft_message m;
+        struct raft_message back;
         size_t len;
         uint8_t *data;
 
@@ -171,6 +181,7 @@ static void flipped_bytes_never_crash(void **state)
                 data[at] = was;
             }
         }
+
         unmake(&m);
         free(data);
     }
@@ -178,7 +189,8 @@ static void flipped_bytes_never_crash(void **state)
 
 static void counts_beyond_the_bounds_are_refused_before_memory_is_taken(void **state)
 {
-    struct raft_message m, back;
+    struct raft_message m;
+    struct raft_message back;
     size_t len;
     uint8_t *data;
 
@@ -201,7 +213,8 @@ static void counts_beyond_the_bounds_are_refused_before_memory_is_taken(void **s
 
 static void a_membership_entry_is_the_first_of_its_message(void **state)
 {
-    struct raft_message m, back;
+    struct raft_message m;
+    struct raft_message back;
     struct raft_append_entries *args = &m.append_entries;
     struct raft_entry swapped;
     uint8_t *data;
@@ -221,7 +234,8 @@ static void a_membership_entry_is_the_first_of_its_message(void **state)
     assert_int_equal(km_codec_decode(data, len, &back), KM_OK);
     assert_int_equal(back.append_entries.n_entries, 1);
     assert_int_equal(back.append_entries.prev_log_index, 9);
-    assert_int_equal(back.append_entries.leader_commit, 10); /* capped: it says nothing of entries that are not in it */
+    assert_int_equal(back.append_entries.leader_commit,
+                     10); /* capped: it says nothing of entries that are not in it */
     km_codec_drop(&back);
     free(data);
 
@@ -249,7 +263,8 @@ static void large_appends_are_split_by_bytes(void **state)
 
     (void)state;
     for (int i = 0; i < 3; i++)
-        big[i] = (struct raft_entry){.term = 1, .type = RAFT_COMMAND, .buf = {bytes, sizeof(bytes)}};
+        big[i] =
+            (struct raft_entry){.term = 1, .type = RAFT_COMMAND, .buf = {bytes, sizeof(bytes)}};
     assert_int_equal(km_codec_part(&args, 0), 1);
     big[1].buf.len = 10;
     assert_int_equal(km_codec_part(&args, 0), 2);
@@ -263,6 +278,7 @@ static void damaged_configurations_never_reach_libraft(void **state)
 
     (void)state;
     assert_int_equal(km_codec_check_configuration(data, buf.len), KM_OK);
+
     for (size_t len = 0; len + 8 < buf.len; len++)
         assert_int_equal(km_codec_check_configuration(data, len), KM_ERR_PROTO);
     data[1] = 200;
@@ -295,7 +311,8 @@ static void heads_and_notes_come_back_and_cuts_are_refused(void **state)
                                 .bytes = (const uint8_t *)"xyz",
                                 .len = 3},
                         got;
-    uint8_t bytes[KM_PEER_HEAD_LEN], *data;
+    uint8_t bytes[KM_PEER_HEAD_LEN];
+    uint8_t *data;
     size_t len;
 
     (void)state;
@@ -306,6 +323,7 @@ static void heads_and_notes_come_back_and_cuts_are_refused(void **state)
     assert_int_equal(back.term, 5);
     assert_int_equal(back.feature_level, 12);
     assert_int_equal(back.kind, KM_PEER_PROPOSE);
+
     for (size_t cut = 0; cut < sizeof(bytes); cut++)
         assert_int_equal(km_peer_head_decode(bytes, cut, &back), KM_ERR_PROTO);
     bytes[1]++;
@@ -313,15 +331,18 @@ static void heads_and_notes_come_back_and_cuts_are_refused(void **state)
 
     data = km_peer_note_encode(&note, &len);
     assert_non_null(data);
-    assert_int_equal(km_peer_note_decode(data + KM_PEER_HEAD_LEN, len - KM_PEER_HEAD_LEN, &got), KM_OK);
+    assert_int_equal(km_peer_note_decode(data + KM_PEER_HEAD_LEN, len - KM_PEER_HEAD_LEN, &got),
+                     KM_OK);
     assert_int_equal(got.err, KM_ERR_BUSY);
     assert_int_equal(got.len, 3);
+
     for (size_t cut = 0; cut < len - KM_PEER_HEAD_LEN; cut++)
         assert_int_equal(km_peer_note_decode(data + KM_PEER_HEAD_LEN, cut, &got), KM_ERR_PROTO);
     free(data);
 }
 
-static bool accept_one(struct km_peer_order *order, uint64_t epoch, uint64_t sequence, uint64_t now_us)
+static bool accept_one(struct km_peer_order *order, uint64_t epoch, uint64_t sequence,
+                       uint64_t now_us)
 {
     struct km_peer_head head = {.epoch = epoch, .sequence = sequence};
 
@@ -363,7 +384,8 @@ static void a_late_message_of_an_unknown_life_does_not_shut_out_the_present_one(
     assert_false(accept_one(&order, 8, 6, 400001));
     assert_true(accept_one(&order, 8, 7, 600000));
     assert_false(accept_one(&order, 7, 901, 900000)); /* and no message counts twice */
-    for (uint64_t epoch = 20; epoch < 30; epoch++)    /* many lives */
+
+    for (uint64_t epoch = 20; epoch < 30; epoch++) /* many lives */
         assert_true(accept_one(&order, epoch, 1, epoch * 1000000));
 }
 
@@ -383,5 +405,6 @@ int main(void)
         cmocka_unit_test(a_new_life_takes_over_once_the_old_one_is_silent),
         cmocka_unit_test(a_late_message_of_an_unknown_life_does_not_shut_out_the_present_one),
     };
+
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

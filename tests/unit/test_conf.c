@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Configuration files: what is read, and for each mistake the line, the key, what was found and what was expected.
+ * Configuration files: what is read, and for each mistake the line, the key, what was found and
+ * what was expected.
  */
 #include "common/util/conf.h"
 
@@ -22,22 +23,25 @@ struct sample {
 static const char *add_server(void *target, const char *name, const char *value)
 {
     struct sample *s = target;
+
     if (strchr(value, ':') == NULL)
         return "HOST:PORT";
+
     size_t used = strlen(s->servers);
     snprintf(s->servers + used, sizeof(s->servers) - used, "%s=%s;", name, value);
     return NULL;
 }
 
 static const struct km_conf_row rows[] = {
-    {"default", "cluster", KM_CONF_STRING, .offset = offsetof(struct sample, cluster), .is_required = true},
+    {"default", "cluster", KM_CONF_STRING, .offset = offsetof(struct sample, cluster),
+     .is_required = true},
     {"default", "key", KM_CONF_PATH, .offset = offsetof(struct sample, key)},
     {"default", "log", KM_CONF_STRING, .offset = offsetof(struct sample, log), .init = "stderr"},
-    {"default", "deadline_ms", KM_CONF_UINT, .offset = offsetof(struct sample, deadline_ms), .min = 10, .max = 60000,
-     .init = "5000"},
+    {"default", "deadline_ms", KM_CONF_UINT, .offset = offsetof(struct sample, deadline_ms),
+     .min = 10, .max = 60000, .init = "5000"},
     {"default", "strict", KM_CONF_BOOL, .offset = offsetof(struct sample, is_strict)},
-    {"default", "level", KM_CONF_CHOICE, .offset = offsetof(struct sample, level), .choices = "error|warn|info",
-     .init = "info"},
+    {"default", "level", KM_CONF_CHOICE, .offset = offsetof(struct sample, level),
+     .choices = "error|warn|info", .init = "info"},
     {"servers", NULL, KM_CONF_SECTION, 0, .is_required = true, .each = add_server},
     {0},
 };
@@ -51,6 +55,7 @@ static int make_folder(void **state)
     (void)state;
     if (mkdtemp(folder) == NULL)
         return -1;
+
     snprintf(path, sizeof(path), "%s/t.conf", folder);
     return 0;
 }
@@ -65,6 +70,7 @@ static int remove_folder(void **state)
 static enum km_err read_bytes(const char *text, size_t len, struct sample *ret)
 {
     FILE *file = fopen(path, "we");
+
     assert_non_null(file);
     assert_int_equal(fwrite(text, 1, len, file), len);
     assert_int_equal(fclose(file), 0);
@@ -76,6 +82,7 @@ static void expect(const char *text, const char *wanted)
 {
     struct sample s;
     enum km_err err = read_bytes(text, strlen(text), &s);
+
     assert_int_equal(err, KM_ERR_CONF);
     assert_memory_equal(error.reason, path, strlen(path));
     assert_string_equal(error.reason + strlen(path), wanted);
@@ -101,6 +108,7 @@ static void a_good_file_is_read(void **state)
                                "   host:2\n";
     struct sample s;
     assert_int_equal(read_bytes(text, strlen(text), &s), KM_OK);
+
     char key[64];
     snprintf(key, sizeof(key), "%s/tls/me.key", folder);
     assert_string_equal(s.cluster, "prod");
@@ -132,15 +140,19 @@ static void mistakes_name_line_key_and_what_was_expected(void **state)
 {
     (void)state;
     expect("cluster = c\n\ncluser = d\n[servers]\na = h:1\n",
-           ":3: [default] cluser: found an unknown key, expected one of cluster, key, log, deadline_ms, strict, level");
+           ":3: [default] cluser: found an unknown key, expected one of cluster, key, log, "
+           "deadline_ms, strict, level");
     expect("cluster = c\n[servers]\na = h:1\n[server]\n",
            ":4: [server]: found an unknown section, expected one of [servers]");
-    expect("cluster = c\n[server]\na = h:1\n", ":2: [server]: found an unknown section, expected one of [servers]");
+    expect("cluster = c\n[server]\na = h:1\n",
+           ":2: [server]: found an unknown section, expected one of [servers]");
     expect("cluster = c\nlog = none\ncluster = d\n",
-           ":3: [default] cluster: found the key a second time, expected it once: it stands in line 1 already");
+           ":3: [default] cluster: found the key a second time, expected it once: it stands in "
+           "line 1 already");
     expect("log = none\n[servers]\na = h:1\n",
            ":1: [default] cluster: found nothing, expected this key: it is required");
-    expect("cluster = c\n", ":1: [servers]: found nothing, expected at least one name = value in this section");
+    expect("cluster = c\n",
+           ":1: [servers]: found nothing, expected at least one name = value in this section");
     expect("cluster = c\n\n[servers]\n",
            ":3: [servers]: found nothing, expected at least one name = value in this section");
     expect("cluster =\n", ":1: [default] cluster: found nothing, expected a text");
@@ -151,34 +163,42 @@ static void mistakes_name_line_key_and_what_was_expected(void **state)
 static void values_are_checked(void **state)
 {
     (void)state;
-    static const char *const numbers[] = {"9",         "60001", "-10", "1e3", "10ms", "0x10", "99999999999999999999",
-                                          "4294967306"};
+    static const char *const numbers[] = {
+        "9", "60001", "-10", "1e3", "10ms", "0x10", "99999999999999999999", "4294967306"};
     for (size_t i = 0; i < sizeof(numbers) / sizeof(numbers[0]); i++) {
-        char text[128], wanted[128];
+        char text[128];
+        char wanted[128];
         snprintf(text, sizeof(text), "cluster = c\ndeadline_ms = %s\n", numbers[i]);
-        snprintf(wanted, sizeof(wanted), ":2: [default] deadline_ms: found \"%s\", expected a number from 10 to 60000",
+        snprintf(wanted, sizeof(wanted),
+                 ":2: [default] deadline_ms: found \"%s\", expected a number from 10 to 60000",
                  numbers[i]);
         expect(text, wanted);
     }
+
     expect("strict = maybe\n", ":1: [default] strict: found \"maybe\", expected yes or no");
-    expect("level = warning\n", ":1: [default] level: found \"warning\", expected one of error, warn, info");
-    expect("level = warn|info\n", ":1: [default] level: found \"warn|info\", expected one of error, warn, info");
+    expect("level = warning\n",
+           ":1: [default] level: found \"warning\", expected one of error, warn, info");
+    expect("level = warn|info\n",
+           ":1: [default] level: found \"warn|info\", expected one of error, warn, info");
 }
 
 static void what_surprises_is_refused(void **state)
 {
     (void)state;
-    expect("cluster = $ENV::HOME\n",
-           ":1: [default] cluster: found a variable, expected the value itself ($ as a plain sign is written \\$)");
-    expect("cluster = a\\\n ${cluster}\n",
-           ":1: [default] cluster: found a variable, expected the value itself ($ as a plain sign is written \\$)");
-    expect(".include /etc/passwd\n", ":1: [default]: found .include /etc/passwd, expected name = value (directives "
-                                     "such as .include have no place here)");
-    expect(".pragma = dollarid:on\n", ":1: [default]: found .pragma = dollarid:on, expected name = value (directives "
-                                      "such as .include have no place here)");
+    expect("cluster = $ENV::HOME\n", ":1: [default] cluster: found a variable, expected the value "
+                                     "itself ($ as a plain sign is written \\$)");
+    expect("cluster = a\\\n ${cluster}\n", ":1: [default] cluster: found a variable, expected the "
+                                           "value itself ($ as a plain sign is written \\$)");
+    expect(".include /etc/passwd\n",
+           ":1: [default]: found .include /etc/passwd, expected name = value (directives "
+           "such as .include have no place here)");
+    expect(".pragma = dollarid:on\n",
+           ":1: [default]: found .pragma = dollarid:on, expected name = value (directives "
+           "such as .include have no place here)");
     expect("servers::a = h:1\n", ":1: [default]: found servers::a = h:1, expected name = value");
     expect("just words\n", ":1: [default]: found just words, expected name = value");
-    expect("cluster = c\n[servers\n", ":2: [default]: found [servers, expected a section's name in brackets: [name]");
+    expect("cluster = c\n[servers\n",
+           ":2: [default]: found [servers, expected a section's name in brackets: [name]");
     expect("[servers] a = h:1\n",
            ":1: [default]: found [servers] a = h:1, expected a section's name in brackets: [name]");
     expect("= c\n", ":1: [default]: found = c, expected name = value");
@@ -201,6 +221,7 @@ static void what_is_no_text_is_refused(void **state)
     struct sample s;
     assert_int_equal(read_bytes("cluster = a\0b\n", 14, &s), KM_ERR_CONF);
     assert_non_null(strstr(error.reason, "NUL"));
+
     size_t len = (1u << 20) + 1;
     char *large = malloc(len);
     memset(large, '\n', len);
@@ -214,7 +235,8 @@ static void a_missing_file_is_named(void **state)
     (void)state;
     struct sample s;
     assert_int_equal(km_conf_read("/nonexistent/x.conf", rows, &s, &error), KM_ERR_IO);
-    assert_string_equal(error.reason, "/nonexistent/x.conf: cannot be read: No such file or directory");
+    assert_string_equal(error.reason,
+                        "/nonexistent/x.conf: cannot be read: No such file or directory");
     assert_int_equal(km_conf_read("/tmp", rows, &s, &error), KM_ERR_IO);
     assert_string_equal(error.reason, "/tmp: cannot be read: Is a directory");
 }
@@ -231,5 +253,6 @@ int main(void)
         cmocka_unit_test(what_is_no_text_is_refused),
         cmocka_unit_test(a_missing_file_is_named),
     };
+
     return cmocka_run_group_tests(tests, make_folder, remove_folder);
 }

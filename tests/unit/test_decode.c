@@ -4,14 +4,15 @@
  */
 #include "tests/unit/unit.h"
 
-#include "common/wire/message.h"
 #include "common/pkcs11/attr.h"
-#include "server/util/arena.h"
+#include "common/wire/message.h"
 #include "server/store/store.h"
+#include "server/util/arena.h"
 
 #include <string.h>
 
-#define CHECK(type, literal) km_message_check(&type##__descriptor, (const uint8_t *)literal, sizeof(literal) - 1)
+#define CHECK(type, literal) \
+    km_message_check(&type##__descriptor, (const uint8_t *)literal, sizeof(literal) - 1)
 #define assert_refused(reason, text) assert_true((reason) && strstr((reason), (text)))
 
 static void well_formed_messages_are_accepted(void **state)
@@ -30,8 +31,10 @@ static void a_singular_field_or_oneof_occurs_once(void **state)
 {
     (void)state;
     assert_refused(CHECK(kmw__request, "\x08\x01\x08\x01"), "only once");
-    assert_refused(CHECK(kmw__request, "\xea\x01\x04\x0a\x00\x0a\x00"), "only once"); /* two templates */
-    assert_refused(CHECK(kmw__request, "\x8a\x01\x00\xea\x01\x00"), "only once");     /* two operations */
+    assert_refused(CHECK(kmw__request, "\xea\x01\x04\x0a\x00\x0a\x00"),
+                   "only once"); /* two templates */
+    assert_refused(CHECK(kmw__request, "\x8a\x01\x00\xea\x01\x00"),
+                   "only once"); /* two operations */
 }
 
 static void unknown_content_is_refused_at_any_depth(void **state)
@@ -47,11 +50,12 @@ static void unknown_content_is_refused_at_any_depth(void **state)
 static void bad_encodings_are_refused(void **state)
 {
     (void)state;
-    assert_refused(CHECK(kmw__attr, "\x08\x80"), "not valid");                 /* truncated number */
-    assert_refused(CHECK(kmw__attr, "\x12\x02x"), "not valid");                /* truncated bytes */
-    assert_refused(CHECK(kmw__attr, "\x10\x01"), "not valid");                 /* a number for bytes */
-    assert_refused(CHECK(kmw__attr, "\x0a\x01\x01"), "not valid");             /* bytes for a number */
-    assert_refused(CHECK(kmw__attr, "\x88\x80\x80\x80\x10\x01"), "not valid"); /* a tag of 33 bits */
+    assert_refused(CHECK(kmw__attr, "\x08\x80"), "not valid");     /* truncated number */
+    assert_refused(CHECK(kmw__attr, "\x12\x02x"), "not valid");    /* truncated bytes */
+    assert_refused(CHECK(kmw__attr, "\x10\x01"), "not valid");     /* a number for bytes */
+    assert_refused(CHECK(kmw__attr, "\x0a\x01\x01"), "not valid"); /* bytes for a number */
+    assert_refused(CHECK(kmw__attr, "\x88\x80\x80\x80\x10\x01"),
+                   "not valid"); /* a tag of 33 bits */
 }
 
 static void fields_are_limited_and_take_bounded_memory(void **state)
@@ -63,11 +67,14 @@ static void fields_are_limited_and_take_bounded_memory(void **state)
     (void)state;
     for (size_t i = 0; i < sizeof(attrs); i += 2)
         attrs[i] = 0x0a;
-    assert_refused(km_message_check(&kmw__template__descriptor, attrs, sizeof(attrs)), "16384 fields");
-    assert_refused(km_message_check(&kml__metadata__descriptor, packed, sizeof(packed)), "16384 fields");
+    assert_refused(km_message_check(&kmw__template__descriptor, attrs, sizeof(attrs)),
+                   "16384 fields");
+    assert_refused(km_message_check(&kml__metadata__descriptor, packed, sizeof(packed)),
+                   "16384 fields");
 
     km_arena_init(&arena);
-    assert_non_null(km_message_decode(&kmw__template__descriptor, &arena.allocator, attrs, sizeof(attrs) - 2));
+    assert_non_null(
+        km_message_decode(&kmw__template__descriptor, &arena.allocator, attrs, sizeof(attrs) - 2));
     assert_in_range(arena.size, 1, 4 * 1024 * 1024);
     km_arena_fini(&arena);
 }
@@ -82,6 +89,7 @@ static void nesting_is_limited(void **state)
     (void)state;
     field.descriptor = &recursive;
     recursive.fields = &field;
+
     for (size_t i = 0; i < sizeof(data); i += 2) {
         data[i] = 0x0a;
         data[i + 1] = (uint8_t)(sizeof(data) - i - 2);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The SQLite disk when nothing goes wrong: what is written is read back, in order; provisioning, bootstrap, votes,
- * snapshots.
+ * The SQLite disk when nothing goes wrong: what is written is read back, in order; provisioning,
+ * bootstrap, votes, snapshots.
  */
 #include "config.h"
 
@@ -40,6 +40,7 @@ static void a_new_folder_is_pristine_and_bootstraps_once(void **state)
     struct stat folder;
     struct raft_configuration configuration;
     const char *dir = kit_folder();
+
     assert_int_equal(km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &error), KM_OK);
     assert_int_equal(stat(dir, &folder), 0);
     assert_int_equal(folder.st_mode & 07777, 0700);
@@ -55,9 +56,11 @@ static void a_new_folder_is_pristine_and_bootstraps_once(void **state)
 
     raft_configuration_init(&configuration);
     assert_int_equal(raft_configuration_add(&configuration, 1, "one", RAFT_VOTER), 0);
+
     for (int round = 0; round < 3; round++) {
         assert_int_equal(kit_open(&kit, dir), KM_OK);
-        assert_int_equal(kit.disk->ops->bootstrap(kit.disk, &configuration), round == 0 ? KM_OK : KM_ERR_EXISTS);
+        assert_int_equal(kit.disk->ops->bootstrap(kit.disk, &configuration),
+                         round == 0 ? KM_OK : KM_ERR_EXISTS);
         assert_int_equal(kit.disk->ops->bootstrap(kit.disk, &configuration), KM_ERR_EXISTS);
         reopen(&kit, dir);
         assert_int_equal(kit.state.term, 1);
@@ -68,6 +71,7 @@ static void a_new_folder_is_pristine_and_bootstraps_once(void **state)
         assert_null(kit.state.entries[0].batch);
         kit_close(&kit);
     }
+
     raft_configuration_close(&configuration);
 }
 
@@ -77,6 +81,7 @@ static void a_server_with_a_term_is_not_bootstrapped(void **state)
     struct kit kit;
     struct raft_configuration configuration;
     const char *dir = kit_folder();
+
     assert_int_equal(km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &error), KM_OK);
     assert_int_equal(kit_open(&kit, dir), KM_OK);
     kit.disk->ops->set_term(kit.disk, 4); /* it joined and heard a leader */
@@ -93,14 +98,18 @@ static void bad_provisioning_is_refused_by_name(void **state)
 {
     (void)state;
     const char *dir = kit_folder();
-    char path[200], long_name[80];
+    char path[200];
+    char long_name[80];
+
     memset(long_name, 'x', sizeof(long_name));
     long_name[65] = 0;
     const struct {
         const char *cluster;
         uint64_t id;
         const char *name;
-    } bad[] = {{"", 1, "a"}, {"c", 0, "a"}, {"c", 1, ""}, {"c d", 1, "a"}, {"c", 1, "a\nstate x"}, {"c", 1, long_name}};
+    } bad[] = {{"", 1, "a"},    {"c", 0, "a"},          {"c", 1, ""},
+               {"c d", 1, "a"}, {"c", 1, "a\nstate x"}, {"c", 1, long_name}};
+
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++)
         assert_int_equal(km_disk_provision(dir, bad[i].cluster, bad[i].id, bad[i].name, &error),
                          KM_ERR_ARG);
@@ -121,6 +130,7 @@ static void bad_provisioning_is_refused_by_name(void **state)
         snprintf(path, sizeof(path), "%s/beside-%d", dir, i);
         fclose(fopen(path, "w"));
     }
+
     assert_int_equal(km_disk_provision(dir, "c", 1, "a", &error), KM_ERR_EXISTS);
     assert_non_null(strstr(error.reason, "data folder already"));
 }
@@ -131,20 +141,25 @@ static void another_servers_folder_is_refused(void **state)
     uv_loop_t loop;
     struct km_disk *disk = NULL;
     const char *dir = kit_folder();
+
     kit_make(dir);
     assert_int_equal(uv_loop_init(&loop), 0);
     const struct {
         const char *cluster;
         uint64_t id;
         const char *name;
-    } other[] = {{"other", KIT_ID, KIT_NAME}, {KIT_CLUSTER, 2, KIT_NAME}, {KIT_CLUSTER, KIT_ID, "a2"}};
+    } other[] = {
+        {"other", KIT_ID, KIT_NAME}, {KIT_CLUSTER, 2, KIT_NAME}, {KIT_CLUSTER, KIT_ID, "a2"}};
+
     for (size_t i = 0; i < 3; i++) {
-        assert_int_equal(km_disk_sqlite_open(dir, NULL, other[i].cluster, other[i].id, other[i].name, &loop, &disk,
-                                             &error),
+        assert_int_equal(km_disk_sqlite_open(dir, NULL, other[i].cluster, other[i].id,
+                                             other[i].name, &loop, &disk, &error),
                          KM_ERR_CONF);
         assert_non_null(strstr(error.reason, "belongs to server 3 (a3) of cluster moot"));
     }
-    assert_int_equal(km_disk_sqlite_open("/no/such/folder", NULL, KIT_CLUSTER, KIT_ID, KIT_NAME, &loop, &disk, &error),
+
+    assert_int_equal(km_disk_sqlite_open("/no/such/folder", NULL, KIT_CLUSTER, KIT_ID, KIT_NAME,
+                                         &loop, &disk, &error),
                      KM_ERR_NOT_FOUND);
     assert_null(disk);
     assert_int_equal(uv_loop_close(&loop), 0);
@@ -153,8 +168,10 @@ static void another_servers_folder_is_refused(void **state)
 static void a_folder_in_use_is_refused(void **state)
 {
     (void)state;
-    struct kit kit, second;
+    struct kit kit;
+    struct kit second;
     const char *dir = kit_folder();
+
     kit_make(dir);
     assert_int_equal(kit_open(&kit, dir), KM_OK);
     assert_int_equal(kit_open(&second, dir), KM_ERR_BUSY);
@@ -170,6 +187,7 @@ static void entries_are_read_back_as_written(void **state)
     struct kit kit;
     const char *dir = kit_begin(&kit);
     kit.disk->ops->set_term(kit.disk, kit.term = 2);
+
     for (int i = 0; i < 40; i++)
         kit_append(&kit, 1 + (unsigned)i % 5, (size_t)i * 40);
     kit_append(&kit, 1, 3 * 1024 * 1024);
@@ -234,6 +252,7 @@ static void callbacks_come_in_order_also_for_entries_that_were_cut(void **state)
         assert_int_equal(strlen(order), 2);
         has_overtaken = order[1] == 'S';
     }
+
     assert_true(has_overtaken);
     uint64_t last = kit.last;
     reopen(&kit, dir);
@@ -283,6 +302,7 @@ static void own_snapshots_keep_trailing_entries(void **state)
                  {900, 3000001, 10, 891},
                  {900, 262144, 5000, 891},
                  {950, 524288, 1, 950}};
+
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         kit_put(&kit, cases[i].index, 1, cases[i].len, cases[i].trailing);
         kit_wait(&kit, 0);
@@ -296,6 +316,7 @@ static void own_snapshots_keep_trailing_entries(void **state)
         assert_int_equal(kit.state.snapshot->bufs[0].len, cases[i].len);
         assert_true(kit_snapshot_is_right(kit.state.snapshot));
     }
+
     kit_close(&kit);
 }
 
@@ -333,6 +354,7 @@ static void reading_a_snapshot_while_the_next_is_written_gives_a_whole_one(void 
     kit_append(&kit, 99, 50);
     kit_put(&kit, 50, 1, 5000000, 10);
     kit_wait(&kit, 0);
+
     for (uint64_t index = 60; index < 64; index++) {
         kit_put(&kit, index, 1, 3000000, 10);
         struct raft_snapshot *snapshot = kit_get(&kit);
@@ -340,6 +362,7 @@ static void reading_a_snapshot_while_the_next_is_written_gives_a_whole_one(void 
         assert_in_range(snapshot->index, 50, index);
         kit_snapshot_free(snapshot);
     }
+
     kit_wait(&kit, 0);
     kit_close(&kit);
 }
@@ -351,6 +374,7 @@ static void closing_completes_what_was_queued(void **state)
     const char *dir = kit_begin(&kit);
     for (int i = 0; i < 100; i++)
         kit_append(&kit, 10, 100);
+
     kit_put(&kit, 500, 1, 2000000, 100);
     kit_append(&kit, 10, 100);
     kit_close(&kit);
@@ -382,6 +406,7 @@ static unsigned lowest_marked_index(const char *dir)
     snprintf(path, sizeof(path), "%s/raft.db", dir);
     FILE *file = fopen(path, "rb");
     assert_non_null(file);
+
     char *end = content + fread(content, 1, sizeof(content) - 1, file);
     assert_true(feof(file));
     fclose(file);
@@ -393,10 +418,12 @@ static unsigned lowest_marked_index(const char *dir)
         if (at == digits + 6 && *at == ';' && index < lowest)
             lowest = index;
     }
+
     return lowest;
 }
 
-/* Rows of mixed sizes make SQLite rebalance its pages, which leaves copies that secure_delete misses. */
+/* Rows of mixed sizes make SQLite rebalance its pages, which leaves copies that secure_delete
+ * misses. */
 static void scrubbing_leaves_no_copy_of_a_deleted_row(void **state)
 {
     static const size_t lengths[] = {20, 50, 500, 700, 1600};
@@ -424,6 +451,7 @@ static void scrubbing_leaves_no_copy_of_a_deleted_row(void **state)
         uint64_t trailing = (uint64_t)rand_r(&seed) % 20;
         if (meta.first + trailing < last)
             meta.first = last - trailing;
+
         for (bool is_done = false; !is_done;)
             assert_int_equal(km_sql_collect(&sql, meta.first, meta.first, &is_done), KM_OK);
         assert_int_equal(km_sql_commit(&sql), KM_OK);
@@ -431,6 +459,7 @@ static void scrubbing_leaves_no_copy_of_a_deleted_row(void **state)
         assert_int_equal(km_sql_scrub(&sql), KM_OK);
         assert_int_equal(lowest_marked_index(dir), meta.first);
     }
+
     km_sql_close(&sql);
 }
 
@@ -451,5 +480,6 @@ int main(void)
         cmocka_unit_test(scrubbing_leaves_no_copy_of_a_deleted_row),
         cmocka_unit_test(closing_completes_what_was_queued),
     };
+
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

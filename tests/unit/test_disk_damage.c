@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Damaged, missing, cut, old and foreign files: a start either refuses by name or loads exactly what was there before.
- * Bits are flipped at random places (KM_TEST_SEED repeats a run, KM_TEST_FLIPS multiplies the flips).
+ * Damaged, missing, cut, old and foreign files: a start either refuses by name or loads exactly
+ * what was there before. Bits are flipped at random places (KM_TEST_SEED repeats a run,
+ * KM_TEST_FLIPS multiplies the flips).
  */
 #include "tests/unit/unit.h"
 
@@ -16,8 +17,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* Folders as servers left them: closed; killed with a live write-ahead log; killed after the log had been reused
- * several times. */
+/* Folders as servers left them: closed; killed with a live write-ahead log; killed after the log
+ * had been reused several times. */
 static char closed[96], live[96], reused[96];
 static char last_digest[65];
 
@@ -26,6 +27,7 @@ static const char *path_in(const char *dir, const char *file)
     static char path[4][300];
     static unsigned n;
     char *ret = path[n++ % 4];
+
     snprintf(ret, sizeof(path[0]), "%s/%s", dir, file);
     return ret;
 }
@@ -41,13 +43,16 @@ static void in_a_killed_process(const char *dir, void (*work)(struct kit *kit))
 {
     int status;
     pid_t pid = fork();
+
     if (pid == 0) {
         struct kit kit;
         if (kit_open(&kit, dir) != KM_OK)
             _exit(1);
+
         work(&kit);
         _exit(0);
     }
+
     assert_int_equal(waitpid(pid, &status, 0), pid);
     assert_int_equal(status, 0);
 }
@@ -109,9 +114,11 @@ static enum km_err try_load(const char *dir, struct km_error *error)
 {
     struct kit kit;
     enum km_err err = kit_open(&kit, dir);
+
     strcpy(error->reason, kit.error.reason);
     if (err)
         return err;
+
     kit_digest(&kit.state, last_digest);
     kit_close(&kit);
     return KM_OK;
@@ -127,43 +134,55 @@ static void digest_of(const char *base, char ret[65])
 
 /* --- flipped bits --- */
 
-/* A server that started with the damage goes on: writes, snapshots, restarts. 0: with everything that there was;
- * KM_DISK_EXIT: it noticed the damage now and stopped; else something was lost. */
+/* A server that started with the damage goes on: writes, snapshots, restarts. 0: with everything
+ * that there was; KM_DISK_EXIT: it noticed the damage now and stopped; else something was lost. */
 static int go_on(const char *dir)
 {
     int status;
+
     fflush(stdout);
     pid_t pid = fork();
     if (pid == 0) {
         struct kit kit;
         if (kit_open(&kit, dir) != KM_OK)
             _exit(1);
-        uint64_t last = kit.last, term = kit.state.term;
+
+        uint64_t last = kit.last;
+        uint64_t term = kit.state.term;
         append_groups(&kit, 3, 10, 500);
         kit_put(&kit, last, kit.term, 600000, 1000);
         kit_wait(&kit, 0);
         append_groups(&kit, 3, 10, 500);
         kit_close(&kit);
-        if (kit_open(&kit, dir) != KM_OK || kit.last != last + 60 || kit.state.term != term || !kit.state.snapshot ||
-            kit.state.snapshot->index != last || !kit_snapshot_is_right(kit.state.snapshot))
+        if (kit_open(&kit, dir) != KM_OK || kit.last != last + 60 || kit.state.term != term ||
+            !kit.state.snapshot || kit.state.snapshot->index != last ||
+            !kit_snapshot_is_right(kit.state.snapshot))
             _exit(2);
+
         for (size_t i = 0; i < kit.state.n_entries; i++)
             if (!kit_entry_is_right(kit.state.start_index + i, &kit.state.entries[i]))
                 _exit(3);
         _exit(0);
     }
+
     assert_int_equal(waitpid(pid, &status, 0), pid);
     return WIFEXITED(status) ? WEXITSTATUS(status) : -1;
 }
 
 static int flip_bits(const char *what, const char *base, const char *file, int count, off_t within)
 {
-    int detected = 0, later = 0, harmless = 0, silent = 0, went_on;
+    int detected = 0;
+    int later = 0;
+    int harmless = 0;
+    int silent = 0;
+    int went_on;
     char expected[65];
     struct km_error error = {0};
     const char *scale = getenv("KM_TEST_FLIPS");
+
     count *= scale ? atoi(scale) : 1;
     digest_of(base, expected);
+
     for (int i = 0; i < count; i++) {
         const char *dir = kit_copy(base);
         struct stat info;
@@ -190,8 +209,9 @@ static int flip_bits(const char *what, const char *base, const char *file, int c
             printf("SILENT: %s: bit %llu of %s\n", what, (unsigned long long)bit, file);
         }
     }
-    printf("flips %-34s %3d refused %3d stopped later %3d harmless %3d silent\n", what, detected, later, harmless,
-           silent);
+
+    printf("flips %-34s %3d refused %3d stopped later %3d harmless %3d silent\n", what, detected,
+           later, harmless, silent);
     return silent;
 }
 
@@ -205,7 +225,8 @@ static void no_flipped_bit_is_silent(void **state)
     silent += flip_bits("raft.db-wal, live log", live, "raft.db-wal", 60, 0);
     silent += flip_bits("raft.db, log reused", reused, "raft.db", 40, 0);
     silent += flip_bits("raft.db-wal, log reused", reused, "raft.db-wal", 60, 0);
-    silent += flip_bits("raft.db-wal, log reused, beginning", reused, "raft.db-wal", 40, 300 * 1024);
+    silent +=
+        flip_bits("raft.db-wal, log reused, beginning", reused, "raft.db-wal", 40, 300 * 1024);
     silent += flip_bits("mark, first slot", live, "mark", 20, 80);
     silent += flip_bits("mark", live, "mark", 20, 0);
     silent += flip_bits("identity", live, "identity", 20, 0);
@@ -218,6 +239,7 @@ static void refuses(const char *dir, const char *why)
 {
     struct km_error error = {0};
     enum km_err err = try_load(dir, &error);
+
     if (err == KM_OK)
         fail_msg("loaded, expected \"%s\"", why);
     printf("refused: %s\n", error.reason);
@@ -229,10 +251,13 @@ static void changed_rows_are_refused_by_name(void **state)
 {
     (void)state;
     const struct {
-        const char *sql, *why;
+        const char *sql;
+        const char *why;
     } cases[] = {
-        {"UPDATE log SET data = zeroblob(length(data)) WHERE idx = 517", "raft.db: entry 517: checksum differs"},
-        {"UPDATE log SET data = (SELECT data FROM log WHERE idx = 510), crc = (SELECT crc FROM log WHERE idx = 510) "
+        {"UPDATE log SET data = zeroblob(length(data)) WHERE idx = 517",
+         "raft.db: entry 517: checksum differs"},
+        {"UPDATE log SET data = (SELECT data FROM log WHERE idx = 510), crc = (SELECT crc FROM log "
+         "WHERE idx = 510) "
          "WHERE idx = 517",
          "entry 517: checksum differs"},
         {"UPDATE log SET term = 4 WHERE idx = 517", "entry 517: checksum differs"},
@@ -255,11 +280,14 @@ static void changed_rows_are_refused_by_name(void **state)
         {"UPDATE snapshot SET len = len - 1", "snapshot row: checksum differs"},
         {"UPDATE snapshot SET conf = zeroblob(length(conf))", "snapshot row: checksum differs"},
         {"DELETE FROM chunk WHERE id % 1048576 = 1", "snapshot chunk 1 is missing"},
-        {"UPDATE chunk SET data = zeroblob(length(data)) WHERE id % 1048576 = 2", "snapshot chunk 2: checksum differs"},
-        {"UPDATE chunk SET data = (SELECT data FROM chunk WHERE id % 1048576 = 0), crc = (SELECT crc FROM chunk WHERE "
+        {"UPDATE chunk SET data = zeroblob(length(data)) WHERE id % 1048576 = 2",
+         "snapshot chunk 2: checksum differs"},
+        {"UPDATE chunk SET data = (SELECT data FROM chunk WHERE id % 1048576 = 0), crc = (SELECT "
+         "crc FROM chunk WHERE "
          "id % 1048576 = 0) WHERE id % 1048576 = 1",
          "snapshot chunk 1: checksum differs"},
     };
+
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         const char *dir = kit_copy(closed);
         sqlite3 *db = NULL;
@@ -267,6 +295,7 @@ static void changed_rows_are_refused_by_name(void **state)
         assert_int_equal(sqlite3_open(path_in(dir, "raft.db"), &db), SQLITE_OK);
         if (sqlite3_exec(db, cases[i].sql, NULL, NULL, &error) != SQLITE_OK)
             fail_msg("%s: %s", cases[i].sql, error);
+
         assert_int_equal(sqlite3_close(db), SQLITE_OK);
         refuses(dir, cases[i].why);
     }
@@ -291,7 +320,10 @@ static void missing_and_cut_files_are_refused_by_name(void **state)
 {
     (void)state;
     const struct {
-        const char *base, *remove, *remove2, *cut;
+        const char *base;
+        const char *remove;
+        const char *remove2;
+        const char *cut;
         int percent;
         const char *why;
     } cases[] = {
@@ -313,6 +345,7 @@ static void missing_and_cut_files_are_refused_by_name(void **state)
         {live, NULL, NULL, "identity", 0, "identity: "},
         {live, NULL, NULL, "identity", 90, "identity: "},
     };
+
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         const char *dir = kit_copy(cases[i].base);
         if (cases[i].remove)
@@ -323,18 +356,22 @@ static void missing_and_cut_files_are_refused_by_name(void **state)
             cut(dir, cases[i].cut, cases[i].percent);
         refuses(dir, cases[i].why);
     }
+
     /* All that a server ever wrote, gone; the folder remembers that it was initialised. */
     const char *dir = kit_copy(live);
-    assert_int_equal(
-        unlink(path_in(dir, "raft.db")) | unlink(path_in(dir, "raft.db-wal")) | unlink(path_in(dir, "mark")), 0);
+    assert_int_equal(unlink(path_in(dir, "raft.db")) | unlink(path_in(dir, "raft.db-wal")) |
+                         unlink(path_in(dir, "mark")),
+                     0);
     refuses(dir, "but the folder was initialised");
 }
 
 static void old_and_foreign_files_are_refused_by_name(void **state)
 {
     (void)state;
-    char other[96], expected[65];
+    char other[96];
+    char expected[65];
     struct km_error error = {0};
+
     strcpy(other, kit_folder());
     kit_make(other);
 
@@ -356,10 +393,13 @@ static void old_and_foreign_files_are_refused_by_name(void **state)
     for (int i = 0; i < 3; i++) {
         dir = kit_copy(closed);
         replace(dir, files[i], other);
-        refuses(dir, i == 1 ? "mark: belongs to another data folder" : "raft.db: belongs to another data folder");
+        refuses(dir, i == 1 ? "mark: belongs to another data folder"
+                            : "raft.db: belongs to another data folder");
     }
+
     /* A header that only a later SQLite may write (https://sqlite.org/fileformat.html 1.3.3). */
     dir = kit_copy(closed);
+
     int fd = open(path_in(dir, "raft.db"), O_RDWR);
     assert_int_equal(pwrite(fd, "\3", 1, 18), 1);
     assert_int_equal(close(fd), 0);
@@ -379,7 +419,9 @@ static void an_older_copy_of_the_whole_folder_is_refused(void **state)
     (void)state;
     struct kit kit;
     kit_mark_dir = kit_folder();
-    const char *dir = kit_begin(&kit), *copy;
+
+    const char *dir = kit_begin(&kit);
+    const char *copy;
     kit_append(&kit, 20, 50);
     kit_close(&kit);
 
@@ -408,8 +450,10 @@ static void an_older_copy_of_the_whole_folder_is_refused(void **state)
 static void a_refused_start_changes_nothing(void **state)
 {
     (void)state;
-    struct stat before, after;
+    struct stat before;
+    struct stat after;
     const char *dir = kit_copy(live);
+
     cut(dir, "raft.db-wal", 60);
     assert_int_equal(stat(path_in(dir, "raft.db-wal"), &before), 0);
     refuses(dir, "raft.db: ");
@@ -429,7 +473,8 @@ static void replace_the_tail(struct kit *kit)
     kit_wait(kit, 0);
 }
 
-/* The log's end lost, the truncated entries that it had replaced are longer than what was acknowledged. */
+/* The log's end lost, the truncated entries that it had replaced are longer than what was
+ * acknowledged. */
 static void truncated_entries_do_not_pass_for_their_successors(void **state)
 {
     (void)state;
@@ -457,5 +502,6 @@ int main(void)
         cmocka_unit_test(a_refused_start_changes_nothing),
         cmocka_unit_test(truncated_entries_do_not_pass_for_their_successors),
     };
+
     return cmocka_run_group_tests(tests, make_bases, NULL);
 }

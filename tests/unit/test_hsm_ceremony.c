@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The ceremony with two HSMs (SoftHSMv2, one token folder each): key sets travel from the first to the second, to
- * nobody else, are replaced and retired.
+ * The ceremony with two HSMs (SoftHSMv2, one token folder each): key sets travel from the first to
+ * the second, to nobody else, are replaced and retired.
  */
 #include "server/backend/pkcs11/ceremony/signed_file.h"
 #include "tests/unit/builtin_fixture.h"
@@ -19,16 +19,19 @@ static struct km_hsm_party party_a, party_b, client;
 static struct km_backend *builtin;
 static struct km_error error = {0};
 
-#define GOOD(call)                                                                                                     \
-    do {                                                                                                               \
-        if ((call) != KM_OK)                                                                                           \
-            fail_msg("%s", error.reason);                                                                                   \
+#define GOOD(call)                        \
+    do {                                  \
+        if ((call) != KM_OK)              \
+            fail_msg("%s", error.reason); \
     } while (0)
 
 static void bring_sets(struct hsm *from, struct hsm *to, bool can_sponsor, unsigned expect)
 {
-    ProtobufCBinaryData request = {0, NULL}, grant = {0, NULL};
-    char shown[KM_HSM_FINGERPRINT_LEN], read[KM_HSM_FINGERPRINT_LEN], name[65];
+    ProtobufCBinaryData request = {0, NULL};
+    ProtobufCBinaryData grant = {0, NULL};
+    char shown[KM_HSM_FINGERPRINT_LEN];
+    char read[KM_HSM_FINGERPRINT_LEN];
+    char name[65];
     unsigned n = 0;
 
     GOOD(km_hsm_request(&to->conf, &party_b, &request, shown, &error));
@@ -36,7 +39,8 @@ static void bring_sets(struct hsm *from, struct hsm *to, bool can_sponsor, unsig
     assert_string_equal(name, "b");
     assert_string_equal(shown, read);
     GOOD(km_hsm_sponsor(&from->conf, &party_a, &request, shown, from->so_pin, &grant, &error));
-    GOOD(km_hsm_join(&to->conf, &party_b, &grant, &(struct km_keyset_list){0}, can_sponsor, &n, &error));
+    GOOD(km_hsm_join(&to->conf, &party_b, &grant, &(struct km_keyset_list){0}, can_sponsor, &n,
+                     &error));
     assert_int_equal(n, expect);
     free(request.data);
     free(grant.data);
@@ -53,39 +57,51 @@ static void the_first_key_set_is_made_once(void **state)
 /* Whoever brings in a transport key of his own would get the key sets. */
 static void a_swapped_transport_key_is_refused(void **state)
 {
-    ProtobufCBinaryData request = {0, NULL}, other = {0, NULL}, grant = {0, NULL};
-    char shown[KM_HSM_FINGERPRINT_LEN], others[KM_HSM_FINGERPRINT_LEN];
+    ProtobufCBinaryData request = {0, NULL};
+    ProtobufCBinaryData other = {0, NULL};
+    ProtobufCBinaryData grant = {0, NULL};
+    char shown[KM_HSM_FINGERPRINT_LEN];
+    char others[KM_HSM_FINGERPRINT_LEN];
+
     (void)state;
 
     GOOD(km_hsm_request(&b.conf, &party_b, &request, shown, &error));
     GOOD(km_hsm_request(&b.conf, &party_b, &other, others, &error));
     assert_string_not_equal(shown, others);
+
     /* another key than the operator saw, though a server signed it */
-    assert_int_equal(km_hsm_sponsor(&a.conf, &party_a, &other, shown, a.so_pin, &grant, &error), KM_ERR_DENIED);
+    assert_int_equal(km_hsm_sponsor(&a.conf, &party_a, &other, shown, a.so_pin, &grant, &error),
+                     KM_ERR_DENIED);
     assert_non_null(strstr(error.reason, "fingerprint"));
     assert_null(strstr(error.reason, others)); /* or it is typed next */
+
     /* any byte of the request */
     for (size_t i = 0; i < request.len; i += 13) {
         request.data[i] ^= 1;
-        assert_int_not_equal(km_hsm_sponsor(&a.conf, &party_a, &request, shown, a.so_pin, &grant, &error), KM_OK);
+        assert_int_not_equal(
+            km_hsm_sponsor(&a.conf, &party_a, &request, shown, a.so_pin, &grant, &error), KM_OK);
         assert_null(grant.data);
         request.data[i] ^= 1;
     }
+
     /* and nobody but a server asks */
     free(other.data);
     assert_int_equal(km_hsm_request(&b.conf, &client, &other, others, &error), KM_ERR_IDENTITY);
     free(request.data);
 }
 
-/* What is wrapped under the exponent 1 can be read by anybody, and the modulus is the one that the operator saw. */
+/* What is wrapped under the exponent 1 can be read by anybody, and the modulus is the one that the
+ * operator saw. */
 static void a_swapped_exponent_is_refused(void **state)
 {
     static const char purpose[] = "keymoot hsm request v1";
-    ProtobufCBinaryData request = {0, NULL}, body = {0, NULL}, forged = {0, NULL}, grant = {0, NULL};
+    ProtobufCBinaryData request = {0, NULL}, body = {0, NULL}, forged = {0, NULL},
+                        grant = {0, NULL};
     char shown[KM_HSM_FINGERPRINT_LEN];
     struct km_tls *thief = NULL;
     struct km_identity who;
     Kmh__TransportKey *key;
+
     (void)state;
 
     GOOD(km_hsm_request(&b.conf, &party_b, &request, shown, &error));
@@ -94,7 +110,8 @@ static void a_swapped_exponent_is_refused(void **state)
     key = kmh__transport_key__unpack(NULL, body.len, body.data);
     key->exponent.data[0] = 0; /* of 01 00 01 */
     GOOD(km_signed_make(thief, purpose, &key->base, &forged, &error));
-    assert_int_equal(km_hsm_sponsor(&a.conf, &party_a, &forged, shown, a.so_pin, &grant, &error), KM_ERR_CORRUPT);
+    assert_int_equal(km_hsm_sponsor(&a.conf, &party_a, &forged, shown, a.so_pin, &grant, &error),
+                     KM_ERR_CORRUPT);
     assert_non_null(strstr(error.reason, "exponent"));
     kmh__transport_key__free_unpacked(key, NULL);
     km_tls_unref(thief);
@@ -103,7 +120,8 @@ static void a_swapped_exponent_is_refused(void **state)
     free(forged.data);
 }
 
-static void check_signs(struct km_backend *at, const Kml__Object *public, const Kml__Object *private)
+static void check_signs(struct km_backend *at, const Kml__Object *public,
+                        const Kml__Object *private)
 {
     backend = at;
     check_signature(public, private, CKM_ECDSA_SHA256, 0, 0, -1);
@@ -111,8 +129,11 @@ static void check_signs(struct km_backend *at, const Kml__Object *public, const 
 
 static void a_key_made_in_one_hsm_works_in_the_other(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
-    struct km_backend *at_a, *at_b;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    struct km_backend *at_a;
+    struct km_backend *at_b;
+
     (void)state;
 
     bring_sets(&a, &b, true, 1);
@@ -130,12 +151,17 @@ static void a_key_made_in_one_hsm_works_in_the_other(void **state)
 
 static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, moved = KML__OBJECT__INIT;
-    Kml__Object next_public = KML__OBJECT__INIT, next = KML__OBJECT__INIT;
-    struct km_backend *at_a, *at_b;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    Kml__Object moved = KML__OBJECT__INIT;
+    Kml__Object next_public = KML__OBJECT__INIT;
+    Kml__Object next = KML__OBJECT__INIT;
+    struct km_backend *at_a;
+    struct km_backend *at_b;
     struct km_hsm_status status;
     Kml__Metadata *metadata;
     struct km_keyset_list listed;
+
     (void)state;
 
     at_a = backend = hsm_open(&a, builtin);
@@ -245,11 +271,13 @@ int main(int argc, char **argv)
         cmocka_unit_test(transport_keys_of_unfinished_joins_are_recognized),
         cmocka_unit_test(a_rotation_without_the_so_leaves_nothing),
     };
-    int code = hsm_begin(argv), failed;
+    int code = hsm_begin(argv);
+    int failed;
 
     (void)argc;
     if (code >= 0)
         return code;
+
     pki_init(&pki);
     party_a = issue("a", "spiffe://test/server/a");
     party_b = issue("b", "spiffe://test/server/b");

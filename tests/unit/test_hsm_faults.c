@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * HSMs that go away and come back, libraries that crash and hang, PINs that are wrong: what the server notices
- * and what it never does.
+ * HSMs that go away and come back, libraries that crash and hang, PINs that are wrong: what the
+ * server notices and what it never does.
  */
 #include "tests/unit/builtin_fixture.h"
 #include "tests/unit/hsm_fixture.h"
@@ -48,7 +48,8 @@ static void wait_for_restart(void)
 
 static void move_token(bool is_away)
 {
-    char there[96], away[96];
+    char there[96];
+    char away[96];
 
     snprintf(there, sizeof(there), "%s/tokens", hsm.dir);
     snprintf(away, sizeof(away), "%s/away", hsm.dir);
@@ -58,13 +59,15 @@ static void move_token(bool is_away)
 /* The key is loaded, and SoftHSMv2 would go on signing with it. */
 static void an_hsm_that_is_away_is_out_until_it_returns(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, other_public = KML__OBJECT__INIT,
-                other = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT,
+                other_public = KML__OBJECT__INIT, other = KML__OBJECT__INIT;
+
     (void)state;
 
     backend = hsm_open(&hsm, builtin);
     make_ec(P256_OID, 10, &public, &private);
     make_ec(P256_OID, 10, &other_public, &other);
+
     for (int round = 0; round < 3; round++) {
         assert_int_equal(sign(backend, &private), KM_BE_OK);
         move_token(true);
@@ -76,8 +79,10 @@ static void an_hsm_that_is_away_is_out_until_it_returns(void **state)
         move_token(false);
         hsm_wait(backend, KM_HSM_UP);
         assert_int_equal(sign(backend, &private), KM_BE_OK);
-        assert_int_equal(sign(backend, &other), KM_BE_OK); /* one that was not loaded since the start */
+        assert_int_equal(sign(backend, &other),
+                         KM_BE_OK); /* one that was not loaded since the start */
     }
+
     backend->ops->close(backend);
     object_free(&public);
     object_free(&private);
@@ -99,15 +104,21 @@ static struct km_backend *open_bad(const char *how)
 /* A key pair that is thrown away. */
 static enum km_backend_result try_pair(void)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
-    Kml__Metadata *public_metadata = NULL, *metadata = NULL;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    Kml__Metadata *public_metadata = NULL;
+    Kml__Metadata *metadata = NULL;
     enum km_backend_result result;
     CK_RV rv;
 
-    assert_int_equal(generate(TMPL(A_STR(CKA_EC_PARAMS, P256_OID)), CKM_EC_KEY_PAIR_GEN, CKO_PUBLIC_KEY, &public_metadata),
+    assert_int_equal(generate(TMPL(A_STR(CKA_EC_PARAMS, P256_OID)), CKM_EC_KEY_PAIR_GEN,
+                              CKO_PUBLIC_KEY, &public_metadata),
                      CKR_OK);
-    assert_int_equal(generate(TMPL(A_BOOL(CKA_TOKEN, 1)), CKM_EC_KEY_PAIR_GEN, CKO_PRIVATE_KEY, &metadata), CKR_OK);
-    result = backend->ops->generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), public_metadata, metadata, &public, &private, &rv);
+    assert_int_equal(
+        generate(TMPL(A_BOOL(CKA_TOKEN, 1)), CKM_EC_KEY_PAIR_GEN, CKO_PRIVATE_KEY, &metadata),
+        CKR_OK);
+    result = backend->ops->generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), public_metadata,
+                                    metadata, &public, &private, &rv);
     kml__metadata__free_unpacked(public_metadata, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&public);
@@ -128,14 +139,19 @@ static void a_locked_or_read_only_hsm_is_out_until_that_is_over(void **state)
     static const struct {
         CK_FLAGS flag;
         const char *reason;
-    } cases[] = {{CKF_USER_PIN_LOCKED, "locked"}, {CKF_WRITE_PROTECTED, "read-only"}, {CKF_ERROR_STATE, "self-test"}};
-    char path[96], how[128];
+    } cases[] = {{CKF_USER_PIN_LOCKED, "locked"},
+                 {CKF_WRITE_PROTECTED, "read-only"},
+                 {CKF_ERROR_STATE, "self-test"}};
+
+    char path[96];
+    char how[128];
     (void)state;
 
     snprintf(path, sizeof(path), "%s/flags", hsm.dir);
     snprintf(how, sizeof(how), "BAD_HSM=flags %s", path);
     backend = open_bad(how);
     hsm_wait(backend, KM_HSM_UP);
+
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         set_flags(path, cases[i].flag);
         hsm_wait(backend, KM_HSM_AWAY);
@@ -146,6 +162,7 @@ static void a_locked_or_read_only_hsm_is_out_until_that_is_over(void **state)
         hsm_wait(backend, KM_HSM_UP);
         assert_int_equal(try_pair(), KM_BE_OK);
     }
+
     set_flags(path, CKF_WRITE_PROTECTED);
     assert_int_equal(try_pair(), KM_BE_GONE); /* who comes before the probe goes elsewhere, too */
     backend->ops->close(backend);
@@ -158,6 +175,7 @@ static void a_library_that_lies_is_not_believed(void **state)
         "BAD_HSM=lie 1000",     /* done, without a key */
         "BAD_HSM=lie 2a003200", /* other objects than were asked for */
     };
+
     (void)state;
 
     for (size_t i = 0; i < sizeof(lies) / sizeof(lies[0]); i++) {
@@ -174,15 +192,18 @@ static void a_library_that_lies_is_not_believed(void **state)
 /* Each process of the library dies or hangs at its 40th signature, again and again. */
 static void survive(const char *how)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
     struct km_hsm_status status;
-    unsigned n_good = 0, n_gone = 0;
+    unsigned n_good = 0;
+    unsigned n_gone = 0;
     int64_t end;
 
     backend = open_bad(how);
     hsm_wait(backend, KM_HSM_UP);
     make_ec(P256_OID, 10, &public, &private);
     end = km_now_ms() + WAIT_TIMEOUT_MS;
+
     do {
         enum km_backend_result result = sign(backend, &private);
         assert_true(result == KM_BE_OK || result == KM_BE_GONE);
@@ -192,6 +213,7 @@ static void survive(const char *how)
             hsm_wait(backend, KM_HSM_UP);
         km_hsm_status(backend, &status);
     } while (status.restarts < 3 && km_now_ms() < end);
+
     print_message("%s: %u signatures, %u calls failed\n", how, n_good, n_gone);
     assert_true(status.restarts >= 3 && n_good > 0);
     backend->ops->close(backend);
@@ -221,25 +243,30 @@ static void *sign_until_it_fails(void *key)
 /* Every call hangs from one moment on, the question after its health as well. */
 static void an_hsm_that_answers_no_more_is_out(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
     pthread_t thread;
+
     (void)state;
 
     backend = open_bad("BAD_HSM=stall 40");
     hsm_wait(backend, KM_HSM_UP);
     make_ec(P256_OID, 10, &public, &private);
+
     for (int round = 0; round < 3; round++) {
         assert_int_equal(pthread_create(&thread, NULL, sign_until_it_fails, &private), 0);
         hsm_wait(backend, KM_HSM_AWAY);
         pthread_join(thread, NULL);
         hsm_wait(backend, KM_HSM_UP);
     }
+
     backend->ops->close(backend);
     object_free(&public);
     object_free(&private);
 }
 
-/* A PIN that was refused is not tried again, nor one with which the library died before it ever worked. */
+/* A PIN that was refused is not tried again, nor one with which the library died before it ever
+ * worked. */
 static void a_pin_gets_one_try(void **state)
 {
     struct hsm wrong = hsm;
@@ -248,11 +275,13 @@ static void a_pin_gets_one_try(void **state)
     char path[96];
     struct km_backend *b = NULL;
     FILE *f;
+
     (void)state;
 
     snprintf(path, sizeof(path), "file:%s/wrong", hsm.dir);
     f = fopen(path + 5, "w");
-    assert_true(f != NULL && fputs("00000000", f) > 0 && fclose(f) == 0 && chmod(path + 5, 0600) == 0);
+    assert_true(f != NULL && fputs("00000000", f) > 0 && fclose(f) == 0 &&
+                chmod(path + 5, 0600) == 0);
     wrong.conf.pin = path;
     assert_int_equal(km_hsm_open(&wrong.conf, builtin, &b, &error), KM_OK);
     hsm_wait(b, KM_HSM_STOPPED);
@@ -274,7 +303,9 @@ static void a_pin_gets_one_try(void **state)
 
 static void a_key_that_fails_once_is_made(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+
     (void)state;
 
     backend = open_bad("BAD_HSM=slip");
@@ -300,8 +331,10 @@ static void *sign_meanwhile(void *arg)
     while (!atomic_load(&m->stops)) {
         enum km_backend_result result = hsm_sign(backend, m->key, CKM_SHA256_RSA_PKCS, &rv);
         m->n_good += result == KM_BE_OK;
-        m->n_bad += result != KM_BE_OK && !strstr(km_backend_reason(), "busy"); /* the program tries again */
+        m->n_bad += result != KM_BE_OK &&
+                    !strstr(km_backend_reason(), "busy"); /* the program tries again */
     }
+
     return NULL;
 }
 
@@ -315,6 +348,7 @@ static void a_tpm_that_makes_a_key_for_seconds_is_not_lost(void **state)
     struct km_hsm_status status;
     struct hsm tpm;
     pthread_t thread;
+
     (void)state;
 
     softhsm_make(&tpm);
@@ -353,12 +387,16 @@ static void *run_load(void *arg)
 
     while (!atomic_load(&load->stops)) {
         enum km_backend_result result = sign(backend, &load->keys[(size_t)rand_r(&seed) % load->n]);
-        atomic_fetch_add(result == KM_BE_OK ? &load->good : result == KM_BE_GONE ? &load->gone : &load->bad, 1);
+        atomic_fetch_add(result == KM_BE_OK     ? &load->good
+                         : result == KM_BE_GONE ? &load->gone
+                                                : &load->bad,
+                         1);
         if (result == KM_BE_GONE)
             usleep(5000);
         else if (result != KM_BE_OK)
             print_message("%d: %s\n", result, km_backend_reason());
     }
+
     return NULL;
 }
 
@@ -378,7 +416,8 @@ struct posted {
     struct load *load;
 };
 
-static void on_used(struct km_hsm_later *base, enum km_backend_result result, uint8_t *data, size_t len, CK_RV rv)
+static void on_used(struct km_hsm_later *base, enum km_backend_result result, uint8_t *data,
+                    size_t len, CK_RV rv)
 {
     struct load *load = ((struct posted *)base)->load;
 
@@ -393,25 +432,32 @@ static void uses_that_nobody_waits_for_are_all_answered(void **state)
 {
     enum { POSTED = 1200 };
     static struct posted posted[POSTED];
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
-    struct load load = {.keys = &private, .n = 1}, heard = {.n = 0};
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    struct load load = {.keys = &private, .n = 1};
+    struct load heard = {.n = 0};
     Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
     Kmw__Use use = KMW__USE__INIT;
     pthread_t thread;
+
     (void)state;
 
     use.mechanism = &mechanism;
-    use.data = (ProtobufCBinaryData){32, (uint8_t *)(uintptr_t) "01234567890123456789012345678901"};
+    use.data = (ProtobufCBinaryData){32, (uint8_t *)(uintptr_t)"01234567890123456789012345678901"};
     backend = hsm_open(&hsm, builtin);
     make_ec(P256_OID, 10, &public, &private);
-    assert_int_equal(pthread_create(&thread, NULL, run_load, &load), 0); /* who is alone has to wait by himself */
+    assert_int_equal(pthread_create(&thread, NULL, run_load, &load),
+                     0); /* who is alone has to wait by himself */
+
     for (int i = 0; i < POSTED; i++) {
         posted[i] = (struct posted){{on_used}, &heard};
-        while (!km_hsm_use_later(backend, &private, km_mech(CKM_ECDSA), &use, false, &posted[i].base))
+        while (
+            !km_hsm_use_later(backend, &private, km_mech(CKM_ECDSA), &use, false, &posted[i].base))
             usleep(100);
         if (i % 500 == 400)
             assert_int_equal(kill(child_of_this_process(), SIGKILL), 0);
     }
+
     km_hsm_settle(backend);
     atomic_store(&load.stops, true);
     pthread_join(thread, NULL);
@@ -425,9 +471,11 @@ static void uses_that_nobody_waits_for_are_all_answered(void **state)
 
 static void the_librarys_process_may_do_less_than_the_server(void **state)
 {
-    char path[64], line[128];
+    char path[64];
+    char line[128];
     int n_found = 0;
     FILE *f;
+
     (void)state;
 
     backend = open_bad("BAD_HSM=poke");
@@ -435,6 +483,7 @@ static void the_librarys_process_may_do_less_than_the_server(void **state)
     snprintf(path, sizeof(path), "/proc/%d/status", (int)child_of_this_process());
     f = fopen(path, "r");
     assert_non_null(f);
+
     while (fgets(line, sizeof(line), f) != NULL)
         n_found += strcmp(line, "NoNewPrivs:\t1\n") == 0 || strcmp(line, "Seccomp:\t2\n") == 0;
     fclose(f);
@@ -444,18 +493,23 @@ static void the_librarys_process_may_do_less_than_the_server(void **state)
 
 static void the_library_finds_no_way_to_the_servers_own_files(void **state)
 {
-    char folder[96], secret[112], how[128];
+    char folder[96];
+    char secret[112];
+    char how[128];
     struct km_error error = {0};
     const char *hidden[] = {folder, NULL};
     struct hsm prying = hsm;
     FILE *f;
+
     (void)state;
 
     if (syscall(SYS_landlock_create_ruleset, NULL, 0, LANDLOCK_CREATE_RULESET_VERSION) < 1) {
         print_message("this kernel has no Landlock\n");
         skip();
     }
-    snprintf(folder, sizeof(folder), "%s/own", hsm.dir); /* beside the HSM's, where it can do what it likes */
+
+    snprintf(folder, sizeof(folder), "%s/own",
+             hsm.dir); /* beside the HSM's, where it can do what it likes */
     snprintf(secret, sizeof(secret), "%s/secret", folder);
     snprintf(how, sizeof(how), "BAD_HSM=pry %s", folder);
     assert_int_equal(mkdir(folder, 0700), 0);
@@ -473,27 +527,34 @@ static void the_library_finds_no_way_to_the_servers_own_files(void **state)
     backend->ops->close(backend);
 }
 
-/* More keys than the cache keeps, so that keys are loaded and destroyed all the time while others use them. */
+/* More keys than the cache keeps, so that keys are loaded and destroyed all the time while others
+ * use them. */
 static void keys_come_and_go_under_load_and_kills(void **state)
 {
     enum { KEYS = 48 };
-    Kml__Object public[KEYS], private[KEYS];
+    Kml__Object public[KEYS];
+    Kml__Object private[KEYS];
     struct hsm small = hsm;
     struct load load = {.keys = private, .n = KEYS};
     pthread_t threads[LOAD_THREADS];
+
     (void)state;
 
     small.conf.cache = 16;
     backend = hsm_open(&small, builtin);
+
     for (int i = 0; i < KEYS; i++) {
         kml__object__init(&public[i]);
         kml__object__init(&private[i]);
         make_ec(P256_OID, 10, &public[i], &private[i]);
     }
+
     for (int i = 0; i < LOAD_THREADS; i++)
         assert_int_equal(pthread_create(&threads[i], NULL, run_load, &load), 0);
     WAIT_UNTIL(load.good + load.gone + load.bad >= 10 * KEYS);
-    assert_int_equal(atomic_load(&load.gone) + atomic_load(&load.bad), 0); /* evictions alone hurt nobody */
+    assert_int_equal(atomic_load(&load.gone) + atomic_load(&load.bad),
+                     0); /* evictions alone hurt nobody */
+
     for (unsigned i = 0; i < 5; i++) {
         assert_int_equal(kill(child_of_this_process(), SIGKILL), 0);
         WAIT_UNTIL(restarts() > i);
@@ -501,6 +562,7 @@ static void keys_come_and_go_under_load_and_kills(void **state)
         unsigned before = load.good;
         WAIT_UNTIL(load.good >= before + 100);
     }
+
     atomic_store(&load.stops, true);
     for (int i = 0; i < LOAD_THREADS; i++)
         pthread_join(threads[i], NULL);
@@ -508,6 +570,7 @@ static void keys_come_and_go_under_load_and_kills(void **state)
     assert_int_equal(load.bad, 0);
     assert_true(load.gone > 0);
     backend->ops->close(backend);
+
     for (int i = 0; i < KEYS; i++) {
         object_free(&public[i]);
         object_free(&private[i]);
@@ -517,6 +580,7 @@ static void keys_come_and_go_under_load_and_kills(void **state)
 static void cached_keys_make_room_for_new_ones(void **state)
 {
     struct hsm full = hsm;
+
     (void)state;
 
     softhsm_through(&full, bad_library, "BAD_HSM=full");
@@ -531,6 +595,7 @@ static void cached_keys_make_room_for_new_ones(void **state)
         object_free(&public);
         object_free(&private);
     }
+
     backend->ops->close(backend);
 }
 
@@ -552,13 +617,15 @@ int main(int argc, char **argv)
         cmocka_unit_test(the_library_finds_no_way_to_the_servers_own_files),
         cmocka_unit_test(keys_come_and_go_under_load_and_kills),
     };
-    int code = hsm_begin(argv), failed;
+    int code = hsm_begin(argv);
+    int failed;
     struct km_error error = {0};
     char here[200];
 
     (void)argc;
     if (code >= 0)
         return code;
+
     assert_non_null(getcwd(here, sizeof(here)));
     snprintf(bad_library, sizeof(bad_library), "%s/tests/unit/.libs/bad_hsm.so", here);
     softhsm_make(&hsm);
@@ -566,6 +633,7 @@ int main(int argc, char **argv)
         puts(error.reason);
         return 1;
     }
+
     builtin = open_with(7);
     failed = cmocka_run_group_tests(tests, NULL, NULL);
     builtin->ops->close(builtin);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The presets that nobody here has an HSM for: SoftHSMv2 behind a library as strict about templates as that family's
- * own (strict_hsm.c) gets its key set, makes keys and signs.
+ * The presets that nobody here has an HSM for: SoftHSMv2 behind a library as strict about templates
+ * as that family's own (strict_hsm.c) gets its key set, makes keys and signs.
  */
 #include "tests/unit/builtin_fixture.h"
 #include "tests/unit/hsm_fixture.h"
@@ -14,13 +14,15 @@ static char strict_library[256];
 
 static void make_and_sign(CK_MECHANISM_TYPE type)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
     CK_RV rv;
 
     if (type == CKM_ECDSA_SHA256)
         make_ec(P256_OID, 10, &public, &private);
     else
         make_rsa(2048, &public, &private);
+
     check_signature(&public, &private, type, 0, 0, -1);
     private.seal.data[1] ^= 1; /* the tag */
     assert_int_equal(hsm_sign(backend, &private, type, &rv), KM_BE_BAD_RECORD);
@@ -36,10 +38,12 @@ static void make_aes(void)
     Kml__Metadata *metadata = NULL;
     CK_RV rv;
 
-    assert_int_equal(generate(TMPL(A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_ENCRYPT, 1)),
-                              CKM_AES_KEY_GEN, CKO_SECRET_KEY, &metadata),
-                     CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(CKM_AES_KEY_GEN), NULL, metadata, NULL, &object, &rv),
+    assert_int_equal(
+        generate(TMPL(A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_ENCRYPT, 1)),
+                 CKM_AES_KEY_GEN, CKO_SECRET_KEY, &metadata),
+        CKR_OK);
+    assert_int_equal(backend->ops->generate(backend, km_mech(CKM_AES_KEY_GEN), NULL, metadata, NULL,
+                                            &object, &rv),
                      KM_BE_OK);
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&object);
@@ -58,11 +62,13 @@ static void serve(const char *family, bool has_aes)
     softhsm_through(&hsm, strict_library, variable);
     if (km_hsm_init(&hsm.conf, &error) != KM_OK)
         fail_msg("%s", error.reason);
+
     backend = hsm_open(&hsm, builtin);
     make_and_sign(CKM_ECDSA_SHA256);
     make_and_sign(CKM_SHA256_RSA_PKCS);
     if (has_aes)
         make_aes();
+
     backend->ops->close(backend);
     softhsm_remove(&hsm);
 }
@@ -92,12 +98,14 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_nethsm_does_without_hmac),
         cmocka_unit_test(a_cloudhsm_makes_keys_from_our_templates),
     };
-    int code = hsm_begin(argv), failed;
+    int code = hsm_begin(argv);
+    int failed;
     char here[200];
 
     (void)argc;
     if (code >= 0)
         return code;
+
     assert_non_null(getcwd(here, sizeof(here)));
     snprintf(strict_library, sizeof(strict_library), "%s/tests/unit/.libs/strict_hsm.so", here);
     builtin = open_with(7);

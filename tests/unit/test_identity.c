@@ -69,8 +69,10 @@ static void every_other_form_is_refused(void **state)
 static void names_have_a_longest(void **state)
 {
     (void)state;
-    char name[KM_NAME_MAX + 2], uri[512];
+    char name[KM_NAME_MAX + 2];
+    char uri[512];
     struct km_identity id;
+
     memset(name, 'n', KM_NAME_MAX);
     name[KM_NAME_MAX] = '\0';
     snprintf(uri, sizeof(uri), "spiffe://%s/custodian/%s", name, name);
@@ -81,11 +83,13 @@ static void names_have_a_longest(void **state)
     assert_int_equal(km_identity_parse(uri, &id), KM_ERR_IDENTITY);
 }
 
-/* A self-signed certificate with the subject alternative names `san` (OpenSSL's syntax), or none. */
+/* A self-signed certificate with the subject alternative names `san` (OpenSSL's syntax), or none.
+ */
 static X509 *make_cert(const char *san)
 {
     X509 *cert = X509_new();
     EVP_PKEY *key = EVP_EC_gen("P-256");
+
     assert_non_null(cert);
     assert_non_null(key);
     assert_int_equal(X509_set_pubkey(cert, key), 1);
@@ -97,6 +101,7 @@ static X509 *make_cert(const char *san)
         assert_int_equal(X509_add_ext(cert, ext, -1), 1);
         X509_EXTENSION_free(ext);
     }
+
     assert_true(X509_sign(cert, key, EVP_sha256()) > 0);
     EVP_PKEY_free(key);
     return cert;
@@ -128,8 +133,10 @@ static void a_certificate_with_none_or_two_has_not(void **state)
     struct km_identity id;
     assert_int_equal(identity_with(NULL, &id), KM_ERR_IDENTITY);
     assert_int_equal(identity_with("DNS:spiffe", &id), KM_ERR_IDENTITY);
-    assert_int_equal(identity_with("URI:spiffe://c/client/a,URI:spiffe://c/client/b", &id), KM_ERR_IDENTITY);
-    assert_int_equal(identity_with("URI:spiffe://c/client/a,URI:http://example/", &id), KM_ERR_IDENTITY);
+    assert_int_equal(identity_with("URI:spiffe://c/client/a,URI:spiffe://c/client/b", &id),
+                     KM_ERR_IDENTITY);
+    assert_int_equal(identity_with("URI:spiffe://c/client/a,URI:http://example/", &id),
+                     KM_ERR_IDENTITY);
     assert_int_equal(identity_with("URI:http://example/", &id), KM_ERR_IDENTITY);
 }
 
@@ -138,7 +145,9 @@ static void two_extensions_are_no_identity(void **state)
     (void)state;
     struct km_identity id;
     X509 *cert = make_cert("URI:spiffe://c/client/a");
-    X509_EXTENSION *ext = X509V3_EXT_nconf_nid(NULL, NULL, NID_subject_alt_name, "URI:spiffe://c/client/b");
+    X509_EXTENSION *ext =
+        X509V3_EXT_nconf_nid(NULL, NULL, NID_subject_alt_name, "URI:spiffe://c/client/b");
+
     assert_int_equal(X509_add_ext(cert, ext, -1), 1);
     assert_int_equal(km_identity_of(cert, &id), KM_ERR_IDENTITY);
     X509_EXTENSION_free(ext);
@@ -153,10 +162,12 @@ static void a_hidden_nul_is_no_identity(void **state)
     GENERAL_NAMES *names = GENERAL_NAMES_new();
     GENERAL_NAME *name = GENERAL_NAME_new();
     ASN1_IA5STRING *text = ASN1_IA5STRING_new();
+
     assert_int_equal(ASN1_STRING_set(text, "spiffe://c/client/a\0b", 21), 1);
     GENERAL_NAME_set0_value(name, GEN_URI, text);
     assert_int_equal(sk_GENERAL_NAME_push(names, name), 1);
-    assert_int_equal(X509_add1_ext_i2d(cert, NID_subject_alt_name, names, 0, X509V3_ADD_DEFAULT), 1);
+    assert_int_equal(X509_add1_ext_i2d(cert, NID_subject_alt_name, names, 0, X509V3_ADD_DEFAULT),
+                     1);
     assert_int_equal(km_identity_of(cert, &id), KM_ERR_IDENTITY);
     GENERAL_NAMES_free(names);
     X509_free(cert);
@@ -173,5 +184,6 @@ int main(void)
         cmocka_unit_test(two_extensions_are_no_identity),
         cmocka_unit_test(a_hidden_nul_is_no_identity),
     };
+
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The cache of loaded keys: only the same bytes hit, the oldest go first, users keep what they hold.
+ * The cache of loaded keys: only the same bytes hit, the oldest go first, users keep what they
+ * hold.
  */
 #include "tests/unit/unit.h"
 
@@ -52,6 +53,7 @@ static void only_the_same_bytes_hit(void **state)
 {
     struct km_keycache *cache = km_keycache_new(64);
     struct record r;
+
     (void)state;
 
     put(cache, 1, false);
@@ -71,6 +73,7 @@ static void only_the_same_bytes_hit(void **state)
 static void the_oldest_go_first(void **state)
 {
     struct km_keycache *cache = km_keycache_new(4 * 16);
+
     (void)state;
 
     for (unsigned i = 0; i < 4; i++)
@@ -88,6 +91,7 @@ static void the_oldest_go_first(void **state)
 static void locked_memory_is_not_hoarded(void **state)
 {
     struct km_keycache *cache = km_keycache_new(16 * 16);
+
     (void)state;
 
     for (unsigned i = 0; i < 10; i++)
@@ -104,6 +108,7 @@ static void large_records_are_not_kept(void **state)
     struct km_keycache *cache = km_keycache_new(64);
     struct km_loaded *key = km_loaded_new(CKO_SECRET_KEY, CKK_AES);
     struct record r;
+
     (void)state;
 
     record(&r, 1)->metadata = (ProtobufCBinaryData){sizeof(metadata), metadata};
@@ -118,7 +123,8 @@ static void large_records_are_not_kept(void **state)
 static void put_descendant(struct km_keycache *cache, unsigned number, uint8_t ancestor)
 {
     struct km_loaded *key = km_loaded_new(CKO_SECRET_KEY, CKK_AES);
-    uint8_t id[16], packed[64];
+    uint8_t id[16];
+    uint8_t packed[64];
     ProtobufCBinaryData ancestors = {sizeof(id), id};
     Kml__Metadata metadata = KML__METADATA__INIT;
     struct record r;
@@ -127,7 +133,8 @@ static void put_descendant(struct km_keycache *cache, unsigned number, uint8_t a
     metadata.is_session = true;
     metadata.n_ancestors = 1;
     metadata.ancestors = &ancestors;
-    record(&r, number)->metadata = (ProtobufCBinaryData){kml__metadata__pack(&metadata, packed), packed};
+    record(&r, number)->metadata =
+        (ProtobufCBinaryData){kml__metadata__pack(&metadata, packed), packed};
     key->has_ancestors = true;
     km_keycache_put(cache, &r.object, key);
     km_loaded_release(key);
@@ -137,6 +144,7 @@ static void descendants_go_with_their_ancestor(void **state)
 {
     struct km_keycache *cache = km_keycache_new(64);
     uint8_t id[16];
+
     (void)state;
 
     memset(id, 7, sizeof(id));
@@ -158,6 +166,7 @@ static void what_is_held_outlives_its_place(void **state)
     struct km_keycache *cache = km_keycache_new(64);
     struct km_loaded *key;
     struct record r;
+
     (void)state;
 
     put(cache, 1, true);
@@ -178,9 +187,12 @@ static void what_is_held_outlives_its_place(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(only_the_same_bytes_hit),         cmocka_unit_test(the_oldest_go_first),
-        cmocka_unit_test(locked_memory_is_not_hoarded),    cmocka_unit_test(descendants_go_with_their_ancestor),
-        cmocka_unit_test(what_is_held_outlives_its_place), cmocka_unit_test(large_records_are_not_kept),
+        cmocka_unit_test(only_the_same_bytes_hit),
+        cmocka_unit_test(the_oldest_go_first),
+        cmocka_unit_test(locked_memory_is_not_hoarded),
+        cmocka_unit_test(descendants_go_with_their_ancestor),
+        cmocka_unit_test(what_is_held_outlives_its_place),
+        cmocka_unit_test(large_records_are_not_kept),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

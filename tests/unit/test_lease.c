@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * lease.c: three servers, 300 ms election timeout (span 225 ms), server 1 leads term 5 unless said otherwise.
+ * lease.c: three servers, 300 ms election timeout (span 225 ms), server 1 leads term 5 unless said
+ * otherwise.
  */
 #include "server/raft/lease.h"
 
@@ -42,7 +43,8 @@ static void a_lease_runs_from_the_stamp_that_a_majority_echoed(void **state)
     assert_false(km_lease_is_fresh(&lease, T0));
     km_lease_on_ack(&lease, 2, 5, T0 + 1 * MS, 77, T0 + 20 * MS);
     assert_true(km_lease_is_fresh(&lease, T0 + 20 * MS));
-    assert_true(km_lease_is_fresh(&lease, T0 + 1 * MS + SPAN - 1)); /* from the sending, not from the echo's arrival */
+    assert_true(km_lease_is_fresh(
+        &lease, T0 + 1 * MS + SPAN - 1)); /* from the sending, not from the echo's arrival */
     assert_false(km_lease_is_fresh(&lease, T0 + 1 * MS + SPAN));
 }
 
@@ -86,7 +88,8 @@ static void echoes_of_another_term_and_from_the_future_are_ignored(void **state)
 
 static void without_its_barrier_a_leader_is_not_fresh_and_grants_nothing(void **state)
 {
-    uint64_t echo, duration;
+    uint64_t echo;
+    uint64_t duration;
 
     (void)state;
     lead(false);
@@ -107,12 +110,14 @@ static void a_sole_voter_is_always_fresh_while_it_ticks(void **state)
     km_lease_set_members(&lease, one, voters, 1, T0);
     km_lease_tick(&lease, T0 + 5000 * MS);
     assert_true(km_lease_is_fresh(&lease, T0 + 5001 * MS));
-    assert_false(km_lease_is_fresh(&lease, T0 + 5000 * MS + SPAN)); /* stopped, and not looked since */
+    assert_false(
+        km_lease_is_fresh(&lease, T0 + 5000 * MS + SPAN)); /* stopped, and not looked since */
 }
 
 static void leaving_leadership_or_dropping_ends_the_lease_at_once(void **state)
 {
-    uint64_t echo, duration;
+    uint64_t echo;
+    uint64_t duration;
 
     (void)state;
     lead(true);
@@ -131,7 +136,8 @@ static void leaving_leadership_or_dropping_ends_the_lease_at_once(void **state)
 
 static void a_grant_is_no_longer_than_what_remains_of_the_lease(void **state)
 {
-    uint64_t echo, duration;
+    uint64_t echo;
+    uint64_t duration;
 
     (void)state;
     lead(true);
@@ -151,7 +157,8 @@ static void a_grant_runs_from_the_members_own_stamp(void **state)
     assert_true(km_lease_is_fresh(&lease, T0 + 100 * MS));
     assert_false(km_lease_is_fresh(&lease, T0 + SPAN));
     follow();
-    km_lease_on_grant(&lease, 5, 10, T0, SPAN, 10, T0 + SPAN + 1); /* it lay in a stopped process's socket */
+    km_lease_on_grant(&lease, 5, 10, T0, SPAN, 10,
+                      T0 + SPAN + 1); /* it lay in a stopped process's socket */
     assert_false(km_lease_is_fresh(&lease, T0 + SPAN + 1));
 }
 
@@ -165,6 +172,7 @@ static void a_grant_counts_once_its_index_is_applied(void **state)
     assert_false(km_lease_is_fresh(&lease, T0 + 1));
     km_lease_on_applied(&lease, 11);
     assert_true(km_lease_is_fresh(&lease, T0 + 1));
+
     for (unsigned i = 0; i < 3 * KM_LEASE_PENDING_MAX;
          i++) /* under load the first to count is not lost for the newest */
         km_lease_on_grant(&lease, 5, 20 + i, T0 + i, SPAN, 11, T0 + 100);
@@ -199,14 +207,17 @@ static void a_member_echoes_the_newest_stamp_of_the_term_only(void **state)
 static void a_revocation_waits_for_older_grants(void **state)
 {
     struct km_lease_wait wait;
-    uint64_t now = T0 + 1000 * MS, echo, duration;
+    uint64_t now = T0 + 1000 * MS;
+    uint64_t echo;
+    uint64_t duration;
 
     (void)state;
     lead(true);
     km_lease_on_ack(&lease, 2, 5, now, 77, now);
     assert_true(km_lease_grant(&lease, 2, now, &echo, &duration));
     km_lease_wait_init(&lease, 50, now, 0, &wait);
-    assert_false(km_lease_wait_is_over(&lease, &wait, now + SPAN)); /* clocks drift: a margin more */
+    assert_false(
+        km_lease_wait_is_over(&lease, &wait, now + SPAN)); /* clocks drift: a margin more */
     assert_true(km_lease_wait_is_over(&lease, &wait, now + SPAN + SPAN / 64 + 1 * MS));
 
     km_lease_wait_init(&lease, 50, now, 0, &wait);
@@ -219,7 +230,9 @@ static void a_revocation_waits_for_older_grants(void **state)
 static void a_revocation_waits_for_removed_members_too(void **state)
 {
     struct km_lease_wait wait;
-    uint64_t now = T0 + 1000 * MS, echo, duration;
+    uint64_t now = T0 + 1000 * MS;
+    uint64_t echo;
+    uint64_t duration;
 
     (void)state;
     lead(true);
@@ -246,7 +259,8 @@ static void a_new_leader_lets_its_predecessors_grants_run_out(void **state)
 
 static void a_members_new_life_gets_no_grant_on_an_old_stamp(void **state)
 {
-    uint64_t echo, duration;
+    uint64_t echo;
+    uint64_t duration;
 
     (void)state;
     lead(true);
@@ -259,14 +273,17 @@ static void a_members_new_life_gets_no_grant_on_an_old_stamp(void **state)
 
 static void a_revocation_waits_for_the_grace_of_those_who_have_not_heard(void **state)
 {
-    const uint64_t grace = 10000 * MS, now = T0 + 1000 * MS, margin = SPAN / 64 + 1 * MS;
+    const uint64_t grace = 10000 * MS;
+    const uint64_t now = T0 + 1000 * MS;
+    const uint64_t margin = SPAN / 64 + 1 * MS;
     struct km_lease_wait wait;
 
     (void)state;
     lead(true);
     km_lease_on_member_applied(&lease, 2, 50);
     km_lease_wait_init(&lease, 50, now, grace, &wait);
-    assert_false(km_lease_wait_is_over(&lease, &wait, now)); /* 3 may have been fresh until after the election */
+    assert_false(km_lease_wait_is_over(&lease, &wait,
+                                       now)); /* 3 may have been fresh until after the election */
     assert_false(km_lease_wait_is_over(&lease, &wait, T0 + SPAN + grace));
     assert_true(km_lease_wait_is_over(&lease, &wait, T0 + SPAN + margin + grace));
     km_lease_wait_init(&lease, 50, now, grace, &wait);
@@ -279,7 +296,8 @@ static void a_revocation_waits_for_the_grace_of_those_who_have_not_heard(void **
     assert_false(km_lease_wait_is_over(&lease, &wait, now + grace));
     assert_true(km_lease_wait_is_over(&lease, &wait, now + SPAN + margin + grace));
     km_lease_wait_init(&lease, 50, now + 1, 0, &wait);
-    assert_true(km_lease_wait_is_over(&lease, &wait, now + 1)); /* a token without a grace does not wait for it */
+    assert_true(km_lease_wait_is_over(&lease, &wait,
+                                      now + 1)); /* a token without a grace does not wait for it */
 }
 
 static void grace_begins_when_freshness_ends_and_not_before_the_first_lease(void **state)
@@ -315,5 +333,6 @@ int main(void)
         cmocka_unit_test(a_revocation_waits_for_the_grace_of_those_who_have_not_heard),
         cmocka_unit_test(grace_begins_when_freshness_ends_and_not_before_the_first_lease),
     };
+
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -34,6 +34,7 @@ static const char *take_text(void)
 {
     static char text[8192];
     FILE *file = fopen(path, "r+e");
+
     assert_non_null(file);
     text[fread(text, 1, sizeof(text) - 1, file)] = '\0';
     assert_int_equal(ftruncate(fileno(file), 0), 0);
@@ -69,11 +70,19 @@ static void a_line_has_time_program_pid_level_and_text(void **state)
     (void)state;
     assert_int_equal(km_log_open("tester", path, KM_LOG_INFO), KM_OK);
     km_log(KM_LOG_WARN, "hello %d", 42);
+
     char rest[128];
-    int year, month, day, hour, minute, second, ms;
+    int year;
+    int month;
+    int day;
+    int hour;
+    int minute;
+    int second;
+    int ms;
     long pid;
-    assert_int_equal(sscanf(take_text(), "%d-%d-%dT%d:%d:%d.%dZ tester[%ld] %127[^\n]", &year, &month, &day, &hour,
-                            &minute, &second, &ms, &pid, rest),
+
+    assert_int_equal(sscanf(take_text(), "%d-%d-%dT%d:%d:%d.%dZ tester[%ld] %127[^\n]", &year,
+                            &month, &day, &hour, &minute, &second, &ms, &pid, rest),
                      9);
     assert_in_range(year, 2024, 2200);
     assert_in_range(month, 1, 12);
@@ -111,6 +120,7 @@ static void a_long_message_is_cut_and_stays_one_line(void **state)
     longest[sizeof(longest) - 1] = '\0';
     assert_int_equal(km_log_open("tester", path, KM_LOG_INFO), KM_OK);
     km_log(KM_LOG_INFO, "%s", longest);
+
     const char *text = take_text();
     assert_int_equal(strlen(text), 2047);
     assert_string_equal(text + strlen(text) - 5, "x...\n");
@@ -129,14 +139,17 @@ static void a_forked_child_logs_as_itself(void **state)
 {
     (void)state;
     assert_int_equal(km_log_open("tester", path, KM_LOG_INFO), KM_OK);
+
     pid_t pid = fork();
     assert_true(pid >= 0);
     if (pid == 0) {
         km_log(KM_LOG_INFO, "from the child");
         _exit(0);
     }
+
     int status;
     assert_int_equal(waitpid(pid, &status, 0), pid);
+
     char wanted[64];
     snprintf(wanted, sizeof(wanted), "tester[%ld] info: from the child\n", (long)pid);
     assert_non_null(strstr(take_text(), wanted));
@@ -154,5 +167,6 @@ int main(void)
         cmocka_unit_test(errno_survives),
         cmocka_unit_test(a_forked_child_logs_as_itself),
     };
+
     return cmocka_run_group_tests(tests, make_file, remove_file);
 }

@@ -17,9 +17,11 @@ static const uint8_t token[KM_ID_LEN] = {9}, other_token[KM_ID_LEN] = {8};
 static int setup(void **state)
 {
     struct km_secret master = KM_SECRET_EMPTY;
+
     (void)state;
     if (km_secret_new(&master, 32))
         return -1;
+
     memset(master.data, 3, 32);
     return km_builtin_open(&master, &backend) == KM_OK ? 0 : -1;
 }
@@ -38,19 +40,25 @@ static void verifiers_differ_in_everything_they_are_bound_to(void **state)
                                    {token, 2, CKU_USER, 1},
                                    {token, 1, CKU_SO, 1},
                                    {other_token, 1, CKU_USER, 1}};
-    uint8_t verifiers[5][32], same[32], pin[KM_PIN_LEN_MAX + 1] = {0};
+    uint8_t verifiers[5][32];
+    uint8_t same[32];
+    uint8_t pin[KM_PIN_LEN_MAX + 1] = {0};
+
     (void)state;
     for (size_t i = 0; i < 5; i++) {
-        assert_int_equal(km_pin_verifier(backend, &of[i], (const uint8_t *)"1234", 4, verifiers[i]), KM_OK);
+        assert_int_equal(km_pin_verifier(backend, &of[i], (const uint8_t *)"1234", 4, verifiers[i]),
+                         KM_OK);
         for (size_t j = 0; j < i; j++)
             assert_memory_not_equal(verifiers[i], verifiers[j], 32);
     }
+
     assert_int_equal(km_pin_verifier(backend, &of[0], (const uint8_t *)"1234", 4, same), KM_OK);
     assert_memory_equal(same, verifiers[0], 32);
     assert_int_equal(km_pin_verifier(backend, &of[0], (const uint8_t *)"1234\0", 5, same), KM_OK);
     assert_memory_not_equal(same, verifiers[0], 32);
     assert_int_equal(km_pin_verifier(backend, &of[0], pin, KM_PIN_LEN_MAX, same), KM_OK);
-    assert_int_equal(km_pin_verifier(backend, &of[0], pin, KM_PIN_LEN_MAX + 1, same), KM_ERR_TOO_LARGE);
+    assert_int_equal(km_pin_verifier(backend, &of[0], pin, KM_PIN_LEN_MAX + 1, same),
+                     KM_ERR_TOO_LARGE);
 }
 
 static void a_ticket_comes_back_as_it_went(void **state)
@@ -67,17 +75,20 @@ static void a_ticket_comes_back_as_it_went(void **state)
     uint8_t data[KM_TICKET_MAX];
     size_t len;
     bool is_ahead;
+
     (void)state;
     memcpy(ticket.token, token, KM_ID_LEN);
     memcpy(now.id, token, KM_ID_LEN);
     assert_int_equal(km_ticket_mint(backend, &ticket, data, &len), KM_OK);
     assert_int_equal(km_ticket_open(backend, data, len, &back), KM_OK);
     assert_memory_equal(&back, &ticket, sizeof(ticket));
+
     for (size_t i = 0; i < len; i++) {
         data[i] ^= 1;
         assert_int_equal(km_ticket_open(backend, data, len, &back), KM_ERR_DENIED);
         data[i] ^= 1;
     }
+
     for (size_t i = 0; i < len; i++)
         assert_int_equal(km_ticket_open(backend, data, i, &back), KM_ERR_DENIED);
     assert_null(km_ticket_check(&ticket, &now, ticket.identity, 999, &is_ahead));
@@ -108,6 +119,7 @@ static void one_attempt_at_a_time(void **state)
     struct km_pin_locks *locks = km_pin_locks_new();
     struct km_pin_failure failure;
     pthread_t thread;
+
     (void)state;
 
     assert_int_equal(km_pin_lock(locks, "a", token, km_now_ms(), &failure), KM_OK);
@@ -134,5 +146,6 @@ int main(void)
         cmocka_unit_test(a_ticket_comes_back_as_it_went),
         cmocka_unit_test(one_attempt_at_a_time),
     };
+
     return cmocka_run_group_tests(tests, setup, teardown);
 }

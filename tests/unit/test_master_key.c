@@ -46,10 +46,12 @@ static enum km_err read_from(const char *prefix, const char *rest, struct km_sec
 static void a_hex_file_of_ones_own_is_read(void **state)
 {
     struct km_secret key = KM_SECRET_EMPTY;
+
     (void)state;
 
     assert_int_equal(read_from("file:", file("k", HEX "\n", 0600), &key), KM_OK);
     assert_int_equal(key.len, 32);
+
     for (int i = 0; i < 32; i++)
         assert_int_equal(key.data[i], i);
     km_secret_free(&key);
@@ -58,6 +60,7 @@ static void a_hex_file_of_ones_own_is_read(void **state)
 static void files_that_others_read_or_that_are_no_key_are_refused(void **state)
 {
     struct km_secret key = KM_SECRET_EMPTY;
+
     (void)state;
 
     assert_int_equal(read_from("file:", file("k", HEX, 0640), &key), KM_ERR_CONF);
@@ -65,7 +68,10 @@ static void files_that_others_read_or_that_are_no_key_are_refused(void **state)
     assert_int_equal(read_from("file:", file("k", HEX "0", 0600), &key), KM_ERR_CONF);
     assert_int_equal(read_from("file:", file("k", "", 0600), &key), KM_ERR_CONF);
     assert_int_equal(
-        read_from("file:", file("k", "xx0102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f", 0600), &key),
+        read_from(
+            "file:",
+            file("k", "xx0102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f", 0600),
+            &key),
         KM_ERR_CONF);
     assert_null(strstr(error.reason, "xx01"));
     assert_int_equal(read_from("file:", "/nonexistent/key", &key), KM_ERR_IO);
@@ -77,6 +83,7 @@ static void files_that_others_read_or_that_are_no_key_are_refused(void **state)
 static void a_credential_is_found_by_name(void **state)
 {
     struct km_secret key = KM_SECRET_EMPTY;
+
     (void)state;
 
     file("master", HEX, 0440);
@@ -93,8 +100,11 @@ static void a_credential_is_found_by_name(void **state)
 
 static void a_passphrase_gives_each_cluster_its_own_key(void **state)
 {
-    struct km_secret a = KM_SECRET_EMPTY, b = KM_SECRET_EMPTY, c = KM_SECRET_EMPTY;
+    struct km_secret a = KM_SECRET_EMPTY;
+    struct km_secret b = KM_SECRET_EMPTY;
+    struct km_secret c = KM_SECRET_EMPTY;
     char source[PATH_MAX + 32];
+
     (void)state;
 
     assert_int_equal(read_from("passphrase-file:", file("p", "correct horse\n", 0600), &a), KM_OK);
@@ -121,12 +131,14 @@ static int tear_down(void **state)
 {
     static const char *const names[] = {"k", "p", "master"};
     char path[PATH_MAX];
+
     (void)state;
 
     for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
         snprintf(path, sizeof(path), "%s/%s", folder, names[i]);
         unlink(path);
     }
+
     return rmdir(folder);
 }
 

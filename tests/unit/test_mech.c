@@ -15,10 +15,12 @@ static void every_row_is_found_and_there_once(void **state)
 {
     const struct km_mech *rows;
     size_t n;
+
     (void)state;
 
     rows = km_mechs(&n);
     assert_true(n > 30);
+
     for (size_t i = 0; i < n; i++)
         assert_ptr_equal(km_mech(rows[i].type), &rows[i]);
     assert_null(km_mech(CKM_DES3_ECB));
@@ -30,22 +32,27 @@ static void every_row_fits_itself(void **state)
 {
     const struct km_mech *rows;
     size_t n;
+
     (void)state;
 
     rows = km_mechs(&n);
     for (size_t i = 0; i < n; i++) {
         const struct km_mech *m = &rows[i];
-        bool makes_key = (m->flags & (CKF_DERIVE | CKF_WRAP | CKF_ENCAPSULATE)) != 0 || m->type == CKM_PKCS5_PBKD2;
-        bool is_use = makes_key || (m->flags & (CKF_SIGN | CKF_VERIFY | CKF_ENCRYPT | CKF_DECRYPT)) != 0;
+        bool makes_key = (m->flags & (CKF_DERIVE | CKF_WRAP | CKF_ENCAPSULATE)) != 0 ||
+                         m->type == CKM_PKCS5_PBKD2;
+        bool is_use =
+            makes_key || (m->flags & (CKF_SIGN | CKF_VERIFY | CKF_ENCRYPT | CKF_DECRYPT)) != 0;
         assert_true(strncmp(m->name, "CKM_", 4) == 0);
         assert_true(m->min <= m->max);
         assert_true(is_use == (m->scheme != KM_MS_NONE));
-        assert_true((m->key_type == KM_KEY_TYPE_ANY) == (m->flags == CKF_DIGEST) || (m->flags & CKF_DERIVE) != 0);
+        assert_true((m->key_type == KM_KEY_TYPE_ANY) == (m->flags == CKF_DIGEST) ||
+                    (m->flags & CKF_DERIVE) != 0);
         if (m->digest != CK_UNAVAILABLE_INFORMATION)
             assert_string_equal(km_mech_md(m->digest, NULL), m->md);
         else
             assert_true((m->md != NULL) ==
-                        (m->scheme == KM_MS_HMAC || (m->scheme == KM_MS_PREHASH && m->param == KM_MP_CONTEXT)));
+                        (m->scheme == KM_MS_HMAC ||
+                         (m->scheme == KM_MS_PREHASH && m->param == KM_MP_CONTEXT)));
         if (m->digest == CKM_SHA_1)
             assert_true((m->flags & CKF_SIGN) == 0);
     }
@@ -71,8 +78,10 @@ static void hashes_are_openssls(void **state)
             assert_true(EVP_MD_is_a(md, OBJ_nid2sn(OBJ_obj2nid(oid))));
             ASN1_OBJECT_free(oid);
         }
+
         EVP_MD_free(md);
     }
+
     assert_null(km_mech_mgf_md(0, NULL));
     assert_null(km_mech_md(CKM_ECDSA, NULL));
     assert_null(km_mech_mgf_md(77, NULL));

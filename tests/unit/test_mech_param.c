@@ -9,18 +9,17 @@
 #include <string.h>
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
-#define PARAM(mechanism, ...)                                                                                          \
-    {                                                                                                                  \
-        .base.descriptor = &kmw__mechanism__descriptor, .type = mechanism, __VA_ARGS__                                 \
-    }
-#define PART(kind, ...)                                                                                                \
-    &(Kmw__KdfPart)                                                                                                    \
-    {                                                                                                                  \
-        .base.descriptor = &kmw__kdf_part__descriptor, .type = CK_SP800_108_##kind, __VA_ARGS__                        \
+#define PARAM(mechanism, ...) \
+    {.base.descriptor = &kmw__mechanism__descriptor, .type = mechanism, __VA_ARGS__}
+#define PART(kind, ...)                                                                         \
+    &(Kmw__KdfPart)                                                                             \
+    {                                                                                           \
+        .base.descriptor = &kmw__kdf_part__descriptor, .type = CK_SP800_108_##kind, __VA_ARGS__ \
     }
 #define SHA256_HASHES .hash = CKM_SHA256, .mgf = CKG_MGF1_SHA256
 #define HKDF(...) PARAM(CKM_HKDF_DERIVE, .hash = CKM_SHA256, __VA_ARGS__)
-#define SP800(list) PARAM(CKM_SP800_108_COUNTER_KDF, .kdf = CKM_AES_CMAC, .parts = list, .n_parts = COUNT(list))
+#define SP800(list) \
+    PARAM(CKM_SP800_108_COUNTER_KDF, .kdf = CKM_AES_CMAC, .parts = list, .n_parts = COUNT(list))
 
 static Kmw__Key key = KMW__KEY__INIT;
 static Kmw__KdfPart *narrow_counter[] = {PART(ITERATION_VARIABLE, .bits = 8)};
@@ -28,7 +27,8 @@ static Kmw__KdfPart *odd_counter[] = {PART(ITERATION_VARIABLE, .bits = 12)};
 static Kmw__KdfPart *counter_with_data[] = {PART(ITERATION_VARIABLE, .bits = 8, .data.len = 1)};
 static Kmw__KdfPart *no_counter[] = {PART(BYTE_ARRAY, .data.len = 1)};
 static Kmw__KdfPart *key_part[] = {PART(KEY_HANDLE, .bits = 8)};
-static Kmw__KdfPart *long_input[] = {PART(ITERATION_VARIABLE, .bits = 32), PART(BYTE_ARRAY, .data.len = 65536)};
+static Kmw__KdfPart *long_input[] = {PART(ITERATION_VARIABLE, .bits = 32),
+                                     PART(BYTE_ARRAY, .data.len = 65536)};
 
 /* `word` must appear in the reason; NULL: the check must have passed. */
 static void expect(const struct km_mech *mech, CK_RV rv, const char *reason, const char *word)
@@ -68,7 +68,8 @@ static void only_defined_fields_in_range_are_accepted(void **state)
         {"aad", CKF_ENCRYPT, PARAM(CKM_AES_GCM, .iv.len = 12, .tag_bits = 96, .aad.len = 2 << 20)},
         {NULL, CKF_WRAP, PARAM(CKM_AES_GCM, .iv.len = 12, .tag_bits = 96, .makes_iv = true)},
         {"makes_iv", CKF_WRAP, PARAM(CKM_AES_GCM, .iv.len = 14, .tag_bits = 96, .makes_iv = true)},
-        {"makes_iv", CKF_UNWRAP, PARAM(CKM_AES_GCM, .iv.len = 12, .tag_bits = 96, .makes_iv = true)},
+        {"makes_iv", CKF_UNWRAP,
+         PARAM(CKM_AES_GCM, .iv.len = 12, .tag_bits = 96, .makes_iv = true)},
         {"makes_iv", CKF_WRAP, PARAM(CKM_AES_KEY_WRAP, .makes_iv = true)},
         {"iv", CKF_WRAP, PARAM(CKM_AES_KEY_WRAP, .iv.len = 4)},
         {"iv", CKF_DECRYPT, PARAM(CKM_AES_CBC, .iv.len = 15)},
@@ -78,6 +79,7 @@ static void only_defined_fields_in_range_are_accepted(void **state)
         {"mac_len", CKF_SIGN, PARAM(CKM_SHA256_HMAC_GENERAL, .mac_len = 33)},
         {"password", CKF_GENERATE, PARAM(CKM_AES_KEY_GEN, .password.len = 1)},
     };
+
     (void)state;
 
     for (size_t i = 0; i < COUNT(rows); i++) {
@@ -91,7 +93,8 @@ static void only_defined_fields_in_range_are_accepted(void **state)
 
 static void work_is_bounded_and_recommended_counts_fit(void **state)
 {
-#define PBKDF2(hash, count) PARAM(CKM_PKCS5_PBKD2, .kdf = CKP_PKCS5_PBKD2_HMAC_##hash, .iterations = count)
+#define PBKDF2(hash, count) \
+    PARAM(CKM_PKCS5_PBKD2, .kdf = CKP_PKCS5_PBKD2_HMAC_##hash, .iterations = count)
     static const struct {
         const char *refused;
         size_t output_len;
@@ -107,6 +110,7 @@ static void work_is_bounded_and_recommended_counts_fit(void **state)
         {NULL, 255 * 16, SP800(narrow_counter)},
         {"counter", 255 * 16 + 1, SP800(narrow_counter)},
     };
+
     (void)state;
 
     for (size_t i = 0; i < COUNT(rows); i++) {
@@ -122,10 +126,7 @@ static void work_is_bounded_and_recommended_counts_fit(void **state)
 
 static void a_use_has_only_the_fields_of_its_operation(void **state)
 {
-#define USE(name, ...)                                                                                                 \
-    {                                                                                                                  \
-        .operation = KMW__USE__OPERATION__##name, __VA_ARGS__                                                          \
-    }
+#define USE(name, ...) {.operation = KMW__USE__OPERATION__##name, __VA_ARGS__}
     static const struct {
         CK_RV rv;
         CK_MECHANISM_TYPE type;
@@ -141,17 +142,20 @@ static void a_use_has_only_the_fields_of_its_operation(void **state)
         {CKR_OK, CKM_AES_KEY_WRAP_PKCS7, USE(DECRYPT, .data.len = KM_SLOW_CIPHER_MAX + 16)},
         {CKR_ENCRYPTED_DATA_LEN_RANGE, CKM_AES_KEY_WRAP, USE(DECRYPT, .data.len = 64 << 20)},
     };
+
     const char *reason;
     (void)state;
 
     for (size_t i = 0; i < COUNT(rows); i++)
-        assert_int_equal(km_mech_check_use(km_mech(rows[i].type), &rows[i].use, &reason), rows[i].rv);
+        assert_int_equal(km_mech_check_use(km_mech(rows[i].type), &rows[i].use, &reason),
+                         rows[i].rv);
 }
 
 static void every_hash_derivation_has_its_hash(void **state)
 {
     size_t n;
     const struct km_mech *mechs = km_mechs(&n);
+
     (void)state;
 
     for (size_t i = 0; i < n; i++)

@@ -36,21 +36,26 @@ static void *filled(size_t len)
 }
 
 /* Encrypts or decrypts `in` in parts of `part` bytes. */
-static size_t in_parts(bool encrypt, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key, uint8_t *in, size_t len,
-                       size_t part, uint8_t *out)
+static size_t in_parts(bool encrypt, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key, uint8_t *in,
+                       size_t len, size_t part, uint8_t *out)
 {
-    size_t done = 0, total = 0;
+    size_t done = 0;
+    size_t total = 0;
     CK_ULONG n;
 
-    assert_int_equal(encrypt ? C_EncryptInit(session, mechanism, key) : C_DecryptInit(session, mechanism, key), CKR_OK);
+    assert_int_equal(encrypt ? C_EncryptInit(session, mechanism, key)
+                             : C_DecryptInit(session, mechanism, key),
+                     CKR_OK);
     while (done < len) {
         size_t step = len - done < part ? len - done : part;
         n = len + 64 - total;
-        assert_int_equal((encrypt ? C_EncryptUpdate : C_DecryptUpdate)(session, in + done, step, out + total, &n),
+        assert_int_equal((encrypt ? C_EncryptUpdate : C_DecryptUpdate)(session, in + done, step,
+                                                                       out + total, &n),
                          CKR_OK);
         done += step;
         total += n;
     }
+
     n = len + 64 - total;
     assert_int_equal((encrypt ? C_EncryptFinal : C_DecryptFinal)(session, out + total, &n), CKR_OK);
     return total + n;
@@ -62,8 +67,12 @@ static void parts_of_any_size_give_what_one_call_gives(void **state)
     CK_OBJECT_HANDLE key = fake_find(session, CKO_SECRET_KEY);
     CK_AES_CTR_PARAMS ctr_params = {.ulCounterBits = 128};
     CK_MECHANISM ctr = {CKM_AES_CTR, &ctr_params, sizeof(ctr_params)};
-    uint8_t *in = filled(1040), out[1200], back[1200], expected[1200];
+    uint8_t *in = filled(1040);
+    uint8_t out[1200];
+    uint8_t back[1200];
+    uint8_t expected[1200];
     size_t len;
+
     (void)state;
 
     memcpy(ctr_params.cb, iv, 16);
@@ -84,15 +93,20 @@ static void parts_of_any_size_give_what_one_call_gives(void **state)
         assert_int_equal(in_parts(true, &ctr, key, in, 1037, parts[i], out), len);
         assert_memory_equal(out, expected, len);
     }
+
     free(in);
 }
 
 static void a_long_message_travels_in_chunks(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_SECRET_KEY);
-    size_t len = 3u * 1024 * 1024 + 5, expected_len;
-    uint8_t *in = filled(len), *out = malloc(len + 64), *expected = malloc(len + 64);
+    size_t len = 3u * 1024 * 1024 + 5;
+    size_t expected_len;
+    uint8_t *in = filled(len);
+    uint8_t *out = malloc(len + 64);
+    uint8_t *expected = malloc(len + 64);
     CK_ULONG n = len + 64;
+
     (void)state;
 
     expected_len = fake_aes("AES-256-CBC", true, true, iv, in, len, expected);
@@ -109,10 +123,13 @@ static void a_long_message_travels_in_chunks(void **state)
 static void lengths_that_padding_hides_are_kept_until_they_fit(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_SECRET_KEY);
-    uint8_t text[48], back[48];
-    size_t len = fake_aes("AES-256-CBC", true, true, iv, (const uint8_t *)"twenty-one characters", 21, text);
+    uint8_t text[48];
+    uint8_t back[48];
+    size_t len =
+        fake_aes("AES-256-CBC", true, true, iv, (const uint8_t *)"twenty-one characters", 21, text);
     CK_ULONG n = 0;
     unsigned uses;
+
     (void)state;
 
     assert_int_equal(C_DecryptInit(session, &pad, key), CKR_OK);
@@ -130,10 +147,12 @@ static void lengths_that_padding_hides_are_kept_until_they_fit(void **state)
 
 static void a_signature_asks_for_room_before_it_is_made(void **state)
 {
-    CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY), public = fake_find(session, CKO_PUBLIC_KEY);
+    CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY),
+                     public = fake_find(session, CKO_PUBLIC_KEY);
     CK_MECHANISM mechanism = {CKM_ECDSA_SHA256, NULL, 0};
     uint8_t signature[64];
     CK_ULONG n = 0;
+
     (void)state;
 
     assert_int_equal(C_SignInit(session, &mechanism, key), CKR_OK);
@@ -153,19 +172,25 @@ static void a_signature_asks_for_room_before_it_is_made(void **state)
     assert_int_equal(C_VerifyFinal(session, signature, 64), CKR_OK);
     signature[3] ^= 1;
     assert_int_equal(C_VerifyInit(session, &mechanism, public), CKR_OK);
-    assert_int_equal(C_Verify(session, (CK_BYTE *)"hello", 5, signature, 64), CKR_SIGNATURE_INVALID);
+    assert_int_equal(C_Verify(session, (CK_BYTE *)"hello", 5, signature, 64),
+                     CKR_SIGNATURE_INVALID);
     assert_int_equal(C_VerifyInit(session, &mechanism, public), CKR_OK);
-    assert_int_equal(C_Verify(session, (CK_BYTE *)"hello", 5, signature, 63), CKR_SIGNATURE_LEN_RANGE);
-    assert_int_equal(C_Verify(session, (CK_BYTE *)"hello", 5, signature, 64), CKR_OPERATION_NOT_INITIALIZED);
+    assert_int_equal(C_Verify(session, (CK_BYTE *)"hello", 5, signature, 63),
+                     CKR_SIGNATURE_LEN_RANGE);
+    assert_int_equal(C_Verify(session, (CK_BYTE *)"hello", 5, signature, 64),
+                     CKR_OPERATION_NOT_INITIALIZED);
     assert_int_equal(fake.calls[KMW__REQUEST__OP_USE], 1); /* verified here */
 }
 
 static void every_error_but_a_small_buffer_ends_the_operation(void **state)
 {
-    CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY), aes = fake_find(session, CKO_SECRET_KEY);
+    CK_OBJECT_HANDLE key = fake_find(session, CKO_PRIVATE_KEY),
+                     aes = fake_find(session, CKO_SECRET_KEY);
     CK_MECHANISM mechanism = {CKM_ECDSA_SHA256, NULL, 0};
-    uint8_t out[64], in[64] = {0};
+    uint8_t out[64];
+    uint8_t in[64] = {0};
     CK_ULONG n = sizeof(out);
+
     (void)state;
 
     assert_int_equal(C_SignInit(session, &mechanism, key), CKR_OK);
@@ -176,7 +201,8 @@ static void every_error_but_a_small_buffer_ends_the_operation(void **state)
     assert_int_equal(C_Sign(session, NULL, 5, out, &n), CKR_ARGUMENTS_BAD);
     assert_int_equal(C_SignInit(session, &mechanism, key), CKR_OK);
     assert_int_equal(C_SignUpdate(session, in, 5), CKR_OK);
-    assert_int_equal(C_Sign(session, in, 5, out, &n), CKR_OPERATION_NOT_INITIALIZED); /* no single-part end of parts */
+    assert_int_equal(C_Sign(session, in, 5, out, &n),
+                     CKR_OPERATION_NOT_INITIALIZED); /* no single-part end of parts */
     assert_int_equal(C_SignInit(session, &mechanism, key), CKR_OK);
     assert_int_equal(C_SignFinal(session, out, &n), CKR_OK); /* the empty message */
 
@@ -194,9 +220,11 @@ static void every_error_but_a_small_buffer_ends_the_operation(void **state)
 
 static void keys_refuse_what_they_are_not_for(void **state)
 {
-    CK_OBJECT_HANDLE private = fake_find(session, CKO_PRIVATE_KEY), aes = fake_find(session, CKO_SECRET_KEY);
-    CK_MECHANISM ecdsa = {CKM_ECDSA, NULL, 0}, rsa = {CKM_RSA_PKCS, NULL, 0}, none = {0x7fffffff, NULL, 0},
-                 short_iv = {CKM_AES_CBC, iv, 15};
+    CK_OBJECT_HANDLE private = fake_find(session, CKO_PRIVATE_KEY),
+                     aes = fake_find(session, CKO_SECRET_KEY);
+    CK_MECHANISM ecdsa = {CKM_ECDSA, NULL, 0}, rsa = {CKM_RSA_PKCS, NULL, 0},
+                 none = {0x7fffffff, NULL, 0}, short_iv = {CKM_AES_CBC, iv, 15};
+
     (void)state;
 
     assert_int_equal(C_SignInit(session, NULL, private), CKR_ARGUMENTS_BAD);
@@ -214,6 +242,7 @@ static void keys_refuse_what_they_are_not_for(void **state)
 static void a_counter_wraps_in_its_own_bits(void **state)
 {
     uint8_t block[16] = {0};
+
     (void)state;
 
     memset(block, 0xff, 16);
@@ -235,8 +264,10 @@ static void a_counter_wraps_in_its_own_bits(void **state)
 static void digests_come_in_parts_or_at_once(void **state)
 {
     CK_MECHANISM sha256 = {CKM_SHA256, NULL, 0};
-    uint8_t a[32], b[32];
+    uint8_t a[32];
+    uint8_t b[32];
     CK_ULONG n = 31;
+
     (void)state;
 
     assert_int_equal(C_DigestInit(session, &sha256), CKR_OK);
@@ -254,14 +285,19 @@ static void digests_come_in_parts_or_at_once(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(parts_of_any_size_give_what_one_call_gives, setup, teardown),
+        cmocka_unit_test_setup_teardown(parts_of_any_size_give_what_one_call_gives, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(a_long_message_travels_in_chunks, setup, teardown),
-        cmocka_unit_test_setup_teardown(lengths_that_padding_hides_are_kept_until_they_fit, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_signature_asks_for_room_before_it_is_made, setup, teardown),
-        cmocka_unit_test_setup_teardown(every_error_but_a_small_buffer_ends_the_operation, setup, teardown),
+        cmocka_unit_test_setup_teardown(lengths_that_padding_hides_are_kept_until_they_fit, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(a_signature_asks_for_room_before_it_is_made, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(every_error_but_a_small_buffer_ends_the_operation, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(keys_refuse_what_they_are_not_for, setup, teardown),
         cmocka_unit_test_setup_teardown(digests_come_in_parts_or_at_once, setup, teardown),
         cmocka_unit_test(a_counter_wraps_in_its_own_bits),
     };
+
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys in an HSM (SoftHSMv2) through the back end that servers use: made, used, changed, taken in, and refused when
- * anything about their record was touched.
+ * Keys in an HSM (SoftHSMv2) through the back end that servers use: made, used, changed, taken in,
+ * and refused when anything about their record was touched.
  */
 #include "tests/unit/builtin_fixture.h"
 #include "tests/unit/hsm_fixture.h"
@@ -14,7 +14,9 @@ static struct km_backend *builtin;
 
 static void keys_are_made_in_the_hsm_and_sign(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+
     (void)state;
 
     make_ec(P256_OID, 10, &public, &private);
@@ -37,36 +39,44 @@ static void keys_are_made_in_the_hsm_and_sign(void **state)
 /* Every byte of the record, with the key loaded, which must not help. */
 static void no_byte_of_a_record_can_change(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, bare = KML__OBJECT__INIT, cut;
+    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, bare = KML__OBJECT__INIT,
+                cut;
     Kml__Metadata *metadata;
     char id[33];
     CK_RV rv;
+
     (void)state;
 
     make_ec(P256_OID, 10, &public, &private);
     metadata = metadata_of(&private);
+
     for (size_t i = 0; i < 16; i++)
         snprintf(id + 2 * i, 3, "%02x", metadata->id.data[i]);
     assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &rv), KM_BE_OK);
+
     for (size_t i = 0; i < private.seal.len; i++) {
         private.seal.data[i] ^= 0x10;
         enum km_backend_result result = hsm_sign(backend, &private, CKM_ECDSA, &rv);
+
         /* a record that names another key set may be one of another HSM */
         assert_true(result == KM_BE_BAD_RECORD || (result == KM_BE_ELSEWHERE && i > 32 && i < 40));
         assert_non_null(strstr(km_backend_reason(), id)); /* it says which key */
         private.seal.data[i] ^= 0x10;
     }
+
     for (size_t i = 0; i < private.metadata.len; i++) {
         private.metadata.data[i] ^= 0x01;
         assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &rv), KM_BE_BAD_RECORD);
         assert_non_null(strstr(km_backend_reason(), "the record of key"));
         private.metadata.data[i] ^= 0x01;
     }
+
     for (size_t len = 1; len < private.seal.len; len += 5) {
         cut = private;
         cut.seal.len = len;
         assert_int_equal(hsm_sign(backend, &cut, CKM_ECDSA, &rv), KM_BE_BAD_RECORD);
     }
+
     bare.metadata = private.metadata; /* and a private key is never taken for a public one */
     assert_int_not_equal(hsm_sign(backend, &bare, CKM_ECDSA, &rv), KM_BE_OK);
     assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &rv), KM_BE_OK);
@@ -77,9 +87,10 @@ static void no_byte_of_a_record_can_change(void **state)
 
 /* --- the same key in the HSM and in the built-in back end --- */
 
-#define SECRET(type, value)                                                                                            \
-    A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, type), A_STR(CKA_VALUE, value), A_BOOL(CKA_TOKEN, 1),    \
-        A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_VERIFY, 1), A_BOOL(CKA_ENCRYPT, 1), A_BOOL(CKA_DECRYPT, 1)
+#define SECRET(type, value)                                                                       \
+    A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, type), A_STR(CKA_VALUE, value),     \
+        A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_VERIFY, 1), A_BOOL(CKA_ENCRYPT, 1), \
+        A_BOOL(CKA_DECRYPT, 1)
 
 static void import_at(struct km_backend *at, Kmw__Template *t, Kml__Object *ret)
 {
@@ -106,6 +117,7 @@ static void compare(const Kml__Object *here, const Kml__Object *there, struct ca
     assert_int_equal(c.out_len, other.out_len);
     if (c.out_len > 0)
         assert_memory_equal(c.out, other.out, c.out_len);
+
     free(c.out);
     free(other.out);
 }
@@ -113,12 +125,16 @@ static void compare(const Kml__Object *here, const Kml__Object *there, struct ca
 static void secret_keys_compute_what_they_do_elsewhere(void **state)
 {
     static const uint8_t iv[16] = "0123456789abcde";
-    Kml__Object here = KML__OBJECT__INIT, there = KML__OBJECT__INIT;
-    struct call c = {.data = TEXT("thirty-two bytes of a known text"), .mechanism.iv = BYTES(iv, 16)};
+    Kml__Object here = KML__OBJECT__INIT;
+    Kml__Object there = KML__OBJECT__INIT;
+    struct call c = {.data = TEXT("thirty-two bytes of a known text"),
+                     .mechanism.iv = BYTES(iv, 16)};
+
     (void)state;
 
     import_at(builtin, TMPL(SECRET(CKK_AES, "0123456789abcdef0123456789abcdef")), &here);
     import_at(backend, TMPL(SECRET(CKK_AES, "0123456789abcdef0123456789abcdef")), &there);
+
     for (c.op = ENCRYPT; c.op <= DECRYPT; c.op++) {
         c.type = CKM_AES_CBC;
         c.mechanism.counter_bits = 0;
@@ -127,6 +143,7 @@ static void secret_keys_compute_what_they_do_elsewhere(void **state)
         c.mechanism.counter_bits = 128;
         compare(&here, &there, c);
     }
+
     c.op = ENCRYPT;
     c.type = CKM_AES_CBC_PAD;
     c.mechanism.counter_bits = 0;
@@ -156,11 +173,13 @@ static void imported_keys_sign_in_the_hsm(void **state)
     Kml__Object object = KML__OBJECT__INIT;
     struct call c = {.type = CKM_ECDSA_SHA256, .op = SIGN, .data = TEXT("m")};
     uint8_t d[32] = {[31] = 5};
+
     (void)state;
 
     import_at(backend,
-              TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC), A_STR(CKA_EC_PARAMS, P256_OID),
-                   A_BYTES(CKA_VALUE, d, sizeof(d)), A_BOOL(CKA_SIGN, 1)),
+              TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC),
+                   A_STR(CKA_EC_PARAMS, P256_OID), A_BYTES(CKA_VALUE, d, sizeof(d)),
+                   A_BOOL(CKA_SIGN, 1)),
               &object);
     assert_int_equal(use_key(&object, &c), CKR_OK);
     assert_true(openssl_verifies(&object, "SHA256", "m", c.out, c.out_len, -1));
@@ -173,11 +192,16 @@ static void imported_keys_sign_in_the_hsm(void **state)
 
 static void a_new_head_gets_a_new_tag_and_the_old_one_fits_no_more(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, old = KML__OBJECT__INIT, new = KML__OBJECT__INIT, mixed;
-    Kml__Metadata *metadata, *next = NULL;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object old = KML__OBJECT__INIT;
+    Kml__Object new = KML__OBJECT__INIT;
+    Kml__Object mixed;
+    Kml__Metadata *metadata;
+    Kml__Metadata *next = NULL;
     const char *reason;
     CK_RV rv;
     Kmw__Template *t = TMPL(A_STR(CKA_LABEL, "renamed"));
+
     (void)state;
 
     make_ec(P256_OID, 10, &public, &old);
@@ -199,38 +223,46 @@ static void a_new_head_gets_a_new_tag_and_the_old_one_fits_no_more(void **state)
 
 static void equal_secrets_have_the_same_material(void **state)
 {
-    static const char a[] = "0123456789abcdef0123456789abcdef", b[] = "0123456789abcdef0123456789abcdeg";
+    static const char a[] = "0123456789abcdef0123456789abcdef",
+                      b[] = "0123456789abcdef0123456789abcdeg";
     uint8_t found[3][KM_MATERIAL_LEN];
+
     (void)state;
 
     for (int i = 0; i < 3; i++) {
-        Kml__Object old = KML__OBJECT__INIT, new = KML__OBJECT__INIT;
+        Kml__Object old = KML__OBJECT__INIT;
+        Kml__Object new = KML__OBJECT__INIT;
         Kml__Metadata *metadata;
 
         import_at(backend, i < 2 ? TMPL(SECRET(CKK_AES, a)) : TMPL(SECRET(CKK_AES, b)), &old);
         metadata = metadata_of(&old);
         assert_int_equal(km_metadata_bytes(&metadata->material, "", KM_MATERIAL_WANTED), KM_OK);
         assert_int_equal(backend->ops->reseal(backend, &old, metadata, &new), KM_BE_OK);
-        struct km_material material = km_material_of(CKO_SECRET_KEY, new.metadata.data, new.metadata.len);
+        struct km_material material =
+            km_material_of(CKO_SECRET_KEY, new.metadata.data, new.metadata.len);
         assert_int_equal(material.len, KM_MATERIAL_LEN);
         memcpy(found[i], material.data, KM_MATERIAL_LEN);
         kml__metadata__free_unpacked(metadata, NULL);
         object_free(&old);
         object_free(&new);
     }
+
     assert_memory_equal(found[0], found[1], KM_MATERIAL_LEN);
     assert_memory_not_equal(found[0], found[2], KM_MATERIAL_LEN);
 }
 
-static void make_pair_for(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kmw__Template *t, Kml__Object *public,
-                          Kml__Object *private)
+static void make_pair_for(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kmw__Template *t,
+                          Kml__Object *public, Kml__Object *private)
 {
-    Kml__Metadata *public_metadata = NULL, *metadata = NULL;
+    Kml__Metadata *public_metadata = NULL;
+    Kml__Metadata *metadata = NULL;
     CK_RV rv = CKR_OK;
 
     assert_int_equal(generate(public_template, type, CKO_PUBLIC_KEY, &public_metadata), CKR_OK);
     assert_int_equal(generate(t, type, CKO_PRIVATE_KEY, &metadata), CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata, public, private, &rv), KM_BE_OK);
+    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata,
+                                            public, private, &rv),
+                     KM_BE_OK);
     kml__metadata__free_unpacked(public_metadata, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
 }
@@ -238,33 +270,41 @@ static void make_pair_for(CK_MECHANISM_TYPE type, Kmw__Template *public_template
 /* Agreed secrets: read by the program, or kept by the HSM. */
 static void ecdh_gives_the_same_secret_as_elsewhere(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, peer_public = KML__OBJECT__INIT,
-                peer = KML__OBJECT__INIT, readable = KML__OBJECT__INIT, kept = KML__OBJECT__INIT,
-                theirs = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT,
+                peer_public = KML__OBJECT__INIT, peer = KML__OBJECT__INIT,
+                readable = KML__OBJECT__INIT, kept = KML__OBJECT__INIT, theirs = KML__OBJECT__INIT;
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
     struct km_derivation d = {.mech = km_mech(CKM_ECDH1_DERIVE), .param = &param};
     struct km_backend *hsm_backend = backend;
-    Kml__Metadata *heads[3] = {NULL}, *point;
-    struct km_secret a = KM_SECRET_EMPTY, b = KM_SECRET_EMPTY;
+    Kml__Metadata *heads[3] = {NULL};
+    Kml__Metadata *point;
+    struct km_secret a = KM_SECRET_EMPTY;
+    struct km_secret b = KM_SECRET_EMPTY;
     struct call c = {.type = CKM_AES_CMAC, .op = SIGN, .data = TEXT("m")};
     CK_RV rv = CKR_OK;
+
     (void)state;
 
-    make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)), TMPL(A_BOOL(CKA_DERIVE, 1)), &public,
-                  &private);
+    make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)),
+                  TMPL(A_BOOL(CKA_DERIVE, 1)), &public, &private);
     backend = builtin;
-    make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)), TMPL(A_BOOL(CKA_DERIVE, 1)), &peer_public,
-                  &peer);
+    make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)),
+                  TMPL(A_BOOL(CKA_DERIVE, 1)), &peer_public, &peer);
     backend = hsm_backend;
     param.kdf = CKD_SHA256_KDF;
+
     for (int i = 0; i < 3; i++) { /* read here, kept here, read there */
-        Kmw__Template *t = i == 1
-                               ? TMPL(A_ULONG(CKA_KEY_TYPE, CKK_AES), A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_SIGN, 1),
-                                      A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_SENSITIVE, 1), A_BOOL(CKA_EXTRACTABLE, 0))
-                               : TMPL(A_ULONG(CKA_KEY_TYPE, CKK_AES), A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_SIGN, 1),
-                                      A_BOOL(CKA_SENSITIVE, 0), A_BOOL(CKA_EXTRACTABLE, 1));
-        assert_int_equal(new_metadata(t, KM_TP_DERIVE, CKM_ECDH1_DERIVE, CKO_SECRET_KEY, &heads[i], NULL, NULL), CKR_OK);
+        Kmw__Template *t = i == 1 ? TMPL(A_ULONG(CKA_KEY_TYPE, CKK_AES), A_ULONG(CKA_VALUE_LEN, 32),
+                                         A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1),
+                                         A_BOOL(CKA_SENSITIVE, 1), A_BOOL(CKA_EXTRACTABLE, 0))
+                                  : TMPL(A_ULONG(CKA_KEY_TYPE, CKK_AES), A_ULONG(CKA_VALUE_LEN, 32),
+                                         A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_SENSITIVE, 0),
+                                         A_BOOL(CKA_EXTRACTABLE, 1));
+        assert_int_equal(
+            new_metadata(t, KM_TP_DERIVE, CKM_ECDH1_DERIVE, CKO_SECRET_KEY, &heads[i], NULL, NULL),
+            CKR_OK);
     }
+
     point = metadata_of(&peer_public);
     param.public_data = km_metadata_find(point, CKA_EC_POINT)->value;
     d.base = &private;
@@ -285,6 +325,7 @@ static void ecdh_gives_the_same_secret_as_elsewhere(void **state)
     km_secret_free(&a);
     km_secret_free(&b);
     kml__metadata__free_unpacked(point, NULL);
+
     for (int i = 0; i < 3; i++)
         kml__metadata__free_unpacked(heads[i], NULL);
     object_free(&public);
@@ -296,13 +337,14 @@ static void ecdh_gives_the_same_secret_as_elsewhere(void **state)
     object_free(&theirs);
 }
 
-/* The built-in back end wraps, the HSM unwraps with the same key: for the program to read, and to keep. */
+/* The built-in back end wraps, the HSM unwraps with the same key: for the program to read, and to
+ * keep. */
 static void the_hsm_unwraps_what_others_wrapped(void **state)
 {
     static const char kek[] = "0123456789abcdef0123456789abcdef";
-    Kml__Object here = KML__OBJECT__INIT, there = KML__OBJECT__INIT, key = KML__OBJECT__INIT, kept = KML__OBJECT__INIT,
-                readable = KML__OBJECT__INIT, public = KML__OBJECT__INIT, rsa = KML__OBJECT__INIT,
-                taken = KML__OBJECT__INIT;
+    Kml__Object here = KML__OBJECT__INIT, there = KML__OBJECT__INIT, key = KML__OBJECT__INIT,
+                kept = KML__OBJECT__INIT, readable = KML__OBJECT__INIT, public = KML__OBJECT__INIT,
+                rsa = KML__OBJECT__INIT, taken = KML__OBJECT__INIT;
     Kmw__Mechanism none = KMW__MECHANISM__INIT;
     const struct km_mech *mech = km_mech(CKM_AES_KEY_WRAP_KWP);
     struct km_backend *hsm_backend = backend;
@@ -311,47 +353,64 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
     ProtobufCBinaryData wrapped = {0, NULL};
     Kml__Metadata *heads[3] = {NULL};
     CK_RV rv = CKR_OK;
+
     (void)state;
 
     import_at(builtin,
-              TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES), A_BYTES(CKA_VALUE, kek, 32),
-                   A_BOOL(CKA_WRAP, 1)),
+              TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
+                   A_BYTES(CKA_VALUE, kek, 32), A_BOOL(CKA_WRAP, 1)),
               &here);
     import_at(backend,
-              TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES), A_BYTES(CKA_VALUE, kek, 32),
-                   A_BOOL(CKA_UNWRAP, 1), A_BOOL(CKA_TOKEN, 1)),
+              TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
+                   A_BYTES(CKA_VALUE, kek, 32), A_BOOL(CKA_UNWRAP, 1), A_BOOL(CKA_TOKEN, 1)),
               &there);
     import_at(builtin, TMPL(SECRET(CKK_AES, "fedcba9876543210fedcba98")), &key);
-    assert_int_equal(builtin->ops->wrap(builtin, &here, &key, mech, &none, &wrapped.data, &wrapped.len, &rv), KM_BE_OK);
+    assert_int_equal(
+        builtin->ops->wrap(builtin, &here, &key, mech, &none, &wrapped.data, &wrapped.len, &rv),
+        KM_BE_OK);
+
     for (int i = 0; i < 2; i++) {
-        Kmw__Template *t =
-            TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES), A_BOOL(CKA_SIGN, 1),
-                 A_BOOL(CKA_TOKEN, i == 0), A_BOOL(CKA_SENSITIVE, i == 0), A_BOOL(CKA_EXTRACTABLE, i == 1));
+        Kmw__Template *t = TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
+                                A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, i == 0),
+                                A_BOOL(CKA_SENSITIVE, i == 0), A_BOOL(CKA_EXTRACTABLE, i == 1));
         assert_int_equal(new_metadata(t, KM_TP_UNWRAP, 0, 0, &heads[i], NULL, NULL), CKR_OK);
     }
-    assert_int_equal(backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[0], &kept, &rv), KM_BE_OK);
+
+    assert_int_equal(
+        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[0], &kept, &rv),
+        KM_BE_OK);
     assert_int_equal(km_metadata_ulong(heads[0], CKA_VALUE_LEN, 0), 24);
     compare(&key, &kept, c);
-    assert_int_equal(backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[1], &readable, &rv), KM_BE_OK);
+    assert_int_equal(
+        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[1], &readable, &rv),
+        KM_BE_OK);
     assert_string_equal(heads[1]->backend, "builtin");
     assert_int_equal(builtin->ops->reveal(builtin, &readable, &value), KM_BE_OK);
     km_secret_free(&value);
     wrapped.data[9] ^= 1;
-    assert_int_equal(backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[0], &taken, &rv), KM_BE_ARG);
+    assert_int_equal(
+        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[0], &taken, &rv),
+        KM_BE_ARG);
     assert_int_equal(rv, CKR_WRAPPED_KEY_INVALID);
     free(wrapped.data);
 
     backend = builtin;
     make_rsa(2048, &public, &rsa);
     backend = hsm_backend;
-    assert_int_equal(builtin->ops->wrap(builtin, &here, &rsa, mech, &none, &wrapped.data, &wrapped.len, &rv), KM_BE_OK);
-    assert_int_equal(new_metadata(TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_RSA),
-                                   A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_EXTRACTABLE, 0)),
-                              KM_TP_UNWRAP, 0, 0, &heads[2], NULL, NULL),
-                     CKR_OK);
-    assert_int_equal(backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[2], &taken, &rv), KM_BE_OK);
+    assert_int_equal(
+        builtin->ops->wrap(builtin, &here, &rsa, mech, &none, &wrapped.data, &wrapped.len, &rv),
+        KM_BE_OK);
+    assert_int_equal(
+        new_metadata(TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_RSA),
+                          A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_EXTRACTABLE, 0)),
+                     KM_TP_UNWRAP, 0, 0, &heads[2], NULL, NULL),
+        CKR_OK);
+    assert_int_equal(
+        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[2], &taken, &rv),
+        KM_BE_OK);
     check_signature(&public, &taken, CKM_SHA256_RSA_PKCS, 0, 0, -1);
     free(wrapped.data);
+
     for (int i = 0; i < 3; i++)
         kml__metadata__free_unpacked(heads[i], NULL);
     object_free(&here);
@@ -364,21 +423,22 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
     object_free(&taken);
 }
 
-/* Extractable keys leave wrapped, and come back: from the HSM to the built-in back end and the other way round. */
+/* Extractable keys leave wrapped, and come back: from the HSM to the built-in back end and the
+ * other way round. */
 
 static void new_kek(struct km_backend *at, CK_ATTRIBUTE_TYPE role, Kml__Object *ret)
 {
     static const char kek[] = "a key of thirty-two bytes, secre";
 
     import_at(at,
-              TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES), A_BYTES(CKA_VALUE, kek, 32),
-                   A_BOOL(role, 1), A_BOOL(CKA_TOKEN, 1)),
+              TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
+                   A_BYTES(CKA_VALUE, kek, 32), A_BOOL(role, 1), A_BOOL(CKA_TOKEN, 1)),
               ret);
 }
 
 static void unwrap_at(struct km_backend *at, const Kml__Object *with, CK_MECHANISM_TYPE type,
-                      const Kmw__Mechanism *param, const ProtobufCBinaryData *wrapped, Kmw__Template *t,
-                      Kml__Object *ret)
+                      const Kmw__Mechanism *param, const ProtobufCBinaryData *wrapped,
+                      Kmw__Template *t, Kml__Object *ret)
 {
     Kml__Metadata *metadata = NULL;
     CK_RV rv = CKR_OK;
@@ -389,8 +449,9 @@ static void unwrap_at(struct km_backend *at, const Kml__Object *with, CK_MECHANI
     kml__metadata__free_unpacked(metadata, NULL);
 }
 
-#define TAKEN_EC                                                                                                       \
-    TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC), A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1))
+#define TAKEN_EC                                                                                  \
+    TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC), A_BOOL(CKA_SIGN, 1), \
+         A_BOOL(CKA_TOKEN, 1))
 
 static void an_extractable_key_leaves_the_hsm_wrapped_and_comes_back(void **state)
 {
@@ -398,27 +459,34 @@ static void an_extractable_key_leaves_the_hsm_wrapped_and_comes_back(void **stat
         const char *oid;
         size_t len;
     } curves[] = {{P256_OID, 10}, {P521_OID, 7}};
-    Kml__Object wraps = KML__OBJECT__INIT, unwraps = KML__OBJECT__INIT, unwraps_there = KML__OBJECT__INIT;
+
+    Kml__Object wraps = KML__OBJECT__INIT, unwraps = KML__OBJECT__INIT,
+                unwraps_there = KML__OBJECT__INIT;
     Kmw__Mechanism none = KMW__MECHANISM__INIT;
     (void)state;
 
     new_kek(backend, CKA_WRAP, &wraps);
     new_kek(backend, CKA_UNWRAP, &unwraps);
     new_kek(builtin, CKA_UNWRAP, &unwraps_there);
+
     for (size_t i = 0; i < 2; i++) {
-        Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, back = KML__OBJECT__INIT,
-                    there = KML__OBJECT__INIT;
+        Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT,
+                    back = KML__OBJECT__INIT, there = KML__OBJECT__INIT;
         struct km_backend *hsm_backend = backend;
         ProtobufCBinaryData wrapped = {0, NULL};
         CK_RV rv = CKR_OK;
-        make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_BYTES(CKA_EC_PARAMS, curves[i].oid, curves[i].len)),
-                      TMPL(A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)), &public, &private);
+        make_pair_for(CKM_EC_KEY_PAIR_GEN,
+                      TMPL(A_BYTES(CKA_EC_PARAMS, curves[i].oid, curves[i].len)),
+                      TMPL(A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)),
+                      &public, &private);
         check_signature(&public, &private, CKM_ECDSA_SHA256, 0, 0, -1);
-        if (backend->ops->wrap(backend, &wraps, &private, km_mech(CKM_AES_KEY_WRAP_KWP), &none, &wrapped.data,
-                               &wrapped.len, &rv) != KM_BE_OK)
+        if (backend->ops->wrap(backend, &wraps, &private, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
+                               &wrapped.data, &wrapped.len, &rv) != KM_BE_OK)
             fail_msg("0x%lx: %s", rv, km_backend_reason());
+
         unwrap_at(backend, &unwraps, CKM_AES_KEY_WRAP_KWP, &none, &wrapped, TAKEN_EC, &back);
-        check_signature(&public, &back, CKM_ECDSA_SHA256, 0, 0, -1); /* by the public key that was recovered */
+        check_signature(&public, &back, CKM_ECDSA_SHA256, 0, 0,
+                        -1); /* by the public key that was recovered */
         unwrap_at(builtin, &unwraps_there, CKM_AES_KEY_WRAP_KWP, &none, &wrapped, TAKEN_EC, &there);
         backend = builtin;
         check_signature(&public, &there, CKM_ECDSA_SHA256, 0, 0, -1);
@@ -429,6 +497,7 @@ static void an_extractable_key_leaves_the_hsm_wrapped_and_comes_back(void **stat
         object_free(&back);
         object_free(&there);
     }
+
     object_free(&wraps);
     object_free(&unwraps);
     object_free(&unwraps_there);
@@ -441,23 +510,28 @@ static void an_unwrapped_key_that_may_not_sign_has_its_public_half(void **state)
     Kmw__Mechanism none = KMW__MECHANISM__INIT;
     ProtobufCBinaryData wrapped = {0, NULL};
     CK_RV rv = CKR_OK;
+
     (void)state;
 
     new_kek(backend, CKA_WRAP, &wraps);
     new_kek(backend, CKA_UNWRAP, &unwraps);
     make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)),
                   TMPL(A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)), &public, &private);
-    assert_int_equal(backend->ops->wrap(backend, &wraps, &private, km_mech(CKM_AES_KEY_WRAP_KWP), &none, &wrapped.data,
-                                        &wrapped.len, &rv),
+    assert_int_equal(backend->ops->wrap(backend, &wraps, &private, km_mech(CKM_AES_KEY_WRAP_KWP),
+                                        &none, &wrapped.data, &wrapped.len, &rv),
                      KM_BE_OK);
     unwrap_at(backend, &unwraps, CKM_AES_KEY_WRAP_KWP, &none, &wrapped,
-              TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC), A_BOOL(CKA_SIGN, 0),
-                   A_BOOL(CKA_DERIVE, 1), A_BOOL(CKA_TOKEN, 1)),
+              TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC),
+                   A_BOOL(CKA_SIGN, 0), A_BOOL(CKA_DERIVE, 1), A_BOOL(CKA_TOKEN, 1)),
               &back);
-    Kml__Metadata *before = metadata_of(&private), *after = metadata_of(&back);
+
+    Kml__Metadata *before = metadata_of(&private);
+    Kml__Metadata *after = metadata_of(&back);
     const Kml__Attr *info = km_metadata_find(before, CKA_PUBLIC_KEY_INFO);
+
     assert_true(info->value.len > 0);
-    assert_memory_equal(info->value.data, km_metadata_find(after, CKA_PUBLIC_KEY_INFO)->value.data, info->value.len);
+    assert_memory_equal(info->value.data, km_metadata_find(after, CKA_PUBLIC_KEY_INFO)->value.data,
+                        info->value.len);
     assert_int_equal(km_hsm_prove(backend, &back), KM_BE_OK);
     assert_int_not_equal(hsm_sign(backend, &back, CKM_ECDSA, &rv), KM_BE_OK);
     kml__metadata__free_unpacked(before, NULL);
@@ -473,33 +547,39 @@ static void an_unwrapped_key_that_may_not_sign_has_its_public_half(void **state)
 /* RSA_AES_KEY_WRAP, by which clouds take keys in; SoftHSMv2 has only its parts. */
 static void keys_go_from_the_hsm_to_the_holder_of_an_rsa_key(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, to = KML__OBJECT__INIT, at = KML__OBJECT__INIT,
-                there = KML__OBJECT__INIT, back = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT, to = KML__OBJECT__INIT,
+                at = KML__OBJECT__INIT, there = KML__OBJECT__INIT, back = KML__OBJECT__INIT;
     struct km_backend *hsm_backend = backend;
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
     ProtobufCBinaryData wrapped = {0, NULL};
     CK_RV rv = CKR_OK;
+
     (void)state;
 
     param.hash = CKM_SHA_1; /* all that SoftHSMv2 has */
     param.mgf = CKG_MGF1_SHA1;
     param.bits = 256;
     make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)),
-                  TMPL(A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)), &public, &private);
+                  TMPL(A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)),
+                  &public, &private);
+
     for (int i = 0; i < 2; i++) { /* to the built-in back end, and to an HSM */
         backend = i == 0 ? builtin : hsm_backend;
-        make_pair_for(CKM_RSA_PKCS_KEY_PAIR_GEN, TMPL(A_ULONG(CKA_MODULUS_BITS, 2048), A_BOOL(CKA_WRAP, 1)),
+        make_pair_for(CKM_RSA_PKCS_KEY_PAIR_GEN,
+                      TMPL(A_ULONG(CKA_MODULUS_BITS, 2048), A_BOOL(CKA_WRAP, 1)),
                       TMPL(A_BOOL(CKA_UNWRAP, 1), A_BOOL(CKA_TOKEN, 1)), &to, &at);
         backend = hsm_backend;
-        if (backend->ops->wrap(backend, &to, &private, km_mech(CKM_RSA_AES_KEY_WRAP), &param, &wrapped.data,
-                               &wrapped.len, &rv) != KM_BE_OK)
+        if (backend->ops->wrap(backend, &to, &private, km_mech(CKM_RSA_AES_KEY_WRAP), &param,
+                               &wrapped.data, &wrapped.len, &rv) != KM_BE_OK)
             fail_msg("0x%lx: %s", rv, km_backend_reason());
+
         unwrap_at(i == 0 ? builtin : backend, &at, CKM_RSA_AES_KEY_WRAP, &param, &wrapped, TAKEN_EC,
                   i == 0 ? &there : &back);
         free(wrapped.data);
         object_free(&to);
         object_free(&at);
     }
+
     check_signature(&public, &back, CKM_ECDSA_SHA256, 0, 0, -1);
     backend = builtin;
     check_signature(&public, &there, CKM_ECDSA_SHA256, 0, 0, -1);
@@ -510,7 +590,8 @@ static void keys_go_from_the_hsm_to_the_holder_of_an_rsa_key(void **state)
     object_free(&back);
 }
 
-/* A data key that a program may read is the built-in back end's; the KEK is the HSM's all the same. */
+/* A data key that a program may read is the built-in back end's; the KEK is the HSM's all the same.
+ */
 static void a_key_of_the_hsm_wraps_keys_from_outside(void **state)
 {
     Kml__Object wraps = KML__OBJECT__INIT, unwraps = KML__OBJECT__INIT, key = KML__OBJECT__INIT,
@@ -519,17 +600,18 @@ static void a_key_of_the_hsm_wraps_keys_from_outside(void **state)
     ProtobufCBinaryData wrapped = {0, NULL};
     struct call c = {.type = CKM_AES_CMAC, .op = SIGN, .data = TEXT("m")};
     CK_RV rv = CKR_OK;
+
     (void)state;
 
     new_kek(backend, CKA_WRAP, &wraps);
     new_kek(backend, CKA_UNWRAP, &unwraps);
     import_at(builtin, TMPL(SECRET(CKK_AES, "fedcba9876543210fedcba98")), &key);
-    assert_int_equal(
-        backend->ops->wrap(backend, &wraps, &key, km_mech(CKM_AES_KEY_WRAP), &none, &wrapped.data, &wrapped.len, &rv),
-        KM_BE_OK);
+    assert_int_equal(backend->ops->wrap(backend, &wraps, &key, km_mech(CKM_AES_KEY_WRAP), &none,
+                                        &wrapped.data, &wrapped.len, &rv),
+                     KM_BE_OK);
     unwrap_at(backend, &unwraps, CKM_AES_KEY_WRAP, &none, &wrapped,
-              TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES), A_BOOL(CKA_SIGN, 1),
-                   A_BOOL(CKA_TOKEN, 1)),
+              TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
+                   A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1)),
               &back);
     compare(&key, &back, c);
     free(wrapped.data);
@@ -541,10 +623,12 @@ static void a_key_of_the_hsm_wraps_keys_from_outside(void **state)
 
 static void data_encrypted_by_a_key_of_the_hsm_is_a_new_key(void **state)
 {
-    static const char value[] = "0123456789abcdef0123456789abcdef", text[] = "thirty-two bytes of a known text";
+    static const char value[] = "0123456789abcdef0123456789abcdef",
+                      text[] = "thirty-two bytes of a known text";
     static const uint8_t iv[16] = "0123456789abcde";
     struct call c = {.type = CKM_AES_CMAC, .op = SIGN, .data = TEXT("m")};
     struct km_backend *at[2] = {builtin, backend};
+
     (void)state;
 
     for (int cbc = 0; cbc < 2; cbc++) {
@@ -554,6 +638,7 @@ static void data_encrypted_by_a_key_of_the_hsm_is_a_new_key(void **state)
         param.shared_data = BYTES(text, 32);
         if (cbc)
             param.iv = BYTES(iv, 16);
+
         for (int i = 0; i < 2; i++) {
             Kml__Object base = KML__OBJECT__INIT;
             struct km_derivation d = {.base = &base, .mech = km_mech(type), .param = &param};
@@ -561,44 +646,54 @@ static void data_encrypted_by_a_key_of_the_hsm_is_a_new_key(void **state)
             CK_RV rv = CKR_OK;
             import_at(at[i],
                       TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
-                           A_BYTES(CKA_VALUE, value, 32), A_BOOL(CKA_DERIVE, 1), A_BOOL(CKA_TOKEN, 1)),
+                           A_BYTES(CKA_VALUE, value, 32), A_BOOL(CKA_DERIVE, 1),
+                           A_BOOL(CKA_TOKEN, 1)),
                       &base);
-            assert_int_equal(new_metadata(TMPL(A_ULONG(CKA_KEY_TYPE, CKK_AES), A_ULONG(CKA_VALUE_LEN, 16),
-                                           A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1)),
-                                      KM_TP_DERIVE, type, CKO_SECRET_KEY, &metadata, NULL, NULL),
-                             CKR_OK);
+            assert_int_equal(
+                new_metadata(TMPL(A_ULONG(CKA_KEY_TYPE, CKK_AES), A_ULONG(CKA_VALUE_LEN, 16),
+                                  A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1)),
+                             KM_TP_DERIVE, type, CKO_SECRET_KEY, &metadata, NULL, NULL),
+                CKR_OK);
             if (at[i]->ops->derive(at[i], &d, &metadata, 1, &made[i], &rv) != KM_BE_OK)
                 fail_msg("0x%lx: %s", rv, km_backend_reason());
+
             kml__metadata__free_unpacked(metadata, NULL);
             object_free(&base);
         }
+
         compare(&made[0], &made[1], c);
         object_free(&made[0]);
         object_free(&made[1]);
     }
 }
 
-/* The KEK of extractable keys is another one, whose unwrap template lets them out; a key that gives that up moves. */
+/* The KEK of extractable keys is another one, whose unwrap template lets them out; a key that gives
+ * that up moves. */
 static void a_key_that_was_extractable_can_never_leave_again(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, old = KML__OBJECT__INIT, new = KML__OBJECT__INIT, wraps = KML__OBJECT__INIT;
+    Kml__Object public = KML__OBJECT__INIT, old = KML__OBJECT__INIT, new = KML__OBJECT__INIT,
+                wraps = KML__OBJECT__INIT;
     Kmw__Mechanism none = KMW__MECHANISM__INIT;
-    Kml__Metadata *metadata, *next = NULL;
+    Kml__Metadata *metadata;
+    Kml__Metadata *next = NULL;
     Kmw__Template *t = TMPL(A_BOOL(CKA_EXTRACTABLE, 0));
     const char *reason;
     uint8_t *out = NULL;
     size_t len = 0;
     CK_RV rv = CKR_OK;
+
     (void)state;
 
     make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)),
-                  TMPL(A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)), &public, &old);
+                  TMPL(A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)),
+                  &public, &old);
     metadata = metadata_of(&old);
     assert_int_equal(km_template_set(metadata, t, false, &next, &reason), CKR_OK);
     assert_int_equal(backend->ops->reseal(backend, &old, next, &new), KM_BE_OK);
     check_signature(&public, &new, CKM_ECDSA_SHA256, 0, 0, -1);
     new_kek(backend, CKA_WRAP, &wraps);
-    assert_int_equal(backend->ops->wrap(backend, &wraps, &new, km_mech(CKM_AES_KEY_WRAP_KWP), &none, &out, &len, &rv),
+    assert_int_equal(backend->ops->wrap(backend, &wraps, &new, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
+                                        &out, &len, &rv),
                      KM_BE_DENIED); /* by the HSM, whatever the service thinks */
     assert_int_equal(rv, CKR_KEY_UNEXTRACTABLE);
     kmw__template__free_unpacked(t, NULL);
@@ -612,16 +707,22 @@ static void a_key_that_was_extractable_can_never_leave_again(void **state)
 
 /* --- what it cannot --- */
 
-static void refuse(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kmw__Template *t, const char *why)
+static void refuse(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kmw__Template *t,
+                   const char *why)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
-    Kml__Metadata *public_metadata = NULL, *metadata = NULL;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    Kml__Metadata *public_metadata = NULL;
+    Kml__Metadata *metadata = NULL;
     CK_RV rv = CKR_OK;
 
     if (public_template != NULL)
         assert_int_equal(generate(public_template, type, CKO_PUBLIC_KEY, &public_metadata), CKR_OK);
-    assert_int_equal(generate(t, type, public_metadata != NULL ? CKO_PRIVATE_KEY : CKO_SECRET_KEY, &metadata), CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata, &public, &private, &rv),
+    assert_int_equal(
+        generate(t, type, public_metadata != NULL ? CKO_PRIVATE_KEY : CKO_SECRET_KEY, &metadata),
+        CKR_OK);
+    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata,
+                                            &public, &private, &rv),
                      KM_BE_UNSUPPORTED);
     if (strstr(km_backend_reason(), why) == NULL)
         fail_msg("\"%s\" does not say \"%s\"", km_backend_reason(), why);
@@ -633,14 +734,18 @@ static void refuse(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kmw__
 static void what_the_hsm_cannot_keep_is_refused_with_a_reason(void **state)
 {
     CK_MECHANISM_INFO info;
+
     (void)state;
 
-    refuse(CKM_EC_EDWARDS_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, ED25519_OID)), TMPL(A_BOOL(CKA_TOKEN, 1)),
-           "CKR_KEY_NOT_WRAPPABLE");
+    refuse(CKM_EC_EDWARDS_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, ED25519_OID)),
+           TMPL(A_BOOL(CKA_TOKEN, 1)), "CKR_KEY_NOT_WRAPPABLE");
     refuse(CKM_AES_KEY_GEN, NULL,
-           TMPL(A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_SENSITIVE, 0), A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)),
+           TMPL(A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_SENSITIVE, 0), A_BOOL(CKA_EXTRACTABLE, 1),
+                A_BOOL(CKA_TOKEN, 1)),
            "may read");
-    refuse(CKM_GENERIC_SECRET_KEY_GEN, NULL, TMPL(A_ULONG(CKA_VALUE_LEN, 20), A_BOOL(CKA_TOKEN, 1)), "multiple of 8");
+    refuse(CKM_GENERIC_SECRET_KEY_GEN, NULL, TMPL(A_ULONG(CKA_VALUE_LEN, 20), A_BOOL(CKA_TOKEN, 1)),
+           "multiple of 8");
+
     /* and it says so before anybody tries */
     assert_true(backend->ops->offers(backend, km_mech(CKM_EDDSA), &info)); /* for adopted keys */
     assert_false(backend->ops->offers(backend, km_mech(CKM_EC_EDWARDS_KEY_PAIR_GEN), &info));
@@ -655,18 +760,23 @@ static void what_the_hsm_cannot_keep_is_refused_with_a_reason(void **state)
 /* SoftHSMv2 does not clone: copying the token's folder stands in for it. */
 static void a_native_key_works_where_the_hsms_cloned_it(void **state)
 {
-    Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT;
-    struct km_backend *wrapping = backend, *other;
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    struct km_backend *wrapping = backend;
+    struct km_backend *other;
     struct km_error error = {0};
     char command[256];
-    struct hsm first, second;
+    struct hsm first;
+    struct hsm second;
+
     (void)state;
 
     softhsm_make(&first);
     softhsm_make(&second);
     first.conf.quirks.mode = second.conf.quirks.mode = KM_HSM_NATIVE;
     assert_int_equal(km_hsm_init(&first.conf, &error), KM_OK);
-    snprintf(command, sizeof(command), "rm -r %s/tokens && cp -r %s/tokens %s/", second.dir, first.dir, second.dir);
+    snprintf(command, sizeof(command), "rm -r %s/tokens && cp -r %s/tokens %s/", second.dir,
+             first.dir, second.dir);
     assert_int_equal(system(command), 0);
     backend = hsm_open(&first, builtin);
     other = hsm_open(&second, builtin);
@@ -696,6 +806,7 @@ static int open_in(enum km_hsm_mode mode)
     hsm.conf.quirks.mode = mode;
     if (km_hsm_init(&hsm.conf, &error) != KM_OK)
         fail_msg("%s", error.reason);
+
     backend = hsm_open(&hsm, builtin);
     return 0;
 }
@@ -742,11 +853,13 @@ int main(int argc, char **argv)
         cmocka_unit_test(what_the_hsm_cannot_keep_is_refused_with_a_reason),
         cmocka_unit_test(a_native_key_works_where_the_hsms_cloned_it),
     };
-    int code = hsm_begin(argv), failed;
+    int code = hsm_begin(argv);
+    int failed;
 
     (void)argc;
     if (code >= 0)
         return code;
+
     builtin = open_with(7);
     failed = cmocka_run_group_tests(tests, open_wrapping, close_hsm);
     failed += cmocka_run_group_tests(of_both_modes, open_wrapping, close_hsm);

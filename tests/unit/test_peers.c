@@ -39,12 +39,15 @@ static int setup(void **state)
 {
     (void)state;
     pki_init(&pki);
+
     for (int i = 1; i < 5; i++) {
-        char name[16], uri[64];
+        char name[16];
+        char uri[64];
         snprintf(name, sizeof(name), "s%d", i);
         snprintf(uri, sizeof(uri), "spiffe://c1/server/%s", name);
         pki_issue(&pki, name, uri, 10);
     }
+
     pki.usage = "serverAuth,clientAuth";
     pki_issue(&pki, "app", "spiffe://c1/client/s2", 10); /* a client that goes by a member's name */
     pki.usage = NULL;
@@ -62,10 +65,12 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
 {
     struct node *node = arg;
     uint64_t number;
+
     assert_true(len >= sizeof(number));
     memcpy(&number, data, sizeof(number));
     node->is_out_of_order |= number < node->next[id];
     node->next[id] = number + 1;
+
     for (size_t i = sizeof(number); i < len; i += 509)
         node->is_damaged |= data[i] != (uint8_t)(number + i);
     node->n_messages++;
@@ -85,6 +90,7 @@ static const struct km_link_events events = {.on_message = on_message, .on_state
 static void node_open(struct node *node, uint64_t id, const char *certificate, const char *address)
 {
     struct km_error error = {0};
+
     memset(node, 0, sizeof(*node));
     node->id = id;
     snprintf(node->name, sizeof(node->name), "s%u", (unsigned)id);
@@ -92,11 +98,13 @@ static void node_open(struct node *node, uint64_t id, const char *certificate, c
         snprintf(node->address, sizeof(node->address), "%s", address);
     else
         snprintf(node->address, sizeof(node->address), "127.0.0.1:%d", kit_free_port());
+
     node->server_tls = pki_tls(&pki, node->name, &pki, true);
     node->client_tls = pki_tls(&pki, certificate != NULL ? certificate : node->name, &pki, false);
+
     EVP_PKEY *member_key = EVP_PKEY_Q_keygen(NULL, NULL, "ED25519");
-    assert_int_equal(km_peers_open(&loop, id, member_key, node->address, node->server_tls, node->client_tls,
-                                   &node->link, &error),
+    assert_int_equal(km_peers_open(&loop, id, member_key, node->address, node->server_tls,
+                                   node->client_tls, &node->link, &error),
                      KM_OK);
     EVP_PKEY_free(member_key);
     node->link->ops->listen(node->link, &events, node);
@@ -105,8 +113,10 @@ static void node_open(struct node *node, uint64_t id, const char *certificate, c
 static void introduce(struct node *nodes, size_t n)
 {
     struct km_link_member members[4];
+
     for (size_t i = 0; i < n; i++)
         members[i] = (struct km_link_member){nodes[i].id, nodes[i].name, nodes[i].address, NULL};
+
     for (size_t i = 0; i < n; i++)
         nodes[i].link->ops->set_members(nodes[i].link, members, n);
 }
@@ -122,8 +132,10 @@ static bool run_until(bool (*is_true)(void *), void *arg, int ms)
     uv_timer_t timer;
     uint64_t end = uv_hrtime() + (uint64_t)ms * 1000000;
     bool is_reached = false;
+
     uv_timer_init(&loop, &timer);
     uv_timer_start(&timer, on_timer, 5, 5);
+
     while (!(is_reached = is_true(arg)) && uv_hrtime() < end)
         uv_run(&loop, UV_RUN_ONCE);
     uv_close((uv_handle_t *)&timer, NULL);
@@ -163,6 +175,7 @@ static void node_close(struct node *node)
 static void send_one(struct node *from, uint64_t to, uint64_t number, size_t len)
 {
     uint8_t *data = malloc(len);
+
     for (size_t i = 8; i < len; i++)
         data[i] = (uint8_t)(number + i);
     memcpy(data, &number, sizeof(number));
@@ -172,10 +185,12 @@ static void send_one(struct node *from, uint64_t to, uint64_t number, size_t len
 static bool all_three_up(void *arg)
 {
     struct node *nodes = arg;
+
     for (int i = 0; i < 3; i++)
         for (int j = 1; j <= 3; j++)
             if (j != i + 1 && !nodes[i].is_up[j])
                 return false;
+
     return true;
 }
 
@@ -199,7 +214,8 @@ static void close_three(struct node nodes[3])
 static bool have_all(void *arg)
 {
     struct node *nodes = arg;
-    return nodes[0].n_messages >= 2000 && nodes[1].n_messages >= 2000 && nodes[2].n_messages >= 2000;
+    return nodes[0].n_messages >= 2000 && nodes[1].n_messages >= 2000 &&
+           nodes[2].n_messages >= 2000;
 }
 
 static void messages_arrive_whole_and_in_order_between_all(void **state)
@@ -207,6 +223,7 @@ static void messages_arrive_whole_and_in_order_between_all(void **state)
     (void)state;
     static struct node nodes[3];
     open_three(nodes);
+
     for (unsigned k = 0; k < 1000; k++) {
         for (int i = 0; i < 3; i++)
             for (uint64_t j = 1; j <= 3; j++)
@@ -215,6 +232,7 @@ static void messages_arrive_whole_and_in_order_between_all(void **state)
         if (k % 50 == 0)
             uv_run(&loop, UV_RUN_NOWAIT);
     }
+
     assert_true(run_until(have_all, nodes, WAIT_TIMEOUT_MS));
     close_three(nodes);
 }
@@ -239,7 +257,9 @@ static void a_snapshot_of_many_megabytes_crosses(void **state)
     send_one(&nodes[0], 2, 2, 20 * MIB);
     send_one(&nodes[0], 2, 3, 100);
     assert_true(run_until(has_three_big, &nodes[1], WAIT_TIMEOUT_MS));
-    /* one that is larger than the queue goes out if nothing waits; what does not fit beside it is dropped */
+
+    /* one that is larger than the queue goes out if nothing waits; what does not fit beside it is
+     * dropped */
     send_one(&nodes[0], 3, 1, 48 * MIB);
     send_one(&nodes[0], 3, 2, MIB);
     nodes[2].n_messages = 2;
@@ -265,6 +285,7 @@ static void a_restarted_server_is_found_again(void **state)
     static struct node nodes[3];
     char address[32];
     open_three(nodes);
+
     for (int round = 0; round < 3; round++) {
         strcpy(address, nodes[0].address);
         for (int k = 0; k < 200; k++) { /* it goes while messages arrive */
@@ -272,10 +293,12 @@ static void a_restarted_server_is_found_again(void **state)
             send_one(&nodes[2], 1, 1000000, 64);
             uv_run(&loop, UV_RUN_NOWAIT);
         }
+
         node_close(&nodes[0]);
         assert_true(run_until(sees_1_down, nodes, WAIT_TIMEOUT_MS));
         for (int k = 0; k < 100; k++)
             send_one(&nodes[1], 1, 1000000, 100000); /* nobody there: dropped, not kept */
+
         node_open(&nodes[0], 1, NULL, address);
         introduce(nodes, 3);
         assert_true(run_until(all_three_up, nodes, WAIT_TIMEOUT_MS));
@@ -284,6 +307,7 @@ static void a_restarted_server_is_found_again(void **state)
         assert_true(run_until(has_message, &nodes[0], WAIT_TIMEOUT_MS));
         assert_int_equal(nodes[0].next[2], 8);
     }
+
     close_three(nodes);
 }
 
@@ -300,6 +324,7 @@ static void a_name_is_looked_up_and_all_its_addresses_are_tried(void **state)
     node_open(&nodes[0], 1, NULL, NULL);
     node_open(&nodes[1], 2, NULL, NULL); /* listens on 127.0.0.1 only */
     snprintf(address, sizeof(address), "localhost:%s", strchr(nodes[1].address, ':') + 1);
+
     struct km_link_member members[] = {{1, "s1", nodes[0].address, NULL}, {2, "s2", address, NULL}};
     nodes[1].link->ops->set_members(nodes[1].link, members, 2);
     nodes[0].link->ops->set_members(nodes[0].link, members, 2);
@@ -313,15 +338,19 @@ static void a_name_is_looked_up_and_all_its_addresses_are_tried(void **state)
 static void who_is_not_a_member_gets_neither_in_nor_through(void **state)
 {
     (void)state;
-    static struct node nodes[2], intruder;
+    static struct node nodes[2];
+    static struct node intruder;
     node_open(&nodes[0], 1, NULL, NULL);
     node_open(&nodes[1], 2, NULL, NULL);
     introduce(nodes, 2);
-    /* a server of the cluster, but no member; a member's name under another id; a client with a member's name */
+
+    /* a server of the cluster, but no member; a member's name under another id; a client with a
+     * member's name */
     static const struct {
         uint64_t id;
         const char *certificate;
     } who[] = {{4, NULL}, {3, "s2"}, {2, "app"}, {2, "s4"}};
+
     for (size_t i = 0; i < sizeof(who) / sizeof(who[0]); i++) {
         node_open(&intruder, who[i].id, who[i].certificate, NULL);
         struct km_link_member victim = {1, "s1", nodes[0].address, NULL};
@@ -330,24 +359,29 @@ static void who_is_not_a_member_gets_neither_in_nor_through(void **state)
             run_until(never, NULL, 20);
             send_one(&intruder, 1, 1, 100);
         }
+
         assert_false(intruder.is_up[1]);
         assert_int_equal(intruder.n_changes, 0);
         assert_int_equal(nodes[0].n_messages, 0);
         node_close(&intruder);
     }
+
     /* a member that is removed is put out */
     assert_true(run_until(is_set, &nodes[1].is_up[1], WAIT_TIMEOUT_MS));
     nodes[0].n_messages = 0;
     send_one(&nodes[1], 1, 1, 100);
     assert_true(run_until(has_message, &nodes[0], WAIT_TIMEOUT_MS));
+
     struct km_link_member alone = {1, "s1", nodes[0].address, NULL};
     nodes[0].link->ops->set_members(nodes[0].link, &alone, 1);
     assert_true(run_until(is_clear, &nodes[1].is_up[1], WAIT_TIMEOUT_MS));
     nodes[0].n_messages = 0;
+
     for (int k = 0; k < 30; k++) {
         send_one(&nodes[1], 1, 2, 100);
         run_until(never, NULL, 10);
     }
+
     assert_int_equal(nodes[0].n_messages, 0);
     node_close(&nodes[0]);
     node_close(&nodes[1]);
@@ -357,30 +391,38 @@ static void strangers_do_not_keep_members_out(void **state)
 {
     (void)state;
     enum { N = 200 };
+
     int fds[N];
     static struct node nodes[3];
     for (int i = 0; i < 3; i++)
         node_open(&nodes[i], (uint64_t)i + 1, NULL, NULL);
+
     for (int i = 0; i < N; i++) {
         fds[i] = kit_connect(atoi(strchr(nodes[0].address, ':') + 1), false);
-        assert_int_equal(send(fds[i], i % 2 ? "\0SP\0\0\x30\0\0" : "\0SP\0\0\x30\0\0\0\0\0\0\0\0\0\7\x80\0\0\1bad",
-                              i % 2 ? 8 : 23, MSG_NOSIGNAL),
-                         i % 2 ? 8 : 23);
+        assert_int_equal(
+            send(fds[i],
+                 i % 2 ? "\0SP\0\0\x30\0\0" : "\0SP\0\0\x30\0\0\0\0\0\0\0\0\0\7\x80\0\0\1bad",
+                 i % 2 ? 8 : 23, MSG_NOSIGNAL),
+            i % 2 ? 8 : 23);
     }
+
     introduce(nodes, 3);
     assert_true(run_until(all_three_up, nodes, WAIT_TIMEOUT_MS));
+
     for (int i = 0; i < N; i++)
         close(fds[i]);
     close_three(nodes);
 }
 
-/* A network of our own, before the first thread, so that packets can be dropped in it. Needs root and nft. */
+/* A network of our own, before the first thread, so that packets can be dropped in it. Needs root
+ * and nft. */
 static bool has_own_network;
 static void own_network(void)
 {
-    has_own_network =
-        geteuid() == 0 && unshare(CLONE_NEWNET) == 0 && system("ip link set lo up") == 0 &&
-        system("nft add table ip cut && nft add chain ip cut in '{ type filter hook input priority 0; }'") == 0;
+    has_own_network = geteuid() == 0 && unshare(CLONE_NEWNET) == 0 &&
+                      system("ip link set lo up") == 0 &&
+                      system("nft add table ip cut && nft add chain ip cut in '{ type filter hook "
+                             "input priority 0; }'") == 0;
 }
 
 static void a_link_comes_back_after_a_partition(void **state)
@@ -389,14 +431,17 @@ static void a_link_comes_back_after_a_partition(void **state)
     static struct node nodes[3];
     if (!has_own_network)
         skip();
+
     open_three(nodes);
     assert_int_equal(system("nft add rule ip cut in tcp dport 1-65535 drop"), 0);
+
     for (unsigned k = 1; nodes[0].is_up[2] || nodes[1].is_up[3]; k++) {
         assert_true(k < WAIT_TIMEOUT_MS / 25);
         send_one(&nodes[0], 2, k, 8000);
         send_one(&nodes[1], 3, k, 300);
         run_until(never, NULL, 25);
     }
+
     run_until(never, NULL, 2000); /* the partition outlasts some attempts to reconnect */
     assert_int_equal(system("nft flush chain ip cut in"), 0);
     assert_true(run_until(all_three_up, nodes, WAIT_TIMEOUT_MS));
@@ -414,6 +459,7 @@ int main(void)
         cmocka_unit_test(strangers_do_not_keep_members_out),
         cmocka_unit_test(a_link_comes_back_after_a_partition),
     };
+
     own_network();
     signal(SIGPIPE, SIG_IGN);
     return cmocka_run_group_tests(tests, setup, teardown);

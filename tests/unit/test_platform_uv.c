@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The real world: clocks run, the timer repeats until stopped, a wake-up from another thread arrives on the loop.
+ * The real world: clocks run, the timer repeats until stopped, a wake-up from another thread
+ * arrives on the loop.
  */
 #include "tests/unit/unit.h"
 
@@ -45,6 +46,7 @@ static void timer_wake_and_clocks(void **state)
     uint64_t before = world->boottime_us(world);
     uv_update_time(&loop);
     world->set_timer(world, 10, on_tick, &ticks);
+
     while (ticks < 5)
         uv_run(&loop, UV_RUN_ONCE);
     assert_true(world->boottime_us(world) - before >= 45000);

@@ -62,7 +62,8 @@ static const char *submit(struct caller *caller, enum km_job_kind kind, size_t b
 {
     struct blocking_job *job = malloc(sizeof(*job));
 
-    job->job = (struct km_job){.kind = kind, .identity = &caller->identity, .bytes = bytes, .run = block};
+    job->job =
+        (struct km_job){.kind = kind, .identity = &caller->identity, .bytes = bytes, .run = block};
     job->caller = caller;
 
     const char *refusal = km_scheduler_submit(scheduler, &job->job);
@@ -70,6 +71,7 @@ static const char *submit(struct caller *caller, enum km_job_kind kind, size_t b
         free(job);
         return refusal;
     }
+
     caller->n_accepted++;
     return "";
 }
@@ -83,7 +85,8 @@ static void await_starts(struct caller *caller, unsigned n)
     caller->n_awaited += n;
 }
 
-/* A new identity submits jobs until it is refused. Returns when `n_running` of them have started. */
+/* A new identity submits jobs until it is refused. Returns when `n_running` of them have started.
+ */
 static struct caller *flood(const char *role, enum km_job_kind kind, unsigned n_running)
 {
     struct caller *caller = new_caller(role);
@@ -129,6 +132,7 @@ static int stop(void **state)
     for (unsigned i = 0; i < n_callers; i++)
         for (unsigned k = 0; k < callers[i].n_accepted; k++)
             sem_post(&callers[i].may_finish);
+
     km_scheduler_free(scheduler);
 
     for (unsigned i = 0; i < n_callers; i++)
@@ -180,8 +184,10 @@ static void administrators_and_servers_have_reserves(void **state)
 {
     (void)state;
     occupy_all_threads(KM_JOB_BLOCKING);
+
     while (flood("auditor", KM_JOB_BLOCKING, 0)->n_accepted > 0)
         continue; /* until the applications' queue is full */
+
     flood("operator", KM_JOB_BLOCKING, 4);
 
     assert_served("operator", KM_JOB_BLOCKING);
@@ -197,7 +203,8 @@ static void queued_memory_is_limited_per_identity(void **state)
     for (int i = 0; i < 4; i++)
         assert_string_equal(submit(hostile, KM_JOB_COMPUTE, 64 * MIB), "");
 
-    assert_non_null(strstr(submit(hostile, KM_JOB_COMPUTE, 64 * MIB), "memory for queued requests"));
+    assert_non_null(
+        strstr(submit(hostile, KM_JOB_COMPUTE, 64 * MIB), "memory for queued requests"));
     assert_string_equal(submit(new_caller("client"), KM_JOB_COMPUTE, 64 * MIB), "");
 }
 
@@ -230,7 +237,8 @@ static void slow_unwraps_and_imports_share_the_key_generation_threads(void **sta
     Kmw__KeyUnwrap unwrap_body = {.mechanism = &mechanism, .template_ = &template};
     Kmw__ObjectCreate create_body = {.template_ = &template};
     Kmw__Request unwrap = {.op_case = KMW__REQUEST__OP_KEY_UNWRAP, .key_unwrap = &unwrap_body};
-    Kmw__Request create = {.op_case = KMW__REQUEST__OP_OBJECT_CREATE, .object_create = &create_body};
+    Kmw__Request create = {.op_case = KMW__REQUEST__OP_OBJECT_CREATE,
+                           .object_create = &create_body};
 
     (void)state;
     assert_int_equal(km_job_kind_of_waiting(&unwrap), KM_JOB_KEYGEN);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Secrets: locked, left out of dumps, fenced by pages that nobody may touch, moved, wiped, alive in a forked child.
+ * Secrets: locked, left out of dumps, fenced by pages that nobody may touch, moved, wiped, alive in
+ * a forked child.
  */
 #include "common/util/secret.h"
 
@@ -17,11 +18,15 @@
 static bool flags_of(const void *data, char *ret, size_t len)
 {
     FILE *maps = fopen("/proc/self/smaps", "re");
+
     assert_non_null(maps);
     char line[512];
-    bool is_in = false, is_found = false;
+    bool is_in = false;
+    bool is_found = false;
+
     while (!is_found && fgets(line, sizeof(line), maps) != NULL) {
-        unsigned long start, end;
+        unsigned long start;
+        unsigned long end;
         if (sscanf(line, "%lx-%lx ", &start, &end) == 2)
             is_in = start == (unsigned long)data;
         else if (is_in && strncmp(line, "VmFlags:", 8) == 0) {
@@ -29,6 +34,7 @@ static bool flags_of(const void *data, char *ret, size_t len)
             is_found = true;
         }
     }
+
     fclose(maps);
     return is_found;
 }
@@ -40,11 +46,13 @@ static void a_secret_is_locked_and_left_out_of_dumps(void **state)
     char flags[512];
     assert_int_equal(km_secret_new(&s, 32), KM_OK);
     assert_int_equal(s.len, 32);
+
     for (size_t i = 0; i < s.len; i++)
         assert_int_equal(s.data[i], 0);
     assert_true(flags_of(s.data, flags, sizeof(flags)));
-#if !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__) /* their runtimes make mlock() do nothing */
-    assert_non_null(strstr(flags, " lo"));                          /* locked */
+#if !defined(__SANITIZE_ADDRESS__) && \
+    !defined(__SANITIZE_THREAD__)          /* their runtimes make mlock() do nothing */
+    assert_non_null(strstr(flags, " lo")); /* locked */
 #endif
     assert_non_null(strstr(flags, " dd")); /* do not dump */
     km_secret_free(&s);
@@ -65,7 +73,8 @@ static void an_empty_secret_has_memory_too(void **state)
 static void a_secret_moves_and_is_never_in_two_places(void **state)
 {
     (void)state;
-    struct km_secret a, b;
+    struct km_secret a;
+    struct km_secret b;
     assert_int_equal(km_secret_new(&a, 5), KM_OK);
     memcpy(a.data, "12345", 5);
     b = km_secret_take(&a);
@@ -91,6 +100,7 @@ static void shrinking_wipes_the_rest(void **state)
 static int child_touches(struct km_secret *s, long offset)
 {
     pid_t pid = fork();
+
     assert_true(pid >= 0);
     if (pid == 0) {
         struct rlimit none = {0, 0};
@@ -99,6 +109,7 @@ static int child_touches(struct km_secret *s, long offset)
         *(volatile uint8_t *)(s->data + offset) = 1;
         _exit(0);
     }
+
     int status;
     assert_int_equal(waitpid(pid, &status, 0), pid);
     return status;
@@ -121,10 +132,12 @@ static void a_forked_child_still_has_the_secret(void **state)
     struct km_secret s;
     assert_int_equal(km_secret_new(&s, 4), KM_OK);
     memcpy(s.data, "kept", 4);
+
     pid_t pid = fork();
     assert_true(pid >= 0);
     if (pid == 0)
         _exit(memcmp(s.data, "kept", 4) == 0 ? 0 : 1);
+
     int status;
     assert_int_equal(waitpid(pid, &status, 0), pid);
     assert_int_equal(status, 0);
@@ -160,5 +173,6 @@ int main(void)
         cmocka_unit_test(a_secret_beyond_every_limit_is_refused),
         cmocka_unit_test(wiping_leaves_zeros),
     };
+
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

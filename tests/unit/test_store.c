@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The store: each command's success and each of its refusals; that a refusal changes nothing; what readers see.
+ * The store: each command's success and each of its refusals; that a refusal changes nothing; what
+ * readers see.
  */
 #include "tests/unit/store_fixture.h"
 
@@ -40,12 +41,14 @@ static const struct thing public_key = {.id = 101,
 static void a_new_token_takes_the_free_slot(void **state)
 {
     struct fixture *f = *state;
+
     assert_int_equal(km_store_free_slot(f->store), 1);
     Kml__Result *result = token_init(f, 1, 1, 0, nobody);
     assert_int_equal(result->n_ids, 1);
     assert_memory_equal(result->ids[0].data, id_of(1), KM_ID_LEN);
     assert_int_equal(rv_of(result), CKR_OK);
     assert_int_equal(km_store_free_slot(f->store), 2);
+
     struct km_token token = token_of(f, 1);
     assert_int_equal(token.slot, 1);
     assert_int_equal(token.instance, 1);
@@ -61,10 +64,13 @@ static void a_new_token_takes_the_free_slot(void **state)
 static void two_who_race_for_the_free_slot_get_one_token(void **state)
 {
     struct fixture *f = *state;
+
     assert_int_equal(rv_of(token_init(f, 1, 1, 0, nobody)), CKR_OK);
     assert_int_equal(rv_of(token_init(f, 2, 1, 0, nobody)), CKR_SLOT_ID_INVALID);
-    assert_int_equal(rv_of(token_init(f, 1, 2, 0, nobody)), CKR_ARGUMENTS_BAD); /* an id that is taken */
+    assert_int_equal(rv_of(token_init(f, 1, 2, 0, nobody)),
+                     CKR_ARGUMENTS_BAD); /* an id that is taken */
     assert_int_equal(km_store_free_slot(f->store), 2);
+
     struct km_token *tokens;
     size_t n;
     assert_int_equal(km_store_tokens(f->store, &tokens, &n), KM_OK);
@@ -77,13 +83,16 @@ static void tokens_are_listed_by_slot(void **state)
     struct fixture *f = *state;
     struct km_token *tokens;
     size_t n = 9;
+
     assert_int_equal(km_store_tokens(f->store, &tokens, &n), KM_OK);
     assert_int_equal(n, 0);
     assert_null(tokens);
+
     for (uint64_t i = 1; i <= 20; i++)
         assert_int_equal(rv_of(token_init(f, 1000 - i, i, 0, nobody)), CKR_OK);
     assert_int_equal(km_store_tokens(f->store, &tokens, &n), KM_OK);
     assert_int_equal(n, 20);
+
     for (size_t i = 0; i < n; i++)
         assert_int_equal(tokens[i].slot, i + 1);
     free(tokens);
@@ -95,6 +104,7 @@ static void a_token_initialised_again_is_empty(void **state)
     const struct thing things[] = {private_key, public_key};
     const struct km_object *found[4];
     bool more;
+
     rv_of(token_init(f, 1, 1, 0, nobody));
     rv_of(token_init(f, 2, 2, 0, nobody));
     assert_int_equal(rv_of(object_create(f, things, 2, nobody)), CKR_OK);
@@ -104,8 +114,10 @@ static void a_token_initialised_again_is_empty(void **state)
     assert_int_equal(rv_of(token_init(f, 3, 1, 1, nobody)), CKR_TOKEN_NOT_PRESENT);
     assert_int_equal(rv_of(token_init(f, 1, 2, 1, nobody)), CKR_SLOT_ID_INVALID);
     assert_int_equal(token_of(f, 1).objects, 2);
+
     uint64_t version = token_of(f, 1).version;
     assert_int_equal(rv_of(token_init(f, 1, 1, 1, nobody)), CKR_OK);
+
     struct km_token token = token_of(f, 1);
     assert_int_equal(token.instance, 2);
     assert_int_equal(token.so_generation, 2);
@@ -114,10 +126,12 @@ static void a_token_initialised_again_is_empty(void **state)
     assert_int_equal(token.objects, 0);
     assert_int_equal(token.slot, 1);
     assert_true(token.version > version);
+
     uint8_t last[16];
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, BOB, last), 0);
     assert_null(km_store_object(f->store, id_of(100)));
     assert_int_equal(km_store_find(f->store, id_of(1), NULL, 0, true, NULL, found, 4, &more), 0);
+
     /* what was meant for the token before finds it gone */
     assert_int_equal(rv_of(object_create(f, things, 2, nobody)), CKR_FUNCTION_REJECTED);
     assert_int_equal(rv_of(pin_change(f, 1, CKU_USER, 1, 2)), CKR_FUNCTION_REJECTED);
@@ -129,6 +143,7 @@ static void a_token_needs_well_formed_fields(void **state)
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
     Kml__Pin so = KML__PIN__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     command.body_case = KML__COMMAND__BODY_TOKEN_INIT;
     command.token_init = &body;
     body.id = id_data(1);
@@ -161,6 +176,7 @@ static void a_token_needs_well_formed_fields(void **state)
 static void a_pin_change_must_know_the_generation(void **state)
 {
     struct fixture *f = *state;
+
     rv_of(token_init(f, 1, 1, 0, nobody));
     assert_int_equal(rv_of(pin_change(f, 2, CKU_USER, 1, 0)), CKR_TOKEN_NOT_PRESENT);
     assert_int_equal(rv_of(pin_change(f, 1, CKU_USER, 2, 0)), CKR_FUNCTION_REJECTED);
@@ -169,6 +185,7 @@ static void a_pin_change_must_know_the_generation(void **state)
     assert_int_equal(rv_of(pin_change(f, 1, CKU_USER, 1, 0)), CKR_OK);
     assert_int_equal(rv_of(pin_change(f, 1, CKU_USER, 1, 0)), CKR_FUNCTION_REJECTED);
     assert_int_equal(rv_of(pin_change(f, 1, CKU_SO, 1, 1)), CKR_OK);
+
     struct km_token token = token_of(f, 1);
     assert_true(token.has_user_pin);
     assert_int_equal(token.user_generation, 1);
@@ -181,8 +198,10 @@ static void failed_attempts_count_once_each_and_lock(void **state)
 {
     struct fixture *f = *state;
     uint8_t last[16];
+
     rv_of(token_init(f, 1, 1, 0, nobody));
     rv_of(pin_change(f, 1, CKU_USER, 1, 0));
+
     Kml__Result *result = pin_attempt(f, 1, BOB, 1, false, 1);
     assert_int_equal(result->failed, 1);
     assert_int_equal(rv_of(result), CKR_PIN_INCORRECT);
@@ -193,6 +212,7 @@ static void failed_attempts_count_once_each_and_lock(void **state)
     assert_memory_equal(last, id_of(1), 16);
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_SO, BOB, last), 0);
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, ALICE, last), 0);
+
     for (uint64_t i = 2; i < KM_PIN_TRIES; i++)
         assert_int_equal(rv_of(pin_attempt(f, 1, BOB, i, false, 1)), CKR_PIN_INCORRECT);
     result = pin_attempt(f, 1, BOB, KM_PIN_TRIES, false, 1);
@@ -201,32 +221,39 @@ static void failed_attempts_count_once_each_and_lock(void **state)
     assert_int_equal(rv_of(pin_attempt(f, 1, BOB, 99, true, 1)), CKR_PIN_LOCKED);
     assert_int_equal(rv_of(pin_attempt(f, 1, BOB, 98, false, 1)), CKR_PIN_LOCKED);
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, BOB, last), KM_PIN_TRIES);
+
     /* a misconfigured program locks out itself, not the token */
     assert_int_equal(rv_of(pin_attempt(f, 1, ALICE, 1, false, 1)), CKR_PIN_INCORRECT);
     assert_int_equal(rv_of(pin_attempt(f, 1, ALICE, 2, true, 1)), CKR_OK);
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, ALICE, last), 0);
+
     /* a new PIN unlocks for all */
     rv_of(pin_attempt(f, 1, ALICE, 3, false, 1));
     assert_int_equal(rv_of(pin_change(f, 1, CKU_USER, 1, 1)), CKR_OK);
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, BOB, last), 0);
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, ALICE, last), 0);
-    assert_int_equal(rv_of(pin_attempt(f, 1, BOB, 100, false, 1)), CKR_FUNCTION_REJECTED); /* at the PIN before */
+    assert_int_equal(rv_of(pin_attempt(f, 1, BOB, 100, false, 1)),
+                     CKR_FUNCTION_REJECTED); /* at the PIN before */
     assert_int_equal(rv_of(pin_attempt(f, 1, BOB, 100, false, 2)), CKR_PIN_INCORRECT);
 }
 
 static void a_failed_attempt_counts_once_when_others_came_before_its_retry(void **state)
 {
     struct fixture *f = *state;
+
     rv_of(token_init(f, 1, 1, 0, nobody));
     rv_of(pin_change(f, 1, CKU_USER, 1, 0));
     raise_feature_level(f, 2);
+
     for (uint64_t i = 1; i <= KM_PIN_TRIES; i++)
         rv_of(pin_attempt(f, 1, BOB, i, false, 1));
+
     Kml__Result *result = pin_attempt(f, 1, BOB, 3, false, 1); /* the reply was lost */
     assert_int_equal(result->failed, 3);
     assert_int_equal(rv_of(result), CKR_PIN_INCORRECT);
     assert_int_equal(km_store_pin_counted(f->store, id_of(1), CKU_USER, BOB, id_of(3)), 3);
-    assert_int_equal(km_store_pin_counted(f->store, id_of(1), CKU_USER, BOB, id_of(KM_PIN_TRIES + 1)), 0);
+    assert_int_equal(
+        km_store_pin_counted(f->store, id_of(1), CKU_USER, BOB, id_of(KM_PIN_TRIES + 1)), 0);
     assert_int_equal(rv_of(pin_attempt(f, 1, BOB, KM_PIN_TRIES, false, 1)), CKR_PIN_LOCKED);
 }
 
@@ -234,6 +261,7 @@ static void an_so_pin_change_leaves_attempts_at_the_user_pin(void **state)
 {
     struct fixture *f = *state;
     uint8_t last[16];
+
     rv_of(token_init(f, 1, 1, 0, nobody));
     rv_of(pin_change(f, 1, CKU_USER, 1, 0));
     rv_of(pin_attempt(f, 1, BOB, 1, false, 1));
@@ -249,6 +277,7 @@ static void suspend(struct fixture *f, uint64_t token, uint64_t key)
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
     ProtobufCBinaryData id = id_data(key);
+
     status.state = KML__KEY_STATUS__STATE__SUSPENDED;
     body.token = id_data(token);
     body.ids = &id;
@@ -262,6 +291,7 @@ static void suspend(struct fixture *f, uint64_t token, uint64_t key)
 static Kml__KeyStatus__State state_of(struct fixture *f, uint64_t id)
 {
     const struct km_object *object = km_store_object(f->store, id_of(id));
+
     assert_non_null(object);
     Kml__KeyStatus__State state = object->state;
     km_object_unref(object);
@@ -280,8 +310,10 @@ static void a_key_that_comes_again_is_in_the_state_of_its_kin_from_level_3_on(vo
                         .seal = "s",
                         .material = "0123456789abcdef"};
     const uint64_t other = 150;
+
     rv_of(token_init(f, 1, 1, 0, nobody));
     raise_feature_level(f, 2);
+
     for (key.id = 100; key.id < 104; key.id++) {
         assert_int_equal(rv_of(object_create(f, &key, 1, nobody)), CKR_OK);
         if (key.id == 100)
@@ -289,6 +321,7 @@ static void a_key_that_comes_again_is_in_the_state_of_its_kin_from_level_3_on(vo
         if (key.id == 101)
             raise_feature_level(f, 3);
     }
+
     assert_int_equal(state_of(f, 101), KML__KEY_STATUS__STATE__ACTIVE);
     assert_int_equal(state_of(f, 102), KML__KEY_STATUS__STATE__SUSPENDED);
     assert_int_equal(state_of(f, 103), KML__KEY_STATUS__STATE__SUSPENDED);
@@ -301,12 +334,17 @@ static void a_key_that_comes_again_is_in_the_state_of_its_kin_from_level_3_on(vo
 static void a_destroyed_key_keeps_its_state_across_snapshots(void **state)
 {
     struct fixture *f = *state;
-    struct thing key = {
-        .id = 100, .token = 1, .instance = 1, .version = 1, .class = CKO_SECRET_KEY, .material = "0123456789abcdef"};
+    struct thing key = {.id = 100,
+                        .token = 1,
+                        .instance = 1,
+                        .version = 1,
+                        .class = CKO_SECRET_KEY,
+                        .material = "0123456789abcdef"};
 
     raise_feature_level(f, KM_LEVEL_QUOTAS);
     rv_of(token_init(f, 1, 1, 0, nobody));
     rv_of(object_create(f, &key, 1, nobody));
+
     const struct km_object *stored = km_store_object(f->store, id_of(key.id));
     const struct km_material material = stored->material;
     km_object_unref(stored);
@@ -367,6 +405,7 @@ static void an_object_is_created_replaced_and_destroyed(void **state)
 {
     struct fixture *f = *state;
     const struct thing things[] = {private_key, public_key};
+
     rv_of(token_init(f, 1, 1, 0, nobody));
     Kml__Result *result = object_create(f, things, 2, nobody);
     assert_int_equal(result->n_ids, 2);
@@ -374,6 +413,7 @@ static void an_object_is_created_replaced_and_destroyed(void **state)
     assert_memory_equal(result->ids[1].data, id_of(101), KM_ID_LEN);
     assert_int_equal(rv_of(result), CKR_OK);
     assert_int_equal(token_of(f, 1).objects, 2);
+
     const struct km_object *old = km_store_object(f->store, id_of(100));
     assert_non_null(old);
     assert_int_equal(old->version, 1);
@@ -383,6 +423,7 @@ static void an_object_is_created_replaced_and_destroyed(void **state)
     assert_memory_equal(old->token, id_of(1), KM_ID_LEN);
     assert_int_equal(old->seal_len, 6);
     assert_memory_equal(old->seal, "sealed", 6);
+
     ProtobufCBinaryData metadata = metadata_of(&private_key);
     assert_int_equal(old->metadata_len, metadata.len);
     assert_memory_equal(old->metadata, metadata.data, metadata.len);
@@ -392,10 +433,12 @@ static void an_object_is_created_replaced_and_destroyed(void **state)
     changed.version = 2;
     changed.label = "other";
     changed.seal = "sealed again";
+
     uint64_t version = token_of(f, 1).version;
     assert_int_equal(rv_of(object_replace(f, &changed, 1)), CKR_OK);
     assert_true(token_of(f, 1).version > version);
     assert_memory_equal(old->seal, "sealed", 6); /* what a reader holds does not change under it */
+
     const struct km_object *new = km_store_object(f->store, id_of(100));
     assert_int_equal(new->version, 2);
     assert_int_equal(new->seal_len, 12);
@@ -421,9 +464,11 @@ static void sealed_objects_that_leave_are_handed_out_once(void **state)
     struct thing things[] = {private_key, private_key, public_key};
     const struct km_object *gone[4];
     int n_wakes = 0;
+
     things[1].id = 200;
     rv_of(token_init(f, 1, 1, 0, nobody));
     assert_int_equal(rv_of(object_create(f, things, 3, nobody)), CKR_OK);
+
     struct thing changed = private_key;
     changed.version = 2;
     assert_int_equal(rv_of(object_replace(f, &changed, 1)), CKR_OK); /* nobody wants to know */
@@ -432,6 +477,7 @@ static void sealed_objects_that_leave_are_handed_out_once(void **state)
     changed.version = 3;
     assert_int_equal(rv_of(object_replace(f, &changed, 2)), CKR_OK);
     assert_int_equal(n_wakes, 1);
+
     const struct km_object *now = km_store_object(f->store, id_of(100));
     assert_false(km_object_is_gone(now));
     assert_int_equal(rv_of(object_destroy(f, 1, 101)), CKR_OK); /* a public key, not sealed */
@@ -450,6 +496,7 @@ static void creation_is_all_or_nothing(void **state)
 {
     struct fixture *f = *state;
     struct thing things[] = {private_key, public_key};
+
     rv_of(token_init(f, 1, 1, 0, nobody));
     assert_int_equal(rv_of(object_create(f, things, 0, nobody)), CKR_ARGUMENTS_BAD);
     things[1].version = 2;
@@ -468,7 +515,8 @@ static void creation_is_all_or_nothing(void **state)
     assert_int_equal(token_of(f, 1).version, 1);
     things[1] = public_key;
     assert_int_equal(rv_of(object_create(f, things, 1, nobody)), CKR_OK);
-    assert_int_equal(rv_of(object_create(f, things, 2, nobody)), CKR_FUNCTION_REJECTED); /* the first id is taken */
+    assert_int_equal(rv_of(object_create(f, things, 2, nobody)),
+                     CKR_FUNCTION_REJECTED); /* the first id is taken */
     assert_null(km_store_object(f->store, id_of(101)));
 }
 
@@ -476,6 +524,7 @@ static void a_replacement_must_follow_the_version_it_knew(void **state)
 {
     struct fixture *f = *state;
     struct thing thing = private_key;
+
     rv_of(token_init(f, 1, 1, 0, nobody));
     rv_of(token_init(f, 2, 2, 0, nobody));
     rv_of(object_create(f, &thing, 1, nobody));
@@ -496,15 +545,18 @@ static void a_replacement_must_follow_the_version_it_knew(void **state)
     thing.id = 100;
     assert_int_equal(rv_of(object_replace(f, &thing, 1)), CKR_OK);
     assert_int_equal(rv_of(object_replace(f, &thing, 1)), CKR_FUNCTION_REJECTED);
-    assert_int_equal(rv_of(object_destroy(f, 2, 100)), CKR_OBJECT_HANDLE_INVALID); /* through another token */
+    assert_int_equal(rv_of(object_destroy(f, 2, 100)),
+                     CKR_OBJECT_HANDLE_INVALID); /* through another token */
 }
 
 /* A metadata as bytes, given to create as it is. */
 static uint64_t create_raw(struct fixture *f, const uint8_t *data, size_t len)
 {
-    Kml__Object object = KML__OBJECT__INIT, *pointer = &object;
+    Kml__Object object = KML__OBJECT__INIT;
+    Kml__Object *pointer = &object;
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     object.metadata = (ProtobufCBinaryData){len, (uint8_t *)(size_t)data};
     body.objects = &pointer;
     body.n_objects = 1;
@@ -516,15 +568,18 @@ static uint64_t create_raw(struct fixture *f, const uint8_t *data, size_t len)
 static void heads_are_checked(void **state)
 {
     struct fixture *f = *state;
+
     rv_of(token_init(f, 1, 1, 0, nobody));
     ProtobufCBinaryData good = metadata_of(&private_key);
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, good.len, good.data);
     uint8_t *bytes = malloc(good.len + 64);
+
     assert_int_equal(create_raw(f, NULL, 0), CKR_FUNCTION_REJECTED);
     assert_int_equal(create_raw(f, good.data, good.len - 1), CKR_FUNCTION_REJECTED);
 
     memcpy(bytes, good.data, good.len);
-    memcpy(bytes + good.len, "\x28\x03", 2); /* class said twice: another reader might take the first */
+    memcpy(bytes + good.len, "\x28\x03",
+           2); /* class said twice: another reader might take the first */
     assert_int_equal(create_raw(f, bytes, good.len + 2), CKR_FUNCTION_REJECTED);
 
     memcpy(bytes, good.data + 18, good.len - 18);
@@ -534,21 +589,26 @@ static void heads_are_checked(void **state)
     Kml__Attr *swap = metadata->attrs[0];
     metadata->attrs[0] = metadata->attrs[1];
     metadata->attrs[1] = swap;
-    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)), CKR_FUNCTION_REJECTED);
+    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)),
+                     CKR_FUNCTION_REJECTED);
     metadata->attrs[1] = metadata->attrs[0];
     metadata->attrs[0] = swap;
 
     metadata->class_ = CKO_SECRET_KEY;
-    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)), CKR_FUNCTION_REJECTED);
+    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)),
+                     CKR_FUNCTION_REJECTED);
     metadata->class_ = CKO_PRIVATE_KEY;
     metadata->key_type = CKK_RSA;
-    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)), CKR_FUNCTION_REJECTED);
+    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)),
+                     CKR_FUNCTION_REJECTED);
     metadata->key_type = CKK_EC;
     metadata->is_private = false;
-    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)), CKR_FUNCTION_REJECTED);
+    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)),
+                     CKR_FUNCTION_REJECTED);
     metadata->is_private = true;
     metadata->is_session = true;
-    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)), CKR_FUNCTION_REJECTED);
+    assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)),
+                     CKR_FUNCTION_REJECTED);
     metadata->is_session = false;
     assert_int_equal(create_raw(f, bytes, kml__metadata__pack(metadata, bytes)), CKR_OK);
     kml__metadata__free_unpacked(metadata, NULL);
@@ -562,6 +622,7 @@ static Kml__Result *audit_head(struct fixture *f, uint64_t server, uint64_t sequ
 {
     Kml__AuditHead body = KML__AUDIT_HEAD__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     body.server = server;
     body.sequence = sequence;
     body.hash = hash_data((uint8_t)sequence);
@@ -573,6 +634,7 @@ static Kml__Result *audit_head(struct fixture *f, uint64_t server, uint64_t sequ
 static void audit_heads_only_go_forward(void **state)
 {
     struct fixture *f = *state;
+
     assert_int_equal(rv_of(audit_head(f, 2, 5)), CKR_OK);
     assert_int_equal(rv_of(audit_head(f, 1, 1)), CKR_OK);
     assert_int_equal(rv_of(audit_head(f, 2, 5)), CKR_FUNCTION_REJECTED);
@@ -585,6 +647,7 @@ static void the_feature_level_is_bounded(void **state)
     struct fixture *f = *state;
     Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
     command.feature_level = &body;
     body.level = KM_FEATURE_LEVEL;
@@ -600,6 +663,7 @@ static enum km_err apply_raw(struct fixture *f, const char *bytes, size_t len)
 {
     Kml__Result *result = NULL;
     enum km_err err = km_store_apply(f->store, ++f->index, (const uint8_t *)bytes, len, &result);
+
     if (!err)
         kml__result__free_unpacked(result, NULL);
     return err;
@@ -609,12 +673,15 @@ static void what_this_program_does_not_know_stops_it(void **state)
 {
     struct fixture *f = *state;
     uint8_t digest[32];
+
     memcpy(digest, digest_of(f), 32);
-    assert_int_equal(apply_raw(f, "\x08\x02\xca\x01\x00", 5), KM_ERR_VERSION);                 /* version 2 */
-    assert_int_equal(apply_raw(f, "\x08\x01\x82\x04\x00", 5), KM_ERR_VERSION);                 /* body 64 */
-    assert_int_equal(apply_raw(f, "\x08\x01\xca\x01\x02\x78\x01", 7), KM_ERR_VERSION);         /* field 15 in a tick */
-    assert_int_equal(apply_raw(f, "\x08\x01\x1a\x02\x78\x01\xca\x01\x00", 9), KM_ERR_VERSION); /* in the origin */
-    assert_int_equal(apply_raw(f, "\x08\x01", 2), KM_ERR_CORRUPT);                             /* nothing to do */
+    assert_int_equal(apply_raw(f, "\x08\x02\xca\x01\x00", 5), KM_ERR_VERSION); /* version 2 */
+    assert_int_equal(apply_raw(f, "\x08\x01\x82\x04\x00", 5), KM_ERR_VERSION); /* body 64 */
+    assert_int_equal(apply_raw(f, "\x08\x01\xca\x01\x02\x78\x01", 7),
+                     KM_ERR_VERSION); /* field 15 in a tick */
+    assert_int_equal(apply_raw(f, "\x08\x01\x1a\x02\x78\x01\xca\x01\x00", 9),
+                     KM_ERR_VERSION);                              /* in the origin */
+    assert_int_equal(apply_raw(f, "\x08\x01", 2), KM_ERR_CORRUPT); /* nothing to do */
     assert_int_equal(apply_raw(f, "", 0), KM_ERR_VERSION);
     assert_int_equal(apply_raw(f, "\xff\xff\xff", 3), KM_ERR_CORRUPT);
     assert_memory_equal(digest, digest_of(f), 32);
@@ -624,10 +691,12 @@ static void what_this_program_does_not_know_stops_it(void **state)
 static void a_head_with_unknown_fields_stops_it(void **state)
 {
     struct fixture *f = *state;
-    Kml__Object object = KML__OBJECT__INIT, *pointer = &object;
+    Kml__Object object = KML__OBJECT__INIT;
+    Kml__Object *pointer = &object;
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     uint8_t bytes[256];
+
     rv_of(token_init(f, 1, 1, 0, nobody));
     ProtobufCBinaryData metadata = metadata_of(&private_key);
     memcpy(bytes, metadata.data, metadata.len);
@@ -645,6 +714,7 @@ static void a_head_with_unknown_fields_stops_it(void **state)
 static void an_index_is_applied_once(void **state)
 {
     struct fixture *f = *state;
+
     rv_of(tick(f));
     f->index--;
     assert_int_equal(apply_raw(f, "\x08\x01\xca\x01\x00", 5), KM_ERR_CORRUPT);
@@ -655,6 +725,7 @@ static void an_index_is_applied_once(void **state)
 static void time_goes_back_only_for_a_corrected_clock(void **state)
 {
     struct fixture *f = *state;
+
     rv_of(tick(f));
     assert_int_equal(km_store_time_ms(f->store), 1000000);
     f->time_ms = 1000000 - KM_CLOCK_TOLERANCE_MS;
@@ -697,5 +768,6 @@ int main(void)
         TEST(an_index_is_applied_once),
         TEST(time_goes_back_only_for_a_corrected_clock),
     };
+
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

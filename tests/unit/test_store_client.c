@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Exactly once (design D9): retries get the first result, whatever cannot be told apart from a retry is refused, and a
- * client that was forgotten cannot do anything any more.
+ * Exactly once (design D9): retries get the first result, whatever cannot be told apart from a
+ * retry is refused, and a client that was forgotten cannot do anything any more.
  */
 #include "tests/unit/store_fixture.h"
 #include "server/store/store_state.h"
@@ -21,10 +21,13 @@ static uint64_t tokens(struct fixture *f)
     return km_store_free_slot(f->store) - 1;
 }
 
-static enum km_err result_of(struct fixture *f, uint64_t session, uint64_t number, const char *identity, uint8_t hash)
+static enum km_err result_of(struct fixture *f, uint64_t session, uint64_t number,
+                             const char *identity, uint8_t hash)
 {
     Kml__Result *result = NULL;
-    enum km_err err = km_store_result(f->store, session, number, identity, hash_data(hash).data, &result);
+    enum km_err err =
+        km_store_result(f->store, session, number, identity, hash_data(hash).data, &result);
+
     assert_true((err == KM_OK) == (result != NULL));
     if (result)
         kml__result__free_unpacked(result, NULL);
@@ -35,6 +38,7 @@ static void a_retry_gets_the_first_result(void **state)
 {
     struct fixture *f = *state;
     struct asker asker = {client_register(f, ALICE), 1, 0, 0xaa, ALICE};
+
     assert_int_equal(result_of(f, asker.session, 1, ALICE, 0xaa), KM_ERR_NOT_FOUND);
     Kml__Result *first = change(f, asker);
     Kml__Result *second = change(f, asker);
@@ -55,7 +59,9 @@ static void a_refusal_is_a_first_result_too(void **state)
 {
     struct fixture *f = *state;
     struct asker asker = {client_register(f, ALICE), 1, 0, 0xaa, ALICE};
-    assert_int_equal(rv_of(token_init(f, 1, 2 /* not the free slot */, 0, asker)), CKR_SLOT_ID_INVALID);
+
+    assert_int_equal(rv_of(token_init(f, 1, 2 /* not the free slot */, 0, asker)),
+                     CKR_SLOT_ID_INVALID);
     rv_of(change(f, (struct asker){0})); /* now slot 2 is free */
     assert_int_equal(rv_of(token_init(f, 1, 2, 0, asker)), CKR_SLOT_ID_INVALID);
     assert_int_equal(tokens(f), 1);
@@ -65,6 +71,7 @@ static void a_number_is_used_once(void **state)
 {
     struct fixture *f = *state;
     struct asker asker = {client_register(f, ALICE), 1, 0, 0xaa, ALICE};
+
     assert_int_equal(rv_of(change(f, asker)), CKR_OK);
     asker.hash = 0xab;
     assert_int_equal(rv_of(change(f, asker)), CKR_DEVICE_ERROR);
@@ -75,12 +82,16 @@ static void strangers_are_refused(void **state)
 {
     struct fixture *f = *state;
     uint64_t session = client_register(f, ALICE);
-    assert_int_equal(rv_of(change(f, (struct asker){session + 1, 1, 0, 1, ALICE})), CKR_DEVICE_ERROR);
+
+    assert_int_equal(rv_of(change(f, (struct asker){session + 1, 1, 0, 1, ALICE})),
+                     CKR_DEVICE_ERROR);
     assert_int_equal(rv_of(change(f, (struct asker){session, 1, 0, 1, BOB})), CKR_DEVICE_ERROR);
     assert_int_equal(rv_of(change(f, (struct asker){0, 1, 0, 1, ALICE})), CKR_DEVICE_ERROR);
-    assert_int_equal(rv_of(change(f, (struct asker){session, 0 /* numbers start at 1 */, 0, 1, ALICE})),
-                     CKR_DEVICE_ERROR);
+    assert_int_equal(
+        rv_of(change(f, (struct asker){session, 0 /* numbers start at 1 */, 0, 1, ALICE})),
+        CKR_DEVICE_ERROR);
     assert_int_equal(tokens(f), 0);
+
     /* another's request does not acknowledge this client's results either */
     assert_int_equal(rv_of(change(f, (struct asker){session, 1, 0, 1, ALICE})), CKR_OK);
     assert_int_equal(rv_of(change(f, (struct asker){session, 2, 1, 1, BOB})), CKR_DEVICE_ERROR);
@@ -93,6 +104,7 @@ static void a_change_without_a_hash_is_refused(void **state)
     Kml__Origin origin = KML__ORIGIN__INIT;
     Kml__Tick body = KML__TICK__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     origin.session = client_register(f, ALICE);
     origin.number = 1;
     origin.identity = (char[]){ALICE};
@@ -106,23 +118,31 @@ static void acknowledged_results_go_and_their_numbers_stay_used(void **state)
 {
     struct fixture *f = *state;
     struct asker asker = {client_register(f, ALICE), 0, 0, 0xaa, ALICE};
+
     for (asker.number = 1; asker.number <= 5; asker.number++)
         assert_int_equal(rv_of(change(f, asker)), CKR_OK);
     asker.number = 6;
     asker.acked = 3;
     assert_int_equal(rv_of(change(f, asker)), CKR_OK);
     assert_int_equal(tokens(f), 6);
+
     for (uint64_t i = 1; i <= 3; i++) {
-        assert_int_equal(rv_of(change(f, (struct asker){asker.session, i, 0, 0xaa, ALICE})), CKR_DEVICE_ERROR);
+        assert_int_equal(rv_of(change(f, (struct asker){asker.session, i, 0, 0xaa, ALICE})),
+                         CKR_DEVICE_ERROR);
         assert_int_equal(result_of(f, asker.session, i, ALICE, 0xaa), KM_ERR_DENIED);
     }
+
     for (uint64_t i = 4; i <= 6; i++)
         assert_int_equal(result_of(f, asker.session, i, ALICE, 0xaa), KM_OK);
+
     /* a number that was skipped and acknowledged is not executed later */
     assert_int_equal(rv_of(change(f, (struct asker){asker.session, 9, 8, 0xaa, ALICE})), CKR_OK);
-    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 7, 0, 0xaa, ALICE})), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 7, 0, 0xaa, ALICE})),
+                     CKR_DEVICE_ERROR);
+
     /* acknowledging a change in the request that makes it makes no sense */
-    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 10, 10, 0xaa, ALICE})), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 10, 10, 0xaa, ALICE})),
+                     CKR_DEVICE_ERROR);
     assert_int_equal(tokens(f), 7);
 }
 
@@ -130,18 +150,23 @@ static void the_window_is_bounded(void **state)
 {
     struct fixture *f = *state;
     struct asker asker = {client_register(f, ALICE), 0, 0, 0xaa, ALICE};
+
     for (asker.number = 2; asker.number <= KM_CLIENT_WINDOW + 1; asker.number++)
         assert_int_equal(rv_of(change(f, asker)), CKR_OK);
     assert_int_equal(tokens(f), KM_CLIENT_WINDOW);
+
     /* the window is full: number 1 would lose its own result at once */
-    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 1, 0, 0xaa, ALICE})), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 1, 0, 0xaa, ALICE})),
+                     CKR_DEVICE_ERROR);
     assert_int_equal(rv_of(change(f, (struct asker){asker.session, 1000, 0, 0xaa, ALICE})), CKR_OK);
     assert_int_equal(km_client_find(f->store->state, asker.session)->floor, 2);
     assert_int_equal(result_of(f, asker.session, 2, ALICE, 0xaa), KM_ERR_DENIED);
-    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 2, 0, 0xaa, ALICE})), CKR_DEVICE_ERROR);
+    assert_int_equal(rv_of(change(f, (struct asker){asker.session, 2, 0, 0xaa, ALICE})),
+                     CKR_DEVICE_ERROR);
     assert_int_equal(result_of(f, asker.session, 3, ALICE, 0xaa), KM_OK);
     assert_int_equal(result_of(f, asker.session, 1000, ALICE, 0xaa), KM_OK);
     assert_int_equal(tokens(f), KM_CLIENT_WINDOW + 1);
+
     /* threads of one process finish in any order */
     assert_int_equal(rv_of(change(f, (struct asker){asker.session, 500, 0, 0xaa, ALICE})), CKR_OK);
     assert_int_equal(rv_of(change(f, (struct asker){asker.session, 400, 0, 0xaa, ALICE})), CKR_OK);
@@ -152,7 +177,9 @@ static void the_window_is_bounded(void **state)
 static void an_idle_client_expires(void **state)
 {
     struct fixture *f = *state;
-    uint64_t idle = client_register(f, ALICE), busy = client_register(f, ALICE);
+    uint64_t idle = client_register(f, ALICE);
+    uint64_t busy = client_register(f, ALICE);
+
     assert_int_equal(rv_of(change(f, (struct asker){idle, 1, 0, 1, ALICE})), CKR_OK);
     f->time_ms += KM_CLIENT_TTL_MS / 2;
     assert_int_equal(rv_of(change(f, (struct asker){busy, 1, 0, 1, ALICE})), CKR_OK);
@@ -175,13 +202,17 @@ static void an_idle_client_expires(void **state)
 static void the_longest_idle_client_of_an_identity_makes_room(void **state)
 {
     struct fixture *f = *state;
-    uint64_t bob = client_register(f, BOB), first = client_register(f, ALICE), second = client_register(f, ALICE);
+    uint64_t bob = client_register(f, BOB), first = client_register(f, ALICE),
+             second = client_register(f, ALICE);
+
     for (unsigned i = 2; i < KM_CLIENTS_PER_IDENTITY; i++) {
         f->time_ms += i % 16 == 0;
         client_register(f, ALICE);
     }
+
     f->time_ms++;
-    assert_int_equal(rv_of(change(f, (struct asker){first, 1, 0, 1, ALICE})), CKR_OK); /* no longer the longest idle */
+    assert_int_equal(rv_of(change(f, (struct asker){first, 1, 0, 1, ALICE})),
+                     CKR_OK); /* no longer the longest idle */
     assert_int_equal(f->store->state->n_clients, KM_CLIENTS_PER_IDENTITY + 1);
     client_register(f, ALICE);
     assert_int_equal(f->store->state->n_clients, KM_CLIENTS_PER_IDENTITY + 1);
@@ -193,26 +224,30 @@ static void the_longest_idle_client_of_an_identity_makes_room(void **state)
 static void the_table_of_clients_is_bounded(void **state)
 {
     struct fixture *f = *state;
-    uint64_t first = 0, last = 0;
+    uint64_t first = 0;
+    uint64_t last = 0;
+
     for (unsigned i = 0; i < KM_CLIENTS_MAX; i++) {
         char identity[64];
         snprintf(identity, sizeof(identity), "spiffe://test/client/c%u", i / 4096);
         last = client_register(f, identity);
         first = first ? first : last;
     }
+
     assert_int_equal(f->store->state->n_clients, KM_CLIENTS_MAX);
     uint64_t again = client_register(f, "spiffe://test/client/c15"); /* gives up its own */
     assert_int_equal(result_of(f, again, 1, "spiffe://test/client/c15", 1), KM_ERR_NOT_FOUND);
     assert_int_equal(result_of(f, first, 1, "spiffe://test/client/c0", 1), KM_ERR_NOT_FOUND);
+
     uint64_t other = client_register(f, BOB); /* has none to give up */
     assert_int_equal(result_of(f, other, 1, BOB, 1), KM_ERR_NOT_FOUND);
     assert_int_equal(result_of(f, first, 1, "spiffe://test/client/c0", 1), KM_ERR_DENIED);
     assert_int_equal(f->store->state->n_clients, KM_CLIENTS_MAX);
 }
 
-/* A program that starts a process for each connection, and each makes a key: 200 a second. Two minutes of that, or
- * KEYMOOT_SECONDS of them (86400: a day). What is kept for them does not grow, and a change can be tried again for
- * longer than any program does that (deadline_ms). */
+/* A program that starts a process for each connection, and each makes a key: 200 a second. Two
+ * minutes of that, or KEYMOOT_SECONDS of them (86400: a day). What is kept for them does not grow,
+ * and a change can be tried again for longer than any program does that (deadline_ms). */
 static void short_lived_clients_leave_nothing_that_grows(void **state)
 {
     enum { RATE = 200, RETRY_S = 30 };
@@ -220,8 +255,11 @@ static void short_lived_clients_leave_nothing_that_grows(void **state)
     struct fixture *f = *state;
     const char *seconds = getenv("KEYMOOT_SECONDS");
     unsigned end = seconds ? (unsigned)atoi(seconds) : 120;
-    struct thing key = {.token = 1, .instance = 1, .version = 1, .class = CKO_DATA, .seal = "sealed"};
-    size_t bytes = 0, snapshot = 0;
+    struct thing key = {
+        .token = 1, .instance = 1, .version = 1, .class = CKO_DATA, .seal = "sealed"};
+    size_t bytes = 0;
+    size_t snapshot = 0;
+
     assert_int_equal(rv_of(token_init(f, 1, 1, 0, (struct asker){0})), CKR_OK);
     for (unsigned i = 0; i < end * RATE; i++) {
         uint64_t *session = &sessions[i % (RETRY_S * RATE)];
@@ -230,11 +268,14 @@ static void short_lived_clients_leave_nothing_that_grows(void **state)
         if (*session) { /* the one of half a minute ago asks again */
             assert_int_equal(result_of(f, *session, 1, ALICE, 1), KM_OK);
         }
+
         *session = client_register(f, ALICE);
-        assert_int_equal(rv_of(object_create(f, &key, 1, (struct asker){*session, 1, 0, 1, ALICE})), CKR_OK);
+        assert_int_equal(rv_of(object_create(f, &key, 1, (struct asker){*session, 1, 0, 1, ALICE})),
+                         CKR_OK);
         assert_int_equal(rv_of(object_destroy(f, 1, key.id)), CKR_OK);
         if (i % (60 * RATE) != 60 * RATE - 1)
             continue;
+
         uint8_t *image;
         size_t len, used = mallinfo2().uordblks; /* 0 under sanitizers */
         assert_int_equal(km_store_snapshot(f->store, &image, &len), KM_OK);
@@ -243,13 +284,16 @@ static void short_lived_clients_leave_nothing_that_grows(void **state)
             bytes = used;
             snapshot = len;
         }
+
         assert_in_range(f->store->state->n_clients, 1, KM_CLIENTS_PER_IDENTITY);
         assert_in_range(used, 0, bytes + bytes / 10);
         assert_in_range(len, 0, snapshot + snapshot / 10); /* larger numbers take more bytes */
         if (i + 1 == end * RATE)
-            print_message("%u clients in %u s: %zu remembered, %zu KiB of memory (%zu after a minute), a snapshot has "
+            print_message("%u clients in %u s: %zu remembered, %zu KiB of memory (%zu after a "
+                          "minute), a snapshot has "
                           "%zu KiB\n",
-                          i + 1, end, f->store->state->n_clients, used / 1024, bytes / 1024, len / 1024);
+                          i + 1, end, f->store->state->n_clients, used / 1024, bytes / 1024,
+                          len / 1024);
     }
 }
 
@@ -259,6 +303,7 @@ static void registration_needs_an_identity(void **state)
     Kml__ClientRegister body = KML__CLIENT_REGISTER__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     char text[300];
+
     command.body_case = KML__COMMAND__BODY_CLIENT_REGISTER;
     command.client_register = &body;
     assert_int_equal(rv_of(apply(f, &command, (struct asker){0})), CKR_ARGUMENTS_BAD);
@@ -287,5 +332,6 @@ int main(void)
         TEST(short_lived_clients_leave_nothing_that_grows),
         TEST(registration_needs_an_identity),
     };
+
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Finding objects: by every index and without one, in pages, with and without private objects, while others change
- * the token; and what a hundred thousand key pairs cost in time and memory.
+ * Finding objects: by every index and without one, in pages, with and without private objects,
+ * while others change the token; and what a hundred thousand key pairs cost in time and memory.
  */
 #include "tests/unit/store_fixture.h"
 #include "server/store/store_state.h"
@@ -24,6 +24,7 @@ static int setup(void **state)
     struct fixture *f = malloc(sizeof(*f));
     if (!f)
         return -1;
+
     fixture_init(f);
     rv_of(token_init(f, 1, 1, 0, nobody));
     rv_of(token_init(f, 2, 2, 0, nobody));
@@ -67,17 +68,19 @@ static void want_ulong(struct template *t, uint64_t type, uint64_t value)
     want_bytes(t, type, t->ulongs[t->n], 8);
 }
 
-/* Finds all, `page` at a time, checks the order and returns how many there were; the first 64 ids go to `ret`. */
-static size_t find(struct fixture *f, uint64_t token, const struct template *t, bool with_private, size_t page,
-                   uint64_t ret[64])
+/* Finds all, `page` at a time, checks the order and returns how many there were; the first 64 ids
+ * go to `ret`. */
+static size_t find(struct fixture *f, uint64_t token, const struct template *t, bool with_private,
+                   size_t page, uint64_t ret[64])
 {
     const struct km_object *objects[256];
     uint8_t after[KM_ID_LEN];
     size_t total = 0;
     bool more = true;
+
     while (more) {
-        size_t n = km_store_find(f->store, id_of(token), t->pointers, t->n, with_private, total ? after : NULL, objects,
-                                 page, &more);
+        size_t n = km_store_find(f->store, id_of(token), t->pointers, t->n, with_private,
+                                 total ? after : NULL, objects, page, &more);
         assert_true(n == page || !more);
         for (size_t i = 0; i < n; i++, total++) {
             assert_true(total == 0 || memcmp(objects[i]->id, after, KM_ID_LEN) > 0);
@@ -90,6 +93,7 @@ static size_t find(struct fixture *f, uint64_t token, const struct template *t, 
             km_object_unref(objects[i]);
         }
     }
+
     return total;
 }
 
@@ -109,7 +113,9 @@ static void objects_are_found_by_every_index(void **state)
     struct fixture *f = *state;
     struct template t = {.n = 0};
     uint64_t ids[64];
-    assert_int_equal(rv_of(object_create(f, things, sizeof(things) / sizeof(things[0]), nobody)), CKR_OK);
+
+    assert_int_equal(rv_of(object_create(f, things, sizeof(things) / sizeof(things[0]), nobody)),
+                     CKR_OK);
     assert_int_equal(find(f, 1, &t, true, 256, ids), 7);
     assert_int_equal(find(f, 1, &t, false, 256, ids), 3);
     assert_int_equal(ids[0], 11);
@@ -155,6 +161,7 @@ static void indexes_follow_changes(void **state)
     struct template t = {.n = 0};
     struct thing thing = things[0];
     uint64_t ids[64];
+
     rv_of(object_create(f, things, sizeof(things) / sizeof(things[0]), nobody));
     thing.version = 2;
     thing.label = "mail";
@@ -181,18 +188,24 @@ static void pages_go_on_where_the_last_object_was_even_if_it_is_gone(void **stat
     const struct km_object *objects[8];
     struct template t = {.n = 0};
     bool more;
+
     rv_of(object_create(f, things, 7, nobody));
-    assert_int_equal(km_store_find(f->store, id_of(1), t.pointers, 0, true, NULL, objects, 3, &more), 3);
+    assert_int_equal(
+        km_store_find(f->store, id_of(1), t.pointers, 0, true, NULL, objects, 3, &more), 3);
     assert_true(more);
+
     for (int i = 0; i < 3; i++)
         km_object_unref(objects[i]);
     rv_of(object_destroy(f, 1, 12));
-    assert_int_equal(km_store_find(f->store, id_of(1), t.pointers, 0, true, id_of(12), objects, 8, &more), 4);
+    assert_int_equal(
+        km_store_find(f->store, id_of(1), t.pointers, 0, true, id_of(12), objects, 8, &more), 4);
     assert_false(more);
     assert_memory_equal(objects[0]->id, id_of(13), KM_ID_LEN);
+
     for (int i = 0; i < 4; i++)
         km_object_unref(objects[i]);
-    assert_int_equal(km_store_find(f->store, id_of(1), t.pointers, 0, true, NULL, objects, 0, &more), 0);
+    assert_int_equal(
+        km_store_find(f->store, id_of(1), t.pointers, 0, true, NULL, objects, 0, &more), 0);
     assert_true(more);
 }
 
@@ -209,19 +222,24 @@ static void *read_on(void *arg)
     struct reading *reading = arg;
     struct km_store *store = reading->f->store;
     struct template t = {.n = 0};
+
     want_text(&t, CKA_LABEL, "web");
     while (!atomic_load(&reading->is_over)) {
         const struct km_object *found[4];
-        uint8_t digest[32], last[16];
+        uint8_t digest[32];
+        uint8_t last[16];
         struct km_token token;
-        uint64_t index, seen = km_store_index(store);
+        uint64_t index;
+        uint64_t seen = km_store_index(store);
         bool more;
         size_t n = km_store_find(store, id_of(1), t.pointers, t.n, true, NULL, found, 4, &more);
         for (size_t i = 0; i < n; i++) {
-            reading->faults += memcmp(found[i]->token, id_of(1), KM_ID_LEN) != 0 || found[i]->version != 1;
+            reading->faults +=
+                memcmp(found[i]->token, id_of(1), KM_ID_LEN) != 0 || found[i]->version != 1;
             reading->faults += found[i]->seal_len && found[i]->seal[0] != 's';
             km_object_unref(found[i]);
         }
+
         km_store_digest(store, digest, &index);
         reading->faults += index < seen;
         reading->faults += !km_store_token(store, id_of(1), &token);
@@ -229,6 +247,7 @@ static void *read_on(void *arg)
         km_object_unref(km_store_object(store, id_of(11)));
         reading->rounds++;
     }
+
     return NULL;
 }
 
@@ -237,19 +256,23 @@ static void readers_and_the_log_do_not_disturb_each_other(void **state)
     struct fixture *f = *state;
     struct reading readings[2] = {{.f = f}, {.f = f}};
     pthread_t threads[2];
+
     for (int i = 0; i < 2; i++)
         assert_int_equal(pthread_create(&threads[i], NULL, read_on, &readings[i]), 0);
+
     for (int round = 0; round < 300; round++) {
         assert_int_equal(rv_of(object_create(f, things, 7, nobody)), CKR_OK);
         for (int i = 0; i < 7; i++)
             assert_int_equal(rv_of(object_destroy(f, 1, things[i].id)), CKR_OK);
     }
+
     for (int i = 0; i < 2; i++) {
         atomic_store(&readings[i].is_over, true);
         pthread_join(threads[i], NULL);
         assert_int_equal(readings[i].faults, 0);
         assert_true(readings[i].rounds > 0);
     }
+
     assert_int_equal(f->store->state->n_objects, 0);
 }
 
@@ -285,16 +308,21 @@ static size_t pack_key(uint8_t *out, uint64_t id, bool is_private, unsigned bits
                                         CKA_DESTROYABLE,
                                         CKA_ALWAYS_AUTHENTICATE};
     Kml__Metadata metadata = KML__METADATA__INIT;
-    Kml__Attr attrs[32], *pointers[32];
+    Kml__Attr attrs[32];
+    Kml__Attr *pointers[32];
     struct template t = {.n = 0};
-    static uint8_t modulus[512], spki[600], yes = 1;
+    static uint8_t modulus[512];
+    static uint8_t spki[600];
+    static uint8_t yes = 1;
     char text[32];
     size_t n = 0;
+
     for (size_t i = 0; i < sizeof(booleans) / sizeof(booleans[0]); i++) {
         kml__attr__init(&attrs[n]);
         attrs[n].type = booleans[i];
         attrs[n++].value = (ProtobufCBinaryData){1, &yes};
     }
+
     snprintf(text, sizeof(text), "key-%llu", (unsigned long long)(id / 2));
     want_ulong(&t, CKA_CLASS, is_private ? CKO_PRIVATE_KEY : CKO_PUBLIC_KEY);
     want_bytes(&t, CKA_PRIVATE, is_private ? "\1" : "\0", 1);
@@ -305,17 +333,21 @@ static size_t pack_key(uint8_t *out, uint64_t id, bool is_private, unsigned bits
         want_bytes(&t, CKA_MODULUS, modulus, bits / 8);
     else
         want_bytes(&t, CKA_EC_PARAMS, modulus, 10);
+
     want_bytes(&t, bits ? CKA_PUBLIC_EXPONENT : CKA_EC_POINT, modulus, bits ? 3 : 67);
     if (!is_private)
         want_bytes(&t, CKA_PUBLIC_KEY_INFO, spki, bits ? bits / 8 + 38 : 91);
+
     for (size_t i = 0; i < t.n; i++)
         attrs[n++] = t.attrs[i];
+
     for (size_t i = 0; i < n; i++)
         for (size_t j = i; j > 0 && attrs[j - 1].type > attrs[j].type; j--) {
             Kml__Attr swap = attrs[j];
             attrs[j] = attrs[j - 1];
             attrs[j - 1] = swap;
         }
+
     for (size_t i = 0; i < n; i++)
         pointers[i] = &attrs[i];
     metadata.id = id_data(id * 0x9e3779b97f4a7c15u); /* spread like random ids */
@@ -333,18 +365,24 @@ static size_t pack_key(uint8_t *out, uint64_t id, bool is_private, unsigned bits
     return kml__metadata__pack(&metadata, out);
 }
 
-static void create_pair(struct fixture *f, uint64_t pair, unsigned bits, size_t *metadata_bytes, size_t *seal_bytes)
+static void create_pair(struct fixture *f, uint64_t pair, unsigned bits, size_t *metadata_bytes,
+                        size_t *seal_bytes)
 {
-    uint8_t heads[2][2048], seal[1400];
-    Kml__Object objects[2], *pointers[2] = {&objects[0], &objects[1]};
+    uint8_t heads[2][2048];
+    uint8_t seal[1400];
+    Kml__Object objects[2];
+    Kml__Object *pointers[2] = {&objects[0], &objects[1]};
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     memset(seal, 's', sizeof(seal));
     for (int i = 0; i < 2; i++) {
         kml__object__init(&objects[i]);
-        objects[i].metadata = (ProtobufCBinaryData){pack_key(heads[i], 2 * pair + i, i == 1, bits), heads[i]};
+        objects[i].metadata =
+            (ProtobufCBinaryData){pack_key(heads[i], 2 * pair + i, i == 1, bits), heads[i]};
         *metadata_bytes += objects[i].metadata.len;
     }
+
     objects[1].seal = (ProtobufCBinaryData){bits ? 1250 : 180, seal};
     *seal_bytes += objects[1].seal.len;
     body.objects = pointers;
@@ -360,38 +398,50 @@ static double find_us(struct fixture *f, uint64_t pairs)
     const struct km_object *found[4];
     bool more;
     double start = now_us();
+
     for (uint64_t i = 0; i < 2000; i++) {
         struct template t = {.n = 0};
         char text[32];
         snprintf(text, sizeof(text), "key-%llu", (unsigned long long)(i * 7919 % pairs));
         want_ulong(&t, CKA_CLASS, CKO_PRIVATE_KEY);
         want_text(&t, i % 2 ? CKA_ID : CKA_LABEL, text);
-        assert_int_equal(km_store_find(f->store, id_of(1), t.pointers, t.n, true, NULL, found, 4, &more), 1);
+        assert_int_equal(
+            km_store_find(f->store, id_of(1), t.pointers, t.n, true, NULL, found, 4, &more), 1);
         km_object_unref(found[0]);
     }
+
     return (now_us() - start) / 2000;
 }
 
 static void measure(struct fixture *f, const char *name, unsigned bits, uint64_t pairs)
 {
-    size_t metadata_bytes = 0, seal_bytes = 0;
+    size_t metadata_bytes = 0;
+    size_t seal_bytes = 0;
     double few = 0;
     size_t before = mallinfo2().uordblks;
     double start = now_us();
+
     for (uint64_t i = 0; i < pairs; i++) {
         create_pair(f, i, bits, &metadata_bytes, &seal_bytes);
         if (i == 99)
             few = find_us(f, 100);
     }
+
     double create = (now_us() - start) / (double)pairs;
-    double used = ((double)mallinfo2().uordblks - (double)before - (double)seal_bytes) / (double)pairs;
+    double used =
+        ((double)mallinfo2().uordblks - (double)before - (double)seal_bytes) / (double)pairs;
     double many = find_us(f, pairs);
-    print_message("%s, %llu pairs: %.0f bytes per pair beside the seal (heads %.0f), create %.1f us, "
-                  "find among 100: %.2f us, among all: %.2f us\n",
-                  name, (unsigned long long)pairs, used, (double)metadata_bytes / (double)pairs, create, few, many);
+
+    print_message(
+        "%s, %llu pairs: %.0f bytes per pair beside the seal (heads %.0f), create %.1f us, "
+        "find among 100: %.2f us, among all: %.2f us\n",
+        name, (unsigned long long)pairs, used, (double)metadata_bytes / (double)pairs, create, few,
+        many);
 #if !SANITIZED /* whose allocator does not count, and whose time is its own */
     assert_true(used <= 2048);
-    /* CPU time, which other load does not add to. A linear search would cost pairs / 100 times more. */
+
+    /* CPU time, which other load does not add to. A linear search would cost pairs / 100 times
+     * more. */
     assert_true(many < few * 50 + 50);
 #endif
     start = now_us();
@@ -420,5 +470,6 @@ int main(void)
         TEST(a_hundred_thousand_pairs_fit_and_are_found),
         TEST(rsa_pairs_fit_too),
     };
+
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -60,8 +60,12 @@ static Kml__Result *update(struct fixture *f, uint64_t version, unsigned flags)
 
 static Kml__Result *put_key(struct fixture *f, uint64_t id, uint64_t version, const char *seal)
 {
-    const struct thing key = {
-        .id = id, .token = 1, .instance = 1, .version = version, .class = CKO_SECRET_KEY, .seal = seal};
+    const struct thing key = {.id = id,
+                              .token = 1,
+                              .instance = 1,
+                              .version = version,
+                              .class = CKO_SECRET_KEY,
+                              .seal = seal};
 
     return version == 1 ? object_create(f, &key, 1, nobody) : object_replace(f, &key, version - 1);
 }

@@ -19,7 +19,8 @@ static Kml__ClusterState *cluster;
 static void append(Kml__Command *command, Kml__Command__BodyCase body)
 {
     command->body_case = body;
-    entries[n_entries] = (ProtobufCBinaryData){kml__command__pack(command, packed[n_entries]), packed[n_entries]};
+    entries[n_entries] =
+        (ProtobufCBinaryData){kml__command__pack(command, packed[n_entries]), packed[n_entries]};
 
     kml__cluster_state__free_unpacked(cluster, NULL);
     cluster = km_members_preview((ProtobufCBinaryData){0}, entries, ++n_entries);
@@ -42,7 +43,8 @@ static const Kml__ServerRecord *bind_server(uint8_t member_key, uint8_t tls_key)
 
     body.id = 1;
     body.name = (char[]){"a"};
-    body.member_key = (ProtobufCBinaryData){KM_MEMBER_KEY_LEN, (uint8_t[KM_MEMBER_KEY_LEN]){member_key}};
+    body.member_key =
+        (ProtobufCBinaryData){KM_MEMBER_KEY_LEN, (uint8_t[KM_MEMBER_KEY_LEN]){member_key}};
     body.tls_key = (ProtobufCBinaryData){KM_TLS_KEY_LEN, (uint8_t[KM_TLS_KEY_LEN]){tls_key}};
     command.server_bind = &body;
     append(&command, KML__COMMAND__BODY_SERVER_BIND);
@@ -103,7 +105,8 @@ static void the_most_recent_tls_keys_are_remembered(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_teardown(the_first_history_id_counts_once_it_is_known_to_be_committed, clear),
+        cmocka_unit_test_teardown(the_first_history_id_counts_once_it_is_known_to_be_committed,
+                                  clear),
         cmocka_unit_test_teardown(a_binding_and_a_removal_are_final, clear),
         cmocka_unit_test_teardown(the_most_recent_tls_keys_are_remembered, clear),
     };

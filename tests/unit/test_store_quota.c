@@ -17,7 +17,8 @@ static char large[600 * 1024]; /* one fits into a MiB, two do not */
 /* The first change of a new client. */
 static struct asker as(struct fixture *f, const char *identity)
 {
-    return (struct asker){.session = client_register(f, identity), .number = 1, .identity = identity};
+    return (struct asker){
+        .session = client_register(f, identity), .number = 1, .identity = identity};
 }
 
 static int setup(void **state)
@@ -44,7 +45,8 @@ static bool is_over_quota(Kml__Result *result, const char *limit)
 
 static struct thing object_of(const char *owner, uint64_t id, const char *seal)
 {
-    return (struct thing){.id = id, .token = 1, .instance = 1, .version = 1, .seal = seal, .owner = owner};
+    return (struct thing){
+        .id = id, .token = 1, .instance = 1, .version = 1, .seal = seal, .owner = owner};
 }
 
 static Kml__Result *create(struct fixture *f, const char *owner, uint64_t id, const char *seal)
@@ -55,7 +57,8 @@ static Kml__Result *create(struct fixture *f, const char *owner, uint64_t id, co
 }
 
 /* Replaces one of Alice's objects. */
-static Kml__Result *change(struct fixture *f, const char *identity, uint64_t id, uint64_t version, const char *seal)
+static Kml__Result *change(struct fixture *f, const char *identity, uint64_t id, uint64_t version,
+                           const char *seal)
 {
     struct thing object = object_of(ALICE, id, seal);
 
@@ -67,8 +70,8 @@ static bool is_registered(struct fixture *f, struct asker asker)
 {
     Kml__Result *result = NULL;
 
-    return km_store_result(f->store, asker.session, UINT64_MAX, asker.identity, hash_data(0).data, &result) ==
-           KM_ERR_NOT_FOUND;
+    return km_store_result(f->store, asker.session, UINT64_MAX, asker.identity, hash_data(0).data,
+                           &result) == KM_ERR_NOT_FOUND;
 }
 
 static void tokens_are_limited_per_identity(void **state)
@@ -147,6 +150,7 @@ static void a_full_quota_allows_changes_that_add_nothing(void **state)
     OK(create(f, ALICE, 1, "seal"));
     OK(create(f, ALICE, 2, "seal"));
     quota.objects_per_identity = 1;
+
     for (uint64_t version = 2; version < 200; version++) /* its encoding grows at 128 */
         OK(change(f, ALICE, 1, version, "same"));
 }
@@ -189,7 +193,8 @@ static void a_full_client_table_evicts_from_the_largest_identity(void **state)
     char identity[64];
 
     for (unsigned i = 0; i < KM_CLIENTS_MAX; i++) {
-        snprintf(identity, sizeof(identity), "spiffe://test/client/c%u", i / KM_CLIENTS_PER_IDENTITY);
+        snprintf(identity, sizeof(identity), "spiffe://test/client/c%u",
+                 i / KM_CLIENTS_PER_IDENTITY);
         client_register(f, identity);
     }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The functions around the operations: interfaces, cancelling, saved states, two operations at once, many messages,
- * slot events.
+ * The functions around the operations: interfaces, cancelling, saved states, two operations at
+ * once, many messages, slot events.
  */
 #include "tests/unit/fake_client.h"
 #include "common/util/clock.h"
@@ -14,7 +14,8 @@
 static CK_SESSION_HANDLE s;
 static CK_OBJECT_HANDLE aes, public, private;
 static uint8_t iv[16] = "initial  vector";
-static CK_MECHANISM cbc = {CKM_AES_CBC, iv, 16}, sha256 = {CKM_SHA256, NULL, 0}, ecdsa = {CKM_ECDSA_SHA256, NULL, 0};
+static CK_MECHANISM cbc = {CKM_AES_CBC, iv, 16}, sha256 = {CKM_SHA256, NULL, 0},
+                    ecdsa = {CKM_ECDSA_SHA256, NULL, 0};
 
 #define RV(call, rv) assert_int_equal(call, rv)
 #define OK(call) RV(call, CKR_OK)
@@ -54,27 +55,33 @@ static void three_interfaces_are_complete(void **state)
         CK_VERSION version;
         size_t n;
     } expected[] = {{{3, 2}, 104}, {{3, 0}, 92}, {{2, 40}, 68}};
-    CK_INTERFACE list[3], *one = NULL;
+
+    CK_INTERFACE list[3];
+    CK_INTERFACE *one = NULL;
     CK_FUNCTION_LIST *old = NULL;
     CK_FUNCTION_LIST_3_2 *new;
     CK_INFO info;
     CK_ULONG n = 2;
+
     (void)state;
 
     RV(C_GetInterfaceList(list, &n), CKR_BUFFER_TOO_SMALL);
     assert_int_equal(n, 3);
     OK(C_GetInterfaceList(list, &n));
     OK(C_GetFunctionList(&old));
+
     for (size_t i = 0; i < 3; i++) {
         assert_string_equal((char *)list[i].pInterfaceName, "PKCS 11");
         assert_int_equal(list[i].flags, CKF_INTERFACE_FORK_SAFE);
-        OK(C_GetInterface(PKCS11, (CK_VERSION *)&expected[i].version, &one, CKF_INTERFACE_FORK_SAFE));
+        OK(C_GetInterface(PKCS11, (CK_VERSION *)&expected[i].version, &one,
+                          CKF_INTERFACE_FORK_SAFE));
         assert_ptr_equal(one->pFunctionList, list[i].pFunctionList);
         check_list(one->pFunctionList, expected[i].n);
         OK(((CK_FUNCTION_LIST *)one->pFunctionList)->C_GetInfo(&info));
         assert_memory_equal(&info.cryptokiVersion, &expected[i].version, sizeof(CK_VERSION));
         assert_memory_equal(one->pFunctionList, &expected[i].version, sizeof(CK_VERSION));
     }
+
     assert_ptr_equal(old, list[2].pFunctionList);
     OK(C_GetInterface(NULL, NULL, &one, 0));
     new = one->pFunctionList;
@@ -91,6 +98,7 @@ static void what_is_not_offered_says_so(void **state)
     CK_SESSION_HANDLE other;
     CK_FLAGS flags = 77;
     CK_ULONG id;
+
     (void)state;
 
     RV(C_GetFunctionStatus(0), CKR_FUNCTION_NOT_PARALLEL);
@@ -124,6 +132,7 @@ static void operations_are_cancelled(void **state)
 {
     uint8_t out[64];
     CK_ULONG n = sizeof(out);
+
     (void)state;
 
     OK(C_EncryptInit(s, &cbc, aes));
@@ -159,8 +168,12 @@ static void digest_of(const char *text, uint8_t ret[32])
 static void a_digest_goes_on_in_another_session(void **state)
 {
     CK_SESSION_HANDLE other = fake_open(false);
-    uint8_t saved[512], out[32], expected[32];
-    CK_ULONG n = 0, out_len = 32;
+    uint8_t saved[512];
+    uint8_t out[32];
+    uint8_t expected[32];
+    CK_ULONG n = 0;
+    CK_ULONG out_len = 32;
+
     (void)state;
 
     digest_of("one two three", expected);
@@ -193,17 +206,20 @@ static void a_damaged_state_is_refused(void **state)
 {
     uint8_t saved[512];
     CK_ULONG n = sizeof(saved);
+
     (void)state;
 
     OK(C_DigestInit(s, &sha256));
     OK(C_DigestUpdate(s, BYTES("something")));
     OK(C_GetOperationState(s, saved, &n));
+
     for (CK_ULONG i = 0; i < n; i++) {
         saved[i] ^= 1;
         RV(C_SetOperationState(s, saved, n, 0, 0), CKR_SAVED_STATE_INVALID);
         saved[i] ^= 1;
         RV(C_SetOperationState(s, saved, i, 0, 0), CKR_SAVED_STATE_INVALID);
     }
+
     OK(C_DigestUpdate(s, BYTES("more"))); /* it was not touched */
     OK(C_SetOperationState(s, saved, n, 0, 0));
 }
@@ -212,6 +228,7 @@ static void some_states_cannot_be_saved(void **state)
 {
     static uint8_t part[1024];
     CK_ULONG n = 0;
+
     (void)state;
 
     OK(C_DigestInit(s, &sha256));
@@ -247,8 +264,14 @@ static void a_sensitive_key_is_not_digested(void **state)
 static void one_pass_encrypts_and_digests(void **state)
 {
     char text[] = "forty bytes of plaintext, more or less..";
-    uint8_t out[64], hash[32], expected[32], cipher[64];
-    CK_ULONG n = sizeof(out), m, hash_len = 32;
+    uint8_t out[64];
+    uint8_t hash[32];
+    uint8_t expected[32];
+    uint8_t cipher[64];
+    CK_ULONG n = sizeof(out);
+    CK_ULONG m;
+    CK_ULONG hash_len = 32;
+
     (void)state;
 
     digest_of(text, expected);
@@ -285,8 +308,13 @@ static void one_pass_encrypts_and_digests(void **state)
 
 static void one_pass_signs_and_verifies(void **state)
 {
-    uint8_t text[32] = "two blocks of text, all in all.", out[32], plain[32], signature[64];
-    CK_ULONG n = sizeof(out), signature_len = 64;
+    uint8_t text[32] = "two blocks of text, all in all.";
+    uint8_t out[32];
+    uint8_t plain[32];
+    uint8_t signature[64];
+    CK_ULONG n = sizeof(out);
+    CK_ULONG signature_len = 64;
+
     (void)state;
 
     OK(C_EncryptInit(s, &cbc, aes));
@@ -329,11 +357,13 @@ static void sign(const char *text, uint8_t ret[64])
 static void a_signature_may_come_first(void **state)
 {
     uint8_t signature[64];
+
     (void)state;
 
     sign("text in parts", signature);
     OK(C_VerifySignatureInit(s, &ecdsa, public, signature, 64));
-    RV(C_VerifyUpdate(s, BYTES("text")), CKR_OPERATION_NOT_INITIALIZED); /* that is the other kind */
+    RV(C_VerifyUpdate(s, BYTES("text")),
+       CKR_OPERATION_NOT_INITIALIZED); /* that is the other kind */
     RV(C_VerifyInit(s, &ecdsa, public), CKR_OPERATION_ACTIVE);
     OK(C_VerifySignature(s, BYTES("text in parts")));
     RV(C_VerifySignature(s, BYTES("text in parts")), CKR_OPERATION_NOT_INITIALIZED);
@@ -362,8 +392,10 @@ static void a_signature_may_come_first(void **state)
 
 static void many_messages_are_signed_under_one_key(void **state)
 {
-    uint8_t one[64], two[64];
+    uint8_t one[64];
+    uint8_t two[64];
     CK_ULONG n = 0;
+
     (void)state;
 
     RV(C_SignMessage(s, NULL, 0, BYTES("one"), one, &n), CKR_OPERATION_NOT_INITIALIZED);
@@ -385,7 +417,8 @@ static void many_messages_are_signed_under_one_key(void **state)
     OK(C_SignMessageNext(s, NULL, 0, BYTES("o"), two, &n));
     RV(C_SignMessage(s, "parameter", 9, BYTES("one"), one, &n), CKR_MECHANISM_PARAM_INVALID);
     fake.refusal = CKR_DEVICE_ERROR;
-    RV(C_SignMessage(s, NULL, 0, BYTES("lost"), one + 0, &n), CKR_DEVICE_ERROR); /* ends the message, not the process */
+    RV(C_SignMessage(s, NULL, 0, BYTES("lost"), one + 0, &n),
+       CKR_DEVICE_ERROR); /* ends the message, not the process */
     OK(C_SignMessage(s, NULL, 0, BYTES("one"), one, &n));
     OK(C_MessageSignFinal(s));
 
@@ -409,6 +442,7 @@ static void many_messages_are_signed_under_one_key(void **state)
 static void tokens_that_come_and_go_are_told_once(void **state)
 {
     CK_SLOT_ID slot = 0;
+
     (void)state;
 
     RV(C_WaitForSlotEvent(CKF_DONT_BLOCK, NULL, NULL), CKR_ARGUMENTS_BAD);
@@ -450,11 +484,13 @@ static void who_waits_hears_of_tokens_and_of_the_end(void **state)
     struct waiter waiter = {.rv = 4711};
     CK_SLOT_ID slot;
     unsigned calls;
+
     (void)state;
 
     RV(C_WaitForSlotEvent(CKF_DONT_BLOCK, &slot, NULL), CKR_NO_EVENT);
     calls = fake.n_calls;
     assert_int_equal(pthread_create(&waiter.thread, NULL, wait_for_event, &waiter), 0);
+
     while (__atomic_load_n(&fake.n_calls, __ATOMIC_RELAXED) == calls) /* it has looked, and waits */
         usleep(1000);
     fake.n_tokens = 2;
@@ -465,6 +501,7 @@ static void who_waits_hears_of_tokens_and_of_the_end(void **state)
     int64_t start_ms = km_now_ms();
     calls = fake.n_calls;
     assert_int_equal(pthread_create(&waiter.thread, NULL, wait_for_event, &waiter), 0);
+
     while (__atomic_load_n(&fake.n_calls, __ATOMIC_RELAXED) == calls)
         usleep(1000);
     usleep(100000);
@@ -492,12 +529,17 @@ static void offer(CK_MECHANISM_TYPE type, CK_FLAGS flags, CK_ULONG min, CK_ULONG
 static void only_what_both_know_is_listed(void **state)
 {
     CK_MECHANISM_TYPE types[300];
-    CK_MECHANISM_INFO info, all;
+    CK_MECHANISM_INFO info;
+    CK_MECHANISM_INFO all;
     CK_MECHANISM gcm = {CKM_AES_GCM, NULL, 0};
-    CK_ULONG n = 0, n_all, n_others = 0;
+    CK_ULONG n = 0;
+    CK_ULONG n_all;
+    CK_ULONG n_others = 0;
+
     (void)state;
 
-    OK(C_GetMechanismList(FAKE_SLOT, NULL, &n_all)); /* a server that tells nothing has everything */
+    OK(C_GetMechanismList(FAKE_SLOT, NULL,
+                          &n_all)); /* a server that tells nothing has everything */
     OK(C_GetMechanismInfo(FAKE_SLOT, CKM_AES_GCM, &all));
     OK(C_MessageEncryptInit(s, &gcm, aes));
     OK(C_MessageEncryptInit(s, NULL, 0));
@@ -512,17 +554,21 @@ static void only_what_both_know_is_listed(void **state)
     n--;
     RV(C_GetMechanismList(FAKE_SLOT, types, &n), CKR_BUFFER_TOO_SMALL);
     OK(C_GetMechanismList(FAKE_SLOT, types, &n));
+
     for (CK_ULONG i = 0; i < n; i++) {
         OK(C_GetMechanismInfo(FAKE_SLOT, types[i], &info));
         n_others += !(info.flags & CKF_DIGEST);
     }
+
     assert_int_equal(n_others, 2);
     OK(C_GetMechanismInfo(FAKE_SLOT, CKM_AES_CBC, &info));
     assert_int_equal(info.ulMinKeySize, 24);
     assert_int_equal(info.ulMaxKeySize, 32);
-    assert_int_equal(info.flags & (CKF_ENCRYPT | CKF_DECRYPT | CKF_SIGN), CKF_ENCRYPT | CKF_DECRYPT);
+    assert_int_equal(info.flags & (CKF_ENCRYPT | CKF_DECRYPT | CKF_SIGN),
+                     CKF_ENCRYPT | CKF_DECRYPT);
     OK(C_GetMechanismInfo(FAKE_SLOT, CKM_AES_GCM, &info));
-    assert_int_equal(info.flags, all.flags & ~(CKF_ENCRYPT | CKF_MESSAGE_ENCRYPT | CKF_WRAP | CKF_UNWRAP));
+    assert_int_equal(info.flags,
+                     all.flags & ~(CKF_ENCRYPT | CKF_MESSAGE_ENCRYPT | CKF_WRAP | CKF_UNWRAP));
     RV(C_GetMechanismInfo(FAKE_SLOT, CKM_ECDSA_SHA256, &info), CKR_MECHANISM_INVALID);
     RV(C_MessageEncryptInit(s, &gcm, aes), CKR_MECHANISM_INVALID);
     RV(C_SignInit(s, &ecdsa, private), CKR_MECHANISM_INVALID);
@@ -549,5 +595,6 @@ int main(void)
         cmocka_unit_test_setup_teardown(tokens_that_come_and_go_are_told_once, setup, teardown),
         cmocka_unit_test_setup_teardown(who_waits_hears_of_tokens_and_of_the_end, setup, teardown),
     };
+
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

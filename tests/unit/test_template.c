@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The rules of templates: defaults, what may be given when, what may change, what a key may be used for.
+ * The rules of templates: defaults, what may be given when, what may change, what a key may be used
+ * for.
  */
 #include "tests/unit/tmpl.h"
 
@@ -8,13 +9,15 @@
 
 #include <string.h>
 
-#define EC_PRIVATE                                                                                                     \
-    A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC), A_STR(CKA_EC_PARAMS, P256_OID),                \
-        A_STR(CKA_VALUE, "01234567890123456789012345678901")
-#define AES_KEY A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES), A_STR(CKA_VALUE, "0123456789abcdef")
-#define CERT                                                                                                           \
-    A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_ULONG(CKA_CERTIFICATE_TYPE, CKC_X_509), A_STR(CKA_SUBJECT, "s"),            \
-        A_STR(CKA_VALUE, "abc")
+#define EC_PRIVATE                                                      \
+    A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC), \
+        A_STR(CKA_EC_PARAMS, P256_OID), A_STR(CKA_VALUE, "01234567890123456789012345678901")
+#define AES_KEY                                                         \
+    A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES), \
+        A_STR(CKA_VALUE, "0123456789abcdef")
+#define CERT                                                                       \
+    A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_ULONG(CKA_CERTIFICATE_TYPE, CKC_X_509), \
+        A_STR(CKA_SUBJECT, "s"), A_STR(CKA_VALUE, "abc")
 #define DATA A_ULONG(CKA_CLASS, CKO_DATA)
 #define DAY_MS UINT64_C(86400000)
 #define NOV_22_2026 (UINT64_C(1795305600) * 1000)
@@ -26,8 +29,8 @@ static bool yes(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 }
 
 /* What the policy says to a logged-in user about `metadata`. `draft` and `mech` may be NULL. */
-static CK_RV decide(enum km_action action, const Kml__Metadata *metadata, Kml__Metadata *draft, const struct km_mech *mech,
-                    uint64_t now_ms)
+static CK_RV decide(enum km_action action, const Kml__Metadata *metadata, Kml__Metadata *draft,
+                    const struct km_mech *mech, uint64_t now_ms)
 {
     const struct km_policy_request request = {
         .identity = &(struct km_identity){.role = KM_ROLE_CLIENT},
@@ -103,18 +106,24 @@ static Kml__Metadata *created(Kmw__Template *t)
 
 static void a_generated_private_key_is_sensitive_by_default(void **state)
 {
-    Kml__Metadata *metadata = made(TMPL(A_BOOL(CKA_TOKEN, 1)), CKM_EC_KEY_PAIR_GEN, CKO_PRIVATE_KEY);
+    Kml__Metadata *metadata =
+        made(TMPL(A_BOOL(CKA_TOKEN, 1)), CKM_EC_KEY_PAIR_GEN, CKO_PRIVATE_KEY);
+
     (void)state;
 
-    assert_true(metadata->is_private && !metadata->is_session && metadata->version == 1 && metadata->id.len == 16);
-    assert_true(yes(metadata, CKA_SENSITIVE) && yes(metadata, CKA_ALWAYS_SENSITIVE) && yes(metadata, CKA_NEVER_EXTRACTABLE));
-    assert_true(!yes(metadata, CKA_EXTRACTABLE) && yes(metadata, CKA_LOCAL) && yes(metadata, CKA_SIGN) && !yes(metadata, CKA_DECRYPT));
+    assert_true(metadata->is_private && !metadata->is_session && metadata->version == 1 &&
+                metadata->id.len == 16);
+    assert_true(yes(metadata, CKA_SENSITIVE) && yes(metadata, CKA_ALWAYS_SENSITIVE) &&
+                yes(metadata, CKA_NEVER_EXTRACTABLE));
+    assert_true(!yes(metadata, CKA_EXTRACTABLE) && yes(metadata, CKA_LOCAL) &&
+                yes(metadata, CKA_SIGN) && !yes(metadata, CKA_DECRYPT));
     assert_true(!yes(metadata, CKA_UNWRAP) && !yes(metadata, CKA_DERIVE));
     assert_int_equal(km_metadata_ulong(metadata, CKA_KEY_GEN_MECHANISM, 0), CKM_EC_KEY_PAIR_GEN);
     assert_int_equal(km_metadata_ulong(metadata, CKA_CLASS, 0), CKO_PRIVATE_KEY);
     assert_int_equal(km_metadata_ulong(metadata, CKA_KEY_TYPE, 0), CKK_EC);
     assert_int_equal(km_metadata_find(metadata, CKA_UNIQUE_ID)->value.len, 32);
     assert_false(is_readable(metadata));
+
     for (size_t i = 1; i < metadata->n_attrs; i++)
         assert_true(metadata->attrs[i - 1]->type < metadata->attrs[i]->type);
     kml__metadata__free_unpacked(metadata, NULL);
@@ -122,15 +131,21 @@ static void a_generated_private_key_is_sensitive_by_default(void **state)
 
 static void secret_keys_are_readable_by_default_in_sessions_only(void **state)
 {
-    Kml__Metadata *session = made(TMPL(A_ULONG(CKA_VALUE_LEN, 32)), CKM_AES_KEY_GEN, CKO_SECRET_KEY);
-    Kml__Metadata *token = made(TMPL(A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_TOKEN, 1)), CKM_AES_KEY_GEN, CKO_SECRET_KEY);
+    Kml__Metadata *session =
+        made(TMPL(A_ULONG(CKA_VALUE_LEN, 32)), CKM_AES_KEY_GEN, CKO_SECRET_KEY);
+    Kml__Metadata *token = made(TMPL(A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_TOKEN, 1)),
+                                CKM_AES_KEY_GEN, CKO_SECRET_KEY);
+
     (void)state;
 
-    assert_true(!yes(session, CKA_SENSITIVE) && yes(session, CKA_EXTRACTABLE) && !yes(session, CKA_ALWAYS_SENSITIVE));
+    assert_true(!yes(session, CKA_SENSITIVE) && yes(session, CKA_EXTRACTABLE) &&
+                !yes(session, CKA_ALWAYS_SENSITIVE));
     assert_true(is_readable(session) && session->is_session);
-    assert_true(yes(token, CKA_SENSITIVE) && !yes(token, CKA_EXTRACTABLE) && yes(token, CKA_ALWAYS_SENSITIVE));
+    assert_true(yes(token, CKA_SENSITIVE) && !yes(token, CKA_EXTRACTABLE) &&
+                yes(token, CKA_ALWAYS_SENSITIVE));
     assert_false(is_readable(token));
-    assert_true(yes(token, CKA_ENCRYPT) && yes(token, CKA_DECRYPT) && !yes(token, CKA_SIGN) && !yes(token, CKA_WRAP));
+    assert_true(yes(token, CKA_ENCRYPT) && yes(token, CKA_DECRYPT) && !yes(token, CKA_SIGN) &&
+                !yes(token, CKA_WRAP));
     kml__metadata__free_unpacked(session, NULL);
     kml__metadata__free_unpacked(token, NULL);
 }
@@ -140,28 +155,34 @@ static void an_imported_key_was_never_always_sensitive(void **state)
     Kml__Metadata *metadata = NULL;
     Kml__Attr **secrets = NULL;
     size_t n = 0;
+
     (void)state;
 
-    assert_int_equal(new_metadata(TMPL(EC_PRIVATE, A_BOOL(CKA_TOKEN, 1)), KM_TP_CREATE, 0, 0, &metadata, &secrets, &n), CKR_OK);
+    assert_int_equal(new_metadata(TMPL(EC_PRIVATE, A_BOOL(CKA_TOKEN, 1)), KM_TP_CREATE, 0, 0,
+                                  &metadata, &secrets, &n),
+                     CKR_OK);
     assert_int_equal(n, 1);
     assert_int_equal(secrets[0]->type, CKA_VALUE);
     assert_int_equal(secrets[0]->value.len, 32);
     assert_null(km_metadata_find(metadata, CKA_VALUE));
-    assert_true(yes(metadata, CKA_SENSITIVE) && !yes(metadata, CKA_ALWAYS_SENSITIVE) && !yes(metadata, CKA_NEVER_EXTRACTABLE) &&
-                !yes(metadata, CKA_LOCAL));
-    assert_true(km_metadata_ulong(metadata, CKA_KEY_GEN_MECHANISM, 0) == CK_UNAVAILABLE_INFORMATION);
+    assert_true(yes(metadata, CKA_SENSITIVE) && !yes(metadata, CKA_ALWAYS_SENSITIVE) &&
+                !yes(metadata, CKA_NEVER_EXTRACTABLE) && !yes(metadata, CKA_LOCAL));
+    assert_true(km_metadata_ulong(metadata, CKA_KEY_GEN_MECHANISM, 0) ==
+                CK_UNAVAILABLE_INFORMATION);
     km_template_secrets_free(secrets, n);
     kml__metadata__free_unpacked(metadata, NULL);
 }
 
 static void public_objects_have_their_defaults(void **state)
 {
-    Kml__Metadata *data = created(TMPL(DATA, A_STR(CKA_VALUE, "v"))), *cert = created(TMPL(CERT, A_BOOL(CKA_TOKEN, 1)));
+    Kml__Metadata *data = created(TMPL(DATA, A_STR(CKA_VALUE, "v"))),
+                  *cert = created(TMPL(CERT, A_BOOL(CKA_TOKEN, 1)));
     static const uint8_t kcv[] = {0xa9, 0x99, 0x3e}; /* SHA-1 of abc */
+
     (void)state;
 
-    assert_true(!data->is_private && data->is_session && yes(data, CKA_MODIFIABLE) && yes(data, CKA_COPYABLE) &&
-                yes(data, CKA_DESTROYABLE));
+    assert_true(!data->is_private && data->is_session && yes(data, CKA_MODIFIABLE) &&
+                yes(data, CKA_COPYABLE) && yes(data, CKA_DESTROYABLE));
     assert_int_equal(km_metadata_find(data, CKA_LABEL)->value.len, 0);
     assert_true(!cert->is_private && !cert->is_session && !yes(cert, CKA_TRUSTED));
     assert_memory_equal(km_metadata_find(cert, CKA_CHECK_VALUE)->value.data, kcv, 3);
@@ -171,53 +192,63 @@ static void public_objects_have_their_defaults(void **state)
 
 static void certificates_are_of_three_kinds(void **state)
 {
-    Kml__Metadata *metadata =
-        created(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_ULONG(CKA_CERTIFICATE_TYPE, CKC_X_509_ATTR_CERT),
-                     A_STR(CKA_OWNER, "o"), A_STR(CKA_AC_ISSUER, "i"), A_STR(CKA_VALUE, "abc")));
+    Kml__Metadata *metadata = created(TMPL(
+        A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_ULONG(CKA_CERTIFICATE_TYPE, CKC_X_509_ATTR_CERT),
+        A_STR(CKA_OWNER, "o"), A_STR(CKA_AC_ISSUER, "i"), A_STR(CKA_VALUE, "abc")));
+
     (void)state;
 
     assert_int_equal(metadata->key_type, CKC_X_509_ATTR_CERT);
     assert_int_equal(set(metadata, TMPL(A_STR(CKA_ATTR_TYPES, "t")), false, NULL), CKR_OK);
-    assert_int_equal(set(metadata, TMPL(A_STR(CKA_SUBJECT, "t")), false, NULL), CKR_ATTRIBUTE_TYPE_INVALID);
+    assert_int_equal(set(metadata, TMPL(A_STR(CKA_SUBJECT, "t")), false, NULL),
+                     CKR_ATTRIBUTE_TYPE_INVALID);
     kml__metadata__free_unpacked(metadata, NULL);
-    assert_int_equal(
-        create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_ULONG(CKA_CERTIFICATE_TYPE, CKC_X_509_ATTR_CERT),
-                    A_STR(CKA_SUBJECT, "s"), A_STR(CKA_VALUE, "abc")),
-               NULL),
-        CKR_ATTRIBUTE_TYPE_INVALID);
-    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_ULONG(CKA_CERTIFICATE_TYPE, CKC_WTLS),
+    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE),
+                                 A_ULONG(CKA_CERTIFICATE_TYPE, CKC_X_509_ATTR_CERT),
                                  A_STR(CKA_SUBJECT, "s"), A_STR(CKA_VALUE, "abc")),
                             NULL),
-                     CKR_OK);
-    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_ULONG(CKA_CERTIFICATE_TYPE, 3)), NULL),
-                     CKR_ATTRIBUTE_VALUE_INVALID);
-    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_STR(CKA_SUBJECT, "s")), NULL),
-                     CKR_TEMPLATE_INCOMPLETE);
+                     CKR_ATTRIBUTE_TYPE_INVALID);
+    assert_int_equal(
+        create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_ULONG(CKA_CERTIFICATE_TYPE, CKC_WTLS),
+                    A_STR(CKA_SUBJECT, "s"), A_STR(CKA_VALUE, "abc")),
+               NULL),
+        CKR_OK);
+    assert_int_equal(
+        create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_ULONG(CKA_CERTIFICATE_TYPE, 3)), NULL),
+        CKR_ATTRIBUTE_VALUE_INVALID);
+    assert_int_equal(
+        create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_STR(CKA_SUBJECT, "s")), NULL),
+        CKR_TEMPLATE_INCOMPLETE);
+
     /* In place of the value, a URL and two hashes */
-    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_ULONG(CKA_CERTIFICATE_TYPE, CKC_X_509),
-                                 A_STR(CKA_SUBJECT, "s")),
+    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE),
+                                 A_ULONG(CKA_CERTIFICATE_TYPE, CKC_X_509), A_STR(CKA_SUBJECT, "s")),
                             NULL),
                      CKR_ATTRIBUTE_VALUE_INVALID);
-    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_ULONG(CKA_CERTIFICATE_TYPE, CKC_X_509),
-                                 A_STR(CKA_SUBJECT, "s"), A_STR(CKA_URL, "u")),
-                            NULL),
-                     CKR_TEMPLATE_INCOMPLETE);
-    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_ULONG(CKA_CERTIFICATE_TYPE, CKC_X_509),
-                                 A_STR(CKA_SUBJECT, "s"), A_STR(CKA_URL, "u"),
-                                 A_STR(CKA_HASH_OF_SUBJECT_PUBLIC_KEY, "a"), A_STR(CKA_HASH_OF_ISSUER_PUBLIC_KEY, "b")),
+    assert_int_equal(
+        create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE), A_ULONG(CKA_CERTIFICATE_TYPE, CKC_X_509),
+                    A_STR(CKA_SUBJECT, "s"), A_STR(CKA_URL, "u")),
+               NULL),
+        CKR_TEMPLATE_INCOMPLETE);
+    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_CERTIFICATE),
+                                 A_ULONG(CKA_CERTIFICATE_TYPE, CKC_X_509), A_STR(CKA_SUBJECT, "s"),
+                                 A_STR(CKA_URL, "u"), A_STR(CKA_HASH_OF_SUBJECT_PUBLIC_KEY, "a"),
+                                 A_STR(CKA_HASH_OF_ISSUER_PUBLIC_KEY, "b")),
                             NULL),
                      CKR_OK);
 }
 
 static void values_of_private_data_are_for_the_seal(void **state)
 {
-    Kml__Metadata *metadata = NULL, *changed = NULL;
+    Kml__Metadata *metadata = NULL;
+    Kml__Metadata *changed = NULL;
     Kml__Attr **secrets = NULL;
     size_t n = 0;
+
     (void)state;
 
-    assert_int_equal(new_metadata(TMPL(A_STR(CKA_VALUE, "secret"), DATA, A_BOOL(CKA_PRIVATE, 1)), KM_TP_CREATE, 0, 0, &metadata,
-                              &secrets, &n),
+    assert_int_equal(new_metadata(TMPL(A_STR(CKA_VALUE, "secret"), DATA, A_BOOL(CKA_PRIVATE, 1)),
+                                  KM_TP_CREATE, 0, 0, &metadata, &secrets, &n),
                      CKR_OK);
     assert_int_equal(n, 1);
     assert_memory_equal(secrets[0]->value.data, "secret", 6);
@@ -247,21 +278,26 @@ static void values_of_private_data_are_for_the_seal(void **state)
 static void a_public_key_is_completed_and_checked(void **state)
 {
     /* The generator of P-256 */
-    static const uint8_t g[] = {0x04, 0x6b, 0x17, 0xd1, 0xf2, 0xe1, 0x2c, 0x42, 0x47, 0xf8, 0xbc, 0xe6, 0xe5,
-                                0x63, 0xa4, 0x40, 0xf2, 0x77, 0x03, 0x7d, 0x81, 0x2d, 0xeb, 0x33, 0xa0, 0xf4,
-                                0xa1, 0x39, 0x45, 0xd8, 0x98, 0xc2, 0x96, 0x4f, 0xe3, 0x42, 0xe2, 0xfe, 0x1a,
-                                0x7f, 0x9b, 0x8e, 0xe7, 0xeb, 0x4a, 0x7c, 0x0f, 0x9e, 0x16, 0x2b, 0xce, 0x33,
-                                0x57, 0x6b, 0x31, 0x5e, 0xce, 0xcb, 0xb6, 0x40, 0x68, 0x37, 0xbf, 0x51, 0xf5};
-    uint8_t der[67] = {0x04, 65}, off[65];
-    Kml__Metadata *wrapped, *bare;
+    static const uint8_t g[] = {0x04, 0x6b, 0x17, 0xd1, 0xf2, 0xe1, 0x2c, 0x42, 0x47, 0xf8, 0xbc,
+                                0xe6, 0xe5, 0x63, 0xa4, 0x40, 0xf2, 0x77, 0x03, 0x7d, 0x81, 0x2d,
+                                0xeb, 0x33, 0xa0, 0xf4, 0xa1, 0x39, 0x45, 0xd8, 0x98, 0xc2, 0x96,
+                                0x4f, 0xe3, 0x42, 0xe2, 0xfe, 0x1a, 0x7f, 0x9b, 0x8e, 0xe7, 0xeb,
+                                0x4a, 0x7c, 0x0f, 0x9e, 0x16, 0x2b, 0xce, 0x33, 0x57, 0x6b, 0x31,
+                                0x5e, 0xce, 0xcb, 0xb6, 0x40, 0x68, 0x37, 0xbf, 0x51, 0xf5};
+    uint8_t der[67] = {0x04, 65};
+    uint8_t off[65];
+    Kml__Metadata *wrapped;
+    Kml__Metadata *bare;
+
     (void)state;
 
     memcpy(der + 2, g, 65);
     memcpy(off, g, 65);
     off[64] ^= 1;
-    wrapped = created(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC), A_BOOL(CKA_DERIVE, 1),
-                           A_BOOL(CKA_VERIFY, 1), A_STR(CKA_EC_PARAMS, P256_OID), A_BYTES(CKA_EC_POINT, der, 67),
-                           A_BOOL(CKA_TOKEN, 0)));
+    wrapped =
+        created(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC),
+                     A_BOOL(CKA_DERIVE, 1), A_BOOL(CKA_VERIFY, 1), A_STR(CKA_EC_PARAMS, P256_OID),
+                     A_BYTES(CKA_EC_POINT, der, 67), A_BOOL(CKA_TOKEN, 0)));
     bare = created(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC),
                         A_STR(CKA_EC_PARAMS, P256_OID), A_BYTES(CKA_EC_POINT, g, 65)));
     assert_int_equal(km_metadata_find(wrapped, CKA_EC_POINT)->value.len, 67);
@@ -274,91 +310,121 @@ static void a_public_key_is_completed_and_checked(void **state)
                                  A_STR(CKA_EC_PARAMS, P256_OID), A_BYTES(CKA_EC_POINT, off, 65)),
                             NULL),
                      CKR_ATTRIBUTE_VALUE_INVALID);
-    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC),
-                                 A_STR(CKA_EC_PARAMS, "\x06\x01\x01"), A_BYTES(CKA_EC_POINT, g, 65)),
-                            NULL),
-                     CKR_CURVE_NOT_SUPPORTED);
+    assert_int_equal(
+        create(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC),
+                    A_STR(CKA_EC_PARAMS, "\x06\x01\x01"), A_BYTES(CKA_EC_POINT, g, 65)),
+               NULL),
+        CKR_CURVE_NOT_SUPPORTED);
 }
 
 static void bad_creations_are_refused_by_name(void **state)
 {
     (void)state;
     assert_int_equal(create(TMPL(A_STR(CKA_LABEL, "x")), NULL), CKR_TEMPLATE_INCOMPLETE);
-    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_MECHANISM)), NULL), CKR_ATTRIBUTE_VALUE_INVALID);
-    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY)), NULL), CKR_TEMPLATE_INCOMPLETE);
-    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES)), NULL),
+    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_MECHANISM)), NULL),
                      CKR_ATTRIBUTE_VALUE_INVALID);
-    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES)), NULL),
+    assert_int_equal(create(TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY)), NULL),
                      CKR_TEMPLATE_INCOMPLETE);
+    assert_int_equal(
+        create(TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES)), NULL),
+        CKR_ATTRIBUTE_VALUE_INVALID);
+    assert_int_equal(
+        create(TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES)), NULL),
+        CKR_TEMPLATE_INCOMPLETE);
     assert_int_equal(create(TMPL(AES_KEY, A_BOOL(CKA_LOCAL, 1)), NULL), CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(create(TMPL(AES_KEY, A_STR(CKA_UNIQUE_ID, "x")), NULL), CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(create(TMPL(AES_KEY, A_STR(CKA_MODULUS, "x")), NULL), CKR_ATTRIBUTE_TYPE_INVALID);
-    assert_int_equal(create(TMPL(AES_KEY, A_STR(CKA_VENDOR_DEFINED | 1, "x")), NULL), CKR_ATTRIBUTE_TYPE_INVALID);
+    assert_int_equal(create(TMPL(AES_KEY, A_STR(CKA_UNIQUE_ID, "x")), NULL),
+                     CKR_ATTRIBUTE_READ_ONLY);
+    assert_int_equal(create(TMPL(AES_KEY, A_STR(CKA_MODULUS, "x")), NULL),
+                     CKR_ATTRIBUTE_TYPE_INVALID);
+    assert_int_equal(create(TMPL(AES_KEY, A_STR(CKA_VENDOR_DEFINED | 1, "x")), NULL),
+                     CKR_ATTRIBUTE_TYPE_INVALID);
     assert_int_equal(create(TMPL(AES_KEY, A_BOOL(CKA_TRUSTED, 1)), NULL), CKR_ATTRIBUTE_READ_ONLY);
     assert_int_equal(create(TMPL(AES_KEY, A_BOOL(CKA_TRUSTED, 0)), NULL), CKR_OK);
     assert_int_equal(create(TMPL(AES_KEY, A_STR(CKA_LABEL, "a"), A_STR(CKA_LABEL, "b")), NULL),
                      CKR_TEMPLATE_INCONSISTENT);
-    assert_int_equal(create(TMPL(AES_KEY, A_STR(CKA_LABEL, "a"), A_STR(CKA_LABEL, "a")), NULL), CKR_OK);
-    assert_int_equal(create(TMPL(AES_KEY, A_STR(CKA_VALUE, "0123456789abcdeF")), NULL), CKR_TEMPLATE_INCONSISTENT);
-    assert_int_equal(create(TMPL(AES_KEY, A_STR(CKA_START_DATE, "20270101"), A_STR(CKA_END_DATE, "20261231")), NULL),
+    assert_int_equal(create(TMPL(AES_KEY, A_STR(CKA_LABEL, "a"), A_STR(CKA_LABEL, "a")), NULL),
+                     CKR_OK);
+    assert_int_equal(create(TMPL(AES_KEY, A_STR(CKA_VALUE, "0123456789abcdeF")), NULL),
                      CKR_TEMPLATE_INCONSISTENT);
-    assert_int_equal(create(TMPL(EC_PRIVATE, A_BOOL(CKA_PRIVATE, 0), A_BOOL(CKA_ALWAYS_AUTHENTICATE, 1)), NULL),
-                     CKR_TEMPLATE_INCONSISTENT);
-    assert_int_equal(create(TMPL(CERT, A_STR(CKA_CHECK_VALUE, "xyz")), NULL), CKR_ATTRIBUTE_VALUE_INVALID);
+    assert_int_equal(
+        create(TMPL(AES_KEY, A_STR(CKA_START_DATE, "20270101"), A_STR(CKA_END_DATE, "20261231")),
+               NULL),
+        CKR_TEMPLATE_INCONSISTENT);
+    assert_int_equal(
+        create(TMPL(EC_PRIVATE, A_BOOL(CKA_PRIVATE, 0), A_BOOL(CKA_ALWAYS_AUTHENTICATE, 1)), NULL),
+        CKR_TEMPLATE_INCONSISTENT);
+    assert_int_equal(create(TMPL(CERT, A_STR(CKA_CHECK_VALUE, "xyz")), NULL),
+                     CKR_ATTRIBUTE_VALUE_INVALID);
 }
 
 static void bad_requests_to_generate_are_refused_by_name(void **state)
 {
     (void)state;
-    assert_int_equal(generate(TMPL(A_STR(CKA_LABEL, "x")), CKM_EC_KEY_PAIR_GEN, CKO_PUBLIC_KEY, NULL),
-                     CKR_TEMPLATE_INCOMPLETE);
-    assert_int_equal(generate(TMPL(A_STR(CKA_EC_PARAMS, "\x06\x01\x01")), CKM_EC_KEY_PAIR_GEN, CKO_PUBLIC_KEY, NULL),
+    assert_int_equal(
+        generate(TMPL(A_STR(CKA_LABEL, "x")), CKM_EC_KEY_PAIR_GEN, CKO_PUBLIC_KEY, NULL),
+        CKR_TEMPLATE_INCOMPLETE);
+    assert_int_equal(generate(TMPL(A_STR(CKA_EC_PARAMS, "\x06\x01\x01")), CKM_EC_KEY_PAIR_GEN,
+                              CKO_PUBLIC_KEY, NULL),
                      CKR_CURVE_NOT_SUPPORTED);
-    assert_int_equal(generate(TMPL(A_STR(CKA_LABEL, "x")), CKM_RSA_PKCS_KEY_PAIR_GEN, CKO_PUBLIC_KEY, NULL),
-                     CKR_TEMPLATE_INCOMPLETE);
-    assert_int_equal(generate(TMPL(A_ULONG(CKA_MODULUS_BITS, 1024)), CKM_RSA_PKCS_KEY_PAIR_GEN, CKO_PUBLIC_KEY, NULL),
+    assert_int_equal(
+        generate(TMPL(A_STR(CKA_LABEL, "x")), CKM_RSA_PKCS_KEY_PAIR_GEN, CKO_PUBLIC_KEY, NULL),
+        CKR_TEMPLATE_INCOMPLETE);
+    assert_int_equal(generate(TMPL(A_ULONG(CKA_MODULUS_BITS, 1024)), CKM_RSA_PKCS_KEY_PAIR_GEN,
+                              CKO_PUBLIC_KEY, NULL),
                      CKR_KEY_SIZE_RANGE);
-    assert_int_equal(generate(TMPL(A_ULONG(CKA_MODULUS_BITS, 2048), A_STR(CKA_PUBLIC_EXPONENT, "\x03")),
-                              CKM_RSA_PKCS_KEY_PAIR_GEN, CKO_PUBLIC_KEY, NULL),
-                     CKR_ATTRIBUTE_VALUE_INVALID);
-    assert_int_equal(generate(TMPL(A_ULONG(CKA_MODULUS_BITS, 2048), A_STR(CKA_PUBLIC_EXPONENT, "\x01\x00\x01")),
-                              CKM_RSA_PKCS_KEY_PAIR_GEN, CKO_PUBLIC_KEY, NULL),
-                     CKR_OK);
+    assert_int_equal(
+        generate(TMPL(A_ULONG(CKA_MODULUS_BITS, 2048), A_STR(CKA_PUBLIC_EXPONENT, "\x03")),
+                 CKM_RSA_PKCS_KEY_PAIR_GEN, CKO_PUBLIC_KEY, NULL),
+        CKR_ATTRIBUTE_VALUE_INVALID);
+    assert_int_equal(
+        generate(TMPL(A_ULONG(CKA_MODULUS_BITS, 2048), A_STR(CKA_PUBLIC_EXPONENT, "\x01\x00\x01")),
+                 CKM_RSA_PKCS_KEY_PAIR_GEN, CKO_PUBLIC_KEY, NULL),
+        CKR_OK);
     assert_int_equal(generate(TMPL(A_STR(CKA_LABEL, "x")), CKM_AES_KEY_GEN, CKO_SECRET_KEY, NULL),
                      CKR_TEMPLATE_INCOMPLETE);
-    assert_int_equal(generate(TMPL(A_ULONG(CKA_VALUE_LEN, 20)), CKM_AES_KEY_GEN, CKO_SECRET_KEY, NULL),
-                     CKR_KEY_SIZE_RANGE);
-    assert_int_equal(generate(TMPL(A_ULONG(CKA_VALUE_LEN, 20)), CKM_GENERIC_SECRET_KEY_GEN, CKO_SECRET_KEY, NULL),
-                     CKR_OK);
-    assert_int_equal(generate(TMPL(A_ULONG(CKA_VALUE_LEN, 513)), CKM_GENERIC_SECRET_KEY_GEN, CKO_SECRET_KEY, NULL),
-                     CKR_KEY_SIZE_RANGE);
-    assert_int_equal(generate(TMPL(A_STR(CKA_VALUE, "0123456789abcdef")), CKM_AES_KEY_GEN, CKO_SECRET_KEY, NULL),
-                     CKR_ATTRIBUTE_READ_ONLY);
     assert_int_equal(
-        generate(TMPL(A_ULONG(CKA_CLASS, CKO_DATA), A_ULONG(CKA_VALUE_LEN, 32)), CKM_AES_KEY_GEN, CKO_SECRET_KEY, NULL),
-        CKR_TEMPLATE_INCONSISTENT);
-    assert_int_equal(generate(TMPL(A_ULONG(CKA_KEY_TYPE, CKK_GENERIC_SECRET), A_ULONG(CKA_VALUE_LEN, 32)),
+        generate(TMPL(A_ULONG(CKA_VALUE_LEN, 20)), CKM_AES_KEY_GEN, CKO_SECRET_KEY, NULL),
+        CKR_KEY_SIZE_RANGE);
+    assert_int_equal(generate(TMPL(A_ULONG(CKA_VALUE_LEN, 20)), CKM_GENERIC_SECRET_KEY_GEN,
+                              CKO_SECRET_KEY, NULL),
+                     CKR_OK);
+    assert_int_equal(generate(TMPL(A_ULONG(CKA_VALUE_LEN, 513)), CKM_GENERIC_SECRET_KEY_GEN,
+                              CKO_SECRET_KEY, NULL),
+                     CKR_KEY_SIZE_RANGE);
+    assert_int_equal(
+        generate(TMPL(A_STR(CKA_VALUE, "0123456789abcdef")), CKM_AES_KEY_GEN, CKO_SECRET_KEY, NULL),
+        CKR_ATTRIBUTE_READ_ONLY);
+    assert_int_equal(generate(TMPL(A_ULONG(CKA_CLASS, CKO_DATA), A_ULONG(CKA_VALUE_LEN, 32)),
                               CKM_AES_KEY_GEN, CKO_SECRET_KEY, NULL),
                      CKR_TEMPLATE_INCONSISTENT);
+    assert_int_equal(
+        generate(TMPL(A_ULONG(CKA_KEY_TYPE, CKK_GENERIC_SECRET), A_ULONG(CKA_VALUE_LEN, 32)),
+                 CKM_AES_KEY_GEN, CKO_SECRET_KEY, NULL),
+        CKR_TEMPLATE_INCONSISTENT);
     assert_int_equal(generate(TMPL(A_ULONG(CKA_VALUE_LEN, 32)), CKM_ECDSA, CKO_SECRET_KEY, NULL),
                      CKR_MECHANISM_INVALID);
 }
 
 static void attributes_narrow_and_never_widen(void **state)
 {
-    Kml__Metadata *metadata = created(TMPL(AES_KEY, A_BOOL(CKA_SENSITIVE, 0), A_BOOL(CKA_EXTRACTABLE, 1))), *hard = NULL;
+    Kml__Metadata *metadata =
+                      created(TMPL(AES_KEY, A_BOOL(CKA_SENSITIVE, 0), A_BOOL(CKA_EXTRACTABLE, 1))),
+                  *hard = NULL;
+
     (void)state;
 
-    assert_int_equal(
-        set(metadata,
-            TMPL(A_BOOL(CKA_SENSITIVE, 1), A_BOOL(CKA_EXTRACTABLE, 0), A_BOOL(CKA_DECRYPT, 0), A_STR(CKA_LABEL, "n")),
-            false, &hard),
-        CKR_OK);
+    assert_int_equal(set(metadata,
+                         TMPL(A_BOOL(CKA_SENSITIVE, 1), A_BOOL(CKA_EXTRACTABLE, 0),
+                              A_BOOL(CKA_DECRYPT, 0), A_STR(CKA_LABEL, "n")),
+                         false, &hard),
+                     CKR_OK);
     assert_int_equal(hard->version, 2);
     assert_memory_equal(hard->id.data, metadata->id.data, 16);
     assert_true(!yes(hard, CKA_ALWAYS_SENSITIVE));
-    assert_int_equal(set(hard, TMPL(A_BOOL(CKA_SENSITIVE, 0)), false, NULL), CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(set(hard, TMPL(A_BOOL(CKA_EXTRACTABLE, 1)), false, NULL), CKR_ATTRIBUTE_READ_ONLY);
+    assert_int_equal(set(hard, TMPL(A_BOOL(CKA_SENSITIVE, 0)), false, NULL),
+                     CKR_ATTRIBUTE_READ_ONLY);
+    assert_int_equal(set(hard, TMPL(A_BOOL(CKA_EXTRACTABLE, 1)), false, NULL),
+                     CKR_ATTRIBUTE_READ_ONLY);
     assert_int_equal(set(hard, TMPL(A_BOOL(CKA_DECRYPT, 1)), false, NULL), CKR_ATTRIBUTE_READ_ONLY);
     assert_int_equal(set(hard, TMPL(A_BOOL(CKA_WRAP, 1)), false, NULL), CKR_ATTRIBUTE_READ_ONLY);
     assert_int_equal(copy(hard, TMPL(A_BOOL(CKA_SENSITIVE, 0)), NULL), CKR_ATTRIBUTE_READ_ONLY);
@@ -373,14 +439,19 @@ static void attributes_narrow_and_never_widen(void **state)
 static void what_is_not_for_changing_is_refused(void **state)
 {
     Kml__Metadata *metadata = created(TMPL(AES_KEY)),
-              *fixed =
-                  created(TMPL(DATA, A_BOOL(CKA_MODIFIABLE, 0), A_BOOL(CKA_COPYABLE, 0), A_BOOL(CKA_DESTROYABLE, 0)));
+                  *fixed = created(TMPL(DATA, A_BOOL(CKA_MODIFIABLE, 0), A_BOOL(CKA_COPYABLE, 0),
+                                        A_BOOL(CKA_DESTROYABLE, 0)));
+
     (void)state;
 
-    assert_int_equal(set(metadata, TMPL(A_BOOL(CKA_TOKEN, 1)), false, NULL), CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(set(metadata, TMPL(A_STR(CKA_VALUE, "0123456789abcdef")), false, NULL), CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(set(metadata, TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY)), false, NULL), CKR_ATTRIBUTE_READ_ONLY);
-    assert_int_equal(set(metadata, TMPL(A_STR(CKA_MODULUS, "x")), false, NULL), CKR_ATTRIBUTE_TYPE_INVALID);
+    assert_int_equal(set(metadata, TMPL(A_BOOL(CKA_TOKEN, 1)), false, NULL),
+                     CKR_ATTRIBUTE_READ_ONLY);
+    assert_int_equal(set(metadata, TMPL(A_STR(CKA_VALUE, "0123456789abcdef")), false, NULL),
+                     CKR_ATTRIBUTE_READ_ONLY);
+    assert_int_equal(set(metadata, TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY)), false, NULL),
+                     CKR_ATTRIBUTE_READ_ONLY);
+    assert_int_equal(set(metadata, TMPL(A_STR(CKA_MODULUS, "x")), false, NULL),
+                     CKR_ATTRIBUTE_TYPE_INVALID);
     assert_int_equal(set(metadata, TMPL(A_STR(CKA_LABEL, "a"), A_STR(CKA_LABEL, "b")), false, NULL),
                      CKR_TEMPLATE_INCONSISTENT);
     assert_int_equal(set(fixed, TMPL(A_STR(CKA_LABEL, "x")), false, NULL), CKR_ACTION_PROHIBITED);
@@ -393,9 +464,12 @@ static void what_is_not_for_changing_is_refused(void **state)
 
 static void copies_are_new_objects(void **state)
 {
-    Kml__Metadata *session = created(TMPL(EC_PRIVATE)), *token = NULL, *again = NULL;
+    Kml__Metadata *session = created(TMPL(EC_PRIVATE));
+    Kml__Metadata *token = NULL;
+    Kml__Metadata *again = NULL;
     Kmw__Template empty = KMW__TEMPLATE__INIT;
     const char *reason;
+
     (void)state;
 
     session->login_epoch = 5;
@@ -414,10 +488,12 @@ static void copies_are_new_objects(void **state)
     assert_int_equal(copy(session, TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY)), NULL), CKR_OK);
     kml__metadata__free_unpacked(session, NULL);
     kml__metadata__free_unpacked(token, NULL);
-    token = created(TMPL(AES_KEY, A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_SENSITIVE, 0), A_BOOL(CKA_EXTRACTABLE, 1)));
+    token = created(
+        TMPL(AES_KEY, A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_SENSITIVE, 0), A_BOOL(CKA_EXTRACTABLE, 1)));
     assert_int_equal(copy(token, TMPL(A_BOOL(CKA_TOKEN, 0)), NULL), CKR_OK);
     kml__metadata__free_unpacked(token, NULL);
-    token = created(TMPL(AES_KEY, A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_SENSITIVE, 0), A_BOOL(CKA_EXTRACTABLE, 0)));
+    token = created(
+        TMPL(AES_KEY, A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_SENSITIVE, 0), A_BOOL(CKA_EXTRACTABLE, 0)));
     assert_int_equal(copy(token, TMPL(A_BOOL(CKA_TOKEN, 0)), NULL), CKR_ACTION_PROHIBITED);
     kml__metadata__free_unpacked(token, NULL);
     token = created(TMPL(CERT, A_BOOL(CKA_TOKEN, 1)));
@@ -425,7 +501,8 @@ static void copies_are_new_objects(void **state)
     kml__metadata__free_unpacked(token, NULL);
 }
 
-static CK_RV may(const Kml__Metadata *metadata, CK_MECHANISM_TYPE type, enum km_action action, uint64_t now)
+static CK_RV may(const Kml__Metadata *metadata, CK_MECHANISM_TYPE type, enum km_action action,
+                 uint64_t now)
 {
     if (!(km_mech(type)->flags & km_action_function(action)))
         return CKR_MECHANISM_INVALID;
@@ -435,9 +512,12 @@ static CK_RV may(const Kml__Metadata *metadata, CK_MECHANISM_TYPE type, enum km_
 static void a_key_is_used_only_for_what_it_is_for(void **state)
 {
     CK_ULONG allowed[] = {CKM_ECDSA, CKM_ECDSA_SHA256};
-    Kml__Metadata *ec = created(TMPL(EC_PRIVATE, A_BYTES(CKA_ALLOWED_MECHANISMS, allowed, sizeof(allowed))));
-    Kml__Metadata *aes = created(TMPL(AES_KEY, A_BOOL(CKA_DECRYPT, 0))), *rsa = NULL;
+    Kml__Metadata *ec =
+        created(TMPL(EC_PRIVATE, A_BYTES(CKA_ALLOWED_MECHANISMS, allowed, sizeof(allowed))));
+    Kml__Metadata *aes = created(TMPL(AES_KEY, A_BOOL(CKA_DECRYPT, 0)));
+    Kml__Metadata *rsa = NULL;
     uint64_t now = NOV_22_2026;
+
     (void)state;
 
     rsa = made(TMPL(A_ULONG(CKA_MODULUS_BITS, 2048)), CKM_RSA_PKCS_KEY_PAIR_GEN, CKO_PUBLIC_KEY);
@@ -458,12 +538,16 @@ static void a_key_is_used_only_for_what_it_is_for(void **state)
 
 static void dates_bound_what_is_made(void **state)
 {
-    Kml__Metadata *aes = created(TMPL(AES_KEY, A_STR(CKA_START_DATE, "20261122"), A_STR(CKA_END_DATE, "20261123")));
+    Kml__Metadata *aes =
+        created(TMPL(AES_KEY, A_STR(CKA_START_DATE, "20261122"), A_STR(CKA_END_DATE, "20261123")));
+
     (void)state;
 
-    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 - 1), CKR_KEY_FUNCTION_NOT_PERMITTED);
+    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 - 1),
+                     CKR_KEY_FUNCTION_NOT_PERMITTED);
     assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026), CKR_OK);
-    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 + 2 * DAY_MS - 1), CKR_OK);
+    assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 + 2 * DAY_MS - 1),
+                     CKR_OK);
     assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_ENCRYPT, NOV_22_2026 + 2 * DAY_MS),
                      CKR_KEY_FUNCTION_NOT_PERMITTED);
     assert_int_equal(may(aes, CKM_AES_GCM, KM_ACTION_DECRYPT, NOV_22_2026 + 2 * DAY_MS), CKR_OK);
@@ -477,10 +561,12 @@ static void reasons_name_the_attribute(void **state)
     Kml__Attr **secrets = NULL;
     const char *reason = NULL;
     size_t n = 0;
+
     (void)state;
 
-    assert_int_equal(km_template_new(t, KM_TP_CREATE, NULL, 0, false, &metadata, &secrets, &n, &reason),
-                     CKR_ATTRIBUTE_READ_ONLY);
+    assert_int_equal(
+        km_template_new(t, KM_TP_CREATE, NULL, 0, false, &metadata, &secrets, &n, &reason),
+        CKR_ATTRIBUTE_READ_ONLY);
     assert_string_equal(reason, "CKA_LOCAL cannot be given here");
     kmw__template__free_unpacked(t, NULL);
 }

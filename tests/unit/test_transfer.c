@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A snapshot of several pieces over a link that loses some. The network is a list of notes; time is a number.
+ * A snapshot of several pieces over a link that loses some. The network is a list of notes; time is
+ * a number.
  */
 #include "server/raft/codec.h"
 #include "server/raft/transfer.h"
@@ -26,6 +27,7 @@ static void send_note(void *arg, uint64_t id, int kind, const struct km_peer_not
     assert_int_equal(kind, KM_PEER_PIECE);
     if (++n_sent == lost)
         return;
+
     assert_true(n_under_way < NOTES_MAX);
     under_way[n_under_way].note = *note;
     under_way[n_under_way].bytes = malloc(note->len + 1);
@@ -44,7 +46,8 @@ static bool run(struct km_sending *sending, struct km_receiving *receiving, uint
     bool is_whole = false;
 
     while (n_under_way > 0) {
-        struct km_peer_note piece = under_way[0].note, answer;
+        struct km_peer_note piece = under_way[0].note;
+        struct km_peer_note answer;
         uint8_t *bytes = under_way[0].bytes;
 
         memmove(under_way, under_way + 1, --n_under_way * sizeof(under_way[0]));
@@ -52,6 +55,7 @@ static bool run(struct km_sending *sending, struct km_receiving *receiving, uint
         free(bytes);
         km_sending_on_answer(sending, 2, &answer, now_us);
     }
+
     return is_whole;
 }
 
@@ -59,10 +63,11 @@ static struct raft_message make_message(uint8_t *data)
 {
     struct raft_message m = {.type = RAFT_INSTALL_SNAPSHOT, .server_id = 2};
 
-    m.install_snapshot =
-        (struct raft_install_snapshot){.version = 1, .term = 3, .last_index = 100, .last_term = 2, .conf_index = 1};
+    m.install_snapshot = (struct raft_install_snapshot){
+        .version = 1, .term = 3, .last_index = 100, .last_term = 2, .conf_index = 1};
     raft_configuration_init(&m.install_snapshot.conf);
-    assert_int_equal(raft_configuration_add(&m.install_snapshot.conf, 1, "a;z;h:1;h:2", RAFT_VOTER), 0);
+    assert_int_equal(raft_configuration_add(&m.install_snapshot.conf, 1, "a;z;h:1;h:2", RAFT_VOTER),
+                     0);
     m.install_snapshot.data = (struct raft_buffer){data, SNAPSHOT_LEN};
     return m;
 }
@@ -72,7 +77,8 @@ static void transfer(size_t piece_that_is_lost, unsigned seconds)
     struct km_sending sending = {.events = &events};
     struct km_receiving receiving = {0};
     uint8_t *data = malloc(SNAPSHOT_LEN);
-    struct raft_message m, got;
+    struct raft_message m;
+    struct raft_message got;
     uint64_t now_us = 1000000;
     bool is_whole;
 
@@ -83,11 +89,13 @@ static void transfer(size_t piece_that_is_lost, unsigned seconds)
     n_sent = most_under_way = 0;
     assert_int_equal(km_sending_begin(&sending, &m, 77, now_us), KM_OK);
     is_whole = run(&sending, &receiving, now_us);
+
     for (unsigned i = 0; i < seconds && !is_whole; i++) {
         now_us += 1100000;
         km_sending_tick(&sending, now_us);
         is_whole = run(&sending, &receiving, now_us);
     }
+
     assert_true(is_whole);
     assert_true(most_under_way <= 6); /* a heartbeat waits for no more than that */
     assert_int_equal(sending.stage, KM_SENDING_WAITS);
@@ -121,6 +129,7 @@ static void a_server_that_is_silent_is_given_up(void **state)
     struct km_sending sending = {.events = &events};
     uint8_t *data = calloc(1, SNAPSHOT_LEN);
     struct raft_message m = make_message(data);
+
     (void)state;
 
     assert_int_equal(km_sending_begin(&sending, &m, 78, 0), KM_OK);
@@ -129,6 +138,7 @@ static void a_server_that_is_silent_is_given_up(void **state)
         while (n_under_way > 0)
             free(under_way[--n_under_way].bytes);
     }
+
     assert_int_equal(sending.stage, KM_SENDING_NONE);
     raft_configuration_close(&m.install_snapshot.conf);
     free(data);
@@ -137,7 +147,9 @@ static void a_server_that_is_silent_is_given_up(void **state)
 static void a_piece_that_belongs_nowhere_is_dropped(void **state)
 {
     struct km_receiving receiving = {0};
-    struct km_peer_note answer, piece = {.id = 5, .code = 100, .index = 50, .bytes = (const uint8_t *)"x", .len = 1};
+    struct km_peer_note answer,
+        piece = {.id = 5, .code = 100, .index = 50, .bytes = (const uint8_t *)"x", .len = 1};
+
     (void)state;
 
     assert_false(km_receiving_take(&receiving, 1, &piece, &answer));
@@ -160,5 +172,6 @@ int main(void)
         cmocka_unit_test(a_server_that_is_silent_is_given_up),
         cmocka_unit_test(a_piece_that_belongs_nowhere_is_dropped),
     };
+
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

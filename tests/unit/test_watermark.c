@@ -14,11 +14,13 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-static const struct km_mark_state first = {.instance = "instance-of-test", .term = 1, .last = 1, .last_term = 1};
+static const struct km_mark_state first = {
+    .instance = "instance-of-test", .term = 1, .last = 1, .last_term = 1};
 
 static int new_folder(void)
 {
     const char *dir = kit_folder();
+
     assert_int_equal(mkdir(dir, 0700), 0);
     int fd = open(dir, O_RDONLY | O_DIRECTORY);
     assert_true(fd >= 0);
@@ -29,6 +31,7 @@ static void flip(int dir_fd, off_t at)
 {
     uint8_t byte;
     int fd = openat(dir_fd, KM_MARK_FILE, O_RDWR);
+
     assert_int_equal(pread(fd, &byte, 1, at), 1);
     byte ^= 1;
     assert_int_equal(pwrite(fd, &byte, 1, at), 1);
@@ -41,8 +44,10 @@ static void what_was_written_last_is_read(void **state)
     struct km_error error = {0};
     struct km_mark mark;
     int dir_fd = new_folder();
+
     assert_int_equal(km_mark_create(dir_fd, &first), KM_OK);
     assert_int_equal(km_mark_create(dir_fd, &first), KM_ERR_IO);
+
     for (uint64_t i = 2; i < 12; i++) {
         assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_OK);
         struct km_mark_state next = mark.state;
@@ -56,6 +61,7 @@ static void what_was_written_last_is_read(void **state)
         assert_false(mark.is_damaged);
         km_mark_close(&mark);
     }
+
     close(dir_fd);
 }
 
@@ -88,6 +94,7 @@ static void a_mark_without_a_readable_slot_is_refused(void **state)
     struct km_error error = {0};
     struct km_mark mark;
     int dir_fd = new_folder();
+
     assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_ERR_CORRUPT);
     assert_non_null(strstr(error.reason, "missing"));
     assert_int_equal(km_mark_create(dir_fd, &first), KM_OK);
@@ -95,6 +102,7 @@ static void a_mark_without_a_readable_slot_is_refused(void **state)
     flip(dir_fd, 4096 + 60);
     assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_ERR_CORRUPT);
     assert_non_null(strstr(error.reason, "damaged"));
+
     int fd = openat(dir_fd, KM_MARK_FILE, O_RDWR | O_TRUNC);
     close(fd);
     assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_ERR_CORRUPT);
@@ -130,7 +138,8 @@ static void votes_and_terms_that_went_back_are_refused(void **state)
     const struct km_mark mark = {.state = {.instance = "instance-of-test", .term = 7, .vote = 2}};
     const struct {
         const char *instance;
-        uint64_t term, vote;
+        uint64_t term;
+        uint64_t vote;
         enum km_err expected;
     } cases[] = {
         {"instance-of-test", 7, 2, KM_OK},          {"instance-of-test", 8, 0, KM_OK},
@@ -138,9 +147,10 @@ static void votes_and_terms_that_went_back_are_refused(void **state)
         {"instance-of-test", 7, 3, KM_ERR_CORRUPT}, {"instance-of-test", 6, 2, KM_ERR_CORRUPT},
         {"instance-of-else", 7, 2, KM_ERR_CORRUPT},
     };
+
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++)
-        assert_int_equal(km_mark_check_vote(&mark, (const uint8_t *)cases[i].instance, cases[i].term, cases[i].vote,
-                                            &error),
+        assert_int_equal(km_mark_check_vote(&mark, (const uint8_t *)cases[i].instance,
+                                            cases[i].term, cases[i].vote, &error),
                          cases[i].expected);
 }
 
@@ -148,15 +158,20 @@ static void the_checksum_is_crc32c_by_either_way(void **state)
 {
     (void)state;
     uint8_t data[300];
-    assert_int_equal(km_crc32c(0, "123456789", 9), 0xe3069283); /* RFC 3720 B.4's polynomial, the usual check value */
+    assert_int_equal(km_crc32c(0, "123456789", 9),
+                     0xe3069283); /* RFC 3720 B.4's polynomial, the usual check value */
     memset(data, 0, 32);
     assert_int_equal(km_crc32c(0, data, 32), 0x8a9136aa); /* RFC 3720 B.4 */
+
     for (size_t i = 0; i < sizeof(data); i++)
         data[i] = (uint8_t)(i * 37);
+
     for (size_t len = 0; len < sizeof(data); len++) {
-        uint32_t by_bytes = 0, by_eights = 0;
+        uint32_t by_bytes = 0;
+        uint32_t by_eights = 0;
         for (size_t i = 0; i < len; i++)
             by_bytes = km_crc32c(by_bytes, data + i, 1);
+
         for (size_t i = 0; i < len; i += 8)
             by_eights = km_crc32c(by_eights, data + i, len - i < 8 ? len - i : 8);
         assert_int_equal(km_crc32c(0, data, len), by_bytes);
@@ -174,5 +189,6 @@ int main(void)
         cmocka_unit_test(votes_and_terms_that_went_back_are_refused),
         cmocka_unit_test(the_checksum_is_crc32c_by_either_way),
     };
+
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

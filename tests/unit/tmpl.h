@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Templates for tests: an array of CK_ATTRIBUTEs to a wire template and to a metadata, in one line each.
+ * Templates for tests: an array of CK_ATTRIBUTEs to a wire template and to a metadata, in one line
+ * each.
  */
 #ifndef KM_TESTS_TMPL_H
 #define KM_TESTS_TMPL_H
@@ -14,22 +15,10 @@
 #include <cmocka.h>
 #include <stdlib.h>
 
-#define A_BOOL(type, v)                                                                                                \
-    {                                                                                                                  \
-        type, &(CK_BBOOL){v}, 1                                                                                        \
-    }
-#define A_ULONG(type, v)                                                                                               \
-    {                                                                                                                  \
-        type, &(CK_ULONG){v}, sizeof(CK_ULONG)                                                                         \
-    }
-#define A_BYTES(type, p, n)                                                                                            \
-    {                                                                                                                  \
-        type, (void *)(p), n                                                                                           \
-    }
-#define A_STR(type, s)                                                                                                 \
-    {                                                                                                                  \
-        type, (void *)(s), sizeof(s) - 1                                                                               \
-    }
+#define A_BOOL(type, v) {type, &(CK_BBOOL){v}, 1}
+#define A_ULONG(type, v) {type, &(CK_ULONG){v}, sizeof(CK_ULONG)}
+#define A_BYTES(type, p, n) {type, (void *)(p), n}
+#define A_STR(type, s) {type, (void *)(s), sizeof(s) - 1}
 
 #define P256_OID "\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07"
 #define P384_OID "\x06\x05\x2b\x81\x04\x00\x22"
@@ -43,8 +32,9 @@
 #define X448_OID "\x06\x03\x2b\x65\x6f"
 #define P521_OID "\x06\x05\x2b\x81\x04\x00\x23"
 
-#define TMPL(...)                                                                                                      \
-    tmpl((const CK_ATTRIBUTE[]){__VA_ARGS__}, sizeof((const CK_ATTRIBUTE[]){__VA_ARGS__}) / sizeof(CK_ATTRIBUTE))
+#define TMPL(...)                             \
+    tmpl((const CK_ATTRIBUTE[]){__VA_ARGS__}, \
+         sizeof((const CK_ATTRIBUTE[]){__VA_ARGS__}) / sizeof(CK_ATTRIBUTE))
 
 static inline Kmw__Template *tmpl(const CK_ATTRIBUTE *attrs, size_t n)
 {
@@ -55,15 +45,19 @@ static inline Kmw__Template *tmpl(const CK_ATTRIBUTE *attrs, size_t n)
     return t;
 }
 
-/* What km_template_new answers; the metadata in `*ret_metadata` if it is not NULL. Frees the template. */
-static inline CK_RV new_metadata(Kmw__Template *t, enum km_template_phase phase, CK_MECHANISM_TYPE mech,
-                             CK_OBJECT_CLASS class, Kml__Metadata **ret_metadata, Kml__Attr ***ret_secrets, size_t *ret_n)
+/* What km_template_new answers; the metadata in `*ret_metadata` if it is not NULL. Frees the
+ * template. */
+static inline CK_RV new_metadata(Kmw__Template *t, enum km_template_phase phase,
+                                 CK_MECHANISM_TYPE mech, CK_OBJECT_CLASS class,
+                                 Kml__Metadata **ret_metadata, Kml__Attr ***ret_secrets,
+                                 size_t *ret_n)
 {
     Kml__Metadata *metadata = NULL;
     Kml__Attr **secrets = NULL;
     const char *reason = NULL;
     size_t n = 0;
-    CK_RV rv = km_template_new(t, phase, km_mech(mech), class, false, &metadata, &secrets, &n, &reason);
+    CK_RV rv =
+        km_template_new(t, phase, km_mech(mech), class, false, &metadata, &secrets, &n, &reason);
 
     kmw__template__free_unpacked(t, NULL);
     if (rv != CKR_OK) {
@@ -89,7 +83,8 @@ static inline CK_RV create(Kmw__Template *t, Kml__Metadata **ret_metadata)
     return new_metadata(t, KM_TP_CREATE, 0, 0, ret_metadata, NULL, NULL);
 }
 
-static inline CK_RV generate(Kmw__Template *t, CK_MECHANISM_TYPE mech, CK_OBJECT_CLASS class, Kml__Metadata **ret_metadata)
+static inline CK_RV generate(Kmw__Template *t, CK_MECHANISM_TYPE mech, CK_OBJECT_CLASS class,
+                             Kml__Metadata **ret_metadata)
 {
     return new_metadata(t, KM_TP_GENERATE, mech, class, ret_metadata, NULL, NULL);
 }

@@ -12,13 +12,13 @@
 #define WAIT_TIMEOUT_MS (WAIT_TIMEOUT_S * 1000)
 
 /* Evaluates `condition` every millisecond until it is true. Fails the test after the timeout. */
-#define WAIT_UNTIL(condition)                                                                                          \
-    do {                                                                                                               \
-        for (int waited_ms = 0; !(condition); waited_ms++) {                                                           \
-            if (waited_ms == WAIT_TIMEOUT_MS)                                                                          \
-                fail_msg("timed out waiting for %s", #condition);                                                      \
-            usleep(1000);                                                                                              \
-        }                                                                                                              \
+#define WAIT_UNTIL(condition)                                     \
+    do {                                                          \
+        for (int waited_ms = 0; !(condition); waited_ms++) {      \
+            if (waited_ms == WAIT_TIMEOUT_MS)                     \
+                fail_msg("timed out waiting for %s", #condition); \
+            usleep(1000);                                         \
+        }                                                         \
     } while (0)
 
 #endif

@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The built-in back end: keys sealed under a master key, used in memory with OpenSSL. What comes in as an object is
- * believed only after its seal was checked against its metadata, or found in the cache with the very same bytes. Any
- * thread, all at once; the only locks are those of the keyring, the cache and a key's idle contexts.
+ * The built-in back end: keys sealed under a master key, used in memory with OpenSSL. What comes in
+ * as an object is believed only after its seal was checked against its metadata, or found in the
+ * cache with the very same bytes. Any thread, all at once; the only locks are those of the keyring,
+ * the cache and a key's idle contexts.
  */
 #include "server/backend/builtin/builtin.h"
 
-#include "server/object/metadata.h"
 #include "server/backend/key_cache.h"
+#include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
 #include <openssl/err.h>
@@ -21,8 +22,11 @@
 #define RANDOM_MAX 65536
 #define SLOW_LEN 65536       /* bytes of data that take about as long as a private RSA operation */
 #define SLOW_CIPHER_LEN 4096 /* the same for CFB8 and key wrap */
-#define QUICK_RSA_LEN 512    /* bytes of the longest modulus whose public operation is KM_PACE_QUICK */
-#define STEADY_RSA_LEN 256   /* bytes of the longest modulus whose private operation is KM_PACE_STEADY */
+#define QUICK_RSA_LEN                                                           \
+    512 /* bytes of the longest modulus whose public operation is KM_PACE_QUICK \
+         */
+#define STEADY_RSA_LEN \
+    256 /* bytes of the longest modulus whose private operation is KM_PACE_STEADY */
 
 struct builtin {
     struct km_backend base;
@@ -55,8 +59,8 @@ static enum km_backend_result answer(CK_RV rv, CK_RV *ret_rv)
     return rv == CKR_OK ? KM_BE_OK : KM_BE_ARG;
 }
 
-static enum km_backend_result builtin_mac(struct km_backend *backend, const char *purpose, const uint8_t *data,
-                                          size_t len, uint8_t ret[32]);
+static enum km_backend_result builtin_mac(struct km_backend *backend, const char *purpose,
+                                          const uint8_t *data, size_t len, uint8_t ret[32]);
 
 /* --- sealing --- */
 
@@ -67,9 +71,10 @@ static void object_clear(Kml__Object *object)
     kml__object__init(object);
 }
 
-/* Keys with the same secret get the same material; it is keyed, so that nobody can try out secrets with it. */
-static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadata, const struct km_secret *secret,
-                             ProtobufCBinaryData *ret)
+/* Keys with the same secret get the same material; it is keyed, so that nobody can try out secrets
+ * with it. */
+static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadata,
+                                 const struct km_secret *secret, ProtobufCBinaryData *ret)
 {
     Kml__Metadata whole = *metadata;
     uint8_t mac[32];
@@ -78,13 +83,14 @@ static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadat
         return km_metadata_pack(metadata, ret);
     if (builtin_mac(&b->base, "material", secret->data, secret->len, mac) != KM_BE_OK)
         return KM_ERR_CRYPTO;
+
     whole.material = (ProtobufCBinaryData){KM_MATERIAL_LEN, mac};
     return km_metadata_pack(&whole, ret);
 }
 
 /* Packs the metadata and seals `secret` (NULL: none) under it. */
-static enum km_err make_object(struct builtin *b, const Kml__Metadata *metadata, const struct km_secret *secret,
-                               Kml__Object *ret)
+static enum km_err make_object(struct builtin *b, const Kml__Metadata *metadata,
+                               const struct km_secret *secret, Kml__Object *ret)
 {
     Kml__Object object = KML__OBJECT__INIT;
     enum km_err err = pack_metadata(b, metadata, secret, &object.metadata);
@@ -104,12 +110,13 @@ static enum km_err unseal(struct builtin *b, const Kml__Object *object, struct k
 
     if (err != KM_ERR_NOMEM)
         return err;
+
     km_keycache_age(b->cache, 0); /* locked memory may all be in the cache */
     return km_keyring_unseal(b->base.keyring, &object->metadata, &object->seal, ret);
 }
 
-static enum km_err load_sealed(struct builtin *b, const Kml__Object *object, const Kml__Metadata *metadata,
-                               struct km_loaded **ret)
+static enum km_err load_sealed(struct builtin *b, const Kml__Object *object,
+                               const Kml__Metadata *metadata, struct km_loaded **ret)
 {
     struct km_secret secret = KM_SECRET_EMPTY;
     enum km_err err = unseal(b, object, &secret);
@@ -128,11 +135,13 @@ static enum km_err load_public(const Kml__Metadata *metadata, struct km_loaded *
 
     if (metadata->class_ != CKO_PUBLIC_KEY || km_pubkey_load(metadata, &pkey) != CKR_OK)
         return KM_ERR_CORRUPT;
+
     key = km_loaded_new(metadata->class_, metadata->key_type);
     if (!key) {
         EVP_PKEY_free(pkey);
         return KM_ERR_NOMEM;
     }
+
     key->pkey = pkey;
     key->domain = km_metadata_domain(metadata);
     key->len = key->domain ? key->domain->secret_len : (size_t)EVP_PKEY_get_size(pkey);
@@ -151,6 +160,7 @@ static enum km_err load(struct builtin *b, const Kml__Object *object, struct km_
         *ret = key;
         return KM_OK;
     }
+
     metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
     if (!metadata)
         return KM_ERR_CORRUPT;
@@ -163,6 +173,7 @@ static enum km_err load(struct builtin *b, const Kml__Object *object, struct km_
             km_keycache_put(b->cache, object, key);
         }
     }
+
     kml__metadata__free_unpacked(metadata, NULL);
     if (err == KM_OK)
         *ret = key;
@@ -174,8 +185,8 @@ const struct km_crypto *km_builtin_crypto(struct km_backend *backend)
     return &of(backend)->crypto;
 }
 
-enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Object *object, struct km_loaded **ret,
-                                       CK_RV *ret_rv)
+enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Object *object,
+                                       struct km_loaded **ret, CK_RV *ret_rv)
 {
     enum km_err err = load(of(backend), object, ret);
 
@@ -183,8 +194,9 @@ enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Ob
     return result_of(err);
 }
 
-enum km_backend_result km_builtin_object(struct km_backend *backend, Kml__Metadata *metadata, const struct km_secret *secret,
-                                         Kml__Object *ret, CK_RV *ret_rv)
+enum km_backend_result km_builtin_object(struct km_backend *backend, Kml__Metadata *metadata,
+                                         const struct km_secret *secret, Kml__Object *ret,
+                                         CK_RV *ret_rv)
 {
     enum km_err err = km_metadata_string(&metadata->backend, backend->ops->class);
 
@@ -196,8 +208,10 @@ enum km_backend_result km_builtin_object(struct km_backend *backend, Kml__Metada
 
 /* --- the interface --- */
 
-static enum km_backend_result builtin_generate(struct km_backend *backend, const struct km_mech *mech,
-                                               Kml__Metadata *public_metadata, Kml__Metadata *metadata, Kml__Object *ret_public,
+static enum km_backend_result builtin_generate(struct km_backend *backend,
+                                               const struct km_mech *mech,
+                                               Kml__Metadata *public_metadata,
+                                               Kml__Metadata *metadata, Kml__Object *ret_public,
                                                Kml__Object *ret_secret, CK_RV *ret_rv)
 {
     struct builtin *b = of(backend);
@@ -208,22 +222,26 @@ static enum km_backend_result builtin_generate(struct km_backend *backend, const
 
     if (rv != CKR_OK)
         return answer(rv, ret_rv);
+
     err = km_metadata_string(&metadata->backend, b->base.ops->class);
     if (err == KM_OK && public_metadata)
         err = make_object(b, public_metadata, NULL, &public_object);
     if (err == KM_OK)
         err = make_object(b, metadata, &secret, ret_secret);
+
     km_secret_free(&secret);
     if (err == KM_OK && public_metadata)
         *ret_public = public_object;
     else
         object_clear(&public_object);
+
     *ret_rv = km_err_rv(err);
     return result_of(err);
 }
 
-static enum km_backend_result builtin_import(struct km_backend *backend, Kml__Metadata *metadata, Kml__Attr *const *secrets,
-                                             size_t n, Kml__Object *ret, CK_RV *ret_rv)
+static enum km_backend_result builtin_import(struct km_backend *backend, Kml__Metadata *metadata,
+                                             Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
+                                             CK_RV *ret_rv)
 {
     struct builtin *b = of(backend);
     struct km_secret secret = KM_SECRET_EMPTY;
@@ -232,6 +250,7 @@ static enum km_backend_result builtin_import(struct km_backend *backend, Kml__Me
 
     if (rv != CKR_OK)
         return answer(rv, ret_rv);
+
     err = km_metadata_string(&metadata->backend, b->base.ops->class);
     if (err == KM_OK)
         err = make_object(b, metadata, &secret, ret);
@@ -240,8 +259,8 @@ static enum km_backend_result builtin_import(struct km_backend *backend, Kml__Me
     return result_of(err);
 }
 
-static enum km_backend_result builtin_reseal(struct km_backend *backend, const Kml__Object *old, const Kml__Metadata *metadata,
-                                             Kml__Object *ret)
+static enum km_backend_result builtin_reseal(struct km_backend *backend, const Kml__Object *old,
+                                             const Kml__Metadata *metadata, Kml__Object *ret)
 {
     struct builtin *b = of(backend);
     struct km_secret secret = KM_SECRET_EMPTY;
@@ -256,12 +275,14 @@ static enum km_backend_result builtin_reseal(struct km_backend *backend, const K
 static enum km_backend_result builtin_reveal(struct km_backend *backend, const Kml__Object *object,
                                              struct km_secret *ret)
 {
-    return result_of(unseal(of(backend), object, ret)); /* what is sealed is the template itself: keyform.c */
+    return result_of(
+        unseal(of(backend), object, ret)); /* what is sealed is the template itself: keyform.c */
 }
 
 static km_use_fn *use_fn(const struct km_mech *mech, Kmw__Use__Operation operation)
 {
-    bool is_cipher = operation == KMW__USE__OPERATION__ENCRYPT || operation == KMW__USE__OPERATION__DECRYPT;
+    bool is_cipher =
+        operation == KMW__USE__OPERATION__ENCRYPT || operation == KMW__USE__OPERATION__DECRYPT;
 
     switch (mech->scheme) {
     case KM_MS_NONE:
@@ -281,8 +302,9 @@ static km_use_fn *use_fn(const struct km_mech *mech, Kmw__Use__Operation operati
     }
 }
 
-CK_RV km_builtin_apply(struct km_backend *backend, struct km_loaded *key, const struct km_mech *mech,
-                       const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
+CK_RV km_builtin_apply(struct km_backend *backend, struct km_loaded *key,
+                       const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
+                       size_t *ret_len)
 {
     km_use_fn *fn = use_fn(mech, use->operation);
 
@@ -290,14 +312,15 @@ CK_RV km_builtin_apply(struct km_backend *backend, struct km_loaded *key, const 
 }
 
 static enum km_backend_result builtin_use(struct km_backend *backend, const Kml__Object *object,
-                                          const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
-                                          size_t *ret_len, CK_RV *ret_rv)
+                                          const struct km_mech *mech, const Kmw__Use *use,
+                                          uint8_t **ret, size_t *ret_len, CK_RV *ret_rv)
 {
     struct builtin *b = of(backend);
     struct km_loaded *key = NULL;
     uint8_t *out = NULL;
     size_t out_len = 0;
-    bool needs_private = use->operation == KMW__USE__OPERATION__SIGN || use->operation == KMW__USE__OPERATION__DECRYPT;
+    bool needs_private = use->operation == KMW__USE__OPERATION__SIGN ||
+                         use->operation == KMW__USE__OPERATION__DECRYPT;
     enum km_err err;
     CK_RV rv;
 
@@ -306,22 +329,26 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
         *ret_rv = km_err_rv(err);
         return result_of(err);
     }
+
     if (!km_mech_takes(mech, key->key_type) || (needs_private && key->class == CKO_PUBLIC_KEY))
         rv = CKR_KEY_TYPE_INCONSISTENT;
     else
         rv = km_builtin_apply(backend, key, mech, use, &out, &out_len);
+
     km_loaded_release(key);
     if (rv == CKR_OK) {
         *ret = out;
         *ret_len = out_len;
     }
+
     return answer(rv, ret_rv);
 }
 
 static void builtin_forget(struct km_backend *backend, const Kml__Object *object)
 {
     struct km_keycache *cache = of(backend)->cache;
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
 
     km_keycache_forget(cache, object);
     if (metadata && metadata->id.len == KM_OBJECT_ID_LEN && !metadata->is_session)
@@ -330,8 +357,8 @@ static void builtin_forget(struct km_backend *backend, const Kml__Object *object
         kml__metadata__free_unpacked(metadata, NULL);
 }
 
-static enum km_backend_result builtin_mac(struct km_backend *backend, const char *purpose, const uint8_t *data,
-                                          size_t len, uint8_t ret[32])
+static enum km_backend_result builtin_mac(struct km_backend *backend, const char *purpose,
+                                          const uint8_t *data, size_t len, uint8_t ret[32])
 {
     return result_of(km_keyring_mac(backend->keyring, purpose, data, len, ret));
 }
@@ -345,8 +372,10 @@ static enum km_backend_result builtin_random(struct km_backend *backend, uint8_t
             ERR_clear_error();
             return KM_BE_GONE;
         }
+
         done += n;
     }
+
     return KM_BE_OK;
 }
 
@@ -364,19 +393,24 @@ static void builtin_close(struct km_backend *backend)
 
     if (!b)
         return;
+
     km_keyring_free(b->base.keyring);
     km_keycache_free(b->cache);
     km_crypto_close(&b->crypto);
     free(b);
 }
 
-/* The table is written for this back end: what a row says is what OpenSSL does here. Hashes need no key. */
-static bool builtin_offers(struct km_backend *backend, const struct km_mech *mech, CK_MECHANISM_INFO *ret)
+/* The table is written for this back end: what a row says is what OpenSSL does here. Hashes need no
+ * key. */
+static bool builtin_offers(struct km_backend *backend, const struct km_mech *mech,
+                           CK_MECHANISM_INFO *ret)
 {
     (void)backend;
     if (mech->flags & CKF_DIGEST)
         return false;
-    *ret = (CK_MECHANISM_INFO){.ulMinKeySize = mech->min, .ulMaxKeySize = mech->max, .flags = mech->flags};
+
+    *ret = (CK_MECHANISM_INFO){
+        .ulMinKeySize = mech->min, .ulMaxKeySize = mech->max, .flags = mech->flags};
     return true;
 }
 
@@ -408,6 +442,7 @@ enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **re
     b = calloc(1, sizeof(*b));
     if (!b)
         return KM_ERR_NOMEM;
+
     b->base.ops = &builtin_ops;
     err = km_crypto_open(&b->crypto);
     if (err == KM_OK)
@@ -416,20 +451,26 @@ enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **re
         b->cache = km_keycache_new(CACHE_KEYS);
         err = b->cache ? KM_OK : KM_ERR_NOMEM;
     }
+
     if (err != KM_OK) {
         builtin_close(&b->base);
         return err;
     }
+
     km_secret_free(master_key);
     *ret = &b->base;
     return KM_OK;
 }
 
-/* P-256 and Ed25519 have fast code of their own in OpenSSL; other curves take longer than RSA-2048. */
-enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Metadata *metadata, const Kmw__Use *use)
+/* P-256 and Ed25519 have fast code of their own in OpenSSL; other curves take longer than RSA-2048.
+ */
+enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Metadata *metadata,
+                          const Kmw__Use *use)
 {
-    bool is_private = use->operation != KMW__USE__OPERATION__VERIFY && use->operation != KMW__USE__OPERATION__ENCRYPT;
-    const struct km_domain *domain = km_key_type_is_pair(mech->key_type) ? km_metadata_domain(metadata) : NULL;
+    bool is_private = use->operation != KMW__USE__OPERATION__VERIFY &&
+                      use->operation != KMW__USE__OPERATION__ENCRYPT;
+    const struct km_domain *domain =
+        km_key_type_is_pair(mech->key_type) ? km_metadata_domain(metadata) : NULL;
     size_t len = use->data.len + use->mechanism->aad.len + use->mechanism->label.len;
 
     if (len > (km_mech_is_slow_cipher(mech) ? SLOW_CIPHER_LEN : SLOW_LEN))
@@ -441,6 +482,7 @@ enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Metadata *metad
             return KM_PACE_SLOW;
         return is_private ? KM_PACE_STEADY : KM_PACE_QUICK;
     }
+
     if (domain && strcmp(domain->name, "prime256v1") != 0 && strcmp(domain->name, "ED25519") != 0)
         return KM_PACE_SLOW;
     return KM_PACE_QUICK;

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Algorithms fetched once, loaded keys and their ready contexts. A context that is set up (padding, hash) costs as much
- * again as a P-256 signature, so each key keeps a few between uses; the lock around them is held for a scan of sixteen
- * entries.
+ * Algorithms fetched once, loaded keys and their ready contexts. A context that is set up (padding,
+ * hash) costs as much again as a P-256 signature, so each key keeps a few between uses; the lock
+ * around them is held for a scan of sixteen entries.
  */
 #include "server/backend/builtin/crypto.h"
 
@@ -33,14 +33,17 @@ int km_crypto_md(const char *md)
 static EVP_MAC_CTX *mac_ready(EVP_MAC *mac, const char *param, const char *name, size_t key_len)
 {
     static const uint8_t no_key[32];
-    OSSL_PARAM params[] = {OSSL_PARAM_construct_utf8_string(param, (char *)name, 0), OSSL_PARAM_construct_end()};
+    OSSL_PARAM params[] = {OSSL_PARAM_construct_utf8_string(param, (char *)name, 0),
+                           OSSL_PARAM_construct_end()};
     EVP_MAC_CTX *ctx = mac ? EVP_MAC_CTX_new(mac) : NULL;
 
-    /* A key, since OpenSSL 3.0 cannot duplicate a context that never had one. Each use sets its own. */
+    /* A key, since OpenSSL 3.0 cannot duplicate a context that never had one. Each use sets its
+     * own. */
     if (!ctx || EVP_MAC_init(ctx, no_key, key_len, params) != 1) {
         EVP_MAC_CTX_free(ctx);
         return NULL;
     }
+
     return ctx;
 }
 
@@ -54,19 +57,24 @@ enum km_err km_crypto_open(struct km_crypto *crypto)
     memset(crypto, 0, sizeof(*crypto));
     crypto->hkdf = EVP_KDF_fetch(NULL, "HKDF", NULL);
     is_complete = is_complete && crypto->hkdf && km_symmetric_open(NULL, &crypto->symmetric);
+
     for (int size = 0; size < KM_AES_SIZES && is_complete; size++) {
-        crypto->cmac[size] = mac_ready(cmac, OSSL_MAC_PARAM_CIPHER, cbc[size], 16 + 8 * (size_t)size);
+        crypto->cmac[size] =
+            mac_ready(cmac, OSSL_MAC_PARAM_CIPHER, cbc[size], 16 + 8 * (size_t)size);
         is_complete = crypto->cmac[size] != NULL;
     }
+
     for (int i = 0; i < KM_HASHES && mac; i++) {
         crypto->md[i] = EVP_MD_fetch(NULL, km_hashes[i].md, NULL);
         crypto->hmac[i] = mac_ready(mac, OSSL_MAC_PARAM_DIGEST, km_hashes[i].md, 1);
         is_complete = is_complete && crypto->md[i] && crypto->hmac[i];
     }
+
     EVP_MAC_free(mac);
     EVP_MAC_free(cmac);
     if (is_complete)
         return KM_OK;
+
     km_crypto_close(crypto);
     return KM_ERR_CRYPTO;
 }
@@ -77,6 +85,7 @@ void km_crypto_close(struct km_crypto *crypto)
         EVP_MD_free(crypto->md[i]);
         EVP_MAC_CTX_free(crypto->hmac[i]);
     }
+
     for (int size = 0; size < KM_AES_SIZES; size++)
         EVP_MAC_CTX_free(crypto->cmac[size]);
     km_symmetric_close(&crypto->symmetric);
@@ -94,6 +103,7 @@ struct km_loaded *km_loaded_new(CK_OBJECT_CLASS class, CK_KEY_TYPE key_type)
         free(key);
         return NULL;
     }
+
     key->class = class;
     key->key_type = key_type;
     kml__object__init(&key->record);
@@ -105,10 +115,12 @@ void km_loaded_release(struct km_loaded *key)
 {
     if (!key || atomic_fetch_sub(&key->refs, 1) != 1)
         return;
+
     for (int i = 0; i < KM_IDLE_MAX; i++)
         EVP_PKEY_CTX_free(key->idle[i].ctx);
     if (key->on_gone)
         key->on_gone(key->arg, key->handle);
+
     EVP_PKEY_free(key->pkey);
     km_secret_free(&key->raw);
     free(key->record.metadata.data);
@@ -125,10 +137,12 @@ EVP_PKEY_CTX *km_loaded_take_ctx(struct km_loaded *key, uint64_t kind)
     for (int i = 0; i < KM_IDLE_MAX; i++) {
         if (!key->idle[i].ctx || key->idle[i].kind != kind)
             continue;
+
         ctx = key->idle[i].ctx;
         key->idle[i].ctx = NULL;
         break;
     }
+
     pthread_mutex_unlock(&key->lock);
     return ctx;
 }
@@ -139,16 +153,19 @@ void km_loaded_give_ctx(struct km_loaded *key, uint64_t kind, EVP_PKEY_CTX *ctx)
     for (int i = 0; i < KM_IDLE_MAX && ctx; i++) {
         if (key->idle[i].ctx)
             continue;
+
         key->idle[i].ctx = ctx;
         key->idle[i].kind = kind;
         ctx = NULL;
     }
+
     pthread_mutex_unlock(&key->lock);
     EVP_PKEY_CTX_free(ctx);
 }
 
-CK_RV km_crypto_message(const struct km_crypto *crypto, const struct km_mech *mech, const Kmw__Use *use,
-                        uint8_t buffer[EVP_MAX_MD_SIZE], const uint8_t **ret_data, size_t *ret_len)
+CK_RV km_crypto_message(const struct km_crypto *crypto, const struct km_mech *mech,
+                        const Kmw__Use *use, uint8_t buffer[EVP_MAX_MD_SIZE],
+                        const uint8_t **ret_data, size_t *ret_len)
 {
     unsigned len = 0;
 
@@ -156,8 +173,10 @@ CK_RV km_crypto_message(const struct km_crypto *crypto, const struct km_mech *me
     *ret_len = use->data.len;
     if (mech->digest == CK_UNAVAILABLE_INFORMATION || use->data_is_digest)
         return CKR_OK;
-    if (EVP_Digest(use->data.data, use->data.len, buffer, &len, crypto->md[km_crypto_hash(mech->digest)], NULL) != 1)
+    if (EVP_Digest(use->data.data, use->data.len, buffer, &len,
+                   crypto->md[km_crypto_hash(mech->digest)], NULL) != 1)
         return CKR_FUNCTION_FAILED;
+
     *ret_data = buffer;
     *ret_len = len;
     return CKR_OK;

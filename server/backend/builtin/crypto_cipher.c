@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Encryption with the secret keys of the back end. What is made on the way is wiped unless it is handed out, so that no
- * text leaves whose tag or padding was wrong.
+ * Encryption with the secret keys of the back end. What is made on the way is wiped unless it is
+ * handed out, so that no text leaves whose tag or padding was wrong.
  */
 #include "server/backend/builtin/crypto.h"
 
 #include <stdlib.h>
 
-CK_RV km_cipher_use(const struct km_crypto *crypto, struct km_loaded *key, const struct km_mech *mech,
-                    const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
+CK_RV km_cipher_use(const struct km_crypto *crypto, struct km_loaded *key,
+                    const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
 {
     struct km_symmetric_job job = {.algorithms = &crypto->symmetric,
                                    .mech = mech,
@@ -24,15 +24,18 @@ CK_RV km_cipher_use(const struct km_crypto *crypto, struct km_loaded *key, const
 
     if (!job.is_encrypt && use->operation != KMW__USE__OPERATION__DECRYPT)
         return CKR_KEY_FUNCTION_NOT_PERMITTED;
+
     job.out = malloc(room);
     if (!job.out)
         return CKR_HOST_MEMORY;
+
     rv = km_symmetric_run(&job);
     if (rv == CKR_OK) {
         *ret = job.out;
         *ret_len = job.out_len;
         return CKR_OK;
     }
+
     km_wipe(job.out, room);
     free(job.out);
     return rv;

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_DeriveKey: from a loaded key to the bytes of a new one. Each mechanism is a row: how much comes out by itself, and
- * the function that makes it. Which of its bytes a shorter key takes is the mechanism's: the last ones of an agreed
- * secret, the first ones of all else.
+ * C_DeriveKey: from a loaded key to the bytes of a new one. Each mechanism is a row: how much comes
+ * out by itself, and the function that makes it. Which of its bytes a shorter key takes is the
+ * mechanism's: the last ones of an agreed secret, the first ones of all else.
  */
 #include "server/backend/builtin/key_material.h"
 
@@ -22,33 +22,39 @@ struct job {
     size_t n;
 };
 
-/* --- one function for each scheme: fills `ret`, which has the length that was asked for or that comes by itself --- */
+/* --- one function for each scheme: fills `ret`, which has the length that was asked for or that
+ * comes by itself --- */
 
 static EVP_PKEY *peer_of(const struct km_loaded *base, const ProtobufCBinaryData *point)
 {
     const uint8_t *data = point->data;
-    size_t len = point->len, coordinate = ((size_t)EVP_PKEY_get_bits(base->pkey) + 7) / 8;
+    size_t len = point->len;
+    size_t coordinate = ((size_t)EVP_PKEY_get_bits(base->pkey) + 7) / 8;
     EVP_PKEY *peer = EVP_PKEY_new();
     bool is_good;
 
-    /* A DER OCTET STRING around the point is as good (PKCS#11 v3.2 6.3.8). Both begin with 0x04, so the length
-     * decides. */
+    /* A DER OCTET STRING around the point is as good (PKCS#11 v3.2 6.3.8). Both begin with 0x04, so
+     * the length decides. */
     if (len != 1 + 2 * coordinate && len > 2 && len < POINT_MAX && data[0] == 0x04) {
         if (data[1] < 0x80 && (size_t)data[1] + 2 == len)
             data += 2, len -= 2;
         else if (data[1] == 0x81 && (size_t)data[2] + 3 == len)
             data += 3, len -= 3;
     }
+
     if (EVP_PKEY_is_a(base->pkey, "EC")) {
         is_good = peer && EVP_PKEY_copy_parameters(peer, base->pkey) == 1 &&
                   EVP_PKEY_set1_encoded_public_key(peer, data, len) == 1;
     } else {
         EVP_PKEY_free(peer);
-        peer = EVP_PKEY_new_raw_public_key_ex(NULL, EVP_PKEY_get0_type_name(base->pkey), NULL, data, len);
+        peer = EVP_PKEY_new_raw_public_key_ex(NULL, EVP_PKEY_get0_type_name(base->pkey), NULL, data,
+                                              len);
         is_good = peer != NULL;
     }
+
     if (is_good)
         return peer;
+
     EVP_PKEY_free(peer);
     return NULL;
 }
@@ -63,15 +69,18 @@ static CK_RV agree(const struct job *job, struct km_secret *ret)
 
     if (!peer)
         goto out;
+
     ctx = EVP_PKEY_CTX_new_from_pkey(NULL, job->base->pkey, NULL);
     if (!ctx || EVP_PKEY_derive_init(ctx) != 1 || EVP_PKEY_derive_set_peer(ctx, peer) != 1 ||
         EVP_PKEY_derive(ctx, NULL, &len) != 1)
         goto out;
+
     rv = km_secret_new(ret, len) == KM_OK ? CKR_OK : CKR_DEVICE_MEMORY;
     if (rv == CKR_OK && EVP_PKEY_derive(ctx, ret->data, &len) != 1) {
         km_secret_free(ret);
         rv = CKR_MECHANISM_PARAM_INVALID; /* a point of small order */
     }
+
 out:
     EVP_PKEY_CTX_free(ctx);
     EVP_PKEY_free(peer);
@@ -85,6 +94,7 @@ CK_RV km_ecdh_finish(const struct km_secret *z, const Kmw__Mechanism *param, str
         return km_kdf_x963(km_kdf_hash(KM_MS_ECDH, param->kdf)->md, z, &param->shared_data, ret);
     if (ret->len > z->len)
         return CKR_KEY_SIZE_RANGE;
+
     memcpy(ret->data, z->data + z->len - ret->len, ret->len);
     return CKR_OK;
 }
@@ -115,6 +125,7 @@ static CK_RV hkdf(const struct job *job, struct km_secret *ret)
         return CKR_KEY_SIZE_RANGE;
     if (km_secret_new(&whole, size) != KM_OK)
         return CKR_DEVICE_MEMORY;
+
     rv = km_kdf_hkdf(job->param, &job->base->raw, &salt, &whole);
     if (rv == CKR_OK)
         memcpy(ret->data, whole.data, ret->len);
@@ -137,7 +148,8 @@ static size_t append(struct km_secret *ret, size_t at, const uint8_t *from, size
     return at + n;
 }
 
-/* What is joined to the base key. The result's length and its bytes must come from the same operand. */
+/* What is joined to the base key. The result's length and its bytes must come from the same
+ * operand. */
 static ProtobufCBinaryData operand_of(const struct job *job)
 {
     if (job->mech->scheme == KM_MS_CONCAT_KEY)
@@ -166,6 +178,7 @@ static CK_RV xor_data(const struct job *job, struct km_secret *ret)
 
     if (ret->len > job->base->raw.len || ret->len > data->len)
         return CKR_KEY_SIZE_RANGE;
+
     for (size_t i = 0; i < ret->len; i++)
         ret->data[i] = job->base->raw.data[i] ^ data->data[i];
     return CKR_OK;
@@ -175,17 +188,20 @@ static CK_RV xor_data(const struct job *job, struct km_secret *ret)
 static CK_RV extract(const struct job *job, struct km_secret *ret)
 {
     const struct km_secret *base = &job->base->raw;
-    uint64_t bits = base->len * 8, start = job->param->bits;
+    uint64_t bits = base->len * 8;
+    uint64_t start = job->param->bits;
 
     if (start >= bits)
         return CKR_MECHANISM_PARAM_INVALID;
     if (ret->len > base->len)
         return CKR_KEY_SIZE_RANGE;
+
     memset(ret->data, 0, ret->len);
     for (uint64_t i = 0; i < ret->len * 8; i++) {
         uint64_t from = (start + i) % bits;
         ret->data[i / 8] |= (uint8_t)((base->data[from / 8] >> (7 - from % 8) & 1) << (7 - i % 8));
     }
+
     return CKR_OK;
 }
 
@@ -207,15 +223,19 @@ static CK_RV encrypt_data(const struct job *job, struct km_secret *ret)
         return CKR_KEY_SIZE_RANGE;
     if (km_secret_new(&text, data->len) != KM_OK)
         return CKR_DEVICE_MEMORY;
+
     cipher = EVP_CIPHER_fetch(NULL, names[has_iv][job->base->len / 8 - 2], NULL);
     ctx = EVP_CIPHER_CTX_new();
     if (ctx && cipher &&
-        EVP_EncryptInit_ex2(ctx, cipher, job->base->raw.data, has_iv ? job->param->iv.data : NULL, NULL) == 1 &&
+        EVP_EncryptInit_ex2(ctx, cipher, job->base->raw.data, has_iv ? job->param->iv.data : NULL,
+                            NULL) == 1 &&
         EVP_CIPHER_CTX_set_padding(ctx, 0) == 1 &&
-        EVP_EncryptUpdate(ctx, text.data, &n, data->data, (int)data->len) == 1 && (size_t)n == data->len)
+        EVP_EncryptUpdate(ctx, text.data, &n, data->data, (int)data->len) == 1 &&
+        (size_t)n == data->len)
         rv = CKR_OK;
     if (rv == CKR_OK)
         memcpy(ret->data, text.data, ret->len);
+
     EVP_CIPHER_CTX_free(ctx);
     EVP_CIPHER_free(cipher);
     ERR_clear_error();
@@ -228,7 +248,8 @@ static CK_RV hash(const struct job *job, struct km_secret *ret)
     const char *md = km_kdf_hash(KM_MS_HASH, job->mech->type)->md;
     uint8_t digest[EVP_MAX_MD_SIZE];
     size_t len = 0;
-    bool is_done = EVP_Q_digest(NULL, md, NULL, job->base->raw.data, job->base->raw.len, digest, &len) == 1;
+    bool is_done =
+        EVP_Q_digest(NULL, md, NULL, job->base->raw.data, job->base->raw.len, digest, &len) == 1;
 
     if (is_done && ret->len <= len)
         memcpy(ret->data, digest, ret->len);
@@ -240,7 +261,8 @@ static CK_RV hash(const struct job *job, struct km_secret *ret)
 static CK_RV shake(const struct job *job, struct km_secret *ret)
 {
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
-    const EVP_MD *md = job->mech->type == CKM_SHAKE_128_KEY_DERIVATION ? EVP_shake128() : EVP_shake256();
+    const EVP_MD *md =
+        job->mech->type == CKM_SHAKE_128_KEY_DERIVATION ? EVP_shake128() : EVP_shake256();
     bool is_done = ctx && EVP_DigestInit_ex2(ctx, md, NULL) == 1 &&
                    EVP_DigestUpdate(ctx, job->base->raw.data, job->base->raw.len) == 1 &&
                    EVP_DigestFinalXOF(ctx, ret->data, ret->len) == 1;
@@ -261,7 +283,8 @@ static size_t natural_ecdh(const struct job *job)
 {
     if (job->param->kdf != CKD_NULL)
         return md_len(job, job->param->kdf);
-    return EVP_PKEY_is_a(job->base->pkey, "EC")     ? (size_t)(EVP_PKEY_get_bits(job->base->pkey) + 7) / 8
+    return EVP_PKEY_is_a(job->base->pkey, "EC")
+               ? (size_t)(EVP_PKEY_get_bits(job->base->pkey) + 7) / 8
            : EVP_PKEY_is_a(job->base->pkey, "X448") ? 56
                                                     : 32;
 }
@@ -322,11 +345,13 @@ static const struct scheme {
 
 static bool is_agreement_key(const EVP_PKEY *pkey)
 {
-    return pkey && (EVP_PKEY_is_a(pkey, "EC") || EVP_PKEY_is_a(pkey, "X25519") || EVP_PKEY_is_a(pkey, "X448"));
+    return pkey && (EVP_PKEY_is_a(pkey, "EC") || EVP_PKEY_is_a(pkey, "X25519") ||
+                    EVP_PKEY_is_a(pkey, "X448"));
 }
 
-CK_RV km_derive(const struct km_loaded *base, const struct km_loaded *other, const struct km_mech *mech,
-                const Kmw__Mechanism *param, const size_t *lens, size_t n, struct km_secret *ret)
+CK_RV km_derive(const struct km_loaded *base, const struct km_loaded *other,
+                const struct km_mech *mech, const Kmw__Mechanism *param, const size_t *lens,
+                size_t n, struct km_secret *ret)
 {
     struct job job = {base, other, mech, param, lens, n};
     const struct scheme *scheme = NULL;
@@ -336,6 +361,7 @@ CK_RV km_derive(const struct km_loaded *base, const struct km_loaded *other, con
 
     for (size_t i = 0; i < n; i++)
         len += lens[i];
+
     for (size_t i = 0; i < sizeof(schemes) / sizeof(schemes[0]) && !scheme; i++)
         if (schemes[i].scheme == mech->scheme)
             scheme = &schemes[i];
@@ -349,10 +375,12 @@ CK_RV km_derive(const struct km_loaded *base, const struct km_loaded *other, con
         len = scheme->natural(&job);
     if (len == 0)
         return CKR_TEMPLATE_INCOMPLETE;
+
     if (len > KM_DERIVED_MAX)
         return CKR_KEY_SIZE_RANGE;
     if (km_secret_new(&out, len) != KM_OK)
         return CKR_DEVICE_MEMORY;
+
     rv = scheme->run(&job, &out);
     if (rv == CKR_OK)
         *ret = km_secret_take(&out);

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Derivation functions: X9.63, HKDF (RFC 5869), SP 800-108 in its three modes, PBKDF2. The SP 800-108 ones are written
- * out, since PKCS#11 lets the program say where counter, length and data stand, which OpenSSL's KBKDF does not.
+ * Derivation functions: X9.63, HKDF (RFC 5869), SP 800-108 in its three modes, PBKDF2. The SP
+ * 800-108 ones are written out, since PKCS#11 lets the program say where counter, length and data
+ * stand, which OpenSSL's KBKDF does not.
  */
 #include "server/backend/builtin/key_material.h"
 
@@ -28,7 +29,8 @@ static CK_RV run(const char *kdf, OSSL_PARAM *params, struct km_secret *ret)
 /* OpenSSL takes no NULL for an empty string of bytes. */
 static OSSL_PARAM bytes(const char *name, const void *data, size_t len)
 {
-    return OSSL_PARAM_construct_octet_string(name, len > 0 ? (void *)(uintptr_t)data : (void *)(uintptr_t) "", len);
+    return OSSL_PARAM_construct_octet_string(
+        name, len > 0 ? (void *)(uintptr_t)data : (void *)(uintptr_t)"", len);
 }
 
 static OSSL_PARAM text(const char *name, const char *value)
@@ -36,22 +38,25 @@ static OSSL_PARAM text(const char *name, const char *value)
     return OSSL_PARAM_construct_utf8_string(name, (char *)(uintptr_t)value, 0);
 }
 
-CK_RV km_kdf_x963(const char *md, const struct km_secret *z, const ProtobufCBinaryData *shared, struct km_secret *ret)
+CK_RV km_kdf_x963(const char *md, const struct km_secret *z, const ProtobufCBinaryData *shared,
+                  struct km_secret *ret)
 {
-    OSSL_PARAM params[] = {text(OSSL_KDF_PARAM_DIGEST, md), bytes(OSSL_KDF_PARAM_SECRET, z->data, z->len),
-                           bytes(OSSL_KDF_PARAM_INFO, shared->data, shared->len), OSSL_PARAM_construct_end()};
+    OSSL_PARAM params[] = {
+        text(OSSL_KDF_PARAM_DIGEST, md), bytes(OSSL_KDF_PARAM_SECRET, z->data, z->len),
+        bytes(OSSL_KDF_PARAM_INFO, shared->data, shared->len), OSSL_PARAM_construct_end()};
 
     return run("X963KDF", params, ret);
 }
 
-CK_RV km_kdf_hkdf(const Kmw__Mechanism *param, const struct km_secret *key, const ProtobufCBinaryData *salt,
-                  struct km_secret *ret)
+CK_RV km_kdf_hkdf(const Kmw__Mechanism *param, const struct km_secret *key,
+                  const ProtobufCBinaryData *salt, struct km_secret *ret)
 {
     const char *md = km_kdf_hash(KM_MS_HKDF, param->hash)->md;
     int mode = !param->expands    ? EVP_KDF_HKDF_MODE_EXTRACT_ONLY
                : !param->extracts ? EVP_KDF_HKDF_MODE_EXPAND_ONLY
                                   : EVP_KDF_HKDF_MODE_EXTRACT_AND_EXPAND;
-    OSSL_PARAM params[6], *p = params;
+    OSSL_PARAM params[6];
+    OSSL_PARAM *p = params;
 
     *p++ = text(OSSL_KDF_PARAM_DIGEST, md);
     *p++ = OSSL_PARAM_construct_int(OSSL_KDF_PARAM_MODE, &mode);
@@ -60,6 +65,7 @@ CK_RV km_kdf_hkdf(const Kmw__Mechanism *param, const struct km_secret *key, cons
         *p++ = bytes(OSSL_KDF_PARAM_SALT, salt->data, salt->len);
     if (param->expands)
         *p++ = bytes(OSSL_KDF_PARAM_INFO, param->shared_data.data, param->shared_data.len);
+
     *p = OSSL_PARAM_construct_end();
     return run("HKDF", params, ret);
 }
@@ -69,12 +75,13 @@ CK_RV km_kdf_pbkdf2(const Kmw__Mechanism *param, struct km_secret *ret)
     const char *md = km_kdf_hash(KM_MS_PBKDF2, param->kdf)->md;
     uint64_t iterations = param->iterations;
     int lenient = 1; /* short salts and few iterations are the program's decision */
-    OSSL_PARAM params[] = {text(OSSL_KDF_PARAM_DIGEST, md),
-                           bytes(OSSL_KDF_PARAM_PASSWORD, param->password.data, param->password.len),
-                           bytes(OSSL_KDF_PARAM_SALT, param->salt.data, param->salt.len),
-                           OSSL_PARAM_construct_uint64(OSSL_KDF_PARAM_ITER, &iterations),
-                           OSSL_PARAM_construct_int(OSSL_KDF_PARAM_PKCS5, &lenient),
-                           OSSL_PARAM_construct_end()};
+    OSSL_PARAM params[] = {
+        text(OSSL_KDF_PARAM_DIGEST, md),
+        bytes(OSSL_KDF_PARAM_PASSWORD, param->password.data, param->password.len),
+        bytes(OSSL_KDF_PARAM_SALT, param->salt.data, param->salt.len),
+        OSSL_PARAM_construct_uint64(OSSL_KDF_PARAM_ITER, &iterations),
+        OSSL_PARAM_construct_int(OSSL_KDF_PARAM_PKCS5, &lenient),
+        OSSL_PARAM_construct_end()};
 
     return run("PBKDF2", params, ret);
 }
@@ -88,8 +95,10 @@ static uint64_t asked_bits(const Kmw__KdfPart *part, const size_t *lens, size_t 
 
     for (size_t i = 0; i < n; i++) {
         uint64_t segments = (lens[i] + prf_len - 1) / prf_len;
-        bytes_asked += part->method == CK_SP800_108_DKM_LENGTH_SUM_OF_SEGMENTS ? segments * prf_len : lens[i];
+        bytes_asked +=
+            part->method == CK_SP800_108_DKM_LENGTH_SUM_OF_SEGMENTS ? segments * prf_len : lens[i];
     }
+
     return bytes_asked * 8;
 }
 
@@ -111,20 +120,24 @@ struct sp800 {
     EVP_MAC_CTX *keyed;
 };
 
-/* One application of the PRF: every part in the program's order. `before`: K(i-1) or A(i); NULL: fixed data only, for
- * A(1). */
-static bool apply(const struct sp800 *s, uint64_t i, const uint8_t *before, size_t before_len, uint8_t *out)
+/* One application of the PRF: every part in the program's order. `before`: K(i-1) or A(i); NULL:
+ * fixed data only, for A(1). */
+static bool apply(const struct sp800 *s, uint64_t i, const uint8_t *before, size_t before_len,
+                  uint8_t *out)
 {
     EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(s->keyed);
-    bool is_counter = s->mech->scheme == KM_MS_SP800_COUNTER, is_good = ctx != NULL;
+    bool is_counter = s->mech->scheme == KM_MS_SP800_COUNTER;
+    bool is_good = ctx != NULL;
     size_t len = 0;
 
     for (size_t k = 0; k < s->param->n_parts && is_good; k++) {
         const Kmw__KdfPart *part = s->param->parts[k];
         if (part->type == CK_SP800_108_BYTE_ARRAY)
-            is_good = part->data.len == 0 || EVP_MAC_update(ctx, part->data.data, part->data.len) == 1;
+            is_good =
+                part->data.len == 0 || EVP_MAC_update(ctx, part->data.data, part->data.len) == 1;
         else if (part->type == CK_SP800_108_DKM_LENGTH)
-            is_good = feed_number(ctx, asked_bits(part, s->lens, s->n, s->prf_len), part->bits, part->is_little_endian);
+            is_good = feed_number(ctx, asked_bits(part, s->lens, s->n, s->prf_len), part->bits,
+                                  part->is_little_endian);
         else if (!before && !is_counter)
             continue;
         else if (part->type == CK_SP800_108_COUNTER || is_counter)
@@ -132,6 +145,7 @@ static bool apply(const struct sp800 *s, uint64_t i, const uint8_t *before, size
         else
             is_good = before_len == 0 || EVP_MAC_update(ctx, before, before_len) == 1;
     }
+
     is_good = is_good && EVP_MAC_final(ctx, out, &len, PRF_MAX) == 1 && len == s->prf_len;
     EVP_MAC_CTX_free(ctx);
     return is_good;
@@ -141,7 +155,8 @@ static bool mac_of(const struct sp800 *s, const uint8_t *data, size_t len, uint8
 {
     EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(s->keyed);
     size_t n = 0;
-    bool is_good = ctx && EVP_MAC_update(ctx, data, len) == 1 && EVP_MAC_final(ctx, out, &n, PRF_MAX) == 1;
+    bool is_good =
+        ctx && EVP_MAC_update(ctx, data, len) == 1 && EVP_MAC_final(ctx, out, &n, PRF_MAX) == 1;
 
     EVP_MAC_CTX_free(ctx);
     return is_good;
@@ -158,12 +173,15 @@ static EVP_MAC_CTX *prf_keyed(CK_ULONG type, const struct km_secret *key)
 
     if (!mac || (is_cmac && key->len != 16 && key->len != 24 && key->len != 32))
         goto out;
-    params[0] = is_cmac ? text(OSSL_MAC_PARAM_CIPHER, ciphers[key->len / 8 - 2]) : text(OSSL_MAC_PARAM_DIGEST, md);
+
+    params[0] = is_cmac ? text(OSSL_MAC_PARAM_CIPHER, ciphers[key->len / 8 - 2])
+                        : text(OSSL_MAC_PARAM_DIGEST, md);
     ctx = EVP_MAC_CTX_new(mac);
     if (ctx && EVP_MAC_init(ctx, key->data, key->len, params) != 1) {
         EVP_MAC_CTX_free(ctx);
         ctx = NULL;
     }
+
 out:
     EVP_MAC_free(mac);
     return ctx;
@@ -172,9 +190,11 @@ out:
 static bool fill(const struct sp800 *s, struct km_secret *ret)
 {
     bool is_double = s->mech->scheme == KM_MS_SP800_DOUBLE;
-    uint8_t block[PRF_MAX], before[PRF_MAX];
+    uint8_t block[PRF_MAX];
+    uint8_t before[PRF_MAX];
     const uint8_t *fed = s->param->salt.data; /* feedback: K(0) is the IV */
-    size_t fed_len = s->param->salt.len, done = 0;
+    size_t fed_len = s->param->salt.len;
+    size_t done = 0;
     bool is_good = true;
 
     for (uint64_t i = 1; done < ret->len && is_good; i++) {
@@ -184,6 +204,7 @@ static bool fill(const struct sp800 *s, struct km_secret *ret)
             fed = before;
             fed_len = s->prf_len;
         }
+
         is_good = is_good && apply(s, i, fed ? fed : (const uint8_t *)"", fed_len, block);
         if (is_good)
             memcpy(ret->data + done, block, part);
@@ -194,21 +215,25 @@ static bool fill(const struct sp800 *s, struct km_secret *ret)
             fed_len = s->prf_len;
         }
     }
+
     km_wipe(block, sizeof(block));
     km_wipe(before, sizeof(before));
     return is_good;
 }
 
-CK_RV km_kdf_sp800_108(const struct km_mech *mech, const Kmw__Mechanism *param, const struct km_secret *key,
-                       const size_t *lens, size_t n, struct km_secret *ret)
+CK_RV km_kdf_sp800_108(const struct km_mech *mech, const Kmw__Mechanism *param,
+                       const struct km_secret *key, const size_t *lens, size_t n,
+                       struct km_secret *ret)
 {
-    struct sp800 s = {.mech = mech, .param = param, .lens = lens, .n = n, .keyed = prf_keyed(param->kdf, key)};
+    struct sp800 s = {
+        .mech = mech, .param = param, .lens = lens, .n = n, .keyed = prf_keyed(param->kdf, key)};
     CK_RV rv = CKR_MECHANISM_PARAM_INVALID;
 
     if (s.keyed) {
         s.prf_len = EVP_MAC_CTX_get_mac_size(s.keyed);
         rv = fill(&s, ret) ? CKR_OK : CKR_FUNCTION_FAILED;
     }
+
     EVP_MAC_CTX_free(s.keyed);
     ERR_clear_error();
     return rv;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys as the bytes that wrapping mechanisms work on, and back. What comes back is as suspect as what a program brings:
- * length, type and the key itself are checked. The mechanisms are those of C_Encrypt and C_Decrypt.
+ * Keys as the bytes that wrapping mechanisms work on, and back. What comes back is as suspect as
+ * what a program brings: length, type and the key itself are checked. The mechanisms are those of
+ * C_Encrypt and C_Decrypt.
  */
 #include "server/backend/builtin/key_material.h"
 
@@ -26,9 +27,11 @@ CK_RV km_key_export(const struct km_loaded *key, struct km_secret *ret)
     if (key->class == CKO_SECRET_KEY) {
         if (km_secret_new(ret, key->raw.len) != KM_OK)
             return CKR_DEVICE_MEMORY;
+
         memcpy(ret->data, key->raw.data, key->raw.len);
         return CKR_OK;
     }
+
     if (key->class == CKO_PRIVATE_KEY)
         info = EVP_PKEY2PKCS8(key->pkey);
     if (info)
@@ -39,13 +42,15 @@ CK_RV km_key_export(const struct km_loaded *key, struct km_secret *ret)
             memcpy(ret->data, der, (size_t)len);
         km_wipe(der, (size_t)len);
     }
+
     OPENSSL_free(der);
     PKCS8_PRIV_KEY_INFO_free(info);
     ERR_clear_error();
     return rv;
 }
 
-static CK_RV take_secret(const struct km_crypto *crypto, Kml__Metadata *metadata, const struct km_secret *bytes, bool is_padded,
+static CK_RV take_secret(const struct km_crypto *crypto, Kml__Metadata *metadata,
+                         const struct km_secret *bytes, bool is_padded,
                          struct km_secret *ret_secret)
 {
     CK_ULONG wanted = km_metadata_ulong(metadata, CKA_VALUE_LEN, bytes->len);
@@ -56,12 +61,14 @@ static CK_RV take_secret(const struct km_crypto *crypto, Kml__Metadata *metadata
         return CKR_TEMPLATE_INCONSISTENT;
     if (km_secret_new(&value, wanted) != KM_OK)
         return CKR_DEVICE_MEMORY;
+
     memcpy(value.data, bytes->data, wanted);
     rv = km_secret_describe(crypto, &value, metadata);
     if (rv == CKR_ATTRIBUTE_VALUE_INVALID && !km_metadata_find(metadata, CKA_CHECK_VALUE))
         rv = CKR_WRAPPED_KEY_LEN_RANGE; /* no key of this type is that long */
     if (rv == CKR_OK)
         rv = km_value_encode(&value, ret_secret);
+
     km_secret_free(&value);
     return rv;
 }
@@ -76,8 +83,10 @@ static CK_RV check_pair(EVP_PKEY *pkey, const Kml__Metadata *metadata)
         return EVP_PKEY_is_a(pkey, "EC") ? CKR_CURVE_NOT_SUPPORTED : CKR_WRAPPED_KEY_INVALID;
     if ((is_rsa ? CKK_RSA : domain->key_type) != metadata->key_type)
         return CKR_WRAPPED_KEY_INVALID;
-    if (is_rsa && (EVP_PKEY_get_bits(pkey) < KM_RSA_BITS_MIN || EVP_PKEY_get_bits(pkey) > KM_RSA_BITS_MAX))
+    if (is_rsa &&
+        (EVP_PKEY_get_bits(pkey) < KM_RSA_BITS_MIN || EVP_PKEY_get_bits(pkey) > KM_RSA_BITS_MAX))
         return CKR_WRAPPED_KEY_LEN_RANGE;
+
     return km_pair_is_valid(pkey) ? CKR_OK : CKR_WRAPPED_KEY_INVALID;
 }
 
@@ -99,7 +108,8 @@ static CK_RV normalize_ec(EVP_PKEY **pkey)
     return CKR_OK;
 }
 
-/* To decode a DSA or DH key OpenSSL computes g^x mod p, with numbers as long as the client likes. */
+/* To decode a DSA or DH key OpenSSL computes g^x mod p, with numbers as long as the client likes.
+ */
 static EVP_PKEY *decode_private(const PKCS8_PRIV_KEY_INFO *info)
 {
     const ASN1_OBJECT *algorithm = NULL;
@@ -113,6 +123,7 @@ static EVP_PKEY *decode_private(const PKCS8_PRIV_KEY_INFO *info)
         km_backend_set_reason("the wrapped key is a DSA or DH key, which is not supported");
         return NULL;
     }
+
     return EVP_PKCS82PKEY(info);
 }
 
@@ -126,8 +137,10 @@ static bool is_filled(const unsigned char *p, const unsigned char *end)
     return is_short && p == end;
 }
 
-/* An outer SEQUENCE says how long PKCS#8 is; ciphers without padding of their own leave zeros behind it. */
-static CK_RV take_private(Kml__Metadata *metadata, const struct km_secret *bytes, bool is_padded, struct km_secret *ret_secret)
+/* An outer SEQUENCE says how long PKCS#8 is; ciphers without padding of their own leave zeros
+ * behind it. */
+static CK_RV take_private(Kml__Metadata *metadata, const struct km_secret *bytes, bool is_padded,
+                          struct km_secret *ret_secret)
 {
     const unsigned char *p = bytes->data;
     PKCS8_PRIV_KEY_INFO *info = d2i_PKCS8_PRIV_KEY_INFO(NULL, &p, (long)bytes->len);
@@ -142,15 +155,17 @@ static CK_RV take_private(Kml__Metadata *metadata, const struct km_secret *bytes
         rv = km_pubkey_describe(pkey, metadata);
     if (rv == CKR_OK)
         rv = km_key_encode(pkey, ret_secret);
+
     EVP_PKEY_free(pkey);
     PKCS8_PRIV_KEY_INFO_free(info);
     ERR_clear_error();
     return rv;
 }
 
-CK_RV km_key_take(const struct km_crypto *crypto, Kml__Metadata *metadata, const struct km_secret *bytes, bool is_padded,
-                  struct km_secret *ret_secret)
+CK_RV km_key_take(const struct km_crypto *crypto, Kml__Metadata *metadata,
+                  const struct km_secret *bytes, bool is_padded, struct km_secret *ret_secret)
 {
-    return metadata->class_ == CKO_SECRET_KEY ? take_secret(crypto, metadata, bytes, is_padded, ret_secret)
-                                          : take_private(metadata, bytes, is_padded, ret_secret);
+    return metadata->class_ == CKO_SECRET_KEY
+               ? take_secret(crypto, metadata, bytes, is_padded, ret_secret)
+               : take_private(metadata, bytes, is_padded, ret_secret);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Message authentication codes: HMAC, CMAC, GMAC, whole or cut to their first bytes (the _GENERAL mechanisms). They are
- * compared in constant time.
+ * Message authentication codes: HMAC, CMAC, GMAC, whole or cut to their first bytes (the _GENERAL
+ * mechanisms). They are compared in constant time.
  */
 #include "server/backend/builtin/crypto.h"
 
@@ -11,8 +11,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-static CK_RV compute(EVP_MAC_CTX *ready, const struct km_loaded *key, const ProtobufCBinaryData *data,
-                     uint8_t mac[EVP_MAX_MD_SIZE], size_t *ret_len)
+static CK_RV compute(EVP_MAC_CTX *ready, const struct km_loaded *key,
+                     const ProtobufCBinaryData *data, uint8_t mac[EVP_MAX_MD_SIZE], size_t *ret_len)
 {
     EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(ready);
     bool is_done = ctx && EVP_MAC_init(ctx, key->raw.data, key->raw.len, NULL) == 1 &&
@@ -43,17 +43,20 @@ static CK_RV gmac(const struct km_crypto *crypto, const struct km_loaded *key, c
     return rv;
 }
 
-static CK_RV compute_any(const struct km_crypto *crypto, const struct km_loaded *key, const struct km_mech *mech,
-                         const Kmw__Use *use, uint8_t mac[EVP_MAX_MD_SIZE], size_t *ret_len)
+static CK_RV compute_any(const struct km_crypto *crypto, const struct km_loaded *key,
+                         const struct km_mech *mech, const Kmw__Use *use,
+                         uint8_t mac[EVP_MAX_MD_SIZE], size_t *ret_len)
 {
     int hash = km_crypto_md(mech->md);
 
     switch (mech->scheme) {
     case KM_MS_HMAC:
-        return hash < 0 ? CKR_MECHANISM_INVALID : compute(crypto->hmac[hash], key, &use->data, mac, ret_len);
+        return hash < 0 ? CKR_MECHANISM_INVALID
+                        : compute(crypto->hmac[hash], key, &use->data, mac, ret_len);
     case KM_MS_CMAC:
         if (key->len != 16 && key->len != 24 && key->len != 32)
             return CKR_KEY_SIZE_RANGE;
+
         return compute(crypto->cmac[key->len / 8 - 2], key, &use->data, mac, ret_len);
     case KM_MS_GMAC:
         return gmac(crypto, key, use, mac, ret_len);
@@ -69,15 +72,17 @@ static CK_RV compare(const uint8_t *mac, size_t len, const ProtobufCBinaryData *
     return CRYPTO_memcmp(signature->data, mac, len) == 0 ? CKR_OK : CKR_SIGNATURE_INVALID;
 }
 
-CK_RV km_mac_use(const struct km_crypto *crypto, struct km_loaded *key, const struct km_mech *mech, const Kmw__Use *use,
-                 uint8_t **ret, size_t *ret_len)
+CK_RV km_mac_use(const struct km_crypto *crypto, struct km_loaded *key, const struct km_mech *mech,
+                 const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
 {
     uint8_t mac[EVP_MAX_MD_SIZE];
     size_t len = 0;
     CK_RV rv;
 
-    if (use->operation != KMW__USE__OPERATION__SIGN && use->operation != KMW__USE__OPERATION__VERIFY)
+    if (use->operation != KMW__USE__OPERATION__SIGN &&
+        use->operation != KMW__USE__OPERATION__VERIFY)
         return CKR_KEY_FUNCTION_NOT_PERMITTED;
+
     rv = compute_any(crypto, key, mech, use, mac, &len);
     if (mech->param == KM_MP_MAC_LEN)
         len = use->mechanism->mac_len;
@@ -91,6 +96,7 @@ CK_RV km_mac_use(const struct km_crypto *crypto, struct km_loaded *key, const st
         else
             memcpy(*ret, mac, len);
     }
+
     km_wipe(mac, sizeof(mac));
     ERR_clear_error();
     return rv;

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * RSA: signing, checking, encrypting, decrypting. For PKCS#1 v1.5 signatures the DigestInfo is built here and compared
- * whole (design D4), never parsed: parsing it is how signatures get forged. A failed decryption says one thing,
- * whatever was wrong, and on either way the error queue is emptied; OpenSSL from 3.2 on answers bad v1.5 padding with a
- * random text instead.
+ * RSA: signing, checking, encrypting, decrypting. For PKCS#1 v1.5 signatures the DigestInfo is
+ * built here and compared whole (design D4), never parsed: parsing it is how signatures get forged.
+ * A failed decryption says one thing, whatever was wrong, and on either way the error queue is
+ * emptied; OpenSSL from 3.2 on answers bad v1.5 padding with a random text instead.
  */
 #include "server/backend/builtin/crypto.h"
 
@@ -27,6 +27,7 @@ size_t km_digest_info(const struct km_hash *hash, uint8_t info[KM_DIGEST_INFO_MA
         memcpy(info, sha1, sizeof(sha1));
         return sizeof(sha1);
     }
+
     nist[1] = (uint8_t)(17 + hash->len);
     nist[14] = hash->oid;
     nist[18] = (uint8_t)hash->len;
@@ -44,8 +45,8 @@ struct setup {
 
 static uint64_t kind_of(const struct setup *s)
 {
-    return (uint64_t)s->op << 56 | (uint64_t)s->scheme << 48 | (uint64_t)s->hash << 40 | (uint64_t)s->mgf << 32 |
-           s->salt_len;
+    return (uint64_t)s->op << 56 | (uint64_t)s->scheme << 48 | (uint64_t)s->hash << 40 |
+           (uint64_t)s->mgf << 32 | s->salt_len;
 }
 
 static int mgf_hash(CK_RSA_PKCS_MGF_TYPE mgf)
@@ -56,7 +57,8 @@ static int mgf_hash(CK_RSA_PKCS_MGF_TYPE mgf)
     return -1;
 }
 
-static CK_RV read_setup(const struct km_loaded *key, const struct km_mech *mech, const Kmw__Use *use, struct setup *s)
+static CK_RV read_setup(const struct km_loaded *key, const struct km_mech *mech,
+                        const Kmw__Use *use, struct setup *s)
 {
     const Kmw__Mechanism *m = use->mechanism;
     size_t digest_len = 0;
@@ -64,13 +66,16 @@ static CK_RV read_setup(const struct km_loaded *key, const struct km_mech *mech,
     *s = (struct setup){.op = use->operation, .scheme = mech->scheme};
     if (mech->scheme == KM_MS_PKCS1 || mech->scheme == KM_MS_RAW)
         return CKR_OK;
+
     s->hash = km_crypto_hash(m->hash);
     s->mgf = mgf_hash(m->mgf);
     if (mech->scheme == KM_MS_OAEP)
         return CKR_OK;
+
     km_mech_md(m->hash, &digest_len);
     if (m->salt_len > key->len || digest_len + m->salt_len + 2 > key->len)
         return CKR_MECHANISM_PARAM_INVALID;
+
     s->salt_len = m->salt_len;
     return CKR_OK;
 }
@@ -95,6 +100,7 @@ static bool set_up(const struct km_crypto *crypto, EVP_PKEY_CTX *ctx, const stru
 {
     if (!init_operation(ctx, s->op))
         return false;
+
     switch (s->scheme) {
     case KM_MS_PKCS1:
         return EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_PADDING) == 1;
@@ -114,15 +120,18 @@ static bool set_up(const struct km_crypto *crypto, EVP_PKEY_CTX *ctx, const stru
     }
 }
 
-static EVP_PKEY_CTX *get_ctx(const struct km_crypto *crypto, struct km_loaded *key, const struct setup *s)
+static EVP_PKEY_CTX *get_ctx(const struct km_crypto *crypto, struct km_loaded *key,
+                             const struct setup *s)
 {
     EVP_PKEY_CTX *ctx = km_loaded_take_ctx(key, kind_of(s));
 
     if (ctx)
         return ctx;
+
     ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key->pkey, NULL);
     if (ctx && set_up(crypto, ctx, s))
         return ctx;
+
     EVP_PKEY_CTX_free(ctx);
     return NULL;
 }
@@ -137,15 +146,18 @@ static CK_RV set_label(EVP_PKEY_CTX *ctx, const ProtobufCBinaryData *label)
         return CKR_HOST_MEMORY;
     if (EVP_PKEY_CTX_set0_rsa_oaep_label(ctx, copy, (int)label->len) == 1)
         return CKR_OK;
+
     OPENSSL_free(copy);
     return CKR_FUNCTION_FAILED;
 }
 
 /* A number as long as the modulus, zeros in front (PKCS#11 v3.2 6.1.8). */
-static CK_RV stretch(const struct km_loaded *key, const uint8_t *data, size_t len, uint8_t number[INFO_MAX])
+static CK_RV stretch(const struct km_loaded *key, const uint8_t *data, size_t len,
+                     uint8_t number[INFO_MAX])
 {
     if (len > key->len || key->len > INFO_MAX)
         return CKR_DATA_LEN_RANGE;
+
     memset(number, 0, key->len - len);
     if (len > 0)
         memcpy(number + key->len - len, data, len);
@@ -160,9 +172,9 @@ static bool was_too_large(void)
 }
 
 /* What RSASSA signs: for v1.5 with a hash, the DigestInfo. */
-static CK_RV signed_message(const struct km_crypto *crypto, const struct km_loaded *key, const struct km_mech *mech,
-                            const Kmw__Use *use, const struct setup *s, uint8_t info[INFO_MAX], const uint8_t **ret,
-                            size_t *ret_len)
+static CK_RV signed_message(const struct km_crypto *crypto, const struct km_loaded *key,
+                            const struct km_mech *mech, const Kmw__Use *use, const struct setup *s,
+                            uint8_t info[INFO_MAX], const uint8_t **ret, size_t *ret_len)
 {
     uint8_t digest[EVP_MAX_MD_SIZE];
     size_t want = 0;
@@ -177,14 +189,17 @@ static CK_RV signed_message(const struct km_crypto *crypto, const struct km_load
         *ret_len += len;
         return CKR_OK;
     }
+
     if (s->scheme == KM_MS_RAW) {
         rv = stretch(key, *ret, *ret_len, info);
         *ret = info;
         *ret_len = key->len;
         return rv;
     }
+
     if (s->scheme == KM_MS_PKCS1)
         return *ret_len <= key->len - PKCS1_OVERHEAD ? CKR_OK : CKR_DATA_LEN_RANGE;
+
     km_mech_md(use->mechanism->hash, &want);
     if (*ret_len != want)
         return CKR_DATA_LEN_RANGE;
@@ -192,6 +207,7 @@ static CK_RV signed_message(const struct km_crypto *crypto, const struct km_load
         memcpy(info, digest, want);
         *ret = info;
     }
+
     return CKR_OK;
 }
 
@@ -199,14 +215,17 @@ static CK_RV sign(const struct km_crypto *crypto, struct km_loaded *key, const s
                   const Kmw__Use *use, const struct setup *s, uint8_t **ret, size_t *ret_len)
 {
     static const uint8_t nothing[1];
-    uint8_t info[INFO_MAX], *out = NULL;
+    uint8_t info[INFO_MAX];
+    uint8_t *out = NULL;
     const uint8_t *data;
-    size_t len, out_len = key->len;
+    size_t len;
+    size_t out_len = key->len;
     EVP_PKEY_CTX *ctx = NULL;
     CK_RV rv = signed_message(crypto, key, mech, use, s, info, &data, &len);
 
     if (rv != CKR_OK)
         return rv;
+
     out = malloc(key->len);
     ctx = get_ctx(crypto, key, s);
     if (!out || !ctx || EVP_PKEY_sign(ctx, out, &out_len, data ? data : nothing, len) != 1) {
@@ -214,14 +233,15 @@ static CK_RV sign(const struct km_crypto *crypto, struct km_loaded *key, const s
         free(out);
         return was_too_large() ? CKR_DATA_INVALID : CKR_FUNCTION_FAILED;
     }
+
     km_loaded_give_ctx(key, kind_of(s), ctx);
     *ret = out;
     *ret_len = out_len;
     return CKR_OK;
 }
 
-static CK_RV verify(const struct km_crypto *crypto, struct km_loaded *key, const struct km_mech *mech,
-                    const Kmw__Use *use, const struct setup *s)
+static CK_RV verify(const struct km_crypto *crypto, struct km_loaded *key,
+                    const struct km_mech *mech, const Kmw__Use *use, const struct setup *s)
 {
     static const uint8_t nothing[1];
     uint8_t info[INFO_MAX];
@@ -235,10 +255,13 @@ static CK_RV verify(const struct km_crypto *crypto, struct km_loaded *key, const
         return rv;
     if (use->signature.len != key->len)
         return CKR_SIGNATURE_LEN_RANGE;
+
     ctx = get_ctx(crypto, key, s);
     if (!ctx)
         return CKR_FUNCTION_FAILED;
-    is_good = EVP_PKEY_verify(ctx, use->signature.data, use->signature.len, data ? data : nothing, len) == 1;
+
+    is_good = EVP_PKEY_verify(ctx, use->signature.data, use->signature.len, data ? data : nothing,
+                              len) == 1;
     km_loaded_give_ctx(key, kind_of(s), ctx);
     return is_good ? CKR_OK : CKR_SIGNATURE_INVALID;
 }
@@ -252,15 +275,17 @@ static size_t text_max(const struct km_loaded *key, const struct setup *s)
     return key->len > overhead ? key->len - overhead : 0;
 }
 
-static CK_RV crypt(const struct km_crypto *crypto, struct km_loaded *key, const Kmw__Use *use, const struct setup *s,
-                   uint8_t **ret, size_t *ret_len)
+static CK_RV crypt(const struct km_crypto *crypto, struct km_loaded *key, const Kmw__Use *use,
+                   const struct setup *s, uint8_t **ret, size_t *ret_len)
 {
     static const uint8_t nothing[1];
-    const ProtobufCBinaryData *data = &use->data, *label = &use->mechanism->label;
+    const ProtobufCBinaryData *data = &use->data;
+    const ProtobufCBinaryData *label = &use->mechanism->label;
     const uint8_t *in = data->data ? data->data : nothing;
     uint8_t number[INFO_MAX];
     size_t in_len = data->len;
-    bool is_encrypt = s->op == KMW__USE__OPERATION__ENCRYPT, has_label = s->scheme == KM_MS_OAEP && label->len > 0;
+    bool is_encrypt = s->op == KMW__USE__OPERATION__ENCRYPT,
+         has_label = s->scheme == KM_MS_OAEP && label->len > 0;
     size_t out_len = key->len;
     uint8_t *out = NULL;
     EVP_PKEY_CTX *ctx = NULL;
@@ -275,9 +300,11 @@ static CK_RV crypt(const struct km_crypto *crypto, struct km_loaded *key, const 
         rv = stretch(key, in, in_len, number);
         if (rv != CKR_OK)
             return rv;
+
         in = number;
         in_len = key->len;
     }
+
     out = malloc(key->len);
     ctx = get_ctx(crypto, key, s);
     rv = out && ctx ? CKR_OK : CKR_FUNCTION_FAILED;
@@ -290,17 +317,21 @@ static CK_RV crypt(const struct km_crypto *crypto, struct km_loaded *key, const 
     else
         is_done = EVP_PKEY_decrypt(ctx, out, &out_len, in, in_len);
     if (is_done != 1) {
-        rv = is_encrypt ? was_too_large() ? CKR_DATA_INVALID : CKR_FUNCTION_FAILED : CKR_ENCRYPTED_DATA_INVALID;
+        rv = is_encrypt ? was_too_large() ? CKR_DATA_INVALID : CKR_FUNCTION_FAILED
+                        : CKR_ENCRYPTED_DATA_INVALID;
         goto out;
     }
+
     *ret = out;
     *ret_len = out_len;
     out = NULL;
+
 out:
     if (in == number)
         km_wipe(number, sizeof(number));
     if (out)
         km_wipe(out, key->len);
+
     free(out);
     if (ctx && !has_label)
         km_loaded_give_ctx(key, kind_of(s), ctx);
@@ -309,14 +340,15 @@ out:
     return rv;
 }
 
-CK_RV km_rsa_use(const struct km_crypto *crypto, struct km_loaded *key, const struct km_mech *mech, const Kmw__Use *use,
-                 uint8_t **ret, size_t *ret_len)
+CK_RV km_rsa_use(const struct km_crypto *crypto, struct km_loaded *key, const struct km_mech *mech,
+                 const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
 {
     struct setup s;
     CK_RV rv = read_setup(key, mech, use, &s);
 
     if (rv != CKR_OK)
         return rv;
+
     switch (use->operation) {
     case KMW__USE__OPERATION__SIGN:
         rv = sign(crypto, key, mech, use, &s, ret, ret_len);
@@ -328,6 +360,7 @@ CK_RV km_rsa_use(const struct km_crypto *crypto, struct km_loaded *key, const st
         rv = crypt(crypto, key, use, &s, ret, ret_len);
         break;
     }
+
     km_err_forget();
     return rv;
 }

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The form in which keys are sealed: a packed kmw.Template of their secret attributes, so that revealing is unsealing.
- * The public part comes from the metadata, which the seal vouches for. Not PKCS#8: OpenSSL 3.0 takes 0.7 ms to decode one
- * for P-256 and 1.2 ms for RSA-2048, and there may be many more keys than are kept loaded. Unpacking happens in locked
- * memory, which is wiped as a whole.
+ * The form in which keys are sealed: a packed kmw.Template of their secret attributes, so that
+ * revealing is unsealing. The public part comes from the metadata, which the seal vouches for. Not
+ * PKCS#8: OpenSSL 3.0 takes 0.7 ms to decode one for P-256 and 1.2 ms for RSA-2048, and there may
+ * be many more keys than are kept loaded. Unpacking happens in locked memory, which is wiped as a
+ * whole.
  */
 #include "server/backend/builtin/crypto.h"
 
@@ -26,9 +27,12 @@ static const struct {
     const char *param;
     CK_ATTRIBUTE_TYPE type;
 } rsa_secrets[RSA_SECRETS] = {
-    {OSSL_PKEY_PARAM_RSA_D, CKA_PRIVATE_EXPONENT},   {OSSL_PKEY_PARAM_RSA_FACTOR1, CKA_PRIME_1},
-    {OSSL_PKEY_PARAM_RSA_FACTOR2, CKA_PRIME_2},      {OSSL_PKEY_PARAM_RSA_EXPONENT1, CKA_EXPONENT_1},
-    {OSSL_PKEY_PARAM_RSA_EXPONENT2, CKA_EXPONENT_2}, {OSSL_PKEY_PARAM_RSA_COEFFICIENT1, CKA_COEFFICIENT},
+    {OSSL_PKEY_PARAM_RSA_D, CKA_PRIVATE_EXPONENT},
+    {OSSL_PKEY_PARAM_RSA_FACTOR1, CKA_PRIME_1},
+    {OSSL_PKEY_PARAM_RSA_FACTOR2, CKA_PRIME_2},
+    {OSSL_PKEY_PARAM_RSA_EXPONENT1, CKA_EXPONENT_1},
+    {OSSL_PKEY_PARAM_RSA_EXPONENT2, CKA_EXPONENT_2},
+    {OSSL_PKEY_PARAM_RSA_COEFFICIENT1, CKA_COEFFICIENT},
 };
 
 /* --- to the sealed form --- */
@@ -51,7 +55,8 @@ static void add_value(struct encoding *e, CK_ATTRIBUTE_TYPE type, uint8_t *value
 }
 
 /* `len` 0: as long as the number. */
-static bool add_number(struct encoding *e, const EVP_PKEY *pkey, const char *param, CK_ATTRIBUTE_TYPE type, size_t len)
+static bool add_number(struct encoding *e, const EVP_PKEY *pkey, const char *param,
+                       CK_ATTRIBUTE_TYPE type, size_t len)
 {
     BIGNUM *number = NULL;
     uint8_t *to = e->values.data + e->used;
@@ -61,10 +66,12 @@ static bool add_number(struct encoding *e, const EVP_PKEY *pkey, const char *par
         return false;
     if (len == 0)
         len = (size_t)BN_num_bytes(number);
+
     n = e->used + len <= e->values.len ? BN_bn2binpad(number, to, (int)len) : -1;
     BN_clear_free(number);
     if (n < 0)
         return false;
+
     add_value(e, type, to, len);
     e->used += len;
     return true;
@@ -78,6 +85,7 @@ static CK_RV pack(const struct encoding *e, struct km_secret *ret)
     t.n_attrs = e->n;
     if (km_secret_new(ret, kmw__template__get_packed_size(&t)) != KM_OK)
         return CKR_DEVICE_MEMORY;
+
     kmw__template__pack(&t, ret->data);
     return CKR_OK;
 }
@@ -86,16 +94,20 @@ static CK_RV pack(const struct encoding *e, struct km_secret *ret)
 static bool add_raw(struct encoding *e, const EVP_PKEY *pkey, const struct km_domain *domain)
 {
     uint8_t *to = e->values.data + e->used;
-    size_t room = e->values.len - e->used, seed_len = 0, len = domain->secret_len;
+    size_t room = e->values.len - e->used;
+    size_t seed_len = 0;
+    size_t len = domain->secret_len;
 
     if (domain->seed_len + len > room)
         return false;
     if (domain->seed_len > 0 &&
-        EVP_PKEY_get_octet_string_param(pkey, KM_PKEY_PARAM_SEED, to, domain->seed_len, &seed_len) == 1 &&
+        EVP_PKEY_get_octet_string_param(pkey, KM_PKEY_PARAM_SEED, to, domain->seed_len,
+                                        &seed_len) == 1 &&
         seed_len == domain->seed_len)
         add_value(e, CKA_SEED, to, seed_len);
     if (EVP_PKEY_get_raw_private_key(pkey, to + domain->seed_len, &len) != 1)
         return false;
+
     add_value(e, CKA_VALUE, to + domain->seed_len, len);
     e->used += domain->seed_len + len;
     return true;
@@ -117,6 +129,7 @@ CK_RV km_key_encode(const EVP_PKEY *pkey, struct km_secret *ret)
         is_complete = add_number(&e, pkey, OSSL_PKEY_PARAM_PRIV_KEY, CKA_VALUE, domain->secret_len);
     else
         is_complete = add_raw(&e, pkey, domain);
+
     rv = is_complete ? pack(&e, ret) : CKR_FUNCTION_FAILED;
     km_secret_free(&e.values);
     return rv;
@@ -146,6 +159,7 @@ static void *arena_alloc(void *data, size_t size)
     size = (size + ALIGNMENT - 1) / ALIGNMENT * ALIGNMENT;
     if (size > arena->memory.len - at)
         return NULL;
+
     arena->used += size;
     return arena->memory.data + at;
 }
@@ -165,7 +179,8 @@ static BIGNUM *number_in(const Kmw__Template *t, CK_ATTRIBUTE_TYPE type)
 
 static EVP_PKEY *load_rsa(const Kml__Metadata *metadata, const Kmw__Template *t)
 {
-    const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS), *exponent = km_metadata_find(metadata, CKA_PUBLIC_EXPONENT);
+    const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS),
+                    *exponent = km_metadata_find(metadata, CKA_PUBLIC_EXPONENT);
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
     BIGNUM *numbers[2 + RSA_SECRETS] = {NULL};
     EVP_PKEY *pkey = NULL;
@@ -175,31 +190,39 @@ static EVP_PKEY *load_rsa(const Kml__Metadata *metadata, const Kmw__Template *t)
         numbers[0] = BN_bin2bn(modulus->value.data, (int)modulus->value.len, NULL);
         numbers[1] = BN_bin2bn(exponent->value.data, (int)exponent->value.len, NULL);
     }
+
     is_complete = bld && numbers[0] && numbers[1] &&
                   OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_N, numbers[0]) == 1 &&
                   OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_E, numbers[1]) == 1;
     for (size_t i = 0; i < RSA_SECRETS && is_complete; i++) {
         numbers[2 + i] = number_in(t, rsa_secrets[i].type);
-        is_complete = numbers[2 + i] && OSSL_PARAM_BLD_push_BN(bld, rsa_secrets[i].param, numbers[2 + i]) == 1;
+        is_complete = numbers[2 + i] &&
+                      OSSL_PARAM_BLD_push_BN(bld, rsa_secrets[i].param, numbers[2 + i]) == 1;
     }
+
     if (is_complete)
         pkey = km_pkey_from(NULL, "RSA", EVP_PKEY_KEYPAIR, bld);
+
     for (size_t i = 0; i < 2 + RSA_SECRETS; i++)
         BN_clear_free(numbers[i]);
     OSSL_PARAM_BLD_free(bld);
     return pkey;
 }
 
-static EVP_PKEY *load_ec(const struct km_domain *domain, const Kml__Metadata *metadata, const Kmw__Template *t)
+static EVP_PKEY *load_ec(const struct km_domain *domain, const Kml__Metadata *metadata,
+                         const Kmw__Template *t)
 {
     const Kml__Attr *point = km_metadata_find(metadata, CKA_EC_POINT);
-    const uint8_t *bare = point ? km_public_value(domain, point->value.data, point->value.len) : NULL;
+    const uint8_t *bare =
+        point ? km_public_value(domain, point->value.data, point->value.len) : NULL;
     BIGNUM *d = number_in(t, CKA_VALUE);
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
     EVP_PKEY *pkey = NULL;
 
-    if (bld && d && bare && OSSL_PARAM_BLD_push_utf8_string(bld, OSSL_PKEY_PARAM_GROUP_NAME, domain->name, 0) == 1 &&
-        OSSL_PARAM_BLD_push_octet_string(bld, OSSL_PKEY_PARAM_PUB_KEY, bare, domain->public_len) == 1 &&
+    if (bld && d && bare &&
+        OSSL_PARAM_BLD_push_utf8_string(bld, OSSL_PKEY_PARAM_GROUP_NAME, domain->name, 0) == 1 &&
+        OSSL_PARAM_BLD_push_octet_string(bld, OSSL_PKEY_PARAM_PUB_KEY, bare, domain->public_len) ==
+            1 &&
         OSSL_PARAM_BLD_push_BN_pad(bld, OSSL_PKEY_PARAM_PRIV_KEY, d, domain->secret_len) == 1)
         pkey = km_pkey_from(NULL, "EC", EVP_PKEY_KEYPAIR, bld);
     BN_clear_free(d);
@@ -213,7 +236,8 @@ static EVP_PKEY *load_raw(const struct km_domain *domain, const Kmw__Template *t
 
     if (!value)
         return NULL;
-    return EVP_PKEY_new_raw_private_key_ex(NULL, domain->name, NULL, value->value.data, value->value.len);
+    return EVP_PKEY_new_raw_private_key_ex(NULL, domain->name, NULL, value->value.data,
+                                           value->value.len);
 }
 
 static bool fill_pair(const Kml__Metadata *metadata, const Kmw__Template *t, struct km_loaded *key)
@@ -223,9 +247,11 @@ static bool fill_pair(const Kml__Metadata *metadata, const Kmw__Template *t, str
         key->pkey = load_rsa(metadata, t);
         key->len = key->pkey ? (size_t)EVP_PKEY_get_size(key->pkey) : 0;
     } else if (key->domain) {
-        key->pkey = metadata->key_type == CKK_EC ? load_ec(key->domain, metadata, t) : load_raw(key->domain, t);
+        key->pkey = metadata->key_type == CKK_EC ? load_ec(key->domain, metadata, t)
+                                                 : load_raw(key->domain, t);
         key->len = key->domain->secret_len;
     }
+
     ERR_clear_error();
     return key->pkey != NULL;
 }
@@ -239,12 +265,14 @@ static bool fill(const Kml__Metadata *metadata, const Kmw__Template *t, struct k
     if (metadata->class_ != CKO_SECRET_KEY || !value || value->value.len == 0 ||
         km_secret_new(&key->raw, value->value.len) != KM_OK)
         return false;
+
     memcpy(key->raw.data, value->value.data, value->value.len);
     key->len = value->value.len;
     return true;
 }
 
-CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *sealed, struct km_loaded **ret)
+CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *sealed,
+                  struct km_loaded **ret)
 {
     struct arena arena = {.used = 0};
     ProtobufCAllocator allocator = {arena_alloc, arena_free, &arena};
@@ -254,10 +282,12 @@ CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *sealed,
 
     if (km_secret_new(&arena.memory, 2 * sealed->len + 1024) != KM_OK)
         return CKR_HOST_MEMORY;
+
     key = km_loaded_new(metadata->class_, metadata->key_type);
     t = kmw__template__unpack(&allocator, sealed->len, sealed->data);
     if (key && t)
         rv = fill(metadata, t, key) ? CKR_OK : CKR_FUNCTION_FAILED;
+
     km_secret_free(&arena.memory);
     if (rv == CKR_OK)
         *ret = key;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys from nothing, from their seal and back into attributes. Big numbers on the way are OpenSSL's heap memory, wiped
- * when freed; what is kept is in km_secret. No state; any thread; generating RSA takes a second.
+ * Keys from nothing, from their seal and back into attributes. Big numbers on the way are OpenSSL's
+ * heap memory, wiped when freed; what is kept is in km_secret. No state; any thread; generating RSA
+ * takes a second.
  */
 #include "server/backend/backend.h"
 #include "server/backend/builtin/crypto.h"
@@ -38,9 +39,11 @@ static EVP_PKEY *generate_rsa(const Kml__Metadata *metadata)
     if (ctx)
         EVP_PKEY_CTX_set_cb(ctx, should_continue);
     if (!ctx || !e || EVP_PKEY_keygen_init(ctx) != 1 ||
-        EVP_PKEY_CTX_set_rsa_keygen_bits(ctx, (int)km_metadata_ulong(metadata, CKA_MODULUS_BITS, 0)) != 1 ||
+        EVP_PKEY_CTX_set_rsa_keygen_bits(
+            ctx, (int)km_metadata_ulong(metadata, CKA_MODULUS_BITS, 0)) != 1 ||
         EVP_PKEY_CTX_set1_rsa_keygen_pubexp(ctx, e) != 1 || EVP_PKEY_generate(ctx, &pkey) != 1)
         pkey = NULL;
+
     BN_free(e);
     EVP_PKEY_CTX_free(ctx);
     return pkey;
@@ -51,7 +54,8 @@ static EVP_PKEY *generate_named(const char *type, const char *group)
     EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_name(NULL, type, NULL);
     EVP_PKEY *pkey = NULL;
 
-    if (!ctx || EVP_PKEY_keygen_init(ctx) != 1 || (group && EVP_PKEY_CTX_set_group_name(ctx, group) != 1) ||
+    if (!ctx || EVP_PKEY_keygen_init(ctx) != 1 ||
+        (group && EVP_PKEY_CTX_set_group_name(ctx, group) != 1) ||
         EVP_PKEY_generate(ctx, &pkey) != 1)
         pkey = NULL;
     EVP_PKEY_CTX_free(ctx);
@@ -62,15 +66,19 @@ static EVP_PKEY *generate_named(const char *type, const char *group)
 static EVP_PKEY *generate_with_extra_bits(const struct km_domain *domain)
 {
     EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(domain->name));
-    BIGNUM *c = km_secret_bn_new(), *d = km_secret_bn_new(), *n = BN_new();
+    BIGNUM *c = km_secret_bn_new();
+    BIGNUM *d = km_secret_bn_new();
+    BIGNUM *n = BN_new();
     BN_CTX *ctx = BN_CTX_secure_new();
     EVP_PKEY *pkey = NULL;
 
     if (group && c && d && n && ctx && EC_GROUP_get_order(group, n, ctx) == 1 &&
-        BN_priv_rand(c, BN_num_bits(n) + 64, BN_RAND_TOP_ANY, BN_RAND_BOTTOM_ANY) == 1 && BN_sub_word(n, 1) == 1) {
+        BN_priv_rand(c, BN_num_bits(n) + 64, BN_RAND_TOP_ANY, BN_RAND_BOTTOM_ANY) == 1 &&
+        BN_sub_word(n, 1) == 1) {
         if (BN_mod(d, c, n, ctx) == 1 && BN_add_word(d, 1) == 1)
             pkey = km_ec_from_scalar(domain, d);
     }
+
     BN_CTX_free(ctx);
     BN_free(n);
     BN_clear_free(d);
@@ -89,21 +97,27 @@ static EVP_PKEY *generate_by_mech(const struct km_mech *mech, const Kml__Metadat
         return NULL;
     if (mech->type == CKM_EC_KEY_PAIR_GEN_W_EXTRA_BITS)
         return generate_with_extra_bits(domain);
-    return mech->key_type == CKK_EC ? generate_named("EC", domain->name) : generate_named(domain->name, NULL);
+
+    return mech->key_type == CKK_EC ? generate_named("EC", domain->name)
+                                    : generate_named(domain->name, NULL);
 }
 
 /* The private key names its curve as its public key does, which has the name from the program. */
 static CK_RV share_domain(const Kml__Metadata *public_metadata, Kml__Metadata *metadata)
 {
     CK_ATTRIBUTE_TYPE type = km_domain_attr(metadata->key_type);
-    const Kml__Attr *from = km_metadata_find(public_metadata, type), *there = km_metadata_find(metadata, type);
+    const Kml__Attr *from = km_metadata_find(public_metadata, type),
+                    *there = km_metadata_find(metadata, type);
 
     if (!from || (there && there->value.len > 0))
         return CKR_OK;
-    return km_metadata_put(metadata, type, from->value.data, from->value.len) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
+    return km_metadata_put(metadata, type, from->value.data, from->value.len) == KM_OK
+               ? CKR_OK
+               : CKR_HOST_MEMORY;
 }
 
-CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Metadata *public_metadata, Kml__Metadata *metadata)
+CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Metadata *public_metadata,
+                       Kml__Metadata *metadata)
 {
     CK_RV rv = km_pubkey_describe(pkey, public_metadata);
 
@@ -112,8 +126,8 @@ CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Metadata *public_metadata, Kml
     return rv == CKR_OK ? km_pubkey_describe(pkey, metadata) : rv;
 }
 
-static CK_RV generate_pair(const struct km_mech *mech, Kml__Metadata *public_metadata, Kml__Metadata *metadata,
-                           struct km_secret *ret_secret)
+static CK_RV generate_pair(const struct km_mech *mech, Kml__Metadata *public_metadata,
+                           Kml__Metadata *metadata, struct km_secret *ret_secret)
 {
     EVP_PKEY *pkey = generate_by_mech(mech, public_metadata);
     CK_RV rv = pkey ? km_pair_describe(pkey, public_metadata, metadata) : CKR_FUNCTION_FAILED;
@@ -125,21 +139,26 @@ static CK_RV generate_pair(const struct km_mech *mech, Kml__Metadata *public_met
     return rv;
 }
 
-CK_RV km_key_generate(const struct km_crypto *crypto, const struct km_mech *mech, Kml__Metadata *public_metadata,
-                      Kml__Metadata *metadata, struct km_secret *ret_secret)
+CK_RV km_key_generate(const struct km_crypto *crypto, const struct km_mech *mech,
+                      Kml__Metadata *public_metadata, Kml__Metadata *metadata,
+                      struct km_secret *ret_secret)
 {
     struct km_secret value = KM_SECRET_EMPTY;
     CK_ULONG len;
     CK_RV rv;
 
     if ((mech->flags & CKF_GENERATE_KEY_PAIR) != 0)
-        return public_metadata ? generate_pair(mech, public_metadata, metadata, ret_secret) : CKR_TEMPLATE_INCOMPLETE;
+        return public_metadata ? generate_pair(mech, public_metadata, metadata, ret_secret)
+                               : CKR_TEMPLATE_INCOMPLETE;
+
     len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
     if ((mech->flags & CKF_GENERATE) == 0 || len == 0 || len > KM_GENERIC_SECRET_MAX)
         return CKR_MECHANISM_INVALID;
     if (km_secret_new(&value, len) != KM_OK)
         return CKR_DEVICE_MEMORY;
-    rv = RAND_priv_bytes(value.data, (int)len) == 1 ? km_secret_describe(crypto, &value, metadata) : CKR_FUNCTION_FAILED;
+
+    rv = RAND_priv_bytes(value.data, (int)len) == 1 ? km_secret_describe(crypto, &value, metadata)
+                                                    : CKR_FUNCTION_FAILED;
     if (rv == CKR_OK)
         rv = km_value_encode(&value, ret_secret);
     km_secret_free(&value);
@@ -149,8 +168,8 @@ CK_RV km_key_generate(const struct km_crypto *crypto, const struct km_mech *mech
 /* --- taking in --- */
 
 /* PKCS#11 v3.2 4.10.2: AES: of a block of zeros; everything else: SHA-1. */
-static bool check_value_of(const struct km_crypto *crypto, const struct km_secret *value, CK_KEY_TYPE type,
-                           uint8_t ret[3])
+static bool check_value_of(const struct km_crypto *crypto, const struct km_secret *value,
+                           CK_KEY_TYPE type, uint8_t ret[3])
 {
     static const uint8_t zeros[16];
     uint8_t out[EVP_MAX_MD_SIZE + 16];
@@ -161,28 +180,32 @@ static bool check_value_of(const struct km_crypto *crypto, const struct km_secre
     if (type == CKK_AES) {
         ctx = EVP_CIPHER_CTX_new();
         is_done = ctx &&
-                  EVP_CipherInit_ex2(ctx, crypto->symmetric.aes[KM_AES_ECB][value->len / 8 - 2], value->data, NULL, 1,
-                                     NULL) == 1 &&
+                  EVP_CipherInit_ex2(ctx, crypto->symmetric.aes[KM_AES_ECB][value->len / 8 - 2],
+                                     value->data, NULL, 1, NULL) == 1 &&
                   EVP_CipherUpdate(ctx, out, &n, zeros, 16) == 1 && n == 16;
         EVP_CIPHER_CTX_free(ctx);
     } else {
         is_done = EVP_Digest(value->data, value->len, out, NULL, crypto->md[0], NULL) == 1;
     }
+
     if (is_done)
         memcpy(ret, out, 3);
     km_wipe(out, sizeof(out));
     return is_done;
 }
 
-CK_RV km_secret_describe(const struct km_crypto *crypto, const struct km_secret *value, Kml__Metadata *metadata)
+CK_RV km_secret_describe(const struct km_crypto *crypto, const struct km_secret *value,
+                         Kml__Metadata *metadata)
 {
     const Kml__Attr *given = km_metadata_find(metadata, CKA_CHECK_VALUE);
     uint8_t kcv[3];
 
     if (!km_secret_len_is_good(metadata->key_type, value->len))
         return CKR_ATTRIBUTE_VALUE_INVALID;
-    if (metadata->key_type == CKK_AES_XTS && CRYPTO_memcmp(value->data, value->data + value->len / 2, value->len / 2) == 0)
-        return CKR_ATTRIBUTE_VALUE_INVALID; /* XTS with equal halves is not secure (SP 800-38E, FIPS 140 IG C.I) */
+    if (metadata->key_type == CKK_AES_XTS &&
+        CRYPTO_memcmp(value->data, value->data + value->len / 2, value->len / 2) == 0)
+        return CKR_ATTRIBUTE_VALUE_INVALID; /* XTS with equal halves is not secure (SP 800-38E, FIPS
+                                               140 IG C.I) */
     if (km_metadata_ulong(metadata, CKA_VALUE_LEN, value->len) != value->len)
         return CKR_TEMPLATE_INCONSISTENT;
     if (km_metadata_put_ulong(metadata, CKA_VALUE_LEN, value->len) != KM_OK)
@@ -191,10 +214,12 @@ CK_RV km_secret_describe(const struct km_crypto *crypto, const struct km_secret 
         km_metadata_drop(metadata, CKA_CHECK_VALUE);
         return CKR_OK;
     }
+
     if (!check_value_of(crypto, value, metadata->key_type, kcv))
         return CKR_FUNCTION_FAILED;
     if (given && (given->value.len != 3 || memcmp(given->value.data, kcv, 3) != 0))
         return CKR_ATTRIBUTE_VALUE_INVALID;
+
     return km_metadata_put(metadata, CKA_CHECK_VALUE, kcv, 3) == KM_OK ? CKR_OK : CKR_DEVICE_MEMORY;
 }
 
@@ -217,14 +242,15 @@ static CK_RV import_data(Kml__Attr *const *secrets, size_t n, struct km_secret *
         return !given ? CKR_TEMPLATE_INCOMPLETE : CKR_ATTRIBUTE_VALUE_INVALID;
     if (km_secret_new(&value, given->value.len) != KM_OK)
         return CKR_DEVICE_MEMORY;
+
     memcpy(value.data, given->value.data, given->value.len);
     rv = km_value_encode(&value, ret_secret);
     km_secret_free(&value);
     return rv;
 }
 
-static CK_RV import_secret(const struct km_crypto *crypto, Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
-                           struct km_secret *ret_secret)
+static CK_RV import_secret(const struct km_crypto *crypto, Kml__Metadata *metadata,
+                           Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret)
 {
     const Kml__Attr *given = given_value(secrets, n);
     struct km_secret value = KM_SECRET_EMPTY;
@@ -236,16 +262,18 @@ static CK_RV import_secret(const struct km_crypto *crypto, Kml__Metadata *metada
         return CKR_ATTRIBUTE_VALUE_INVALID;
     if (km_secret_new(&value, given->value.len) != KM_OK)
         return CKR_DEVICE_MEMORY;
+
     memcpy(value.data, given->value.data, given->value.len);
     rv = km_secret_describe(crypto, &value, metadata);
     if (rv == CKR_OK)
         rv = km_value_encode(&value, ret_secret);
+
     km_secret_free(&value);
     return rv;
 }
 
-CK_RV km_key_import(const struct km_crypto *crypto, Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
-                    struct km_secret *ret_secret)
+CK_RV km_key_import(const struct km_crypto *crypto, Kml__Metadata *metadata,
+                    Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret)
 {
     EVP_PKEY *pkey = NULL;
     CK_RV rv;
@@ -256,11 +284,13 @@ CK_RV km_key_import(const struct km_crypto *crypto, Kml__Metadata *metadata, Kml
         return import_secret(crypto, metadata, secrets, n, ret_secret);
     if (metadata->class_ != CKO_PRIVATE_KEY)
         return CKR_ATTRIBUTE_VALUE_INVALID;
+
     rv = km_pair_build(metadata, secrets, n, &pkey);
     if (rv == CKR_OK)
         rv = km_pubkey_describe(pkey, metadata);
     if (rv == CKR_OK)
         rv = km_key_encode(pkey, ret_secret);
+
     EVP_PKEY_free(pkey);
     ERR_clear_error();
     return rv;

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keys of key pairs from the attributes that a program brings. Nothing is believed: primes that are not given are found
- * from n, e and d; CRT exponents are computed and not taken, since a wrong one leaks the key with its first signature;
- * the whole is checked.
+ * Keys of key pairs from the attributes that a program brings. Nothing is believed: primes that are
+ * not given are found from n, e and d; CRT exponents are computed and not taken, since a wrong one
+ * leaks the key with its first signature; the whole is checked.
  */
 #include "server/backend/builtin/crypto.h"
 
@@ -40,7 +40,8 @@ static void numbers_free(struct rsa_numbers *r)
 }
 
 /* Empty ones count as not given. */
-static const ProtobufCBinaryData *secret_of(Kml__Attr *const *secrets, size_t n, CK_ATTRIBUTE_TYPE type)
+static const ProtobufCBinaryData *secret_of(Kml__Attr *const *secrets, size_t n,
+                                            CK_ATTRIBUTE_TYPE type)
 {
     for (size_t i = 0; i < n; i++)
         if (secrets[i]->type == type && secrets[i]->value.len > 0)
@@ -79,7 +80,8 @@ static BIGNUM *public_number(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE ty
 {
     const Kml__Attr *attr = km_metadata_find(metadata, type);
 
-    return attr && attr->value.len > 0 ? BN_bin2bn(attr->value.data, (int)attr->value.len, NULL) : NULL;
+    return attr && attr->value.len > 0 ? BN_bin2bn(attr->value.data, (int)attr->value.len, NULL)
+                                       : NULL;
 }
 
 /* SP 800-56B, appendix C.1: n, e, d to p and q. */
@@ -93,19 +95,23 @@ static bool find_primes(struct rsa_numbers *r, BN_CTX *ctx)
     int t = 0;
     bool is_found = false;
 
-    if (!k || !g || !x || !y || !minus || !BN_sub(minus, r->n, BN_value_one()) || !BN_mul(k, r->d, r->e, ctx) ||
-        !BN_sub_word(k, 1) || BN_is_odd(k) || BN_is_zero(k) || BN_is_negative(k))
+    if (!k || !g || !x || !y || !minus || !BN_sub(minus, r->n, BN_value_one()) ||
+        !BN_mul(k, r->d, r->e, ctx) || !BN_sub_word(k, 1) || BN_is_odd(k) || BN_is_zero(k) ||
+        BN_is_negative(k))
         goto out;
+
     while (!BN_is_odd(k)) {
         if (!BN_rshift1(k, k))
             goto out;
         t++;
     }
+
     for (int i = 0; i < WITNESSES_MAX && !is_found; i++) {
         if (!BN_priv_rand_range(g, r->n) || !BN_mod_exp_mont_consttime(y, g, k, r->n, ctx, NULL))
             goto out;
         if (BN_is_zero(y) || BN_is_one(y) || BN_cmp(y, minus) == 0)
             continue;
+
         for (int j = 0; j < t; j++) {
             if (!BN_mod_sqr(x, y, r->n, ctx))
                 goto out;
@@ -113,18 +119,23 @@ static bool find_primes(struct rsa_numbers *r, BN_CTX *ctx)
                 is_found = true;
                 break;
             }
+
             if (BN_cmp(x, minus) == 0 || !BN_copy(y, x))
                 break;
         }
-        if (!is_found && BN_cmp(x, minus) != 0) /* g^(de-1) is not 1: d does not belong to n and e */
+
+        if (!is_found &&
+            BN_cmp(x, minus) != 0) /* g^(de-1) is not 1: d does not belong to n and e */
             goto out;
     }
+
     if (is_found) {
         r->p = km_secret_bn_new();
         r->q = km_secret_bn_new();
-        is_found =
-            r->p && r->q && BN_sub_word(y, 1) && BN_gcd(r->p, y, r->n, ctx) && BN_div(r->q, NULL, r->n, r->p, ctx);
+        is_found = r->p && r->q && BN_sub_word(y, 1) && BN_gcd(r->p, y, r->n, ctx) &&
+                   BN_div(r->q, NULL, r->n, r->p, ctx);
     }
+
 out:
     BN_clear_free(k);
     BN_clear_free(g);
@@ -142,8 +153,9 @@ static bool find_crt(struct rsa_numbers *r, BN_CTX *ctx)
     r->dp = km_secret_bn_new();
     r->dq = km_secret_bn_new();
     r->qinv = km_secret_bn_new();
-    is_found = minus && r->dp && r->dq && r->qinv && BN_sub(minus, r->p, BN_value_one()) && !BN_is_zero(minus) &&
-               BN_mod(r->dp, r->d, minus, ctx) && BN_sub(minus, r->q, BN_value_one()) && !BN_is_zero(minus) &&
+    is_found = minus && r->dp && r->dq && r->qinv && BN_sub(minus, r->p, BN_value_one()) &&
+               !BN_is_zero(minus) && BN_mod(r->dp, r->d, minus, ctx) &&
+               BN_sub(minus, r->q, BN_value_one()) && !BN_is_zero(minus) &&
                BN_mod(r->dq, r->d, minus, ctx) && BN_mod_inverse(r->qinv, r->q, r->p, ctx);
     BN_clear_free(minus);
     return is_found;
@@ -152,8 +164,9 @@ static bool find_crt(struct rsa_numbers *r, BN_CTX *ctx)
 static bool is_product(const struct rsa_numbers *r, BN_CTX *ctx)
 {
     BIGNUM *product = BN_new();
-    bool is_one = product && BN_num_bits(r->p) <= PRIME_BITS_MAX && BN_num_bits(r->q) <= PRIME_BITS_MAX &&
-                  BN_mul(product, r->p, r->q, ctx) && BN_cmp(product, r->n) == 0;
+    bool is_one = product && BN_num_bits(r->p) <= PRIME_BITS_MAX &&
+                  BN_num_bits(r->q) <= PRIME_BITS_MAX && BN_mul(product, r->p, r->q, ctx) &&
+                  BN_cmp(product, r->n) == 0;
 
     BN_clear_free(product);
     return is_one;
@@ -190,6 +203,7 @@ static bool has_bounded_numbers(const EVP_PKEY *pkey)
         {OSSL_PKEY_PARAM_RSA_FACTOR2, PRIME_BITS_MAX},
         {OSSL_PKEY_PARAM_RSA_FACTOR3, 0}, /* must be absent: a seal holds two primes */
     };
+
     bool is_bounded = true;
 
     for (size_t i = 0; i < sizeof(limits) / sizeof(limits[0]) && is_bounded; i++) {
@@ -201,6 +215,7 @@ static bool has_bounded_numbers(const EVP_PKEY *pkey)
             is_bounded = limits[i].bits_max == 0;
         BN_clear_free(number);
     }
+
     return is_bounded;
 }
 
@@ -212,9 +227,9 @@ bool km_pair_is_valid(EVP_PKEY *pkey)
     if (!pkey)
         return false;
     if (EVP_PKEY_is_a(pkey, "RSA") && !has_bounded_numbers(pkey)) {
-        km_backend_set_reason(
-            "an RSA key must have two primes of at most %d bits and a public exponent of at most %d bits",
-            PRIME_BITS_MAX, EXPONENT_BITS_MAX);
+        km_backend_set_reason("an RSA key must have two primes of at most %d bits and a public "
+                              "exponent of at most %d bits",
+                              PRIME_BITS_MAX, EXPONENT_BITS_MAX);
         return false;
     }
 
@@ -224,7 +239,8 @@ bool km_pair_is_valid(EVP_PKEY *pkey)
     return is_good;
 }
 
-static CK_RV build_rsa(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n, EVP_PKEY **ret)
+static CK_RV build_rsa(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
+                       EVP_PKEY **ret)
 {
     struct rsa_numbers r = {0};
     BN_CTX *ctx = BN_CTX_secure_new();
@@ -240,13 +256,15 @@ static CK_RV build_rsa(const Kml__Metadata *metadata, Kml__Attr *const *secrets,
         rv = !ctx ? CKR_HOST_MEMORY : CKR_TEMPLATE_INCOMPLETE;
         goto out;
     }
+
     if (BN_num_bits(r.n) < KM_RSA_BITS_MIN || BN_num_bits(r.n) > KM_RSA_BITS_MAX) {
         rv = CKR_KEY_SIZE_RANGE;
         goto out;
     }
+
     rv = CKR_ATTRIBUTE_VALUE_INVALID;
-    if (!BN_is_odd(r.n) || !BN_is_odd(r.e) || BN_is_one(r.e) || BN_num_bits(r.e) > EXPONENT_BITS_MAX ||
-        BN_cmp(r.d, r.n) >= 0)
+    if (!BN_is_odd(r.n) || !BN_is_odd(r.e) || BN_is_one(r.e) ||
+        BN_num_bits(r.e) > EXPONENT_BITS_MAX || BN_cmp(r.d, r.n) >= 0)
         goto out;
     if (!r.p || !r.q) {
         BN_clear_free(r.p);
@@ -255,14 +273,18 @@ static CK_RV build_rsa(const Kml__Metadata *metadata, Kml__Attr *const *secrets,
         if (!find_primes(&r, ctx))
             goto out;
     }
+
     if (!is_product(&r, ctx) || !find_crt(&r, ctx))
         goto out;
+
     pkey = rsa_from(&r);
     if (!km_pair_is_valid(pkey))
         goto out;
+
     *ret = pkey;
     pkey = NULL;
     rv = CKR_OK;
+
 out:
     EVP_PKEY_free(pkey);
     numbers_free(&r);
@@ -277,10 +299,10 @@ static bool point_of(const struct km_domain *domain, const BIGNUM *d, uint8_t po
 {
     EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(domain->name));
     EC_POINT *q = group ? EC_POINT_new(group) : NULL;
-    bool is_done =
-        q && !BN_is_zero(d) && BN_cmp(d, EC_GROUP_get0_order(group)) < 0 &&
-        EC_POINT_mul(group, q, d, NULL, NULL, NULL) == 1 &&
-        EC_POINT_point2oct(group, q, POINT_CONVERSION_UNCOMPRESSED, point, POINT_LEN_MAX, NULL) == domain->public_len;
+    bool is_done = q && !BN_is_zero(d) && BN_cmp(d, EC_GROUP_get0_order(group)) < 0 &&
+                   EC_POINT_mul(group, q, d, NULL, NULL, NULL) == 1 &&
+                   EC_POINT_point2oct(group, q, POINT_CONVERSION_UNCOMPRESSED, point, POINT_LEN_MAX,
+                                      NULL) == domain->public_len;
 
     EC_POINT_free(q);
     EC_GROUP_free(group);
@@ -302,24 +324,28 @@ EVP_PKEY *km_ec_from_scalar(const struct km_domain *domain, const BIGNUM *d)
     return pkey;
 }
 
-static CK_RV build_ec(const struct km_domain *domain, Kml__Attr *const *secrets, size_t n, EVP_PKEY **ret)
+static CK_RV build_ec(const struct km_domain *domain, Kml__Attr *const *secrets, size_t n,
+                      EVP_PKEY **ret)
 {
     BIGNUM *d = secret_number(secrets, n, CKA_VALUE);
     EVP_PKEY *pkey;
 
     if (!d)
         return CKR_TEMPLATE_INCOMPLETE;
+
     pkey = km_ec_from_scalar(domain, d);
     BN_clear_free(d);
     if (!km_pair_is_valid(pkey)) {
         EVP_PKEY_free(pkey);
         return CKR_ATTRIBUTE_VALUE_INVALID;
     }
+
     *ret = pkey;
     return CKR_OK;
 }
 
-/* ML-KEM and ML-DSA keys follow from their seed; a value that comes with it must be the same key's. */
+/* ML-KEM and ML-DSA keys follow from their seed; a value that comes with it must be the same key's.
+ */
 static EVP_PKEY *build_from_seed(const struct km_domain *domain, const ProtobufCBinaryData *seed,
                                  const ProtobufCBinaryData *value)
 {
@@ -339,15 +365,18 @@ static EVP_PKEY *build_from_seed(const struct km_domain *domain, const ProtobufC
         EVP_PKEY_free(pkey);
         pkey = NULL;
     }
+
     km_secret_free(&own);
     OSSL_PARAM_BLD_free(bld);
     return pkey;
 }
 
 /* An ML-KEM or SLH-DSA private key contains its public key, which may be that of another key. */
-static CK_RV build_raw(const struct km_domain *domain, Kml__Attr *const *secrets, size_t n, EVP_PKEY **ret)
+static CK_RV build_raw(const struct km_domain *domain, Kml__Attr *const *secrets, size_t n,
+                       EVP_PKEY **ret)
 {
-    const ProtobufCBinaryData *value = secret_of(secrets, n, CKA_VALUE), *seed = secret_of(secrets, n, CKA_SEED);
+    const ProtobufCBinaryData *value = secret_of(secrets, n, CKA_VALUE),
+                              *seed = secret_of(secrets, n, CKA_SEED);
 
     if (!value && !seed)
         return CKR_TEMPLATE_INCOMPLETE;
@@ -364,7 +393,8 @@ static CK_RV build_raw(const struct km_domain *domain, Kml__Attr *const *secrets
     return CKR_ATTRIBUTE_VALUE_INVALID;
 }
 
-CK_RV km_pair_build(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n, EVP_PKEY **ret)
+CK_RV km_pair_build(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
+                    EVP_PKEY **ret)
 {
     const struct km_domain *domain = km_metadata_domain(metadata);
     const Kml__Attr *named = km_metadata_find(metadata, km_domain_attr(metadata->key_type));
@@ -379,5 +409,6 @@ CK_RV km_pair_build(const Kml__Metadata *metadata, Kml__Attr *const *secrets, si
         return km_domain_check(metadata->key_type, named->value.data, named->value.len);
     if (metadata->key_type == CKK_EC)
         return build_ec(domain, secrets, n, ret);
+
     return build_raw(domain, secrets, n, ret);
 }

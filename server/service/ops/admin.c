@@ -30,7 +30,8 @@ static void put_member(Kmw__Server *server, struct km_member *member)
     server->trouble = member->trouble;
 }
 
-/* Finds the member that `record` describes, or appends it to the removed servers. NULL: out of memory. */
+/* Finds the member that `record` describes, or appends it to the removed servers. NULL: out of
+ * memory. */
 static Kmw__Server *server_of_record(struct km_call *call, Kmw__ClusterStatusReply *out,
                                      const Kml__ServerRecord *record)
 {
@@ -53,11 +54,14 @@ static Kmw__Server *server_of_record(struct km_call *call, Kmw__ClusterStatusRep
 
 static bool put_history_and_keys(struct km_call *call, Kmw__ClusterStatusReply *out)
 {
-    const Kml__ClusterState *cluster = km_replica_cluster(call->service->replica, &call->arena.allocator);
+    const Kml__ClusterState *cluster =
+        km_replica_cluster(call->service->replica, &call->arena.allocator);
 
-    out->removed = cluster ? km_call_alloc(call, cluster->n_servers + 1, sizeof(*out->removed)) : NULL;
+    out->removed =
+        cluster ? km_call_alloc(call, cluster->n_servers + 1, sizeof(*out->removed)) : NULL;
     if (!out->removed)
         return false;
+
     out->history = cluster->history;
     out->backup_needs_old_master_key =
         out->backup_index > 0 && out->backup_index < km_cluster_master_key(cluster)->switch_index;
@@ -70,10 +74,12 @@ static bool put_history_and_keys(struct km_call *call, Kmw__ClusterStatusReply *
         Kmw__Server *server = server_of_record(call, out, record);
         if (!server)
             return false;
+
         server->tls_keys = record->tls_keys;
         server->is_revoked = record->is_removed;
         server->has_notice = record->notice.len > 0;
     }
+
     return true;
 }
 
@@ -88,8 +94,10 @@ static enum km_flow execute_status(struct km_call *call)
     Kmw__Server **list = km_call_alloc(call, MEMBERS_MAX, sizeof(*list));
     uint8_t *digest = km_call_alloc(call, 32, 1);
     char *problem = km_call_alloc(call, KM_SERVICE_REASON_MAX, 1);
+
     if (!out || !members || !servers || !list || !digest || !problem)
         return km_call_err(call, KM_ERR_NOMEM, "reading the state");
+
     km_replica_status(service->replica, &status, members, MEMBERS_MAX);
     km_store_digest(service->store, digest, &digest_index);
     kmw__cluster_status_reply__init(out);
@@ -101,21 +109,26 @@ static enum km_flow execute_status(struct km_call *call)
     out->is_fresh = status.is_fresh;
     out->feature_level = km_store_feature_level(service->store);
     out->keep_voters = km_store_keep(service->store, &out->keep_patience_s);
-    out->keys_since_backup = km_store_keys_since_backup(service->store, &out->backup_index, &out->backup_time_ms);
+    out->keys_since_backup =
+        km_store_keys_since_backup(service->store, &out->backup_index, &out->backup_time_ms);
     out->digest = (ProtobufCBinaryData){32, digest};
     out->hsm = km_hsm_report(call);
     if (!km_service_is_well(service, problem))
         out->problem = problem;
     if (status.is_fresh && km_master_keys_is_only_in_memory(service->master_keys))
         out->master_key_warning = (char *)(uintptr_t)KM_MASTER_KEY_ONLY_IN_MEMORY;
+
     out->servers = list;
     out->n_servers = status.n_members < MEMBERS_MAX ? status.n_members : MEMBERS_MAX;
+
     for (size_t i = 0; i < out->n_servers; i++) {
         list[i] = &servers[i];
         put_member(&servers[i], &members[i]);
     }
+
     if (!put_history_and_keys(call, out))
         return km_call_err(call, KM_ERR_NOMEM, "reading the state");
+
     call->out.result_case = KMW__REPLY__RESULT_CLUSTER_STATUS;
     call->out.cluster_status = out;
     return km_call_rv(call, CKR_OK, NULL);
@@ -123,13 +136,15 @@ static enum km_flow execute_status(struct km_call *call)
 
 const struct km_op km_op_cluster_status = {.execute = execute_status};
 
-/* The answer is to reach the operator before he gives up: he shows how far it is, and asks again. */
+/* The answer is to reach the operator before he gives up: he shows how far it is, and asks again.
+ */
 static unsigned step_ms(const struct km_call *call)
 {
     return km_call_left_ms(call) * 3 / 4;
 }
 
-/* The operator's words for what went wrong; the verdicts of km_call_err for what may be tried again. */
+/* The operator's words for what went wrong; the verdicts of km_call_err for what may be tried
+ * again. */
 static enum km_flow member_result(struct km_call *call, enum km_err err, const char *what)
 {
     switch (err) {
@@ -137,12 +152,14 @@ static enum km_flow member_result(struct km_call *call, enum km_err err, const c
         call->is_committed = true;
         return km_call_done(call);
     case KM_ERR_EXISTS:
-        return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "a server of this id or name is a member already, or the id is a removed server's");
+        return km_call_rv(
+            call, CKR_ARGUMENTS_BAD,
+            "a server of this id or name is a member already, or the id is a removed server's");
     case KM_ERR_NOT_FOUND:
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "no server of this id is a member");
     case KM_ERR_TIMEOUT:
-        return km_call_rv(call, CKR_DEVICE_ERROR, "not finished in time; ask for the status and try again");
+        return km_call_rv(call, CKR_DEVICE_ERROR,
+                          "not finished in time; ask for the status and try again");
     case KM_ERR_BUSY:
         return km_call_rv(call, CKR_DEVICE_ERROR, "another change of the members is under way");
     case KM_ERR_DENIED:
@@ -157,6 +174,7 @@ static bool copy_text(char *to, size_t size, const char *from)
     size_t len = strlen(from);
     if (len >= size)
         return false;
+
     memcpy(to, from, len + 1);
     return true;
 }
@@ -164,6 +182,7 @@ static bool copy_text(char *to, size_t size, const char *from)
 static enum km_flow parse_add(struct km_call *call)
 {
     const Kmw__Server *server = call->in->cluster_add->server;
+
     if (!server)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no server");
 
@@ -181,18 +200,23 @@ static enum km_flow execute_add(struct km_call *call)
     const Kmw__Server *server = call->in->cluster_add->server;
     struct km_member member = {0};
     char packed[KM_MEMBER_PACKED_MAX];
+
     if (server->id == 0 || !copy_text(member.name, sizeof(member.name), server->name) ||
         !copy_text(member.zone, sizeof(member.zone), server->zone) ||
         !copy_text(member.address, sizeof(member.address), server->address) ||
         !copy_text(member.peer_address, sizeof(member.peer_address), server->peer_address))
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a server needs an id, a name, a zone and two addresses");
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a server needs an id, a name, a zone and two addresses");
+
     member.id = server->id;
     member.role = strcmp(server->role, role_text(RAFT_STANDBY)) == 0 ? RAFT_STANDBY : RAFT_VOTER;
     if (km_member_pack(&member, packed))
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "invalid server: names are of a-z 0-9 . - _, addresses host:port");
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "invalid server: names are of a-z 0-9 . - _, addresses host:port");
 
     KM_STEP(km_call_audit_proposal(call, NULL));
-    return member_result(call, km_replica_add(call->service->replica, &member, step_ms(call)), "adding the server");
+    return member_result(call, km_replica_add(call->service->replica, &member, step_ms(call)),
+                         "adding the server");
 }
 
 const struct km_op km_op_cluster_add = {.parse = parse_add, .execute = execute_add};
@@ -235,8 +259,10 @@ static enum km_flow execute_remove(struct km_call *call)
         return store_notice(call);
 
     KM_STEP(km_call_audit_proposal(call, NULL));
-    return member_result(call, km_replica_remove(call->service->replica, call->in->cluster_remove->id, step_ms(call)),
-                         "removing the server");
+    return member_result(
+        call,
+        km_replica_remove(call->service->replica, call->in->cluster_remove->id, step_ms(call)),
+        "removing the server");
 }
 
 const struct km_op km_op_cluster_remove = {.parse = parse_remove, .execute = execute_remove};
@@ -252,11 +278,13 @@ static enum km_flow execute_assign(struct km_call *call)
 {
     const Kmw__ClusterAssign *in = call->in->cluster_assign;
     int role = strcmp(in->role, role_text(RAFT_VOTER)) == 0 ? RAFT_VOTER : RAFT_STANDBY;
+
     if (strcmp(in->role, role_text(role)) != 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a server's role is voter or standby");
 
     KM_STEP(km_call_audit_proposal(call, NULL));
-    return member_result(call, km_replica_assign(call->service->replica, in->id, role, step_ms(call)),
+    return member_result(call,
+                         km_replica_assign(call->service->replica, in->id, role, step_ms(call)),
                          "changing the server's role");
 }
 
@@ -273,6 +301,7 @@ static enum km_flow execute_keep(struct km_call *call)
 {
     Kml__Keep body = KML__KEEP__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     body.voters = call->in->cluster_keep->voters;
     body.patience_s = call->in->cluster_keep->patience_s;
     command.body_case = KML__COMMAND__BODY_KEEP;
@@ -308,14 +337,18 @@ const struct km_op km_op_backup_done = {.parse = parse_backup_done, .execute = e
 
 bool km_call_list_notices(struct km_call *call, ProtobufCBinaryData **ret, size_t *ret_n)
 {
-    const Kml__ClusterState *cluster = km_replica_cluster(call->service->replica, &call->arena.allocator);
+    const Kml__ClusterState *cluster =
+        km_replica_cluster(call->service->replica, &call->arena.allocator);
 
-    ProtobufCBinaryData *notices = cluster ? km_call_alloc(call, cluster->n_servers + 1, sizeof(*notices)) : NULL;
+    ProtobufCBinaryData *notices =
+        cluster ? km_call_alloc(call, cluster->n_servers + 1, sizeof(*notices)) : NULL;
+
     if (!notices)
         return false;
 
     *ret = notices;
     *ret_n = 0;
+
     for (size_t i = 0; i < cluster->n_servers; i++)
         if (cluster->servers[i]->notice.len > 0)
             notices[(*ret_n)++] = cluster->servers[i]->notice;
@@ -329,8 +362,10 @@ static enum km_flow execute_server_list(struct km_call *call)
     struct km_member *members = km_call_alloc(call, MEMBERS_MAX, sizeof(*members));
     Kmw__Server *servers = km_call_alloc(call, MEMBERS_MAX, sizeof(*servers));
     Kmw__Server **list = km_call_alloc(call, MEMBERS_MAX, sizeof(*list));
+
     if (!out || !members || !servers || !list)
         return km_call_err(call, KM_ERR_NOMEM, "reading the members");
+
     km_replica_status(call->service->replica, &status, members, MEMBERS_MAX);
     kmw__server_list_reply__init(out);
     out->servers = list;
@@ -343,8 +378,10 @@ static enum km_flow execute_server_list(struct km_call *call)
         server->zone = members[out->n_servers].zone;
         server->address = members[out->n_servers].address;
     }
+
     if (!km_call_list_notices(call, &out->notices, &out->n_notices))
         return km_call_err(call, KM_ERR_NOMEM, "reading the revocations");
+
     call->out.result_case = KMW__REPLY__RESULT_SERVER_LIST;
     call->out.server_list = out;
     return km_call_rv(call, CKR_OK, NULL);
@@ -362,6 +399,7 @@ static enum km_flow execute_upgrade(struct km_call *call)
 {
     Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     body.level = call->in->cluster_upgrade->level;
     command.body_case = KML__COMMAND__BODY_FEATURE_LEVEL;
     command.feature_level = &body;

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Sends a snapshot to `keymoot backup` in pieces. The first request takes a copy of the state, which the
- * server keeps for that operator until the last piece is fetched. Keys in it are sealed as in the log;
- * the command encrypts the whole. Runs on a thread that may block.
+ * Sends a snapshot to `keymoot backup` in pieces. The first request takes a copy of the state,
+ * which the server keeps for that operator until the last piece is fetched. Keys in it are sealed
+ * as in the log; the command encrypts the whole. Runs on a thread that may block.
  */
 #include "server/service/operations.h"
 
@@ -41,6 +41,7 @@ static struct copy *find_copy(const char *identity)
         if (copies[i].used_ms < oldest->used_ms)
             oldest = &copies[i];
     }
+
     return oldest;
 }
 
@@ -51,7 +52,8 @@ static enum km_flow read_piece(struct km_call *call, Kmw__BackupReply *out)
 
     if (in->index == 0) {
         discard(copy);
-        enum km_err err = km_store_copy(call->service->store, &copy->data, &copy->len, &copy->index);
+        enum km_err err =
+            km_store_copy(call->service->store, &copy->data, &copy->len, &copy->index);
         if (err)
             return km_call_err(call, err, "copying the state");
         strcpy(copy->identity, call->identity->uri);
@@ -64,7 +66,8 @@ static enum km_flow read_piece(struct km_call *call, Kmw__BackupReply *out)
     if (in->offset >= copy->len) {
         if (in->index == 0) /* the client has not learned the index, so it cannot continue */
             discard(copy);
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the backup offset is beyond the end of the snapshot");
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the backup offset is beyond the end of the snapshot");
     }
 
     size_t left = copy->len - in->offset;
@@ -91,8 +94,10 @@ static enum km_flow execute_backup(struct km_call *call)
 {
     Kmw__BackupReply *out = km_call_alloc(call, 1, sizeof(*out));
     uint8_t *piece = km_call_alloc(call, PIECE_LEN, 1);
+
     if (!out || !piece)
         return km_call_err(call, KM_ERR_NOMEM, "copying the state");
+
     kmw__backup_reply__init(out);
     out->data.data = piece;
 

@@ -16,17 +16,22 @@ static enum km_flow parse_derive(struct km_call *call)
 static enum km_flow prepare_derive(struct km_call *call)
 {
     const Kmw__KeyDerive *in = call->in->key_derive;
-    bool derives_several = call->mech->param == KM_MP_SP800 || call->mech->param == KM_MP_SP800_FEEDBACK;
+    bool derives_several =
+        call->mech->param == KM_MP_SP800 || call->mech->param == KM_MP_SP800_FEEDBACK;
     CK_OBJECT_CLASS class = call->mech->type == CKM_HKDF_DATA ? CKO_DATA : CKO_SECRET_KEY;
 
     if (in->n_templates == 0 || in->n_templates > (derives_several ? KM_DRAFTS_MAX : 1))
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a derivation takes one template, or up to 16 with SP 800-108");
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a derivation takes one template, or up to 16 with SP 800-108");
 
     for (size_t i = 0; i < in->n_templates; i++) {
-        KM_STEP(km_draft_from_keys(call, in->templates[i], CKA_DERIVE_TEMPLATE, KM_TP_DERIVE, class));
+        KM_STEP(
+            km_draft_from_keys(call, in->templates[i], CKA_DERIVE_TEMPLATE, KM_TP_DERIVE, class));
         if (call->drafts[i]->is_session != call->drafts[0]->is_session)
-            return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT, "all derived keys must have the same CKA_TOKEN");
+            return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
+                              "all derived keys must have the same CKA_TOKEN");
     }
+
     return KM_FLOW_GO;
 }
 
@@ -46,6 +51,7 @@ static enum km_flow execute_derive(struct km_call *call)
 
     enum km_backend_result result =
         backend->ops->derive(backend, &derivation, call->drafts, call->n_drafts, records, &rv);
+
     KM_STEP(km_call_take_records(call, result, rv, records));
     return km_drafts_publish(call, records);
 }

@@ -19,9 +19,12 @@ static enum km_flow prepare_encapsulate(struct km_call *call)
 {
     const Kmw__Template *template = call->in->key_encapsulate->template_;
 
-    KM_STEP(km_draft_from_keys(call, template, CKA_ENCAPSULATE_TEMPLATE, KM_TP_DERIVE, CKO_SECRET_KEY));
+    KM_STEP(
+        km_draft_from_keys(call, template, CKA_ENCAPSULATE_TEMPLATE, KM_TP_DERIVE, CKO_SECRET_KEY));
     if (!call->drafts[0]->is_session)
-        return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT, "encapsulation makes a session key; copy it to the token");
+        return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
+                          "encapsulation makes a session key; copy it to the token");
+
     return KM_FLOW_GO;
 }
 
@@ -32,10 +35,11 @@ static enum km_flow execute_encapsulate(struct km_call *call)
     ProtobufCBinaryData ciphertext = {0, NULL};
     CK_RV rv = CKR_OK;
 
-    enum km_backend_result result =
-        backend->ops->encapsulate(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param, call->drafts[0],
-                                  &record, &ciphertext.data, &ciphertext.len, &rv);
+    enum km_backend_result result = backend->ops->encapsulate(
+        backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param, call->drafts[0],
+        &record, &ciphertext.data, &ciphertext.len, &rv);
     bool has_ciphertext = km_call_own(call, ciphertext.data, ciphertext.len);
+
     KM_STEP(km_call_take_records(call, result, rv, &record));
     if (!has_ciphertext)
         return km_call_err(call, KM_ERR_NOMEM, "encapsulating");
@@ -65,7 +69,8 @@ static enum km_flow prepare_decapsulate(struct km_call *call)
 {
     const Kmw__Template *template = call->in->key_decapsulate->template_;
 
-    return km_draft_from_keys(call, template, CKA_DECAPSULATE_TEMPLATE, KM_TP_DERIVE, CKO_SECRET_KEY);
+    return km_draft_from_keys(call, template, CKA_DECAPSULATE_TEMPLATE, KM_TP_DERIVE,
+                              CKO_SECRET_KEY);
 }
 
 static enum km_flow execute_decapsulate(struct km_call *call)
@@ -74,9 +79,10 @@ static enum km_flow execute_decapsulate(struct km_call *call)
     Kml__Object record = KML__OBJECT__INIT;
     CK_RV rv = CKR_OK;
 
-    enum km_backend_result result =
-        backend->ops->decapsulate(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param,
-                                  &call->in->key_decapsulate->ciphertext, call->drafts[0], &record, &rv);
+    enum km_backend_result result = backend->ops->decapsulate(
+        backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param,
+        &call->in->key_decapsulate->ciphertext, call->drafts[0], &record, &rv);
+
     KM_STEP(km_call_take_records(call, result, rv, &record));
     return km_drafts_publish(call, &record);
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_GenerateKey and C_GenerateKeyPair (PKCS#11 v3.2 5.18). The back end generates and seals the keys
- * before the proposal, so that every server applies the same bytes. Runs on a thread that may block.
+ * C_GenerateKey and C_GenerateKeyPair (PKCS#11 v3.2 5.18). The back end generates and seals the
+ * keys before the proposal, so that every server applies the same bytes. Runs on a thread that may
+ * block.
  */
 #include "server/service/operations.h"
 
@@ -15,7 +16,8 @@ static bool is_cancelled(const void *call)
     return km_call_is_abandoned(call);
 }
 
-static enum km_backend_result call_backend(struct km_call *call, Kml__Object *records, CK_RV *ret_rv)
+static enum km_backend_result call_backend(struct km_call *call, Kml__Object *records,
+                                           CK_RV *ret_rv)
 {
     struct km_backend *backend = call->service->backend;
     const struct km_derivation from_password = {.mech = call->mech, .param = call->param};
@@ -25,7 +27,9 @@ static enum km_backend_result call_backend(struct km_call *call, Kml__Object *re
         return backend->ops->derive(backend, &from_password, drafts, 1, records, ret_rv);
     if (call->n_drafts == 1)
         return backend->ops->generate(backend, call->mech, NULL, drafts[0], NULL, records, ret_rv);
-    return backend->ops->generate(backend, call->mech, drafts[0], drafts[1], &records[0], &records[1], ret_rv);
+
+    return backend->ops->generate(backend, call->mech, drafts[0], drafts[1], &records[0],
+                                  &records[1], ret_rv);
 }
 
 static enum km_flow generate_and_publish(struct km_call *call)
@@ -38,18 +42,21 @@ static enum km_flow generate_and_publish(struct km_call *call)
 
     int64_t start_ms = km_now_ms();
     km_backend_set_cancel_check(is_cancelled, call);
+
     enum km_backend_result result = call_backend(call, records, &rv);
     km_backend_set_cancel_check(NULL, NULL);
 
     if (result != KM_BE_OK && km_call_is_abandoned(call))
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the key generation was cancelled");
+
     KM_STEP(km_call_take_records(call, result, rv, records));
     km_keygen_record(call, km_now_ms() - start_ms);
 
     return km_drafts_publish(call, records);
 }
 
-/* The call keeps its turn until the key is published: proving or discarding it needs HSMs that respond. */
+/* The call keeps its turn until the key is published: proving or discarding it needs HSMs that
+ * respond. */
 static enum km_flow execute_generate(struct km_call *call)
 {
     enum km_flow flow = generate_and_publish(call);

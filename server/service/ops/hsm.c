@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What servers and operators ask about HSMs: whether this one works and can use a key, and where each key lives.
+ * What servers and operators ask about HSMs: whether this one works and can use a key, and where
+ * each key lives.
  */
 #include "server/service/call.h"
 #include "server/service/keygen_queue.h"
@@ -18,9 +19,10 @@ static char *copy(struct km_call *call, const char *text)
 {
     size_t len = strlen(text);
     char *ret = km_call_alloc(call, len + 1, 1);
+
     if (ret)
         memcpy(ret, text, len);
-    return ret ? ret : (char *)(uintptr_t) "";
+    return ret ? ret : (char *)(uintptr_t)"";
 }
 
 Kmw__HsmStatus *km_hsm_report(struct km_call *call)
@@ -32,8 +34,10 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
     struct km_keyset_message *key_sets = out ? km_call_alloc(call, 1, sizeof(*key_sets)) : NULL;
     char warning[KM_HSM_MESSAGE_MAX];
     char model[80];
+
     if (!key_sets)
         return NULL;
+
     km_hsm_status(hsm, &status);
     snprintf(model, sizeof(model), "%s %s %s", status.maker, status.model, status.firmware);
     kmw__hsm_status__init(out);
@@ -45,6 +49,7 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
     out->n_sets = (uint32_t)status.sets.n;
     if (status.state == KM_HSM_UP || status.state == KM_HSM_REFUSED)
         out->key_sets = km_keyset_list_encode(&status.sets, key_sets);
+
     out->restarts = status.restarts;
     out->loaded = status.loaded;
     out->prove = service->conf.prove;
@@ -57,6 +62,7 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
         out->state = copy(call, "busy");
         out->reason = copy(call, "it is generating a key");
     }
+
     return out;
 }
 
@@ -65,6 +71,7 @@ static enum km_flow reply_status(struct km_call *call)
     call->out.hsm_prove = km_hsm_report(call);
     if (!call->out.hsm_prove)
         return km_call_err(call, KM_ERR_NOMEM, "reading the state");
+
     call->out.result_case = KMW__REPLY__RESULT_HSM_PROVE;
     return km_call_rv(call, CKR_OK, NULL);
 }
@@ -73,6 +80,7 @@ static enum km_flow execute_prove(struct km_call *call)
 {
     const ProtobufCBinaryData *packed = &call->in->hsm_prove->object;
     struct km_backend *hsm = km_router_hsm(call->service->backend);
+
     if (!hsm)
         return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED, "this server has no HSM");
     if (packed->len > 0) {
@@ -80,10 +88,13 @@ static enum km_flow execute_prove(struct km_call *call)
             return km_call_rv(call, CKR_DEVICE_ERROR, "its HSM is away");
         if (call->patience < KM_PATIENCE_COMPUTE)
             return KM_FLOW_COMPUTE;
-        Kml__Object *object =
-            km_message_decode(&kml__object__descriptor, &call->arena.allocator, packed->data, packed->len);
-        if (!object || km_message_check(&kml__metadata__descriptor, object->metadata.data, object->metadata.len))
+
+        Kml__Object *object = km_message_decode(&kml__object__descriptor, &call->arena.allocator,
+                                                packed->data, packed->len);
+        if (!object || km_message_check(&kml__metadata__descriptor, object->metadata.data,
+                                        object->metadata.len))
             return km_call_rv(call, CKR_ARGUMENTS_BAD, "not an object");
+
         enum km_backend_result result = km_hsm_prove(hsm, object);
         if (result == KM_BE_GONE)
             return km_call_rv(call, CKR_DEVICE_ERROR, km_backend_reason());
@@ -91,6 +102,7 @@ static enum km_flow execute_prove(struct km_call *call)
             return km_call_rv(call, CKR_KEY_HANDLE_INVALID, km_backend_reason());
         KM_STEP(km_call_backend(call, result, CKR_OK));
     }
+
     return reply_status(call);
 }
 

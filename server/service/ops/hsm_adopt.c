@@ -1,22 +1,23 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Adopts an object of this server's HSM into a token. Certificates and public keys are copied. A private
- * or secret key gets a record that says how to find and recognize it in any HSM. The request names only
- * the object: all attributes come from the HSM. Runs on a thread that may block.
+ * Adopts an object of this server's HSM into a token. Certificates and public keys are copied. A
+ * private or secret key gets a record that says how to find and recognize it in any HSM. The
+ * request names only the object: all attributes come from the HSM. Runs on a thread that may block.
  */
 #include "server/service/hsm_objects.h"
 
 #include "common/client/client.h"
 #include "common/util/hex.h"
-#include "server/object/metadata.h"
 #include "server/backend/router.h"
+#include "server/object/metadata.h"
 #include "server/service/operations.h"
 
 #include <string.h>
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
-/* These override the HSM's attributes: no adopted key leaves its HSM, or is used without a login. */
+/* These override the HSM's attributes: no adopted key leaves its HSM, or is used without a login.
+ */
 static const struct {
     CK_ATTRIBUTE_TYPE type;
     uint8_t value;
@@ -62,20 +63,25 @@ static enum km_flow check_kind(struct km_call *call, Kmw__HsmObject__Kind kind)
     case KMW__HSM_OBJECT__KIND__RECORDED:
         if (has_adopted_record(call, call->in->hsm_adopt->object->id.data))
             return KM_FLOW_GO;
-        return km_call_rv(call, CKR_ACTION_PROHIBITED, "it is a native key that already belongs to a token");
+
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "it is a native key that already belongs to a token");
 
     case KMW__HSM_OBJECT__KIND__RECENT:
     case KMW__HSM_OBJECT__KIND__ORPHAN:
-        return km_call_rv(call, CKR_ACTION_PROHIBITED, "it is a native key that was destroyed, or is being created");
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "it is a native key that was destroyed, or is being created");
 
     default:
-        return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "its name marks it as a key set key, a transport key, or another cluster's key");
+        return km_call_rv(
+            call, CKR_ACTION_PROHIBITED,
+            "its name marks it as a key set key, a transport key, or another cluster's key");
     }
 }
 
 /* Adds an attribute unless the template has it. */
-static void add_attribute(Kmw__Template *template, Kmw__Attr *storage, uint64_t type, ProtobufCBinaryData value)
+static void add_attribute(Kmw__Template *template, Kmw__Attr *storage, uint64_t type,
+                          ProtobufCBinaryData value)
 {
     Kmw__Attr *attr = &storage[template->n_attrs];
 
@@ -88,8 +94,10 @@ static void add_attribute(Kmw__Template *template, Kmw__Attr *storage, uint64_t 
     template->attrs[template->n_attrs++] = attr;
 }
 
-/* The description comes from the vendor library's process, so it is checked like a client's template. */
-static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *described, CK_OBJECT_CLASS class)
+/* The description comes from the vendor library's process, so it is checked like a client's
+ * template. */
+static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *described,
+                                    CK_OBJECT_CLASS class)
 {
     bool has_secret = class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY;
     const char *malformed = "the HSM's description of the object is malformed";
@@ -100,8 +108,10 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *d
     Kmw__Template *template = km_call_alloc(call, 1, sizeof(*template));
     Kmw__Attr **list = km_call_alloc(call, described->n_attrs + COUNT(fixed), sizeof(*list));
     Kmw__Attr *storage = km_call_alloc(call, described->n_attrs + COUNT(fixed), sizeof(*storage));
+
     if (!template || !list || !storage)
         return no_memory(call);
+
     kmw__template__init(template);
     template->attrs = list;
 
@@ -109,19 +119,23 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *d
         if (has_secret || fixed[i].is_for_all)
             add_attribute(template, storage, fixed[i].type,
                           (ProtobufCBinaryData){1, (uint8_t *)(uintptr_t)&fixed[i].value});
+
     for (size_t i = 0; i < described->n_attrs; i++)
         add_attribute(template, storage, described->attrs[i]->type, described->attrs[i]->value);
 
     KM_STEP(km_draft_new(call, template, has_secret ? KM_TP_ADOPT : KM_TP_CREATE, class));
     if (call->drafts[call->n_drafts - 1]->class_ != class || call->n_secrets > 0)
         return km_call_rv(call, CKR_FUNCTION_FAILED, malformed);
+
     return KM_FLOW_GO;
 }
 
-/* The drafts depend on a use of the key, so they come after authorization and need a second decision. */
+/* The drafts depend on a use of the key, so they come after authorization and need a second
+ * decision. */
 static enum km_flow authorize_drafts(struct km_call *call)
 {
-    struct km_policy_request request = {.action = call->action, .drafts = call->drafts, .n_drafts = call->n_drafts};
+    struct km_policy_request request = {
+        .action = call->action, .drafts = call->drafts, .n_drafts = call->n_drafts};
     struct km_decision decision = km_call_decide(call, &request);
 
     return decision.rv == CKR_OK ? KM_FLOW_GO : km_call_deny(call, &decision);
@@ -136,6 +150,7 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
 
     KM_STEP(km_call_require_hsm(call));
     KM_STEP(km_call_sync(call));
+
     Kmw__HsmObject__Kind kind = km_hsm_object_kind(call->service, in->object, 0);
     KM_STEP(check_kind(call, kind));
 
@@ -145,16 +160,19 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
         KM_STEP(draft_described(call, description->public_key, CKO_PUBLIC_KEY));
 
     /* A rescued native key gets its former object id back, by which `hsm orphans` recognizes it. */
-    if (kind != KMW__HSM_OBJECT__KIND__FOREIGN && km_metadata_set_id(call->drafts[0], in->object->id.data) != KM_OK)
+    if (kind != KMW__HSM_OBJECT__KIND__FOREIGN &&
+        km_metadata_set_id(call->drafts[0], in->object->id.data) != KM_OK)
         return no_memory(call);
 
-    return description->locator ? km_call_encode(call, &description->locator->base, ret_locator) : KM_FLOW_GO;
+    return description->locator ? km_call_encode(call, &description->locator->base, ret_locator)
+                                : KM_FLOW_GO;
 }
 
 /* --- what the token has already --- */
 
 /* True if the token has an object that agrees with `metadata` in class and in both attributes. */
-static bool token_has(struct km_call *call, const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE first, CK_ATTRIBUTE_TYPE second)
+static bool token_has(struct km_call *call, const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE first,
+                      CK_ATTRIBUTE_TYPE second)
 {
     const CK_ATTRIBUTE_TYPE types[] = {CKA_CLASS, first, second};
     const struct km_object *found = NULL;
@@ -166,8 +184,8 @@ static bool token_has(struct km_call *call, const Kml__Metadata *metadata, CK_AT
         if (km_metadata_find(metadata, types[i]))
             template[n++] = (Kml__Attr *)(uintptr_t)km_metadata_find(metadata, types[i]);
 
-    size_t n_found = km_store_find(call->service->store, call->token.id, template, n, true /* with_private */, NULL,
-                                   &found, 1, &has_more);
+    size_t n_found = km_store_find(call->service->store, call->token.id, template, n,
+                                   true /* with_private */, NULL, &found, 1, &has_more);
     km_object_unref(found);
     return n_found > 0;
 }
@@ -184,7 +202,8 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
     if (claim.is_revoked || memcmp(claim.token.id, call->token.id, KM_ID_LEN) != 0 ||
         !has_adopted_record(call, claim.id)) {
         snprintf(reason, sizeof(reason), "the key %s token '%s'",
-                 claim.is_revoked ? "is suspended or revoked in" : "already belongs to", claim.token.label);
+                 claim.is_revoked ? "is suspended or revoked in" : "already belongs to",
+                 claim.token.label);
         return km_call_rv(call, CKR_ACTION_PROHIBITED, reason);
     }
 
@@ -201,21 +220,24 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
 
 /* --- adopting --- */
 
-static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryData *locator, Kml__Object *records,
-                                    Kmw__HsmAdoptReply *out)
+static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryData *locator,
+                                    Kml__Object *records, Kmw__HsmAdoptReply *out)
 {
     struct km_backend *hsm = km_router_hsm(call->service->backend);
     struct km_material *material = km_call_alloc(call, 1, sizeof(*material));
     char *text = km_call_alloc(call, KM_HEX_SIZE(KM_FINGERPRINT_LEN), 1);
+
     if (!material || !text)
         return no_memory(call);
 
     KM_STEP(km_call_own_hsm(call, km_hsm_adopt(hsm, call->drafts[0], locator, &records[0])));
     KM_STEP(km_call_take_records(call, KM_BE_OK, CKR_OK, records));
 
-    *material = km_material_of(call->drafts[0]->class_, records[0].metadata.data, records[0].metadata.len);
+    *material =
+        km_material_of(call->drafts[0]->class_, records[0].metadata.data, records[0].metadata.len);
     if (material->len == 0)
-        return km_call_rv(call, CKR_FUNCTION_FAILED, "the key has no fingerprint; run `keymoot cluster upgrade`");
+        return km_call_rv(call, CKR_FUNCTION_FAILED,
+                          "the key has no fingerprint; run `keymoot cluster upgrade`");
 
     out->fingerprint = (ProtobufCBinaryData){material->len, material->data};
     km_hex_encode(material->data, material->len, text, KM_HEX_SIZE(KM_FINGERPRINT_LEN));
@@ -224,13 +246,15 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
 }
 
 /* Has each server try the record as it would for a client. */
-static enum km_flow find_holders(struct km_call *call, const Kml__Object *record, Kmw__HsmAdoptReply *out)
+static enum km_flow find_holders(struct km_call *call, const Kml__Object *record,
+                                 Kmw__HsmAdoptReply *out)
 {
     struct km_service *service = call->service;
     struct km_replica_status status;
     ProtobufCBinaryData packed;
 
     struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
+
     out->holders = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*out->holders));
     out->unknown = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*out->unknown));
     if (!members || !out->holders || !out->unknown)
@@ -242,6 +266,7 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
 
     KM_STEP(km_call_encode(call, &record->base, &packed));
     km_replica_status(service->replica, &status, members, KM_SERVERS_MAX);
+
     for (size_t i = 0; i < status.n_members && i < KM_SERVERS_MAX; i++) {
         enum km_holding holding = own == KM_BE_OK ? KM_HOLDING_YES : KM_HOLDING_NO;
         if (members[i].id != service->conf.server_id)
@@ -252,6 +277,7 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
         else if (holding == KM_HOLDING_UNKNOWN)
             out->unknown[out->n_unknown++] = members[i].name;
     }
+
     return KM_FLOW_GO;
 }
 
@@ -265,6 +291,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     /* The public key may be left from an earlier adoption. */
     if (call->n_drafts == 2 && token_has(call, call->drafts[1], CKA_PUBLIC_KEY_INFO, CKA_ID))
         call->n_drafts = 1;
+
     for (size_t i = 0; i < call->n_drafts; i++)
         if (!km_metadata_has_secret(call->drafts[i]))
             KM_STEP(km_call_encode(call, &call->drafts[i]->base, &records[i].metadata));
@@ -293,11 +320,13 @@ static enum km_flow execute_adopt(struct km_call *call)
 
     KM_STEP(draft_objects(call, &locator));
     KM_STEP(authorize_drafts(call));
+
     const Kml__Metadata *metadata = call->drafts[0];
 
     Kmw__HsmAdoptReply *out = km_call_alloc(call, 1, sizeof(*out));
     if (!out)
         return no_memory(call);
+
     kmw__hsm_adopt_reply__init(out);
 
     if (km_metadata_has_secret(metadata)) {

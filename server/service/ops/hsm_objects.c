@@ -2,18 +2,18 @@
  *
  * Lists the objects in this server's HSM, and removes orphans. Runs on a thread that may block.
  *
- * A missing record does not prove that a native key is unwanted: the record may be in a newer backup,
- * or still on its way to the log. A key is therefore destroyed only if this history created it, and
- * only after the log has committed to refusing its record. The minimum age keeps key generations in
- * progress undisturbed, but safety does not depend on it, nor on any clock.
+ * A missing record does not prove that a native key is unwanted: the record may be in a newer
+ * backup, or still on its way to the log. A key is therefore destroyed only if this history created
+ * it, and only after the log has committed to refusing its record. The minimum age keeps key
+ * generations in progress undisturbed, but safety does not depend on it, nor on any clock.
  */
 #include "server/service/hsm_objects.h"
 
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "server/backend/router.h"
-#include "server/store/store_members.h"
 #include "server/service/operations.h"
+#include "server/store/store_members.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -58,7 +58,8 @@ static bool has_record(struct km_service *service, const Kmw__HsmObject *object)
     return is_found;
 }
 
-Kmw__HsmObject__Kind km_hsm_object_kind(struct km_service *service, const Kmw__HsmObject *object, uint32_t min_age_s)
+Kmw__HsmObject__Kind km_hsm_object_kind(struct km_service *service, const Kmw__HsmObject *object,
+                                        uint32_t min_age_s)
 {
     Kml__CreationMark now = current_mark(service);
     Kml__CreationMark mark;
@@ -77,6 +78,7 @@ Kmw__HsmObject__Kind km_hsm_object_kind(struct km_service *service, const Kmw__H
         return KMW__HSM_OBJECT__KIND__OTHER_HISTORY;
     if (mark.index > now.index || (min_age_s > 0 && mark.time_s + min_age_s > now.time_s))
         return KMW__HSM_OBJECT__KIND__RECENT;
+
     return KMW__HSM_OBJECT__KIND__ORPHAN;
 }
 
@@ -91,8 +93,10 @@ enum km_flow km_call_name_hsm_object(struct km_call *call, const Kmw__HsmObject 
         return km_call_err(call, KM_ERR_NOMEM, "reading the request");
 
     if (object->cka_label.len > 0)
-        snprintf(label, AUDITED_NAME_SIZE, "%.*s", (int)object->cka_label.len, (const char *)object->cka_label.data);
-    km_call_audit_text(call, "hsm_id", km_hex_encode(object->id.data, object->id.len, id, AUDITED_NAME_SIZE));
+        snprintf(label, AUDITED_NAME_SIZE, "%.*s", (int)object->cka_label.len,
+                 (const char *)object->cka_label.data);
+    km_call_audit_text(call, "hsm_id",
+                       km_hex_encode(object->id.data, object->id.len, id, AUDITED_NAME_SIZE));
     km_call_audit_text(call, "hsm_label", label);
     return KM_FLOW_GO;
 }
@@ -101,7 +105,8 @@ enum km_flow km_call_require_hsm(struct km_call *call)
 {
     if (km_router_hsm(call->service->backend))
         return KM_FLOW_GO;
-    return km_call_rv(call, CKR_FUNCTION_FAILED, "this server has no HSM; docs/hsm.md describes the [hsm] section");
+    return km_call_rv(call, CKR_FUNCTION_FAILED,
+                      "this server has no HSM; docs/hsm.md describes the [hsm] section");
 }
 
 enum km_flow km_call_own_hsm(struct km_call *call, enum km_backend_result result)
@@ -144,8 +149,10 @@ static enum km_flow require_orphan(struct km_call *call)
     const Kmw__HsmRemove *in = call->in->hsm_remove;
 
     KM_STEP(km_call_sync(call));
-    if (km_hsm_object_kind(call->service, in->object, in->min_age_s) == KMW__HSM_OBJECT__KIND__ORPHAN)
+    if (km_hsm_object_kind(call->service, in->object, in->min_age_s) ==
+        KMW__HSM_OBJECT__KIND__ORPHAN)
         return KM_FLOW_GO;
+
     return km_call_rv(call, CKR_ACTION_PROHIBITED, "the object is not an orphan");
 }
 

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The states of keys, by NIST SP 800-57 part 1 rev. 5, section 7: operators and officers suspend, resume and revoke. A
- * key that is not active applies no protection (signs, encrypts, wraps, derives nothing). The standard leaves it to who
- * relies on the key whether it may still process what was protected before (verify, decrypt, unwrap); a server cannot
- * see when that was, so it refuses unless the state says otherwise.
+ * The states of keys, by NIST SP 800-57 part 1 rev. 5, section 7: operators and officers suspend,
+ * resume and revoke. A key that is not active applies no protection (signs, encrypts, wraps,
+ * derives nothing). The standard leaves it to who relies on the key whether it may still process
+ * what was protected before (verify, decrypt, unwrap); a server cannot see when that was, so it
+ * refuses unless the state says otherwise.
  *
  * The state is no part of the sealed metadata: a key can be taken out of use while its HSM is away.
  */
@@ -12,8 +13,8 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 #include "common/util/hex.h"
-#include "server/object/metadata.h"
 #include "server/backend/pkcs11/parent/hsm.h"
+#include "server/object/metadata.h"
 #include "server/service/resolve.h"
 #include "server/service/search.h"
 
@@ -46,6 +47,7 @@ static enum km_flow put_key(struct km_call *call, const struct km_resolved_objec
     Kmw__KeyListReply *out = call->out.key_list;
 
     Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
+
     if (!info)
         return km_call_err(call, KM_ERR_NOMEM, "listing the keys");
 
@@ -58,9 +60,11 @@ static enum km_flow put_key(struct km_call *call, const struct km_resolved_objec
     info->cka_id = value_of(metadata, CKA_ID);
     info->state = (Kmw__KeyState)object->state;
     info->may_process = object->may_process;
-    info->backend = object->seal_len ? metadata->backend : (char *)(uintptr_t) ""; /* public keys are in no back end */
+    info->backend = object->seal_len ? metadata->backend
+                                     : (char *)(uintptr_t)""; /* public keys are in no back end */
     if (km_hsm_is_adopted(&key->record))
-        info->backend = (char *)(uintptr_t) "adopted";
+        info->backend = (char *)(uintptr_t)"adopted";
+
     info->key_set = km_hsm_set_of(&key->record);
     info->since_ms = object->state_ms ? object->state_ms : metadata->created_ms;
     out->keys[out->n_keys++] = info;
@@ -71,6 +75,7 @@ static enum km_flow reply_page(struct km_call *call, const struct km_page *page)
 {
     Kmw__KeyListReply *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__KeyInfo **keys = km_call_alloc(call, page->n_objects, sizeof(*keys));
+
     if (!out || !keys)
         return km_call_err(call, KM_ERR_NOMEM, "listing the keys");
 
@@ -78,6 +83,7 @@ static enum km_flow reply_page(struct km_call *call, const struct km_page *page)
     out->keys = keys;
     if (page->has_more)
         out->next = page->objects[page->n_objects - 1].facts.metadata->id;
+
     call->out.result_case = KMW__REPLY__RESULT_KEY_LIST;
     call->out.key_list = out;
 
@@ -126,6 +132,7 @@ static enum km_flow parse_state(struct km_call *call)
 
     if ((unsigned)in->state >= sizeof(actions) / sizeof(actions[0]))
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "unknown key state");
+
     call->action = actions[in->state];
     km_call_audit_number(call, "may_process", in->may_process);
 
@@ -134,6 +141,7 @@ static enum km_flow parse_state(struct km_call *call)
 
     if (in->n_ids == 0 || in->n_ids > KM_OBJECTS_PER_COMMAND)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a state change names 1 to 64 keys");
+
     call->listed_ids = in->ids;
     call->n_listed = in->n_ids;
     return KM_FLOW_GO;
@@ -147,32 +155,39 @@ static enum km_flow prepare_state(struct km_call *call)
     return KM_FLOW_GO;
 }
 
-/* Sets body->ids, stored in `id_bytes`, to the next copies that lack body->status. Applying the command
- * copies and hashes each of them on the Raft thread, so their size is bounded as well as their number. */
-static void select_copies(struct km_call *call, struct km_material material, struct km_copy_cursor *cursor,
+/* Sets body->ids, stored in `id_bytes`, to the next copies that lack body->status. Applying the
+ * command copies and hashes each of them on the Raft thread, so their size is bounded as well as
+ * their number. */
+static void select_copies(struct km_call *call, struct km_material material,
+                          struct km_copy_cursor *cursor,
                           uint8_t id_bytes[KM_OBJECTS_PER_COMMAND][KM_ID_LEN], Kml__KeyState *body)
 {
     size_t bytes = 0;
 
     body->n_ids = 0;
     while (body->n_ids < KM_OBJECTS_PER_COMMAND && bytes < KM_COMMAND_MAX) {
-        const struct km_object *copy = km_store_next_copy(call->service->store, call->token.id, material, cursor);
+        const struct km_object *copy =
+            km_store_next_copy(call->service->store, call->token.id, material, cursor);
         if (!copy)
             return;
 
-        if (copy->state != body->status->state || copy->may_process != (body->status->may_process != 0)) {
+        if (copy->state != body->status->state ||
+            copy->may_process != (body->status->may_process != 0)) {
             uint8_t *id = memcpy(id_bytes[body->n_ids], copy->id, KM_ID_LEN);
 
             body->ids[body->n_ids++] = (ProtobufCBinaryData){KM_ID_LEN, id};
             bytes += copy->metadata_len + copy->seal_len;
         }
+
         km_object_unref(copy);
     }
 }
 
-/* Gives the state in `command` to every object with this material: copies, and both halves of a pair
- * (SP 800-57 part 1, 7.3). Clients choose how many there are, so each log entry takes a bounded number. */
-static enum km_flow change_copies(struct km_call *call, Kml__Command command, struct km_material material)
+/* Gives the state in `command` to every object with this material: copies, and both halves of a
+ * pair (SP 800-57 part 1, 7.3). Clients choose how many there are, so each log entry takes a
+ * bounded number. */
+static enum km_flow change_copies(struct km_call *call, Kml__Command command,
+                                  struct km_material material)
 {
     struct km_copy_cursor cursor = {0};
     uint8_t id_bytes[KM_OBJECTS_PER_COMMAND][KM_ID_LEN];
@@ -181,14 +196,17 @@ static enum km_flow change_copies(struct km_call *call, Kml__Command command, st
 
     command.key_state = &body;
     body.ids = ids;
+
     for (;;) {
         const Kml__Result *result = NULL;
 
         select_copies(call, material, &cursor, id_bytes, &body);
-        if (body.n_ids == 0) { /* a refused command or a new copy may have left some behind the cursor */
+        if (body.n_ids ==
+            0) { /* a refused command or a new copy may have left some behind the cursor */
             cursor = (struct km_copy_cursor){0};
             select_copies(call, material, &cursor, id_bytes, &body);
         }
+
         if (body.n_ids == 0)
             return KM_FLOW_GO;
 
@@ -202,7 +220,8 @@ static enum km_flow change_copies(struct km_call *call, Kml__Command command, st
     }
 }
 
-/* Names the request's material in `body`, so that destroying objects cannot make the command fail. */
+/* Names the request's material in `body`, so that destroying objects cannot make the command fail.
+ */
 static enum km_flow name_materials(struct km_call *call, Kml__KeyState *body)
 {
     body->fingerprints = km_call_alloc(call, call->n_listed + 1, sizeof(*body->fingerprints));
@@ -211,6 +230,7 @@ static enum km_flow name_materials(struct km_call *call, Kml__KeyState *body)
 
     if (call->n_listed == 0)
         body->fingerprints[body->n_fingerprints++] = call->in->key_state->fingerprint;
+
     for (size_t i = 0; i < call->n_listed; i++)
         if (call->listed[i].stored->material.len > 0)
             body->fingerprints[body->n_fingerprints++] = fingerprint_of(call->listed[i].stored);
@@ -218,15 +238,19 @@ static enum km_flow name_materials(struct km_call *call, Kml__KeyState *body)
 }
 
 /* Below feature level 4 the log can name only objects, so one of them stands for the material. */
-static enum km_flow name_one_copy(struct km_call *call, struct km_material material, Kml__KeyState *body)
+static enum km_flow name_one_copy(struct km_call *call, struct km_material material,
+                                  Kml__KeyState *body)
 {
     struct km_copy_cursor cursor = {0};
     struct km_resolved_object key;
 
     KM_STEP(km_call_sync(call));
-    const struct km_object *stored = km_store_next_copy(call->service->store, call->token.id, material, &cursor);
+    const struct km_object *stored =
+        km_store_next_copy(call->service->store, call->token.id, material, &cursor);
     if (!stored)
-        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the token has no key with this fingerprint");
+        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID,
+                          "the token has no key with this fingerprint");
+
     KM_STEP(km_resolve_stored(call, stored, &key));
 
     body->ids = (ProtobufCBinaryData *)(uintptr_t)&key.facts.metadata->id;
@@ -271,7 +295,8 @@ static enum km_flow execute_state(struct km_call *call)
 }
 
 /* Adds `key` to the page unless it is there already. Takes the reference. */
-static enum km_flow add_to_page(struct km_call *call, const struct km_object *key, struct km_page *page)
+static enum km_flow add_to_page(struct km_call *call, const struct km_object *key,
+                                struct km_page *page)
 {
     bool is_new = true;
 
@@ -284,12 +309,14 @@ static enum km_flow add_to_page(struct km_call *call, const struct km_object *ke
     return KM_FLOW_GO;
 }
 
-static enum km_flow add_copies_to_page(struct km_call *call, struct km_material material, struct km_page *page)
+static enum km_flow add_copies_to_page(struct km_call *call, struct km_material material,
+                                       struct km_page *page)
 {
     struct km_copy_cursor cursor = {0};
     const struct km_object *key;
 
-    while (!page->has_more && (key = km_store_next_copy(call->service->store, call->token.id, material, &cursor)))
+    while (!page->has_more &&
+           (key = km_store_next_copy(call->service->store, call->token.id, material, &cursor)))
         KM_STEP(add_to_page(call, key, page));
     return KM_FLOW_GO;
 }
@@ -303,7 +330,8 @@ static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
 
     for (size_t i = 0; i < result->n_ids; i++) {
         const ProtobufCBinaryData *id = &result->ids[i];
-        const struct km_object *key = id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
+        const struct km_object *key =
+            id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
         if (!key) /* destroyed since */
             continue;
 
@@ -311,6 +339,7 @@ static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
         KM_STEP(add_to_page(call, key, &page));
         KM_STEP(add_copies_to_page(call, material, &page));
     }
+
     return reply_page(call, &page);
 }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Requests about the cluster's HSM key sets. Retirement is committed to the log before any HSM destroys
- * a key, and the state machine decides whether it is allowed (store_keyset.c).
+ * Requests about the cluster's HSM key sets. Retirement is committed to the log before any HSM
+ * destroys a key, and the state machine decides whether it is allowed (store_keyset.c).
  */
 #include "server/jobs/keyset_rotation.h"
 #include "server/service/operations.h"
@@ -38,6 +38,7 @@ static bool add_hsms(struct km_call *call, struct km_peer_hsms *peers, Kmw__HsmS
         Kmw__HsmStatus *own = km_hsm_report(call);
         if (!own)
             return false;
+
         own->server = (char *)(uintptr_t)call->service->conf.server_name;
         out->hsms[out->n_hsms++] = own;
     }
@@ -54,6 +55,7 @@ static bool add_hsms(struct km_call *call, struct km_peer_hsms *peers, Kmw__HsmS
         peer->key_sets = sets;
         out->hsms[out->n_hsms++] = peer;
     }
+
     return true;
 }
 
@@ -75,7 +77,8 @@ static enum km_flow execute_survey(struct km_call *call)
 
     kmw__hsm_survey_reply__init(out);
     out->listed = encode_list(call, &listed);
-    if (!out->listed || !add_hsms(call, peers, out) || !km_call_list_notices(call, &out->notices, &out->n_notices))
+    if (!out->listed || !add_hsms(call, peers, out) ||
+        !km_call_list_notices(call, &out->notices, &out->n_notices))
         return km_call_err(call, KM_ERR_NOMEM, "listing the key sets");
 
     call->out.result_case = KMW__REPLY__RESULT_HSM_SURVEY;
@@ -97,13 +100,15 @@ static enum km_flow commit(struct km_call *call, Kml__Command *command)
     return km_call_done(call);
 }
 
-static enum km_flow refuse_hsm(struct km_call *call, const char *server, const char *state, unsigned number)
+static enum km_flow refuse_hsm(struct km_call *call, const char *server, const char *state,
+                               unsigned number)
 {
     char reason[KM_SERVICE_REASON_MAX];
 
     snprintf(reason, sizeof(reason),
-             "the HSM of server %.64s (%.16s) is not known to have key set %u; see keymoot hsm status there", server,
-             state, number);
+             "the HSM of server %.64s (%.16s) is not known to have key set %u; see keymoot hsm "
+             "status there",
+             server, state, number);
     return km_call_rv(call, CKR_ACTION_PROHIBITED, reason);
 }
 
@@ -123,7 +128,8 @@ static enum km_flow check_retirement(struct km_call *call, unsigned current)
     if (hsm) {
         km_hsm_status(hsm, &own);
         if (own.state != KM_HSM_UP || !km_keyset_list_has(&own.sets, set))
-            return refuse_hsm(call, service->conf.server_name, km_hsm_state_name(own.state), current);
+            return refuse_hsm(call, service->conf.server_name, km_hsm_state_name(own.state),
+                              current);
     }
 
     const struct km_peer_hsms *peers = survey_peers(call, false /* skips_peers */);

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Logins and PINs. A correct PIN needs no log entry. A wrong one is counted in the log, and until that has
- * succeeded this server compares no further PIN of the same identity for the token. Neither short
- * deadlines nor an unwritable log therefore give more than one uncounted guess per server.
+ * Logins and PINs. A correct PIN needs no log entry. A wrong one is counted in the log, and until
+ * that has succeeded this server compares no further PIN of the same identity for the token.
+ * Neither short deadlines nor an unwritable log therefore give more than one uncounted guess per
+ * server.
  */
 #include "server/service/operations.h"
 
@@ -19,8 +20,8 @@ static struct km_pin_of pin_of(const struct km_token *token, uint64_t user_type)
                               user_type == CKU_SO ? token->so_generation : token->user_generation};
 }
 
-static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure *attempt, bool is_good,
-                                    const Kml__Result **ret)
+static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure *attempt,
+                                    bool is_good, const Kml__Result **ret)
 {
     Kml__PinAttempt body = KML__PIN_ATTEMPT__INIT;
     Kml__Command command = KML__COMMAND__INIT;
@@ -39,7 +40,8 @@ static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure 
 }
 
 /* The failure stays pending unless the store has counted it, or has another PIN by now. */
-static enum km_flow count_failure(struct km_call *call, struct km_pin_failure *failure, const Kml__Result **ret)
+static enum km_flow count_failure(struct km_call *call, struct km_pin_failure *failure,
+                                  const Kml__Result **ret)
 {
     failure->is_pending = true;
     KM_STEP(propose_attempt(call, failure, false /* is_good */, ret));
@@ -60,7 +62,8 @@ static void reset_failures(struct km_call *call, struct km_pin_failure *attempt)
 
     call->deadline_ms = km_now_ms(); /* wait only KM_CALL_WAIT_MIN_MS */
     if (propose_attempt(call, attempt, true /* is_good */, &result) != KM_FLOW_GO)
-        KM_LOG_LIMITED(KM_LOG_WARN, "login: failed attempts of %s stay counted: %s", call->identity->uri, call->reason);
+        KM_LOG_LIMITED(KM_LOG_WARN, "login: failed attempts of %s stay counted: %s",
+                       call->identity->uri, call->reason);
     call->deadline_ms = deadline_ms;
 }
 
@@ -69,14 +72,16 @@ static enum km_flow answer_failed(struct km_call *call, uint32_t failed)
 {
     return failed < KM_PIN_TRIES
                ? km_call_rv(call, CKR_PIN_INCORRECT, "PIN incorrect")
-               : km_call_rv(call, CKR_PIN_LOCKED, "PIN locked for this identity after too many failed attempts");
+               : km_call_rv(call, CKR_PIN_LOCKED,
+                            "PIN locked for this identity after too many failed attempts");
 }
 
 static uint32_t failures_of(struct km_call *call, uint64_t user_type)
 {
     uint8_t last[KM_ATTEMPT_LEN];
 
-    return km_store_pin_failed(call->service->store, call->token.id, user_type, call->identity->uri, last);
+    return km_store_pin_failed(call->service->store, call->token.id, user_type, call->identity->uri,
+                               last);
 }
 
 /* Brings the failure count and call->token up to date for a comparison. */
@@ -91,39 +96,48 @@ static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, ui
     if (failures_of(call, user_type) >= KM_PIN_TRIES) /* the SO may just have set a new PIN */
         KM_STEP(km_call_sync(call));
 
-    if (!km_store_token(call->service->store, call->token.id, &call->token) || call->token.instance != instance)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the token was initialised during the request");
+    if (!km_store_token(call->service->store, call->token.id, &call->token) ||
+        call->token.instance != instance)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the token was initialised during the request");
     if (user_type == CKU_USER && !call->token.has_user_pin)
         return km_call_rv(call, CKR_USER_PIN_NOT_INITIALIZED, "the token has no user PIN yet");
 
     uint64_t current = pin_of(&call->token, user_type).generation;
     if (generation > current)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "this server does not know the newest PIN yet");
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "this server does not know the newest PIN yet");
     if (generation != 0 && generation != current)
-        return km_call_rv(call, CKR_PIN_EXPIRED, "the PIN was changed since this was asked; it was not tried");
+        return km_call_rv(call, CKR_PIN_EXPIRED,
+                          "the PIN was changed since this was asked; it was not tried");
 
     return KM_FLOW_GO;
 }
 
-static enum km_flow try_pin(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
-                            const ProtobufCBinaryData *attempt, struct km_pin_failure *failure)
+static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
+                            const ProtobufCBinaryData *pin, const ProtobufCBinaryData *attempt,
+                            struct km_pin_failure *failure)
 {
     struct km_service *service = call->service;
     struct km_pin_of of = pin_of(&call->token, user_type);
-    const uint8_t *expected = user_type == CKU_SO ? call->token.so_verifier : call->token.user_verifier;
+    const uint8_t *expected =
+        user_type == CKU_SO ? call->token.so_verifier : call->token.user_verifier;
     uint8_t verifier[32] = {0};
 
-    *failure = (struct km_pin_failure){.user_type = user_type, .instance = of.instance, .generation = of.generation};
+    *failure = (struct km_pin_failure){
+        .user_type = user_type, .instance = of.instance, .generation = of.generation};
     enum km_err err = km_pin_verifier(service->backend, &of, pin->data, pin->len, verifier);
     bool is_right = !err && CRYPTO_memcmp(verifier, expected, sizeof(verifier)) == 0;
     if (!err || err == KM_ERR_TOO_LARGE)
-        err = km_pin_attempt_id(service->backend, attempt->data, attempt->len, verifier, failure->attempt);
+        err = km_pin_attempt_id(service->backend, attempt->data, attempt->len, verifier,
+                                failure->attempt);
+
     km_wipe(verifier, sizeof(verifier));
     if (err)
         return km_call_err(call, err, "checking the PIN");
 
-    uint32_t counted =
-        km_store_pin_counted(service->store, call->token.id, user_type, call->identity->uri, failure->attempt);
+    uint32_t counted = km_store_pin_counted(service->store, call->token.id, user_type,
+                                            call->identity->uri, failure->attempt);
     if (counted > 0 && !is_right) /* a retry after a lost reply */
         return answer_failed(call, counted);
 
@@ -139,6 +153,7 @@ static enum km_flow try_pin(struct km_call *call, uint64_t user_type, const Prot
     KM_STEP(count_failure(call, failure, &result));
     if (result->rv == CKR_FUNCTION_REJECTED)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
+
     return km_call_rv(call, result->rv, result->reason);
 }
 
@@ -151,7 +166,8 @@ enum km_flow km_pin_prove(struct km_call *call, uint64_t user_type, const Protob
     if (call->patience < KM_PATIENCE_WAIT)
         return KM_FLOW_WAIT;
 
-    enum km_err err = km_pin_lock(locks, call->identity->uri, call->token.id, call->deadline_ms, &failure);
+    enum km_err err =
+        km_pin_lock(locks, call->identity->uri, call->token.id, call->deadline_ms, &failure);
     if (err)
         return km_call_err(call, err, "waiting for another PIN attempt of this identity");
 
@@ -165,18 +181,22 @@ enum km_flow km_pin_prove(struct km_call *call, uint64_t user_type, const Protob
 
 /* --- tickets --- */
 
-/* Answers with a ticket for `user_type` of the call's token. `epoch` names the login; 0: a new one. */
+/* Answers with a ticket for `user_type` of the call's token. `epoch` names the login; 0: a new one.
+ */
 static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type, uint64_t epoch)
 {
     while (epoch == 0) /* 0 stands for no login */
         if (RAND_bytes((unsigned char *)&epoch, sizeof(epoch)) != 1)
             return km_call_err(call, KM_ERR_CRYPTO, "making the ticket");
+
     struct km_ticket ticket = {0};
     size_t len = 0;
     Kmw__LoginReply *out = km_call_alloc(call, 1, sizeof(*out));
     uint8_t *data = km_call_alloc(call, KM_TICKET_MAX, 1);
+
     if (!out || !data)
         return km_call_err(call, KM_ERR_NOMEM, "making the ticket");
+
     struct km_pin_of of = pin_of(&call->token, user_type);
     memcpy(ticket.token, of.token, KM_ID_LEN);
     ticket.instance = of.instance;
@@ -187,9 +207,11 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type, uint6
     ticket.epoch = epoch;
     memcpy(ticket.history, call->token.history, KM_HISTORY_LEN);
     strcpy(ticket.identity, call->identity->uri);
+
     enum km_err err = km_ticket_mint(call->service->backend, &ticket, data, &len);
     if (err)
         return km_call_err(call, err, "making the ticket");
+
     kmw__login_reply__init(out);
     out->ticket = (ProtobufCBinaryData){len, data};
     out->expires_ms = call->service->conf.login_max_age_ms;
@@ -231,17 +253,21 @@ const struct km_op km_op_ticket_renew = {.execute = execute_renew};
 
 /* --- PINs --- */
 
-static enum km_flow change_pin(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin)
+static enum km_flow change_pin(struct km_call *call, uint64_t user_type,
+                               const ProtobufCBinaryData *pin)
 {
     Kml__PinChange body = KML__PIN_CHANGE__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     uint8_t verifier[32];
     struct km_pin_of of = pin_of(&call->token, user_type);
+
     body.expect_instance = of.instance;
     body.expect_generation = of.generation++;
+
     enum km_err err = km_pin_verifier(call->service->backend, &of, pin->data, pin->len, verifier);
     if (err)
         return km_call_err(call, err, "changing the PIN");
+
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
     body.user_type = user_type;
     body.verifier = (ProtobufCBinaryData){sizeof(verifier), verifier};
@@ -286,8 +312,9 @@ static enum km_flow execute_pin_set(struct km_call *call)
     return change_pin(call, in->user_type, &in->new_pin);
 }
 
-/* A login that changes its own PIN gets a ticket for the new one. The change's hash covers the old ticket,
- * so the generation after it is the one that this change set. Private session keys end with the old PIN. */
+/* A login that changes its own PIN gets a ticket for the new one. The change's hash covers the old
+ * ticket, so the generation after it is the one that this change set. Private session keys end with
+ * the old PIN. */
 static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *result)
 {
     struct km_ticket next = call->ticket;
@@ -297,8 +324,8 @@ static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *resul
     next.generation++;
     if (next.user_type != call->in->pin_set->user_type ||
         !km_store_token(call->service->store, call->token.id, &call->token) ||
-        km_ticket_check(&next, &call->token, call->identity->uri, km_replica_time_ms(call->service->replica),
-                        &is_ahead))
+        km_ticket_check(&next, &call->token, call->identity->uri,
+                        km_replica_time_ms(call->service->replica), &is_ahead))
         return km_call_done(call);
 
     return reply_ticket(call, next.user_type, 0);

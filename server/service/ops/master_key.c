@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The operator's requests about the master key (docs/master-key.md). Each step names its key by check
- * value and can be repeated. Runs on a thread that may block.
+ * The operator's requests about the master key (docs/master-key.md). Each step names its key by
+ * check value and can be repeated. Runs on a thread that may block.
  */
 #include "server/service/operations.h"
 
 #include "common/util/hex.h"
-#include "server/object/metadata.h"
 #include "server/jobs/master_key_rotation.h"
+#include "server/object/metadata.h"
 
 #define MEMBERS_MAX 32
 #define CLOCK_MARGIN_MS (3600 * 1000)
@@ -63,6 +63,7 @@ static void add_old_keys(struct status *status, const Kml__MasterKeyState *state
 
         if (state->old_keys[i]->sealed.len == 0)
             continue;
+
         kmw__old_master_key__init(message);
         message->check = state->old_keys[i]->check;
         message->expires_ms = state->old_keys[i]->expires_ms;
@@ -97,7 +98,8 @@ static enum km_flow execute_status(struct km_call *call)
     status->reply.is_resealing = state->is_resealing;
     add_files(status, service->master_keys);
     add_old_keys(status, state);
-    if (state->is_resealing && km_master_key_count_outdated(service, state, &status->reply.records_left))
+    if (state->is_resealing &&
+        km_master_key_count_outdated(service, state, &status->reply.records_left))
         return km_call_err(call, KM_ERR_NOMEM, "counting the records");
 
     call->out.result_case = KMW__REPLY__RESULT_MASTER_KEY_STATUS;
@@ -119,14 +121,19 @@ static enum km_flow parse_change(struct km_call *call)
     const Kmw__MasterKeyChange *in = call->in->master_key_change;
     const size_t text_size = KM_HEX_SIZE(KM_MASTER_CHECK_LEN);
 
-    if ((size_t)in->step >= sizeof(actions) / sizeof(actions[0]) || in->check.len != KM_MASTER_CHECK_LEN)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request needs a known step and a check value of 16 bytes");
+    if ((size_t)in->step >= sizeof(actions) / sizeof(actions[0]) ||
+        in->check.len != KM_MASTER_CHECK_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the request needs a known step and a check value of 16 bytes");
+
     call->action = actions[in->step];
 
     char *text = km_call_alloc(call, text_size, 1);
     if (!text)
         return km_call_err(call, KM_ERR_NOMEM, "reading the request");
-    km_call_audit_text(call, "master_key", km_hex_encode(in->check.data, in->check.len, text, text_size));
+
+    km_call_audit_text(call, "master_key",
+                       km_hex_encode(in->check.data, in->check.len, text, text_size));
     return KM_FLOW_GO;
 }
 
@@ -154,6 +161,7 @@ static enum km_flow commit_state(struct km_call *call, Kml__MasterKeyState *stat
     uint64_t ids[MEMBERS_MAX];
 
     struct km_member *members = km_call_alloc(call, MEMBERS_MAX, sizeof(*members));
+
     if (!members)
         return km_call_err(call, KM_ERR_NOMEM, "reading the members");
 
@@ -189,6 +197,7 @@ static enum km_flow sync_key_file(struct km_call *call, ProtobufCBinaryData chec
             return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
         return KM_FLOW_GO;
     }
+
     return refuse_missing_key(call);
 }
 
@@ -216,7 +225,8 @@ static uint64_t old_key_expiry_ms(const struct km_service *service)
     return km_replica_time_ms(service->replica) + lifetime_ms + CLOCK_MARGIN_MS;
 }
 
-static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state, ProtobufCBinaryData check)
+static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
+                               ProtobufCBinaryData check)
 {
     struct km_service *service = call->service;
 
@@ -226,38 +236,45 @@ static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
     /* The report may be old, and the cluster must never depend on a key that is only in memory. */
     KM_STEP(sync_key_file(call, check));
 
-    enum km_err err = km_master_keys_rotate_state(service->master_keys, check, old_key_expiry_ms(service), state);
+    enum km_err err =
+        km_master_keys_rotate_state(service->master_keys, check, old_key_expiry_ms(service), state);
     switch (err) {
     case KM_OK:
         return commit_state(call, state);
     case KM_ERR_NOT_FOUND:
         return refuse_missing_key(call);
     case KM_ERR_TOO_LARGE:
-        return km_call_rv(call, CKR_ACTION_PROHIBITED, "too many old master keys; run `keymoot master-key retire`");
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "too many old master keys; run `keymoot master-key retire`");
     case KM_ERR_DENIED:
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the master key changed during the request");
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
+                               "the master key changed during the request");
     default:
         return km_call_err(call, err, "sealing under the new master key");
     }
 }
 
-static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state, ProtobufCBinaryData check)
+static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
+                             ProtobufCBinaryData check)
 {
     if (!state || state->check.len == 0)
         return km_call_rv(call, CKR_ACTION_PROHIBITED, "the cluster has no master key yet");
 
     if (call->action == KM_ACTION_MASTER_KEY_RETIRE) {
         if (!km_bytes_are_equal(&state->check, &check))
-            return km_call_rv(call, CKR_ACTION_PROHIBITED, "the master key has changed; repeat the command");
+            return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                              "the master key has changed; repeat the command");
 
         km_master_key_state_retire(state, UINT64_MAX);
         return commit_state(call, state);
     }
 
     if (km_master_key_find_old(state, check))
-        return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "this key was the master key before; make a new one with `keymoot pki master-key`");
-    return call->action == KM_ACTION_MASTER_KEY_PREPARE ? prepare_key(call, check) : switch_key(call, state, check);
+        return km_call_rv(
+            call, CKR_ACTION_PROHIBITED,
+            "this key was the master key before; make a new one with `keymoot pki master-key`");
+    return call->action == KM_ACTION_MASTER_KEY_PREPARE ? prepare_key(call, check)
+                                                        : switch_key(call, state, check);
 }
 
 static enum km_flow execute_change(struct km_call *call)

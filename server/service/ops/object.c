@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Creating, copying, changing, destroying, reading and finding objects (PKCS#11 v3.2 5.7). Runs on a thread that
- * may block.
+ * Creating, copying, changing, destroying, reading and finding objects (PKCS#11 v3.2 5.7). Runs on
+ * a thread that may block.
  */
 #include "server/service/operations.h"
 
@@ -18,14 +18,18 @@ static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
     CK_RV rv = CKR_OK;
 
     if (call->n_secrets > 0) {
-        enum km_backend_result result = backend->ops->import(backend, metadata, call->secrets, call->n_secrets, ret, &rv);
+        enum km_backend_result result =
+            backend->ops->import(backend, metadata, call->secrets, call->n_secrets, ret, &rv);
         return km_call_take_records(call, result, rv, ret);
     }
+
     if (source && source->record.seal.len > 0 && !is_value_cleared)
-        return km_call_take_records(call, backend->ops->reseal(backend, &source->record, metadata, ret), CKR_OK, ret);
+        return km_call_take_records(
+            call, backend->ops->reseal(backend, &source->record, metadata, ret), CKR_OK, ret);
 
     if (metadata->is_session)
-        return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT, "session objects without a secret stay in the module");
+        return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
+                          "session objects without a secret stay in the module");
     return km_call_encode(call, &metadata->base, &ret->metadata);
 }
 
@@ -138,10 +142,12 @@ static enum km_flow parse_get(struct km_call *call)
     return KM_FLOW_GO;
 }
 
-/* A request for the secrets of a sensitive key still gets the other attributes (PKCS#11 v3.2 5.7.5). */
+/* A request for the secrets of a sensitive key still gets the other attributes (PKCS#11
+ * v3.2 5.7.5). */
 static enum km_flow prepare_get(struct km_call *call)
 {
-    if (call->in->object_get->with_secrets && !km_lineage_is_protected(call->keys[KM_KEY_MAIN]->facts.metadata))
+    if (call->in->object_get->with_secrets &&
+        !km_lineage_is_protected(call->keys[KM_KEY_MAIN]->facts.metadata))
         call->action = KM_ACTION_OBJECT_EXPORT;
     return KM_FLOW_GO;
 }
@@ -155,7 +161,8 @@ static enum km_flow execute_get(struct km_call *call)
     if (call->action == KM_ACTION_OBJECT_EXPORT && object->record.seal.len > 0) {
         struct km_secret packed = KM_SECRET_EMPTY;
 
-        KM_STEP(km_call_backend(call, backend->ops->reveal(backend, &object->record, &packed), CKR_OK));
+        KM_STEP(
+            km_call_backend(call, backend->ops->reveal(backend, &object->record, &packed), CKR_OK));
         secrets = kmw__template__unpack(&call->arena.allocator, packed.len, packed.data);
         km_secret_free(&packed);
         if (!secrets)
@@ -167,7 +174,8 @@ static enum km_flow execute_get(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-const struct km_op km_op_object_get = {.parse = parse_get, .prepare = prepare_get, .execute = execute_get};
+const struct km_op km_op_object_get = {
+    .parse = parse_get, .prepare = prepare_get, .execute = execute_get};
 
 /* --- find --- */
 

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tokens: which there are, making one in the free slot, making one anew, and the registration that changes are numbered
- * under.
+ * Tokens: which there are, making one in the free slot, making one anew, and the registration that
+ * changes are numbered under.
  */
 #include "server/service/operations.h"
 
-#include "server/backend/router.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
+#include "server/backend/router.h"
 
 #include <openssl/rand.h>
 #include <stdlib.h>
@@ -26,12 +26,13 @@ static uint64_t flags_of(struct km_call *call, const struct km_token *token)
 {
     uint8_t last[KM_ATTEMPT_LEN];
     struct km_store *store = call->service->store;
-    uint64_t flags =
-        CKF_RNG | CKF_LOGIN_REQUIRED | CKF_TOKEN_INITIALIZED | (token->has_user_pin ? CKF_USER_PIN_INITIALIZED : 0);
+    uint64_t flags = CKF_RNG | CKF_LOGIN_REQUIRED | CKF_TOKEN_INITIALIZED |
+                     (token->has_user_pin ? CKF_USER_PIN_INITIALIZED : 0);
+
     flags |= pin_flags(km_store_pin_failed(store, token->id, CKU_USER, call->identity->uri, last),
                        CKF_USER_PIN_COUNT_LOW, CKF_USER_PIN_FINAL_TRY, CKF_USER_PIN_LOCKED);
-    flags |= pin_flags(km_store_pin_failed(store, token->id, CKU_SO, call->identity->uri, last), CKF_SO_PIN_COUNT_LOW,
-                       CKF_SO_PIN_FINAL_TRY, CKF_SO_PIN_LOCKED);
+    flags |= pin_flags(km_store_pin_failed(store, token->id, CKU_SO, call->identity->uri, last),
+                       CKF_SO_PIN_COUNT_LOW, CKF_SO_PIN_FINAL_TRY, CKF_SO_PIN_LOCKED);
     return flags;
 }
 
@@ -69,11 +70,14 @@ static enum km_flow read_tokens(struct km_call *call, struct km_token **ret, siz
     enum km_err err = km_store_tokens(call->service->store, ret, ret_n);
     if (err)
         return km_call_err(call, err, "reading the tokens");
-    return km_call_own(call, *ret, *ret_n * sizeof(**ret)) ? KM_FLOW_GO
-                                                           : km_call_err(call, KM_ERR_NOMEM, "reading the tokens");
+
+    return km_call_own(call, *ret, *ret_n * sizeof(**ret))
+               ? KM_FLOW_GO
+               : km_call_err(call, KM_ERR_NOMEM, "reading the tokens");
 }
 
-typedef bool offers_fn(struct km_backend *backend, const struct km_mech *mech, CK_MECHANISM_INFO *ret);
+typedef bool offers_fn(struct km_backend *backend, const struct km_mech *mech,
+                       CK_MECHANISM_INFO *ret);
 
 /* The mechanisms of `offers`; false: out of memory. */
 static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenListReply *out)
@@ -84,12 +88,15 @@ static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenLi
     Kmw__MechanismInfo **list = km_call_alloc(call, n, sizeof(*list));
     Kmw__MechanismInfo *infos = km_call_alloc(call, n, sizeof(*infos));
     CK_MECHANISM_INFO info;
+
     if (!list || !infos)
         return false;
+
     out->mechanisms = list;
     for (size_t i = 0; i < n; i++) {
         if (!offers(backend, &mechs[i], &info))
             continue;
+
         Kmw__MechanismInfo *next = &infos[out->n_mechanisms];
         kmw__mechanism_info__init(next);
         next->type = mechs[i].type;
@@ -98,6 +105,7 @@ static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenLi
         next->max = info.ulMaxKeySize;
         list[out->n_mechanisms++] = next;
     }
+
     return true;
 }
 
@@ -105,23 +113,30 @@ static enum km_flow execute_list(struct km_call *call)
 {
     struct km_token *tokens = NULL;
     size_t n = 0;
+
     KM_STEP(read_tokens(call, &tokens, &n));
     Kmw__TokenListReply *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__TokenInfo **list = km_call_alloc(call, n + 1, sizeof(*list));
     Kmw__TokenInfo *infos = km_call_alloc(call, n + 1, sizeof(*infos));
+
     if (!out || !list || !infos)
         return km_call_err(call, KM_ERR_NOMEM, "listing the tokens");
+
     kmw__token_list_reply__init(out);
     out->tokens = list;
+
     for (size_t i = 0; i < n; i++) {
         if (!is_visible(call, &tokens[i]))
             continue;
+
         put_info(call, &tokens[i], &infos[out->n_tokens]);
         list[out->n_tokens] = &infos[out->n_tokens];
         out->n_tokens++;
     }
+
     if (km_call_may(call, KM_ACTION_TOKEN_CREATE, NULL))
         out->free_slot = km_store_free_slot(call->service->store);
+
     struct km_backend *backend = call->service->backend;
     bool of_hsm = call->in->token_list->of_hsm;
     if (of_hsm && !km_router_hsm(backend))
@@ -130,6 +145,7 @@ static enum km_flow execute_list(struct km_call *call)
         return km_call_err(call, KM_ERR_NOMEM, "listing the mechanisms");
     if (out->n_mechanisms == 0) /* the HSM was not there since this server started */
         return km_call_backend(call, KM_BE_ELSEWHERE, CKR_OK);
+
     call->out.result_case = KMW__REPLY__RESULT_TOKEN_LIST;
     call->out.token_list = out;
     return km_call_rv(call, CKR_OK, NULL);
@@ -143,8 +159,10 @@ static enum km_flow execute_register(struct km_call *call)
     Kml__Command command = KML__COMMAND__INIT;
     const Kml__Result *result = NULL;
     Kmw__ClientRegisterReply *out = km_call_alloc(call, 1, sizeof(*out));
+
     if (!out)
         return km_call_err(call, KM_ERR_NOMEM, "registering");
+
     body.identity = (char *)(uintptr_t)call->identity->uri;
     command.body_case = KML__COMMAND__BODY_CLIENT_REGISTER;
     command.client_register = &body;
@@ -166,16 +184,20 @@ static enum km_flow execute_register(struct km_call *call)
 
 const struct km_op km_op_client_register = {.execute = execute_register};
 
-static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body, uint64_t instance, uint64_t generation)
+static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body, uint64_t instance,
+                                uint64_t generation)
 {
     const Kmw__TokenInit *in = call->in->token_init;
     Kml__Command command = KML__COMMAND__INIT;
     Kml__Pin so = KML__PIN__INIT;
     uint8_t verifier[32];
     struct km_pin_of of = {body->id.data, instance, CKU_SO, generation};
-    enum km_err err = km_pin_verifier(call->service->backend, &of, in->so_pin.data, in->so_pin.len, verifier);
+    enum km_err err =
+        km_pin_verifier(call->service->backend, &of, in->so_pin.data, in->so_pin.len, verifier);
+
     if (err)
         return km_call_err(call, err, "making the token");
+
     so.verifier = (ProtobufCBinaryData){sizeof(verifier), verifier};
     so.generation = generation;
     body->so = &so;
@@ -191,8 +213,10 @@ static enum km_flow init_new(struct km_call *call)
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
     uint8_t id[KM_ID_LEN];
     char serial[17];
+
     if (RAND_bytes(id, sizeof(id)) != 1)
         return km_call_err(call, KM_ERR_CRYPTO, "making the token");
+
     km_hex_encode(id, 8, serial, sizeof(serial));
     body.id = (ProtobufCBinaryData){sizeof(id), id};
     body.serial = serial;
@@ -200,7 +224,8 @@ static enum km_flow init_new(struct km_call *call)
     return commit_init(call, &body, 1, 1);
 }
 
-/* Whoever knows the SO PIN may wipe the token; the attempt is counted under the number of this change. */
+/* Whoever knows the SO PIN may wipe the token; the attempt is counted under the number of this
+ * change. */
 static enum km_flow init_again(struct km_call *call)
 {
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
@@ -230,7 +255,9 @@ static enum km_flow parse_init(struct km_call *call)
     if (strlen(in->label) > LABEL_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a token's label has at most 32 bytes");
     if (!km_is_printable(in->label))
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a token's label must be UTF-8 without control characters");
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a token's label must be UTF-8 without control characters");
+
     return KM_FLOW_GO;
 }
 
@@ -243,6 +270,7 @@ static enum km_flow prepare_init(struct km_call *call)
 
     KM_STEP(km_call_sync(call));
     KM_STEP(read_tokens(call, &tokens, &n));
+
     for (size_t i = 0; i < n; i++) {
         if (tokens[i].slot == slot && is_visible(call, &tokens[i])) {
             call->token = tokens[i];
@@ -253,6 +281,7 @@ static enum km_flow prepare_init(struct km_call *call)
 
     if (slot != km_store_free_slot(call->service->store))
         return km_call_rv(call, CKR_SLOT_ID_INVALID, "no such slot for this identity");
+
     call->action = KM_ACTION_TOKEN_CREATE;
     return KM_FLOW_GO;
 }
@@ -266,15 +295,18 @@ static enum km_flow reply_token(struct km_call *call, const Kml__Result *result)
 {
     Kmw__TokenInitReply *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__TokenInfo *info = km_call_alloc(call, 1, sizeof(*info));
+
     if (!out || !info)
         return km_call_err(call, KM_ERR_NOMEM, "making the reply");
+
     call->has_token = result->n_ids == 1 && result->ids[0].len == KM_ID_LEN &&
                       km_store_token(call->service->store, result->ids[0].data, &call->token);
     if (!call->has_token)
         return km_call_err(call, KM_ERR_CORRUPT, "reading the new token");
     if (call->is_replay && !is_visible(call, &call->token))
-        return km_call_rv(call, CKR_TOKEN_NOT_PRESENT,
-                          "the change was made, but this identity no longer has access to the token");
+        return km_call_rv(
+            call, CKR_TOKEN_NOT_PRESENT,
+            "the change was made, but this identity no longer has access to the token");
 
     put_info(call, &call->token, info);
     kmw__token_init_reply__init(out);
@@ -293,16 +325,18 @@ const struct km_op km_op_token_init = {
 
 /* --- freshness --- */
 
-/* Every server has the new settings now, or has stopped using the token: revocations need not wait for a longer old
- * grace any more. */
+/* Every server has the new settings now, or has stopped using the token: revocations need not wait
+ * for a longer old grace any more. */
 static void settle_grace(struct km_call *call)
 {
     Kml__TokenSet body = KML__TOKEN_SET__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     Kml__Result *result = NULL;
+
     if (!km_store_token(call->service->store, call->token.id, &call->token) ||
         call->token.wait_ms == call->token.grace_ms)
         return;
+
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
     body.expect_instance = call->token.instance;
     body.is_strict = call->token.is_strict;
@@ -311,7 +345,8 @@ static void settle_grace(struct km_call *call)
     command.body_case = KML__COMMAND__BODY_TOKEN_SET;
     command.token_set = &body;
     if (km_change_plain(call->service, &command, km_call_left_ms(call), &result) == KM_OK)
-        kml__result__free_unpacked(result, NULL); /* else they wait longer than they need to, until it is set again */
+        kml__result__free_unpacked(
+            result, NULL); /* else they wait longer than they need to, until it is set again */
 }
 
 static enum km_flow reply_token_set(struct km_call *call, const Kml__Result *result)
@@ -332,6 +367,7 @@ static enum km_flow execute_set(struct km_call *call)
     const Kmw__TokenSet *in = call->in->token_set;
     Kml__TokenSet body = KML__TOKEN_SET__INIT;
     Kml__Command command = KML__COMMAND__INIT;
+
     body.token = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
     body.expect_instance = call->token.instance;
     body.is_strict = in->is_strict;

@@ -27,6 +27,7 @@ static enum km_flow execute_wrap(struct km_call *call)
 
     enum km_backend_result result =
         backend->ops->wrap(backend, wrapping_key, key, call->mech, call->param, &data, &len, &rv);
+
     KM_STEP(km_call_backend(call, result, rv));
     return km_reply_bytes(call, data, len);
 }
@@ -44,7 +45,8 @@ static enum km_flow parse_unwrap(struct km_call *call)
 
 static enum km_flow prepare_unwrap(struct km_call *call)
 {
-    return km_draft_from_keys(call, call->in->key_unwrap->template_, CKA_UNWRAP_TEMPLATE, KM_TP_UNWRAP, CKO_SECRET_KEY);
+    return km_draft_from_keys(call, call->in->key_unwrap->template_, CKA_UNWRAP_TEMPLATE,
+                              KM_TP_UNWRAP, CKO_SECRET_KEY);
 }
 
 static enum km_flow execute_unwrap(struct km_call *call)
@@ -56,6 +58,7 @@ static enum km_flow execute_unwrap(struct km_call *call)
     enum km_backend_result result =
         backend->ops->unwrap(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param,
                              &call->in->key_unwrap->wrapped, call->drafts[0], &record, &rv);
+
     KM_STEP(km_call_take_records(call, result, rv, &record));
     return km_drafts_publish(call, &record);
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Ceremonies that generate key sets: init and rotate. They only add what is missing and never destroy a
- * key of a set, so repeating an interrupted one finishes it. They run beside the server in their own
- * process, because the SO and the user cannot be logged in at once.
+ * Ceremonies that generate key sets: init and rotate. They only add what is missing and never
+ * destroy a key of a set, so repeating an interrupted one finishes it. They run beside the server
+ * in their own process, because the SO and the user cannot be logged in at once.
  */
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 
@@ -19,14 +19,16 @@ enum km_err km_ceremony_rv(CK_RV rv, struct km_error *error, const char *what)
 
     if (rv == CKR_OK)
         return KM_OK;
-    return km_fail(error, fault == KM_FAULT_UNSUPPORTED || fault == KM_FAULT_INPUT ? KM_ERR_UNSUPPORTED
-                            : fault == KM_FAULT_DENIED                               ? KM_ERR_DENIED
-                            : fault == KM_FAULT_FULL                                 ? KM_ERR_FULL
-                                                                                     : KM_ERR_IO, "%s: the HSM says %s", what, km_fault_text(rv));
+    return km_fail(error,
+                   fault == KM_FAULT_UNSUPPORTED || fault == KM_FAULT_INPUT ? KM_ERR_UNSUPPORTED
+                   : fault == KM_FAULT_DENIED                               ? KM_ERR_DENIED
+                   : fault == KM_FAULT_FULL                                 ? KM_ERR_FULL
+                                                                            : KM_ERR_IO,
+                   "%s: the HSM says %s", what, km_fault_text(rv));
 }
 
-enum km_err km_ceremony_open(const struct km_hsm_conf *conf, struct km_library *ret, struct km_keysets *ret_sets,
-                             struct km_error *error)
+enum km_err km_ceremony_open(const struct km_hsm_conf *conf, struct km_library *ret,
+                             struct km_keysets *ret_sets, struct km_error *error)
 {
     enum km_err err = km_library_open(conf, ret, error);
 
@@ -39,7 +41,8 @@ enum km_err km_ceremony_open(const struct km_hsm_conf *conf, struct km_library *
     return err;
 }
 
-enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct km_keysets *sets, struct km_error *error)
+enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct km_keysets *sets,
+                                    struct km_error *error)
 {
     if (km_keyset_list_newest(&sets->list) > 0)
         return KM_OK;
@@ -48,12 +51,14 @@ enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct
     return KM_ERR_NOT_FOUND;
 }
 
-enum km_err km_hsm_list_keysets(const struct km_hsm_conf *conf, struct km_keyset_list *ret, struct km_error *error)
+enum km_err km_hsm_list_keysets(const struct km_hsm_conf *conf, struct km_keyset_list *ret,
+                                struct km_error *error)
 {
     struct km_library library;
     struct km_keysets sets;
 
     enum km_err err = km_ceremony_open(conf, &library, &sets, error);
+
     if (err != KM_OK)
         return err;
 
@@ -67,11 +72,13 @@ static bool can_generate(const struct km_keyset_list *held, unsigned number)
 {
     const struct km_keyset_info *set = km_keyset_list_find(held, number);
 
-    return !set || (held->mode == KM_HSM_WRAP && !set->is_damaged && !km_keyset_has_role(set, KM_KR_MAC));
+    return !set ||
+           (held->mode == KM_HSM_WRAP && !set->is_damaged && !km_keyset_has_role(set, KM_KR_MAC));
 }
 
 /* Completes set `number` and reads it back into `sets`. */
-static enum km_err complete_set(struct km_library *library, struct km_keysets *sets, unsigned number, struct km_error *error)
+static enum km_err complete_set(struct km_library *library, struct km_keysets *sets,
+                                unsigned number, struct km_error *error)
 {
     struct km_keyset set;
 
@@ -85,6 +92,7 @@ static enum km_err complete_set(struct km_library *library, struct km_keysets *s
 
     if (km_keyset_get(sets, number, &set))
         return KM_OK;
+
     km_keysets_explain_none(sets, library->conf, error->reason);
     return KM_ERR_CORRUPT;
 }
@@ -95,13 +103,14 @@ enum km_err km_hsm_init(const struct km_hsm_conf *conf, struct km_error *error)
     struct km_keysets sets;
 
     enum km_err err = km_ceremony_open(conf, &library, &sets, error);
+
     if (err != KM_OK)
         return err;
 
     unsigned newest = km_keyset_list_newest(&sets.list);
     if (newest > 0)
         err = km_fail(error, KM_ERR_EXISTS, "this HSM has key set %u of cluster %s already", newest,
-                               conf->cluster);
+                      conf->cluster);
     else if (sets.list.n > 0 && sets.list.sets[sets.list.n - 1].number > 1)
         err = km_ceremony_require_set(conf, &sets, error);
     else
@@ -126,15 +135,19 @@ static size_t find_missing_twins(const struct km_keysets *sets, unsigned number,
 
         for (enum km_keyset_role role = KM_KR_OF_SET; role < KM_KR_COUNT; role++)
             if (set.keys[role] == KM_NO_OBJECT)
-                ret[n++] = (struct km_keyset_key){
-                    .number = set.number, .role = role, .handle = set.keys[km_keyset_original_role(role)]};
+                ret[n++] =
+                    (struct km_keyset_key){.number = set.number,
+                                           .role = role,
+                                           .handle = set.keys[km_keyset_original_role(role)]};
     }
+
     return n;
 }
 
-/* Sends the KEKs from the HSM to itself, because only a new object can have another unwrap template. */
-static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__TransportKey *transport, const char *so_pin,
-                              unsigned number, struct km_error *error)
+/* Sends the KEKs from the HSM to itself, because only a new object can have another unwrap
+ * template. */
+static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__TransportKey *transport,
+                              const char *so_pin, unsigned number, struct km_error *error)
 {
     struct km_keyset_key twins[KM_KEYSET_KEYS_MAX];
     struct km_library library;
@@ -143,6 +156,7 @@ static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__Transpo
     CK_OBJECT_HANDLE private;
 
     enum km_err err = km_transport_open(conf, transport, so_pin, &library, &sets, &public, error);
+
     if (err != KM_OK)
         return err;
 
@@ -158,25 +172,28 @@ static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__Transpo
     }
 
     km_library_close(&library);
-    return km_ceremony_rv(rv, error, "copying the old KEKs (only an HSM that may sponsor can rotate)");
+    return km_ceremony_rv(rv, error,
+                          "copying the old KEKs (only an HSM that may sponsor can rotate)");
 }
 
 /* Checks the preconditions, and generates `transport` if twins are missing. */
-static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so_pin, unsigned number,
-                                  Kmh__TransportKey *transport, struct km_error *error)
+static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so_pin,
+                                  unsigned number, Kmh__TransportKey *transport,
+                                  struct km_error *error)
 {
     struct km_keyset_key twins[KM_KEYSET_KEYS_MAX];
     struct km_library library;
     struct km_keysets sets;
 
     enum km_err err = km_ceremony_open(conf, &library, &sets, error);
+
     if (err != KM_OK)
         return err;
 
     err = km_ceremony_require_set(conf, &sets, error);
     if (err == KM_OK && sets.list.n == KM_KEYSETS_MAX && !km_keyset_list_find(&sets.list, number))
-        err =
-            km_fail(error, KM_ERR_FULL, "this HSM has %d key sets; run keymoot hsm retire", KM_KEYSETS_MAX);
+        err = km_fail(error, KM_ERR_FULL, "this HSM has %d key sets; run keymoot hsm retire",
+                      KM_KEYSETS_MAX);
 
     if (err == KM_OK && find_missing_twins(&sets, number, twins) > 0) {
         err = km_transport_check_so_pin(conf, so_pin, error);
@@ -189,12 +206,14 @@ static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so
 }
 
 /* Destroys the transport keys and then, unless `number` is 0, completes that set. */
-static enum km_err end_rotation(const struct km_hsm_conf *conf, unsigned number, struct km_error *error)
+static enum km_err end_rotation(const struct km_hsm_conf *conf, unsigned number,
+                                struct km_error *error)
 {
     struct km_library library;
     struct km_keysets sets;
 
     enum km_err err = km_ceremony_open(conf, &library, &sets, error);
+
     if (err != KM_OK)
         return err;
 
@@ -206,11 +225,13 @@ static enum km_err end_rotation(const struct km_hsm_conf *conf, unsigned number,
     return err;
 }
 
-enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, unsigned number, struct km_error *error)
+enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, unsigned number,
+                          struct km_error *error)
 {
     Kmh__TransportKey transport = KMH__TRANSPORT_KEY__INIT;
 
     enum km_err err = begin_rotation(conf, so_pin, number, &transport, error);
+
     if (err == KM_OK && transport.modulus.len > 0)
         err = make_twins(conf, &transport, so_pin, number, error);
 

@@ -11,8 +11,8 @@
 /* KM_OK for CKR_OK; else what the HSM said to `what`. */
 enum km_err km_ceremony_rv(CK_RV rv, struct km_error *error, const char *what);
 /* The library, logged in as the user, and the key sets there are. Close with km_library_close. */
-enum km_err km_ceremony_open(const struct km_hsm_conf *conf, struct km_library *ret, struct km_keysets *ret_sets,
-                             struct km_error *error) KM_CHECKED;
+enum km_err km_ceremony_open(const struct km_hsm_conf *conf, struct km_library *ret,
+                             struct km_keysets *ret_sets, struct km_error *error) KM_CHECKED;
 /* KM_ERR_NOT_FOUND, with the cause and the remedy, unless `sets` has a complete set. */
 enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct km_keysets *sets,
                                     struct km_error *error) KM_CHECKED;

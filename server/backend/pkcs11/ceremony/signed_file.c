@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Files that one server signs and another one believes. A file says by whom and what for, so that a request is never
- * taken for a grant.
+ * Files that one server signs and another one believes. A file says by whom and what for, so that a
+ * request is never taken for a grant.
  */
 #include "server/backend/pkcs11/ceremony/signed_file.h"
 
@@ -16,23 +16,25 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum km_err km_signed_party(const struct km_hsm_conf *conf, const struct km_hsm_party *party, struct km_tls **ret,
-                            struct km_error *error)
+enum km_err km_signed_party(const struct km_hsm_conf *conf, const struct km_hsm_party *party,
+                            struct km_tls **ret, struct km_error *error)
 {
-    enum km_err err = km_tls_new(conf->cluster, party->certificate, party->key, party->ca, true /* server */, ret,
-                                 error);
+    enum km_err err = km_tls_new(conf->cluster, party->certificate, party->key, party->ca,
+                                 true /* server */, ret, error);
 
     if (err == KM_OK && (*ret)->self.role != KM_ROLE_SERVER) {
         km_tls_unref(*ret);
         return km_fail(error, KM_ERR_CONF, "%s: is not a server's certificate", party->certificate);
     }
+
     return err;
 }
 
-static bool signs(EVP_MD_CTX *ctx, EVP_PKEY *key, const char *purpose, const ProtobufCBinaryData *body, uint8_t **ret,
-                  size_t *ret_len)
+static bool signs(EVP_MD_CTX *ctx, EVP_PKEY *key, const char *purpose,
+                  const ProtobufCBinaryData *body, uint8_t **ret, size_t *ret_len)
 {
-    size_t purpose_len = strlen(purpose) + 1, len = purpose_len + body->len;
+    size_t purpose_len = strlen(purpose) + 1;
+    size_t len = purpose_len + body->len;
     uint8_t *text = malloc(len);
     bool is_done = false;
 
@@ -45,9 +47,11 @@ static bool signs(EVP_MD_CTX *ctx, EVP_PKEY *key, const char *purpose, const Pro
                       EVP_DigestVerify(ctx, *ret, *ret_len, text, len) == 1;
         else
             is_done = EVP_DigestSignInit(ctx, NULL, NULL, NULL, key) == 1 &&
-                      EVP_DigestSign(ctx, NULL, ret_len, text, len) == 1 && (*ret = malloc(*ret_len)) &&
+                      EVP_DigestSign(ctx, NULL, ret_len, text, len) == 1 &&
+                      (*ret = malloc(*ret_len)) &&
                       EVP_DigestSign(ctx, *ret, ret_len, text, len) == 1;
     }
+
     free(text);
     ERR_clear_error();
     return is_done;
@@ -73,6 +77,7 @@ static bool add_intermediates(struct km_tls *self, Kmh__Signed *file)
             return false;
         file->intermediates[file->n_intermediates++].len = (size_t)len;
     }
+
     return true;
 }
 
@@ -89,22 +94,26 @@ enum km_err km_signed_make(struct km_tls *self, const char *purpose, const Proto
     file.body.data = malloc(file.body.len);
     if (ctx && len > 0 && file.body.data && add_intermediates(self, &file)) {
         protobuf_c_message_pack(body, file.body.data);
-        err = signs(ctx, SSL_CTX_get0_privatekey(self->ctx), purpose, &file.body, &file.signature.data,
-                    &file.signature.len)
+        err = signs(ctx, SSL_CTX_get0_privatekey(self->ctx), purpose, &file.body,
+                    &file.signature.data, &file.signature.len)
                   ? KM_OK
                   : KM_ERR_CRYPTO;
     }
+
     if (err == KM_OK) {
         ret->len = kmh__signed__get_packed_size(&file);
         ret->data = malloc(ret->len);
         err = ret->data ? KM_OK : KM_ERR_NOMEM;
     }
+
     if (err == KM_OK)
         kmh__signed__pack(&file, ret->data);
     else
         km_fail(error, err, "signing the file: %s", km_err_text(err));
+
     EVP_MD_CTX_free(ctx);
     OPENSSL_free(file.certificate.data);
+
     for (size_t i = 0; i < file.n_intermediates; i++)
         OPENSSL_free(file.intermediates[i].data);
     free(file.intermediates);
@@ -125,16 +134,19 @@ static STACK_OF(X509) * read_intermediates(const Kmh__Signed *file)
         if (cert && sk_X509_push(chain, cert) <= 0)
             X509_free(cert);
     }
+
     return chain;
 }
 
-static bool is_of_cluster(struct km_tls *self, X509 *cert, const Kmh__Signed *file, struct km_identity *ret)
+static bool is_of_cluster(struct km_tls *self, X509 *cert, const Kmh__Signed *file,
+                          struct km_identity *ret)
 {
     STACK_OF(X509) *untrusted = read_intermediates(file);
     X509_STORE_CTX *ctx = X509_STORE_CTX_new();
-    bool is_good = ctx && X509_STORE_CTX_init(ctx, SSL_CTX_get_cert_store(self->ctx), cert, untrusted) == 1 &&
-                   X509_verify_cert(ctx) == 1 && km_identity_of(cert, ret) == KM_OK && ret->role == KM_ROLE_SERVER &&
-                   strcmp(ret->cluster, self->cluster) == 0;
+    bool is_good =
+        ctx && X509_STORE_CTX_init(ctx, SSL_CTX_get_cert_store(self->ctx), cert, untrusted) == 1 &&
+        X509_verify_cert(ctx) == 1 && km_identity_of(cert, ret) == KM_OK &&
+        ret->role == KM_ROLE_SERVER && strcmp(ret->cluster, self->cluster) == 0;
 
     X509_STORE_CTX_free(ctx);
     sk_X509_pop_free(untrusted, X509_free);
@@ -142,8 +154,9 @@ static bool is_of_cluster(struct km_tls *self, X509 *cert, const Kmh__Signed *fi
     return is_good;
 }
 
-enum km_err km_signed_read(struct km_tls *self, const char *purpose, const ProtobufCBinaryData *data,
-                           struct km_identity *ret_who, ProtobufCBinaryData *ret_body, struct km_error *error)
+enum km_err km_signed_read(struct km_tls *self, const char *purpose,
+                           const ProtobufCBinaryData *data, struct km_identity *ret_who,
+                           ProtobufCBinaryData *ret_body, struct km_error *error)
 {
     Kmh__Signed *file = kmh__signed__unpack(NULL, data->len, data->data);
     const uint8_t *der = file ? file->certificate.data : NULL;
@@ -155,23 +168,27 @@ enum km_err km_signed_read(struct km_tls *self, const char *purpose, const Proto
         err = km_fail(error, KM_ERR_CORRUPT, "this is not a file of keymoot's HSM ceremony");
     else if (!is_of_cluster(self, cert, file, ret_who))
         err = km_fail(error, KM_ERR_DENIED, "the file was not signed by a server of cluster %s",
-                               self->cluster);
+                      self->cluster);
     else if (km_is_revoked(ret_who->name, ret_who->tls_key))
-        err = km_fail(error, 
-            KM_ERR_DENIED,
-            "the file was signed with the revoked key of the removed server %s; a successor needs a new key",
-            ret_who->name);
-    else if (!signs(ctx, X509_get0_pubkey(cert), purpose, &file->body, &file->signature.data, &file->signature.len))
         err = km_fail(error, KM_ERR_DENIED,
-                               "the file was changed after %s signed it, or is for another step", ret_who->uri);
+                      "the file was signed with the revoked key of the removed server %s; a "
+                      "successor needs a new key",
+                      ret_who->name);
+    else if (!signs(ctx, X509_get0_pubkey(cert), purpose, &file->body, &file->signature.data,
+                    &file->signature.len))
+        err = km_fail(error, KM_ERR_DENIED,
+                      "the file was changed after %s signed it, or is for another step",
+                      ret_who->uri);
     if (err == KM_OK) {
         *ret_body = file->body;
         file->body = (ProtobufCBinaryData){0, NULL};
     }
+
     EVP_MD_CTX_free(ctx);
     X509_free(cert);
     if (file)
         kmh__signed__free_unpacked(file, NULL);
+
     ERR_clear_error();
     return err;
 }
@@ -182,7 +199,8 @@ void km_signed_fingerprint(const ProtobufCBinaryData *key, char ret[KM_HSM_FINGE
 
     EVP_Digest(key->data, key->len, hash, NULL, EVP_sha256(), NULL);
     for (int i = 0; i < 8; i++)
-        snprintf(ret + 6 * i, 7, i < 7 ? "%05u-" : "%05u", (unsigned)hash[2 * i] << 8 | hash[2 * i + 1]);
+        snprintf(ret + 6 * i, 7, i < 7 ? "%05u-" : "%05u",
+                 (unsigned)hash[2 * i] << 8 | hash[2 * i + 1]);
 }
 
 /* People type with or without what stands between the digits. */
@@ -191,6 +209,7 @@ bool km_signed_is_same(const char *a, const char *b)
     for (;; a++, b++) {
         while (*a == '-' || *a == ' ')
             a++;
+
         while (*b == '-' || *b == ' ')
             b++;
         if (*a != *b || *a == '\0')

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Whoever chooses the transport key gets the key sets. Where the HSM supports it, sets are therefore
- * wrapped only to a key that the SO has marked as trusted, and that key is destroyed afterwards.
+ * Whoever chooses the transport key gets the key sets. Where the HSM supports it, sets are
+ * therefore wrapped only to a key that the SO has marked as trusted, and that key is destroyed
+ * afterwards.
  */
 #include "server/backend/pkcs11/ceremony/transport_key.h"
 
@@ -22,7 +23,8 @@ struct transport_text {
     CK_ATTRIBUTE unwrap[2];
 };
 
-static void name_transport(const struct km_hsm_conf *conf, struct transport_text *text, struct km_attrs *ret)
+static void name_transport(const struct km_hsm_conf *conf, struct transport_text *text,
+                           struct km_attrs *ret)
 {
     int label_len = snprintf(text->label, sizeof(text->label), "keymoot %s %s", conf->cluster,
                              text->use == KM_TRANSPORT_JOIN ? "transport" : "rotation");
@@ -33,11 +35,14 @@ static void name_transport(const struct km_hsm_conf *conf, struct transport_text
 }
 
 /* The private half stays in the HSM and does nothing but unwrap secret keys that stay sensitive. */
-static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session, enum km_transport_use use,
-                       CK_OBJECT_HANDLE *ret_public, CK_OBJECT_HANDLE *ret_private)
+static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session,
+                       enum km_transport_use use, CK_OBJECT_HANDLE *ret_public,
+                       CK_OBJECT_HANDLE *ret_private)
 {
     CK_MECHANISM mechanism = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
-    struct km_attrs public = {.n = 0}, private = {.n = 0}, unwrap = {.n = 0};
+    struct km_attrs public = {.n = 0};
+    struct km_attrs private = {.n = 0};
+    struct km_attrs unwrap = {.n = 0};
     struct transport_text text = {.use = use, .bits = KM_TRANSPORT_BITS, .unwraps = CKO_SECRET_KEY};
 
     name_transport(library->conf, &text, &public);
@@ -63,15 +68,17 @@ static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session, en
         memcpy(text.unwrap, unwrap.list, sizeof(text.unwrap));
         km_attrs_bytes(&private, CKA_UNWRAP_TEMPLATE, text.unwrap, sizeof(text.unwrap));
     }
-    return library->f->C_GenerateKeyPair(session, &mechanism, public.list, public.n, private.list, private.n,
-                                         ret_public, ret_private);
+
+    return library->f->C_GenerateKeyPair(session, &mechanism, public.list, public.n, private.list,
+                                         private.n, ret_public, ret_private);
 }
 
-static CK_RV read_number(struct km_library *library, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
-                         CK_ATTRIBUTE_TYPE type, ProtobufCBinaryData *ret)
+static CK_RV read_number(struct km_library *library, CK_SESSION_HANDLE session,
+                         CK_OBJECT_HANDLE key, CK_ATTRIBUTE_TYPE type, ProtobufCBinaryData *ret)
 {
     CK_ATTRIBUTE attr = {type, malloc(KM_TRANSPORT_WRAPPED_MAX), KM_TRANSPORT_WRAPPED_MAX};
-    CK_RV rv = attr.pValue ? library->f->C_GetAttributeValue(session, key, &attr, 1) : CKR_HOST_MEMORY;
+    CK_RV rv =
+        attr.pValue ? library->f->C_GetAttributeValue(session, key, &attr, 1) : CKR_HOST_MEMORY;
 
     if (rv == CKR_OK)
         *ret = (ProtobufCBinaryData){attr.ulValueLen, attr.pValue};
@@ -80,8 +87,9 @@ static CK_RV read_number(struct km_library *library, CK_SESSION_HANDLE session, 
     return rv;
 }
 
-static CK_RV find_all(struct km_library *library, CK_SESSION_HANDLE session, enum km_transport_use use,
-                      CK_OBJECT_CLASS class, CK_OBJECT_HANDLE ret[FOUND_MAX], CK_ULONG *ret_n)
+static CK_RV find_all(struct km_library *library, CK_SESSION_HANDLE session,
+                      enum km_transport_use use, CK_OBJECT_CLASS class,
+                      CK_OBJECT_HANDLE ret[FOUND_MAX], CK_ULONG *ret_n)
 {
     struct transport_text text = {.use = use, .class = class};
     struct km_attrs attrs = {.n = 0};
@@ -91,10 +99,10 @@ static CK_RV find_all(struct km_library *library, CK_SESSION_HANDLE session, enu
     return km_object_find(library, session, attrs.list, attrs.n, ret, FOUND_MAX, ret_n);
 }
 
-/* The public half as an object that key sets can be wrapped to. By the SO: trusted, on the token, since SoftHSMv2 takes
- * it in no other way. */
-static CK_RV import_public(struct km_library *library, CK_SESSION_HANDLE session, const Kmh__TransportKey *key,
-                           bool is_trusted, CK_OBJECT_HANDLE *ret)
+/* The public half as an object that key sets can be wrapped to. By the SO: trusted, on the token,
+ * since SoftHSMv2 takes it in no other way. */
+static CK_RV import_public(struct km_library *library, CK_SESSION_HANDLE session,
+                           const Kmh__TransportKey *key, bool is_trusted, CK_OBJECT_HANDLE *ret)
 {
     struct transport_text text = {.class = CKO_PUBLIC_KEY, .type = CKK_RSA};
     struct km_attrs attrs = {.n = 0};
@@ -116,40 +124,44 @@ static CK_RV import_public(struct km_library *library, CK_SESSION_HANDLE session
 
 static CK_RV generate(struct km_library *library, enum km_transport_use use, Kmh__TransportKey *key)
 {
-    CK_OBJECT_HANDLE public = KM_NO_OBJECT, private = KM_NO_OBJECT;
+    CK_OBJECT_HANDLE public = KM_NO_OBJECT;
+    CK_OBJECT_HANDLE private = KM_NO_OBJECT;
     CK_SESSION_HANDLE session;
     CK_RV rv = km_session_take(library, &session);
 
     if (rv != CKR_OK)
         return rv;
+
     rv = make_pair(library, session, use, &public, &private);
     if (rv == CKR_OK)
         rv = read_number(library, session, public, CKA_MODULUS, &key->modulus);
     if (rv == CKR_OK)
         rv = read_number(library, session, public, CKA_PUBLIC_EXPONENT, &key->exponent);
+
     km_session_give(library, session, rv);
     return rv;
 }
 
-enum km_err km_transport_generate(struct km_library *library, enum km_transport_use use, Kmh__TransportKey *key,
-                                  struct km_error *error)
+enum km_err km_transport_generate(struct km_library *library, enum km_transport_use use,
+                                  Kmh__TransportKey *key, struct km_error *error)
 {
     key->oaep_hash = library->conf->quirks.oaep_hash;
     return km_ceremony_rv(generate(library, use, key), error, "generating a transport key");
 }
 
-enum km_err km_transport_check_so_pin(const struct km_hsm_conf *conf, const char *so_pin, struct km_error *error)
+enum km_err km_transport_check_so_pin(const struct km_hsm_conf *conf, const char *so_pin,
+                                      struct km_error *error)
 {
     if (so_pin || !conf->quirks.has_trusted)
         return KM_OK;
-    return km_fail(error, 
-        KM_ERR_CONF,
-        "this HSM wraps key sets to trusted keys only, which needs the SO PIN: --so-pin file:/path");
+    return km_fail(error, KM_ERR_CONF,
+                   "this HSM wraps key sets to trusted keys only, which needs the SO PIN: --so-pin "
+                   "file:/path");
 }
 
 /* The SO's part, before the user logs in: the transport key, trusted. */
-static enum km_err trust(struct km_library *library, const Kmh__TransportKey *key, const char *so_pin,
-                         CK_OBJECT_HANDLE *ret, struct km_error *error)
+static enum km_err trust(struct km_library *library, const Kmh__TransportKey *key,
+                         const char *so_pin, CK_OBJECT_HANDLE *ret, struct km_error *error)
 {
     CK_SESSION_HANDLE session;
     enum km_err err;
@@ -158,17 +170,20 @@ static enum km_err trust(struct km_library *library, const Kmh__TransportKey *ke
     err = km_library_login(library, CKU_SO, so_pin, error);
     if (err != KM_OK)
         return err;
+
     rv = km_session_take(library, &session);
     if (rv == CKR_OK) {
         rv = import_public(library, session, key, true, ret);
         library->f->C_Logout(session);
         km_session_give(library, session, rv);
     }
+
     return km_ceremony_rv(rv, error, "trusting the transport key");
 }
 
-enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__TransportKey *key, const char *so_pin,
-                              struct km_library *ret, struct km_keysets *ret_sets, CK_OBJECT_HANDLE *ret_public,
+enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__TransportKey *key,
+                              const char *so_pin, struct km_library *ret,
+                              struct km_keysets *ret_sets, CK_OBJECT_HANDLE *ret_public,
                               struct km_error *error)
 {
     CK_SESSION_HANDLE session;
@@ -187,15 +202,17 @@ enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__Transpo
             rv = import_public(ret, session, key, false, ret_public);
             km_session_give(ret, session, rv);
         }
+
         err = km_ceremony_rv(rv, error, "importing the transport key");
     }
+
     if (err != KM_OK)
         km_library_close(ret);
     return err;
 }
 
-CK_RV km_transport_find(struct km_library *library, enum km_transport_use use, const ProtobufCBinaryData *modulus,
-                        CK_OBJECT_HANDLE *ret)
+CK_RV km_transport_find(struct km_library *library, enum km_transport_use use,
+                        const ProtobufCBinaryData *modulus, CK_OBJECT_HANDLE *ret)
 {
     CK_OBJECT_HANDLE found[FOUND_MAX];
     CK_SESSION_HANDLE session;
@@ -220,15 +237,18 @@ CK_RV km_transport_find(struct km_library *library, enum km_transport_use use, c
     return rv;
 }
 
-static CK_RV destroy_all(struct km_library *library, enum km_transport_use use, CK_OBJECT_CLASS class)
+static CK_RV destroy_all(struct km_library *library, enum km_transport_use use,
+                         CK_OBJECT_CLASS class)
 {
     CK_OBJECT_HANDLE found[FOUND_MAX];
     CK_SESSION_HANDLE session;
     CK_ULONG n = 0;
 
     CK_RV rv = km_session_take(library, &session);
+
     if (rv != CKR_OK)
         return rv;
+
     rv = find_all(library, session, use, class, found, &n);
     km_session_give(library, session, rv);
 
@@ -253,6 +273,7 @@ CK_RV km_transport_wrap(struct km_library *library, CK_OBJECT_HANDLE public, CK_
     CK_SESSION_HANDLE session;
 
     CK_RV rv = km_session_take(library, &session);
+
     if (rv != CKR_OK)
         return rv;
 
@@ -263,8 +284,9 @@ CK_RV km_transport_wrap(struct km_library *library, CK_OBJECT_HANDLE public, CK_
     return rv;
 }
 
-CK_RV km_transport_unwrap(struct km_library *library, CK_OBJECT_HANDLE private, const ProtobufCBinaryData *wrapped,
-                          bool can_leave, struct km_keyset_key *key)
+CK_RV km_transport_unwrap(struct km_library *library, CK_OBJECT_HANDLE private,
+                          const ProtobufCBinaryData *wrapped, bool can_leave,
+                          struct km_keyset_key *key)
 {
     CK_RSA_PKCS_OAEP_PARAMS param;
     CK_MECHANISM mechanism = km_keyset_oaep(&param, library->conf->quirks.oaep_hash);
@@ -273,12 +295,13 @@ CK_RV km_transport_unwrap(struct km_library *library, CK_OBJECT_HANDLE private, 
     CK_SESSION_HANDLE session;
 
     CK_RV rv = km_session_take(library, &session);
+
     if (rv != CKR_OK)
         return rv;
 
     km_keyset_template(library->conf, key->role, key->number, can_leave, &text, &attrs);
-    rv = library->f->C_UnwrapKey(session, &mechanism, private, wrapped->data, wrapped->len, attrs.list, attrs.n,
-                                 &key->handle);
+    rv = library->f->C_UnwrapKey(session, &mechanism, private, wrapped->data, wrapped->len,
+                                 attrs.list, attrs.n, &key->handle);
     km_session_give(library, session, rv);
     return rv;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Describes existing HSM objects for adoption, and finds adopted keys again. Nothing here changes or
- * destroys a token object. Runs in the child process, on any thread.
+ * Describes existing HSM objects for adoption, and finds adopted keys again. Nothing here changes
+ * or destroys a token object. Runs in the child process, on any thread.
  */
 #include "server/backend/pkcs11/child/adopt.h"
 
@@ -66,6 +66,7 @@ static bool is_eligible(const struct km_hsm_object *key, const Kml__Metadata *me
     for (size_t i = 0; i < COUNT(uses); i++)
         if (km_metadata_bool(metadata, uses[i].type, false) && !km_object_flag(key, uses[i].type))
             return false;
+
     return metadata->class_ != CKO_PRIVATE_KEY || !km_object_flag(key, CKA_ALWAYS_AUTHENTICATE);
 }
 
@@ -78,8 +79,8 @@ struct search {
     int64_t deadline_ms;
 };
 
-/* Tries the keys with this id and label (NULL: any). If there are too many to try before the deadline,
- * the client's retry starts at another one. */
+/* Tries the keys with this id and label (NULL: any). If there are too many to try before the
+ * deadline, the client's retry starts at another one. */
 static CK_RV search_by_name(const struct search *search, const ProtobufCBinaryData *id,
                             const ProtobufCBinaryData *label, CK_OBJECT_HANDLE *ret)
 {
@@ -95,10 +96,12 @@ static CK_RV search_by_name(const struct search *search, const ProtobufCBinaryDa
         km_attrs_bytes(&attrs, CKA_ID, id->data, id->len);
     if (label)
         km_attrs_bytes(&attrs, CKA_LABEL, label->data, label->len);
+
     CK_RV rv = km_token_objects_find(search->p11, search->session, attrs, &handles, &n);
 
     size_t start = (size_t)km_now_ms();
     *ret = KM_NO_OBJECT;
+
     for (size_t i = 0; i < n && rv == CKR_OK; i++) {
         const struct km_hsm_object key = {search->p11, search->session, handles[(start + i) % n]};
         bool is_match = false;
@@ -123,7 +126,8 @@ CK_RV km_adopted_find(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__
         return CKR_HOST_MEMORY;
 
     /* Tools that copy keys between HSMs often keep only one of the two names. */
-    const struct search search = {p11, session, metadata, locator, .deadline_ms = km_now_ms() + SEARCH_MS};
+    const struct search search = {p11, session, metadata, locator,
+                                  .deadline_ms = km_now_ms() + SEARCH_MS};
     CK_RV rv = search_by_name(&search, &locator->id, &locator->label, ret);
     if (rv == CKR_OK && *ret == KM_NO_OBJECT && locator->id.len > 0)
         rv = search_by_name(&search, &locator->id, NULL, ret);
@@ -140,19 +144,22 @@ CK_RV km_adopted_find(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__
 static CK_RV read_length(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE type, CK_ULONG *ret)
 {
     CK_ATTRIBUTE attr = {type, NULL, 0};
-    CK_RV rv = object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &attr, 1);
+    CK_RV rv =
+        object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &attr, 1);
 
     *ret = rv == CKR_OK && attr.ulValueLen != CK_UNAVAILABLE_INFORMATION ? attr.ulValueLen : 0;
     return rv == CKR_ATTRIBUTE_TYPE_INVALID ? CKR_OK : rv;
 }
 
 /* Copies an attribute in wire form, unless it is empty. */
-static CK_RV copy_attribute(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE type, Kml__Metadata *metadata)
+static CK_RV copy_attribute(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE type,
+                            Kml__Metadata *metadata)
 {
     CK_ATTRIBUTE attr = {type, NULL, 0};
     Kmw__Template *wire = NULL;
 
     CK_RV rv = read_length(object, type, &attr.ulValueLen);
+
     if (rv != CKR_OK || attr.ulValueLen == 0)
         return rv;
 
@@ -163,7 +170,8 @@ static CK_RV copy_attribute(const struct km_hsm_object *object, CK_ATTRIBUTE_TYP
     rv = object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &attr, 1);
     if (rv == CKR_OK)
         wire = km_template_from_ck(&attr, 1, &rv);
-    if (wire && km_metadata_put(metadata, type, wire->attrs[0]->value.data, wire->attrs[0]->value.len) != KM_OK)
+    if (wire && km_metadata_put(metadata, type, wire->attrs[0]->value.data,
+                                wire->attrs[0]->value.len) != KM_OK)
         rv = CKR_HOST_MEMORY;
 
     kmw__template__free_unpacked(wire, NULL);
@@ -176,11 +184,13 @@ static CK_RV copy_attributes(const struct km_hsm_object *object, Kml__Metadata *
     CK_RV rv = CKR_OK;
 
     for (size_t i = 0; i < COUNT(copied) && rv == CKR_OK; i++) {
-        const struct km_attr_row *row = km_attr_row(copied[i], metadata->class_, metadata->key_type);
+        const struct km_attr_row *row =
+            km_attr_row(copied[i], metadata->class_, metadata->key_type);
 
         if (row && !(row->flags & KM_AF_SECRET))
             rv = copy_attribute(object, copied[i], metadata);
     }
+
     return rv;
 }
 
@@ -199,9 +209,11 @@ static CK_RV copy_uses(const struct km_hsm_object *object, Kml__Metadata *metada
         if (rv != CKR_OK)
             return rv;
 
-        if (km_metadata_put_bool(metadata, uses[i].type, is_permitted && template_len == 0) != KM_OK)
+        if (km_metadata_put_bool(metadata, uses[i].type, is_permitted && template_len == 0) !=
+            KM_OK)
             return CKR_HOST_MEMORY;
     }
+
     return CKR_OK;
 }
 
@@ -219,17 +231,19 @@ static CK_RV new_metadata(CK_OBJECT_CLASS class, CK_ULONG type, Kml__Metadata **
     /* Tools leave out a certificate's subject, which is a required attribute. */
     bool is_certificate = class == CKO_CERTIFICATE;
     if (km_metadata_put_ulong(metadata, CKA_CLASS, class) ||
-        km_metadata_put_ulong(metadata, is_certificate ? CKA_CERTIFICATE_TYPE : CKA_KEY_TYPE, type) ||
+        km_metadata_put_ulong(metadata, is_certificate ? CKA_CERTIFICATE_TYPE : CKA_KEY_TYPE,
+                              type) ||
         (is_certificate && km_metadata_put(metadata, CKA_SUBJECT, NULL, 0)))
         return CKR_HOST_MEMORY;
+
     return CKR_OK;
 }
 
 /* --- describing --- */
 
 /* Finds the public object with the private key's CKA_ID and this content, or KM_NO_OBJECT. */
-static CK_RV find_public_object(const struct km_hsm_object *key, const Kmw__HsmObject *listed, EVP_PKEY *public_key,
-                                struct km_hsm_object *ret)
+static CK_RV find_public_object(const struct km_hsm_object *key, const Kmw__HsmObject *listed,
+                                EVP_PKEY *public_key, struct km_hsm_object *ret)
 {
     static const CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
     struct km_attrs attrs = {.n = 0};
@@ -238,6 +252,7 @@ static CK_RV find_public_object(const struct km_hsm_object *key, const Kmw__HsmO
 
     km_attrs_ulong(&attrs, CKA_CLASS, &class);
     km_attrs_bytes(&attrs, CKA_ID, listed->id.data, listed->id.len);
+
     CK_RV rv = km_token_objects_find(key->p11, key->session, attrs, &handles, &n);
 
     ret->handle = KM_NO_OBJECT;
@@ -255,22 +270,27 @@ static CK_RV find_public_object(const struct km_hsm_object *key, const Kmw__HsmO
 }
 
 /* Gives a public key that has no object the names of its private key, and the inverse uses. */
-static CK_RV mirror_private_key(const struct km_hsm_object *key, const Kml__Metadata *private_metadata, Kml__Metadata *metadata)
+static CK_RV mirror_private_key(const struct km_hsm_object *key,
+                                const Kml__Metadata *private_metadata, Kml__Metadata *metadata)
 {
     for (size_t i = 0; i < COUNT(uses); i++)
-        if (uses[i].inverse && km_metadata_put_bool(metadata, uses[i].inverse, km_metadata_bool(private_metadata, uses[i].type, false)))
+        if (uses[i].inverse &&
+            km_metadata_put_bool(metadata, uses[i].inverse,
+                                 km_metadata_bool(private_metadata, uses[i].type, false)))
             return CKR_HOST_MEMORY;
 
     CK_RV rv = copy_attribute(key, CKA_ID, metadata);
     return rv == CKR_OK ? copy_attribute(key, CKA_LABEL, metadata) : rv;
 }
 
-static CK_RV describe_pair(const struct km_hsm_object *key, const Kmh__Call *call, Kmh__Description *description)
+static CK_RV describe_pair(const struct km_hsm_object *key, const Kmh__Call *call,
+                           Kmh__Description *description)
 {
     struct km_hsm_object public_object;
     EVP_PKEY *public_key = NULL;
 
     CK_RV rv = km_private_identify(key, description->object, &call->data, &public_key);
+
     if (rv == CKR_OK)
         rv = km_pubkey_describe(public_key, description->object);
     if (rv == CKR_OK)
@@ -292,13 +312,15 @@ static CK_RV describe_pair(const struct km_hsm_object *key, const Kmh__Call *cal
     if (rv == CKR_OK)
         rv = km_pubkey_describe(public_key, metadata);
     km_metadata_drop(metadata, CKA_MODULUS_BITS); /* read-only in a template */
+
 out:
     EVP_PKEY_free(public_key);
     return rv;
 }
 
 /* Refuses a copy of one of this cluster's key set keys under another name. */
-static CK_RV check_not_in_key_set(const struct km_hsm_object *key, const Kmh__Description *description)
+static CK_RV check_not_in_key_set(const struct km_hsm_object *key,
+                                  const Kmh__Description *description)
 {
     const struct search search = {key->p11,
                                   key->session,
@@ -310,7 +332,9 @@ static CK_RV check_not_in_key_set(const struct km_hsm_object *key, const Kmh__De
     CK_OBJECT_HANDLE original;
 
     int len = snprintf(id, sizeof(id), "keymoot:%s", key->p11->library.conf->cluster);
-    CK_RV rv = search_by_name(&search, &(ProtobufCBinaryData){(size_t)len, (uint8_t *)id}, NULL, &original);
+    CK_RV rv = search_by_name(&search, &(ProtobufCBinaryData){(size_t)len, (uint8_t *)id}, NULL,
+                              &original);
+
     return rv == CKR_OK && original != KM_NO_OBJECT ? CKR_ACTION_PROHIBITED : rv;
 }
 
@@ -320,10 +344,12 @@ static bool is_supported(const Kml__Metadata *metadata)
         return km_secret_type_is_known(metadata->key_type);
     if (metadata->key_type == CKK_EC || metadata->key_type == CKK_EC_EDWARDS)
         return km_metadata_domain(metadata) != NULL;
+
     return metadata->key_type == CKK_RSA;
 }
 
-static CK_RV describe_key(const struct km_hsm_object *key, const Kmh__Call *call, Kmh__Description *description)
+static CK_RV describe_key(const struct km_hsm_object *key, const Kmh__Call *call,
+                          Kmh__Description *description)
 {
     Kml__Metadata *metadata = description->object;
     Kmh__Locator *locator = description->locator;
@@ -341,12 +367,15 @@ static CK_RV describe_key(const struct km_hsm_object *key, const Kmh__Call *call
         rv = describe_pair(key, call, description);
     } else {
         locator->check_value.len = KM_CHECK_VALUE_LEN;
-        rv = km_secret_identify(key, metadata->key_type, &locator->check_method, locator->check_value.data);
+        rv = km_secret_identify(key, metadata->key_type, &locator->check_method,
+                                locator->check_value.data);
     }
+
     return rv == CKR_OK ? check_not_in_key_set(key, description) : rv;
 }
 
-static CK_RV describe(const struct km_hsm_object *object, const Kmh__Call *call, struct km_answer *ret)
+static CK_RV describe(const struct km_hsm_object *object, const Kmh__Call *call,
+                      struct km_answer *ret)
 {
     const Kmw__HsmObject *listed = call->token_object;
     Kmh__Description description = KMH__DESCRIPTION__INIT;
@@ -354,6 +383,7 @@ static CK_RV describe(const struct km_hsm_object *object, const Kmh__Call *call,
     uint8_t check_value[KM_CHECK_VALUE_LEN];
 
     CK_RV rv = km_object_check_listed(object, listed);
+
     if (rv == CKR_OK)
         rv = new_metadata(listed->class_, listed->key_type, &description.object);
     if (rv == CKR_OK)
@@ -374,7 +404,8 @@ static CK_RV describe(const struct km_hsm_object *object, const Kmh__Call *call,
     return rv;
 }
 
-enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                       CK_RV *ret_rv)
 {
     static const struct {
         CK_RV rv;
@@ -383,11 +414,13 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Call *call, stru
         {CKR_OBJECT_HANDLE_INVALID, "the object has changed or is gone; repeat the command"},
         {CKR_KEY_TYPE_INCONSISTENT, "keymoot does not support this key type or curve"},
         {CKR_FUNCTION_REJECTED, "keys with CKA_ALWAYS_AUTHENTICATE are not supported"},
-        {CKR_KEY_FUNCTION_NOT_PERMITTED, "the key permits no operation that identifies it; see docs/hsm.md"},
-        {CKR_KEY_NEEDED,
-         "the HSM has no supported public key or certificate for it; store one there, or use --public-key"},
+        {CKR_KEY_FUNCTION_NOT_PERMITTED,
+         "the key permits no operation that identifies it; see docs/hsm.md"},
+        {CKR_KEY_NEEDED, "the HSM has no supported public key or certificate for it; store one "
+                         "there, or use --public-key"},
         {CKR_ACTION_PROHIBITED, "it is a copy of a key in this cluster's key set"},
     };
+
     CK_SESSION_HANDLE session;
 
     CK_RV rv = call->token_object ? km_session_take(&p11->library, &session) : CKR_ARGUMENTS_BAD;
@@ -406,20 +439,24 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Call *call, stru
 
 /* --- the record --- */
 
-/* A rescued native key keeps its fingerprint, the hash of its id, so that a revocation still applies. */
-static bool put_fingerprint(struct km_p11 *p11, Kml__Metadata *metadata, const ProtobufCBinaryData *packed)
+/* A rescued native key keeps its fingerprint, the hash of its id, so that a revocation still
+ * applies. */
+static bool put_fingerprint(struct km_p11 *p11, Kml__Metadata *metadata,
+                            const ProtobufCBinaryData *packed)
 {
     Kmh__Locator *locator = kmh__locator__unpack(NULL, packed->len, packed->data);
     if (!locator)
         return false;
 
     bool is_rescued = km_bytes_are_equal(&locator->id, &metadata->id);
-    bool is_done = km_record_put_material(p11, metadata, is_rescued ? &locator->id : &locator->check_value);
+    bool is_done =
+        km_record_put_material(p11, metadata, is_rescued ? &locator->id : &locator->check_value);
     kmh__locator__free_unpacked(locator, NULL);
     return is_done;
 }
 
-enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                    CK_RV *ret_rv)
 {
     CK_SESSION_HANDLE session;
     struct km_keyset set;
@@ -434,8 +471,10 @@ enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Call *call, struct 
         rv = km_session_take(&p11->library, &session);
 
     if (rv == CKR_OK) {
-        rv = km_record_make(p11, session, &set, call->metadata, KMH__SEAL__FORM__ADOPTED, &call->data, &ret->object);
+        rv = km_record_make(p11, session, &set, call->metadata, KMH__SEAL__FORM__ADOPTED,
+                            &call->data, &ret->object);
         km_session_give(&p11->library, session, rv);
     }
+
     return km_p11_judge(p11, rv, "sealing a record", KM_BE_GONE, ret_rv);
 }

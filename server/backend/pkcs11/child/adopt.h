@@ -40,7 +40,8 @@ bool km_object_flag(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE type);
 /* Reads an object's list entry. CKR_OBJECT_HANDLE_INVALID: it is gone, or not of a listed class. */
 CK_RV km_object_names_read(const struct km_hsm_object *object, struct km_object_names *ret);
 
-/* CKR_OK if the handle still refers to the token object `listed`, else CKR_OBJECT_HANDLE_INVALID. */
+/* CKR_OK if the handle still refers to the token object `listed`, else CKR_OBJECT_HANDLE_INVALID.
+ */
 CK_RV km_object_check_listed(const struct km_hsm_object *object, const Kmw__HsmObject *listed);
 
 /* Packs `message` into the answer's data. */
@@ -53,17 +54,19 @@ CK_RV km_answer_pack(struct km_answer *answer, const ProtobufCMessage *message);
 CK_RV km_secret_identify(const struct km_hsm_object *key, CK_KEY_TYPE type, uint32_t *ret_method,
                          uint8_t ret[KM_CHECK_VALUE_LEN]);
 
-/* Returns the public key in the attributes of a key of `type`, unproven, or NULL. The caller frees it. */
+/* Returns the public key in the attributes of a key of `type`, unproven, or NULL. The caller frees
+ * it. */
 EVP_PKEY *km_object_public_key(const struct km_hsm_object *object, CK_KEY_TYPE type);
 
-/* Finds and proves the public key of a private key. `metadata` has its type and curve; `hint` is a DER
- * SubjectPublicKeyInfo or empty. The caller frees `*ret`. CKR_KEY_FUNCTION_NOT_PERMITTED: the key permits
- * no proof. CKR_KEY_NEEDED: no candidate fits. */
-CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Metadata *metadata, const ProtobufCBinaryData *hint,
-                          EVP_PKEY **ret);
+/* Finds and proves the public key of a private key. `metadata` has its type and curve; `hint` is a
+ * DER SubjectPublicKeyInfo or empty. The caller frees `*ret`. CKR_KEY_FUNCTION_NOT_PERMITTED: the
+ * key permits no proof. CKR_KEY_NEEDED: no candidate fits. */
+CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Metadata *metadata,
+                          const ProtobufCBinaryData *hint, EVP_PKEY **ret);
 
 /* Sets `*ret` if `key` has the content that `metadata` and `locator` describe. */
-CK_RV km_key_matches(const struct km_hsm_object *key, const Kml__Metadata *metadata, const Kmh__Locator *locator, bool *ret);
+CK_RV km_key_matches(const struct km_hsm_object *key, const Kml__Metadata *metadata,
+                     const Kmh__Locator *locator, bool *ret);
 
 /* --- adopt.c --- */
 

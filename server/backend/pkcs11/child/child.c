@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The child process. Threads take a call from a socket pair, do it and answer. It ends when the server closes
- * the pairs or dies, and mends nothing: an HSM that went away gets a new process.
+ * The child process. Threads take a call from a socket pair, do it and answer. It ends when the
+ * server closes the pairs or dies, and mends nothing: an HSM that went away gets a new process.
  */
 #include "server/backend/pkcs11/child/child.h"
 
 #include "server/backend/pkcs11/child/p11.h"
-#include "server/backend/pkcs11/parent/proxy.h"
 #include "server/backend/pkcs11/child/sandbox.h"
 #include "server/backend/pkcs11/ipc/channel.h"
+#include "server/backend/pkcs11/parent/proxy.h"
 
 #include "common/util/log.h"
 
@@ -53,7 +53,8 @@ static Kmh__Call *next_call(struct km_talk *talk)
 {
     ProtobufCMessage *message = NULL;
 
-    return km_talk_receive(talk, &kmh__call__descriptor, &message) == KM_OK ? (Kmh__Call *)message : NULL;
+    return km_talk_receive(talk, &kmh__call__descriptor, &message) == KM_OK ? (Kmh__Call *)message
+                                                                            : NULL;
 }
 
 static void *serve(void *arg)
@@ -66,6 +67,7 @@ static void *serve(void *arg)
         Kmh__Call *call = next_call(&worker->talk);
         if (!call)
             break;
+
         atomic_fetch_add(&n_active, 1);
         km_p11_call(worker->p11, call, &reply);
         wipe_secrets(call);
@@ -73,6 +75,7 @@ static void *serve(void *arg)
         goes_on = answer(&worker->talk, &reply);
         km_talk_hurry(&worker->talk, atomic_fetch_sub(&n_active, 1) == 1);
     }
+
     return NULL;
 }
 
@@ -107,7 +110,8 @@ static const char **copy_list(const char ***storage, char *const *items, size_t 
 /* `ret` points into `from` and into the result, which the caller frees. NULL: out of memory. */
 static const char **read_conf(const Kmh__Conf *from, struct km_hsm_conf *ret)
 {
-    const char **lists = calloc(from->n_environment + from->n_hidden + from->n_read_only + 3, sizeof(*lists));
+    const char **lists =
+        calloc(from->n_environment + from->n_hidden + from->n_read_only + 3, sizeof(*lists));
     const char **next = lists;
 
     if (!lists)
@@ -157,6 +161,7 @@ static struct km_p11 *open_hsm(struct km_talk *keeper, const struct km_hsm_conf 
 
     if (!reply_opened(keeper, err, &error) || err != KM_OK)
         return NULL;
+
     login = next_call(keeper);
     if (login)
         err = km_p11_login(p11, &error);
@@ -164,6 +169,7 @@ static struct km_p11 *open_hsm(struct km_talk *keeper, const struct km_hsm_conf 
         kmh__call__free_unpacked(login, NULL);
         return p11;
     }
+
     if (login)
         kmh__call__free_unpacked(login, NULL);
     km_p11_close(p11);
@@ -177,28 +183,33 @@ static struct worker *hire(const struct km_talk *control, unsigned n_pairs, unsi
 
     for (unsigned i = 0; workers && i < n; i++) {
         int last = KM_HSM_CHILD_FD + (int)n_pairs - 1;
-        km_talk_init(&workers[i].talk, i < n_pairs ? KM_HSM_CHILD_FD + (int)i : fcntl(last, F_DUPFD_CLOEXEC, last));
+        km_talk_init(&workers[i].talk,
+                     i < n_pairs ? KM_HSM_CHILD_FD + (int)i : fcntl(last, F_DUPFD_CLOEXEC, last));
         if (i > 0 && i < n_pairs - 1)
             km_trays_init(&workers[i].talk.trays, last + 1, i, true /* child */);
     }
+
     if (workers)
         workers[0].talk = *control;
     return workers;
 }
 
-/* Until the server closes the pairs, which it does with all of them together. One worker that hangs in the library gets
- * the process killed. */
+/* Until the server closes the pairs, which it does with all of them together. One worker that hangs
+ * in the library gets the process killed. */
 static void work(struct km_p11 *p11, struct worker *workers, unsigned n)
 {
     unsigned started = 0;
 
     for (; started < n; started++) {
         workers[started].p11 = p11;
-        if (started > 0 && pthread_create(&workers[started].thread, NULL, serve, &workers[started]) != 0)
+        if (started > 0 &&
+            pthread_create(&workers[started].thread, NULL, serve, &workers[started]) != 0)
             break;
     }
+
     if (started == n)
         serve(&workers[0]);
+
     while (started > 1)
         pthread_join(workers[--started].thread, NULL);
 }
@@ -227,11 +238,13 @@ static int run(unsigned n_pairs)
         else
             p11 = open_hsm(&control, &conf);
     }
+
     if (p11) {
         unsigned n = n_pairs - 1 + first->conf->hands;
         workers = hire(&control, n_pairs, n);
         if (workers)
             work(p11, workers, n);
+
         km_p11_close(p11);
         for (unsigned i = 0; workers && i < n; i++)
             km_talk_fini(&workers[i].talk);
@@ -239,6 +252,7 @@ static int run(unsigned n_pairs)
     } else {
         km_talk_fini(&control);
     }
+
     free(lists);
     if (first)
         kmh__call__free_unpacked(first, NULL);
@@ -252,11 +266,14 @@ int km_hsm_child(char **argv)
 
     if (!argv[0] || !argv[1] || strcmp(argv[1], KM_HSM_CHILD) != 0)
         return -1;
+
     n = argv[2] ? strtoul(argv[2], &end, 10) : 0;
     if (n == 0 || n > CHANNELS_MAX || *end != '\0') {
-        fprintf(stderr, "%s is what keymootd starts for an HSM's library, not for people\n", KM_HSM_CHILD);
+        fprintf(stderr, "%s is what keymootd starts for an HSM's library, not for people\n",
+                KM_HSM_CHILD);
         return 2;
     }
+
     signal(SIGPIPE, SIG_IGN);
     signal(SIGINT, SIG_IGN); /* of a terminal, for the server */
     return run((unsigned)n);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Proves the public key of a private key that entered the HSM wrapped. For EC, PKCS#11 has no way to
- * ask for it, but a signature leaves two candidates (SEC 1 v2 4.1.6), and a second one leaves one.
- * For RSA, the HSM reports whatever the wrapped key claimed, so a signature has to confirm it.
+ * Proves the public key of a private key that entered the HSM wrapped. For EC, PKCS#11 has no way
+ * to ask for it, but a signature leaves two candidates (SEC 1 v2 4.1.6), and a second one leaves
+ * one. For RSA, the HSM reports whatever the wrapped key claimed, so a signature has to confirm it.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -26,17 +26,21 @@ struct proof {
 static bool recover(const EC_GROUP *group, size_t half, struct proof *proof, BN_CTX *ctx)
 {
     const BIGNUM *n = EC_GROUP_get0_order(group);
-    BIGNUM *r = BN_bin2bn(proof->signature, (int)half, NULL), *e = BN_bin2bn(proof->digest, DIGEST_LEN, NULL);
-    BIGNUM *s = BN_bin2bn(proof->signature + half, (int)half, NULL), *inverse = BN_mod_inverse(NULL, r, n, ctx);
+    BIGNUM *r = BN_bin2bn(proof->signature, (int)half, NULL),
+           *e = BN_bin2bn(proof->digest, DIGEST_LEN, NULL);
+    BIGNUM *s = BN_bin2bn(proof->signature + half, (int)half, NULL),
+           *inverse = BN_mod_inverse(NULL, r, n, ctx);
     EC_POINT *point = EC_POINT_new(group);
     bool is_done = r && s && e && inverse && point && BN_mod_mul(s, s, inverse, n, ctx) == 1 &&
                    BN_mod_mul(e, e, inverse, n, ctx) == 1 && BN_mod_sub(e, n, e, n, ctx) == 1;
 
     for (int odd = 0; odd < 2 && is_done; odd++) {
         proof->keys[odd] = EC_POINT_new(group);
-        is_done = proof->keys[odd] && EC_POINT_set_compressed_coordinates(group, point, r, odd, ctx) == 1 &&
+        is_done = proof->keys[odd] &&
+                  EC_POINT_set_compressed_coordinates(group, point, r, odd, ctx) == 1 &&
                   EC_POINT_mul(group, proof->keys[odd], e, point, s, ctx) == 1;
     }
+
     EC_POINT_free(point);
     BN_free(inverse);
     BN_free(s);
@@ -70,6 +74,7 @@ static CK_RV sign_challenge(struct km_p11 *p11, CK_OBJECT_HANDLE key, CK_MECHANI
         km_backend_set_reason("the wrapped private key is invalid: the HSM cannot sign with it");
         return CKR_WRAPPED_KEY_INVALID;
     }
+
     return rv;
 }
 
@@ -90,7 +95,8 @@ CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *
     if (!ctx || EVP_PKEY_verify_init(ctx) != 1) {
         rv = CKR_HOST_MEMORY;
     } else if (EVP_PKEY_verify(ctx, signature, len, challenge, sizeof(challenge)) != 1) {
-        km_backend_set_reason("the wrapped RSA key is invalid: its private numbers do not match its public key");
+        km_backend_set_reason(
+            "the wrapped RSA key is invalid: its private numbers do not match its public key");
         rv = CKR_WRAPPED_KEY_INVALID;
     }
 
@@ -99,7 +105,8 @@ CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *
     return rv;
 }
 
-CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_domain *domain, Kml__Metadata *ret)
+CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_domain *domain,
+                      Kml__Metadata *ret)
 {
     EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(domain->name));
     BN_CTX *ctx = BN_CTX_new();
@@ -109,18 +116,22 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_
     CK_RV rv = group && ctx ? CKR_OK : CKR_HOST_MEMORY;
 
     for (int i = 0; i < 2 && rv == CKR_OK; i++) {
-        rv = sign_challenge(p11, key, CKM_ECDSA, proofs[i].digest, proofs[i].signature, domain->signature_len);
+        rv = sign_challenge(p11, key, CKM_ECDSA, proofs[i].digest, proofs[i].signature,
+                            domain->signature_len);
         if (rv == CKR_OK && !recover(group, domain->signature_len / 2, &proofs[i], ctx))
             rv = CKR_FUNCTION_FAILED;
     }
+
     for (int i = 0; i < 4 && rv == CKR_OK; i++)
         if (EC_POINT_cmp(group, proofs[0].keys[i / 2], proofs[1].keys[i % 2], ctx) == 0)
             found = proofs[0].keys[i / 2];
-    if (rv == CKR_OK && (!found || EC_POINT_point2oct(group, found, POINT_CONVERSION_UNCOMPRESSED, point, sizeof(point),
-                                                      ctx) != domain->public_len))
+    if (rv == CKR_OK &&
+        (!found || EC_POINT_point2oct(group, found, POINT_CONVERSION_UNCOMPRESSED, point,
+                                      sizeof(point), ctx) != domain->public_len))
         rv = CKR_FUNCTION_FAILED;
     if (rv == CKR_OK && km_metadata_put(ret, CKA_EC_POINT, point, domain->public_len) != KM_OK)
         rv = CKR_HOST_MEMORY;
+
     for (int i = 0; i < 4; i++)
         EC_POINT_free(proofs[i / 2].keys[i % 2]);
     BN_CTX_free(ctx);

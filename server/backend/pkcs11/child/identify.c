@@ -2,8 +2,8 @@
  *
  * Identifies keys in an HSM by their content, using only operations that the key already permits.
  * A private key is identified by its public key. A secret key is identified by a check value: the
- * SHA-256 of what it computes from a fixed input. CKA_CHECK_VALUE, with 24 bits, is too short for that.
- * Runs in the child process, on any thread.
+ * SHA-256 of what it computes from a fixed input. CKA_CHECK_VALUE, with 24 bits, is too short for
+ * that. Runs in the child process, on any thread.
  */
 #include "server/backend/pkcs11/child/adopt.h"
 
@@ -40,12 +40,13 @@ static bool is_refusal(CK_RV rv)
 }
 
 /* Signs, encrypts or decrypts, as `use` says. */
-static CK_RV operate(const struct km_hsm_object *key, CK_ATTRIBUTE_TYPE use, CK_MECHANISM mechanism, uint8_t *input,
-                     size_t len, struct output *ret)
+static CK_RV operate(const struct km_hsm_object *key, CK_ATTRIBUTE_TYPE use, CK_MECHANISM mechanism,
+                     uint8_t *input, size_t len, struct output *ret)
 {
     struct km_library *library = &key->p11->library;
     CK_RV (*init)(CK_SESSION_HANDLE, CK_MECHANISM *, CK_OBJECT_HANDLE) = library->f->C_SignInit;
-    CK_RV (*run)(CK_SESSION_HANDLE, CK_BYTE *, CK_ULONG, CK_BYTE *, CK_ULONG *) = library->f->C_Sign;
+    CK_RV (*run)(CK_SESSION_HANDLE, CK_BYTE *, CK_ULONG, CK_BYTE *, CK_ULONG *) =
+        library->f->C_Sign;
     CK_SESSION_HANDLE session;
 
     if (use == CKA_ENCRYPT) {
@@ -79,17 +80,19 @@ static const struct method {
     CK_ATTRIBUTE_TYPE use;
     CK_MECHANISM_TYPE mechanism;
 } methods[] = {
-    {true, CKA_ENCRYPT, CKM_AES_ECB},   {true, CKA_ENCRYPT, CKM_AES_CBC},   {true, CKA_ENCRYPT, CKM_AES_CBC_PAD},
-    {true, CKA_ENCRYPT, CKM_AES_GCM},   {true, CKA_DECRYPT, CKM_AES_ECB},   {true, CKA_DECRYPT, CKM_AES_CBC},
-    {true, CKA_SIGN, CKM_AES_CMAC},     {true, CKA_WRAP, RFC5649},          {true, CKA_WRAP, CKM_AES_KEY_WRAP},
-    {false, CKA_SIGN, CKM_SHA256_HMAC}, {false, CKA_SIGN, CKM_SHA384_HMAC}, {false, CKA_SIGN, CKM_SHA512_HMAC},
-    {false, CKA_SIGN, CKM_SHA224_HMAC}, {false, CKA_SIGN, CKM_SHA_1_HMAC},
+    {true, CKA_ENCRYPT, CKM_AES_ECB},     {true, CKA_ENCRYPT, CKM_AES_CBC},
+    {true, CKA_ENCRYPT, CKM_AES_CBC_PAD}, {true, CKA_ENCRYPT, CKM_AES_GCM},
+    {true, CKA_DECRYPT, CKM_AES_ECB},     {true, CKA_DECRYPT, CKM_AES_CBC},
+    {true, CKA_SIGN, CKM_AES_CMAC},       {true, CKA_WRAP, RFC5649},
+    {true, CKA_WRAP, CKM_AES_KEY_WRAP},   {false, CKA_SIGN, CKM_SHA256_HMAC},
+    {false, CKA_SIGN, CKM_SHA384_HMAC},   {false, CKA_SIGN, CKM_SHA512_HMAC},
+    {false, CKA_SIGN, CKM_SHA224_HMAC},   {false, CKA_SIGN, CKM_SHA_1_HMAC},
 };
 #define N_METHODS (sizeof(methods) / sizeof(methods[0]))
 
 /* Wraps a temporary AES key with the given value. */
-static CK_RV wrap_value(const struct km_hsm_object *key, CK_MECHANISM mechanism, const uint8_t value[BLOCK_LEN],
-                        struct output *ret)
+static CK_RV wrap_value(const struct km_hsm_object *key, CK_MECHANISM mechanism,
+                        const uint8_t value[BLOCK_LEN], struct output *ret)
 {
     static const CK_ULONG class = CKO_SECRET_KEY;
     static const CK_ULONG type = CKK_AES;
@@ -102,6 +105,7 @@ static CK_RV wrap_value(const struct km_hsm_object *key, CK_MECHANISM mechanism,
     km_attrs_bool(&attrs, CKA_TOKEN, false);
     km_attrs_bool(&attrs, CKA_EXTRACTABLE, true);
     km_attrs_bytes(&attrs, CKA_VALUE, value, BLOCK_LEN);
+
     CK_RV rv = f->C_CreateObject(key->session, attrs.list, attrs.n, &temporary);
     if (rv != CKR_OK)
         return rv;
@@ -142,7 +146,8 @@ static CK_RV compute_check_value(const struct km_hsm_object *key, const struct m
     else
         rv = operate(key, method->use, mechanism, input, BLOCK_LEN, &output);
 
-    if (rv == CKR_OK && (output.len < BLOCK_LEN || !EVP_Digest(output.data, BLOCK_LEN, ret, NULL, EVP_sha256(), NULL)))
+    if (rv == CKR_OK && (output.len < BLOCK_LEN ||
+                         !EVP_Digest(output.data, BLOCK_LEN, ret, NULL, EVP_sha256(), NULL)))
         rv = CKR_FUNCTION_FAILED;
     km_wipe(&output, sizeof(output));
     return rv;
@@ -162,6 +167,7 @@ CK_RV km_secret_identify(const struct km_hsm_object *key, CK_KEY_TYPE type, uint
             return rv;
         }
     }
+
     return CKR_KEY_FUNCTION_NOT_PERMITTED;
 }
 
@@ -173,7 +179,8 @@ static CK_RV match_secret(const struct km_hsm_object *key, const Kmh__Locator *l
         return CKR_MECHANISM_INVALID;
 
     CK_RV rv = compute_check_value(key, &methods[locator->check_method], value);
-    *ret = rv == CKR_OK && km_bytes_are_equal(&locator->check_value, &(ProtobufCBinaryData){sizeof(value), value});
+    *ret = rv == CKR_OK &&
+           km_bytes_are_equal(&locator->check_value, &(ProtobufCBinaryData){sizeof(value), value});
     return rv;
 }
 
@@ -190,13 +197,15 @@ static EVP_PKEY *decode_public_key(const ProtobufCBinaryData *der)
 
 EVP_PKEY *km_object_public_key(const struct km_hsm_object *object, CK_KEY_TYPE type)
 {
-    CK_ATTRIBUTE_TYPE parts[] = {km_public_attr(type), type == CKK_RSA ? CKA_PUBLIC_EXPONENT : CKA_EC_PARAMS,
+    CK_ATTRIBUTE_TYPE parts[] = {km_public_attr(type),
+                                 type == CKK_RSA ? CKA_PUBLIC_EXPONENT : CKA_EC_PARAMS,
                                  CKA_PUBLIC_KEY_INFO};
     EVP_PKEY *key = NULL;
     Kml__Metadata *metadata;
 
     if (km_metadata_new(&metadata) != KM_OK)
         return NULL;
+
     metadata->class_ = CKO_PUBLIC_KEY;
     metadata->key_type = type;
 
@@ -215,7 +224,8 @@ static EVP_PKEY *certificate_public_key(const struct km_hsm_object *object)
     CK_ATTRIBUTE value = {CKA_VALUE, der, sizeof(der)};
     const uint8_t *cursor = der;
 
-    if (object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &value, 1) != CKR_OK)
+    if (object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &value, 1) !=
+        CKR_OK)
         return NULL;
 
     X509 *certificate = d2i_X509(NULL, &cursor, (long)value.ulValueLen);
@@ -245,24 +255,26 @@ static CK_RV prove_rsa(const struct km_hsm_object *key, struct proof *proof)
     }
 
     proof->kind = PROOF_PKCS1;
-    CK_RV rv =
-        operate(key, CKA_SIGN, (CK_MECHANISM){CKM_RSA_PKCS, NULL, 0}, proof->challenge, CHALLENGE_LEN, &proof->output);
+    CK_RV rv = operate(key, CKA_SIGN, (CK_MECHANISM){CKM_RSA_PKCS, NULL, 0}, proof->challenge,
+                       CHALLENGE_LEN, &proof->output);
     if (!is_refusal(rv))
         return rv;
 
     proof->kind = PROOF_PSS;
-    return operate(key, CKA_SIGN, (CK_MECHANISM){CKM_RSA_PKCS_PSS, &pss, sizeof(pss)}, proof->challenge, CHALLENGE_LEN,
-                   &proof->output);
+    return operate(key, CKA_SIGN, (CK_MECHANISM){CKM_RSA_PKCS_PSS, &pss, sizeof(pss)},
+                   proof->challenge, CHALLENGE_LEN, &proof->output);
 }
 
 /* Two ECDSA signatures determine the public key. */
-static CK_RV prove_ecdsa(const struct km_hsm_object *key, const struct km_domain *domain, struct proof *proof)
+static CK_RV prove_ecdsa(const struct km_hsm_object *key, const struct km_domain *domain,
+                         struct proof *proof)
 {
     CK_RV rv = CKR_HOST_MEMORY;
     Kml__Metadata *metadata;
 
     if (km_metadata_new(&metadata) != KM_OK)
         return rv;
+
     metadata->class_ = CKO_PUBLIC_KEY;
     metadata->key_type = CKK_EC;
 
@@ -276,7 +288,8 @@ static CK_RV prove_ecdsa(const struct km_hsm_object *key, const struct km_domain
 }
 
 /* ECDH with the generator yields the x coordinate of the public key. */
-static CK_RV prove_ecdh(const struct km_hsm_object *key, const struct km_domain *domain, struct proof *proof)
+static CK_RV prove_ecdh(const struct km_hsm_object *key, const struct km_domain *domain,
+                        struct proof *proof)
 {
     const struct km_loaded base = {.key_type = CKK_EC, .domain = domain, .handle = key->handle};
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
@@ -284,11 +297,14 @@ static CK_RV prove_ecdh(const struct km_hsm_object *key, const struct km_domain 
     uint8_t generator[POINT_MAX];
 
     EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(domain->name));
+
     if (!group)
         return CKR_HOST_MEMORY;
+
     param.public_data.data = generator;
-    param.public_data.len = EC_POINT_point2oct(group, EC_GROUP_get0_generator(group), POINT_CONVERSION_UNCOMPRESSED,
-                                               generator, sizeof(generator), NULL);
+    param.public_data.len =
+        EC_POINT_point2oct(group, EC_GROUP_get0_generator(group), POINT_CONVERSION_UNCOMPRESSED,
+                           generator, sizeof(generator), NULL);
     EC_GROUP_free(group);
 
     CK_RV rv = km_p11_agree(key->p11, &base, km_mech(CKM_ECDH1_DERIVE), &param, &x);
@@ -303,7 +319,8 @@ static CK_RV prove_ecdh(const struct km_hsm_object *key, const struct km_domain 
 }
 
 /* The caller frees `ret->public_key`. */
-static CK_RV make_proof(const struct km_hsm_object *key, const Kml__Metadata *metadata, struct proof *ret)
+static CK_RV make_proof(const struct km_hsm_object *key, const Kml__Metadata *metadata,
+                        struct proof *ret)
 {
     const struct km_domain *domain = km_metadata_domain(metadata);
 
@@ -316,10 +333,12 @@ static CK_RV make_proof(const struct km_hsm_object *key, const Kml__Metadata *me
     if (!domain)
         return CKR_CURVE_NOT_SUPPORTED;
     if (metadata->key_type == CKK_EC)
-        return km_object_flag(key, CKA_SIGN) ? prove_ecdsa(key, domain, ret) : prove_ecdh(key, domain, ret);
+        return km_object_flag(key, CKA_SIGN) ? prove_ecdsa(key, domain, ret)
+                                             : prove_ecdh(key, domain, ret);
 
     ret->kind = PROOF_EDDSA;
-    return operate(key, CKA_SIGN, (CK_MECHANISM){CKM_EDDSA, NULL, 0}, ret->challenge, CHALLENGE_LEN, &ret->output);
+    return operate(key, CKA_SIGN, (CK_MECHANISM){CKM_EDDSA, NULL, 0}, ret->challenge, CHALLENGE_LEN,
+                   &ret->output);
 }
 
 static bool verify_rsa(const struct proof *proof, EVP_PKEY *candidate)
@@ -331,7 +350,8 @@ static bool verify_rsa(const struct proof *proof, EVP_PKEY *candidate)
         is_valid = EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_PSS_PADDING) == 1 &&
                    EVP_PKEY_CTX_set_signature_md(ctx, EVP_sha256()) == 1;
     if (is_valid)
-        is_valid = EVP_PKEY_verify(ctx, proof->output.data, proof->output.len, proof->challenge, CHALLENGE_LEN) == 1;
+        is_valid = EVP_PKEY_verify(ctx, proof->output.data, proof->output.len, proof->challenge,
+                                   CHALLENGE_LEN) == 1;
 
     EVP_PKEY_CTX_free(ctx);
     return is_valid;
@@ -341,7 +361,8 @@ static bool verify_eddsa(const struct proof *proof, EVP_PKEY *candidate)
 {
     EVP_MD_CTX *ctx = EVP_MD_CTX_new();
     bool is_valid = ctx && EVP_DigestVerifyInit(ctx, NULL, NULL, NULL, candidate) == 1 &&
-                    EVP_DigestVerify(ctx, proof->output.data, proof->output.len, proof->challenge, CHALLENGE_LEN) == 1;
+                    EVP_DigestVerify(ctx, proof->output.data, proof->output.len, proof->challenge,
+                                     CHALLENGE_LEN) == 1;
 
     EVP_MD_CTX_free(ctx);
     return is_valid;
@@ -351,7 +372,8 @@ static bool verify_ecdh(const struct proof *proof, EVP_PKEY *candidate)
 {
     uint8_t *point = NULL;
     size_t len = EVP_PKEY_get1_encoded_public_key(candidate, &point);
-    bool is_valid = len > proof->output.len && memcmp(point + 1, proof->output.data, proof->output.len) == 0;
+    bool is_valid =
+        len > proof->output.len && memcmp(point + 1, proof->output.data, proof->output.len) == 0;
 
     OPENSSL_free(point);
     return is_valid;
@@ -382,8 +404,8 @@ static EVP_PKEY *keep_if_proven(const struct proof *proof, EVP_PKEY *candidate)
 }
 
 /* Tries the HSM's public keys or certificates, whatever their names are. */
-static CK_RV search_public_key(const struct km_hsm_object *key, CK_OBJECT_CLASS class, CK_KEY_TYPE type,
-                               const struct proof *proof, EVP_PKEY **ret)
+static CK_RV search_public_key(const struct km_hsm_object *key, CK_OBJECT_CLASS class,
+                               CK_KEY_TYPE type, const struct proof *proof, EVP_PKEY **ret)
 {
     struct km_attrs attrs = {.n = 0};
     CK_OBJECT_HANDLE *handles;
@@ -392,6 +414,7 @@ static CK_RV search_public_key(const struct km_hsm_object *key, CK_OBJECT_CLASS 
     km_attrs_ulong(&attrs, CKA_CLASS, &class);
     if (class == CKO_PUBLIC_KEY)
         km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
+
     CK_RV rv = km_token_objects_find(key->p11, key->session, attrs, &handles, &n);
 
     for (size_t i = 0; i < n && !*ret; i++) {
@@ -407,12 +430,13 @@ static CK_RV search_public_key(const struct km_hsm_object *key, CK_OBJECT_CLASS 
     return rv;
 }
 
-CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Metadata *metadata, const ProtobufCBinaryData *hint,
-                          EVP_PKEY **ret)
+CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Metadata *metadata,
+                          const ProtobufCBinaryData *hint, EVP_PKEY **ret)
 {
     struct proof proof;
 
     CK_RV rv = make_proof(key, metadata, &proof);
+
     if (rv != CKR_OK)
         return is_refusal(rv) ? CKR_KEY_FUNCTION_NOT_PERMITTED : rv;
 
@@ -433,12 +457,14 @@ CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Metadata *
     return rv == CKR_OK && !found ? CKR_KEY_NEEDED : rv;
 }
 
-static CK_RV match_private(const struct km_hsm_object *key, const Kml__Metadata *metadata, bool *ret)
+static CK_RV match_private(const struct km_hsm_object *key, const Kml__Metadata *metadata,
+                           bool *ret)
 {
     EVP_PKEY *expected = NULL;
     struct proof proof;
 
     CK_RV rv = km_pubkey_load(metadata, &expected);
+
     if (rv != CKR_OK)
         return rv;
 
@@ -456,10 +482,12 @@ static CK_RV match_private(const struct km_hsm_object *key, const Kml__Metadata 
     return rv;
 }
 
-CK_RV km_key_matches(const struct km_hsm_object *key, const Kml__Metadata *metadata, const Kmh__Locator *locator, bool *ret)
+CK_RV km_key_matches(const struct km_hsm_object *key, const Kml__Metadata *metadata,
+                     const Kmh__Locator *locator, bool *ret)
 {
     *ret = false;
-    CK_RV rv = metadata->class_ == CKO_SECRET_KEY ? match_secret(key, locator, ret) : match_private(key, metadata, ret);
+    CK_RV rv = metadata->class_ == CKO_SECRET_KEY ? match_secret(key, locator, ret)
+                                                  : match_private(key, metadata, ret);
 
     if (is_refusal(rv) || (km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(key->p11)))
         return CKR_OK;

@@ -1,14 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * From a record to a key in the HSM. Loaded keys are session objects, extractable only if their record says so; the
- * cache shares them by reference, and the last reference sends them to the graves, since destroying one may take as
- * long as a network does and must not happen under the cache's locks.
+ * From a record to a key in the HSM. Loaded keys are session objects, extractable only if their
+ * record says so; the cache shares them by reference, and the last reference sends them to the
+ * graves, since destroying one may take as long as a network does and must not happen under the
+ * cache's locks.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "server/backend/pkcs11/child/adopt.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
-#include "server/backend/pkcs11/child/adopt.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,7 +19,8 @@ static CK_KEY_TYPE type_there(CK_KEY_TYPE type)
     return km_key_type_is_pair(type) || type == CKK_AES ? type : CKK_GENERIC_SECRET; /* HMAC keys */
 }
 
-/* What a key of the type can be used for at all: HSMs refuse to be told of the rest, even that it is not wanted. */
+/* What a key of the type can be used for at all: HSMs refuse to be told of the rest, even that it
+ * is not wanted. */
 static const CK_ATTRIBUTE_TYPE *uses_of(CK_KEY_TYPE type)
 {
     static const CK_ATTRIBUTE_TYPE of_rsa[] = {CKA_SIGN, CKA_DECRYPT, CKA_UNWRAP, 0},
@@ -27,13 +29,17 @@ static const CK_ATTRIBUTE_TYPE *uses_of(CK_KEY_TYPE type)
                                    of_aes[] = {CKA_ENCRYPT, CKA_DECRYPT, CKA_SIGN,   CKA_VERIFY,
                                                CKA_WRAP,    CKA_UNWRAP,  CKA_DERIVE, 0};
 
-    return type == CKK_RSA ? of_rsa : type == CKK_AES ? of_aes : km_key_type_is_pair(type) ? of_curves : of_hmac;
+    return type == CKK_RSA             ? of_rsa
+           : type == CKK_AES           ? of_aes
+           : km_key_type_is_pair(type) ? of_curves
+                                       : of_hmac;
 }
 
-void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token, enum km_key_fate fate,
-                     struct km_key_text *text, struct km_attrs *ret)
+void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token,
+                     enum km_key_fate fate, struct km_key_text *text, struct km_attrs *ret)
 {
-    bool signs = km_metadata_bool(metadata, CKA_SIGN, false) || km_metadata_bool(metadata, CKA_SIGN_RECOVER, false);
+    bool signs = km_metadata_bool(metadata, CKA_SIGN, false) ||
+                 km_metadata_bool(metadata, CKA_SIGN_RECOVER, false);
 
     text->class = metadata->class_;
     text->key_type = type_there(metadata->key_type);
@@ -42,15 +48,21 @@ void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metada
     km_attrs_bool(ret, CKA_TOKEN, is_token);
     if (is_token) {
         km_attrs_bytes(ret, CKA_ID, metadata->id.data, metadata->id.len);
-        km_attrs_bytes(ret, CKA_LABEL, text->label, km_native_label(conf->cluster, metadata->mark, text->label));
+        km_attrs_bytes(ret, CKA_LABEL, text->label,
+                       km_native_label(conf->cluster, metadata->mark, text->label));
     }
-    km_attrs_bool(ret, CKA_PRIVATE, is_token || fate != KM_KF_STAYS || !conf->quirks.encrypts_private);
+
+    km_attrs_bool(ret, CKA_PRIVATE,
+                  is_token || fate != KM_KF_STAYS || !conf->quirks.encrypts_private);
     km_attrs_bool(ret, CKA_SENSITIVE, fate != KM_KF_READ);
     km_attrs_bool(ret, CKA_EXTRACTABLE,
                   fate != KM_KF_STAYS || km_metadata_bool(metadata, CKA_EXTRACTABLE, false) ||
                       (is_token && conf->quirks.clones_by_export));
+
     for (const CK_ATTRIBUTE_TYPE *use = uses_of(text->key_type); *use != 0; use++)
-        km_attrs_bool(ret, *use, *use == CKA_SIGN ? signs || fate == KM_KF_ASKED : km_metadata_bool(metadata, *use, false));
+        km_attrs_bool(ret, *use,
+                      *use == CKA_SIGN ? signs || fate == KM_KF_ASKED
+                                       : km_metadata_bool(metadata, *use, false));
 }
 
 enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool is_moved)
@@ -61,22 +73,26 @@ enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool is_moved)
         return is_private ? KM_KR_PRIVATE_OPEN : KM_KR_SECRET_OPEN;
     if (is_moved)
         return is_private ? KM_KR_PRIVATE_TWIN : KM_KR_SECRET_TWIN;
+
     return is_private ? KM_KR_PRIVATE : KM_KR_SECRET;
 }
 
 CK_RV km_p11_unwrap_key(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
-                        const Kml__Metadata *metadata, const ProtobufCBinaryData *wrapped, bool is_moved, CK_OBJECT_HANDLE *ret)
+                        const Kml__Metadata *metadata, const ProtobufCBinaryData *wrapped,
+                        bool is_moved, CK_OBJECT_HANDLE *ret)
 {
     const struct km_hsm_quirks *quirks = &p11->library.conf->quirks;
     CK_MECHANISM mechanism = {quirks->wrap_mechanism, NULL, 0};
     struct km_attrs attrs = {.n = 0};
     struct km_key_text text;
 
-    km_key_template(p11->library.conf, metadata, false, is_moved ? KM_KF_WRAPPED : KM_KF_STAYS, &text, &attrs);
+    km_key_template(p11->library.conf, metadata, false, is_moved ? KM_KF_WRAPPED : KM_KF_STAYS,
+                    &text, &attrs);
     text.len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
     if (quirks->wants_value_len && text.len > 0)
         km_attrs_ulong(&attrs, CKA_VALUE_LEN, &text.len);
-    return p11->library.f->C_UnwrapKey(session, &mechanism, set->keys[km_record_kek(metadata, is_moved)], wrapped->data,
+    return p11->library.f->C_UnwrapKey(session, &mechanism,
+                                       set->keys[km_record_kek(metadata, is_moved)], wrapped->data,
                                        wrapped->len, attrs.list, attrs.n, ret);
 }
 
@@ -95,6 +111,7 @@ static void on_gone(void *arg, unsigned long handle)
             p11->max_graves = max;
         }
     }
+
     if (p11->n_graves < p11->max_graves) /* else it stays until the library is closed */
         p11->graves[p11->n_graves++] = handle;
     pthread_mutex_unlock(&p11->graves_lock);
@@ -117,14 +134,16 @@ void km_p11_bury(struct km_p11 *p11)
             p11->library.f->C_DestroyObject(session, graves[i]);
         km_session_give(&p11->library, session, CKR_OK);
     }
+
     free(graves);
 }
 
 /* --- loading --- */
 
 /* Native mode: the token object with this CKA_ID. */
-static CK_RV find_native(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
-                         const ProtobufCBinaryData *id, CK_OBJECT_HANDLE *ret)
+static CK_RV find_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
+                         const Kml__Metadata *metadata, const ProtobufCBinaryData *id,
+                         CK_OBJECT_HANDLE *ret)
 {
     CK_OBJECT_CLASS class = metadata->class_;
     struct km_attrs attrs = {.n = 0};
@@ -139,8 +158,8 @@ static CK_RV find_native(struct km_p11 *p11, CK_SESSION_HANDLE session, const Km
     return rv;
 }
 
-CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Metadata *metadata, const Kmh__Seal *seal,
-                   CK_OBJECT_HANDLE *ret)
+CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Metadata *metadata,
+                   const Kmh__Seal *seal, CK_OBJECT_HANDLE *ret)
 {
     CK_SESSION_HANDLE session;
     CK_RV rv = km_session_take(&p11->library, &session);
@@ -153,12 +172,13 @@ CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__M
         rv = km_adopted_find(p11, session, metadata, &seal->key, ret);
     else
         rv = km_p11_unwrap_key(p11, session, set, metadata, &seal->key, false, ret);
+
     km_session_give(&p11->library, session, rv);
     return rv;
 }
 
-static CK_RV destroy_native(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
-                            const ProtobufCBinaryData *id)
+static CK_RV destroy_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
+                            const Kml__Metadata *metadata, const ProtobufCBinaryData *id)
 {
     CK_OBJECT_HANDLE key;
     CK_RV rv = find_native(p11, session, metadata, id, &key);
@@ -166,7 +186,8 @@ static CK_RV destroy_native(struct km_p11 *p11, CK_SESSION_HANDLE session, const
     return rv == CKR_OK && key != KM_NO_OBJECT ? p11->library.f->C_DestroyObject(session, key) : rv;
 }
 
-enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                      CK_RV *ret_rv)
 {
     enum km_backend_result result;
     CK_SESSION_HANDLE session;
@@ -179,10 +200,12 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struc
     *ret_rv = CKR_ARGUMENTS_BAD;
     if (!call->object || !km_hsm_is_native(call->object))
         return KM_BE_ARG;
+
     km_keycache_forget(p11->cache, call->object);
     result = km_record_open(p11, call->object, &seal, &set, ret_rv);
     if (result != KM_BE_OK)
         return result;
+
     metadata = kml__metadata__unpack(NULL, call->object->metadata.len, call->object->metadata.data);
     rv = metadata ? km_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
     if (rv == CKR_OK) {
@@ -191,6 +214,7 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struc
             rv = destroy_native(p11, session, metadata, &seal->key);
         km_session_give(&p11->library, session, rv);
     }
+
     if (metadata)
         kml__metadata__free_unpacked(metadata, NULL);
     kmh__seal__free_unpacked(seal, NULL);
@@ -198,14 +222,15 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struc
 }
 
 /* Makes what is known about the key without asking the HSM. */
-static struct km_loaded *describe(struct km_p11 *p11, const Kml__Metadata *metadata, const Kmh__Seal *seal,
-                                  CK_OBJECT_HANDLE handle)
+static struct km_loaded *describe(struct km_p11 *p11, const Kml__Metadata *metadata,
+                                  const Kmh__Seal *seal, CK_OBJECT_HANDLE handle)
 {
     struct km_loaded *key = km_loaded_new(metadata->class_, metadata->key_type);
     const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
 
     if (!key)
         return NULL;
+
     key->domain = km_metadata_domain(metadata);
     key->len = key->domain ? key->domain->secret_len : modulus ? modulus->value.len : 0;
     key->has_ancestors = metadata->n_ancestors > 0;
@@ -215,7 +240,8 @@ static struct km_loaded *describe(struct km_p11 *p11, const Kml__Metadata *metad
     return key;
 }
 
-enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object, struct km_loaded **ret, CK_RV *ret_rv)
+enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object,
+                                   struct km_loaded **ret, CK_RV *ret_rv)
 {
     struct km_loaded *key = km_keycache_get(p11->cache, object);
     CK_OBJECT_HANDLE handle = KM_NO_OBJECT;
@@ -229,10 +255,12 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
         *ret = key;
         return KM_BE_OK;
     }
+
     km_p11_bury(p11);
     result = km_record_open(p11, object, &seal, &set, ret_rv);
     if (result != KM_BE_OK)
         return result;
+
     metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
     rv = metadata ? km_p11_fetch(p11, &set, metadata, seal, &handle) : CKR_HOST_MEMORY;
     if (km_fault_of(rv) == KM_FAULT_FULL) {
@@ -240,6 +268,7 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
         km_p11_bury(p11);
         rv = metadata ? km_p11_fetch(p11, &set, metadata, seal, &handle) : CKR_HOST_MEMORY;
     }
+
     if (rv == CKR_OK && handle == KM_NO_OBJECT) {
         km_backend_set_reason("this HSM has not got the key (yet)");
         *ret_rv = CKR_KEY_HANDLE_INVALID;
@@ -250,10 +279,12 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
         key = describe(p11, metadata, seal, handle);
         result = key ? KM_BE_OK : KM_BE_NO_MEMORY;
     }
+
     if (key) {
         km_keycache_put(p11->cache, object, key);
         *ret = key;
     }
+
     if (metadata)
         kml__metadata__free_unpacked(metadata, NULL);
     kmh__seal__free_unpacked(seal, NULL);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * New keys of an HSM: generated, imported, derived, unwrapped, moved to another key set. In wrap mode all of them are
- * session objects that live for a moment: wrapped, put into a record and destroyed. The first use loads them by the way
- * that every other use takes.
+ * New keys of an HSM: generated, imported, derived, unwrapped, moved to another key set. In wrap
+ * mode all of them are session objects that live for a moment: wrapped, put into a record and
+ * destroyed. The first use loads them by the way that every other use takes.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -46,6 +46,7 @@ const char *km_p11_obstacle(const struct km_p11 *p11, const Kml__Metadata *metad
         return "an HSM in native mode keeps no session keys";
     if (km_metadata_ulong(metadata, CKA_VALUE_LEN, 0) % SEMIBLOCK != 0)
         return "an HSM keeps secrets whose length is a multiple of 8 only";
+
     return NULL;
 }
 
@@ -55,11 +56,12 @@ const char *km_p11_obstacle(const struct km_p11 *p11, const Kml__Metadata *metad
  * record uses another. It is the stricter KEK: what it unwraps is unextractable. */
 static bool needs_wrap_for_fingerprint(const Kml__Metadata *metadata)
 {
-    return metadata->material.len == KM_MATERIAL_WANTED && km_record_kek(metadata, false) == KM_KR_SECRET_OPEN;
+    return metadata->material.len == KM_MATERIAL_WANTED &&
+           km_record_kek(metadata, false) == KM_KR_SECRET_OPEN;
 }
 
-CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Metadata *metadata,
-                  CK_OBJECT_HANDLE key, Kml__Object *ret)
+CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
+                  Kml__Metadata *metadata, CK_OBJECT_HANDLE key, Kml__Object *ret)
 {
     CK_MECHANISM mechanism = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
     CK_OBJECT_HANDLE kek = set->keys[km_record_kek(metadata, false)];
@@ -68,10 +70,12 @@ CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
     CK_RV rv;
 
     if (km_p11_is_native(p11))
-        return km_record_make(p11, session, set, metadata, KMH__SEAL__FORM__NATIVE, &metadata->id, ret);
+        return km_record_make(p11, session, set, metadata, KMH__SEAL__FORM__NATIVE, &metadata->id,
+                              ret);
 
     if (needs_wrap_for_fingerprint(metadata)) {
-        rv = p11->library.f->C_WrapKey(session, &mechanism, set->keys[KM_KR_SECRET], key, wrapped, &len);
+        rv = p11->library.f->C_WrapKey(session, &mechanism, set->keys[KM_KR_SECRET], key, wrapped,
+                                       &len);
         if (rv != CKR_OK)
             return rv;
         if (!km_record_put_material(p11, metadata, &(ProtobufCBinaryData){len, wrapped}))
@@ -85,16 +89,16 @@ CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
                                          &(ProtobufCBinaryData){len, wrapped}, ret);
 }
 
-CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Metadata *metadata,
-                  CK_OBJECT_HANDLE key, Kml__Object *ret)
+CK_RV km_p11_keep(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
+                  Kml__Metadata *metadata, CK_OBJECT_HANDLE key, Kml__Object *ret)
 {
     CK_RV rv = km_p11_seal(p11, session, set, metadata, key, ret);
 
     return rv == CKR_OK ? km_record_try(p11, ret, NULL, key) : rv;
 }
 
-CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object, CK_ATTRIBUTE_TYPE type,
-                       Kml__Metadata *metadata)
+CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object,
+                       CK_ATTRIBUTE_TYPE type, Kml__Metadata *metadata)
 {
     uint8_t value[VALUE_MAX];
     CK_ATTRIBUTE attr = {type, value, sizeof(value)};
@@ -102,10 +106,12 @@ CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_
 
     if (rv != CKR_OK || attr.ulValueLen == 0 || attr.ulValueLen > sizeof(value))
         return rv == CKR_ATTRIBUTE_TYPE_INVALID || rv == CKR_ATTRIBUTE_SENSITIVE ? CKR_OK : rv;
-    return km_metadata_put(metadata, type, value, attr.ulValueLen) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
+    return km_metadata_put(metadata, type, value, attr.ulValueLen) == KM_OK ? CKR_OK
+                                                                            : CKR_HOST_MEMORY;
 }
 
-CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, Kml__Metadata *metadata)
+CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
+                             Kml__Metadata *metadata)
 {
     const Kml__Attr *given = km_metadata_find(metadata, CKA_CHECK_VALUE);
 
@@ -122,7 +128,8 @@ static CK_RV describe_pair(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJ
                            Kml__Metadata *public_metadata, Kml__Metadata *metadata)
 {
     EVP_PKEY *pkey = NULL;
-    CK_RV rv = km_p11_copy_attr(p11, session, public, km_public_attr(public_metadata->key_type), public_metadata);
+    CK_RV rv = km_p11_copy_attr(p11, session, public, km_public_attr(public_metadata->key_type),
+                                public_metadata);
 
     if (rv == CKR_OK && public_metadata->key_type == CKK_RSA)
         rv = km_p11_copy_attr(p11, session, public, CKA_PUBLIC_EXPONENT, public_metadata);
@@ -130,58 +137,68 @@ static CK_RV describe_pair(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJ
         rv = km_pubkey_load(public_metadata, &pkey);
     if (rv == CKR_OK)
         rv = km_pair_describe(pkey, public_metadata, metadata);
+
     EVP_PKEY_free(pkey);
     return rv;
 }
 
-static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_mech *mech,
-                           Kml__Metadata *public_metadata, Kml__Metadata *metadata, CK_OBJECT_HANDLE *ret)
+static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
+                           const struct km_mech *mech, Kml__Metadata *public_metadata,
+                           Kml__Metadata *metadata, CK_OBJECT_HANDLE *ret)
 {
     const struct km_domain *domain = km_metadata_domain(public_metadata);
     const Kml__Attr *exponent = km_metadata_find(public_metadata, CKA_PUBLIC_EXPONENT);
     CK_ULONG bits = km_metadata_ulong(public_metadata, CKA_MODULUS_BITS, 0);
     CK_MECHANISM mechanism = {mech->type, NULL, 0};
-    struct km_attrs public_attrs = {.n = 0}, attrs = {.n = 0};
+    struct km_attrs public_attrs = {.n = 0};
+    struct km_attrs attrs = {.n = 0};
     CK_OBJECT_HANDLE public = KM_NO_OBJECT;
     struct km_key_text text;
     CK_RV rv;
 
-    km_attrs_bool(&public_attrs, CKA_VERIFY, true); /* and a session object, where the HSM has those */
+    km_attrs_bool(&public_attrs, CKA_VERIFY,
+                  true); /* and a session object, where the HSM has those */
     if (mech->key_type == CKK_RSA) {
         km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, &bits);
         if (exponent)
-            km_attrs_bytes(&public_attrs, CKA_PUBLIC_EXPONENT, exponent->value.data, exponent->value.len);
+            km_attrs_bytes(&public_attrs, CKA_PUBLIC_EXPONENT, exponent->value.data,
+                           exponent->value.len);
     } else if (domain) {
         km_attrs_bytes(&public_attrs, CKA_EC_PARAMS, domain->oid, domain->oid_len);
     }
-    km_key_template(p11->library.conf, metadata, km_p11_is_native(p11), km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED,
-                    &text, &attrs);
-    rv = p11->library.f->C_GenerateKeyPair(session, &mechanism, public_attrs.list, public_attrs.n, attrs.list, attrs.n,
-                                           &public, ret);
+
+    km_key_template(p11->library.conf, metadata, km_p11_is_native(p11),
+                    km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED, &text, &attrs);
+    rv = p11->library.f->C_GenerateKeyPair(session, &mechanism, public_attrs.list, public_attrs.n,
+                                           attrs.list, attrs.n, &public, ret);
     if (rv != CKR_OK)
         return rv;
+
     rv = describe_pair(p11, session, public, public_metadata, metadata);
     p11->library.f->C_DestroyObject(session, public);
     return rv;
 }
 
-static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_mech *mech, Kml__Metadata *metadata,
+static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session,
+                             const struct km_mech *mech, Kml__Metadata *metadata,
                              CK_OBJECT_HANDLE *ret)
 {
-    CK_MECHANISM mechanism = {mech->key_type == CKK_AES ? CKM_AES_KEY_GEN : CKM_GENERIC_SECRET_KEY_GEN, NULL, 0};
+    CK_MECHANISM mechanism = {
+        mech->key_type == CKK_AES ? CKM_AES_KEY_GEN : CKM_GENERIC_SECRET_KEY_GEN, NULL, 0};
     CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
     struct km_attrs attrs = {.n = 0};
     struct km_key_text text;
     CK_RV rv;
 
-    km_key_template(p11->library.conf, metadata, km_p11_is_native(p11), km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED,
-                    &text, &attrs);
+    km_key_template(p11->library.conf, metadata, km_p11_is_native(p11),
+                    km_p11_is_native(p11) ? KM_KF_STAYS : KM_KF_WRAPPED, &text, &attrs);
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
     rv = p11->library.f->C_GenerateKey(session, &mechanism, attrs.list, attrs.n, ret);
     return rv == CKR_OK ? km_p11_describe_secret(p11, session, *ret, metadata) : rv;
 }
 
-/* That the HSM cannot wrap such a key is our way of keeping it, nothing that the program asked for: it gets `rv`. */
+/* That the HSM cannot wrap such a key is our way of keeping it, nothing that the program asked for:
+ * it gets `rv`. */
 static enum km_backend_result not_kept(enum km_backend_result result, CK_RV rv, CK_RV *ret_rv)
 {
     if (result == KM_BE_UNSUPPORTED)
@@ -190,15 +207,17 @@ static enum km_backend_result not_kept(enum km_backend_result result, CK_RV rv, 
 }
 
 /* Destroys what was only on its way into a record, or came to nothing. */
-static void clear_away(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, CK_RV rv)
+static void clear_away(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
+                       CK_RV rv)
 {
     if (key != KM_NO_OBJECT && (!km_p11_is_native(p11) || rv != CKR_OK))
         p11->library.f->C_DestroyObject(session, key);
     km_session_give(&p11->library, session, rv);
 }
 
-static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech *mech, unsigned set_number,
-                                       Kml__Metadata *public_metadata, Kml__Metadata *metadata, Kml__Object *ret, CK_RV *ret_rv)
+static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech *mech,
+                                       unsigned set_number, Kml__Metadata *public_metadata,
+                                       Kml__Metadata *metadata, Kml__Object *ret, CK_RV *ret_rv)
 {
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
     const char *why = km_p11_obstacle(p11, metadata);
@@ -209,25 +228,33 @@ static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech 
     if (why)
         return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, ret_rv);
     if (!km_p11_set(p11, set_number, &set))
-        return km_p11_judge(p11, CKR_WRAPPING_KEY_HANDLE_INVALID, "making a key", KM_BE_GONE, ret_rv);
+        return km_p11_judge(p11, CKR_WRAPPING_KEY_HANDLE_INVALID, "making a key", KM_BE_GONE,
+                            ret_rv);
+
     rv = km_session_take(&p11->library, &session);
     if (rv != CKR_OK)
         return km_p11_judge(p11, rv, "making a key", KM_BE_GONE, ret_rv);
-    for (int tries = 0; tries < 2; tries++) { /* SoftHSMv2 2.6.1 fails now and then under load (its issue 573) */
+
+    for (int tries = 0; tries < 2;
+         tries++) { /* SoftHSMv2 2.6.1 fails now and then under load (its issue 573) */
         rv = public_metadata ? generate_pair(p11, session, mech, public_metadata, metadata, &key)
-                         : generate_secret(p11, session, mech, metadata, &key);
+                             : generate_secret(p11, session, mech, metadata, &key);
         if (km_fault_of(rv) != KM_FAULT_UNCLEAR || key != KM_NO_OBJECT)
             break;
     }
+
     if (key == KM_NO_OBJECT)
         rv = km_p11_name_full(p11, rv);
     if (rv == CKR_OK)
         rv = km_p11_keep(p11, session, &set, metadata, key, ret);
+
     clear_away(p11, session, key, rv);
-    return not_kept(km_p11_judge(p11, rv, "making a key", KM_BE_UNSUPPORTED, ret_rv), CKR_MECHANISM_INVALID, ret_rv);
+    return not_kept(km_p11_judge(p11, rv, "making a key", KM_BE_UNSUPPORTED, ret_rv),
+                    CKR_MECHANISM_INVALID, ret_rv);
 }
 
-enum km_backend_result km_p11_generate(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+enum km_backend_result km_p11_generate(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                       CK_RV *ret_rv)
 {
     const struct km_mech *mech = km_mech(call->mechanism);
     bool is_pair = mech && (mech->flags & CKF_GENERATE_KEY_PAIR) != 0;
@@ -236,20 +263,26 @@ enum km_backend_result km_p11_generate(struct km_p11 *p11, Kmh__Call *call, stru
     *ret_rv = CKR_MECHANISM_INVALID;
     if (!mech || !call->metadata || is_pair != (call->public_metadata != NULL))
         return KM_BE_ARG;
-    result = generate(p11, mech, call->number, call->public_metadata, call->metadata, &ret->object, ret_rv);
+
+    result = generate(p11, mech, call->number, call->public_metadata, call->metadata, &ret->object,
+                      ret_rv);
     if (result != KM_BE_OK || !is_pair)
         return result;
     if (km_metadata_string(&call->public_metadata->backend, "hsm") == KM_OK &&
         km_metadata_pack(call->public_metadata, &ret->public_object.metadata) == KM_OK)
         return KM_BE_OK;
+
     return KM_BE_NO_MEMORY;
 }
 
-bool km_p11_can_make(struct km_p11 *p11, const struct km_mech *mech, const uint8_t *oid, size_t oid_len)
+bool km_p11_can_make(struct km_p11 *p11, const struct km_mech *mech, const uint8_t *oid,
+                     size_t oid_len)
 {
     const struct km_mech *generator =
-        km_mech(mech->key_type == CKK_EC_EDWARDS ? CKM_EC_EDWARDS_KEY_PAIR_GEN : CKM_EC_MONTGOMERY_KEY_PAIR_GEN);
-    Kml__Metadata *public_metadata = NULL, *metadata = NULL;
+        km_mech(mech->key_type == CKK_EC_EDWARDS ? CKM_EC_EDWARDS_KEY_PAIR_GEN
+                                                 : CKM_EC_MONTGOMERY_KEY_PAIR_GEN);
+    Kml__Metadata *public_metadata = NULL;
+    Kml__Metadata *metadata = NULL;
     Kml__Object object = KML__OBJECT__INIT;
     CK_RV rv;
     bool can = false;
@@ -263,6 +296,7 @@ bool km_p11_can_make(struct km_p11 *p11, const struct km_mech *mech, const uint8
         public_metadata->key_type = metadata->key_type = mech->key_type;
         can = generate(p11, generator, 0, public_metadata, metadata, &object, &rv) == KM_BE_OK;
     }
+
     free(object.metadata.data);
     free(object.seal.data);
     if (public_metadata)
@@ -274,7 +308,8 @@ bool km_p11_can_make(struct km_p11 *p11, const struct km_mech *mech, const uint8
 
 /* --- importing --- */
 
-static void add_from_metadata(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, struct km_attrs *attrs)
+static void add_from_metadata(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type,
+                              struct km_attrs *attrs)
 {
     const Kml__Attr *attr = km_metadata_find(metadata, type);
 
@@ -282,8 +317,9 @@ static void add_from_metadata(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE t
         km_attrs_bytes(attrs, type, attr->value.data, attr->value.len);
 }
 
-CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata, const Kmw__Template *secrets,
-                    bool is_token, enum km_key_fate fate, CK_OBJECT_HANDLE *ret)
+CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
+                    const Kmw__Template *secrets, bool is_token, enum km_key_fate fate,
+                    CK_OBJECT_HANDLE *ret)
 {
     const struct km_domain *domain = km_metadata_domain(metadata);
     struct km_attrs attrs = {.n = 0};
@@ -296,8 +332,10 @@ CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Me
     } else if (domain) {
         km_attrs_bytes(&attrs, CKA_EC_PARAMS, domain->oid, domain->oid_len);
     }
+
     for (size_t i = 0; i < secrets->n_attrs; i++)
-        km_attrs_bytes(&attrs, secrets->attrs[i]->type, secrets->attrs[i]->value.data, secrets->attrs[i]->value.len);
+        km_attrs_bytes(&attrs, secrets->attrs[i]->type, secrets->attrs[i]->value.data,
+                       secrets->attrs[i]->value.len);
     return p11->library.f->C_CreateObject(session, attrs.list, attrs.n, ret);
 }
 
@@ -310,8 +348,9 @@ void km_p11_secrets_free(Kmw__Template *t)
 }
 
 /* `secret` is what km_key_import and km_value_encode make. */
-static enum km_backend_result take_in(struct km_p11 *p11, unsigned set_number, Kml__Metadata *metadata,
-                                      const struct km_secret *secret, Kml__Object *ret, CK_RV *ret_rv)
+static enum km_backend_result take_in(struct km_p11 *p11, unsigned set_number,
+                                      Kml__Metadata *metadata, const struct km_secret *secret,
+                                      Kml__Object *ret, CK_RV *ret_rv)
 {
     Kmw__Template *secrets = kmw__template__unpack(NULL, secret->len, secret->data);
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
@@ -330,32 +369,39 @@ static enum km_backend_result take_in(struct km_p11 *p11, unsigned set_number, K
             rv = km_p11_keep(p11, session, &set, metadata, key, ret);
         clear_away(p11, session, key, rv);
     }
+
     km_p11_secrets_free(secrets);
     if (why)
         return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, ret_rv);
-    return not_kept(km_p11_judge(p11, rv, "taking in a key", KM_BE_UNSUPPORTED, ret_rv), CKR_TEMPLATE_INCONSISTENT,
-                    ret_rv);
+
+    return not_kept(km_p11_judge(p11, rv, "taking in a key", KM_BE_UNSUPPORTED, ret_rv),
+                    CKR_TEMPLATE_INCONSISTENT, ret_rv);
 }
 
-enum km_backend_result km_p11_import(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+enum km_backend_result km_p11_import(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                     CK_RV *ret_rv)
 {
     struct km_secret secret = KM_SECRET_EMPTY;
     enum km_backend_result result = KM_BE_ARG;
 
     *ret_rv = CKR_TEMPLATE_INCOMPLETE;
     if (call->metadata)
-        *ret_rv = km_key_import(&p11->crypto, call->metadata, call->secrets, call->n_secrets, &secret);
+        *ret_rv =
+            km_key_import(&p11->crypto, call->metadata, call->secrets, call->n_secrets, &secret);
     if (*ret_rv == CKR_OK)
         result = take_in(p11, call->number, call->metadata, &secret, &ret->object, ret_rv);
+
     km_secret_free(&secret);
     return result;
 }
 
 /* --- the same key in another record --- */
 
-/* Unwrapped so that it can be wrapped again, wrapped under what `to` and the metadata of `call` say. */
-static CK_RV move(struct km_p11 *p11, const struct km_keyset *from, const struct km_keyset *to, const Kml__Metadata *old,
-                  const Kmh__Seal *seal, const Kmh__Call *call, Kml__Object *ret)
+/* Unwrapped so that it can be wrapped again, wrapped under what `to` and the metadata of `call`
+ * say. */
+static CK_RV move(struct km_p11 *p11, const struct km_keyset *from, const struct km_keyset *to,
+                  const Kml__Metadata *old, const Kmh__Seal *seal, const Kmh__Call *call,
+                  Kml__Object *ret)
 {
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
     CK_SESSION_HANDLE session;
@@ -363,6 +409,7 @@ static CK_RV move(struct km_p11 *p11, const struct km_keyset *from, const struct
 
     if (rv != CKR_OK)
         return rv;
+
     rv = km_p11_unwrap_key(p11, session, from, old, &seal->key, true, &key);
     if (rv == CKR_OK)
         rv = km_p11_seal(p11, session, to, call->metadata, key, ret);
@@ -371,8 +418,8 @@ static CK_RV move(struct km_p11 *p11, const struct km_keyset *from, const struct
 }
 
 /* The wrapped key stays as it is; only the tag is new. */
-static CK_RV tag_anew(struct km_p11 *p11, const struct km_keyset *set, const Kmh__Seal *seal, Kml__Metadata *metadata,
-                      Kml__Object *ret)
+static CK_RV tag_anew(struct km_p11 *p11, const struct km_keyset *set, const Kmh__Seal *seal,
+                      Kml__Metadata *metadata, Kml__Object *ret)
 {
     CK_SESSION_HANDLE session;
     CK_RV rv = km_session_take(&p11->library, &session);
@@ -381,29 +428,36 @@ static CK_RV tag_anew(struct km_p11 *p11, const struct km_keyset *set, const Kmh
         rv = km_record_make(p11, session, set, metadata, seal->form, &seal->key, ret);
         km_session_give(&p11->library, session, rv);
     }
+
     return rv == CKR_OK ? km_record_try(p11, ret, NULL, KM_NO_OBJECT) : rv;
 }
 
 /* The record of `call`, proved, and its metadata. */
-static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Call *call, Kml__Metadata **ret_metadata,
-                                       Kmh__Seal **ret_seal, struct km_keyset *ret_set, CK_RV *ret_rv)
+static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Call *call,
+                                       Kml__Metadata **ret_metadata, Kmh__Seal **ret_seal,
+                                       struct km_keyset *ret_set, CK_RV *ret_rv)
 {
     enum km_backend_result result;
 
     *ret_rv = CKR_ARGUMENTS_BAD;
     if (!call->object || !call->metadata)
         return KM_BE_ARG;
+
     result = km_record_open(p11, call->object, ret_seal, ret_set, ret_rv);
     if (result != KM_BE_OK)
         return result;
-    *ret_metadata = kml__metadata__unpack(NULL, call->object->metadata.len, call->object->metadata.data);
+
+    *ret_metadata =
+        kml__metadata__unpack(NULL, call->object->metadata.len, call->object->metadata.data);
     if (*ret_metadata)
         return KM_BE_OK;
+
     kmh__seal__free_unpacked(*ret_seal, NULL);
     return KM_BE_NO_MEMORY;
 }
 
-enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                     CK_RV *ret_rv)
 {
     bool is_adopted = call->object && km_hsm_is_adopted(call->object);
     const char *why = call->metadata && !is_adopted ? km_p11_obstacle(p11, call->metadata) : NULL;
@@ -416,25 +470,33 @@ enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct
 
     if (why)
         return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, ret_rv);
+
     result = open_old(p11, call, &old, &seal, &set, ret_rv);
     if (result != KM_BE_OK)
         return result;
+
     is_native = seal->form == KMH__SEAL__FORM__NATIVE;
     if (is_native && !km_bytes_are_equal(&seal->key, &call->metadata->id))
-        result = km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode copies no keys", ret_rv);
+        result = km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode copies no keys",
+                               ret_rv);
     else if (is_native || is_adopted ||
-             (km_record_kek(old, false) == km_record_kek(call->metadata, false) && !needs_wrap_for_fingerprint(call->metadata)))
+             (km_record_kek(old, false) == km_record_kek(call->metadata, false) &&
+              !needs_wrap_for_fingerprint(call->metadata)))
         rv = tag_anew(p11, &set, seal, call->metadata, &ret->object);
     else /* the old record is extractable, so its key can be wrapped again */
         rv = move(p11, &set, &set, old, seal, call, &ret->object);
+
     kmh__seal__free_unpacked(seal, NULL);
     kml__metadata__free_unpacked(old, NULL);
-    return result == KM_BE_OK ? km_p11_judge(p11, rv, "sealing a record", KM_BE_GONE, ret_rv) : result;
+    return result == KM_BE_OK ? km_p11_judge(p11, rv, "sealing a record", KM_BE_GONE, ret_rv)
+                              : result;
 }
 
-enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                     CK_RV *ret_rv)
 {
-    struct km_keyset from, to;
+    struct km_keyset from;
+    struct km_keyset to;
     Kmh__Seal *seal = NULL;
     Kml__Metadata *old;
     CK_RV rv;
@@ -443,14 +505,18 @@ enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Call *call, struct
     if (result != KM_BE_OK)
         return result;
     if (!km_p11_set(p11, call->number, &to) ||
-        (seal->form == KMH__SEAL__FORM__RFC5649 && from.keys[km_record_kek(old, true)] == KM_NO_OBJECT)) {
-        km_backend_set_reason("records of key set %u are moved by the HSM where the newer one was made", from.number);
+        (seal->form == KMH__SEAL__FORM__RFC5649 &&
+         from.keys[km_record_kek(old, true)] == KM_NO_OBJECT)) {
+        km_backend_set_reason(
+            "records of key set %u are moved by the HSM where the newer one was made", from.number);
         result = KM_BE_ELSEWHERE;
     } else {
-        rv = seal->form != KMH__SEAL__FORM__RFC5649 ? tag_anew(p11, &to, seal, call->metadata, &ret->object)
-                                                    : move(p11, &from, &to, old, seal, call, &ret->object);
+        rv = seal->form != KMH__SEAL__FORM__RFC5649
+                 ? tag_anew(p11, &to, seal, call->metadata, &ret->object)
+                 : move(p11, &from, &to, old, seal, call, &ret->object);
         result = km_p11_judge(p11, rv, "moving a key to another key set", KM_BE_BAD_RECORD, ret_rv);
     }
+
     kmh__seal__free_unpacked(seal, NULL);
     kml__metadata__free_unpacked(old, NULL);
     return result;
@@ -458,9 +524,11 @@ enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Call *call, struct
 
 /* --- from other keys --- */
 
-/* A value that was made here becomes what the metadata wants: the program's to read, or a key of the HSM. */
-static enum km_backend_result hand_over(struct km_p11 *p11, Kmh__Call *call, struct km_secret *value,
-                                        struct km_answer *ret, CK_RV *ret_rv)
+/* A value that was made here becomes what the metadata wants: the program's to read, or a key of
+ * the HSM. */
+static enum km_backend_result hand_over(struct km_p11 *p11, Kmh__Call *call,
+                                        struct km_secret *value, struct km_answer *ret,
+                                        CK_RV *ret_rv)
 {
     struct km_secret sealed = KM_SECRET_EMPTY;
     enum km_backend_result result;
@@ -469,14 +537,18 @@ static enum km_backend_result hand_over(struct km_p11 *p11, Kmh__Call *call, str
         ret->message.data.data = malloc(value->len);
         if (!ret->message.data.data)
             return KM_BE_NO_MEMORY;
+
         memcpy(ret->message.data.data, value->data, value->len);
         ret->message.data.len = value->len;
         return KM_BE_OK;
     }
+
     *ret_rv = km_secret_describe(&p11->crypto, value, call->metadata);
     if (*ret_rv == CKR_OK)
         *ret_rv = km_value_encode(value, &sealed);
-    result = *ret_rv == CKR_OK ? take_in(p11, call->number, call->metadata, &sealed, &ret->object, ret_rv) : KM_BE_ARG;
+    result = *ret_rv == CKR_OK
+                 ? take_in(p11, call->number, call->metadata, &sealed, &ret->object, ret_rv)
+                 : KM_BE_ARG;
     km_secret_free(&sealed);
     return result;
 }
@@ -485,7 +557,8 @@ static enum km_backend_result hand_over(struct km_p11 *p11, Kmh__Call *call, str
 static CK_RV derive_there(struct km_p11 *p11, const struct km_loaded *base, CK_MECHANISM *mechanism,
                           struct km_secret *ret)
 {
-    static const CK_ULONG class = CKO_SECRET_KEY, type = CKK_GENERIC_SECRET;
+    static const CK_ULONG class = CKO_SECRET_KEY;
+    static const CK_ULONG type = CKK_GENERIC_SECRET;
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
     struct km_attrs attrs = {.n = 0};
     CK_ULONG len = ret->len;
@@ -495,6 +568,7 @@ static CK_RV derive_there(struct km_p11 *p11, const struct km_loaded *base, CK_M
 
     if (rv != CKR_OK)
         return rv;
+
     km_attrs_ulong(&attrs, CKA_CLASS, &class);
     km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
@@ -509,33 +583,42 @@ static CK_RV derive_there(struct km_p11 *p11, const struct km_loaded *base, CK_M
         rv = CKR_DEVICE_ERROR;
     if (key != KM_NO_OBJECT)
         p11->library.f->C_DestroyObject(session, key);
+
     km_session_give(&p11->library, session, rv);
-    return km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11) ? CKR_MECHANISM_PARAM_INVALID : rv;
+    return km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11) ? CKR_MECHANISM_PARAM_INVALID
+                                                                      : rv;
 }
 
 /* The shared secret, out of the HSM: every key derivation function is computed here. */
 CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded *base, const struct km_mech *mech,
                    const Kmw__Mechanism *param, struct km_secret *ret)
 {
-    const uint8_t *point =
-        base->domain ? km_public_value(base->domain, param->public_data.data, param->public_data.len) : NULL;
+    const uint8_t *point = base->domain ? km_public_value(base->domain, param->public_data.data,
+                                                          param->public_data.len)
+                                        : NULL;
     CK_ECDH1_DERIVE_PARAMS ecdh = {CKD_NULL, 0, NULL, 0, (CK_BYTE *)(uintptr_t)point};
 
     if (!base->domain)
         return CKR_KEY_TYPE_INCONSISTENT;
-    /* Not every HSM checks this, and points of other curves reveal the private key (SP 800-56A 5.6.2.3). */
+
+    /* Not every HSM checks this, and points of other curves reveal the private key (SP
+     * 800-56A 5.6.2.3). */
     if (!point || (base->key_type == CKK_EC && !km_ec_point_is_valid(base->domain, point))) {
-        km_backend_set_reason("%s: public_data must be an uncompressed point on the key's curve", mech->name);
+        km_backend_set_reason("%s: public_data must be an uncompressed point on the key's curve",
+                              mech->name);
         return CKR_MECHANISM_PARAM_INVALID;
     }
+
     ecdh.ulPublicDataLen = base->domain->public_len;
     if (km_secret_new(ret, base->domain->secret_len) != KM_OK)
         return CKR_DEVICE_MEMORY;
+
     return derive_there(p11, base, &(CK_MECHANISM){mech->type, &ecdh, sizeof(ecdh)}, ret);
 }
 
-static CK_RV encrypt_data(struct km_p11 *p11, const struct km_loaded *base, const struct km_mech *mech,
-                          const Kmw__Mechanism *param, struct km_secret *ret)
+static CK_RV encrypt_data(struct km_p11 *p11, const struct km_loaded *base,
+                          const struct km_mech *mech, const Kmw__Mechanism *param,
+                          struct km_secret *ret)
 {
     const ProtobufCBinaryData *data = &param->shared_data;
     CK_KEY_DERIVATION_STRING_DATA ecb = {data->data, data->len};
@@ -548,14 +631,17 @@ static CK_RV encrypt_data(struct km_p11 *p11, const struct km_loaded *base, cons
         memcpy(cbc.iv, param->iv.data, sizeof(cbc.iv));
     if (km_secret_new(ret, data->len) != KM_OK)
         return CKR_DEVICE_MEMORY;
-    return derive_there(
-        p11, base,
-        is_cbc ? &(CK_MECHANISM){mech->type, &cbc, sizeof(cbc)} : &(CK_MECHANISM){mech->type, &ecb, sizeof(ecb)}, ret);
+
+    return derive_there(p11, base,
+                        is_cbc ? &(CK_MECHANISM){mech->type, &cbc, sizeof(cbc)}
+                               : &(CK_MECHANISM){mech->type, &ecb, sizeof(ecb)},
+                        ret);
 }
 
 /* The new key's bytes from what the HSM made. */
-static CK_RV finish(const struct km_mech *mech, const Kmw__Mechanism *param, const struct km_secret *made,
-                    const Kml__Metadata *metadata, struct km_secret *ret)
+static CK_RV finish(const struct km_mech *mech, const Kmw__Mechanism *param,
+                    const struct km_secret *made, const Kml__Metadata *metadata,
+                    struct km_secret *ret)
 {
     CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, made->len);
 
@@ -565,13 +651,16 @@ static CK_RV finish(const struct km_mech *mech, const Kmw__Mechanism *param, con
         return CKR_DEVICE_MEMORY;
     if (mech->scheme == KM_MS_ECDH)
         return km_ecdh_finish(made, param, ret);
+
     memcpy(ret->data, made->data, len);
     return CKR_OK;
 }
 
-enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                     CK_RV *ret_rv)
 {
-    struct km_secret made = KM_SECRET_EMPTY, value = KM_SECRET_EMPTY;
+    struct km_secret made = KM_SECRET_EMPTY;
+    struct km_secret value = KM_SECRET_EMPTY;
     const struct km_mech *mech = km_mech(call->mechanism);
     struct km_loaded *base = NULL;
     enum km_backend_result result;
@@ -581,18 +670,23 @@ enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Call *call, struct
     if (!mech || !call->object || !call->metadata || !call->param)
         return KM_BE_ARG;
     if (mech->scheme != KM_MS_ECDH && mech->scheme != KM_MS_ENCRYPT_DATA)
-        return km_p11_refuse(CKR_MECHANISM_INVALID, "keys of an HSM derive by ECDH and CKM_AES_..._ENCRYPT_DATA only",
+        return km_p11_refuse(CKR_MECHANISM_INVALID,
+                             "keys of an HSM derive by ECDH and CKM_AES_..._ENCRYPT_DATA only",
                              ret_rv);
+
     result = km_p11_load(p11, call->object, &base, ret_rv);
     if (result != KM_BE_OK)
         return result;
-    rv = (mech->scheme == KM_MS_ECDH ? km_p11_agree : encrypt_data)(p11, base, mech, call->param, &made);
+
+    rv = (mech->scheme == KM_MS_ECDH ? km_p11_agree : encrypt_data)(p11, base, mech, call->param,
+                                                                    &made);
     km_loaded_release(base);
     result = km_p11_judge(p11, rv, "deriving a key", KM_BE_ARG, ret_rv);
     if (result == KM_BE_OK) {
         *ret_rv = finish(mech, call->param, &made, call->metadata, &value);
         result = *ret_rv == CKR_OK ? hand_over(p11, call, &value, ret, ret_rv) : KM_BE_ARG;
     }
+
     km_secret_free(&value);
     km_secret_free(&made);
     return result;

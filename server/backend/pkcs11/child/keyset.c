@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Key sets: found, made, destroyed. A KEK for each class of keys, since one with an unwrap template for private keys
- * cannot be fooled into unwrapping a private key as a readable secret; and others for extractable keys, so that no
- * unwrap template lets the rest out.
+ * Key sets: found, made, destroyed. A KEK for each class of keys, since one with an unwrap template
+ * for private keys cannot be fooled into unwrapping a private key as a readable secret; and others
+ * for extractable keys, so that no unwrap template lets the rest out.
  */
 #include "server/backend/pkcs11/child/keyset.h"
 
@@ -39,8 +39,10 @@ static const struct {
     CK_MECHANISM_TYPE makes, signs;
     bool has_len; /* CKA_VALUE_LEN */
 } macs[] = {
-    [KM_HSM_MAC_GENERIC] = {CKO_SECRET_KEY, CKK_GENERIC_SECRET, CKM_GENERIC_SECRET_KEY_GEN, CKM_SHA256_HMAC, true},
-    [KM_HSM_MAC_TYPED] = {CKO_SECRET_KEY, CKK_SHA256_HMAC, CKM_GENERIC_SECRET_KEY_GEN, CKM_SHA256_HMAC, false},
+    [KM_HSM_MAC_GENERIC] = {CKO_SECRET_KEY, CKK_GENERIC_SECRET, CKM_GENERIC_SECRET_KEY_GEN,
+                            CKM_SHA256_HMAC, true},
+    [KM_HSM_MAC_TYPED] = {CKO_SECRET_KEY, CKK_SHA256_HMAC, CKM_GENERIC_SECRET_KEY_GEN,
+                          CKM_SHA256_HMAC, false},
     [KM_HSM_MAC_RSA] = {CKO_PRIVATE_KEY, CKK_RSA, CKM_RSA_PKCS_KEY_PAIR_GEN, CKM_RSA_PKCS, false},
 };
 
@@ -49,12 +51,13 @@ static int id_of(const struct km_hsm_conf *conf, char *ret, size_t size)
     return snprintf(ret, size, "keymoot:%s", conf->cluster);
 }
 
-void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role, unsigned number, bool can_leave,
-                        struct km_keyset_text *text, struct km_attrs *ret)
+void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role, unsigned number,
+                        bool can_leave, struct km_keyset_text *text, struct km_attrs *ret)
 {
     bool is_kek = roles[role].unwraps != 0;
     struct km_attrs unwrap = {.n = 0};
-    int len = snprintf(text->label, sizeof(text->label), "keymoot %s %u %s", conf->cluster, number, roles[role].name);
+    int len = snprintf(text->label, sizeof(text->label), "keymoot %s %u %s", conf->cluster, number,
+                       roles[role].name);
 
     text->class = is_kek ? CKO_SECRET_KEY : macs[conf->quirks.mac].class;
     text->key_type = is_kek ? CKK_AES : macs[conf->quirks.mac].type;
@@ -71,6 +74,7 @@ void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role
     km_attrs_bool(ret, CKA_SIGN, !is_kek);
     if (conf->quirks.mode == KM_HSM_NATIVE) /* where HSMs refuse attributes that they do not know */
         return;
+
     km_attrs_bool(ret, CKA_WRAP, roles[role].wraps);
     km_attrs_bool(ret, CKA_UNWRAP, is_kek);
     km_attrs_bool(ret, CKA_VERIFY, !is_kek);
@@ -82,6 +86,7 @@ void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role
         km_attrs_bool(ret, CKA_WRAP_WITH_TRUSTED, true);
     if (!is_kek || !conf->quirks.has_unwrap_template)
         return;
+
     km_attrs_ulong(&unwrap, CKA_CLASS, &text->unwrap_class);
     km_attrs_bool(&unwrap, CKA_SENSITIVE, true);
     km_attrs_bool(&unwrap, CKA_EXTRACTABLE, roles[role].is_open);
@@ -104,7 +109,8 @@ enum km_keyset_role km_keyset_original_role(enum km_keyset_role role)
 /* --- finding --- */
 
 /* Parses "keymoot CLUSTER NUMBER ROLE". */
-static bool parse_label(const struct km_hsm_conf *conf, const char *label, struct km_keyset_key *key)
+static bool parse_label(const struct km_hsm_conf *conf, const char *label,
+                        struct km_keyset_key *key)
 {
     char name[32];
     char prefix[96];
@@ -117,10 +123,12 @@ static bool parse_label(const struct km_hsm_conf *conf, const char *label, struc
     for (key->role = 0; key->role < KM_KR_COUNT; key->role++)
         if (strcmp(name, roles[key->role].name) == 0)
             return true;
+
     return false;
 }
 
-static CK_RV find_keys(struct km_library *library, CK_SESSION_HANDLE session, struct km_keysets *ret)
+static CK_RV find_keys(struct km_library *library, CK_SESSION_HANDLE session,
+                       struct km_keysets *ret)
 {
     CK_OBJECT_HANDLE found[KM_KEYSET_KEYS_MAX];
     CK_OBJECT_CLASS class = macs[library->conf->quirks.mac].class;
@@ -130,6 +138,7 @@ static CK_RV find_keys(struct km_library *library, CK_SESSION_HANDLE session, st
 
     km_attrs_ulong(&attrs, CKA_CLASS, &class);
     km_attrs_bytes(&attrs, CKA_ID, id, (size_t)id_of(library->conf, id, sizeof(id)));
+
     CK_RV rv = km_object_find(library, session, attrs.list, attrs.n, found, KM_KEYSET_KEYS_MAX, &n);
     if (rv != CKR_OK)
         return rv;
@@ -149,6 +158,7 @@ static CK_RV find_keys(struct km_library *library, CK_SESSION_HANDLE session, st
         if (parse_label(library->conf, label, &key))
             ret->keys[ret->n_keys++] = key;
     }
+
     return CKR_OK;
 }
 
@@ -172,11 +182,13 @@ static bool recall_check_value(const struct km_keysets *previous, struct km_keys
             return true;
         }
     }
+
     return false;
 }
 
 /* Fails if the HSM is at fault. A key that is at fault is left without a check value. */
-static CK_RV add_check_value(struct km_library *library, const struct km_keysets *previous, struct km_keyset_key *key)
+static CK_RV add_check_value(struct km_library *library, const struct km_keysets *previous,
+                             struct km_keyset_key *key)
 {
     if (library->conf->quirks.is_tpm && recall_check_value(previous, key)) /* too slow to repeat */
         return CKR_OK;
@@ -212,7 +224,8 @@ static void add_to_list(struct km_keyset_list *list, const struct km_keyset_key 
         memcpy(set->checks[key->role], key->check, sizeof(key->check));
 }
 
-CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previous, struct km_keysets *ret)
+CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previous,
+                      struct km_keysets *ret)
 {
     CK_SESSION_HANDLE session;
 
@@ -222,6 +235,7 @@ CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previ
     CK_RV rv = km_session_take(library, &session);
     if (rv != CKR_OK)
         return rv;
+
     rv = find_keys(library, session, ret);
     km_session_give(library, session, rv);
 
@@ -229,9 +243,11 @@ CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previ
     for (size_t i = 0; i < ret->n_keys && rv == CKR_OK; i++) {
         if (ret->keys[i].role >= KM_KR_OF_SET)
             continue;
+
         rv = add_check_value(library, previous, &ret->keys[i]);
         add_to_list(&ret->list, &ret->keys[i]);
     }
+
     return rv;
 }
 
@@ -246,17 +262,20 @@ bool km_keyset_get(const struct km_keysets *sets, unsigned number, struct km_key
 
     *ret = (struct km_keyset){.number = number};
     memcpy(ret->id, info->checks[KM_KR_MAC], sizeof(ret->id));
+
     for (size_t i = 0; i < sets->n_keys; i++)
         if (sets->keys[i].number == number)
             ret->keys[sets->keys[i].role] = sets->keys[i].handle;
     return true;
 }
 
-void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_conf *conf, char *ret)
+void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_conf *conf,
+                             char *ret)
 {
     if (sets->list.n == 0) {
         snprintf(ret, KM_HSM_MESSAGE_MAX,
-                 "the HSM has no keys of cluster %s: run keymoot hsm init (the first HSM) or keymoot hsm join",
+                 "the HSM has no keys of cluster %s: run keymoot hsm init (the first HSM) or "
+                 "keymoot hsm join",
                  conf->cluster);
         return;
     }
@@ -265,7 +284,8 @@ void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_
     const char *problem = "is incomplete; repeat the interrupted command, or run keymoot hsm join";
 
     if (set->is_damaged)
-        problem = "has a duplicate label or an unusable key; check wrap_mechanism in [hsm], or run keymoot hsm discard";
+        problem = "has a duplicate label or an unusable key; check wrap_mechanism in [hsm], or run "
+                  "keymoot hsm discard";
     else if (km_keyset_is_complete(set, KM_HSM_WRAP))
         problem = "was made in wrap mode; set mode = wrap in [hsm] and restart";
     else if (km_keyset_is_complete(set, KM_HSM_NATIVE))
@@ -275,8 +295,8 @@ void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_
 
 /* --- making and destroying --- */
 
-static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session, CK_MECHANISM *mechanism,
-                       struct km_attrs *attrs, CK_OBJECT_HANDLE *ret)
+static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session,
+                       CK_MECHANISM *mechanism, struct km_attrs *attrs, CK_OBJECT_HANDLE *ret)
 {
     static const CK_ULONG bits = MAC_RSA_BITS;
     CK_OBJECT_HANDLE public = KM_NO_OBJECT;
@@ -285,21 +305,22 @@ static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session, CK
 
     km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, &bits);
     km_attrs_bytes(&public_attrs, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3);
-    rv = library->f->C_GenerateKeyPair(session, mechanism, public_attrs.list, public_attrs.n, attrs->list, attrs->n,
-                                       &public, ret);
+    rv = library->f->C_GenerateKeyPair(session, mechanism, public_attrs.list, public_attrs.n,
+                                       attrs->list, attrs->n, &public, ret);
     if (rv == CKR_OK)
         library->f->C_DestroyObject(session, public);
     return rv;
 }
 
-static CK_RV make_key(struct km_library *library, CK_SESSION_HANDLE session, enum km_keyset_role role, unsigned number,
-                      CK_OBJECT_HANDLE *ret)
+static CK_RV make_key(struct km_library *library, CK_SESSION_HANDLE session,
+                      enum km_keyset_role role, unsigned number, CK_OBJECT_HANDLE *ret)
 {
     static const CK_ULONG len = KEY_LEN;
     const struct km_hsm_quirks *quirks = &library->conf->quirks;
     int mac = quirks->mac;
     CK_MECHANISM mechanism = {role == KM_KR_MAC ? macs[mac].makes : CKM_AES_KEY_GEN, NULL, 0};
-    bool can_leave = quirks->mode == KM_HSM_WRAP || quirks->clones_by_export; /* to the other HSMs */
+    bool can_leave =
+        quirks->mode == KM_HSM_WRAP || quirks->clones_by_export; /* to the other HSMs */
     struct km_attrs attrs = {.n = 0};
     struct km_keyset_text text;
 
@@ -318,6 +339,7 @@ CK_RV km_keyset_generate(struct km_library *library, const struct km_keysets *se
     CK_OBJECT_HANDLE key;
 
     CK_RV rv = km_session_take(library, &session);
+
     if (rv != CKR_OK)
         return rv;
 
@@ -341,6 +363,7 @@ static bool is_retired(const struct km_keysets *sets, const struct km_keyset_key
         return false;
     if (key->role >= KM_KR_OF_SET)
         return !km_keyset_conflicts(set, km_keyset_list_find(&sets->list, key->number));
+
     return km_keyset_has_key(set, key->role, key->check);
 }
 
@@ -361,44 +384,51 @@ CK_RV km_keysets_destroy_retired(struct km_library *library, const struct km_key
         if (set && set->is_retired && key->role < KM_KR_OF_SET && !key->has_check)
             rv = CKR_FUNCTION_FAILED;
     }
+
     return rv;
 }
 
 /* --- authenticating --- */
 
-static CK_RV sign(struct km_library *library, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key, const void *data,
-                  size_t len, uint8_t *ret, CK_ULONG *ret_len)
+static CK_RV sign(struct km_library *library, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
+                  const void *data, size_t len, uint8_t *ret, CK_ULONG *ret_len)
 {
     CK_MECHANISM mechanism = {macs[library->conf->quirks.mac].signs, NULL, 0};
     CK_RV rv = library->f->C_SignInit(session, &mechanism, key);
 
-    return rv == CKR_OK ? library->f->C_Sign(session, (CK_BYTE *)(uintptr_t)data, len, ret, ret_len) : rv;
+    return rv == CKR_OK ? library->f->C_Sign(session, (CK_BYTE *)(uintptr_t)data, len, ret, ret_len)
+                        : rv;
 }
 
-static CK_RV hash_signature(struct km_library *library, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
-                            const void *text, size_t len, uint8_t ret[KM_TAG_LEN])
+static CK_RV hash_signature(struct km_library *library, CK_SESSION_HANDLE session,
+                            CK_OBJECT_HANDLE key, const void *text, size_t len,
+                            uint8_t ret[KM_TAG_LEN])
 {
-    uint8_t info[KM_DIGEST_INFO_MAX + KM_TAG_LEN], signature[SIGNATURE_MAX];
+    uint8_t info[KM_DIGEST_INFO_MAX + KM_TAG_LEN];
+    uint8_t signature[SIGNATURE_MAX];
     size_t info_len = km_digest_info(&km_hashes[km_crypto_hash(CKM_SHA256)], info);
     CK_ULONG signature_len = sizeof(signature);
     CK_RV rv;
 
     if (EVP_Digest(text, len, info + info_len, NULL, EVP_sha256(), NULL) != 1)
         return CKR_FUNCTION_FAILED;
+
     rv = sign(library, session, key, info, info_len + KM_TAG_LEN, signature, &signature_len);
     if (rv == CKR_OK && EVP_Digest(signature, signature_len, ret, NULL, EVP_sha256(), NULL) != 1)
         rv = CKR_FUNCTION_FAILED;
     return rv;
 }
 
-CK_RV km_keyset_mac(struct km_library *library, CK_SESSION_HANDLE session, const struct km_keyset *set,
-                    const void *text, size_t len, uint8_t ret[KM_TAG_LEN])
+CK_RV km_keyset_mac(struct km_library *library, CK_SESSION_HANDLE session,
+                    const struct km_keyset *set, const void *text, size_t len,
+                    uint8_t ret[KM_TAG_LEN])
 {
     CK_ULONG ret_len = KM_TAG_LEN;
     CK_RV rv;
 
     if (library->conf->quirks.mac == KM_HSM_MAC_RSA)
         return hash_signature(library, session, set->keys[KM_KR_MAC], text, len, ret);
+
     rv = sign(library, session, set->keys[KM_KR_MAC], text, len, ret, &ret_len);
     return rv == CKR_OK && ret_len != KM_TAG_LEN ? CKR_DEVICE_ERROR : rv;
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Key sets in an HSM: token objects with the CKA_ID "keymoot:CLUSTER" and a label that says number and role. What each
- * role may do is a row of `roles` in keyset.c, the same for a key that is made and for one that comes from another HSM.
+ * Key sets in an HSM: token objects with the CKA_ID "keymoot:CLUSTER" and a label that says number
+ * and role. What each role may do is a row of `roles` in keyset.c, the same for a key that is made
+ * and for one that comes from another HSM.
  */
 #ifndef KM_BACKEND_PKCS11_CHILD_KEYSET_H
 #define KM_BACKEND_PKCS11_CHILD_KEYSET_H
@@ -23,7 +24,8 @@ struct km_keyset_key {
 /* All key sets in an HSM, complete or not. */
 struct km_keysets {
     struct km_keyset_list list;
-    struct km_keyset_key keys[KM_KEYSET_KEYS_MAX]; /* in the order of destruction: twins, MAC key, KEKs */
+    struct km_keyset_key
+        keys[KM_KEYSET_KEYS_MAX]; /* in the order of destruction: twins, MAC key, KEKs */
     size_t n_keys;
 };
 
@@ -36,11 +38,13 @@ struct km_keyset {
 
 /* Finds the cluster's sets and computes their check values. `previous` is the last result for this
  * library, or NULL; it bridges sporadic errors. One thread at a time. Errors: the HSM's. */
-CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previous, struct km_keysets *ret);
+CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previous,
+                      struct km_keysets *ret);
 /* Fills `ret` with a complete set; number 0 selects the newest. False if there is none. */
 bool km_keyset_get(const struct km_keysets *sets, unsigned number, struct km_keyset *ret);
 /* Writes why `sets` has no complete set, and the remedy, to `ret` (KM_HSM_MESSAGE_MAX bytes). */
-void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_conf *conf, char *ret);
+void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_conf *conf,
+                             char *ret);
 /* Returns the last word of the role's label. */
 const char *km_keyset_role_name(enum km_keyset_role role);
 /* Returns the role that a twin is a copy of; any other role is returned unchanged. */
@@ -48,30 +52,34 @@ enum km_keyset_role km_keyset_original_role(enum km_keyset_role role);
 
 /* Computes the check value of a key that is not a twin (keyset_check.c). For KEKs, one thread at a
  * time. Errors: the HSM's. */
-CK_RV km_keyset_check_value(struct km_library *library, enum km_keyset_role role, CK_OBJECT_HANDLE key,
-                            uint8_t ret[KM_KEYSET_CHECK_LEN]);
-/* Creates the session key that the check values of KEKs need, unless it exists. Errors: the HSM's. */
+CK_RV km_keyset_check_value(struct km_library *library, enum km_keyset_role role,
+                            CK_OBJECT_HANDLE key, uint8_t ret[KM_KEYSET_CHECK_LEN]);
+/* Creates the session key that the check values of KEKs need, unless it exists. Errors: the HSM's.
+ */
 CK_RV km_keyset_prepare_checks(struct km_library *library);
 /* Returns RSA-OAEP with `hash` (SHA-1 or SHA-256). The result points to `param`. */
 CK_MECHANISM km_keyset_oaep(CK_RSA_PKCS_OAEP_PARAMS *param, CK_MECHANISM_TYPE hash);
 
-/* What a key of `role` is: for C_GenerateKey and C_UnwrapKey. `can_leave`: it can be wrapped for another HSM. The
- * template points into `text`. */
+/* What a key of `role` is: for C_GenerateKey and C_UnwrapKey. `can_leave`: it can be wrapped for
+ * another HSM. The template points into `text`. */
 struct km_keyset_text {
     char label[160], id[96];
     CK_ATTRIBUTE unwrap[4];
     CK_MECHANISM_TYPE mechanism;
     CK_ULONG class, key_type, len, unwrap_class;
 };
-void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role, unsigned number, bool can_leave,
-                        struct km_keyset_text *text, struct km_attrs *ret);
+void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role, unsigned number,
+                        bool can_leave, struct km_keyset_text *text, struct km_attrs *ret);
 /* The authenticating key's answer to `text`: 32 bytes that nobody has who cannot use the key. */
-CK_RV km_keyset_mac(struct km_library *library, CK_SESSION_HANDLE session, const struct km_keyset *set,
-                    const void *text, size_t len, uint8_t ret[KM_TAG_LEN]);
-/* Generates the keys that set `number` lacks in `sets`, the MAC key last. Destroys nothing, so it can be
- * repeated after a failure. Errors: the HSM's. */
-CK_RV km_keyset_generate(struct km_library *library, const struct km_keysets *sets, unsigned number);
-/* Destroys the keys whose check values `listed` has as retired, and their twins. Errors: the HSM's. */
+CK_RV km_keyset_mac(struct km_library *library, CK_SESSION_HANDLE session,
+                    const struct km_keyset *set, const void *text, size_t len,
+                    uint8_t ret[KM_TAG_LEN]);
+/* Generates the keys that set `number` lacks in `sets`, the MAC key last. Destroys nothing, so it
+ * can be repeated after a failure. Errors: the HSM's. */
+CK_RV km_keyset_generate(struct km_library *library, const struct km_keysets *sets,
+                         unsigned number);
+/* Destroys the keys whose check values `listed` has as retired, and their twins. Errors: the HSM's.
+ */
 CK_RV km_keysets_destroy_retired(struct km_library *library, const struct km_keysets *sets,
                                  const struct km_keyset_list *listed);
 

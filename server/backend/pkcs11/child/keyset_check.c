@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Check values of the keys in a key set. Each key performs the only operation that it is allowed: the
- * MAC key authenticates a fixed text, and a KEK wraps a fixed, public reference key. The check value is
- * a truncated hash of the result, and is the same in any vendor's HSM. CKA_CHECK_VALUE is not used: it
- * is optional and has only three bytes.
+ * Check values of the keys in a key set. Each key performs the only operation that it is allowed:
+ * the MAC key authenticates a fixed text, and a KEK wraps a fixed, public reference key. The check
+ * value is a truncated hash of the result, and is the same in any vendor's HSM. CKA_CHECK_VALUE is
+ * not used: it is optional and has only three bytes.
  */
 #include "server/backend/pkcs11/child/keyset.h"
 
@@ -18,14 +18,15 @@ static uint8_t reference[REFERENCE_LEN + 1] = "keymoot key set check value, v1."
 
 CK_MECHANISM km_keyset_oaep(CK_RSA_PKCS_OAEP_PARAMS *param, CK_MECHANISM_TYPE hash)
 {
-    *param = (CK_RSA_PKCS_OAEP_PARAMS){hash, hash == CKM_SHA_1 ? CKG_MGF1_SHA1 : CKG_MGF1_SHA256, CKZ_DATA_SPECIFIED,
-                                       NULL, 0};
+    *param = (CK_RSA_PKCS_OAEP_PARAMS){hash, hash == CKM_SHA_1 ? CKG_MGF1_SHA1 : CKG_MGF1_SHA256,
+                                       CKZ_DATA_SPECIFIED, NULL, 0};
     return (CK_MECHANISM){CKM_RSA_PKCS_OAEP, param, sizeof(*param)};
 }
 
-/* For HSMs that refuse secret keys in the clear: encrypts the value under a temporary key and unwraps it. */
-static CK_RV unwrap_reference(struct km_library *library, CK_SESSION_HANDLE session, struct km_attrs *attrs,
-                              CK_OBJECT_HANDLE *ret)
+/* For HSMs that refuse secret keys in the clear: encrypts the value under a temporary key and
+ * unwraps it. */
+static CK_RV unwrap_reference(struct km_library *library, CK_SESSION_HANDLE session,
+                              struct km_attrs *attrs, CK_OBJECT_HANDLE *ret)
 {
     static const CK_ULONG bits = IMPORT_RSA_BITS;
     CK_MECHANISM generate = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
@@ -44,8 +45,10 @@ static CK_RV unwrap_reference(struct km_library *library, CK_SESSION_HANDLE sess
     km_attrs_bool(&private_attrs, CKA_PRIVATE, true);
     km_attrs_bool(&private_attrs, CKA_SENSITIVE, true);
     km_attrs_bool(&private_attrs, CKA_UNWRAP, true);
-    CK_RV rv = library->f->C_GenerateKeyPair(session, &generate, public_attrs.list, public_attrs.n, private_attrs.list,
-                                             private_attrs.n, &public, &private);
+
+    CK_RV rv =
+        library->f->C_GenerateKeyPair(session, &generate, public_attrs.list, public_attrs.n,
+                                      private_attrs.list, private_attrs.n, &public, &private);
     if (rv != CKR_OK)
         return rv;
 
@@ -53,7 +56,8 @@ static CK_RV unwrap_reference(struct km_library *library, CK_SESSION_HANDLE sess
     if (rv == CKR_OK)
         rv = library->f->C_Encrypt(session, reference, REFERENCE_LEN, wrapped, &len);
     if (rv == CKR_OK)
-        rv = library->f->C_UnwrapKey(session, &oaep, private, wrapped, len, attrs->list, attrs->n, ret);
+        rv = library->f->C_UnwrapKey(session, &oaep, private, wrapped, len, attrs->list, attrs->n,
+                                     ret);
 
     library->f->C_DestroyObject(session, public);
     library->f->C_DestroyObject(session, private);
@@ -95,24 +99,26 @@ CK_RV km_keyset_prepare_checks(struct km_library *library)
     return rv;
 }
 
-static CK_RV mac_reference(struct km_library *library, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
-                           uint8_t ret[KM_TAG_LEN])
+static CK_RV mac_reference(struct km_library *library, CK_SESSION_HANDLE session,
+                           CK_OBJECT_HANDLE key, uint8_t ret[KM_TAG_LEN])
 {
     const struct km_keyset set = {.keys[KM_KR_MAC] = key};
     uint8_t with_empty_key[KM_TAG_LEN];
 
     CK_RV rv = km_keyset_mac(library, session, &set, reference, REFERENCE_LEN, ret);
+
     if (rv != CKR_OK)
         return rv;
 
     /* A library may store a new object before its value. That state must not pass for a key. */
     if (!HMAC(EVP_sha256(), "", 0, reference, REFERENCE_LEN, with_empty_key, NULL))
         return CKR_HOST_MEMORY;
+
     return memcmp(ret, with_empty_key, KM_TAG_LEN) == 0 ? CKR_KEY_SIZE_RANGE : CKR_OK;
 }
 
-CK_RV km_keyset_check_value(struct km_library *library, enum km_keyset_role role, CK_OBJECT_HANDLE key,
-                            uint8_t ret[KM_KEYSET_CHECK_LEN])
+CK_RV km_keyset_check_value(struct km_library *library, enum km_keyset_role role,
+                            CK_OBJECT_HANDLE key, uint8_t ret[KM_KEYSET_CHECK_LEN])
 {
     CK_MECHANISM wrap = {library->conf->quirks.wrap_mechanism, NULL, 0};
     uint8_t result[2 * REFERENCE_LEN];
@@ -121,6 +127,7 @@ CK_RV km_keyset_check_value(struct km_library *library, enum km_keyset_role role
     CK_SESSION_HANDLE session;
 
     CK_RV rv = role == KM_KR_MAC ? CKR_OK : km_keyset_prepare_checks(library);
+
     if (rv == CKR_OK)
         rv = km_session_take(library, &session);
     if (rv != CKR_OK)
@@ -130,12 +137,14 @@ CK_RV km_keyset_check_value(struct km_library *library, enum km_keyset_role role
         rv = mac_reference(library, session, key, result);
     else
         rv = library->f->C_WrapKey(session, &wrap, key, library->reference_key, result, &len);
+
     km_session_give(library, session, rv);
     if (rv != CKR_OK)
         return rv;
 
     if (len > sizeof(result) || EVP_Digest(result, len, hash, NULL, EVP_sha256(), NULL) != 1)
         return CKR_FUNCTION_FAILED;
+
     memcpy(ret, hash, KM_KEYSET_CHECK_LEN);
     return CKR_OK;
 }

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Loading an HSM's library, finding its token, logging in, sessions. Slots are found by the token's label or serial,
- * since their numbers change when an HSM comes back.
+ * Loading an HSM's library, finding its token, logging in, sessions. Slots are found by the token's
+ * label or serial, since their numbers change when an HSM comes back.
  */
 #include "server/backend/pkcs11/child/library.h"
 
-#include "server/backend/pkcs11/parent/proxy.h"
 #include "server/backend/pkcs11/child/sandbox.h"
+#include "server/backend/pkcs11/parent/proxy.h"
 
 #include <assert.h>
 #include <dlfcn.h>
@@ -42,13 +42,15 @@ const char *km_fault_text(CK_RV rv)
     for (size_t i = 0; i < sizeof(faults) / sizeof(faults[0]); i++)
         if (faults[i].rv == rv)
             return faults[i].name;
+
     snprintf(text, sizeof(text), "CKR 0x%lx", rv);
     return text;
 }
 
 /* --- opening --- */
 
-enum km_err km_library_load(const struct km_hsm_conf *conf, struct km_library *library, struct km_error *error)
+enum km_err km_library_load(const struct km_hsm_conf *conf, struct km_library *library,
+                            struct km_error *error)
 {
     CK_RV (*get)(CK_FUNCTION_LIST **);
 
@@ -58,17 +60,22 @@ enum km_err km_library_load(const struct km_hsm_conf *conf, struct km_library *l
         const char *value = strchr(*pair, '=');
         char name[128];
         if (!value || value == *pair || (size_t)(value - *pair) >= sizeof(name))
-            return km_fail(error, KM_ERR_CONF, "environment of the HSM's library: expected NAME=value");
+            return km_fail(error, KM_ERR_CONF,
+                           "environment of the HSM's library: expected NAME=value");
+
         memcpy(name, *pair, (size_t)(value - *pair));
         name[value - *pair] = '\0';
         setenv(name, value + 1, 1);
     }
+
     library->handle = dlopen(conf->library, RTLD_NOW | RTLD_LOCAL);
     if (!library->handle)
         return km_fail(error, KM_ERR_CONF, "the HSM's library cannot be loaded: %s", dlerror());
+
     *(void **)&get = dlsym(library->handle, "C_GetFunctionList");
     if (!get || get(&library->f) != CKR_OK)
         return km_fail(error, KM_ERR_CONF, "%s: is not a PKCS#11 library", conf->library);
+
     return KM_OK;
 }
 
@@ -79,6 +86,7 @@ static bool is_text(const CK_UTF8CHAR *padded, size_t size, const char *text)
 
     if (len > size || memcmp(padded, text, len) != 0)
         return false;
+
     while (len < size && (padded[len] == ' ' || padded[len] == '\0'))
         len++;
     return len == size;
@@ -100,21 +108,27 @@ static enum km_err find_slot(struct km_library *library, struct km_error *error)
 
     if (rv != CKR_OK)
         return km_fail(error, KM_ERR_IO, "the HSM does not list its tokens: %s", km_fault_text(rv));
+
     for (CK_ULONG i = 0; i < n; i++) {
         CK_TOKEN_INFO info;
-        if (library->f->C_GetTokenInfo(slots[i], &info) != CKR_OK || !is_wanted(&info, library->conf->token))
+        if (library->f->C_GetTokenInfo(slots[i], &info) != CKR_OK ||
+            !is_wanted(&info, library->conf->token))
             continue;
+
         library->slot = slots[i];
         library->token = info;
         n_found++;
     }
+
     if (n_found == 1)
         return KM_OK;
-    return km_fail(error, KM_ERR_NOT_FOUND, "%s token \"%s\" among the HSM's %lu slots with a token",
-                n_found == 0 ? "no" : "more than one", library->conf->token, n);
+    return km_fail(error, KM_ERR_NOT_FOUND,
+                   "%s token \"%s\" among the HSM's %lu slots with a token",
+                   n_found == 0 ? "no" : "more than one", library->conf->token, n);
 }
 
-enum km_err km_library_open(const struct km_hsm_conf *conf, struct km_library *ret, struct km_error *error)
+enum km_err km_library_open(const struct km_hsm_conf *conf, struct km_library *ret,
+                            struct km_error *error)
 {
     CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
     enum km_err err;
@@ -129,13 +143,16 @@ enum km_err km_library_open(const struct km_hsm_conf *conf, struct km_library *r
         err = km_proxy_open(conf, &ret->f, error);
     if (err != KM_OK)
         return err;
+
     rv = ret->f->C_Initialize(&args);
     if (rv != CKR_OK && rv != CKR_CRYPTOKI_ALREADY_INITIALIZED)
         return km_fail(error, KM_ERR_IO, "the HSM's library does not start: %s", km_fault_text(rv));
+
     ret->is_initialized = true;
     err = find_slot(ret, error);
     if (err == KM_OK && km_token_trouble(&ret->token))
         return km_fail(error, KM_ERR_IO, "%s", km_token_trouble(&ret->token));
+
     return err;
 }
 
@@ -147,6 +164,7 @@ void km_library_close(struct km_library *library)
         dlclose(library->handle);
     else if (library->f)
         km_proxy_close();
+
     pthread_mutex_destroy(&library->lock);
     memset(library, 0, sizeof(*library));
 }
@@ -159,15 +177,19 @@ const char *km_token_trouble(const CK_TOKEN_INFO *info)
         return "the HSM's PIN is locked";
     if ((info->flags & CKF_WRITE_PROTECTED) != 0)
         return "the HSM is read-only";
+
     return NULL;
 }
 
-enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source, struct km_error *error)
+enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source,
+                             struct km_error *error)
 {
     static const struct {
-        CK_FLAGS locked, last;
+        CK_FLAGS locked;
+        CK_FLAGS last;
     } flags[] = {[CKU_SO] = {CKF_SO_PIN_LOCKED, CKF_SO_PIN_FINAL_TRY},
                  [CKU_USER] = {CKF_USER_PIN_LOCKED, CKF_USER_PIN_FINAL_TRY}};
+
     const char *who = user == CKU_SO ? "SO PIN" : "PIN";
     struct km_secret pin = KM_SECRET_EMPTY;
     CK_SESSION_HANDLE session;
@@ -177,27 +199,34 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
     if ((library->token.flags & flags[user].locked) != 0)
         return km_fail(error, KM_ERR_DENIED, "the HSM's %s is locked", who);
     if ((library->token.flags & flags[user].last) != 0)
-        return km_fail(error, KM_ERR_DENIED,
-                    "the HSM allows one more try of its %s before it locks: log in by hand first", who);
+        return km_fail(
+            error, KM_ERR_DENIED,
+            "the HSM allows one more try of its %s before it locks: log in by hand first", who);
+
     err = km_pin_read(source, &pin, error);
     if (err != KM_OK)
         return KM_ERR_CONF;
+
     rv = km_session_take(library, &session);
     if (rv == CKR_OK) {
         rv = library->f->C_Login(session, user, pin.data, pin.len);
         km_session_give(library, session, CKR_OK);
     }
+
     km_secret_free(&pin);
     if (rv == CKR_OK || rv == CKR_USER_ALREADY_LOGGED_IN)
         return KM_OK;
     if (km_fault_of(rv) == KM_FAULT_PIN)
-        return km_fail(error, KM_ERR_DENIED, "the HSM refuses the %s of %s: %s", who, source, km_fault_text(rv));
+        return km_fail(error, KM_ERR_DENIED, "the HSM refuses the %s of %s: %s", who, source,
+                       km_fault_text(rv));
+
     return km_fail(error, KM_ERR_IO, "the HSM's login fails: %s", km_fault_text(rv));
 }
 
 /* --- sessions --- */
 
-static CK_RV pool_take(struct km_library *library, struct km_session_pool *pool, CK_SESSION_HANDLE *ret)
+static CK_RV pool_take(struct km_library *library, struct km_session_pool *pool,
+                       CK_SESSION_HANDLE *ret)
 {
     bool is_there;
 
@@ -205,13 +234,17 @@ static CK_RV pool_take(struct km_library *library, struct km_session_pool *pool,
     is_there = pool->n_idle > 0;
     if (is_there)
         *ret = pool->idle[--pool->n_idle];
+
     pthread_mutex_unlock(&library->lock);
     if (is_there)
         return CKR_OK;
-    return library->f->C_OpenSession(library->slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL, ret);
+
+    return library->f->C_OpenSession(library->slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL,
+                                     ret);
 }
 
-static void pool_give(struct km_library *library, struct km_session_pool *pool, CK_SESSION_HANDLE session)
+static void pool_give(struct km_library *library, struct km_session_pool *pool,
+                      CK_SESSION_HANDLE session)
 {
     pthread_mutex_lock(&library->lock);
     if (pool->n_idle < KM_SESSIONS_MAX)
@@ -240,20 +273,23 @@ void km_operation_session_give(struct km_library *library, CK_SESSION_HANDLE ses
 {
     if (last == CKR_OK || last == CKR_SIGNATURE_INVALID)
         pool_give(library, &library->operation_sessions, session);
-    else if (last != CKR_SESSION_HANDLE_INVALID && last != CKR_SESSION_CLOSED) /* handles may be reused */
+    else if (last != CKR_SESSION_HANDLE_INVALID &&
+             last != CKR_SESSION_CLOSED) /* handles may be reused */
         library->f->C_CloseSession(session);
 }
 
 /* --- objects --- */
 
-CK_RV km_object_find(struct km_library *library, CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs, CK_ULONG n,
-                     CK_OBJECT_HANDLE *ret, CK_ULONG max, CK_ULONG *ret_n)
+CK_RV km_object_find(struct km_library *library, CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs,
+                     CK_ULONG n, CK_OBJECT_HANDLE *ret, CK_ULONG max, CK_ULONG *ret_n)
 {
-    CK_RV rv = library->f->C_FindObjectsInit(session, attrs, n), last;
+    CK_RV rv = library->f->C_FindObjectsInit(session, attrs, n);
+    CK_RV last;
 
     *ret_n = 0;
     if (rv != CKR_OK)
         return rv;
+
     rv = library->f->C_FindObjects(session, ret, max, ret_n);
     last = library->f->C_FindObjectsFinal(session);
     return rv != CKR_OK ? rv : last;
@@ -264,6 +300,7 @@ CK_RV km_object_destroy(struct km_library *library, CK_OBJECT_HANDLE object)
     CK_SESSION_HANDLE session;
 
     CK_RV rv = km_session_take(library, &session);
+
     if (rv != CKR_OK)
         return rv;
 

@@ -27,12 +27,14 @@
 
 /* --- names --- */
 
-size_t km_native_label(const char *cluster, const Kml__CreationMark *mark, char ret[KM_NATIVE_LABEL_SIZE])
+size_t km_native_label(const char *cluster, const Kml__CreationMark *mark,
+                       char ret[KM_NATIVE_LABEL_SIZE])
 {
     if (!mark)
         return (size_t)snprintf(ret, KM_NATIVE_LABEL_SIZE, "keymoot %s key", cluster);
 
-    return (size_t)snprintf(ret, KM_NATIVE_LABEL_SIZE, "keymoot %s key %016" PRIx64 " %" PRIu64 " %" PRIu64, cluster,
+    return (size_t)snprintf(ret, KM_NATIVE_LABEL_SIZE,
+                            "keymoot %s key %016" PRIx64 " %" PRIu64 " %" PRIu64, cluster,
                             mark->history, mark->index, mark->time_s);
 }
 
@@ -45,7 +47,8 @@ static void copy_text(const ProtobufCBinaryData *bytes, char ret[KM_NATIVE_LABEL
     ret[len] = '\0';
 }
 
-enum km_creator km_creator_of(const char *cluster, const Kmw__HsmObject *object, Kml__CreationMark *ret_mark)
+enum km_creator km_creator_of(const char *cluster, const Kmw__HsmObject *object,
+                              Kml__CreationMark *ret_mark)
 {
     Kml__CreationMark mark = KML__CREATION_MARK__INIT;
     char text[KM_NATIVE_LABEL_SIZE];
@@ -64,15 +67,16 @@ enum km_creator km_creator_of(const char *cluster, const Kmw__HsmObject *object,
         return KM_CREATOR_RESERVED;
 
     copy_text(&object->cka_label, text);
-    int fields = sscanf(text, "keymoot%*1[ ]%64s %15s %16" SCNx64 " %19" SCNu64 " %19" SCNu64, owner, word,
-                        &mark.history, &mark.index, &mark.time_s);
+    int fields = sscanf(text, "keymoot%*1[ ]%64s %15s %16" SCNx64 " %19" SCNu64 " %19" SCNu64,
+                        owner, word, &mark.history, &mark.index, &mark.time_s);
     if (fields < 2)
         return KM_CREATOR_FOREIGN;
     if (isdigit((unsigned char)word[0]) || strcmp(word, "transport") == 0)
         return KM_CREATOR_RESERVED;
     if (strcmp(word, "key") != 0)
         return KM_CREATOR_FOREIGN;
-    if (strcmp(owner, cluster) != 0 || object->id.len != KM_OBJECT_ID_LEN || object->class_ == CKO_CERTIFICATE)
+    if (strcmp(owner, cluster) != 0 || object->id.len != KM_OBJECT_ID_LEN ||
+        object->class_ == CKO_CERTIFICATE)
         return KM_CREATOR_RESERVED;
 
     if (ret_mark && fields == 5)
@@ -100,6 +104,7 @@ CK_RV km_token_objects_find(struct km_p11 *p11, CK_SESSION_HANDLE session, struc
     *ret = NULL;
     *ret_n = 0;
     km_attrs_bool(&attrs, CKA_TOKEN, true);
+
     CK_RV rv = f->C_FindObjectsInit(session, attrs.list, attrs.n);
     if (rv != CKR_OK)
         return rv;
@@ -160,12 +165,14 @@ CK_RV km_object_names_read(const struct km_hsm_object *object, struct km_object_
     CK_ULONG type = 0;
 
     CK_RV rv = read_attribute(object, &(CK_ATTRIBUTE){CKA_CLASS, &class, sizeof(class)});
+
     if (rv != CKR_OK)
         return rv;
     if (class != CKO_PRIVATE_KEY && class != CKO_SECRET_KEY && class != CKO_CERTIFICATE)
         return CKR_OBJECT_HANDLE_INVALID;
 
-    CK_ATTRIBUTE subtype = {class == CKO_CERTIFICATE ? CKA_CERTIFICATE_TYPE : CKA_KEY_TYPE, &type, sizeof(type)};
+    CK_ATTRIBUTE subtype = {class == CKO_CERTIFICATE ? CKA_CERTIFICATE_TYPE : CKA_KEY_TYPE, &type,
+                            sizeof(type)};
     rv = read_attribute(object, &subtype);
 
     kmw__hsm_object__init(&ret->message);
@@ -186,6 +193,7 @@ CK_RV km_object_check_listed(const struct km_hsm_object *object, const Kmw__HsmO
     const Kmw__HsmObject *actual = &names.message;
 
     CK_RV rv = km_object_names_read(object, &names);
+
     if (rv != CKR_OK)
         return rv;
 
@@ -209,7 +217,8 @@ CK_RV km_answer_pack(struct km_answer *answer, const ProtobufCMessage *message)
 
 /* --- calls --- */
 
-static CK_RV list_page(struct km_p11 *p11, CK_SESSION_HANDLE session, uint64_t after, struct km_answer *ret)
+static CK_RV list_page(struct km_p11 *p11, CK_SESSION_HANDLE session, uint64_t after,
+                       struct km_answer *ret)
 {
     Kmw__HsmListReply page = KMW__HSM_LIST_REPLY__INIT;
     Kmw__HsmObject *objects[PAGE_OBJECTS];
@@ -217,6 +226,7 @@ static CK_RV list_page(struct km_p11 *p11, CK_SESSION_HANDLE session, uint64_t a
     size_t n;
 
     struct km_object_names *storage = calloc(PAGE_OBJECTS, sizeof(*storage));
+
     if (!storage)
         return CKR_HOST_MEMORY;
 
@@ -247,7 +257,8 @@ static CK_RV list_page(struct km_p11 *p11, CK_SESSION_HANDLE session, uint64_t a
     return rv;
 }
 
-enum km_backend_result km_p11_list(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+enum km_backend_result km_p11_list(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                   CK_RV *ret_rv)
 {
     CK_SESSION_HANDLE session;
     CK_RV rv = call->token_object ? km_session_take(&p11->library, &session) : CKR_ARGUMENTS_BAD;
@@ -256,13 +267,16 @@ enum km_backend_result km_p11_list(struct km_p11 *p11, Kmh__Call *call, struct k
         rv = list_page(p11, session, call->token_object->handle, ret);
         km_session_give(&p11->library, session, rv);
     }
+
     return km_p11_judge(p11, rv, "listing objects", KM_BE_DENIED, ret_rv);
 }
 
-enum km_backend_result km_p11_remove(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+enum km_backend_result km_p11_remove(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                     CK_RV *ret_rv)
 {
     struct km_hsm_object object = {.p11 = p11};
-    CK_RV rv = call->token_object ? km_session_take(&p11->library, &object.session) : CKR_ARGUMENTS_BAD;
+    CK_RV rv =
+        call->token_object ? km_session_take(&p11->library, &object.session) : CKR_ARGUMENTS_BAD;
 
     (void)ret;
     if (rv == CKR_OK) {

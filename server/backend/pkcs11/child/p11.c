@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Where the HSM's library is: opens it, takes calls, says what the HSM's answers mean, and knows whether it is well. An
- * HSM that went away is not mended here: the process ends and a new one starts from the beginning, which is the only
- * thing that works with every library.
+ * Where the HSM's library is: opens it, takes calls, says what the HSM's answers mean, and knows
+ * whether it is well. An HSM that went away is not mended here: the process ends and a new one
+ * starts from the beginning, which is the only thing that works with every library.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
 #include "common/util/clock.h"
 
+#include "server/backend/pkcs11/child/adopt.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
-#include "server/backend/pkcs11/child/adopt.h"
 
 #include <openssl/rand.h>
 
@@ -44,6 +44,7 @@ static bool is_set_intact(struct km_p11 *p11, const struct km_keyset *set)
     CK_SESSION_HANDLE session;
 
     CK_RV rv = km_session_take(&p11->library, &session);
+
     if (rv != CKR_OK)
         return false;
 
@@ -70,6 +71,7 @@ static CK_RV look_for_sets(struct km_p11 *p11)
         p11->sets = found;
         pthread_rwlock_unlock(&p11->lock);
     }
+
     pthread_mutex_unlock(&p11->scan_lock);
     return rv;
 }
@@ -80,22 +82,26 @@ bool km_p11_set(struct km_p11 *p11, unsigned number, struct km_keyset *ret)
         return true;
     if (km_now_ms() < atomic_load(&p11->looked_ms) + LOOK_MS)
         return false;
+
     return look_for_sets(p11) == CKR_OK && get_set(p11, number, ret);
 }
 
 /* --- health --- */
 
-/* A session key goes on signing in SoftHSMv2 when its token is gone, so it proves nothing; these do. NULL: none. */
+/* A session key goes on signing in SoftHSMv2 when its token is gone, so it proves nothing; these
+ * do. NULL: none. */
 static const char *find_trouble(struct km_p11 *p11)
 {
     static const char *const sick = "the HSM does not answer as it should";
     struct km_keyset set;
     CK_TOKEN_INFO info;
 
-    if (!get_set(p11, 0, &set) || p11->library.f->C_GetTokenInfo(p11->library.slot, &info) != CKR_OK)
+    if (!get_set(p11, 0, &set) ||
+        p11->library.f->C_GetTokenInfo(p11->library.slot, &info) != CKR_OK)
         return sick;
     if (km_token_trouble(&info))
         return km_token_trouble(&info);
+
     return is_set_intact(p11, &set) ? NULL : sick;
 }
 
@@ -107,16 +113,18 @@ bool km_p11_is_well(struct km_p11 *p11)
 CK_RV km_p11_name_full(const struct km_p11 *p11, CK_RV rv)
 {
     /* If it is the first call of a process, it is something else. */
-    return km_fault_of(rv) == KM_FAULT_UNCLEAR && atomic_load(&p11->has_served) ? CKR_DEVICE_MEMORY : rv;
+    return km_fault_of(rv) == KM_FAULT_UNCLEAR && atomic_load(&p11->has_served) ? CKR_DEVICE_MEMORY
+                                                                                : rv;
 }
 
-enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *what, enum km_backend_result if_well,
-                                    CK_RV *ret_rv)
+enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *what,
+                                    enum km_backend_result if_well, CK_RV *ret_rv)
 {
     enum km_backend_result result;
 
     if (rv == KM_CKR_RECORD_FAILED) {
-        km_backend_set_reason("%s: the new record does not load as the same key in this HSM, and was dropped", what);
+        km_backend_set_reason(
+            "%s: the new record does not load as the same key in this HSM, and was dropped", what);
         *ret_rv = CKR_FUNCTION_FAILED;
         return KM_BE_BAD_RECORD;
     }
@@ -128,12 +136,14 @@ enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *wh
     case KM_FAULT_INPUT:
         if (rv == CKR_ARGUMENTS_BAD) { /* all arguments but these are ours */
             rv = CKR_MECHANISM_PARAM_INVALID;
-            km_backend_set_reason("%s: the HSM does not take these parameters of the mechanism", what);
+            km_backend_set_reason("%s: the HSM does not take these parameters of the mechanism",
+                                  what);
         }
+
         *ret_rv = rv;
         return KM_BE_ARG;
-    case KM_FAULT_STALE_KEY: /* loaded anew and stale again: an HSM that is about to be found away, never the program's
-                                fault */
+    case KM_FAULT_STALE_KEY: /* loaded anew and stale again: an HSM that is about to be found away,
+                                never the program's fault */
         result = KM_BE_ELSEWHERE;
         break;
     case KM_FAULT_UNCLEAR:
@@ -152,6 +162,7 @@ enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *wh
         result = KM_BE_GONE;
         break;
     }
+
     *ret_rv = rv;
     km_backend_set_reason("%s: the HSM says %s", what, km_fault_text(rv));
     return result;
@@ -166,7 +177,8 @@ static char *text_of(const CK_UTF8CHAR *padded, size_t size)
     return strndup((const char *)padded, size);
 }
 
-static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                     CK_RV *ret_rv)
 {
     const CK_TOKEN_INFO *token = &p11->library.token;
     const char *trouble;
@@ -180,9 +192,12 @@ static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct
         *ret_rv = CKR_DEVICE_ERROR;
         return KM_BE_GONE;
     }
-    if (km_now_ms() >= atomic_load(&p11->looked_ms) + LOOK_AGAIN_MS) /* perhaps a join or a rotation brought one */
+
+    if (km_now_ms() >=
+        atomic_load(&p11->looked_ms) + LOOK_AGAIN_MS) /* perhaps a join or a rotation brought one */
         (void)look_for_sets(p11);
-    snprintf(firmware, sizeof(firmware), "%u.%u", token->firmwareVersion.major, token->firmwareVersion.minor);
+    snprintf(firmware, sizeof(firmware), "%u.%u", token->firmwareVersion.major,
+             token->firmwareVersion.minor);
     ret->message.status = &ret->status;
     ret->status.label = text_of(token->label, sizeof(token->label));
     ret->status.serial = text_of(token->serialNumber, sizeof(token->serialNumber));
@@ -196,9 +211,12 @@ static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct
     return KM_BE_OK;
 }
 
-static enum km_backend_result forget(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+static enum km_backend_result forget(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                     CK_RV *ret_rv)
 {
-    Kml__Metadata *metadata = call->object ? kml__metadata__unpack(NULL, call->object->metadata.len, call->object->metadata.data) : NULL;
+    Kml__Metadata *metadata = call->object ? kml__metadata__unpack(NULL, call->object->metadata.len,
+                                                                   call->object->metadata.data)
+                                           : NULL;
 
     (void)ret;
     (void)ret_rv;
@@ -208,11 +226,13 @@ static enum km_backend_result forget(struct km_p11 *p11, Kmh__Call *call, struct
         km_keycache_forget_descendants(p11->cache, metadata->id.data);
     if (metadata)
         kml__metadata__free_unpacked(metadata, NULL);
+
     km_p11_bury(p11);
     return KM_BE_OK;
 }
 
-static enum km_backend_result rescan(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+static enum km_backend_result rescan(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                     CK_RV *ret_rv)
 {
     CK_RV rv = look_for_sets(p11);
 
@@ -221,7 +241,8 @@ static enum km_backend_result rescan(struct km_p11 *p11, Kmh__Call *call, struct
     return status(p11, call, ret, ret_rv);
 }
 
-static enum km_backend_result retire(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+static enum km_backend_result retire(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                     CK_RV *ret_rv)
 {
     struct km_keyset_list listed;
     struct km_keysets sets;
@@ -242,10 +263,12 @@ static enum km_backend_result retire(struct km_p11 *p11, Kmh__Call *call, struct
         rv = km_keysets_destroy_retired(&p11->library, &sets, &listed);
     if (rv != CKR_OK)
         return km_p11_judge(p11, rv, "destroying a key set", KM_BE_DENIED, ret_rv);
+
     return rescan(p11, call, ret, ret_rv);
 }
 
-static enum km_backend_result make_random(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+static enum km_backend_result make_random(struct km_p11 *p11, Kmh__Call *call,
+                                          struct km_answer *ret, CK_RV *ret_rv)
 {
     ProtobufCBinaryData *data = &ret->message.data;
     CK_SESSION_HANDLE session;
@@ -253,6 +276,7 @@ static enum km_backend_result make_random(struct km_p11 *p11, Kmh__Call *call, s
 
     if (call->number == 0)
         return KM_BE_OK;
+
     data->data = malloc(call->number);
     rv = data->data ? km_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
     if (rv == CKR_OK) {
@@ -260,6 +284,7 @@ static enum km_backend_result make_random(struct km_p11 *p11, Kmh__Call *call, s
         rv = p11->library.f->C_GenerateRandom(session, data->data, data->len);
         km_session_give(&p11->library, session, rv);
     }
+
     return km_p11_judge(p11, rv, "making random bytes", KM_BE_GONE, ret_rv);
 }
 
@@ -272,11 +297,11 @@ static const struct km_mech *signing_mech(const Kml__Metadata *metadata)
         return NULL;
     return km_mech(metadata->key_type == CKK_RSA  ? CKM_SHA256_RSA_PKCS
                    : metadata->key_type == CKK_EC ? CKM_ECDSA_SHA256
-                                              : CKM_EDDSA);
+                                                  : CKM_EDDSA);
 }
 
-bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech, const Kmw__Use *signed_use,
-                     const ProtobufCBinaryData *signature)
+bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech,
+                     const Kmw__Use *signed_use, const ProtobufCBinaryData *signature)
 {
     struct km_loaded *public = km_loaded_new(CKO_PUBLIC_KEY, metadata->key_type);
     Kmw__Use use = *signed_use;
@@ -288,21 +313,28 @@ bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const st
     use.signature = *signature;
     if (public && km_pubkey_load(metadata, &public->pkey) == CKR_OK) {
         public->domain = km_metadata_domain(metadata);
-        public->len = public->domain ? public->domain->secret_len : (size_t)EVP_PKEY_get_size(public->pkey);
-        rv = (metadata->key_type == CKK_RSA  ? km_rsa_use
-              : metadata->key_type == CKK_EC ? km_ec_use
-                                         : km_message_use)(&p11->crypto, public, mech, &use, &nothing, &len);
+        public->len =
+            public->domain ? public->domain->secret_len : (size_t)EVP_PKEY_get_size(public->pkey);
+        rv = (metadata->key_type == CKK_RSA ? km_rsa_use
+              : metadata->key_type == CKK_EC
+                  ? km_ec_use
+                  : km_message_use)(&p11->crypto, public, mech, &use, &nothing, &len);
     }
+
     km_loaded_release(public);
     return rv == CKR_OK;
 }
 
-enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                    CK_RV *ret_rv)
 {
     static Kmw__Mechanism plain = KMW__MECHANISM__INIT;
-    Kml__Metadata *metadata = call->object ? kml__metadata__unpack(NULL, call->object->metadata.len, call->object->metadata.data) : NULL;
+    Kml__Metadata *metadata = call->object ? kml__metadata__unpack(NULL, call->object->metadata.len,
+                                                                   call->object->metadata.data)
+                                           : NULL;
     /* Loading an adopted key proves it. */
-    const struct km_mech *mech = metadata && !km_hsm_is_adopted(call->object) ? signing_mech(metadata) : NULL;
+    const struct km_mech *mech =
+        metadata && !km_hsm_is_adopted(call->object) ? signing_mech(metadata) : NULL;
     struct km_loaded *key = NULL;
     enum km_backend_result result;
     Kmw__Use use = KMW__USE__INIT;
@@ -311,6 +343,7 @@ enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct 
     *ret_rv = CKR_ARGUMENTS_BAD;
     if (!metadata)
         return KM_BE_ARG;
+
     km_keycache_forget(p11->cache, call->object); /* a loaded key proves nothing about the record */
     result = km_p11_load(p11, call->object, &key, ret_rv);
     km_loaded_release(key);
@@ -326,6 +359,7 @@ enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct 
             result = KM_BE_BAD_RECORD;
         }
     }
+
     kml__metadata__free_unpacked(metadata, NULL);
     return result;
 }
@@ -345,8 +379,8 @@ static km_p11_op *const ops[] = {
     [KMH__CALL__OP__RETIRE] = retire,        [KMH__CALL__OP__RESCAN] = rescan,
 };
 
-/* Other calls wait for a TPM here and not in its library, where a health check or a use that waits for a new key would
- * pass for one that hangs. */
+/* Other calls wait for a TPM here and not in its library, where a health check or a use that waits
+ * for a new key would pass for one that hangs. */
 static bool take_turn(struct km_p11 *p11, Kmh__Call__Op op)
 {
     struct timespec until = km_clock_after(CLOCK_REALTIME, TURN_MS);
@@ -355,10 +389,12 @@ static bool take_turn(struct km_p11 *p11, Kmh__Call__Op op)
         return pthread_mutex_trylock(&p11->turn) == 0;
     if (op == KMH__CALL__OP__GENERATE)
         return pthread_mutex_lock(&p11->turn) == 0;
+
     return pthread_mutex_timedlock(&p11->turn, &until) == 0;
 }
 
-static enum km_backend_result call_tpm(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret, CK_RV *ret_rv)
+static enum km_backend_result call_tpm(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
+                                       CK_RV *ret_rv)
 {
     enum km_backend_result result;
 
@@ -366,13 +402,17 @@ static enum km_backend_result call_tpm(struct km_p11 *p11, Kmh__Call *call, stru
         km_backend_set_reason("the TPM is busy with another call");
         return call->op == KMH__CALL__OP__STATUS ? KM_BE_OK : KM_BE_ELSEWHERE;
     }
+
     result = ops[call->op](p11, call, ret, ret_rv);
     pthread_mutex_unlock(&p11->turn);
     if (result == KM_BE_NO_SPACE) {
-        km_backend_set_reason("the TPM has no place left for another key, and its library starts anew");
+        km_backend_set_reason(
+            "the TPM has no place left for another key, and its library starts anew");
         return KM_BE_GONE;
     }
-    if (result == KM_BE_OK && (call->op == KMH__CALL__OP__USE || call->op == KMH__CALL__OP__GENERATE))
+
+    if (result == KM_BE_OK &&
+        (call->op == KMH__CALL__OP__USE || call->op == KMH__CALL__OP__GENERATE))
         atomic_store(&p11->has_served, true);
     return result;
 }
@@ -390,15 +430,20 @@ void km_p11_call(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret)
         ret->message.result = KM_BE_UNSUPPORTED;
         return;
     }
-    ret->message.result = (p11->library.conf->quirks.is_tpm ? call_tpm : ops[call->op])(p11, call, ret, &rv);
-    if (ret->message.result == KM_BE_NO_SPACE) { /* one client's cached keys must not keep the HSM full */
+
+    ret->message.result =
+        (p11->library.conf->quirks.is_tpm ? call_tpm : ops[call->op])(p11, call, ret, &rv);
+    if (ret->message.result ==
+        KM_BE_NO_SPACE) { /* one client's cached keys must not keep the HSM full */
         km_keycache_age(p11->cache, 0);
         km_p11_bury(p11);
     }
+
     if (call->object && km_fault_of(rv) == KM_FAULT_STALE_KEY) /* a new copy has another handle */
         km_keycache_forget(p11->cache, call->object);
     ret->message.rv = rv;
-    ret->message.reason = (char *)(uintptr_t)km_backend_reason(); /* this thread's, until its next call */
+    ret->message.reason =
+        (char *)(uintptr_t)km_backend_reason(); /* this thread's, until its next call */
     if (ret->object.metadata.len > 0)
         ret->message.object = &ret->object;
     if (ret->public_object.metadata.len > 0)
@@ -413,6 +458,7 @@ void km_answer_clear(struct km_answer *answer)
     free(answer->object.metadata.data);
     free(answer->object.seal.data);
     free(answer->public_object.metadata.data);
+
     for (size_t i = 0; i < answer->message.n_offers; i++)
         free(answer->message.offers[i]);
     free(answer->message.offers);
@@ -423,6 +469,7 @@ void km_answer_clear(struct km_answer *answer)
         free(answer->status.maker);
         free(answer->status.firmware);
     }
+
     memset(answer, 0, offsetof(struct km_answer, key_sets));
 }
 
@@ -436,6 +483,7 @@ enum km_err km_p11_open(const struct km_hsm_conf *conf, struct km_p11 **ret, str
     km_error_set(error, "%s", km_err_text(KM_ERR_NOMEM));
     if (!p11)
         return KM_ERR_NOMEM;
+
     pthread_rwlock_init(&p11->lock, NULL);
     pthread_mutex_init(&p11->scan_lock, NULL);
     pthread_mutex_init(&p11->graves_lock, NULL);
@@ -448,6 +496,7 @@ enum km_err km_p11_open(const struct km_hsm_conf *conf, struct km_p11 **ret, str
         *ret = p11;
         return KM_OK;
     }
+
     km_p11_close(p11);
     return err;
 }
@@ -458,12 +507,14 @@ enum km_err km_p11_login(struct km_p11 *p11, struct km_error *error)
     enum km_err err = km_library_login(&p11->library, CKU_USER, conf->pin, error);
 
     if (err != KM_OK)
-        return err == KM_ERR_CONF ? KM_ERR_DENIED
-                                  : err; /* a PIN that cannot be read is a matter for the operator, too */
+        return err == KM_ERR_CONF
+                   ? KM_ERR_DENIED
+                   : err; /* a PIN that cannot be read is a matter for the operator, too */
     if (look_for_sets(p11) != CKR_OK) {
         km_error_set(error, "the HSM does not show its objects");
         return KM_ERR_IO;
     }
+
     if (km_keyset_list_newest(&p11->sets.list) > 0)
         return KM_OK;
 
@@ -475,6 +526,7 @@ void km_p11_close(struct km_p11 *p11)
 {
     if (!p11)
         return;
+
     km_keycache_free(p11->cache);
     free(p11->graves); /* session objects end with the library */
     km_library_close(&p11->library);

@@ -11,18 +11,18 @@ static const struct preset {
     const char *name;
     struct km_hsm_quirks quirks;
 } presets[] = {
-#define KM_HSM_PRESET(name, mode, wrap, hash, value_len, unwrap_template, trusted, encrypts, mac, exports, software,   \
-                      tpm, source)                                                                                     \
-    {name,                                                                                                             \
-     {KM_HSM_##mode, wrap, hash, value_len, unwrap_template, trusted, encrypts, KM_HSM_MAC_##mac, exports, software,   \
-      tpm}},
+#define KM_HSM_PRESET(name, mode, wrap, hash, value_len, unwrap_template, trusted, encrypts, mac, \
+                      exports, software, tpm, source)                                             \
+    {name,                                                                                        \
+     {KM_HSM_##mode, wrap, hash, value_len, unwrap_template, trusted, encrypts, KM_HSM_MAC_##mac, \
+      exports, software, tpm}},
 #include "server/backend/pkcs11/child/presets.def"
 #undef KM_HSM_PRESET
 };
 
 static const char *const names[] = {
-#define KM_HSM_PRESET(name, mode, wrap, hash, value_len, unwrap_template, trusted, encrypts, mac, exports, software,   \
-                      tpm, source)                                                                                     \
+#define KM_HSM_PRESET(name, mode, wrap, hash, value_len, unwrap_template, trusted, encrypts, mac, \
+                      exports, software, tpm, source)                                             \
     name,
 #include "server/backend/pkcs11/child/presets.def"
 #undef KM_HSM_PRESET
@@ -34,9 +34,11 @@ enum km_err km_hsm_preset(const char *name, struct km_hsm_quirks *ret)
     for (size_t i = 0; i < sizeof(presets) / sizeof(presets[0]); i++) {
         if (strcmp(presets[i].name, name) != 0)
             continue;
+
         *ret = presets[i].quirks;
         return KM_OK;
     }
+
     return KM_ERR_NOT_FOUND;
 }
 
@@ -68,35 +70,48 @@ const char *km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, con
         return set_bool(&quirks->encrypts_private, value);
     if (strcmp(name, "clones_by_export") == 0)
         return set_bool(&quirks->clones_by_export, value);
+
     if (strcmp(name, "software") == 0)
         return set_bool(&quirks->is_software, value);
     if (strcmp(name, "tpm") == 0)
         return set_bool(&quirks->is_tpm, value);
     if (strcmp(name, "mac") == 0) {
-        if (strcmp(value, "generic") != 0 && strcmp(value, "typed") != 0 && strcmp(value, "rsa") != 0)
+        if (strcmp(value, "generic") != 0 && strcmp(value, "typed") != 0 &&
+            strcmp(value, "rsa") != 0)
             return "generic, typed or rsa";
-        quirks->mac = value[0] == 'g' ? KM_HSM_MAC_GENERIC : value[0] == 't' ? KM_HSM_MAC_TYPED : KM_HSM_MAC_RSA;
+
+        quirks->mac = value[0] == 'g'   ? KM_HSM_MAC_GENERIC
+                      : value[0] == 't' ? KM_HSM_MAC_TYPED
+                                        : KM_HSM_MAC_RSA;
         return NULL;
     }
+
     if (strcmp(name, "mode") == 0) {
         if (strcmp(value, "wrap") != 0 && strcmp(value, "native") != 0)
             return "wrap or native";
+
         quirks->mode = strcmp(value, "wrap") == 0 ? KM_HSM_WRAP : KM_HSM_NATIVE;
         return NULL;
     }
+
     if (strcmp(name, "oaep_hash") == 0) {
         if (strcmp(value, "sha1") != 0 && strcmp(value, "sha256") != 0)
             return "sha1 or sha256";
+
         quirks->oaep_hash = strcmp(value, "sha1") == 0 ? CKM_SHA_1 : CKM_SHA256;
         return NULL;
     }
+
     if (strcmp(name, "wrap_mechanism") == 0) {
         number = strtoul(value, &end, 0);
         if (number == 0 || *end != '\0')
             return "the number of a mechanism, such as 0x210b";
+
         quirks->wrap_mechanism = number;
         return NULL;
     }
-    return "mode, wrap_mechanism, oaep_hash, value_len, unwrap_template, trusted, encrypts_private, mac, "
+
+    return "mode, wrap_mechanism, oaep_hash, value_len, unwrap_template, trusted, "
+           "encrypts_private, mac, "
            "clones_by_export, software or tpm";
 }

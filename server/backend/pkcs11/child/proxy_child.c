@@ -4,8 +4,8 @@
  */
 #include "server/backend/pkcs11/parent/proxy.h"
 
-#include "server/util/arena.h"
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/util/arena.h"
 
 /* Returns NULL if memory is short. The template points into `from` and `arena`. */
 static CK_ATTRIBUTE *decode_template(struct km_arena *arena, Kmh__ProxyAttribute **from, size_t n)
@@ -26,11 +26,12 @@ static CK_ATTRIBUTE *decode_template(struct km_arena *arena, Kmh__ProxyAttribute
         if (!attrs[i].pValue && attrs[i].ulValueLen > 0)
             return NULL;
     }
+
     return attrs;
 }
 
-static bool encode_values(struct km_arena *arena, const Kmh__ProxyCall *call, const CK_ATTRIBUTE *attrs,
-                          Kmh__ProxyResult *result)
+static bool encode_values(struct km_arena *arena, const Kmh__ProxyCall *call,
+                          const CK_ATTRIBUTE *attrs, Kmh__ProxyResult *result)
 {
     Kmh__ProxyAttribute *items = km_arena_array(arena, call->n_attrs + 1, sizeof(*items));
 
@@ -45,11 +46,12 @@ static bool encode_values(struct km_arena *arena, const Kmh__ProxyCall *call, co
             items[i].value = (ProtobufCBinaryData){attrs[i].ulValueLen, attrs[i].pValue};
         result->attrs[result->n_attrs++] = &items[i];
     }
+
     return true;
 }
 
-static CK_RV dispatch(CK_FUNCTION_LIST *f, const Kmh__ProxyCall *call, CK_ATTRIBUTE *attrs, CK_ATTRIBUTE *private_attrs,
-                      void *output, CK_ULONG *n_items)
+static CK_RV dispatch(CK_FUNCTION_LIST *f, const Kmh__ProxyCall *call, CK_ATTRIBUTE *attrs,
+                      CK_ATTRIBUTE *private_attrs, void *output, CK_ULONG *n_items)
 {
     CK_MECHANISM mechanism = {call->mechanism, call->parameter.data, call->parameter.len};
     CK_ULONG handle = call->handle;
@@ -104,13 +106,13 @@ static CK_RV dispatch(CK_FUNCTION_LIST *f, const Kmh__ProxyCall *call, CK_ATTRIB
     case KMH__PROXY_CALL__FUNCTION__GENERATE_KEY:
         return f->C_GenerateKey(handle, &mechanism, attrs, call->n_attrs, output);
     case KMH__PROXY_CALL__FUNCTION__GENERATE_KEY_PAIR:
-        return f->C_GenerateKeyPair(handle, &mechanism, attrs, call->n_attrs, private_attrs, call->n_private_attrs,
-                                    output, (CK_OBJECT_HANDLE *)output + 1);
+        return f->C_GenerateKeyPair(handle, &mechanism, attrs, call->n_attrs, private_attrs,
+                                    call->n_private_attrs, output, (CK_OBJECT_HANDLE *)output + 1);
     case KMH__PROXY_CALL__FUNCTION__WRAP_KEY:
         return f->C_WrapKey(handle, &mechanism, call->first, call->second, output, n_items);
     case KMH__PROXY_CALL__FUNCTION__UNWRAP_KEY:
-        return f->C_UnwrapKey(handle, &mechanism, call->first, call->input.data, call->input.len, attrs, call->n_attrs,
-                              output);
+        return f->C_UnwrapKey(handle, &mechanism, call->first, call->input.data, call->input.len,
+                              attrs, call->n_attrs, output);
     case KMH__PROXY_CALL__FUNCTION__GENERATE_RANDOM:
         return f->C_GenerateRandom(handle, output, call->item_size);
     default:
@@ -122,8 +124,10 @@ static CK_RV execute(CK_FUNCTION_LIST *library, struct km_arena *arena, const Km
                      Kmh__ProxyResult *result)
 {
     CK_ATTRIBUTE *attrs = decode_template(arena, call->attrs, call->n_attrs);
-    CK_ATTRIBUTE *private_attrs = decode_template(arena, call->private_attrs, call->n_private_attrs);
-    void *output = call->capacity > 0 ? km_arena_array(arena, call->capacity, call->item_size) : NULL;
+    CK_ATTRIBUTE *private_attrs =
+        decode_template(arena, call->private_attrs, call->n_private_attrs);
+    void *output =
+        call->capacity > 0 ? km_arena_array(arena, call->capacity, call->item_size) : NULL;
     CK_ULONG n_items = call->capacity;
 
     if (!attrs || !private_attrs || (!output && call->capacity > 0))
@@ -134,8 +138,10 @@ static CK_RV execute(CK_FUNCTION_LIST *library, struct km_arena *arena, const Km
     result->n_items = n_items;
     if (n_items <= call->capacity)
         result->output = (ProtobufCBinaryData){n_items * call->item_size, output};
-    if (call->function == KMH__PROXY_CALL__FUNCTION__GET_ATTRIBUTE_VALUE && !encode_values(arena, call, attrs, result))
+    if (call->function == KMH__PROXY_CALL__FUNCTION__GET_ATTRIBUTE_VALUE &&
+        !encode_values(arena, call, attrs, result))
         return CKR_HOST_MEMORY;
+
     return rv;
 }
 

@@ -6,10 +6,11 @@
  *     byte 1..32   tag
  *     ...          packed kmh.Seal: key set, form, the wrapped key
  *
- * The tag is HMAC-SHA-256 (or what stands in for it, keyset.c), under the set's MAC key inside the HSM, of "keymoot hsm
- * record v1" and the SHA-256 of the cluster's name, of the packed metadata and of the packed kmh.Seal. So usage flags,
- * policy, label, public part, key set and the wrapped key belong together, byte for byte, and nothing is unwrapped
- * before that was checked. The salt by which the cache finds keys is the tag here.
+ * The tag is HMAC-SHA-256 (or what stands in for it, keyset.c), under the set's MAC key inside the
+ * HSM, of "keymoot hsm record v1" and the SHA-256 of the cluster's name, of the packed metadata and
+ * of the packed kmh.Seal. So usage flags, policy, label, public part, key set and the wrapped key
+ * belong together, byte for byte, and nothing is unwrapped before that was checked. The salt by
+ * which the cache finds keys is the tag here.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -32,28 +33,34 @@ static bool add_hash(const struct km_p11 *p11, const void *data, size_t len, uin
 }
 
 static CK_RV make_tag(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
-                      const ProtobufCBinaryData *metadata, const uint8_t *body, size_t body_len, uint8_t ret[KM_TAG_LEN])
+                      const ProtobufCBinaryData *metadata, const uint8_t *body, size_t body_len,
+                      uint8_t ret[KM_TAG_LEN])
 {
-    uint8_t text[sizeof(DOMAIN) + 3 * HASH_LEN] = DOMAIN, *at = text + sizeof(DOMAIN);
+    uint8_t text[sizeof(DOMAIN) + 3 * HASH_LEN] = DOMAIN;
+    uint8_t *at = text + sizeof(DOMAIN);
     const char *cluster = p11->library.conf->cluster;
 
-    if (!add_hash(p11, cluster, strlen(cluster), at) || !add_hash(p11, metadata->data, metadata->len, at + HASH_LEN) ||
+    if (!add_hash(p11, cluster, strlen(cluster), at) ||
+        !add_hash(p11, metadata->data, metadata->len, at + HASH_LEN) ||
         !add_hash(p11, body, body_len, at + 2 * HASH_LEN))
         return CKR_FUNCTION_FAILED;
     return km_keyset_mac(&p11->library, session, set, text, sizeof(text), ret);
 }
 
-bool km_record_put_material(struct km_p11 *p11, Kml__Metadata *metadata, const ProtobufCBinaryData *key)
+bool km_record_put_material(struct km_p11 *p11, Kml__Metadata *metadata,
+                            const ProtobufCBinaryData *key)
 {
     uint8_t hash[HASH_LEN];
 
     if (metadata->material.len != KM_MATERIAL_WANTED)
         return true;
-    return add_hash(p11, key->data, key->len, hash) && km_metadata_bytes(&metadata->material, hash, KM_MATERIAL_LEN) == KM_OK;
+    return add_hash(p11, key->data, key->len, hash) &&
+           km_metadata_bytes(&metadata->material, hash, KM_MATERIAL_LEN) == KM_OK;
 }
 
-CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set, Kml__Metadata *metadata,
-                     Kmh__Seal__Form form, const ProtobufCBinaryData *key, Kml__Object *ret)
+CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
+                     Kml__Metadata *metadata, Kmh__Seal__Form form, const ProtobufCBinaryData *key,
+                     Kml__Object *ret)
 {
     Kml__Object object = KML__OBJECT__INIT;
     Kmh__Seal seal = KMH__SEAL__INIT;
@@ -67,16 +74,20 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
     len = kmh__seal__get_packed_size(&seal);
     object.seal.len = 1 + KM_TAG_LEN + len;
     object.seal.data = malloc(object.seal.len);
-    if (object.seal.data && km_metadata_string(&metadata->backend, "hsm") == KM_OK && km_record_put_material(p11, metadata, key) &&
+    if (object.seal.data && km_metadata_string(&metadata->backend, "hsm") == KM_OK &&
+        km_record_put_material(p11, metadata, key) &&
         km_metadata_pack(metadata, &object.metadata) == KM_OK) {
         object.seal.data[0] = KM_P11_FORMAT;
         kmh__seal__pack(&seal, object.seal.data + 1 + KM_TAG_LEN);
-        rv = make_tag(p11, session, set, &object.metadata, object.seal.data + 1 + KM_TAG_LEN, len, object.seal.data + 1);
+        rv = make_tag(p11, session, set, &object.metadata, object.seal.data + 1 + KM_TAG_LEN, len,
+                      object.seal.data + 1);
     }
+
     if (rv == CKR_OK) {
         *ret = object;
         return CKR_OK;
     }
+
     free(object.metadata.data);
     free(object.seal.data);
     return rv;
@@ -121,21 +132,25 @@ bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech)
     if (!mech || mech->key_type != CKK_RSA)
         return false;
 
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
     if (!metadata)
         return false;
 
-    bool is_unwrapped = metadata->lineage && metadata->lineage->origin == KML__LINEAGE__ORIGIN__UNWRAPPED;
+    bool is_unwrapped =
+        metadata->lineage && metadata->lineage->origin == KML__LINEAGE__ORIGIN__UNWRAPPED;
     kml__metadata__free_unpacked(metadata, NULL);
     return is_unwrapped;
 }
 
 /* Names the key by its id, as `keymoot` shows it. */
-static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_result result, const char *why,
-                                     unsigned set)
+static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_result result,
+                                     const char *why, unsigned set)
 {
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
-    char id[2 * KM_OBJECT_ID_LEN + 1] = "with a broken metadata", number[16] = "";
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
+    char id[2 * KM_OBJECT_ID_LEN + 1] = "with a broken metadata";
+    char number[16] = "";
 
     if (metadata && metadata->id.len == KM_OBJECT_ID_LEN)
         km_hex_encode(metadata->id.data, metadata->id.len, id, sizeof(id));
@@ -143,12 +158,13 @@ static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_
         kml__metadata__free_unpacked(metadata, NULL);
     if (set > 0)
         snprintf(number, sizeof(number), " %u", set);
+
     km_backend_set_reason("the record of key %s %s%s", id, why, number);
     return result;
 }
 
-enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *object, Kmh__Seal **ret,
-                                      struct km_keyset *ret_set, CK_RV *ret_rv)
+enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *object,
+                                      Kmh__Seal **ret, struct km_keyset *ret_set, CK_RV *ret_rv)
 {
     Kmh__Seal *seal = km_record_read(object);
     uint8_t tag[KM_TAG_LEN];
@@ -161,26 +177,34 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
             kmh__seal__free_unpacked(seal, NULL);
         return refuse(object, KM_BE_BAD_RECORD, "has no seal of an HSM", 0);
     }
+
     if (!km_p11_set(p11, number, ret_set)) {
         kmh__seal__free_unpacked(seal, NULL);
         return refuse(object, KM_BE_ELSEWHERE, "cannot be opened: this HSM has no key set", number);
     }
-    if (!km_bytes_are_equal(&seal->set_id, &(ProtobufCBinaryData){sizeof(ret_set->id), ret_set->id})) {
+
+    if (!km_bytes_are_equal(&seal->set_id,
+                            &(ProtobufCBinaryData){sizeof(ret_set->id), ret_set->id})) {
         kmh__seal__free_unpacked(seal, NULL);
-        return refuse(object, KM_BE_BAD_RECORD, "was changed, or this HSM has a different key set", number);
+        return refuse(object, KM_BE_BAD_RECORD, "was changed, or this HSM has a different key set",
+                      number);
     }
+
     rv = km_session_take(&p11->library, &session);
     if (rv == CKR_OK) {
         rv = make_tag(p11, session, ret_set, &object->metadata, object->seal.data + 1 + KM_TAG_LEN,
                       object->seal.len - 1 - KM_TAG_LEN, tag);
         km_session_give(&p11->library, session, rv);
     }
+
     if (rv == CKR_OK && CRYPTO_memcmp(tag, object->seal.data + 1, KM_TAG_LEN) == 0) {
         *ret = seal;
         return KM_BE_OK;
     }
+
     kmh__seal__free_unpacked(seal, NULL);
     if (rv != CKR_OK)
         return km_p11_judge(p11, rv, "proving a record", KM_BE_GONE, ret_rv);
+
     return refuse(object, KM_BE_BAD_RECORD, "was changed: its tag does not fit", 0);
 }

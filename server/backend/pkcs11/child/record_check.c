@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tries a new record before it leaves the HSM's process: after that, the original key or the old record
- * is gone. A private key signs and its public key verifies. A secret key must compute the same result as
- * the original. Where the HSM cannot do that with the key, loading it has to suffice; RFC 5649 unwrapping
- * checks its integrity.
+ * Tries a new record before it leaves the HSM's process: after that, the original key or the old
+ * record is gone. A private key signs and its public key verifies. A secret key must compute the
+ * same result as the original. Where the HSM cannot do that with the key, loading it has to
+ * suffice; RFC 5649 unwrapping checks its integrity.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -50,8 +50,9 @@ static CK_MECHANISM_TYPE test_mechanism(const Kml__Metadata *metadata)
 /* True if `rv` means that the HSM does not offer or permit the test for such a key. */
 static bool is_untestable(CK_RV rv)
 {
-    return rv == CKR_KEY_FUNCTION_NOT_PERMITTED || rv == CKR_KEY_SIZE_RANGE || rv == CKR_KEY_TYPE_INCONSISTENT ||
-           km_fault_of(rv) == KM_FAULT_UNSUPPORTED || km_fault_of(rv) == KM_FAULT_DENIED;
+    return rv == CKR_KEY_FUNCTION_NOT_PERMITTED || rv == CKR_KEY_SIZE_RANGE ||
+           rv == CKR_KEY_TYPE_INCONSISTENT || km_fault_of(rv) == KM_FAULT_UNSUPPORTED ||
+           km_fault_of(rv) == KM_FAULT_DENIED;
 }
 
 static void unload(struct km_p11 *p11, struct test_key *key)
@@ -62,10 +63,11 @@ static void unload(struct km_p11 *p11, struct test_key *key)
 }
 
 /* Unwraps the key again, permitting only the test's operation. Keeps `key` if the HSM refuses. */
-static void permit_test(struct km_p11 *p11, const struct km_keyset *set, Kml__Metadata *metadata, const Kmh__Seal *seal,
-                        struct test_key *key)
+static void permit_test(struct km_p11 *p11, const struct km_keyset *set, Kml__Metadata *metadata,
+                        const Kmh__Seal *seal, struct test_key *key)
 {
-    static const CK_ATTRIBUTE_TYPE uses[] = {CKA_DECRYPT, CKA_SIGN, CKA_VERIFY, CKA_WRAP, CKA_UNWRAP, CKA_DERIVE};
+    static const CK_ATTRIBUTE_TYPE uses[] = {CKA_DECRYPT, CKA_SIGN,   CKA_VERIFY,
+                                             CKA_WRAP,    CKA_UNWRAP, CKA_DERIVE};
     static const CK_BBOOL yes = CK_TRUE;
     CK_OBJECT_HANDLE handle;
 
@@ -82,7 +84,9 @@ static void permit_test(struct km_p11 *p11, const struct km_keyset *set, Kml__Me
 static CK_RV load_opened(struct km_p11 *p11, const Kml__Object *record, const struct km_keyset *set,
                          const Kmh__Seal *seal, struct test_key *ret)
 {
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, record->metadata.len, record->metadata.data);
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(NULL, record->metadata.len, record->metadata.data);
+
     if (!metadata)
         return CKR_HOST_MEMORY;
 
@@ -91,7 +95,8 @@ static CK_RV load_opened(struct km_p11 *p11, const Kml__Object *record, const st
         rv = KM_CKR_RECORD_FAILED;
 
     ret->is_temporary = rv == CKR_OK && seal->form == KMH__SEAL__FORM__RFC5649;
-    if (ret->is_temporary && test_mechanism(metadata) != 0 && !km_metadata_bool(metadata, test_use(metadata), false))
+    if (ret->is_temporary && test_mechanism(metadata) != 0 &&
+        !km_metadata_bool(metadata, test_use(metadata), false))
         permit_test(p11, set, metadata, seal, ret);
 
     kml__metadata__free_unpacked(metadata, NULL);
@@ -113,8 +118,8 @@ static CK_RV load(struct km_p11 *p11, const Kml__Object *record, struct test_key
     return rv;
 }
 
-static CK_RV respond(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJECT_HANDLE key, uint8_t *challenge,
-                     struct response *ret)
+static CK_RV respond(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJECT_HANDLE key,
+                     uint8_t *challenge, struct response *ret)
 {
     const CK_FUNCTION_LIST *f = p11->library.f;
     CK_MECHANISM mechanism = {test_mechanism(metadata), NULL, 0};
@@ -122,53 +127,64 @@ static CK_RV respond(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJEC
     CK_SESSION_HANDLE session;
 
     CK_RV rv = km_operation_session_take(&p11->library, &session);
+
     if (rv != CKR_OK)
         return rv;
 
     ret->len = sizeof(ret->data);
     rv = (signs ? f->C_SignInit : f->C_EncryptInit)(session, &mechanism, key);
     if (rv == CKR_OK)
-        rv = (signs ? f->C_Sign : f->C_Encrypt)(session, challenge, CHALLENGE_LEN, ret->data, &ret->len);
+        rv = (signs ? f->C_Sign : f->C_Encrypt)(session, challenge, CHALLENGE_LEN, ret->data,
+                                                &ret->len);
+
     km_operation_session_give(&p11->library, session, rv);
     return rv;
 }
 
-static CK_RV test_secret(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJECT_HANDLE key, CK_OBJECT_HANDLE original,
-                         uint8_t *challenge)
+static CK_RV test_secret(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJECT_HANDLE key,
+                         CK_OBJECT_HANDLE original, uint8_t *challenge)
 {
     struct response expected;
     struct response actual;
 
     CK_RV rv = respond(p11, metadata, original, challenge, &expected);
+
     if (rv != CKR_OK)
         return is_untestable(rv) ? CKR_OK : rv;
 
     rv = respond(p11, metadata, key, challenge, &actual);
-    if (rv == CKR_OK && (actual.len != expected.len || CRYPTO_memcmp(actual.data, expected.data, actual.len) != 0))
+    if (rv == CKR_OK &&
+        (actual.len != expected.len || CRYPTO_memcmp(actual.data, expected.data, actual.len) != 0))
         return KM_CKR_RECORD_FAILED;
+
     return rv;
 }
 
-static CK_RV test_private(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJECT_HANDLE key, uint8_t *challenge)
+static CK_RV test_private(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJECT_HANDLE key,
+                          uint8_t *challenge)
 {
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
     Kmw__Use use = KMW__USE__INIT;
     struct response response;
 
     CK_RV rv = respond(p11, metadata, key, challenge, &response);
+
     if (rv != CKR_OK)
         return is_untestable(rv) ? CKR_OK : rv;
 
     const ProtobufCBinaryData signature = {response.len, response.data};
     use.mechanism = &param;
     use.data = (ProtobufCBinaryData){CHALLENGE_LEN, challenge};
-    return km_p11_verifies(p11, metadata, km_mech(test_mechanism(metadata)), &use, &signature) ? CKR_OK : KM_CKR_RECORD_FAILED;
+    return km_p11_verifies(p11, metadata, km_mech(test_mechanism(metadata)), &use, &signature)
+               ? CKR_OK
+               : KM_CKR_RECORD_FAILED;
 }
 
 static CK_RV compare(struct km_p11 *p11, const Kml__Object *record, const Kml__Object *predecessor,
                      CK_OBJECT_HANDLE original)
 {
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, record->metadata.len, record->metadata.data);
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(NULL, record->metadata.len, record->metadata.data);
     struct test_key old = {.handle = original};
     struct test_key key = {0};
     uint8_t challenge[CHALLENGE_LEN];
@@ -178,7 +194,8 @@ static CK_RV compare(struct km_p11 *p11, const Kml__Object *record, const Kml__O
         rv = load(p11, record, &key);
     if (rv != CKR_OK || test_mechanism(metadata) == 0)
         goto out;
-    if (!key.is_temporary && key.handle == original) /* a native record leads to the object itself */
+    if (!key.is_temporary &&
+        key.handle == original) /* a native record leads to the object itself */
         goto out;
 
     if (metadata->class_ == CKO_PRIVATE_KEY) {
@@ -198,11 +215,14 @@ out:
     return rv;
 }
 
-CK_RV km_record_try(struct km_p11 *p11, Kml__Object *record, const Kml__Object *predecessor, CK_OBJECT_HANDLE original)
+CK_RV km_record_try(struct km_p11 *p11, Kml__Object *record, const Kml__Object *predecessor,
+                    CK_OBJECT_HANDLE original)
 {
     bool has_new_key_bytes = predecessor || original != KM_NO_OBJECT;
 
-    CK_RV rv = has_new_key_bytes ? compare(p11, record, predecessor, original) : load(p11, record, NULL);
+    CK_RV rv =
+        has_new_key_bytes ? compare(p11, record, predecessor, original) : load(p11, record, NULL);
+
     if (rv == CKR_OK)
         return CKR_OK;
 
@@ -213,5 +233,6 @@ CK_RV km_record_try(struct km_p11 *p11, Kml__Object *record, const Kml__Object *
     enum km_fault fault = km_fault_of(rv);
     if (fault == KM_FAULT_INPUT || (fault == KM_FAULT_UNCLEAR && km_p11_is_well(p11)))
         return KM_CKR_RECORD_FAILED;
+
     return rv;
 }

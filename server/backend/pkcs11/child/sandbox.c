@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The process restrictions of the sandbox. The seccomp filter is a deny list, because an allow list would
- * break the next vendor's library.
+ * The process restrictions of the sandbox. The seccomp filter is a deny list, because an allow list
+ * would break the next vendor's library.
  */
 #define _GNU_SOURCE /* F_SETOWN_EX */
 #include "server/backend/pkcs11/child/sandbox.h"
@@ -62,7 +62,8 @@ static const int forbidden[] = {
     SYS_io_uring_setup, /* what goes through a ring passes no filter */
     SYS_truncate,       /* by name, which Landlock sees from Linux 6.2 on only */
 
-    /* Landlock does not restrict changes of modes, owners and ACLs, which would open a key file to other users. */
+    /* Landlock does not restrict changes of modes, owners and ACLs, which would open a key file to
+       other users. */
     SCMP_SYS(chmod),
     SCMP_SYS(fchmod),
     SCMP_SYS(fchmodat),
@@ -83,7 +84,8 @@ static const int forbidden[] = {
 
 /* To this process only, which is their first argument. */
 static const int signals[] = {SYS_kill, SYS_tgkill, SYS_rt_sigqueueinfo, SYS_rt_tgsigqueueinfo};
-/* With these as their second argument, the kernel sends the signal: to a descriptor's owner, or for a typed ^C. */
+/* With these as their second argument, the kernel sends the signal: to a descriptor's owner, or for
+ * a typed ^C. */
 static const struct {
     int call;
     uint32_t command;
@@ -96,14 +98,19 @@ static const struct {
 static bool restrict_calls(void)
 {
     const uint32_t deny = SCMP_ACT_ERRNO(EPERM);
+
     scmp_filter_ctx filter = seccomp_init(SCMP_ACT_ALLOW);
     int rc = filter ? seccomp_attr_set(filter, SCMP_FLTATR_ACT_BADARCH, deny) : -ENOMEM;
 
     for (size_t i = 0; i < sizeof(forbidden) / sizeof(forbidden[0]) && rc == 0; i++)
         rc = seccomp_rule_add(filter, deny, forbidden[i], 0);
+
     for (size_t i = 0; i < sizeof(signals) / sizeof(signals[0]) && rc == 0; i++)
-        rc = seccomp_rule_add(filter, deny, signals[i], 1, SCMP_A0(SCMP_CMP_NE, (scmp_datum_t)getpid()));
-    for (size_t i = 0; i < sizeof(commands) / sizeof(commands[0]) && rc == 0; i++) /* the kernel reads 32 bits */
+        rc = seccomp_rule_add(filter, deny, signals[i], 1,
+                              SCMP_A0(SCMP_CMP_NE, (scmp_datum_t)getpid()));
+
+    for (size_t i = 0; i < sizeof(commands) / sizeof(commands[0]) && rc == 0;
+         i++) /* the kernel reads 32 bits */
         rc = seccomp_rule_add(filter, deny, commands[i].call, 1,
                               SCMP_A1(SCMP_CMP_MASKED_EQ, UINT32_MAX, commands[i].command));
     if (rc == 0) /* of another process, which a limit can end */
@@ -116,7 +123,8 @@ static bool restrict_calls(void)
     return rc == 0;
 }
 
-/* Vendors' libraries run as anybody, so nothing but root's access to other users' files can be missed. */
+/* Vendors' libraries run as anybody, so nothing but root's access to other users' files can be
+ * missed. */
 static bool drop_capabilities(void)
 {
     const uint32_t kept = 1u << CAP_DAC_OVERRIDE | 1u << CAP_FOWNER | 1u << CAP_IPC_LOCK;
@@ -127,12 +135,15 @@ static bool drop_capabilities(void)
         return false;
     if ((sets[0].permitted & ~kept) == 0 && sets[1].permitted == 0)
         return true; /* under systemd the call itself may be forbidden */
-    sets[0] = (struct __user_cap_data_struct){sets[0].effective & kept, sets[0].permitted & kept, 0};
+
+    sets[0] =
+        (struct __user_cap_data_struct){sets[0].effective & kept, sets[0].permitted & kept, 0};
     sets[1] = (struct __user_cap_data_struct){0, 0, 0};
     return syscall(SYS_capset, &header, sets) == 0;
 }
 
-/* A terminal's descriptor is open for reading too, and standard output belongs to the parent's results. */
+/* A terminal's descriptor is open for reading too, and standard output belongs to the parent's
+ * results. */
 static bool restrict_output(void)
 {
     if (isatty(STDERR_FILENO)) {
@@ -143,6 +154,7 @@ static bool restrict_output(void)
         if (fd < 0 || dup2(fd, STDERR_FILENO) < 0 || close(fd) != 0)
             return false;
     }
+
     return dup2(STDERR_FILENO, STDOUT_FILENO) >= 0;
 }
 
@@ -152,8 +164,8 @@ static bool restrict_process(void)
 
     prctl(PR_SET_NAME, "keymoot-hsm");
     return prctl(PR_SET_PDEATHSIG, SIGKILL) == 0 && prctl(PR_SET_DUMPABLE, 0) == 0 &&
-           setrlimit(RLIMIT_CORE, &none) == 0 && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 && restrict_output() &&
-           drop_capabilities() && restrict_calls();
+           setrlimit(RLIMIT_CORE, &none) == 0 && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 &&
+           restrict_output() && drop_capabilities() && restrict_calls();
 }
 
 /* Returns true if the library may be loaded although `part` failed with errno. */
@@ -163,8 +175,9 @@ static bool tolerate(const struct km_hsm_conf *conf, const char *part, struct km
         km_log(KM_LOG_WARN, "the HSM's library runs without %s: %s", part, strerror(errno));
     else
         km_error_set(error,
-                 "cannot confine the HSM's library with %s: %s; enable it, or set sandbox = optional in [hsm]", part,
-                 strerror(errno));
+                     "cannot confine the HSM's library with %s: %s; enable it, or set sandbox = "
+                     "optional in [hsm]",
+                     part, strerror(errno));
     return conf->is_sandbox_optional;
 }
 

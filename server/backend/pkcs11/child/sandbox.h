@@ -1,23 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The sandbox of the process that loads an HSM's library. The library runs as the server's user, so the
- * sandbox denies it that user's access to the server's files and processes. SECURITY.md lists the limits.
+ * The sandbox of the process that loads an HSM's library. The library runs as the server's user, so
+ * the sandbox denies it that user's access to the server's files and processes. SECURITY.md lists
+ * the limits.
  */
 #ifndef KM_BACKEND_PKCS11_CHILD_SANDBOX_H
 #define KM_BACKEND_PKCS11_CHILD_SANDBOX_H
 
 #include "server/backend/pkcs11/parent/hsm.h"
 
-/* Confines this process and its descendants for good. Call it before the process has threads or secrets.
- * `error` has KM_HSM_MESSAGE_MAX bytes. Errors: KM_ERR_UNSUPPORTED if a part of the sandbox cannot be
- * set up; with conf->is_sandbox_optional that is only logged. */
+/* Confines this process and its descendants for good. Call it before the process has threads or
+ * secrets. `error` has KM_HSM_MESSAGE_MAX bytes. Errors: KM_ERR_UNSUPPORTED if a part of the
+ * sandbox cannot be set up; with conf->is_sandbox_optional that is only logged. */
 enum km_err km_sandbox_enter(const struct km_hsm_conf *conf, struct km_error *error) KM_CHECKED;
 
 /* True if km_sandbox_enter has succeeded in this process. */
 bool km_sandbox_is_entered(void);
 
-/* The Landlock part of km_sandbox_enter: enforces conf->hidden and conf->read_only. Returns false and
- * sets errno on failure. */
+/* The Landlock part of km_sandbox_enter: enforces conf->hidden and conf->read_only. Returns false
+ * and sets errno on failure. */
 bool km_sandbox_restrict_files(const struct km_hsm_conf *conf);
 
 #endif

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The Landlock rules of the sandbox. Vendors keep their files anywhere, so the rules have to be a deny
- * list, but Landlock can only allow. The directories above a protected path therefore get no rule, and
- * each of their other entries gets one. Nothing can be created, renamed or removed in those directories,
- * and files that appear there later are inaccessible.
+ * The Landlock rules of the sandbox. Vendors keep their files anywhere, so the rules have to be a
+ * deny list, but Landlock can only allow. The directories above a protected path therefore get no
+ * rule, and each of their other entries gets one. Nothing can be created, renamed or removed in
+ * those directories, and files that appear there later are inaccessible.
  */
 #define _GNU_SOURCE /* O_PATH */
 #include "server/backend/pkcs11/child/sandbox.h"
@@ -24,10 +24,11 @@
 #define RIGHT_REFER (1ULL << 13)    /* Landlock ABI 2 */
 #define RIGHT_TRUNCATE (1ULL << 14) /* Landlock ABI 3 */
 #define FILE_RIGHTS (LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_WRITE_FILE)
-#define DIRECTORY_RIGHTS                                                                                               \
-    (LANDLOCK_ACCESS_FS_REMOVE_DIR | LANDLOCK_ACCESS_FS_REMOVE_FILE | LANDLOCK_ACCESS_FS_MAKE_DIR |                    \
-     LANDLOCK_ACCESS_FS_MAKE_REG | LANDLOCK_ACCESS_FS_MAKE_SYM | LANDLOCK_ACCESS_FS_MAKE_FIFO |                        \
-     LANDLOCK_ACCESS_FS_MAKE_SOCK | LANDLOCK_ACCESS_FS_MAKE_CHAR | LANDLOCK_ACCESS_FS_MAKE_BLOCK)
+#define DIRECTORY_RIGHTS                                                                          \
+    (LANDLOCK_ACCESS_FS_REMOVE_DIR | LANDLOCK_ACCESS_FS_REMOVE_FILE |                             \
+     LANDLOCK_ACCESS_FS_MAKE_DIR | LANDLOCK_ACCESS_FS_MAKE_REG | LANDLOCK_ACCESS_FS_MAKE_SYM |    \
+     LANDLOCK_ACCESS_FS_MAKE_FIFO | LANDLOCK_ACCESS_FS_MAKE_SOCK | LANDLOCK_ACCESS_FS_MAKE_CHAR | \
+     LANDLOCK_ACCESS_FS_MAKE_BLOCK)
 
 #define PATHS_MAX 128 /* with the symbolic links that lead to them; also ends a loop of links */
 
@@ -83,8 +84,8 @@ static bool add_path(struct rules *rules, const char *path, enum protection prot
     return true;
 }
 
-/* Follows `path` from the directory `resolved`. Unlike realpath(3), it accepts missing components and
- * protects each symbolic link, which the library could otherwise point at a file of its own. */
+/* Follows `path` from the directory `resolved`. Unlike realpath(3), it accepts missing components
+ * and protects each symbolic link, which the library could otherwise point at a file of its own. */
 static bool resolve(struct rules *rules, char *resolved, const char *path)
 {
     char target[PATH_MAX];
@@ -103,20 +104,24 @@ static bool resolve(struct rules *rules, char *resolved, const char *path)
             remove_name(resolved);
             continue;
         }
+
         if (!append_name(resolved, name, len))
             return false;
 
         ssize_t target_len = readlink(resolved, target, sizeof(target) - 1);
         if (target_len < 0)
             continue;
+
         target[target_len] = '\0';
 
         if (!add_path(rules, resolved, READ_ONLY))
             return false;
+
         remove_name(resolved);
         if (!resolve(rules, resolved, target))
             return false;
     }
+
     return true;
 }
 
@@ -132,6 +137,7 @@ static bool protect(struct rules *rules, const char *const *paths, enum protecti
         if (!resolve(rules, resolved, *paths) || !add_path(rules, resolved, protection))
             return false;
     }
+
     return true;
 }
 
@@ -154,7 +160,9 @@ static bool is_named_in_hsm_section(const struct km_hsm_conf *conf, const struct
         if (equals && is_same_file(equals + 1, file))
             return true;
     }
-    return is_same_file(conf->library, file) || (km_source_path(conf->pin, pin) && is_same_file(pin, file));
+
+    return is_same_file(conf->library, file) ||
+           (km_source_path(conf->pin, pin) && is_same_file(pin, file));
 }
 
 /* True if `text` begins with `prefix` and continues with `next`. */
@@ -172,8 +180,10 @@ static bool are_siblings(const char *a, const char *b)
     return strncmp(a, b, directory_len) == 0 && !strchr(b + directory_len, '/');
 }
 
-/* The configuration does not name every secret: think of the previous master key, the CA's key, or data.old. */
-static bool is_likely_secret(const struct rules *rules, const char *hidden, const char *path, const struct stat *file)
+/* The configuration does not name every secret: think of the previous master key, the CA's key, or
+ * data.old. */
+static bool is_likely_secret(const struct rules *rules, const char *hidden, const char *path,
+                             const struct stat *file)
 {
     bool is_private_file = S_ISREG(file->st_mode) && !(file->st_mode & S_IROTH);
 
@@ -182,7 +192,8 @@ static bool is_likely_secret(const struct rules *rules, const char *hidden, cons
     return is_private_file || continues_with(path, hidden, '.');
 }
 
-static enum protection protection_of(const struct rules *rules, const char *path, const struct stat *file)
+static enum protection protection_of(const struct rules *rules, const char *path,
+                                     const struct stat *file)
 {
     enum protection strongest = UNPROTECTED;
 
@@ -190,7 +201,8 @@ static enum protection protection_of(const struct rules *rules, const char *path
         const char *name = rules->paths[i].name;
         enum protection protection = UNPROTECTED;
 
-        /* A rule applies to the inode, so a rule for a hard link would open the protected file too. */
+        /* A rule applies to the inode, so a rule for a hard link would open the protected file too.
+         */
         if (strcmp(name, path) == 0 || (S_ISREG(file->st_mode) && is_same_file(name, file)))
             protection = rules->paths[i].protection;
         else if (continues_with(name, path, '/'))
@@ -201,6 +213,7 @@ static enum protection protection_of(const struct rules *rules, const char *path
         if (protection > strongest)
             strongest = protection;
     }
+
     return strongest;
 }
 
@@ -228,11 +241,14 @@ static bool allow_file(const struct rules *rules, char *path, int fd)
         rule.allowed_access &= FILE_RIGHTS | RIGHT_TRUNCATE;
 
     /* EBADFD: a file of an internal file system, which Landlock does not restrict. */
-    return syscall(SYS_landlock_add_rule, rules->ruleset, LANDLOCK_RULE_PATH_BENEATH, &rule, 0) == 0 || errno == EBADFD;
+    return syscall(SYS_landlock_add_rule, rules->ruleset, LANDLOCK_RULE_PATH_BENEATH, &rule, 0) ==
+               0 ||
+           errno == EBADFD;
 }
 
 /* An entry that cannot be opened gets no rule, and so stays inaccessible. */
-static bool allow_entry(const struct rules *rules, char *directory, const char *name, size_t name_len)
+static bool allow_entry(const struct rules *rules, char *directory, const char *name,
+                        size_t name_len)
 {
     if (!append_name(directory, name, name_len))
         return true;
@@ -255,6 +271,7 @@ static bool allow_entries(const struct rules *rules, char *directory)
         for (struct dirent *entry; is_ok && (entry = readdir(listing));)
             if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0)
                 is_ok = allow_entry(rules, directory, entry->d_name, strlen(entry->d_name));
+
         closedir(listing);
         return is_ok;
     }
@@ -266,6 +283,7 @@ static bool allow_entries(const struct rules *rules, char *directory)
         if (continues_with(rules->paths[i].name, directory, '/'))
             is_ok = allow_entry(rules, directory, name, strcspn(name, "/"));
     }
+
     return is_ok;
 }
 
@@ -281,11 +299,13 @@ static bool enforce(struct rules *rules)
         rules->rights |= RIGHT_TRUNCATE;
 
     struct landlock_ruleset_attr attr = {.handled_access_fs = rules->rights};
-    rules->ruleset = (int)syscall(SYS_landlock_create_ruleset, &attr, sizeof(attr.handled_access_fs), 0);
+    rules->ruleset =
+        (int)syscall(SYS_landlock_create_ruleset, &attr, sizeof(attr.handled_access_fs), 0);
     if (rules->ruleset < 0)
         return false;
 
-    bool is_ok = allow_entries(rules, root) && syscall(SYS_landlock_restrict_self, rules->ruleset, 0) == 0;
+    bool is_ok =
+        allow_entries(rules, root) && syscall(SYS_landlock_restrict_self, rules->ruleset, 0) == 0;
     close(rules->ruleset);
     return is_ok;
 }
@@ -298,12 +318,15 @@ bool km_sandbox_restrict_files(const struct km_hsm_conf *conf)
     const char *const programs[] = {realpath("/proc/self/exe", program), NULL};
 
     struct rules *rules = calloc(1, sizeof(*rules));
+
     if (!rules)
         return false;
+
     rules->conf = conf;
 
     bool is_ok = protect(rules, conf->hidden, HIDDEN) && protect(rules, terminals, HIDDEN) &&
-                 protect(rules, conf->read_only, READ_ONLY) && protect(rules, programs, READ_ONLY) && enforce(rules);
+                 protect(rules, conf->read_only, READ_ONLY) &&
+                 protect(rules, programs, READ_ONLY) && enforce(rules);
     free(rules);
     return is_ok;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A letter's number is its place and how often that was used, so an answer that nobody waits for any more is known as
- * such. What hangs is found once a tick.
+ * A letter's number is its place and how often that was used, so an answer that nobody waits for
+ * any more is known as such. What hangs is found once a tick.
  */
 #include "server/backend/pkcs11/ipc/async_queue.h"
 
@@ -32,7 +32,8 @@ struct km_post {
     void (*heard)(void *arg, const struct km_letter *letter, enum km_err err, Kmh__Answer *answer);
     bool (*tick)(void *arg, bool is_late);
     void *arg;
-    struct km_talk talk; /* its descriptor stays the same number: senders may just be about to use it */
+    struct km_talk
+        talk; /* its descriptor stays the same number: senders may just be about to use it */
     pthread_t thread;
     pthread_mutex_t lock; /* of everything below */
     pthread_cond_t change;
@@ -44,7 +45,8 @@ struct km_post {
 
 /* --- letters --- */
 
-static bool put(struct km_post *post, const struct km_letter *letter, unsigned patience_ms, uint32_t *ret_number)
+static bool put(struct km_post *post, const struct km_letter *letter, unsigned patience_ms,
+                uint32_t *ret_number)
 {
     int64_t until_ms = km_now_ms() + patience_ms;
     bool is_put;
@@ -58,6 +60,7 @@ static bool put(struct km_post *post, const struct km_letter *letter, unsigned p
         place->until_ms = until_ms;
         place->is_taken = true;
     }
+
     pthread_mutex_unlock(&post->lock);
     return is_put;
 }
@@ -71,7 +74,8 @@ static void free_place(struct km_post *post, uint32_t number)
     pthread_mutex_unlock(&post->lock);
 }
 
-/* The letter is the caller's, who frees its place when he is done. False: there is none of that number. */
+/* The letter is the caller's, who frees its place when he is done. False: there is none of that
+ * number. */
 static bool take(struct km_post *post, uint32_t number, struct km_letter *ret)
 {
     struct place *place = &post->places[number % PLACES];
@@ -84,6 +88,7 @@ static bool take(struct km_post *post, uint32_t number, struct km_letter *ret)
         place->is_taken = false;
         place->number += PLACES;
     }
+
     pthread_mutex_unlock(&post->lock);
     return is_there;
 }
@@ -96,6 +101,7 @@ static void hear(struct km_post *post, uint32_t number, enum km_err err, Kmh__An
         km_keeper_release(answer);
         return;
     }
+
     post->heard(post->arg, &letter, err, answer);
     free_place(post, number);
 }
@@ -138,6 +144,7 @@ static void hear_all(struct km_post *post)
             hear(post, post->talk.number, KM_OK, (Kmh__Answer *)message);
         if (km_now_ms() < next_ms)
             continue;
+
         next_ms = km_now_ms() + TICK_MS;
         if (post->tick(post->arg, is_any_late(post))) {
             pthread_mutex_lock(&post->lock);
@@ -145,6 +152,7 @@ static void hear_all(struct km_post *post)
             pthread_mutex_unlock(&post->lock);
         }
     } while (err == KM_OK || err == KM_ERR_TIMEOUT);
+
     shutdown(post->talk.fd, SHUT_RDWR); /* who sends now hears of it */
 }
 
@@ -158,6 +166,7 @@ static void *serve(void *arg)
             pthread_cond_wait(&post->change, &post->lock);
             continue;
         }
+
         pthread_mutex_unlock(&post->lock);
         hear_all(post);
         pthread_mutex_lock(&post->lock);
@@ -165,6 +174,7 @@ static void *serve(void *arg)
         lose_all(post, KM_ERR_CLOSED);
         pthread_cond_broadcast(&post->change);
     }
+
     pthread_mutex_unlock(&post->lock);
     return NULL;
 }
@@ -172,18 +182,20 @@ static void *serve(void *arg)
 /* --- its life --- */
 
 struct km_post *km_post_new(unsigned max,
-                            void (*heard)(void *arg, const struct km_letter *letter, enum km_err err,
-                                          Kmh__Answer *answer),
+                            void (*heard)(void *arg, const struct km_letter *letter,
+                                          enum km_err err, Kmh__Answer *answer),
                             bool (*tick)(void *arg, bool is_late), void *arg)
 {
     struct km_post *post = calloc(1, sizeof(*post));
 
     if (!post)
         return NULL;
+
     post->heard = heard;
     post->tick = tick;
     post->arg = arg;
     post->n = max < PLACES ? max : PLACES;
+
     for (uint32_t i = 0; i < post->n; i++)
         post->free[post->n_free++] = post->places[i].number = i;
     pthread_mutex_init(&post->lock, NULL);
@@ -191,6 +203,7 @@ struct km_post *km_post_new(unsigned max,
     km_talk_init(&post->talk, eventfd(0, EFD_CLOEXEC)); /* keeps the number */
     if (post->talk.fd >= 0 && km_thread_start(&post->thread, NULL, "km-post", serve, post))
         return post;
+
     km_talk_fini(&post->talk);
     free(post);
     return NULL;
@@ -200,6 +213,7 @@ void km_post_free(struct km_post *post)
 {
     if (!post)
         return;
+
     km_post_close(post);
     pthread_mutex_lock(&post->lock);
     post->stops = true;
@@ -225,6 +239,7 @@ void km_post_close(struct km_post *post)
 {
     shutdown(post->talk.fd, SHUT_RDWR);
     pthread_mutex_lock(&post->lock);
+
     while (post->is_open)
         pthread_cond_wait(&post->change, &post->lock);
     pthread_mutex_unlock(&post->lock);
@@ -251,7 +266,8 @@ bool km_post_is_busy(struct km_post *post)
     return is_busy;
 }
 
-bool km_post_send(struct km_post *post, const struct km_letter *letter, const Kmh__Call *call, unsigned patience_ms)
+bool km_post_send(struct km_post *post, const struct km_letter *letter, const Kmh__Call *call,
+                  unsigned patience_ms)
 {
     struct km_packet packet;
     struct km_letter own;
@@ -263,9 +279,11 @@ bool km_post_send(struct km_post *post, const struct km_letter *letter, const Km
         km_wipe(packet.body, packet.len);
         return false;
     }
+
     uint32_t number = packet.number;
     if (km_packet_send(&packet, post->talk.fd) || !take(post, number, &own))
         return true;
+
     free_place(post, number);
     return false;
 }

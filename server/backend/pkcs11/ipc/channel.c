@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A header and a packed message, each way in one system call where it fits; longer ones in packets that the
- * receiver has room for. The buffers may hold secrets, so what was used of them is wiped.
+ * A header and a packed message, each way in one system call where it fits; longer ones in packets
+ * that the receiver has room for. The buffers may hold secrets, so what was used of them is wiped.
  */
 #define _GNU_SOURCE /* dup3 */
 #include "server/backend/pkcs11/ipc/channel.h"
 
-#include "common/util/secret.h"
 #include "common/util/sanitize.h"
+#include "common/util/secret.h"
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
 
 #include <errno.h>
@@ -71,6 +71,7 @@ static enum km_err need(struct km_talk *talk, size_t size, size_t used)
         return KM_OK;
     if (size > MESSAGE_MAX)
         return KM_ERR_TOO_LARGE;
+
     size = size > BUFFER_MIN ? size : BUFFER_MIN;
     grown = malloc(size);
     if (!grown)
@@ -79,6 +80,7 @@ static enum km_err need(struct km_talk *talk, size_t size, size_t used)
         memcpy(grown, talk->buffer, used);
         km_wipe(talk->buffer, used);
     }
+
     free(talk->buffer);
     talk->buffer = grown;
     talk->size = size;
@@ -90,6 +92,7 @@ static void clean(struct km_talk *talk, size_t used)
     km_wipe(talk->buffer, used);
     if (talk->size <= BUFFER_KEPT)
         return;
+
     free(talk->buffer);
     talk->buffer = NULL;
     talk->size = 0;
@@ -97,24 +100,29 @@ static void clean(struct km_talk *talk, size_t used)
 
 enum km_err km_talk_send(struct km_talk *talk, const ProtobufCMessage *message)
 {
-    size_t len = protobuf_c_message_get_packed_size(message), done = 0;
+    size_t len = protobuf_c_message_get_packed_size(message);
+    size_t done = 0;
     struct header header = {(uint32_t)len, talk->number};
     enum km_err err = need(talk, HEADER + len, 0);
 
     if (err != KM_OK)
         return err;
+
     memcpy(talk->buffer, &header, HEADER);
     protobuf_c_message_pack(message, talk->buffer + HEADER);
     if (km_trays_put(&talk->trays, talk->buffer, HEADER + len))
         done = HEADER + len;
+
     while (done < HEADER + len && err == KM_OK) {
-        size_t left = HEADER + len - done, max = done == 0 ? BUFFER_MIN : PACKET_MAX;
+        size_t left = HEADER + len - done;
+        size_t max = done == 0 ? BUFFER_MIN : PACKET_MAX;
         ssize_t n = send(talk->fd, talk->buffer + done, left < max ? left : max, MSG_NOSIGNAL);
         if (n > 0)
             done += (size_t)n;
         else if (errno != EINTR)
             err = KM_ERR_CLOSED;
     }
+
     clean(talk, HEADER + len);
     return err;
 }
@@ -132,30 +140,38 @@ static enum km_err fill(struct km_talk *talk, size_t *ret_used)
 
     *ret_used = 0;
     while (err == KM_OK && (*ret_used < HEADER || *ret_used < HEADER + header.len)) {
-        ssize_t n = *ret_used == 0 && talk->is_alone ? (ssize_t)km_trays_watch(&talk->trays, talk->buffer) : 0;
+        ssize_t n = *ret_used == 0 && talk->is_alone
+                        ? (ssize_t)km_trays_watch(&talk->trays, talk->buffer)
+                        : 0;
         if (n == 0)
             n = recv(talk->fd, talk->buffer + *ret_used, talk->size - *ret_used, 0);
         if (n < 0 && errno == EINTR)
             continue;
-        if (n < 0 && errno == EAGAIN && *ret_used > 0) { /* a timeout now would lose the first packets */
+        if (n < 0 && errno == EAGAIN &&
+            *ret_used > 0) { /* a timeout now would lose the first packets */
             stalled_ms += talk->patience;
             if (stalled_ms >= STALL_MAX_MS)
                 return KM_ERR_PROTO;
             continue;
         }
+
         if (n <= 0)
-            return n < 0 && (errno == EAGAIN || errno == EWOULDBLOCK) ? KM_ERR_TIMEOUT : KM_ERR_CLOSED;
+            return n < 0 && (errno == EAGAIN || errno == EWOULDBLOCK) ? KM_ERR_TIMEOUT
+                                                                      : KM_ERR_CLOSED;
+
         *ret_used += (size_t)n;
         if (*ret_used >= HEADER && header.len == 0) {
             memcpy(&header, talk->buffer, HEADER);
             err = need(talk, HEADER + header.len, *ret_used);
         }
     }
+
     talk->number = header.number;
     return err == KM_OK && *ret_used != HEADER + header.len ? KM_ERR_PROTO : err;
 }
 
-enum km_err km_talk_receive(struct km_talk *talk, const ProtobufCMessageDescriptor *type, ProtobufCMessage **ret)
+enum km_err km_talk_receive(struct km_talk *talk, const ProtobufCMessageDescriptor *type,
+                            ProtobufCMessage **ret)
 {
     size_t used;
     enum km_err err = fill(talk, &used);
@@ -183,6 +199,7 @@ bool km_packet_pack(struct km_packet *packet, const ProtobufCMessage *message)
 
     if (len > sizeof(packet->body))
         return false;
+
     packet->len = (uint32_t)protobuf_c_message_pack(message, packet->body);
     return true;
 }

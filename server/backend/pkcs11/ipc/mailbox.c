@@ -42,22 +42,25 @@ int km_trays_make(unsigned n)
 
     if (memory < 0)
         return -1;
+
     /* Memory that the child has cut off would be a SIGBUS in the server. */
     if (ftruncate(memory, (off_t)(n * pair_size())) == 0 &&
         fcntl(memory, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL) == 0)
         return memory;
+
     close(memory);
     return -1;
 }
 
 void km_trays_init(struct km_trays *trays, int memory, unsigned index, bool is_child)
 {
-    struct km_tray *two =
-        mmap(NULL, pair_size(), PROT_READ | PROT_WRITE, MAP_SHARED, memory, (off_t)(index * pair_size()));
+    struct km_tray *two = mmap(NULL, pair_size(), PROT_READ | PROT_WRITE, MAP_SHARED, memory,
+                               (off_t)(index * pair_size()));
 
     *trays = (struct km_trays){0};
     if (two == MAP_FAILED)
         return;
+
     madvise(two, pair_size(), MADV_DONTDUMP);
     trays->in = &two[is_child];
     trays->out = &two[!is_child];
@@ -81,6 +84,7 @@ bool km_trays_put(struct km_trays *trays, const uint8_t *message, size_t len)
 
     if (!tray)
         return false;
+
     atomic_store(&trays->in->state, EMPTY);
     if (len <= KM_TRAY_MAX && atomic_load(&tray->state) == WATCHED) {
         memcpy(tray->message, message, len);
@@ -89,6 +93,7 @@ bool km_trays_put(struct km_trays *trays, const uint8_t *message, size_t len)
             return true;
         km_wipe(tray->message, len);
     }
+
     atomic_store(&tray->state, PASSED);
     return false;
 }
@@ -105,7 +110,8 @@ static void relax(void)
 /* False: nothing came, and it is watched no more. */
 static bool spin(struct km_tray *tray)
 {
-    struct timespec start, now;
+    struct timespec start;
+    struct timespec now;
 
     clock_gettime(CLOCK_MONOTONIC, &start);
     while (atomic_load(&tray->state) == WATCHED) {
@@ -114,6 +120,7 @@ static bool spin(struct km_tray *tray)
         if ((now.tv_sec - start.tv_sec) * 1000000000 + now.tv_nsec - start.tv_nsec >= WATCH_NS)
             return !change(tray, WATCHED, EMPTY);
     }
+
     return true;
 }
 
@@ -126,17 +133,21 @@ size_t km_trays_watch(struct km_trays *trays, uint8_t ret[KM_TRAY_MAX])
         trays->skips--;
         return 0;
     }
+
     if (!tray || !change(tray, EMPTY, WATCHED))
         return 0;
     if (!spin(tray)) { /* if that goes on, calls are slow ones or the other end needs this core */
         trays->skips = trays->back_off;
-        trays->back_off = trays->back_off < BACK_OFF_MAX / 4 ? 4 * trays->back_off + 3 : BACK_OFF_MAX;
+        trays->back_off =
+            trays->back_off < BACK_OFF_MAX / 4 ? 4 * trays->back_off + 3 : BACK_OFF_MAX;
         return 0;
     }
+
     trays->back_off -= trays->back_off > 0;
     len = atomic_load(&tray->len); /* once */
     if (atomic_load(&tray->state) != FULL || len > KM_TRAY_MAX)
         return 0;
+
     memcpy(ret, tray->message, len);
     km_wipe(tray->message, len);
     return len;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The child is a fresh execution, so it has none of the parent's memory. This file decides what else it
- * inherits. Any thread.
+ * The child is a fresh execution, so it has none of the parent's memory. This file decides what
+ * else it inherits. Any thread.
  */
 #define _GNU_SOURCE /* posix_spawn_file_actions_addclosefrom_np */
 #include "server/backend/pkcs11/parent/child_spawn.h"
@@ -17,7 +17,8 @@
 
 #define VARIABLES_MAX 64
 
-/* An operator's environment may hold secrets. The library gets other variables from env.NAME in [hsm]. */
+/* An operator's environment may hold secrets. The library gets other variables from env.NAME in
+ * [hsm]. */
 static bool is_inherited(const char *variable)
 {
     static const char *const patterns[] = {
@@ -37,6 +38,7 @@ static bool is_inherited(const char *variable)
     for (size_t i = 0; i < sizeof(patterns) / sizeof(patterns[0]); i++)
         if (fnmatch(patterns[i], variable, 0) == 0)
             return true;
+
     return false;
 }
 
@@ -49,8 +51,10 @@ static int add_descriptors(posix_spawn_file_actions_t *actions, const int *fds, 
     for (unsigned i = 0; i < n; i++)
         if (fds[i] >= spare)
             spare = fds[i] + 1;
+
     for (unsigned i = 0; i < n && rc == 0; i++)
         rc = posix_spawn_file_actions_adddup2(actions, fds[i], spare + (int)i);
+
     for (unsigned i = 0; i < n && rc == 0; i++)
         rc = posix_spawn_file_actions_adddup2(actions, spare + (int)i, KM_HSM_CHILD_FD + (int)i);
 
@@ -61,7 +65,8 @@ static int add_descriptors(posix_spawn_file_actions_t *actions, const int *fds, 
     return rc;
 }
 
-int km_child_spawn(const char *program, const int *fds, unsigned n_fds, unsigned n_pairs, pid_t *ret_pid)
+int km_child_spawn(const char *program, const int *fds, unsigned n_fds, unsigned n_pairs,
+                   pid_t *ret_pid)
 {
     char number[16];
     char *argv[] = {(char *)"keymootd", (char *)KM_HSM_CHILD, number, NULL};
@@ -77,7 +82,8 @@ int km_child_spawn(const char *program, const int *fds, unsigned n_fds, unsigned
     posix_spawn_file_actions_init(&actions);
     int rc = add_descriptors(&actions, fds, n_fds);
     if (rc == 0)
-        rc = posix_spawn(ret_pid, program ? program : "/proc/self/exe", &actions, NULL, argv, variables);
+        rc = posix_spawn(ret_pid, program ? program : "/proc/self/exe", &actions, NULL, argv,
+                         variables);
 
     posix_spawn_file_actions_destroy(&actions);
     return rc;
@@ -95,6 +101,7 @@ Kmh__Conf *km_child_conf(const struct km_hsm_conf *conf)
     message.token = (char *)(uintptr_t)conf->token;
     message.pin = (char *)(uintptr_t)conf->pin;
     message.environment = (char **)(uintptr_t)conf->environment;
+
     while (conf->environment && conf->environment[message.n_environment])
         message.n_environment++;
 
@@ -102,6 +109,7 @@ Kmh__Conf *km_child_conf(const struct km_hsm_conf *conf)
     while (conf->hidden && conf->hidden[message.n_hidden])
         message.n_hidden++;
     message.read_only = (char **)(uintptr_t)conf->read_only;
+
     while (conf->read_only && conf->read_only[message.n_read_only])
         message.n_read_only++;
     message.is_sandbox_optional = conf->is_sandbox_optional;
@@ -124,6 +132,7 @@ Kmh__Conf *km_child_conf(const struct km_hsm_conf *conf)
         kmh__conf__pack(&message, packed);
         copy = kmh__conf__unpack(NULL, len, packed);
     }
+
     free(packed);
     return copy;
 }

@@ -5,15 +5,16 @@
 #ifndef KM_BACKEND_PKCS11_PARENT_CHILD_SPAWN_H
 #define KM_BACKEND_PKCS11_PARENT_CHILD_SPAWN_H
 
-#include "server/backend/pkcs11/parent/hsm.h"
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/backend/pkcs11/parent/hsm.h"
 
 #include <sys/types.h>
 
-/* Executes `program` (NULL: this program) as the child. It gets copies of the `n_fds` descriptors, of which
- * the first `n_pairs` are sockets, standard error, and a minimal environment. The child is killed when the
- * calling thread ends. Returns 0 or an errno value. */
-int km_child_spawn(const char *program, const int *fds, unsigned n_fds, unsigned n_pairs, pid_t *ret_pid);
+/* Executes `program` (NULL: this program) as the child. It gets copies of the `n_fds` descriptors,
+ * of which the first `n_pairs` are sockets, standard error, and a minimal environment. The child is
+ * killed when the calling thread ends. Returns 0 or an errno value. */
+int km_child_spawn(const char *program, const int *fds, unsigned n_fds, unsigned n_pairs,
+                   pid_t *ret_pid);
 
 /* Returns a deep copy of `conf` as the child's first message needs it, or NULL if memory is short.
  * Free it with kmh__conf__free_unpacked. */

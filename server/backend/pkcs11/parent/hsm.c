@@ -1,15 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The back end "hsm" as a server sees it: each function is a call to the child process. Public keys and values that a
- * program may read are the built-in back end's, which needs no HSM for them.
+ * The back end "hsm" as a server sees it: each function is a call to the child process. Public keys
+ * and values that a program may read are the built-in back end's, which needs no HSM for them.
  */
 #include "server/backend/pkcs11/parent/hsm.h"
 
-#include "server/store/store.h"
-#include "server/object/metadata.h"
-#include "server/backend/pkcs11/parent/supervisor.h"
 #include "server/backend/pkcs11/child/objects.h"
 #include "server/backend/pkcs11/ipc/channel.h"
+#include "server/backend/pkcs11/parent/supervisor.h"
+#include "server/object/metadata.h"
+#include "server/store/store.h"
 
 #include <stdatomic.h>
 #include <stdio.h>
@@ -37,7 +37,8 @@ static enum km_backend_result unsupported(CK_RV *ret_rv, const char *why)
     return KM_BE_UNSUPPORTED;
 }
 
-/* Reads the HSM's status and compares its key sets with the log's. `ret_listed` is empty without a store. */
+/* Reads the HSM's status and compares its key sets with the log's. `ret_listed` is empty without a
+ * store. */
 static void read_status(struct hsm *h, struct km_hsm_status *ret, struct km_keyset_list *ret_listed)
 {
     struct km_store *store = h->store;
@@ -56,7 +57,8 @@ static void read_status(struct hsm *h, struct km_hsm_status *ret, struct km_keys
         ret->state = KM_HSM_STARTING;
         snprintf(ret->reason, sizeof(ret->reason), "its key set is not in the log yet");
     } else if (!km_keyset_list_admits(&ret->sets, ret_listed, &error)) {
-        snprintf(ret->reason, sizeof(ret->reason), "%.*s", (int)sizeof(ret->reason) - 1, error.reason);
+        snprintf(ret->reason, sizeof(ret->reason), "%.*s", (int)sizeof(ret->reason) - 1,
+                 error.reason);
         ret->state = KM_HSM_REFUSED;
     }
 }
@@ -76,6 +78,7 @@ static bool admit(struct hsm *h, uint32_t *ret_set)
         km_backend_set_reason("the HSM is %s: %s", km_hsm_state_name(status.state), status.reason);
         return false;
     }
+
     if (!ret_set)
         return true;
 
@@ -96,30 +99,37 @@ static void take_object(Kml__Object *from, Kml__Object *ret)
     from->metadata = from->seal = (ProtobufCBinaryData){0, NULL};
 }
 
-/* The caller's metadata becomes what the child made of it. Both are malloc'ed, so their contents change places. False: it
- * is none, or another object's; the library can write what it likes into an answer. */
+/* The caller's metadata becomes what the child made of it. Both are malloc'ed, so their contents
+ * change places. False: it is none, or another object's; the library can write what it likes into
+ * an answer. */
 static bool take_head(const Kml__Object *object, Kml__Metadata *metadata)
 {
-    Kml__Metadata *made = object ? kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data) : NULL, old = *metadata;
+    Kml__Metadata *made = object ? kml__metadata__unpack(NULL, object->metadata.len,
+                                                         object->metadata.data)
+                                 : NULL,
+                  old = *metadata;
     bool is_same;
 
     if (!made)
         return false;
-    is_same = km_bytes_are_equal(&made->id, &metadata->id) && km_bytes_are_equal(&made->token, &metadata->token) &&
+
+    is_same = km_bytes_are_equal(&made->id, &metadata->id) &&
+              km_bytes_are_equal(&made->token, &metadata->token) &&
               made->class_ == metadata->class_;
     if (is_same) {
         *metadata = *made;
         *made = old;
     }
+
     kml__metadata__free_unpacked(made, NULL);
     return is_same;
 }
 
-/* A call that makes one object for `metadata`; `public_metadata` with it or NULL. `ret_value`: what the HSM gave out instead of
- * an object, or NULL: that does not happen. */
-static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Metadata *public_metadata, Kml__Metadata *metadata,
-                                   Kml__Object *ret_public, Kml__Object *ret, ProtobufCBinaryData *ret_value,
-                                   CK_RV *ret_rv)
+/* A call that makes one object for `metadata`; `public_metadata` with it or NULL. `ret_value`: what
+ * the HSM gave out instead of an object, or NULL: that does not happen. */
+static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Metadata *public_metadata,
+                                   Kml__Metadata *metadata, Kml__Object *ret_public,
+                                   Kml__Object *ret, ProtobufCBinaryData *ret_value, CK_RV *ret_rv)
 {
     Kmh__Answer *answer;
     enum km_backend_result result;
@@ -133,14 +143,17 @@ static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Metadata
         return KM_BE_GONE;
 
     answer = km_keeper_call(h->keeper, call);
-    if (answer && answer->result == KM_BE_NO_SPACE) { /* the child process has emptied its key cache since */
+    if (answer &&
+        answer->result == KM_BE_NO_SPACE) { /* the child process has emptied its key cache since */
         km_keeper_release(answer);
         answer = km_keeper_call(h->keeper, call);
     }
+
     if (!answer) {
         *ret_rv = CKR_DEVICE_ERROR;
         return KM_BE_GONE;
     }
+
     result = (enum km_backend_result)answer->result;
     *ret_rv = answer->rv;
     if (result != KM_BE_OK)
@@ -158,6 +171,7 @@ static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Metadata
         *ret_rv = CKR_DEVICE_ERROR;
         result = KM_BE_GONE;
     }
+
 out:
     km_keeper_release(answer);
     return result;
@@ -166,18 +180,21 @@ out:
 /* --- the interface --- */
 
 static enum km_backend_result hsm_generate(struct km_backend *backend, const struct km_mech *mech,
-                                           Kml__Metadata *public_metadata, Kml__Metadata *metadata, Kml__Object *ret_public,
-                                           Kml__Object *ret_secret, CK_RV *ret_rv)
+                                           Kml__Metadata *public_metadata, Kml__Metadata *metadata,
+                                           Kml__Object *ret_public, Kml__Object *ret_secret,
+                                           CK_RV *ret_rv)
 {
     Kmh__Call call = KMH__CALL__INIT;
 
     call.op = KMH__CALL__OP__GENERATE;
     call.mechanism = mech->type;
-    return make(of(backend), &call, public_metadata, metadata, ret_public, ret_secret, NULL, ret_rv);
+    return make(of(backend), &call, public_metadata, metadata, ret_public, ret_secret, NULL,
+                ret_rv);
 }
 
-static enum km_backend_result hsm_import(struct km_backend *backend, Kml__Metadata *metadata, Kml__Attr *const *secrets,
-                                         size_t n, Kml__Object *ret, CK_RV *ret_rv)
+static enum km_backend_result hsm_import(struct km_backend *backend, Kml__Metadata *metadata,
+                                         Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
+                                         CK_RV *ret_rv)
 {
     Kmh__Call call = KMH__CALL__INIT;
 
@@ -187,8 +204,9 @@ static enum km_backend_result hsm_import(struct km_backend *backend, Kml__Metada
     return make(of(backend), &call, NULL, metadata, NULL, ret, NULL, ret_rv);
 }
 
-static enum km_backend_result same_key(struct km_backend *backend, Kmh__Call__Op op, const Kml__Object *old,
-                                       const Kml__Metadata *metadata, Kml__Object *ret)
+static enum km_backend_result same_key(struct km_backend *backend, Kmh__Call__Op op,
+                                       const Kml__Object *old, const Kml__Metadata *metadata,
+                                       Kml__Object *ret)
 {
     Kmh__Call call = KMH__CALL__INIT;
     enum km_backend_result result = KM_BE_NO_MEMORY;
@@ -199,24 +217,26 @@ static enum km_backend_result same_key(struct km_backend *backend, Kmh__Call__Op
     call.object = (Kml__Object *)(uintptr_t)old;
     if (km_metadata_dup(metadata, &copy) != KM_OK)
         return result;
+
     result = make(of(backend), &call, NULL, copy, NULL, ret, NULL, &rv);
     kml__metadata__free_unpacked(copy, NULL);
     return result;
 }
 
-static enum km_backend_result hsm_reseal(struct km_backend *backend, const Kml__Object *old, const Kml__Metadata *metadata,
-                                         Kml__Object *ret)
+static enum km_backend_result hsm_reseal(struct km_backend *backend, const Kml__Object *old,
+                                         const Kml__Metadata *metadata, Kml__Object *ret)
 {
     return same_key(backend, KMH__CALL__OP__RESEAL, old, metadata, ret);
 }
 
-enum km_backend_result km_hsm_rewrap(struct km_backend *backend, const Kml__Object *old, const Kml__Metadata *metadata,
-                                     Kml__Object *ret)
+enum km_backend_result km_hsm_rewrap(struct km_backend *backend, const Kml__Object *old,
+                                     const Kml__Metadata *metadata, Kml__Object *ret)
 {
     return same_key(backend, KMH__CALL__OP__REWRAP, old, metadata, ret);
 }
 
-static enum km_backend_result hsm_reveal(struct km_backend *backend, const Kml__Object *object, struct km_secret *ret)
+static enum km_backend_result hsm_reveal(struct km_backend *backend, const Kml__Object *object,
+                                         struct km_secret *ret)
 {
     (void)backend;
     (void)object;
@@ -224,12 +244,14 @@ static enum km_backend_result hsm_reveal(struct km_backend *backend, const Kml__
     return unsupported(NULL, "keys of an HSM do not leave it");
 }
 
-static bool hsm_offers(struct km_backend *backend, const struct km_mech *mech, CK_MECHANISM_INFO *ret)
+static bool hsm_offers(struct km_backend *backend, const struct km_mech *mech,
+                       CK_MECHANISM_INFO *ret)
 {
     return km_keeper_offers(of(backend)->keeper, mech->type, ret);
 }
 
-static Kmh__Call use_call(const Kml__Object *object, const struct km_mech *mech, const Kmw__Use *use)
+static Kmh__Call use_call(const Kml__Object *object, const struct km_mech *mech,
+                          const Kmw__Use *use)
 {
     Kmh__Call call = KMH__CALL__INIT;
 
@@ -241,7 +263,8 @@ static Kmh__Call use_call(const Kml__Object *object, const struct km_mech *mech,
 }
 
 /* What an answer (or NULL) came to; it is released. */
-static enum km_backend_result take_use(Kmh__Answer *answer, uint8_t **ret, size_t *ret_len, CK_RV *ret_rv)
+static enum km_backend_result take_use(Kmh__Answer *answer, uint8_t **ret, size_t *ret_len,
+                                       CK_RV *ret_rv)
 {
     enum km_backend_result result = answer ? (enum km_backend_result)answer->result : KM_BE_GONE;
 
@@ -251,12 +274,14 @@ static enum km_backend_result take_use(Kmh__Answer *answer, uint8_t **ret, size_
         *ret_len = answer->data.len;
         answer->data = (ProtobufCBinaryData){0, NULL};
     }
+
     km_keeper_release(answer);
     return result;
 }
 
-static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Object *object, const struct km_mech *mech,
-                                      const Kmw__Use *use, uint8_t **ret, size_t *ret_len, CK_RV *ret_rv)
+static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Object *object,
+                                      const struct km_mech *mech, const Kmw__Use *use,
+                                      uint8_t **ret, size_t *ret_len, CK_RV *ret_rv)
 {
     struct hsm *h = of(backend);
     Kmh__Call call = use_call(object, mech, use);
@@ -265,6 +290,7 @@ static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Obj
         return h->builtin->ops->use(h->builtin, object, mech, use, ret, ret_len, ret_rv);
     if (!admit(h, NULL))
         return take_use(NULL, ret, ret_len, ret_rv);
+
     return take_use(km_keeper_call(h->keeper, &call), ret, ret_len, ret_rv);
 }
 
@@ -282,8 +308,9 @@ static void on_used(void *arg, Kmh__Answer *answer)
 /* The answer has to be one packet, too, and is hardly longer than the question. */
 #define LATER_MAX (KM_PACKET_MAX / 2)
 
-bool km_hsm_use_later(struct km_backend *backend, const Kml__Object *object, const struct km_mech *mech,
-                      const Kmw__Use *use, bool is_one_of_many, struct km_hsm_later *later)
+bool km_hsm_use_later(struct km_backend *backend, const Kml__Object *object,
+                      const struct km_mech *mech, const Kmw__Use *use, bool is_one_of_many,
+                      struct km_hsm_later *later)
 {
     Kmh__Call call = use_call(object, mech, use);
 
@@ -307,10 +334,12 @@ void km_hsm_settle(struct km_backend *backend)
 }
 
 /* A value that the program may read becomes an object of the built-in back end. */
-static enum km_backend_result keep_readable(struct hsm *h, ProtobufCBinaryData *value, Kml__Metadata *metadata,
-                                            Kml__Object *ret, CK_RV *ret_rv)
+static enum km_backend_result keep_readable(struct hsm *h, ProtobufCBinaryData *value,
+                                            Kml__Metadata *metadata, Kml__Object *ret,
+                                            CK_RV *ret_rv)
 {
-    Kml__Attr attr = KML__ATTR__INIT, *secrets[] = {&attr};
+    Kml__Attr attr = KML__ATTR__INIT;
+    Kml__Attr *secrets[] = {&attr};
     enum km_backend_result result;
 
     attr.type = CKA_VALUE;
@@ -321,22 +350,25 @@ static enum km_backend_result keep_readable(struct hsm *h, ProtobufCBinaryData *
     return result;
 }
 
-static enum km_backend_result make_from_key(struct hsm *h, Kmh__Call *call, Kml__Metadata *metadata, Kml__Object *ret,
-                                            CK_RV *ret_rv)
+static enum km_backend_result make_from_key(struct hsm *h, Kmh__Call *call, Kml__Metadata *metadata,
+                                            Kml__Object *ret, CK_RV *ret_rv)
 {
     ProtobufCBinaryData value = {0, NULL};
     enum km_backend_result result = make(h, call, NULL, metadata, NULL, ret, &value, ret_rv);
 
-    return result == KM_BE_OK && value.len > 0 ? keep_readable(h, &value, metadata, ret, ret_rv) : result;
+    return result == KM_BE_OK && value.len > 0 ? keep_readable(h, &value, metadata, ret, ret_rv)
+                                               : result;
 }
 
 static enum km_backend_result hsm_derive(struct km_backend *backend, const struct km_derivation *d,
-                                         Kml__Metadata *const *heads, size_t n, Kml__Object *ret, CK_RV *ret_rv)
+                                         Kml__Metadata *const *heads, size_t n, Kml__Object *ret,
+                                         CK_RV *ret_rv)
 {
     Kmh__Call call = KMH__CALL__INIT;
 
     if (!d->base || d->other || n != 1 || heads[0]->class_ == CKO_DATA)
         return unsupported(ret_rv, "an HSM derives one key from one of its keys");
+
     call.op = KMH__CALL__OP__DERIVE;
     call.mechanism = d->mech->type;
     call.object = (Kml__Object *)(uintptr_t)d->base;
@@ -345,9 +377,10 @@ static enum km_backend_result hsm_derive(struct km_backend *backend, const struc
 }
 
 /* A key of the built-in back end goes into the HSM for a moment, to be wrapped there. */
-static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Object *with, const Kml__Object *key,
-                                       const struct km_mech *mech, const Kmw__Mechanism *param, uint8_t **ret,
-                                       size_t *ret_len, CK_RV *ret_rv)
+static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Object *with,
+                                       const Kml__Object *key, const struct km_mech *mech,
+                                       const Kmw__Mechanism *param, uint8_t **ret, size_t *ret_len,
+                                       CK_RV *ret_rv)
 {
     struct hsm *h = of(backend);
     struct km_secret secrets = KM_SECRET_EMPTY;
@@ -367,12 +400,14 @@ static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Ob
         result = metadata ? h->builtin->ops->reveal(h->builtin, key, &secrets) : KM_BE_NO_MEMORY;
         call.data = (ProtobufCBinaryData){secrets.len, secrets.data};
     }
+
     if (result == KM_BE_OK)
         result = make(h, &call, NULL, metadata, NULL, NULL, &wrapped, ret_rv);
     if (result == KM_BE_OK) {
         *ret = wrapped.data;
         *ret_len = wrapped.len;
     }
+
     km_secret_free(&secrets);
     if (metadata)
         kml__metadata__free_unpacked(metadata, NULL);
@@ -387,8 +422,8 @@ static bool may_depend_on_plaintext(enum km_backend_result result, CK_RV rv)
 
 static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__Object *with,
                                          const struct km_mech *mech, const Kmw__Mechanism *param,
-                                         const ProtobufCBinaryData *wrapped, Kml__Metadata *metadata, Kml__Object *ret,
-                                         CK_RV *ret_rv)
+                                         const ProtobufCBinaryData *wrapped,
+                                         Kml__Metadata *metadata, Kml__Object *ret, CK_RV *ret_rv)
 {
     Kmh__Call call = KMH__CALL__INIT;
     enum km_backend_result result;
@@ -407,20 +442,22 @@ static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__
     return KM_BE_ARG;
 }
 
-static enum km_backend_result hsm_encapsulate(struct km_backend *backend, const Kml__Object *public_key,
-                                              const struct km_mech *mech, const Kmw__Mechanism *param, Kml__Metadata *metadata,
-                                              Kml__Object *ret, uint8_t **ret_ciphertext, size_t *ret_len,
-                                              CK_RV *ret_rv)
+static enum km_backend_result
+hsm_encapsulate(struct km_backend *backend, const Kml__Object *public_key,
+                const struct km_mech *mech, const Kmw__Mechanism *param, Kml__Metadata *metadata,
+                Kml__Object *ret, uint8_t **ret_ciphertext, size_t *ret_len, CK_RV *ret_rv)
 {
     struct km_backend *builtin = of(backend)->builtin; /* a public key */
 
-    return builtin->ops->encapsulate(builtin, public_key, mech, param, metadata, ret, ret_ciphertext, ret_len, ret_rv);
+    return builtin->ops->encapsulate(builtin, public_key, mech, param, metadata, ret,
+                                     ret_ciphertext, ret_len, ret_rv);
 }
 
-static enum km_backend_result hsm_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
-                                              const struct km_mech *mech, const Kmw__Mechanism *param,
-                                              const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata, Kml__Object *ret,
-                                              CK_RV *ret_rv)
+static enum km_backend_result
+hsm_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
+                const struct km_mech *mech, const Kmw__Mechanism *param,
+                const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata, Kml__Object *ret,
+                CK_RV *ret_rv)
 {
     (void)backend;
     (void)private_key;
@@ -438,12 +475,13 @@ static void hsm_forget(struct km_backend *backend, const Kml__Object *object)
 
     call.op = KMH__CALL__OP__FORGET;
     call.object = (Kml__Object *)(uintptr_t)object;
-    km_keeper_release(km_keeper_call(of(backend)->keeper, &call)); /* an HSM that is away has forgotten all */
+    km_keeper_release(
+        km_keeper_call(of(backend)->keeper, &call)); /* an HSM that is away has forgotten all */
 }
 
 /* PINs and tickets are checked on every server, also where there is no HSM. */
-static enum km_backend_result hsm_mac(struct km_backend *backend, const char *purpose, const uint8_t *data, size_t len,
-                                      uint8_t ret[32])
+static enum km_backend_result hsm_mac(struct km_backend *backend, const char *purpose,
+                                      const uint8_t *data, size_t len, uint8_t ret[32])
 {
     struct km_backend *builtin = of(backend)->builtin;
 
@@ -464,6 +502,7 @@ static enum km_backend_result hsm_random(struct km_backend *backend, uint8_t *re
         result = KM_BE_GONE;
     if (result == KM_BE_OK && len > 0)
         memcpy(ret, answer->data.data, len);
+
     km_keeper_release(answer);
     return result;
 }
@@ -483,6 +522,7 @@ static void hsm_close(struct km_backend *backend)
 
     if (!h)
         return;
+
     km_keeper_free(h->keeper);
     free(h);
 }
@@ -511,7 +551,8 @@ static const struct km_backend_ops ops = {
 
 /* Makes a call whose answer is a packed message of `type` (NULL: none). */
 static enum km_backend_result query(struct km_backend *backend, const Kmh__Call *call,
-                                    const ProtobufCMessageDescriptor *type, ProtobufCAllocator *allocator, void **ret)
+                                    const ProtobufCMessageDescriptor *type,
+                                    ProtobufCAllocator *allocator, void **ret)
 {
     Kmh__Answer *answer = km_keeper_call(of(backend)->keeper, call);
     enum km_backend_result result = answer ? (enum km_backend_result)answer->result : KM_BE_GONE;
@@ -526,8 +567,8 @@ static enum km_backend_result query(struct km_backend *backend, const Kmh__Call 
     return result;
 }
 
-enum km_backend_result km_hsm_list(struct km_backend *backend, uint64_t after, ProtobufCAllocator *allocator,
-                                   Kmw__HsmListReply **ret)
+enum km_backend_result km_hsm_list(struct km_backend *backend, uint64_t after,
+                                   ProtobufCAllocator *allocator, Kmw__HsmListReply **ret)
 {
     Kmh__Call call = KMH__CALL__INIT;
     Kmw__HsmObject cursor = KMW__HSM_OBJECT__INIT;
@@ -537,7 +578,8 @@ enum km_backend_result km_hsm_list(struct km_backend *backend, uint64_t after, P
     call.op = KMH__CALL__OP__LIST;
     call.token_object = &cursor;
 
-    enum km_backend_result result = query(backend, &call, &kmw__hsm_list_reply__descriptor, allocator, &page);
+    enum km_backend_result result =
+        query(backend, &call, &kmw__hsm_list_reply__descriptor, allocator, &page);
     *ret = page;
     return result;
 }
@@ -552,13 +594,14 @@ enum km_backend_result km_hsm_describe(struct km_backend *backend, const Kmw__Hs
     call.token_object = request->object;
     call.data = request->public_key;
 
-    enum km_backend_result result = query(backend, &call, &kmh__description__descriptor, allocator, &description);
+    enum km_backend_result result =
+        query(backend, &call, &kmh__description__descriptor, allocator, &description);
     *ret = description;
     return result;
 }
 
-enum km_backend_result km_hsm_adopt(struct km_backend *backend, Kml__Metadata *metadata, const ProtobufCBinaryData *locator,
-                                    Kml__Object *ret)
+enum km_backend_result km_hsm_adopt(struct km_backend *backend, Kml__Metadata *metadata,
+                                    const ProtobufCBinaryData *locator, Kml__Object *ret)
 {
     Kmh__Call call = KMH__CALL__INIT;
     CK_RV rv;
@@ -579,8 +622,8 @@ enum km_backend_result km_hsm_remove(struct km_backend *backend, Kmw__HsmObject 
 
 /* --- what only HSMs have --- */
 
-enum km_err km_hsm_open(const struct km_hsm_conf *conf, struct km_backend *builtin, struct km_backend **ret,
-                        struct km_error *error)
+enum km_err km_hsm_open(const struct km_hsm_conf *conf, struct km_backend *builtin,
+                        struct km_backend **ret, struct km_error *error)
 {
     struct hsm *h = calloc(1, sizeof(*h));
     enum km_err err = h ? km_keeper_new(conf, &h->keeper) : KM_ERR_NOMEM;
@@ -590,6 +633,7 @@ enum km_err km_hsm_open(const struct km_hsm_conf *conf, struct km_backend *built
         free(h);
         return err;
     }
+
     h->base.ops = &ops;
     h->builtin = builtin;
     h->is_software = conf->quirks.is_software;
@@ -625,8 +669,8 @@ void km_hsm_follow_log(struct km_backend *backend, struct km_store *store)
 }
 
 /* A call that answers by its result alone. */
-static enum km_backend_result about(struct km_backend *backend, Kmh__Call__Op op, const Kml__Object *object,
-                                    Kmw__HsmKeySets *listed)
+static enum km_backend_result about(struct km_backend *backend, Kmh__Call__Op op,
+                                    const Kml__Object *object, Kmw__HsmKeySets *listed)
 {
     Kmh__Call call = KMH__CALL__INIT;
     enum km_backend_result result;
@@ -646,7 +690,8 @@ void km_hsm_rescan(struct km_backend *backend)
     about(backend, KMH__CALL__OP__RESCAN, NULL, NULL);
 }
 
-enum km_backend_result km_hsm_retire(struct km_backend *backend, const struct km_keyset_list *listed)
+enum km_backend_result km_hsm_retire(struct km_backend *backend,
+                                     const struct km_keyset_list *listed)
 {
     struct km_keyset_message storage;
 
@@ -660,5 +705,6 @@ enum km_backend_result km_hsm_prove(struct km_backend *backend, const Kml__Objec
 
 enum km_backend_result km_hsm_destroy(struct km_backend *backend, const Kml__Object *object)
 {
-    return km_hsm_is_native(object) ? about(backend, KMH__CALL__OP__DESTROY, object, NULL) : KM_BE_OK;
+    return km_hsm_is_native(object) ? about(backend, KMH__CALL__OP__DESTROY, object, NULL)
+                                    : KM_BE_OK;
 }

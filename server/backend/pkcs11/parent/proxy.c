@@ -5,8 +5,8 @@
  */
 #include "server/backend/pkcs11/parent/proxy.h"
 
-#include "server/backend/pkcs11/parent/child_spawn.h"
 #include "server/backend/pkcs11/child/library.h"
+#include "server/backend/pkcs11/parent/child_spawn.h"
 
 #include <assert.h>
 #include <errno.h>
@@ -42,7 +42,8 @@ struct arguments {
     CK_ULONG *n_items; /* the capacity of `output`, then its length; NULL: one item */
 };
 
-#define CALL(name, ...) call(&(struct arguments){.function = KMH__PROXY_CALL__FUNCTION__##name, __VA_ARGS__})
+#define CALL(name, ...) \
+    call(&(struct arguments){.function = KMH__PROXY_CALL__FUNCTION__##name, __VA_ARGS__})
 #define OUTPUT(pointer) .output = (pointer), .item_size = sizeof(*(pointer))
 
 struct attribute_storage {
@@ -57,8 +58,8 @@ static bool is_template(CK_ATTRIBUTE_TYPE type)
 }
 
 /* The buffers of a query are uninitialized memory of this process, so only their sizes are sent. */
-static Kmh__ProxyAttribute **encode_template(struct attribute_storage *storage, const CK_ATTRIBUTE *attrs, size_t n,
-                                             bool is_query)
+static Kmh__ProxyAttribute **encode_template(struct attribute_storage *storage,
+                                             const CK_ATTRIBUTE *attrs, size_t n, bool is_query)
 {
     size_t start = storage->n;
 
@@ -84,6 +85,7 @@ static Kmh__ProxyAttribute **encode_template(struct attribute_storage *storage, 
             item->value = (ProtobufCBinaryData){attrs[i].ulValueLen, attrs[i].pValue};
         }
     }
+
     return storage->pointers + start;
 }
 
@@ -102,12 +104,15 @@ static bool copy_attributes(const struct arguments *args, const Kmh__ProxyResult
                 return false;
             memcpy(to->pValue, from->value.data, from->len);
         }
+
         to->ulValueLen = from->len;
     }
+
     return true;
 }
 
-static bool copy_output(const struct arguments *args, CK_ULONG capacity, const Kmh__ProxyResult *result)
+static bool copy_output(const struct arguments *args, CK_ULONG capacity,
+                        const Kmh__ProxyResult *result)
 {
     CK_ULONG n_items = args->n_items ? result->n_items : 1;
 
@@ -119,6 +124,7 @@ static bool copy_output(const struct arguments *args, CK_ULONG capacity, const K
             return false;
         memcpy(args->output, result->output.data, result->output.len);
     }
+
     if (args->n_items)
         *args->n_items = n_items;
     return true;
@@ -129,7 +135,8 @@ static void *exchange(const ProtobufCMessage *request, const ProtobufCMessageDes
 {
     ProtobufCMessage *reply = NULL;
 
-    if (km_talk_send(&channel, request) != KM_OK || km_talk_receive(&channel, reply_type, &reply) != KM_OK)
+    if (km_talk_send(&channel, request) != KM_OK ||
+        km_talk_receive(&channel, reply_type, &reply) != KM_OK)
         return NULL;
     return reply;
 }
@@ -147,12 +154,15 @@ static CK_RV call(const struct arguments *args)
     request.input = (ProtobufCBinaryData){args->input_len, args->input};
     request.attrs = encode_template(&storage, args->attrs, args->n_attrs, is_query);
     request.n_attrs = args->n_attrs;
-    request.private_attrs = encode_template(&storage, args->private_attrs, args->n_private_attrs, is_query);
+    request.private_attrs =
+        encode_template(&storage, args->private_attrs, args->n_private_attrs, is_query);
     request.n_private_attrs = args->n_private_attrs;
     if (args->mechanism) {
         request.mechanism = args->mechanism->mechanism;
-        request.parameter = (ProtobufCBinaryData){args->mechanism->ulParameterLen, args->mechanism->pParameter};
+        request.parameter =
+            (ProtobufCBinaryData){args->mechanism->ulParameterLen, args->mechanism->pParameter};
     }
+
     if (args->output) {
         request.item_size = args->item_size;
         request.capacity = args->n_items ? *args->n_items : 1;
@@ -162,7 +172,8 @@ static CK_RV call(const struct arguments *args)
     if (!result)
         return CKR_DEVICE_REMOVED;
 
-    bool is_valid = is_query ? copy_attributes(args, result) : copy_output(args, request.capacity, result);
+    bool is_valid =
+        is_query ? copy_attributes(args, result) : copy_output(args, request.capacity, result);
     CK_RV rv = is_valid ? result->rv : CKR_DEVICE_ERROR;
 
     kmh__proxy_result__free_unpacked(result, NULL);
@@ -192,13 +203,14 @@ static CK_RV proxy_get_token_info(CK_SLOT_ID slot, CK_TOKEN_INFO *ret)
     return CALL(GET_TOKEN_INFO, .handle = slot, OUTPUT(ret));
 }
 
-static CK_RV proxy_get_mechanism_info(CK_SLOT_ID slot, CK_MECHANISM_TYPE type, CK_MECHANISM_INFO *ret)
+static CK_RV proxy_get_mechanism_info(CK_SLOT_ID slot, CK_MECHANISM_TYPE type,
+                                      CK_MECHANISM_INFO *ret)
 {
     return CALL(GET_MECHANISM_INFO, .handle = slot, .first = type, OUTPUT(ret));
 }
 
-static CK_RV proxy_open_session(CK_SLOT_ID slot, CK_FLAGS flags, void *application, CK_NOTIFY notify,
-                                CK_SESSION_HANDLE *ret)
+static CK_RV proxy_open_session(CK_SLOT_ID slot, CK_FLAGS flags, void *application,
+                                CK_NOTIFY notify, CK_SESSION_HANDLE *ret)
 {
     assert(!application && !notify);
     return CALL(OPEN_SESSION, .handle = slot, .first = flags, OUTPUT(ret));
@@ -209,7 +221,8 @@ static CK_RV proxy_close_session(CK_SESSION_HANDLE session)
     return CALL(CLOSE_SESSION, .handle = session);
 }
 
-static CK_RV proxy_login(CK_SESSION_HANDLE session, CK_USER_TYPE user, CK_UTF8CHAR *pin, CK_ULONG len)
+static CK_RV proxy_login(CK_SESSION_HANDLE session, CK_USER_TYPE user, CK_UTF8CHAR *pin,
+                         CK_ULONG len)
 {
     return CALL(LOGIN, .handle = session, .first = user, .input = pin, .input_len = len);
 }
@@ -219,15 +232,17 @@ static CK_RV proxy_logout(CK_SESSION_HANDLE session)
     return CALL(LOGOUT, .handle = session);
 }
 
-static CK_RV proxy_create_object(CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs, CK_ULONG n, CK_OBJECT_HANDLE *ret)
+static CK_RV proxy_create_object(CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs, CK_ULONG n,
+                                 CK_OBJECT_HANDLE *ret)
 {
     return CALL(CREATE_OBJECT, .handle = session, .attrs = attrs, .n_attrs = n, OUTPUT(ret));
 }
 
-static CK_RV proxy_copy_object(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object, CK_ATTRIBUTE *attrs, CK_ULONG n,
-                               CK_OBJECT_HANDLE *ret)
+static CK_RV proxy_copy_object(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object,
+                               CK_ATTRIBUTE *attrs, CK_ULONG n, CK_OBJECT_HANDLE *ret)
 {
-    return CALL(COPY_OBJECT, .handle = session, .first = object, .attrs = attrs, .n_attrs = n, OUTPUT(ret));
+    return CALL(COPY_OBJECT, .handle = session, .first = object, .attrs = attrs, .n_attrs = n,
+                OUTPUT(ret));
 }
 
 static CK_RV proxy_destroy_object(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object)
@@ -235,16 +250,18 @@ static CK_RV proxy_destroy_object(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE ob
     return CALL(DESTROY_OBJECT, .handle = session, .first = object);
 }
 
-static CK_RV proxy_get_attribute_value(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object, CK_ATTRIBUTE *attrs,
-                                       CK_ULONG n)
+static CK_RV proxy_get_attribute_value(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object,
+                                       CK_ATTRIBUTE *attrs, CK_ULONG n)
 {
-    return CALL(GET_ATTRIBUTE_VALUE, .handle = session, .first = object, .attrs = attrs, .n_attrs = n);
+    return CALL(GET_ATTRIBUTE_VALUE, .handle = session, .first = object, .attrs = attrs,
+                .n_attrs = n);
 }
 
-static CK_RV proxy_set_attribute_value(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object, CK_ATTRIBUTE *attrs,
-                                       CK_ULONG n)
+static CK_RV proxy_set_attribute_value(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object,
+                                       CK_ATTRIBUTE *attrs, CK_ULONG n)
 {
-    return CALL(SET_ATTRIBUTE_VALUE, .handle = session, .first = object, .attrs = attrs, .n_attrs = n);
+    return CALL(SET_ATTRIBUTE_VALUE, .handle = session, .first = object, .attrs = attrs,
+                .n_attrs = n);
 }
 
 static CK_RV proxy_find_objects_init(CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs, CK_ULONG n)
@@ -252,7 +269,8 @@ static CK_RV proxy_find_objects_init(CK_SESSION_HANDLE session, CK_ATTRIBUTE *at
     return CALL(FIND_OBJECTS_INIT, .handle = session, .attrs = attrs, .n_attrs = n);
 }
 
-static CK_RV proxy_find_objects(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE *ret, CK_ULONG max, CK_ULONG *ret_n)
+static CK_RV proxy_find_objects(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE *ret, CK_ULONG max,
+                                CK_ULONG *ret_n)
 {
     CK_ULONG n = max;
     CK_RV rv = CALL(FIND_OBJECTS, .handle = session, OUTPUT(ret), .n_items = &n);
@@ -267,67 +285,81 @@ static CK_RV proxy_find_objects_final(CK_SESSION_HANDLE session)
     return CALL(FIND_OBJECTS_FINAL, .handle = session);
 }
 
-static CK_RV proxy_sign_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key)
+static CK_RV proxy_sign_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism,
+                             CK_OBJECT_HANDLE key)
 {
     return CALL(SIGN_INIT, .handle = session, .mechanism = mechanism, .first = key);
 }
 
-static CK_RV proxy_sign(CK_SESSION_HANDLE session, CK_BYTE *input, CK_ULONG len, CK_BYTE *ret, CK_ULONG *ret_len)
+static CK_RV proxy_sign(CK_SESSION_HANDLE session, CK_BYTE *input, CK_ULONG len, CK_BYTE *ret,
+                        CK_ULONG *ret_len)
 {
-    return CALL(SIGN, .handle = session, .input = input, .input_len = len, OUTPUT(ret), .n_items = ret_len);
+    return CALL(SIGN, .handle = session, .input = input, .input_len = len, OUTPUT(ret),
+                .n_items = ret_len);
 }
 
-static CK_RV proxy_encrypt_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key)
+static CK_RV proxy_encrypt_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism,
+                                CK_OBJECT_HANDLE key)
 {
     return CALL(ENCRYPT_INIT, .handle = session, .mechanism = mechanism, .first = key);
 }
 
-static CK_RV proxy_encrypt(CK_SESSION_HANDLE session, CK_BYTE *input, CK_ULONG len, CK_BYTE *ret, CK_ULONG *ret_len)
+static CK_RV proxy_encrypt(CK_SESSION_HANDLE session, CK_BYTE *input, CK_ULONG len, CK_BYTE *ret,
+                           CK_ULONG *ret_len)
 {
-    return CALL(ENCRYPT, .handle = session, .input = input, .input_len = len, OUTPUT(ret), .n_items = ret_len);
+    return CALL(ENCRYPT, .handle = session, .input = input, .input_len = len, OUTPUT(ret),
+                .n_items = ret_len);
 }
 
-static CK_RV proxy_decrypt_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key)
+static CK_RV proxy_decrypt_init(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism,
+                                CK_OBJECT_HANDLE key)
 {
     return CALL(DECRYPT_INIT, .handle = session, .mechanism = mechanism, .first = key);
 }
 
-static CK_RV proxy_decrypt(CK_SESSION_HANDLE session, CK_BYTE *input, CK_ULONG len, CK_BYTE *ret, CK_ULONG *ret_len)
+static CK_RV proxy_decrypt(CK_SESSION_HANDLE session, CK_BYTE *input, CK_ULONG len, CK_BYTE *ret,
+                           CK_ULONG *ret_len)
 {
-    return CALL(DECRYPT, .handle = session, .input = input, .input_len = len, OUTPUT(ret), .n_items = ret_len);
+    return CALL(DECRYPT, .handle = session, .input = input, .input_len = len, OUTPUT(ret),
+                .n_items = ret_len);
 }
 
-static CK_RV proxy_generate_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_ATTRIBUTE *attrs, CK_ULONG n,
-                                CK_OBJECT_HANDLE *ret)
+static CK_RV proxy_generate_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism,
+                                CK_ATTRIBUTE *attrs, CK_ULONG n, CK_OBJECT_HANDLE *ret)
 {
-    return CALL(GENERATE_KEY, .handle = session, .mechanism = mechanism, .attrs = attrs, .n_attrs = n, OUTPUT(ret));
+    return CALL(GENERATE_KEY, .handle = session, .mechanism = mechanism, .attrs = attrs,
+                .n_attrs = n, OUTPUT(ret));
 }
 
-static CK_RV proxy_generate_key_pair(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_ATTRIBUTE *attrs,
-                                     CK_ULONG n, CK_ATTRIBUTE *private_attrs, CK_ULONG n_private,
-                                     CK_OBJECT_HANDLE *ret_public, CK_OBJECT_HANDLE *ret_private)
+static CK_RV proxy_generate_key_pair(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism,
+                                     CK_ATTRIBUTE *attrs, CK_ULONG n, CK_ATTRIBUTE *private_attrs,
+                                     CK_ULONG n_private, CK_OBJECT_HANDLE *ret_public,
+                                     CK_OBJECT_HANDLE *ret_private)
 {
     CK_OBJECT_HANDLE pair[2] = {KM_NO_OBJECT, KM_NO_OBJECT};
-    CK_RV rv = CALL(GENERATE_KEY_PAIR, .handle = session, .mechanism = mechanism, .attrs = attrs, .n_attrs = n,
-                    .private_attrs = private_attrs, .n_private_attrs = n_private, OUTPUT(&pair));
+    CK_RV rv = CALL(GENERATE_KEY_PAIR, .handle = session, .mechanism = mechanism, .attrs = attrs,
+                    .n_attrs = n, .private_attrs = private_attrs, .n_private_attrs = n_private,
+                    OUTPUT(&pair));
 
     *ret_public = pair[0];
     *ret_private = pair[1];
     return rv;
 }
 
-static CK_RV proxy_wrap_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE wrapping_key,
-                            CK_OBJECT_HANDLE key, CK_BYTE *ret, CK_ULONG *ret_len)
+static CK_RV proxy_wrap_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism,
+                            CK_OBJECT_HANDLE wrapping_key, CK_OBJECT_HANDLE key, CK_BYTE *ret,
+                            CK_ULONG *ret_len)
 {
-    return CALL(WRAP_KEY, .handle = session, .mechanism = mechanism, .first = wrapping_key, .second = key, OUTPUT(ret),
-                .n_items = ret_len);
+    return CALL(WRAP_KEY, .handle = session, .mechanism = mechanism, .first = wrapping_key,
+                .second = key, OUTPUT(ret), .n_items = ret_len);
 }
 
-static CK_RV proxy_unwrap_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key, CK_BYTE *input,
-                              CK_ULONG len, CK_ATTRIBUTE *attrs, CK_ULONG n, CK_OBJECT_HANDLE *ret)
+static CK_RV proxy_unwrap_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism,
+                              CK_OBJECT_HANDLE key, CK_BYTE *input, CK_ULONG len,
+                              CK_ATTRIBUTE *attrs, CK_ULONG n, CK_OBJECT_HANDLE *ret)
 {
-    return CALL(UNWRAP_KEY, .handle = session, .mechanism = mechanism, .first = key, .input = input, .input_len = len,
-                .attrs = attrs, .n_attrs = n, OUTPUT(ret));
+    return CALL(UNWRAP_KEY, .handle = session, .mechanism = mechanism, .first = key, .input = input,
+                .input_len = len, .attrs = attrs, .n_attrs = n, OUTPUT(ret));
 }
 
 static CK_RV proxy_generate_random(CK_SESSION_HANDLE session, CK_BYTE *ret, CK_ULONG len)
@@ -375,6 +407,7 @@ static int start_child(const char *program)
 
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair) != 0)
         return errno;
+
     km_talk_init(&channel, pair[0]);
 
     int rc = km_child_spawn(program, &pair[1], 1 /* n_fds */, 1 /* n_pairs */, &child);
@@ -409,7 +442,8 @@ static enum km_err load_in_child(const struct km_hsm_conf *conf, struct km_error
     return err;
 }
 
-enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret, struct km_error *error)
+enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret,
+                          struct km_error *error)
 {
     assert(child == 0);
 

@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * One thread keeps one child process. It alone starts, asks and kills; callers only report by closing what failed and
- * waking it. A PIN that was refused is never sent again, and one that never worked is not sent again after a process
- * died with it.
+ * One thread keeps one child process. It alone starts, asks and kills; callers only report by
+ * closing what failed and waking it. A PIN that was refused is never sent again, and one that never
+ * worked is not sent again after a process died with it.
  */
 #include "server/backend/pkcs11/parent/supervisor_private.h"
 
-#include "server/backend/pkcs11/parent/child_spawn.h"
 #include "server/backend/pkcs11/ipc/async_queue.h"
 #include "server/backend/pkcs11/ipc/channel.h"
+#include "server/backend/pkcs11/parent/child_spawn.h"
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
@@ -25,10 +25,12 @@
 #include <unistd.h>
 
 #define PAIRS_MAX (KM_HSM_SESSIONS_MAX + 2)
-#define QUEUE 64      /* uses that wait for a library which computes itself: RSA-4096 takes it 8 ms */
+#define QUEUE 64 /* uses that wait for a library which computes itself: RSA-4096 takes it 8 ms */
 #define OPEN_MS 15000 /* loading a vendor's library and reaching its HSM */
 #define PROBE_MS 250  /* between two questions after its health */
-#define HUNG_MS 1500  /* a health check that takes this much longer than SLOW_MS ends the process */
+#define HUNG_MS                                                                      \
+    1500 /* a health check that takes this much longer than SLOW_MS ends the process \
+          */
 #define BACK_OFF_MIN_MS 50
 #define BACK_OFF_MAX_MS 1000
 #define END_MS 500 /* for C_Finalize */
@@ -57,7 +59,9 @@ static void set_state(struct km_keeper *keeper, enum km_hsm_state state, const c
         km_log(KM_LOG_INFO, "the HSM %s is in use", keeper->conf.token);
     else
         km_log(KM_LOG_ERROR, "the HSM %s is %s: %s", keeper->conf.token,
-               state == KM_HSM_STOPPED ? "not used until an operator mends this and starts the server again" : "away",
+               state == KM_HSM_STOPPED
+                   ? "not used until an operator mends this and starts the server again"
+                   : "away",
                reason);
 }
 
@@ -67,37 +71,47 @@ static void set_state(struct km_keeper *keeper, enum km_hsm_state state, const c
 static int spawn(struct km_keeper *keeper, const int *fds, unsigned n)
 {
     pthread_mutex_lock(&keeper->lock);
-    int rc = keeper->stops ? ECANCELED : km_child_spawn(keeper->conf.program, fds, n, n - 1, &keeper->pid);
+    int rc = keeper->stops ? ECANCELED
+                           : km_child_spawn(keeper->conf.program, fds, n, n - 1, &keeper->pid);
     if (rc != 0)
         keeper->pid = 0;
+
     pthread_mutex_unlock(&keeper->lock);
     return rc;
 }
 
 /* With `n` pairs for one call at a time each, and the post's. */
-static enum km_err start(struct km_keeper *keeper, struct km_talk *talks, unsigned n, struct km_error *error)
+static enum km_err start(struct km_keeper *keeper, struct km_talk *talks, unsigned n,
+                         struct km_error *error)
 {
-    int theirs[PAIRS_MAX + 1], pair[2], memory = km_trays_make(n), rc = 0;
+    int theirs[PAIRS_MAX + 1];
+    int pair[2];
+    int memory = km_trays_make(n);
+    int rc = 0;
     unsigned made = 0;
 
     for (; memory >= 0 && made <= n; made++) {
         if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair) != 0)
             break;
+
         km_talk_init(&talks[made], pair[0]);
         if (made > 0 && made < n)
             km_trays_init(&talks[made].trays, memory, made, false /* child */);
         theirs[made] = pair[1];
     }
+
     theirs[made] = memory;
     rc = made > n ? spawn(keeper, theirs, made + 1) : errno;
     if (memory >= 0)
         close(memory);
+
     for (unsigned i = 0; i < made; i++)
         close(theirs[i]);
     if (rc == 0) {
         km_post_open(keeper->post, talks[n].fd);
         return KM_OK;
     }
+
     for (unsigned i = 0; i < made; i++)
         km_talk_fini(&talks[i]);
     km_error_set(error, "no process for the HSM's library: %s", strerror(rc));
@@ -124,8 +138,8 @@ static void kill_child(struct km_keeper *keeper)
     pthread_mutex_unlock(&keeper->lock);
 }
 
-/* The process ends by itself when its pairs are closed; one that hangs does not. Callers that wait for it go on at
- * once. */
+/* The process ends by itself when its pairs are closed; one that hangs does not. Callers that wait
+ * for it go on at once. */
 static void end(struct km_keeper *keeper)
 {
     struct timespec tick = {0, 5000000};
@@ -138,15 +152,19 @@ static void end(struct km_keeper *keeper)
     keeper->n_idle = 0;
     keeper->generation++;
     keeper->status.is_busy = false;
+
     while (keeper->n_abandoned > 0)
         km_talk_fini(&keeper->abandoned[--keeper->n_abandoned].talk);
+
     for (size_t i = 0; i < keeper->n_busy; i++)
         shutdown(keeper->busy[i], SHUT_RDWR);
     pthread_mutex_unlock(&keeper->lock);
+
     for (size_t i = 0; i < n; i++)
         km_talk_fini(&closed[i]);
     km_talk_fini(&keeper->control);
     km_post_close(keeper->post);
+
     for (int waited = 0; !has_ended(keeper); waited += 5) {
         if (waited == END_MS)
             kill_child(keeper);
@@ -167,7 +185,8 @@ enum km_err km_keeper_receive(struct km_talk *talk, unsigned timeout_ms, Kmh__An
     return err;
 }
 
-enum km_err km_keeper_ask(struct km_talk *talk, const Kmh__Call *call, unsigned timeout_ms, Kmh__Answer **ret)
+enum km_err km_keeper_ask(struct km_talk *talk, const Kmh__Call *call, unsigned timeout_ms,
+                          Kmh__Answer **ret)
 {
     enum km_err err = km_talk_send(talk, &call->base);
 
@@ -178,14 +197,15 @@ static void say(struct km_error *error, enum km_err err, const Kmh__Answer *answ
 {
     if (err != KM_OK)
         km_error_set(error, "%s",
-                 err == KM_ERR_TIMEOUT ? "its library does not answer"
-                                       : "its library ended the process that it runs in");
+                     err == KM_ERR_TIMEOUT ? "its library does not answer"
+                                           : "its library ended the process that it runs in");
     else
         km_error_set(error, "%s", answer->reason);
 }
 
 /* One step of opening. `*ret_refused`: the PIN is, or must not be tried again. */
-static bool step(struct km_keeper *keeper, Kmh__Call *call, bool is_login, bool *ret_refused, struct km_error *error)
+static bool step(struct km_keeper *keeper, Kmh__Call *call, bool is_login, bool *ret_refused,
+                 struct km_error *error)
 {
     Kmh__Answer *answer = NULL;
     enum km_err err = km_keeper_ask(&keeper->control, call, OPEN_MS, &answer);
@@ -201,11 +221,13 @@ static bool step(struct km_keeper *keeper, Kmh__Call *call, bool is_login, bool 
 
 static void take_offers(struct km_keeper *keeper, const Kmh__Answer *answer)
 {
-    struct offer *offers = calloc(answer->n_offers + 1, sizeof(*offers)), *old;
+    struct offer *offers = calloc(answer->n_offers + 1, sizeof(*offers));
+    struct offer *old;
 
     for (size_t i = 0; offers && i < answer->n_offers; i++)
-        offers[i] = (struct offer){answer->offers[i]->mechanism,
-                                   {answer->offers[i]->min, answer->offers[i]->max, answer->offers[i]->flags}};
+        offers[i] = (struct offer){
+            answer->offers[i]->mechanism,
+            {answer->offers[i]->min, answer->offers[i]->max, answer->offers[i]->flags}};
     pthread_mutex_lock(&keeper->lock);
     old = keeper->offers;
     keeper->offers = offers;
@@ -225,6 +247,7 @@ void km_keeper_take_status(struct km_keeper *keeper, const Kmh__Status *from)
 
     if (!from)
         return;
+
     pthread_mutex_lock(&keeper->lock);
     copy_text(to->label, sizeof(to->label), from->label);
     copy_text(to->serial, sizeof(to->serial), from->serial);
@@ -241,10 +264,12 @@ static bool is_child_stopped(const struct km_keeper *keeper)
 {
     siginfo_t info = {0};
 
-    return waitid(P_PID, (id_t)keeper->pid, &info, WSTOPPED | WNOHANG | WNOWAIT) == 0 && info.si_pid != 0;
+    return waitid(P_PID, (id_t)keeper->pid, &info, WSTOPPED | WNOHANG | WNOWAIT) == 0 &&
+           info.si_pid != 0;
 }
 
-/* The health check is late. Marks the HSM busy and returns true if a key generation explains that. */
+/* The health check is late. Marks the HSM busy and returns true if a key generation explains that.
+ */
 static bool mark_busy(struct km_keeper *keeper)
 {
     pthread_mutex_lock(&keeper->lock);
@@ -265,7 +290,8 @@ static enum km_err await_late_status(struct km_keeper *keeper, Kmh__Answer **ret
     unsigned unexplained_ms = SLOW_MS;
     enum km_err err = KM_ERR_TIMEOUT;
 
-    for (; err == KM_ERR_TIMEOUT && unexplained_ms < SLOW_MS + HUNG_MS; unexplained_ms += SLICE_MS) {
+    for (; err == KM_ERR_TIMEOUT && unexplained_ms < SLOW_MS + HUNG_MS;
+         unexplained_ms += SLICE_MS) {
         if (mark_busy(keeper))
             unexplained_ms = 0;
         else if (unexplained_ms >= SLOW_MS)
@@ -273,6 +299,7 @@ static enum km_err await_late_status(struct km_keeper *keeper, Kmh__Answer **ret
 
         err = km_keeper_receive(&keeper->control, SLICE_MS, ret);
     }
+
     return err;
 }
 
@@ -317,21 +344,26 @@ static bool open_hsm(struct km_keeper *keeper, bool *ret_refused, struct km_erro
     *ret_refused = false;
     if (start(keeper, talks, n + 1, error) != KM_OK)
         return false;
+
     keeper->control = talks[0];
     pthread_mutex_lock(&keeper->lock);
-    memcpy(keeper->idle, talks + 1, n * sizeof(talks[0])); /* nobody takes one before the state is UP */
+    memcpy(keeper->idle, talks + 1,
+           n * sizeof(talks[0])); /* nobody takes one before the state is UP */
     keeper->n_idle = n;
     keeper->trouble[0] = '\0';
     pthread_mutex_unlock(&keeper->lock);
     call.conf = keeper->copy;
     if (!step(keeper, &call, false, ret_refused, error))
         return false;
+
     call.conf = NULL;
     if (!step(keeper, &call, true, ret_refused, error))
         return false;
+
     keeper->did_log_in = true;
 
-    /* In wrap mode the child generates up to three trial keys. If that is slow, it is not repeated. */
+    /* In wrap mode the child generates up to three trial keys. If that is slow, it is not repeated.
+     */
     if (keeper->n_offers > 0 && keeper->has_slow_offers)
         return is_well(keeper, error);
 
@@ -342,6 +374,7 @@ static bool open_hsm(struct km_keeper *keeper, bool *ret_refused, struct km_erro
         say(error, KM_ERR_CLOSED, NULL);
         return false;
     }
+
     keeper->has_slow_offers = km_now_ms() - start_ms > CALL_MS;
     take_offers(keeper, answer);
     km_keeper_release(answer);
@@ -372,6 +405,7 @@ static bool take_trouble(struct km_keeper *keeper, struct km_error *error)
     is_troubled = keeper->trouble[0] != '\0';
     if (is_troubled)
         memcpy(error->reason, keeper->trouble, sizeof(keeper->trouble));
+
     keeper->trouble[0] = '\0';
     pthread_mutex_unlock(&keeper->lock);
     return is_troubled;
@@ -383,6 +417,7 @@ static void watch(struct km_keeper *keeper, struct km_error *error)
     while (rest(keeper, PROBE_MS)) {
         if (take_trouble(keeper, error) || !is_well(keeper, error))
             break;
+
         set_state(keeper, KM_HSM_UP, "");
         km_keeper_recover_abandoned(keeper);
         km_keeper_send_deferred(keeper);
@@ -394,13 +429,15 @@ static void *keep(void *arg)
     struct km_keeper *keeper = arg;
     struct km_error error = {0};
     unsigned back_off = BACK_OFF_MIN_MS;
-    bool is_refused = false, stops = false;
+    bool is_refused = false;
+    bool stops = false;
 
     while (!stops && !is_refused) {
         if (open_hsm(keeper, &is_refused, &error)) {
             back_off = BACK_OFF_MIN_MS;
             watch(keeper, &error);
         }
+
         pthread_mutex_lock(&keeper->lock);
         keeper->trouble[0] = '\0';
         stops = keeper->stops;
@@ -408,10 +445,12 @@ static void *keep(void *arg)
         pthread_mutex_unlock(&keeper->lock);
         if (!stops)
             set_state(keeper, is_refused ? KM_HSM_STOPPED : KM_HSM_AWAY, error.reason);
+
         end(keeper);
         stops = stops || is_refused || !rest(keeper, back_off);
         back_off = 2 * back_off < BACK_OFF_MAX_MS ? 2 * back_off : BACK_OFF_MAX_MS;
     }
+
     return NULL;
 }
 
@@ -432,15 +471,17 @@ bool km_keeper_offers(struct km_keeper *keeper, CK_MECHANISM_TYPE type, CK_MECHA
         if (is_there)
             *ret = keeper->offers[i].info;
     }
+
     pthread_mutex_unlock(&keeper->lock);
     return is_there;
 }
 
 /* --- opening and closing --- */
 
-/* A device gets as many uses as it does at once, so that an answer that is late means a device that hangs. A library
- * that computes itself is quick, and gets more than it has threads for: who has finished one takes the next without a
- * sleep. More threads than keep the cores busy would only take turns; 16 on two cores cost 15 us for each signature. */
+/* A device gets as many uses as it does at once, so that an answer that is late means a device that
+ * hangs. A library that computes itself is quick, and gets more than it has threads for: who has
+ * finished one takes the next without a sleep. More threads than keep the cores busy would only
+ * take turns; 16 on two cores cost 15 us for each signature. */
 static unsigned count_hands(bool is_software, unsigned sessions)
 {
     long n = is_software ? 2 * sysconf(_SC_NPROCESSORS_ONLN) : 0;
@@ -455,34 +496,40 @@ enum km_err km_keeper_new(const struct km_hsm_conf *conf, struct km_keeper **ret
 
     if (!keeper)
         return KM_ERR_NOMEM;
+
     keeper->copy = km_child_conf(conf);
     if (!keeper->copy) {
         free(keeper);
         return KM_ERR_NOMEM;
     }
+
     keeper->conf = (struct km_hsm_conf){.token = keeper->copy->token, .sessions = conf->sessions};
-    keeper->conf.generate_timeout_s = conf->generate_timeout_s ? conf->generate_timeout_s : KM_HSM_GENERATE_TIMEOUT_S;
+    keeper->conf.generate_timeout_s =
+        conf->generate_timeout_s ? conf->generate_timeout_s : KM_HSM_GENERATE_TIMEOUT_S;
     TAILQ_INIT(&keeper->generating);
     keeper->conf.program = conf->program ? strdup(conf->program) : NULL;
     if (keeper->conf.sessions == 0 || keeper->conf.sessions > KM_HSM_SESSIONS_MAX)
         keeper->conf.sessions = keeper->conf.sessions == 0 ? KM_HSM_SESSIONS : KM_HSM_SESSIONS_MAX;
+
     keeper->copy->hands = count_hands(conf->quirks.is_software, keeper->conf.sessions);
     km_talk_init(&keeper->control, -1);
-    snprintf(keeper->status.reason, sizeof(keeper->status.reason), "it is being reached for the first time");
+    snprintf(keeper->status.reason, sizeof(keeper->status.reason),
+             "it is being reached for the first time");
     pthread_mutex_init(&keeper->lock, NULL);
     pthread_condattr_init(&attr);
     pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
     pthread_cond_init(&keeper->wake, &attr);
     pthread_cond_init(&keeper->free, &attr);
     pthread_condattr_destroy(&attr);
-    keeper->post = km_post_new(conf->quirks.is_software ? QUEUE : keeper->conf.sessions, km_keeper_on_heard,
-                               km_keeper_on_tick, keeper);
+    keeper->post = km_post_new(conf->quirks.is_software ? QUEUE : keeper->conf.sessions,
+                               km_keeper_on_heard, km_keeper_on_tick, keeper);
     if (!keeper->post || pthread_create(&keeper->thread, NULL, keep, keeper) != 0) {
         km_post_free(keeper->post);
         kmh__conf__free_unpacked(keeper->copy, NULL);
         free(keeper);
         return KM_ERR_IO;
     }
+
     *ret = keeper;
     return KM_OK;
 }
@@ -491,11 +538,13 @@ void km_keeper_free(struct km_keeper *keeper)
 {
     if (!keeper)
         return;
+
     pthread_mutex_lock(&keeper->lock);
     keeper->stops = true;
-    if (keeper->pid > 0 &&
-        (keeper->status.state != KM_HSM_UP || keeper->n_abandoned > 0)) /* the keeper may be waiting for it */
+    if (keeper->pid > 0 && (keeper->status.state != KM_HSM_UP ||
+                            keeper->n_abandoned > 0)) /* the keeper may be waiting for it */
         kill(keeper->pid, SIGKILL);
+
     pthread_cond_signal(&keeper->wake);
     pthread_mutex_unlock(&keeper->lock);
     pthread_join(keeper->thread, NULL);
@@ -503,6 +552,7 @@ void km_keeper_free(struct km_keeper *keeper)
     pthread_cond_destroy(&keeper->wake);
     pthread_cond_destroy(&keeper->free);
     pthread_mutex_destroy(&keeper->lock);
+
     while (keeper->n_deferred > 0)
         kmh__call__free_unpacked(keeper->deferred[--keeper->n_deferred], NULL);
     free(keeper->offers);

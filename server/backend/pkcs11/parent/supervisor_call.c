@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Calls to the child process. A late reply means that the library hangs, unless a key generation explains
- * it. Then the caller leaves, so that its client can go to another server, and the reply is discarded
- * when it comes. Any thread.
+ * Calls to the child process. A late reply means that the library hangs, unless a key generation
+ * explains it. Then the caller leaves, so that its client can go to another server, and the reply
+ * is discarded when it comes. Any thread.
  */
 #include "server/backend/pkcs11/parent/supervisor_private.h"
 
@@ -12,7 +12,8 @@
 #include <poll.h>
 #include <stdio.h>
 
-#define BYTES_PER_MS 4096  /* at least, of long messages: with less, a program could end the process at will */
+#define BYTES_PER_MS \
+    4096 /* at least, of long messages: with less, a program could end the process at will */
 #define LONG_CALL_MS 60000 /* for calls that check an RSA key or take many steps */
 #define WAIT_MS 2000       /* for a session, when all are in use */
 
@@ -53,8 +54,10 @@ static bool take(struct km_keeper *keeper, struct km_talk *ret, unsigned *ret_ge
     else if (keeper->status.is_busy)
         km_backend_set_reason(BUSY_REASON);
     else
-        km_backend_set_reason("the HSM is %s%s",
-                              keeper->status.state == KM_HSM_UP ? "busy" : "away: ", keeper->status.reason);
+        km_backend_set_reason(
+            "the HSM is %s%s",
+            keeper->status.state == KM_HSM_UP ? "busy" : "away: ", keeper->status.reason);
+
     pthread_mutex_unlock(&keeper->lock);
     return is_there;
 }
@@ -66,7 +69,9 @@ static void report(struct km_keeper *keeper, unsigned generation)
 
     if (generation != keeper->generation || keeper->trouble[0] != '\0')
         return;
-    snprintf(keeper->trouble, sizeof(keeper->trouble), "%s", reason[0] != '\0' ? reason : "a call failed");
+
+    snprintf(keeper->trouble, sizeof(keeper->trouble), "%s",
+             reason[0] != '\0' ? reason : "a call failed");
     pthread_cond_signal(&keeper->wake);
 }
 
@@ -93,6 +98,7 @@ static void give(struct km_keeper *keeper, struct km_talk *talk, unsigned genera
     } else {
         report(keeper, generation);
     }
+
     if (!is_kept)
         km_talk_fini(talk);
     pthread_mutex_unlock(&keeper->lock);
@@ -106,8 +112,10 @@ static unsigned patience(const Kmh__Call *call)
     /* Checking a client's RSA key takes about as long as generating one. */
     if (op == KMH__CALL__OP__IMPORT || op == KMH__CALL__OP__UNWRAP)
         return LONG_CALL_MS;
-    if (op == KMH__CALL__OP__LIST || op == KMH__CALL__OP__DESCRIBE) /* these search the whole token */
+    if (op == KMH__CALL__OP__LIST ||
+        op == KMH__CALL__OP__DESCRIBE) /* these search the whole token */
         return LONG_CALL_MS;
+
     /* These may sign with such a key, or make dozens of calls. */
     if (op == KMH__CALL__OP__REWRAP || op == KMH__CALL__OP__RESEAL || op == KMH__CALL__OP__RETIRE)
         return LONG_CALL_MS;
@@ -115,7 +123,9 @@ static unsigned patience(const Kmh__Call *call)
         return CALL_MS;
     if (km_hsm_may_be_slow(call->object, km_mech(call->mechanism)))
         return LONG_CALL_MS;
-    return CALL_MS + (unsigned)((call->use->data.len + call->use->mechanism->aad.len) / BYTES_PER_MS);
+
+    return CALL_MS +
+           (unsigned)((call->use->data.len + call->use->mechanism->aad.len) / BYTES_PER_MS);
 }
 
 static void explain(enum km_err err, const Kmh__Answer *answer)
@@ -123,14 +133,16 @@ static void explain(enum km_err err, const Kmh__Answer *answer)
     if (err == KM_ERR_BUSY)
         km_backend_set_reason(BUSY_REASON);
     else if (err != KM_OK)
-        km_backend_set_reason("the HSM's library %s", err == KM_ERR_TIMEOUT ? "does not answer" : "ended its process");
+        km_backend_set_reason("the HSM's library %s",
+                              err == KM_ERR_TIMEOUT ? "does not answer" : "ended its process");
     else if (answer->reason[0] != '\0')
         km_backend_set_reason("%s", answer->reason);
 }
 
 /* --- calls that meet a key generation --- */
 
-static void abandon(struct km_keeper *keeper, struct km_talk *talk, unsigned generation, unsigned timeout_ms)
+static void abandon(struct km_keeper *keeper, struct km_talk *talk, unsigned generation,
+                    unsigned timeout_ms)
 {
     pthread_mutex_lock(&keeper->lock);
     remove_busy(keeper, talk->fd);
@@ -150,8 +162,8 @@ static bool take_abandoned(struct km_keeper *keeper, struct km_talk *ret)
     for (size_t i = 0; i < keeper->n_abandoned && !is_taken && keeper->n_busy < BUSY_MAX; i++) {
         struct abandoned_call *call = &keeper->abandoned[i];
         struct pollfd reply = {.fd = call->talk.fd, .events = POLLIN};
-        bool is_overdue =
-            !km_keeper_is_generating_slowly(keeper) && km_now_ms() > keeper->unblocked_ms + call->timeout_ms;
+        bool is_overdue = !km_keeper_is_generating_slowly(keeper) &&
+                          km_now_ms() > keeper->unblocked_ms + call->timeout_ms;
 
         is_taken = poll(&reply, 1, 0) > 0 || is_overdue;
         if (is_taken) {
@@ -160,6 +172,7 @@ static bool take_abandoned(struct km_keeper *keeper, struct km_talk *ret)
             *call = keeper->abandoned[--keeper->n_abandoned];
         }
     }
+
     pthread_mutex_unlock(&keeper->lock);
     return is_taken;
 }
@@ -178,7 +191,8 @@ void km_keeper_recover_abandoned(struct km_keeper *keeper)
     }
 }
 
-/* A busy HSM keeps its process and its objects, so the removal of a destroyed key must not be lost. */
+/* A busy HSM keeps its process and its objects, so the removal of a destroyed key must not be lost.
+ */
 static void defer_removal(struct km_keeper *keeper, const Kmh__Call *call)
 {
     struct km_packet packet;
@@ -195,6 +209,7 @@ static void defer_removal(struct km_keeper *keeper, const Kmh__Call *call)
         copy = NULL;
         km_backend_set_reason("the HSM is busy; the server will try again when it is free");
     }
+
     pthread_mutex_unlock(&keeper->lock);
     kmh__call__free_unpacked(copy, NULL);
 }
@@ -210,17 +225,19 @@ void km_keeper_send_deferred(struct km_keeper *keeper)
     struct km_letter letter = {.heard = discard_answer, .generation = keeper->generation};
 
     pthread_mutex_lock(&keeper->lock);
-    while (accepts_calls(keeper) && keeper->n_deferred > 0 &&
-           km_post_send(keeper->post, &letter, keeper->deferred[keeper->n_deferred - 1], LONG_CALL_MS))
+    while (
+        accepts_calls(keeper) && keeper->n_deferred > 0 &&
+        km_post_send(keeper->post, &letter, keeper->deferred[keeper->n_deferred - 1], LONG_CALL_MS))
         kmh__call__free_unpacked(keeper->deferred[--keeper->n_deferred], NULL);
     pthread_mutex_unlock(&keeper->lock);
 }
 
 /* --- waiting for a reply --- */
 
-/* Errors: as km_talk_receive; KM_ERR_BUSY if the caller should leave although the reply may still come. */
-static enum km_err exchange(struct km_keeper *keeper, struct km_talk *talk, const Kmh__Call *call, unsigned timeout_ms,
-                            Kmh__Answer **ret)
+/* Errors: as km_talk_receive; KM_ERR_BUSY if the caller should leave although the reply may still
+ * come. */
+static enum km_err exchange(struct km_keeper *keeper, struct km_talk *talk, const Kmh__Call *call,
+                            unsigned timeout_ms, Kmh__Answer **ret)
 {
     enum km_err err = km_keeper_ask(talk, call, SLICE_MS, ret);
 
@@ -228,7 +245,8 @@ static enum km_err exchange(struct km_keeper *keeper, struct km_talk *talk, cons
         bool is_late = waited_ms >= timeout_ms;
 
         pthread_mutex_lock(&keeper->lock);
-        bool is_blocked = keeper->status.is_busy || (is_late && km_keeper_is_generating_slowly(keeper));
+        bool is_blocked =
+            keeper->status.is_busy || (is_late && km_keeper_is_generating_slowly(keeper));
         bool is_interrupted = keeper->is_interrupted && waited_ms >= CALL_MS;
         pthread_mutex_unlock(&keeper->lock);
 
@@ -238,10 +256,12 @@ static enum km_err exchange(struct km_keeper *keeper, struct km_talk *talk, cons
             break;
         err = km_keeper_receive(talk, SLICE_MS, ret);
     }
+
     return err;
 }
 
-static enum km_err generate(struct km_keeper *keeper, struct km_talk *talk, const Kmh__Call *call, Kmh__Answer **ret)
+static enum km_err generate(struct km_keeper *keeper, struct km_talk *talk, const Kmh__Call *call,
+                            Kmh__Answer **ret)
 {
     unsigned timeout_s = keeper->conf.generate_timeout_s;
     struct running_generation self = {.start_ms = km_now_ms()};
@@ -253,7 +273,8 @@ static enum km_err generate(struct km_keeper *keeper, struct km_talk *talk, cons
     enum km_err err = exchange(keeper, talk, call, 1000 * timeout_s, ret);
     if (err == KM_ERR_TIMEOUT)
         km_log(KM_LOG_ERROR,
-               "the HSM %s generated no key within %u s; if it needs longer, raise generate_timeout_s in [hsm]",
+               "the HSM %s generated no key within %u s; if it needs longer, raise "
+               "generate_timeout_s in [hsm]",
                keeper->conf.token, timeout_s);
 
     pthread_mutex_lock(&keeper->lock);
@@ -262,6 +283,7 @@ static enum km_err generate(struct km_keeper *keeper, struct km_talk *talk, cons
     TAILQ_REMOVE(&keeper->generating, &self, link);
     if (TAILQ_EMPTY(&keeper->generating))
         keeper->status.is_busy = false;
+
     pthread_mutex_unlock(&keeper->lock);
     return err;
 }
@@ -303,7 +325,8 @@ Kmh__Answer *km_keeper_call(struct km_keeper *keeper, const Kmh__Call *call)
     return answer;
 }
 
-void km_keeper_on_heard(void *arg, const struct km_letter *letter, enum km_err err, Kmh__Answer *answer)
+void km_keeper_on_heard(void *arg, const struct km_letter *letter, enum km_err err,
+                        Kmh__Answer *answer)
 {
     struct km_keeper *keeper = arg;
 
@@ -312,6 +335,7 @@ void km_keeper_on_heard(void *arg, const struct km_letter *letter, enum km_err e
     pthread_mutex_lock(&keeper->lock);
     if (err == KM_ERR_CLOSED || (answer && answer->result == KM_BE_GONE))
         report(keeper, letter->generation);
+
     pthread_mutex_unlock(&keeper->lock);
     letter->heard(letter->arg, answer);
 }
@@ -326,6 +350,7 @@ bool km_keeper_on_tick(void *arg, bool is_late)
         explain(KM_ERR_TIMEOUT, NULL);
         report(keeper, keeper->generation);
     }
+
     pthread_mutex_unlock(&keeper->lock);
     return is_blocked;
 }
@@ -344,7 +369,8 @@ bool km_keeper_is_at_rest(struct km_keeper *keeper)
     return is_idle;
 }
 
-bool km_keeper_post(struct km_keeper *keeper, const Kmh__Call *call, bool is_one_of_many, km_heard_fn *heard, void *arg)
+bool km_keeper_post(struct km_keeper *keeper, const Kmh__Call *call, bool is_one_of_many,
+                    km_heard_fn *heard, void *arg)
 {
     struct km_letter letter = {.heard = heard, .arg = arg};
     bool is_up;

@@ -12,8 +12,12 @@
 #include <sys/queue.h>
 #include <sys/types.h>
 
-#define BUSY_MAX (2 * KM_HSM_SESSIONS_MAX) /* calls to a process that has just ended may still be on their way back */
-#define SLOW_MS 700 /* an answer that takes longer takes the server out of key use; with PROBE_MS below a second */
+#define BUSY_MAX                                                                                  \
+    (2 * KM_HSM_SESSIONS_MAX) /* calls to a process that has just ended may still be on their way \
+                                 back */
+#define SLOW_MS                                                                               \
+    700 /* an answer that takes longer takes the server out of key use; with PROBE_MS below a \
+           second */
 #define CALL_MS 2000
 #define SLICE_MS 250 /* between two looks at the state while a call waits */
 #define DEFERRED_MAX 4096
@@ -23,7 +27,8 @@ struct offer {
     CK_MECHANISM_INFO info;
 };
 
-/* A channel whose caller has left because a key generation blocks the HSM. Its reply is still due. */
+/* A channel whose caller has left because a key generation blocks the HSM. Its reply is still due.
+ */
 struct abandoned_call {
     struct km_talk talk;
     unsigned timeout_ms;
@@ -48,7 +53,7 @@ struct km_keeper {
     size_t n_idle;
     int busy[BUSY_MAX]; /* descriptors that callers have now; closed under the lock only */
     size_t n_busy;
-    unsigned generation;              /* of child processes: what belongs to an older one is closed */
+    unsigned generation; /* of child processes: what belongs to an older one is closed */
     char trouble[KM_HSM_MESSAGE_MAX]; /* why the process has to be replaced; empty: it has not */
     bool stops;
     bool is_interrupted;
@@ -77,7 +82,8 @@ bool km_keeper_is_generating_slowly(const struct km_keeper *keeper);
 enum km_err km_keeper_receive(struct km_talk *talk, unsigned timeout_ms, Kmh__Answer **ret);
 
 /* Sends `call`, then as km_keeper_receive. Errors: also those of km_talk_send. */
-enum km_err km_keeper_ask(struct km_talk *talk, const Kmh__Call *call, unsigned timeout_ms, Kmh__Answer **ret);
+enum km_err km_keeper_ask(struct km_talk *talk, const Kmh__Call *call, unsigned timeout_ms,
+                          Kmh__Answer **ret);
 
 /* Copies the child's report into the status. NULL is allowed. Takes the lock. */
 void km_keeper_take_status(struct km_keeper *keeper, const Kmh__Status *from);
@@ -89,7 +95,8 @@ void km_keeper_recover_abandoned(struct km_keeper *keeper);
 void km_keeper_send_deferred(struct km_keeper *keeper);
 
 /* The `heard` callback of km_post_new; `arg` is the km_keeper. */
-void km_keeper_on_heard(void *arg, const struct km_letter *letter, enum km_err err, Kmh__Answer *answer);
+void km_keeper_on_heard(void *arg, const struct km_letter *letter, enum km_err err,
+                        Kmh__Answer *answer);
 
 /* The `tick` callback of km_post_new; `arg` is the km_keeper. */
 bool km_keeper_on_tick(void *arg, bool is_late);
