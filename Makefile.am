@@ -38,4 +38,4 @@ include tests/local.mk
 # Layout as .clang-format has it, with the version of Debian 12 (clang-format-14).
 .PHONY: format
 format:
-	cd $(srcdir) && git ls-files '*.[ch]' | xargs clang-format -i
+	cd $(srcdir) && git ls-files '*.[ch]' | xargs clang-format-19 -i
