@@ -3,7 +3,10 @@
 # Source it with $bin (folder of keymoot and keymootd) and $module (keymoot-pkcs11.so) set. A cluster lives in one
 # folder: pki/, client.conf, operator.conf and a folder for each server with server.conf, data/, log and pid.
 
-cluster_die() { echo "cluster: $*" >&2; return 1; }
+cluster_die() {
+    echo "cluster: $*" >&2
+    return 1
+}
 cluster_name() { echo "$1" | tr 123456789 abcdefghi; }
 # Who sources this may put its own in the place of these two: the address of server I, and words before the command that starts server NAME.
 cluster_host() { echo 127.0.0.1; }
@@ -46,7 +49,10 @@ cluster_server_conf() {
 cluster_softhsm() {
     local hsm=$1/$2/hsm library file
     for file in /usr/lib/softhsm/libsofthsm2.so /usr/lib/*/softhsm/libsofthsm2.so /usr/lib/*/pkcs11/libsofthsm2.so; do [ ! -f "$file" ] || library=$file; done
-    [ -n "${library:-}" ] || { cluster_die "SoftHSMv2 is not installed (Debian: softhsm2)"; return 1; }
+    [ -n "${library:-}" ] || {
+        cluster_die "SoftHSMv2 is not installed (Debian: softhsm2)"
+        return 1
+    }
     mkdir -p "$hsm/tokens"
     printf 'directories.tokendir = %s\nobjectstore.backend = file\nlog.level = ERROR\n' "$hsm/tokens" >"$hsm/softhsm2.conf"
     (umask 077 && openssl rand -hex 8 >"$hsm/pin" && openssl rand -hex 8 >"$hsm/so-pin")
@@ -152,7 +158,10 @@ cluster_pid() {
     [ -n "$pid" ] && grep -q keymootd "/proc/$pid/cmdline" 2>/dev/null && [ "$(sed -n 's/^State:\t\(.\).*/\1/p' "/proc/$pid/status" 2>/dev/null)" != Z ] && echo "$pid"
 }
 cluster_is_up() { cluster_pid "$1" "$2" >/dev/null; }
-cluster_names() { local i; for i in $(seq 1 "$(cat "$1/size")"); do cluster_name "$i"; done; }
+cluster_names() {
+    local i
+    for i in $(seq 1 "$(cat "$1/size")"); do cluster_name "$i"; done
+}
 
 cluster_status() { "$bin/keymoot" cluster status --config "$1/operator.conf" --json 2>/dev/null; }
 
@@ -191,7 +200,10 @@ cluster_kill() {
 cluster_stop() {
     local name pids="" pid
     for name in $(cluster_names "$1"); do
-        pid=$(cluster_pid "$1" "$name") && { kill -CONT "$pid"; kill -TERM "$pid"; }
+        pid=$(cluster_pid "$1" "$name") && {
+            kill -CONT "$pid"
+            kill -TERM "$pid"
+        }
     done
     for name in $(cluster_names "$1"); do
         cluster_kill "$1" "$name" TERM 2>/dev/null || cluster_kill "$1" "$name" KILL

@@ -9,10 +9,18 @@ dev_start() {
     KEYMOOT_SERVER_PID=$!
     for _ in $(seq 1200); do
         ! grep -q '^export KEYMOOT_MODULE=' "$scratch/out" || break
-        kill -0 "$KEYMOOT_SERVER_PID" 2>/dev/null || { cat "$scratch/log" >&2; echo "$1: keymootd --dev ended at once" >&2; exit 1; }
+        kill -0 "$KEYMOOT_SERVER_PID" 2>/dev/null || {
+            cat "$scratch/log" >&2
+            echo "$1: keymootd --dev ended at once" >&2
+            exit 1
+        }
         sleep 0.1
     done
-    grep -q '^export KEYMOOT_MODULE=' "$scratch/out" || { cat "$scratch/log" >&2; echo "$1: keymootd --dev was not ready in 120 s" >&2; exit 1; }
+    grep -q '^export KEYMOOT_MODULE=' "$scratch/out" || {
+        cat "$scratch/log" >&2
+        echo "$1: keymootd --dev was not ready in 120 s" >&2
+        exit 1
+    }
     eval "$(grep '^export ' "$scratch/out")"
     sed -i 's/^\[servers\]/deadline_ms = 60000\nconnect_deadline_ms = 30000\nattempt_deadline_ms = 30000\n&/' "$KEYMOOT_CONF"
     read -r KEYMOOT_TOKEN KEYMOOT_PIN KEYMOOT_SO_PIN < <(sed -n 's/^# token "\([^"]*\)", user PIN \([^,]*\), SO PIN \([^,]*\),.*/\1 \2 \3/p' "$scratch/out")
@@ -31,10 +39,16 @@ dev_stop() {
 }
 
 # dev_is_sanitized FILE: built with a sanitizer. (Not `ldd | grep -q`: with pipefail, a grep that has seen enough fails ldd now and then.)
-dev_is_sanitized() { case $(ldd "$1") in *libasan*|*libtsan*) ;; *) return 1 ;; esac; }
+dev_is_sanitized() { case $(ldd "$1") in *libasan* | *libtsan*) ;; *) return 1 ;; esac }
 
 # dev_foreign NAME PROGRAM: ends the test as skipped where PROGRAM, which is not ours, is missing or cannot load this build's module.
 dev_foreign() {
-    command -v "$2" >/dev/null || { echo "$1: skipped, no $2"; exit 77; }
-    ! dev_is_sanitized "$build/.libs/keymoot-pkcs11.so" || { echo "$1: skipped, programs that are not ours do not load a module with a sanitizer"; exit 77; }
+    command -v "$2" >/dev/null || {
+        echo "$1: skipped, no $2"
+        exit 77
+    }
+    ! dev_is_sanitized "$build/.libs/keymoot-pkcs11.so" || {
+        echo "$1: skipped, programs that are not ours do not load a module with a sanitizer"
+        exit 77
+    }
 }

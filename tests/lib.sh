@@ -56,8 +56,14 @@ clean_up() {
         failed=$((failed + 1)) rc=1
     fi
     if [ "$failed" -gt 0 ] || [ $rc -ne 0 ]; then
-        for log in "$scratch"/c/*/log; do [ ! -f "$log" ] || { echo "--- $log"; tail -n 40 "$log"; }; done
-        [ -z "${KEYMOOT_KEEP:-}" ] || { echo "kept: $scratch"; exit $rc; }
+        for log in "$scratch"/c/*/log; do [ ! -f "$log" ] || {
+            echo "--- $log"
+            tail -n 40 "$log"
+        }; done
+        [ -z "${KEYMOOT_KEEP:-}" ] || {
+            echo "kept: $scratch"
+            exit $rc
+        }
     fi
     rm -rf "$scratch"
     exit $rc
@@ -67,7 +73,10 @@ trap 'exit 130' INT TERM
 
 # host PROGRAM...: a program that is not ours and loads the module.
 host() {
-    [ -n "$host_preload" ] || { "$@"; return; }
+    [ -n "$host_preload" ] || {
+        "$@"
+        return
+    }
     LD_PRELOAD=$host_preload ASAN_OPTIONS=${ASAN_OPTIONS:+$ASAN_OPTIONS:}detect_leaks=0:halt_on_error=0 "$@"
 }
 
@@ -76,8 +85,14 @@ host() {
 nobodies() { seq -f 'nobody%g = x 127.0.0.1:1' "$1"; }
 
 note() { printf '    %s\n' "$*"; }
-fail() { printf '    FAILED: %s\n' "$*"; return 1; }
-skip() { printf '    skipped: %s\n' "$*"; return 77; }
+fail() {
+    printf '    FAILED: %s\n' "$*"
+    return 1
+}
+skip() {
+    printf '    skipped: %s\n' "$*"
+    return 77
+}
 
 not() { ! "$@"; }
 
@@ -139,14 +154,26 @@ claims() {
         rc=0
         # A subshell, so that `exit` and settings in a claim stay there; not in a condition, so that set -e works in it.
         set +e
-        (set -e; "$claim")
+        (
+            set -e
+            "$claim"
+        )
         rc=$?
         loads_kill
         set -e
         case $rc in
-        0) passed=$((passed + 1)); echo "PASS $claim ($(($(date +%s) - start)) s)" ;;
-        77) skipped=$((skipped + 1)); echo "SKIP $claim" ;;
-        *) failed=$((failed + 1)); echo "FAIL $claim" ;;
+        0)
+            passed=$((passed + 1))
+            echo "PASS $claim ($(($(date +%s) - start)) s)"
+            ;;
+        77)
+            skipped=$((skipped + 1))
+            echo "SKIP $claim"
+            ;;
+        *)
+            failed=$((failed + 1))
+            echo "FAIL $claim"
+            ;;
         esac
     done
     echo "$passed passed, $failed failed, $skipped skipped"

@@ -11,10 +11,16 @@ says() {
     local code=$1 text=$2 rc=0
     shift 2
     "$keymoot" "$@" >"$scratch/out" 2>"$scratch/err" || rc=$?
-    [ "$rc" -eq "$code" ] || { cat "$scratch/out" "$scratch/err"; fail "keymoot $* ended with $rc, expected $code"; }
+    [ "$rc" -eq "$code" ] || {
+        cat "$scratch/out" "$scratch/err"
+        fail "keymoot $* ended with $rc, expected $code"
+    }
     [ "$code" -ne 0 ] || cp "$scratch/out" "$scratch/said"
     [ "$code" -eq 0 ] || cp "$scratch/err" "$scratch/said"
-    grep -qF -- "$text" "$scratch/said" || { cat "$scratch/said"; fail "keymoot $* does not say: $text"; }
+    grep -qF -- "$text" "$scratch/said" || {
+        cat "$scratch/said"
+        fail "keymoot $* does not say: $text"
+    }
 }
 
 every_command_explains_itself() {

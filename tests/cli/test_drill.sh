@@ -22,7 +22,10 @@ nothing_happens_without_go_and_yes() {
     local pids
     pids=$(cat "$c"/*/pid)
     drill kill-leader
-    grep -q "for server $(current_leader): sh -c 'kill -KILL" "$scratch/said" || { cat "$scratch/said"; fail "it does not say what it would do"; }
+    grep -q "for server $(current_leader): sh -c 'kill -KILL" "$scratch/said" || {
+        cat "$scratch/said"
+        fail "it does not say what it would do"
+    }
     grep -q "nothing was changed" "$scratch/said"
     drill kill-leader --yes --dry-run
     ! drill kill-leader --go || fail "it ran without confirmation"
@@ -34,7 +37,10 @@ killing_the_leader_is_measured() {
     start_all_servers
     local leader
     leader=$(current_leader)
-    drill kill-leader --yes $no_latency_limits --json --html "$scratch/page.html" || { cat "$scratch/said" "$scratch/report"; fail "the drill failed"; }
+    drill kill-leader --yes $no_latency_limits --json --html "$scratch/page.html" || {
+        cat "$scratch/said" "$scratch/report"
+        fail "the drill failed"
+    }
     note "$(tr -d ' \n' <"$scratch/report")"
     [ "$(report '"struck"')" = "\"$leader\"" ] || fail "it struck another one"
     [ "$(report '"rpo_changes"')" = 0 ] && [ "$(report '"met"')" = true ]
@@ -45,12 +51,18 @@ killing_the_leader_is_measured() {
 an_objective_that_is_missed_fails_the_drill() {
     start_all_servers
     ! drill pause-server --server "$(current_leader)" --yes --change-ms 1 || fail "a change within a millisecond: $(cat "$scratch/report")"
-    grep -q "NOT MET" "$scratch/report" || { cat "$scratch/said"; fail "no verdict"; }
+    grep -q "NOT MET" "$scratch/report" || {
+        cat "$scratch/said"
+        fail "no verdict"
+    }
 }
 
 an_outage_ends_by_itself() {
     start_all_servers
-    drill lose-quorum --yes $no_latency_limits --json || { cat "$scratch/said" "$scratch/report"; fail "the drill failed"; }
+    drill lose-quorum --yes $no_latency_limits --json || {
+        cat "$scratch/said" "$scratch/report"
+        fail "the drill failed"
+    }
     note "$(tr -d ' \n' <"$scratch/report")"
     [ "$(report '"rpo_changes"')" = 0 ]
 }
@@ -59,7 +71,10 @@ a_certificate_that_ran_out_is_refused_until_it_is_renewed() {
     start_all_servers
     local good
     good=$(cksum <"$c/pki/b.crt")
-    drill expire-cert --server b --authority "$c/pki" --certificate "$c/pki/{server}" --yes --json $no_latency_limits || { cat "$scratch/said" "$scratch/report"; fail "the drill failed"; }
+    drill expire-cert --server b --authority "$c/pki" --certificate "$c/pki/{server}" --yes --json $no_latency_limits || {
+        cat "$scratch/said" "$scratch/report"
+        fail "the drill failed"
+    }
     note "$(tr -d ' \n' <"$scratch/report")"
     grep -q "certificate.*expired" "$c"/*/log || fail "no server refused it"
     [ "$(cksum <"$c/pki/b.crt")" = "$good" ] || fail "the good certificate is not back"
@@ -70,7 +85,10 @@ a_cluster_that_would_not_survive_is_left_alone() {
     cluster_kill "$c" b KILL
     wait_member b up false
     ! drill kill-leader --yes || fail "it went on with a server down"
-    grep -q "server b is down already" "$scratch/said" || { cat "$scratch/said"; fail "it does not say why"; }
+    grep -q "server b is down already" "$scratch/said" || {
+        cat "$scratch/said"
+        fail "it does not say why"
+    }
     cluster_start "$c" b
 }
 

@@ -13,8 +13,14 @@ says() {
     local code=$1 text=$2 rc=0
     shift 2
     "$keymoot" "$@" --config "${who:-$c/operator.conf}" >"$scratch/said" 2>&1 || rc=$?
-    [ "$rc" -eq "$code" ] || { cat "$scratch/said"; fail "keymoot $* ended with $rc, expected $code"; }
-    grep -qF -- "$text" "$scratch/said" || { cat "$scratch/said"; fail "keymoot $* does not say: $text"; }
+    [ "$rc" -eq "$code" ] || {
+        cat "$scratch/said"
+        fail "keymoot $* ended with $rc, expected $code"
+    }
+    grep -qF -- "$text" "$scratch/said" || {
+        cat "$scratch/said"
+        fail "keymoot $* does not say: $text"
+    }
 }
 
 the_status_names_every_server_and_the_leader() {

@@ -83,10 +83,21 @@ k make 10 20 0 ok
 k use 21 25 0 no
 k gone 30 40 0 ok
 END
-guesses() { local i; for i in $(seq "$1"); do echo "p wrong $((i * 10)) $((i * 10 + 5)) 0 ok"; done; }
-judged explained "nine wrong PINs, then it is locked" < <(guesses 9; echo "p wrong 200 205 1 ok"; echo "p reset 210 215 0 ok"; echo "p wrong 220 225 0 ok")
+guesses() {
+    local i
+    for i in $(seq "$1"); do echo "p wrong $((i * 10)) $((i * 10 + 5)) 0 ok"; done
+}
+judged explained "nine wrong PINs, then it is locked" < <(
+    guesses 9
+    echo "p wrong 200 205 1 ok"
+    echo "p reset 210 215 0 ok"
+    echo "p wrong 220 225 0 ok"
+)
 judged "p: $no_order" "a PIN counter went back" < <(guesses 10)
-judged "p: $no_order" "a wrong PIN was counted twice" < <(guesses 8; echo "p wrong 200 205 1 ok")
+judged "p: $no_order" "a wrong PIN was counted twice" < <(
+    guesses 8
+    echo "p wrong 200 205 1 ok"
+)
 judged explained "one object's trouble is no other's" <<'END'
 a write 10 20 1 ok
 b read 30 40 0 ok

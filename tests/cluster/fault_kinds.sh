@@ -52,7 +52,10 @@ rate_off() { ip netns exec "$(ns "$1")" tc qdisc del dev eth0 root; }
 # host CALL EFFECT EVERY [FILE]: bad_host.c, under which every server of the campaign runs.
 host_tell() { # VICTIM TEXT: other than before, so that it is read again
     host_generation=$((${host_generation:-0} + 1))
-    { printf '%08d %s\n' $((10#$(date +%N) % 90000000 + host_generation)) "$2"; head -c 200 /dev/zero; } | dd of="$c/$1/bad_host" conv=notrunc status=none
+    {
+        printf '%08d %s\n' $((10#$(date +%N) % 90000000 + host_generation)) "$2"
+        head -c 200 /dev/zero
+    } | dd of="$c/$1/bad_host" conv=notrunc status=none
 }
 host_on() {
     local victim=$1
@@ -143,7 +146,10 @@ limit_on() {
 }
 limit_seen() {
     local pid limit used
-    pid=$(cluster_pid "$c" "$1") || { last_words "$1"; return; }
+    pid=$(cluster_pid "$c" "$1") || {
+        last_words "$1"
+        return
+    }
     case $2 in
     nofile)
         limit=$(awk '/^Max open files/ {print $4}' "/proc/$pid/limits")
@@ -157,7 +163,10 @@ limit_seen() {
         ;;
     esac
 }
-limit_off() { cluster_kill "$c" "$1" KILL; cluster_start "$c" "$1"; }
+limit_off() {
+    cluster_kill "$c" "$1" KILL
+    cluster_start "$c" "$1"
+}
 
 # host_start CALL EFFECT EVERY [FILE]: the disk fails while the server starts.
 host_start_on() {
@@ -171,7 +180,10 @@ host_start_off() { host_off "$@"; }
 # clock EFFECT: CLOCK_BOOTTIME and CLOCK_MONOTONIC of one server. They never go back, so the server ends with the fault.
 clock_on() { host_tell "$1" "boot $2 1"; }
 clock_seen() { host_seen "$@"; }
-clock_off() { cluster_kill "$c" "$1" KILL; host_off "$@"; }
+clock_off() {
+    cluster_kill "$c" "$1" KILL
+    host_off "$@"
+}
 
 # disk power|abort|fill: the victim's data folder is a file system of its own, in a file.
 disk_ready() {
@@ -244,7 +256,10 @@ files_ready() {
 files_on() {
     local data=$c/$1/data file=$c/$1/data/${3:-raft/raft.db} i
     cluster_kill "$c" "$1" KILL
-    [ -e "$file" ] || { fail "there is no $file"; return; }
+    [ -e "$file" ] || {
+        fail "there is no $file"
+        return
+    }
     case $2 in
     flip) for i in $(seq 32); do flip_bit "$file" $((RANDOM * 32768 + RANDOM)); done ;;
     flip-newest) flip_bit "$file" $(($(wal_end "$file") - 65536)) ;; # not what was being written
@@ -342,9 +357,15 @@ cert_on() {
     case $2 in
     renewed | ends)
         kill -HUP "$(cluster_pid "$c" "$1")"
-        [ "$2" = renewed ] || { sleep 0.2; ip netns exec "$(ns "$1")" ss -HKt state established >/dev/null; } # those that stand know the old one
+        [ "$2" = renewed ] || {
+            sleep 0.2
+            ip netns exec "$(ns "$1")" ss -HKt state established >/dev/null
+        } # those that stand know the old one
         ;;
-    *) cluster_kill "$c" "$1" KILL; cluster_start "$c" "$1" ;;
+    *)
+        cluster_kill "$c" "$1" KILL
+        cluster_start "$c" "$1"
+        ;;
     esac
 }
 cert_seen() {

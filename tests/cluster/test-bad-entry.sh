@@ -1,7 +1,10 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
 # A log with entries that cannot be applied: the server stops, and `keymoot recover` gets past them.
-command -v pkcs11-tool >/dev/null || { echo "skipped: no pkcs11-tool (opensc)"; exit 77; }
+command -v pkcs11-tool >/dev/null || {
+    echo "skipped: no pkcs11-tool (opensc)"
+    exit 77
+}
 . "$(dirname "$0")/../lib.sh"
 
 c=$scratch/c

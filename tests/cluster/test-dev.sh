@@ -8,7 +8,11 @@ scratch=$(mktemp -d "${TMPDIR:-/tmp}/keymoot-test.XXXXXX")
 export TMPDIR=$scratch
 pid=
 trap '[ -z "$pid" ] || kill "$pid" 2>/dev/null || true; rm -rf "$scratch"' EXIT
-die() { echo "FAILED: $*"; [ ! -f "$scratch/out" ] || cat "$scratch/out"; exit 1; }
+die() {
+    echo "FAILED: $*"
+    [ ! -f "$scratch/out" ] || cat "$scratch/out"
+    exit 1
+}
 
 start() {
     : >"$scratch/out"

@@ -1,7 +1,10 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
 # Servers come, change their roles, are lost and replaced, while a program signs and notices nothing.
-command -v pkcs11-tool >/dev/null || { echo "skipped: no pkcs11-tool (opensc)"; exit 77; }
+command -v pkcs11-tool >/dev/null || {
+    echo "skipped: no pkcs11-tool (opensc)"
+    exit 77
+}
 . "$(dirname "$0")/../lib.sh"
 
 port=$test_port
@@ -72,7 +75,10 @@ a_server_whose_disk_is_refused_is_replaced_under_a_new_id() {
     cluster_kill "$c" c TERM
     printf 'damaged!' | dd of="$c/c/data/raft/identity" bs=1 seek=4 conv=notrunc status=none
     if "$bin/keymootd" --config "$c/c/server.conf" 2>"$scratch/why"; then fail "a damaged disk was accepted"; fi
-    grep -q 'cluster replace' "$scratch/why" || { cat "$scratch/why"; fail "the refusal does not name the remedy"; }
+    grep -q 'cluster replace' "$scratch/why" || {
+        cat "$scratch/why"
+        fail "the refusal does not name the remedy"
+    }
     ops replace --id 3 --by 3 2>&1 | contains 'a new server needs a new number'
     rm -rf "$c/c/data"
     sed -i 's/^id = 3$/id = 13/; s/^3 = /13 = /' "$c/c/server.conf"

@@ -1,7 +1,10 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
 # Rehearsal of the worst days: everything lost but a backup; everything lost but one server.
-command -v pkcs11-tool >/dev/null || { echo "skipped: no pkcs11-tool (opensc)"; exit 77; }
+command -v pkcs11-tool >/dev/null || {
+    echo "skipped: no pkcs11-tool (opensc)"
+    exit 77
+}
 . "$(dirname "$0")/../lib.sh"
 
 port=$test_port
@@ -26,18 +29,31 @@ a_backup_opens_for_a_quorum_of_custodians_only() {
     if share app 2>"$scratch/said"; then fail "a certificate that is no custodian's opened a share"; fi
     grep -q 'has no share for' "$scratch/said"
     cluster_stop "$c"
-    if { share alice; share bob; } | restore a 2>"$scratch/said"; then fail "an existing data folder was overwritten"; fi
-    grep -q 'already holds' "$scratch/said" || { cat "$scratch/said"; fail "the refusal does not say why"; }
+    if {
+        share alice
+        share bob
+    } | restore a 2>"$scratch/said"; then fail "an existing data folder was overwritten"; fi
+    grep -q 'already holds' "$scratch/said" || {
+        cat "$scratch/said"
+        fail "the refusal does not say why"
+    }
     rm -rf "$c"/?/data "$c/pki/master.key"
     if share alice | restore a 2>"$scratch/said"; then fail "one share was enough"; fi
     grep -q 'too few' "$scratch/said"
-    if { share alice; share alice | sed 's/km1-1-\(..\)/km1-1-00/'; share alice; } | restore a 2>"$scratch/said"; then fail "one share was enough, given twice"; fi
+    if {
+        share alice
+        share alice | sed 's/km1-1-\(..\)/km1-1-00/'
+        share alice
+    } | restore a 2>"$scratch/said"; then fail "one share was enough, given twice"; fi
     [ ! -e "$c/a/data" ] && [ ! -e "$c/pki/master.key" ]
 }
 
 a_cluster_comes_back_from_its_backup() {
     local name
-    for name in a b c; do { share carol; share bob; } | restore "$name" 2>/dev/null | grep 'tokens: 1,'; done
+    for name in a b c; do {
+        share carol
+        share bob
+    } | restore "$name" 2>/dev/null | grep 'tokens: 1,'; done
     start_all_servers
     signs
     wait_until grep -q '"op":"cluster.restore"' "$c"/a/data/audit/*.jsonl

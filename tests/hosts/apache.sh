@@ -29,8 +29,15 @@ END
         snip "apache-$way.conf" KEY=ec DIR="$scratch/etc" LISTEN="127.0.0.1:$((web + 2))"
         snip "apache-$way.conf" KEY=rsa DIR="$scratch/etc" LISTEN="127.0.0.1:$((web + 3))" | grep -v '^SSLCryptoDevice'
     } >"$d/httpd.conf"
-    "with_$way" "$scratch/etc" /usr/sbin/apache2 -f "$d/httpd.conf" -k start >"$d/start.log" 2>&1 || { cat "$d/start.log" "$d/error.log"; fail "Apache did not start"; }
-    wait_until apache_answers || { apache_answers; cat "$d/error.log" >&2; fail "Apache did not answer"; }
+    "with_$way" "$scratch/etc" /usr/sbin/apache2 -f "$d/httpd.conf" -k start >"$d/start.log" 2>&1 || {
+        cat "$d/start.log" "$d/error.log"
+        fail "Apache did not start"
+    }
+    wait_until apache_answers || {
+        apache_answers
+        cat "$d/error.log" >&2
+        fail "Apache did not answer"
+    }
 }
 apache_stop() { [ ! -s "$scratch/apache/httpd.pid" ] || stop_pid "$(cat "$scratch/apache/httpd.pid")" TERM; }
 apache_answers() { https $((web + 2)) "$scratch/etc/ec.crt" && https $((web + 3)) "$scratch/etc/rsa.crt"; }
@@ -48,7 +55,15 @@ apache_story() {
     ! grep -E 'Segmentation|exit signal' "$scratch/apache/error.log" || fail "a process of Apache crashed"
 }
 
-apache_with_the_provider_loses_no_request() { needs apache2-bin apache2; needs_provider; apache_story provider; }
-apache_with_the_engine_loses_no_request() { needs apache2-bin apache2; needs_engine; apache_story engine; }
+apache_with_the_provider_loses_no_request() {
+    needs apache2-bin apache2
+    needs_provider
+    apache_story provider
+}
+apache_with_the_engine_loses_no_request() {
+    needs apache2-bin apache2
+    needs_engine
+    apache_story engine
+}
 
 claims_apache="apache_with_the_provider_loses_no_request apache_with_the_engine_loses_no_request"

@@ -6,7 +6,11 @@ port=$test_port
 web=$((port + 90))
 
 # snip NAME [WORD=VALUE]...: a block of the README.
-snip() { local name=$1; shift; "$src/contrib/hosts/snippet" "$name" MODULE="$module" TOKEN=shared PIN="$PIN" HOST=localhost "$@"; }
+snip() {
+    local name=$1
+    shift
+    "$src/contrib/hosts/snippet" "$name" MODULE="$module" TOKEN=shared PIN="$PIN" HOST=localhost "$@"
+}
 # run_snip NAME [WORD=VALUE]...: runs a block of commands.
 run_snip() {
     local commands
@@ -34,10 +38,22 @@ equip() {
     chown -R "$user" "$dir"
 }
 # with_provider DIR COMMAND..., with_engine DIR COMMAND...: under the configuration of a program's folder.
-with_provider() { local dir=$1; shift; env $(cat "$dir/environment") "$@"; }
-with_engine() { local dir=$1; shift; env KEYMOOT_CONF="$dir/client.conf" OPENSSL_CONF="$dir/openssl-engine.cnf" "$@"; }
+with_provider() {
+    local dir=$1
+    shift
+    env $(cat "$dir/environment") "$@"
+}
+with_engine() {
+    local dir=$1
+    shift
+    env KEYMOOT_CONF="$dir/client.conf" OPENSSL_CONF="$dir/openssl-engine.cnf" "$@"
+}
 # as USER COMMAND...
-as() { local user=$1; shift; runuser -u "$user" -- "$@"; }
+as() {
+    local user=$1
+    shift
+    runuser -u "$user" -- "$@"
+}
 
 openssl_dir() { openssl version -a | sed -n "s/^$1: \"\(.*\)\"/\1/p"; }
 needs_provider() { [ -f "$(openssl_dir MODULESDIR)/pkcs11.so" ] || skip "pkcs11-provider is not installed"; }
@@ -51,7 +67,10 @@ https() {
     local said
     said=$(printf 'GET / HTTP/1.0\r\n\r\n' |
         timeout 120 openssl s_client -quiet -connect "127.0.0.1:$1" -CAfile "$2" -verify_return_error -verify_hostname localhost 2>&1) || true
-    grep -q '^HTTP/1' <<<"$said" || { echo "$said"; return 1; }
+    grep -q '^HTTP/1' <<<"$said" || {
+        echo "$said"
+        return 1
+    }
 }
 # stop_pid PID SIGNAL: ends a program that a test started.
 stop_pid() {
@@ -68,7 +87,10 @@ loops_begin() {
     loop_pids=()
     trap loops_abort EXIT
 }
-loops_abort() { : >"$scratch/stop"; [ ${#loop_pids[@]} -eq 0 ] || kill "${loop_pids[@]}" 2>/dev/null || true; }
+loops_abort() {
+    : >"$scratch/stop"
+    [ ${#loop_pids[@]} -eq 0 ] || kill "${loop_pids[@]}" 2>/dev/null || true
+}
 # loop NAME COMMAND...: again and again until $scratch/stop exists; "good bad" in $scratch/loop.NAME.count. What a failed call said is kept.
 loop() {
     local name=$1 good=0 bad=0
@@ -79,7 +101,10 @@ loop() {
                 good=$((good + 1))
             else
                 bad=$((bad + 1))
-                { date +%T.%N; cat "$scratch/loop.$name.out"; } >>"$scratch/failed.$name"
+                {
+                    date +%T.%N
+                    cat "$scratch/loop.$name.out"
+                } >>"$scratch/failed.$name"
             fi
             echo "$good $bad" >"$scratch/loop.$name.new" && mv "$scratch/loop.$name.new" "$scratch/loop.$name.count" # whole for whoever reads
         done
@@ -87,12 +112,18 @@ loop() {
     loop_pids+=($!)
 }
 # own_loop COMMAND...: a program that loops and counts in the same way by itself.
-own_loop() { "$@" & loop_pids+=($!); }
+own_loop() {
+    "$@" &
+    loop_pids+=($!)
+}
 good_so_far() { cat "$scratch"/loop.*.count 2>/dev/null | awk '{n += $1} END {print n + 0}'; }
 bad_so_far() { cat "$scratch"/loop.*.count 2>/dev/null | awk '{n += $2} END {print n + 0}'; }
 has_good() { [ "$(good_so_far)" -ge "$1" ]; }
 # good_calls N: waits until the loops have made N good calls. The time is for a machine that does much else, not for the calls.
-good_calls() { wait_until has_good "$1" || { show_failed; fail "only $(good_so_far) good calls in two minutes, wanted $1"; }; }
+good_calls() { wait_until has_good "$1" || {
+    show_failed
+    fail "only $(good_so_far) good calls in two minutes, wanted $1"
+}; }
 show_failed() { cat "$scratch"/failed.* 2>/dev/null | sed -n 1,40p; }
 
 # leader_dies CALLS [BROKEN]: waits for so many good calls, kills the leader with -9, waits for as many under the next one, and ends the
@@ -106,10 +137,16 @@ leader_dies() {
     wait_until another_leads "$leader" || fail "no other leader: the kill did not bite"
     good_calls $(($(good_so_far) + min))
     : >"$scratch/stop"
-    for pid in "${loop_pids[@]}"; do wait "$pid" || { show_failed; fail "a loop ended with $?"; }; done
+    for pid in "${loop_pids[@]}"; do wait "$pid" || {
+        show_failed
+        fail "a loop ended with $?"
+    }; done
     trap - EXIT
     note "$before calls before the leader ($leader) was killed, $(($(good_so_far) - before)) after, $(($(bad_so_far) - broken)) failed"
-    [ "$(bad_so_far)" -eq "$broken" ] || { show_failed; fail "$(($(bad_so_far) - broken)) calls failed"; }
+    [ "$(bad_so_far)" -eq "$broken" ] || {
+        show_failed
+        fail "$(($(bad_so_far) - broken)) calls failed"
+    }
     cluster_start "$scratch/c" "$leader"
     cluster_wait "$scratch/c"
 }

@@ -34,7 +34,10 @@ keytool_makes_lists_certifies_imports_and_deletes() {
     keytool_with -importcert -noprompt -alias java-signed -file "$java/signed.crt"
     keytool_with -list >"$java/list"
     for entry in "java-ec, PrivateKeyEntry" "java-rsa, PrivateKeyEntry" "java-aes, SecretKeyEntry" "java-signed, PrivateKeyEntry"; do
-        grep -q "^$entry" "$java/list" || { cat "$java/list"; fail "no '$entry' in the list"; }
+        grep -q "^$entry" "$java/list" || {
+            cat "$java/list"
+            fail "no '$entry' in the list"
+        }
     done
     keytool_with -list -v -alias java-signed | grep 'Issuer: CN=CA' >/dev/null || fail "the new certificate is not there"
     keytool_with -delete -alias java-signed
@@ -44,7 +47,10 @@ keytool_makes_lists_certifies_imports_and_deletes() {
 java_uses_keys_of_every_kind() {
     needs default-jdk-headless java
     java_prepare
-    java_run once >"$java/once" 2>&1 || { cat "$java/once"; fail "Host once"; }
+    java_run once >"$java/once" 2>&1 || {
+        cat "$java/once"
+        fail "Host once"
+    }
     note "$(grep -c '^ok ' "$java/once") uses"
 }
 
@@ -54,7 +60,10 @@ java_loses_no_signature_and_no_handshake_when_the_leader_dies() {
     loops_begin
     own_loop java_run loop "$scratch/loop.java.count" "$scratch/failed.java" "$scratch/stop" 2>"$java/server.err"
     leader_dies 30
-    [ ! -s "$java/server.err" ] || { cat "$java/server.err"; fail "a handshake failed at the server's side"; }
+    [ ! -s "$java/server.err" ] || {
+        cat "$java/server.err"
+        fail "a handshake failed at the server's side"
+    }
 }
 
 claims_java="keytool_makes_lists_certifies_imports_and_deletes java_uses_keys_of_every_kind java_loses_no_signature_and_no_handshake_when_the_leader_dies"

@@ -21,7 +21,10 @@ END
         echo "}"
     } >"$d/nginx.conf"
     "with_$way" "$scratch/etc" nginx -c "$d/nginx.conf" -e "$d/error.log" 2>"$d/start.log" &
-    wait_until https "$web" "$scratch/etc/ec.crt" || { cat "$d/start.log" "$d/error.log" >&2; fail "nginx did not answer"; }
+    wait_until https "$web" "$scratch/etc/ec.crt" || {
+        cat "$d/start.log" "$d/error.log" >&2
+        fail "nginx did not answer"
+    }
     nginx_pid=$(cat "$d/nginx.pid")
 }
 nginx_stop() { [ ! -s "$scratch/nginx/nginx.pid" ] || stop_pid "$(cat "$scratch/nginx/nginx.pid")" QUIT; }
@@ -50,28 +53,51 @@ nginx_story() {
     kill -HUP "$nginx_pid"
     for pid in $old_workers; do wait_until test ! -e "/proc/$pid"; done
     good_calls $(($(good_so_far) + 20))
-    [ "$(bad_so_far)" -eq 0 ] || { show_failed; fail "$(bad_so_far) calls failed by the reload"; }
+    [ "$(bad_so_far)" -eq 0 ] || {
+        show_failed
+        fail "$(bad_so_far) calls failed by the reload"
+    }
     kill -KILL "$(pgrep -o -P "$nginx_pid")"
     good_calls $(($(good_so_far) + 20))
     # A worker's death breaks the connections that it held, at most one of each loop: those are nginx's.
     broken=$(bad_so_far)
-    [ "$broken" -le 2 ] || { show_failed; fail "$broken calls failed by a killed worker"; }
+    [ "$broken" -le 2 ] || {
+        show_failed
+        fail "$broken calls failed by a killed worker"
+    }
     leader_dies 60 "$broken"
     nginx_stop
-    ! grep -qE 'SSL_do_handshake\(\) failed' "$scratch/nginx/error.log" || { grep SSL_do_handshake "$scratch/nginx/error.log"; fail "a handshake failed at the server's end"; }
-    ! grep -qE 'signal 11|exited on signal (6|11)|core dumped' "$scratch/nginx/error.log" || { grep signal "$scratch/nginx/error.log"; fail "a process of nginx crashed"; }
+    ! grep -qE 'SSL_do_handshake\(\) failed' "$scratch/nginx/error.log" || {
+        grep SSL_do_handshake "$scratch/nginx/error.log"
+        fail "a handshake failed at the server's end"
+    }
+    ! grep -qE 'signal 11|exited on signal (6|11)|core dumped' "$scratch/nginx/error.log" || {
+        grep signal "$scratch/nginx/error.log"
+        fail "a process of nginx crashed"
+    }
 }
 
-nginx_with_the_provider_loses_no_handshake() { needs nginx-light nginx; needs_provider; nginx_story provider off; }
+nginx_with_the_provider_loses_no_handshake() {
+    needs nginx-light nginx
+    needs_provider
+    nginx_story provider off
+}
 # With the provider's own default: each worker makes a session copy of its key.
 nginx_as_a_daemon_with_a_key_cache_loses_no_handshake() {
     needs nginx-light nginx
     needs_provider
     sed -i.orig '/^pkcs11-module-cache-keys/d' "$scratch/etc/openssl-provider.cnf"
     trap 'mv "$scratch/etc/openssl-provider.cnf.orig" "$scratch/etc/openssl-provider.cnf"' EXIT
-    (set -e; nginx_story provider on)
+    (
+        set -e
+        nginx_story provider on
+    )
 }
-nginx_with_the_engine_loses_no_handshake() { needs nginx-light nginx; needs_engine; nginx_story engine off; }
+nginx_with_the_engine_loses_no_handshake() {
+    needs nginx-light nginx
+    needs_engine
+    nginx_story engine off
+}
 
 claims_nginx="nginx_with_the_provider_loses_no_handshake nginx_as_a_daemon_with_a_key_cache_loses_no_handshake
  nginx_with_the_engine_loses_no_handshake"

@@ -21,7 +21,10 @@ ssh_start() {
     printf '%s\n' "$(unit keymoot-hostkey.service Environment)" >"$ssh/agent.env"
     env $(cat "$ssh/agent.env") $(unit keymoot-hostkey.service ExecStart) >"$ssh/agent.log" 2>&1 &
     echo $! >"$ssh/agent.pid"
-    timeout 120 env $(cat "$ssh/agent.env") bash -c "$(unit keymoot-hostkey.service ExecStartPost)" >>"$ssh/agent.log" 2>&1 || { cat "$ssh/agent.log"; fail "the agent did not take the host key"; }
+    timeout 120 env $(cat "$ssh/agent.env") bash -c "$(unit keymoot-hostkey.service ExecStartPost)" >>"$ssh/agent.log" 2>&1 || {
+        cat "$ssh/agent.log"
+        fail "the agent did not take the host key"
+    }
     {
         snip sshd_config DIR="$ssh/etc"
         cat <<END
@@ -66,7 +69,11 @@ openssh_client_and_host_key_lose_no_connection() {
     needs openssh-server sshd
     needs openssh-client ssh
     ssh_start
-    wait_until ssh_to module || { ssh_to module || true; cat "$ssh/sshd.log" "$ssh/agent.log"; fail "no connection"; }
+    wait_until ssh_to module || {
+        ssh_to module || true
+        cat "$ssh/sshd.log" "$ssh/agent.log"
+        fail "no connection"
+    }
     loops_begin
     loop one ssh_to module
     loop two ssh_to module

@@ -25,7 +25,10 @@ pg_start() {
         snip pg_ident.conf CLIENT_NAME=localhost CLIENT_USER=postgres >"$pg/data/pg_ident.conf"
     fi
     if ! pg_ctl status >/dev/null 2>&1; then
-        pg_ctl start || { cat "$pg/log"; fail "PostgreSQL did not start"; }
+        pg_ctl start || {
+            cat "$pg/log"
+            fail "PostgreSQL did not start"
+        }
     fi
 }
 pg_stop() { [ ! -s "$pg/data/postmaster.pid" ] || pg_ctl -m immediate stop || true; }
@@ -35,7 +38,10 @@ pg_ask() {
     local way=$1 dir=$scratch/etc answer
     answer=$(PGSERVICEFILE=$dir/pg_service.conf PGCONNECT_TIMEOUT=120 "with_$way" "$dir" \
         psql service=keymoot -Atc "select version, client_dn from pg_stat_ssl where pid = pg_backend_pid()")
-    [ "$answer" = "TLSv1.3|/CN=localhost" ] || { echo "answer: $answer"; return 1; }
+    [ "$answer" = "TLSv1.3|/CN=localhost" ] || {
+        echo "answer: $answer"
+        return 1
+    }
 }
 
 # postgresql_story WAY SERVICE_FILE
@@ -43,7 +49,10 @@ postgresql_story() {
     snip "$2" DIR="$scratch/etc" KEY=rsa PORT=$pg_port CLIENT_USER=postgres >"$scratch/etc/pg_service.conf"
     cp "$scratch/etc/ec.crt" "$scratch/etc/server-ca.crt" # the server's certificate signed itself
     pg_start
-    wait_until pg_ask "$1" || pg_ask "$1" || { tail -20 "$pg/log"; fail "no connection"; }
+    wait_until pg_ask "$1" || pg_ask "$1" || {
+        tail -20 "$pg/log"
+        fail "no connection"
+    }
     pg_ctl reload
     loops_begin
     loop one pg_ask "$1"
@@ -52,7 +61,16 @@ postgresql_story() {
     ! grep -E 'could not accept SSL|was terminated by signal' "$pg/log" || fail "a connection failed at the server's end"
 }
 
-postgresql_and_a_client_with_the_provider_lose_no_connection() { needs postgresql "$pg_bin/postgres"; needs_provider; postgresql_story provider pg_service.conf; }
-a_postgresql_client_with_the_engine_loses_no_connection() { needs postgresql "$pg_bin/postgres"; needs_provider; needs_engine; postgresql_story engine pg_service-engine.conf; }
+postgresql_and_a_client_with_the_provider_lose_no_connection() {
+    needs postgresql "$pg_bin/postgres"
+    needs_provider
+    postgresql_story provider pg_service.conf
+}
+a_postgresql_client_with_the_engine_loses_no_connection() {
+    needs postgresql "$pg_bin/postgres"
+    needs_provider
+    needs_engine
+    postgresql_story engine pg_service-engine.conf
+}
 
 claims_postgresql="postgresql_and_a_client_with_the_provider_lose_no_connection a_postgresql_client_with_the_engine_loses_no_connection"

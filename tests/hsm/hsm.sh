@@ -13,7 +13,10 @@ near() {
 sign_at() {
     rm -f "$scratch/sig"
     KEYMOOT_CONF=$(near "$1") p11_user --sign --id "$2" --mechanism "${3:-ECDSA-SHA256}" --signature-format openssl --input-file "$src/README.md" --output-file "$scratch/sig" >"$scratch/signed" 2>&1 ||
-        { cat "$scratch/signed"; return 1; }
+        {
+            cat "$scratch/signed"
+            return 1
+        }
     openssl dgst -sha256 -verify "$scratch/$2.der" -keyform DER -signature "$scratch/sig" "$src/README.md" >/dev/null
 }
 make_key() { # ID [TYPE]

@@ -18,7 +18,10 @@ trap clean_up EXIT
 trap 'exit 130' INT TERM
 dev_start test_tool_pair
 
-tool() { pkcs11-tool --module "$KEYMOOT_MODULE" --login --pin "$KEYMOOT_PIN" "$@" >"$scratch/tool" 2>&1 || { cat "$scratch/tool" >&2; return 1; }; }
+tool() { pkcs11-tool --module "$KEYMOOT_MODULE" --login --pin "$KEYMOOT_PIN" "$@" >"$scratch/tool" 2>&1 || {
+    cat "$scratch/tool" >&2
+    return 1
+}; }
 cd "$scratch"
 head -c 3000 "$build/keymootd" >text
 

@@ -19,8 +19,14 @@ trap 'exit 130' INT TERM
 dev_start test_tool_secret
 
 key=603deb1015ca71be2b73aef0857d77811f352c073b6108d72d9810a30914dff4 iv=000102030405060708090a0b0c0d0e0f
-tool() { pkcs11-tool --module "$KEYMOOT_MODULE" --login --pin "$KEYMOOT_PIN" "$@" >"$scratch/tool" 2>&1 || { cat "$scratch/tool" >&2; return 1; }; }
-same() { cmp "$1" "$2" || { echo "test_tool_secret: $3 differs" >&2; exit 1; }; }
+tool() { pkcs11-tool --module "$KEYMOOT_MODULE" --login --pin "$KEYMOOT_PIN" "$@" >"$scratch/tool" 2>&1 || {
+    cat "$scratch/tool" >&2
+    return 1
+}; }
+same() { cmp "$1" "$2" || {
+    echo "test_tool_secret: $3 differs" >&2
+    exit 1
+}; }
 
 cd "$scratch"
 printf '%s' "$key" | tr a-f A-F | sed 's/../\\x&/g' | xargs -0 printf '%b' >key
