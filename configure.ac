@@ -27,6 +27,7 @@ PKG_CHECK_MODULES([SYSTEMD], [libsystemd])
 PKG_CHECK_MODULES([SECCOMP], [libseccomp >= 2.5])
 PKG_CHECK_MODULES([SMARTCOLS], [smartcols])
 PKG_CHECK_MODULES([GFSHARE], [libgfshare])
+AC_CHECK_HEADER([uthash.h], [], [AC_MSG_ERROR([uthash.h not found: install uthash-dev])])
 
 dnl The unit tests' own; nng is the other end of our SP sockets there.
 PKG_CHECK_MODULES([CMOCKA], [cmocka >= 1.1.5], [have_test_libs=yes], [have_test_libs=no])

@@ -69,6 +69,7 @@ common_libkmcommon_la_SOURCES = \
 	common/util/file.h \
 	common/util/fork_barrier.c \
 	common/util/fork_barrier.h \
+	common/util/hash_table.h \
 	common/util/hex.c \
 	common/util/hex.h \
 	common/util/identity.c \
