@@ -66,7 +66,7 @@ enum cli_exit cli_cluster_demote(const struct cli_command *self, int argc, char 
         "It goes on serving programs. A leader hands over first. An odd number of voters is best.");
 }
 
-enum cli_exit cli_cluster_keep(const struct cli_command *self, int argc, char **argv)
+enum cli_exit cli_cluster_auto_promote(const struct cli_command *self, int argc, char **argv)
 {
     const char *config = NULL;
     unsigned voters = 0;
@@ -104,11 +104,11 @@ enum cli_exit cli_cluster_keep(const struct cli_command *self, int argc, char **
     if ((code = cluster_open(config, deadline_s, &client)) == CLI_OK &&
         (code = cluster_ask(client, &request, NULL, &reply)) == CLI_OK) {
         if (voters > 0)
-            printf("the cluster keeps %u voters: a standby takes the place of one that is gone for "
+            printf("automatic promotion is on: target of %u voters, replaced after being down for "
                    "%u s\n",
                    voters, patience_s);
         else
-            printf("the cluster does not change its voters by itself\n");
+            printf("automatic promotion is off\n");
         kmw__reply__free_unpacked(reply, NULL);
     }
 

@@ -187,14 +187,14 @@ static void print_json(const Kmw__ClusterStatusReply *status, struct cli_table *
     else
         printf("null");
 
-    printf(",\n   \"answered_by\": %" PRIu64
-           ",\n   \"fresh\": %s,\n   \"feature_level\": %u,\n   \"digest\": \"",
+    printf(",\n   \"reported_by\": %" PRIu64
+           ",\n   \"lease_valid\": %s,\n   \"feature_level\": %u,\n   \"digest\": \"",
            status->answered_by, status->is_fresh ? "true" : "false", status->feature_level);
     fputs(km_hex_encode(status->digest.data, status->digest.len, digest, sizeof(digest)), stdout);
     printf("\",\n");
     print_history(status, true /* is_json */);
-    printf("   \"keep_voters\": %u,\n   \"keep_patience_s\": %u,\n", status->keep_voters,
-           status->keep_patience_s);
+    printf("   \"auto_promote_voters\": %u,\n   \"auto_promote_after_s\": %u,\n",
+           status->keep_voters, status->keep_patience_s);
     print_backup_json(status);
     cli_table_print_member(table);
     printf("\n}\n");
@@ -241,7 +241,7 @@ static void print_people(const Kmw__ClusterStatusReply *status, struct cli_table
     print_backup(status);
     print_history(status, false /* is_json */);
     if (status->keep_voters > 0)
-        printf("keeps %u voters: a standby takes the place of one that is gone for %u s\n",
+        printf("automatic promotion: target of %u voters, replaced after being down for %u s\n",
                status->keep_voters, status->keep_patience_s);
 
     printf("answered by %s, which is %s\n\n", name_of(status, status->answered_by),

@@ -477,7 +477,7 @@ enum cli_exit cli_drill(const struct cli_command *self, int argc, char **argv)
 
     struct cli_option options[] = {
         CLUSTER_CONFIG_OPTION(&opt.config),
-        {"program", CLI_TEXT, &opt.program.conf, "FILE",
+        {"client-config", CLI_TEXT, &opt.program.conf, "FILE",
          .help = "client.conf of the program whose load is run", .is_required = true},
         {"token", CLI_TEXT, &opt.program.token, "LABEL",
          .help = "the program's token, with a key that signs", .is_required = true},
@@ -531,7 +531,7 @@ enum cli_exit cli_drill(const struct cli_command *self, int argc, char **argv)
             .is_required = true};
     if (drill->victims == VICTIM_CERTIFICATE) {
         *more++ =
-            (struct cli_option){"authority",
+            (struct cli_option){"ca-dir",
                                 CLI_TEXT,
                                 &opt.authority,
                                 "DIR",
@@ -545,10 +545,11 @@ enum cli_exit cli_drill(const struct cli_command *self, int argc, char **argv)
     static const char *const whom[] = {
         [VICTIM_LEADER] = "",         [VICTIM_SERVER] = "--server b ",
         [VICTIM_ZONE] = "--zone b ",  [VICTIM_MAJORITY] = "",
-        [VICTIM_HSM] = "--server b ", [VICTIM_CERTIFICATE] = "--server b --authority pki "};
+        [VICTIM_HSM] = "--server b ", [VICTIM_CERTIFICATE] = "--server b --ca-dir pki "};
     char example[256];
     snprintf(example, sizeof(example),
-             "%s--config operator.conf --program client.conf --token app --pin-file pin --run 'ssh "
+             "%s--config operator.conf --client-config client.conf --token app --pin-file pin "
+             "--run 'ssh "
              "root@{host}' --go",
              whom[drill->victims]);
 

@@ -135,7 +135,7 @@ void drill_print(const struct drill_result *r, bool is_json)
     if (is_json) {
         printf("{\n   \"drill\": \"%s\",\n   \"cluster\": ", r->drill);
         cli_json_text(r->cluster);
-        printf(",\n   \"time\": \"%s\",\n   \"struck\": ", when);
+        printf(",\n   \"time\": \"%s\",\n   \"targets\": ", when);
         cli_json_text(r->victims);
         printf(",\n   \"fault_s\": %.1f,\n", ms(r->fault_ns, r->undo_ns) / 1000);
         for (int i = 0; i < DRILL_KINDS; i++)

@@ -19,7 +19,7 @@ static const struct cli_column columns[] = {
     {"USER PIN", "user_pin", SCOLS_JSON_STRING, false},
     {"SO PIN", "so_pin", SCOLS_JSON_STRING, false},
     {"INSTANCE", "instance", SCOLS_JSON_NUMBER, true},
-    {"FRESHNESS", "freshness", SCOLS_JSON_STRING, false},
+    {"CONSISTENCY", "consistency", SCOLS_JSON_STRING, false},
     {"DEGRADED", "degraded", SCOLS_JSON_STRING, false},
 };
 

@@ -12,13 +12,13 @@
 
 #define GRACE_MAX_MS (24 * 3600 * 1000u)
 
-static bool read_freshness(const char *text, bool *ret_is_strict)
+static bool read_consistency(const char *text, bool *ret_is_strict)
 {
     *ret_is_strict = strcmp(text, "strict") == 0;
     if (*ret_is_strict || strcmp(text, "lease") == 0)
         return true;
 
-    km_log(KM_LOG_ERROR, "--freshness is lease or strict, not '%s'", text);
+    km_log(KM_LOG_ERROR, "--consistency is lease or strict, not '%s'", text);
     return false;
 }
 
@@ -50,12 +50,12 @@ enum cli_exit cli_token_set(const struct cli_command *self, int argc, char **arg
 {
     const char *config = NULL;
     const char *label = NULL;
-    const char *freshness = NULL;
+    const char *consistency = NULL;
     const char *degraded = NULL;
     unsigned deadline_s = 0;
     const struct cli_option options[] = {
         {"token", CLI_TEXT, &label, "LABEL", .help = "the token's label", .is_required = true},
-        {"freshness", CLI_TEXT, &freshness, "lease|strict",
+        {"consistency", CLI_TEXT, &consistency, "lease|strict",
          .help = "strict: a majority confirms each use"},
         {"degraded", CLI_TEXT, &degraded, "refuse|TIME",
          .help = "how long use goes on when the majority is lost"},
@@ -69,7 +69,7 @@ enum cli_exit cli_token_set(const struct cli_command *self, int argc, char **arg
         "that cannot be reached: they may go on "
         "using it. A strict token has no such grace. What is not given stays. It needs an "
         "operator's or an officer's certificate.",
-        "--token web --freshness strict"};
+        "--token web --consistency strict"};
     enum cli_exit code = cli_parse(self, &usage, argc, argv);
 
     if (code != CLI_GO)
@@ -91,7 +91,7 @@ enum cli_exit cli_token_set(const struct cli_command *self, int argc, char **arg
     memcpy(id, token->id.data, sizeof(id));
     is_strict = token->is_strict;
     set.grace_ms = token->grace_ms;
-    if ((freshness && !read_freshness(freshness, &is_strict)) ||
+    if ((consistency && !read_consistency(consistency, &is_strict)) ||
         (degraded && !read_degraded(degraded, &set.grace_ms))) {
         code = CLI_USAGE;
         goto out;

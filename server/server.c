@@ -358,7 +358,7 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .master_keys = {conf->master_key, conf->next_master_key},
         .model = conf->model,
         .workers = conf->workers ? conf->workers : usual,
-        .changers = conf->changers,
+        .changers = conf->blocking_workers,
         .keygen_threads = keygen_threads(conf, cores),
         .queue_max = conf->queue_max,
         .request_deadline_ms = conf->request_deadline_ms,
@@ -372,8 +372,8 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .witness = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id}};
     struct km_front_conf front = {.address = conf->address,
                                   .handshake_ms = conf->handshake_ms,
-                                  .strangers_max = conf->strangers_max,
-                                  .strangers_per_source = conf->strangers_per_source,
+                                  .strangers_max = conf->unauthenticated_max,
+                                  .strangers_per_source = conf->unauthenticated_per_source,
                                   .connections_max = conf->connections_max,
                                   .buffer_bytes_max = KM_FRONT_BUFFER_BYTES};
     enum km_err err = km_service_new(&service, server->store, server->replica, server->backend,

@@ -52,7 +52,7 @@ static const char *each_access(void *target, const char *name, const char *value
     return km_access_add(((struct km_server_conf *)target)->access, name, value);
 }
 
-static const char *each_lineage(void *target, const char *name, const char *value)
+static const char *each_key_separation(void *target, const char *name, const char *value)
 {
     return km_labels_add(((struct km_server_conf *)target)->levels, name, value);
 }
@@ -140,7 +140,7 @@ static const struct km_conf_row rows[] = {
     NUMBER(election_ms, 100, 10000, "300"),
     NUMBER(heartbeat_ms, 10, 2000, "30"),
     NUMBER(workers, 0, 1024, "0"),
-    NUMBER(changers, 4, 1024, "64"),
+    NUMBER(blocking_workers, 4, 1024, "64"),
     NUMBER(queue_max, 16, 1000000, "4096"),
     NUMBER(request_deadline_ms, 100, 60000, "5000"),
     NUMBER(login_max_age_min, 1, 14400, "720"),
@@ -151,8 +151,8 @@ static const struct km_conf_row rows[] = {
      .init = "no"},
     NUMBER(erase_within_s, 1, 3600, "600"),
     NUMBER(connections_max, 1, 1000000, "65536"),
-    NUMBER(strangers_max, 1, 65536, "256"),
-    NUMBER(strangers_per_source, 1, 65536, "32"),
+    NUMBER(unauthenticated_max, 1, 65536, "256"),
+    NUMBER(unauthenticated_per_source, 1, 65536, "32"),
     NUMBER(handshake_ms, 100, 60000, "5000"),
     QUOTA(tokens_per_identity, 4096, "64"),
     QUOTA(objects_per_identity, 100000000, "250000"),
@@ -160,7 +160,7 @@ static const struct km_conf_row rows[] = {
     QUOTA(mib_total, 65536, "900"), /* leaves a margin below KM_CODEC_SNAPSHOT_MAX */
     {.section = "members", .kind = KM_CONF_SECTION, .each = each_member},
     {.section = "access", .kind = KM_CONF_SECTION, .each = each_access},
-    {.section = "lineage", .kind = KM_CONF_SECTION, .each = each_lineage},
+    {.section = "key_separation", .kind = KM_CONF_SECTION, .each = each_key_separation},
     {.section = "backend", .kind = KM_CONF_SECTION, .each = each_home},
     {.section = "hsm", .kind = KM_CONF_SECTION, .each = each_hsm},
     {0},

@@ -24,12 +24,12 @@ struct km_server_conf {
     int audit;     /* enum km_audit_class */
     unsigned election_ms, heartbeat_ms;
     unsigned workers; /* 0: 2 * (number of cores + 2) */
-    unsigned changers, queue_max;
+    unsigned blocking_workers, queue_max;
     unsigned request_deadline_ms;
     unsigned login_max_age_min;
     unsigned erase_within_s;
     bool sha1_signatures; /* km_mech_allow_sha1_signatures */
-    unsigned connections_max, strangers_max, strangers_per_source, handshake_ms;
+    unsigned connections_max, unauthenticated_max, unauthenticated_per_source, handshake_ms;
     Kml__Quota quota;                         /* [limits] */
     struct km_member members[KM_SERVERS_MAX]; /* those that found the cluster, by id */
     size_t n_members;

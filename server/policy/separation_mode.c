@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The words of [lineage].
+ * The words of [key_separation].
  */
 #include "server/policy/separation_mode.h"
 

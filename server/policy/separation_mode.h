@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * How strictly a token keeps its keys apart (design D12), from server.conf's [lineage] section
- * (label.h).
+ * How strictly a token keeps its keys apart (design D12), from server.conf's [key_separation]
+ * section (label.h).
  */
 #ifndef KM_POLICY_SEPARATION_MODE_H
 #define KM_POLICY_SEPARATION_MODE_H

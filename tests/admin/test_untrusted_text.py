@@ -37,7 +37,7 @@ class CompromisedServer(ClusterTest):
 
     def preview_drill(self, reply):
         self.impostor.reply = reply
-        load = ["--program", "unused", "--token", "unused", "--pin-file", "unused"]
+        load = ["--client-config", "unused", "--token", "unused", "--pin-file", "unused"]
         return self.cluster.keymoot("drill", "kill-leader", *load, "--run", "ssh {host}")
 
     def test_a_drill_shows_the_whole_command(self):

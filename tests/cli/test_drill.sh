@@ -6,7 +6,7 @@
 port=$test_port
 c=$scratch/c
 export KEYMOOT_MODULE=$module
-program="--config $c/operator.conf --program $c/client.conf --token shared --pin-file $scratch/pin --seconds 5"
+program="--config $c/operator.conf --client-config $c/client.conf --token shared --pin-file $scratch/pin --seconds 5"
 no_latency_limits="--use-ms 120000 --change-ms 120000"
 
 # drill NAME OPTION...: leaves what it said in $scratch/said, its report in $scratch/report.
@@ -42,7 +42,7 @@ killing_the_leader_is_measured() {
         fail "the drill failed"
     }
     note "$(tr -d ' \n' <"$scratch/report")"
-    [ "$(report '"struck"')" = "\"$leader\"" ] || fail "it struck another one"
+    [ "$(report '"targets"')" = "\"$leader\"" ] || fail "it struck another one"
     [ "$(report '"rpo_changes"')" = 0 ] && [ "$(report '"met"')" = true ]
     [ "$(report '"calls"')" -gt 0 ]
     grep -q '<svg' "$scratch/page.html" && ! grep -qE '(src|href)=' "$scratch/page.html" || fail "no page, or it refers to others"
@@ -71,7 +71,7 @@ a_certificate_that_ran_out_is_refused_until_it_is_renewed() {
     start_all_servers
     local good
     good=$(cksum <"$c/pki/b.crt")
-    drill expire-cert --server b --authority "$c/pki" --certificate "$c/pki/{server}" --yes --json $no_latency_limits || {
+    drill expire-cert --server b --ca-dir "$c/pki" --certificate "$c/pki/{server}" --yes --json $no_latency_limits || {
         cat "$scratch/said" "$scratch/report"
         fail "the drill failed"
     }

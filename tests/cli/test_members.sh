@@ -30,7 +30,7 @@ the_status_names_every_server_and_the_leader() {
     cluster_status "$c" >"$scratch/json"
     [ "$(tr -d ' \n' <"$scratch/json" | grep -oE '"role":"voter"' | wc -l)" = 3 ]
     [ "$(tr -d ' \n' <"$scratch/json" | grep -oE '"leader":true' | wc -l)" = 1 ]
-    tr -d ' \n' <"$scratch/json" | contains -E '^\{"cluster":"quickstart","term":[0-9]+,"commit_index":[0-9]+,"leader_id":[123],"answered_by":[123],"fresh":true,"feature_level":[0-9]+,"digest":"[0-9a-f]{64}","history":"[0-9a-f]{32}","keep_voters":0,"keep_patience_s":0,.*"servers":\[\{"id":1,.*\}\]\}$'
+    tr -d ' \n' <"$scratch/json" | contains -E '^\{"cluster":"quickstart","term":[0-9]+,"commit_index":[0-9]+,"leader_id":[123],"reported_by":[123],"lease_valid":true,"feature_level":[0-9]+,"digest":"[0-9a-f]{64}","history":"[0-9a-f]{32}","auto_promote_voters":0,"auto_promote_after_s":0,.*"servers":\[\{"id":1,.*\}\]\}$'
 }
 
 a_new_cluster_begins_at_the_feature_level_of_its_servers() {

@@ -55,7 +55,7 @@ a_standby_serves_programs_without_a_vote() {
 a_standby_takes_the_place_of_a_voter_that_is_gone() {
     local victim
     start_all_servers
-    ops keep --voters 3 --after 4 | contains 'keeps 3 voters'
+    ops auto-promote --voters 3 --after 4 | contains 'target of 3 voters'
     victim=$(current_leader)
     load_start ecdsa 4
     load_wait_calls 200
@@ -65,8 +65,8 @@ a_standby_takes_the_place_of_a_voter_that_is_gone() {
     cluster_start "$c" "$victim"
     wait_member "$victim" up true
     load_stop_without_errors
-    ops status | grep 'keeps 3 voters'
-    ops keep --voters 0 | contains 'does not change its voters by itself'
+    ops status | grep 'target of 3 voters'
+    ops auto-promote --voters 0 | contains 'promotion is off'
     ops promote --id "$(member "$victim" id)" | contains 'is a voter'
     ops demote --id 4 | contains 'server 4 is a standby'
 }

@@ -84,7 +84,7 @@ static void mistakes_are_named(void **state)
          "each id once"},
         {"[members]\n1 = b z 127.0.0.1:1 127.0.0.1:2\n", "members"},
         {"[access]\napp = all\n", "create"},
-        {"[lineage]\nshared = loose\n", "off, lineage or strict"},
+        {"[key_separation]\nshared = loose\n", "off, lineage or strict"},
         {"[backend]\ndefault = here\n", "builtin or hsm"},
         {"[hsm]\ntoken = t\n", "library"},
         {"[hsm]\nlibrary = libhsm.so\n", "absolute path"},
