@@ -6,18 +6,16 @@
 #include "server/util/quota.h"
 
 #include "common/util/clock.h"
+#include "common/util/hash_table.h"
 
 #include <assert.h>
 #include <pthread.h>
-#include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/queue.h>
 
-#define BUCKETS 256
-
 struct account {
-    struct account *next;
+    UT_hash_handle hh;
     size_t held;
     char uri[KM_IDENTITY_MAX];
 };
@@ -35,7 +33,7 @@ struct km_quota {
     pthread_cond_t waiter_charged;
     TAILQ_HEAD(, waiter) waiters; /* oldest first */
     size_t available[KM_QUOTA_CLASSES];
-    struct account *buckets[BUCKETS];
+    struct account *accounts; /* by uri */
 };
 
 enum km_quota_class km_quota_class_of(const struct km_identity *identity)
@@ -82,43 +80,51 @@ void km_quota_free(struct km_quota *quota)
     if (!quota)
         return;
 
-    for (size_t i = 0; i < BUCKETS; i++)
-        assert(!quota->buckets[i]);
+    assert(!quota->accounts);
     pthread_cond_destroy(&quota->waiter_charged);
     pthread_mutex_destroy(&quota->lock);
     free(quota);
 }
 
-/* The link that points to the account of `uri`, or the NULL link at the end of its bucket. */
-static struct account **find_account(struct km_quota *quota, const char *uri)
+static struct account *find_account(struct km_quota *quota, const char *uri)
 {
-    uint32_t hash = 2166136261u; /* FNV-1a */
+    struct account *account = NULL;
 
-    for (const char *p = uri; *p; p++)
-        hash = (hash ^ (uint8_t)*p) * 16777619u;
+    HASH_FIND_STR(quota->accounts, uri, account);
+    return account;
+}
 
-    struct account **link = &quota->buckets[hash % BUCKETS];
-    while (*link && strcmp((*link)->uri, uri) != 0)
-        link = &(*link)->next;
-    return link;
+/* Returns NULL when out of memory. */
+static struct account *add_account(struct km_quota *quota, const char *uri)
+{
+    struct account *account = calloc(1, sizeof(*account));
+    if (!account)
+        return NULL;
+
+    strcpy(account->uri, uri);
+    HASH_ADD_STR(quota->accounts, uri, account);
+    if (!KM_HASH_WAS_ADDED(account)) {
+        free(account);
+        return NULL;
+    }
+
+    return account;
 }
 
 static bool charge(struct km_quota *quota, const struct km_identity *identity, size_t amount)
 {
     size_t *available = &quota->available[km_quota_class_of(identity)];
-    struct account **link = find_account(quota, identity->uri);
+    struct account *account = find_account(quota, identity->uri);
 
-    if (!km_quota_allows(*link ? (*link)->held : 0, amount, *available))
+    if (!km_quota_allows(account ? account->held : 0, amount, *available))
         return false;
 
-    if (!*link) {
-        *link = calloc(1, sizeof(**link));
-        if (!*link)
-            return false;
-        strcpy((*link)->uri, identity->uri);
-    }
+    if (!account)
+        account = add_account(quota, identity->uri);
+    if (!account)
+        return false;
 
-    (*link)->held += amount;
+    account->held += amount;
     *available -= amount;
     return true;
 }
@@ -171,14 +177,13 @@ void km_quota_release(struct km_quota *quota, const struct km_identity *identity
         return;
 
     pthread_mutex_lock(&quota->lock);
-    struct account **link = find_account(quota, identity->uri);
-    struct account *account = *link;
+    struct account *account = find_account(quota, identity->uri);
     assert(account && account->held >= amount);
 
     quota->available[km_quota_class_of(identity)] += amount;
     account->held -= amount;
     if (account->held == 0) {
-        *link = account->next;
+        HASH_DEL(quota->accounts, account);
         free(account);
     }
 
