@@ -27,7 +27,6 @@
 #include <unistd.h>
 
 #define DIR_MAX 3600
-#define HSM_WORKERS 16 /* threads that wait for the HSM, not for the processor */
 
 struct km_server {
     const struct km_server_conf *conf;
@@ -331,13 +330,21 @@ static enum km_err start_replica(struct km_server *server, bool is_first_start,
                             on_fatal, server, &server->replica, error);
 }
 
+/* The number of HSM sessions, or 0 without an HSM. */
+static unsigned hsm_sessions(const struct km_server_conf *conf)
+{
+    if (!conf->hsm.is_there)
+        return 0;
+    return conf->hsm.conf.sessions ? conf->hsm.conf.sessions : KM_HSM_SESSIONS;
+}
+
 /* One identity gets half of a pool, and can use every core with it. With an HSM, key generation
  * leaves half of the sessions to other work. */
 static unsigned keygen_threads(const struct km_server_conf *conf, unsigned cores)
 {
-    unsigned sessions = conf->hsm.conf.sessions ? conf->hsm.conf.sessions : KM_HSM_SESSIONS;
+    unsigned sessions = hsm_sessions(conf);
 
-    if (conf->hsm.is_there && sessions / 2 < 2 * cores)
+    if (sessions > 0 && sessions / 2 < 2 * cores)
         return sessions < 4 ? 2 : sessions / 2;
     return 2 * cores;
 }
@@ -346,10 +353,6 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
 {
     const struct km_server_conf *conf = server->conf;
     unsigned cores = (unsigned)sysconf(_SC_NPROCESSORS_ONLN);
-    unsigned usual = 2 * (cores + 2);
-
-    if (conf->hsm.is_there && usual < HSM_WORKERS)
-        usual = HSM_WORKERS;
 
     struct km_service_conf service = {
         .cluster = conf->cluster,
@@ -357,8 +360,9 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .server_name = conf->name,
         .master_keys = {conf->master_key, conf->next_master_key},
         .model = conf->model,
-        .workers = conf->workers ? conf->workers : usual,
+        .workers = conf->workers ? conf->workers : 2 * (cores + 2),
         .changers = conf->blocking_workers,
+        .hsm_threads = hsm_sessions(conf),
         .keygen_threads = keygen_threads(conf, cores),
         .queue_max = conf->queue_max,
         .request_deadline_ms = conf->request_deadline_ms,

@@ -6,6 +6,7 @@
 #include "server/service/call.h"
 
 #include "common/util/clock.h"
+#include "server/backend/router.h"
 #include "server/service/template.h"
 #include "server/util/log_limiter.h"
 
@@ -452,6 +453,14 @@ bool km_call_is_user(const struct km_call *call)
 bool km_call_is_so(const struct km_call *call)
 {
     return call->has_ticket && call->ticket.user_type == CKU_SO;
+}
+
+bool km_call_has_hsm_key(const struct km_call *call)
+{
+    for (size_t i = 0; i < KM_KEY_ROLES; i++)
+        if (call->keys[i] && km_seal_is_hsm(&call->keys[i]->record.seal))
+            return true;
+    return false;
 }
 
 void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Key *key,

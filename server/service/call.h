@@ -125,7 +125,6 @@ struct km_service {
     unsigned abreast;       /* quick uses at a time, for clients that have more */
     atomic_bool is_backend_ok;
     atomic_ullong tally[KM_N_OPS][3]; /* done, refused, asked again */
-    atomic_ullong quick_ms; /* when a key was last used quickly; CLOCK_MONOTONIC, a little behind */
 };
 
 struct km_cleanup;
@@ -141,10 +140,7 @@ struct km_call {
     int64_t deadline_ms;
     enum km_patience patience;
     enum km_flow (*rest)(struct km_call *call); /* what is left for a worker; NULL: all of it */
-    bool (*leave)(
-        struct km_call *call); /* leaves it to an HSM, which needs no worker: km_call_finish then
-                                  answers. False: not now. NULL: it cannot */
-    struct km_batch *batch;    /* its answer is part of that one's; NULL: it is a message */
+    struct km_batch *batch; /* its answer is part of that one's; NULL: it is a message */
 
     /* See progress.h: */
     bool is_tracked;
@@ -277,6 +273,9 @@ struct km_call *km_call_new(struct km_service *service, const struct km_identity
 /* Frees it with everything in it wiped. */
 void km_call_free(struct km_call *call);
 /* The reply as `packed`, which is the call's. */
+/* Continues the call on a pool thread, where it may do what `patience` allows. If the identity is
+ * over a limit, it finishes the call with BUSY instead. The caller must not use the call again. */
+void km_call_submit(struct km_call *call, enum km_patience patience);
 void km_call_pack(struct km_call *call);
 /* Sends what the call has come to, and frees it; for who was left with it. */
 void km_call_finish(struct km_call *call);
@@ -289,6 +288,9 @@ void km_call_clean(struct km_call *call);
 void km_call_reset(struct km_call *call);
 
 /* Whether a user is logged in, as the ticket says. */
+
+/* True if one of the call's resolved keys is held by an HSM. */
+bool km_call_has_hsm_key(const struct km_call *call);
 bool km_call_is_user(const struct km_call *call);
 bool km_call_is_so(const struct km_call *call);
 

@@ -21,6 +21,7 @@ static const struct {
     unsigned reserve;
 } pools[KM_JOB_KINDS] = {
     [KM_JOB_COMPUTE] = {"km-worker", 8},
+    [KM_JOB_HSM] = {"km-hsm", 1}, /* only clients may use keys */
     [KM_JOB_BLOCKING] = {"km-blocking", 8},
     [KM_JOB_KEYGEN] = {"km-keygen", 1}, /* only clients may generate keys */
 };

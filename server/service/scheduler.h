@@ -11,7 +11,8 @@
 #include "common/wire/wire.pb-c.h"
 
 enum km_job_kind {
-    KM_JOB_COMPUTE,  /* computes for milliseconds and waits for nothing but an HSM */
+    KM_JOB_COMPUTE,  /* computes for milliseconds and never blocks */
+    KM_JOB_HSM,      /* blocks in one call to the HSM */
     KM_JOB_BLOCKING, /* mostly waits: for the log, other servers or a lock */
     KM_JOB_KEYGEN,   /* may wait too, and may occupy a core or an HSM session for seconds */
     KM_JOB_KINDS,

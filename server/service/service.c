@@ -76,9 +76,6 @@ void km_call_finish(struct km_call *call)
     km_call_free(call);
 }
 
-/* Continues the call on a pool thread, where it may do what `patience` allows. */
-static void schedule(struct km_call *call, enum km_patience patience);
-
 static void run_call(struct km_job *job)
 {
     struct km_call *call = (struct km_call *)job;
@@ -92,18 +89,21 @@ static void run_call(struct km_job *job)
         return;
     }
 
-    /* The HSM's asynchronous queue is short; what does not fit there is scheduled by identity. */
-    if (flow == KM_FLOW_COMPUTE && call->leave && call->leave(call))
-        return;
-
-    schedule(call, flow == KM_FLOW_COMPUTE ? KM_PATIENCE_COMPUTE : KM_PATIENCE_WAIT);
+    km_call_submit(call, flow == KM_FLOW_COMPUTE ? KM_PATIENCE_COMPUTE : KM_PATIENCE_WAIT);
 }
 
-static void schedule(struct km_call *call, enum km_patience patience)
+static enum km_job_kind choose_pool(const struct km_call *call)
+{
+    if (call->patience == KM_PATIENCE_WAIT)
+        return km_job_kind_of_waiting(call->in);
+    return km_call_has_hsm_key(call) ? KM_JOB_HSM : KM_JOB_COMPUTE;
+}
+
+void km_call_submit(struct km_call *call, enum km_patience patience)
 {
     call->patience = patience;
     call->job = (struct km_job){
-        .kind = patience == KM_PATIENCE_WAIT ? km_job_kind_of_waiting(call->in) : KM_JOB_COMPUTE,
+        .kind = choose_pool(call),
         .identity = call->identity,
         .bytes = sizeof(*call) + call->arena.size,
         .run = run_call,
@@ -142,7 +142,7 @@ void km_service_on_request(void *arg, struct km_front_request *request,
     /* An I/O thread serves connections in turn, which favours the identity that has the most. Once
      * it falls behind, it therefore leaves even quick requests to the scheduler. */
     if (km_front_is_backlogged(request))
-        schedule(call, KM_PATIENCE_NONE);
+        km_call_submit(call, KM_PATIENCE_NONE);
     else
         run_call(&call->job);
 }
@@ -203,6 +203,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
 
     const unsigned threads[KM_JOB_KINDS] = {
         [KM_JOB_COMPUTE] = conf->workers,
+        [KM_JOB_HSM] = conf->hsm_threads ? conf->hsm_threads : 1,
         [KM_JOB_BLOCKING] = conf->changers,
         [KM_JOB_KEYGEN] = conf->keygen_threads ? conf->keygen_threads : conf->workers,
     };
@@ -237,8 +238,6 @@ void km_service_free(struct km_service *service)
     km_mover_stop(service->mover);
     km_steward_stop(service->steward);
     km_scheduler_free(service->scheduler);
-    if (service->backend && km_router_hsm(service->backend))
-        km_hsm_settle(km_router_hsm(service->backend));
 
     km_mover_free(service->mover);
     km_witnesses_free(service->witnesses);

@@ -27,6 +27,7 @@ struct km_service_conf {
     const char *model;              /* of every token: "keymoot", or "DEV" */
     unsigned workers;               /* threads for slow uses */
     unsigned changers;              /* threads that wait for the log: 64 */
+    unsigned hsm_threads;           /* threads for operations with HSM keys; 0 without an HSM */
     unsigned keygen_threads;        /* threads for slow key generation; 0: as many as `workers` */
     unsigned queue_max;             /* waiting requests before BUSY: 4096 */
     unsigned request_deadline_ms;   /* 5000 */

@@ -118,7 +118,7 @@ static void assert_served(const char *role, enum km_job_kind kind)
 
 static int start(void **state)
 {
-    static const unsigned threads[KM_JOB_KINDS] = {THREADS, THREADS, THREADS};
+    static const unsigned threads[KM_JOB_KINDS] = {THREADS, THREADS, THREADS, THREADS};
 
     (void)state;
     n_callers = 0;
@@ -208,6 +208,16 @@ static void queued_memory_is_limited_per_identity(void **state)
     assert_string_equal(submit(new_caller("client"), KM_JOB_COMPUTE, 64 * MIB), "");
 }
 
+static void a_stalled_hsm_does_not_delay_other_work(void **state)
+{
+    (void)state;
+    occupy_all_threads(KM_JOB_HSM);
+
+    assert_served("client", KM_JOB_COMPUTE);
+    assert_served("client", KM_JOB_BLOCKING);
+    assert_served("operator", KM_JOB_BLOCKING);
+}
+
 static void rsa_key_generation_does_not_delay_other_work(void **state)
 {
     Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
@@ -267,6 +277,7 @@ int main(void)
         TEST(identities_take_turns_on_the_last_thread),
         TEST(administrators_and_servers_have_reserves),
         TEST(queued_memory_is_limited_per_identity),
+        TEST(a_stalled_hsm_does_not_delay_other_work),
         TEST(rsa_key_generation_does_not_delay_other_work),
         cmocka_unit_test(slow_unwraps_and_imports_share_the_key_generation_threads),
     };

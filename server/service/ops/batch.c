@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Several uses of keys in one message. Each is a call of its own, with its own checks, audit entry
- * and outcome, done one after another by the thread that listens; what an HSM does is left to it,
- * and who hears the last of these answers for all. What takes long or has to wait is not begun: its
- * caller asks again, alone, so that nobody's answer waits for a slow one.
+ * Batches: several Use requests in one message. Each member is a separate call with its own
+ * checks, audit record and result. The receiving thread runs quick members in order. Members
+ * with HSM keys go to the HSM pool, and the thread that finishes the last one sends the reply.
+ *
+ * A member that is slow or would block is refused with BUSY, so that it cannot delay the others.
+ * The client then sends it separately.
  */
 #include "server/service/operations.h"
 
@@ -14,11 +16,11 @@
 
 struct km_batch {
     struct km_call *call;
-    struct km_call *riders[KM_BATCH_MAX]; /* the call's; no reply: it was not begun */
-    atomic_uint n_away; /* requests pending in the HSM, plus one while submitting */
+    struct km_call *members[KM_BATCH_MAX]; /* owned by `call`; one without a reply was refused */
+    atomic_uint n_pending;                 /* members in a pool, plus one while submitting */
 };
 
-static const Kmw__Reply not_here = {
+static const Kmw__Reply not_batchable = {
     PROTOBUF_C_MESSAGE_INIT(&kmw__reply__descriptor),
     .version = KM_WIRE_VERSION,
     .verdict = KMW__REPLY__VERDICT__BUSY,
@@ -29,7 +31,7 @@ static enum km_flow answer(struct km_batch *batch)
 {
     struct km_call *call = batch->call;
     size_t n = call->in->batch->n_messages;
-    size_t refusal_len = kmw__reply__get_packed_size(&not_here);
+    size_t refusal_len = kmw__reply__get_packed_size(&not_batchable);
     Kmw__Batch *out = km_call_alloc(call, 1, sizeof(*out));
     ProtobufCBinaryData *replies = km_call_alloc(call, n, sizeof(*replies));
     uint8_t *refusal = km_call_alloc(call, refusal_len, 1);
@@ -37,11 +39,14 @@ static enum km_flow answer(struct km_batch *batch)
     if (!out || !replies || !refusal)
         return km_call_err(call, KM_ERR_NOMEM, "answering a batch");
 
-    kmw__reply__pack(&not_here, refusal);
+    kmw__reply__pack(&not_batchable, refusal);
     for (size_t i = 0; i < n; i++) {
-        const struct km_call *rider = batch->riders[i];
-        replies[i] = rider->packed_len > 0 ? (ProtobufCBinaryData){rider->packed_len, rider->packed}
-                                           : (ProtobufCBinaryData){refusal_len, refusal};
+        const struct km_call *member = batch->members[i];
+
+        if (member->packed_len > 0)
+            replies[i] = (ProtobufCBinaryData){member->packed_len, member->packed};
+        else
+            replies[i] = (ProtobufCBinaryData){refusal_len, refusal};
     }
 
     kmw__batch__init(out);
@@ -54,41 +59,36 @@ static enum km_flow answer(struct km_batch *batch)
 
 void km_batch_gather(struct km_batch *batch)
 {
-    if (atomic_fetch_sub(&batch->n_away, 1) != 1)
+    if (atomic_fetch_sub(&batch->n_pending, 1) != 1)
         return;
+
     (void)answer(batch);
     km_call_finish(batch->call);
 }
 
-/* True: an HSM can do it. */
-static bool begin(struct km_call *rider, const ProtobufCBinaryData *message)
+/* Runs a member as far as this thread may. Returns true if it should continue on a pool. */
+static bool start_member(struct km_call *member, const ProtobufCBinaryData *message)
 {
-    if (!km_pipeline_decode(rider, message->data, message->len) ||
-        rider->in->op_case != KMW__REQUEST__OP_USE)
+    if (!km_pipeline_decode(member, message->data, message->len) ||
+        member->in->op_case != KMW__REQUEST__OP_USE)
         return false;
 
-    enum km_flow flow = km_pipeline_run(rider);
+    enum km_flow flow = km_pipeline_run(member);
     if (flow == KM_FLOW_ANSWER) {
-        km_pipeline_finish(rider);
-        km_call_pack(rider);
+        km_pipeline_finish(member);
+        km_call_pack(member);
     }
 
-    return flow == KM_FLOW_COMPUTE && rider->leave;
-}
-
-static void leave(struct km_batch *batch, struct km_call *rider)
-{
-    rider->batch = batch;
-    if (!rider->leave(rider))
-        km_batch_gather(batch);
+    bool is_batchable = member->out.abreast > 0;
+    return flow == KM_FLOW_COMPUTE && is_batchable;
 }
 
 static enum km_flow execute_batch(struct km_call *call)
 {
     const Kmw__Batch *in = call->in->batch;
     struct km_batch *batch = km_call_alloc(call, 1, sizeof(*batch));
-    struct km_call *away[KM_BATCH_MAX];
-    unsigned n_away = 0;
+    struct km_call *pending[KM_BATCH_MAX];
+    unsigned n_pending = 0;
 
     if (in->n_messages == 0 || in->n_messages > KM_BATCH_MAX)
         return km_call_rv(call, CKR_DEVICE_ERROR, "a batch has 1 to 8 requests");
@@ -102,21 +102,24 @@ static enum km_flow execute_batch(struct km_call *call)
 
     batch->call = call;
     for (size_t i = 0; i < in->n_messages; i++) {
-        struct km_call *rider = km_call_new(call->service, call->identity);
-        if (!rider || !km_call_own_call(call, rider))
+        struct km_call *member = km_call_new(call->service, call->identity);
+        if (!member || !km_call_own_call(call, member))
             return km_call_err(call, KM_ERR_NOMEM, "answering a batch");
 
-        batch->riders[i] = rider;
-        if (begin(rider, &in->messages[i]) && call->request)
-            away[n_away++] = rider;
+        batch->members[i] = member;
+        if (start_member(member, &in->messages[i]) && call->request)
+            pending[n_pending++] = member;
     }
 
-    if (n_away == 0)
+    if (n_pending == 0)
         return answer(batch);
 
-    atomic_init(&batch->n_away, n_away + 1);
-    for (unsigned i = 0; i < n_away; i++)
-        leave(batch, away[i]);
+    atomic_init(&batch->n_pending, n_pending + 1);
+    for (unsigned i = 0; i < n_pending; i++) {
+        pending[i]->batch = batch;
+        km_call_submit(pending[i], KM_PATIENCE_COMPUTE);
+    }
+
     km_batch_gather(batch);
     return KM_FLOW_LATER;
 }
