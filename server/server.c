@@ -371,7 +371,7 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .erase_period_ms = erase_period_ms(conf),
         .levels = conf->levels,
         .homes = conf->homes,
-        .prove = conf->hsm.prove,
+        .prove = conf->hsm.min_hsms,
         .hsm_mode = conf->hsm.conf.quirks.mode == KM_HSM_NATIVE ? "native" : "wrap",
         .witness = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id}};
     struct km_front_conf front = {.address = conf->address,

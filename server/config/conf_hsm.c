@@ -10,7 +10,7 @@
 #include <string.h>
 
 #define ENVIRONMENT "env."
-#define PROVE 2
+#define MIN_HSMS_DEFAULT 2
 
 static const char *keep(char **place, const char *value, const char *expected)
 {
@@ -76,8 +76,8 @@ const char *km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const cha
     if (!strcmp(name, "generate_timeout_s"))
         return number(&hsm->conf.generate_timeout_s, value, 1, 1500,
                       "a number of seconds from 1 to 1500");
-    if (!strcmp(name, "prove"))
-        return number(&hsm->prove, value, 1, 32,
+    if (!strcmp(name, "min_hsms"))
+        return number(&hsm->min_hsms, value, 1, 32,
                       "a number of HSMs from 1 to 32, this one included");
     if (!strcmp(name, "unsupported")) {
         hsm->keeps_unsupported = !strcmp(value, "builtin");
@@ -143,7 +143,7 @@ bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, struct km_e
         return false;
     }
 
-    hsm->prove = hsm->prove ? hsm->prove : PROVE;
+    hsm->min_hsms = hsm->min_hsms ? hsm->min_hsms : MIN_HSMS_DEFAULT;
     hsm->conf.cluster = cluster;
     hsm->conf.library = hsm->library;
     hsm->conf.token = hsm->token;

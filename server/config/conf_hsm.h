@@ -13,7 +13,7 @@ struct km_conf_hsm {
     struct km_hsm_conf conf; /* what it points at is below */
     bool is_there;           /* there is an [hsm] section */
     bool keeps_unsupported;  /* keys that the HSM cannot hold: the built-in back end has them */
-    unsigned prove;          /* on how many HSMs a new key must work before it exists */
+    unsigned min_hsms;       /* on how many HSMs a new key must work before it exists */
     char *library, *token, *pin, *preset;
     char *environment[KM_HSM_SETTINGS_MAX + 1];
     char *quirks[KM_HSM_SETTINGS_MAX + 1]; /* "name=value" */

@@ -43,7 +43,7 @@ enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *bod
         if (count.able + 1 < service->conf.prove && count.unable > 0) {
             char why[KM_SERVICE_REASON_MAX];
             snprintf(why, sizeof(why),
-                     "the new key works on %u of the %u HSMs that it has to (prove): %.90s",
+                     "the new key works on %u of the %u HSMs that it has to (min_hsms): %.90s",
                      count.able + 1, service->conf.prove, count.why);
             return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, why);
         }

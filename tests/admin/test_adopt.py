@@ -33,7 +33,7 @@ def private_key(user, label):
 
 class Adopt(ClusterTest):
     def start(self, size=1, mode="wrap"):
-        cluster = self.start_cluster(size, hsm=True, hsm_settings=f"prove = 1\nmode = {mode}")
+        cluster = self.start_cluster(size, hsm=True, hsm_settings=f"min_hsms = 1\nmode = {mode}")
         return cluster, cluster.new_token(), Hsm(cluster.servers[0])
 
     def assert_signs(self, user, key, mech=mechanism("ECDSA")):
@@ -250,7 +250,7 @@ class Adopt(ClusterTest):
     def check_rotation_and_restore(self, size, mode="wrap"):
         cluster, user, _ = self.start(size, mode)
         for server in cluster.servers:
-            server.config.write_text(server.config.read_text().replace("prove = 1", "prove = 2"))
+            server.config.write_text(server.config.read_text().replace("min_hsms = 1", "min_hsms = 2"))
         cluster.restart()
 
         holder = cluster.servers[-1]

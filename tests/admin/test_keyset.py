@@ -137,7 +137,7 @@ class Mismatch(KeySetTest):
 
         for arguments in (["rotate"], ["init"], ["discard", "--yes"]):
             self.assert_fails(self.a, arguments, "set mode = wrap")
-        self.assert_reported(self.a, "away", "set mode = wrap")
+        self.assert_reported(self.a, "unavailable", "set mode = wrap")
 
         self.a.config.write_text(original)
         self.cluster.restart()
@@ -150,7 +150,7 @@ class Mismatch(KeySetTest):
         self.add_key(self.a, "1 mac")
         self.cluster.start()
 
-        self.assert_reported(self.a, "away", "duplicate label")
+        self.assert_reported(self.a, "unavailable", "duplicate label")
         hsm(self.cluster, self.a, "discard", "--yes")
         self.keys.check()
 
@@ -355,7 +355,7 @@ class Rotation(KeySetTest):
         keyset.begin_rotation(cluster, a)
         clone()
         for server in cluster.servers:
-            server.config.write_text(server.config.read_text().replace("prove = 1", "prove = 2"))
+            server.config.write_text(server.config.read_text().replace("min_hsms = 1", "min_hsms = 2"))
         cluster.start()
 
         keyset.wait_until_moved(cluster, a, 2)

@@ -202,7 +202,7 @@ class HsmChecks(ClusterTest):
     def test_servers_still_check_new_keys_on_each_other_after_a_renewal(self):
         cluster = self.start_cluster(2, hsm=True)
         for server in cluster.servers:
-            server.config.write_text(server.config.read_text().replace("prove = 1", "prove = 2"))
+            server.config.write_text(server.config.read_text().replace("min_hsms = 1", "min_hsms = 2"))
         cluster.restart()
         user = cluster.new_token()
         user.generate_aes()

@@ -29,9 +29,9 @@ said() { grep -c "$2" "$c/$1/log" || true; }
 wait_said() { wait_until said_more_than "$@"; }
 said_more_than() { [ "$(said "$1" "$2")" -gt "$3" ]; }
 
-# wait_hsm NAME STATE: waits until the server's log last reported its HSM as "in use" or "away"
+# wait_hsm NAME STATE: waits until the server's log last reported its HSM as "in use" or "unavailable"
 wait_hsm() { wait_until prints "is $2" hsm_last_state "$1"; }
-hsm_last_state() { grep -oE 'the HSM [^ ]+ is (in use|away)' "$c/$1/log" | tail -n 1; }
+hsm_last_state() { grep -oE 'the HSM [^ ]+ is (in use|unavailable)' "$c/$1/log" | tail -n 1; }
 
 # A claim of both modes: a private key comes by C_CreateObject, and an AES key by C_UnwrapKey.
 imported_keys_enter_the_hsms() {

@@ -71,7 +71,7 @@ static void an_hsm_that_is_away_is_out_until_it_returns(void **state)
     for (int round = 0; round < 3; round++) {
         assert_int_equal(sign(backend, &private), KM_BE_OK);
         move_token(true);
-        hsm_wait(backend, KM_HSM_AWAY);
+        hsm_wait(backend, KM_HSM_UNAVAILABLE);
         assert_int_equal(backend->ops->probe(backend), KM_BE_GONE);
         assert_int_equal(sign(backend, &private), KM_BE_GONE);
         assert_true(km_backend_reason()[0] != '\0');
@@ -154,7 +154,7 @@ static void a_locked_or_read_only_hsm_is_out_until_that_is_over(void **state)
 
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         set_flags(path, cases[i].flag);
-        hsm_wait(backend, KM_HSM_AWAY);
+        hsm_wait(backend, KM_HSM_UNAVAILABLE);
         wait_for_restart(); /* the next processes find it so, too */
         assert_int_equal(backend->ops->probe(backend), KM_BE_GONE);
         assert_non_null(strstr(km_backend_reason(), cases[i].reason));
@@ -255,7 +255,7 @@ static void an_hsm_that_answers_no_more_is_out(void **state)
 
     for (int round = 0; round < 3; round++) {
         assert_int_equal(pthread_create(&thread, NULL, sign_until_it_fails, &private), 0);
-        hsm_wait(backend, KM_HSM_AWAY);
+        hsm_wait(backend, KM_HSM_UNAVAILABLE);
         pthread_join(thread, NULL);
         hsm_wait(backend, KM_HSM_UP);
     }
@@ -523,7 +523,7 @@ static void the_library_finds_no_way_to_the_servers_own_files(void **state)
     backend->ops->close(backend);
     prying.conf.hidden = NULL; /* it does look */
     assert_int_equal(km_hsm_open(&prying.conf, builtin, &backend, &error), KM_OK);
-    hsm_wait(backend, KM_HSM_AWAY);
+    hsm_wait(backend, KM_HSM_UNAVAILABLE);
     backend->ops->close(backend);
 }
 

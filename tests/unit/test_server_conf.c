@@ -91,7 +91,7 @@ static void mistakes_are_named(void **state)
         {"[hsm]\npin = 1234\n", "file:/path"},
         {"[hsm]\nlibrary = /l.so\ntoken = t\npin = file:/p\npreset = abacus\n", "softhsm"},
         {"[hsm]\nsessions = 257\n", "from 1 to 256"},
-        {"[hsm]\nprove = 0\n", "from 1 to 32"},
+        {"[hsm]\nmin_hsms = 0\n", "from 1 to 32"},
     };
 
     struct km_server_conf conf;

@@ -656,8 +656,9 @@ void km_hsm_status(struct km_backend *backend, struct km_hsm_status *ret)
 const char *km_hsm_state_name(enum km_hsm_state state)
 {
     static const char *const names[] = {
-        [KM_HSM_STARTING] = "starting", [KM_HSM_UP] = "up",           [KM_HSM_AWAY] = "away",
-        [KM_HSM_REFUSED] = "refused",   [KM_HSM_STOPPED] = "stopped",
+        [KM_HSM_STARTING] = "starting",       [KM_HSM_UP] = "up",
+        [KM_HSM_UNAVAILABLE] = "unavailable", [KM_HSM_REFUSED] = "refused",
+        [KM_HSM_STOPPED] = "stopped",
     };
 
     return names[state];

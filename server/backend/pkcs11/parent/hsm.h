@@ -81,8 +81,8 @@ const char *km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, con
 enum km_hsm_state {
     KM_HSM_STARTING, /* not reached yet */
     KM_HSM_UP,
-    KM_HSM_AWAY,    /* tried again until it is back */
-    KM_HSM_REFUSED, /* it works, but its key sets do not match the log */
+    KM_HSM_UNAVAILABLE, /* tried again until it is back */
+    KM_HSM_REFUSED,     /* it works, but its key sets do not match the log */
     KM_HSM_STOPPED, /* the PIN was refused or cannot be read: an operator has to mend that and start
                        the server again */
 };

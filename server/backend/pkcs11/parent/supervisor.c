@@ -61,7 +61,7 @@ static void set_state(struct km_keeper *keeper, enum km_hsm_state state, const c
         km_log(KM_LOG_ERROR, "the HSM %s is %s: %s", keeper->conf.token,
                state == KM_HSM_STOPPED
                    ? "not used until an operator mends this and starts the server again"
-                   : "away",
+                   : "unavailable",
                reason);
 }
 
@@ -295,7 +295,7 @@ static enum km_err await_late_status(struct km_keeper *keeper, Kmh__Answer **ret
         if (mark_busy(keeper))
             unexplained_ms = 0;
         else if (unexplained_ms >= SLOW_MS)
-            set_state(keeper, KM_HSM_AWAY, "it is slow to answer");
+            set_state(keeper, KM_HSM_UNAVAILABLE, "it is slow to answer");
 
         err = km_keeper_receive(&keeper->control, SLICE_MS, ret);
     }
@@ -444,7 +444,7 @@ static void *keep(void *arg)
         keeper->status.restarts += !stops;
         pthread_mutex_unlock(&keeper->lock);
         if (!stops)
-            set_state(keeper, is_refused ? KM_HSM_STOPPED : KM_HSM_AWAY, error.reason);
+            set_state(keeper, is_refused ? KM_HSM_STOPPED : KM_HSM_UNAVAILABLE, error.reason);
 
         end(keeper);
         stops = stops || is_refused || !rest(keeper, back_off);

@@ -56,7 +56,7 @@ static bool take(struct km_keeper *keeper, struct km_talk *ret, unsigned *ret_ge
     else
         km_backend_set_reason(
             "the HSM is %s%s",
-            keeper->status.state == KM_HSM_UP ? "busy" : "away: ", keeper->status.reason);
+            keeper->status.state == KM_HSM_UP ? "busy" : "unavailable: ", keeper->status.reason);
 
     pthread_mutex_unlock(&keeper->lock);
     return is_there;
