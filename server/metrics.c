@@ -37,9 +37,9 @@ static void put_requests(const struct km_metrics *metrics, FILE *out)
 
 static void put_connections(const struct km_metrics *metrics, FILE *out)
 {
-    struct km_front_counts counts;
+    struct km_client_listener_counts counts;
 
-    km_front_counts(metrics->front, &counts);
+    km_client_listener_counts(metrics->listener, &counts);
     put(out, "connections", "gauge", "Programs' connections", counts.open_now);
     put(out, "connections_total", "counter", "Programs' connections that were accepted",
         counts.accepted);
@@ -121,7 +121,7 @@ static bool write_health(void *arg, FILE *out)
     return is_well;
 }
 
-const struct km_web_page km_metrics_pages[] = {
+const struct km_http_page km_metrics_pages[] = {
     {"/metrics", "text/plain; version=0.0.4; charset=utf-8", write_metrics},
     {"/health", "text/plain; charset=utf-8", write_health},
     {0},

@@ -17,13 +17,13 @@ struct km_metrics {
     const struct km_server_conf *conf;
     struct km_service *service;
     struct km_replica *replica;
-    const struct km_front *front;
+    const struct km_client_listener *listener;
     struct km_backend *backend;
     atomic_llong certificate_end; /* seconds since 1970 */
 };
 
 /* With a struct km_metrics as `arg`. /metrics: Prometheus' text format, version 0.0.4. /health:
  * whether programs are served, or why not. */
-extern const struct km_web_page km_metrics_pages[];
+extern const struct km_http_page km_metrics_pages[];
 
 #endif

@@ -40,9 +40,9 @@ struct km_server {
     struct km_link *link;
     struct km_replica *replica;
     struct km_service *service;
-    struct km_front *front;
+    struct km_client_listener *listener;
     struct km_metrics metrics;
-    struct km_web *web;
+    struct km_http *http;
     uv_async_t fatal;
     uv_work_t closing;
     atomic_bool is_failed;
@@ -112,9 +112,9 @@ static void close_service(uv_work_t *work)
 {
     struct km_server *server = work->data;
 
-    km_web_close(server->web);
-    if (server->front)
-        km_front_close(server->front);
+    km_http_close(server->http);
+    if (server->listener)
+        km_client_listener_close(server->listener);
     km_service_free(server->service);
 }
 
@@ -123,7 +123,7 @@ static void on_service_closed(uv_work_t *work, int status)
     struct km_server *server = work->data;
 
     (void)status;
-    server->front = NULL;
+    server->listener = NULL;
     server->service = NULL;
     if (server->replica)
         km_replica_stop(server->replica, close_link, server);
@@ -374,12 +374,13 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .prove = conf->hsm.min_hsms,
         .hsm_mode = conf->hsm.conf.quirks.mode == KM_HSM_NATIVE ? "native" : "wrap",
         .witness = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id}};
-    struct km_front_conf front = {.address = conf->address,
-                                  .handshake_ms = conf->handshake_ms,
-                                  .strangers_max = conf->unauthenticated_max,
-                                  .strangers_per_source = conf->unauthenticated_per_source,
-                                  .connections_max = conf->connections_max,
-                                  .buffer_bytes_max = KM_FRONT_BUFFER_BYTES};
+    struct km_client_listener_conf listener = {.address = conf->address,
+                                               .handshake_ms = conf->handshake_ms,
+                                               .unauthenticated_max = conf->unauthenticated_max,
+                                               .unauthenticated_per_source =
+                                                   conf->unauthenticated_per_source,
+                                               .connections_max = conf->connections_max,
+                                               .buffer_bytes_max = KM_CLIENT_BUFFER_BYTES};
     enum km_err err = km_service_new(&service, server->store, server->replica, server->backend,
                                      server->audit, conf->access, &server->service);
 
@@ -388,24 +389,24 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         return err;
     }
 
-    return km_front_open(&front, server->server_tls, km_service_on_request, server->service,
-                         &server->front, error);
+    return km_client_listener_open(&listener, server->server_tls, km_service_on_request,
+                                   server->service, &server->listener, error);
 }
 
-static enum km_err start_web(struct km_server *server, struct km_error *error)
+static enum km_err start_http(struct km_server *server, struct km_error *error)
 {
-    if (!server->conf->web_address)
+    if (!server->conf->http_address)
         return KM_OK;
 
     server->metrics =
         (struct km_metrics){.conf = server->conf,
                             .service = server->service,
                             .replica = server->replica,
-                            .front = server->front,
+                            .listener = server->listener,
                             .backend = server->backend,
                             .certificate_end = km_tls_self(server->server_tls)->not_after};
-    return km_web_open(server->conf->web_address, km_metrics_pages, &server->metrics, &server->web,
-                       error);
+    return km_http_open(server->conf->http_address, km_metrics_pages, &server->metrics,
+                        &server->http, error);
 }
 
 static void on_given_up(void *arg, bool is_failed)
@@ -441,7 +442,7 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
     if (!err)
         err = start_service(server, error);
     if (!err)
-        err = start_web(server, error);
+        err = start_http(server, error);
     if (!err) {
         server->on_stopped = on_stopped;
         server->arg = arg;
@@ -475,7 +476,7 @@ enum km_err km_server_reload(struct km_server *server, struct km_error *error)
         return err;
     }
 
-    km_front_set_tls(server->front, server_tls);
+    km_client_listener_set_tls(server->listener, server_tls);
     km_tls_unref(server->server_tls);
     km_tls_unref(server->client_tls);
     server->server_tls = server_tls;

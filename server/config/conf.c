@@ -109,7 +109,10 @@ static const struct km_conf_row rows[] = {
     TEXT(zone),
     TEXT(address),
     TEXT(peer_address),
-    {.section = "default", .key = "web_address", .kind = KM_CONF_STRING, .offset = AT(web_address)},
+    {.section = "default",
+     .key = "http_address",
+     .kind = KM_CONF_STRING,
+     .offset = AT(http_address)},
     PATH(data_dir),
     {.section = "default", .key = "mark_dir", .kind = KM_CONF_PATH, .offset = AT(mark_dir)},
     PATH(certificate),
@@ -182,8 +185,8 @@ static const char *check(const struct km_server_conf *conf, const char **ret_exp
         return "address";
     if (!km_is_address(conf->peer_address))
         return "peer_address";
-    if (conf->web_address && !km_is_address(conf->web_address))
-        return "web_address";
+    if (conf->http_address && !km_is_address(conf->http_address))
+        return "http_address";
 
     *ret_expected = "another address than `address`";
     if (!strcmp(conf->address, conf->peer_address))

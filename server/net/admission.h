@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Who stands at the front door: every pipe by its id, and those that have a deadline (strangers,
+ * Who stands at the listener door: every pipe by its id, and those that have a deadline (strangers,
  * and messages that arrive in parts) in one list. Knows limits, no TLS.
  */
 #ifndef KM_NET_ADMISSION_H
@@ -12,13 +12,13 @@
 
 #include <stdatomic.h>
 
-struct km_gate_conn {
-    struct km_gate_conn *next; /* in the table */
-    struct km_gate_conn *watch_prev, *watch_next;
-    bool is_watched, is_stranger, has_spoken; /* under the gate's lock */
+struct km_connection {
+    struct km_connection *next; /* in the table */
+    struct km_connection *watch_prev, *watch_next;
+    bool is_watched, is_unauthenticated, has_spoken; /* under the admission's lock */
     bool is_gone; /* its pipe is, while others still hold references; the same */
     int64_t born_ms, deadline;
-    uint32_t id; /* given by the gate */
+    uint32_t id; /* given by the admission */
     struct km_pipe *pipe;
     struct km_source source;
     char text[KM_SOURCE_TEXT_MAX];
@@ -38,47 +38,50 @@ struct km_gate_conn {
     void *owner;
 };
 
-#define KM_GATE_BUCKETS 4096
+#define KM_ADMISSION_BUCKETS 4096
 
-struct km_gate {
+struct km_admission {
     pthread_mutex_t lock;
-    struct km_gate_conn *table[KM_GATE_BUCKETS];
-    struct km_gate_conn *oldest, *newest; /* watched, in order of coming */
-    unsigned n_strangers, n_open, strangers_max, strangers_per_source;
+    struct km_connection *table[KM_ADMISSION_BUCKETS];
+    struct km_connection *oldest, *newest; /* watched, in order of coming */
+    unsigned n_unauthenticated, n_open, unauthenticated_max, unauthenticated_per_source;
     uint32_t last_id;
     pthread_cond_t empty; /* n_open is 0 */
 };
 
-void km_gate_init(struct km_gate *gate, unsigned strangers_max, unsigned strangers_per_source);
-void km_gate_fini(struct km_gate *gate);
+void km_admission_init(struct km_admission *admission, unsigned unauthenticated_max,
+                       unsigned unauthenticated_per_source);
+void km_admission_fini(struct km_admission *admission);
 
 /* A stranger comes. If there are too many, the longest waiting one that has said nothing goes: its
- * id in `*ret_victim` (0: none), for km_gate_close; with nobody to go, the newcomer does: false. On
- * success the gate holds the conn's first reference. */
-bool km_gate_admit(struct km_gate *gate, struct km_gate_conn *conn, uint32_t *ret_victim);
+ * id in `*ret_victim` (0: none), for km_admission_close; with nobody to go, the newcomer does:
+ * false. On success the admission holds the conn's first reference. */
+bool km_admission_add(struct km_admission *admission, struct km_connection *conn,
+                      uint32_t *ret_victim);
 
-/* Takes the conn out, together with the gate's reference, which is the caller's now; NULL if it is
- * gone. */
-struct km_gate_conn *km_gate_remove(struct km_gate *gate, uint32_t id);
+/* Takes the conn out, together with the admission's reference, which is the caller's now; NULL if
+ * it is gone. */
+struct km_connection *km_admission_remove(struct km_admission *admission, uint32_t id);
 
 /* A stranger has said something that makes sense. */
-void km_gate_hear(struct km_gate *gate, struct km_gate_conn *conn);
-/* Undoes km_gate_hear, so that `conn` is among the first to be evicted. */
-void km_gate_demote(struct km_gate *gate, struct km_gate_conn *conn);
+void km_admission_mark_active(struct km_admission *admission, struct km_connection *conn);
+/* Undoes km_admission_mark_active, so that `conn` is among the first to be evicted. */
+void km_admission_mark_idle(struct km_admission *admission, struct km_connection *conn);
 /* No stranger any more. */
-void km_gate_know(struct km_gate *gate, struct km_gate_conn *conn);
+void km_admission_exempt(struct km_admission *admission, struct km_connection *conn);
 /* Expects something of `conn` until `deadline` (0: no more). */
-void km_gate_watch(struct km_gate *gate, struct km_gate_conn *conn, int64_t deadline);
+void km_admission_set_deadline(struct km_admission *admission, struct km_connection *conn,
+                               int64_t deadline);
 
 /* Up to `max` conns whose deadline has passed, by id; they are not reported again. */
-size_t km_gate_expired(struct km_gate *gate, int64_t now, uint32_t *ret, size_t max,
-                       size_t *ret_strangers);
+size_t km_admission_take_expired(struct km_admission *admission, int64_t now, uint32_t *ret,
+                                 size_t max, size_t *ret_unauthenticated);
 
 /* Closes the pipe of conn `id`, if it is still there. */
-void km_gate_close(struct km_gate *gate, uint32_t id);
+void km_admission_close(struct km_admission *admission, uint32_t id);
 /* Closes all, and waits until each of them was taken out. Nobody may be admitted any more. */
-void km_gate_close_all(struct km_gate *gate);
+void km_admission_close_all(struct km_admission *admission);
 
-unsigned km_gate_strangers(struct km_gate *gate, unsigned *ret_open);
+unsigned km_admission_count(struct km_admission *admission, unsigned *ret_open);
 
 #endif

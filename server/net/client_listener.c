@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The front door: what the messages of a pipe mean. A pipe has one message in work at a time
- * (pipe.h), and its conn (gate.h) belongs to whoever has that until the answer is sent. Threads:
- * the listener's, and whoever answers.
+ * The listener door: what the messages of a pipe mean. A pipe has one message in work at a time
+ * (pipe.h), and its conn (admission.h) belongs to whoever has that until the answer is sent.
+ * Threads: the listener's, and whoever answers.
  */
 #include "server/net/client_listener.h"
 
@@ -38,16 +38,16 @@ static const char connections_full[] = "this identity's share of the connections
 static const char buffers_full[] =
     "this identity's share of the message buffers is full; exchange fewer large messages at once";
 
-struct km_front {
+struct km_client_listener {
     atomic_int refs; /* the owner, and each conn */
-    struct km_front_conf conf;
-    struct km_listener *listener;
-    km_front_handler on_request;
+    struct km_client_listener_conf conf;
+    struct km_listener *port;
+    km_client_handler on_request;
     void *arg;
     pthread_mutex_t tls_lock;
     struct km_tls *tls;
-    struct km_gate gate;
-    struct km_quiet quiet;
+    struct km_admission admission;
+    struct km_log_limiter limiter;
     struct km_quota *connections;
     struct km_quota *buffers; /* bytes of `whole` and `rest` of all conns */
     atomic_uint n_known;
@@ -55,45 +55,45 @@ struct km_front {
         requests;
 };
 
-struct km_front_request {
-    struct km_gate_conn *conn;
+struct km_client_request {
+    struct km_connection *conn;
     struct km_pipe_header header; /* leads the answer back */
 };
 
 /* --- lifetimes */
 
-static void unref_front(struct km_front *front)
+static void unref_listener(struct km_client_listener *listener)
 {
-    if (!front || atomic_fetch_sub(&front->refs, 1) != 1)
+    if (!listener || atomic_fetch_sub(&listener->refs, 1) != 1)
         return;
 
-    km_gate_fini(&front->gate);
-    km_quiet_fini(&front->quiet);
-    km_quota_free(front->connections);
-    km_quota_free(front->buffers);
-    km_tls_unref(front->tls);
-    pthread_mutex_destroy(&front->tls_lock);
-    free((char *)(uintptr_t)front->conf.address);
-    free(front);
+    km_admission_fini(&listener->admission);
+    km_log_limiter_fini(&listener->limiter);
+    km_quota_free(listener->connections);
+    km_quota_free(listener->buffers);
+    km_tls_unref(listener->tls);
+    pthread_mutex_destroy(&listener->tls_lock);
+    free((char *)(uintptr_t)listener->conf.address);
+    free(listener);
 }
 
 /* Allocates `size` bytes at the identity's expense. NULL: over its share, or out of memory. */
-static uint8_t *new_buffer(struct km_gate_conn *conn, size_t size)
+static uint8_t *new_buffer(struct km_connection *conn, size_t size)
 {
-    struct km_front *front = conn->owner;
+    struct km_client_listener *listener = conn->owner;
 
-    if (!km_quota_acquire(front->buffers, &conn->identity, size))
+    if (!km_quota_acquire(listener->buffers, &conn->identity, size))
         return NULL;
 
     uint8_t *buffer = malloc(size);
     if (!buffer)
-        km_quota_release(front->buffers, &conn->identity, size);
+        km_quota_release(listener->buffers, &conn->identity, size);
     return buffer;
 }
 
-static void drop_buffer(struct km_gate_conn *conn, uint8_t **buffer, size_t used, size_t size)
+static void drop_buffer(struct km_connection *conn, uint8_t **buffer, size_t used, size_t size)
 {
-    struct km_front *front = conn->owner;
+    struct km_client_listener *listener = conn->owner;
 
     if (!*buffer)
         return;
@@ -101,30 +101,30 @@ static void drop_buffer(struct km_gate_conn *conn, uint8_t **buffer, size_t used
     km_wipe(*buffer, used);
     free(*buffer);
     *buffer = NULL;
-    km_quota_release(front->buffers, &conn->identity, size);
+    km_quota_release(listener->buffers, &conn->identity, size);
 }
 
-static void drop_whole(struct km_gate_conn *conn)
+static void drop_whole(struct km_connection *conn)
 {
     drop_buffer(conn, &conn->whole, conn->whole_len, conn->whole_cap);
     conn->whole_len = conn->whole_cap = 0;
 }
 
-static void drop_rest(struct km_gate_conn *conn)
+static void drop_rest(struct km_connection *conn)
 {
     drop_buffer(conn, &conn->rest, conn->rest_len, conn->rest_len);
     conn->rest_len = conn->rest_at = 0;
 }
 
-static void unref_conn(struct km_gate_conn *conn)
+static void unref_conn(struct km_connection *conn)
 {
-    struct km_front *front = conn->owner;
+    struct km_client_listener *listener = conn->owner;
 
     if (atomic_fetch_sub(&conn->refs, 1) != 1)
         return;
     if (conn->is_admitted) {
-        atomic_fetch_sub(&front->n_known, 1);
-        km_quota_release(front->connections, &conn->identity, 1);
+        atomic_fetch_sub(&listener->n_known, 1);
+        km_quota_release(listener->connections, &conn->identity, 1);
     }
 
     km_channel_free(conn->channel);
@@ -132,11 +132,11 @@ static void unref_conn(struct km_gate_conn *conn)
     drop_rest(conn);
     km_pipe_unref(conn->pipe);
     free(conn);
-    unref_front(front);
+    unref_listener(listener);
 }
 
 /* Ends a connection whose message this thread has in work. */
-static void shut(struct km_gate_conn *conn)
+static void shut(struct km_connection *conn)
 {
     conn->is_closing = true;
     km_pipe_close(conn->pipe);
@@ -145,7 +145,7 @@ static void shut(struct km_gate_conn *conn)
 /* --- answers */
 
 /* False: the connection ends. */
-static bool seal(struct km_gate_conn *conn, const uint8_t *data, size_t len, bool has_more,
+static bool seal(struct km_connection *conn, const uint8_t *data, size_t len, bool has_more,
                  const uint8_t **ret, size_t *ret_len)
 {
     if (km_channel_seal(conn->channel, data, len, has_more, ret, ret_len) == KM_OK)
@@ -154,9 +154,9 @@ static bool seal(struct km_gate_conn *conn, const uint8_t *data, size_t len, boo
     return false;
 }
 
-static void answer_rest(struct km_gate_conn *conn, const struct km_pipe_header *header)
+static void answer_rest(struct km_connection *conn, const struct km_pipe_header *header)
 {
-    struct km_front *front = conn->owner;
+    struct km_client_listener *listener = conn->owner;
     const uint8_t *part = conn->rest + conn->rest_at;
     const uint8_t *frame;
     size_t left = conn->rest_len - conn->rest_at, len = left < KM_PART_MAX ? left : KM_PART_MAX,
@@ -165,7 +165,7 @@ static void answer_rest(struct km_gate_conn *conn, const struct km_pipe_header *
     bool is_sealed = seal(conn, part, len, has_more, &frame, &frame_len);
 
     conn->rest_at += len;
-    km_gate_watch(&front->gate, conn, has_more ? km_now_ms() + PART_MS : 0);
+    km_admission_set_deadline(&listener->admission, conn, has_more ? km_now_ms() + PART_MS : 0);
     if (!has_more)
         drop_rest(conn); /* before the conn is another's */
     if (is_sealed)
@@ -173,7 +173,7 @@ static void answer_rest(struct km_gate_conn *conn, const struct km_pipe_header *
 }
 
 /* Ends the current request with a reply of at most KM_PART_MAX bytes. */
-static void send_short_reply(struct km_gate_conn *conn, const struct km_pipe_header *header,
+static void send_short_reply(struct km_connection *conn, const struct km_pipe_header *header,
                              const uint8_t *data, size_t len)
 {
     const uint8_t *frame;
@@ -185,17 +185,17 @@ static void send_short_reply(struct km_gate_conn *conn, const struct km_pipe_hea
         km_pipe_send(conn->pipe, header, frame, frame_len);
 }
 
-static void count_refusal(struct km_gate_conn *conn, const char *reason)
+static void count_refusal(struct km_connection *conn, const char *reason)
 {
-    struct km_front *front = conn->owner;
+    struct km_client_listener *listener = conn->owner;
 
-    atomic_fetch_add(&front->refused_limit, 1);
-    km_quiet_log(&front->quiet, KM_LOG_WARN, "refused %s %s: %s", conn->text, conn->identity.uri,
-                 reason);
+    atomic_fetch_add(&listener->refused_limit, 1);
+    km_log_limited(&listener->limiter, KM_LOG_WARN, "refused %s %s: %s", conn->text,
+                   conn->identity.uri, reason);
 }
 
 /* Ends the current request with a Reply that names the limit it exceeded. */
-static void send_refusal(struct km_gate_conn *conn, const struct km_pipe_header *header,
+static void send_refusal(struct km_connection *conn, const struct km_pipe_header *header,
                          Kmw__Reply__Verdict verdict, const char *reason)
 {
     Kmw__Reply reply = KMW__REPLY__INIT;
@@ -212,7 +212,7 @@ static void send_refusal(struct km_gate_conn *conn, const struct km_pipe_header 
     send_short_reply(conn, header, packed, kmw__reply__pack(&reply, packed));
 }
 
-static void send_long_reply(struct km_gate_conn *conn, const struct km_pipe_header *header,
+static void send_long_reply(struct km_connection *conn, const struct km_pipe_header *header,
                             const uint8_t *data, size_t len)
 {
     conn->rest = new_buffer(conn, len);
@@ -228,9 +228,9 @@ static void send_long_reply(struct km_gate_conn *conn, const struct km_pipe_head
     answer_rest(conn, header);
 }
 
-void km_front_reply(struct km_front_request *request, const uint8_t *data, size_t len)
+void km_client_listener_reply(struct km_client_request *request, const uint8_t *data, size_t len)
 {
-    struct km_gate_conn *conn = request->conn;
+    struct km_connection *conn = request->conn;
 
     if (len <= KM_PART_MAX)
         send_short_reply(conn, &request->header, data, len);
@@ -246,52 +246,52 @@ void km_front_reply(struct km_front_request *request, const uint8_t *data, size_
 
 /* --- messages. Each of these has the pipe's message in work, and answers it or closes the pipe. */
 
-static void count_malformed(struct km_gate_conn *conn, const char *why)
+static void count_malformed(struct km_connection *conn, const char *why)
 {
-    struct km_front *front = conn->owner;
+    struct km_client_listener *listener = conn->owner;
     const struct km_identity *peer = conn->is_known ? &conn->identity : NULL;
 
-    atomic_fetch_add(&front->malformed, 1);
-    km_quiet_log(&front->quiet, KM_LOG_WARN, "closed %s %s: %s", conn->text,
-                 peer ? peer->uri : "(unknown)", why);
+    atomic_fetch_add(&listener->malformed, 1);
+    km_log_limited(&listener->limiter, KM_LOG_WARN, "closed %s %s: %s", conn->text,
+                   peer ? peer->uri : "(unknown)", why);
 }
 
-static void refuse_malformed(struct km_gate_conn *conn, const char *why)
+static void refuse_malformed(struct km_connection *conn, const char *why)
 {
     count_malformed(conn, why);
     shut(conn);
 }
 
 /* Lets go of a stranger whose handshake failed; with an alert to send, a little later. */
-static void refuse_stranger(struct km_gate_conn *conn, const struct km_pipe_header *header,
-                            enum km_err err, const uint8_t *frame, size_t len)
+static void refuse_handshake(struct km_connection *conn, const struct km_pipe_header *header,
+                             enum km_err err, const uint8_t *frame, size_t len)
 {
-    struct km_front *front = conn->owner;
+    struct km_client_listener *listener = conn->owner;
 
     if (err == KM_ERR_PROTO || err == KM_ERR_VERSION) {
         refuse_malformed(conn, km_channel_reason(conn->channel));
         return;
     }
 
-    atomic_fetch_add(&front->refused_tls, 1);
-    km_quiet_log(&front->quiet, KM_LOG_WARN, "refused %s: %s", conn->text,
-                 km_channel_reason(conn->channel));
+    atomic_fetch_add(&listener->refused_tls, 1);
+    km_log_limited(&listener->limiter, KM_LOG_WARN, "refused %s: %s", conn->text,
+                   km_channel_reason(conn->channel));
     if (len == 0) {
         shut(conn);
         return;
     }
 
     conn->is_closing = true;
-    km_gate_know(&front->gate, conn); /* counted as refused, not as timed out */
-    km_gate_watch(&front->gate, conn, km_now_ms() + REFUSAL_MS);
+    km_admission_exempt(&listener->admission, conn); /* counted as refused, not as timed out */
+    km_admission_set_deadline(&listener->admission, conn, km_now_ms() + REFUSAL_MS);
     km_pipe_send(conn->pipe, header, frame, len);
 }
 
-static enum km_err new_channel(struct km_front *front, struct km_channel **ret)
+static enum km_err new_channel(struct km_client_listener *listener, struct km_channel **ret)
 {
-    pthread_mutex_lock(&front->tls_lock);
-    struct km_tls *tls = km_tls_ref(front->tls);
-    pthread_mutex_unlock(&front->tls_lock);
+    pthread_mutex_lock(&listener->tls_lock);
+    struct km_tls *tls = km_tls_ref(listener->tls);
+    pthread_mutex_unlock(&listener->tls_lock);
 
     enum km_err err = km_channel_new(tls, NULL, NULL, ret);
     km_tls_unref(tls);
@@ -301,32 +301,32 @@ static enum km_err new_channel(struct km_front *front, struct km_channel **ret)
 /* Charges an authenticated connection to its identity, unless that is done already. Beyond the
  * identity's share, the connection keeps the deadline and the limits of an unauthenticated one,
  * which leaves time to tell the client why its request is refused. */
-static bool admit(struct km_gate_conn *conn)
+static bool admit(struct km_connection *conn)
 {
-    struct km_front *front = conn->owner;
+    struct km_client_listener *listener = conn->owner;
 
     if (conn->is_admitted)
         return true;
-    if (!km_quota_acquire(front->connections, &conn->identity, 1))
+    if (!km_quota_acquire(listener->connections, &conn->identity, 1))
         return false;
 
     conn->is_admitted = true;
-    if (atomic_fetch_add(&front->n_known, 1) < FAST_MAX)
+    if (atomic_fetch_add(&listener->n_known, 1) < FAST_MAX)
         km_channel_keep_memory(conn->channel);
-    atomic_fetch_add(&front->authenticated, 1);
-    km_gate_know(&front->gate, conn);
+    atomic_fetch_add(&listener->authenticated, 1);
+    km_admission_exempt(&listener->admission, conn);
     return true;
 }
 
-static void on_handshake(struct km_gate_conn *conn, const struct km_pipe_header *header,
+static void on_handshake(struct km_connection *conn, const struct km_pipe_header *header,
                          const uint8_t *body, size_t body_len)
 {
-    struct km_front *front = conn->owner;
+    struct km_client_listener *listener = conn->owner;
     const uint8_t *frame = NULL;
     size_t len = 0;
     bool is_done = false;
 
-    if (!conn->channel && new_channel(front, &conn->channel) != KM_OK) {
+    if (!conn->channel && new_channel(listener, &conn->channel) != KM_OK) {
         shut(conn);
         return;
     }
@@ -338,18 +338,18 @@ static void on_handshake(struct km_gate_conn *conn, const struct km_pipe_header 
 
     enum km_err err = km_channel_handshake(conn->channel, body, body_len, &frame, &len, &is_done);
     if (err != KM_OK) {
-        refuse_stranger(conn, header, err, frame, len);
+        refuse_handshake(conn, header, err, frame, len);
         return;
     }
 
     if (conn->n_handshakes == 1)
-        km_gate_hear(&front->gate, conn);
+        km_admission_mark_active(&listener->admission, conn);
     if (is_done) {
         conn->is_known = true;
         conn->identity = *km_channel_peer(conn->channel);
         if (!admit(conn)) {
             count_refusal(conn, connections_full);
-            km_gate_demote(&front->gate, conn);
+            km_admission_mark_idle(&listener->admission, conn);
         }
     }
 
@@ -357,7 +357,7 @@ static void on_handshake(struct km_gate_conn *conn, const struct km_pipe_header 
 }
 
 /* Adds a part to conn->whole. */
-static bool collect(struct km_gate_conn *conn, const uint8_t *data, size_t len)
+static bool collect(struct km_connection *conn, const uint8_t *data, size_t len)
 {
     if (conn->whole_len + len >
         conn->whole_cap) { /* no realloc: it would leave a copy that nobody wipes */
@@ -380,34 +380,34 @@ static bool collect(struct km_gate_conn *conn, const uint8_t *data, size_t len)
     return true;
 }
 
-static void hand_over(struct km_gate_conn *conn, const struct km_pipe_header *header,
+static void hand_over(struct km_connection *conn, const struct km_pipe_header *header,
                       const uint8_t *data, size_t len)
 {
-    struct km_front *front = conn->owner;
-    struct km_front_request *request = malloc(sizeof(*request));
+    struct km_client_listener *listener = conn->owner;
+    struct km_client_request *request = malloc(sizeof(*request));
 
     if (!request) {
         shut(conn);
         return;
     }
 
-    *request = (struct km_front_request){conn, *header};
+    *request = (struct km_client_request){conn, *header};
     atomic_fetch_add(&conn->refs, 1);
-    atomic_fetch_add_explicit(&front->requests, 1, memory_order_relaxed);
-    front->on_request(front->arg, request, &conn->identity, data, len);
+    atomic_fetch_add_explicit(&listener->requests, 1, memory_order_relaxed);
+    listener->on_request(listener->arg, request, &conn->identity, data, len);
 }
 
-bool km_front_is_backlogged(const struct km_front_request *request)
+bool km_client_listener_is_backlogged(const struct km_client_request *request)
 {
     return km_pipe_is_backlogged(request->conn->pipe);
 }
 
 /* Takes one part of a request. The client expects a reply only after its last part, so a refused
  * request is read to its end and discarded. */
-static void on_request_part(struct km_gate_conn *conn, const struct km_pipe_header *header,
+static void on_request_part(struct km_connection *conn, const struct km_pipe_header *header,
                             const uint8_t *data, size_t len, bool has_more)
 {
-    struct km_front *front = conn->owner;
+    struct km_client_listener *listener = conn->owner;
     bool is_multipart = has_more || conn->whole || conn->refusal;
 
     if (!admit(conn))
@@ -418,7 +418,7 @@ static void on_request_part(struct km_gate_conn *conn, const struct km_pipe_head
     }
 
     if (is_multipart && conn->is_admitted)
-        km_gate_watch(&front->gate, conn, has_more ? km_now_ms() + PART_MS : 0);
+        km_admission_set_deadline(&listener->admission, conn, has_more ? km_now_ms() + PART_MS : 0);
 
     if (has_more) {
         if (seal(conn, NULL, 0, false /* has_more */, &data, &len))
@@ -432,7 +432,7 @@ static void on_request_part(struct km_gate_conn *conn, const struct km_pipe_head
     }
 }
 
-static void on_data(struct km_gate_conn *conn, const struct km_pipe_header *header,
+static void on_data(struct km_connection *conn, const struct km_pipe_header *header,
                     const uint8_t *body, size_t body_len)
 {
     const struct km_identity *peer = &conn->identity;
@@ -463,7 +463,7 @@ static void on_data(struct km_gate_conn *conn, const struct km_pipe_header *head
 static void on_message(void *arg, const struct km_pipe_header *header, const uint8_t *body,
                        size_t len)
 {
-    struct km_gate_conn *conn = arg;
+    struct km_connection *conn = arg;
 
     if (conn->is_closing)
         shut(conn);
@@ -477,42 +477,42 @@ static void on_message(void *arg, const struct km_pipe_header *header, const uin
 
 static void on_end(void *arg, const char *malformed)
 {
-    struct km_gate_conn *conn = arg;
-    struct km_front *front = conn->owner;
+    struct km_connection *conn = arg;
+    struct km_client_listener *listener = conn->owner;
 
     if (malformed)
         count_malformed(conn, malformed);
-    (void)km_gate_remove(&front->gate, conn->id);
+    (void)km_admission_remove(&listener->admission, conn->id);
     unref_conn(conn);
 }
 
 static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *from)
 {
-    struct km_front *front = arg;
+    struct km_client_listener *listener = arg;
     uint32_t victim;
-    struct km_gate_conn *conn = calloc(1, sizeof(*conn));
+    struct km_connection *conn = calloc(1, sizeof(*conn));
 
     if (!conn)
         return NULL;
 
-    atomic_fetch_add(&front->accepted, 1);
-    atomic_fetch_add(&front->refs, 1);
+    atomic_fetch_add(&listener->accepted, 1);
+    atomic_fetch_add(&listener->refs, 1);
     atomic_init(&conn->refs, 1);
-    conn->owner = front;
+    conn->owner = listener;
     conn->pipe = pipe;
     conn->born_ms = km_now_ms();
-    conn->deadline = conn->born_ms + front->conf.handshake_ms;
+    conn->deadline = conn->born_ms + listener->conf.handshake_ms;
     km_source_of_address(from, &conn->source, conn->text);
 
-    bool is_admitted = km_gate_admit(&front->gate, conn, &victim);
+    bool is_admitted = km_admission_add(&listener->admission, conn, &victim);
     if (victim != 0 || !is_admitted) {
-        atomic_fetch_add(&front->refused_limit, 1);
-        km_quiet_log(&front->quiet, KM_LOG_WARN, "too many unauthenticated connections (from %s)",
-                     conn->text);
+        atomic_fetch_add(&listener->refused_limit, 1);
+        km_log_limited(&listener->limiter, KM_LOG_WARN,
+                       "too many unauthenticated connections (from %s)", conn->text);
     }
 
     if (victim != 0)
-        km_gate_close(&front->gate, victim);
+        km_admission_close(&listener->admission, victim);
     if (is_admitted)
         return conn;
 
@@ -523,39 +523,40 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
 
 static void on_tick(void *arg)
 {
-    struct km_front *front = arg;
+    struct km_client_listener *listener = arg;
     uint32_t late[64];
     size_t n;
-    size_t n_strangers;
+    size_t n_unauthenticated;
 
     do {
-        n = km_gate_expired(&front->gate, km_now_ms(), late, sizeof(late) / sizeof(late[0]),
-                            &n_strangers);
-        atomic_fetch_add(&front->timed_out, n_strangers);
-        if (n_strangers > 0)
-            km_quiet_log(&front->quiet, KM_LOG_WARN,
-                         "closed %zu connections: no handshake within %u ms", n_strangers,
-                         front->conf.handshake_ms);
+        n = km_admission_take_expired(&listener->admission, km_now_ms(), late,
+                                      sizeof(late) / sizeof(late[0]), &n_unauthenticated);
+        atomic_fetch_add(&listener->timed_out, n_unauthenticated);
+        if (n_unauthenticated > 0)
+            km_log_limited(&listener->limiter, KM_LOG_WARN,
+                           "closed %zu connections: no handshake within %u ms", n_unauthenticated,
+                           listener->conf.handshake_ms);
 
         for (size_t i = 0; i < n; i++)
-            km_gate_close(&front->gate, late[i]);
+            km_admission_close(&listener->admission, late[i]);
     } while (n == sizeof(late) / sizeof(late[0]));
 
-    km_quiet_flush(&front->quiet);
+    km_log_limiter_flush(&listener->limiter);
 }
 
 /* --- open, close */
 
 /* The quota of connections, reduced if necessary so that the process cannot run out of descriptors.
  */
-static struct km_quota *new_connection_quota(const struct km_front_conf *conf)
+static struct km_quota *new_connection_quota(const struct km_client_listener_conf *conf)
 {
     struct rlimit files;
 
     if (getrlimit(RLIMIT_NOFILE, &files) != 0)
         files.rlim_cur = RLIM_INFINITY;
 
-    rlim_t usable = files.rlim_cur - MIN(files.rlim_cur / 2, OWN_DESCRIPTORS + conf->strangers_max);
+    rlim_t usable =
+        files.rlim_cur - MIN(files.rlim_cur / 2, OWN_DESCRIPTORS + conf->unauthenticated_max);
     rlim_t reserve = MIN(usable / 16, CONNECTION_RESERVE);
     rlim_t capacity = MIN(usable - (KM_QUOTA_CLASSES - 1) * reserve, conf->connections_max);
 
@@ -566,85 +567,87 @@ static struct km_quota *new_connection_quota(const struct km_front_conf *conf)
     return km_quota_new((size_t)capacity, (size_t)reserve);
 }
 
-enum km_err km_front_open(const struct km_front_conf *conf, struct km_tls *tls,
-                          km_front_handler on_request, void *arg, struct km_front **ret,
-                          struct km_error *error)
+enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, struct km_tls *tls,
+                                    km_client_handler on_request, void *arg,
+                                    struct km_client_listener **ret, struct km_error *error)
 {
-    struct km_front *front = calloc(1, sizeof(*front));
-    if (!front) {
+    struct km_client_listener *listener = calloc(1, sizeof(*listener));
+    if (!listener) {
         km_error_set(error, "out of memory");
         return KM_ERR_NOMEM;
     }
 
-    atomic_init(&front->refs, 1);
-    front->conf = *conf;
-    front->conf.address = strdup(conf->address);
-    front->on_request = on_request;
-    front->arg = arg;
-    front->tls = km_tls_ref(tls);
-    pthread_mutex_init(&front->tls_lock, NULL);
-    km_gate_init(&front->gate, conf->strangers_max, conf->strangers_per_source);
-    km_quiet_init(&front->quiet);
-    front->connections = new_connection_quota(conf);
-    front->buffers = km_quota_new(conf->buffer_bytes_max, BUFFER_RESERVE);
+    atomic_init(&listener->refs, 1);
+    listener->conf = *conf;
+    listener->conf.address = strdup(conf->address);
+    listener->on_request = on_request;
+    listener->arg = arg;
+    listener->tls = km_tls_ref(tls);
+    pthread_mutex_init(&listener->tls_lock, NULL);
+    km_admission_init(&listener->admission, conf->unauthenticated_max,
+                      conf->unauthenticated_per_source);
+    km_log_limiter_init(&listener->limiter);
+    listener->connections = new_connection_quota(conf);
+    listener->buffers = km_quota_new(conf->buffer_bytes_max, BUFFER_RESERVE);
 
     static const struct km_pipe_events events = {on_open, on_message, on_end, on_tick};
     enum km_err err = KM_ERR_NOMEM;
-    if (!front->conf.address || !front->connections || !front->buffers)
+    if (!listener->conf.address || !listener->connections || !listener->buffers)
         km_error_set(error, "out of memory");
     else
         err = km_listener_open(&(struct km_listener_conf){.address = conf->address,
                                                           .thread = "km-desk",
                                                           .n_threads = km_listener_threads(),
                                                           .body_max = KM_FRAME_MAX},
-                               &events, front, &front->listener, error);
+                               &events, listener, &listener->port, error);
     if (err != KM_OK) {
-        km_front_close(front);
+        km_client_listener_close(listener);
         return err;
     }
 
-    *ret = front;
+    *ret = listener;
     return KM_OK;
 }
 
-void km_front_set_tls(struct km_front *front, struct km_tls *tls)
+void km_client_listener_set_tls(struct km_client_listener *listener, struct km_tls *tls)
 {
     km_tls_ref(tls);
-    pthread_mutex_lock(&front->tls_lock);
+    pthread_mutex_lock(&listener->tls_lock);
 
-    struct km_tls *old = front->tls;
-    front->tls = tls;
-    pthread_mutex_unlock(&front->tls_lock);
+    struct km_tls *old = listener->tls;
+    listener->tls = tls;
+    pthread_mutex_unlock(&listener->tls_lock);
     km_tls_unref(old);
 }
 
-void km_front_close(struct km_front *front)
+void km_client_listener_close(struct km_client_listener *listener)
 {
-    if (!front)
+    if (!listener)
         return;
-    if (front->listener)
-        km_listener_stop(front->listener);
+    if (listener->port)
+        km_listener_stop(listener->port);
 
-    km_gate_close_all(&front->gate);
-    km_listener_close(front->listener);
-    unref_front(front);
+    km_admission_close_all(&listener->admission);
+    km_listener_close(listener->port);
+    unref_listener(listener);
 }
 
-void km_front_counts(const struct km_front *front, struct km_front_counts *ret)
+void km_client_listener_counts(const struct km_client_listener *listener,
+                               struct km_client_listener_counts *ret)
 {
     unsigned open_now;
-    struct km_gate *gate =
-        (struct km_gate *)(uintptr_t)&front->gate; /* its lock, not its content */
+    struct km_admission *admission =
+        (struct km_admission *)(uintptr_t)&listener->admission; /* its lock, not its content */
 
-    *ret = (struct km_front_counts){
-        .accepted = front->accepted,
-        .authenticated = front->authenticated,
-        .refused_tls = front->refused_tls,
-        .refused_limit = front->refused_limit,
-        .timed_out = front->timed_out,
-        .malformed = front->malformed,
-        .requests = front->requests,
+    *ret = (struct km_client_listener_counts){
+        .accepted = listener->accepted,
+        .authenticated = listener->authenticated,
+        .refused_tls = listener->refused_tls,
+        .refused_limit = listener->refused_limit,
+        .timed_out = listener->timed_out,
+        .malformed = listener->malformed,
+        .requests = listener->requests,
     };
-    ret->strangers_now = km_gate_strangers(gate, &open_now);
+    ret->unauthenticated_now = km_admission_count(admission, &open_now);
     ret->open_now = open_now;
 }

@@ -43,13 +43,13 @@ static bool load(struct km_error *error)
     if (library FUNCTIONS(X))
         return true;
 #undef X
-    km_error_set(error, "web_address needs a library: %s", dlerror());
+    km_error_set(error, "http_address needs a library: %s", dlerror());
     return false;
 }
 
-struct km_web {
+struct km_http {
     struct MHD_Daemon *daemon;
-    const struct km_web_page *pages;
+    const struct km_http_page *pages;
     void *arg;
 };
 
@@ -82,8 +82,8 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
                                   const char *method, const char *version, const char *upload,
                                   size_t *upload_len, void **state)
 {
-    struct km_web *web = arg;
-    const struct km_web_page *page = web->pages;
+    struct km_http *http = arg;
+    const struct km_http_page *page = http->pages;
     char *text = NULL;
     size_t len = 0;
 
@@ -103,7 +103,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     if (!out)
         return MHD_NO;
 
-    bool is_well = page->write(web->arg, out);
+    bool is_well = page->write(http->arg, out);
     if (fclose(out) != 0) {
         free(text);
         return MHD_NO;
@@ -130,8 +130,8 @@ static bool is_loopback(int fd)
                : ntohl(at.v4.sin_addr.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
 }
 
-enum km_err km_web_open(const char *address, const struct km_web_page *pages, void *arg,
-                        struct km_web **ret, struct km_error *error)
+enum km_err km_http_open(const char *address, const struct km_http_page *pages, void *arg,
+                         struct km_http **ret, struct km_error *error)
 {
     sigset_t old;
     int fd = load(error) ? km_listen_on(address, error) : -1;
@@ -146,34 +146,35 @@ enum km_err km_web_open(const char *address, const struct km_web_page *pages, vo
         return KM_ERR_NET;
     }
 
-    struct km_web *web = calloc(1, sizeof(*web));
-    if (web) {
-        *web = (struct km_web){.pages = pages, .arg = arg};
+    struct km_http *http = calloc(1, sizeof(*http));
+    if (http) {
+        *http = (struct km_http){.pages = pages, .arg = arg};
         km_thread_hold_signals(&old);
-        web->daemon = mhd.MHD_start_daemon(
-            MHD_USE_EPOLL_INTERNAL_THREAD, 0, NULL, NULL, on_request, web, MHD_OPTION_LISTEN_SOCKET,
-            fd, MHD_OPTION_CONNECTION_LIMIT, CONNECTIONS_MAX, MHD_OPTION_CONNECTION_TIMEOUT,
-            SILENCE_S, MHD_OPTION_CONNECTION_MEMORY_LIMIT, CONNECTION_BYTES, MHD_OPTION_END);
+        http->daemon = mhd.MHD_start_daemon(
+            MHD_USE_EPOLL_INTERNAL_THREAD, 0, NULL, NULL, on_request, http,
+            MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT, CONNECTIONS_MAX,
+            MHD_OPTION_CONNECTION_TIMEOUT, SILENCE_S, MHD_OPTION_CONNECTION_MEMORY_LIMIT,
+            CONNECTION_BYTES, MHD_OPTION_END);
         km_thread_free_signals(&old);
     }
 
-    if (!web || !web->daemon) {
+    if (!http || !http->daemon) {
         km_error_set(error, "%s: %s", address, km_err_text(KM_ERR_NOMEM));
-        if (!web) /* else it is the library's, which may have closed it */
+        if (!http) /* else it is the library's, which may have closed it */
             close(fd);
 
-        free(web);
+        free(http);
         return KM_ERR_NOMEM;
     }
 
-    *ret = web;
+    *ret = http;
     return KM_OK;
 }
 
-void km_web_close(struct km_web *web)
+void km_http_close(struct km_http *http)
 {
-    if (!web)
+    if (!http)
         return;
-    mhd.MHD_stop_daemon(web->daemon);
-    free(web);
+    mhd.MHD_stop_daemon(http->daemon);
+    free(http);
 }

@@ -12,7 +12,7 @@
 #include <stddef.h>
 #include <stdio.h>
 
-struct km_web_page {
+struct km_http_page {
     const char *path; /* "/metrics"; NULL ends a list of pages */
     const char *type; /* Content-Type */
     /* Writes the page. False: its status is 503 (Service Unavailable), not 200. On a thread of its
@@ -21,14 +21,14 @@ struct km_web_page {
     bool (*write)(void *arg, FILE *out);
 };
 
-struct km_web;
+struct km_http;
 
-/* `pages` and `arg` are borrowed until km_web_close. Errors, with `error`: KM_ERR_NET (the address
+/* `pages` and `arg` are borrowed until km_http_close. Errors, with `error`: KM_ERR_NET (the address
  * cannot be listened on, or is not a loopback address), KM_ERR_NOMEM. */
-enum km_err km_web_open(const char *address, const struct km_web_page *pages, void *arg,
-                        struct km_web **ret, struct km_error *error) KM_CHECKED;
+enum km_err km_http_open(const char *address, const struct km_http_page *pages, void *arg,
+                         struct km_http **ret, struct km_error *error) KM_CHECKED;
 
 /* Waits for a page that is being written. NULL: nothing. */
-void km_web_close(struct km_web *web);
+void km_http_close(struct km_http *http);
 
 #endif

@@ -4,7 +4,7 @@
  * name is a member's are let in, and only as that member.
  *
  * Threads: one reads all of them, another one accepts and puts out who is late; they and the loop
- * share the guests under p->lock. Channels and buffers are the reader's alone.
+ * share the inbound under p->lock. Channels and buffers are the reader's alone.
  */
 #include "server/net/peers_private.h"
 
@@ -17,11 +17,11 @@
 #include <string.h>
 #include <time.h>
 
-#define STRANGERS_MAX 64
+#define UNAUTHENTICATED_MAX 64
 #define BUFFER_KEPT (1024u * 1024) /* bytes that a connection keeps between messages */
 
-struct guest {
-    struct guest *next;
+struct inbound {
+    struct inbound *next;
     struct peers *owner;
     struct km_pipe *pipe;
     char from[KM_SOURCE_TEXT_MAX];
@@ -40,7 +40,7 @@ struct guest {
     char name[KM_NAME_MAX + 1];
 };
 
-static void guest_free(struct guest *g)
+static void inbound_free(struct inbound *g)
 {
     km_channel_free(g->channel);
     free(g->buffer);
@@ -48,7 +48,7 @@ static void guest_free(struct guest *g)
 }
 
 /* With the lock. What was sent still goes out. */
-static void guest_close(struct guest *g)
+static void inbound_close(struct inbound *g)
 {
     g->is_closed = true;
     km_pipe_close(g->pipe);
@@ -59,19 +59,19 @@ static void guest_close(struct guest *g)
 static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *from)
 {
     struct peers *p = arg;
-    struct guest *oldest = NULL;
-    struct guest *g = calloc(1, sizeof(*g));
+    struct inbound *oldest = NULL;
+    struct inbound *g = calloc(1, sizeof(*g));
     struct km_source source;
     size_t strangers = 0;
 
     if (!g)
         return NULL;
 
-    *g = (struct guest){.owner = p, .pipe = pipe, .since_ms = km_boot_ms()};
+    *g = (struct inbound){.owner = p, .pipe = pipe, .since_ms = km_boot_ms()};
     km_source_of_address(from, &source, g->from);
     pthread_mutex_lock(&p->lock);
 
-    for (struct guest *i = p->guests; i; i = i->next) {
+    for (struct inbound *i = p->inbound; i; i = i->next) {
         if (i->is_known || i->is_closed)
             continue;
 
@@ -80,18 +80,18 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     }
 
     if (strangers >=
-        STRANGERS_MAX) { /* not the newcomer goes: it may be a member that was cut off */
-        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: more than %d strangers",
-                     STRANGERS_MAX);
-        guest_close(oldest);
+        UNAUTHENTICATED_MAX) { /* not the newcomer goes: it may be a member that was cut off */
+        km_log_limited(&p->limiter, KM_LOG_WARN, "peer listener: more than %d strangers",
+                       UNAUTHENTICATED_MAX);
+        inbound_close(oldest);
     }
 
     if (km_channel_new(p->server_tls, NULL, NULL, &g->channel) == KM_OK) {
         km_channel_keep_memory(g->channel);
-        g->next = p->guests;
-        p->guests = g;
+        g->next = p->inbound;
+        p->inbound = g;
     } else {
-        guest_free(g);
+        inbound_free(g);
         g = NULL;
     }
 
@@ -101,21 +101,22 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
 
 static void on_end(void *arg, const char *malformed)
 {
-    struct guest *g = arg;
+    struct inbound *g = arg;
     struct peers *p = g->owner;
 
     if (malformed)
-        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: closed %s: %s", g->from, malformed);
+        km_log_limited(&p->limiter, KM_LOG_WARN, "peer listener: closed %s: %s", g->from,
+                       malformed);
     pthread_mutex_lock(&p->lock);
 
-    struct guest **at = &p->guests;
+    struct inbound **at = &p->inbound;
     while (*at != g)
         at = &(*at)->next;
     *at = g->next;
     km_pipe_unref(g->pipe);
-    guest_free(g);
-    if (!p->guests)
-        pthread_cond_signal(&p->no_guests);
+    inbound_free(g);
+    if (!p->inbound)
+        pthread_cond_signal(&p->all_closed);
     pthread_mutex_unlock(&p->lock);
 }
 
@@ -125,21 +126,21 @@ static void on_tick(void *arg)
     int64_t now = km_boot_ms();
 
     pthread_mutex_lock(&p->lock);
-    for (struct guest *g = p->guests; g; g = g->next) {
+    for (struct inbound *g = p->inbound; g; g = g->next) {
         int64_t age = now - g->since_ms;
         if ((!g->is_known && age > HANDSHAKE_MS) || age > KM_CHANNEL_AGE_MAX_S * 1000ll ||
             (g->not_after && g->not_after < (long long)time(NULL)))
-            guest_close(g);
+            inbound_close(g);
     }
 
     pthread_mutex_unlock(&p->lock);
-    km_quiet_flush(&p->quiet);
+    km_log_limiter_flush(&p->limiter);
 }
 
 /* --- what they say; false: close */
 
 /* The right certificate with a number that is not the member's. With the lock. */
-static void tell_wrong_id(struct peers *p, const struct guest *g)
+static void tell_wrong_id(struct peers *p, const struct inbound *g)
 {
     char why[100];
     int len = snprintf(why, sizeof(why), WRONG_ID_FORMAT, (unsigned long long)g->hello.id);
@@ -151,7 +152,7 @@ static void tell_wrong_id(struct peers *p, const struct guest *g)
 }
 
 /* Answers a hello or a ping. With the lock. */
-static bool acknowledge(struct guest *g, const struct km_pipe_header *header,
+static bool acknowledge(struct inbound *g, const struct km_pipe_header *header,
                         enum km_hello_verdict verdict)
 {
     struct km_hello hello = g->owner->hello;
@@ -169,13 +170,13 @@ static bool acknowledge(struct guest *g, const struct km_pipe_header *header,
 }
 
 /* With the lock. */
-static void report_refusal(struct peers *p, const struct guest *g, enum km_hello_verdict verdict)
+static void report_refusal(struct peers *p, const struct inbound *g, enum km_hello_verdict verdict)
 {
     char why[KM_TROUBLE_MAX];
 
     snprintf(why, sizeof(why), "refused: %s", km_hello_reason(verdict));
-    km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: server %s as id %llu: %s", g->name,
-                 (unsigned long long)g->hello.id, why);
+    km_log_limited(&p->limiter, KM_LOG_WARN, "peer listener: server %s as id %llu: %s", g->name,
+                   (unsigned long long)g->hello.id, why);
 
     if (verdict == KM_HELLO_NOT_MEMBER) {
         tell_wrong_id(p, g);
@@ -189,15 +190,16 @@ static void report_refusal(struct peers *p, const struct guest *g, enum km_hello
 }
 
 /* Handles the first message. With the lock. */
-static bool guest_hello(struct guest *g, const struct km_pipe_header *header, const uint8_t *data,
-                        size_t len)
+static bool inbound_hello(struct inbound *g, const struct km_pipe_header *header,
+                          const uint8_t *data, size_t len)
 {
     struct peers *p = g->owner;
 
     if (!km_hello_decode(data, len, km_channel_peer(g->channel), &g->hello) ||
         !km_hello_verify(&g->hello)) {
-        km_quiet_log(&p->quiet, KM_LOG_WARN,
-                     "peer listener: %s: hello with an unknown format or a bad signature", g->name);
+        km_log_limited(&p->limiter, KM_LOG_WARN,
+                       "peer listener: %s: hello with an unknown format or a bad signature",
+                       g->name);
         return false;
     }
 
@@ -207,18 +209,18 @@ static bool guest_hello(struct guest *g, const struct km_pipe_header *header, co
     if (!acknowledge(g, header, verdict) || verdict != KM_HELLO_ACCEPTED)
         return false;
 
-    for (struct guest *other = p->guests; other; other = other->next)
+    for (struct inbound *other = p->inbound; other; other = other->next)
         if (other != g && other->is_known && other->hello.id == g->hello.id) {
             other->is_known =
                 false; /* what is still under way on its last connection would come out of order */
-            guest_close(other);
+            inbound_close(other);
         }
 
     g->is_known = true;
     return true;
 }
 
-static bool append(struct guest *g, const uint8_t *data, size_t len)
+static bool append(struct inbound *g, const uint8_t *data, size_t len)
 {
     if (g->len + len > g->cap) {
         size_t cap = (g->len + len) * 2;
@@ -235,7 +237,7 @@ static bool append(struct guest *g, const uint8_t *data, size_t len)
     return true;
 }
 
-static void drop_front(struct guest *g, size_t n)
+static void drop_front(struct inbound *g, size_t n)
 {
     if (n > 0) /* not while a long message grows: it would be copied with each frame */
         memmove(g->buffer, g->buffer + n, g->len - n);
@@ -249,7 +251,7 @@ static void drop_front(struct guest *g, size_t n)
 }
 
 /* Takes whole messages out of the stream. With the lock. */
-static bool take_messages(struct guest *g, const struct km_pipe_header *header)
+static bool take_messages(struct inbound *g, const struct km_pipe_header *header)
 {
     size_t taken = 0;
     struct km_reader r = {g->buffer, g->len, false};
@@ -265,7 +267,7 @@ static bool take_messages(struct guest *g, const struct km_pipe_header *header)
 
         taken = g->len - r.len;
         g->is_mutual = g->is_known;
-        if (!g->is_known ? !guest_hello(g, header, body, n)
+        if (!g->is_known ? !inbound_hello(g, header, body, n)
                          : !km_peers_post(g->owner, EVENT_MESSAGE, g->hello.id, body, n))
             return false;
     }
@@ -274,8 +276,8 @@ static bool take_messages(struct guest *g, const struct km_pipe_header *header)
     return true;
 }
 
-static bool guest_data(struct guest *g, const struct km_pipe_header *header, const uint8_t *in,
-                       size_t in_len)
+static bool inbound_data(struct inbound *g, const struct km_pipe_header *header, const uint8_t *in,
+                         size_t in_len)
 {
     struct peers *p = g->owner;
     const uint8_t *out;
@@ -283,8 +285,8 @@ static bool guest_data(struct guest *g, const struct km_pipe_header *header, con
     bool has_more;
 
     if (km_channel_open(g->channel, in, in_len, &out, &len, &has_more) != KM_OK) {
-        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: closed: %s",
-                     km_channel_reason(g->channel));
+        km_log_limited(&p->limiter, KM_LOG_WARN, "peer listener: closed: %s",
+                       km_channel_reason(g->channel));
         return false;
     }
 
@@ -302,8 +304,8 @@ static bool guest_data(struct guest *g, const struct km_pipe_header *header, con
     return is_good;
 }
 
-static bool guest_handshake(struct guest *g, const struct km_pipe_header *header, const uint8_t *in,
-                            size_t in_len)
+static bool inbound_handshake(struct inbound *g, const struct km_pipe_header *header,
+                              const uint8_t *in, size_t in_len)
 {
     struct peers *p = g->owner;
     const uint8_t *out;
@@ -314,8 +316,8 @@ static bool guest_handshake(struct guest *g, const struct km_pipe_header *header
     if (len > 0)
         km_pipe_send(g->pipe, header, out, len); /* also the alert of a refusal */
     if (err != KM_OK) {
-        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: refused %s: %s", g->from,
-                     km_channel_reason(g->channel));
+        km_log_limited(&p->limiter, KM_LOG_WARN, "peer listener: refused %s: %s", g->from,
+                       km_channel_reason(g->channel));
         return false;
     }
 
@@ -324,8 +326,8 @@ static bool guest_handshake(struct guest *g, const struct km_pipe_header *header
 
     const struct km_identity *who = km_channel_peer(g->channel);
     if (!who || who->role != KM_ROLE_SERVER) {
-        km_quiet_log(&p->quiet, KM_LOG_WARN, "peer listener: %s is no server: refused",
-                     who ? who->uri : "unknown");
+        km_log_limited(&p->limiter, KM_LOG_WARN, "peer listener: %s is no server: refused",
+                       who ? who->uri : "unknown");
         return false;
     }
 
@@ -340,35 +342,35 @@ static bool guest_handshake(struct guest *g, const struct km_pipe_header *header
 static void on_message(void *arg, const struct km_pipe_header *header, const uint8_t *body,
                        size_t len)
 {
-    struct guest *g = arg;
+    struct inbound *g = arg;
     struct peers *p = g->owner;
-    bool is_good = g->is_authenticated ? guest_data(g, header, body, len)
-                                       : guest_handshake(g, header, body, len);
+    bool is_good = g->is_authenticated ? inbound_data(g, header, body, len)
+                                       : inbound_handshake(g, header, body, len);
 
     pthread_mutex_lock(&p->lock);
     g->heard_ms = km_boot_ms();
     if (!is_good)
-        guest_close(g);
+        inbound_close(g);
     pthread_mutex_unlock(&p->lock);
 }
 
 /* --- for the loop */
 
-void km_guests_check(struct peers *p)
+void km_inbound_check(struct peers *p)
 {
     pthread_mutex_lock(&p->lock);
-    for (struct guest *g = p->guests; g; g = g->next)
+    for (struct inbound *g = p->inbound; g; g = g->next)
         if (g->is_known && km_peers_judge(p, g->name, &g->hello) != KM_HELLO_ACCEPTED)
-            guest_close(g);
+            inbound_close(g);
     pthread_mutex_unlock(&p->lock);
 }
 
-int64_t km_guests_heard_ms(struct peers *p, uint64_t id)
+int64_t km_inbound_heard_ms(struct peers *p, uint64_t id)
 {
     int64_t heard_ms = 0;
 
     pthread_mutex_lock(&p->lock);
-    for (const struct guest *g = p->guests; g; g = g->next)
+    for (const struct inbound *g = p->inbound; g; g = g->next)
         if (g->is_known && g->hello.id == id)
             heard_ms = g->heard_ms;
 
@@ -376,10 +378,10 @@ int64_t km_guests_heard_ms(struct peers *p, uint64_t id)
     return heard_ms;
 }
 
-bool km_guests_keys(struct peers *p, uint64_t id, struct km_link_keys *ret)
+bool km_inbound_get_keys(struct peers *p, uint64_t id, struct km_link_keys *ret)
 {
     pthread_mutex_lock(&p->lock);
-    const struct guest *g = p->guests;
+    const struct inbound *g = p->inbound;
     while (g && !(g->is_mutual && !g->is_closed && g->hello.id == id))
         g = g->next;
     if (g)
@@ -390,7 +392,7 @@ bool km_guests_keys(struct peers *p, uint64_t id, struct km_link_keys *ret)
     return g != NULL;
 }
 
-enum km_err km_guests_open(struct peers *p, const char *address, struct km_error *error)
+enum km_err km_inbound_open(struct peers *p, const char *address, struct km_error *error)
 {
     static const struct km_pipe_events events = {on_open, on_message, on_end, on_tick};
     struct km_listener_conf conf = {.address = address,
@@ -402,16 +404,16 @@ enum km_err km_guests_open(struct peers *p, const char *address, struct km_error
     return km_listener_open(&conf, &events, p, &p->listener, error);
 }
 
-void km_guests_close(struct peers *p)
+void km_inbound_close(struct peers *p)
 {
     km_listener_stop(p->listener);
     pthread_mutex_lock(&p->lock);
 
-    for (struct guest *g = p->guests; g; g = g->next)
-        guest_close(g);
+    for (struct inbound *g = p->inbound; g; g = g->next)
+        inbound_close(g);
 
-    while (p->guests)
-        pthread_cond_wait(&p->no_guests, &p->lock);
+    while (p->inbound)
+        pthread_cond_wait(&p->all_closed, &p->lock);
     pthread_mutex_unlock(&p->lock);
     km_listener_close(p->listener);
 }

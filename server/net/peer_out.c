@@ -571,7 +571,7 @@ static struct peer *peer_new(struct peers *p, const struct km_link_member *m)
     return peer;
 }
 
-void km_dial_members(struct peers *p, const struct km_link_member *members, size_t n)
+void km_outbound_set_members(struct peers *p, const struct km_link_member *members, size_t n)
 {
     for (struct peer **at = &p->peers; *at;) {
         struct peer *peer = *at;
@@ -600,7 +600,7 @@ void km_dial_members(struct peers *p, const struct km_link_member *members, size
     }
 }
 
-void km_dialled_send(struct peers *p, uint64_t id, const uint8_t *data, size_t len)
+void km_outbound_send(struct peers *p, uint64_t id, const uint8_t *data, size_t len)
 {
     struct peer *peer = p->peers;
 
@@ -610,7 +610,7 @@ void km_dialled_send(struct peers *p, uint64_t id, const uint8_t *data, size_t l
         hang_up(peer);
 }
 
-void km_dialled_reconnect(struct peers *p)
+void km_outbound_reconnect(struct peers *p)
 {
     for (struct peer *peer = p->peers; peer; peer = peer->next)
         hang_up(peer);
@@ -628,7 +628,7 @@ static void tick(struct peer *peer, int64_t now)
 
     bool is_up = peer->state == UP;
     bool is_loaded = (peer->queued > 0 || peer->unheard > LOADED) &&
-                     now < km_guests_heard_ms(peer->owner, peer->id) + SILENCE_MS;
+                     now < km_inbound_heard_ms(peer->owner, peer->id) + SILENCE_MS;
     unsigned patience = !is_up ? HANDSHAKE_MS : is_loaded ? SILENCE_LOADED_MS : SILENCE_MS;
     bool is_dead = peer->asked_ms && now > peer->asked_ms + patience;
     bool is_old = is_up && now - peer->up_since_ms > (KM_CHANNEL_AGE_MAX_S - 300) * 1000ll;
@@ -642,7 +642,7 @@ static void tick(struct peer *peer, int64_t now)
         hang_up(peer);
 }
 
-void km_dialled_tick(struct peers *p)
+void km_outbound_tick(struct peers *p)
 {
     int64_t now = km_boot_ms();
     for (struct peer *peer = p->peers; peer; peer = peer->next)

@@ -108,7 +108,7 @@ static void on_async(uv_async_t *async)
 
 static void on_timer(uv_timer_t *timer)
 {
-    km_dialled_tick(timer->data);
+    km_outbound_tick(timer->data);
 }
 
 /* --- struct km_link */
@@ -143,14 +143,14 @@ static void link_set_members(struct km_link *link, const struct km_link_member *
     p->members = copy;
     p->n_members = n;
     pthread_mutex_unlock(&p->lock);
-    km_guests_check(p);
-    km_dial_members(p, members, n);
+    km_inbound_check(p);
+    km_outbound_set_members(p, members, n);
 }
 
 static void link_send(struct km_link *link, uint64_t id, uint8_t *data, size_t len)
 {
     if (len > 0 && len <= KM_LINK_MESSAGE_MAX)
-        km_dialled_send((struct peers *)link, id, data, len);
+        km_outbound_send((struct peers *)link, id, data, len);
     free(data);
 }
 
@@ -161,7 +161,7 @@ static void link_set_history(struct km_link *link, const struct km_link_history 
     pthread_mutex_lock(&p->lock);
     p->hello.history = *history;
     pthread_mutex_unlock(&p->lock);
-    km_guests_check(p);
+    km_inbound_check(p);
 }
 
 static bool link_get_keys(struct km_link *link, uint64_t id, struct km_link_keys *ret)
@@ -169,7 +169,7 @@ static bool link_get_keys(struct km_link *link, uint64_t id, struct km_link_keys
     struct peers *p = (struct peers *)link;
 
     if (id != p->self)
-        return km_guests_keys(p, id, ret);
+        return km_inbound_get_keys(p, id, ret);
 
     *ret = p->hello.keys;
     return true;
@@ -191,8 +191,8 @@ static void fini(struct peers *p)
     km_tls_unref(p->server_tls);
     EVP_PKEY_free(p->member_key);
     km_tls_unref(p->client_tls);
-    km_quiet_fini(&p->quiet);
-    pthread_cond_destroy(&p->no_guests);
+    km_log_limiter_fini(&p->limiter);
+    pthread_cond_destroy(&p->all_closed);
     pthread_mutex_destroy(&p->lock);
     free(p);
 }
@@ -216,8 +216,8 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
     p->server_tls = km_tls_ref(server_tls);
     p->client_tls = km_tls_ref(client_tls);
     pthread_mutex_init(&p->lock, NULL);
-    pthread_cond_init(&p->no_guests, NULL);
-    km_quiet_init(&p->quiet);
+    pthread_cond_init(&p->all_closed, NULL);
+    km_log_limiter_init(&p->limiter);
 
     p->hello.id = self_id;
     if (km_hello_sign(&p->hello, member_key, km_tls_self(client_tls)) != KM_OK ||
@@ -229,7 +229,7 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
 
     p->member_key = member_key;
 
-    enum km_err err = km_guests_open(p, address, &cause);
+    enum km_err err = km_inbound_open(p, address, &cause);
     if (err != KM_OK) {
         km_error_set(error, "peer_address %s", cause.reason);
         fini(p);
@@ -260,7 +260,7 @@ enum km_err km_peers_set_tls(struct km_link *link, struct km_tls *server_tls,
     if (err)
         return err;
     if (memcmp(hello.keys.tls_key, p->hello.keys.tls_key, KM_TLS_KEY_LEN) != 0)
-        km_dialled_reconnect(p);
+        km_outbound_reconnect(p);
 
     pthread_mutex_lock(&p->lock);
     p->hello = hello;
@@ -297,8 +297,8 @@ void km_peers_close(struct km_link *link, void (*cb)(void *arg), void *arg)
     pthread_mutex_unlock(&p->lock);
     p->on_close = cb;
     p->close_arg = arg;
-    km_dial_members(p, NULL, 0);
-    km_guests_close(p);
+    km_outbound_set_members(p, NULL, 0);
+    km_inbound_close(p);
     uv_close((uv_handle_t *)&p->async, on_handle_closed);
     uv_close((uv_handle_t *)&p->timer, on_handle_closed);
 }

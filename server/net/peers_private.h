@@ -52,7 +52,7 @@ struct peers {
     struct km_tls *client_tls;
     struct peer *peers;
     struct km_listener *listener;
-    struct km_quiet quiet; /* any thread */
+    struct km_log_limiter limiter; /* any thread */
 
     pthread_mutex_t lock; /* all below */
     bool is_closing;
@@ -60,8 +60,8 @@ struct peers {
     struct km_tls *server_tls;
     struct event *events_head, **events_tail;
     size_t inbox;
-    struct guest *guests;
-    pthread_cond_t no_guests;
+    struct inbound *inbound;
+    pthread_cond_t all_closed;
     struct member *members;
     size_t n_members;
 };
@@ -82,23 +82,24 @@ void km_peers_unref(struct peers *p);
 
 /* The servers that we dial (peer_out.c); loop thread. Who is dialled: the `n` members but
  * ourselves; 0: nobody any more. */
-void km_dial_members(struct peers *p, const struct km_link_member *members, size_t n);
+void km_outbound_set_members(struct peers *p, const struct km_link_member *members, size_t n);
 /* Queues a message if the server `id` is up, or drops it; `data` stays the caller's. */
-void km_dialled_send(struct peers *p, uint64_t id, const uint8_t *data, size_t len);
+void km_outbound_send(struct peers *p, uint64_t id, const uint8_t *data, size_t len);
 /* Closes all outgoing connections; they are opened again with a new hello. */
-void km_dialled_reconnect(struct peers *p);
+void km_outbound_reconnect(struct peers *p);
 /* Now and then: pings; closes connections that are dead or too old. */
-void km_dialled_tick(struct peers *p);
+void km_outbound_tick(struct peers *p);
 
 /* Our listener (peer_in.c). Errors: as km_listener_open. */
-enum km_err km_guests_open(struct peers *p, const char *address, struct km_error *error) KM_CHECKED;
+enum km_err km_inbound_open(struct peers *p, const char *address,
+                            struct km_error *error) KM_CHECKED;
 /* Closes connections that km_peers_judge no longer accepts. */
-void km_guests_check(struct peers *p);
+void km_inbound_check(struct peers *p);
 /* When the member `id` last sent something on its own connection; 0: it has none. */
-int64_t km_guests_heard_ms(struct peers *p, uint64_t id);
+int64_t km_inbound_heard_ms(struct peers *p, uint64_t id);
 /* km_link_ops.get_keys for another server. */
-bool km_guests_keys(struct peers *p, uint64_t id, struct km_link_keys *ret);
+bool km_inbound_get_keys(struct peers *p, uint64_t id, struct km_link_keys *ret);
 /* Closes the listener and all its connections. */
-void km_guests_close(struct peers *p);
+void km_inbound_close(struct peers *p);
 
 #endif

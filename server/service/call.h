@@ -132,8 +132,8 @@ struct km_batch;
 struct km_call {
     struct km_job job; /* first: the scheduler hands it back */
     struct km_service *service;
-    const struct km_op_row *row;      /* NULL: the request could not be decoded */
-    struct km_front_request *request; /* NULL: km_service_call, or one of a batch */
+    const struct km_op_row *row;       /* NULL: the request could not be decoded */
+    struct km_client_request *request; /* NULL: km_service_call, or one of a batch */
     const struct km_identity *identity;
     Kmw__Request *in;
     int64_t received_ms; /* km_now_ms, like all times here */

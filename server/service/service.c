@@ -72,7 +72,7 @@ void km_call_finish(struct km_call *call)
         return;
     }
 
-    km_front_reply(call->request, call->packed, call->packed_len);
+    km_client_listener_reply(call->request, call->packed, call->packed_len);
     km_call_free(call);
 }
 
@@ -117,14 +117,14 @@ void km_call_submit(struct km_call *call, enum km_patience patience)
     }
 }
 
-void km_service_on_request(void *arg, struct km_front_request *request,
+void km_service_on_request(void *arg, struct km_client_request *request,
                            const struct km_identity *identity, const uint8_t *data, size_t len)
 {
     struct km_service *service = arg;
     struct km_call *call = km_call_new(service, identity);
 
     if (!call) {
-        km_front_reply(
+        km_client_listener_reply(
             request, NULL,
             0); /* an empty reply is no Reply of any version: the client goes elsewhere */
         return;
@@ -141,7 +141,7 @@ void km_service_on_request(void *arg, struct km_front_request *request,
 
     /* An I/O thread serves connections in turn, which favours the identity that has the most. Once
      * it falls behind, it therefore leaves even quick requests to the scheduler. */
-    if (km_front_is_backlogged(request))
+    if (km_client_listener_is_backlogged(request))
         km_call_submit(call, KM_PATIENCE_NONE);
     else
         run_call(&call->job);

@@ -50,8 +50,8 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
 /* Waits for requests in work. */
 void km_service_free(struct km_service *service);
 
-/* A km_front_handler with a struct km_service as `arg`. */
-void km_service_on_request(void *service, struct km_front_request *request,
+/* A km_client_handler with a struct km_service as `arg`. */
+void km_service_on_request(void *service, struct km_client_request *request,
                            const struct km_identity *identity, const uint8_t *data, size_t len);
 
 /* Whether programs can use keys here now; `ret_reason`: "ok", or why they are sent to other

@@ -13,28 +13,28 @@
 #include <stdio.h>
 #include <string.h>
 
-void km_quiet_init(struct km_quiet *quiet)
+void km_log_limiter_init(struct km_log_limiter *limiter)
 {
-    *quiet = (struct km_quiet){0};
-    pthread_mutex_init(&quiet->lock, NULL);
+    *limiter = (struct km_log_limiter){0};
+    pthread_mutex_init(&limiter->lock, NULL);
 }
 
-void km_quiet_fini(struct km_quiet *quiet)
+void km_log_limiter_fini(struct km_log_limiter *limiter)
 {
-    km_quiet_flush(quiet);
-    pthread_mutex_destroy(&quiet->lock);
+    km_log_limiter_flush(limiter);
+    pthread_mutex_destroy(&limiter->lock);
 }
 
 /* Starts a new second if it is time; returns what the old one held back. */
-static unsigned turn(struct km_quiet *quiet)
+static unsigned turn(struct km_log_limiter *limiter)
 {
     int64_t second = km_now_ms() / 1000;
-    if (second == quiet->second)
+    if (second == limiter->second)
         return 0;
 
-    unsigned held = quiet->n_held;
-    quiet->second = second;
-    quiet->n_lines = quiet->n_held = 0;
+    unsigned held = limiter->n_held;
+    limiter->second = second;
+    limiter->n_lines = limiter->n_held = 0;
     return held;
 }
 
@@ -44,21 +44,22 @@ static void say_held(unsigned held)
         km_log(KM_LOG_WARN, "and %u more refusals of this kind within a second", held);
 }
 
-void km_quiet_log(struct km_quiet *quiet, enum km_log_level level, const char *format, ...)
+void km_log_limited(struct km_log_limiter *limiter, enum km_log_level level, const char *format,
+                    ...)
 {
     char line[512];
 
     va_list args;
-    pthread_mutex_lock(&quiet->lock);
+    pthread_mutex_lock(&limiter->lock);
 
-    unsigned held = turn(quiet);
-    bool is_said = quiet->n_lines < KM_QUIET_LINES;
+    unsigned held = turn(limiter);
+    bool is_said = limiter->n_lines < KM_LOG_LINES_PER_SECOND;
     if (is_said)
-        quiet->n_lines++;
+        limiter->n_lines++;
     else
-        quiet->n_held++;
+        limiter->n_held++;
 
-    pthread_mutex_unlock(&quiet->lock);
+    pthread_mutex_unlock(&limiter->lock);
     say_held(held);
     if (!is_said)
         return;
@@ -69,11 +70,11 @@ void km_quiet_log(struct km_quiet *quiet, enum km_log_level level, const char *f
     km_log(level, "%s", line);
 }
 
-void km_quiet_flush(struct km_quiet *quiet)
+void km_log_limiter_flush(struct km_log_limiter *limiter)
 {
-    pthread_mutex_lock(&quiet->lock);
-    unsigned held = turn(quiet);
-    pthread_mutex_unlock(&quiet->lock);
+    pthread_mutex_lock(&limiter->lock);
+    unsigned held = turn(limiter);
+    pthread_mutex_unlock(&limiter->lock);
     say_held(held);
 }
 

@@ -14,31 +14,31 @@
 #include <stdint.h>
 #include <sys/socket.h>
 
-#define KM_QUIET_LINES 5 /* a second */
+#define KM_LOG_LINES_PER_SECOND 5 /* a second */
 
-struct km_quiet {
+struct km_log_limiter {
     pthread_mutex_t lock;
     int64_t second;
     unsigned n_lines, n_held;
 };
 
-void km_quiet_init(struct km_quiet *quiet);
-void km_quiet_fini(struct km_quiet *quiet);
+void km_log_limiter_init(struct km_log_limiter *limiter);
+void km_log_limiter_fini(struct km_log_limiter *limiter);
 
 /* Logs, or counts. Any thread. */
-void km_quiet_log(struct km_quiet *quiet, enum km_log_level level, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
+void km_log_limited(struct km_log_limiter *limiter, enum km_log_level level, const char *format,
+                    ...) __attribute__((format(printf, 3, 4)));
 
 /* km_log for a message that requests can provoke. Each call site has its own rate limit, and
  * reports the number of suppressed lines with its next line. Any thread. */
-#define KM_LOG_LIMITED(level, ...)                                            \
-    do {                                                                      \
-        static struct km_quiet limiter = {.lock = PTHREAD_MUTEX_INITIALIZER}; \
-        km_quiet_log(&limiter, level, __VA_ARGS__);                           \
+#define KM_LOG_LIMITED(level, ...)                                                  \
+    do {                                                                            \
+        static struct km_log_limiter limiter = {.lock = PTHREAD_MUTEX_INITIALIZER}; \
+        km_log_limited(&limiter, level, __VA_ARGS__);                               \
     } while (0)
 
 /* Says how many were held back, if the second is over. Call it now and then. */
-void km_quiet_flush(struct km_quiet *quiet);
+void km_log_limiter_flush(struct km_log_limiter *limiter);
 
 /* Where a connection comes from: for comparing (an IPv4 address, an IPv6 /64) and, with the port,
  * for printing. */

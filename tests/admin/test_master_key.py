@@ -16,7 +16,7 @@ from fixture.environment import TIMEOUT_S
 
 WRONG = "master key is not the cluster's"
 REPLACED = "master key was replaced by a rotation"
-WEB_PORT = 6499
+HTTP_PORT = 6499
 
 
 def check_value(key):
@@ -110,7 +110,7 @@ class WrongKey(MasterKeyTest):
         a, _, c = self.start(3)
         c.stop()
         master_key.use_own_file(c, master_key.new_key())
-        c.config.write_text(f"web_address = {c.address[0]}:{WEB_PORT}\n" + c.config.read_text())
+        c.config.write_text(f"http_address = {c.address[0]}:{HTTP_PORT}\n" + c.config.read_text())
         c.start()
         self.assert_out_of_service(c, WRONG)
 
@@ -121,7 +121,7 @@ class WrongKey(MasterKeyTest):
             self.assert_refused(user.call_once(change=None, **{operation: {}}), "ELSEWHERE")
 
         def health_names_the_cause():
-            web = http.client.HTTPConnection(c.address[0], WEB_PORT, timeout=TIMEOUT_S)
+            web = http.client.HTTPConnection(c.address[0], HTTP_PORT, timeout=TIMEOUT_S)
             self.addCleanup(web.close)
             web.request("GET", "/health")
             response = web.getresponse()

@@ -79,7 +79,7 @@ page() {
 
 monitoring_hears_whether_keys_can_be_used() {
     local alone=$scratch/alone web=$port said
-    echo "web_address = 127.0.0.1:$web" >"$scratch/web"
+    echo "http_address = 127.0.0.1:$web" >"$scratch/web"
     sed -i "1r $scratch/web" "$conf"
     cluster_start "$c" a
     cluster_wait "$c"
@@ -96,7 +96,7 @@ monitoring_hears_whether_keys_can_be_used() {
     said=$(page "$web" /health)
     cluster_stop "$alone"
     [ "${said%%$'\n'*}" = 503 ] && grep -q 'missing b, c' <<<"$said" || fail "one server of three says: $said"
-    sed "s/^web_address.*/web_address = 0.0.0.0:$web/; s/^log = .*/log = stderr/" "$conf" >"$scratch/changed.conf"
+    sed "s/^http_address.*/http_address = 0.0.0.0:$web/; s/^log = .*/log = stderr/" "$conf" >"$scratch/changed.conf"
     refused 1 'for this machine only' --config "$scratch/changed.conf"
 }
 

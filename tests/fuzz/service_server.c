@@ -122,15 +122,16 @@ int __wrap_fsync(int fd)
     return 0;
 }
 
-WRAP(km_front_is_backlogged);
-bool __wrap_km_front_is_backlogged(const struct km_front_request *request)
+WRAP(km_client_listener_is_backlogged);
+bool __wrap_km_client_listener_is_backlogged(const struct km_client_request *request)
 {
     (void)request;
     return server_has_fault(KMF__STEP__FAULT__UNREAD_REPLIES);
 }
 
-WRAP(km_front_reply);
-void __wrap_km_front_reply(struct km_front_request *request, const uint8_t *data, size_t len)
+WRAP(km_client_listener_reply);
+void __wrap_km_client_listener_reply(struct km_client_request *request, const uint8_t *data,
+                                     size_t len)
 {
     (void)request;
     current_fault = KMF__STEP__FAULT__NONE;
@@ -302,7 +303,7 @@ ProtobufCBinaryData server_call(const struct km_identity *identity, ProtobufCBin
 
     if (server.uses_threads) {
         /* The service only passes the request's handle to the wrappers above. */
-        km_service_on_request(server.service, (struct km_front_request *)&reply, identity,
+        km_service_on_request(server.service, (struct km_client_request *)&reply, identity,
                               request.data, request.len);
         while (sem_wait(&has_reply) != 0)
             continue;

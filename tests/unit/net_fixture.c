@@ -62,7 +62,7 @@ int kit_free_port(void)
 
 struct late {
     struct kit_server *server;
-    struct km_front_request *request;
+    struct km_client_request *request;
     uint8_t *data;
     size_t len;
 };
@@ -144,12 +144,12 @@ static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t le
     return packed;
 }
 
-static void reply_to(struct kit_server *server, struct km_front_request *request,
+static void reply_to(struct kit_server *server, struct km_client_request *request,
                      const uint8_t *data, size_t len)
 {
     size_t out_len;
     uint8_t *packed = answer(server, data, len, atomic_load(&server->verdict), &out_len);
-    km_front_reply(request, packed, out_len);
+    km_client_listener_reply(request, packed, out_len);
     free(packed);
 }
 
@@ -170,7 +170,7 @@ static void *reply_late(void *arg)
 static pthread_mutex_t identity_lock =
     PTHREAD_MUTEX_INITIALIZER; /* requests come on several threads */
 
-static void on_request(void *arg, struct km_front_request *request,
+static void on_request(void *arg, struct km_client_request *request,
                        const struct km_identity *identity, const uint8_t *data, size_t len)
 {
     struct kit_server *server = arg;
@@ -195,7 +195,7 @@ static void on_request(void *arg, struct km_front_request *request,
 
 void kit_server_start(struct kit_server *server, const char *name, int port)
 {
-    kit_server_start_limited(server, name, port, 2000, KM_FRONT_BUFFER_BYTES);
+    kit_server_start_limited(server, name, port, 2000, KM_CLIENT_BUFFER_BYTES);
 }
 
 void kit_server_start_limited(struct kit_server *server, const char *name, int port,
@@ -210,16 +210,17 @@ void kit_server_start_limited(struct kit_server *server, const char *name, int p
     server->port = port;
     server->index = 42;
 
-    struct km_front_conf conf = {
+    struct km_client_listener_conf conf = {
         .address = address,
         .handshake_ms = WAIT_TIMEOUT_MS,
-        .strangers_max = 64,
-        .strangers_per_source = 32,
+        .unauthenticated_max = 64,
+        .unauthenticated_per_source = 32,
         .connections_max = connections_max,
         .buffer_bytes_max = buffer_bytes_max,
     };
     struct km_tls *tls = pki_tls(&kit.pki, name, &kit.pki, true);
-    enum km_err err = km_front_open(&conf, tls, on_request, server, &server->front, &error);
+    enum km_err err =
+        km_client_listener_open(&conf, tls, on_request, server, &server->listener, &error);
 
     if (err != KM_OK)
         fprintf(stderr, "%s\n", error.reason);
@@ -229,8 +230,8 @@ void kit_server_start_limited(struct kit_server *server, const char *name, int p
 
 void kit_server_stop(struct kit_server *server)
 {
-    km_front_close(server->front);
-    server->front = NULL;
+    km_client_listener_close(server->listener);
+    server->listener = NULL;
     server->holds_replies = false;
 
     while (atomic_load(&server->n_late) > 0) /* they answer into the void */

@@ -23,7 +23,7 @@ int kit_init(void **state);
 int kit_fini(void **state);
 
 struct kit_server {
-    struct km_front *front;
+    struct km_client_listener *listener;
     int port;
     char name[16];
     atomic_int delay_ms;       /* > 0: answers that much later, on another thread */
@@ -42,7 +42,7 @@ struct kit_server {
 /* Returns a loopback port that stays reserved for this process, also while no server listens. */
 int kit_free_port(void);
 void kit_server_start(struct kit_server *server, const char *name, int port);
-/* The same with these two limits of struct km_front_conf. */
+/* The same with these two limits of struct km_client_listener_conf. */
 void kit_server_start_limited(struct kit_server *server, const char *name, int port,
                               unsigned connections_max, size_t buffer_bytes_max);
 void kit_server_stop(struct kit_server *server);

@@ -562,17 +562,17 @@ static void a_child_goes_on_and_the_parent_is_not_disturbed(void **state)
     static int (*const what[])(struct km_client *) = {
         child_calls_on, child_disconnects, child_frees, child_of_child, child_without_rights};
     struct kit_server server;
-    struct km_front_counts before;
-    struct km_front_counts after;
+    struct km_client_listener_counts before;
+    struct km_client_listener_counts after;
 
     kit_server_start(&server, "a", kit_free_port());
     struct km_client *client = kit_client("app", &server, 1);
     for (size_t i = 0; i < sizeof(what) / sizeof(what[0]); i++) {
         assert_int_equal(kit_random(client, 32), KM_OK);
         assert_true(in_child(client, what[i]));
-        km_front_counts(server.front, &before);
+        km_client_listener_counts(server.listener, &before);
         assert_int_equal(kit_random(client, 32), KM_OK);
-        km_front_counts(server.front, &after);
+        km_client_listener_counts(server.listener, &after);
         assert_int_equal(after.accepted, before.accepted); /* on the connection it had */
         assert_int_equal(after.malformed, 0);
     }
@@ -601,7 +601,7 @@ static void many_threads_share_a_client(void **state)
     (void)state;
     pthread_t threads[SHARERS];
     struct kit_server servers[3];
-    struct km_front_counts counts;
+    struct km_client_listener_counts counts;
 
     start_three(servers);
     struct km_client *client = kit_client("app", servers, 3);
@@ -623,7 +623,7 @@ static void many_threads_share_a_client(void **state)
     atomic_store(&is_over, true);
     for (int i = 0; i < SHARERS; i++)
         pthread_join(threads[i], NULL);
-    km_front_counts(servers[0].front, &counts);
+    km_client_listener_counts(servers[0].listener, &counts);
     assert_true(counts.accepted <= SHARERS * 15); /* at most one per clock step and disconnect */
     km_client_free(client);
     stop_three(servers);

@@ -38,14 +38,14 @@ static void a_request_is_answered_with_the_callers_identity(void **state)
     kit_assert_identity(&server, "spiffe://c1/client/app");
     assert_int_equal(km_client_index(client), server.index);
 
-    struct km_front_counts counts;
-    km_front_counts(server.front, &counts);
+    struct km_client_listener_counts counts;
+    km_client_listener_counts(server.listener, &counts);
     assert_int_equal(counts.authenticated, 1);
     assert_int_equal(counts.requests, 1);
 
     for (int i = 0; i < 100; i++)
         assert_int_equal(kit_random(client, 32), KM_OK);
-    km_front_counts(server.front, &counts);
+    km_client_listener_counts(server.listener, &counts);
     assert_int_equal(counts.accepted, 1);
     km_client_free(client);
     kit_server_stop(&server);
@@ -176,11 +176,11 @@ static void expect_closed(const struct kit_server *server, const void *bytes, si
     wait_until_closed(fd);
 }
 
-static struct km_front_counts counts_of(const struct kit_server *server)
+static struct km_client_listener_counts counts_of(const struct kit_server *server)
 {
-    struct km_front_counts counts;
+    struct km_client_listener_counts counts;
 
-    km_front_counts(server->front, &counts);
+    km_client_listener_counts(server->listener, &counts);
     return counts;
 }
 
@@ -217,7 +217,7 @@ static void garbage_at_the_port_closes_that_connection_only(void **state)
     expect_closed(&server, GREETING "\0\0\0\0\0\0\0\x09\x80\0\0\1\2data", 25);
     assert_int_equal(kit_random(client, 32), KM_OK);
     WAIT_UNTIL(counts_of(&server).malformed == 8);
-    WAIT_UNTIL(counts_of(&server).strangers_now == 0);
+    WAIT_UNTIL(counts_of(&server).unauthenticated_now == 0);
     assert_int_equal(counts_of(&server).authenticated, 1);
 
     /* A truncated message is ended by the handshake timeout. */
@@ -236,7 +236,7 @@ static void a_second_message_before_the_answer_closes_the_pipe(void **state)
 {
     (void)state;
     struct kit_server server;
-    struct km_front_counts counts;
+    struct km_client_listener_counts counts;
     kit_server_start(&server, "a", kit_free_port());
 
     /* before the handshake: many first messages in one write */
@@ -289,7 +289,7 @@ static void a_thousand_silent_connections_disturb_nobody(void **state)
 
     static int fds[N];
     struct kit_server server;
-    struct km_front_counts counts;
+    struct km_client_listener_counts counts;
     struct rlimit limit = {8192, 8192};
     struct rlimit old;
 
@@ -317,8 +317,9 @@ static void a_thousand_silent_connections_disturb_nobody(void **state)
             assert_int_equal(kit_random(fresh, 32), KM_OK);  /* a new one gets in */
             assert_int_equal(kit_random(client, 32), KM_OK); /* one that is in stays in */
             km_client_free(fresh);
-            km_front_counts(server.front, &counts);
-            worst = counts.strangers_now > worst ? (unsigned)counts.strangers_now : worst;
+            km_client_listener_counts(server.listener, &counts);
+            worst =
+                counts.unauthenticated_now > worst ? (unsigned)counts.unauthenticated_now : worst;
             peak = resident_kib() > peak ? resident_kib() : peak;
         }
     }
@@ -333,7 +334,7 @@ static void a_thousand_silent_connections_disturb_nobody(void **state)
 
     for (int i = 0; i < N; i++)
         wait_until_closed(fds[i]);
-    WAIT_UNTIL(counts_of(&server).strangers_now == 0);
+    WAIT_UNTIL(counts_of(&server).unauthenticated_now == 0);
     assert_int_equal(kit_random(client, 32), KM_OK);
     km_client_free(client);
     kit_server_stop(&server);
@@ -344,7 +345,7 @@ static void a_stranger_is_told_why_and_counted(void **state)
 {
     (void)state;
     struct kit_server server;
-    struct km_front_counts counts;
+    struct km_client_listener_counts counts;
     kit_server_start(&server, "a", kit_free_port());
 
     static const char *const who[] = {"foreign", "old"};
@@ -355,7 +356,7 @@ static void a_stranger_is_told_why_and_counted(void **state)
     }
 
     WAIT_UNTIL(counts_of(&server).refused_tls >= 2);
-    km_front_counts(server.front, &counts);
+    km_client_listener_counts(server.listener, &counts);
     assert_int_equal(counts.refused_tls, 2);
     assert_int_equal(counts.authenticated, 0);
     kit_server_stop(&server);

@@ -42,7 +42,7 @@ static struct kit_raw *connect_as(const char *name)
 static void disconnect_all(void)
 {
     int64_t deadline = km_now_ms() + TIMEOUT_MS;
-    struct km_front_counts counts;
+    struct km_client_listener_counts counts;
 
     while (n_connections > 0)
         kit_raw_close(&connections[--n_connections]);
@@ -50,7 +50,7 @@ static void disconnect_all(void)
     do {
         assert_true(km_now_ms() < deadline);
         usleep(1000);
-        km_front_counts(server.front, &counts);
+        km_client_listener_counts(server.listener, &counts);
     } while (counts.open_now > 0);
 }
 
@@ -207,7 +207,7 @@ static void a_repeated_log_message_is_rate_limited(void **state)
     while (fgets(line, sizeof(line), log))
         n_lines++;
     fclose(log);
-    assert_in_range(n_lines, 1, n_seconds * (KM_QUIET_LINES + 1));
+    assert_in_range(n_lines, 1, n_seconds * (KM_LOG_LINES_PER_SECOND + 1));
 }
 
 static void an_oversized_reply_becomes_an_error(void **state)
