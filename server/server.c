@@ -35,7 +35,7 @@ struct km_server {
     struct km_backend *backend;
     struct km_audit *audit;
     struct km_store *store;
-    struct km_world *world;
+    struct km_platform *platform;
     struct km_disk *disk;
     struct km_link *link;
     struct km_replica *replica;
@@ -80,7 +80,7 @@ static void close_rest(void *arg)
         server->backend->ops->close(server->backend);
 
     km_store_free(server->store);
-    km_world_uv_free(server->world);
+    km_platform_uv_free(server->platform);
     if (server->client_tls)
         km_tls_unref(server->client_tls);
     if (server->server_tls)
@@ -137,7 +137,7 @@ void km_server_stop(struct km_server *server)
         return;
 
     server->is_stopping = true;
-    km_disk_full_give_up();
+    km_disk_full_stop_waiting();
     server->closing.data = server;
     if (uv_queue_work(server->loop, &server->closing, close_service, on_service_closed)) {
         km_log(KM_LOG_ERROR, "stopping: no thread");
@@ -237,13 +237,13 @@ static enum km_err open_logs(struct km_server *server, struct km_error *error)
     struct km_data_dir dir;
 
     part_of(conf, "audit", audit);
-    km_disk_full_wait();
+    km_disk_full_enable_waiting();
 
     enum km_err err = km_data_dir_open(conf, &dir);
     if (!err)
         err = km_data_dir_check_complete(&dir);
     if (!err)
-        err = km_disk_sqlite_open(dir.log, conf->mark_dir, conf->cluster, conf->id, conf->name,
+        err = km_disk_sqlite_open(dir.log, conf->watermark_dir, conf->cluster, conf->id, conf->name,
                                   server->loop, &server->disk, &dir.error);
     if (!err)
         err = km_audit_open(audit, conf->id, (enum km_audit_class)conf->audit, &server->audit,
@@ -264,7 +264,7 @@ static enum km_err start_state(struct km_server *server, struct km_error *error)
         return err;
 
     server->store = km_store_new();
-    err = server->store ? km_world_uv_new(server->loop, &server->world) : KM_ERR_NOMEM;
+    err = server->store ? km_platform_uv_new(server->loop, &server->platform) : KM_ERR_NOMEM;
     if (err)
         km_error_set(error, "%s", km_err_text(err));
     return err;
@@ -326,7 +326,7 @@ static enum km_err start_replica(struct km_server *server, bool is_first_start,
                                       .peers = conf->members,
                                       .n_peers = conf->n_members,
                                       .quota = &conf->quota};
-    return km_replica_start(&replica, server->world, server->disk, server->link, server->store,
+    return km_replica_start(&replica, server->platform, server->disk, server->link, server->store,
                             on_fatal, server, &server->replica, error);
 }
 

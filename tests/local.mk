@@ -337,15 +337,15 @@ tests_sim_sim_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=open,--wrap=openat,--wrap=close
 dist_check_SCRIPTS += tests/sim/hundred-seeds tests/sim/no-mutants-installed tests/sim/run
 TESTS += tests/sim/hundred-seeds tests/sim/no-mutants-installed
 # make check-sim SEED=n replays one seed with its trace; without SEED, SEEDS (500) of them, each a minute of simulated time
-.PHONY: check-sim check-sim-scenes check-sim-planted check-sim-nightly
+.PHONY: check-sim check-sim-scenarios check-sim-mutants check-sim-nightly
 check-sim: all
 	tests/sim/sim --seconds 52 --jobs $$(nproc) $(if $(SEED),--seed $(SEED) --trace,--seeds $(or $(SEEDS),500))
 # the scenes in which planted faults are looked for, without any
-check-sim-scenes: all
-	tests/sim/sim --seconds 22 --jobs $$(nproc) --scene all --seeds $(or $(SEEDS),1000)
+check-sim-scenarios: all
+	tests/sim/sim --seconds 22 --jobs $$(nproc) --scenario all --seeds $(or $(SEEDS),1000)
 # each planted fault must be noticed
-check-sim-planted: all
-	tests/sim/sim --jobs $$(nproc) --plant $(or $(PLANT),all)
+check-sim-mutants: all
+	tests/sim/sim --jobs $$(nproc) --mutant $(or $(MUTANT),all)
 # seeds that nobody has seen, for FOR seconds (8 hours)
 check-sim-nightly: all
 	tests/sim/sim --seconds 52 --jobs $$(nproc) --first $$(date +%s)0000 --for $(or $(FOR),28800)

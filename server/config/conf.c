@@ -114,7 +114,10 @@ static const struct km_conf_row rows[] = {
      .kind = KM_CONF_STRING,
      .offset = AT(http_address)},
     PATH(data_dir),
-    {.section = "default", .key = "mark_dir", .kind = KM_CONF_PATH, .offset = AT(mark_dir)},
+    {.section = "default",
+     .key = "watermark_dir",
+     .kind = KM_CONF_PATH,
+     .offset = AT(watermark_dir)},
     PATH(certificate),
     PATH(key),
     PATH(ca),
@@ -263,7 +266,7 @@ static bool list_protected_paths(const char *conf_path, struct km_server_conf *c
     char next_master_key[PATH_MAX];
     const char *hidden[] = {
         conf->data_dir,
-        conf->mark_dir,
+        conf->watermark_dir,
         conf->key,
         km_source_path(conf->master_key, master_key) ? master_key : NULL,
         km_source_path(conf->next_master_key, next_master_key) ? next_master_key : NULL,
@@ -288,7 +291,7 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
     km_error_set(error, "%s", km_err_text(err));
     if (ret->access && ret->levels && ret->homes)
         err = km_conf_read(path, rows, ret, error);
-    if (!err && !ret->mark_dir && !(ret->mark_dir = with_suffix(ret->data_dir, "-mark")))
+    if (!err && !ret->watermark_dir && !(ret->watermark_dir = with_suffix(ret->data_dir, "-mark")))
         err = KM_ERR_NOMEM;
     if (!err && !ret->next_master_key &&
         !(ret->next_master_key = with_suffix(ret->master_key, ".next")))

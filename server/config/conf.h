@@ -15,7 +15,7 @@
 struct km_server_conf {
     char *cluster, *name, *zone, *address, *peer_address;
     char *http_address; /* NULL: none */
-    char *data_dir, *mark_dir;
+    char *data_dir, *watermark_dir;
     char *certificate, *key, *ca, *master_key;
     char *next_master_key; /* never NULL; the file exists only around a rotation */
     char *log;

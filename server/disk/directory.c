@@ -22,7 +22,7 @@
 #define FORMAT_VERSION 2
 #define FILE_MAX 1024
 
-enum km_err km_folder_open(const char *dir, int *ret_fd, struct km_error *error)
+enum km_err km_disk_directory_open(const char *dir, int *ret_fd, struct km_error *error)
 {
     int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0 && (errno == ENOENT || errno == ENOTDIR))
@@ -45,10 +45,10 @@ enum km_err km_folder_open(const char *dir, int *ret_fd, struct km_error *error)
     return KM_OK;
 }
 
-static bool name_is_good(const char *name)
+static bool is_valid_name(const char *name)
 {
     size_t len = strlen(name);
-    if (len == 0 || len > KM_FOLDER_NAME_MAX)
+    if (len == 0 || len > KM_DISK_NAME_MAX)
         return false;
 
     for (size_t i = 0; i < len; i++)
@@ -58,21 +58,21 @@ static bool name_is_good(const char *name)
     return true;
 }
 
-enum km_err km_folder_new_identity(const char *cluster, uint64_t server_id, const char *name,
-                                   struct km_folder_identity *ret, struct km_error *error)
+enum km_err km_disk_identity_init(const char *cluster, uint64_t server_id, const char *name,
+                                  struct km_disk_identity *ret, struct km_error *error)
 {
-    if (!name_is_good(cluster))
+    if (!is_valid_name(cluster))
         return km_fail(error, KM_ERR_ARG,
                        "cluster name: expected 1 to %d printable characters without spaces",
-                       KM_FOLDER_NAME_MAX);
-    if (!name_is_good(name))
+                       KM_DISK_NAME_MAX);
+    if (!is_valid_name(name))
         return km_fail(error, KM_ERR_ARG,
                        "server name: expected 1 to %d printable characters without spaces",
-                       KM_FOLDER_NAME_MAX);
+                       KM_DISK_NAME_MAX);
     if (server_id == 0)
         return km_fail(error, KM_ERR_ARG, "server id: expected a number from 1 on");
 
-    struct km_folder_identity identity = {.server_id = server_id};
+    struct km_disk_identity identity = {.server_id = server_id};
     strcpy(identity.cluster, cluster);
     strcpy(identity.name, name);
     if (getrandom(identity.instance, sizeof(identity.instance), 0) !=
@@ -84,11 +84,11 @@ enum km_err km_folder_new_identity(const char *cluster, uint64_t server_id, cons
 }
 
 /* The whole file; returns its length. */
-static size_t print_file(const struct km_folder_identity *identity, char text[FILE_MAX])
+static size_t format_identity(const struct km_disk_identity *identity, char text[FILE_MAX])
 {
-    char instance[2 * KM_MARK_INSTANCE_LEN + 1];
+    char instance[2 * KM_DISK_INSTANCE_LEN + 1];
 
-    km_hex_encode(identity->instance, KM_MARK_INSTANCE_LEN, instance, sizeof(instance));
+    km_hex_encode(identity->instance, KM_DISK_INSTANCE_LEN, instance, sizeof(instance));
     int len = snprintf(text, FILE_MAX,
                        FIRST_LINE
                        " %d\ncluster %s\nserver %llu\nname %s\ninstance %s\nstate initialised\n",
@@ -98,33 +98,34 @@ static size_t print_file(const struct km_folder_identity *identity, char text[FI
                                    km_crc32c(0, text, (size_t)len)));
 }
 
-enum km_err km_folder_write_identity(int dir_fd, const struct km_folder_identity *identity,
-                                     struct km_error *error)
+enum km_err km_disk_identity_write(int dir_fd, const struct km_disk_identity *identity,
+                                   struct km_error *error)
 {
     char text[FILE_MAX];
-    size_t len = print_file(identity, text);
+    size_t len = format_identity(identity, text);
 
     int fd =
-        openat(dir_fd, KM_FOLDER_IDENTITY ".new", O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+        openat(dir_fd, KM_DISK_IDENTITY_FILE ".new", O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
 
     if (fd < 0)
-        return km_fail(error, KM_ERR_IO, KM_FOLDER_IDENTITY ".new: %s", strerror(errno));
+        return km_fail(error, KM_ERR_IO, KM_DISK_IDENTITY_FILE ".new: %s", strerror(errno));
 
     bool is_ok = write(fd, text, len) == (ssize_t)len && fsync(fd) == 0;
     close(fd);
-    if (!is_ok || renameat(dir_fd, KM_FOLDER_IDENTITY ".new", dir_fd, KM_FOLDER_IDENTITY) != 0 ||
+    if (!is_ok ||
+        renameat(dir_fd, KM_DISK_IDENTITY_FILE ".new", dir_fd, KM_DISK_IDENTITY_FILE) != 0 ||
         fsync(dir_fd) != 0)
-        return km_fail(error, KM_ERR_IO, KM_FOLDER_IDENTITY ": writing: %s", strerror(errno));
+        return km_fail(error, KM_ERR_IO, KM_DISK_IDENTITY_FILE ": writing: %s", strerror(errno));
 
     return KM_OK;
 }
 
-enum km_err km_folder_read_identity(int dir_fd, const char *dir, struct km_folder_identity *ret,
-                                    struct km_error *error)
+enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_identity *ret,
+                                  struct km_error *error)
 {
     char text[FILE_MAX + 1];
     char again[FILE_MAX];
-    int fd = openat(dir_fd, KM_FOLDER_IDENTITY, O_RDONLY | O_CLOEXEC);
+    int fd = openat(dir_fd, KM_DISK_IDENTITY_FILE, O_RDONLY | O_CLOEXEC);
 
     if (fd < 0 && errno == ENOENT)
         return km_fail(error, KM_ERR_NOT_FOUND,
@@ -133,25 +134,25 @@ enum km_err km_folder_read_identity(int dir_fd, const char *dir, struct km_folde
                        "keymootd --init",
                        dir);
     if (fd < 0)
-        return km_fail(error, KM_ERR_IO, KM_FOLDER_IDENTITY ": %s", strerror(errno));
+        return km_fail(error, KM_ERR_IO, KM_DISK_IDENTITY_FILE ": %s", strerror(errno));
 
     ssize_t n = read(fd, text, FILE_MAX);
     int saved = errno;
     close(fd);
     if (n < 0)
-        return km_fail(error, KM_ERR_IO, KM_FOLDER_IDENTITY ": %s", strerror(saved));
+        return km_fail(error, KM_ERR_IO, KM_DISK_IDENTITY_FILE ": %s", strerror(saved));
 
     text[n] = 0;
 
     int version = 0;
     unsigned crc; /* compared as text below */
     unsigned long long id = 0;
-    char instance[2 * KM_MARK_INSTANCE_LEN + 1] = "";
-    struct km_folder_identity identity = {0};
+    char instance[2 * KM_DISK_INSTANCE_LEN + 1] = "";
+    struct km_disk_identity identity = {0};
 
     if (sscanf(text, FIRST_LINE " %d", &version) == 1 && version > FORMAT_VERSION)
         return km_fail(error, KM_ERR_VERSION,
-                       KM_FOLDER_IDENTITY ": format %d: written by a newer keymoot", version);
+                       KM_DISK_IDENTITY_FILE ": format %d: written by a newer keymoot", version);
     if (version > 0 && version < FORMAT_VERSION)
         return km_fail(error, KM_ERR_VERSION,
                        "%s: data format %d is from a development version and cannot be upgraded; "
@@ -165,15 +166,15 @@ enum km_err km_folder_read_identity(int dir_fd, const char *dir, struct km_folde
         &version, identity.cluster, &id, identity.name, instance, &crc);
     identity.server_id = id;
 
-    bool is_ok = fields == 6 && km_hex_decode(instance, identity.instance, KM_MARK_INSTANCE_LEN);
+    bool is_ok = fields == 6 && km_hex_decode(instance, identity.instance, KM_DISK_INSTANCE_LEN);
 
     /* Printed again it must be the same bytes, every one. */
-    is_ok =
-        is_ok && print_file(&identity, again) == (size_t)n && memcmp(text, again, (size_t)n) == 0;
+    is_ok = is_ok && format_identity(&identity, again) == (size_t)n &&
+            memcmp(text, again, (size_t)n) == 0;
     if (!is_ok)
         return km_fail(error, KM_ERR_CORRUPT,
-                       KM_FOLDER_IDENTITY ": the file is damaged; restore it from a backup or "
-                                          "rebuild this server under a new id");
+                       KM_DISK_IDENTITY_FILE ": the file is damaged; restore it from a backup or "
+                                             "rebuild this server under a new id");
 
     *ret = identity;
     return KM_OK;

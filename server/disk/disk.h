@@ -25,14 +25,14 @@ typedef void (*km_disk_snapshot_cb)(void *arg, struct raft_snapshot *snapshot);
 
 /* What a server says it has on its disk, or what another one remembers of that. Nothing of it ever
  * goes back; a folder that was put back from an older copy does. */
-struct km_claim {
+struct km_peer_watermark {
     uint64_t id; /* of the server */
     raft_term term;
     raft_id vote;    /* in that term; 0: none */
     raft_index last; /* newest entry that was written in that term; 0: none. Those of earlier terms
                         may be truncated */
 };
-#define KM_CLAIMS_MAX 64
+#define KM_PEER_WATERMARKS_MAX 64
 
 /* What a start finds. Memory is raft_malloc'ed in the form that raft_io->load must return. */
 struct km_disk_state {
@@ -42,8 +42,8 @@ struct km_disk_state {
     raft_index start_index;
     struct raft_entry *entries; /* batch NULL, each buf.base raft_malloc'ed */
     size_t n_entries;
-    struct km_claim claims[KM_CLAIMS_MAX]; /* of the other servers */
-    size_t n_claims;
+    struct km_peer_watermark peer_watermarks[KM_PEER_WATERMARKS_MAX]; /* of the other servers */
+    size_t n_peer_watermarks;
 };
 
 struct km_disk;
@@ -73,7 +73,8 @@ struct km_disk_ops {
     void (*scrub)(struct km_disk *disk);
     /* Keeps the other servers' claims, in place of those before; durable soon. A failure costs no
      * more than that memory. */
-    void (*remember)(struct km_disk *disk, const struct km_claim *claims, size_t n);
+    void (*save_peer_watermarks)(struct km_disk *disk,
+                                 const struct km_peer_watermark *peer_watermarks, size_t n);
     /* Free space as libraft's `capacity` wants it: KiB, at most 65535. */
     unsigned short (*capacity)(struct km_disk *disk);
     /* Completes what is queued, fires its callbacks, then `cb`; the disk is freed afterwards. */

@@ -17,16 +17,16 @@
 
 #define RETRY_US 100000
 
-static atomic_bool is_waiting, is_over = true; /* unless somebody wants it */
+static atomic_bool is_waiting, is_waiting_disabled = true; /* unless somebody wants it */
 
 bool km_disk_is_full(void)
 {
     return atomic_load_explicit(&is_waiting, memory_order_relaxed);
 }
 
-void km_disk_full_give_up(void)
+void km_disk_full_stop_waiting(void)
 {
-    atomic_store(&is_over, true);
+    atomic_store(&is_waiting_disabled, true);
 }
 
 static bool has_no_space(int error)
@@ -38,7 +38,8 @@ ssize_t km_disk_full_pwrite(int fd, const void *data, size_t len, off_t at)
 {
     ssize_t n;
 
-    while ((n = pwrite(fd, data, len, at)) < 0 && has_no_space(errno) && !atomic_load(&is_over)) {
+    while ((n = pwrite(fd, data, len, at)) < 0 && has_no_space(errno) &&
+           !atomic_load(&is_waiting_disabled)) {
         if (!atomic_exchange(&is_waiting, true))
             km_log(KM_LOG_ERROR, "raft: no space left on the disk: this server takes part in "
                                  "nothing until there is some");
@@ -52,13 +53,13 @@ ssize_t km_disk_full_pwrite(int fd, const void *data, size_t len, off_t at)
     return n;
 }
 
-void km_disk_full_wait(void)
+void km_disk_full_enable_waiting(void)
 {
     static const char *const calls[] = {
         "pwrite", "pwrite64"}; /* which one it uses depends on how it was built */
     sqlite3_vfs *vfs = sqlite3_vfs_find(NULL);
 
-    atomic_store(&is_over, false);
+    atomic_store(&is_waiting_disabled, false);
     for (size_t i = 0; vfs && vfs->iVersion >= 3 && i < sizeof(calls) / sizeof(calls[0]); i++)
         if (vfs->xGetSystemCall(vfs, calls[i]))
             (void)vfs->xSetSystemCall(vfs, calls[i],

@@ -12,9 +12,9 @@
 
 /* From now on writes of SQLite wait for space. Without this (tests, provisioning) a full disk ends
  * the process by name. Before the database is opened. */
-void km_disk_full_wait(void);
+void km_disk_full_enable_waiting(void);
 /* No more: the server is to stop, and what cannot be written now is left. */
-void km_disk_full_give_up(void);
+void km_disk_full_stop_waiting(void);
 /* pwrite(2), which waits likewise. */
 ssize_t km_disk_full_pwrite(int fd, const void *data, size_t len, off_t at);
 /* True while a write waits. */

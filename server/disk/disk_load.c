@@ -129,7 +129,7 @@ static enum km_err load_snapshot(struct km_sql *sql, uint64_t id, struct raft_sn
 
 struct reading {
     struct km_disk_state *state;
-    size_t room;
+    size_t capacity;
     uint64_t term;    /* of the row before */
     bool has_message; /* take_entry refused and said why */
     struct km_error *error;
@@ -145,7 +145,7 @@ static enum km_err take_entry(void *arg, uint64_t index, uint64_t term, int type
 
     reading->has_message = true;
     uint64_t expected = state->start_index + state->n_entries;
-    if (index != expected || state->n_entries == reading->room)
+    if (index != expected || state->n_entries == reading->capacity)
         return km_fail(error, KM_ERR_CORRUPT,
                        "raft.db: entry %llu is missing: the log is damaged; " REBUILD,
                        (ull)expected);
@@ -194,7 +194,7 @@ static enum km_err load_entries(struct km_sql *sql, struct km_disk_state *state,
     if (!(state->entries = raft_calloc(n_rows, sizeof(*state->entries))))
         return km_fail(error, KM_ERR_NOMEM, "raft.db: %llu entries: out of memory", (ull)n_rows);
 
-    struct reading reading = {.state = state, .room = n_rows, .error = error};
+    struct reading reading = {.state = state, .capacity = n_rows, .error = error};
     err = km_sql_each_entry(sql, state->start_index, take_entry, &reading);
     if (err && !reading.has_message)
         err = km_fail(error, err, "raft.db: %s", km_sql_error(sql));
@@ -242,20 +242,20 @@ static enum km_err check_shape(const struct km_disk_state *state, struct km_erro
 }
 
 /* The log reaches as far as the mark remembers, and what is there is what was there. */
-static enum km_err check_mark(const struct km_disk_state *state, const struct km_mark *mark,
-                              struct km_error *error)
+static enum km_err check_watermark(const struct km_disk_state *state,
+                                   const struct km_watermark *watermark, struct km_error *error)
 {
     uint64_t first = state->start_index;
     uint64_t last = first + state->n_entries - 1;
-    uint64_t index = mark->state.last;
-    uint64_t term = mark->state.last_term;
+    uint64_t index = watermark->state.last;
+    uint64_t term = watermark->state.last_term;
     uint64_t found = term;
 
     if (index > last)
         return km_fail(error, KM_ERR_CORRUPT,
                        "raft.db: the log ends at entry %llu, %s says %llu: its end is lost or the "
                        "file is old; " REBUILD,
-                       (ull)last, km_mark_name(mark), (ull)index);
+                       (ull)last, km_watermark_name(watermark), (ull)index);
     if (index == 0)
         return KM_OK;
     if (index >= first)
@@ -266,13 +266,13 @@ static enum km_err check_mark(const struct km_disk_state *state, const struct km
         return km_fail(error, KM_ERR_CORRUPT,
                        "raft.db: entry %llu has term %llu, %s says %llu: the log's end is lost or "
                        "the file is old; " REBUILD,
-                       (ull)index, (ull)found, km_mark_name(mark), (ull)term);
+                       (ull)index, (ull)found, km_watermark_name(watermark), (ull)term);
 
     return KM_OK;
 }
 
 enum km_err km_disk_load(struct km_sql *sql, const struct km_sql_meta *meta,
-                         const struct km_mark *mark, struct km_disk_state *ret,
+                         const struct km_watermark *watermark, struct km_disk_state *ret,
                          struct km_error *error)
 {
     struct km_disk_state state = {
@@ -283,7 +283,7 @@ enum km_err km_disk_load(struct km_sql *sql, const struct km_sql_meta *meta,
         err = load_snapshot(sql, meta->snapshot, &state.snapshot, error);
     err = err ? err : load_entries(sql, &state, error);
     err = err ? err : check_shape(&state, error);
-    err = err ? err : check_mark(&state, mark, error);
+    err = err ? err : check_watermark(&state, watermark, error);
     if (err) {
         km_disk_state_free(&state);
         return err;

@@ -13,7 +13,7 @@
  * KM_ERR_CORRUPT, KM_ERR_IO, KM_ERR_NOMEM.
  */
 enum km_err km_disk_load(struct km_sql *sql, const struct km_sql_meta *meta,
-                         const struct km_mark *mark, struct km_disk_state *ret,
+                         const struct km_watermark *watermark, struct km_disk_state *ret,
                          struct km_error *error) KM_CHECKED;
 
 /* Frees what libraft did not take over; the struct itself stays. */

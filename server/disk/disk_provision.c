@@ -20,7 +20,7 @@
 
 static enum km_err expect_empty(int dir_fd, const char *dir, struct km_error *error)
 {
-    if (faccessat(dir_fd, KM_FOLDER_IDENTITY, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
+    if (faccessat(dir_fd, KM_DISK_IDENTITY_FILE, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
         return km_fail(error, KM_ERR_EXISTS, "%s: is a server's data folder already", dir);
 
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -60,16 +60,16 @@ static bool sync_parent(const char *dir)
 enum km_err km_disk_provision(const char *dir, const char *cluster, uint64_t server_id,
                               const char *name, struct km_error *error)
 {
-    struct km_folder_identity identity;
+    struct km_disk_identity identity;
     int dir_fd = -1;
-    enum km_err err = km_folder_new_identity(cluster, server_id, name, &identity, error);
+    enum km_err err = km_disk_identity_init(cluster, server_id, name, &identity, error);
 
     if (err)
         return err;
     if (mkdir(dir, 0700) != 0 && errno != EEXIST)
         return km_fail(error, KM_ERR_IO, "%s: making it: %s", dir, strerror(errno));
 
-    err = km_folder_open(dir, &dir_fd, error);
+    err = km_disk_directory_open(dir, &dir_fd, error);
     if (err)
         return err;
 
@@ -82,18 +82,19 @@ enum km_err km_disk_provision(const char *dir, const char *cluster, uint64_t ser
     }
 
     struct km_sql_meta meta = {.first = 1};
-    struct km_mark_state mark = {0};
+    struct km_watermark_state watermark = {0};
     memcpy(meta.instance, identity.instance, sizeof(meta.instance));
-    memcpy(mark.instance, identity.instance, sizeof(mark.instance));
+    memcpy(watermark.instance, identity.instance, sizeof(watermark.instance));
     err = km_sql_create(dir, &meta, error);
     if (err)
         goto out;
-    if (km_mark_create(dir_fd, &mark) != KM_OK || fsync(dir_fd) != 0 || !sync_parent(dir)) {
+    if (km_watermark_create(dir_fd, &watermark) != KM_OK || fsync(dir_fd) != 0 ||
+        !sync_parent(dir)) {
         err = km_fail(error, KM_ERR_IO, "%s: %s", dir, strerror(errno));
         goto out;
     }
 
-    err = km_folder_write_identity(dir_fd, &identity, error);
+    err = km_disk_identity_write(dir_fd, &identity, error);
 
 out:
     close(dir_fd);

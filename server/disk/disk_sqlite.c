@@ -75,12 +75,12 @@ struct sqlite_disk {
     void *close_arg;
     /* Both, under the lock. */
     pthread_mutex_t lock;
-    pthread_cond_t work, answer;
+    pthread_cond_t work, call_done;
     struct list queue, done;
     struct call *call;
     bool is_quitting, is_finished;
-    struct km_claim *claims; /* to be written; the newest only */
-    size_t n_claims;
+    struct km_peer_watermark *peer_watermarks; /* to be written; the newest only */
+    size_t n_peer_watermarks;
     atomic_ushort capacity;
     atomic_bool wants_scrub;
     /* Storage thread. */
@@ -124,7 +124,7 @@ static void list_move(struct list *from, struct list *to)
 
 /* --- storage thread --- */
 
-static void answer_call(struct sqlite_disk *disk, struct call *call)
+static void run_call(struct sqlite_disk *disk, struct call *call)
 {
     struct km_disk_writer *writer = &disk->writer;
     enum km_err err = KM_OK;
@@ -147,7 +147,7 @@ static void answer_call(struct sqlite_disk *disk, struct call *call)
     call->err = err;
     call->is_done = true;
     disk->call = NULL;
-    pthread_cond_signal(&disk->answer);
+    pthread_cond_signal(&disk->call_done);
     pthread_mutex_unlock(&disk->lock);
 }
 
@@ -269,21 +269,22 @@ static void *storage_main(void *arg)
 
         struct call *call = disk->call;
         take_group(disk, &group);
-        struct km_claim *claims = disk->claims;
-        size_t n_claims = disk->n_claims;
-        disk->claims = NULL;
+        struct km_peer_watermark *peer_watermarks = disk->peer_watermarks;
+        size_t n_peer_watermarks = disk->n_peer_watermarks;
+        disk->peer_watermarks = NULL;
         bool is_last = disk->is_quitting && !disk->queue.head && !group.head && !call &&
                        !disk->put && !disk->gets.head;
         pthread_mutex_unlock(&disk->lock);
-        if (claims) /* at the latest a second after they came: wait_for_work is no longer */
-            km_disk_writer_remember(writer, claims, n_claims);
+        if (peer_watermarks) /* at the latest a second after they came: wait_for_work is no longer
+                              */
+            km_disk_writer_save_peer_watermarks(writer, peer_watermarks, n_peer_watermarks);
 
-        free(claims);
+        free(peer_watermarks);
         if (is_last && !disk->wants_scrub)
             break;
 
         if (call)
-            answer_call(disk, call);
+            run_call(disk, call);
         if (group.head)
             write_group(disk, &group);
 
@@ -296,7 +297,7 @@ static void *storage_main(void *arg)
         if (!writer->is_collecting && atomic_exchange(&disk->wants_scrub, false))
             km_disk_writer_scrub(writer);
 
-        km_disk_writer_rest(writer);
+        km_disk_writer_maintain(writer);
         atomic_store_explicit(&disk->capacity, km_disk_writer_capacity(writer),
                               memory_order_relaxed);
     }
@@ -319,7 +320,7 @@ static void on_closed(uv_handle_t *handle)
     void *arg = disk->close_arg;
     pthread_mutex_destroy(&disk->lock);
     pthread_cond_destroy(&disk->work);
-    pthread_cond_destroy(&disk->answer);
+    pthread_cond_destroy(&disk->call_done);
     free(disk);
     if (cb)
         cb(arg);
@@ -358,7 +359,7 @@ static struct sqlite_disk *from_base(struct km_disk *base)
     return (struct sqlite_disk *)base;
 }
 
-static enum km_err ask(struct sqlite_disk *disk, struct call *call)
+static enum km_err call_and_wait(struct sqlite_disk *disk, struct call *call)
 {
     pthread_mutex_lock(&disk->lock);
     assert(!disk->call && !disk->is_quitting);
@@ -366,7 +367,7 @@ static enum km_err ask(struct sqlite_disk *disk, struct call *call)
     pthread_cond_signal(&disk->work);
 
     while (!call->is_done)
-        pthread_cond_wait(&disk->answer, &disk->lock);
+        pthread_cond_wait(&disk->call_done, &disk->lock);
     pthread_mutex_unlock(&disk->lock);
     return call->err;
 }
@@ -377,7 +378,7 @@ static enum km_err load(struct km_disk *base, struct km_disk_state *ret, struct 
     struct call call = {.kind = LOAD, .state = ret, .error = error};
 
     assert(!disk->is_loaded && !disk->is_closing);
-    enum km_err err = ask(disk, &call);
+    enum km_err err = call_and_wait(disk, &call);
     if (err)
         return err;
 
@@ -393,7 +394,7 @@ static enum km_err bootstrap(struct km_disk *base, const struct raft_configurati
     struct call call = {.kind = BOOTSTRAP, .configuration = configuration};
 
     assert(!disk->is_closing);
-    enum km_err err = ask(disk, &call);
+    enum km_err err = call_and_wait(disk, &call);
     if (!err)
         disk->term = 1;
     return err;
@@ -404,7 +405,7 @@ static void set_vote_in(struct sqlite_disk *disk, raft_term term, raft_id vote)
     struct call call = {.kind = VOTE, .term = term, .vote = vote};
 
     assert(disk->is_loaded && !disk->is_closing);
-    enum km_err err = ask(disk, &call);
+    enum km_err err = call_and_wait(disk, &call);
     assert(err == KM_OK);
     (void)err;
     disk->term = term;
@@ -485,19 +486,20 @@ static void scrub(struct km_disk *base)
     pthread_mutex_unlock(&disk->lock);
 }
 
-static void remember(struct km_disk *base, const struct km_claim *claims, size_t n)
+static void save_peer_watermarks(struct km_disk *base,
+                                 const struct km_peer_watermark *peer_watermarks, size_t n)
 {
     struct sqlite_disk *disk = from_base(base);
-    struct km_claim *copy = malloc((n + 1) * sizeof(*copy));
+    struct km_peer_watermark *copy = malloc((n + 1) * sizeof(*copy));
 
     if (!copy)
         return;
 
-    memcpy(copy, claims, n * sizeof(*copy));
+    memcpy(copy, peer_watermarks, n * sizeof(*copy));
     pthread_mutex_lock(&disk->lock);
-    free(disk->claims);
-    disk->claims = copy;
-    disk->n_claims = n;
+    free(disk->peer_watermarks);
+    disk->peer_watermarks = copy;
+    disk->n_peer_watermarks = n;
     pthread_mutex_unlock(&disk->lock);
 }
 
@@ -530,7 +532,7 @@ static const struct km_disk_ops ops = {
     .snapshot_put = snapshot_put,
     .snapshot_get = snapshot_get,
     .scrub = scrub,
-    .remember = remember,
+    .save_peer_watermarks = save_peer_watermarks,
     .capacity = capacity,
     .close = close_disk,
 };
@@ -540,7 +542,7 @@ static void free_unstarted(uv_handle_t *handle)
     free(handle->data);
 }
 
-enum km_err km_disk_sqlite_open(const char *dir, const char *mark_dir, const char *cluster,
+enum km_err km_disk_sqlite_open(const char *dir, const char *watermark_dir, const char *cluster,
                                 uint64_t server_id, const char *name, uv_loop_t *loop,
                                 struct km_disk **ret, struct km_error *error)
 {
@@ -551,7 +553,7 @@ enum km_err km_disk_sqlite_open(const char *dir, const char *mark_dir, const cha
     }
 
     enum km_err err =
-        km_disk_writer_open(dir, mark_dir, cluster, server_id, name, &disk->writer, error);
+        km_disk_writer_open(dir, watermark_dir, cluster, server_id, name, &disk->writer, error);
     if (err) {
         free(disk);
         return err;
@@ -562,7 +564,7 @@ enum km_err km_disk_sqlite_open(const char *dir, const char *mark_dir, const cha
     pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
     pthread_mutex_init(&disk->lock, NULL);
     pthread_cond_init(&disk->work, &monotonic);
-    pthread_cond_init(&disk->answer, NULL);
+    pthread_cond_init(&disk->call_done, NULL);
     pthread_condattr_destroy(&monotonic);
     list_init(&disk->queue);
     list_init(&disk->done);

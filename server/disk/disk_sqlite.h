@@ -31,14 +31,14 @@ enum km_err km_disk_provision(const char *dir, const char *cluster, uint64_t ser
                               const char *name, struct km_error *error) KM_CHECKED;
 
 /* Opens a provisioned folder, locks it against other processes and starts the storage thread.
- * `mark_dir` is the folder outside of it for a copy of the mark (mark.h), made if it is missing;
- * NULL: none is kept or looked at. Callbacks run on `loop`'s thread, which must be the caller's.
- * The disk is freed by its close method. load() must come before anything but bootstrap() and
- * close(). Errors, each with its reason in `error`: KM_ERR_NOT_FOUND (no folder, or not
+ * `watermark_dir` is the folder outside of it for a copy of the mark (mark.h), made if it is
+ * missing; NULL: none is kept or looked at. Callbacks run on `loop`'s thread, which must be the
+ * caller's. The disk is freed by its close method. load() must come before anything but bootstrap()
+ * and close(). Errors, each with its reason in `error`: KM_ERR_NOT_FOUND (no folder, or not
  * provisioned), KM_ERR_CONF (another server's or cluster's), KM_ERR_BUSY (in use by a process),
  * KM_ERR_VERSION (a newer keymoot wrote it), KM_ERR_CORRUPT (damaged or files missing), KM_ERR_IO,
  * KM_ERR_NOMEM. */
-enum km_err km_disk_sqlite_open(const char *dir, const char *mark_dir, const char *cluster,
+enum km_err km_disk_sqlite_open(const char *dir, const char *watermark_dir, const char *cluster,
                                 uint64_t server_id, const char *name, uv_loop_t *loop,
                                 struct km_disk **ret, struct km_error *error) KM_CHECKED;
 

@@ -24,13 +24,13 @@
 #include <unistd.h>
 
 #define CHUNKS_PER_STEP 4
-#define MARK_SYNC_MS 1000
+#define WATERMARK_SYNC_MS 1000
 
-_Noreturn void km_disk_stop_process(const char *dir, const char *what, const char *why)
+_Noreturn void km_disk_stop_process(const char *dir, const char *what, const char *reason)
 {
     km_log(KM_LOG_ERROR,
            "%s/%s: %s: stopping, since nothing may be acknowledged that is not on disk", dir, what,
-           why);
+           reason);
     _exit(KM_DISK_EXIT);
 }
 
@@ -38,41 +38,42 @@ _Noreturn void km_disk_stop_process(const char *dir, const char *what, const cha
 static void must(struct km_disk_writer *writer, enum km_err err)
 {
     if (err == KM_ERR_IO || (err == KM_ERR_CORRUPT && km_sql_error(&writer->sql)[0] != 0))
-        km_disk_stop_process(writer->dir, KM_FOLDER_DATABASE, km_sql_error(&writer->sql));
+        km_disk_stop_process(writer->dir, KM_DISK_DATABASE_FILE, km_sql_error(&writer->sql));
     if (err)
-        km_disk_stop_process(writer->dir, KM_FOLDER_DATABASE,
+        km_disk_stop_process(writer->dir, KM_DISK_DATABASE_FILE,
                              err == KM_ERR_NOT_FOUND ? "a row is missing" : km_err_text(err));
 }
 
-static void must_mark(struct km_disk_writer *writer, enum km_err err)
+static void must_watermark(struct km_disk_writer *writer, enum km_err err)
 {
     if (err)
-        km_disk_stop_process(writer->dir, KM_MARK_FILE, strerror(errno));
+        km_disk_stop_process(writer->dir, KM_WATERMARK_FILE, strerror(errno));
 }
 
 /* --- start and end --- */
 
 static enum km_err check_files(const struct km_disk_writer *writer, struct km_error *error)
 {
-    if (faccessat(writer->dir_fd, KM_FOLDER_DATABASE, F_OK, 0) != 0)
+    if (faccessat(writer->dir_fd, KM_DISK_DATABASE_FILE, F_OK, 0) != 0)
         return km_fail(error, errno == ENOENT ? KM_ERR_CORRUPT : KM_ERR_IO,
-                       KM_FOLDER_DATABASE ": %s, but the folder was initialised: votes and entries "
-                                          "are lost; rebuild this server under a new id",
+                       KM_DISK_DATABASE_FILE
+                       ": %s, but the folder was initialised: votes and entries "
+                       "are lost; rebuild this server under a new id",
                        errno == ENOENT ? "file missing" : strerror(errno));
     return KM_OK;
 }
 
-enum km_err km_disk_writer_open(const char *dir, const char *mark_dir, const char *cluster,
+enum km_err km_disk_writer_open(const char *dir, const char *watermark_dir, const char *cluster,
                                 uint64_t server_id, const char *name, struct km_disk_writer *ret,
                                 struct km_error *error)
 {
-    struct km_folder_identity identity = {0};
+    struct km_disk_identity identity = {0};
     struct km_disk_writer writer = {
-        .dir_fd = -1, .mark = {.fd = -1, .outside_fd = -1}, .dir = strdup(dir)};
+        .dir_fd = -1, .watermark = {.fd = -1, .copy_fd = -1}, .dir = strdup(dir)};
     enum km_err err = writer.dir ? KM_OK : km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    err = err ? err : km_folder_open(dir, &writer.dir_fd, error);
-    err = err ? err : km_folder_read_identity(writer.dir_fd, dir, &identity, error);
+    err = err ? err : km_disk_directory_open(dir, &writer.dir_fd, error);
+    err = err ? err : km_disk_identity_read(writer.dir_fd, dir, &identity, error);
     if (!err && (strcmp(identity.cluster, cluster) != 0 || identity.server_id != server_id ||
                  strcmp(identity.name, name) != 0))
         err = km_fail(error, KM_ERR_CONF,
@@ -82,18 +83,19 @@ enum km_err km_disk_writer_open(const char *dir, const char *mark_dir, const cha
                       (unsigned long long)server_id, name, cluster);
 
     err = err ? err : check_files(&writer, error);
-    err = err ? err : km_mark_open(writer.dir_fd, mark_dir, &writer.mark, error);
-    if (!err && mark_dir && writer.mark.outside_fd < 0)
-        km_log(KM_LOG_WARN,
-               "mark_dir: %s: %s: without it only the other servers notice when an older copy of "
-               "the data folder is put "
-               "back",
-               mark_dir, strerror(errno));
+    err = err ? err : km_watermark_open(writer.dir_fd, watermark_dir, &writer.watermark, error);
+    if (!err && watermark_dir && writer.watermark.copy_fd < 0)
+        km_log(
+            KM_LOG_WARN,
+            "watermark_dir: %s: %s: without it only the other servers notice when an older copy of "
+            "the data folder is put "
+            "back",
+            watermark_dir, strerror(errno));
 
     err = err ? err : km_sql_open(dir, identity.instance, &writer.sql, &writer.meta, error);
     err = err ? err
-              : km_mark_check_vote(&writer.mark, identity.instance, writer.meta.term,
-                                   writer.meta.vote, error);
+              : km_watermark_check_vote(&writer.watermark, identity.instance, writer.meta.term,
+                                        writer.meta.vote, error);
     if (err) {
         km_disk_writer_close(&writer);
         return err;
@@ -102,7 +104,7 @@ enum km_err km_disk_writer_open(const char *dir, const char *mark_dir, const cha
     *ret = writer;
 
     /* SQLite keeps a pointer to the struct for its hook. */
-    km_sql_moved(&ret->sql);
+    km_sql_rebind(&ret->sql);
     return KM_OK;
 }
 
@@ -110,30 +112,30 @@ void km_disk_writer_close(struct km_disk_writer *writer)
 {
     free(writer->put.chunk);
     km_sql_close(&writer->sql);
-    km_mark_close(&writer->mark);
+    km_watermark_close(&writer->watermark);
     if (writer->dir_fd >= 0)
         close(writer->dir_fd);
 
     free(writer->dir);
     memset(writer, 0, sizeof(*writer));
-    writer->dir_fd = writer->mark.fd = -1;
+    writer->dir_fd = writer->watermark.fd = -1;
 }
 
-static void write_mark(struct km_disk_writer *writer, bool is_synced)
+static void write_watermark(struct km_disk_writer *writer, bool is_synced)
 {
-    struct km_mark_state state = {.term = writer->meta.term,
-                                  .vote = writer->meta.vote,
-                                  .last = writer->last,
-                                  .last_term = writer->last_term};
+    struct km_watermark_state state = {.term = writer->meta.term,
+                                       .vote = writer->meta.vote,
+                                       .last = writer->last,
+                                       .last_term = writer->last_term};
 
     memcpy(state.instance, writer->meta.instance, sizeof(state.instance));
-    if (memcmp(&state, &writer->mark.state, sizeof(state)) == 0 &&
-        !(is_synced && writer->mark.is_dirty) && !writer->mark.is_damaged)
+    if (memcmp(&state, &writer->watermark.state, sizeof(state)) == 0 &&
+        !(is_synced && writer->watermark.is_dirty) && !writer->watermark.is_damaged)
         return;
 
-    writer->mark.is_damaged =
+    writer->watermark.is_damaged =
         false; /* the slot that was unreadable is the one that is written next */
-    must_mark(writer, km_mark_write(&writer->mark, &state, is_synced));
+    must_watermark(writer, km_watermark_write(&writer->watermark, &state, is_synced));
     if (is_synced)
         writer->synced_ms = km_now_ms();
 }
@@ -142,13 +144,13 @@ enum km_err km_disk_writer_load(struct km_disk_writer *writer, struct km_disk_st
                                 struct km_error *error)
 {
     struct km_disk_state state = {0};
-    enum km_err err = km_disk_load(&writer->sql, &writer->meta, &writer->mark, &state, error);
+    enum km_err err = km_disk_load(&writer->sql, &writer->meta, &writer->watermark, &state, error);
 
     if (err)
         return err;
-    if (writer->mark.is_damaged)
+    if (writer->watermark.is_damaged)
         km_log(KM_LOG_WARN,
-               "%s/" KM_MARK_FILE ": one of its two slots is damaged; using the other one",
+               "%s/" KM_WATERMARK_FILE ": one of its two slots is damaged; using the other one",
                writer->dir);
 
     writer->last = state.start_index + state.n_entries - 1;
@@ -170,11 +172,11 @@ enum km_err km_disk_writer_load(struct km_disk_writer *writer, struct km_disk_st
     must(writer, km_sql_begin(&writer->sql));
     must(writer, km_sql_delete_unfinished(&writer->sql, writer->meta.snapshot));
     must(writer, km_sql_commit(&writer->sql));
-    write_mark(writer, true);
-    if (km_claims_read(writer->dir_fd, state.claims, &state.n_claims, &writer->claims_sequence) !=
-        KM_OK)
+    write_watermark(writer, true);
+    if (km_peer_watermarks_read(writer->dir_fd, state.peer_watermarks, &state.n_peer_watermarks,
+                                &writer->peer_watermarks_sequence) != KM_OK)
         km_log(KM_LOG_WARN,
-               "%s/" KM_CLAIMS_FILE
+               "%s/" KM_PEER_WATERMARKS_FILE
                ": cannot be read: what the other servers had on their disks is forgotten",
                writer->dir);
 
@@ -189,7 +191,7 @@ enum km_err km_disk_writer_bootstrap(struct km_disk_writer *writer,
 
     must(writer, km_sql_count_entries(&writer->sql, 0, &n));
     if (writer->meta.term != 0 || writer->meta.vote != 0 || writer->meta.snapshot != 0 || n != 0 ||
-        writer->mark.state.term != 0)
+        writer->watermark.state.term != 0)
         return KM_ERR_EXISTS;
 
     struct raft_entry entry = {.term = 1, .type = RAFT_CHANGE};
@@ -245,8 +247,8 @@ void km_disk_writer_truncate(struct km_disk_writer *writer, uint64_t index)
         must(writer, km_sql_entry_term(&writer->sql, before, &term));
     else if (before == writer->snapshot_index)
         term = writer->snapshot_term;
-    if (index <= writer->mark.state.last)
-        must_mark(writer, km_mark_lower(&writer->mark, before, term));
+    if (index <= writer->watermark.state.last)
+        must_watermark(writer, km_watermark_lower(&writer->watermark, before, term));
 
     must(writer, km_sql_delete_entries_from(&writer->sql, index));
     writer->last = before;
@@ -259,7 +261,7 @@ void km_disk_writer_commit(struct km_disk_writer *writer, bool is_vote)
         must(writer, km_sql_put_meta(&writer->sql, &writer->meta));
     writer->is_meta_changed = false;
     must(writer, km_sql_commit(&writer->sql));
-    write_mark(writer, is_vote);
+    write_watermark(writer, is_vote);
 }
 
 /* --- snapshots --- */
@@ -324,9 +326,10 @@ static void finish_put(struct km_disk_writer *writer)
     raft_free(row.configuration.base);
     if (put->trailing == 0) {
         /* Installed. The log below is collected in steps; what lies above it must go at once. */
-        const struct km_mark_state *mark = &writer->mark.state;
-        if (mark->last > row.index || (mark->last == row.index && mark->last_term != row.term))
-            must_mark(writer, km_mark_lower(&writer->mark, 0, 0));
+        const struct km_watermark_state *watermark = &writer->watermark.state;
+        if (watermark->last > row.index ||
+            (watermark->last == row.index && watermark->last_term != row.term))
+            must_watermark(writer, km_watermark_lower(&writer->watermark, 0, 0));
 
         must(writer, km_sql_delete_entries_from(&writer->sql, row.index + 1));
         writer->meta.first = row.index + 1;
@@ -395,7 +398,7 @@ struct raft_snapshot *km_disk_writer_get_step(struct km_disk_writer *writer)
     if (get->n < get->n_chunks)
         return NULL;
     if (get->crc != get->expected)
-        km_disk_stop_process(writer->dir, KM_FOLDER_DATABASE, "the snapshot's checksum differs");
+        km_disk_stop_process(writer->dir, KM_DISK_DATABASE_FILE, "the snapshot's checksum differs");
 
     struct raft_snapshot *snapshot = get->snapshot;
     get->snapshot = NULL;
@@ -404,10 +407,12 @@ struct raft_snapshot *km_disk_writer_get_step(struct km_disk_writer *writer)
 
 /* --- in between --- */
 
-void km_disk_writer_remember(struct km_disk_writer *writer, const struct km_claim *claims, size_t n)
+void km_disk_writer_save_peer_watermarks(struct km_disk_writer *writer,
+                                         const struct km_peer_watermark *peer_watermarks, size_t n)
 {
-    if (km_claims_write(writer->dir_fd, ++writer->claims_sequence, claims, n) != KM_OK)
-        km_log(KM_LOG_WARN, "%s/" KM_CLAIMS_FILE ": %s", writer->dir, strerror(errno));
+    if (km_peer_watermarks_write(writer->dir_fd, ++writer->peer_watermarks_sequence,
+                                 peer_watermarks, n) != KM_OK)
+        km_log(KM_LOG_WARN, "%s/" KM_PEER_WATERMARKS_FILE ": %s", writer->dir, strerror(errno));
 }
 
 void km_disk_writer_collect(struct km_disk_writer *writer)
@@ -427,17 +432,17 @@ void km_disk_writer_scrub(struct km_disk_writer *writer)
     must(writer, km_sql_scrub(&writer->sql));
 }
 
-void km_disk_writer_rest(struct km_disk_writer *writer)
+void km_disk_writer_maintain(struct km_disk_writer *writer)
 {
     must(writer, km_sql_checkpoint(&writer->sql));
-    if (!writer->mark.is_dirty)
+    if (!writer->watermark.is_dirty)
         return;
 
     uint64_t now = km_now_ms();
-    if (now - writer->synced_ms < MARK_SYNC_MS)
+    if (now - writer->synced_ms < WATERMARK_SYNC_MS)
         return;
 
-    must_mark(writer, km_mark_sync(&writer->mark));
+    must_watermark(writer, km_watermark_sync(&writer->watermark));
     writer->synced_ms = now;
 }
 

@@ -32,7 +32,7 @@ struct km_disk_writer {
     char *dir;
     int dir_fd;
     struct km_sql sql;
-    struct km_mark mark;
+    struct km_watermark watermark;
     struct km_sql_meta meta;
     uint64_t last,
         last_term; /* as of the last commit or, within a transaction, as written so far */
@@ -42,13 +42,13 @@ struct km_disk_writer {
     uint64_t synced_ms; /* when the mark was, CLOCK_MONOTONIC */
     struct km_disk_put put;
     struct km_disk_get get;
-    uint64_t claims_sequence;
+    uint64_t peer_watermarks_sequence;
 };
 
 /* Ends the process: "<dir>/<what>: <why>: stopping". */
-_Noreturn void km_disk_stop_process(const char *dir, const char *what, const char *why);
+_Noreturn void km_disk_stop_process(const char *dir, const char *what, const char *reason);
 
-enum km_err km_disk_writer_open(const char *dir, const char *mark_dir, const char *cluster,
+enum km_err km_disk_writer_open(const char *dir, const char *watermark_dir, const char *cluster,
                                 uint64_t server_id, const char *name, struct km_disk_writer *ret,
                                 struct km_error *error) KM_CHECKED;
 void km_disk_writer_close(struct km_disk_writer *writer);
@@ -86,11 +86,11 @@ void km_disk_writer_collect(struct km_disk_writer *writer);
 void km_disk_writer_scrub(struct km_disk_writer *writer);
 
 /* disk.h's remember. */
-void km_disk_writer_remember(struct km_disk_writer *writer, const struct km_claim *claims,
-                             size_t n);
+void km_disk_writer_save_peer_watermarks(struct km_disk_writer *writer,
+                                         const struct km_peer_watermark *peer_watermarks, size_t n);
 
 /* After each turn: checkpoint when due, the mark's sync once a second. */
-void km_disk_writer_rest(struct km_disk_writer *writer);
+void km_disk_writer_maintain(struct km_disk_writer *writer);
 
 /* Free space less what the next snapshot takes; KiB, at most 65535. */
 unsigned short km_disk_writer_capacity(const struct km_disk_writer *writer);

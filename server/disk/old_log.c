@@ -16,7 +16,7 @@
 #include <string.h>
 
 #define PROOF_NAME "supersedes"
-#define MARK_LEN_MAX 65536
+#define WATERMARK_LEN_MAX 65536
 
 static char *join(const char *directory, const char *name, char ret[PATH_MAX])
 {
@@ -27,42 +27,43 @@ static char *join(const char *directory, const char *name, char ret[PATH_MAX])
 enum km_err km_old_log_supersede(const char *old_log, const char *new_log, struct km_error *error)
 {
     char path[PATH_MAX];
-    uint8_t *mark = NULL;
+    uint8_t *watermark = NULL;
     size_t len = 0;
 
-    enum km_err err =
-        km_file_read(join(old_log, KM_MARK_FILE, path), MARK_LEN_MAX, &mark, &len, error);
+    enum km_err err = km_file_read(join(old_log, KM_WATERMARK_FILE, path), WATERMARK_LEN_MAX,
+                                   &watermark, &len, error);
 
     if (!err)
-        err =
-            km_file_write(join(new_log, PROOF_NAME, path), 0600, mark, len, KM_FILE_CREATE, error);
+        err = km_file_write(join(new_log, PROOF_NAME, path), 0600, watermark, len, KM_FILE_CREATE,
+                            error);
 
-    free(mark);
+    free(watermark);
     return err;
 }
 
-static bool read_mark(const char *data_dir, const char *name, uint8_t **ret, size_t *ret_len)
+static bool read_watermark(const char *data_dir, const char *name, uint8_t **ret, size_t *ret_len)
 {
     struct km_error error = {0};
     char path[PATH_MAX];
 
-    return km_file_read(join(data_dir, name, path), MARK_LEN_MAX, ret, ret_len, &error) == KM_OK;
+    return km_file_read(join(data_dir, name, path), WATERMARK_LEN_MAX, ret, ret_len, &error) ==
+           KM_OK;
 }
 
 bool km_old_log_is_superseded(const char *data_dir)
 {
     uint8_t *proof = NULL;
-    uint8_t *mark = NULL;
+    uint8_t *watermark = NULL;
     size_t proof_len = 0;
-    size_t mark_len = 0;
+    size_t watermark_len = 0;
     bool is_superseded = false;
 
-    if (read_mark(data_dir, "raft/" PROOF_NAME, &proof, &proof_len) &&
-        read_mark(data_dir, KM_OLD_LOG_NAME "/" KM_MARK_FILE, &mark, &mark_len))
-        is_superseded = proof_len == mark_len && memcmp(proof, mark, mark_len) == 0;
+    if (read_watermark(data_dir, "raft/" PROOF_NAME, &proof, &proof_len) &&
+        read_watermark(data_dir, KM_OLD_LOG_NAME "/" KM_WATERMARK_FILE, &watermark, &watermark_len))
+        is_superseded = proof_len == watermark_len && memcmp(proof, watermark, watermark_len) == 0;
 
     free(proof);
-    free(mark);
+    free(watermark);
     return is_superseded;
 }
 

@@ -14,24 +14,25 @@
 #include <unistd.h>
 
 #define SLOT_LEN 4096
-#define HEAD_LEN \
+#define HEADER_LEN \
     32 /* magic, version, number of claims, sequence, crc of what follows up to the end, 0 */
-#define CLAIM_LEN 32
-_Static_assert(HEAD_LEN + KM_CLAIMS_MAX * CLAIM_LEN <= SLOT_LEN, "a slot holds them all");
+#define RECORD_LEN 32
+_Static_assert(HEADER_LEN + KM_PEER_WATERMARKS_MAX * RECORD_LEN <= SLOT_LEN,
+               "a slot holds them all");
 
 static const char magic[8] = "KMCLAIM\n";
 
-static bool read_slot(const uint8_t *slot, struct km_claim *ret, size_t *ret_n,
+static bool read_slot(const uint8_t *slot, struct km_peer_watermark *ret, size_t *ret_n,
                       uint64_t *ret_sequence)
 {
     struct km_reader r = {slot, SLOT_LEN, false};
     const uint8_t *found = km_get(&r, sizeof(magic));
-    uint64_t version = km_get_uint(&r, 4), n = km_get_bounded(&r, 4, KM_CLAIMS_MAX),
+    uint64_t version = km_get_uint(&r, 4), n = km_get_bounded(&r, 4, KM_PEER_WATERMARKS_MAX),
              sequence = km_get_uint(&r, 8), crc = km_get_uint(&r, 4);
 
     (void)km_get_uint(&r, 4);
     if (r.is_bad || memcmp(found, magic, sizeof(magic)) != 0 || version != 1 ||
-        crc != km_crc32c((uint32_t)sequence, r.data, n * CLAIM_LEN))
+        crc != km_crc32c((uint32_t)sequence, r.data, n * RECORD_LEN))
         return false;
 
     for (size_t i = 0; i < n; i++) {
@@ -46,14 +47,15 @@ static bool read_slot(const uint8_t *slot, struct km_claim *ret, size_t *ret_n,
     return true;
 }
 
-enum km_err km_claims_read(int dir_fd, struct km_claim *ret, size_t *ret_n, uint64_t *ret_sequence)
+enum km_err km_peer_watermarks_read(int dir_fd, struct km_peer_watermark *ret, size_t *ret_n,
+                                    uint64_t *ret_sequence)
 {
-    struct km_claim claims[KM_CLAIMS_MAX];
+    struct km_peer_watermark peer_watermarks[KM_PEER_WATERMARKS_MAX];
     uint8_t slots[2][SLOT_LEN] = {{0}};
     size_t n = 0;
     size_t n_readable = 0;
     uint64_t sequence = 0;
-    int fd = openat(dir_fd, KM_CLAIMS_FILE, O_RDONLY | O_CLOEXEC);
+    int fd = openat(dir_fd, KM_PEER_WATERMARKS_FILE, O_RDONLY | O_CLOEXEC);
 
     *ret_n = 0;
     *ret_sequence = 0;
@@ -64,14 +66,14 @@ enum km_err km_claims_read(int dir_fd, struct km_claim *ret, size_t *ret_n, uint
     close(fd);
 
     for (int i = 0; i < 2; i++) {
-        if (!read_slot(slots[i], claims, &n, &sequence))
+        if (!read_slot(slots[i], peer_watermarks, &n, &sequence))
             continue;
 
         n_readable++;
         if (sequence < *ret_sequence)
             continue;
 
-        memcpy(ret, claims, n * sizeof(*ret));
+        memcpy(ret, peer_watermarks, n * sizeof(*ret));
         *ret_n = n;
         *ret_sequence = sequence;
     }
@@ -79,29 +81,30 @@ enum km_err km_claims_read(int dir_fd, struct km_claim *ret, size_t *ret_n, uint
     return n_readable > 0 ? KM_OK : KM_ERR_CORRUPT;
 }
 
-enum km_err km_claims_write(int dir_fd, uint64_t sequence, const struct km_claim *claims, size_t n)
+enum km_err km_peer_watermarks_write(int dir_fd, uint64_t sequence,
+                                     const struct km_peer_watermark *peer_watermarks, size_t n)
 {
     uint8_t slot[SLOT_LEN] = {0};
-    struct km_writer body = {slot + HEAD_LEN, 0};
-    struct km_writer head = {slot, 0};
-    int fd = openat(dir_fd, KM_CLAIMS_FILE, O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
+    struct km_writer body = {slot + HEADER_LEN, 0};
+    struct km_writer header = {slot, 0};
+    int fd = openat(dir_fd, KM_PEER_WATERMARKS_FILE, O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
     int saved;
 
     if (fd < 0)
         return KM_ERR_IO;
 
     for (size_t i = 0; i < n; i++) {
-        km_put_uint(&body, claims[i].id, 8);
-        km_put_uint(&body, claims[i].term, 8);
-        km_put_uint(&body, claims[i].vote, 8);
-        km_put_uint(&body, claims[i].last, 8);
+        km_put_uint(&body, peer_watermarks[i].id, 8);
+        km_put_uint(&body, peer_watermarks[i].term, 8);
+        km_put_uint(&body, peer_watermarks[i].vote, 8);
+        km_put_uint(&body, peer_watermarks[i].last, 8);
     }
 
-    km_put(&head, magic, sizeof(magic));
-    km_put_uint(&head, 1, 4);
-    km_put_uint(&head, n, 4);
-    km_put_uint(&head, sequence, 8);
-    km_put_uint(&head, km_crc32c((uint32_t)sequence, slot + HEAD_LEN, body.len), 4);
+    km_put(&header, magic, sizeof(magic));
+    km_put_uint(&header, 1, 4);
+    km_put_uint(&header, n, 4);
+    km_put_uint(&header, sequence, 8);
+    km_put_uint(&header, km_crc32c((uint32_t)sequence, slot + HEADER_LEN, body.len), 4);
     errno = ENOSPC; /* what a short write means */
 
     bool is_ok =

@@ -175,7 +175,7 @@ static uint32_t snapshot_crc(const struct km_sql *sql, const struct km_sql_snaps
 
 /* --- open and close --- */
 
-static int note_wal_pages(void *arg, sqlite3 *db, const char *name, int pages)
+static int on_wal_commit(void *arg, sqlite3 *db, const char *name, int pages)
 {
     (void)db, (void)name;
     ((struct km_sql *)arg)->wal_pages = pages;
@@ -207,7 +207,7 @@ static enum km_err connect_to(struct km_sql *sql, const char *dir, int flags)
 {
     char path[4096];
 
-    if ((size_t)snprintf(path, sizeof(path), "%s/" KM_FOLDER_DATABASE, dir) >= sizeof(path)) {
+    if ((size_t)snprintf(path, sizeof(path), "%s/" KM_DISK_DATABASE_FILE, dir) >= sizeof(path)) {
         snprintf(sql->error, sizeof(sql->error), "path too long");
         return KM_ERR_ARG;
     }
@@ -233,13 +233,13 @@ static enum km_err connect_to(struct km_sql *sql, const char *dir, int flags)
             "cannot be written: its owner or rights are wrong, or else its header is damaged; then "
             "rebuild this server under a new id");
 
-    km_sql_moved(sql);
+    km_sql_rebind(sql);
     return err;
 }
 
-void km_sql_moved(struct km_sql *sql)
+void km_sql_rebind(struct km_sql *sql)
 {
-    sqlite3_wal_hook(sql->db, note_wal_pages,
+    sqlite3_wal_hook(sql->db, on_wal_commit,
                      sql); /* instead of SQLite's own checkpoints, whose errors are lost */
 }
 
@@ -291,13 +291,13 @@ enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta, struc
     err = err ? err : km_sql_put_meta(&sql, meta);
     err = err ? err : km_sql_accept(&sql);
     if (err)
-        km_error_set(error, KM_FOLDER_DATABASE ": making it: %s", sql.error);
+        km_error_set(error, KM_DISK_DATABASE_FILE ": making it: %s", sql.error);
 
     km_sql_close(&sql);
     return err;
 }
 
-static enum km_err get_meta(struct km_sql *sql, const uint8_t instance[KM_MARK_INSTANCE_LEN],
+static enum km_err get_meta(struct km_sql *sql, const uint8_t instance[KM_DISK_INSTANCE_LEN],
                             struct km_sql_meta *ret)
 {
     sqlite3_stmt *stmt = sql->statement[KM_SQL_META_GET];
@@ -313,18 +313,18 @@ static enum km_err get_meta(struct km_sql *sql, const uint8_t instance[KM_MARK_I
                                .vote = column_u64(stmt, 3),
                                .first = column_u64(stmt, 4),
                                .snapshot = column_u64(stmt, 5)};
-    bool is_same = sqlite3_column_bytes(stmt, 1) == KM_MARK_INSTANCE_LEN &&
-                   memcmp(sqlite3_column_blob(stmt, 1), instance, KM_MARK_INSTANCE_LEN) == 0;
+    bool is_same = sqlite3_column_bytes(stmt, 1) == KM_DISK_INSTANCE_LEN &&
+                   memcmp(sqlite3_column_blob(stmt, 1), instance, KM_DISK_INSTANCE_LEN) == 0;
 
     memcpy(meta.instance, instance, sizeof(meta.instance));
-    bool is_whole = columns_are(stmt, "ibiiiii") && column_u64(stmt, 6) == meta_crc(sql, &meta);
+    bool is_intact = columns_are(stmt, "ibiiiii") && column_u64(stmt, 6) == meta_crc(sql, &meta);
     sqlite3_reset(stmt);
     if (format > KM_SQL_FORMAT && format < 1000)
         return corrupt(sql, "format %llu: written by a newer keymoot", (unsigned long long)format),
                KM_ERR_VERSION;
     if (!is_same)
         return corrupt(sql, "belongs to another data folder than identity does");
-    if (!is_whole || format != KM_SQL_FORMAT)
+    if (!is_intact || format != KM_SQL_FORMAT)
         return corrupt(sql, "meta row: checksum differs: term and vote are damaged; rebuild this "
                             "server under a new id");
 
@@ -332,11 +332,11 @@ static enum km_err get_meta(struct km_sql *sql, const uint8_t instance[KM_MARK_I
     return KM_OK;
 }
 
-enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_MARK_INSTANCE_LEN],
+enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_DISK_INSTANCE_LEN],
                         struct km_sql *ret, struct km_sql_meta *ret_meta, struct km_error *error)
 {
     memset(ret, 0, sizeof(*ret));
-    ret->seed = km_crc32c(0, instance, KM_MARK_INSTANCE_LEN);
+    ret->seed = km_crc32c(0, instance, KM_DISK_INSTANCE_LEN);
 
     enum km_err err = connect_to(ret, dir, 0);
     err = err ? err : expect(ret, "PRAGMA quick_check(1)", "ok");
@@ -346,7 +346,7 @@ enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_MARK_INSTANCE
         /* What SQLite itself finds wrong with the file says nothing of what to do. */
         bool is_damaged = err == KM_ERR_CORRUPT && !strstr(ret->error, "folder") &&
                           !strstr(ret->error, "rebuild");
-        km_error_set(error, KM_FOLDER_DATABASE ": %s%s", ret->error,
+        km_error_set(error, KM_DISK_DATABASE_FILE ": %s%s", ret->error,
                      is_damaged ? ": the file is damaged; rebuild this server under a new id" : "");
         km_sql_close(ret);
     }

@@ -39,7 +39,7 @@ struct km_sql {
 };
 
 struct km_sql_meta {
-    uint8_t instance[KM_MARK_INSTANCE_LEN];
+    uint8_t instance[KM_DISK_INSTANCE_LEN];
     uint64_t term, vote;
     uint64_t first;    /* rows of `log` below are left over from before a snapshot */
     uint64_t snapshot; /* id of the newest complete snapshot; 0: none. Other ids are left over */
@@ -58,7 +58,7 @@ enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta,
                           struct km_error *error) KM_CHECKED;
 /* Opens it, never makes it, checks SQLite's own structure and that `instance` wrote it. Errors
  * also: KM_ERR_VERSION. */
-enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_MARK_INSTANCE_LEN],
+enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_DISK_INSTANCE_LEN],
                         struct km_sql *ret, struct km_sql_meta *ret_meta,
                         struct km_error *error) KM_CHECKED;
 /* Until this is called, closing leaves the write-ahead log as it was found: what a refused start
@@ -72,7 +72,7 @@ enum km_err km_sql_accept(struct km_sql *sql) KM_CHECKED;
 enum km_err km_sql_scrub(struct km_sql *sql) KM_CHECKED;
 void km_sql_close(struct km_sql *sql);
 /* Tells SQLite the struct's new place after it was copied. */
-void km_sql_moved(struct km_sql *sql);
+void km_sql_rebind(struct km_sql *sql);
 /* What the last failure was, in words. */
 const char *km_sql_error(const struct km_sql *sql);
 

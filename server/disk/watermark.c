@@ -26,14 +26,14 @@ struct slot {
     char magic[8];
     uint32_t version;
     uint32_t reserved;
-    uint8_t instance[KM_MARK_INSTANCE_LEN];
+    uint8_t instance[KM_DISK_INSTANCE_LEN];
     uint64_t sequence, term, vote, last, last_term;
     uint32_t crc; /* over all before */
     uint32_t end;
 };
 _Static_assert(sizeof(struct slot) == 80 && offsetof(struct slot, crc) == 72, "no holes");
 
-static struct slot slot_of(uint64_t sequence, const struct km_mark_state *state)
+static struct slot encode_slot(uint64_t sequence, const struct km_watermark_state *state)
 {
     struct slot slot = {
         .version = htole32(FORMAT_VERSION),
@@ -50,7 +50,7 @@ static struct slot slot_of(uint64_t sequence, const struct km_mark_state *state)
     return slot;
 }
 
-static off_t place_of(const struct slot *slot)
+static off_t slot_offset(const struct slot *slot)
 {
     return (off_t)(le64toh(slot->sequence) % 2 * SLOT_DISTANCE);
 }
@@ -60,20 +60,20 @@ static bool write_slot(int fd, const struct slot *slot)
     ssize_t n;
 
     do
-        n = km_disk_full_pwrite(fd, slot, sizeof(*slot), place_of(slot));
+        n = km_disk_full_pwrite(fd, slot, sizeof(*slot), slot_offset(slot));
     while (n < 0 && errno == EINTR);
     if (n >= 0 && n != (ssize_t)sizeof(*slot))
         errno = ENOSPC;
     return n == (ssize_t)sizeof(*slot);
 }
 
-enum km_err km_mark_create(int dir_fd, const struct km_mark_state *state)
+enum km_err km_watermark_create(int dir_fd, const struct km_watermark_state *state)
 {
-    int fd = openat(dir_fd, KM_MARK_FILE, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    int fd = openat(dir_fd, KM_WATERMARK_FILE, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0)
         return KM_ERR_IO;
 
-    struct slot slots[] = {slot_of(0, state), slot_of(1, state)};
+    struct slot slots[] = {encode_slot(0, state), encode_slot(1, state)};
     bool is_ok = ftruncate(fd, 2 * SLOT_DISTANCE) == 0 && write_slot(fd, &slots[0]) &&
                  write_slot(fd, &slots[1]) && fsync(fd) == 0;
     int saved = errno;
@@ -88,7 +88,7 @@ struct slots {
     int n_readable;
     bool is_newer;
     uint64_t sequence;
-    struct km_mark_state state; /* of the newest */
+    struct km_watermark_state state; /* of the newest */
 };
 
 static bool read_slots(int fd, struct slots *ret)
@@ -125,51 +125,52 @@ static bool read_slots(int fd, struct slots *ret)
 }
 
 /* The copy counts if it is this folder's and newer. */
-static void open_outside(const char *outside, struct km_mark *mark)
+static void open_copy(const char *copy_dir, struct km_watermark *watermark)
 {
     struct slots slots;
     int dir_fd = -1;
 
-    if (mkdir(outside, 0700) == 0 || errno == EEXIST)
-        dir_fd = open(outside, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (mkdir(copy_dir, 0700) == 0 || errno == EEXIST)
+        dir_fd = open(copy_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (dir_fd < 0)
         return;
 
-    mark->outside_fd =
-        openat(dir_fd, KM_MARK_FILE, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+    watermark->copy_fd =
+        openat(dir_fd, KM_WATERMARK_FILE, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
     int saved = errno;
     close(dir_fd);
     errno = saved;
-    if (mark->outside_fd < 0 || !read_slots(mark->outside_fd, &slots) || slots.n_readable == 0 ||
-        slots.sequence <= mark->sequence ||
-        memcmp(slots.state.instance, mark->state.instance, sizeof(mark->state.instance)) != 0)
+    if (watermark->copy_fd < 0 || !read_slots(watermark->copy_fd, &slots) ||
+        slots.n_readable == 0 || slots.sequence <= watermark->sequence ||
+        memcmp(slots.state.instance, watermark->state.instance,
+               sizeof(watermark->state.instance)) != 0)
         return;
 
-    mark->sequence = slots.sequence;
-    mark->state = slots.state;
-    mark->is_outside = true;
+    watermark->sequence = slots.sequence;
+    watermark->state = slots.state;
+    watermark->is_from_copy = true;
 }
 
-enum km_err km_mark_open(int dir_fd, const char *outside, struct km_mark *ret,
-                         struct km_error *error)
+enum km_err km_watermark_open(int dir_fd, const char *copy_dir, struct km_watermark *ret,
+                              struct km_error *error)
 {
     struct slots slots;
     enum km_err err = KM_ERR_CORRUPT;
-    struct km_mark mark = {.fd = openat(dir_fd, KM_MARK_FILE, O_RDWR | O_CLOEXEC),
-                           .outside_fd = -1};
+    struct km_watermark watermark = {.fd = openat(dir_fd, KM_WATERMARK_FILE, O_RDWR | O_CLOEXEC),
+                                     .copy_fd = -1};
 
-    if (mark.fd < 0 && errno == ENOENT) {
+    if (watermark.fd < 0 && errno == ENOENT) {
         km_error_set(error, "mark: file missing: votes and entries may be missing too; rebuild "
                             "this server under a new id");
         return KM_ERR_CORRUPT;
     }
 
-    if (mark.fd < 0) {
+    if (watermark.fd < 0) {
         km_error_set(error, "mark: %s", strerror(errno));
         return KM_ERR_IO;
     }
 
-    if (!read_slots(mark.fd, &slots)) {
+    if (!read_slots(watermark.fd, &slots)) {
         km_error_set(error, "mark: reading: %s", strerror(errno));
         err = KM_ERR_IO;
     } else if (slots.is_newer) {
@@ -179,68 +180,69 @@ enum km_err km_mark_open(int dir_fd, const char *outside, struct km_mark *ret,
         km_error_set(error, "mark: checksum differs in both slots: the file is damaged; rebuild "
                             "this server under a new id");
     } else {
-        mark.sequence = slots.sequence;
-        mark.state = slots.state;
-        mark.is_damaged = slots.n_readable < 2;
-        if (outside)
-            open_outside(outside, &mark);
+        watermark.sequence = slots.sequence;
+        watermark.state = slots.state;
+        watermark.is_damaged = slots.n_readable < 2;
+        if (copy_dir)
+            open_copy(copy_dir, &watermark);
 
-        *ret = mark;
+        *ret = watermark;
         return KM_OK;
     }
 
-    close(mark.fd);
+    close(watermark.fd);
     return err;
 }
 
-enum km_err km_mark_write(struct km_mark *mark, const struct km_mark_state *state, bool is_synced)
+enum km_err km_watermark_write(struct km_watermark *watermark,
+                               const struct km_watermark_state *state, bool is_synced)
 {
-    struct slot slot = slot_of(mark->sequence + 1, state);
-    if (!write_slot(mark->fd, &slot))
+    struct slot slot = encode_slot(watermark->sequence + 1, state);
+    if (!write_slot(watermark->fd, &slot))
         return KM_ERR_IO;
 
-    mark->sequence++;
-    if (mark->outside_fd >=
+    watermark->sequence++;
+    if (watermark->copy_fd >=
         0) /* if it fails, the copy is older than the mark, and so without effect */
-        (void)!pwrite(mark->outside_fd, &slot, sizeof(slot), place_of(&slot));
-    mark->is_outside = false;
-    mark->state = *state;
-    mark->is_dirty = true;
-    return is_synced ? km_mark_sync(mark) : KM_OK;
+        (void)!pwrite(watermark->copy_fd, &slot, sizeof(slot), slot_offset(&slot));
+    watermark->is_from_copy = false;
+    watermark->state = *state;
+    watermark->is_dirty = true;
+    return is_synced ? km_watermark_sync(watermark) : KM_OK;
 }
 
-enum km_err km_mark_lower(struct km_mark *mark, uint64_t last, uint64_t last_term)
+enum km_err km_watermark_lower(struct km_watermark *watermark, uint64_t last, uint64_t last_term)
 {
-    struct km_mark_state state = mark->state;
+    struct km_watermark_state state = watermark->state;
 
     state.last = last;
     state.last_term = last_term;
 
     /* Synced one after the other: a power cut may tear one slot, never both. */
-    enum km_err err = km_mark_write(mark, &state, true);
-    return err ? err : km_mark_write(mark, &state, true);
+    enum km_err err = km_watermark_write(watermark, &state, true);
+    return err ? err : km_watermark_write(watermark, &state, true);
 }
 
-enum km_err km_mark_sync(struct km_mark *mark)
+enum km_err km_watermark_sync(struct km_watermark *watermark)
 {
-    if (fdatasync(mark->fd) != 0)
+    if (fdatasync(watermark->fd) != 0)
         return KM_ERR_IO;
-    mark->is_dirty = false;
+    watermark->is_dirty = false;
     return KM_OK;
 }
 
-const char *km_mark_name(const struct km_mark *mark)
+const char *km_watermark_name(const struct km_watermark *watermark)
 {
-    return mark->is_outside ? "the mark outside the folder" : "the mark";
+    return watermark->is_from_copy ? "the mark outside the folder" : "the mark";
 }
 
-enum km_err km_mark_check_vote(const struct km_mark *mark,
-                               const uint8_t instance[KM_MARK_INSTANCE_LEN], uint64_t term,
-                               uint64_t vote, struct km_error *error)
+enum km_err km_watermark_check_vote(const struct km_watermark *watermark,
+                                    const uint8_t instance[KM_DISK_INSTANCE_LEN], uint64_t term,
+                                    uint64_t vote, struct km_error *error)
 {
-    const struct km_mark_state *state = &mark->state;
+    const struct km_watermark_state *state = &watermark->state;
 
-    if (memcmp(state->instance, instance, KM_MARK_INSTANCE_LEN) != 0) {
+    if (memcmp(state->instance, instance, KM_DISK_INSTANCE_LEN) != 0) {
         km_error_set(error, "mark: belongs to another data folder than raft.db and identity do");
         return KM_ERR_CORRUPT;
     }
@@ -250,7 +252,8 @@ enum km_err km_mark_check_vote(const struct km_mark *mark,
                      "raft.db: the term is %llu, %s says %llu: the end of the log is lost or the "
                      "file is old; rebuild this "
                      "server under a new id",
-                     (unsigned long long)term, km_mark_name(mark), (unsigned long long)state->term);
+                     (unsigned long long)term, km_watermark_name(watermark),
+                     (unsigned long long)state->term);
         return KM_ERR_CORRUPT;
     }
 
@@ -259,19 +262,19 @@ enum km_err km_mark_check_vote(const struct km_mark *mark,
                      "raft.db: the vote of term %llu is %llu, %s says %llu: the end of the log is "
                      "lost or the file is old; "
                      "rebuild this server under a new id",
-                     (unsigned long long)term, (unsigned long long)vote, km_mark_name(mark),
-                     (unsigned long long)state->vote);
+                     (unsigned long long)term, (unsigned long long)vote,
+                     km_watermark_name(watermark), (unsigned long long)state->vote);
         return KM_ERR_CORRUPT;
     }
 
     return KM_OK;
 }
 
-void km_mark_close(struct km_mark *mark)
+void km_watermark_close(struct km_watermark *watermark)
 {
-    if (mark->fd >= 0)
-        close(mark->fd);
-    if (mark->outside_fd >= 0)
-        close(mark->outside_fd);
-    mark->fd = mark->outside_fd = -1;
+    if (watermark->fd >= 0)
+        close(watermark->fd);
+    if (watermark->copy_fd >= 0)
+        close(watermark->copy_fd);
+    watermark->fd = watermark->copy_fd = -1;
 }

@@ -186,7 +186,7 @@ static void forget_gone(struct km_steward *steward)
     size_t n;
 
     /* A later log entry may adopt a native key that an earlier one destroyed. */
-    steward->has_replayed_log |= km_replica_is_fresh(steward->service->replica);
+    steward->has_replayed_log |= km_replica_has_lease(steward->service->replica);
     if (!steward->has_replayed_log)
         return;
 

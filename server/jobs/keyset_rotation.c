@@ -310,7 +310,7 @@ static unsigned run_round(struct km_mover *mover)
     struct km_hsm_status status;
     unsigned period_ms = PERIOD_MS;
 
-    if (!km_replica_is_fresh(mover->service->replica))
+    if (!km_replica_has_lease(mover->service->replica))
         return STARTING_MS;
 
     km_hsm_status(mover->hsm, &status);

@@ -288,7 +288,7 @@ unsigned km_master_key_task_run(struct km_service *service, struct km_master_key
     }
 
     /* Without a lease, the store may be from before a rotation. */
-    if (!km_replica_is_fresh(service->replica))
+    if (!km_replica_has_lease(service->replica))
         return lacks_key ? FOUNDING_MS : IDLE_MS;
 
     Kml__ClusterState *cluster = km_store_cluster(service->store);

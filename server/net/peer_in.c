@@ -172,7 +172,7 @@ static bool acknowledge(struct inbound *g, const struct km_pipe_header *header,
 /* With the lock. */
 static void report_refusal(struct peers *p, const struct inbound *g, enum km_hello_verdict verdict)
 {
-    char why[KM_TROUBLE_MAX];
+    char why[KM_LINK_REASON_MAX];
 
     snprintf(why, sizeof(why), "refused: %s", km_hello_reason(verdict));
     km_log_limited(&p->limiter, KM_LOG_WARN, "peer listener: server %s as id %llu: %s", g->name,

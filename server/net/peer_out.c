@@ -75,7 +75,7 @@ struct peer {
     int64_t asked_ms; /* since when an answer is owed; 0: none is. Not when we last heard: this loop
                          may have slept itself */
     unsigned pause_ms;
-    char last_reason[KM_TROUBLE_MAX];
+    char last_reason[KM_LINK_REASON_MAX];
     struct out *head, **tail;
     size_t queued;
 
@@ -294,7 +294,7 @@ static bool say_hello(struct peer *peer)
 static bool take_hello(struct peer *peer, const uint8_t *data, size_t len)
 {
     struct km_hello hello;
-    char why[KM_TROUBLE_MAX];
+    char why[KM_LINK_REASON_MAX];
 
     if (!km_hello_decode(data, len, km_channel_peer(peer->channel), &hello) ||
         (peer->state == GREETING && !km_hello_verify(&hello))) {

@@ -50,8 +50,8 @@ void km_peers_tell_state(struct peers *p, uint64_t id, bool is_up)
 
 void km_peers_tell_trouble(struct peers *p, uint64_t id, const char *why)
 {
-    if (p->events && !p->is_closing && p->events->on_trouble)
-        p->events->on_trouble(p->arg, id, why);
+    if (p->events && !p->is_closing && p->events->on_connect_error)
+        p->events->on_connect_error(p->arg, id, why);
 }
 
 void km_peers_tell_mismatch(struct peers *p, uint64_t id, const char *why, bool is_excluded)

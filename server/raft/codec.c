@@ -12,9 +12,9 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#define ENTRY_HEAD_LEN (8 + 1 + 4)
+#define ENTRY_HEADER_LEN (8 + 1 + 4)
 
-unsigned km_codec_part(const struct raft_append_entries *args, unsigned first)
+unsigned km_codec_split(const struct raft_append_entries *args, unsigned first)
 {
     size_t bytes = 0;
     unsigned n = 0;
@@ -152,24 +152,25 @@ enum km_err km_codec_encode(const struct raft_message *message, unsigned first, 
     return KM_OK;
 }
 
-enum km_err km_codec_encode_head(const struct raft_message *message, uint8_t **ret, size_t *ret_len)
+enum km_err km_codec_encode_snapshot_header(const struct raft_message *message, uint8_t **ret,
+                                            size_t *ret_len)
 {
     struct raft_message bare = *message;
     struct km_writer len = {NULL, 0};
-    uint8_t *head = NULL;
+    uint8_t *header = NULL;
     enum km_err err;
 
     if (message->install_snapshot.data.len > KM_CODEC_SNAPSHOT_MAX)
         return KM_ERR_TOO_LARGE;
 
     bare.install_snapshot.data.len = 0;
-    err = km_codec_encode(&bare, 0, 0, 0, &head, ret_len);
+    err = km_codec_encode(&bare, 0, 0, 0, &header, ret_len);
     if (err != KM_OK)
         return err;
 
-    len.data = head + *ret_len - 4; /* the data's length is the last field before them */
+    len.data = header + *ret_len - 4; /* the data's length is the last field before them */
     km_put_uint(&len, message->install_snapshot.data.len, 4);
-    *ret = head;
+    *ret = header;
     return KM_OK;
 }
 
@@ -203,7 +204,7 @@ enum km_err km_codec_check_configuration(const uint8_t *data, size_t len)
 
 static enum km_err get_entries(struct km_reader *r, struct raft_append_entries *args)
 {
-    struct km_reader heads;
+    struct km_reader headers;
     uint64_t total = 0;
     uint8_t *batch = NULL;
 
@@ -217,11 +218,11 @@ static enum km_err get_entries(struct km_reader *r, struct raft_append_entries *
         (args->prev_log_index == 0) != (args->prev_log_term == 0))
         return KM_ERR_PROTO;
 
-    heads = *r;
-    if (!km_get(r, (size_t)args->n_entries * ENTRY_HEAD_LEN))
+    headers = *r;
+    if (!km_get(r, (size_t)args->n_entries * ENTRY_HEADER_LEN))
         return KM_ERR_PROTO;
 
-    for (struct km_reader h = heads; total <= r->len && h.data < r->data;) {
+    for (struct km_reader h = headers; total <= r->len && h.data < r->data;) {
         (void)km_get_uint(&h, 8);
         (void)km_get_uint(&h, 1);
         total += km_get_bounded(&h, 4, KM_CODEC_ENTRY_MAX);
@@ -250,9 +251,9 @@ static enum km_err get_entries(struct km_reader *r, struct raft_append_entries *
         struct raft_entry *entry = &args->entries[i];
         uint64_t type;
 
-        entry->term = km_get_uint(&heads, 8);
-        type = km_get_uint(&heads, 1);
-        entry->buf.len = km_get_uint(&heads, 4);
+        entry->term = km_get_uint(&headers, 8);
+        type = km_get_uint(&headers, 1);
+        entry->buf.len = km_get_uint(&headers, 4);
         entry->buf.base = batch + offset;
         entry->batch = batch;
         offset += entry->buf.len;
@@ -391,7 +392,7 @@ enum km_err km_codec_decode(const uint8_t *data, size_t len, struct raft_message
     if (err != KM_OK)
         return err;
     if (r.is_bad || r.len != 0) {
-        km_codec_drop(&m);
+        km_codec_free(&m);
         return KM_ERR_PROTO;
     }
 
@@ -399,7 +400,7 @@ enum km_err km_codec_decode(const uint8_t *data, size_t len, struct raft_message
     return KM_OK;
 }
 
-void km_codec_drop(struct raft_message *message)
+void km_codec_free(struct raft_message *message)
 {
     if (message->type == RAFT_APPEND_ENTRIES && message->append_entries.n_entries > 0) {
         raft_free(message->append_entries.entries[0].batch);

@@ -25,7 +25,7 @@
 /* How many of the entries of an AppendEntries, from `first` on, go into one message: a RAFT_CHANGE
  * is always the first of its message (libraft notes its index as that of the first new one
  * otherwise), and the bytes stay near KM_CODEC_PART_MAX. */
-unsigned km_codec_part(const struct raft_append_entries *args, unsigned first);
+unsigned km_codec_split(const struct raft_append_entries *args, unsigned first);
 
 /* Encodes `message`, of an AppendEntries the `n` entries from `first` on as if they had been sent
  * alone: prev_log_* are those of the entry before and leader_commit is capped at the part's last
@@ -37,8 +37,8 @@ enum km_err km_codec_encode(const struct raft_message *message, unsigned first, 
 
 /* An InstallSnapshot but for its data, which follow as they are. `*ret` is malloc'ed. Errors:
  * KM_ERR_NOMEM, KM_ERR_TOO_LARGE. */
-enum km_err km_codec_encode_head(const struct raft_message *message, uint8_t **ret,
-                                 size_t *ret_len) KM_CHECKED;
+enum km_err km_codec_encode_snapshot_header(const struct raft_message *message, uint8_t **ret,
+                                            size_t *ret_len) KM_CHECKED;
 
 /* False if the message's term is further above `current_term` than elections could have brought it:
  * a fault or a lie. Whoever took it over would keep it, and there is no term after the last one. */
@@ -51,7 +51,7 @@ bool km_codec_is_term_sane(const uint8_t *data, size_t len, raft_term current_te
 enum km_err km_codec_decode(const uint8_t *data, size_t len, struct raft_message *ret) KM_CHECKED;
 
 /* Frees what decode allocated, for a message that libraft never saw. */
-void km_codec_drop(struct raft_message *message);
+void km_codec_free(struct raft_message *message);
 
 /* KM_OK if libraft may decode this entry of type RAFT_CHANGE: it checks no bounds itself. Errors:
  * KM_ERR_PROTO. */

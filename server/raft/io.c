@@ -23,13 +23,13 @@ struct io_append {
 struct io_put {
     struct km_io *io;
     struct raft_io_snapshot_put *req;
-    bool is_own;
+    bool is_local;
     raft_index last;
     raft_term last_term;
 };
 
 /* Memory for a few words; a server without it cannot keep its promises to libraft. */
-void *km_io_must(void *memory)
+void *km_io_check_alloc(void *memory)
 {
     if (!memory) {
         km_log(KM_LOG_ERROR, "raft: out of memory");
@@ -55,7 +55,7 @@ static void copy_configuration(const struct raft_configuration *from,
     for (unsigned i = 0; i < from->n; i++)
         if (raft_configuration_add(ret, from->servers[i].id, from->servers[i].address,
                                    from->servers[i].role) != 0)
-            km_io_must(NULL);
+            km_io_check_alloc(NULL);
 }
 
 raft_index km_io_configuration(const struct km_disk_state *state, struct raft_configuration *ret)
@@ -65,7 +65,7 @@ raft_index km_io_configuration(const struct km_disk_state *state, struct raft_co
             (state->snapshot && state->start_index + i <= state->snapshot->configuration_index))
             continue;
         if (raft_configuration_decode(&state->entries[i].buf, ret) != 0)
-            km_io_must(NULL);
+            km_io_check_alloc(NULL);
         return state->start_index + i;
     }
 
@@ -94,7 +94,7 @@ static int io_load(struct raft_io *raft_io, raft_term *term, raft_id *voted_for,
 {
     struct km_io *io = km_io_self(raft_io);
 
-    if (starts_as_sole_voter(io) && !KM_PLANTED(KM_IO_PLANT_M)) {
+    if (starts_as_sole_voter(io) && !KM_MUTANT(KM_MUTANT_BUG_M)) {
         io->state.term++;
         io->state.voted_for = 0;
         io->disk->ops->set_term(io->disk, io->state.term);
@@ -170,14 +170,14 @@ static void on_append(void *arg)
     append->req->cb(append->req, io->is_closing ? RAFT_CANCELED : 0);
     free(append);
     if (!io->is_closing)
-        io->events->after(io->arg);
+        io->events->on_disk_event(io->arg);
 }
 
 static int io_append(struct raft_io *raft_io, struct raft_io_append *req,
                      const struct raft_entry entries[], unsigned n, raft_io_append_cb cb)
 {
     struct km_io *io = km_io_self(raft_io);
-    struct io_append *append = km_io_must(malloc(sizeof(*append)));
+    struct io_append *append = km_io_check_alloc(malloc(sizeof(*append)));
 
     for (unsigned i = 0; i < n; i++)
         if (entries[i].type == RAFT_BARRIER)
@@ -208,22 +208,22 @@ static void on_put(void *arg)
     struct io_put *put = arg;
     struct km_io *io = put->io;
 
-    if (!put->is_own) {
+    if (!put->is_local) {
         io->stored = put->last;
         io->stored_term = put->last_term;
     }
 
     put->req->cb(put->req, io->is_closing ? RAFT_CANCELED : 0);
-    if (put->is_own) {
-        assert(io->own_puts > 0);
-        io->own_puts--;
+    if (put->is_local) {
+        assert(io->n_local_puts > 0);
+        io->n_local_puts--;
     }
 
     free(put);
-    if (io->own_puts == 0)
-        km_io_deliver_held(io);
+    if (io->n_local_puts == 0)
+        km_io_deliver_deferred(io);
     if (!io->is_closing)
-        io->events->after(io->arg);
+        io->events->on_disk_event(io->arg);
 }
 
 static int io_snapshot_put(struct raft_io *raft_io, unsigned trailing,
@@ -231,12 +231,12 @@ static int io_snapshot_put(struct raft_io *raft_io, unsigned trailing,
                            raft_io_snapshot_put_cb cb)
 {
     struct km_io *io = km_io_self(raft_io);
-    struct io_put *put = km_io_must(malloc(sizeof(*put)));
+    struct io_put *put = km_io_check_alloc(malloc(sizeof(*put)));
 
     req->cb = cb;
     *put = (struct io_put){io, req, trailing > 0, snapshot->index, snapshot->term};
     if (trailing > 0)
-        io->own_puts++;
+        io->n_local_puts++;
     else
         io->next_index = snapshot->index + 1;
 
@@ -251,14 +251,14 @@ static raft_time io_time(struct raft_io *raft_io)
     struct km_io *io = km_io_self(raft_io);
 
     /* read anew for each message: a stale time would shorten election timers */
-    return io->world->boottime_us(io->world) / 1000;
+    return io->platform->boottime_us(io->platform) / 1000;
 }
 
 static int io_random(struct raft_io *raft_io, int min, int max)
 {
     struct km_io *io = km_io_self(raft_io);
 
-    return min + (int)(io->world->random(io->world) % (uint64_t)((int64_t)max - min + 1));
+    return min + (int)(io->platform->random(io->platform) % (uint64_t)((int64_t)max - min + 1));
 }
 
 static void on_closed(void *arg)
@@ -274,10 +274,10 @@ static void io_close(struct raft_io *raft_io, raft_io_close_cb cb)
 
     io->is_closing = true;
     io->close = cb;
-    if (io->has_held)
-        km_codec_drop(&io->held);
+    if (io->has_deferred)
+        km_codec_free(&io->deferred);
 
-    io->has_held = false;
+    io->has_deferred = false;
     km_io_snapshot_close(io);
     io->disk->ops->close(io->disk, on_closed, io);
 }
@@ -290,7 +290,7 @@ void km_io_tick(struct km_io *io)
     io->raft_io.capacity = io->disk->ops->capacity(io->disk);
     km_io_snapshot_tick(io);
     km_io_renew_sole_term(io);
-    km_io_take_turns(io);
+    km_io_stagger_elections(io);
     io->tick(&io->raft_io);
 }
 
@@ -299,21 +299,22 @@ struct raft_io *km_io_raft(struct km_io *io)
     return &io->raft_io;
 }
 
-struct km_claim km_io_claim(const struct km_io *io)
+struct km_peer_watermark km_io_watermark(const struct km_io *io)
 {
-    return (struct km_claim){io->id, io->term, io->vote,
-                             io->stored_term == io->term ? io->stored : 0};
+    return (struct km_peer_watermark){io->id, io->term, io->vote,
+                                      io->stored_term == io->term ? io->stored : 0};
 }
 
-enum km_err km_io_new(struct km_world *world, struct km_disk *disk, struct km_disk_state *state,
-                      const struct km_io_events *events, void *arg, struct km_io **ret)
+enum km_err km_io_new(struct km_platform *platform, struct km_disk *disk,
+                      struct km_disk_state *state, const struct km_io_events *events, void *arg,
+                      struct km_io **ret)
 {
     struct km_io *io = calloc(1, sizeof(*io));
 
     if (!io)
         return KM_ERR_NOMEM;
 
-    io->world = world;
+    io->platform = platform;
     io->disk = disk;
     io->state = *state;
     io->term = state->term;
@@ -323,8 +324,8 @@ enum km_err km_io_new(struct km_world *world, struct km_disk *disk, struct km_di
                       : state->snapshot    ? state->snapshot->term
                                            : 0;
     memset(state, 0, sizeof(*state));
-    io->events = io->sending.events = events;
-    io->arg = io->sending.arg = arg;
+    io->events = io->sender.events = events;
+    io->arg = io->sender.arg = arg;
     io->raft_io = (struct raft_io){
         .version = 2,
         .capacity = disk->ops->capacity(disk),
@@ -354,8 +355,8 @@ void km_io_free(struct km_io *io)
     if (!io)
         return;
 
-    km_sending_end(&io->sending);
-    km_receiving_end(&io->receiving);
+    km_snapshot_sender_reset(&io->sender);
+    km_snapshot_receiver_reset(&io->receiver);
 
     for (size_t i = 0; i < io->state.n_entries; i++)
         raft_free(io->state.entries[i].buf.base);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * struct raft_io, libraft's view of disk, network and clock, over struct km_disk, struct km_link's
- * messages and struct km_world. It keeps every rule that libraft asks of it and keeps libraft's own
- * bugs out (list in io_private.h).
+ * messages and struct km_platform. It keeps every rule that libraft asks of it and keeps libraft's
+ * own bugs out (list in io_private.h).
  *
  * Thread: loop thread.
  */
@@ -13,34 +13,35 @@
 #include "server/raft/replica.h"
 
 struct km_io;
-struct km_peer_note;
+struct km_peer_control;
 
 struct km_io_events {
-    /* Takes a message for `id`: malloc'ed, its first KM_PEER_HEAD_LEN bytes free for the head.
+    /* Takes a message for `id`: malloc'ed, its first KM_PEER_HEADER_LEN bytes free for the head.
      * `ack_term` is not 0 when it is an accepted AppendEntriesResult of that term. */
     void (*send)(void *arg, uint64_t id, uint8_t *data, size_t len, raft_term ack_term);
     /* The same with one of the messages that are no raft message; `kind` is enum km_peer_kind. */
-    void (*note)(void *arg, uint64_t id, int kind, const struct km_peer_note *note);
+    void (*send_control)(void *arg, uint64_t id, int kind, const struct km_peer_control *control);
     /* The committed feature level. */
     uint32_t (*level)(void *arg);
     /* `id` was heard within the last second. */
-    bool (*hears)(void *arg, uint64_t id);
+    bool (*is_reachable)(void *arg, uint64_t id);
     /* A callback of the disk went into libraft: completed requests may wait. Never called inside a
      * raft_io method. */
-    void (*after)(void *arg);
+    void (*on_disk_event)(void *arg);
 };
 
 /* `state` is what the disk's load found; taken, and handed to libraft by raft_start. Errors:
  * KM_ERR_NOMEM. */
-enum km_err km_io_new(struct km_world *world, struct km_disk *disk, struct km_disk_state *state,
-                      const struct km_io_events *events, void *arg, struct km_io **ret) KM_CHECKED;
+enum km_err km_io_new(struct km_platform *platform, struct km_disk *disk,
+                      struct km_disk_state *state, const struct km_io_events *events, void *arg,
+                      struct km_io **ret) KM_CHECKED;
 /* For raft_init. */
 struct raft_io *km_io_raft(struct km_io *io);
 /* The newest configuration that the disk had, committed or not, and its index; 0 and none for a
  * server that joins. The caller closes it. */
 raft_index km_io_configuration(const struct km_disk_state *state, struct raft_configuration *ret);
 /* What is durable now; `id` is this server's. */
-struct km_claim km_io_claim(const struct km_io *io);
+struct km_peer_watermark km_io_watermark(const struct km_io *io);
 /* After raft_close's callback, or if raft was never initialised. */
 void km_io_free(struct km_io *io);
 
@@ -55,20 +56,21 @@ void km_io_step_down(struct km_io *io);
  * with the term of an AppendEntries or InstallSnapshot once it is decoded and before libraft sees
  * it. Errors: KM_ERR_PROTO, KM_ERR_VERSION, KM_ERR_NOMEM. */
 enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, const uint8_t *data,
-                          size_t len, void (*before)(void *arg, raft_term term)) KM_CHECKED;
+                          size_t len,
+                          void (*on_leader_message)(void *arg, raft_term term)) KM_CHECKED;
 
 /* A piece of a raft message from `id`, answered at once; the last one does what km_io_receive does.
  * Errors: as there. */
-enum km_err km_io_take_piece(struct km_io *io, uint64_t id, const char *address,
-                             const struct km_peer_note *piece,
-                             void (*before)(void *arg, raft_term term)) KM_CHECKED;
+enum km_err km_io_receive_chunk(struct km_io *io, uint64_t id, const char *address,
+                                const struct km_peer_control *chunk,
+                                void (*on_leader_message)(void *arg, raft_term term)) KM_CHECKED;
 /* An answer to a piece of ours. */
-void km_io_on_piece_answer(struct km_io *io, uint64_t id, const struct km_peer_note *answer);
+void km_io_on_chunk_reply(struct km_io *io, uint64_t id, const struct km_peer_control *reply);
 /* The link to `id` is lost: nobody else waits any longer for it to install the snapshot that it
  * has. */
 void km_io_on_link_lost(struct km_io *io, uint64_t id);
 /* The server `id` began a new life: what was sent to its last one is gone. */
-void km_io_forget(struct km_io *io, uint64_t id);
+void km_io_on_peer_restart(struct km_io *io, uint64_t id);
 
 /* Entries and snapshot as libraft will take them unseen. Errors: KM_ERR_CORRUPT with the reason. */
 enum km_err km_io_check_state(const struct km_disk_state *state, struct km_error *error) KM_CHECKED;

@@ -6,7 +6,7 @@
  */
 #include "server/raft/io_private.h"
 
-#define TURNS_MAX 6 /* elections are begun in turn, a sixth of the election timeout apart */
+#define ELECTION_SLOTS 6 /* elections are begun in turn, a sixth of the election timeout apart */
 
 bool km_io_is_sole_voter(const struct km_io *io, const struct raft_configuration *configuration)
 {
@@ -29,7 +29,7 @@ void km_io_renew_sole_term(struct km_io *io)
     struct raft_message m = {.type = RAFT_REQUEST_VOTE, .server_id = io->id, .server_address = ""};
 
     if (raft->state != RAFT_FOLLOWER || raft->current_term == io->sole_term ||
-        !km_io_is_sole_voter(io, &raft->configuration) || KM_PLANTED(KM_IO_PLANT_M))
+        !km_io_is_sole_voter(io, &raft->configuration) || KM_MUTANT(KM_MUTANT_BUG_M))
         return;
 
     io->sole_term = raft->current_term + 1;
@@ -45,7 +45,7 @@ void km_io_renew_sole_term(struct km_io *io)
 void km_io_forget_silent_leader(struct km_io *io)
 {
     struct raft *raft = km_io_core(io);
-    raft_time silence = KM_PLANTED(KM_IO_PLANT_HASTY) ? 0 : raft->election_timeout;
+    raft_time silence = KM_MUTANT(KM_MUTANT_EARLY_VOTE) ? 0 : raft->election_timeout;
 
     if (raft->state == RAFT_FOLLOWER &&
         io->raft_io.time(&io->raft_io) >= raft->election_timer_start + silence)
@@ -56,7 +56,7 @@ void km_io_forget_silent_leader(struct km_io *io)
  * followers waits a third of an election timeout longer than it must, and now and then both
  * campaign at once. Who is refused a pre-vote asks again in the same rhythm, since that costs
  * nobody a term: the other one may have heard the leader a little later. */
-void km_io_take_turns(struct km_io *io)
+void km_io_stagger_elections(struct km_io *io)
 {
     struct raft *raft = km_io_core(io);
     unsigned rank = 0;
@@ -64,28 +64,28 @@ void km_io_take_turns(struct km_io *io)
     for (unsigned i = 0; i < raft->configuration.n; i++)
         rank += raft->configuration.servers[i].role == RAFT_VOTER &&
                 raft->configuration.servers[i].id < io->id;
-    if (rank > TURNS_MAX)
-        rank = TURNS_MAX;
+    if (rank > ELECTION_SLOTS)
+        rank = ELECTION_SLOTS;
     if (raft->state == RAFT_FOLLOWER)
         raft->follower_state.randomized_election_timeout =
-            raft->election_timeout + rank * raft->election_timeout / TURNS_MAX;
+            raft->election_timeout + rank * raft->election_timeout / ELECTION_SLOTS;
     if (raft->state == RAFT_CANDIDATE && raft->candidate_state.in_pre_vote)
         raft->candidate_state.randomized_election_timeout =
-            (1 + rank) * raft->election_timeout / TURNS_MAX;
+            (1 + rank) * raft->election_timeout / ELECTION_SLOTS;
 }
 
 /* Two candidates of one term have voted for themselves, and would wait for the lots that they drew.
  * The one for whom the other can vote asks again soon. */
-void km_io_outdo_rival(struct km_io *io, const struct raft_request_vote *rival)
+void km_io_break_tie(struct km_io *io, const struct raft_request_vote *other)
 {
     struct raft *raft = km_io_core(io);
-    bool is_first = io->stored_term != rival->last_log_term ? io->stored_term > rival->last_log_term
-                    : io->stored != rival->last_log_index   ? io->stored > rival->last_log_index
-                                                            : io->id < rival->candidate_id;
+    bool is_first = io->stored_term != other->last_log_term ? io->stored_term > other->last_log_term
+                    : io->stored != other->last_log_index   ? io->stored > other->last_log_index
+                                                            : io->id < other->candidate_id;
 
-    if (raft->state == RAFT_CANDIDATE && !raft->candidate_state.in_pre_vote && !rival->pre_vote &&
-        rival->term == raft->current_term && is_first)
-        raft->candidate_state.randomized_election_timeout = raft->election_timeout / TURNS_MAX;
+    if (raft->state == RAFT_CANDIDATE && !raft->candidate_state.in_pre_vote && !other->pre_vote &&
+        other->term == raft->current_term && is_first)
+        raft->candidate_state.randomized_election_timeout = raft->election_timeout / ELECTION_SLOTS;
 }
 
 /* libraft has no call for it: it is what a reply from a later term does. */

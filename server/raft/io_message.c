@@ -14,7 +14,7 @@ void km_io_send_part(struct km_io *io, const struct raft_message *message, unsig
 {
     uint8_t *data = NULL;
     size_t len = 0;
-    enum km_err err = km_codec_encode(message, first, n, KM_PEER_HEAD_LEN, &data, &len);
+    enum km_err err = km_codec_encode(message, first, n, KM_PEER_HEADER_LEN, &data, &len);
 
     if (err != KM_OK) { /* lost, as on a network; libraft sends again */
         km_log(KM_LOG_WARN, "raft: cannot send message of type %d to server %llu: %s",
@@ -39,8 +39,8 @@ int km_io_send(struct raft_io *raft_io, struct raft_io_send *req,
     switch (m.type) {
     case RAFT_APPEND_ENTRIES:
         do {
-            n = KM_PLANTED(KM_IO_PLANT_B) ? m.append_entries.n_entries
-                                          : km_codec_part(&m.append_entries, first);
+            n = KM_MUTANT(KM_MUTANT_BUG_B) ? m.append_entries.n_entries
+                                           : km_codec_split(&m.append_entries, first);
             km_io_send_part(io, &m, first, n, 0);
             first += n;
         } while (first < m.append_entries.n_entries);
@@ -66,7 +66,7 @@ int km_io_send(struct raft_io *raft_io, struct raft_io_send *req,
         break;
     case RAFT_REQUEST_VOTE_RESULT:
         if (!m.request_vote_result.vote_granted && m.request_vote_result.term < io->term &&
-            !KM_PLANTED(KM_IO_PLANT_T))
+            !KM_MUTANT(KM_MUTANT_BUG_T))
             m.request_vote_result.term = io->term;
 
         km_io_send_part(io, &m, 0, 0, 0);
@@ -90,7 +90,7 @@ static void skip_compacted(struct km_io *io, struct raft_append_entries *args)
     unsigned n;
 
     if (args->prev_log_index >= covered || args->prev_log_index > trail->offset ||
-        KM_PLANTED(KM_IO_PLANT_N))
+        KM_MUTANT(KM_MUTANT_BUG_N))
         return;
 
     n = covered - args->prev_log_index < args->n_entries
@@ -109,12 +109,12 @@ static void skip_compacted(struct km_io *io, struct raft_append_entries *args)
     }
 }
 
-static void keep_commit_index(struct km_io *io, struct raft_append_entries *args)
+static void cap_leader_commit(struct km_io *io, struct raft_append_entries *args)
 {
     raft_index commit = km_io_core(io)->commit_index;
 
     if (args->prev_log_index + args->n_entries < commit && args->leader_commit > commit &&
-        !KM_PLANTED(KM_IO_PLANT_O))
+        !KM_MUTANT(KM_MUTANT_BUG_O))
         args->leader_commit = commit;
 }
 
@@ -125,17 +125,17 @@ static void commit_before_change(struct km_io *io, const struct raft_message *me
     struct raft_message m = *message;
 
     if (m.append_entries.n_entries == 0 || m.append_entries.entries[0].type != RAFT_CHANGE ||
-        m.append_entries.prev_log_index == 0 || KM_PLANTED(KM_IO_PLANT_Q))
+        m.append_entries.prev_log_index == 0 || KM_MUTANT(KM_MUTANT_BUG_Q))
         return;
 
     m.append_entries.entries = NULL;
     m.append_entries.n_entries = 0;
-    keep_commit_index(io, &m.append_entries);
+    cap_leader_commit(io, &m.append_entries);
     io->recv(&io->raft_io, &m);
 }
 
 enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, const uint8_t *data,
-                          size_t len, void (*before)(void *arg, raft_term term))
+                          size_t len, void (*on_leader_message)(void *arg, raft_term term))
 {
     struct raft_message m;
     enum km_err err;
@@ -155,38 +155,38 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
     switch (m.type) {
     case RAFT_APPEND_ENTRIES:
         skip_compacted(io, &m.append_entries);
-        keep_commit_index(io, &m.append_entries);
+        cap_leader_commit(io, &m.append_entries);
         io->receiving_term = m.append_entries.term;
-        before(io->arg, m.append_entries.term);
+        on_leader_message(io->arg, m.append_entries.term);
         commit_before_change(io, &m);
         break;
     case RAFT_INSTALL_SNAPSHOT:
         /* libraft would leak it while another one is installed; its sender does not send it again
          * for a long time */
         if (km_io_core(io)->snapshot.installing ||
-            (io->own_puts > 0 && !KM_PLANTED(KM_IO_PLANT_C))) {
-            if (io->has_held)
-                km_codec_drop(&io->held);
+            (io->n_local_puts > 0 && !KM_MUTANT(KM_MUTANT_BUG_C))) {
+            if (io->has_deferred)
+                km_codec_free(&io->deferred);
 
-            io->held = m;
-            io->has_held = true;
-            snprintf(io->held_address, sizeof(io->held_address), "%s", address);
+            io->deferred = m;
+            io->has_deferred = true;
+            snprintf(io->deferred_address, sizeof(io->deferred_address), "%s", address);
             return KM_OK;
         }
 
         io->receiving_term = m.install_snapshot.term;
-        before(io->arg, m.install_snapshot.term);
+        on_leader_message(io->arg, m.install_snapshot.term);
         break;
     case RAFT_APPEND_ENTRIES_RESULT:
         /* it is installed; the answer that said so may be lost, and this one refuse what comes
          * later */
-        if (io->sending.stage == KM_SENDING_WAITS && id == io->sending.to &&
+        if (io->sender.stage == KM_SENDING_INSTALLING && id == io->sender.to &&
             m.append_entries_result.last_log_index >= io->sending_index)
-            km_sending_end(&io->sending);
+            km_snapshot_sender_reset(&io->sender);
         break;
     case RAFT_REQUEST_VOTE:
         km_io_forget_silent_leader(io);
-        km_io_outdo_rival(io, &m.request_vote);
+        km_io_break_tie(io, &m.request_vote);
         break;
     case RAFT_REQUEST_VOTE_RESULT:
         if (raft_state(km_io_core(io)) != RAFT_CANDIDATE)
@@ -204,19 +204,19 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
     return KM_OK;
 }
 
-void km_io_deliver_held(struct km_io *io)
+void km_io_deliver_deferred(struct km_io *io)
 {
-    if (!io->has_held || km_io_core(io)->snapshot.installing)
+    if (!io->has_deferred || km_io_core(io)->snapshot.installing)
         return;
 
-    io->has_held = false;
+    io->has_deferred = false;
     if (io->is_closing || !io->recv) {
-        km_codec_drop(&io->held);
+        km_codec_free(&io->deferred);
         return;
     }
 
-    io->held.server_address = io->held_address;
-    io->receiving_term = io->held.install_snapshot.term;
-    io->recv(&io->raft_io, &io->held);
+    io->deferred.server_address = io->deferred_address;
+    io->receiving_term = io->deferred.install_snapshot.term;
+    io->recv(&io->raft_io, &io->deferred);
     io->receiving_term = 0;
 }

@@ -61,7 +61,7 @@
 
 struct km_io {
     struct raft_io raft_io;
-    struct km_world *world;
+    struct km_platform *platform;
     struct km_disk *disk;
     struct km_disk_state state;
     const struct km_io_events *events;
@@ -76,11 +76,11 @@ struct km_io {
     raft_io_recv_cb recv;
     raft_io_close_cb close;
     bool is_closing;
-    unsigned own_puts; /* own snapshots being written */
-    bool has_held;
-    struct raft_message held; /* InstallSnapshot that waits for them or for another one; its
+    unsigned n_local_puts; /* own snapshots being written */
+    bool has_deferred;
+    struct raft_message deferred; /* InstallSnapshot that waits for them or for another one; its
                                  address: held_address */
-    char held_address[KM_CODEC_ADDRESS_MAX + 1];
+    char deferred_address[KM_CODEC_ADDRESS_MAX + 1];
     raft_term receiving_term; /* of the AppendEntries or InstallSnapshot that libraft is looking at;
                                  0: none */
     raft_term disrupt_term;   /* the only term in which this server may disrupt a leader */
@@ -88,12 +88,12 @@ struct km_io {
     size_t n_gets;
     bool is_getting;
     uint64_t last_get_us;
-    struct km_sending sending;        /* the snapshot that another server gets */
+    struct km_snapshot_sender sender; /* the snapshot that another server gets */
     struct raft_io_send *sending_req; /* its data are libraft's until this is called back; NULL:
                                          they are not needed any more */
     raft_term sending_term;
     raft_index sending_index;
-    struct km_receiving receiving;
+    struct km_snapshot_receiver receiver;
     raft_index got_index; /* of the snapshot that was read last */
     raft_term got_term;
 };
@@ -109,7 +109,7 @@ static inline struct raft *km_io_core(struct km_io *io)
 }
 /* `memory` for a few words; ends the process if it is NULL, since a server without it cannot keep
  * its promises to libraft. */
-void *km_io_must(void *memory);
+void *km_io_check_alloc(void *memory);
 
 /* io_message.c. struct raft_io's send. */
 int km_io_send(struct raft_io *raft_io, struct raft_io_send *req,
@@ -119,7 +119,7 @@ int km_io_send(struct raft_io *raft_io, struct raft_io_send *req,
 void km_io_send_part(struct km_io *io, const struct raft_message *message, unsigned first,
                      unsigned n, raft_term ack_term);
 /* Hands libraft the InstallSnapshot that waited for this server's own snapshot, if there is one. */
-void km_io_deliver_held(struct km_io *io);
+void km_io_deliver_deferred(struct km_io *io);
 
 /* io_snapshot.c. struct raft_io's snapshot_get. */
 int km_io_snapshot_get(struct raft_io *raft_io, struct raft_io_snapshot_get *req,
@@ -137,10 +137,10 @@ bool km_io_is_sole_voter(const struct km_io *io, const struct raft_configuration
 /* A follower that became the only voter will elect itself: it gets a new term first. */
 void km_io_renew_sole_term(struct km_io *io);
 /* Sets when this server campaigns if its leader stays silent. */
-void km_io_take_turns(struct km_io *io);
+void km_io_stagger_elections(struct km_io *io);
 /* A candidate heard of another one, who asks for its vote: decides which of them tries again first.
  */
-void km_io_outdo_rival(struct km_io *io, const struct raft_request_vote *rival);
+void km_io_break_tie(struct km_io *io, const struct raft_request_vote *other);
 /* Lets this server vote once its leader has been silent for an election timeout. */
 void km_io_forget_silent_leader(struct km_io *io);
 

@@ -81,19 +81,19 @@ static struct km_lease_member *find(const struct km_lease *lease, uint64_t id)
     return NULL;
 }
 
-static void set_fresh_until(struct km_lease *lease, uint64_t until_us)
+static void set_valid_until(struct km_lease *lease, uint64_t until_us)
 {
     if (until_us > atomic_load_explicit(&lease->last_until_us, memory_order_relaxed))
         atomic_store_explicit(&lease->last_until_us, until_us, memory_order_release);
-    atomic_store_explicit(&lease->fresh_until_us, until_us, memory_order_release);
+    atomic_store_explicit(&lease->valid_until_us, until_us, memory_order_release);
 }
 
-bool km_lease_is_fresh(const struct km_lease *lease, uint64_t now_us)
+bool km_lease_is_valid(const struct km_lease *lease, uint64_t now_us)
 {
-    return now_us < atomic_load_explicit(&lease->fresh_until_us, memory_order_acquire);
+    return now_us < atomic_load_explicit(&lease->valid_until_us, memory_order_acquire);
 }
 
-bool km_lease_was_fresh(const struct km_lease *lease, uint64_t now_us, uint64_t grace_us)
+bool km_lease_was_valid(const struct km_lease *lease, uint64_t now_us, uint64_t grace_us)
 {
     uint64_t until_us = atomic_load_explicit(&lease->last_until_us, memory_order_acquire);
 
@@ -125,17 +125,17 @@ static uint64_t lease_end_us(const struct km_lease *lease, uint64_t now_us)
 
     if (n == 0)
         return 0;
-    if (KM_PLANTED(KM_LEASE_PLANT_NO_MAJORITY))
+    if (KM_MUTANT(KM_MUTANT_NO_MAJORITY))
         return echoed[0] + lease->span_us;
 
     return echoed[n / 2] == 0
                ? 0
-               : echoed[n / 2] + (KM_PLANTED(KM_LEASE_PLANT_LONG) ? 2 : 1) * lease->span_us;
+               : echoed[n / 2] + (KM_MUTANT(KM_MUTANT_LONG_LEASE) ? 2 : 1) * lease->span_us;
 }
 
 static bool has_barrier(const struct km_lease *lease)
 {
-    return lease->has_barrier || KM_PLANTED(KM_LEASE_PLANT_NO_BARRIER);
+    return lease->has_barrier || KM_MUTANT(KM_MUTANT_LEASE_NO_BARRIER);
 }
 
 bool km_lease_is_leading(const struct km_lease *lease, uint64_t now_us)
@@ -146,7 +146,7 @@ bool km_lease_is_leading(const struct km_lease *lease, uint64_t now_us)
 static void update_leader(struct km_lease *lease, uint64_t now_us)
 {
     if (lease->is_leader)
-        set_fresh_until(lease, has_barrier(lease) ? lease_end_us(lease, now_us) : 0);
+        set_valid_until(lease, has_barrier(lease) ? lease_end_us(lease, now_us) : 0);
 }
 
 void km_lease_set_members(struct km_lease *lease, const uint64_t *ids, const bool *is_voter,
@@ -175,7 +175,7 @@ void km_lease_set_members(struct km_lease *lease, const uint64_t *ids, const boo
         if (!lease->members[i].is_member)
             lease->left_us = now_us;
         if (lease->members[i].is_member ||
-            (lease->members[i].grant_end_us > now_us && !KM_PLANTED(KM_LEASE_PLANT_REMOVED)))
+            (lease->members[i].grant_end_us > now_us && !KM_MUTANT(KM_MUTANT_REMOVED_GRANTS)))
             lease->members[kept++] = lease->members[i];
     }
 
@@ -188,7 +188,7 @@ void km_lease_set_term(struct km_lease *lease, uint64_t term, bool is_leader, ui
     if (lease->term == term && lease->is_leader == is_leader)
         return;
     if (lease->is_leader || is_leader)
-        set_fresh_until(lease, 0);
+        set_valid_until(lease, 0);
     if (is_leader)
         lease->elected_us = now_us;
     if (lease->term != term || is_leader) {
@@ -216,12 +216,12 @@ void km_lease_set_barrier(struct km_lease *lease, uint64_t now_us)
 
 void km_lease_drop(struct km_lease *lease)
 {
-    if (KM_PLANTED(KM_LEASE_PLANT_KEPT))
+    if (KM_MUTANT(KM_MUTANT_KEPT_LEASE))
         return;
 
     lease->is_dropped = true;
     if (lease->is_leader)
-        set_fresh_until(lease, 0);
+        set_valid_until(lease, 0);
 }
 
 void km_lease_tick(struct km_lease *lease, uint64_t now_us)
@@ -244,7 +244,7 @@ void km_lease_on_ack(struct km_lease *lease, uint64_t id, uint64_t term, uint64_
     update_leader(lease, now_us);
 }
 
-void km_lease_forget(struct km_lease *lease, uint64_t id)
+void km_lease_on_member_restart(struct km_lease *lease, uint64_t id)
 {
     struct km_lease_member *member = find(lease, id);
 
@@ -305,13 +305,13 @@ void km_lease_on_grant(struct km_lease *lease, uint64_t term, uint64_t commit, u
     if (lease->is_leader || term != lease->term || echo_us == 0 || echo_us > now_us ||
         duration_us > lease->span_us)
         return;
-    if (KM_PLANTED(KM_LEASE_PLANT_OWN_CLOCK))
+    if (KM_MUTANT(KM_MUTANT_GRANT_FROM_ARRIVAL))
         until_us = now_us + duration_us;
     if (until_us <= now_us)
         return;
-    if (commit <= applied || KM_PLANTED(KM_LEASE_PLANT_NO_COVER)) {
-        if (until_us > atomic_load_explicit(&lease->fresh_until_us, memory_order_relaxed))
-            set_fresh_until(lease, until_us);
+    if (commit <= applied || KM_MUTANT(KM_MUTANT_EARLY_GRANT)) {
+        if (until_us > atomic_load_explicit(&lease->valid_until_us, memory_order_relaxed))
+            set_valid_until(lease, until_us);
         return;
     }
 
@@ -331,8 +331,8 @@ void km_lease_on_applied(struct km_lease *lease, uint64_t applied)
             lease->pending[kept++] = lease->pending[i];
         else if (!lease->is_leader &&
                  lease->pending[i].until_us >
-                     atomic_load_explicit(&lease->fresh_until_us, memory_order_relaxed))
-            set_fresh_until(lease, lease->pending[i].until_us);
+                     atomic_load_explicit(&lease->valid_until_us, memory_order_relaxed))
+            set_valid_until(lease, lease->pending[i].until_us);
     }
 
     lease->n_pending = kept;
@@ -349,17 +349,17 @@ void km_lease_wait_init(const struct km_lease *lease, uint64_t index, uint64_t n
     uint64_t election_us = lease->elected_us + lease->span_us + margin_us(lease);
 
     ret->index = index;
-    ret->horizon_us = KM_PLANTED(KM_LEASE_PLANT_NO_HORIZON) || KM_PLANTED(KM_LEASE_PLANT_NO_SETTLE)
+    ret->horizon_us = KM_MUTANT(KM_MUTANT_NO_ELECTION_WAIT) || KM_MUTANT(KM_MUTANT_NO_LEASE_WAIT)
                           ? 0
                           : election_us;
     ret->n = 0;
-    if (KM_PLANTED(KM_LEASE_PLANT_NO_GRACE))
+    if (KM_MUTANT(KM_MUTANT_NO_GRACE))
         grace_us = 0;
     if (grace_us != 0 && lease->left_us != 0)
         ret->horizon_us =
             later(ret->horizon_us, lease->left_us + lease->span_us + margin_us(lease) + grace_us);
 
-    for (size_t i = 0; i < lease->n_members && !KM_PLANTED(KM_LEASE_PLANT_NO_SETTLE); i++) {
+    for (size_t i = 0; i < lease->n_members && !KM_MUTANT(KM_MUTANT_NO_LEASE_WAIT); i++) {
         const struct km_lease_member *member = &lease->members[i];
         uint64_t until_us = grace_us == 0 ? member->grant_end_us
                                           : later(member->grant_end_us, election_us) + grace_us;

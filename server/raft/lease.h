@@ -3,7 +3,7 @@
  * Leases: what a server knows of its own freshness (design D8). Pure arithmetic on stamps;
  * replica.c feeds it. The rules and the proof that they suffice are on top of lease.c.
  *
- * Threads: km_lease_is_fresh on any thread; everything else on the loop thread. All times in
+ * Threads: km_lease_is_valid on any thread; everything else on the loop thread. All times in
  * microseconds of this server's CLOCK_BOOTTIME unless an argument is called theirs.
  */
 #ifndef KM_RAFT_LEASE_H
@@ -29,7 +29,7 @@ struct km_lease_member {
 };
 
 struct km_lease {
-    _Atomic uint64_t fresh_until_us; /* these two are all that other threads read */
+    _Atomic uint64_t valid_until_us; /* these two are all that other threads read */
     _Atomic uint64_t last_until_us; /* the latest end that freshness had since the start, for tokens
                                        with a grace */
     uint64_t self, span_us;
@@ -70,7 +70,7 @@ void km_lease_on_ack(struct km_lease *lease, uint64_t id, uint64_t term, uint64_
                      uint64_t their_stamp_us, uint64_t now_us);
 /* Member `id` started anew: stamps of its earlier life are worth nothing. Grants that it was given
  * still count as given. */
-void km_lease_forget(struct km_lease *lease, uint64_t id);
+void km_lease_on_member_restart(struct km_lease *lease, uint64_t id);
 /* Leader: member `id` says that it has applied this much. */
 void km_lease_on_member_applied(struct km_lease *lease, uint64_t id, uint64_t applied);
 /* Leader: a grant for `id` at commit index `commit`, remembered as given. False if there is nothing
@@ -91,9 +91,9 @@ void km_lease_on_grant(struct km_lease *lease, uint64_t term, uint64_t commit, u
 void km_lease_on_applied(struct km_lease *lease, uint64_t applied);
 
 /* [any thread] */
-bool km_lease_is_fresh(const struct km_lease *lease, uint64_t now_us);
+bool km_lease_is_valid(const struct km_lease *lease, uint64_t now_us);
 /* [any thread] True if it was `grace_us` ago, or since. */
-bool km_lease_was_fresh(const struct km_lease *lease, uint64_t now_us, uint64_t grace_us);
+bool km_lease_was_valid(const struct km_lease *lease, uint64_t now_us, uint64_t grace_us);
 
 /* What a revocation has to wait for: taken when the command is committed, so that later grants
  * carry its index. */

@@ -19,7 +19,7 @@
 
 #define KM_LINK_QUEUE_MAX (32u * 1024 * 1024) /* bytes queued per peer at most; more is dropped */
 #define KM_LINK_MESSAGE_MAX (1024u * 1024 * 1024)
-#define KM_TROUBLE_MAX 224 /* bytes of a reason, with its NUL */
+#define KM_LINK_REASON_MAX 224 /* bytes of a reason, with its NUL */
 
 struct km_link;
 struct km_link_member {
@@ -45,11 +45,11 @@ struct km_link_events {
     void (*on_state)(void *arg, uint64_t id, bool is_up);
     /* Why there is no connection with `id`, in a line for operators; said again when the reason
      * changes. NULL: not wanted. */
-    void (*on_trouble)(void *arg, uint64_t id, const char *why);
+    void (*on_connect_error)(void *arg, uint64_t id, const char *reason);
     /* Like on_trouble, for a mismatch of history or keys. `is_excluded`: the cluster that `id` is
      * part of will never admit this server's data directory. An empty `why` withdraws the last one.
      * May be NULL. */
-    void (*on_mismatch)(void *arg, uint64_t id, const char *why, bool is_excluded);
+    void (*on_mismatch)(void *arg, uint64_t id, const char *reason, bool is_excluded);
 };
 struct km_link_ops {
     /* Names who receives events. Called once before anything else. */

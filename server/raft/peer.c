@@ -15,35 +15,35 @@
 #define MAGIC 0x4b /* 'K' */
 #define ERR_LAST KM_ERR_CLOSED
 
-void km_peer_head_encode(const struct km_peer_head *head, uint8_t *ret)
+void km_peer_header_encode(const struct km_peer_header *header, uint8_t *ret)
 {
     struct km_writer w = {ret, 0};
 
     km_put_uint(&w, MAGIC, 1);
     km_put_uint(&w, KM_PEER_VERSION, 1);
-    km_put_uint(&w, head->kind, 2);
-    km_put_uint(&w, head->feature_level, 4);
-    km_put_uint(&w, head->election_ms, 4);
-    km_put_uint(&w, head->heartbeat_ms, 4);
-    km_put_uint(&w, head->epoch, 8);
-    km_put_uint(&w, head->sequence, 8);
-    km_put_uint(&w, head->stamp_us, 8);
-    km_put_uint(&w, head->utc_ms, 8);
-    km_put_uint(&w, head->term, 8);
-    km_put_uint(&w, head->applied, 8);
-    km_put_uint(&w, head->configuration, 8);
-    km_put_uint(&w, head->echo_us, 8);
-    km_put_uint(&w, head->grant_commit, 8);
-    km_put_uint(&w, head->grant_echo_us, 8);
-    km_put_uint(&w, head->grant_us, 8);
-    km_put_uint(&w, head->grant_epoch, 8);
-    assert(w.len == KM_PEER_HEAD_LEN);
+    km_put_uint(&w, header->kind, 2);
+    km_put_uint(&w, header->feature_level, 4);
+    km_put_uint(&w, header->election_ms, 4);
+    km_put_uint(&w, header->heartbeat_ms, 4);
+    km_put_uint(&w, header->epoch, 8);
+    km_put_uint(&w, header->sequence, 8);
+    km_put_uint(&w, header->stamp_us, 8);
+    km_put_uint(&w, header->utc_ms, 8);
+    km_put_uint(&w, header->term, 8);
+    km_put_uint(&w, header->applied, 8);
+    km_put_uint(&w, header->configuration, 8);
+    km_put_uint(&w, header->echo_us, 8);
+    km_put_uint(&w, header->grant_commit, 8);
+    km_put_uint(&w, header->grant_echo_us, 8);
+    km_put_uint(&w, header->grant_us, 8);
+    km_put_uint(&w, header->grant_epoch, 8);
+    assert(w.len == KM_PEER_HEADER_LEN);
 }
 
-enum km_err km_peer_head_decode(const uint8_t *data, size_t len, struct km_peer_head *ret)
+enum km_err km_peer_header_decode(const uint8_t *data, size_t len, struct km_peer_header *ret)
 {
     struct km_reader r = {data, len, false};
-    struct km_peer_head head;
+    struct km_peer_header header;
     uint64_t version;
     uint64_t kind;
 
@@ -57,102 +57,104 @@ enum km_err km_peer_head_decode(const uint8_t *data, size_t len, struct km_peer_
         return KM_ERR_VERSION;
 
     kind = km_get_uint(&r, 2);
-    head.feature_level = (uint32_t)km_get_uint(&r, 4);
-    head.election_ms = (uint32_t)km_get_uint(&r, 4);
-    head.heartbeat_ms = (uint32_t)km_get_uint(&r, 4);
-    head.epoch = km_get_uint(&r, 8);
-    head.sequence = km_get_uint(&r, 8);
-    head.stamp_us = km_get_uint(&r, 8);
-    head.utc_ms = km_get_uint(&r, 8);
-    head.term = km_get_uint(&r, 8);
-    head.applied = km_get_uint(&r, 8);
-    head.configuration = km_get_uint(&r, 8);
-    head.echo_us = km_get_uint(&r, 8);
-    head.grant_commit = km_get_uint(&r, 8);
-    head.grant_echo_us = km_get_uint(&r, 8);
-    head.grant_us = km_get_uint(&r, 8);
-    head.grant_epoch = km_get_uint(&r, 8);
+    header.feature_level = (uint32_t)km_get_uint(&r, 4);
+    header.election_ms = (uint32_t)km_get_uint(&r, 4);
+    header.heartbeat_ms = (uint32_t)km_get_uint(&r, 4);
+    header.epoch = km_get_uint(&r, 8);
+    header.sequence = km_get_uint(&r, 8);
+    header.stamp_us = km_get_uint(&r, 8);
+    header.utc_ms = km_get_uint(&r, 8);
+    header.term = km_get_uint(&r, 8);
+    header.applied = km_get_uint(&r, 8);
+    header.configuration = km_get_uint(&r, 8);
+    header.echo_us = km_get_uint(&r, 8);
+    header.grant_commit = km_get_uint(&r, 8);
+    header.grant_echo_us = km_get_uint(&r, 8);
+    header.grant_us = km_get_uint(&r, 8);
+    header.grant_epoch = km_get_uint(&r, 8);
     if (r.is_bad || kind < KM_PEER_RAFT || kind > KM_PEER_LAST)
         return KM_ERR_PROTO;
 
-    head.kind = (enum km_peer_kind)kind;
-    *ret = head;
+    header.kind = (enum km_peer_kind)kind;
+    *ret = header;
     return KM_OK;
 }
 
 uint64_t km_peer_order_epoch(const struct km_peer_order *order)
 {
-    return order->lives[order->current].epoch;
+    return order->incarnations[order->current].epoch;
 }
 
-bool km_peer_order_accept(struct km_peer_order *order, const struct km_peer_head *head,
+bool km_peer_order_accept(struct km_peer_order *order, const struct km_peer_header *header,
                           uint64_t now_us, uint64_t silence_us)
 {
     unsigned at = order->current;
-    unsigned oldest = (order->current + 1) % KM_PEER_LIVES;
+    unsigned oldest = (order->current + 1) % KM_PEER_INCARNATIONS_MAX;
 
-    if (head->epoch == 0)
+    if (header->epoch == 0)
         return false;
 
-    for (unsigned i = 0; i < KM_PEER_LIVES; i++) {
-        if (order->lives[i].epoch == head->epoch)
+    for (unsigned i = 0; i < KM_PEER_INCARNATIONS_MAX; i++) {
+        if (order->incarnations[i].epoch == header->epoch)
             at = i;
-        if (i != order->current && order->lives[i].heard_us < order->lives[oldest].heard_us)
+        if (i != order->current &&
+            order->incarnations[i].heard_us < order->incarnations[oldest].heard_us)
             oldest = i;
     }
 
-    if (order->lives[at].epoch != head->epoch && order->lives[at].epoch != 0) { /* never heard of */
+    if (order->incarnations[at].epoch != header->epoch &&
+        order->incarnations[at].epoch != 0) { /* never heard of */
         at = oldest;
-        if (now_us < order->lives[order->current].heard_us + silence_us)
+        if (now_us < order->incarnations[order->current].heard_us + silence_us)
             return false;
-        order->lives[at].sequence = 0;
+        order->incarnations[at].sequence = 0;
     }
 
-    if (at != order->current && now_us < order->lives[order->current].heard_us + silence_us)
+    if (at != order->current && now_us < order->incarnations[order->current].heard_us + silence_us)
         return false;
-    if (head->sequence <= order->lives[at].sequence)
+    if (header->sequence <= order->incarnations[at].sequence)
         return false;
 
-    order->lives[at].epoch = head->epoch;
-    order->lives[at].sequence = head->sequence;
-    order->lives[at].heard_us = now_us;
+    order->incarnations[at].epoch = header->epoch;
+    order->incarnations[at].sequence = header->sequence;
+    order->incarnations[at].heard_us = now_us;
     order->current = at;
     return true;
 }
 
-uint8_t *km_peer_note_encode(const struct km_peer_note *note, size_t *ret_len)
+uint8_t *km_peer_control_encode(const struct km_peer_control *control, size_t *ret_len)
 {
-    size_t len = KM_PEER_HEAD_LEN + 8 + 4 + 4 + 8 + 4 + note->len;
-    struct km_writer w = {malloc(len), KM_PEER_HEAD_LEN};
+    size_t len = KM_PEER_HEADER_LEN + 8 + 4 + 4 + 8 + 4 + control->len;
+    struct km_writer w = {malloc(len), KM_PEER_HEADER_LEN};
 
     if (!w.data)
         return NULL;
 
-    km_put_uint(&w, note->id, 8);
-    km_put_uint(&w, note->err, 4);
-    km_put_uint(&w, note->code, 4);
-    km_put_uint(&w, note->index, 8);
-    km_put_uint(&w, note->len, 4);
-    km_put(&w, note->bytes, note->len);
+    km_put_uint(&w, control->id, 8);
+    km_put_uint(&w, control->err, 4);
+    km_put_uint(&w, control->code, 4);
+    km_put_uint(&w, control->index, 8);
+    km_put_uint(&w, control->len, 4);
+    km_put(&w, control->bytes, control->len);
     assert(w.len == len);
     *ret_len = len;
     return w.data;
 }
 
-enum km_err km_peer_note_decode(const uint8_t *data, size_t len, struct km_peer_note *ret)
+enum km_err km_peer_control_decode(const uint8_t *data, size_t len, struct km_peer_control *ret)
 {
     struct km_reader r = {data, len, false};
-    struct km_peer_note note;
+    struct km_peer_control control;
 
-    note.id = km_get_uint(&r, 8);
-    note.err = (enum km_err)km_get_bounded(&r, 4, ERR_LAST);
-    note.code = (uint32_t)km_get_uint(&r, 4);
-    note.index = km_get_uint(&r, 8);
-    note.len = km_get_uint(&r, 4);
-    note.bytes = km_get(&r, note.len);
+    control.id = km_get_uint(&r, 8);
+    control.err = (enum km_err)km_get_bounded(&r, 4, ERR_LAST);
+    control.code = (uint32_t)km_get_uint(&r, 4);
+    control.index = km_get_uint(&r, 8);
+    control.len = km_get_uint(&r, 4);
+    control.bytes = km_get(&r, control.len);
     if (r.is_bad || r.len != 0)
         return KM_ERR_PROTO;
 
-    *ret = note;
+    *ret = control;
     return KM_OK;
 }

@@ -30,10 +30,10 @@
 
 uint64_t km_replica_now_us(const struct km_replica *replica)
 {
-    return replica->world->boottime_us(replica->world);
+    return replica->platform->boottime_us(replica->platform);
 }
 
-void km_replica_fatal(struct km_replica *replica, const char *why)
+void km_replica_fatal(struct km_replica *replica, const char *reason)
 {
     if (replica->is_fatal)
         return;
@@ -41,13 +41,13 @@ void km_replica_fatal(struct km_replica *replica, const char *why)
     replica->is_fatal = true;
     km_lease_drop(&replica->lease);
     atomic_store(&replica->lease.last_until_us, 0);
-    replica->on_fatal(replica->fatal_arg, why);
+    replica->on_fatal(replica->fatal_arg, reason);
 }
 
 bool km_replica_is_ready(const struct km_replica *replica)
 {
     return atomic_load(&replica->is_leader) ||
-           (KM_PLANTED(KM_REPLICA_PLANT_NO_BARRIER) && replica->seen_state == RAFT_LEADER);
+           (KM_MUTANT(KM_MUTANT_NO_BARRIER) && replica->seen_state == RAFT_LEADER);
 }
 
 uint64_t km_replica_leader(struct km_replica *replica)
@@ -60,14 +60,14 @@ uint64_t km_replica_leader(struct km_replica *replica)
     return id;
 }
 
-bool km_replica_is_fresh(const struct km_replica *replica)
+bool km_replica_has_lease(const struct km_replica *replica)
 {
-    return km_lease_is_fresh(&replica->lease, km_replica_now_us(replica));
+    return km_lease_is_valid(&replica->lease, km_replica_now_us(replica));
 }
 
-bool km_replica_was_fresh(const struct km_replica *replica, uint64_t grace_ms)
+bool km_replica_had_lease(const struct km_replica *replica, uint64_t grace_ms)
 {
-    return km_lease_was_fresh(&replica->lease, km_replica_now_us(replica), grace_ms * 1000);
+    return km_lease_was_valid(&replica->lease, km_replica_now_us(replica), grace_ms * 1000);
 }
 
 bool km_replica_is_leader(const struct km_replica *replica)
@@ -82,21 +82,21 @@ static void stop_at_entry(struct km_replica *replica, const struct raft_buffer *
 {
     const char *cause = km_err_text(err);
     const char *remedy = "";
-    char why[320];
+    char reason[320];
 
     if (km_store_check(replica->store, buf->base, buf->len, &cause) != KM_OK)
         remedy = "; if a newer release wrote it, install that release; "
                  "otherwise stop all servers and run `keymoot recover` on one to skip the entry";
 
-    snprintf(why, sizeof(why), "entry %llu of the log cannot be applied: %s%s",
+    snprintf(reason, sizeof(reason), "entry %llu of the log cannot be applied: %s%s",
              replica->raft.last_applied + 1, cause, remedy);
-    km_replica_fatal(replica, why);
+    km_replica_fatal(replica, reason);
 }
 
 static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buf, void **result)
 {
     struct km_replica *replica = fsm->data;
-    struct km_applied *applied = calloc(1, sizeof(*applied));
+    struct km_applied_result *applied = calloc(1, sizeof(*applied));
     enum km_err err = KM_ERR_NOMEM;
 
     *result = NULL;
@@ -118,7 +118,7 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buf, void *
 }
 
 /* Keeps fewer entries behind the snapshot that is being taken if recent commands were large. */
-static void pace_trailing(struct km_replica *replica)
+static void adjust_trailing(struct km_replica *replica)
 {
     _Static_assert(LOG_BYTES_TARGET >= KM_COMMAND_MAX,
                    "to the disk, 0 entries means an installed snapshot");
@@ -137,7 +137,7 @@ static void pace_trailing(struct km_replica *replica)
 /* Each snapshot writes every object anew, so a large store waits for more changes between two.
  * Bytes count as well: the log is in memory too, and refused commands are in it although no quota
  * covers them. */
-static void pace_snapshots(struct km_replica *replica)
+static void adjust_snapshot_threshold(struct km_replica *replica)
 {
     size_t entries = km_store_objects(replica->store) / SNAPSHOT_SHARE;
 
@@ -166,7 +166,7 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
      * starts from this snapshot. It asks again at the next event. */
     if (replica->raft.configuration_uncommitted_index != 0 &&
         replica->raft.configuration_uncommitted_index <= replica->raft.last_applied &&
-        !KM_PLANTED(KM_REPLICA_PLANT_BUG_L))
+        !KM_MUTANT(KM_MUTANT_BUG_L))
         return RAFT_BUSY;
 
     err = km_store_image(replica->store, &parts, &n);
@@ -175,10 +175,10 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
         return RAFT_NOMEM; /* tried again at the next event */
     }
 
-    pace_trailing(replica);
+    adjust_trailing(replica);
     replica->log_commands = 0;
     replica->log_bytes = 0;
-    pace_snapshots(replica);
+    adjust_snapshot_threshold(replica);
 
     *bufs = (struct raft_buffer *)parts;
     *n_bufs = (unsigned)n;
@@ -200,13 +200,13 @@ static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buf)
 {
     struct km_replica *replica = fsm->data;
     enum km_err err = km_store_restore(replica->store, buf->base, buf->len);
-    char why[120];
+    char reason[120];
 
     if (err != KM_OK) {
-        snprintf(why, sizeof(why), "the snapshot cannot be restored: %s",
+        snprintf(reason, sizeof(reason), "the snapshot cannot be restored: %s",
                  err == KM_ERR_VERSION ? "it is of a newer release: install that"
                                        : km_err_text(err));
-        km_replica_fatal(replica, why);
+        km_replica_fatal(replica, reason);
         return RAFT_CORRUPT;
     }
 
@@ -222,10 +222,10 @@ static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buf)
 
 static void drain_completed(struct km_replica *replica)
 {
-    void **head = replica->raft.legacy.requests;
+    void **header = replica->raft.legacy.requests;
 
-    while (head[0] != (void *)head) {
-        void **link = head[0];
+    while (header[0] != (void *)header) {
+        void **link = header[0];
         void **next = link[0];
         void **prev = link[1];
         struct raft_apply *req =
@@ -252,7 +252,7 @@ static void drain_completed(struct km_replica *replica)
     }
 
     while (replica->applied_results) {
-        struct km_applied *applied = replica->applied_results;
+        struct km_applied_result *applied = replica->applied_results;
 
         replica->applied_results = applied->next;
         if (applied->result)
@@ -265,7 +265,7 @@ static void on_barrier(struct raft_barrier *req, int status)
 {
     struct km_replica *replica = req->data;
 
-    replica->is_barrier_out = false;
+    replica->is_barrier_pending = false;
     if (status != 0 || replica->raft.state != RAFT_LEADER ||
         replica->raft.current_term != replica->barrier_term)
         return;
@@ -278,18 +278,18 @@ static void on_barrier(struct raft_barrier *req, int status)
 
 /* Nothing was ever written to this log. A server that has just started has an empty
  * store, too, but a log that it will apply. */
-static bool does_begin(struct km_replica *replica)
+static bool is_new_cluster(struct km_replica *replica)
 {
     return km_store_index(replica->store) == 0 && raft_last_index(&replica->raft) <= 1;
 }
 
 static void start_barrier(struct km_replica *replica)
 {
-    if (replica->seen_state != RAFT_LEADER || replica->is_barrier_out ||
+    if (replica->seen_state != RAFT_LEADER || replica->is_barrier_pending ||
         atomic_load(&replica->is_leader) || replica->raft.leader_state.transferee != 0)
         return;
-    if (does_begin(replica))
-        km_proposals_found(replica);
+    if (is_new_cluster(replica))
+        km_proposals_set_initial_level(replica);
     if (!km_store_history(replica->store, (uint8_t[KM_HISTORY_LEN]){0}))
         km_proposals_begin_history(replica, NULL);
 
@@ -297,7 +297,7 @@ static void start_barrier(struct km_replica *replica)
     replica->barrier_term = replica->raft.current_term;
 
     /* else at the next tick */
-    replica->is_barrier_out = raft_barrier(&replica->raft, &replica->barrier, on_barrier) == 0;
+    replica->is_barrier_pending = raft_barrier(&replica->raft, &replica->barrier, on_barrier) == 0;
 }
 
 void km_replica_sync_lease(struct km_replica *replica)
@@ -311,7 +311,7 @@ void km_replica_sync_lease(struct km_replica *replica)
 }
 
 /* A change of state, term, leader or configuration since the last look. */
-static void look(struct km_replica *replica)
+static void observe_raft(struct km_replica *replica)
 {
     struct raft *raft = &replica->raft;
     uint64_t leader = km_replica_leader(replica);
@@ -342,8 +342,8 @@ static void look(struct km_replica *replica)
 
 static void take_inbox(struct km_replica *replica)
 {
-    struct km_requests taken = STAILQ_HEAD_INITIALIZER(taken);
-    struct km_request *request;
+    struct km_inbox taken = STAILQ_HEAD_INITIALIZER(taken);
+    struct km_inbox_item *request;
 
     pthread_mutex_lock(&replica->lock);
     STAILQ_CONCAT(&taken, &replica->inbox);
@@ -361,18 +361,18 @@ static void take_inbox(struct km_replica *replica)
     }
 }
 
-static void run_phase(struct km_replica *replica);
+static void advance_shutdown(struct km_replica *replica);
 
-void km_replica_pump(struct km_replica *replica)
+void km_replica_advance(struct km_replica *replica)
 {
     if (!replica->is_started || replica->phase == KM_CLOSING)
         return;
-    if (!km_replica_is_fresh(
+    if (!km_replica_has_lease(
             replica)) /* the time must be right before the first request is served */
         km_replica_update_clock(replica);
 
     drain_completed(replica);
-    look(replica);
+    observe_raft(replica);
     km_keys_refresh(replica);
     if (replica->raft.last_applied != atomic_load(&replica->applied)) {
         atomic_store(&replica->applied, replica->raft.last_applied);
@@ -385,8 +385,8 @@ void km_replica_pump(struct km_replica *replica)
     km_proposals_run(replica);
     km_reads_run(replica);
     km_changes_run(replica);
-    look(replica); /* what was just proposed may have changed the configuration */
-    run_phase(replica);
+    observe_raft(replica); /* what was just proposed may have changed the configuration */
+    advance_shutdown(replica);
 }
 
 /* --- start --- */
@@ -395,7 +395,7 @@ static void on_wake(void *arg)
 {
     struct km_replica *replica = arg;
 
-    km_replica_pump(replica);
+    km_replica_advance(replica);
 }
 
 static void io_send(void *arg, uint64_t id, uint8_t *data, size_t len, raft_term ack_term)
@@ -403,9 +403,9 @@ static void io_send(void *arg, uint64_t id, uint8_t *data, size_t len, raft_term
     km_replica_send(arg, id, KM_PEER_RAFT, data, len, ack_term);
 }
 
-static void io_note(void *arg, uint64_t id, int kind, const struct km_peer_note *note)
+static void io_send_control(void *arg, uint64_t id, int kind, const struct km_peer_control *control)
 {
-    km_replica_note(arg, id, (enum km_peer_kind)kind, note);
+    km_replica_send_control(arg, id, (enum km_peer_kind)kind, control);
 }
 
 static uint32_t io_level(void *arg)
@@ -415,7 +415,7 @@ static uint32_t io_level(void *arg)
     return km_store_feature_level(replica->store);
 }
 
-static bool io_hears(void *arg, uint64_t id)
+static bool io_is_reachable(void *arg, uint64_t id)
 {
     struct km_replica *replica = arg;
     const struct km_replica_peer *peer = km_replica_peer(replica, id, false);
@@ -423,13 +423,16 @@ static bool io_hears(void *arg, uint64_t id)
     return peer && km_replica_has_heard(replica, peer, HEARD_US);
 }
 
-static void io_after(void *arg)
+static void io_on_disk_event(void *arg)
 {
-    km_replica_pump(arg);
+    km_replica_advance(arg);
 }
 
-static const struct km_io_events io_events = {
-    .send = io_send, .note = io_note, .level = io_level, .hears = io_hears, .after = io_after};
+static const struct km_io_events io_events = {.send = io_send,
+                                              .send_control = io_send_control,
+                                              .level = io_level,
+                                              .is_reachable = io_is_reachable,
+                                              .on_disk_event = io_on_disk_event};
 
 static enum km_err start_raft(struct km_replica *replica, struct km_error *error)
 {
@@ -445,13 +448,13 @@ static enum km_err start_raft(struct km_replica *replica, struct km_error *error
     replica->seen_state = RAFT_FOLLOWER;
     atomic_store(&replica->applied, raft->last_applied);
     km_replica_link_members(replica);
-    km_replica_pump(replica);
+    km_replica_advance(replica);
     km_replica_publish(replica);
     return KM_OK;
 }
 
 /* Who waits for this server's heartbeats or answers waits as long, so an operator wants to know. */
-static void note_late_tick(struct km_replica *replica)
+static void log_stall(struct km_replica *replica)
 {
     uint64_t now_us = km_replica_now_us(replica);
     uint64_t gap_ms = (now_us - replica->ticked_us) / 1000;
@@ -472,13 +475,13 @@ static void on_tick(void *arg)
         return;
 
     km_replica_update_clock(replica);
-    km_claims_tick(replica);
+    km_watermarks_tick(replica);
     if (!replica->is_started) {
         if (km_replica_now_us(replica) < replica->boot_end_us)
             return;
-        if (!km_claims_are_answered(replica)) { /* it may wait for days, and says for whom */
+        if (!km_watermarks_have_quorum(replica)) { /* it may wait for days, and says for whom */
             km_replica_publish(replica);
-            km_replica_note_majority(replica);
+            km_replica_log_quorum_change(replica);
         } else if (start_raft(replica, &error) != KM_OK) {
             km_replica_fatal(replica, error.reason);
         }
@@ -486,19 +489,19 @@ static void on_tick(void *arg)
         return;
     }
 
-    note_late_tick(replica);
+    log_stall(replica);
     km_erasure_tick(replica);
-    pace_snapshots(replica);
+    adjust_snapshot_threshold(replica);
     if (!km_disk_is_full()) /* else as if it were stopped: libraft would want to write a term or a
                                vote */
         km_io_tick(replica->io);
 
     km_replica_sync_lease(replica);
     km_lease_tick(&replica->lease, km_replica_now_us(replica));
-    km_replica_pump(replica);
+    km_replica_advance(replica);
     km_replica_check_removed(replica);
     km_replica_publish(replica);
-    km_replica_note_majority(replica);
+    km_replica_log_quorum_change(replica);
 }
 
 static void free_replica(struct km_replica *replica)
@@ -512,9 +515,9 @@ static void free_replica(struct km_replica *replica)
     free(replica);
 }
 
-enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world *world,
+enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platform *platform,
                              struct km_disk *disk, struct km_link *link, struct km_store *store,
-                             void (*on_fatal)(void *arg, const char *why), void *arg,
+                             void (*on_fatal)(void *arg, const char *reason), void *arg,
                              struct km_replica **ret, struct km_error *error)
 {
     struct km_disk_state state;
@@ -551,7 +554,7 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world
         replica->joining_peers[i] = conf->peers[i];
     replica->conf.self_address = replica->self_address;
     replica->conf.peers = replica->joining_peers;
-    replica->world = world;
+    replica->platform = platform;
     replica->disk = disk;
     replica->link = link;
     replica->store = store;
@@ -559,28 +562,29 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world
     replica->fatal_arg = arg;
     TAILQ_INIT(&replica->proposals);
     TAILQ_INIT(&replica->reads);
-    TAILQ_INIT(&replica->asked);
+    TAILQ_INIT(&replica->requested);
     TAILQ_INIT(&replica->indexed);
     TAILQ_INIT(&replica->changes);
     STAILQ_INIT(&replica->inbox);
     do
-        replica->epoch = world->random(world);
+        replica->epoch = platform->random(platform);
 
     while (replica->epoch == 0);
     replica->next_id = replica->epoch; /* an answer to an earlier life's question is none to ours */
     km_lease_init(&replica->lease, conf->id, replica->conf.election_ms,
                   conf->skip_boot_wait ? 0 : km_replica_now_us(replica));
-    replica->boot_end_us = world->boottime_us(world) + (uint64_t)replica->conf.election_ms * 1000;
+    replica->boot_end_us =
+        platform->boottime_us(platform) + (uint64_t)replica->conf.election_ms * 1000;
 
     km_replica_update_clock(replica);
     replica->erasure.compacted = state.start_index - 1;
 
-    memcpy(replica->claims, state.claims, sizeof(replica->claims));
-    replica->n_claims = state.n_claims;
+    memcpy(replica->peer_watermarks, state.peer_watermarks, sizeof(replica->peer_watermarks));
+    replica->n_peer_watermarks = state.n_peer_watermarks;
     replica->learned_index =
         km_io_configuration(&state, &replica->learned); /* who is asked before the start */
     km_keys_init(replica, &state);
-    err = km_io_new(world, disk, &state, &io_events, replica, &replica->io);
+    err = km_io_new(platform, disk, &state, &io_events, replica, &replica->io);
     if (err != KM_OK)
         goto out;
 
@@ -607,12 +611,12 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world
 
     link->ops->listen(link, &km_replica_link_events, replica);
     km_replica_link_members(replica);
-    world->set_wake(world, on_wake, replica);
+    platform->set_wake(platform, on_wake, replica);
     err = conf->skip_boot_wait ? start_raft(replica, error) : KM_OK;
     if (err != KM_OK)
         goto out;
 
-    world->set_timer(world, replica->conf.heartbeat_ms, on_tick, replica);
+    platform->set_timer(platform, replica->conf.heartbeat_ms, on_tick, replica);
     *ret = replica;
     return KM_OK;
 
@@ -641,15 +645,15 @@ static void ignore_wake(void *arg)
 
 static void close_raft(struct km_replica *replica)
 {
-    struct km_request *request;
+    struct km_inbox_item *request;
 
     replica->phase = KM_CLOSING;
     km_lease_drop(&replica->lease);
     atomic_store(&replica->is_leader, false);
-    atomic_store(&replica->lease.fresh_until_us, 0);
+    atomic_store(&replica->lease.valid_until_us, 0);
     atomic_store(&replica->lease.last_until_us, 0);
-    replica->world->set_timer(replica->world, 0, NULL, NULL);
-    replica->world->set_wake(replica->world, ignore_wake, NULL);
+    replica->platform->set_timer(replica->platform, 0, NULL, NULL);
+    replica->platform->set_wake(replica->platform, ignore_wake, NULL);
     take_inbox(replica);
 
     while ((request = STAILQ_FIRST(&replica->inbox))) {
@@ -661,7 +665,7 @@ static void close_raft(struct km_replica *replica)
     km_reads_fail(replica);
     km_proposals_fail(replica);
     drain_completed(replica);
-    replica->link->ops->listen(replica->link, &km_replica_deaf_events, NULL);
+    replica->link->ops->listen(replica->link, &km_replica_closed_link_events, NULL);
     raft_close(&replica->raft, on_raft_closed);
 }
 
@@ -669,12 +673,12 @@ static void on_transfer(struct raft_transfer *req)
 {
     struct km_replica *replica = req->data;
 
-    replica->is_transfer_out = false;
+    replica->is_transfer_pending = false;
 }
 
 /* Handing over: what is in libraft is let through first, since it ignores a transfer to a server
  * that is still writing. */
-static void run_phase(struct km_replica *replica)
+static void advance_shutdown(struct km_replica *replica)
 {
     uint64_t now_us = km_replica_now_us(replica);
 
@@ -686,18 +690,18 @@ static void run_phase(struct km_replica *replica)
         bool is_busy = replica->raft.last_applied < raft_last_index(&replica->raft);
 
         TAILQ_FOREACH(proposal, &replica->proposals, link)
-        is_busy = is_busy || proposal->state == KM_PROPOSAL_SETTLING;
+        is_busy = is_busy || proposal->state == KM_PROPOSAL_LEASE_WAIT;
         if (is_busy)
             return;
 
         km_lease_drop(&replica->lease);
         replica->transfer.data = replica;
         replica->phase = KM_TRANSFERRING;
-        replica->is_transfer_out =
+        replica->is_transfer_pending =
             raft_transfer(&replica->raft, &replica->transfer, 0, on_transfer) == 0;
     }
 
-    if (replica->phase == KM_TRANSFERRING && replica->is_transfer_out &&
+    if (replica->phase == KM_TRANSFERRING && replica->is_transfer_pending &&
         now_us < replica->phase_end_us)
         return;
     close_raft(replica);
@@ -717,10 +721,10 @@ void km_replica_stop(struct km_replica *replica, void (*cb)(void *arg), void *ar
 
     replica->phase = KM_HANDING_OVER;
     replica->phase_end_us = km_replica_now_us(replica) + 2000 * (uint64_t)replica->conf.election_ms;
-    km_replica_pump(replica);
+    km_replica_advance(replica);
 }
 
-bool km_replica_post(struct km_replica *replica, struct km_request *request)
+bool km_replica_post(struct km_replica *replica, struct km_inbox_item *request)
 {
     bool is_open;
 
@@ -731,6 +735,6 @@ bool km_replica_post(struct km_replica *replica, struct km_request *request)
 
     pthread_mutex_unlock(&replica->lock);
     if (is_open)
-        replica->world->wake(replica->world);
+        replica->platform->wake(replica->platform);
     return is_open;
 }

@@ -17,17 +17,17 @@
 struct km_replica;
 
 /* What surrounds a replica; real (uv, CLOCK_BOOTTIME, getrandom) or simulated. */
-struct km_world {
+struct km_platform {
     uint64_t (*boottime_us)(
-        struct km_world *world); /* this machine's monotonic clock that counts suspension */
-    uint64_t (*utc_ms)(struct km_world *world);
-    uint64_t (*random)(struct km_world *world);
+        struct km_platform *platform); /* this machine's monotonic clock that counts suspension */
+    uint64_t (*utc_ms)(struct km_platform *platform);
+    uint64_t (*random)(struct km_platform *platform);
     /* Calls `cb` every `interval_ms` on the loop thread until stopped (interval 0). */
-    void (*set_timer)(struct km_world *world, unsigned interval_ms, void (*cb)(void *arg),
+    void (*set_timer)(struct km_platform *platform, unsigned interval_ms, void (*cb)(void *arg),
                       void *arg);
     /* Has `cb` called soon on the loop thread, from any thread (uv_async). Calls may be merged. */
-    void (*wake)(struct km_world *world);
-    void (*set_wake)(struct km_world *world, void (*cb)(void *arg), void *arg);
+    void (*wake)(struct km_platform *platform);
+    void (*set_wake)(struct km_platform *platform, void (*cb)(void *arg), void *arg);
 };
 
 struct km_replica_conf {
@@ -55,9 +55,9 @@ struct km_member {
     int role; /* RAFT_VOTER, RAFT_STANDBY, RAFT_SPARE */
     bool is_leader, is_up;
     uint64_t applied;
-    uint32_t feature_level;          /* highest that it knows; 0: it has not told this server */
-    char trouble[KM_TROUBLE_MAX];    /* why it is not up, as far as this server knows */
-    uint8_t tls_key[KM_TLS_KEY_LEN]; /* of the certificate that it uses; zero if unknown */
+    uint32_t feature_level; /* highest that it knows; 0: it has not told this server */
+    char down_reason[KM_LINK_REASON_MAX]; /* why it is not up, as far as this server knows */
+    uint8_t tls_key[KM_TLS_KEY_LEN];      /* of the certificate that it uses; zero if unknown */
 };
 /* Errors: KM_ERR_ARG when a name or an address is not valid. `ret` has room for
  * KM_MEMBER_PACKED_MAX bytes. */
@@ -68,9 +68,9 @@ enum km_err km_member_unpack(const char *packed, struct km_member *ret) KM_CHECK
 /* Loads the disk and starts. The replica borrows world, disk, link and store until
  * km_replica_stop's callback. `on_fatal` is called (any thread) when the server must stop: unknown
  * command, removed from the cluster. Errors: KM_ERR_CORRUPT, KM_ERR_NOMEM with `error`. */
-enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_world *world,
+enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platform *platform,
                              struct km_disk *disk, struct km_link *link, struct km_store *store,
-                             void (*on_fatal)(void *arg, const char *why), void *arg,
+                             void (*on_fatal)(void *arg, const char *reason), void *arg,
                              struct km_replica **ret, struct km_error *error) KM_CHECKED;
 
 /* Hands leadership over first if this server leads and others are up (bounded by two election
@@ -81,10 +81,10 @@ void km_replica_stop(struct km_replica *replica, void (*cb)(void *arg), void *ar
 /* [any] True while this server knows that its store has everything that any server has answered
  * for: lease (leader) or grant (others) valid now and covered by the applied index. A few loads, no
  * lock. Check it again before a result leaves. */
-bool km_replica_is_fresh(const struct km_replica *replica);
+bool km_replica_has_lease(const struct km_replica *replica);
 /* [any] True if it was fresh within the last `grace_ms`: for tokens that may be used so long
  * without a quorum. */
-bool km_replica_was_fresh(const struct km_replica *replica, uint64_t grace_ms);
+bool km_replica_had_lease(const struct km_replica *replica, uint64_t grace_ms);
 /* [any] True if this server is the leader with a barrier of its own term committed. */
 bool km_replica_is_leader(const struct km_replica *replica);
 
@@ -121,8 +121,8 @@ enum km_err km_replica_change(struct km_replica *replica, Kml__Command *command,
  * kept result (km_store_result): its first proposer may have fallen before the older grants ran
  * out. Errors: KM_ERR_TIMEOUT, KM_ERR_UNDECIDED, KM_ERR_NOT_LEADER, KM_ERR_BUSY, KM_ERR_CLOSED: not
  * known. */
-enum km_err km_replica_settle(struct km_replica *replica, const uint8_t token[KM_ID_LEN],
-                              unsigned deadline_ms) KM_CHECKED;
+enum km_err km_replica_await_revocations(struct km_replica *replica, const uint8_t token[KM_ID_LEN],
+                                         unsigned deadline_ms) KM_CHECKED;
 
 /* [any] Asks the leader for its commit index (batched with others that ask) and calls `cb` on the
  * loop thread once that much is applied here: what the store says then is at least as new as the
@@ -156,7 +156,7 @@ bool km_replica_lacks_majority(struct km_replica *replica, char *ret, size_t len
 /* [any] What this server knows. `ret_members` has room for `max`. */
 struct km_replica_status {
     uint64_t term, commit_index, applied, leader;
-    bool is_fresh;
+    bool has_lease;
     size_t n_members;
 };
 void km_replica_status(struct km_replica *replica, struct km_replica_status *ret,

@@ -62,7 +62,7 @@ static uint64_t choose_time(uint64_t *clocks, size_t n, uint64_t log_ms)
     return best.median_ms;
 }
 
-static void judge_own_clock(struct km_replica *replica, uint64_t own_ms, uint64_t cluster_ms)
+static void check_local_clock(struct km_replica *replica, uint64_t own_ms, uint64_t cluster_ms)
 {
     uint64_t error_ms = distance(own_ms, cluster_ms);
     bool was_wrong = atomic_load(&replica->is_clock_wrong);
@@ -84,7 +84,7 @@ static void judge_own_clock(struct km_replica *replica, uint64_t own_ms, uint64_
 void km_replica_update_clock(struct km_replica *replica)
 {
     uint64_t boot_ms = km_replica_now_us(replica) / 1000;
-    uint64_t own_ms = replica->world->utc_ms(replica->world);
+    uint64_t own_ms = replica->platform->utc_ms(replica->platform);
     uint64_t clocks[KM_REPLICA_PEERS_MAX + 1] = {own_ms};
     size_t n = 1;
 
@@ -99,8 +99,8 @@ void km_replica_update_clock(struct km_replica *replica)
                      choose_time(clocks, n, km_store_time_ms(replica->store)) - boot_ms);
 
     /* A tie is not decided until the log has been applied. */
-    if (km_replica_was_fresh(replica, KM_GRACE_MAX_MS))
-        judge_own_clock(replica, own_ms, boot_ms + atomic_load(&replica->clock_offset_ms));
+    if (km_replica_had_lease(replica, KM_GRACE_MAX_MS))
+        check_local_clock(replica, own_ms, boot_ms + atomic_load(&replica->clock_offset_ms));
 }
 
 uint64_t km_replica_time_ms(const struct km_replica *replica)

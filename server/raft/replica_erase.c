@@ -26,7 +26,7 @@ static void advance_period(struct km_replica *replica)
     uint64_t obsolete = km_store_obsolete_index(replica->store);
     uint64_t now_us = km_replica_now_us(replica);
 
-    if (!erasure->has_caught_up && km_replica_is_fresh(replica)) {
+    if (!erasure->has_caught_up && km_replica_has_lease(replica)) {
         erasure->has_caught_up = true;
         erasure->noted = obsolete;
         erasure->period_end_us = now_us;
@@ -62,7 +62,7 @@ void km_erasure_tick(struct km_replica *replica)
 {
     struct km_erasure *erasure = &replica->erasure;
 
-    if (replica->conf.erase_period_ms == 0 || KM_PLANTED(KM_REPLICA_PLANT_NO_ERASURE))
+    if (replica->conf.erase_period_ms == 0 || KM_MUTANT(KM_MUTANT_NO_ERASURE))
         return;
 
     advance_period(replica);
@@ -71,9 +71,9 @@ void km_erasure_tick(struct km_replica *replica)
     /* libraft takes no second snapshot at the same index, so an idle log needs another entry. */
     bool is_idle = replica->raft.last_applied == replica->raft.trail.snapshot.index;
     if (km_erasure_needs_snapshot(replica) && is_idle && !erasure->is_tick_pending &&
-        km_replica_is_fresh(replica)) {
+        km_replica_has_lease(replica)) {
         erasure->is_tick_pending = true;
-        km_settle(replica, NULL, on_tick_applied, erasure);
+        km_replica_propose_lease_wait(replica, NULL, on_tick_applied, erasure);
     }
 }
 

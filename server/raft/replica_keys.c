@@ -92,7 +92,8 @@ static void install(struct km_replica *replica, Kml__ClusterState *cluster)
 
 void km_keys_init(struct km_replica *replica, const struct km_disk_state *state)
 {
-    ProtobufCBinaryData *commands = km_io_must(calloc(state->n_entries + 1, sizeof(*commands)));
+    ProtobufCBinaryData *commands =
+        km_io_check_alloc(calloc(state->n_entries + 1, sizeof(*commands)));
     ProtobufCBinaryData snapshot = {0};
     uint64_t index = 0;
     size_t n = 0;
@@ -116,7 +117,7 @@ void km_keys_init(struct km_replica *replica, const struct km_disk_state *state)
 
     replica->keys.preview_index = index;
     replica->keys.is_preview = true;
-    install(replica, km_io_must(km_members_preview(snapshot, commands, n)));
+    install(replica, km_io_check_alloc(km_members_preview(snapshot, commands, n)));
     free(commands);
 }
 
@@ -128,7 +129,7 @@ void km_keys_refresh(struct km_replica *replica)
     if (!replica->keys.is_preview && version == replica->keys.version)
         return;
     if (replica->keys.is_preview && replica->raft.last_applied < replica->keys.preview_index &&
-        !km_replica_is_fresh(replica) && !km_replica_is_ready(replica))
+        !km_replica_has_lease(replica) && !km_replica_is_ready(replica))
         return;
 
     replica->keys.is_preview = false;
@@ -158,7 +159,7 @@ static void on_recorded(void *arg, enum km_err err, uint64_t index, const Kml__R
 
 /* Each of the next functions returns true if it has submitted a command. */
 
-static bool revoke_if_gone(struct km_replica *replica, const Kml__ServerRecord *record)
+static bool revoke_if_removed(struct km_replica *replica, const Kml__ServerRecord *record)
 {
     Kml__Command command = KML__COMMAND__INIT;
     Kml__ServerRevoke body = KML__SERVER_REVOKE__INIT;
@@ -218,7 +219,7 @@ static bool submit_next(struct km_replica *replica)
         return false;
 
     for (size_t i = 0; i < cluster->n_servers; i++)
-        if (revoke_if_gone(replica, cluster->servers[i]))
+        if (revoke_if_removed(replica, cluster->servers[i]))
             return true;
 
     for (unsigned i = 0; i < configuration->n; i++)

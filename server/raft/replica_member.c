@@ -20,10 +20,10 @@ static void finish(struct km_member_change *c, enum km_err err)
     struct km_replica *replica = c->replica;
 
     TAILQ_REMOVE(&replica->changes, c, link);
-    if (c->asker != 0) {
-        struct km_peer_note note = {.id = c->asker_id, .err = err};
+    if (c->requester != 0) {
+        struct km_peer_control control = {.id = c->request_id, .err = err};
 
-        km_replica_note(replica, c->asker, KM_PEER_MEMBER_ANSWER, &note);
+        km_replica_send_control(replica, c->requester, KM_PEER_CHANGE_REPLY, &control);
     } else {
         c->cb(c->arg, err, 0, NULL);
     }
@@ -88,8 +88,8 @@ static void on_changed(struct raft_change *req, int status)
         struct km_replica_peer *peer = km_replica_peer(replica, c->id, false);
 
         if (peer) {
-            peer->farewell_until_us = now_us + KM_REPLICA_FAREWELL_MS * 1000;
-            peer->farewell_index = replica->raft.configuration_committed_index;
+            peer->removal_notice_until_us = now_us + KM_REPLICA_REMOVAL_NOTICE_MS * 1000;
+            peer->removal_index = replica->raft.configuration_committed_index;
         }
 
         c->wait = malloc(sizeof(*c->wait));
@@ -100,11 +100,11 @@ static void on_changed(struct raft_change *req, int status)
 
         km_lease_wait_init(&replica->lease, replica->raft.configuration_committed_index, now_us,
                            0 /* grace */, c->wait);
-        c->stage = KM_STAGE_SETTLING;
+        c->stage = KM_STAGE_LEASE_WAIT;
     }
 }
 
-static void on_left(struct raft_transfer *req)
+static void on_leadership_transferred(struct raft_transfer *req)
 {
     (void)req; /* whoever leads now, km_changes_run goes on from there */
 }
@@ -123,7 +123,7 @@ static bool has_other_voter(const struct km_replica *replica)
 
 /* This server leads and is to be removed: the next leader does that. A handover that fails ends in
  * a new term all the same, since the lease is gone for the rest of this one. */
-static void leave(struct km_member_change *c, uint64_t now_us)
+static void transfer_before_leaving(struct km_member_change *c, uint64_t now_us)
 {
     struct km_replica *replica = c->replica;
     struct raft *raft = &replica->raft;
@@ -141,7 +141,7 @@ static void leave(struct km_member_change *c, uint64_t now_us)
         km_lease_drop(&replica->lease);
         replica->leaving.data = replica;
         replica->leaving_term = raft->current_term;
-        if (raft_transfer(raft, &replica->leaving, 0, on_left) != 0) {
+        if (raft_transfer(raft, &replica->leaving, 0, on_leadership_transferred) != 0) {
             km_io_step_down(replica->io);
             finish(c, KM_ERR_NOT_LEADER);
         }
@@ -175,9 +175,9 @@ static void step(struct km_member_change *c, uint64_t now_us)
     }
 
     if ((c->operation == KM_MEMBER_REMOVE || c->operation == KM_MEMBER_DEMOTE) &&
-        c->id == replica->conf.id && server && !KM_PLANTED(KM_REPLICA_PLANT_BUG_P)) {
-        leave(c, now_us); /* one that was forwarded is answered NOT_LEADER then, and asked of the
-                             next leader */
+        c->id == replica->conf.id && server && !KM_MUTANT(KM_MUTANT_BUG_P)) {
+        transfer_before_leaving(c, now_us); /* one that was forwarded is answered NOT_LEADER then,
+                             and asked of the next leader */
         return;
     }
 
@@ -232,9 +232,10 @@ static void step(struct km_member_change *c, uint64_t now_us)
         c->retry_us = now_us + RETRY_US;
 }
 
-void km_changes_on_ask(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
+void km_changes_on_request(struct km_replica *replica, uint64_t from,
+                           const struct km_peer_control *control)
 {
-    struct km_peer_note refusal = {.id = note->id, .err = KM_ERR_NOMEM};
+    struct km_peer_control refusal = {.id = control->id, .err = KM_ERR_NOMEM};
     struct km_member_change *c = NULL;
     struct km_member member;
 
@@ -244,8 +245,8 @@ void km_changes_on_ask(struct km_replica *replica, uint64_t from, const struct k
         goto refuse;
 
     refusal.err = KM_ERR_ARG;
-    if (note->code < KM_MEMBER_ADD || note->code > KM_MEMBER_DEMOTE ||
-        note->len >= KM_MEMBER_PACKED_MAX || note->index == 0)
+    if (control->code < KM_MEMBER_ADD || control->code > KM_MEMBER_DEMOTE ||
+        control->len >= KM_MEMBER_PACKED_MAX || control->index == 0)
         goto refuse;
 
     c = calloc(1, sizeof(*c));
@@ -253,41 +254,41 @@ void km_changes_on_ask(struct km_replica *replica, uint64_t from, const struct k
     if (!c)
         goto refuse;
 
-    memcpy(c->address, note->bytes, note->len);
+    memcpy(c->address, control->bytes, control->len);
     refusal.err = KM_ERR_ARG;
-    if (does_add((enum km_member_operation)note->code) &&
+    if (does_add((enum km_member_operation)control->code) &&
         (km_member_unpack(c->address, &member) != KM_OK ||
          km_member_pack(&member, c->address) != KM_OK))
         goto refuse;
 
-    c->operation = (enum km_member_operation)note->code;
-    c->id = note->index;
-    c->asker = from;
-    c->asker_id = note->id;
+    c->operation = (enum km_member_operation)control->code;
+    c->id = control->index;
+    c->requester = from;
+    c->request_id = control->id;
     km_changes_add(replica, c);
     return;
 
 refuse:
     free(c);
-    km_replica_note(replica, from, KM_PEER_MEMBER_ANSWER, &refusal);
+    km_replica_send_control(replica, from, KM_PEER_CHANGE_REPLY, &refusal);
 }
 
-static void say_goodbye(struct km_replica *replica, uint64_t now_us)
+static void send_removal_notices(struct km_replica *replica, uint64_t now_us)
 {
     for (size_t i = 0; i < replica->n_peers; i++) {
         struct km_replica_peer *peer = &replica->peers[i];
-        struct km_peer_note note = {.id = peer->id, .index = peer->farewell_index};
+        struct km_peer_control control = {.id = peer->id, .index = peer->removal_index};
 
-        if (peer->farewell_until_us == 0)
+        if (peer->removal_notice_until_us == 0)
             continue;
-        if (now_us >= peer->farewell_until_us) {
-            peer->farewell_until_us = 0;
+        if (now_us >= peer->removal_notice_until_us) {
+            peer->removal_notice_until_us = 0;
             km_replica_link_members(
                 replica); /* moves the peers: the others have their turn at the next look */
             return;
         }
 
-        km_replica_note(replica, peer->id, KM_PEER_GOODBYE, &note);
+        km_replica_send_control(replica, peer->id, KM_PEER_REMOVAL_NOTICE, &control);
     }
 }
 
@@ -296,34 +297,34 @@ static void say_goodbye(struct km_replica *replica, uint64_t now_us)
 static void forward(struct km_member_change *c, uint64_t leader)
 {
     struct km_replica *replica = c->replica;
-    struct km_peer_note note = {.id = ++replica->next_id,
-                                .code = c->operation,
-                                .index = c->id,
-                                .bytes = (const uint8_t *)c->address,
-                                .len = strlen(c->address)};
+    struct km_peer_control control = {.id = ++replica->next_id,
+                                      .code = c->operation,
+                                      .index = c->id,
+                                      .bytes = (const uint8_t *)c->address,
+                                      .len = strlen(c->address)};
 
-    c->forward_id = note.id;
+    c->forward_id = control.id;
     c->leader = leader;
     c->term = replica->raft.current_term;
     c->stage = KM_STAGE_FORWARDED;
-    km_replica_note(replica, leader, KM_PEER_MEMBER, &note);
+    km_replica_send_control(replica, leader, KM_PEER_CHANGE, &control);
 }
 
-void km_changes_on_answer(struct km_replica *replica, uint64_t from,
-                          const struct km_peer_note *note)
+void km_changes_on_reply(struct km_replica *replica, uint64_t from,
+                         const struct km_peer_control *control)
 {
     struct km_member_change *c = TAILQ_FIRST(&replica->changes);
 
-    if (!c || c->stage != KM_STAGE_FORWARDED || c->forward_id != note->id || c->leader != from)
+    if (!c || c->stage != KM_STAGE_FORWARDED || c->forward_id != control->id || c->leader != from)
         return;
-    if (note->err == KM_ERR_NOT_LEADER) {
+    if (control->err == KM_ERR_NOT_LEADER) {
         c->stage = KM_STAGE_WAITING;
         c->term = 0;
         c->retry_us = km_replica_now_us(replica) + RETRY_US;
         return;
     }
 
-    finish(c, note->err);
+    finish(c, control->err);
 }
 
 /* --- all of them --- */
@@ -335,7 +336,7 @@ void km_changes_run(struct km_replica *replica)
     uint64_t leader = km_replica_leader(replica);
     bool is_leader = replica->raft.state == RAFT_LEADER;
 
-    say_goodbye(replica, now_us);
+    send_removal_notices(replica, now_us);
     if (!c)
         return;
 
@@ -350,9 +351,9 @@ void km_changes_run(struct km_replica *replica)
         else if (is_leader && (km_replica_is_ready(replica) ||
                                replica->leaving_term == replica->raft.current_term))
             step(c, now_us);
-        else if (leader != 0 && leader != replica->conf.id && c->asker == 0)
+        else if (leader != 0 && leader != replica->conf.id && c->requester == 0)
             forward(c, leader);
-        else if (c->asker != 0 && !is_leader)
+        else if (c->requester != 0 && !is_leader)
             finish(c, KM_ERR_NOT_LEADER);
         break;
     case KM_STAGE_FORWARDED:
@@ -362,7 +363,7 @@ void km_changes_run(struct km_replica *replica)
         break;
     case KM_STAGE_CHANGING:
         break; /* libraft answers, at the latest when the leadership is lost */
-    case KM_STAGE_SETTLING:
+    case KM_STAGE_LEASE_WAIT:
         if (km_lease_wait_is_over(&replica->lease, c->wait, now_us))
             finish(c, KM_OK);
         break;
@@ -380,7 +381,7 @@ void km_changes_fail(struct km_replica *replica)
 void km_member_change(struct km_replica *replica, enum km_member_operation operation, uint64_t id,
                       const char *address, unsigned deadline_ms, km_propose_cb cb, void *arg)
 {
-    struct km_request *request = calloc(1, sizeof(*request));
+    struct km_inbox_item *request = calloc(1, sizeof(*request));
     struct km_member_change *c = calloc(1, sizeof(*c));
 
     if (!request || !c) {

@@ -16,7 +16,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define COMPLAIN_PAUSE_US 60000000 /* between two lines in the log about one peer */
+#define REJECTION_LOG_INTERVAL_US 60000000 /* between two lines in the log about one peer */
 
 /* --- members --- */
 
@@ -101,10 +101,10 @@ static bool is_learned_obsolete(const struct km_replica *replica)
     if (replica->learned_index == 0)
         return false;
     return replica->raft.configuration_committed_index >= replica->learned_index ||
-           km_replica_is_fresh(replica) || km_keys_is_removed(replica, replica->learned_from);
+           km_replica_has_lease(replica) || km_keys_is_removed(replica, replica->learned_from);
 }
 
-static void name_peers(struct km_replica *replica, const struct raft_configuration *configuration)
+static void add_peers(struct km_replica *replica, const struct raft_configuration *configuration)
 {
     for (unsigned i = 0; i < configuration->n && i < KM_REPLICA_MEMBERS_MAX; i++) {
         const struct raft_server *server = &configuration->servers[i];
@@ -122,7 +122,7 @@ static void name_peers(struct km_replica *replica, const struct raft_configurati
                 replica->peers[j].address[0] = 0;
 
         snprintf(peer->address, sizeof(peer->address), "%s", server->address);
-        peer->farewell_until_us = 0;
+        peer->removal_notice_until_us = 0;
     }
 }
 
@@ -154,20 +154,20 @@ void km_replica_link_members(struct km_replica *replica)
     /* Those of the last committed configuration too: a change that was never committed must not
      * shut its members out. */
     n = 0;
-    if (!KM_PLANTED(KM_REPLICA_PLANT_SHUT_OUT))
-        name_peers(replica, &replica->raft.configuration_committed);
+    if (!KM_MUTANT(KM_MUTANT_DROP_COMMITTED_MEMBERS))
+        add_peers(replica, &replica->raft.configuration_committed);
 
-    name_peers(replica, &replica->learned);
-    name_peers(replica, configuration);
+    add_peers(replica, &replica->learned);
+    add_peers(replica, configuration);
 
     /* Those who are gone stay for their farewell; a server that is not a member yet keeps those it
      * was told of. */
     for (size_t i = 0; i < replica->n_peers; i++)
         if (configuration_has(configuration, replica->peers[i].id) ||
             configuration_has(&replica->learned, replica->peers[i].id) ||
-            replica->peers[i].farewell_until_us > now_us || !is_member ||
+            replica->peers[i].removal_notice_until_us > now_us || !is_member ||
             (configuration_has(&replica->raft.configuration_committed, replica->peers[i].id) &&
-             !KM_PLANTED(KM_REPLICA_PLANT_SHUT_OUT)))
+             !KM_MUTANT(KM_MUTANT_DROP_COMMITTED_MEMBERS)))
             replica->peers[kept++] = replica->peers[i];
 
     replica->n_peers = kept;
@@ -216,7 +216,7 @@ void km_replica_check_removed(struct km_replica *replica)
 
 /* If libraft follows the sender of the message it was just given, that message renewed its election
  * timer. */
-static void note_accepted(struct km_replica *replica)
+static void record_leader_stamp(struct km_replica *replica)
 {
     const struct raft *raft = &replica->raft;
 
@@ -231,24 +231,24 @@ void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind 
 {
     struct km_replica_peer *peer = km_replica_peer(replica, id, true);
     uint64_t now_us = km_replica_now_us(replica);
-    struct km_peer_head head = {
+    struct km_peer_header header = {
         .kind = kind,
         .feature_level = KM_FEATURE_LEVEL,
         .election_ms = replica->conf.election_ms,
         .heartbeat_ms = replica->conf.heartbeat_ms,
         .epoch = replica->epoch,
         .stamp_us = now_us,
-        .utc_ms = replica->world->utc_ms(replica->world),
+        .utc_ms = replica->platform->utc_ms(replica->platform),
         .term = replica->raft.current_term,
         .applied = atomic_load(&replica->applied),
         .configuration = replica->raft.configuration_committed_index,
     };
 
     if (peer && kind == KM_PEER_RAFT && peer->takes_claims) {
-        head.kind = KM_PEER_RAFT_CLAIM;
-        data = km_claims_attach(replica, data, &len);
+        header.kind = KM_PEER_RAFT_CLAIM;
+        data = km_watermarks_attach(replica, data, &len);
     } else if (peer && kind == KM_PEER_RAFT) {
-        km_claims_say(replica, id);
+        km_watermarks_announce(replica, id);
     }
 
     if (!peer || !data) {
@@ -256,27 +256,27 @@ void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind 
         return;
     }
 
-    head.sequence = ++replica->sequence;
+    header.sequence = ++replica->sequence;
     km_replica_sync_lease(replica); /* before a vote can leave */
-    if (ack_term != 0 && ack_term == head.term) {
-        note_accepted(replica);
-        head.echo_us = km_lease_echo(&replica->lease, ack_term);
+    if (ack_term != 0 && ack_term == header.term) {
+        record_leader_stamp(replica);
+        header.echo_us = km_lease_echo(&replica->lease, ack_term);
     }
 
-    if (km_lease_grant(&replica->lease, id, now_us, &head.grant_echo_us, &head.grant_us)) {
-        head.grant_commit = replica->raft.commit_index;
-        head.grant_epoch = km_peer_order_epoch(&peer->order);
+    if (km_lease_grant(&replica->lease, id, now_us, &header.grant_echo_us, &header.grant_us)) {
+        header.grant_commit = replica->raft.commit_index;
+        header.grant_epoch = km_peer_order_epoch(&peer->order);
     }
 
-    km_peer_head_encode(&head, data);
+    km_peer_header_encode(&header, data);
     replica->link->ops->send(replica->link, id, data, len);
 }
 
-void km_replica_note(struct km_replica *replica, uint64_t id, enum km_peer_kind kind,
-                     const struct km_peer_note *note)
+void km_replica_send_control(struct km_replica *replica, uint64_t id, enum km_peer_kind kind,
+                             const struct km_peer_control *control)
 {
     size_t len = 0;
-    uint8_t *data = km_peer_note_encode(note, &len);
+    uint8_t *data = km_peer_control_encode(control, &len);
 
     if (data) /* else as if the network had lost it */
         km_replica_send(replica, id, kind, data, len, 0);
@@ -284,19 +284,21 @@ void km_replica_note(struct km_replica *replica, uint64_t id, enum km_peer_kind 
 
 /* --- receiving --- */
 
-static void complain(struct km_replica *replica, struct km_replica_peer *peer, const char *what)
+static void log_rejection(struct km_replica *replica, struct km_replica_peer *peer,
+                          const char *what)
 {
     uint64_t now_us = km_replica_now_us(replica);
 
-    if (peer->complained_us != 0 && now_us < peer->complained_us + COMPLAIN_PAUSE_US)
+    if (peer->rejection_logged_us != 0 &&
+        now_us < peer->rejection_logged_us + REJECTION_LOG_INTERVAL_US)
         return;
 
-    peer->complained_us = now_us;
+    peer->rejection_logged_us = now_us;
     km_log(KM_LOG_WARN, "raft: message of server %llu refused: %s", (unsigned long long)peer->id,
            what);
 }
 
-void km_replica_before(void *arg, raft_term term)
+void on_leader_message(void *arg, raft_term term)
 {
     struct km_replica *replica = arg;
 
@@ -304,112 +306,114 @@ void km_replica_before(void *arg, raft_term term)
     replica->incoming.is_set = true;
 }
 
-static void on_goodbye(struct km_replica *replica, const struct km_peer_note *note)
+static void on_removal_notice(struct km_replica *replica, const struct km_peer_control *control)
 {
     bool is_for_us =
-        note->id == replica->conf.id ||
-        note->id == 0; /* 0: from the first release. Our predecessor had our name and address */
+        control->id == replica->conf.id ||
+        control->id == 0; /* 0: from the first release. Our predecessor had our name and address */
 
-    if (is_for_us && note->index > replica->raft.configuration_committed_index)
+    if (is_for_us && control->index > replica->raft.configuration_committed_index)
         km_replica_fatal(replica, "this server was removed from the cluster");
 }
 
 /* A server that was away while members were replaced does not let the new ones in, and may never
  * hear the leader. So whoever sees that it knows less sends what it knows; that changes nothing but
  * who is let in. */
-static void tell_members(struct km_replica *replica, struct km_replica_peer *peer, uint64_t now_us)
+static void send_members(struct km_replica *replica, struct km_replica_peer *peer, uint64_t now_us)
 {
-    struct km_peer_note note = {.index = replica->raft.configuration_committed_index};
+    struct km_peer_control control = {.index = replica->raft.configuration_committed_index};
     struct raft_buffer buf;
 
-    if ((peer->told_us != 0 &&
-         now_us < peer->told_us + 1000 * (uint64_t)replica->conf.election_ms) ||
-        replica->raft.configuration_committed.n == 0 || KM_PLANTED(KM_REPLICA_PLANT_NO_GOSSIP))
+    if ((peer->members_sent_us != 0 &&
+         now_us < peer->members_sent_us + 1000 * (uint64_t)replica->conf.election_ms) ||
+        replica->raft.configuration_committed.n == 0 || KM_MUTANT(KM_MUTANT_NO_GOSSIP))
         return;
 
-    peer->told_us = now_us;
+    peer->members_sent_us = now_us;
     if (raft_configuration_encode(&replica->raft.configuration_committed, &buf) != 0)
         return;
 
-    note.bytes = buf.base;
-    note.len = buf.len;
-    km_replica_note(replica, peer->id, KM_PEER_MEMBERS, &note);
+    control.bytes = buf.base;
+    control.len = buf.len;
+    km_replica_send_control(replica, peer->id, KM_PEER_MEMBERS, &control);
     raft_free(buf.base);
 }
 
-static void on_members(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
+static void on_members(struct km_replica *replica, uint64_t from,
+                       const struct km_peer_control *control)
 {
-    struct raft_buffer buf = {(void *)(uintptr_t)note->bytes, note->len};
+    struct raft_buffer buf = {(void *)(uintptr_t)control->bytes, control->len};
     struct raft_configuration learned;
 
-    if (note->index <= replica->raft.configuration_committed_index ||
-        note->index <= replica->learned_index ||
-        km_codec_check_configuration(note->bytes, note->len) != KM_OK ||
+    if (control->index <= replica->raft.configuration_committed_index ||
+        control->index <= replica->learned_index ||
+        km_codec_check_configuration(control->bytes, control->len) != KM_OK ||
         raft_configuration_decode(&buf, &learned) != 0)
         return;
 
     raft_configuration_close(&replica->learned);
     replica->learned = learned;
-    replica->learned_index = note->index;
+    replica->learned_index = control->index;
     replica->learned_from = from;
     km_replica_link_members(replica);
 }
 
-static void on_piece_answer(struct km_replica *replica, uint64_t from,
-                            const struct km_peer_note *note)
+static void on_chunk_reply(struct km_replica *replica, uint64_t from,
+                           const struct km_peer_control *control)
 {
-    km_io_on_piece_answer(replica->io, from, note);
+    km_io_on_chunk_reply(replica->io, from, control);
 }
 
 static void on_note(struct km_replica *replica, struct km_replica_peer *peer,
                     enum km_peer_kind kind, const uint8_t *body, size_t len)
 {
-    static void (*const handlers[])(struct km_replica *, uint64_t, const struct km_peer_note *) = {
-        [KM_PEER_READ_ASK] = km_reads_on_ask,
-        [KM_PEER_READ_ANSWER] = km_reads_on_answer,
-        [KM_PEER_PROPOSE] = km_proposals_on_ask,
-        [KM_PEER_PROPOSE_ANSWER] = km_proposals_on_answer,
-        [KM_PEER_MEMBER] = km_changes_on_ask,
-        [KM_PEER_MEMBER_ANSWER] = km_changes_on_answer,
+    static void (*const handlers[])(struct km_replica *, uint64_t,
+                                    const struct km_peer_control *) = {
+        [KM_PEER_READ] = km_reads_on_request,
+        [KM_PEER_READ_REPLY] = km_reads_on_reply,
+        [KM_PEER_PROPOSE] = km_proposals_on_request,
+        [KM_PEER_PROPOSE_REPLY] = km_proposals_on_reply,
+        [KM_PEER_CHANGE] = km_changes_on_request,
+        [KM_PEER_CHANGE_REPLY] = km_changes_on_reply,
         [KM_PEER_CONFIRM] = km_reads_on_confirm,
-        [KM_PEER_CONFIRMED] = km_reads_on_confirmed,
-        [KM_PEER_PIECE_ANSWER] = on_piece_answer,
-        [KM_PEER_CLAIM] = km_claims_on_claim,
-        [KM_PEER_CLAIM_ANSWER] = km_claims_on_answer,
+        [KM_PEER_CONFIRM_REPLY] = km_reads_on_confirm_reply,
+        [KM_PEER_CHUNK_REPLY] = on_chunk_reply,
+        [KM_PEER_WATERMARK] = km_watermarks_on_announcement,
+        [KM_PEER_WATERMARK_REPLY] = km_watermarks_on_reply,
     };
-    struct km_peer_note note;
+    struct km_peer_control control;
 
-    if (km_peer_note_decode(body, len, &note) != KM_OK)
-        complain(replica, peer, "malformed");
-    else if (kind == KM_PEER_GOODBYE)
-        on_goodbye(replica, &note);
+    if (km_peer_control_decode(body, len, &control) != KM_OK)
+        log_rejection(replica, peer, "malformed");
+    else if (kind == KM_PEER_REMOVAL_NOTICE)
+        on_removal_notice(replica, &control);
     else if (kind == KM_PEER_MEMBERS)
-        on_members(replica, peer->id, &note);
+        on_members(replica, peer->id, &control);
     else
-        handlers[kind](replica, peer->id, &note);
+        handlers[kind](replica, peer->id, &control);
 }
 
 /* A raft message, or a piece of one. */
 static enum km_err hand_to_raft(struct km_replica *replica, struct km_replica_peer *peer,
                                 enum km_peer_kind kind, const uint8_t *body, size_t len)
 {
-    struct km_peer_note piece;
+    struct km_peer_control chunk;
     enum km_err err;
 
     if (kind == KM_PEER_RAFT)
-        return km_io_receive(replica->io, peer->id, peer->address, body, len, km_replica_before);
+        return km_io_receive(replica->io, peer->id, peer->address, body, len, on_leader_message);
 
-    err = km_peer_note_decode(body, len, &piece);
-    return err != KM_OK
-               ? err
-               : km_io_take_piece(replica->io, peer->id, peer->address, &piece, km_replica_before);
+    err = km_peer_control_decode(body, len, &chunk);
+    return err != KM_OK ? err
+                        : km_io_receive_chunk(replica->io, peer->id, peer->address, &chunk,
+                                              on_leader_message);
 }
 
 static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
 {
     struct km_replica *replica = arg;
     struct km_replica_peer *peer = km_replica_peer(replica, id, true);
-    struct km_peer_head head;
+    struct km_peer_header header;
     uint64_t now_us = km_replica_now_us(replica);
     uint64_t epoch;
     enum km_err err;
@@ -417,76 +421,78 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
     if (replica->phase == KM_CLOSING || replica->is_fatal || !peer || id == replica->conf.id ||
         km_disk_is_full())
         return; /* no space for what it may ask to be written: as if the network had lost it */
-    if (peer->farewell_until_us != 0 || km_keys_is_removed(replica, id))
+    if (peer->removal_notice_until_us != 0 || km_keys_is_removed(replica, id))
         return;
 
-    err = km_peer_head_decode(data, len, &head);
+    err = km_peer_header_decode(data, len, &header);
     if (err != KM_OK) {
-        complain(replica, peer, km_err_text(err));
+        log_rejection(replica, peer, km_err_text(err));
         return;
     }
 
-    if (head.election_ms != replica->conf.election_ms ||
-        head.heartbeat_ms != replica->conf.heartbeat_ms) {
-        complain(replica, peer, "its election timeout or heartbeat differs");
+    if (header.election_ms != replica->conf.election_ms ||
+        header.heartbeat_ms != replica->conf.heartbeat_ms) {
+        log_rejection(replica, peer, "its election timeout or heartbeat differs");
         return;
     }
 
     epoch = km_peer_order_epoch(&peer->order);
-    if (!km_peer_order_accept(&peer->order, &head, now_us,
+    if (!km_peer_order_accept(&peer->order, &header, now_us,
                               500 * (uint64_t)replica->conf.election_ms))
         return;
-    if (head.epoch != epoch) {
+    if (header.epoch != epoch) {
         peer->takes_claims = false; /* it may be of an earlier release now */
-        km_lease_forget(&replica->lease, id);
-        km_io_forget(replica->io, id);
+        km_lease_on_member_restart(&replica->lease, id);
+        km_io_on_peer_restart(replica->io, id);
     }
 
     peer->heard_us = now_us;
-    peer->clock_offset_ms = head.utc_ms - now_us / 1000;
-    peer->applied = head.applied;
-    peer->feature_level = head.feature_level != 0 ? head.feature_level : 1;
+    peer->clock_offset_ms = header.utc_ms - now_us / 1000;
+    peer->applied = header.applied;
+    peer->feature_level = header.feature_level != 0 ? header.feature_level : 1;
     if (!replica->is_started) { /* all but claims, and whom to ask for them: as if the network had
                                    lost it */
         peer->first_heard_us = peer->first_heard_us != 0 ? peer->first_heard_us : now_us;
-        if (head.kind == KM_PEER_CLAIM || head.kind == KM_PEER_CLAIM_ANSWER ||
-            head.kind == KM_PEER_MEMBERS)
-            on_note(replica, peer, head.kind, data + KM_PEER_HEAD_LEN, len - KM_PEER_HEAD_LEN);
+        if (header.kind == KM_PEER_WATERMARK || header.kind == KM_PEER_WATERMARK_REPLY ||
+            header.kind == KM_PEER_MEMBERS)
+            on_note(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
+                    len - KM_PEER_HEADER_LEN);
         return;
     }
 
-    if (head.kind == KM_PEER_RAFT_CLAIM) {
-        if (!km_claims_detach(replica, id, head.epoch, data, &len))
+    if (header.kind == KM_PEER_RAFT_CLAIM) {
+        if (!km_watermarks_detach(replica, id, header.epoch, data, &len))
             return;
-        head.kind = KM_PEER_RAFT;
+        header.kind = KM_PEER_RAFT;
     }
 
-    if (head.kind == KM_PEER_RAFT || head.kind == KM_PEER_PIECE) {
+    if (header.kind == KM_PEER_RAFT || header.kind == KM_PEER_CHUNK) {
         replica->incoming.id = id;
-        replica->incoming.stamp_us = head.stamp_us;
-        err =
-            hand_to_raft(replica, peer, head.kind, data + KM_PEER_HEAD_LEN, len - KM_PEER_HEAD_LEN);
-        note_accepted(replica);
+        replica->incoming.stamp_us = header.stamp_us;
+        err = hand_to_raft(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
+                           len - KM_PEER_HEADER_LEN);
+        record_leader_stamp(replica);
         replica->incoming.is_set = false;
         if (err != KM_OK)
-            complain(replica, peer, km_err_text(err));
+            log_rejection(replica, peer, km_err_text(err));
     }
 
-    if (head.configuration < replica->raft.configuration_committed_index)
-        tell_members(replica, peer, now_us);
+    if (header.configuration < replica->raft.configuration_committed_index)
+        send_members(replica, peer, now_us);
     km_replica_sync_lease(replica);
-    km_lease_on_member_applied(&replica->lease, id, head.applied);
-    km_lease_on_ack(&replica->lease, id, head.term, head.echo_us, head.stamp_us, now_us);
-    km_replica_pump(replica);
-    if (head.grant_echo_us != 0 && head.grant_epoch == replica->epoch &&
+    km_lease_on_member_applied(&replica->lease, id, header.applied);
+    km_lease_on_ack(&replica->lease, id, header.term, header.echo_us, header.stamp_us, now_us);
+    km_replica_advance(replica);
+    if (header.grant_echo_us != 0 && header.grant_epoch == replica->epoch &&
         km_replica_leader(replica) == id)
-        km_lease_on_grant(&replica->lease, head.term, head.grant_commit, head.grant_echo_us,
-                          head.grant_us, replica->raft.last_applied, km_replica_now_us(replica));
-    if (head.kind != KM_PEER_RAFT && head.kind != KM_PEER_PIECE) {
+        km_lease_on_grant(&replica->lease, header.term, header.grant_commit, header.grant_echo_us,
+                          header.grant_us, replica->raft.last_applied, km_replica_now_us(replica));
+    if (header.kind != KM_PEER_RAFT && header.kind != KM_PEER_CHUNK) {
         peer = km_replica_peer(replica, id, true);
         if (peer)
-            on_note(replica, peer, head.kind, data + KM_PEER_HEAD_LEN, len - KM_PEER_HEAD_LEN);
-        km_replica_pump(replica);
+            on_note(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
+                    len - KM_PEER_HEADER_LEN);
+        km_replica_advance(replica);
     }
 }
 
@@ -498,7 +504,7 @@ static void on_state(void *arg, uint64_t id, bool is_up)
     if (peer)
         peer->is_up = is_up;
     if (peer && is_up) {
-        peer->trouble[0] = 0;
+        peer->down_reason[0] = 0;
         peer->mismatch[0] = 0;
         peer->excludes_us = false;
     }
@@ -507,14 +513,14 @@ static void on_state(void *arg, uint64_t id, bool is_up)
         km_io_on_link_lost(replica->io, id);
 }
 
-static void on_trouble(void *arg, uint64_t id, const char *why)
+static void on_connect_error(void *arg, uint64_t id, const char *reason)
 {
     struct km_replica_peer *peer = km_replica_peer(arg, id, false);
 
     if (!peer)
         return;
 
-    snprintf(peer->trouble, sizeof(peer->trouble), "%s", why);
+    snprintf(peer->down_reason, sizeof(peer->down_reason), "%s", reason);
     peer->excludes_us = false;
 }
 
@@ -538,22 +544,22 @@ static bool is_excluded_by_majority(struct km_replica *replica)
     return n_excluding > n_voters / 2;
 }
 
-static void on_mismatch(void *arg, uint64_t id, const char *why, bool is_excluded)
+static void on_mismatch(void *arg, uint64_t id, const char *reason, bool is_excluded)
 {
     struct km_replica *replica = arg;
     struct km_replica_peer *peer = km_replica_peer(replica, id, false);
-    char message[KM_TROUBLE_MAX + 100];
+    char message[KM_LINK_REASON_MAX + 100];
 
     if (!peer || peer->is_up) /* an impostor says nothing about a member that is connected */
         return;
 
-    snprintf(peer->mismatch, sizeof(peer->mismatch), "%s", why);
+    snprintf(peer->mismatch, sizeof(peer->mismatch), "%s", reason);
     peer->excludes_us |= is_excluded;
 
     if (is_excluded && is_excluded_by_majority(replica)) {
         snprintf(message, sizeof(message),
                  "its data directory does not match a majority of the voters (server %llu: %s)",
-                 (unsigned long long)id, why);
+                 (unsigned long long)id, reason);
         km_replica_fatal(replica, message);
     }
 }
@@ -575,7 +581,7 @@ static void ignore_state(void *arg, uint64_t id, bool is_up)
 
 const struct km_link_events km_replica_link_events = {.on_message = on_message,
                                                       .on_state = on_state,
-                                                      .on_trouble = on_trouble,
+                                                      .on_connect_error = on_connect_error,
                                                       .on_mismatch = on_mismatch};
-const struct km_link_events km_replica_deaf_events = {.on_message = ignore_message,
-                                                      .on_state = ignore_state};
+const struct km_link_events km_replica_closed_link_events = {.on_message = ignore_message,
+                                                             .on_state = ignore_state};

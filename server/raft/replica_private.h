@@ -24,8 +24,8 @@
 #define KM_REPLICA_PEERS_MAX 64       /* members, and removed ones that are told so */
 #define KM_REPLICA_PROPOSALS_MAX 4096 /* in work; more are BUSY */
 #define KM_REPLICA_READS_MAX 65536
-#define KM_REPLICA_WAIT_MS 5000     /* for a leader, or for its answer */
-#define KM_REPLICA_FAREWELL_MS 2000 /* how long a removed member is told that it is */
+#define KM_REPLICA_WAIT_MS 5000           /* for a leader, or for its answer */
+#define KM_REPLICA_REMOVAL_NOTICE_MS 2000 /* how long a removed member is told that it is */
 #define KM_REPLICA_INFLIGHT 256
 #define KM_REPLICA_INSTALL_MS 2000
 #define KM_REPLICA_RESERVE_KIB                                         \
@@ -37,11 +37,11 @@ _Static_assert(RAFT_VERSION_NUMBER == 2201, "the request queue's layout and the 
 
 /* Where a proposal is. */
 enum km_proposal_state {
-    KM_PROPOSAL_WAITING,   /* for a leader, or for its barrier */
-    KM_PROPOSAL_IN_RAFT,   /* libraft has it */
-    KM_PROPOSAL_FORWARDED, /* the leader has it */
-    KM_PROPOSAL_SETTLING,  /* applied; older grants must run out or be superseded */
-    KM_PROPOSAL_APPLYING,  /* the leader answered; this server has not applied it yet */
+    KM_PROPOSAL_WAITING,    /* for a leader, or for its barrier */
+    KM_PROPOSAL_IN_RAFT,    /* libraft has it */
+    KM_PROPOSAL_FORWARDED,  /* the leader has it */
+    KM_PROPOSAL_LEASE_WAIT, /* applied; older grants must run out or be superseded */
+    KM_PROPOSAL_APPLYING,   /* the leader answered; this server has not applied it yet */
 };
 struct km_proposal {
     TAILQ_ENTRY(km_proposal) link;
@@ -49,11 +49,11 @@ struct km_proposal {
     struct km_replica *replica;
     struct raft_apply apply;
     Kml__Command *command;
-    bool does_settle; /* wait for older grants whatever the command is */
+    bool waits_for_leases; /* wait for older grants whatever the command is */
     uint64_t deadline_us, retry_us;
     km_propose_cb cb; /* asked here, or ... */
     void *arg;
-    uint64_t asker, asker_id;          /* ... by that member under that number */
+    uint64_t requester, request_id;    /* ... by that member under that number */
     uint64_t forward_id, leader, term; /* to whom it was forwarded */
     uint64_t index;
     Kml__Result *result;
@@ -62,8 +62,8 @@ struct km_proposal {
 TAILQ_HEAD(km_proposals, km_proposal);
 
 /* A read, or a wait for an index. */
-struct km_read {
-    TAILQ_ENTRY(km_read) link;
+struct km_pending_read {
+    TAILQ_ENTRY(km_pending_read) link;
     uint64_t index; /* 0: the leader's commit index is not known yet */
     bool is_strict; /* a majority has to confirm it, whatever the leases say, in a round that began
                        after ... */
@@ -72,7 +72,7 @@ struct km_read {
     km_propose_cb cb;
     void *arg;
 };
-TAILQ_HEAD(km_reads, km_read);
+TAILQ_HEAD(km_pending_reads, km_pending_read);
 
 enum km_member_operation {
     KM_MEMBER_ADD = 1,
@@ -81,7 +81,12 @@ enum km_member_operation {
     KM_MEMBER_PROMOTE,
     KM_MEMBER_DEMOTE
 };
-enum km_member_stage { KM_STAGE_WAITING, KM_STAGE_FORWARDED, KM_STAGE_CHANGING, KM_STAGE_SETTLING };
+enum km_member_stage {
+    KM_STAGE_WAITING,
+    KM_STAGE_FORWARDED,
+    KM_STAGE_CHANGING,
+    KM_STAGE_LEASE_WAIT
+};
 struct km_member_change {
     TAILQ_ENTRY(km_member_change) link;
     enum km_member_operation operation;
@@ -93,7 +98,7 @@ struct km_member_change {
     uint64_t deadline_us, retry_us;
     km_propose_cb cb;
     void *arg;
-    uint64_t asker, asker_id;
+    uint64_t requester, request_id;
     uint64_t forward_id, leader, term;
     struct km_lease_wait *wait;
 };
@@ -104,38 +109,39 @@ struct km_replica_peer {
     struct km_peer_order order;
     uint64_t heard_us;
     bool is_up;
-    char trouble[KM_TROUBLE_MAX];  /* why it is not heard, as far as the link knows */
-    char mismatch[KM_TROUBLE_MAX]; /* of history or keys at the last contact; kept when it stops */
-    bool excludes_us;              /* see km_link_events.on_mismatch */
-    uint64_t clock_offset_ms;      /* its time of day minus our CLOCK_BOOTTIME */
+    char down_reason[KM_LINK_REASON_MAX]; /* why it is not heard, as far as the link knows */
+    char mismatch[KM_LINK_REASON_MAX]; /* of history or keys at the last contact; kept when it stops
+                                        */
+    bool excludes_us;                  /* see km_link_events.on_mismatch */
+    uint64_t clock_offset_ms;          /* its time of day minus our CLOCK_BOOTTIME */
     uint64_t applied;
-    uint32_t feature_level; /* highest that it knows, as it said last; 0: not heard of */
-    uint64_t read_ask;      /* its read that waits for our lease; 0: none */
-    uint64_t read_since_us; /* or for a round that began after this; 0: the lease is enough */
-    uint64_t confirmed;     /* the last round that it confirmed */
-    uint64_t farewell_until_us, farewell_index; /* it was removed */
+    uint32_t feature_level;   /* highest that it knows, as it said last; 0: not heard of */
+    uint64_t read_request_id; /* its read that waits for our lease; 0: none */
+    uint64_t read_since_us;   /* or for a round that began after this; 0: the lease is enough */
+    uint64_t confirmed;       /* the last round that it confirmed */
+    uint64_t removal_notice_until_us, removal_index; /* it was removed */
     char address[KM_MEMBER_PACKED_MAX];
-    uint64_t complained_us, told_us;
+    uint64_t rejection_logged_us, members_sent_us;
     uint64_t first_heard_us; /* before this server has started */
-    bool has_answered;       /* its claim (replica_claim.c) */
+    bool has_replied;        /* its claim (replica_claim.c) */
     bool takes_claims;       /* with each raft message, as it said in this life */
     bool has_no_space;       /* its disk is full, as it said last */
 };
 
 /* What an entry answered, until the callbacks of its event have run. */
-struct km_applied {
-    struct km_applied *next;
+struct km_applied_result {
+    struct km_applied_result *next;
     Kml__Result *result;
 };
 
 /* Something that another thread asked for. */
-struct km_request {
-    STAILQ_ENTRY(km_request) link;
+struct km_inbox_item {
+    STAILQ_ENTRY(km_inbox_item) link;
     struct km_proposal *proposal;
-    struct km_read *read;
+    struct km_pending_read *read;
     struct km_member_change *change;
 };
-STAILQ_HEAD(km_requests, km_request);
+STAILQ_HEAD(km_inbox, km_inbox_item);
 
 /* See replica_erase.c. Each index stands for all entries up to it. */
 struct km_erasure {
@@ -153,11 +159,11 @@ struct km_replica {
     struct km_replica_conf conf;
     char *self_address;
     struct km_member *joining_peers;
-    struct km_world *world;
+    struct km_platform *platform;
     struct km_disk *disk;
     struct km_link *link;
     struct km_store *store;
-    void (*on_fatal)(void *arg, const char *why);
+    void (*on_fatal)(void *arg, const char *reason);
     void *fatal_arg;
     bool is_fatal;
 
@@ -166,12 +172,12 @@ struct km_replica {
     struct raft_fsm fsm;
     bool is_started; /* raft_start was called: the boot wait is over */
     uint64_t boot_end_us;
-    uint64_t ticked_us;    /* when the last tick came */
-    uint64_t log_commands; /* applied since the last snapshot */
-    uint64_t log_bytes;    /* their size */
-    uint64_t lacking_us;   /* since when the majority is missing; 0: it is not */
-    bool is_lack_told;
-    struct km_applied *applied_results;
+    uint64_t ticked_us;      /* when the last tick came */
+    uint64_t log_commands;   /* applied since the last snapshot */
+    uint64_t log_bytes;      /* their size */
+    uint64_t quorum_lost_us; /* since when the majority is missing; 0: it is not */
+    bool is_quorum_loss_logged;
+    struct km_applied_result *applied_results;
 
     struct km_erasure erasure;
     _Atomic uint64_t clock_offset_ms; /* the cluster's time of day minus CLOCK_BOOTTIME */
@@ -192,10 +198,10 @@ struct km_replica {
     raft_index seen_committed, seen_uncommitted;
     bool was_member;
     struct raft_barrier barrier;
-    bool is_barrier_out;
+    bool is_barrier_pending;
     raft_term barrier_term;
-    struct raft_barrier nudge; /* see nudge in replica_propose.c */
-    bool is_nudge_out, wants_nudge;
+    struct raft_barrier noop_barrier; /* see nudge in replica_propose.c */
+    bool is_noop_pending, needs_noop;
 
     struct km_replica_peer peers[KM_REPLICA_PEERS_MAX];
     size_t n_peers;
@@ -214,10 +220,11 @@ struct km_replica {
         _Atomic uint64_t history_tag;
         _Atomic uint64_t n_notices;
     } keys;
-    struct km_claim claims[KM_CLAIMS_MAX]; /* what the others had on their disks */
-    size_t n_claims;
-    bool has_new_claims;
-    uint64_t claimed_us; /* when this server last said what it has */
+    struct km_peer_watermark
+        peer_watermarks[KM_PEER_WATERMARKS_MAX]; /* what the others had on their disks */
+    size_t n_peer_watermarks;
+    bool has_unsaved_watermarks;
+    uint64_t watermark_sent_us; /* when this server last said what it has */
     struct {
         bool is_set;
         uint64_t id, stamp_us;
@@ -226,11 +233,11 @@ struct km_replica {
 
     struct km_proposals proposals;
     size_t n_proposals;
-    struct km_reads reads;   /* not asked yet */
-    struct km_reads asked;   /* in the question `ask_id` */
-    struct km_reads indexed; /* wait for an index to be applied */
+    struct km_pending_reads reads;     /* not asked yet */
+    struct km_pending_reads requested; /* in the question `ask_id` */
+    struct km_pending_reads indexed;   /* wait for an index to be applied */
     size_t n_reads;
-    uint64_t ask_id, ask_leader, ask_deadline_us;
+    uint64_t read_request_id, read_leader, read_deadline_us;
     uint64_t round,
         round_us; /* leader: what the others are to confirm, and when that began; 0: nothing */
     raft_term round_term;
@@ -244,12 +251,12 @@ struct km_replica {
     enum { KM_RUNNING, KM_HANDING_OVER, KM_TRANSFERRING, KM_CLOSING } phase;
     uint64_t phase_end_us;
     struct raft_transfer transfer;
-    bool is_transfer_out;
+    bool is_transfer_pending;
     void (*stop_cb)(void *arg);
     void *stop_arg;
 
     pthread_mutex_t lock; /* inbox, status */
-    struct km_requests inbox;
+    struct km_inbox inbox;
     bool is_inbox_closed;
     struct km_replica_status status;
     struct km_member status_members[KM_REPLICA_MEMBERS_MAX];
@@ -257,9 +264,9 @@ struct km_replica {
 
 /* replica.c */
 uint64_t km_replica_now_us(const struct km_replica *replica);
-void km_replica_fatal(struct km_replica *replica, const char *why);
+void km_replica_fatal(struct km_replica *replica, const char *reason);
 /* After every event that went into libraft: completed requests, changes of state, what waits. */
-void km_replica_pump(struct km_replica *replica);
+void km_replica_advance(struct km_replica *replica);
 /* Tells the lease what libraft's state is now; before anything is sent. */
 void km_replica_sync_lease(struct km_replica *replica);
 /* True for the leader once its barrier is applied. */
@@ -267,7 +274,7 @@ bool km_replica_is_ready(const struct km_replica *replica);
 /* The known leader; 0: none. */
 uint64_t km_replica_leader(struct km_replica *replica);
 /* Posts to the loop; false once the replica is stopping. */
-bool km_replica_post(struct km_replica *replica, struct km_request *request);
+bool km_replica_post(struct km_replica *replica, struct km_inbox_item *request);
 
 /* replica_peer.c */
 struct km_replica_peer *km_replica_peer(struct km_replica *replica, uint64_t id, bool may_add);
@@ -279,10 +286,10 @@ bool km_replica_is_member(const struct km_replica *replica, uint64_t id);
 void km_replica_check_removed(struct km_replica *replica);
 void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind kind, uint8_t *data,
                      size_t len, raft_term ack_term);
-void km_replica_note(struct km_replica *replica, uint64_t id, enum km_peer_kind kind,
-                     const struct km_peer_note *note);
-void km_replica_before(void *replica, raft_term term);
-extern const struct km_link_events km_replica_link_events, km_replica_deaf_events;
+void km_replica_send_control(struct km_replica *replica, uint64_t id, enum km_peer_kind kind,
+                             const struct km_peer_control *control);
+void on_leader_message(void *replica, raft_term term);
+extern const struct km_link_events km_replica_link_events, km_replica_closed_link_events;
 
 /* replica_keys.c */
 /* Reads history and keys from the disk, so that peers can be judged before the log is applied. */
@@ -305,7 +312,7 @@ bool km_replica_has_heard(const struct km_replica *replica, const struct km_repl
 void km_replica_publish(struct km_replica *replica);
 /* The server's log says when the majority is lost and when it is back: not of a moment, as at each
  * start. */
-void km_replica_note_majority(struct km_replica *replica);
+void km_replica_log_quorum_change(struct km_replica *replica);
 
 /* replica_clock.c */
 /* Recomputes the cluster's time, and logs when this server's clock starts or stops differing from
@@ -323,51 +330,55 @@ uint64_t km_erasure_begin_snapshot(struct km_replica *replica, uint64_t trailing
 void km_erasure_on_compacted(struct km_replica *replica, uint64_t index);
 
 /* replica_claim.c */
-void km_claims_tick(struct km_replica *replica);
+void km_watermarks_tick(struct km_replica *replica);
 /* Before the start: enough others know of nothing newer. */
-bool km_claims_are_answered(struct km_replica *replica);
+bool km_watermarks_have_quorum(struct km_replica *replica);
 /* Tells `id` what is on this server's disk. */
-void km_claims_say(struct km_replica *replica, uint64_t id);
+void km_watermarks_announce(struct km_replica *replica, uint64_t id);
 /* Puts this server's claim behind the raft message `data`, which it may move. NULL when out of
  * memory. */
-uint8_t *km_claims_attach(struct km_replica *replica, uint8_t *data, size_t *len);
+uint8_t *km_watermarks_attach(struct km_replica *replica, uint8_t *data, size_t *len);
 /* Takes the claim of `from` off the end of a raft message. False if there is none, or if `from` has
  * forgotten something: then it is told so, and the message counts for nothing. */
-bool km_claims_detach(struct km_replica *replica, uint64_t from, uint64_t epoch,
-                      const uint8_t *data, size_t *len);
-void km_claims_on_claim(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
-void km_claims_on_answer(struct km_replica *replica, uint64_t from,
-                         const struct km_peer_note *note);
+bool km_watermarks_detach(struct km_replica *replica, uint64_t from, uint64_t epoch,
+                          const uint8_t *data, size_t *len);
+void km_watermarks_on_announcement(struct km_replica *replica, uint64_t from,
+                                   const struct km_peer_control *control);
+void km_watermarks_on_reply(struct km_replica *replica, uint64_t from,
+                            const struct km_peer_control *control);
 
 /* replica_propose.c */
 void km_proposals_add(struct km_replica *replica, struct km_proposal *proposal);
 void km_proposals_run(struct km_replica *replica);
 /* The first leader's first entry: a new cluster begins at the feature level of its founders. */
-void km_proposals_found(struct km_replica *replica);
+void km_proposals_set_initial_level(struct km_replica *replica);
 /* Appends a copy of `command` to the log of this leader, without waiting for its barrier. `cb` may
  * be NULL; its argument is the replica. */
 void km_proposals_submit(struct km_replica *replica, Kml__Command *command, km_propose_cb cb);
 /* Submits a random history id. */
 void km_proposals_begin_history(struct km_replica *replica, km_propose_cb cb);
 void km_proposals_fail(struct km_replica *replica);
-void km_proposals_on_ask(struct km_replica *replica, uint64_t from,
-                         const struct km_peer_note *note);
-void km_proposals_on_answer(struct km_replica *replica, uint64_t from,
-                            const struct km_peer_note *note);
-void km_settle(struct km_replica *replica, const uint8_t *token, km_propose_cb cb,
-               void *arg); /* [any] see km_replica_settle */
+void km_proposals_on_request(struct km_replica *replica, uint64_t from,
+                             const struct km_peer_control *control);
+void km_proposals_on_reply(struct km_replica *replica, uint64_t from,
+                           const struct km_peer_control *control);
+void km_replica_propose_lease_wait(struct km_replica *replica, const uint8_t *token,
+                                   km_propose_cb cb,
+                                   void *arg); /* [any] see km_replica_await_revocations */
 void km_proposal_free(struct km_proposal *proposal);
 
 /* replica_read.c */
-void km_reads_add(struct km_replica *replica, struct km_read *read);
+void km_reads_add(struct km_replica *replica, struct km_pending_read *read);
 void km_reads_run(struct km_replica *replica);
 void km_reads_fail(struct km_replica *replica);
-void km_reads_on_ask(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
+void km_reads_on_request(struct km_replica *replica, uint64_t from,
+                         const struct km_peer_control *control);
 void km_reads_on_confirm(struct km_replica *replica, uint64_t from,
-                         const struct km_peer_note *note);
-void km_reads_on_confirmed(struct km_replica *replica, uint64_t from,
-                           const struct km_peer_note *note);
-void km_reads_on_answer(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
+                         const struct km_peer_control *control);
+void km_reads_on_confirm_reply(struct km_replica *replica, uint64_t from,
+                               const struct km_peer_control *control);
+void km_reads_on_reply(struct km_replica *replica, uint64_t from,
+                       const struct km_peer_control *control);
 
 /* replica_member.c */
 void km_member_add(struct km_replica *replica, uint64_t id, const char *address,
@@ -380,8 +391,9 @@ void km_member_change(struct km_replica *replica, enum km_member_operation opera
 void km_changes_add(struct km_replica *replica, struct km_member_change *change);
 void km_changes_run(struct km_replica *replica);
 void km_changes_fail(struct km_replica *replica);
-void km_changes_on_ask(struct km_replica *replica, uint64_t from, const struct km_peer_note *note);
-void km_changes_on_answer(struct km_replica *replica, uint64_t from,
-                          const struct km_peer_note *note);
+void km_changes_on_request(struct km_replica *replica, uint64_t from,
+                           const struct km_peer_control *control);
+void km_changes_on_reply(struct km_replica *replica, uint64_t from,
+                         const struct km_peer_control *control);
 
 #endif

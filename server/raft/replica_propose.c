@@ -28,22 +28,22 @@ void km_proposal_free(struct km_proposal *proposal)
     free(proposal);
 }
 
-static void answer_asker(struct km_proposal *p, enum km_err err)
+static void reply_to_requester(struct km_proposal *p, enum km_err err)
 {
-    struct km_peer_note note = {.id = p->asker_id, .err = err, .index = p->index};
+    struct km_peer_control control = {.id = p->request_id, .err = err, .index = p->index};
     uint8_t *packed = NULL;
 
     if (err == KM_OK) {
-        note.len = kml__result__get_packed_size(p->result);
-        packed = malloc(note.len + 1);
+        control.len = kml__result__get_packed_size(p->result);
+        packed = malloc(control.len + 1);
         if (!packed)
-            note = (struct km_peer_note){.id = p->asker_id, .err = KM_ERR_UNDECIDED};
+            control = (struct km_peer_control){.id = p->request_id, .err = KM_ERR_UNDECIDED};
         else
             kml__result__pack(p->result, packed);
-        note.bytes = packed;
+        control.bytes = packed;
     }
 
-    km_replica_note(p->replica, p->asker, KM_PEER_PROPOSE_ANSWER, &note);
+    km_replica_send_control(p->replica, p->requester, KM_PEER_PROPOSE_REPLY, &control);
     free(packed);
 }
 
@@ -54,8 +54,8 @@ static void finish(struct km_proposal *p, enum km_err err)
 
     TAILQ_REMOVE(&replica->proposals, p, link);
     replica->n_proposals--;
-    if (p->asker != 0)
-        answer_asker(p, err);
+    if (p->requester != 0)
+        reply_to_requester(p, err);
     else
         p->cb(p->arg, err, err == KM_OK ? p->index : 0, err == KM_OK ? p->result : NULL);
     km_proposal_free(p);
@@ -86,35 +86,37 @@ static bool does_revoke(const Kml__Command *command)
 
 /* --- at the leader --- */
 
-static void nudge(struct km_replica *replica);
+static void send_noop_barrier(struct km_replica *replica);
 
-static void on_nudged(struct raft_barrier *req, int status)
+static void on_noop_barrier(struct raft_barrier *req, int status)
 {
     struct km_replica *replica = req->data;
 
-    replica->is_nudge_out = false;
-    if (status == 0 && replica->wants_nudge)
-        nudge(replica);
+    replica->is_noop_pending = false;
+    if (status == 0 && replica->needs_noop)
+        send_noop_barrier(replica);
 }
 
 /* The others learn of a commit index with the next entry or the next heartbeat. Where somebody
  * waits for them to apply it, an empty entry spares him the heartbeat: a destruction took 60 ms,
  * and takes 5. One at a time, so a busy log pays little. */
-static void nudge(struct km_replica *replica)
+static void send_noop_barrier(struct km_replica *replica)
 {
-    replica->wants_nudge = replica->is_nudge_out;
-    if (replica->is_nudge_out || replica->phase != KM_RUNNING || replica->raft.state != RAFT_LEADER)
+    replica->needs_noop = replica->is_noop_pending;
+    if (replica->is_noop_pending || replica->phase != KM_RUNNING ||
+        replica->raft.state != RAFT_LEADER)
         return;
 
-    replica->nudge.data = replica;
-    replica->is_nudge_out = raft_barrier(&replica->raft, &replica->nudge, on_nudged) == 0;
+    replica->noop_barrier.data = replica;
+    replica->is_noop_pending =
+        raft_barrier(&replica->raft, &replica->noop_barrier, on_noop_barrier) == 0;
 }
 
 static void on_applied(struct raft_apply *req, int status, void *result)
 {
     struct km_proposal *p = req->data;
     struct km_replica *replica = p->replica;
-    struct km_applied *applied = result;
+    struct km_applied_result *applied = result;
 
     if (status != 0) {
         finish(p, KM_ERR_UNDECIDED);
@@ -126,10 +128,10 @@ static void on_applied(struct raft_apply *req, int status, void *result)
     p->result = applied->result;
     applied->result = NULL;
 
-    bool does_settle = p->does_settle || does_revoke(p->command);
-    if (does_settle || p->asker != 0)
-        nudge(replica);
-    if (!does_settle) {
+    bool waits_for_leases = p->waits_for_leases || does_revoke(p->command);
+    if (waits_for_leases || p->requester != 0)
+        send_noop_barrier(replica);
+    if (!waits_for_leases) {
         finish(p, KM_OK);
         return;
     }
@@ -144,12 +146,12 @@ static void on_applied(struct raft_apply *req, int status, void *result)
     km_lease_wait_init(&replica->lease, p->index, km_replica_now_us(replica),
                        1000 * km_store_wait_ms(replica->store, p->command), p->wait);
     p->term = replica->raft.current_term;
-    p->state = KM_PROPOSAL_SETTLING;
+    p->state = KM_PROPOSAL_LEASE_WAIT;
 }
 
 /* Has the member announced that it knows this feature level? Those who found a cluster do it with
  * one release. */
-static bool does_know(const struct km_replica *replica, uint64_t id, uint32_t level)
+static bool supports_level(const struct km_replica *replica, uint64_t id, uint32_t level)
 {
     uint32_t known = km_store_index(replica->store) == 0 ? KM_FEATURE_LEVEL : 0;
 
@@ -161,8 +163,8 @@ static bool does_know(const struct km_replica *replica, uint64_t id, uint32_t le
 
 /* An entry above the committed feature level would stop every server; a level that some member does
  * not know would stop that one. `leader` is who would propose it: an older release does not ask. */
-static bool is_level_fit(const struct km_replica *replica, const Kml__Command *command,
-                         uint64_t leader)
+static bool is_level_allowed(const struct km_replica *replica, const Kml__Command *command,
+                             uint64_t leader)
 {
     const struct raft_configuration *configuration = &replica->raft.configuration;
     uint32_t level = km_command_level(command);
@@ -170,10 +172,10 @@ static bool is_level_fit(const struct km_replica *replica, const Kml__Command *c
     if (command->body_case != KML__COMMAND__BODY_FEATURE_LEVEL)
         return level <= km_store_feature_level(replica->store);
     if (leader != replica->conf.id)
-        return does_know(replica, leader, command->feature_level->level);
+        return supports_level(replica, leader, command->feature_level->level);
 
     for (unsigned i = 0; i < configuration->n; i++)
-        if (!does_know(replica, configuration->servers[i].id, command->feature_level->level))
+        if (!supports_level(replica, configuration->servers[i].id, command->feature_level->level))
             return false;
 
     return true;
@@ -213,14 +215,14 @@ static void propose(struct km_proposal *p)
     struct raft_buffer buf;
     int rv;
 
-    if (!is_level_fit(replica, p->command, replica->conf.id)) {
+    if (!is_level_allowed(replica, p->command, replica->conf.id)) {
         finish(p, KM_ERR_VERSION);
         return;
     }
 
     /* Before its barrier, a leader may not know the log's time, which decides between clocks. */
     p->command->time_ms = km_replica_is_leader(replica) ? km_replica_time_ms(replica) : 0;
-    if (KM_PLANTED(KM_REPLICA_PLANT_NO_ORIGIN) && p->command->origin) {
+    if (KM_MUTANT(KM_MUTANT_NO_ORIGIN) && p->command->origin) {
         kml__origin__free_unpacked(p->command->origin, NULL);
         p->command->origin = NULL;
     }
@@ -241,7 +243,7 @@ static void propose(struct km_proposal *p)
     p->state = KM_PROPOSAL_IN_RAFT;
     raft_set_capacity_threshold(&replica->raft, KM_REPLICA_RESERVE_KIB);
     rv = raft_apply(&replica->raft, &p->apply, &buf, 1, on_applied);
-    if (!KM_PLANTED(KM_REPLICA_PLANT_BUG_S))
+    if (!KM_MUTANT(KM_MUTANT_BUG_S))
         raft_set_capacity_threshold(&replica->raft,
                                     0); /* barriers and members go into the reserve */
     if (rv == 0)
@@ -254,21 +256,21 @@ static void propose(struct km_proposal *p)
         finish(p, rv == RAFT_NOSPACE ? KM_ERR_FULL : KM_ERR_UNDECIDED);
 }
 
-static void ignore_answer(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
+static void ignore_result(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
 {
     (void)arg, (void)err, (void)index, (void)result;
 }
 
 void km_proposals_submit(struct km_replica *replica, Kml__Command *command, km_propose_cb cb)
 {
-    struct km_proposal *p = km_io_must(calloc(1, sizeof(*p)));
-    uint8_t *packed = km_io_must(malloc(kml__command__get_packed_size(command)));
+    struct km_proposal *p = km_io_check_alloc(calloc(1, sizeof(*p)));
+    uint8_t *packed = km_io_check_alloc(malloc(kml__command__get_packed_size(command)));
 
     p->command =
-        km_io_must(kml__command__unpack(NULL, kml__command__pack(command, packed), packed));
+        km_io_check_alloc(kml__command__unpack(NULL, kml__command__pack(command, packed), packed));
     free(packed);
 
-    p->cb = cb ? cb : ignore_answer;
+    p->cb = cb ? cb : ignore_result;
     p->arg = replica;
     p->replica = replica;
     TAILQ_INSERT_TAIL(&replica->proposals, p, link);
@@ -276,7 +278,7 @@ void km_proposals_submit(struct km_replica *replica, Kml__Command *command, km_p
     propose(p); /* its deadline has passed, so it is neither retried nor forwarded */
 }
 
-void km_proposals_found(struct km_replica *replica)
+void km_proposals_set_initial_level(struct km_replica *replica)
 {
     Kml__Command command = KML__COMMAND__INIT;
     Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
@@ -294,7 +296,7 @@ void km_proposals_begin_history(struct km_replica *replica, km_propose_cb cb)
     uint64_t id[KM_HISTORY_LEN / sizeof(uint64_t)];
 
     for (size_t i = 0; i < sizeof(id) / sizeof(id[0]); i++)
-        id[i] = replica->world->random(replica->world);
+        id[i] = replica->platform->random(replica->platform);
 
     body.history = (ProtobufCBinaryData){sizeof(id), (uint8_t *)id};
     command.body_case = KML__COMMAND__BODY_HISTORY_BEGIN;
@@ -308,7 +310,7 @@ static void forward(struct km_proposal *p, uint64_t leader)
 {
     struct km_replica *replica = p->replica;
 
-    if (!is_level_fit(replica, p->command, leader)) {
+    if (!is_level_allowed(replica, p->command, leader)) {
         finish(p, KM_ERR_VERSION);
         return;
     }
@@ -321,45 +323,45 @@ static void forward(struct km_proposal *p, uint64_t leader)
         return;
     }
 
-    struct km_peer_note note = {
-        .id = ++replica->next_id, .code = p->does_settle, .bytes = buf.base, .len = buf.len};
-    p->forward_id = note.id;
+    struct km_peer_control control = {
+        .id = ++replica->next_id, .code = p->waits_for_leases, .bytes = buf.base, .len = buf.len};
+    p->forward_id = control.id;
     p->leader = leader;
     p->term = replica->raft.current_term;
     p->state = KM_PROPOSAL_FORWARDED;
-    km_replica_note(replica, leader, KM_PEER_PROPOSE, &note);
+    km_replica_send_control(replica, leader, KM_PEER_PROPOSE, &control);
     raft_free(buf.base);
 }
 
-void km_proposals_on_answer(struct km_replica *replica, uint64_t from,
-                            const struct km_peer_note *note)
+void km_proposals_on_reply(struct km_replica *replica, uint64_t from,
+                           const struct km_peer_control *control)
 {
     struct km_proposal *p;
 
     TAILQ_FOREACH(p, &replica->proposals, link)
-    if (p->state == KM_PROPOSAL_FORWARDED && p->forward_id == note->id && p->leader == from)
+    if (p->state == KM_PROPOSAL_FORWARDED && p->forward_id == control->id && p->leader == from)
         break;
     if (!p)
         return;
-    if (note->err == KM_ERR_NOT_LEADER ||
-        note->err == KM_ERR_CLOSED) { /* surely not proposed: ask the next leader */
+    if (control->err == KM_ERR_NOT_LEADER ||
+        control->err == KM_ERR_CLOSED) { /* surely not proposed: ask the next leader */
         p->state = KM_PROPOSAL_WAITING;
         p->retry_us = km_replica_now_us(replica) + 1000 * (uint64_t)replica->conf.heartbeat_ms;
         return;
     }
 
-    if (note->err != KM_OK) {
-        finish(p, note->err);
+    if (control->err != KM_OK) {
+        finish(p, control->err);
         return;
     }
 
-    p->result = kml__result__unpack(NULL, note->len, note->bytes);
+    p->result = kml__result__unpack(NULL, control->len, control->bytes);
     if (!p->result) {
         finish(p, KM_ERR_UNDECIDED);
         return;
     }
 
-    p->index = note->index;
+    p->index = control->index;
     p->state = KM_PROPOSAL_APPLYING;
 }
 
@@ -371,9 +373,10 @@ static bool is_leader_only(const Kml__Command *command)
            command->body_case == KML__COMMAND__BODY_SERVER_REVOKE;
 }
 
-void km_proposals_on_ask(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
+void km_proposals_on_request(struct km_replica *replica, uint64_t from,
+                             const struct km_peer_control *control)
 {
-    struct km_peer_note refusal = {.id = note->id, .err = KM_ERR_NOMEM};
+    struct km_peer_control refusal = {.id = control->id, .err = KM_ERR_NOMEM};
     struct km_proposal *p = NULL;
 
     if (replica->raft.state != RAFT_LEADER || replica->phase != KM_RUNNING ||
@@ -386,20 +389,20 @@ void km_proposals_on_ask(struct km_replica *replica, uint64_t from, const struct
     if (!p)
         goto refuse;
 
-    p->command = kml__command__unpack(NULL, note->len, note->bytes);
+    p->command = kml__command__unpack(NULL, control->len, control->bytes);
     refusal.err = KM_ERR_PROTO;
     if (!p->command || is_leader_only(p->command))
         goto refuse;
 
-    p->asker = from;
-    p->asker_id = note->id;
-    p->does_settle = note->code == 1;
+    p->requester = from;
+    p->request_id = control->id;
+    p->waits_for_leases = control->code == 1;
     km_proposals_add(replica, p);
     return;
 
 refuse:
     km_proposal_free(p);
-    km_replica_note(replica, from, KM_PEER_PROPOSE_ANSWER, &refusal);
+    km_replica_send_control(replica, from, KM_PEER_PROPOSE_REPLY, &refusal);
 }
 
 /* --- all of them --- */
@@ -412,8 +415,8 @@ static void run(struct km_proposal *p, uint64_t now_us)
 
     switch (p->state) {
     case KM_PROPOSAL_WAITING:
-        if (is_late || (p->asker != 0 && (replica->raft.state != RAFT_LEADER ||
-                                          !km_replica_is_member(replica, p->asker))))
+        if (is_late || (p->requester != 0 && (replica->raft.state != RAFT_LEADER ||
+                                              !km_replica_is_member(replica, p->requester))))
             finish(p, KM_ERR_NOT_LEADER);
         else if (now_us >= p->retry_us && replica->raft.state == RAFT_LEADER &&
                  km_replica_is_ready(replica) && replica->phase == KM_RUNNING)
@@ -427,7 +430,7 @@ static void run(struct km_proposal *p, uint64_t now_us)
         if (is_late || leader != p->leader || replica->raft.current_term != p->term)
             finish(p, KM_ERR_UNDECIDED);
         break;
-    case KM_PROPOSAL_SETTLING:
+    case KM_PROPOSAL_LEASE_WAIT:
         if (replica->raft.state != RAFT_LEADER || replica->raft.current_term != p->term)
             finish(p, KM_ERR_UNDECIDED); /* grants of other leaders are not known here */
         else if (km_lease_wait_is_over(&replica->lease, p->wait, now_us))
@@ -470,10 +473,10 @@ void km_proposals_fail(struct km_replica *replica)
     }
 }
 
-static void post(struct km_replica *replica, Kml__Command *command, bool does_settle,
+static void post(struct km_replica *replica, Kml__Command *command, bool waits_for_leases,
                  km_propose_cb cb, void *arg)
 {
-    struct km_request *request = calloc(1, sizeof(*request));
+    struct km_inbox_item *request = calloc(1, sizeof(*request));
     struct km_proposal *p = calloc(1, sizeof(*p));
 
     if (!request || !p || !command) {
@@ -487,7 +490,7 @@ static void post(struct km_replica *replica, Kml__Command *command, bool does_se
     }
 
     p->command = command;
-    p->does_settle = does_settle;
+    p->waits_for_leases = waits_for_leases;
     p->cb = cb;
     p->arg = arg;
     request->proposal = p;
@@ -505,7 +508,8 @@ void km_replica_propose(struct km_replica *replica, Kml__Command *command, km_pr
     post(replica, command, false, cb, arg);
 }
 
-void km_settle(struct km_replica *replica, const uint8_t *token, km_propose_cb cb, void *arg)
+void km_replica_propose_lease_wait(struct km_replica *replica, const uint8_t *token,
+                                   km_propose_cb cb, void *arg)
 {
     Kml__Command *command = malloc(sizeof(*command));
     Kml__Tick *tick = malloc(sizeof(*tick));

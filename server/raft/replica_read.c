@@ -13,8 +13,8 @@
 
 #include <stdlib.h>
 
-static void finish(struct km_replica *replica, struct km_reads *list, struct km_read *read,
-                   enum km_err err)
+static void finish(struct km_replica *replica, struct km_pending_reads *list,
+                   struct km_pending_read *read, enum km_err err)
 {
     TAILQ_REMOVE(list, read, link);
     replica->n_reads--;
@@ -22,9 +22,9 @@ static void finish(struct km_replica *replica, struct km_reads *list, struct km_
     free(read);
 }
 
-static void move_all(struct km_reads *from, struct km_reads *to, uint64_t index)
+static void move_all(struct km_pending_reads *from, struct km_pending_reads *to, uint64_t index)
 {
-    struct km_read *read;
+    struct km_pending_read *read;
 
     while ((read = TAILQ_FIRST(from))) {
         TAILQ_REMOVE(from, read, link);
@@ -33,7 +33,7 @@ static void move_all(struct km_reads *from, struct km_reads *to, uint64_t index)
     }
 }
 
-void km_reads_add(struct km_replica *replica, struct km_read *read)
+void km_reads_add(struct km_replica *replica, struct km_pending_read *read)
 {
     if (read->deadline_us == 0)
         read->deadline_us = km_replica_now_us(replica) + KM_REPLICA_WAIT_MS * 1000;
@@ -45,37 +45,39 @@ void km_reads_add(struct km_replica *replica, struct km_read *read)
 
 /* True if this server's commit index now is the cluster's: by its lease, or (`since_us` not 0) by a
  * round that began later than that. */
-static bool may_answer(struct km_replica *replica, uint64_t since_us)
+static bool can_serve_read(struct km_replica *replica, uint64_t since_us)
 {
     if (replica->raft.state != RAFT_LEADER || !km_replica_is_ready(replica))
         return false;
-    if (since_us != 0 && !KM_PLANTED(KM_REPLICA_PLANT_NO_ROUND))
+    if (since_us != 0 && !KM_MUTANT(KM_MUTANT_NO_ROUND))
         return replica->round_term == replica->raft.current_term &&
                replica->confirmed_us >= since_us;
 
     return km_lease_is_leading(&replica->lease, km_replica_now_us(replica)) ||
-           KM_PLANTED(KM_REPLICA_PLANT_STALE_READ);
+           KM_MUTANT(KM_MUTANT_STALE_READ);
 }
 
-static void answer(struct km_replica *replica, uint64_t to, uint64_t id, enum km_err err)
+static void reply(struct km_replica *replica, uint64_t to, uint64_t id, enum km_err err)
 {
-    struct km_peer_note note = {
+    struct km_peer_control control = {
         .id = id, .err = err, .index = err == KM_OK ? replica->raft.commit_index : 0};
 
-    km_replica_note(replica, to, KM_PEER_READ_ANSWER, &note);
+    km_replica_send_control(replica, to, KM_PEER_READ_REPLY, &control);
 }
 
-void km_reads_on_ask(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
+void km_reads_on_request(struct km_replica *replica, uint64_t from,
+                         const struct km_peer_control *control)
 {
     struct km_replica_peer *peer = km_replica_peer(replica, from, true);
-    uint64_t since_us = note->code == 1 ? km_replica_now_us(replica) : 0;
+    uint64_t since_us = control->code == 1 ? km_replica_now_us(replica) : 0;
 
     if (!peer || replica->raft.state != RAFT_LEADER) {
-        answer(replica, from, note->id, KM_ERR_NOT_LEADER);
-    } else if (may_answer(replica, since_us)) {
-        answer(replica, from, note->id, KM_OK);
+        reply(replica, from, control->id, KM_ERR_NOT_LEADER);
+    } else if (can_serve_read(replica, since_us)) {
+        reply(replica, from, control->id, KM_OK);
     } else {
-        peer->read_ask = note->id; /* until the lease or the round comes, or the leadership goes */
+        peer->read_request_id =
+            control->id; /* until the lease or the round comes, or the leadership goes */
         peer->read_since_us = since_us;
     }
 }
@@ -109,10 +111,10 @@ static void count_round(struct km_replica *replica)
 
 static bool wants_round(const struct km_replica *replica)
 {
-    const struct km_read *read;
+    const struct km_pending_read *read;
 
     for (size_t i = 0; i < replica->n_peers; i++)
-        if (replica->peers[i].read_ask != 0 &&
+        if (replica->peers[i].read_request_id != 0 &&
             replica->peers[i].read_since_us > replica->confirmed_us)
             return true;
 
@@ -127,7 +129,7 @@ static bool wants_round(const struct km_replica *replica)
 static void run_round(struct km_replica *replica, uint64_t now_us)
 {
     const struct raft_configuration *configuration = &replica->raft.configuration;
-    struct km_peer_note note = {.index = replica->raft.current_term};
+    struct km_peer_control control = {.index = replica->raft.current_term};
 
     if (replica->round_term != replica->raft.current_term) {
         replica->round_term = replica->raft.current_term;
@@ -140,68 +142,72 @@ static void run_round(struct km_replica *replica, uint64_t now_us)
         !wants_round(replica))
         return;
 
-    replica->round = note.id = ++replica->next_id;
+    replica->round = control.id = ++replica->next_id;
     replica->round_us = now_us;
 
     for (unsigned i = 0; i < configuration->n; i++)
         if (configuration->servers[i].role == RAFT_VOTER &&
             configuration->servers[i].id != replica->conf.id)
-            km_replica_note(replica, configuration->servers[i].id, KM_PEER_CONFIRM, &note);
+            km_replica_send_control(replica, configuration->servers[i].id, KM_PEER_CONFIRM,
+                                    &control);
     count_round(replica);
 }
 
-void km_reads_on_confirm(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
+void km_reads_on_confirm(struct km_replica *replica, uint64_t from,
+                         const struct km_peer_control *control)
 {
-    struct km_peer_note answer = {.id = note->id};
+    struct km_peer_control reply = {.id = control->id};
 
-    if (note->index == replica->raft.current_term)
-        km_replica_note(replica, from, KM_PEER_CONFIRMED, &answer);
+    if (control->index == replica->raft.current_term)
+        km_replica_send_control(replica, from, KM_PEER_CONFIRM_REPLY, &reply);
 }
 
-void km_reads_on_confirmed(struct km_replica *replica, uint64_t from,
-                           const struct km_peer_note *note)
+void km_reads_on_confirm_reply(struct km_replica *replica, uint64_t from,
+                               const struct km_peer_control *control)
 {
     struct km_replica_peer *peer = km_replica_peer(replica, from, false);
 
-    if (!peer || replica->round == 0 || note->id != replica->round ||
+    if (!peer || replica->round == 0 || control->id != replica->round ||
         replica->raft.state != RAFT_LEADER || replica->round_term != replica->raft.current_term)
         return;
 
-    peer->confirmed = note->id;
+    peer->confirmed = control->id;
     count_round(replica);
 }
 
 /* --- answers --- */
 
-void km_reads_on_answer(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
+void km_reads_on_reply(struct km_replica *replica, uint64_t from,
+                       const struct km_peer_control *control)
 {
-    if (replica->ask_id == 0 || note->id != replica->ask_id || from != replica->ask_leader)
+    if (replica->read_request_id == 0 || control->id != replica->read_request_id ||
+        from != replica->read_leader)
         return;
 
-    replica->ask_id = 0;
-    if (note->err == KM_OK && note->index != 0)
-        move_all(&replica->asked, &replica->indexed, note->index);
+    replica->read_request_id = 0;
+    if (control->err == KM_OK && control->index != 0)
+        move_all(&replica->requested, &replica->indexed, control->index);
     else
-        move_all(&replica->asked, &replica->reads, 0);
+        move_all(&replica->requested, &replica->reads, 0);
 }
 
-static void fire_applied(struct km_replica *replica)
+static void finish_applied(struct km_replica *replica)
 {
-    struct km_read *read;
-    struct km_read *next;
+    struct km_pending_read *read;
+    struct km_pending_read *next;
 
     for (read = TAILQ_FIRST(&replica->indexed); read; read = next) {
         next = TAILQ_NEXT(read, link);
-        if (read->index <= replica->raft.last_applied || KM_PLANTED(KM_REPLICA_PLANT_EARLY_READ))
+        if (read->index <= replica->raft.last_applied || KM_MUTANT(KM_MUTANT_EARLY_READ))
             finish(replica, &replica->indexed, read, KM_OK);
     }
 }
 
-static void fire_late(struct km_replica *replica, struct km_reads *list, uint64_t now_us,
-                      enum km_err err)
+static void finish_expired(struct km_replica *replica, struct km_pending_reads *list,
+                           uint64_t now_us, enum km_err err)
 {
-    struct km_read *read;
-    struct km_read *next;
+    struct km_pending_read *read;
+    struct km_pending_read *next;
 
     for (read = TAILQ_FIRST(list); read; read = next) {
         next = TAILQ_NEXT(read, link);
@@ -211,14 +217,14 @@ static void fire_late(struct km_replica *replica, struct km_reads *list, uint64_
 }
 
 /* Leader: its own reads that may be answered wait for the commit index to be applied. */
-static void take_own(struct km_replica *replica)
+static void resolve_local_reads(struct km_replica *replica)
 {
-    struct km_read *read;
-    struct km_read *next;
+    struct km_pending_read *read;
+    struct km_pending_read *next;
 
     for (read = TAILQ_FIRST(&replica->reads); read; read = next) {
         next = TAILQ_NEXT(read, link);
-        if (!may_answer(replica, read->is_strict ? read->since_us : 0))
+        if (!can_serve_read(replica, read->is_strict ? read->since_us : 0))
             continue;
 
         TAILQ_REMOVE(&replica->reads, read, link);
@@ -227,9 +233,9 @@ static void take_own(struct km_replica *replica)
     }
 }
 
-static bool has_strict(const struct km_reads *reads)
+static bool has_strict(const struct km_pending_reads *reads)
 {
-    const struct km_read *read;
+    const struct km_pending_read *read;
 
     TAILQ_FOREACH(read, reads, link)
     if (read->is_strict)
@@ -248,48 +254,50 @@ void km_reads_run(struct km_replica *replica)
     for (size_t i = 0; i < replica->n_peers; i++) {
         struct km_replica_peer *peer = &replica->peers[i];
 
-        if (peer->read_ask == 0)
+        if (peer->read_request_id == 0)
             continue;
         if (replica->raft.state != RAFT_LEADER)
-            answer(replica, peer->id, peer->read_ask, KM_ERR_NOT_LEADER);
-        else if (may_answer(replica, peer->read_since_us))
-            answer(replica, peer->id, peer->read_ask, KM_OK);
+            reply(replica, peer->id, peer->read_request_id, KM_ERR_NOT_LEADER);
+        else if (can_serve_read(replica, peer->read_since_us))
+            reply(replica, peer->id, peer->read_request_id, KM_OK);
         else
             continue;
-        peer->read_ask = 0;
+        peer->read_request_id = 0;
     }
 
     if (replica->n_reads == 0)
         return;
 
-    if (replica->ask_id != 0 &&
-        (leader != replica->ask_leader || now_us >= replica->ask_deadline_us)) {
-        replica->ask_id = 0; /* lost, or its server is not the leader any more: ask anew */
-        move_all(&replica->asked, &replica->reads, 0);
+    if (replica->read_request_id != 0 &&
+        (leader != replica->read_leader || now_us >= replica->read_deadline_us)) {
+        replica->read_request_id = 0; /* lost, or its server is not the leader any more: ask anew */
+        move_all(&replica->requested, &replica->reads, 0);
     }
 
     if (replica->raft.state == RAFT_LEADER)
-        take_own(replica);
-    if (!TAILQ_EMPTY(&replica->reads) && replica->ask_id == 0 && leader != 0 &&
+        resolve_local_reads(replica);
+    if (!TAILQ_EMPTY(&replica->reads) && replica->read_request_id == 0 && leader != 0 &&
         leader != replica->conf.id) {
-        struct km_peer_note note = {.id = ++replica->next_id, .code = has_strict(&replica->reads)};
+        struct km_peer_control control = {.id = ++replica->next_id,
+                                          .code = has_strict(&replica->reads)};
 
-        replica->ask_id = note.id;
-        replica->ask_leader = leader;
-        replica->ask_deadline_us = now_us + 1000 * (uint64_t)replica->conf.election_ms;
-        move_all(&replica->reads, &replica->asked, 0);
-        km_replica_note(replica, leader, KM_PEER_READ_ASK, &note);
+        replica->read_request_id = control.id;
+        replica->read_leader = leader;
+        replica->read_deadline_us = now_us + 1000 * (uint64_t)replica->conf.election_ms;
+        move_all(&replica->reads, &replica->requested, 0);
+        km_replica_send_control(replica, leader, KM_PEER_READ, &control);
     }
 
-    fire_applied(replica);
-    fire_late(replica, &replica->reads, now_us, KM_ERR_NOT_LEADER);
-    fire_late(replica, &replica->asked, now_us, KM_ERR_TIMEOUT);
-    fire_late(replica, &replica->indexed, now_us, KM_ERR_TIMEOUT);
+    finish_applied(replica);
+    finish_expired(replica, &replica->reads, now_us, KM_ERR_NOT_LEADER);
+    finish_expired(replica, &replica->requested, now_us, KM_ERR_TIMEOUT);
+    finish_expired(replica, &replica->indexed, now_us, KM_ERR_TIMEOUT);
 }
 
 void km_reads_fail(struct km_replica *replica)
 {
-    struct km_reads *const lists[] = {&replica->reads, &replica->asked, &replica->indexed};
+    struct km_pending_reads *const lists[] = {&replica->reads, &replica->requested,
+                                              &replica->indexed};
 
     for (size_t i = 0; i < 3; i++)
         while (!TAILQ_EMPTY(lists[i]))
@@ -298,8 +306,8 @@ void km_reads_fail(struct km_replica *replica)
 
 static void post_read(struct km_replica *replica, bool is_strict, km_propose_cb cb, void *arg)
 {
-    struct km_request *request = calloc(1, sizeof(*request));
-    struct km_read *read = calloc(1, sizeof(*read));
+    struct km_inbox_item *request = calloc(1, sizeof(*request));
+    struct km_pending_read *read = calloc(1, sizeof(*read));
 
     if (!request || !read) {
         free(request);

@@ -12,7 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define LACKING_US 1000000 /* without a majority, until the log says so */
+#define QUORUM_LOSS_LOG_DELAY_US 1000000 /* without a majority, until the log says so */
 
 bool km_replica_has_heard(const struct km_replica *replica, const struct km_replica_peer *peer,
                           uint64_t within_us)
@@ -21,20 +21,22 @@ bool km_replica_has_heard(const struct km_replica *replica, const struct km_repl
 }
 
 /* Why `peer` is missing; one that was heard before has the right addresses. */
-static void explain(const struct km_replica_peer *peer, uint64_t now_us, char ret[KM_TROUBLE_MAX])
+static void describe_down_peer(const struct km_replica_peer *peer, uint64_t now_us,
+                               char ret[KM_LINK_REASON_MAX])
 {
     if (peer->is_up && peer->has_no_space)
-        snprintf(ret, KM_TROUBLE_MAX, "its disk is full; it goes on by itself when there is space");
+        snprintf(ret, KM_LINK_REASON_MAX,
+                 "its disk is full; it goes on by itself when there is space");
     else if (peer->mismatch[0] != 0 && !peer->is_up)
-        snprintf(ret, KM_TROUBLE_MAX, "%s", peer->mismatch);
-    else if (peer->trouble[0] != 0 || !peer->is_up)
-        snprintf(ret, KM_TROUBLE_MAX, "%s", peer->trouble);
+        snprintf(ret, KM_LINK_REASON_MAX, "%s", peer->mismatch);
+    else if (peer->down_reason[0] != 0 || !peer->is_up)
+        snprintf(ret, KM_LINK_REASON_MAX, "%s", peer->down_reason);
     else if (peer->heard_us != 0)
-        snprintf(ret, KM_TROUBLE_MAX,
+        snprintf(ret, KM_LINK_REASON_MAX,
                  "it is reached, but has been silent for %llu s: does it hang?",
                  (unsigned long long)((now_us - peer->heard_us) / 1000000));
     else
-        snprintf(ret, KM_TROUBLE_MAX,
+        snprintf(ret, KM_LINK_REASON_MAX,
                  "it is reached, but does not reach this server: are the addresses under its "
                  "[members] right?");
 }
@@ -71,9 +73,9 @@ void km_replica_publish(struct km_replica *replica)
         member->is_up = is_self || (peer && !peer->has_no_space &&
                                     ((peer->is_up && status.leader != replica->conf.id) ||
                                      km_replica_has_heard(replica, peer, recent_us)));
-        member->trouble[0] = 0;
+        member->down_reason[0] = 0;
         if (!member->is_up && peer)
-            explain(peer, now_us, member->trouble);
+            describe_down_peer(peer, now_us, member->down_reason);
 
         member->applied = is_self ? status.applied : peer ? peer->applied : 0;
         member->feature_level = is_self ? KM_FEATURE_LEVEL : peer ? peer->feature_level : 0;
@@ -98,7 +100,7 @@ void km_replica_status(struct km_replica *replica, struct km_replica_status *ret
         ret_members[i] = replica->status_members[i];
     pthread_mutex_unlock(&replica->lock);
     ret->applied = atomic_load(&replica->applied);
-    ret->is_fresh = km_replica_is_fresh(replica);
+    ret->has_lease = km_replica_has_lease(replica);
 }
 
 uint64_t km_replica_history_tag(const struct km_replica *replica)
@@ -182,28 +184,29 @@ bool km_replica_lacks_majority(struct km_replica *replica, char *ret, size_t len
     }
 
     pthread_mutex_unlock(&replica->lock);
-    return n_voters > 0 && 2 * n_up <= n_voters && !km_replica_is_fresh(replica);
+    return n_voters > 0 && 2 * n_up <= n_voters && !km_replica_has_lease(replica);
 }
 
-void km_replica_note_majority(struct km_replica *replica)
+void km_replica_log_quorum_change(struct km_replica *replica)
 {
     char missing[256];
     uint64_t now_us = km_replica_now_us(replica);
-    bool is_lacking = km_replica_lacks_majority(replica, missing, sizeof(missing));
+    bool lacks_quorum = km_replica_lacks_majority(replica, missing, sizeof(missing));
 
-    if (!is_lacking) {
-        if (replica->is_lack_told)
+    if (!lacks_quorum) {
+        if (replica->is_quorum_loss_logged)
             km_log(KM_LOG_INFO, "raft: the majority of the servers is back");
-        replica->is_lack_told = false;
-        replica->lacking_us = 0;
-    } else if (replica->lacking_us == 0) {
-        replica->lacking_us = now_us;
-    } else if (!replica->is_lack_told && now_us > replica->lacking_us + LACKING_US) {
+        replica->is_quorum_loss_logged = false;
+        replica->quorum_lost_us = 0;
+    } else if (replica->quorum_lost_us == 0) {
+        replica->quorum_lost_us = now_us;
+    } else if (!replica->is_quorum_loss_logged &&
+               now_us > replica->quorum_lost_us + QUORUM_LOSS_LOG_DELAY_US) {
         km_log(KM_LOG_ERROR,
                "raft: the majority of the servers is lost, missing %s: changes are refused, and "
                "keys are used only in "
                "their tokens' grace",
                missing);
-        replica->is_lack_told = true;
+        replica->is_quorum_loss_logged = true;
     }
 }

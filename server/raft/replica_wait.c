@@ -15,7 +15,7 @@
 struct waiter {
     pthread_mutex_t lock;
     pthread_cond_t cond;
-    bool is_done, is_given_up;
+    bool is_done, is_abandoned;
     enum km_err err;
     uint64_t index;
     Kml__Result *result;
@@ -64,27 +64,27 @@ static Kml__Result *copy_of(const Kml__Result *result)
 static void on_done(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
 {
     struct waiter *w = arg;
-    bool is_given_up;
+    bool is_abandoned;
 
     pthread_mutex_lock(&w->lock);
     w->err = err;
     w->index = index;
-    if (result && !w->is_given_up) {
+    if (result && !w->is_abandoned) {
         w->result = copy_of(result);
         if (!w->result)
             w->err = KM_ERR_UNDECIDED;
     }
 
     w->is_done = true;
-    is_given_up = w->is_given_up;
+    is_abandoned = w->is_abandoned;
     pthread_cond_signal(&w->cond);
     pthread_mutex_unlock(&w->lock);
-    if (is_given_up)
+    if (is_abandoned)
         waiter_free(w);
 }
 
 /* Waits; on `late` the waiter is the callback's. */
-static enum km_err wait_for(struct waiter *w, unsigned deadline_ms, enum km_err late,
+static enum km_err wait_for(struct waiter *w, unsigned deadline_ms, enum km_err timeout_err,
                             uint64_t *ret_index, Kml__Result **ret)
 {
     struct timespec end = km_clock_after(CLOCK_MONOTONIC, deadline_ms);
@@ -95,9 +95,9 @@ static enum km_err wait_for(struct waiter *w, unsigned deadline_ms, enum km_err 
     while (!w->is_done && rc != ETIMEDOUT)
         rc = pthread_cond_timedwait(&w->cond, &w->lock, &end);
     if (!w->is_done) {
-        w->is_given_up = true;
+        w->is_abandoned = true;
         pthread_mutex_unlock(&w->lock);
-        return late;
+        return timeout_err;
     }
 
     pthread_mutex_unlock(&w->lock);
@@ -149,15 +149,15 @@ enum km_err km_replica_sync_strict(struct km_replica *replica, unsigned deadline
     return wait_for(w, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 
-enum km_err km_replica_settle(struct km_replica *replica, const uint8_t token[KM_ID_LEN],
-                              unsigned deadline_ms)
+enum km_err km_replica_await_revocations(struct km_replica *replica, const uint8_t token[KM_ID_LEN],
+                                         unsigned deadline_ms)
 {
     struct waiter *w = waiter_new();
 
     if (!w)
         return KM_ERR_NOMEM;
 
-    km_settle(replica, token, on_done, w);
+    km_replica_propose_lease_wait(replica, token, on_done, w);
     return wait_for(w, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
 }
 

@@ -2,11 +2,11 @@
  *
  * Servers remember each other. A data folder that was put back from an older copy is whole, passes
  * every check of its own, and has forgotten votes and entries that it answered for. So each server
- * says with every raft message what it has on its disk (struct km_claim): whoever it promised a
- * vote or an entry knows by the same message that it has it. One that claims less than another one
- * remembers is told so and stops by name. A server that starts asks before it takes part: it
- * neither votes nor leads nor serves until as many voters have answered as make a majority with it,
- * which it needs for anything else too; the boot wait gives the others time as well.
+ * says with every raft message what it has on its disk (struct km_peer_watermark): whoever it
+ * promised a vote or an entry knows by the same message that it has it. One that claims less than
+ * another one remembers is told so and stops by name. A server that starts asks before it takes
+ * part: it neither votes nor leads nor serves until as many voters have answered as make a majority
+ * with it, which it needs for anything else too; the boot wait gives the others time as well.
  *
  * Once a second it is said in any case, and what was heard is kept on the disk. So what this does
  * not see is a promise of which only servers knew that are away, or that were killed within that
@@ -22,19 +22,19 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define CLAIM_US 1000000
-#define CLAIM_LEN 24      /* behind a raft message */
+#define ANNOUNCE_INTERVAL_US 1000000
+#define WATERMARK_LEN 24  /* behind a raft message */
 #define SILENT_US 2000000 /* a server of an earlier release talks, but does not answer */
 
-static struct km_claim *find(struct km_replica *replica, uint64_t id)
+static struct km_peer_watermark *find(struct km_replica *replica, uint64_t id)
 {
-    for (size_t i = 0; i < replica->n_claims; i++)
-        if (replica->claims[i].id == id)
-            return &replica->claims[i];
+    for (size_t i = 0; i < replica->n_peer_watermarks; i++)
+        if (replica->peer_watermarks[i].id == id)
+            return &replica->peer_watermarks[i];
     return NULL;
 }
 
-static bool is_older(const struct km_claim *now, const struct km_claim *then)
+static bool is_older(const struct km_peer_watermark *now, const struct km_peer_watermark *then)
 {
     if (now->term != then->term)
         return now->term < then->term;
@@ -42,70 +42,72 @@ static bool is_older(const struct km_claim *now, const struct km_claim *then)
 }
 
 static void send(struct km_replica *replica, uint64_t id, enum km_peer_kind kind, uint64_t epoch,
-                 enum km_err err, const struct km_claim *claim)
+                 enum km_err err, const struct km_peer_watermark *watermark)
 {
     uint8_t bytes[16];
     struct km_writer w = {bytes, 0};
-    struct km_peer_note note = {.id = epoch,
-                                .err = err,
-                                .code = 1,
-                                .index = claim->last,
-                                .bytes = bytes,
-                                .len = sizeof(bytes)};
+    struct km_peer_control control = {.id = epoch,
+                                      .err = err,
+                                      .code = 1,
+                                      .index = watermark->last,
+                                      .bytes = bytes,
+                                      .len = sizeof(bytes)};
 
-    km_put_uint(&w, claim->term, 8);
-    km_put_uint(&w, claim->vote, 8);
-    km_replica_note(replica, id, kind, &note);
+    km_put_uint(&w, watermark->term, 8);
+    km_put_uint(&w, watermark->vote, 8);
+    km_replica_send_control(replica, id, kind, &control);
 }
 
-static struct km_claim claim_of(uint64_t id, const struct km_peer_note *note)
+static struct km_peer_watermark decode_watermark(uint64_t id, const struct km_peer_control *control)
 {
-    struct km_reader r = {note->bytes, note->len, false};
-    struct km_claim claim = {.id = id, .last = note->index};
+    struct km_reader r = {control->bytes, control->len, false};
+    struct km_peer_watermark watermark = {.id = id, .last = control->index};
 
-    claim.term = km_get_uint(&r, 8);
-    claim.vote = km_get_uint(&r, 8);
-    return claim;
+    watermark.term = km_get_uint(&r, 8);
+    watermark.vote = km_get_uint(&r, 8);
+    return watermark;
 }
 
 /* When there is no room, someone who is no member any more makes it. */
-static struct km_claim *add(struct km_replica *replica, uint64_t id)
+static struct km_peer_watermark *add(struct km_replica *replica, uint64_t id)
 {
     size_t at = 0;
 
-    if (replica->n_claims < KM_CLAIMS_MAX)
-        at = replica->n_claims++;
+    if (replica->n_peer_watermarks < KM_PEER_WATERMARKS_MAX)
+        at = replica->n_peer_watermarks++;
     else
-        while (at + 1 < replica->n_claims &&
-               km_replica_peer(replica, replica->claims[at].id, false))
+        while (at + 1 < replica->n_peer_watermarks &&
+               km_replica_peer(replica, replica->peer_watermarks[at].id, false))
             at++;
 
-    replica->claims[at] = (struct km_claim){.id = id};
-    return &replica->claims[at];
+    replica->peer_watermarks[at] = (struct km_peer_watermark){.id = id};
+    return &replica->peer_watermarks[at];
 }
 
 /* False if it is less than `claim->id` had before; it is told so, in the life that it said it in.
  */
-static bool learn(struct km_replica *replica, uint64_t epoch, const struct km_claim *claim)
+static bool record_watermark(struct km_replica *replica, uint64_t epoch,
+                             const struct km_peer_watermark *watermark)
 {
-    struct km_claim *known = find(replica, claim->id);
+    struct km_peer_watermark *known = find(replica, watermark->id);
 
-    if (known && is_older(claim, known) && !KM_PLANTED(KM_REPLICA_PLANT_NO_MEMORY)) {
-        send(replica, claim->id, KM_PEER_CLAIM_ANSWER, epoch, KM_ERR_CORRUPT, known);
+    if (known && is_older(watermark, known) && !KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS)) {
+        send(replica, watermark->id, KM_PEER_WATERMARK_REPLY, epoch, KM_ERR_CORRUPT, known);
         return false;
     }
 
     if (!known)
-        known = add(replica, claim->id);
-    replica->has_new_claims = replica->has_new_claims || memcmp(known, claim, sizeof(*claim)) != 0;
-    *known = *claim;
+        known = add(replica, watermark->id);
+    replica->has_unsaved_watermarks =
+        replica->has_unsaved_watermarks || memcmp(known, watermark, sizeof(*watermark)) != 0;
+    *known = *watermark;
     return true;
 }
 
-uint8_t *km_claims_attach(struct km_replica *replica, uint8_t *data, size_t *len)
+uint8_t *km_watermarks_attach(struct km_replica *replica, uint8_t *data, size_t *len)
 {
-    struct km_claim own = km_io_claim(replica->io);
-    uint8_t *longer = realloc(data, *len + CLAIM_LEN);
+    struct km_peer_watermark own = km_io_watermark(replica->io);
+    uint8_t *longer = realloc(data, *len + WATERMARK_LEN);
     struct km_writer w = {longer, *len};
 
     if (!longer) {
@@ -120,90 +122,95 @@ uint8_t *km_claims_attach(struct km_replica *replica, uint8_t *data, size_t *len
     return w.data;
 }
 
-bool km_claims_detach(struct km_replica *replica, uint64_t from, uint64_t epoch,
-                      const uint8_t *data, size_t *len)
+bool km_watermarks_detach(struct km_replica *replica, uint64_t from, uint64_t epoch,
+                          const uint8_t *data, size_t *len)
 {
-    struct km_claim claim = {.id = from};
+    struct km_peer_watermark watermark = {.id = from};
     struct km_reader r = {data, *len, false};
 
-    if (*len < KM_PEER_HEAD_LEN + CLAIM_LEN)
+    if (*len < KM_PEER_HEADER_LEN + WATERMARK_LEN)
         return false;
 
-    *len -= CLAIM_LEN;
+    *len -= WATERMARK_LEN;
     (void)km_get(&r, *len);
-    claim.term = km_get_uint(&r, 8);
-    claim.vote = km_get_uint(&r, 8);
-    claim.last = km_get_uint(&r, 8);
-    return KM_PLANTED(KM_REPLICA_PLANT_SLOW_MEMORY) || learn(replica, epoch, &claim);
+    watermark.term = km_get_uint(&r, 8);
+    watermark.vote = km_get_uint(&r, 8);
+    watermark.last = km_get_uint(&r, 8);
+    return KM_MUTANT(KM_MUTANT_SLOW_PEER_WATERMARKS) ||
+           record_watermark(replica, epoch, &watermark);
 }
 
-void km_claims_on_claim(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
+void km_watermarks_on_announcement(struct km_replica *replica, uint64_t from,
+                                   const struct km_peer_control *control)
 {
-    struct km_claim claim = claim_of(from, note);
+    struct km_peer_watermark watermark = decode_watermark(from, control);
     struct km_replica_peer *peer = km_replica_peer(replica, from, false);
 
     if (peer) {
-        peer->has_no_space = note->err == KM_ERR_FULL;
-        peer->takes_claims = note->code >= 1;
+        peer->has_no_space = control->err == KM_ERR_FULL;
+        peer->takes_claims = control->code >= 1;
     }
 
-    if (learn(replica, note->id, &claim))
-        send(replica, from, KM_PEER_CLAIM_ANSWER, note->id, KM_OK, &claim);
+    if (record_watermark(replica, control->id, &watermark))
+        send(replica, from, KM_PEER_WATERMARK_REPLY, control->id, KM_OK, &watermark);
 }
 
-void km_claims_on_answer(struct km_replica *replica, uint64_t from, const struct km_peer_note *note)
+void km_watermarks_on_reply(struct km_replica *replica, uint64_t from,
+                            const struct km_peer_control *control)
 {
     struct km_replica_peer *peer = km_replica_peer(replica, from, false);
-    struct km_claim known = claim_of(from, note);
-    struct km_claim own = km_io_claim(replica->io);
-    char why[300];
+    struct km_peer_watermark known = decode_watermark(from, control);
+    struct km_peer_watermark own = km_io_watermark(replica->io);
+    char reason[300];
 
-    if (note->id != replica->epoch) /* for an earlier life of this server */
+    if (control->id != replica->epoch) /* for an earlier life of this server */
         return;
     if (peer) {
-        peer->has_answered = true;
-        peer->takes_claims = note->code >= 1;
+        peer->has_replied = true;
+        peer->takes_claims = control->code >= 1;
     }
 
-    if (note->err == KM_OK)
+    if (control->err == KM_OK)
         return;
 
-    snprintf(why, sizeof(why),
+    snprintf(reason, sizeof(reason),
              "this server's data are older than what server %llu remembers of them (term %llu and "
              "entry %llu; there "
              "were term %llu and entry %llu): an old copy "
              "was put back. It may not vote, lead or serve; rebuild it under a new id (keymoot "
              "cluster replace)",
              (unsigned long long)from, own.term, own.last, known.term, known.last);
-    km_replica_fatal(replica, why);
+    km_replica_fatal(replica, reason);
 }
 
-void km_claims_say(struct km_replica *replica, uint64_t id)
+void km_watermarks_announce(struct km_replica *replica, uint64_t id)
 {
-    struct km_claim own = km_io_claim(replica->io);
+    struct km_peer_watermark own = km_io_watermark(replica->io);
 
-    send(replica, id, KM_PEER_CLAIM, replica->epoch, km_disk_is_full() ? KM_ERR_FULL : KM_OK, &own);
+    send(replica, id, KM_PEER_WATERMARK, replica->epoch, km_disk_is_full() ? KM_ERR_FULL : KM_OK,
+         &own);
 }
 
-void km_claims_tick(struct km_replica *replica)
+void km_watermarks_tick(struct km_replica *replica)
 {
     uint64_t now_us = km_replica_now_us(replica);
 
     /* Until it has started, to everyone who has not answered, at each tick: there is a boot wait to
      * make use of. */
-    if (replica->is_started && now_us < replica->claimed_us + CLAIM_US)
+    if (replica->is_started && now_us < replica->watermark_sent_us + ANNOUNCE_INTERVAL_US)
         return;
 
-    replica->claimed_us = now_us;
+    replica->watermark_sent_us = now_us;
     for (size_t i = 0; i < replica->n_peers; i++)
-        if (replica->is_started || !replica->peers[i].has_answered)
-            km_claims_say(replica, replica->peers[i].id);
-    if (replica->has_new_claims)
-        replica->disk->ops->remember(replica->disk, replica->claims, replica->n_claims);
-    replica->has_new_claims = false;
+        if (replica->is_started || !replica->peers[i].has_replied)
+            km_watermarks_announce(replica, replica->peers[i].id);
+    if (replica->has_unsaved_watermarks)
+        replica->disk->ops->save_peer_watermarks(replica->disk, replica->peer_watermarks,
+                                                 replica->n_peer_watermarks);
+    replica->has_unsaved_watermarks = false;
 }
 
-bool km_claims_are_answered(struct km_replica *replica)
+bool km_watermarks_have_quorum(struct km_replica *replica)
 {
     const struct raft_configuration *configuration = &replica->learned;
     uint64_t now_us = km_replica_now_us(replica);
@@ -219,9 +226,9 @@ bool km_claims_are_answered(struct km_replica *replica)
 
         n_voters++;
         n_answered += configuration->servers[i].id == replica->conf.id ||
-                      KM_PLANTED(KM_REPLICA_PLANT_NO_MEMORY) ||
-                      (peer && (peer->has_answered || (peer->first_heard_us != 0 &&
-                                                       now_us > peer->first_heard_us + SILENT_US)));
+                      KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS) ||
+                      (peer && (peer->has_replied || (peer->first_heard_us != 0 &&
+                                                      now_us > peer->first_heard_us + SILENT_US)));
     }
 
     return n_answered > n_voters / 2 || n_voters == 0;

@@ -55,7 +55,7 @@ enum km_err km_data_dir_open(const struct km_server_conf *conf, struct km_data_d
 
     if (!km_file_exists(conf->data_dir))
         return KM_OK;
-    return km_folder_open(conf->data_dir, &ret->lock_fd, &ret->error);
+    return km_disk_directory_open(conf->data_dir, &ret->lock_fd, &ret->error);
 }
 
 void km_data_dir_close(struct km_data_dir *dir)
@@ -250,7 +250,7 @@ static enum km_err database_open(struct km_data_dir *dir, const char *path, stru
     if (uv_loop_init(&ret->loop) != 0)
         return km_fail(&dir->error, KM_ERR_IO, "cannot create an event loop");
 
-    enum km_err err = km_disk_sqlite_open(path, NULL /* mark_dir */, conf->cluster, conf->id,
+    enum km_err err = km_disk_sqlite_open(path, NULL /* watermark_dir */, conf->cluster, conf->id,
                                           conf->name, &ret->loop, &ret->disk, &dir->error);
     if (err) {
         uv_run(&ret->loop, UV_RUN_DEFAULT);
@@ -383,7 +383,7 @@ enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log 
     enum km_err err = km_directory_create(dir->conf->data_dir, &dir->error);
 
     if (!err && dir->lock_fd < 0)
-        err = km_folder_open(dir->conf->data_dir, &dir->lock_fd, &dir->error);
+        err = km_disk_directory_open(dir->conf->data_dir, &dir->lock_fd, &dir->error);
     if (!err)
         err = km_data_dir_check(dir, log, &is_done);
     if (err || is_done)

@@ -179,10 +179,10 @@ static void print_losses(const struct recovery *recovery)
     printf("Recovery discards:\n");
     printf("  - any change after index %" PRIu64 " that only other servers have\n", last_index);
 
-    for (size_t i = 0; i < disk->n_claims; i++)
-        if (disk->claims[i].last > last_index)
-            printf("    (server %" PRIu64 " had reached index %llu)\n", disk->claims[i].id,
-                   disk->claims[i].last);
+    for (size_t i = 0; i < disk->n_peer_watermarks; i++)
+        if (disk->peer_watermarks[i].last > last_index)
+            printf("    (server %" PRIu64 " had reached index %llu)\n", disk->peer_watermarks[i].id,
+                   disk->peer_watermarks[i].last);
 
     if (recovery->n_skipped > 0)
         printf("  - log entries that cannot be applied: %zu\n", recovery->n_skipped);

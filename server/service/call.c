@@ -222,7 +222,7 @@ const char *km_service_fault(struct km_service *service)
 
 bool km_service_is_well(struct km_service *service, char ret_reason[KM_SERVICE_REASON_MAX])
 {
-    bool is_fresh = km_replica_is_fresh(service->replica);
+    bool is_fresh = km_replica_has_lease(service->replica);
     const char *why = is_fresh ? km_service_fault(service) : NULL;
 
     if (is_fresh)
@@ -276,7 +276,7 @@ enum km_flow km_call_confirm(struct km_call *call)
 bool km_call_is_in_grace(const struct km_call *call)
 {
     return call->has_token && call->row->kind == KM_KIND_USE && call->token.grace_ms != 0 &&
-           km_replica_was_fresh(call->service->replica, call->token.grace_ms);
+           km_replica_had_lease(call->service->replica, call->token.grace_ms);
 }
 
 enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)

@@ -188,7 +188,7 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     event->wait = call->patience == KM_PATIENCE_WAIT ? KM_AUDIT_WAIT_BY_CLASS : KM_AUDIT_WAIT_NEVER;
 
     if (call->reason[0] == '\0' && km_call_is_in_grace(call) &&
-        !km_replica_is_fresh(call->service->replica))
+        !km_replica_has_lease(call->service->replica))
         event->reason = "without a majority, in the token's grace";
     return km_audit_write(call->service->audit, event);
 }

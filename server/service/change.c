@@ -71,7 +71,7 @@ static enum km_flow settle(struct km_call *call)
     if (!(call->row->flags & KM_ROW_REVOKES))
         return KM_FLOW_GO;
 
-    enum km_err err = km_replica_settle(
+    enum km_err err = km_replica_await_revocations(
         call->service->replica, call->has_token ? call->token.id : NULL, km_call_left_ms(call));
     return err ? km_call_err(call, err == KM_ERR_TIMEOUT ? KM_ERR_UNDECIDED : err,
                              "waiting for the change to hold everywhere")

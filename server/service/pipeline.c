@@ -142,9 +142,9 @@ static enum km_flow check_lease(struct km_call *call)
 
     /* Without a lease, only a token's grace period permits key use. resolve_token checks its
      * length. */
-    call->is_degraded = !km_replica_is_fresh(replica);
+    call->is_degraded = !km_replica_has_lease(replica);
     if (call->is_degraded &&
-        (call->row->kind != KM_KIND_USE || !km_replica_was_fresh(replica, KM_GRACE_MAX_MS)))
+        (call->row->kind != KM_KIND_USE || !km_replica_had_lease(replica, KM_GRACE_MAX_MS)))
         return km_call_not_fresh(call);
 
     return KM_FLOW_GO;
@@ -353,7 +353,7 @@ static bool uses_secrets(const struct km_call *call)
 /* The lease comes first: it vouches for what is read from the store afterwards. */
 static enum km_flow recheck_locally(struct km_call *call)
 {
-    bool has_lease = km_replica_is_fresh(call->service->replica);
+    bool has_lease = km_replica_has_lease(call->service->replica);
 
     if (call->has_token)
         KM_STEP(km_resolve_login_again(call));

@@ -141,7 +141,7 @@ bool km_call_should_retry(struct km_call *call)
 
 void km_call_await_lease(struct km_call *call)
 {
-    while (!km_replica_is_fresh(call->service->replica) && km_call_should_retry(call))
+    while (!km_replica_has_lease(call->service->replica) && km_call_should_retry(call))
         continue;
 }
 
@@ -154,7 +154,7 @@ static bool can_deliver(const struct km_call *call, int64_t now)
     struct km_replica *replica = call->service->replica;
     uint64_t gap_ms = (uint64_t)MIN((now - call->received_ms) / 2, LEASE_GAP_MAX_MS);
 
-    return km_replica_is_fresh(replica) || km_replica_was_fresh(replica, gap_ms);
+    return km_replica_has_lease(replica) || km_replica_had_lease(replica, gap_ms);
 }
 
 static enum km_flow execute_progress(struct km_call *poll)

@@ -59,50 +59,50 @@ static void decode_raft(const uint8_t *data, size_t len)
         check_members(&message.install_snapshot.conf);
 
     uint8_t *encoded = encode_raft(&message, 0, &len);
-    km_codec_drop(&message);
+    km_codec_free(&message);
     assert(km_codec_decode(encoded, len, &message) == KM_OK);
-    km_codec_drop(&message);
+    km_codec_free(&message);
     free(encoded);
 }
 
-static void receive(struct km_peer_order *order, struct km_receiving *transfer, const uint8_t *data,
-                    size_t len)
+static void receive(struct km_peer_order *order, struct km_snapshot_receiver *transfer,
+                    const uint8_t *data, size_t len)
 {
-    struct km_peer_head head;
-    struct km_peer_note note;
-    struct km_peer_note answer;
+    struct km_peer_header head;
+    struct km_peer_control note;
+    struct km_peer_control answer;
 
-    if (km_peer_head_decode(data, len, &head) ||
+    if (km_peer_header_decode(data, len, &head) ||
         !km_peer_order_accept(order, &head, head.stamp_us, 1000))
         return;
 
     assert(head.kind >= KM_PEER_RAFT && head.kind <= KM_PEER_LAST);
-    data += KM_PEER_HEAD_LEN;
-    len -= KM_PEER_HEAD_LEN;
+    data += KM_PEER_HEADER_LEN;
+    len -= KM_PEER_HEADER_LEN;
 
     if (head.kind == KM_PEER_RAFT) {
         decode_raft(data, len);
         return;
     }
 
-    if (km_peer_note_decode(data, len, &note))
+    if (km_peer_control_decode(data, len, &note))
         return;
 
     assert(km_err_text(note.err));
 
     if (head.kind == KM_PEER_MEMBERS)
         decode_configuration(note.bytes, note.len);
-    if (head.kind == KM_PEER_PIECE && note.code <= TRANSFER_MAX &&
-        km_receiving_take(transfer, 2, &note, &answer)) {
+    if (head.kind == KM_PEER_CHUNK && note.code <= TRANSFER_MAX &&
+        km_snapshot_receiver_add(transfer, 2, &note, &answer)) {
         decode_raft(transfer->data, transfer->len);
-        km_receiving_end(transfer);
+        km_snapshot_receiver_reset(transfer);
     }
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
     struct km_peer_order order = {0};
-    struct km_receiving transfer = {0};
+    struct km_snapshot_receiver transfer = {0};
 
     for (size_t at = 0; at + 2 <= len;) {
         size_t message_len = data[at] << 8 | data[at + 1];
@@ -117,7 +117,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         at += message_len;
     }
 
-    km_receiving_end(&transfer);
+    km_snapshot_receiver_reset(&transfer);
     return 0;
 }
 
@@ -128,8 +128,8 @@ static uint8_t seed[4096];
 /* Writes `message`, which has room for its envelope and is freed, at `at`. Returns the new end. */
 static size_t append(size_t at, enum km_peer_kind kind, uint8_t *message, size_t len)
 {
-    km_peer_head_encode(
-        &(struct km_peer_head){.kind = kind, .epoch = 1, .sequence = at + 1, .stamp_us = 5000},
+    km_peer_header_encode(
+        &(struct km_peer_header){.kind = kind, .epoch = 1, .sequence = at + 1, .stamp_us = 5000},
         message);
     seed[at] = (uint8_t)(len >> 8);
     seed[at + 1] = (uint8_t)len;
@@ -138,10 +138,10 @@ static size_t append(size_t at, enum km_peer_kind kind, uint8_t *message, size_t
     return at + 2 + len;
 }
 
-static size_t append_note(size_t at, enum km_peer_kind kind, struct km_peer_note note)
+static size_t append_note(size_t at, enum km_peer_kind kind, struct km_peer_control note)
 {
     size_t len;
-    uint8_t *message = km_peer_note_encode(&note, &len);
+    uint8_t *message = km_peer_control_encode(&note, &len);
 
     return append(at, kind, message, len);
 }
@@ -151,10 +151,10 @@ static size_t write_transfer(const struct raft_message *snapshot)
 {
     size_t len;
     uint8_t *data = encode_raft(snapshot, 0, &len);
-    struct km_peer_note first = {.id = 1, .code = len, .bytes = data, .len = 8};
-    struct km_peer_note second = {
+    struct km_peer_control first = {.id = 1, .code = len, .bytes = data, .len = 8};
+    struct km_peer_control second = {
         .id = 1, .code = len, .index = 8, .bytes = data + 8, .len = len - 8};
-    size_t end = append_note(append_note(0, KM_PEER_PIECE, first), KM_PEER_PIECE, second);
+    size_t end = append_note(append_note(0, KM_PEER_CHUNK, first), KM_PEER_CHUNK, second);
 
     free(data);
     return end;
@@ -192,15 +192,15 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
 
     for (size_t i = 0; i < ARRAY_LEN(messages); i++) {
         size_t len;
-        uint8_t *data = encode_raft(&messages[i], KM_PEER_HEAD_LEN, &len);
+        uint8_t *data = encode_raft(&messages[i], KM_PEER_HEADER_LEN, &len);
 
         add(seed, append(0, KM_PEER_RAFT, data, len));
     }
 
     add(seed, write_transfer(&messages[0]));
-    add(seed, append_note(0, KM_PEER_READ_ASK, (struct km_peer_note){.id = 1}));
+    add(seed, append_note(0, KM_PEER_READ, (struct km_peer_control){.id = 1}));
     add(seed, append_note(0, KM_PEER_MEMBERS,
-                          (struct km_peer_note){.bytes = packed.base, .len = packed.len}));
+                          (struct km_peer_control){.bytes = packed.base, .len = packed.len}));
 
     raft_free(packed.base);
     raft_configuration_close(&members);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * In-memory implementations of km_world, km_disk and km_link, and the check that the log replays.
+ * In-memory implementations of km_platform, km_disk and km_link, and the check that the log
+ * replays.
  */
 #include "tests/fuzz/service_replica.h"
 
@@ -100,33 +101,33 @@ bool replica_is_running(void)
 /* Most of the following callbacks need few of their arguments. */
 #pragma GCC diagnostic ignored "-Wunused-parameter"
 
-static uint64_t world_boottime_us(struct km_world *world)
+static uint64_t platform_boottime_us(struct km_platform *platform)
 {
     return 1000 * replica_utc_ms();
 }
 
-static uint64_t world_utc_ms(struct km_world *world)
+static uint64_t platform_utc_ms(struct km_platform *platform)
 {
     return replica_utc_ms();
 }
 
-static uint64_t world_random(struct km_world *world)
+static uint64_t platform_random(struct km_platform *platform)
 {
     return 1;
 }
 
-static void world_set_timer(struct km_world *world, unsigned interval_ms, void (*run)(void *arg),
-                            void *arg)
+static void platform_set_timer(struct km_platform *platform, unsigned interval_ms,
+                               void (*run)(void *arg), void *arg)
 {
     sim.timer = (struct callback){run, arg};
 }
 
-static void world_set_wake(struct km_world *world, void (*run)(void *arg), void *arg)
+static void platform_set_wake(struct km_platform *platform, void (*run)(void *arg), void *arg)
 {
     sim.wake = (struct callback){run, arg};
 }
 
-static void world_wake(struct km_world *world)
+static void platform_wake(struct km_platform *platform)
 {
     is_woken = true;
     if (!server_has_fault(KMF__STEP__FAULT__STALLED_LOG))
@@ -190,7 +191,8 @@ static void disk_append(struct km_disk *disk, raft_index first, const struct raf
     schedule(done, arg);
 }
 
-static void disk_remember(struct km_disk *disk, const struct km_claim *claims, size_t n)
+static void disk_save_peer_watermarks(struct km_disk *disk, const struct km_peer_watermark *claims,
+                                      size_t n)
 {
 }
 
@@ -238,7 +240,7 @@ struct km_replica *replica_start(struct km_store *store, const struct snapshot *
         .set_term = disk_set_number,
         .set_vote = disk_set_number,
         .append = disk_append,
-        .remember = disk_remember,
+        .save_peer_watermarks = disk_save_peer_watermarks,
         .capacity = disk_capacity,
         .close = disk_close,
     };
@@ -246,13 +248,13 @@ struct km_replica *replica_start(struct km_store *store, const struct snapshot *
         .listen = link_listen, .set_members = link_set_members, .send = link_send};
     static struct km_disk disk = {&disk_ops};
     static struct km_link link = {&link_ops};
-    static struct km_world world = {
-        .boottime_us = world_boottime_us,
-        .utc_ms = world_utc_ms,
-        .random = world_random,
-        .set_timer = world_set_timer,
-        .wake = world_wake,
-        .set_wake = world_set_wake,
+    static struct km_platform platform = {
+        .boottime_us = platform_boottime_us,
+        .utc_ms = platform_utc_ms,
+        .random = platform_random,
+        .set_timer = platform_set_timer,
+        .wake = platform_wake,
+        .set_wake = platform_set_wake,
     };
     const struct km_replica_conf conf = {.id = 1, .self_address = ADDRESS, .skip_boot_wait = true};
     struct km_error error = {0};
@@ -260,10 +262,11 @@ struct km_replica *replica_start(struct km_store *store, const struct snapshot *
     sim.store = store;
     sim.snapshot = *snapshot;
     elapsed_ms = 0;
-    if (km_replica_start(&conf, &world, &disk, &link, store, on_fatal, NULL, &sim.replica, &error))
+    if (km_replica_start(&conf, &platform, &disk, &link, store, on_fatal, NULL, &sim.replica,
+                         &error))
         fuzz_fail("cannot start the replica: %s", error.reason);
 
-    while (!km_replica_is_leader(sim.replica) || !km_replica_is_fresh(sim.replica))
+    while (!km_replica_is_leader(sim.replica) || !km_replica_has_lease(sim.replica))
         replica_advance(HEARTBEAT_MS);
 
     /* A new leader delays revocations until its predecessor's leases have expired. */

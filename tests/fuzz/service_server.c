@@ -151,15 +151,15 @@ bool server_has_fault(Kmf__Step__Fault fault)
     return fault == KMF__STEP__FAULT__NO_MEMORY ? remaining == 0 : remaining <= 0;
 }
 
-WRAP(km_replica_is_fresh);
-bool __wrap_km_replica_is_fresh(const struct km_replica *replica)
+WRAP(km_replica_has_lease);
+bool __wrap_km_replica_has_lease(const struct km_replica *replica)
 {
     serves_requests = true;
 
     /* Commit what an earlier step left stalled, so that the state changes in mid-request. */
     if (lease_checks++ > 0 && current_fault != KMF__STEP__FAULT__STALLED_LOG)
         replica_run();
-    return !server_has_fault(KMF__STEP__FAULT__LOST_LEASE) && __real_km_replica_is_fresh(replica);
+    return !server_has_fault(KMF__STEP__FAULT__LOST_LEASE) && __real_km_replica_has_lease(replica);
 }
 
 WRAP(km_audit_write);

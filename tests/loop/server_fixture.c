@@ -27,7 +27,7 @@ static struct {
     pthread_barrier_t barrier;
     uv_loop_t loop;
     uv_async_t stop;
-    struct km_world *world;
+    struct km_platform *platform;
     struct km_disk *disk;
     struct km_replica *replica;
     struct km_backend *backend;
@@ -83,7 +83,7 @@ static void on_fatal(void *arg, const char *why)
 static void on_stopped(void *arg)
 {
     (void)arg;
-    km_world_uv_free(kit.world);
+    km_platform_uv_free(kit.platform);
 }
 
 static void on_stop(uv_async_t *async)
@@ -110,14 +110,14 @@ static void start_replica(void)
     assert_int_equal(raft_configuration_add(&configuration, 1, packed, RAFT_VOTER), 0);
     assert_int_equal(kit.disk->ops->bootstrap(kit.disk, &configuration), KM_OK);
     raft_configuration_close(&configuration);
-    assert_int_equal(km_world_uv_new(&kit.loop, &kit.world), KM_OK);
+    assert_int_equal(km_platform_uv_new(&kit.loop, &kit.platform), KM_OK);
 
     const struct km_replica_conf conf = {.id = 1,
                                          .self_address = packed,
                                          .election_ms = 300,
                                          .heartbeat_ms = 30,
                                          .skip_boot_wait = true};
-    assert_int_equal(km_replica_start(&conf, kit.world, kit.disk, &no_link, kit_store, on_fatal,
+    assert_int_equal(km_replica_start(&conf, kit.platform, kit.disk, &no_link, kit_store, on_fatal,
                                       NULL, &kit.replica, &error),
                      KM_OK);
 }
@@ -221,7 +221,7 @@ void kit_call(const struct km_identity *identity, const uint8_t *data, size_t le
             return;
 
         free(*ret);
-        WAIT_UNTIL(km_replica_is_fresh(kit.replica));
+        WAIT_UNTIL(km_replica_has_lease(kit.replica));
     }
 }
 

@@ -11,7 +11,7 @@
 
 #define TERMS_MAX 65536
 
-static const struct life *leaders[TERMS_MAX]; /* lives are never freed */
+static const struct incarnation *leaders[TERMS_MAX]; /* lives are never freed */
 static uint8_t (*digests)[32];
 static uint8_t *has_digest;
 static size_t n_digests;
@@ -21,7 +21,7 @@ static void check_digest(struct node *node, uint64_t index)
     uint8_t digest[32];
     uint64_t at_index;
 
-    km_store_digest(node->life->store, digest, &at_index);
+    km_store_digest(node->incarnation->store, digest, &at_index);
     mix_bytes(digest, 8);
     if (index >= n_digests) {
         size_t n = 2 * index + 4096;
@@ -58,7 +58,7 @@ void check_entry(const struct node *node, raft_index index, const struct raft_en
         fail("server %llu: entry %llu of term %llu comes after one of term %llu",
              (unsigned long long)node->id, index, entry->term,
              node->entries[node->n_entries - 1].term);
-    if (sim.plants.no_sync)
+    if (sim.mutant.no_sync)
         return;
     if (seen == NULL)
         seen = calloc(SEEN_MAX, sizeof(*seen));
@@ -99,26 +99,26 @@ static void check_pending(const struct node *node, const struct raft *raft)
 
 void check_node(struct node *node)
 {
-    struct life *life = node->life;
+    struct incarnation *incarnation = node->incarnation;
     const struct raft *raft;
     uint64_t index;
 
-    if (life == NULL || life->replica == NULL || life->store == NULL)
+    if (incarnation == NULL || incarnation->replica == NULL || incarnation->store == NULL)
         return;
-    if (life->is_fatal) { /* removed: its supervisor leaves it stopped */
+    if (incarnation->is_fatal) { /* removed: its supervisor leaves it stopped */
         node->is_removed = true;
         server_crash(node, false);
         return;
     }
 
-    if (!life->replica->is_started)
+    if (!incarnation->replica->is_started)
         return;
-    if (node->is_old)
+    if (node->has_stale_disk)
         fail("server %llu takes part with an old copy of its disk, though another one remembers "
              "what it had",
              (unsigned long long)node->id);
 
-    raft = &life->replica->raft;
+    raft = &incarnation->replica->raft;
     check_pending(node, raft);
     if (raft->state == RAFT_CANDIDATE && !node->was_candidate)
         trace("server %llu: candidate after term %llu", (unsigned long long)node->id,
@@ -127,11 +127,11 @@ void check_node(struct node *node)
     node->was_candidate = raft->state == RAFT_CANDIDATE;
     if (raft->state == RAFT_LEADER && raft->current_term < TERMS_MAX && !raft->legacy.closing) {
         if (leaders[raft->current_term] == NULL) {
-            leaders[raft->current_term] = life;
+            leaders[raft->current_term] = incarnation;
             sim.elections++;
             trace("server %llu: leader of term %llu", (unsigned long long)node->id,
                   raft->current_term);
-        } else if (leaders[raft->current_term] != life) {
+        } else if (leaders[raft->current_term] != incarnation) {
             fail("servers %llu and %llu both lead term %llu, or one does again after a restart",
                  (unsigned long long)leaders[raft->current_term]->node->id,
                  (unsigned long long)node->id, raft->current_term);
@@ -142,27 +142,27 @@ void check_node(struct node *node)
         fail("server %llu: its commit index went back from %llu to %llu",
              (unsigned long long)node->id, node->checked_commit, raft->commit_index);
     node->checked_commit = raft->commit_index;
-    if (raft->state == RAFT_LEADER && life->replica->is_changing &&
-        !life->replica->lease.has_barrier)
+    if (raft->state == RAFT_LEADER && incarnation->replica->is_changing &&
+        !incarnation->replica->lease.has_barrier)
         fail("server %llu: changes members before a barrier of its term %llu",
              (unsigned long long)node->id, raft->current_term);
 
-    index = km_store_index(life->store);
+    index = km_store_index(incarnation->store);
     if (index != node->checked_index) {
         if (index < node->checked_index)
             fail("server %llu: its store went back from %llu to %llu", (unsigned long long)node->id,
                  (unsigned long long)node->checked_index, (unsigned long long)index);
 
         node->checked_index = index;
-        if (sim.struck != NULL && raft->state == RAFT_LEADER && node != sim.struck &&
+        if (sim.failed_leader != NULL && raft->state == RAFT_LEADER && node != sim.failed_leader &&
             sim.n_gaps < GAPS_MAX) {
-            sim.gaps_us[sim.n_gaps++] = (uint32_t)(sim.now - sim.struck_us);
-            sim.struck = NULL;
+            sim.gaps_us[sim.n_gaps++] = (uint32_t)(sim.now - sim.leader_failed_us);
+            sim.failed_leader = NULL;
             trace("changes go on after %u ms", sim.gaps_us[sim.n_gaps - 1] / 1000);
         }
 
         if (sim.now + 3000 * MS < sim.end_us && raft->state == RAFT_LEADER)
-            sim.obsolete_index = km_store_obsolete_index(life->store);
+            sim.obsolete_index = km_store_obsolete_index(incarnation->store);
         check_digest(node, index);
         clients_check(node);
     }
@@ -178,23 +178,25 @@ void check_leases(void)
     raft_term newest = 0;
 
     for (unsigned i = 0; i < sim.n_nodes; i++) {
-        const struct life *life = sim.nodes[i].life;
+        const struct incarnation *incarnation = sim.nodes[i].incarnation;
 
-        if (life == NULL || life->replica == NULL || !life->replica->is_started ||
-            life->replica->raft.legacy.closing)
+        if (incarnation == NULL || incarnation->replica == NULL ||
+            !incarnation->replica->is_started || incarnation->replica->raft.legacy.closing)
             continue;
-        if (life->replica->raft.state == RAFT_LEADER && life->replica->raft.current_term > newest)
-            newest = life->replica->raft.current_term;
-        if (life->replica->lease.is_leader &&
-            km_lease_is_leading(&life->replica->lease, local_us(&sim.nodes[i])) &&
-            (holder == NULL || life->replica->lease.term < holder->life->replica->lease.term))
+        if (incarnation->replica->raft.state == RAFT_LEADER &&
+            incarnation->replica->raft.current_term > newest)
+            newest = incarnation->replica->raft.current_term;
+        if (incarnation->replica->lease.is_leader &&
+            km_lease_is_leading(&incarnation->replica->lease, local_us(&sim.nodes[i])) &&
+            (holder == NULL ||
+             incarnation->replica->lease.term < holder->incarnation->replica->lease.term))
             holder = &sim.nodes[i];
     }
 
-    if (holder != NULL && holder->life->replica->lease.term < newest)
+    if (holder != NULL && holder->incarnation->replica->lease.term < newest)
         fail("server %llu holds a lease in term %llu while there is a leader of term %llu",
-             (unsigned long long)holder->id, (unsigned long long)holder->life->replica->lease.term,
-             newest);
+             (unsigned long long)holder->id,
+             (unsigned long long)holder->incarnation->replica->lease.term, newest);
 }
 
 static void show(const struct node *node)
@@ -203,10 +205,10 @@ static void show(const struct node *node)
     char text[200];
     int n = 0;
 
-    if (node->life == NULL || node->life->replica == NULL)
+    if (node->incarnation == NULL || node->incarnation->replica == NULL)
         return;
 
-    raft = &node->life->replica->raft;
+    raft = &node->incarnation->replica->raft;
     for (unsigned i = 0; i < raft->configuration.n && n < 180; i++)
         n += snprintf(text + n, sizeof(text) - (size_t)n, " %llu/%d",
                       raft->configuration.servers[i].id, raft->configuration.servers[i].role);
@@ -216,7 +218,7 @@ static void show(const struct node *node)
           (unsigned long long)node->id, raft->state, raft->current_term, raft->trail.snapshot.index,
           raft->commit_index, raft->last_applied, n > 0 ? text : " none",
           raft->configuration_committed_index, raft->configuration_uncommitted_index,
-          node->life->n_linked);
+          node->incarnation->n_linked);
 }
 
 /* Healed for seconds: everyone who is a member is level with the leader. */
@@ -230,30 +232,32 @@ void check_end(void)
     if (leader == NULL)
         fail("no leader at the end, seconds after everything was healed");
 
-    configuration = &leader->life->replica->raft.configuration;
+    configuration = &leader->incarnation->replica->raft.configuration;
     for (unsigned i = 0; i < configuration->n; i++) {
         const struct node *node = node_by_id(configuration->servers[i].id);
 
-        if (node->life == NULL || configuration->servers[i].role == RAFT_SPARE)
+        if (node->incarnation == NULL || configuration->servers[i].role == RAFT_SPARE)
             continue;
-        if (km_store_index(node->life->store) + 50 < km_store_index(leader->life->store))
+        if (km_store_index(node->incarnation->store) + 50 <
+            km_store_index(leader->incarnation->store))
             fail("server %llu is at index %llu, the leader at %llu, seconds after everything was "
                  "healed",
                  (unsigned long long)node->id,
-                 (unsigned long long)km_store_index(node->life->store),
-                 (unsigned long long)km_store_index(leader->life->store));
-        if (node->life->replica->raft.configuration.n != configuration->n)
+                 (unsigned long long)km_store_index(node->incarnation->store),
+                 (unsigned long long)km_store_index(leader->incarnation->store));
+        if (node->incarnation->replica->raft.configuration.n != configuration->n)
             fail("server %llu knows %u members, the leader %u", (unsigned long long)node->id,
-                 node->life->replica->raft.configuration.n, configuration->n);
-        if (km_store_feature_level(node->life->store) != KM_FEATURE_LEVEL)
+                 node->incarnation->replica->raft.configuration.n, configuration->n);
+        if (km_store_feature_level(node->incarnation->store) != KM_FEATURE_LEVEL)
             fail("server %llu is at feature level %u, which every member has left behind",
-                 (unsigned long long)node->id, km_store_feature_level(node->life->store));
-        if (sim.erase_period_ms != 0 && !sim.is_strict && node->life->scrubbed < sim.obsolete_index)
+                 (unsigned long long)node->id, km_store_feature_level(node->incarnation->store));
+        if (sim.erase_period_ms != 0 && !sim.is_strict &&
+            node->incarnation->scrubbed < sim.obsolete_index)
             fail("server %llu has erased its log up to %llu, seconds after entry %llu became "
                  "obsolete",
-                 (unsigned long long)node->id, (unsigned long long)node->life->scrubbed,
+                 (unsigned long long)node->id, (unsigned long long)node->incarnation->scrubbed,
                  (unsigned long long)sim.obsolete_index);
-        if (!sim.is_strict && !km_replica_is_fresh(node->life->replica))
+        if (!sim.is_strict && !km_replica_has_lease(node->incarnation->replica))
             fail("server %llu is not fresh, seconds after everything was healed",
                  (unsigned long long)node->id);
     }

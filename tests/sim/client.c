@@ -15,8 +15,8 @@
 #define GUESSERS 64
 #define GUESSES_MAX 8
 
-struct thing things[THINGS_MAX];
-static unsigned n_things;
+struct key keys[KEYS_MAX];
+static unsigned n_keys;
 
 /* Identities that guess the PIN of the token: failed attempts only, so counters only grow. */
 static struct {
@@ -29,7 +29,7 @@ static const char *const op_names[] = {"register", "init token", "set token", "c
                                        "destroy",  "guess",      "use",       "read"};
 
 static struct client clients[CLIENTS];
-static bool is_token_made, is_token_set, are_stopped;
+static bool is_token_created, is_token_set, are_stopped;
 static uint64_t token_index;
 
 static void next_op(void *arg);
@@ -42,9 +42,9 @@ void id_bytes(uint64_t n, uint8_t id[KM_ID_LEN])
         id[i] = (uint8_t)(n >> (8 * i));
 }
 
-uint64_t thing_id(unsigned thing)
+uint64_t key_id(unsigned key)
 {
-    return 1000 + thing;
+    return 1000 + key;
 }
 
 /* --- commands --- */
@@ -68,9 +68,9 @@ static ProtobufCBinaryData id_data(uint64_t n)
 void identity_of(const struct client *op, char ret[64])
 {
     if (op->kind == OP_GUESS)
-        snprintf(ret, 64, "spiffe://sim/client/g%u", op->thing);
+        snprintf(ret, 64, "spiffe://sim/client/g%u", op->key);
     else
-        snprintf(ret, 64, "spiffe://sim/client/c%u", op->number_of_client);
+        snprintf(ret, 64, "spiffe://sim/client/c%u", op->id);
 }
 
 void hash_of(const struct client *op, uint8_t hash[32])
@@ -87,7 +87,7 @@ static Kml__Object *object_of(const struct client *op, uint64_t version)
     uint8_t token[KM_ID_LEN];
     uint8_t packed[256];
 
-    id_bytes(thing_id(op->thing), id);
+    id_bytes(key_id(op->key), id);
     id_bytes(TOKEN, token);
     metadata.id = (ProtobufCBinaryData){KM_ID_LEN, id};
     metadata.token = (ProtobufCBinaryData){KM_ID_LEN, token};
@@ -117,7 +117,7 @@ Kml__Command *command_of(const struct client *op)
         c->origin->acked = op->acked;
         hash_of(op, fill);
         c->origin->hash = bytes_of(fill, 32);
-        snprintf(identity, sizeof(identity), "spiffe://sim/client/c%u", op->number_of_client);
+        snprintf(identity, sizeof(identity), "spiffe://sim/client/c%u", op->id);
         c->origin->identity = strdup(identity);
     }
 
@@ -170,7 +170,7 @@ Kml__Command *command_of(const struct client *op)
         c->object_destroy = malloc(sizeof(*c->object_destroy));
         kml__object_destroy__init(c->object_destroy);
         c->object_destroy->token = id_data(TOKEN);
-        c->object_destroy->id = id_data(thing_id(op->thing));
+        c->object_destroy->id = id_data(key_id(op->key));
         break;
     case OP_GUESS:
         identity_of(op, identity);
@@ -180,7 +180,7 @@ Kml__Command *command_of(const struct client *op)
         c->pin_attempt->token = id_data(TOKEN);
         c->pin_attempt->user_type = CKU_SO;
         c->pin_attempt->identity = strdup(identity);
-        c->pin_attempt->attempt = id_data(1000000 + op->thing * 100 + op->guesses);
+        c->pin_attempt->attempt = id_data(1000000 + op->key * 100 + op->guesses);
         c->pin_attempt->expect_instance = 1;
         c->pin_attempt->expect_generation = 1;
         break;
@@ -196,7 +196,7 @@ Kml__Command *command_of(const struct client *op)
 
 static void done(struct client *client)
 {
-    client->is_out = false;
+    client->has_operation = false;
     if (!are_stopped)
         at(sim.now + rnd_between(1 * MS, 40 * MS), NULL, next_op, client);
 }
@@ -212,8 +212,8 @@ const char *name_of(const struct client *client)
 {
     static char name[80];
 
-    snprintf(name, sizeof(name), "client %u's %s of %u, change %llu", client->number_of_client,
-             op_names[client->kind], client->thing, (unsigned long long)client->number);
+    snprintf(name, sizeof(name), "client %u's %s of %u, change %llu", client->id,
+             op_names[client->kind], client->key, (unsigned long long)client->number);
     return name;
 }
 
@@ -222,14 +222,15 @@ bool does_revoke(enum op_kind kind)
     return kind == OP_TOKEN || kind == OP_SET || kind == OP_REPLACE || kind == OP_DESTROY;
 }
 
-static void judge_change(struct client *client, const struct attempt *a)
+static void check_change(struct client *client, const struct attempt *a)
 {
-    struct thing *thing = &things[client->thing];
+    struct key *key = &keys[client->key];
 
     if (client->kind == OP_GUESS ? a->rv != CKR_PIN_INCORRECT && a->rv != CKR_PIN_LOCKED
                                  : a->rv != CKR_OK)
         fail("%s: answered with 0x%llx by server %llu: it was not done exactly once",
-             name_of(client), (unsigned long long)a->rv, (unsigned long long)a->life->node->id);
+             name_of(client), (unsigned long long)a->rv,
+             (unsigned long long)a->incarnation->node->id);
     sim.changes++;
     client->acked = client->number;
 
@@ -238,87 +239,87 @@ static void judge_change(struct client *client, const struct attempt *a)
         client->session = a->session;
         break;
     case OP_TOKEN:
-        is_token_made = true;
+        is_token_created = true;
         token_index = a->index;
         break;
     case OP_SET:
         is_token_set = true;
         break;
     case OP_CREATE:
-        thing->state = LIVE;
-        thing->version = 1;
-        thing->made_us = sim.now;
-        thing->made_index = a->index;
-        thing->is_busy = false;
+        key->state = LIVE;
+        key->version = 1;
+        key->created_us = sim.now;
+        key->created_index = a->index;
+        key->is_busy = false;
         break;
     case OP_REPLACE:
-        thing->version = client->version + 1;
-        thing->is_busy = false;
+        key->version = client->version + 1;
+        key->is_busy = false;
         break;
     case OP_DESTROY:
-        thing->state = DESTROYED;
-        thing->gone_us = sim.now;
-        thing->gone_index = a->index;
-        thing->is_busy = false;
+        key->state = DESTROYED;
+        key->destroyed_us = sim.now;
+        key->destroyed_index = a->index;
+        key->is_busy = false;
         break;
     case OP_GUESS:
-        guessers[client->thing].is_busy = false;
-        guessers[client->thing].acked = client->guesses;
-        guessers[client->thing].acked_index = a->index;
+        guessers[client->key].is_busy = false;
+        guessers[client->key].acked = client->guesses;
+        guessers[client->key].acked_index = a->index;
         break;
     default:
         break;
     }
 }
 
-static void on_answer(void *arg)
+static void on_reply(void *arg)
 {
     struct attempt *a = arg;
     struct client *client = a->client;
 
-    if (!client->is_out || client->attempt != a->attempt) {
+    if (!client->has_operation || client->attempt != a->attempt) {
         free(a);
         return;
     }
 
     mix((uint64_t)a->err << 32 | a->rv);
     if (a->err != KM_OK) {
-        trace("%s: server %llu says %s", name_of(client), (unsigned long long)a->life->node->id,
-              km_err_text(a->err));
+        trace("%s: server %llu says %s", name_of(client),
+              (unsigned long long)a->incarnation->node->id, km_err_text(a->err));
         if (a->err != KM_ERR_UNDECIDED && a->err != KM_ERR_NOT_LEADER && a->err != KM_ERR_CLOSED &&
             a->err != KM_ERR_BUSY && a->err != KM_ERR_TIMEOUT && a->err != KM_ERR_NOT_FRESH &&
             a->err != KM_ERR_FULL && (a->err != KM_ERR_VERSION || client->kind != OP_SET))
-            fail("%s: server %llu says %s", name_of(client), (unsigned long long)a->life->node->id,
-                 km_err_text(a->err));
+            fail("%s: server %llu says %s", name_of(client),
+                 (unsigned long long)a->incarnation->node->id, km_err_text(a->err));
         if (a->err == KM_ERR_NOT_FRESH)
-            sim.elsewhere++;
+            sim.redirects++;
         retry(client, rnd_between(1 * MS, 30 * MS));
     } else {
         trace("%s: server %llu says rv 0x%llx at index %llu", name_of(client),
-              (unsigned long long)a->life->node->id, (unsigned long long)a->rv,
+              (unsigned long long)a->incarnation->node->id, (unsigned long long)a->rv,
               (unsigned long long)a->index);
         if (client->kind < OP_USE)
-            judge_change(client, a);
+            check_change(client, a);
         done(client);
     }
 
     free(a);
 }
 
-void answer(struct attempt *a, enum km_err err)
+void send_reply(struct attempt *a, enum km_err err)
 {
     a->err = err;
-    at(sim.now + rnd_between(100, 1500), NULL, on_answer,
+    at(sim.now + rnd_between(100, 1500), NULL, on_reply,
        a); /* the server may be gone when it arrives */
 }
 
 /* --- clients --- */
 
-static void on_impatience(void *arg)
+static void on_timeout(void *arg)
 {
     struct attempt *a = arg;
 
-    if (a->client->is_out && a->client->attempt == a->attempt) {
+    if (a->client->has_operation && a->client->attempt == a->attempt) {
         trace("%s: server %llu does not answer", name_of(a->client),
               (unsigned long long)a->op.session);
         retry(a->client, 0);
@@ -338,7 +339,7 @@ static void send_op(void *arg)
          i++)
         node = &sim.nodes[rnd_below(sim.n_nodes)]; /* a retry goes elsewhere */
     client->last_server = node->id;
-    if (node->life == NULL || node->life->replica == NULL) {
+    if (node->incarnation == NULL || node->incarnation->replica == NULL) {
         retry(client, node->is_removed ? 0 : rnd_between(2 * MS, 20 * MS));
         return;
     }
@@ -346,14 +347,14 @@ static void send_op(void *arg)
     client->is_sent = true;
     a = calloc(1, sizeof(*a));
     a->client = client;
-    a->life = node->life;
+    a->incarnation = node->incarnation;
     a->attempt = client->attempt;
     a->op = *client;
     watch = calloc(1, sizeof(*watch));
     *watch = *a;
     watch->op.session = node->id;
-    at(sim.now + rnd_between(100, 1500), a->life, service_ask, a);
-    at(sim.now + (chance(0.3) ? rnd_between(30 * MS, 300 * MS) : 1500 * MS), NULL, on_impatience,
+    at(sim.now + rnd_between(100, 1500), a->incarnation, service_handle, a);
+    at(sim.now + (chance(0.3) ? rnd_between(30 * MS, 300 * MS) : 1500 * MS), NULL, on_timeout,
        watch);
 }
 
@@ -361,21 +362,21 @@ static void send_op(void *arg)
 void clients_cut(const struct node *node)
 {
     for (unsigned i = 0; i < CLIENTS; i++)
-        if (clients[i].is_out && clients[i].is_sent && clients[i].last_server == node->id) {
+        if (clients[i].has_operation && clients[i].is_sent && clients[i].last_server == node->id) {
             trace("%s: server %llu is gone", name_of(&clients[i]), (unsigned long long)node->id);
             retry(&clients[i], rnd_between(100, 1500));
         }
 }
 
-static int pick_thing(bool for_change)
+static int pick_key(bool for_change)
 {
-    for (int i = 0; n_things > 0 && i < 20; i++) {
-        unsigned back = (unsigned)rnd_below(n_things < 24 ? n_things : 24);
-        unsigned thing = n_things - 1 - back;
+    for (int i = 0; n_keys > 0 && i < 20; i++) {
+        unsigned back = (unsigned)rnd_below(n_keys < 24 ? n_keys : 24);
+        unsigned key = n_keys - 1 - back;
 
-        if (for_change ? things[thing].state == LIVE && !things[thing].is_busy
-                       : things[thing].state != UNBORN && things[thing].state != BEING_MADE)
-            return (int)thing;
+        if (for_change ? keys[key].state == LIVE && !keys[key].is_busy
+                       : keys[key].state != UNUSED && keys[key].state != BEING_CREATED)
+            return (int)key;
     }
 
     return -1;
@@ -383,49 +384,49 @@ static int pick_thing(bool for_change)
 
 static enum op_kind choose(struct client *client)
 {
-    uint64_t dice = rnd_below(100);
-    int thing;
+    uint64_t roll = rnd_below(100);
+    int key;
 
     if (client->session == 0)
         return OP_REGISTER;
-    if (!is_token_made)
+    if (!is_token_created)
         return OP_TOKEN;
-    if (sim.grace_ms != 0 && !is_token_set && client->number_of_client == 0)
+    if (sim.grace_ms != 0 && !is_token_set && client->id == 0)
         return OP_SET;
-    if (sim.is_lull)
-        dice = 38 + dice * 62 / 100;
-    if (dice < 12 && n_things < THINGS_MAX) {
-        client->thing = n_things++;
-        things[client->thing].state = BEING_MADE;
-        things[client->thing].is_busy = true;
+    if (sim.are_writes_paused)
+        roll = 38 + roll * 62 / 100;
+    if (roll < 12 && n_keys < KEYS_MAX) {
+        client->key = n_keys++;
+        keys[client->key].state = BEING_CREATED;
+        keys[client->key].is_busy = true;
         return OP_CREATE;
     }
 
-    if (dice < 32 && (thing = pick_thing(true)) >= 0) {
-        client->thing = (unsigned)thing;
-        things[thing].is_busy = true;
-        if (dice < 20) {
-            things[thing].state = BEING_DESTROYED;
+    if (roll < 32 && (key = pick_key(true)) >= 0) {
+        client->key = (unsigned)key;
+        keys[key].is_busy = true;
+        if (roll < 20) {
+            keys[key].state = BEING_DESTROYED;
             return OP_DESTROY;
         }
 
         return OP_REPLACE;
     }
 
-    if (dice < 38) {
+    if (roll < 38) {
         unsigned g = (unsigned)rnd_below(GUESSERS);
 
         if (!guessers[g].is_busy && guessers[g].issued < GUESSES_MAX) {
             guessers[g].is_busy = true;
             client->guesses = ++guessers[g].issued;
-            client->thing = g;
+            client->key = g;
             return OP_GUESS;
         }
     }
 
-    thing = pick_thing(false);
-    client->thing = thing >= 0 ? (unsigned)thing : 0;
-    return dice < (sim.is_reading ? 45 : 90) ? OP_USE : OP_READ;
+    key = pick_key(false);
+    client->key = key >= 0 ? (unsigned)key : 0;
+    return roll < (sim.is_reading ? 45 : 90) ? OP_USE : OP_READ;
 }
 
 static void next_op(void *arg)
@@ -434,14 +435,13 @@ static void next_op(void *arg)
 
     if (are_stopped)
         return;
-    if (!is_token_made && client->number_of_client != 0) { /* the first one makes the token */
+    if (!is_token_created && client->id != 0) { /* the first one makes the token */
         at(sim.now + 20 * MS, NULL, next_op, client);
         return;
     }
 
     client->kind = choose(client);
-    if ((client->kind == OP_USE || client->kind == OP_READ) &&
-        things[client->thing].state == UNBORN) {
+    if ((client->kind == OP_USE || client->kind == OP_READ) && keys[client->key].state == UNUSED) {
         at(sim.now + 5 * MS, NULL, next_op, client);
         return;
     }
@@ -449,17 +449,17 @@ static void next_op(void *arg)
     if (client->kind < OP_USE && client->kind != OP_REGISTER)
         client->number++;
     client->began_us = sim.now;
-    client->version = client->kind != OP_GUESS ? things[client->thing].version : 0;
-    client->thing_state = client->kind != OP_GUESS ? things[client->thing].state : UNBORN;
+    client->version = client->kind != OP_GUESS ? keys[client->key].version : 0;
+    client->key_state = client->kind != OP_GUESS ? keys[client->key].state : UNUSED;
     client->attempt++;
-    client->is_out = true;
+    client->has_operation = true;
     send_op(client);
 }
 
 void clients_start(void)
 {
     for (unsigned i = 0; i < CLIENTS; i++) {
-        clients[i].number_of_client = i;
+        clients[i].id = i;
         at(sim.now + 400 * MS + i * MS, NULL, next_op, &clients[i]);
     }
 }
@@ -472,7 +472,7 @@ void clients_stop(void)
 bool clients_are_idle(void)
 {
     for (unsigned i = 0; i < CLIENTS; i++)
-        if (clients[i].is_out)
+        if (clients[i].has_operation)
             return false;
     return true;
 }
@@ -481,39 +481,39 @@ bool clients_are_idle(void)
  */
 void clients_check(struct node *node)
 {
-    struct km_store *store = node->life->store;
+    struct km_store *store = node->incarnation->store;
     uint64_t index = km_store_index(store);
     uint8_t token[KM_ID_LEN];
     uint8_t id[KM_ID_LEN];
-    unsigned thing;
+    unsigned key;
     unsigned guesser;
 
-    if (!is_token_made || index < token_index || n_things == 0)
+    if (!is_token_created || index < token_index || n_keys == 0)
         return;
 
     /* one of them at each step; index, not chance: a check changes nothing */
-    thing = (unsigned)(index * 7919u % n_things);
+    key = (unsigned)(index * 7919u % n_keys);
     guesser = (unsigned)(index % GUESSERS);
     id_bytes(TOKEN, token);
-    id_bytes(thing_id(thing), id);
-    if (things[thing].state == LIVE && index >= things[thing].made_index) {
+    id_bytes(key_id(key), id);
+    if (keys[key].state == LIVE && index >= keys[key].created_index) {
         const struct km_object *object = km_store_object(store, id);
 
         if (object == NULL)
             fail("server %llu, index %llu: thing %u is lost; it was acknowledged at index %llu",
-                 (unsigned long long)node->id, (unsigned long long)index, thing,
-                 (unsigned long long)things[thing].made_index);
+                 (unsigned long long)node->id, (unsigned long long)index, key,
+                 (unsigned long long)keys[key].created_index);
         km_object_unref(object);
     }
 
-    if (things[thing].state == DESTROYED && index >= things[thing].gone_index) {
+    if (keys[key].state == DESTROYED && index >= keys[key].destroyed_index) {
         const struct km_object *object = km_store_object(store, id);
 
         if (object != NULL)
             fail("server %llu, index %llu: thing %u is back; its destruction was acknowledged at "
                  "index %llu",
-                 (unsigned long long)node->id, (unsigned long long)index, thing,
-                 (unsigned long long)things[thing].gone_index);
+                 (unsigned long long)node->id, (unsigned long long)index, key,
+                 (unsigned long long)keys[key].destroyed_index);
     }
 
     if (guessers[guesser].acked > 0 && index >= guessers[guesser].acked_index) {

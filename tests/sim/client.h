@@ -10,15 +10,15 @@
 
 #define TOKEN 1u
 
-enum thing_state { UNBORN, BEING_MADE, LIVE, BEING_DESTROYED, DESTROYED };
-struct thing {
-    enum thing_state state;
-    bool is_busy;              /* a client changes it */
-    uint64_t version;          /* newest that was acknowledged */
-    uint64_t made_us, gone_us; /* when that was acknowledged */
-    uint64_t made_index, gone_index;
+enum key_state { UNUSED, BEING_CREATED, LIVE, BEING_DESTROYED, DESTROYED };
+struct key {
+    enum key_state state;
+    bool is_busy;                      /* a client changes it */
+    uint64_t version;                  /* newest that was acknowledged */
+    uint64_t created_us, destroyed_us; /* when that was acknowledged */
+    uint64_t created_index, destroyed_index;
 };
-extern struct thing things[THINGS_MAX];
+extern struct key keys[KEYS_MAX];
 
 enum op_kind {
     OP_REGISTER,
@@ -33,23 +33,23 @@ enum op_kind {
 };
 
 struct client {
-    unsigned number_of_client;
+    unsigned id;
     uint64_t session, number, acked;
     enum op_kind kind;
-    unsigned thing; /* or guesser */
+    unsigned key; /* or guesser */
     uint64_t began_us;
     uint64_t version; /* what must be seen at least: as known when the operation began */
     uint32_t guesses;
-    enum thing_state thing_state;
+    enum key_state key_state;
     uint64_t last_server;
-    unsigned attempt;     /* of this client, ever: answers of earlier ones are stale */
-    bool is_out, is_sent; /* has an operation; has asked a server and hears nothing yet */
+    unsigned attempt;            /* of this client, ever: answers of earlier ones are stale */
+    bool has_operation, is_sent; /* has an operation; has asked a server and hears nothing yet */
 };
 
 /* One attempt of one operation at one server. */
 struct attempt {
     struct client *client;
-    struct life *life;
+    struct incarnation *incarnation;
     unsigned attempt;
     struct client op; /* as it was sent */
     enum km_err err;
@@ -58,7 +58,7 @@ struct attempt {
 };
 
 void id_bytes(uint64_t n, uint8_t id[KM_ID_LEN]);
-uint64_t thing_id(unsigned thing);
+uint64_t key_id(unsigned key);
 void identity_of(const struct client *op, char ret[64]);
 void hash_of(const struct client *op, uint8_t hash[32]);
 /* malloc'ed, for km_replica_propose. */
@@ -68,8 +68,8 @@ bool does_revoke(enum op_kind kind);
 const char *name_of(const struct client *client);
 
 /* A struct attempt arrives at its server, which ends with `answer`. */
-void service_ask(void *arg);
+void service_handle(void *arg);
 /* Takes the attempt. */
-void answer(struct attempt *a, enum km_err err);
+void send_reply(struct attempt *a, enum km_err err);
 
 #endif

@@ -24,21 +24,22 @@ static void names_of(const struct node *node, char dir[32], char name[32])
 }
 
 /* km_disk_provision without its looks around, and with an identity from the seed. */
-void folder_make(const struct node *node)
+void directory_create(const struct node *node)
 {
-    struct km_folder_identity identity = {.cluster = CLUSTER, .server_id = node->id};
+    struct km_disk_identity identity = {.cluster = CLUSTER, .server_id = node->id};
     struct km_sql_meta meta = {.first = 1};
-    struct km_mark_state mark = {0};
+    struct km_watermark_state watermark = {0};
     char dir[32];
     struct km_error error = {0};
     int dir_fd;
 
     names_of(node, dir, identity.name);
     for (size_t i = 0; i < sizeof(identity.instance); i++)
-        meta.instance[i] = mark.instance[i] = identity.instance[i] = (uint8_t)rnd();
+        meta.instance[i] = watermark.instance[i] = identity.instance[i] = (uint8_t)rnd();
     dir_fd = open(dir, O_RDONLY | O_DIRECTORY);
-    if (km_sql_create(dir, &meta, &error) != KM_OK || km_mark_create(dir_fd, &mark) != KM_OK ||
-        km_folder_write_identity(dir_fd, &identity, &error) != KM_OK)
+    if (km_sql_create(dir, &meta, &error) != KM_OK ||
+        km_watermark_create(dir_fd, &watermark) != KM_OK ||
+        km_disk_identity_write(dir_fd, &identity, &error) != KM_OK)
         fail("server %llu: no folder: %s", (unsigned long long)node->id, error.reason);
 }
 
@@ -52,7 +53,7 @@ static enum km_err open_writer(const struct node *node, struct km_disk_writer *r
     return km_disk_writer_open(dir, NULL, CLUSTER, node->id, name, ret, error);
 }
 
-void folder_bootstrap(const struct node *node, const struct raft_configuration *configuration)
+void directory_bootstrap(const struct node *node, const struct raft_configuration *configuration)
 {
     struct km_disk_writer writer;
     struct km_error error = {0};
@@ -64,22 +65,23 @@ void folder_bootstrap(const struct node *node, const struct raft_configuration *
     km_disk_writer_close(&writer);
 }
 
-enum km_err folder_load(struct life *life, struct km_disk_state *ret, struct km_error *error)
+enum km_err directory_load(struct incarnation *incarnation, struct km_disk_state *ret,
+                           struct km_error *error)
 {
-    struct km_disk_writer *writer = &life->writer;
-    enum km_err err = open_writer(life->node, writer, error);
+    struct km_disk_writer *writer = &incarnation->writer;
+    enum km_err err = open_writer(incarnation->node, writer, error);
 
     if (err != KM_OK)
         return err;
-    if (sim.plants.no_full_sync &&
+    if (sim.mutant.no_full_sync &&
         sqlite3_exec(writer->sql.db, "PRAGMA synchronous=NORMAL", NULL, NULL, NULL) != SQLITE_OK)
         abort();
-    if (sim.plants.no_mark)
-        writer->mark.state.last = 0;
+    if (sim.mutant.no_watermark)
+        writer->watermark.state.last = 0;
     return km_disk_writer_load(writer, ret, error);
 }
 
-struct disk_op *folder_next(struct disk_op *op)
+struct disk_op *directory_next_transaction(struct disk_op *op)
 {
     if (op->kind == OP_PUT)
         return op->next;
@@ -99,11 +101,11 @@ static void write_snapshot(struct km_disk_writer *writer, const struct disk_op *
         km_disk_writer_collect(writer);
 }
 
-void folder_write(void *arg)
+void directory_write(void *arg)
 {
     const struct disk_op *op = arg;
-    const struct disk_op *end = folder_next(arg);
-    struct km_disk_writer *writer = &op->life->writer;
+    const struct disk_op *end = directory_next_transaction(arg);
+    struct km_disk_writer *writer = &op->incarnation->writer;
     bool is_vote = op->kind == OP_VOTE;
 
     if (op->kind == OP_PUT) {
@@ -117,22 +119,22 @@ void folder_write(void *arg)
             km_disk_writer_set_vote(writer, op->index, op->n);
         if (op->kind == OP_APPEND)
             km_disk_writer_append(writer, op->index, op->entries, op->n);
-        if (sim.plants.no_lower)
-            writer->mark.state.last = 0;
+        if (sim.mutant.no_lower)
+            writer->watermark.state.last = 0;
         if (op->kind == OP_TRUNCATE)
             km_disk_writer_truncate(writer, op->index);
     }
 
     km_disk_writer_commit(writer, is_vote);
-    km_disk_writer_rest(writer);
+    km_disk_writer_maintain(writer);
 }
 
-struct raft_snapshot *folder_get(struct life *life)
+struct raft_snapshot *directory_read_snapshot(struct incarnation *incarnation)
 {
     struct raft_snapshot *snapshot;
 
-    km_disk_writer_get_start(&life->writer);
-    while ((snapshot = km_disk_writer_get_step(&life->writer)) == NULL)
+    km_disk_writer_get_start(&incarnation->writer);
+    while ((snapshot = km_disk_writer_get_step(&incarnation->writer)) == NULL)
         continue;
 
     return snapshot;
@@ -143,7 +145,7 @@ static bool is_same(const void *a, size_t a_len, const void *b, size_t b_len)
     return a_len == b_len && (a_len == 0 || memcmp(a, b, a_len) == 0);
 }
 
-const char *folder_differs(const struct node *node, const struct km_disk_state *state)
+const char *directory_difference(const struct node *node, const struct km_disk_state *state)
 {
     const struct raft_snapshot *snapshot = state->snapshot;
 
@@ -170,8 +172,10 @@ const char *folder_differs(const struct node *node, const struct km_disk_state *
             !is_same(state->entries[i].buf.base, state->entries[i].buf.len, node->entries[i].data,
                      node->entries[i].len))
             return "entries";
-    if (!node->is_flipped && !is_same(state->claims, state->n_claims * sizeof(state->claims[0]),
-                                      node->claims, node->n_claims * sizeof(node->claims[0])))
+    if (!node->is_flipped &&
+        !is_same(state->peer_watermarks,
+                 state->n_peer_watermarks * sizeof(state->peer_watermarks[0]),
+                 node->peer_watermarks, node->n_peer_watermarks * sizeof(node->peer_watermarks[0])))
         return "memory of the others";
 
     return NULL;
@@ -182,5 +186,5 @@ uint32_t __real_km_crc32c(uint32_t crc, const void *data, size_t len);
 uint32_t __wrap_km_crc32c(uint32_t crc, const void *data, size_t len);
 uint32_t __wrap_km_crc32c(uint32_t crc, const void *data, size_t len)
 {
-    return sim.plants.no_crc ? 0 : __real_km_crc32c(crc, data, len);
+    return sim.mutant.no_crc ? 0 : __real_km_crc32c(crc, data, len);
 }

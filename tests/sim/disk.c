@@ -15,9 +15,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-static struct life *life_of(struct km_disk *disk)
+static struct incarnation *incarnation_of(struct km_disk *disk)
 {
-    return (struct life *)((char *)disk - offsetof(struct life, disk));
+    return (struct incarnation *)((char *)disk - offsetof(struct incarnation, disk));
 }
 
 static void *copy(const void *data, size_t len)
@@ -147,24 +147,24 @@ static struct disk_op *pop_op(struct node *node)
 }
 
 /* The folder has everything of a transaction as soon as its first operation is done. */
-static void write_folder(struct disk_op *op)
+static void write_directory(struct disk_op *op)
 {
-    if (!sim.has_folders || op->is_written)
+    if (!sim.has_real_storage || op->is_written)
         return;
 
-    folder_write(op);
-    for (const struct disk_op *end = folder_next(op); op != end; op = op->next)
+    directory_write(op);
+    for (const struct disk_op *end = directory_next_transaction(op); op != end; op = op->next)
         op->is_written = true;
 }
 
 static void on_done(void *arg)
 {
-    struct life *life = arg;
+    struct incarnation *incarnation = arg;
     struct disk_op *op;
 
-    write_folder(life->node->ops);
-    op = pop_op(life->node);
-    make_durable(life->node, op);
+    write_directory(incarnation->node->ops);
+    op = pop_op(incarnation->node);
+    make_durable(incarnation->node, op);
     if (op->cb != NULL && !op->is_early)
         op->cb(op->arg);
     free(op);
@@ -184,21 +184,21 @@ static uint64_t latency(struct node *node)
     return chance(0.01) ? rnd_between(2 * MS, 40 * MS) : rnd_between(50, 1500);
 }
 
-static void enqueue(struct life *life, struct disk_op op)
+static void enqueue(struct incarnation *incarnation, struct disk_op op)
 {
-    struct node *node = life->node;
+    struct node *node = incarnation->node;
     struct disk_op *own = malloc(sizeof(*own));
 
     *own = op;
     own->next = NULL;
-    own->life = life;
+    own->incarnation = incarnation;
     if (node->disk_free_at < sim.now)
         node->disk_free_at = sim.now;
 
     node->disk_free_at += op.kind == OP_TRUNCATE ? 20 : latency(node);
 
     /* answered at once, written 30 ms later, the entries copied as a page cache would */
-    if (sim.plants.no_sync && op.kind == OP_APPEND) {
+    if (sim.mutant.no_sync && op.kind == OP_APPEND) {
         struct raft_entry *copies = calloc(op.n, sizeof(*copies));
 
         for (unsigned i = 0; i < op.n; i++) {
@@ -208,32 +208,33 @@ static void enqueue(struct life *life, struct disk_op op)
 
         own->entries = copies;
         own->is_early = true;
-        at(sim.now + 50, life, on_early, own);
+        at(sim.now + 50, incarnation, on_early, own);
         node->disk_free_at += 30 * MS;
     }
 
     *node->ops_tail = own;
     node->ops_tail = &own->next;
-    at(node->disk_free_at, life, on_done, life);
+    at(node->disk_free_at, incarnation, on_done, incarnation);
 }
 
 /* What is read back is what was written, with or without the transaction that a crash interrupted.
  */
-static enum km_err load_folder(struct life *life, struct km_disk_state *ret, struct km_error *error)
+static enum km_err load_directory(struct incarnation *incarnation, struct km_disk_state *ret,
+                                  struct km_error *error)
 {
-    struct node *node = life->node;
-    struct disk_op *op = node->doubtful;
-    enum km_err err = folder_load(life, ret, error);
+    struct node *node = incarnation->node;
+    struct disk_op *op = node->interrupted;
+    enum km_err err = directory_load(incarnation, ret, error);
     const char *what;
 
     if (err != KM_OK)
         return err;
-    if (op != NULL && folder_differs(node, ret) != NULL)
-        for (const struct disk_op *end = folder_next(op); op != end; op = op->next)
+    if (op != NULL && directory_difference(node, ret) != NULL)
+        for (const struct disk_op *end = directory_next_transaction(op); op != end; op = op->next)
             make_durable(node, op);
 
-    node->doubtful = NULL;
-    if ((what = folder_differs(node, ret)) != NULL)
+    node->interrupted = NULL;
+    if ((what = directory_difference(node, ret)) != NULL)
         fail("server %llu: its folder gives back another %s than it was given%s",
              (unsigned long long)node->id, what,
              node->is_flipped ? ", and does not name the flipped bit" : "");
@@ -243,18 +244,18 @@ static enum km_err load_folder(struct life *life, struct km_disk_state *ret, str
 static enum km_err disk_load(struct km_disk *disk, struct km_disk_state *ret,
                              struct km_error *error)
 {
-    struct node *node = life_of(disk)->node;
+    struct node *node = incarnation_of(disk)->node;
 
-    if (sim.has_folders)
-        return load_folder(life_of(disk), ret, error);
+    if (sim.has_real_storage)
+        return load_directory(incarnation_of(disk), ret, error);
 
     memset(ret, 0, sizeof(*ret));
     ret->term = node->term;
     ret->voted_for = node->vote;
     ret->start_index = node->start;
     ret->n_entries = node->n_entries;
-    memcpy(ret->claims, node->claims, sizeof(ret->claims));
-    ret->n_claims = node->n_claims;
+    memcpy(ret->peer_watermarks, node->peer_watermarks, sizeof(ret->peer_watermarks));
+    ret->n_peer_watermarks = node->n_peer_watermarks;
     if (node->snapshot.index != 0) {
         ret->snapshot = raft_calloc(1, sizeof(*ret->snapshot));
         *ret->snapshot = node->snapshot;
@@ -296,24 +297,24 @@ void disk_bootstrap(struct node *node, const struct raft_configuration *configur
     make_durable(node, &op);
     node->term = 1;
     raft_free(buf.base);
-    if (sim.has_folders)
-        folder_bootstrap(node, configuration);
+    if (sim.has_real_storage)
+        directory_bootstrap(node, configuration);
 }
 
-static void write_vote(struct life *life)
+static void write_vote(struct incarnation *incarnation)
 {
-    if (sim.has_folders)
-        folder_write(&(struct disk_op){.kind = OP_VOTE,
-                                       .life = life,
-                                       .index = life->node->term,
-                                       .n = (unsigned)life->node->vote});
+    if (sim.has_real_storage)
+        directory_write(&(struct disk_op){.kind = OP_VOTE,
+                                          .incarnation = incarnation,
+                                          .index = incarnation->node->term,
+                                          .n = (unsigned)incarnation->node->vote});
 }
 
 /* Durable by itself: what is queued before it may still be lost, which is worse than a real disk's
  * order and must do no harm either. */
 static void disk_set_term(struct km_disk *disk, raft_term term)
 {
-    struct node *node = life_of(disk)->node;
+    struct node *node = incarnation_of(disk)->node;
 
     if (term == node->term)
         return;
@@ -321,47 +322,47 @@ static void disk_set_term(struct km_disk *disk, raft_term term)
     trace("server %llu: term %llu", (unsigned long long)node->id, term);
     node->term = term;
     node->vote = 0;
-    write_vote(life_of(disk));
+    write_vote(incarnation_of(disk));
 }
 
 static void disk_set_vote(struct km_disk *disk, raft_id id)
 {
-    struct node *node = life_of(disk)->node;
+    struct node *node = incarnation_of(disk)->node;
 
     trace("server %llu: votes for %llu in term %llu", (unsigned long long)node->id, id, node->term);
     node->vote = id;
     node->voted_us = sim.now;
-    write_vote(life_of(disk));
+    write_vote(incarnation_of(disk));
     if (id != 0 && id != node->id)
-        scene_on_vote(node);
+        scenario_on_vote(node);
 }
 
 static void disk_append(struct km_disk *disk, raft_index first, const struct raft_entry *entries,
                         unsigned n, km_disk_cb cb, void *arg)
 {
     enqueue(
-        life_of(disk),
+        incarnation_of(disk),
         (struct disk_op){
             .kind = OP_APPEND, .index = first, .entries = entries, .n = n, .cb = cb, .arg = arg});
 }
 
 static void disk_truncate(struct km_disk *disk, raft_index index)
 {
-    struct node *node = life_of(disk)->node;
+    struct node *node = incarnation_of(disk)->node;
 
-    enqueue(life_of(disk), (struct disk_op){.kind = OP_TRUNCATE, .index = index});
+    enqueue(incarnation_of(disk), (struct disk_op){.kind = OP_TRUNCATE, .index = index});
     if (index < node->start + node->n_entries)
-        scene_on_truncate(node);
+        scenario_on_truncate(node);
 }
 
-static void on_own_snapshot(void *arg)
+static void on_local_snapshot(void *arg)
 {
     struct disk_op *op = arg;
 
-    if (op->snapshot->index > op->life->node->snapshot.index)
-        write_folder(op);
-    op->life->own_put = NULL;
-    make_durable(op->life->node, op);
+    if (op->snapshot->index > op->incarnation->node->snapshot.index)
+        write_directory(op);
+    op->incarnation->local_put = NULL;
+    make_durable(op->incarnation->node, op);
     op->cb(op->arg);
     free(op);
 }
@@ -369,40 +370,42 @@ static void on_own_snapshot(void *arg)
 static void disk_snapshot_put(struct km_disk *disk, unsigned trailing,
                               const struct raft_snapshot *snapshot, km_disk_cb cb, void *arg)
 {
-    struct life *life = life_of(disk);
+    struct incarnation *incarnation = incarnation_of(disk);
     struct disk_op *op;
 
     if (trailing == 0) {
-        enqueue(life, (struct disk_op){.kind = OP_PUT, .snapshot = snapshot, .cb = cb, .arg = arg});
-        scene_on_install(life->node);
+        enqueue(incarnation,
+                (struct disk_op){.kind = OP_PUT, .snapshot = snapshot, .cb = cb, .arg = arg});
+        scenario_on_install(incarnation->node);
         return;
     }
 
     op = malloc(sizeof(*op));
     *op = (struct disk_op){.kind = OP_PUT,
-                           .life = life,
+                           .incarnation = incarnation,
                            .snapshot = snapshot,
                            .trailing = trailing,
                            .cb = cb,
                            .arg = arg};
-    life->own_put = op;
-    if (life->node->disk_free_at >
+    incarnation->local_put = op;
+    if (incarnation->node->disk_free_at >
         sim.now) /* it may be late, but overtakes no append that came before it */
-        at(life->node->disk_free_at + rnd_between(1 * MS, 150 * MS), life, on_own_snapshot, op);
+        at(incarnation->node->disk_free_at + rnd_between(1 * MS, 150 * MS), incarnation,
+           on_local_snapshot, op);
     else
-        at(sim.now + rnd_between(1 * MS, 150 * MS), life, on_own_snapshot, op);
+        at(sim.now + rnd_between(1 * MS, 150 * MS), incarnation, on_local_snapshot, op);
 }
 
 static void on_get(void *arg)
 {
     struct disk_op *op = arg;
-    struct node *node = op->life->node;
+    struct node *node = op->incarnation->node;
     struct raft_snapshot *snapshot = raft_calloc(1, sizeof(*snapshot));
 
     if (node->snapshot.index == 0)
         fail("server %llu reads a snapshot that it never took", (unsigned long long)node->id);
-    if (sim.has_folders) {
-        struct raft_snapshot *found = folder_get(op->life);
+    if (sim.has_real_storage) {
+        struct raft_snapshot *found = directory_read_snapshot(op->incarnation);
 
         if (found->index != node->snapshot.index || found->bufs[0].len != node->snapshot_buf.len ||
             memcmp(found->bufs[0].base, node->snapshot_buf.base, node->snapshot_buf.len) != 0)
@@ -424,19 +427,19 @@ static void on_get(void *arg)
 static void disk_snapshot_get(struct km_disk *disk, km_disk_snapshot_cb cb, void *arg)
 {
     struct disk_op *op = malloc(sizeof(*op));
-    struct life *life = life_of(disk);
+    struct incarnation *incarnation = incarnation_of(disk);
 
-    if (life->read_us != 0 && local_us(life->node) < life->read_us + 950 * MS)
+    if (incarnation->read_us != 0 && local_us(incarnation->node) < incarnation->read_us + 950 * MS)
         fail("server %llu reads its snapshot twice within a second",
-             (unsigned long long)life->node->id);
-    life->read_us = local_us(life->node);
-    *op = (struct disk_op){.life = life, .get_cb = cb, .arg = arg};
-    at(sim.now + (sim.now < life->node->disk_slow_until ? rnd_between(500 * MS, 900 * MS)
-                                                        : rnd_between(1 * MS, 100 * MS)),
-       op->life, on_get, op);
+             (unsigned long long)incarnation->node->id);
+    incarnation->read_us = local_us(incarnation->node);
+    *op = (struct disk_op){.incarnation = incarnation, .get_cb = cb, .arg = arg};
+    at(sim.now + (sim.now < incarnation->node->disk_slow_until ? rnd_between(500 * MS, 900 * MS)
+                                                               : rnd_between(1 * MS, 100 * MS)),
+       op->incarnation, on_get, op);
 }
 
-static void scrub_folder(void *arg)
+static void scrub_directory(void *arg)
 {
     struct km_disk_writer *writer = arg;
 
@@ -447,30 +450,31 @@ static void scrub_folder(void *arg)
 
 static void disk_scrub(struct km_disk *disk)
 {
-    struct life *life = life_of(disk);
+    struct incarnation *incarnation = incarnation_of(disk);
 
-    life->scrubbed = life->node->start - 1;
-    if (sim.has_folders)
-        scrub_folder(&life->writer);
+    incarnation->scrubbed = incarnation->node->start - 1;
+    if (sim.has_real_storage)
+        scrub_directory(&incarnation->writer);
 }
 
-static void disk_remember(struct km_disk *disk, const struct km_claim *claims, size_t n)
+static void disk_save_peer_watermarks(struct km_disk *disk,
+                                      const struct km_peer_watermark *peer_watermarks, size_t n)
 {
-    struct node *node = life_of(disk)->node;
+    struct node *node = incarnation_of(disk)->node;
 
-    memcpy(node->claims, claims, n * sizeof(*claims));
-    node->n_claims = n;
-    if (sim.has_folders)
-        km_disk_writer_remember(&life_of(disk)->writer, claims, n);
+    memcpy(node->peer_watermarks, peer_watermarks, n * sizeof(*peer_watermarks));
+    node->n_peer_watermarks = n;
+    if (sim.has_real_storage)
+        km_disk_writer_save_peer_watermarks(&incarnation_of(disk)->writer, peer_watermarks, n);
 }
 
 static unsigned short disk_capacity(struct km_disk *disk)
 {
-    return sim.now < life_of(disk)->node->disk_full_until ? 1000 : 65535;
+    return sim.now < incarnation_of(disk)->node->disk_full_until ? 1000 : 65535;
 }
 
 struct closing {
-    struct life *life;
+    struct incarnation *incarnation;
     km_disk_cb cb;
     void *arg;
 };
@@ -479,8 +483,8 @@ static void on_close(void *arg)
 {
     struct closing *closing = arg;
 
-    if (sim.has_folders)
-        km_disk_writer_close(&closing->life->writer);
+    if (sim.has_real_storage)
+        km_disk_writer_close(&closing->incarnation->writer);
     closing->cb(closing->arg);
     free(closing);
 }
@@ -488,34 +492,36 @@ static void on_close(void *arg)
 static void disk_close(struct km_disk *disk, km_disk_cb cb, void *arg)
 {
     struct closing *closing = malloc(sizeof(*closing));
-    struct life *life = life_of(disk);
-    uint64_t end = life->node->disk_free_at > sim.now ? life->node->disk_free_at : sim.now;
+    struct incarnation *incarnation = incarnation_of(disk);
+    uint64_t end =
+        incarnation->node->disk_free_at > sim.now ? incarnation->node->disk_free_at : sim.now;
 
-    *closing = (struct closing){life, cb, arg};
-    at(end + 200 * MS, life, on_close, closing); /* after every snapshot under way */
+    *closing = (struct closing){incarnation, cb, arg};
+    at(end + 200 * MS, incarnation, on_close, closing); /* after every snapshot under way */
 }
 
 /* The crash comes in the middle of a transaction: of the queue's next one, else of an own snapshot,
  * else of a vote. */
-static void crash_folder(struct node *node, struct life *life, bool is_power_out)
+static void crash_directory(struct node *node, struct incarnation *incarnation, bool is_power_out)
 {
     while (node->ops != NULL && node->ops->is_written)
         make_durable(node, pop_op(node));
-    if (life->replica != NULL &&
-        life->writer.dir != NULL) { /* has read its folder, and not closed it */
-        bool is_scrubbing = sim.erase_period_ms != 0 && !life->has_ended && chance(0.3);
+    if (incarnation->replica != NULL &&
+        incarnation->writer.dir != NULL) { /* has read its folder, and not closed it */
+        bool is_scrubbing = sim.erase_period_ms != 0 && !incarnation->has_ended && chance(0.3);
 
-        if (is_scrubbing && !process_run(scrub_folder, &life->writer, (unsigned)rnd_between(1, 40)))
-            life->has_ended = true;
-        node->doubtful = node->ops != NULL ? node->ops : life->own_put;
-        if (node->doubtful == NULL) {
-            node->doubtful = calloc(1, sizeof(*node->doubtful));
-            *node->doubtful =
-                (struct disk_op){.kind = OP_VOTE, .life = life, .index = node->term + 1};
+        if (is_scrubbing &&
+            !process_run(scrub_directory, &incarnation->writer, (unsigned)rnd_between(1, 40)))
+            incarnation->has_ended = true;
+        node->interrupted = node->ops != NULL ? node->ops : incarnation->local_put;
+        if (node->interrupted == NULL) {
+            node->interrupted = calloc(1, sizeof(*node->interrupted));
+            *node->interrupted = (struct disk_op){
+                .kind = OP_VOTE, .incarnation = incarnation, .index = node->term + 1};
         }
 
-        if (!life->has_ended &&
-            !process_run(folder_write, node->doubtful, (unsigned)rnd_between(1, 16)))
+        if (!incarnation->has_ended &&
+            !process_run(directory_write, node->interrupted, (unsigned)rnd_between(1, 16)))
             trace("server %llu: was in the middle of a write", (unsigned long long)node->id);
     }
 
@@ -523,14 +529,14 @@ static void crash_folder(struct node *node, struct life *life, bool is_power_out
         files_cut_power(node);
 }
 
-void disk_crash(struct node *node, struct life *life, bool is_power_out)
+void disk_crash(struct node *node, struct incarnation *incarnation, bool is_power_out)
 {
     unsigned kept = 0;
 
-    if (sim.has_folders)
-        crash_folder(node, life, is_power_out);
+    if (sim.has_real_storage)
+        crash_directory(node, incarnation, is_power_out);
 
-    while (!sim.has_folders && node->ops != NULL && chance(0.5)) {
+    while (!sim.has_real_storage && node->ops != NULL && chance(0.5)) {
         struct disk_op *op = pop_op(node);
 
         make_durable(node, op);
@@ -538,7 +544,7 @@ void disk_crash(struct node *node, struct life *life, bool is_power_out)
         kept++;
     }
 
-    if (sim.plants.torn_install && node->ops != NULL && node->ops->kind == OP_PUT) {
+    if (sim.mutant.torn_install && node->ops != NULL && node->ops->kind == OP_PUT) {
         cut_entries(node, 0);
         node->start = node->ops->snapshot->index + 1;
     }
@@ -548,7 +554,7 @@ void disk_crash(struct node *node, struct life *life, bool is_power_out)
     node->ops = NULL;
     node->ops_tail = &node->ops;
     node->disk_free_at = 0;
-    if (sim.plants.forget_vote || (sim.plants.late_vote && sim.now < node->voted_us + 5 * MS))
+    if (sim.mutant.forget_vote || (sim.mutant.late_vote && sim.now < node->voted_us + 5 * MS))
         node->vote = 0;
 }
 
@@ -573,17 +579,17 @@ void disk_copy(const struct node *node, struct node *ret)
 }
 
 /* Whether its disk has less than it said. */
-static bool has_forgotten(const struct node *node, const struct km_claim *said)
+static bool is_behind(const struct node *node, const struct km_peer_watermark *announced)
 {
     bool has_own = node->n_entries > 0 && node->entries[node->n_entries - 1].term == node->term;
 
-    if (node->term != said->term)
-        return node->term < said->term;
-    return (said->vote != 0 && node->vote != said->vote) ||
-           said->last > (has_own ? node->start + node->n_entries - 1 : 0);
+    if (node->term != announced->term)
+        return node->term < announced->term;
+    return (announced->vote != 0 && node->vote != announced->vote) ||
+           announced->last > (has_own ? node->start + node->n_entries - 1 : 0);
 }
 
-void disk_put_back(struct node *node, const struct node *copy)
+void disk_restore_copy(struct node *node, const struct node *copy)
 {
     node->term = copy->term;
     node->vote = copy->vote;
@@ -593,22 +599,24 @@ void disk_put_back(struct node *node, const struct node *copy)
     node->cap_entries = copy->cap_entries;
     node->snapshot = copy->snapshot;
     node->snapshot_buf = copy->snapshot_buf;
-    memcpy(node->claims, copy->claims, sizeof(node->claims));
-    node->n_claims = copy->n_claims;
+    memcpy(node->peer_watermarks, copy->peer_watermarks, sizeof(node->peer_watermarks));
+    node->n_peer_watermarks = copy->n_peer_watermarks;
 
     for (unsigned i = 0; i < sim.n_nodes; i++) {
-        const struct life *life = sim.nodes[i].life;
+        const struct incarnation *incarnation = sim.nodes[i].incarnation;
 
-        node->is_old =
-            node->is_old || (life != NULL && has_forgotten(node, &life->heard[node - sim.nodes]));
-        for (size_t k = 0; life != NULL && k < sim.nodes[i].n_claims; k++)
-            node->is_old = node->is_old || (sim.nodes[i].claims[k].id == node->id &&
-                                            has_forgotten(node, &sim.nodes[i].claims[k]));
+        node->has_stale_disk =
+            node->has_stale_disk ||
+            (incarnation != NULL && is_behind(node, &incarnation->heard[node - sim.nodes]));
+        for (size_t k = 0; incarnation != NULL && k < sim.nodes[i].n_peer_watermarks; k++)
+            node->has_stale_disk =
+                node->has_stale_disk || (sim.nodes[i].peer_watermarks[k].id == node->id &&
+                                         is_behind(node, &sim.nodes[i].peer_watermarks[k]));
     }
 
     trace("server %llu: a copy of its disk is put back, term %llu, log to %llu%s",
           (unsigned long long)node->id, node->term, node->start + node->n_entries - 1,
-          node->is_old ? ": too old" : "");
+          node->has_stale_disk ? ": too old" : "");
 }
 
 const struct km_disk_ops sim_disk_ops = {
@@ -621,7 +629,7 @@ const struct km_disk_ops sim_disk_ops = {
     .snapshot_put = disk_snapshot_put,
     .snapshot_get = disk_snapshot_get,
     .scrub = disk_scrub,
-    .remember = disk_remember,
+    .save_peer_watermarks = disk_save_peer_watermarks,
     .capacity = disk_capacity,
     .close = disk_close,
 };

@@ -14,7 +14,7 @@ struct sim sim;
 
 struct event {
     uint64_t at, number;
-    struct life *life;
+    struct incarnation *incarnation;
     void (*fn)(void *arg);
     void *arg;
 };
@@ -141,9 +141,9 @@ static struct event pop(void)
     return first;
 }
 
-void at(uint64_t at_us, struct life *life, void (*fn)(void *arg), void *arg)
+void at(uint64_t at_us, struct incarnation *incarnation, void (*fn)(void *arg), void *arg)
 {
-    push((struct event){at_us < sim.now ? sim.now : at_us, ++sim.sequence, life, fn, arg});
+    push((struct event){at_us < sim.now ? sim.now : at_us, ++sim.sequence, incarnation, fn, arg});
 }
 
 bool run_next(void)
@@ -155,10 +155,10 @@ bool run_next(void)
 
     event = pop();
     sim.now = event.at;
-    if (event.life != NULL && event.life->is_over)
+    if (event.incarnation != NULL && event.incarnation->is_over)
         return true;
-    if (event.life != NULL && event.life->node->paused_until > sim.now) {
-        event.at = event.life->node->paused_until; /* keeps its number: the order stays */
+    if (event.incarnation != NULL && event.incarnation->node->paused_until > sim.now) {
+        event.at = event.incarnation->node->paused_until; /* keeps its number: the order stays */
         push(event);
         return true;
     }
@@ -166,12 +166,12 @@ bool run_next(void)
     sim.n_events++;
     mix(sim.now);
     mix(event.number);
-    if (!sim.has_folders)
+    if (!sim.has_real_storage)
         event.fn(event.arg);
     else if (!process_run(event.fn, event.arg, 0))
-        server_ended(event.life);
-    if (event.life != NULL && !event.life->is_over)
-        check_node(event.life->node);
+        server_ended(event.incarnation);
+    if (event.incarnation != NULL && !event.incarnation->is_over)
+        check_node(event.incarnation->node);
 
     check_leases();
     return true;

@@ -19,8 +19,8 @@ static struct node *pick(bool is_up)
     for (int i = 0; i < 20; i++) {
         struct node *node = &sim.nodes[rnd_below(sim.n_nodes)];
 
-        if (!node->is_removed && (node->life != NULL) == is_up &&
-            (!is_up || node->life->replica != NULL))
+        if (!node->is_removed && (node->incarnation != NULL) == is_up &&
+            (!is_up || node->incarnation->replica != NULL))
             return node;
     }
 
@@ -31,21 +31,21 @@ void boot_later(void *arg)
 {
     struct node *node = arg;
 
-    if (node->life != NULL && node->life->is_stopping) /* its disk is slow */
+    if (node->incarnation != NULL && node->incarnation->is_stopping) /* its disk is slow */
         at(sim.now + 100 * MS, NULL, boot_later, node);
-    else if (node->life == NULL && !node->is_removed)
+    else if (node->incarnation == NULL && !node->is_removed)
         server_boot(node, false);
 }
 
 void crash(struct node *node, uint64_t down_us)
 {
-    if (node == NULL || node->life == NULL)
+    if (node == NULL || node->incarnation == NULL)
         return;
     server_crash(node, chance(0.3));
     at(sim.now + down_us, NULL, boot_later, node);
 }
 
-void mend(void *arg)
+void heal_network(void *arg)
 {
     (void)arg;
     if (sim.is_healed)
@@ -55,30 +55,30 @@ void mend(void *arg)
     memset(sim.cut, 0, sizeof(sim.cut));
 }
 
-static void calm(void *arg)
+static void restore_link_quality(void *arg)
 {
     (void)arg;
     sim.loss = 0.002;
     sim.delay_max_us = 1500;
 }
 
-void isolate(const struct node *node, bool is_in, bool is_out)
+void isolate(const struct node *node, bool is_in, bool has_operation)
 {
     trace("server %llu: cut off%s%s", (unsigned long long)node->id, is_in ? " in" : "",
-          is_out ? " out" : "");
+          has_operation ? " out" : "");
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         if (&sim.nodes[i] == node)
             continue;
         if (is_in)
             net_cut(i, index_of(node), true);
-        if (is_out)
+        if (has_operation)
             net_cut(index_of(node), i, true);
     }
 }
 
 /* --- members --- */
 
-void retire(void *arg)
+void decommission(void *arg)
 {
     struct node *node = arg;
 
@@ -97,7 +97,7 @@ static void on_changed(void *arg, enum km_err err, uint64_t index, const Kml__Re
     (void)result;
     sim.is_changing = false;
     if (err == KM_OK && node->is_leaving)
-        at(sim.now + 1000 * MS, NULL, retire, node);
+        at(sim.now + 1000 * MS, NULL, decommission, node);
     if (err != KM_OK && err != KM_ERR_EXISTS && !node->is_leaving)
         at(sim.now + 500 * MS, NULL, add, node);
     if (err != KM_OK && err != KM_ERR_NOT_FOUND && node->is_refused)
@@ -109,7 +109,7 @@ void remove_member(const struct node *at_node, struct node *node)
 {
     sim.is_changing = true;
     node->is_leaving = true;
-    km_member_remove(at_node->life->replica, node->id, 4000, on_changed, node);
+    km_member_remove(at_node->incarnation->replica, node->id, 4000, on_changed, node);
 }
 
 /* Until it is a voter, as an operator would: an add that was cut short leaves a member that gets no
@@ -121,8 +121,8 @@ static void add(void *arg)
 
     if (node->is_removed || node->is_leaving || sim.now + 5000 * MS > sim.end_us)
         return;
-    if (at_node == NULL || sim.is_changing || at_node->life->is_stopping ||
-        at_node->paused_until > sim.now || !at_node->life->replica->is_started) {
+    if (at_node == NULL || sim.is_changing || at_node->incarnation->is_stopping ||
+        at_node->paused_until > sim.now || !at_node->incarnation->replica->is_started) {
         at(sim.now + 100 * MS, NULL, add, node);
         return;
     }
@@ -130,7 +130,7 @@ static void add(void *arg)
     sim.is_changing = true;
     trace("member %llu is to come, asked at %llu", (unsigned long long)node->id,
           (unsigned long long)at_node->id);
-    km_member_add(at_node->life->replica, node->id, node->address, 6000, on_changed, node);
+    km_member_add(at_node->incarnation->replica, node->id, node->address, 6000, on_changed, node);
 }
 
 void change_members(void)
@@ -139,11 +139,11 @@ void change_members(void)
     struct node *node;
     const struct raft_configuration *configuration;
 
-    if (at_node == NULL || sim.is_changing || at_node->life->is_stopping ||
-        at_node->paused_until > sim.now || !at_node->life->replica->is_started)
+    if (at_node == NULL || sim.is_changing || at_node->incarnation->is_stopping ||
+        at_node->paused_until > sim.now || !at_node->incarnation->replica->is_started)
         return;
 
-    configuration = &at_node->life->replica->raft.configuration;
+    configuration = &at_node->incarnation->replica->raft.configuration;
     if (configuration->n > 2 && (configuration->n > 4 || chance(0.5) || sim.n_nodes == NODES_MAX)) {
         node = node_by_id(configuration->servers[rnd_below(configuration->n)].id);
         trace("member %llu is to go, asked at %llu", (unsigned long long)node->id,
@@ -166,8 +166,8 @@ static void replace(void *arg)
 
     if (sim.now + 5000 * MS > sim.end_us)
         return;
-    if (at_node == NULL || sim.is_changing || at_node->life->is_stopping ||
-        at_node->paused_until > sim.now || !at_node->life->replica->is_started) {
+    if (at_node == NULL || sim.is_changing || at_node->incarnation->is_stopping ||
+        at_node->paused_until > sim.now || !at_node->incarnation->replica->is_started) {
         at(sim.now + 100 * MS, NULL, replace, node);
         return;
     }
@@ -183,22 +183,22 @@ void faults_on_refusal(struct node *node)
     at(sim.now, NULL, replace, node);
 }
 
-static void boot_rotten(void *arg)
+static void boot_corrupted(void *arg)
 {
     struct node *node = arg;
 
     sim.is_changing = false;
-    if (node->life == NULL && !node->is_removed)
+    if (node->incarnation == NULL && !node->is_removed)
         server_boot(node, false);
 }
 
-void rot(struct node *node)
+void corrupt_disk(struct node *node)
 {
     const struct node *leader = leader_node();
-    const struct raft *raft = leader != NULL ? &leader->life->replica->raft : NULL;
+    const struct raft *raft = leader != NULL ? &leader->incarnation->replica->raft : NULL;
     unsigned n_voters = 0;
 
-    if (!sim.has_folders || node == NULL || node->life == NULL || leader == NULL ||
+    if (!sim.has_real_storage || node == NULL || node->incarnation == NULL || leader == NULL ||
         sim.is_changing || raft->configuration_uncommitted_index != 0)
         return;
 
@@ -216,7 +216,7 @@ void rot(struct node *node)
     files_flip(node);
     node->is_flipped = true;
     sim.flips++;
-    at(sim.now + rnd_between(20 * MS, 500 * MS), NULL, boot_rotten, node);
+    at(sim.now + rnd_between(20 * MS, 500 * MS), NULL, boot_corrupted, node);
 }
 
 /* --- at random --- */
@@ -231,8 +231,8 @@ static void next_fault(void *arg)
         return;
 
     at(sim.now + rnd_between(100 * MS, 1800 * MS), NULL, next_fault, NULL);
-    if (sim.has_folders && chance(0.08)) {
-        rot(pick(true));
+    if (sim.has_real_storage && chance(0.08)) {
+        corrupt_disk(pick(true));
         return;
     }
 
@@ -254,14 +254,14 @@ static void next_fault(void *arg)
         if (node != NULL)
             isolate(node, true, true);
 
-        at(sim.now + rnd_between(50 * MS, 2500 * MS), NULL, mend, NULL);
+        at(sim.now + rnd_between(50 * MS, 2500 * MS), NULL, heal_network, NULL);
         break;
     case 5:
         node = chance(0.5) && leader != NULL ? leader : pick(true);
         if (node != NULL)
             isolate(node, chance(0.5), chance(0.5));
 
-        at(sim.now + rnd_between(50 * MS, 2000 * MS), NULL, mend, NULL);
+        at(sim.now + rnd_between(50 * MS, 2000 * MS), NULL, heal_network, NULL);
         break;
     case 6: /* one link, one way or both */
         for (unsigned a = (unsigned)rnd_below(sim.n_nodes), b = (unsigned)rnd_below(sim.n_nodes),
@@ -272,7 +272,7 @@ static void next_fault(void *arg)
             trace("link %u-%u is cut", a + 1, b + 1);
         }
 
-        at(sim.now + rnd_between(100 * MS, 2500 * MS), NULL, mend, NULL);
+        at(sim.now + rnd_between(100 * MS, 2500 * MS), NULL, heal_network, NULL);
         break;
     case 7:
         for (int i = 0; i < 4; i++)
@@ -281,7 +281,7 @@ static void next_fault(void *arg)
     case 8:
         sim.loss = 0.05;
         sim.delay_max_us = 40 * MS;
-        at(sim.now + rnd_between(200 * MS, 1500 * MS), NULL, calm, NULL);
+        at(sim.now + rnd_between(200 * MS, 1500 * MS), NULL, restore_link_quality, NULL);
         break;
     case 9:
         node = pick(true);
@@ -318,7 +318,7 @@ static void next_fault(void *arg)
 
 void faults_start(void)
 {
-    if (sim.scene == NULL)
+    if (sim.scenario == NULL)
         at(sim.now + 600 * MS, NULL, next_fault, NULL);
 }
 
@@ -330,14 +330,14 @@ void faults_heal(void)
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         sim.nodes[i].disk_slow_until = sim.nodes[i].disk_full_until = 0;
         sim.nodes[i].paused_until = 0;
-        if (sim.nodes[i].life == NULL && !sim.nodes[i].is_removed)
+        if (sim.nodes[i].incarnation == NULL && !sim.nodes[i].is_removed)
             server_boot(&sim.nodes[i], false);
     }
 }
 
 /* Servers of which it is not known whether they were added or removed: whoever is no member is
  * switched off. */
-void faults_retire(void *arg)
+void faults_decommission(void *arg)
 {
     const struct node *leader = leader_node();
     const struct raft_configuration *configuration;
@@ -347,12 +347,12 @@ void faults_retire(void *arg)
     if (leader == NULL)
         return;
 
-    configuration = &leader->life->replica->raft.configuration;
+    configuration = &leader->incarnation->replica->raft.configuration;
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         is_member = false;
         for (unsigned k = 0; k < configuration->n; k++)
             is_member = is_member || configuration->servers[k].id == sim.nodes[i].id;
         if (!is_member)
-            retire(&sim.nodes[i]);
+            decommission(&sim.nodes[i]);
     }
 }

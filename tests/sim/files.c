@@ -41,7 +41,7 @@ struct file {
     size_t len, cap;        /* a file of length 0 is none */
     struct change *changes; /* the newest first */
 };
-static struct file folders[NODES_MAX][FILES_MAX];
+static struct file directories[NODES_MAX][FILES_MAX];
 
 /* --- processes that end --- */
 
@@ -106,7 +106,7 @@ static void apply(struct file *file, const struct change *change)
     memcpy(file->data + change->at, change->data, change->len);
 }
 
-static void take_back(struct file *file, const struct change *change)
+static void undo(struct file *file, const struct change *change)
 {
     file_resize(file, change->old_len, change->at);
     memcpy(file->data + change->at, change->data + change->len, change->n_old);
@@ -157,7 +157,7 @@ static void file_sync(struct file *file)
 static struct file *file_find(unsigned node, const char *name, bool is_made)
 {
     for (unsigned i = 1; i < FILES_MAX; i++) {
-        struct file *file = &folders[node][i];
+        struct file *file = &directories[node][i];
 
         if (file->name[0] == 0 && is_made)
             strcpy(file->name, name);
@@ -174,18 +174,18 @@ static void file_cut_power(struct file *file)
     struct change *oldest = NULL;
 
     while ((change = file->changes) != NULL) { /* back to what was synced */
-        take_back(file, change);
+        undo(file, change);
         file->changes = change->next;
         change->next = oldest;
         oldest = change;
     }
 
     while ((change = oldest) != NULL) { /* and what the disk had written by itself */
-        uint64_t dice = rnd_below(3);
+        uint64_t roll = rnd_below(3);
 
-        if (dice == 2 && !change->is_cut)
+        if (roll == 2 && !change->is_cut)
             change->len = rnd_below(change->len / SECTOR + 1) * SECTOR;
-        if (dice > 0 && (change->is_cut || change->len > 0))
+        if (roll > 0 && (change->is_cut || change->len > 0))
             apply(file, change);
 
         oldest = change->next;
@@ -196,17 +196,17 @@ static void file_cut_power(struct file *file)
 void files_cut_power(const struct node *node)
 {
     for (unsigned i = 1; i < FILES_MAX; i++)
-        file_cut_power(&folders[node - sim.nodes][i]);
+        file_cut_power(&directories[node - sim.nodes][i]);
 }
 
 void files_flip(const struct node *node)
 {
-    struct file *folder = folders[node - sim.nodes];
+    struct file *directory = directories[node - sim.nodes];
     struct file *file;
     size_t at;
 
     do
-        file = &folder[rnd_between(1, FILES_MAX - 1)];
+        file = &directory[rnd_between(1, FILES_MAX - 1)];
     while (file->len == 0);
     file_sync(file); /* what the page cache had was written before the disk lost it */
     at = rnd_below(file->len);
@@ -306,8 +306,8 @@ static int vfs_sector(sqlite3_file *base)
     return 4096;
 }
 
-static int
-vfs_promises(sqlite3_file *base) /* those that SQLite takes for granted on a disk of ours, too */
+static int vfs_characteristics(
+    sqlite3_file *base) /* those that SQLite takes for granted on a disk of ours, too */
 {
     (void)base;
     return SQLITE_IOCAP_POWERSAFE_OVERWRITE;
@@ -328,7 +328,7 @@ static int vfs_open(sqlite3_vfs *vfs, const char *path, sqlite3_file *base, int 
                                                .xCheckReservedLock = vfs_is_reserved,
                                                .xFileControl = vfs_control,
                                                .xSectorSize = vfs_sector,
-                                               .xDeviceCharacteristics = vfs_promises};
+                                               .xDeviceCharacteristics = vfs_characteristics};
     struct handle *handle = (struct handle *)base;
     const char *name;
     int node = path_parse(path, &name);
@@ -425,14 +425,15 @@ void files_start(void)
 
 static int fd_of(unsigned node, const struct file *file)
 {
-    return FIRST_FD + (int)(node * FILES_MAX) + (file != NULL ? (int)(file - folders[node]) : 0);
+    return FIRST_FD + (int)(node * FILES_MAX) +
+           (file != NULL ? (int)(file - directories[node]) : 0);
 }
 
 static struct file *file_at(int fd)
 {
     unsigned at = (unsigned)(fd - FIRST_FD);
 
-    return &folders[at / FILES_MAX][at % FILES_MAX];
+    return &directories[at / FILES_MAX][at % FILES_MAX];
 }
 
 #define WRAP(type, name, ...)        \
@@ -529,14 +530,14 @@ WRAP(int, fdatasync, int fd)
 
 WRAP(int, fsync, int fd)
 {
-    struct file *folder = file_at(fd);
+    struct file *directory = file_at(fd);
 
     if ((fd - FIRST_FD) % FILES_MAX != 0)
         return __wrap_fdatasync(fd);
 
     for (unsigned i = 1; i < FILES_MAX; i++)
-        if (folder[i].len == 0) /* what was removed from it */
-            file_sync(&folder[i]);
+        if (directory[i].len == 0) /* what was removed from it */
+            file_sync(&directory[i]);
     return 0;
 }
 

@@ -11,11 +11,11 @@
 
 struct message {
     struct node *from, *to;
-    struct life *receiver;
+    struct incarnation *receiver;
     unsigned connection;
     bool is_late;
-    struct km_claim claim; /* what its sender had on its disk */
-    uint64_t arrives_us;   /* in the receiver's socket, where it may lie while that is paused */
+    struct km_peer_watermark watermark; /* what its sender had on its disk */
+    uint64_t arrives_us; /* in the receiver's socket, where it may lie while that is paused */
     size_t len;
     uint8_t *data;
 };
@@ -25,9 +25,9 @@ static struct {
     uint64_t last_us;
 } connections[NODES_MAX][NODES_MAX];
 
-static struct life *life_of(struct km_link *link)
+static struct incarnation *incarnation_of(struct km_link *link)
 {
-    return (struct life *)((char *)link - offsetof(struct life, link));
+    return (struct incarnation *)((char *)link - offsetof(struct incarnation, link));
 }
 
 static unsigned index_of(const struct node *node)
@@ -35,27 +35,27 @@ static unsigned index_of(const struct node *node)
     return (unsigned)(node - sim.nodes);
 }
 
-static bool knows(const struct life *life, uint64_t id)
+static bool knows(const struct incarnation *incarnation, uint64_t id)
 {
-    for (size_t i = 0; i < life->n_linked; i++)
-        if (life->linked[i] == id)
+    for (size_t i = 0; i < incarnation->n_linked; i++)
+        if (incarnation->linked[i] == id)
             return true;
     return false;
 }
 
 static void link_listen(struct km_link *link, const struct km_link_events *events, void *arg)
 {
-    life_of(link)->events = events;
-    life_of(link)->events_arg = arg;
+    incarnation_of(link)->events = events;
+    incarnation_of(link)->events_arg = arg;
 }
 
 static void link_set_members(struct km_link *link, const struct km_link_member *members, size_t n)
 {
-    struct life *life = life_of(link);
+    struct incarnation *incarnation = incarnation_of(link);
 
-    life->n_linked = 0;
+    incarnation->n_linked = 0;
     for (size_t i = 0; i < n && i < NODES_MAX; i++)
-        life->linked[life->n_linked++] = members[i].id;
+        incarnation->linked[incarnation->n_linked++] = members[i].id;
 }
 
 static void deliver(void *arg);
@@ -82,8 +82,9 @@ static void deliver(void *arg)
         }
     } else if ((!sim.cut[from][to] || m->arrives_us < sim.now) && knows(m->receiver, m->from->id)) {
         mix(m->from->id << 8 | m->to->id);
-        if (m->claim.id != 0 && m->receiver->replica != NULL && m->receiver->replica->is_started)
-            m->receiver->heard[from] = m->claim;
+        if (m->watermark.id != 0 && m->receiver->replica != NULL &&
+            m->receiver->replica->is_started)
+            m->receiver->heard[from] = m->watermark;
         m->receiver->events->on_message(m->receiver->events_arg, m->from->id, m->data, m->len);
     }
 
@@ -92,14 +93,15 @@ static void deliver(void *arg)
 }
 
 /* With a raft message a server promises something. */
-static struct km_claim promise_of(const struct node *from, const uint8_t *data, size_t len)
+static struct km_peer_watermark watermark_of(const struct node *from, const uint8_t *data,
+                                             size_t len)
 {
-    struct km_peer_head head;
+    struct km_peer_header header;
 
-    if (from->life->replica == NULL || km_peer_head_decode(data, len, &head) != KM_OK ||
-        (head.kind != KM_PEER_RAFT && head.kind != KM_PEER_RAFT_CLAIM))
-        return (struct km_claim){0};
-    return km_io_claim(from->life->replica->io);
+    if (from->incarnation->replica == NULL || km_peer_header_decode(data, len, &header) != KM_OK ||
+        (header.kind != KM_PEER_RAFT && header.kind != KM_PEER_RAFT_CLAIM))
+        return (struct km_peer_watermark){0};
+    return km_io_watermark(from->incarnation->replica->io);
 }
 
 static void send_copy(struct node *from, struct node *to, const uint8_t *data, size_t len,
@@ -118,7 +120,7 @@ static void send_copy(struct node *from, struct node *to, const uint8_t *data, s
 
     connections[f][t].last_us = when;
     *m = (struct message){
-        from, to,  to->life,   connections[f][t].number, false, promise_of(from, data, len),
+        from, to,  to->incarnation, connections[f][t].number, false, watermark_of(from, data, len),
         when, len, malloc(len)};
     memcpy(m->data, data, len);
     at(when, m->receiver, deliver, m);
@@ -126,15 +128,15 @@ static void send_copy(struct node *from, struct node *to, const uint8_t *data, s
 
 static void link_send(struct km_link *link, uint64_t id, uint8_t *data, size_t len)
 {
-    struct life *life = life_of(link);
+    struct incarnation *incarnation = incarnation_of(link);
     struct node *to = node_by_id(id);
 
     mix_bytes(data, len < 256 ? len : 256);
-    if (to != NULL && to->life != NULL && knows(life, id) &&
-        !sim.cut[index_of(life->node)][index_of(to)] && !chance(sim.loss)) {
-        send_copy(life->node, to, data, len, 0);
+    if (to != NULL && to->incarnation != NULL && knows(incarnation, id) &&
+        !sim.cut[index_of(incarnation->node)][index_of(to)] && !chance(sim.loss)) {
+        send_copy(incarnation->node, to, data, len, 0);
         if (chance(sim.loss / 2))
-            send_copy(life->node, to, data, len, 20);
+            send_copy(incarnation->node, to, data, len, 20);
     }
 
     free(data);
@@ -146,14 +148,15 @@ void net_cut(unsigned from, unsigned to, bool is_cut)
 }
 
 /* `node` sees its link to `other` end, and begin again if that lives. */
-static void tell(struct node *node, const struct node *other)
+static void report_reset(struct node *node, const struct node *other)
 {
-    if (node->life == NULL || node->life->events == NULL || node->paused_until > sim.now)
+    if (node->incarnation == NULL || node->incarnation->events == NULL ||
+        node->paused_until > sim.now)
         return;
 
-    node->life->events->on_state(node->life->events_arg, other->id, false);
-    if (other->life != NULL)
-        node->life->events->on_state(node->life->events_arg, other->id, true);
+    node->incarnation->events->on_state(node->incarnation->events_arg, other->id, false);
+    if (other->incarnation != NULL)
+        node->incarnation->events->on_state(node->incarnation->events_arg, other->id, true);
 }
 
 void net_reset(unsigned a, unsigned b)
@@ -161,8 +164,8 @@ void net_reset(unsigned a, unsigned b)
     connections[a][b].number++;
     connections[b][a].number++;
     connections[a][b].last_us = connections[b][a].last_us = 0;
-    tell(&sim.nodes[a], &sim.nodes[b]);
-    tell(&sim.nodes[b], &sim.nodes[a]);
+    report_reset(&sim.nodes[a], &sim.nodes[b]);
+    report_reset(&sim.nodes[b], &sim.nodes[a]);
 }
 
 void net_heal(void)

@@ -15,24 +15,24 @@ static struct node *follower(const struct node *leader, const struct node *other
     for (int i = 0; i < 40; i++) {
         struct node *node = &sim.nodes[rnd_below(sim.n_nodes)];
 
-        if (node->life != NULL && node != leader && node != other && !node->is_removed &&
-            node->life->replica->is_started)
+        if (node->incarnation != NULL && node != leader && node != other && !node->is_removed &&
+            node->incarnation->replica->is_started)
             return node;
     }
 
     return NULL;
 }
 
-static void end_lull(void *arg)
+static void resume_writes(void *arg)
 {
     (void)arg;
-    sim.is_lull = false;
+    sim.are_writes_paused = false;
 }
 
-static void lull(uint64_t us)
+static void pause_writes(uint64_t us)
 {
-    sim.is_lull = true;
-    at(sim.now + us, NULL, end_lull, NULL);
+    sim.are_writes_paused = true;
+    at(sim.now + us, NULL, resume_writes, NULL);
 }
 
 /* A follower with a grant is cut off in the moment in which the leader hands over: the grant
@@ -45,7 +45,7 @@ static void handover(struct node *leader)
         return;
 
     isolate(cut, true, true);
-    at(sim.now + 400 * MS, NULL, mend, NULL);
+    at(sim.now + 400 * MS, NULL, heal_network, NULL);
     if (chance(0.7)) {
         server_stop(leader);
         at(sim.now + 1300 * MS, NULL, boot_later, leader);
@@ -56,7 +56,7 @@ static void restart_at_once(void *arg)
 {
     struct node *node = arg;
 
-    if (node->life == NULL)
+    if (node->incarnation == NULL)
         return;
 
     server_crash(node, false);
@@ -75,21 +75,23 @@ static void isolate_at(struct node *node, uint64_t in_us)
     at(sim.now + in_us, NULL, isolate_now, node);
 }
 
-void scene_on_vote(struct node *node)
+void scenario_on_vote(struct node *node)
 {
-    if (sim.scene != NULL && strcmp(sim.scene, "elections") == 0 && !sim.is_healed && chance(0.6))
+    if (sim.scenario != NULL && strcmp(sim.scenario, "elections") == 0 && !sim.is_healed &&
+        chance(0.6))
         at(sim.now + rnd_between(0, 2 * MS), NULL, restart_at_once, node);
 }
 
-void scene_on_install(struct node *node)
+void scenario_on_install(struct node *node)
 {
-    if (sim.scene != NULL && strcmp(sim.scene, "snapshots") == 0 && !sim.is_healed && chance(0.3))
+    if (sim.scenario != NULL && strcmp(sim.scenario, "snapshots") == 0 && !sim.is_healed &&
+        chance(0.3))
         at(sim.now + rnd_between(0, 3 * MS), NULL, restart_at_once, node);
 }
 
-void scene_on_truncate(struct node *node)
+void scenario_on_truncate(struct node *node)
 {
-    if (sim.scene != NULL && strcmp(sim.scene, "disks") == 0 && !sim.is_healed && chance(0.5))
+    if (sim.scenario != NULL && strcmp(sim.scenario, "disks") == 0 && !sim.is_healed && chance(0.5))
         at(sim.now, NULL, restart_at_once, node);
 }
 
@@ -103,13 +105,13 @@ static void restart(struct node *leader)
     if (candidate == NULL || other == NULL)
         return;
 
-    lull(1200 * MS);
+    pause_writes(1200 * MS);
     net_cut(index_of(leader), index_of(candidate), true);
     net_cut(index_of(candidate), index_of(leader), true);
 
     for (unsigned i = 0; i < 6; i++)
         at(sim.now + 450 * MS + i * rnd_between(60 * MS, 110 * MS), NULL, restart_at_once, other);
-    at(sim.now + 1150 * MS, NULL, mend, NULL);
+    at(sim.now + 1150 * MS, NULL, heal_network, NULL);
 }
 
 /* Whoever gave a vote starts again at once, on a slow network: the next candidate of the same term
@@ -117,12 +119,12 @@ static void restart(struct node *leader)
 static void elections(struct node *leader)
 {
     sim.delay_max_us = 300 * MS;
-    lull(2000 * MS);
+    pause_writes(2000 * MS);
     crash(leader, rnd_between(500 * MS, 900 * MS));
 }
 
 /* A follower is stopped, and cut off before it goes on: what lies in its socket is all it hears. */
-static void stopped(struct node *leader)
+static void follower_paused(struct node *leader)
 {
     struct node *node = follower(leader, NULL);
 
@@ -131,7 +133,7 @@ static void stopped(struct node *leader)
 
     server_pause(node, 420 * MS);
     isolate_at(node, 60 * MS);
-    at(sim.now + 900 * MS, NULL, mend, NULL);
+    at(sim.now + 900 * MS, NULL, heal_network, NULL);
 }
 
 /* Short logs, and a server that falls behind them and meets the same entries twice. */
@@ -153,14 +155,14 @@ static void snapshots(struct node *leader)
 
     for (int i = 0; i < 3; i++)
         net_reset(index_of(leader), index_of(lagging));
-    at(sim.now + rnd_between(100 * MS, 800 * MS), NULL, mend, NULL);
+    at(sim.now + rnd_between(100 * MS, 800 * MS), NULL, heal_network, NULL);
 }
 
 struct old {
     struct node *node, copy;
 };
 
-static void remove_old(void *arg)
+static void remove_stale(void *arg)
 {
     struct node *node = arg;
     struct node *leader = leader_node();
@@ -170,63 +172,64 @@ static void remove_old(void *arg)
     remove_member(leader, node);
 }
 
-static void put_back(void *arg)
+static void restore_copy(void *arg)
 {
     struct old *old = arg;
 
-    if (sim.is_healed || old->node->life == NULL || old->node->life->is_stopping ||
+    if (sim.is_healed || old->node->incarnation == NULL || old->node->incarnation->is_stopping ||
         old->node->is_leaving)
         return;
 
     server_crash(old->node, false);
-    disk_put_back(old->node, &old->copy);
+    disk_restore_copy(old->node, &old->copy);
     server_boot(old->node, false);
-    if (old->node->is_old)
-        at(sim.now + 900 * MS, NULL, remove_old, old->node);
+    if (old->node->has_stale_disk)
+        at(sim.now + 900 * MS, NULL, remove_stale, old->node);
 }
 
 /* A server's data folder is put back from a copy that was made seconds or milliseconds ago. */
-static void copied(struct node *leader)
+static void stale_disk(struct node *leader)
 {
     struct old *old = malloc(sizeof(*old));
 
     old->node = follower(leader, NULL);
-    if (leader->life->replica->raft.configuration.n < 3)
+    if (leader->incarnation->replica->raft.configuration.n < 3)
         change_members();
-    if (old->node == NULL || leader->life->replica->raft.configuration.n < 3)
+    if (old->node == NULL || leader->incarnation->replica->raft.configuration.n < 3)
         return;
 
     disk_copy(old->node, &old->copy);
-    at(sim.now + (chance(0.5) ? 2200 * MS : rnd_between(5 * MS, 900 * MS)), NULL, put_back, old);
+    at(sim.now + (chance(0.5) ? 2200 * MS : rnd_between(5 * MS, 900 * MS)), NULL, restore_copy,
+       old);
 }
 
 /* What does it cost the changes when a leader is killed, stopped in good order or paused? On a
  * network and with disks that are well. */
-static void strike(const struct node *leader)
+static void start_failover_timer(const struct node *leader)
 {
     sim.loss = 0;
-    sim.struck = leader;
+    sim.failed_leader = leader;
     trace("the leader, server %llu, is struck", (unsigned long long)leader->id);
-    sim.struck_us = sim.now;
+    sim.leader_failed_us = sim.now;
 }
 
-static void killed(struct node *leader)
+static void leader_killed(struct node *leader)
 {
-    strike(leader);
+    start_failover_timer(leader);
     server_crash(leader, false);
     at(sim.now + 1500 * MS, NULL, boot_later, leader);
 }
 
-static void left(struct node *leader)
+static void leader_stopped(struct node *leader)
 {
-    strike(leader);
+    start_failover_timer(leader);
     server_stop(leader);
     at(sim.now + 1500 * MS, NULL, boot_later, leader);
 }
 
-static void paused(struct node *leader)
+static void leader_paused(struct node *leader)
 {
-    strike(leader);
+    start_failover_timer(leader);
     sim.is_reading = true; /* what lies in its socket is answered first when it goes on */
     server_pause(leader, 1500 * MS);
 }
@@ -239,7 +242,7 @@ static void change_now(void *arg)
 }
 
 /* A server is away while others come and go. */
-static void replaced(struct node *leader)
+static void members_replaced(struct node *leader)
 {
     crash(follower(leader, NULL), 2600 * MS);
     for (unsigned i = 0; i < 5; i++)
@@ -253,21 +256,21 @@ static void removed(struct node *leader)
 
     if (node == NULL || sim.is_changing)
         return;
-    if (leader->life->replica->raft.configuration.n < 4) {
+    if (leader->incarnation->replica->raft.configuration.n < 4) {
         change_members();
         return;
     }
 
     isolate(node, true, true);
-    at(sim.now + 700 * MS, NULL, mend, NULL);
+    at(sim.now + 700 * MS, NULL, heal_network, NULL);
     remove_member(leader, node);
 }
 
 /* A leader that nobody hears removes another one, or itself where there are two: a change that is
  * in its log only. */
-static void unheard(struct node *leader)
+static void uncommitted_change(struct node *leader)
 {
-    unsigned n = leader->life->replica->raft.configuration.n;
+    unsigned n = leader->incarnation->replica->raft.configuration.n;
 
     if (sim.is_changing)
         return;
@@ -277,12 +280,12 @@ static void unheard(struct node *leader)
     }
 
     isolate(leader, true, true);
-    at(sim.now + 900 * MS, NULL, mend, NULL);
+    at(sim.now + 900 * MS, NULL, heal_network, NULL);
     remove_member(leader, n == 2 ? leader : follower(leader, NULL));
 }
 
 /* Servers start again while answers to their last questions are on the way. */
-static void reborn(struct node *leader)
+static void quick_restart(struct node *leader)
 {
     sim.delay_max_us = 60 * MS;
     restart_at_once(chance(0.2) ? leader : follower(leader, NULL));
@@ -292,7 +295,7 @@ static void reborn(struct node *leader)
  * beginning twice, and compacts it in between. */
 static void joining(struct node *leader)
 {
-    raft_index last = raft_last_index(&leader->life->replica->raft);
+    raft_index last = raft_last_index(&leader->incarnation->replica->raft);
 
     if (sim.n_nodes == 3 && last + 12 > sim.threshold && last < sim.threshold) {
         sim.delay_max_us = 45 * MS;
@@ -301,17 +304,17 @@ static void joining(struct node *leader)
 }
 
 /* A server is cut off from the others for a while, and clients still reach it. */
-static void lonely(struct node *leader)
+static void isolated(struct node *leader)
 {
     isolate(sim.is_strict || chance(0.5) ? leader : follower(leader, NULL), true, true);
-    at(sim.now + rnd_between(300 * MS, 1400 * MS), NULL, mend, NULL);
+    at(sim.now + rnd_between(300 * MS, 1400 * MS), NULL, heal_network, NULL);
 }
 
 static void power_cut(void *arg)
 {
     struct node *node = arg;
 
-    if (sim.is_healed || node->life == NULL)
+    if (sim.is_healed || node->incarnation == NULL)
         return;
 
     server_crash(node, true);
@@ -328,9 +331,9 @@ static void disks(struct node *leader)
         return;
     if (chance(0.3)) {
         isolate(leader, true, true);
-        at(sim.now + rnd_between(500 * MS, 900 * MS), NULL, mend, NULL);
+        at(sim.now + rnd_between(500 * MS, 900 * MS), NULL, heal_network, NULL);
     } else if (chance(0.4)) {
-        rot(node);
+        corrupt_disk(node);
     } else {
         restart_at_once(node);
         at(sim.now + rnd_between(0, 400 * MS), NULL, power_cut, node);
@@ -341,9 +344,9 @@ static void disks(struct node *leader)
  * lead without the first, and reads its snapshot for longer than an election timeout. */
 static void lose(void *arg)
 {
-    mend(NULL);
+    heal_network(NULL);
     if (!sim.is_healed)
-        retire(arg);
+        decommission(arg);
 }
 
 static void expect_barrier(void *arg)
@@ -351,11 +354,11 @@ static void expect_barrier(void *arg)
     const struct node *leader = leader_node();
 
     (void)arg;
-    if (leader == NULL || !leader->life->replica->lease.has_barrier)
+    if (leader == NULL || !leader->incarnation->replica->lease.has_barrier)
         fail("no leader's barrier was committed, seconds after one of three servers was lost");
 }
 
-static void lost(struct node *leader)
+static void leader_lost(struct node *leader)
 {
     struct node *lagging = follower(leader, NULL);
     struct node *other = follower(leader, lagging);
@@ -378,7 +381,7 @@ static void expect_second(void *arg)
 {
     const struct node *second = arg;
 
-    if (second->life != NULL && atomic_load(&second->life->replica->applied) < due)
+    if (second->incarnation != NULL && atomic_load(&second->incarnation->replica->applied) < due)
         fail("server %llu waits for its snapshot, seconds after another one was lost that was "
              "getting one",
              (unsigned long long)second->id);
@@ -387,16 +390,17 @@ static void expect_second(void *arg)
 static void lose_first(void *arg)
 {
     const struct node *leader = leader_node();
-    const struct km_sending *sending = leader ? &leader->life->replica->io->sending : NULL;
+    const struct km_snapshot_sender *sender =
+        leader ? &leader->incarnation->replica->io->sender : NULL;
 
     (void)arg;
     if (sim.is_healed)
         return;
 
-    for (int i = 0; i < 2 && sending && sending->stage == KM_SENDING_WAITS; i++)
-        if (behind[i]->id == sending->to) {
-            due = leader->life->replica->raft.commit_index;
-            retire(behind[i]);
+    for (int i = 0; i < 2 && sender && sender->stage == KM_SENDING_INSTALLING; i++)
+        if (behind[i]->id == sender->to) {
+            due = leader->incarnation->replica->raft.commit_index;
+            decommission(behind[i]);
             at(sim.now + 5000 * MS, NULL, expect_second, behind[1 - i]);
             return;
         }
@@ -404,7 +408,7 @@ static void lose_first(void *arg)
     at(sim.now + 2 * MS, NULL, lose_first, NULL);
 }
 
-static void bereft(struct node *leader)
+static void receiver_lost(struct node *leader)
 {
     if (behind[0] != NULL || !(behind[0] = follower(leader, NULL)) ||
         !(behind[1] = follower(leader, behind[0])))
@@ -415,77 +419,87 @@ static void bereft(struct node *leader)
         behind[i]->disk_slow_until = sim.end_us;
     }
 
-    at(sim.now + 2000 * MS, NULL, mend, NULL);
+    at(sim.now + 2000 * MS, NULL, heal_network, NULL);
     at(sim.now + 2000 * MS, NULL, lose_first, NULL);
 }
 
-static const struct scene {
+static const struct scenario {
     const char *name;
     void (*run)(struct node *leader);
     unsigned n_nodes, pause_ms;
-} scenes[] = {
-    {"handover", handover, 5, 1900},   {"restart", restart, 3, 2200},
-    {"elections", elections, 5, 2500}, {"stopped", stopped, 3, 1500},
-    {"snapshots", snapshots, 3, 700},  {"replaced", replaced, 3, 3600},
-    {"joining", joining, 3, 20},       {"lonely", lonely, 3, 1600},
-    {"wild-clocks", lonely, 3, 1600},  {"copied", copied, 3, 3600},
-    {"removed", removed, 5, 900},      {"disks", disks, 3, 900},
-    {"killed", killed, 3, 2600},       {"left", left, 3, 2600},
-    {"paused", paused, 3, 2600},       {"lost", lost, 3, 2600},
-    {"bereft", bereft, 5, 2600},       {"unheard", unheard, 2, 1400},
-    {"reborn", reborn, 3, 400},
+} scenarios[] = {
+    {"handover", handover, 5, 1900},
+    {"restart", restart, 3, 2200},
+    {"elections", elections, 5, 2500},
+    {"follower-paused", follower_paused, 3, 1500},
+    {"snapshots", snapshots, 3, 700},
+    {"members-replaced", members_replaced, 3, 3600},
+    {"joining", joining, 3, 20},
+    {"isolated", isolated, 3, 1600},
+    {"clock-drift", isolated, 3, 1600},
+    {"stale-disk", stale_disk, 3, 3600},
+    {"removed", removed, 5, 900},
+    {"disks", disks, 3, 900},
+    {"leader-killed", leader_killed, 3, 2600},
+    {"leader-stopped", leader_stopped, 3, 2600},
+    {"leader-paused", leader_paused, 3, 2600},
+    {"leader-lost", leader_lost, 3, 2600},
+    {"receiver-lost", receiver_lost, 5, 2600},
+    {"uncommitted-change", uncommitted_change, 2, 1400},
+    {"quick-restart", quick_restart, 3, 400},
 };
 
-static const struct scene *scene_of(const char *name)
+static const struct scenario *find_scenario(const char *name)
 {
-    for (size_t i = 0; name != NULL && i < sizeof(scenes) / sizeof(scenes[0]); i++)
-        if (strcmp(scenes[i].name, name) == 0)
-            return &scenes[i];
+    for (size_t i = 0; name != NULL && i < sizeof(scenarios) / sizeof(scenarios[0]); i++)
+        if (strcmp(scenarios[i].name, name) == 0)
+            return &scenarios[i];
     return NULL;
 }
 
-static void next_scene(void *arg)
+static void next_scenario(void *arg)
 {
-    const struct scene *scene = scene_of(sim.scene);
+    const struct scenario *scenario = find_scenario(sim.scenario);
     struct node *leader = leader_node();
 
     (void)arg;
     if (sim.is_healed)
         return;
 
-    at(sim.now + scene->pause_ms * MS + rnd_below(scene->pause_ms > 300 ? 300 * MS : 20 * MS), NULL,
-       next_scene, NULL);
-    if (leader != NULL && leader->life->replica != NULL)
-        scene->run(leader);
+    at(sim.now + scenario->pause_ms * MS + rnd_below(scenario->pause_ms > 300 ? 300 * MS : 20 * MS),
+       NULL, next_scenario, NULL);
+    if (leader != NULL && leader->incarnation->replica != NULL)
+        scenario->run(leader);
 }
 
-const char *scene_of_seed(uint64_t seed)
+const char *scenario_of_seed(uint64_t seed)
 {
-    return scenes[seed % (sizeof(scenes) / sizeof(scenes[0]))].name;
+    return scenarios[seed % (sizeof(scenarios) / sizeof(scenarios[0]))].name;
 }
 
-bool scene_prepare(const char *name, unsigned *n_nodes)
+bool scenario_prepare(const char *name, unsigned *n_nodes)
 {
-    const struct scene *scene = scene_of(name);
+    const struct scenario *scenario = find_scenario(name);
 
-    if (scene == NULL)
+    if (scenario == NULL)
         return false;
 
-    *n_nodes = scene->n_nodes;
+    *n_nodes = scenario->n_nodes;
     memset(behind, 0, sizeof(behind));
-    sim.is_strict = strcmp(name, "wild-clocks") == 0;
-    sim.has_folders = scene->run == disks;
-    sim.grace_ms = strcmp(name, "lonely") == 0 ? 700 : 0;
-    if (scene->run == snapshots || scene->run == lost || scene->run == bereft) {
+    sim.is_strict = strcmp(name, "clock-drift") == 0;
+    sim.has_real_storage = scenario->run == disks;
+    sim.grace_ms = strcmp(name, "isolated") == 0 ? 700 : 0;
+    if (scenario->run == snapshots || scenario->run == leader_lost ||
+        scenario->run == receiver_lost) {
         sim.threshold = 6 + (unsigned)rnd_below(20);
         sim.trailing = 1 + (unsigned)rnd_below(12);
     }
 
-    if (scene->run == joining) {
+    if (scenario->run == joining) {
         sim.threshold = 40 + (unsigned)rnd_below(80);
         sim.trailing = 1 + (unsigned)rnd_below(20);
     }
 
-    at(sim.now + 700 * MS, NULL, next_scene, NULL);
+    at(sim.now + 700 * MS, NULL, next_scenario, NULL);
     return true;
 }

@@ -8,91 +8,91 @@
 #include <stdlib.h>
 #include <string.h>
 
-static struct life *life_of(struct km_world *world)
+static struct incarnation *incarnation_of(struct km_platform *platform)
 {
-    return (struct life *)((char *)world - offsetof(struct life, world));
+    return (struct incarnation *)((char *)platform - offsetof(struct incarnation, platform));
 }
 
 /* --- world --- */
 
-static uint64_t world_boottime_us(struct km_world *world)
+static uint64_t platform_boottime_us(struct km_platform *platform)
 {
-    return local_us(life_of(world)->node);
+    return local_us(incarnation_of(platform)->node);
 }
 
-static uint64_t world_utc_ms(struct km_world *world)
+static uint64_t platform_utc_ms(struct km_platform *platform)
 {
-    return 1700000000000u + sim.now / 1000 + (uint64_t)life_of(world)->node->utc_skew_ms;
+    return 1700000000000u + sim.now / 1000 + (uint64_t)incarnation_of(platform)->node->utc_skew_ms;
 }
 
-static uint64_t world_random(struct km_world *world)
+static uint64_t platform_random(struct km_platform *platform)
 {
-    (void)world;
+    (void)platform;
     return rnd();
 }
 
 struct timer {
-    struct life *life;
+    struct incarnation *incarnation;
     unsigned generation;
 };
 
 static void on_timer(void *arg)
 {
     struct timer *timer = arg;
-    struct life *life = timer->life;
+    struct incarnation *incarnation = timer->incarnation;
 
-    if (timer->generation != life->timer_generation) {
+    if (timer->generation != incarnation->timer_generation) {
         free(timer);
         return;
     }
 
-    at(sim.now + life->timer_ms * MS + rnd_below(300), life, on_timer, timer);
-    life->timer_cb(life->timer_arg);
+    at(sim.now + incarnation->timer_ms * MS + rnd_below(300), incarnation, on_timer, timer);
+    incarnation->timer_cb(incarnation->timer_arg);
 }
 
-static void world_set_timer(struct km_world *world, unsigned interval_ms, void (*cb)(void *arg),
-                            void *arg)
+static void platform_set_timer(struct km_platform *platform, unsigned interval_ms,
+                               void (*cb)(void *arg), void *arg)
 {
-    struct life *life = life_of(world);
+    struct incarnation *incarnation = incarnation_of(platform);
     struct timer *timer;
 
-    life->timer_generation++;
-    life->timer_ms = interval_ms;
-    life->timer_cb = cb;
-    life->timer_arg = arg;
+    incarnation->timer_generation++;
+    incarnation->timer_ms = interval_ms;
+    incarnation->timer_cb = cb;
+    incarnation->timer_arg = arg;
     if (interval_ms == 0)
         return;
 
     timer = malloc(sizeof(*timer));
-    *timer = (struct timer){life, life->timer_generation};
-    at(sim.now + rnd_between(1, interval_ms * MS), life, on_timer,
+    *timer = (struct timer){incarnation, incarnation->timer_generation};
+    at(sim.now + rnd_between(1, interval_ms * MS), incarnation, on_timer,
        timer); /* servers do not tick together */
 }
 
 static void on_wake(void *arg)
 {
-    struct life *life = arg;
+    struct incarnation *incarnation = arg;
 
-    life->is_wake_out = false;
-    if (life->wake_cb != NULL)
-        life->wake_cb(life->wake_arg);
+    incarnation->is_wake_pending = false;
+    if (incarnation->wake_cb != NULL)
+        incarnation->wake_cb(incarnation->wake_arg);
 }
 
-static void world_wake(struct km_world *world)
+static void platform_wake(struct km_platform *platform)
 {
-    struct life *life = life_of(world);
+    struct incarnation *incarnation = incarnation_of(platform);
 
-    if (life->is_wake_out)
+    if (incarnation->is_wake_pending)
         return;
 
-    life->is_wake_out = true;
-    at(sim.now + rnd_between(5, 60), life, on_wake, life);
+    incarnation->is_wake_pending = true;
+    at(sim.now + rnd_between(5, 60), incarnation, on_wake, incarnation);
 }
 
-static void world_set_wake(struct km_world *world, void (*cb)(void *arg), void *arg)
+static void platform_set_wake(struct km_platform *platform, void (*cb)(void *arg), void *arg)
 {
-    life_of(world)->wake_cb = cb;
-    life_of(world)->wake_arg = arg;
+    incarnation_of(platform)->wake_cb = cb;
+    incarnation_of(platform)->wake_arg = arg;
 }
 
 /* --- servers --- */
@@ -133,25 +133,25 @@ struct node *node_new(void)
     snprintf(member.peer_address, sizeof(member.peer_address), "h%u:2", sim.n_nodes);
     if (km_member_pack(&member, node->address) != KM_OK)
         abort();
-    if (sim.has_folders)
-        folder_make(node);
+    if (sim.has_real_storage)
+        directory_create(node);
     return node;
 }
 
-static void on_fatal(void *arg, const char *why)
+static void on_fatal(void *arg, const char *reason)
 {
-    struct life *life = arg;
+    struct incarnation *incarnation = arg;
 
-    trace("server %llu: fatal: %s", (unsigned long long)life->node->id, why);
-    life->is_fatal = true;
-    if (strstr(why, "removed") == NULL &&
-        !(life->node->is_old && strstr(why, "an old copy was put back") != NULL))
-        fail("server %llu: fatal: %s", (unsigned long long)life->node->id, why);
+    trace("server %llu: fatal: %s", (unsigned long long)incarnation->node->id, reason);
+    incarnation->is_fatal = true;
+    if (strstr(reason, "removed") == NULL &&
+        !(incarnation->node->has_stale_disk && strstr(reason, "an old copy was put back") != NULL))
+        fail("server %llu: fatal: %s", (unsigned long long)incarnation->node->id, reason);
 }
 
 /* What a process does from its beginning on; it may end in it. */
 struct start {
-    struct life *life;
+    struct incarnation *incarnation;
     const struct km_replica_conf *conf;
     enum km_err err;
     struct km_error error;
@@ -160,10 +160,11 @@ struct start {
 static void start(void *arg)
 {
     struct start *s = arg;
-    struct life *life = s->life;
+    struct incarnation *incarnation = s->incarnation;
 
-    s->err = km_replica_start(s->conf, &life->world, &life->disk, &life->link, life->store,
-                              on_fatal, life, &life->replica, &s->error);
+    s->err = km_replica_start(s->conf, &incarnation->platform, &incarnation->disk,
+                              &incarnation->link, incarnation->store, on_fatal, incarnation,
+                              &incarnation->replica, &s->error);
 }
 
 /* A start that fails is right for a damaged folder, if it says which file it was. */
@@ -175,14 +176,14 @@ static void refuse(struct node *node, const char *message)
         fail("server %llu does not start: %s", (unsigned long long)node->id, message);
     trace("server %llu: refuses its folder: %s", (unsigned long long)node->id, message);
     sim.refusals++;
-    node->life->is_over = true;
-    node->life = NULL;
+    node->incarnation->is_over = true;
+    node->incarnation = NULL;
     faults_on_refusal(node);
 }
 
 void server_boot(struct node *node, bool is_first)
 {
-    struct life *life = calloc(1, sizeof(*life));
+    struct incarnation *incarnation = calloc(1, sizeof(*incarnation));
     struct km_member peers[NODES_MAX];
     struct km_replica_conf conf = {
         .id = node->id,
@@ -192,10 +193,10 @@ void server_boot(struct node *node, bool is_first)
         .snapshot_threshold = sim.threshold,
         .snapshot_trailing = sim.trailing,
         .erase_period_ms = sim.erase_period_ms,
-        .skip_boot_wait = is_first || sim.plants.no_boot_wait,
+        .skip_boot_wait = is_first || sim.mutant.no_boot_wait,
         .peers = peers,
     };
-    struct start s = {life, &conf, KM_ERR_IO, {.reason = "raft.db: stopped by itself"}};
+    struct start s = {incarnation, &conf, KM_ERR_IO, {.reason = "raft.db: stopped by itself"}};
 
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         if (km_member_unpack(sim.nodes[i].address, &peers[i]) != KM_OK)
@@ -204,14 +205,15 @@ void server_boot(struct node *node, bool is_first)
     }
 
     conf.n_peers = sim.n_nodes;
-    life->node = node;
-    life->world = (struct km_world){world_boottime_us, world_utc_ms, world_random,
-                                    world_set_timer,   world_wake,   world_set_wake};
-    life->disk.ops = &sim_disk_ops;
-    life->link.ops = &sim_link_ops;
-    life->store = km_store_new();
-    node->life = life;
-    node->lives++;
+    incarnation->node = node;
+    incarnation->platform =
+        (struct km_platform){platform_boottime_us, platform_utc_ms, platform_random,
+                             platform_set_timer,   platform_wake,   platform_set_wake};
+    incarnation->disk.ops = &sim_disk_ops;
+    incarnation->link.ops = &sim_link_ops;
+    incarnation->store = km_store_new();
+    node->incarnation = incarnation;
+    node->n_incarnations++;
     node->checked_index = 0;
     node->checked_commit = 0;
     trace("server %llu: starts, term %llu, log %llu..%llu, snapshot %llu",
@@ -222,31 +224,31 @@ void server_boot(struct node *node, bool is_first)
         return;
     }
 
-    if (km_is_planted(KM_REPLICA_PLANT_OLD_ANSWERS))
-        life->replica->next_id = 0;
-    if (km_is_planted(KM_REPLICA_PLANT_BUG_G))
-        raft_set_install_snapshot_timeout(&life->replica->raft, 30000);
+    if (km_mutant_is_active(KM_MUTANT_STALE_REPLIES))
+        incarnation->replica->next_id = 0;
+    if (km_mutant_is_active(KM_MUTANT_BUG_G))
+        raft_set_install_snapshot_timeout(&incarnation->replica->raft, 30000);
 }
 
-bool km_is_planted(enum km_plant bug)
+bool km_mutant_is_active(enum km_mutant bug)
 {
-    return bug == sim.plants.replica || bug == sim.plants.lease || bug == sim.plants.io;
+    return bug == sim.mutant.replica || bug == sim.mutant.lease || bug == sim.mutant.io;
 }
 
 void server_crash(struct node *node, bool is_reboot)
 {
-    struct life *life = node->life;
+    struct incarnation *incarnation = node->incarnation;
 
-    if (life == NULL)
+    if (incarnation == NULL)
         return;
 
     trace("server %llu: crashes%s", (unsigned long long)node->id,
           is_reboot ? " with its machine" : "");
     sim.crashes++;
-    life->is_over = true;
-    node->life = NULL;
+    incarnation->is_over = true;
+    node->incarnation = NULL;
     node->paused_until = 0;
-    disk_crash(node, life, is_reboot);
+    disk_crash(node, incarnation, is_reboot);
     if (!is_reboot)
         clients_cut(node);
     if (is_reboot) /* the clock begins anew */
@@ -257,47 +259,47 @@ void server_crash(struct node *node, bool is_reboot)
         net_reset((unsigned)(node - sim.nodes), i);
 }
 
-void server_ended(struct life *life)
+void server_ended(struct incarnation *incarnation)
 {
-    if (life == NULL || !life->node->is_flipped)
+    if (incarnation == NULL || !incarnation->node->is_flipped)
         fail("server %llu stopped by itself, though its folder is whole",
-             life != NULL ? (unsigned long long)life->node->id : 0);
-    life->has_ended = true;
-    server_crash(life->node, false);
-    faults_on_refusal(life->node);
+             incarnation != NULL ? (unsigned long long)incarnation->node->id : 0);
+    incarnation->has_ended = true;
+    server_crash(incarnation->node, false);
+    faults_on_refusal(incarnation->node);
 }
 
 static void on_stopped(void *arg)
 {
-    struct life *life = arg;
+    struct incarnation *incarnation = arg;
 
-    trace("server %llu: stopped", (unsigned long long)life->node->id);
-    life->is_over = true;
-    if (life->node->life == life) {
-        life->node->life = NULL;
+    trace("server %llu: stopped", (unsigned long long)incarnation->node->id);
+    incarnation->is_over = true;
+    if (incarnation->node->incarnation == incarnation) {
+        incarnation->node->incarnation = NULL;
         for (unsigned i = 0; i < sim.n_nodes; i++)
-            net_reset((unsigned)(life->node - sim.nodes), i);
+            net_reset((unsigned)(incarnation->node - sim.nodes), i);
     }
 
-    km_store_free(life->store);
-    life->store = NULL;
+    km_store_free(incarnation->store);
+    incarnation->store = NULL;
 }
 
 void server_stop(struct node *node)
 {
-    struct life *life = node->life;
+    struct incarnation *incarnation = node->incarnation;
 
-    if (life == NULL || life->is_stopping)
+    if (incarnation == NULL || incarnation->is_stopping)
         return;
 
     trace("server %llu: told to stop", (unsigned long long)node->id);
-    life->is_stopping = true;
-    km_replica_stop(life->replica, on_stopped, life);
+    incarnation->is_stopping = true;
+    km_replica_stop(incarnation->replica, on_stopped, incarnation);
 }
 
 void server_pause(struct node *node, uint64_t us)
 {
-    if (node->life == NULL)
+    if (node->incarnation == NULL)
         return;
 
     trace("server %llu: pauses for %llu ms", (unsigned long long)node->id,
@@ -312,8 +314,9 @@ struct node *leader_node(void)
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         struct node *node = &sim.nodes[i];
 
-        if (node->life != NULL && node->life->replica != NULL && !node->life->is_stopping &&
-            node->life->replica->is_started && node->life->replica->raft.state == RAFT_LEADER &&
+        if (node->incarnation != NULL && node->incarnation->replica != NULL &&
+            !node->incarnation->is_stopping && node->incarnation->replica->is_started &&
+            node->incarnation->replica->raft.state == RAFT_LEADER &&
             (best == NULL || node->term > best->term))
             best = node;
     }

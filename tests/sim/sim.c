@@ -20,12 +20,12 @@
 #include <time.h>
 #include <unistd.h>
 
-static const struct plants plants_table[] = {
-#define PLANT(name, ...) {name, __VA_ARGS__},
+static const struct mutant mutants[] = {
+#define MUTANT(name, ...) {name, __VA_ARGS__},
 #include "tests/sim/mutants.def"
-#undef PLANT
+#undef MUTANT
 };
-#define N_PLANTS (sizeof(plants_table) / sizeof(plants_table[0]))
+#define N_MUTANTS (sizeof(mutants) / sizeof(mutants[0]))
 
 static uint64_t run_us = 14000 * MS, heal_us = 8000 * MS;
 
@@ -36,26 +36,26 @@ static void on_heal(void *arg)
     faults_heal();
 }
 
-static void on_still(void *arg)
+static void on_stop_clients(void *arg)
 {
     (void)arg;
     clients_stop();
 }
 
-static void run(uint64_t seed, const struct plants *plants, const char *scene, bool is_traced)
+static void run(uint64_t seed, const struct mutant *mutant, const char *scenario, bool is_traced)
 {
     unsigned n_nodes = seed % 11 == 5 ? 1 : seed % 11 == 7 ? 7 : seed % 3 == 0 ? 5 : 3;
 
-    if (scene != NULL && strcmp(scene, "all") == 0)
-        scene = scene_of_seed(seed);
+    if (scenario != NULL && strcmp(scenario, "all") == 0)
+        scenario = scenario_of_seed(seed);
     memset(&sim, 0, sizeof(sim));
     sim.seed = seed;
     sim.rng = seed * 0x2545f4914f6cdd1du + 1;
     sim.hash = 0xcbf29ce484222325u;
     sim.is_traced = is_traced;
-    sim.scene = scene;
-    if (plants != NULL)
-        sim.plants = *plants;
+    sim.scenario = scenario;
+    if (mutant != NULL)
+        sim.mutant = *mutant;
 
     sim.loss = 0.002;
     sim.delay_max_us = 1500;
@@ -65,22 +65,22 @@ static void run(uint64_t seed, const struct plants *plants, const char *scene, b
     sim.trailing = 10 + (unsigned)rnd_below(100);
 
     /* A third of the seeds, but not where that would hide another planted bug. */
-    if (seed % 3 == 1 && (plants == NULL || km_is_planted(KM_REPLICA_PLANT_NO_ERASURE)))
+    if (seed % 3 == 1 && (mutant == NULL || km_mutant_is_active(KM_MUTANT_NO_ERASURE)))
         sim.erase_period_ms = 30 + (unsigned)rnd_below(400);
     sim.end_us = run_us + heal_us;
-    sim.has_folders = scene == NULL && seed % 8 == 2 &&
-                      !sim.plants.no_sync; /* it costs twice what all the rest does */
-    if (scene != NULL && !scene_prepare(scene, &n_nodes))
-        fail("there is no scene named %s", scene);
-    if (sim.has_folders)
+    sim.has_real_storage = scenario == NULL && seed % 8 == 2 &&
+                           !sim.mutant.no_sync; /* it costs twice what all the rest does */
+    if (scenario != NULL && !scenario_prepare(scenario, &n_nodes))
+        fail("there is no scene named %s", scenario);
+    if (sim.has_real_storage)
         files_start();
 
-    cluster_make(n_nodes, scene == NULL && chance(0.25) ? 1 + (unsigned)rnd_below(2) : 0);
+    cluster_make(n_nodes, scenario == NULL && chance(0.25) ? 1 + (unsigned)rnd_below(2) : 0);
     clients_start();
     faults_start();
     at(run_us, NULL, on_heal, NULL);
-    at(run_us + 2000 * MS, NULL, faults_retire, NULL);
-    at(sim.end_us - 4500 * MS, NULL, on_still, NULL);
+    at(run_us + 2000 * MS, NULL, faults_decommission, NULL);
+    at(sim.end_us - 4500 * MS, NULL, on_stop_clients, NULL);
 
     while (run_next())
         ;
@@ -91,14 +91,14 @@ static void run(uint64_t seed, const struct plants *plants, const char *scene, b
 
 struct outcome {
     bool is_ok;
-    uint64_t hash, events, uses, changes, reads, elsewhere, elections, crashes, installs, flips,
+    uint64_t hash, events, uses, changes, reads, redirects, elections, crashes, installs, flips,
         refusals;
     unsigned n_gaps;
     uint32_t gaps_us[GAPS_MAX];
 };
 
-static struct outcome run_apart(uint64_t seed, const struct plants *plants, const char *scene,
-                                bool is_traced, bool is_quiet)
+static struct outcome run_in_child(uint64_t seed, const struct mutant *mutant, const char *scenario,
+                                   bool is_traced, bool is_quiet)
 {
     struct outcome outcome = {0};
     int pipes[2];
@@ -121,10 +121,10 @@ static struct outcome run_apart(uint64_t seed, const struct plants *plants, cons
                       1 << 30); /* pages that come and go cost a tenth of the time */
         (void)mallopt(M_TOP_PAD, 16 << 20);
         (void)mallopt(M_TRIM_THRESHOLD, INT_MAX);
-        run(seed, plants, scene, is_traced);
+        run(seed, mutant, scenario, is_traced);
         outcome =
             (struct outcome){true,      sim.hash,      sim.n_events,  sim.uses,    sim.changes,
-                             sim.reads, sim.elsewhere, sim.elections, sim.crashes, sim.installs,
+                             sim.reads, sim.redirects, sim.elections, sim.crashes, sim.installs,
                              sim.flips, sim.refusals,  sim.n_gaps,    {0}};
         memcpy(outcome.gaps_us, sim.gaps_us, sizeof(outcome.gaps_us));
         if (write(pipes[1], &outcome, sizeof(outcome)) != (ssize_t)sizeof(outcome))
@@ -151,7 +151,7 @@ static struct outcome run_apart(uint64_t seed, const struct plants *plants, cons
 static struct campaign {
     _Atomic uint64_t next, n_done;
     _Atomic unsigned n_failed;
-    _Atomic uint64_t events, uses, changes, reads, elsewhere, elections, crashes, installs, flips,
+    _Atomic uint64_t events, uses, changes, reads, redirects, elections, crashes, installs, flips,
         refusals;
     _Atomic size_t n_gaps;
     uint32_t gaps_us[GAPS_KEPT];
@@ -161,8 +161,8 @@ static struct {
     uint64_t first, seeds;
     time_t end; /* 0: when all seeds were run */
     unsigned jobs;
-    const char *scene;
-    const struct plants *plants;
+    const char *scenario;
+    const struct mutant *mutant;
     bool is_traced;
 } options = {.first = 1, .seeds = 100, .jobs = 1};
 
@@ -177,7 +177,7 @@ static void count(const struct outcome *outcome)
     campaign->uses += outcome->uses;
     campaign->changes += outcome->changes;
     campaign->reads += outcome->reads;
-    campaign->elsewhere += outcome->elsewhere;
+    campaign->redirects += outcome->redirects;
     campaign->elections += outcome->elections;
     campaign->crashes += outcome->crashes;
     campaign->installs += outcome->installs;
@@ -189,10 +189,10 @@ static void run_seed(uint64_t i)
 {
     uint64_t seed = options.first + i;
     struct outcome outcome =
-        run_apart(seed, options.plants, options.scene, options.is_traced, false);
+        run_in_child(seed, options.mutant, options.scenario, options.is_traced, false);
 
     if (i == 0 && outcome.is_ok &&
-        run_apart(seed, options.plants, options.scene, false, true).hash != outcome.hash) {
+        run_in_child(seed, options.mutant, options.scenario, false, true).hash != outcome.hash) {
         printf("seed %llu: two runs differ: the simulator is not deterministic\n",
                (unsigned long long)seed);
         outcome.is_ok = false;
@@ -201,9 +201,10 @@ static void run_seed(uint64_t i)
     if (!outcome.is_ok) {
         campaign->n_failed++;
         if (!options.is_traced && options.seeds == 1)
-            run_apart(seed, options.plants, options.scene, true, false);
+            run_in_child(seed, options.mutant, options.scenario, true, false);
         printf("replay: tests/sim/sim%s%s --seconds %llu --seed %llu --trace\n",
-               options.scene != NULL ? " --scene " : "", options.scene != NULL ? options.scene : "",
+               options.scenario != NULL ? " --scenario " : "",
+               options.scenario != NULL ? options.scenario : "",
                (unsigned long long)(run_us / (1000 * MS)), (unsigned long long)seed);
     }
 
@@ -214,27 +215,27 @@ static void run_seed(uint64_t i)
 }
 
 /* A planted fault is noticed when a seed fails that does not fail without it. */
-static void search(const struct plants *plants)
+static void search(const struct mutant *mutant)
 {
     for (uint64_t seed = options.first; seed < options.first + options.seeds; seed++) {
-        if (run_apart(seed, plants, plants->scene, false, true).is_ok ||
-            !run_apart(seed, NULL, plants->scene, false, true).is_ok)
+        if (run_in_child(seed, mutant, mutant->scenario, false, true).is_ok ||
+            !run_in_child(seed, NULL, mutant->scenario, false, true).is_ok)
             continue;
 
-        run_apart(seed, plants, plants->scene, false, false); /* says what fell */
-        printf("   planted %s: \"%s\" falls with seed %llu\n", plants->name, plants->claim,
+        run_in_child(seed, mutant, mutant->scenario, false, false); /* says what fell */
+        printf("   planted %s: \"%s\" falls with seed %llu\n", mutant->name, mutant->property,
                (unsigned long long)seed);
         return;
     }
 
     campaign->n_failed++;
-    printf("   planted %s: \"%s\" stands after %llu seeds: NOT noticed\n", plants->name,
-           plants->claim, (unsigned long long)options.seeds);
+    printf("   planted %s: \"%s\" stands after %llu seeds: NOT noticed\n", mutant->name,
+           mutant->property, (unsigned long long)options.seeds);
 }
 
 static void search_nth(uint64_t i)
 {
-    search(&plants_table[i]);
+    search(&mutants[i]);
 }
 
 /* What all runs have computed: they are processes of their own. */
@@ -247,7 +248,7 @@ static double cpu_seconds(void)
 }
 
 /* Calls work(0), work(1) ... work(n - 1), shared out among the jobs. */
-static void share_out(void (*work)(uint64_t i), uint64_t n)
+static void run_jobs(void (*work)(uint64_t i), uint64_t n)
 {
     for (unsigned job = 0; job < options.jobs; job++) {
         fflush(stdout);
@@ -294,26 +295,26 @@ static int usage(void)
 {
     fprintf(
         stderr,
-        "usage: sim [--seed N | --seeds N | --for SECONDS] [--first N] [--seconds N] [--scene "
+        "usage: sim [--seed N | --seeds N | --for SECONDS] [--first N] [--seconds N] [--scenario "
         "NAME|all] "
-        "[--plant NAME|all] [--jobs N] [--trace]\n"
+        "[--mutant NAME|all] [--jobs N] [--trace]\n"
         "  --seconds  of simulated faults in each run (14); 8 more in which everything is well\n"
-        "  --scene    what the weather seldom leads to; all of them take turns\n"
+        "  --scenario    what the weather seldom leads to; all of them take turns\n"
         "  --for      new seeds until that many seconds have passed\nplants:");
-    for (size_t i = 0; i < N_PLANTS; i++)
-        fprintf(stderr, " %s", plants_table[i].name);
+    for (size_t i = 0; i < N_MUTANTS; i++)
+        fprintf(stderr, " %s", mutants[i].name);
     fprintf(stderr, "\n");
     return 2;
 }
 
 int main(int argc, char **argv)
 {
-    static const struct option names[] = {{"seed", 1, NULL, 's'},  {"seeds", 1, NULL, 'n'},
-                                          {"first", 1, NULL, 'f'}, {"plant", 1, NULL, 'p'},
-                                          {"scene", 1, NULL, 'c'}, {"jobs", 1, NULL, 'j'},
-                                          {"for", 1, NULL, 'e'},   {"seconds", 1, NULL, 't'},
-                                          {"trace", 0, NULL, 'v'}, {NULL, 0, NULL, 0}};
-    const char *plant = NULL;
+    static const struct option names[] = {{"seed", 1, NULL, 's'},     {"seeds", 1, NULL, 'n'},
+                                          {"first", 1, NULL, 'f'},    {"mutant", 1, NULL, 'p'},
+                                          {"scenario", 1, NULL, 'c'}, {"jobs", 1, NULL, 'j'},
+                                          {"for", 1, NULL, 'e'},      {"seconds", 1, NULL, 't'},
+                                          {"trace", 0, NULL, 'v'},    {NULL, 0, NULL, 0}};
+    const char *mutant_name = NULL;
     bool is_counted = false;
     int c;
 
@@ -337,9 +338,9 @@ int main(int argc, char **argv)
         if (c == 't')
             run_us = number * 1000 * MS;
         if (c == 'p')
-            plant = optarg;
+            mutant_name = optarg;
         if (c == 'c')
-            options.scene = optarg;
+            options.scenario = optarg;
         if (c == 'v')
             options.is_traced = true;
         if (c == '?')
@@ -350,27 +351,27 @@ int main(int argc, char **argv)
         mmap(NULL, sizeof(*campaign), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (campaign == MAP_FAILED || options.jobs == 0)
         return usage();
-    if (plant != NULL && !is_counted)
+    if (mutant_name != NULL && !is_counted)
         options.seeds = 1000;
-    if (plant != NULL && strcmp(plant, "all") == 0) {
-        share_out(search_nth, N_PLANTS);
-        printf("%zu planted faults, %u not noticed\n", N_PLANTS, campaign->n_failed);
+    if (mutant_name != NULL && strcmp(mutant_name, "all") == 0) {
+        run_jobs(search_nth, N_MUTANTS);
+        printf("%zu planted faults, %u not noticed\n", N_MUTANTS, campaign->n_failed);
         return campaign->n_failed != 0;
     }
 
-    for (size_t i = 0; plant != NULL && i < N_PLANTS; i++)
-        if (strcmp(plant, plants_table[i].name) == 0)
-            options.plants = &plants_table[i];
-    if (plant != NULL && options.plants == NULL)
+    for (size_t i = 0; mutant_name != NULL && i < N_MUTANTS; i++)
+        if (strcmp(mutant_name, mutants[i].name) == 0)
+            options.mutant = &mutants[i];
+    if (mutant_name != NULL && options.mutant == NULL)
         return usage();
-    if (options.plants != NULL && options.seeds > 1) {
-        search(options.plants);
+    if (options.mutant != NULL && options.seeds > 1) {
+        search(options.mutant);
         return campaign->n_failed != 0;
     }
 
-    if (options.plants != NULL && options.scene == NULL)
-        options.scene = options.plants->scene;
-    share_out(run_seed, options.seeds);
+    if (options.mutant != NULL && options.scenario == NULL)
+        options.scenario = options.mutant->scenario;
+    run_jobs(run_seed, options.seeds);
 
     uint64_t run_s = (run_us + heal_us) / (1000 * MS);
     printf("%llu seeds of %llu s, %u failed, %.0f times real time on each core; %llu events, %llu "
@@ -381,7 +382,7 @@ int main(int argc, char **argv)
            (unsigned long long)campaign->n_done, (unsigned long long)run_s, campaign->n_failed,
            (double)(campaign->n_done * run_s) / cpu_seconds(), (unsigned long long)campaign->events,
            (unsigned long long)campaign->changes, (unsigned long long)campaign->uses,
-           (unsigned long long)campaign->reads, (unsigned long long)campaign->elsewhere,
+           (unsigned long long)campaign->reads, (unsigned long long)campaign->redirects,
            (unsigned long long)campaign->elections, (unsigned long long)campaign->crashes,
            (unsigned long long)campaign->installs, (unsigned long long)campaign->flips,
            (unsigned long long)campaign->refusals);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The disk for tests; see disk_kit.h. Failures of the kit itself abort.
+ * The disk for tests; see disk_kit.h. Failures of the fixture itself abort.
  */
 #include "tests/unit/disk_fixture.h"
 
@@ -66,23 +66,23 @@ static void make_root(void)
     atexit(remove_root);
 }
 
-const char *kit_folder(void)
+const char *fixture_new_path(void)
 {
     static char names[64][96];
     static unsigned n;
 
     make_root();
     if (n == 64)
-        die("kit_folder: too many");
+        die("fixture_new_path: too many");
     snprintf(names[n], sizeof(names[n]), "%s/%u", root, n);
     return names[n++];
 }
 
-void kit_copy_to(const char *from, const char *to)
+void fixture_copy_to(const char *from, const char *to)
 {
     DIR *stream = opendir(from);
     if (!stream || mkdir(to, 0700) != 0)
-        die("kit_copy");
+        die("fixture_copy");
 
     for (struct dirent *entry; (entry = readdir(stream));) {
         char path[512];
@@ -106,7 +106,7 @@ void kit_copy_to(const char *from, const char *to)
     closedir(stream);
 }
 
-const char *kit_copy(const char *from)
+const char *fixture_copy(const char *from)
 {
     static char names[8][96];
     static unsigned n;
@@ -117,13 +117,13 @@ const char *kit_copy(const char *from)
         remove_files(to);
 
     snprintf(to, sizeof(names[0]), "%s/copy%u", root, n++);
-    kit_copy_to(from, to);
+    fixture_copy_to(from, to);
     return to;
 }
 
 /* --- randomness with a seed that can be given again --- */
 
-uint64_t kit_random(void)
+uint64_t fixture_random(void)
 {
     static uint64_t state;
 
@@ -160,14 +160,14 @@ static bool is_filled(const uint8_t *data, size_t len, uint64_t index, uint64_t 
     return true;
 }
 
-bool kit_entry_is_right(uint64_t index, const struct raft_entry *entry)
+bool fixture_entry_is_expected(uint64_t index, const struct raft_entry *entry)
 {
     return index == 1 ? entry->type == RAFT_CHANGE
                       : entry->type == RAFT_COMMAND &&
                             is_filled(entry->buf.base, entry->buf.len, index, entry->term);
 }
 
-bool kit_snapshot_is_right(const struct raft_snapshot *snapshot)
+bool fixture_snapshot_is_expected(const struct raft_snapshot *snapshot)
 {
     return snapshot->n_bufs == 1 && snapshot->configuration.n == 3 &&
            snapshot->configuration_index == 1 &&
@@ -180,7 +180,7 @@ static void make_configuration(struct raft_configuration *configuration)
     raft_configuration_init(configuration);
     if (raft_configuration_add(configuration, 1, "a1;a;h:1;h:2", RAFT_VOTER) ||
         raft_configuration_add(configuration, 2, "a2;b;h:3;h:4", RAFT_VOTER) ||
-        raft_configuration_add(configuration, KIT_ID, "a3;c;h:5;h:6", RAFT_VOTER))
+        raft_configuration_add(configuration, FIXTURE_ID, "a3;c;h:5;h:6", RAFT_VOTER))
         die("configuration");
 }
 
@@ -191,93 +191,93 @@ static void count_down(void *arg)
     --*(int *)arg;
 }
 
-static void finish(struct kit *kit)
+static void finish(struct fixture *fixture)
 {
-    km_disk_state_free(&kit->state);
-    if (kit->disk) {
+    km_disk_state_free(&fixture->state);
+    if (fixture->disk) {
         int is_open = 1;
-        kit->disk->ops->close(kit->disk, count_down, &is_open);
+        fixture->disk->ops->close(fixture->disk, count_down, &is_open);
         while (is_open)
-            uv_run(&kit->loop, UV_RUN_ONCE);
-        kit->disk = NULL;
+            uv_run(&fixture->loop, UV_RUN_ONCE);
+        fixture->disk = NULL;
     }
 
-    uv_run(&kit->loop, UV_RUN_DEFAULT);
-    if (uv_loop_close(&kit->loop) != 0)
+    uv_run(&fixture->loop, UV_RUN_DEFAULT);
+    if (uv_loop_close(&fixture->loop) != 0)
         die("uv_loop_close");
 }
 
-const char *kit_mark_dir;
+const char *fixture_watermark_dir;
 
-static enum km_err open_only(struct kit *kit, const char *dir)
+static enum km_err open_only(struct fixture *fixture, const char *dir)
 {
-    memset(kit, 0, sizeof(*kit));
-    kit->ack_fd = -1;
-    if (uv_loop_init(&kit->loop) != 0)
+    memset(fixture, 0, sizeof(*fixture));
+    fixture->ack_fd = -1;
+    if (uv_loop_init(&fixture->loop) != 0)
         die("uv_loop_init");
-    return km_disk_sqlite_open(dir, kit_mark_dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &kit->loop,
-                               &kit->disk, &kit->error);
+    return km_disk_sqlite_open(dir, fixture_watermark_dir, FIXTURE_CLUSTER, FIXTURE_ID,
+                               FIXTURE_NAME, &fixture->loop, &fixture->disk, &fixture->error);
 }
 
-void kit_make(const char *dir)
+void fixture_create(const char *dir)
 {
-    struct kit kit;
+    struct fixture fixture;
     struct raft_configuration configuration;
     struct km_error error = {0};
 
     make_configuration(&configuration);
-    if (km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &error) != KM_OK)
+    if (km_disk_provision(dir, FIXTURE_CLUSTER, FIXTURE_ID, FIXTURE_NAME, &error) != KM_OK)
         die(error.reason);
-    if (open_only(&kit, dir) != KM_OK)
-        die(kit.error.reason);
-    if (kit.disk->ops->bootstrap(kit.disk, &configuration) != KM_OK)
+    if (open_only(&fixture, dir) != KM_OK)
+        die(fixture.error.reason);
+    if (fixture.disk->ops->bootstrap(fixture.disk, &configuration) != KM_OK)
         die("bootstrap");
 
-    finish(&kit);
+    finish(&fixture);
     raft_configuration_close(&configuration);
 }
 
-enum km_err kit_open(struct kit *kit, const char *dir)
+enum km_err fixture_open(struct fixture *fixture, const char *dir)
 {
-    enum km_err err = open_only(kit, dir);
+    enum km_err err = open_only(fixture, dir);
 
-    err = err ? err : kit->disk->ops->load(kit->disk, &kit->state, &kit->error);
+    err = err ? err : fixture->disk->ops->load(fixture->disk, &fixture->state, &fixture->error);
     if (err) {
-        finish(kit);
+        finish(fixture);
         return err;
     }
 
-    kit->last = kit->acked = kit->state.start_index + kit->state.n_entries - 1;
-    kit->term = kit->state.term;
+    fixture->last = fixture->acked = fixture->state.start_index + fixture->state.n_entries - 1;
+    fixture->term = fixture->state.term;
     return KM_OK;
 }
 
-const char *kit_begin(struct kit *kit)
+const char *fixture_begin(struct fixture *fixture)
 {
-    const char *dir = kit_folder();
+    const char *dir = fixture_new_path();
 
-    kit_make(dir);
-    if (kit_open(kit, dir) != KM_OK) {
-        fprintf(stderr, "%s: %s\n", dir, kit->error.reason);
+    fixture_create(dir);
+    if (fixture_open(fixture, dir) != KM_OK) {
+        fprintf(stderr, "%s: %s\n", dir, fixture->error.reason);
         abort();
     }
 
     return dir;
 }
 
-void kit_close(struct kit *kit)
+void fixture_close(struct fixture *fixture)
 {
-    finish(kit);
+    finish(fixture);
 }
 
-void kit_wait(struct kit *kit, unsigned pending)
+void fixture_wait(struct fixture *fixture, unsigned pending)
 {
-    while (kit->pending > pending)
-        uv_run(&kit->loop, UV_RUN_ONCE);
+    while (fixture->pending > pending)
+        uv_run(&fixture->loop, UV_RUN_ONCE);
 }
 
-struct ticket {
-    struct kit *kit;
+struct request {
+    struct fixture *fixture;
     char what;
     uint64_t index, term;
     struct raft_entry *entries;
@@ -289,81 +289,83 @@ struct ticket {
 
 static void on_done(void *arg)
 {
-    struct ticket *ticket = arg;
-    struct kit *kit = ticket->kit;
+    struct request *request = arg;
+    struct fixture *fixture = request->fixture;
 
-    kit->pending--;
-    if (ticket->what == 'A' && ticket->term >= kit->cut_term)
-        kit->acked = ticket->index;
-    if (kit->on_ack)
-        kit->on_ack(kit, ticket->what, ticket->index, ticket->term);
+    fixture->pending--;
+    if (request->what == 'A' && request->term >= fixture->cut_term)
+        fixture->acked = request->index;
+    if (fixture->on_ack)
+        fixture->on_ack(fixture, request->what, request->index, request->term);
 
-    for (unsigned i = 0; i < ticket->n; i++)
-        free(ticket->entries[i].buf.base);
-    free(ticket->entries);
-    if (ticket->what == 'S')
-        raft_configuration_close(&ticket->snapshot.configuration);
+    for (unsigned i = 0; i < request->n; i++)
+        free(request->entries[i].buf.base);
+    free(request->entries);
+    if (request->what == 'S')
+        raft_configuration_close(&request->snapshot.configuration);
 
-    free(ticket->bufs[0].base);
-    free(ticket->bufs[1].base);
-    free(ticket);
+    free(request->bufs[0].base);
+    free(request->bufs[1].base);
+    free(request);
 }
 
-void kit_append(struct kit *kit, unsigned n, size_t len)
+void fixture_append(struct fixture *fixture, unsigned n, size_t len)
 {
-    struct ticket *ticket = calloc(1, sizeof(*ticket));
+    struct request *request = calloc(1, sizeof(*request));
 
-    *ticket = (struct ticket){.kit = kit,
-                              .what = 'A',
-                              .index = kit->last + n,
-                              .term = kit->term,
-                              .n = n,
-                              .entries = calloc(n, sizeof(struct raft_entry))};
+    *request = (struct request){.fixture = fixture,
+                                .what = 'A',
+                                .index = fixture->last + n,
+                                .term = fixture->term,
+                                .n = n,
+                                .entries = calloc(n, sizeof(struct raft_entry))};
     for (unsigned i = 0; i < n; i++) {
-        struct raft_entry *entry = &ticket->entries[i];
-        uint64_t index = kit->last + 1 + i;
-        *entry = (struct raft_entry){.term = kit->term,
+        struct raft_entry *entry = &request->entries[i];
+        uint64_t index = fixture->last + 1 + i;
+        *entry = (struct raft_entry){.term = fixture->term,
                                      .type = RAFT_COMMAND,
                                      .buf = {malloc(len + index % 7 + 1), len + index % 7}};
         fill(entry->buf.base, entry->buf.len, index, entry->term);
     }
 
-    kit->pending++;
-    kit->disk->ops->append(kit->disk, kit->last + 1, ticket->entries, n, on_done, ticket);
-    kit->last += n;
+    fixture->pending++;
+    fixture->disk->ops->append(fixture->disk, fixture->last + 1, request->entries, n, on_done,
+                               request);
+    fixture->last += n;
 }
 
-void kit_truncate(struct kit *kit, uint64_t index)
+void fixture_truncate(struct fixture *fixture, uint64_t index)
 {
-    kit->disk->ops->truncate(kit->disk, index);
-    if (index > kit->last)
+    fixture->disk->ops->truncate(fixture->disk, index);
+    if (index > fixture->last)
         return;
 
-    kit->last = index - 1;
-    kit->acked = kit->acked < index ? kit->acked : index - 1;
-    kit->cut_term = kit->term;
+    fixture->last = index - 1;
+    fixture->acked = fixture->acked < index ? fixture->acked : index - 1;
+    fixture->cut_term = fixture->term;
 }
 
-void kit_put(struct kit *kit, uint64_t index, uint64_t term, size_t len, unsigned trailing)
+void fixture_put(struct fixture *fixture, uint64_t index, uint64_t term, size_t len,
+                 unsigned trailing)
 {
-    struct ticket *ticket = calloc(1, sizeof(*ticket));
+    struct request *request = calloc(1, sizeof(*request));
     uint8_t *data = malloc(len + 1);
     size_t half = len / 3;
 
-    *ticket = (struct ticket){.kit = kit, .what = 'S', .index = index, .term = term};
-    ticket->snapshot = (struct raft_snapshot){
-        .index = index, .term = term, .configuration_index = 1, .bufs = ticket->bufs, .n_bufs = 2};
-    make_configuration(&ticket->snapshot.configuration);
+    *request = (struct request){.fixture = fixture, .what = 'S', .index = index, .term = term};
+    request->snapshot = (struct raft_snapshot){
+        .index = index, .term = term, .configuration_index = 1, .bufs = request->bufs, .n_bufs = 2};
+    make_configuration(&request->snapshot.configuration);
     fill(data, len, index, term);
-    ticket->bufs[0] = (struct raft_buffer){malloc(half + 1), half};
-    ticket->bufs[1] = (struct raft_buffer){malloc(len - half + 1), len - half};
-    memcpy(ticket->bufs[0].base, data, half);
-    memcpy(ticket->bufs[1].base, data + half, len - half);
+    request->bufs[0] = (struct raft_buffer){malloc(half + 1), half};
+    request->bufs[1] = (struct raft_buffer){malloc(len - half + 1), len - half};
+    memcpy(request->bufs[0].base, data, half);
+    memcpy(request->bufs[1].base, data + half, len - half);
     free(data);
-    kit->pending++;
-    kit->disk->ops->snapshot_put(kit->disk, trailing, &ticket->snapshot, on_done, ticket);
+    fixture->pending++;
+    fixture->disk->ops->snapshot_put(fixture->disk, trailing, &request->snapshot, on_done, request);
     if (trailing == 0)
-        kit->last = index;
+        fixture->last = index;
 }
 
 static void on_read(void *arg, struct raft_snapshot *snapshot)
@@ -371,31 +373,31 @@ static void on_read(void *arg, struct raft_snapshot *snapshot)
     *(struct raft_snapshot **)arg = snapshot;
 }
 
-struct raft_snapshot *kit_get(struct kit *kit)
+struct raft_snapshot *fixture_get(struct fixture *fixture)
 {
     struct raft_snapshot *snapshot = NULL;
 
-    kit->disk->ops->snapshot_get(kit->disk, on_read, &snapshot);
+    fixture->disk->ops->snapshot_get(fixture->disk, on_read, &snapshot);
     while (!snapshot)
-        uv_run(&kit->loop, UV_RUN_ONCE);
+        uv_run(&fixture->loop, UV_RUN_ONCE);
     return snapshot;
 }
 
-void kit_snapshot_free(struct raft_snapshot *snapshot)
+void fixture_snapshot_free(struct raft_snapshot *snapshot)
 {
     km_disk_snapshot_free(snapshot);
 }
 
-void kit_digest(const struct km_disk_state *state, char ret[65])
+void fixture_digest(const struct km_disk_state *state, char ret[65])
 {
     SHA256_CTX *context = malloc(sizeof(*context));
-    uint64_t head[] = {state->term, state->voted_for, state->start_index, state->n_entries,
-                       state->snapshot ? 1 : 0};
+    uint64_t header[] = {state->term, state->voted_for, state->start_index, state->n_entries,
+                         state->snapshot ? 1 : 0};
     uint8_t digest[32];
 #pragma GCC diagnostic push
 #pragma GCC diagnostic ignored "-Wdeprecated-declarations"
     SHA256_Init(context);
-    SHA256_Update(context, head, sizeof(head));
+    SHA256_Update(context, header, sizeof(header));
     if (state->snapshot) {
         const struct raft_snapshot *s = state->snapshot;
         uint64_t fields[] = {s->index, s->term, s->configuration_index, s->configuration.n,

@@ -31,7 +31,7 @@ static struct raft_buffer configuration_bytes(void)
 static struct raft_entry entries[4];
 
 /* One message of each kind; 6: an AppendEntries without entries. */
-static void make(int kind, struct raft_message *m)
+static void init_message(int kind, struct raft_message *m)
 {
     static uint8_t one[] = "one";
     static uint8_t three[] = "three";
@@ -73,7 +73,7 @@ static void make(int kind, struct raft_message *m)
     }
 }
 
-static void unmake(struct raft_message *m)
+static void fini_message(struct raft_message *m)
 {
     raft_free(entries[0].buf.base);
     if (m->type == RAFT_INSTALL_SNAPSHOT)
@@ -100,15 +100,15 @@ static void every_message_comes_back_as_it_was(void **state)
         size_t first_len;
         size_t second_len;
 
-        make(kind, &m);
+        init_message(kind, &m);
         first = encode(&m, &first_len);
         assert_int_equal(km_codec_decode(first, first_len, &back), KM_OK);
         assert_int_equal(back.type, m.type);
         second = encode(&back, &second_len);
         assert_int_equal(first_len, second_len);
         assert_memory_equal(first, second, first_len);
-        km_codec_drop(&back);
-        unmake(&m);
+        km_codec_free(&back);
+        fini_message(&m);
         free(first);
         free(second);
     }
@@ -122,12 +122,12 @@ static void no_message_brings_a_term_near_the_last_one(void **state)
         size_t len;
         uint8_t *data;
 
-        make(kind, &m);
+        init_message(kind, &m);
         data = encode(&m, &len);
         assert_true(km_codec_is_term_sane(data, len, 1));
         memset(data + 3, 0x7f, 8);
         assert_false(km_codec_is_term_sane(data, len, 1));
-        unmake(&m);
+        fini_message(&m);
         free(data);
     }
 }
@@ -142,7 +142,7 @@ static void every_truncation_and_trailing_byte_is_refused(void **state)
         uint8_t *data;
         uint8_t *copy;
 
-        make(kind, &m);
+        init_message(kind, &m);
         data = encode(&m, &len);
         for (size_t cut = 0; cut < len; cut++) {
             copy = malloc(cut + 1); /* exact, so that a sanitizer sees reads past the end */
@@ -155,7 +155,7 @@ static void every_truncation_and_trailing_byte_is_refused(void **state)
         memcpy(copy, data, len);
         assert_int_equal(km_codec_decode(copy, len + 1, &back), KM_ERR_PROTO);
         free(copy);
-        unmake(&m);
+        fini_message(&m);
         free(data);
     }
 }
@@ -169,7 +169,7 @@ static void flipped_bytes_never_crash(void **state)
         size_t len;
         uint8_t *data;
 
-        make(kind, &m);
+        init_message(kind, &m);
         data = encode(&m, &len);
         for (size_t at = 0; at < len; at++) {
             for (unsigned value = 0; value < 256; value++) {
@@ -177,12 +177,12 @@ static void flipped_bytes_never_crash(void **state)
 
                 data[at] = (uint8_t)value;
                 if (km_codec_decode(data, len, &back) == KM_OK)
-                    km_codec_drop(&back);
+                    km_codec_free(&back);
                 data[at] = was;
             }
         }
 
-        unmake(&m);
+        fini_message(&m);
         free(data);
     }
 }
@@ -195,19 +195,19 @@ static void counts_beyond_the_bounds_are_refused_before_memory_is_taken(void **s
     uint8_t *data;
 
     (void)state;
-    make(0, &m);
+    init_message(0, &m);
     data = encode(&m, &len);
     memset(data + 3 + 32, 0xff, 4); /* number of entries */
     assert_int_equal(km_codec_decode(data, len, &back), KM_ERR_PROTO);
-    unmake(&m);
+    fini_message(&m);
     free(data);
-    make(4, &m);
+    init_message(4, &m);
     data = encode(&m, &len);
     memset(data + 3 + 32, 0xff, 4); /* number of servers */
     assert_int_equal(km_codec_decode(data, len, &back), KM_ERR_PROTO);
     data[0] = KM_CODEC_VERSION + 1;
     assert_int_equal(km_codec_decode(data, len, &back), KM_ERR_VERSION);
-    unmake(&m);
+    fini_message(&m);
     free(data);
 }
 
@@ -221,14 +221,14 @@ static void a_membership_entry_is_the_first_of_its_message(void **state)
     size_t len;
 
     (void)state;
-    make(0, &m);
+    init_message(0, &m);
     swapped = entries[0];
     entries[0] = entries[1]; /* now: command, change, barrier, command */
     entries[1] = swapped;
     entries[0].term = 2;
     args->leader_commit = 12;
-    assert_int_equal(km_codec_part(args, 0), 1);
-    assert_int_equal(km_codec_part(args, 1), 3);
+    assert_int_equal(km_codec_split(args, 0), 1);
+    assert_int_equal(km_codec_split(args, 1), 3);
 
     assert_int_equal(km_codec_encode(&m, 0, 1, 0, &data, &len), KM_OK);
     assert_int_equal(km_codec_decode(data, len, &back), KM_OK);
@@ -236,7 +236,7 @@ static void a_membership_entry_is_the_first_of_its_message(void **state)
     assert_int_equal(back.append_entries.prev_log_index, 9);
     assert_int_equal(back.append_entries.leader_commit,
                      10); /* capped: it says nothing of entries that are not in it */
-    km_codec_drop(&back);
+    km_codec_free(&back);
     free(data);
 
     assert_int_equal(km_codec_encode(&m, 1, 3, 0, &data, &len), KM_OK);
@@ -246,7 +246,7 @@ static void a_membership_entry_is_the_first_of_its_message(void **state)
     assert_int_equal(back.append_entries.prev_log_term, 2);
     assert_int_equal(back.append_entries.leader_commit, 12);
     assert_int_equal(back.append_entries.entries[0].type, RAFT_CHANGE);
-    km_codec_drop(&back);
+    km_codec_free(&back);
     free(data);
 
     data = encode(&m, &len); /* all in one: refused */
@@ -265,10 +265,10 @@ static void large_appends_are_split_by_bytes(void **state)
     for (int i = 0; i < 3; i++)
         big[i] =
             (struct raft_entry){.term = 1, .type = RAFT_COMMAND, .buf = {bytes, sizeof(bytes)}};
-    assert_int_equal(km_codec_part(&args, 0), 1);
+    assert_int_equal(km_codec_split(&args, 0), 1);
     big[1].buf.len = 10;
-    assert_int_equal(km_codec_part(&args, 0), 2);
-    assert_int_equal(km_codec_part(&args, 2), 1);
+    assert_int_equal(km_codec_split(&args, 0), 2);
+    assert_int_equal(km_codec_split(&args, 2), 1);
 }
 
 static void damaged_configurations_never_reach_libraft(void **state)
@@ -288,65 +288,66 @@ static void damaged_configurations_never_reach_libraft(void **state)
 
 static void heads_and_notes_come_back_and_cuts_are_refused(void **state)
 {
-    struct km_peer_head head = {.kind = KM_PEER_PROPOSE,
-                                .feature_level = 12,
-                                .election_ms = 300,
-                                .heartbeat_ms = 30,
-                                .epoch = 1,
-                                .sequence = 2,
-                                .stamp_us = 3,
-                                .utc_ms = 4,
-                                .term = 5,
-                                .applied = 6,
-                                .echo_us = 7,
-                                .grant_commit = 8,
-                                .grant_echo_us = 9,
-                                .grant_us = 10,
-                                .grant_epoch = 11},
-                        back;
-    struct km_peer_note note = {.id = 1,
-                                .err = KM_ERR_BUSY,
-                                .code = 2,
-                                .index = 3,
-                                .bytes = (const uint8_t *)"xyz",
-                                .len = 3},
-                        got;
-    uint8_t bytes[KM_PEER_HEAD_LEN];
+    struct km_peer_header header = {.kind = KM_PEER_PROPOSE,
+                                    .feature_level = 12,
+                                    .election_ms = 300,
+                                    .heartbeat_ms = 30,
+                                    .epoch = 1,
+                                    .sequence = 2,
+                                    .stamp_us = 3,
+                                    .utc_ms = 4,
+                                    .term = 5,
+                                    .applied = 6,
+                                    .echo_us = 7,
+                                    .grant_commit = 8,
+                                    .grant_echo_us = 9,
+                                    .grant_us = 10,
+                                    .grant_epoch = 11},
+                          back;
+    struct km_peer_control control = {.id = 1,
+                                      .err = KM_ERR_BUSY,
+                                      .code = 2,
+                                      .index = 3,
+                                      .bytes = (const uint8_t *)"xyz",
+                                      .len = 3},
+                           got;
+    uint8_t bytes[KM_PEER_HEADER_LEN];
     uint8_t *data;
     size_t len;
 
     (void)state;
     memset(&back, 0, sizeof(back));
-    km_peer_head_encode(&head, bytes);
-    assert_int_equal(km_peer_head_decode(bytes, sizeof(bytes), &back), KM_OK);
+    km_peer_header_encode(&header, bytes);
+    assert_int_equal(km_peer_header_decode(bytes, sizeof(bytes), &back), KM_OK);
     assert_int_equal(back.grant_epoch, 11);
     assert_int_equal(back.term, 5);
     assert_int_equal(back.feature_level, 12);
     assert_int_equal(back.kind, KM_PEER_PROPOSE);
 
     for (size_t cut = 0; cut < sizeof(bytes); cut++)
-        assert_int_equal(km_peer_head_decode(bytes, cut, &back), KM_ERR_PROTO);
+        assert_int_equal(km_peer_header_decode(bytes, cut, &back), KM_ERR_PROTO);
     bytes[1]++;
-    assert_int_equal(km_peer_head_decode(bytes, sizeof(bytes), &back), KM_ERR_VERSION);
+    assert_int_equal(km_peer_header_decode(bytes, sizeof(bytes), &back), KM_ERR_VERSION);
 
-    data = km_peer_note_encode(&note, &len);
+    data = km_peer_control_encode(&control, &len);
     assert_non_null(data);
-    assert_int_equal(km_peer_note_decode(data + KM_PEER_HEAD_LEN, len - KM_PEER_HEAD_LEN, &got),
-                     KM_OK);
+    assert_int_equal(
+        km_peer_control_decode(data + KM_PEER_HEADER_LEN, len - KM_PEER_HEADER_LEN, &got), KM_OK);
     assert_int_equal(got.err, KM_ERR_BUSY);
     assert_int_equal(got.len, 3);
 
-    for (size_t cut = 0; cut < len - KM_PEER_HEAD_LEN; cut++)
-        assert_int_equal(km_peer_note_decode(data + KM_PEER_HEAD_LEN, cut, &got), KM_ERR_PROTO);
+    for (size_t cut = 0; cut < len - KM_PEER_HEADER_LEN; cut++)
+        assert_int_equal(km_peer_control_decode(data + KM_PEER_HEADER_LEN, cut, &got),
+                         KM_ERR_PROTO);
     free(data);
 }
 
 static bool accept_one(struct km_peer_order *order, uint64_t epoch, uint64_t sequence,
                        uint64_t now_us)
 {
-    struct km_peer_head head = {.epoch = epoch, .sequence = sequence};
+    struct km_peer_header header = {.epoch = epoch, .sequence = sequence};
 
-    return km_peer_order_accept(order, &head, now_us, 150000 /* silence */);
+    return km_peer_order_accept(order, &header, now_us, 150000 /* silence */);
 }
 
 static void old_messages_are_dropped(void **state)

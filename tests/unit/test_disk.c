@@ -18,58 +18,60 @@
 
 static struct km_error error;
 
-static void reopen(struct kit *kit, const char *dir)
+static void reopen(struct fixture *fixture, const char *dir)
 {
-    kit_close(kit);
-    if (kit_open(kit, dir) != KM_OK)
-        fail_msg("%s", kit->error.reason);
+    fixture_close(fixture);
+    if (fixture_open(fixture, dir) != KM_OK)
+        fail_msg("%s", fixture->error.reason);
 }
 
-static void assert_log(const struct kit *kit, uint64_t first, uint64_t last)
+static void assert_log(const struct fixture *fixture, uint64_t first, uint64_t last)
 {
-    assert_int_equal(kit->state.start_index, first);
-    assert_int_equal(kit->state.start_index + kit->state.n_entries - 1, last);
-    for (size_t i = 0; i < kit->state.n_entries; i++)
-        assert_true(kit_entry_is_right(first + i, &kit->state.entries[i]));
+    assert_int_equal(fixture->state.start_index, first);
+    assert_int_equal(fixture->state.start_index + fixture->state.n_entries - 1, last);
+    for (size_t i = 0; i < fixture->state.n_entries; i++)
+        assert_true(fixture_entry_is_expected(first + i, &fixture->state.entries[i]));
 }
 
 static void a_new_folder_is_pristine_and_bootstraps_once(void **state)
 {
     (void)state;
-    struct kit kit;
-    struct stat folder;
+    struct fixture fixture;
+    struct stat directory;
     struct raft_configuration configuration;
-    const char *dir = kit_folder();
+    const char *dir = fixture_new_path();
 
-    assert_int_equal(km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &error), KM_OK);
-    assert_int_equal(stat(dir, &folder), 0);
-    assert_int_equal(folder.st_mode & 07777, 0700);
-    assert_int_equal(km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &error), KM_ERR_EXISTS);
+    assert_int_equal(km_disk_provision(dir, FIXTURE_CLUSTER, FIXTURE_ID, FIXTURE_NAME, &error),
+                     KM_OK);
+    assert_int_equal(stat(dir, &directory), 0);
+    assert_int_equal(directory.st_mode & 07777, 0700);
+    assert_int_equal(km_disk_provision(dir, FIXTURE_CLUSTER, FIXTURE_ID, FIXTURE_NAME, &error),
+                     KM_ERR_EXISTS);
 
-    assert_int_equal(kit_open(&kit, dir), KM_OK);
-    assert_int_equal(kit.state.term, 0);
-    assert_int_equal(kit.state.start_index, 1);
-    assert_int_equal(kit.state.n_entries, 0);
-    assert_null(kit.state.snapshot);
-    assert_true(kit.disk->ops->capacity(kit.disk) > 0);
-    kit_close(&kit);
+    assert_int_equal(fixture_open(&fixture, dir), KM_OK);
+    assert_int_equal(fixture.state.term, 0);
+    assert_int_equal(fixture.state.start_index, 1);
+    assert_int_equal(fixture.state.n_entries, 0);
+    assert_null(fixture.state.snapshot);
+    assert_true(fixture.disk->ops->capacity(fixture.disk) > 0);
+    fixture_close(&fixture);
 
     raft_configuration_init(&configuration);
     assert_int_equal(raft_configuration_add(&configuration, 1, "one", RAFT_VOTER), 0);
 
     for (int round = 0; round < 3; round++) {
-        assert_int_equal(kit_open(&kit, dir), KM_OK);
-        assert_int_equal(kit.disk->ops->bootstrap(kit.disk, &configuration),
+        assert_int_equal(fixture_open(&fixture, dir), KM_OK);
+        assert_int_equal(fixture.disk->ops->bootstrap(fixture.disk, &configuration),
                          round == 0 ? KM_OK : KM_ERR_EXISTS);
-        assert_int_equal(kit.disk->ops->bootstrap(kit.disk, &configuration), KM_ERR_EXISTS);
-        reopen(&kit, dir);
-        assert_int_equal(kit.state.term, 1);
-        assert_int_equal(kit.state.voted_for, 0);
-        assert_int_equal(kit.state.n_entries, 1);
-        assert_int_equal(kit.state.entries[0].type, RAFT_CHANGE);
-        assert_int_equal(kit.state.entries[0].term, 1);
-        assert_null(kit.state.entries[0].batch);
-        kit_close(&kit);
+        assert_int_equal(fixture.disk->ops->bootstrap(fixture.disk, &configuration), KM_ERR_EXISTS);
+        reopen(&fixture, dir);
+        assert_int_equal(fixture.state.term, 1);
+        assert_int_equal(fixture.state.voted_for, 0);
+        assert_int_equal(fixture.state.n_entries, 1);
+        assert_int_equal(fixture.state.entries[0].type, RAFT_CHANGE);
+        assert_int_equal(fixture.state.entries[0].term, 1);
+        assert_null(fixture.state.entries[0].batch);
+        fixture_close(&fixture);
     }
 
     raft_configuration_close(&configuration);
@@ -78,26 +80,27 @@ static void a_new_folder_is_pristine_and_bootstraps_once(void **state)
 static void a_server_with_a_term_is_not_bootstrapped(void **state)
 {
     (void)state;
-    struct kit kit;
+    struct fixture fixture;
     struct raft_configuration configuration;
-    const char *dir = kit_folder();
+    const char *dir = fixture_new_path();
 
-    assert_int_equal(km_disk_provision(dir, KIT_CLUSTER, KIT_ID, KIT_NAME, &error), KM_OK);
-    assert_int_equal(kit_open(&kit, dir), KM_OK);
-    kit.disk->ops->set_term(kit.disk, 4); /* it joined and heard a leader */
+    assert_int_equal(km_disk_provision(dir, FIXTURE_CLUSTER, FIXTURE_ID, FIXTURE_NAME, &error),
+                     KM_OK);
+    assert_int_equal(fixture_open(&fixture, dir), KM_OK);
+    fixture.disk->ops->set_term(fixture.disk, 4); /* it joined and heard a leader */
     raft_configuration_init(&configuration);
     assert_int_equal(raft_configuration_add(&configuration, 1, "one", RAFT_VOTER), 0);
-    assert_int_equal(kit.disk->ops->bootstrap(kit.disk, &configuration), KM_ERR_EXISTS);
-    reopen(&kit, dir);
-    assert_int_equal(kit.state.term, 4);
-    kit_close(&kit);
+    assert_int_equal(fixture.disk->ops->bootstrap(fixture.disk, &configuration), KM_ERR_EXISTS);
+    reopen(&fixture, dir);
+    assert_int_equal(fixture.state.term, 4);
+    fixture_close(&fixture);
     raft_configuration_close(&configuration);
 }
 
 static void bad_provisioning_is_refused_by_name(void **state)
 {
     (void)state;
-    const char *dir = kit_folder();
+    const char *dir = fixture_new_path();
     char path[200];
     char long_name[80];
 
@@ -140,16 +143,17 @@ static void another_servers_folder_is_refused(void **state)
     (void)state;
     uv_loop_t loop;
     struct km_disk *disk = NULL;
-    const char *dir = kit_folder();
+    const char *dir = fixture_new_path();
 
-    kit_make(dir);
+    fixture_create(dir);
     assert_int_equal(uv_loop_init(&loop), 0);
     const struct {
         const char *cluster;
         uint64_t id;
         const char *name;
-    } other[] = {
-        {"other", KIT_ID, KIT_NAME}, {KIT_CLUSTER, 2, KIT_NAME}, {KIT_CLUSTER, KIT_ID, "a2"}};
+    } other[] = {{"other", FIXTURE_ID, FIXTURE_NAME},
+                 {FIXTURE_CLUSTER, 2, FIXTURE_NAME},
+                 {FIXTURE_CLUSTER, FIXTURE_ID, "a2"}};
 
     for (size_t i = 0; i < 3; i++) {
         assert_int_equal(km_disk_sqlite_open(dir, NULL, other[i].cluster, other[i].id,
@@ -158,8 +162,8 @@ static void another_servers_folder_is_refused(void **state)
         assert_non_null(strstr(error.reason, "belongs to server 3 (a3) of cluster moot"));
     }
 
-    assert_int_equal(km_disk_sqlite_open("/no/such/folder", NULL, KIT_CLUSTER, KIT_ID, KIT_NAME,
-                                         &loop, &disk, &error),
+    assert_int_equal(km_disk_sqlite_open("/no/such/folder", NULL, FIXTURE_CLUSTER, FIXTURE_ID,
+                                         FIXTURE_NAME, &loop, &disk, &error),
                      KM_ERR_NOT_FOUND);
     assert_null(disk);
     assert_int_equal(uv_loop_close(&loop), 0);
@@ -168,49 +172,49 @@ static void another_servers_folder_is_refused(void **state)
 static void a_folder_in_use_is_refused(void **state)
 {
     (void)state;
-    struct kit kit;
-    struct kit second;
-    const char *dir = kit_folder();
+    struct fixture fixture;
+    struct fixture second;
+    const char *dir = fixture_new_path();
 
-    kit_make(dir);
-    assert_int_equal(kit_open(&kit, dir), KM_OK);
-    assert_int_equal(kit_open(&second, dir), KM_ERR_BUSY);
+    fixture_create(dir);
+    assert_int_equal(fixture_open(&fixture, dir), KM_OK);
+    assert_int_equal(fixture_open(&second, dir), KM_ERR_BUSY);
     assert_non_null(strstr(second.error.reason, "in use"));
-    kit_close(&kit);
-    assert_int_equal(kit_open(&second, dir), KM_OK);
-    kit_close(&second);
+    fixture_close(&fixture);
+    assert_int_equal(fixture_open(&second, dir), KM_OK);
+    fixture_close(&second);
 }
 
 static void entries_are_read_back_as_written(void **state)
 {
     (void)state;
-    struct kit kit;
-    const char *dir = kit_begin(&kit);
-    kit.disk->ops->set_term(kit.disk, kit.term = 2);
+    struct fixture fixture;
+    const char *dir = fixture_begin(&fixture);
+    fixture.disk->ops->set_term(fixture.disk, fixture.term = 2);
 
     for (int i = 0; i < 40; i++)
-        kit_append(&kit, 1 + (unsigned)i % 5, (size_t)i * 40);
-    kit_append(&kit, 1, 3 * 1024 * 1024);
-    kit_wait(&kit, 0);
-    reopen(&kit, dir);
-    assert_log(&kit, 1, 1 + 8 * 15 + 1);
-    kit_truncate(&kit, 60);
-    kit.disk->ops->set_term(kit.disk, kit.term = 3);
-    kit_append(&kit, 10, 8);
-    kit_truncate(&kit, 1000); /* beyond the end: nothing */
-    kit_append(&kit, 1, 0);
-    kit_wait(&kit, 0);
-    reopen(&kit, dir);
-    assert_log(&kit, 1, 70);
-    assert_int_equal(kit.state.entries[58].term, 2);
-    assert_int_equal(kit.state.entries[59].term, 3);
-    kit_close(&kit);
+        fixture_append(&fixture, 1 + (unsigned)i % 5, (size_t)i * 40);
+    fixture_append(&fixture, 1, 3 * 1024 * 1024);
+    fixture_wait(&fixture, 0);
+    reopen(&fixture, dir);
+    assert_log(&fixture, 1, 1 + 8 * 15 + 1);
+    fixture_truncate(&fixture, 60);
+    fixture.disk->ops->set_term(fixture.disk, fixture.term = 3);
+    fixture_append(&fixture, 10, 8);
+    fixture_truncate(&fixture, 1000); /* beyond the end: nothing */
+    fixture_append(&fixture, 1, 0);
+    fixture_wait(&fixture, 0);
+    reopen(&fixture, dir);
+    assert_log(&fixture, 1, 70);
+    assert_int_equal(fixture.state.entries[58].term, 2);
+    assert_int_equal(fixture.state.entries[59].term, 3);
+    fixture_close(&fixture);
 }
 
 static char order[64];
-static void note_order(struct kit *kit, char what, uint64_t index, uint64_t term)
+static void record_order(struct fixture *fixture, char what, uint64_t index, uint64_t term)
 {
-    (void)kit, (void)term;
+    (void)fixture, (void)term;
     size_t n = strlen(order);
     order[n] = what == 'S' ? 'S' : (char)('0' + index % 10);
     order[n + 1] = 0;
@@ -219,79 +223,79 @@ static void note_order(struct kit *kit, char what, uint64_t index, uint64_t term
 static void callbacks_come_in_order_also_for_entries_that_were_cut(void **state)
 {
     (void)state;
-    struct kit kit;
-    const char *dir = kit_begin(&kit);
-    kit.on_ack = note_order;
+    struct fixture fixture;
+    const char *dir = fixture_begin(&fixture);
+    fixture.on_ack = record_order;
     order[0] = 0;
-    kit_append(&kit, 1, 10); /* 2 */
-    kit_append(&kit, 2, 10); /* 4 */
-    kit_append(&kit, 1, 10); /* 5 */
-    kit_truncate(&kit, 3);
-    kit_append(&kit, 1, 10);        /* 3 */
-    kit_append(&kit, 5, 10);        /* 8 */
-    assert_string_equal(order, ""); /* never inside the request */
-    kit_wait(&kit, 0);
+    fixture_append(&fixture, 1, 10); /* 2 */
+    fixture_append(&fixture, 2, 10); /* 4 */
+    fixture_append(&fixture, 1, 10); /* 5 */
+    fixture_truncate(&fixture, 3);
+    fixture_append(&fixture, 1, 10); /* 3 */
+    fixture_append(&fixture, 5, 10); /* 8 */
+    assert_string_equal(order, "");  /* never inside the request */
+    fixture_wait(&fixture, 0);
     assert_string_equal(order, "24538");
 
     /* An installed snapshot completes between what came before and what comes after. */
     order[0] = 0;
-    kit_append(&kit, 1, 10); /* 9 */
-    kit_put(&kit, 20, 1, 3 * 1024 * 1024, 0);
-    kit_append(&kit, 1, 10); /* 21 */
-    kit_append(&kit, 1, 10); /* 22 */
-    kit_wait(&kit, 0);
+    fixture_append(&fixture, 1, 10); /* 9 */
+    fixture_put(&fixture, 20, 1, 3 * 1024 * 1024, 0);
+    fixture_append(&fixture, 1, 10); /* 21 */
+    fixture_append(&fixture, 1, 10); /* 22 */
+    fixture_wait(&fixture, 0);
     assert_string_equal(order, "9S12");
 
     /* An own one lets appends overtake (unless this thread sleeps between the two requests). */
     bool has_overtaken = false;
     for (int i = 0; i < 50 && !has_overtaken; i++) {
         order[0] = 0;
-        kit_put(&kit, kit.last, 1, 8 * 1024 * 1024, 100);
-        kit_append(&kit, 1, 10);
-        kit_wait(&kit, 0);
+        fixture_put(&fixture, fixture.last, 1, 8 * 1024 * 1024, 100);
+        fixture_append(&fixture, 1, 10);
+        fixture_wait(&fixture, 0);
         assert_int_equal(strlen(order), 2);
         has_overtaken = order[1] == 'S';
     }
 
     assert_true(has_overtaken);
-    uint64_t last = kit.last;
-    reopen(&kit, dir);
-    assert_log(&kit, 21, last);
-    assert_int_equal(kit.state.snapshot->index, last - 1);
-    kit_close(&kit);
+    uint64_t last = fixture.last;
+    reopen(&fixture, dir);
+    assert_log(&fixture, 21, last);
+    assert_int_equal(fixture.state.snapshot->index, last - 1);
+    fixture_close(&fixture);
 }
 
 static void the_same_term_again_keeps_the_vote_and_a_new_one_clears_it(void **state)
 {
     (void)state;
-    struct kit kit;
-    const char *dir = kit_begin(&kit);
-    kit.disk->ops->set_term(kit.disk, 5);
-    kit.disk->ops->set_vote(kit.disk, 2);
-    kit.disk->ops->set_term(kit.disk, 5);
-    reopen(&kit, dir);
-    assert_int_equal(kit.state.term, 5);
-    assert_int_equal(kit.state.voted_for, 2);
-    kit.disk->ops->set_term(kit.disk, 5);
-    kit.disk->ops->set_vote(kit.disk, 2);
-    reopen(&kit, dir);
-    assert_int_equal(kit.state.voted_for, 2);
-    kit.disk->ops->set_term(kit.disk, 6);
-    reopen(&kit, dir);
-    assert_int_equal(kit.state.term, 6);
-    assert_int_equal(kit.state.voted_for, 0);
-    kit.disk->ops->set_vote(kit.disk, UINT64_MAX); /* an id of any size */
-    reopen(&kit, dir);
-    assert_true(kit.state.voted_for == UINT64_MAX);
-    kit_close(&kit);
+    struct fixture fixture;
+    const char *dir = fixture_begin(&fixture);
+    fixture.disk->ops->set_term(fixture.disk, 5);
+    fixture.disk->ops->set_vote(fixture.disk, 2);
+    fixture.disk->ops->set_term(fixture.disk, 5);
+    reopen(&fixture, dir);
+    assert_int_equal(fixture.state.term, 5);
+    assert_int_equal(fixture.state.voted_for, 2);
+    fixture.disk->ops->set_term(fixture.disk, 5);
+    fixture.disk->ops->set_vote(fixture.disk, 2);
+    reopen(&fixture, dir);
+    assert_int_equal(fixture.state.voted_for, 2);
+    fixture.disk->ops->set_term(fixture.disk, 6);
+    reopen(&fixture, dir);
+    assert_int_equal(fixture.state.term, 6);
+    assert_int_equal(fixture.state.voted_for, 0);
+    fixture.disk->ops->set_vote(fixture.disk, UINT64_MAX); /* an id of any size */
+    reopen(&fixture, dir);
+    assert_true(fixture.state.voted_for == UINT64_MAX);
+    fixture_close(&fixture);
 }
 
 static void own_snapshots_keep_trailing_entries(void **state)
 {
     (void)state;
-    struct kit kit;
-    const char *dir = kit_begin(&kit);
-    kit_append(&kit, 999, 50);
+    struct fixture fixture;
+    const char *dir = fixture_begin(&fixture);
+    fixture_append(&fixture, 999, 50);
     const struct {
         uint64_t index;
         size_t len;
@@ -304,84 +308,84 @@ static void own_snapshots_keep_trailing_entries(void **state)
                  {950, 524288, 1, 950}};
 
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        kit_put(&kit, cases[i].index, 1, cases[i].len, cases[i].trailing);
-        kit_wait(&kit, 0);
-        struct raft_snapshot *snapshot = kit_get(&kit);
+        fixture_put(&fixture, cases[i].index, 1, cases[i].len, cases[i].trailing);
+        fixture_wait(&fixture, 0);
+        struct raft_snapshot *snapshot = fixture_get(&fixture);
         assert_int_equal(snapshot->index, cases[i].index);
-        assert_true(kit_snapshot_is_right(snapshot));
-        kit_snapshot_free(snapshot);
-        reopen(&kit, dir);
-        assert_log(&kit, cases[i].first, 1000);
-        assert_int_equal(kit.state.snapshot->index, cases[i].index);
-        assert_int_equal(kit.state.snapshot->bufs[0].len, cases[i].len);
-        assert_true(kit_snapshot_is_right(kit.state.snapshot));
+        assert_true(fixture_snapshot_is_expected(snapshot));
+        fixture_snapshot_free(snapshot);
+        reopen(&fixture, dir);
+        assert_log(&fixture, cases[i].first, 1000);
+        assert_int_equal(fixture.state.snapshot->index, cases[i].index);
+        assert_int_equal(fixture.state.snapshot->bufs[0].len, cases[i].len);
+        assert_true(fixture_snapshot_is_expected(fixture.state.snapshot));
     }
 
-    kit_close(&kit);
+    fixture_close(&fixture);
 }
 
 static void installed_snapshots_replace_the_log(void **state)
 {
     (void)state;
-    struct kit kit;
-    const char *dir = kit_begin(&kit);
-    kit_append(&kit, 99, 50);
-    kit.disk->ops->set_term(kit.disk, kit.term = 3);
-    kit_put(&kit, 5000, 3, 700000, 0); /* far ahead */
-    kit_wait(&kit, 0);
-    reopen(&kit, dir);
-    assert_log(&kit, 5001, 5000);
-    assert_int_equal(kit.state.snapshot->index, 5000);
-    kit_append(&kit, 1500, 50);
-    kit_put(&kit, 5600, 3, 700000, 0); /* behind the log's end, which goes */
-    kit_append(&kit, 3, 50);
-    kit_wait(&kit, 0);
-    reopen(&kit, dir);
-    assert_log(&kit, 5601, 5603);
-    kit_truncate(&kit, 5601); /* all that is left */
-    kit_wait(&kit, 0);
-    reopen(&kit, dir);
-    assert_log(&kit, 5601, 5600);
-    assert_true(kit_snapshot_is_right(kit.state.snapshot));
-    kit_close(&kit);
+    struct fixture fixture;
+    const char *dir = fixture_begin(&fixture);
+    fixture_append(&fixture, 99, 50);
+    fixture.disk->ops->set_term(fixture.disk, fixture.term = 3);
+    fixture_put(&fixture, 5000, 3, 700000, 0); /* far ahead */
+    fixture_wait(&fixture, 0);
+    reopen(&fixture, dir);
+    assert_log(&fixture, 5001, 5000);
+    assert_int_equal(fixture.state.snapshot->index, 5000);
+    fixture_append(&fixture, 1500, 50);
+    fixture_put(&fixture, 5600, 3, 700000, 0); /* behind the log's end, which goes */
+    fixture_append(&fixture, 3, 50);
+    fixture_wait(&fixture, 0);
+    reopen(&fixture, dir);
+    assert_log(&fixture, 5601, 5603);
+    fixture_truncate(&fixture, 5601); /* all that is left */
+    fixture_wait(&fixture, 0);
+    reopen(&fixture, dir);
+    assert_log(&fixture, 5601, 5600);
+    assert_true(fixture_snapshot_is_expected(fixture.state.snapshot));
+    fixture_close(&fixture);
 }
 
 static void reading_a_snapshot_while_the_next_is_written_gives_a_whole_one(void **state)
 {
     (void)state;
-    struct kit kit;
-    kit_begin(&kit);
-    kit_append(&kit, 99, 50);
-    kit_put(&kit, 50, 1, 5000000, 10);
-    kit_wait(&kit, 0);
+    struct fixture fixture;
+    fixture_begin(&fixture);
+    fixture_append(&fixture, 99, 50);
+    fixture_put(&fixture, 50, 1, 5000000, 10);
+    fixture_wait(&fixture, 0);
 
     for (uint64_t index = 60; index < 64; index++) {
-        kit_put(&kit, index, 1, 3000000, 10);
-        struct raft_snapshot *snapshot = kit_get(&kit);
-        assert_true(kit_snapshot_is_right(snapshot));
+        fixture_put(&fixture, index, 1, 3000000, 10);
+        struct raft_snapshot *snapshot = fixture_get(&fixture);
+        assert_true(fixture_snapshot_is_expected(snapshot));
         assert_in_range(snapshot->index, 50, index);
-        kit_snapshot_free(snapshot);
+        fixture_snapshot_free(snapshot);
     }
 
-    kit_wait(&kit, 0);
-    kit_close(&kit);
+    fixture_wait(&fixture, 0);
+    fixture_close(&fixture);
 }
 
 static void closing_completes_what_was_queued(void **state)
 {
     (void)state;
-    struct kit kit;
-    const char *dir = kit_begin(&kit);
+    struct fixture fixture;
+    const char *dir = fixture_begin(&fixture);
     for (int i = 0; i < 100; i++)
-        kit_append(&kit, 10, 100);
+        fixture_append(&fixture, 10, 100);
 
-    kit_put(&kit, 500, 1, 2000000, 100);
-    kit_append(&kit, 10, 100);
-    kit_close(&kit);
-    assert_int_equal(kit.pending, 0);
-    assert_int_equal(kit_open(&kit, dir), KM_OK);
-    assert_log(&kit, 401, 1011);
-    kit_close(&kit);
+    fixture_put(&fixture, 500, 1, 2000000, 100);
+    fixture_append(&fixture, 10, 100);
+    fixture_close(&fixture);
+    assert_int_equal(fixture.pending, 0);
+    assert_int_equal(fixture_open(&fixture, dir), KM_OK);
+    assert_log(&fixture, 401, 1011);
+    fixture_close(&fixture);
 }
 
 #define MARKER "secret"
@@ -427,7 +431,7 @@ static unsigned lowest_marked_index(const char *dir)
 static void scrubbing_leaves_no_copy_of_a_deleted_row(void **state)
 {
     static const size_t lengths[] = {20, 50, 500, 700, 1600};
-    const char *dir = kit_folder();
+    const char *dir = fixture_new_path();
     struct km_sql_meta meta = {.first = 1};
     struct km_sql sql;
     unsigned seed = 1;

@@ -35,10 +35,10 @@ struct event {
     uint64_t what, index, term;
 };
 
-static void tell(struct kit *kit, char what, uint64_t index, uint64_t term)
+static void report(struct fixture *fixture, char what, uint64_t index, uint64_t term)
 {
     struct event event = {(uint64_t)what, index, term};
-    if (write(kit->ack_fd, &event, sizeof(event)) != (ssize_t)sizeof(event))
+    if (write(fixture->ack_fd, &event, sizeof(event)) != (ssize_t)sizeof(event))
         _exit(2);
 }
 
@@ -46,53 +46,53 @@ static void tell(struct kit *kit, char what, uint64_t index, uint64_t term)
  * snapshot. */
 static void child(const char *dir, int ack_fd, uint64_t seed)
 {
-    struct kit kit;
+    struct fixture fixture;
 
-    if (kit_open(&kit, dir) != KM_OK) {
-        fprintf(stderr, "%s\n", kit.error.reason);
+    if (fixture_open(&fixture, dir) != KM_OK) {
+        fprintf(stderr, "%s\n", fixture.error.reason);
         _exit(1);
     }
 
-    kit.on_ack = tell;
-    kit.ack_fd = ack_fd;
+    fixture.on_ack = report;
+    fixture.ack_fd = ack_fd;
     srand((unsigned)seed);
 
-    uint64_t durable = kit.last;
+    uint64_t durable = fixture.last;
     for (unsigned i = 0;; i++) {
         if (rand() % 50 == 0) {
-            kit.disk->ops->set_term(kit.disk, ++kit.term);
-            tell(&kit, 'V', kit.term, 0);
+            fixture.disk->ops->set_term(fixture.disk, ++fixture.term);
+            report(&fixture, 'V', fixture.term, 0);
             uint64_t vote = 1 + (uint64_t)rand() % 3;
-            kit.disk->ops->set_vote(kit.disk, vote);
-            tell(&kit, 'V', kit.term, vote);
-            if (kit.acked > durable + 20) {
-                uint64_t from = kit.acked - (uint64_t)rand() % 10;
-                tell(&kit, 'T', from, kit.term);
-                kit_truncate(&kit, from);
+            fixture.disk->ops->set_vote(fixture.disk, vote);
+            report(&fixture, 'V', fixture.term, vote);
+            if (fixture.acked > durable + 20) {
+                uint64_t from = fixture.acked - (uint64_t)rand() % 10;
+                report(&fixture, 'T', from, fixture.term);
+                fixture_truncate(&fixture, from);
             }
         }
 
-        kit_append(&kit, 1 + (unsigned)rand() % 4, (size_t)rand() % 300);
-        if (rand() % 20 == 0 && kit.acked > durable + TRAILING) {
-            kit_wait(&kit, 0);
-            durable = kit.acked;
+        fixture_append(&fixture, 1 + (unsigned)rand() % 4, (size_t)rand() % 300);
+        if (rand() % 20 == 0 && fixture.acked > durable + TRAILING) {
+            fixture_wait(&fixture, 0);
+            durable = fixture.acked;
 
             /* Its last entry was appended above, in this term. Truncations stay above it, as
              * libraft's do. */
-            kit_put(&kit, durable, kit.term, (size_t)rand() % 2000000, TRAILING);
+            fixture_put(&fixture, durable, fixture.term, (size_t)rand() % 2000000, TRAILING);
         }
 
-        kit_wait(&kit, 16);
+        fixture_wait(&fixture, 16);
     }
 }
 
 /* The child's story: the term that each durable entry must have (0: none known). */
-struct story {
+struct history {
     uint64_t term_of[LOG_MAX], acked, cut_term, term, vote, snapshot;
     uint64_t n_acked;
 };
 
-static void listen_to(int fd, struct story *story)
+static void read_events(int fd, struct history *history)
 {
     struct event event;
 
@@ -100,27 +100,27 @@ static void listen_to(int fd, struct story *story)
         assert_true(event.index < LOG_MAX);
         switch (event.what) {
         case 'A':
-            if (event.term < story->cut_term)
+            if (event.term < history->cut_term)
                 break; /* a callback for entries that were truncated meanwhile */
-            if (event.index > story->acked)
-                story->acked = event.index;
+            if (event.index > history->acked)
+                history->acked = event.index;
 
-            story->term_of[event.index] = event.term;
-            story->n_acked++;
+            history->term_of[event.index] = event.term;
+            history->n_acked++;
             break;
         case 'T':
             for (uint64_t i = event.index; i < LOG_MAX; i++)
-                story->term_of[i] = 0;
+                history->term_of[i] = 0;
 
-            story->acked = event.index - 1;
-            story->cut_term = event.term;
+            history->acked = event.index - 1;
+            history->cut_term = event.term;
             break;
         case 'V':
-            story->term = event.index;
-            story->vote = event.term;
+            history->term = event.index;
+            history->vote = event.term;
             break;
         case 'S':
-            story->snapshot = event.index;
+            history->snapshot = event.index;
             break;
         }
     }
@@ -129,20 +129,20 @@ static void listen_to(int fd, struct story *story)
 static void every_acknowledged_entry_survives_kill_9(void **state)
 {
     (void)state;
-    static struct story story;
-    const char *dir = kit_folder();
+    static struct history history;
+    const char *dir = fixture_new_path();
     const char *given = getenv("KM_TEST_ROUNDS");
     int rounds = given ? atoi(given) : 24;
     uint64_t total = 0;
     uint64_t snapshots = 0;
 
-    kit_make(dir);
+    fixture_create(dir);
     for (int round = 0; round < rounds; round++) {
         int fds[2];
         int status;
-        memset(&story, 0, sizeof(story));
+        memset(&history, 0, sizeof(history));
         assert_int_equal(pipe(fds), 0);
-        uint64_t seed = kit_random();
+        uint64_t seed = fixture_random();
         fcntl(fds[1], F_SETPIPE_SZ, 1 << 20);
         pid_t pid = fork();
         if (pid == 0) {
@@ -153,46 +153,46 @@ static void every_acknowledged_entry_survives_kill_9(void **state)
         close(fds[1]);
         struct pollfd first_ack = {.fd = fds[0], .events = POLLIN};
         assert_int_equal(poll(&first_ack, 1, WAIT_TIMEOUT_MS), 1);
-        usleep(
-            (useconds_t)(kit_random() % 100000)); /* the random moment, not a wait for anything */
+        usleep((useconds_t)(fixture_random() %
+                            100000)); /* the random moment, not a wait for anything */
         assert_int_equal(kill(pid, SIGKILL), 0);
         assert_int_equal(waitpid(pid, &status, 0), pid);
         assert_true(WIFSIGNALED(status));
-        listen_to(fds[0], &story);
+        read_events(fds[0], &history);
         close(fds[0]);
 
-        struct kit kit;
-        if (kit_open(&kit, dir) != KM_OK)
-            fail_msg("round %d: %s", round, kit.error.reason);
+        struct fixture fixture;
+        if (fixture_open(&fixture, dir) != KM_OK)
+            fail_msg("round %d: %s", round, fixture.error.reason);
 
-        uint64_t first = kit.state.start_index;
-        if (kit.last < story.acked)
+        uint64_t first = fixture.state.start_index;
+        if (fixture.last < history.acked)
             fail_msg("round %d: acknowledged up to %llu, found %llu", round,
-                     (unsigned long long)story.acked, (unsigned long long)kit.last);
+                     (unsigned long long)history.acked, (unsigned long long)fixture.last);
 
-        for (uint64_t i = first; i <= story.acked; i++)
-            if (story.term_of[i] && kit.state.entries[i - first].term != story.term_of[i])
+        for (uint64_t i = first; i <= history.acked; i++)
+            if (history.term_of[i] && fixture.state.entries[i - first].term != history.term_of[i])
                 fail_msg("round %d: entry %llu has another term", round, (unsigned long long)i);
 
-        for (size_t i = 0; i < kit.state.n_entries; i++)
-            assert_true(kit_entry_is_right(first + i, &kit.state.entries[i]));
-        assert_true(kit.state.term >= story.term);
-        if (kit.state.term == story.term && story.vote)
-            assert_int_equal(kit.state.voted_for, story.vote);
-        if (story.snapshot) {
-            assert_non_null(kit.state.snapshot);
-            assert_true(kit.state.snapshot->index >= story.snapshot);
+        for (size_t i = 0; i < fixture.state.n_entries; i++)
+            assert_true(fixture_entry_is_expected(first + i, &fixture.state.entries[i]));
+        assert_true(fixture.state.term >= history.term);
+        if (fixture.state.term == history.term && history.vote)
+            assert_int_equal(fixture.state.voted_for, history.vote);
+        if (history.snapshot) {
+            assert_non_null(fixture.state.snapshot);
+            assert_true(fixture.state.snapshot->index >= history.snapshot);
             snapshots++;
         }
 
-        if (kit.state.snapshot)
-            assert_true(kit_snapshot_is_right(kit.state.snapshot));
-        total += story.n_acked;
+        if (fixture.state.snapshot)
+            assert_true(fixture_snapshot_is_expected(fixture.state.snapshot));
+        total += history.n_acked;
 
         /* Start small again, so that rounds stay short. */
-        if (kit.last > LOG_MAX / 2)
+        if (fixture.last > LOG_MAX / 2)
             round = rounds;
-        kit_close(&kit);
+        fixture_close(&fixture);
     }
 
     printf("kill -9: %d rounds, %llu acknowledgements, %llu rounds with a snapshot finished\n",
@@ -202,14 +202,16 @@ static void every_acknowledged_entry_survives_kill_9(void **state)
 
 /* Ends between a transaction and the mark that follows it: entries gone, the mark must have been
  * lowered before. */
-static void truncate_and_vanish(const char *dir)
+static void truncate_and_exit(const char *dir)
 {
     struct km_disk_writer writer;
     struct km_disk_state loaded;
     struct km_error error = {0};
 
-    if (km_disk_writer_open(dir, NULL, KIT_CLUSTER, KIT_ID, KIT_NAME, &writer, &error) != KM_OK ||
-        km_disk_writer_load(&writer, &loaded, &error) != KM_OK || writer.mark.state.last != 120)
+    if (km_disk_writer_open(dir, NULL, FIXTURE_CLUSTER, FIXTURE_ID, FIXTURE_NAME, &writer,
+                            &error) != KM_OK ||
+        km_disk_writer_load(&writer, &loaded, &error) != KM_OK ||
+        writer.watermark.state.last != 120)
         _exit(1);
     km_disk_writer_begin(&writer);
     km_disk_writer_truncate(&writer, 100);
@@ -219,44 +221,44 @@ static void truncate_and_vanish(const char *dir)
 static void a_crash_between_truncation_and_mark_is_no_false_alarm(void **state)
 {
     (void)state;
-    struct kit kit;
+    struct fixture fixture;
     int status;
-    const char *dir = kit_folder();
+    const char *dir = fixture_new_path();
 
-    kit_make(dir);
-    assert_int_equal(kit_open(&kit, dir), KM_OK);
-    kit_append(&kit, 119, 50);
-    kit_close(&kit);
+    fixture_create(dir);
+    assert_int_equal(fixture_open(&fixture, dir), KM_OK);
+    fixture_append(&fixture, 119, 50);
+    fixture_close(&fixture);
 
     pid_t pid = fork();
     if (pid == 0)
-        truncate_and_vanish(dir);
+        truncate_and_exit(dir);
     assert_int_equal(waitpid(pid, &status, 0), pid);
     assert_int_equal(status, 0);
-    if (kit_open(&kit, dir) != KM_OK)
-        fail_msg("%s", kit.error.reason);
+    if (fixture_open(&fixture, dir) != KM_OK)
+        fail_msg("%s", fixture.error.reason);
 
-    assert_int_equal(kit.last, 99);
-    kit_close(&kit);
+    assert_int_equal(fixture.last, 99);
+    fixture_close(&fixture);
 }
 
 /* --- failed writes --- */
 
 static void append_for_ever(const char *dir, int ack_fd, const char *error_file)
 {
-    struct kit kit;
+    struct fixture fixture;
 
     if (!freopen(error_file, "w", stderr))
         _exit(3);
-    if (kit_open(&kit, dir) != KM_OK)
+    if (fixture_open(&fixture, dir) != KM_OK)
         _exit(1);
 
-    kit.on_ack = tell;
-    kit.ack_fd = ack_fd;
+    fixture.on_ack = report;
+    fixture.ack_fd = ack_fd;
 
     for (;;) {
-        kit_append(&kit, 2, 32 * 1024);
-        kit_wait(&kit, 4);
+        fixture_append(&fixture, 2, 32 * 1024);
+        fixture_wait(&fixture, 4);
     }
 }
 
@@ -272,14 +274,14 @@ static void limit_file_size(void)
 static int append_until_it_fails(const char *dir, void (*prepare)(void), const char *expected,
                                  uint64_t *ret_acked)
 {
-    static struct story story;
+    static struct history history;
     int fds[2];
     int status;
     char text[2048] = "";
     char error_file[256];
 
-    snprintf(error_file, sizeof(error_file), "%s.stderr", kit_folder());
-    memset(&story, 0, sizeof(story));
+    snprintf(error_file, sizeof(error_file), "%s.stderr", fixture_new_path());
+    memset(&history, 0, sizeof(history));
     if (pipe(fds) != 0)
         return __LINE__;
 
@@ -292,7 +294,7 @@ static int append_until_it_fails(const char *dir, void (*prepare)(void), const c
     }
 
     close(fds[1]);
-    listen_to(fds[0], &story);
+    read_events(fds[0], &history);
     close(fds[0]);
     if (waitpid(pid, &status, 0) != pid || !WIFEXITED(status))
         return __LINE__;
@@ -302,9 +304,9 @@ static int append_until_it_fails(const char *dir, void (*prepare)(void), const c
         return __LINE__;
 
     fclose(stream);
-    printf("exit %d, %llu acknowledged: %s", WEXITSTATUS(status), (unsigned long long)story.acked,
+    printf("exit %d, %llu acknowledged: %s", WEXITSTATUS(status), (unsigned long long)history.acked,
            text);
-    *ret_acked = story.acked;
+    *ret_acked = history.acked;
     return WEXITSTATUS(status) == KM_DISK_EXIT && strstr(text, "/raft.db: ") &&
                    strstr(text, expected)
                ? 0
@@ -313,17 +315,19 @@ static int append_until_it_fails(const char *dir, void (*prepare)(void), const c
 
 static int check_acked(const char *dir, uint64_t acked)
 {
-    struct kit kit;
+    struct fixture fixture;
 
-    if (kit_open(&kit, dir) != KM_OK) {
-        printf("%s\n", kit.error.reason);
+    if (fixture_open(&fixture, dir) != KM_OK) {
+        printf("%s\n", fixture.error.reason);
         return __LINE__;
     }
 
-    int ret = kit.last >= acked && acked > 1 ? 0 : __LINE__;
-    for (size_t i = 0; i < kit.state.n_entries; i++)
-        ret = kit_entry_is_right(kit.state.start_index + i, &kit.state.entries[i]) ? ret : __LINE__;
-    kit_close(&kit);
+    int ret = fixture.last >= acked && acked > 1 ? 0 : __LINE__;
+    for (size_t i = 0; i < fixture.state.n_entries; i++)
+        ret = fixture_entry_is_expected(fixture.state.start_index + i, &fixture.state.entries[i])
+                  ? ret
+                  : __LINE__;
+    fixture_close(&fixture);
     return ret;
 }
 
@@ -331,8 +335,8 @@ static void a_write_error_ends_the_process_by_name(void **state)
 {
     (void)state;
     uint64_t acked = 0;
-    const char *dir = kit_folder();
-    kit_make(dir);
+    const char *dir = fixture_new_path();
+    fixture_create(dir);
     assert_int_equal(append_until_it_fails(dir, limit_file_size, "disk I/O error", &acked), 0);
     assert_int_equal(check_acked(dir, acked), 0);
 }
@@ -349,7 +353,7 @@ static int on_a_full_file_system(const char *mount_point)
         return 77;
 
     snprintf(dir, sizeof(dir), "%s/data", mount_point);
-    kit_make(dir);
+    fixture_create(dir);
 
     int ret = append_until_it_fails(dir, NULL, "full", &acked);
     if (ret)
@@ -367,7 +371,7 @@ static int on_a_full_file_system(const char *mount_point)
 static void a_full_file_system_ends_the_process_and_loses_nothing(void **state)
 {
     (void)state;
-    const char *mount_point = kit_folder();
+    const char *mount_point = fixture_new_path();
     int status;
     if (geteuid() != 0) {
         printf("SKIPPED: a full file system: needs root to mount a small one\n");

@@ -32,24 +32,24 @@ static const char *path_in(const char *dir, const char *file)
     return ret;
 }
 
-static void must_open(struct kit *kit, const char *dir)
+static void must_open(struct fixture *fixture, const char *dir)
 {
-    if (kit_open(kit, dir) != KM_OK)
-        fail_msg("%s", kit->error.reason);
+    if (fixture_open(fixture, dir) != KM_OK)
+        fail_msg("%s", fixture->error.reason);
 }
 
 /* Runs `work` on `dir` in a process that then vanishes without closing anything. */
-static void in_a_killed_process(const char *dir, void (*work)(struct kit *kit))
+static void in_a_killed_process(const char *dir, void (*work)(struct fixture *fixture))
 {
     int status;
     pid_t pid = fork();
 
     if (pid == 0) {
-        struct kit kit;
-        if (kit_open(&kit, dir) != KM_OK)
+        struct fixture fixture;
+        if (fixture_open(&fixture, dir) != KM_OK)
             _exit(1);
 
-        work(&kit);
+        work(&fixture);
         _exit(0);
     }
 
@@ -57,54 +57,54 @@ static void in_a_killed_process(const char *dir, void (*work)(struct kit *kit))
     assert_int_equal(status, 0);
 }
 
-static void append_groups(struct kit *kit, int groups, unsigned n, size_t len)
+static void append_groups(struct fixture *fixture, int groups, unsigned n, size_t len)
 {
     for (int i = 0; i < groups; i++) {
-        kit_append(kit, n, len);
-        kit_wait(kit, 0);
+        fixture_append(fixture, n, len);
+        fixture_wait(fixture, 0);
     }
 }
 
-static void live_work(struct kit *kit)
+static void live_work(struct fixture *fixture)
 {
-    kit->disk->ops->set_term(kit->disk, kit->term = 5);
-    append_groups(kit, 20, 5, 300);
-    kit->disk->ops->set_vote(kit->disk, 1);
-    append_groups(kit, 20, 5, 300);
+    fixture->disk->ops->set_term(fixture->disk, fixture->term = 5);
+    append_groups(fixture, 20, 5, 300);
+    fixture->disk->ops->set_vote(fixture->disk, 1);
+    append_groups(fixture, 20, 5, 300);
 }
 
-static void reused_work(struct kit *kit)
+static void reused_work(struct fixture *fixture)
 {
-    kit->disk->ops->set_term(kit->disk, kit->term = 6);
-    kit->disk->ops->set_vote(kit->disk, 3);
-    append_groups(kit, 60, 32, 3000);
-    kit_put(kit, 900, 6, 900000, 100);
-    append_groups(kit, 30, 4, 300);
+    fixture->disk->ops->set_term(fixture->disk, fixture->term = 6);
+    fixture->disk->ops->set_vote(fixture->disk, 3);
+    append_groups(fixture, 60, 32, 3000);
+    fixture_put(fixture, 900, 6, 900000, 100);
+    append_groups(fixture, 30, 4, 300);
 }
 
 static int make_bases(void **state)
 {
     (void)state;
-    struct kit kit;
-    strcpy(closed, kit_folder());
-    kit_make(closed);
-    must_open(&kit, closed);
-    kit.disk->ops->set_term(kit.disk, kit.term = 3);
-    append_groups(&kit, 60, 10, 300);
-    kit_put(&kit, 400, 3, 700000, 100);
-    kit_wait(&kit, 0);
-    append_groups(&kit, 10, 10, 300);
-    kit.disk->ops->set_term(kit.disk, kit.term = 4);
-    kit.disk->ops->set_vote(kit.disk, 2);
-    kit_truncate(&kit, 650);
-    append_groups(&kit, 10, 5, 300);
-    kit_close(&kit);
+    struct fixture fixture;
+    strcpy(closed, fixture_new_path());
+    fixture_create(closed);
+    must_open(&fixture, closed);
+    fixture.disk->ops->set_term(fixture.disk, fixture.term = 3);
+    append_groups(&fixture, 60, 10, 300);
+    fixture_put(&fixture, 400, 3, 700000, 100);
+    fixture_wait(&fixture, 0);
+    append_groups(&fixture, 10, 10, 300);
+    fixture.disk->ops->set_term(fixture.disk, fixture.term = 4);
+    fixture.disk->ops->set_vote(fixture.disk, 2);
+    fixture_truncate(&fixture, 650);
+    append_groups(&fixture, 10, 5, 300);
+    fixture_close(&fixture);
 
-    strcpy(live, kit_folder());
-    kit_copy_to(closed, live);
+    strcpy(live, fixture_new_path());
+    fixture_copy_to(closed, live);
     in_a_killed_process(live, live_work);
-    strcpy(reused, kit_folder());
-    kit_copy_to(live, reused);
+    strcpy(reused, fixture_new_path());
+    fixture_copy_to(live, reused);
     in_a_killed_process(reused, reused_work);
     return 0;
 }
@@ -112,22 +112,22 @@ static int make_bases(void **state)
 /* Loads `dir`; the digest of what was loaded is in last_digest. */
 static enum km_err try_load(const char *dir, struct km_error *error)
 {
-    struct kit kit;
-    enum km_err err = kit_open(&kit, dir);
+    struct fixture fixture;
+    enum km_err err = fixture_open(&fixture, dir);
 
-    strcpy(error->reason, kit.error.reason);
+    strcpy(error->reason, fixture.error.reason);
     if (err)
         return err;
 
-    kit_digest(&kit.state, last_digest);
-    kit_close(&kit);
+    fixture_digest(&fixture.state, last_digest);
+    fixture_close(&fixture);
     return KM_OK;
 }
 
 static void digest_of(const char *base, char ret[65])
 {
     struct km_error error = {0};
-    if (try_load(kit_copy(base), &error) != KM_OK)
+    if (try_load(fixture_copy(base), &error) != KM_OK)
         fail_msg("%s", error.reason);
     strcpy(ret, last_digest);
 }
@@ -136,31 +136,33 @@ static void digest_of(const char *base, char ret[65])
 
 /* A server that started with the damage goes on: writes, snapshots, restarts. 0: with everything
  * that there was; KM_DISK_EXIT: it noticed the damage now and stopped; else something was lost. */
-static int go_on(const char *dir)
+static int continue_running(const char *dir)
 {
     int status;
 
     fflush(stdout);
     pid_t pid = fork();
     if (pid == 0) {
-        struct kit kit;
-        if (kit_open(&kit, dir) != KM_OK)
+        struct fixture fixture;
+        if (fixture_open(&fixture, dir) != KM_OK)
             _exit(1);
 
-        uint64_t last = kit.last;
-        uint64_t term = kit.state.term;
-        append_groups(&kit, 3, 10, 500);
-        kit_put(&kit, last, kit.term, 600000, 1000);
-        kit_wait(&kit, 0);
-        append_groups(&kit, 3, 10, 500);
-        kit_close(&kit);
-        if (kit_open(&kit, dir) != KM_OK || kit.last != last + 60 || kit.state.term != term ||
-            !kit.state.snapshot || kit.state.snapshot->index != last ||
-            !kit_snapshot_is_right(kit.state.snapshot))
+        uint64_t last = fixture.last;
+        uint64_t term = fixture.state.term;
+        append_groups(&fixture, 3, 10, 500);
+        fixture_put(&fixture, last, fixture.term, 600000, 1000);
+        fixture_wait(&fixture, 0);
+        append_groups(&fixture, 3, 10, 500);
+        fixture_close(&fixture);
+        if (fixture_open(&fixture, dir) != KM_OK || fixture.last != last + 60 ||
+            fixture.state.term != term || !fixture.state.snapshot ||
+            fixture.state.snapshot->index != last ||
+            !fixture_snapshot_is_expected(fixture.state.snapshot))
             _exit(2);
 
-        for (size_t i = 0; i < kit.state.n_entries; i++)
-            if (!kit_entry_is_right(kit.state.start_index + i, &kit.state.entries[i]))
+        for (size_t i = 0; i < fixture.state.n_entries; i++)
+            if (!fixture_entry_is_expected(fixture.state.start_index + i,
+                                           &fixture.state.entries[i]))
                 _exit(3);
         _exit(0);
     }
@@ -175,7 +177,7 @@ static int flip_bits(const char *what, const char *base, const char *file, int c
     int later = 0;
     int harmless = 0;
     int silent = 0;
-    int went_on;
+    int status;
     char expected[65];
     struct km_error error = {0};
     const char *scale = getenv("KM_TEST_FLIPS");
@@ -184,14 +186,14 @@ static int flip_bits(const char *what, const char *base, const char *file, int c
     digest_of(base, expected);
 
     for (int i = 0; i < count; i++) {
-        const char *dir = kit_copy(base);
+        const char *dir = fixture_copy(base);
         struct stat info;
         uint8_t byte;
         int fd = open(path_in(dir, file), O_RDWR);
         assert_true(fd >= 0);
         assert_int_equal(fstat(fd, &info), 0);
         off_t size = within && within < info.st_size ? within : info.st_size;
-        uint64_t bit = kit_random() % ((uint64_t)size * 8);
+        uint64_t bit = fixture_random() % ((uint64_t)size * 8);
         assert_int_equal(pread(fd, &byte, 1, (off_t)(bit / 8)), 1);
         byte ^= (uint8_t)(1 << bit % 8);
         assert_int_equal(pwrite(fd, &byte, 1, (off_t)(bit / 8)), 1);
@@ -200,10 +202,10 @@ static int flip_bits(const char *what, const char *base, const char *file, int c
         if (err != KM_OK && err != KM_ERR_NOMEM && error.reason[0] != 0) {
             detected++;
         } else if (err == KM_OK && strcmp(last_digest, expected) == 0) {
-            went_on = go_on(dir);
-            harmless += went_on == 0;
-            later += went_on == KM_DISK_EXIT;
-            silent += went_on != 0 && went_on != KM_DISK_EXIT;
+            status = continue_running(dir);
+            harmless += status == 0;
+            later += status == KM_DISK_EXIT;
+            silent += status != 0 && status != KM_DISK_EXIT;
         } else {
             silent++;
             printf("SILENT: %s: bit %llu of %s\n", what, (unsigned long long)bit, file);
@@ -235,16 +237,16 @@ static void no_flipped_bit_is_silent(void **state)
 
 /* --- rows changed behind our back --- */
 
-static void refuses(const char *dir, const char *why)
+static void refuses(const char *dir, const char *expected_reason)
 {
     struct km_error error = {0};
     enum km_err err = try_load(dir, &error);
 
     if (err == KM_OK)
-        fail_msg("loaded, expected \"%s\"", why);
+        fail_msg("loaded, expected \"%s\"", expected_reason);
     printf("refused: %s\n", error.reason);
-    if (!strstr(error.reason, why))
-        fail_msg("expected \"%s\"", why);
+    if (!strstr(error.reason, expected_reason))
+        fail_msg("expected \"%s\"", expected_reason);
 }
 
 static void changed_rows_are_refused_by_name(void **state)
@@ -252,7 +254,7 @@ static void changed_rows_are_refused_by_name(void **state)
     (void)state;
     const struct {
         const char *sql;
-        const char *why;
+        const char *expected_reason;
     } cases[] = {
         {"UPDATE log SET data = zeroblob(length(data)) WHERE idx = 517",
          "raft.db: entry 517: checksum differs"},
@@ -289,7 +291,7 @@ static void changed_rows_are_refused_by_name(void **state)
     };
 
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        const char *dir = kit_copy(closed);
+        const char *dir = fixture_copy(closed);
         sqlite3 *db = NULL;
         char *error = NULL;
         assert_int_equal(sqlite3_open(path_in(dir, "raft.db"), &db), SQLITE_OK);
@@ -297,7 +299,7 @@ static void changed_rows_are_refused_by_name(void **state)
             fail_msg("%s: %s", cases[i].sql, error);
 
         assert_int_equal(sqlite3_close(db), SQLITE_OK);
-        refuses(dir, cases[i].why);
+        refuses(dir, cases[i].expected_reason);
     }
 }
 
@@ -312,7 +314,7 @@ static void cut(const char *dir, const char *file, int percent)
 
 static void replace(const char *dir, const char *file, const char *other)
 {
-    const char *copy = kit_copy(other);
+    const char *copy = fixture_copy(other);
     assert_int_equal(rename(path_in(copy, file), path_in(dir, file)), 0);
 }
 
@@ -325,7 +327,7 @@ static void missing_and_cut_files_are_refused_by_name(void **state)
         const char *remove2;
         const char *cut;
         int percent;
-        const char *why;
+        const char *expected_reason;
     } cases[] = {
         {closed, "raft.db", NULL, NULL, 0, "raft.db: file missing"},
         {live, "raft.db", NULL, NULL, 0, "raft.db: file missing"},
@@ -347,18 +349,18 @@ static void missing_and_cut_files_are_refused_by_name(void **state)
     };
 
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        const char *dir = kit_copy(cases[i].base);
+        const char *dir = fixture_copy(cases[i].base);
         if (cases[i].remove)
             assert_int_equal(unlink(path_in(dir, cases[i].remove)), 0);
         if (cases[i].remove2)
             assert_int_equal(unlink(path_in(dir, cases[i].remove2)), 0);
         if (cases[i].cut)
             cut(dir, cases[i].cut, cases[i].percent);
-        refuses(dir, cases[i].why);
+        refuses(dir, cases[i].expected_reason);
     }
 
     /* All that a server ever wrote, gone; the folder remembers that it was initialised. */
-    const char *dir = kit_copy(live);
+    const char *dir = fixture_copy(live);
     assert_int_equal(unlink(path_in(dir, "raft.db")) | unlink(path_in(dir, "raft.db-wal")) |
                          unlink(path_in(dir, "mark")),
                      0);
@@ -372,33 +374,33 @@ static void old_and_foreign_files_are_refused_by_name(void **state)
     char expected[65];
     struct km_error error = {0};
 
-    strcpy(other, kit_folder());
-    kit_make(other);
+    strcpy(other, fixture_new_path());
+    fixture_create(other);
 
-    const char *dir = kit_copy(live);
+    const char *dir = fixture_copy(live);
     replace(dir, "raft.db", closed);
     assert_int_equal(unlink(path_in(dir, "raft.db-wal")), 0);
     refuses(dir, "the term is 4, the mark says 5");
 
-    dir = kit_copy(reused);
+    dir = fixture_copy(reused);
     replace(dir, "raft.db", live);
     replace(dir, "raft.db-wal", live);
     refuses(dir, "the term is 5, the mark says 6");
 
-    dir = kit_copy(reused);
+    dir = fixture_copy(reused);
     replace(dir, "raft.db-wal", live);
     refuses(dir, "raft.db: ");
 
     const char *const files[] = {"raft.db", "mark", "identity"};
     for (int i = 0; i < 3; i++) {
-        dir = kit_copy(closed);
+        dir = fixture_copy(closed);
         replace(dir, files[i], other);
         refuses(dir, i == 1 ? "mark: belongs to another data folder"
                             : "raft.db: belongs to another data folder");
     }
 
     /* A header that only a later SQLite may write (https://sqlite.org/fileformat.html 1.3.3). */
-    dir = kit_copy(closed);
+    dir = fixture_copy(closed);
 
     int fd = open(path_in(dir, "raft.db"), O_RDWR);
     assert_int_equal(pwrite(fd, "\3", 1, 18), 1);
@@ -407,7 +409,7 @@ static void old_and_foreign_files_are_refused_by_name(void **state)
 
     /* An older mark only claims less. */
     digest_of(live, expected);
-    dir = kit_copy(live);
+    dir = fixture_copy(live);
     replace(dir, "mark", closed);
     assert_int_equal(try_load(dir, &error), KM_OK);
     assert_string_equal(last_digest, expected);
@@ -417,34 +419,34 @@ static void old_and_foreign_files_are_refused_by_name(void **state)
 static void an_older_copy_of_the_whole_folder_is_refused(void **state)
 {
     (void)state;
-    struct kit kit;
-    kit_mark_dir = kit_folder();
+    struct fixture fixture;
+    fixture_watermark_dir = fixture_new_path();
 
-    const char *dir = kit_begin(&kit);
+    const char *dir = fixture_begin(&fixture);
     const char *copy;
-    kit_append(&kit, 20, 50);
-    kit_close(&kit);
+    fixture_append(&fixture, 20, 50);
+    fixture_close(&fixture);
 
-    copy = kit_copy(dir);
-    must_open(&kit, dir);
-    kit_append(&kit, 1, 50);
-    kit_close(&kit);
+    copy = fixture_copy(dir);
+    must_open(&fixture, dir);
+    fixture_append(&fixture, 1, 50);
+    fixture_close(&fixture);
     refuses(copy, "the mark outside the folder says 22: its end is lost or the file is old");
 
-    copy = kit_copy(dir);
-    must_open(&kit, dir);
-    kit.disk->ops->set_vote(kit.disk, 3);
-    kit_close(&kit);
+    copy = fixture_copy(dir);
+    must_open(&fixture, dir);
+    fixture.disk->ops->set_vote(fixture.disk, 3);
+    fixture_close(&fixture);
     refuses(copy, "the vote of term 1 is 0, the mark outside the folder says 3");
 
-    must_open(&kit, dir);
-    kit_truncate(&kit, 10);
-    kit_close(&kit);
-    must_open(&kit, dir); /* what was taken back is no loss */
-    kit_close(&kit);
-    kit_mark_dir = NULL;
-    must_open(&kit, copy);
-    kit_close(&kit);
+    must_open(&fixture, dir);
+    fixture_truncate(&fixture, 10);
+    fixture_close(&fixture);
+    must_open(&fixture, dir); /* what was taken back is no loss */
+    fixture_close(&fixture);
+    fixture_watermark_dir = NULL;
+    must_open(&fixture, copy);
+    fixture_close(&fixture);
 }
 
 static void a_refused_start_changes_nothing(void **state)
@@ -452,7 +454,7 @@ static void a_refused_start_changes_nothing(void **state)
     (void)state;
     struct stat before;
     struct stat after;
-    const char *dir = kit_copy(live);
+    const char *dir = fixture_copy(live);
 
     cut(dir, "raft.db-wal", 60);
     assert_int_equal(stat(path_in(dir, "raft.db-wal"), &before), 0);
@@ -465,12 +467,12 @@ static void a_refused_start_changes_nothing(void **state)
 
 /* --- truncated entries come back --- */
 
-static void replace_the_tail(struct kit *kit)
+static void replace_the_tail(struct fixture *fixture)
 {
-    kit->term = 9;
-    kit_truncate(kit, 100);
-    kit_append(kit, 6, 50);
-    kit_wait(kit, 0);
+    fixture->term = 9;
+    fixture_truncate(fixture, 100);
+    fixture_append(fixture, 6, 50);
+    fixture_wait(fixture, 0);
 }
 
 /* The log's end lost, the truncated entries that it had replaced are longer than what was
@@ -478,14 +480,14 @@ static void replace_the_tail(struct kit *kit)
 static void truncated_entries_do_not_pass_for_their_successors(void **state)
 {
     (void)state;
-    struct kit kit;
-    const char *dir = kit_folder();
-    kit_make(dir);
-    must_open(&kit, dir);
-    kit_append(&kit, 120, 50);
-    kit_wait(&kit, 0);
-    kit.disk->ops->set_term(kit.disk, 9);
-    kit_close(&kit);
+    struct fixture fixture;
+    const char *dir = fixture_new_path();
+    fixture_create(dir);
+    must_open(&fixture, dir);
+    fixture_append(&fixture, 120, 50);
+    fixture_wait(&fixture, 0);
+    fixture.disk->ops->set_term(fixture.disk, 9);
+    fixture_close(&fixture);
     in_a_killed_process(dir, replace_the_tail);
     assert_int_equal(unlink(path_in(dir, "raft.db-wal")), 0);
     refuses(dir, "entry 105 has term 1, the mark says 9");

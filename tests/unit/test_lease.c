@@ -40,12 +40,12 @@ static void a_lease_runs_from_the_stamp_that_a_majority_echoed(void **state)
 {
     (void)state;
     lead(true);
-    assert_false(km_lease_is_fresh(&lease, T0));
+    assert_false(km_lease_is_valid(&lease, T0));
     km_lease_on_ack(&lease, 2, 5, T0 + 1 * MS, 77, T0 + 20 * MS);
-    assert_true(km_lease_is_fresh(&lease, T0 + 20 * MS));
-    assert_true(km_lease_is_fresh(
+    assert_true(km_lease_is_valid(&lease, T0 + 20 * MS));
+    assert_true(km_lease_is_valid(
         &lease, T0 + 1 * MS + SPAN - 1)); /* from the sending, not from the echo's arrival */
-    assert_false(km_lease_is_fresh(&lease, T0 + 1 * MS + SPAN));
+    assert_false(km_lease_is_valid(&lease, T0 + 1 * MS + SPAN));
 }
 
 static void of_five_two_echoes_are_needed(void **state)
@@ -57,10 +57,10 @@ static void of_five_two_echoes_are_needed(void **state)
     lead(true);
     km_lease_set_members(&lease, five, all, 5, T0);
     km_lease_on_ack(&lease, 2, 5, T0 + 9 * MS, 77, T0 + 10 * MS);
-    assert_false(km_lease_is_fresh(&lease, T0 + 10 * MS));
+    assert_false(km_lease_is_valid(&lease, T0 + 10 * MS));
     km_lease_on_ack(&lease, 5, 5, T0 + 4 * MS, 77, T0 + 10 * MS);
-    assert_true(km_lease_is_fresh(&lease, T0 + 10 * MS));
-    assert_false(km_lease_is_fresh(&lease, T0 + 4 * MS + SPAN));
+    assert_true(km_lease_is_valid(&lease, T0 + 10 * MS));
+    assert_false(km_lease_is_valid(&lease, T0 + 4 * MS + SPAN));
 }
 
 static void a_standby_does_not_count(void **state)
@@ -71,9 +71,9 @@ static void a_standby_does_not_count(void **state)
     lead(true);
     km_lease_set_members(&lease, three, two_voters, 3, T0);
     km_lease_on_ack(&lease, 3, 5, T0 + 9 * MS, 77, T0 + 10 * MS);
-    assert_false(km_lease_is_fresh(&lease, T0 + 10 * MS));
+    assert_false(km_lease_is_valid(&lease, T0 + 10 * MS));
     km_lease_on_ack(&lease, 2, 5, T0 + 9 * MS, 77, T0 + 10 * MS);
-    assert_true(km_lease_is_fresh(&lease, T0 + 10 * MS));
+    assert_true(km_lease_is_valid(&lease, T0 + 10 * MS));
 }
 
 static void echoes_of_another_term_and_from_the_future_are_ignored(void **state)
@@ -83,7 +83,7 @@ static void echoes_of_another_term_and_from_the_future_are_ignored(void **state)
     km_lease_on_ack(&lease, 2, 4, T0, 77, T0 + 1);
     km_lease_on_ack(&lease, 2, 5, T0 + 100, 77, T0 + 1);
     km_lease_on_ack(&lease, 9, 5, T0, 77, T0 + 1);
-    assert_false(km_lease_is_fresh(&lease, T0 + 1));
+    assert_false(km_lease_is_valid(&lease, T0 + 1));
 }
 
 static void without_its_barrier_a_leader_is_not_fresh_and_grants_nothing(void **state)
@@ -94,10 +94,10 @@ static void without_its_barrier_a_leader_is_not_fresh_and_grants_nothing(void **
     (void)state;
     lead(false);
     km_lease_on_ack(&lease, 2, 5, T0, 77, T0 + 1);
-    assert_false(km_lease_is_fresh(&lease, T0 + 1));
+    assert_false(km_lease_is_valid(&lease, T0 + 1));
     assert_false(km_lease_grant(&lease, 2, T0 + 1, &echo, &duration));
     km_lease_set_barrier(&lease, T0 + 2);
-    assert_true(km_lease_is_fresh(&lease, T0 + 2));
+    assert_true(km_lease_is_valid(&lease, T0 + 2));
     assert_true(km_lease_grant(&lease, 2, T0 + 2, &echo, &duration));
 }
 
@@ -109,9 +109,9 @@ static void a_sole_voter_is_always_fresh_while_it_ticks(void **state)
     lead(true);
     km_lease_set_members(&lease, one, voters, 1, T0);
     km_lease_tick(&lease, T0 + 5000 * MS);
-    assert_true(km_lease_is_fresh(&lease, T0 + 5001 * MS));
+    assert_true(km_lease_is_valid(&lease, T0 + 5001 * MS));
     assert_false(
-        km_lease_is_fresh(&lease, T0 + 5000 * MS + SPAN)); /* stopped, and not looked since */
+        km_lease_is_valid(&lease, T0 + 5000 * MS + SPAN)); /* stopped, and not looked since */
 }
 
 static void leaving_leadership_or_dropping_ends_the_lease_at_once(void **state)
@@ -123,14 +123,14 @@ static void leaving_leadership_or_dropping_ends_the_lease_at_once(void **state)
     lead(true);
     km_lease_on_ack(&lease, 2, 5, T0, 77, T0 + 1);
     km_lease_set_term(&lease, 5, false, T0 + 2);
-    assert_false(km_lease_is_fresh(&lease, T0 + 2));
+    assert_false(km_lease_is_valid(&lease, T0 + 2));
     lead(true);
     km_lease_on_ack(&lease, 2, 5, T0, 77, T0 + 1);
     km_lease_drop(&lease);
-    assert_false(km_lease_is_fresh(&lease, T0 + 2));
+    assert_false(km_lease_is_valid(&lease, T0 + 2));
     km_lease_on_ack(&lease, 2, 5, T0 + 2, 78, T0 + 3);
     km_lease_tick(&lease, T0 + 3);
-    assert_false(km_lease_is_fresh(&lease, T0 + 3)); /* for the rest of the term */
+    assert_false(km_lease_is_valid(&lease, T0 + 3)); /* for the rest of the term */
     assert_false(km_lease_grant(&lease, 2, T0 + 3, &echo, &duration));
 }
 
@@ -154,12 +154,12 @@ static void a_grant_runs_from_the_members_own_stamp(void **state)
     (void)state;
     follow();
     km_lease_on_grant(&lease, 5, 10, T0, SPAN, 10, T0 + 100 * MS);
-    assert_true(km_lease_is_fresh(&lease, T0 + 100 * MS));
-    assert_false(km_lease_is_fresh(&lease, T0 + SPAN));
+    assert_true(km_lease_is_valid(&lease, T0 + 100 * MS));
+    assert_false(km_lease_is_valid(&lease, T0 + SPAN));
     follow();
     km_lease_on_grant(&lease, 5, 10, T0, SPAN, 10,
                       T0 + SPAN + 1); /* it lay in a stopped process's socket */
-    assert_false(km_lease_is_fresh(&lease, T0 + SPAN + 1));
+    assert_false(km_lease_is_valid(&lease, T0 + SPAN + 1));
 }
 
 static void a_grant_counts_once_its_index_is_applied(void **state)
@@ -167,11 +167,11 @@ static void a_grant_counts_once_its_index_is_applied(void **state)
     (void)state;
     follow();
     km_lease_on_grant(&lease, 5, 11, T0, SPAN, 10, T0 + 1);
-    assert_false(km_lease_is_fresh(&lease, T0 + 1));
+    assert_false(km_lease_is_valid(&lease, T0 + 1));
     km_lease_on_applied(&lease, 10);
-    assert_false(km_lease_is_fresh(&lease, T0 + 1));
+    assert_false(km_lease_is_valid(&lease, T0 + 1));
     km_lease_on_applied(&lease, 11);
-    assert_true(km_lease_is_fresh(&lease, T0 + 1));
+    assert_true(km_lease_is_valid(&lease, T0 + 1));
 
     for (unsigned i = 0; i < 3 * KM_LEASE_PENDING_MAX;
          i++) /* under load the first to count is not lost for the newest */
@@ -188,7 +188,7 @@ static void grants_of_another_term_the_future_or_too_long_are_ignored(void **sta
     km_lease_on_grant(&lease, 5, 1, T0 + 2, SPAN, 10, T0 + 1);
     km_lease_on_grant(&lease, 5, 1, T0, SPAN + 1, 10, T0 + 1);
     km_lease_on_grant(&lease, 5, 1, 0, SPAN, 10, T0 + 1);
-    assert_false(km_lease_is_fresh(&lease, T0 + 1));
+    assert_false(km_lease_is_valid(&lease, T0 + 1));
 }
 
 static void a_member_echoes_the_newest_stamp_of_the_term_only(void **state)
@@ -266,7 +266,7 @@ static void a_members_new_life_gets_no_grant_on_an_old_stamp(void **state)
     lead(true);
     km_lease_on_ack(&lease, 2, 5, T0, 77, T0 + 1);
     assert_true(km_lease_grant(&lease, 2, T0 + 2, &echo, &duration));
-    km_lease_forget(&lease, 2);
+    km_lease_on_member_restart(&lease, 2);
     assert_false(km_lease_grant(&lease, 2, T0 + 3, &echo, &duration));
     assert_true(lease.members[1].grant_end_us > T0 + 3);
 }
@@ -304,11 +304,11 @@ static void grace_begins_when_freshness_ends_and_not_before_the_first_lease(void
 {
     (void)state;
     follow();
-    assert_false(km_lease_was_fresh(&lease, T0, 1000000 * MS));
+    assert_false(km_lease_was_valid(&lease, T0, 1000000 * MS));
     km_lease_on_grant(&lease, 5, 7, T0, SPAN, 7, T0 + 1);
-    assert_false(km_lease_is_fresh(&lease, T0 + SPAN));
-    assert_true(km_lease_was_fresh(&lease, T0 + SPAN + 99 * MS, 100 * MS));
-    assert_false(km_lease_was_fresh(&lease, T0 + SPAN + 100 * MS, 100 * MS));
+    assert_false(km_lease_is_valid(&lease, T0 + SPAN));
+    assert_true(km_lease_was_valid(&lease, T0 + SPAN + 99 * MS, 100 * MS));
+    assert_false(km_lease_was_valid(&lease, T0 + SPAN + 100 * MS, 100 * MS));
 }
 
 int main(void)

@@ -11,14 +11,14 @@
 #include <stdio.h>
 #include <time.h>
 
-static struct km_world *world;
+static struct km_platform *platform;
 static int ticks, wakes;
 static pthread_t woken_on;
 
 static void on_tick(void *arg)
 {
     if (++*(int *)arg == 5)
-        world->set_timer(world, 0, NULL, NULL);
+        platform->set_timer(platform, 0, NULL, NULL);
 }
 
 static void on_wake(void *arg)
@@ -27,10 +27,10 @@ static void on_wake(void *arg)
     ++*(int *)arg;
 }
 
-static void *wake_from_elsewhere(void *arg)
+static void *wake_from_other_thread(void *arg)
 {
     (void)arg;
-    world->wake(world);
+    platform->wake(platform);
     return NULL;
 }
 
@@ -40,28 +40,28 @@ static void timer_wake_and_clocks(void **state)
     uv_loop_t loop;
     pthread_t thread;
     assert_int_equal(uv_loop_init(&loop), 0);
-    assert_int_equal(km_world_uv_new(&loop, &world), KM_OK);
-    world->set_wake(world, on_wake, &wakes);
+    assert_int_equal(km_platform_uv_new(&loop, &platform), KM_OK);
+    platform->set_wake(platform, on_wake, &wakes);
 
-    uint64_t before = world->boottime_us(world);
+    uint64_t before = platform->boottime_us(platform);
     uv_update_time(&loop);
-    world->set_timer(world, 10, on_tick, &ticks);
+    platform->set_timer(platform, 10, on_tick, &ticks);
 
     while (ticks < 5)
         uv_run(&loop, UV_RUN_ONCE);
-    assert_true(world->boottime_us(world) - before >= 45000);
-    assert_in_range(world->utc_ms(world), 1700000000000, 4000000000000);
-    assert_true(world->random(world) != world->random(world));
+    assert_true(platform->boottime_us(platform) - before >= 45000);
+    assert_in_range(platform->utc_ms(platform), 1700000000000, 4000000000000);
+    assert_true(platform->random(platform) != platform->random(platform));
 
-    assert_int_equal(pthread_create(&thread, NULL, wake_from_elsewhere, NULL), 0);
+    assert_int_equal(pthread_create(&thread, NULL, wake_from_other_thread, NULL), 0);
     while (wakes == 0)
         uv_run(&loop, UV_RUN_ONCE);
     assert_int_equal(pthread_join(thread, NULL), 0);
     assert_true(pthread_equal(woken_on, pthread_self()));
     assert_int_equal(ticks, 5);
 
-    km_world_uv_free(world);
-    km_world_uv_free(NULL);
+    km_platform_uv_free(platform);
+    km_platform_uv_free(NULL);
     assert_int_equal(uv_run(&loop, UV_RUN_DEFAULT), 0);
     assert_int_equal(uv_loop_close(&loop), 0);
 }

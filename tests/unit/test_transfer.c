@@ -11,52 +11,53 @@
 #include <string.h>
 
 #define SNAPSHOT_LEN (3 * 1024 * 1024 + 17)
-#define NOTES_MAX 64
+#define IN_FLIGHT_MAX 64
 
 static struct {
-    struct km_peer_note note;
+    struct km_peer_control control;
     uint8_t *bytes;
-} under_way[NOTES_MAX];
-static size_t n_under_way, n_sent, most_under_way;
+} in_flight[IN_FLIGHT_MAX];
+static size_t n_in_flight, n_sent, max_in_flight;
 static size_t lost; /* the number of the piece that the network loses; 0: none */
 
-static void send_note(void *arg, uint64_t id, int kind, const struct km_peer_note *note)
+static void send_control(void *arg, uint64_t id, int kind, const struct km_peer_control *control)
 {
     (void)arg;
     assert_int_equal(id, 2);
-    assert_int_equal(kind, KM_PEER_PIECE);
+    assert_int_equal(kind, KM_PEER_CHUNK);
     if (++n_sent == lost)
         return;
 
-    assert_true(n_under_way < NOTES_MAX);
-    under_way[n_under_way].note = *note;
-    under_way[n_under_way].bytes = malloc(note->len + 1);
-    memcpy(under_way[n_under_way].bytes, note->bytes, note->len);
-    under_way[n_under_way].note.bytes = under_way[n_under_way].bytes;
-    n_under_way++;
-    if (n_under_way > most_under_way)
-        most_under_way = n_under_way;
+    assert_true(n_in_flight < IN_FLIGHT_MAX);
+    in_flight[n_in_flight].control = *control;
+    in_flight[n_in_flight].bytes = malloc(control->len + 1);
+    memcpy(in_flight[n_in_flight].bytes, control->bytes, control->len);
+    in_flight[n_in_flight].control.bytes = in_flight[n_in_flight].bytes;
+    n_in_flight++;
+    if (n_in_flight > max_in_flight)
+        max_in_flight = n_in_flight;
 }
 
-static const struct km_io_events events = {.note = send_note};
+static const struct km_io_events events = {.send_control = send_control};
 
 /* Lets everything arrive and be answered until nothing moves; true when the message is whole. */
-static bool run(struct km_sending *sending, struct km_receiving *receiving, uint64_t now_us)
+static bool run(struct km_snapshot_sender *sender, struct km_snapshot_receiver *receiver,
+                uint64_t now_us)
 {
-    bool is_whole = false;
+    bool is_complete = false;
 
-    while (n_under_way > 0) {
-        struct km_peer_note piece = under_way[0].note;
-        struct km_peer_note answer;
-        uint8_t *bytes = under_way[0].bytes;
+    while (n_in_flight > 0) {
+        struct km_peer_control chunk = in_flight[0].control;
+        struct km_peer_control reply;
+        uint8_t *bytes = in_flight[0].bytes;
 
-        memmove(under_way, under_way + 1, --n_under_way * sizeof(under_way[0]));
-        is_whole |= km_receiving_take(receiving, 1, &piece, &answer);
+        memmove(in_flight, in_flight + 1, --n_in_flight * sizeof(in_flight[0]));
+        is_complete |= km_snapshot_receiver_add(receiver, 1, &chunk, &reply);
         free(bytes);
-        km_sending_on_answer(sending, 2, &answer, now_us);
+        km_snapshot_sender_on_reply(sender, 2, &reply, now_us);
     }
 
-    return is_whole;
+    return is_complete;
 }
 
 static struct raft_message make_message(uint8_t *data)
@@ -72,41 +73,41 @@ static struct raft_message make_message(uint8_t *data)
     return m;
 }
 
-static void transfer(size_t piece_that_is_lost, unsigned seconds)
+static void transfer(size_t lost_chunk, unsigned seconds)
 {
-    struct km_sending sending = {.events = &events};
-    struct km_receiving receiving = {0};
+    struct km_snapshot_sender sender = {.events = &events};
+    struct km_snapshot_receiver receiver = {0};
     uint8_t *data = malloc(SNAPSHOT_LEN);
     struct raft_message m;
     struct raft_message got;
     uint64_t now_us = 1000000;
-    bool is_whole;
+    bool is_complete;
 
     for (size_t i = 0; i < SNAPSHOT_LEN; i++)
         data[i] = (uint8_t)(i * 31 + i / 4096);
     m = make_message(data);
-    lost = piece_that_is_lost;
-    n_sent = most_under_way = 0;
-    assert_int_equal(km_sending_begin(&sending, &m, 77, now_us), KM_OK);
-    is_whole = run(&sending, &receiving, now_us);
+    lost = lost_chunk;
+    n_sent = max_in_flight = 0;
+    assert_int_equal(km_snapshot_sender_start(&sender, &m, 77, now_us), KM_OK);
+    is_complete = run(&sender, &receiver, now_us);
 
-    for (unsigned i = 0; i < seconds && !is_whole; i++) {
+    for (unsigned i = 0; i < seconds && !is_complete; i++) {
         now_us += 1100000;
-        km_sending_tick(&sending, now_us);
-        is_whole = run(&sending, &receiving, now_us);
+        km_snapshot_sender_tick(&sender, now_us);
+        is_complete = run(&sender, &receiver, now_us);
     }
 
-    assert_true(is_whole);
-    assert_true(most_under_way <= 6); /* a heartbeat waits for no more than that */
-    assert_int_equal(sending.stage, KM_SENDING_WAITS);
-    assert_int_equal(km_codec_decode(receiving.data, receiving.len, &got), KM_OK);
+    assert_true(is_complete);
+    assert_true(max_in_flight <= 6); /* a heartbeat waits for no more than that */
+    assert_int_equal(sender.stage, KM_SENDING_INSTALLING);
+    assert_int_equal(km_codec_decode(receiver.data, receiver.len, &got), KM_OK);
     assert_int_equal(got.install_snapshot.last_index, 100);
     assert_int_equal(got.install_snapshot.data.len, SNAPSHOT_LEN);
     assert_memory_equal(got.install_snapshot.data.base, data, SNAPSHOT_LEN);
-    km_codec_drop(&got);
+    km_codec_free(&got);
     raft_configuration_close(&m.install_snapshot.conf);
-    km_sending_end(&sending);
-    km_receiving_end(&receiving);
+    km_snapshot_sender_reset(&sender);
+    km_snapshot_receiver_reset(&receiver);
     free(data);
 }
 
@@ -126,42 +127,43 @@ static void what_is_lost_is_sent_again(void **state)
 
 static void a_server_that_is_silent_is_given_up(void **state)
 {
-    struct km_sending sending = {.events = &events};
+    struct km_snapshot_sender sender = {.events = &events};
     uint8_t *data = calloc(1, SNAPSHOT_LEN);
     struct raft_message m = make_message(data);
 
     (void)state;
 
-    assert_int_equal(km_sending_begin(&sending, &m, 78, 0), KM_OK);
-    for (uint64_t us = 0; us < 40000000 && sending.stage != KM_SENDING_NONE; us += 100000) {
-        km_sending_tick(&sending, us);
-        while (n_under_way > 0)
-            free(under_way[--n_under_way].bytes);
+    assert_int_equal(km_snapshot_sender_start(&sender, &m, 78, 0), KM_OK);
+    for (uint64_t us = 0; us < 40000000 && sender.stage != KM_SENDING_NONE; us += 100000) {
+        km_snapshot_sender_tick(&sender, us);
+        while (n_in_flight > 0)
+            free(in_flight[--n_in_flight].bytes);
     }
 
-    assert_int_equal(sending.stage, KM_SENDING_NONE);
+    assert_int_equal(sender.stage, KM_SENDING_NONE);
     raft_configuration_close(&m.install_snapshot.conf);
     free(data);
 }
 
 static void a_piece_that_belongs_nowhere_is_dropped(void **state)
 {
-    struct km_receiving receiving = {0};
-    struct km_peer_note answer,
-        piece = {.id = 5, .code = 100, .index = 50, .bytes = (const uint8_t *)"x", .len = 1};
+    struct km_snapshot_receiver receiver = {0};
+    struct km_peer_control reply,
+        chunk = {.id = 5, .code = 100, .index = 50, .bytes = (const uint8_t *)"x", .len = 1};
 
     (void)state;
 
-    assert_false(km_receiving_take(&receiving, 1, &piece, &answer));
-    assert_int_equal(answer.index, 0);
-    piece.index = 0;
-    piece.code = UINT32_MAX; /* more than any snapshot */
-    assert_false(km_receiving_take(&receiving, 1, &piece, &answer));
-    assert_null(receiving.data);
-    piece = (struct km_peer_note){.id = 5, .code = 4, .bytes = (const uint8_t *)"longer", .len = 6};
-    assert_false(km_receiving_take(&receiving, 1, &piece, &answer));
-    assert_int_equal(answer.index, 0);
-    km_receiving_end(&receiving);
+    assert_false(km_snapshot_receiver_add(&receiver, 1, &chunk, &reply));
+    assert_int_equal(reply.index, 0);
+    chunk.index = 0;
+    chunk.code = UINT32_MAX; /* more than any snapshot */
+    assert_false(km_snapshot_receiver_add(&receiver, 1, &chunk, &reply));
+    assert_null(receiver.data);
+    chunk =
+        (struct km_peer_control){.id = 5, .code = 4, .bytes = (const uint8_t *)"longer", .len = 6};
+    assert_false(km_snapshot_receiver_add(&receiver, 1, &chunk, &reply));
+    assert_int_equal(reply.index, 0);
+    km_snapshot_receiver_reset(&receiver);
 }
 
 int main(void)

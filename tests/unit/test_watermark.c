@@ -14,12 +14,12 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-static const struct km_mark_state first = {
+static const struct km_watermark_state first = {
     .instance = "instance-of-test", .term = 1, .last = 1, .last_term = 1};
 
-static int new_folder(void)
+static int new_directory(void)
 {
-    const char *dir = kit_folder();
+    const char *dir = fixture_new_path();
 
     assert_int_equal(mkdir(dir, 0700), 0);
     int fd = open(dir, O_RDONLY | O_DIRECTORY);
@@ -30,7 +30,7 @@ static int new_folder(void)
 static void flip(int dir_fd, off_t at)
 {
     uint8_t byte;
-    int fd = openat(dir_fd, KM_MARK_FILE, O_RDWR);
+    int fd = openat(dir_fd, KM_WATERMARK_FILE, O_RDWR);
 
     assert_int_equal(pread(fd, &byte, 1, at), 1);
     byte ^= 1;
@@ -42,24 +42,24 @@ static void what_was_written_last_is_read(void **state)
 {
     (void)state;
     struct km_error error = {0};
-    struct km_mark mark;
-    int dir_fd = new_folder();
+    struct km_watermark watermark;
+    int dir_fd = new_directory();
 
-    assert_int_equal(km_mark_create(dir_fd, &first), KM_OK);
-    assert_int_equal(km_mark_create(dir_fd, &first), KM_ERR_IO);
+    assert_int_equal(km_watermark_create(dir_fd, &first), KM_OK);
+    assert_int_equal(km_watermark_create(dir_fd, &first), KM_ERR_IO);
 
     for (uint64_t i = 2; i < 12; i++) {
-        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_OK);
-        struct km_mark_state next = mark.state;
+        assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_OK);
+        struct km_watermark_state next = watermark.state;
         next.vote = i;
         next.last = i * 10;
-        assert_int_equal(km_mark_write(&mark, &next, i % 2), KM_OK);
-        assert_int_equal(mark.is_dirty, i % 2 == 0);
-        km_mark_close(&mark);
-        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_OK);
-        assert_memory_equal(&mark.state, &next, sizeof(next));
-        assert_false(mark.is_damaged);
-        km_mark_close(&mark);
+        assert_int_equal(km_watermark_write(&watermark, &next, i % 2), KM_OK);
+        assert_int_equal(watermark.is_dirty, i % 2 == 0);
+        km_watermark_close(&watermark);
+        assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_OK);
+        assert_memory_equal(&watermark.state, &next, sizeof(next));
+        assert_false(watermark.is_damaged);
+        km_watermark_close(&watermark);
     }
 
     close(dir_fd);
@@ -69,21 +69,21 @@ static void one_damaged_slot_falls_back_and_is_mended(void **state)
 {
     (void)state;
     struct km_error error = {0};
-    struct km_mark mark;
+    struct km_watermark watermark;
     for (int slot = 0; slot < 2; slot++) {
-        int dir_fd = new_folder();
-        assert_int_equal(km_mark_create(dir_fd, &first), KM_OK);
+        int dir_fd = new_directory();
+        assert_int_equal(km_watermark_create(dir_fd, &first), KM_OK);
         flip(dir_fd, slot * 4096 + 40);
-        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_OK);
-        assert_true(mark.is_damaged);
-        struct km_mark_state next = mark.state;
+        assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_OK);
+        assert_true(watermark.is_damaged);
+        struct km_watermark_state next = watermark.state;
         next.last = 77;
-        assert_int_equal(km_mark_write(&mark, &next, true), KM_OK);
-        km_mark_close(&mark);
-        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_OK);
-        assert_false(mark.is_damaged);
-        assert_int_equal(mark.state.last, 77);
-        km_mark_close(&mark);
+        assert_int_equal(km_watermark_write(&watermark, &next, true), KM_OK);
+        km_watermark_close(&watermark);
+        assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_OK);
+        assert_false(watermark.is_damaged);
+        assert_int_equal(watermark.state.last, 77);
+        km_watermark_close(&watermark);
         close(dir_fd);
     }
 }
@@ -92,20 +92,20 @@ static void a_mark_without_a_readable_slot_is_refused(void **state)
 {
     (void)state;
     struct km_error error = {0};
-    struct km_mark mark;
-    int dir_fd = new_folder();
+    struct km_watermark watermark;
+    int dir_fd = new_directory();
 
-    assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_ERR_CORRUPT);
+    assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_ERR_CORRUPT);
     assert_non_null(strstr(error.reason, "missing"));
-    assert_int_equal(km_mark_create(dir_fd, &first), KM_OK);
+    assert_int_equal(km_watermark_create(dir_fd, &first), KM_OK);
     flip(dir_fd, 20);
     flip(dir_fd, 4096 + 60);
-    assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_ERR_CORRUPT);
+    assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_ERR_CORRUPT);
     assert_non_null(strstr(error.reason, "damaged"));
 
-    int fd = openat(dir_fd, KM_MARK_FILE, O_RDWR | O_TRUNC);
+    int fd = openat(dir_fd, KM_WATERMARK_FILE, O_RDWR | O_TRUNC);
     close(fd);
-    assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_ERR_CORRUPT);
+    assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_ERR_CORRUPT);
     close(dir_fd);
 }
 
@@ -114,19 +114,19 @@ static void a_lowered_mark_remembers_no_more_in_either_slot(void **state)
     (void)state;
     struct km_error error = {0};
     for (int slot = 0; slot < 2; slot++) {
-        struct km_mark mark;
-        int dir_fd = new_folder();
-        assert_int_equal(km_mark_create(dir_fd, &first), KM_OK);
-        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_OK);
-        struct km_mark_state high = mark.state;
+        struct km_watermark watermark;
+        int dir_fd = new_directory();
+        assert_int_equal(km_watermark_create(dir_fd, &first), KM_OK);
+        assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_OK);
+        struct km_watermark_state high = watermark.state;
         high.last = 500;
-        assert_int_equal(km_mark_write(&mark, &high, false), KM_OK);
-        assert_int_equal(km_mark_lower(&mark, 300, 1), KM_OK);
-        km_mark_close(&mark);
+        assert_int_equal(km_watermark_write(&watermark, &high, false), KM_OK);
+        assert_int_equal(km_watermark_lower(&watermark, 300, 1), KM_OK);
+        km_watermark_close(&watermark);
         flip(dir_fd, slot * 4096 + 3);
-        assert_int_equal(km_mark_open(dir_fd, NULL, &mark, &error), KM_OK);
-        assert_int_equal(mark.state.last, 300);
-        km_mark_close(&mark);
+        assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_OK);
+        assert_int_equal(watermark.state.last, 300);
+        km_watermark_close(&watermark);
         close(dir_fd);
     }
 }
@@ -135,7 +135,8 @@ static void votes_and_terms_that_went_back_are_refused(void **state)
 {
     (void)state;
     struct km_error error = {0};
-    const struct km_mark mark = {.state = {.instance = "instance-of-test", .term = 7, .vote = 2}};
+    const struct km_watermark watermark = {
+        .state = {.instance = "instance-of-test", .term = 7, .vote = 2}};
     const struct {
         const char *instance;
         uint64_t term;
@@ -149,8 +150,8 @@ static void votes_and_terms_that_went_back_are_refused(void **state)
     };
 
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++)
-        assert_int_equal(km_mark_check_vote(&mark, (const uint8_t *)cases[i].instance,
-                                            cases[i].term, cases[i].vote, &error),
+        assert_int_equal(km_watermark_check_vote(&watermark, (const uint8_t *)cases[i].instance,
+                                                 cases[i].term, cases[i].vote, &error),
                          cases[i].expected);
 }
 

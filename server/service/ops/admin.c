@@ -27,7 +27,7 @@ static void put_member(Kmw__Server *server, struct km_member *member)
     server->is_up = member->is_up;
     server->applied = member->applied;
     server->feature_level = member->feature_level;
-    server->trouble = member->trouble;
+    server->trouble = member->down_reason;
 }
 
 /* Finds the member that `record` describes, or appends it to the removed servers. NULL: out of
@@ -106,7 +106,7 @@ static enum km_flow execute_status(struct km_call *call)
     out->commit_index = status.commit_index;
     out->leader = status.leader;
     out->answered_by = service->conf.server_id;
-    out->is_fresh = status.is_fresh;
+    out->is_fresh = status.has_lease;
     out->feature_level = km_store_feature_level(service->store);
     out->keep_voters = km_store_keep(service->store, &out->keep_patience_s);
     out->keys_since_backup =
@@ -115,7 +115,7 @@ static enum km_flow execute_status(struct km_call *call)
     out->hsm = km_hsm_report(call);
     if (!km_service_is_well(service, problem))
         out->problem = problem;
-    if (status.is_fresh && km_master_keys_is_only_in_memory(service->master_keys))
+    if (status.has_lease && km_master_keys_is_only_in_memory(service->master_keys))
         out->master_key_warning = (char *)(uintptr_t)KM_MASTER_KEY_ONLY_IN_MEMORY;
 
     out->servers = list;
@@ -371,7 +371,7 @@ static enum km_flow execute_server_list(struct km_call *call)
     out->servers = list;
 
     /* Without a lease the members may be out of date, but a signed revocation never is. */
-    for (; status.is_fresh && out->n_servers < status.n_members; out->n_servers++) {
+    for (; status.has_lease && out->n_servers < status.n_members; out->n_servers++) {
         Kmw__Server *server = list[out->n_servers] = &servers[out->n_servers];
         kmw__server__init(server);
         server->name = members[out->n_servers].name;

@@ -83,7 +83,7 @@ static enum km_flow execute_status(struct km_call *call)
     if (call->in->master_key_status->reads_files)
         km_master_keys_read_files(service->master_keys);
 
-    bool is_fresh = km_replica_is_fresh(service->replica);
+    bool is_fresh = km_replica_has_lease(service->replica);
     if (!is_fresh && !call->in->master_key_status->reads_files)
         return km_call_not_fresh(call);
 
