@@ -291,8 +291,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/reply.h \
 	server/service/resolve.c \
 	server/service/resolve.h \
-	server/service/scheduler.c \
-	server/service/scheduler.h \
+	server/service/executor.c \
+	server/service/executor.h \
 	server/service/search.c \
 	server/service/search.h \
 	server/service/service.c \
@@ -334,7 +334,7 @@ server_libkmserver_la_SOURCES = \
 	server/util/bytes.h \
 	server/util/log_limiter.c \
 	server/util/log_limiter.h \
-	server/util/quota.c \
-	server/util/quota.h \
+	server/util/fair_share.c \
+	server/util/fair_share.h \
 	server/util/thread.c \
 	server/util/thread.h

@@ -22,12 +22,12 @@ static void put(FILE *out, const char *name, const char *type, const char *help,
 static void put_requests(const struct km_metrics *metrics, FILE *out)
 {
     static const char *const outcomes[] = {"done", "refused", "asked_again"};
-    struct km_tally tally;
+    struct km_request_counts tally;
 
     begin(out, "requests_total", "counter",
           "Requests by operation: done; refused with an error for the program; or left to another "
           "server or a later try");
-    for (unsigned i = 0; km_service_tally(metrics->service, i, &tally); i++) {
+    for (unsigned i = 0; km_service_request_counts(metrics->service, i, &tally); i++) {
         const uint64_t n[] = {tally.done, tally.refused, tally.asked_again};
         for (int k = 0; k < 3; k++)
             fprintf(out, "keymoot_requests_total{operation=\"%s\",outcome=\"%s\"} %" PRIu64 "\n",
@@ -102,7 +102,7 @@ static bool write_metrics(void *arg, FILE *out)
     fprintf(out, "keymoot_info{cluster=\"%s\",server=\"%s\",zone=\"%s\",version=\"%s\"} 1\n",
             metrics->conf->cluster, metrics->conf->name, metrics->conf->zone, PACKAGE_VERSION);
     put(out, "in_service", "gauge", "Whether programs can use keys here now; /health says why not",
-        km_service_is_well(metrics->service, reason));
+        km_service_is_healthy(metrics->service, reason));
     put(out, "certificate_end_seconds", "gauge",
         "When this server's certificate ends, in seconds since 1970",
         (uint64_t)metrics->certificate_end);
@@ -116,7 +116,7 @@ static bool write_metrics(void *arg, FILE *out)
 static bool write_health(void *arg, FILE *out)
 {
     char reason[KM_SERVICE_REASON_MAX];
-    bool is_well = km_service_is_well(((const struct km_metrics *)arg)->service, reason);
+    bool is_well = km_service_is_healthy(((const struct km_metrics *)arg)->service, reason);
     fprintf(out, "%s\n", reason);
     return is_well;
 }

@@ -361,7 +361,7 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .master_keys = {conf->master_key, conf->next_master_key},
         .model = conf->model,
         .workers = conf->workers ? conf->workers : 2 * (cores + 2),
-        .changers = conf->blocking_workers,
+        .blocking_workers = conf->blocking_workers,
         .hsm_threads = hsm_sessions(conf),
         .keygen_threads = keygen_threads(conf, cores),
         .queue_max = conf->queue_max,
@@ -373,7 +373,7 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .homes = conf->homes,
         .prove = conf->hsm.min_hsms,
         .hsm_mode = conf->hsm.conf.quirks.mode == KM_HSM_NATIVE ? "native" : "wrap",
-        .witness = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id}};
+        .credentials = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id}};
     struct km_client_listener_conf listener = {.address = conf->address,
                                                .handshake_ms = conf->handshake_ms,
                                                .unauthenticated_max = conf->unauthenticated_max,

@@ -205,7 +205,7 @@ static enum km_outcome judge(struct km_ask *ask, unsigned server, Kmw__Reply *re
         km_tries_note(&ask->tries, server, KM_ERR_BUSY, "busy: %s", reply->reason);
         km_pool_avoid(ask->pool, server, ELSEWHERE_MS);
         break;
-    case KMW__REPLY__VERDICT__ELSEWHERE:
+    case KMW__REPLY__VERDICT__RETRY_OTHER:
         km_tries_note(&ask->tries, server, KM_ERR_NOT_FRESH, "sent us elsewhere: %s",
                       reply->reason);
         ask->needs_hsm |= reply->lacks_hsm;

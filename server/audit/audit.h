@@ -66,7 +66,7 @@ struct km_audit_event {
     size_t n_args;
     const char *mechanism;
     uint64_t session, number; /* of the change; 0: none */
-    const char *outcome;      /* "answer", "elsewhere", "undecided", "busy", "proposed" */
+    const char *outcome;      /* "answer", "retry_other", "undecided", "busy", "proposed" */
     uint64_t rv;
     const char *rule; /* the policy rule that denied the request */
     const char *reason;

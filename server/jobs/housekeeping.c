@@ -42,7 +42,7 @@ static bool run_command(struct km_steward *steward, Kml__Command *command)
 {
     Kml__Result *result = NULL;
 
-    if (km_change_plain(steward->service, command, CHANGE_MS, &result))
+    if (km_service_propose(steward->service, command, CHANGE_MS, &result))
         return false;
 
     kml__result__free_unpacked(result, NULL);
@@ -127,7 +127,7 @@ static void remove_old_log(struct km_steward *steward)
     char reason[KM_SERVICE_REASON_MAX];
 
     if (steward->has_checked_old_log || !service->conf.data_dir ||
-        !km_service_is_well(service, reason))
+        !km_service_is_healthy(service, reason))
         return;
 
     km_old_log_remove(service->conf.data_dir);
@@ -193,8 +193,8 @@ static void forget_gone(struct km_steward *steward)
     while ((n = km_store_take_gone(steward->service->store, objects,
                                    sizeof(objects) / sizeof(objects[0]))) > 0) {
         for (size_t i = 0; i < n; i++) {
-            km_forget_gone(steward->service, objects[i]);
-            km_hsm_clear_gone(steward->service, objects[i]);
+            km_service_evict_key(steward->service, objects[i]);
+            km_hsm_destroy_removed(steward->service, objects[i]);
             km_object_unref(objects[i]);
         }
     }

@@ -45,7 +45,7 @@ struct km_mover {
 static bool is_proven(struct km_mover *mover, const Kml__Object *object)
 {
     const struct km_service *service = mover->service;
-    struct km_witness_count count;
+    struct km_key_check count;
     ProtobufCBinaryData packed = {kml__object__get_packed_size(object), NULL};
 
     if (service->conf.prove < 2)
@@ -59,7 +59,7 @@ static bool is_proven(struct km_mover *mover, const Kml__Object *object)
         return false;
 
     kml__object__pack(object, packed.data);
-    km_witnesses_ask(service->witnesses, &packed, service->conf.prove - 1, PROVE_MS, &count);
+    km_peer_check_key(service->peer_checker, &packed, service->conf.prove - 1, PROVE_MS, &count);
     free(packed.data);
     return count.able + 1 >= service->conf.prove || count.unable == 0;
 }
@@ -170,7 +170,7 @@ static bool propose_set(struct km_mover *mover, struct km_keyset_info info, int 
     command.key_set_add = &body;
 
     if (km_service_audit_proposal(mover->service, event) != KM_OK ||
-        km_change_plain(mover->service, &command, PROPOSE_MS, &result) != KM_OK)
+        km_service_propose(mover->service, &command, PROPOSE_MS, &result) != KM_OK)
         return false;
 
     bool is_added = result->rv == CKR_OK;
@@ -326,7 +326,7 @@ static unsigned run_round(struct km_mover *mover)
     if (status.state == KM_HSM_REFUSED)
         set_problem(mover, status.reason, true /* is_refused */);
 
-    struct km_peer_hsms *peers = km_witnesses_survey(mover->service->witnesses);
+    struct km_peer_hsms *peers = km_peer_check_keysets(mover->service->peer_checker);
     if (!peers)
         return period_ms;
 

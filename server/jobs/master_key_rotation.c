@@ -26,7 +26,7 @@ static bool propose(struct km_service *service, Kml__Command *command)
 {
     Kml__Result *result = NULL;
 
-    if (km_change_plain(service, command, PROPOSAL_MS, &result))
+    if (km_service_propose(service, command, PROPOSAL_MS, &result))
         return false;
 
     bool is_done = result->rv == CKR_OK;

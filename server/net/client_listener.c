@@ -12,7 +12,7 @@
 #include "common/util/secret.h"
 #include "common/wire/sp.h"
 #include "server/net/admission.h"
-#include "server/util/quota.h"
+#include "server/util/fair_share.h"
 
 #include <assert.h>
 #include <stdio.h>
@@ -48,8 +48,8 @@ struct km_client_listener {
     struct km_tls *tls;
     struct km_admission admission;
     struct km_log_limiter limiter;
-    struct km_quota *connections;
-    struct km_quota *buffers; /* bytes of `whole` and `rest` of all conns */
+    struct km_fair_share *connections;
+    struct km_fair_share *buffers; /* bytes of `whole` and `rest` of all conns */
     atomic_uint n_known;
     atomic_ullong accepted, authenticated, refused_tls, refused_limit, timed_out, malformed,
         requests;
@@ -69,8 +69,8 @@ static void unref_listener(struct km_client_listener *listener)
 
     km_admission_fini(&listener->admission);
     km_log_limiter_fini(&listener->limiter);
-    km_quota_free(listener->connections);
-    km_quota_free(listener->buffers);
+    km_fair_share_free(listener->connections);
+    km_fair_share_free(listener->buffers);
     km_tls_unref(listener->tls);
     pthread_mutex_destroy(&listener->tls_lock);
     free((char *)(uintptr_t)listener->conf.address);
@@ -82,12 +82,12 @@ static uint8_t *new_buffer(struct km_connection *conn, size_t size)
 {
     struct km_client_listener *listener = conn->owner;
 
-    if (!km_quota_acquire(listener->buffers, &conn->identity, size))
+    if (!km_fair_share_acquire(listener->buffers, &conn->identity, size))
         return NULL;
 
     uint8_t *buffer = malloc(size);
     if (!buffer)
-        km_quota_release(listener->buffers, &conn->identity, size);
+        km_fair_share_release(listener->buffers, &conn->identity, size);
     return buffer;
 }
 
@@ -101,7 +101,7 @@ static void drop_buffer(struct km_connection *conn, uint8_t **buffer, size_t use
     km_wipe(*buffer, used);
     free(*buffer);
     *buffer = NULL;
-    km_quota_release(listener->buffers, &conn->identity, size);
+    km_fair_share_release(listener->buffers, &conn->identity, size);
 }
 
 static void drop_whole(struct km_connection *conn)
@@ -124,7 +124,7 @@ static void unref_conn(struct km_connection *conn)
         return;
     if (conn->is_admitted) {
         atomic_fetch_sub(&listener->n_known, 1);
-        km_quota_release(listener->connections, &conn->identity, 1);
+        km_fair_share_release(listener->connections, &conn->identity, 1);
     }
 
     km_channel_free(conn->channel);
@@ -307,7 +307,7 @@ static bool admit(struct km_connection *conn)
 
     if (conn->is_admitted)
         return true;
-    if (!km_quota_acquire(listener->connections, &conn->identity, 1))
+    if (!km_fair_share_acquire(listener->connections, &conn->identity, 1))
         return false;
 
     conn->is_admitted = true;
@@ -548,7 +548,7 @@ static void on_tick(void *arg)
 
 /* The quota of connections, reduced if necessary so that the process cannot run out of descriptors.
  */
-static struct km_quota *new_connection_quota(const struct km_client_listener_conf *conf)
+static struct km_fair_share *new_connection_quota(const struct km_client_listener_conf *conf)
 {
     struct rlimit files;
 
@@ -558,13 +558,13 @@ static struct km_quota *new_connection_quota(const struct km_client_listener_con
     rlim_t usable =
         files.rlim_cur - MIN(files.rlim_cur / 2, OWN_DESCRIPTORS + conf->unauthenticated_max);
     rlim_t reserve = MIN(usable / 16, CONNECTION_RESERVE);
-    rlim_t capacity = MIN(usable - (KM_QUOTA_CLASSES - 1) * reserve, conf->connections_max);
+    rlim_t capacity = MIN(usable - (KM_SHARE_CLASSES - 1) * reserve, conf->connections_max);
 
     if (capacity < conf->connections_max)
         km_log(KM_LOG_INFO,
                "connections_max is reduced to %u by the limit of %u open files (ulimit -n)",
                (unsigned)capacity, (unsigned)files.rlim_cur);
-    return km_quota_new((size_t)capacity, (size_t)reserve);
+    return km_fair_share_new((size_t)capacity, (size_t)reserve);
 }
 
 enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, struct km_tls *tls,
@@ -588,7 +588,7 @@ enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, 
                       conf->unauthenticated_per_source);
     km_log_limiter_init(&listener->limiter);
     listener->connections = new_connection_quota(conf);
-    listener->buffers = km_quota_new(conf->buffer_bytes_max, BUFFER_RESERVE);
+    listener->buffers = km_fair_share_new(conf->buffer_bytes_max, BUFFER_RESERVE);
 
     static const struct km_pipe_events events = {on_open, on_message, on_end, on_tick};
     enum km_err err = KM_ERR_NOMEM;

@@ -45,7 +45,7 @@ static enum km_flow answer(struct km_call *call, Kmw__Reply__Verdict verdict, CK
     call->out.reason = call->reason;
     if (rv != CKR_OK || verdict != KMW__REPLY__VERDICT__ANSWER)
         call->out.result_case = KMW__REPLY__RESULT__NOT_SET;
-    return KM_FLOW_ANSWER;
+    return KM_FLOW_REPLY;
 }
 
 enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason)
@@ -83,7 +83,7 @@ enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what
     case KM_ERR_CLOSED:
     case KM_ERR_TIMEOUT:
     case KM_ERR_NOMEM: /* this server's trouble, not the program's */
-        return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, reason);
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, reason);
     default:
         return km_call_rv(call, km_err_rv(err), reason);
     }
@@ -150,7 +150,7 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
 
     switch (result) {
     case KM_BE_OK:
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
     case KM_BE_ARG:
         if (rv == CKR_SIGNATURE_INVALID)
             return km_call_rv(call, rv, NULL);
@@ -169,12 +169,12 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
             why[0]
                 ? why
                 : "a stored key's seal does not fit its record, or the master key is another one");
-        return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE,
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
                                "this server cannot open the key");
     case KM_BE_ELSEWHERE:
         call->out.lacks_key = rv == CKR_KEY_HANDLE_INVALID;
         call->out.lacks_hsm = !call->out.lacks_key;
-        return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE,
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
                                why[0] ? why : "this server has no HSM that works now");
     case KM_BE_DENIED:
         return km_call_rv(call, CKR_ACTION_PROHIBITED, why[0] ? why : "the HSM refuses it");
@@ -182,12 +182,12 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
         return km_call_err(call, KM_ERR_NOMEM, "the back end");
     case KM_BE_NO_SPACE:
         if (call->row->kind == KM_KIND_USE)
-            return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE,
+            return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
                                    "this server's HSM is full");
 
         return km_call_rv(call, CKR_DEVICE_MEMORY, "the HSM is full");
     default:
-        return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE,
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
                                "this server's back end is away");
     }
 }
@@ -220,7 +220,7 @@ const char *km_service_fault(struct km_service *service)
     return service->is_backend_ok ? NULL : "this server's back end is away";
 }
 
-bool km_service_is_well(struct km_service *service, char ret_reason[KM_SERVICE_REASON_MAX])
+bool km_service_is_healthy(struct km_service *service, char ret_reason[KM_SERVICE_REASON_MAX])
 {
     bool is_fresh = km_replica_has_lease(service->replica);
     const char *why = is_fresh ? km_service_fault(service) : NULL;
@@ -232,11 +232,11 @@ bool km_service_is_well(struct km_service *service, char ret_reason[KM_SERVICE_R
     return is_fresh && !why;
 }
 
-enum km_flow km_call_not_fresh(struct km_call *call)
+enum km_flow km_call_no_lease(struct km_call *call)
 {
     char reason[KM_SERVICE_REASON_MAX];
     call->out.lacks_majority = km_service_lacks_majority(call->service, reason);
-    return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, reason);
+    return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, reason);
 }
 
 enum km_flow km_call_done(struct km_call *call)
@@ -250,27 +250,27 @@ enum km_flow km_call_done(struct km_call *call)
 enum km_flow km_call_sync(struct km_call *call)
 {
     if (call->is_degraded)
-        return km_call_not_fresh(call);
-    if (call->patience < KM_PATIENCE_WAIT)
-        return KM_FLOW_WAIT;
+        return km_call_no_lease(call);
+    if (call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING;
 
     enum km_err err = km_replica_sync(call->service->replica, km_call_left_ms(call));
     return err ? km_call_err(call, err == KM_ERR_UNDECIDED ? KM_ERR_TIMEOUT : err,
                              "asking the leader")
-               : KM_FLOW_GO;
+               : KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_call_confirm(struct km_call *call)
 {
     if (!call->has_token || !call->token.is_strict)
-        return KM_FLOW_GO;
-    if (call->patience < KM_PATIENCE_WAIT)
-        return KM_FLOW_WAIT;
+        return KM_FLOW_CONTINUE;
+    if (call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING;
 
     enum km_err err = km_replica_sync_strict(call->service->replica, km_call_left_ms(call));
     return err ? km_call_err(call, err == KM_ERR_UNDECIDED ? KM_ERR_TIMEOUT : err,
                              "having a majority confirm the use")
-               : KM_FLOW_GO;
+               : KM_FLOW_CONTINUE;
 }
 
 bool km_call_is_in_grace(const struct km_call *call)
@@ -306,7 +306,7 @@ void *km_call_alloc(struct km_call *call, size_t n, size_t size)
     return km_arena_array(&call->arena, n, size);
 }
 
-void km_forget_gone(struct km_service *service, const struct km_object *object)
+void km_service_evict_key(struct km_service *service, const struct km_object *object)
 {
     Kml__Object gone = km_object_record(object);
     service->backend->ops->forget(service->backend, &gone);
@@ -322,7 +322,7 @@ static void clean(const struct km_call *call, int kind, void *data, size_t len)
         const struct km_object *object = data;
         if (object->seal_len > 0 &&
             km_object_is_gone(object)) /* perhaps the steward was here before its key was loaded */
-            km_forget_gone(call->service, object);
+            km_service_evict_key(call->service, object);
         km_object_unref(object);
     } else if (kind == FREE_CALL) {
         km_call_free(data);
@@ -365,12 +365,12 @@ bool km_call_own_call(struct km_call *call, struct km_call *other)
     return add_cleanup(call, FREE_CALL, other, 0);
 }
 
-bool km_call_share(struct km_call *call, struct km_shared_metadata *shared)
+bool km_call_own_shared_metadata(struct km_call *call, struct km_shared_metadata *shared)
 {
     return add_cleanup(call, UNREF_METADATA, shared, 0);
 }
 
-bool km_call_keep(struct km_call *call, const struct km_object *object)
+bool km_call_own_object(struct km_call *call, const struct km_object *object)
 {
     return add_cleanup(call, UNREF_OBJECT, (void *)(uintptr_t)object, 0);
 }
@@ -409,7 +409,7 @@ enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result r
         is_owned &= km_call_own(call, records[i].seal.data, records[i].seal.len);
     }
 
-    return is_owned ? KM_FLOW_GO : km_call_err(call, KM_ERR_NOMEM, "making the object");
+    return is_owned ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "making the object");
 }
 
 enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message,
@@ -421,7 +421,7 @@ enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *messag
         return km_call_err(call, KM_ERR_NOMEM, "encoding the object");
 
     protobuf_c_message_pack(message, ret->data);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed,
@@ -440,7 +440,7 @@ enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryDa
     ret_record->metadata = record->metadata;
     ret_record->seal = record->seal;
     *ret_metadata = metadata;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* --- login, keys and policy --- */

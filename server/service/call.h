@@ -13,7 +13,7 @@
 #include "server/object/metadata_cache.h"
 #include "server/policy/policy.h"
 #include "server/service/master_keys.h"
-#include "server/service/scheduler.h"
+#include "server/service/executor.h"
 #include "server/util/arena.h"
 
 #include <stdatomic.h>
@@ -25,32 +25,34 @@
 #define KM_CALL_WAIT_MIN_MS 1000
 
 /* How a call continues. A function that fails puts the error into call->out and returns
- * KM_FLOW_ANSWER. */
+ * KM_FLOW_REPLY. */
 enum km_flow {
-    KM_FLOW_GO,      /* continue with the next step */
-    KM_FLOW_ANSWER,  /* call->out is the answer */
-    KM_FLOW_COMPUTE, /* too long for this thread: the rest, or all of it again, on a worker */
-    KM_FLOW_WAIT,    /* has to wait for something: again from the start on a thread that may */
-    KM_FLOW_LATER,   /* km_call_finish will answer, or has: the call may be gone */
+    KM_FLOW_CONTINUE,       /* continue with the next step */
+    KM_FLOW_REPLY,          /* call->out is the answer */
+    KM_FLOW_NEEDS_WORKER,   /* too long for this thread: the continuation, or all of it again, on a
+                               worker */
+    KM_FLOW_NEEDS_BLOCKING, /* has to wait for something: again from the start on a thread that may
+                             */
+    KM_FLOW_PENDING,        /* km_call_finish will answer, or has: the call may be gone */
 };
 
 /* Runs a step, and returns from the calling function unless the call continues. */
-#define KM_STEP(step)                \
-    do {                             \
-        enum km_flow flow_ = (step); \
-        if (flow_ != KM_FLOW_GO)     \
-            return flow_;            \
+#define KM_STEP(step)                  \
+    do {                               \
+        enum km_flow flow_ = (step);   \
+        if (flow_ != KM_FLOW_CONTINUE) \
+            return flow_;              \
     } while (0)
 
-/* What a thread may do: network callbacks neither, workers compute, changers both. */
-enum km_patience { KM_PATIENCE_NONE, KM_PATIENCE_COMPUTE, KM_PATIENCE_WAIT };
+/* What a thread may do: network callbacks neither, workers compute, blocking_workers both. */
+enum km_exec_context { KM_CONTEXT_NETWORK, KM_CONTEXT_COMPUTE, KM_CONTEXT_BLOCKING };
 
 enum km_op_kind {
     KM_KIND_LOCAL, /* this server's own knowledge; needs no freshness */
     KM_KIND_READ,  /* answers from a store that is as new as the request */
     KM_KIND_USE,   /* uses keys or logins; fresh before and after, in the callback if it is quick */
-    KM_KIND_WAIT,  /* may write to the log, but is not numbered as a change */
-    KM_KIND_CHANGE, /* goes to the log exactly once */
+    KM_KIND_BLOCKING, /* may write to the log, but is not numbered as a change */
+    KM_KIND_CHANGE,   /* goes to the log exactly once */
 };
 
 enum km_row_flag {
@@ -114,23 +116,23 @@ struct km_service {
     const struct km_access *access;
     struct km_pin_locks *pin_locks;
     struct km_metadata_cache *metadata_cache;
-    struct km_scheduler *scheduler;
+    struct km_executor *executor;
     struct km_progress *progress;
     struct km_keygen_queue *keygen_queue;
-    struct km_quota *uncommitted; /* bytes of changes that are being replicated */
+    struct km_fair_share *uncommitted; /* bytes of changes that are being replicated */
     struct km_steward *steward;
-    struct km_witnesses
-        *witnesses;         /* NULL: the service has no certificate to ask other servers with */
+    struct km_peer_checker
+        *peer_checker;      /* NULL: the service has no certificate to ask other servers with */
     struct km_mover *mover; /* NULL: this server has no HSM */
     unsigned abreast;       /* quick uses at a time, for clients that have more */
     atomic_bool is_backend_ok;
-    atomic_ullong tally[KM_N_OPS][3]; /* done, refused, asked again */
+    atomic_ullong request_counts[KM_N_OPS][3]; /* done, refused, asked again */
 };
 
 struct km_cleanup;
 struct km_batch;
 struct km_call {
-    struct km_job job; /* first: the scheduler hands it back */
+    struct km_work work; /* first: the executor hands it back */
     struct km_service *service;
     const struct km_op_row *row;       /* NULL: the request could not be decoded */
     struct km_client_request *request; /* NULL: km_service_call, or one of a batch */
@@ -138,9 +140,10 @@ struct km_call {
     Kmw__Request *in;
     int64_t received_ms; /* km_now_ms, like all times here */
     int64_t deadline_ms;
-    enum km_patience patience;
-    enum km_flow (*rest)(struct km_call *call); /* what is left for a worker; NULL: all of it */
-    struct km_batch *batch; /* its answer is part of that one's; NULL: it is a message */
+    enum km_exec_context context;
+    enum km_flow (*continuation)(
+        struct km_call *call); /* what is left for a worker; NULL: all of it */
+    struct km_batch *batch;    /* its answer is part of that one's; NULL: it is a message */
 
     /* See progress.h: */
     bool is_tracked;
@@ -210,7 +213,7 @@ void km_call_renew_deadline(struct km_call *call);
  * would otherwise let an identity queue more than its share of threads. */
 unsigned km_call_left_ms(const struct km_call *call);
 
-/* The answer `rv`, with a line for the client's log (NULL: none; copied). Returns KM_FLOW_ANSWER.
+/* The answer `rv`, with a line for the client's log (NULL: none; copied). Returns KM_FLOW_REPLY.
  */
 enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason);
 /* No answer: the client asks again, here or elsewhere. */
@@ -219,8 +222,8 @@ enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, 
 enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what);
 /* Answers with the policy's denial, and notes its rule for the audit log. */
 enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decision);
-/* KM_FLOW_GO for KM_BE_OK; otherwise answers with what the back end's `result` and `rv` mean to the
- * client. */
+/* KM_FLOW_CONTINUE for KM_BE_OK; otherwise answers with what the back end's `result` and `rv` mean
+ * to the client. */
 enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result, CK_RV rv);
 /* As km_call_backend. On success the call takes the memory of `records`, one for each draft. */
 enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result result, CK_RV rv,
@@ -232,7 +235,7 @@ const char *km_service_fault(struct km_service *service);
 bool km_service_lacks_majority(struct km_service *service, char ret_reason[KM_SERVICE_REASON_MAX]);
 /* Sends the client elsewhere: this server is not fresh. Says who is missing if the majority is
  * lost. */
-enum km_flow km_call_not_fresh(struct km_call *call);
+enum km_flow km_call_no_lease(struct km_call *call);
 /* An empty success. */
 enum km_flow km_call_done(struct km_call *call);
 /* A UseReply; `data` is malloc'ed and becomes the call's. */
@@ -242,7 +245,7 @@ enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len);
 enum km_flow km_call_sync(struct km_call *call);
 
 /* Strict tokens: has a majority confirm that this server's store is up to date now. Others:
- * KM_FLOW_GO at once. */
+ * KM_FLOW_CONTINUE at once. */
 enum km_flow km_call_confirm(struct km_call *call);
 /* Whether the request may use keys although this server has lost the majority: the token's grace.
  */
@@ -256,8 +259,8 @@ bool km_call_own(struct km_call *call, void *data, size_t len);
 bool km_call_own_metadata(struct km_call *call, Kml__Metadata *metadata);
 bool km_call_own_result(struct km_call *call, Kml__Result *result);
 bool km_call_own_call(struct km_call *call, struct km_call *other);
-bool km_call_share(struct km_call *call, struct km_shared_metadata *shared);
-bool km_call_keep(struct km_call *call, const struct km_object *object);
+bool km_call_own_shared_metadata(struct km_call *call, struct km_shared_metadata *shared);
+bool km_call_own_object(struct km_call *call, const struct km_object *object);
 /* Encodes `message` into the call's memory. Errors: out of memory. */
 enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message,
                             ProtobufCBinaryData *ret);
@@ -266,16 +269,16 @@ enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *messag
 enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed,
                                    Kml__Object *ret_record, const Kml__Metadata **ret_metadata);
 /* Has the back end wipe the key of an object that has left the store. */
-void km_forget_gone(struct km_service *service, const struct km_object *object);
+void km_service_evict_key(struct km_service *service, const struct km_object *object);
 
 /* A call for one request; NULL: out of memory. `identity` is borrowed. */
 struct km_call *km_call_new(struct km_service *service, const struct km_identity *identity);
 /* Frees it with everything in it wiped. */
 void km_call_free(struct km_call *call);
 /* The reply as `packed`, which is the call's. */
-/* Continues the call on a pool thread, where it may do what `patience` allows. If the identity is
+/* Continues the call on a pool thread, where it may do what `context` allows. If the identity is
  * over a limit, it finishes the call with BUSY instead. The caller must not use the call again. */
-void km_call_submit(struct km_call *call, enum km_patience patience);
+void km_call_submit(struct km_call *call, enum km_exec_context context);
 void km_call_pack(struct km_call *call);
 /* Sends what the call has come to, and frees it; for who was left with it. */
 void km_call_finish(struct km_call *call);
@@ -307,15 +310,16 @@ bool km_call_may(const struct km_call *call, enum km_action action,
 
 /* --- hsm_keys.c: what a change does in HSMs --- */
 
-/* KM_FLOW_GO when enough HSMs can use the new keys among these objects; others than an HSM's pass.
+/* KM_FLOW_CONTINUE when enough HSMs can use the new keys among these objects; others than an HSM's
+ * pass.
  */
 enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *body);
 /* For an HSM in native mode, which keeps an object for each key: destroys those that were made for
  * `body` and are none of `ids`, which the log took. */
-void km_hsm_clear_away(struct km_service *service, const Kml__ObjectCreate *body,
-                       const ProtobufCBinaryData *ids, size_t n_ids);
+void km_hsm_discard_uncommitted(struct km_service *service, const Kml__ObjectCreate *body,
+                                const ProtobufCBinaryData *ids, size_t n_ids);
 /* The same for an object that has left the store, unless a newer version of it is there. */
-void km_hsm_clear_gone(struct km_service *service, const struct km_object *object);
+void km_hsm_destroy_removed(struct km_service *service, const struct km_object *object);
 
 /* --- steward.c: what a server does by itself each second --- */
 

@@ -162,14 +162,14 @@ enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *co
         return km_call_err(call, err == KM_ERR_BUSY ? KM_ERR_BUSY : KM_ERR_CLOSED,
                            "writing the audit log");
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
 {
     static const char *const outcomes[] = {
         [KMW__REPLY__VERDICT__ANSWER] = "answer",
-        [KMW__REPLY__VERDICT__ELSEWHERE] = "elsewhere",
+        [KMW__REPLY__VERDICT__RETRY_OTHER] = "retry_other",
         [KMW__REPLY__VERDICT__UNDECIDED] = "undecided",
         [KMW__REPLY__VERDICT__BUSY] = "busy",
     };
@@ -185,7 +185,8 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     event->rule = call->rule;
     event->reason = call->reason;
     event->is_mandatory = is_mandatory;
-    event->wait = call->patience == KM_PATIENCE_WAIT ? KM_AUDIT_WAIT_BY_CLASS : KM_AUDIT_WAIT_NEVER;
+    event->wait =
+        call->context == KM_CONTEXT_BLOCKING ? KM_AUDIT_WAIT_BY_CLASS : KM_AUDIT_WAIT_NEVER;
 
     if (call->reason[0] == '\0' && km_call_is_in_grace(call) &&
         !km_replica_has_lease(call->service->replica))

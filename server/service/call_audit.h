@@ -16,8 +16,8 @@ void km_call_audit_number(struct km_call *call, const char *name, uint64_t value
 void km_call_audit_text(struct km_call *call, const char *name, const char *value);
 
 /* Records that the call is about to change something, and blocks until the record is on disk.
- * `command` is the log command, or NULL for a change without one. Errors: ELSEWHERE or BUSY if the
- * record cannot be written; the change must not be made then. */
+ * `command` is the log command, or NULL for a change without one. Errors: RETRY_OTHER or BUSY if
+ * the record cannot be written; the change must not be made then. */
 enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command);
 
 /* Records call->out, if the operation is audited or was denied. `is_mandatory`: exempt from the

@@ -8,7 +8,7 @@
 #include "server/service/call_audit.h"
 #include "server/service/pipeline.h"
 #include "server/service/progress.h"
-#include "server/util/quota.h"
+#include "server/util/fair_share.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -69,13 +69,13 @@ static enum km_flow answer(struct km_call *call, const Kml__Result *result)
 static enum km_flow settle(struct km_call *call)
 {
     if (!(call->row->flags & KM_ROW_REVOKES))
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     enum km_err err = km_replica_await_revocations(
         call->service->replica, call->has_token ? call->token.id : NULL, km_call_left_ms(call));
     return err ? km_call_err(call, err == KM_ERR_TIMEOUT ? KM_ERR_UNDECIDED : err,
                              "waiting for the change to hold everywhere")
-               : KM_FLOW_GO;
+               : KM_FLOW_CONTINUE;
 }
 
 static enum km_err find_result(struct km_call *call, Kml__Result **ret)
@@ -91,7 +91,7 @@ enum km_flow km_change_replay(struct km_call *call)
     Kml__Result *result = NULL;
 
     if (!call->in->change)
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     /* Session numbers repeat when one backup is restored twice. */
     uint64_t history = call->in->change->history;
@@ -108,7 +108,7 @@ enum km_flow km_change_replay(struct km_call *call)
     }
 
     if (err == KM_ERR_NOT_FOUND)
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
     if (err == KM_ERR_DENIED)
         return km_call_rv(
             call, CKR_FUNCTION_REJECTED,
@@ -137,8 +137,8 @@ Kml__Command *km_command_dup(const Kml__Command *command)
     return copy;
 }
 
-enum km_err km_change_plain(struct km_service *service, Kml__Command *command, unsigned timeout_ms,
-                            Kml__Result **ret)
+enum km_err km_service_propose(struct km_service *service, Kml__Command *command,
+                               unsigned timeout_ms, Kml__Result **ret)
 {
     uint64_t index;
     command->version = KM_LOG_VERSION;
@@ -153,7 +153,7 @@ static enum km_err replicate(struct km_call *call, Kml__Command *command, Kml__R
     bool is_undecided = false;
 
     for (;;) {
-        enum km_err err = km_change_plain(call->service, command, km_call_left_ms(call), ret);
+        enum km_err err = km_service_propose(call->service, command, km_call_left_ms(call), ret);
         bool is_temporary =
             err == KM_ERR_UNDECIDED || err == KM_ERR_NOT_LEADER || err == KM_ERR_BUSY;
 
@@ -178,7 +178,7 @@ static enum km_flow submit(struct km_call *call, Kml__Command *command, const Km
         return km_call_err(call, err, "writing the change");
 
     *ret = result;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_change_propose(struct km_call *call, Kml__Command *command, const Kml__Result **ret)
@@ -194,14 +194,14 @@ static enum km_flow reserve_bytes(struct km_call *call, const Kml__Command *comm
     size_t size = kml__command__get_packed_size(command);
     size_t charge = size < CHARGE_MAX ? size : CHARGE_MAX;
 
-    if (!km_quota_acquire_wait(call->service->uncommitted, call->identity, charge,
-                               km_call_left_ms(call)))
+    if (!km_fair_share_acquire_wait(call->service->uncommitted, call->identity, charge,
+                                    km_call_left_ms(call)))
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "over this identity's share of 256 KiB of uncommitted changes; "
                                "write fewer large objects at a time");
 
     *ret_charge = charge;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* The steps before a numbered change is submitted. If one fails, nothing has reached the log.
@@ -226,15 +226,15 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
                                "the client stopped waiting, so the change was discarded");
 
     KM_STEP(km_call_audit_proposal(call, command));
-    if (km_pipeline_recheck(call) == KM_FLOW_GO)
-        return KM_FLOW_GO;
+    if (km_pipeline_recheck(call) == KM_FLOW_CONTINUE)
+        return KM_FLOW_CONTINUE;
 
     /* An earlier attempt at this very change may be what ended the login. The retry finds out. */
     if (call->out.rv == CKR_USER_NOT_LOGGED_IN)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "the login ended during the request");
 
-    return KM_FLOW_ANSWER;
+    return KM_FLOW_REPLY;
 }
 
 enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
@@ -245,11 +245,11 @@ enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
     const Kml__Result *result = NULL;
     size_t charge = 0;
 
-    if (prepare_commit(call, command, &charge) != KM_FLOW_GO) {
-        km_quota_release(call->service->uncommitted, call->identity, charge);
+    if (prepare_commit(call, command, &charge) != KM_FLOW_CONTINUE) {
+        km_fair_share_release(call->service->uncommitted, call->identity, charge);
         if (creates_objects)
-            km_hsm_clear_away(call->service, command->object_create, NULL, 0);
-        return KM_FLOW_ANSWER;
+            km_hsm_discard_uncommitted(call->service, command->object_create, NULL, 0);
+        return KM_FLOW_REPLY;
     }
 
     origin.session = call->in->change->session;
@@ -260,11 +260,12 @@ enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
     numbered.origin = &origin;
 
     enum km_flow flow = submit(call, &numbered, &result);
-    km_quota_release(call->service->uncommitted, call->identity, charge);
+    km_fair_share_release(call->service->uncommitted, call->identity, charge);
     KM_STEP(flow);
 
     /* The store may have refused the objects, or taken those of an earlier attempt. */
     if (creates_objects)
-        km_hsm_clear_away(call->service, command->object_create, result->ids, result->n_ids);
+        km_hsm_discard_uncommitted(call->service, command->object_create, result->ids,
+                                   result->n_ids);
     return answer(call, result);
 }

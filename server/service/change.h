@@ -11,8 +11,9 @@
  * lease renewals queue behind them. */
 #define KM_UNCOMMITTED_BYTES (256u * 1024)
 
-/* Answers a change that was already applied with its first result; otherwise KM_FLOW_GO. Errors:
- * CKR_FUNCTION_REJECTED for an unknown client session or a reused number. Raft dissertation 6.3. */
+/* Answers a change that was already applied with its first result; otherwise KM_FLOW_CONTINUE.
+ * Errors: CKR_FUNCTION_REJECTED for an unknown client session or a reused number. Raft
+ * dissertation 6.3. */
 enum km_flow km_change_replay(struct km_call *call);
 
 /* Rechecks the call, proposes `command` exactly once under the request's change number, and answers
@@ -20,16 +21,17 @@ enum km_flow km_change_replay(struct km_call *call);
  */
 enum km_flow km_change_commit(struct km_call *call, Kml__Command *command);
 
-/* Audits and proposes a command that is safe to repeat. On KM_FLOW_GO, `*ret` is the store's
- * result, possibly a refusal, which the call owns. Errors: UNDECIDED on a timeout, ELSEWHERE, BUSY.
+/* Audits and proposes a command that is safe to repeat. On KM_FLOW_CONTINUE, `*ret` is the store's
+ * result, possibly a refusal, which the call owns. Errors: UNDECIDED on a timeout, RETRY_OTHER,
+ * BUSY.
  */
 enum km_flow km_change_propose(struct km_call *call, Kml__Command *command,
                                const Kml__Result **ret);
 
 /* Proposes the server's own bookkeeping, without an audit record, and waits up to `timeout_ms`. The
  * caller frees `*ret` with kml__result__free_unpacked. Errors: as km_replica_change. */
-enum km_err km_change_plain(struct km_service *service, Kml__Command *command, unsigned timeout_ms,
-                            Kml__Result **ret) KM_CHECKED;
+enum km_err km_service_propose(struct km_service *service, Kml__Command *command,
+                               unsigned timeout_ms, Kml__Result **ret) KM_CHECKED;
 
 /* Returns a deep copy for km_replica_propose to take. NULL: out of memory. */
 Kml__Command *km_command_dup(const Kml__Command *command);

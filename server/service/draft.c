@@ -29,7 +29,7 @@ static const Kmw__Template *or_empty(const Kmw__Template *template)
 
 static enum km_flow check_memory(struct km_call *call, enum km_err err)
 {
-    return err ? km_call_err(call, err, "making the object") : KM_FLOW_GO;
+    return err ? km_call_err(call, err, "making the object") : KM_FLOW_CONTINUE;
 }
 
 /* --- ancestors --- */
@@ -72,7 +72,7 @@ static enum km_flow add_ancestors(struct km_call *call, Kml__Metadata *metadata,
     enum km_err err = KM_OK;
 
     if (!source || !metadata->is_session)
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     const Kml__Metadata *parent = source->facts.metadata;
     if (source->stored)
@@ -89,7 +89,7 @@ static enum km_flow add_ancestors(struct km_call *call, Kml__Metadata *metadata,
 
 /* --- drafting --- */
 
-const char *km_home_of(const struct km_service *service, const char *label)
+const char *km_service_backend_for(const struct km_service *service, const char *label)
 {
     return km_homes_of(service->conf.homes, label, km_router_hsm(service->backend) != NULL);
 }
@@ -110,7 +110,7 @@ static enum km_flow append(struct km_call *call, Kml__Metadata *metadata,
         km_store_feature_level(call->service->store) >= 3)
         return check_memory(call, km_metadata_bytes(&metadata->material, "", KM_MATERIAL_WANTED));
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* Binds a new object to the call's token, identity, login and keys. */
@@ -148,16 +148,16 @@ enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
     KM_STEP(append(call, metadata, template));
 
     const ProtobufCBinaryData *value = km_metadata_value(metadata, CKA_VALUE);
-    if (phase != KM_TP_CREATE && (call->n_secrets > 0 || (value && value->len > 0)))
+    if (phase != KM_PHASE_CREATE && (call->n_secrets > 0 || (value && value->len > 0)))
         return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
                           "CKA_VALUE is the result of this operation and cannot be given");
 
     /* An HSM adds nothing to a key that applications may read. */
     const char *backend = km_lineage_is_protected(metadata)
-                              ? km_home_of(call->service, call->token.label)
+                              ? km_service_backend_for(call->service, call->token.label)
                               : "builtin";
     KM_STEP(check_memory(call, km_metadata_string(&metadata->backend, backend)));
-    if (phase != KM_TP_ADOPT && km_lineage_is_protected(metadata))
+    if (phase != KM_PHASE_ADOPT && km_lineage_is_protected(metadata))
         KM_STEP(check_memory(call, km_hsm_mark_draft(call->service, metadata)));
     return bind_to_call(call, metadata);
 }
@@ -168,7 +168,7 @@ static enum km_flow impose(struct km_call *call, const struct km_resolved_object
 {
     const ProtobufCBinaryData *packed = key ? km_metadata_value(key->facts.metadata, type) : NULL;
     if (!packed || packed->len == 0)
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     Kmw__Template *imposed =
         kmw__template__unpack(&call->arena.allocator, packed->len, packed->data);
@@ -186,7 +186,7 @@ static enum km_flow impose(struct km_call *call, const struct km_resolved_object
                               "the template contradicts the one that the key imposes");
     }
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* Derived data (CKM_HKDF_DATA) has no CKA_VALUE_LEN, but its template gives the length that way. */
@@ -196,7 +196,7 @@ static enum km_flow read_data_len(struct km_call *call, const ProtobufCBinaryDat
         return km_call_rv(call, CKR_ATTRIBUTE_VALUE_INVALID, "CKA_VALUE_LEN has a malformed value");
 
     call->data_len = km_attr_get_u64(value->data);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow inherit(struct km_call *call, const Kmw__Template *template,
@@ -216,7 +216,7 @@ static enum km_flow inherit(struct km_call *call, const Kmw__Template *template,
         !km_attr_find(template->attrs, template->n_attrs, CKA_SENSITIVE))
         return check_memory(call, km_metadata_put_bool(metadata, CKA_SENSITIVE, true));
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_draft_from_keys(struct km_call *call, const Kmw__Template *template,
@@ -270,7 +270,7 @@ static enum km_flow draft_changed(struct km_call *call, change_fn *change,
 
     if (km_template_take_secrets(metadata, &call->secrets, &call->n_secrets) != CKR_OK)
         return check_memory(call, KM_ERR_NOMEM);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_draft_copy(struct km_call *call, const Kmw__Template *template)

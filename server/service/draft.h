@@ -34,6 +34,6 @@ enum km_flow km_draft_update(struct km_call *call, const Kmw__Template *template
 enum km_flow km_drafts_publish(struct km_call *call, Kml__Object *records);
 
 /* Returns the back end ("builtin" or "hsm", static) for new keys of the token `label`. */
-const char *km_home_of(const struct km_service *service, const char *label);
+const char *km_service_backend_for(const struct km_service *service, const char *label);
 
 #endif

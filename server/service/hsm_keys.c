@@ -18,7 +18,7 @@ static bool should_prove_again(struct km_call *call)
     if (km_call_should_retry(call))
         return true;
     return call->is_tracked && km_call_may_wait(call) &&
-           km_witnesses_load(call->service->witnesses, 0).n_busy > 0;
+           km_peer_check_load(call->service->peer_checker, 0).n_busy > 0;
 }
 
 /* A key that no other HSM can use would die with this one. Where no other server has an HSM there
@@ -27,16 +27,17 @@ enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *bod
 {
     struct km_service *service = call->service;
 
-    for (size_t i = 0; i < body->n_objects && service->witnesses && service->conf.prove > 1; i++) {
-        struct km_witness_count count;
+    for (size_t i = 0; i < body->n_objects && service->peer_checker && service->conf.prove > 1;
+         i++) {
+        struct km_key_check count;
         ProtobufCBinaryData packed;
         if (!km_seal_is_hsm(&body->objects[i]->seal))
             continue;
 
         KM_STEP(km_call_encode(call, &body->objects[i]->base, &packed));
         do
-            km_witnesses_ask(service->witnesses, &packed, service->conf.prove - 1,
-                             km_call_left_ms(call) / 4 * 3, &count);
+            km_peer_check_key(service->peer_checker, &packed, service->conf.prove - 1,
+                              km_call_left_ms(call) / 4 * 3, &count);
         while (count.able + 1 < service->conf.prove && count.unable > 0 &&
                should_prove_again(call));
 
@@ -49,7 +50,7 @@ enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *bod
         }
     }
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* --- what an HSM in native mode holds for nothing --- */
@@ -64,7 +65,7 @@ static void clear(struct km_service *service, const Kml__Object *object)
                        km_backend_reason());
 }
 
-void km_hsm_clear_gone(struct km_service *service, const struct km_object *object)
+void km_hsm_destroy_removed(struct km_service *service, const struct km_object *object)
 {
     Kml__Object gone = km_object_record(object);
     const struct km_object *newer = km_store_object(service->store, object->id);
@@ -87,8 +88,8 @@ static bool is_taken(const Kml__Object *object, const ProtobufCBinaryData *ids, 
     return is_taken;
 }
 
-void km_hsm_clear_away(struct km_service *service, const Kml__ObjectCreate *body,
-                       const ProtobufCBinaryData *ids, size_t n_ids)
+void km_hsm_discard_uncommitted(struct km_service *service, const Kml__ObjectCreate *body,
+                                const ProtobufCBinaryData *ids, size_t n_ids)
 {
     for (size_t i = 0; i < body->n_objects; i++)
         if (km_seal_is_hsm(&body->objects[i]->seal) && !is_taken(body->objects[i], ids, n_ids))

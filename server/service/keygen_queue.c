@@ -147,8 +147,8 @@ static bool await_other_servers(struct km_keygen_queue *queue, struct km_call *c
 
     do {
         queue->is_announced = true;
-        struct km_witness_load load =
-            km_witnesses_load(call->service->witnesses, km_now_ms() - queue->owned_ms);
+        struct km_peer_hsm_load load =
+            km_peer_check_load(call->service->peer_checker, km_now_ms() - queue->owned_ms);
         if (load.n_generating == 0 || load.n_free >= n_needed)
             return true;
 
@@ -164,11 +164,11 @@ enum km_flow km_keygen_enter(struct km_call *call)
     struct km_keygen_queue *queue = call->service->keygen_queue;
 
     if (!uses_hsm(call) || !km_router_has_hsm(call->service->backend))
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     enum turn turn = await_turn(queue, call);
     if (turn == TURN_NOT_NEEDED || (turn == TURN_TAKEN && await_other_servers(queue, call)))
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                            "the HSMs are generating other keys; try again later");

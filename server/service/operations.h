@@ -27,10 +27,10 @@ enum km_flow km_pin_check_len(struct km_call *call, const ProtobufCBinaryData *p
  * is counted in the log, once per `attempt` id. `generation`: the PIN generation that the client
  * means, or 0 for any. Blocks. Errors: CKR_PIN_INCORRECT, CKR_PIN_LOCKED, CKR_PIN_EXPIRED,
  * CKR_USER_PIN_NOT_INITIALIZED. */
-enum km_flow km_pin_prove(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
-                          const ProtobufCBinaryData *attempt, uint64_t generation);
+enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
+                           const ProtobufCBinaryData *attempt, uint64_t generation);
 
 /* Lists the signed revocations of removed servers. The call owns `*ret`. False: out of memory. */
-bool km_call_list_notices(struct km_call *call, ProtobufCBinaryData **ret, size_t *ret_n);
+bool km_call_list_revocations(struct km_call *call, ProtobufCBinaryData **ret, size_t *ret_n);
 
 #endif

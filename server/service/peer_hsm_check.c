@@ -33,17 +33,17 @@ struct witness {
     atomic_llong failed_at_ms; /* when it last gave no answer; 0: it answers */
 };
 
-struct km_witnesses {
-    struct km_witness_conf conf;
+struct km_peer_checker {
+    struct km_server_credentials conf;
     struct km_replica *replica;
     pthread_mutex_t lock;
     struct witness *first;
 };
 
-enum km_err km_witnesses_new(const struct km_witness_conf *conf, struct km_replica *replica,
-                             struct km_witnesses **ret)
+enum km_err km_peer_checker_new(const struct km_server_credentials *conf,
+                                struct km_replica *replica, struct km_peer_checker **ret)
 {
-    struct km_witnesses *w = calloc(1, sizeof(*w));
+    struct km_peer_checker *w = calloc(1, sizeof(*w));
     if (!w)
         return KM_ERR_NOMEM;
 
@@ -54,7 +54,7 @@ enum km_err km_witnesses_new(const struct km_witness_conf *conf, struct km_repli
     return KM_OK;
 }
 
-void km_witnesses_free(struct km_witnesses *w)
+void km_peer_checker_free(struct km_peer_checker *w)
 {
     if (!w)
         return;
@@ -69,14 +69,14 @@ void km_witnesses_free(struct km_witnesses *w)
     free(w);
 }
 
-struct km_client *km_witness_courier(const struct km_witness_conf *conf, const char *name,
+struct km_client *km_witness_courier(const struct km_server_credentials *conf, const char *name,
                                      const char *address)
 {
-    return km_witness_client(conf, name, address, ASK_MS);
+    return km_server_client_new(conf, name, address, ASK_MS);
 }
 
-struct km_client *km_witness_client(const struct km_witness_conf *conf, const char *name,
-                                    const char *address, unsigned timeout_ms)
+struct km_client *km_server_client_new(const struct km_server_credentials *conf, const char *name,
+                                       const char *address, unsigned timeout_ms)
 {
     struct km_client_conf client = {.deadline_ms = timeout_ms,
                                     .connect_deadline_ms = CONNECT_MS,
@@ -99,7 +99,7 @@ struct km_client *km_witness_client(const struct km_witness_conf *conf, const ch
     return ret;
 }
 
-static struct witness *witness_of(struct km_witnesses *w, const struct km_member *member)
+static struct witness *witness_of(struct km_peer_checker *w, const struct km_member *member)
 {
     pthread_mutex_lock(&w->lock);
     struct witness *one = w->first;
@@ -145,7 +145,7 @@ static enum km_err send_prove(struct witness *one, const ProtobufCBinaryData *ob
 }
 
 static void ask(struct witness *one, const struct km_member *member,
-                const ProtobufCBinaryData *object, struct km_witness_count *ret)
+                const ProtobufCBinaryData *object, struct km_key_check *ret)
 {
     Kmw__Reply *reply = NULL;
     enum km_err err = send_prove(one, object, &reply);
@@ -173,7 +173,7 @@ static bool has_failed(const struct witness *one)
     return at != 0 && km_now_ms() - at < FAILED_MS;
 }
 
-static void add_load(struct witness *one, int64_t waited_ms, struct km_witness_load *load)
+static void add_load(struct witness *one, int64_t waited_ms, struct km_peer_hsm_load *load)
 {
     static const ProtobufCBinaryData no_object = {0, NULL};
     Kmw__Reply *reply = NULL;
@@ -195,10 +195,10 @@ static void add_load(struct witness *one, int64_t waited_ms, struct km_witness_l
     kmw__reply__free_unpacked(reply, NULL);
 }
 
-struct km_witness_load km_witnesses_load(struct km_witnesses *w, int64_t waited_ms)
+struct km_peer_hsm_load km_peer_check_load(struct km_peer_checker *w, int64_t waited_ms)
 {
     struct km_member members[MEMBERS_MAX];
-    struct km_witness_load load = {0};
+    struct km_peer_hsm_load load = {0};
     struct km_replica_status status;
 
     km_replica_status(w->replica, &status, members, MEMBERS_MAX);
@@ -214,9 +214,9 @@ struct km_witness_load km_witnesses_load(struct km_witnesses *w, int64_t waited_
 
 /* A server that is down costs ASK_MS, so it is asked last; and, while `is_early`, not as long as
  * others may still get there. */
-static void go_round(struct km_witnesses *w, const struct km_member *members, size_t n,
+static void go_round(struct km_peer_checker *w, const struct km_member *members, size_t n,
                      const ProtobufCBinaryData *object, unsigned enough, bool is_early,
-                     struct km_witness_count *ret)
+                     struct km_key_check *ret)
 {
     struct witness *ones[MEMBERS_MAX] = {NULL};
 
@@ -242,15 +242,15 @@ static void go_round(struct km_witnesses *w, const struct km_member *members, si
             ask(ones[i], &members[i], object, ret);
 }
 
-void km_witnesses_ask(struct km_witnesses *w, const ProtobufCBinaryData *object, unsigned enough,
-                      unsigned wait_ms, struct km_witness_count *ret)
+void km_peer_check_key(struct km_peer_checker *w, const ProtobufCBinaryData *object,
+                       unsigned enough, unsigned wait_ms, struct km_key_check *ret)
 {
     static const struct timespec pause = {0, PAUSE_MS * 1000000};
     int64_t end = km_now_ms() + wait_ms;
     struct km_replica_status status;
     struct km_member *members = calloc(MEMBERS_MAX, sizeof(*members));
 
-    *ret = (struct km_witness_count){.unable = 1};
+    *ret = (struct km_key_check){.unable = 1};
     if (!members)
         return;
 
@@ -266,11 +266,11 @@ void km_witnesses_ask(struct km_witnesses *w, const ProtobufCBinaryData *object,
     free(members);
 }
 
-enum km_holding km_witness_holds(struct km_witnesses *w, const struct km_member *member,
-                                 const ProtobufCBinaryData *object)
+enum km_holding km_peer_check_holding(struct km_peer_checker *w, const struct km_member *member,
+                                      const ProtobufCBinaryData *object)
 {
     struct witness *one = witness_of(w, member);
-    struct km_witness_count count = {0};
+    struct km_key_check count = {0};
 
     if (!one || (!member->is_up && has_failed(one)))
         return KM_HOLDING_UNKNOWN;
@@ -283,7 +283,7 @@ enum km_holding km_witness_holds(struct km_witnesses *w, const struct km_member 
 }
 
 /* Returns false if the member is known to have no HSM. */
-static bool survey_member(struct km_witnesses *w, const struct km_member *member,
+static bool survey_member(struct km_peer_checker *w, const struct km_member *member,
                           struct km_peer_hsm *ret)
 {
     static const ProtobufCBinaryData no_object;
@@ -306,7 +306,7 @@ static bool survey_member(struct km_witnesses *w, const struct km_member *member
     return !one->has_none;
 }
 
-struct km_peer_hsms *km_witnesses_survey(struct km_witnesses *w)
+struct km_peer_hsms *km_peer_check_keysets(struct km_peer_checker *w)
 {
     struct km_member members[MEMBERS_MAX];
     struct km_replica_status status;

@@ -14,7 +14,7 @@
  *   audit         the outcome that the client will get
  *
  * No stage before authorize uses a key or changes anything. A stage that must block on a thread
- * that may not returns KM_FLOW_WAIT, and the request starts again on another thread.
+ * that may not returns KM_FLOW_NEEDS_BLOCKING, and the request starts again on another thread.
  */
 #include "server/service/pipeline.h"
 
@@ -68,12 +68,12 @@ static enum km_flow decode(struct km_call *call, const uint8_t *data, size_t len
     call->received_ms = km_now_ms();
     km_call_renew_deadline(call);
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 bool km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len)
 {
-    return decode(call, data, len) == KM_FLOW_GO;
+    return decode(call, data, len) == KM_FLOW_CONTINUE;
 }
 
 /* --- authenticate --- */
@@ -97,7 +97,7 @@ static enum km_flow authenticate(struct km_call *call)
     struct km_decision decision = km_call_decide(call, &request);
     call->is_authenticated = decision.rv == CKR_OK;
     if (call->is_authenticated)
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     char reason[KM_SERVICE_REASON_MAX];
     snprintf(reason, sizeof(reason), "%s is not for a certificate of role %s; %s", call->row->name,
@@ -115,7 +115,7 @@ static enum km_flow validate(struct km_call *call)
 
     CK_FLAGS function = km_action_function(call->action);
     if (function == 0)
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     call->mech = call->param ? km_mech(call->param->type) : NULL;
     if (!call->mech || !(call->mech->flags & function))
@@ -131,7 +131,7 @@ static enum km_flow validate(struct km_call *call)
 
     if (call->param->other)
         km_call_name_key(call, KM_KEY_OTHER, call->param->other, CKR_KEY_HANDLE_INVALID);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* --- synchronize --- */
@@ -145,9 +145,9 @@ static enum km_flow check_lease(struct km_call *call)
     call->is_degraded = !km_replica_has_lease(replica);
     if (call->is_degraded &&
         (call->row->kind != KM_KIND_USE || !km_replica_had_lease(replica, KM_GRACE_MAX_MS)))
-        return km_call_not_fresh(call);
+        return km_call_no_lease(call);
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* A server that has lost the current key must not block the rotation to a key that it has. */
@@ -162,7 +162,8 @@ static enum km_flow check_master_key(struct km_call *call)
     const char *fault =
         needs_master_key(call) ? km_master_keys_update(call->service->master_keys) : NULL;
 
-    return fault ? km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, fault) : KM_FLOW_GO;
+    return fault ? km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, fault)
+                 : KM_FLOW_CONTINUE;
 }
 
 static enum km_flow synchronize(struct km_call *call)
@@ -171,7 +172,7 @@ static enum km_flow synchronize(struct km_call *call)
     enum km_op_kind kind = call->row->kind;
 
     if (kind == KM_KIND_LOCAL)
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     KM_STEP(check_lease(call));
 
@@ -179,11 +180,11 @@ static enum km_flow synchronize(struct km_call *call)
     const char *fault =
         needs_full_service ? km_service_fault(service) : km_replica_clock_fault(service->replica);
     if (fault)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__ELSEWHERE, fault);
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, fault);
 
     bool will_block = kind != KM_KIND_USE || (call->is_audited && km_audit_is_each(service->audit));
-    if (will_block && call->patience < KM_PATIENCE_WAIT)
-        return KM_FLOW_WAIT;
+    if (will_block && call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING;
 
     /* Wait for the leader's index, never for one that the client names. */
     if (kind == KM_KIND_READ || call->in->min_index > km_store_index(service->store))
@@ -204,11 +205,11 @@ static enum km_flow resolve_token(struct km_call *call)
         KM_STEP(km_resolve_token(call));
 
     if (call->is_degraded && !km_call_is_in_grace(call))
-        return km_call_not_fresh(call);
-    if (call->has_token && call->token.is_strict && call->patience < KM_PATIENCE_WAIT)
-        return KM_FLOW_WAIT; /* the recheck will block */
+        return km_call_no_lease(call);
+    if (call->has_token && call->token.is_strict && call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING; /* the recheck will block */
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* The cost of a key derivation depends on the lengths of the new keys. */
@@ -224,7 +225,7 @@ static enum km_flow check_work(struct km_call *call)
     }
 
     CK_RV rv = km_mech_check_work(call->mech, call->param, output_len, &reason);
-    return rv == CKR_OK ? KM_FLOW_GO : km_call_rv(call, rv, reason);
+    return rv == CKR_OK ? KM_FLOW_CONTINUE : km_call_rv(call, rv, reason);
 }
 
 static enum km_flow resolve(struct km_call *call)
@@ -248,7 +249,7 @@ static enum km_flow resolve(struct km_call *call)
     if (call->row->functions->prepare)
         KM_STEP(call->row->functions->prepare(call));
 
-    return call->mech ? check_work(call) : KM_FLOW_GO;
+    return call->mech ? check_work(call) : KM_FLOW_CONTINUE;
 }
 
 /* --- authorize --- */
@@ -266,7 +267,7 @@ static enum km_flow prove_context_pin(struct km_call *call)
                           "the key has CKA_ALWAYS_AUTHENTICATE and requires the PIN for each use");
 
     const Kmw__Use *use = call->in->use;
-    return km_pin_prove(call, CKU_USER, &use->context_pin, &use->attempt, use->generation);
+    return km_pin_verify(call, CKU_USER, &use->context_pin, &use->attempt, use->generation);
 }
 
 static enum km_flow authorize_key(struct km_call *call, const struct km_resolved_object *key)
@@ -286,7 +287,7 @@ static enum km_flow authorize_key(struct km_call *call, const struct km_resolved
 
     if (decision.rv != CKR_OK)
         return km_call_deny(call, &decision);
-    return decision.needs_pin ? prove_context_pin(call) : KM_FLOW_GO;
+    return decision.needs_pin ? prove_context_pin(call) : KM_FLOW_CONTINUE;
 }
 
 static enum km_flow authorize(struct km_call *call)
@@ -296,7 +297,7 @@ static enum km_flow authorize(struct km_call *call)
 
     for (size_t i = 0; i < call->n_listed; i++)
         KM_STEP(authorize_key(call, &call->listed[i]));
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* --- execute --- */
@@ -304,7 +305,7 @@ static enum km_flow authorize(struct km_call *call)
 static enum km_flow check_deadline(struct km_call *call)
 {
     if (km_call_may_wait(call))
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
     return km_call_verdict(
         call, KMW__REPLY__VERDICT__BUSY,
         "the deadline passed while this identity's share of the threads was in use");
@@ -327,16 +328,16 @@ static enum km_flow run_stages(struct km_call *call)
 
 enum km_flow km_pipeline_run(struct km_call *call)
 {
-    if (call->rest) { /* the handler began on another thread */
+    if (call->continuation) { /* the handler began on another thread */
         KM_STEP(check_deadline(call));
-        return call->rest(call);
+        return call->continuation(call);
     }
 
     for (int attempt = 1;; attempt++) {
         bool may_retry = call->row->op == KMW__REQUEST__OP_OBJECT_SET && attempt < SET_ATTEMPTS_MAX;
         enum km_flow flow = run_stages(call);
 
-        if (flow != KM_FLOW_ANSWER || !may_retry || !call->is_conflict)
+        if (flow != KM_FLOW_REPLY || !may_retry || !call->is_conflict)
             return flow;
     }
 }
@@ -356,11 +357,11 @@ static enum km_flow recheck_locally(struct km_call *call)
     bool has_lease = km_replica_has_lease(call->service->replica);
 
     if (call->has_token)
-        KM_STEP(km_resolve_login_again(call));
+        KM_STEP(km_recheck_login(call));
     if (!has_lease && !km_call_is_in_grace(call))
-        return km_call_not_fresh(call);
+        return km_call_no_lease(call);
 
-    return uses_secrets(call) ? km_resolve_keys_again(call) : KM_FLOW_GO;
+    return uses_secrets(call) ? km_recheck_keys(call) : KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_pipeline_recheck(struct km_call *call)
@@ -406,20 +407,20 @@ static void count(const struct km_call *call)
     bool is_answered = call->out.verdict == KMW__REPLY__VERDICT__ANSWER;
     int outcome = is_answered ? call->out.rv != CKR_OK : 2;
 
-    atomic_fetch_add_explicit(&call->service->tally[call->row - rows][outcome], 1,
+    atomic_fetch_add_explicit(&call->service->request_counts[call->row - rows][outcome], 1,
                               memory_order_relaxed);
 }
 
 void km_pipeline_finish(struct km_call *call)
 {
     struct km_service *service = call->service;
-    bool is_withheld = needs_recheck(call) && km_pipeline_recheck(call) != KM_FLOW_GO;
+    bool is_withheld = needs_recheck(call) && km_pipeline_recheck(call) != KM_FLOW_CONTINUE;
 
     audit(call, is_withheld);
 
     /* If the record waited for the disk, check again. A second record then corrects the first. */
     if (!is_withheld && km_audit_is_each(service->audit) && needs_recheck(call) &&
-        recheck_locally(call) != KM_FLOW_GO)
+        recheck_locally(call) != KM_FLOW_CONTINUE)
         audit(call, true /* is_withheld */);
 
     if (call->has_token && km_store_token(service->store, call->token.id, &call->token))
@@ -433,12 +434,13 @@ void km_pipeline_finish(struct km_call *call)
         count(call);
 }
 
-bool km_service_tally(const struct km_service *service, unsigned i, struct km_tally *ret)
+bool km_service_request_counts(const struct km_service *service, unsigned i,
+                               struct km_request_counts *ret)
 {
     if (i >= KM_N_OPS)
         return false;
 
-    *ret = (struct km_tally){rows[i].name, service->tally[i][0], service->tally[i][1],
-                             service->tally[i][2]};
+    *ret = (struct km_request_counts){rows[i].name, service->request_counts[i][0],
+                                      service->request_counts[i][1], service->request_counts[i][2]};
     return true;
 }

@@ -11,8 +11,8 @@
 /* Decodes the `len` bytes of a request into the call's memory. False: call->out has the error. */
 bool km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len);
 
-/* Runs the stages up to and including execution. Never returns KM_FLOW_GO. After KM_FLOW_COMPUTE or
- * KM_FLOW_WAIT, call it again on a thread of that kind. */
+/* Runs the stages up to and including execution. Never returns KM_FLOW_CONTINUE. After
+ * KM_FLOW_NEEDS_WORKER or KM_FLOW_NEEDS_BLOCKING, call it again on a thread of that kind. */
 enum km_flow km_pipeline_run(struct km_call *call);
 
 /* Checks that the lease, login and keys that authorized the call are still valid. Blocks for strict

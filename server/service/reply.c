@@ -22,7 +22,7 @@ enum km_flow km_reply_objects(struct km_call *call, size_t n)
     reply->objects = objects;
     call->out.result_case = KMW__REPLY__RESULT_OBJECTS;
     call->out.objects = reply;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static void add_attribute(Kmw__Object *out, Kmw__Attr *storage, uint64_t type,
@@ -70,7 +70,7 @@ enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object
     }
 
     call->out.objects->objects[call->out.objects->n_objects++] = out;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_reply_session_object(struct km_call *call, const Kml__Metadata *metadata,
@@ -81,7 +81,7 @@ enum km_flow km_reply_session_object(struct km_call *call, const Kml__Metadata *
 
     KM_STEP(km_reply_object(call, &object, NULL));
     if (record->seal.len == 0)
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     return km_session_object_encode(call, record, &reply->objects[reply->n_objects - 1]->sealed);
 }

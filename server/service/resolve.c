@@ -48,7 +48,7 @@ enum km_flow km_resolve_token(struct km_call *call)
     }
 
     call->has_token = true;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static const char *ticket_fault(const struct km_call *call, bool *ret_is_ahead)
@@ -63,13 +63,13 @@ enum km_flow km_resolve_login(struct km_call *call, const char **ret_fault)
     bool is_ahead;
 
     if (data->len == 0)
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     enum km_err err = km_ticket_open(call->service->backend, data->data, data->len, &call->ticket);
     if (err == KM_ERR_DENIED) {
         *ret_fault = "the ticket was not issued by this cluster, or its master key was retired; "
                      "log in again";
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
     }
 
     if (err)
@@ -83,10 +83,10 @@ enum km_flow km_resolve_login(struct km_call *call, const char **ret_fault)
     }
 
     call->has_ticket = !*ret_fault;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_resolve_login_again(struct km_call *call)
+enum km_flow km_recheck_login(struct km_call *call)
 {
     bool is_ahead;
 
@@ -95,7 +95,7 @@ enum km_flow km_resolve_login_again(struct km_call *call)
     if (call->has_ticket && ticket_fault(call, &is_ahead))
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "the login ended during the request");
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* --- token objects --- */
@@ -104,12 +104,12 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
                                struct km_resolved_object *ret)
 {
     *ret = (struct km_resolved_object){0};
-    if (!km_call_keep(call, object))
+    if (!km_call_own_object(call, object))
         return km_call_err(call, KM_ERR_NOMEM, "reading the object");
 
     struct km_shared_metadata *shared = km_metadata_cache_get(
         call->service->metadata_cache, object->metadata, object->metadata_len);
-    if (!shared || !km_call_share(call, shared))
+    if (!shared || !km_call_own_shared_metadata(call, shared))
         return km_call_err(call, KM_ERR_NOMEM, "reading the object");
 
     ret->facts =
@@ -121,7 +121,7 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
     if (object->state == KML__KEY_STATUS__STATE__ACTIVE &&
         !km_store_is_in_use(call->service->store, object->token, object->material))
         ret->facts.state = KML__KEY_STATUS__STATE__SUSPENDED;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* Returns a reference to the object `id` of the call's token, or NULL. */
@@ -152,7 +152,7 @@ static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *
         struct km_policy_request request = {.action = KM_ACTION_OBJECT_SEE, .key = &ret->facts};
         struct km_decision decision = km_call_decide(call, &request);
         if (decision.rv == CKR_OK)
-            return KM_FLOW_GO;
+            return KM_FLOW_CONTINUE;
         call->rule = decision.rule;
     }
 
@@ -214,11 +214,11 @@ static enum km_flow check_key_set(struct km_call *call, const Kml__Object *recor
     struct km_store *store = call->service->store;
 
     if (km_store_has_keyset_of(store, &record->seal))
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     KM_STEP(km_call_sync(call)); /* the set may be newer than this store */
     if (km_store_has_keyset_of(store, &record->seal))
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     return km_call_rv(call, invalid,
                       "the session key's HSM key set was retired; create the key again");
@@ -256,7 +256,7 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
 
     object->facts.state =
         is_active ? KML__KEY_STATUS__STATE__ACTIVE : KML__KEY_STATUS__STATE__SUSPENDED;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryData *blob,
@@ -293,7 +293,7 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
         km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, false))
         return km_call_rv(call, invalid, "only a public session key can be sent as a template");
 
-    if (km_template_new(template, KM_TP_CREATE, NULL, 0, false /* is_so */, &metadata, &secrets,
+    if (km_template_new(template, KM_PHASE_CREATE, NULL, 0, false /* is_so */, &metadata, &secrets,
                         &n_secrets, &reason) != CKR_OK)
         return km_call_rv(call, invalid, reason);
 
@@ -309,7 +309,7 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
     if (!km_store_is_in_use(call->service->store, call->token.id, material))
         ret->facts.state = KML__KEY_STATUS__STATE__SUSPENDED;
     ret->facts.metadata = metadata;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* --- the keys of a request --- */
@@ -357,7 +357,7 @@ enum km_flow km_resolve_keys(struct km_call *call)
         call->keys[role] = object;
     }
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_object *key,
@@ -378,24 +378,24 @@ static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_o
         now.facts.state != key->facts.state || now.facts.may_process != key->facts.may_process)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "the key was changed, suspended or revoked during the request");
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_resolve_keys_again(struct km_call *call)
+enum km_flow km_recheck_keys(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
         const struct km_resolved_object *key = call->keys[role];
 
-        if (!key || recheck_key(call, key, call->named[role].invalid) == KM_FLOW_GO)
+        if (!key || recheck_key(call, key, call->named[role].invalid) == KM_FLOW_CONTINUE)
             continue;
 
         /* The back end may have cached this session key after its ancestor was evicted. */
         if (!key->stored)
             backend->ops->forget(backend, &key->record);
-        return KM_FLOW_ANSWER;
+        return KM_FLOW_REPLY;
     }
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Turns what a request names into a verified token, login and objects. Results live as long as the
- * call. A lookup that finds nothing asks the leader before it says so, and may return KM_FLOW_WAIT.
+ * call. A lookup that finds nothing asks the leader before it says so, and may return
+ * KM_FLOW_NEEDS_BLOCKING.
  */
 #ifndef KM_SERVICE_RESOLVE_H
 #define KM_SERVICE_RESOLVE_H
@@ -21,11 +22,11 @@ enum km_flow km_resolve_login(struct km_call *call, const char **ret_fault);
 enum km_flow km_resolve_keys(struct km_call *call);
 
 /* Reads call->token again and checks the login against it. Errors: CKR_USER_NOT_LOGGED_IN. */
-enum km_flow km_resolve_login_again(struct km_call *call);
+enum km_flow km_recheck_login(struct km_call *call);
 
 /* Checks that call->keys are unchanged. Errors: as km_resolve_keys; BUSY for a key that has
  * changed. */
-enum km_flow km_resolve_keys_again(struct km_call *call);
+enum km_flow km_recheck_keys(struct km_call *call);
 
 /* Resolves an object from the store, such as a search result, and takes the reference. The caller
  * asks km_call_may before it discloses anything. Errors: out of memory. */

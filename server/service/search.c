@@ -27,13 +27,13 @@ enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
     if (page->n_objects == max || page->bytes >= KM_PAGE_BYTES) {
         page->has_more = true;
         km_object_unref(object);
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
     }
 
     KM_STEP(km_resolve_stored(call, object, &page->objects[page->n_objects]));
     page->n_objects++;
     page->bytes += object->metadata_len;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static void build_query(const struct km_call *call, const Kmw__Template *template,
@@ -112,7 +112,7 @@ static enum km_flow consider(struct km_call *call, const struct query *query,
         return km_page_add(call, page, query->max, object);
 
     km_object_unref(object);
-    return is_decoded ? KM_FLOW_GO : km_call_err(call, KM_ERR_NOMEM, "searching");
+    return is_decoded ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "searching");
 }
 
 static enum km_flow scan(struct km_call *call, const struct query *query, const uint8_t *after,
@@ -122,9 +122,9 @@ static enum km_flow scan(struct km_call *call, const struct query *query, const 
     bool skips_private = call->identity->role == KM_ROLE_CLIENT && !km_call_is_user(call);
     const struct km_object *candidates[KM_FIND_PAGE_MAX];
     uint8_t cursor[KM_ID_LEN];
-    enum km_flow flow = KM_FLOW_GO;
+    enum km_flow flow = KM_FLOW_CONTINUE;
 
-    for (bool has_candidates = true; has_candidates && !page->has_more && flow == KM_FLOW_GO;
+    for (bool has_candidates = true; has_candidates && !page->has_more && flow == KM_FLOW_CONTINUE;
          after = cursor) {
         if (km_now_ms() >= call->deadline_ms)
             return km_call_verdict(
@@ -135,7 +135,7 @@ static enum km_flow scan(struct km_call *call, const struct query *query, const 
                                  !skips_private, after, candidates, query->max, &has_candidates);
         for (size_t i = 0; i < n; i++) {
             memcpy(cursor, candidates[i]->id, KM_ID_LEN);
-            if (flow == KM_FLOW_GO && !page->has_more)
+            if (flow == KM_FLOW_CONTINUE && !page->has_more)
                 flow = consider(call, query, candidates[i], page);
             else
                 km_object_unref(candidates[i]);

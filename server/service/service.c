@@ -14,7 +14,7 @@
 #include "server/backend/pkcs11/parent/hsm.h"
 #include "server/backend/router.h"
 #include "server/net/pipe.h"
-#include "server/util/quota.h"
+#include "server/util/fair_share.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -76,42 +76,42 @@ void km_call_finish(struct km_call *call)
     km_call_free(call);
 }
 
-static void run_call(struct km_job *job)
+static void run_call(struct km_work *work)
 {
-    struct km_call *call = (struct km_call *)job;
+    struct km_call *call = (struct km_call *)work;
     enum km_flow flow = km_pipeline_run(call);
 
-    assert(flow != KM_FLOW_GO);
-    if (flow == KM_FLOW_LATER)
+    assert(flow != KM_FLOW_CONTINUE);
+    if (flow == KM_FLOW_PENDING)
         return;
-    if (flow == KM_FLOW_ANSWER) {
+    if (flow == KM_FLOW_REPLY) {
         km_call_finish(call);
         return;
     }
 
-    km_call_submit(call, flow == KM_FLOW_COMPUTE ? KM_PATIENCE_COMPUTE : KM_PATIENCE_WAIT);
+    km_call_submit(call, flow == KM_FLOW_NEEDS_WORKER ? KM_CONTEXT_COMPUTE : KM_CONTEXT_BLOCKING);
 }
 
-static enum km_job_kind choose_pool(const struct km_call *call)
+static enum km_pool_kind choose_pool(const struct km_call *call)
 {
-    if (call->patience == KM_PATIENCE_WAIT)
-        return km_job_kind_of_waiting(call->in);
-    return km_call_has_hsm_key(call) ? KM_JOB_HSM : KM_JOB_COMPUTE;
+    if (call->context == KM_CONTEXT_BLOCKING)
+        return km_executor_blocking_pool(call->in);
+    return km_call_has_hsm_key(call) ? KM_POOL_HSM : KM_POOL_COMPUTE;
 }
 
-void km_call_submit(struct km_call *call, enum km_patience patience)
+void km_call_submit(struct km_call *call, enum km_exec_context context)
 {
-    call->patience = patience;
-    call->job = (struct km_job){
-        .kind = choose_pool(call),
+    call->context = context;
+    call->work = (struct km_work){
+        .pool = choose_pool(call),
         .identity = call->identity,
         .bytes = sizeof(*call) + call->arena.size,
         .run = run_call,
     };
 
-    const char *refusal = km_scheduler_submit(call->service->scheduler, &call->job);
+    const char *refusal = km_executor_submit(call->service->executor, &call->work);
     if (refusal) {
-        call->patience = KM_PATIENCE_NONE; /* this may still be an I/O thread */
+        call->context = KM_CONTEXT_NETWORK; /* this may still be an I/O thread */
         km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, refusal);
         km_call_finish(call);
     }
@@ -140,11 +140,11 @@ void km_service_on_request(void *arg, struct km_client_request *request,
     km_progress_track(call);
 
     /* An I/O thread serves connections in turn, which favours the identity that has the most. Once
-     * it falls behind, it therefore leaves even quick requests to the scheduler. */
+     * it falls behind, it therefore leaves even quick requests to the executor. */
     if (km_client_listener_is_backlogged(request))
-        km_call_submit(call, KM_PATIENCE_NONE);
+        km_call_submit(call, KM_CONTEXT_NETWORK);
     else
-        run_call(&call->job);
+        run_call(&call->work);
 }
 
 void km_service_call(struct km_service *service, const struct km_identity *identity,
@@ -157,9 +157,9 @@ void km_service_call(struct km_service *service, const struct km_identity *ident
     if (!call)
         return;
     if (km_pipeline_decode(call, data, len)) {
-        call->patience = KM_PATIENCE_WAIT;
+        call->context = KM_CONTEXT_BLOCKING;
         enum km_flow flow = km_pipeline_run(call);
-        assert(flow == KM_FLOW_ANSWER);
+        assert(flow == KM_FLOW_REPLY);
     }
 
     km_pipeline_finish(call);
@@ -194,24 +194,24 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->metadata_cache = km_metadata_cache_new();
     service->master_keys =
         km_master_keys_new(store, backend->keyring, conf->cluster, conf->master_keys);
-    service->uncommitted = km_quota_new(KM_UNCOMMITTED_BYTES, KM_UNCOMMITTED_BYTES);
+    service->uncommitted = km_fair_share_new(KM_UNCOMMITTED_BYTES, KM_UNCOMMITTED_BYTES);
     service->progress = km_progress_new();
     service->keygen_queue = km_keygen_queue_new();
     if (!service->progress || !service->keygen_queue || !service->pin_locks ||
         !service->metadata_cache || !service->master_keys || !service->uncommitted)
         goto out;
 
-    const unsigned threads[KM_JOB_KINDS] = {
-        [KM_JOB_COMPUTE] = conf->workers,
-        [KM_JOB_HSM] = conf->hsm_threads ? conf->hsm_threads : 1,
-        [KM_JOB_BLOCKING] = conf->changers,
-        [KM_JOB_KEYGEN] = conf->keygen_threads ? conf->keygen_threads : conf->workers,
+    const unsigned threads[KM_N_POOLS] = {
+        [KM_POOL_COMPUTE] = conf->workers,
+        [KM_POOL_HSM] = conf->hsm_threads ? conf->hsm_threads : 1,
+        [KM_POOL_BLOCKING] = conf->blocking_workers,
+        [KM_POOL_KEYGEN] = conf->keygen_threads ? conf->keygen_threads : conf->workers,
     };
-    err = km_scheduler_new(threads, conf->queue_max, &service->scheduler);
+    err = km_executor_new(threads, conf->queue_max, &service->executor);
     if (!err)
         err = km_steward_start(service, &service->steward);
-    if (!err && (conf->witness.cluster || km_router_hsm(backend)))
-        err = km_witnesses_new(&conf->witness, replica, &service->witnesses);
+    if (!err && (conf->credentials.cluster || km_router_hsm(backend)))
+        err = km_peer_checker_new(&conf->credentials, replica, &service->peer_checker);
     if (!err && km_router_hsm(backend))
         err = km_mover_start(service, &service->mover);
     if (err)
@@ -237,14 +237,14 @@ void km_service_free(struct km_service *service)
 
     km_mover_stop(service->mover);
     km_steward_stop(service->steward);
-    km_scheduler_free(service->scheduler);
+    km_executor_free(service->executor);
 
     km_mover_free(service->mover);
-    km_witnesses_free(service->witnesses);
+    km_peer_checker_free(service->peer_checker);
     km_keygen_queue_free(service->keygen_queue);
     km_progress_free(service->progress);
     km_pin_locks_free(service->pin_locks);
-    km_quota_free(service->uncommitted);
+    km_fair_share_free(service->uncommitted);
     km_metadata_cache_free(service->metadata_cache);
     km_master_keys_free(service->master_keys);
     free(service);

@@ -26,7 +26,7 @@ struct km_service_conf {
     const char *master_keys[2];     /* master_key and next_master_key of server.conf; NULL: none */
     const char *model;              /* of every token: "keymoot", or "DEV" */
     unsigned workers;               /* threads for slow uses */
-    unsigned changers;              /* threads that wait for the log: 64 */
+    unsigned blocking_workers;      /* threads that wait for the log: 64 */
     unsigned hsm_threads;           /* threads for operations with HSM keys; 0 without an HSM */
     unsigned keygen_threads;        /* threads for slow key generation; 0: as many as `workers` */
     unsigned queue_max;             /* waiting requests before BUSY: 4096 */
@@ -39,8 +39,8 @@ struct km_service_conf {
         *homes; /* enum km_home of each token's new keys; NULL: KM_HOME_BUILTIN */
     /* for a server with an HSM: */
     unsigned prove; /* on how many HSMs, this one included, a new key must work before it exists */
-    const char *hsm_mode;           /* "wrap", "native": for the status */
-    struct km_witness_conf witness; /* as whom it asks the others */
+    const char *hsm_mode;                     /* "wrap", "native": for the status */
+    struct km_server_credentials credentials; /* as whom it asks the others */
 };
 
 enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *store,
@@ -56,16 +56,17 @@ void km_service_on_request(void *service, struct km_client_request *request,
 
 /* Whether programs can use keys here now; `ret_reason`: "ok", or why they are sent to other
  * servers. Any thread. */
-bool km_service_is_well(struct km_service *service, char ret_reason[KM_SERVICE_REASON_MAX]);
+bool km_service_is_healthy(struct km_service *service, char ret_reason[KM_SERVICE_REASON_MAX]);
 
 /* How often an operation was asked for since the start, by what came of it: it was done; it was
  * refused, with an error for the program; or the client had to ask again, here or elsewhere. */
-struct km_tally {
+struct km_request_counts {
     const char *operation; /* as in the audit log */
     uint64_t done, refused, asked_again;
 };
 /* The `i`-th operation; false: there are no more. Any thread. */
-bool km_service_tally(const struct km_service *service, unsigned i, struct km_tally *ret);
+bool km_service_request_counts(const struct km_service *service, unsigned i,
+                               struct km_request_counts *ret);
 
 /* km_service_on_request without a network, for the loop tests: decodes, runs, and returns the
  * packed reply (malloc'ed). Blocks. */

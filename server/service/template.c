@@ -114,8 +114,8 @@ static CK_RV take_attr(struct building *b, const Kmw__Attr *attr)
     const struct km_attr_row *row =
         km_attr_row(attr->type, b->metadata->class_, b->metadata->key_type);
     /* CKM_HKDF_DATA derives data */
-    bool is_created =
-        b->phase == KM_TP_CREATE || b->phase == KM_TP_ADOPT || b->metadata->class_ == CKO_DATA;
+    bool is_created = b->phase == KM_PHASE_CREATE || b->phase == KM_PHASE_ADOPT ||
+                      b->metadata->class_ == CKO_DATA;
     unsigned flag = is_created ? KM_AF_CREATE : KM_AF_GENERATE;
     const Kml__Attr *there;
 
@@ -174,12 +174,12 @@ static CK_RV fill(struct building *b)
             continue;
         if (km_metadata_find(b->metadata, row->type) || secret_of(b, row->type))
             continue;
-        if (b->phase == KM_TP_CREATE && (row->flags & KM_AF_REQUIRED) != 0)
+        if (b->phase == KM_PHASE_CREATE && (row->flags & KM_AF_REQUIRED) != 0)
             return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, row->type,
                                       "is missing");
         if (row->init < 0)
             continue;
-        if (b->phase == KM_TP_UNWRAP && row->type == CKA_EXTRACTABLE) /* PKCS#11 v3.2 5.18.5 */
+        if (b->phase == KM_PHASE_UNWRAP && row->type == CKA_EXTRACTABLE) /* PKCS#11 v3.2 5.18.5 */
             truth = 1;
         if (is_wrapping && (km_lineage_role(row->type) & ~(KM_ROLE_WRAPS | KM_ROLE_UNWRAPS)) != 0)
             truth = 0;
@@ -225,16 +225,16 @@ static CK_RV put_origin(struct building *b, const struct km_mech *mech)
 {
     Kml__Metadata *metadata = b->metadata;
     static const Kml__Lineage__Origin origins[] = {
-        [KM_TP_CREATE] = KML__LINEAGE__ORIGIN__IMPORTED,
-        [KM_TP_GENERATE] = KML__LINEAGE__ORIGIN__GENERATED,
-        [KM_TP_UNWRAP] = KML__LINEAGE__ORIGIN__UNWRAPPED,
-        [KM_TP_DERIVE] = KML__LINEAGE__ORIGIN__DERIVED,
-        [KM_TP_ADOPT] = KML__LINEAGE__ORIGIN__ADOPTED,
+        [KM_PHASE_CREATE] = KML__LINEAGE__ORIGIN__IMPORTED,
+        [KM_PHASE_GENERATE] = KML__LINEAGE__ORIGIN__GENERATED,
+        [KM_PHASE_UNWRAP] = KML__LINEAGE__ORIGIN__UNWRAPPED,
+        [KM_PHASE_DERIVE] = KML__LINEAGE__ORIGIN__DERIVED,
+        [KM_PHASE_ADOPT] = KML__LINEAGE__ORIGIN__ADOPTED,
     };
-    bool is_generated = b->phase == KM_TP_GENERATE;
+    bool is_generated = b->phase == KM_PHASE_GENERATE;
     bool is_sensitive = km_metadata_bool(metadata, CKA_SENSITIVE, !metadata->is_session);
     bool is_extractable = km_metadata_bool(metadata, CKA_EXTRACTABLE,
-                                           metadata->is_session || b->phase == KM_TP_UNWRAP);
+                                           metadata->is_session || b->phase == KM_PHASE_UNWRAP);
     bool has_secret = km_metadata_has_secret(metadata);
     enum km_err err = km_metadata_put_bool(metadata, CKA_LOCAL, is_generated);
 
@@ -461,7 +461,7 @@ static CK_RV identify(const Kmw__Template *t, struct building *b, const struct k
     Kml__Metadata *metadata = b->metadata;
     CK_RV rv = CKR_OK;
 
-    if (b->phase == KM_TP_GENERATE) {
+    if (b->phase == KM_PHASE_GENERATE) {
         CK_FLAGS flag = class == CKO_SECRET_KEY ? CKF_GENERATE : CKF_GENERATE_KEY_PAIR;
         assert(is_key(class) && mech);
         *b->ret_reason = "this mechanism does not generate such keys";
@@ -472,7 +472,7 @@ static CK_RV identify(const Kmw__Template *t, struct building *b, const struct k
         metadata->key_type = mech->key_type;
         if (mech->scheme == KM_MS_PBKDF2 && km_attr_find(t->attrs, t->n_attrs, CKA_KEY_TYPE))
             rv = read_key_type(t, metadata, b->ret_reason);
-    } else if (b->phase == KM_TP_DERIVE) {
+    } else if (b->phase == KM_PHASE_DERIVE) {
         metadata->class_ = km_attr_ulong(t->attrs, t->n_attrs, CKA_CLASS, class);
         *b->ret_reason = "this mechanism does not derive such objects";
         if (metadata->class_ != class)
@@ -487,7 +487,7 @@ static CK_RV identify(const Kmw__Template *t, struct building *b, const struct k
             rv = read_key_type(t, metadata, b->ret_reason);
         if (rv == CKR_OK && metadata->class_ == CKO_CERTIFICATE)
             rv = read_certificate_type(t, metadata, b->ret_reason);
-        if (rv == CKR_OK && b->phase == KM_TP_UNWRAP && metadata->class_ != CKO_PRIVATE_KEY &&
+        if (rv == CKR_OK && b->phase == KM_PHASE_UNWRAP && metadata->class_ != CKO_PRIVATE_KEY &&
             metadata->class_ != CKO_SECRET_KEY)
             rv = km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCONSISTENT, CKA_CLASS,
                                     "is not that of a key that can be wrapped");
@@ -570,9 +570,9 @@ CK_RV km_template_new(const Kmw__Template *t, enum km_template_phase phase,
     if (rv == CKR_OK)
         rv = km_template_check(b.metadata, ret_reason);
     if (rv == CKR_OK)
-        rv = phase == KM_TP_GENERATE ? check_request(&b, mech)
-             : phase == KM_TP_CREATE ? complete_created(&b)
-                                     : CKR_OK;
+        rv = phase == KM_PHASE_GENERATE ? check_request(&b, mech)
+             : phase == KM_PHASE_CREATE ? complete_created(&b)
+                                        : CKR_OK;
     if (rv == CKR_OK && b.n_secrets == 0)
         rv = km_template_take_secrets(b.metadata, &b.secrets, &b.n_secrets);
     if (rv == CKR_OK) {

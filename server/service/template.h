@@ -21,18 +21,24 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum km_template_phase { KM_TP_CREATE, KM_TP_GENERATE, KM_TP_UNWRAP, KM_TP_DERIVE, KM_TP_ADOPT };
+enum km_template_phase {
+    KM_PHASE_CREATE,
+    KM_PHASE_GENERATE,
+    KM_PHASE_UNWRAP,
+    KM_PHASE_DERIVE,
+    KM_PHASE_ADOPT
+};
 
 /* Makes the metadata of a new object: attributes of the template, defaults, CKA_UNIQUE_ID and a
  * random id, version 1. Secret attributes go to
  * `*ret_secrets` (for backend import; free with km_template_secrets_free; NULL and 0 when there are
- * none: such an object needs no seal). `mech` and `class` are for KM_TP_GENERATE and KM_TP_DERIVE
- * (what is derived if `t` does not say otherwise); others take the class from `t`. Attributes that
- * follow from the key are added by the back end; those of a public key that is created are added
- * here. The caller fills token, token_instance, owner, created_ms, backend, and for sessions
- * login_epoch, expires_ms, ancestors. Errors: CKR_TEMPLATE_INCOMPLETE, CKR_TEMPLATE_INCONSISTENT,
- * CKR_ATTRIBUTE_TYPE_INVALID, CKR_ATTRIBUTE_VALUE_INVALID, CKR_ATTRIBUTE_READ_ONLY,
- * CKR_CURVE_NOT_SUPPORTED, CKR_KEY_SIZE_RANGE, CKR_HOST_MEMORY. */
+ * none: such an object needs no seal). `mech` and `class` are for KM_PHASE_GENERATE and
+ * KM_PHASE_DERIVE (what is derived if `t` does not say otherwise); others take the class from `t`.
+ * Attributes that follow from the key are added by the back end; those of a public key that is
+ * created are added here. The caller fills token, token_instance, owner, created_ms, backend, and
+ * for sessions login_epoch, expires_ms, ancestors. Errors: CKR_TEMPLATE_INCOMPLETE,
+ * CKR_TEMPLATE_INCONSISTENT, CKR_ATTRIBUTE_TYPE_INVALID, CKR_ATTRIBUTE_VALUE_INVALID,
+ * CKR_ATTRIBUTE_READ_ONLY, CKR_CURVE_NOT_SUPPORTED, CKR_KEY_SIZE_RANGE, CKR_HOST_MEMORY. */
 CK_RV km_template_new(const Kmw__Template *t, enum km_template_phase phase,
                       const struct km_mech *mech, CK_OBJECT_CLASS class, bool is_so,
                       Kml__Metadata **ret_metadata, Kml__Attr ***ret_secrets, size_t *ret_n_secrets,

@@ -7,7 +7,7 @@
  */
 #include "server/service/thread_pool.h"
 
-#include "server/util/quota.h"
+#include "server/util/fair_share.h"
 #include "server/util/thread.h"
 
 #include <assert.h>
@@ -20,7 +20,7 @@ struct queue {
     TAILQ_ENTRY(queue) link;
     STAILQ_HEAD(, km_task) waiting;
     unsigned n_running;
-    enum km_quota_class class;
+    enum km_share_class class;
     char uri[KM_IDENTITY_MAX];
 };
 
@@ -28,7 +28,7 @@ struct km_thread_pool {
     pthread_mutex_t lock;
     pthread_cond_t has_work;
     TAILQ_HEAD(, queue) queues; /* the one that was served longest ago comes first */
-    unsigned n_available[KM_QUOTA_CLASSES];
+    unsigned n_available[KM_SHARE_CLASSES];
     bool is_closing;
     unsigned n_threads;
     pthread_t threads[];
@@ -37,7 +37,7 @@ struct km_thread_pool {
 static bool is_runnable(const struct km_thread_pool *pool, const struct queue *queue)
 {
     return !STAILQ_EMPTY(&queue->waiting) &&
-           km_quota_allows(queue->n_running, 1, pool->n_available[queue->class]);
+           km_fair_share_allows(queue->n_running, 1, pool->n_available[queue->class]);
 }
 
 /* The queue to serve next, or NULL if no task may start now. */
@@ -102,7 +102,7 @@ static void *thread_main(void *arg)
 enum km_err km_thread_pool_new(const char *name, unsigned threads, unsigned reserve,
                                struct km_thread_pool **ret)
 {
-    unsigned total = threads + (KM_QUOTA_CLASSES - 1) * reserve;
+    unsigned total = threads + (KM_SHARE_CLASSES - 1) * reserve;
     struct km_thread_pool *pool = calloc(1, sizeof(*pool) + total * sizeof(pool->threads[0]));
     pthread_attr_t attr;
 
@@ -114,8 +114,8 @@ enum km_err km_thread_pool_new(const char *name, unsigned threads, unsigned rese
     pthread_cond_init(&pool->has_work, NULL);
     TAILQ_INIT(&pool->queues);
 
-    for (int i = 0; i < KM_QUOTA_CLASSES; i++)
-        pool->n_available[i] = i == KM_QUOTA_APPLICATIONS ? threads : reserve;
+    for (int i = 0; i < KM_SHARE_CLASSES; i++)
+        pool->n_available[i] = i == KM_SHARE_APPLICATIONS ? threads : reserve;
 
     pthread_attr_init(&attr);
     pthread_attr_setstacksize(&attr, STACK_BYTES);
@@ -148,7 +148,7 @@ static struct queue *queue_of(struct km_thread_pool *pool, const struct km_ident
         return NULL;
 
     STAILQ_INIT(&queue->waiting);
-    queue->class = km_quota_class_of(identity);
+    queue->class = km_share_class_of(identity);
     strcpy(queue->uri, identity->uri);
     TAILQ_INSERT_TAIL(&pool->queues, queue, link);
     return queue;

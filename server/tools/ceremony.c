@@ -94,8 +94,8 @@ static bool write_file(const char *path, const ProtobufCBinaryData *data)
 
 static struct km_client *server(struct work *w)
 {
-    const struct km_witness_conf self = {w->conf.cluster, w->conf.certificate, w->conf.key,
-                                         w->conf.ca, w->conf.id};
+    const struct km_server_credentials self = {w->conf.cluster, w->conf.certificate, w->conf.key,
+                                               w->conf.ca, w->conf.id};
     struct km_client *client = km_witness_courier(&self, w->conf.name, w->conf.address);
 
     if (!client)

@@ -47,16 +47,16 @@ static bool is_listening(const char *address)
 
 static struct km_client *connect_to_member(const struct km_server_conf *conf)
 {
-    const struct km_witness_conf self = {conf->cluster, conf->certificate, conf->key, conf->ca,
-                                         conf->id};
+    const struct km_server_credentials self = {conf->cluster, conf->certificate, conf->key,
+                                               conf->ca, conf->id};
 
     if (is_listening(conf->address))
-        return km_witness_client(&self, conf->name, conf->address, SURVEY_MS);
+        return km_server_client_new(&self, conf->name, conf->address, SURVEY_MS);
 
     for (size_t i = 0; i < conf->n_members; i++)
         if (is_listening(conf->members[i].address))
-            return km_witness_client(&self, conf->members[i].name, conf->members[i].address,
-                                     SURVEY_MS);
+            return km_server_client_new(&self, conf->members[i].name, conf->members[i].address,
+                                        SURVEY_MS);
 
     return NULL;
 }

@@ -56,7 +56,7 @@ static Kmw__Reply *ask(struct maker *maker, Kmw__Request *request, bool is_chang
         km_error_set(maker->error, "%s", reply->reason);
         kmw__reply__free_unpacked(reply, NULL);
         reply = NULL;
-        nanosleep(&(struct timespec){0, 20000000}, NULL); /* BUSY and ELSEWHERE ask for a pause */
+        nanosleep(&(struct timespec){0, 20000000}, NULL); /* BUSY and RETRY_OTHER ask for a pause */
     }
 
     km_wipe(packed, len);

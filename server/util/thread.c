@@ -4,14 +4,14 @@
 
 #include <errno.h>
 
-void km_thread_hold_signals(sigset_t *ret_old)
+void km_thread_block_signals(sigset_t *ret_old)
 {
     sigset_t all;
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, ret_old);
 }
 
-void km_thread_free_signals(const sigset_t *old)
+void km_thread_restore_signals(const sigset_t *old)
 {
     pthread_sigmask(SIG_SETMASK, old, NULL);
 }
@@ -21,9 +21,9 @@ bool km_thread_start(pthread_t *ret, const pthread_attr_t *attr, const char *nam
 {
     sigset_t old;
 
-    km_thread_hold_signals(&old);
+    km_thread_block_signals(&old);
     int rv = pthread_create(ret, attr, run, arg);
-    km_thread_free_signals(&old);
+    km_thread_restore_signals(&old);
     if (rv == 0)
         pthread_setname_np(*ret, name);
     else

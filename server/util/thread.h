@@ -10,8 +10,8 @@
 #include <stdbool.h>
 
 /* Threads that a library starts between these two get no signals either. */
-void km_thread_hold_signals(sigset_t *ret_old);
-void km_thread_free_signals(const sigset_t *old);
+void km_thread_block_signals(sigset_t *ret_old);
+void km_thread_restore_signals(const sigset_t *old);
 
 /* Starts `run` with `arg` on a thread called `name` (at most 15 characters). `attr` may be NULL.
  * False, with errno: it was not started. */

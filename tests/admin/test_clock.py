@@ -36,7 +36,7 @@ class OneWrongClock(ClockTest):
 
         def is_aside():
             reply = client.call_once(ticket_renew={})
-            self.assertIn(outcome(reply), ("OK", "ELSEWHERE", "BUSY"), reply.reason)
+            self.assertIn(outcome(reply), ("OK", "RETRY_OTHER", "BUSY"), reply.reason)
             return "clock" in reply.reason
 
         wait_until(is_aside, f"server {server.name} steps aside")

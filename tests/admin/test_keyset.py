@@ -52,7 +52,7 @@ class Mismatch(KeySetTest):
         hsm(self.cluster, self.b, "init")
         self.cluster.start()
 
-        self.assertEqual(self.try_generate(self.b), "ELSEWHERE")
+        self.assertEqual(self.try_generate(self.b), "RETRY_OTHER")
         self.assert_reported(self.b, "refused", "key set 1 in this HSM differs")
         sponsor = keyset.request(self.cluster, self.a, self.b)
         hsm(self.cluster, self.a, *sponsor)
@@ -189,7 +189,7 @@ class Rotation(KeySetTest):
         self.keys.check()
 
         with keyset.hsm_fault(self.a, fault):
-            self.assertEqual(self.try_generate(self.a), "ELSEWHERE")
+            self.assertEqual(self.try_generate(self.a), "RETRY_OTHER")
             keyset.begin_rotation(self.cluster, self.a)
             wait_until(lambda: "stays under key set 1" in self.a.log(), "a rewrap has failed")
             backup.take_backup(self.cluster)
@@ -295,7 +295,7 @@ class Rotation(KeySetTest):
         self.assertNotEqual(backup.verify(self.cluster, newer).returncode, 0)
         self.cluster.start()
         self.assert_reported(self.a, "up", "lacks key set 2")
-        self.assertEqual(self.try_generate(self.a), "ELSEWHERE")
+        self.assertEqual(self.try_generate(self.a), "RETRY_OTHER")
         self.assert_fails(None, ["retire", "--yes"], "the HSM of server a")
 
     def check_native_mode(self, *settings):

@@ -74,7 +74,7 @@ class MasterKeyTest(ClusterTest):
 
         def is_refused():
             reply = client.call_once(token_list={})
-            self.assertEqual(outcome(reply), "ELSEWHERE")
+            self.assertEqual(outcome(reply), "RETRY_OTHER")
             return reason in reply.reason
 
         wait_until(is_refused, "the server names the cause")
@@ -116,9 +116,9 @@ class WrongKey(MasterKeyTest):
 
         user = self.app.connect(c)
         for _ in range(11):  # one more than locks a PIN
-            self.assert_refused(user.exchange(user.login_request(USER_PIN)), "ELSEWHERE")
+            self.assert_refused(user.exchange(user.login_request(USER_PIN)), "RETRY_OTHER")
         for operation in ("ticket_renew", "object_find", "object_create"):
-            self.assert_refused(user.call_once(change=None, **{operation: {}}), "ELSEWHERE")
+            self.assert_refused(user.call_once(change=None, **{operation: {}}), "RETRY_OTHER")
 
         def health_names_the_cause():
             web = http.client.HTTPConnection(c.address[0], HTTP_PORT, timeout=TIMEOUT_S)
@@ -309,7 +309,7 @@ class Rotation(MasterKeyTest):
         for step in ("SWITCH", "RETIRE"):
             body = {"step": step, "check": check_value(key)}
             reply = self.cluster.operator(server=a).call_once(master_key_change=body)
-            self.assert_refused(reply, "ELSEWHERE")
+            self.assert_refused(reply, "RETRY_OTHER")
 
         self.cluster.run("master-key", "rotate")
         self.assertFalse(self.cluster.member_status(b)["warning"])

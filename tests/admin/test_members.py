@@ -239,7 +239,7 @@ class Applications(MembersTest):
             "token_list": {"token_list": self.genuine.token_list},
             "server_list": {"server_list": {"servers": [itself], "notices": self.notices}},
         }
-        reply = replies.get(operation, {"verdict": "ELSEWHERE"})
+        reply = replies.get(operation, {"verdict": "RETRY_OTHER"})
         return reply | {"index": 2**62, "members": self.genuine.members}
 
     def start_application(self, **options):

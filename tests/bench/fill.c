@@ -53,8 +53,8 @@ static Kml__Metadata *make_metadata(CK_OBJECT_CLASS class)
     Kmw__Template *t = km_template_from_ck(attrs, class == CKO_PUBLIC_KEY ? 3 : 2, &rv);
 
     need(t != NULL, "no template");
-    rv = km_template_new(t, KM_TP_GENERATE, km_mech(CKM_EC_KEY_PAIR_GEN), class, false, &metadata,
-                         &secrets, &n, &reason);
+    rv = km_template_new(t, KM_PHASE_GENERATE, km_mech(CKM_EC_KEY_PAIR_GEN), class, false,
+                         &metadata, &secrets, &n, &reason);
     need(rv == CKR_OK, reason);
     kmw__template__free_unpacked(t, NULL);
     need(km_metadata_bytes(&metadata->token, token.id, KM_ID_LEN) == KM_OK &&

@@ -211,7 +211,7 @@ static bool one_round(void)
     Kml__Attr **secrets = NULL;
     const char *reason = NULL;
     size_t n = 0;
-    CK_RV rv = km_template_new(t, is_creation ? KM_TP_CREATE : KM_TP_GENERATE, mech,
+    CK_RV rv = km_template_new(t, is_creation ? KM_PHASE_CREATE : KM_PHASE_GENERATE, mech,
                                CKO_PUBLIC_KEY + next(3), false, &metadata, &secrets, &n, &reason);
 
     kmw__template__free_unpacked(t, NULL);

@@ -251,7 +251,7 @@ void server_start(const Kmf__Script *script)
         .server_name = "a",
         .model = "keymoot",
         .workers = 1,
-        .changers = 1,
+        .blocking_workers = 1,
         .queue_max = 64,
         .request_deadline_ms = 5000,
         .login_max_age_ms = 3600 * 1000,
@@ -276,7 +276,7 @@ void server_stop(void)
     char reason[KM_SERVICE_REASON_MAX];
 
     replica_run();
-    if (!km_service_is_well(server.service, reason))
+    if (!km_service_is_healthy(server.service, reason))
         fuzz_fail("the server is out of service: %s", reason);
 
     km_service_free(server.service);

@@ -144,7 +144,7 @@ int kit_setup(void **state)
                                          .server_name = "a",
                                          .model = "keymoot",
                                          .workers = 2,
-                                         .changers = 4,
+                                         .blocking_workers = 4,
                                          .queue_max = 64,
                                          .request_deadline_ms = 60000,
                                          .login_max_age_ms = 3600000};
@@ -174,7 +174,7 @@ int kit_setup(void **state)
                                     kit.access, &kit_service),
                      KM_OK);
     assert_int_equal(km_replica_sync(kit.replica, 5000), KM_OK);
-    WAIT_UNTIL(km_service_is_well(kit_service, error.reason));
+    WAIT_UNTIL(km_service_is_healthy(kit_service, error.reason));
     return 0;
 }
 

@@ -531,7 +531,7 @@ static void a_server_without_memory_sends_its_clients_elsewhere(void **state)
     atomic_store(&kit_is_short, false);
     assert_int_equal(
         reply->verdict,
-        KMW__REPLY__VERDICT__ELSEWHERE); /* CKR_DEVICE_MEMORY is for a full disk or HSM */
+        KMW__REPLY__VERDICT__RETRY_OTHER); /* CKR_DEVICE_MEMORY is for a full disk or HSM */
     kmw__reply__free_unpacked(reply, NULL);
     ASK_RV(&app, req_create(secret), true, CKR_OK);
 }

@@ -529,7 +529,7 @@ static void an_interrupted_revocation_stops_the_copies_that_it_did_not_reach(voi
     body.n_ids = 1;
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &body;
-    assert_int_equal(km_change_plain(kit_service, &command, 60000, &result), KM_OK);
+    assert_int_equal(km_service_propose(kit_service, &command, 60000, &result), KM_OK);
     kml__result__free_unpacked(result, NULL);
 
     ASK_RV(&app, req_destroy(&key.id), true, CKR_OK);

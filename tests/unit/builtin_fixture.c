@@ -74,7 +74,7 @@ CK_RV import(Kmw__Template *t, Kml__Object *ret)
     Kml__Metadata *metadata = NULL;
     Kml__Attr **secrets = NULL;
     size_t n = 0;
-    CK_RV rv = new_metadata(t, KM_TP_CREATE, 0, 0, &metadata, &secrets, &n);
+    CK_RV rv = new_metadata(t, KM_PHASE_CREATE, 0, 0, &metadata, &secrets, &n);
     enum km_backend_result result;
 
     if (rv != CKR_OK)

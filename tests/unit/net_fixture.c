@@ -117,7 +117,7 @@ static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t le
         out.result_case = KMW__REPLY__RESULT_RANDOM;
         out.random = &random;
     } else if (in != NULL && lacks_key(server, in)) {
-        out.verdict = KMW__REPLY__VERDICT__ELSEWHERE;
+        out.verdict = KMW__REPLY__VERDICT__RETRY_OTHER;
         out.lacks_key = true;
     } else if (in != NULL && in->op_case == KMW__REQUEST__OP_USE) {
         use.data = in->use->data;

@@ -167,7 +167,7 @@ static struct outcome unwrap(CK_MECHANISM_TYPE type, ProtobufCBinaryData wrapped
     struct outcome outcome;
     enum km_backend_result result;
 
-    assert_int_equal(new_metadata(template, KM_TP_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
+    assert_int_equal(new_metadata(template, KM_PHASE_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
     km_backend_set_reason(NULL);
     result = backend->ops->unwrap(backend, key_for(mech), mech, &param, &wrapped, metadata, &object,
                                   &outcome.rv);
@@ -212,8 +212,8 @@ static CK_RV derive(const struct km_derivation *derivation, CK_ULONG len)
     CK_RV rv;
 
     assert_int_equal(new_metadata(TMPL(SECRET(CKK_GENERIC_SECRET), A_ULONG(CKA_VALUE_LEN, len)),
-                                  KM_TP_DERIVE, derivation->mech->type, CKO_SECRET_KEY, &metadata,
-                                  NULL, NULL),
+                                  KM_PHASE_DERIVE, derivation->mech->type, CKO_SECRET_KEY,
+                                  &metadata, NULL, NULL),
                      CKR_OK);
     km_backend_set_reason(NULL);
     (void)backend->ops->derive(backend, derivation, &metadata, 1, &object, &rv);
@@ -543,7 +543,7 @@ static void fingerprint_by(enum route route, ProtobufCBinaryData input, Kmw__Tem
     Kml__Metadata *metadata = NULL;
     CK_RV rv;
 
-    assert_int_equal(new_metadata(template, KM_TP_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
+    assert_int_equal(new_metadata(template, KM_PHASE_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
     if (route == BY_RESEAL) /* a key from before there were fingerprints */
         assert_int_equal(
             backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &old, &rv),

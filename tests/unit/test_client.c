@@ -125,7 +125,7 @@ static void the_own_zone_is_asked_and_others_when_it_cannot(void **state)
         assert_int_equal(kit_random(client, 32), KM_OK);
     assert_int_equal(servers[0].n_calls, 20);
 
-    servers[0].verdict = KMW__REPLY__VERDICT__ELSEWHERE;
+    servers[0].verdict = KMW__REPLY__VERDICT__RETRY_OTHER;
     for (int i = 0; i < 10; i++)
         assert_int_equal(kit_random(client, 32), KM_OK);
     assert_int_equal(servers[0].n_calls, 21); /* asked once, then avoided */
@@ -344,7 +344,7 @@ static void a_server_that_was_of_no_use_is_asked_again_while_another_one_hangs(v
     struct km_client *client = kit_client("app", servers, 2);
     struct call call = {.client = client};
 
-    servers[0].verdict = KMW__REPLY__VERDICT__ELSEWHERE;
+    servers[0].verdict = KMW__REPLY__VERDICT__RETRY_OTHER;
     servers[1].holds_replies = true;
     call_start(&call);
     WAIT_UNTIL(servers[1].n_late == 1);
@@ -371,7 +371,7 @@ static void nobody_waits_for_the_list_of_what_an_hsm_does(void **state)
     kit_server_stop(&servers[2]);
 
     for (int i = 0; i < 2; i++) {
-        servers[i].verdict = KMW__REPLY__VERDICT__ELSEWHERE;
+        servers[i].verdict = KMW__REPLY__VERDICT__RETRY_OTHER;
         servers[i].lacks_hsm = true;
     }
 
@@ -617,7 +617,7 @@ static void many_threads_share_a_client(void **state)
         if (i % 3 == 1)
             km_client_disconnect(client);
         servers[0].verdict =
-            i % 2 == 0 ? KMW__REPLY__VERDICT__ELSEWHERE : KMW__REPLY__VERDICT__ANSWER;
+            i % 2 == 0 ? KMW__REPLY__VERDICT__RETRY_OTHER : KMW__REPLY__VERDICT__ANSWER;
     }
 
     atomic_store(&is_over, true);

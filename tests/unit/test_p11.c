@@ -300,9 +300,9 @@ static void ecdh_gives_the_same_secret_as_elsewhere(void **state)
                                   : TMPL(A_ULONG(CKA_KEY_TYPE, CKK_AES), A_ULONG(CKA_VALUE_LEN, 32),
                                          A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_SENSITIVE, 0),
                                          A_BOOL(CKA_EXTRACTABLE, 1));
-        assert_int_equal(
-            new_metadata(t, KM_TP_DERIVE, CKM_ECDH1_DERIVE, CKO_SECRET_KEY, &heads[i], NULL, NULL),
-            CKR_OK);
+        assert_int_equal(new_metadata(t, KM_PHASE_DERIVE, CKM_ECDH1_DERIVE, CKO_SECRET_KEY,
+                                      &heads[i], NULL, NULL),
+                         CKR_OK);
     }
 
     point = metadata_of(&peer_public);
@@ -373,7 +373,7 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
         Kmw__Template *t = TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
                                 A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, i == 0),
                                 A_BOOL(CKA_SENSITIVE, i == 0), A_BOOL(CKA_EXTRACTABLE, i == 1));
-        assert_int_equal(new_metadata(t, KM_TP_UNWRAP, 0, 0, &heads[i], NULL, NULL), CKR_OK);
+        assert_int_equal(new_metadata(t, KM_PHASE_UNWRAP, 0, 0, &heads[i], NULL, NULL), CKR_OK);
     }
 
     assert_int_equal(
@@ -403,7 +403,7 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
     assert_int_equal(
         new_metadata(TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_RSA),
                           A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_EXTRACTABLE, 0)),
-                     KM_TP_UNWRAP, 0, 0, &heads[2], NULL, NULL),
+                     KM_PHASE_UNWRAP, 0, 0, &heads[2], NULL, NULL),
         CKR_OK);
     assert_int_equal(
         backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[2], &taken, &rv),
@@ -443,7 +443,7 @@ static void unwrap_at(struct km_backend *at, const Kml__Object *with, CK_MECHANI
     Kml__Metadata *metadata = NULL;
     CK_RV rv = CKR_OK;
 
-    assert_int_equal(new_metadata(t, KM_TP_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
+    assert_int_equal(new_metadata(t, KM_PHASE_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
     if (at->ops->unwrap(at, with, km_mech(type), param, wrapped, metadata, ret, &rv) != KM_BE_OK)
         fail_msg("0x%lx: %s", rv, km_backend_reason());
     kml__metadata__free_unpacked(metadata, NULL);
@@ -652,7 +652,7 @@ static void data_encrypted_by_a_key_of_the_hsm_is_a_new_key(void **state)
             assert_int_equal(
                 new_metadata(TMPL(A_ULONG(CKA_KEY_TYPE, CKK_AES), A_ULONG(CKA_VALUE_LEN, 16),
                                   A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1)),
-                             KM_TP_DERIVE, type, CKO_SECRET_KEY, &metadata, NULL, NULL),
+                             KM_PHASE_DERIVE, type, CKO_SECRET_KEY, &metadata, NULL, NULL),
                 CKR_OK);
             if (at[i]->ops->derive(at[i], &d, &metadata, 1, &made[i], &rv) != KM_BE_OK)
                 fail_msg("0x%lx: %s", rv, km_backend_reason());

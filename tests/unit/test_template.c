@@ -158,7 +158,7 @@ static void an_imported_key_was_never_always_sensitive(void **state)
 
     (void)state;
 
-    assert_int_equal(new_metadata(TMPL(EC_PRIVATE, A_BOOL(CKA_TOKEN, 1)), KM_TP_CREATE, 0, 0,
+    assert_int_equal(new_metadata(TMPL(EC_PRIVATE, A_BOOL(CKA_TOKEN, 1)), KM_PHASE_CREATE, 0, 0,
                                   &metadata, &secrets, &n),
                      CKR_OK);
     assert_int_equal(n, 1);
@@ -248,7 +248,7 @@ static void values_of_private_data_are_for_the_seal(void **state)
     (void)state;
 
     assert_int_equal(new_metadata(TMPL(A_STR(CKA_VALUE, "secret"), DATA, A_BOOL(CKA_PRIVATE, 1)),
-                                  KM_TP_CREATE, 0, 0, &metadata, &secrets, &n),
+                                  KM_PHASE_CREATE, 0, 0, &metadata, &secrets, &n),
                      CKR_OK);
     assert_int_equal(n, 1);
     assert_memory_equal(secrets[0]->value.data, "secret", 6);
@@ -565,7 +565,7 @@ static void reasons_name_the_attribute(void **state)
     (void)state;
 
     assert_int_equal(
-        km_template_new(t, KM_TP_CREATE, NULL, 0, false, &metadata, &secrets, &n, &reason),
+        km_template_new(t, KM_PHASE_CREATE, NULL, 0, false, &metadata, &secrets, &n, &reason),
         CKR_ATTRIBUTE_READ_ONLY);
     assert_string_equal(reason, "CKA_LOCAL cannot be given here");
     kmw__template__free_unpacked(t, NULL);

@@ -80,13 +80,13 @@ static inline CK_RV new_metadata(Kmw__Template *t, enum km_template_phase phase,
 
 static inline CK_RV create(Kmw__Template *t, Kml__Metadata **ret_metadata)
 {
-    return new_metadata(t, KM_TP_CREATE, 0, 0, ret_metadata, NULL, NULL);
+    return new_metadata(t, KM_PHASE_CREATE, 0, 0, ret_metadata, NULL, NULL);
 }
 
 static inline CK_RV generate(Kmw__Template *t, CK_MECHANISM_TYPE mech, CK_OBJECT_CLASS class,
                              Kml__Metadata **ret_metadata)
 {
-    return new_metadata(t, KM_TP_GENERATE, mech, class, ret_metadata, NULL, NULL);
+    return new_metadata(t, KM_PHASE_GENERATE, mech, class, ret_metadata, NULL, NULL);
 }
 
 #endif

@@ -113,7 +113,7 @@ static enum km_flow execute_status(struct km_call *call)
         km_store_keys_since_backup(service->store, &out->backup_index, &out->backup_time_ms);
     out->digest = (ProtobufCBinaryData){32, digest};
     out->hsm = km_hsm_report(call);
-    if (!km_service_is_well(service, problem))
+    if (!km_service_is_healthy(service, problem))
         out->problem = problem;
     if (status.has_lease && km_master_keys_is_only_in_memory(service->master_keys))
         out->master_key_warning = (char *)(uintptr_t)KM_MASTER_KEY_ONLY_IN_MEMORY;
@@ -192,7 +192,7 @@ static enum km_flow parse_add(struct km_call *call)
     km_call_audit_text(call, "address", server->address);
     km_call_audit_text(call, "peer_address", server->peer_address);
     km_call_audit_text(call, "role", server->role);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_add(struct km_call *call)
@@ -238,7 +238,7 @@ static enum km_flow parse_remove(struct km_call *call)
     km_call_audit_number(call, "id", call->in->cluster_remove->id);
     if (call->in->cluster_remove->notice.len > 0)
         km_call_audit_number(call, "notice", 1);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow store_notice(struct km_call *call)
@@ -271,7 +271,7 @@ static enum km_flow parse_assign(struct km_call *call)
 {
     km_call_audit_number(call, "id", call->in->cluster_assign->id);
     km_call_audit_text(call, "role", call->in->cluster_assign->role);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_assign(struct km_call *call)
@@ -294,7 +294,7 @@ static enum km_flow parse_keep(struct km_call *call)
 {
     km_call_audit_number(call, "voters", call->in->cluster_keep->voters);
     km_call_audit_number(call, "timeout_s", call->in->cluster_keep->patience_s);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_keep(struct km_call *call)
@@ -316,7 +316,7 @@ static enum km_flow parse_backup_done(struct km_call *call)
     km_call_audit_number(call, "index", call->in->backup_done->index);
     if (call->in->backup_done->n_key_sets > KM_BACKUP_KEY_SETS_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the backup names too many key sets");
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_backup_done(struct km_call *call)
@@ -335,7 +335,7 @@ static enum km_flow execute_backup_done(struct km_call *call)
 
 const struct km_op km_op_backup_done = {.parse = parse_backup_done, .execute = execute_backup_done};
 
-bool km_call_list_notices(struct km_call *call, ProtobufCBinaryData **ret, size_t *ret_n)
+bool km_call_list_revocations(struct km_call *call, ProtobufCBinaryData **ret, size_t *ret_n)
 {
     const Kml__ClusterState *cluster =
         km_replica_cluster(call->service->replica, &call->arena.allocator);
@@ -379,7 +379,7 @@ static enum km_flow execute_server_list(struct km_call *call)
         server->address = members[out->n_servers].address;
     }
 
-    if (!km_call_list_notices(call, &out->notices, &out->n_notices))
+    if (!km_call_list_revocations(call, &out->notices, &out->n_notices))
         return km_call_err(call, KM_ERR_NOMEM, "reading the revocations");
 
     call->out.result_case = KMW__REPLY__RESULT_SERVER_LIST;
@@ -392,7 +392,7 @@ const struct km_op km_op_server_list = {.execute = execute_server_list};
 static enum km_flow parse_upgrade(struct km_call *call)
 {
     km_call_audit_number(call, "level", call->in->cluster_upgrade->level);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_upgrade(struct km_call *call)

@@ -78,7 +78,7 @@ static enum km_flow read_piece(struct km_call *call, Kmw__BackupReply *out)
 
     if (out->data.len == left)
         discard(copy);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow parse_backup(struct km_call *call)
@@ -87,7 +87,7 @@ static enum km_flow parse_backup(struct km_call *call)
 
     km_call_audit_number(call, "index", in->index);
     km_call_audit_number(call, "offset", in->offset);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_backup(struct km_call *call)

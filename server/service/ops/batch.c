@@ -74,13 +74,13 @@ static bool start_member(struct km_call *member, const ProtobufCBinaryData *mess
         return false;
 
     enum km_flow flow = km_pipeline_run(member);
-    if (flow == KM_FLOW_ANSWER) {
+    if (flow == KM_FLOW_REPLY) {
         km_pipeline_finish(member);
         km_call_pack(member);
     }
 
     bool is_batchable = member->out.abreast > 0;
-    return flow == KM_FLOW_COMPUTE && is_batchable;
+    return flow == KM_FLOW_NEEDS_WORKER && is_batchable;
 }
 
 static enum km_flow execute_batch(struct km_call *call)
@@ -117,11 +117,11 @@ static enum km_flow execute_batch(struct km_call *call)
     atomic_init(&batch->n_pending, n_pending + 1);
     for (unsigned i = 0; i < n_pending; i++) {
         pending[i]->batch = batch;
-        km_call_submit(pending[i], KM_PATIENCE_COMPUTE);
+        km_call_submit(pending[i], KM_CONTEXT_COMPUTE);
     }
 
     km_batch_gather(batch);
-    return KM_FLOW_LATER;
+    return KM_FLOW_PENDING;
 }
 
 const struct km_op km_op_batch = {.execute = execute_batch};

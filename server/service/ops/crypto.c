@@ -37,7 +37,7 @@ static enum km_flow use_key(struct km_call *call)
  * batch. An HSM runs the members of a batch in parallel, so RSA qualifies there too. */
 static bool is_batchable(const struct km_call *call, enum km_pace pace)
 {
-    if (call->patience != KM_PATIENCE_NONE)
+    if (call->context != KM_CONTEXT_NETWORK)
         return false;
     if (!km_call_has_hsm_key(call))
         return pace == KM_PACE_QUICK;
@@ -64,7 +64,7 @@ static enum km_flow parse_use(struct km_call *call)
     call->action = actions[use->operation];
     call->param = use->mechanism;
     km_call_name_key(call, KM_KEY_MAIN, use->key, CKR_KEY_HANDLE_INVALID);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_use(struct km_call *call)
@@ -76,11 +76,11 @@ static enum km_flow execute_use(struct km_call *call)
 
     if (is_batchable(call, pace))
         call->out.abreast = call->service->abreast;
-    if (is_quick || call->patience >= KM_PATIENCE_COMPUTE)
+    if (is_quick || call->context >= KM_CONTEXT_COMPUTE)
         return use_key(call);
 
-    call->rest = use_key;
-    return KM_FLOW_COMPUTE;
+    call->continuation = use_key;
+    return KM_FLOW_NEEDS_WORKER;
 }
 
 const struct km_op km_op_use = {.parse = parse_use, .execute = execute_use};
@@ -90,7 +90,7 @@ static enum km_flow parse_random(struct km_call *call)
     if (call->in->random->len > RANDOM_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "a request may ask for at most 65536 random bytes");
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_random(struct km_call *call)

@@ -10,7 +10,7 @@ static enum km_flow parse_derive(struct km_call *call)
 
     call->param = in->mechanism;
     km_call_name_key(call, KM_KEY_MAIN, in->base_key, CKR_KEY_HANDLE_INVALID);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow prepare_derive(struct km_call *call)
@@ -25,14 +25,14 @@ static enum km_flow prepare_derive(struct km_call *call)
                           "a derivation takes one template, or up to 16 with SP 800-108");
 
     for (size_t i = 0; i < in->n_templates; i++) {
-        KM_STEP(
-            km_draft_from_keys(call, in->templates[i], CKA_DERIVE_TEMPLATE, KM_TP_DERIVE, class));
+        KM_STEP(km_draft_from_keys(call, in->templates[i], CKA_DERIVE_TEMPLATE, KM_PHASE_DERIVE,
+                                   class));
         if (call->drafts[i]->is_session != call->drafts[0]->is_session)
             return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
                               "all derived keys must have the same CKA_TOKEN");
     }
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_derive(struct km_call *call)

@@ -12,20 +12,20 @@ static enum km_flow parse_encapsulate(struct km_call *call)
     km_call_name_key(call, KM_KEY_MAIN, in->public_key, CKR_KEY_HANDLE_INVALID);
 
     /* Checking a client's public key takes too long for an I/O thread. */
-    return call->patience < KM_PATIENCE_COMPUTE ? KM_FLOW_COMPUTE : KM_FLOW_GO;
+    return call->context < KM_CONTEXT_COMPUTE ? KM_FLOW_NEEDS_WORKER : KM_FLOW_CONTINUE;
 }
 
 static enum km_flow prepare_encapsulate(struct km_call *call)
 {
     const Kmw__Template *template = call->in->key_encapsulate->template_;
 
-    KM_STEP(
-        km_draft_from_keys(call, template, CKA_ENCAPSULATE_TEMPLATE, KM_TP_DERIVE, CKO_SECRET_KEY));
+    KM_STEP(km_draft_from_keys(call, template, CKA_ENCAPSULATE_TEMPLATE, KM_PHASE_DERIVE,
+                               CKO_SECRET_KEY));
     if (!call->drafts[0]->is_session)
         return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
                           "encapsulation makes a session key; copy it to the token");
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_encapsulate(struct km_call *call)
@@ -62,14 +62,14 @@ static enum km_flow parse_decapsulate(struct km_call *call)
 
     call->param = in->mechanism;
     km_call_name_key(call, KM_KEY_MAIN, in->private_key, CKR_UNWRAPPING_KEY_HANDLE_INVALID);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow prepare_decapsulate(struct km_call *call)
 {
     const Kmw__Template *template = call->in->key_decapsulate->template_;
 
-    return km_draft_from_keys(call, template, CKA_DECAPSULATE_TEMPLATE, KM_TP_DERIVE,
+    return km_draft_from_keys(call, template, CKA_DECAPSULATE_TEMPLATE, KM_PHASE_DERIVE,
                               CKO_SECRET_KEY);
 }
 

@@ -68,12 +68,12 @@ static enum km_flow execute_generate(struct km_call *call)
 static enum km_flow parse_generate(struct km_call *call)
 {
     call->param = call->in->key_generate->mechanism;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow prepare_generate(struct km_call *call)
 {
-    return km_draft_new(call, call->in->key_generate->template_, KM_TP_GENERATE, CKO_SECRET_KEY);
+    return km_draft_new(call, call->in->key_generate->template_, KM_PHASE_GENERATE, CKO_SECRET_KEY);
 }
 
 const struct km_op km_op_key_generate = {
@@ -86,21 +86,21 @@ const struct km_op km_op_key_generate = {
 static enum km_flow parse_pair(struct km_call *call)
 {
     call->param = call->in->key_pair_generate->mechanism;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow prepare_pair(struct km_call *call)
 {
     const Kmw__KeyPairGenerate *in = call->in->key_pair_generate;
 
-    KM_STEP(km_draft_new(call, in->public_template, KM_TP_GENERATE, CKO_PUBLIC_KEY));
-    KM_STEP(km_draft_new(call, in->private_template, KM_TP_GENERATE, CKO_PRIVATE_KEY));
+    KM_STEP(km_draft_new(call, in->public_template, KM_PHASE_GENERATE, CKO_PUBLIC_KEY));
+    KM_STEP(km_draft_new(call, in->private_template, KM_PHASE_GENERATE, CKO_PRIVATE_KEY));
     km_lineage_pair(call->drafts[0], call->drafts[1]);
 
     if (km_store_feature_level(call->service->store) >= 4 &&
         km_lineage_share_template(call->drafts[0], call->drafts[1]) != KM_OK)
         return km_call_err(call, KM_ERR_NOMEM, "making the key pair");
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 const struct km_op km_op_key_pair_generate = {

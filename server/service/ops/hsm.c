@@ -86,8 +86,8 @@ static enum km_flow execute_prove(struct km_call *call)
     if (packed->len > 0) {
         if (!km_router_has_hsm(call->service->backend))
             return km_call_rv(call, CKR_DEVICE_ERROR, "its HSM is away");
-        if (call->patience < KM_PATIENCE_COMPUTE)
-            return KM_FLOW_COMPUTE;
+        if (call->context < KM_CONTEXT_COMPUTE)
+            return KM_FLOW_NEEDS_WORKER;
 
         Kml__Object *object = km_message_decode(&kml__object__descriptor, &call->arena.allocator,
                                                 packed->data, packed->len);

@@ -58,11 +58,11 @@ static enum km_flow check_kind(struct km_call *call, Kmw__HsmObject__Kind kind)
     switch (kind) {
     case KMW__HSM_OBJECT__KIND__FOREIGN:
     case KMW__HSM_OBJECT__KIND__OTHER_HISTORY:
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     case KMW__HSM_OBJECT__KIND__RECORDED:
         if (has_adopted_record(call, call->in->hsm_adopt->object->id.data))
-            return KM_FLOW_GO;
+            return KM_FLOW_CONTINUE;
 
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "it is a native key that already belongs to a token");
@@ -123,11 +123,11 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *d
     for (size_t i = 0; i < described->n_attrs; i++)
         add_attribute(template, storage, described->attrs[i]->type, described->attrs[i]->value);
 
-    KM_STEP(km_draft_new(call, template, has_secret ? KM_TP_ADOPT : KM_TP_CREATE, class));
+    KM_STEP(km_draft_new(call, template, has_secret ? KM_PHASE_ADOPT : KM_PHASE_CREATE, class));
     if (call->drafts[call->n_drafts - 1]->class_ != class || call->n_secrets > 0)
         return km_call_rv(call, CKR_FUNCTION_FAILED, malformed);
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* The drafts depend on a use of the key, so they come after authorization and need a second
@@ -138,7 +138,7 @@ static enum km_flow authorize_drafts(struct km_call *call)
         .action = call->action, .drafts = call->drafts, .n_drafts = call->n_drafts};
     struct km_decision decision = km_call_decide(call, &request);
 
-    return decision.rv == CKR_OK ? KM_FLOW_GO : km_call_deny(call, &decision);
+    return decision.rv == CKR_OK ? KM_FLOW_CONTINUE : km_call_deny(call, &decision);
 }
 
 /* Drafts the object, followed by the public key of a private key. */
@@ -154,7 +154,8 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
     Kmw__HsmObject__Kind kind = km_hsm_object_kind(call->service, in->object, 0);
     KM_STEP(check_kind(call, kind));
 
-    KM_STEP(km_call_own_hsm(call, km_hsm_describe(hsm, in, &call->arena.allocator, &description)));
+    KM_STEP(km_call_local_hsm_result(
+        call, km_hsm_describe(hsm, in, &call->arena.allocator, &description)));
     KM_STEP(draft_described(call, description->object, in->object->class_));
     if (in->object->class_ == CKO_PRIVATE_KEY)
         KM_STEP(draft_described(call, description->public_key, CKO_PUBLIC_KEY));
@@ -165,7 +166,7 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
         return no_memory(call);
 
     return description->locator ? km_call_encode(call, &description->locator->base, ret_locator)
-                                : KM_FLOW_GO;
+                                : KM_FLOW_CONTINUE;
 }
 
 /* --- what the token has already --- */
@@ -197,7 +198,7 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
     struct km_key_claim claim;
 
     if (!km_store_key_claim(call->service->store, km_material_from(out->fingerprint), &claim))
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     if (claim.is_revoked || memcmp(claim.token.id, call->token.id, KM_ID_LEN) != 0 ||
         !has_adopted_record(call, claim.id)) {
@@ -209,13 +210,13 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
 
     const struct km_object *stored = km_store_object(call->service->store, claim.id);
     if (!stored)
-        return KM_FLOW_GO;
-    if (!km_call_keep(call, stored))
+        return KM_FLOW_CONTINUE;
+    if (!km_call_own_object(call, stored))
         return no_memory(call);
 
     *record = km_object_record(stored);
     out->was_present = true;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* --- adopting --- */
@@ -230,7 +231,8 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
     if (!material || !text)
         return no_memory(call);
 
-    KM_STEP(km_call_own_hsm(call, km_hsm_adopt(hsm, call->drafts[0], locator, &records[0])));
+    KM_STEP(
+        km_call_local_hsm_result(call, km_hsm_adopt(hsm, call->drafts[0], locator, &records[0])));
     KM_STEP(km_call_take_records(call, KM_BE_OK, CKR_OK, records));
 
     *material =
@@ -242,7 +244,7 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
     out->fingerprint = (ProtobufCBinaryData){material->len, material->data};
     km_hex_encode(material->data, material->len, text, KM_HEX_SIZE(KM_FINGERPRINT_LEN));
     km_call_audit_text(call, "fingerprint", text);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* Has each server try the record as it would for a client. */
@@ -262,7 +264,7 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
 
     enum km_backend_result own = km_hsm_prove(km_router_hsm(service->backend), record);
     if (!out->was_present || own != KM_BE_ELSEWHERE)
-        KM_STEP(km_call_own_hsm(call, own));
+        KM_STEP(km_call_local_hsm_result(call, own));
 
     KM_STEP(km_call_encode(call, &record->base, &packed));
     km_replica_status(service->replica, &status, members, KM_SERVERS_MAX);
@@ -270,7 +272,7 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
     for (size_t i = 0; i < status.n_members && i < KM_SERVERS_MAX; i++) {
         enum km_holding holding = own == KM_BE_OK ? KM_HOLDING_YES : KM_HOLDING_NO;
         if (members[i].id != service->conf.server_id)
-            holding = km_witness_holds(service->witnesses, &members[i], &packed);
+            holding = km_peer_check_holding(service->peer_checker, &members[i], &packed);
 
         if (holding == KM_HOLDING_YES)
             out->holders[out->n_holders++] = members[i].name;
@@ -278,7 +280,7 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
             out->unknown[out->n_unknown++] = members[i].name;
     }
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow commit(struct km_call *call, Kml__Object *records)
@@ -309,7 +311,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
         return km_call_rv(call, result->rv, result->reason);
 
     call->is_committed = true;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_adopt(struct km_call *call)

@@ -98,18 +98,18 @@ enum km_flow km_call_name_hsm_object(struct km_call *call, const Kmw__HsmObject 
     km_call_audit_text(call, "hsm_id",
                        km_hex_encode(object->id.data, object->id.len, id, AUDITED_NAME_SIZE));
     km_call_audit_text(call, "hsm_label", label);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_call_require_hsm(struct km_call *call)
 {
     if (km_router_hsm(call->service->backend))
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
     return km_call_rv(call, CKR_FUNCTION_FAILED,
                       "this server has no HSM; docs/hsm.md describes the [hsm] section");
 }
 
-enum km_flow km_call_own_hsm(struct km_call *call, enum km_backend_result result)
+enum km_flow km_call_local_hsm_result(struct km_call *call, enum km_backend_result result)
 {
     if (result == KM_BE_GONE || result == KM_BE_ELSEWHERE)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, km_backend_reason());
@@ -125,7 +125,8 @@ static enum km_flow execute_list(struct km_call *call)
     Kmw__HsmListReply *page = NULL;
 
     KM_STEP(km_call_require_hsm(call));
-    KM_STEP(km_call_own_hsm(call, km_hsm_list(hsm, in->after, &call->arena.allocator, &page)));
+    KM_STEP(
+        km_call_local_hsm_result(call, km_hsm_list(hsm, in->after, &call->arena.allocator, &page)));
 
     for (size_t i = 0; i < page->n_objects; i++)
         page->objects[i]->kind = km_hsm_object_kind(call->service, page->objects[i], in->min_age_s);
@@ -151,12 +152,12 @@ static enum km_flow require_orphan(struct km_call *call)
     KM_STEP(km_call_sync(call));
     if (km_hsm_object_kind(call->service, in->object, in->min_age_s) ==
         KMW__HSM_OBJECT__KIND__ORPHAN)
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     return km_call_rv(call, CKR_ACTION_PROHIBITED, "the object is not an orphan");
 }
 
-/* On KM_FLOW_GO, the key has no record and can never get one. */
+/* On KM_FLOW_CONTINUE, the key has no record and can never get one. */
 static enum km_flow prove_orphan(struct km_call *call, const Kml__CreationMark *mark)
 {
     Kml__CreationFence fence = KML__CREATION_FENCE__INIT;
@@ -186,7 +187,8 @@ static enum km_flow execute_remove(struct km_call *call)
     else
         KM_STEP(prove_orphan(call, &mark));
 
-    KM_STEP(km_call_own_hsm(call, km_hsm_remove(km_router_hsm(call->service->backend), object)));
+    KM_STEP(km_call_local_hsm_result(call,
+                                     km_hsm_remove(km_router_hsm(call->service->backend), object)));
     call->is_committed = true;
     return km_call_done(call);
 }

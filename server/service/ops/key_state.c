@@ -68,7 +68,7 @@ static enum km_flow put_key(struct km_call *call, const struct km_resolved_objec
     info->key_set = km_hsm_set_of(&key->record);
     info->since_ms = object->state_ms ? object->state_ms : metadata->created_ms;
     out->keys[out->n_keys++] = info;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow reply_page(struct km_call *call, const struct km_page *page)
@@ -117,7 +117,7 @@ static enum km_flow parse_fingerprint(struct km_call *call, const ProtobufCBinar
 
     km_hex_encode(fingerprint->data, KM_FINGERPRINT_LEN, text, KM_HEX_SIZE(KM_FINGERPRINT_LEN));
     km_call_audit_text(call, "fingerprint", text);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow parse_state(struct km_call *call)
@@ -144,7 +144,7 @@ static enum km_flow parse_state(struct km_call *call)
 
     call->listed_ids = in->ids;
     call->n_listed = in->n_ids;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow prepare_state(struct km_call *call)
@@ -152,7 +152,7 @@ static enum km_flow prepare_state(struct km_call *call)
     for (size_t i = 0; i < call->n_listed; i++)
         if (!is_key(call->listed[i].stored->class))
             return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the object is not a key");
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* Sets body->ids, stored in `id_bytes`, to the next copies that lack body->status. Applying the
@@ -208,7 +208,7 @@ static enum km_flow change_copies(struct km_call *call, Kml__Command command,
         }
 
         if (body.n_ids == 0)
-            return KM_FLOW_GO;
+            return KM_FLOW_CONTINUE;
 
         /* The application may destroy a copy meanwhile. That must not stop a revocation. */
         KM_STEP(km_change_propose(call, &command, &result));
@@ -234,7 +234,7 @@ static enum km_flow name_materials(struct km_call *call, Kml__KeyState *body)
     for (size_t i = 0; i < call->n_listed; i++)
         if (call->listed[i].stored->material.len > 0)
             body->fingerprints[body->n_fingerprints++] = fingerprint_of(call->listed[i].stored);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* Below feature level 4 the log can name only objects, so one of them stands for the material. */
@@ -255,7 +255,7 @@ static enum km_flow name_one_copy(struct km_call *call, struct km_material mater
 
     body->ids = (ProtobufCBinaryData *)(uintptr_t)&key.facts.metadata->id;
     body->n_ids = 1;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_state(struct km_call *call)
@@ -306,7 +306,7 @@ static enum km_flow add_to_page(struct km_call *call, const struct km_object *ke
         return km_page_add(call, page, KM_FIND_PAGE_MAX, key);
 
     km_object_unref(key);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow add_copies_to_page(struct km_call *call, struct km_material material,
@@ -318,7 +318,7 @@ static enum km_flow add_copies_to_page(struct km_call *call, struct km_material 
     while (!page->has_more &&
            (key = km_store_next_copy(call->service->store, call->token.id, material, &cursor)))
         KM_STEP(add_to_page(call, key, page));
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* Lists the changed keys and their copies, as far as one page goes. */

@@ -21,10 +21,10 @@ static Kmw__HsmKeySets *encode_list(struct km_call *call, const struct km_keyset
 /* The call owns the result. NULL: out of memory. */
 static struct km_peer_hsms *survey_peers(struct km_call *call, bool skips_peers)
 {
-    if (skips_peers || !call->service->witnesses)
+    if (skips_peers || !call->service->peer_checker)
         return km_call_alloc(call, 1, sizeof(struct km_peer_hsms));
 
-    struct km_peer_hsms *peers = km_witnesses_survey(call->service->witnesses);
+    struct km_peer_hsms *peers = km_peer_check_keysets(call->service->peer_checker);
     return peers && km_call_own(call, peers, sizeof(*peers)) ? peers : NULL;
 }
 
@@ -78,7 +78,7 @@ static enum km_flow execute_survey(struct km_call *call)
     kmw__hsm_survey_reply__init(out);
     out->listed = encode_list(call, &listed);
     if (!out->listed || !add_hsms(call, peers, out) ||
-        !km_call_list_notices(call, &out->notices, &out->n_notices))
+        !km_call_list_revocations(call, &out->notices, &out->n_notices))
         return km_call_err(call, KM_ERR_NOMEM, "listing the key sets");
 
     call->out.result_case = KMW__REPLY__RESULT_HSM_SURVEY;
@@ -137,7 +137,7 @@ static enum km_flow check_retirement(struct km_call *call, unsigned current)
         return km_call_err(call, KM_ERR_NOMEM, "asking the other servers");
 
     const struct km_peer_hsm *lacking = km_peer_lacking(peers, set);
-    return lacking ? refuse_hsm(call, lacking->server, lacking->state, current) : KM_FLOW_GO;
+    return lacking ? refuse_hsm(call, lacking->server, lacking->state, current) : KM_FLOW_CONTINUE;
 }
 
 static enum km_flow destroy_retired(struct km_call *call)
@@ -167,7 +167,7 @@ static enum km_flow parse_retire(struct km_call *call)
 
     km_call_audit_text(call, "step", steps[in->step]);
     km_call_audit_number(call, "kept_key_set", in->current);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_retire(struct km_call *call)

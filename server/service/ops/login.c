@@ -51,7 +51,7 @@ static enum km_flow count_failure(struct km_call *call, struct km_pin_failure *f
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, (*ret)->reason);
 
     failure->is_pending = false;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* The login succeeds even if this cannot be written. */
@@ -61,7 +61,7 @@ static void reset_failures(struct km_call *call, struct km_pin_failure *attempt)
     int64_t deadline_ms = call->deadline_ms;
 
     call->deadline_ms = km_now_ms(); /* wait only KM_CALL_WAIT_MIN_MS */
-    if (propose_attempt(call, attempt, true /* is_good */, &result) != KM_FLOW_GO)
+    if (propose_attempt(call, attempt, true /* is_good */, &result) != KM_FLOW_CONTINUE)
         KM_LOG_LIMITED(KM_LOG_WARN, "login: failed attempts of %s stay counted: %s",
                        call->identity->uri, call->reason);
     call->deadline_ms = deadline_ms;
@@ -111,7 +111,7 @@ static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, ui
         return km_call_rv(call, CKR_PIN_EXPIRED,
                           "the PIN was changed since this was asked; it was not tried");
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
@@ -147,7 +147,7 @@ static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
     if (is_right && failed > 0)
         reset_failures(call, failure);
     if (is_right)
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
 
     const Kml__Result *result = NULL;
     KM_STEP(count_failure(call, failure, &result));
@@ -157,14 +157,14 @@ static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
     return km_call_rv(call, result->rv, result->reason);
 }
 
-enum km_flow km_pin_prove(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
-                          const ProtobufCBinaryData *attempt, uint64_t generation)
+enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
+                           const ProtobufCBinaryData *attempt, uint64_t generation)
 {
     struct km_pin_locks *locks = call->service->pin_locks;
     struct km_pin_failure failure;
 
-    if (call->patience < KM_PATIENCE_WAIT)
-        return KM_FLOW_WAIT;
+    if (call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING;
 
     enum km_err err =
         km_pin_lock(locks, call->identity->uri, call->token.id, call->deadline_ms, &failure);
@@ -172,7 +172,7 @@ enum km_flow km_pin_prove(struct km_call *call, uint64_t user_type, const Protob
         return km_call_err(call, err, "waiting for another PIN attempt of this identity");
 
     enum km_flow flow = prepare_attempt(call, user_type, generation, &failure);
-    if (flow == KM_FLOW_GO)
+    if (flow == KM_FLOW_CONTINUE)
         flow = try_pin(call, user_type, pin, attempt, &failure);
 
     km_pin_unlock(locks, call->identity->uri, call->token.id, &failure);
@@ -224,7 +224,7 @@ static enum km_flow check_user_type(struct km_call *call, uint64_t user_type)
 {
     if (user_type != CKU_USER && user_type != CKU_SO)
         return km_call_rv(call, CKR_USER_TYPE_INVALID, "the user type must be CKU_USER or CKU_SO");
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow parse_login(struct km_call *call)
@@ -238,7 +238,7 @@ static enum km_flow execute_login(struct km_call *call)
 {
     const Kmw__Login *in = call->in->login;
 
-    KM_STEP(km_pin_prove(call, in->user_type, &in->pin, &in->attempt, in->generation));
+    KM_STEP(km_pin_verify(call, in->user_type, &in->pin, &in->attempt, in->generation));
     return reply_ticket(call, in->user_type, 0);
 }
 
@@ -280,7 +280,7 @@ enum km_flow km_pin_check_len(struct km_call *call, const ProtobufCBinaryData *p
 {
     if (pin->len < KM_PIN_LEN_MIN || pin->len > KM_PIN_LEN_MAX)
         return km_call_rv(call, CKR_PIN_LEN_RANGE, "a PIN has 4 to 255 bytes");
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow parse_pin_init(struct km_call *call)
@@ -308,7 +308,7 @@ static enum km_flow execute_pin_set(struct km_call *call)
 {
     const Kmw__PinSet *in = call->in->pin_set;
 
-    KM_STEP(km_pin_prove(call, in->user_type, &in->old_pin, &in->attempt, in->generation));
+    KM_STEP(km_pin_verify(call, in->user_type, &in->old_pin, &in->attempt, in->generation));
     return change_pin(call, in->user_type, &in->new_pin);
 }
 

@@ -19,7 +19,7 @@ static Kml__MasterKeyState *copy_state(struct km_call *call)
     Kml__MasterKeyState *state = NULL;
     ProtobufCBinaryData packed;
 
-    if (km_call_encode(call, &km_cluster_master_key(cluster)->base, &packed) == KM_FLOW_GO)
+    if (km_call_encode(call, &km_cluster_master_key(cluster)->base, &packed) == KM_FLOW_CONTINUE)
         state = kml__master_key_state__unpack(&call->arena.allocator, packed.len, packed.data);
     kml__cluster_state__free_unpacked(cluster, NULL);
     return state;
@@ -78,14 +78,14 @@ static enum km_flow execute_status(struct km_call *call)
 {
     struct km_service *service = call->service;
 
-    if (call->patience < KM_PATIENCE_WAIT)
-        return KM_FLOW_WAIT;
+    if (call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING;
     if (call->in->master_key_status->reads_files)
         km_master_keys_read_files(service->master_keys);
 
     bool is_fresh = km_replica_has_lease(service->replica);
     if (!is_fresh && !call->in->master_key_status->reads_files)
-        return km_call_not_fresh(call);
+        return km_call_no_lease(call);
 
     const Kml__MasterKeyState *state = copy_state(call);
     struct status *status = km_call_alloc(call, 1, sizeof(*status));
@@ -134,7 +134,7 @@ static enum km_flow parse_change(struct km_call *call)
 
     km_call_audit_text(call, "master_key",
                        km_hex_encode(in->check.data, in->check.len, text, text_size));
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow commit(struct km_call *call, Kml__Command *command)
@@ -195,7 +195,7 @@ static enum km_flow sync_key_file(struct km_call *call, ProtobufCBinaryData chec
             continue;
         if (km_source_sync(files[i].source, &error))
             return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
-        return KM_FLOW_GO;
+        return KM_FLOW_CONTINUE;
     }
 
     return refuse_missing_key(call);

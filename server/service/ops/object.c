@@ -37,7 +37,7 @@ static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
 
 static enum km_flow prepare_create(struct km_call *call)
 {
-    return km_draft_new(call, call->in->object_create->template_, KM_TP_CREATE, CKO_DATA);
+    return km_draft_new(call, call->in->object_create->template_, KM_PHASE_CREATE, CKO_DATA);
 }
 
 static enum km_flow execute_create(struct km_call *call)
@@ -57,7 +57,7 @@ const struct km_op km_op_object_create = {
 static enum km_flow parse_copy(struct km_call *call)
 {
     km_call_name_key(call, KM_KEY_MAIN, call->in->object_copy->source, CKR_OBJECT_HANDLE_INVALID);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow prepare_copy(struct km_call *call)
@@ -77,7 +77,7 @@ const struct km_op km_op_object_copy = {
 static enum km_flow parse_set(struct km_call *call)
 {
     km_call_name_key(call, KM_KEY_MAIN, call->in->object_set->key, CKR_OBJECT_HANDLE_INVALID);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow prepare_set(struct km_call *call)
@@ -116,7 +116,7 @@ static enum km_flow parse_destroy(struct km_call *call)
 {
     call->listed_ids = &call->in->object_destroy->id;
     call->n_listed = 1;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_destroy(struct km_call *call)
@@ -139,7 +139,7 @@ static enum km_flow parse_get(struct km_call *call)
 {
     km_call_name_key(call, KM_KEY_MAIN, call->in->object_get->key, CKR_OBJECT_HANDLE_INVALID);
     call->is_audited = call->in->object_get->with_secrets;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* A request for the secrets of a sensitive key still gets the other attributes (PKCS#11
@@ -149,7 +149,7 @@ static enum km_flow prepare_get(struct km_call *call)
     if (call->in->object_get->with_secrets &&
         !km_lineage_is_protected(call->keys[KM_KEY_MAIN]->facts.metadata))
         call->action = KM_ACTION_OBJECT_EXPORT;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_get(struct km_call *call)

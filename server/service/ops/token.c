@@ -54,7 +54,7 @@ static void put_info(struct km_call *call, const struct km_token *token, Kmw__To
     info->grace_ms = token->grace_ms;
     info->user_pin = token->user_generation;
     info->so_pin = token->so_generation;
-    info->in_hsm = !strcmp(km_home_of(call->service, token->label), "hsm");
+    info->in_hsm = !strcmp(km_service_backend_for(call->service, token->label), "hsm");
 }
 
 static bool is_visible(const struct km_call *call, const struct km_token *token)
@@ -72,7 +72,7 @@ static enum km_flow read_tokens(struct km_call *call, struct km_token **ret, siz
         return km_call_err(call, err, "reading the tokens");
 
     return km_call_own(call, *ret, *ret_n * sizeof(**ret))
-               ? KM_FLOW_GO
+               ? KM_FLOW_CONTINUE
                : km_call_err(call, KM_ERR_NOMEM, "reading the tokens");
 }
 
@@ -233,7 +233,7 @@ static enum km_flow init_again(struct km_call *call)
     uint64_t attempt[2] = {change ? change->session : 0, change ? change->number : 0};
     const ProtobufCBinaryData attempt_id = {sizeof(attempt), (uint8_t *)attempt};
 
-    KM_STEP(km_pin_prove(call, CKU_SO, &call->in->token_init->so_pin, &attempt_id, 0));
+    KM_STEP(km_pin_verify(call, CKU_SO, &call->in->token_init->so_pin, &attempt_id, 0));
     km_call_audit_number(call, "destroyed_objects", call->token.objects);
 
     body.id = (ProtobufCBinaryData){KM_ID_LEN, call->token.id};
@@ -258,7 +258,7 @@ static enum km_flow parse_init(struct km_call *call)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "a token's label must be UTF-8 without control characters");
 
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 /* C_InitToken names a slot: that of an existing token, or the free one. */
@@ -275,7 +275,7 @@ static enum km_flow prepare_init(struct km_call *call)
         if (tokens[i].slot == slot && is_visible(call, &tokens[i])) {
             call->token = tokens[i];
             call->has_token = true;
-            return KM_FLOW_GO;
+            return KM_FLOW_CONTINUE;
         }
     }
 
@@ -283,7 +283,7 @@ static enum km_flow prepare_init(struct km_call *call)
         return km_call_rv(call, CKR_SLOT_ID_INVALID, "no such slot for this identity");
 
     call->action = KM_ACTION_TOKEN_CREATE;
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_init(struct km_call *call)
@@ -344,7 +344,7 @@ static void settle_grace(struct km_call *call)
     body.is_settled = true;
     command.body_case = KML__COMMAND__BODY_TOKEN_SET;
     command.token_set = &body;
-    if (km_change_plain(call->service, &command, km_call_left_ms(call), &result) == KM_OK)
+    if (km_service_propose(call->service, &command, km_call_left_ms(call), &result) == KM_OK)
         kml__result__free_unpacked(
             result, NULL); /* else they wait longer than they need to, until it is set again */
 }
@@ -359,7 +359,7 @@ static enum km_flow parse_set(struct km_call *call)
 {
     km_call_audit_number(call, "strict", call->in->token_set->is_strict);
     km_call_audit_number(call, "grace_ms", call->in->token_set->grace_ms);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_set(struct km_call *call)

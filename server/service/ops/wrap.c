@@ -13,7 +13,7 @@ static enum km_flow parse_wrap(struct km_call *call)
     km_call_name_key(call, KM_KEY_TARGET, in->key, CKR_KEY_HANDLE_INVALID);
 
     /* Checking a client's public key, or waiting for an HSM, takes too long for an I/O thread. */
-    return call->patience < KM_PATIENCE_COMPUTE ? KM_FLOW_COMPUTE : KM_FLOW_GO;
+    return call->context < KM_CONTEXT_COMPUTE ? KM_FLOW_NEEDS_WORKER : KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_wrap(struct km_call *call)
@@ -40,13 +40,13 @@ static enum km_flow parse_unwrap(struct km_call *call)
 
     call->param = in->mechanism;
     km_call_name_key(call, KM_KEY_MAIN, in->unwrapping_key, CKR_UNWRAPPING_KEY_HANDLE_INVALID);
-    return KM_FLOW_GO;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow prepare_unwrap(struct km_call *call)
 {
     return km_draft_from_keys(call, call->in->key_unwrap->template_, CKA_UNWRAP_TEMPLATE,
-                              KM_TP_UNWRAP, CKO_SECRET_KEY);
+                              KM_PHASE_UNWRAP, CKO_SECRET_KEY);
 }
 
 static enum km_flow execute_unwrap(struct km_call *call)

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The scheduler with its real thread pools and quotas. Jobs block until the test lets them finish.
+ * The executor with its real thread pools and quotas. Jobs block until the test lets them finish.
  */
 #include "tests/unit/unit.h"
 
 #include "common/pkcs11/attr.h"
-#include "server/service/scheduler.h"
+#include "server/service/executor.h"
 
 #include <semaphore.h>
 #include <stdio.h>
@@ -26,12 +26,12 @@ struct caller {
     unsigned n_awaited;
 };
 
-struct blocking_job {
-    struct km_job job;
+struct blocking_work {
+    struct km_work work;
     struct caller *caller;
 };
 
-static struct km_scheduler *scheduler;
+static struct km_executor *executor;
 static struct caller callers[16];
 static unsigned n_callers;
 
@@ -48,27 +48,27 @@ static struct caller *new_caller(const char *role)
     return caller;
 }
 
-static void block(struct km_job *job)
+static void block(struct km_work *work)
 {
-    struct caller *caller = ((struct blocking_job *)job)->caller;
+    struct caller *caller = ((struct blocking_work *)work)->caller;
 
-    free(job);
+    free(work);
     sem_post(&caller->started);
     sem_wait(&caller->may_finish);
 }
 
 /* Returns the reason for a refusal, or "". */
-static const char *submit(struct caller *caller, enum km_job_kind kind, size_t bytes)
+static const char *submit(struct caller *caller, enum km_pool_kind pool, size_t bytes)
 {
-    struct blocking_job *job = malloc(sizeof(*job));
+    struct blocking_work *work = malloc(sizeof(*work));
 
-    job->job =
-        (struct km_job){.kind = kind, .identity = &caller->identity, .bytes = bytes, .run = block};
-    job->caller = caller;
+    work->work =
+        (struct km_work){.pool = pool, .identity = &caller->identity, .bytes = bytes, .run = block};
+    work->caller = caller;
 
-    const char *refusal = km_scheduler_submit(scheduler, &job->job);
+    const char *refusal = km_executor_submit(executor, &work->work);
     if (refusal) {
-        free(job);
+        free(work);
         return refusal;
     }
 
@@ -87,45 +87,45 @@ static void await_starts(struct caller *caller, unsigned n)
 
 /* A new identity submits jobs until it is refused. Returns when `n_running` of them have started.
  */
-static struct caller *flood(const char *role, enum km_job_kind kind, unsigned n_running)
+static struct caller *flood(const char *role, enum km_pool_kind pool, unsigned n_running)
 {
     struct caller *caller = new_caller(role);
 
-    while (submit(caller, kind, 1)[0] == 0)
+    while (submit(caller, pool, 1)[0] == 0)
         assert_true(caller->n_accepted <= QUEUE_MAX);
     await_starts(caller, n_running);
     return caller;
 }
 
 /* Four clients take every thread of the applications. Returns the one that has the most. */
-static struct caller *occupy_all_threads(enum km_job_kind kind)
+static struct caller *occupy_all_threads(enum km_pool_kind pool)
 {
-    struct caller *first = flood("client", kind, 4);
+    struct caller *first = flood("client", pool, 4);
 
-    flood("client", kind, 2);
-    flood("client", kind, 1);
-    flood("client", kind, 1);
+    flood("client", pool, 2);
+    flood("client", pool, 1);
+    flood("client", pool, 1);
     return first;
 }
 
-static void assert_served(const char *role, enum km_job_kind kind)
+static void assert_served(const char *role, enum km_pool_kind pool)
 {
     struct caller *caller = new_caller(role);
 
-    assert_string_equal(submit(caller, kind, 1), "");
+    assert_string_equal(submit(caller, pool, 1), "");
     await_starts(caller, 1);
 }
 
 static int start(void **state)
 {
-    static const unsigned threads[KM_JOB_KINDS] = {THREADS, THREADS, THREADS, THREADS};
+    static const unsigned threads[KM_N_POOLS] = {THREADS, THREADS, THREADS, THREADS};
 
     (void)state;
     n_callers = 0;
-    return km_scheduler_new(threads, QUEUE_MAX, &scheduler);
+    return km_executor_new(threads, QUEUE_MAX, &executor);
 }
 
-/* Also checks that every accepted job runs. */
+/* Also checks that every accepted work runs. */
 static int stop(void **state)
 {
     (void)state;
@@ -133,7 +133,7 @@ static int stop(void **state)
         for (unsigned k = 0; k < callers[i].n_accepted; k++)
             sem_post(&callers[i].may_finish);
 
-    km_scheduler_free(scheduler);
+    km_executor_free(executor);
 
     for (unsigned i = 0; i < n_callers; i++)
         await_starts(&callers[i], callers[i].n_accepted - callers[i].n_awaited);
@@ -142,24 +142,24 @@ static int stop(void **state)
 
 static void one_identity_gets_half_of_the_threads_and_the_queue(void **state)
 {
-    struct caller *hostile = flood("client", KM_JOB_BLOCKING, THREADS / 2);
+    struct caller *hostile = flood("client", KM_POOL_BLOCKING, THREADS / 2);
 
     (void)state;
     assert_int_equal(hostile->n_accepted, QUEUE_MAX / 2);
-    assert_non_null(strstr(submit(hostile, KM_JOB_BLOCKING, 1), "queue_max"));
+    assert_non_null(strstr(submit(hostile, KM_POOL_BLOCKING, 1), "queue_max"));
 
     for (int i = 0; i < THREADS / 2; i++)
-        assert_served("client", KM_JOB_BLOCKING);
+        assert_served("client", KM_POOL_BLOCKING);
     assert_int_equal(sem_trywait(&hostile->started), -1);
 }
 
 static void a_new_identity_does_not_wait_behind_a_backlog(void **state)
 {
-    struct caller *hostile = occupy_all_threads(KM_JOB_BLOCKING);
+    struct caller *hostile = occupy_all_threads(KM_POOL_BLOCKING);
     struct caller *victim = new_caller("client");
 
     (void)state;
-    assert_string_equal(submit(victim, KM_JOB_BLOCKING, 1), "");
+    assert_string_equal(submit(victim, KM_POOL_BLOCKING, 1), "");
     sem_post(&hostile->may_finish);
     await_starts(victim, 1);
 }
@@ -168,10 +168,10 @@ static void identities_take_turns_on_the_last_thread(void **state)
 {
     (void)state;
     for (int i = 0; i < THREADS - 1; i++)
-        assert_served("client", KM_JOB_BLOCKING);
+        assert_served("client", KM_POOL_BLOCKING);
 
-    struct caller *first = flood("client", KM_JOB_BLOCKING, 1);
-    struct caller *second = flood("client", KM_JOB_BLOCKING, 0);
+    struct caller *first = flood("client", KM_POOL_BLOCKING, 1);
+    struct caller *second = flood("client", KM_POOL_BLOCKING, 0);
     for (int round = 0; round < 3; round++) {
         sem_post(&first->may_finish);
         await_starts(second, 1);
@@ -183,16 +183,16 @@ static void identities_take_turns_on_the_last_thread(void **state)
 static void administrators_and_servers_have_reserves(void **state)
 {
     (void)state;
-    occupy_all_threads(KM_JOB_BLOCKING);
+    occupy_all_threads(KM_POOL_BLOCKING);
 
-    while (flood("auditor", KM_JOB_BLOCKING, 0)->n_accepted > 0)
+    while (flood("auditor", KM_POOL_BLOCKING, 0)->n_accepted > 0)
         continue; /* until the applications' queue is full */
 
-    flood("operator", KM_JOB_BLOCKING, 4);
+    flood("operator", KM_POOL_BLOCKING, 4);
 
-    assert_served("operator", KM_JOB_BLOCKING);
-    assert_served("officer", KM_JOB_BLOCKING);
-    assert_served("server", KM_JOB_BLOCKING);
+    assert_served("operator", KM_POOL_BLOCKING);
+    assert_served("officer", KM_POOL_BLOCKING);
+    assert_served("server", KM_POOL_BLOCKING);
 }
 
 static void queued_memory_is_limited_per_identity(void **state)
@@ -201,21 +201,21 @@ static void queued_memory_is_limited_per_identity(void **state)
 
     (void)state;
     for (int i = 0; i < 4; i++)
-        assert_string_equal(submit(hostile, KM_JOB_COMPUTE, 64 * MIB), "");
+        assert_string_equal(submit(hostile, KM_POOL_COMPUTE, 64 * MIB), "");
 
     assert_non_null(
-        strstr(submit(hostile, KM_JOB_COMPUTE, 64 * MIB), "memory for queued requests"));
-    assert_string_equal(submit(new_caller("client"), KM_JOB_COMPUTE, 64 * MIB), "");
+        strstr(submit(hostile, KM_POOL_COMPUTE, 64 * MIB), "memory for queued requests"));
+    assert_string_equal(submit(new_caller("client"), KM_POOL_COMPUTE, 64 * MIB), "");
 }
 
 static void a_stalled_hsm_does_not_delay_other_work(void **state)
 {
     (void)state;
-    occupy_all_threads(KM_JOB_HSM);
+    occupy_all_threads(KM_POOL_HSM);
 
-    assert_served("client", KM_JOB_COMPUTE);
-    assert_served("client", KM_JOB_BLOCKING);
-    assert_served("operator", KM_JOB_BLOCKING);
+    assert_served("client", KM_POOL_COMPUTE);
+    assert_served("client", KM_POOL_BLOCKING);
+    assert_served("operator", KM_POOL_BLOCKING);
 }
 
 static void rsa_key_generation_does_not_delay_other_work(void **state)
@@ -230,11 +230,11 @@ static void rsa_key_generation_does_not_delay_other_work(void **state)
     request.key_pair_generate = &generate;
 
     mechanism.type = CKM_RSA_PKCS_KEY_PAIR_GEN;
-    occupy_all_threads(km_job_kind_of_waiting(&request));
+    occupy_all_threads(km_executor_blocking_pool(&request));
 
     mechanism.type = CKM_EC_KEY_PAIR_GEN;
-    assert_served("client", km_job_kind_of_waiting(&request));
-    assert_served("client", KM_JOB_COMPUTE);
+    assert_served("client", km_executor_blocking_pool(&request));
+    assert_served("client", KM_POOL_COMPUTE);
 }
 
 static void slow_unwraps_and_imports_share_the_key_generation_threads(void **state)
@@ -251,20 +251,20 @@ static void slow_unwraps_and_imports_share_the_key_generation_threads(void **sta
                            .object_create = &create_body};
 
     (void)state;
-    assert_int_equal(km_job_kind_of_waiting(&unwrap), KM_JOB_KEYGEN);
+    assert_int_equal(km_executor_blocking_pool(&unwrap), KM_POOL_KEYGEN);
     mechanism.type = CKM_RSA_AES_KEY_WRAP;
-    assert_int_equal(km_job_kind_of_waiting(&unwrap), KM_JOB_KEYGEN);
+    assert_int_equal(km_executor_blocking_pool(&unwrap), KM_POOL_KEYGEN);
 
     mechanism.type = CKM_AES_KEY_WRAP_KWP;
-    assert_int_equal(km_job_kind_of_waiting(&unwrap), KM_JOB_BLOCKING);
-    assert_int_equal(km_job_kind_of_waiting(&create), KM_JOB_BLOCKING);
+    assert_int_equal(km_executor_blocking_pool(&unwrap), KM_POOL_BLOCKING);
+    assert_int_equal(km_executor_blocking_pool(&create), KM_POOL_BLOCKING);
 
     class[0] = CKO_PRIVATE_KEY;
-    assert_int_equal(km_job_kind_of_waiting(&unwrap), KM_JOB_KEYGEN);
-    assert_int_equal(km_job_kind_of_waiting(&create), KM_JOB_KEYGEN);
+    assert_int_equal(km_executor_blocking_pool(&unwrap), KM_POOL_KEYGEN);
+    assert_int_equal(km_executor_blocking_pool(&create), KM_POOL_KEYGEN);
 
     unwrap_body.template_ = NULL;
-    assert_int_equal(km_job_kind_of_waiting(&unwrap), KM_JOB_KEYGEN);
+    assert_int_equal(km_executor_blocking_pool(&unwrap), KM_POOL_KEYGEN);
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, start, stop)
