@@ -1,17 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Why a back end did not do what it was asked: a line for each thread, like errno, since a dozen
- * functions would have to carry it.
+ * Helpers that all back ends share. Any thread.
  */
 #include "server/backend/backend.h"
 
 #include <openssl/crypto.h>
-#include <stdarg.h>
-#include <stdio.h>
 
-#define REASON_MAX 256
-
-static _Thread_local char reason[REASON_MAX];
 static _Thread_local bool (*cancel_check)(const void *arg);
 static _Thread_local const void *cancel_arg;
 
@@ -26,35 +20,17 @@ bool km_backend_is_cancelled(void)
     return cancel_check && cancel_check(cancel_arg);
 }
 
-const char *km_backend_reason(void)
-{
-    return reason;
-}
-
-void km_backend_set_reason(const char *format, ...)
-{
-    va_list args;
-
-    reason[0] = '\0';
-    if (!format)
-        return;
-
-    va_start(args, format);
-    vsnprintf(reason, sizeof(reason), format, args);
-    va_end(args);
-}
-
 bool km_unwrap_is_malleable(const struct km_mech *mech)
 {
     return mech->scheme == KM_MS_PKCS1 || mech->scheme == KM_MS_ECB || mech->scheme == KM_MS_CBC ||
            mech->scheme == KM_MS_CBC_PAD;
 }
 
-CK_RV km_unwrap_refusal(void)
+CK_RV km_unwrap_refusal(struct km_error *error)
 {
-    km_backend_set_reason("the wrapped key does not decrypt to a key that matches the template; "
-                          "check the unwrapping key, CKA_KEY_TYPE and CKA_VALUE_LEN");
-    return CKR_WRAPPED_KEY_INVALID;
+    return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
+                      "the wrapped key does not decrypt to a key that matches the template; "
+                      "check the unwrapping key, CKA_KEY_TYPE and CKA_VALUE_LEN");
 }
 
 enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpose,

@@ -6,6 +6,9 @@
  *
  * Mechanism parameters and Use messages must have passed the checks of common/crypto/mech_param.h.
  *
+ * A function that takes `error` stores the CK_RV of a failure in it, and a reason if there is more
+ * to say than the result does. `error` must not be NULL.
+ *
  * Threads: all functions on any thread, also at once. A call may take as long as the HSM takes.
  */
 #ifndef KM_BACKEND_BACKEND_H
@@ -37,12 +40,6 @@ enum km_backend_result {
     KM_BE_DENIED,    /* the HSM's own policy refuses it */
 };
 
-/* Why this thread's last call of a back end was not KM_BE_OK, in a line for logs and clients, never
- * a secret; empty: nothing to add to the result. Good until the thread's next call. Back ends set
- * it; NULL clears it. */
-const char *km_backend_reason(void);
-void km_backend_set_reason(const char *format, ...) __attribute__((format(printf, 1, 2)));
-
 /* Makes this thread's RSA generations in the built-in back end fail once `is_cancelled(arg)` is
  * true. NULL: never. */
 void km_backend_set_cancel_check(bool (*is_cancelled)(const void *arg), const void *arg);
@@ -53,7 +50,7 @@ bool km_backend_is_cancelled(void);
  * bad padding from a bad key (Bleichenbacher, CRYPTO 1998; Vaudenay, EUROCRYPT 2002). */
 bool km_unwrap_is_malleable(const struct km_mech *mech);
 /* Sets the one reason for all such failures and returns CKR_WRAPPED_KEY_INVALID. */
-CK_RV km_unwrap_refusal(void);
+CK_RV km_unwrap_refusal(struct km_error *error);
 
 struct km_backend;
 
@@ -79,19 +76,20 @@ struct km_backend_ops {
     enum km_backend_result (*generate)(struct km_backend *backend, const struct km_mech *mech,
                                        Kml__Metadata *public_metadata, Kml__Metadata *metadata,
                                        Kml__Object *ret_public, Kml__Object *ret_secret,
-                                       CK_RV *ret_rv);
+                                       struct km_error *error);
     /* Takes in a key, or private data, whose secret attributes (wire attributes CKA_VALUE,
      * CKA_PRIVATE_EXPONENT ...) are in `secrets`; they are wiped by the caller. */
     enum km_backend_result (*import)(struct km_backend *backend, Kml__Metadata *metadata,
                                      Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
-                                     CK_RV *ret_rv);
+                                     struct km_error *error);
     /* The same secret under a changed metadata (new version, other attributes). */
     enum km_backend_result (*reseal)(struct km_backend *backend, const Kml__Object *old,
-                                     const Kml__Metadata *metadata, Kml__Object *ret);
+                                     const Kml__Metadata *metadata, Kml__Object *ret,
+                                     struct km_error *error);
     /* Secret attributes in the clear, for objects whose attributes allow it; the caller checked
      * that. Values in `ret` are packed kmw.Template bytes. */
     enum km_backend_result (*reveal)(struct km_backend *backend, const Kml__Object *object,
-                                     struct km_secret *ret);
+                                     struct km_secret *ret, struct km_error *error);
 
     /* What it does with a mechanism: CKF_... of `mech->flags`, and the sizes of keys. False:
      * nothing. */
@@ -103,7 +101,7 @@ struct km_backend_ops {
      * CKR_SIGNATURE_INVALID when it is not. */
     enum km_backend_result (*use)(struct km_backend *backend, const Kml__Object *object,
                                   const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
-                                  size_t *ret_len, CK_RV *ret_rv);
+                                  size_t *ret_len, struct km_error *error);
 
     /* Keys from keys. Heads come with the template's attributes and go out completed, as from
      * `generate`; attributes were checked by the caller. derive: one object for each metadata; a
@@ -111,26 +109,28 @@ struct km_backend_ops {
     enum km_backend_result (*derive)(struct km_backend *backend,
                                      const struct km_derivation *derivation,
                                      Kml__Metadata *const *heads, size_t n, Kml__Object *ret,
-                                     CK_RV *ret_rv);
+                                     struct km_error *error);
     /* `ret` (malloc'ed, the caller's): the wrapped key; an IV that was asked for (makes_iv) in
      * front of it. */
     enum km_backend_result (*wrap)(struct km_backend *backend, const Kml__Object *with,
                                    const Kml__Object *key, const struct km_mech *mech,
                                    const Kmw__Mechanism *param, uint8_t **ret, size_t *ret_len,
-                                   CK_RV *ret_rv);
+                                   struct km_error *error);
     enum km_backend_result (*unwrap)(struct km_backend *backend, const Kml__Object *with,
                                      const struct km_mech *mech, const Kmw__Mechanism *param,
                                      const ProtobufCBinaryData *wrapped, Kml__Metadata *metadata,
-                                     Kml__Object *ret, CK_RV *ret_rv);
+                                     Kml__Object *ret, struct km_error *error);
     enum km_backend_result (*encapsulate)(struct km_backend *backend, const Kml__Object *public_key,
                                           const struct km_mech *mech, const Kmw__Mechanism *param,
                                           Kml__Metadata *metadata, Kml__Object *ret,
-                                          uint8_t **ret_ciphertext, size_t *ret_len, CK_RV *ret_rv);
+                                          uint8_t **ret_ciphertext, size_t *ret_len,
+                                          struct km_error *error);
     enum km_backend_result (*decapsulate)(struct km_backend *backend,
                                           const Kml__Object *private_key,
                                           const struct km_mech *mech, const Kmw__Mechanism *param,
                                           const ProtobufCBinaryData *ciphertext,
-                                          Kml__Metadata *metadata, Kml__Object *ret, CK_RV *ret_rv);
+                                          Kml__Metadata *metadata, Kml__Object *ret,
+                                          struct km_error *error);
 
     /* Drops what is kept in memory of an object that was destroyed or replaced (`object` as it
      * was), and of session objects that were made from it; unknown ones are fine. */

@@ -43,13 +43,6 @@ static struct km_backend *home_for(struct router *r, const Kml__Metadata *metada
                : r->builtin;
 }
 
-/* Begins every call that may fail: what the thread's last one left to say is not about this one. */
-static bool is_there(const struct km_backend *home)
-{
-    km_backend_set_reason(NULL);
-    return home != NULL;
-}
-
 static bool is_kept_here(const struct router *r, const struct km_backend *home,
                          enum km_backend_result result)
 {
@@ -62,58 +55,65 @@ static enum km_backend_result router_generate(struct km_backend *backend,
                                               const struct km_mech *mech,
                                               Kml__Metadata *public_metadata,
                                               Kml__Metadata *metadata, Kml__Object *ret_public,
-                                              Kml__Object *ret_secret, CK_RV *ret_rv)
+                                              Kml__Object *ret_secret, struct km_error *error)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_for(r, metadata);
     enum km_backend_result result = KM_BE_OK;
 
-    if (!is_there(home))
+    if (!home)
         return KM_BE_ELSEWHERE;
 
     result = heard(
         r, home,
-        home->ops->generate(home, mech, public_metadata, metadata, ret_public, ret_secret, ret_rv));
-    if (is_kept_here(r, home, result))
+        home->ops->generate(home, mech, public_metadata, metadata, ret_public, ret_secret, error));
+    if (is_kept_here(r, home, result)) {
+        *error = (struct km_error){0}; /* the HSM's refusal no longer applies */
         result = r->builtin->ops->generate(r->builtin, mech, public_metadata, metadata, ret_public,
-                                           ret_secret, ret_rv);
+                                           ret_secret, error);
+    }
+
     return result;
 }
 
 static enum km_backend_result router_import(struct km_backend *backend, Kml__Metadata *metadata,
                                             Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
-                                            CK_RV *ret_rv)
+                                            struct km_error *error)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_for(r, metadata);
 
-    if (!is_there(home))
+    if (!home)
         return KM_BE_ELSEWHERE;
 
     enum km_backend_result result =
-        heard(r, home, home->ops->import(home, metadata, secrets, n, ret, ret_rv));
-    if (is_kept_here(r, home, result))
-        result = r->builtin->ops->import(r->builtin, metadata, secrets, n, ret, ret_rv);
+        heard(r, home, home->ops->import(home, metadata, secrets, n, ret, error));
+    if (is_kept_here(r, home, result)) {
+        *error = (struct km_error){0}; /* the HSM's refusal no longer applies */
+        result = r->builtin->ops->import(r->builtin, metadata, secrets, n, ret, error);
+    }
+
     return result;
 }
 
 static enum km_backend_result router_reseal(struct km_backend *backend, const Kml__Object *old,
-                                            const Kml__Metadata *metadata, Kml__Object *ret)
+                                            const Kml__Metadata *metadata, Kml__Object *ret,
+                                            struct km_error *error)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_of(r, old);
 
-    return is_there(home) ? heard(r, home, home->ops->reseal(home, old, metadata, ret))
-                          : KM_BE_ELSEWHERE;
+    return home ? heard(r, home, home->ops->reseal(home, old, metadata, ret, error))
+                : KM_BE_ELSEWHERE;
 }
 
 static enum km_backend_result router_reveal(struct km_backend *backend, const Kml__Object *object,
-                                            struct km_secret *ret)
+                                            struct km_secret *ret, struct km_error *error)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_of(r, object);
 
-    return is_there(home) ? heard(r, home, home->ops->reveal(home, object, ret)) : KM_BE_ELSEWHERE;
+    return home ? heard(r, home, home->ops->reveal(home, object, ret, error)) : KM_BE_ELSEWHERE;
 }
 
 /* What every server does with some key: also on a token of an HSM, keys that programs may read are
@@ -128,97 +128,97 @@ static bool router_offers(struct km_backend *backend, const struct km_mech *mech
 
 static enum km_backend_result router_use(struct km_backend *backend, const Kml__Object *object,
                                          const struct km_mech *mech, const Kmw__Use *use,
-                                         uint8_t **ret, size_t *ret_len, CK_RV *ret_rv)
+                                         uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_of(r, object);
 
-    return is_there(home)
-               ? heard(r, home, home->ops->use(home, object, mech, use, ret, ret_len, ret_rv))
-               : KM_BE_ELSEWHERE;
+    return home ? heard(r, home, home->ops->use(home, object, mech, use, ret, ret_len, error))
+                : KM_BE_ELSEWHERE;
 }
 
 /* What is made from a key stays where that key is. */
 static enum km_backend_result router_derive(struct km_backend *backend,
                                             const struct km_derivation *derivation,
                                             Kml__Metadata *const *heads, size_t n, Kml__Object *ret,
-                                            CK_RV *ret_rv)
+                                            struct km_error *error)
 {
     struct router *r = of(backend);
     struct km_backend *home = derivation->base ? home_of(r, derivation->base) : r->builtin;
 
-    if (!is_there(home))
+    if (!home)
         return KM_BE_ELSEWHERE;
     if (derivation->other && derivation->other->seal.len > 0 &&
         home_of(r, derivation->other) != home) {
-        km_backend_set_reason(
-            "one of the two keys is an HSM's, the other one the built-in back end's");
-        *ret_rv = CKR_KEY_HANDLE_INVALID;
+        km_error_set(error,
+                     "one of the two keys is an HSM's, the other one the built-in back end's");
+        error->rv = CKR_KEY_HANDLE_INVALID;
         return KM_BE_UNSUPPORTED;
     }
 
-    return heard(r, home, home->ops->derive(home, derivation, heads, n, ret, ret_rv));
+    return heard(r, home, home->ops->derive(home, derivation, heads, n, ret, error));
 }
 
 static enum km_backend_result router_wrap(struct km_backend *backend, const Kml__Object *with,
                                           const Kml__Object *key, const struct km_mech *mech,
                                           const Kmw__Mechanism *param, uint8_t **ret,
-                                          size_t *ret_len, CK_RV *ret_rv)
+                                          size_t *ret_len, struct km_error *error)
 {
     struct router *r = of(backend);
     struct km_backend *home = km_seal_is_hsm(&with->seal) ? r->hsm : home_of(r, key);
 
-    if (!is_there(home))
+    if (!home)
         return KM_BE_ELSEWHERE;
     if (home == r->hsm && with->seal.len > 0 && !km_seal_is_hsm(&with->seal)) {
-        km_backend_set_reason(
+        km_error_set(
+            error,
             "a key of an HSM is wrapped there, and the wrapping key is the built-in back end's");
-        *ret_rv = CKR_KEY_NOT_WRAPPABLE;
+        error->rv = CKR_KEY_NOT_WRAPPABLE;
         return KM_BE_UNSUPPORTED;
     }
 
-    return heard(r, home, home->ops->wrap(home, with, key, mech, param, ret, ret_len, ret_rv));
+    return heard(r, home, home->ops->wrap(home, with, key, mech, param, ret, ret_len, error));
 }
 
 static enum km_backend_result router_unwrap(struct km_backend *backend, const Kml__Object *with,
                                             const struct km_mech *mech, const Kmw__Mechanism *param,
                                             const ProtobufCBinaryData *wrapped,
                                             Kml__Metadata *metadata, Kml__Object *ret,
-                                            CK_RV *ret_rv)
+                                            struct km_error *error)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_of(r, with);
 
-    return is_there(home)
-               ? heard(r, home,
-                       home->ops->unwrap(home, with, mech, param, wrapped, metadata, ret, ret_rv))
-               : KM_BE_ELSEWHERE;
+    return home ? heard(r, home,
+                        home->ops->unwrap(home, with, mech, param, wrapped, metadata, ret, error))
+                : KM_BE_ELSEWHERE;
 }
 
 static enum km_backend_result
 router_encapsulate(struct km_backend *backend, const Kml__Object *public_key,
                    const struct km_mech *mech, const Kmw__Mechanism *param, Kml__Metadata *metadata,
-                   Kml__Object *ret, uint8_t **ret_ciphertext, size_t *ret_len, CK_RV *ret_rv)
+                   Kml__Object *ret, uint8_t **ret_ciphertext, size_t *ret_len,
+                   struct km_error *error)
 {
     struct km_backend *builtin = of(backend)->builtin;
 
     return builtin->ops->encapsulate(builtin, public_key, mech, param, metadata, ret,
-                                     ret_ciphertext, ret_len, ret_rv);
+                                     ret_ciphertext, ret_len, error);
 }
 
 static enum km_backend_result
 router_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
                    const struct km_mech *mech, const Kmw__Mechanism *param,
                    const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata, Kml__Object *ret,
-                   CK_RV *ret_rv)
+                   struct km_error *error)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_of(r, private_key);
 
-    return is_there(home) ? heard(r, home,
-                                  home->ops->decapsulate(home, private_key, mech, param, ciphertext,
-                                                         metadata, ret, ret_rv))
-                          : KM_BE_ELSEWHERE;
+    return home ? heard(r, home,
+                        home->ops->decapsulate(home, private_key, mech, param, ciphertext, metadata,
+                                               ret, error))
+                : KM_BE_ELSEWHERE;
 }
 
 static void router_forget(struct km_backend *backend, const Kml__Object *object)

@@ -82,25 +82,26 @@ static bool is_pending(void *arg, const Kml__Object *record)
 static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Metadata *metadata,
                                   Kml__Object *ret)
 {
+    struct km_error error = {0};
     const struct round *round = arg;
     struct km_mover *mover = round->mover;
 
     if (mover->stop)
         return KM_REWRAP_STOP;
 
-    enum km_backend_result result = km_hsm_rewrap(mover->hsm, old, metadata, ret);
+    enum km_backend_result result = km_hsm_rewrap(mover->hsm, old, metadata, ret, &error);
     if (result ==
         KM_BE_ELSEWHERE) /* the set was made in another HSM, whose server moves the keys */
         return KM_REWRAP_STOP;
     if (result == KM_BE_BAD_RECORD) {
         KM_LOG_LIMITED(KM_LOG_ERROR, "a key stays under key set %u: %s", km_hsm_set_of(old),
-                       km_backend_reason());
+                       error.reason);
         return KM_REWRAP_SKIP;
     }
 
     if (result != KM_BE_OK || !is_proven(mover, ret)) {
         km_log(KM_LOG_WARN, "no key can be wrapped under key set %u now: %s", round->set,
-               km_backend_reason());
+               error.reason);
         return KM_REWRAP_STOP;
     }
 

@@ -134,10 +134,11 @@ static bool is_outdated(void *arg, const Kml__Object *record)
 
 static bool have_same_secret(struct km_backend *backend, const Kml__Object *a, const Kml__Object *b)
 {
+    struct km_error error = {0};
     struct km_secret secret_a = KM_SECRET_EMPTY;
     struct km_secret secret_b = KM_SECRET_EMPTY;
-    bool is_same = backend->ops->reveal(backend, a, &secret_a) == KM_BE_OK &&
-                   backend->ops->reveal(backend, b, &secret_b) == KM_BE_OK &&
+    bool is_same = backend->ops->reveal(backend, a, &secret_a, &error) == KM_BE_OK &&
+                   backend->ops->reveal(backend, b, &secret_b, &error) == KM_BE_OK &&
                    km_secret_equal(&secret_a, &secret_b);
 
     km_secret_free(&secret_a);
@@ -148,6 +149,7 @@ static bool have_same_secret(struct km_backend *backend, const Kml__Object *a, c
 static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Metadata *metadata,
                                   Kml__Object *ret)
 {
+    struct km_error error = {0};
     struct slice *slice = arg;
     struct km_backend *backend = slice->backend;
     char id[KM_HEX_SIZE(KM_ID_LEN)];
@@ -157,7 +159,7 @@ static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Metada
     else if (km_now_ms() >= slice->end_ms)
         return KM_REWRAP_STOP;
 
-    if (backend->ops->reseal(backend, old, metadata, ret) != KM_BE_OK ||
+    if (backend->ops->reseal(backend, old, metadata, ret, &error) != KM_BE_OK ||
         !have_same_secret(backend, old, ret)) {
         KM_LOG_LIMITED(KM_LOG_ERROR,
                        "cannot reseal object %s; the old master key is kept until that succeeds or "

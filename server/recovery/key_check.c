@@ -92,17 +92,16 @@ enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHead *hea
 }
 
 static enum km_backend_result try_builtin(struct km_backend *builtin, uint64_t class,
-                                          const Kml__Object *record)
+                                          const Kml__Object *record, struct km_error *error)
 {
     struct km_secret value = KM_SECRET_EMPTY;
     struct km_loaded *key = NULL;
     enum km_backend_result result;
-    CK_RV rv;
 
     if (class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY)
-        result = km_builtin_load(builtin, record, &key, &rv);
+        result = km_builtin_load(builtin, record, &key, error);
     else
-        result = builtin->ops->reveal(builtin, record, &value);
+        result = builtin->ops->reveal(builtin, record, &value, error);
 
     km_loaded_release(key);
     km_secret_free(&value);
@@ -135,6 +134,7 @@ static void print_key(const char *verdict, struct km_store *store, const struct 
 
 static bool check_record(void *arg, const struct km_object *object)
 {
+    struct km_error error = {0};
     struct check *check = arg;
     const Kml__Object record = km_object_record(object);
     bool needs_hsm = km_seal_is_hsm(&record.seal);
@@ -147,10 +147,10 @@ static bool check_record(void *arg, const struct km_object *object)
     }
 
     struct km_backend *backend = needs_hsm ? check->hsm : check->builtin;
-    km_backend_set_reason(NULL);
 
-    enum km_backend_result result =
-        needs_hsm ? km_hsm_prove(backend, &record) : try_builtin(backend, object->class, &record);
+    enum km_backend_result result = needs_hsm
+                                        ? km_hsm_prove(backend, &record, &error)
+                                        : try_builtin(backend, object->class, &record, &error);
 
     if (result == KM_BE_OK) {
         check->counts.working++;
@@ -161,7 +161,7 @@ static bool check_record(void *arg, const struct km_object *object)
                   "it was destroyed, or only other HSMs hold it");
     } else {
         check->counts.unusable++;
-        print_key("unusable", check->store, object, km_backend_reason());
+        print_key("unusable", check->store, object, error.reason);
     }
 
     backend->ops->forget(backend, &record);

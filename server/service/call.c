@@ -144,9 +144,11 @@ static const char *refusal_reason(CK_RV rv)
     }
 }
 
-enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result, CK_RV rv)
+enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result,
+                             const struct km_error *error)
 {
-    const char *why = km_backend_reason();
+    const char *why = error ? error->reason : "";
+    CK_RV rv = error ? error->rv : CKR_OK;
 
     switch (result) {
     case KM_BE_OK:
@@ -398,12 +400,12 @@ void km_call_reset(struct km_call *call)
     call->is_audited = call->row->flags & KM_ROW_AUDITED;
 }
 
-enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result result, CK_RV rv,
-                                  const Kml__Object *records)
+enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result result,
+                                  const Kml__Object *records, const struct km_error *error)
 {
     bool is_owned = true;
 
-    KM_STEP(km_call_backend(call, result, rv));
+    KM_STEP(km_call_backend(call, result, error));
     for (size_t i = 0; i < call->n_drafts; i++) {
         is_owned &= km_call_own(call, records[i].metadata.data, records[i].metadata.len);
         is_owned &= km_call_own(call, records[i].seal.data, records[i].seal.len);

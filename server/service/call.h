@@ -222,12 +222,14 @@ enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, 
 enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what);
 /* Answers with the policy's denial, and notes its rule for the audit log. */
 enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decision);
-/* KM_FLOW_CONTINUE for KM_BE_OK; otherwise answers with what the back end's `result` and `rv` mean
+/* KM_FLOW_CONTINUE for KM_BE_OK; otherwise answers with what the back end's `result` and `error` (which
+ * may be NULL) mean
  * to the client. */
-enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result, CK_RV rv);
+enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result,
+                             const struct km_error *error);
 /* As km_call_backend. On success the call takes the memory of `records`, one for each draft. */
-enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result result, CK_RV rv,
-                                  const Kml__Object *records);
+enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result result,
+                                  const Kml__Object *records, const struct km_error *error);
 /* Returns why the master key, the audit log or the back end prevents key use (static), or NULL. Any
  * thread. */
 const char *km_service_fault(struct km_service *service);

@@ -57,12 +57,13 @@ enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *bod
 
 static void clear(struct km_service *service, const Kml__Object *object)
 {
+    struct km_error error = {0};
     struct km_backend *hsm = km_router_hsm(service->backend);
-    if (hsm && km_hsm_destroy(hsm, object) != KM_BE_OK)
+    if (hsm && km_hsm_destroy(hsm, object, &error) != KM_BE_OK)
         KM_LOG_LIMITED(KM_LOG_WARN,
                        "a key that is gone stays in this server's HSM until `keymoot hsm orphans "
                        "--remove`: %s",
-                       km_backend_reason());
+                       error.reason);
 }
 
 void km_hsm_destroy_removed(struct km_service *service, const struct km_object *object)

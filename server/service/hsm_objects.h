@@ -23,6 +23,7 @@ enum km_flow km_call_name_hsm_object(struct km_call *call, const Kmw__HsmObject 
 enum km_flow km_call_require_hsm(struct km_call *call);
 
 /* As km_call_backend, for a request that no other server can answer: a failure keeps its reason. */
-enum km_flow km_call_local_hsm_result(struct km_call *call, enum km_backend_result result);
+enum km_flow km_call_local_hsm_result(struct km_call *call, enum km_backend_result result,
+                             struct km_error *error);
 
 #endif

@@ -171,7 +171,7 @@ static enum km_flow compute_tag(struct km_call *call, const ProtobufCBinaryData 
     struct km_backend *backend = call->service->backend;
 
     return km_call_backend(
-        call, backend->ops->mac(backend, "session", blob->data, blob->len - TAG_LEN, ret), CKR_OK);
+        call, backend->ops->mac(backend, "session", blob->data, blob->len - TAG_LEN, ret), NULL);
 }
 
 enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *object,

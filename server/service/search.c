@@ -61,11 +61,12 @@ static void build_query(const struct km_call *call, const Kmw__Template *templat
 static bool has_sealed_value(struct km_call *call, const struct km_object *object,
                              const ProtobufCBinaryData *value, struct km_arena *scratch)
 {
+    struct km_error error = {0};
     struct km_backend *backend = call->service->backend;
     Kml__Object record = km_object_record(object);
     struct km_secret packed = KM_SECRET_EMPTY;
 
-    if (backend->ops->reveal(backend, &record, &packed) != KM_BE_OK)
+    if (backend->ops->reveal(backend, &record, &packed, &error) != KM_BE_OK)
         return false;
 
     Kmw__Template *secrets = kmw__template__unpack(&scratch->allocator, packed.len, packed.data);

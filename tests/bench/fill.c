@@ -70,7 +70,7 @@ static Kml__Object first_objects[2];
 
 static void make_first(void)
 {
-    CK_RV rv;
+    struct km_error error = {0};
 
     first_public = make_metadata(CKO_PUBLIC_KEY);
     first_private = make_metadata(CKO_PRIVATE_KEY);
@@ -78,7 +78,7 @@ static void make_first(void)
     for (int i = 0; i < 2; i++)
         kml__object__init(&first_objects[i]);
     need(backend->ops->generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), first_public, first_private,
-                                &first_objects[0], &first_objects[1], &rv) == KM_BE_OK,
+                                &first_objects[0], &first_objects[1], &error) == KM_BE_OK,
          "the back end makes no key");
 }
 
@@ -100,6 +100,7 @@ static Kml__Metadata *another(const Kml__Metadata *first, unsigned number)
 /* Pairs first .. first + n - 1 as one packed command. */
 static uint8_t *make_command(unsigned first, unsigned n, size_t *ret_len)
 {
+    struct km_error error = {0};
     Kml__Object objects[2 * PER_COMMAND];
     Kml__Object *list[2 * PER_COMMAND];
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
@@ -115,7 +116,8 @@ static uint8_t *make_command(unsigned first, unsigned n, size_t *ret_len)
         }
 
         need(km_metadata_pack(public, &objects[2 * i].metadata) == KM_OK, "out of memory");
-        need(backend->ops->reseal(backend, &first_objects[1], private, list[2 * i + 1]) == KM_BE_OK,
+        need(backend->ops->reseal(backend, &first_objects[1], private, list[2 * i + 1], &error) ==
+                 KM_BE_OK,
              "the back end does not seal");
         kml__metadata__free_unpacked(public, NULL);
         kml__metadata__free_unpacked(private, NULL);

@@ -46,10 +46,10 @@ static void count_forget(struct km_backend *backend, const Kml__Object *object)
 
 static enum km_backend_result import(struct km_backend *backend, Kml__Metadata *metadata,
                                      Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
-                                     CK_RV *ret_rv)
+                                     struct km_error *error)
 {
     return atomic_load(&kit_is_short) ? KM_BE_NO_MEMORY
-                                      : builtin->import(backend, metadata, secrets, n, ret, ret_rv);
+                                      : builtin->import(backend, metadata, secrets, n, ret, error);
 }
 
 /* --- a link to nobody --- */

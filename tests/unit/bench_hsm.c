@@ -45,10 +45,10 @@ static uint64_t now_ns(void)
 
 static void sign_there(const struct run *run)
 {
-    CK_RV rv;
+    struct km_error error = {0};
 
-    if (hsm_sign(backend, run->object, run->type, &rv) != KM_BE_OK)
-        fail_msg("%s", km_backend_reason());
+    if (hsm_sign(backend, run->object, run->type, &error) != KM_BE_OK)
+        fail_msg("%s", error.reason);
 }
 
 static void sign_here(const struct run *run, CK_SESSION_HANDLE session)

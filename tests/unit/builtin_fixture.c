@@ -44,14 +44,14 @@ void make_pair(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kml__Obje
 {
     Kml__Metadata *public_metadata = NULL;
     Kml__Metadata *metadata = NULL;
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     assert_int_equal(generate(public_template, type, CKO_PUBLIC_KEY, &public_metadata), CKR_OK);
     assert_int_equal(generate(TMPL(A_STR(CKA_LABEL, "key"), A_BOOL(CKA_TOKEN, 1)), type,
                               CKO_PRIVATE_KEY, &metadata),
                      CKR_OK);
     assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata,
-                                            public, private, &rv),
+                                            public, private, &error),
                      KM_BE_OK);
     kml__metadata__free_unpacked(public_metadata, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
@@ -71,6 +71,7 @@ void make_rsa(CK_ULONG bits, Kml__Object *public, Kml__Object *private)
 
 CK_RV import(Kmw__Template *t, Kml__Object *ret)
 {
+    struct km_error error = {0};
     Kml__Metadata *metadata = NULL;
     Kml__Attr **secrets = NULL;
     size_t n = 0;
@@ -80,7 +81,8 @@ CK_RV import(Kmw__Template *t, Kml__Object *ret)
     if (rv != CKR_OK)
         return rv;
 
-    result = backend->ops->import(backend, metadata, secrets, n, ret, &rv);
+    result = backend->ops->import(backend, metadata, secrets, n, ret, &error);
+    rv = error.rv;
     assert_true(result == (rv == CKR_OK ? KM_BE_OK : KM_BE_ARG));
     km_template_secrets_free(secrets, n);
     kml__metadata__free_unpacked(metadata, NULL);
@@ -89,6 +91,7 @@ CK_RV import(Kmw__Template *t, Kml__Object *ret)
 
 CK_RV use_key(const Kml__Object *object, struct call *c)
 {
+    struct km_error error = {0};
     Kmw__Use use = KMW__USE__INIT;
     enum km_backend_result result;
     const char *reason;
@@ -113,7 +116,9 @@ CK_RV use_key(const Kml__Object *object, struct call *c)
     if (rv != CKR_OK)
         return rv;
 
-    result = backend->ops->use(backend, object, km_mech(c->type), &use, &c->out, &c->out_len, &rv);
+    result =
+        backend->ops->use(backend, object, km_mech(c->type), &use, &c->out, &c->out_len, &error);
+    rv = error.rv;
     if (result == KM_BE_BAD_RECORD)
         return CKR_DEVICE_ERROR;
 

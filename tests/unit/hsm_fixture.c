@@ -39,7 +39,7 @@ int hsm_begin(char **argv)
 }
 
 enum km_backend_result hsm_sign(struct km_backend *backend, const Kml__Object *key,
-                                CK_MECHANISM_TYPE type, CK_RV *ret_rv)
+                                CK_MECHANISM_TYPE type, struct km_error *error)
 {
     static Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
     Kmw__Use use = KMW__USE__INIT;
@@ -49,7 +49,7 @@ enum km_backend_result hsm_sign(struct km_backend *backend, const Kml__Object *k
 
     use.mechanism = &mechanism;
     use.data = (ProtobufCBinaryData){32, (uint8_t *)(uintptr_t)"01234567890123456789012345678901"};
-    result = backend->ops->use(backend, key, km_mech(type), &use, &out, &len, ret_rv);
+    result = backend->ops->use(backend, key, km_mech(type), &use, &out, &len, error);
     free(out);
     return result;
 }

@@ -31,6 +31,6 @@ struct km_backend *hsm_open(const struct hsm *hsm, struct km_backend *builtin);
 void hsm_wait(struct km_backend *backend, enum km_hsm_state state);
 /* One signature over a fixed digest, which is thrown away. */
 enum km_backend_result hsm_sign(struct km_backend *backend, const Kml__Object *key,
-                                CK_MECHANISM_TYPE type, CK_RV *ret_rv);
+                                CK_MECHANISM_TYPE type, struct km_error *error);
 
 #endif

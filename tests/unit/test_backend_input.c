@@ -43,12 +43,12 @@ static void generate_pair(CK_MECHANISM_TYPE type, Kmw__Template *template, Kml__
 {
     Kml__Metadata *public_metadata = NULL;
     Kml__Metadata *metadata = NULL;
-    CK_RV rv;
+    struct km_error error = {0};
 
     assert_int_equal(generate(template, type, CKO_PUBLIC_KEY, &public_metadata), CKR_OK);
     assert_int_equal(generate(TMPL(ALL_USES), type, CKO_PRIVATE_KEY, &metadata), CKR_OK);
     assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata,
-                                            ret_public, ret, &rv),
+                                            ret_public, ret, &error),
                      KM_BE_OK);
 
     kml__metadata__free_unpacked(public_metadata, NULL);
@@ -108,7 +108,7 @@ static void assert_harmless(enum km_backend_result result, const struct km_mech 
     Kml__Object next;
 
     if (result != KM_BE_OK && result != KM_BE_ARG && result != KM_BE_UNSUPPORTED)
-        fail_msg("%s with %zu bytes: result %d: %s", mech->name, len, result, km_backend_reason());
+        fail_msg("%s with %zu bytes: result %d", mech->name, len, result);
 
     import_secret(CKK_AES, &next);
     object_free(&next);
@@ -150,31 +150,25 @@ static const Kml__Object *key_for(const struct km_mech *mech)
     return mech->key_type == CKK_AES ? &aes : &hmac;
 }
 
-struct outcome {
-    CK_RV rv;
-    char reason[256];
-};
-
 /* Frees `template`. Signs with the result if it is an RSA key, which an HSM may accept unchecked.
  */
-static struct outcome unwrap(CK_MECHANISM_TYPE type, ProtobufCBinaryData wrapped,
-                             Kmw__Template *template)
+static struct km_error unwrap(CK_MECHANISM_TYPE type, ProtobufCBinaryData wrapped,
+                              Kmw__Template *template)
 {
     const struct km_mech *mech = km_mech(type);
     Kmw__Mechanism param = param_for(mech);
     Kml__Object object = KML__OBJECT__INIT;
     Kml__Metadata *metadata = NULL;
-    struct outcome outcome;
+    struct km_error outcome = {0};
     enum km_backend_result result;
 
     assert_int_equal(new_metadata(template, KM_PHASE_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
-    km_backend_set_reason(NULL);
     result = backend->ops->unwrap(backend, key_for(mech), mech, &param, &wrapped, metadata, &object,
-                                  &outcome.rv);
-    snprintf(outcome.reason, sizeof(outcome.reason), "%s", km_backend_reason());
+                                  &outcome);
     assert_harmless(result, mech, wrapped.len);
     if (result == KM_BE_OK && metadata->key_type == CKK_RSA)
-        assert_harmless(hsm_sign(backend, &object, CKM_RSA_PKCS, &(CK_RV){0}), mech, wrapped.len);
+        assert_harmless(hsm_sign(backend, &object, CKM_RSA_PKCS, &(struct km_error){0}), mech,
+                        wrapped.len);
 
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&object);
@@ -182,13 +176,13 @@ static struct outcome unwrap(CK_MECHANISM_TYPE type, ProtobufCBinaryData wrapped
 }
 
 /* Encrypts `plaintext` by the mechanism `by` and unwraps the result by `type`. */
-static struct outcome unwrap_plaintext(CK_MECHANISM_TYPE by, CK_MECHANISM_TYPE type,
-                                       ProtobufCBinaryData plaintext, Kmw__Template *template)
+static struct km_error unwrap_plaintext(CK_MECHANISM_TYPE by, CK_MECHANISM_TYPE type,
+                                        ProtobufCBinaryData plaintext, Kmw__Template *template)
 {
     struct call call = {
         .type = by, .op = ENCRYPT, .data = plaintext, .mechanism = param_for(km_mech(by))};
     struct km_backend *tested = backend;
-    struct outcome outcome;
+    struct km_error outcome;
 
     backend = builtin;
     assert_int_equal(use_key(km_mech(by)->key_type == CKK_RSA ? &rsa_public : &aes_twin, &call),
@@ -205,22 +199,21 @@ static CK_RV unwrap_value(ProtobufCBinaryData value, Kmw__Template *template)
     return unwrap_plaintext(CKM_AES_KEY_WRAP_KWP, CKM_AES_KEY_WRAP_KWP, value, template).rv;
 }
 
-static CK_RV derive(const struct km_derivation *derivation, CK_ULONG len)
+static struct km_error derive(const struct km_derivation *derivation, CK_ULONG len)
 {
     Kml__Object object = KML__OBJECT__INIT;
     Kml__Metadata *metadata = NULL;
-    CK_RV rv;
+    struct km_error error = {0};
 
     assert_int_equal(new_metadata(TMPL(SECRET(CKK_GENERIC_SECRET), A_ULONG(CKA_VALUE_LEN, len)),
                                   KM_PHASE_DERIVE, derivation->mech->type, CKO_SECRET_KEY,
                                   &metadata, NULL, NULL),
                      CKR_OK);
-    km_backend_set_reason(NULL);
-    (void)backend->ops->derive(backend, derivation, &metadata, 1, &object, &rv);
+    (void)backend->ops->derive(backend, derivation, &metadata, 1, &object, &error);
 
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&object);
-    return rv;
+    return error;
 }
 
 /* --- both back ends --- */
@@ -244,13 +237,14 @@ static void use_with_every_length(const struct km_mech *mech, Kmw__Use__Operatio
     for (size_t i = 0; i < COUNT(lengths); i++) {
         uint8_t *out = NULL;
         size_t out_len;
-        CK_RV rv;
+        struct km_error error = {0};
 
         use.data = BYTES(filler, lengths[i]);
         if (operation == VERIFY)
             use.signature = use.data;
-        assert_harmless(backend->ops->use(backend, key_for(mech), mech, &use, &out, &out_len, &rv),
-                        mech, lengths[i]);
+        assert_harmless(
+            backend->ops->use(backend, key_for(mech), mech, &use, &out, &out_len, &error), mech,
+            lengths[i]);
         free(out);
     }
 }
@@ -410,13 +404,13 @@ static void wrap_by_every_mechanism(const Kml__Object *key, size_t len)
         Kmw__Mechanism param = param_for(mech);
         ProtobufCBinaryData out = {0, NULL};
         const char *reason;
-        CK_RV rv;
+        struct km_error error = {0};
 
         if (km_mech_check_param(mech, CKF_WRAP, &param, &reason) != CKR_OK)
             continue;
 
         assert_harmless(
-            backend->ops->wrap(backend, with, key, mech, &param, &out.data, &out.len, &rv), mech,
+            backend->ops->wrap(backend, with, key, mech, &param, &out.data, &out.len, &error), mech,
             len);
         free(out.data);
     }
@@ -441,11 +435,11 @@ static void wrapping_and_deriving_any_length_is_harmless(void **state)
         object_free(&key);
 
         param.shared_data = BYTES(filler, 16 * len);
-        assert_int_equal(derive(&derivation, len), CKR_OK);
+        assert_int_equal(derive(&derivation, len).rv, CKR_OK);
     }
 }
 
-static void assert_same_refusal(struct outcome a, struct outcome b)
+static void assert_same_refusal(struct km_error a, struct km_error b)
 {
     assert_int_not_equal(a.rv, CKR_OK);
     assert_int_equal(a.rv, b.rv);
@@ -466,7 +460,7 @@ static void bad_padding_is_refused_like_a_bad_key(void **state)
         CK_MECHANISM_TYPE type = rows[i].padded;
 
         /* A private key, since implicit rejection may yield a secret key of the right length. */
-        struct outcome bad_padding =
+        struct km_error bad_padding =
             unwrap_plaintext(rows[i].raw, type, BYTES(filler, 48), TMPL(PRIVATE(CKK_EC)));
 
         for (size_t k = 0; k < COUNT(wrong); k++) {
@@ -498,7 +492,7 @@ static void authenticated_unwrapping_never_truncates(void **state)
             for (int is_readable = 0; is_readable < 2; is_readable++) {
                 Kmw__Template *template = TMPL(SECRET(CKK_GENERIC_SECRET),
                                                A_ULONG(CKA_VALUE_LEN, len), READABLE(is_readable));
-                struct outcome outcome =
+                struct km_error outcome =
                     unwrap_plaintext(types[i], types[i], BYTES(filler, 32), template);
 
                 assert_int_equal(outcome.rv, len == 32 ? CKR_OK : CKR_TEMPLATE_INCONSISTENT);
@@ -519,12 +513,14 @@ static void ecdh_refuses_a_point_off_the_curve(void **state)
 
     param.kdf = CKD_NULL;
     param.public_data = km_metadata_find(peer, CKA_EC_POINT)->value;
-    assert_int_equal(derive(&derivation, 32), CKR_OK);
+    assert_int_equal(derive(&derivation, 32).rv, CKR_OK);
 
     param.public_data.data[param.public_data.len - 1] ^= 1;
-    assert_int_equal(derive(&derivation, 32), CKR_MECHANISM_PARAM_INVALID);
+
+    struct km_error error = derive(&derivation, 32);
+    assert_int_equal(error.rv, CKR_MECHANISM_PARAM_INVALID);
     if (backend != builtin)
-        assert_non_null(strstr(km_backend_reason(), "curve"));
+        assert_non_null(strstr(error.reason, "curve"));
     kml__metadata__free_unpacked(peer, NULL);
 }
 
@@ -541,24 +537,24 @@ static void fingerprint_by(enum route route, ProtobufCBinaryData input, Kmw__Tem
     Kml__Object old = KML__OBJECT__INIT;
     Kml__Object key = KML__OBJECT__INIT;
     Kml__Metadata *metadata = NULL;
-    CK_RV rv;
+    struct km_error error = {0};
 
     assert_int_equal(new_metadata(template, KM_PHASE_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
     if (route == BY_RESEAL) /* a key from before there were fingerprints */
         assert_int_equal(
-            backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &old, &rv),
+            backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &old, &error),
             KM_BE_OK);
 
     assert_int_equal(km_metadata_bytes(&metadata->material, "", KM_MATERIAL_WANTED), KM_OK);
     if (route == BY_RESEAL) {
-        assert_int_equal(backend->ops->reseal(backend, &old, metadata, &key), KM_BE_OK);
+        assert_int_equal(backend->ops->reseal(backend, &old, metadata, &key, &error), KM_BE_OK);
     } else if (route == BY_UNWRAP) {
         assert_int_equal(
-            backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &key, &rv),
+            backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &key, &error),
             KM_BE_OK);
     } else {
         param.shared_data = input;
-        assert_int_equal(backend->ops->derive(backend, &derivation, &metadata, 1, &key, &rv),
+        assert_int_equal(backend->ops->derive(backend, &derivation, &metadata, 1, &key, &error),
                          KM_BE_OK);
     }
 
@@ -627,8 +623,8 @@ static void a_stray_key_does_not_truncate_a_concatenation(void **state)
     (void)state;
 
     param.shared_data = BYTES(filler, 63);
-    assert_int_equal(derive(&derivation, 63 + 32), CKR_OK);
-    assert_int_equal(derive(&derivation, 63 + 32 + 1), CKR_KEY_SIZE_RANGE);
+    assert_int_equal(derive(&derivation, 63 + 32).rv, CKR_OK);
+    assert_int_equal(derive(&derivation, 63 + 32 + 1).rv, CKR_KEY_SIZE_RANGE);
 }
 
 /* Decoding this would compute g^x mod p with numbers of 40,000 bits. */
@@ -642,7 +638,7 @@ static void a_huge_dsa_key_is_not_decoded(void **state)
     static const size_t number_lens[] = {4999, 4999, 4994};
     uint8_t der[16000];
     size_t len = 0;
-    struct outcome outcome;
+    struct km_error outcome;
 
     (void)state;
 

@@ -55,6 +55,7 @@ static void no_byte_of_head_or_seal_can_change(void **state)
 
 static void a_new_head_needs_and_gets_a_new_seal(void **state)
 {
+    struct km_error error = {0};
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object old = KML__OBJECT__INIT;
     Kml__Object new = KML__OBJECT__INIT;
@@ -71,7 +72,7 @@ static void a_new_head_needs_and_gets_a_new_seal(void **state)
     metadata = metadata_of(&old);
     assert_int_equal(km_template_set(metadata, t, false, &next, &reason), CKR_OK);
     assert_int_equal(next->version, 2);
-    assert_int_equal(backend->ops->reseal(backend, &old, next, &new), KM_BE_OK);
+    assert_int_equal(backend->ops->reseal(backend, &old, next, &new, &error), KM_BE_OK);
     assert_int_equal(use_key(&new, &c), CKR_OK);
     assert_true(openssl_verifies(&public, "SHA256", "m", c.out, c.out_len, -1));
     free(c.out);
@@ -80,7 +81,7 @@ static void a_new_head_needs_and_gets_a_new_seal(void **state)
     assert_int_equal(use_key(&mixed, &c), CKR_DEVICE_ERROR);
     old.seal.data[40] ^= 1;
     object_free(&new);
-    assert_int_equal(backend->ops->reseal(backend, &old, next, &new), KM_BE_BAD_RECORD);
+    assert_int_equal(backend->ops->reseal(backend, &old, next, &new, &error), KM_BE_BAD_RECORD);
     backend->ops->forget(backend, &old);
     kmw__template__free_unpacked(t, NULL);
     kml__metadata__free_unpacked(metadata, NULL);

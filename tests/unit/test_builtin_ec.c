@@ -49,6 +49,7 @@ static void ecdsa_signs_on_every_curve(void **state)
 
 static void ec_keys_are_taken_in_and_shown_again(void **state)
 {
+    struct km_error error = {0};
     uint8_t d[32];
     struct km_secret secret = KM_SECRET_EMPTY;
     Kml__Object object = KML__OBJECT__INIT;
@@ -66,7 +67,7 @@ static void ec_keys_are_taken_in_and_shown_again(void **state)
     assert_int_equal(use_key(&object, &c), CKR_OK);
     assert_true(openssl_verifies(&object, "SHA256", "m", c.out, c.out_len, -1));
     free(c.out);
-    assert_int_equal(backend->ops->reveal(backend, &object, &secret), KM_BE_OK);
+    assert_int_equal(backend->ops->reveal(backend, &object, &secret, &error), KM_BE_OK);
     revealed = kmw__template__unpack(NULL, secret.len, secret.data);
     assert_int_equal(revealed->n_attrs, 1);
     assert_int_equal(revealed->attrs[0]->value.len, 32);

@@ -69,10 +69,11 @@ static void make(const struct row *row, Kml__Object *public, Kml__Object *privat
 
 static Kmw__Template *reveal(const Kml__Object *object)
 {
+    struct km_error error = {0};
     struct km_secret secret = KM_SECRET_EMPTY;
     Kmw__Template *t;
 
-    assert_int_equal(backend->ops->reveal(backend, object, &secret), KM_BE_OK);
+    assert_int_equal(backend->ops->reveal(backend, object, &secret, &error), KM_BE_OK);
     t = kmw__template__unpack(NULL, secret.len, secret.data);
     assert_non_null(t);
     km_secret_free(&secret);

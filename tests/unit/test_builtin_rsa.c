@@ -230,6 +230,7 @@ static void bring_rsa(struct brought *b, unsigned bits)
 
 static void rsa_keys_are_taken_in_with_and_without_primes(void **state)
 {
+    struct km_error error = {0};
     struct brought b;
     struct km_secret secret = KM_SECRET_EMPTY;
     Kmw__Template *revealed;
@@ -256,7 +257,7 @@ static void rsa_keys_are_taken_in_with_and_without_primes(void **state)
     assert_int_equal(use_key(&without, &c), CKR_OK);
     assert_true(openssl_verifies(&with, "SHA256", "m", c.out, c.out_len, -1));
     free(c.out);
-    assert_int_equal(backend->ops->reveal(backend, &without, &secret), KM_BE_OK);
+    assert_int_equal(backend->ops->reveal(backend, &without, &secret, &error), KM_BE_OK);
     revealed = kmw__template__unpack(NULL, secret.len, secret.data);
     assert_non_null(revealed);
     assert_int_equal(revealed->n_attrs, 6);

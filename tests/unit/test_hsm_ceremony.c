@@ -140,7 +140,7 @@ static void a_key_made_in_one_hsm_works_in_the_other(void **state)
     at_a = backend = hsm_open(&a, builtin);
     at_b = hsm_open(&b, builtin);
     make_ec(P256_OID, 10, &public, &private);
-    assert_int_equal(km_hsm_prove(at_b, &private), KM_BE_OK);
+    assert_int_equal(km_hsm_prove(at_b, &private, &error), KM_BE_OK);
     check_signs(at_b, &public, &private);
     check_signs(at_a, &public, &private);
     at_a->ops->close(at_a);
@@ -174,24 +174,27 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
     at_b = hsm_open(&b, builtin);
     metadata = metadata_of(&private);
     metadata->version++;
-    assert_int_equal(km_hsm_rewrap(at_a, &private, metadata, &moved), KM_BE_OK);
+    assert_int_equal(km_hsm_rewrap(at_a, &private, metadata, &moved, &error), KM_BE_OK);
     assert_int_equal(km_hsm_set_of(&moved), 2);
     check_signs(at_a, &public, &moved);
-    assert_int_equal(km_hsm_prove(at_b, &moved), KM_BE_ELSEWHERE); /* it has not got the set yet */
-    assert_non_null(strstr(km_backend_reason(), "no key set 2"));
+    assert_int_equal(km_hsm_prove(at_b, &moved, &error),
+                     KM_BE_ELSEWHERE); /* it has not got the set yet */
+    assert_non_null(strstr(error.reason, "no key set 2"));
     bring_sets(&a, &b, false, 1); /* while its server runs */
-    WAIT_UNTIL(km_hsm_prove(at_b, &moved) == KM_BE_OK);
+    WAIT_UNTIL(km_hsm_prove(at_b, &moved, &error) == KM_BE_OK);
     check_signs(at_b, &public, &moved);
 
     km_hsm_status(at_a, &status);
     listed = status.sets;
-    assert_int_equal(km_hsm_retire(at_a, &listed), KM_BE_OK); /* nothing is listed as retired */
+    assert_int_equal(km_hsm_retire(at_a, &listed, &error),
+                     KM_BE_OK); /* nothing is listed as retired */
     listed.sets[0].is_retired = true;
     listed.sets[1].checks[KM_KR_SECRET][0] ^= 1;
-    assert_int_equal(km_hsm_retire(at_a, &listed), KM_BE_ARG); /* the HSM has another set 2 */
-    assert_int_equal(km_hsm_prove(at_a, &private), KM_BE_OK);
+    assert_int_equal(km_hsm_retire(at_a, &listed, &error),
+                     KM_BE_ARG); /* the HSM has another set 2 */
+    assert_int_equal(km_hsm_prove(at_a, &private, &error), KM_BE_OK);
     listed.sets[1].checks[KM_KR_SECRET][0] ^= 1;
-    assert_int_equal(km_hsm_retire(at_a, &listed), KM_BE_OK);
+    assert_int_equal(km_hsm_retire(at_a, &listed, &error), KM_BE_OK);
 
     backend = at_a;
     make_ec(P256_OID, 10, &next_public, &next);
@@ -206,7 +209,7 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
     assert_int_equal(km_keyset_list_newest(&status.sets), 2);
     assert_int_equal(status.sets.n, 1);
     check_signs(at_a, &public, &moved);
-    assert_int_equal(km_hsm_prove(at_a, &private), KM_BE_ELSEWHERE);
+    assert_int_equal(km_hsm_prove(at_a, &private, &error), KM_BE_ELSEWHERE);
     at_a->ops->close(at_a);
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&public);
@@ -220,7 +223,7 @@ static size_t count_transport_keys(const struct hsm *hsm)
     Kmw__HsmListReply *page = NULL;
     size_t n = 0;
 
-    assert_int_equal(km_hsm_list(opened, 0, NULL, &page), KM_BE_OK);
+    assert_int_equal(km_hsm_list(opened, 0, NULL, &page, &error), KM_BE_OK);
     for (size_t i = 0; i < page->n_objects; i++)
         n += km_creator_of(hsm->conf.cluster, page->objects[i], NULL) == KM_CREATOR_TRANSPORT;
 

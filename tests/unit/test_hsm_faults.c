@@ -25,9 +25,9 @@ static char bad_library[256];
 
 static enum km_backend_result sign(struct km_backend *at, const Kml__Object *key)
 {
-    CK_RV rv;
+    struct km_error error = {0};
 
-    return hsm_sign(at, key, CKM_ECDSA, &rv);
+    return hsm_sign(at, key, CKM_ECDSA, &error);
 }
 
 static unsigned restarts(void)
@@ -59,6 +59,7 @@ static void move_token(bool is_away)
 /* The key is loaded, and SoftHSMv2 would go on signing with it. */
 static void an_hsm_that_is_away_is_out_until_it_returns(void **state)
 {
+    struct km_error error = {0};
     Kml__Object public = KML__OBJECT__INIT, private = KML__OBJECT__INIT,
                 other_public = KML__OBJECT__INIT, other = KML__OBJECT__INIT;
 
@@ -73,8 +74,8 @@ static void an_hsm_that_is_away_is_out_until_it_returns(void **state)
         move_token(true);
         hsm_wait(backend, KM_HSM_UNAVAILABLE);
         assert_int_equal(backend->ops->probe(backend), KM_BE_GONE);
-        assert_int_equal(sign(backend, &private), KM_BE_GONE);
-        assert_true(km_backend_reason()[0] != '\0');
+        assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &error), KM_BE_GONE);
+        assert_true(error.reason[0] != '\0');
         wait_for_restart();
         move_token(false);
         hsm_wait(backend, KM_HSM_UP);
@@ -102,14 +103,13 @@ static struct km_backend *open_bad(const char *how)
 }
 
 /* A key pair that is thrown away. */
-static enum km_backend_result try_pair(void)
+static enum km_backend_result try_pair(struct km_error *error)
 {
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object private = KML__OBJECT__INIT;
     Kml__Metadata *public_metadata = NULL;
     Kml__Metadata *metadata = NULL;
     enum km_backend_result result;
-    CK_RV rv;
 
     assert_int_equal(generate(TMPL(A_STR(CKA_EC_PARAMS, P256_OID)), CKM_EC_KEY_PAIR_GEN,
                               CKO_PUBLIC_KEY, &public_metadata),
@@ -118,7 +118,7 @@ static enum km_backend_result try_pair(void)
         generate(TMPL(A_BOOL(CKA_TOKEN, 1)), CKM_EC_KEY_PAIR_GEN, CKO_PRIVATE_KEY, &metadata),
         CKR_OK);
     result = backend->ops->generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), public_metadata,
-                                    metadata, &public, &private, &rv);
+                                    metadata, &public, &private, error);
     kml__metadata__free_unpacked(public_metadata, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&public);
@@ -136,6 +136,7 @@ static void set_flags(const char *path, CK_FLAGS flags)
 /* Such a token goes on signing for who is logged in; only its flags tell. */
 static void a_locked_or_read_only_hsm_is_out_until_that_is_over(void **state)
 {
+    struct km_error error = {0};
     static const struct {
         CK_FLAGS flag;
         const char *reason;
@@ -157,19 +158,24 @@ static void a_locked_or_read_only_hsm_is_out_until_that_is_over(void **state)
         hsm_wait(backend, KM_HSM_UNAVAILABLE);
         wait_for_restart(); /* the next processes find it so, too */
         assert_int_equal(backend->ops->probe(backend), KM_BE_GONE);
-        assert_non_null(strstr(km_backend_reason(), cases[i].reason));
+
+        struct km_hsm_status status;
+        km_hsm_status(backend, &status);
+        assert_non_null(strstr(status.reason, cases[i].reason));
         set_flags(path, 0);
         hsm_wait(backend, KM_HSM_UP);
-        assert_int_equal(try_pair(), KM_BE_OK);
+        assert_int_equal(try_pair(&error), KM_BE_OK);
     }
 
     set_flags(path, CKF_WRITE_PROTECTED);
-    assert_int_equal(try_pair(), KM_BE_GONE); /* who comes before the probe goes elsewhere, too */
+    assert_int_equal(try_pair(&error),
+                     KM_BE_GONE); /* who comes before the probe goes elsewhere, too */
     backend->ops->close(backend);
 }
 
 static void a_library_that_lies_is_not_believed(void **state)
 {
+    struct km_error error = {0};
     static const char *const lies[] = {
         "BAD_HSM=lie 3200",     /* half a pair */
         "BAD_HSM=lie 1000",     /* done, without a key */
@@ -183,8 +189,8 @@ static void a_library_that_lies_is_not_believed(void **state)
         softhsm_through(&liar, bad_library, lies[i]);
         liar.conf.sessions = 1;
         backend = hsm_open(&liar, builtin);
-        assert_int_equal(try_pair(), KM_BE_GONE);
-        assert_non_null(strstr(km_backend_reason(), "not what it was asked for"));
+        assert_int_equal(try_pair(&error), KM_BE_GONE);
+        assert_non_null(strstr(error.reason, "not what it was asked for"));
         backend->ops->close(backend);
     }
 }
@@ -326,13 +332,13 @@ struct meanwhile {
 static void *sign_meanwhile(void *arg)
 {
     struct meanwhile *m = arg;
-    CK_RV rv;
+    struct km_error error = {0};
 
     while (!atomic_load(&m->stops)) {
-        enum km_backend_result result = hsm_sign(backend, m->key, CKM_SHA256_RSA_PKCS, &rv);
+        enum km_backend_result result = hsm_sign(backend, m->key, CKM_SHA256_RSA_PKCS, &error);
         m->n_good += result == KM_BE_OK;
-        m->n_bad += result != KM_BE_OK &&
-                    !strstr(km_backend_reason(), "busy"); /* the program tries again */
+        m->n_bad +=
+            result != KM_BE_OK && !strstr(error.reason, "busy"); /* the program tries again */
     }
 
     return NULL;
@@ -382,11 +388,13 @@ struct load {
 
 static void *run_load(void *arg)
 {
+    struct km_error error = {0};
     struct load *load = arg;
     unsigned seed = (unsigned)(uintptr_t)&seed;
 
     while (!atomic_load(&load->stops)) {
-        enum km_backend_result result = sign(backend, &load->keys[(size_t)rand_r(&seed) % load->n]);
+        enum km_backend_result result =
+            hsm_sign(backend, &load->keys[(size_t)rand_r(&seed) % load->n], CKM_ECDSA, &error);
         atomic_fetch_add(result == KM_BE_OK     ? &load->good
                          : result == KM_BE_GONE ? &load->gone
                                                 : &load->bad,
@@ -394,7 +402,7 @@ static void *run_load(void *arg)
         if (result == KM_BE_GONE)
             usleep(5000);
         else if (result != KM_BE_OK)
-            print_message("%d: %s\n", result, km_backend_reason());
+            print_message("%d: %s\n", result, error.reason);
     }
 
     return NULL;
@@ -417,13 +425,13 @@ struct posted {
 };
 
 static void on_used(struct km_hsm_later *base, enum km_backend_result result, uint8_t *data,
-                    size_t len, CK_RV rv)
+                    size_t len, const struct km_error *error)
 {
     struct load *load = ((struct posted *)base)->load;
 
-    atomic_fetch_add(result == KM_BE_OK && len == 64 && rv == CKR_OK ? &load->good
-                     : result == KM_BE_GONE                          ? &load->gone
-                                                                     : &load->bad,
+    atomic_fetch_add(result == KM_BE_OK && len == 64 && error->rv == CKR_OK ? &load->good
+                     : result == KM_BE_GONE                                 ? &load->gone
+                                                                            : &load->bad,
                      1);
     free(data);
 }

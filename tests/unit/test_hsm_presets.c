@@ -16,7 +16,7 @@ static void make_and_sign(CK_MECHANISM_TYPE type)
 {
     Kml__Object public = KML__OBJECT__INIT;
     Kml__Object private = KML__OBJECT__INIT;
-    CK_RV rv;
+    struct km_error error = {0};
 
     if (type == CKM_ECDSA_SHA256)
         make_ec(P256_OID, 10, &public, &private);
@@ -25,9 +25,9 @@ static void make_and_sign(CK_MECHANISM_TYPE type)
 
     check_signature(&public, &private, type, 0, 0, -1);
     private.seal.data[1] ^= 1; /* the tag */
-    assert_int_equal(hsm_sign(backend, &private, type, &rv), KM_BE_BAD_RECORD);
+    assert_int_equal(hsm_sign(backend, &private, type, &error), KM_BE_BAD_RECORD);
     private.seal.data[1] ^= 1;
-    assert_int_equal(km_hsm_destroy(backend, &private), KM_BE_OK);
+    assert_int_equal(km_hsm_destroy(backend, &private, &error), KM_BE_OK);
     object_free(&public);
     object_free(&private);
 }
@@ -36,14 +36,14 @@ static void make_aes(void)
 {
     Kml__Object object = KML__OBJECT__INIT;
     Kml__Metadata *metadata = NULL;
-    CK_RV rv;
+    struct km_error error = {0};
 
     assert_int_equal(
         generate(TMPL(A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_ENCRYPT, 1)),
                  CKM_AES_KEY_GEN, CKO_SECRET_KEY, &metadata),
         CKR_OK);
     assert_int_equal(backend->ops->generate(backend, km_mech(CKM_AES_KEY_GEN), NULL, metadata, NULL,
-                                            &object, &rv),
+                                            &object, &error),
                      KM_BE_OK);
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&object);

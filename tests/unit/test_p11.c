@@ -43,7 +43,7 @@ static void no_byte_of_a_record_can_change(void **state)
                 cut;
     Kml__Metadata *metadata;
     char id[33];
-    CK_RV rv;
+    struct km_error error = {0};
 
     (void)state;
 
@@ -52,34 +52,34 @@ static void no_byte_of_a_record_can_change(void **state)
 
     for (size_t i = 0; i < 16; i++)
         snprintf(id + 2 * i, 3, "%02x", metadata->id.data[i]);
-    assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &rv), KM_BE_OK);
+    assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &error), KM_BE_OK);
 
     for (size_t i = 0; i < private.seal.len; i++) {
         private.seal.data[i] ^= 0x10;
-        enum km_backend_result result = hsm_sign(backend, &private, CKM_ECDSA, &rv);
+        enum km_backend_result result = hsm_sign(backend, &private, CKM_ECDSA, &error);
 
         /* a record that names another key set may be one of another HSM */
         assert_true(result == KM_BE_BAD_RECORD || (result == KM_BE_ELSEWHERE && i > 32 && i < 40));
-        assert_non_null(strstr(km_backend_reason(), id)); /* it says which key */
+        assert_non_null(strstr(error.reason, id)); /* it says which key */
         private.seal.data[i] ^= 0x10;
     }
 
     for (size_t i = 0; i < private.metadata.len; i++) {
         private.metadata.data[i] ^= 0x01;
-        assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &rv), KM_BE_BAD_RECORD);
-        assert_non_null(strstr(km_backend_reason(), "the record of key"));
+        assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &error), KM_BE_BAD_RECORD);
+        assert_non_null(strstr(error.reason, "the record of key"));
         private.metadata.data[i] ^= 0x01;
     }
 
     for (size_t len = 1; len < private.seal.len; len += 5) {
         cut = private;
         cut.seal.len = len;
-        assert_int_equal(hsm_sign(backend, &cut, CKM_ECDSA, &rv), KM_BE_BAD_RECORD);
+        assert_int_equal(hsm_sign(backend, &cut, CKM_ECDSA, &error), KM_BE_BAD_RECORD);
     }
 
     bare.metadata = private.metadata; /* and a private key is never taken for a public one */
-    assert_int_not_equal(hsm_sign(backend, &bare, CKM_ECDSA, &rv), KM_BE_OK);
-    assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &rv), KM_BE_OK);
+    assert_int_not_equal(hsm_sign(backend, &bare, CKM_ECDSA, &error), KM_BE_OK);
+    assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &error), KM_BE_OK);
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&public);
     object_free(&private);
@@ -99,8 +99,7 @@ static void import_at(struct km_backend *at, Kmw__Template *t, Kml__Object *ret)
 
     backend = at;
     rv = import(t, ret);
-    if (rv != CKR_OK)
-        fail_msg("0x%lx: %s", rv, km_backend_reason());
+    assert_int_equal(rv, CKR_OK);
     backend = before;
 }
 
@@ -170,6 +169,7 @@ static void secret_keys_compute_what_they_do_elsewhere(void **state)
 
 static void imported_keys_sign_in_the_hsm(void **state)
 {
+    struct km_error error = {0};
     Kml__Object object = KML__OBJECT__INIT;
     struct call c = {.type = CKM_ECDSA_SHA256, .op = SIGN, .data = TEXT("m")};
     uint8_t d[32] = {[31] = 5};
@@ -183,7 +183,7 @@ static void imported_keys_sign_in_the_hsm(void **state)
               &object);
     assert_int_equal(use_key(&object, &c), CKR_OK);
     assert_true(openssl_verifies(&object, "SHA256", "m", c.out, c.out_len, -1));
-    assert_int_equal(km_hsm_prove(backend, &object), KM_BE_OK);
+    assert_int_equal(km_hsm_prove(backend, &object, &error), KM_BE_OK);
     free(c.out);
     object_free(&object);
 }
@@ -199,7 +199,7 @@ static void a_new_head_gets_a_new_tag_and_the_old_one_fits_no_more(void **state)
     Kml__Metadata *metadata;
     Kml__Metadata *next = NULL;
     const char *reason;
-    CK_RV rv;
+    struct km_error error = {0};
     Kmw__Template *t = TMPL(A_STR(CKA_LABEL, "renamed"));
 
     (void)state;
@@ -207,11 +207,11 @@ static void a_new_head_gets_a_new_tag_and_the_old_one_fits_no_more(void **state)
     make_ec(P256_OID, 10, &public, &old);
     metadata = metadata_of(&old);
     assert_int_equal(km_template_set(metadata, t, false, &next, &reason), CKR_OK);
-    assert_int_equal(backend->ops->reseal(backend, &old, next, &new), KM_BE_OK);
+    assert_int_equal(backend->ops->reseal(backend, &old, next, &new, &error), KM_BE_OK);
     check_signature(&public, &new, CKM_ECDSA_SHA256, 0, 0, -1);
     mixed = old;
     mixed.metadata = new.metadata;
-    assert_int_equal(hsm_sign(backend, &mixed, CKM_ECDSA, &rv), KM_BE_BAD_RECORD);
+    assert_int_equal(hsm_sign(backend, &mixed, CKM_ECDSA, &error), KM_BE_BAD_RECORD);
     backend->ops->forget(backend, &old);
     kmw__template__free_unpacked(t, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
@@ -223,6 +223,7 @@ static void a_new_head_gets_a_new_tag_and_the_old_one_fits_no_more(void **state)
 
 static void equal_secrets_have_the_same_material(void **state)
 {
+    struct km_error error = {0};
     static const char a[] = "0123456789abcdef0123456789abcdef",
                       b[] = "0123456789abcdef0123456789abcdeg";
     uint8_t found[3][KM_MATERIAL_LEN];
@@ -237,7 +238,7 @@ static void equal_secrets_have_the_same_material(void **state)
         import_at(backend, i < 2 ? TMPL(SECRET(CKK_AES, a)) : TMPL(SECRET(CKK_AES, b)), &old);
         metadata = metadata_of(&old);
         assert_int_equal(km_metadata_bytes(&metadata->material, "", KM_MATERIAL_WANTED), KM_OK);
-        assert_int_equal(backend->ops->reseal(backend, &old, metadata, &new), KM_BE_OK);
+        assert_int_equal(backend->ops->reseal(backend, &old, metadata, &new, &error), KM_BE_OK);
         struct km_material material =
             km_material_of(CKO_SECRET_KEY, new.metadata.data, new.metadata.len);
         assert_int_equal(material.len, KM_MATERIAL_LEN);
@@ -256,12 +257,12 @@ static void make_pair_for(CK_MECHANISM_TYPE type, Kmw__Template *public_template
 {
     Kml__Metadata *public_metadata = NULL;
     Kml__Metadata *metadata = NULL;
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     assert_int_equal(generate(public_template, type, CKO_PUBLIC_KEY, &public_metadata), CKR_OK);
     assert_int_equal(generate(t, type, CKO_PRIVATE_KEY, &metadata), CKR_OK);
     assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata,
-                                            public, private, &rv),
+                                            public, private, &error),
                      KM_BE_OK);
     kml__metadata__free_unpacked(public_metadata, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
@@ -281,7 +282,7 @@ static void ecdh_gives_the_same_secret_as_elsewhere(void **state)
     struct km_secret a = KM_SECRET_EMPTY;
     struct km_secret b = KM_SECRET_EMPTY;
     struct call c = {.type = CKM_AES_CMAC, .op = SIGN, .data = TEXT("m")};
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     (void)state;
 
@@ -308,17 +309,17 @@ static void ecdh_gives_the_same_secret_as_elsewhere(void **state)
     point = metadata_of(&peer_public);
     param.public_data = km_metadata_find(point, CKA_EC_POINT)->value;
     d.base = &private;
-    assert_int_equal(backend->ops->derive(backend, &d, &heads[0], 1, &readable, &rv), KM_BE_OK);
-    assert_int_equal(backend->ops->derive(backend, &d, &heads[1], 1, &kept, &rv), KM_BE_OK);
+    assert_int_equal(backend->ops->derive(backend, &d, &heads[0], 1, &readable, &error), KM_BE_OK);
+    assert_int_equal(backend->ops->derive(backend, &d, &heads[1], 1, &kept, &error), KM_BE_OK);
     kml__metadata__free_unpacked(point, NULL);
     point = metadata_of(&public);
     param.public_data = km_metadata_find(point, CKA_EC_POINT)->value;
     d.base = &peer;
-    assert_int_equal(builtin->ops->derive(builtin, &d, &heads[2], 1, &theirs, &rv), KM_BE_OK);
+    assert_int_equal(builtin->ops->derive(builtin, &d, &heads[2], 1, &theirs, &error), KM_BE_OK);
     assert_string_equal(heads[0]->backend, "builtin");
     assert_string_equal(heads[1]->backend, "hsm");
-    assert_int_equal(builtin->ops->reveal(builtin, &readable, &a), KM_BE_OK);
-    assert_int_equal(builtin->ops->reveal(builtin, &theirs, &b), KM_BE_OK);
+    assert_int_equal(builtin->ops->reveal(builtin, &readable, &a, &error), KM_BE_OK);
+    assert_int_equal(builtin->ops->reveal(builtin, &theirs, &b, &error), KM_BE_OK);
     assert_int_equal(a.len, b.len);
     assert_memory_equal(a.data, b.data, a.len);
     compare(&theirs, &kept, c);
@@ -352,7 +353,7 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
     struct km_secret value = KM_SECRET_EMPTY;
     ProtobufCBinaryData wrapped = {0, NULL};
     Kml__Metadata *heads[3] = {NULL};
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     (void)state;
 
@@ -366,7 +367,7 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
               &there);
     import_at(builtin, TMPL(SECRET(CKK_AES, "fedcba9876543210fedcba98")), &key);
     assert_int_equal(
-        builtin->ops->wrap(builtin, &here, &key, mech, &none, &wrapped.data, &wrapped.len, &rv),
+        builtin->ops->wrap(builtin, &here, &key, mech, &none, &wrapped.data, &wrapped.len, &error),
         KM_BE_OK);
 
     for (int i = 0; i < 2; i++) {
@@ -377,28 +378,28 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
     }
 
     assert_int_equal(
-        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[0], &kept, &rv),
+        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[0], &kept, &error),
         KM_BE_OK);
     assert_int_equal(km_metadata_ulong(heads[0], CKA_VALUE_LEN, 0), 24);
     compare(&key, &kept, c);
     assert_int_equal(
-        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[1], &readable, &rv),
+        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[1], &readable, &error),
         KM_BE_OK);
     assert_string_equal(heads[1]->backend, "builtin");
-    assert_int_equal(builtin->ops->reveal(builtin, &readable, &value), KM_BE_OK);
+    assert_int_equal(builtin->ops->reveal(builtin, &readable, &value, &error), KM_BE_OK);
     km_secret_free(&value);
     wrapped.data[9] ^= 1;
     assert_int_equal(
-        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[0], &taken, &rv),
+        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[0], &taken, &error),
         KM_BE_ARG);
-    assert_int_equal(rv, CKR_WRAPPED_KEY_INVALID);
+    assert_int_equal(error.rv, CKR_WRAPPED_KEY_INVALID);
     free(wrapped.data);
 
     backend = builtin;
     make_rsa(2048, &public, &rsa);
     backend = hsm_backend;
     assert_int_equal(
-        builtin->ops->wrap(builtin, &here, &rsa, mech, &none, &wrapped.data, &wrapped.len, &rv),
+        builtin->ops->wrap(builtin, &here, &rsa, mech, &none, &wrapped.data, &wrapped.len, &error),
         KM_BE_OK);
     assert_int_equal(
         new_metadata(TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_RSA),
@@ -406,7 +407,7 @@ static void the_hsm_unwraps_what_others_wrapped(void **state)
                      KM_PHASE_UNWRAP, 0, 0, &heads[2], NULL, NULL),
         CKR_OK);
     assert_int_equal(
-        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[2], &taken, &rv),
+        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, heads[2], &taken, &error),
         KM_BE_OK);
     check_signature(&public, &taken, CKM_SHA256_RSA_PKCS, 0, 0, -1);
     free(wrapped.data);
@@ -441,11 +442,11 @@ static void unwrap_at(struct km_backend *at, const Kml__Object *with, CK_MECHANI
                       Kmw__Template *t, Kml__Object *ret)
 {
     Kml__Metadata *metadata = NULL;
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     assert_int_equal(new_metadata(t, KM_PHASE_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
-    if (at->ops->unwrap(at, with, km_mech(type), param, wrapped, metadata, ret, &rv) != KM_BE_OK)
-        fail_msg("0x%lx: %s", rv, km_backend_reason());
+    if (at->ops->unwrap(at, with, km_mech(type), param, wrapped, metadata, ret, &error) != KM_BE_OK)
+        fail_msg("0x%lx: %s", error.rv, error.reason);
     kml__metadata__free_unpacked(metadata, NULL);
 }
 
@@ -474,15 +475,15 @@ static void an_extractable_key_leaves_the_hsm_wrapped_and_comes_back(void **stat
                     back = KML__OBJECT__INIT, there = KML__OBJECT__INIT;
         struct km_backend *hsm_backend = backend;
         ProtobufCBinaryData wrapped = {0, NULL};
-        CK_RV rv = CKR_OK;
+        struct km_error error = {0};
         make_pair_for(CKM_EC_KEY_PAIR_GEN,
                       TMPL(A_BYTES(CKA_EC_PARAMS, curves[i].oid, curves[i].len)),
                       TMPL(A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)),
                       &public, &private);
         check_signature(&public, &private, CKM_ECDSA_SHA256, 0, 0, -1);
         if (backend->ops->wrap(backend, &wraps, &private, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
-                               &wrapped.data, &wrapped.len, &rv) != KM_BE_OK)
-            fail_msg("0x%lx: %s", rv, km_backend_reason());
+                               &wrapped.data, &wrapped.len, &error) != KM_BE_OK)
+            fail_msg("0x%lx: %s", error.rv, error.reason);
 
         unwrap_at(backend, &unwraps, CKM_AES_KEY_WRAP_KWP, &none, &wrapped, TAKEN_EC, &back);
         check_signature(&public, &back, CKM_ECDSA_SHA256, 0, 0,
@@ -509,7 +510,7 @@ static void an_unwrapped_key_that_may_not_sign_has_its_public_half(void **state)
                 private = KML__OBJECT__INIT, back = KML__OBJECT__INIT;
     Kmw__Mechanism none = KMW__MECHANISM__INIT;
     ProtobufCBinaryData wrapped = {0, NULL};
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     (void)state;
 
@@ -518,7 +519,7 @@ static void an_unwrapped_key_that_may_not_sign_has_its_public_half(void **state)
     make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)),
                   TMPL(A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)), &public, &private);
     assert_int_equal(backend->ops->wrap(backend, &wraps, &private, km_mech(CKM_AES_KEY_WRAP_KWP),
-                                        &none, &wrapped.data, &wrapped.len, &rv),
+                                        &none, &wrapped.data, &wrapped.len, &error),
                      KM_BE_OK);
     unwrap_at(backend, &unwraps, CKM_AES_KEY_WRAP_KWP, &none, &wrapped,
               TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC),
@@ -532,8 +533,8 @@ static void an_unwrapped_key_that_may_not_sign_has_its_public_half(void **state)
     assert_true(info->value.len > 0);
     assert_memory_equal(info->value.data, km_metadata_find(after, CKA_PUBLIC_KEY_INFO)->value.data,
                         info->value.len);
-    assert_int_equal(km_hsm_prove(backend, &back), KM_BE_OK);
-    assert_int_not_equal(hsm_sign(backend, &back, CKM_ECDSA, &rv), KM_BE_OK);
+    assert_int_equal(km_hsm_prove(backend, &back, &error), KM_BE_OK);
+    assert_int_not_equal(hsm_sign(backend, &back, CKM_ECDSA, &error), KM_BE_OK);
     kml__metadata__free_unpacked(before, NULL);
     kml__metadata__free_unpacked(after, NULL);
     free(wrapped.data);
@@ -552,7 +553,7 @@ static void keys_go_from_the_hsm_to_the_holder_of_an_rsa_key(void **state)
     struct km_backend *hsm_backend = backend;
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
     ProtobufCBinaryData wrapped = {0, NULL};
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     (void)state;
 
@@ -570,8 +571,8 @@ static void keys_go_from_the_hsm_to_the_holder_of_an_rsa_key(void **state)
                       TMPL(A_BOOL(CKA_UNWRAP, 1), A_BOOL(CKA_TOKEN, 1)), &to, &at);
         backend = hsm_backend;
         if (backend->ops->wrap(backend, &to, &private, km_mech(CKM_RSA_AES_KEY_WRAP), &param,
-                               &wrapped.data, &wrapped.len, &rv) != KM_BE_OK)
-            fail_msg("0x%lx: %s", rv, km_backend_reason());
+                               &wrapped.data, &wrapped.len, &error) != KM_BE_OK)
+            fail_msg("0x%lx: %s", error.rv, error.reason);
 
         unwrap_at(i == 0 ? builtin : backend, &at, CKM_RSA_AES_KEY_WRAP, &param, &wrapped, TAKEN_EC,
                   i == 0 ? &there : &back);
@@ -599,7 +600,7 @@ static void a_key_of_the_hsm_wraps_keys_from_outside(void **state)
     Kmw__Mechanism none = KMW__MECHANISM__INIT;
     ProtobufCBinaryData wrapped = {0, NULL};
     struct call c = {.type = CKM_AES_CMAC, .op = SIGN, .data = TEXT("m")};
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     (void)state;
 
@@ -607,7 +608,7 @@ static void a_key_of_the_hsm_wraps_keys_from_outside(void **state)
     new_kek(backend, CKA_UNWRAP, &unwraps);
     import_at(builtin, TMPL(SECRET(CKK_AES, "fedcba9876543210fedcba98")), &key);
     assert_int_equal(backend->ops->wrap(backend, &wraps, &key, km_mech(CKM_AES_KEY_WRAP), &none,
-                                        &wrapped.data, &wrapped.len, &rv),
+                                        &wrapped.data, &wrapped.len, &error),
                      KM_BE_OK);
     unwrap_at(backend, &unwraps, CKM_AES_KEY_WRAP, &none, &wrapped,
               TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
@@ -643,7 +644,7 @@ static void data_encrypted_by_a_key_of_the_hsm_is_a_new_key(void **state)
             Kml__Object base = KML__OBJECT__INIT;
             struct km_derivation d = {.base = &base, .mech = km_mech(type), .param = &param};
             Kml__Metadata *metadata = NULL;
-            CK_RV rv = CKR_OK;
+            struct km_error error = {0};
             import_at(at[i],
                       TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
                            A_BYTES(CKA_VALUE, value, 32), A_BOOL(CKA_DERIVE, 1),
@@ -654,8 +655,8 @@ static void data_encrypted_by_a_key_of_the_hsm_is_a_new_key(void **state)
                                   A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1)),
                              KM_PHASE_DERIVE, type, CKO_SECRET_KEY, &metadata, NULL, NULL),
                 CKR_OK);
-            if (at[i]->ops->derive(at[i], &d, &metadata, 1, &made[i], &rv) != KM_BE_OK)
-                fail_msg("0x%lx: %s", rv, km_backend_reason());
+            if (at[i]->ops->derive(at[i], &d, &metadata, 1, &made[i], &error) != KM_BE_OK)
+                fail_msg("0x%lx: %s", error.rv, error.reason);
 
             kml__metadata__free_unpacked(metadata, NULL);
             object_free(&base);
@@ -680,7 +681,7 @@ static void a_key_that_was_extractable_can_never_leave_again(void **state)
     const char *reason;
     uint8_t *out = NULL;
     size_t len = 0;
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     (void)state;
 
@@ -689,13 +690,13 @@ static void a_key_that_was_extractable_can_never_leave_again(void **state)
                   &public, &old);
     metadata = metadata_of(&old);
     assert_int_equal(km_template_set(metadata, t, false, &next, &reason), CKR_OK);
-    assert_int_equal(backend->ops->reseal(backend, &old, next, &new), KM_BE_OK);
+    assert_int_equal(backend->ops->reseal(backend, &old, next, &new, &error), KM_BE_OK);
     check_signature(&public, &new, CKM_ECDSA_SHA256, 0, 0, -1);
     new_kek(backend, CKA_WRAP, &wraps);
     assert_int_equal(backend->ops->wrap(backend, &wraps, &new, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
-                                        &out, &len, &rv),
+                                        &out, &len, &error),
                      KM_BE_DENIED); /* by the HSM, whatever the service thinks */
-    assert_int_equal(rv, CKR_KEY_UNEXTRACTABLE);
+    assert_int_equal(error.rv, CKR_KEY_UNEXTRACTABLE);
     kmw__template__free_unpacked(t, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
     kml__metadata__free_unpacked(next, NULL);
@@ -714,7 +715,7 @@ static void refuse(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kmw__
     Kml__Object private = KML__OBJECT__INIT;
     Kml__Metadata *public_metadata = NULL;
     Kml__Metadata *metadata = NULL;
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     if (public_template != NULL)
         assert_int_equal(generate(public_template, type, CKO_PUBLIC_KEY, &public_metadata), CKR_OK);
@@ -722,10 +723,10 @@ static void refuse(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kmw__
         generate(t, type, public_metadata != NULL ? CKO_PRIVATE_KEY : CKO_SECRET_KEY, &metadata),
         CKR_OK);
     assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata,
-                                            &public, &private, &rv),
+                                            &public, &private, &error),
                      KM_BE_UNSUPPORTED);
-    if (strstr(km_backend_reason(), why) == NULL)
-        fail_msg("\"%s\" does not say \"%s\"", km_backend_reason(), why);
+    if (strstr(error.reason, why) == NULL)
+        fail_msg("\"%s\" does not say \"%s\"", error.reason, why);
     if (public_metadata != NULL)
         kml__metadata__free_unpacked(public_metadata, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
@@ -782,13 +783,13 @@ static void a_native_key_works_where_the_hsms_cloned_it(void **state)
     other = hsm_open(&second, builtin);
     make_ec(P256_OID, 10, &public, &private);
     check_signature(&public, &private, CKM_ECDSA_SHA256, 0, 0, -1);
-    assert_int_equal(km_hsm_prove(other, &private), KM_BE_ELSEWHERE); /* not cloned yet */
+    assert_int_equal(km_hsm_prove(other, &private, &error), KM_BE_ELSEWHERE); /* not cloned yet */
     snprintf(command, sizeof(command), "cp -r %s/tokens %s/", first.dir, second.dir);
     assert_int_equal(system(command), 0);
-    assert_int_equal(km_hsm_prove(other, &private), KM_BE_OK);
-    assert_int_equal(km_hsm_destroy(other, &private), KM_BE_OK);
-    assert_int_equal(km_hsm_prove(other, &private), KM_BE_ELSEWHERE);
-    assert_int_equal(km_hsm_destroy(other, &private), KM_BE_OK); /* nothing to do */
+    assert_int_equal(km_hsm_prove(other, &private, &error), KM_BE_OK);
+    assert_int_equal(km_hsm_destroy(other, &private, &error), KM_BE_OK);
+    assert_int_equal(km_hsm_prove(other, &private, &error), KM_BE_ELSEWHERE);
+    assert_int_equal(km_hsm_destroy(other, &private, &error), KM_BE_OK); /* nothing to do */
     backend->ops->close(backend);
     other->ops->close(other);
     backend = wrapping;

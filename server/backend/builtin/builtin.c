@@ -53,9 +53,9 @@ static enum km_backend_result result_of(enum km_err err)
     }
 }
 
-static enum km_backend_result answer(CK_RV rv, CK_RV *ret_rv)
+static enum km_backend_result answer(CK_RV rv, struct km_error *error)
 {
-    *ret_rv = rv;
+    error->rv = rv;
     return rv == CKR_OK ? KM_BE_OK : KM_BE_ARG;
 }
 
@@ -186,23 +186,23 @@ const struct km_crypto *km_builtin_crypto(struct km_backend *backend)
 }
 
 enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Object *object,
-                                       struct km_loaded **ret, CK_RV *ret_rv)
+                                       struct km_loaded **ret, struct km_error *error)
 {
     enum km_err err = load(of(backend), object, ret);
 
-    *ret_rv = km_err_rv(err);
+    error->rv = km_err_rv(err);
     return result_of(err);
 }
 
 enum km_backend_result km_builtin_object(struct km_backend *backend, Kml__Metadata *metadata,
                                          const struct km_secret *secret, Kml__Object *ret,
-                                         CK_RV *ret_rv)
+                                         struct km_error *error)
 {
     enum km_err err = km_metadata_string(&metadata->backend, backend->ops->class);
 
     if (err == KM_OK)
         err = make_object(of(backend), metadata, secret, ret);
-    *ret_rv = km_err_rv(err);
+    error->rv = km_err_rv(err);
     return result_of(err);
 }
 
@@ -212,7 +212,7 @@ static enum km_backend_result builtin_generate(struct km_backend *backend,
                                                const struct km_mech *mech,
                                                Kml__Metadata *public_metadata,
                                                Kml__Metadata *metadata, Kml__Object *ret_public,
-                                               Kml__Object *ret_secret, CK_RV *ret_rv)
+                                               Kml__Object *ret_secret, struct km_error *error)
 {
     struct builtin *b = of(backend);
     struct km_secret secret = KM_SECRET_EMPTY;
@@ -221,7 +221,7 @@ static enum km_backend_result builtin_generate(struct km_backend *backend,
     enum km_err err;
 
     if (rv != CKR_OK)
-        return answer(rv, ret_rv);
+        return answer(rv, error);
 
     err = km_metadata_string(&metadata->backend, b->base.ops->class);
     if (err == KM_OK && public_metadata)
@@ -235,32 +235,33 @@ static enum km_backend_result builtin_generate(struct km_backend *backend,
     else
         object_clear(&public_object);
 
-    *ret_rv = km_err_rv(err);
+    error->rv = km_err_rv(err);
     return result_of(err);
 }
 
 static enum km_backend_result builtin_import(struct km_backend *backend, Kml__Metadata *metadata,
                                              Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
-                                             CK_RV *ret_rv)
+                                             struct km_error *error)
 {
     struct builtin *b = of(backend);
     struct km_secret secret = KM_SECRET_EMPTY;
-    CK_RV rv = km_key_import(&b->crypto, metadata, secrets, n, &secret);
+    CK_RV rv = km_key_import(&b->crypto, metadata, secrets, n, &secret, error);
     enum km_err err;
 
     if (rv != CKR_OK)
-        return answer(rv, ret_rv);
+        return answer(rv, error);
 
     err = km_metadata_string(&metadata->backend, b->base.ops->class);
     if (err == KM_OK)
         err = make_object(b, metadata, &secret, ret);
     km_secret_free(&secret);
-    *ret_rv = km_err_rv(err);
+    error->rv = km_err_rv(err);
     return result_of(err);
 }
 
 static enum km_backend_result builtin_reseal(struct km_backend *backend, const Kml__Object *old,
-                                             const Kml__Metadata *metadata, Kml__Object *ret)
+                                             const Kml__Metadata *metadata, Kml__Object *ret,
+                                             struct km_error *error)
 {
     struct builtin *b = of(backend);
     struct km_secret secret = KM_SECRET_EMPTY;
@@ -269,14 +270,17 @@ static enum km_backend_result builtin_reseal(struct km_backend *backend, const K
     if (err == KM_OK)
         err = make_object(b, metadata, &secret, ret);
     km_secret_free(&secret);
+    error->rv = km_err_rv(err);
     return result_of(err);
 }
 
 static enum km_backend_result builtin_reveal(struct km_backend *backend, const Kml__Object *object,
-                                             struct km_secret *ret)
+                                             struct km_secret *ret, struct km_error *error)
 {
-    return result_of(
-        unseal(of(backend), object, ret)); /* what is sealed is the template itself: keyform.c */
+    enum km_err err = unseal(of(backend), object, ret);
+
+    error->rv = km_err_rv(err);
+    return result_of(err);
 }
 
 static km_use_fn *use_fn(const struct km_mech *mech, Kmw__Use__Operation operation)
@@ -313,7 +317,7 @@ CK_RV km_builtin_apply(struct km_backend *backend, struct km_loaded *key,
 
 static enum km_backend_result builtin_use(struct km_backend *backend, const Kml__Object *object,
                                           const struct km_mech *mech, const Kmw__Use *use,
-                                          uint8_t **ret, size_t *ret_len, CK_RV *ret_rv)
+                                          uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
     struct builtin *b = of(backend);
     struct km_loaded *key = NULL;
@@ -326,7 +330,7 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
 
     err = load(b, object, &key);
     if (err != KM_OK) {
-        *ret_rv = km_err_rv(err);
+        error->rv = km_err_rv(err);
         return result_of(err);
     }
 
@@ -341,7 +345,7 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
         *ret_len = out_len;
     }
 
-    return answer(rv, ret_rv);
+    return answer(rv, error);
 }
 
 static void builtin_forget(struct km_backend *backend, const Kml__Object *object)

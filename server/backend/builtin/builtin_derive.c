@@ -18,9 +18,9 @@
 #define BLOCK 16
 #define WRAPPED_MAX 16384 /* bytes; an ML-DSA-87 key has about 5000 */
 
-static enum km_backend_result answer(CK_RV rv, CK_RV *ret_rv)
+static enum km_backend_result answer(CK_RV rv, struct km_error *error)
 {
-    *ret_rv = rv;
+    error->rv = rv;
     return rv == CKR_OK ? KM_BE_OK : KM_BE_ARG;
 }
 
@@ -44,7 +44,7 @@ static size_t wish_of(const struct km_derivation *d, const Kml__Metadata *metada
 /* One key (or data) of `value`. */
 static enum km_backend_result make_one(struct km_backend *backend, Kml__Metadata *metadata,
                                        const struct km_secret *value, Kml__Object *ret,
-                                       CK_RV *ret_rv)
+                                       struct km_error *error)
 {
     struct km_secret sealed = KM_SECRET_EMPTY;
     enum km_backend_result result;
@@ -53,8 +53,8 @@ static enum km_backend_result make_one(struct km_backend *backend, Kml__Metadata
     if (metadata->class_ == CKO_DATA &&
         (metadata->is_session || !metadata->is_private)) { /* the client's, or nobody's secret */
         if (km_metadata_put(metadata, CKA_VALUE, value->data, value->len) != KM_OK)
-            return answer(CKR_DEVICE_MEMORY, ret_rv);
-        return km_builtin_object(backend, metadata, NULL, ret, ret_rv);
+            return answer(CKR_DEVICE_MEMORY, error);
+        return km_builtin_object(backend, metadata, NULL, ret, error);
     }
 
     if (metadata->class_ == CKO_DATA)
@@ -67,9 +67,9 @@ static enum km_backend_result make_one(struct km_backend *backend, Kml__Metadata
     if (rv == CKR_OK)
         rv = km_value_encode(value, &sealed);
     if (rv != CKR_OK)
-        return answer(rv, ret_rv);
+        return answer(rv, error);
 
-    result = km_builtin_object(backend, metadata, &sealed, ret, ret_rv);
+    result = km_builtin_object(backend, metadata, &sealed, ret, error);
     km_secret_free(&sealed);
     return result;
 }
@@ -77,7 +77,7 @@ static enum km_backend_result make_one(struct km_backend *backend, Kml__Metadata
 /* Hands out `bytes` to the heads, one behind the other. */
 static enum km_backend_result share_out(struct km_backend *backend, const struct km_secret *bytes,
                                         const size_t *lens, Kml__Metadata *const *heads, size_t n,
-                                        Kml__Object *ret, CK_RV *ret_rv)
+                                        Kml__Object *ret, struct km_error *error)
 {
     enum km_backend_result result = KM_BE_OK;
     struct km_secret value = KM_SECRET_EMPTY;
@@ -87,14 +87,14 @@ static enum km_backend_result share_out(struct km_backend *backend, const struct
     for (; done < n && result == KM_BE_OK; done++) {
         size_t len = lens[done] > 0 ? lens[done] : bytes->len;
         if (km_secret_new(&value, len) != KM_OK) {
-            result = answer(CKR_DEVICE_MEMORY, ret_rv);
+            result = answer(CKR_DEVICE_MEMORY, error);
             break;
         }
 
         memcpy(value.data, bytes->data + at, len);
         at += len;
         kml__object__init(&ret[done]);
-        result = make_one(backend, heads[done], &value, &ret[done], ret_rv);
+        result = make_one(backend, heads[done], &value, &ret[done], error);
         km_secret_free(&value);
     }
 
@@ -112,30 +112,30 @@ static CK_RV from_password(const struct km_derivation *d, size_t len, struct km_
 
 enum km_backend_result km_builtin_derive(struct km_backend *backend, const struct km_derivation *d,
                                          Kml__Metadata *const *heads, size_t n, Kml__Object *ret,
-                                         CK_RV *ret_rv)
+                                         struct km_error *error)
 {
     struct km_loaded *base = NULL;
     struct km_loaded *other = NULL;
     struct km_secret bytes = KM_SECRET_EMPTY;
     size_t *lens = calloc(n, sizeof(*lens));
-    enum km_backend_result result = lens ? KM_BE_OK : answer(CKR_HOST_MEMORY, ret_rv);
+    enum km_backend_result result = lens ? KM_BE_OK : answer(CKR_HOST_MEMORY, error);
 
     for (size_t i = 0; i < n && result == KM_BE_OK; i++)
         lens[i] = wish_of(d, heads[i]);
 
     for (size_t i = 0; i < n && result == KM_BE_OK; i++)
         if (lens[i] > KM_DERIVED_MAX || (lens[i] == 0 && n > 1))
-            result = answer(lens[i] == 0 ? CKR_TEMPLATE_INCOMPLETE : CKR_KEY_SIZE_RANGE, ret_rv);
+            result = answer(lens[i] == 0 ? CKR_TEMPLATE_INCOMPLETE : CKR_KEY_SIZE_RANGE, error);
     if (result == KM_BE_OK && !d->base)
-        result = answer(from_password(d, lens[0], &bytes), ret_rv);
+        result = answer(from_password(d, lens[0], &bytes), error);
     if (result == KM_BE_OK && d->base)
-        result = km_builtin_load(backend, d->base, &base, ret_rv);
+        result = km_builtin_load(backend, d->base, &base, error);
     if (result == KM_BE_OK && d->other)
-        result = km_builtin_load(backend, d->other, &other, ret_rv);
+        result = km_builtin_load(backend, d->other, &other, error);
     if (result == KM_BE_OK && base)
-        result = answer(km_derive(base, other, d->mech, d->param, lens, n, &bytes), ret_rv);
+        result = answer(km_derive(base, other, d->mech, d->param, lens, n, &bytes), error);
     if (result == KM_BE_OK)
-        result = share_out(backend, &bytes, lens, heads, n, ret, ret_rv);
+        result = share_out(backend, &bytes, lens, heads, n, ret, error);
 
     km_secret_free(&bytes);
     km_loaded_release(base);
@@ -305,16 +305,16 @@ static CK_RV wrap(struct km_backend *backend, struct km_loaded *with, struct km_
 enum km_backend_result km_builtin_wrap(struct km_backend *backend, const Kml__Object *with,
                                        const Kml__Object *key, const struct km_mech *mech,
                                        const Kmw__Mechanism *param, uint8_t **ret, size_t *ret_len,
-                                       CK_RV *ret_rv)
+                                       struct km_error *error)
 {
     struct km_loaded *wrapping = NULL;
     struct km_loaded *target = NULL;
-    enum km_backend_result result = km_builtin_load(backend, with, &wrapping, ret_rv);
+    enum km_backend_result result = km_builtin_load(backend, with, &wrapping, error);
 
     if (result == KM_BE_OK)
-        result = km_builtin_load(backend, key, &target, ret_rv);
+        result = km_builtin_load(backend, key, &target, error);
     if (result == KM_BE_OK)
-        result = answer(wrap(backend, wrapping, target, mech, param, ret, ret_len), ret_rv);
+        result = answer(wrap(backend, wrapping, target, mech, param, ret, ret_len), error);
 
     km_loaded_release(wrapping);
     km_loaded_release(target);
@@ -377,7 +377,8 @@ static CK_RV unwrap_rsa_aes(struct km_backend *backend, struct km_loaded *with,
 enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__Object *with,
                                          const struct km_mech *mech, const Kmw__Mechanism *param,
                                          const ProtobufCBinaryData *wrapped,
-                                         Kml__Metadata *metadata, Kml__Object *ret, CK_RV *ret_rv)
+                                         Kml__Metadata *metadata, Kml__Object *ret,
+                                         struct km_error *error)
 {
     struct km_secret bytes = KM_SECRET_EMPTY;
     struct km_secret sealed = KM_SECRET_EMPTY;
@@ -386,11 +387,11 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
     CK_RV rv;
 
     if (wrapped->len == 0 || wrapped->len > WRAPPED_MAX) {
-        km_backend_set_reason("a wrapped key must be 1 to %d bytes", WRAPPED_MAX);
-        return answer(CKR_WRAPPED_KEY_LEN_RANGE, ret_rv);
+        km_error_set(error, "a wrapped key must be 1 to %d bytes", WRAPPED_MAX);
+        return answer(CKR_WRAPPED_KEY_LEN_RANGE, error);
     }
 
-    result = km_builtin_load(backend, with, &key, ret_rv);
+    result = km_builtin_load(backend, with, &key, error);
     if (result != KM_BE_OK)
         return result;
     if (mech->scheme == KM_MS_RSA_AES_WRAP)
@@ -401,12 +402,12 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
     bool was_decrypted = rv != CKR_WRAPPED_KEY_LEN_RANGE; /* the ciphertext's length is public */
     if (rv == CKR_OK)
         rv = km_key_take(km_builtin_crypto(backend), metadata, &bytes, pads_with_zeros(mech),
-                         &sealed);
+                         &sealed, error);
     if (rv != CKR_OK && was_decrypted && km_unwrap_is_malleable(mech))
-        rv = km_unwrap_refusal();
+        rv = km_unwrap_refusal(error);
 
-    result = rv == CKR_OK ? km_builtin_object(backend, metadata, &sealed, ret, ret_rv)
-                          : answer(rv, ret_rv);
+    result = rv == CKR_OK ? km_builtin_object(backend, metadata, &sealed, ret, error)
+                          : answer(rv, error);
     km_secret_free(&sealed);
     km_secret_free(&bytes);
     km_loaded_release(key);
@@ -417,15 +418,16 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
 
 /* The shared secret becomes a key; ML-KEM's has 32 bytes. */
 static enum km_backend_result make_shared(struct km_backend *backend, struct km_secret *secret,
-                                          Kml__Metadata *metadata, Kml__Object *ret, CK_RV *ret_rv)
+                                          Kml__Metadata *metadata, Kml__Object *ret,
+                                          struct km_error *error)
 {
     CK_ULONG wish = km_metadata_ulong(metadata, CKA_VALUE_LEN, secret->len);
 
     if (wish == 0 || wish > secret->len)
-        return answer(CKR_KEY_SIZE_RANGE, ret_rv);
+        return answer(CKR_KEY_SIZE_RANGE, error);
 
     km_secret_shrink(secret, wish);
-    return make_one(backend, metadata, secret, ret, ret_rv);
+    return make_one(backend, metadata, secret, ret, error);
 }
 
 enum km_backend_result km_builtin_encapsulate(struct km_backend *backend,
@@ -433,7 +435,7 @@ enum km_backend_result km_builtin_encapsulate(struct km_backend *backend,
                                               const struct km_mech *mech,
                                               const Kmw__Mechanism *param, Kml__Metadata *metadata,
                                               Kml__Object *ret, uint8_t **ret_ciphertext,
-                                              size_t *ret_len, CK_RV *ret_rv)
+                                              size_t *ret_len, struct km_error *error)
 {
     struct km_secret secret = KM_SECRET_EMPTY;
     struct km_loaded *key = NULL;
@@ -441,14 +443,14 @@ enum km_backend_result km_builtin_encapsulate(struct km_backend *backend,
     size_t len = 0;
     size_t secret_len = 0;
     uint8_t *ciphertext = NULL;
-    enum km_backend_result result = km_builtin_load(backend, public_key, &key, ret_rv);
+    enum km_backend_result result = km_builtin_load(backend, public_key, &key, error);
 
     (void)mech;
     (void)param;
     if (result != KM_BE_OK)
         return result;
 
-    result = answer(CKR_FUNCTION_FAILED, ret_rv);
+    result = answer(CKR_FUNCTION_FAILED, error);
     ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key->pkey, NULL);
     if (!ctx || EVP_PKEY_encapsulate_init(ctx, NULL) != 1 ||
         EVP_PKEY_encapsulate(ctx, NULL, &len, NULL, &secret_len) != 1)
@@ -459,7 +461,7 @@ enum km_backend_result km_builtin_encapsulate(struct km_backend *backend,
         EVP_PKEY_encapsulate(ctx, ciphertext, &len, secret.data, &secret_len) != 1)
         goto out;
 
-    result = make_shared(backend, &secret, metadata, ret, ret_rv);
+    result = make_shared(backend, &secret, metadata, ret, error);
     if (result == KM_BE_OK) {
         *ret_ciphertext = ciphertext;
         *ret_len = len;
@@ -479,20 +481,20 @@ enum km_backend_result
 km_builtin_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
                        const struct km_mech *mech, const Kmw__Mechanism *param,
                        const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata,
-                       Kml__Object *ret, CK_RV *ret_rv)
+                       Kml__Object *ret, struct km_error *error)
 {
     struct km_secret secret = KM_SECRET_EMPTY;
     struct km_loaded *key = NULL;
     EVP_PKEY_CTX *ctx = NULL;
     size_t len = 0;
-    enum km_backend_result result = km_builtin_load(backend, private_key, &key, ret_rv);
+    enum km_backend_result result = km_builtin_load(backend, private_key, &key, error);
 
     (void)mech;
     (void)param;
     if (result != KM_BE_OK)
         return result;
 
-    result = answer(CKR_WRAPPED_KEY_INVALID, ret_rv);
+    result = answer(CKR_WRAPPED_KEY_INVALID, error);
     ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key->pkey, NULL);
     if (!ctx || EVP_PKEY_decapsulate_init(ctx, NULL) != 1 ||
         EVP_PKEY_decapsulate(ctx, NULL, &len, ciphertext->data, ciphertext->len) != 1 ||
@@ -500,7 +502,7 @@ km_builtin_decapsulate(struct km_backend *backend, const Kml__Object *private_ke
         EVP_PKEY_decapsulate(ctx, secret.data, &len, ciphertext->data, ciphertext->len) != 1)
         goto out;
 
-    result = make_shared(backend, &secret, metadata, ret, ret_rv);
+    result = make_shared(backend, &secret, metadata, ret, error);
 
 out:
     km_secret_free(&secret);

@@ -111,7 +111,8 @@ CK_RV km_key_generate(const struct km_crypto *crypto, const struct km_mech *mech
                       Kml__Metadata *public_metadata, Kml__Metadata *metadata,
                       struct km_secret *ret_secret);
 CK_RV km_key_import(const struct km_crypto *crypto, Kml__Metadata *metadata,
-                    Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret);
+                    Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret,
+                    struct km_error *error);
 /* Completes the heads of a new key pair with what follows from the public key. Errors:
  * km_pubkey_describe's. */
 CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Metadata *public_metadata,
@@ -120,10 +121,10 @@ CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Metadata *public_metadata,
  * CKR_ATTRIBUTE_VALUE_INVALID, CKR_KEY_SIZE_RANGE, CKR_CURVE_NOT_SUPPORTED,
  * CKR_DOMAIN_PARAMS_INVALID, CKR_FUNCTION_FAILED. */
 CK_RV km_pair_build(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
-                    EVP_PKEY **ret);
+                    EVP_PKEY **ret, struct km_error *error);
 /* Whether a key pair from a client is consistent: RSA factors are primes, the public key
  * belongs to the secret. False also for NULL and for numbers too long to check in bounded time. */
-bool km_pair_is_valid(EVP_PKEY *pkey);
+bool km_pair_is_valid(EVP_PKEY *pkey, struct km_error *error);
 /* A number for a secret value: OpenSSL uses its constant-time code for it and wipes its copies.
  * Free with BN_clear_free. NULL: out of memory. */
 BIGNUM *km_secret_bn_new(void);

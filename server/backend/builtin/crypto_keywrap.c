@@ -74,7 +74,7 @@ static CK_RV take_secret(const struct km_crypto *crypto, Kml__Metadata *metadata
 }
 
 /* The right type, of a size that is kept here, and consistent in itself. */
-static CK_RV check_pair(EVP_PKEY *pkey, const Kml__Metadata *metadata)
+static CK_RV check_pair(EVP_PKEY *pkey, const Kml__Metadata *metadata, struct km_error *error)
 {
     const struct km_domain *domain = km_domain_of_pkey(pkey);
     bool is_rsa = EVP_PKEY_is_a(pkey, "RSA");
@@ -87,7 +87,7 @@ static CK_RV check_pair(EVP_PKEY *pkey, const Kml__Metadata *metadata)
         (EVP_PKEY_get_bits(pkey) < KM_RSA_BITS_MIN || EVP_PKEY_get_bits(pkey) > KM_RSA_BITS_MAX))
         return CKR_WRAPPED_KEY_LEN_RANGE;
 
-    return km_pair_is_valid(pkey) ? CKR_OK : CKR_WRAPPED_KEY_INVALID;
+    return km_pair_is_valid(pkey, error) ? CKR_OK : CKR_WRAPPED_KEY_INVALID;
 }
 
 /* OpenSSL remembers how a key was encoded, and its fingerprint must not depend on that. Replaces
@@ -110,7 +110,7 @@ static CK_RV normalize_ec(EVP_PKEY **pkey)
 
 /* To decode a DSA or DH key OpenSSL computes g^x mod p, with numbers as long as the client likes.
  */
-static EVP_PKEY *decode_private(const PKCS8_PRIV_KEY_INFO *info)
+static EVP_PKEY *decode_private(const PKCS8_PRIV_KEY_INFO *info, struct km_error *error)
 {
     const ASN1_OBJECT *algorithm = NULL;
     int type;
@@ -120,7 +120,7 @@ static EVP_PKEY *decode_private(const PKCS8_PRIV_KEY_INFO *info)
 
     type = EVP_PKEY_type(OBJ_obj2nid(algorithm));
     if (type == EVP_PKEY_DSA || type == EVP_PKEY_DH || type == EVP_PKEY_DHX) {
-        km_backend_set_reason("the wrapped key is a DSA or DH key, which is not supported");
+        km_error_set(error, "the wrapped key is a DSA or DH key, which is not supported");
         return NULL;
     }
 
@@ -140,15 +140,15 @@ static bool is_filled(const unsigned char *p, const unsigned char *end)
 /* An outer SEQUENCE says how long PKCS#8 is; ciphers without padding of their own leave zeros
  * behind it. */
 static CK_RV take_private(Kml__Metadata *metadata, const struct km_secret *bytes, bool is_padded,
-                          struct km_secret *ret_secret)
+                          struct km_secret *ret_secret, struct km_error *error)
 {
     const unsigned char *p = bytes->data;
     PKCS8_PRIV_KEY_INFO *info = d2i_PKCS8_PRIV_KEY_INFO(NULL, &p, (long)bytes->len);
-    EVP_PKEY *pkey = info ? decode_private(info) : NULL;
+    EVP_PKEY *pkey = info ? decode_private(info, error) : NULL;
     CK_RV rv = CKR_WRAPPED_KEY_INVALID;
 
     if (pkey && (is_padded || is_filled(p, bytes->data + bytes->len)))
-        rv = check_pair(pkey, metadata);
+        rv = check_pair(pkey, metadata, error);
     if (rv == CKR_OK && metadata->key_type == CKK_EC)
         rv = normalize_ec(&pkey);
     if (rv == CKR_OK)
@@ -163,9 +163,10 @@ static CK_RV take_private(Kml__Metadata *metadata, const struct km_secret *bytes
 }
 
 CK_RV km_key_take(const struct km_crypto *crypto, Kml__Metadata *metadata,
-                  const struct km_secret *bytes, bool is_padded, struct km_secret *ret_secret)
+                  const struct km_secret *bytes, bool is_padded, struct km_secret *ret_secret,
+                  struct km_error *error)
 {
     return metadata->class_ == CKO_SECRET_KEY
                ? take_secret(crypto, metadata, bytes, is_padded, ret_secret)
-               : take_private(metadata, bytes, is_padded, ret_secret);
+               : take_private(metadata, bytes, is_padded, ret_secret, error);
 }

@@ -273,7 +273,8 @@ static CK_RV import_secret(const struct km_crypto *crypto, Kml__Metadata *metada
 }
 
 CK_RV km_key_import(const struct km_crypto *crypto, Kml__Metadata *metadata,
-                    Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret)
+                    Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret,
+                    struct km_error *error)
 {
     EVP_PKEY *pkey = NULL;
     CK_RV rv;
@@ -285,7 +286,7 @@ CK_RV km_key_import(const struct km_crypto *crypto, Kml__Metadata *metadata,
     if (metadata->class_ != CKO_PRIVATE_KEY)
         return CKR_ATTRIBUTE_VALUE_INVALID;
 
-    rv = km_pair_build(metadata, secrets, n, &pkey);
+    rv = km_pair_build(metadata, secrets, n, &pkey, error);
     if (rv == CKR_OK)
         rv = km_pubkey_describe(pkey, metadata);
     if (rv == CKR_OK)

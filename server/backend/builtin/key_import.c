@@ -219,7 +219,7 @@ static bool has_bounded_numbers(const EVP_PKEY *pkey)
     return is_bounded;
 }
 
-bool km_pair_is_valid(EVP_PKEY *pkey)
+bool km_pair_is_valid(EVP_PKEY *pkey, struct km_error *error)
 {
     EVP_PKEY_CTX *ctx;
     bool is_good;
@@ -227,9 +227,10 @@ bool km_pair_is_valid(EVP_PKEY *pkey)
     if (!pkey)
         return false;
     if (EVP_PKEY_is_a(pkey, "RSA") && !has_bounded_numbers(pkey)) {
-        km_backend_set_reason("an RSA key must have two primes of at most %d bits and a public "
-                              "exponent of at most %d bits",
-                              PRIME_BITS_MAX, EXPONENT_BITS_MAX);
+        km_error_set(error,
+                     "an RSA key must have two primes of at most %d bits and a public "
+                     "exponent of at most %d bits",
+                     PRIME_BITS_MAX, EXPONENT_BITS_MAX);
         return false;
     }
 
@@ -240,7 +241,7 @@ bool km_pair_is_valid(EVP_PKEY *pkey)
 }
 
 static CK_RV build_rsa(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
-                       EVP_PKEY **ret)
+                       EVP_PKEY **ret, struct km_error *error)
 {
     struct rsa_numbers r = {0};
     BN_CTX *ctx = BN_CTX_secure_new();
@@ -278,7 +279,7 @@ static CK_RV build_rsa(const Kml__Metadata *metadata, Kml__Attr *const *secrets,
         goto out;
 
     pkey = rsa_from(&r);
-    if (!km_pair_is_valid(pkey))
+    if (!km_pair_is_valid(pkey, error))
         goto out;
 
     *ret = pkey;
@@ -325,7 +326,7 @@ EVP_PKEY *km_ec_from_scalar(const struct km_domain *domain, const BIGNUM *d)
 }
 
 static CK_RV build_ec(const struct km_domain *domain, Kml__Attr *const *secrets, size_t n,
-                      EVP_PKEY **ret)
+                      EVP_PKEY **ret, struct km_error *error)
 {
     BIGNUM *d = secret_number(secrets, n, CKA_VALUE);
     EVP_PKEY *pkey;
@@ -335,7 +336,7 @@ static CK_RV build_ec(const struct km_domain *domain, Kml__Attr *const *secrets,
 
     pkey = km_ec_from_scalar(domain, d);
     BN_clear_free(d);
-    if (!km_pair_is_valid(pkey)) {
+    if (!km_pair_is_valid(pkey, error)) {
         EVP_PKEY_free(pkey);
         return CKR_ATTRIBUTE_VALUE_INVALID;
     }
@@ -373,7 +374,7 @@ static EVP_PKEY *build_from_seed(const struct km_domain *domain, const ProtobufC
 
 /* An ML-KEM or SLH-DSA private key contains its public key, which may be that of another key. */
 static CK_RV build_raw(const struct km_domain *domain, Kml__Attr *const *secrets, size_t n,
-                       EVP_PKEY **ret)
+                       EVP_PKEY **ret, struct km_error *error)
 {
     const ProtobufCBinaryData *value = secret_of(secrets, n, CKA_VALUE),
                               *seed = secret_of(secrets, n, CKA_SEED);
@@ -385,7 +386,7 @@ static CK_RV build_raw(const struct km_domain *domain, Kml__Attr *const *secrets
     else if (value->len == domain->secret_len)
         *ret = EVP_PKEY_new_raw_private_key_ex(NULL, domain->name, NULL, value->data, value->len);
 
-    if (km_pair_is_valid(*ret))
+    if (km_pair_is_valid(*ret, error))
         return CKR_OK;
 
     EVP_PKEY_free(*ret);
@@ -394,7 +395,7 @@ static CK_RV build_raw(const struct km_domain *domain, Kml__Attr *const *secrets
 }
 
 CK_RV km_pair_build(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
-                    EVP_PKEY **ret)
+                    EVP_PKEY **ret, struct km_error *error)
 {
     const struct km_domain *domain = km_metadata_domain(metadata);
     const Kml__Attr *named = km_metadata_find(metadata, km_domain_attr(metadata->key_type));
@@ -402,13 +403,13 @@ CK_RV km_pair_build(const Kml__Metadata *metadata, Kml__Attr *const *secrets, si
     if (!km_key_type_is_pair(metadata->key_type))
         return CKR_ATTRIBUTE_VALUE_INVALID;
     if (metadata->key_type == CKK_RSA)
-        return build_rsa(metadata, secrets, n, ret);
+        return build_rsa(metadata, secrets, n, ret, error);
     if (!named)
         return CKR_TEMPLATE_INCOMPLETE;
     if (!domain)
         return km_domain_check(metadata->key_type, named->value.data, named->value.len);
     if (metadata->key_type == CKK_EC)
-        return build_ec(domain, secrets, n, ret);
+        return build_ec(domain, secrets, n, ret, error);
 
-    return build_raw(domain, secrets, n, ret);
+    return build_raw(domain, secrets, n, ret, error);
 }

@@ -42,6 +42,7 @@ CK_RV km_key_export(const struct km_loaded *key, struct km_secret *ret);
  * which CKA_VALUE_LEN cuts off. Errors: CKR_WRAPPED_KEY_INVALID, CKR_TEMPLATE_INCONSISTENT and
  * those of C_CreateObject. */
 CK_RV km_key_take(const struct km_crypto *crypto, Kml__Metadata *metadata,
-                  const struct km_secret *bytes, bool is_padded, struct km_secret *ret_secret);
+                  const struct km_secret *bytes, bool is_padded, struct km_secret *ret_secret,
+                  struct km_error *error);
 
 #endif

@@ -20,15 +20,15 @@ static enum km_flow use_key(struct km_call *call)
     Kmw__Use use = *call->in->use;
     uint8_t *data = NULL;
     size_t len = 0;
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     /* A different attribute permits SIGN_RECOVER, but the computation is the same. */
     if (use.operation == KMW__USE__OPERATION__SIGN_RECOVER)
         use.operation = KMW__USE__OPERATION__SIGN;
 
     enum km_backend_result result = backend->ops->use(backend, &call->keys[KM_KEY_MAIN]->record,
-                                                      call->mech, &use, &data, &len, &rv);
-    KM_STEP(km_call_backend(call, result, rv));
+                                                      call->mech, &use, &data, &len, &error);
+    KM_STEP(km_call_backend(call, result, &error));
 
     return km_reply_bytes(call, data, len);
 }
@@ -103,7 +103,7 @@ static enum km_flow execute_random(struct km_call *call)
     if (!out || !data)
         return km_call_err(call, KM_ERR_NOMEM, "making random bytes");
 
-    KM_STEP(km_call_backend(call, backend->ops->random(backend, data, len), CKR_OK));
+    KM_STEP(km_call_backend(call, backend->ops->random(backend, data, len), NULL));
 
     kmw__random_reply__init(out);
     out->data = (ProtobufCBinaryData){len, data};

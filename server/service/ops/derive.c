@@ -47,12 +47,12 @@ static enum km_flow execute_derive(struct km_call *call)
         .data_len = call->data_len,
     };
     Kml__Object records[KM_DRAFTS_MAX];
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     enum km_backend_result result =
-        backend->ops->derive(backend, &derivation, call->drafts, call->n_drafts, records, &rv);
+        backend->ops->derive(backend, &derivation, call->drafts, call->n_drafts, records, &error);
 
-    KM_STEP(km_call_take_records(call, result, rv, records));
+    KM_STEP(km_call_take_records(call, result, records, &error));
     return km_drafts_publish(call, records);
 }
 

@@ -33,14 +33,14 @@ static enum km_flow execute_encapsulate(struct km_call *call)
     struct km_backend *backend = call->service->backend;
     Kml__Object record = KML__OBJECT__INIT;
     ProtobufCBinaryData ciphertext = {0, NULL};
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     enum km_backend_result result = backend->ops->encapsulate(
         backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param, call->drafts[0],
-        &record, &ciphertext.data, &ciphertext.len, &rv);
+        &record, &ciphertext.data, &ciphertext.len, &error);
     bool has_ciphertext = km_call_own(call, ciphertext.data, ciphertext.len);
 
-    KM_STEP(km_call_take_records(call, result, rv, &record));
+    KM_STEP(km_call_take_records(call, result, &record, &error));
     if (!has_ciphertext)
         return km_call_err(call, KM_ERR_NOMEM, "encapsulating");
 
@@ -77,13 +77,13 @@ static enum km_flow execute_decapsulate(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
     Kml__Object record = KML__OBJECT__INIT;
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     enum km_backend_result result = backend->ops->decapsulate(
         backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param,
-        &call->in->key_decapsulate->ciphertext, call->drafts[0], &record, &rv);
+        &call->in->key_decapsulate->ciphertext, call->drafts[0], &record, &error);
 
-    KM_STEP(km_call_take_records(call, result, rv, &record));
+    KM_STEP(km_call_take_records(call, result, &record, &error));
     return km_drafts_publish(call, &record);
 }
 

@@ -17,25 +17,25 @@ static bool is_cancelled(const void *call)
 }
 
 static enum km_backend_result call_backend(struct km_call *call, Kml__Object *records,
-                                           CK_RV *ret_rv)
+                                           struct km_error *error)
 {
     struct km_backend *backend = call->service->backend;
     const struct km_derivation from_password = {.mech = call->mech, .param = call->param};
     Kml__Metadata **drafts = call->drafts;
 
     if (call->mech->scheme == KM_MS_PBKDF2)
-        return backend->ops->derive(backend, &from_password, drafts, 1, records, ret_rv);
+        return backend->ops->derive(backend, &from_password, drafts, 1, records, error);
     if (call->n_drafts == 1)
-        return backend->ops->generate(backend, call->mech, NULL, drafts[0], NULL, records, ret_rv);
+        return backend->ops->generate(backend, call->mech, NULL, drafts[0], NULL, records, error);
 
     return backend->ops->generate(backend, call->mech, drafts[0], drafts[1], &records[0],
-                                  &records[1], ret_rv);
+                                  &records[1], error);
 }
 
 static enum km_flow generate_and_publish(struct km_call *call)
 {
     Kml__Object records[] = {KML__OBJECT__INIT, KML__OBJECT__INIT};
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     KM_STEP(km_keygen_enter(call));
     KM_STEP(km_change_replay(call)); /* an earlier attempt may have been ahead in the queue */
@@ -43,13 +43,13 @@ static enum km_flow generate_and_publish(struct km_call *call)
     int64_t start_ms = km_now_ms();
     km_backend_set_cancel_check(is_cancelled, call);
 
-    enum km_backend_result result = call_backend(call, records, &rv);
+    enum km_backend_result result = call_backend(call, records, &error);
     km_backend_set_cancel_check(NULL, NULL);
 
     if (result != KM_BE_OK && km_call_is_abandoned(call))
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the key generation was cancelled");
 
-    KM_STEP(km_call_take_records(call, result, rv, records));
+    KM_STEP(km_call_take_records(call, result, records, &error));
     km_keygen_record(call, km_now_ms() - start_ms);
 
     return km_drafts_publish(call, records);

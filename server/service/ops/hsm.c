@@ -78,6 +78,7 @@ static enum km_flow reply_status(struct km_call *call)
 
 static enum km_flow execute_prove(struct km_call *call)
 {
+    struct km_error error = {0};
     const ProtobufCBinaryData *packed = &call->in->hsm_prove->object;
     struct km_backend *hsm = km_router_hsm(call->service->backend);
 
@@ -95,12 +96,12 @@ static enum km_flow execute_prove(struct km_call *call)
                                         object->metadata.len))
             return km_call_rv(call, CKR_ARGUMENTS_BAD, "not an object");
 
-        enum km_backend_result result = km_hsm_prove(hsm, object);
+        enum km_backend_result result = km_hsm_prove(hsm, object, &error);
         if (result == KM_BE_GONE)
-            return km_call_rv(call, CKR_DEVICE_ERROR, km_backend_reason());
+            return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
         if (result == KM_BE_ELSEWHERE) /* who asked decides whether to ask again */
-            return km_call_rv(call, CKR_KEY_HANDLE_INVALID, km_backend_reason());
-        KM_STEP(km_call_backend(call, result, CKR_OK));
+            return km_call_rv(call, CKR_KEY_HANDLE_INVALID, error.reason);
+        KM_STEP(km_call_backend(call, result, &error));
     }
 
     return reply_status(call);

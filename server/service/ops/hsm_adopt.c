@@ -144,6 +144,7 @@ static enum km_flow authorize_drafts(struct km_call *call)
 /* Drafts the object, followed by the public key of a private key. */
 static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret_locator)
 {
+    struct km_error error = {0};
     const Kmw__HsmAdopt *in = call->in->hsm_adopt;
     struct km_backend *hsm = km_router_hsm(call->service->backend);
     Kmh__Description *description = NULL;
@@ -155,7 +156,7 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
     KM_STEP(check_kind(call, kind));
 
     KM_STEP(km_call_local_hsm_result(
-        call, km_hsm_describe(hsm, in, &call->arena.allocator, &description)));
+        call, km_hsm_describe(hsm, in, &call->arena.allocator, &description, &error), &error));
     KM_STEP(draft_described(call, description->object, in->object->class_));
     if (in->object->class_ == CKO_PRIVATE_KEY)
         KM_STEP(draft_described(call, description->public_key, CKO_PUBLIC_KEY));
@@ -224,6 +225,7 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
 static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryData *locator,
                                     Kml__Object *records, Kmw__HsmAdoptReply *out)
 {
+    struct km_error error = {0};
     struct km_backend *hsm = km_router_hsm(call->service->backend);
     struct km_material *material = km_call_alloc(call, 1, sizeof(*material));
     char *text = km_call_alloc(call, KM_HEX_SIZE(KM_FINGERPRINT_LEN), 1);
@@ -232,8 +234,9 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
         return no_memory(call);
 
     KM_STEP(
-        km_call_local_hsm_result(call, km_hsm_adopt(hsm, call->drafts[0], locator, &records[0])));
-    KM_STEP(km_call_take_records(call, KM_BE_OK, CKR_OK, records));
+        km_call_local_hsm_result(call, km_hsm_adopt(hsm, call->drafts[0], locator, &records[0], &error),
+                            &error));
+    KM_STEP(km_call_take_records(call, KM_BE_OK, records, NULL));
 
     *material =
         km_material_of(call->drafts[0]->class_, records[0].metadata.data, records[0].metadata.len);
@@ -251,6 +254,7 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
 static enum km_flow find_holders(struct km_call *call, const Kml__Object *record,
                                  Kmw__HsmAdoptReply *out)
 {
+    struct km_error error = {0};
     struct km_service *service = call->service;
     struct km_replica_status status;
     ProtobufCBinaryData packed;
@@ -262,9 +266,9 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
     if (!members || !out->holders || !out->unknown)
         return no_memory(call);
 
-    enum km_backend_result own = km_hsm_prove(km_router_hsm(service->backend), record);
+    enum km_backend_result own = km_hsm_prove(km_router_hsm(service->backend), record, &error);
     if (!out->was_present || own != KM_BE_ELSEWHERE)
-        KM_STEP(km_call_local_hsm_result(call, own));
+        KM_STEP(km_call_local_hsm_result(call, own, &error));
 
     KM_STEP(km_call_encode(call, &record->base, &packed));
     km_replica_status(service->replica, &status, members, KM_SERVERS_MAX);

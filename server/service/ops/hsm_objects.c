@@ -109,24 +109,29 @@ enum km_flow km_call_require_hsm(struct km_call *call)
                       "this server has no HSM; docs/hsm.md describes the [hsm] section");
 }
 
-enum km_flow km_call_local_hsm_result(struct km_call *call, enum km_backend_result result)
+enum km_flow km_call_local_hsm_result(struct km_call *call, enum km_backend_result result,
+                             struct km_error *error)
 {
     if (result == KM_BE_GONE || result == KM_BE_ELSEWHERE)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, km_backend_reason());
-    return km_call_backend(call, result, CKR_FUNCTION_FAILED);
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error->reason);
+
+    error->rv = CKR_FUNCTION_FAILED;
+    return km_call_backend(call, result, error);
 }
 
 /* --- list --- */
 
 static enum km_flow execute_list(struct km_call *call)
 {
+    struct km_error error = {0};
     const Kmw__HsmList *in = call->in->hsm_list;
     struct km_backend *hsm = km_router_hsm(call->service->backend);
     Kmw__HsmListReply *page = NULL;
 
     KM_STEP(km_call_require_hsm(call));
     KM_STEP(
-        km_call_local_hsm_result(call, km_hsm_list(hsm, in->after, &call->arena.allocator, &page)));
+        km_call_local_hsm_result(
+        call, km_hsm_list(hsm, in->after, &call->arena.allocator, &page, &error), &error));
 
     for (size_t i = 0; i < page->n_objects; i++)
         page->objects[i]->kind = km_hsm_object_kind(call->service, page->objects[i], in->min_age_s);
@@ -178,6 +183,7 @@ static enum km_flow prove_orphan(struct km_call *call, const Kml__CreationMark *
 
 static enum km_flow execute_remove(struct km_call *call)
 {
+    struct km_error error = {0};
     Kmw__HsmObject *object = call->in->hsm_remove->object;
     Kml__CreationMark mark;
 
@@ -187,8 +193,9 @@ static enum km_flow execute_remove(struct km_call *call)
     else
         KM_STEP(prove_orphan(call, &mark));
 
-    KM_STEP(km_call_local_hsm_result(call,
-                                     km_hsm_remove(km_router_hsm(call->service->backend), object)));
+    KM_STEP(km_call_local_hsm_result(
+        call,
+                                     km_hsm_remove(km_router_hsm(call->service->backend), object, &error), &error));
     call->is_committed = true;
     return km_call_done(call);
 }

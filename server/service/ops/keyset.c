@@ -142,6 +142,7 @@ static enum km_flow check_retirement(struct km_call *call, unsigned current)
 
 static enum km_flow destroy_retired(struct km_call *call)
 {
+    struct km_error error = {0};
     struct km_backend *hsm = km_router_hsm(call->service->backend);
     struct km_keyset_list listed;
 
@@ -150,8 +151,8 @@ static enum km_flow destroy_retired(struct km_call *call)
 
     KM_STEP(km_call_audit_proposal(call, NULL));
     km_store_keysets(call->service->store, &listed);
-    if (km_hsm_retire(hsm, &listed) != KM_BE_OK)
-        return km_call_rv(call, CKR_DEVICE_ERROR, km_backend_reason());
+    if (km_hsm_retire(hsm, &listed, &error) != KM_BE_OK)
+        return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
 
     call->is_committed = true;
     return km_call_done(call);

@@ -15,17 +15,18 @@ static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
     const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
     Kml__Metadata *metadata = call->drafts[0];
     bool is_value_cleared = metadata->class_ == CKO_DATA && km_metadata_find(metadata, CKA_VALUE);
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     if (call->n_secrets > 0) {
         enum km_backend_result result =
-            backend->ops->import(backend, metadata, call->secrets, call->n_secrets, ret, &rv);
-        return km_call_take_records(call, result, rv, ret);
+            backend->ops->import(backend, metadata, call->secrets, call->n_secrets, ret, &error);
+        return km_call_take_records(call, result, ret, &error);
     }
 
     if (source && source->record.seal.len > 0 && !is_value_cleared)
         return km_call_take_records(
-            call, backend->ops->reseal(backend, &source->record, metadata, ret), CKR_OK, ret);
+            call, backend->ops->reseal(backend, &source->record, metadata, ret, &error), ret,
+            &error);
 
     if (metadata->is_session)
         return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
@@ -154,6 +155,7 @@ static enum km_flow prepare_get(struct km_call *call)
 
 static enum km_flow execute_get(struct km_call *call)
 {
+    struct km_error error = {0};
     struct km_backend *backend = call->service->backend;
     const struct km_resolved_object *object = call->keys[KM_KEY_MAIN];
     Kmw__Template *secrets = NULL;
@@ -161,8 +163,8 @@ static enum km_flow execute_get(struct km_call *call)
     if (call->action == KM_ACTION_OBJECT_EXPORT && object->record.seal.len > 0) {
         struct km_secret packed = KM_SECRET_EMPTY;
 
-        KM_STEP(
-            km_call_backend(call, backend->ops->reveal(backend, &object->record, &packed), CKR_OK));
+        KM_STEP(km_call_backend(
+            call, backend->ops->reveal(backend, &object->record, &packed, &error), &error));
         secrets = kmw__template__unpack(&call->arena.allocator, packed.len, packed.data);
         km_secret_free(&packed);
         if (!secrets)

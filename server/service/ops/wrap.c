@@ -23,12 +23,12 @@ static enum km_flow execute_wrap(struct km_call *call)
     const Kml__Object *key = &call->keys[KM_KEY_TARGET]->record;
     uint8_t *data = NULL;
     size_t len = 0;
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
-    enum km_backend_result result =
-        backend->ops->wrap(backend, wrapping_key, key, call->mech, call->param, &data, &len, &rv);
+    enum km_backend_result result = backend->ops->wrap(backend, wrapping_key, key, call->mech,
+                                                       call->param, &data, &len, &error);
 
-    KM_STEP(km_call_backend(call, result, rv));
+    KM_STEP(km_call_backend(call, result, &error));
     return km_reply_bytes(call, data, len);
 }
 
@@ -53,13 +53,13 @@ static enum km_flow execute_unwrap(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
     Kml__Object record = KML__OBJECT__INIT;
-    CK_RV rv = CKR_OK;
+    struct km_error error = {0};
 
     enum km_backend_result result =
         backend->ops->unwrap(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param,
-                             &call->in->key_unwrap->wrapped, call->drafts[0], &record, &rv);
+                             &call->in->key_unwrap->wrapped, call->drafts[0], &record, &error);
 
-    KM_STEP(km_call_take_records(call, result, rv, &record));
+    KM_STEP(km_call_take_records(call, result, &record, &error));
     return km_drafts_publish(call, &record);
 }
 

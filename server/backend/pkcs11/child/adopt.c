@@ -405,7 +405,7 @@ static CK_RV describe(const struct km_hsm_object *object, const Kmh__Call *call,
 }
 
 enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                       CK_RV *ret_rv)
+                                       struct km_error *error)
 {
     static const struct {
         CK_RV rv;
@@ -431,10 +431,10 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Call *call, stru
 
     for (size_t i = 0; i < COUNT(refusals); i++)
         if (rv == refusals[i].rv)
-            return km_p11_refuse(rv, refusals[i].reason, ret_rv);
+            return km_p11_refuse(rv, refusals[i].reason, error);
 
-    km_backend_set_reason("cannot read the object: %s", km_fault_text(rv));
-    return km_p11_judge(p11, rv, "reading the object", KM_BE_DENIED, ret_rv);
+    km_error_set(error, "cannot read the object: %s", km_fault_text(rv));
+    return km_p11_judge(p11, rv, "reading the object", KM_BE_DENIED, error);
 }
 
 /* --- the record --- */
@@ -456,7 +456,7 @@ static bool put_fingerprint(struct km_p11 *p11, Kml__Metadata *metadata,
 }
 
 enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                    CK_RV *ret_rv)
+                                    struct km_error *error)
 {
     CK_SESSION_HANDLE session;
     struct km_keyset set;
@@ -476,5 +476,5 @@ enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Call *call, struct 
         km_session_give(&p11->library, session, rv);
     }
 
-    return km_p11_judge(p11, rv, "sealing a record", KM_BE_GONE, ret_rv);
+    return km_p11_judge(p11, rv, "sealing a record", KM_BE_GONE, error);
 }

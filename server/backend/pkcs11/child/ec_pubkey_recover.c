@@ -51,7 +51,8 @@ static bool recover(const EC_GROUP *group, size_t half, struct proof *proof, BN_
 
 /* Fills `ret_challenge` with random bytes and signs them. The signature must have `len` bytes. */
 static CK_RV sign_challenge(struct km_p11 *p11, CK_OBJECT_HANDLE key, CK_MECHANISM_TYPE type,
-                            uint8_t ret_challenge[DIGEST_LEN], uint8_t *ret_signature, size_t len)
+                            uint8_t ret_challenge[DIGEST_LEN], uint8_t *ret_signature, size_t len,
+                            struct km_error *error)
 {
     CK_MECHANISM mechanism = {type, NULL, 0};
     CK_ULONG actual_len = len;
@@ -71,14 +72,15 @@ static CK_RV sign_challenge(struct km_p11 *p11, CK_OBJECT_HANDLE key, CK_MECHANI
 
     bool has_wrong_len = rv == CKR_BUFFER_TOO_SMALL || (rv == CKR_OK && actual_len != len);
     if (has_wrong_len || (km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11))) {
-        km_backend_set_reason("the wrapped private key is invalid: the HSM cannot sign with it");
+        km_error_set(error, "the wrapped private key is invalid: the HSM cannot sign with it");
         return CKR_WRAPPED_KEY_INVALID;
     }
 
     return rv;
 }
 
-CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *public_key)
+CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *public_key,
+                            struct km_error *error)
 {
     uint8_t challenge[DIGEST_LEN];
     uint8_t signature[KM_RSA_BITS_MAX / 8];
@@ -87,7 +89,7 @@ CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *
     if (len > sizeof(signature))
         return CKR_WRAPPED_KEY_INVALID;
 
-    CK_RV rv = sign_challenge(p11, key, CKM_RSA_PKCS, challenge, signature, len);
+    CK_RV rv = sign_challenge(p11, key, CKM_RSA_PKCS, challenge, signature, len, error);
     if (rv != CKR_OK)
         return rv;
 
@@ -95,7 +97,8 @@ CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *
     if (!ctx || EVP_PKEY_verify_init(ctx) != 1) {
         rv = CKR_HOST_MEMORY;
     } else if (EVP_PKEY_verify(ctx, signature, len, challenge, sizeof(challenge)) != 1) {
-        km_backend_set_reason(
+        km_error_set(
+            error,
             "the wrapped RSA key is invalid: its private numbers do not match its public key");
         rv = CKR_WRAPPED_KEY_INVALID;
     }
@@ -106,7 +109,7 @@ CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *
 }
 
 CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_domain *domain,
-                      Kml__Metadata *ret)
+                      Kml__Metadata *ret, struct km_error *error)
 {
     EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(domain->name));
     BN_CTX *ctx = BN_CTX_new();
@@ -117,7 +120,7 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_
 
     for (int i = 0; i < 2 && rv == CKR_OK; i++) {
         rv = sign_challenge(p11, key, CKM_ECDSA, proofs[i].digest, proofs[i].signature,
-                            domain->signature_len);
+                            domain->signature_len, error);
         if (rv == CKR_OK && !recover(group, domain->signature_len / 2, &proofs[i], ctx))
             rv = CKR_FUNCTION_FAILED;
     }

@@ -279,7 +279,7 @@ static CK_RV prove_ecdsa(const struct km_hsm_object *key, const struct km_domain
     metadata->key_type = CKK_EC;
 
     if (km_metadata_put(metadata, CKA_EC_PARAMS, domain->oid, domain->oid_len) == KM_OK)
-        rv = km_p11_ec_point(key->p11, key->handle, domain, metadata);
+        rv = km_p11_ec_point(key->p11, key->handle, domain, metadata, NULL);
     if (rv == CKR_OK)
         rv = km_pubkey_load(metadata, &proof->public_key);
 
@@ -307,7 +307,7 @@ static CK_RV prove_ecdh(const struct km_hsm_object *key, const struct km_domain 
                            generator, sizeof(generator), NULL);
     EC_GROUP_free(group);
 
-    CK_RV rv = km_p11_agree(key->p11, &base, km_mech(CKM_ECDH1_DERIVE), &param, &x);
+    CK_RV rv = km_p11_agree(key->p11, &base, km_mech(CKM_ECDH1_DERIVE), &param, &x, NULL);
     if (rv == CKR_OK) {
         proof->kind = PROOF_ECDH;
         proof->output.len = x.len;

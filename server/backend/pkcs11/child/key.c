@@ -187,7 +187,7 @@ static CK_RV destroy_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
 }
 
 enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                      CK_RV *ret_rv)
+                                      struct km_error *error)
 {
     enum km_backend_result result;
     CK_SESSION_HANDLE session;
@@ -197,12 +197,12 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struc
     CK_RV rv;
 
     (void)ret;
-    *ret_rv = CKR_ARGUMENTS_BAD;
+    error->rv = CKR_ARGUMENTS_BAD;
     if (!call->object || !km_hsm_is_native(call->object))
         return KM_BE_ARG;
 
     km_keycache_forget(p11->cache, call->object);
-    result = km_record_open(p11, call->object, &seal, &set, ret_rv);
+    result = km_record_open(p11, call->object, &seal, &set, error);
     if (result != KM_BE_OK)
         return result;
 
@@ -218,7 +218,7 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struc
     if (metadata)
         kml__metadata__free_unpacked(metadata, NULL);
     kmh__seal__free_unpacked(seal, NULL);
-    return km_p11_judge(p11, rv, "destroying a key", KM_BE_DENIED, ret_rv);
+    return km_p11_judge(p11, rv, "destroying a key", KM_BE_DENIED, error);
 }
 
 /* Makes what is known about the key without asking the HSM. */
@@ -241,7 +241,7 @@ static struct km_loaded *describe(struct km_p11 *p11, const Kml__Metadata *metad
 }
 
 enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object,
-                                   struct km_loaded **ret, CK_RV *ret_rv)
+                                   struct km_loaded **ret, struct km_error *error)
 {
     struct km_loaded *key = km_keycache_get(p11->cache, object);
     CK_OBJECT_HANDLE handle = KM_NO_OBJECT;
@@ -257,7 +257,7 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
     }
 
     km_p11_bury(p11);
-    result = km_record_open(p11, object, &seal, &set, ret_rv);
+    result = km_record_open(p11, object, &seal, &set, error);
     if (result != KM_BE_OK)
         return result;
 
@@ -270,11 +270,11 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
     }
 
     if (rv == CKR_OK && handle == KM_NO_OBJECT) {
-        km_backend_set_reason("this HSM has not got the key (yet)");
-        *ret_rv = CKR_KEY_HANDLE_INVALID;
+        km_error_set(error, "this HSM has not got the key (yet)");
+        error->rv = CKR_KEY_HANDLE_INVALID;
         result = KM_BE_ELSEWHERE;
     } else if (rv != CKR_OK) {
-        result = km_p11_judge(p11, rv, "loading a key", KM_BE_BAD_RECORD, ret_rv);
+        result = km_p11_judge(p11, rv, "loading a key", KM_BE_BAD_RECORD, error);
     } else {
         key = describe(p11, metadata, seal, handle);
         result = key ? KM_BE_OK : KM_BE_NO_MEMORY;

@@ -24,10 +24,10 @@ bool km_p11_is_native(const struct km_p11 *p11)
     return p11->library.conf->quirks.mode == KM_HSM_NATIVE;
 }
 
-enum km_backend_result km_p11_refuse(CK_RV rv, const char *why, CK_RV *ret_rv)
+enum km_backend_result km_p11_refuse(CK_RV rv, const char *why, struct km_error *error)
 {
-    km_backend_set_reason("%s", why);
-    *ret_rv = rv;
+    km_error_set(error, "%s", why);
+    error->rv = rv;
     return KM_BE_UNSUPPORTED;
 }
 
@@ -199,10 +199,11 @@ static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session,
 
 /* That the HSM cannot wrap such a key is our way of keeping it, nothing that the program asked for:
  * it gets `rv`. */
-static enum km_backend_result not_kept(enum km_backend_result result, CK_RV rv, CK_RV *ret_rv)
+static enum km_backend_result not_kept(enum km_backend_result result, CK_RV rv,
+                                       struct km_error *error)
 {
     if (result == KM_BE_UNSUPPORTED)
-        *ret_rv = rv;
+        error->rv = rv;
     return result;
 }
 
@@ -217,7 +218,8 @@ static void clear_away(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_
 
 static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech *mech,
                                        unsigned set_number, Kml__Metadata *public_metadata,
-                                       Kml__Metadata *metadata, Kml__Object *ret, CK_RV *ret_rv)
+                                       Kml__Metadata *metadata, Kml__Object *ret,
+                                       struct km_error *error)
 {
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
     const char *why = km_p11_obstacle(p11, metadata);
@@ -226,14 +228,14 @@ static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech 
     CK_RV rv;
 
     if (why)
-        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, ret_rv);
+        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, error);
     if (!km_p11_set(p11, set_number, &set))
         return km_p11_judge(p11, CKR_WRAPPING_KEY_HANDLE_INVALID, "making a key", KM_BE_GONE,
-                            ret_rv);
+                            error);
 
     rv = km_session_take(&p11->library, &session);
     if (rv != CKR_OK)
-        return km_p11_judge(p11, rv, "making a key", KM_BE_GONE, ret_rv);
+        return km_p11_judge(p11, rv, "making a key", KM_BE_GONE, error);
 
     for (int tries = 0; tries < 2;
          tries++) { /* SoftHSMv2 2.6.1 fails now and then under load (its issue 573) */
@@ -249,23 +251,23 @@ static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech 
         rv = km_p11_keep(p11, session, &set, metadata, key, ret);
 
     clear_away(p11, session, key, rv);
-    return not_kept(km_p11_judge(p11, rv, "making a key", KM_BE_UNSUPPORTED, ret_rv),
-                    CKR_MECHANISM_INVALID, ret_rv);
+    return not_kept(km_p11_judge(p11, rv, "making a key", KM_BE_UNSUPPORTED, error),
+                    CKR_MECHANISM_INVALID, error);
 }
 
 enum km_backend_result km_p11_generate(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                       CK_RV *ret_rv)
+                                       struct km_error *error)
 {
     const struct km_mech *mech = km_mech(call->mechanism);
     bool is_pair = mech && (mech->flags & CKF_GENERATE_KEY_PAIR) != 0;
     enum km_backend_result result;
 
-    *ret_rv = CKR_MECHANISM_INVALID;
+    error->rv = CKR_MECHANISM_INVALID;
     if (!mech || !call->metadata || is_pair != (call->public_metadata != NULL))
         return KM_BE_ARG;
 
     result = generate(p11, mech, call->number, call->public_metadata, call->metadata, &ret->object,
-                      ret_rv);
+                      error);
     if (result != KM_BE_OK || !is_pair)
         return result;
     if (km_metadata_string(&call->public_metadata->backend, "hsm") == KM_OK &&
@@ -284,7 +286,7 @@ bool km_p11_can_make(struct km_p11 *p11, const struct km_mech *mech, const uint8
     Kml__Metadata *public_metadata = NULL;
     Kml__Metadata *metadata = NULL;
     Kml__Object object = KML__OBJECT__INIT;
-    CK_RV rv;
+    struct km_error error = {0};
     bool can = false;
 
     if (km_p11_is_native(p11)) /* it would stay there; that the mechanism is listed has to do */
@@ -294,7 +296,7 @@ bool km_p11_can_make(struct km_p11 *p11, const struct km_mech *mech, const uint8
         public_metadata->class_ = CKO_PUBLIC_KEY;
         metadata->class_ = CKO_PRIVATE_KEY;
         public_metadata->key_type = metadata->key_type = mech->key_type;
-        can = generate(p11, generator, 0, public_metadata, metadata, &object, &rv) == KM_BE_OK;
+        can = generate(p11, generator, 0, public_metadata, metadata, &object, &error) == KM_BE_OK;
     }
 
     free(object.metadata.data);
@@ -350,7 +352,7 @@ void km_p11_secrets_free(Kmw__Template *t)
 /* `secret` is what km_key_import and km_value_encode make. */
 static enum km_backend_result take_in(struct km_p11 *p11, unsigned set_number,
                                       Kml__Metadata *metadata, const struct km_secret *secret,
-                                      Kml__Object *ret, CK_RV *ret_rv)
+                                      Kml__Object *ret, struct km_error *error)
 {
     Kmw__Template *secrets = kmw__template__unpack(NULL, secret->len, secret->data);
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
@@ -372,24 +374,24 @@ static enum km_backend_result take_in(struct km_p11 *p11, unsigned set_number,
 
     km_p11_secrets_free(secrets);
     if (why)
-        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, ret_rv);
+        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, error);
 
-    return not_kept(km_p11_judge(p11, rv, "taking in a key", KM_BE_UNSUPPORTED, ret_rv),
-                    CKR_TEMPLATE_INCONSISTENT, ret_rv);
+    return not_kept(km_p11_judge(p11, rv, "taking in a key", KM_BE_UNSUPPORTED, error),
+                    CKR_TEMPLATE_INCONSISTENT, error);
 }
 
 enum km_backend_result km_p11_import(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     CK_RV *ret_rv)
+                                     struct km_error *error)
 {
     struct km_secret secret = KM_SECRET_EMPTY;
     enum km_backend_result result = KM_BE_ARG;
 
-    *ret_rv = CKR_TEMPLATE_INCOMPLETE;
+    error->rv = CKR_TEMPLATE_INCOMPLETE;
     if (call->metadata)
-        *ret_rv =
-            km_key_import(&p11->crypto, call->metadata, call->secrets, call->n_secrets, &secret);
-    if (*ret_rv == CKR_OK)
-        result = take_in(p11, call->number, call->metadata, &secret, &ret->object, ret_rv);
+        error->rv = km_key_import(&p11->crypto, call->metadata, call->secrets, call->n_secrets,
+                                  &secret, error);
+    if (error->rv == CKR_OK)
+        result = take_in(p11, call->number, call->metadata, &secret, &ret->object, error);
 
     km_secret_free(&secret);
     return result;
@@ -435,15 +437,15 @@ static CK_RV tag_anew(struct km_p11 *p11, const struct km_keyset *set, const Kmh
 /* The record of `call`, proved, and its metadata. */
 static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Call *call,
                                        Kml__Metadata **ret_metadata, Kmh__Seal **ret_seal,
-                                       struct km_keyset *ret_set, CK_RV *ret_rv)
+                                       struct km_keyset *ret_set, struct km_error *error)
 {
     enum km_backend_result result;
 
-    *ret_rv = CKR_ARGUMENTS_BAD;
+    error->rv = CKR_ARGUMENTS_BAD;
     if (!call->object || !call->metadata)
         return KM_BE_ARG;
 
-    result = km_record_open(p11, call->object, ret_seal, ret_set, ret_rv);
+    result = km_record_open(p11, call->object, ret_seal, ret_set, error);
     if (result != KM_BE_OK)
         return result;
 
@@ -457,7 +459,7 @@ static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Call *call
 }
 
 enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     CK_RV *ret_rv)
+                                     struct km_error *error)
 {
     bool is_adopted = call->object && km_hsm_is_adopted(call->object);
     const char *why = call->metadata && !is_adopted ? km_p11_obstacle(p11, call->metadata) : NULL;
@@ -469,16 +471,16 @@ enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct
     CK_RV rv = CKR_OK;
 
     if (why)
-        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, ret_rv);
+        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, error);
 
-    result = open_old(p11, call, &old, &seal, &set, ret_rv);
+    result = open_old(p11, call, &old, &seal, &set, error);
     if (result != KM_BE_OK)
         return result;
 
     is_native = seal->form == KMH__SEAL__FORM__NATIVE;
     if (is_native && !km_bytes_are_equal(&seal->key, &call->metadata->id))
         result = km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode copies no keys",
-                               ret_rv);
+                               error);
     else if (is_native || is_adopted ||
              (km_record_kek(old, false) == km_record_kek(call->metadata, false) &&
               !needs_wrap_for_fingerprint(call->metadata)))
@@ -488,33 +490,34 @@ enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct
 
     kmh__seal__free_unpacked(seal, NULL);
     kml__metadata__free_unpacked(old, NULL);
-    return result == KM_BE_OK ? km_p11_judge(p11, rv, "sealing a record", KM_BE_GONE, ret_rv)
+    return result == KM_BE_OK ? km_p11_judge(p11, rv, "sealing a record", KM_BE_GONE, error)
                               : result;
 }
 
 enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     CK_RV *ret_rv)
+                                     struct km_error *error)
 {
     struct km_keyset from;
     struct km_keyset to;
     Kmh__Seal *seal = NULL;
     Kml__Metadata *old;
     CK_RV rv;
-    enum km_backend_result result = open_old(p11, call, &old, &seal, &from, ret_rv);
+    enum km_backend_result result = open_old(p11, call, &old, &seal, &from, error);
 
     if (result != KM_BE_OK)
         return result;
     if (!km_p11_set(p11, call->number, &to) ||
         (seal->form == KMH__SEAL__FORM__RFC5649 &&
          from.keys[km_record_kek(old, true)] == KM_NO_OBJECT)) {
-        km_backend_set_reason(
-            "records of key set %u are moved by the HSM where the newer one was made", from.number);
+        km_error_set(error,
+                     "records of key set %u are moved by the HSM where the newer one was made",
+                     from.number);
         result = KM_BE_ELSEWHERE;
     } else {
         rv = seal->form != KMH__SEAL__FORM__RFC5649
                  ? tag_anew(p11, &to, seal, call->metadata, &ret->object)
                  : move(p11, &from, &to, old, seal, call, &ret->object);
-        result = km_p11_judge(p11, rv, "moving a key to another key set", KM_BE_BAD_RECORD, ret_rv);
+        result = km_p11_judge(p11, rv, "moving a key to another key set", KM_BE_BAD_RECORD, error);
     }
 
     kmh__seal__free_unpacked(seal, NULL);
@@ -528,7 +531,7 @@ enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Call *call, struct
  * the HSM. */
 static enum km_backend_result hand_over(struct km_p11 *p11, Kmh__Call *call,
                                         struct km_secret *value, struct km_answer *ret,
-                                        CK_RV *ret_rv)
+                                        struct km_error *error)
 {
     struct km_secret sealed = KM_SECRET_EMPTY;
     enum km_backend_result result;
@@ -543,11 +546,11 @@ static enum km_backend_result hand_over(struct km_p11 *p11, Kmh__Call *call,
         return KM_BE_OK;
     }
 
-    *ret_rv = km_secret_describe(&p11->crypto, value, call->metadata);
-    if (*ret_rv == CKR_OK)
-        *ret_rv = km_value_encode(value, &sealed);
-    result = *ret_rv == CKR_OK
-                 ? take_in(p11, call->number, call->metadata, &sealed, &ret->object, ret_rv)
+    error->rv = km_secret_describe(&p11->crypto, value, call->metadata);
+    if (error->rv == CKR_OK)
+        error->rv = km_value_encode(value, &sealed);
+    result = error->rv == CKR_OK
+                 ? take_in(p11, call->number, call->metadata, &sealed, &ret->object, error)
                  : KM_BE_ARG;
     km_secret_free(&sealed);
     return result;
@@ -591,7 +594,7 @@ static CK_RV derive_there(struct km_p11 *p11, const struct km_loaded *base, CK_M
 
 /* The shared secret, out of the HSM: every key derivation function is computed here. */
 CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded *base, const struct km_mech *mech,
-                   const Kmw__Mechanism *param, struct km_secret *ret)
+                   const Kmw__Mechanism *param, struct km_secret *ret, struct km_error *error)
 {
     const uint8_t *point = base->domain ? km_public_value(base->domain, param->public_data.data,
                                                           param->public_data.len)
@@ -604,8 +607,8 @@ CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded *base, const struc
     /* Not every HSM checks this, and points of other curves reveal the private key (SP
      * 800-56A 5.6.2.3). */
     if (!point || (base->key_type == CKK_EC && !km_ec_point_is_valid(base->domain, point))) {
-        km_backend_set_reason("%s: public_data must be an uncompressed point on the key's curve",
-                              mech->name);
+        km_error_set(error, "%s: public_data must be an uncompressed point on the key's curve",
+                     mech->name);
         return CKR_MECHANISM_PARAM_INVALID;
     }
 
@@ -657,7 +660,7 @@ static CK_RV finish(const struct km_mech *mech, const Kmw__Mechanism *param,
 }
 
 enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     CK_RV *ret_rv)
+                                     struct km_error *error)
 {
     struct km_secret made = KM_SECRET_EMPTY;
     struct km_secret value = KM_SECRET_EMPTY;
@@ -666,25 +669,27 @@ enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Call *call, struct
     enum km_backend_result result;
     CK_RV rv;
 
-    *ret_rv = CKR_MECHANISM_INVALID;
+    error->rv = CKR_MECHANISM_INVALID;
     if (!mech || !call->object || !call->metadata || !call->param)
         return KM_BE_ARG;
     if (mech->scheme != KM_MS_ECDH && mech->scheme != KM_MS_ENCRYPT_DATA)
         return km_p11_refuse(CKR_MECHANISM_INVALID,
                              "keys of an HSM derive by ECDH and CKM_AES_..._ENCRYPT_DATA only",
-                             ret_rv);
+                             error);
 
-    result = km_p11_load(p11, call->object, &base, ret_rv);
+    result = km_p11_load(p11, call->object, &base, error);
     if (result != KM_BE_OK)
         return result;
 
-    rv = (mech->scheme == KM_MS_ECDH ? km_p11_agree : encrypt_data)(p11, base, mech, call->param,
-                                                                    &made);
+    if (mech->scheme == KM_MS_ECDH)
+        rv = km_p11_agree(p11, base, mech, call->param, &made, error);
+    else
+        rv = encrypt_data(p11, base, mech, call->param, &made);
     km_loaded_release(base);
-    result = km_p11_judge(p11, rv, "deriving a key", KM_BE_ARG, ret_rv);
+    result = km_p11_judge(p11, rv, "deriving a key", KM_BE_ARG, error);
     if (result == KM_BE_OK) {
-        *ret_rv = finish(mech, call->param, &made, call->metadata, &value);
-        result = *ret_rv == CKR_OK ? hand_over(p11, call, &value, ret, ret_rv) : KM_BE_ARG;
+        error->rv = finish(mech, call->param, &made, call->metadata, &value);
+        result = error->rv == CKR_OK ? hand_over(p11, call, &value, ret, error) : KM_BE_ARG;
     }
 
     km_secret_free(&value);

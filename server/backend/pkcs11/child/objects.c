@@ -258,7 +258,7 @@ static CK_RV list_page(struct km_p11 *p11, CK_SESSION_HANDLE session, uint64_t a
 }
 
 enum km_backend_result km_p11_list(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                   CK_RV *ret_rv)
+                                   struct km_error *error)
 {
     CK_SESSION_HANDLE session;
     CK_RV rv = call->token_object ? km_session_take(&p11->library, &session) : CKR_ARGUMENTS_BAD;
@@ -268,11 +268,11 @@ enum km_backend_result km_p11_list(struct km_p11 *p11, Kmh__Call *call, struct k
         km_session_give(&p11->library, session, rv);
     }
 
-    return km_p11_judge(p11, rv, "listing objects", KM_BE_DENIED, ret_rv);
+    return km_p11_judge(p11, rv, "listing objects", KM_BE_DENIED, error);
 }
 
 enum km_backend_result km_p11_remove(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     CK_RV *ret_rv)
+                                     struct km_error *error)
 {
     struct km_hsm_object object = {.p11 = p11};
     CK_RV rv =
@@ -288,6 +288,6 @@ enum km_backend_result km_p11_remove(struct km_p11 *p11, Kmh__Call *call, struct
     }
 
     if (rv == CKR_OBJECT_HANDLE_INVALID)
-        return km_p11_refuse(rv, "the object has changed or is gone; repeat the command", ret_rv);
-    return km_p11_judge(p11, rv, "destroying an object", KM_BE_DENIED, ret_rv);
+        return km_p11_refuse(rv, "the object has changed or is gone; repeat the command", error);
+    return km_p11_judge(p11, rv, "destroying an object", KM_BE_DENIED, error);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The token objects of an HSM, for `keymoot hsm adopt` and `keymoot hsm orphans`. Any thread.
- * Functions that take a back end block, and explain their failures in km_backend_reason.
+ * Functions that take a back end block, and explain their failures in `error`.
  */
 #ifndef KM_BACKEND_PKCS11_CHILD_OBJECTS_H
 #define KM_BACKEND_PKCS11_CHILD_OBJECTS_H
@@ -31,19 +31,23 @@ enum km_creator km_creator_of(const char *cluster, const Kmw__HsmObject *object,
 /* Lists one page of the private keys, secret keys and certificates with handles above `after`.
  * `*ret` comes from `allocator`, and has no `kind` fields set. */
 enum km_backend_result km_hsm_list(struct km_backend *backend, uint64_t after,
-                                   ProtobufCAllocator *allocator, Kmw__HsmListReply **ret);
+                                   ProtobufCAllocator *allocator, Kmw__HsmListReply **ret,
+                                   struct km_error *error);
 
 /* Reads the attributes of a listed object, and uses a key to identify it. `*ret` comes from
  * `allocator`. KM_BE_UNSUPPORTED: the object cannot be adopted. */
 enum km_backend_result km_hsm_describe(struct km_backend *backend, const Kmw__HsmAdopt *request,
-                                       ProtobufCAllocator *allocator, Kmh__Description **ret);
+                                       ProtobufCAllocator *allocator, Kmh__Description **ret,
+                                       struct km_error *error);
 
 /* Makes the record of an adopted key from its draft, which is completed, and a packed kmh.Locator.
  * The caller frees both fields of `ret`. */
 enum km_backend_result km_hsm_adopt(struct km_backend *backend, Kml__Metadata *metadata,
-                                    const ProtobufCBinaryData *locator, Kml__Object *ret);
+                                    const ProtobufCBinaryData *locator, Kml__Object *ret,
+                                    struct km_error *error);
 
 /* Destroys a listed object. The caller has proven that it is an orphan. */
-enum km_backend_result km_hsm_remove(struct km_backend *backend, Kmw__HsmObject *object);
+enum km_backend_result km_hsm_remove(struct km_backend *backend, Kmw__HsmObject *object,
+                                     struct km_error *error);
 
 #endif

@@ -232,7 +232,7 @@ static CK_RV wrong_data(Kmw__Use__Operation operation)
 }
 
 enum km_backend_result km_p11_use(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                  CK_RV *ret_rv)
+                                  struct km_error *error)
 {
     const struct km_mech *mech = km_mech(call->mechanism);
     struct km_loaded *key = NULL;
@@ -240,13 +240,13 @@ enum km_backend_result km_p11_use(struct km_p11 *p11, Kmh__Call *call, struct km
     CK_RV rv = CKR_OK;
 
     if (!mech || !call->object || !call->use || !call->use->mechanism) {
-        *ret_rv = CKR_MECHANISM_INVALID;
+        error->rv = CKR_MECHANISM_INVALID;
         return KM_BE_ARG;
     }
 
     for (int round = 0; round < 2;
          round++) { /* a handle or a session that went stale costs one more */
-        result = km_p11_load(p11, call->object, &key, ret_rv);
+        result = km_p11_load(p11, call->object, &key, error);
         if (result != KM_BE_OK)
             return result;
 
@@ -262,7 +262,7 @@ enum km_backend_result km_p11_use(struct km_p11 *p11, Kmh__Call *call, struct km
 
     if (km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11))
         rv = wrong_data(call->use->operation);
-    return km_p11_judge(p11, rv, "using a key", KM_BE_GONE, ret_rv);
+    return km_p11_judge(p11, rv, "using a key", KM_BE_GONE, error);
 }
 
 /* --- what there is --- */
@@ -311,7 +311,7 @@ static bool is_listed(const CK_MECHANISM_TYPE *list, CK_ULONG n, CK_MECHANISM_TY
 }
 
 enum km_backend_result km_p11_offers(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     CK_RV *ret_rv)
+                                     struct km_error *error)
 {
     CK_MECHANISM_TYPE there[MECHS_MAX];
     CK_ULONG n_there = MECHS_MAX;
@@ -321,9 +321,9 @@ enum km_backend_result km_p11_offers(struct km_p11 *p11, Kmh__Call *call, struct
 
     (void)call;
     ret->message.offers = offers;
-    *ret_rv = p11->library.f->C_GetMechanismList(p11->library.slot, there, &n_there);
-    if (*ret_rv != CKR_OK)
-        return km_p11_judge(p11, *ret_rv, "listing mechanisms", KM_BE_GONE, ret_rv);
+    error->rv = p11->library.f->C_GetMechanismList(p11->library.slot, there, &n_there);
+    if (error->rv != CKR_OK)
+        return km_p11_judge(p11, error->rv, "listing mechanisms", KM_BE_GONE, error);
 
     for (size_t i = 0; i < n && offers; i++) {
         CK_MECHANISM_TYPE type = bare(p11->library.conf, &mechs[i]);

@@ -118,29 +118,30 @@ CK_RV km_p11_name_full(const struct km_p11 *p11, CK_RV rv)
 }
 
 enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *what,
-                                    enum km_backend_result if_well, CK_RV *ret_rv)
+                                    enum km_backend_result if_well, struct km_error *error)
 {
     enum km_backend_result result;
 
     if (rv == KM_CKR_RECORD_FAILED) {
-        km_backend_set_reason(
-            "%s: the new record does not load as the same key in this HSM, and was dropped", what);
-        *ret_rv = CKR_FUNCTION_FAILED;
+        km_error_set(
+            error, "%s: the new record does not load as the same key in this HSM, and was dropped",
+            what);
+        error->rv = CKR_FUNCTION_FAILED;
         return KM_BE_BAD_RECORD;
     }
 
     switch (km_fault_of(rv)) {
     case KM_FAULT_NONE:
-        *ret_rv = CKR_OK;
+        error->rv = CKR_OK;
         return KM_BE_OK;
     case KM_FAULT_INPUT:
         if (rv == CKR_ARGUMENTS_BAD) { /* all arguments but these are ours */
             rv = CKR_MECHANISM_PARAM_INVALID;
-            km_backend_set_reason("%s: the HSM does not take these parameters of the mechanism",
-                                  what);
+            km_error_set(error, "%s: the HSM does not take these parameters of the mechanism",
+                         what);
         }
 
-        *ret_rv = rv;
+        error->rv = rv;
         return KM_BE_ARG;
     case KM_FAULT_STALE_KEY: /* loaded anew and stale again: an HSM that is about to be found away,
                                 never the program's fault */
@@ -163,8 +164,8 @@ enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *wh
         break;
     }
 
-    *ret_rv = rv;
-    km_backend_set_reason("%s: the HSM says %s", what, km_fault_text(rv));
+    error->rv = rv;
+    km_error_set(error, "%s: the HSM says %s", what, km_fault_text(rv));
     return result;
 }
 
@@ -178,7 +179,7 @@ static char *text_of(const CK_UTF8CHAR *padded, size_t size)
 }
 
 static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     CK_RV *ret_rv)
+                                     struct km_error *error)
 {
     const CK_TOKEN_INFO *token = &p11->library.token;
     const char *trouble;
@@ -188,8 +189,8 @@ static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct
     km_p11_bury(p11);
     trouble = find_trouble(p11);
     if (trouble) {
-        km_backend_set_reason("%s", trouble);
-        *ret_rv = CKR_DEVICE_ERROR;
+        km_error_set(error, "%s", trouble);
+        error->rv = CKR_DEVICE_ERROR;
         return KM_BE_GONE;
     }
 
@@ -212,14 +213,14 @@ static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct
 }
 
 static enum km_backend_result forget(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     CK_RV *ret_rv)
+                                     struct km_error *error)
 {
     Kml__Metadata *metadata = call->object ? kml__metadata__unpack(NULL, call->object->metadata.len,
                                                                    call->object->metadata.data)
                                            : NULL;
 
     (void)ret;
-    (void)ret_rv;
+    (void)error;
     if (call->object)
         km_keycache_forget(p11->cache, call->object);
     if (metadata && metadata->id.len == 16 && !metadata->is_session)
@@ -232,17 +233,17 @@ static enum km_backend_result forget(struct km_p11 *p11, Kmh__Call *call, struct
 }
 
 static enum km_backend_result rescan(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     CK_RV *ret_rv)
+                                     struct km_error *error)
 {
     CK_RV rv = look_for_sets(p11);
 
     if (rv != CKR_OK)
-        return km_p11_judge(p11, rv, "looking for key sets", KM_BE_ELSEWHERE, ret_rv);
-    return status(p11, call, ret, ret_rv);
+        return km_p11_judge(p11, rv, "looking for key sets", KM_BE_ELSEWHERE, error);
+    return status(p11, call, ret, error);
 }
 
 static enum km_backend_result retire(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     CK_RV *ret_rv)
+                                     struct km_error *error)
 {
     struct km_keyset_list listed;
     struct km_keysets sets;
@@ -254,21 +255,21 @@ static enum km_backend_result retire(struct km_p11 *p11, Kmh__Call *call, struct
     km_keyset_list_decode(call->listed, &listed);
     unsigned current = km_keyset_list_newest(&listed);
     if (rv == CKR_OK && !km_keyset_list_has(&sets.list, km_keyset_list_find(&listed, current))) {
-        km_backend_set_reason("this HSM lacks key set %u; run keymoot hsm join", current);
-        *ret_rv = CKR_ACTION_PROHIBITED;
+        km_error_set(error, "this HSM lacks key set %u; run keymoot hsm join", current);
+        error->rv = CKR_ACTION_PROHIBITED;
         return KM_BE_ARG;
     }
 
     if (rv == CKR_OK)
         rv = km_keysets_destroy_retired(&p11->library, &sets, &listed);
     if (rv != CKR_OK)
-        return km_p11_judge(p11, rv, "destroying a key set", KM_BE_DENIED, ret_rv);
+        return km_p11_judge(p11, rv, "destroying a key set", KM_BE_DENIED, error);
 
-    return rescan(p11, call, ret, ret_rv);
+    return rescan(p11, call, ret, error);
 }
 
 static enum km_backend_result make_random(struct km_p11 *p11, Kmh__Call *call,
-                                          struct km_answer *ret, CK_RV *ret_rv)
+                                          struct km_answer *ret, struct km_error *error)
 {
     ProtobufCBinaryData *data = &ret->message.data;
     CK_SESSION_HANDLE session;
@@ -285,7 +286,7 @@ static enum km_backend_result make_random(struct km_p11 *p11, Kmh__Call *call,
         km_session_give(&p11->library, session, rv);
     }
 
-    return km_p11_judge(p11, rv, "making random bytes", KM_BE_GONE, ret_rv);
+    return km_p11_judge(p11, rv, "making random bytes", KM_BE_GONE, error);
 }
 
 /* --- proving --- */
@@ -326,7 +327,7 @@ bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const st
 }
 
 enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                    CK_RV *ret_rv)
+                                    struct km_error *error)
 {
     static Kmw__Mechanism plain = KMW__MECHANISM__INIT;
     Kml__Metadata *metadata = call->object ? kml__metadata__unpack(NULL, call->object->metadata.len,
@@ -340,22 +341,22 @@ enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct 
     Kmw__Use use = KMW__USE__INIT;
     uint8_t nonce[NONCE_LEN];
 
-    *ret_rv = CKR_ARGUMENTS_BAD;
+    error->rv = CKR_ARGUMENTS_BAD;
     if (!metadata)
         return KM_BE_ARG;
 
     km_keycache_forget(p11->cache, call->object); /* a loaded key proves nothing about the record */
-    result = km_p11_load(p11, call->object, &key, ret_rv);
+    result = km_p11_load(p11, call->object, &key, error);
     km_loaded_release(key);
     if (result == KM_BE_OK && mech && RAND_bytes(nonce, sizeof(nonce)) == 1) {
         use.mechanism = &plain;
         use.data = (ProtobufCBinaryData){sizeof(nonce), nonce};
         call->use = &use;
         call->mechanism = mech->type;
-        result = km_p11_use(p11, call, ret, ret_rv);
+        result = km_p11_use(p11, call, ret, error);
         call->use = NULL;
         if (result == KM_BE_OK && !km_p11_verifies(p11, metadata, mech, &use, &ret->message.data)) {
-            km_backend_set_reason("the key in the HSM is not the one that its record describes");
+            km_error_set(error, "the key in the HSM is not the one that its record describes");
             result = KM_BE_BAD_RECORD;
         }
     }
@@ -394,20 +395,20 @@ static bool take_turn(struct km_p11 *p11, Kmh__Call__Op op)
 }
 
 static enum km_backend_result call_tpm(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                       CK_RV *ret_rv)
+                                       struct km_error *error)
 {
     enum km_backend_result result;
 
     if (!take_turn(p11, call->op)) {
-        km_backend_set_reason("the TPM is busy with another call");
+        km_error_set(error, "the TPM is busy with another call");
         return call->op == KMH__CALL__OP__STATUS ? KM_BE_OK : KM_BE_ELSEWHERE;
     }
 
-    result = ops[call->op](p11, call, ret, ret_rv);
+    result = ops[call->op](p11, call, ret, error);
     pthread_mutex_unlock(&p11->turn);
     if (result == KM_BE_NO_SPACE) {
-        km_backend_set_reason(
-            "the TPM has no place left for another key, and its library starts anew");
+        km_error_set(error,
+                     "the TPM has no place left for another key, and its library starts anew");
         return KM_BE_GONE;
     }
 
@@ -419,31 +420,31 @@ static enum km_backend_result call_tpm(struct km_p11 *p11, Kmh__Call *call, stru
 
 void km_p11_call(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret)
 {
-    CK_RV rv = CKR_OK;
+    struct km_error *error = &ret->error;
 
     kmh__answer__init(&ret->message);
     kml__object__init(&ret->public_object);
     kml__object__init(&ret->object);
     kmh__status__init(&ret->status);
-    km_backend_set_reason(NULL);
+    *error = (struct km_error){0};
     if ((size_t)call->op >= sizeof(ops) / sizeof(ops[0]) || !ops[call->op]) {
         ret->message.result = KM_BE_UNSUPPORTED;
         return;
     }
 
     ret->message.result =
-        (p11->library.conf->quirks.is_tpm ? call_tpm : ops[call->op])(p11, call, ret, &rv);
+        (p11->library.conf->quirks.is_tpm ? call_tpm : ops[call->op])(p11, call, ret, error);
     if (ret->message.result ==
         KM_BE_NO_SPACE) { /* one client's cached keys must not keep the HSM full */
         km_keycache_age(p11->cache, 0);
         km_p11_bury(p11);
     }
 
-    if (call->object && km_fault_of(rv) == KM_FAULT_STALE_KEY) /* a new copy has another handle */
+    if (call->object &&
+        km_fault_of(error->rv) == KM_FAULT_STALE_KEY) /* a new copy has another handle */
         km_keycache_forget(p11->cache, call->object);
-    ret->message.rv = rv;
-    ret->message.reason =
-        (char *)(uintptr_t)km_backend_reason(); /* this thread's, until its next call */
+    ret->message.rv = error->rv;
+    ret->message.reason = error->reason;
     if (ret->object.metadata.len > 0)
         ret->message.object = &ret->object;
     if (ret->public_object.metadata.len > 0)

@@ -50,6 +50,7 @@ struct km_answer {
     Kmh__Answer message;
     Kml__Object public_object, object;
     Kmh__Status status;
+    struct km_error error; /* holds the text of message.reason */
     struct km_keyset_message
         key_sets; /* of `status`; last, because it is large and needs no clearing */
 };
@@ -58,14 +59,14 @@ void km_p11_call(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret);
 void km_answer_clear(struct km_answer *answer);
 
 typedef enum km_backend_result km_p11_op(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                         CK_RV *ret_rv);
+                                         struct km_error *error);
 km_p11_op km_p11_use, km_p11_offers, km_p11_generate, km_p11_import, km_p11_reseal, km_p11_rewrap,
     km_p11_prove, km_p11_derive, km_p11_wrap, km_p11_unwrap, km_p11_destroy;
 
 /* What `rv` means to the service, with a reason; `what` was tried. For a general error the HSM is
  * asked whether it is well: then it is `if_well`. */
 enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *what,
-                                    enum km_backend_result if_well, CK_RV *ret_rv);
+                                    enum km_backend_result if_well, struct km_error *error);
 /* A general error of a call that has nothing but a key to go wrong with: a TPM may have no place
  * left for another key, and its library no name for that. Then it is CKR_DEVICE_MEMORY, for which a
  * new process helps. */
@@ -91,7 +92,8 @@ Kmh__Seal *km_record_read(const Kml__Object *object);
 /* Whether the record is what was made: reads it and asks the HSM. On KM_BE_OK `ret` is the seal and
  * `ret_set` its key set. */
 enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *object,
-                                      Kmh__Seal **ret, struct km_keyset *ret_set, CK_RV *ret_rv);
+                                      Kmh__Seal **ret, struct km_keyset *ret_set,
+                                      struct km_error *error);
 
 /* key.c. What becomes of a key in the HSM: used there; wrapped, then destroyed; the same after it
  * has signed (which proves its public key); read, then destroyed. */
@@ -106,7 +108,7 @@ void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metada
                      enum km_key_fate fate, struct km_key_text *text, struct km_attrs *ret);
 /* A reference to the record's key in the HSM (km_loaded_release). */
 enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object,
-                                   struct km_loaded **ret, CK_RV *ret_rv);
+                                   struct km_loaded **ret, struct km_error *error);
 /* The KEK of a record with this metadata. `is_moved`: the one that unwraps it so that it can be
  * wrapped again. */
 enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool is_moved);
@@ -134,7 +136,7 @@ bool km_p11_can_make(struct km_p11 *p11, const struct km_mech *mech, const uint8
                      size_t oid_len);
 bool km_p11_is_native(const struct km_p11 *p11);
 /* KM_BE_UNSUPPORTED with `rv` and the reason. */
-enum km_backend_result km_p11_refuse(CK_RV rv, const char *why, CK_RV *ret_rv);
+enum km_backend_result km_p11_refuse(CK_RV rv, const char *why, struct km_error *error);
 /* Why the HSM could not keep a key as the metadata says it is; NULL: it can. */
 const char *km_p11_obstacle(const struct km_p11 *p11, const Kml__Metadata *metadata);
 /* Programs may read such a key, so its value is the built-in back end's. */
@@ -159,7 +161,7 @@ CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
 /* ECDH between `base` and the point in `param`, without a KDF. The caller frees `ret`, also on
  * failure. */
 CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded *base, const struct km_mech *mech,
-                   const Kmw__Mechanism *param, struct km_secret *ret);
+                   const Kmw__Mechanism *param, struct km_secret *ret, struct km_error *error);
 /* Unpacks what km_key_import makes; km_p11_secrets_free wipes it. */
 void km_p11_secrets_free(Kmw__Template *t);
 
@@ -182,10 +184,11 @@ bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const st
 bool km_p11_wraps_by(const struct km_mech *mech);
 /* recover.c. CKA_EC_POINT (bare) of an EC private key that may sign, into `ret`. */
 CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_domain *domain,
-                      Kml__Metadata *ret);
+                      Kml__Metadata *ret, struct km_error *error);
 /* Pairwise consistency test: `key`, which must be allowed to sign, signs a random message, and
  * `public_key` verifies it. Errors: CKR_WRAPPED_KEY_INVALID, CKR_HOST_MEMORY, the HSM's. */
-CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *public_key);
+CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *public_key,
+                            struct km_error *error);
 
 /* Destroys the keys that were dropped since; not under any lock. */
 void km_p11_bury(struct km_p11 *p11);

@@ -145,7 +145,7 @@ bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech)
 
 /* Names the key by its id, as `keymoot` shows it. */
 static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_result result,
-                                     const char *why, unsigned set)
+                                     const char *why, unsigned set, struct km_error *error)
 {
     Kml__Metadata *metadata =
         kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
@@ -159,12 +159,13 @@ static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_
     if (set > 0)
         snprintf(number, sizeof(number), " %u", set);
 
-    km_backend_set_reason("the record of key %s %s%s", id, why, number);
+    km_error_set(error, "the record of key %s %s%s", id, why, number);
     return result;
 }
 
 enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *object,
-                                      Kmh__Seal **ret, struct km_keyset *ret_set, CK_RV *ret_rv)
+                                      Kmh__Seal **ret, struct km_keyset *ret_set,
+                                      struct km_error *error)
 {
     Kmh__Seal *seal = km_record_read(object);
     uint8_t tag[KM_TAG_LEN];
@@ -175,19 +176,20 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
     if (number == 0) {
         if (seal)
             kmh__seal__free_unpacked(seal, NULL);
-        return refuse(object, KM_BE_BAD_RECORD, "has no seal of an HSM", 0);
+        return refuse(object, KM_BE_BAD_RECORD, "has no seal of an HSM", 0, error);
     }
 
     if (!km_p11_set(p11, number, ret_set)) {
         kmh__seal__free_unpacked(seal, NULL);
-        return refuse(object, KM_BE_ELSEWHERE, "cannot be opened: this HSM has no key set", number);
+        return refuse(object, KM_BE_ELSEWHERE, "cannot be opened: this HSM has no key set", number,
+                      error);
     }
 
     if (!km_bytes_are_equal(&seal->set_id,
                             &(ProtobufCBinaryData){sizeof(ret_set->id), ret_set->id})) {
         kmh__seal__free_unpacked(seal, NULL);
         return refuse(object, KM_BE_BAD_RECORD, "was changed, or this HSM has a different key set",
-                      number);
+                      number, error);
     }
 
     rv = km_session_take(&p11->library, &session);
@@ -204,7 +206,7 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
 
     kmh__seal__free_unpacked(seal, NULL);
     if (rv != CKR_OK)
-        return km_p11_judge(p11, rv, "proving a record", KM_BE_GONE, ret_rv);
+        return km_p11_judge(p11, rv, "proving a record", KM_BE_GONE, error);
 
-    return refuse(object, KM_BE_BAD_RECORD, "was changed: its tag does not fit", 0);
+    return refuse(object, KM_BE_BAD_RECORD, "was changed: its tag does not fit", 0, error);
 }

@@ -108,12 +108,12 @@ static CK_RV load(struct km_p11 *p11, const Kml__Object *record, struct test_key
 {
     struct km_keyset set;
     Kmh__Seal *seal;
-    CK_RV rv = KM_CKR_RECORD_FAILED;
+    struct km_error error = {.rv = KM_CKR_RECORD_FAILED};
 
-    if (km_record_open(p11, record, &seal, &set, &rv) != KM_BE_OK)
-        return rv;
+    if (km_record_open(p11, record, &seal, &set, &error) != KM_BE_OK)
+        return error.rv;
 
-    rv = ret ? load_opened(p11, record, &set, seal, ret) : CKR_OK;
+    CK_RV rv = ret ? load_opened(p11, record, &set, seal, ret) : CKR_OK;
     kmh__seal__free_unpacked(seal, NULL);
     return rv;
 }

@@ -32,9 +32,9 @@ static void release(struct km_p11 *p11, CK_SESSION_HANDLE session, struct guest 
 }
 
 static enum km_backend_result load(struct km_p11 *p11, const Kml__Object *object, struct guest *ret,
-                                   CK_RV *ret_rv)
+                                   struct km_error *error)
 {
-    enum km_backend_result result = km_p11_load(p11, object, &ret->loaded, ret_rv);
+    enum km_backend_result result = km_p11_load(p11, object, &ret->loaded, error);
 
     if (result == KM_BE_OK)
         ret->handle = ret->loaded->handle;
@@ -167,7 +167,7 @@ static CK_RV wrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
 }
 
 enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                   CK_RV *ret_rv)
+                                   struct km_error *error)
 {
     const struct km_mech *mech = km_mech(call->mechanism);
     struct guest with = {KM_NO_OBJECT, NULL};
@@ -176,22 +176,22 @@ enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Call *call, struct k
     CK_SESSION_HANDLE session;
     CK_RV rv;
 
-    *ret_rv = CKR_MECHANISM_INVALID;
+    error->rv = CKR_MECHANISM_INVALID;
     if (!mech || !call->object || !call->param || (!call->other && !call->metadata))
         return KM_BE_ARG;
     if (!km_p11_wraps_by(mech))
         return km_p11_refuse(CKR_MECHANISM_INVALID, "an HSM wraps by AES key wrap and RSA only",
-                             ret_rv);
+                             error);
 
     rv = km_session_take(&p11->library, &session);
     if (rv != CKR_OK)
-        return km_p11_judge(p11, rv, "wrapping a key", KM_BE_GONE, ret_rv);
+        return km_p11_judge(p11, rv, "wrapping a key", KM_BE_GONE, error);
     if (call->object->seal.len > 0)
-        result = load(p11, call->object, &with, ret_rv);
+        result = load(p11, call->object, &with, error);
     else
         rv = bring_public(p11, session, call->object, &with);
     if (result == KM_BE_OK && rv == CKR_OK && call->other)
-        result = load(p11, call->other, &key, ret_rv);
+        result = load(p11, call->other, &key, error);
     else if (result == KM_BE_OK && rv == CKR_OK)
         rv = bring_secret(p11, session, call, &key);
     if (result == KM_BE_OK && rv == CKR_OK)
@@ -200,7 +200,7 @@ enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Call *call, struct k
     release(p11, session, &with);
     release(p11, session, &key);
     km_session_give(&p11->library, session, rv);
-    return result == KM_BE_OK ? km_p11_judge(p11, rv, "wrapping a key", KM_BE_ARG, ret_rv) : result;
+    return result == KM_BE_OK ? km_p11_judge(p11, rv, "wrapping a key", KM_BE_ARG, error) : result;
 }
 
 /* --- unwrapping */
@@ -225,7 +225,7 @@ static CK_RV read_value(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT
 /* Adds the public key, which signatures by `key` must prove. The template must not contradict it.
  */
 static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
-                              Kml__Metadata *metadata)
+                              Kml__Metadata *metadata, struct km_error *error)
 {
     Kml__Metadata public = KML__METADATA__INIT;
     const struct km_domain *domain;
@@ -242,8 +242,9 @@ static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
         rv = km_p11_copy_attr(p11, session, key, CKA_EC_PARAMS, &public);
         domain = km_metadata_domain(&public);
         if (rv == CKR_OK)
-            rv = domain && domain->key_type == CKK_EC ? km_p11_ec_point(p11, key, domain, &public)
-                                                      : CKR_CURVE_NOT_SUPPORTED;
+            rv = domain && domain->key_type == CKK_EC
+                     ? km_p11_ec_point(p11, key, domain, &public, error)
+                     : CKR_CURVE_NOT_SUPPORTED;
     }
 
     if (rv == CKR_OK)
@@ -252,7 +253,7 @@ static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
         (EVP_PKEY_get_bits(pkey) < KM_RSA_BITS_MIN || EVP_PKEY_get_bits(pkey) > KM_RSA_BITS_MAX))
         rv = CKR_WRAPPED_KEY_LEN_RANGE;
     if (rv == CKR_OK && metadata->key_type == CKK_RSA)
-        rv = km_p11_check_rsa_pair(p11, key, pkey);
+        rv = km_p11_check_rsa_pair(p11, key, pkey, error);
     if (rv == CKR_OK)
         rv = km_pubkey_describe(pkey, metadata);
 
@@ -266,11 +267,11 @@ static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
 }
 
 static CK_RV describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
-                             CK_ULONG len, Kml__Metadata *metadata)
+                             CK_ULONG len, Kml__Metadata *metadata, struct km_error *error)
 {
     if (len == 0) {
-        km_backend_set_reason("the HSM does not tell how long the unwrapped key is: the template "
-                              "needs CKA_VALUE_LEN");
+        km_error_set(error, "the HSM does not tell how long the unwrapped key is: the template "
+                            "needs CKA_VALUE_LEN");
         return CKR_TEMPLATE_INCOMPLETE;
     }
 
@@ -287,21 +288,21 @@ static CK_RV describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
 /* The HSM forgets how long a secret is; a first record of it tells. */
 static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session,
                               const struct km_keyset *set, CK_OBJECT_HANDLE key,
-                              Kml__Metadata *metadata)
+                              Kml__Metadata *metadata, struct km_error *error)
 {
     Kml__Object first = KML__OBJECT__INIT;
     Kmh__Seal *seal;
     CK_RV rv;
 
     if (metadata->class_ == CKO_PRIVATE_KEY)
-        return describe_private(p11, session, key, metadata);
+        return describe_private(p11, session, key, metadata, error);
 
     rv = km_p11_seal(p11, session, set, metadata, key, &first);
     if (rv != CKR_OK)
         return rv;
 
     seal = km_record_read(&first);
-    rv = seal ? describe_secret(p11, session, key, seal->key.len - SEMIBLOCK, metadata)
+    rv = seal ? describe_secret(p11, session, key, seal->key.len - SEMIBLOCK, metadata, error)
               : CKR_HOST_MEMORY;
     if (seal)
         kmh__seal__free_unpacked(seal, NULL);
@@ -339,20 +340,21 @@ struct unwrapping {
     Kmh__Call *call;
 };
 
-static CK_RV check_wrapped_len(const struct unwrapping *u)
+static CK_RV check_wrapped_len(const struct unwrapping *u, struct km_error *error)
 {
     size_t rsa_len = u->mech->scheme == KM_MS_RSA_AES_WRAP ? u->with->len : 0;
 
     if (u->call->data.len > rsa_len && u->call->data.len <= rsa_len + UNWRAP_MAX)
         return CKR_OK;
 
-    km_backend_set_reason("a wrapped key for an HSM must be %zu to %zu bytes", rsa_len + 1,
-                          rsa_len + UNWRAP_MAX);
+    km_error_set(error, "a wrapped key for an HSM must be %zu to %zu bytes", rsa_len + 1,
+                 rsa_len + UNWRAP_MAX);
     return CKR_WRAPPED_KEY_LEN_RANGE;
 }
 
 static CK_RV bring_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session,
-                           const struct unwrapping *u, enum km_key_fate fate, CK_OBJECT_HANDLE *ret)
+                           const struct unwrapping *u, enum km_key_fate fate, CK_OBJECT_HANDLE *ret,
+                           struct km_error *error)
 {
     const ProtobufCBinaryData *wrapped = &u->call->data;
     struct km_attrs attrs = {.n = 0};
@@ -361,7 +363,7 @@ static CK_RV bring_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session,
     CK_RV rv = km_p11_plan(p11->library.conf, u->mech, u->call->param, false, &plan);
 
     if (rv == CKR_OK)
-        rv = check_wrapped_len(u);
+        rv = check_wrapped_len(u, error);
     if (rv != CKR_OK)
         return rv;
 
@@ -395,27 +397,30 @@ static CK_ULONG native_len(struct km_p11 *p11, CK_SESSION_HANDLE session,
 }
 
 static CK_RV describe_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
-                             const struct unwrapping *u, CK_OBJECT_HANDLE key)
+                             const struct unwrapping *u, CK_OBJECT_HANDLE key,
+                             struct km_error *error)
 {
     struct guest signer = {KM_NO_OBJECT, NULL};
     Kml__Metadata *metadata = u->call->metadata;
     CK_RV rv;
 
     if (metadata->class_ != CKO_PRIVATE_KEY)
-        return describe_secret(p11, session, key, native_len(p11, session, u, key), metadata);
+        return describe_secret(p11, session, key, native_len(p11, session, u, key), metadata,
+                               error);
     if (km_metadata_bool(metadata, CKA_SIGN, false))
-        return describe_private(p11, session, key, metadata);
+        return describe_private(p11, session, key, metadata, error);
 
-    rv = bring_wrapped(p11, session, u, KM_KF_ASKED,
-                       &signer.handle); /* the one that stays may not sign */
+    rv = bring_wrapped(p11, session, u, KM_KF_ASKED, &signer.handle,
+                       error); /* the one that stays may not sign */
     if (rv == CKR_OK)
-        rv = describe_private(p11, session, signer.handle, metadata);
+        rv = describe_private(p11, session, signer.handle, metadata, error);
     release(p11, session, &signer);
     return rv;
 }
 
 static CK_RV unwrap_into_record(struct km_p11 *p11, CK_SESSION_HANDLE session,
-                                const struct unwrapping *u, CK_OBJECT_HANDLE key, Kml__Object *ret)
+                                const struct unwrapping *u, CK_OBJECT_HANDLE key, Kml__Object *ret,
+                                struct km_error *error)
 {
     struct km_keyset set;
     CK_RV rv;
@@ -423,8 +428,9 @@ static CK_RV unwrap_into_record(struct km_p11 *p11, CK_SESSION_HANDLE session,
     if (!km_p11_set(p11, u->call->number, &set))
         return CKR_WRAPPING_KEY_HANDLE_INVALID;
 
-    rv = km_p11_is_native(p11) ? describe_native(p11, session, u, key)
-                               : describe_wrapped(p11, session, &set, key, u->call->metadata);
+    rv = km_p11_is_native(p11)
+             ? describe_native(p11, session, u, key, error)
+             : describe_wrapped(p11, session, &set, key, u->call->metadata, error);
     return rv == CKR_OK ? km_p11_keep(p11, session, &set, u->call->metadata, key, ret) : rv;
 }
 
@@ -439,22 +445,23 @@ static enum km_key_fate fate_of(const struct km_p11 *p11, const Kml__Metadata *m
 }
 
 static CK_RV unwrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct unwrapping *u,
-                    struct km_answer *ret)
+                    struct km_answer *ret, struct km_error *error)
 {
     enum km_key_fate fate = fate_of(p11, u->call->metadata);
     struct guest key = {KM_NO_OBJECT, NULL};
-    CK_RV rv = bring_wrapped(p11, session, u, fate, &key.handle);
+    CK_RV rv = bring_wrapped(p11, session, u, fate, &key.handle, error);
 
     if (rv == CKR_OK)
-        rv = fate == KM_KF_READ ? read_value(p11, session, key.handle, &ret->message.data)
-                                : unwrap_into_record(p11, session, u, key.handle, &ret->object);
+        rv = fate == KM_KF_READ
+                 ? read_value(p11, session, key.handle, &ret->message.data)
+                 : unwrap_into_record(p11, session, u, key.handle, &ret->object, error);
     if (fate != KM_KF_STAYS || rv != CKR_OK)
         release(p11, session, &key);
     return rv;
 }
 
 enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret,
-                                     CK_RV *ret_rv)
+                                     struct km_error *error)
 {
     const struct km_mech *mech = km_mech(call->mechanism);
     struct km_loaded *with = NULL;
@@ -463,24 +470,24 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Call *call, struct
     const char *why;
     CK_RV rv;
 
-    *ret_rv = CKR_MECHANISM_INVALID;
+    error->rv = CKR_MECHANISM_INVALID;
     if (!mech || !call->object || !call->metadata || !call->param)
         return KM_BE_ARG;
 
     why = km_p11_is_readable(call->metadata) ? NULL : km_p11_obstacle(p11, call->metadata);
     if (why)
-        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, ret_rv);
+        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, error);
 
-    result = km_p11_load(p11, call->object, &with, ret_rv);
+    result = km_p11_load(p11, call->object, &with, error);
     if (result != KM_BE_OK)
         return result;
 
     rv = km_session_take(&p11->library, &session);
     if (rv == CKR_OK) {
-        rv = unwrap(p11, session, &(struct unwrapping){mech, with, call}, ret);
+        rv = unwrap(p11, session, &(struct unwrapping){mech, with, call}, ret, error);
         km_session_give(&p11->library, session, rv);
     }
 
     km_loaded_release(with);
-    return km_p11_judge(p11, rv, "unwrapping a key", KM_BE_ARG, ret_rv);
+    return km_p11_judge(p11, rv, "unwrapping a key", KM_BE_ARG, error);
 }

@@ -29,11 +29,10 @@ static struct hsm *of(struct km_backend *backend)
     return (struct hsm *)backend;
 }
 
-static enum km_backend_result unsupported(CK_RV *ret_rv, const char *why)
+static enum km_backend_result unsupported(struct km_error *error, const char *why)
 {
-    if (ret_rv)
-        *ret_rv = CKR_FUNCTION_FAILED;
-    km_backend_set_reason("%s", why);
+    error->rv = CKR_FUNCTION_FAILED;
+    km_error_set(error, "%s", why);
     return KM_BE_UNSUPPORTED;
 }
 
@@ -65,7 +64,7 @@ static void read_status(struct hsm *h, struct km_hsm_status *ret, struct km_keys
 
 /* True if the HSM's key sets allow a call; otherwise sets the reason. A call that creates a record
  * under the current set passes `ret_set` and receives its number. */
-static bool admit(struct hsm *h, uint32_t *ret_set)
+static bool admit(struct hsm *h, uint32_t *ret_set, struct km_error *error)
 {
     struct km_hsm_status status;
     struct km_keyset_list listed;
@@ -75,7 +74,7 @@ static bool admit(struct hsm *h, uint32_t *ret_set)
 
     read_status(h, &status, &listed);
     if (status.state != KM_HSM_UP) {
-        km_backend_set_reason("the HSM is %s: %s", km_hsm_state_name(status.state), status.reason);
+        km_error_set(error, "the HSM is %s: %s", km_hsm_state_name(status.state), status.reason);
         return false;
     }
 
@@ -86,7 +85,7 @@ static bool admit(struct hsm *h, uint32_t *ret_set)
     if (km_keyset_list_has(&status.sets, km_keyset_list_find(&listed, *ret_set)))
         return true;
 
-    km_backend_set_reason("this HSM lacks key set %u; run keymoot hsm join", *ret_set);
+    km_error_set(error, "this HSM lacks key set %u; run keymoot hsm join", *ret_set);
     return false;
 }
 
@@ -129,7 +128,8 @@ static bool take_head(const Kml__Object *object, Kml__Metadata *metadata)
  * the HSM gave out instead of an object, or NULL: that does not happen. */
 static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Metadata *public_metadata,
                                    Kml__Metadata *metadata, Kml__Object *ret_public,
-                                   Kml__Object *ret, ProtobufCBinaryData *ret_value, CK_RV *ret_rv)
+                                   Kml__Object *ret, ProtobufCBinaryData *ret_value,
+                                   struct km_error *error)
 {
     Kmh__Answer *answer;
     enum km_backend_result result;
@@ -138,24 +138,24 @@ static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Metadata
     call->metadata = metadata;
 
     bool needs_current_set = ret && call->op != KMH__CALL__OP__RESEAL;
-    *ret_rv = CKR_DEVICE_ERROR;
-    if (!admit(h, needs_current_set ? &call->number : NULL))
+    error->rv = CKR_DEVICE_ERROR;
+    if (!admit(h, needs_current_set ? &call->number : NULL, error))
         return KM_BE_GONE;
 
-    answer = km_keeper_call(h->keeper, call);
+    answer = km_keeper_call(h->keeper, call, error);
     if (answer &&
         answer->result == KM_BE_NO_SPACE) { /* the child process has emptied its key cache since */
         km_keeper_release(answer);
-        answer = km_keeper_call(h->keeper, call);
+        answer = km_keeper_call(h->keeper, call, error);
     }
 
     if (!answer) {
-        *ret_rv = CKR_DEVICE_ERROR;
+        error->rv = CKR_DEVICE_ERROR;
         return KM_BE_GONE;
     }
 
     result = (enum km_backend_result)answer->result;
-    *ret_rv = answer->rv;
+    error->rv = answer->rv;
     if (result != KM_BE_OK)
         goto out;
     if (ret_value && answer->data.len > 0) {
@@ -167,8 +167,8 @@ static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Metadata
         if (public_metadata)
             take_object(answer->public_object, ret_public);
     } else {
-        km_backend_set_reason("the answer of the HSM's library is not what it was asked for");
-        *ret_rv = CKR_DEVICE_ERROR;
+        km_error_set(error, "the answer of the HSM's library is not what it was asked for");
+        error->rv = CKR_DEVICE_ERROR;
         result = KM_BE_GONE;
     }
 
@@ -182,66 +182,66 @@ out:
 static enum km_backend_result hsm_generate(struct km_backend *backend, const struct km_mech *mech,
                                            Kml__Metadata *public_metadata, Kml__Metadata *metadata,
                                            Kml__Object *ret_public, Kml__Object *ret_secret,
-                                           CK_RV *ret_rv)
+                                           struct km_error *error)
 {
     Kmh__Call call = KMH__CALL__INIT;
 
     call.op = KMH__CALL__OP__GENERATE;
     call.mechanism = mech->type;
-    return make(of(backend), &call, public_metadata, metadata, ret_public, ret_secret, NULL,
-                ret_rv);
+    return make(of(backend), &call, public_metadata, metadata, ret_public, ret_secret, NULL, error);
 }
 
 static enum km_backend_result hsm_import(struct km_backend *backend, Kml__Metadata *metadata,
                                          Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
-                                         CK_RV *ret_rv)
+                                         struct km_error *error)
 {
     Kmh__Call call = KMH__CALL__INIT;
 
     call.op = KMH__CALL__OP__IMPORT;
     call.secrets = (Kml__Attr **)(uintptr_t)secrets;
     call.n_secrets = n;
-    return make(of(backend), &call, NULL, metadata, NULL, ret, NULL, ret_rv);
+    return make(of(backend), &call, NULL, metadata, NULL, ret, NULL, error);
 }
 
 static enum km_backend_result same_key(struct km_backend *backend, Kmh__Call__Op op,
                                        const Kml__Object *old, const Kml__Metadata *metadata,
-                                       Kml__Object *ret)
+                                       Kml__Object *ret, struct km_error *error)
 {
     Kmh__Call call = KMH__CALL__INIT;
     enum km_backend_result result = KM_BE_NO_MEMORY;
     Kml__Metadata *copy = NULL;
-    CK_RV rv;
 
     call.op = op;
     call.object = (Kml__Object *)(uintptr_t)old;
     if (km_metadata_dup(metadata, &copy) != KM_OK)
         return result;
 
-    result = make(of(backend), &call, NULL, copy, NULL, ret, NULL, &rv);
+    result = make(of(backend), &call, NULL, copy, NULL, ret, NULL, error);
     kml__metadata__free_unpacked(copy, NULL);
     return result;
 }
 
 static enum km_backend_result hsm_reseal(struct km_backend *backend, const Kml__Object *old,
-                                         const Kml__Metadata *metadata, Kml__Object *ret)
+                                         const Kml__Metadata *metadata, Kml__Object *ret,
+                                         struct km_error *error)
 {
-    return same_key(backend, KMH__CALL__OP__RESEAL, old, metadata, ret);
+    return same_key(backend, KMH__CALL__OP__RESEAL, old, metadata, ret, error);
 }
 
 enum km_backend_result km_hsm_rewrap(struct km_backend *backend, const Kml__Object *old,
-                                     const Kml__Metadata *metadata, Kml__Object *ret)
+                                     const Kml__Metadata *metadata, Kml__Object *ret,
+                                     struct km_error *error)
 {
-    return same_key(backend, KMH__CALL__OP__REWRAP, old, metadata, ret);
+    return same_key(backend, KMH__CALL__OP__REWRAP, old, metadata, ret, error);
 }
 
 static enum km_backend_result hsm_reveal(struct km_backend *backend, const Kml__Object *object,
-                                         struct km_secret *ret)
+                                         struct km_secret *ret, struct km_error *error)
 {
     (void)backend;
     (void)object;
     (void)ret;
-    return unsupported(NULL, "keys of an HSM do not leave it");
+    return unsupported(error, "keys of an HSM do not leave it");
 }
 
 static bool hsm_offers(struct km_backend *backend, const struct km_mech *mech,
@@ -264,11 +264,11 @@ static Kmh__Call use_call(const Kml__Object *object, const struct km_mech *mech,
 
 /* What an answer (or NULL) came to; it is released. */
 static enum km_backend_result take_use(Kmh__Answer *answer, uint8_t **ret, size_t *ret_len,
-                                       CK_RV *ret_rv)
+                                       struct km_error *error)
 {
     enum km_backend_result result = answer ? (enum km_backend_result)answer->result : KM_BE_GONE;
 
-    *ret_rv = answer ? answer->rv : CKR_DEVICE_ERROR;
+    error->rv = answer ? answer->rv : CKR_DEVICE_ERROR;
     if (result == KM_BE_OK) {
         *ret = answer->data.data;
         *ret_len = answer->data.len;
@@ -281,17 +281,17 @@ static enum km_backend_result take_use(Kmh__Answer *answer, uint8_t **ret, size_
 
 static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Object *object,
                                       const struct km_mech *mech, const Kmw__Use *use,
-                                      uint8_t **ret, size_t *ret_len, CK_RV *ret_rv)
+                                      uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
     struct hsm *h = of(backend);
     Kmh__Call call = use_call(object, mech, use);
 
     if (object->seal.len == 0) /* a public key */
-        return h->builtin->ops->use(h->builtin, object, mech, use, ret, ret_len, ret_rv);
-    if (!admit(h, NULL))
-        return take_use(NULL, ret, ret_len, ret_rv);
+        return h->builtin->ops->use(h->builtin, object, mech, use, ret, ret_len, error);
+    if (!admit(h, NULL, error))
+        return take_use(NULL, ret, ret_len, error);
 
-    return take_use(km_keeper_call(h->keeper, &call), ret, ret_len, ret_rv);
+    return take_use(km_keeper_call(h->keeper, &call, error), ret, ret_len, error);
 }
 
 static void on_used(void *arg, Kmh__Answer *answer)
@@ -299,10 +299,13 @@ static void on_used(void *arg, Kmh__Answer *answer)
     struct km_hsm_later *later = arg;
     uint8_t *data = NULL;
     size_t len = 0;
-    CK_RV rv;
-    enum km_backend_result result = take_use(answer, &data, &len, &rv);
+    struct km_error error = {0};
 
-    later->used(later, result, data, len, rv);
+    km_error_set(&error, "%s", answer ? answer->reason : "the HSM is busy or does not answer");
+
+    enum km_backend_result result = take_use(answer, &data, &len, &error);
+
+    later->used(later, result, data, len, &error);
 }
 
 /* The answer has to be one packet, too, and is hardly longer than the question. */
@@ -314,7 +317,7 @@ bool km_hsm_use_later(struct km_backend *backend, const Kml__Object *object,
 {
     Kmh__Call call = use_call(object, mech, use);
 
-    return use->data.len <= LATER_MAX && admit(of(backend), NULL) &&
+    return use->data.len <= LATER_MAX && admit(of(backend), NULL, NULL) &&
            km_keeper_post(of(backend)->keeper, &call, is_one_of_many, on_used, later);
 }
 
@@ -336,7 +339,7 @@ void km_hsm_settle(struct km_backend *backend)
 /* A value that the program may read becomes an object of the built-in back end. */
 static enum km_backend_result keep_readable(struct hsm *h, ProtobufCBinaryData *value,
                                             Kml__Metadata *metadata, Kml__Object *ret,
-                                            CK_RV *ret_rv)
+                                            struct km_error *error)
 {
     Kml__Attr attr = KML__ATTR__INIT;
     Kml__Attr *secrets[] = {&attr};
@@ -344,43 +347,43 @@ static enum km_backend_result keep_readable(struct hsm *h, ProtobufCBinaryData *
 
     attr.type = CKA_VALUE;
     attr.value = *value;
-    result = h->builtin->ops->import(h->builtin, metadata, secrets, 1, ret, ret_rv);
+    result = h->builtin->ops->import(h->builtin, metadata, secrets, 1, ret, error);
     km_wipe(value->data, value->len);
     free(value->data);
     return result;
 }
 
 static enum km_backend_result make_from_key(struct hsm *h, Kmh__Call *call, Kml__Metadata *metadata,
-                                            Kml__Object *ret, CK_RV *ret_rv)
+                                            Kml__Object *ret, struct km_error *error)
 {
     ProtobufCBinaryData value = {0, NULL};
-    enum km_backend_result result = make(h, call, NULL, metadata, NULL, ret, &value, ret_rv);
+    enum km_backend_result result = make(h, call, NULL, metadata, NULL, ret, &value, error);
 
-    return result == KM_BE_OK && value.len > 0 ? keep_readable(h, &value, metadata, ret, ret_rv)
+    return result == KM_BE_OK && value.len > 0 ? keep_readable(h, &value, metadata, ret, error)
                                                : result;
 }
 
 static enum km_backend_result hsm_derive(struct km_backend *backend, const struct km_derivation *d,
                                          Kml__Metadata *const *heads, size_t n, Kml__Object *ret,
-                                         CK_RV *ret_rv)
+                                         struct km_error *error)
 {
     Kmh__Call call = KMH__CALL__INIT;
 
     if (!d->base || d->other || n != 1 || heads[0]->class_ == CKO_DATA)
-        return unsupported(ret_rv, "an HSM derives one key from one of its keys");
+        return unsupported(error, "an HSM derives one key from one of its keys");
 
     call.op = KMH__CALL__OP__DERIVE;
     call.mechanism = d->mech->type;
     call.object = (Kml__Object *)(uintptr_t)d->base;
     call.param = (Kmw__Mechanism *)(uintptr_t)d->param;
-    return make_from_key(of(backend), &call, heads[0], ret, ret_rv);
+    return make_from_key(of(backend), &call, heads[0], ret, error);
 }
 
 /* A key of the built-in back end goes into the HSM for a moment, to be wrapped there. */
 static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Object *with,
                                        const Kml__Object *key, const struct km_mech *mech,
                                        const Kmw__Mechanism *param, uint8_t **ret, size_t *ret_len,
-                                       CK_RV *ret_rv)
+                                       struct km_error *error)
 {
     struct hsm *h = of(backend);
     struct km_secret secrets = KM_SECRET_EMPTY;
@@ -397,12 +400,13 @@ static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Ob
         call.other = (Kml__Object *)(uintptr_t)key;
     } else {
         metadata = kml__metadata__unpack(NULL, key->metadata.len, key->metadata.data);
-        result = metadata ? h->builtin->ops->reveal(h->builtin, key, &secrets) : KM_BE_NO_MEMORY;
+        result =
+            metadata ? h->builtin->ops->reveal(h->builtin, key, &secrets, error) : KM_BE_NO_MEMORY;
         call.data = (ProtobufCBinaryData){secrets.len, secrets.data};
     }
 
     if (result == KM_BE_OK)
-        result = make(h, &call, NULL, metadata, NULL, NULL, &wrapped, ret_rv);
+        result = make(h, &call, NULL, metadata, NULL, NULL, &wrapped, error);
     if (result == KM_BE_OK) {
         *ret = wrapped.data;
         *ret_len = wrapped.len;
@@ -423,7 +427,8 @@ static bool may_depend_on_plaintext(enum km_backend_result result, CK_RV rv)
 static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__Object *with,
                                          const struct km_mech *mech, const Kmw__Mechanism *param,
                                          const ProtobufCBinaryData *wrapped,
-                                         Kml__Metadata *metadata, Kml__Object *ret, CK_RV *ret_rv)
+                                         Kml__Metadata *metadata, Kml__Object *ret,
+                                         struct km_error *error)
 {
     Kmh__Call call = KMH__CALL__INIT;
     enum km_backend_result result;
@@ -433,31 +438,31 @@ static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__
     call.object = (Kml__Object *)(uintptr_t)with;
     call.param = (Kmw__Mechanism *)(uintptr_t)param;
     call.data = *wrapped;
-    result = make_from_key(of(backend), &call, metadata, ret, ret_rv);
+    result = make_from_key(of(backend), &call, metadata, ret, error);
 
-    if (!km_unwrap_is_malleable(mech) || !may_depend_on_plaintext(result, *ret_rv))
+    if (!km_unwrap_is_malleable(mech) || !may_depend_on_plaintext(result, error->rv))
         return result;
 
-    *ret_rv = km_unwrap_refusal();
+    error->rv = km_unwrap_refusal(error);
     return KM_BE_ARG;
 }
 
 static enum km_backend_result
 hsm_encapsulate(struct km_backend *backend, const Kml__Object *public_key,
                 const struct km_mech *mech, const Kmw__Mechanism *param, Kml__Metadata *metadata,
-                Kml__Object *ret, uint8_t **ret_ciphertext, size_t *ret_len, CK_RV *ret_rv)
+                Kml__Object *ret, uint8_t **ret_ciphertext, size_t *ret_len, struct km_error *error)
 {
     struct km_backend *builtin = of(backend)->builtin; /* a public key */
 
     return builtin->ops->encapsulate(builtin, public_key, mech, param, metadata, ret,
-                                     ret_ciphertext, ret_len, ret_rv);
+                                     ret_ciphertext, ret_len, error);
 }
 
 static enum km_backend_result
 hsm_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
                 const struct km_mech *mech, const Kmw__Mechanism *param,
                 const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata, Kml__Object *ret,
-                CK_RV *ret_rv)
+                struct km_error *error)
 {
     (void)backend;
     (void)private_key;
@@ -466,17 +471,18 @@ hsm_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
     (void)ciphertext;
     (void)metadata;
     (void)ret;
-    return unsupported(ret_rv, "an HSM decapsulates no keys");
+    return unsupported(error, "an HSM decapsulates no keys");
 }
 
 static void hsm_forget(struct km_backend *backend, const Kml__Object *object)
 {
+    struct km_error error = {0};
     Kmh__Call call = KMH__CALL__INIT;
 
     call.op = KMH__CALL__OP__FORGET;
     call.object = (Kml__Object *)(uintptr_t)object;
-    km_keeper_release(
-        km_keeper_call(of(backend)->keeper, &call)); /* an HSM that is away has forgotten all */
+    km_keeper_release(km_keeper_call(of(backend)->keeper, &call,
+                                     &error)); /* an HSM that is away has forgotten all */
 }
 
 /* PINs and tickets are checked on every server, also where there is no HSM. */
@@ -490,13 +496,14 @@ static enum km_backend_result hsm_mac(struct km_backend *backend, const char *pu
 
 static enum km_backend_result hsm_random(struct km_backend *backend, uint8_t *ret, size_t len)
 {
+    struct km_error error = {0};
     Kmh__Call call = KMH__CALL__INIT;
     enum km_backend_result result;
     Kmh__Answer *answer;
 
     call.op = KMH__CALL__OP__RANDOM;
     call.number = (uint32_t)len;
-    answer = km_keeper_call(of(backend)->keeper, &call);
+    answer = km_keeper_call(of(backend)->keeper, &call, &error);
     result = answer ? (enum km_backend_result)answer->result : KM_BE_GONE;
     if (result == KM_BE_OK && answer->data.len != len)
         result = KM_BE_GONE;
@@ -512,7 +519,7 @@ static enum km_backend_result hsm_probe(struct km_backend *backend)
     struct km_hsm_status status;
 
     km_hsm_status(backend, &status);
-    km_backend_set_reason("%s", status.reason);
+
     return status.state == KM_HSM_UP ? KM_BE_OK : KM_BE_GONE;
 }
 
@@ -552,9 +559,10 @@ static const struct km_backend_ops ops = {
 /* Makes a call whose answer is a packed message of `type` (NULL: none). */
 static enum km_backend_result query(struct km_backend *backend, const Kmh__Call *call,
                                     const ProtobufCMessageDescriptor *type,
-                                    ProtobufCAllocator *allocator, void **ret)
+                                    ProtobufCAllocator *allocator, void **ret,
+                                    struct km_error *error)
 {
-    Kmh__Answer *answer = km_keeper_call(of(backend)->keeper, call);
+    Kmh__Answer *answer = km_keeper_call(of(backend)->keeper, call, error);
     enum km_backend_result result = answer ? (enum km_backend_result)answer->result : KM_BE_GONE;
 
     if (result == KM_BE_OK && type) {
@@ -568,7 +576,8 @@ static enum km_backend_result query(struct km_backend *backend, const Kmh__Call 
 }
 
 enum km_backend_result km_hsm_list(struct km_backend *backend, uint64_t after,
-                                   ProtobufCAllocator *allocator, Kmw__HsmListReply **ret)
+                                   ProtobufCAllocator *allocator, Kmw__HsmListReply **ret,
+                                   struct km_error *error)
 {
     Kmh__Call call = KMH__CALL__INIT;
     Kmw__HsmObject cursor = KMW__HSM_OBJECT__INIT;
@@ -579,13 +588,14 @@ enum km_backend_result km_hsm_list(struct km_backend *backend, uint64_t after,
     call.token_object = &cursor;
 
     enum km_backend_result result =
-        query(backend, &call, &kmw__hsm_list_reply__descriptor, allocator, &page);
+        query(backend, &call, &kmw__hsm_list_reply__descriptor, allocator, &page, error);
     *ret = page;
     return result;
 }
 
 enum km_backend_result km_hsm_describe(struct km_backend *backend, const Kmw__HsmAdopt *request,
-                                       ProtobufCAllocator *allocator, Kmh__Description **ret)
+                                       ProtobufCAllocator *allocator, Kmh__Description **ret,
+                                       struct km_error *error)
 {
     Kmh__Call call = KMH__CALL__INIT;
     void *description = NULL;
@@ -595,29 +605,30 @@ enum km_backend_result km_hsm_describe(struct km_backend *backend, const Kmw__Hs
     call.data = request->public_key;
 
     enum km_backend_result result =
-        query(backend, &call, &kmh__description__descriptor, allocator, &description);
+        query(backend, &call, &kmh__description__descriptor, allocator, &description, error);
     *ret = description;
     return result;
 }
 
 enum km_backend_result km_hsm_adopt(struct km_backend *backend, Kml__Metadata *metadata,
-                                    const ProtobufCBinaryData *locator, Kml__Object *ret)
+                                    const ProtobufCBinaryData *locator, Kml__Object *ret,
+                                    struct km_error *error)
 {
     Kmh__Call call = KMH__CALL__INIT;
-    CK_RV rv;
 
     call.op = KMH__CALL__OP__ADOPT;
     call.data = *locator;
-    return make(of(backend), &call, NULL, metadata, NULL, ret, NULL, &rv);
+    return make(of(backend), &call, NULL, metadata, NULL, ret, NULL, error);
 }
 
-enum km_backend_result km_hsm_remove(struct km_backend *backend, Kmw__HsmObject *object)
+enum km_backend_result km_hsm_remove(struct km_backend *backend, Kmw__HsmObject *object,
+                                     struct km_error *error)
 {
     Kmh__Call call = KMH__CALL__INIT;
 
     call.op = KMH__CALL__OP__REMOVE;
     call.token_object = object;
-    return query(backend, &call, NULL, NULL, NULL);
+    return query(backend, &call, NULL, NULL, NULL, error);
 }
 
 /* --- what only HSMs have --- */
@@ -671,7 +682,8 @@ void km_hsm_follow_log(struct km_backend *backend, struct km_store *store)
 
 /* A call that answers by its result alone. */
 static enum km_backend_result about(struct km_backend *backend, Kmh__Call__Op op,
-                                    const Kml__Object *object, Kmw__HsmKeySets *listed)
+                                    const Kml__Object *object, Kmw__HsmKeySets *listed,
+                                    struct km_error *error)
 {
     Kmh__Call call = KMH__CALL__INIT;
     enum km_backend_result result;
@@ -680,7 +692,7 @@ static enum km_backend_result about(struct km_backend *backend, Kmh__Call__Op op
     call.op = op;
     call.object = (Kml__Object *)(uintptr_t)object;
     call.listed = listed;
-    answer = km_keeper_call(of(backend)->keeper, &call);
+    answer = km_keeper_call(of(backend)->keeper, &call, error);
     result = answer ? (enum km_backend_result)answer->result : KM_BE_GONE;
     km_keeper_release(answer);
     return result;
@@ -688,24 +700,29 @@ static enum km_backend_result about(struct km_backend *backend, Kmh__Call__Op op
 
 void km_hsm_rescan(struct km_backend *backend)
 {
-    about(backend, KMH__CALL__OP__RESCAN, NULL, NULL);
+    struct km_error error = {0};
+
+    about(backend, KMH__CALL__OP__RESCAN, NULL, NULL, &error);
 }
 
 enum km_backend_result km_hsm_retire(struct km_backend *backend,
-                                     const struct km_keyset_list *listed)
+                                     const struct km_keyset_list *listed, struct km_error *error)
 {
     struct km_keyset_message storage;
 
-    return about(backend, KMH__CALL__OP__RETIRE, NULL, km_keyset_list_encode(listed, &storage));
+    return about(backend, KMH__CALL__OP__RETIRE, NULL, km_keyset_list_encode(listed, &storage),
+                 error);
 }
 
-enum km_backend_result km_hsm_prove(struct km_backend *backend, const Kml__Object *object)
+enum km_backend_result km_hsm_prove(struct km_backend *backend, const Kml__Object *object,
+                                    struct km_error *error)
 {
-    return about(backend, KMH__CALL__OP__PROVE, object, NULL);
+    return about(backend, KMH__CALL__OP__PROVE, object, NULL, error);
 }
 
-enum km_backend_result km_hsm_destroy(struct km_backend *backend, const Kml__Object *object)
+enum km_backend_result km_hsm_destroy(struct km_backend *backend, const Kml__Object *object,
+                                      struct km_error *error)
 {
-    return km_hsm_is_native(object) ? about(backend, KMH__CALL__OP__DESTROY, object, NULL)
+    return km_hsm_is_native(object) ? about(backend, KMH__CALL__OP__DESTROY, object, NULL, error)
                                     : KM_BE_OK;
 }

@@ -132,14 +132,15 @@ bool km_hsm_is_adopted(const Kml__Object *object);
 bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech);
 /* Loads the key and uses it once: the record is good and this HSM can serve it. KM_BE_ELSEWHERE:
  * this HSM has not got the set (yet) or, in native mode, the key. */
-enum km_backend_result km_hsm_prove(struct km_backend *backend, const Kml__Object *object);
+enum km_backend_result km_hsm_prove(struct km_backend *backend, const Kml__Object *object,
+                                    struct km_error *error);
 /* ops->use for many at once: returns at once, and `used` is called on a thread that it may not hold
- * up, with km_backend_reason set. `later` is the caller's until then; the rest is borrowed for this
+ * up. `later` is the caller's until then; the rest is borrowed for this
  * call only. False: nothing was begun; ops->use may wait for what is missing. It is also sooner if
  * the HSM has nothing else to do, and this is refused then, unless `is_one_of_many`. */
 struct km_hsm_later {
     void (*used)(struct km_hsm_later *later, enum km_backend_result result, uint8_t *data,
-                 size_t len, CK_RV rv);
+                 size_t len, const struct km_error *error);
 };
 bool km_hsm_use_later(struct km_backend *backend, const Kml__Object *object,
                       const struct km_mech *mech, const Kmw__Use *use, bool is_one_of_many,
@@ -154,16 +155,18 @@ void km_hsm_settle(struct km_backend *backend);
 /* Destroys the keys that `listed`, the log's list, has as retired. KM_BE_ARG: the HSM lacks the
  * current set. */
 enum km_backend_result km_hsm_retire(struct km_backend *backend,
-                                     const struct km_keyset_list *listed);
+                                     const struct km_keyset_list *listed, struct km_error *error);
 /* The record is gone for good, or never came about: what an HSM in native mode holds for it is
  * destroyed. An HSM that is away keeps it, and it is an orphan then. KM_BE_OK also if there was
  * nothing to destroy. */
-enum km_backend_result km_hsm_destroy(struct km_backend *backend, const Kml__Object *object);
+enum km_backend_result km_hsm_destroy(struct km_backend *backend, const Kml__Object *object,
+                                      struct km_error *error);
 /* The same key under the current set and under `metadata`, which is the record's metadata with a
  * new version; needs the old set's twin, which `km_hsm_rotate` left in the HSM where it ran:
  * KM_BE_ELSEWHERE on the others. */
 enum km_backend_result km_hsm_rewrap(struct km_backend *backend, const Kml__Object *old,
-                                     const Kml__Metadata *metadata, Kml__Object *ret);
+                                     const Kml__Metadata *metadata, Kml__Object *ret,
+                                     struct km_error *error);
 
 /* --- the ceremony --- */
 /* Each function opens the library in a sandbox, logs in and closes it again, and may run beside a

@@ -25,12 +25,13 @@ void km_keeper_interrupt(struct km_keeper *keeper);
 /* No call may be under way. */
 void km_keeper_free(struct km_keeper *keeper);
 
-/* One call; any thread. NULL: the HSM is away, busy or did not answer in time; km_backend_reason
+/* One call; any thread. NULL: the HSM is away, busy or did not answer in time; `error`
  * says why. The answer is malloc'ed: km_keeper_release wipes and frees it. */
-Kmh__Answer *km_keeper_call(struct km_keeper *keeper, const Kmh__Call *call);
+Kmh__Answer *km_keeper_call(struct km_keeper *keeper, const Kmh__Call *call,
+                            struct km_error *error);
 void km_keeper_release(Kmh__Answer *answer);
 /* The same without waiting: `heard` gets the answer, which becomes its own, on a thread that hears
- * all of them and may not be held up (post.c); km_backend_reason is set as for km_keeper_call.
+ * all of them and may not be held up (post.c).
  * False: it was not sent. So it is when too many are under way, and when it would be the only one,
  * since a thread that waits for nothing else hears sooner; unless `is_one_of_many`. */
 typedef void km_heard_fn(void *arg, Kmh__Answer *answer);

@@ -39,7 +39,8 @@ static void take_idle(struct km_keeper *keeper, struct km_talk *ret, unsigned *r
     *ret_generation = keeper->generation;
 }
 
-static bool take(struct km_keeper *keeper, struct km_talk *ret, unsigned *ret_generation)
+static bool take(struct km_keeper *keeper, struct km_talk *ret, unsigned *ret_generation,
+                 struct km_error *error)
 {
     struct timespec until = km_clock_after(CLOCK_MONOTONIC, WAIT_MS);
     bool is_there;
@@ -52,25 +53,25 @@ static bool take(struct km_keeper *keeper, struct km_talk *ret, unsigned *ret_ge
     if (is_there)
         take_idle(keeper, ret, ret_generation);
     else if (keeper->status.is_busy)
-        km_backend_set_reason(BUSY_REASON);
+        km_error_set(error, BUSY_REASON);
     else
-        km_backend_set_reason(
-            "the HSM is %s%s",
+        km_error_set(
+            error, "the HSM is %s%s",
             keeper->status.state == KM_HSM_UP ? "busy" : "unavailable: ", keeper->status.reason);
 
     pthread_mutex_unlock(&keeper->lock);
     return is_there;
 }
 
-/* Under the lock. The process is to be replaced, for the reason of this thread's last call. */
-static void report(struct km_keeper *keeper, unsigned generation)
+/* Under the lock. The process is to be replaced, for the reason in `error`. */
+static void report(struct km_keeper *keeper, unsigned generation, const struct km_error *error)
 {
-    const char *reason = km_backend_reason();
+    const char *reason = error->reason;
 
     if (generation != keeper->generation || keeper->trouble[0] != '\0')
         return;
 
-    snprintf(keeper->trouble, sizeof(keeper->trouble), "%s",
+    snprintf(keeper->trouble, sizeof(keeper->trouble), "%.*s", (int)sizeof(keeper->trouble) - 1,
              reason[0] != '\0' ? reason : "a call failed");
     pthread_cond_signal(&keeper->wake);
 }
@@ -85,7 +86,8 @@ static void remove_busy(struct km_keeper *keeper, int fd)
     keeper->busy[i] = keeper->busy[--keeper->n_busy];
 }
 
-static void give(struct km_keeper *keeper, struct km_talk *talk, unsigned generation, bool is_good)
+static void give(struct km_keeper *keeper, struct km_talk *talk, unsigned generation, bool is_good,
+                 const struct km_error *error)
 {
     bool is_kept;
 
@@ -96,7 +98,7 @@ static void give(struct km_keeper *keeper, struct km_talk *talk, unsigned genera
         keeper->idle[keeper->n_idle++] = *talk;
         pthread_cond_signal(&keeper->free);
     } else {
-        report(keeper, generation);
+        report(keeper, generation, error);
     }
 
     if (!is_kept)
@@ -128,15 +130,15 @@ static unsigned patience(const Kmh__Call *call)
            (unsigned)((call->use->data.len + call->use->mechanism->aad.len) / BYTES_PER_MS);
 }
 
-static void explain(enum km_err err, const Kmh__Answer *answer)
+static void explain(enum km_err err, const Kmh__Answer *answer, struct km_error *error)
 {
     if (err == KM_ERR_BUSY)
-        km_backend_set_reason(BUSY_REASON);
+        km_error_set(error, BUSY_REASON);
     else if (err != KM_OK)
-        km_backend_set_reason("the HSM's library %s",
-                              err == KM_ERR_TIMEOUT ? "does not answer" : "ended its process");
+        km_error_set(error, "the HSM's library %s",
+                     err == KM_ERR_TIMEOUT ? "does not answer" : "ended its process");
     else if (answer->reason[0] != '\0')
-        km_backend_set_reason("%s", answer->reason);
+        km_error_set(error, "%s", answer->reason);
 }
 
 /* --- calls that meet a key generation --- */
@@ -183,17 +185,18 @@ void km_keeper_recover_abandoned(struct km_keeper *keeper)
 
     while (take_abandoned(keeper, &talk)) {
         Kmh__Answer *answer = NULL;
+        struct km_error error = {0};
         enum km_err err = km_keeper_receive(&talk, SLICE_MS, &answer);
 
-        explain(err, answer);
-        give(keeper, &talk, keeper->generation, err == KM_OK);
+        explain(err, answer, &error);
+        give(keeper, &talk, keeper->generation, err == KM_OK, &error);
         km_keeper_release(answer);
     }
 }
 
 /* A busy HSM keeps its process and its objects, so the removal of a destroyed key must not be lost.
  */
-static void defer_removal(struct km_keeper *keeper, const Kmh__Call *call)
+static void defer_removal(struct km_keeper *keeper, const Kmh__Call *call, struct km_error *error)
 {
     struct km_packet packet;
 
@@ -207,7 +210,7 @@ static void defer_removal(struct km_keeper *keeper, const Kmh__Call *call)
     if (copy && keeper->status.state == KM_HSM_UP && keeper->n_deferred < DEFERRED_MAX) {
         keeper->deferred[keeper->n_deferred++] = copy;
         copy = NULL;
-        km_backend_set_reason("the HSM is busy; the server will try again when it is free");
+        km_error_set(error, "the HSM is busy; the server will try again when it is free");
     }
 
     pthread_mutex_unlock(&keeper->lock);
@@ -295,16 +298,16 @@ void km_keeper_interrupt(struct km_keeper *keeper)
     pthread_mutex_unlock(&keeper->lock);
 }
 
-Kmh__Answer *km_keeper_call(struct km_keeper *keeper, const Kmh__Call *call)
+Kmh__Answer *km_keeper_call(struct km_keeper *keeper, const Kmh__Call *call, struct km_error *error)
 {
     Kmh__Answer *answer = NULL;
     struct km_talk talk;
     unsigned generation;
     enum km_err err;
 
-    km_backend_set_reason(NULL);
-    if (!take(keeper, &talk, &generation)) {
-        defer_removal(keeper, call);
+    error->reason[0] = '\0';
+    if (!take(keeper, &talk, &generation, error)) {
+        defer_removal(keeper, call, error);
         return NULL;
     }
 
@@ -313,15 +316,15 @@ Kmh__Answer *km_keeper_call(struct km_keeper *keeper, const Kmh__Call *call)
     else
         err = exchange(keeper, &talk, call, patience(call), &answer);
     if (err == KM_ERR_BUSY) {
-        explain(err, NULL);
+        explain(err, NULL, error);
         abandon(keeper, &talk, generation, patience(call));
         return NULL;
     }
 
-    explain(err, answer);
+    explain(err, answer, error);
     if (answer)
         km_keeper_take_status(keeper, answer->status);
-    give(keeper, &talk, generation, err == KM_OK && answer->result != KM_BE_GONE);
+    give(keeper, &talk, generation, err == KM_OK && answer->result != KM_BE_GONE, error);
     return answer;
 }
 
@@ -329,12 +332,12 @@ void km_keeper_on_heard(void *arg, const struct km_letter *letter, enum km_err e
                         Kmh__Answer *answer)
 {
     struct km_keeper *keeper = arg;
+    struct km_error error = {0};
 
-    km_backend_set_reason(NULL);
-    explain(err, answer);
+    explain(err, answer, &error);
     pthread_mutex_lock(&keeper->lock);
     if (err == KM_ERR_CLOSED || (answer && answer->result == KM_BE_GONE))
-        report(keeper, letter->generation);
+        report(keeper, letter->generation, &error);
 
     pthread_mutex_unlock(&keeper->lock);
     letter->heard(letter->arg, answer);
@@ -343,12 +346,13 @@ void km_keeper_on_heard(void *arg, const struct km_letter *letter, enum km_err e
 bool km_keeper_on_tick(void *arg, bool is_late)
 {
     struct km_keeper *keeper = arg;
+    struct km_error error = {0};
 
     pthread_mutex_lock(&keeper->lock);
     bool is_blocked = keeper->status.is_busy || (is_late && km_keeper_is_generating_slowly(keeper));
     if (is_late && !is_blocked) {
-        explain(KM_ERR_TIMEOUT, NULL);
-        report(keeper, keeper->generation);
+        explain(KM_ERR_TIMEOUT, NULL, &error);
+        report(keeper, keeper->generation, &error);
     }
 
     pthread_mutex_unlock(&keeper->lock);
