@@ -45,7 +45,7 @@ struct job {
     Kml__ClusterState *cluster;
 
     /* The head and what it points to. */
-    Kmw__BackupHead head;
+    Kmw__BackupHeader head;
     uint8_t content_id[SHA256_DIGEST_LENGTH];
     ProtobufCBinaryData certificates[CHAIN_MAX];
     Kmw__BackupShare shares[KM_SHARES_MAX];
@@ -156,7 +156,7 @@ static enum cli_exit fetch_snapshot(struct job *job)
  * file. */
 static enum km_err compute_content_id(struct job *job)
 {
-    const Kmw__BackupHead *head = &job->head;
+    const Kmw__BackupHeader *head = &job->head;
     const uint64_t numbers[] = {job->quorum, job->n_shares, head->has_master_key,
                                 job->cluster->master_key->version,
                                 km_keyset_list_newest(&job->key_sets.list)};
@@ -189,7 +189,7 @@ static enum km_err compute_content_id(struct job *job)
  * disagree. */
 static enum km_err describe_snapshot(struct job *job)
 {
-    Kmw__BackupHead *head = &job->head;
+    Kmw__BackupHeader *head = &job->head;
     struct km_keyset_list key_sets;
 
     enum km_err err = km_contents_load(job->payload.snapshot, &job->store);
@@ -428,7 +428,7 @@ static enum cli_exit save_snapshot(struct job *job)
 
 enum cli_exit cli_backup(const struct cli_command *self, int argc, char **argv)
 {
-    struct job job = {.head = KMW__BACKUP_HEAD__INIT};
+    struct job job = {.head = KMW__BACKUP_HEADER__INIT};
     const struct cli_option options[] = {
         {"out", CLI_TEXT, &job.out, "FILE", .help = "the backup; never overwritten",
          .is_required = true},

@@ -96,7 +96,7 @@ enum cli_exit cluster_open(const char *config, unsigned deadline_s, struct km_cl
     if (code != CLI_OK)
         return code;
     if (deadline_s != 0)
-        conf.deadline_ms = conf.attempt_deadline_ms = deadline_s * 1000;
+        conf.timeout_ms = conf.attempt_timeout_ms = deadline_s * 1000;
 
     code = open_conf(config, &conf, ret);
     if (code == CLI_OK)
@@ -259,7 +259,7 @@ enum cli_exit cluster_peek_status(struct km_client *client, char *ret_why, Kmw__
  * long ago. */
 static int rank(const Kmw__ClusterStatusReply *status)
 {
-    return !status->is_fresh ? 0 : status->answered_by != status->leader ? 1 : 2;
+    return !status->lease_valid ? 0 : status->answered_by != status->leader ? 1 : 2;
 }
 
 /* A client that asks nobody but this server; NULL: it was said why. */
@@ -275,7 +275,7 @@ static struct km_client *open_alone(const char *config, const struct km_client_s
     conf.servers[0] = *server;
     conf.n_servers = 1;
     conf.is_quiet = true;
-    conf.deadline_ms = conf.connect_deadline_ms = conf.attempt_deadline_ms = deadline_ms;
+    conf.timeout_ms = conf.connect_timeout_ms = conf.attempt_timeout_ms = deadline_ms;
     return open_conf(config, &conf, &client) == CLI_OK ? client : NULL;
 }
 
@@ -327,7 +327,7 @@ enum cli_exit cluster_tell_server(const char *config, const Kmw__Server *server,
 {
     struct km_client_server one = address_of(server);
     struct km_client *client =
-        open_alone(config, &one, request->deadline_ms ? request->deadline_ms : ONE_DEADLINE_MS);
+        open_alone(config, &one, request->timeout_ms ? request->timeout_ms : ONE_DEADLINE_MS);
     enum cli_exit code = client ? cluster_ask(client, request, ret_why, ret) : CLI_FAILED;
 
     km_client_free(client);
@@ -366,7 +366,7 @@ Kmw__Reply *cluster_ask_others(const char *config, const char *name)
     if (cluster_read_conf(config, &conf) != CLI_OK)
         return NULL;
 
-    for (size_t i = 0; i < conf.n_servers && !(best && best->cluster_status->is_fresh); i++)
+    for (size_t i = 0; i < conf.n_servers && !(best && best->cluster_status->lease_valid); i++)
         if (strcmp(conf.servers[i].name, name) != 0)
             ask_one(config, &conf.servers[i], &best);
 
@@ -384,7 +384,7 @@ static enum cli_exit ask_standing(struct km_client *client, const char *config,
     if (code != CLI_OK)
         return code;
 
-    *ret = reply->cluster_status->is_fresh ? standing(reply->cluster_status, arg) : CLUSTER_UNKNOWN;
+    *ret = reply->cluster_status->lease_valid ? standing(reply->cluster_status, arg) : CLUSTER_UNKNOWN;
     kmw__reply__free_unpacked(reply, NULL);
     return CLI_OK;
 }

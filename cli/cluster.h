@@ -21,7 +21,7 @@
      CLI_NUMBER,                                                                       \
      target,                                                                           \
      "SECONDS",                                                                        \
-     .help = "how long to wait for an answer: deadline_ms of client.conf unless told", \
+     .help = "how long to wait for an answer: timeout_ms of client.conf unless told", \
      .min = 1,                                                                         \
      .max = 86400}
 #define CLUSTER_MEMBER_OPTION(target)                 \
@@ -76,7 +76,7 @@ enum cli_exit cluster_ask_status(struct km_client *client, const char *config, K
  * does not answer within a second or two. For what only it knows: its HSM. */
 Kmw__Reply *cluster_ask_server(const char *config, const Kmw__Server *server);
 
-/* A request that this one server has to answer, within its `deadline_ms` or else a second or two.
+/* A request that this one server has to answer, within its `timeout_ms` or else a second or two.
  * As cluster_ask. */
 enum cli_exit cluster_tell_server(const char *config, const Kmw__Server *server,
                                   Kmw__Request *request, char *ret_why, Kmw__Reply **ret);

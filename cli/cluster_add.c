@@ -67,7 +67,7 @@ static enum cluster_standing standing(const Kmw__ClusterStatusReply *status, con
         return CLUSTER_DONE;
     if (!s->is_up)
         tell(joining, "%s, not heard of: %s", s->role,
-             s->trouble[0] != '\0' ? s->trouble : "does it run?");
+             s->problem[0] != '\0' ? s->problem : "does it run?");
     else
         tell(joining, "%s, has %" PRIu64 " of %" PRIu64 " entries", s->role, s->applied,
              status->commit_index);

@@ -87,7 +87,7 @@ static enum cli_exit wait_for_revocation(struct km_client *client, const char *c
             return code;
 
         const Kmw__Server *server = cluster_find_any(reply->cluster_status, id);
-        if (reply->cluster_status->is_fresh && (!server || server->is_revoked)) {
+        if (reply->cluster_status->lease_valid && (!server || server->is_revoked)) {
             *ret = reply;
             return CLI_OK;
         }

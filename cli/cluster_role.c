@@ -92,12 +92,12 @@ enum cli_exit cli_cluster_auto_promote(const struct cli_command *self, int argc,
     if (code != CLI_GO)
         return code;
 
-    Kmw__ClusterKeep keep = KMW__CLUSTER_KEEP__INIT;
+    Kmw__ClusterAutoPromote keep = KMW__CLUSTER_AUTO_PROMOTE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     keep.voters = voters;
-    keep.patience_s = voters > 0 ? patience_s : 0;
-    request.op_case = KMW__REQUEST__OP_CLUSTER_KEEP;
-    request.cluster_keep = &keep;
+    keep.after_s = voters > 0 ? patience_s : 0;
+    request.op_case = KMW__REQUEST__OP_CLUSTER_AUTO_PROMOTE;
+    request.cluster_auto_promote = &keep;
 
     struct km_client *client = NULL;
     Kmw__Reply *reply = NULL;

@@ -35,7 +35,7 @@ static const struct cli_column columns[] = {
 
 static const char *absence_reason(const Kmw__Server *server)
 {
-    return server->trouble[0] != '\0' ? server->trouble : "not heard of";
+    return server->problem[0] != '\0' ? server->problem : "not heard of";
 }
 
 static void add_hsm(struct cli_table *table, const char *name, const Kmw__HsmStatus *hsm,
@@ -189,12 +189,12 @@ static void print_json(const Kmw__ClusterStatusReply *status, struct cli_table *
 
     printf(",\n   \"reported_by\": %" PRIu64
            ",\n   \"lease_valid\": %s,\n   \"feature_level\": %u,\n   \"digest\": \"",
-           status->answered_by, status->is_fresh ? "true" : "false", status->feature_level);
+           status->answered_by, status->lease_valid ? "true" : "false", status->feature_level);
     fputs(km_hex_encode(status->digest.data, status->digest.len, digest, sizeof(digest)), stdout);
     printf("\",\n");
     print_history(status, true /* is_json */);
     printf("   \"auto_promote_voters\": %u,\n   \"auto_promote_after_s\": %u,\n",
-           status->keep_voters, status->keep_patience_s);
+           status->auto_promote_voters, status->auto_promote_after_s);
     print_backup_json(status);
     cli_table_print_member(table);
     printf("\n}\n");
@@ -240,12 +240,12 @@ static void print_people(const Kmw__ClusterStatusReply *status, struct cli_table
            status->feature_level);
     print_backup(status);
     print_history(status, false /* is_json */);
-    if (status->keep_voters > 0)
+    if (status->auto_promote_voters > 0)
         printf("automatic promotion: target of %u voters, replaced after being down for %u s\n",
-               status->keep_voters, status->keep_patience_s);
+               status->auto_promote_voters, status->auto_promote_after_s);
 
     printf("answered by %s, which is %s\n\n", name_of(status, status->answered_by),
-           status->is_fresh ? "fresh"
+           status->lease_valid ? "fresh"
                             : "NOT fresh: this may be out of date, and it serves no keys now");
     print_missing(status);
     print_unfinished_removals(status);

@@ -91,7 +91,7 @@ static bool hsm_is_up(const Kmw__Server *server, unsigned *ret_others)
     const Kmw__HsmStatus *hsm = reply ? reply->cluster_status->hsm : NULL;
     bool is_up = hsm && (!strcmp(hsm->state, "up") || !strcmp(hsm->state, "busy"));
 
-    *ret_others = hsm ? hsm->others : 0;
+    *ret_others = hsm ? hsm->peers_up : 0;
     if (reply)
         kmw__reply__free_unpacked(reply, NULL);
     return is_up;
@@ -353,7 +353,7 @@ static bool is_whole(struct km_client *client, const struct drill *drill,
     if (cluster_peek_status(client, why, &reply) != CLI_OK)
         return false;
 
-    bool whole = reply->cluster_status->leader != 0 && reply->cluster_status->is_fresh;
+    bool whole = reply->cluster_status->leader != 0 && reply->cluster_status->lease_valid;
     for (size_t i = 0; i < reply->cluster_status->n_servers; i++)
         whole &= reply->cluster_status->servers[i]->is_up != 0;
     kmw__reply__free_unpacked(reply, NULL);

@@ -37,9 +37,9 @@ static const struct km_conf_row settings[] = {
 
 static enum cli_exit open_client(const char *config, struct km_client **ret)
 {
-    struct identity self = {.client = {.deadline_ms = DEADLINE_MS,
-                                       .attempt_deadline_ms = DEADLINE_MS,
-                                       .connect_deadline_ms = CONNECT_MS,
+    struct identity self = {.client = {.timeout_ms = DEADLINE_MS,
+                                       .attempt_timeout_ms = DEADLINE_MS,
+                                       .connect_timeout_ms = CONNECT_MS,
                                        .n_servers = 1}};
     struct km_client_server *server = &self.client.servers[0];
     struct km_error error = {0};

@@ -152,7 +152,7 @@ static enum cli_exit destroy_everywhere(const struct command *command, Kmw__Requ
         if (!has_hsm(command->survey, server))
             continue;
 
-        request->deadline_ms = TIMEOUT_S * 1000;
+        request->timeout_ms = TIMEOUT_S * 1000;
         if (cluster_tell_server(command->config, server, request, why, &reply) == CLI_OK) {
             printf("server %s: the retired key sets are destroyed\n", server->name);
         } else {

@@ -70,7 +70,7 @@ static enum cli_exit ask(const struct survey *survey, const Kmw__Server *server,
     if (!server)
         return cluster_ask(survey->client, request, ret_why, ret);
 
-    request->deadline_ms = server->is_up ? CLUSTER_STEP_S * 1000 : 0;
+    request->timeout_ms = server->is_up ? CLUSTER_STEP_S * 1000 : 0;
     return cluster_tell_server(survey->config, server, request, ret_why, ret);
 }
 
@@ -129,7 +129,7 @@ static enum cli_exit survey_open(struct survey *survey, bool needs_lease)
         struct member member = ask_status(survey, cluster->servers[i]);
 
         survey->members[survey->n_members++] = member;
-        if (member.keys && (member.keys->is_fresh || (!survey->state && !needs_lease)))
+        if (member.keys && (member.keys->lease_valid || (!survey->state && !needs_lease)))
             survey->state = member.keys;
     }
 
@@ -213,7 +213,7 @@ static void print_status(const struct survey *survey, bool is_json)
     const Kmw__MasterKeyStatusReply *state = survey->state;
     struct cli_table *table = member_table(survey, is_json);
 
-    if (!state->is_fresh)
+    if (!state->lease_valid)
         km_log(KM_LOG_WARN, "no server has a lease, so this may be out of date");
 
     if (is_json) {

@@ -19,7 +19,7 @@ passed=0 failed=0 skipped=0
 
 # These timeouts detect hangs and are not latency limits. See also conf_with_timeout.
 wait_timeout_s=120
-cluster_client_extra="deadline_ms = 60000"
+cluster_client_extra="timeout_ms = 60000"
 
 # Sets $test_port to the first of 100 ports that no other test uses, from KEYMOOT_TEST_PORT on and
 # below the ephemeral range. The lock is held until the test and all its children have exited.
@@ -122,7 +122,7 @@ is_listening() { prints . ss -Hltn "sport = $1"; }
 
 # conf_with_timeout MS: prints the path of a client.conf for calls that are expected to time out.
 conf_with_timeout() {
-    sed "s/^deadline_ms = .*/deadline_ms = $1/" "$scratch/c/client.conf" >"$scratch/timeout-$1.conf"
+    sed "s/^timeout_ms = .*/timeout_ms = $1/" "$scratch/c/client.conf" >"$scratch/timeout-$1.conf"
     echo "$scratch/timeout-$1.conf"
 }
 

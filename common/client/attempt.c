@@ -267,7 +267,7 @@ static enum km_outcome take_reply(struct km_ask *ask, struct km_conn *conn, int6
     unsigned server = conn->server;
     ask->server = server;
     memcpy(&ask->server_key, km_channel_peer(conn->channel)->tls_key, sizeof(ask->server_key));
-    ask->abreast = reply->abreast * (1 + conn->way_us / BATCH_US);
+    ask->concurrency = reply->concurrency * (1 + conn->way_us / BATCH_US);
     km_pool_put(ask->pool, conn);
 
     enum km_outcome outcome = judge(ask, server, reply);

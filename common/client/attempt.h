@@ -34,7 +34,7 @@ struct km_ask {
     uint32_t alone;   /* and those that said that they have lost the majority, */
     uint32_t hsmless; /* or that they have no HSM now */
     uint32_t keyless; /* servers whose HSM is known to lack the request's key */
-    unsigned abreast; /* Reply.abreast, and what else can be on the way; set with ANSWERED */
+    unsigned concurrency; /* Reply.concurrency, and what else can be on the way; set with ANSWERED */
 
     unsigned server;     /* that sent the last reply, */
     uint64_t server_key; /* and the first bytes of its key's fingerprint */

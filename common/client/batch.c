@@ -21,12 +21,12 @@ void km_line_init(struct km_line *line)
     line->last = &line->first;
 }
 
-void km_line_learn(struct km_line *line, unsigned kind, unsigned abreast)
+void km_line_learn(struct km_line *line, unsigned kind, unsigned concurrency)
 {
-    atomic_uint *known = &line->abreast[kind % KM_PACE_KINDS];
+    atomic_uint *known = &line->concurrency[kind % KM_PACE_KINDS];
     if (atomic_load_explicit(known, memory_order_relaxed) !=
-        abreast) /* seldom written: all threads read it */
-        atomic_store_explicit(known, abreast, memory_order_relaxed);
+        concurrency) /* seldom written: all threads read it */
+        atomic_store_explicit(known, concurrency, memory_order_relaxed);
 }
 
 static void wake(struct km_rider *rider, enum km_turn turn)
@@ -79,29 +79,29 @@ static void wait_for_turn(struct km_line *line, struct km_rider *rider, int64_t 
 enum km_turn km_line_join(struct km_line *line, unsigned kind, struct km_rider *rider,
                           int64_t until)
 {
-    unsigned abreast =
-        atomic_load_explicit(&line->abreast[kind % KM_PACE_KINDS], memory_order_relaxed);
+    unsigned concurrency =
+        atomic_load_explicit(&line->concurrency[kind % KM_PACE_KINDS], memory_order_relaxed);
 
-    if (abreast == 0)
+    if (concurrency == 0)
         return KM_TURN_NONE;
 
     pthread_mutex_lock(&line->lock);
     line->n_requests++;
     if (line->n_requests >
-        abreast * 5 / 2) /* with fewer, waiting for others costs more than a message does */
+        concurrency * 5 / 2) /* with fewer, waiting for others costs more than a message does */
         line->is_crowded = true;
     else if (line->n_requests <=
-             (abreast + 1) / 2) /* not at once: threads that were answered together are back soon */
+             (concurrency + 1) / 2) /* not at once: threads that were answered together are back soon */
         line->is_crowded = false;
 
-    bool is_free = !line->is_crowded || line->n_messages < abreast;
+    bool is_free = !line->is_crowded || line->n_messages < concurrency;
     rider->next = NULL;
     if (is_free) {
         line->n_messages++;
     } else {
         sem_init(&rider->has_turn, 0, 0);
         rider->turn = KM_TURN_NONE;
-        rider->abreast = abreast;
+        rider->concurrency = concurrency;
         *line->last = rider;
         line->last = &rider->next;
     }
@@ -120,7 +120,7 @@ static struct km_rider *next_message(struct km_line *line)
     struct km_rider *leader = line->first;
     struct km_rider *last = leader;
 
-    if (!leader || line->n_messages >= leader->abreast)
+    if (!leader || line->n_messages >= leader->concurrency)
         return NULL;
 
     for (int n = 1; n < KM_BATCH_MAX && last->next; n++)

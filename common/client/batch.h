@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Quick uses of keys by several threads of one program, in one message. Where a program asks for
- * much more at a time than the server does abreast (Reply.abreast), only so many messages are on
+ * much more at a time than the server does concurrency (Reply.concurrency), only so many messages are on
  * their way. Whoever comes then waits in line until one of them is back, and goes with those who
  * wait, too: it would have waited for one of the server's cores, and shares the price of a message
  * instead.
@@ -31,7 +31,7 @@ struct km_rider {
     size_t len;
     Kmw__Reply *reply;
     struct km_rider *next;
-    unsigned abreast;          /* in line: of its kind */
+    unsigned concurrency;          /* in line: of its kind */
     _Atomic enum km_turn turn; /* atomic for thread sanitizers, which do not know sem_clockwait */
     sem_t has_turn;
 };
@@ -41,14 +41,14 @@ struct km_line {
     struct km_rider *first, **last;
     unsigned n_requests; /* in line or under way */
     unsigned n_messages; /* under way */
-    bool is_crowded;     /* no more than `abreast` messages; else each goes by itself */
-    atomic_uint abreast[KM_PACE_KINDS];
+    bool is_crowded;     /* no more than `concurrency` messages; else each goes by itself */
+    atomic_uint concurrency[KM_PACE_KINDS];
 };
 
 void km_line_init(struct km_line *line);
 
 /* What a server told of requests of this kind (pace.h): 0, that they travel alone. */
-void km_line_learn(struct km_line *line, unsigned kind, unsigned abreast);
+void km_line_learn(struct km_line *line, unsigned kind, unsigned concurrency);
 
 /* Returns at once, or when it is this request's turn, or it was answered; NONE if neither has
  * happened by `until` (km_now_ms). */

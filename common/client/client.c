@@ -161,13 +161,13 @@ uint64_t km_client_index(const struct km_client *client)
  * would take as long. */
 static unsigned attempt_ms(const struct km_client_conf *conf, unsigned wanted_ms, size_t len)
 {
-    unsigned share = conf->deadline_ms / 2;
+    unsigned share = conf->timeout_ms / 2;
     unsigned way_ms = (unsigned)(len / WAY_BYTES_PER_MS);
 
     if (wanted_ms == 0)
         wanted_ms =
-            (conf->attempt_deadline_ms < share ? conf->attempt_deadline_ms : share) + way_ms;
-    return wanted_ms < conf->deadline_ms ? wanted_ms : conf->deadline_ms;
+            (conf->attempt_timeout_ms < share ? conf->attempt_timeout_ms : share) + way_ms;
+    return wanted_ms < conf->timeout_ms ? wanted_ms : conf->timeout_ms;
 }
 
 /* --- going from server to server */
@@ -192,7 +192,7 @@ static enum km_outcome visit(struct km_client *client, struct km_ask *call, unsi
         km_pool_clear(client->pool, (int)server); /* restarted: the other idle ones are as dead */
     }
 
-    int64_t deadline = km_now_ms() + client->conf.connect_deadline_ms;
+    int64_t deadline = km_now_ms() + client->conf.connect_timeout_ms;
     if (deadline > call->deadline)
         deadline = call->deadline;
     if (km_pool_dial(client->pool, server, second, deadline, NULL /* rival */, &call->tries,
@@ -336,22 +336,22 @@ static unsigned kind_of(const Kmw__Request *request, size_t len)
 static enum km_err pack(struct km_client *client, struct km_ask *call, Kmw__Request *request)
 {
     char *program = request->program;
-    uint32_t wanted_ms = request->deadline_ms;
+    uint32_t wanted_ms = request->timeout_ms;
 
     request->version = KM_WIRE_VERSION;
     request->min_index = km_client_index(client);
     request->program = client->program;
     request->uid = (uint32_t)getuid();
     request->progress_id = call->progress_id;
-    request->deadline_ms = UINT32_MAX; /* as long as any: it depends on the length */
+    request->timeout_ms = UINT32_MAX; /* as long as any: it depends on the length */
     call->len = kmw__request__get_packed_size(request);
-    request->deadline_ms = call->attempt_ms = attempt_ms(&client->conf, wanted_ms, call->len);
+    request->timeout_ms = call->attempt_ms = attempt_ms(&client->conf, wanted_ms, call->len);
     call->bytes = call->len > KM_MESSAGE_MAX ? NULL : malloc(call->len);
     if (call->bytes)
         call->len = kmw__request__pack(request, call->bytes);
 
     request->program = program; /* ours is not the caller's to free */
-    request->deadline_ms = wanted_ms;
+    request->timeout_ms = wanted_ms;
     if (call->len > KM_MESSAGE_MAX)
         return KM_ERR_TOO_LARGE;
 
@@ -424,7 +424,7 @@ static enum km_outcome ask_alone(struct km_client *client, struct km_ask *call,
 static bool may_ride(const struct km_ask *call, const Kmw__Request *request)
 {
     return request->op_case == KMW__REQUEST__OP_USE && call->is_retryable &&
-           call->len <= KM_RIDER_MAX && request->deadline_ms == 0 &&
+           call->len <= KM_BATCH_ENTRY_LEN_MAX && request->timeout_ms == 0 &&
            request->use->context_pin.len == 0 && call->keyless == 0;
 }
 
@@ -471,7 +471,7 @@ static enum km_outcome ask_in_line(struct km_client *client, struct km_ask *call
         km_line_leave(line, &rider);
     if (outcome == KM_ASK_ANSWERED &&
         (*ret)->rv == 0 /* CKR_OK: a refusal tells nothing of the effort */)
-        km_line_learn(line, call->kind, call->abreast);
+        km_line_learn(line, call->kind, call->concurrency);
     return outcome;
 }
 
@@ -513,7 +513,7 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
 
     /* What programs ask may be computed twice; what operators ask, and what takes a server seconds,
      * is left where it is. */
-    call.may_hedge = is_retryable && request->deadline_ms == 0 && client->conf.n_servers > 1 &&
+    call.may_hedge = is_retryable && request->timeout_ms == 0 && client->conf.n_servers > 1 &&
                      (request->change || request->op_case < KMW__REQUEST__OP_CLUSTER_STATUS);
     if (km_request_may_be_slow(request)) {
         arc4random_buf(&call.progress_id, sizeof(call.progress_id));
@@ -525,7 +525,7 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
         return err;
 
     call.kind = kind_of(request, call.len);
-    call.deadline = km_now_ms() + client->conf.deadline_ms;
+    call.deadline = km_now_ms() + client->conf.timeout_ms;
 
     uint32_t keyless = km_key_routes_get(&client->routes, request);
     call.keyless = keyless;
@@ -544,7 +544,7 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
         }
 
         if (call.heard) /* not if the reply came in another thread's batch */
-            km_client_learn(client, &call, reply->members);
+            km_client_learn(client, &call, reply->members_version);
         *ret = reply;
         return KM_OK;
     }

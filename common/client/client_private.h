@@ -18,7 +18,7 @@ struct km_membership {
     _Atomic int64_t checked_ms; /* end of the last km_client_check_servers; 0: never */
     _Atomic pid_t learner;      /* the process in which a thread is updating the list of servers */
     struct {
-        _Atomic uint64_t version; /* Reply.members when this server's list was fetched */
+        _Atomic uint64_t version; /* Reply.members_version when this server's list was fetched */
         _Atomic uint64_t key;     /* km_ask.server_key at that time */
         bool is_gone;             /* missing from the last list */
     } servers[KM_SERVERS_MAX];
@@ -51,7 +51,7 @@ struct km_list_query {
 Kmw__Reply *km_client_fetch_list(struct km_client *client, struct km_list_query *query);
 
 /* Fetches servers and revocations from the server that answered `call`, if `version`
- * (Reply.members) has changed there. */
+ * (Reply.members_version) has changed there. */
 void km_client_learn(struct km_client *client, const struct km_ask *call, uint64_t version);
 
 #endif

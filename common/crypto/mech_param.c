@@ -160,13 +160,13 @@ static bool check_wrap_iv(const struct check *check, const Kmw__Mechanism *param
 
 static bool check_generated_iv(const struct check *check, const Kmw__Mechanism *param)
 {
-    if (!param->makes_iv)
+    if (!param->generate_iv)
         return true;
 
     if (check->function != CKF_WRAP)
-        return refuse(check, "makes_iv is defined for wrapping only; omit it");
+        return refuse(check, "generate_iv is defined for wrapping only; omit it");
     if (param->iv.len < KM_GENERATED_IV_MIN || param->iv.len > KM_GENERATED_IV_MAX)
-        return refuse(check, "iv must be %d or %d bytes with makes_iv", KM_GENERATED_IV_MIN,
+        return refuse(check, "iv must be %d or %d bytes with generate_iv", KM_GENERATED_IV_MIN,
                       KM_GENERATED_IV_MAX);
 
     return true;
@@ -352,9 +352,9 @@ static const struct kind {
     [KM_MP_IV4]      = {check_wrap_iv, {ANY(iv)}},
     [KM_MP_CTR]      = {NULL, {EXACT(iv, 16), RANGE(counter_bits, 1, 128)}},
     [KM_MP_GCM]      = {check_gcm, {RANGE(iv, 1, KM_GCM_IV_MAX), UP_TO(aad, AAD_MAX), ANY(tag_bits),
-                                    ANY(makes_iv)}},
+                                    ANY(generate_iv)}},
     [KM_MP_CCM]      = {check_ccm, {RANGE(iv, 7, 13), UP_TO(aad, AAD_MAX), RANGE(tag_bits, 32, 128),
-                                    UP_TO(data_len, KM_SYMMETRIC_LEN_MAX), ANY(makes_iv)}},
+                                    UP_TO(data_len, KM_SYMMETRIC_LEN_MAX), ANY(generate_iv)}},
     [KM_MP_CHACHA20] = {check_chacha20, {EXACT(iv, 16), ANY(counter_bits)}},
     [KM_MP_CHACHA20_POLY1305] = {NULL, {EXACT(iv, 12), UP_TO(aad, AAD_MAX), EXACT(tag_bits, 128)}},
     [KM_MP_MAC_LEN]  = {check_mac_len, {ANY(mac_len)}},

@@ -16,7 +16,7 @@
 #define KM_PBKDF2_WORK_MAX 3000000u           /* iterations times output blocks */
 #define KM_SP800_WORK_MAX (16u * 1024 * 1024) /* input bytes times output blocks */
 #define KM_SLOW_CIPHER_MAX (1024u * 1024)     /* plaintext bytes per request: CFB8, AES key wrap */
-#define KM_GENERATED_IV_MIN 12                /* bytes, with `makes_iv` (SP 800-38D 8.2.2) */
+#define KM_GENERATED_IV_MIN 12                /* bytes, with `generate_iv` (SP 800-38D 8.2.2) */
 #define KM_GENERATED_IV_MAX 13
 
 /* Checks that `param` has only the fields that `mech` defines for `function` (one of CKF_SIGN,

@@ -46,7 +46,7 @@ static CK_RV set_iv(struct wrap_param *w, CK_BYTE *iv, CK_ULONG len, CK_ULONG fi
         KM_REQUIRE((generator == CKG_GENERATE || generator == CKG_GENERATE_RANDOM) &&
                        fixed_bits == 0 && (len == 12 || len == 13),
                    CKR_MECHANISM_PARAM_INVALID);
-        w->param->makes_iv = true;
+        w->param->generate_iv = true;
         w->iv = iv;
     }
 
@@ -140,7 +140,7 @@ static CK_RV wrap_remote(struct km_session *session, const struct km_make_key *w
     Kmw__KeyWrap op = KMW__KEY_WRAP__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
-    size_t iv_len = w->param->makes_iv ? w->param->iv.len : 0;
+    size_t iv_len = w->param->generate_iv ? w->param->iv.len : 0;
     const ProtobufCBinaryData *data;
     CK_RV rv = CKR_DEVICE_ERROR;
 

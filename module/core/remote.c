@@ -367,14 +367,14 @@ CK_RV km_remote_call(struct km_token *token, Kmw__Request *request, enum km_call
 
 /* --- operations that more than one chapter needs --- */
 
-CK_RV km_remote_token_list(bool of_hsm, Kmw__Reply **ret)
+CK_RV km_remote_token_list(bool hsm_mechanisms, Kmw__Reply **ret)
 {
     Kmw__TokenList op = KMW__TOKEN_LIST__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
 
     request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
     request.token_list = &op;
-    op.of_hsm = request.needs_hsm = of_hsm;
+    op.hsm_mechanisms = request.needs_hsm = hsm_mechanisms;
     return km_remote_call(NULL, &request, KM_CALL_BARE, KMW__REPLY__RESULT_TOKEN_LIST, ret);
 }
 
@@ -423,7 +423,7 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
         use.generation = op->pin_generation;
     }
 
-    request.deadline_ms =
+    request.timeout_ms =
         op->kind == KM_OP_SIGN && op->mech->key_type == CKK_SLH_DSA ? KM_SLOW_MS : 0;
     request.needs_hsm = op->key->object->needs_hsm;
     request.op_case = KMW__REQUEST__OP_USE;

@@ -8,7 +8,7 @@
 
 #include "module/core/handle.h"
 
-/* deadline_ms of a request that one server computes for seconds: another one would only begin
+/* timeout_ms of a request that one server computes for seconds: another one would only begin
  * again. At most the whole call's. */
 #define KM_SLOW_MS UINT32_MAX
 
@@ -59,9 +59,9 @@ void km_reply_free_secret(Kmw__Reply *reply);
 CK_RV km_remote_objects(struct km_session *session, Kmw__Reply *reply, size_t n,
                         CK_OBJECT_HANDLE *const *ret);
 
-/* The list of tokens and mechanisms: those of some back end on every server, or `of_hsm` those of
+/* The list of tokens and mechanisms: those of some back end on every server, or `hsm_mechanisms` those of
  * the HSMs. */
-CK_RV km_remote_token_list(bool of_hsm, Kmw__Reply **ret);
+CK_RV km_remote_token_list(bool hsm_mechanisms, Kmw__Reply **ret);
 
 /* In a child: changes are numbered under a registration of its own. */
 void km_remote_after_fork(void);

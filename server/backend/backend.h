@@ -110,7 +110,7 @@ struct km_backend_ops {
                                      const struct km_derivation *derivation,
                                      Kml__Metadata *const *heads, size_t n, Kml__Object *ret,
                                      struct km_error *error);
-    /* `ret` (malloc'ed, the caller's): the wrapped key; an IV that was asked for (makes_iv) in
+    /* `ret` (malloc'ed, the caller's): the wrapped key; an IV that was asked for (generate_iv) in
      * front of it. */
     enum km_backend_result (*wrap)(struct km_backend *backend, const Kml__Object *with,
                                    const Kml__Object *key, const struct km_mech *mech,

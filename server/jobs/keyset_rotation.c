@@ -422,9 +422,9 @@ void km_mover_report(struct km_mover *mover, Kmw__HsmStatus *out, char *ret_warn
     if (!mover)
         return;
 
-    out->others = mover->others;
-    out->others_away = mover->others_away;
-    out->left = mover->left;
+    out->peers_up = mover->others;
+    out->peers_unavailable = mover->others_away;
+    out->records_to_rewrap = mover->left;
 
     pthread_mutex_lock(&mover->lock);
     if (!mover->is_refused)

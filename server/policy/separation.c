@@ -108,7 +108,7 @@ static bool is_authenticated(const struct km_policy_request *request)
         return true;
     case KM_MS_GCM:
     case KM_MS_CCM:
-        return request->param->makes_iv || request->action == KM_ACTION_UNWRAP;
+        return request->param->generate_iv || request->action == KM_ACTION_UNWRAP;
     default:
         return false;
     }

@@ -177,7 +177,7 @@ const char *km_backup_check_chain(STACK_OF(X509) * chain, const char *ca, const 
 enum km_err km_backup_check_signer(const struct km_backup *backup, const char *ca,
                                    struct km_identity *ret)
 {
-    const Kmw__BackupHead *head = backup->head;
+    const Kmw__BackupHeader *head = backup->head;
 
     STACK_OF(X509) *chain = sk_X509_new_null();
 
@@ -202,11 +202,11 @@ enum km_err km_backup_check_signer(const struct km_backup *backup, const char *c
 
 /* --- the file --- */
 
-enum km_err km_backup_encode(const Kmw__BackupHead *head, const struct km_backup_payload *payload,
+enum km_err km_backup_encode(const Kmw__BackupHeader *head, const struct km_backup_payload *payload,
                              const struct km_secret *key, EVP_PKEY *signer,
                              ProtobufCBinaryData *ret)
 {
-    size_t head_len = kmw__backup_head__get_packed_size(head);
+    size_t head_len = kmw__backup_header__get_packed_size(head);
     size_t payload_len = 2 * LENGTH_LEN + payload->master_key.len + payload->master_key_file.len +
                          payload->snapshot.len;
     struct km_backup backup = {.payload_offset = MAGIC_LEN + LENGTH_LEN + head_len};
@@ -220,7 +220,7 @@ enum km_err km_backup_encode(const Kmw__BackupHead *head, const struct km_backup
 
     memcpy(backup.data, MAGIC, MAGIC_LEN);
     uint8_t *at = put_length(backup.data + MAGIC_LEN, head_len);
-    at += kmw__backup_head__pack(head, at);
+    at += kmw__backup_header__pack(head, at);
     at = put_field(at, payload->master_key);
     at = put_field(at, payload->master_key_file);
     memcpy(at, payload->snapshot.data, payload->snapshot.len);
@@ -245,7 +245,7 @@ static enum km_err decode(struct km_backup *backup)
     if (!take_field(&rest, &packed) || packed.len > HEAD_MAX || rest.len < TAG_LEN + LENGTH_LEN)
         return KM_ERR_CORRUPT;
 
-    Kmw__BackupHead *head = kmw__backup_head__unpack(NULL, packed.len, packed.data);
+    Kmw__BackupHeader *head = kmw__backup_header__unpack(NULL, packed.len, packed.data);
     backup->head = head;
     if (!head || km_sanitize_message(&head->base) != KM_OK)
         return KM_ERR_CORRUPT;
@@ -311,7 +311,7 @@ enum km_err km_backup_decrypt(struct km_backup *backup, const struct km_secret *
 
 void km_backup_fini(struct km_backup *backup)
 {
-    kmw__backup_head__free_unpacked(backup->head, NULL);
+    kmw__backup_header__free_unpacked(backup->head, NULL);
     if (backup->data)
         km_wipe(backup->data, backup->len);
     free(backup->data);

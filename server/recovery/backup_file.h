@@ -24,7 +24,7 @@ struct km_backup_payload {
 
 struct km_backup {
     const char *path; /* borrowed */
-    Kmw__BackupHead *head;
+    Kmw__BackupHeader *head;
     char fingerprint[KM_HEX_SIZE(SHA256_DIGEST_LENGTH)]; /* of everything but the signature */
     uint8_t *data;
     size_t len;
@@ -35,7 +35,7 @@ struct km_backup {
 /* Encrypts `payload` under `key`, which must not be used for anything else, and signs the result
  * with `signer`, the key of head->certificates[0]. The caller frees `ret->data`. Errors:
  * KM_ERR_NOMEM, KM_ERR_CRYPTO. */
-enum km_err km_backup_encode(const Kmw__BackupHead *head, const struct km_backup_payload *payload,
+enum km_err km_backup_encode(const Kmw__BackupHeader *head, const struct km_backup_payload *payload,
                              const struct km_secret *key, EVP_PKEY *signer,
                              ProtobufCBinaryData *ret) KM_CHECKED;
 

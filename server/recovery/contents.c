@@ -62,7 +62,7 @@ enum km_err km_contents_describe(struct km_store *store, char ret[KM_CONTENTS_TE
     return KM_OK;
 }
 
-size_t km_contents_needed_sets(const Kmw__BackupHead *head, uint32_t ret[KM_KEYSETS_MAX])
+size_t km_contents_needed_sets(const Kmw__BackupHeader *head, uint32_t ret[KM_KEYSETS_MAX])
 {
     struct km_keyset_list list;
     size_t n = 0;
@@ -76,7 +76,7 @@ size_t km_contents_needed_sets(const Kmw__BackupHead *head, uint32_t ret[KM_KEYS
 
 void km_contents_print_head(const struct km_backup *backup)
 {
-    const Kmw__BackupHead *head = backup->head;
+    const Kmw__BackupHeader *head = backup->head;
     char time[TIME_TEXT_SIZE];
     char hex[KM_HEX_SIZE(32)];
     struct km_keyset_list list;
@@ -101,7 +101,7 @@ void km_contents_print_head(const struct km_backup *backup)
             printf("custodian:   %s\n", head->shares[i]->custodian);
 }
 
-bool km_contents_needs_master_key(const Kmw__BackupHead *head, const struct km_secret *key)
+bool km_contents_needs_master_key(const Kmw__BackupHeader *head, const struct km_secret *key)
 {
     uint8_t check[KM_MASTER_CHECK_LEN];
 
@@ -109,7 +109,7 @@ bool km_contents_needs_master_key(const Kmw__BackupHead *head, const struct km_s
            km_master_check_is(head->master_key_check, check);
 }
 
-enum km_err km_contents_read_master_key(const Kmw__BackupHead *head, const char *path,
+enum km_err km_contents_read_master_key(const Kmw__BackupHeader *head, const char *path,
                                         struct km_secret *ret)
 {
     static const char *const kinds[] = {"file", "passphrase-file"};

@@ -23,7 +23,7 @@ enum km_err km_contents_describe(struct km_store *store, char ret[KM_CONTENTS_TE
 
 /* Writes the numbers of the key sets that the backup's records need, ascending, and returns their
  * count. */
-size_t km_contents_needed_sets(const Kmw__BackupHead *head, uint32_t ret[KM_KEYSETS_MAX]);
+size_t km_contents_needed_sets(const Kmw__BackupHeader *head, uint32_t ret[KM_KEYSETS_MAX]);
 
 /* Prints a backup's origin and the keys that it needs to standard output. */
 void km_contents_print_head(const struct km_backup *backup);
@@ -31,10 +31,10 @@ void km_contents_print_head(const struct km_backup *backup);
 /* Reads a file that holds a master key in hexadecimal or a passphrase, and checks that it is the
  * key that `head` names. The caller frees `ret`. Errors: KM_ERR_DENIED (another key), as
  * km_master_key_read. */
-enum km_err km_contents_read_master_key(const Kmw__BackupHead *head, const char *path,
+enum km_err km_contents_read_master_key(const Kmw__BackupHeader *head, const char *path,
                                         struct km_secret *ret) KM_CHECKED;
 
 /* True if `key` is the master key that `head` names. */
-bool km_contents_needs_master_key(const Kmw__BackupHead *head, const struct km_secret *key);
+bool km_contents_needs_master_key(const Kmw__BackupHeader *head, const struct km_secret *key);
 
 #endif

@@ -67,7 +67,7 @@ enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char 
     return KM_OK;
 }
 
-enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHead *head)
+enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHeader *head)
 {
     char fingerprint[KM_KEYSET_FINGERPRINT_SIZE];
     struct km_error error = {0};

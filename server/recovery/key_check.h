@@ -24,7 +24,7 @@ enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char 
                                   struct km_backend **ret) KM_CHECKED;
 
 /* Checks by content that `hsm` holds every key set that `head` names. Errors: KM_ERR_NOT_FOUND. */
-enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHead *head) KM_CHECKED;
+enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHeader *head) KM_CHECKED;
 
 /* Opens every record of `store` and prints a line for each one that does not work. Takes
  * `master_key`. `hsm` may be NULL; otherwise `store` must outlive it. Errors: as km_builtin_open

@@ -291,7 +291,7 @@ static enum km_err write_master_key(struct job *job)
 /* Every server must arrive at the same state, so this depends on nothing but the backup. */
 static void begin_history(struct job *job)
 {
-    const Kmw__BackupHead *head = job->backup.head;
+    const Kmw__BackupHeader *head = job->backup.head;
     Kml__BackupRecord record = KML__BACKUP_RECORD__INIT;
     uint32_t key_sets[KM_KEYSETS_MAX];
 

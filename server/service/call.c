@@ -18,8 +18,8 @@ void km_call_renew_deadline(struct km_call *call)
 {
     unsigned timeout_ms = call->service->conf.request_deadline_ms;
 
-    if (call->in->deadline_ms > 0 && call->in->deadline_ms < timeout_ms)
-        timeout_ms = call->in->deadline_ms;
+    if (call->in->timeout_ms > 0 && call->in->timeout_ms < timeout_ms)
+        timeout_ms = call->in->timeout_ms;
     call->deadline_ms = km_now_ms() + timeout_ms;
 }
 

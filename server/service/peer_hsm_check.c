@@ -78,9 +78,9 @@ struct km_client *km_witness_courier(const struct km_server_credentials *conf, c
 struct km_client *km_server_client_new(const struct km_server_credentials *conf, const char *name,
                                        const char *address, unsigned timeout_ms)
 {
-    struct km_client_conf client = {.deadline_ms = timeout_ms,
-                                    .connect_deadline_ms = CONNECT_MS,
-                                    .attempt_deadline_ms = timeout_ms,
+    struct km_client_conf client = {.timeout_ms = timeout_ms,
+                                    .connect_timeout_ms = CONNECT_MS,
+                                    .attempt_timeout_ms = timeout_ms,
                                     .cluster = strdup(conf->cluster),
                                     .certificate = strdup(conf->certificate),
                                     .key = strdup(conf->key),
@@ -125,13 +125,13 @@ static struct witness *witness_of(struct km_peer_checker *w, const struct km_mem
 static enum km_err send_prove(struct witness *one, const ProtobufCBinaryData *object,
                               Kmw__Reply **ret)
 {
-    Kmw__HsmProve prove = KMW__HSM_PROVE__INIT;
+    Kmw__HsmCheck prove = KMW__HSM_CHECK__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
     prove.object = *object;
-    request.op_case = KMW__REQUEST__OP_HSM_PROVE;
-    request.hsm_prove = &prove;
+    request.op_case = KMW__REQUEST__OP_HSM_CHECK;
+    request.hsm_check = &prove;
 
     enum km_err err = km_client_call(one->client, &request, true /* retryable */, &reply);
     one->failed_at_ms = err ? km_now_ms() : 0;
@@ -150,16 +150,16 @@ static void ask(struct witness *one, const struct km_member *member,
     Kmw__Reply *reply = NULL;
     enum km_err err = send_prove(one, object, &reply);
     bool is_told =
-        !err && reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_PROVE;
+        !err && reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_CHECK;
 
-    if (is_told && !strcmp(reply->hsm_prove->state, "up")) {
+    if (is_told && !strcmp(reply->hsm_check->state, "up")) {
         ret->able++;
     } else if (!one->has_none) {
         ret->unable++;
         ret->keyless += !err && reply->rv == CKR_KEY_HANDLE_INVALID;
         snprintf(ret->why, sizeof(ret->why), "%.32s: %.120s", member->name,
                  err       ? km_err_text(err)
-                 : is_told ? reply->hsm_prove->reason
+                 : is_told ? reply->hsm_check->reason
                            : reply->reason);
     }
 
@@ -181,8 +181,8 @@ static void add_load(struct witness *one, int64_t waited_ms, struct km_peer_hsm_
     if (send_prove(one, &no_object, &reply) != KM_OK)
         return;
 
-    if (reply->result_case == KMW__REPLY__RESULT_HSM_PROVE) {
-        const Kmw__HsmStatus *status = reply->hsm_prove;
+    if (reply->result_case == KMW__REPLY__RESULT_HSM_CHECK) {
+        const Kmw__HsmStatus *status = reply->hsm_check;
         bool is_busy = strcmp(status->state, "busy") == 0;
 
         load->n_busy += is_busy;
@@ -297,9 +297,9 @@ static bool survey_member(struct km_peer_checker *w, const struct km_member *mem
     if ((has_failed(one) && !member->is_up) || send_prove(one, &no_object, &reply) != KM_OK)
         return !one->has_none;
 
-    if (reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_PROVE) {
-        snprintf(ret->state, sizeof(ret->state), "%s", reply->hsm_prove->state);
-        km_keyset_list_decode(reply->hsm_prove->key_sets, &ret->sets);
+    if (reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_CHECK) {
+        snprintf(ret->state, sizeof(ret->state), "%s", reply->hsm_check->state);
+        km_keyset_list_decode(reply->hsm_check->key_sets, &ret->sets);
     }
 
     kmw__reply__free_unpacked(reply, NULL);

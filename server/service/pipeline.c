@@ -427,7 +427,7 @@ void km_pipeline_finish(struct km_call *call)
         call->out.token_version = call->token.version;
     call->out.version = KM_WIRE_VERSION;
     call->out.index = km_store_index(service->store);
-    call->out.members = km_replica_members_version(service->replica);
+    call->out.members_version = km_replica_members_version(service->replica);
     call->out.history = km_replica_history_tag(service->replica);
 
     if (call->row)

@@ -86,7 +86,7 @@ void km_progress_untrack(struct km_call *call)
 
 static int64_t client_timeout_ms(const struct km_call *call)
 {
-    return MAX(call->in->deadline_ms, KM_CALL_WAIT_MIN_MS);
+    return MAX(call->in->timeout_ms, KM_CALL_WAIT_MIN_MS);
 }
 
 /* With the lock. */
@@ -103,7 +103,7 @@ bool km_call_is_abandoned(const struct km_call *call)
     /* A client retries for at least as long again as one attempt may take, and would get the result
      * then. */
     if (!call->is_tracked)
-        return call->in->deadline_ms > 0 &&
+        return call->in->timeout_ms > 0 &&
                km_now_ms() - call->received_ms > 2 * client_timeout_ms(call);
 
     pthread_mutex_lock(&progress->lock);

@@ -123,14 +123,14 @@ static Kmw__Reply *ask(struct work *w, struct km_client *client, Kmw__Request *r
 /* The running server's own HSM, or NULL. */
 static Kmw__Reply *ask_status(struct work *w)
 {
-    Kmw__HsmProve prove = KMW__HSM_PROVE__INIT;
+    Kmw__HsmCheck prove = KMW__HSM_CHECK__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     struct km_client *client = server(w);
 
-    request.op_case = KMW__REQUEST__OP_HSM_PROVE;
-    request.hsm_prove = &prove;
+    request.op_case = KMW__REQUEST__OP_HSM_CHECK;
+    request.hsm_check = &prove;
 
-    Kmw__Reply *reply = client ? ask(w, client, &request, KMW__REPLY__RESULT_HSM_PROVE) : NULL;
+    Kmw__Reply *reply = client ? ask(w, client, &request, KMW__REPLY__RESULT_HSM_CHECK) : NULL;
     km_client_free(client);
     return reply;
 }
@@ -425,17 +425,17 @@ static int status(struct work *w)
     if (!reply)
         return EXIT_FAILURE;
 
-    const Kmw__HsmStatus *hsm = reply->hsm_prove;
+    const Kmw__HsmStatus *hsm = reply->hsm_check;
     printf("server   %s: its HSM is %s%s%s\n", w->conf.name, hsm->state, hsm->reason[0] ? ": " : "",
            hsm->reason);
     if (hsm->n_sets > 0) { /* else it was never reached */
         printf("token    %s, serial %s (%s), %s mode\n", hsm->token, hsm->serial, hsm->model,
                hsm->mode);
         printf("key sets %u, the newest is %u", hsm->n_sets, hsm->newest_set);
-        if (hsm->left > 0)
-            printf("; %" PRIu64 " keys are still under older ones", hsm->left);
+        if (hsm->records_to_rewrap > 0)
+            printf("; %" PRIu64 " keys are still under older ones", hsm->records_to_rewrap);
         printf("\nloaded   %" PRIu64 " keys; the library's process was restarted %u times\n",
-               hsm->loaded, hsm->restarts);
+               hsm->keys_loaded, hsm->restarts);
     }
 
     struct km_keyset_list held;
@@ -443,12 +443,12 @@ static int status(struct work *w)
     if (w->is_online)
         km_cluster_keysets_print(&w->cluster, &held);
 
-    if (hsm->others + hsm->others_away == 0)
+    if (hsm->peers_up + hsm->peers_unavailable == 0)
         printf("others   none: new keys are proven on no second HSM, and are lost with this one\n");
     else
         printf("others   %u of %u work; a new key has to work on %u, this one included%s\n",
-               hsm->others, hsm->others + hsm->others_away, hsm->prove,
-               hsm->others + 1 < hsm->prove ? ": none can be made now" : "");
+               hsm->peers_up, hsm->peers_up + hsm->peers_unavailable, hsm->min_hsms,
+               hsm->peers_up + 1 < hsm->min_hsms ? ": none can be made now" : "");
 
     kmw__reply__free_unpacked(reply, NULL);
     return EXIT_SUCCESS;

@@ -56,7 +56,7 @@ def sign_again(backup, certificate, key):
     (signature_len,) = struct.unpack("<I", data[-4:])
     ciphertext = data[12 + head_len : -4 - signature_len]
 
-    head = wire.BackupHead.FromString(data[12 : 12 + head_len])
+    head = wire.BackupHeader.FromString(data[12 : 12 + head_len])
     head.certificates[:] = [ssl.PEM_cert_to_DER_cert(certificate.read_text())]
     body = data[:8] + struct.pack("<I", head.ByteSize()) + head.SerializeToString() + ciphertext
 

@@ -240,10 +240,10 @@ class Applications(MembersTest):
             "server_list": {"server_list": {"servers": [itself], "notices": self.notices}},
         }
         reply = replies.get(operation, {"verdict": "RETRY_OTHER"})
-        return reply | {"index": 2**62, "members": self.genuine.members}
+        return reply | {"index": 2**62, "members_version": self.genuine.members_version}
 
     def start_application(self, **options):
-        application = Application(self.cluster, zone="c", settings="deadline_ms = 2000", **options)
+        application = Application(self.cluster, zone="c", settings="timeout_ms = 2000", **options)
         self.addCleanup(application.close)
         return application
 

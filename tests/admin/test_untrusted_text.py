@@ -25,7 +25,7 @@ def member(number, **fields):
 
 def status(leader, **fields):
     servers = [member(1, is_leader=True, **leader), member(2), member(3)]
-    defaults = {"cluster": "c", "leader": 1, "answered_by": 1, "is_fresh": True, "servers": servers}
+    defaults = {"cluster": "c", "leader": 1, "answered_by": 1, "lease_valid": True, "servers": servers}
     return {"cluster_status": defaults | fields}
 
 
@@ -49,7 +49,7 @@ class CompromisedServer(ClusterTest):
 
         # The client retries after an invalid reply until its deadline.
         config = self.cluster.directory / "operator.conf"
-        config.write_text("deadline_ms = 500\n" + config.read_text())
+        config.write_text("timeout_ms = 500\n" + config.read_text())
 
         replies = [status(fields) for fields in INVALID_MEMBERS]
         for reply in replies + [status({"address": ""}), status({}, cluster="<b>")]:
@@ -58,7 +58,7 @@ class CompromisedServer(ClusterTest):
             self.assertNotIn("kill -KILL", result.stderr)
 
     def test_free_text_is_sanitized(self):
-        servers = [member(1, is_up=False, trouble=HOSTILE, role=HOSTILE)]
+        servers = [member(1, is_up=False, problem=HOSTILE, role=HOSTILE)]
         refusal = {"rv": ck.CKR_GENERAL_ERROR, "reason": HOSTILE}
 
         for self.impostor.reply in status({}, servers=servers), refusal:

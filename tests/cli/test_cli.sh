@@ -152,8 +152,8 @@ a_mistake_in_the_configuration_is_named_by_line_and_key() {
     KEYMOOT_CONF=$scratch/env.conf says 5 "$scratch/env.conf: cannot be read: No such file or directory; --config FILE or KEYMOOT_CONF names another file" token list
     conf 'zoom = a' '[servers]' 'a = a 127.0.0.1:7199'
     says 5 "$f:5: [default] zoom: found an unknown key, expected one of cluster, zone, certificate" cluster status --config "$f"
-    conf 'deadline_ms = soon' '[servers]' 'a = a 127.0.0.1:7199'
-    says 5 "$f:5: [default] deadline_ms: found \"soon\", expected a number from" cluster status --config "$f"
+    conf 'timeout_ms = soon' '[servers]' 'a = a 127.0.0.1:7199'
+    says 5 "$f:5: [default] timeout_ms: found \"soon\", expected a number from" cluster status --config "$f"
     conf '[servers]' 'a = 127.0.0.1'
     says 5 "$f:6: [servers] a: found \"127.0.0.1\", expected" token list --config "$f"
     conf
@@ -185,7 +185,7 @@ the_sample_is_good_as_far_as_it_can_be() {
 }
 
 a_cluster_that_is_down_ends_with_3() {
-    conf 'deadline_ms = 500' '[servers]' 'a = a 127.0.0.1:7199'
+    conf 'timeout_ms = 500' '[servers]' 'a = a 127.0.0.1:7199'
     says 3 "do the servers run" cluster status --config "$scratch/client.conf"
     says 3 "do the servers run" token list --config "$scratch/client.conf"
     says 3 "do the servers run" cluster remove --id 3 --timeout 1 --config "$scratch/client.conf"

@@ -40,7 +40,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     ProtobufCBinaryData certificate = {0};
     Kmw__BackupShare share = KMW__BACKUP_SHARE__INIT;
     Kmw__BackupShare *shares[] = {&share, &share};
-    Kmw__BackupHead head = KMW__BACKUP_HEAD__INIT;
+    Kmw__BackupHeader head = KMW__BACKUP_HEADER__INIT;
     char text[KM_SHARE_TEXT_SIZE];
 
     assert(km_log_open("fuzz_backup", "none", KM_LOG_ERROR) == KM_OK);

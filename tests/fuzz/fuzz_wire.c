@@ -87,7 +87,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     request.batch = &batch;
     add_message(add, &request.base);
     reply.version = 1;
-    reply.abreast = 4;
+    reply.concurrency = 4;
     reply.result_case = KMW__REPLY__RESULT_BATCH;
     reply.batch = &batch;
     add_message(add, &reply.base);

@@ -32,7 +32,7 @@ static const struct {
     {"kmf.Log", "commands", &kml__command__descriptor},
     {"kmw.Batch", "messages", &kmw__request__descriptor},
     {"kmw.Key", "sealed", &kml__object__descriptor},
-    {"kmw.HsmProve", "object", &kml__object__descriptor},
+    {"kmw.HsmCheck", "object", &kml__object__descriptor},
     {"kml.Object", "metadata", &kml__metadata__descriptor},
 };
 

@@ -300,7 +300,7 @@ static void create_pairs(void)
 
 static void seed_tokens(void)
 {
-    ask(client, LAST, "program: 'fuzz' uid: 1000 min_index: 1 deadline_ms: 100 token_list { }");
+    ask(client, LAST, "program: 'fuzz' uid: 1000 min_index: 1 timeout_ms: 100 token_list { }");
     ask(client, LAST, "client_register { }");
     ask(client, LAST, "random { len: 16 }");
     ask(client, LAST, "progress { id: 1 }");
@@ -515,7 +515,7 @@ static void seed_wrapping(void)
     ask(user, LAST, "object_get { key { id: $id.0 } with_secrets: 1 }");
 
     wrap(LAST, "id: $id.kek", "id: $id.extractable",
-         "CKM_AES_GCM iv: 12 tag_bits: 128 makes_iv: 1");
+         "CKM_AES_GCM iv: 12 tag_bits: 128 generate_iv: 1");
     wrap(PLAIN, "public_key { CKA_CLASS: CKO_PUBLIC_KEY " RSA_PUBLIC "CKA_WRAP: 1 }", "id: $id.aes",
          oaep);
     use(LAST, "DECRYPT", "id: $id.rsa", oaep, "$data.0");
@@ -581,7 +581,7 @@ static void seed_administration(void)
     ask(admin, LAST, "cluster_status { }");
     ask(admin, LAST, "backup { }");
     ask(admin, LAST, "backup_done { index: 1 key_sets: 1 }");
-    ask(admin, LAST, "cluster_keep { voters: 3 patience_s: 600 }");
+    ask(admin, LAST, "cluster_auto_promote { voters: 3 after_s: 600 }");
     ask(admin, LAST, "cluster_upgrade { level: %d }", KM_FEATURE_LEVEL);
     ask(officer, LAST, "key_list { template { CKA_TOKEN: 1 } }");
 
@@ -592,7 +592,7 @@ static void seed_administration(void)
     ask(admin, MAY_FAIL, "hsm_survey { }");
     ask(admin, MAY_FAIL, "hsm_reset { }");
     ask(admin, MAY_FAIL | LAST, "hsm_retire { }");
-    ask(peer, MAY_FAIL | LAST, "hsm_prove { object: $blob.aes }");
+    ask(peer, MAY_FAIL | LAST, "hsm_check { object: $blob.aes }");
     ask(peer, MAY_FAIL, "hsm_list { }");
     ask(peer, MAY_FAIL, "token: $token.main hsm_adopt { object { handle: 1 cka_label: 'key' } }");
     ask(peer, MAY_FAIL | LAST, "hsm_remove { object { handle: 1 cka_label: 'key' } }");

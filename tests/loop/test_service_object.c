@@ -131,7 +131,7 @@ static void several_uses_come_in_one_message_and_nothing_else(void **state)
 {
     enum { SIGNS, MAY_NOT, IS_CHANGE, IS_BATCH, IS_NOISE, N };
     static uint8_t bytes[N][4096];
-    static uint8_t large[KM_RIDER_MAX + 1];
+    static uint8_t large[KM_BATCH_ENTRY_LEN_MAX + 1];
     (void)state;
 
     ProtobufCBinaryData messages[KM_BATCH_MAX + 1] = {{0}};
@@ -175,7 +175,7 @@ static void several_uses_come_in_one_message_and_nothing_else(void **state)
                          i <= MAY_NOT ? KMW__REPLY__VERDICT__ANSWER : KMW__REPLY__VERDICT__BUSY);
         if (i == SIGNS) {
             assert_int_equal(one->use->data.len, 64);
-            assert_true(one->abreast > 0);
+            assert_true(one->concurrency > 0);
         }
 
         if (i == MAY_NOT)

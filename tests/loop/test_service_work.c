@@ -202,7 +202,7 @@ static void write_while_a_large_change_is_uncommitted(void)
     asker_init(&second_session, "client/app");
     memcpy(second_session.token, app.token, sizeof(app.token));
 
-    request.deadline_ms = 3000;
+    request.timeout_ms = 3000;
     Kmw__Reply *reply = ask_large(&second_session, &request, true);
     assert_int_equal(reply->verdict, KMW__REPLY__VERDICT__BUSY);
     assert_non_null(strstr(reply->reason, "uncommitted changes"));

@@ -56,7 +56,7 @@ class Records(ClusterTest):
 
     def test_a_record_has_the_arguments_of_an_administrative_request(self):
         self.assert_ok(self.operator.call(token_set={"grace_ms": 1234}))
-        self.assert_ok(self.operator.call(cluster_keep={"voters": 1, "patience_s": 567}))
+        self.assert_ok(self.operator.call(cluster_auto_promote={"voters": 1, "after_s": 567}))
         self.assert_ok(self.operator.call(cluster_assign={"id": 1, "role": "voter"}))
 
         expected = {
@@ -125,7 +125,7 @@ class ShortDeadlines(ClusterTest):
         # More requests end as UNDECIDED than the audit log writes refusals in a second.
         with cluster.commits_stalled(user.server):
             for key in keys[1:]:
-                user.call_once(object_destroy={"id": key.id}, deadline_ms=10)
+                user.call_once(object_destroy={"id": key.id}, timeout_ms=10)
         self.assert_ok(user.destroy(keys[0]))
 
         destroyed = {key.id.hex() for key in keys if not is_ok(user.get(key))}

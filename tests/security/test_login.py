@@ -100,7 +100,7 @@ class PendingAttempts(ClusterTest):
             self.assert_refused(attacker.try_pin(b"guess %d" % number), "PIN_INCORRECT")
 
         def guess(pin):
-            return outcome(attacker.exchange(attacker.login_request(pin, deadline_ms=500)))
+            return outcome(attacker.exchange(attacker.login_request(pin, timeout_ms=500)))
 
         def try_right_pin_while_last_guess_is_pending():
             attacker.list_tokens()  # waits until the server has a lease

@@ -13,10 +13,10 @@ PERMITTED = {
         key_decapsulate use batch progress random""",
     "operator": """token_list server_list client_register key_list key_state token_set backup backup_done
         master_key_status master_key_change
-        cluster_status cluster_add cluster_remove cluster_assign cluster_keep cluster_upgrade
+        cluster_status cluster_add cluster_remove cluster_assign cluster_auto_promote cluster_upgrade
         hsm_retire hsm_reset hsm_survey""",
     "officer": "token_list server_list client_register key_list key_state token_set",
-    "server": "token_list key_list hsm_prove hsm_survey hsm_list hsm_adopt hsm_remove",
+    "server": "token_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove",
     "auditor": "",
     "custodian": "",
 }

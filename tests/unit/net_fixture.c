@@ -123,7 +123,7 @@ static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t le
         use.data = in->use->data;
         out.result_case = KMW__REPLY__RESULT_USE;
         out.use = &use;
-        out.abreast = (uint32_t)atomic_load(&server->abreast);
+        out.concurrency = (uint32_t)atomic_load(&server->concurrency);
     } else if (in != NULL && in->op_case == KMW__REQUEST__OP_BATCH &&
                !atomic_load(&server->is_old)) {
         answer_all(server, in->batch, &batch);
@@ -269,9 +269,9 @@ struct km_client *kit_client_with_timeout(const char *who, struct kit_server *se
         .key = strdup(pki_path(pki, who, "key", key)),
         .ca = strdup(kit.pki.ca_path),
         .zone = strdup("a"),
-        .deadline_ms = timeout_ms,
-        .connect_deadline_ms = timeout_ms / 2,
-        .attempt_deadline_ms = timeout_ms / 2,
+        .timeout_ms = timeout_ms,
+        .connect_timeout_ms = timeout_ms / 2,
+        .attempt_timeout_ms = timeout_ms / 2,
         .n_servers = n,
     };
 

@@ -32,7 +32,7 @@ struct kit_server {
     atomic_bool lacks_hsm;
     atomic_int missing_key; /* its HSM lacks the keys whose id begins with this byte; 0: none */
     atomic_int n_calls;
-    atomic_int abreast; /* as Reply.abreast */
+    atomic_int concurrency; /* as Reply.concurrency */
     atomic_int n_batched;
     atomic_bool is_old, spoils_last; /* knows no Batch; answers BUSY to the last request of each */
     atomic_int n_late;               /* threads that have yet to answer */

@@ -54,7 +54,7 @@ static void a_crowd_shares_messages_and_each_gets_its_own_answer(void **state)
     /* how many threads, what the server says, whether they share */
     static const struct {
         int n;
-        int abreast;
+        int concurrency;
         bool is_shared;
     } rows[] = {{CROWD, 2, true}, {CROWD, 0, false}, {5, 2, false}};
 
@@ -63,13 +63,13 @@ static void a_crowd_shares_messages_and_each_gets_its_own_answer(void **state)
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
         struct kit_server server;
         kit_server_start(&server, "a", kit_free_port());
-        server.abreast = rows[i].abreast;
+        server.concurrency = rows[i].concurrency;
         server.delay_ms = 1; /* makes the calls overlap */
         struct km_client *client = kit_client("app", &server, 1);
         start_echoing(echoers, rows[i].n, client);
         wait_for_all(echoers, rows[i].n);
-        print_message("   %d threads, %d abreast: %d messages, %d requests in batches\n", rows[i].n,
-                      rows[i].abreast, server.n_calls, server.n_batched);
+        print_message("   %d threads, %d concurrency: %d messages, %d requests in batches\n", rows[i].n,
+                      rows[i].concurrency, server.n_calls, server.n_batched);
         assert_int_equal(server.n_batched > 0, rows[i].is_shared);
         assert_int_equal(server.n_calls < rows[i].n * CALLS_EACH, rows[i].is_shared);
         km_client_free(client);
@@ -84,7 +84,7 @@ static void who_gets_no_answer_among_others_asks_alone(void **state)
     for (int is_old = 0; is_old < 2; is_old++) {
         struct kit_server server;
         kit_server_start(&server, "a", kit_free_port());
-        server.abreast = 2;
+        server.concurrency = 2;
         server.is_old = is_old;
         server.spoils_last = !is_old;
         struct km_client *client = kit_client("app", &server, 1);
@@ -104,7 +104,7 @@ static void a_crowd_goes_on_when_its_server_hangs_or_dies(void **state)
     struct kit_server servers[3];
     for (int i = 0; i < 3; i++) {
         kit_server_start(&servers[i], names[i], kit_free_port());
-        servers[i].abreast = 2;
+        servers[i].concurrency = 2;
     }
 
     struct km_client *client = kit_client("app", servers, 3);
@@ -136,7 +136,7 @@ static void a_cancelled_thread_leaves_nobody_waiting(void **state)
     struct echoer echoers[CROWD];
     struct kit_server server;
     kit_server_start(&server, "a", kit_free_port());
-    server.abreast = 2;
+    server.concurrency = 2;
 
     struct km_client *client = kit_client("app", &server, 1);
     start_echoing(echoers, CROWD, client);

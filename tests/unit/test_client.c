@@ -38,7 +38,7 @@ enum {
 struct call {
     struct km_client *client;
     Kmw__Change *change;
-    uint32_t deadline_ms;
+    uint32_t timeout_ms;
     pthread_t thread;
     enum km_err result;
     atomic_bool is_done;
@@ -55,10 +55,10 @@ static void *call_run(void *arg)
     request.op_case = KMW__REQUEST__OP_RANDOM;
     request.random = &random;
     request.change = call->change;
-    request.deadline_ms = call->deadline_ms;
+    request.timeout_ms = call->timeout_ms;
 
     call->result = km_client_call(call->client, &request, true /* retryable */, &reply);
-    assert_int_equal(request.deadline_ms, call->deadline_ms);
+    assert_int_equal(request.timeout_ms, call->timeout_ms);
     kmw__reply__free_unpacked(reply, NULL);
     call->is_done = true;
     return NULL;
@@ -375,7 +375,7 @@ static void nobody_waits_for_the_list_of_what_an_hsm_does(void **state)
         servers[i].lacks_hsm = true;
     }
 
-    list.of_hsm = request.needs_hsm = true;
+    list.hsm_mechanisms = request.needs_hsm = true;
     request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
     request.token_list = &list;
     assert_int_equal(km_client_call(client, &request, true, &reply), KM_ERR_NET);
@@ -459,7 +459,7 @@ static void a_request_that_takes_long_is_left_where_it_is(void **state)
     struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
 
-    call.deadline_ms = UINT32_MAX;
+    call.timeout_ms = UINT32_MAX;
     servers[0].delay_ms = CALL_TIMEOUT_MS * 3 / 4; /* longer than one attempt may usually take */
     call_start(&call);
     WAIT_UNTIL(servers[0].n_calls == 1);
@@ -696,9 +696,9 @@ static void client_conf_is_read_or_its_mistake_is_named(void **state)
     assert_int_equal(conf.n_servers, 2);
     assert_string_equal(conf.servers[1].address, "[::1]:7102");
     assert_string_equal(conf.servers[1].zone, "b");
-    assert_int_equal(conf.deadline_ms, 10000);
-    assert_int_equal(conf.connect_deadline_ms, 1000);
-    assert_int_equal(conf.attempt_deadline_ms, 3000);
+    assert_int_equal(conf.timeout_ms, 10000);
+    assert_int_equal(conf.connect_timeout_ms, 1000);
+    assert_int_equal(conf.attempt_timeout_ms, 3000);
     assert_string_equal(conf.log, "stderr");
     km_client_conf_fini(&conf);
     km_client_conf_fini(&conf);

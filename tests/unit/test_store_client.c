@@ -247,7 +247,7 @@ static void the_table_of_clients_is_bounded(void **state)
 
 /* A program that starts a process for each connection, and each makes a key: 200 a second. Two
  * minutes of that, or KEYMOOT_SECONDS of them (86400: a day). What is kept for them does not grow,
- * and a change can be tried again for longer than any program does that (deadline_ms). */
+ * and a change can be tried again for longer than any program does that (timeout_ms). */
 static void short_lived_clients_leave_nothing_that_grows(void **state)
 {
     enum { RATE = 200, RETRY_S = 30 };

@@ -292,7 +292,7 @@ static CK_RV wrap(struct km_backend *backend, struct km_loaded *with, struct km_
 
     if (rv == CKR_OK && mech->scheme == KM_MS_RSA_AES_WRAP)
         rv = wrap_rsa_aes(backend, with, param, &bytes, ret, ret_len);
-    else if (rv == CKR_OK && param->makes_iv)
+    else if (rv == CKR_OK && param->generate_iv)
         rv = wrap_with_new_iv(backend, with, mech, param, &bytes, ret, ret_len);
     else if (rv == CKR_OK)
         rv = apply(backend, with, mech, param, KMW__USE__OPERATION__ENCRYPT, bytes.data, bytes.len,

@@ -27,7 +27,7 @@ static void put_member(Kmw__Server *server, struct km_member *member)
     server->is_up = member->is_up;
     server->applied = member->applied;
     server->feature_level = member->feature_level;
-    server->trouble = member->down_reason;
+    server->problem = member->down_reason;
 }
 
 /* Finds the member that `record` describes, or appends it to the removed servers. NULL: out of
@@ -106,9 +106,9 @@ static enum km_flow execute_status(struct km_call *call)
     out->commit_index = status.commit_index;
     out->leader = status.leader;
     out->answered_by = service->conf.server_id;
-    out->is_fresh = status.has_lease;
+    out->lease_valid = status.has_lease;
     out->feature_level = km_store_feature_level(service->store);
-    out->keep_voters = km_store_keep(service->store, &out->keep_patience_s);
+    out->auto_promote_voters = km_store_keep(service->store, &out->auto_promote_after_s);
     out->keys_since_backup =
         km_store_keys_since_backup(service->store, &out->backup_index, &out->backup_time_ms);
     out->digest = (ProtobufCBinaryData){32, digest};
@@ -292,8 +292,8 @@ const struct km_op km_op_cluster_assign = {.parse = parse_assign, .execute = exe
 
 static enum km_flow parse_keep(struct km_call *call)
 {
-    km_call_audit_number(call, "voters", call->in->cluster_keep->voters);
-    km_call_audit_number(call, "timeout_s", call->in->cluster_keep->patience_s);
+    km_call_audit_number(call, "voters", call->in->cluster_auto_promote->voters);
+    km_call_audit_number(call, "timeout_s", call->in->cluster_auto_promote->after_s);
     return KM_FLOW_CONTINUE;
 }
 
@@ -302,8 +302,8 @@ static enum km_flow execute_keep(struct km_call *call)
     Kml__Keep body = KML__KEEP__INIT;
     Kml__Command command = KML__COMMAND__INIT;
 
-    body.voters = call->in->cluster_keep->voters;
-    body.patience_s = call->in->cluster_keep->patience_s;
+    body.voters = call->in->cluster_auto_promote->voters;
+    body.patience_s = call->in->cluster_auto_promote->after_s;
     command.body_case = KML__COMMAND__BODY_KEEP;
     command.keep = &body;
     return run_command(call, &command);

@@ -79,7 +79,7 @@ static bool start_member(struct km_call *member, const ProtobufCBinaryData *mess
         km_call_pack(member);
     }
 
-    bool is_batchable = member->out.abreast > 0;
+    bool is_batchable = member->out.concurrency > 0;
     return flow == KM_FLOW_NEEDS_WORKER && is_batchable;
 }
 
@@ -94,7 +94,7 @@ static enum km_flow execute_batch(struct km_call *call)
         return km_call_rv(call, CKR_DEVICE_ERROR, "a batch has 1 to 8 requests");
 
     for (size_t i = 0; i < in->n_messages; i++)
-        if (in->messages[i].len > KM_RIDER_MAX)
+        if (in->messages[i].len > KM_BATCH_ENTRY_LEN_MAX)
             return km_call_rv(call, CKR_DEVICE_ERROR,
                               "a request in a batch has at most 4096 bytes");
     if (!batch)

@@ -75,7 +75,7 @@ static enum km_flow execute_use(struct km_call *call)
     bool is_quick = pace == KM_PACE_QUICK && !km_call_has_hsm_key(call);
 
     if (is_batchable(call, pace))
-        call->out.abreast = call->service->abreast;
+        call->out.concurrency = call->service->abreast;
     if (is_quick || call->context >= KM_CONTEXT_COMPUTE)
         return use_key(call);
 

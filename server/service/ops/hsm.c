@@ -51,8 +51,8 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
         out->key_sets = km_keyset_list_encode(&status.sets, key_sets);
 
     out->restarts = status.restarts;
-    out->loaded = status.loaded;
-    out->prove = service->conf.prove;
+    out->keys_loaded = status.loaded;
+    out->min_hsms = service->conf.prove;
     out->mode = (char *)(uintptr_t)service->conf.hsm_mode;
     km_mover_report(service->mover, out, warning);
     out->reason = copy(call, status.state == KM_HSM_UP ? warning : status.reason);
@@ -68,18 +68,18 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
 
 static enum km_flow reply_status(struct km_call *call)
 {
-    call->out.hsm_prove = km_hsm_report(call);
-    if (!call->out.hsm_prove)
+    call->out.hsm_check = km_hsm_report(call);
+    if (!call->out.hsm_check)
         return km_call_err(call, KM_ERR_NOMEM, "reading the state");
 
-    call->out.result_case = KMW__REPLY__RESULT_HSM_PROVE;
+    call->out.result_case = KMW__REPLY__RESULT_HSM_CHECK;
     return km_call_rv(call, CKR_OK, NULL);
 }
 
 static enum km_flow execute_prove(struct km_call *call)
 {
     struct km_error error = {0};
-    const ProtobufCBinaryData *packed = &call->in->hsm_prove->object;
+    const ProtobufCBinaryData *packed = &call->in->hsm_check->object;
     struct km_backend *hsm = km_router_hsm(call->service->backend);
 
     if (!hsm)

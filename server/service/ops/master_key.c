@@ -93,7 +93,7 @@ static enum km_flow execute_status(struct km_call *call)
         return km_call_err(call, KM_ERR_NOMEM, "reading the master key's state");
 
     kmw__master_key_status_reply__init(&status->reply);
-    status->reply.is_fresh = is_fresh;
+    status->reply.lease_valid = is_fresh;
     status->reply.check = state->check;
     status->reply.is_resealing = state->is_resealing;
     add_files(status, service->master_keys);

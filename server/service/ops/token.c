@@ -138,10 +138,10 @@ static enum km_flow execute_list(struct km_call *call)
         out->free_slot = km_store_free_slot(call->service->store);
 
     struct km_backend *backend = call->service->backend;
-    bool of_hsm = call->in->token_list->of_hsm;
-    if (of_hsm && !km_router_hsm(backend))
+    bool hsm_mechanisms = call->in->token_list->hsm_mechanisms;
+    if (hsm_mechanisms && !km_router_hsm(backend))
         return km_call_backend(call, KM_BE_ELSEWHERE, NULL);
-    if (!put_mechanisms(call, of_hsm ? km_router_hsm_offers : backend->ops->offers, out))
+    if (!put_mechanisms(call, hsm_mechanisms ? km_router_hsm_offers : backend->ops->offers, out))
         return km_call_err(call, KM_ERR_NOMEM, "listing the mechanisms");
     if (out->n_mechanisms == 0) /* the HSM was not there since this server started */
         return km_call_backend(call, KM_BE_ELSEWHERE, NULL);
