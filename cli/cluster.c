@@ -274,7 +274,7 @@ static struct km_client *open_alone(const char *config, const struct km_client_s
 
     conf.servers[0] = *server;
     conf.n_servers = 1;
-    conf.is_quiet = true;
+    conf.is_failure_expected = true;
     conf.timeout_ms = conf.connect_timeout_ms = conf.attempt_timeout_ms = deadline_ms;
     return open_conf(config, &conf, &client) == CLI_OK ? client : NULL;
 }

@@ -39,7 +39,7 @@ static enum km_err read_custodian(const char *path, const struct km_client_conf 
             X509_free(next);
 
     fclose(file);
-    km_err_forget();
+    km_openssl_clear_errors();
 
     const char *refusal =
         km_backup_check_chain(chain, conf->ca, conf->cluster, KM_ROLE_CUSTODIAN, &ret->identity);

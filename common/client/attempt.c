@@ -22,10 +22,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define ELSEWHERE_MS 50 /* a server that is not fresh or busy is asked last for so long */
+#define RETRY_OTHER_AVOID_MS 50 /* a server that is not fresh or busy is tried last for so long */
 #define BATCH_US \
     250             /* what a server needs for one: while others are on the way, it works on more */
-#define NEXT_MS 30  /* after which another one is asked, if the second was of no use */
+#define NEXT_HEDGE_MS 30  /* after which another one is tried, if the second was of no use */
 #define POLL_MS 250 /* between two Progress requests */
 #define POLL_LEN_MAX 64
 
@@ -59,17 +59,17 @@ static enum km_err receive_part(struct km_conn *conn, int64_t until, const uint8
 
 /* Sends all parts of the request and does not wait for the reply. `*ret_is_sent`: the last part may
  * have arrived. */
-static enum km_err send_request(struct km_ask *ask, struct km_conn *conn, int64_t until,
+static enum km_err send_request(struct km_outgoing_request *call, struct km_conn *conn, int64_t until,
                                 bool *ret_is_sent)
 {
     size_t at = 0;
 
     *ret_is_sent = false;
-    for (; ask->len - at > KM_PART_MAX; at += KM_PART_MAX) {
+    for (; call->len - at > KM_PART_MAX; at += KM_PART_MAX) {
         const uint8_t *part;
         size_t len;
         bool has_more;
-        enum km_err err = send_part(conn, ask->bytes + at, KM_PART_MAX, true /* has_more */, until);
+        enum km_err err = send_part(conn, call->bytes + at, KM_PART_MAX, true /* has_more */, until);
         if (err == KM_OK)
             err = receive_part(conn, until, &part, &len, &has_more);
         if (err != KM_OK)
@@ -80,7 +80,7 @@ static enum km_err send_request(struct km_ask *ask, struct km_conn *conn, int64_
     }
 
     *ret_is_sent = true; /* whatever happens from here on: the kernel may have taken all of it */
-    return send_part(conn, ask->bytes + at, ask->len - at, false, until);
+    return send_part(conn, call->bytes + at, call->len - at, false, until);
 }
 
 /* --- the reply --- */
@@ -105,7 +105,7 @@ static enum km_err unpack(const uint8_t *data, size_t len, Kmw__Reply **ret)
 }
 
 /* The whole reply, whose first part is here. */
-static enum km_err collect(struct km_conn *conn, int64_t until, const uint8_t *part,
+static enum km_err receive_whole_reply(struct km_conn *conn, int64_t until, const uint8_t *part,
                            size_t part_len, bool has_more, Kmw__Reply **ret)
 {
     size_t len = 0;
@@ -162,14 +162,14 @@ out:
 
 /* --- what came of it --- */
 
-static void raise_index(struct km_ask *ask, uint64_t index)
+static void raise_index(struct km_outgoing_request *call, uint64_t index)
 {
-    uint64_t seen = atomic_load_explicit(ask->index, memory_order_relaxed);
-    while (seen < index && !atomic_compare_exchange_weak(ask->index, &seen, index))
+    uint64_t seen = atomic_load_explicit(call->index, memory_order_relaxed);
+    while (seen < index && !atomic_compare_exchange_weak(call->index, &seen, index))
         ;
 }
 
-static const char *why_broken(const struct km_conn *conn, enum km_err err)
+static const char *connection_error_text(const struct km_conn *conn, enum km_err err)
 {
     if (err == KM_ERR_NET)
         return conn->sp.sys_errno != 0 ? strerror(conn->sp.sys_errno) : "connection closed";
@@ -180,46 +180,46 @@ static const char *why_broken(const struct km_conn *conn, enum km_err err)
 }
 
 /* What the server made of it; takes `reply` unless ANSWERED. */
-static enum km_outcome judge(struct km_ask *ask, unsigned server, Kmw__Reply *reply)
+static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, unsigned server, Kmw__Reply *reply)
 {
-    enum km_outcome outcome = KM_ASK_GO_ON;
+    enum km_attempt_result outcome = KM_ATTEMPT_RETRY;
 
     if (reply->resets_index)
-        atomic_store(ask->index, reply->index);
-    raise_index(ask, reply->index);
-    ask->heard |= 1u << server;
+        atomic_store(call->index, reply->index);
+    raise_index(call, reply->index);
+    call->replied |= 1u << server;
     if (reply->lacks_majority)
-        ask->alone |= 1u << server;
+        call->without_quorum |= 1u << server;
 
     switch ((int)reply->verdict) {
     case KMW__REPLY__VERDICT__ANSWER:
-        km_pool_praise(ask->pool, server);
-        ask->keyless &= ~(1u << server);
-        return KM_ASK_ANSWERED;
+        km_pool_note_success(call->pool, server);
+        call->without_key &= ~(1u << server);
+        return KM_ATTEMPT_ANSWERED;
     case KMW__REPLY__VERDICT__UNDECIDED:
-        ask->may_be_done = true;
-        km_tries_note(&ask->tries, server, KM_ERR_UNDECIDED, "undecided: %s", reply->reason);
-        outcome = ask->is_retryable ? KM_ASK_GO_ON : KM_ASK_GIVE_UP;
+        call->may_have_executed = true;
+        km_failures_add(&call->failures, server, KM_ERR_UNDECIDED, "undecided: %s", reply->reason);
+        outcome = call->is_retryable ? KM_ATTEMPT_RETRY : KM_ATTEMPT_FAILED;
         break;
     case KMW__REPLY__VERDICT__BUSY:
-        km_tries_note(&ask->tries, server, KM_ERR_BUSY, "busy: %s", reply->reason);
-        km_pool_avoid(ask->pool, server, ELSEWHERE_MS);
+        km_failures_add(&call->failures, server, KM_ERR_BUSY, "busy: %s", reply->reason);
+        km_pool_avoid(call->pool, server, RETRY_OTHER_AVOID_MS);
         break;
     case KMW__REPLY__VERDICT__RETRY_OTHER:
-        km_tries_note(&ask->tries, server, KM_ERR_NOT_FRESH, "sent us elsewhere: %s",
+        km_failures_add(&call->failures, server, KM_ERR_NOT_FRESH, "sent us elsewhere: %s",
                       reply->reason);
-        ask->needs_hsm |= reply->lacks_hsm;
+        call->needs_hsm |= reply->lacks_hsm;
         if (reply->lacks_key) {
-            ask->keyless |= 1u << server;
+            call->without_key |= 1u << server;
         } else if (reply->lacks_hsm) {
-            ask->hsmless |= 1u << server;
-            km_pool_note_no_hsm(ask->pool, server);
+            call->without_hsm |= 1u << server;
+            km_pool_note_no_hsm(call->pool, server);
         } else {
-            km_pool_avoid(ask->pool, server, ELSEWHERE_MS);
+            km_pool_avoid(call->pool, server, RETRY_OTHER_AVOID_MS);
         }
         break;
     default:
-        km_tries_note(&ask->tries, server, KM_ERR_PROTO, "unknown verdict %d", (int)reply->verdict);
+        km_failures_add(&call->failures, server, KM_ERR_PROTO, "unknown verdict %d", (int)reply->verdict);
         break;
     }
 
@@ -228,24 +228,24 @@ static enum km_outcome judge(struct km_ask *ask, unsigned server, Kmw__Reply *re
 }
 
 /* The connection failed with `err`; it is closed. */
-static enum km_outcome give_up_on(struct km_ask *ask, struct km_conn *conn, enum km_err err,
+static enum km_attempt_result fail_connection(struct km_outgoing_request *call, struct km_conn *conn, enum km_err err,
                                   bool is_sent, bool *ret_is_broken)
 {
     *ret_is_broken = err == KM_ERR_NET || err == KM_ERR_TLS;
-    km_tries_note(&ask->tries, conn->server, err, "%s", why_broken(conn, err));
+    km_failures_add(&call->failures, conn->server, err, "%s", connection_error_text(conn, err));
     if (!*ret_is_broken)
-        km_pool_avoid(ask->pool, conn->server, 0);
+        km_pool_avoid(call->pool, conn->server, 0);
 
-    km_pool_drop(ask->pool, conn);
-    if (is_sent && (ask->is_change || !ask->is_retryable))
-        ask->may_be_done = true;
-    return is_sent && !ask->is_retryable ? KM_ASK_GIVE_UP : KM_ASK_GO_ON;
+    km_pool_drop(call->pool, conn);
+    if (is_sent && (call->is_change || !call->is_retryable))
+        call->may_have_executed = true;
+    return is_sent && !call->is_retryable ? KM_ATTEMPT_FAILED : KM_ATTEMPT_RETRY;
 }
 
-/* Reads the reply that has begun to come, or comes until `until`. `conn` is used up or given back,
+/* Reads the reply that has started_ms to come, or comes until `until`. `conn` is used up or given back,
  * unless
  * `*ret_is_late`: nothing has come by then. */
-static enum km_outcome take_reply(struct km_ask *ask, struct km_conn *conn, int64_t late,
+static enum km_attempt_result receive_reply(struct km_outgoing_request *call, struct km_conn *conn, int64_t late_at,
                                   int64_t until, Kmw__Reply **ret, bool *ret_is_broken,
                                   bool *ret_is_late)
 {
@@ -253,51 +253,51 @@ static enum km_outcome take_reply(struct km_ask *ask, struct km_conn *conn, int6
     size_t len = 0;
     bool has_more = false;
     Kmw__Reply *reply = NULL;
-    enum km_err err = receive_part(conn, earlier(late, until), &part, &len, &has_more);
+    enum km_err err = receive_part(conn, earlier(late_at, until), &part, &len, &has_more);
 
     *ret_is_broken = false;
-    *ret_is_late = err == KM_ERR_TIMEOUT && late < until;
+    *ret_is_late = err == KM_ERR_TIMEOUT && late_at < until;
     if (*ret_is_late)
-        return KM_ASK_GO_ON;
+        return KM_ATTEMPT_RETRY;
     if (err == KM_OK)
-        err = collect(conn, until, part, len, has_more, &reply);
+        err = receive_whole_reply(conn, until, part, len, has_more, &reply);
     if (err != KM_OK)
-        return give_up_on(ask, conn, err, true /* is_sent */, ret_is_broken);
+        return fail_connection(call, conn, err, true /* is_sent */, ret_is_broken);
 
     unsigned server = conn->server;
-    ask->server = server;
-    memcpy(&ask->server_key, km_channel_peer(conn->channel)->tls_key, sizeof(ask->server_key));
-    ask->concurrency = reply->concurrency * (1 + conn->way_us / BATCH_US);
-    km_pool_put(ask->pool, conn);
+    call->server = server;
+    memcpy(&call->server_key, km_channel_peer(conn->channel)->tls_key, sizeof(call->server_key));
+    call->concurrency = reply->concurrency * (1 + conn->rtt_us / BATCH_US);
+    km_pool_put(call->pool, conn);
 
-    enum km_outcome outcome = judge(ask, server, reply);
-    if (outcome == KM_ASK_ANSWERED)
+    enum km_attempt_result outcome = handle_verdict(call, server, reply);
+    if (outcome == KM_ATTEMPT_ANSWERED)
         *ret = reply;
     return outcome;
 }
 
 /* --- a second server --- */
 
-/* A connection to another server than `first`: one that was not asked yet, else one that was of no
+/* A connection to another server than `first`: one that was not tried yet, else one that was of no
  * use, which may have changed (a new leader is fresh within an election). NULL: there is none, or
  * `first` has something to say. */
-static struct km_conn *second_conn(struct km_ask *ask, const struct km_conn *first)
+static struct km_conn *hedge_connection(struct km_outgoing_request *call, const struct km_conn *first)
 {
     unsigned order[KM_SERVERS_MAX];
-    size_t n = ask->n_servers;
-    uint32_t asked = ask->asked;
+    size_t n = call->n_servers;
+    uint32_t tried = call->tried;
 
-    km_pool_order(ask->pool, ask->needs_hsm, ask->keyless, order);
-    for (size_t k = 0; k < 2 * n && km_sp_is_quiet(&first->sp); k++) {
+    km_pool_order(call->pool, call->needs_hsm, call->without_key, order);
+    for (size_t k = 0; k < 2 * n && km_sp_is_idle(&first->sp); k++) {
         unsigned server = order[k % n];
-        bool was_asked = asked & (1u << server);
+        bool was_tried = tried & (1u << server);
         struct km_conn *conn;
-        if (server == first->server || was_asked != (k >= n))
+        if (server == first->server || was_tried != (k >= n))
             continue;
 
-        conn = km_pool_take(ask->pool, server);
-        if (conn || km_pool_dial(ask->pool, server, -1 /* nobody */, ask->deadline, &first->sp,
-                                 &ask->tries, &conn) == KM_OK)
+        conn = km_pool_take(call->pool, server);
+        if (conn || km_pool_dial(call->pool, server, -1 /* nobody */, call->deadline, &first->sp,
+                                 &call->failures, &conn) == KM_OK)
             return conn;
     }
 
@@ -305,67 +305,67 @@ static struct km_conn *second_conn(struct km_ask *ask, const struct km_conn *fir
 }
 
 /* Sends the request to one more server. NULL: to nobody. */
-static struct km_conn *ask_second(struct km_ask *ask, const struct km_conn *first, int64_t until,
-                                  enum km_outcome *ret)
+static struct km_conn *send_hedge(struct km_outgoing_request *call, const struct km_conn *first, int64_t until,
+                                  enum km_attempt_result *ret)
 {
-    struct km_conn *conn = second_conn(ask, first);
+    struct km_conn *conn = hedge_connection(call, first);
     bool is_sent;
     bool is_broken;
 
     if (!conn)
         return NULL;
-    if (!km_sp_is_quiet(&first->sp)) { /* it answered while we were dialing */
-        km_pool_put(ask->pool, conn);
+    if (!km_sp_is_idle(&first->sp)) { /* it answered while we were dialing */
+        km_pool_put(call->pool, conn);
         return NULL;
     }
 
-    ask->asked |= 1u << conn->server;
-    km_log(KM_LOG_DEBUG, "a reply is late: a second server is asked, too");
+    call->tried |= 1u << conn->server;
+    km_log(KM_LOG_DEBUG, "a reply is late_at: a second server is tried, too");
 
-    enum km_err err = send_request(ask, conn, until, &is_sent);
+    enum km_err err = send_request(call, conn, until, &is_sent);
     if (err == KM_OK)
         return conn;
 
-    *ret = give_up_on(ask, conn, err, is_sent, &is_broken);
+    *ret = fail_connection(call, conn, err, is_sent, &is_broken);
     return NULL;
 }
 
 /* The first answer of two. `first` has not answered in time. */
-static enum km_outcome race(struct km_ask *ask, struct km_conn *first, int64_t until,
+static enum km_attempt_result hedge(struct km_outgoing_request *call, struct km_conn *first, int64_t until,
                             Kmw__Reply **ret)
 {
-    enum km_outcome outcome = KM_ASK_GO_ON;
-    struct km_conn *lanes[2] = {first, NULL};
+    enum km_attempt_result outcome = KM_ATTEMPT_RETRY;
+    struct km_conn *conns[2] = {first, NULL};
     bool is_broken;
     bool is_late;
 
-    lanes[1] = ask_second(ask, first, until, &outcome);
-    while (outcome == KM_ASK_GO_ON && (lanes[0] || lanes[1])) {
-        if (!lanes[0]) { /* now the second one is waited for */
-            lanes[0] = lanes[1];
-            lanes[1] = NULL;
+    conns[1] = send_hedge(call, first, until, &outcome);
+    while (outcome == KM_ATTEMPT_RETRY && (conns[0] || conns[1])) {
+        if (!conns[0]) { /* now the second one is waited for */
+            conns[0] = conns[1];
+            conns[1] = NULL;
         }
 
-        int64_t next = !lanes[1] ? earlier(km_now_ms() + NEXT_MS, until) : until;
-        int i = km_sp_first(&lanes[0]->sp, lanes[1] ? &lanes[1]->sp : NULL, next);
+        int64_t next = !conns[1] ? earlier(km_now_ms() + NEXT_HEDGE_MS, until) : until;
+        int i = km_sp_wait_readable(&conns[0]->sp, conns[1] ? &conns[1]->sp : NULL, next);
         if (i < 0 && next == until)
             break;
         if (i < 0) {
-            lanes[1] = ask_second(ask, lanes[0], until, &outcome);
+            conns[1] = send_hedge(call, conns[0], until, &outcome);
             continue;
         }
 
-        struct km_conn *conn = lanes[i];
-        lanes[i] = NULL;
-        outcome = take_reply(ask, conn, until, until, ret, &is_broken, &is_late);
+        struct km_conn *conn = conns[i];
+        conns[i] = NULL;
+        outcome = receive_reply(call, conn, until, until, ret, &is_broken, &is_late);
     }
 
     for (int i = 0; i < 2; i++) {
-        if (lanes[i] && outcome == KM_ASK_ANSWERED)
-            km_pool_owe(ask->pool, lanes[i], i == 0 /* is_late */);
-        else if (lanes[i] && give_up_on(ask, lanes[i], KM_ERR_TIMEOUT, true /* is_sent */,
-                                        &is_broken) == KM_ASK_GIVE_UP)
-            outcome = KM_ASK_GIVE_UP;
+        if (conns[i] && outcome == KM_ATTEMPT_ANSWERED)
+            km_pool_put_pending(call->pool, conns[i], i == 0 /* is_late */);
+        else if (conns[i] && fail_connection(call, conns[i], KM_ERR_TIMEOUT, true /* is_sent */,
+                                        &is_broken) == KM_ATTEMPT_FAILED)
+            outcome = KM_ATTEMPT_FAILED;
     }
 
     return outcome;
@@ -403,13 +403,13 @@ bool km_request_may_be_slow(const Kmw__Request *request)
     }
 }
 
-static enum km_err send_poll(const struct km_ask *ask, struct km_conn *conn, int64_t until)
+static enum km_err send_poll(const struct km_outgoing_request *call, struct km_conn *conn, int64_t until)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Progress progress = KMW__PROGRESS__INIT;
     uint8_t bytes[POLL_LEN_MAX];
 
-    progress.id = ask->progress_id;
+    progress.id = call->progress_id;
     request.version = KM_WIRE_VERSION;
     request.op_case = KMW__REQUEST__OP_PROGRESS;
     request.progress = &progress;
@@ -418,82 +418,82 @@ static enum km_err send_poll(const struct km_ask *ask, struct km_conn *conn, int
 
 /* Asks, on another connection, whether the request on `waiting` is running. Returns early if its
  * reply arrives. */
-static bool poll_progress(const struct km_ask *ask, const struct km_conn *waiting, int64_t until)
+static bool poll_progress(const struct km_outgoing_request *call, const struct km_conn *waiting, int64_t until)
 {
-    struct km_conn *conn = km_pool_take(ask->pool, waiting->server);
-    struct km_tries ignored = {0};
+    struct km_conn *conn = km_pool_take(call->pool, waiting->server);
+    struct km_failures ignored = {0};
     Kmw__Reply *reply = NULL;
     const uint8_t *part;
     size_t len;
     bool has_more;
 
-    if (!conn && km_pool_dial(ask->pool, waiting->server, -1 /* second */, until, &waiting->sp,
+    if (!conn && km_pool_dial(call->pool, waiting->server, -1 /* second */, until, &waiting->sp,
                               &ignored, &conn) != KM_OK)
         return false;
 
-    if (send_poll(ask, conn, until) != KM_OK || km_sp_first(&conn->sp, &waiting->sp, until) != 0 ||
+    if (send_poll(call, conn, until) != KM_OK || km_sp_wait_readable(&conn->sp, &waiting->sp, until) != 0 ||
         receive_part(conn, until, &part, &len, &has_more) != KM_OK || has_more ||
         unpack(part, len, &reply) != KM_OK) {
-        km_pool_drop(ask->pool, conn);
+        km_pool_drop(call->pool, conn);
         return false;
     }
 
     bool is_in_progress = reply->is_in_progress;
     kmw__reply__free_unpacked(reply, NULL);
-    km_pool_put(ask->pool, conn);
+    km_pool_put(call->pool, conn);
     return is_in_progress;
 }
 
 /* Waits for the reply until the server has reported no progress for the length of an attempt. */
-static enum km_outcome await_slow_reply(struct km_ask *ask, struct km_conn *conn, int64_t until,
+static enum km_attempt_result await_slow_reply(struct km_outgoing_request *call, struct km_conn *conn, int64_t until,
                                         Kmw__Reply **ret, bool *ret_is_broken)
 {
     /* Only the first slow attempt extends the call, so that a request that fails slowly everywhere
      * ends. */
-    bool extends_call = !ask->has_progressed;
+    bool extends_call = !call->has_progressed;
     bool is_late;
 
     for (;;) {
-        int64_t next_poll = km_now_ms() + earlier(POLL_MS, ask->attempt_ms / 3);
-        enum km_outcome outcome =
-            take_reply(ask, conn, next_poll, until, ret, ret_is_broken, &is_late);
+        int64_t next_poll = km_now_ms() + earlier(POLL_MS, call->attempt_ms / 3);
+        enum km_attempt_result outcome =
+            receive_reply(call, conn, next_poll, until, ret, ret_is_broken, &is_late);
 
         if (!is_late)
             return outcome;
-        if (km_now_ms() > ask->progress_end || !poll_progress(ask, conn, until))
+        if (km_now_ms() > call->progress_end || !poll_progress(call, conn, until))
             continue;
 
-        ask->has_progressed = true;
-        until = km_now_ms() + ask->attempt_ms;
-        if (extends_call && ask->deadline < until + ask->attempt_ms)
-            ask->deadline = until + ask->attempt_ms;
+        call->has_progressed = true;
+        until = km_now_ms() + call->attempt_ms;
+        if (extends_call && call->deadline < until + call->attempt_ms)
+            call->deadline = until + call->attempt_ms;
     }
 }
 
-enum km_outcome km_ask(struct km_ask *ask, struct km_conn *conn, Kmw__Reply **ret,
+enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct km_conn *conn, Kmw__Reply **ret,
                        bool *ret_is_broken)
 {
-    int64_t begun = km_now_ms();
-    int64_t until = earlier(begun + ask->attempt_ms, ask->deadline);
-    int64_t late =
-        ask->may_hedge ? begun + km_pace_late_ms(ask->pace, ask->kind, ask->is_change) : until;
+    int64_t started_ms = km_now_ms();
+    int64_t until = earlier(started_ms + call->attempt_ms, call->deadline);
+    int64_t late_at =
+        call->may_hedge ? started_ms + km_hedging_delay_ms(call->hedging, call->kind, call->is_change) : until;
     bool is_sent;
     bool is_late;
-    enum km_outcome outcome;
+    enum km_attempt_result outcome;
 
-    ask->asked |= 1u << conn->server;
-    enum km_err err = send_request(ask, conn, until, &is_sent);
+    call->tried |= 1u << conn->server;
+    enum km_err err = send_request(call, conn, until, &is_sent);
     if (err != KM_OK)
-        return give_up_on(ask, conn, err, is_sent, ret_is_broken);
-    if (ask->progress_id != 0)
-        return await_slow_reply(ask, conn, until, ret, ret_is_broken);
+        return fail_connection(call, conn, err, is_sent, ret_is_broken);
+    if (call->progress_id != 0)
+        return await_slow_reply(call, conn, until, ret, ret_is_broken);
 
-    outcome = take_reply(ask, conn, late, until, ret, ret_is_broken, &is_late);
-    if (is_late && km_pace_spend(ask->pace))
-        outcome = race(ask, conn, until, ret);
+    outcome = receive_reply(call, conn, late_at, until, ret, ret_is_broken, &is_late);
+    if (is_late && km_hedging_try_spend(call->hedging))
+        outcome = hedge(call, conn, until, ret);
     else if (is_late)
-        outcome = take_reply(ask, conn, until, until, ret, ret_is_broken, &is_late);
-    if (outcome == KM_ASK_ANSWERED)
-        km_pace_note(ask->pace, ask->kind, km_now_ms() - begun);
+        outcome = receive_reply(call, conn, until, until, ret, ret_is_broken, &is_late);
+    if (outcome == KM_ATTEMPT_ANSWERED)
+        km_hedging_record(call->hedging, call->kind, km_now_ms() - started_ms);
     return outcome;
 }

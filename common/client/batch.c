@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The line and its messages. A rider belongs to its own thread until it is in line, to the lock
+ * The queue and its messages. A entry belongs to its own thread until it is in queue, to the lock
  * while it is, and to who leads from then on until its semaphore is raised. Who leads always comes
- * back, since its requests have deadlines; so only those who are still in line look at the clock.
+ * back, since its requests have deadlines; so only those who are still in queue look at the clock.
  */
 #define _GNU_SOURCE /* sem_clockwait */
 #include "common/client/batch.h"
@@ -15,147 +15,147 @@
 #include <errno.h>
 #include <stdlib.h>
 
-void km_line_init(struct km_line *line)
+void km_batch_queue_init(struct km_batch_queue *queue)
 {
-    pthread_mutex_init(&line->lock, NULL);
-    line->last = &line->first;
+    pthread_mutex_init(&queue->lock, NULL);
+    queue->last = &queue->first;
 }
 
-void km_line_learn(struct km_line *line, unsigned kind, unsigned concurrency)
+void km_batch_queue_set_concurrency(struct km_batch_queue *queue, unsigned kind, unsigned concurrency)
 {
-    atomic_uint *known = &line->concurrency[kind % KM_PACE_KINDS];
+    atomic_uint *known = &queue->concurrency[kind % KM_HEDGING_KINDS];
     if (atomic_load_explicit(known, memory_order_relaxed) !=
         concurrency) /* seldom written: all threads read it */
         atomic_store_explicit(known, concurrency, memory_order_relaxed);
 }
 
-static void wake(struct km_rider *rider, enum km_turn turn)
+static void wake(struct km_batch_entry *entry, enum km_batch_role role)
 {
-    rider->turn = turn;
-    sem_post(&rider->has_turn); /* from here on it may be gone */
+    entry->role = role;
+    sem_post(&entry->wakeup); /* from here on it may be gone */
 }
 
-/* False: it is not in line any more. */
-static bool drop_out(struct km_line *line, const struct km_rider *rider)
+/* False: it is not in queue any more. */
+static bool dequeue(struct km_batch_queue *queue, const struct km_batch_entry *entry)
 {
-    pthread_mutex_lock(&line->lock);
-    struct km_rider **at = &line->first;
-    while (*at && *at != rider)
+    pthread_mutex_lock(&queue->lock);
+    struct km_batch_entry **at = &queue->first;
+    while (*at && *at != entry)
         at = &(*at)->next;
 
-    bool is_in = *at;
-    if (is_in) {
-        line->n_requests--;
-        *at = rider->next;
+    bool was_queued = *at;
+    if (was_queued) {
+        queue->n_requests--;
+        *at = entry->next;
         if (!*at)
-            line->last = at;
+            queue->last = at;
     }
 
-    pthread_mutex_unlock(&line->lock);
-    return is_in;
+    pthread_mutex_unlock(&queue->lock);
+    return was_queued;
 }
 
-static void wait_for_turn(struct km_line *line, struct km_rider *rider, int64_t until)
+static void wait_in_queue(struct km_batch_queue *queue, struct km_batch_entry *entry, int64_t until)
 {
     struct timespec at = km_clock_at(until);
-    bool is_in_line = true;
+    bool is_queued = true;
 
     for (;;) {
-        km_forks_wait();
-        int failed = is_in_line ? sem_clockwait(&rider->has_turn, CLOCK_MONOTONIC, &at)
-                                : sem_wait(&rider->has_turn);
-        km_forks_resume();
+        km_fork_barrier_suspend();
+        int failed = is_queued ? sem_clockwait(&entry->wakeup, CLOCK_MONOTONIC, &at)
+                                : sem_wait(&entry->wakeup);
+        km_fork_barrier_resume();
         if (failed == 0)
             return;
         if (errno != ETIMEDOUT)
             continue;
 
-        is_in_line = false;
-        if (drop_out(line, rider))
+        is_queued = false;
+        if (dequeue(queue, entry))
             return;
     }
 }
 
-enum km_turn km_line_join(struct km_line *line, unsigned kind, struct km_rider *rider,
+enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, unsigned kind, struct km_batch_entry *entry,
                           int64_t until)
 {
     unsigned concurrency =
-        atomic_load_explicit(&line->concurrency[kind % KM_PACE_KINDS], memory_order_relaxed);
+        atomic_load_explicit(&queue->concurrency[kind % KM_HEDGING_KINDS], memory_order_relaxed);
 
     if (concurrency == 0)
-        return KM_TURN_NONE;
+        return KM_BATCH_ALONE;
 
-    pthread_mutex_lock(&line->lock);
-    line->n_requests++;
-    if (line->n_requests >
+    pthread_mutex_lock(&queue->lock);
+    queue->n_requests++;
+    if (queue->n_requests >
         concurrency * 5 / 2) /* with fewer, waiting for others costs more than a message does */
-        line->is_crowded = true;
-    else if (line->n_requests <=
+        queue->is_batching = true;
+    else if (queue->n_requests <=
              (concurrency + 1) / 2) /* not at once: threads that were answered together are back soon */
-        line->is_crowded = false;
+        queue->is_batching = false;
 
-    bool is_free = !line->is_crowded || line->n_messages < concurrency;
-    rider->next = NULL;
-    if (is_free) {
-        line->n_messages++;
+    bool may_send = !queue->is_batching || queue->n_messages < concurrency;
+    entry->next = NULL;
+    if (may_send) {
+        queue->n_messages++;
     } else {
-        sem_init(&rider->has_turn, 0, 0);
-        rider->turn = KM_TURN_NONE;
-        rider->concurrency = concurrency;
-        *line->last = rider;
-        line->last = &rider->next;
+        sem_init(&entry->wakeup, 0, 0);
+        entry->role = KM_BATCH_ALONE;
+        entry->concurrency = concurrency;
+        *queue->last = entry;
+        queue->last = &entry->next;
     }
 
-    pthread_mutex_unlock(&line->lock);
-    if (is_free)
-        return KM_TURN_LEADS;
+    pthread_mutex_unlock(&queue->lock);
+    if (may_send)
+        return KM_BATCH_LEADER;
 
-    wait_for_turn(line, rider, until);
-    return rider->turn;
+    wait_in_queue(queue, entry, until);
+    return entry->role;
 }
 
-/* Takes those who go next out of the line; NULL: nobody. With the lock. */
-static struct km_rider *next_message(struct km_line *line)
+/* Takes those who go next out of the queue; NULL: nobody. With the lock. */
+static struct km_batch_entry *next_message(struct km_batch_queue *queue)
 {
-    struct km_rider *leader = line->first;
-    struct km_rider *last = leader;
+    struct km_batch_entry *leader = queue->first;
+    struct km_batch_entry *last = leader;
 
-    if (!leader || line->n_messages >= leader->concurrency)
+    if (!leader || queue->n_messages >= leader->concurrency)
         return NULL;
 
     for (int n = 1; n < KM_BATCH_MAX && last->next; n++)
         last = last->next;
-    line->first = last->next;
+    queue->first = last->next;
     last->next = NULL;
-    if (!line->first)
-        line->last = &line->first;
+    if (!queue->first)
+        queue->last = &queue->first;
 
-    line->n_messages++;
+    queue->n_messages++;
     return leader;
 }
 
-void km_line_leave(struct km_line *line, const struct km_rider *leader)
+void km_batch_queue_leave(struct km_batch_queue *queue, const struct km_batch_entry *leader)
 {
-    pthread_mutex_lock(&line->lock);
+    pthread_mutex_lock(&queue->lock);
     for (; leader; leader = leader->next)
-        line->n_requests--;
-    line->n_messages--;
+        queue->n_requests--;
+    queue->n_messages--;
 
-    struct km_rider *next = next_message(line);
-    pthread_mutex_unlock(&line->lock);
+    struct km_batch_entry *next = next_message(queue);
+    pthread_mutex_unlock(&queue->lock);
     if (next)
-        wake(next, KM_TURN_LEADS);
+        wake(next, KM_BATCH_LEADER);
 }
 
-enum km_err km_batch_pack(const struct km_rider *leader, uint8_t **ret, size_t *ret_len)
+enum km_err km_batch_pack(const struct km_batch_entry *leader, uint8_t **ret, size_t *ret_len)
 {
     ProtobufCBinaryData messages[KM_BATCH_MAX];
     Kmw__Batch batch = KMW__BATCH__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
 
-    for (const struct km_rider *rider = leader; rider; rider = rider->next)
+    for (const struct km_batch_entry *entry = leader; entry; entry = entry->next)
         messages[batch.n_messages++] =
-            (ProtobufCBinaryData){rider->len, (uint8_t *)(uintptr_t)rider->bytes};
+            (ProtobufCBinaryData){entry->len, (uint8_t *)(uintptr_t)entry->bytes};
     batch.messages = messages;
     request.version = KM_WIRE_VERSION;
     request.op_case = KMW__REQUEST__OP_BATCH;
@@ -183,17 +183,17 @@ static Kmw__Reply *unpack(const ProtobufCBinaryData *message)
     return NULL;
 }
 
-void km_batch_deal(struct km_rider *leader, Kmw__Reply *reply)
+void km_batch_distribute(struct km_batch_entry *leader, Kmw__Reply *reply)
 {
     const Kmw__Batch *batch =
         reply && reply->result_case == KMW__REPLY__RESULT_BATCH ? reply->batch : NULL;
     size_t i = 0;
 
-    for (struct km_rider *rider = leader, *next; rider; rider = next, i++) {
-        next = rider->next;
-        rider->reply = batch && i < batch->n_messages ? unpack(&batch->messages[i]) : NULL;
-        if (rider != leader)
-            wake(rider, rider->reply ? KM_TURN_ANSWERED : KM_TURN_NONE);
+    for (struct km_batch_entry *entry = leader, *next; entry; entry = next, i++) {
+        next = entry->next;
+        entry->reply = batch && i < batch->n_messages ? unpack(&batch->messages[i]) : NULL;
+        if (entry != leader)
+            wake(entry, entry->reply ? KM_BATCH_ANSWERED : KM_BATCH_ALONE);
     }
 
     for (i = 0; batch && i < batch->n_messages; i++)

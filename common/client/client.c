@@ -26,9 +26,9 @@
 
 #define PAUSE_FIRST_MS 5 /* after a round in which no server helped; doubles */
 #define PAUSE_MAX_MS 50
-#define LINE_MS 100  /* in line at most: those in front are late, and have asked a second server */
-#define LEARN_MS 500 /* for the list of servers, which waits for better times if nobody has it */
-#define WAY_BYTES_PER_MS 8192 /* there and back, of a long message on a busy machine */
+#define BATCH_WAIT_MS 100  /* in queue at most: those in front are late, and have asked a second server */
+#define SERVER_LIST_TIMEOUT_MS 500 /* for the list of servers, which waits for better times if nobody has it */
+#define TRANSFER_BYTES_PER_MS 8192 /* there and back, of a long message on a busy machine */
 
 /* --- life */
 
@@ -37,7 +37,7 @@ static const char *file_of(const struct km_client_conf *conf, int i)
     return i == 0 ? conf->certificate : i == 1 ? conf->key : conf->ca;
 }
 
-static bool stamp(const struct km_client_conf *conf, struct stat stamps[N_FILES])
+static bool stat_files(const struct km_client_conf *conf, struct stat stamps[N_FILES])
 {
     memset(stamps, 0, N_FILES * sizeof(stamps[0]));
     for (int i = 0; i < N_FILES; i++) {
@@ -73,13 +73,13 @@ enum km_err km_client_new(struct km_client_conf *conf, struct km_client **ret,
         return KM_ERR_NOMEM;
     }
 
-    (void)stamp(conf, client->stamps);
+    (void)stat_files(conf, client->stamps);
     err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */,
                      &tls, error);
     if (err != KM_OK)
         goto out;
 
-    km_pace_init(&client->pace);
+    km_hedging_init(&client->hedging);
 
     /* the pool borrows it there; taken over at the end, so that a failure leaves the caller's alone
      */
@@ -104,7 +104,7 @@ out:
 
 /* Takes renewed certificates if they can be read; a process that gave up its rights goes on with
  * the old ones. */
-static void renew(struct km_client *client)
+static void reload_certificates(struct km_client *client)
 {
     struct stat stamps[N_FILES];
     struct km_error error = {0};
@@ -112,7 +112,7 @@ static void renew(struct km_client *client)
     const struct km_client_conf *conf = &client->conf;
     bool is_renewed = false;
 
-    if (!stamp(conf, stamps))
+    if (!stat_files(conf, stamps))
         return;
 
     for (int i = 0; i < N_FILES; i++)
@@ -133,7 +133,7 @@ static void renew(struct km_client *client)
 void km_client_disconnect(struct km_client *client)
 {
     km_pool_clear(client->pool, -1 /* all servers */);
-    renew(client);
+    reload_certificates(client);
 }
 
 void km_client_free(struct km_client *client)
@@ -162,11 +162,11 @@ uint64_t km_client_index(const struct km_client *client)
 static unsigned attempt_ms(const struct km_client_conf *conf, unsigned wanted_ms, size_t len)
 {
     unsigned share = conf->timeout_ms / 2;
-    unsigned way_ms = (unsigned)(len / WAY_BYTES_PER_MS);
+    unsigned transfer_ms = (unsigned)(len / TRANSFER_BYTES_PER_MS);
 
     if (wanted_ms == 0)
         wanted_ms =
-            (conf->attempt_timeout_ms < share ? conf->attempt_timeout_ms : share) + way_ms;
+            (conf->attempt_timeout_ms < share ? conf->attempt_timeout_ms : share) + transfer_ms;
     return wanted_ms < conf->timeout_ms ? wanted_ms : conf->timeout_ms;
 }
 
@@ -174,18 +174,18 @@ static unsigned attempt_ms(const struct km_client_conf *conf, unsigned wanted_ms
 
 /* Asks `server`: on an idle connection, and if that turns out to be dead, at once on a new one.
  * `second` may win the race. */
-static enum km_outcome visit(struct km_client *client, struct km_ask *call, unsigned server,
+static enum km_attempt_result try_server(struct km_client *client, struct km_outgoing_request *call, unsigned server,
                              int second, Kmw__Reply **ret)
 {
     bool is_broken;
     struct km_conn *conn = km_pool_take(client->pool, server);
 
     if (conn) {
-        if (!call->is_retryable && !km_sp_is_quiet(&conn->sp)) {
+        if (!call->is_retryable && !km_sp_is_idle(&conn->sp)) {
             km_pool_drop(client->pool, conn);
         } else {
-            enum km_outcome outcome = km_ask(call, conn, ret, &is_broken);
-            if (outcome != KM_ASK_GO_ON || !is_broken)
+            enum km_attempt_result outcome = km_attempt_run(call, conn, ret, &is_broken);
+            if (outcome != KM_ATTEMPT_RETRY || !is_broken)
                 return outcome;
         }
 
@@ -195,46 +195,46 @@ static enum km_outcome visit(struct km_client *client, struct km_ask *call, unsi
     int64_t deadline = km_now_ms() + client->conf.connect_timeout_ms;
     if (deadline > call->deadline)
         deadline = call->deadline;
-    if (km_pool_dial(client->pool, server, second, deadline, NULL /* rival */, &call->tries,
+    if (km_pool_dial(client->pool, server, second, deadline, NULL /* watched */, &call->failures,
                      &conn) != KM_OK)
-        return KM_ASK_GO_ON;
+        return KM_ATTEMPT_RETRY;
 
     server = conn->server;
-    enum km_outcome outcome = km_ask(call, conn, ret, &is_broken);
-    if (outcome == KM_ASK_GO_ON && is_broken)
+    enum km_attempt_result outcome = km_attempt_run(call, conn, ret, &is_broken);
+    if (outcome == KM_ATTEMPT_RETRY && is_broken)
         km_pool_avoid(client->pool, server, 0);
     return outcome;
 }
 
 /* Every server once. */
-static enum km_outcome go_round(struct km_client *client, struct km_ask *call, Kmw__Reply **ret)
+static enum km_attempt_result try_each_server(struct km_client *client, struct km_outgoing_request *call, Kmw__Reply **ret)
 {
     size_t n = client->conf.n_servers;
     unsigned order[KM_SERVERS_MAX];
 
-    km_pool_order(client->pool, call->needs_hsm, call->keyless, order);
-    call->asked = call->heard = call->alone = call->hsmless = 0;
+    km_pool_order(client->pool, call->needs_hsm, call->without_key, order);
+    call->tried = call->replied = call->without_quorum = call->without_hsm = 0;
 
     for (size_t k = 0; k < n; k++) {
-        if (call->asked & (1u << order[k]))
+        if (call->tried & (1u << order[k]))
             continue;
 
-        int second = k + 1 < n && !(call->asked & (1u << order[k + 1])) ? (int)order[k + 1] : -1;
-        call->asked |= 1u << order[k];
-        enum km_outcome outcome = visit(client, call, order[k], second, ret);
-        if (outcome != KM_ASK_GO_ON || km_now_ms() >= call->deadline)
+        int second = k + 1 < n && !(call->tried & (1u << order[k + 1])) ? (int)order[k + 1] : -1;
+        call->tried |= 1u << order[k];
+        enum km_attempt_result outcome = try_server(client, call, order[k], second, ret);
+        if (outcome != KM_ATTEMPT_RETRY || km_now_ms() >= call->deadline)
             return outcome;
     }
 
-    return KM_ASK_GO_ON;
+    return KM_ATTEMPT_RETRY;
 }
 
 /* True if each server refused us, or we it, for a reason that waiting does not mend. */
-static bool is_hopeless(const struct km_client *client, const struct km_ask *call)
+static bool is_refused_by_all(const struct km_client *client, const struct km_outgoing_request *call)
 {
     for (size_t i = 0; i < client->conf.n_servers; i++) {
-        enum km_err err = call->tries.err[i];
-        if (call->tries.n[i] == 0 ||
+        enum km_err err = call->failures.err[i];
+        if (call->failures.n[i] == 0 ||
             (err != KM_ERR_TLS && err != KM_ERR_IDENTITY && err != KM_ERR_VERSION))
             return false;
     }
@@ -244,26 +244,26 @@ static bool is_hopeless(const struct km_client *client, const struct km_ask *cal
 
 /* Every server that can be reached has lost the majority. A change would wait for its deadline in
  * vain; a use is worth waiting for. */
-static bool is_lost(const struct km_ask *call, const Kmw__Request *request)
+static bool has_lost_quorum(const struct km_outgoing_request *call, const Kmw__Request *request)
 {
-    return request->change && call->alone != 0 && call->alone == call->heard;
+    return request->change && call->without_quorum != 0 && call->without_quorum == call->replied;
 }
 
 /* Who asks what HSMs can do does not wait for one to come back, as a use of a key does. */
-static bool is_unknown(const struct km_ask *call, const Kmw__Request *request)
+static bool has_no_hsm_to_query(const struct km_outgoing_request *call, const Kmw__Request *request)
 {
-    return request->op_case == KMW__REQUEST__OP_TOKEN_LIST && call->hsmless != 0 &&
-           call->hsmless == call->heard;
+    return request->op_case == KMW__REQUEST__OP_TOKEN_LIST && call->without_hsm != 0 &&
+           call->without_hsm == call->replied;
 }
 
 static void pause_ms(int64_t ms)
 {
     struct timespec left = {.tv_sec = ms / 1000, .tv_nsec = ms % 1000 * 1000000};
 
-    km_forks_wait();
+    km_fork_barrier_suspend();
     if (ms > 0)
         (void)nanosleep(&left, NULL); /* a signal of the host's cuts it short, no harm */
-    km_forks_resume();
+    km_fork_barrier_resume();
 }
 
 static const char *name_of(const Kmw__Request *request)
@@ -273,50 +273,50 @@ static const char *name_of(const Kmw__Request *request)
     return field ? field->name : "?";
 }
 
-static void log_tries(enum km_log_level level, const struct km_client *client,
-                      const struct km_ask *call, const Kmw__Request *request, const char *what)
+static void log_attempts(enum km_log_level level, const struct km_client *client,
+                      const struct km_outgoing_request *call, const Kmw__Request *request, const char *what)
 {
-    char line[1024];
+    char text[1024];
     size_t at = 0;
 
-    line[0] = '\0';
-    for (size_t i = 0; i < client->conf.n_servers && at < sizeof(line) - 1; i++) {
+    text[0] = '\0';
+    for (size_t i = 0; i < client->conf.n_servers && at < sizeof(text) - 1; i++) {
         const struct km_client_server *server = &client->conf.servers[i];
-        if (call->tries.n[i] == 0)
+        if (call->failures.n[i] == 0)
             continue;
 
         int n =
-            snprintf(line + at, sizeof(line) - at, "%s%s (%s): %s, %u tries", at > 0 ? "; " : "",
-                     server->name, server->address, call->tries.why[i], call->tries.n[i]);
+            snprintf(text + at, sizeof(text) - at, "%s%s (%s): %s, %u tries", at > 0 ? "; " : "",
+                     server->name, server->address, call->failures.reason[i], call->failures.n[i]);
         at += n > 0 ? (size_t)n : 0;
     }
 
-    km_log(level, "%s: %s: %s", name_of(request), what, line);
+    km_log(level, "%s: %s: %s", name_of(request), what, text);
 }
 
 /* A program may try again a thousand times a second as long as an outage lasts: one failure in a
  * second is an error in its log, which says how many others there were. */
-static void log_failure(struct km_client *client, const struct km_ask *call,
+static void log_failure(struct km_client *client, const struct km_outgoing_request *call,
                         const Kmw__Request *request, bool is_expected)
 {
-    const char *what = call->may_be_done ? "outcome unknown" : "no server answered";
+    const char *what = call->may_have_executed ? "outcome unknown" : "no server answered";
     char more[128];
     int64_t now = km_now_ms();
-    int64_t last = atomic_load(&client->told_ms);
-    bool is_told = !is_expected && now - last >= 1000 &&
-                   atomic_compare_exchange_strong(&client->told_ms, &last, now);
+    int64_t last = atomic_load(&client->logged_ms);
+    bool is_logged = !is_expected && now - last >= 1000 &&
+                   atomic_compare_exchange_strong(&client->logged_ms, &last, now);
 
-    if (!is_told && !is_expected)
-        atomic_fetch_add(&client->n_untold, 1);
+    if (!is_logged && !is_expected)
+        atomic_fetch_add(&client->n_suppressed, 1);
 
-    unsigned n = is_told ? atomic_exchange(&client->n_untold, 0) : 0;
+    unsigned n = is_logged ? atomic_exchange(&client->n_suppressed, 0) : 0;
     if (n > 0) {
         snprintf(more, sizeof(more), "%s (%u more calls failed since the last line like this)",
                  what, n);
         what = more;
     }
 
-    log_tries(is_told ? KM_LOG_ERROR : KM_LOG_DEBUG, client, call, request, what);
+    log_attempts(is_logged ? KM_LOG_ERROR : KM_LOG_DEBUG, client, call, request, what);
 }
 
 /* Requests of like effort: the same operation with the same mechanism on about as much data. */
@@ -333,7 +333,7 @@ static unsigned kind_of(const Kmw__Request *request, size_t len)
     return kind * 31 + size;
 }
 
-static enum km_err pack(struct km_client *client, struct km_ask *call, Kmw__Request *request)
+static enum km_err pack(struct km_client *client, struct km_outgoing_request *call, Kmw__Request *request)
 {
     char *program = request->program;
     uint32_t wanted_ms = request->timeout_ms;
@@ -363,8 +363,8 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, struct km_list_query 
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Reply *reply = NULL;
-    struct km_ask call = {
-        .pool = client->pool, .pace = &client->pace, .index = &client->index, .is_retryable = true};
+    struct km_outgoing_request call = {
+        .pool = client->pool, .hedging = &client->hedging, .index = &client->index, .is_retryable = true};
 
     request.op_case = KMW__REQUEST__OP_SERVER_LIST;
     request.server_list = &body;
@@ -373,14 +373,14 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, struct km_list_query 
 
     call.kind = kind_of(&request, call.len);
     call.deadline =
-        km_now_ms() + (query->may_wait || call.attempt_ms < LEARN_MS ? call.attempt_ms : LEARN_MS);
+        km_now_ms() + (query->may_wait || call.attempt_ms < SERVER_LIST_TIMEOUT_MS ? call.attempt_ms : SERVER_LIST_TIMEOUT_MS);
     call.n_servers = client->conf.n_servers;
     call.may_hedge = query->second >= 0;
-    call.asked = query->answered;
+    call.tried = query->answered;
     if (query->may_wait)
-        call.tries.n[query->server] = KM_TRIES_UNHURRIED;
+        call.failures.n[query->server] = KM_CONNECT_DOUBLINGS_MAX;
 
-    if (visit(client, &call, query->server, query->second, &reply) == KM_ASK_ANSWERED)
+    if (try_server(client, &call, query->server, query->second, &reply) == KM_ATTEMPT_ANSWERED)
         query->server = call.server;
     free(call.bytes);
     return reply;
@@ -402,14 +402,14 @@ static bool carries_pin(const Kmw__Request *request)
 }
 
 /* Until it is answered or that is hopeless. */
-static enum km_outcome ask_alone(struct km_client *client, struct km_ask *call,
+static enum km_attempt_result send_with_retries(struct km_client *client, struct km_outgoing_request *call,
                                  const Kmw__Request *request, Kmw__Reply **ret)
 {
     for (int64_t pause = PAUSE_FIRST_MS;;
          pause = pause * 2 < PAUSE_MAX_MS ? pause * 2 : PAUSE_MAX_MS) {
-        enum km_outcome outcome = go_round(client, call, ret);
-        if (outcome != KM_ASK_GO_ON || is_hopeless(client, call) || is_lost(call, request) ||
-            is_unknown(call, request))
+        enum km_attempt_result outcome = try_each_server(client, call, ret);
+        if (outcome != KM_ATTEMPT_RETRY || is_refused_by_all(client, call) || has_lost_quorum(call, request) ||
+            has_no_hsm_to_query(call, request))
             return outcome;
 
         int64_t left = call->deadline - km_now_ms();
@@ -421,74 +421,74 @@ static enum km_outcome ask_alone(struct km_client *client, struct km_ask *call,
 
 /* --- together with others (batch.h) */
 
-static bool may_ride(const struct km_ask *call, const Kmw__Request *request)
+static bool may_batch(const struct km_outgoing_request *call, const Kmw__Request *request)
 {
     return request->op_case == KMW__REQUEST__OP_USE && call->is_retryable &&
            call->len <= KM_BATCH_ENTRY_LEN_MAX && request->timeout_ms == 0 &&
-           request->use->context_pin.len == 0 && call->keyless == 0;
+           request->use->context_pin.len == 0 && call->without_key == 0;
 }
 
 /* Asks every server once for all of them. */
-static void lead(struct km_client *client, struct km_ask *call, struct km_line *line,
-                 struct km_rider *rider)
+static void send_batch(struct km_client *client, struct km_outgoing_request *call, struct km_batch_queue *queue,
+                 struct km_batch_entry *entry)
 {
     Kmw__Reply *reply = NULL;
     uint8_t *bytes = call->bytes;
     size_t len = call->len;
 
-    if (km_batch_pack(rider, &call->bytes, &call->len) == KM_OK) {
-        (void)go_round(client, call, &reply);
+    if (km_batch_pack(entry, &call->bytes, &call->len) == KM_OK) {
+        (void)try_each_server(client, call, &reply);
         km_wipe(call->bytes, call->len);
         free(call->bytes);
         call->bytes = bytes;
         call->len = len;
     }
 
-    km_line_leave(line, rider);
-    km_batch_deal(rider, reply);
+    km_batch_queue_leave(queue, entry);
+    km_batch_distribute(entry, reply);
     kmw__reply__free_unpacked(reply, NULL);
 }
 
-static enum km_outcome ask_in_line(struct km_client *client, struct km_ask *call,
-                                   struct km_line *line, const Kmw__Request *request,
+static enum km_attempt_result send_through_queue(struct km_client *client, struct km_outgoing_request *call,
+                                   struct km_batch_queue *queue, const Kmw__Request *request,
                                    Kmw__Reply **ret)
 {
-    struct km_rider rider = {.bytes = call->bytes, .len = call->len};
-    enum km_turn turn = km_line_join(line, call->kind, &rider, km_now_ms() + LINE_MS);
+    struct km_batch_entry entry = {.bytes = call->bytes, .len = call->len};
+    enum km_batch_role role = km_batch_queue_join(queue, call->kind, &entry, km_now_ms() + BATCH_WAIT_MS);
 
-    if (turn == KM_TURN_LEADS && rider.next) {
-        lead(client, call, line, &rider);
-        turn = KM_TURN_NONE;
+    if (role == KM_BATCH_LEADER && entry.next) {
+        send_batch(client, call, queue, &entry);
+        role = KM_BATCH_ALONE;
     }
 
-    if (rider.reply) {
-        *ret = rider.reply;
-        return KM_ASK_ANSWERED;
+    if (entry.reply) {
+        *ret = entry.reply;
+        return KM_ATTEMPT_ANSWERED;
     }
 
-    enum km_outcome outcome = ask_alone(client, call, request, ret);
-    if (turn == KM_TURN_LEADS)
-        km_line_leave(line, &rider);
-    if (outcome == KM_ASK_ANSWERED &&
+    enum km_attempt_result outcome = send_with_retries(client, call, request, ret);
+    if (role == KM_BATCH_LEADER)
+        km_batch_queue_leave(queue, &entry);
+    if (outcome == KM_ATTEMPT_ANSWERED &&
         (*ret)->rv == 0 /* CKR_OK: a refusal tells nothing of the effort */)
-        km_line_learn(line, call->kind, call->concurrency);
+        km_batch_queue_set_concurrency(queue, call->kind, call->concurrency);
     return outcome;
 }
 
-static enum km_outcome ask(struct km_client *client, struct km_ask *call,
+static enum km_attempt_result send_call(struct km_client *client, struct km_outgoing_request *call,
                            const Kmw__Request *request, Kmw__Reply **ret)
 {
-    struct km_line *line = may_ride(call, request) ? km_pool_line(client->pool) : NULL;
+    struct km_batch_queue *queue = may_batch(call, request) ? km_pool_batch_queue(client->pool) : NULL;
     int before;
 
-    if (!line)
-        return ask_alone(client, call, request, ret);
+    if (!queue)
+        return send_with_retries(client, call, request, ret);
 
     /* Others have this thread's request in hand, or wait for it: a program that cancels it does so
      * afterwards. */
     (void)pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &before);
 
-    enum km_outcome outcome = ask_in_line(client, call, line, request, ret);
+    enum km_attempt_result outcome = send_through_queue(client, call, queue, request, ret);
     (void)pthread_setcancelstate(before, &before);
     return outcome;
 }
@@ -501,17 +501,17 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
 
     bool is_in_log = request->change || request->op_case == KMW__REQUEST__OP_CLIENT_REGISTER ||
                      request->op_case == KMW__REQUEST__OP_LOGIN;
-    struct km_ask call = {.pool = client->pool,
-                          .pace = &client->pace,
+    struct km_outgoing_request call = {.pool = client->pool,
+                          .hedging = &client->hedging,
                           .index = &client->index,
                           .n_servers = client->conf.n_servers,
                           .is_retryable = is_retryable,
                           .is_change = is_in_log,
                           .needs_hsm = request->needs_hsm};
-    enum km_outcome outcome;
+    enum km_attempt_result outcome;
     Kmw__Reply *reply = NULL;
 
-    /* What programs ask may be computed twice; what operators ask, and what takes a server seconds,
+    /* What programs send_call may be computed twice; what operators send_call, and what takes a server seconds,
      * is left where it is. */
     call.may_hedge = is_retryable && request->timeout_ms == 0 && client->conf.n_servers > 1 &&
                      (request->change || request->op_case < KMW__REQUEST__OP_CLUSTER_STATUS);
@@ -527,35 +527,35 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
     call.kind = kind_of(request, call.len);
     call.deadline = km_now_ms() + client->conf.timeout_ms;
 
-    uint32_t keyless = km_key_routes_get(&client->routes, request);
-    call.keyless = keyless;
-    outcome = ask(client, &call, request, &reply);
-    if (call.keyless != keyless)
-        km_key_routes_put(&client->routes, request, call.keyless);
+    uint32_t without_key = km_key_routes_get(&client->routes, request);
+    call.without_key = without_key;
+    outcome = send_call(client, &call, request, &reply);
+    if (call.without_key != without_key)
+        km_key_routes_put(&client->routes, request, call.without_key);
 
     km_wipe(call.bytes, call.len);
     free(call.bytes);
-    if (outcome == KM_ASK_ANSWERED) {
+    if (outcome == KM_ATTEMPT_ANSWERED) {
         for (size_t i = 0; i < client->conf.n_servers; i++) {
-            if (call.tries.n[i] > 0) {
-                log_tries(KM_LOG_INFO, client, &call, request, "answered, but not at once");
+            if (call.failures.n[i] > 0) {
+                log_attempts(KM_LOG_INFO, client, &call, request, "answered, but not at once");
                 break;
             }
         }
 
-        if (call.heard) /* not if the reply came in another thread's batch */
-            km_client_learn(client, &call, reply->members_version);
+        if (call.replied) /* not if the reply came in another thread's batch */
+            km_client_update_servers(client, &call, reply->members_version);
         *ret = reply;
         return KM_OK;
     }
 
-    log_failure(client, &call, request, client->conf.is_quiet || is_unknown(&call, request));
-    if (call.may_be_done)
+    log_failure(client, &call, request, client->conf.is_failure_expected || has_no_hsm_to_query(&call, request));
+    if (call.may_have_executed)
         return KM_ERR_UNDECIDED;
-    if (is_lost(&call, request))
+    if (has_lost_quorum(&call, request))
         return KM_ERR_NOT_LEADER;
 
-    return is_hopeless(client, &call)     ? KM_ERR_TLS
+    return is_refused_by_all(client, &call)     ? KM_ERR_TLS
            : km_now_ms() >= call.deadline ? KM_ERR_TIMEOUT
                                           : KM_ERR_NET;
 }

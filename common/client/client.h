@@ -32,7 +32,7 @@ struct km_client_conf {
     char *certificate, *key, *ca;
     char *log;
     int log_level;
-    bool is_quiet;        /* not from the file: who asks knows that there may be no answer */
+    bool is_failure_expected;        /* not from the file: who asks knows that there may be no answer */
     bool sha1_signatures; /* km_mech_allow_sha1_signatures */
     unsigned timeout_ms; /* of a whole call: default 10000 */
     unsigned connect_timeout_ms; /* of one attempt: default 1000 */

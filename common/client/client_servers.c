@@ -15,7 +15,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#define GONE_MS \
+#define UNLISTED_AVOID_MS \
     (24 * 3600 * 1000) /* a server that is missing from the list is asked last for this long */
 #define CHECK_VALID_MS 1000
 #define NOTICES_MAX 1024 /* the newest ones in a list */
@@ -52,7 +52,7 @@ static int add_server(struct km_client_conf *conf, const Kmw__Server *from)
     return (int)n;
 }
 
-static void take_servers(struct km_client *client, const Kmw__ServerListReply *list)
+static void apply_servers(struct km_client *client, const Kmw__ServerListReply *list)
 {
     bool is_listed[KM_SERVERS_MAX] = {false};
 
@@ -67,14 +67,14 @@ static void take_servers(struct km_client *client, const Kmw__ServerListReply *l
 
     for (unsigned i = 0; i < client->conf.n_servers; i++) {
         if (!is_listed[i])
-            km_pool_avoid(client->pool, i, GONE_MS);
-        else if (client->membership.servers[i].is_gone)
-            km_pool_praise(client->pool, i);
-        client->membership.servers[i].is_gone = !is_listed[i];
+            km_pool_avoid(client->pool, i, UNLISTED_AVOID_MS);
+        else if (client->membership.servers[i].is_unlisted)
+            km_pool_note_success(client->pool, i);
+        client->membership.servers[i].is_unlisted = !is_listed[i];
     }
 }
 
-static void take_notices(struct km_client *client, const Kmw__ServerListReply *list)
+static void apply_notices(struct km_client *client, const Kmw__ServerListReply *list)
 {
     struct km_tls *tls = km_client_tls(client);
 
@@ -99,7 +99,7 @@ static bool is_incomplete(const Kmw__Reply *reply)
     return has_list(reply) && reply->server_list->n_servers == 0;
 }
 
-void km_client_learn(struct km_client *client, const struct km_ask *call, uint64_t version)
+void km_client_update_servers(struct km_client *client, const struct km_outgoing_request *call, uint64_t version)
 {
     struct km_membership *known = &client->membership;
     unsigned server = call->server;
@@ -111,17 +111,17 @@ void km_client_learn(struct km_client *client, const struct km_ask *call, uint64
         return;
 
     /* The list has one writer. Other threads continue with the servers that they know. */
-    pid_t learner = atomic_load(&known->learner);
-    if (learner == km_forks_pid() ||
-        !atomic_compare_exchange_strong(&known->learner, &learner, km_forks_pid()))
+    pid_t updater_pid = atomic_load(&known->updater_pid);
+    if (updater_pid == km_cached_pid() ||
+        !atomic_compare_exchange_strong(&known->updater_pid, &updater_pid, km_cached_pid()))
         return;
 
     Kmw__Reply *reply =
         km_client_fetch_list(client, &(struct km_list_query){.server = server, .second = -1});
     if (has_list(reply)) {
-        take_notices(client, reply->server_list);
+        apply_notices(client, reply->server_list);
         if (!is_incomplete(reply))
-            take_servers(client, reply->server_list);
+            apply_servers(client, reply->server_list);
     }
 
     if (reply && !is_incomplete(reply)) {
@@ -130,7 +130,7 @@ void km_client_learn(struct km_client *client, const struct km_ask *call, uint64
     }
 
     kmw__reply__free_unpacked(reply, NULL);
-    atomic_store(&known->learner, 0);
+    atomic_store(&known->updater_pid, 0);
 }
 
 /* The servers that answered a check. A name counts once, whatever the number of its addresses. */
@@ -163,7 +163,7 @@ static void check_server(struct km_client *client, unsigned server, int second, 
 
     Kmw__Reply *reply = km_client_fetch_list(client, &query);
     if (has_list(reply))
-        take_notices(client, reply->server_list);
+        apply_notices(client, reply->server_list);
     if (has_list(reply) && !is_incomplete(reply) &&
         !has_answered(&client->conf, answers, query.server)) {
         answers->servers |= 1u << query.server;
@@ -186,7 +186,7 @@ void km_client_check_servers(struct km_client *client)
 
     /* In the first round each server races the next one, so that a frozen server does not delay a
      * login. */
-    km_pool_order(client->pool, false /* needs_hsm */, 0 /* keyless */, order);
+    km_pool_order(client->pool, false /* needs_hsm */, 0 /* without_key */, order);
 
     for (size_t i = 0; i < n; i++)
         check_server(client, order[i], i + 1 < n ? (int)order[i + 1] : -1, false /* may_wait */,

@@ -12,21 +12,21 @@
 #define USE_UNKNOWN_MS 100u
 #define CHANGE_MIN_MS 150u
 #define CHANGE_UNKNOWN_MS 250u
-#define CREDIT_MAX (256 * KM_PACE_BUDGET)
+#define CREDIT_MAX (256 * KM_HEDGING_BUDGET)
 
-void km_pace_init(struct km_pace *pace)
+void km_hedging_init(struct km_hedging *hedging)
 {
-    for (int i = 0; i < KM_PACE_KINDS; i++)
-        atomic_init(&pace->p99[i], 0);
-    atomic_init(&pace->credit, CREDIT_MAX);
+    for (int i = 0; i < KM_HEDGING_KINDS; i++)
+        atomic_init(&hedging->p99[i], 0);
+    atomic_init(&hedging->credit, CREDIT_MAX);
 }
 
-void km_pace_note(struct km_pace *pace, unsigned kind, int64_t took_ms)
+void km_hedging_record(struct km_hedging *hedging, unsigned kind, int64_t took_ms)
 {
-    atomic_uint *p99 = &pace->p99[kind % KM_PACE_KINDS];
+    atomic_uint *p99 = &hedging->p99[kind % KM_HEDGING_KINDS];
     unsigned now = atomic_load_explicit(p99, memory_order_relaxed);
     unsigned took = took_ms < 0 ? 0 : took_ms > 1000000 ? 1000000 * UNIT : (unsigned)took_ms * UNIT;
-    int credit = atomic_load_explicit(&pace->credit, memory_order_relaxed);
+    int credit = atomic_load_explicit(&hedging->credit, memory_order_relaxed);
 
     if (now == 0)
         now = took * 2 + 2 * UNIT;
@@ -37,13 +37,13 @@ void km_pace_note(struct km_pace *pace, unsigned kind, int64_t took_ms)
 
     atomic_store_explicit(p99, now, memory_order_relaxed);
     if (credit < CREDIT_MAX)
-        atomic_fetch_add_explicit(&pace->credit, 1, memory_order_relaxed);
+        atomic_fetch_add_explicit(&hedging->credit, 1, memory_order_relaxed);
 }
 
-unsigned km_pace_late_ms(const struct km_pace *pace, unsigned kind, bool is_change)
+unsigned km_hedging_delay_ms(const struct km_hedging *hedging, unsigned kind, bool is_change)
 {
     unsigned ms =
-        atomic_load_explicit(&pace->p99[kind % KM_PACE_KINDS], memory_order_relaxed) / UNIT;
+        atomic_load_explicit(&hedging->p99[kind % KM_HEDGING_KINDS], memory_order_relaxed) / UNIT;
 
     if (is_change)
         return ms == 0 ? CHANGE_UNKNOWN_MS : ms < CHANGE_MIN_MS ? CHANGE_MIN_MS : ms;
@@ -53,12 +53,12 @@ unsigned km_pace_late_ms(const struct km_pace *pace, unsigned kind, bool is_chan
                              : ms;
 }
 
-bool km_pace_spend(struct km_pace *pace)
+bool km_hedging_try_spend(struct km_hedging *hedging)
 {
-    if (atomic_fetch_sub_explicit(&pace->credit, KM_PACE_BUDGET, memory_order_relaxed) >=
-        KM_PACE_BUDGET)
+    if (atomic_fetch_sub_explicit(&hedging->credit, KM_HEDGING_BUDGET, memory_order_relaxed) >=
+        KM_HEDGING_BUDGET)
         return true;
 
-    atomic_fetch_add_explicit(&pace->credit, KM_PACE_BUDGET, memory_order_relaxed);
+    atomic_fetch_add_explicit(&hedging->credit, KM_HEDGING_BUDGET, memory_order_relaxed);
     return false;
 }

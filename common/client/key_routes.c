@@ -44,12 +44,12 @@ uint32_t km_key_routes_get(const struct km_key_routes *routes, const Kmw__Reques
 
     for (size_t i = 0; key != 0 && i < KM_KEY_ROUTE_WAYS; i++)
         if (bucket[i].key == key)
-            return bucket[i].expires_ms > km_now_ms() ? bucket[i].keyless : 0;
+            return bucket[i].expires_ms > km_now_ms() ? bucket[i].without_key : 0;
 
     return 0;
 }
 
-void km_key_routes_put(struct km_key_routes *routes, const Kmw__Request *request, uint32_t keyless)
+void km_key_routes_put(struct km_key_routes *routes, const Kmw__Request *request, uint32_t without_key)
 {
     uint32_t key = hash_request(request);
     struct km_key_route *bucket = routes->buckets[key % KM_KEY_ROUTE_BUCKETS];
@@ -64,6 +64,6 @@ void km_key_routes_put(struct km_key_routes *routes, const Kmw__Request *request
             entry = &bucket[i];
 
     entry->key = key;
-    entry->keyless = keyless;
+    entry->without_key = without_key;
     entry->expires_ms = km_now_ms() + LIFETIME_MS;
 }

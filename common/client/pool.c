@@ -26,17 +26,17 @@
 #define RESOLVE_AGAIN_MS 10000
 #define AVOID_FIRST_MS 100
 #define AVOID_MAX_MS 2000
-#define HASTE_MS 250   /* for the first connection of a call to a server, if there are others */
+#define FIRST_CONNECT_MS 250   /* for the first connection of a call to a server, if there are others */
 #define NO_HSM_MS 1000 /* how long a server without a working HSM is not asked for keys of one */
 #define LATE_POINTS \
     4 /* for a reply that came after another server's; one in time takes a point away */
 #define LATE_MAX 16     /* points that make a server one to avoid */
-#define OWED_MS 5000    /* how long a reply that is not wanted any more is waited for */
+#define DISCARD_WAIT_MS 5000    /* how long a reply that is not wanted any more is waited for */
 #define AGE_MARGIN_S 60 /* given up that much before the server would */
 
 struct server {
     atomic_llong avoid_until, no_hsm_until;
-    atomic_uint failures; /* in a row */
+    atomic_uint n_failures; /* in a row */
     atomic_int lateness;
     /* Written once under `is_resolving`, replaced by a newer answer the same way. */
     struct sockaddr_storage addr[ADDRESSES_MAX];
@@ -48,8 +48,8 @@ struct server {
 
 struct km_pool {
     const struct km_client_conf *conf;
-    _Atomic(struct km_tls *) tls; /* swapped under the nest's lock */
-    _Atomic(struct km_nest *) nest;
+    _Atomic(struct km_tls *) tls; /* swapped under the process's lock */
+    _Atomic(struct km_process_state *) process;
     struct server servers[KM_SERVERS_MAX];
 };
 
@@ -68,11 +68,11 @@ static void resolve(struct server *server, const char *address)
 
     server->is_numeric = getaddrinfo(host, port, &hints, &found) == 0;
     hints.ai_flags = AI_NUMERICSERV | AI_ADDRCONFIG;
-    km_forks_wait();
+    km_fork_barrier_suspend();
     if (!server->is_numeric && getaddrinfo(host, port, &hints, &found) != 0)
         found = NULL;
 
-    km_forks_resume();
+    km_fork_barrier_resume();
     unsigned n = 0;
     for (const struct addrinfo *ai = found; ai && n < ADDRESSES_MAX; ai = ai->ai_next) {
         memcpy(&server->addr[n], ai->ai_addr, ai->ai_addrlen);
@@ -92,35 +92,35 @@ static bool pick_address(struct km_pool *pool, unsigned i, struct sockaddr_stora
                          socklen_t *ret_len)
 {
     struct server *server = &pool->servers[i];
-    unsigned failures = atomic_load(&server->failures);
+    unsigned failures = atomic_load(&server->n_failures);
     bool is_stale =
         atomic_load(&server->n_addrs) == 0 || (failures > ADDRESSES_MAX && !server->is_numeric);
-    struct km_nest *nest = km_nest_enter(&pool->nest);
+    struct km_process_state *process = km_process_state_get(&pool->process);
 
-    if (!nest)
+    if (!process)
         return false;
     if (is_stale && km_now_ms() - atomic_load(&server->resolved_at) > RESOLVE_AGAIN_MS) {
-        struct server fresh = {.is_numeric = false};
-        resolve(&fresh, pool->conf->servers[i].address);
-        pthread_mutex_lock(&nest->lock);
-        if (atomic_load(&fresh.n_addrs) > 0) {
-            memcpy(server->addr, fresh.addr, sizeof(server->addr));
-            memcpy(server->addr_len, fresh.addr_len, sizeof(server->addr_len));
-            atomic_store(&server->n_addrs, atomic_load(&fresh.n_addrs));
+        struct server resolved = {.is_numeric = false};
+        resolve(&resolved, pool->conf->servers[i].address);
+        pthread_mutex_lock(&process->lock);
+        if (atomic_load(&resolved.n_addrs) > 0) {
+            memcpy(server->addr, resolved.addr, sizeof(server->addr));
+            memcpy(server->addr_len, resolved.addr_len, sizeof(server->addr_len));
+            atomic_store(&server->n_addrs, atomic_load(&resolved.n_addrs));
         }
 
         atomic_store(&server->resolved_at, km_now_ms());
-        pthread_mutex_unlock(&nest->lock);
+        pthread_mutex_unlock(&process->lock);
     }
 
-    pthread_mutex_lock(&nest->lock);
+    pthread_mutex_lock(&process->lock);
     unsigned n = atomic_load(&server->n_addrs);
     if (n > 0) {
         *ret = server->addr[failures % n];
         *ret_len = server->addr_len[failures % n];
     }
 
-    pthread_mutex_unlock(&nest->lock);
+    pthread_mutex_unlock(&process->lock);
     return n > 0;
 }
 
@@ -132,15 +132,15 @@ enum km_err km_pool_new(const struct km_client_conf *conf, struct km_tls *tls, s
     if (!pool)
         return KM_ERR_NOMEM;
 
-    struct km_nest *nest = km_nest_new();
-    if (!nest) {
+    struct km_process_state *process = km_process_state_new();
+    if (!process) {
         free(pool);
         return KM_ERR_NOMEM;
     }
 
     pool->conf = conf;
     atomic_init(&pool->tls, km_tls_ref(tls));
-    atomic_init(&pool->nest, nest);
+    atomic_init(&pool->process, process);
 
     for (size_t i = 0; i < conf->n_servers; i++)
         resolve(&pool->servers[i], conf->servers[i].address);
@@ -153,66 +153,66 @@ void km_pool_free(struct km_pool *pool)
     if (!pool)
         return;
 
-    (void)km_nest_enter(&pool->nest); /* in a child: the parent's connections are not ours to end */
-    km_nest_free(pool->nest);
+    (void)km_process_state_get(&pool->process); /* in a child: the parent's connections are not ours to end */
+    km_process_state_free(pool->process);
     km_tls_unref(pool->tls);
     free(pool);
 }
 
 void km_pool_set_tls(struct km_pool *pool, struct km_tls *tls)
 {
-    struct km_nest *nest = km_nest_enter(&pool->nest);
-    if (!nest)
+    struct km_process_state *process = km_process_state_get(&pool->process);
+    if (!process)
         return;
 
     km_tls_ref(tls);
-    pthread_mutex_lock(&nest->lock);
+    pthread_mutex_lock(&process->lock);
 
     struct km_tls *old = atomic_exchange(&pool->tls, tls);
     for (int i = 0; i < KM_SERVERS_MAX; i++) {
-        SSL_SESSION_free(nest->ticket[i]);
-        nest->ticket[i] = NULL;
+        SSL_SESSION_free(process->ticket[i]);
+        process->ticket[i] = NULL;
     }
 
-    pthread_mutex_unlock(&nest->lock);
+    pthread_mutex_unlock(&process->lock);
     km_tls_unref(old);
 }
 
 struct km_tls *km_pool_tls(struct km_pool *pool)
 {
-    struct km_nest *nest = km_nest_enter(&pool->nest);
-    if (!nest)
+    struct km_process_state *process = km_process_state_get(&pool->process);
+    if (!process)
         return NULL;
 
-    pthread_mutex_lock(&nest->lock);
+    pthread_mutex_lock(&process->lock);
     struct km_tls *tls = km_tls_ref(pool->tls);
-    pthread_mutex_unlock(&nest->lock);
+    pthread_mutex_unlock(&process->lock);
     return tls;
 }
 
 /* --- what is known about servers */
 
-void km_tries_note(struct km_tries *tries, unsigned server, enum km_err err, const char *format,
+void km_failures_add(struct km_failures *failures, unsigned server, enum km_err err, const char *format,
                    ...)
 {
     va_list args;
 
     /* The last attempt of a call is often cut short by the call's own deadline: what was wrong
      * before says more. */
-    if (err != KM_ERR_TIMEOUT || tries->n[server] == 0) {
+    if (err != KM_ERR_TIMEOUT || failures->n[server] == 0) {
         va_start(args, format);
-        vsnprintf(tries->why[server], sizeof(tries->why[server]), format, args);
+        vsnprintf(failures->reason[server], sizeof(failures->reason[server]), format, args);
         va_end(args);
     }
 
-    tries->err[server] = err;
-    tries->n[server]++;
+    failures->err[server] = err;
+    failures->n[server]++;
 }
 
 void km_pool_avoid(struct km_pool *pool, unsigned server, unsigned ms)
 {
     struct server *s = &pool->servers[server];
-    unsigned failures = ms > 0 ? 0 : atomic_fetch_add(&s->failures, 1);
+    unsigned failures = ms > 0 ? 0 : atomic_fetch_add(&s->n_failures, 1);
     unsigned backoff = failures >= 5 ? AVOID_MAX_MS : AVOID_FIRST_MS << failures;
 
     atomic_store(&s->avoid_until, km_now_ms() + (ms > 0                   ? ms
@@ -220,12 +220,12 @@ void km_pool_avoid(struct km_pool *pool, unsigned server, unsigned ms)
                                                                           : AVOID_MAX_MS));
 }
 
-void km_pool_praise(struct km_pool *pool, unsigned server)
+void km_pool_note_success(struct km_pool *pool, unsigned server)
 {
     struct server *s = &pool->servers[server];
 
-    if (atomic_load_explicit(&s->failures, memory_order_relaxed) != 0)
-        atomic_store(&s->failures, 0);
+    if (atomic_load_explicit(&s->n_failures, memory_order_relaxed) != 0)
+        atomic_store(&s->n_failures, 0);
     if (atomic_load_explicit(&s->avoid_until, memory_order_relaxed) != 0)
         atomic_store(&s->avoid_until, 0);
     if (atomic_load_explicit(&s->lateness, memory_order_relaxed) > 0)
@@ -237,15 +237,15 @@ void km_pool_note_no_hsm(struct km_pool *pool, unsigned server)
     atomic_store(&pool->servers[server].no_hsm_until, km_now_ms() + NO_HSM_MS);
 }
 
-void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t keyless, unsigned *ret)
+void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t without_key, unsigned *ret)
 {
     enum { NEAR, FAR, AVOIDED, KEYLESS, N_CLASSES };
     const struct km_client_conf *conf = pool->conf;
 
-    /* processes start at different servers */
+    /* processes start_dial at different servers */
     unsigned n = (unsigned)conf->n_servers;
     unsigned at = 0;
-    unsigned turn = (unsigned)km_forks_pid();
+    unsigned offset = (unsigned)km_cached_pid();
     unsigned char class[KM_SERVERS_MAX];
     int64_t now = km_now_ms();
 
@@ -256,13 +256,13 @@ void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t keyless, unsig
         bool is_avoided = lacks_hsm || atomic_load_explicit(&pool->servers[i].avoid_until,
                                                             memory_order_relaxed) > now;
         class[i] = is_avoided ? AVOIDED : is_near ? NEAR : FAR;
-        if (keyless & (1u << i))
+        if (without_key & (1u << i))
             class[i] = KEYLESS;
     }
 
     for (unsigned char c = 0; c < N_CLASSES; c++) {
         for (unsigned k = 0; k < n; k++) {
-            unsigned i = (k + turn) % n;
+            unsigned i = (k + offset) % n;
             if (class[i] == c)
                 ret[at++] = i;
         }
@@ -276,55 +276,55 @@ void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t keyless, unsig
 static bool is_expired_or_revoked(const struct km_conn *conn, int64_t now)
 {
     const struct km_identity *peer = km_channel_peer(conn->channel);
-    return now - conn->born_ms > (KM_CHANNEL_AGE_MAX_S - AGE_MARGIN_S) * 1000LL || !peer ||
+    return now - conn->created_ms > (KM_CHANNEL_AGE_MAX_S - AGE_MARGIN_S) * 1000LL || !peer ||
            peer->not_after < (long long)time(NULL) || km_is_revoked(peer->name, peer->tls_key);
 }
 
 /* A reply that nobody waits for any more, and that has not come yet. */
-static bool is_due(const struct km_conn *conn, int64_t now)
+static bool is_reply_pending(const struct km_conn *conn, int64_t now)
 {
-    return conn->owed_until > now && km_sp_is_quiet(&conn->sp);
+    return conn->discard_until > now && km_sp_is_idle(&conn->sp);
 }
 
 /* Reads a reply that was due and forgets it: the next request may go out then. */
-static bool settle(struct km_conn *conn, int64_t now)
+static bool discard_pending_reply(struct km_conn *conn, int64_t now)
 {
     const uint8_t *frame;
     const uint8_t *part;
     size_t len;
     bool has_more;
 
-    if (conn->owed_until == 0)
+    if (conn->discard_until == 0)
         return true;
-    if (km_sp_is_quiet(&conn->sp) ||
-        km_sp_receive(&conn->sp, KM_FRAME_MAX, now + KM_RACE_MS, &frame, &len) != KM_OK ||
+    if (km_sp_is_idle(&conn->sp) ||
+        km_sp_receive(&conn->sp, KM_FRAME_MAX, now + KM_CONNECT_RACE_MS, &frame, &len) != KM_OK ||
         km_channel_open(conn->channel, frame, len, &part, &len, &has_more) != KM_OK || has_more)
         return false;
 
-    conn->owed_until = 0;
+    conn->discard_until = 0;
     return true;
 }
 
 struct km_conn *km_pool_take(struct km_pool *pool, unsigned server)
 {
-    struct km_nest *nest = km_nest_enter(&pool->nest);
+    struct km_process_state *process = km_process_state_get(&pool->process);
     int64_t now = km_now_ms();
 
-    while (nest) {
-        pthread_mutex_lock(&nest->lock);
-        struct km_conn **at = &nest->idle[server];
+    while (process) {
+        pthread_mutex_lock(&process->lock);
+        struct km_conn **at = &process->idle[server];
         struct km_conn *conn;
-        while (*at && is_due(*at, now))
+        while (*at && is_reply_pending(*at, now))
             at = &(*at)->next;
 
         conn = *at;
         if (conn) {
             *at = conn->next;
-            nest->n_idle[server]--;
+            process->n_idle[server]--;
         }
 
-        pthread_mutex_unlock(&nest->lock);
-        if (!conn || (!is_expired_or_revoked(conn, now) && settle(conn, now)))
+        pthread_mutex_unlock(&process->lock);
+        if (!conn || (!is_expired_or_revoked(conn, now) && discard_pending_reply(conn, now)))
             return conn;
         km_conn_free(conn);
     }
@@ -334,24 +334,24 @@ struct km_conn *km_pool_take(struct km_pool *pool, unsigned server)
 
 void km_pool_put(struct km_pool *pool, struct km_conn *conn)
 {
-    struct km_nest *nest = km_nest_enter(&pool->nest);
-    if (nest) {
+    struct km_process_state *process = km_process_state_get(&pool->process);
+    if (process) {
         unsigned i = conn->server;
-        pthread_mutex_lock(&nest->lock);
-        if (conn->generation == nest->generation[i] && nest->n_idle[i] < KM_IDLE_MAX) {
-            conn->next = nest->idle[i];
-            nest->idle[i] = conn;
-            nest->n_idle[i]++;
+        pthread_mutex_lock(&process->lock);
+        if (conn->generation == process->generation[i] && process->n_idle[i] < KM_IDLE_MAX) {
+            conn->next = process->idle[i];
+            process->idle[i] = conn;
+            process->n_idle[i]++;
             conn = NULL;
         }
 
-        pthread_mutex_unlock(&nest->lock);
+        pthread_mutex_unlock(&process->lock);
     }
 
     km_conn_free(conn);
 }
 
-void km_pool_owe(struct km_pool *pool, struct km_conn *conn, bool is_late)
+void km_pool_put_pending(struct km_pool *pool, struct km_conn *conn, bool is_late)
 {
     struct server *s = &pool->servers[conn->server];
 
@@ -360,7 +360,7 @@ void km_pool_owe(struct km_pool *pool, struct km_conn *conn, bool is_late)
         km_pool_avoid(pool, conn->server, 0);
     }
 
-    conn->owed_until = km_now_ms() + OWED_MS;
+    conn->discard_until = km_now_ms() + DISCARD_WAIT_MS;
     km_pool_put(pool, conn);
 }
 
@@ -372,18 +372,18 @@ void km_pool_drop(struct km_pool *pool, struct km_conn *conn)
 
 void km_pool_clear(struct km_pool *pool, int server)
 {
-    struct km_nest *nest = km_nest_enter(&pool->nest);
+    struct km_process_state *process = km_process_state_get(&pool->process);
 
-    for (int i = 0; nest && i < KM_SERVERS_MAX; i++) {
+    for (int i = 0; process && i < KM_SERVERS_MAX; i++) {
         if (server >= 0 && server != i)
             continue;
 
-        pthread_mutex_lock(&nest->lock);
-        struct km_conn *conn = nest->idle[i];
-        nest->idle[i] = NULL;
-        nest->n_idle[i] = 0;
-        nest->generation[i]++;
-        pthread_mutex_unlock(&nest->lock);
+        pthread_mutex_lock(&process->lock);
+        struct km_conn *conn = process->idle[i];
+        process->idle[i] = NULL;
+        process->n_idle[i] = 0;
+        process->generation[i]++;
+        pthread_mutex_unlock(&process->lock);
         for (struct km_conn *next; conn; conn = next) {
             next = conn->next;
             km_conn_free(conn);
@@ -391,118 +391,118 @@ void km_pool_clear(struct km_pool *pool, int server)
     }
 }
 
-struct km_line *km_pool_line(struct km_pool *pool)
+struct km_batch_queue *km_pool_batch_queue(struct km_pool *pool)
 {
-    struct km_nest *nest = km_nest_enter(&pool->nest);
-    return nest ? &nest->line : NULL;
+    struct km_process_state *process = km_process_state_get(&pool->process);
+    return process ? &process->batch_queue : NULL;
 }
 
 /* --- opening */
 
 /* A connection under way to one server. */
-struct lane {
+struct dial {
     unsigned server;
     struct km_conn *conn;
 };
 
-static void fall(struct km_pool *pool, struct lane *lane, enum km_err err, struct km_tries *tries)
+static void fail_dial(struct km_pool *pool, struct dial *dial, enum km_err err, struct km_failures *failures)
 {
-    int sys_errno = !lane->conn ? 0 : lane->conn->sp.sys_errno;
-    const char *why = err == KM_ERR_NET && sys_errno != 0 ? strerror(sys_errno)
+    int sys_errno = !dial->conn ? 0 : dial->conn->sp.sys_errno;
+    const char *reason = err == KM_ERR_NET && sys_errno != 0 ? strerror(sys_errno)
                       : err == KM_ERR_NET                 ? "closed at once"
                       : err == KM_ERR_PROTO               ? "no keymoot server there"
                                                           : km_err_text(err);
 
-    km_tries_note(tries, lane->server, err, "%s", why);
-    km_pool_avoid(pool, lane->server, 0);
-    km_conn_free(lane->conn);
-    lane->conn = NULL;
+    km_failures_add(failures, dial->server, err, "%s", reason);
+    km_pool_avoid(pool, dial->server, 0);
+    km_conn_free(dial->conn);
+    dial->conn = NULL;
 }
 
-static enum km_err start(struct km_pool *pool, struct lane *lane)
+static enum km_err start_dial(struct km_pool *pool, struct dial *dial)
 {
     struct sockaddr_storage addr;
     socklen_t addr_len;
-    struct km_nest *nest = km_nest_enter(&pool->nest);
+    struct km_process_state *process = km_process_state_get(&pool->process);
 
-    lane->conn = calloc(1, sizeof(*lane->conn));
-    if (!lane->conn || !nest)
+    dial->conn = calloc(1, sizeof(*dial->conn));
+    if (!dial->conn || !process)
         return KM_ERR_NOMEM;
 
-    lane->conn->sp = KM_SP_CLOSED;
-    lane->conn->server = lane->server;
-    lane->conn->born_ms = km_now_ms();
-    pthread_mutex_lock(&nest->lock);
-    lane->conn->generation = nest->generation[lane->server];
-    pthread_mutex_unlock(&nest->lock);
-    if (!pick_address(pool, lane->server, &addr, &addr_len)) {
-        lane->conn->sp.sys_errno = EADDRNOTAVAIL;
+    dial->conn->sp = KM_SP_CLOSED;
+    dial->conn->server = dial->server;
+    dial->conn->created_ms = km_now_ms();
+    pthread_mutex_lock(&process->lock);
+    dial->conn->generation = process->generation[dial->server];
+    pthread_mutex_unlock(&process->lock);
+    if (!pick_address(pool, dial->server, &addr, &addr_len)) {
+        dial->conn->sp.sys_errno = EADDRNOTAVAIL;
         return KM_ERR_NET;
     }
 
-    enum km_err err = km_sp_dial(&lane->conn->sp, (const struct sockaddr *)&addr, addr_len);
+    enum km_err err = km_sp_dial(&dial->conn->sp, (const struct sockaddr *)&addr, addr_len);
     if (err != KM_OK)
         return err;
 
-    lane->conn->slot = km_nest_add_fd(nest, lane->conn->sp.fd);
-    return lane->conn->slot ? KM_OK : KM_ERR_NOMEM;
+    dial->conn->slot = km_process_state_add_fd(process, dial->conn->sp.fd);
+    return dial->conn->slot ? KM_OK : KM_ERR_NOMEM;
 }
 
-static enum km_err advance(struct lane *lane, short revents)
+static enum km_err advance_dial(struct dial *dial, short revents)
 {
-    if (!lane->conn || revents == 0)
+    if (!dial->conn || revents == 0)
         return KM_OK;
-    return km_sp_advance(&lane->conn->sp);
+    return km_sp_advance(&dial->conn->sp);
 }
 
-/* Runs one or two lanes until one is greeted, or `rival` has something to say. */
-static enum km_err race(struct km_pool *pool, struct lane lanes[2], bool has_second,
-                        int64_t deadline, const struct km_sp *rival, struct km_tries *tries,
+/* Runs one or two dials until one is greeted, or `watched` has something to say. */
+static enum km_err race_dials(struct km_pool *pool, struct dial dials[2], bool has_second,
+                        int64_t deadline, const struct km_sp *watched, struct km_failures *failures,
                         struct km_conn **ret)
 {
-    int64_t race_at = km_now_ms() + KM_RACE_MS;
-    enum km_err err = start(pool, &lanes[0]);
+    int64_t race_at = km_now_ms() + KM_CONNECT_RACE_MS;
+    enum km_err err = start_dial(pool, &dials[0]);
 
     if (err != KM_OK)
-        fall(pool, &lanes[0], err, tries);
+        fail_dial(pool, &dials[0], err, failures);
 
-    while (lanes[0].conn || lanes[1].conn) {
+    while (dials[0].conn || dials[1].conn) {
         int64_t now = km_now_ms();
         if (now >= deadline) {
             for (int i = 0; i < 2; i++)
-                if (lanes[i].conn)
-                    fall(pool, &lanes[i], err = KM_ERR_TIMEOUT, tries);
+                if (dials[i].conn)
+                    fail_dial(pool, &dials[i], err = KM_ERR_TIMEOUT, failures);
             break;
         }
 
-        if (has_second && !lanes[1].conn && now >= race_at) {
+        if (has_second && !dials[1].conn && now >= race_at) {
             has_second = false;
-            err = start(pool, &lanes[1]);
+            err = start_dial(pool, &dials[1]);
             if (err != KM_OK)
-                fall(pool, &lanes[1], err, tries);
+                fail_dial(pool, &dials[1], err, failures);
         }
 
         struct pollfd fds[3] = {
-            {.fd = -1}, {.fd = -1}, {.fd = rival ? rival->fd : -1, .events = POLLIN}};
+            {.fd = -1}, {.fd = -1}, {.fd = watched ? watched->fd : -1, .events = POLLIN}};
         for (int i = 0; i < 2; i++) {
-            if (lanes[i].conn)
-                fds[i] = (struct pollfd){lanes[i].conn->sp.fd, km_sp_events(&lanes[i].conn->sp), 0};
+            if (dials[i].conn)
+                fds[i] = (struct pollfd){dials[i].conn->sp.fd, km_sp_events(&dials[i].conn->sp), 0};
         }
 
         int64_t until = has_second && race_at < deadline ? race_at : deadline;
-        km_forks_wait();
+        km_fork_barrier_suspend();
         (void)poll(fds, 3, until > now ? (int)(until - now) : 0); /* EINTR: looked at again */
-        km_forks_resume();
+        km_fork_barrier_resume();
         if (fds[2].revents != 0)
             return KM_ERR_BUSY;
 
         for (int i = 0; i < 2; i++) {
-            enum km_err failure = advance(&lanes[i], fds[i].revents);
+            enum km_err failure = advance_dial(&dials[i], fds[i].revents);
             if (failure != KM_OK)
-                fall(pool, &lanes[i], err = failure, tries);
-            else if (lanes[i].conn && lanes[i].conn->sp.state == KM_SP_OPEN) {
-                *ret = lanes[i].conn;
-                lanes[i].conn = NULL;
+                fail_dial(pool, &dials[i], err = failure, failures);
+            else if (dials[i].conn && dials[i].conn->sp.state == KM_SP_OPEN) {
+                *ret = dials[i].conn;
+                dials[i].conn = NULL;
                 return KM_OK;
             }
         }
@@ -511,11 +511,11 @@ static enum km_err race(struct km_pool *pool, struct lane lanes[2], bool has_sec
     return err;
 }
 
-/* The TLS handshake on a greeted connection, unless `rival` has something to say. */
-static enum km_err secure(struct km_pool *pool, struct km_conn *conn, int64_t deadline,
-                          const struct km_sp *rival, struct km_tries *tries)
+/* The TLS handshake on a greeted connection, unless `watched` has something to say. */
+static enum km_err handshake(struct km_pool *pool, struct km_conn *conn, int64_t deadline,
+                          const struct km_sp *watched, struct km_failures *failures)
 {
-    struct km_nest *nest = km_nest_enter(&pool->nest);
+    struct km_process_state *process = km_process_state_get(&pool->process);
     const uint8_t *in = NULL;
     const uint8_t *out;
     size_t in_len = 0;
@@ -523,16 +523,16 @@ static enum km_err secure(struct km_pool *pool, struct km_conn *conn, int64_t de
     bool is_done;
     bool is_sent;
 
-    if (!nest)
+    if (!process)
         return KM_ERR_NOMEM;
 
-    pthread_mutex_lock(&nest->lock);
+    pthread_mutex_lock(&process->lock);
     struct km_tls *tls = km_tls_ref(pool->tls);
-    SSL_SESSION *ticket = nest->ticket[conn->server];
+    SSL_SESSION *ticket = process->ticket[conn->server];
     if (ticket)
         SSL_SESSION_up_ref(ticket);
 
-    pthread_mutex_unlock(&nest->lock);
+    pthread_mutex_unlock(&process->lock);
     enum km_err err =
         km_channel_new(tls, pool->conf->servers[conn->server].name, ticket, &conn->channel);
     km_tls_unref(tls);
@@ -540,7 +540,7 @@ static enum km_err secure(struct km_pool *pool, struct km_conn *conn, int64_t de
     while (err == KM_OK) {
         err = km_channel_handshake(conn->channel, in, in_len, &out, &out_len, &is_done);
         if (err != KM_OK) {
-            km_tries_note(tries, conn->server, err, "%s", km_channel_reason(conn->channel));
+            km_failures_add(failures, conn->server, err, "%s", km_channel_reason(conn->channel));
             if (out_len >
                 0) /* so that the server can log what we found wrong; its answer does not matter */
                 (void)!km_sp_exchange(&conn->sp, out, out_len, KM_FRAME_MAX, km_now_ms() + 1, &in,
@@ -552,7 +552,7 @@ static enum km_err secure(struct km_pool *pool, struct km_conn *conn, int64_t de
             break;
 
         err = km_sp_send(&conn->sp, out, out_len, deadline);
-        if (err == KM_OK && rival && km_sp_first(&conn->sp, rival, deadline) == 1)
+        if (err == KM_OK && watched && km_sp_wait_readable(&conn->sp, watched, deadline) == 1)
             err = KM_ERR_BUSY;
         if (err == KM_OK)
             err = km_sp_receive(&conn->sp, KM_FRAME_MAX, deadline, &in, &in_len);
@@ -562,20 +562,20 @@ static enum km_err secure(struct km_pool *pool, struct km_conn *conn, int64_t de
         goto out;
     if (err != KM_OK) {
         int sys_errno = conn->sp.sys_errno;
-        km_tries_note(tries, conn->server, err, "TLS handshake: %s",
+        km_failures_add(failures, conn->server, err, "TLS handshake: %s",
                       err == KM_ERR_NET
                           ? (sys_errno != 0 ? strerror(sys_errno) : "closed by the server")
                           : km_err_text(err));
         goto out;
     }
 
-    conn->way_us = km_sp_way_us(&conn->sp);
+    conn->rtt_us = km_sp_rtt_us(&conn->sp);
     SSL_SESSION *newest = km_channel_take_session(conn->channel);
     if (newest) {
-        pthread_mutex_lock(&nest->lock);
-        SSL_SESSION *old = nest->ticket[conn->server];
-        nest->ticket[conn->server] = newest;
-        pthread_mutex_unlock(&nest->lock);
+        pthread_mutex_lock(&process->lock);
+        SSL_SESSION *old = process->ticket[conn->server];
+        process->ticket[conn->server] = newest;
+        pthread_mutex_unlock(&process->lock);
         SSL_SESSION_free(old);
     }
 
@@ -585,34 +585,34 @@ out:
 }
 
 enum km_err km_pool_dial(struct km_pool *pool, unsigned first, int second, int64_t deadline,
-                         const struct km_sp *rival, struct km_tries *tries, struct km_conn **ret)
+                         const struct km_sp *watched, struct km_failures *failures, struct km_conn **ret)
 {
     /* A stopped server must not hold up a call that others can answer; one that is only far away
      * gets more time with each try. */
-    int64_t patience = km_now_ms() + ((int64_t)HASTE_MS << (tries->n[first] < KM_TRIES_UNHURRIED
-                                                                ? tries->n[first]
-                                                                : KM_TRIES_UNHURRIED));
-    if (pool->conf->n_servers > 1 && patience < deadline)
-        deadline = patience;
+    int64_t connect_deadline = km_now_ms() + ((int64_t)FIRST_CONNECT_MS << (failures->n[first] < KM_CONNECT_DOUBLINGS_MAX
+                                                                ? failures->n[first]
+                                                                : KM_CONNECT_DOUBLINGS_MAX));
+    if (pool->conf->n_servers > 1 && connect_deadline < deadline)
+        deadline = connect_deadline;
 
-    struct lane lanes[2] = {{.server = first}, {.server = second >= 0 ? (unsigned)second : 0}};
+    struct dial dials[2] = {{.server = first}, {.server = second >= 0 ? (unsigned)second : 0}};
     struct km_conn *conn = NULL;
-    enum km_err err = race(pool, lanes, second >= 0, deadline, rival, tries, &conn);
+    enum km_err err = race_dials(pool, dials, second >= 0, deadline, watched, failures, &conn);
 
     for (int i = 0; i < 2; i++) {
-        if (lanes[i].conn && err != KM_ERR_BUSY) {
-            km_tries_note(tries, lanes[i].server, KM_ERR_TIMEOUT,
+        if (dials[i].conn && err != KM_ERR_BUSY) {
+            km_failures_add(failures, dials[i].server, KM_ERR_TIMEOUT,
                           "slow to greet, another was faster");
-            km_pool_avoid(pool, lanes[i].server, 0);
+            km_pool_avoid(pool, dials[i].server, 0);
         }
 
-        km_conn_free(lanes[i].conn);
+        km_conn_free(dials[i].conn);
     }
 
     if (err != KM_OK && !conn)
         return err;
 
-    err = secure(pool, conn, deadline, rival, tries);
+    err = handshake(pool, conn, deadline, watched, failures);
     if (err != KM_OK) {
         if (err != KM_ERR_BUSY)
             km_pool_avoid(pool, conn->server, 0);

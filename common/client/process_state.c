@@ -2,7 +2,7 @@
  *
  * Fork. Host programs fork at any moment, with other threads inside our calls; the child must not
  * touch the parent's TLS connections (one nonce used twice gives the key away), nor wait for a lock
- * whose holder does not exist there. So everything that a lock protects lives in a nest that names
+ * whose holder does not exist there. So everything that a lock protects lives in a process that names
  * its process. A child makes its own, and of the inherited one uses only what is sound without the
  * lock: the list of descriptors (atomics), and the rest if nobody held the lock at the fork.
  */
@@ -20,17 +20,17 @@ static void init_block(struct km_fd_block *block)
     atomic_init(&block->next, NULL);
 }
 
-struct km_nest *km_nest_new(void)
+struct km_process_state *km_process_state_new(void)
 {
-    struct km_nest *nest = calloc(1, sizeof(*nest));
-    if (!nest)
+    struct km_process_state *process = calloc(1, sizeof(*process));
+    if (!process)
         return NULL;
 
-    nest->pid = km_forks_pid();
-    pthread_mutex_init(&nest->lock, NULL);
-    km_line_init(&nest->line);
-    init_block(&nest->fds);
-    return nest;
+    process->pid = km_cached_pid();
+    pthread_mutex_init(&process->lock, NULL);
+    km_batch_queue_init(&process->batch_queue);
+    init_block(&process->fds);
+    return process;
 }
 
 void km_conn_free(struct km_conn *conn)
@@ -45,32 +45,32 @@ void km_conn_free(struct km_conn *conn)
     free(conn);
 }
 
-void km_nest_free(struct km_nest *nest)
+void km_process_state_free(struct km_process_state *process)
 {
-    if (!nest)
+    if (!process)
         return;
 
     for (int i = 0; i < KM_SERVERS_MAX; i++) {
-        for (struct km_conn *conn = nest->idle[i], *next; conn; conn = next) {
+        for (struct km_conn *conn = process->idle[i], *next; conn; conn = next) {
             next = conn->next;
             km_conn_free(conn);
         }
 
-        SSL_SESSION_free(nest->ticket[i]);
+        SSL_SESSION_free(process->ticket[i]);
     }
 
-    for (struct km_fd_block *block = nest->fds.next, *next; block; block = next) {
+    for (struct km_fd_block *block = process->fds.next, *next; block; block = next) {
         next = block->next;
         free(block);
     }
 
-    pthread_mutex_destroy(&nest->lock);
-    free(nest);
+    pthread_mutex_destroy(&process->lock);
+    free(process);
 }
 
-atomic_int *km_nest_add_fd(struct km_nest *nest, int fd)
+atomic_int *km_process_state_add_fd(struct km_process_state *process, int fd)
 {
-    for (struct km_fd_block *block = &nest->fds;; block = atomic_load(&block->next)) {
+    for (struct km_fd_block *block = &process->fds;; block = atomic_load(&block->next)) {
         for (int i = 0; i < KM_FDS_PER_BLOCK; i++) {
             int empty = -1;
             if (atomic_load(&block->fd[i]) < 0 &&
@@ -93,19 +93,19 @@ atomic_int *km_nest_add_fd(struct km_nest *nest, int fd)
 }
 
 /* Closes what `old` had open in the parent, and takes over its tickets if they are sound. */
-static void inherit(struct km_nest *nest, struct km_nest *old)
+static void inherit(struct km_process_state *process, struct km_process_state *old)
 {
-    bool is_sound = pthread_mutex_trylock(&old->lock) == 0;
-    if (is_sound) {
-        pthread_mutex_lock(&nest->lock);
+    bool is_consistent = pthread_mutex_trylock(&old->lock) == 0;
+    if (is_consistent) {
+        pthread_mutex_lock(&process->lock);
         for (int i = 0; i < KM_SERVERS_MAX; i++) {
-            if (!nest->ticket[i]) {
-                nest->ticket[i] = old->ticket[i];
+            if (!process->ticket[i]) {
+                process->ticket[i] = old->ticket[i];
                 old->ticket[i] = NULL;
             }
         }
 
-        pthread_mutex_unlock(&nest->lock);
+        pthread_mutex_unlock(&process->lock);
     }
 
     for (struct km_fd_block *block = &old->fds; block; block = atomic_load(&block->next)) {
@@ -116,7 +116,7 @@ static void inherit(struct km_nest *nest, struct km_nest *old)
         }
     }
 
-    if (!is_sound)
+    if (!is_consistent)
         return; /* torn at the fork: left where it is */
 
     for (int i = 0; i < KM_SERVERS_MAX; i++) {
@@ -125,25 +125,25 @@ static void inherit(struct km_nest *nest, struct km_nest *old)
     }
 
     pthread_mutex_unlock(&old->lock);
-    km_nest_free(old);
+    km_process_state_free(old);
 }
 
-struct km_nest *km_nest_enter(_Atomic(struct km_nest *) *at)
+struct km_process_state *km_process_state_get(_Atomic(struct km_process_state *) *at)
 {
-    struct km_nest *nest = atomic_load(at);
-    pid_t pid = km_forks_pid();
+    struct km_process_state *process = atomic_load(at);
+    pid_t pid = km_cached_pid();
 
-    if (nest->pid == pid)
-        return nest;
+    if (process->pid == pid)
+        return process;
 
-    struct km_nest *fresh = km_nest_new();
-    if (!fresh)
+    struct km_process_state *created = km_process_state_new();
+    if (!created)
         return NULL;
-    if (!atomic_compare_exchange_strong(at, &nest, fresh)) {
-        km_nest_free(fresh);
-        return nest; /* another thread of this child was faster */
+    if (!atomic_compare_exchange_strong(at, &process, created)) {
+        km_process_state_free(created);
+        return process; /* another thread of this child was faster */
     }
 
-    inherit(fresh, nest);
-    return fresh;
+    inherit(created, process);
+    return created;
 }

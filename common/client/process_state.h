@@ -20,27 +20,27 @@ struct km_fd_block {
     _Atomic(struct km_fd_block *) next;
 };
 
-struct km_nest {
+struct km_process_state {
     pid_t pid;
     pthread_mutex_t lock; /* idle, n_idle, ticket, generation */
     struct km_conn *idle[KM_SERVERS_MAX];
     unsigned n_idle[KM_SERVERS_MAX];
     SSL_SESSION *ticket[KM_SERVERS_MAX];
     unsigned generation[KM_SERVERS_MAX];
-    struct km_line line;
+    struct km_batch_queue batch_queue;
     struct km_fd_block fds; /* written without the lock, so that it can be trusted in a child */
 };
 
-/* A nest for this process; NULL: out of memory. */
-struct km_nest *km_nest_new(void);
-void km_nest_free(struct km_nest *nest);
+/* A process for this process; NULL: out of memory. */
+struct km_process_state *km_process_state_new(void);
+void km_process_state_free(struct km_process_state *process);
 
-/* This process's nest in `*at`, made anew if what is there was inherited through fork. NULL: out of
+/* This process's process in `*at`, made anew if what is there was inherited through fork. NULL: out of
  * memory. */
-struct km_nest *km_nest_enter(_Atomic(struct km_nest *) *at);
+struct km_process_state *km_process_state_get(_Atomic(struct km_process_state *) *at);
 
 /* Remembers an open descriptor; NULL: out of memory. */
-atomic_int *km_nest_add_fd(struct km_nest *nest, int fd);
+atomic_int *km_process_state_add_fd(struct km_process_state *process, int fd);
 
 /* Frees a connection: forgets the descriptor first and closes it then, so that a child never closes
  * a number that is somebody else's by now. */

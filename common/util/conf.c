@@ -229,7 +229,7 @@ static enum km_err scan_line(struct reader *r, char *line, unsigned number,
 }
 
 /* A line that ends in one backslash goes on in the next one; the rule is NCONF's. */
-static bool goes_on(const char *line, size_t len)
+static bool is_continued(const char *line, size_t len)
 {
     return len > 0 && line[len - 1] == '\\' && (len == 1 || line[len - 2] != '\\');
 }
@@ -260,7 +260,7 @@ static enum km_err scan_text(struct reader *r)
         memcpy(logical + used, p, len);
         used += len;
         p = next;
-        if (goes_on(logical, used) && *next != '\0') {
+        if (is_continued(logical, used) && *next != '\0') {
             used--;
             continue;
         }
@@ -317,16 +317,16 @@ static enum km_err set_path(struct reader *r, void *field, const char *value)
         return set_string(field, value);
 
     char copy[PATH_MAX];
-    char folder[PATH_MAX];
+    char directory[PATH_MAX];
     char whole[2 * PATH_MAX];
 
     snprintf(copy, sizeof(copy), "%s", r->path);
-    if (!realpath(dirname(copy), folder)) {
-        km_error_set(r->error, "%s: its folder cannot be read: %s", r->path, strerror(errno));
+    if (!realpath(dirname(copy), directory)) {
+        km_error_set(r->error, "%s: its directory cannot be read: %s", r->path, strerror(errno));
         return KM_ERR_IO;
     }
 
-    snprintf(whole, sizeof(whole), "%s/%s", strcmp(folder, "/") == 0 ? "" : folder, value);
+    snprintf(whole, sizeof(whole), "%s/%s", strcmp(directory, "/") == 0 ? "" : directory, value);
     return set_string(field, whole);
 }
 

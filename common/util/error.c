@@ -80,7 +80,7 @@ unsigned long km_err_rv(enum km_err err)
     return (unsigned)err < sizeof(table) / sizeof(table[0]) ? table[err].rv : CKR_GENERAL_ERROR;
 }
 
-void km_err_forget(void)
+void km_openssl_clear_errors(void)
 {
     if (ERR_peek_error() != 0)
         ERR_clear_error();

@@ -70,6 +70,6 @@ unsigned long km_err_rv(enum km_err err);
 
 /* Empties OpenSSL's queue of errors of this thread, as ERR_clear_error does; that costs 0.3 us with
  * nothing in it, too, which counts where a request takes 60. */
-void km_err_forget(void);
+void km_openssl_clear_errors(void);
 
 #endif

@@ -3,7 +3,7 @@
  * The fork gate: a count of the threads inside, and a flag that keeps them out. Entering and
  * leaving cost one atomic operation each; the mutex is for those who must wait. No rwlock: its
  * owner is a thread's number, which changes in the child. Invariant: n_inside is 0 between hold and
- * release, since who counts itself in looks at the flag afterwards, and the holder looks at the
+ * release, since who counts itself in looks at the flag afterwards, and the forking_thread looks at the
  * count after raising the flag.
  */
 #define _GNU_SOURCE /* MADV_WIPEONFORK */
@@ -19,26 +19,26 @@
 
 static atomic_uint n_inside;
 static atomic_bool is_closed;
-static pthread_t holder; /* while is_closed */
+static pthread_t forking_thread; /* while is_closed */
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static pthread_cond_t changed = PTHREAD_COND_INITIALIZER;
-static __thread bool is_inside, is_waiting;
+static __thread bool is_inside, is_suspended;
 
-static _Atomic pid_t unwatched; /* never written */
+static _Atomic pid_t no_cache; /* never written */
 static _Atomic(_Atomic pid_t *)
-    known_pid; /* the kernel clears it in each child; `unwatched`: it does not */
+    pid_cache; /* the kernel clears it in each child; `no_cache`: it does not */
 
-static void tell(void)
+static void notify_waiters(void)
 {
     pthread_mutex_lock(&lock);
     pthread_cond_broadcast(&changed);
     pthread_mutex_unlock(&lock);
 }
 
-static void count_out(void)
+static void decrement_inside(void)
 {
     if (atomic_fetch_sub(&n_inside, 1) == 1 && is_closed)
-        tell();
+        notify_waiters();
 }
 
 /* False: it is this thread that forks, and another library's fork handler calls the module in the
@@ -48,13 +48,13 @@ static bool wait_until_open(void)
     bool is_other = true;
 
     pthread_mutex_lock(&lock);
-    while (is_closed && (is_other = !pthread_equal(holder, pthread_self())))
+    while (is_closed && (is_other = !pthread_equal(forking_thread, pthread_self())))
         pthread_cond_wait(&changed, &lock);
     pthread_mutex_unlock(&lock);
     return is_other;
 }
 
-void km_forks_enter(void)
+void km_fork_barrier_enter(void)
 {
     for (;;) {
         atomic_fetch_add(&n_inside, 1);
@@ -62,43 +62,43 @@ void km_forks_enter(void)
         if (is_inside)
             return;
 
-        count_out();
+        decrement_inside();
         if (!wait_until_open())
             return;
     }
 }
 
-void km_forks_leave(void)
+void km_fork_barrier_leave(void)
 {
     if (is_inside)
-        count_out();
+        decrement_inside();
     is_inside = false;
 }
 
-void km_forks_wait(void)
+void km_fork_barrier_suspend(void)
 {
     if (!is_inside)
         return;
-    km_forks_leave();
-    is_waiting = true;
+    km_fork_barrier_leave();
+    is_suspended = true;
 }
 
-void km_forks_resume(void)
+void km_fork_barrier_resume(void)
 {
-    int kept = errno;
+    int saved_errno = errno;
 
-    if (is_waiting)
-        km_forks_enter();
-    is_waiting = false;
-    errno = kept;
+    if (is_suspended)
+        km_fork_barrier_enter();
+    is_suspended = false;
+    errno = saved_errno;
 }
 
-void km_forks_hold(void)
+void km_fork_barrier_close(void)
 {
     pthread_mutex_lock(&lock);
     while (is_closed) /* another thread forks, too */
         pthread_cond_wait(&changed, &lock);
-    holder = pthread_self();
+    forking_thread = pthread_self();
     is_closed = true;
 
     while (n_inside > 0)
@@ -106,49 +106,49 @@ void km_forks_hold(void)
     pthread_mutex_unlock(&lock);
 }
 
-void km_forks_release(void)
+void km_fork_barrier_open(void)
 {
     is_closed = false;
-    tell();
+    notify_waiters();
 }
 
-void km_forks_reset(void)
+void km_fork_barrier_reset(void)
 {
     lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
     changed = (pthread_cond_t)PTHREAD_COND_INITIALIZER;
     n_inside = 0;
     is_closed = false;
-    is_inside = is_waiting = false;
+    is_inside = is_suspended = false;
 }
 
-static _Atomic pid_t *watch(void)
+static _Atomic pid_t *map_pid_cache(void)
 {
     _Atomic pid_t *none = NULL, *page = mmap(NULL, sizeof(*page), PROT_READ | PROT_WRITE,
                                              MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
 
     if (page != MAP_FAILED && madvise(page, sizeof(*page), MADV_WIPEONFORK) == 0 &&
-        atomic_compare_exchange_strong(&known_pid, &none, page))
+        atomic_compare_exchange_strong(&pid_cache, &none, page))
         return page;
     if (page != MAP_FAILED)
         munmap(page, sizeof(*page));
     if (!none) /* no other thread was faster */
-        (void)atomic_compare_exchange_strong(&known_pid, &none, &unwatched);
-    return known_pid;
+        (void)atomic_compare_exchange_strong(&pid_cache, &none, &no_cache);
+    return pid_cache;
 }
 
-pid_t km_forks_pid(void)
+pid_t km_cached_pid(void)
 {
-    _Atomic pid_t *known = known_pid;
+    _Atomic pid_t *cache = pid_cache;
     pid_t pid;
 
-    if (!known)
-        known = watch();
-    pid = *known;
+    if (!cache)
+        cache = map_pid_cache();
+    pid = *cache;
     if (pid != 0)
         return pid;
 
     pid = getpid();
-    if (known != &unwatched)
-        *known = pid;
+    if (cache != &no_cache)
+        *cache = pid;
     return pid;
 }

@@ -14,23 +14,23 @@
 #include <sys/types.h>
 
 /* This thread is inside, until leave. Not recursive. */
-void km_forks_enter(void);
-void km_forks_leave(void);
+void km_fork_barrier_enter(void);
+void km_fork_barrier_leave(void);
 
 /* This thread is about to block: on a socket, a sleep, a lock that is held while others block. No
  * effect if it is not inside. */
-void km_forks_wait(void);
+void km_fork_barrier_suspend(void);
 /* And goes on, once no fork is under way. errno is kept. */
-void km_forks_resume(void);
+void km_fork_barrier_resume(void);
 
 /* For pthread_atfork: waits until nobody is inside and keeps everybody out; lets them in again; and
  * in a child, or what turned out to be one, forgets the threads that it does not have. */
-void km_forks_hold(void);
-void km_forks_release(void);
-void km_forks_reset(void);
+void km_fork_barrier_close(void);
+void km_fork_barrier_open(void);
+void km_fork_barrier_reset(void);
 
 /* getpid, but the kernel is asked once in each process: a system call costs as much as all else
  * that a call of ours does besides its cryptography. */
-pid_t km_forks_pid(void);
+pid_t km_cached_pid(void);
 
 #endif

@@ -22,16 +22,16 @@
 enum kind { KM_FRAME_HANDSHAKE = 1, KM_FRAME_DATA = 2, KM_FRAME_MORE = 3 };
 static const uint8_t magic[] = {'K', 'M', 'T', KM_FRAME_VERSION};
 
-#define RECORD_HEAD 5u             /* type, version, length */
+#define RECORD_HEADER_LEN 5u             /* type, version, length */
 #define RECORD_MAX (16384u + 256u) /* RFC 8446 5.2 */
 #define PLAIN_KEPT 4096u           /* bytes of buffer that an idle channel keeps */
 #define SMALL_PART_MAX 2048u       /* sealed from the stack */
 
-static enum km_err refuse(struct km_channel *channel, enum km_err err, const char *why)
+static enum km_err refuse(struct km_channel *channel, enum km_err err, const char *reason)
 {
     channel->state = KM_CH_FAILED;
-    snprintf(channel->reason, sizeof(channel->reason), "%s%s%s", channel->shown,
-             channel->shown[0] != '\0' ? ": " : "", why);
+    snprintf(channel->reason, sizeof(channel->reason), "%s%s%s", channel->claimed_uri,
+             channel->claimed_uri[0] != '\0' ? ": " : "", reason);
     return err;
 }
 
@@ -44,14 +44,14 @@ static enum km_err refuse_tls(struct km_channel *channel, const char *what)
 
     channel->state = KM_CH_FAILED;
     if (channel->reason[0] == '\0')
-        snprintf(channel->reason, sizeof(channel->reason), "%s%s%s: %s", channel->shown,
-                 channel->shown[0] != '\0' ? ": " : "", what,
+        snprintf(channel->reason, sizeof(channel->reason), "%s%s%s: %s", channel->claimed_uri,
+                 channel->claimed_uri[0] != '\0' ? ": " : "", what,
                  text ? text : "closed by the other end");
     ERR_clear_error();
     return err;
 }
 
-enum km_err km_channel_accept(struct km_channel *channel, X509 *cert)
+enum km_err km_channel_verify_peer(struct km_channel *channel, X509 *cert)
 {
     struct km_identity id;
 
@@ -61,7 +61,7 @@ enum km_err km_channel_accept(struct km_channel *channel, X509 *cert)
         return refuse(channel, KM_ERR_IDENTITY,
                       "certificate without exactly one URI spiffe://<cluster>/<role>/<name>");
 
-    memcpy(channel->shown, id.uri, sizeof(channel->shown));
+    memcpy(channel->claimed_uri, id.uri, sizeof(channel->claimed_uri));
     if (strcmp(id.cluster, channel->tls->cluster) != 0)
         return refuse(channel, KM_ERR_IDENTITY, "certificate of another cluster");
     if (id.not_after < (long long)time(NULL))
@@ -146,7 +146,7 @@ void km_channel_free(struct km_channel *channel)
     free(channel);
 }
 
-void km_channel_keep_memory(struct km_channel *channel)
+void km_channel_keep_buffers(struct km_channel *channel)
 {
     SSL_clear_mode(channel->ssl, SSL_MODE_RELEASE_BUFFERS);
 }
@@ -178,15 +178,15 @@ static enum km_err begin_frame(struct km_channel *channel, enum kind kind)
 static bool are_records(const uint8_t *data, size_t len)
 {
     while (len > 0) {
-        if (len < RECORD_HEAD)
+        if (len < RECORD_HEADER_LEN)
             return false;
 
         size_t record = (size_t)data[3] << 8 | data[4];
-        if (record == 0 || record > RECORD_MAX || len - RECORD_HEAD < record)
+        if (record == 0 || record > RECORD_MAX || len - RECORD_HEADER_LEN < record)
             return false;
 
-        data += RECORD_HEAD + record;
-        len -= RECORD_HEAD + record;
+        data += RECORD_HEADER_LEN + record;
+        len -= RECORD_HEADER_LEN + record;
     }
 
     return true;
@@ -221,7 +221,7 @@ static enum km_err step(struct km_channel *channel, bool *ret_done)
     int n = SSL_do_handshake(channel->ssl);
     if (n == 1) {
         X509 *cert = SSL_get1_peer_certificate(channel->ssl);
-        enum km_err err = km_channel_accept(channel, cert);
+        enum km_err err = km_channel_verify_peer(channel, cert);
         X509_free(cert);
         if (err != KM_OK)
             return err;
@@ -339,7 +339,7 @@ enum km_err km_channel_seal(struct km_channel *channel, const uint8_t *data, siz
     if (len > 0)
         memcpy(plain + 1, data,
                len); /* not into channel->plain: `data` may be the message just opened */
-    km_err_forget();
+    km_openssl_clear_errors();
     if (SSL_write_ex(channel->ssl, plain, 1 + len, &written) != 1)
         err = refuse_tls(channel, "cannot encrypt");
 
@@ -362,7 +362,7 @@ static enum km_err decrypt(struct km_channel *channel, size_t frame_len)
     if (err != KM_OK)
         return err;
 
-    km_err_forget();
+    km_openssl_clear_errors();
     for (;;) {
         size_t n;
         if (SSL_read_ex(channel->ssl, channel->plain + channel->plain_len,
@@ -414,7 +414,7 @@ const struct km_identity *km_channel_peer(const struct km_channel *channel)
 
 const char *km_channel_reason(const struct km_channel *channel)
 {
-    return channel->reason[0] != '\0' ? channel->reason : channel->shown;
+    return channel->reason[0] != '\0' ? channel->reason : channel->claimed_uri;
 }
 
 SSL_SESSION *km_channel_take_session(struct km_channel *channel)

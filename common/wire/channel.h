@@ -63,7 +63,7 @@ void km_channel_free(struct km_channel *channel);
 
 /* A server's channel gives its memory for records (34 KB) back after each message. This one keeps
  * it from now on, which saves wiping and getting it anew each time. */
-void km_channel_keep_memory(struct km_channel *channel);
+void km_channel_keep_buffers(struct km_channel *channel);
 
 /* Feeds the frame `in` (NULL, 0: nothing yet, the client's first step) to the handshake and returns
  * the frame to send, if any (`*ret_len` 0: none). `*ret_frame` is borrowed until the next call.

@@ -163,7 +163,7 @@ enum km_err km_sp_advance(struct km_sp *sp)
 /* Bounds the next recv by `deadline`. Usual exchanges all ask for about the same, and find it set
  * already; a wait that ends early is found out by the caller, who comes back, and one that ends
  * SLACK_MS late does no harm. */
-static enum km_err bound_by(struct km_sp *sp, int64_t deadline)
+static enum km_err set_receive_timeout(struct km_sp *sp, int64_t deadline)
 {
     int64_t left = deadline - km_now_ms();
     if (left <= 0)
@@ -185,7 +185,7 @@ static enum km_err bound_by(struct km_sp *sp, int64_t deadline)
 }
 
 /* Until the socket takes more. */
-static enum km_err wait_for_room(const struct km_sp *sp, int64_t deadline)
+static enum km_err wait_until_writable(const struct km_sp *sp, int64_t deadline)
 {
     struct pollfd at = {.fd = sp->fd, .events = POLLOUT};
     int64_t left = deadline - km_now_ms();
@@ -193,9 +193,9 @@ static enum km_err wait_for_room(const struct km_sp *sp, int64_t deadline)
     if (left <= 0)
         return KM_ERR_TIMEOUT;
 
-    km_forks_wait();
+    km_fork_barrier_suspend();
     (void)poll(&at, 1, left > INT_MAX ? INT_MAX : (int)left); /* whatever it says: sending tells */
-    km_forks_resume();
+    km_fork_barrier_resume();
     return KM_OK;
 }
 
@@ -207,7 +207,7 @@ static enum km_err send_all(struct km_sp *sp, struct iovec *iov, size_t n_iov, i
         if (n < 0 && errno == EINTR)
             continue;
         if (n < 0 && errno == EAGAIN) {
-            enum km_err err = wait_for_room(sp, deadline);
+            enum km_err err = wait_until_writable(sp, deadline);
             if (err != KM_OK)
                 return err;
             continue;
@@ -250,13 +250,13 @@ static enum km_err reserve(struct km_sp *sp, size_t size)
 static enum km_err receive_until(struct km_sp *sp, size_t want, size_t *have, int64_t deadline)
 {
     while (*have < want) {
-        enum km_err err = bound_by(sp, deadline);
+        enum km_err err = set_receive_timeout(sp, deadline);
         if (err != KM_OK)
             return err;
 
-        km_forks_wait();
+        km_fork_barrier_suspend();
         ssize_t n = recv(sp->fd, sp->buf + *have, sp->cap - *have, 0);
-        km_forks_resume();
+        km_fork_barrier_resume();
         if (n < 0 && (errno == EINTR || errno == EAGAIN))
             continue;
         if (n <= 0)
@@ -270,11 +270,11 @@ static enum km_err receive_until(struct km_sp *sp, size_t want, size_t *have, in
 enum km_err km_sp_send(struct km_sp *sp, const uint8_t *data, size_t len, int64_t deadline)
 {
     assert(sp->state == KM_SP_OPEN);
-    uint8_t head[KM_SP_LENGTH_LEN + KM_SP_ID_LEN];
-    km_sp_put_length(head, KM_SP_ID_LEN + len);
-    km_sp_put_id(head + KM_SP_LENGTH_LEN, ++sp->request_id);
+    uint8_t header[KM_SP_LENGTH_LEN + KM_SP_ID_LEN];
+    km_sp_put_length(header, KM_SP_ID_LEN + len);
+    km_sp_put_id(header + KM_SP_LENGTH_LEN, ++sp->request_id);
 
-    struct iovec iov[2] = {{head, sizeof(head)}, {(void *)(uintptr_t)data, len}};
+    struct iovec iov[2] = {{header, sizeof(header)}, {(void *)(uintptr_t)data, len}};
     sp->n_received = 0;
     return send_all(sp, iov, len > 0 ? 2 : 1, deadline);
 }
@@ -325,19 +325,19 @@ enum km_err km_sp_exchange(struct km_sp *sp, const uint8_t *data, size_t len, si
     return err != KM_OK ? err : km_sp_receive(sp, reply_max, deadline, ret, ret_len);
 }
 
-int km_sp_first(const struct km_sp *first, const struct km_sp *second, int64_t deadline)
+int km_sp_wait_readable(const struct km_sp *first, const struct km_sp *second, int64_t deadline)
 {
     struct pollfd fds[2] = {{.fd = first ? first->fd : -1, .events = POLLIN},
                             {.fd = second ? second->fd : -1, .events = POLLIN}};
 
     for (;;) {
         int64_t left = deadline - km_now_ms();
-        km_forks_wait();
+        km_fork_barrier_suspend();
         int n = poll(fds, 2,
                      left > INT_MAX ? INT_MAX
                      : left > 0     ? (int)left
                                     : 0); /* EINTR: looked at again */
-        km_forks_resume();
+        km_fork_barrier_resume();
         if (n > 0)
             return fds[0].revents != 0 ? 0 : 1;
         if (left <= 0)
@@ -345,14 +345,14 @@ int km_sp_first(const struct km_sp *first, const struct km_sp *second, int64_t d
     }
 }
 
-bool km_sp_is_quiet(const struct km_sp *sp)
+bool km_sp_is_idle(const struct km_sp *sp)
 {
     uint8_t byte;
     return sp->fd >= 0 && recv(sp->fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) < 0 &&
            (errno == EAGAIN || errno == EINTR);
 }
 
-unsigned km_sp_way_us(const struct km_sp *sp)
+unsigned km_sp_rtt_us(const struct km_sp *sp)
 {
     struct tcp_info info = {.tcpi_min_rtt = 0};
     socklen_t len = sizeof(info);

@@ -80,15 +80,15 @@ enum km_err km_sp_receive(struct km_sp *sp, size_t reply_max, int64_t deadline, 
 
 /* Which of two connections (NULL: none) has something to read, or has ended, first: 0 or 1; -1:
  * neither did until `deadline`. */
-int km_sp_first(const struct km_sp *first, const struct km_sp *second, int64_t deadline);
+int km_sp_wait_readable(const struct km_sp *first, const struct km_sp *second, int64_t deadline);
 
 /* True if the connection is open and the other end has said nothing: for requests that must not be
  * sent into a dead one. */
-bool km_sp_is_quiet(const struct km_sp *sp);
+bool km_sp_is_idle(const struct km_sp *sp);
 
 /* The shortest time that the kernel has seen a byte and its acknowledgement take, in microseconds;
  * 0: unknown. */
-unsigned km_sp_way_us(const struct km_sp *sp);
+unsigned km_sp_rtt_us(const struct km_sp *sp);
 
 /* Closes the socket and frees the buffer. Nothing is written to the socket. Fine on a closed one.
  */

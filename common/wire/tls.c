@@ -110,21 +110,21 @@ static int verify_cb(int is_ok, X509_STORE_CTX *store)
     SSL *ssl = X509_STORE_CTX_get_ex_data(store, SSL_get_ex_data_X509_STORE_CTX_idx());
     struct km_channel *channel = SSL_get_app_data(ssl);
     X509 *leaf = X509_STORE_CTX_get0_cert(store);
-    struct km_identity shown;
+    struct km_identity claimed;
 
-    if (leaf && km_identity_of(leaf, &shown) == KM_OK)
-        memcpy(channel->shown, shown.uri, sizeof(channel->shown));
+    if (leaf && km_identity_of(leaf, &claimed) == KM_OK)
+        memcpy(channel->claimed_uri, claimed.uri, sizeof(channel->claimed_uri));
     if (!is_ok) {
         int code = X509_STORE_CTX_get_error(store);
         snprintf(channel->reason, sizeof(channel->reason), "certificate of %s: %s",
-                 channel->shown[0] != '\0' ? channel->shown : "nobody known",
+                 channel->claimed_uri[0] != '\0' ? channel->claimed_uri : "nobody known",
                  X509_verify_cert_error_string(code));
         return 0;
     }
 
     if (X509_STORE_CTX_get_error_depth(store) > 0)
         return 1;
-    if (km_channel_accept(channel, leaf) == KM_OK)
+    if (km_channel_verify_peer(channel, leaf) == KM_OK)
         return 1;
 
     X509_STORE_CTX_set_error(store, X509_V_ERR_APPLICATION_VERIFICATION);

@@ -40,7 +40,7 @@ struct km_channel {
     SSL_SESSION *ticket;
     struct km_identity peer;
     char expect[KM_NAME_MAX + 1]; /* client: the server's name */
-    char shown[KM_IDENTITY_MAX];  /* what the other end's certificate says, believed or not; for
+    char claimed_uri[KM_IDENTITY_MAX];  /* what the other end's certificate says, believed or not; for
                                      messages only */
     char reason[KM_REASON_MAX];
 };
@@ -48,6 +48,6 @@ struct km_channel {
 /* Says in channel->reason why this certificate will not do for the other end; NULL if it does. Used
  * while the handshake verifies it and again once it is done, since a resumed session verifies
  * nothing. */
-enum km_err km_channel_accept(struct km_channel *channel, X509 *cert);
+enum km_err km_channel_verify_peer(struct km_channel *channel, X509 *cert);
 
 #endif

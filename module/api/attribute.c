@@ -18,45 +18,45 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 
-static bool is_guarded(const struct km_view *view)
+static bool is_sensitive_key(const struct km_cached_object *cached)
 {
-    Kmw__Attr **attrs = view->object->attrs;
-    size_t n = view->object->n_attrs;
+    Kmw__Attr **attrs = cached->object->attrs;
+    size_t n = cached->object->n_attrs;
 
-    return (view->class == CKO_PRIVATE_KEY || view->class == CKO_SECRET_KEY) &&
+    return (cached->class == CKO_PRIVATE_KEY || cached->class == CKO_SECRET_KEY) &&
            (km_attr_bool(attrs, n, CKA_SENSITIVE, true) ||
             !km_attr_bool(attrs, n, CKA_EXTRACTABLE, false));
 }
 
-static bool is_secret(const struct km_view *view, CK_ATTRIBUTE_TYPE type)
+static bool is_secret(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type)
 {
-    const struct km_attr_row *row = km_attr_row(type, view->class, view->key_type);
+    const struct km_attr_row *row = km_attr_row(type, cached->class, cached->key_type);
 
-    return row && (row->flags & (KM_AF_SECRET | (view->is_private ? KM_AF_SEALED : 0)));
+    return row && (row->flags & (KM_AF_SECRET | (cached->is_private ? KM_AF_SEALED : 0)));
 }
 
 /* It is in the seal, and may be seen. */
-static bool is_to_reveal(const struct km_view *view, CK_ATTRIBUTE_TYPE type)
+static bool must_fetch_secret(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type)
 {
-    return is_secret(view, type) && !is_guarded(view) &&
-           !km_attr_find(view->object->attrs, view->object->n_attrs, type);
+    return is_secret(cached, type) && !is_sensitive_key(cached) &&
+           !km_attr_find(cached->object->attrs, cached->object->n_attrs, type);
 }
 
-static bool can_change(const struct km_view *view, CK_ATTRIBUTE_TYPE type)
+static bool can_change(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type)
 {
-    const struct km_attr_row *row = km_attr_row(type, view->class, view->key_type);
+    const struct km_attr_row *row = km_attr_row(type, cached->class, cached->key_type);
 
     return row && (row->flags & KM_AF_SET);
 }
 
 /* One entry of the program's template from `attrs`. */
-static CK_RV give(const struct km_view *view, Kmw__Attr *const *attrs, size_t n,
+static CK_RV copy_attribute(const struct km_cached_object *cached, Kmw__Attr *const *attrs, size_t n,
                   CK_ATTRIBUTE *entry)
 {
     const Kmw__Attr *attr = km_attr_find(attrs, n, entry->type);
     CK_RV rv = CKR_ATTRIBUTE_TYPE_INVALID;
 
-    if (is_secret(view, entry->type) && is_guarded(view))
+    if (is_secret(cached, entry->type) && is_sensitive_key(cached))
         rv = CKR_ATTRIBUTE_SENSITIVE;
     else if (attr)
         return km_attr_to_ck(attr, entry);
@@ -66,14 +66,14 @@ static CK_RV give(const struct km_view *view, Kmw__Attr *const *attrs, size_t n,
 }
 
 /* All entries are filled as far as they can be; the first refusal is the answer. */
-static CK_RV give_all(const struct km_view *view, Kmw__Attr *const *attrs, size_t n,
+static CK_RV copy_attributes(const struct km_cached_object *cached, Kmw__Attr *const *attrs, size_t n,
                       CK_ATTRIBUTE *template, CK_ULONG count)
 {
     CK_RV rv = CKR_OK;
     CK_RV one;
 
     for (CK_ULONG i = 0; i < count; i++) {
-        one = give(view, attrs, n, &template[i]);
+        one = copy_attribute(cached, attrs, n, &template[i]);
         if (rv == CKR_OK)
             rv = one;
     }
@@ -82,20 +82,20 @@ static CK_RV give_all(const struct km_view *view, Kmw__Attr *const *attrs, size_
 }
 
 /* With what is in the seal of an object whose seal may be read: fetched for this call and wiped. */
-static CK_RV give_with_secrets(struct km_session *session, const struct km_view *view,
+static CK_RV copy_with_secrets(struct km_session *session, const struct km_cached_object *cached,
                                CK_ATTRIBUTE *template, CK_ULONG count)
 {
     Kmw__Reply *reply = NULL;
     CK_RV rv;
 
-    rv = km_remote_reveal(session, view, &reply);
+    rv = km_remote_get_secrets(session, cached, &reply);
     if (rv == CKR_KEY_FUNCTION_NOT_PERMITTED) { /* suspended or revoked: as if it were sensitive */
-        rv = give_all(view, view->object->attrs, view->object->n_attrs, template, count);
+        rv = copy_attributes(cached, cached->object->attrs, cached->object->n_attrs, template, count);
         return rv == CKR_ATTRIBUTE_TYPE_INVALID ? CKR_ATTRIBUTE_SENSITIVE : rv;
     }
 
     KM_TRY(rv);
-    rv = give_all(view, reply->objects->objects[0]->attrs, reply->objects->objects[0]->n_attrs,
+    rv = copy_attributes(cached, reply->objects->objects[0]->attrs, reply->objects->objects[0]->n_attrs,
                   template, count);
     km_reply_free_secret(reply);
     return rv;
@@ -105,17 +105,17 @@ CK_RV km_object_secret_value(struct km_session *session, CK_OBJECT_HANDLE handle
                              struct km_buffer *ret)
 {
     const Kmw__Attr *value;
-    struct km_view *view = NULL;
+    struct km_cached_object *cached = NULL;
     Kmw__Reply *reply = NULL;
-    CK_RV rv = km_remote_view(session, handle, false /* stale */, &view);
+    CK_RV rv = km_remote_get_object(session, handle, false /* stale */, &cached);
 
     KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID);
     KM_TRY(rv);
     rv = CKR_KEY_INDIGESTIBLE;
-    if (view->class == CKO_SECRET_KEY && !is_guarded(view))
-        rv = km_remote_reveal(session, view, &reply);
+    if (cached->class == CKO_SECRET_KEY && !is_sensitive_key(cached))
+        rv = km_remote_get_secrets(session, cached, &reply);
 
-    km_view_unref(view);
+    km_cached_object_unref(cached);
     KM_TRY(rv);
     value = km_attr_find(reply->objects->objects[0]->attrs, reply->objects->objects[0]->n_attrs,
                          CKA_VALUE);
@@ -125,68 +125,68 @@ CK_RV km_object_secret_value(struct km_session *session, CK_OBJECT_HANDLE handle
     return rv;
 }
 
-/* Whether this call goes on with a reading that began with `view`. Under km_lock. */
-static bool is_continued(const struct km_session *session, const struct km_object *object,
+/* Whether this call goes on with a reading that began with `cached`. Under km_module_lock. */
+static bool is_continued(const struct km_session *session, const struct km_object_entry *object,
                          bool wants_values)
 {
-    const struct km_view *view = object->view;
+    const struct km_cached_object *cached = object->cached;
 
-    return view && view->token_version == session->token->version &&
-           km_boot_ms() - view->read_ms < KM_VIEW_FRESH_MS &&
-           ((wants_values && view == session->sized) ||
-            km_find_has_given(&session->find, object->handle));
+    return cached && cached->token_version == session->token->version &&
+           km_boot_ms() - cached->read_ms < KM_CACHE_VALID_MS &&
+           ((wants_values && cached == session->size_queried) ||
+            km_find_has_returned(&session->find, object->handle));
 }
 
 /* The object as this reading is to see it. `template` has no more than sizes to tell where
  * `wants_values` is false. */
 static CK_RV read_object(struct km_session *session, CK_OBJECT_HANDLE handle,
                          const CK_ATTRIBUTE *template, CK_ULONG count, bool wants_values,
-                         struct km_view **ret)
+                         struct km_cached_object **ret)
 {
     bool is_same = false;
     bool is_exact = false;
-    struct km_object *object;
+    struct km_object_entry *object;
 
-    km_lock();
-    object = km_object_get(handle);
+    km_module_lock();
+    object = km_object_entry_get(handle);
     if (object && object->token == session->token && object->session == 0)
         is_same = is_continued(session, object, wants_values);
 
-    km_unlock();
-    KM_TRY(km_remote_read(session, handle, false, ret));
+    km_module_unlock();
+    KM_TRY(km_remote_read_attributes(session, handle, false, ret));
 
     for (CK_ULONG i = 0; i < count; i++)
-        is_exact |= can_change(*ret, template[i].type) && !is_to_reveal(*ret, template[i].type);
+        is_exact |= can_change(*ret, template[i].type) && !must_fetch_secret(*ret, template[i].type);
     if (is_same || !is_exact || !(*ret)->is_token)
         return CKR_OK;
 
-    km_view_unref(*ret);
+    km_cached_object_unref(*ret);
     *ret = NULL;
-    return km_remote_read(session, handle, true /* exact */, ret);
+    return km_remote_read_attributes(session, handle, true /* exact */, ret);
 }
 
 static CK_RV get(struct km_session *session, CK_OBJECT_HANDLE handle, CK_ATTRIBUTE *template,
                  CK_ULONG count)
 {
-    struct km_view *view = NULL;
+    struct km_cached_object *cached = NULL;
     bool wants_secrets = false;
     bool wants_values = false;
     CK_RV rv;
 
     for (CK_ULONG i = 0; i < count; i++)
         wants_values |= template[i].pValue != NULL;
-    KM_TRY(read_object(session, handle, template, count, wants_values, &view));
+    KM_TRY(read_object(session, handle, template, count, wants_values, &cached));
 
     for (CK_ULONG i = 0; i < count; i++)
-        wants_secrets |= is_to_reveal(view, template[i].type);
+        wants_secrets |= must_fetch_secret(cached, template[i].type);
     if (wants_secrets)
-        rv = give_with_secrets(session, view, template, count);
+        rv = copy_with_secrets(session, cached, template, count);
     else
-        rv = give_all(view, view->object->attrs, view->object->n_attrs, template, count);
+        rv = copy_attributes(cached, cached->object->attrs, cached->object->n_attrs, template, count);
 
-    km_view_unref(session->sized);
-    session->sized = wants_values ? NULL : km_view_ref(view);
-    km_view_unref(view);
+    km_cached_object_unref(session->size_queried);
+    session->size_queried = wants_values ? NULL : km_cached_object_ref(cached);
+    km_cached_object_unref(cached);
     return rv;
 }
 
@@ -212,10 +212,10 @@ CK_RV C_GetAttributeValue(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject,
 
 /* --- setting --- */
 
-static CK_RV set_remote(struct km_session *session, const struct km_view *view,
-                        Kmw__Template *template, struct km_view **ret)
+static CK_RV set_remote(struct km_session *session, const struct km_cached_object *cached,
+                        Kmw__Template *template, struct km_cached_object **ret)
 {
-    Kmw__Key key = km_remote_key(view);
+    Kmw__Key key = km_remote_key(cached);
     Kmw__ObjectSet op = KMW__OBJECT_SET__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
@@ -224,10 +224,10 @@ static CK_RV set_remote(struct km_session *session, const struct km_view *view,
     op.template_ = template;
     request.op_case = KMW__REQUEST__OP_OBJECT_SET;
     request.object_set = &op;
-    KM_TRY(km_remote_call(session->token, &request, view->is_token ? KM_CALL_CHANGE : KM_CALL_READ,
+    KM_TRY(km_remote_call(session->token, &request, cached->is_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
                           KMW__REPLY__RESULT_OBJECTS, &reply));
     if (reply->objects->n_objects == 1 && reply->objects->objects[0]->id.len == KM_ID_LEN) {
-        *ret = km_view_new(reply->objects->objects[0], reply->token_version);
+        *ret = km_cached_object_new(reply->objects->objects[0], reply->token_version);
         reply->objects->objects[0] = NULL;
     }
 
@@ -235,36 +235,36 @@ static CK_RV set_remote(struct km_session *session, const struct km_view *view,
     return *ret ? CKR_OK : CKR_DEVICE_ERROR;
 }
 
-static CK_RV set_ours(struct km_session *session, const struct km_view *view,
-                      const Kmw__Template *template, struct km_view **ret)
+static CK_RV set_local(struct km_session *session, const struct km_cached_object *cached,
+                      const Kmw__Template *template, struct km_cached_object **ret)
 {
     Kmw__Object *changed = NULL;
 
-    KM_TRY(km_session_object_set(view->object, template, km_login_user(session->token) == CKU_SO,
+    KM_TRY(km_session_object_set(cached->object, template, km_login_user(session->token) == CKU_SO,
                                  &changed));
-    *ret = view->is_alias ? km_view_new_alias(changed, view) : km_view_new(changed, 0);
+    *ret = cached->is_alias ? km_cached_object_new_alias(changed, cached) : km_cached_object_new(changed, 0);
     return *ret ? CKR_OK : CKR_HOST_MEMORY;
 }
 
-static CK_RV set(struct km_session *session, CK_OBJECT_HANDLE handle, const struct km_view *view,
+static CK_RV set(struct km_session *session, CK_OBJECT_HANDLE handle, const struct km_cached_object *cached,
                  Kmw__Template *template)
 {
-    bool has_secret = view->class == CKO_PRIVATE_KEY || view->class == CKO_SECRET_KEY;
-    struct km_view *changed = NULL;
-    struct km_object *object;
+    bool has_secret = cached->class == CKO_PRIVATE_KEY || cached->class == CKO_SECRET_KEY;
+    struct km_cached_object *changed = NULL;
+    struct km_object_entry *object;
 
-    KM_REQUIRE(!km_fixed_object_is(view), CKR_ACTION_PROHIBITED);
-    KM_TRY(km_object_may_write(session, view->is_token));
-    KM_TRY(view->is_token || (has_secret && !view->is_alias)
-               ? set_remote(session, view, template, &changed)
-               : set_ours(session, view, template, &changed));
-    km_lock();
-    object = km_object_get(handle);
+    KM_REQUIRE(!km_is_fixed_object(cached), CKR_ACTION_PROHIBITED);
+    KM_TRY(km_session_check_writable(session, cached->is_token));
+    KM_TRY(cached->is_token || (has_secret && !cached->is_alias)
+               ? set_remote(session, cached, template, &changed)
+               : set_local(session, cached, template, &changed));
+    km_module_lock();
+    object = km_object_entry_get(handle);
     if (object)
-        km_object_set_view(object, changed);
+        km_object_entry_set_cached(object, changed);
 
-    km_unlock();
-    km_view_unref(changed);
+    km_module_unlock();
+    km_cached_object_unref(changed);
     return CKR_OK;
 }
 
@@ -272,18 +272,18 @@ CK_RV C_SetAttributeValue(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject,
                           CK_ATTRIBUTE *pTemplate, CK_ULONG ulCount)
 {
     KM_SESSION(session, hSession);
-    struct km_view *view = NULL;
+    struct km_cached_object *cached = NULL;
     Kmw__Template *template;
     CK_RV rv;
 
     KM_REQUIRE(pTemplate && ulCount > 0, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_remote_view(session, hObject, true /* stale: a server checks again */, &view));
+    KM_TRY(km_remote_get_object(session, hObject, true /* stale: a server checks again */, &cached));
     template = km_template_from_ck(pTemplate, ulCount, &rv);
     if (template) {
-        rv = set(session, hObject, view, template);
+        rv = set(session, hObject, cached, template);
         kmw__template__free_unpacked(template, NULL);
     }
 
-    km_view_unref(view);
+    km_cached_object_unref(cached);
     return rv;
 }

@@ -76,33 +76,33 @@ static CK_RV add_more(struct derivation *d)
 
 static CK_RV derive(struct km_session *session, struct derivation *d, CK_OBJECT_HANDLE base_handle)
 {
-    struct km_make_key base = {0};
-    struct km_make_key other = {0};
+    struct km_input_key base = {0};
+    struct km_input_key other = {0};
     Kmw__KeyDerive op = KMW__KEY_DERIVE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     bool is_on_token = false;
-    CK_RV rv = km_make_key_init(session, base_handle, CKR_KEY_HANDLE_INVALID, CKA_DERIVE, &base);
+    CK_RV rv = km_input_key_init(session, base_handle, CKR_KEY_HANDLE_INVALID, CKA_DERIVE, &base);
 
     if (rv == CKR_OK)
-        rv = km_make_place(session, d->templates[0], &is_on_token);
+        rv = km_key_creation_check_destination(session, d->templates[0], &is_on_token);
     if (rv == CKR_OK && needs_other(d))
-        rv = km_make_key_init(session, other_handle(d), CKR_KEY_HANDLE_INVALID, CKA_DERIVE, &other);
+        rv = km_input_key_init(session, other_handle(d), CKR_KEY_HANDLE_INVALID, CKA_DERIVE, &other);
     if (rv == CKR_OK) {
         op.base_key = &base.key;
         op.mechanism = d->param;
         op.templates = d->templates;
         op.n_templates = d->n;
-        if (other.view)
+        if (other.cached)
             op.mechanism->other = &other.key;
 
         request.op_case = KMW__REQUEST__OP_KEY_DERIVE;
         request.key_derive = &op;
-        rv = km_make_call(session, &request, is_on_token, CKR_KEY_HANDLE_INVALID, d->n, d->handles);
+        rv = km_key_creation_call(session, &request, is_on_token, CKR_KEY_HANDLE_INVALID, d->n, d->handles);
         op.mechanism->other = NULL; /* borrowed */
     }
 
-    km_make_key_fini(&other);
-    km_make_key_fini(&base);
+    km_input_key_fini(&other);
+    km_input_key_fini(&base);
     return rv;
 }
 
@@ -113,7 +113,7 @@ CK_RV C_DeriveKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJEC
     struct derivation d = {.mechanism = pMechanism};
     CK_RV rv;
 
-    KM_TRY(km_maker_mech(pMechanism, CKF_DERIVE, &d.mech));
+    KM_TRY(km_key_creation_mechanism(pMechanism, CKF_DERIVE, &d.mech));
     KM_TRY(
         km_mechanism_read(d.mech, pMechanism, &d.param)); /* before anything else looks into it */
     rv = add_key(&d, pTemplate, ulAttributeCount, phKey);

@@ -14,7 +14,7 @@ CK_RV C_DigestInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism)
     return km_operation_begin(session, KM_OP_DIGEST, pMechanism, CK_INVALID_HANDLE);
 }
 
-/* Adds `data` and hands out the hash; asks for room before it does either. */
+/* Adds `data` and hands out the hash; asks for capacity before it does either. */
 static CK_RV finish(struct km_operation *op, const CK_BYTE *data, CK_ULONG data_len, CK_BYTE *out,
                     CK_ULONG *out_len)
 {
@@ -25,11 +25,11 @@ static CK_RV finish(struct km_operation *op, const CK_BYTE *data, CK_ULONG data_
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_REQUIRE_BYTES(data, data_len);
     if (!out || *out_len < len)
-        return km_hand_out(NULL, len, out, out_len);
+        return km_copy_out(NULL, len, out, out_len);
 
     KM_TRY(km_message_add(op, data, data_len));
     KM_TRY(km_message_finish(op, hash, &ret, &len));
-    return km_hand_out(ret, len, out, out_len);
+    return km_copy_out(ret, len, out, out_len);
 }
 
 CK_RV C_Digest(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pData, CK_ULONG ulDataLen,
@@ -40,7 +40,7 @@ CK_RV C_Digest(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pData, CK_ULONG ulDataLen
 
     if (!op->is_multipart)
         rv = finish(op, pData, ulDataLen, pDigest, pulDigestLen);
-    return km_operation_settle(op, rv, !pDigest);
+    return km_operation_complete_call(op, rv, !pDigest);
 }
 
 /* Into the hash, and kept beside it for C_GetOperationState as long as it is little. */
@@ -74,7 +74,7 @@ static CK_RV digest_key(struct km_session *session, struct km_operation *op,
         op->is_unsaveable = true; /* the state would hold the key */
         rv = km_message_update(op, value.data ? value.data : (const uint8_t *)"", value.len);
     } else {
-        rv = km_operation_settle(op, rv, false);
+        rv = km_operation_complete_call(op, rv, false);
     }
 
     km_buffer_free(&value);
@@ -90,5 +90,5 @@ CK_RV C_DigestKey(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hKey)
 CK_RV C_DigestFinal(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pDigest, CK_ULONG_PTR pulDigestLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_DIGEST);
-    return km_operation_settle(op, finish(op, NULL, 0, pDigest, pulDigestLen), !pDigest);
+    return km_operation_complete_call(op, finish(op, NULL, 0, pDigest, pulDigestLen), !pDigest);
 }

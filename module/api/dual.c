@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Dual-function cryptographic functions (PKCS#11 v3.2 5.17): two active operations share one pass
- * over the data. The cipher goes first, and where it gives nothing (a size query, no room, an
+ * over the data. The cipher goes first, and where it gives nothing (a size query, no capacity, an
  * error) the other operation sees nothing.
  */
 #include "module/core/cipher.h"
@@ -31,7 +31,7 @@ static CK_RV find_both(struct km_session *session, enum km_operation_kind cipher
     return CKR_OK;
 }
 
-static CK_RV take_and_encrypt(CK_SESSION_HANDLE handle, enum km_operation_kind kind,
+static CK_RV update_and_encrypt(CK_SESSION_HANDLE handle, enum km_operation_kind kind,
                               const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
 {
     KM_SESSION(session, handle);
@@ -57,7 +57,7 @@ static CK_RV take_and_encrypt(CK_SESSION_HANDLE handle, enum km_operation_kind k
     return rv;
 }
 
-static CK_RV decrypt_and_take(CK_SESSION_HANDLE handle, enum km_operation_kind kind,
+static CK_RV decrypt_and_update(CK_SESSION_HANDLE handle, enum km_operation_kind kind,
                               const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
 {
     KM_SESSION(session, handle);
@@ -72,27 +72,27 @@ static CK_RV decrypt_and_take(CK_SESSION_HANDLE handle, enum km_operation_kind k
 CK_RV C_DigestEncryptUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pPart, CK_ULONG ulPartLen,
                             CK_BYTE_PTR pEncryptedPart, CK_ULONG_PTR pulEncryptedPartLen)
 {
-    return take_and_encrypt(hSession, KM_OP_DIGEST, pPart, ulPartLen, pEncryptedPart,
+    return update_and_encrypt(hSession, KM_OP_DIGEST, pPart, ulPartLen, pEncryptedPart,
                             pulEncryptedPartLen);
 }
 
 CK_RV C_SignEncryptUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pPart, CK_ULONG ulPartLen,
                           CK_BYTE_PTR pEncryptedPart, CK_ULONG_PTR pulEncryptedPartLen)
 {
-    return take_and_encrypt(hSession, KM_OP_SIGN, pPart, ulPartLen, pEncryptedPart,
+    return update_and_encrypt(hSession, KM_OP_SIGN, pPart, ulPartLen, pEncryptedPart,
                             pulEncryptedPartLen);
 }
 
 CK_RV C_DecryptDigestUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pEncryptedPart,
                             CK_ULONG ulEncryptedPartLen, CK_BYTE_PTR pPart, CK_ULONG_PTR pulPartLen)
 {
-    return decrypt_and_take(hSession, KM_OP_DIGEST, pEncryptedPart, ulEncryptedPartLen, pPart,
+    return decrypt_and_update(hSession, KM_OP_DIGEST, pEncryptedPart, ulEncryptedPartLen, pPart,
                             pulPartLen);
 }
 
 CK_RV C_DecryptVerifyUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pEncryptedPart,
                             CK_ULONG ulEncryptedPartLen, CK_BYTE_PTR pPart, CK_ULONG_PTR pulPartLen)
 {
-    return decrypt_and_take(hSession, KM_OP_VERIFY, pEncryptedPart, ulEncryptedPartLen, pPart,
+    return decrypt_and_update(hSession, KM_OP_VERIFY, pEncryptedPart, ulEncryptedPartLen, pPart,
                             pulPartLen);
 }

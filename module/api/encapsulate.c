@@ -14,7 +14,7 @@
 #include <stdlib.h>
 
 /* Bytes of ML-KEM's ciphertext by CKA_PARAMETER_SET (FIPS 203, table 3), or 0. */
-static size_t ciphertext_len(const struct km_view *key)
+static size_t ciphertext_len(const struct km_cached_object *key)
 {
     switch (km_attr_ulong(key->object->attrs, key->object->n_attrs, CKA_PARAMETER_SET, 0)) {
     case CKP_ML_KEM_512:
@@ -58,7 +58,7 @@ static bool set_bool(Kmw__Template *t, CK_ATTRIBUTE_TYPE type, bool value)
 }
 
 /* The session key's copy on the token, which has the defaults of token keys. */
-static CK_RV move_to_token(struct km_session *session, Kmw__Object *made, bool is_sensitive,
+static CK_RV move_to_token(struct km_session *session, Kmw__Object *created, bool is_sensitive,
                            bool is_extractable, CK_OBJECT_HANDLE *ret)
 {
     Kmw__Template changes = KMW__TEMPLATE__INIT;
@@ -67,7 +67,7 @@ static CK_RV move_to_token(struct km_session *session, Kmw__Object *made, bool i
     Kmw__Request request = KMW__REQUEST__INIT;
     CK_RV rv = CKR_HOST_MEMORY;
 
-    key.sealed = made->sealed;
+    key.sealed = created->sealed;
     op.source = &key;
     op.template_ = &changes;
     request.op_case = KMW__REQUEST__OP_OBJECT_COPY;
@@ -75,7 +75,7 @@ static CK_RV move_to_token(struct km_session *session, Kmw__Object *made, bool i
     if (set_bool(&changes, CKA_TOKEN, true) &&
         (!is_sensitive || set_bool(&changes, CKA_SENSITIVE, true)) &&
         (is_extractable || set_bool(&changes, CKA_EXTRACTABLE, false)))
-        rv = km_make_call(session, &request, true /* on token */, CKR_KEY_HANDLE_INVALID, 1, &ret);
+        rv = km_key_creation_call(session, &request, true /* on token */, CKR_KEY_HANDLE_INVALID, 1, &ret);
 
     for (size_t i = 0; i < changes.n_attrs; i++)
         kmw__attr__free_unpacked(changes.attrs[i], NULL);
@@ -83,7 +83,7 @@ static CK_RV move_to_token(struct km_session *session, Kmw__Object *made, bool i
     return rv;
 }
 
-static CK_RV encapsulate(struct km_session *session, const struct km_make_key *with,
+static CK_RV encapsulate(struct km_session *session, const struct km_input_key *kem_key,
                          Kmw__Mechanism *param, Kmw__Template *template, bool is_on_token,
                          CK_BYTE *out, CK_ULONG *out_len, CK_OBJECT_HANDLE *ret)
 {
@@ -95,20 +95,20 @@ static CK_RV encapsulate(struct km_session *session, const struct km_make_key *w
     CK_RV rv = CKR_DEVICE_ERROR;
 
     KM_REQUIRE(!is_on_token || set_bool(template, CKA_TOKEN, false), CKR_HOST_MEMORY);
-    op.public_key = (Kmw__Key *)&with->key;
+    op.public_key = (Kmw__Key *)&kem_key->key;
     op.mechanism = param;
     op.template_ = template;
     request.op_case = KMW__REQUEST__OP_KEY_ENCAPSULATE;
     request.key_encapsulate = &op;
     KM_TRY(
-        km_remote_call(session->token, &request, KM_CALL_READ, KMW__REPLY__RESULT_OBJECTS, &reply));
+        km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS, &reply));
     if (reply->objects->n_objects == 1)
-        rv = km_hand_out(reply->objects->ciphertext.data, reply->objects->ciphertext.len, out,
+        rv = km_copy_out(reply->objects->ciphertext.data, reply->objects->ciphertext.len, out,
                          out_len);
     if (rv == CKR_OK && is_on_token)
         rv = move_to_token(session, reply->objects->objects[0], is_sensitive, is_extractable, ret);
     else if (rv == CKR_OK)
-        rv = km_remote_objects(session, reply, 1, &ret);
+        rv = km_remote_add_objects(session, reply, 1, &ret);
 
     km_reply_free(reply);
     return rv;
@@ -120,7 +120,7 @@ CK_RV C_EncapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
                        CK_ULONG_PTR pulCiphertextLen, CK_OBJECT_HANDLE_PTR phKey)
 {
     KM_SESSION(session, hSession);
-    struct km_make_key with = {0};
+    struct km_input_key kem_key = {0};
     const struct km_mech *mech = NULL;
     Kmw__Mechanism *param = NULL;
     Kmw__Template *template = NULL;
@@ -128,11 +128,11 @@ CK_RV C_EncapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     CK_RV rv;
 
     KM_REQUIRE(pulCiphertextLen && (pTemplate || ulAttributeCount == 0), CKR_ARGUMENTS_BAD);
-    KM_TRY(km_maker_mech(pMechanism, CKF_ENCAPSULATE, &mech));
+    KM_TRY(km_key_creation_mechanism(pMechanism, CKF_ENCAPSULATE, &mech));
     KM_TRY(km_mechanism_read(mech, pMechanism, &param));
-    rv = km_make_key_init(session, hPublicKey, CKR_KEY_HANDLE_INVALID, CKA_ENCAPSULATE, &with);
-    if (rv == CKR_OK && (!pCiphertext || *pulCiphertextLen < ciphertext_len(with.view))) {
-        rv = km_hand_out(NULL, ciphertext_len(with.view), pCiphertext, pulCiphertextLen);
+    rv = km_input_key_init(session, hPublicKey, CKR_KEY_HANDLE_INVALID, CKA_ENCAPSULATE, &kem_key);
+    if (rv == CKR_OK && (!pCiphertext || *pulCiphertextLen < ciphertext_len(kem_key.cached))) {
+        rv = km_copy_out(NULL, ciphertext_len(kem_key.cached), pCiphertext, pulCiphertextLen);
         goto out;
     }
 
@@ -141,15 +141,15 @@ CK_RV C_EncapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     if (rv == CKR_OK)
         template = km_template_from_ck(pTemplate, ulAttributeCount, &rv);
     if (rv == CKR_OK)
-        rv = km_make_place(session, template, &is_on_token);
+        rv = km_key_creation_check_destination(session, template, &is_on_token);
     if (rv == CKR_OK)
-        rv = encapsulate(session, &with, param, template, is_on_token, pCiphertext,
+        rv = encapsulate(session, &kem_key, param, template, is_on_token, pCiphertext,
                          pulCiphertextLen, phKey);
 
 out:
     if (template)
         kmw__template__free_unpacked(template, NULL);
-    km_make_key_fini(&with);
+    km_input_key_fini(&kem_key);
     kmw__mechanism__free_unpacked(param, NULL);
     return rv;
 }
@@ -160,7 +160,7 @@ CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
                        CK_OBJECT_HANDLE_PTR phKey)
 {
     KM_SESSION(session, hSession);
-    struct km_make_key with = {0};
+    struct km_input_key kem_key = {0};
     Kmw__KeyDecapsulate op = KMW__KEY_DECAPSULATE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     const struct km_mech *mech = NULL;
@@ -168,25 +168,25 @@ CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     CK_RV rv;
 
     KM_REQUIRE(phKey && pCiphertext && (pTemplate || ulAttributeCount == 0), CKR_ARGUMENTS_BAD);
-    KM_TRY(km_maker_mech(pMechanism, CKF_DECAPSULATE, &mech));
+    KM_TRY(km_key_creation_mechanism(pMechanism, CKF_DECAPSULATE, &mech));
     KM_REQUIRE(ulCiphertextLen <= KM_ATTR_VALUE_MAX, CKR_WRAPPED_KEY_LEN_RANGE);
     KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
-    rv = km_make_key_init(session, hPrivateKey, CKR_UNWRAPPING_KEY_HANDLE_INVALID, CKA_DECAPSULATE,
-                          &with);
+    rv = km_input_key_init(session, hPrivateKey, CKR_UNWRAPPING_KEY_HANDLE_INVALID, CKA_DECAPSULATE,
+                          &kem_key);
     if (rv == CKR_OK)
         op.template_ = km_template_from_ck(pTemplate, ulAttributeCount, &rv);
     if (rv == CKR_OK)
-        rv = km_make_place(session, op.template_, &is_on_token);
+        rv = km_key_creation_check_destination(session, op.template_, &is_on_token);
     if (rv == CKR_OK) {
-        op.private_key = &with.key;
+        op.private_key = &kem_key.key;
         op.ciphertext = km_bytes(pCiphertext, ulCiphertextLen);
         request.op_case = KMW__REQUEST__OP_KEY_DECAPSULATE;
         request.key_decapsulate = &op;
-        rv = km_make_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID, 1,
+        rv = km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID, 1,
                           &phKey);
     }
 
-    km_make_key_fini(&with);
+    km_input_key_fini(&kem_key);
     if (op.template_)
         kmw__template__free_unpacked(op.template_, NULL);
     kmw__mechanism__free_unpacked(op.mechanism, NULL);

@@ -15,16 +15,16 @@ static bool take_event(CK_SLOT_ID *ret)
 {
     bool is_found = false;
 
-    km_lock();
+    km_module_lock();
     for (size_t i = 0; i < km_process.n_tokens && !is_found; i++) {
-        struct km_token *token = km_process.tokens[i];
+        struct km_token_state *token = km_process.tokens[i];
         is_found = token->has_event;
         token->has_event = false;
         if (is_found)
             *ret = token->slot;
     }
 
-    km_unlock();
+    km_module_unlock();
     return is_found;
 }
 
@@ -37,7 +37,7 @@ CK_RV C_WaitForSlotEvent(CK_FLAGS flags, CK_SLOT_ID_PTR pSlot, CK_VOID_PTR pRese
     start = km_process_started();
 
     for (;;) {
-        CK_RV rv = km_token_refresh(0);
+        CK_RV rv = km_tokens_refresh(0);
         KM_REQUIRE(km_process_started() == start, CKR_CRYPTOKI_NOT_INITIALIZED);
         if (take_event(pSlot))
             return CKR_OK;

@@ -17,21 +17,21 @@
 
 #define PAGE_FIRST 16 /* most searches look for one object */
 
-struct collecting {
+struct collector {
     struct km_find *find;
     bool is_user, wants_aliases;
     CK_RV rv;
 };
 
-/* Under km_lock. */
-static void collect(struct km_object *object, void *arg)
+/* Under km_module_lock. */
+static void collect(struct km_object_entry *object, void *arg)
 {
-    struct collecting *c = arg;
+    struct collector *c = arg;
 
     if (c->rv != CKR_OK || (object->is_private && !c->is_user) ||
-        object->view->is_alias != c->wants_aliases)
+        object->cached->is_alias != c->wants_aliases)
         return;
-    if (km_session_object_matches(object->view->object, c->find->template))
+    if (km_session_object_matches(object->cached->object, c->find->template))
         c->rv = km_find_add(c->find, object->handle);
 }
 
@@ -46,13 +46,13 @@ static int compare_handles(const void *a, const void *b)
 static CK_RV add_session_objects(struct km_session *session, bool are_aliases)
 {
     struct km_find *find = &session->find;
-    struct collecting c = {.find = find, .wants_aliases = are_aliases, .rv = CKR_OK};
+    struct collector c = {.find = find, .wants_aliases = are_aliases, .rv = CKR_OK};
     size_t first = find->n_handles;
 
-    km_lock();
+    km_module_lock();
     c.is_user = session->token->login.user == CKU_USER;
-    km_object_each_of_session(session->token, collect, &c);
-    km_unlock();
+    km_object_entry_each_session_object(session->token, collect, &c);
+    km_module_unlock();
     if (find->n_handles > first + 1)
         qsort(find->handles + first, find->n_handles - first, sizeof(CK_OBJECT_HANDLE),
               compare_handles);
@@ -68,7 +68,7 @@ static CK_RV add_aliases(struct km_session *session)
 static CK_RV begin(struct km_session *session, const CK_ATTRIBUTE *attrs, CK_ULONG n)
 {
     struct km_find *find = &session->find;
-    const Kmw__Attr *place;
+    const Kmw__Attr *token_attr;
     bool is_on_token;
     CK_RV rv;
 
@@ -76,9 +76,9 @@ static CK_RV begin(struct km_session *session, const CK_ATTRIBUTE *attrs, CK_ULO
     if (!find->template)
         return rv;
 
-    place = km_attr_find(find->template->attrs, find->template->n_attrs, CKA_TOKEN);
-    is_on_token = place && place->value.data[0] != 0;
-    find->has_more_remote = !place || is_on_token;
+    token_attr = km_attr_find(find->template->attrs, find->template->n_attrs, CKA_TOKEN);
+    is_on_token = token_attr && token_attr->value.data[0] != 0;
+    find->has_more_remote = !token_attr || is_on_token;
     find->page = PAGE_FIRST;
     find->has_aliases = is_on_token;
     KM_TRY(km_fixed_objects_find(session->token, find));
@@ -108,19 +108,19 @@ static CK_RV take_page(struct km_session *session, Kmw__Reply *reply)
 
     for (size_t i = 0; i < page->n_objects; i++) {
         Kmw__Object *object = page->objects[i];
-        struct km_view *view;
+        struct km_cached_object *cached;
         CK_OBJECT_HANDLE handle;
 
         KM_REQUIRE(object->id.len == KM_ID_LEN, CKR_DEVICE_ERROR);
         memcpy(find->after, object->id.data, KM_ID_LEN);
         find->has_after = true;
         page->objects[i] = NULL;
-        view = km_view_new(object, reply->token_version);
-        KM_REQUIRE(view, CKR_HOST_MEMORY);
-        km_lock();
-        handle = km_object_put(session->token, 0, view);
-        km_unlock();
-        km_view_unref(view);
+        cached = km_cached_object_new(object, reply->token_version);
+        KM_REQUIRE(cached, CKR_HOST_MEMORY);
+        km_module_lock();
+        handle = km_object_entry_put(session->token, 0, cached);
+        km_module_unlock();
+        km_cached_object_unref(cached);
         KM_REQUIRE(handle != CK_INVALID_HANDLE, CKR_HOST_MEMORY);
         KM_TRY(km_find_add(find, handle));
     }
@@ -143,8 +143,8 @@ static CK_RV fetch(struct km_session *session)
     request.op_case = KMW__REQUEST__OP_OBJECT_FIND;
     request.object_find = &op;
     KM_TRY(
-        km_remote_call(session->token, &request, KM_CALL_READ, KMW__REPLY__RESULT_OBJECTS, &reply));
-    find->n_handles = find->n_given = 0; /* all of them were handed out */
+        km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS, &reply));
+    find->n_handles = find->n_returned = 0; /* all of them were handed out */
     rv = take_page(session, reply);
     km_reply_free(reply);
     if (find->page < KM_FIND_PAGE_MAX)
@@ -164,7 +164,7 @@ CK_RV C_FindObjects(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE_PTR phObject,
     KM_REQUIRE(pulObjectCount && (phObject || ulMaxObjectCount == 0), CKR_ARGUMENTS_BAD);
 
     while (n < ulMaxObjectCount) {
-        if (find->n_given == find->n_handles) {
+        if (find->n_returned == find->n_handles) {
             if (!find->has_more_remote && find->has_aliases)
                 break;
 
@@ -174,7 +174,7 @@ CK_RV C_FindObjects(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE_PTR phObject,
             continue;
         }
 
-        phObject[n++] = find->handles[find->n_given++];
+        phObject[n++] = find->handles[find->n_returned++];
     }
 
     *pulObjectCount = n;

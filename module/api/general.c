@@ -79,7 +79,7 @@ CK_RV C_GetInterfaceList(CK_INTERFACE_PTR pInterfacesList, CK_ULONG_PTR pulCount
     return CKR_OK;
 }
 
-static bool is_asked_for(const CK_INTERFACE *interface, const CK_UTF8CHAR *name,
+static bool interface_matches(const CK_INTERFACE *interface, const CK_UTF8CHAR *name,
                          const CK_VERSION *version, CK_FLAGS flags)
 {
     const CK_VERSION *own = interface->pFunctionList;
@@ -94,7 +94,7 @@ CK_RV C_GetInterface(CK_UTF8CHAR_PTR pInterfaceName, CK_VERSION *pVersion,
 {
     KM_REQUIRE(ppInterface, CKR_ARGUMENTS_BAD);
     for (size_t i = 0; i < N_INTERFACES; i++) {
-        if (is_asked_for(&interfaces[i], pInterfaceName, pVersion, flags)) {
+        if (interface_matches(&interfaces[i], pInterfaceName, pVersion, flags)) {
             *ppInterface = &interfaces[i];
             return CKR_OK;
         }

@@ -45,17 +45,17 @@ CK_RV C_GenerateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATT
     if (!op.template_)
         goto out;
 
-    rv = km_object_may_write(session, is_on_token(op.template_));
+    rv = km_session_check_writable(session, is_on_token(op.template_));
     if (rv != CKR_OK)
         goto out;
 
     request.op_case = KMW__REQUEST__OP_KEY_GENERATE;
     request.key_generate = &op;
     rv = km_remote_call(session->token, &request,
-                        is_on_token(op.template_) ? KM_CALL_CHANGE : KM_CALL_READ,
+                        is_on_token(op.template_) ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
                         KMW__REPLY__RESULT_OBJECTS, &reply);
     if (rv == CKR_OK)
-        rv = km_remote_objects(session, reply, 1, (CK_OBJECT_HANDLE *[]){phKey});
+        rv = km_remote_add_objects(session, reply, 1, (CK_OBJECT_HANDLE *[]){phKey});
 
     km_reply_free(reply);
 
@@ -75,12 +75,12 @@ static CK_RV generate_pair(struct km_session *session, Kmw__KeyPairGenerate *op,
     Kmw__Reply *reply = NULL;
     CK_RV rv;
 
-    KM_TRY(km_object_may_write(session, is_change));
+    KM_TRY(km_session_check_writable(session, is_change));
     request.op_case = KMW__REQUEST__OP_KEY_PAIR_GENERATE;
     request.key_pair_generate = op;
-    KM_TRY(km_remote_call(session->token, &request, is_change ? KM_CALL_CHANGE : KM_CALL_READ,
+    KM_TRY(km_remote_call(session->token, &request, is_change ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
                           KMW__REPLY__RESULT_OBJECTS, &reply));
-    rv = km_remote_objects(session, reply, 2, (CK_OBJECT_HANDLE *[]){ret_public, ret_private});
+    rv = km_remote_add_objects(session, reply, 2, (CK_OBJECT_HANDLE *[]){ret_public, ret_private});
     km_reply_free(reply);
     return rv;
 }

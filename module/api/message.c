@@ -13,19 +13,19 @@
 
 static bool is_encrypting(const struct km_operation *op)
 {
-    return km_operation_deed(op) == KM_OP_ENCRYPT;
+    return km_operation_base_kind(op) == KM_OP_ENCRYPT;
 }
 
 /* CCM's text is as long as was announced. */
 static CK_RV check_len(const struct km_operation *op, size_t announced, size_t len)
 {
-    bool is_good = len <= KM_BUFFERED_MAX && (op->mech->scheme != KM_MS_CCM || len == announced);
+    bool is_valid = len <= KM_BUFFERED_MAX && (op->mech->scheme != KM_MS_CCM || len == announced);
 
-    return is_good ? CKR_OK : km_cipher_len_range(op);
+    return is_valid ? CKR_OK : km_cipher_length_error(op);
 }
 
-/* One message. `in` without tag; op->param has the IV. The program has room for as many bytes. */
-static CK_RV work(struct km_session *session, struct km_operation *op,
+/* One message. `in` without tag; op->param has the IV. The program has capacity for as many bytes. */
+static CK_RV process_message(struct km_session *session, struct km_operation *op,
                   const struct km_message_param *param, const CK_BYTE *in, size_t len, CK_BYTE *out,
                   CK_ULONG *out_len)
 {
@@ -44,7 +44,7 @@ static CK_RV work(struct km_session *session, struct km_operation *op,
     if (rv == CKR_OK && is_encrypting(op))
         memcpy(param->tag, reply->use->data.data + len, param->tag_len);
     if (rv == CKR_OK)
-        rv = km_hand_out(reply->use->data.data, len, out, out_len);
+        rv = km_copy_out(reply->use->data.data, len, out, out_len);
     if (reply && reply->use && reply->use->data.data)
         km_wipe(reply->use->data.data, reply->use->data.len);
 
@@ -67,13 +67,13 @@ static CK_RV leave_message(struct km_operation *op, CK_RV rv)
 static CK_RV begin_message(struct km_operation *op, const struct km_message_param *param,
                            const CK_BYTE *aad, CK_ULONG aad_len)
 {
-    KM_TRY(km_message_param_use(op, param, is_encrypting(op), aad, aad_len, &op->param));
+    KM_TRY(km_message_param_to_wire(op, param, is_encrypting(op), aad, aad_len, &op->param));
     if (is_encrypting(op))
         memcpy(param->iv, op->param->iv.data, param->iv_len);
     return CKR_OK;
 }
 
-static CK_RV whole(struct km_session *session, struct km_operation *op, void *param,
+static CK_RV process_single_part(struct km_session *session, struct km_operation *op, void *param,
                    CK_ULONG param_len, const CK_BYTE *aad, CK_ULONG aad_len, const CK_BYTE *in,
                    CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
 {
@@ -87,11 +87,11 @@ static CK_RV whole(struct km_session *session, struct km_operation *op, void *pa
     KM_TRY(km_message_param_read(op, param, param_len, &given));
     KM_TRY(check_len(op, given.data_len, in_len));
     if (!out || *out_len < in_len)
-        return km_hand_out(NULL, in_len, out, out_len);
+        return km_copy_out(NULL, in_len, out, out_len);
 
     rv = begin_message(op, &given, aad, aad_len);
     if (rv == CKR_OK)
-        rv = work(session, op, &given, in, in_len, out, out_len);
+        rv = process_message(session, op, &given, in, in_len, out, out_len);
     return leave_message(op, rv);
 }
 
@@ -108,7 +108,7 @@ static CK_RV begin(struct km_operation *op, void *param, CK_ULONG param_len, con
     return CKR_OK;
 }
 
-/* The last part. Where there is no room, nothing has happened. */
+/* The last part. Where there is no capacity, nothing has happened. */
 static CK_RV finish(struct km_session *session, struct km_operation *op,
                     const struct km_message_param *param, const CK_BYTE *in, CK_ULONG in_len,
                     CK_BYTE *out, CK_ULONG *out_len)
@@ -117,7 +117,7 @@ static CK_RV finish(struct km_session *session, struct km_operation *op,
 
     KM_REQUIRE(param->tag_len * 8 == op->param->tag_bits, CKR_MECHANISM_PARAM_INVALID);
     KM_TRY(km_buffer_add(&op->text, in, in_len, KM_BUFFERED_MAX));
-    return work(session, op, param, op->text.data, len, out, out_len);
+    return process_message(session, op, param, op->text.data, len, out, out_len);
 }
 
 static CK_RV next(struct km_session *session, struct km_operation *op, void *param,
@@ -133,18 +133,18 @@ static CK_RV next(struct km_session *session, struct km_operation *op, void *par
         return leave_message(op, rv);
     if (!is_last) {
         rv = !out ? CKR_OK : km_buffer_add(&op->text, in, in_len, KM_BUFFERED_MAX);
-        rv = rv == CKR_DATA_LEN_RANGE ? km_cipher_len_range(op) : rv;
+        rv = rv == CKR_DATA_LEN_RANGE ? km_cipher_length_error(op) : rv;
         *out_len = 0; /* it all comes with the last part */
         return rv == CKR_OK ? rv : leave_message(op, rv);
     }
 
     rv = km_message_param_read(op, param, param_len, &given);
     if (rv == CKR_OK && in_len > KM_BUFFERED_MAX) /* the sum must not wrap */
-        rv = km_cipher_len_range(op);
+        rv = km_cipher_length_error(op);
     if (rv == CKR_OK)
         rv = check_len(op, op->param->data_len, op->text.len + in_len);
     if (rv == CKR_OK && (!out || *out_len < op->text.len + in_len))
-        return km_hand_out(NULL, op->text.len + in_len, out, out_len);
+        return km_copy_out(NULL, op->text.len + in_len, out, out_len);
     if (rv == CKR_OK)
         rv = finish(session, op, &given, in, in_len, out, out_len);
     return leave_message(op, rv);
@@ -172,7 +172,7 @@ CK_RV C_EncryptMessage(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_UL
                        CK_ULONG_PTR pulCiphertextLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_ENCRYPT);
-    return whole(session, op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen,
+    return process_single_part(session, op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen,
                  pPlaintext, ulPlaintextLen, pCiphertext, pulCiphertextLen);
 }
 
@@ -215,7 +215,7 @@ CK_RV C_DecryptMessage(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_UL
                        CK_ULONG_PTR pulPlaintextLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_DECRYPT);
-    return whole(session, op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen,
+    return process_single_part(session, op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen,
                  pCiphertext, ulCiphertextLen, pPlaintext, pulPlaintextLen);
 }
 

@@ -158,16 +158,16 @@ static CK_RV generate(struct km_operation *op, const struct km_message_param *pa
 {
     size_t len = param->iv_len;
     size_t bits = len * 8 - param->fixed_bits;
-    uint8_t fresh[IV_MAX];
+    uint8_t generated[IV_MAX];
 
     switch (param->generator) {
     case CKG_GENERATE:
     case CKG_GENERATE_RANDOM:
         KM_REQUIRE(bits >= RANDOM_BITS_MIN, CKR_MECHANISM_PARAM_INVALID);
-        KM_REQUIRE(km_local_random(fresh, len), CKR_FUNCTION_FAILED);
+        KM_REQUIRE(km_local_random(generated, len), CKR_FUNCTION_FAILED);
         break;
     case CKG_GENERATE_COUNTER:
-        KM_TRY(next_count(op, fresh, len, bits));
+        KM_TRY(next_count(op, generated, len, bits));
         break;
     case CKG_GENERATE_COUNTER_XOR:
         return xor_count(op, iv, len, bits);
@@ -175,7 +175,7 @@ static CK_RV generate(struct km_operation *op, const struct km_message_param *pa
         return CKR_MECHANISM_PARAM_INVALID;
     }
 
-    put_tail(iv, fresh, len, bits);
+    put_tail(iv, generated, len, bits);
     return CKR_OK;
 }
 
@@ -190,11 +190,11 @@ static bool copy_bytes(ProtobufCBinaryData *to, const void *data, size_t len)
     return true;
 }
 
-CK_RV km_message_param_use(struct km_operation *op, const struct km_message_param *param,
+CK_RV km_message_param_to_wire(struct km_operation *op, const struct km_message_param *param,
                            bool is_encrypting, const CK_BYTE *aad, CK_ULONG aad_len,
                            Kmw__Mechanism **ret)
 {
-    Kmw__Mechanism *made;
+    Kmw__Mechanism *mechanism;
     uint8_t iv[IV_MAX];
 
     KM_REQUIRE_BYTES(aad, aad_len);
@@ -205,17 +205,17 @@ CK_RV km_message_param_use(struct km_operation *op, const struct km_message_para
         KM_TRY(generate(op, param, iv));
     }
 
-    made = malloc(sizeof(*made));
-    KM_REQUIRE(made, CKR_HOST_MEMORY);
-    kmw__mechanism__init(made);
-    made->type = op->mech->type;
-    made->tag_bits = (uint32_t)param->tag_len * 8;
-    made->data_len = param->data_len;
-    if (!copy_bytes(&made->iv, iv, param->iv_len) || !copy_bytes(&made->aad, aad, aad_len)) {
-        kmw__mechanism__free_unpacked(made, NULL);
+    mechanism = malloc(sizeof(*mechanism));
+    KM_REQUIRE(mechanism, CKR_HOST_MEMORY);
+    kmw__mechanism__init(mechanism);
+    mechanism->type = op->mech->type;
+    mechanism->tag_bits = (uint32_t)param->tag_len * 8;
+    mechanism->data_len = param->data_len;
+    if (!copy_bytes(&mechanism->iv, iv, param->iv_len) || !copy_bytes(&mechanism->aad, aad, aad_len)) {
+        kmw__mechanism__free_unpacked(mechanism, NULL);
         return CKR_HOST_MEMORY;
     }
 
-    *ret = made;
+    *ret = mechanism;
     return CKR_OK;
 }

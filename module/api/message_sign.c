@@ -48,7 +48,7 @@ static CK_RV end(struct km_operation *op)
 
 /* --- signing --- */
 
-/* The message's end; a size query and too little room leave everything as it was. */
+/* The message's end; a size query and too little capacity leave everything as it was. */
 static CK_RV sign(struct km_session *session, struct km_operation *op, const CK_BYTE *data,
                   CK_ULONG len, CK_BYTE *out, CK_ULONG *out_len)
 {

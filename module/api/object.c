@@ -13,7 +13,7 @@
 
 #include "common/pkcs11/attr.h"
 
-CK_RV km_object_may_write(const struct km_session *session, bool is_on_token)
+CK_RV km_session_check_writable(const struct km_session *session, bool is_on_token)
 {
     KM_REQUIRE(!is_on_token || (session->flags & CKF_RW_SESSION), CKR_SESSION_READ_ONLY);
     return CKR_OK;
@@ -21,22 +21,22 @@ CK_RV km_object_may_write(const struct km_session *session, bool is_on_token)
 
 /* Gives the module's own new object a handle; takes over `object`. `origin` is the key that it is
  * an alias of, or NULL. */
-static CK_RV keep(struct km_session *session, Kmw__Object *object, const struct km_view *origin,
+static CK_RV add_local_object(struct km_session *session, Kmw__Object *object, const struct km_cached_object *origin,
                   CK_OBJECT_HANDLE *ret)
 {
-    struct km_view *view = origin ? km_view_new_alias(object, origin) : km_view_new(object, 0);
+    struct km_cached_object *cached = origin ? km_cached_object_new_alias(object, origin) : km_cached_object_new(object, 0);
 
-    KM_REQUIRE(view, CKR_HOST_MEMORY);
-    if (view->is_private && km_login_user(session->token) != CKU_USER) {
-        km_view_unref(view);
+    KM_REQUIRE(cached, CKR_HOST_MEMORY);
+    if (cached->is_private && km_login_user(session->token) != CKU_USER) {
+        km_cached_object_unref(cached);
         return CKR_USER_NOT_LOGGED_IN;
     }
 
-    km_lock();
+    km_module_lock();
     session->has_objects = true;
-    *ret = km_object_put(session->token, session->handle, view);
-    km_unlock();
-    km_view_unref(view);
+    *ret = km_object_entry_put(session->token, session->handle, cached);
+    km_module_unlock();
+    km_cached_object_unref(cached);
     return *ret != CK_INVALID_HANDLE ? CKR_OK : CKR_HOST_MEMORY;
 }
 
@@ -49,13 +49,13 @@ static CK_RV create_remote(struct km_session *session, Kmw__Template *template,
     Kmw__Reply *reply = NULL;
     CK_RV rv;
 
-    KM_TRY(km_object_may_write(session, is_on_token));
+    KM_TRY(km_session_check_writable(session, is_on_token));
     op.template_ = template;
     request.op_case = KMW__REQUEST__OP_OBJECT_CREATE;
     request.object_create = &op;
-    KM_TRY(km_remote_call(session->token, &request, is_on_token ? KM_CALL_CHANGE : KM_CALL_READ,
+    KM_TRY(km_remote_call(session->token, &request, is_on_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
                           KMW__REPLY__RESULT_OBJECTS, &reply));
-    rv = km_remote_objects(session, reply, 1, &ret);
+    rv = km_remote_add_objects(session, reply, 1, &ret);
     km_reply_free(reply);
     return rv;
 }
@@ -72,10 +72,10 @@ CK_RV C_CreateObject(CK_SESSION_HANDLE hSession, CK_ATTRIBUTE *pTemplate, CK_ULO
     template = km_template_from_ck(pTemplate, ulCount, &rv);
     if (!template)
         return rv;
-    if (km_session_object_is_ours(template)) {
+    if (km_session_object_is_local(template)) {
         rv = km_session_object_new(template, km_login_user(session->token) == CKU_SO, &object);
         if (rv == CKR_OK)
-            rv = keep(session, object, NULL, phObject);
+            rv = add_local_object(session, object, NULL, phObject);
     } else {
         rv = create_remote(session, template, phObject);
     }
@@ -86,7 +86,7 @@ CK_RV C_CreateObject(CK_SESSION_HANDLE hSession, CK_ATTRIBUTE *pTemplate, CK_ULO
 
 /* --- copies --- */
 
-static CK_RV copy_remote(struct km_session *session, const struct km_view *source,
+static CK_RV copy_remote(struct km_session *session, const struct km_cached_object *source,
                          Kmw__Template *template, bool is_on_token, CK_OBJECT_HANDLE *ret)
 {
     Kmw__Key key = km_remote_key(source);
@@ -99,14 +99,14 @@ static CK_RV copy_remote(struct km_session *session, const struct km_view *sourc
     op.template_ = template;
     request.op_case = KMW__REQUEST__OP_OBJECT_COPY;
     request.object_copy = &op;
-    KM_TRY(km_remote_call(session->token, &request, is_on_token ? KM_CALL_CHANGE : KM_CALL_READ,
+    KM_TRY(km_remote_call(session->token, &request, is_on_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
                           KMW__REPLY__RESULT_OBJECTS, &reply));
-    rv = km_remote_objects(session, reply, 1, &ret);
+    rv = km_remote_add_objects(session, reply, 1, &ret);
     km_reply_free(reply);
     return rv;
 }
 
-static CK_RV copy_ours_to_token(struct km_session *session, const struct km_view *source,
+static CK_RV copy_local_to_token(struct km_session *session, const struct km_cached_object *source,
                                 const Kmw__Template *template, CK_OBJECT_HANDLE *ret)
 {
     Kmw__Template *whole = NULL;
@@ -120,7 +120,7 @@ static CK_RV copy_ours_to_token(struct km_session *session, const struct km_view
 
 /* Into a session object of the module's own. The value of private data on the token is in its seal.
  */
-static CK_RV copy_to_ours(struct km_session *session, const struct km_view *source,
+static CK_RV copy_to_local(struct km_session *session, const struct km_cached_object *source,
                           const Kmw__Template *template, CK_OBJECT_HANDLE *ret)
 {
     bool is_sealed = source->is_token && source->is_private && source->class == CKO_DATA;
@@ -130,12 +130,12 @@ static CK_RV copy_to_ours(struct km_session *session, const struct km_view *sour
     CK_RV rv;
 
     if (is_sealed)
-        KM_TRY(km_remote_reveal(session, source, &reply));
+        KM_TRY(km_remote_get_secrets(session, source, &reply));
     rv = km_session_object_copy(is_sealed ? reply->objects->objects[0] : source->object, template,
                                 is_so, &object);
     if (reply)
         km_reply_free_secret(reply);
-    return rv == CKR_OK ? keep(session, object, NULL, ret) : rv;
+    return rv == CKR_OK ? add_local_object(session, object, NULL, ret) : rv;
 }
 
 /* A session copy of a sensitive token key is an alias: a handle and attributes of its own, while
@@ -143,7 +143,7 @@ static CK_RV copy_to_ours(struct km_session *session, const struct km_view *sour
  * travels, and none is made. OpenSSL's provider asks for such a copy in every process; a refusal
  * stays in OpenSSL's error queue there, and the first TLS handshake of the process fails of it.
  * What would make the copy another key than the original is refused. */
-static CK_RV copy_as_alias(struct km_session *session, const struct km_view *source,
+static CK_RV copy_as_alias(struct km_session *session, const struct km_cached_object *source,
                            Kmw__Template *template, CK_OBJECT_HANDLE *ret)
 {
     Kmw__Object *object = NULL;
@@ -157,10 +157,10 @@ static CK_RV copy_as_alias(struct km_session *session, const struct km_view *sou
 
     KM_TRY(km_session_object_copy(source->object, template, km_login_user(session->token) == CKU_SO,
                                   &object));
-    return keep(session, object, source, ret);
+    return add_local_object(session, object, source, ret);
 }
 
-static CK_RV copy(struct km_session *session, const struct km_view *source, Kmw__Template *template,
+static CK_RV copy(struct km_session *session, const struct km_cached_object *source, Kmw__Template *template,
                   CK_OBJECT_HANDLE *ret)
 {
     Kmw__Attr **attrs = source->object->attrs;
@@ -169,53 +169,53 @@ static CK_RV copy(struct km_session *session, const struct km_view *source, Kmw_
         km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, source->is_token);
     bool has_secret = source->class == CKO_PRIVATE_KEY || source->class == CKO_SECRET_KEY;
 
-    KM_REQUIRE(!km_fixed_object_is(source), CKR_ACTION_PROHIBITED);
-    KM_TRY(km_object_may_write(session, is_on_token));
+    KM_REQUIRE(!km_is_fixed_object(source), CKR_ACTION_PROHIBITED);
+    KM_TRY(km_session_check_writable(session, is_on_token));
     if (has_secret && !is_on_token &&
         (source->is_alias || (source->is_token && km_attr_bool(attrs, n, CKA_SENSITIVE, true))))
         return copy_as_alias(session, source, template, ret);
     if (has_secret || (source->is_token && is_on_token))
         return copy_remote(session, source, template, is_on_token, ret);
     if (is_on_token)
-        return copy_ours_to_token(session, source, template, ret);
+        return copy_local_to_token(session, source, template, ret);
 
-    return copy_to_ours(session, source, template, ret);
+    return copy_to_local(session, source, template, ret);
 }
 
 CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTRIBUTE *pTemplate,
                    CK_ULONG ulCount, CK_OBJECT_HANDLE_PTR phNewObject)
 {
     KM_SESSION(session, hSession);
-    struct km_view *source = NULL;
+    struct km_cached_object *source = NULL;
     Kmw__Template *template;
     CK_RV rv;
 
     KM_REQUIRE(phNewObject, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_remote_view(session, hObject, true /* stale: a server checks again */, &source));
+    KM_TRY(km_remote_get_object(session, hObject, true /* stale: a server checks again */, &source));
     template = km_template_from_ck(pTemplate, ulCount, &rv);
     if (template) {
         rv = copy(session, source, template, phNewObject);
         kmw__template__free_unpacked(template, NULL);
     }
 
-    km_view_unref(source);
+    km_cached_object_unref(source);
     return rv;
 }
 
 /* --- destroying, size --- */
 
-static CK_RV destroy_remote(struct km_session *session, const struct km_view *view)
+static CK_RV destroy_remote(struct km_session *session, const struct km_cached_object *cached)
 {
     Kmw__ObjectDestroy op = KMW__OBJECT_DESTROY__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
 
-    KM_TRY(km_object_may_write(session, true));
-    op.id = view->object->id;
+    KM_TRY(km_session_check_writable(session, true));
+    op.id = cached->object->id;
     request.op_case = KMW__REQUEST__OP_OBJECT_DESTROY;
     request.object_destroy = &op;
     KM_TRY(
-        km_remote_call(session->token, &request, KM_CALL_CHANGE, KMW__REPLY__RESULT_DONE, &reply));
+        km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE, &reply));
     km_reply_free(reply);
     return CKR_OK;
 }
@@ -223,37 +223,37 @@ static CK_RV destroy_remote(struct km_session *session, const struct km_view *vi
 CK_RV C_DestroyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject)
 {
     KM_SESSION(session, hSession);
-    struct km_view *view = NULL;
-    struct km_object *object;
+    struct km_cached_object *cached = NULL;
+    struct km_object_entry *object;
     CK_RV rv = CKR_OK;
 
-    KM_TRY(km_remote_view(session, hObject, true /* stale: a server checks again */, &view));
-    if (view->is_token && !km_fixed_object_is(view))
-        rv = destroy_remote(session, view);
-    else if (!km_attr_bool(view->object->attrs, view->object->n_attrs, CKA_DESTROYABLE, true))
+    KM_TRY(km_remote_get_object(session, hObject, true /* stale: a server checks again */, &cached));
+    if (cached->is_token && !km_is_fixed_object(cached))
+        rv = destroy_remote(session, cached);
+    else if (!km_attr_bool(cached->object->attrs, cached->object->n_attrs, CKA_DESTROYABLE, true))
         rv = CKR_ACTION_PROHIBITED;
 
-    km_view_unref(view);
+    km_cached_object_unref(cached);
     if (rv != CKR_OK && rv != CKR_OBJECT_HANDLE_INVALID)
         return rv;
 
-    km_lock();
-    object = km_object_get(hObject);
+    km_module_lock();
+    object = km_object_entry_get(hObject);
     if (object)
-        km_object_drop(object);
+        km_object_entry_drop(object);
 
-    km_unlock();
+    km_module_unlock();
     return rv;
 }
 
 CK_RV C_GetObjectSize(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ULONG_PTR pulSize)
 {
     KM_SESSION(session, hSession);
-    struct km_view *view = NULL;
+    struct km_cached_object *cached = NULL;
 
     KM_REQUIRE(pulSize, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_remote_view(session, hObject, false /* stale */, &view));
-    *pulSize = kmw__object__get_packed_size(view->object);
-    km_view_unref(view);
+    KM_TRY(km_remote_get_object(session, hObject, false /* stale */, &cached));
+    *pulSize = kmw__object__get_packed_size(cached->object);
+    km_cached_object_unref(cached);
     return CKR_OK;
 }

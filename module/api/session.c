@@ -5,7 +5,7 @@
  */
 #include "module/api/guard.h"
 
-static CK_RV open_session(struct km_token *token, CK_FLAGS flags, CK_SESSION_HANDLE *ret)
+static CK_RV open_session(struct km_token_state *token, CK_FLAGS flags, CK_SESSION_HANDLE *ret)
 {
     struct km_session *session;
 
@@ -21,7 +21,7 @@ static CK_RV open_session(struct km_token *token, CK_FLAGS flags, CK_SESSION_HAN
 CK_RV C_OpenSession(CK_SLOT_ID slotID, CK_FLAGS flags, CK_VOID_PTR pApplication, CK_NOTIFY Notify,
                     CK_SESSION_HANDLE_PTR phSession)
 {
-    struct km_token *token = NULL;
+    struct km_token_state *token = NULL;
     CK_RV rv;
 
     KM_ENTER();
@@ -31,13 +31,13 @@ CK_RV C_OpenSession(CK_SLOT_ID slotID, CK_FLAGS flags, CK_VOID_PTR pApplication,
     KM_REQUIRE(phSession, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(flags & CKF_SERIAL_SESSION, CKR_SESSION_PARALLEL_NOT_SUPPORTED);
     KM_REQUIRE(!(flags & CKF_ASYNC_SESSION), CKR_SESSION_ASYNC_NOT_SUPPORTED);
-    KM_TRY(km_token_get(slotID, &token));
+    KM_TRY(km_tokens_get(slotID, &token));
     if (token->is_free) /* it may have become a token meanwhile */
-        KM_TRY(km_token_refresh(0));
+        KM_TRY(km_tokens_refresh(0));
 
-    km_lock();
+    km_module_lock();
     rv = open_session(token, flags, phSession);
-    km_unlock();
+    km_module_unlock();
     return rv;
 }
 
@@ -46,24 +46,24 @@ CK_RV C_CloseSession(CK_SESSION_HANDLE hSession)
     struct km_session *session;
 
     KM_ENTER();
-    km_lock();
+    km_module_lock();
     session = km_session_get(hSession);
     if (session)
         km_session_close(session);
 
-    km_unlock();
+    km_module_unlock();
     return session ? CKR_OK : CKR_SESSION_HANDLE_INVALID;
 }
 
 CK_RV C_CloseAllSessions(CK_SLOT_ID slotID)
 {
-    struct km_token *token = NULL;
+    struct km_token_state *token = NULL;
 
     KM_ENTER();
-    KM_TRY(km_token_get(slotID, &token));
-    km_lock();
+    KM_TRY(km_tokens_get(slotID, &token));
+    km_module_lock();
     km_session_close_all(token);
-    km_unlock();
+    km_module_unlock();
     return CKR_OK;
 }
 
@@ -71,13 +71,13 @@ CK_RV C_GetSessionInfo(CK_SESSION_HANDLE hSession, CK_SESSION_INFO *pInfo)
 {
     KM_SESSION(session, hSession);
     KM_REQUIRE(pInfo, CKR_ARGUMENTS_BAD);
-    km_lock();
+    km_module_lock();
     *pInfo = (CK_SESSION_INFO){
         .slotID = session->token->slot,
         .state = km_session_state(session),
         .flags = session->flags,
     };
-    km_unlock();
+    km_module_unlock();
     return CKR_OK;
 }
 

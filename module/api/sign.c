@@ -2,7 +2,7 @@
  *
  * Signing and MACing functions (PKCS#11 v3.2 5.13). The message is hashed here where the mechanism
  * hashes, and one request carries the hash (or the message: raw mechanisms, HMAC) to the key. A
- * signature's length follows from the key, so that it is asked for room before it is made.
+ * signature's length follows from the key, so that it is asked for capacity before it is made.
  */
 #include "module/api/sign.h"
 
@@ -10,8 +10,8 @@
 #include "module/core/local.h"
 #include "module/core/remote.h"
 
-/* Signs what was added. The program has room. */
-static CK_RV make(struct km_session *session, struct km_operation *op, CK_BYTE *out,
+/* Signs what was added. The program has capacity. */
+static CK_RV sign_accumulated(struct km_session *session, struct km_operation *op, CK_BYTE *out,
                   CK_ULONG *out_len)
 {
     uint8_t hash[EVP_MAX_MD_SIZE];
@@ -24,7 +24,7 @@ static CK_RV make(struct km_session *session, struct km_operation *op, CK_BYTE *
     KM_TRY(km_remote_use(session, op, data, len, op->digest != NULL, false /* part */, NULL, 0,
                          &reply));
     rv = reply->use->data.len == km_local_block_len(op)
-             ? km_hand_out(reply->use->data.data, reply->use->data.len, out, out_len)
+             ? km_copy_out(reply->use->data.data, reply->use->data.len, out, out_len)
              : CKR_DEVICE_ERROR;
     km_reply_free(reply);
     return rv;
@@ -36,10 +36,10 @@ CK_RV km_sign_finish(struct km_session *session, struct km_operation *op, const 
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_REQUIRE_BYTES(data, len);
     if (!out || *out_len < km_local_block_len(op))
-        return km_hand_out(NULL, km_local_block_len(op), out, out_len);
+        return km_copy_out(NULL, km_local_block_len(op), out, out_len);
 
     KM_TRY(km_message_add(op, data, len));
-    return make(session, op, out, out_len);
+    return sign_accumulated(session, op, out, out_len);
 }
 
 static CK_RV sign_once(struct km_session *session, struct km_operation *op, const CK_BYTE *data,
@@ -49,7 +49,7 @@ static CK_RV sign_once(struct km_session *session, struct km_operation *op, cons
 
     if (!op->is_multipart)
         rv = km_sign_finish(session, op, data, len, out, out_len);
-    return km_operation_settle(op, rv, !out);
+    return km_operation_complete_call(op, rv, !out);
 }
 
 CK_RV C_SignInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hKey)
@@ -74,7 +74,7 @@ CK_RV C_SignUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pPart, CK_ULONG ulPar
 CK_RV C_SignFinal(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pSignature, CK_ULONG_PTR pulSignatureLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_SIGN);
-    return km_operation_settle(
+    return km_operation_complete_call(
         op, km_sign_finish(session, op, NULL, 0, pSignature, pulSignatureLen), !pSignature);
 }
 

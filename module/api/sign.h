@@ -9,7 +9,7 @@
 
 #include "module/core/handle.h"
 
-/* Adds `data` and signs everything. Where `out` has no room, or is NULL, nothing is added and
+/* Adds `data` and signs everything. Where `out` has no capacity, or is NULL, nothing is added and
  * `*out_len` tells the length. */
 CK_RV km_sign_finish(struct km_session *session, struct km_operation *op, const CK_BYTE *data,
                      CK_ULONG len, CK_BYTE *out, CK_ULONG *out_len);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Slots and tokens (PKCS#11 v2.40 5.5, first half): what the servers said in their newest list. A
+ * Slots and tokens (PKCS#11 v2.40 5.5, first key_class): what the servers said in their newest list. A
  * slot's number is the server's, so it is the same everywhere and for ever.
  */
 #include "module/api/guard.h"
@@ -19,35 +19,35 @@
 CK_RV C_GetSlotList(CK_BBOOL tokenPresent, CK_SLOT_ID_PTR pSlotList, CK_ULONG_PTR pulCount)
 {
     CK_ULONG n = 0;
-    CK_ULONG room;
+    CK_ULONG capacity;
 
     KM_ENTER();
     (void)tokenPresent; /* there is one in every slot */
     KM_REQUIRE(pulCount, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_token_refresh(!pSlotList ? 0 : LIST_AGE_MS));
-    room = *pulCount;
-    km_lock();
+    KM_TRY(km_tokens_refresh(!pSlotList ? 0 : LIST_AGE_MS));
+    capacity = *pulCount;
+    km_module_lock();
 
     for (size_t i = 0; i < km_process.n_tokens; i++) {
         if (!km_process.tokens[i]->is_listed)
             continue;
-        if (pSlotList && n < room)
+        if (pSlotList && n < capacity)
             pSlotList[n] = km_process.tokens[i]->slot;
         n++;
     }
 
-    km_unlock();
+    km_module_unlock();
     *pulCount = n;
-    return pSlotList && room < n ? CKR_BUFFER_TOO_SMALL : CKR_OK;
+    return pSlotList && capacity < n ? CKR_BUFFER_TOO_SMALL : CKR_OK;
 }
 
 CK_RV C_GetSlotInfo(CK_SLOT_ID slotID, CK_SLOT_INFO *pInfo)
 {
-    struct km_token *token = NULL;
+    struct km_token_state *token = NULL;
 
     KM_ENTER();
     KM_REQUIRE(pInfo, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_token_get(slotID, &token));
+    KM_TRY(km_tokens_get(slotID, &token));
     memset(pInfo, 0, sizeof(*pInfo));
     km_text_pad(pInfo->slotDescription, sizeof(pInfo->slotDescription), "keymoot cluster");
     km_text_pad(pInfo->manufacturerID, sizeof(pInfo->manufacturerID), "keymoot");
@@ -55,8 +55,8 @@ CK_RV C_GetSlotInfo(CK_SLOT_ID slotID, CK_SLOT_INFO *pInfo)
     return CKR_OK;
 }
 
-/* Under km_lock. */
-static void fill_token_info(const struct km_token *token, CK_TOKEN_INFO *info)
+/* Under km_module_lock. */
+static void fill_token_info(const struct km_token_state *token, CK_TOKEN_INFO *info)
 {
     const Kmw__TokenInfo *known = token->info;
 
@@ -79,34 +79,34 @@ static void fill_token_info(const struct km_token *token, CK_TOKEN_INFO *info)
 
 CK_RV C_GetTokenInfo(CK_SLOT_ID slotID, CK_TOKEN_INFO *pInfo)
 {
-    struct km_token *token = NULL;
+    struct km_token_state *token = NULL;
 
     KM_ENTER();
     KM_REQUIRE(pInfo, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_token_refresh(LIST_AGE_MS));
-    KM_TRY(km_token_get(slotID, &token));
-    km_lock();
+    KM_TRY(km_tokens_refresh(LIST_AGE_MS));
+    KM_TRY(km_tokens_get(slotID, &token));
+    km_module_lock();
     fill_token_info(token, pInfo);
-    km_unlock();
+    km_module_unlock();
     return CKR_OK;
 }
 
 CK_RV C_GetMechanismList(CK_SLOT_ID slotID, CK_MECHANISM_TYPE_PTR pMechanismList,
                          CK_ULONG_PTR pulCount)
 {
-    struct km_token *token = NULL;
+    struct km_token_state *token = NULL;
     CK_MECHANISM_TYPE *types;
     size_t n;
     CK_RV rv = CKR_OK;
 
     KM_ENTER();
     KM_REQUIRE(pulCount, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_token_get(slotID, &token));
+    KM_TRY(km_tokens_get(slotID, &token));
     km_mechs(&n);
     types = calloc(n, sizeof(*types));
     KM_REQUIRE(types, CKR_HOST_MEMORY);
-    km_offers_ask(token, !pMechanismList /* anew */);
-    n = km_offers_list(token, types);
+    km_supported_mechanisms_fetch(token, !pMechanismList /* anew */);
+    n = km_supported_mechanisms_list(token, types);
     if (pMechanismList && *pulCount < n)
         rv = CKR_BUFFER_TOO_SMALL;
     else if (pMechanismList)
@@ -119,16 +119,16 @@ CK_RV C_GetMechanismList(CK_SLOT_ID slotID, CK_MECHANISM_TYPE_PTR pMechanismList
 
 CK_RV C_GetMechanismInfo(CK_SLOT_ID slotID, CK_MECHANISM_TYPE type, CK_MECHANISM_INFO *pInfo)
 {
-    struct km_token *token = NULL;
+    struct km_token_state *token = NULL;
     const struct km_mech *mech = km_mech(type);
     CK_MECHANISM_INFO info;
 
     KM_ENTER();
     KM_REQUIRE(pInfo, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_token_get(slotID, &token));
+    KM_TRY(km_tokens_get(slotID, &token));
     KM_REQUIRE(mech, CKR_MECHANISM_INVALID);
-    km_offers_ask(token, false);
-    KM_TRY(km_offer_info(token, mech, &info));
+    km_supported_mechanisms_fetch(token, false);
+    KM_TRY(km_supported_mechanism_info(token, mech, &info));
     *pInfo = info;
     return CKR_OK;
 }

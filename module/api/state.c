@@ -16,7 +16,7 @@
 #include "common/pkcs11/attr.h"
 
 #define MAGIC "KMD1"
-#define HEAD_LEN (4 + 8 + KM_ID_LEN)
+#define HEADER_LEN (4 + 8 + KM_ID_LEN)
 #define SUM_LEN 32
 
 static CK_RV check_saveable(const struct km_session *session)
@@ -57,11 +57,11 @@ CK_RV C_GetOperationState(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pOperationStat
     KM_REQUIRE(pulOperationStateLen, CKR_ARGUMENTS_BAD);
     KM_TRY(check_saveable(session));
     if (!pOperationState)
-        return km_hand_out(NULL, HEAD_LEN + op->text.len + SUM_LEN, NULL, pulOperationStateLen);
+        return km_copy_out(NULL, HEADER_LEN + op->text.len + SUM_LEN, NULL, pulOperationStateLen);
 
     rv = save(session, op, &state);
     if (rv == CKR_OK)
-        rv = km_hand_out(state.data, state.len, pOperationState, pulOperationStateLen);
+        rv = km_copy_out(state.data, state.len, pOperationState, pulOperationStateLen);
     km_buffer_free(&state);
     return rv;
 }
@@ -70,7 +70,7 @@ static CK_RV check_state(const struct km_session *session, const CK_BYTE *state,
 {
     uint8_t sum[EVP_MAX_MD_SIZE];
 
-    KM_REQUIRE(len >= HEAD_LEN + SUM_LEN && len <= HEAD_LEN + KM_DIGEST_STATE_MAX + SUM_LEN,
+    KM_REQUIRE(len >= HEADER_LEN + SUM_LEN && len <= HEADER_LEN + KM_DIGEST_STATE_MAX + SUM_LEN,
                CKR_SAVED_STATE_INVALID);
     KM_TRY(km_local_hash("SHA256", state, len - SUM_LEN, sum));
     KM_REQUIRE(memcmp(state + len - SUM_LEN, sum, SUM_LEN) == 0, CKR_SAVED_STATE_INVALID);
@@ -99,9 +99,9 @@ CK_RV C_SetOperationState(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pOperationStat
     rv = km_operation_begin(session, KM_OP_DIGEST, &mechanism, CK_INVALID_HANDLE);
     KM_REQUIRE(rv != CKR_MECHANISM_INVALID, CKR_SAVED_STATE_INVALID);
     KM_TRY(rv);
-    if (ulOperationStateLen == HEAD_LEN + SUM_LEN) /* C_Digest may still follow */
+    if (ulOperationStateLen == HEADER_LEN + SUM_LEN) /* C_Digest may still follow */
         return CKR_OK;
 
-    return km_digest_update(op, pOperationState + HEAD_LEN,
-                            ulOperationStateLen - HEAD_LEN - SUM_LEN);
+    return km_digest_update(op, pOperationState + HEADER_LEN,
+                            ulOperationStateLen - HEADER_LEN - SUM_LEN);
 }

@@ -23,7 +23,7 @@ static inline void km_text_pad(CK_UTF8CHAR *field, size_t size, const char *text
     memcpy(field, text, len);
 }
 
-/* Copies `field` without its padding into `ret`, which has room for `size` + 1. */
+/* Copies `field` without its padding into `ret`, which has capacity for `size` + 1. */
 static inline void km_text_trim(char *ret, const CK_UTF8CHAR *field, size_t size)
 {
     while (size > 0 && (field[size - 1] == ' ' || field[size - 1] == '\0'))

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_InitToken and the PINs (PKCS#11 v2.40 5.5, second half). A PIN goes into its request and
+ * C_InitToken and the PINs (PKCS#11 v2.40 5.5, second key_class). A PIN goes into its request and
  * nowhere else.
  */
 #include "common/util/log.h"
@@ -10,7 +10,7 @@
 #include "module/core/remote.h"
 #include "module/api/text.h"
 
-static bool is_of_token(const struct km_object *object, const void *token)
+static bool belongs_to_token(const struct km_object_entry *object, const void *token)
 {
     return object->token == token;
 }
@@ -21,7 +21,7 @@ CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
     Kmw__TokenInit op = KMW__TOKEN_INIT__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
-    struct km_token *token = NULL;
+    struct km_token_state *token = NULL;
     char label[32 + 1];
     bool has_sessions;
 
@@ -29,10 +29,10 @@ CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
     KM_REQUIRE(pLabel, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(pPin, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(ulPinLen <= KM_PIN_SENT_MAX, CKR_PIN_LEN_RANGE);
-    KM_TRY(km_token_get(slotID, &token));
-    km_lock();
+    KM_TRY(km_tokens_get(slotID, &token));
+    km_module_lock();
     has_sessions = token->n_sessions > 0;
-    km_unlock();
+    km_module_unlock();
     KM_REQUIRE(!has_sessions, CKR_SESSION_EXISTS);
 
     km_text_trim(label, pLabel, 32);
@@ -41,13 +41,13 @@ CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
     op.label = label;
     request.op_case = KMW__REQUEST__OP_TOKEN_INIT;
     request.token_init = &op;
-    KM_TRY(km_remote_call(token->is_free ? NULL : token, &request, KM_CALL_CHANGE,
+    KM_TRY(km_remote_call(token->is_free ? NULL : token, &request, KM_REMOTE_CHANGE,
                           KMW__REPLY__RESULT_TOKEN_INIT, &reply));
     km_reply_free(reply);
-    km_lock();
-    km_object_drop_if(is_of_token, token);
+    km_module_lock();
+    km_object_entry_drop_if(belongs_to_token, token);
     km_process.listed_ms = INT64_MIN;
-    km_unlock();
+    km_module_unlock();
     return CKR_OK;
 }
 
@@ -65,11 +65,11 @@ CK_RV C_InitPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPin
     request.op_case = KMW__REQUEST__OP_PIN_INIT;
     request.pin_init = &op;
     KM_TRY(
-        km_remote_call(session->token, &request, KM_CALL_CHANGE, KMW__REPLY__RESULT_DONE, &reply));
+        km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE, &reply));
     km_reply_free(reply);
-    km_lock();
+    km_module_lock();
     km_process.listed_ms = INT64_MIN; /* the token's flags are others now */
-    km_unlock();
+    km_module_unlock();
     return CKR_OK;
 }
 
@@ -77,17 +77,17 @@ CK_RV C_InitPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPin
  * that the answer brings. Where that fails, its sessions are public ones; the PIN is changed all
  * the same, so the call has not failed.
  */
-static void stay_logged_in(struct km_token *token, CK_USER_TYPE user, const Kmw__Reply *reply,
+static void stay_logged_in(struct km_token_state *token, CK_USER_TYPE user, const Kmw__Reply *reply,
                            const CK_UTF8CHAR *pin, CK_ULONG pin_len)
 {
     CK_RV rv = CKR_OK;
 
-    if (user == KM_LOGIN_NONE)
+    if (user == KM_USER_NONE)
         return;
     if (reply->result_case == KMW__REPLY__RESULT_LOGIN) {
-        km_lock();
+        km_module_lock();
         rv = km_login_set(token, user, reply->login);
-        km_unlock();
+        km_module_unlock();
     } else {
         rv = km_login_again(token, user, pin, pin_len);
     }
@@ -118,7 +118,7 @@ CK_RV C_SetPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pOldPin, CK_ULONG ulO
     op.attempt = km_bytes(attempt, sizeof(attempt));
     request.op_case = KMW__REQUEST__OP_PIN_SET;
     request.pin_set = &op;
-    KM_TRY(km_login_send(session->token, op.user_type, &request, &op.generation, KM_CALL_CHANGE,
+    KM_TRY(km_login_send(session->token, op.user_type, &request, &op.generation, KM_REMOTE_CHANGE,
                          KMW__REPLY__RESULT__NOT_SET, &reply));
     stay_logged_in(session->token, user, reply, pNewPin, ulNewLen);
     km_reply_free(reply);

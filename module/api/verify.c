@@ -55,7 +55,7 @@ CK_RV C_Verify(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pData, CK_ULONG ulDataLen
                CK_BYTE_PTR pSignature, CK_ULONG ulSignatureLen)
 {
     VERIFICATION(session, op, hSession, false);
-    return km_operation_settle(
+    return km_operation_complete_call(
         op, verify_once(session, op, pData, ulDataLen, pSignature, ulSignatureLen), false);
 }
 
@@ -68,7 +68,7 @@ CK_RV C_VerifyUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pPart, CK_ULONG ulP
 CK_RV C_VerifyFinal(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pSignature, CK_ULONG ulSignatureLen)
 {
     VERIFICATION(session, op, hSession, false);
-    return km_operation_settle(op, km_verify_finish(session, op, pSignature, ulSignatureLen),
+    return km_operation_complete_call(op, km_verify_finish(session, op, pSignature, ulSignatureLen),
                                false);
 }
 
@@ -88,13 +88,13 @@ CK_RV C_VerifySignatureInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism
 
     op->has_signature = true;
     rv = km_buffer_add(&op->signature, pSignature, ulSignatureLen, KM_SIGNATURE_MAX);
-    return km_operation_settle(op, rv == CKR_DATA_LEN_RANGE ? CKR_SIGNATURE_LEN_RANGE : rv, true);
+    return km_operation_complete_call(op, rv == CKR_DATA_LEN_RANGE ? CKR_SIGNATURE_LEN_RANGE : rv, true);
 }
 
 CK_RV C_VerifySignature(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pData, CK_ULONG ulDataLen)
 {
     VERIFICATION(session, op, hSession, true);
-    return km_operation_settle(
+    return km_operation_complete_call(
         op, verify_once(session, op, pData, ulDataLen, op->signature.data, op->signature.len),
         false);
 }
@@ -108,7 +108,7 @@ CK_RV C_VerifySignatureUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pPart, CK_
 CK_RV C_VerifySignatureFinal(CK_SESSION_HANDLE hSession)
 {
     VERIFICATION(session, op, hSession, true);
-    return km_operation_settle(
+    return km_operation_complete_call(
         op, km_verify_finish(session, op, op->signature.data, op->signature.len), false);
 }
 
@@ -133,7 +133,7 @@ static CK_RV recover(struct km_operation *op, const CK_BYTE *signature, CK_ULONG
     KM_REQUIRE(signature_len == km_local_block_len(op), CKR_SIGNATURE_LEN_RANGE);
     rv = km_local_recover(op, signature, signature_len, &data);
     if (rv == CKR_OK)
-        rv = km_hand_out(data.data, data.len, out, out_len);
+        rv = km_copy_out(data.data, data.len, out, out_len);
 
     km_buffer_free(&data);
     return rv;
@@ -143,6 +143,6 @@ CK_RV C_VerifyRecover(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pSignature, CK_ULO
                       CK_BYTE_PTR pData, CK_ULONG_PTR pulDataLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_VERIFY_RECOVER);
-    return km_operation_settle(op, recover(op, pSignature, ulSignatureLen, pData, pulDataLen),
+    return km_operation_complete_call(op, recover(op, pSignature, ulSignatureLen, pData, pulDataLen),
                                !pData);
 }

@@ -101,11 +101,11 @@ static bool is_authenticating(const struct km_mech *mech)
 
 /* Bytes of the wrapped key, or 0: a server has to say. */
 static size_t wrapped_len(const struct km_mech *mech, const Kmw__Mechanism *param,
-                          const struct km_view *with, const struct km_view *key)
+                          const struct km_cached_object *wrapping_key, const struct km_cached_object *key)
 {
     size_t len = km_attr_ulong(key->object->attrs, key->object->n_attrs, CKA_VALUE_LEN, 0);
     const Kmw__Attr *modulus =
-        km_attr_find(with->object->attrs, with->object->n_attrs, CKA_MODULUS);
+        km_attr_find(wrapping_key->object->attrs, wrapping_key->object->n_attrs, CKA_MODULUS);
 
     if (key->class != CKO_SECRET_KEY || len == 0)
         return 0;
@@ -133,8 +133,8 @@ static size_t wrapped_len(const struct km_mech *mech, const Kmw__Mechanism *para
     }
 }
 
-static CK_RV wrap_remote(struct km_session *session, const struct km_make_key *with,
-                         const struct km_make_key *key, struct wrap_param *w, CK_BYTE *out,
+static CK_RV wrap_remote(struct km_session *session, const struct km_input_key *wrapping_key,
+                         const struct km_input_key *key, struct wrap_param *w, CK_BYTE *out,
                          CK_ULONG *out_len)
 {
     Kmw__KeyWrap op = KMW__KEY_WRAP__INIT;
@@ -144,15 +144,15 @@ static CK_RV wrap_remote(struct km_session *session, const struct km_make_key *w
     const ProtobufCBinaryData *data;
     CK_RV rv = CKR_DEVICE_ERROR;
 
-    op.wrapping_key = (Kmw__Key *)&with->key;
+    op.wrapping_key = (Kmw__Key *)&wrapping_key->key;
     op.key = (Kmw__Key *)&key->key;
     op.mechanism = w->param;
     request.op_case = KMW__REQUEST__OP_KEY_WRAP;
     request.key_wrap = &op;
-    KM_TRY(km_remote_call(session->token, &request, KM_CALL_READ, KMW__REPLY__RESULT_USE, &reply));
+    KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_USE, &reply));
     data = &reply->use->data;
     if (data->len > iv_len)
-        rv = km_hand_out(data->data + iv_len, data->len - iv_len, out, out_len);
+        rv = km_copy_out(data->data + iv_len, data->len - iv_len, out, out_len);
     if (rv == CKR_OK && out && w->iv)
         memcpy(w->iv, data->data, iv_len);
 
@@ -165,33 +165,33 @@ static CK_RV wrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
                   const CK_BYTE *aad, CK_ULONG aad_len, CK_BYTE *out, CK_ULONG *out_len)
 {
     KM_SESSION(session, hSession);
-    struct km_make_key with = {0};
-    struct km_make_key key = {0};
+    struct km_input_key wrapping_key = {0};
+    struct km_input_key key = {0};
     struct wrap_param w = {0};
     const struct km_mech *mech = NULL;
     size_t len = 0;
     CK_RV rv;
 
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_maker_mech(mechanism, CKF_WRAP, &mech));
+    KM_TRY(km_key_creation_mechanism(mechanism, CKF_WRAP, &mech));
     KM_REQUIRE(!is_authenticated || is_authenticating(mech), CKR_MECHANISM_INVALID);
     rv = read_param(mech, mechanism, true /* wrap */, &w);
     if (rv == CKR_OK)
         rv = set_aad(w.param, aad, aad_len);
     if (rv == CKR_OK)
-        rv = km_make_key_init(session, wrapping_handle, CKR_WRAPPING_KEY_HANDLE_INVALID, CKA_WRAP,
-                              &with);
+        rv = km_input_key_init(session, wrapping_handle, CKR_WRAPPING_KEY_HANDLE_INVALID, CKA_WRAP,
+                              &wrapping_key);
     if (rv == CKR_OK)
-        rv = km_make_key_init(session, handle, CKR_KEY_HANDLE_INVALID, CKA_EXTRACTABLE, &key);
+        rv = km_input_key_init(session, handle, CKR_KEY_HANDLE_INVALID, CKA_EXTRACTABLE, &key);
     if (rv == CKR_OK)
-        len = wrapped_len(mech, w.param, with.view, key.view);
+        len = wrapped_len(mech, w.param, wrapping_key.cached, key.cached);
     if (rv == CKR_OK && len > 0 && (!out || *out_len < len))
-        rv = km_hand_out(NULL, len, out, out_len);
+        rv = km_copy_out(NULL, len, out, out_len);
     else if (rv == CKR_OK)
-        rv = wrap_remote(session, &with, &key, &w, out, out_len);
+        rv = wrap_remote(session, &wrapping_key, &key, &w, out, out_len);
 
-    km_make_key_fini(&key);
-    km_make_key_fini(&with);
+    km_input_key_fini(&key);
+    km_input_key_fini(&wrapping_key);
     if (w.param)
         kmw__mechanism__free_unpacked(w.param, NULL);
     return rv;
@@ -222,7 +222,7 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
                     CK_OBJECT_HANDLE *ret)
 {
     KM_SESSION(session, hSession);
-    struct km_make_key with = {0};
+    struct km_input_key wrapping_key = {0};
     struct wrap_param w = {0};
     Kmw__KeyUnwrap op = KMW__KEY_UNWRAP__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -231,7 +231,7 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
     CK_RV rv;
 
     KM_REQUIRE(ret && wrapped && (template || n == 0), CKR_ARGUMENTS_BAD);
-    KM_TRY(km_maker_mech(mechanism, CKF_UNWRAP, &mech));
+    KM_TRY(km_key_creation_mechanism(mechanism, CKF_UNWRAP, &mech));
     KM_REQUIRE(!is_authenticated || is_authenticating(mech), CKR_MECHANISM_INVALID);
     KM_REQUIRE(wrapped_size > 0 && wrapped_size <= KM_ATTR_VALUE_MAX, CKR_WRAPPED_KEY_LEN_RANGE);
     rv = read_param(mech, mechanism, false /* wrap */, &w);
@@ -240,21 +240,21 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
     if (rv == CKR_OK)
         op.template_ = km_template_from_ck(template, n, &rv);
     if (rv == CKR_OK)
-        rv = km_make_place(session, op.template_, &is_on_token);
+        rv = km_key_creation_check_destination(session, op.template_, &is_on_token);
     if (rv == CKR_OK)
-        rv = km_make_key_init(session, unwrapping_handle, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
-                              CKA_UNWRAP, &with);
+        rv = km_input_key_init(session, unwrapping_handle, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
+                              CKA_UNWRAP, &wrapping_key);
     if (rv == CKR_OK) {
-        op.unwrapping_key = &with.key;
+        op.unwrapping_key = &wrapping_key.key;
         op.mechanism = w.param;
         op.wrapped = km_bytes(wrapped, wrapped_size);
         request.op_case = KMW__REQUEST__OP_KEY_UNWRAP;
         request.key_unwrap = &op;
-        rv = km_make_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID, 1,
+        rv = km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID, 1,
                           &ret);
     }
 
-    km_make_key_fini(&with);
+    km_input_key_fini(&wrapping_key);
     if (op.template_)
         kmw__template__free_unpacked(op.template_, NULL);
     if (w.param)

@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-CK_RV km_buffer_room(struct km_buffer *buffer, size_t len)
+CK_RV km_buffer_reserve(struct km_buffer *buffer, size_t len)
 {
     size_t cap = buffer->cap < 64 ? 64 : buffer->cap;
     uint8_t *grown;
@@ -36,7 +36,7 @@ CK_RV km_buffer_add(struct km_buffer *buffer, const void *data, size_t len, size
         return CKR_OK;
     if (len > max || buffer->len > max - len)
         return CKR_DATA_LEN_RANGE;
-    if (km_buffer_room(buffer, len) != CKR_OK)
+    if (km_buffer_reserve(buffer, len) != CKR_OK)
         return CKR_HOST_MEMORY;
 
     memcpy(buffer->data + buffer->len, data, len);

@@ -5,7 +5,7 @@
  * key. Three things stay as they are with a server: the key works only while a server has confirmed
  * it within the last second (its seal, which dies with a PIN change, a revocation or an ancestor),
  * only while its object is there (destroyed, closed session, logout), and only in its dates. A
- * strict token's keys are used by servers only. The value stays with the object's view and is wiped
+ * strict token's keys are used by servers only. The value stays with the object's cached and is wiped
  * with it.
  */
 #include "module/core/bulk.h"
@@ -19,42 +19,42 @@
 
 #include <string.h>
 
-static bool has_date(const struct km_view *view, CK_ATTRIBUTE_TYPE type)
+static bool has_date(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type)
 {
-    const Kmw__Attr *date = km_attr_find(view->object->attrs, view->object->n_attrs, type);
+    const Kmw__Attr *date = km_attr_find(cached->object->attrs, cached->object->n_attrs, type);
 
     return date && date->value.len > 0;
 }
 
-static bool is_readable_session_key(const struct km_view *view)
+static bool is_readable_session_key(const struct km_cached_object *cached)
 {
-    Kmw__Attr **attrs = view->object->attrs;
-    size_t n = view->object->n_attrs;
+    Kmw__Attr **attrs = cached->object->attrs;
+    size_t n = cached->object->n_attrs;
 
-    return view->class == CKO_SECRET_KEY && !view->is_token && view->object->sealed.len > 0 &&
+    return cached->class == CKO_SECRET_KEY && !cached->is_token && cached->object->sealed.len > 0 &&
            !km_attr_bool(attrs, n, CKA_SENSITIVE, true) &&
-           km_attr_bool(attrs, n, CKA_EXTRACTABLE, false) && !has_date(view, CKA_START_DATE) &&
-           !has_date(view, CKA_END_DATE);
+           km_attr_bool(attrs, n, CKA_EXTRACTABLE, false) && !has_date(cached, CKA_START_DATE) &&
+           !has_date(cached, CKA_END_DATE);
 }
 
 /* The object that the operation began with is still that; a login that ends takes its private ones
- * along. Under km_lock. */
-static bool is_there(const struct km_session *session, const struct km_view *view)
+ * along. Under km_module_lock. */
+static bool is_still_cached(const struct km_session *session, const struct km_cached_object *cached)
 {
-    const struct km_object *object = km_object_by_id(session->token, view->object->id.data);
+    const struct km_object_entry *object = km_object_entry_by_id(session->token, cached->object->id.data);
 
-    return object && object->view == view;
+    return object && object->cached == cached;
 }
 
 /* One reading of the seal, which the server checks whole. `*ret` stays NULL if there is no locked
  * memory for the value. */
-static CK_RV fetch(struct km_session *session, struct km_view *view, const struct km_secret **ret)
+static CK_RV fetch(struct km_session *session, struct km_cached_object *cached, const struct km_secret **ret)
 {
     struct km_secret value = KM_SECRET_EMPTY;
-    int64_t asked_ms = km_boot_ms();
+    int64_t requested_ms = km_boot_ms();
     Kmw__Reply *reply = NULL;
     const Kmw__Attr *attr;
-    CK_RV rv = km_remote_reveal(session, view, &reply);
+    CK_RV rv = km_remote_get_secrets(session, cached, &reply);
 
     KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID);
     KM_TRY(rv);
@@ -64,15 +64,15 @@ static CK_RV fetch(struct km_session *session, struct km_view *view, const struc
         memcpy(value.data, attr->value.data, attr->value.len);
 
     km_reply_free_secret(reply);
-    km_lock();
-    if (!view->value.data) /* a key's value never changes: who reads it needs no lock */
-        view->value = km_secret_take(&value);
-    if (view->value.data && is_there(session, view)) {
-        view->value_ms = asked_ms;
-        *ret = &view->value;
+    km_module_lock();
+    if (!cached->value.data) /* a key's value never changes: who reads it needs no lock */
+        cached->value = km_secret_take(&value);
+    if (cached->value.data && is_still_cached(session, cached)) {
+        cached->value_ms = requested_ms;
+        *ret = &cached->value;
     }
 
-    km_unlock();
+    km_module_unlock();
     km_secret_free(&value);
     return CKR_OK;
 }
@@ -80,24 +80,24 @@ static CK_RV fetch(struct km_session *session, struct km_view *view, const struc
 CK_RV km_bulk_key(struct km_session *session, struct km_operation *op, size_t len,
                   const struct km_secret **ret)
 {
-    struct km_view *view = op->key;
+    struct km_cached_object *cached = op->key;
     bool may_compute;
 
     *ret = NULL;
-    if (op->public_key || op->needs_pin || !is_readable_session_key(view))
+    if (op->public_key || op->needs_pin || !is_readable_session_key(cached))
         return CKR_OK;
 
-    km_lock();
+    km_module_lock();
     may_compute =
-        is_there(session, view) && !(session->token->info && session->token->info->is_strict);
-    if (may_compute && view->value.data && km_boot_ms() - view->value_ms < KM_BULK_FRESH_MS)
-        *ret = &view->value;
+        is_still_cached(session, cached) && !(session->token->info && session->token->info->is_strict);
+    if (may_compute && cached->value.data && km_boot_ms() - cached->value_ms < KM_BULK_VALID_MS)
+        *ret = &cached->value;
 
-    km_unlock();
+    km_module_unlock();
     if (!may_compute || *ret || len < KM_BULK_MIN)
         return CKR_OK;
 
-    return fetch(session, view, ret);
+    return fetch(session, cached, ret);
 }
 
 CK_RV km_bulk_crypt(const struct km_operation *op, const struct km_secret *key, const uint8_t *in,

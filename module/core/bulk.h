@@ -9,7 +9,7 @@
 #include "module/core/handle.h"
 
 #define KM_BULK_MIN 4096      /* bytes of a message that are worth fetching the key's value for */
-#define KM_BULK_FRESH_MS 1000 /* how long a server's word counts that the key can still be used */
+#define KM_BULK_VALID_MS 1000 /* how long a server's word counts that the key can still be used */
 
 /* The value of the operation's key, if `len` bytes are to be worked on here; NULL in `*ret`: a
  * server does it. Lives as long as op->key. Errors: those of C_GetAttributeValue,

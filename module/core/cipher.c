@@ -22,17 +22,17 @@
 #define ONCE_MAX (1024u << 20) /* bytes of a message that goes in chunks, in one call */
 
 /* What hangs the parts of a message together. */
-enum chain {
+enum chaining {
     WHOLE,      /* it cannot be cut */
-    NOTHING,    /* each block stands alone */
+    INDEPENDENT,    /* each block stands alone */
     CIPHERTEXT, /* the IV is the last block of ciphertext */
     KEY_STREAM, /* ... of key stream */
     COUNTER,
 };
 
 /* What the result's length follows from. */
-enum growth {
-    KEY, /* an RSA key's block */
+enum output_size {
+    RSA_BLOCK, /* an RSA key's block */
     SAME,
     PADDED, /* to a whole block */
     TAGGED,
@@ -42,12 +42,12 @@ enum growth {
 };
 
 static const struct rule {
-    enum chain chain;
+    enum chaining chaining;
     unsigned unit; /* bytes that are worked on together */
-    enum growth growth;
-    unsigned least, multiple; /* SAME: bytes of the message */
+    enum output_size output_size;
+    unsigned len_min, multiple; /* SAME: bytes of the message */
 } rules[KM_MS_COUNT] = {
-    [KM_MS_ECB] = {NOTHING, BLOCK, SAME, 0, BLOCK},
+    [KM_MS_ECB] = {INDEPENDENT, BLOCK, SAME, 0, BLOCK},
     [KM_MS_CBC] = {CIPHERTEXT, BLOCK, SAME, 0, BLOCK},
     [KM_MS_CBC_PAD] = {CIPHERTEXT, BLOCK, PADDED, 0, 0},
     [KM_MS_CFB8] = {CIPHERTEXT, 1, SAME, 0, 1},
@@ -72,7 +72,7 @@ static const struct rule *rule_of(const struct km_operation *op)
 
 static bool is_whole(const struct km_operation *op)
 {
-    return rule_of(op)->chain == WHOLE;
+    return rule_of(op)->chaining == WHOLE;
 }
 
 static bool is_encrypting(const struct km_operation *op)
@@ -80,19 +80,19 @@ static bool is_encrypting(const struct km_operation *op)
     return op->kind == KM_OP_ENCRYPT;
 }
 
-CK_RV km_cipher_len_range(const struct km_operation *op)
+CK_RV km_cipher_length_error(const struct km_operation *op)
 {
-    return km_operation_deed(op) == KM_OP_ENCRYPT ? CKR_DATA_LEN_RANGE
+    return km_operation_base_kind(op) == KM_OP_ENCRYPT ? CKR_DATA_LEN_RANGE
                                                   : CKR_ENCRYPTED_DATA_LEN_RANGE;
 }
 
-size_t km_cipher_usable(const struct km_operation *op, size_t len)
+size_t km_cipher_ready_len(const struct km_operation *op, size_t len)
 {
     const struct rule *rule = rule_of(op);
 
-    if (rule->chain == WHOLE || len == 0)
+    if (rule->chaining == WHOLE || len == 0)
         return 0;
-    if (rule->growth == PADDED && !is_encrypting(op)) /* the last block may be the padded one */
+    if (rule->output_size == PADDED && !is_encrypting(op)) /* the last block may be the padded one */
         len--;
     return len / rule->unit * rule->unit;
 }
@@ -105,15 +105,15 @@ static size_t round_up(size_t len, size_t unit)
 /* Bytes of key wrap's results. CKR_OK: `len` can be. */
 static bool wrapped_len(const struct km_operation *op, size_t len, size_t *ret, bool *ret_is_exact)
 {
-    enum growth growth = rule_of(op)->growth;
+    enum output_size output_size = rule_of(op)->output_size;
 
     if (!is_encrypting(op)) {
-        *ret_is_exact = growth == WRAPPED;
+        *ret_is_exact = output_size == WRAPPED;
         *ret = len - SEMIBLOCK;
-        return len % SEMIBLOCK == 0 && len >= (growth == WRAPPED_ZERO ? 2 : 3) * SEMIBLOCK;
+        return len % SEMIBLOCK == 0 && len >= (output_size == WRAPPED_ZERO ? 2 : 3) * SEMIBLOCK;
     }
 
-    switch (growth) {
+    switch (output_size) {
     case WRAPPED:
         *ret = len + SEMIBLOCK;
         return len % SEMIBLOCK == 0 && len >= 2 * SEMIBLOCK;
@@ -142,38 +142,38 @@ static bool tagged_len(const struct km_operation *op, size_t len, size_t *ret)
 CK_RV km_cipher_last_len(const struct km_operation *op, size_t len, size_t *ret, bool *ret_is_exact)
 {
     const struct rule *rule = rule_of(op);
-    bool is_good = false;
+    bool is_valid = false;
 
     *ret_is_exact = true;
-    switch (rule->growth) {
+    switch (rule->output_size) {
     case SAME:
         *ret = len;
-        is_good = len % rule->multiple == 0 && len >= rule->least;
+        is_valid = len % rule->multiple == 0 && len >= rule->len_min;
         break;
     case PADDED:
         *ret = is_encrypting(op) ? (len / BLOCK + 1) * BLOCK : len;
         *ret_is_exact = is_encrypting(op);
-        is_good = is_encrypting(op) || (len > 0 && len % BLOCK == 0);
+        is_valid = is_encrypting(op) || (len > 0 && len % BLOCK == 0);
         break;
     case TAGGED:
-        is_good = tagged_len(op, len, ret);
+        is_valid = tagged_len(op, len, ret);
         break;
     case WRAPPED:
     case WRAPPED_ZERO:
     case WRAPPED_PKCS7:
-        is_good = wrapped_len(op, len, ret, ret_is_exact);
+        is_valid = wrapped_len(op, len, ret, ret_is_exact);
         break;
-    case KEY:
+    case RSA_BLOCK:
         *ret = km_local_block_len(op);
         *ret_is_exact = is_encrypting(op);
-        is_good = is_encrypting(op) || len == *ret;
+        is_valid = is_encrypting(op) || len == *ret;
         break;
     }
 
-    return is_good ? CKR_OK : km_cipher_len_range(op);
+    return is_valid ? CKR_OK : km_cipher_length_error(op);
 }
 
-void km_cipher_count(uint8_t block[BLOCK], unsigned bits, uint64_t blocks)
+void km_cipher_advance_counter(uint8_t block[BLOCK], unsigned bits, uint64_t blocks)
 {
     for (unsigned i = 0; i < BLOCK && bits > 0 && blocks > 0; i++) {
         uint8_t *byte = &block[BLOCK - 1 - i];
@@ -211,7 +211,7 @@ static bool has_key_stream(const struct km_operation *op, size_t len)
     uint64_t blocks = round_up(op->skip + len, stream_block(op)) / stream_block(op);
     uint64_t limit;
 
-    if (rule_of(op)->chain != COUNTER || len == 0)
+    if (rule_of(op)->chaining != COUNTER || len == 0)
         return true;
 
     limit = bits >= 64 ? UINT64_MAX : UINT64_C(1) << bits;
@@ -220,7 +220,7 @@ static bool has_key_stream(const struct km_operation *op, size_t len)
     return op->blocks <= limit && blocks <= limit - op->blocks;
 }
 
-static void count_key_stream(struct km_operation *op, size_t len)
+static void advance_key_stream(struct km_operation *op, size_t len)
 {
     size_t used = op->skip + len;
     size_t block = stream_block(op);
@@ -230,7 +230,7 @@ static void count_key_stream(struct km_operation *op, size_t len)
     op->skip = used % block;
     op->blocks += blocks;
     if (op->mech->scheme == KM_MS_CTR) {
-        km_cipher_count(op->param->iv.data, op->param->counter_bits, blocks);
+        km_cipher_advance_counter(op->param->iv.data, op->param->counter_bits, blocks);
         return;
     }
 
@@ -240,13 +240,13 @@ static void count_key_stream(struct km_operation *op, size_t len)
 }
 
 /* The IV of what follows `in`, whose other side is `out`. */
-static void move_iv(struct km_operation *op, const uint8_t *in, const uint8_t *out, size_t len)
+static void advance_iv(struct km_operation *op, const uint8_t *in, const uint8_t *out, size_t len)
 {
     const uint8_t *ciphertext = is_encrypting(op) ? out : in;
     uint8_t *iv = op->param->iv.data;
     size_t n = len < BLOCK ? len : BLOCK;
 
-    switch (rule_of(op)->chain) {
+    switch (rule_of(op)->chaining) {
     case CIPHERTEXT:
         memmove(iv, iv + n, BLOCK - n);
         memcpy(iv + BLOCK - n, ciphertext + len - n, n);
@@ -256,7 +256,7 @@ static void move_iv(struct km_operation *op, const uint8_t *in, const uint8_t *o
             iv[i] = in[len - BLOCK + i] ^ out[len - BLOCK + i];
         break;
     case COUNTER:
-        count_key_stream(op, len);
+        advance_key_stream(op, len);
         break;
     default:
         break;
@@ -264,7 +264,7 @@ static void move_iv(struct km_operation *op, const uint8_t *in, const uint8_t *o
 }
 
 /* What a server, or the key's value if it is here, makes of `len` bytes; into the empty `ret`. */
-static CK_RV ask(struct km_session *session, struct km_operation *op, const uint8_t *in, size_t len,
+static CK_RV compute(struct km_session *session, struct km_operation *op, const uint8_t *in, size_t len,
                  bool is_part, struct km_buffer *ret)
 {
     const struct km_secret *key = NULL;
@@ -273,7 +273,7 @@ static CK_RV ask(struct km_session *session, struct km_operation *op, const uint
 
     KM_TRY(km_bulk_key(session, op, len, &key));
     if (key) {
-        KM_TRY(km_buffer_room(ret, len + KM_SYMMETRIC_GROWTH));
+        KM_TRY(km_buffer_reserve(ret, len + KM_SYMMETRIC_GROWTH));
         rv = km_bulk_crypt(op, key, in, len, is_part, ret->data, &ret->len);
         if (rv != CKR_OK)
             ret->len = 0;
@@ -288,16 +288,16 @@ static CK_RV ask(struct km_session *session, struct km_operation *op, const uint
 }
 
 /* One request. A part that begins inside a block of key stream is sent behind as many zero bytes,
- * and what they give is dropped. */
-static CK_RV work_chunk(struct km_session *session, struct km_operation *op, const uint8_t *in,
+ * and what they copy_attribute is dropped. */
+static CK_RV process_chunk(struct km_session *session, struct km_operation *op, const uint8_t *in,
                         size_t len, bool is_part, struct km_buffer *out)
 {
     struct km_buffer shifted = {0};
-    struct km_buffer got = {0};
+    struct km_buffer result = {0};
     size_t skip = op->skip;
     CK_RV rv = CKR_OK;
 
-    KM_REQUIRE(has_key_stream(op, len), km_cipher_len_range(op));
+    KM_REQUIRE(has_key_stream(op, len), km_cipher_length_error(op));
     if (skip > 0) {
         rv = km_buffer_add(&shifted, (uint8_t[64]){0}, skip, SIZE_MAX);
         if (rv == CKR_OK)
@@ -305,81 +305,81 @@ static CK_RV work_chunk(struct km_session *session, struct km_operation *op, con
     }
 
     if (rv == CKR_OK)
-        rv = ask(session, op, skip > 0 ? shifted.data : in, skip + len, is_part, &got);
+        rv = compute(session, op, skip > 0 ? shifted.data : in, skip + len, is_part, &result);
     if (rv != CKR_OK)
         goto out;
 
     /* A part gives as many bytes as it has; what a server says otherwise must not be trusted with
-     * the chain. */
+     * the chaining. */
     rv = CKR_DEVICE_ERROR;
-    if (got.len < skip || (is_part && got.len != skip + len))
+    if (result.len < skip || (is_part && result.len != skip + len))
         goto out;
     if (is_part)
-        move_iv(op, in, got.data + skip, len);
+        advance_iv(op, in, result.data + skip, len);
 
-    km_buffer_drop_front(&got, skip);
+    km_buffer_drop_front(&result, skip);
     rv = CKR_OK;
     if (out->len == 0) {
         km_buffer_free(out);
-        *out = got;
-        got = (struct km_buffer){0};
+        *out = result;
+        result = (struct km_buffer){0};
     } else {
-        rv = km_buffer_add(out, got.data, got.len, SIZE_MAX);
+        rv = km_buffer_add(out, result.data, result.len, SIZE_MAX);
     }
 
 out:
     km_buffer_free(&shifted);
-    km_buffer_free(&got);
+    km_buffer_free(&result);
     return rv;
 }
 
-static bool are_apart(const uint8_t *a, size_t a_len, const uint8_t *b, size_t b_len)
+static bool are_disjoint(const uint8_t *a, size_t a_len, const uint8_t *b, size_t b_len)
 {
     return (uintptr_t)a + a_len <= (uintptr_t)b || (uintptr_t)b + b_len <= (uintptr_t)a;
 }
 
 /* From the program's memory into the program's memory, where the key's value is here and the
- * result's length is exact: `room`. `*ret_done` false: not this way. */
-static CK_RV work_straight(struct km_session *session, struct km_operation *op, const uint8_t *in,
-                           size_t len, bool is_last, uint8_t *out, size_t room, bool *ret_done)
+ * result's length is exact: `capacity`. `*ret_done` false: not this way. */
+static CK_RV process_direct(struct km_session *session, struct km_operation *op, const uint8_t *in,
+                           size_t len, bool is_last, uint8_t *out, size_t capacity, bool *ret_done)
 {
-    enum growth growth = rule_of(op)->growth;
+    enum output_size output_size = rule_of(op)->output_size;
     const struct km_secret *key = NULL;
     size_t n = 0;
 
     *ret_done = false;
-    if (len == 0 || op->skip > 0 || !are_apart(in, len, out, room) ||
-        (growth != SAME && growth != TAGGED && (growth != PADDED || is_last)))
+    if (len == 0 || op->skip > 0 || !are_disjoint(in, len, out, capacity) ||
+        (output_size != SAME && output_size != TAGGED && (output_size != PADDED || is_last)))
         return CKR_OK;
 
-    KM_REQUIRE(has_key_stream(op, len), km_cipher_len_range(op));
+    KM_REQUIRE(has_key_stream(op, len), km_cipher_length_error(op));
     KM_TRY(km_bulk_key(session, op, len, &key));
     if (!key)
         return CKR_OK;
 
     KM_TRY(km_bulk_crypt(op, key, in, len, !is_last, out, &n));
     if (!is_last)
-        move_iv(op, in, out, len);
+        advance_iv(op, in, out, len);
     *ret_done = true;
     return CKR_OK;
 }
 
 /* Works on `len` bytes; `is_last`: nothing follows. */
-static CK_RV work(struct km_session *session, struct km_operation *op, const uint8_t *in,
+static CK_RV process(struct km_session *session, struct km_operation *op, const uint8_t *in,
                   size_t len, bool is_last, struct km_buffer *out)
 {
     if (op->public_key)
         return km_local_encrypt(op, in, len, out);
 
     while (!is_whole(op) && len > CHUNK) {
-        KM_TRY(work_chunk(session, op, in, CHUNK, true /* part */, out));
+        KM_TRY(process_chunk(session, op, in, CHUNK, true /* part */, out));
         in += CHUNK;
         len -= CHUNK;
     }
 
-    if (len == 0 && rule_of(op)->growth == SAME)
+    if (len == 0 && rule_of(op)->output_size == SAME)
         return CKR_OK;
-    return work_chunk(session, op, in, len, !is_last, out);
+    return process_chunk(session, op, in, len, !is_last, out);
 }
 
 /* Everything that waits is the end of the message. Keeps the result in the operation until it fits.
@@ -394,19 +394,19 @@ static CK_RV finish(struct km_session *session, struct km_operation *op, const u
     if (!op->has_result) {
         KM_TRY(km_cipher_last_len(op, len, &bound, &is_exact));
         if (!out || (is_exact && *out_len < bound))
-            return km_hand_out(NULL, bound, out, out_len);
+            return km_copy_out(NULL, bound, out, out_len);
 
-        KM_TRY(work_straight(session, op, in, len, true /* last */, out, bound, &is_done));
+        KM_TRY(process_direct(session, op, in, len, true /* last */, out, bound, &is_done));
         if (is_done) {
             *out_len = bound;
             return CKR_OK;
         }
 
-        KM_TRY(work(session, op, in, len, true /* last */, &op->result));
+        KM_TRY(process(session, op, in, len, true /* last */, &op->result));
         op->has_result = true;
     }
 
-    return km_hand_out(op->result.data, op->result.len, out, out_len);
+    return km_copy_out(op->result.data, op->result.len, out, out_len);
 }
 
 CK_RV km_cipher_once(struct km_session *session, struct km_operation *op, const CK_BYTE *in,
@@ -415,14 +415,14 @@ CK_RV km_cipher_once(struct km_session *session, struct km_operation *op, const 
     CK_RV rv = CKR_OPERATION_NOT_INITIALIZED;
 
     if (op->is_multipart)
-        return km_operation_settle(op, rv, false);
+        return km_operation_complete_call(op, rv, false);
 
     rv = CKR_ARGUMENTS_BAD;
     if (out_len && (in || in_len == 0))
         rv = in_len <= (is_whole(op) ? KM_BUFFERED_MAX : ONCE_MAX)
                  ? finish(session, op, in, in_len, out, out_len)
-                 : km_cipher_len_range(op);
-    return km_operation_settle(op, rv, !out);
+                 : km_cipher_length_error(op);
+    return km_operation_complete_call(op, rv, !out);
 }
 
 static CK_RV update(struct km_session *session, struct km_operation *op, const CK_BYTE *in,
@@ -436,24 +436,24 @@ static CK_RV update(struct km_session *session, struct km_operation *op, const C
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_REQUIRE_BYTES(in, in_len);
     KM_REQUIRE(in_len <= KM_BUFFERED_MAX && op->text.len <= KM_BUFFERED_MAX + BLOCK - in_len,
-               km_cipher_len_range(op));
-    usable = km_cipher_usable(op, op->text.len + in_len);
+               km_cipher_length_error(op));
+    usable = km_cipher_ready_len(op, op->text.len + in_len);
     if (!out || *out_len < usable)
-        return km_hand_out(NULL, usable, out, out_len);
+        return km_copy_out(NULL, usable, out, out_len);
 
     op->is_multipart = true;
-    if (op->text.len == 0 && are_apart(in, in_len, out, usable))
-        KM_TRY(work_straight(session, op, in, usable, false /* last */, out, usable, &is_done));
+    if (op->text.len == 0 && are_disjoint(in, in_len, out, usable))
+        KM_TRY(process_direct(session, op, in, usable, false /* last */, out, usable, &is_done));
     if (is_done) {
         *out_len = usable;
         return km_buffer_add(&op->text, in + usable, in_len - usable, BLOCK);
     }
 
     KM_TRY(km_buffer_add(&op->text, in, in_len, KM_BUFFERED_MAX + BLOCK));
-    rv = usable > 0 ? work(session, op, op->text.data, usable, false /* last */, &result) : CKR_OK;
+    rv = usable > 0 ? process(session, op, op->text.data, usable, false /* last */, &result) : CKR_OK;
     if (rv == CKR_OK) {
         km_buffer_drop_front(&op->text, usable);
-        rv = km_hand_out(result.data, result.len, out, out_len);
+        rv = km_copy_out(result.data, result.len, out, out_len);
     }
 
     km_buffer_free(&result);
@@ -463,7 +463,7 @@ static CK_RV update(struct km_session *session, struct km_operation *op, const C
 CK_RV km_cipher_update(struct km_session *session, struct km_operation *op, const CK_BYTE *in,
                        CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
 {
-    return km_operation_settle(op, update(session, op, in, in_len, out, out_len), true);
+    return km_operation_complete_call(op, update(session, op, in, in_len, out, out_len), true);
 }
 
 CK_RV km_cipher_final(struct km_session *session, struct km_operation *op, CK_BYTE *out,
@@ -473,5 +473,5 @@ CK_RV km_cipher_final(struct km_session *session, struct km_operation *op, CK_BY
 
     if (out_len)
         rv = finish(session, op, op->text.data, op->text.len, out, out_len);
-    return km_operation_settle(op, rv, !out);
+    return km_operation_complete_call(op, rv, !out);
 }

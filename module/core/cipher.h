@@ -20,14 +20,14 @@ CK_RV km_cipher_final(struct km_session *session, struct km_operation *op, CK_BY
                       CK_ULONG *out_len);
 
 /* How many of `len` waiting bytes can be worked on before the last part is known. */
-size_t km_cipher_usable(const struct km_operation *op, size_t len);
-/* Bytes that the last `len` bytes give; an upper bound where `*ret_is_exact` is false.
+size_t km_cipher_ready_len(const struct km_operation *op, size_t len);
+/* Bytes that the last `len` bytes copy_attribute; an upper bound where `*ret_is_exact` is false.
  * CKR_DATA_LEN_RANGE, CKR_ENCRYPTED_DATA_LEN_RANGE. */
 CK_RV km_cipher_last_len(const struct km_operation *op, size_t len, size_t *ret,
                          bool *ret_is_exact);
 /* What a text of the wrong length is called: CKR_DATA_LEN_RANGE or CKR_ENCRYPTED_DATA_LEN_RANGE. */
-CK_RV km_cipher_len_range(const struct km_operation *op);
+CK_RV km_cipher_length_error(const struct km_operation *op);
 /* Moves a counter block on by `blocks`, in its low `bits`. */
-void km_cipher_count(uint8_t block[16], unsigned bits, uint64_t blocks);
+void km_cipher_advance_counter(uint8_t block[16], unsigned bits, uint64_t blocks);
 
 #endif

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Objects without a store. Each is known by an id that is made of its class and number, so that it
- * keeps its handle; its view is all there is of it. There are no hardware features and no
+ * keeps its handle; its cached is all there is of it. There are no hardware features and no
  * validations, so a search for them finds none. Any thread.
  */
 #include "module/core/fixed_object.h"
@@ -18,9 +18,9 @@
 
 static const CK_PROFILE_ID profiles[] = {CKP_BASELINE_PROVIDER, CKP_EXTENDED_PROVIDER};
 
-bool km_fixed_object_is(const struct km_view *view)
+bool km_is_fixed_object(const struct km_cached_object *cached)
 {
-    return view->class == CKO_PROFILE || view->class == CKO_MECHANISM;
+    return cached->class == CKO_PROFILE || cached->class == CKO_MECHANISM;
 }
 
 static bool add(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, const void *data, size_t len)
@@ -40,7 +40,7 @@ static bool add(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, const void *data, s
 
     memcpy(attr->value.data, data, len);
     attr->value.len = len;
-    object->attrs[object->n_attrs++] = attr; /* make() has room for all */
+    object->attrs[object->n_attrs++] = attr; /* new_object() has capacity for all */
     return true;
 }
 
@@ -58,7 +58,7 @@ static bool add_bool(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, bool value)
 }
 
 /* Profiles are storage objects, mechanisms are not. */
-static bool describe(Kmw__Object *object, CK_OBJECT_CLASS class, CK_ULONG number)
+static bool add_attributes(Kmw__Object *object, CK_OBJECT_CLASS class, CK_ULONG number)
 {
     char unique[64];
     int len = snprintf(unique, sizeof(unique), "keymoot-profile-%lu", number);
@@ -75,7 +75,7 @@ static bool describe(Kmw__Object *object, CK_OBJECT_CLASS class, CK_ULONG number
            add_bool(object, CKA_DESTROYABLE, false);
 }
 
-static Kmw__Object *make(CK_OBJECT_CLASS class, CK_ULONG number)
+static Kmw__Object *new_object(CK_OBJECT_CLASS class, CK_ULONG number)
 {
     Kmw__Object *object = malloc(sizeof(*object));
 
@@ -87,7 +87,7 @@ static Kmw__Object *make(CK_OBJECT_CLASS class, CK_ULONG number)
     object->attrs = calloc(16, sizeof(Kmw__Attr *));
     object->id.data = calloc(1, KM_ID_LEN);
     object->id.len = KM_ID_LEN;
-    if (!object->attrs || !object->id.data || !describe(object, class, number)) {
+    if (!object->attrs || !object->id.data || !add_attributes(object, class, number)) {
         kmw__object__free_unpacked(object, NULL);
         return NULL;
     }
@@ -97,12 +97,12 @@ static Kmw__Object *make(CK_OBJECT_CLASS class, CK_ULONG number)
     return object;
 }
 
-static CK_RV find_one(struct km_token *token, struct km_find *find, CK_OBJECT_CLASS class,
+static CK_RV find_one(struct km_token_state *token, struct km_find *find, CK_OBJECT_CLASS class,
                       CK_ULONG number)
 {
-    Kmw__Object *object = make(class, number);
+    Kmw__Object *object = new_object(class, number);
     CK_OBJECT_HANDLE handle;
-    struct km_view *view;
+    struct km_cached_object *cached;
 
     KM_REQUIRE(object, CKR_HOST_MEMORY);
     if (!km_session_object_matches(object, find->template)) {
@@ -110,17 +110,17 @@ static CK_RV find_one(struct km_token *token, struct km_find *find, CK_OBJECT_CL
         return CKR_OK;
     }
 
-    view = km_view_new(object, 0);
-    KM_REQUIRE(view, CKR_HOST_MEMORY);
-    km_lock();
-    handle = km_object_put(token, KM_SESSION_FIXED, view);
-    km_unlock();
-    km_view_unref(view);
+    cached = km_cached_object_new(object, 0);
+    KM_REQUIRE(cached, CKR_HOST_MEMORY);
+    km_module_lock();
+    handle = km_object_entry_put(token, KM_SESSION_FIXED, cached);
+    km_module_unlock();
+    km_cached_object_unref(cached);
     KM_REQUIRE(handle != CK_INVALID_HANDLE, CKR_HOST_MEMORY);
     return km_find_add(find, handle);
 }
 
-CK_RV km_fixed_objects_find(struct km_token *token, struct km_find *find)
+CK_RV km_fixed_objects_find(struct km_token_state *token, struct km_find *find)
 {
     CK_OBJECT_CLASS class = km_attr_ulong(find->template->attrs, find->template->n_attrs, CKA_CLASS,
                                           CK_UNAVAILABLE_INFORMATION);
@@ -135,10 +135,10 @@ CK_RV km_fixed_objects_find(struct km_token *token, struct km_find *find)
         return CKR_OK;
 
     mechs = km_mechs(&n);
-    km_offers_ask(token, true);
+    km_supported_mechanisms_fetch(token, true);
 
     for (size_t i = 0; i < n; i++)
-        if (km_offer_info(token, &mechs[i], &info) == CKR_OK)
+        if (km_supported_mechanism_info(token, &mechs[i], &info) == CKR_OK)
             KM_TRY(find_one(token, find, CKO_MECHANISM, mechs[i].type));
     return CKR_OK;
 }

@@ -11,9 +11,9 @@
 
 /* Appends the handles of those that `find->template` describes. Mechanisms are found only if it
  * names their class. Without locks. CKR_HOST_MEMORY. */
-CK_RV km_fixed_objects_find(struct km_token *token, struct km_find *find);
+CK_RV km_fixed_objects_find(struct km_token_state *token, struct km_find *find);
 
-/* Whether `view` shows one of them. */
-bool km_fixed_object_is(const struct km_view *view);
+/* Whether `cached` shows one of them. */
+bool km_is_fixed_object(const struct km_cached_object *cached);
 
 #endif

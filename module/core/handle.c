@@ -4,7 +4,7 @@
  * (token, id), so that an object that is found twice keeps its handle. A session that is open and
  * idle, of which a program may have a hundred thousand, costs no more than its entry: the state of
  * operations is lent to it while it has some. Invariant: a handle is never given twice. Everything
- * under km_lock except what handle.h says.
+ * under km_module_lock except what handle.h says.
  */
 #include "module/core/handle.h"
 
@@ -26,67 +26,67 @@ static struct {
 } sessions;
 
 static struct {
-    struct km_object **by_handle, **by_id;
-    struct km_object *newest; /* of those with a session */
+    struct km_object_entry **by_handle, **by_id;
+    struct km_object_entry *newest; /* of those with a session */
     size_t n_buckets, n, n_views;
     CK_OBJECT_HANDLE last;
 } objects;
 
 /* --- views --- */
 
-struct km_view *km_view_new(Kmw__Object *object, uint64_t token_version)
+struct km_cached_object *km_cached_object_new(Kmw__Object *object, uint64_t token_version)
 {
-    struct km_view *view = calloc(1, sizeof(*view));
+    struct km_cached_object *cached = calloc(1, sizeof(*cached));
 
-    if (!view) {
+    if (!cached) {
         kmw__object__free_unpacked(object, NULL);
         return NULL;
     }
 
-    view->refs = 1;
-    view->object = object;
-    view->class =
+    cached->refs = 1;
+    cached->object = object;
+    cached->class =
         km_attr_ulong(object->attrs, object->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
-    view->key_type = km_attr_subtype(object->attrs, object->n_attrs);
-    view->is_token = km_attr_bool(object->attrs, object->n_attrs, CKA_TOKEN, false);
-    view->is_private = km_attr_bool(object->attrs, object->n_attrs, CKA_PRIVATE, false);
-    view->token_version = token_version;
-    view->read_ms = km_boot_ms();
-    return view;
+    cached->key_type = km_attr_subtype(object->attrs, object->n_attrs);
+    cached->is_token = km_attr_bool(object->attrs, object->n_attrs, CKA_TOKEN, false);
+    cached->is_private = km_attr_bool(object->attrs, object->n_attrs, CKA_PRIVATE, false);
+    cached->token_version = token_version;
+    cached->read_ms = km_boot_ms();
+    return cached;
 }
 
-struct km_view *km_view_new_alias(Kmw__Object *object, const struct km_view *origin)
+struct km_cached_object *km_cached_object_new_alias(Kmw__Object *object, const struct km_cached_object *origin)
 {
-    struct km_view *view = km_view_new(object, 0);
+    struct km_cached_object *cached = km_cached_object_new(object, 0);
 
-    if (!view)
+    if (!cached)
         return NULL;
 
-    view->is_alias = true;
-    memcpy(view->origin, origin->is_alias ? origin->origin : origin->object->id.data, KM_ID_LEN);
-    return view;
+    cached->is_alias = true;
+    memcpy(cached->origin, origin->is_alias ? origin->origin : origin->object->id.data, KM_ID_LEN);
+    return cached;
 }
 
-struct km_view *km_view_ref(struct km_view *view)
+struct km_cached_object *km_cached_object_ref(struct km_cached_object *cached)
 {
-    if (view)
-        __atomic_add_fetch(&view->refs, 1, __ATOMIC_RELAXED);
-    return view;
+    if (cached)
+        __atomic_add_fetch(&cached->refs, 1, __ATOMIC_RELAXED);
+    return cached;
 }
 
-void km_view_unref(struct km_view *view)
+void km_cached_object_unref(struct km_cached_object *cached)
 {
-    if (!view || __atomic_sub_fetch(&view->refs, 1, __ATOMIC_ACQ_REL) != 0)
+    if (!cached || __atomic_sub_fetch(&cached->refs, 1, __ATOMIC_ACQ_REL) != 0)
         return;
 
-    kmw__object__free_unpacked(view->object, NULL);
-    km_secret_free(&view->value);
-    free(view);
+    kmw__object__free_unpacked(cached->object, NULL);
+    km_secret_free(&cached->value);
+    free(cached);
 }
 
 /* --- objects --- */
 
-static size_t id_hash(const struct km_token *token, const uint8_t *id)
+static size_t id_hash(const struct km_token_state *token, const uint8_t *id)
 {
     uint64_t hash = 0xcbf29ce484222325u ^ token->slot; /* FNV-1a */
 
@@ -100,10 +100,10 @@ static size_t handle_hash(CK_OBJECT_HANDLE handle)
     return handle & (objects.n_buckets - 1);
 }
 
-static void chain(struct km_object *object)
+static void chain(struct km_object_entry *object)
 {
-    struct km_object **by_handle = &objects.by_handle[handle_hash(object->handle)];
-    struct km_object **by_id = &objects.by_id[id_hash(object->token, object->id)];
+    struct km_object_entry **by_handle = &objects.by_handle[handle_hash(object->handle)];
+    struct km_object_entry **by_id = &objects.by_id[id_hash(object->token, object->id)];
 
     object->next_handle = *by_handle;
     *by_handle = object;
@@ -116,15 +116,15 @@ static bool grow(void)
 {
     size_t old_n = objects.n_buckets;
     size_t n = old_n == 0 ? 64 : old_n * 2;
-    struct km_object **old = objects.by_handle;
-    struct km_object **by_handle;
-    struct km_object **by_id;
+    struct km_object_entry **old = objects.by_handle;
+    struct km_object_entry **by_handle;
+    struct km_object_entry **by_id;
 
     if (objects.n < old_n)
         return true;
 
-    by_handle = calloc(n, sizeof(struct km_object *));
-    by_id = calloc(n, sizeof(struct km_object *));
+    by_handle = calloc(n, sizeof(struct km_object_entry *));
+    by_id = calloc(n, sizeof(struct km_object_entry *));
     if (!by_handle || !by_id) {
         free(by_handle);
         free(by_id);
@@ -137,7 +137,7 @@ static bool grow(void)
     objects.n_buckets = n;
 
     for (size_t i = 0; i < old_n; i++) {
-        for (struct km_object *object = old[i], *next; object; object = next) {
+        for (struct km_object_entry *object = old[i], *next; object; object = next) {
             next = object->next_handle;
             chain(object);
         }
@@ -147,9 +147,9 @@ static bool grow(void)
     return true;
 }
 
-struct km_object *km_object_get(CK_OBJECT_HANDLE handle)
+struct km_object_entry *km_object_entry_get(CK_OBJECT_HANDLE handle)
 {
-    struct km_object *object =
+    struct km_object_entry *object =
         objects.n_buckets == 0 ? NULL : objects.by_handle[handle_hash(handle)];
 
     while (object && object->handle != handle)
@@ -157,9 +157,9 @@ struct km_object *km_object_get(CK_OBJECT_HANDLE handle)
     return object;
 }
 
-struct km_object *km_object_by_id(const struct km_token *token, const uint8_t id[KM_ID_LEN])
+struct km_object_entry *km_object_entry_by_id(const struct km_token_state *token, const uint8_t id[KM_ID_LEN])
 {
-    struct km_object *object = objects.n_buckets == 0 ? NULL : objects.by_id[id_hash(token, id)];
+    struct km_object_entry *object = objects.n_buckets == 0 ? NULL : objects.by_id[id_hash(token, id)];
 
     while (object && (object->token != token || memcmp(object->id, id, KM_ID_LEN) != 0))
         object = object->next_id;
@@ -169,41 +169,41 @@ struct km_object *km_object_by_id(const struct km_token *token, const uint8_t id
 static void forget_views(void)
 {
     for (size_t i = 0; i < objects.n_buckets; i++) {
-        for (struct km_object *object = objects.by_handle[i]; object;
+        for (struct km_object_entry *object = objects.by_handle[i]; object;
              object = object->next_handle) {
-            if (object->session != 0 || !object->view)
+            if (object->session != 0 || !object->cached)
                 continue;
 
-            km_view_unref(object->view);
-            object->view = NULL;
+            km_cached_object_unref(object->cached);
+            object->cached = NULL;
         }
     }
 
     objects.n_views = 0;
 }
 
-void km_object_set_view(struct km_object *object, struct km_view *view)
+void km_object_entry_set_cached(struct km_object_entry *object, struct km_cached_object *cached)
 {
     bool is_counted = object->session == 0;
 
-    if (is_counted && object->view)
+    if (is_counted && object->cached)
         objects.n_views--;
-    km_view_unref(object->view);
-    object->view = NULL;
-    if (is_counted && view && ++objects.n_views > KM_VIEWS_MAX) {
+    km_cached_object_unref(object->cached);
+    object->cached = NULL;
+    if (is_counted && cached && ++objects.n_views > KM_CACHED_OBJECTS_MAX) {
         forget_views(); /* all: a walk over many objects reads each once, right after finding it */
         objects.n_views = 1;
     }
 
-    object->view = km_view_ref(view);
-    if (view)
-        object->is_private = view->is_private;
+    object->cached = km_cached_object_ref(cached);
+    if (cached)
+        object->is_private = cached->is_private;
 }
 
-CK_OBJECT_HANDLE km_object_put(struct km_token *token, CK_SESSION_HANDLE session,
-                               struct km_view *view)
+CK_OBJECT_HANDLE km_object_entry_put(struct km_token_state *token, CK_SESSION_HANDLE session,
+                               struct km_cached_object *cached)
 {
-    struct km_object *object = km_object_by_id(token, view->object->id.data);
+    struct km_object_entry *object = km_object_entry_by_id(token, cached->object->id.data);
 
     if (!object) {
         if (!grow())
@@ -216,7 +216,7 @@ CK_OBJECT_HANDLE km_object_put(struct km_token *token, CK_SESSION_HANDLE session
         object->handle = ++objects.last;
         object->token = token;
         object->session = session;
-        memcpy(object->id, view->object->id.data, KM_ID_LEN);
+        memcpy(object->id, cached->object->id.data, KM_ID_LEN);
         chain(object);
         objects.n++;
         if (session != 0) {
@@ -227,13 +227,13 @@ CK_OBJECT_HANDLE km_object_put(struct km_token *token, CK_SESSION_HANDLE session
         }
     }
 
-    km_object_set_view(object, view);
+    km_object_entry_set_cached(object, cached);
     return object->handle;
 }
 
-void km_object_drop(struct km_object *object)
+void km_object_entry_drop(struct km_object_entry *object)
 {
-    struct km_object **link = &objects.by_handle[handle_hash(object->handle)];
+    struct km_object_entry **link = &objects.by_handle[handle_hash(object->handle)];
 
     while (*link != object)
         link = &(*link)->next_handle;
@@ -250,26 +250,26 @@ void km_object_drop(struct km_object *object)
     }
 
     objects.n--;
-    km_object_set_view(object, NULL);
+    km_object_entry_set_cached(object, NULL);
     free(object);
 }
 
-void km_object_drop_if(bool (*matches)(const struct km_object *object, const void *arg),
+void km_object_entry_drop_if(bool (*matches)(const struct km_object_entry *object, const void *arg),
                        const void *arg)
 {
     for (size_t i = 0; i < objects.n_buckets; i++) {
-        for (struct km_object *object = objects.by_handle[i], *next; object; object = next) {
+        for (struct km_object_entry *object = objects.by_handle[i], *next; object; object = next) {
             next = object->next_handle;
             if (matches(object, arg))
-                km_object_drop(object);
+                km_object_entry_drop(object);
         }
     }
 }
 
-void km_object_each_of_session(const struct km_token *token,
-                               void (*each)(struct km_object *object, void *arg), void *arg)
+void km_object_entry_each_session_object(const struct km_token_state *token,
+                               void (*each)(struct km_object_entry *object, void *arg), void *arg)
 {
-    for (struct km_object *object = objects.newest; object; object = object->older)
+    for (struct km_object_entry *object = objects.newest; object; object = object->older)
         if (object->session != KM_SESSION_FIXED && object->token == token)
             each(object, arg);
 }
@@ -340,7 +340,7 @@ static void strip(struct km_session *session)
     session->operations = NULL;
 }
 
-struct km_session *km_session_new(struct km_token *token, CK_FLAGS flags)
+struct km_session *km_session_new(struct km_token_state *token, CK_FLAGS flags)
 {
     struct km_session *session = grow_sessions() ? calloc(1, sizeof(*session)) : NULL;
     struct km_session **bucket;
@@ -377,17 +377,17 @@ static void free_session(struct km_session *session)
         km_operation_end(&session->operations[i]);
     strip(session);
     km_find_end(&session->find);
-    km_view_unref(session->sized);
+    km_cached_object_unref(session->size_queried);
     pthread_mutex_destroy(&session->lock);
     free(session);
 }
 
 static void drop_of_session(CK_SESSION_HANDLE session)
 {
-    for (struct km_object *object = objects.newest, *older; object; object = older) {
+    for (struct km_object_entry *object = objects.newest, *older; object; object = older) {
         older = object->older;
         if (object->session == session)
-            km_object_drop(object);
+            km_object_entry_drop(object);
     }
 }
 
@@ -403,12 +403,12 @@ void km_session_close(struct km_session *session)
     if (session->has_objects)
         drop_of_session(session->handle);
 
-    km_token_session_ended(session->token, session->flags & CKF_RW_SESSION);
+    km_token_state_remove_session(session->token, session->flags & CKF_RW_SESSION);
     if (session->refs == 0)
         free_session(session);
 }
 
-void km_session_close_all(const struct km_token *token)
+void km_session_close_all(const struct km_token_state *token)
 {
     for (size_t i = 0; i < sessions.n_buckets; i++) {
         for (struct km_session *session = sessions.buckets[i], *next; session; session = next) {
@@ -424,17 +424,17 @@ CK_RV km_session_enter(CK_SESSION_HANDLE handle, struct km_session **ret)
     struct km_session *session;
     bool is_equipped;
 
-    km_lock();
+    km_module_lock();
     session = km_session_get(handle);
     is_equipped = session && equip(session);
     if (is_equipped)
         session->refs++;
 
-    km_unlock();
+    km_module_unlock();
     if (!is_equipped)
         return !session ? CKR_SESSION_HANDLE_INVALID : CKR_HOST_MEMORY;
 
-    km_lock_outside(&session->lock);
+    km_fork_barrier_lock(&session->lock);
     session->is_busy = true;
     *ret = session;
     if (!session->is_closed)
@@ -454,7 +454,7 @@ void km_session_leave(struct km_session **ref)
 
     session->is_busy = false;
     pthread_mutex_unlock(&session->lock);
-    km_lock();
+    km_module_lock();
     if (--session->refs == 0) {
         if (session->is_closed)
             free_session(session);
@@ -462,7 +462,7 @@ void km_session_leave(struct km_session **ref)
             strip(session);
     }
 
-    km_unlock();
+    km_module_unlock();
 }
 
 void km_handles_after_fork(void)
@@ -478,7 +478,7 @@ void km_handles_after_fork(void)
             /* Another thread was in the middle of it and is not in this process: nothing in there
              * can be freed. */
             session->operations = NULL;
-            session->sized = NULL;
+            session->size_queried = NULL;
             memset(&session->find, 0, sizeof(session->find));
             session->is_busy = false;
         }
@@ -509,9 +509,9 @@ void km_find_end(struct km_find *find)
     *find = (struct km_find){0};
 }
 
-bool km_find_has_given(const struct km_find *find, CK_OBJECT_HANDLE handle)
+bool km_find_has_returned(const struct km_find *find, CK_OBJECT_HANDLE handle)
 {
-    for (size_t i = 0; find->is_active && i < find->n_given; i++)
+    for (size_t i = 0; find->is_active && i < find->n_returned; i++)
         if (find->handles[i] == handle)
             return true;
     return false;

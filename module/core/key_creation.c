@@ -11,7 +11,7 @@
 
 #include "common/pkcs11/attr.h"
 
-CK_RV km_maker_mech(const CK_MECHANISM *mechanism, CK_FLAGS flag, const struct km_mech **ret)
+CK_RV km_key_creation_mechanism(const CK_MECHANISM *mechanism, CK_FLAGS flag, const struct km_mech **ret)
 {
     const struct km_mech *mech;
 
@@ -22,46 +22,46 @@ CK_RV km_maker_mech(const CK_MECHANISM *mechanism, CK_FLAGS flag, const struct k
     return CKR_OK;
 }
 
-CK_RV km_make_key_init(struct km_session *session, CK_OBJECT_HANDLE handle, CK_RV invalid,
-                       CK_ATTRIBUTE_TYPE needs, struct km_make_key *ret)
+CK_RV km_input_key_init(struct km_session *session, CK_OBJECT_HANDLE handle, CK_RV invalid,
+                       CK_ATTRIBUTE_TYPE needs, struct km_input_key *ret)
 {
     static const Kmw__Template unchanged = KMW__TEMPLATE__INIT;
-    CK_RV rv = km_remote_view(session, handle, true /* stale: a server checks again */, &ret->view);
+    CK_RV rv = km_remote_get_object(session, handle, true /* stale: a server checks again */, &ret->cached);
 
     KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, invalid);
     KM_TRY(rv);
-    KM_REQUIRE(ret->view->key_type != KM_KEY_TYPE_ANY, invalid);
+    KM_REQUIRE(ret->cached->key_type != KM_KEY_TYPE_ANY, invalid);
 
     /* What a session copy of a sensitive key gave up, the servers do not know: they see the key
      * itself. */
-    if (ret->view->is_alias &&
-        !km_attr_bool(ret->view->object->attrs, ret->view->object->n_attrs, needs, false))
+    if (ret->cached->is_alias &&
+        !km_attr_bool(ret->cached->object->attrs, ret->cached->object->n_attrs, needs, false))
         return needs == CKA_EXTRACTABLE ? CKR_KEY_UNEXTRACTABLE : CKR_KEY_FUNCTION_NOT_PERMITTED;
 
-    ret->key = km_remote_key(ret->view);
-    if (ret->view->is_token || ret->view->class != CKO_PUBLIC_KEY)
+    ret->key = km_remote_key(ret->cached);
+    if (ret->cached->is_token || ret->cached->class != CKO_PUBLIC_KEY)
         return CKR_OK;
 
-    KM_TRY(km_session_object_template(ret->view->object, &unchanged, &ret->attributes));
+    KM_TRY(km_session_object_template(ret->cached->object, &unchanged, &ret->attributes));
     ret->key.public_key = ret->attributes;
     return CKR_OK;
 }
 
-void km_make_key_fini(struct km_make_key *key)
+void km_input_key_fini(struct km_input_key *key)
 {
     if (key->attributes)
         kmw__template__free_unpacked(key->attributes, NULL);
-    km_view_unref(key->view);
+    km_cached_object_unref(key->cached);
 }
 
-CK_RV km_make_place(const struct km_session *session, const Kmw__Template *template,
+CK_RV km_key_creation_check_destination(const struct km_session *session, const Kmw__Template *template,
                     bool *ret_is_on_token)
 {
     *ret_is_on_token = km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, false);
-    return km_object_may_write(session, *ret_is_on_token);
+    return km_session_check_writable(session, *ret_is_on_token);
 }
 
-CK_RV km_make_call(struct km_session *session, Kmw__Request *request, bool is_on_token,
+CK_RV km_key_creation_call(struct km_session *session, Kmw__Request *request, bool is_on_token,
                    CK_RV invalid, size_t n, CK_OBJECT_HANDLE *const *ret)
 {
     Kmw__Reply *reply = NULL;
@@ -70,10 +70,10 @@ CK_RV km_make_call(struct km_session *session, Kmw__Request *request, bool is_on
     for (size_t i = 0; i < n && n > 1;
          i++) /* PKCS#11 v3.2 6.42.9: nobody should take a key for made that was not */
         *ret[i] = CK_INVALID_HANDLE;
-    rv = km_remote_call(session->token, request, is_on_token ? KM_CALL_CHANGE : KM_CALL_READ,
+    rv = km_remote_call(session->token, request, is_on_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
                         KMW__REPLY__RESULT_OBJECTS, &reply);
     if (rv == CKR_OK)
-        rv = km_remote_objects(session, reply, n, ret);
+        rv = km_remote_add_objects(session, reply, n, ret);
 
     km_reply_free(reply);
     return rv == CKR_OBJECT_HANDLE_INVALID ? invalid : rv;

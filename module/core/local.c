@@ -46,10 +46,10 @@ OSSL_LIB_CTX *km_local_context(void)
 const struct km_symmetric *km_local_symmetric(void)
 {
     static struct km_symmetric ciphers;
-    static bool is_open; /* under km_lock; not at C_Initialize, since few programs get here */
+    static bool is_open; /* under km_module_lock; not at C_Initialize, since few programs get here */
     bool is_ready;
 
-    km_lock();
+    km_module_lock();
     if (!is_open) {
         is_open = km_symmetric_open(libctx, &ciphers);
         if (!is_open)
@@ -57,7 +57,7 @@ const struct km_symmetric *km_local_symmetric(void)
     }
 
     is_ready = is_open;
-    km_unlock();
+    km_module_unlock();
     return is_ready ? &ciphers : NULL;
 }
 
@@ -145,9 +145,9 @@ CK_RV km_local_check_param(const struct km_operation *op)
                   : CKR_KEY_TYPE_INCONSISTENT;
 }
 
-CK_RV km_local_public_key(const struct km_view *view, EVP_PKEY **ret)
+CK_RV km_local_public_key(const struct km_cached_object *cached, EVP_PKEY **ret)
 {
-    CK_RV rv = km_local_public_key_of(view->object->attrs, view->object->n_attrs, ret);
+    CK_RV rv = km_local_public_key_of(cached->object->attrs, cached->object->n_attrs, ret);
 
     return rv == CKR_OK ? CKR_OK : CKR_KEY_TYPE_INCONSISTENT;
 }
@@ -233,7 +233,7 @@ static CK_RV check_verify_lens(const struct km_operation *op, size_t len, size_t
 
 /* For CKM_RSA_X_509: the number as long as the modulus, malloc'ed. NULL for others, whose data is
  * what it is. */
-static CK_RV stretch(const struct km_operation *op, const uint8_t *data, size_t len, uint8_t **ret)
+static CK_RV pad_raw_input(const struct km_operation *op, const uint8_t *data, size_t len, uint8_t **ret)
 {
     size_t block_len = km_local_block_len(op);
 
@@ -262,7 +262,7 @@ CK_RV km_local_verify(const struct km_operation *op, const uint8_t *data, size_t
         return km_signature_check(libctx, op->public_key, km_domain_of_pkey(op->public_key),
                                   op->mech, op->param, data, len, signature, signature_len);
 
-    KM_TRY(stretch(op, data, len, &number));
+    KM_TRY(pad_raw_input(op, data, len, &number));
     if (number) {
         data = number;
         len = km_local_block_len(op);
@@ -318,7 +318,7 @@ CK_RV km_local_encrypt(const struct km_operation *op, const uint8_t *data, size_
     if (!ctx || !out)
         goto out;
 
-    rv = stretch(op, data, len, &number);
+    rv = pad_raw_input(op, data, len, &number);
     if (rv != CKR_OK)
         goto out;
     if (number) {

@@ -18,7 +18,7 @@ OSSL_LIB_CTX *km_local_context(void);
  */
 bool km_local_computes(const struct km_mech *mech, enum km_operation_kind kind);
 
-/* The ciphers, for session keys whose value is here (bulk.c). NULL: out of memory. Takes km_lock.
+/* The ciphers, for session keys whose value is here (bulk.c). NULL: out of memory. Takes km_module_lock.
  */
 const struct km_symmetric *km_local_symmetric(void);
 
@@ -40,7 +40,7 @@ CK_RV km_local_check_param(const struct km_operation *op);
 
 /* The public key in attributes of class CKO_PUBLIC_KEY: CKR_KEY_TYPE_INCONSISTENT when they are
  * none, and what is wrong with them by km_pubkey_build. */
-CK_RV km_local_public_key(const struct km_view *view, EVP_PKEY **ret);
+CK_RV km_local_public_key(const struct km_cached_object *cached, EVP_PKEY **ret);
 CK_RV km_local_public_key_of(Kmw__Attr *const *attrs, size_t n, EVP_PKEY **ret);
 
 /* DER SubjectPublicKeyInfo, malloc'ed. */

@@ -27,9 +27,9 @@ const struct km_operation_row km_operation_rows[KM_OPERATIONS] = {
     [KM_OP_MESSAGE_VERIFY] = {CKF_MESSAGE_VERIFY, CKA_VERIFY, CKO_PUBLIC_KEY, KM_OP_VERIFY},
 };
 
-enum km_operation_kind km_operation_deed(const struct km_operation *op)
+enum km_operation_kind km_operation_base_kind(const struct km_operation *op)
 {
-    return km_operation_rows[op->kind].deed;
+    return km_operation_rows[op->kind].base_kind;
 }
 
 void km_operation_end(struct km_operation *op)
@@ -38,7 +38,7 @@ void km_operation_end(struct km_operation *op)
 
     if (op->param)
         kmw__mechanism__free_unpacked(op->param, NULL);
-    km_view_unref(op->key);
+    km_cached_object_unref(op->key);
     EVP_PKEY_free(op->public_key);
     EVP_MD_CTX_free(op->digest);
     km_buffer_free(&op->text);
@@ -56,22 +56,22 @@ void km_operation_cancel(struct km_session *session, CK_FLAGS flags)
             km_operation_end(&session->operations[i]);
 }
 
-CK_RV km_operation_settle(struct km_operation *op, CK_RV rv, bool goes_on)
+CK_RV km_operation_complete_call(struct km_operation *op, CK_RV rv, bool stays_active)
 {
-    if (rv == CKR_BUFFER_TOO_SMALL || (rv == CKR_OK && goes_on))
+    if (rv == CKR_BUFFER_TOO_SMALL || (rv == CKR_OK && stays_active))
         return rv;
     km_operation_end(op);
     return rv;
 }
 
-CK_RV km_hand_out(const uint8_t *data, size_t len, CK_BYTE *out, CK_ULONG *out_len)
+CK_RV km_copy_out(const uint8_t *data, size_t len, CK_BYTE *out, CK_ULONG *out_len)
 {
-    CK_ULONG room = *out_len;
+    CK_ULONG capacity = *out_len;
 
     *out_len = len;
     if (!out)
         return CKR_OK;
-    if (room < len)
+    if (capacity < len)
         return CKR_BUFFER_TOO_SMALL;
     if (len > 0)
         memcpy(out, data, len);
@@ -97,7 +97,7 @@ CK_RV km_message_update(struct km_operation *op, const uint8_t *part, CK_ULONG l
     op->is_multipart = true;
     if (part || len == 0)
         rv = km_message_add(op, part, len);
-    return km_operation_settle(op, rv, true);
+    return km_operation_complete_call(op, rv, true);
 }
 
 CK_RV km_message_reset(struct km_operation *op)

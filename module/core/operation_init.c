@@ -14,7 +14,7 @@
 
 #include <time.h>
 
-static bool is_mechanism_allowed(const struct km_view *key, CK_MECHANISM_TYPE type)
+static bool is_mechanism_allowed(const struct km_cached_object *key, CK_MECHANISM_TYPE type)
 {
     const Kmw__Attr *allowed =
         km_attr_find(key->object->attrs, key->object->n_attrs, CKA_ALLOWED_MECHANISMS);
@@ -23,7 +23,7 @@ static bool is_mechanism_allowed(const struct km_view *key, CK_MECHANISM_TYPE ty
 }
 
 static CK_RV check_key(const struct km_operation_row *row, const struct km_mech *mech,
-                       const struct km_view *key)
+                       const struct km_cached_object *key)
 {
     Kmw__Attr **attrs = key->object->attrs;
     size_t n = key->object->n_attrs;
@@ -33,13 +33,13 @@ static CK_RV check_key(const struct km_operation_row *row, const struct km_mech 
                    key->class == CKO_SECRET_KEY,
                CKR_KEY_HANDLE_INVALID);
     KM_REQUIRE(km_mech_takes(mech, key->key_type), CKR_KEY_TYPE_INCONSISTENT);
-    KM_REQUIRE(!is_pair || key->class == row->half, CKR_KEY_TYPE_INCONSISTENT);
+    KM_REQUIRE(!is_pair || key->class == row->key_class, CKR_KEY_TYPE_INCONSISTENT);
     KM_REQUIRE(km_attr_bool(attrs, n, row->usage, false), CKR_KEY_FUNCTION_NOT_PERMITTED);
     KM_REQUIRE(is_mechanism_allowed(key, mech->type), CKR_MECHANISM_INVALID);
     return CKR_OK;
 }
 
-static const ProtobufCBinaryData *date_of(const struct km_view *key, CK_ATTRIBUTE_TYPE type)
+static const ProtobufCBinaryData *date_of(const struct km_cached_object *key, CK_ATTRIBUTE_TYPE type)
 {
     const Kmw__Attr *attr = km_attr_find(key->object->attrs, key->object->n_attrs, type);
 
@@ -47,25 +47,25 @@ static const ProtobufCBinaryData *date_of(const struct km_view *key, CK_ATTRIBUT
 }
 
 /* CKA_START_DATE and CKA_END_DATE, where no server looks at them. */
-static bool is_in_time(const struct km_view *key, enum km_operation_kind kind)
+static bool is_within_validity_period(const struct km_cached_object *key, enum km_operation_kind kind)
 {
-    bool makes_new = kind == KM_OP_ENCRYPT || kind == KM_OP_SIGN;
+    bool applies_protection = kind == KM_OP_ENCRYPT || kind == KM_OP_SIGN;
 
     return km_attr_is_within(date_of(key, CKA_START_DATE), date_of(key, CKA_END_DATE),
-                             (uint64_t)time(NULL) * 1000, makes_new);
+                             (uint64_t)time(NULL) * 1000, applies_protection);
 }
 
 /* The key's state (SP 800-57 part 1, 7), where no server looks at it; what is known of it is a
  * second old at most. */
-static CK_RV check_state(const struct km_view *key, enum km_operation_kind kind)
+static CK_RV check_state(const struct km_cached_object *key, enum km_operation_kind kind)
 {
-    bool may_do = key->object->state == KMW__KEY_STATE__KEY_ACTIVE ||
+    bool is_allowed = key->object->state == KMW__KEY_STATE__KEY_ACTIVE ||
                   (key->object->may_process && kind == KM_OP_VERIFY);
 
-    if (!may_do)
+    if (!is_allowed)
         km_log(KM_LOG_WARN, "the key is %s",
                key->object->state == KMW__KEY_STATE__KEY_SUSPENDED ? "suspended" : "revoked");
-    return may_do ? CKR_OK : CKR_KEY_FUNCTION_NOT_PERMITTED;
+    return is_allowed ? CKR_OK : CKR_KEY_FUNCTION_NOT_PERMITTED;
 }
 
 static CK_RV prepare_digest(struct km_operation *op, const CK_MECHANISM *mechanism)
@@ -88,7 +88,7 @@ static CK_RV prepare(struct km_session *session, struct km_operation *op,
     const struct km_operation_row *row = &km_operation_rows[op->kind];
     CK_MECHANISM_INFO info;
     bool is_local;
-    bool is_signature = row->deed == KM_OP_SIGN || row->deed == KM_OP_VERIFY;
+    bool is_signature = row->base_kind == KM_OP_SIGN || row->base_kind == KM_OP_VERIFY;
     CK_RV rv;
 
     op->mech = km_mech(mechanism->mechanism);
@@ -96,20 +96,20 @@ static CK_RV prepare(struct km_session *session, struct km_operation *op,
     if (op->kind == KM_OP_DIGEST)
         return prepare_digest(op, mechanism);
 
-    is_local = km_local_computes(op->mech, row->deed);
+    is_local = km_local_computes(op->mech, row->base_kind);
     KM_REQUIRE(is_local ||
-                   (km_offer_info(NULL, op->mech, &info) == CKR_OK && (info.flags & row->flag)),
+                   (km_supported_mechanism_info(NULL, op->mech, &info) == CKR_OK && (info.flags & row->flag)),
                CKR_MECHANISM_INVALID);
-    rv = km_remote_view(session, handle, !is_local, &op->key);
+    rv = km_remote_get_object(session, handle, !is_local, &op->key);
     KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID);
     KM_TRY(rv);
     KM_TRY(check_key(row, op->mech, op->key));
     KM_TRY(prepare_param(op, mechanism));
     op->needs_pin = km_attr_bool(op->key->object->attrs, op->key->object->n_attrs,
                                  CKA_ALWAYS_AUTHENTICATE, false);
-    KM_REQUIRE(!is_local || is_in_time(op->key, row->deed), CKR_KEY_FUNCTION_NOT_PERMITTED);
+    KM_REQUIRE(!is_local || is_within_validity_period(op->key, row->base_kind), CKR_KEY_FUNCTION_NOT_PERMITTED);
     if (is_local)
-        KM_TRY(check_state(op->key, row->deed));
+        KM_TRY(check_state(op->key, row->base_kind));
     if (is_local)
         KM_TRY(km_local_public_key(op->key, &op->public_key));
     if (op->mech->scheme == KM_MS_MESSAGE || op->mech->scheme == KM_MS_PREHASH)

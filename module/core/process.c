@@ -49,12 +49,12 @@ static struct {                       /* for who waits for the end */
 static bool is_inherited; /* guarded by `starting` */
 static bool is_prepared;
 
-void km_lock(void)
+void km_module_lock(void)
 {
     pthread_mutex_lock(&lock);
 }
 
-void km_unlock(void)
+void km_module_unlock(void)
 {
     pthread_mutex_unlock(&lock);
 }
@@ -70,7 +70,7 @@ static void adopt(int from, int pid)
     }
 
     if (from != 0) {
-        km_forks_reset();
+        km_fork_barrier_reset();
         lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
         starting = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
         listing = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
@@ -86,7 +86,7 @@ static void adopt(int from, int pid)
 
 static void notice_fork(void)
 {
-    int pid = km_forks_pid();
+    int pid = km_cached_pid();
     int seen;
 
     while ((seen = atomic_load(&pid_seen)) != pid) {
@@ -103,7 +103,7 @@ CK_RV km_process_enter(bool *ret_is_inside)
     if (!is_started)
         return CKR_CRYPTOKI_NOT_INITIALIZED;
 
-    km_forks_enter();
+    km_fork_barrier_enter();
     *ret_is_inside = true;
     return CKR_OK;
 }
@@ -111,17 +111,17 @@ CK_RV km_process_enter(bool *ret_is_inside)
 void km_process_leave(bool *is_inside)
 {
     if (*is_inside)
-        km_forks_leave();
+        km_fork_barrier_leave();
 }
 
-void km_lock_outside(pthread_mutex_t *mutex)
+void km_fork_barrier_lock(pthread_mutex_t *mutex)
 {
     if (pthread_mutex_trylock(mutex) == 0)
         return;
 
-    km_forks_wait();
+    km_fork_barrier_suspend();
     pthread_mutex_lock(mutex);
-    km_forks_resume();
+    km_fork_barrier_resume();
 }
 
 /* Once per process image: OpenSSL is told to leave the host's exit and configuration alone, and the
@@ -137,7 +137,7 @@ static CK_RV prepare(void)
         if (!OPENSSL_init_ssl(OPENSSL_INIT_NO_ATEXIT | OPENSSL_INIT_NO_LOAD_CONFIG, NULL) ||
             !km_local_init())
             return CKR_HOST_MEMORY;
-        if (pthread_atfork(km_forks_hold, km_forks_release, notice_fork) != 0)
+        if (pthread_atfork(km_fork_barrier_close, km_fork_barrier_open, notice_fork) != 0)
             return CKR_HOST_MEMORY;
         is_prepared = true;
     }
@@ -172,7 +172,7 @@ out:
     return err == KM_ERR_NOMEM ? CKR_HOST_MEMORY : CKR_GENERAL_ERROR;
 }
 
-static bool is_any(const struct km_object *object, const void *arg)
+static bool is_any(const struct km_object_entry *object, const void *arg)
 {
     (void)object;
     (void)arg;
@@ -189,7 +189,7 @@ static void forget_events(void)
 static void forget_sessions(void)
 {
     km_session_close_all(NULL);
-    km_object_drop_if(is_any, NULL);
+    km_object_entry_drop_if(is_any, NULL);
     for (size_t i = 0; i < km_process.n_tokens; i++)
         km_login_drop(km_process.tokens[i]);
 }
@@ -198,13 +198,13 @@ static void forget_sessions(void)
 static void begin_start(void)
 {
     notice_fork();
-    km_lock_outside(&starting);
-    km_forks_enter();
+    km_fork_barrier_lock(&starting);
+    km_fork_barrier_enter();
 }
 
 static void end_start(void)
 {
-    km_forks_leave();
+    km_fork_barrier_leave();
     pthread_mutex_unlock(&starting);
 }
 
@@ -219,10 +219,10 @@ static CK_RV start(void)
     if (rv != CKR_OK)
         return rv;
 
-    km_lock();
+    km_module_lock();
     forget_events();
     forget_sessions(); /* a child that initialises wants to begin anew */
-    km_unlock();
+    km_module_unlock();
     is_inherited = false;
     n_starts++;
     is_started = true;
@@ -249,10 +249,10 @@ static CK_RV stop(void)
     pthread_cond_broadcast(&waiting.over);
     pthread_mutex_unlock(&waiting.lock);
     is_inherited = false;
-    km_lock();
+    km_module_lock();
     forget_sessions();
     km_process.listed_ms = INT64_MIN;
-    km_unlock();
+    km_module_unlock();
     km_client_disconnect(km_process.client);
     return CKR_OK;
 }
@@ -276,36 +276,36 @@ void km_process_wait(uint64_t start, unsigned ms)
 {
     struct timespec until = km_clock_after(CLOCK_REALTIME, ms);
 
-    km_forks_wait();
+    km_fork_barrier_suspend();
     pthread_mutex_lock(&waiting.lock);
 
     while (km_process_started() == start &&
            pthread_cond_timedwait(&waiting.over, &waiting.lock, &until) == 0)
         ;
     pthread_mutex_unlock(&waiting.lock);
-    km_forks_resume();
+    km_fork_barrier_resume();
 }
 
-void km_login_drop(struct km_token *token)
+void km_login_drop(struct km_token_state *token)
 {
     if (token->login.ticket)
         km_wipe(token->login.ticket, token->login.ticket_len);
     free(token->login.ticket);
-    token->login = (struct km_login){.user = KM_LOGIN_NONE};
+    token->login = (struct km_login_state){.user = KM_USER_NONE};
 }
 
-static bool is_of_login(const struct km_object *object, const void *token)
+static bool is_of_login(const struct km_object_entry *object, const void *token)
 {
     return object->session != 0 && object->token == token && object->is_private;
 }
 
-void km_login_died(struct km_token *token)
+void km_login_expired(struct km_token_state *token)
 {
     km_login_drop(token);
-    km_object_drop_if(is_of_login, token);
+    km_object_entry_drop_if(is_of_login, token);
 }
 
-CK_RV km_login_set(struct km_token *token, CK_USER_TYPE user, const Kmw__LoginReply *reply)
+CK_RV km_login_set(struct km_token_state *token, CK_USER_TYPE user, const Kmw__LoginReply *reply)
 {
     uint8_t *ticket = malloc(reply->ticket.len + 1);
 
@@ -314,7 +314,7 @@ CK_RV km_login_set(struct km_token *token, CK_USER_TYPE user, const Kmw__LoginRe
 
     memcpy(ticket, reply->ticket.data, reply->ticket.len);
     km_login_drop(token);
-    token->login = (struct km_login){
+    token->login = (struct km_login_state){
         .user = user,
         .ticket = ticket,
         .ticket_len = reply->ticket.len,
@@ -324,7 +324,7 @@ CK_RV km_login_set(struct km_token *token, CK_USER_TYPE user, const Kmw__LoginRe
     return CKR_OK;
 }
 
-void km_token_session_ended(struct km_token *token, bool is_read_write)
+void km_token_state_remove_session(struct km_token_state *token, bool is_read_write)
 {
     token->n_sessions--;
     if (is_read_write)
@@ -335,15 +335,15 @@ void km_token_session_ended(struct km_token *token, bool is_read_write)
 
 static int compare_tokens(const void *a, const void *b)
 {
-    const struct km_token *x = *(struct km_token *const *)a;
-    const struct km_token *y = *(struct km_token *const *)b;
+    const struct km_token_state *x = *(struct km_token_state *const *)a;
+    const struct km_token_state *y = *(struct km_token_state *const *)b;
 
     if (x->is_free != y->is_free)
         return x->is_free ? 1 : -1;
     return x->slot < y->slot ? -1 : x->slot > y->slot;
 }
 
-static struct km_token *find_slot(CK_SLOT_ID slot)
+static struct km_token_state *find_slot(CK_SLOT_ID slot)
 {
     for (size_t i = 0; i < km_process.n_tokens; i++)
         if (km_process.tokens[i]->slot == slot)
@@ -352,15 +352,15 @@ static struct km_token *find_slot(CK_SLOT_ID slot)
 }
 
 /* The entry for `slot`, made if there is none. */
-static struct km_token *put_slot(CK_SLOT_ID slot)
+static struct km_token_state *put_slot(CK_SLOT_ID slot)
 {
-    struct km_token *token = find_slot(slot);
-    struct km_token **grown;
+    struct km_token_state *token = find_slot(slot);
+    struct km_token_state **grown;
 
     if (token)
         return token;
 
-    grown = reallocarray(km_process.tokens, km_process.n_tokens + 1, sizeof(struct km_token *));
+    grown = reallocarray(km_process.tokens, km_process.n_tokens + 1, sizeof(struct km_token_state *));
     if (!grown)
         return NULL;
 
@@ -370,7 +370,7 @@ static struct km_token *put_slot(CK_SLOT_ID slot)
         return NULL;
 
     token->slot = slot;
-    token->login.user = KM_LOGIN_NONE;
+    token->login.user = KM_USER_NONE;
     km_process.tokens[km_process.n_tokens++] = token;
     return token;
 }
@@ -380,13 +380,13 @@ static struct km_token *put_slot(CK_SLOT_ID slot)
 static void mark_events(bool was_known)
 {
     for (size_t i = 0; i < km_process.n_tokens && was_known; i++) {
-        struct km_token *token = km_process.tokens[i];
+        struct km_token_state *token = km_process.tokens[i];
         bool is_there = token->is_listed && !token->is_free;
-        token->has_event |= is_there != token->was_there;
+        token->has_event |= is_there != token->was_present;
     }
 
     for (size_t i = 0; i < km_process.n_tokens; i++)
-        km_process.tokens[i]->was_there =
+        km_process.tokens[i]->was_present =
             km_process.tokens[i]->is_listed && !km_process.tokens[i]->is_free;
 }
 
@@ -394,7 +394,7 @@ static void mark_events(bool was_known)
 static CK_RV merge(Kmw__TokenListReply *list)
 {
     bool was_known = km_process.listed_by == n_starts;
-    struct km_token *token;
+    struct km_token_state *token;
 
     for (size_t i = 0; i < list->n_tokens; i++)
         if (list->tokens[i]->id.len != KM_ID_LEN)
@@ -428,36 +428,36 @@ static CK_RV merge(Kmw__TokenListReply *list)
         token->is_listed = true;
     }
 
-    qsort(km_process.tokens, km_process.n_tokens, sizeof(struct km_token *), compare_tokens);
+    qsort(km_process.tokens, km_process.n_tokens, sizeof(struct km_token_state *), compare_tokens);
     km_process.listed_ms = km_boot_ms();
     mark_events(was_known);
-    km_offers_set(list);
+    km_supported_mechanisms_set(list);
     km_process.listed_by = n_starts;
     return CKR_OK;
 }
 
 static bool is_listed_since(int64_t age_ms)
 {
-    bool is_young;
+    bool is_current;
 
-    km_lock();
-    is_young = km_process.listed_ms != INT64_MIN && km_boot_ms() - km_process.listed_ms < age_ms;
-    km_unlock();
-    return is_young;
+    km_module_lock();
+    is_current = km_process.listed_ms != INT64_MIN && km_boot_ms() - km_process.listed_ms < age_ms;
+    km_module_unlock();
+    return is_current;
 }
 
-CK_RV km_token_refresh(int64_t age_ms)
+CK_RV km_tokens_refresh(int64_t age_ms)
 {
     Kmw__Reply *reply = NULL;
     CK_RV rv = CKR_OK;
 
-    km_lock_outside(&listing);
+    km_fork_barrier_lock(&listing);
     if (!is_listed_since(age_ms)) {
         rv = km_remote_token_list(false, &reply);
         if (rv == CKR_OK) {
-            km_lock();
+            km_module_lock();
             rv = merge(reply->token_list);
-            km_unlock();
+            km_module_unlock();
         }
 
         km_reply_free(reply);
@@ -467,23 +467,23 @@ CK_RV km_token_refresh(int64_t age_ms)
     return rv;
 }
 
-CK_RV km_token_get(CK_SLOT_ID slot, struct km_token **ret)
+CK_RV km_tokens_get(CK_SLOT_ID slot, struct km_token_state **ret)
 {
-    struct km_token *token;
+    struct km_token_state *token;
     bool is_listed;
 
-    km_lock();
+    km_module_lock();
     token = find_slot(slot);
     is_listed = km_process.listed_ms != INT64_MIN;
-    km_unlock();
+    km_module_unlock();
     if (!token || !is_listed) { /* what was known before C_Finalize is asked for again */
-        CK_RV rv = km_token_refresh(0);
+        CK_RV rv = km_tokens_refresh(0);
         if (rv != CKR_OK && !token)
             return rv;
 
-        km_lock();
+        km_module_lock();
         token = find_slot(slot);
-        km_unlock();
+        km_module_unlock();
     }
 
     if (!token)

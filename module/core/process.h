@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * What one process knows: whether it is initialised, its tokens, who is logged in, its client. One
- * lock (km_lock) guards this and the tables of handle.h; it is held for moments only, never during
+ * lock (km_module_lock) guards this and the tables of handle.h; it is held for moments only, never during
  * a round trip. The order is: a session's lock, then this one.
  *
  * Fork: the child goes on with what it inherited (CKF_INTERFACE_FORK_SAFE). The first call with a
@@ -20,35 +20,35 @@
 #include <stdint.h>
 
 #define KM_ID_LEN 16
-#define KM_LOGIN_NONE (~0UL) /* beside CKU_SO and CKU_USER */
+#define KM_USER_NONE (~0UL) /* beside CKU_SO and CKU_USER */
 
 /* Proof of a login, minted by a server (design D13). */
-struct km_login {
-    CK_USER_TYPE user; /* CKU_SO, CKU_USER or KM_LOGIN_NONE */
+struct km_login_state {
+    CK_USER_TYPE user; /* CKU_SO, CKU_USER or KM_USER_NONE */
     uint8_t *ticket;
     size_t ticket_len;
     int64_t issued_ms, expires_ms; /* km_boot_ms */
 };
 
 /* What a back end does with each mechanism (offer.h). */
-struct km_offers {
+struct km_mechanism_list {
     Kmw__MechanismInfo **list;
     size_t n;
 };
 
-/* One slot with the token in it. Lives until the process ends; guarded by km_lock, except `slot`
+/* One slot with the token in it. Lives until the process ends; guarded by km_module_lock, except `slot`
  * and `id` once an initialised token has them. */
-struct km_token {
+struct km_token_state {
     CK_SLOT_ID slot;
     uint8_t id[KM_ID_LEN];
     bool is_free;   /* the slot for a new token: present, not initialised */
     bool is_listed; /* in the newest list that a server gave */
-    bool was_there; /* initialised, in the list before */
+    bool was_present; /* initialised, in the list before */
     bool has_event; /* it came or went, and no program was told */
     Kmw__TokenInfo *info;
-    struct km_offers offers; /* of the HSMs, where its keys are theirs; none: not known */
-    bool has_asked;          /* for them */
-    struct km_login login;
+    struct km_mechanism_list supported; /* of the HSMs, where its keys are remote; none: not known */
+    bool has_fetched_mechanisms;          /* for them */
+    struct km_login_state login;
     unsigned n_sessions, n_read_write;
     uint64_t history;   /* that `version` belongs to */
     uint64_t version;   /* newest Reply.token_version */
@@ -57,18 +57,18 @@ struct km_token {
 
 struct km_process {
     struct km_client *client;
-    struct km_token **tokens; /* ordered by slot, the free one last */
+    struct km_token_state **tokens; /* ordered by slot, the free one last */
     size_t n_tokens;
     int64_t listed_ms;  /* when the list was fetched; INT64_MIN: it must be fetched */
     uint64_t listed_by; /* km_process_started() then */
 };
 extern struct km_process km_process;
 
-void km_lock(void);
-void km_unlock(void);
+void km_module_lock(void);
+void km_module_unlock(void);
 
 /* Locks a mutex that may be held during a round trip, without keeping a fork waiting for it. */
-void km_lock_outside(pthread_mutex_t *mutex);
+void km_fork_barrier_lock(pthread_mutex_t *mutex);
 
 /* Every C_ function's first step: notices a fork, and steps inside (forks.h).
  * CKR_CRYPTOKI_NOT_INITIALIZED. */
@@ -87,21 +87,21 @@ uint64_t km_process_started(void);
 void km_process_wait(uint64_t start, unsigned ms);
 
 /* Fetches the list of tokens when it is older than `age_ms`, one round trip. Without locks. */
-CK_RV km_token_refresh(int64_t age_ms);
+CK_RV km_tokens_refresh(int64_t age_ms);
 
 /* The token in slot `slot`, fetching the list if the slot is not known; without locks.
  * CKR_SLOT_ID_INVALID. */
-CK_RV km_token_get(CK_SLOT_ID slot, struct km_token **ret);
+CK_RV km_tokens_get(CK_SLOT_ID slot, struct km_token_state **ret);
 
-/* Remembers a new ticket (copied) or, with KM_LOGIN_NONE, forgets the login. Under km_lock.
+/* Remembers a new ticket (copied) or, with KM_USER_NONE, forgets the login. Under km_module_lock.
  * CKR_HOST_MEMORY leaves it as it was. */
-CK_RV km_login_set(struct km_token *token, CK_USER_TYPE user, const Kmw__LoginReply *reply);
-void km_login_drop(struct km_token *token);
+CK_RV km_login_set(struct km_token_state *token, CK_USER_TYPE user, const Kmw__LoginReply *reply);
+void km_login_drop(struct km_token_state *token);
 /* The login ended by itself: its sealed session objects are dead with it (design D5). Handles of
- * objects on the token stay. Under km_lock. */
-void km_login_died(struct km_token *token);
+ * objects on the token stay. Under km_module_lock. */
+void km_login_expired(struct km_token_state *token);
 
-/* Counts a session that ended; the last one takes the login along. Under km_lock. */
-void km_token_session_ended(struct km_token *token, bool is_read_write);
+/* Counts a session that ended; the last one takes the login along. Under km_module_lock. */
+void km_token_state_remove_session(struct km_token_state *token, bool is_read_write);
 
 #endif

@@ -2,7 +2,7 @@
  *
  * Requests and what comes back. Invariant of changes: a number is used for one request only, and
  * `acked` passes it when its caller has got an answer or given up, so a server keeps at most a
- * window of results for this process. Any thread; waits without km_lock.
+ * window of results for this process. Any thread; waits without km_module_lock.
  */
 #include "module/core/remote.h"
 
@@ -49,12 +49,12 @@ ProtobufCBinaryData km_bytes(const void *data, size_t len)
     return (ProtobufCBinaryData){.len = len, .data = (uint8_t *)data};
 }
 
-Kmw__Key km_remote_key(const struct km_view *view)
+Kmw__Key km_remote_key(const struct km_cached_object *cached)
 {
     Kmw__Key key = KMW__KEY__INIT;
 
-    key.id = view->is_alias ? km_bytes(view->origin, KM_ID_LEN) : view->object->id;
-    key.sealed = view->object->sealed;
+    key.id = cached->is_alias ? km_bytes(cached->origin, KM_ID_LEN) : cached->object->id;
+    key.sealed = cached->object->sealed;
     return key;
 }
 
@@ -83,33 +83,33 @@ static enum km_log_level level_of(CK_RV rv, bool is_change)
 
 /* Token versions repeat after a restore. An offset per history keeps objects that were cached
  * before it from passing as current. */
-static void note_version(struct km_token *token, Kmw__Reply *reply)
+static void note_version(struct km_token_state *token, Kmw__Reply *reply)
 {
     if (!token || reply->token_version == 0)
         return;
 
     reply->token_version += reply->history / 2;
 
-    km_lock();
+    km_module_lock();
     if (reply->token_version >= token->version || reply->history != token->history) {
         token->history = reply->history;
         token->version = reply->token_version;
         token->version_ms = km_boot_ms();
     }
 
-    km_unlock();
+    km_module_unlock();
 }
 
 /* A server that is not ours to trust may say what it likes; the program gets what the standard has,
  * and nothing about its own buffers. */
-static CK_RV sane_rv(CK_RV rv)
+static CK_RV sanitize_rv(CK_RV rv)
 {
     return rv > CKR_PARAMETER_SET_NOT_SUPPORTED || rv == CKR_BUFFER_TOO_SMALL ? CKR_DEVICE_ERROR
                                                                               : rv;
 }
 
 /* Sends a complete request. */
-static CK_RV send_request(struct km_token *token, Kmw__Request *request,
+static CK_RV send_request(struct km_token_state *token, Kmw__Request *request,
                           Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
     Kmw__Reply *reply = NULL;
@@ -120,7 +120,7 @@ static CK_RV send_request(struct km_token *token, Kmw__Request *request,
         return km_err_rv(err); /* the client has logged why */
 
     note_version(token, reply);
-    rv = sane_rv(reply->rv);
+    rv = sanitize_rv(reply->rv);
     if (rv != CKR_OK && reply->reason && reply->reason[0] != '\0')
         km_log(level_of(rv, request->change != NULL), "refused with 0x%lx: %s", rv, reply->reason);
     if (rv == CKR_OK && expected != KMW__REPLY__RESULT__NOT_SET && reply->result_case != expected) {
@@ -139,31 +139,31 @@ static CK_RV send_request(struct km_token *token, Kmw__Request *request,
 /* --- tickets --- */
 
 /* A copy of the token's ticket, so that no lock is held while it travels. `*ret_user`
- * KM_LOGIN_NONE: there is none. */
-static CK_RV copy_ticket(struct km_token *token, struct km_buffer *ret, CK_USER_TYPE *ret_user,
+ * KM_USER_NONE: there is none. */
+static CK_RV copy_ticket(struct km_token_state *token, struct km_buffer *ret, CK_USER_TYPE *ret_user,
                          bool *ret_is_old)
 {
     CK_RV rv;
 
-    km_lock();
+    km_module_lock();
     *ret_user = token->login.user;
-    *ret_is_old = token->login.user != KM_LOGIN_NONE &&
+    *ret_is_old = token->login.user != KM_USER_NONE &&
                   km_boot_ms() > token->login.issued_ms +
                                      (token->login.expires_ms - token->login.issued_ms) / 2;
     rv = km_buffer_add(ret, token->login.ticket, token->login.ticket_len, SIZE_MAX);
-    km_unlock();
+    km_module_unlock();
     return rv;
 }
 
-static bool is_ticket(const struct km_token *token, const struct km_buffer *ticket)
+static bool is_ticket(const struct km_token_state *token, const struct km_buffer *ticket)
 {
-    return token->login.user != KM_LOGIN_NONE && token->login.ticket_len == ticket->len &&
+    return token->login.user != KM_USER_NONE && token->login.ticket_len == ticket->len &&
            memcmp(token->login.ticket, ticket->data, ticket->len) == 0;
 }
 
 /* Asks for a younger ticket. CKR_USER_NOT_LOGGED_IN: the old one is dead, and the login is gone
  * unless there is a new one already. */
-static CK_RV renew(struct km_token *token, CK_USER_TYPE user, const struct km_buffer *ticket)
+static CK_RV renew(struct km_token_state *token, CK_USER_TYPE user, const struct km_buffer *ticket)
 {
     Kmw__TicketRenew op = KMW__TICKET_RENEW__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -175,28 +175,28 @@ static CK_RV renew(struct km_token *token, CK_USER_TYPE user, const struct km_bu
     request.token = km_bytes(token->id, KM_ID_LEN);
     request.ticket = km_bytes(ticket->data, ticket->len);
     rv = send_request(token, &request, KMW__REPLY__RESULT_LOGIN, &reply);
-    km_lock();
+    km_module_lock();
     if (is_ticket(token, ticket)) {
         if (rv == CKR_OK)
             rv = km_login_set(token, user, reply->login);
         else if (rv == CKR_USER_NOT_LOGGED_IN)
-            km_login_died(token);
+            km_login_expired(token);
     } else if (rv == CKR_USER_NOT_LOGGED_IN && token->login.user == user) {
         rv = CKR_OK; /* another thread has brought a new one */
     }
 
-    km_unlock();
+    km_module_unlock();
     km_reply_free(reply);
     return rv;
 }
 
 /* Sends with the login's ticket. Asks again with a new ticket when the old one is dead but could be
  * renewed. */
-static CK_RV send_logged_in(struct km_token *token, Kmw__Request *request,
+static CK_RV send_logged_in(struct km_token_state *token, Kmw__Request *request,
                             Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
     struct km_buffer ticket = {0};
-    CK_USER_TYPE user = KM_LOGIN_NONE;
+    CK_USER_TYPE user = KM_USER_NONE;
     bool is_old = false;
     CK_RV rv = copy_ticket(token, &ticket, &user, &is_old);
 
@@ -210,7 +210,7 @@ static CK_RV send_logged_in(struct km_token *token, Kmw__Request *request,
 
     request->ticket = km_bytes(ticket.data, ticket.len);
     rv = send_request(token, request, expected, ret);
-    if (rv != CKR_USER_NOT_LOGGED_IN || user == KM_LOGIN_NONE)
+    if (rv != CKR_USER_NOT_LOGGED_IN || user == KM_USER_NONE)
         goto out;
 
     /* Either the ticket is dead, or this user may not do that. */
@@ -233,7 +233,7 @@ out:
 
 /* --- changes --- */
 
-static CK_RV register_client(struct km_token *token)
+static CK_RV register_client(struct km_token_state *token)
 {
     Kmw__ClientRegister op = KMW__CLIENT_REGISTER__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -275,10 +275,10 @@ static bool is_registered(void)
  * that waits for those inside must not wait for somebody who waits for this lock. */
 static void wait_for_change(void)
 {
-    km_forks_wait();
+    km_fork_barrier_suspend();
     pthread_cond_wait(&changes.changed, &changes.lock);
     pthread_mutex_unlock(&changes.lock);
-    km_forks_resume();
+    km_fork_barrier_resume();
     pthread_mutex_lock(&changes.lock);
 }
 
@@ -330,7 +330,7 @@ static void end_change(const Kmw__Change *change, CK_RV rv)
     pthread_mutex_unlock(&changes.lock);
 }
 
-static CK_RV send_change(struct km_token *token, Kmw__Request *request,
+static CK_RV send_change(struct km_token_state *token, Kmw__Request *request,
                          Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
     Kmw__Change change = KMW__CHANGE__INIT;
@@ -348,17 +348,17 @@ static CK_RV send_change(struct km_token *token, Kmw__Request *request,
     return rv == CKR_FUNCTION_REJECTED ? CKR_DEVICE_ERROR : rv;
 }
 
-CK_RV km_remote_call(struct km_token *token, Kmw__Request *request, enum km_call_kind kind,
+CK_RV km_remote_call(struct km_token_state *token, Kmw__Request *request, enum km_remote_kind kind,
                      Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
     if (token)
         request->token = km_bytes(token->id, KM_ID_LEN);
     switch (kind) {
-    case KM_CALL_CHANGE:
+    case KM_REMOTE_CHANGE:
         return send_change(token, request, expected, ret);
-    case KM_CALL_READ:
+    case KM_REMOTE_READ:
         return send_logged_in(token, request, expected, ret);
-    case KM_CALL_BARE:
+    case KM_REMOTE_NO_TICKET:
         break;
     }
 
@@ -375,20 +375,20 @@ CK_RV km_remote_token_list(bool hsm_mechanisms, Kmw__Reply **ret)
     request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
     request.token_list = &op;
     op.hsm_mechanisms = request.needs_hsm = hsm_mechanisms;
-    return km_remote_call(NULL, &request, KM_CALL_BARE, KMW__REPLY__RESULT_TOKEN_LIST, ret);
+    return km_remote_call(NULL, &request, KM_REMOTE_NO_TICKET, KMW__REPLY__RESULT_TOKEN_LIST, ret);
 }
 
 /* A server says that it is gone, or good for nothing any more: a session object whose ancestor is.
  */
-static void forget_object(struct km_token *token, const struct km_view *view)
+static void forget_object(struct km_token_state *token, const struct km_cached_object *cached)
 {
-    struct km_object *object;
+    struct km_object_entry *object;
 
-    km_lock();
-    object = km_object_by_id(token, view->object->id.data);
+    km_module_lock();
+    object = km_object_entry_by_id(token, cached->object->id.data);
     if (object)
-        km_object_drop(object);
-    km_unlock();
+        km_object_entry_drop(object);
+    km_module_unlock();
 }
 
 CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const uint8_t *data,
@@ -409,7 +409,7 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
     CK_RV rv;
 
     KM_REQUIRE(!op->needs_pin || op->has_pin, CKR_USER_NOT_LOGGED_IN);
-    use.operation = operations[km_operation_deed(op)];
+    use.operation = operations[km_operation_base_kind(op)];
     use.key = &key;
     use.mechanism = op->param;
     use.data = km_bytes(data, len);
@@ -424,11 +424,11 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
     }
 
     request.timeout_ms =
-        op->kind == KM_OP_SIGN && op->mech->key_type == CKK_SLH_DSA ? KM_SLOW_MS : 0;
+        op->kind == KM_OP_SIGN && op->mech->key_type == CKK_SLH_DSA ? KM_SLOW_TIMEOUT_MS : 0;
     request.needs_hsm = op->key->object->needs_hsm;
     request.op_case = KMW__REQUEST__OP_USE;
     request.use = &use;
-    rv = km_remote_call(session->token, &request, KM_CALL_READ, KMW__REPLY__RESULT_USE, ret);
+    rv = km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_USE, ret);
     if (rv == CKR_OBJECT_HANDLE_INVALID || rv == CKR_KEY_HANDLE_INVALID)
         forget_object(session->token, op->key);
     if (rv == CKR_PIN_EXPIRED) /* changed since C_Login: it wants the new one */
@@ -438,75 +438,75 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
 }
 
 /* Remembers what an ObjectGet brought. */
-static CK_RV keep_view(struct km_token *token, CK_OBJECT_HANDLE handle, Kmw__Reply *reply,
-                       struct km_view **ret)
+static CK_RV cache_object(struct km_token_state *token, CK_OBJECT_HANDLE handle, Kmw__Reply *reply,
+                       struct km_cached_object **ret)
 {
-    struct km_object *object;
-    struct km_view *view;
+    struct km_object_entry *object;
+    struct km_cached_object *cached;
 
     if (reply->objects->n_objects != 1 || reply->objects->objects[0]->id.len != KM_ID_LEN)
         return CKR_DEVICE_ERROR;
 
-    view = km_view_new(reply->objects->objects[0], reply->token_version);
+    cached = km_cached_object_new(reply->objects->objects[0], reply->token_version);
     reply->objects->objects[0] = NULL;
-    if (!view)
+    if (!cached)
         return CKR_HOST_MEMORY;
 
-    km_lock();
-    object = km_object_get(handle);
+    km_module_lock();
+    object = km_object_entry_get(handle);
     if (object && object->token == token)
-        km_object_set_view(object, view);
+        km_object_entry_set_cached(object, cached);
 
-    km_unlock();
-    *ret = view;
+    km_module_unlock();
+    *ret = cached;
     return CKR_OK;
 }
 
-static CK_RV fetch_view(struct km_token *token, CK_OBJECT_HANDLE handle,
-                        const uint8_t id[KM_ID_LEN], struct km_view **ret)
+static CK_RV fetch_object(struct km_token_state *token, CK_OBJECT_HANDLE handle,
+                        const uint8_t id[KM_ID_LEN], struct km_cached_object **ret)
 {
     Kmw__Key key = KMW__KEY__INIT;
     Kmw__ObjectGet op = KMW__OBJECT_GET__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
-    struct km_object *object;
+    struct km_object_entry *object;
     CK_RV rv;
 
     key.id = km_bytes(id, KM_ID_LEN);
     op.key = &key;
     request.op_case = KMW__REQUEST__OP_OBJECT_GET;
     request.object_get = &op;
-    rv = km_remote_call(token, &request, KM_CALL_READ, KMW__REPLY__RESULT_OBJECTS, &reply);
+    rv = km_remote_call(token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS, &reply);
     if (rv == CKR_OK)
-        rv = keep_view(token, handle, reply, ret);
+        rv = cache_object(token, handle, reply, ret);
 
     km_reply_free(reply);
     if (rv == CKR_OBJECT_HANDLE_INVALID) {
-        km_lock();
-        object = km_object_get(handle);
+        km_module_lock();
+        object = km_object_entry_get(handle);
         if (object)
-            km_object_drop(object);
-        km_unlock();
+            km_object_entry_drop(object);
+        km_module_unlock();
     }
 
     return rv;
 }
 
 /* How old what is kept may be. */
-enum age { AGE_ANY, AGE_KNOWN_THERE, AGE_SAME_VERSION, AGE_NONE };
+enum age { AGE_ANY, AGE_KNOWN_TO_EXIST, AGE_SAME_VERSION, AGE_NONE };
 
-/* Under km_lock. */
-static bool is_young(const struct km_token *token, const struct km_view *view, enum age age)
+/* Under km_module_lock. */
+static bool is_current(const struct km_token_state *token, const struct km_cached_object *cached, enum age age)
 {
     int64_t now = km_boot_ms();
     bool is_confirmed =
-        view->token_version == token->version && now - token->version_ms < KM_VIEW_FRESH_MS;
+        cached->token_version == token->version && now - token->version_ms < KM_CACHE_VALID_MS;
 
     switch (age) {
     case AGE_ANY:
         return true;
-    case AGE_KNOWN_THERE:
-        return is_confirmed || now - view->read_ms < KM_VIEW_FRESH_MS;
+    case AGE_KNOWN_TO_EXIST:
+        return is_confirmed || now - cached->read_ms < KM_CACHE_VALID_MS;
     case AGE_SAME_VERSION:
         return is_confirmed;
     case AGE_NONE:
@@ -516,50 +516,50 @@ static bool is_young(const struct km_token *token, const struct km_view *view, e
     return false;
 }
 
-static CK_RV view_of(struct km_session *session, CK_OBJECT_HANDLE handle, enum age age,
-                     struct km_view **ret)
+static CK_RV get_object(struct km_session *session, CK_OBJECT_HANDLE handle, enum age age,
+                     struct km_cached_object **ret)
 {
-    struct km_token *token = session->token;
-    struct km_object *object;
+    struct km_token_state *token = session->token;
+    struct km_object_entry *object;
     uint8_t id[KM_ID_LEN];
     bool is_hidden;
 
-    km_lock();
-    object = km_object_get(handle);
+    km_module_lock();
+    object = km_object_entry_get(handle);
     if (!object || object->token != token) {
-        km_unlock();
+        km_module_unlock();
         return CKR_OBJECT_HANDLE_INVALID;
     }
 
     is_hidden = object->is_private && token->login.user != CKU_USER;
-    if (!is_hidden && object->view &&
-        (object->session != 0 || is_young(token, object->view, age))) {
-        *ret = km_view_ref(object->view);
-        km_unlock();
+    if (!is_hidden && object->cached &&
+        (object->session != 0 || is_current(token, object->cached, age))) {
+        *ret = km_cached_object_ref(object->cached);
+        km_module_unlock();
         return CKR_OK;
     }
 
     memcpy(id, object->id, KM_ID_LEN);
-    km_unlock();
+    km_module_unlock();
     KM_REQUIRE(!is_hidden, CKR_USER_NOT_LOGGED_IN);
-    return fetch_view(token, handle, id, ret);
+    return fetch_object(token, handle, id, ret);
 }
 
-CK_RV km_remote_view(struct km_session *session, CK_OBJECT_HANDLE handle, bool may_be_stale,
-                     struct km_view **ret)
+CK_RV km_remote_get_object(struct km_session *session, CK_OBJECT_HANDLE handle, bool may_be_stale,
+                     struct km_cached_object **ret)
 {
-    return view_of(session, handle, may_be_stale ? AGE_ANY : AGE_SAME_VERSION, ret);
+    return get_object(session, handle, may_be_stale ? AGE_ANY : AGE_SAME_VERSION, ret);
 }
 
-CK_RV km_remote_read(struct km_session *session, CK_OBJECT_HANDLE handle, bool is_exact,
-                     struct km_view **ret)
+CK_RV km_remote_read_attributes(struct km_session *session, CK_OBJECT_HANDLE handle, bool is_exact,
+                     struct km_cached_object **ret)
 {
-    return view_of(session, handle, is_exact ? AGE_NONE : AGE_KNOWN_THERE, ret);
+    return get_object(session, handle, is_exact ? AGE_NONE : AGE_KNOWN_TO_EXIST, ret);
 }
 
-CK_RV km_remote_reveal(struct km_session *session, const struct km_view *view, Kmw__Reply **ret)
+CK_RV km_remote_get_secrets(struct km_session *session, const struct km_cached_object *cached, Kmw__Reply **ret)
 {
-    Kmw__Key key = km_remote_key(view);
+    Kmw__Key key = km_remote_key(cached);
     Kmw__ObjectGet op = KMW__OBJECT_GET__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
 
@@ -567,7 +567,7 @@ CK_RV km_remote_reveal(struct km_session *session, const struct km_view *view, K
     op.with_secrets = true;
     request.op_case = KMW__REQUEST__OP_OBJECT_GET;
     request.object_get = &op;
-    KM_TRY(km_remote_call(session->token, &request, KM_CALL_READ, KMW__REPLY__RESULT_OBJECTS, ret));
+    KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS, ret));
     if ((*ret)->objects->n_objects == 1)
         return CKR_OK;
 
@@ -587,7 +587,7 @@ void km_reply_free_secret(Kmw__Reply *reply)
     km_reply_free(reply);
 }
 
-CK_RV km_remote_objects(struct km_session *session, Kmw__Reply *reply, size_t n,
+CK_RV km_remote_add_objects(struct km_session *session, Kmw__Reply *reply, size_t n,
                         CK_OBJECT_HANDLE *const *ret)
 {
     if (reply->objects->n_objects != n)
@@ -595,20 +595,20 @@ CK_RV km_remote_objects(struct km_session *session, Kmw__Reply *reply, size_t n,
 
     for (size_t i = 0; i < n; i++) {
         Kmw__Object *object = reply->objects->objects[i];
-        struct km_view *view;
+        struct km_cached_object *cached;
         if (object->id.len != KM_ID_LEN)
             return CKR_DEVICE_ERROR;
 
         reply->objects->objects[i] = NULL;
-        view = km_view_new(object, reply->token_version);
-        if (!view)
+        cached = km_cached_object_new(object, reply->token_version);
+        if (!cached)
             return CKR_HOST_MEMORY;
 
-        km_lock();
-        session->has_objects |= !view->is_token;
-        *ret[i] = km_object_put(session->token, view->is_token ? 0 : session->handle, view);
-        km_unlock();
-        km_view_unref(view);
+        km_module_lock();
+        session->has_objects |= !cached->is_token;
+        *ret[i] = km_object_entry_put(session->token, cached->is_token ? 0 : session->handle, cached);
+        km_module_unlock();
+        km_cached_object_unref(cached);
         if (*ret[i] == CK_INVALID_HANDLE)
             return CKR_HOST_MEMORY;
     }

@@ -14,7 +14,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-bool km_session_object_is_ours(const Kmw__Template *template)
+bool km_session_object_is_local(const Kmw__Template *template)
 {
     CK_OBJECT_CLASS class =
         km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
@@ -97,7 +97,7 @@ static bool is_same(const Kmw__Attr *a, const Kmw__Attr *b)
            (a->value.len == 0 || memcmp(a->value.data, b->value.data, a->value.len) == 0);
 }
 
-static CK_RV check_twice(const Kmw__Template *template)
+static CK_RV check_duplicates(const Kmw__Template *template)
 {
     for (size_t i = 0; i < template->n_attrs; i++)
         for (size_t k = 0; k < i; k++)
@@ -111,7 +111,7 @@ static CK_RV check_twice(const Kmw__Template *template)
 static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type,
                    const Kmw__Template *template, unsigned flags, bool is_so)
 {
-    KM_TRY(check_twice(template));
+    KM_TRY(check_duplicates(template));
     for (size_t i = 0; i < template->n_attrs; i++) {
         const Kmw__Attr *attr = template->attrs[i];
         const struct km_attr_row *row = km_attr_row(attr->type, class, key_type);

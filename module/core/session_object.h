@@ -11,7 +11,7 @@
 
 /* Whether the module keeps an object that `template` describes: not on the token, and nothing
  * secret in it. */
-bool km_session_object_is_ours(const Kmw__Template *template);
+bool km_session_object_is_local(const Kmw__Template *template);
 
 /* C_CreateObject. The caller frees with kmw__object__free_unpacked. CKR_TEMPLATE_INCOMPLETE,
  * CKR_TEMPLATE_INCONSISTENT, CKR_ATTRIBUTE_... */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The intersection of two tables, the module's and the servers'. Digests are the module's alone.
- * Guarded by km_lock.
+ * Guarded by km_module_lock.
  */
 #include "module/core/supported_mechanisms.h"
 
@@ -11,105 +11,105 @@
 #include <stdlib.h>
 
 /* What a server is asked for; the flags beside them follow from these. */
-#define ASKED                                                                                      \
+#define REMOTE_FLAGS                                                                                      \
     (CKF_ENCRYPT | CKF_DECRYPT | CKF_SIGN | CKF_VERIFY | CKF_SIGN_RECOVER | CKF_VERIFY_RECOVER |   \
      CKF_GENERATE | CKF_GENERATE_KEY_PAIR | CKF_WRAP | CKF_UNWRAP | CKF_DERIVE | CKF_ENCAPSULATE | \
      CKF_DECAPSULATE)
-#define MESSAGES (CKF_MESSAGE_ENCRYPT | CKF_MESSAGE_DECRYPT | CKF_MESSAGE_SIGN | CKF_MESSAGE_VERIFY)
+#define MESSAGE_FLAGS (CKF_MESSAGE_ENCRYPT | CKF_MESSAGE_DECRYPT | CKF_MESSAGE_SIGN | CKF_MESSAGE_VERIFY)
 
-static struct km_offers general;
+static struct km_mechanism_list general;
 
-static void take(struct km_offers *offers, Kmw__TokenListReply *list)
+static void take_list(struct km_mechanism_list *supported, Kmw__TokenListReply *list)
 {
-    for (size_t i = 0; i < offers->n; i++)
-        kmw__mechanism_info__free_unpacked(offers->list[i], NULL);
-    free(offers->list);
-    *offers = (struct km_offers){list->mechanisms, list->n_mechanisms};
+    for (size_t i = 0; i < supported->n; i++)
+        kmw__mechanism_info__free_unpacked(supported->list[i], NULL);
+    free(supported->list);
+    *supported = (struct km_mechanism_list){list->mechanisms, list->n_mechanisms};
     list->mechanisms = NULL;
     list->n_mechanisms = 0;
 }
 
-void km_offers_set(Kmw__TokenListReply *list)
+void km_supported_mechanisms_set(Kmw__TokenListReply *list)
 {
-    take(&general, list);
+    take_list(&general, list);
 }
 
-void km_offers_ask(struct km_token *token, bool is_anew)
+void km_supported_mechanisms_fetch(struct km_token_state *token, bool force_refresh)
 {
     Kmw__Reply *reply = NULL;
     bool is_wanted;
 
-    km_lock();
-    is_wanted = token->info && token->info->in_hsm && (is_anew || !token->has_asked);
-    token->has_asked |= is_wanted; /* in vain, too: a program may ask for each mechanism */
-    km_unlock();
+    km_module_lock();
+    is_wanted = token->info && token->info->in_hsm && (force_refresh || !token->has_fetched_mechanisms);
+    token->has_fetched_mechanisms |= is_wanted; /* in vain, too: a program may ask for each mechanism */
+    km_module_unlock();
     if (!is_wanted || km_remote_token_list(true /* of HSMs */, &reply) != CKR_OK)
         return;
 
-    km_lock();
-    take(&token->offers, reply->token_list);
-    km_unlock();
+    km_module_lock();
+    take_list(&token->supported, reply->token_list);
+    km_module_unlock();
     km_reply_free(reply);
 }
 
-static const Kmw__MechanismInfo *find(const struct km_offers *offers, CK_MECHANISM_TYPE type)
+static const Kmw__MechanismInfo *find(const struct km_mechanism_list *supported, CK_MECHANISM_TYPE type)
 {
-    for (size_t i = 0; i < offers->n; i++)
-        if (offers->list[i]->type == type)
-            return offers->list[i];
+    for (size_t i = 0; i < supported->n; i++)
+        if (supported->list[i]->type == type)
+            return supported->list[i];
     return NULL;
 }
 
 /* Many messages are only as possible as one. */
-static CK_FLAGS without(CK_FLAGS flags, CK_FLAGS lost)
+static CK_FLAGS remove_flags(CK_FLAGS flags, CK_FLAGS unsupported)
 {
-    flags &= ~lost;
-    if (lost & CKF_ENCRYPT)
+    flags &= ~unsupported;
+    if (unsupported & CKF_ENCRYPT)
         flags &= ~CKF_MESSAGE_ENCRYPT;
-    if (lost & CKF_DECRYPT)
+    if (unsupported & CKF_DECRYPT)
         flags &= ~CKF_MESSAGE_DECRYPT;
-    if (lost & CKF_SIGN)
+    if (unsupported & CKF_SIGN)
         flags &= ~CKF_MESSAGE_SIGN;
-    if (lost & CKF_VERIFY)
+    if (unsupported & CKF_VERIFY)
         flags &= ~CKF_MESSAGE_VERIFY;
-    return flags & MESSAGES ? flags : flags & ~CKF_MULTI_MESSAGE;
+    return flags & MESSAGE_FLAGS ? flags : flags & ~CKF_MULTI_MESSAGE;
 }
 
-/* Under km_lock. */
-static bool is_offered(const struct km_token *token, const struct km_mech *mech,
+/* Under km_module_lock. */
+static bool is_supported(const struct km_token_state *token, const struct km_mech *mech,
                        CK_MECHANISM_INFO *ret)
 {
-    bool is_hsm = token && token->info && token->info->in_hsm && token->offers.n > 0;
-    const struct km_offers *offers = is_hsm ? &token->offers : &general;
-    const Kmw__MechanismInfo *theirs = find(offers, mech->type);
+    bool is_hsm = token && token->info && token->info->in_hsm && token->supported.n > 0;
+    const struct km_mechanism_list *supported = is_hsm ? &token->supported : &general;
+    const Kmw__MechanismInfo *remote = find(supported, mech->type);
 
     *ret = (CK_MECHANISM_INFO){
         .ulMinKeySize = mech->min, .ulMaxKeySize = mech->max, .flags = mech->flags};
-    if (offers->n == 0 || (mech->flags & CKF_DIGEST))
+    if (supported->n == 0 || (mech->flags & CKF_DIGEST))
         return true;
-    if (!theirs)
+    if (!remote)
         return false;
 
-    ret->flags = without(mech->flags, mech->flags & ASKED & ~theirs->flags);
-    if (theirs->min > ret->ulMinKeySize)
-        ret->ulMinKeySize = theirs->min;
-    if (theirs->max < ret->ulMaxKeySize)
-        ret->ulMaxKeySize = theirs->max;
-    return (ret->flags & ASKED) && ret->ulMinKeySize <= ret->ulMaxKeySize;
+    ret->flags = remove_flags(mech->flags, mech->flags & REMOTE_FLAGS & ~remote->flags);
+    if (remote->min > ret->ulMinKeySize)
+        ret->ulMinKeySize = remote->min;
+    if (remote->max < ret->ulMaxKeySize)
+        ret->ulMaxKeySize = remote->max;
+    return (ret->flags & REMOTE_FLAGS) && ret->ulMinKeySize <= ret->ulMaxKeySize;
 }
 
-CK_RV km_offer_info(const struct km_token *token, const struct km_mech *mech,
+CK_RV km_supported_mechanism_info(const struct km_token_state *token, const struct km_mech *mech,
                     CK_MECHANISM_INFO *ret)
 {
     bool is_there;
 
-    km_lock();
-    is_there = is_offered(token, mech, ret);
-    km_unlock();
+    km_module_lock();
+    is_there = is_supported(token, mech, ret);
+    km_module_unlock();
     return is_there ? CKR_OK : CKR_MECHANISM_INVALID;
 }
 
-size_t km_offers_list(const struct km_token *token, CK_MECHANISM_TYPE *ret)
+size_t km_supported_mechanisms_list(const struct km_token_state *token, CK_MECHANISM_TYPE *ret)
 {
     CK_MECHANISM_INFO info;
     const struct km_mech *mechs;
@@ -117,11 +117,11 @@ size_t km_offers_list(const struct km_token *token, CK_MECHANISM_TYPE *ret)
     size_t n = 0;
 
     mechs = km_mechs(&n_mechs);
-    km_lock();
+    km_module_lock();
 
     for (size_t i = 0; i < n_mechs; i++)
-        if (is_offered(token, &mechs[i], &info))
+        if (is_supported(token, &mechs[i], &info))
             ret[n++] = mechs[i].type;
-    km_unlock();
+    km_module_unlock();
     return n;
 }

@@ -11,21 +11,21 @@
 
 #include "common/pkcs11/mech.h"
 
-/* Takes over what a server offers from its list of tokens. A server that tells nothing is taken to
- * know what the module knows. Under km_lock. */
-void km_offers_set(Kmw__TokenListReply *list);
+/* Takes over what a server supported from its list of tokens. A server that tells nothing is taken to
+ * know what the module knows. Under km_module_lock. */
+void km_supported_mechanisms_set(Kmw__TokenListReply *list);
 
-/* Where the token's keys are an HSM's: asks what those do, once or `is_anew`. HSMs that are away
+/* Where the token's keys are an HSM's: asks what those do, once or `force_refresh`. HSMs that are away
  * leave it as it was. One round trip, without locks. */
-void km_offers_ask(struct km_token *token, bool is_anew);
+void km_supported_mechanisms_fetch(struct km_token_state *token, bool force_refresh);
 
 /* What a program can do with `mech` and keys of the token, or (NULL) with some key.
  * CKR_MECHANISM_INVALID: nothing. Without locks. */
-CK_RV km_offer_info(const struct km_token *token, const struct km_mech *mech,
+CK_RV km_supported_mechanism_info(const struct km_token_state *token, const struct km_mech *mech,
                     CK_MECHANISM_INFO *ret);
 
-/* All of which there is something to tell, into `ret`, which has room for km_mechs. Without locks.
+/* All of which there is something to tell, into `ret`, which has capacity for km_mechs. Without locks.
  */
-size_t km_offers_list(const struct km_token *token, CK_MECHANISM_TYPE *ret);
+size_t km_supported_mechanisms_list(const struct km_token_state *token, CK_MECHANISM_TYPE *ret);
 
 #endif

@@ -375,7 +375,7 @@ static enum km_err compute_mac(EVP_MAC_CTX *ctx, const uint8_t *data, size_t len
     bool is_done = ctx && (len == 0 || EVP_MAC_update(ctx, data, len) == 1) &&
                    EVP_MAC_final(ctx, ret, &n, MAC_LEN) == 1 && n == MAC_LEN;
 
-    km_err_forget();
+    km_openssl_clear_errors();
     return is_done ? KM_OK : KM_ERR_CRYPTO;
 }
 

@@ -312,7 +312,7 @@ static bool admit(struct km_connection *conn)
 
     conn->is_admitted = true;
     if (atomic_fetch_add(&listener->n_known, 1) < FAST_MAX)
-        km_channel_keep_memory(conn->channel);
+        km_channel_keep_buffers(conn->channel);
     atomic_fetch_add(&listener->authenticated, 1);
     km_admission_exempt(&listener->admission, conn);
     return true;

@@ -87,7 +87,7 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     }
 
     if (km_channel_new(p->server_tls, NULL, NULL, &g->channel) == KM_OK) {
-        km_channel_keep_memory(g->channel);
+        km_channel_keep_buffers(g->channel);
         g->next = p->inbound;
         p->inbound = g;
     } else {

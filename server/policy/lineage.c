@@ -17,17 +17,17 @@ static const struct {
     uint32_t bit;
     unsigned kind; /* roles of one kind are one role at level strict */
 } roles[] = {
-    {CKA_ENCRYPT, KM_ROLE_ENCRYPTS, 0},
-    {CKA_DECRYPT, KM_ROLE_DECRYPTS, 0},
-    {CKA_SIGN, KM_ROLE_SIGNS, 1},
-    {CKA_SIGN_RECOVER, KM_ROLE_SIGNS, 1},
-    {CKA_VERIFY, KM_ROLE_VERIFIES, 1},
-    {CKA_VERIFY_RECOVER, KM_ROLE_VERIFIES, 1},
-    {CKA_WRAP, KM_ROLE_WRAPS, 2},
-    {CKA_UNWRAP, KM_ROLE_UNWRAPS, 2},
-    {CKA_DERIVE, KM_ROLE_DERIVES, 3},
-    {CKA_ENCAPSULATE, KM_ROLE_ENCAPSULATES, 4},
-    {CKA_DECAPSULATE, KM_ROLE_DECAPSULATES, 4},
+    {CKA_ENCRYPT, KM_USAGE_ENCRYPT, 0},
+    {CKA_DECRYPT, KM_USAGE_DECRYPT, 0},
+    {CKA_SIGN, KM_USAGE_SIGN, 1},
+    {CKA_SIGN_RECOVER, KM_USAGE_SIGN, 1},
+    {CKA_VERIFY, KM_USAGE_VERIFY, 1},
+    {CKA_VERIFY_RECOVER, KM_USAGE_VERIFY, 1},
+    {CKA_WRAP, KM_USAGE_WRAP, 2},
+    {CKA_UNWRAP, KM_USAGE_UNWRAP, 2},
+    {CKA_DERIVE, KM_USAGE_DERIVE, 3},
+    {CKA_ENCAPSULATE, KM_USAGE_ENCAPSULATE, 4},
+    {CKA_DECAPSULATE, KM_USAGE_DECAPSULATE, 4},
 };
 #define ROLES (sizeof(roles) / sizeof(roles[0]))
 
@@ -82,7 +82,7 @@ static enum km_err read_unwrap_template(const Kml__Metadata *metadata, uint32_t 
         return KM_ERR_NOMEM;
 
     uint32_t granted = 0;
-    uint32_t denied = KM_ROLES_WRAPPING;
+    uint32_t denied = KM_USAGE_WRAPPING;
     for (size_t i = 0; i < imposed->n_attrs; i++) {
         const Kmw__Attr *attr = imposed->attrs[i];
 
@@ -123,7 +123,7 @@ void km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata)
     Kml__Lineage *pair = metadata->lineage;
     Kml__Lineage *other = public_metadata->lineage;
 
-    pair->roles |= other->roles & (KM_ROLE_WRAPS | KM_ROLE_ENCAPSULATES);
+    pair->roles |= other->roles & (KM_USAGE_WRAP | KM_USAGE_ENCAPSULATE);
     other->roles = pair->roles;
     other->was_sensitive = pair->was_sensitive;
     other->unwrap_roles = pair->unwrap_roles;
@@ -187,8 +187,8 @@ bool km_lineage_is_kek(const Kml__Metadata *metadata)
     const Kml__Lineage *lineage = metadata->lineage;
 
     return lineage && lineage->origin == KML__LINEAGE__ORIGIN__GENERATED &&
-           lineage->was_sensitive && (lineage->roles & KM_ROLES_WRAPPING) != 0 &&
-           (lineage->roles & ~(uint32_t)KM_ROLES_WRAPPING) == 0;
+           lineage->was_sensitive && (lineage->roles & KM_USAGE_WRAPPING) != 0 &&
+           (lineage->roles & ~(uint32_t)KM_USAGE_WRAPPING) == 0;
 }
 
 bool km_lineage_is_protected(const Kml__Metadata *metadata)

@@ -12,18 +12,18 @@
 #include "server/policy/separation_mode.h"
 
 /* Bits of Lineage.roles. */
-enum km_role_bit {
-    KM_ROLE_ENCRYPTS = 1 << 0,
-    KM_ROLE_DECRYPTS = 1 << 1,
-    KM_ROLE_SIGNS = 1 << 2,
-    KM_ROLE_VERIFIES = 1 << 3,
-    KM_ROLE_WRAPS = 1 << 4,
-    KM_ROLE_UNWRAPS = 1 << 5,
-    KM_ROLE_DERIVES = 1 << 6,
-    KM_ROLE_ENCAPSULATES = 1 << 7,
-    KM_ROLE_DECAPSULATES = 1 << 8,
-    KM_ROLES_WRAPPING = KM_ROLE_WRAPS | KM_ROLE_UNWRAPS,
-    KM_ROLES_ALL = (1 << 9) - 1,
+enum km_key_usage {
+    KM_USAGE_ENCRYPT = 1 << 0,
+    KM_USAGE_DECRYPT = 1 << 1,
+    KM_USAGE_SIGN = 1 << 2,
+    KM_USAGE_VERIFY = 1 << 3,
+    KM_USAGE_WRAP = 1 << 4,
+    KM_USAGE_UNWRAP = 1 << 5,
+    KM_USAGE_DERIVE = 1 << 6,
+    KM_USAGE_ENCAPSULATE = 1 << 7,
+    KM_USAGE_DECAPSULATE = 1 << 8,
+    KM_USAGE_WRAPPING = KM_USAGE_WRAP | KM_USAGE_UNWRAP,
+    KM_USAGE_ALL = (1 << 9) - 1,
 };
 
 /* The role that an attribute (CKA_SIGN ...) gives, or 0. */
@@ -47,9 +47,9 @@ enum km_err km_lineage_inherit(enum km_level level, const Kml__Metadata *base,
                                const Kml__Metadata *other, const struct km_mech *mech,
                                Kml__Metadata *metadata) KM_CHECKED;
 
-/* Returns the km_role_bit values that the key's attributes permit now. */
+/* Returns the km_key_usage values that the key's attributes permit now. */
 uint32_t km_lineage_roles(const Kml__Metadata *metadata);
-/* Returns the km_role_bit values that a key of this class could have, but this one does not. */
+/* Returns the km_key_usage values that a key of this class could have, but this one does not. */
 uint32_t km_lineage_denied_roles(const Kml__Metadata *metadata);
 /* True for a key-encryption key: generated here, always sensitive, and only ever for wrapping. */
 bool km_lineage_is_kek(const Kml__Metadata *metadata);

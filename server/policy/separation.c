@@ -294,7 +294,7 @@ static struct km_decision check_unwrap(enum km_level level, const struct km_poli
 
     KM_REQUIRE(check_xts(result, imposed, CKR_TEMPLATE_INCONSISTENT));
 
-    uint32_t controlled = level == KM_LEVEL_STRICT ? KM_ROLES_ALL : KM_ROLES_WRAPPING;
+    uint32_t controlled = level == KM_LEVEL_STRICT ? KM_USAGE_ALL : KM_USAGE_WRAPPING;
     if (km_lineage_roles(result) & controlled & ~key->lineage->unwrap_roles)
         return KM_DENY(
             CKR_TEMPLATE_INCONSISTENT, "lineage.roles",

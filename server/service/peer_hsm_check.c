@@ -85,7 +85,7 @@ struct km_client *km_server_client_new(const struct km_server_credentials *conf,
                                     .certificate = strdup(conf->certificate),
                                     .key = strdup(conf->key),
                                     .ca = strdup(conf->ca),
-                                    .is_quiet = true,
+                                    .is_failure_expected = true,
                                     .n_servers = 1};
     struct km_client *ret = NULL;
     struct km_error error = {0};

@@ -181,7 +181,7 @@ static CK_RV fill(struct building *b)
             continue;
         if (b->phase == KM_PHASE_UNWRAP && row->type == CKA_EXTRACTABLE) /* PKCS#11 v3.2 5.18.5 */
             truth = 1;
-        if (is_wrapping && (km_lineage_role(row->type) & ~(KM_ROLE_WRAPS | KM_ROLE_UNWRAPS)) != 0)
+        if (is_wrapping && (km_lineage_role(row->type) & ~(KM_USAGE_WRAP | KM_USAGE_UNWRAP)) != 0)
             truth = 0;
         if (row->kind == KM_ATTR_BOOL)
             err = km_metadata_put(b->metadata, row->type, &truth, 1);

@@ -182,7 +182,7 @@ static Kml__Result *result_refused(const char *reason)
 static void keep_result(struct km_state *state, const Kml__Origin *origin,
                         const Kml__Result *result)
 {
-    struct km_client *client = km_client_find(state, origin->session);
+    struct km_client_session *client = km_client_find(state, origin->session);
     if (!client) /* its own command made it go */
         return;
 
@@ -197,7 +197,7 @@ static bool is_answered(struct km_state *state, const Kml__Origin *origin, Kml__
 {
     struct km_client_result *first = NULL;
     const char *reason = NULL;
-    struct km_client *client = km_client_find(state, origin->session);
+    struct km_client_session *client = km_client_find(state, origin->session);
 
     if (client && strcmp(client->holder->identity, origin->identity) == 0)
         km_client_touch(state, client, origin->acked);

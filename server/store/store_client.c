@@ -24,11 +24,11 @@ static int cmp_u64(uint64_t a, uint64_t b)
 
 static int cmp_session(const struct km_tree_node *a, const struct km_tree_node *b)
 {
-    return cmp_u64(KM_TREE_OF(a, struct km_client, by_session)->session,
-                   KM_TREE_OF(b, struct km_client, by_session)->session);
+    return cmp_u64(KM_TREE_OF(a, struct km_client_session, by_session)->session,
+                   KM_TREE_OF(b, struct km_client_session, by_session)->session);
 }
 
-static int cmp_idleness(const struct km_client *a, const struct km_client *b)
+static int cmp_idleness(const struct km_client_session *a, const struct km_client_session *b)
 {
     int order = cmp_u64(a->last_ms, b->last_ms);
     return order ? order : cmp_u64(a->session, b->session);
@@ -36,14 +36,14 @@ static int cmp_idleness(const struct km_client *a, const struct km_client *b)
 
 static int cmp_idle(const struct km_tree_node *a, const struct km_tree_node *b)
 {
-    return cmp_idleness(KM_TREE_OF(a, struct km_client, by_idle),
-                        KM_TREE_OF(b, struct km_client, by_idle));
+    return cmp_idleness(KM_TREE_OF(a, struct km_client_session, by_idle),
+                        KM_TREE_OF(b, struct km_client_session, by_idle));
 }
 
 static int cmp_holder_idle(const struct km_tree_node *a, const struct km_tree_node *b)
 {
-    return cmp_idleness(KM_TREE_OF(a, struct km_client, by_holder_idle),
-                        KM_TREE_OF(b, struct km_client, by_holder_idle));
+    return cmp_idleness(KM_TREE_OF(a, struct km_client_session, by_holder_idle),
+                        KM_TREE_OF(b, struct km_client_session, by_holder_idle));
 }
 
 static int cmp_holder(const struct km_tree_node *a, const struct km_tree_node *b)
@@ -54,7 +54,7 @@ static int cmp_holder(const struct km_tree_node *a, const struct km_tree_node *b
 
 /* --- digest --- */
 
-static struct km_sum client_sum(struct km_state *state, const struct km_client *client)
+static struct km_sum client_sum(struct km_state *state, const struct km_client_session *client)
 {
     km_hash_begin(state, 'C');
     km_hash_u64(state, client->session);
@@ -64,7 +64,7 @@ static struct km_sum client_sum(struct km_state *state, const struct km_client *
     return km_hash_end(state);
 }
 
-static struct km_sum result_sum(struct km_state *state, const struct km_client *client,
+static struct km_sum result_sum(struct km_state *state, const struct km_client_session *client,
                                 const struct km_client_result *result)
 {
     km_hash_begin(state, 'R');
@@ -75,13 +75,13 @@ static struct km_sum result_sum(struct km_state *state, const struct km_client *
     return km_hash_end(state);
 }
 
-static void digest_add(struct km_state *state, struct km_client *client, struct km_sum sum)
+static void digest_add(struct km_state *state, struct km_client_session *client, struct km_sum sum)
 {
     km_sum_add(&state->sum, &sum);
     km_sum_add(&client->sum, &sum);
 }
 
-static void digest_sub(struct km_state *state, struct km_client *client, struct km_sum sum)
+static void digest_sub(struct km_state *state, struct km_client_session *client, struct km_sum sum)
 {
     km_sum_sub(&state->sum, &sum);
     km_sum_sub(&client->sum, &sum);
@@ -89,11 +89,11 @@ static void digest_sub(struct km_state *state, struct km_client *client, struct 
 
 /* --- clients --- */
 
-struct km_client *km_client_find(const struct km_state *state, uint64_t session)
+struct km_client_session *km_client_find(const struct km_state *state, uint64_t session)
 {
-    const struct km_client probe = {.session = session};
+    const struct km_client_session probe = {.session = session};
     return KM_TREE_OF(km_tree_find(state->clients, &probe.by_session, cmp_session),
-                      struct km_client, by_session);
+                      struct km_client_session, by_session);
 }
 
 static struct km_holder *holder_find(const struct km_state *state, const char *identity)
@@ -121,22 +121,22 @@ static void holder_free(struct km_holder *holder)
     free(holder);
 }
 
-static void idle_insert(struct km_state *state, struct km_client *client)
+static void idle_insert(struct km_state *state, struct km_client_session *client)
 {
     km_tree_insert(&state->idle, &client->by_idle, cmp_idle);
     km_tree_insert(&client->holder->idle, &client->by_holder_idle, cmp_holder_idle);
 }
 
-static void idle_remove(struct km_state *state, struct km_client *client)
+static void idle_remove(struct km_state *state, struct km_client_session *client)
 {
     km_tree_remove(&state->idle, &client->by_idle, cmp_idle);
     km_tree_remove(&client->holder->idle, &client->by_holder_idle, cmp_holder_idle);
 }
 
-static struct km_client *client_insert(struct km_state *state, uint64_t session,
+static struct km_client_session *client_insert(struct km_state *state, uint64_t session,
                                        const char *identity, uint64_t last_ms, uint64_t floor)
 {
-    struct km_client *client = km_need(sizeof(*client));
+    struct km_client_session *client = km_need(sizeof(*client));
 
     client->holder = holder_need(state, identity);
     client->holder->n++;
@@ -150,14 +150,14 @@ static struct km_client *client_insert(struct km_state *state, uint64_t session,
     return client;
 }
 
-static struct km_client *longest_idle(struct km_tree_node *idle)
+static struct km_client_session *longest_idle(struct km_tree_node *idle)
 {
-    return KM_TREE_OF(km_tree_first(idle), struct km_client, by_idle);
+    return KM_TREE_OF(km_tree_first(idle), struct km_client_session, by_idle);
 }
 
-static struct km_client *longest_idle_of(const struct km_holder *holder)
+static struct km_client_session *longest_idle_of(const struct km_holder *holder)
 {
-    return KM_TREE_OF(km_tree_first(holder->idle), struct km_client, by_holder_idle);
+    return KM_TREE_OF(km_tree_first(holder->idle), struct km_client_session, by_holder_idle);
 }
 
 static void find_largest(void *arg, struct km_tree_node *node)
@@ -172,7 +172,7 @@ static void find_largest(void *arg, struct km_tree_node *node)
 /* The client that makes room in a full table for a new one of `holder` (NULL: its first). The
  * identity with the most clients loses one, so identities with few, such as operators, keep theirs.
  */
-static struct km_client *choose_eviction(const struct km_state *state,
+static struct km_client_session *choose_eviction(const struct km_state *state,
                                          const struct km_holder *holder)
 {
     if (state->feature_level >= KM_LEVEL_QUOTAS)
@@ -180,7 +180,7 @@ static struct km_client *choose_eviction(const struct km_state *state,
     return holder ? longest_idle_of(holder) : longest_idle(state->idle);
 }
 
-struct km_client *km_client_add(struct km_state *state, uint64_t session, const char *identity)
+struct km_client_session *km_client_add(struct km_state *state, uint64_t session, const char *identity)
 {
     const struct km_holder *holder = holder_find(state, identity);
     if (holder && holder->n >= KM_CLIENTS_PER_IDENTITY)
@@ -190,7 +190,7 @@ struct km_client *km_client_add(struct km_state *state, uint64_t session, const 
     return client_insert(state, session, identity, state->time_ms, 0 /* floor */);
 }
 
-static void result_free(struct km_state *state, struct km_client *client,
+static void result_free(struct km_state *state, struct km_client_session *client,
                         struct km_client_result *result)
 {
     if (result->has_companion) {
@@ -202,7 +202,7 @@ static void result_free(struct km_state *state, struct km_client *client,
     free(result);
 }
 
-static void client_free(struct km_state *state, struct km_client *client)
+static void client_free(struct km_state *state, struct km_client_session *client)
 {
     for (size_t i = 0; i < client->n; i++)
         result_free(state, client, client->results[i]);
@@ -210,7 +210,7 @@ static void client_free(struct km_state *state, struct km_client *client)
     free(client);
 }
 
-void km_client_drop(struct km_state *state, struct km_client *client)
+void km_client_drop(struct km_state *state, struct km_client_session *client)
 {
     struct km_holder *holder = client->holder;
 
@@ -237,7 +237,7 @@ void km_client_trim(struct km_state *state, const char *identity)
 
 void km_client_expire(struct km_state *state)
 {
-    struct km_client *client;
+    struct km_client_session *client;
     while ((client = longest_idle(state->idle)) &&
            state->time_ms - client->last_ms > KM_CLIENT_TTL_MS)
         km_client_drop(state, client);
@@ -245,7 +245,7 @@ void km_client_expire(struct km_state *state)
 
 static void free_client(void *arg, struct km_tree_node *node)
 {
-    client_free(arg, KM_TREE_OF(node, struct km_client, by_session));
+    client_free(arg, KM_TREE_OF(node, struct km_client_session, by_session));
 }
 
 static void free_holder(void *arg, struct km_tree_node *node)
@@ -265,7 +265,7 @@ void km_client_free_all(struct km_state *state)
 /* --- results --- */
 
 /* The position of the first result whose number is at least `number`. */
-static size_t result_position(const struct km_client *client, uint64_t number)
+static size_t result_position(const struct km_client_session *client, uint64_t number)
 {
     size_t i = client->n; /* the newest numbers are asked for most */
     while (i > 0 && client->results[i - 1]->number >= number)
@@ -273,7 +273,7 @@ static size_t result_position(const struct km_client *client, uint64_t number)
     return i;
 }
 
-static void drop_results(struct km_state *state, struct km_client *client, size_t n)
+static void drop_results(struct km_state *state, struct km_client_session *client, size_t n)
 {
     for (size_t i = 0; i < n; i++) {
         digest_sub(state, client, result_sum(state, client, client->results[i]));
@@ -284,14 +284,14 @@ static void drop_results(struct km_state *state, struct km_client *client, size_
     memmove(client->results, client->results + n, client->n * sizeof(client->results[0]));
 }
 
-static void set_floor(struct km_state *state, struct km_client *client, uint64_t floor)
+static void set_floor(struct km_state *state, struct km_client_session *client, uint64_t floor)
 {
     digest_sub(state, client, client_sum(state, client));
     client->floor = floor;
     digest_add(state, client, client_sum(state, client));
 }
 
-void km_client_touch(struct km_state *state, struct km_client *client, uint64_t acked)
+void km_client_touch(struct km_state *state, struct km_client_session *client, uint64_t acked)
 {
     if (client->last_ms != state->time_ms) {
         digest_sub(state, client, client_sum(state, client));
@@ -316,7 +316,7 @@ enum km_verdict km_client_judge(const struct km_state *state, uint64_t session, 
                                 const char *identity, const uint8_t *hash, size_t hash_len,
                                 struct km_client_result **ret_result, const char **ret_reason)
 {
-    const struct km_client *client = km_client_find(state, session);
+    const struct km_client_session *client = km_client_find(state, session);
 
     *ret_reason = "client not registered, or registration expired";
     if (!client || strcmp(client->holder->identity, identity) != 0)
@@ -345,7 +345,7 @@ enum km_verdict km_client_judge(const struct km_state *state, uint64_t session, 
     return KM_CLIENT_NEW;
 }
 
-static struct km_client_result **result_room(struct km_client *client, uint64_t number)
+static struct km_client_result **result_room(struct km_client_session *client, uint64_t number)
 {
     if (client->n == client->cap) {
         client->cap = client->cap ? client->cap * 2 : 1;
@@ -360,7 +360,7 @@ static struct km_client_result **result_room(struct km_client *client, uint64_t 
 }
 
 /* Packs a result and accounts for it. The caller puts it into the client's list. */
-static struct km_client_result *result_new(struct km_state *state, struct km_client *client,
+static struct km_client_result *result_new(struct km_state *state, struct km_client_session *client,
                                            uint64_t number, const uint8_t *hash,
                                            const Kml__Result *from)
 {
@@ -378,7 +378,7 @@ static struct km_client_result *result_new(struct km_state *state, struct km_cli
     return result;
 }
 
-void km_client_keep(struct km_state *state, struct km_client *client, uint64_t number,
+void km_client_keep(struct km_state *state, struct km_client_session *client, uint64_t number,
                     const uint8_t *hash, const Kml__Result *from)
 {
     struct km_client_result *result = result_new(state, client, number, hash, from);
@@ -404,7 +404,7 @@ static void expire_companions(void *arg, struct km_tree_node *node)
         "the retry came too late: the session half of the key pair has been erased";
     const struct companion_expiry *expiry = arg;
     struct km_state *state = expiry->state;
-    struct km_client *client = KM_TREE_OF(node, struct km_client, by_session);
+    struct km_client_session *client = KM_TREE_OF(node, struct km_client_session, by_session);
     Kml__Result refusal = KML__RESULT__INIT;
 
     refusal.rv = CKR_FUNCTION_FAILED;
@@ -432,7 +432,7 @@ void km_client_expire_companions(struct km_state *state, uint64_t age_ms)
 static void rewind_client(void *arg, struct km_tree_node *node)
 {
     struct km_state *state = arg;
-    struct km_client *client = KM_TREE_OF(node, struct km_client, by_session);
+    struct km_client_session *client = KM_TREE_OF(node, struct km_client_session, by_session);
 
     if (client->last_ms > state->time_ms)
         km_client_touch(state, client, 0 /* acked */);
@@ -443,7 +443,7 @@ void km_client_rewind(struct km_state *state)
     km_tree_each(state->clients, rewind_client, state);
 }
 
-static bool restore_result(struct km_state *state, struct km_client *client,
+static bool restore_result(struct km_state *state, struct km_client_session *client,
                            const Kml__ClientResult *from, uint64_t above)
 {
     if (from->number <= above || from->hash.len != KM_DIGEST_LEN || !from->result)
@@ -464,7 +464,7 @@ bool km_client_restore(struct km_state *state, const Kml__Client *from)
     if (km_client_find(state, from->session))
         return false;
 
-    struct km_client *client =
+    struct km_client_session *client =
         client_insert(state, from->session, from->identity, from->last_ms, from->acked);
     uint64_t above = from->acked;
     for (size_t i = 0; i < from->n_results; i++) {

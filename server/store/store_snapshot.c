@@ -189,7 +189,7 @@ static void add_object(void *arg, struct km_tree_node *node)
 }
 
 /* All of a Client but its results, which come last. */
-static Kml__Client client_message(const struct km_client *client)
+static Kml__Client client_message(const struct km_client_session *client)
 {
     Kml__Client message = KML__CLIENT__INIT;
 
@@ -220,7 +220,7 @@ static size_t result_size(const struct km_client_result *result)
 static void put_client(void *arg, struct km_tree_node *node)
 {
     struct writer *w = arg;
-    const struct km_client *client = KM_TREE_OF(node, struct km_client, by_session);
+    const struct km_client_session *client = KM_TREE_OF(node, struct km_client_session, by_session);
     const Kml__Client message = client_message(client);
     size_t own = kml__client__get_packed_size(&message);
     size_t len = own;

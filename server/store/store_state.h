@@ -103,7 +103,7 @@ struct km_holder {
     char *identity;
 };
 
-struct km_client {
+struct km_client_session {
     struct km_tree_node by_session;
     struct km_tree_node by_idle;        /* (last_ms, session): the longest idle first */
     struct km_tree_node by_holder_idle; /* the same within one identity */
@@ -327,7 +327,7 @@ bool km_quota_allows_objects(struct km_state *state, struct km_record *const *re
 
 enum km_verdict { KM_CLIENT_NEW, KM_CLIENT_DONE, KM_CLIENT_REFUSED };
 
-struct km_client *km_client_find(const struct km_state *state, uint64_t session);
+struct km_client_session *km_client_find(const struct km_state *state, uint64_t session);
 /* What is to be done with change `number` of `session`: execute it, answer with `*ret_result`
  * again, or refuse it for
  * `*ret_reason`. */
@@ -335,12 +335,12 @@ enum km_verdict km_client_judge(const struct km_state *state, uint64_t session, 
                                 const char *identity, const uint8_t *hash, size_t hash_len,
                                 struct km_client_result **ret_result, const char **ret_reason);
 /* A new client of `identity`; others make room. */
-struct km_client *km_client_add(struct km_state *state, uint64_t session, const char *identity);
-void km_client_drop(struct km_state *state, struct km_client *client);
+struct km_client_session *km_client_add(struct km_state *state, uint64_t session, const char *identity);
+void km_client_drop(struct km_state *state, struct km_client_session *client);
 /* The client was heard from now and has all answers up to `acked`. */
-void km_client_touch(struct km_state *state, struct km_client *client, uint64_t acked);
+void km_client_touch(struct km_state *state, struct km_client_session *client, uint64_t acked);
 /* Keeps a copy of a result; the oldest one makes room. */
-void km_client_keep(struct km_state *state, struct km_client *client, uint64_t number,
+void km_client_keep(struct km_state *state, struct km_client_session *client, uint64_t number,
                     const uint8_t *hash, const Kml__Result *result);
 /* Replaces with a refusal each kept result whose companion is at least `age_ms` old. */
 void km_client_expire_companions(struct km_state *state, uint64_t age_ms);

@@ -157,24 +157,24 @@ static void a_cancelled_thread_leaves_nobody_waiting(void **state)
 static void a_child_has_a_line_of_its_own(void **state)
 {
     (void)state;
-    struct km_rider waits = {.len = 1};
-    struct km_nest *nest = km_nest_new();
-    _Atomic(struct km_nest *) at = nest;
+    struct km_batch_entry waits = {.len = 1};
+    struct km_process_state *process = km_process_state_new();
+    _Atomic(struct km_process_state *) at = process;
 
     int status;
-    nest->line.n_messages = nest->line.n_requests = 100;
-    nest->line.is_crowded = true;
-    nest->line.first = &waits;
+    process->batch_queue.n_messages = process->batch_queue.n_requests = 100;
+    process->batch_queue.is_batching = true;
+    process->batch_queue.first = &waits;
 
     pid_t pid = fork();
     if (pid == 0) {
-        const struct km_line *line = &km_nest_enter(&at)->line;
-        _exit(line->first || line->is_crowded ? 1 : (int)(line->n_messages + line->n_requests));
+        const struct km_batch_queue *line = &km_process_state_get(&at)->batch_queue;
+        _exit(line->first || line->is_batching ? 1 : (int)(line->n_messages + line->n_requests));
     }
 
     assert_int_equal(waitpid(pid, &status, 0), pid);
     assert_int_equal(status, 0);
-    km_nest_free(nest);
+    km_process_state_free(process);
 }
 
 int main(void)

@@ -249,7 +249,7 @@ static void a_server_that_does_not_greet_is_raced(void **state)
 
     call_start(&call);
     wait_for_connection(fd);
-    manual_clock_advance(KM_RACE_MS);
+    manual_clock_advance(KM_CONNECT_RACE_MS);
     assert_int_equal(call_finish(&call), KM_OK);
 
     km_client_free(call.client);
@@ -444,7 +444,7 @@ static void hardly_any_request_is_sent_twice_when_all_is_well(void **state)
 
     int n = total_calls(servers);
     print_message("   %d requests for %d calls\n", n, CALLS);
-    assert_in_range(n, CALLS, CALLS + CALLS / KM_PACE_BUDGET + 256);
+    assert_in_range(n, CALLS, CALLS + CALLS / KM_HEDGING_BUDGET + 256);
     km_client_free(client);
     stop_three(servers);
 }

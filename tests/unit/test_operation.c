@@ -246,17 +246,17 @@ static void a_counter_wraps_in_its_own_bits(void **state)
     (void)state;
 
     memset(block, 0xff, 16);
-    km_cipher_count(block, 4, 1);
+    km_cipher_advance_counter(block, 4, 1);
     assert_int_equal(block[15], 0xf0);
     assert_int_equal(block[14], 0xff);
     memset(block, 0xff, 16);
-    km_cipher_count(block, 12, 2);
+    km_cipher_advance_counter(block, 12, 2);
     assert_int_equal(block[15], 0x01);
     assert_int_equal(block[14], 0xf0);
     memset(block, 0xff, 16);
-    km_cipher_count(block, 128, 1);
+    km_cipher_advance_counter(block, 128, 1);
     assert_int_equal(block[0], 0);
-    km_cipher_count(block, 128, 0x10203);
+    km_cipher_advance_counter(block, 128, 0x10203);
     assert_int_equal(block[13], 1);
     assert_int_equal(block[15], 3);
 }

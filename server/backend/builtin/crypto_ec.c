@@ -125,6 +125,6 @@ CK_RV km_ec_use(const struct km_crypto *crypto, struct km_loaded *key, const str
     else
         rv = CKR_KEY_FUNCTION_NOT_PERMITTED;
 
-    km_err_forget();
+    km_openssl_clear_errors();
     return rv;
 }

@@ -361,6 +361,6 @@ CK_RV km_rsa_use(const struct km_crypto *crypto, struct km_loaded *key, const st
         break;
     }
 
-    km_err_forget();
+    km_openssl_clear_errors();
     return rv;
 }
