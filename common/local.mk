@@ -53,6 +53,8 @@ common_libkmcommon_la_SOURCES = \
 	common/pkcs11/domain.c \
 	common/pkcs11/domain.def \
 	common/pkcs11/domain.h \
+	common/pkcs11/error_rv.c \
+	common/pkcs11/error_rv.h \
 	common/pkcs11/hash.def \
 	common/pkcs11/mech.c \
 	common/pkcs11/mech.def \

@@ -4,7 +4,7 @@
  */
 #include "common/util/error.h"
 
-#include "common/pkcs11/cryptoki.h"
+
 
 #include <errno.h>
 #include <openssl/err.h>
@@ -12,12 +12,10 @@
 #include <stdio.h>
 #include <string.h>
 
-static const struct {
-    const char *text;
-    CK_RV rv;
-} table[] = {[KM_OK] = {"success", CKR_OK},
-#define KM_ERR_ROW(name, text, rv) [KM_ERR_##name] = {text, rv},
-             KM_ERRORS(KM_ERR_ROW)
+static const char *const texts[] = {
+    [KM_OK] = "success",
+#define KM_ERR_ROW(name, text) [KM_ERR_##name] = text,
+    KM_ERRORS(KM_ERR_ROW)
 #undef KM_ERR_ROW
 };
 
@@ -72,13 +70,10 @@ unsigned long km_fail_rv(struct km_error *error, unsigned long rv, const char *f
 
 const char *km_err_text(enum km_err err)
 {
-    return (unsigned)err < sizeof(table) / sizeof(table[0]) ? table[err].text : "unknown error";
+    return (unsigned)err < sizeof(texts) / sizeof(texts[0]) ? texts[err] : "unknown error";
 }
 
-unsigned long km_err_rv(enum km_err err)
-{
-    return (unsigned)err < sizeof(table) / sizeof(table[0]) ? table[err].rv : CKR_GENERAL_ERROR;
-}
+
 
 void km_openssl_clear_errors(void)
 {

@@ -7,7 +7,7 @@
  *
  *     HASH_ADD(hh, table, id, sizeof entry->id, entry);
  *     if (!KM_HASH_WAS_ADDED(entry))
- *         return KM_ERR_NO_MEMORY;
+ *         return KM_ERR_NOMEM;
  *
  * After a failed insertion the table is unchanged and the caller still owns the entry.
  *

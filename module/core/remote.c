@@ -7,6 +7,7 @@
 #include "module/core/remote.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/pkcs11/error_rv.h"
 #include "common/util/clock.h"
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"

@@ -5,6 +5,7 @@
  */
 #include "server/service/call.h"
 
+#include "common/pkcs11/error_rv.h"
 #include "common/util/clock.h"
 #include "server/backend/router.h"
 #include "server/service/template.h"

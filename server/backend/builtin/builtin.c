@@ -7,6 +7,7 @@
  */
 #include "server/backend/builtin/builtin.h"
 
+#include "common/pkcs11/error_rv.h"
 #include "server/backend/key_cache.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"

@@ -1,0 +1,49 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Maps enum km_err to CK_RV. The switch has no default, so the compiler reports an error code that
+ * is missing here. No state; any thread.
+ */
+#include "common/pkcs11/error_rv.h"
+
+CK_RV km_err_rv(enum km_err err)
+{
+    switch (err) {
+    case KM_OK:
+        return CKR_OK;
+    case KM_ERR_NOMEM:
+        return CKR_HOST_MEMORY;
+    case KM_ERR_ARG:
+        return CKR_ARGUMENTS_BAD;
+    case KM_ERR_CONF:
+        return CKR_GENERAL_ERROR;
+    case KM_ERR_IO:
+    case KM_ERR_NET:
+    case KM_ERR_TIMEOUT:
+    case KM_ERR_PROTO:
+    case KM_ERR_VERSION:
+    case KM_ERR_TLS:
+    case KM_ERR_IDENTITY:
+    case KM_ERR_NOT_LEADER:
+    case KM_ERR_NOT_FRESH:
+    case KM_ERR_UNDECIDED:
+    case KM_ERR_CORRUPT:
+    case KM_ERR_CLOSED:
+        return CKR_DEVICE_ERROR;
+    case KM_ERR_DENIED:
+        return CKR_ACTION_PROHIBITED;
+    case KM_ERR_NOT_FOUND:
+        return CKR_OBJECT_HANDLE_INVALID;
+    case KM_ERR_EXISTS:
+    case KM_ERR_BUSY:
+    case KM_ERR_CRYPTO:
+        return CKR_FUNCTION_FAILED;
+    case KM_ERR_UNSUPPORTED:
+        return CKR_MECHANISM_INVALID;
+    case KM_ERR_TOO_LARGE:
+        return CKR_DATA_LEN_RANGE;
+    case KM_ERR_FULL:
+        return CKR_DEVICE_MEMORY;
+    }
+
+    return CKR_GENERAL_ERROR;
+}
