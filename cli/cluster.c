@@ -384,7 +384,8 @@ static enum cli_exit ask_standing(struct km_client *client, const char *config,
     if (code != CLI_OK)
         return code;
 
-    *ret = reply->cluster_status->lease_valid ? standing(reply->cluster_status, arg) : CLUSTER_UNKNOWN;
+    *ret =
+        reply->cluster_status->lease_valid ? standing(reply->cluster_status, arg) : CLUSTER_UNKNOWN;
     kmw__reply__free_unpacked(reply, NULL);
     return CLI_OK;
 }

@@ -16,13 +16,13 @@
 #define CLUSTER_CONFIG_OPTION(target)    \
     {"config", CLI_TEXT, target, "FILE", \
      .help = "client.conf to use; else $KEYMOOT_CONF, else /etc/keymoot/client.conf"}
-#define CLUSTER_TIMEOUT_OPTION(target)                                                 \
-    {"timeout",                                                                        \
-     CLI_NUMBER,                                                                       \
-     target,                                                                           \
-     "SECONDS",                                                                        \
+#define CLUSTER_TIMEOUT_OPTION(target)                                                \
+    {"timeout",                                                                       \
+     CLI_NUMBER,                                                                      \
+     target,                                                                          \
+     "SECONDS",                                                                       \
      .help = "how long to wait for an answer: timeout_ms of client.conf unless told", \
-     .min = 1,                                                                         \
+     .min = 1,                                                                        \
      .max = 86400}
 #define CLUSTER_MEMBER_OPTION(target)                 \
     {"id",                                            \

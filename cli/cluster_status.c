@@ -246,7 +246,7 @@ static void print_people(const Kmw__ClusterStatusReply *status, struct cli_table
 
     printf("answered by %s, which is %s\n\n", name_of(status, status->answered_by),
            status->lease_valid ? "fresh"
-                            : "NOT fresh: this may be out of date, and it serves no keys now");
+                               : "NOT fresh: this may be out of date, and it serves no keys now");
     print_missing(status);
     print_unfinished_removals(status);
     if (reasons[0] != '\0')

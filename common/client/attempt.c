@@ -24,9 +24,9 @@
 
 #define RETRY_OTHER_AVOID_MS 50 /* a server that is not fresh or busy is tried last for so long */
 #define BATCH_US \
-    250             /* what a server needs for one: while others are on the way, it works on more */
-#define NEXT_HEDGE_MS 30  /* after which another one is tried, if the second was of no use */
-#define POLL_MS 250 /* between two Progress requests */
+    250 /* what a server needs for one: while others are on the way, it works on more */
+#define NEXT_HEDGE_MS 30 /* after which another one is tried, if the second was of no use */
+#define POLL_MS 250      /* between two Progress requests */
 #define POLL_LEN_MAX 64
 
 static int64_t earlier(int64_t a, int64_t b)
@@ -59,8 +59,8 @@ static enum km_err receive_part(struct km_conn *conn, int64_t until, const uint8
 
 /* Sends all parts of the request and does not wait for the reply. `*ret_is_sent`: the last part may
  * have arrived. */
-static enum km_err send_request(struct km_outgoing_request *call, struct km_conn *conn, int64_t until,
-                                bool *ret_is_sent)
+static enum km_err send_request(struct km_outgoing_request *call, struct km_conn *conn,
+                                int64_t until, bool *ret_is_sent)
 {
     size_t at = 0;
 
@@ -69,7 +69,8 @@ static enum km_err send_request(struct km_outgoing_request *call, struct km_conn
         const uint8_t *part;
         size_t len;
         bool has_more;
-        enum km_err err = send_part(conn, call->bytes + at, KM_PART_MAX, true /* has_more */, until);
+        enum km_err err =
+            send_part(conn, call->bytes + at, KM_PART_MAX, true /* has_more */, until);
         if (err == KM_OK)
             err = receive_part(conn, until, &part, &len, &has_more);
         if (err != KM_OK)
@@ -106,7 +107,7 @@ static enum km_err unpack(const uint8_t *data, size_t len, Kmw__Reply **ret)
 
 /* The whole reply, whose first part is here. */
 static enum km_err receive_whole_reply(struct km_conn *conn, int64_t until, const uint8_t *part,
-                           size_t part_len, bool has_more, Kmw__Reply **ret)
+                                       size_t part_len, bool has_more, Kmw__Reply **ret)
 {
     size_t len = 0;
     size_t cap = 0;
@@ -180,7 +181,8 @@ static const char *connection_error_text(const struct km_conn *conn, enum km_err
 }
 
 /* What the server made of it; takes `reply` unless ANSWERED. */
-static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, unsigned server, Kmw__Reply *reply)
+static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, unsigned server,
+                                             Kmw__Reply *reply)
 {
     enum km_attempt_result outcome = KM_ATTEMPT_RETRY;
 
@@ -207,7 +209,7 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
         break;
     case KMW__REPLY__VERDICT__RETRY_OTHER:
         km_failures_add(&call->failures, server, KM_ERR_NOT_FRESH, "sent us elsewhere: %s",
-                      reply->reason);
+                        reply->reason);
         call->needs_hsm |= reply->lacks_hsm;
         if (reply->lacks_key) {
             call->without_key |= 1u << server;
@@ -219,7 +221,8 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
         }
         break;
     default:
-        km_failures_add(&call->failures, server, KM_ERR_PROTO, "unknown verdict %d", (int)reply->verdict);
+        km_failures_add(&call->failures, server, KM_ERR_PROTO, "unknown verdict %d",
+                        (int)reply->verdict);
         break;
     }
 
@@ -228,8 +231,9 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
 }
 
 /* The connection failed with `err`; it is closed. */
-static enum km_attempt_result fail_connection(struct km_outgoing_request *call, struct km_conn *conn, enum km_err err,
-                                  bool is_sent, bool *ret_is_broken)
+static enum km_attempt_result fail_connection(struct km_outgoing_request *call,
+                                              struct km_conn *conn, enum km_err err, bool is_sent,
+                                              bool *ret_is_broken)
 {
     *ret_is_broken = err == KM_ERR_NET || err == KM_ERR_TLS;
     km_failures_add(&call->failures, conn->server, err, "%s", connection_error_text(conn, err));
@@ -242,12 +246,12 @@ static enum km_attempt_result fail_connection(struct km_outgoing_request *call, 
     return is_sent && !call->is_retryable ? KM_ATTEMPT_FAILED : KM_ATTEMPT_RETRY;
 }
 
-/* Reads the reply that has started_ms to come, or comes until `until`. `conn` is used up or given back,
- * unless
+/* Reads the reply that has started_ms to come, or comes until `until`. `conn` is used up or given
+ * back, unless
  * `*ret_is_late`: nothing has come by then. */
-static enum km_attempt_result receive_reply(struct km_outgoing_request *call, struct km_conn *conn, int64_t late_at,
-                                  int64_t until, Kmw__Reply **ret, bool *ret_is_broken,
-                                  bool *ret_is_late)
+static enum km_attempt_result receive_reply(struct km_outgoing_request *call, struct km_conn *conn,
+                                            int64_t late_at, int64_t until, Kmw__Reply **ret,
+                                            bool *ret_is_broken, bool *ret_is_late)
 {
     const uint8_t *part = NULL;
     size_t len = 0;
@@ -281,7 +285,8 @@ static enum km_attempt_result receive_reply(struct km_outgoing_request *call, st
 /* A connection to another server than `first`: one that was not tried yet, else one that was of no
  * use, which may have changed (a new leader is fresh within an election). NULL: there is none, or
  * `first` has something to say. */
-static struct km_conn *hedge_connection(struct km_outgoing_request *call, const struct km_conn *first)
+static struct km_conn *hedge_connection(struct km_outgoing_request *call,
+                                        const struct km_conn *first)
 {
     unsigned order[KM_SERVERS_MAX];
     size_t n = call->n_servers;
@@ -305,8 +310,8 @@ static struct km_conn *hedge_connection(struct km_outgoing_request *call, const 
 }
 
 /* Sends the request to one more server. NULL: to nobody. */
-static struct km_conn *send_hedge(struct km_outgoing_request *call, const struct km_conn *first, int64_t until,
-                                  enum km_attempt_result *ret)
+static struct km_conn *send_hedge(struct km_outgoing_request *call, const struct km_conn *first,
+                                  int64_t until, enum km_attempt_result *ret)
 {
     struct km_conn *conn = hedge_connection(call, first);
     bool is_sent;
@@ -331,8 +336,8 @@ static struct km_conn *send_hedge(struct km_outgoing_request *call, const struct
 }
 
 /* The first answer of two. `first` has not answered in time. */
-static enum km_attempt_result hedge(struct km_outgoing_request *call, struct km_conn *first, int64_t until,
-                            Kmw__Reply **ret)
+static enum km_attempt_result hedge(struct km_outgoing_request *call, struct km_conn *first,
+                                    int64_t until, Kmw__Reply **ret)
 {
     enum km_attempt_result outcome = KM_ATTEMPT_RETRY;
     struct km_conn *conns[2] = {first, NULL};
@@ -364,7 +369,7 @@ static enum km_attempt_result hedge(struct km_outgoing_request *call, struct km_
         if (conns[i] && outcome == KM_ATTEMPT_ANSWERED)
             km_pool_put_pending(call->pool, conns[i], i == 0 /* is_late */);
         else if (conns[i] && fail_connection(call, conns[i], KM_ERR_TIMEOUT, true /* is_sent */,
-                                        &is_broken) == KM_ATTEMPT_FAILED)
+                                             &is_broken) == KM_ATTEMPT_FAILED)
             outcome = KM_ATTEMPT_FAILED;
     }
 
@@ -403,7 +408,8 @@ bool km_request_may_be_slow(const Kmw__Request *request)
     }
 }
 
-static enum km_err send_poll(const struct km_outgoing_request *call, struct km_conn *conn, int64_t until)
+static enum km_err send_poll(const struct km_outgoing_request *call, struct km_conn *conn,
+                             int64_t until)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Progress progress = KMW__PROGRESS__INIT;
@@ -418,7 +424,8 @@ static enum km_err send_poll(const struct km_outgoing_request *call, struct km_c
 
 /* Asks, on another connection, whether the request on `waiting` is running. Returns early if its
  * reply arrives. */
-static bool poll_progress(const struct km_outgoing_request *call, const struct km_conn *waiting, int64_t until)
+static bool poll_progress(const struct km_outgoing_request *call, const struct km_conn *waiting,
+                          int64_t until)
 {
     struct km_conn *conn = km_pool_take(call->pool, waiting->server);
     struct km_failures ignored = {0};
@@ -431,7 +438,8 @@ static bool poll_progress(const struct km_outgoing_request *call, const struct k
                               &ignored, &conn) != KM_OK)
         return false;
 
-    if (send_poll(call, conn, until) != KM_OK || km_sp_wait_readable(&conn->sp, &waiting->sp, until) != 0 ||
+    if (send_poll(call, conn, until) != KM_OK ||
+        km_sp_wait_readable(&conn->sp, &waiting->sp, until) != 0 ||
         receive_part(conn, until, &part, &len, &has_more) != KM_OK || has_more ||
         unpack(part, len, &reply) != KM_OK) {
         km_pool_drop(call->pool, conn);
@@ -445,8 +453,9 @@ static bool poll_progress(const struct km_outgoing_request *call, const struct k
 }
 
 /* Waits for the reply until the server has reported no progress for the length of an attempt. */
-static enum km_attempt_result await_slow_reply(struct km_outgoing_request *call, struct km_conn *conn, int64_t until,
-                                        Kmw__Reply **ret, bool *ret_is_broken)
+static enum km_attempt_result await_slow_reply(struct km_outgoing_request *call,
+                                               struct km_conn *conn, int64_t until,
+                                               Kmw__Reply **ret, bool *ret_is_broken)
 {
     /* Only the first slow attempt extends the call, so that a request that fails slowly everywhere
      * ends. */
@@ -470,13 +479,14 @@ static enum km_attempt_result await_slow_reply(struct km_outgoing_request *call,
     }
 }
 
-enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct km_conn *conn, Kmw__Reply **ret,
-                       bool *ret_is_broken)
+enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct km_conn *conn,
+                                      Kmw__Reply **ret, bool *ret_is_broken)
 {
     int64_t started_ms = km_now_ms();
     int64_t until = earlier(started_ms + call->attempt_ms, call->deadline);
-    int64_t late_at =
-        call->may_hedge ? started_ms + km_hedging_delay_ms(call->hedging, call->kind, call->is_change) : until;
+    int64_t late_at = call->may_hedge ? started_ms + km_hedging_delay_ms(call->hedging, call->kind,
+                                                                         call->is_change)
+                                      : until;
     bool is_sent;
     bool is_late;
     enum km_attempt_result outcome;

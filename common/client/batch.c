@@ -21,7 +21,8 @@ void km_batch_queue_init(struct km_batch_queue *queue)
     queue->last = &queue->first;
 }
 
-void km_batch_queue_set_concurrency(struct km_batch_queue *queue, unsigned kind, unsigned concurrency)
+void km_batch_queue_set_concurrency(struct km_batch_queue *queue, unsigned kind,
+                                    unsigned concurrency)
 {
     atomic_uint *known = &queue->concurrency[kind % KM_HEDGING_KINDS];
     if (atomic_load_explicit(known, memory_order_relaxed) !=
@@ -63,7 +64,7 @@ static void wait_in_queue(struct km_batch_queue *queue, struct km_batch_entry *e
     for (;;) {
         km_fork_barrier_suspend();
         int failed = is_queued ? sem_clockwait(&entry->wakeup, CLOCK_MONOTONIC, &at)
-                                : sem_wait(&entry->wakeup);
+                               : sem_wait(&entry->wakeup);
         km_fork_barrier_resume();
         if (failed == 0)
             return;
@@ -76,8 +77,8 @@ static void wait_in_queue(struct km_batch_queue *queue, struct km_batch_entry *e
     }
 }
 
-enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, unsigned kind, struct km_batch_entry *entry,
-                          int64_t until)
+enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, unsigned kind,
+                                       struct km_batch_entry *entry, int64_t until)
 {
     unsigned concurrency =
         atomic_load_explicit(&queue->concurrency[kind % KM_HEDGING_KINDS], memory_order_relaxed);
@@ -91,7 +92,8 @@ enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, unsigned ki
         concurrency * 5 / 2) /* with fewer, waiting for others costs more than a message does */
         queue->is_batching = true;
     else if (queue->n_requests <=
-             (concurrency + 1) / 2) /* not at once: threads that were answered together are back soon */
+             (concurrency + 1) /
+                 2) /* not at once: threads that were answered together are back soon */
         queue->is_batching = false;
 
     bool may_send = !queue->is_batching || queue->n_messages < concurrency;

@@ -26,8 +26,10 @@
 
 #define PAUSE_FIRST_MS 5 /* after a round in which no server helped; doubles */
 #define PAUSE_MAX_MS 50
-#define BATCH_WAIT_MS 100  /* in queue at most: those in front are late, and have asked a second server */
-#define SERVER_LIST_TIMEOUT_MS 500 /* for the list of servers, which waits for better times if nobody has it */
+#define BATCH_WAIT_MS \
+    100 /* in queue at most: those in front are late, and have asked a second server */
+#define SERVER_LIST_TIMEOUT_MS \
+    500 /* for the list of servers, which waits for better times if nobody has it */
 #define TRANSFER_BYTES_PER_MS 8192 /* there and back, of a long message on a busy machine */
 
 /* --- life */
@@ -174,8 +176,8 @@ static unsigned attempt_ms(const struct km_client_conf *conf, unsigned wanted_ms
 
 /* Asks `server`: on an idle connection, and if that turns out to be dead, at once on a new one.
  * `second` may win the race. */
-static enum km_attempt_result try_server(struct km_client *client, struct km_outgoing_request *call, unsigned server,
-                             int second, Kmw__Reply **ret)
+static enum km_attempt_result try_server(struct km_client *client, struct km_outgoing_request *call,
+                                         unsigned server, int second, Kmw__Reply **ret)
 {
     bool is_broken;
     struct km_conn *conn = km_pool_take(client->pool, server);
@@ -207,7 +209,8 @@ static enum km_attempt_result try_server(struct km_client *client, struct km_out
 }
 
 /* Every server once. */
-static enum km_attempt_result try_each_server(struct km_client *client, struct km_outgoing_request *call, Kmw__Reply **ret)
+static enum km_attempt_result try_each_server(struct km_client *client,
+                                              struct km_outgoing_request *call, Kmw__Reply **ret)
 {
     size_t n = client->conf.n_servers;
     unsigned order[KM_SERVERS_MAX];
@@ -230,7 +233,8 @@ static enum km_attempt_result try_each_server(struct km_client *client, struct k
 }
 
 /* True if each server refused us, or we it, for a reason that waiting does not mend. */
-static bool is_refused_by_all(const struct km_client *client, const struct km_outgoing_request *call)
+static bool is_refused_by_all(const struct km_client *client,
+                              const struct km_outgoing_request *call)
 {
     for (size_t i = 0; i < client->conf.n_servers; i++) {
         enum km_err err = call->failures.err[i];
@@ -274,7 +278,8 @@ static const char *name_of(const Kmw__Request *request)
 }
 
 static void log_attempts(enum km_log_level level, const struct km_client *client,
-                      const struct km_outgoing_request *call, const Kmw__Request *request, const char *what)
+                         const struct km_outgoing_request *call, const Kmw__Request *request,
+                         const char *what)
 {
     char text[1024];
     size_t at = 0;
@@ -304,7 +309,7 @@ static void log_failure(struct km_client *client, const struct km_outgoing_reque
     int64_t now = km_now_ms();
     int64_t last = atomic_load(&client->logged_ms);
     bool is_logged = !is_expected && now - last >= 1000 &&
-                   atomic_compare_exchange_strong(&client->logged_ms, &last, now);
+                     atomic_compare_exchange_strong(&client->logged_ms, &last, now);
 
     if (!is_logged && !is_expected)
         atomic_fetch_add(&client->n_suppressed, 1);
@@ -333,7 +338,8 @@ static unsigned kind_of(const Kmw__Request *request, size_t len)
     return kind * 31 + size;
 }
 
-static enum km_err pack(struct km_client *client, struct km_outgoing_request *call, Kmw__Request *request)
+static enum km_err pack(struct km_client *client, struct km_outgoing_request *call,
+                        Kmw__Request *request)
 {
     char *program = request->program;
     uint32_t wanted_ms = request->timeout_ms;
@@ -363,8 +369,10 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, struct km_list_query 
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Reply *reply = NULL;
-    struct km_outgoing_request call = {
-        .pool = client->pool, .hedging = &client->hedging, .index = &client->index, .is_retryable = true};
+    struct km_outgoing_request call = {.pool = client->pool,
+                                       .hedging = &client->hedging,
+                                       .index = &client->index,
+                                       .is_retryable = true};
 
     request.op_case = KMW__REQUEST__OP_SERVER_LIST;
     request.server_list = &body;
@@ -372,8 +380,9 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, struct km_list_query 
         return NULL;
 
     call.kind = kind_of(&request, call.len);
-    call.deadline =
-        km_now_ms() + (query->may_wait || call.attempt_ms < SERVER_LIST_TIMEOUT_MS ? call.attempt_ms : SERVER_LIST_TIMEOUT_MS);
+    call.deadline = km_now_ms() + (query->may_wait || call.attempt_ms < SERVER_LIST_TIMEOUT_MS
+                                       ? call.attempt_ms
+                                       : SERVER_LIST_TIMEOUT_MS);
     call.n_servers = client->conf.n_servers;
     call.may_hedge = query->second >= 0;
     call.tried = query->answered;
@@ -402,14 +411,15 @@ static bool carries_pin(const Kmw__Request *request)
 }
 
 /* Until it is answered or that is hopeless. */
-static enum km_attempt_result send_with_retries(struct km_client *client, struct km_outgoing_request *call,
-                                 const Kmw__Request *request, Kmw__Reply **ret)
+static enum km_attempt_result send_with_retries(struct km_client *client,
+                                                struct km_outgoing_request *call,
+                                                const Kmw__Request *request, Kmw__Reply **ret)
 {
     for (int64_t pause = PAUSE_FIRST_MS;;
          pause = pause * 2 < PAUSE_MAX_MS ? pause * 2 : PAUSE_MAX_MS) {
         enum km_attempt_result outcome = try_each_server(client, call, ret);
-        if (outcome != KM_ATTEMPT_RETRY || is_refused_by_all(client, call) || has_lost_quorum(call, request) ||
-            has_no_hsm_to_query(call, request))
+        if (outcome != KM_ATTEMPT_RETRY || is_refused_by_all(client, call) ||
+            has_lost_quorum(call, request) || has_no_hsm_to_query(call, request))
             return outcome;
 
         int64_t left = call->deadline - km_now_ms();
@@ -429,8 +439,8 @@ static bool may_batch(const struct km_outgoing_request *call, const Kmw__Request
 }
 
 /* Asks every server once for all of them. */
-static void send_batch(struct km_client *client, struct km_outgoing_request *call, struct km_batch_queue *queue,
-                 struct km_batch_entry *entry)
+static void send_batch(struct km_client *client, struct km_outgoing_request *call,
+                       struct km_batch_queue *queue, struct km_batch_entry *entry)
 {
     Kmw__Reply *reply = NULL;
     uint8_t *bytes = call->bytes;
@@ -449,12 +459,14 @@ static void send_batch(struct km_client *client, struct km_outgoing_request *cal
     kmw__reply__free_unpacked(reply, NULL);
 }
 
-static enum km_attempt_result send_through_queue(struct km_client *client, struct km_outgoing_request *call,
-                                   struct km_batch_queue *queue, const Kmw__Request *request,
-                                   Kmw__Reply **ret)
+static enum km_attempt_result send_through_queue(struct km_client *client,
+                                                 struct km_outgoing_request *call,
+                                                 struct km_batch_queue *queue,
+                                                 const Kmw__Request *request, Kmw__Reply **ret)
 {
     struct km_batch_entry entry = {.bytes = call->bytes, .len = call->len};
-    enum km_batch_role role = km_batch_queue_join(queue, call->kind, &entry, km_now_ms() + BATCH_WAIT_MS);
+    enum km_batch_role role =
+        km_batch_queue_join(queue, call->kind, &entry, km_now_ms() + BATCH_WAIT_MS);
 
     if (role == KM_BATCH_LEADER && entry.next) {
         send_batch(client, call, queue, &entry);
@@ -476,9 +488,10 @@ static enum km_attempt_result send_through_queue(struct km_client *client, struc
 }
 
 static enum km_attempt_result send_call(struct km_client *client, struct km_outgoing_request *call,
-                           const Kmw__Request *request, Kmw__Reply **ret)
+                                        const Kmw__Request *request, Kmw__Reply **ret)
 {
-    struct km_batch_queue *queue = may_batch(call, request) ? km_pool_batch_queue(client->pool) : NULL;
+    struct km_batch_queue *queue =
+        may_batch(call, request) ? km_pool_batch_queue(client->pool) : NULL;
     int before;
 
     if (!queue)
@@ -502,17 +515,17 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
     bool is_in_log = request->change || request->op_case == KMW__REQUEST__OP_CLIENT_REGISTER ||
                      request->op_case == KMW__REQUEST__OP_LOGIN;
     struct km_outgoing_request call = {.pool = client->pool,
-                          .hedging = &client->hedging,
-                          .index = &client->index,
-                          .n_servers = client->conf.n_servers,
-                          .is_retryable = is_retryable,
-                          .is_change = is_in_log,
-                          .needs_hsm = request->needs_hsm};
+                                       .hedging = &client->hedging,
+                                       .index = &client->index,
+                                       .n_servers = client->conf.n_servers,
+                                       .is_retryable = is_retryable,
+                                       .is_change = is_in_log,
+                                       .needs_hsm = request->needs_hsm};
     enum km_attempt_result outcome;
     Kmw__Reply *reply = NULL;
 
-    /* What programs send_call may be computed twice; what operators send_call, and what takes a server seconds,
-     * is left where it is. */
+    /* What programs send_call may be computed twice; what operators send_call, and what takes a
+     * server seconds, is left where it is. */
     call.may_hedge = is_retryable && request->timeout_ms == 0 && client->conf.n_servers > 1 &&
                      (request->change || request->op_case < KMW__REQUEST__OP_CLUSTER_STATUS);
     if (km_request_may_be_slow(request)) {
@@ -549,13 +562,14 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
         return KM_OK;
     }
 
-    log_failure(client, &call, request, client->conf.is_failure_expected || has_no_hsm_to_query(&call, request));
+    log_failure(client, &call, request,
+                client->conf.is_failure_expected || has_no_hsm_to_query(&call, request));
     if (call.may_have_executed)
         return KM_ERR_UNDECIDED;
     if (has_lost_quorum(&call, request))
         return KM_ERR_NOT_LEADER;
 
-    return is_refused_by_all(client, &call)     ? KM_ERR_TLS
-           : km_now_ms() >= call.deadline ? KM_ERR_TIMEOUT
-                                          : KM_ERR_NET;
+    return is_refused_by_all(client, &call) ? KM_ERR_TLS
+           : km_now_ms() >= call.deadline   ? KM_ERR_TIMEOUT
+                                            : KM_ERR_NET;
 }

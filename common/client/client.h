@@ -16,7 +16,7 @@
 
 #define KM_WIRE_VERSION 1
 #define KM_FIND_PAGE_MAX 256
-#define KM_BATCH_MAX 8     /* requests in a Batch */
+#define KM_BATCH_MAX 8               /* requests in a Batch */
 #define KM_BATCH_ENTRY_LEN_MAX 4096u /* bytes of each: together they fill no more than a frame */
 #define KM_SERVERS_MAX 32
 #define KM_PROGRESS_MAX_MS (30 * 60 * 1000) /* of a slow request, including its time in queues */
@@ -32,9 +32,9 @@ struct km_client_conf {
     char *certificate, *key, *ca;
     char *log;
     int log_level;
-    bool is_failure_expected;        /* not from the file: who asks knows that there may be no answer */
-    bool sha1_signatures; /* km_mech_allow_sha1_signatures */
-    unsigned timeout_ms; /* of a whole call: default 10000 */
+    bool is_failure_expected;    /* not from the file: who asks knows that there may be no answer */
+    bool sha1_signatures;        /* km_mech_allow_sha1_signatures */
+    unsigned timeout_ms;         /* of a whole call: default 10000 */
     unsigned connect_timeout_ms; /* of one attempt: default 1000 */
     unsigned attempt_timeout_ms; /* of one request at one server: default 3000; half of timeout_ms
                                      at most */
@@ -62,14 +62,14 @@ void km_client_free(struct km_client *client);
 /* Sends `request` and returns the server's reply (freed by the caller with
  * kmw__reply__free_unpacked(reply, NULL)). Fills version, min_index, program and uid; the caller
  * fills the rest. `request->timeout_ms` is how long one server may take; 0: as configured.
- * Verdicts RETRY_OTHER, BUSY and UNDECIDED and broken connections are handled here: the request goes
- * to another server, the same bytes with the same Change, until it is answered or conf.timeout_ms
- * has passed; a list of what HSMs do (TokenList.hsm_mechanisms) only until all that can be reached said
- * that they have none. `is_retryable` false: a request that must not be repeated once a server may
- * have taken it (there are none today but the caller decides). Errors: KM_ERR_TIMEOUT, KM_ERR_NET,
- * KM_ERR_TLS, KM_ERR_UNDECIDED, KM_ERR_TOO_LARGE, KM_ERR_NOMEM, KM_ERR_NOT_LEADER (a change, and
- * the cluster has lost the majority of its servers); one line in the log says which servers were
- * tried and why each failed. */
+ * Verdicts RETRY_OTHER, BUSY and UNDECIDED and broken connections are handled here: the request
+ * goes to another server, the same bytes with the same Change, until it is answered or
+ * conf.timeout_ms has passed; a list of what HSMs do (TokenList.hsm_mechanisms) only until all that
+ * can be reached said that they have none. `is_retryable` false: a request that must not be
+ * repeated once a server may have taken it (there are none today but the caller decides). Errors:
+ * KM_ERR_TIMEOUT, KM_ERR_NET, KM_ERR_TLS, KM_ERR_UNDECIDED, KM_ERR_TOO_LARGE, KM_ERR_NOMEM,
+ * KM_ERR_NOT_LEADER (a change, and the cluster has lost the majority of its servers); one line in
+ * the log says which servers were tried and why each failed. */
 enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
                            Kmw__Reply **ret) KM_CHECKED;
 

@@ -16,11 +16,11 @@ struct km_membership {
     size_t n_configured;
     atomic_bool has_contact;    /* some server has answered a call */
     _Atomic int64_t checked_ms; /* end of the last km_client_check_servers; 0: never */
-    _Atomic pid_t updater_pid;      /* the process in which a thread is updating the list of servers */
+    _Atomic pid_t updater_pid;  /* the process in which a thread is updating the list of servers */
     struct {
         _Atomic uint64_t version; /* Reply.members_version when this server's list was fetched */
         _Atomic uint64_t key;     /* km_outgoing_request.server_key at that time */
-        bool is_unlisted;             /* missing from the last list */
+        bool is_unlisted;         /* missing from the last list */
     } servers[KM_SERVERS_MAX];
 };
 
@@ -30,7 +30,7 @@ struct km_client {
     struct km_client_conf conf;
     struct km_pool *pool;
     _Atomic uint64_t index;
-    _Atomic int64_t logged_ms;   /* when a failed call was last logged */
+    _Atomic int64_t logged_ms;     /* when a failed call was last logged */
     _Atomic unsigned n_suppressed; /* those since then */
     struct km_membership membership;
     struct km_hedging hedging;
@@ -52,6 +52,7 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, struct km_list_query 
 
 /* Fetches servers and revocations from the server that answered `call`, if `version`
  * (Reply.members_version) has changed there. */
-void km_client_update_servers(struct km_client *client, const struct km_outgoing_request *call, uint64_t version);
+void km_client_update_servers(struct km_client *client, const struct km_outgoing_request *call,
+                              uint64_t version);
 
 #endif

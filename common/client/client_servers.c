@@ -99,7 +99,8 @@ static bool is_incomplete(const Kmw__Reply *reply)
     return has_list(reply) && reply->server_list->n_servers == 0;
 }
 
-void km_client_update_servers(struct km_client *client, const struct km_outgoing_request *call, uint64_t version)
+void km_client_update_servers(struct km_client *client, const struct km_outgoing_request *call,
+                              uint64_t version)
 {
     struct km_membership *known = &client->membership;
     unsigned server = call->server;

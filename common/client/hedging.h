@@ -12,13 +12,13 @@
 #include <stdint.h>
 
 #define KM_HEDGING_KINDS 64
-#define KM_HEDGING_BUDGET                                                                          \
+#define KM_HEDGING_BUDGET                                                                       \
     32 /* one request in so many may be sent twice, with a reserve for the moment when a server \
           goes */
 
 struct km_hedging {
     atomic_uint p99[KM_HEDGING_KINDS]; /* 1/1024 ms; 0: none seen yet */
-    atomic_int credit;              /* in 1/KM_HEDGING_BUDGET of a request */
+    atomic_int credit;                 /* in 1/KM_HEDGING_BUDGET of a request */
 };
 
 void km_hedging_init(struct km_hedging *hedging);

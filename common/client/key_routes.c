@@ -49,7 +49,8 @@ uint32_t km_key_routes_get(const struct km_key_routes *routes, const Kmw__Reques
     return 0;
 }
 
-void km_key_routes_put(struct km_key_routes *routes, const Kmw__Request *request, uint32_t without_key)
+void km_key_routes_put(struct km_key_routes *routes, const Kmw__Request *request,
+                       uint32_t without_key)
 {
     uint32_t key = hash_request(request);
     struct km_key_route *bucket = routes->buckets[key % KM_KEY_ROUTE_BUCKETS];

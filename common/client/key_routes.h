@@ -29,6 +29,7 @@ struct km_key_routes {
 uint32_t km_key_routes_get(const struct km_key_routes *routes, const Kmw__Request *request);
 
 /* Replaces that set. Does nothing for a request that uses no token key. */
-void km_key_routes_put(struct km_key_routes *routes, const Kmw__Request *request, uint32_t without_key);
+void km_key_routes_put(struct km_key_routes *routes, const Kmw__Request *request,
+                       uint32_t without_key);
 
 #endif

@@ -26,13 +26,14 @@
 #define RESOLVE_AGAIN_MS 10000
 #define AVOID_FIRST_MS 100
 #define AVOID_MAX_MS 2000
-#define FIRST_CONNECT_MS 250   /* for the first connection of a call to a server, if there are others */
+#define FIRST_CONNECT_MS \
+    250                /* for the first connection of a call to a server, if there are others */
 #define NO_HSM_MS 1000 /* how long a server without a working HSM is not asked for keys of one */
 #define LATE_POINTS \
     4 /* for a reply that came after another server's; one in time takes a point away */
-#define LATE_MAX 16     /* points that make a server one to avoid */
-#define DISCARD_WAIT_MS 5000    /* how long a reply that is not wanted any more is waited for */
-#define AGE_MARGIN_S 60 /* given up that much before the server would */
+#define LATE_MAX 16          /* points that make a server one to avoid */
+#define DISCARD_WAIT_MS 5000 /* how long a reply that is not wanted any more is waited for */
+#define AGE_MARGIN_S 60      /* given up that much before the server would */
 
 struct server {
     atomic_llong avoid_until, no_hsm_until;
@@ -153,7 +154,8 @@ void km_pool_free(struct km_pool *pool)
     if (!pool)
         return;
 
-    (void)km_process_state_get(&pool->process); /* in a child: the parent's connections are not ours to end */
+    (void)km_process_state_get(
+        &pool->process); /* in a child: the parent's connections are not ours to end */
     km_process_state_free(pool->process);
     km_tls_unref(pool->tls);
     free(pool);
@@ -192,8 +194,8 @@ struct km_tls *km_pool_tls(struct km_pool *pool)
 
 /* --- what is known about servers */
 
-void km_failures_add(struct km_failures *failures, unsigned server, enum km_err err, const char *format,
-                   ...)
+void km_failures_add(struct km_failures *failures, unsigned server, enum km_err err,
+                     const char *format, ...)
 {
     va_list args;
 
@@ -405,13 +407,14 @@ struct dial {
     struct km_conn *conn;
 };
 
-static void fail_dial(struct km_pool *pool, struct dial *dial, enum km_err err, struct km_failures *failures)
+static void fail_dial(struct km_pool *pool, struct dial *dial, enum km_err err,
+                      struct km_failures *failures)
 {
     int sys_errno = !dial->conn ? 0 : dial->conn->sp.sys_errno;
     const char *reason = err == KM_ERR_NET && sys_errno != 0 ? strerror(sys_errno)
-                      : err == KM_ERR_NET                 ? "closed at once"
-                      : err == KM_ERR_PROTO               ? "no keymoot server there"
-                                                          : km_err_text(err);
+                         : err == KM_ERR_NET                 ? "closed at once"
+                         : err == KM_ERR_PROTO               ? "no keymoot server there"
+                                                             : km_err_text(err);
 
     km_failures_add(failures, dial->server, err, "%s", reason);
     km_pool_avoid(pool, dial->server, 0);
@@ -457,8 +460,8 @@ static enum km_err advance_dial(struct dial *dial, short revents)
 
 /* Runs one or two dials until one is greeted, or `watched` has something to say. */
 static enum km_err race_dials(struct km_pool *pool, struct dial dials[2], bool has_second,
-                        int64_t deadline, const struct km_sp *watched, struct km_failures *failures,
-                        struct km_conn **ret)
+                              int64_t deadline, const struct km_sp *watched,
+                              struct km_failures *failures, struct km_conn **ret)
 {
     int64_t race_at = km_now_ms() + KM_CONNECT_RACE_MS;
     enum km_err err = start_dial(pool, &dials[0]);
@@ -513,7 +516,7 @@ static enum km_err race_dials(struct km_pool *pool, struct dial dials[2], bool h
 
 /* The TLS handshake on a greeted connection, unless `watched` has something to say. */
 static enum km_err handshake(struct km_pool *pool, struct km_conn *conn, int64_t deadline,
-                          const struct km_sp *watched, struct km_failures *failures)
+                             const struct km_sp *watched, struct km_failures *failures)
 {
     struct km_process_state *process = km_process_state_get(&pool->process);
     const uint8_t *in = NULL;
@@ -563,9 +566,9 @@ static enum km_err handshake(struct km_pool *pool, struct km_conn *conn, int64_t
     if (err != KM_OK) {
         int sys_errno = conn->sp.sys_errno;
         km_failures_add(failures, conn->server, err, "TLS handshake: %s",
-                      err == KM_ERR_NET
-                          ? (sys_errno != 0 ? strerror(sys_errno) : "closed by the server")
-                          : km_err_text(err));
+                        err == KM_ERR_NET
+                            ? (sys_errno != 0 ? strerror(sys_errno) : "closed by the server")
+                            : km_err_text(err));
         goto out;
     }
 
@@ -585,13 +588,15 @@ out:
 }
 
 enum km_err km_pool_dial(struct km_pool *pool, unsigned first, int second, int64_t deadline,
-                         const struct km_sp *watched, struct km_failures *failures, struct km_conn **ret)
+                         const struct km_sp *watched, struct km_failures *failures,
+                         struct km_conn **ret)
 {
     /* A stopped server must not hold up a call that others can answer; one that is only far away
      * gets more time with each try. */
-    int64_t connect_deadline = km_now_ms() + ((int64_t)FIRST_CONNECT_MS << (failures->n[first] < KM_CONNECT_DOUBLINGS_MAX
-                                                                ? failures->n[first]
-                                                                : KM_CONNECT_DOUBLINGS_MAX));
+    int64_t connect_deadline =
+        km_now_ms() + ((int64_t)FIRST_CONNECT_MS << (failures->n[first] < KM_CONNECT_DOUBLINGS_MAX
+                                                         ? failures->n[first]
+                                                         : KM_CONNECT_DOUBLINGS_MAX));
     if (pool->conf->n_servers > 1 && connect_deadline < deadline)
         deadline = connect_deadline;
 
@@ -602,7 +607,7 @@ enum km_err km_pool_dial(struct km_pool *pool, unsigned first, int second, int64
     for (int i = 0; i < 2; i++) {
         if (dials[i].conn && err != KM_ERR_BUSY) {
             km_failures_add(failures, dials[i].server, KM_ERR_TIMEOUT,
-                          "slow to greet, another was faster");
+                            "slow to greet, another was faster");
             km_pool_avoid(pool, dials[i].server, 0);
         }
 

@@ -16,8 +16,10 @@
 
 #include <stdatomic.h>
 
-#define KM_CONNECT_RACE_MS 30        /* a server that has not greeted by then is raced by the next one */
-#define KM_CONNECT_DOUBLINGS_MAX 6 /* the time to connect doubles with each try, this many times */
+#define KM_CONNECT_RACE_MS 30 /* a server that has not greeted by then is raced by the next one */
+#define KM_CONNECT_DOUBLINGS_MAX                                    \
+    6 /* the time to connect doubles with each try, this many times \
+       */
 
 /* Why each server was of no use to one call, for its one line in the log. */
 struct km_failures {
@@ -35,7 +37,7 @@ struct km_conn {
     unsigned rtt_us; /* there and back, without the server's work */
     unsigned generation;
     int64_t discard_until; /* a reply is still due, and will be thrown away; 0: none */
-    atomic_int *slot;   /* where a forked child finds the descriptor */
+    atomic_int *slot;      /* where a forked child finds the descriptor */
 };
 
 struct km_pool;
@@ -53,12 +55,12 @@ void km_pool_set_tls(struct km_pool *pool, struct km_tls *tls);
 struct km_tls *km_pool_tls(struct km_pool *pool);
 
 /* Notes in `failures` that `server` was of no use, and why. */
-void km_failures_add(struct km_failures *failures, unsigned server, enum km_err err, const char *format,
-                   ...) __attribute__((format(printf, 4, 5)));
+void km_failures_add(struct km_failures *failures, unsigned server, enum km_err err,
+                     const char *format, ...) __attribute__((format(printf, 4, 5)));
 
 /* The order in which to ask: own zone first, servers to be avoided last, and if the request needs
- * an HSM those that lately had none with them. The servers in the bit set `without_key` come after all
- * others. `ret` has room for all servers. */
+ * an HSM those that lately had none with them. The servers in the bit set `without_key` come after
+ * all others. `ret` has room for all servers. */
 void km_pool_order(struct km_pool *pool, bool needs_hsm, uint32_t without_key, unsigned *ret);
 /* `server` has no HSM that works now; it is asked again a second later, since it may come back. */
 void km_pool_note_no_hsm(struct km_pool *pool, unsigned server);
@@ -71,8 +73,8 @@ void km_pool_note_success(struct km_pool *pool, unsigned server);
 struct km_conn *km_pool_take(struct km_pool *pool, unsigned server);
 
 /* Opens a connection to `first`, or to `second` (-1: nobody) if that one greets while `first` is
- * late, with TLS done. Failures are noted in `failures` and avoided. `watched`: a connection whose reply
- * is waited for as well; NULL: none. Errors: KM_ERR_NET, KM_ERR_TIMEOUT, KM_ERR_TLS,
+ * late, with TLS done. Failures are noted in `failures` and avoided. `watched`: a connection whose
+ * reply is waited for as well; NULL: none. Errors: KM_ERR_NET, KM_ERR_TIMEOUT, KM_ERR_TLS,
  * KM_ERR_IDENTITY, KM_ERR_PROTO, KM_ERR_NOMEM; KM_ERR_BUSY: `watched` has something to say, and
  * nobody is blamed. */
 enum km_err km_pool_dial(struct km_pool *pool, unsigned first, int second, int64_t deadline,

@@ -2,9 +2,10 @@
  *
  * Fork. Host programs fork at any moment, with other threads inside our calls; the child must not
  * touch the parent's TLS connections (one nonce used twice gives the key away), nor wait for a lock
- * whose holder does not exist there. So everything that a lock protects lives in a process that names
- * its process. A child makes its own, and of the inherited one uses only what is sound without the
- * lock: the list of descriptors (atomics), and the rest if nobody held the lock at the fork.
+ * whose holder does not exist there. So everything that a lock protects lives in a process that
+ * names its process. A child makes its own, and of the inherited one uses only what is sound
+ * without the lock: the list of descriptors (atomics), and the rest if nobody held the lock at the
+ * fork.
  */
 #include "common/client/process_state.h"
 

@@ -35,8 +35,8 @@ struct km_process_state {
 struct km_process_state *km_process_state_new(void);
 void km_process_state_free(struct km_process_state *process);
 
-/* This process's process in `*at`, made anew if what is there was inherited through fork. NULL: out of
- * memory. */
+/* This process's process in `*at`, made anew if what is there was inherited through fork. NULL: out
+ * of memory. */
 struct km_process_state *km_process_state_get(_Atomic(struct km_process_state *) *at);
 
 /* Remembers an open descriptor; NULL: out of memory. */

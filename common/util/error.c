@@ -4,18 +4,15 @@
  */
 #include "common/util/error.h"
 
-
-
 #include <errno.h>
 #include <openssl/err.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 
-static const char *const texts[] = {
-    [KM_OK] = "success",
+static const char *const texts[] = {[KM_OK] = "success",
 #define KM_ERR_ROW(name, text) [KM_ERR_##name] = text,
-    KM_ERRORS(KM_ERR_ROW)
+                                    KM_ERRORS(KM_ERR_ROW)
 #undef KM_ERR_ROW
 };
 
@@ -72,8 +69,6 @@ const char *km_err_text(enum km_err err)
 {
     return (unsigned)err < sizeof(texts) / sizeof(texts[0]) ? texts[err] : "unknown error";
 }
-
-
 
 void km_openssl_clear_errors(void)
 {

@@ -6,10 +6,10 @@
 #ifndef KM_COMMON_UTIL_ERROR_H
 #define KM_COMMON_UTIL_ERROR_H
 
-#define KM_ERRORS(X)                                                              \
-    X(NOMEM, "out of memory")                                    \
-    X(ARG, "invalid argument")                                 \
-    X(CONF, "invalid configuration")                           \
+#define KM_ERRORS(X)                                            \
+    X(NOMEM, "out of memory")                                   \
+    X(ARG, "invalid argument")                                  \
+    X(CONF, "invalid configuration")                            \
     X(IO, "input/output error")                                 \
     X(NET, "network error")                                     \
     X(TIMEOUT, "deadline passed")                               \
@@ -17,18 +17,18 @@
     X(VERSION, "unknown format version")                        \
     X(TLS, "TLS failure")                                       \
     X(IDENTITY, "certificate without a valid keymoot identity") \
-    X(DENIED, "not permitted")                             \
-    X(NOT_FOUND, "not found")                          \
-    X(EXISTS, "exists already")                              \
+    X(DENIED, "not permitted")                                  \
+    X(NOT_FOUND, "not found")                                   \
+    X(EXISTS, "exists already")                                 \
     X(NOT_LEADER, "no leader known")                            \
     X(NOT_FRESH, "this server may be out of date")              \
-    X(BUSY, "over a limit, try again")                       \
+    X(BUSY, "over a limit, try again")                          \
     X(UNDECIDED, "proposed, outcome unknown")                   \
     X(CORRUPT, "stored data is damaged")                        \
-    X(CRYPTO, "cryptographic failure")                       \
-    X(UNSUPPORTED, "not supported")                        \
-    X(TOO_LARGE, "over the size limit")                       \
-    X(FULL, "no space left")                                   \
+    X(CRYPTO, "cryptographic failure")                          \
+    X(UNSUPPORTED, "not supported")                             \
+    X(TOO_LARGE, "over the size limit")                         \
+    X(FULL, "no space left")                                    \
     X(CLOSED, "closed")
 
 enum km_err {
@@ -64,8 +64,6 @@ unsigned long km_fail_rv(struct km_error *error, unsigned long rv, const char *f
 
 /* The text of `err`, never NULL; static storage. */
 const char *km_err_text(enum km_err err);
-
-
 
 /* Empties OpenSSL's queue of errors of this thread, as ERR_clear_error does; that costs 0.3 us with
  * nothing in it, too, which counts where a request takes 60. */

@@ -3,8 +3,8 @@
  * The fork gate: a count of the threads inside, and a flag that keeps them out. Entering and
  * leaving cost one atomic operation each; the mutex is for those who must wait. No rwlock: its
  * owner is a thread's number, which changes in the child. Invariant: n_inside is 0 between hold and
- * release, since who counts itself in looks at the flag afterwards, and the forking_thread looks at the
- * count after raising the flag.
+ * release, since who counts itself in looks at the flag afterwards, and the forking_thread looks at
+ * the count after raising the flag.
  */
 #define _GNU_SOURCE /* MADV_WIPEONFORK */
 #include "common/util/fork_barrier.h"

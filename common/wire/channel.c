@@ -22,7 +22,7 @@
 enum kind { KM_FRAME_HANDSHAKE = 1, KM_FRAME_DATA = 2, KM_FRAME_MORE = 3 };
 static const uint8_t magic[] = {'K', 'M', 'T', KM_FRAME_VERSION};
 
-#define RECORD_HEADER_LEN 5u             /* type, version, length */
+#define RECORD_HEADER_LEN 5u       /* type, version, length */
 #define RECORD_MAX (16384u + 256u) /* RFC 8446 5.2 */
 #define PLAIN_KEPT 4096u           /* bytes of buffer that an idle channel keeps */
 #define SMALL_PART_MAX 2048u       /* sealed from the stack */

@@ -12,19 +12,19 @@
 #include <string.h>
 
 #define DECLARED_FIELDS_MAX 128 /* in one message type of our .proto files */
-#define QUOTE(x) #x
-#define TEXT(x) QUOTE(x)
-
-const char km_message_unknown_field[] = "the message has an unknown field";
-static const char malformed[] = "the message is not valid protobuf";
 
 struct reader {
     const uint8_t *data;
     size_t len;
 };
 
-static const char *check_message(const ProtobufCMessageDescriptor *descriptor, struct reader in,
-                                 unsigned depth, unsigned *n_fields);
+static enum km_err check_message(const ProtobufCMessageDescriptor *descriptor, struct reader in,
+                                 unsigned depth, unsigned *n_fields, struct km_error *error);
+
+static enum km_err malformed(struct km_error *error)
+{
+    return km_fail(error, KM_ERR_PROTO, "the message is not valid protobuf");
+}
 
 static bool read_bytes(struct reader *in, uint64_t len, struct reader *ret)
 {
@@ -89,111 +89,115 @@ static size_t presence_index(const ProtobufCMessageDescriptor *descriptor,
     return i;
 }
 
-static const char *count_field(unsigned *n_fields)
+static enum km_err count_field(unsigned *n_fields, struct km_error *error)
 {
     if (++*n_fields > KM_MESSAGE_FIELDS_MAX)
-        return "the message exceeds the limit of " TEXT(KM_MESSAGE_FIELDS_MAX) " fields";
-    return NULL;
+        return km_fail(error, KM_ERR_PROTO, "the message exceeds the limit of %d fields",
+                       KM_MESSAGE_FIELDS_MAX);
+    return KM_OK;
 }
 
-static const char *check_number(const ProtobufCFieldDescriptor *field, uint64_t number)
+static enum km_err check_number(const ProtobufCFieldDescriptor *field, uint64_t number,
+                                struct km_error *error)
 {
     if (!is_number(field))
-        return malformed;
+        return malformed(error);
     if (field->type != PROTOBUF_C_TYPE_ENUM)
-        return NULL;
+        return KM_OK;
     if (number > INT32_MAX || !protobuf_c_enum_descriptor_get_value(field->descriptor, (int)number))
-        return "the message has an unknown enum value";
+        return km_fail(error, KM_ERR_PROTO, "the message has an unknown enum value");
 
-    return NULL;
+    return KM_OK;
 }
 
-static const char *check_packed_numbers(const ProtobufCFieldDescriptor *field, struct reader in,
-                                        unsigned *n_fields)
+static enum km_err check_packed_numbers(const ProtobufCFieldDescriptor *field, struct reader in,
+                                        unsigned *n_fields, struct km_error *error)
 {
-    const char *reason = NULL;
+    enum km_err err = KM_OK;
     uint64_t number;
 
     if (field->label != PROTOBUF_C_LABEL_REPEATED)
-        return malformed;
+        return malformed(error);
 
-    while (!reason && in.len > 0) {
+    while (err == KM_OK && in.len > 0) {
         if (!read_varint(&in, &number))
-            return malformed;
+            return malformed(error);
 
-        reason = count_field(n_fields);
-        if (!reason)
-            reason = check_number(field, number);
+        err = count_field(n_fields, error);
+        if (err == KM_OK)
+            err = check_number(field, number, error);
     }
 
-    return reason;
+    return err;
 }
 
-static const char *check_bytes(const ProtobufCFieldDescriptor *field, struct reader bytes,
-                               unsigned depth, unsigned *n_fields)
+static enum km_err check_bytes(const ProtobufCFieldDescriptor *field, struct reader bytes,
+                               unsigned depth, unsigned *n_fields, struct km_error *error)
 {
     if (is_number(field))
-        return check_packed_numbers(field, bytes, n_fields);
+        return check_packed_numbers(field, bytes, n_fields, error);
     if (field->type == PROTOBUF_C_TYPE_MESSAGE)
-        return check_message(field->descriptor, bytes, depth + 1, n_fields);
+        return check_message(field->descriptor, bytes, depth + 1, n_fields, error);
     if (field->type == PROTOBUF_C_TYPE_STRING && memchr(bytes.data, 0, bytes.len))
-        return "the message has a NUL byte in a string";
+        return km_fail(error, KM_ERR_PROTO, "the message has a NUL byte in a string");
 
-    return NULL;
+    return KM_OK;
 }
 
-static const char *check_message(const ProtobufCMessageDescriptor *descriptor, struct reader in,
-                                 unsigned depth, unsigned *n_fields)
+static enum km_err check_message(const ProtobufCMessageDescriptor *descriptor, struct reader in,
+                                 unsigned depth, unsigned *n_fields, struct km_error *error)
 {
     bool is_present[DECLARED_FIELDS_MAX] = {false};
-    const char *reason = NULL;
+    enum km_err err = KM_OK;
 
     assert(descriptor->n_fields <= DECLARED_FIELDS_MAX);
     if (depth > KM_MESSAGE_DEPTH_MAX)
-        return "the message exceeds the limit of " TEXT(KM_MESSAGE_DEPTH_MAX) " levels of nesting";
+        return km_fail(error, KM_ERR_PROTO, "the message exceeds the limit of %d levels of nesting",
+                       KM_MESSAGE_DEPTH_MAX);
 
-    while (!reason && in.len > 0) {
+    while (err == KM_OK && in.len > 0) {
         uint64_t tag;
         uint64_t number = 0;
         struct reader bytes = {NULL, 0};
 
         if (!read_varint(&in, &tag) || tag > UINT32_MAX || tag >> 3 == 0)
-            return malformed;
+            return malformed(error);
         if (!read_value(&in, tag & 7, &number, &bytes))
-            return malformed;
+            return malformed(error);
 
         const ProtobufCFieldDescriptor *field =
             protobuf_c_message_descriptor_get_field(descriptor, (unsigned)tag >> 3);
         if (!field)
-            return km_message_unknown_field;
+            return km_fail(error, KM_ERR_UNSUPPORTED, "the message has an unknown field");
 
         size_t index = presence_index(descriptor, field);
         if (is_present[index] && field->label != PROTOBUF_C_LABEL_REPEATED)
-            return "the message repeats a field that may occur only once";
+            return km_fail(error, KM_ERR_PROTO,
+                           "the message repeats a field that may occur only once");
 
         is_present[index] = true;
 
-        reason = count_field(n_fields);
-        if (!reason)
-            reason = bytes.data ? check_bytes(field, bytes, depth, n_fields)
-                                : check_number(field, number);
+        err = count_field(n_fields, error);
+        if (err == KM_OK)
+            err = bytes.data ? check_bytes(field, bytes, depth, n_fields, error)
+                             : check_number(field, number, error);
     }
 
-    return reason;
+    return err;
 }
 
-const char *km_message_check(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data,
-                             size_t len)
+enum km_err km_message_check(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data,
+                             size_t len, struct km_error *error)
 {
     unsigned n_fields = 0;
 
-    return check_message(descriptor, (struct reader){data, len}, 1 /* depth */, &n_fields);
+    return check_message(descriptor, (struct reader){data, len}, 1 /* depth */, &n_fields, error);
 }
 
 void *km_message_decode(const ProtobufCMessageDescriptor *descriptor, ProtobufCAllocator *allocator,
                         const uint8_t *data, size_t len)
 {
-    if (km_message_check(descriptor, data, len))
+    if (km_message_check(descriptor, data, len, NULL) != KM_OK)
         return NULL;
     return protobuf_c_message_unpack(descriptor, allocator, len, data);
 }

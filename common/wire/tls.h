@@ -39,9 +39,9 @@ struct km_channel {
     size_t plain_len, plain_cap;
     SSL_SESSION *ticket;
     struct km_identity peer;
-    char expect[KM_NAME_MAX + 1]; /* client: the server's name */
-    char claimed_uri[KM_IDENTITY_MAX];  /* what the other end's certificate says, believed or not; for
-                                     messages only */
+    char expect[KM_NAME_MAX + 1];      /* client: the server's name */
+    char claimed_uri[KM_IDENTITY_MAX]; /* what the other end's certificate says, believed or not;
+                                    for messages only */
     char reason[KM_REASON_MAX];
 };
 

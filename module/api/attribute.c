@@ -50,8 +50,8 @@ static bool can_change(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE 
 }
 
 /* One entry of the program's template from `attrs`. */
-static CK_RV copy_attribute(const struct km_cached_object *cached, Kmw__Attr *const *attrs, size_t n,
-                  CK_ATTRIBUTE *entry)
+static CK_RV copy_attribute(const struct km_cached_object *cached, Kmw__Attr *const *attrs,
+                            size_t n, CK_ATTRIBUTE *entry)
 {
     const Kmw__Attr *attr = km_attr_find(attrs, n, entry->type);
     CK_RV rv = CKR_ATTRIBUTE_TYPE_INVALID;
@@ -66,8 +66,8 @@ static CK_RV copy_attribute(const struct km_cached_object *cached, Kmw__Attr *co
 }
 
 /* All entries are filled as far as they can be; the first refusal is the answer. */
-static CK_RV copy_attributes(const struct km_cached_object *cached, Kmw__Attr *const *attrs, size_t n,
-                      CK_ATTRIBUTE *template, CK_ULONG count)
+static CK_RV copy_attributes(const struct km_cached_object *cached, Kmw__Attr *const *attrs,
+                             size_t n, CK_ATTRIBUTE *template, CK_ULONG count)
 {
     CK_RV rv = CKR_OK;
     CK_RV one;
@@ -90,13 +90,14 @@ static CK_RV copy_with_secrets(struct km_session *session, const struct km_cache
 
     rv = km_remote_get_secrets(session, cached, &reply);
     if (rv == CKR_KEY_FUNCTION_NOT_PERMITTED) { /* suspended or revoked: as if it were sensitive */
-        rv = copy_attributes(cached, cached->object->attrs, cached->object->n_attrs, template, count);
+        rv = copy_attributes(cached, cached->object->attrs, cached->object->n_attrs, template,
+                             count);
         return rv == CKR_ATTRIBUTE_TYPE_INVALID ? CKR_ATTRIBUTE_SENSITIVE : rv;
     }
 
     KM_TRY(rv);
-    rv = copy_attributes(cached, reply->objects->objects[0]->attrs, reply->objects->objects[0]->n_attrs,
-                  template, count);
+    rv = copy_attributes(cached, reply->objects->objects[0]->attrs,
+                         reply->objects->objects[0]->n_attrs, template, count);
     km_reply_free_secret(reply);
     return rv;
 }
@@ -156,7 +157,8 @@ static CK_RV read_object(struct km_session *session, CK_OBJECT_HANDLE handle,
     KM_TRY(km_remote_read_attributes(session, handle, false, ret));
 
     for (CK_ULONG i = 0; i < count; i++)
-        is_exact |= can_change(*ret, template[i].type) && !must_fetch_secret(*ret, template[i].type);
+        is_exact |=
+            can_change(*ret, template[i].type) && !must_fetch_secret(*ret, template[i].type);
     if (is_same || !is_exact || !(*ret)->is_token)
         return CKR_OK;
 
@@ -182,7 +184,8 @@ static CK_RV get(struct km_session *session, CK_OBJECT_HANDLE handle, CK_ATTRIBU
     if (wants_secrets)
         rv = copy_with_secrets(session, cached, template, count);
     else
-        rv = copy_attributes(cached, cached->object->attrs, cached->object->n_attrs, template, count);
+        rv = copy_attributes(cached, cached->object->attrs, cached->object->n_attrs, template,
+                             count);
 
     km_cached_object_unref(session->size_queried);
     session->size_queried = wants_values ? NULL : km_cached_object_ref(cached);
@@ -224,7 +227,8 @@ static CK_RV set_remote(struct km_session *session, const struct km_cached_objec
     op.template_ = template;
     request.op_case = KMW__REQUEST__OP_OBJECT_SET;
     request.object_set = &op;
-    KM_TRY(km_remote_call(session->token, &request, cached->is_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
+    KM_TRY(km_remote_call(session->token, &request,
+                          cached->is_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
                           KMW__REPLY__RESULT_OBJECTS, &reply));
     if (reply->objects->n_objects == 1 && reply->objects->objects[0]->id.len == KM_ID_LEN) {
         *ret = km_cached_object_new(reply->objects->objects[0], reply->token_version);
@@ -236,18 +240,19 @@ static CK_RV set_remote(struct km_session *session, const struct km_cached_objec
 }
 
 static CK_RV set_local(struct km_session *session, const struct km_cached_object *cached,
-                      const Kmw__Template *template, struct km_cached_object **ret)
+                       const Kmw__Template *template, struct km_cached_object **ret)
 {
     Kmw__Object *changed = NULL;
 
     KM_TRY(km_session_object_set(cached->object, template, km_login_user(session->token) == CKU_SO,
                                  &changed));
-    *ret = cached->is_alias ? km_cached_object_new_alias(changed, cached) : km_cached_object_new(changed, 0);
+    *ret = cached->is_alias ? km_cached_object_new_alias(changed, cached)
+                            : km_cached_object_new(changed, 0);
     return *ret ? CKR_OK : CKR_HOST_MEMORY;
 }
 
-static CK_RV set(struct km_session *session, CK_OBJECT_HANDLE handle, const struct km_cached_object *cached,
-                 Kmw__Template *template)
+static CK_RV set(struct km_session *session, CK_OBJECT_HANDLE handle,
+                 const struct km_cached_object *cached, Kmw__Template *template)
 {
     bool has_secret = cached->class == CKO_PRIVATE_KEY || cached->class == CKO_SECRET_KEY;
     struct km_cached_object *changed = NULL;
@@ -277,7 +282,8 @@ CK_RV C_SetAttributeValue(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject,
     CK_RV rv;
 
     KM_REQUIRE(pTemplate && ulCount > 0, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_remote_get_object(session, hObject, true /* stale: a server checks again */, &cached));
+    KM_TRY(
+        km_remote_get_object(session, hObject, true /* stale: a server checks again */, &cached));
     template = km_template_from_ck(pTemplate, ulCount, &rv);
     if (template) {
         rv = set(session, hObject, cached, template);

@@ -86,7 +86,8 @@ static CK_RV derive(struct km_session *session, struct derivation *d, CK_OBJECT_
     if (rv == CKR_OK)
         rv = km_key_creation_check_destination(session, d->templates[0], &is_on_token);
     if (rv == CKR_OK && needs_other(d))
-        rv = km_input_key_init(session, other_handle(d), CKR_KEY_HANDLE_INVALID, CKA_DERIVE, &other);
+        rv =
+            km_input_key_init(session, other_handle(d), CKR_KEY_HANDLE_INVALID, CKA_DERIVE, &other);
     if (rv == CKR_OK) {
         op.base_key = &base.key;
         op.mechanism = d->param;
@@ -97,7 +98,8 @@ static CK_RV derive(struct km_session *session, struct derivation *d, CK_OBJECT_
 
         request.op_case = KMW__REQUEST__OP_KEY_DERIVE;
         request.key_derive = &op;
-        rv = km_key_creation_call(session, &request, is_on_token, CKR_KEY_HANDLE_INVALID, d->n, d->handles);
+        rv = km_key_creation_call(session, &request, is_on_token, CKR_KEY_HANDLE_INVALID, d->n,
+                                  d->handles);
         op.mechanism->other = NULL; /* borrowed */
     }
 

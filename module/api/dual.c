@@ -32,7 +32,7 @@ static CK_RV find_both(struct km_session *session, enum km_operation_kind cipher
 }
 
 static CK_RV update_and_encrypt(CK_SESSION_HANDLE handle, enum km_operation_kind kind,
-                              const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
+                                const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
 {
     KM_SESSION(session, handle);
     struct km_operation *cipher = NULL;
@@ -58,7 +58,7 @@ static CK_RV update_and_encrypt(CK_SESSION_HANDLE handle, enum km_operation_kind
 }
 
 static CK_RV decrypt_and_update(CK_SESSION_HANDLE handle, enum km_operation_kind kind,
-                              const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
+                                const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
 {
     KM_SESSION(session, handle);
     struct km_operation *cipher = NULL;
@@ -73,26 +73,26 @@ CK_RV C_DigestEncryptUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pPart, CK_UL
                             CK_BYTE_PTR pEncryptedPart, CK_ULONG_PTR pulEncryptedPartLen)
 {
     return update_and_encrypt(hSession, KM_OP_DIGEST, pPart, ulPartLen, pEncryptedPart,
-                            pulEncryptedPartLen);
+                              pulEncryptedPartLen);
 }
 
 CK_RV C_SignEncryptUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pPart, CK_ULONG ulPartLen,
                           CK_BYTE_PTR pEncryptedPart, CK_ULONG_PTR pulEncryptedPartLen)
 {
     return update_and_encrypt(hSession, KM_OP_SIGN, pPart, ulPartLen, pEncryptedPart,
-                            pulEncryptedPartLen);
+                              pulEncryptedPartLen);
 }
 
 CK_RV C_DecryptDigestUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pEncryptedPart,
                             CK_ULONG ulEncryptedPartLen, CK_BYTE_PTR pPart, CK_ULONG_PTR pulPartLen)
 {
     return decrypt_and_update(hSession, KM_OP_DIGEST, pEncryptedPart, ulEncryptedPartLen, pPart,
-                            pulPartLen);
+                              pulPartLen);
 }
 
 CK_RV C_DecryptVerifyUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pEncryptedPart,
                             CK_ULONG ulEncryptedPartLen, CK_BYTE_PTR pPart, CK_ULONG_PTR pulPartLen)
 {
     return decrypt_and_update(hSession, KM_OP_VERIFY, pEncryptedPart, ulEncryptedPartLen, pPart,
-                            pulPartLen);
+                              pulPartLen);
 }

@@ -75,7 +75,8 @@ static CK_RV move_to_token(struct km_session *session, Kmw__Object *created, boo
     if (set_bool(&changes, CKA_TOKEN, true) &&
         (!is_sensitive || set_bool(&changes, CKA_SENSITIVE, true)) &&
         (is_extractable || set_bool(&changes, CKA_EXTRACTABLE, false)))
-        rv = km_key_creation_call(session, &request, true /* on token */, CKR_KEY_HANDLE_INVALID, 1, &ret);
+        rv = km_key_creation_call(session, &request, true /* on token */, CKR_KEY_HANDLE_INVALID, 1,
+                                  &ret);
 
     for (size_t i = 0; i < changes.n_attrs; i++)
         kmw__attr__free_unpacked(changes.attrs[i], NULL);
@@ -100,8 +101,8 @@ static CK_RV encapsulate(struct km_session *session, const struct km_input_key *
     op.template_ = template;
     request.op_case = KMW__REQUEST__OP_KEY_ENCAPSULATE;
     request.key_encapsulate = &op;
-    KM_TRY(
-        km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS, &reply));
+    KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS,
+                          &reply));
     if (reply->objects->n_objects == 1)
         rv = km_copy_out(reply->objects->ciphertext.data, reply->objects->ciphertext.len, out,
                          out_len);
@@ -172,7 +173,7 @@ CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     KM_REQUIRE(ulCiphertextLen <= KM_ATTR_VALUE_MAX, CKR_WRAPPED_KEY_LEN_RANGE);
     KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
     rv = km_input_key_init(session, hPrivateKey, CKR_UNWRAPPING_KEY_HANDLE_INVALID, CKA_DECAPSULATE,
-                          &kem_key);
+                           &kem_key);
     if (rv == CKR_OK)
         op.template_ = km_template_from_ck(pTemplate, ulAttributeCount, &rv);
     if (rv == CKR_OK)
@@ -182,8 +183,8 @@ CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
         op.ciphertext = km_bytes(pCiphertext, ulCiphertextLen);
         request.op_case = KMW__REQUEST__OP_KEY_DECAPSULATE;
         request.key_decapsulate = &op;
-        rv = km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID, 1,
-                          &phKey);
+        rv = km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
+                                  1, &phKey);
     }
 
     km_input_key_fini(&kem_key);

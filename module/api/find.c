@@ -142,8 +142,8 @@ static CK_RV fetch(struct km_session *session)
     op.max = find->page;
     request.op_case = KMW__REQUEST__OP_OBJECT_FIND;
     request.object_find = &op;
-    KM_TRY(
-        km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS, &reply));
+    KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS,
+                          &reply));
     find->n_handles = find->n_returned = 0; /* all of them were handed out */
     rv = take_page(session, reply);
     km_reply_free(reply);

@@ -80,7 +80,7 @@ CK_RV C_GetInterfaceList(CK_INTERFACE_PTR pInterfacesList, CK_ULONG_PTR pulCount
 }
 
 static bool interface_matches(const CK_INTERFACE *interface, const CK_UTF8CHAR *name,
-                         const CK_VERSION *version, CK_FLAGS flags)
+                              const CK_VERSION *version, CK_FLAGS flags)
 {
     const CK_VERSION *own = interface->pFunctionList;
 

@@ -43,7 +43,7 @@ CK_RV km_login_send(struct km_token_state *token, CK_USER_TYPE user, Kmw__Reques
 
 /* `*ret_generation`: of the PIN that it was tried at. */
 static CK_RV send_login(struct km_token_state *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
-                 CK_ULONG pin_len, uint64_t *ret_generation, Kmw__Reply **ret)
+                        CK_ULONG pin_len, uint64_t *ret_generation, Kmw__Reply **ret)
 {
     Kmw__Login op = KMW__LOGIN__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -130,7 +130,8 @@ static struct km_operation *find_operation_needing_pin(struct km_session *sessio
 
 /* A server says now whether the PIN is right, since that is what C_Login answers; it proves the use
  * later by itself, and the ticket that comes with the answer is not kept. */
-static CK_RV log_in_context_specific(struct km_session *session, const CK_UTF8CHAR *pin, CK_ULONG pin_len)
+static CK_RV log_in_context_specific(struct km_session *session, const CK_UTF8CHAR *pin,
+                                     CK_ULONG pin_len)
 {
     struct km_operation *op = find_operation_needing_pin(session);
     Kmw__Reply *reply = NULL;

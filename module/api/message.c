@@ -24,10 +24,11 @@ static CK_RV check_len(const struct km_operation *op, size_t announced, size_t l
     return is_valid ? CKR_OK : km_cipher_length_error(op);
 }
 
-/* One message. `in` without tag; op->param has the IV. The program has capacity for as many bytes. */
+/* One message. `in` without tag; op->param has the IV. The program has capacity for as many bytes.
+ */
 static CK_RV process_message(struct km_session *session, struct km_operation *op,
-                  const struct km_message_param *param, const CK_BYTE *in, size_t len, CK_BYTE *out,
-                  CK_ULONG *out_len)
+                             const struct km_message_param *param, const CK_BYTE *in, size_t len,
+                             CK_BYTE *out, CK_ULONG *out_len)
 {
     struct km_buffer text = {0};
     Kmw__Reply *reply = NULL;
@@ -74,8 +75,9 @@ static CK_RV begin_message(struct km_operation *op, const struct km_message_para
 }
 
 static CK_RV process_single_part(struct km_session *session, struct km_operation *op, void *param,
-                   CK_ULONG param_len, const CK_BYTE *aad, CK_ULONG aad_len, const CK_BYTE *in,
-                   CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
+                                 CK_ULONG param_len, const CK_BYTE *aad, CK_ULONG aad_len,
+                                 const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out,
+                                 CK_ULONG *out_len)
 {
     struct km_message_param given;
     CK_RV rv;
@@ -172,8 +174,9 @@ CK_RV C_EncryptMessage(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_UL
                        CK_ULONG_PTR pulCiphertextLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_ENCRYPT);
-    return process_single_part(session, op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen,
-                 pPlaintext, ulPlaintextLen, pCiphertext, pulCiphertextLen);
+    return process_single_part(session, op, pParameter, ulParameterLen, pAssociatedData,
+                               ulAssociatedDataLen, pPlaintext, ulPlaintextLen, pCiphertext,
+                               pulCiphertextLen);
 }
 
 CK_RV C_EncryptMessageBegin(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
@@ -215,8 +218,9 @@ CK_RV C_DecryptMessage(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_UL
                        CK_ULONG_PTR pulPlaintextLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_DECRYPT);
-    return process_single_part(session, op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen,
-                 pCiphertext, ulCiphertextLen, pPlaintext, pulPlaintextLen);
+    return process_single_part(session, op, pParameter, ulParameterLen, pAssociatedData,
+                               ulAssociatedDataLen, pCiphertext, ulCiphertextLen, pPlaintext,
+                               pulPlaintextLen);
 }
 
 CK_RV C_DecryptMessageBegin(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,

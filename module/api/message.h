@@ -27,7 +27,7 @@ CK_RV km_message_param_read(const struct km_operation *op, const void *param, CK
  * CKR_KEY_EXHAUSTED: the counter has come to its end.
  */
 CK_RV km_message_param_to_wire(struct km_operation *op, const struct km_message_param *param,
-                           bool is_encrypting, const CK_BYTE *aad, CK_ULONG aad_len,
-                           Kmw__Mechanism **ret);
+                               bool is_encrypting, const CK_BYTE *aad, CK_ULONG aad_len,
+                               Kmw__Mechanism **ret);
 
 #endif

@@ -191,8 +191,8 @@ static bool copy_bytes(ProtobufCBinaryData *to, const void *data, size_t len)
 }
 
 CK_RV km_message_param_to_wire(struct km_operation *op, const struct km_message_param *param,
-                           bool is_encrypting, const CK_BYTE *aad, CK_ULONG aad_len,
-                           Kmw__Mechanism **ret)
+                               bool is_encrypting, const CK_BYTE *aad, CK_ULONG aad_len,
+                               Kmw__Mechanism **ret)
 {
     Kmw__Mechanism *mechanism;
     uint8_t iv[IV_MAX];
@@ -211,7 +211,8 @@ CK_RV km_message_param_to_wire(struct km_operation *op, const struct km_message_
     mechanism->type = op->mech->type;
     mechanism->tag_bits = (uint32_t)param->tag_len * 8;
     mechanism->data_len = param->data_len;
-    if (!copy_bytes(&mechanism->iv, iv, param->iv_len) || !copy_bytes(&mechanism->aad, aad, aad_len)) {
+    if (!copy_bytes(&mechanism->iv, iv, param->iv_len) ||
+        !copy_bytes(&mechanism->aad, aad, aad_len)) {
         kmw__mechanism__free_unpacked(mechanism, NULL);
         return CKR_HOST_MEMORY;
     }

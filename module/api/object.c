@@ -21,10 +21,11 @@ CK_RV km_session_check_writable(const struct km_session *session, bool is_on_tok
 
 /* Gives the module's own new object a handle; takes over `object`. `origin` is the key that it is
  * an alias of, or NULL. */
-static CK_RV add_local_object(struct km_session *session, Kmw__Object *object, const struct km_cached_object *origin,
-                  CK_OBJECT_HANDLE *ret)
+static CK_RV add_local_object(struct km_session *session, Kmw__Object *object,
+                              const struct km_cached_object *origin, CK_OBJECT_HANDLE *ret)
 {
-    struct km_cached_object *cached = origin ? km_cached_object_new_alias(object, origin) : km_cached_object_new(object, 0);
+    struct km_cached_object *cached =
+        origin ? km_cached_object_new_alias(object, origin) : km_cached_object_new(object, 0);
 
     KM_REQUIRE(cached, CKR_HOST_MEMORY);
     if (cached->is_private && km_login_user(session->token) != CKU_USER) {
@@ -107,7 +108,7 @@ static CK_RV copy_remote(struct km_session *session, const struct km_cached_obje
 }
 
 static CK_RV copy_local_to_token(struct km_session *session, const struct km_cached_object *source,
-                                const Kmw__Template *template, CK_OBJECT_HANDLE *ret)
+                                 const Kmw__Template *template, CK_OBJECT_HANDLE *ret)
 {
     Kmw__Template *whole = NULL;
     CK_RV rv;
@@ -121,7 +122,7 @@ static CK_RV copy_local_to_token(struct km_session *session, const struct km_cac
 /* Into a session object of the module's own. The value of private data on the token is in its seal.
  */
 static CK_RV copy_to_local(struct km_session *session, const struct km_cached_object *source,
-                          const Kmw__Template *template, CK_OBJECT_HANDLE *ret)
+                           const Kmw__Template *template, CK_OBJECT_HANDLE *ret)
 {
     bool is_sealed = source->is_token && source->is_private && source->class == CKO_DATA;
     bool is_so = km_login_user(session->token) == CKU_SO;
@@ -160,8 +161,8 @@ static CK_RV copy_as_alias(struct km_session *session, const struct km_cached_ob
     return add_local_object(session, object, source, ret);
 }
 
-static CK_RV copy(struct km_session *session, const struct km_cached_object *source, Kmw__Template *template,
-                  CK_OBJECT_HANDLE *ret)
+static CK_RV copy(struct km_session *session, const struct km_cached_object *source,
+                  Kmw__Template *template, CK_OBJECT_HANDLE *ret)
 {
     Kmw__Attr **attrs = source->object->attrs;
     size_t n = source->object->n_attrs;
@@ -191,7 +192,8 @@ CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTR
     CK_RV rv;
 
     KM_REQUIRE(phNewObject, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_remote_get_object(session, hObject, true /* stale: a server checks again */, &source));
+    KM_TRY(
+        km_remote_get_object(session, hObject, true /* stale: a server checks again */, &source));
     template = km_template_from_ck(pTemplate, ulCount, &rv);
     if (template) {
         rv = copy(session, source, template, phNewObject);
@@ -214,8 +216,8 @@ static CK_RV destroy_remote(struct km_session *session, const struct km_cached_o
     op.id = cached->object->id;
     request.op_case = KMW__REQUEST__OP_OBJECT_DESTROY;
     request.object_destroy = &op;
-    KM_TRY(
-        km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE, &reply));
+    KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE,
+                          &reply));
     km_reply_free(reply);
     return CKR_OK;
 }
@@ -227,7 +229,8 @@ CK_RV C_DestroyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject)
     struct km_object_entry *object;
     CK_RV rv = CKR_OK;
 
-    KM_TRY(km_remote_get_object(session, hObject, true /* stale: a server checks again */, &cached));
+    KM_TRY(
+        km_remote_get_object(session, hObject, true /* stale: a server checks again */, &cached));
     if (cached->is_token && !km_is_fixed_object(cached))
         rv = destroy_remote(session, cached);
     else if (!km_attr_bool(cached->object->attrs, cached->object->n_attrs, CKA_DESTROYABLE, true))

@@ -25,8 +25,8 @@ static CK_RV fill(struct km_session *session, CK_BYTE *out, size_t len)
     op.len = (uint32_t)len;
     request.op_case = KMW__REQUEST__OP_RANDOM;
     request.random = &op;
-    KM_TRY(
-        km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_RANDOM, &reply));
+    KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_RANDOM,
+                          &reply));
     if (reply->random->data.len == len) {
         memcpy(out, reply->random->data.data, len);
         km_wipe(reply->random->data.data, len);

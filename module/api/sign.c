@@ -12,7 +12,7 @@
 
 /* Signs what was added. The program has capacity. */
 static CK_RV sign_accumulated(struct km_session *session, struct km_operation *op, CK_BYTE *out,
-                  CK_ULONG *out_len)
+                              CK_ULONG *out_len)
 {
     uint8_t hash[EVP_MAX_MD_SIZE];
     const uint8_t *data = NULL;

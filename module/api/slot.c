@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Slots and tokens (PKCS#11 v2.40 5.5, first key_class): what the servers said in their newest list. A
- * slot's number is the server's, so it is the same everywhere and for ever.
+ * Slots and tokens (PKCS#11 v2.40 5.5, first key_class): what the servers said in their newest
+ * list. A slot's number is the server's, so it is the same everywhere and for ever.
  */
 #include "module/api/guard.h"
 #include "module/core/supported_mechanisms.h"

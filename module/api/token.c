@@ -64,8 +64,8 @@ CK_RV C_InitPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPin
     op.pin = km_bytes(pPin, ulPinLen);
     request.op_case = KMW__REQUEST__OP_PIN_INIT;
     request.pin_init = &op;
-    KM_TRY(
-        km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE, &reply));
+    KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE,
+                          &reply));
     km_reply_free(reply);
     km_module_lock();
     km_process.listed_ms = INT64_MIN; /* the token's flags are others now */

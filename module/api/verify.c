@@ -69,7 +69,7 @@ CK_RV C_VerifyFinal(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pSignature, CK_ULONG
 {
     VERIFICATION(session, op, hSession, false);
     return km_operation_complete_call(op, km_verify_finish(session, op, pSignature, ulSignatureLen),
-                               false);
+                                      false);
 }
 
 /* --- the signature comes first --- */
@@ -88,7 +88,8 @@ CK_RV C_VerifySignatureInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism
 
     op->has_signature = true;
     rv = km_buffer_add(&op->signature, pSignature, ulSignatureLen, KM_SIGNATURE_MAX);
-    return km_operation_complete_call(op, rv == CKR_DATA_LEN_RANGE ? CKR_SIGNATURE_LEN_RANGE : rv, true);
+    return km_operation_complete_call(op, rv == CKR_DATA_LEN_RANGE ? CKR_SIGNATURE_LEN_RANGE : rv,
+                                      true);
 }
 
 CK_RV C_VerifySignature(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pData, CK_ULONG ulDataLen)
@@ -143,6 +144,6 @@ CK_RV C_VerifyRecover(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pSignature, CK_ULO
                       CK_BYTE_PTR pData, CK_ULONG_PTR pulDataLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_VERIFY_RECOVER);
-    return km_operation_complete_call(op, recover(op, pSignature, ulSignatureLen, pData, pulDataLen),
-                               !pData);
+    return km_operation_complete_call(
+        op, recover(op, pSignature, ulSignatureLen, pData, pulDataLen), !pData);
 }

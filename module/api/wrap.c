@@ -101,7 +101,8 @@ static bool is_authenticating(const struct km_mech *mech)
 
 /* Bytes of the wrapped key, or 0: a server has to say. */
 static size_t wrapped_len(const struct km_mech *mech, const Kmw__Mechanism *param,
-                          const struct km_cached_object *wrapping_key, const struct km_cached_object *key)
+                          const struct km_cached_object *wrapping_key,
+                          const struct km_cached_object *key)
 {
     size_t len = km_attr_ulong(key->object->attrs, key->object->n_attrs, CKA_VALUE_LEN, 0);
     const Kmw__Attr *modulus =
@@ -149,7 +150,8 @@ static CK_RV wrap_remote(struct km_session *session, const struct km_input_key *
     op.mechanism = w->param;
     request.op_case = KMW__REQUEST__OP_KEY_WRAP;
     request.key_wrap = &op;
-    KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_USE, &reply));
+    KM_TRY(
+        km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_USE, &reply));
     data = &reply->use->data;
     if (data->len > iv_len)
         rv = km_copy_out(data->data + iv_len, data->len - iv_len, out, out_len);
@@ -180,7 +182,7 @@ static CK_RV wrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
         rv = set_aad(w.param, aad, aad_len);
     if (rv == CKR_OK)
         rv = km_input_key_init(session, wrapping_handle, CKR_WRAPPING_KEY_HANDLE_INVALID, CKA_WRAP,
-                              &wrapping_key);
+                               &wrapping_key);
     if (rv == CKR_OK)
         rv = km_input_key_init(session, handle, CKR_KEY_HANDLE_INVALID, CKA_EXTRACTABLE, &key);
     if (rv == CKR_OK)
@@ -243,15 +245,15 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
         rv = km_key_creation_check_destination(session, op.template_, &is_on_token);
     if (rv == CKR_OK)
         rv = km_input_key_init(session, unwrapping_handle, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
-                              CKA_UNWRAP, &wrapping_key);
+                               CKA_UNWRAP, &wrapping_key);
     if (rv == CKR_OK) {
         op.unwrapping_key = &wrapping_key.key;
         op.mechanism = w.param;
         op.wrapped = km_bytes(wrapped, wrapped_size);
         request.op_case = KMW__REQUEST__OP_KEY_UNWRAP;
         request.key_unwrap = &op;
-        rv = km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID, 1,
-                          &ret);
+        rv = km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
+                                  1, &ret);
     }
 
     km_input_key_fini(&wrapping_key);

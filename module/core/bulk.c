@@ -5,8 +5,8 @@
  * key. Three things stay as they are with a server: the key works only while a server has confirmed
  * it within the last second (its seal, which dies with a PIN change, a revocation or an ancestor),
  * only while its object is there (destroyed, closed session, logout), and only in its dates. A
- * strict token's keys are used by servers only. The value stays with the object's cached and is wiped
- * with it.
+ * strict token's keys are used by servers only. The value stays with the object's cached and is
+ * wiped with it.
  */
 #include "module/core/bulk.h"
 
@@ -41,14 +41,16 @@ static bool is_readable_session_key(const struct km_cached_object *cached)
  * along. Under km_module_lock. */
 static bool is_still_cached(const struct km_session *session, const struct km_cached_object *cached)
 {
-    const struct km_object_entry *object = km_object_entry_by_id(session->token, cached->object->id.data);
+    const struct km_object_entry *object =
+        km_object_entry_by_id(session->token, cached->object->id.data);
 
     return object && object->cached == cached;
 }
 
 /* One reading of the seal, which the server checks whole. `*ret` stays NULL if there is no locked
  * memory for the value. */
-static CK_RV fetch(struct km_session *session, struct km_cached_object *cached, const struct km_secret **ret)
+static CK_RV fetch(struct km_session *session, struct km_cached_object *cached,
+                   const struct km_secret **ret)
 {
     struct km_secret value = KM_SECRET_EMPTY;
     int64_t requested_ms = km_boot_ms();
@@ -88,8 +90,8 @@ CK_RV km_bulk_key(struct km_session *session, struct km_operation *op, size_t le
         return CKR_OK;
 
     km_module_lock();
-    may_compute =
-        is_still_cached(session, cached) && !(session->token->info && session->token->info->is_strict);
+    may_compute = is_still_cached(session, cached) &&
+                  !(session->token->info && session->token->info->is_strict);
     if (may_compute && cached->value.data && km_boot_ms() - cached->value_ms < KM_BULK_VALID_MS)
         *ret = &cached->value;
 

@@ -23,10 +23,10 @@
 
 /* What hangs the parts of a message together. */
 enum chaining {
-    WHOLE,      /* it cannot be cut */
-    INDEPENDENT,    /* each block stands alone */
-    CIPHERTEXT, /* the IV is the last block of ciphertext */
-    KEY_STREAM, /* ... of key stream */
+    WHOLE,       /* it cannot be cut */
+    INDEPENDENT, /* each block stands alone */
+    CIPHERTEXT,  /* the IV is the last block of ciphertext */
+    KEY_STREAM,  /* ... of key stream */
     COUNTER,
 };
 
@@ -83,7 +83,7 @@ static bool is_encrypting(const struct km_operation *op)
 CK_RV km_cipher_length_error(const struct km_operation *op)
 {
     return km_operation_base_kind(op) == KM_OP_ENCRYPT ? CKR_DATA_LEN_RANGE
-                                                  : CKR_ENCRYPTED_DATA_LEN_RANGE;
+                                                       : CKR_ENCRYPTED_DATA_LEN_RANGE;
 }
 
 size_t km_cipher_ready_len(const struct km_operation *op, size_t len)
@@ -92,7 +92,8 @@ size_t km_cipher_ready_len(const struct km_operation *op, size_t len)
 
     if (rule->chaining == WHOLE || len == 0)
         return 0;
-    if (rule->output_size == PADDED && !is_encrypting(op)) /* the last block may be the padded one */
+    if (rule->output_size == PADDED &&
+        !is_encrypting(op)) /* the last block may be the padded one */
         len--;
     return len / rule->unit * rule->unit;
 }
@@ -264,8 +265,8 @@ static void advance_iv(struct km_operation *op, const uint8_t *in, const uint8_t
 }
 
 /* What a server, or the key's value if it is here, makes of `len` bytes; into the empty `ret`. */
-static CK_RV compute(struct km_session *session, struct km_operation *op, const uint8_t *in, size_t len,
-                 bool is_part, struct km_buffer *ret)
+static CK_RV compute(struct km_session *session, struct km_operation *op, const uint8_t *in,
+                     size_t len, bool is_part, struct km_buffer *ret)
 {
     const struct km_secret *key = NULL;
     Kmw__Reply *reply = NULL;
@@ -290,7 +291,7 @@ static CK_RV compute(struct km_session *session, struct km_operation *op, const 
 /* One request. A part that begins inside a block of key stream is sent behind as many zero bytes,
  * and what they copy_attribute is dropped. */
 static CK_RV process_chunk(struct km_session *session, struct km_operation *op, const uint8_t *in,
-                        size_t len, bool is_part, struct km_buffer *out)
+                           size_t len, bool is_part, struct km_buffer *out)
 {
     struct km_buffer shifted = {0};
     struct km_buffer result = {0};
@@ -341,7 +342,7 @@ static bool are_disjoint(const uint8_t *a, size_t a_len, const uint8_t *b, size_
 /* From the program's memory into the program's memory, where the key's value is here and the
  * result's length is exact: `capacity`. `*ret_done` false: not this way. */
 static CK_RV process_direct(struct km_session *session, struct km_operation *op, const uint8_t *in,
-                           size_t len, bool is_last, uint8_t *out, size_t capacity, bool *ret_done)
+                            size_t len, bool is_last, uint8_t *out, size_t capacity, bool *ret_done)
 {
     enum output_size output_size = rule_of(op)->output_size;
     const struct km_secret *key = NULL;
@@ -366,7 +367,7 @@ static CK_RV process_direct(struct km_session *session, struct km_operation *op,
 
 /* Works on `len` bytes; `is_last`: nothing follows. */
 static CK_RV process(struct km_session *session, struct km_operation *op, const uint8_t *in,
-                  size_t len, bool is_last, struct km_buffer *out)
+                     size_t len, bool is_last, struct km_buffer *out)
 {
     if (op->public_key)
         return km_local_encrypt(op, in, len, out);
@@ -450,7 +451,8 @@ static CK_RV update(struct km_session *session, struct km_operation *op, const C
     }
 
     KM_TRY(km_buffer_add(&op->text, in, in_len, KM_BUFFERED_MAX + BLOCK));
-    rv = usable > 0 ? process(session, op, op->text.data, usable, false /* last */, &result) : CKR_OK;
+    rv = usable > 0 ? process(session, op, op->text.data, usable, false /* last */, &result)
+                    : CKR_OK;
     if (rv == CKR_OK) {
         km_buffer_drop_front(&op->text, usable);
         rv = km_copy_out(result.data, result.len, out, out_len);

@@ -55,7 +55,8 @@ struct km_cached_object *km_cached_object_new(Kmw__Object *object, uint64_t toke
     return cached;
 }
 
-struct km_cached_object *km_cached_object_new_alias(Kmw__Object *object, const struct km_cached_object *origin)
+struct km_cached_object *km_cached_object_new_alias(Kmw__Object *object,
+                                                    const struct km_cached_object *origin)
 {
     struct km_cached_object *cached = km_cached_object_new(object, 0);
 
@@ -157,9 +158,11 @@ struct km_object_entry *km_object_entry_get(CK_OBJECT_HANDLE handle)
     return object;
 }
 
-struct km_object_entry *km_object_entry_by_id(const struct km_token_state *token, const uint8_t id[KM_ID_LEN])
+struct km_object_entry *km_object_entry_by_id(const struct km_token_state *token,
+                                              const uint8_t id[KM_ID_LEN])
 {
-    struct km_object_entry *object = objects.n_buckets == 0 ? NULL : objects.by_id[id_hash(token, id)];
+    struct km_object_entry *object =
+        objects.n_buckets == 0 ? NULL : objects.by_id[id_hash(token, id)];
 
     while (object && (object->token != token || memcmp(object->id, id, KM_ID_LEN) != 0))
         object = object->next_id;
@@ -201,7 +204,7 @@ void km_object_entry_set_cached(struct km_object_entry *object, struct km_cached
 }
 
 CK_OBJECT_HANDLE km_object_entry_put(struct km_token_state *token, CK_SESSION_HANDLE session,
-                               struct km_cached_object *cached)
+                                     struct km_cached_object *cached)
 {
     struct km_object_entry *object = km_object_entry_by_id(token, cached->object->id.data);
 
@@ -255,7 +258,7 @@ void km_object_entry_drop(struct km_object_entry *object)
 }
 
 void km_object_entry_drop_if(bool (*matches)(const struct km_object_entry *object, const void *arg),
-                       const void *arg)
+                             const void *arg)
 {
     for (size_t i = 0; i < objects.n_buckets; i++) {
         for (struct km_object_entry *object = objects.by_handle[i], *next; object; object = next) {
@@ -267,7 +270,8 @@ void km_object_entry_drop_if(bool (*matches)(const struct km_object_entry *objec
 }
 
 void km_object_entry_each_session_object(const struct km_token_state *token,
-                               void (*each)(struct km_object_entry *object, void *arg), void *arg)
+                                         void (*each)(struct km_object_entry *object, void *arg),
+                                         void *arg)
 {
     for (struct km_object_entry *object = objects.newest; object; object = object->older)
         if (object->session != KM_SESSION_FIXED && object->token == token)

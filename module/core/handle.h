@@ -27,15 +27,17 @@ struct km_cached_object {
     int64_t read_ms;           /* when a server told it, km_boot_ms */
     bool is_alias;             /* a session copy of a sensitive token key: object.c */
     uint8_t origin[KM_ID_LEN]; /* that key's id */
-    struct km_secret value; /* of a readable session key in use, set once under km_module_lock: bulk.c */
-    int64_t value_ms;       /* when a server confirmed it last; under km_module_lock */
+    struct km_secret
+        value;        /* of a readable session key in use, set once under km_module_lock: bulk.c */
+    int64_t value_ms; /* when a server confirmed it last; under km_module_lock */
 };
 
 /* Takes over `object` (also on failure). NULL: out of memory. Any thread, no lock; so are ref and
  * unref (NULL is fine). */
 struct km_cached_object *km_cached_object_new(Kmw__Object *object, uint64_t token_version);
 /* The same for an alias of `origin`, which is the token key or an alias itself. */
-struct km_cached_object *km_cached_object_new_alias(Kmw__Object *object, const struct km_cached_object *origin);
+struct km_cached_object *km_cached_object_new_alias(Kmw__Object *object,
+                                                    const struct km_cached_object *origin);
 struct km_cached_object *km_cached_object_ref(struct km_cached_object *cached);
 void km_cached_object_unref(struct km_cached_object *cached);
 
@@ -56,18 +58,20 @@ struct km_object_entry {
 /* The handle of a token or session object, made if this object has none yet; its cached becomes
  * `cached` (referenced). 0: out of memory. */
 CK_OBJECT_HANDLE km_object_entry_put(struct km_token_state *token, CK_SESSION_HANDLE session,
-                               struct km_cached_object *cached);
+                                     struct km_cached_object *cached);
 /* NULL: no such object. */
 struct km_object_entry *km_object_entry_get(CK_OBJECT_HANDLE handle);
-struct km_object_entry *km_object_entry_by_id(const struct km_token_state *token, const uint8_t id[KM_ID_LEN]);
+struct km_object_entry *km_object_entry_by_id(const struct km_token_state *token,
+                                              const uint8_t id[KM_ID_LEN]);
 void km_object_entry_set_cached(struct km_object_entry *object, struct km_cached_object *cached);
 void km_object_entry_drop(struct km_object_entry *object);
 /* Drops each object for which `matches` is true. */
 void km_object_entry_drop_if(bool (*matches)(const struct km_object_entry *object, const void *arg),
-                       const void *arg);
+                             const void *arg);
 /* Calls `each` for each session object of `token`, without the fixed ones. */
 void km_object_entry_each_session_object(const struct km_token_state *token,
-                               void (*each)(struct km_object_entry *object, void *arg), void *arg);
+                                         void (*each)(struct km_object_entry *object, void *arg),
+                                         void *arg);
 
 /* A search in progress. */
 struct km_find {

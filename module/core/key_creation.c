@@ -11,7 +11,8 @@
 
 #include "common/pkcs11/attr.h"
 
-CK_RV km_key_creation_mechanism(const CK_MECHANISM *mechanism, CK_FLAGS flag, const struct km_mech **ret)
+CK_RV km_key_creation_mechanism(const CK_MECHANISM *mechanism, CK_FLAGS flag,
+                                const struct km_mech **ret)
 {
     const struct km_mech *mech;
 
@@ -23,10 +24,11 @@ CK_RV km_key_creation_mechanism(const CK_MECHANISM *mechanism, CK_FLAGS flag, co
 }
 
 CK_RV km_input_key_init(struct km_session *session, CK_OBJECT_HANDLE handle, CK_RV invalid,
-                       CK_ATTRIBUTE_TYPE needs, struct km_input_key *ret)
+                        CK_ATTRIBUTE_TYPE needs, struct km_input_key *ret)
 {
     static const Kmw__Template unchanged = KMW__TEMPLATE__INIT;
-    CK_RV rv = km_remote_get_object(session, handle, true /* stale: a server checks again */, &ret->cached);
+    CK_RV rv = km_remote_get_object(session, handle, true /* stale: a server checks again */,
+                                    &ret->cached);
 
     KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, invalid);
     KM_TRY(rv);
@@ -54,15 +56,15 @@ void km_input_key_fini(struct km_input_key *key)
     km_cached_object_unref(key->cached);
 }
 
-CK_RV km_key_creation_check_destination(const struct km_session *session, const Kmw__Template *template,
-                    bool *ret_is_on_token)
+CK_RV km_key_creation_check_destination(const struct km_session *session,
+                                        const Kmw__Template *template, bool *ret_is_on_token)
 {
     *ret_is_on_token = km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, false);
     return km_session_check_writable(session, *ret_is_on_token);
 }
 
 CK_RV km_key_creation_call(struct km_session *session, Kmw__Request *request, bool is_on_token,
-                   CK_RV invalid, size_t n, CK_OBJECT_HANDLE *const *ret)
+                           CK_RV invalid, size_t n, CK_OBJECT_HANDLE *const *ret)
 {
     Kmw__Reply *reply = NULL;
     CK_RV rv;

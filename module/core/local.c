@@ -46,7 +46,8 @@ OSSL_LIB_CTX *km_local_context(void)
 const struct km_symmetric *km_local_symmetric(void)
 {
     static struct km_symmetric ciphers;
-    static bool is_open; /* under km_module_lock; not at C_Initialize, since few programs get here */
+    static bool
+        is_open; /* under km_module_lock; not at C_Initialize, since few programs get here */
     bool is_ready;
 
     km_module_lock();
@@ -233,7 +234,8 @@ static CK_RV check_verify_lens(const struct km_operation *op, size_t len, size_t
 
 /* For CKM_RSA_X_509: the number as long as the modulus, malloc'ed. NULL for others, whose data is
  * what it is. */
-static CK_RV pad_raw_input(const struct km_operation *op, const uint8_t *data, size_t len, uint8_t **ret)
+static CK_RV pad_raw_input(const struct km_operation *op, const uint8_t *data, size_t len,
+                           uint8_t **ret)
 {
     size_t block_len = km_local_block_len(op);
 

@@ -18,7 +18,8 @@ OSSL_LIB_CTX *km_local_context(void);
  */
 bool km_local_computes(const struct km_mech *mech, enum km_operation_kind kind);
 
-/* The ciphers, for session keys whose value is here (bulk.c). NULL: out of memory. Takes km_module_lock.
+/* The ciphers, for session keys whose value is here (bulk.c). NULL: out of memory. Takes
+ * km_module_lock.
  */
 const struct km_symmetric *km_local_symmetric(void);
 

@@ -16,8 +16,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define PARAM_MAX 256          /* bytes of the largest parameter's structure, and capacity for more */
-#define NONCE_MAX 128          /* bytes: what OpenSSL takes for GCM */
+#define PARAM_MAX 256 /* bytes of the largest parameter's structure, and capacity for more */
+#define NONCE_MAX 128 /* bytes: what OpenSSL takes for GCM */
 #define AAD_MAX (1024u * 1024) /* bytes of associated data */
 
 /* Nonce and associated data of every AEAD. */

@@ -39,7 +39,8 @@ static CK_RV check_key(const struct km_operation_row *row, const struct km_mech 
     return CKR_OK;
 }
 
-static const ProtobufCBinaryData *date_of(const struct km_cached_object *key, CK_ATTRIBUTE_TYPE type)
+static const ProtobufCBinaryData *date_of(const struct km_cached_object *key,
+                                          CK_ATTRIBUTE_TYPE type)
 {
     const Kmw__Attr *attr = km_attr_find(key->object->attrs, key->object->n_attrs, type);
 
@@ -47,7 +48,8 @@ static const ProtobufCBinaryData *date_of(const struct km_cached_object *key, CK
 }
 
 /* CKA_START_DATE and CKA_END_DATE, where no server looks at them. */
-static bool is_within_validity_period(const struct km_cached_object *key, enum km_operation_kind kind)
+static bool is_within_validity_period(const struct km_cached_object *key,
+                                      enum km_operation_kind kind)
 {
     bool applies_protection = kind == KM_OP_ENCRYPT || kind == KM_OP_SIGN;
 
@@ -60,7 +62,7 @@ static bool is_within_validity_period(const struct km_cached_object *key, enum k
 static CK_RV check_state(const struct km_cached_object *key, enum km_operation_kind kind)
 {
     bool is_allowed = key->object->state == KMW__KEY_STATE__KEY_ACTIVE ||
-                  (key->object->may_process && kind == KM_OP_VERIFY);
+                      (key->object->may_process && kind == KM_OP_VERIFY);
 
     if (!is_allowed)
         km_log(KM_LOG_WARN, "the key is %s",
@@ -97,8 +99,8 @@ static CK_RV prepare(struct km_session *session, struct km_operation *op,
         return prepare_digest(op, mechanism);
 
     is_local = km_local_computes(op->mech, row->base_kind);
-    KM_REQUIRE(is_local ||
-                   (km_supported_mechanism_info(NULL, op->mech, &info) == CKR_OK && (info.flags & row->flag)),
+    KM_REQUIRE(is_local || (km_supported_mechanism_info(NULL, op->mech, &info) == CKR_OK &&
+                            (info.flags & row->flag)),
                CKR_MECHANISM_INVALID);
     rv = km_remote_get_object(session, handle, !is_local, &op->key);
     KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID);
@@ -107,7 +109,8 @@ static CK_RV prepare(struct km_session *session, struct km_operation *op,
     KM_TRY(prepare_param(op, mechanism));
     op->needs_pin = km_attr_bool(op->key->object->attrs, op->key->object->n_attrs,
                                  CKA_ALWAYS_AUTHENTICATE, false);
-    KM_REQUIRE(!is_local || is_within_validity_period(op->key, row->base_kind), CKR_KEY_FUNCTION_NOT_PERMITTED);
+    KM_REQUIRE(!is_local || is_within_validity_period(op->key, row->base_kind),
+               CKR_KEY_FUNCTION_NOT_PERMITTED);
     if (is_local)
         KM_TRY(check_state(op->key, row->base_kind));
     if (is_local)

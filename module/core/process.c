@@ -360,7 +360,8 @@ static struct km_token_state *put_slot(CK_SLOT_ID slot)
     if (token)
         return token;
 
-    grown = reallocarray(km_process.tokens, km_process.n_tokens + 1, sizeof(struct km_token_state *));
+    grown =
+        reallocarray(km_process.tokens, km_process.n_tokens + 1, sizeof(struct km_token_state *));
     if (!grown)
         return NULL;
 

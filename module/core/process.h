@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * What one process knows: whether it is initialised, its tokens, who is logged in, its client. One
- * lock (km_module_lock) guards this and the tables of handle.h; it is held for moments only, never during
- * a round trip. The order is: a session's lock, then this one.
+ * lock (km_module_lock) guards this and the tables of handle.h; it is held for moments only, never
+ * during a round trip. The order is: a session's lock, then this one.
  *
  * Fork: the child goes on with what it inherited (CKF_INTERFACE_FORK_SAFE). The first call with a
  * new pid makes the locks anew, forgets operations that another thread was in the middle of, and
@@ -36,18 +36,19 @@ struct km_mechanism_list {
     size_t n;
 };
 
-/* One slot with the token in it. Lives until the process ends; guarded by km_module_lock, except `slot`
- * and `id` once an initialised token has them. */
+/* One slot with the token in it. Lives until the process ends; guarded by km_module_lock, except
+ * `slot` and `id` once an initialised token has them. */
 struct km_token_state {
     CK_SLOT_ID slot;
     uint8_t id[KM_ID_LEN];
-    bool is_free;   /* the slot for a new token: present, not initialised */
-    bool is_listed; /* in the newest list that a server gave */
+    bool is_free;     /* the slot for a new token: present, not initialised */
+    bool is_listed;   /* in the newest list that a server gave */
     bool was_present; /* initialised, in the list before */
-    bool has_event; /* it came or went, and no program was told */
+    bool has_event;   /* it came or went, and no program was told */
     Kmw__TokenInfo *info;
-    struct km_mechanism_list supported; /* of the HSMs, where its keys are remote; none: not known */
-    bool has_fetched_mechanisms;          /* for them */
+    struct km_mechanism_list
+        supported;               /* of the HSMs, where its keys are remote; none: not known */
+    bool has_fetched_mechanisms; /* for them */
     struct km_login_state login;
     unsigned n_sessions, n_read_write;
     uint64_t history;   /* that `version` belongs to */

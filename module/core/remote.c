@@ -141,8 +141,8 @@ static CK_RV send_request(struct km_token_state *token, Kmw__Request *request,
 
 /* A copy of the token's ticket, so that no lock is held while it travels. `*ret_user`
  * KM_USER_NONE: there is none. */
-static CK_RV copy_ticket(struct km_token_state *token, struct km_buffer *ret, CK_USER_TYPE *ret_user,
-                         bool *ret_is_old)
+static CK_RV copy_ticket(struct km_token_state *token, struct km_buffer *ret,
+                         CK_USER_TYPE *ret_user, bool *ret_is_old)
 {
     CK_RV rv;
 
@@ -440,7 +440,7 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
 
 /* Remembers what an ObjectGet brought. */
 static CK_RV cache_object(struct km_token_state *token, CK_OBJECT_HANDLE handle, Kmw__Reply *reply,
-                       struct km_cached_object **ret)
+                          struct km_cached_object **ret)
 {
     struct km_object_entry *object;
     struct km_cached_object *cached;
@@ -464,7 +464,7 @@ static CK_RV cache_object(struct km_token_state *token, CK_OBJECT_HANDLE handle,
 }
 
 static CK_RV fetch_object(struct km_token_state *token, CK_OBJECT_HANDLE handle,
-                        const uint8_t id[KM_ID_LEN], struct km_cached_object **ret)
+                          const uint8_t id[KM_ID_LEN], struct km_cached_object **ret)
 {
     Kmw__Key key = KMW__KEY__INIT;
     Kmw__ObjectGet op = KMW__OBJECT_GET__INIT;
@@ -497,7 +497,8 @@ static CK_RV fetch_object(struct km_token_state *token, CK_OBJECT_HANDLE handle,
 enum age { AGE_ANY, AGE_KNOWN_TO_EXIST, AGE_SAME_VERSION, AGE_NONE };
 
 /* Under km_module_lock. */
-static bool is_current(const struct km_token_state *token, const struct km_cached_object *cached, enum age age)
+static bool is_current(const struct km_token_state *token, const struct km_cached_object *cached,
+                       enum age age)
 {
     int64_t now = km_boot_ms();
     bool is_confirmed =
@@ -518,7 +519,7 @@ static bool is_current(const struct km_token_state *token, const struct km_cache
 }
 
 static CK_RV get_object(struct km_session *session, CK_OBJECT_HANDLE handle, enum age age,
-                     struct km_cached_object **ret)
+                        struct km_cached_object **ret)
 {
     struct km_token_state *token = session->token;
     struct km_object_entry *object;
@@ -547,18 +548,19 @@ static CK_RV get_object(struct km_session *session, CK_OBJECT_HANDLE handle, enu
 }
 
 CK_RV km_remote_get_object(struct km_session *session, CK_OBJECT_HANDLE handle, bool may_be_stale,
-                     struct km_cached_object **ret)
+                           struct km_cached_object **ret)
 {
     return get_object(session, handle, may_be_stale ? AGE_ANY : AGE_SAME_VERSION, ret);
 }
 
 CK_RV km_remote_read_attributes(struct km_session *session, CK_OBJECT_HANDLE handle, bool is_exact,
-                     struct km_cached_object **ret)
+                                struct km_cached_object **ret)
 {
     return get_object(session, handle, is_exact ? AGE_NONE : AGE_KNOWN_TO_EXIST, ret);
 }
 
-CK_RV km_remote_get_secrets(struct km_session *session, const struct km_cached_object *cached, Kmw__Reply **ret)
+CK_RV km_remote_get_secrets(struct km_session *session, const struct km_cached_object *cached,
+                            Kmw__Reply **ret)
 {
     Kmw__Key key = km_remote_key(cached);
     Kmw__ObjectGet op = KMW__OBJECT_GET__INIT;
@@ -568,7 +570,8 @@ CK_RV km_remote_get_secrets(struct km_session *session, const struct km_cached_o
     op.with_secrets = true;
     request.op_case = KMW__REQUEST__OP_OBJECT_GET;
     request.object_get = &op;
-    KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS, ret));
+    KM_TRY(
+        km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS, ret));
     if ((*ret)->objects->n_objects == 1)
         return CKR_OK;
 
@@ -589,7 +592,7 @@ void km_reply_free_secret(Kmw__Reply *reply)
 }
 
 CK_RV km_remote_add_objects(struct km_session *session, Kmw__Reply *reply, size_t n,
-                        CK_OBJECT_HANDLE *const *ret)
+                            CK_OBJECT_HANDLE *const *ret)
 {
     if (reply->objects->n_objects != n)
         return CKR_DEVICE_ERROR;
@@ -607,7 +610,8 @@ CK_RV km_remote_add_objects(struct km_session *session, Kmw__Reply *reply, size_
 
         km_module_lock();
         session->has_objects |= !cached->is_token;
-        *ret[i] = km_object_entry_put(session->token, cached->is_token ? 0 : session->handle, cached);
+        *ret[i] =
+            km_object_entry_put(session->token, cached->is_token ? 0 : session->handle, cached);
         km_module_unlock();
         km_cached_object_unref(cached);
         if (*ret[i] == CK_INVALID_HANDLE)

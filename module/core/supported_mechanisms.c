@@ -11,11 +11,12 @@
 #include <stdlib.h>
 
 /* What a server is asked for; the flags beside them follow from these. */
-#define REMOTE_FLAGS                                                                                      \
+#define REMOTE_FLAGS                                                                               \
     (CKF_ENCRYPT | CKF_DECRYPT | CKF_SIGN | CKF_VERIFY | CKF_SIGN_RECOVER | CKF_VERIFY_RECOVER |   \
      CKF_GENERATE | CKF_GENERATE_KEY_PAIR | CKF_WRAP | CKF_UNWRAP | CKF_DERIVE | CKF_ENCAPSULATE | \
      CKF_DECAPSULATE)
-#define MESSAGE_FLAGS (CKF_MESSAGE_ENCRYPT | CKF_MESSAGE_DECRYPT | CKF_MESSAGE_SIGN | CKF_MESSAGE_VERIFY)
+#define MESSAGE_FLAGS \
+    (CKF_MESSAGE_ENCRYPT | CKF_MESSAGE_DECRYPT | CKF_MESSAGE_SIGN | CKF_MESSAGE_VERIFY)
 
 static struct km_mechanism_list general;
 
@@ -40,8 +41,10 @@ void km_supported_mechanisms_fetch(struct km_token_state *token, bool force_refr
     bool is_wanted;
 
     km_module_lock();
-    is_wanted = token->info && token->info->in_hsm && (force_refresh || !token->has_fetched_mechanisms);
-    token->has_fetched_mechanisms |= is_wanted; /* in vain, too: a program may ask for each mechanism */
+    is_wanted =
+        token->info && token->info->in_hsm && (force_refresh || !token->has_fetched_mechanisms);
+    token->has_fetched_mechanisms |=
+        is_wanted; /* in vain, too: a program may ask for each mechanism */
     km_module_unlock();
     if (!is_wanted || km_remote_token_list(true /* of HSMs */, &reply) != CKR_OK)
         return;
@@ -52,7 +55,8 @@ void km_supported_mechanisms_fetch(struct km_token_state *token, bool force_refr
     km_reply_free(reply);
 }
 
-static const Kmw__MechanismInfo *find(const struct km_mechanism_list *supported, CK_MECHANISM_TYPE type)
+static const Kmw__MechanismInfo *find(const struct km_mechanism_list *supported,
+                                      CK_MECHANISM_TYPE type)
 {
     for (size_t i = 0; i < supported->n; i++)
         if (supported->list[i]->type == type)
@@ -77,7 +81,7 @@ static CK_FLAGS remove_flags(CK_FLAGS flags, CK_FLAGS unsupported)
 
 /* Under km_module_lock. */
 static bool is_supported(const struct km_token_state *token, const struct km_mech *mech,
-                       CK_MECHANISM_INFO *ret)
+                         CK_MECHANISM_INFO *ret)
 {
     bool is_hsm = token && token->info && token->info->in_hsm && token->supported.n > 0;
     const struct km_mechanism_list *supported = is_hsm ? &token->supported : &general;
@@ -99,7 +103,7 @@ static bool is_supported(const struct km_token_state *token, const struct km_mec
 }
 
 CK_RV km_supported_mechanism_info(const struct km_token_state *token, const struct km_mech *mech,
-                    CK_MECHANISM_INFO *ret)
+                                  CK_MECHANISM_INFO *ret)
 {
     bool is_there;
 

@@ -11,20 +11,21 @@
 
 #include "common/pkcs11/mech.h"
 
-/* Takes over what a server supported from its list of tokens. A server that tells nothing is taken to
- * know what the module knows. Under km_module_lock. */
+/* Takes over what a server supported from its list of tokens. A server that tells nothing is taken
+ * to know what the module knows. Under km_module_lock. */
 void km_supported_mechanisms_set(Kmw__TokenListReply *list);
 
-/* Where the token's keys are an HSM's: asks what those do, once or `force_refresh`. HSMs that are away
- * leave it as it was. One round trip, without locks. */
+/* Where the token's keys are an HSM's: asks what those do, once or `force_refresh`. HSMs that are
+ * away leave it as it was. One round trip, without locks. */
 void km_supported_mechanisms_fetch(struct km_token_state *token, bool force_refresh);
 
 /* What a program can do with `mech` and keys of the token, or (NULL) with some key.
  * CKR_MECHANISM_INVALID: nothing. Without locks. */
 CK_RV km_supported_mechanism_info(const struct km_token_state *token, const struct km_mech *mech,
-                    CK_MECHANISM_INFO *ret);
+                                  CK_MECHANISM_INFO *ret);
 
-/* All of which there is something to tell, into `ret`, which has capacity for km_mechs. Without locks.
+/* All of which there is something to tell, into `ret`, which has capacity for km_mechs. Without
+ * locks.
  */
 size_t km_supported_mechanisms_list(const struct km_token_state *token, CK_MECHANISM_TYPE *ret);
 

@@ -45,11 +45,13 @@ static const struct km_op_row rows[] = {
 
 static enum km_flow decode(struct km_call *call, const uint8_t *data, size_t len)
 {
-    const char *fault = km_message_check(&kmw__request__descriptor, data, len);
-    if (fault)
-        return km_call_rv(
-            call, fault == km_message_unknown_field ? CKR_FUNCTION_NOT_SUPPORTED : CKR_DEVICE_ERROR,
-            fault);
+    struct km_error error = {0};
+    enum km_err err = km_message_check(&kmw__request__descriptor, data, len, &error);
+
+    if (err == KM_ERR_UNSUPPORTED)
+        return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED, error.reason);
+    if (err != KM_OK)
+        return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
 
     call->in = kmw__request__unpack(&call->arena.allocator, len, data);
     if (!call->in)

@@ -134,7 +134,8 @@ static void idle_remove(struct km_state *state, struct km_client_session *client
 }
 
 static struct km_client_session *client_insert(struct km_state *state, uint64_t session,
-                                       const char *identity, uint64_t last_ms, uint64_t floor)
+                                               const char *identity, uint64_t last_ms,
+                                               uint64_t floor)
 {
     struct km_client_session *client = km_need(sizeof(*client));
 
@@ -173,14 +174,15 @@ static void find_largest(void *arg, struct km_tree_node *node)
  * identity with the most clients loses one, so identities with few, such as operators, keep theirs.
  */
 static struct km_client_session *choose_eviction(const struct km_state *state,
-                                         const struct km_holder *holder)
+                                                 const struct km_holder *holder)
 {
     if (state->feature_level >= KM_LEVEL_QUOTAS)
         km_tree_each(state->holders, find_largest, &holder);
     return holder ? longest_idle_of(holder) : longest_idle(state->idle);
 }
 
-struct km_client_session *km_client_add(struct km_state *state, uint64_t session, const char *identity)
+struct km_client_session *km_client_add(struct km_state *state, uint64_t session,
+                                        const char *identity)
 {
     const struct km_holder *holder = holder_find(state, identity);
     if (holder && holder->n >= KM_CLIENTS_PER_IDENTITY)

@@ -335,7 +335,8 @@ enum km_verdict km_client_judge(const struct km_state *state, uint64_t session, 
                                 const char *identity, const uint8_t *hash, size_t hash_len,
                                 struct km_client_result **ret_result, const char **ret_reason);
 /* A new client of `identity`; others make room. */
-struct km_client_session *km_client_add(struct km_state *state, uint64_t session, const char *identity);
+struct km_client_session *km_client_add(struct km_state *state, uint64_t session,
+                                        const char *identity);
 void km_client_drop(struct km_state *state, struct km_client_session *client);
 /* The client was heard from now and has all answers up to `acked`. */
 void km_client_touch(struct km_state *state, struct km_client_session *client, uint64_t acked);

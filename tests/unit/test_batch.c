@@ -68,8 +68,8 @@ static void a_crowd_shares_messages_and_each_gets_its_own_answer(void **state)
         struct km_client *client = kit_client("app", &server, 1);
         start_echoing(echoers, rows[i].n, client);
         wait_for_all(echoers, rows[i].n);
-        print_message("   %d threads, %d concurrency: %d messages, %d requests in batches\n", rows[i].n,
-                      rows[i].concurrency, server.n_calls, server.n_batched);
+        print_message("   %d threads, %d concurrency: %d messages, %d requests in batches\n",
+                      rows[i].n, rows[i].concurrency, server.n_calls, server.n_batched);
         assert_int_equal(server.n_batched > 0, rows[i].is_shared);
         assert_int_equal(server.n_calls < rows[i].n * CALLS_EACH, rows[i].is_shared);
         km_client_free(client);

@@ -11,20 +11,23 @@
 
 #include <string.h>
 
+static struct km_error error;
+
 #define CHECK(type, literal) \
-    km_message_check(&type##__descriptor, (const uint8_t *)literal, sizeof(literal) - 1)
-#define assert_refused(reason, text) assert_true((reason) && strstr((reason), (text)))
+    km_message_check(&type##__descriptor, (const uint8_t *)literal, sizeof(literal) - 1, &error)
+#define assert_accepted(err) assert_int_equal((err), KM_OK)
+#define assert_refused(err, text) assert_true((err) == KM_ERR_PROTO && strstr(error.reason, (text)))
 
 static void well_formed_messages_are_accepted(void **state)
 {
     (void)state;
-    assert_null(km_message_check(&kmw__request__descriptor, NULL, 0));
+    assert_accepted(km_message_check(&kmw__request__descriptor, NULL, 0, &error));
 
     /* version 1, object_find with a template of two attributes */
-    assert_null(CHECK(kmw__request, "\x08\x01\xea\x01\x06\x0a\x04\x0a\x00\x0a\x00"));
+    assert_accepted(CHECK(kmw__request, "\x08\x01\xea\x01\x06\x0a\x04\x0a\x00\x0a\x00"));
 
     /* ancestors_revised, packed and not packed */
-    assert_null(CHECK(kml__metadata, "\x92\x01\x02\x01\x02\x90\x01\x03"));
+    assert_accepted(CHECK(kml__metadata, "\x92\x01\x02\x01\x02\x90\x01\x03"));
 }
 
 static void a_singular_field_or_oneof_occurs_once(void **state)
@@ -40,8 +43,8 @@ static void a_singular_field_or_oneof_occurs_once(void **state)
 static void unknown_content_is_refused_at_any_depth(void **state)
 {
     (void)state;
-    assert_ptr_equal(CHECK(kmw__request, "\x78\x01"), km_message_unknown_field);
-    assert_ptr_equal(CHECK(kmw__request, "\xea\x01\x04\x0a\x02\x78\x01"), km_message_unknown_field);
+    assert_int_equal(CHECK(kmw__request, "\x78\x01"), KM_ERR_UNSUPPORTED);
+    assert_int_equal(CHECK(kmw__request, "\xea\x01\x04\x0a\x02\x78\x01"), KM_ERR_UNSUPPORTED);
     assert_refused(CHECK(kmw__use, "\x08\x4d"), "enum");
     assert_refused(CHECK(kmw__use, "\x08\x81\x80\x80\x80\x10"), "enum"); /* 2^32 + 1 */
     assert_refused(CHECK(kmw__token_init, "\x1a\x03x\0y"), "NUL");
@@ -67,9 +70,9 @@ static void fields_are_limited_and_take_bounded_memory(void **state)
     (void)state;
     for (size_t i = 0; i < sizeof(attrs); i += 2)
         attrs[i] = 0x0a;
-    assert_refused(km_message_check(&kmw__template__descriptor, attrs, sizeof(attrs)),
+    assert_refused(km_message_check(&kmw__template__descriptor, attrs, sizeof(attrs), &error),
                    "16384 fields");
-    assert_refused(km_message_check(&kml__metadata__descriptor, packed, sizeof(packed)),
+    assert_refused(km_message_check(&kml__metadata__descriptor, packed, sizeof(packed), &error),
                    "16384 fields");
 
     km_arena_init(&arena);
@@ -95,8 +98,8 @@ static void nesting_is_limited(void **state)
         data[i + 1] = (uint8_t)(sizeof(data) - i - 2);
     }
 
-    assert_null(km_message_check(&recursive, data + 2, sizeof(data) - 2));
-    assert_refused(km_message_check(&recursive, data, sizeof(data)), "8 levels");
+    assert_accepted(km_message_check(&recursive, data + 2, sizeof(data) - 2, &error));
+    assert_refused(km_message_check(&recursive, data, sizeof(data), &error), "8 levels");
 }
 
 static void an_arena_stops_at_its_limit(void **state)

@@ -93,7 +93,7 @@ static enum km_flow execute_prove(struct km_call *call)
         Kml__Object *object = km_message_decode(&kml__object__descriptor, &call->arena.allocator,
                                                 packed->data, packed->len);
         if (!object || km_message_check(&kml__metadata__descriptor, object->metadata.data,
-                                        object->metadata.len))
+                                        object->metadata.len, NULL) != KM_OK)
             return km_call_rv(call, CKR_ARGUMENTS_BAD, "not an object");
 
         enum km_backend_result result = km_hsm_prove(hsm, object, &error);
