@@ -22,7 +22,7 @@ dev_start() {
         exit 1
     }
     eval "$(grep '^export ' "$scratch/out")"
-    sed -i 's/^\[servers\]/timeout_ms = 60000\nconnect_deadline_ms = 30000\nattempt_deadline_ms = 30000\n&/' "$KEYMOOT_CONF"
+    sed -i 's/^\[servers\]/timeout_ms = 60000\nconnect_timeout_ms = 30000\nattempt_timeout_ms = 30000\n&/' "$KEYMOOT_CONF"
     read -r KEYMOOT_TOKEN KEYMOOT_PIN KEYMOOT_SO_PIN < <(sed -n 's/^# token "\([^"]*\)", user PIN \([^,]*\), SO PIN \([^,]*\),.*/\1 \2 \3/p' "$scratch/out")
     KEYMOOT_MODULE=$build/.libs/keymoot-pkcs11.so
     export KEYMOOT_TOKEN KEYMOOT_PIN KEYMOOT_SO_PIN KEYMOOT_MODULE KEYMOOT_SERVER_PID
