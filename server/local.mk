@@ -207,8 +207,8 @@ server_libkmserver_la_SOURCES = \
 	server/net/peers.c \
 	server/net/peers.h \
 	server/net/peers_private.h \
-	server/net/pipe.c \
-	server/net/pipe.h \
+	server/net/listener.c \
+	server/net/listener.h \
 	server/object/builtin_seal_format.h \
 	server/object/hsm_seal_format.h \
 	server/object/keyset_list.c \

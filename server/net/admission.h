@@ -7,7 +7,7 @@
 #define KM_NET_ADMISSION_H
 
 #include "server/net/client_listener.h"
-#include "server/net/pipe.h"
+#include "server/net/listener.h"
 #include "server/util/log_limiter.h"
 
 #include <stdatomic.h>

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "server/net/http.h"
 
-#include "server/net/pipe.h"
+#include "server/net/listener.h"
 #include "server/util/thread.h"
 
 #include <dlfcn.h>

@@ -9,7 +9,7 @@
 #include "server/net/peers.h"
 
 #include "server/net/hello.h"
-#include "server/net/pipe.h"
+#include "server/net/listener.h"
 #include "server/util/log_limiter.h"
 
 #include <pthread.h>

@@ -13,7 +13,7 @@
 #include "common/util/log.h"
 #include "server/backend/pkcs11/parent/hsm.h"
 #include "server/backend/router.h"
-#include "server/net/pipe.h"
+#include "server/net/listener.h"
 #include "server/util/fair_share.h"
 
 #include <assert.h>

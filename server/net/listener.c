@@ -7,7 +7,7 @@
  * so nothing is armed again.
  */
 #define _GNU_SOURCE /* accept4 */
-#include "server/net/pipe.h"
+#include "server/net/listener.h"
 
 #include "common/util/clock.h"
 #include "common/wire/sp.h"

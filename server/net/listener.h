@@ -9,8 +9,8 @@
  * closes the pipe. One that comes before the answer ends the pipe: no client of ours does that.
  * Where messages need no answer, one that was not answered when on_message returns is done with.
  */
-#ifndef KM_NET_PIPE_H
-#define KM_NET_PIPE_H
+#ifndef KM_NET_LISTENER_H
+#define KM_NET_LISTENER_H
 
 #include "common/util/error.h"
 
