@@ -21,6 +21,10 @@ PKG_CHECK_MODULES([CRYPTO], [libcrypto >= 3.0 libssl >= 3.0])
 PKG_CHECK_MODULES([PROTOBUFC], [libprotobuf-c >= 1.4])
 PKG_CHECK_MODULES([RAFT], [raft >= 0.22.1])
 PKG_CHECK_MODULES([UV], [libuv >= 1.44])
+dnl nng ships no pkg-config file.
+AC_CHECK_HEADER([nng/nng.h], [], [AC_MSG_ERROR([nng/nng.h not found: install libnng-dev])])
+AC_CHECK_LIB([nng], [nng_stream_listener_alloc], [AC_SUBST([NNG_LIBS], [-lnng])],
+  [AC_MSG_ERROR([libnng 1.5 or later not found: install libnng-dev])])
 PKG_CHECK_MODULES([SQLITE], [sqlite3 >= 3.40])
 PKG_CHECK_MODULES([MICROHTTPD], [libmicrohttpd >= 0.9.75])
 PKG_CHECK_MODULES([SYSTEMD], [libsystemd])
@@ -29,9 +33,8 @@ PKG_CHECK_MODULES([SMARTCOLS], [smartcols])
 PKG_CHECK_MODULES([GFSHARE], [libgfshare])
 AC_CHECK_HEADER([uthash.h], [], [AC_MSG_ERROR([uthash.h not found: install uthash-dev])])
 
-dnl The unit tests' own; nng is the other end of our SP sockets there.
+dnl Needed only by the unit tests.
 PKG_CHECK_MODULES([CMOCKA], [cmocka >= 1.1.5], [have_test_libs=yes], [have_test_libs=no])
-AC_CHECK_HEADER([nng/nng.h], [], [have_test_libs=no])
 AM_CONDITIONAL([HAVE_TEST_LIBS], [test "$have_test_libs" = yes])
 
 AC_ARG_WITH([openssl], [AS_HELP_STRING([--with-openssl=static|shared], [the module's own OpenSSL and protobuf-c: linked statically with hidden symbols (default), or shared])],

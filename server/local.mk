@@ -2,7 +2,7 @@
 # keymootd. Most of it is a library, so that the tests link the same code.
 sbin_PROGRAMS += keymootd
 keymootd_LDADD = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
-	$(RAFT_LIBS) $(UV_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS) $(GFSHARE_LIBS)
+	$(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS) $(GFSHARE_LIBS)
 EXTRA_DIST += conf/server.conf
 
 keymootd_SOURCES = \
@@ -198,10 +198,14 @@ server_libkmserver_la_SOURCES = \
 	server/net/admission.h \
 	server/net/client_listener.c \
 	server/net/client_listener.h \
+	server/net/dialer.c \
+	server/net/dialer.h \
 	server/net/hello.c \
 	server/net/hello.h \
 	server/net/http.c \
 	server/net/http.h \
+	server/net/nng_support.c \
+	server/net/nng_support.h \
 	server/net/peer_in.c \
 	server/net/peer_out.c \
 	server/net/peers.c \

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # Tests. Each unit program is a cmocka program of one file; one block for each folder under test.
-unit_libs = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS) $(CMOCKA_LIBS)
+unit_libs = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS) $(CMOCKA_LIBS)
 unit_programs =
 EXTRA_DIST += tests/unit/wait.h
 manual_clock = tests/unit/manual_clock.c tests/unit/manual_clock.h
@@ -178,7 +178,7 @@ tests_unit_test_remote_SOURCES = tests/unit/test_remote.c tests/unit/fake_client
 tests_unit_test_remote_LDADD = $(module_libs)
 
 # --- common/ and server/net/: the path between them
-net_libs = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(UV_LIBS) $(CMOCKA_LIBS) -lpthread
+net_libs = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(UV_LIBS) $(NNG_LIBS) $(CMOCKA_LIBS) -lpthread
 if HAVE_TEST_LIBS
 unit_programs += tests/unit/test_channel tests/unit/test_sp tests/unit/test_client_listener tests/unit/test_client tests/unit/test_batch tests/unit/test_peers tests/unit/test_admission
 unit_programs += tests/unit/test_decode tests/unit/test_client_listener_limits tests/unit/test_executor
@@ -188,7 +188,7 @@ tests_unit_test_channel_LDADD = $(net_libs)
 net_fixture = tests/unit/net_fixture.c tests/unit/net_fixture.h tests/unit/pki.c tests/unit/pki.h
 tests_unit_test_client_listener_SOURCES = tests/unit/test_client_listener.c $(net_fixture) $(manual_clock)
 tests_unit_test_client_listener_LDFLAGS = $(manual_clock_ldflags)
-tests_unit_test_client_listener_LDADD = $(net_libs) -lnng
+tests_unit_test_client_listener_LDADD = $(net_libs)
 tests_unit_test_client_SOURCES = tests/unit/test_client.c $(net_fixture) $(manual_clock)
 tests_unit_test_client_LDFLAGS = $(manual_clock_ldflags)
 tests_unit_test_client_LDADD = $(net_libs)
@@ -205,8 +205,15 @@ tests_unit_test_admission_LDADD = $(net_libs)
 tests_unit_test_peers_SOURCES = tests/unit/test_peers.c $(net_fixture) $(manual_clock)
 tests_unit_test_peers_LDFLAGS = $(manual_clock_ldflags)
 tests_unit_test_peers_LDADD = $(net_libs)
+if HAVE_TEST_LIBS
+unit_programs += tests/unit/test_nng_sockets
+endif
+tests_unit_test_nng_sockets_SOURCES = tests/unit/test_nng_sockets.c $(net_fixture)
+tests_unit_test_nng_sockets_LDADD = $(net_libs)
+dist_check_SCRIPTS += tests/unit/nng-linkage
+TESTS += tests/unit/nng-linkage
 tests_unit_test_sp_SOURCES = tests/unit/test_sp.c
-tests_unit_test_sp_LDADD = $(net_libs) -lnng
+tests_unit_test_sp_LDADD = $(net_libs)
 
 # --- server/service: operations over a real replica in this process; server/govern
 if HAVE_TEST_LIBS

@@ -596,7 +596,7 @@ enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, 
         km_error_set(error, "out of memory");
     else
         err = km_listener_open(&(struct km_listener_conf){.address = conf->address,
-                                                          .thread = "km-desk",
+                                                          .thread_name = "km-client-io",
                                                           .n_threads = km_listener_threads(),
                                                           .body_max = KM_FRAME_MAX},
                                &events, listener, &listener->port, error);

@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "server/net/http.h"
 
-#include "server/net/listener.h"
+#include "common/wire/sp.h"
 #include "server/util/thread.h"
 
 #include <dlfcn.h>
+#include <errno.h>
 #include <microhttpd.h>
+#include <netdb.h>
 #include <netinet/in.h>
 #include <stdlib.h>
 #include <string.h>
@@ -113,6 +115,35 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
                      text, len, MHD_RESPMEM_MUST_FREE);
 }
 
+static int listen_on(const char *address, struct km_error *error)
+{
+    const int on = 1;
+    char host[256];
+    const char *port;
+    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV},
+                    *found = NULL;
+    int gai = km_address_split(address, host, sizeof(host), &port)
+                  ? getaddrinfo(host, port, &hints, &found)
+                  : EAI_NONAME;
+
+    if (gai != 0) {
+        km_error_set(error, "%s: %s", address, gai_strerror(gai));
+        return -1;
+    }
+
+    int fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    if (fd < 0 || setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)) != 0 ||
+        bind(fd, found->ai_addr, found->ai_addrlen) != 0 || listen(fd, SOMAXCONN) != 0) {
+        km_error_set(error, "%s: %s", address, strerror(errno));
+        if (fd >= 0)
+            close(fd);
+        fd = -1;
+    }
+
+    freeaddrinfo(found);
+    return fd;
+}
+
 static bool is_loopback(int fd)
 {
     union {
@@ -134,7 +165,7 @@ enum km_err km_http_open(const char *address, const struct km_http_page *pages, 
                          struct km_http **ret, struct km_error *error)
 {
     sigset_t old;
-    int fd = load(error) ? km_listen_on(address, error) : -1;
+    int fd = load(error) ? listen_on(address, error) : -1;
 
     if (fd < 0)
         return KM_ERR_NET;

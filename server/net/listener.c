@@ -1,202 +1,220 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * SP pipes on sockets. Each pipe belongs to one of a few threads, which alone reads from it and
- * ends it; another thread accepts and deals the new ones out. A request costs three system calls:
- * to hear of it, to read it, to answer it. Sending is done by whoever has the answer, and goes on
- * in the pipe's thread where the socket does not take all of it at once. Events are edge-triggered,
- * so nothing is armed again.
+ * Accepts connections and exchanges SP messages on them, using nng's streams.
+ *
+ * nng's task threads are shared by the whole process, so its callbacks only assemble messages. A
+ * complete message goes to the listener's own I/O threads, and a busy client port therefore cannot
+ * delay the links between servers. A separate acceptor thread admits connections and runs the tick.
+ *
+ * A pipe's input is in exactly one place at a time, and its buffer needs no lock:
+ *
+ *   nng receive --> advance() --> ready queue --> I/O thread: on_message --> advance() ...
+ *                      |                                 \--> on_end, if the pipe is closed
+ *                      \--> parked until the previous reply has been written
  */
-#define _GNU_SOURCE /* accept4 */
+#define _GNU_SOURCE /* pthread_cond_clockwait */
 #include "server/net/listener.h"
 
 #include "common/util/clock.h"
 #include "common/wire/sp.h"
+#include "server/net/nng_support.h"
 #include "server/util/thread.h"
 
-#include <errno.h>
 #include <netdb.h>
-#include <netinet/in.h>
-#include <netinet/tcp.h>
-#include <poll.h>
-#include <pthread.h>
 #include <stdatomic.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/epoll.h>
-#include <sys/eventfd.h>
-#include <time.h>
+#include <sys/param.h>
 #include <unistd.h>
 
-#define SMALL \
-    2048 /* bytes of buffer that a pipe keeps: most requests, and a client's first TLS flight */
-#define THREADS_PER_CORE 2 /* one alone gets too little of a core that others want, too */
-#define THREADS_MAX 32
-#define EVENTS_MAX 64
-#define LOOK_NS 50000 /* a program on this machine has its next request sent by then */
-#define SLEEPS 16
+/* Bytes of input buffer that a pipe keeps. Most requests and a TLS ClientHello fit. */
+#define SMALL_BUFFER 2048u
 
-struct desk { /* one thread and its pipes */
-    pthread_t thread;
-    int epoll;
-    unsigned sleeps; /* that come before it looks again */
-};
+#define THREADS_PER_CORE 2
+#define THREADS_MIN 4
+#define THREADS_MAX 32
+#define BACKLOG_PER_THREAD 32 /* waiting pipes at which the listener counts as backlogged */
 
 struct km_listener {
-    int socket, end;              /* `end`: an eventfd, readable when the threads are to end */
     struct km_listener_conf conf; /* without its strings */
     struct km_pipe_events events;
     void *arg;
-    atomic_bool is_closing;
-    pthread_t door; /* accepts */
-    bool has_door;
-    unsigned n_desks, turn;
-    struct desk desks[THREADS_MAX];
+    nng_stream_listener *stream_listener;
+    nng_aio *accept_aio;
+    pthread_t acceptor;
+    bool has_acceptor;
+    pthread_t threads[THREADS_MAX];
+    unsigned n_threads;
+
+    pthread_mutex_t lock; /* protects the fields below */
+    pthread_cond_t acceptor_wakeup;
+    bool is_accept_done;
+    bool is_stopping; /* ends the acceptor thread */
+    pthread_cond_t pipe_ready;
+    struct km_pipe *ready_head;
+    struct km_pipe **ready_tail;
+    unsigned n_ready;
+    bool is_closing; /* ends the I/O threads */
 };
 
 struct km_pipe {
-    atomic_int refs; /* the user's, and its thread's until on_end */
-    int fd;
+    atomic_int refs; /* the user's, and the listener's until on_end */
+    nng_stream *stream;
+    nng_aio *receive_aio;
+    nng_aio *send_aio;
     void *arg;
-    atomic_bool is_closed;
 
-    /* its thread's */
-    const struct km_listener *listener; /* there until on_end */
-    const char *malformed;
-    bool is_greeted;
-    bool is_backlogged;
+    /* The input; see the diagram above. */
+    struct km_listener *listener; /* valid until on_end */
+    struct km_pipe *next_ready;
     uint8_t *in;
-    size_t in_len, in_cap;
+    size_t in_len;
+    size_t in_cap;
+    bool is_greeted;
+    size_t message_len; /* of the complete message at the start of `in`, with its prefix; or 0 */
+    struct km_pipe_header header;
+    const char *violation;
+    bool is_backlogged;
 
-    /*   on_message        km_pipe_send          is out
-     *   IDLE ------> TAKEN ------------> SENDING ------> IDLE     a message that comes meanwhile
-     * ends the pipe */
-    /* of the rest; held while the kernel copies, so that who has read our answer finds the pipe
-     * IDLE */
-    pthread_mutex_t lock;
-    enum { IDLE, TAKEN, SENDING } state;
-    uint8_t head[KM_SP_LENGTH_LEN + KM_PIPE_HEADER_MAX]; /* of what is being sent */
-    struct iovec left[2];
+    pthread_mutex_t lock; /* protects the fields below */
+    enum { IDLE, IN_PROGRESS, SENDING } state;
+    bool is_parked;
+    bool is_closed; /* no operation may start on a closed stream, since it might never complete */
+    uint8_t prefix[KM_SP_LENGTH_LEN + KM_PIPE_HEADER_MAX];
+    nng_iov unsent[2];
 };
 
-/* --- lifetimes */
+static void advance(struct km_pipe *pipe);
+
+/* --- pipe lifetime */
 
 void km_pipe_unref(struct km_pipe *pipe)
 {
     if (!pipe || atomic_fetch_sub(&pipe->refs, 1) != 1)
         return;
 
-    close(pipe->fd);
+    /* These wait for callbacks that are still running. */
+    km_pipe_close(pipe);
+    nng_aio_free(pipe->receive_aio);
+    nng_aio_free(pipe->send_aio);
+
+    nng_stream_free(pipe->stream);
     pthread_mutex_destroy(&pipe->lock);
     free(pipe->in);
     free(pipe);
 }
 
-void km_pipe_close(struct km_pipe *pipe)
+static void close_locked(struct km_pipe *pipe)
 {
-    atomic_store(&pipe->is_closed, true);
-    (void)shutdown(pipe->fd,
-                   SHUT_RDWR); /* its thread hears of that, also if the other end was faster */
+    pipe->is_closed = true;
+    nng_stream_close(pipe->stream);
 }
 
-/* Takes the descriptor, also on failure. */
-static struct km_pipe *pipe_new(const struct km_listener *listener, int fd)
+void km_pipe_close(struct km_pipe *pipe)
 {
-    const int on = 1;
-    struct km_pipe *pipe = calloc(1, sizeof(*pipe));
-    uint8_t *in = malloc(SMALL);
+    pthread_mutex_lock(&pipe->lock);
+    close_locked(pipe);
+    pthread_mutex_unlock(&pipe->lock);
+}
 
-    if (!pipe || !in) {
-        free(pipe);
-        free(in);
-        close(fd);
-        return NULL;
-    }
-
-    (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on,
-                     sizeof(on)); /* failure costs speed, nothing else */
-    (void)setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &on,
-                     sizeof(on)); /* a program's machine may vanish without a word */
-    atomic_init(&pipe->refs, 1);
-    pipe->fd = fd;
-    pipe->listener = listener;
-    pipe->in = in;
-    pipe->in_cap = SMALL;
-    pthread_mutex_init(&pipe->lock, NULL);
-    return pipe;
+static bool is_closed(struct km_pipe *pipe)
+{
+    pthread_mutex_lock(&pipe->lock);
+    bool closed = pipe->is_closed;
+    pthread_mutex_unlock(&pipe->lock);
+    return closed;
 }
 
 /* --- sending */
 
-/* Sends what the socket takes; the kernel tells when it takes more. With the lock. */
-static void push(struct km_pipe *pipe)
+/* Starts writing pipe->unsent. Returns false if nothing is left or the pipe is closed. Requires
+ * the pipe's lock. */
+static bool start_write(struct km_pipe *pipe)
 {
-    while (pipe->left[0].iov_len + pipe->left[1].iov_len > 0) {
-        struct msghdr msg = {.msg_iov = pipe->left, .msg_iovlen = 2};
-        ssize_t n = sendmsg(pipe->fd, &msg, MSG_NOSIGNAL | MSG_DONTWAIT);
-        if (n < 0 && errno == EINTR)
-            continue;
-        if (n < 0 && errno != EAGAIN)
-            km_pipe_close(pipe);
-        if (n < 0)
-            return;
+    if (pipe->is_closed || pipe->unsent[0].iov_len + pipe->unsent[1].iov_len == 0)
+        return false;
 
-        for (int i = 0; i < 2; i++) {
-            size_t taken = (size_t)n < pipe->left[i].iov_len ? (size_t)n : pipe->left[i].iov_len;
-            pipe->left[i].iov_base = (uint8_t *)pipe->left[i].iov_base + taken;
-            pipe->left[i].iov_len -= taken;
-            n -= (ssize_t)taken;
-        }
+    pipe->state = SENDING;
+    (void)nng_aio_set_iov(pipe->send_aio, 2, pipe->unsent);
+    nng_stream_send(pipe->stream, pipe->send_aio);
+    return true;
+}
+
+static void on_written(void *arg)
+{
+    struct km_pipe *pipe = arg;
+    size_t written = nng_aio_count(pipe->send_aio);
+    bool was_parked = false;
+
+    pthread_mutex_lock(&pipe->lock);
+    if (nng_aio_result(pipe->send_aio) != 0)
+        close_locked(pipe);
+
+    for (int i = 0; i < 2 && written > 0; i++) {
+        size_t n = MIN(written, pipe->unsent[i].iov_len);
+
+        pipe->unsent[i].iov_buf = (uint8_t *)pipe->unsent[i].iov_buf + n;
+        pipe->unsent[i].iov_len -= n;
+        written -= n;
     }
 
-    pipe->state = IDLE;
+    if (!start_write(pipe)) {
+        pipe->state = IDLE;
+        was_parked = pipe->is_parked;
+        pipe->is_parked = false;
+    }
+
+    pthread_mutex_unlock(&pipe->lock);
+    if (was_parked)
+        advance(pipe);
 }
 
 void km_pipe_send(struct km_pipe *pipe, const struct km_pipe_header *header, const uint8_t *frame,
                   size_t len)
 {
     pthread_mutex_lock(&pipe->lock);
-    km_sp_put_length(pipe->head, header->len + len);
-    memcpy(pipe->head + KM_SP_LENGTH_LEN, header->bytes, header->len);
-    pipe->left[0] = (struct iovec){pipe->head, KM_SP_LENGTH_LEN + header->len};
-    pipe->left[1] = (struct iovec){(void *)(uintptr_t)frame, len};
-    pipe->state = SENDING;
-    push(pipe);
+    if (pipe->state == SENDING) { /* a second reply to the same request */
+        close_locked(pipe);
+    } else {
+        km_sp_put_length(pipe->prefix, header->len + len);
+        memcpy(pipe->prefix + KM_SP_LENGTH_LEN, header->bytes, header->len);
+        pipe->unsent[0] = (nng_iov){pipe->prefix, KM_SP_LENGTH_LEN + header->len};
+        pipe->unsent[1] = (nng_iov){(void *)(uintptr_t)frame, len};
+        start_write(pipe);
+    }
+
     pthread_mutex_unlock(&pipe->lock);
 }
 
-static void send_more(struct km_pipe *pipe)
+static void send_greeting(struct km_pipe *pipe)
 {
     pthread_mutex_lock(&pipe->lock);
-    if (pipe->state == SENDING)
-        push(pipe);
+    memcpy(pipe->prefix, km_sp_greeting_rep, KM_SP_GREETING_LEN);
+    pipe->unsent[0] = (nng_iov){pipe->prefix, KM_SP_GREETING_LEN};
+    start_write(pipe);
     pthread_mutex_unlock(&pipe->lock);
 }
 
-/* --- receiving: the pipe's thread. False: the pipe is to end. */
+/* --- parsing */
 
-static bool refuse(struct km_pipe *pipe, const char *why)
-{
-    pipe->malformed = why;
-    return false;
-}
-
-static void drop_front(struct km_pipe *pipe, size_t n)
+static void consume_input(struct km_pipe *pipe, size_t n)
 {
     memmove(pipe->in, pipe->in + n, pipe->in_len - n);
     pipe->in_len -= n;
+    if (pipe->in_cap <= SMALL_BUFFER || pipe->in_len > SMALL_BUFFER)
+        return;
 
-    uint8_t *small = pipe->in_cap > SMALL && pipe->in_len <= SMALL ? malloc(SMALL) : NULL;
+    uint8_t *small = malloc(SMALL_BUFFER);
     if (!small)
         return;
 
     memcpy(small, pipe->in, pipe->in_len);
     free(pipe->in);
     pipe->in = small;
-    pipe->in_cap = SMALL;
+    pipe->in_cap = SMALL_BUFFER;
 }
 
-static bool make_room(struct km_pipe *pipe, size_t size)
+static bool reserve_input(struct km_pipe *pipe, size_t size)
 {
     if (size <= pipe->in_cap)
         return true;
@@ -210,144 +228,144 @@ static bool make_room(struct km_pipe *pipe, size_t size)
     return true;
 }
 
-/* The request ids: 32 bits each, the last one's top bit set (sp-request-reply-01). */
-static bool read_header(struct km_pipe_header *header, const uint8_t *message, size_t len)
+/* Request ids have 32 bits each, and the last one has its top bit set (sp-request-reply-01). */
+static bool parse_header(const uint8_t *message, size_t len, struct km_pipe_header *ret)
 {
-    for (size_t n = 4; n <= len && n <= KM_PIPE_HEADER_MAX; n += 4) {
-        if (!(message[n - 4] & 0x80))
-            continue;
-
-        memcpy(header->bytes, message, n);
-        header->len = n;
-        return true;
+    for (size_t n = KM_SP_ID_LEN; n <= len && n <= KM_PIPE_HEADER_MAX; n += KM_SP_ID_LEN) {
+        if (message[n - KM_SP_ID_LEN] & 0x80) {
+            memcpy(ret->bytes, message, n);
+            ret->len = n;
+            return true;
+        }
     }
 
     return false;
 }
 
-static bool claim_turn(struct km_pipe *pipe)
+/* Sets pipe->message_len if the input starts with a complete message. Returns the protocol
+ * violation, or NULL. */
+static const char *parse_input(struct km_pipe *pipe)
 {
-    pthread_mutex_lock(&pipe->lock);
-    bool is_idle = pipe->state == IDLE;
-    if (is_idle && !pipe->listener->conf.needs_no_answer)
-        pipe->state = TAKEN;
-
-    pthread_mutex_unlock(&pipe->lock);
-    return is_idle;
-}
-
-/* Gives the message at the front of the buffer, if it is whole. */
-static bool give(struct km_pipe *pipe)
-{
-    struct km_pipe_header header;
+    static const char too_large[] = "message exceeds the size limit";
+    size_t body_max = pipe->listener->conf.body_max;
 
     if (!pipe->is_greeted) {
-        if (memcmp(pipe->in, km_sp_greeting_req,
-                   pipe->in_len < KM_SP_GREETING_LEN ? pipe->in_len : KM_SP_GREETING_LEN) != 0)
-            return refuse(pipe, "no greeting of an SP REQ socket");
+        if (memcmp(pipe->in, km_sp_greeting_req, MIN(pipe->in_len, KM_SP_GREETING_LEN)) != 0)
+            return "invalid SP greeting";
         if (pipe->in_len < KM_SP_GREETING_LEN)
-            return true;
+            return NULL;
 
         pipe->is_greeted = true;
-        drop_front(pipe, KM_SP_GREETING_LEN);
+        consume_input(pipe, KM_SP_GREETING_LEN);
     }
 
     if (pipe->in_len < KM_SP_LENGTH_LEN)
-        return true;
+        return NULL;
 
     uint64_t len = km_sp_get_length(pipe->in);
-    if (len > pipe->listener->conf.body_max + KM_PIPE_HEADER_MAX ||
-        !make_room(pipe, KM_SP_LENGTH_LEN + (size_t)len))
-        return refuse(pipe, "a message over the size limit");
+    if (len > body_max + KM_PIPE_HEADER_MAX || !reserve_input(pipe, KM_SP_LENGTH_LEN + (size_t)len))
+        return too_large;
     if (pipe->in_len < KM_SP_LENGTH_LEN + len)
-        return true;
-    if (!read_header(&header, pipe->in + KM_SP_LENGTH_LEN, (size_t)len) ||
-        len - header.len > pipe->listener->conf.body_max)
-        return refuse(pipe, "a message without a request id");
-    if ((pipe->in_len > KM_SP_LENGTH_LEN + len && !pipe->listener->conf.needs_no_answer) ||
-        !claim_turn(pipe))
-        return refuse(pipe, "a second message before the first was answered");
+        return NULL;
 
-    pipe->listener->events.on_message(pipe->arg, &header, pipe->in + KM_SP_LENGTH_LEN + header.len,
-                                      (size_t)len - header.len);
-    drop_front(pipe, KM_SP_LENGTH_LEN + (size_t)len);
-    return true;
+    if (!parse_header(pipe->in + KM_SP_LENGTH_LEN, (size_t)len, &pipe->header))
+        return "message has no request id";
+    if (len - pipe->header.len > body_max)
+        return too_large;
+
+    pipe->message_len = KM_SP_LENGTH_LEN + (size_t)len;
+    return NULL;
 }
 
-static bool give_all(struct km_pipe *pipe)
+/* --- receiving */
+
+static void enqueue_ready(struct km_pipe *pipe)
 {
-    size_t before;
+    struct km_listener *listener = pipe->listener;
 
-    do {
-        before = pipe->in_len;
-        if (!give(pipe))
-            return false;
-    } while (pipe->in_len > 0 && pipe->in_len < before);
-
-    return true;
+    pthread_mutex_lock(&listener->lock);
+    pipe->next_ready = NULL;
+    *listener->ready_tail = pipe;
+    listener->ready_tail = &pipe->next_ready;
+    listener->n_ready++;
+    pthread_cond_signal(&listener->pipe_ready);
+    pthread_mutex_unlock(&listener->lock);
 }
 
-/* `is_ending`: the other end has closed, behind what is to be read. */
-static bool take_in(struct km_pipe *pipe, bool is_ending)
+/* Whether the complete message in the input was sent without waiting for the previous reply, or is
+ * followed by another. Requires the pipe's lock. */
+static bool is_pipelined(const struct km_pipe *pipe)
 {
-    for (;;) {
-        size_t room = pipe->in_cap - pipe->in_len;
-        ssize_t n = recv(pipe->fd, pipe->in + pipe->in_len, room, MSG_DONTWAIT);
-        if (n < 0 && errno == EINTR)
-            continue;
-        if (n < 0 && errno == EAGAIN)
-            return true;
-        if (n <= 0 || atomic_load(&pipe->is_closed))
-            return false;
-
-        pipe->in_len += (size_t)n;
-        if (!give_all(pipe))
-            return false;
-        if ((size_t)n < room && !is_ending)
-            return true; /* that was all, and what comes now is another event */
-    }
+    return !pipe->listener->conf.is_reply_optional && pipe->message_len > 0 &&
+           (pipe->state == IN_PROGRESS || pipe->in_len > pipe->message_len);
 }
 
-/* --- threads */
-
-static void attend(const struct desk *desk, struct km_pipe *pipe, uint32_t events)
+/* Passes the pipe's input on: to nng for more bytes, or to an I/O thread. */
+static void advance(struct km_pipe *pipe)
 {
-    if (events & EPOLLOUT)
-        send_more(pipe);
-    if (take_in(pipe, (events & (EPOLLRDHUP | EPOLLHUP | EPOLLERR)) != 0))
-        return;
+    const char *violation = parse_input(pipe);
+    bool is_ready = false;
 
-    (void)epoll_ctl(desk->epoll, EPOLL_CTL_DEL, pipe->fd, NULL);
-    km_pipe_close(pipe);
-    pipe->listener->events.on_end(pipe->arg, pipe->malformed);
-    km_pipe_unref(pipe);
-}
-
-/* Who sleeps is woken late, and a program that signs one thing after another asks again at once: so
- * the next event is looked for. Where that was in vain it is not tried for a while. */
-static int wait_for_events(struct desk *desk, struct epoll_event *events)
-{
-    struct timespec start;
-    struct timespec now;
-    int n = 0;
-
-    if (desk->sleeps > 0) {
-        desk->sleeps--;
-        return epoll_wait(desk->epoll, events, EVENTS_MAX, -1);
+    pthread_mutex_lock(&pipe->lock);
+    if (!violation && is_pipelined(pipe))
+        violation = "second request before the reply to the first";
+    if (violation && !pipe->is_closed) {
+        pipe->violation = violation;
+        close_locked(pipe);
     }
 
-    clock_gettime(CLOCK_MONOTONIC, &start);
-    do {
-        n = epoll_wait(desk->epoll, events, EVENTS_MAX, 0);
-        clock_gettime(CLOCK_MONOTONIC, &now);
-    } while (n == 0 &&
-             (now.tv_sec - start.tv_sec) * 1000000000 + now.tv_nsec - start.tv_nsec < LOOK_NS);
+    if (pipe->is_closed) {
+        is_ready = true;
+    } else if (pipe->message_len == 0) {
+        nng_iov space = {pipe->in + pipe->in_len, pipe->in_cap - pipe->in_len};
 
-    if (n != 0)
-        return n;
+        (void)nng_aio_set_iov(pipe->receive_aio, 1, &space);
+        nng_stream_recv(pipe->stream, pipe->receive_aio);
+    } else if (pipe->state == SENDING) {
+        pipe->is_parked = true; /* a fast client can be ahead of on_written */
+    } else {
+        pipe->state = pipe->listener->conf.is_reply_optional ? IDLE : IN_PROGRESS;
+        is_ready = true;
+    }
 
-    desk->sleeps = SLEEPS;
-    return epoll_wait(desk->epoll, events, EVENTS_MAX, -1);
+    pthread_mutex_unlock(&pipe->lock);
+    if (is_ready)
+        enqueue_ready(pipe);
+}
+
+static void on_read(void *arg)
+{
+    struct km_pipe *pipe = arg;
+
+    if (nng_aio_result(pipe->receive_aio) == 0)
+        pipe->in_len += nng_aio_count(pipe->receive_aio);
+    else
+        km_pipe_close(pipe);
+
+    advance(pipe);
+}
+
+/* --- I/O threads */
+
+/* Waits for a pipe with an event. Returns NULL when the listener closes. */
+static struct km_pipe *dequeue_ready(struct km_listener *listener)
+{
+    pthread_mutex_lock(&listener->lock);
+    while (!listener->ready_head && !listener->is_closing)
+        pthread_cond_wait(&listener->pipe_ready, &listener->lock);
+
+    struct km_pipe *pipe = listener->ready_head;
+    if (pipe) {
+        listener->ready_head = pipe->next_ready;
+        if (!listener->ready_head)
+            listener->ready_tail = &listener->ready_head;
+
+        listener->n_ready--;
+        pipe->is_backlogged = listener->n_ready >= BACKLOG_PER_THREAD * listener->conf.n_threads;
+    }
+
+    pthread_mutex_unlock(&listener->lock);
+    return pipe;
 }
 
 bool km_pipe_is_backlogged(const struct km_pipe *pipe)
@@ -355,136 +373,228 @@ bool km_pipe_is_backlogged(const struct km_pipe *pipe)
     return pipe->is_backlogged;
 }
 
-static void *sit(void *arg)
+static void deliver_message(struct km_pipe *pipe)
 {
-    struct desk *desk = arg;
-    struct epoll_event events[EVENTS_MAX];
+    size_t body_offset = KM_SP_LENGTH_LEN + pipe->header.len;
 
-    for (;;) {
-        int n = wait_for_events(desk, events);
-        for (int i = 0; i < n; i++) {
-            struct km_pipe *pipe = events[i].data.ptr;
-            if (!pipe)
-                return NULL;
+    pipe->listener->events.on_message(pipe->arg, &pipe->header, pipe->in + body_offset,
+                                      pipe->message_len - body_offset);
 
-            pipe->is_backlogged = n == EVENTS_MAX;
-            attend(desk, pipe, events[i].events);
-        }
-    }
+    consume_input(pipe, pipe->message_len);
+    pipe->message_len = 0;
+    advance(pipe);
 }
 
-static void welcome(struct km_listener *listener, int fd, const struct sockaddr *from)
-{
-    const struct desk *desk = &listener->desks[listener->turn++ % listener->n_desks];
-    struct km_pipe *pipe = pipe_new(listener, fd);
-
-    if (!pipe)
-        return;
-
-    atomic_fetch_add(&pipe->refs, 1); /* its thread's */
-    pipe->arg = listener->events.on_open(listener->arg, pipe, from);
-    if (!pipe->arg) {
-        km_pipe_unref(pipe);
-        km_pipe_unref(pipe);
-        return;
-    }
-
-    struct epoll_event event = {.events = EPOLLIN | EPOLLOUT | EPOLLRDHUP | EPOLLET,
-                                .data.ptr = pipe};
-
-    /* A fresh socket takes 8 bytes. */
-    if (send(fd, km_sp_greeting_rep, KM_SP_GREETING_LEN, MSG_NOSIGNAL | MSG_DONTWAIT) !=
-        KM_SP_GREETING_LEN)
-        km_pipe_close(pipe);
-    if (epoll_ctl(desk->epoll, EPOLL_CTL_ADD, fd, &event) == 0)
-        return;
-
-    pipe->listener->events.on_end(pipe->arg, NULL);
-    km_pipe_unref(pipe);
-}
-
-static void *stand_at_the_door(void *arg)
+static void *run_io_thread(void *arg)
 {
     struct km_listener *listener = arg;
-    int64_t next = km_now_ms() + KM_LISTENER_TICK_MS;
 
-    while (!atomic_load(&listener->is_closing)) {
-        int64_t now = km_now_ms();
-        if (now >= next) {
-            listener->events.on_tick(listener->arg);
-            next = now + KM_LISTENER_TICK_MS;
+    for (struct km_pipe *pipe = dequeue_ready(listener); pipe; pipe = dequeue_ready(listener)) {
+        if (is_closed(pipe)) {
+            listener->events.on_end(pipe->arg, pipe->violation);
+            km_pipe_unref(pipe);
+        } else {
+            deliver_message(pipe);
         }
-
-        struct pollfd at = {.fd = listener->socket, .events = POLLIN};
-        if (poll(&at, 1, next > now ? (int)(next - now) : 0) <= 0)
-            continue;
-
-        struct sockaddr_storage from = {.ss_family = AF_UNSPEC};
-        socklen_t len = sizeof(from);
-        int fd = accept4(listener->socket, (struct sockaddr *)&from, &len, SOCK_CLOEXEC);
-        if (fd >= 0)
-            welcome(listener, fd, (struct sockaddr *)&from);
-        else if (errno == EMFILE || errno == ENFILE || errno == ENOBUFS || errno == ENOMEM)
-            (void)poll(NULL, 0, KM_LISTENER_TICK_MS); /* not at once */
     }
 
     return NULL;
 }
 
-/* --- listening */
-
-int km_listen_on(const char *address, struct km_error *error)
-{
-    const int on = 1;
-    char host[256];
-    const char *port;
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV},
-                    *found = NULL;
-    int gai = km_address_split(address, host, sizeof(host), &port)
-                  ? getaddrinfo(host, port, &hints, &found)
-                  : EAI_NONAME;
-
-    if (gai != 0) {
-        km_error_set(error, "%s: %s", address, gai_strerror(gai));
-        return -1;
-    }
-
-    int fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (fd < 0 || setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)) != 0 ||
-        bind(fd, found->ai_addr, found->ai_addrlen) != 0 || listen(fd, SOMAXCONN) != 0) {
-        km_error_set(error, "%s: %s", address, strerror(errno));
-        if (fd >= 0)
-            close(fd);
-        fd = -1;
-    }
-
-    freeaddrinfo(found);
-    return fd;
-}
-
-static bool open_desk(struct km_listener *listener, const char *name)
-{
-    struct desk *desk = &listener->desks[listener->n_desks];
-    struct epoll_event end = {.events = EPOLLIN, .data.ptr = NULL};
-
-    desk->epoll = epoll_create1(EPOLL_CLOEXEC);
-    if (desk->epoll >= 0 && epoll_ctl(desk->epoll, EPOLL_CTL_ADD, listener->end, &end) == 0 &&
-        km_thread_start(&desk->thread, NULL, name, sit, desk)) {
-        listener->n_desks++;
-        return true;
-    }
-
-    if (desk->epoll >= 0)
-        close(desk->epoll);
-    return false;
-}
-
 unsigned km_listener_threads(void)
 {
-    long cores = sysconf(_SC_NPROCESSORS_ONLN);
-    return cores < 2                                ? 2 * THREADS_PER_CORE
-           : cores > THREADS_MAX / THREADS_PER_CORE ? THREADS_MAX
-                                                    : (unsigned)cores * THREADS_PER_CORE;
+    long wanted = sysconf(_SC_NPROCESSORS_ONLN) * THREADS_PER_CORE;
+
+    return (unsigned)MIN(MAX(wanted, THREADS_MIN), THREADS_MAX);
+}
+
+/* --- acceptor thread */
+
+/* Takes ownership of `stream`, also on failure. */
+static struct km_pipe *pipe_new(struct km_listener *listener, nng_stream *stream)
+{
+    struct km_pipe *pipe = calloc(1, sizeof(*pipe));
+
+    if (!pipe) {
+        nng_stream_free(stream);
+        return NULL;
+    }
+
+    atomic_init(&pipe->refs, 1);
+    pthread_mutex_init(&pipe->lock, NULL);
+    pipe->stream = stream;
+    pipe->listener = listener;
+    pipe->in = malloc(SMALL_BUFFER);
+    pipe->in_cap = SMALL_BUFFER;
+
+    if (!pipe->in || nng_aio_alloc(&pipe->receive_aio, on_read, pipe) != 0 ||
+        nng_aio_alloc(&pipe->send_aio, on_written, pipe) != 0) {
+        km_pipe_unref(pipe);
+        return NULL;
+    }
+
+    return pipe;
+}
+
+static void open_pipe(struct km_listener *listener, nng_stream *stream)
+{
+    struct km_pipe *pipe = pipe_new(listener, stream);
+    nng_sockaddr remote = {0};
+    struct sockaddr_storage from;
+
+    if (!pipe)
+        return;
+
+    /* This fails if the connection was already reset, which the first read then reports. */
+    (void)nng_stream_get_addr(stream, NNG_OPT_REMADDR, &remote);
+    km_nng_to_sockaddr(&remote, &from);
+
+    pipe->arg = listener->events.on_open(listener->arg, pipe, (struct sockaddr *)&from);
+    if (!pipe->arg) {
+        km_pipe_unref(pipe);
+        return;
+    }
+
+    atomic_fetch_add(&pipe->refs, 1);
+    send_greeting(pipe);
+    advance(pipe);
+}
+
+static void on_accepted(void *arg)
+{
+    struct km_listener *listener = arg;
+
+    pthread_mutex_lock(&listener->lock);
+    listener->is_accept_done = true;
+    pthread_cond_signal(&listener->acceptor_wakeup);
+    pthread_mutex_unlock(&listener->lock);
+}
+
+enum acceptor_event { ACCEPT_DONE, TICK, STOP };
+
+static enum acceptor_event wait_for_acceptor_event(struct km_listener *listener,
+                                                   int64_t next_tick_ms)
+{
+    int64_t wait_ms = MIN(next_tick_ms - km_now_ms(), KM_LISTENER_TICK_MS);
+    struct timespec deadline = km_clock_after(CLOCK_MONOTONIC, (unsigned)MAX(wait_ms, 0));
+    bool is_tick_due = wait_ms <= 0;
+    enum acceptor_event event = ACCEPT_DONE;
+
+    pthread_mutex_lock(&listener->lock);
+    while (!listener->is_stopping && !listener->is_accept_done && !is_tick_due)
+        is_tick_due = pthread_cond_clockwait(&listener->acceptor_wakeup, &listener->lock,
+                                             CLOCK_MONOTONIC, &deadline) != 0;
+
+    if (listener->is_stopping)
+        event = STOP;
+    else if (is_tick_due)
+        event = TICK;
+    else
+        listener->is_accept_done = false;
+
+    pthread_mutex_unlock(&listener->lock);
+    return event;
+}
+
+static void *run_acceptor(void *arg)
+{
+    struct km_listener *listener = arg;
+    nng_aio *aio = listener->accept_aio;
+    int64_t next_tick_ms = km_now_ms() + KM_LISTENER_TICK_MS;
+    enum acceptor_event event = TICK;
+    bool is_accepting = false;
+
+    while (event != STOP) {
+        /* After an error, such as a lack of descriptors, accepting resumes with the next tick. */
+        if (!is_accepting && (event == TICK || nng_aio_result(aio) == 0)) {
+            nng_stream_listener_accept(listener->stream_listener, aio);
+            is_accepting = true;
+        }
+
+        event = wait_for_acceptor_event(listener, next_tick_ms);
+        if (event == TICK) {
+            listener->events.on_tick(listener->arg);
+            next_tick_ms = km_now_ms() + KM_LISTENER_TICK_MS;
+        } else if (event == ACCEPT_DONE) {
+            is_accepting = false;
+            if (nng_aio_result(aio) == 0)
+                open_pipe(listener, nng_aio_get_output(aio, 0));
+        }
+    }
+
+    nng_stream_listener_close(listener->stream_listener);
+    nng_aio_stop(aio);
+    if (is_accepting && nng_aio_result(aio) == 0)
+        nng_stream_free(nng_aio_get_output(aio, 0));
+    return NULL;
+}
+
+/* --- opening and closing */
+
+static bool resolve(const char *address, char ret_url[KM_NNG_URL_MAX], struct km_error *error)
+{
+    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
+                                   .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
+    struct addrinfo *found;
+    char host[256];
+    const char *port;
+    int rv = EAI_NONAME;
+
+    if (km_address_split(address, host, sizeof(host), &port))
+        rv = getaddrinfo(host, port, &hints, &found);
+    if (rv == 0) {
+        rv = km_nng_url(found->ai_addr, ret_url) ? 0 : EAI_FAMILY;
+        freeaddrinfo(found);
+    }
+
+    if (rv != 0)
+        km_error_set(error, "%s: %s", address, gai_strerror(rv));
+    return rv == 0;
+}
+
+static bool start_listening(struct km_listener *listener, const char *address,
+                            struct km_error *error)
+{
+    char url[KM_NNG_URL_MAX];
+
+    if (!resolve(address, url, error))
+        return false;
+
+    int rv = km_nng_init();
+    if (rv == 0)
+        rv = nng_aio_alloc(&listener->accept_aio, on_accepted, listener);
+    if (rv == 0)
+        rv = nng_stream_listener_alloc(&listener->stream_listener, url);
+    if (rv == 0)
+        rv = nng_stream_listener_set_bool(listener->stream_listener, NNG_OPT_TCP_NODELAY, true);
+    if (rv == 0)
+        rv = nng_stream_listener_set_bool(listener->stream_listener, NNG_OPT_TCP_KEEPALIVE, true);
+    if (rv == 0)
+        rv = nng_stream_listener_listen(listener->stream_listener);
+    if (rv != 0) {
+        km_error_set(error, "%s: cannot listen: %s", address, nng_strerror(rv));
+        return false;
+    }
+
+    km_nng_raise_backlog(listener->stream_listener);
+    return true;
+}
+
+static bool start_threads(struct km_listener *listener, const struct km_listener_conf *conf,
+                          struct km_error *error)
+{
+    while (listener->n_threads < conf->n_threads &&
+           km_thread_start(&listener->threads[listener->n_threads], NULL, conf->thread_name,
+                           run_io_thread, listener))
+        listener->n_threads++;
+
+    listener->has_acceptor =
+        listener->n_threads == conf->n_threads &&
+        km_thread_start(&listener->acceptor, NULL, "km-acceptor", run_acceptor, listener);
+
+    if (!listener->has_acceptor)
+        km_error_set(error, "%s: cannot start the listener's threads", conf->address);
+    return listener->has_acceptor;
 }
 
 enum km_err km_listener_open(const struct km_listener_conf *conf,
@@ -492,64 +602,66 @@ enum km_err km_listener_open(const struct km_listener_conf *conf,
                              struct km_listener **ret, struct km_error *error)
 {
     struct km_listener *listener = calloc(1, sizeof(*listener));
+
     if (!listener) {
         km_error_set(error, "out of memory");
         return KM_ERR_NOMEM;
     }
 
     listener->conf = *conf;
-    listener->conf.address = listener->conf.thread = NULL;
+    listener->conf.address = NULL;
+    listener->conf.thread_name = NULL;
     listener->events = *events;
     listener->arg = arg;
-    listener->end = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-    listener->socket = km_listen_on(conf->address, error);
+    listener->ready_tail = &listener->ready_head;
+    pthread_mutex_init(&listener->lock, NULL);
+    pthread_cond_init(&listener->acceptor_wakeup, NULL);
+    pthread_cond_init(&listener->pipe_ready, NULL);
 
-    bool is_open = listener->socket >= 0 && listener->end >= 0;
-    while (is_open && listener->n_desks < conf->n_threads)
-        is_open = open_desk(listener, conf->thread);
-    listener->has_door =
-        is_open && km_thread_start(&listener->door, NULL, "km-door", stand_at_the_door, listener);
-    if (listener->has_door) {
-        *ret = listener;
-        return KM_OK;
+    if (!start_listening(listener, conf->address, error) || !start_threads(listener, conf, error)) {
+        km_listener_close(listener);
+        return KM_ERR_NET;
     }
 
-    if (listener->socket >= 0)
-        km_error_set(error, "%s: no thread or no file descriptor is left", conf->address);
-    km_listener_close(listener);
-    return KM_ERR_NET;
+    *ret = listener;
+    return KM_OK;
 }
 
 void km_listener_stop(struct km_listener *listener)
 {
-    if (!listener->has_door)
+    if (!listener->has_acceptor)
         return;
 
-    atomic_store(&listener->is_closing, true);
-    (void)shutdown(listener->socket, SHUT_RDWR); /* wakes it */
-    pthread_join(listener->door, NULL);
-    listener->has_door = false;
+    pthread_mutex_lock(&listener->lock);
+    listener->is_stopping = true;
+    pthread_cond_signal(&listener->acceptor_wakeup);
+    pthread_mutex_unlock(&listener->lock);
+
+    pthread_join(listener->acceptor, NULL);
+    listener->has_acceptor = false;
 }
 
 void km_listener_close(struct km_listener *listener)
 {
-    const uint64_t one = 1;
-
     if (!listener)
         return;
 
     km_listener_stop(listener);
-    if (listener->end >= 0)
-        (void)!write(listener->end, &one, sizeof(one));
 
-    for (unsigned i = 0; i < listener->n_desks; i++) {
-        pthread_join(listener->desks[i].thread, NULL);
-        close(listener->desks[i].epoll);
-    }
+    pthread_mutex_lock(&listener->lock);
+    listener->is_closing = true;
+    pthread_cond_broadcast(&listener->pipe_ready);
+    pthread_mutex_unlock(&listener->lock);
 
-    if (listener->socket >= 0)
-        close(listener->socket);
-    if (listener->end >= 0)
-        close(listener->end);
+    for (unsigned i = 0; i < listener->n_threads; i++)
+        pthread_join(listener->threads[i], NULL);
+
+    nng_aio_free(listener->accept_aio);
+    if (listener->stream_listener)
+        nng_stream_listener_free(listener->stream_listener);
+
+    pthread_cond_destroy(&listener->pipe_ready);
+    pthread_cond_destroy(&listener->acceptor_wakeup);
+    pthread_mutex_destroy(&listener->lock);
     free(listener);
 }

@@ -396,10 +396,10 @@ enum km_err km_inbound_open(struct peers *p, const char *address, struct km_erro
 {
     static const struct km_pipe_events events = {on_open, on_message, on_end, on_tick};
     struct km_listener_conf conf = {.address = address,
-                                    .thread = "km-peers",
+                                    .thread_name = "km-peer-io",
                                     .n_threads = 1,
                                     .body_max = KM_FRAME_MAX,
-                                    .needs_no_answer = true};
+                                    .is_reply_optional = true};
 
     return km_listener_open(&conf, &events, p, &p->listener, error);
 }

@@ -10,6 +10,7 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/wire/sp.h"
+#include "server/net/dialer.h"
 #include "server/util/bytes.h"
 
 #include <stdio.h>
@@ -21,8 +22,8 @@ enum {
     SILENCE_LOADED_MS = 10000, /* the same with more under way than LOADED, behind which the answer
                                   waits, while the other end still sends */
     LOADED = 128 * 1024,
-    DIAL_MS = 700, /* for one attempt to connect; then another begins, since TCP itself waits twice
-                      as long each time */
+    REPORT_MS = 700,   /* an attempt to connect that takes longer is reported */
+    CONNECT_MS = 1700, /* then a new attempt starts, because TCP's retransmissions back off */
     PAUSE_MIN_MS = 20, /* between attempts; doubles */
     PAUSE_MAX_MS = 200,
     PAUSE_REFUSED_MAX_MS = 1000, /* the same after the other end would not have us */
@@ -31,12 +32,6 @@ enum {
 struct out {
     struct out *next;
     size_t len, at; /* length prefix included; sent so far */
-    uint8_t data[];
-};
-
-/* A message of SP on its way out. */
-struct frame {
-    uv_write_t write;
     uint8_t data[];
 };
 
@@ -53,12 +48,11 @@ struct peer {
     char name[KM_NAME_MAX + 1];
     char address[256];
 
-    uv_timer_t pause;      /* until the next attempt */
-    struct lookup *lookup; /* NULL: none is under way */
-    uv_tcp_t tcp;
-    uv_connect_t connect;
-    unsigned refs; /* the timer and the connection, while libuv has them */
-    bool has_tcp, is_leaving;
+    uv_timer_t pause;         /* until the next attempt */
+    struct lookup *lookup;    /* NULL: none is under way */
+    struct km_dialer *dialer; /* NULL between attempts */
+    unsigned refs;            /* the timer and the connection, while libuv has them */
+    bool is_leaving;
     unsigned turn; /* which of a name's addresses is tried next */
 
     /*   dial          on_connected             handshake is done        answer to our hello: both
@@ -67,21 +61,15 @@ struct peer {
      * for a member */
     enum { DIALLING, HANDSHAKING, GREETING, UP } state;
     struct km_channel *channel;
-    uint32_t request;
-    unsigned n_sending; /* frames */
     bool wants_ping;
     size_t unheard; /* bytes sent since we last heard */
-    int64_t gone_since_ms, dialled_ms, up_since_ms;
+    int64_t dialled_ms, up_since_ms;
     int64_t asked_ms; /* since when an answer is owed; 0: none is. Not when we last heard: this loop
                          may have slept itself */
     unsigned pause_ms;
     char last_reason[KM_LINK_REASON_MAX];
     struct out *head, **tail;
     size_t queued;
-
-    bool is_greeted; /* by the other end */
-    size_t in_len;
-    uint8_t in[KM_SP_LENGTH_LEN + KM_SP_ID_LEN + KM_FRAME_MAX];
 };
 
 /* Said also while the answer is awaited, which can take half a minute. */
@@ -171,26 +159,24 @@ static size_t dequeue(struct peer *peer, uint8_t *ret, size_t max)
 
 /* --- the end of a connection, and the next one */
 
-static void on_ended(uv_handle_t *tcp)
+static void on_ended(void *arg)
 {
-    struct peer *peer = tcp->data;
+    struct peer *peer = arg;
     bool was_up = peer->state == UP;
     bool was_connected = peer->state != DIALLING;
 
     if (peer->state == GREETING && peer->asked_ms)
         log_trouble(peer, "it did not answer the hello; see its log");
-    if (!was_connected && !peer->is_leaving && km_boot_ms() > peer->gone_since_ms + DIAL_MS)
-        log_trouble(peer, "no connection: does it run, and is this its address?");
 
     unsigned pause_max = was_connected ? PAUSE_REFUSED_MAX_MS : PAUSE_MAX_MS;
     peer->pause_ms = peer->pause_ms == 0 ? PAUSE_MIN_MS : peer->pause_ms * 2;
     if (peer->pause_ms > pause_max)
         peer->pause_ms = pause_max;
-    if (was_connected)
-        peer->gone_since_ms = km_boot_ms();
+    if (!was_up)
+        peer->turn++;
 
     peer->state = DIALLING;
-    peer->has_tcp = false;
+    peer->dialer = NULL;
     km_channel_free(peer->channel);
     peer->channel = NULL;
     drop_queue(peer);
@@ -207,51 +193,11 @@ static void on_ended(uv_handle_t *tcp)
 /* Ends the connection, or the attempt at one; on_ended follows. */
 static void hang_up(struct peer *peer)
 {
-    if (peer->has_tcp && !uv_is_closing((uv_handle_t *)&peer->tcp))
-        uv_close((uv_handle_t *)&peer->tcp, on_ended);
+    if (peer->dialer)
+        km_dialer_close(peer->dialer);
 }
 
 /* --- sending; false: hang up */
-
-static bool pump(struct peer *peer);
-
-static void on_written(uv_write_t *write, int status)
-{
-    struct peer *peer = write->data;
-
-    free(write); /* the frame begins with it */
-    peer->n_sending--;
-    if (status != 0 || !pump(peer))
-        hang_up(peer);
-}
-
-static bool write_bytes(struct peer *peer, struct frame *f, size_t len)
-{
-    uv_buf_t buf = uv_buf_init((char *)f->data, (unsigned)len);
-
-    f->write.data = peer;
-    if (uv_write(&f->write, (uv_stream_t *)&peer->tcp, &buf, 1, on_written) != 0) {
-        free(f);
-        return false;
-    }
-
-    peer->n_sending++;
-    return true;
-}
-
-static bool send_frame(struct peer *peer, const uint8_t *frame, size_t len)
-{
-    const size_t head = KM_SP_LENGTH_LEN + KM_SP_ID_LEN;
-    struct frame *f = malloc(sizeof(*f) + head + len);
-
-    if (!f)
-        return false;
-
-    km_sp_put_length(f->data, KM_SP_ID_LEN + len);
-    km_sp_put_id(f->data + KM_SP_LENGTH_LEN, ++peer->request);
-    memcpy(f->data + head, frame, len);
-    return write_bytes(peer, f, head + len);
-}
 
 /* Sends the next piece of the queue if there is one and nothing is under way. */
 static bool pump(struct peer *peer)
@@ -261,7 +207,7 @@ static bool pump(struct peer *peer)
     size_t frame_len;
     size_t len = 0;
 
-    if ((peer->state != UP && peer->state != GREETING) || peer->n_sending > 0 ||
+    if ((peer->state != UP && peer->state != GREETING) || km_dialer_is_sending(peer->dialer) ||
         (!peer->wants_ping && !peer->head))
         return true;
 
@@ -274,7 +220,7 @@ static bool pump(struct peer *peer)
     peer->unheard += len;
     return km_channel_seal(peer->channel, plain, len, is_ping /* go on, please */, &frame,
                            &frame_len) == KM_OK &&
-           send_frame(peer, frame, frame_len);
+           km_dialer_send(peer->dialer, frame, frame_len);
 }
 
 /* The first thing on an authenticated connection: who speaks. */
@@ -333,12 +279,16 @@ static bool take_hello(struct peer *peer, const uint8_t *data, size_t len)
     return false;
 }
 
-static bool take_answer(struct peer *peer, const uint8_t *in, size_t in_len)
+static bool take_answer(void *arg, const uint8_t *in, size_t in_len)
 {
+    struct peer *peer = arg;
     const uint8_t *frame;
     size_t len;
     bool is_done = false;
     bool has_more;
+
+    if (peer->state == DIALLING)
+        return false;
 
     peer->asked_ms = 0;
     peer->unheard = 0;
@@ -364,111 +314,51 @@ static bool take_answer(struct peer *peer, const uint8_t *in, size_t in_len)
 
     peer->asked_ms = km_boot_ms();
     if (!is_done)
-        return send_frame(peer, frame, len);
+        return km_dialer_send(peer->dialer, frame, len);
 
     peer->state = GREETING;
     peer->up_since_ms = km_boot_ms();
     return say_hello(peer);
 }
 
-/* Takes what is whole out of the buffer. */
-static bool take_in(struct peer *peer)
-{
-    size_t at = 0;
-
-    if (!peer->is_greeted && peer->in_len >= KM_SP_GREETING_LEN) {
-        if (memcmp(peer->in, km_sp_greeting_rep, KM_SP_GREETING_LEN) != 0) {
-            log_trouble(peer, "something else than a keymoot server answers there");
-            return false;
-        }
-
-        peer->is_greeted = true;
-        at = KM_SP_GREETING_LEN;
-    }
-
-    while (peer->is_greeted && peer->in_len - at >= KM_SP_LENGTH_LEN &&
-           !uv_is_closing((uv_handle_t *)&peer->tcp)) {
-        uint64_t len = km_sp_get_length(peer->in + at);
-        if (len < KM_SP_ID_LEN || len > KM_SP_ID_LEN + KM_FRAME_MAX)
-            return false;
-        if (peer->in_len - at - KM_SP_LENGTH_LEN < len)
-            break;
-
-        at += KM_SP_LENGTH_LEN;
-        if (!take_answer(peer, peer->in + at + KM_SP_ID_LEN, (size_t)len - KM_SP_ID_LEN))
-            return false;
-        at += (size_t)len;
-    }
-
-    memmove(peer->in, peer->in + at, peer->in_len - at);
-    peer->in_len -= at;
-    return true;
-}
-
-static void on_room_wanted(uv_handle_t *tcp, size_t suggested, uv_buf_t *ret)
-{
-    struct peer *peer = tcp->data;
-    (void)suggested;
-    *ret =
-        uv_buf_init((char *)peer->in + peer->in_len, (unsigned)(sizeof(peer->in) - peer->in_len));
-}
-
-static void on_read(uv_stream_t *tcp, ssize_t n, const uv_buf_t *buf)
-{
-    struct peer *peer = tcp->data;
-
-    (void)buf;
-    if (n > 0)
-        peer->in_len += (size_t)n;
-    if (n < 0 || (n > 0 && !take_in(peer)))
-        hang_up(peer);
-}
-
 /* --- connecting */
 
-static bool greet(struct peer *peer)
+static bool on_connected(void *arg)
 {
+    struct peer *peer = arg;
     const uint8_t *frame;
     size_t len;
     bool is_done;
-    struct frame *f = malloc(sizeof(*f) + KM_SP_GREETING_LEN);
 
-    if (!f)
-        return false;
+    peer->state = HANDSHAKING;
+    peer->asked_ms = km_boot_ms();
+    peer->unheard = 0;
+    peer->wants_ping = false;
 
-    memcpy(f->data, km_sp_greeting_req, KM_SP_GREETING_LEN);
-    return write_bytes(peer, f, KM_SP_GREETING_LEN) &&
-           km_channel_new(peer->owner->client_tls, peer->name, NULL, &peer->channel) == KM_OK &&
+    return km_channel_new(peer->owner->client_tls, peer->name, NULL, &peer->channel) == KM_OK &&
            km_channel_handshake(peer->channel, NULL, 0, &frame, &len, &is_done) == KM_OK &&
-           send_frame(peer, frame, len) &&
-           uv_read_start((uv_stream_t *)&peer->tcp, on_room_wanted, on_read) == 0;
+           km_dialer_send(peer->dialer, frame, len);
 }
 
-static void on_connected(uv_connect_t *connect, int status)
+static bool on_sent(void *arg)
 {
-    struct peer *peer = connect->data;
-
-    if (status == 0) {
-        peer->state = HANDSHAKING;
-        peer->asked_ms = km_boot_ms();
-        peer->unheard = 0;
-        peer->wants_ping = peer->is_greeted = false;
-        peer->in_len = 0;
-    }
-
-    if (status != 0 || !greet(peer))
-        hang_up(peer);
+    return pump(arg);
 }
 
 static void connect_to(struct peer *peer, const struct sockaddr *address)
 {
-    (void)uv_tcp_init(peer->owner->loop, &peer->tcp); /* opens nothing yet */
-    (void)uv_tcp_nodelay(&peer->tcp, 1);
-    peer->tcp.data = peer->connect.data = peer;
-    peer->has_tcp = true;
+    static const struct km_dialer_events events = {on_connected, take_answer, on_sent, on_ended};
+    struct km_error error = {0};
+
+    if (km_dialer_open(peer->owner->loop, address, KM_FRAME_MAX, &events, peer, &peer->dialer,
+                       &error) != KM_OK) {
+        (void)uv_timer_start(&peer->pause, dial, PAUSE_REFUSED_MAX_MS, 0);
+        log_trouble(peer, error.reason);
+        return;
+    }
+
+    peer->dialled_ms = km_boot_ms();
     peer->refs++;
-    if (uv_tcp_connect(&peer->connect, &peer->tcp, address, on_connected) != 0)
-        hang_up(peer);
 }
 
 static void not_found_this_time(struct peer *peer)
@@ -488,10 +378,13 @@ static void on_looked_up(uv_getaddrinfo_t *request, int status, struct addrinfo 
     free(lookup);
     if (peer) {
         peer->lookup = NULL;
-        for (unsigned i = 0; i < peer->turn && a && a->ai_next; i++)
+        for (unsigned i = 0; i < peer->turn && a; i++)
             a = a->ai_next;
+        if (!a) {
+            peer->turn = 0;
+            a = found;
+        }
 
-        peer->turn = a && a->ai_next ? peer->turn + 1 : 0;
         if (a)
             connect_to(peer, a->ai_addr);
         else
@@ -560,7 +453,6 @@ static struct peer *peer_new(struct peers *p, const struct km_link_member *m)
     peer->owner = p;
     peer->id = m->id;
     peer->tail = &peer->head;
-    peer->gone_since_ms = km_boot_ms();
     snprintf(peer->name, sizeof(peer->name), "%s", m->name);
     snprintf(peer->address, sizeof(peer->address), "%s", m->address);
     (void)uv_timer_init(p->loop, &peer->pause);
@@ -619,10 +511,14 @@ void km_outbound_reconnect(struct peers *p)
 static void tick(struct peer *peer, int64_t now)
 {
     if (peer->state == DIALLING) {
-        if (now > peer->dialled_ms + DIAL_MS)
+        int64_t elapsed_ms = now - peer->dialled_ms;
+
+        if (elapsed_ms > CONNECT_MS)
             hang_up(peer);
-        if (now > peer->dialled_ms + DIAL_MS && peer->lookup)
+        if (elapsed_ms > REPORT_MS && peer->lookup)
             log_trouble(peer, not_found);
+        else if (elapsed_ms > REPORT_MS && peer->dialer)
+            log_trouble(peer, "cannot connect; check that keymootd is running at this address");
         return;
     }
 

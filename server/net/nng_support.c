@@ -1,0 +1,170 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Helpers and workarounds for libnng. Both workarounds need a descriptor that nng does not expose,
+ * and find it by its addresses in /proc/self/fd. No state; any thread.
+ */
+#include "server/net/nng_support.h"
+
+#include "server/util/thread.h"
+
+#include <dirent.h>
+#include <fcntl.h>
+#include <netdb.h>
+#include <netinet/in.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+int km_nng_init(void)
+{
+    sigset_t old;
+    nng_aio *aio;
+
+    /* nng has no initialization function. Its first allocation starts its threads, which inherit
+     * the signal mask. */
+    km_thread_block_signals(&old);
+    int rv = nng_aio_alloc(&aio, NULL, NULL);
+    km_thread_restore_signals(&old);
+
+    if (rv == 0)
+        nng_aio_free(aio);
+    return rv;
+}
+
+bool km_nng_url(const struct sockaddr *address, char ret[KM_NNG_URL_MAX])
+{
+    bool is_v6 = address->sa_family == AF_INET6;
+    socklen_t len = is_v6 ? sizeof(struct sockaddr_in6) : sizeof(struct sockaddr_in);
+    char host[64];
+    char port[8];
+
+    if (getnameinfo(address, len, host, sizeof(host), port, sizeof(port),
+                    NI_NUMERICHOST | NI_NUMERICSERV) != 0)
+        return false;
+
+    snprintf(ret, KM_NNG_URL_MAX, is_v6 ? "tcp://[%s]:%s" : "tcp://%s:%s", host, port);
+    return true;
+}
+
+void km_nng_to_sockaddr(const nng_sockaddr *address, struct sockaddr_storage *ret)
+{
+    memset(ret, 0, sizeof(*ret));
+
+    if (address->s_family == NNG_AF_INET) {
+        struct sockaddr_in *v4 = (struct sockaddr_in *)ret;
+
+        v4->sin_family = AF_INET;
+        v4->sin_port = address->s_in.sa_port;
+        v4->sin_addr.s_addr = address->s_in.sa_addr;
+    } else if (address->s_family == NNG_AF_INET6) {
+        struct sockaddr_in6 *v6 = (struct sockaddr_in6 *)ret;
+
+        v6->sin6_family = AF_INET6;
+        v6->sin6_port = address->s_in6.sa_port;
+        v6->sin6_scope_id = address->s_in6.sa_scope;
+        memcpy(&v6->sin6_addr, address->s_in6.sa_addr, sizeof(v6->sin6_addr));
+    }
+}
+
+/* --- finding nng's descriptors */
+
+static bool is_same_address(const struct sockaddr_storage *actual, const nng_sockaddr *expected)
+{
+    struct sockaddr_storage converted;
+
+    km_nng_to_sockaddr(expected, &converted);
+    return memcmp(actual, &converted, sizeof(converted)) == 0;
+}
+
+/* A NULL `remote` matches a listening socket. */
+static bool has_addresses(int fd, const nng_sockaddr *local, const nng_sockaddr *remote)
+{
+    struct sockaddr_storage address = {0};
+    socklen_t len = sizeof(address);
+    int is_listening = 0;
+
+    if (getsockname(fd, (struct sockaddr *)&address, &len) != 0 ||
+        !is_same_address(&address, local))
+        return false;
+
+    if (remote)
+        return getpeername(fd, (struct sockaddr *)&address, &len) == 0 &&
+               is_same_address(&address, remote);
+
+    len = sizeof(is_listening);
+    return getsockopt(fd, SOL_SOCKET, SO_ACCEPTCONN, &is_listening, &len) == 0 && is_listening;
+}
+
+/* Returns a duplicate of the socket with these addresses, or -1. */
+static int duplicate_socket(const nng_sockaddr *local, const nng_sockaddr *remote)
+{
+    DIR *directory = opendir("/proc/self/fd");
+    int copy = -1;
+
+    if (!directory)
+        return -1;
+
+    for (struct dirent *entry = readdir(directory); entry; entry = readdir(directory)) {
+        int fd = atoi(entry->d_name);
+
+        if (has_addresses(fd, local, remote)) {
+            copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
+            break;
+        }
+    }
+
+    closedir(directory);
+
+    /* nng may have closed the socket in between, and its number may have been reused. */
+    if (copy >= 0 && !has_addresses(copy, local, remote)) {
+        close(copy);
+        return -1;
+    }
+
+    return copy;
+}
+
+/* --- workarounds */
+
+void km_nng_raise_backlog(nng_stream_listener *listener)
+{
+    nng_sockaddr local = {0};
+
+    if (nng_stream_listener_get_addr(listener, NNG_OPT_LOCADDR, &local) != 0)
+        return;
+
+    int fd = duplicate_socket(&local, NULL);
+    if (fd < 0)
+        return;
+
+    (void)listen(fd, SOMAXCONN);
+    close(fd);
+}
+
+/* Before nng 1.6, closing a pipe while a message is arriving can leave its receive operation
+ * pending forever (nng pull request 1636). nng's only reaper thread waits for that operation, so
+ * no connection that ends later releases its descriptor. Shutting the socket down for reading makes
+ * the operation fail, after which nng closes the pipe safely. */
+bool km_nng_prepare_close(nng_pipe pipe)
+{
+    nng_sockaddr local = {0};
+    nng_sockaddr remote = {0};
+    unsigned minor;
+
+    if (sscanf(nng_version(), "1.%u", &minor) != 1 || minor >= 6)
+        return false;
+
+    /* These fail if the connection is already broken, which nng notices by itself. */
+    if (nng_pipe_get_addr(pipe, NNG_OPT_LOCADDR, &local) != 0 ||
+        nng_pipe_get_addr(pipe, NNG_OPT_REMADDR, &remote) != 0)
+        return true;
+
+    int fd = duplicate_socket(&local, &remote);
+    if (fd >= 0) {
+        (void)shutdown(fd, SHUT_RD);
+        close(fd);
+    }
+
+    return true;
+}

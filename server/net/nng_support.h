@@ -1,0 +1,36 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Initialization of libnng, address conversion, and the workarounds for its defects.
+ *
+ * nng aborts if it is used after fork(). keymootd starts its HSM process with posix_spawn(), which
+ * is safe.
+ */
+#ifndef KM_NET_NNG_SUPPORT_H
+#define KM_NET_NNG_SUPPORT_H
+
+#include <nng/nng.h>
+#include <stdbool.h>
+#include <sys/socket.h>
+
+#define KM_NNG_URL_MAX 96 /* bytes, including the NUL */
+
+/* Starts nng's threads with all signals blocked. Call it before any nng function; further calls
+ * have no effect. Returns 0 or an nng error number. */
+int km_nng_init(void);
+
+/* Formats an IPv4 or IPv6 address as a tcp:// URL. Returns false for other address families. */
+bool km_nng_url(const struct sockaddr *address, char ret[KM_NNG_URL_MAX]);
+
+/* Converts an IPv4 or IPv6 address. Any other address becomes AF_UNSPEC. */
+void km_nng_to_sockaddr(const nng_sockaddr *address, struct sockaddr_storage *ret);
+
+/* Raises the accept backlog of a listening TCP listener from nng's fixed 128 to SOMAXCONN, so that
+ * the kernel does not drop connections when many clients connect at once. Best effort. */
+void km_nng_raise_backlog(nng_stream_listener *listener);
+
+/* Call this before closing a socket that has the TCP pipe `pipe`. If it returns true, nng is about
+ * to remove the pipe, and the caller should wait for NNG_PIPE_EV_REM_POST before nng_close(). Takes
+ * time in proportion to the number of open descriptors. */
+bool km_nng_prepare_close(nng_pipe pipe);
+
+#endif
