@@ -19,7 +19,11 @@ AS_IF([test -z "$PROTOC_C"], [AC_MSG_ERROR([protoc-c not found: install protobuf
 dnl What each part stands on. The servers link shared libraries; the module carries its own (design D3).
 PKG_CHECK_MODULES([CRYPTO], [libcrypto >= 3.0 libssl >= 3.0])
 PKG_CHECK_MODULES([PROTOBUFC], [libprotobuf-c >= 1.4])
-PKG_CHECK_MODULES([RAFT], [raft >= 0.22.1])
+PKG_CHECK_MODULES([RAFT], [raft = 0.22.1], [],
+    [AC_MSG_ERROR([libraft 0.22.1 is required: $RAFT_PKG_ERRORS
+keymoot uses private fields of libraft and works around its bugs, so an untested version could
+corrupt the replicated log. Install libraft-dev from Debian 13 or Debian 12 backports. To support
+another version, see server/raft/libraft_internals.h.])])
 PKG_CHECK_MODULES([UV], [libuv >= 1.44])
 dnl nng ships no pkg-config file.
 AC_CHECK_HEADER([nng/nng.h], [], [AC_MSG_ERROR([nng/nng.h not found: install libnng-dev])])

@@ -43,6 +43,8 @@ server_raft_sources = \
 	server/raft/io_snapshot.c \
 	server/raft/lease.c \
 	server/raft/lease.h \
+	server/raft/libraft_internals.c \
+	server/raft/libraft_internals.h \
 	server/raft/link.h \
 	server/raft/mutant.h \
 	server/raft/peer.c \

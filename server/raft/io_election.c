@@ -28,11 +28,11 @@ void km_io_renew_sole_term(struct km_io *io)
     struct raft *raft = km_io_core(io);
     struct raft_message m = {.type = RAFT_REQUEST_VOTE, .server_id = io->id, .server_address = ""};
 
-    if (raft->state != RAFT_FOLLOWER || raft->current_term == io->sole_term ||
-        !km_io_is_sole_voter(io, &raft->configuration) || KM_MUTANT(KM_MUTANT_BUG_M))
+    if (raft_state(raft) != RAFT_FOLLOWER || raft_current_term(raft) == io->sole_term ||
+        !km_io_is_sole_voter(io, km_raft_configuration(raft)) || KM_MUTANT(KM_MUTANT_BUG_M))
         return;
 
-    io->sole_term = raft->current_term + 1;
+    io->sole_term = raft_current_term(raft) + 1;
     m.request_vote = (struct raft_request_vote){
         .version = 2, .term = io->sole_term, .candidate_id = io->id, .disrupt_leader = true};
     io->recv(&io->raft_io, &m); /* the refusal goes to this server itself: send drops it */
@@ -45,11 +45,10 @@ void km_io_renew_sole_term(struct km_io *io)
 void km_io_forget_silent_leader(struct km_io *io)
 {
     struct raft *raft = km_io_core(io);
-    raft_time silence = KM_MUTANT(KM_MUTANT_EARLY_VOTE) ? 0 : raft->election_timeout;
+    raft_time silence = KM_MUTANT(KM_MUTANT_EARLY_VOTE) ? 0 : km_raft_election_timeout_ms(raft);
 
-    if (raft->state == RAFT_FOLLOWER &&
-        io->raft_io.time(&io->raft_io) >= raft->election_timer_start + silence)
-        raft->follower_state.current_leader.id = 0;
+    if (io->raft_io.time(&io->raft_io) >= km_raft_election_timer_start_ms(raft) + silence)
+        km_raft_forget_leader(raft);
 }
 
 /* Who may campaign first goes by rank among the voters, not by lot: at random the first of two
@@ -59,19 +58,32 @@ void km_io_forget_silent_leader(struct km_io *io)
 void km_io_stagger_elections(struct km_io *io)
 {
     struct raft *raft = km_io_core(io);
+    const struct raft_configuration *configuration = km_raft_configuration(raft);
+    unsigned timeout_ms = km_raft_election_timeout_ms(raft);
     unsigned rank = 0;
 
-    for (unsigned i = 0; i < raft->configuration.n; i++)
-        rank += raft->configuration.servers[i].role == RAFT_VOTER &&
-                raft->configuration.servers[i].id < io->id;
+    for (unsigned i = 0; i < configuration->n; i++)
+        rank +=
+            configuration->servers[i].role == RAFT_VOTER && configuration->servers[i].id < io->id;
     if (rank > ELECTION_SLOTS)
         rank = ELECTION_SLOTS;
-    if (raft->state == RAFT_FOLLOWER)
-        raft->follower_state.randomized_election_timeout =
-            raft->election_timeout + rank * raft->election_timeout / ELECTION_SLOTS;
-    if (raft->state == RAFT_CANDIDATE && raft->candidate_state.in_pre_vote)
-        raft->candidate_state.randomized_election_timeout =
-            (1 + rank) * raft->election_timeout / ELECTION_SLOTS;
+
+    if (raft_state(raft) == RAFT_FOLLOWER)
+        km_raft_set_randomized_timeout(raft, timeout_ms + rank * timeout_ms / ELECTION_SLOTS);
+    else if (km_raft_is_in_pre_vote(raft))
+        km_raft_set_randomized_timeout(raft, (1 + rank) * timeout_ms / ELECTION_SLOTS);
+}
+
+/* Returns true if this server's log is more recent than the other candidate's. The lower id wins
+ * between equal logs. */
+static bool wins_tie(const struct km_io *io, const struct raft_request_vote *other)
+{
+    if (io->stored_term != other->last_log_term)
+        return io->stored_term > other->last_log_term;
+    if (io->stored != other->last_log_index)
+        return io->stored > other->last_log_index;
+
+    return io->id < other->candidate_id;
 }
 
 /* Two candidates of one term have voted for themselves, and would wait for the lots that they drew.
@@ -79,13 +91,10 @@ void km_io_stagger_elections(struct km_io *io)
 void km_io_break_tie(struct km_io *io, const struct raft_request_vote *other)
 {
     struct raft *raft = km_io_core(io);
-    bool is_first = io->stored_term != other->last_log_term ? io->stored_term > other->last_log_term
-                    : io->stored != other->last_log_index   ? io->stored > other->last_log_index
-                                                            : io->id < other->candidate_id;
 
-    if (raft->state == RAFT_CANDIDATE && !raft->candidate_state.in_pre_vote && !other->pre_vote &&
-        other->term == raft->current_term && is_first)
-        raft->candidate_state.randomized_election_timeout = raft->election_timeout / ELECTION_SLOTS;
+    if (raft_state(raft) == RAFT_CANDIDATE && !km_raft_is_in_pre_vote(raft) && !other->pre_vote &&
+        other->term == raft_current_term(raft) && wins_tie(io, other))
+        km_raft_set_randomized_timeout(raft, km_raft_election_timeout_ms(raft) / ELECTION_SLOTS);
 }
 
 /* libraft has no call for it: it is what a reply from a later term does. */
@@ -95,10 +104,10 @@ void km_io_step_down(struct km_io *io)
     struct raft_message m = {
         .type = RAFT_APPEND_ENTRIES_RESULT, .server_id = io->id, .server_address = ""};
 
-    if (raft->state != RAFT_LEADER || io->is_closing)
+    if (raft_state(raft) != RAFT_LEADER || io->is_closing)
         return;
 
     m.append_entries_result =
-        (struct raft_append_entries_result){.version = 1, .term = raft->current_term + 1};
+        (struct raft_append_entries_result){.version = 1, .term = raft_current_term(raft) + 1};
     io->recv(&io->raft_io, &m);
 }

@@ -85,11 +85,11 @@ out:
  * message is taken to begin behind it. */
 static void skip_compacted(struct km_io *io, struct raft_append_entries *args)
 {
-    const struct raft_trail *trail = &km_io_core(io)->trail;
-    raft_index covered = trail->snapshot.index;
+    struct raft *raft = km_io_core(io);
+    raft_index covered = km_raft_snapshot_index(raft);
     unsigned n;
 
-    if (args->prev_log_index >= covered || args->prev_log_index > trail->offset ||
+    if (args->prev_log_index >= covered || args->prev_log_index > km_raft_compacted_index(raft) ||
         KM_MUTANT(KM_MUTANT_BUG_N))
         return;
 
@@ -97,7 +97,7 @@ static void skip_compacted(struct km_io *io, struct raft_append_entries *args)
             ? (unsigned)(covered - args->prev_log_index)
             : args->n_entries;
     args->prev_log_index = covered;
-    args->prev_log_term = trail->snapshot.term;
+    args->prev_log_term = km_raft_snapshot_term(raft);
     args->n_entries -= n;
     if (args->n_entries > 0) {
         memmove(args->entries, args->entries + n,
@@ -111,7 +111,7 @@ static void skip_compacted(struct km_io *io, struct raft_append_entries *args)
 
 static void cap_leader_commit(struct km_io *io, struct raft_append_entries *args)
 {
-    raft_index commit = km_io_core(io)->commit_index;
+    raft_index commit = raft_commit_index(km_io_core(io));
 
     if (args->prev_log_index + args->n_entries < commit && args->leader_commit > commit &&
         !KM_MUTANT(KM_MUTANT_BUG_O))
@@ -142,7 +142,7 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
 
     if (!io->recv || io->is_closing) /* not started yet (boot wait): lost, as on a network */
         return KM_OK;
-    if (!km_codec_is_term_sane(data, len, km_io_core(io)->current_term))
+    if (!km_codec_is_term_sane(data, len, raft_current_term(km_io_core(io))))
         return KM_ERR_PROTO;
 
     err = km_codec_decode(data, len, &m);
@@ -163,7 +163,7 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
     case RAFT_INSTALL_SNAPSHOT:
         /* libraft would leak it while another one is installed; its sender does not send it again
          * for a long time */
-        if (km_io_core(io)->snapshot.installing ||
+        if (km_raft_is_installing_snapshot(km_io_core(io)) ||
             (io->n_local_puts > 0 && !KM_MUTANT(KM_MUTANT_BUG_C))) {
             if (io->has_deferred)
                 km_codec_free(&io->deferred);
@@ -206,7 +206,7 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
 
 void km_io_deliver_deferred(struct km_io *io)
 {
-    if (!io->has_deferred || km_io_core(io)->snapshot.installing)
+    if (!io->has_deferred || km_raft_is_installing_snapshot(km_io_core(io)))
         return;
 
     io->has_deferred = false;

@@ -53,6 +53,7 @@
 
 #include "server/raft/codec.h"
 #include "server/raft/io.h"
+#include "server/raft/libraft_internals.h"
 #include "server/raft/mutant.h"
 #include "server/raft/peer.h"
 #include "server/raft/transfer.h"
@@ -105,7 +106,7 @@ static inline struct km_io *km_io_self(struct raft_io *raft_io)
 /* libraft's own state. */
 static inline struct raft *km_io_core(struct km_io *io)
 {
-    return io->raft_io.data;
+    return km_raft_of_io(&io->raft_io);
 }
 /* `memory` for a few words; ends the process if it is NULL, since a server without it cannot keep
  * its promises to libraft. */

@@ -86,10 +86,10 @@ int km_io_snapshot_get(struct raft_io *raft_io, struct raft_io_snapshot_get *req
     return 0;
 }
 
-static bool is_member(const struct raft *raft, raft_id id)
+static bool is_member(struct raft *raft, raft_id id)
 {
-    for (unsigned i = 0; i < raft->configuration.n; i++)
-        if (raft->configuration.servers[i].id == id)
+    for (unsigned i = 0; i < km_raft_configuration(raft)->n; i++)
+        if (km_raft_configuration(raft)->servers[i].id == id)
             return true;
     return false;
 }
@@ -106,11 +106,11 @@ static bool is_wanted(struct km_io *io)
 /* Gives libraft its memory back once no piece is needed any more, and ends what nobody needs. */
 static void update_sender(struct km_io *io)
 {
-    const struct raft *raft = km_io_core(io);
+    struct raft *raft = km_io_core(io);
     struct raft_io_send *req = io->sending_req;
 
-    if (io->is_closing || raft->state != RAFT_LEADER || raft->current_term != io->sending_term ||
-        !is_wanted(io))
+    if (io->is_closing || raft_state(raft) != RAFT_LEADER ||
+        raft_current_term(raft) != io->sending_term || !is_wanted(io))
         km_snapshot_sender_reset(&io->sender);
     if (!req || io->sender.stage == KM_SENDING_CHUNKS)
         return;
@@ -129,7 +129,7 @@ bool km_io_send_snapshot(struct km_io *io, struct raft_io_send *req, struct raft
 
     /* Others would wait for it: a server that is gone, and one that would refuse it from an earlier
      * leadership. */
-    if (message->install_snapshot.term != km_io_core(io)->current_term ||
+    if (message->install_snapshot.term != raft_current_term(km_io_core(io)) ||
         (!io->events->is_reachable(io->arg, message->server_id) &&
          !KM_MUTANT(KM_MUTANT_WAIT_FOR_LOST_RECEIVER)))
         return false;
@@ -148,7 +148,7 @@ bool km_io_send_snapshot(struct km_io *io, struct raft_io_send *req, struct raft
         return false;
     }
 
-    io->sending_term = km_io_core(io)->current_term;
+    io->sending_term = raft_current_term(km_io_core(io));
     io->sending_index = message->install_snapshot.last_index;
     io->sending_req = req;
     return true;
@@ -158,15 +158,15 @@ bool km_io_send_snapshot(struct km_io *io, struct raft_io_send *req, struct raft
  * snapshot anew instead of sending it a heartbeat: then there is nothing that it could answer. */
 static void send_heartbeats(struct km_io *io)
 {
-    const struct raft *raft = km_io_core(io);
+    struct raft *raft = km_io_core(io);
     struct raft_message m = {.type = RAFT_APPEND_ENTRIES,
-                             .append_entries = {.term = raft->current_term,
-                                                .prev_log_index = raft->trail.snapshot.index,
-                                                .prev_log_term = raft->trail.snapshot.term,
-                                                .leader_commit = raft->commit_index}};
+                             .append_entries = {.term = raft_current_term(raft),
+                                                .prev_log_index = km_raft_snapshot_index(raft),
+                                                .prev_log_term = km_raft_snapshot_term(raft),
+                                                .leader_commit = raft_commit_index(raft)}};
 
-    for (unsigned i = 0; i < raft->configuration.n; i++) {
-        m.server_id = raft->configuration.servers[i].id;
+    for (unsigned i = 0; i < km_raft_configuration(raft)->n; i++) {
+        m.server_id = km_raft_configuration(raft)->servers[i].id;
         if (m.server_id != io->id)
             km_io_send_part(io, &m, 0, 0, 0);
     }
@@ -174,7 +174,7 @@ static void send_heartbeats(struct km_io *io)
 
 void km_io_snapshot_tick(struct km_io *io)
 {
-    bool is_leader = km_io_core(io)->state == RAFT_LEADER;
+    bool is_leader = raft_state(km_io_core(io)) == RAFT_LEADER;
 
     km_snapshot_sender_tick(&io->sender, io->platform->boottime_us(io->platform));
     update_sender(io);

@@ -25,8 +25,6 @@
 #define LOG_BYTES_TARGET \
     (32u << 20)          /* of commands between snapshots, and of those kept behind one */
 #define HEARD_US 1000000 /* in which a server that gets a snapshot is heard */
-#define TRANSFER_TYPE \
-    (RAFT_CHANGE + 1) /* libraft's membership.h; the only one that raft.h does not name */
 
 uint64_t km_replica_now_us(const struct km_replica *replica)
 {
@@ -56,7 +54,7 @@ uint64_t km_replica_leader(struct km_replica *replica)
     const char *address = NULL;
 
     if (replica->is_started)
-        raft_leader(&replica->raft, &id, &address);
+        raft_leader(replica->raft, &id, &address);
     return id;
 }
 
@@ -89,7 +87,7 @@ static void stop_at_entry(struct km_replica *replica, const struct raft_buffer *
                  "otherwise stop all servers and run `keymoot recover` on one to skip the entry";
 
     snprintf(reason, sizeof(reason), "entry %llu of the log cannot be applied: %s%s",
-             replica->raft.last_applied + 1, cause, remedy);
+             raft_last_applied(replica->raft) + 1, cause, remedy);
     km_replica_fatal(replica, reason);
 }
 
@@ -101,8 +99,8 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buf, void *
 
     *result = NULL;
     if (applied)
-        err = km_store_apply(replica->store, replica->raft.last_applied + 1, buf->base, buf->len,
-                             &applied->result);
+        err = km_store_apply(replica->store, raft_last_applied(replica->raft) + 1, buf->base,
+                             buf->len, &applied->result);
     if (err != KM_OK) {
         free(applied);
         stop_at_entry(replica, buf, err);
@@ -130,7 +128,7 @@ static void adjust_trailing(struct km_replica *replica)
             entries = fitting;
     }
 
-    raft_set_snapshot_trailing(&replica->raft,
+    raft_set_snapshot_trailing(replica->raft,
                                (unsigned)km_erasure_begin_snapshot(replica, entries));
 }
 
@@ -146,7 +144,7 @@ static void adjust_snapshot_threshold(struct km_replica *replica)
     if (replica->log_bytes > LOG_BYTES_TARGET + km_store_bytes(replica->store) ||
         km_erasure_needs_snapshot(replica))
         entries = 1;
-    raft_set_snapshot_threshold(&replica->raft, (unsigned)entries);
+    raft_set_snapshot_threshold(replica->raft, (unsigned)entries);
 }
 
 /* The disk copies the parts on its own thread; meanwhile the store keeps them alive. */
@@ -164,8 +162,9 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
     /* Entries were applied in one go, a membership entry among them, and libraft has not taken note
      * of that one yet: it would store the configuration before it, and lose the change when it
      * starts from this snapshot. It asks again at the next event. */
-    if (replica->raft.configuration_uncommitted_index != 0 &&
-        replica->raft.configuration_uncommitted_index <= replica->raft.last_applied &&
+    if (km_raft_uncommitted_configuration_index(replica->raft) != 0 &&
+        km_raft_uncommitted_configuration_index(replica->raft) <=
+            raft_last_applied(replica->raft) &&
         !KM_MUTANT(KM_MUTANT_BUG_L))
         return RAFT_BUSY;
 
@@ -222,34 +221,7 @@ static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buf)
 
 static void drain_completed(struct km_replica *replica)
 {
-    void **header = replica->raft.legacy.requests;
-
-    while (header[0] != (void *)header) {
-        void **link = header[0];
-        void **next = link[0];
-        void **prev = link[1];
-        struct raft_apply *req =
-            (struct raft_apply *)((char *)link - offsetof(struct raft_apply, queue));
-
-        prev[0] = next;
-        next[1] = prev;
-        switch (req->type) {
-        case RAFT_COMMAND:
-            req->cb(req, req->status, req->result);
-            break;
-        case RAFT_BARRIER:
-            ((struct raft_barrier *)req)->cb((struct raft_barrier *)req, req->status);
-            break;
-        case RAFT_CHANGE:
-            ((struct raft_change *)req)->cb((struct raft_change *)req, req->status);
-            break;
-        case TRANSFER_TYPE:
-            ((struct raft_transfer *)req)->cb((struct raft_transfer *)req);
-            break;
-        default:
-            assert(!"a request of a type that libraft 0.22.1 does not have");
-        }
-    }
+    km_raft_run_completions(replica->raft);
 
     while (replica->applied_results) {
         struct km_applied_result *applied = replica->applied_results;
@@ -266,8 +238,8 @@ static void on_barrier(struct raft_barrier *req, int status)
     struct km_replica *replica = req->data;
 
     replica->is_barrier_pending = false;
-    if (status != 0 || replica->raft.state != RAFT_LEADER ||
-        replica->raft.current_term != replica->barrier_term)
+    if (status != 0 || raft_state(replica->raft) != RAFT_LEADER ||
+        raft_current_term(replica->raft) != replica->barrier_term)
         return;
 
     km_replica_sync_lease(replica);
@@ -280,13 +252,13 @@ static void on_barrier(struct raft_barrier *req, int status)
  * store, too, but a log that it will apply. */
 static bool is_new_cluster(struct km_replica *replica)
 {
-    return km_store_index(replica->store) == 0 && raft_last_index(&replica->raft) <= 1;
+    return km_store_index(replica->store) == 0 && raft_last_index(replica->raft) <= 1;
 }
 
 static void start_barrier(struct km_replica *replica)
 {
     if (replica->seen_state != RAFT_LEADER || replica->is_barrier_pending ||
-        atomic_load(&replica->is_leader) || replica->raft.leader_state.transferee != 0)
+        atomic_load(&replica->is_leader) || raft_transferee(replica->raft) != 0)
         return;
     if (is_new_cluster(replica))
         km_proposals_set_initial_level(replica);
@@ -294,49 +266,49 @@ static void start_barrier(struct km_replica *replica)
         km_proposals_begin_history(replica, NULL);
 
     replica->barrier.data = replica;
-    replica->barrier_term = replica->raft.current_term;
+    replica->barrier_term = raft_current_term(replica->raft);
 
     /* else at the next tick */
-    replica->is_barrier_pending = raft_barrier(&replica->raft, &replica->barrier, on_barrier) == 0;
+    replica->is_barrier_pending = raft_barrier(replica->raft, &replica->barrier, on_barrier) == 0;
 }
 
 void km_replica_sync_lease(struct km_replica *replica)
 {
-    bool is_leader = replica->raft.state == RAFT_LEADER;
+    bool is_leader = raft_state(replica->raft) == RAFT_LEADER;
 
     if (replica->lease.is_leader && !is_leader)
         atomic_store(&replica->is_leader, false);
-    km_lease_set_term(&replica->lease, replica->raft.current_term, is_leader,
+    km_lease_set_term(&replica->lease, raft_current_term(replica->raft), is_leader,
                       km_replica_now_us(replica));
 }
 
 /* A change of state, term, leader or configuration since the last look. */
 static void observe_raft(struct km_replica *replica)
 {
-    struct raft *raft = &replica->raft;
+    struct raft *raft = replica->raft;
     uint64_t leader = km_replica_leader(replica);
 
-    if (raft->state != replica->seen_state || raft->current_term != replica->seen_term ||
+    if (raft_state(raft) != replica->seen_state || raft_current_term(raft) != replica->seen_term ||
         leader != replica->seen_leader) {
-        if (raft->state != RAFT_LEADER || raft->current_term != replica->seen_term)
+        if (raft_state(raft) != RAFT_LEADER || raft_current_term(raft) != replica->seen_term)
             atomic_store(&replica->is_leader, false);
         km_replica_sync_lease(replica);
         if (leader != replica->seen_leader && leader != 0 && leader != replica->conf.id)
             km_log(KM_LOG_INFO, "raft: following server %llu in term %llu",
-                   (unsigned long long)leader, raft->current_term);
+                   (unsigned long long)leader, raft_current_term(raft));
 
-        replica->seen_state = raft->state;
-        replica->seen_term = raft->current_term;
+        replica->seen_state = raft_state(raft);
+        replica->seen_term = raft_current_term(raft);
         replica->seen_leader = leader;
     }
 
-    if (raft->configuration_committed_index != replica->seen_committed ||
-        raft->configuration_uncommitted_index != replica->seen_uncommitted) {
-        replica->seen_committed = raft->configuration_committed_index;
-        replica->seen_uncommitted = raft->configuration_uncommitted_index;
+    if (km_raft_committed_configuration_index(raft) != replica->seen_committed ||
+        km_raft_uncommitted_configuration_index(raft) != replica->seen_uncommitted) {
+        replica->seen_committed = km_raft_committed_configuration_index(raft);
+        replica->seen_uncommitted = km_raft_uncommitted_configuration_index(raft);
         km_replica_link_members(replica);
         km_replica_publish(replica);
-        atomic_store(&replica->members_index, raft->configuration_committed_index);
+        atomic_store(&replica->members_index, km_raft_committed_configuration_index(raft));
     }
 }
 
@@ -374,9 +346,9 @@ void km_replica_advance(struct km_replica *replica)
     drain_completed(replica);
     observe_raft(replica);
     km_keys_refresh(replica);
-    if (replica->raft.last_applied != atomic_load(&replica->applied)) {
-        atomic_store(&replica->applied, replica->raft.last_applied);
-        km_lease_on_applied(&replica->lease, replica->raft.last_applied);
+    if (raft_last_applied(replica->raft) != atomic_load(&replica->applied)) {
+        atomic_store(&replica->applied, raft_last_applied(replica->raft));
+        km_lease_on_applied(&replica->lease, raft_last_applied(replica->raft));
     }
 
     take_inbox(replica);
@@ -436,7 +408,7 @@ static const struct km_io_events io_events = {.send = io_send,
 
 static enum km_err start_raft(struct km_replica *replica, struct km_error *error)
 {
-    struct raft *raft = &replica->raft;
+    struct raft *raft = replica->raft;
     int rv = raft_start(raft);
 
     if (rv != 0) {
@@ -446,7 +418,7 @@ static enum km_err start_raft(struct km_replica *replica, struct km_error *error
 
     replica->is_started = true;
     replica->seen_state = RAFT_FOLLOWER;
-    atomic_store(&replica->applied, raft->last_applied);
+    atomic_store(&replica->applied, raft_last_applied(raft));
     km_replica_link_members(replica);
     km_replica_advance(replica);
     km_replica_publish(replica);
@@ -508,6 +480,7 @@ static void free_replica(struct km_replica *replica)
 {
     km_io_free(replica->io);
     pthread_mutex_destroy(&replica->lock);
+    free(replica->raft);
     free(replica->self_address);
     free(replica->joining_peers);
     kml__cluster_state__free_unpacked(replica->keys.cluster, NULL);
@@ -544,10 +517,11 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
     replica->conf.snapshot_threshold =
         conf->snapshot_threshold != 0 ? conf->snapshot_threshold : 8192;
     replica->conf.snapshot_trailing = conf->snapshot_trailing != 0 ? conf->snapshot_trailing : 8192;
+    replica->raft = km_raft_new();
     replica->self_address = strdup(conf->self_address);
     replica->joining_peers = calloc(conf->n_peers + 1, sizeof(*replica->joining_peers));
     err = KM_ERR_NOMEM;
-    if (!replica->self_address || !replica->joining_peers)
+    if (!replica->raft || !replica->self_address || !replica->joining_peers)
         goto out;
 
     for (size_t i = 0; i < conf->n_peers; i++)
@@ -595,19 +569,19 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
                                      .restore = fsm_restore,
                                      .snapshot_finalize = fsm_snapshot_finalize};
     err = KM_ERR_NOMEM;
-    if (raft_init(&replica->raft, km_io_raft(replica->io), &replica->fsm, conf->id,
+    if (raft_init(replica->raft, km_io_raft(replica->io), &replica->fsm, conf->id,
                   conf->self_address) != 0)
         goto out;
 
-    replica->raft.data = replica;
-    raft_set_election_timeout(&replica->raft, replica->conf.election_ms);
-    raft_set_heartbeat_timeout(&replica->raft, replica->conf.heartbeat_ms);
-    raft_set_install_snapshot_timeout(&replica->raft, KM_REPLICA_INSTALL_MS);
-    raft_set_max_inflight_entries(&replica->raft, KM_REPLICA_INFLIGHT);
-    raft_set_snapshot_threshold(&replica->raft, replica->conf.snapshot_threshold);
-    raft_set_snapshot_trailing(&replica->raft, replica->conf.snapshot_trailing);
-    raft_set_pre_vote(&replica->raft, true);
-    raft_set_capacity_threshold(&replica->raft, 0);
+    km_raft_set_user_data(replica->raft, replica);
+    raft_set_election_timeout(replica->raft, replica->conf.election_ms);
+    raft_set_heartbeat_timeout(replica->raft, replica->conf.heartbeat_ms);
+    raft_set_install_snapshot_timeout(replica->raft, KM_REPLICA_INSTALL_MS);
+    raft_set_max_inflight_entries(replica->raft, KM_REPLICA_INFLIGHT);
+    raft_set_snapshot_threshold(replica->raft, replica->conf.snapshot_threshold);
+    raft_set_snapshot_trailing(replica->raft, replica->conf.snapshot_trailing);
+    raft_set_pre_vote(replica->raft, true);
+    raft_set_capacity_threshold(replica->raft, 0);
 
     link->ops->listen(link, &km_replica_link_events, replica);
     km_replica_link_members(replica);
@@ -629,7 +603,7 @@ out:
 
 static void on_raft_closed(struct raft *raft)
 {
-    struct km_replica *replica = raft->data;
+    struct km_replica *replica = km_raft_user_data(raft);
     void (*cb)(void *) = replica->stop_cb;
     void *arg = replica->stop_arg;
 
@@ -666,7 +640,7 @@ static void close_raft(struct km_replica *replica)
     km_proposals_fail(replica);
     drain_completed(replica);
     replica->link->ops->listen(replica->link, &km_replica_closed_link_events, NULL);
-    raft_close(&replica->raft, on_raft_closed);
+    raft_close(replica->raft, on_raft_closed);
 }
 
 static void on_transfer(struct raft_transfer *req)
@@ -684,10 +658,10 @@ static void advance_shutdown(struct km_replica *replica)
 
     if (replica->phase == KM_RUNNING || replica->phase == KM_CLOSING)
         return;
-    if (replica->phase == KM_HANDING_OVER && replica->raft.state == RAFT_LEADER &&
+    if (replica->phase == KM_HANDING_OVER && raft_state(replica->raft) == RAFT_LEADER &&
         now_us < replica->phase_end_us) {
         struct km_proposal *proposal;
-        bool is_busy = replica->raft.last_applied < raft_last_index(&replica->raft);
+        bool is_busy = raft_last_applied(replica->raft) < raft_last_index(replica->raft);
 
         TAILQ_FOREACH(proposal, &replica->proposals, link)
         is_busy = is_busy || proposal->state == KM_PROPOSAL_LEASE_WAIT;
@@ -698,7 +672,7 @@ static void advance_shutdown(struct km_replica *replica)
         replica->transfer.data = replica;
         replica->phase = KM_TRANSFERRING;
         replica->is_transfer_pending =
-            raft_transfer(&replica->raft, &replica->transfer, 0, on_transfer) == 0;
+            raft_transfer(replica->raft, &replica->transfer, 0, on_transfer) == 0;
     }
 
     if (replica->phase == KM_TRANSFERRING && replica->is_transfer_pending &&
@@ -714,7 +688,7 @@ void km_replica_stop(struct km_replica *replica, void (*cb)(void *arg), void *ar
     pthread_mutex_lock(&replica->lock);
     replica->is_inbox_closed = true;
     pthread_mutex_unlock(&replica->lock);
-    if (!replica->is_started || replica->is_fatal || replica->raft.state != RAFT_LEADER) {
+    if (!replica->is_started || replica->is_fatal || raft_state(replica->raft) != RAFT_LEADER) {
         close_raft(replica);
         return;
     }

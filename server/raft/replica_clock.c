@@ -94,7 +94,7 @@ void km_replica_update_clock(struct km_replica *replica)
 
     /* A server that is cut off may still serve in a token's grace period. It keeps the last agreed
      * time. */
-    if (n > 1 || replica->raft.state == RAFT_LEADER || !replica->is_started)
+    if (n > 1 || raft_state(replica->raft) == RAFT_LEADER || !replica->is_started)
         atomic_store(&replica->clock_offset_ms,
                      choose_time(clocks, n, km_store_time_ms(replica->store)) - boot_ms);
 

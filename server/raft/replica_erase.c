@@ -69,7 +69,7 @@ void km_erasure_tick(struct km_replica *replica)
     scrub_if_due(replica);
 
     /* libraft takes no second snapshot at the same index, so an idle log needs another entry. */
-    bool is_idle = replica->raft.last_applied == replica->raft.trail.snapshot.index;
+    bool is_idle = raft_last_applied(replica->raft) == km_raft_snapshot_index(replica->raft);
     if (km_erasure_needs_snapshot(replica) && is_idle && !erasure->is_tick_pending &&
         km_replica_has_lease(replica)) {
         erasure->is_tick_pending = true;
@@ -80,7 +80,7 @@ void km_erasure_tick(struct km_replica *replica)
 uint64_t km_erasure_begin_snapshot(struct km_replica *replica, uint64_t trailing)
 {
     struct km_erasure *erasure = &replica->erasure;
-    uint64_t index = replica->raft.last_applied;
+    uint64_t index = raft_last_applied(replica->raft);
 
     if (km_erasure_needs_snapshot(replica) && index - erasure->due < trailing)
         trailing = index - erasure->due;

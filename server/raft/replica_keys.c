@@ -128,7 +128,8 @@ void km_keys_refresh(struct km_replica *replica)
 
     if (!replica->keys.is_preview && version == replica->keys.version)
         return;
-    if (replica->keys.is_preview && replica->raft.last_applied < replica->keys.preview_index &&
+    if (replica->keys.is_preview &&
+        raft_last_applied(replica->raft) < replica->keys.preview_index &&
         !km_replica_has_lease(replica) && !km_replica_is_ready(replica))
         return;
 
@@ -208,14 +209,15 @@ static bool bind_if_changed(struct km_replica *replica, const struct raft_server
 static bool submit_next(struct km_replica *replica)
 {
     const Kml__ClusterState *cluster = replica->keys.cluster;
-    const struct raft_configuration *configuration = &replica->raft.configuration;
+    const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
 
     if (cluster->history.len != KM_HISTORY_LEN) { /* the disks were full at the election */
         km_proposals_begin_history(replica, on_recorded);
         return true;
     }
 
-    if (!replica->link->ops->get_keys || replica->raft.configuration_uncommitted_index != 0)
+    if (!replica->link->ops->get_keys ||
+        km_raft_uncommitted_configuration_index(replica->raft) != 0)
         return false;
 
     for (size_t i = 0; i < cluster->n_servers; i++)

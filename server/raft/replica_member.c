@@ -50,7 +50,7 @@ void km_changes_add(struct km_replica *replica, struct km_member_change *c)
 
 static const struct raft_server *find(const struct km_replica *replica, uint64_t id)
 {
-    const struct raft_configuration *configuration = &replica->raft.configuration;
+    const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
 
     for (unsigned i = 0; i < configuration->n; i++)
         if (configuration->servers[i].id == id)
@@ -62,7 +62,7 @@ static const struct raft_server *find(const struct km_replica *replica, uint64_t
 /* A certificate name stands for one member. */
 static bool is_name_taken(const struct km_replica *replica, const char *packed)
 {
-    const struct raft_configuration *configuration = &replica->raft.configuration;
+    const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
     size_t len = strcspn(packed, ";") + 1;
 
     for (unsigned i = 0; i < configuration->n; i++)
@@ -89,7 +89,7 @@ static void on_changed(struct raft_change *req, int status)
 
         if (peer) {
             peer->removal_notice_until_us = now_us + KM_REPLICA_REMOVAL_NOTICE_MS * 1000;
-            peer->removal_index = replica->raft.configuration_committed_index;
+            peer->removal_index = km_raft_committed_configuration_index(replica->raft);
         }
 
         c->wait = malloc(sizeof(*c->wait));
@@ -98,8 +98,8 @@ static void on_changed(struct raft_change *req, int status)
             return;
         }
 
-        km_lease_wait_init(&replica->lease, replica->raft.configuration_committed_index, now_us,
-                           0 /* grace */, c->wait);
+        km_lease_wait_init(&replica->lease, km_raft_committed_configuration_index(replica->raft),
+                           now_us, 0 /* grace */, c->wait);
         c->stage = KM_STAGE_LEASE_WAIT;
     }
 }
@@ -111,7 +111,7 @@ static void on_leadership_transferred(struct raft_transfer *req)
 
 static bool has_other_voter(const struct km_replica *replica)
 {
-    const struct raft_configuration *configuration = &replica->raft.configuration;
+    const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
 
     for (unsigned i = 0; i < configuration->n; i++)
         if (configuration->servers[i].role == RAFT_VOTER &&
@@ -126,7 +126,7 @@ static bool has_other_voter(const struct km_replica *replica)
 static void transfer_before_leaving(struct km_member_change *c, uint64_t now_us)
 {
     struct km_replica *replica = c->replica;
-    struct raft *raft = &replica->raft;
+    struct raft *raft = replica->raft;
 
     if (!has_other_voter(replica)) {
         finish(c, KM_ERR_DENIED);
@@ -134,18 +134,18 @@ static void transfer_before_leaving(struct km_member_change *c, uint64_t now_us)
     }
 
     c->retry_us = now_us + RETRY_US;
-    if (replica->leaving_term != raft->current_term) {
-        if (raft->transfer)
+    if (replica->leaving_term != raft_current_term(raft)) {
+        if (km_raft_has_transfer_request(raft))
             return;
 
         km_lease_drop(&replica->lease);
         replica->leaving.data = replica;
-        replica->leaving_term = raft->current_term;
+        replica->leaving_term = raft_current_term(raft);
         if (raft_transfer(raft, &replica->leaving, 0, on_leadership_transferred) != 0) {
             km_io_step_down(replica->io);
             finish(c, KM_ERR_NOT_LEADER);
         }
-    } else if (raft->leader_state.transferee == 0) {
+    } else if (raft_transferee(raft) == 0) {
         km_io_step_down(replica->io);
     }
 }
@@ -164,12 +164,12 @@ static int role_after(enum km_member_operation operation)
 static void step(struct km_member_change *c, uint64_t now_us)
 {
     struct km_replica *replica = c->replica;
-    struct raft *raft = &replica->raft;
+    struct raft *raft = replica->raft;
     const struct raft_server *server = find(replica, c->id);
     bool is_begun = c->term != 0;
     int rv;
 
-    if (replica->is_changing || raft->configuration_uncommitted_index != 0) {
+    if (replica->is_changing || km_raft_uncommitted_configuration_index(raft) != 0) {
         c->retry_us = now_us + RETRY_US;
         return;
     }
@@ -182,7 +182,7 @@ static void step(struct km_member_change *c, uint64_t now_us)
     }
 
     c->change.data = c;
-    c->term = raft->current_term;
+    c->term = raft_current_term(raft);
     if (c->operation == KM_MEMBER_REMOVE) {
         if (!server) {
             finish(c, KM_ERR_NOT_FOUND);
@@ -197,7 +197,8 @@ static void step(struct km_member_change *c, uint64_t now_us)
         finish(c, KM_ERR_EXISTS); /* the id of a removed server */
         return;
     } else if (!server) {
-        if (is_name_taken(replica, c->address) || raft->configuration.n >= KM_REPLICA_MEMBERS_MAX) {
+        if (is_name_taken(replica, c->address) ||
+            km_raft_configuration(raft)->n >= KM_REPLICA_MEMBERS_MAX) {
             finish(c, is_name_taken(replica, c->address) ? KM_ERR_EXISTS : KM_ERR_BUSY);
             return;
         }
@@ -222,8 +223,7 @@ static void step(struct km_member_change *c, uint64_t now_us)
         return;
     }
 
-    if (raft->legacy.change == &c->change) /* raft_assign leaves it there when it fails late */
-        raft->legacy.change = NULL;
+    km_raft_forget_change(raft, &c->change);
     if (rv == RAFT_DUPLICATEID || rv == RAFT_DUPLICATEADDRESS)
         finish(c, KM_ERR_EXISTS);
     else if (rv == RAFT_NOSPACE)
@@ -240,7 +240,7 @@ void km_changes_on_request(struct km_replica *replica, uint64_t from,
     struct km_member member;
 
     refusal.err = KM_ERR_NOT_LEADER;
-    if (replica->raft.state != RAFT_LEADER || replica->phase != KM_RUNNING ||
+    if (raft_state(replica->raft) != RAFT_LEADER || replica->phase != KM_RUNNING ||
         !km_replica_is_member(replica, from))
         goto refuse;
 
@@ -305,7 +305,7 @@ static void forward(struct km_member_change *c, uint64_t leader)
 
     c->forward_id = control.id;
     c->leader = leader;
-    c->term = replica->raft.current_term;
+    c->term = raft_current_term(replica->raft);
     c->stage = KM_STAGE_FORWARDED;
     km_replica_send_control(replica, leader, KM_PEER_CHANGE, &control);
 }
@@ -334,7 +334,7 @@ void km_changes_run(struct km_replica *replica)
     struct km_member_change *c = TAILQ_FIRST(&replica->changes);
     uint64_t now_us = km_replica_now_us(replica);
     uint64_t leader = km_replica_leader(replica);
-    bool is_leader = replica->raft.state == RAFT_LEADER;
+    bool is_leader = raft_state(replica->raft) == RAFT_LEADER;
 
     send_removal_notices(replica, now_us);
     if (!c)
@@ -349,7 +349,7 @@ void km_changes_run(struct km_replica *replica)
         else if (now_us < c->retry_us || replica->phase != KM_RUNNING)
             break;
         else if (is_leader && (km_replica_is_ready(replica) ||
-                               replica->leaving_term == replica->raft.current_term))
+                               replica->leaving_term == raft_current_term(replica->raft)))
             step(c, now_us);
         else if (leader != 0 && leader != replica->conf.id && c->requester == 0)
             forward(c, leader);
@@ -358,7 +358,7 @@ void km_changes_run(struct km_replica *replica)
         break;
     case KM_STAGE_FORWARDED:
         if (now_us >= c->deadline_us || leader != c->leader ||
-            replica->raft.current_term != c->term)
+            raft_current_term(replica->raft) != c->term)
             finish(c, KM_ERR_UNDECIDED);
         break;
     case KM_STAGE_CHANGING:

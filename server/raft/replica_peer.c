@@ -87,11 +87,11 @@ static bool configuration_has(const struct raft_configuration *configuration, ui
 
 bool km_replica_is_member(const struct km_replica *replica, uint64_t id)
 {
-    const struct raft *raft = &replica->raft;
+    struct raft *raft = replica->raft;
 
-    return configuration_has(&raft->configuration, id) &&
-           (raft->configuration_uncommitted_index == 0 ||
-            configuration_has(&raft->configuration_committed, id));
+    return configuration_has(km_raft_configuration(raft), id) &&
+           (km_raft_uncommitted_configuration_index(raft) == 0 ||
+            configuration_has(km_raft_committed_configuration(raft), id));
 }
 
 /* Another server's word about the members only serves to find the leader. Its index proves nothing.
@@ -100,7 +100,7 @@ static bool is_learned_obsolete(const struct km_replica *replica)
 {
     if (replica->learned_index == 0)
         return false;
-    return replica->raft.configuration_committed_index >= replica->learned_index ||
+    return km_raft_committed_configuration_index(replica->raft) >= replica->learned_index ||
            km_replica_has_lease(replica) || km_keys_is_removed(replica, replica->learned_from);
 }
 
@@ -128,7 +128,7 @@ static void add_peers(struct km_replica *replica, const struct raft_configuratio
 
 void km_replica_link_members(struct km_replica *replica)
 {
-    const struct raft_configuration *configuration = &replica->raft.configuration;
+    const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
     struct km_member members[KM_REPLICA_PEERS_MAX];
     struct km_link_member linked[KM_REPLICA_PEERS_MAX];
     uint64_t ids[KM_LEASE_MEMBERS_MAX];
@@ -155,7 +155,7 @@ void km_replica_link_members(struct km_replica *replica)
      * shut its members out. */
     n = 0;
     if (!KM_MUTANT(KM_MUTANT_DROP_COMMITTED_MEMBERS))
-        add_peers(replica, &replica->raft.configuration_committed);
+        add_peers(replica, km_raft_committed_configuration(replica->raft));
 
     add_peers(replica, &replica->learned);
     add_peers(replica, configuration);
@@ -166,7 +166,8 @@ void km_replica_link_members(struct km_replica *replica)
         if (configuration_has(configuration, replica->peers[i].id) ||
             configuration_has(&replica->learned, replica->peers[i].id) ||
             replica->peers[i].removal_notice_until_us > now_us || !is_member ||
-            (configuration_has(&replica->raft.configuration_committed, replica->peers[i].id) &&
+            (configuration_has(km_raft_committed_configuration(replica->raft),
+                               replica->peers[i].id) &&
              !KM_MUTANT(KM_MUTANT_DROP_COMMITTED_MEMBERS)))
             replica->peers[kept++] = replica->peers[i];
 
@@ -197,16 +198,17 @@ void km_replica_link_members(struct km_replica *replica)
 
 void km_replica_check_removed(struct km_replica *replica)
 {
-    const struct raft *raft = &replica->raft;
+    struct raft *raft = replica->raft;
 
     if (is_learned_obsolete(replica))
         km_replica_link_members(replica);
-    if (raft->configuration_committed_index == 0 || raft->configuration_uncommitted_index != 0)
+    if (km_raft_committed_configuration_index(raft) == 0 ||
+        km_raft_uncommitted_configuration_index(raft) != 0)
         return;
 
     /* Absent from a committed configuration after it was in one. Before that, a joining server
      * reads of times without it. */
-    if (configuration_has(&raft->configuration, replica->conf.id))
+    if (configuration_has(km_raft_configuration(raft), replica->conf.id))
         replica->was_member = true;
     else if (replica->was_member && replica->phase == KM_RUNNING && TAILQ_EMPTY(&replica->changes))
         km_replica_fatal(replica, "this server was removed from the cluster");
@@ -218,11 +220,10 @@ void km_replica_check_removed(struct km_replica *replica)
  * timer. */
 static void record_leader_stamp(struct km_replica *replica)
 {
-    const struct raft *raft = &replica->raft;
+    struct raft *raft = replica->raft;
 
-    if (replica->incoming.is_set && raft->state == RAFT_FOLLOWER &&
-        raft->current_term == replica->incoming.term &&
-        raft->follower_state.current_leader.id == replica->incoming.id)
+    if (replica->incoming.is_set && km_raft_is_following(raft, replica->incoming.id) &&
+        raft_current_term(raft) == replica->incoming.term)
         km_lease_accept(&replica->lease, replica->incoming.term, replica->incoming.stamp_us);
 }
 
@@ -239,9 +240,9 @@ void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind 
         .epoch = replica->epoch,
         .stamp_us = now_us,
         .utc_ms = replica->platform->utc_ms(replica->platform),
-        .term = replica->raft.current_term,
+        .term = raft_current_term(replica->raft),
         .applied = atomic_load(&replica->applied),
-        .configuration = replica->raft.configuration_committed_index,
+        .configuration = km_raft_committed_configuration_index(replica->raft),
     };
 
     if (peer && kind == KM_PEER_RAFT && peer->takes_claims) {
@@ -264,7 +265,7 @@ void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind 
     }
 
     if (km_lease_grant(&replica->lease, id, now_us, &header.grant_echo_us, &header.grant_us)) {
-        header.grant_commit = replica->raft.commit_index;
+        header.grant_commit = raft_commit_index(replica->raft);
         header.grant_epoch = km_peer_order_epoch(&peer->order);
     }
 
@@ -312,7 +313,7 @@ static void on_removal_notice(struct km_replica *replica, const struct km_peer_c
         control->id == replica->conf.id ||
         control->id == 0; /* 0: from the first release. Our predecessor had our name and address */
 
-    if (is_for_us && control->index > replica->raft.configuration_committed_index)
+    if (is_for_us && control->index > km_raft_committed_configuration_index(replica->raft))
         km_replica_fatal(replica, "this server was removed from the cluster");
 }
 
@@ -321,16 +322,17 @@ static void on_removal_notice(struct km_replica *replica, const struct km_peer_c
  * who is let in. */
 static void send_members(struct km_replica *replica, struct km_replica_peer *peer, uint64_t now_us)
 {
-    struct km_peer_control control = {.index = replica->raft.configuration_committed_index};
+    struct km_peer_control control = {.index =
+                                          km_raft_committed_configuration_index(replica->raft)};
     struct raft_buffer buf;
 
     if ((peer->members_sent_us != 0 &&
          now_us < peer->members_sent_us + 1000 * (uint64_t)replica->conf.election_ms) ||
-        replica->raft.configuration_committed.n == 0 || KM_MUTANT(KM_MUTANT_NO_GOSSIP))
+        km_raft_committed_configuration(replica->raft)->n == 0 || KM_MUTANT(KM_MUTANT_NO_GOSSIP))
         return;
 
     peer->members_sent_us = now_us;
-    if (raft_configuration_encode(&replica->raft.configuration_committed, &buf) != 0)
+    if (raft_configuration_encode(km_raft_committed_configuration(replica->raft), &buf) != 0)
         return;
 
     control.bytes = buf.base;
@@ -345,7 +347,7 @@ static void on_members(struct km_replica *replica, uint64_t from,
     struct raft_buffer buf = {(void *)(uintptr_t)control->bytes, control->len};
     struct raft_configuration learned;
 
-    if (control->index <= replica->raft.configuration_committed_index ||
+    if (control->index <= km_raft_committed_configuration_index(replica->raft) ||
         control->index <= replica->learned_index ||
         km_codec_check_configuration(control->bytes, control->len) != KM_OK ||
         raft_configuration_decode(&buf, &learned) != 0)
@@ -477,7 +479,7 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
             log_rejection(replica, peer, km_err_text(err));
     }
 
-    if (header.configuration < replica->raft.configuration_committed_index)
+    if (header.configuration < km_raft_committed_configuration_index(replica->raft))
         send_members(replica, peer, now_us);
     km_replica_sync_lease(replica);
     km_lease_on_member_applied(&replica->lease, id, header.applied);
@@ -486,7 +488,8 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
     if (header.grant_echo_us != 0 && header.grant_epoch == replica->epoch &&
         km_replica_leader(replica) == id)
         km_lease_on_grant(&replica->lease, header.term, header.grant_commit, header.grant_echo_us,
-                          header.grant_us, replica->raft.last_applied, km_replica_now_us(replica));
+                          header.grant_us, raft_last_applied(replica->raft),
+                          km_replica_now_us(replica));
     if (header.kind != KM_PEER_RAFT && header.kind != KM_PEER_CHUNK) {
         peer = km_replica_peer(replica, id, true);
         if (peer)
@@ -527,7 +530,7 @@ static void on_connect_error(void *arg, uint64_t id, const char *reason)
 static bool is_excluded_by_majority(struct km_replica *replica)
 {
     const struct raft_configuration *configuration =
-        replica->is_started ? &replica->raft.configuration : &replica->learned;
+        replica->is_started ? km_raft_configuration(replica->raft) : &replica->learned;
     unsigned n_voters = 0;
     unsigned n_excluding = 0;
 

@@ -12,6 +12,7 @@
 
 #include "server/raft/io.h"
 #include "server/raft/lease.h"
+#include "server/raft/libraft_internals.h"
 #include "server/raft/mutant.h"
 #include "server/raft/peer.h"
 #include "server/raft/replica.h"
@@ -31,9 +32,6 @@
 #define KM_REPLICA_RESERVE_KIB                                         \
     4096 /* free on the disks of a majority, else commands are refused \
           */
-
-_Static_assert(RAFT_VERSION_NUMBER == 2201, "the request queue's layout and the bugs kept out by "
-                                            "io*.c were checked for libraft 0.22.1 only");
 
 /* Where a proposal is. */
 enum km_proposal_state {
@@ -168,7 +166,7 @@ struct km_replica {
     bool is_fatal;
 
     struct km_io *io;
-    struct raft raft;
+    struct raft *raft;
     struct raft_fsm fsm;
     bool is_started; /* raft_start was called: the boot wait is over */
     uint64_t boot_end_us;
@@ -192,7 +190,7 @@ struct km_replica {
                           what was meant for the one whose name and address it took */
     uint64_t next_id;  /* of questions to the leader */
 
-    int seen_state; /* what libraft said at the last look */
+    enum raft_state seen_state; /* what libraft said at the last look */
     raft_term seen_term;
     uint64_t seen_leader;
     raft_index seen_committed, seen_uncommitted;

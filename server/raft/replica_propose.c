@@ -104,12 +104,12 @@ static void send_noop_barrier(struct km_replica *replica)
 {
     replica->needs_noop = replica->is_noop_pending;
     if (replica->is_noop_pending || replica->phase != KM_RUNNING ||
-        replica->raft.state != RAFT_LEADER)
+        raft_state(replica->raft) != RAFT_LEADER)
         return;
 
     replica->noop_barrier.data = replica;
     replica->is_noop_pending =
-        raft_barrier(&replica->raft, &replica->noop_barrier, on_noop_barrier) == 0;
+        raft_barrier(replica->raft, &replica->noop_barrier, on_noop_barrier) == 0;
 }
 
 static void on_applied(struct raft_apply *req, int status, void *result)
@@ -124,7 +124,7 @@ static void on_applied(struct raft_apply *req, int status, void *result)
     }
 
     assert(applied && applied->result);
-    p->index = req->index;
+    p->index = km_raft_apply_index(req);
     p->result = applied->result;
     applied->result = NULL;
 
@@ -137,7 +137,7 @@ static void on_applied(struct raft_apply *req, int status, void *result)
     }
 
     p->wait = malloc(sizeof(*p->wait));
-    if (!p->wait || replica->raft.state != RAFT_LEADER) {
+    if (!p->wait || raft_state(replica->raft) != RAFT_LEADER) {
         finish(p, KM_ERR_UNDECIDED); /* done, but maybe not everywhere: a retry waits for that */
         return;
     }
@@ -145,7 +145,7 @@ static void on_applied(struct raft_apply *req, int status, void *result)
     km_replica_sync_lease(replica);
     km_lease_wait_init(&replica->lease, p->index, km_replica_now_us(replica),
                        1000 * km_store_wait_ms(replica->store, p->command), p->wait);
-    p->term = replica->raft.current_term;
+    p->term = raft_current_term(replica->raft);
     p->state = KM_PROPOSAL_LEASE_WAIT;
 }
 
@@ -166,7 +166,7 @@ static bool supports_level(const struct km_replica *replica, uint64_t id, uint32
 static bool is_level_allowed(const struct km_replica *replica, const Kml__Command *command,
                              uint64_t leader)
 {
-    const struct raft_configuration *configuration = &replica->raft.configuration;
+    const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
     uint32_t level = km_command_level(command);
 
     if (command->body_case != KML__COMMAND__BODY_FEATURE_LEVEL)
@@ -239,12 +239,12 @@ static void propose(struct km_proposal *p)
     }
 
     p->apply.data = p;
-    p->term = replica->raft.current_term;
+    p->term = raft_current_term(replica->raft);
     p->state = KM_PROPOSAL_IN_RAFT;
-    raft_set_capacity_threshold(&replica->raft, KM_REPLICA_RESERVE_KIB);
-    rv = raft_apply(&replica->raft, &p->apply, &buf, 1, on_applied);
+    raft_set_capacity_threshold(replica->raft, KM_REPLICA_RESERVE_KIB);
+    rv = raft_apply(replica->raft, &p->apply, &buf, 1, on_applied);
     if (!KM_MUTANT(KM_MUTANT_BUG_S))
-        raft_set_capacity_threshold(&replica->raft,
+        raft_set_capacity_threshold(replica->raft,
                                     0); /* barriers and members go into the reserve */
     if (rv == 0)
         return;
@@ -327,7 +327,7 @@ static void forward(struct km_proposal *p, uint64_t leader)
         .id = ++replica->next_id, .code = p->waits_for_leases, .bytes = buf.base, .len = buf.len};
     p->forward_id = control.id;
     p->leader = leader;
-    p->term = replica->raft.current_term;
+    p->term = raft_current_term(replica->raft);
     p->state = KM_PROPOSAL_FORWARDED;
     km_replica_send_control(replica, leader, KM_PEER_PROPOSE, &control);
     raft_free(buf.base);
@@ -379,7 +379,7 @@ void km_proposals_on_request(struct km_replica *replica, uint64_t from,
     struct km_peer_control refusal = {.id = control->id, .err = KM_ERR_NOMEM};
     struct km_proposal *p = NULL;
 
-    if (replica->raft.state != RAFT_LEADER || replica->phase != KM_RUNNING ||
+    if (raft_state(replica->raft) != RAFT_LEADER || replica->phase != KM_RUNNING ||
         !km_replica_is_member(replica, from)) {
         refusal.err = KM_ERR_NOT_LEADER;
         goto refuse;
@@ -415,10 +415,10 @@ static void run(struct km_proposal *p, uint64_t now_us)
 
     switch (p->state) {
     case KM_PROPOSAL_WAITING:
-        if (is_late || (p->requester != 0 && (replica->raft.state != RAFT_LEADER ||
+        if (is_late || (p->requester != 0 && (raft_state(replica->raft) != RAFT_LEADER ||
                                               !km_replica_is_member(replica, p->requester))))
             finish(p, KM_ERR_NOT_LEADER);
-        else if (now_us >= p->retry_us && replica->raft.state == RAFT_LEADER &&
+        else if (now_us >= p->retry_us && raft_state(replica->raft) == RAFT_LEADER &&
                  km_replica_is_ready(replica) && replica->phase == KM_RUNNING)
             propose(p);
         else if (now_us >= p->retry_us && leader != 0 && leader != replica->conf.id)
@@ -427,17 +427,17 @@ static void run(struct km_proposal *p, uint64_t now_us)
     case KM_PROPOSAL_IN_RAFT:
         break;
     case KM_PROPOSAL_FORWARDED:
-        if (is_late || leader != p->leader || replica->raft.current_term != p->term)
+        if (is_late || leader != p->leader || raft_current_term(replica->raft) != p->term)
             finish(p, KM_ERR_UNDECIDED);
         break;
     case KM_PROPOSAL_LEASE_WAIT:
-        if (replica->raft.state != RAFT_LEADER || replica->raft.current_term != p->term)
+        if (raft_state(replica->raft) != RAFT_LEADER || raft_current_term(replica->raft) != p->term)
             finish(p, KM_ERR_UNDECIDED); /* grants of other leaders are not known here */
         else if (km_lease_wait_is_over(&replica->lease, p->wait, now_us))
             finish(p, KM_OK);
         break;
     case KM_PROPOSAL_APPLYING:
-        if (replica->raft.last_applied >= p->index)
+        if (raft_last_applied(replica->raft) >= p->index)
             finish(p, KM_OK);
         else if (is_late)
             finish(p, KM_ERR_UNDECIDED);

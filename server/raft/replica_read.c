@@ -47,10 +47,10 @@ void km_reads_add(struct km_replica *replica, struct km_pending_read *read)
  * round that began later than that. */
 static bool can_serve_read(struct km_replica *replica, uint64_t since_us)
 {
-    if (replica->raft.state != RAFT_LEADER || !km_replica_is_ready(replica))
+    if (raft_state(replica->raft) != RAFT_LEADER || !km_replica_is_ready(replica))
         return false;
     if (since_us != 0 && !KM_MUTANT(KM_MUTANT_NO_ROUND))
-        return replica->round_term == replica->raft.current_term &&
+        return replica->round_term == raft_current_term(replica->raft) &&
                replica->confirmed_us >= since_us;
 
     return km_lease_is_leading(&replica->lease, km_replica_now_us(replica)) ||
@@ -60,7 +60,7 @@ static bool can_serve_read(struct km_replica *replica, uint64_t since_us)
 static void reply(struct km_replica *replica, uint64_t to, uint64_t id, enum km_err err)
 {
     struct km_peer_control control = {
-        .id = id, .err = err, .index = err == KM_OK ? replica->raft.commit_index : 0};
+        .id = id, .err = err, .index = err == KM_OK ? raft_commit_index(replica->raft) : 0};
 
     km_replica_send_control(replica, to, KM_PEER_READ_REPLY, &control);
 }
@@ -71,7 +71,7 @@ void km_reads_on_request(struct km_replica *replica, uint64_t from,
     struct km_replica_peer *peer = km_replica_peer(replica, from, true);
     uint64_t since_us = control->code == 1 ? km_replica_now_us(replica) : 0;
 
-    if (!peer || replica->raft.state != RAFT_LEADER) {
+    if (!peer || raft_state(replica->raft) != RAFT_LEADER) {
         reply(replica, from, control->id, KM_ERR_NOT_LEADER);
     } else if (can_serve_read(replica, since_us)) {
         reply(replica, from, control->id, KM_OK);
@@ -86,7 +86,7 @@ void km_reads_on_request(struct km_replica *replica, uint64_t from,
 
 static void count_round(struct km_replica *replica)
 {
-    const struct raft_configuration *configuration = &replica->raft.configuration;
+    const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
     unsigned n_voters = 0;
     unsigned n_confirmed = 0;
 
@@ -128,11 +128,11 @@ static bool wants_round(const struct km_replica *replica)
  */
 static void run_round(struct km_replica *replica, uint64_t now_us)
 {
-    const struct raft_configuration *configuration = &replica->raft.configuration;
-    struct km_peer_control control = {.index = replica->raft.current_term};
+    const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
+    struct km_peer_control control = {.index = raft_current_term(replica->raft)};
 
-    if (replica->round_term != replica->raft.current_term) {
-        replica->round_term = replica->raft.current_term;
+    if (replica->round_term != raft_current_term(replica->raft)) {
+        replica->round_term = raft_current_term(replica->raft);
         replica->round = replica->confirmed_us = 0;
     }
 
@@ -158,7 +158,7 @@ void km_reads_on_confirm(struct km_replica *replica, uint64_t from,
 {
     struct km_peer_control reply = {.id = control->id};
 
-    if (control->index == replica->raft.current_term)
+    if (control->index == raft_current_term(replica->raft))
         km_replica_send_control(replica, from, KM_PEER_CONFIRM_REPLY, &reply);
 }
 
@@ -168,7 +168,8 @@ void km_reads_on_confirm_reply(struct km_replica *replica, uint64_t from,
     struct km_replica_peer *peer = km_replica_peer(replica, from, false);
 
     if (!peer || replica->round == 0 || control->id != replica->round ||
-        replica->raft.state != RAFT_LEADER || replica->round_term != replica->raft.current_term)
+        raft_state(replica->raft) != RAFT_LEADER ||
+        replica->round_term != raft_current_term(replica->raft))
         return;
 
     peer->confirmed = control->id;
@@ -198,7 +199,7 @@ static void finish_applied(struct km_replica *replica)
 
     for (read = TAILQ_FIRST(&replica->indexed); read; read = next) {
         next = TAILQ_NEXT(read, link);
-        if (read->index <= replica->raft.last_applied || KM_MUTANT(KM_MUTANT_EARLY_READ))
+        if (read->index <= raft_last_applied(replica->raft) || KM_MUTANT(KM_MUTANT_EARLY_READ))
             finish(replica, &replica->indexed, read, KM_OK);
     }
 }
@@ -228,7 +229,7 @@ static void resolve_local_reads(struct km_replica *replica)
             continue;
 
         TAILQ_REMOVE(&replica->reads, read, link);
-        read->index = replica->raft.commit_index;
+        read->index = raft_commit_index(replica->raft);
         TAILQ_INSERT_TAIL(&replica->indexed, read, link);
     }
 }
@@ -248,7 +249,7 @@ void km_reads_run(struct km_replica *replica)
     uint64_t leader = km_replica_leader(replica);
     uint64_t now_us = km_replica_now_us(replica);
 
-    if (replica->raft.state == RAFT_LEADER)
+    if (raft_state(replica->raft) == RAFT_LEADER)
         run_round(replica, now_us);
 
     for (size_t i = 0; i < replica->n_peers; i++) {
@@ -256,7 +257,7 @@ void km_reads_run(struct km_replica *replica)
 
         if (peer->read_request_id == 0)
             continue;
-        if (replica->raft.state != RAFT_LEADER)
+        if (raft_state(replica->raft) != RAFT_LEADER)
             reply(replica, peer->id, peer->read_request_id, KM_ERR_NOT_LEADER);
         else if (can_serve_read(replica, peer->read_since_us))
             reply(replica, peer->id, peer->read_request_id, KM_OK);
@@ -274,7 +275,7 @@ void km_reads_run(struct km_replica *replica)
         move_all(&replica->requested, &replica->reads, 0);
     }
 
-    if (replica->raft.state == RAFT_LEADER)
+    if (raft_state(replica->raft) == RAFT_LEADER)
         resolve_local_reads(replica);
     if (!TAILQ_EMPTY(&replica->reads) && replica->read_request_id == 0 && leader != 0 &&
         leader != replica->conf.id) {

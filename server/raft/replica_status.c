@@ -44,13 +44,13 @@ static void describe_down_peer(const struct km_replica_peer *peer, uint64_t now_
 void km_replica_publish(struct km_replica *replica)
 {
     struct km_replica_status status = {
-        .term = replica->raft.current_term,
-        .commit_index = raft_commit_index(&replica->raft),
-        .applied = replica->raft.last_applied,
+        .term = raft_current_term(replica->raft),
+        .commit_index = raft_commit_index(replica->raft),
+        .applied = raft_last_applied(replica->raft),
         .leader = km_replica_leader(replica),
     };
     const struct raft_configuration *configuration =
-        replica->is_started ? &replica->raft.configuration : &replica->learned;
+        replica->is_started ? km_raft_configuration(replica->raft) : &replica->learned;
     uint64_t now_us = km_replica_now_us(replica),
              recent_us = (uint64_t)replica->conf.election_ms * 1000;
 

@@ -77,30 +77,22 @@ void check_entry(const struct node *node, raft_index index, const struct raft_en
 
 /* What a leader was asked for is answered, or failed when its leadership ends: left behind, it
  * would get another command's result. */
-static void check_pending(const struct node *node, const struct raft *raft)
+static void check_pending(void *arg, raft_index index, const struct raft_apply *command)
 {
-    const void *const *head = (const void *const *)raft->legacy.pending;
+    const struct node *node = arg;
+    struct raft *raft = node->incarnation->replica->raft;
+    const struct km_proposal *proposal = command != NULL ? command->data : NULL;
 
-    if (raft->legacy.closing)
-        return;
-
-    for (const void *const *link = head[0]; link != head; link = link[0]) {
-        const struct raft_apply *req =
-            (const struct raft_apply *)((const char *)link - offsetof(struct raft_apply, queue));
-
-        if (raft->state != RAFT_LEADER ||
-            (req->type == RAFT_COMMAND &&
-             ((const struct km_proposal *)req->data)->term != raft->current_term))
-            fail("server %llu: a proposal of an earlier term still waits for entry %llu, in term "
-                 "%llu",
-                 (unsigned long long)node->id, req->index, raft->current_term);
-    }
+    if (raft_state(raft) != RAFT_LEADER ||
+        (proposal != NULL && proposal->term != raft_current_term(raft)))
+        fail("server %llu: a proposal of an earlier term still waits for entry %llu, in term %llu",
+             (unsigned long long)node->id, index, raft_current_term(raft));
 }
 
 void check_node(struct node *node)
 {
     struct incarnation *incarnation = node->incarnation;
-    const struct raft *raft;
+    struct raft *raft;
     uint64_t index;
 
     if (incarnation == NULL || incarnation->replica == NULL || incarnation->store == NULL)
@@ -118,34 +110,37 @@ void check_node(struct node *node)
              "what it had",
              (unsigned long long)node->id);
 
-    raft = &incarnation->replica->raft;
-    check_pending(node, raft);
-    if (raft->state == RAFT_CANDIDATE && !node->was_candidate)
-        trace("server %llu: candidate after term %llu", (unsigned long long)node->id,
-              raft->current_term);
+    raft = incarnation->replica->raft;
+    if (!km_raft_is_closing(raft))
+        km_raft_each_pending(raft, check_pending, node);
 
-    node->was_candidate = raft->state == RAFT_CANDIDATE;
-    if (raft->state == RAFT_LEADER && raft->current_term < TERMS_MAX && !raft->legacy.closing) {
-        if (leaders[raft->current_term] == NULL) {
-            leaders[raft->current_term] = incarnation;
+    if (raft_state(raft) == RAFT_CANDIDATE && !node->was_candidate)
+        trace("server %llu: candidate after term %llu", (unsigned long long)node->id,
+              raft_current_term(raft));
+
+    node->was_candidate = raft_state(raft) == RAFT_CANDIDATE;
+    if (raft_state(raft) == RAFT_LEADER && raft_current_term(raft) < TERMS_MAX &&
+        !km_raft_is_closing(raft)) {
+        if (leaders[raft_current_term(raft)] == NULL) {
+            leaders[raft_current_term(raft)] = incarnation;
             sim.elections++;
             trace("server %llu: leader of term %llu", (unsigned long long)node->id,
-                  raft->current_term);
-        } else if (leaders[raft->current_term] != incarnation) {
+                  raft_current_term(raft));
+        } else if (leaders[raft_current_term(raft)] != incarnation) {
             fail("servers %llu and %llu both lead term %llu, or one does again after a restart",
-                 (unsigned long long)leaders[raft->current_term]->node->id,
-                 (unsigned long long)node->id, raft->current_term);
+                 (unsigned long long)leaders[raft_current_term(raft)]->node->id,
+                 (unsigned long long)node->id, raft_current_term(raft));
         }
     }
 
-    if (raft->commit_index < node->checked_commit)
+    if (raft_commit_index(raft) < node->checked_commit)
         fail("server %llu: its commit index went back from %llu to %llu",
-             (unsigned long long)node->id, node->checked_commit, raft->commit_index);
-    node->checked_commit = raft->commit_index;
-    if (raft->state == RAFT_LEADER && incarnation->replica->is_changing &&
+             (unsigned long long)node->id, node->checked_commit, raft_commit_index(raft));
+    node->checked_commit = raft_commit_index(raft);
+    if (raft_state(raft) == RAFT_LEADER && incarnation->replica->is_changing &&
         !incarnation->replica->lease.has_barrier)
         fail("server %llu: changes members before a barrier of its term %llu",
-             (unsigned long long)node->id, raft->current_term);
+             (unsigned long long)node->id, raft_current_term(raft));
 
     index = km_store_index(incarnation->store);
     if (index != node->checked_index) {
@@ -154,14 +149,14 @@ void check_node(struct node *node)
                  (unsigned long long)node->checked_index, (unsigned long long)index);
 
         node->checked_index = index;
-        if (sim.failed_leader != NULL && raft->state == RAFT_LEADER && node != sim.failed_leader &&
-            sim.n_gaps < GAPS_MAX) {
+        if (sim.failed_leader != NULL && raft_state(raft) == RAFT_LEADER &&
+            node != sim.failed_leader && sim.n_gaps < GAPS_MAX) {
             sim.gaps_us[sim.n_gaps++] = (uint32_t)(sim.now - sim.leader_failed_us);
             sim.failed_leader = NULL;
             trace("changes go on after %u ms", sim.gaps_us[sim.n_gaps - 1] / 1000);
         }
 
-        if (sim.now + 3000 * MS < sim.end_us && raft->state == RAFT_LEADER)
+        if (sim.now + 3000 * MS < sim.end_us && raft_state(raft) == RAFT_LEADER)
             sim.obsolete_index = km_store_obsolete_index(incarnation->store);
         check_digest(node, index);
         clients_check(node);
@@ -181,11 +176,11 @@ void check_leases(void)
         const struct incarnation *incarnation = sim.nodes[i].incarnation;
 
         if (incarnation == NULL || incarnation->replica == NULL ||
-            !incarnation->replica->is_started || incarnation->replica->raft.legacy.closing)
+            !incarnation->replica->is_started || km_raft_is_closing(incarnation->replica->raft))
             continue;
-        if (incarnation->replica->raft.state == RAFT_LEADER &&
-            incarnation->replica->raft.current_term > newest)
-            newest = incarnation->replica->raft.current_term;
+        if (raft_state(incarnation->replica->raft) == RAFT_LEADER &&
+            raft_current_term(incarnation->replica->raft) > newest)
+            newest = raft_current_term(incarnation->replica->raft);
         if (incarnation->replica->lease.is_leader &&
             km_lease_is_leading(&incarnation->replica->lease, local_us(&sim.nodes[i])) &&
             (holder == NULL ||
@@ -201,24 +196,25 @@ void check_leases(void)
 
 static void show(const struct node *node)
 {
-    const struct raft *raft;
+    struct raft *raft;
     char text[200];
     int n = 0;
 
     if (node->incarnation == NULL || node->incarnation->replica == NULL)
         return;
 
-    raft = &node->incarnation->replica->raft;
-    for (unsigned i = 0; i < raft->configuration.n && n < 180; i++)
+    raft = node->incarnation->replica->raft;
+    for (unsigned i = 0; i < km_raft_configuration(raft)->n && n < 180; i++)
         n += snprintf(text + n, sizeof(text) - (size_t)n, " %llu/%d",
-                      raft->configuration.servers[i].id, raft->configuration.servers[i].role);
+                      km_raft_configuration(raft)->servers[i].id,
+                      km_raft_configuration(raft)->servers[i].role);
     trace("server %llu: state %d, term %llu, snapshot at %llu, commit %llu, applied %llu, "
           "configuration%s (committed "
           "%llu, uncommitted %llu), links to %zu",
-          (unsigned long long)node->id, raft->state, raft->current_term, raft->trail.snapshot.index,
-          raft->commit_index, raft->last_applied, n > 0 ? text : " none",
-          raft->configuration_committed_index, raft->configuration_uncommitted_index,
-          node->incarnation->n_linked);
+          (unsigned long long)node->id, raft_state(raft), raft_current_term(raft),
+          km_raft_snapshot_index(raft), raft_commit_index(raft), raft_last_applied(raft),
+          n > 0 ? text : " none", km_raft_committed_configuration_index(raft),
+          km_raft_uncommitted_configuration_index(raft), node->incarnation->n_linked);
 }
 
 /* Healed for seconds: everyone who is a member is level with the leader. */
@@ -232,7 +228,7 @@ void check_end(void)
     if (leader == NULL)
         fail("no leader at the end, seconds after everything was healed");
 
-    configuration = &leader->incarnation->replica->raft.configuration;
+    configuration = km_raft_configuration(leader->incarnation->replica->raft);
     for (unsigned i = 0; i < configuration->n; i++) {
         const struct node *node = node_by_id(configuration->servers[i].id);
 
@@ -245,9 +241,9 @@ void check_end(void)
                  (unsigned long long)node->id,
                  (unsigned long long)km_store_index(node->incarnation->store),
                  (unsigned long long)km_store_index(leader->incarnation->store));
-        if (node->incarnation->replica->raft.configuration.n != configuration->n)
+        if (km_raft_configuration(node->incarnation->replica->raft)->n != configuration->n)
             fail("server %llu knows %u members, the leader %u", (unsigned long long)node->id,
-                 node->incarnation->replica->raft.configuration.n, configuration->n);
+                 km_raft_configuration(node->incarnation->replica->raft)->n, configuration->n);
         if (km_store_feature_level(node->incarnation->store) != KM_FEATURE_LEVEL)
             fail("server %llu is at feature level %u, which every member has left behind",
                  (unsigned long long)node->id, km_store_feature_level(node->incarnation->store));

@@ -143,7 +143,7 @@ void change_members(void)
         at_node->paused_until > sim.now || !at_node->incarnation->replica->is_started)
         return;
 
-    configuration = &at_node->incarnation->replica->raft.configuration;
+    configuration = km_raft_configuration(at_node->incarnation->replica->raft);
     if (configuration->n > 2 && (configuration->n > 4 || chance(0.5) || sim.n_nodes == NODES_MAX)) {
         node = node_by_id(configuration->servers[rnd_below(configuration->n)].id);
         trace("member %llu is to go, asked at %llu", (unsigned long long)node->id,
@@ -195,17 +195,17 @@ static void boot_corrupted(void *arg)
 void corrupt_disk(struct node *node)
 {
     const struct node *leader = leader_node();
-    const struct raft *raft = leader != NULL ? &leader->incarnation->replica->raft : NULL;
+    struct raft *raft = leader != NULL ? leader->incarnation->replica->raft : NULL;
     unsigned n_voters = 0;
 
     if (!sim.has_real_storage || node == NULL || node->incarnation == NULL || leader == NULL ||
-        sim.is_changing || raft->configuration_uncommitted_index != 0)
+        sim.is_changing || km_raft_uncommitted_configuration_index(raft) != 0)
         return;
 
-    for (unsigned i = 0; i < raft->configuration.n; i++) {
-        if (node_by_id(raft->configuration.servers[i].id)->is_removed)
+    for (unsigned i = 0; i < km_raft_configuration(raft)->n; i++) {
+        if (node_by_id(km_raft_configuration(raft)->servers[i].id)->is_removed)
             return;
-        n_voters += raft->configuration.servers[i].role == RAFT_VOTER;
+        n_voters += km_raft_configuration(raft)->servers[i].role == RAFT_VOTER;
     }
 
     if (n_voters < 3)
@@ -347,7 +347,7 @@ void faults_decommission(void *arg)
     if (leader == NULL)
         return;
 
-    configuration = &leader->incarnation->replica->raft.configuration;
+    configuration = km_raft_configuration(leader->incarnation->replica->raft);
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         is_member = false;
         for (unsigned k = 0; k < configuration->n; k++)

@@ -193,9 +193,9 @@ static void stale_disk(struct node *leader)
     struct old *old = malloc(sizeof(*old));
 
     old->node = follower(leader, NULL);
-    if (leader->incarnation->replica->raft.configuration.n < 3)
+    if (km_raft_configuration(leader->incarnation->replica->raft)->n < 3)
         change_members();
-    if (old->node == NULL || leader->incarnation->replica->raft.configuration.n < 3)
+    if (old->node == NULL || km_raft_configuration(leader->incarnation->replica->raft)->n < 3)
         return;
 
     disk_copy(old->node, &old->copy);
@@ -256,7 +256,7 @@ static void removed(struct node *leader)
 
     if (node == NULL || sim.is_changing)
         return;
-    if (leader->incarnation->replica->raft.configuration.n < 4) {
+    if (km_raft_configuration(leader->incarnation->replica->raft)->n < 4) {
         change_members();
         return;
     }
@@ -270,7 +270,7 @@ static void removed(struct node *leader)
  * in its log only. */
 static void uncommitted_change(struct node *leader)
 {
-    unsigned n = leader->incarnation->replica->raft.configuration.n;
+    unsigned n = km_raft_configuration(leader->incarnation->replica->raft)->n;
 
     if (sim.is_changing)
         return;
@@ -295,7 +295,7 @@ static void quick_restart(struct node *leader)
  * beginning twice, and compacts it in between. */
 static void joining(struct node *leader)
 {
-    raft_index last = raft_last_index(&leader->incarnation->replica->raft);
+    raft_index last = raft_last_index(leader->incarnation->replica->raft);
 
     if (sim.n_nodes == 3 && last + 12 > sim.threshold && last < sim.threshold) {
         sim.delay_max_us = 45 * MS;
@@ -399,7 +399,7 @@ static void lose_first(void *arg)
 
     for (int i = 0; i < 2 && sender && sender->stage == KM_SENDING_INSTALLING; i++)
         if (behind[i]->id == sender->to) {
-            due = leader->incarnation->replica->raft.commit_index;
+            due = raft_commit_index(leader->incarnation->replica->raft);
             decommission(behind[i]);
             at(sim.now + 5000 * MS, NULL, expect_second, behind[1 - i]);
             return;

@@ -227,7 +227,7 @@ void server_boot(struct node *node, bool is_first)
     if (km_mutant_is_active(KM_MUTANT_STALE_REPLIES))
         incarnation->replica->next_id = 0;
     if (km_mutant_is_active(KM_MUTANT_BUG_G))
-        raft_set_install_snapshot_timeout(&incarnation->replica->raft, 30000);
+        raft_set_install_snapshot_timeout(incarnation->replica->raft, 30000);
 }
 
 bool km_mutant_is_active(enum km_mutant bug)
@@ -316,7 +316,7 @@ struct node *leader_node(void)
 
         if (node->incarnation != NULL && node->incarnation->replica != NULL &&
             !node->incarnation->is_stopping && node->incarnation->replica->is_started &&
-            node->incarnation->replica->raft.state == RAFT_LEADER &&
+            raft_state(node->incarnation->replica->raft) == RAFT_LEADER &&
             (best == NULL || node->term > best->term))
             best = node;
     }
