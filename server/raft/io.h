@@ -21,8 +21,7 @@ struct km_io_events {
     void (*send)(void *arg, uint64_t id, uint8_t *data, size_t len, raft_term ack_term);
     /* The same with one of the messages that are no raft message; `kind` is enum km_peer_kind. */
     void (*send_control)(void *arg, uint64_t id, int kind, const struct km_peer_control *control);
-    /* The committed feature level. */
-    uint32_t (*level)(void *arg);
+
     /* `id` was heard within the last second. */
     bool (*is_reachable)(void *arg, uint64_t id);
     /* A callback of the disk went into libraft: completed requests may wait. Never called inside a

@@ -10,7 +10,6 @@
 #include <string.h>
 
 #define GET_PAUSE_US 1000000              /* between two reads of the snapshot */
-#define PIECES_LEVEL 2                    /* feature level from which snapshots travel in pieces */
 #define DUMMY_INDEX ((raft_index)1 << 62) /* index of the snapshot that send throws away */
 
 /* Completes a read of the snapshot without one: libraft's only way out that frees everything is a
@@ -135,10 +134,6 @@ bool km_io_send_snapshot(struct km_io *io, struct raft_io_send *req, struct raft
         return false;
     if (message->install_snapshot.last_index == io->got_index && !KM_MUTANT(KM_MUTANT_BUG_A))
         message->install_snapshot.last_term = io->got_term;
-    if (io->events->level(io->arg) < PIECES_LEVEL) { /* there are servers that know no pieces */
-        km_io_send_part(io, message, 0, 0, 0);
-        return false;
-    }
 
     err = km_snapshot_sender_start(&io->sender, message, io->platform->random(io->platform) | 1,
                                    io->platform->boottime_us(io->platform));

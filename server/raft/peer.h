@@ -13,7 +13,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define KM_PEER_VERSION 1
+#define KM_PEER_VERSION 2
 #define KM_PEER_HEADER_LEN 112u
 #define KM_PEER_INCARNATIONS_MAX 4 /* of a peer that are remembered */
 
@@ -40,9 +40,7 @@ enum km_peer_kind {
                         that   has no space; code: 1 if it takes KM_PEER_RAFT_CLAIM */
     KM_PEER_WATERMARK_REPLY, /* note: error when the receiver's claim is older than what the sender
                              remembers, which follows; code as above */
-    KM_PEER_RAFT_CLAIM,      /* body: a raft message, then what the sender has on its disk
-                                (replica_claim.c) */
-    KM_PEER_LAST = KM_PEER_RAFT_CLAIM,
+    KM_PEER_LAST = KM_PEER_WATERMARK_REPLY,
 };
 
 /* All times are microseconds of a CLOCK_BOOTTIME: the sender's own, or the receiver's own echoed

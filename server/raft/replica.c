@@ -380,13 +380,6 @@ static void io_send_control(void *arg, uint64_t id, int kind, const struct km_pe
     km_replica_send_control(arg, id, (enum km_peer_kind)kind, control);
 }
 
-static uint32_t io_level(void *arg)
-{
-    const struct km_replica *replica = arg;
-
-    return km_store_feature_level(replica->store);
-}
-
 static bool io_is_reachable(void *arg, uint64_t id)
 {
     struct km_replica *replica = arg;
@@ -402,7 +395,6 @@ static void io_on_disk_event(void *arg)
 
 static const struct km_io_events io_events = {.send = io_send,
                                               .send_control = io_send_control,
-                                              .level = io_level,
                                               .is_reachable = io_is_reachable,
                                               .on_disk_event = io_on_disk_event};
 

@@ -245,12 +245,8 @@ void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind 
         .configuration = km_raft_committed_configuration_index(replica->raft),
     };
 
-    if (peer && kind == KM_PEER_RAFT && peer->takes_claims) {
-        header.kind = KM_PEER_RAFT_CLAIM;
+    if (peer && kind == KM_PEER_RAFT)
         data = km_watermarks_attach(replica, data, &len);
-    } else if (peer && kind == KM_PEER_RAFT) {
-        km_watermarks_announce(replica, id);
-    }
 
     if (!peer || !data) {
         free(data);
@@ -309,11 +305,8 @@ void on_leader_message(void *arg, raft_term term)
 
 static void on_removal_notice(struct km_replica *replica, const struct km_peer_control *control)
 {
-    bool is_for_us =
-        control->id == replica->conf.id ||
-        control->id == 0; /* 0: from the first release. Our predecessor had our name and address */
-
-    if (is_for_us && control->index > km_raft_committed_configuration_index(replica->raft))
+    if (control->id == replica->conf.id &&
+        control->index > km_raft_committed_configuration_index(replica->raft))
         km_replica_fatal(replica, "this server was removed from the cluster");
 }
 
@@ -427,6 +420,12 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
         return;
 
     err = km_peer_header_decode(data, len, &header);
+    if (err == KM_ERR_VERSION) {
+        log_rejection(replica, peer,
+                      "it uses another version of the peer protocol; run the same keymoot release "
+                      "on all servers");
+        return;
+    }
     if (err != KM_OK) {
         log_rejection(replica, peer, km_err_text(err));
         return;
@@ -443,7 +442,7 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
                               500 * (uint64_t)replica->conf.election_ms))
         return;
     if (header.epoch != epoch) {
-        peer->takes_claims = false; /* it may be of an earlier release now */
+
         km_lease_on_member_restart(&replica->lease, id);
         km_io_on_peer_restart(replica->io, id);
     }
@@ -451,10 +450,10 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
     peer->heard_us = now_us;
     peer->clock_offset_ms = header.utc_ms - now_us / 1000;
     peer->applied = header.applied;
-    peer->feature_level = header.feature_level != 0 ? header.feature_level : 1;
+    peer->feature_level = header.feature_level;
     if (!replica->is_started) { /* all but claims, and whom to ask for them: as if the network had
                                    lost it */
-        peer->first_heard_us = peer->first_heard_us != 0 ? peer->first_heard_us : now_us;
+
         if (header.kind == KM_PEER_WATERMARK || header.kind == KM_PEER_WATERMARK_REPLY ||
             header.kind == KM_PEER_MEMBERS)
             on_note(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
@@ -462,11 +461,8 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
         return;
     }
 
-    if (header.kind == KM_PEER_RAFT_CLAIM) {
-        if (!km_watermarks_detach(replica, id, header.epoch, data, &len))
-            return;
-        header.kind = KM_PEER_RAFT;
-    }
+    if (header.kind == KM_PEER_RAFT && !km_watermarks_detach(replica, id, header.epoch, data, &len))
+        return;
 
     if (header.kind == KM_PEER_RAFT || header.kind == KM_PEER_CHUNK) {
         replica->incoming.id = id;

@@ -120,10 +120,10 @@ struct km_replica_peer {
     uint64_t removal_notice_until_us, removal_index; /* it was removed */
     char address[KM_MEMBER_PACKED_MAX];
     uint64_t rejection_logged_us, members_sent_us;
-    uint64_t first_heard_us; /* before this server has started */
-    bool has_replied;        /* its claim (replica_claim.c) */
-    bool takes_claims;       /* with each raft message, as it said in this life */
-    bool has_no_space;       /* its disk is full, as it said last */
+
+    bool has_replied; /* its claim (replica_claim.c) */
+
+    bool has_no_space; /* its disk is full, as it said last */
 };
 
 /* What an entry answered, until the callbacks of its event have run. */

@@ -23,8 +23,7 @@
 #include <string.h>
 
 #define ANNOUNCE_INTERVAL_US 1000000
-#define WATERMARK_LEN 24  /* behind a raft message */
-#define SILENT_US 2000000 /* a server of an earlier release talks, but does not answer */
+#define WATERMARK_LEN 24 /* behind a raft message */
 
 static struct km_peer_watermark *find(struct km_replica *replica, uint64_t id)
 {
@@ -46,12 +45,8 @@ static void send(struct km_replica *replica, uint64_t id, enum km_peer_kind kind
 {
     uint8_t bytes[16];
     struct km_writer w = {bytes, 0};
-    struct km_peer_control control = {.id = epoch,
-                                      .err = err,
-                                      .code = 1,
-                                      .index = watermark->last,
-                                      .bytes = bytes,
-                                      .len = sizeof(bytes)};
+    struct km_peer_control control = {
+        .id = epoch, .err = err, .index = watermark->last, .bytes = bytes, .len = sizeof(bytes)};
 
     km_put_uint(&w, watermark->term, 8);
     km_put_uint(&w, watermark->vote, 8);
@@ -146,10 +141,8 @@ void km_watermarks_on_announcement(struct km_replica *replica, uint64_t from,
     struct km_peer_watermark watermark = decode_watermark(from, control);
     struct km_replica_peer *peer = km_replica_peer(replica, from, false);
 
-    if (peer) {
+    if (peer)
         peer->has_no_space = control->err == KM_ERR_FULL;
-        peer->takes_claims = control->code >= 1;
-    }
 
     if (record_watermark(replica, control->id, &watermark))
         send(replica, from, KM_PEER_WATERMARK_REPLY, control->id, KM_OK, &watermark);
@@ -165,10 +158,8 @@ void km_watermarks_on_reply(struct km_replica *replica, uint64_t from,
 
     if (control->id != replica->epoch) /* for an earlier life of this server */
         return;
-    if (peer) {
+    if (peer)
         peer->has_replied = true;
-        peer->takes_claims = control->code >= 1;
-    }
 
     if (control->err == KM_OK)
         return;
@@ -213,7 +204,6 @@ void km_watermarks_tick(struct km_replica *replica)
 bool km_watermarks_have_quorum(struct km_replica *replica)
 {
     const struct raft_configuration *configuration = &replica->learned;
-    uint64_t now_us = km_replica_now_us(replica);
     unsigned n_voters = 0;
     unsigned n_answered = 0;
 
@@ -226,9 +216,7 @@ bool km_watermarks_have_quorum(struct km_replica *replica)
 
         n_voters++;
         n_answered += configuration->servers[i].id == replica->conf.id ||
-                      KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS) ||
-                      (peer && (peer->has_replied || (peer->first_heard_us != 0 &&
-                                                      now_us > peer->first_heard_us + SILENT_US)));
+                      KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS) || (peer && peer->has_replied);
     }
 
     return n_answered > n_voters / 2 || n_voters == 0;

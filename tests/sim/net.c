@@ -99,7 +99,7 @@ static struct km_peer_watermark watermark_of(const struct node *from, const uint
     struct km_peer_header header;
 
     if (from->incarnation->replica == NULL || km_peer_header_decode(data, len, &header) != KM_OK ||
-        (header.kind != KM_PEER_RAFT && header.kind != KM_PEER_RAFT_CLAIM))
+        header.kind != KM_PEER_RAFT)
         return (struct km_peer_watermark){0};
     return km_io_watermark(from->incarnation->replica->io);
 }
