@@ -4,7 +4,6 @@
 #include "common/wire/sp.h"
 #include "server/util/thread.h"
 
-#include <dlfcn.h>
 #include <errno.h>
 #include <microhttpd.h>
 #include <netdb.h>
@@ -18,37 +17,6 @@
 #define SILENCE_S 5u
 #define CONNECTION_BYTES ((size_t)8 * 1024) /* request and headers */
 
-/* Loaded where it is wanted: it brings GnuTLS and seven other libraries, which a key server is
- * better without. */
-#define LIBRARY "libmicrohttpd.so.12"
-#define FUNCTIONS(X)                   \
-    X(MHD_start_daemon)                \
-    X(MHD_stop_daemon)                 \
-    X(MHD_create_response_from_buffer) \
-    X(MHD_add_response_header)         \
-    X(MHD_queue_response)              \
-    X(MHD_destroy_response)
-
-static struct {
-#define X(name) __typeof__(&name) name;
-    FUNCTIONS(X)
-#undef X
-} mhd;
-
-static bool load(struct km_error *error)
-{
-    void *library = dlopen(LIBRARY, RTLD_NOW | RTLD_LOCAL); /* for good */
-#define X(name) *(void **)&mhd.name = library ? dlsym(library, #name) : NULL;
-    FUNCTIONS(X)
-#undef X
-#define X(name) &&mhd.name
-    if (library FUNCTIONS(X))
-        return true;
-#undef X
-    km_error_set(error, "http_address needs a library: %s", dlerror());
-    return false;
-}
-
 struct km_http {
     struct MHD_Daemon *daemon;
     const struct km_http_page *pages;
@@ -59,18 +27,18 @@ static enum MHD_Result send_text(struct MHD_Connection *connection, unsigned sta
                                  const char *type, char *text, size_t len,
                                  enum MHD_ResponseMemoryMode mode)
 {
-    struct MHD_Response *response = mhd.MHD_create_response_from_buffer(len, text, mode);
+    struct MHD_Response *response = MHD_create_response_from_buffer(len, text, mode);
     if (!response) {
         if (mode == MHD_RESPMEM_MUST_FREE)
             free(text);
         return MHD_NO;
     }
 
-    (void)mhd.MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, type);
-    (void)mhd.MHD_add_response_header(response, MHD_HTTP_HEADER_CACHE_CONTROL, "no-store");
+    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, type);
+    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CACHE_CONTROL, "no-store");
 
-    enum MHD_Result result = mhd.MHD_queue_response(connection, status, response);
-    mhd.MHD_destroy_response(response);
+    enum MHD_Result result = MHD_queue_response(connection, status, response);
+    MHD_destroy_response(response);
     return result;
 }
 
@@ -165,7 +133,7 @@ enum km_err km_http_open(const char *address, const struct km_http_page *pages, 
                          struct km_http **ret, struct km_error *error)
 {
     sigset_t old;
-    int fd = load(error) ? listen_on(address, error) : -1;
+    int fd = listen_on(address, error);
 
     if (fd < 0)
         return KM_ERR_NET;
@@ -181,7 +149,7 @@ enum km_err km_http_open(const char *address, const struct km_http_page *pages, 
     if (http) {
         *http = (struct km_http){.pages = pages, .arg = arg};
         km_thread_block_signals(&old);
-        http->daemon = mhd.MHD_start_daemon(
+        http->daemon = MHD_start_daemon(
             MHD_USE_EPOLL_INTERNAL_THREAD, 0, NULL, NULL, on_request, http,
             MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT, CONNECTIONS_MAX,
             MHD_OPTION_CONNECTION_TIMEOUT, SILENCE_S, MHD_OPTION_CONNECTION_MEMORY_LIMIT,
@@ -206,6 +174,6 @@ void km_http_close(struct km_http *http)
 {
     if (!http)
         return;
-    mhd.MHD_stop_daemon(http->daemon);
+    MHD_stop_daemon(http->daemon);
     free(http);
 }
