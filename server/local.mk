@@ -213,6 +213,8 @@ server_libkmserver_la_SOURCES = \
 	server/net/peers.c \
 	server/net/peers.h \
 	server/net/peers_private.h \
+	server/net/remote_address.c \
+	server/net/remote_address.h \
 	server/net/listener.c \
 	server/net/listener.h \
 	server/object/builtin_seal_format.h \

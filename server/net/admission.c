@@ -1,18 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Limits against strangers. Whoever floods the door must not keep others out: at a limit the
- * newcomer is let in and the one who has stood there longest in silence is shown out, so an honest
- * client, who speaks at once, gets through. Any thread, one lock, no I/O.
+ * Admission control. A flood of connections must not lock out legitimate clients. At a limit, the
+ * oldest idle connection is therefore evicted in favour of the new one; a legitimate client starts
+ * its handshake at once and is not idle.
+ *
+ * Every unauthenticated entry is in the watched list. One lock protects everything; any thread.
  */
 #include "server/net/admission.h"
 
-#include "common/wire/sp.h"
-
 #include <assert.h>
-#include <stdlib.h>
 #include <string.h>
+#include <utlist.h>
 
-#define SLOW_MS 1000 /* a stranger that has spoken may be shown out too after this */
+#define SLOW_HANDSHAKE_MS 1000 /* after this, an active connection may be evicted too */
 
 void km_admission_init(struct km_admission *admission, unsigned unauthenticated_max,
                        unsigned unauthenticated_per_source)
@@ -26,180 +26,194 @@ void km_admission_init(struct km_admission *admission, unsigned unauthenticated_
 
 void km_admission_fini(struct km_admission *admission)
 {
-    assert(admission->n_open == 0);
+    assert(!admission->entries);
     pthread_cond_destroy(&admission->empty);
     pthread_mutex_destroy(&admission->lock);
 }
 
-static void watch(struct km_admission *admission, struct km_connection *conn)
+static void watch(struct km_admission *admission, struct km_admission_entry *entry)
 {
-    if (conn->is_watched || conn->is_gone)
+    /* A request can still be in progress after its pipe has ended. */
+    if (entry->is_watched || entry->is_removed)
         return;
 
-    conn->is_watched = true;
-    conn->watch_next = NULL;
-    conn->watch_prev = admission->newest;
-    *(admission->newest ? &admission->newest->watch_next : &admission->oldest) = conn;
-    admission->newest = conn;
+    entry->is_watched = true;
+    DL_APPEND(admission->watched, entry);
 }
 
-static void unwatch(struct km_admission *admission, struct km_connection *conn)
+static void unwatch(struct km_admission *admission, struct km_admission_entry *entry)
 {
-    if (!conn->is_watched)
+    if (!entry->is_watched)
         return;
 
-    conn->is_watched = false;
-    *(conn->watch_prev ? &conn->watch_prev->watch_next : &admission->oldest) = conn->watch_next;
-    *(conn->watch_next ? &conn->watch_next->watch_prev : &admission->newest) = conn->watch_prev;
+    entry->is_watched = false;
+    DL_DELETE(admission->watched, entry);
 }
 
-static void know(struct km_admission *admission, struct km_connection *conn)
+static void exempt(struct km_admission *admission, struct km_admission_entry *entry)
 {
-    if (conn->is_unauthenticated)
+    if (entry->is_unauthenticated)
         admission->n_unauthenticated--;
-    conn->is_unauthenticated = false;
-    unwatch(admission, conn);
+
+    entry->is_unauthenticated = false;
+    unwatch(admission, entry);
 }
 
-/* Who has to go for a newcomer, from `source` or (NULL) from anywhere. */
-static struct km_connection *choose_victim(struct km_admission *admission,
-                                           const struct km_source *source, int64_t now)
+/* A NULL `source` matches any. */
+static bool is_unauthenticated_from(const struct km_admission_entry *entry,
+                                    const struct km_remote_source *source)
 {
-    struct km_connection *slow = NULL;
+    return entry->is_unauthenticated &&
+           (!source || memcmp(source, &entry->source, sizeof(*source)) == 0);
+}
 
-    for (struct km_connection *conn = admission->oldest; conn; conn = conn->watch_next) {
-        if (!conn->is_unauthenticated ||
-            (source && memcmp(source, &conn->source, sizeof(*source)) != 0))
+static bool is_source_full(const struct km_admission *admission,
+                           const struct km_remote_source *source)
+{
+    unsigned n = 0;
+
+    for (const struct km_admission_entry *entry = admission->watched; entry; entry = entry->next)
+        n += is_unauthenticated_from(entry, source);
+    return n >= admission->unauthenticated_per_source;
+}
+
+/* Returns the oldest idle connection from `source`, or else the oldest slow one, or NULL. */
+static struct km_admission_entry *
+choose_victim(struct km_admission *admission, const struct km_remote_source *source, int64_t now_ms)
+{
+    struct km_admission_entry *slow = NULL;
+
+    for (struct km_admission_entry *entry = admission->watched; entry; entry = entry->next) {
+        if (!is_unauthenticated_from(entry, source))
             continue;
-        if (!conn->has_spoken)
-            return conn;
-        if (!slow && now - conn->born_ms > SLOW_MS)
-            slow = conn;
+        if (!entry->is_active)
+            return entry;
+        if (!slow && now_ms - entry->opened_ms > SLOW_HANDSHAKE_MS)
+            slow = entry;
     }
 
     return slow;
 }
 
-static struct km_connection **find(struct km_admission *admission, uint32_t id)
-{
-    struct km_connection **at = &admission->table[id % KM_ADMISSION_BUCKETS];
-    while (*at && (*at)->id != id)
-        at = &(*at)->next;
-    return at;
-}
-
-bool km_admission_add(struct km_admission *admission, struct km_connection *conn,
+static bool make_room(struct km_admission *admission, const struct km_admission_entry *entry,
                       uint32_t *ret_victim)
 {
-    bool is_over = false;
-    bool is_admitted = true;
-    struct km_connection *victim = NULL;
+    const struct km_remote_source *source = NULL;
 
+    if (is_source_full(admission, &entry->source))
+        source = &entry->source;
+    else if (admission->n_unauthenticated < admission->unauthenticated_max)
+        return true;
+
+    struct km_admission_entry *victim = choose_victim(admission, source, entry->opened_ms);
+    if (!victim)
+        return false;
+
+    /* The victim stops counting now, although its pipe ends a little later. */
+    exempt(admission, victim);
+    *ret_victim = victim->id;
+    return true;
+}
+
+static struct km_admission_entry *find(struct km_admission *admission, uint32_t id)
+{
+    struct km_admission_entry *entry;
+
+    HASH_FIND(hh, admission->entries, &id, sizeof(id), entry);
+    return entry;
+}
+
+static bool insert(struct km_admission *admission, struct km_admission_entry *entry)
+{
+    do
+        entry->id = ++admission->last_id;
+    while (entry->id == 0 || find(admission, entry->id));
+
+    HASH_ADD(hh, admission->entries, id, sizeof(entry->id), entry);
+    if (!KM_HASH_WAS_ADDED(entry))
+        return false;
+
+    entry->is_unauthenticated = true;
+    admission->n_unauthenticated++;
+    watch(admission, entry);
+    return true;
+}
+
+bool km_admission_add(struct km_admission *admission, struct km_admission_entry *entry,
+                      uint32_t *ret_victim)
+{
     *ret_victim = 0;
-    pthread_mutex_lock(&admission->lock);
 
-    unsigned n_same = 0;
-    for (struct km_connection *other = admission->oldest; other; other = other->watch_next)
-        n_same += other->is_unauthenticated &&
-                  memcmp(&conn->source, &other->source, sizeof(conn->source)) == 0;
-    is_over = n_same >= admission->unauthenticated_per_source ||
-              admission->n_unauthenticated >= admission->unauthenticated_max;
-    if (is_over) {
-        victim = choose_victim(
-            admission, n_same >= admission->unauthenticated_per_source ? &conn->source : NULL,
-            conn->born_ms);
-        is_admitted = victim != NULL;
+    pthread_mutex_lock(&admission->lock);
+    bool is_added = make_room(admission, entry, ret_victim) && insert(admission, entry);
+    pthread_mutex_unlock(&admission->lock);
+    return is_added;
+}
+
+void km_admission_remove(struct km_admission *admission, struct km_admission_entry *entry)
+{
+    pthread_mutex_lock(&admission->lock);
+    if (!entry->is_removed) {
+        HASH_DEL(admission->entries, entry);
+        exempt(admission, entry);
+        entry->is_removed = true;
     }
 
-    if (victim) {
-        *ret_victim = victim->id;
-        know(admission, victim); /* out of the count at once; its pipe goes a moment later */
-    }
-
-    if (is_admitted) {
-        do
-            conn->id = ++admission->last_id;
-        while (conn->id == 0 || *find(admission, conn->id));
-        struct km_connection **bucket = &admission->table[conn->id % KM_ADMISSION_BUCKETS];
-        conn->next = *bucket;
-        *bucket = conn;
-        conn->is_unauthenticated = true;
-        admission->n_unauthenticated++;
-        admission->n_open++;
-        watch(admission, conn);
-    }
-
+    if (!admission->entries)
+        pthread_cond_signal(&admission->empty);
     pthread_mutex_unlock(&admission->lock);
-    return is_admitted;
 }
 
-struct km_connection *km_admission_remove(struct km_admission *admission, uint32_t id)
+void km_admission_mark_active(struct km_admission *admission, struct km_admission_entry *entry)
 {
     pthread_mutex_lock(&admission->lock);
-    struct km_connection **at = find(admission, id);
-    struct km_connection *conn = *at;
-    if (conn) {
-        *at = conn->next;
-        know(admission, conn);
-        conn->is_gone =
-            true; /* whoever has a message of it in work must not put it back on the list */
-        if (--admission->n_open == 0)
-            pthread_cond_signal(&admission->empty);
-    }
-
+    entry->is_active = true;
     pthread_mutex_unlock(&admission->lock);
-    return conn;
 }
 
-void km_admission_mark_active(struct km_admission *admission, struct km_connection *conn)
+void km_admission_mark_idle(struct km_admission *admission, struct km_admission_entry *entry)
 {
     pthread_mutex_lock(&admission->lock);
-    conn->has_spoken = true;
+    entry->is_active = false;
     pthread_mutex_unlock(&admission->lock);
 }
 
-void km_admission_mark_idle(struct km_admission *admission, struct km_connection *conn)
+void km_admission_exempt(struct km_admission *admission, struct km_admission_entry *entry)
 {
     pthread_mutex_lock(&admission->lock);
-    conn->has_spoken = false;
+    exempt(admission, entry);
     pthread_mutex_unlock(&admission->lock);
 }
 
-void km_admission_exempt(struct km_admission *admission, struct km_connection *conn)
+void km_admission_set_deadline(struct km_admission *admission, struct km_admission_entry *entry,
+                               int64_t deadline_ms)
 {
     pthread_mutex_lock(&admission->lock);
-    know(admission, conn);
+    entry->deadline_ms = deadline_ms;
+    if (deadline_ms != 0)
+        watch(admission, entry);
+    else if (!entry->is_unauthenticated)
+        unwatch(admission, entry);
     pthread_mutex_unlock(&admission->lock);
 }
 
-void km_admission_set_deadline(struct km_admission *admission, struct km_connection *conn,
-                               int64_t deadline)
-{
-    pthread_mutex_lock(&admission->lock);
-    conn->deadline = deadline;
-    if (deadline != 0)
-        watch(admission, conn);
-    else if (!conn->is_unauthenticated)
-        unwatch(admission, conn);
-    pthread_mutex_unlock(&admission->lock);
-}
-
-size_t km_admission_take_expired(struct km_admission *admission, int64_t now, uint32_t *ret,
+size_t km_admission_take_expired(struct km_admission *admission, int64_t now_ms, uint32_t *ret,
                                  size_t max, size_t *ret_unauthenticated)
 {
+    struct km_admission_entry *next;
     size_t n = 0;
 
     *ret_unauthenticated = 0;
-    pthread_mutex_lock(&admission->lock);
 
-    for (struct km_connection *conn = admission->oldest, *next; conn && n < max; conn = next) {
-        next = conn->watch_next;
-        if (conn->deadline > now)
+    pthread_mutex_lock(&admission->lock);
+    for (struct km_admission_entry *entry = admission->watched; entry && n < max; entry = next) {
+        next = entry->next;
+        if (entry->deadline_ms > now_ms)
             continue;
 
-        *ret_unauthenticated += conn->is_unauthenticated;
-        ret[n++] = conn->id;
-        know(admission, conn);
+        *ret_unauthenticated += entry->is_unauthenticated;
+        ret[n++] = entry->id;
+        exempt(admission, entry);
     }
 
     pthread_mutex_unlock(&admission->lock);
@@ -209,20 +223,19 @@ size_t km_admission_take_expired(struct km_admission *admission, int64_t now, ui
 void km_admission_close(struct km_admission *admission, uint32_t id)
 {
     pthread_mutex_lock(&admission->lock);
-    struct km_connection *conn = *find(admission, id);
-    if (conn)
-        km_pipe_close(conn->pipe);
+    struct km_admission_entry *entry = find(admission, id);
+    if (entry)
+        km_pipe_close(entry->pipe);
     pthread_mutex_unlock(&admission->lock);
 }
 
 void km_admission_close_all(struct km_admission *admission)
 {
     pthread_mutex_lock(&admission->lock);
-    for (size_t i = 0; i < KM_ADMISSION_BUCKETS; i++)
-        for (struct km_connection *conn = admission->table[i]; conn; conn = conn->next)
-            km_pipe_close(conn->pipe);
+    for (struct km_admission_entry *entry = admission->entries; entry; entry = entry->hh.next)
+        km_pipe_close(entry->pipe);
 
-    while (admission->n_open > 0)
+    while (admission->entries)
         pthread_cond_wait(&admission->empty, &admission->lock);
     pthread_mutex_unlock(&admission->lock);
 }
@@ -231,7 +244,7 @@ unsigned km_admission_count(struct km_admission *admission, unsigned *ret_open)
 {
     pthread_mutex_lock(&admission->lock);
     unsigned n = admission->n_unauthenticated;
-    *ret_open = admission->n_open;
+    *ret_open = HASH_COUNT(admission->entries);
     pthread_mutex_unlock(&admission->lock);
     return n;
 }

@@ -13,8 +13,10 @@
 #include "common/wire/sp.h"
 #include "server/net/admission.h"
 #include "server/util/fair_share.h"
+#include "server/util/log_limiter.h"
 
 #include <assert.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -55,8 +57,34 @@ struct km_client_listener {
         requests;
 };
 
+struct connection {
+    struct km_admission_entry entry;
+    struct km_client_listener *owner;
+    char text[KM_REMOTE_ADDRESS_MAX];
+    atomic_int refs; /* the pipe's until on_end, and the request in progress */
+
+    /* The fields below belong to the thread that has the request in progress. */
+    struct km_channel *channel;
+    unsigned n_handshakes;
+    bool is_closing;
+    bool is_known;
+    struct km_identity identity; /* valid once is_known is set */
+    bool is_admitted;            /* charged to the identity's share of the connections */
+    const char *refusal;         /* why the current request is being discarded, or NULL */
+
+    /* The parts of a multi-part request that have arrived. */
+    uint8_t *whole;
+    size_t whole_len;
+    size_t whole_cap;
+
+    /* A multi-part reply, of which rest_at bytes have been sent. */
+    uint8_t *rest;
+    size_t rest_len;
+    size_t rest_at;
+};
+
 struct km_client_request {
-    struct km_connection *conn;
+    struct connection *conn;
     struct km_pipe_header header; /* leads the answer back */
 };
 
@@ -78,7 +106,7 @@ static void unref_listener(struct km_client_listener *listener)
 }
 
 /* Allocates `size` bytes at the identity's expense. NULL: over its share, or out of memory. */
-static uint8_t *new_buffer(struct km_connection *conn, size_t size)
+static uint8_t *new_buffer(struct connection *conn, size_t size)
 {
     struct km_client_listener *listener = conn->owner;
 
@@ -91,7 +119,7 @@ static uint8_t *new_buffer(struct km_connection *conn, size_t size)
     return buffer;
 }
 
-static void drop_buffer(struct km_connection *conn, uint8_t **buffer, size_t used, size_t size)
+static void drop_buffer(struct connection *conn, uint8_t **buffer, size_t used, size_t size)
 {
     struct km_client_listener *listener = conn->owner;
 
@@ -104,19 +132,19 @@ static void drop_buffer(struct km_connection *conn, uint8_t **buffer, size_t use
     km_fair_share_release(listener->buffers, &conn->identity, size);
 }
 
-static void drop_whole(struct km_connection *conn)
+static void drop_whole(struct connection *conn)
 {
     drop_buffer(conn, &conn->whole, conn->whole_len, conn->whole_cap);
     conn->whole_len = conn->whole_cap = 0;
 }
 
-static void drop_rest(struct km_connection *conn)
+static void drop_rest(struct connection *conn)
 {
     drop_buffer(conn, &conn->rest, conn->rest_len, conn->rest_len);
     conn->rest_len = conn->rest_at = 0;
 }
 
-static void unref_conn(struct km_connection *conn)
+static void unref_conn(struct connection *conn)
 {
     struct km_client_listener *listener = conn->owner;
 
@@ -130,22 +158,22 @@ static void unref_conn(struct km_connection *conn)
     km_channel_free(conn->channel);
     drop_whole(conn);
     drop_rest(conn);
-    km_pipe_unref(conn->pipe);
+    km_pipe_unref(conn->entry.pipe);
     free(conn);
     unref_listener(listener);
 }
 
 /* Ends a connection whose message this thread has in work. */
-static void shut(struct km_connection *conn)
+static void shut(struct connection *conn)
 {
     conn->is_closing = true;
-    km_pipe_close(conn->pipe);
+    km_pipe_close(conn->entry.pipe);
 }
 
 /* --- answers */
 
 /* False: the connection ends. */
-static bool seal(struct km_connection *conn, const uint8_t *data, size_t len, bool has_more,
+static bool seal(struct connection *conn, const uint8_t *data, size_t len, bool has_more,
                  const uint8_t **ret, size_t *ret_len)
 {
     if (km_channel_seal(conn->channel, data, len, has_more, ret, ret_len) == KM_OK)
@@ -154,7 +182,7 @@ static bool seal(struct km_connection *conn, const uint8_t *data, size_t len, bo
     return false;
 }
 
-static void answer_rest(struct km_connection *conn, const struct km_pipe_header *header)
+static void answer_rest(struct connection *conn, const struct km_pipe_header *header)
 {
     struct km_client_listener *listener = conn->owner;
     const uint8_t *part = conn->rest + conn->rest_at;
@@ -165,15 +193,16 @@ static void answer_rest(struct km_connection *conn, const struct km_pipe_header 
     bool is_sealed = seal(conn, part, len, has_more, &frame, &frame_len);
 
     conn->rest_at += len;
-    km_admission_set_deadline(&listener->admission, conn, has_more ? km_now_ms() + PART_MS : 0);
+    km_admission_set_deadline(&listener->admission, &conn->entry,
+                              has_more ? km_now_ms() + PART_MS : 0);
     if (!has_more)
         drop_rest(conn); /* before the conn is another's */
     if (is_sealed)
-        km_pipe_send(conn->pipe, header, frame, frame_len);
+        km_pipe_send(conn->entry.pipe, header, frame, frame_len);
 }
 
 /* Ends the current request with a reply of at most KM_PART_MAX bytes. */
-static void send_short_reply(struct km_connection *conn, const struct km_pipe_header *header,
+static void send_short_reply(struct connection *conn, const struct km_pipe_header *header,
                              const uint8_t *data, size_t len)
 {
     const uint8_t *frame;
@@ -182,10 +211,10 @@ static void send_short_reply(struct km_connection *conn, const struct km_pipe_he
 
     drop_whole(conn); /* only now: `data` may lie in it */
     if (is_sealed)
-        km_pipe_send(conn->pipe, header, frame, frame_len);
+        km_pipe_send(conn->entry.pipe, header, frame, frame_len);
 }
 
-static void count_refusal(struct km_connection *conn, const char *reason)
+static void count_refusal(struct connection *conn, const char *reason)
 {
     struct km_client_listener *listener = conn->owner;
 
@@ -195,7 +224,7 @@ static void count_refusal(struct km_connection *conn, const char *reason)
 }
 
 /* Ends the current request with a Reply that names the limit it exceeded. */
-static void send_refusal(struct km_connection *conn, const struct km_pipe_header *header,
+static void send_refusal(struct connection *conn, const struct km_pipe_header *header,
                          Kmw__Reply__Verdict verdict, const char *reason)
 {
     Kmw__Reply reply = KMW__REPLY__INIT;
@@ -212,7 +241,7 @@ static void send_refusal(struct km_connection *conn, const struct km_pipe_header
     send_short_reply(conn, header, packed, kmw__reply__pack(&reply, packed));
 }
 
-static void send_long_reply(struct km_connection *conn, const struct km_pipe_header *header,
+static void send_long_reply(struct connection *conn, const struct km_pipe_header *header,
                             const uint8_t *data, size_t len)
 {
     conn->rest = new_buffer(conn, len);
@@ -230,7 +259,7 @@ static void send_long_reply(struct km_connection *conn, const struct km_pipe_hea
 
 void km_client_listener_reply(struct km_client_request *request, const uint8_t *data, size_t len)
 {
-    struct km_connection *conn = request->conn;
+    struct connection *conn = request->conn;
 
     if (len <= KM_PART_MAX)
         send_short_reply(conn, &request->header, data, len);
@@ -246,7 +275,7 @@ void km_client_listener_reply(struct km_client_request *request, const uint8_t *
 
 /* --- messages. Each of these has the pipe's message in work, and answers it or closes the pipe. */
 
-static void count_malformed(struct km_connection *conn, const char *why)
+static void count_malformed(struct connection *conn, const char *why)
 {
     struct km_client_listener *listener = conn->owner;
     const struct km_identity *peer = conn->is_known ? &conn->identity : NULL;
@@ -256,14 +285,14 @@ static void count_malformed(struct km_connection *conn, const char *why)
                    peer ? peer->uri : "(unknown)", why);
 }
 
-static void refuse_malformed(struct km_connection *conn, const char *why)
+static void refuse_malformed(struct connection *conn, const char *why)
 {
     count_malformed(conn, why);
     shut(conn);
 }
 
 /* Lets go of a stranger whose handshake failed; with an alert to send, a little later. */
-static void refuse_handshake(struct km_connection *conn, const struct km_pipe_header *header,
+static void refuse_handshake(struct connection *conn, const struct km_pipe_header *header,
                              enum km_err err, const uint8_t *frame, size_t len)
 {
     struct km_client_listener *listener = conn->owner;
@@ -282,9 +311,10 @@ static void refuse_handshake(struct km_connection *conn, const struct km_pipe_he
     }
 
     conn->is_closing = true;
-    km_admission_exempt(&listener->admission, conn); /* counted as refused, not as timed out */
-    km_admission_set_deadline(&listener->admission, conn, km_now_ms() + REFUSAL_MS);
-    km_pipe_send(conn->pipe, header, frame, len);
+    km_admission_exempt(&listener->admission,
+                        &conn->entry); /* counted as refused, not as timed out */
+    km_admission_set_deadline(&listener->admission, &conn->entry, km_now_ms() + REFUSAL_MS);
+    km_pipe_send(conn->entry.pipe, header, frame, len);
 }
 
 static enum km_err new_channel(struct km_client_listener *listener, struct km_channel **ret)
@@ -301,7 +331,7 @@ static enum km_err new_channel(struct km_client_listener *listener, struct km_ch
 /* Charges an authenticated connection to its identity, unless that is done already. Beyond the
  * identity's share, the connection keeps the deadline and the limits of an unauthenticated one,
  * which leaves time to tell the client why its request is refused. */
-static bool admit(struct km_connection *conn)
+static bool admit(struct connection *conn)
 {
     struct km_client_listener *listener = conn->owner;
 
@@ -314,11 +344,11 @@ static bool admit(struct km_connection *conn)
     if (atomic_fetch_add(&listener->n_known, 1) < FAST_MAX)
         km_channel_keep_buffers(conn->channel);
     atomic_fetch_add(&listener->authenticated, 1);
-    km_admission_exempt(&listener->admission, conn);
+    km_admission_exempt(&listener->admission, &conn->entry);
     return true;
 }
 
-static void on_handshake(struct km_connection *conn, const struct km_pipe_header *header,
+static void on_handshake(struct connection *conn, const struct km_pipe_header *header,
                          const uint8_t *body, size_t body_len)
 {
     struct km_client_listener *listener = conn->owner;
@@ -343,21 +373,21 @@ static void on_handshake(struct km_connection *conn, const struct km_pipe_header
     }
 
     if (conn->n_handshakes == 1)
-        km_admission_mark_active(&listener->admission, conn);
+        km_admission_mark_active(&listener->admission, &conn->entry);
     if (is_done) {
         conn->is_known = true;
         conn->identity = *km_channel_peer(conn->channel);
         if (!admit(conn)) {
             count_refusal(conn, connections_full);
-            km_admission_mark_idle(&listener->admission, conn);
+            km_admission_mark_idle(&listener->admission, &conn->entry);
         }
     }
 
-    km_pipe_send(conn->pipe, header, frame, len);
+    km_pipe_send(conn->entry.pipe, header, frame, len);
 }
 
 /* Adds a part to conn->whole. */
-static bool collect(struct km_connection *conn, const uint8_t *data, size_t len)
+static bool collect(struct connection *conn, const uint8_t *data, size_t len)
 {
     if (conn->whole_len + len >
         conn->whole_cap) { /* no realloc: it would leave a copy that nobody wipes */
@@ -380,7 +410,7 @@ static bool collect(struct km_connection *conn, const uint8_t *data, size_t len)
     return true;
 }
 
-static void hand_over(struct km_connection *conn, const struct km_pipe_header *header,
+static void hand_over(struct connection *conn, const struct km_pipe_header *header,
                       const uint8_t *data, size_t len)
 {
     struct km_client_listener *listener = conn->owner;
@@ -399,12 +429,12 @@ static void hand_over(struct km_connection *conn, const struct km_pipe_header *h
 
 bool km_client_listener_is_backlogged(const struct km_client_request *request)
 {
-    return km_pipe_is_backlogged(request->conn->pipe);
+    return km_pipe_is_backlogged(request->conn->entry.pipe);
 }
 
 /* Takes one part of a request. The client expects a reply only after its last part, so a refused
  * request is read to its end and discarded. */
-static void on_request_part(struct km_connection *conn, const struct km_pipe_header *header,
+static void on_request_part(struct connection *conn, const struct km_pipe_header *header,
                             const uint8_t *data, size_t len, bool has_more)
 {
     struct km_client_listener *listener = conn->owner;
@@ -418,11 +448,12 @@ static void on_request_part(struct km_connection *conn, const struct km_pipe_hea
     }
 
     if (is_multipart && conn->is_admitted)
-        km_admission_set_deadline(&listener->admission, conn, has_more ? km_now_ms() + PART_MS : 0);
+        km_admission_set_deadline(&listener->admission, &conn->entry,
+                                  has_more ? km_now_ms() + PART_MS : 0);
 
     if (has_more) {
         if (seal(conn, NULL, 0, false /* has_more */, &data, &len))
-            km_pipe_send(conn->pipe, header, data, len);
+            km_pipe_send(conn->entry.pipe, header, data, len);
     } else if (conn->refusal) {
         send_refusal(conn, header, KMW__REPLY__VERDICT__BUSY, conn->refusal);
     } else if (conn->whole) {
@@ -432,7 +463,7 @@ static void on_request_part(struct km_connection *conn, const struct km_pipe_hea
     }
 }
 
-static void on_data(struct km_connection *conn, const struct km_pipe_header *header,
+static void on_data(struct connection *conn, const struct km_pipe_header *header,
                     const uint8_t *body, size_t body_len)
 {
     const struct km_identity *peer = &conn->identity;
@@ -440,7 +471,7 @@ static void on_data(struct km_connection *conn, const struct km_pipe_header *hea
     size_t len;
     bool has_more;
 
-    if (km_now_ms() - conn->born_ms > KM_CHANNEL_AGE_MAX_S * 1000LL ||
+    if (km_now_ms() - conn->entry.opened_ms > KM_CHANNEL_AGE_MAX_S * 1000LL ||
         peer->not_after < (long long)time(NULL)) {
         shut(conn); /* the client opens a new one, and is looked at anew */
         return;
@@ -463,7 +494,7 @@ static void on_data(struct km_connection *conn, const struct km_pipe_header *hea
 static void on_message(void *arg, const struct km_pipe_header *header, const uint8_t *body,
                        size_t len)
 {
-    struct km_connection *conn = arg;
+    struct connection *conn = arg;
 
     if (conn->is_closing)
         shut(conn);
@@ -477,12 +508,12 @@ static void on_message(void *arg, const struct km_pipe_header *header, const uin
 
 static void on_end(void *arg, const char *malformed)
 {
-    struct km_connection *conn = arg;
+    struct connection *conn = arg;
     struct km_client_listener *listener = conn->owner;
 
     if (malformed)
         count_malformed(conn, malformed);
-    (void)km_admission_remove(&listener->admission, conn->id);
+    km_admission_remove(&listener->admission, &conn->entry);
     unref_conn(conn);
 }
 
@@ -490,7 +521,7 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
 {
     struct km_client_listener *listener = arg;
     uint32_t victim;
-    struct km_connection *conn = calloc(1, sizeof(*conn));
+    struct connection *conn = calloc(1, sizeof(*conn));
 
     if (!conn)
         return NULL;
@@ -499,12 +530,13 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     atomic_fetch_add(&listener->refs, 1);
     atomic_init(&conn->refs, 1);
     conn->owner = listener;
-    conn->pipe = pipe;
-    conn->born_ms = km_now_ms();
-    conn->deadline = conn->born_ms + listener->conf.handshake_ms;
-    km_source_of_address(from, &conn->source, conn->text);
+    conn->entry.pipe = pipe;
+    conn->entry.opened_ms = km_now_ms();
+    conn->entry.deadline_ms = conn->entry.opened_ms + listener->conf.handshake_ms;
+    conn->entry.source = km_remote_source_of(from);
+    km_remote_address_format(from, conn->text);
 
-    bool is_admitted = km_admission_add(&listener->admission, conn, &victim);
+    bool is_admitted = km_admission_add(&listener->admission, &conn->entry, &victim);
     if (victim != 0 || !is_admitted) {
         atomic_fetch_add(&listener->refused_limit, 1);
         km_log_limited(&listener->limiter, KM_LOG_WARN,
@@ -516,7 +548,7 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     if (is_admitted)
         return conn;
 
-    conn->pipe = NULL; /* stays the caller's */
+    conn->entry.pipe = NULL; /* stays the caller's */
     unref_conn(conn);
     return NULL;
 }

@@ -24,7 +24,7 @@ struct inbound {
     struct inbound *next;
     struct peers *owner;
     struct km_pipe *pipe;
-    char from[KM_SOURCE_TEXT_MAX];
+    char from[KM_REMOTE_ADDRESS_MAX];
 
     struct km_channel *channel; /* the reader's, with the next four */
     bool is_authenticated;
@@ -61,14 +61,13 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     struct peers *p = arg;
     struct inbound *oldest = NULL;
     struct inbound *g = calloc(1, sizeof(*g));
-    struct km_source source;
     size_t strangers = 0;
 
     if (!g)
         return NULL;
 
     *g = (struct inbound){.owner = p, .pipe = pipe, .since_ms = km_boot_ms()};
-    km_source_of_address(from, &source, g->from);
+    km_remote_address_format(from, g->from);
     pthread_mutex_lock(&p->lock);
 
     for (struct inbound *i = p->inbound; i; i = i->next) {

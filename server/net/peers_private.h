@@ -10,6 +10,7 @@
 
 #include "server/net/hello.h"
 #include "server/net/listener.h"
+#include "server/net/remote_address.h"
 #include "server/util/log_limiter.h"
 
 #include <pthread.h>

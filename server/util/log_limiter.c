@@ -5,13 +5,10 @@
 #include "server/util/log_limiter.h"
 
 #include "common/util/clock.h"
-#include "common/wire/sp.h"
 
-#include <arpa/inet.h>
 #include <stdarg.h>
 #include <stdbool.h>
 #include <stdio.h>
-#include <string.h>
 
 void km_log_limiter_init(struct km_log_limiter *limiter)
 {
@@ -76,26 +73,4 @@ void km_log_limiter_flush(struct km_log_limiter *limiter)
     unsigned held = turn(limiter);
     pthread_mutex_unlock(&limiter->lock);
     say_held(held);
-}
-
-void km_source_of_address(const struct sockaddr *address, struct km_source *ret,
-                          char ret_text[KM_SOURCE_TEXT_MAX])
-{
-    char host[INET6_ADDRSTRLEN] = "?";
-
-    *ret = (struct km_source){{0}};
-    snprintf(ret_text, KM_SOURCE_TEXT_MAX, "unknown address");
-    if (address->sa_family == AF_INET) {
-        const struct sockaddr_in *in = (const struct sockaddr_in *)(const void *)address;
-        ret->bytes[0] = 4;
-        memcpy(ret->bytes + 1, &in->sin_addr, 4);
-        inet_ntop(AF_INET, &in->sin_addr, host, sizeof(host));
-        snprintf(ret_text, KM_SOURCE_TEXT_MAX, "%s:%u", host, (unsigned)ntohs(in->sin_port));
-    } else if (address->sa_family == AF_INET6) {
-        const struct sockaddr_in6 *in6 = (const struct sockaddr_in6 *)(const void *)address;
-        ret->bytes[0] = 6;
-        memcpy(ret->bytes + 1, &in6->sin6_addr, 8);
-        inet_ntop(AF_INET6, &in6->sin6_addr, host, sizeof(host));
-        snprintf(ret_text, KM_SOURCE_TEXT_MAX, "[%s]:%u", host, (unsigned)ntohs(in6->sin6_port));
-    }
 }

@@ -12,7 +12,6 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
-#include <sys/socket.h>
 
 #define KM_LOG_LINES_PER_SECOND 5 /* a second */
 
@@ -39,14 +38,5 @@ void km_log_limited(struct km_log_limiter *limiter, enum km_log_level level, con
 
 /* Says how many were held back, if the second is over. Call it now and then. */
 void km_log_limiter_flush(struct km_log_limiter *limiter);
-
-/* Where a connection comes from: for comparing (an IPv4 address, an IPv6 /64) and, with the port,
- * for printing. */
-struct km_source {
-    uint8_t bytes[9];
-};
-#define KM_SOURCE_TEXT_MAX 64
-void km_source_of_address(const struct sockaddr *address, struct km_source *ret,
-                          char ret_text[KM_SOURCE_TEXT_MAX]);
 
 #endif

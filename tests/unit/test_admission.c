@@ -1,78 +1,110 @@
-/* SPDX-License-Identifier: Apache-2.0 */
-#include <stdarg.h>
-#include <stddef.h>
-#include <setjmp.h>
-#include <stdint.h>
-#include <cmocka.h>
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Admission control, without a network.
+ */
+#include "tests/unit/unit.h"
 
 #include "server/net/admission.h"
 
+#include <arpa/inet.h>
 #include <string.h>
 
 static struct km_admission admission;
-static struct km_connection conns[8];
+static struct km_admission_entry entries[8];
 
-static struct km_connection *come(uint32_t id, uint8_t source, int64_t now, uint32_t *ret_victim)
+/* Adds entries[index]. Returns whether it was admitted. */
+static bool add(unsigned index, uint8_t source, int64_t now_ms, uint32_t *ret_victim)
 {
-    struct km_connection *conn = &conns[id];
+    entries[index] = (struct km_admission_entry){
+        .source = {{source}},
+        .opened_ms = now_ms,
+        .deadline_ms = now_ms + 5000,
+    };
 
-    memset(conn, 0, sizeof(*conn));
-    conn->source.bytes[0] = source;
-    conn->born_ms = now;
-    conn->deadline = now + 5000;
-    return km_admission_add(&admission, conn, ret_victim) ? conn : NULL;
+    return km_admission_add(&admission, &entries[index], ret_victim);
 }
 
-static void at_a_limit_the_longest_silent_stranger_goes(void **state)
+static void the_oldest_idle_connection_is_evicted_at_a_limit(void **state)
 {
-    (void)state;
     uint32_t victim;
     unsigned n_open;
-    km_admission_init(&admission, 3, 2);
-    assert_non_null(come(1, 1, 0, &victim));
-    assert_non_null(come(2, 1, 1, &victim));
-    assert_int_equal(victim, 0);
-    km_admission_mark_active(&admission, &conns[1]);
-    assert_non_null(come(3, 1, 2, &victim)); /* the third of its source: 2 has said nothing */
-    assert_int_equal(victim, conns[2].id);
-    km_admission_mark_active(&admission, &conns[3]);
-    assert_null(come(4, 1, 3, &victim)); /* all are busy shaking hands: the newcomer goes */
-    assert_int_equal(victim, 0);
-    assert_non_null(come(5, 2, 4, &victim));
-    assert_non_null(come(6, 3, 5, &victim)); /* the fourth in all */
-    assert_int_equal(victim, conns[5].id);
-    assert_int_equal(km_admission_count(&admission, &n_open), 3);
-    assert_int_equal(n_open, 5); /* the pipes shown out are still to end */
 
-    for (int i = 1; i < 7; i++)
-        (void)km_admission_remove(&admission, conns[i].id);
+    (void)state;
+    km_admission_init(&admission, 3, 2);
+    assert_true(add(1, 1, 0, &victim));
+    assert_true(add(2, 1, 1, &victim));
+    assert_int_equal(victim, 0);
+
+    /* The limit per source is reached, and only entry 2 is idle. */
+    km_admission_mark_active(&admission, &entries[1]);
+    assert_true(add(3, 1, 2, &victim));
+    assert_int_equal(victim, entries[2].id);
+
+    /* No connection of this source is idle, so the new one is refused. */
+    km_admission_mark_active(&admission, &entries[3]);
+    assert_false(add(4, 1, 3, &victim));
+    assert_int_equal(victim, 0);
+
+    /* The total limit is reached. */
+    assert_true(add(5, 2, 4, &victim));
+    assert_true(add(6, 3, 5, &victim));
+    assert_int_equal(victim, entries[5].id);
+
+    /* Evicted connections stay open until they are removed. */
+    assert_int_equal(km_admission_count(&admission, &n_open), 3);
+    assert_int_equal(n_open, 5);
+
+    while (admission.entries)
+        km_admission_remove(&admission, admission.entries);
     km_admission_fini(&admission);
 }
 
-/* A message of a pipe can be in work when the pipe goes. What that work does must not put it back.
- */
-static void a_pipe_that_is_gone_is_not_watched_again(void **state)
+/* A request that is still in progress may set a deadline after its pipe has ended. */
+static void a_removed_connection_gets_no_deadline(void **state)
 {
-    (void)state;
     uint32_t victim;
-    uint32_t late[8];
+    uint32_t expired[8];
     size_t n_unauthenticated;
 
+    (void)state;
     km_admission_init(&admission, 3, 2);
-    struct km_connection *conn = come(1, 1, 0, &victim);
-    assert_ptr_equal(km_admission_remove(&admission, 1), conn);
-    km_admission_set_deadline(&admission, conn, 100);
-    assert_int_equal(km_admission_take_expired(&admission, 200, late, 8, &n_unauthenticated), 0);
-    assert_null(admission.oldest);
-    assert_null(km_admission_remove(&admission, 1));
+    assert_true(add(1, 1, 0, &victim));
+    km_admission_remove(&admission, &entries[1]);
+
+    km_admission_set_deadline(&admission, &entries[1], 100);
+    assert_int_equal(km_admission_take_expired(&admission, 200, expired, 8, &n_unauthenticated), 0);
+    assert_null(admission.watched);
+    assert_null(admission.entries);
     km_admission_fini(&admission);
+}
+
+static bool is_same_source(const char *first, const char *second)
+{
+    struct sockaddr_in6 a = {.sin6_family = AF_INET6};
+    struct sockaddr_in6 b = {.sin6_family = AF_INET6};
+
+    assert_int_equal(inet_pton(AF_INET6, first, &a.sin6_addr), 1);
+    assert_int_equal(inet_pton(AF_INET6, second, &b.sin6_addr), 1);
+
+    struct km_remote_source source_a = km_remote_source_of((struct sockaddr *)&a);
+    struct km_remote_source source_b = km_remote_source_of((struct sockaddr *)&b);
+    return memcmp(&source_a, &source_b, sizeof(source_a)) == 0;
+}
+
+static void a_source_is_an_ipv6_prefix_or_a_mapped_ipv4_address(void **state)
+{
+    (void)state;
+    assert_true(is_same_source("2001:db8::1", "2001:db8::2"));
+    assert_false(is_same_source("2001:db8::1", "2001:db8:0:1::1"));
+    assert_false(is_same_source("::ffff:192.0.2.1", "::ffff:192.0.2.2"));
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(at_a_limit_the_longest_silent_stranger_goes),
-        cmocka_unit_test(a_pipe_that_is_gone_is_not_watched_again),
+        cmocka_unit_test(the_oldest_idle_connection_is_evicted_at_a_limit),
+        cmocka_unit_test(a_removed_connection_gets_no_deadline),
+        cmocka_unit_test(a_source_is_an_ipv6_prefix_or_a_mapped_ipv4_address),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
