@@ -24,10 +24,10 @@
 #include <sys/resource.h>
 #include <time.h>
 
-#define HANDSHAKE_FRAMES_MAX 4u /* two, or three after a HelloRetryRequest */
-#define REFUSAL_MS 300          /* time for an alert to reach the one refused */
-#define PART_MS 30000           /* between two parts of one message */
-#define FAST_MAX 512u           /* connections that keep their memory between messages: 17 MB */
+#define HANDSHAKE_FRAMES_MAX 4u  /* two, or three after a HelloRetryRequest */
+#define REFUSAL_MS 300           /* time for an alert to reach the one refused */
+#define PART_TIMEOUT_MS 30000    /* between two parts of one message */
+#define CACHED_CHANNELS_MAX 512u /* connections that keep their memory between messages: 17 MB */
 
 /* For administrators, and as much again for other servers. */
 #define BUFFER_RESERVE (128u * 1024 * 1024)
@@ -51,8 +51,8 @@ struct km_client_listener {
     struct km_admission admission;
     struct km_log_limiter limiter;
     struct km_fair_share *connections;
-    struct km_fair_share *buffers; /* bytes of `whole` and `rest` of all conns */
-    atomic_uint n_known;
+    struct km_fair_share *buffers; /* bytes of `request_data` and `reply_data` of all conns */
+    atomic_uint n_admitted;
     atomic_ullong accepted, authenticated, refused_tls, refused_limit, timed_out, malformed,
         requests;
 };
@@ -60,27 +60,27 @@ struct km_client_listener {
 struct connection {
     struct km_admission_entry entry;
     struct km_client_listener *owner;
-    char text[KM_REMOTE_ADDRESS_MAX];
+    char address[KM_REMOTE_ADDRESS_MAX];
     atomic_int refs; /* the pipe's until on_end, and the request in progress */
 
     /* The fields below belong to the thread that has the request in progress. */
     struct km_channel *channel;
     unsigned n_handshakes;
     bool is_closing;
-    bool is_known;
-    struct km_identity identity; /* valid once is_known is set */
+    bool is_authenticated;
+    struct km_identity identity; /* valid once is_authenticated is set */
     bool is_admitted;            /* charged to the identity's share of the connections */
-    const char *refusal;         /* why the current request is being discarded, or NULL */
+    const char *refusal;         /* reason the current request is being discarded, or NULL */
 
     /* The parts of a multi-part request that have arrived. */
-    uint8_t *whole;
-    size_t whole_len;
-    size_t whole_cap;
+    uint8_t *request_data;
+    size_t request_len;
+    size_t request_cap;
 
-    /* A multi-part reply, of which rest_at bytes have been sent. */
-    uint8_t *rest;
-    size_t rest_len;
-    size_t rest_at;
+    /* A multi-part reply, of which reply_sent bytes have been sent. */
+    uint8_t *reply_data;
+    size_t reply_len;
+    size_t reply_sent;
 };
 
 struct km_client_request {
@@ -132,16 +132,16 @@ static void drop_buffer(struct connection *conn, uint8_t **buffer, size_t used, 
     km_fair_share_release(listener->buffers, &conn->identity, size);
 }
 
-static void drop_whole(struct connection *conn)
+static void drop_request(struct connection *conn)
 {
-    drop_buffer(conn, &conn->whole, conn->whole_len, conn->whole_cap);
-    conn->whole_len = conn->whole_cap = 0;
+    drop_buffer(conn, &conn->request_data, conn->request_len, conn->request_cap);
+    conn->request_len = conn->request_cap = 0;
 }
 
-static void drop_rest(struct connection *conn)
+static void drop_reply(struct connection *conn)
 {
-    drop_buffer(conn, &conn->rest, conn->rest_len, conn->rest_len);
-    conn->rest_len = conn->rest_at = 0;
+    drop_buffer(conn, &conn->reply_data, conn->reply_len, conn->reply_len);
+    conn->reply_len = conn->reply_sent = 0;
 }
 
 static void unref_conn(struct connection *conn)
@@ -151,20 +151,20 @@ static void unref_conn(struct connection *conn)
     if (atomic_fetch_sub(&conn->refs, 1) != 1)
         return;
     if (conn->is_admitted) {
-        atomic_fetch_sub(&listener->n_known, 1);
+        atomic_fetch_sub(&listener->n_admitted, 1);
         km_fair_share_release(listener->connections, &conn->identity, 1);
     }
 
     km_channel_free(conn->channel);
-    drop_whole(conn);
-    drop_rest(conn);
+    drop_request(conn);
+    drop_reply(conn);
     km_pipe_unref(conn->entry.pipe);
     free(conn);
     unref_listener(listener);
 }
 
 /* Ends a connection whose message this thread has in work. */
-static void shut(struct connection *conn)
+static void close_connection(struct connection *conn)
 {
     conn->is_closing = true;
     km_pipe_close(conn->entry.pipe);
@@ -178,25 +178,25 @@ static bool seal(struct connection *conn, const uint8_t *data, size_t len, bool 
 {
     if (km_channel_seal(conn->channel, data, len, has_more, ret, ret_len) == KM_OK)
         return true;
-    shut(conn);
+    close_connection(conn);
     return false;
 }
 
-static void answer_rest(struct connection *conn, const struct km_pipe_header *header)
+static void send_reply_part(struct connection *conn, const struct km_pipe_header *header)
 {
     struct km_client_listener *listener = conn->owner;
-    const uint8_t *part = conn->rest + conn->rest_at;
+    const uint8_t *part = conn->reply_data + conn->reply_sent;
     const uint8_t *frame;
-    size_t left = conn->rest_len - conn->rest_at, len = left < KM_PART_MAX ? left : KM_PART_MAX,
+    size_t left = conn->reply_len - conn->reply_sent, len = left < KM_PART_MAX ? left : KM_PART_MAX,
            frame_len;
     bool has_more = len < left;
     bool is_sealed = seal(conn, part, len, has_more, &frame, &frame_len);
 
-    conn->rest_at += len;
+    conn->reply_sent += len;
     km_admission_set_deadline(&listener->admission, &conn->entry,
-                              has_more ? km_now_ms() + PART_MS : 0);
+                              has_more ? km_now_ms() + PART_TIMEOUT_MS : 0);
     if (!has_more)
-        drop_rest(conn); /* before the conn is another's */
+        drop_reply(conn); /* before the conn is another's */
     if (is_sealed)
         km_pipe_send(conn->entry.pipe, header, frame, frame_len);
 }
@@ -209,7 +209,7 @@ static void send_short_reply(struct connection *conn, const struct km_pipe_heade
     size_t frame_len;
     bool is_sealed = seal(conn, data, len, false /* has_more */, &frame, &frame_len);
 
-    drop_whole(conn); /* only now: `data` may lie in it */
+    drop_request(conn); /* only now: `data` may lie in it */
     if (is_sealed)
         km_pipe_send(conn->entry.pipe, header, frame, frame_len);
 }
@@ -219,7 +219,7 @@ static void count_refusal(struct connection *conn, const char *reason)
     struct km_client_listener *listener = conn->owner;
 
     atomic_fetch_add(&listener->refused_limit, 1);
-    km_log_limited(&listener->limiter, KM_LOG_WARN, "refused %s %s: %s", conn->text,
+    km_log_limited(&listener->limiter, KM_LOG_WARN, "refused %s %s: %s", conn->address,
                    conn->identity.uri, reason);
 }
 
@@ -244,17 +244,17 @@ static void send_refusal(struct connection *conn, const struct km_pipe_header *h
 static void send_long_reply(struct connection *conn, const struct km_pipe_header *header,
                             const uint8_t *data, size_t len)
 {
-    conn->rest = new_buffer(conn, len);
-    if (!conn->rest) { /* not BUSY, because the request has been executed */
+    conn->reply_data = new_buffer(conn, len);
+    if (!conn->reply_data) { /* not BUSY, because the request has been executed */
         send_refusal(conn, header, KMW__REPLY__VERDICT__UNDECIDED, buffers_full);
         return;
     }
 
-    memcpy(conn->rest, data, len);
-    conn->rest_len = len;
-    conn->rest_at = 0;
-    drop_whole(conn);
-    answer_rest(conn, header);
+    memcpy(conn->reply_data, data, len);
+    conn->reply_len = len;
+    conn->reply_sent = 0;
+    drop_request(conn);
+    send_reply_part(conn, header);
 }
 
 void km_client_listener_reply(struct km_client_request *request, const uint8_t *data, size_t len)
@@ -275,20 +275,20 @@ void km_client_listener_reply(struct km_client_request *request, const uint8_t *
 
 /* --- messages. Each of these has the pipe's message in work, and answers it or closes the pipe. */
 
-static void count_malformed(struct connection *conn, const char *why)
+static void count_malformed(struct connection *conn, const char *reason)
 {
     struct km_client_listener *listener = conn->owner;
-    const struct km_identity *peer = conn->is_known ? &conn->identity : NULL;
+    const struct km_identity *peer = conn->is_authenticated ? &conn->identity : NULL;
 
     atomic_fetch_add(&listener->malformed, 1);
-    km_log_limited(&listener->limiter, KM_LOG_WARN, "closed %s %s: %s", conn->text,
-                   peer ? peer->uri : "(unknown)", why);
+    km_log_limited(&listener->limiter, KM_LOG_WARN, "closed %s %s: %s", conn->address,
+                   peer ? peer->uri : "(unknown)", reason);
 }
 
-static void refuse_malformed(struct connection *conn, const char *why)
+static void refuse_malformed(struct connection *conn, const char *reason)
 {
-    count_malformed(conn, why);
-    shut(conn);
+    count_malformed(conn, reason);
+    close_connection(conn);
 }
 
 /* Lets go of a stranger whose handshake failed; with an alert to send, a little later. */
@@ -303,10 +303,10 @@ static void refuse_handshake(struct connection *conn, const struct km_pipe_heade
     }
 
     atomic_fetch_add(&listener->refused_tls, 1);
-    km_log_limited(&listener->limiter, KM_LOG_WARN, "refused %s: %s", conn->text,
+    km_log_limited(&listener->limiter, KM_LOG_WARN, "refused %s: %s", conn->address,
                    km_channel_reason(conn->channel));
     if (len == 0) {
-        shut(conn);
+        close_connection(conn);
         return;
     }
 
@@ -330,7 +330,7 @@ static enum km_err new_channel(struct km_client_listener *listener, struct km_ch
 
 /* Charges an authenticated connection to its identity, unless that is done already. Beyond the
  * identity's share, the connection keeps the deadline and the limits of an unauthenticated one,
- * which leaves time to tell the client why its request is refused. */
+ * which leaves time to tell the client reason its request is refused. */
 static bool admit(struct connection *conn)
 {
     struct km_client_listener *listener = conn->owner;
@@ -341,7 +341,7 @@ static bool admit(struct connection *conn)
         return false;
 
     conn->is_admitted = true;
-    if (atomic_fetch_add(&listener->n_known, 1) < FAST_MAX)
+    if (atomic_fetch_add(&listener->n_admitted, 1) < CACHED_CHANNELS_MAX)
         km_channel_keep_buffers(conn->channel);
     atomic_fetch_add(&listener->authenticated, 1);
     km_admission_exempt(&listener->admission, &conn->entry);
@@ -357,7 +357,7 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
     bool is_done = false;
 
     if (!conn->channel && new_channel(listener, &conn->channel) != KM_OK) {
-        shut(conn);
+        close_connection(conn);
         return;
     }
 
@@ -375,7 +375,7 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
     if (conn->n_handshakes == 1)
         km_admission_mark_active(&listener->admission, &conn->entry);
     if (is_done) {
-        conn->is_known = true;
+        conn->is_authenticated = true;
         conn->identity = *km_channel_peer(conn->channel);
         if (!admit(conn)) {
             count_refusal(conn, connections_full);
@@ -386,38 +386,38 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
     km_pipe_send(conn->entry.pipe, header, frame, len);
 }
 
-/* Adds a part to conn->whole. */
-static bool collect(struct connection *conn, const uint8_t *data, size_t len)
+/* Adds a part to conn->request_data. */
+static bool append_part(struct connection *conn, const uint8_t *data, size_t len)
 {
-    if (conn->whole_len + len >
-        conn->whole_cap) { /* no realloc: it would leave a copy that nobody wipes */
-        size_t cap = MIN(2 * conn->whole_len + len, KM_MESSAGE_MAX);
-        uint8_t *whole = new_buffer(conn, cap);
-        if (!whole)
+    if (conn->request_len + len >
+        conn->request_cap) { /* no realloc: it would leave a copy that nobody wipes */
+        size_t cap = MIN(2 * conn->request_len + len, KM_MESSAGE_MAX);
+        uint8_t *request_data = new_buffer(conn, cap);
+        if (!request_data)
             return false;
 
-        size_t have = conn->whole_len;
+        size_t have = conn->request_len;
         if (have > 0)
-            memcpy(whole, conn->whole, have);
-        drop_whole(conn);
-        conn->whole = whole;
-        conn->whole_len = have;
-        conn->whole_cap = cap;
+            memcpy(request_data, conn->request_data, have);
+        drop_request(conn);
+        conn->request_data = request_data;
+        conn->request_len = have;
+        conn->request_cap = cap;
     }
 
-    memcpy(conn->whole + conn->whole_len, data, len);
-    conn->whole_len += len;
+    memcpy(conn->request_data + conn->request_len, data, len);
+    conn->request_len += len;
     return true;
 }
 
-static void hand_over(struct connection *conn, const struct km_pipe_header *header,
-                      const uint8_t *data, size_t len)
+static void call_handler(struct connection *conn, const struct km_pipe_header *header,
+                         const uint8_t *data, size_t len)
 {
     struct km_client_listener *listener = conn->owner;
     struct km_client_request *request = malloc(sizeof(*request));
 
     if (!request) {
-        shut(conn);
+        close_connection(conn);
         return;
     }
 
@@ -438,28 +438,28 @@ static void on_request_part(struct connection *conn, const struct km_pipe_header
                             const uint8_t *data, size_t len, bool has_more)
 {
     struct km_client_listener *listener = conn->owner;
-    bool is_multipart = has_more || conn->whole || conn->refusal;
+    bool is_multipart = has_more || conn->request_data || conn->refusal;
 
     if (!admit(conn))
         conn->refusal = connections_full;
-    if (is_multipart && !conn->refusal && !collect(conn, data, len)) {
+    if (is_multipart && !conn->refusal && !append_part(conn, data, len)) {
         conn->refusal = buffers_full;
-        drop_whole(conn);
+        drop_request(conn);
     }
 
     if (is_multipart && conn->is_admitted)
         km_admission_set_deadline(&listener->admission, &conn->entry,
-                                  has_more ? km_now_ms() + PART_MS : 0);
+                                  has_more ? km_now_ms() + PART_TIMEOUT_MS : 0);
 
     if (has_more) {
         if (seal(conn, NULL, 0, false /* has_more */, &data, &len))
             km_pipe_send(conn->entry.pipe, header, data, len);
     } else if (conn->refusal) {
         send_refusal(conn, header, KMW__REPLY__VERDICT__BUSY, conn->refusal);
-    } else if (conn->whole) {
-        hand_over(conn, header, conn->whole, conn->whole_len);
+    } else if (conn->request_data) {
+        call_handler(conn, header, conn->request_data, conn->request_len);
     } else {
-        hand_over(conn, header, data, len);
+        call_handler(conn, header, data, len);
     }
 }
 
@@ -473,19 +473,19 @@ static void on_data(struct connection *conn, const struct km_pipe_header *header
 
     if (km_now_ms() - conn->entry.opened_ms > KM_CHANNEL_AGE_MAX_S * 1000LL ||
         peer->not_after < (long long)time(NULL)) {
-        shut(conn); /* the client opens a new one, and is looked at anew */
+        close_connection(conn); /* the client opens a new one, and is looked at anew */
         return;
     }
 
     if (km_channel_open(conn->channel, body, body_len, &data, &len, &has_more) != KM_OK)
         refuse_malformed(conn, km_channel_reason(conn->channel));
-    else if (conn->rest && (len > 0 || has_more))
+    else if (conn->reply_data && (len > 0 || has_more))
         refuse_malformed(conn, "a request before the last reply was fetched");
-    else if (conn->rest)
-        answer_rest(conn, header);
+    else if (conn->reply_data)
+        send_reply_part(conn, header);
     else if (len == 0)
         refuse_malformed(conn, "an empty message");
-    else if (conn->whole_len + len > KM_MESSAGE_MAX)
+    else if (conn->request_len + len > KM_MESSAGE_MAX)
         refuse_malformed(conn, "a message over the size limit");
     else
         on_request_part(conn, header, data, len, has_more);
@@ -497,8 +497,8 @@ static void on_message(void *arg, const struct km_pipe_header *header, const uin
     struct connection *conn = arg;
 
     if (conn->is_closing)
-        shut(conn);
-    else if (!conn->is_known)
+        close_connection(conn);
+    else if (!conn->is_authenticated)
         on_handshake(conn, header, body, len);
     else
         on_data(conn, header, body, len);
@@ -506,13 +506,13 @@ static void on_message(void *arg, const struct km_pipe_header *header, const uin
 
 /* --- pipes come and go */
 
-static void on_end(void *arg, const char *malformed)
+static void on_end(void *arg, const char *violation)
 {
     struct connection *conn = arg;
     struct km_client_listener *listener = conn->owner;
 
-    if (malformed)
-        count_malformed(conn, malformed);
+    if (violation)
+        count_malformed(conn, violation);
     km_admission_remove(&listener->admission, &conn->entry);
     unref_conn(conn);
 }
@@ -534,13 +534,13 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     conn->entry.opened_ms = km_now_ms();
     conn->entry.deadline_ms = conn->entry.opened_ms + listener->conf.handshake_ms;
     conn->entry.source = km_remote_source_of(from);
-    km_remote_address_format(from, conn->text);
+    km_remote_address_format(from, conn->address);
 
     bool is_admitted = km_admission_add(&listener->admission, &conn->entry, &victim);
     if (victim != 0 || !is_admitted) {
         atomic_fetch_add(&listener->refused_limit, 1);
         km_log_limited(&listener->limiter, KM_LOG_WARN,
-                       "too many unauthenticated connections (from %s)", conn->text);
+                       "too many unauthenticated connections (from %s)", conn->address);
     }
 
     if (victim != 0)
@@ -556,13 +556,13 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
 static void on_tick(void *arg)
 {
     struct km_client_listener *listener = arg;
-    uint32_t late[64];
+    uint32_t expired[64];
     size_t n;
     size_t n_unauthenticated;
 
     do {
-        n = km_admission_take_expired(&listener->admission, km_now_ms(), late,
-                                      sizeof(late) / sizeof(late[0]), &n_unauthenticated);
+        n = km_admission_take_expired(&listener->admission, km_now_ms(), expired,
+                                      sizeof(expired) / sizeof(expired[0]), &n_unauthenticated);
         atomic_fetch_add(&listener->timed_out, n_unauthenticated);
         if (n_unauthenticated > 0)
             km_log_limited(&listener->limiter, KM_LOG_WARN,
@@ -570,8 +570,8 @@ static void on_tick(void *arg)
                            listener->conf.handshake_ms);
 
         for (size_t i = 0; i < n; i++)
-            km_admission_close(&listener->admission, late[i]);
-    } while (n == sizeof(late) / sizeof(late[0]));
+            km_admission_close(&listener->admission, expired[i]);
+    } while (n == sizeof(expired) / sizeof(expired[0]));
 
     km_log_limiter_flush(&listener->limiter);
 }

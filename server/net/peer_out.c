@@ -18,19 +18,19 @@
 #include <string.h>
 
 enum {
-    SILENCE_MS = 1500,         /* no answer to pings: the connection is dead, whatever TCP thinks */
-    SILENCE_LOADED_MS = 10000, /* the same with more under way than LOADED, behind which the answer
-                                  waits, while the other end still sends */
-    LOADED = 128 * 1024,
+    PING_TIMEOUT_MS = 1500, /* no answer to pings: the connection is dead, whatever TCP thinks */
+    PING_TIMEOUT_LOADED_MS = 10000, /* the same with more under way than LOADED_BYTES, behind which
+                                  the answer waits, while the other end still sends */
+    LOADED_BYTES = 128 * 1024,
     REPORT_MS = 700,   /* an attempt to connect that takes longer is reported */
     CONNECT_MS = 1700, /* then a new attempt starts, because TCP's retransmissions back off */
-    PAUSE_MIN_MS = 20, /* between attempts; doubles */
-    PAUSE_MAX_MS = 200,
-    PAUSE_REFUSED_MAX_MS = 1000, /* the same after the other end would not have us */
+    RETRY_MIN_MS = 20, /* between attempts; doubles */
+    RETRY_MAX_MS = 200,
+    RETRY_REFUSED_MAX_MS = 1000, /* the same after the other end would not have us */
 };
 
-struct out {
-    struct out *next;
+struct queued_message {
+    struct queued_message *next;
     size_t len, at; /* length prefix included; sent so far */
     uint8_t data[];
 };
@@ -38,47 +38,47 @@ struct out {
 /* What the name service was asked for; libuv cannot call it back. */
 struct lookup {
     uv_getaddrinfo_t request;
-    struct peer *peer; /* NULL: it does not wait for the answer any more */
+    struct outbound *peer; /* NULL: it does not wait for the answer any more */
 };
 
-struct peer {
-    struct peer *next;
+struct outbound {
+    struct outbound *next;
     struct peers *owner;
     uint64_t id;
     char name[KM_NAME_MAX + 1];
     char address[256];
 
-    uv_timer_t pause;         /* until the next attempt */
+    uv_timer_t retry_timer;   /* until the next attempt */
     struct lookup *lookup;    /* NULL: none is under way */
     struct km_dialer *dialer; /* NULL between attempts */
     unsigned refs;            /* the timer and the connection, while libuv has them */
-    bool is_leaving;
-    unsigned turn; /* which of a name's addresses is tried next */
+    bool is_removed;
+    unsigned address_index; /* which of a name's addresses is tried next */
 
     /*   dial          on_connected             handshake is done        answer to our hello: both
      * ends take the other
-     *   ----> DIALLING ----------> HANDSHAKING -----------------> GREETING -----------------> UP
-     * for a member */
-    enum { DIALLING, HANDSHAKING, GREETING, UP } state;
+     *   ----> CONNECTING ----------> HANDSHAKING -----------------> AWAITING_HELLO
+     * -----------------> UP for a member */
+    enum { CONNECTING, HANDSHAKING, AWAITING_HELLO, UP } state;
     struct km_channel *channel;
     bool wants_ping;
-    size_t unheard; /* bytes sent since we last heard */
-    int64_t dialled_ms, up_since_ms;
-    int64_t asked_ms; /* since when an answer is owed; 0: none is. Not when we last heard: this loop
-                         may have slept itself */
-    unsigned pause_ms;
+    size_t unconfirmed_bytes; /* bytes sent since we last heard */
+    int64_t attempt_started_ms, up_since_ms;
+    int64_t waiting_since_ms; /* since when an answer is owed; 0: none is. Not when we last heard:
+                         this loop may have slept itself */
+    unsigned retry_ms;
     char last_reason[KM_LINK_REASON_MAX];
-    struct out *head, **tail;
+    struct queued_message *head, **tail;
     size_t queued;
 };
 
 /* Said also while the answer is awaited, which can take half a minute. */
-static const char not_found[] =
+static const char lookup_failed[] =
     "the name in its address is not found: is it right, and does the name service answer?";
 
-static void dial(uv_timer_t *pause);
+static void dial(uv_timer_t *retry_timer);
 
-static void unref(struct peer *peer)
+static void unref(struct outbound *peer)
 {
     if (--peer->refs > 0)
         return;
@@ -87,23 +87,23 @@ static void unref(struct peer *peer)
 }
 
 /* One line for each reason, not one for each attempt. */
-static void log_trouble(struct peer *peer, const char *reason)
+static void report_error(struct outbound *peer, const char *reason)
 {
     if (!strcmp(reason, peer->last_reason))
         return;
 
     snprintf(peer->last_reason, sizeof(peer->last_reason), "%s", reason);
     km_log(KM_LOG_WARN, "peer %s at %s: %s", peer->name, peer->address, reason);
-    km_peers_tell_trouble(peer->owner, peer->id, reason);
+    km_peers_notify_error(peer->owner, peer->id, reason);
 }
 
 /* --- what waits to be sent */
 
-static void drop_queue(struct peer *peer)
+static void drop_queue(struct outbound *peer)
 {
-    for (struct out *o = peer->head, *next; o; o = next) {
-        next = o->next;
-        free(o);
+    for (struct queued_message *message = peer->head, *next; message; message = next) {
+        next = message->next;
+        free(message);
     }
 
     peer->head = NULL;
@@ -112,46 +112,46 @@ static void drop_queue(struct peer *peer)
 }
 
 /* Queues `len` bytes behind their length. Errors: KM_ERR_NOMEM, KM_ERR_FULL. */
-static enum km_err enqueue(struct peer *peer, const uint8_t *data, size_t len)
+static enum km_err enqueue(struct outbound *peer, const uint8_t *data, size_t len)
 {
-    struct out *o;
+    struct queued_message *message;
 
     if (peer->queued && peer->queued + len > KM_LINK_QUEUE_MAX)
         return KM_ERR_FULL;
 
-    o = malloc(sizeof(*o) + LEN_LEN + len);
-    if (!o)
+    message = malloc(sizeof(*message) + LENGTH_PREFIX_LEN + len);
+    if (!message)
         return KM_ERR_NOMEM;
 
-    *o = (struct out){.len = LEN_LEN + len};
-    struct km_writer w = {o->data, 0};
-    km_put_uint(&w, len, LEN_LEN);
+    *message = (struct queued_message){.len = LENGTH_PREFIX_LEN + len};
+    struct km_writer w = {message->data, 0};
+    km_put_uint(&w, len, LENGTH_PREFIX_LEN);
     km_put(&w, data, len);
-    *peer->tail = o;
-    peer->tail = &o->next;
-    peer->queued += o->len;
+    *peer->tail = message;
+    peer->tail = &message->next;
+    peer->queued += message->len;
     return KM_OK;
 }
 
 /* Moves up to `max` bytes of the queue to `ret`. */
-static size_t dequeue(struct peer *peer, uint8_t *ret, size_t max)
+static size_t dequeue(struct outbound *peer, uint8_t *ret, size_t max)
 {
     size_t len = 0;
 
     while (peer->head && len < max) {
-        struct out *o = peer->head;
-        size_t n = o->len - o->at < max - len ? o->len - o->at : max - len;
-        memcpy(ret + len, o->data + o->at, n);
+        struct queued_message *message = peer->head;
+        size_t n = message->len - message->at < max - len ? message->len - message->at : max - len;
+        memcpy(ret + len, message->data + message->at, n);
         len += n;
-        o->at += n;
-        if (o->at < o->len)
+        message->at += n;
+        if (message->at < message->len)
             break;
 
-        peer->head = o->next;
+        peer->head = message->next;
         if (!peer->head)
             peer->tail = &peer->head;
-        peer->queued -= o->len;
-        free(o);
+        peer->queued -= message->len;
+        free(message);
     }
 
     return len;
@@ -159,39 +159,39 @@ static size_t dequeue(struct peer *peer, uint8_t *ret, size_t max)
 
 /* --- the end of a connection, and the next one */
 
-static void on_ended(void *arg)
+static void on_disconnected(void *arg)
 {
-    struct peer *peer = arg;
+    struct outbound *peer = arg;
     bool was_up = peer->state == UP;
-    bool was_connected = peer->state != DIALLING;
+    bool was_connected = peer->state != CONNECTING;
 
-    if (peer->state == GREETING && peer->asked_ms)
-        log_trouble(peer, "it did not answer the hello; see its log");
+    if (peer->state == AWAITING_HELLO && peer->waiting_since_ms)
+        report_error(peer, "it did not answer the hello; see its log");
 
-    unsigned pause_max = was_connected ? PAUSE_REFUSED_MAX_MS : PAUSE_MAX_MS;
-    peer->pause_ms = peer->pause_ms == 0 ? PAUSE_MIN_MS : peer->pause_ms * 2;
-    if (peer->pause_ms > pause_max)
-        peer->pause_ms = pause_max;
+    unsigned retry_max_ms = was_connected ? RETRY_REFUSED_MAX_MS : RETRY_MAX_MS;
+    peer->retry_ms = peer->retry_ms == 0 ? RETRY_MIN_MS : peer->retry_ms * 2;
+    if (peer->retry_ms > retry_max_ms)
+        peer->retry_ms = retry_max_ms;
     if (!was_up)
-        peer->turn++;
+        peer->address_index++;
 
-    peer->state = DIALLING;
+    peer->state = CONNECTING;
     peer->dialer = NULL;
     km_channel_free(peer->channel);
     peer->channel = NULL;
     drop_queue(peer);
     if (was_up) {
         km_log(KM_LOG_INFO, "peer %s at %s: connection lost", peer->name, peer->address);
-        km_peers_tell_state(peer->owner, peer->id, false);
+        km_peers_notify_state(peer->owner, peer->id, false);
     }
 
-    if (!peer->is_leaving)
-        (void)uv_timer_start(&peer->pause, dial, peer->pause_ms, 0);
+    if (!peer->is_removed)
+        (void)uv_timer_start(&peer->retry_timer, dial, peer->retry_ms, 0);
     unref(peer);
 }
 
-/* Ends the connection, or the attempt at one; on_ended follows. */
-static void hang_up(struct peer *peer)
+/* Ends the connection, or the attempt at one; on_disconnected follows. */
+static void disconnect(struct outbound *peer)
 {
     if (peer->dialer)
         km_dialer_close(peer->dialer);
@@ -200,15 +200,15 @@ static void hang_up(struct peer *peer)
 /* --- sending; false: hang up */
 
 /* Sends the next piece of the queue if there is one and nothing is under way. */
-static bool pump(struct peer *peer)
+static bool send_next(struct outbound *peer)
 {
     static uint8_t plain[KM_PART_MAX];
     const uint8_t *frame;
     size_t frame_len;
     size_t len = 0;
 
-    if ((peer->state != UP && peer->state != GREETING) || km_dialer_is_sending(peer->dialer) ||
-        (!peer->wants_ping && !peer->head))
+    if ((peer->state != UP && peer->state != AWAITING_HELLO) ||
+        km_dialer_is_sending(peer->dialer) || (!peer->wants_ping && !peer->head))
         return true;
 
     bool is_ping =
@@ -217,122 +217,123 @@ static bool pump(struct peer *peer)
     if (!is_ping)
         len = dequeue(peer, plain, sizeof(plain));
 
-    peer->unheard += len;
+    peer->unconfirmed_bytes += len;
     return km_channel_seal(peer->channel, plain, len, is_ping /* go on, please */, &frame,
                            &frame_len) == KM_OK &&
            km_dialer_send(peer->dialer, frame, frame_len);
 }
 
 /* The first thing on an authenticated connection: who speaks. */
-static bool say_hello(struct peer *peer)
+static bool send_hello(struct outbound *peer)
 {
     uint8_t hello[KM_HELLO_LEN];
 
     km_hello_encode(&peer->owner->hello, hello);
     drop_queue(peer);
-    return enqueue(peer, hello, sizeof(hello)) == KM_OK && pump(peer);
+    return enqueue(peer, hello, sizeof(hello)) == KM_OK && send_next(peer);
 }
 
 /* --- what the other end answers; false: hang up */
 
 /* Judges the hello in an answer. Pings are answered with one too, since a server may learn its
  * history after it has connected. */
-static bool take_hello(struct peer *peer, const uint8_t *data, size_t len)
+static bool check_hello(struct outbound *peer, const uint8_t *data, size_t len)
 {
     struct km_hello hello;
-    char why[KM_LINK_REASON_MAX];
+    char reason[KM_LINK_REASON_MAX];
 
     if (!km_hello_decode(data, len, km_channel_peer(peer->channel), &hello) ||
-        (peer->state == GREETING && !km_hello_verify(&hello))) {
-        log_trouble(peer, "its hello has an unknown format or a bad signature");
+        (peer->state == AWAITING_HELLO && !km_hello_verify(&hello))) {
+        report_error(peer, "its hello has an unknown format or a bad signature");
         return false;
     }
 
-    if (peer->state == GREETING)
-        km_peers_tell_mismatch(peer->owner, peer->id, "", false /* is_excluded */);
+    if (peer->state == AWAITING_HELLO)
+        km_peers_notify_mismatch(peer->owner, peer->id, "", false /* is_excluded */);
     if (hello.id != peer->id) {
-        snprintf(why, sizeof(why), WRONG_ID_FORMAT, (unsigned long long)hello.id);
-        log_trouble(peer, why);
+        snprintf(reason, sizeof(reason), WRONG_ID_FORMAT, (unsigned long long)hello.id);
+        report_error(peer, reason);
         return false;
     }
 
-    enum km_hello_verdict verdict = km_peers_judge(peer->owner, peer->name, &hello);
+    enum km_hello_verdict verdict = km_peers_check_hello(peer->owner, peer->name, &hello);
     if (verdict == KM_HELLO_ACCEPTED && hello.verdict == KM_HELLO_ACCEPTED)
         return true;
     if (verdict == KM_HELLO_ACCEPTED && hello.verdict == KM_HELLO_NOT_MEMBER) {
-        log_trouble(
+        report_error(
             peer,
             "it refuses the cluster's servers: does its [members] name them as they are now?");
         return false;
     }
 
     if (verdict == KM_HELLO_ACCEPTED)
-        snprintf(why, sizeof(why), "it refuses this server: %s", km_hello_reason(hello.verdict));
+        snprintf(reason, sizeof(reason), "it refuses this server: %s",
+                 km_hello_reason(hello.verdict));
     else
-        snprintf(why, sizeof(why), "refused: %s", km_hello_reason(verdict));
+        snprintf(reason, sizeof(reason), "refused: %s", km_hello_reason(verdict));
 
-    log_trouble(peer, why);
+    report_error(peer, reason);
 
     bool is_excluded = verdict == KM_HELLO_OTHER_ORIGIN || verdict == KM_HELLO_OTHER_HISTORY ||
                        hello.verdict == KM_HELLO_OTHER_KEY;
-    km_peers_tell_mismatch(peer->owner, peer->id, why, is_excluded);
+    km_peers_notify_mismatch(peer->owner, peer->id, reason, is_excluded);
     return false;
 }
 
-static bool take_answer(void *arg, const uint8_t *in, size_t in_len)
+static bool on_reply(void *arg, const uint8_t *in, size_t in_len)
 {
-    struct peer *peer = arg;
+    struct outbound *peer = arg;
     const uint8_t *frame;
     size_t len;
     bool is_done = false;
     bool has_more;
 
-    if (peer->state == DIALLING)
+    if (peer->state == CONNECTING)
         return false;
 
-    peer->asked_ms = 0;
-    peer->unheard = 0;
+    peer->waiting_since_ms = 0;
+    peer->unconfirmed_bytes = 0;
     if (peer->state != HANDSHAKING) { /* to a ping, or to our hello */
         if (km_channel_open(peer->channel, in, in_len, &frame, &len, &has_more) != KM_OK ||
-            !take_hello(peer, frame, len))
+            !check_hello(peer, frame, len))
             return false;
         if (peer->state == UP)
             return true;
 
         peer->state = UP;
-        peer->pause_ms = 0;
+        peer->retry_ms = 0;
         peer->last_reason[0] = '\0';
         km_log(KM_LOG_INFO, "peer %s at %s: connected", peer->name, peer->address);
-        km_peers_tell_state(peer->owner, peer->id, true);
+        km_peers_notify_state(peer->owner, peer->id, true);
         return true;
     }
 
     if (km_channel_handshake(peer->channel, in, in_len, &frame, &len, &is_done) != KM_OK) {
-        log_trouble(peer, km_channel_reason(peer->channel));
+        report_error(peer, km_channel_reason(peer->channel));
         return false;
     }
 
-    peer->asked_ms = km_boot_ms();
+    peer->waiting_since_ms = km_boot_ms();
     if (!is_done)
         return km_dialer_send(peer->dialer, frame, len);
 
-    peer->state = GREETING;
+    peer->state = AWAITING_HELLO;
     peer->up_since_ms = km_boot_ms();
-    return say_hello(peer);
+    return send_hello(peer);
 }
 
 /* --- connecting */
 
 static bool on_connected(void *arg)
 {
-    struct peer *peer = arg;
+    struct outbound *peer = arg;
     const uint8_t *frame;
     size_t len;
     bool is_done;
 
     peer->state = HANDSHAKING;
-    peer->asked_ms = km_boot_ms();
-    peer->unheard = 0;
+    peer->waiting_since_ms = km_boot_ms();
+    peer->unconfirmed_bytes = 0;
     peer->wants_ping = false;
 
     return km_channel_new(peer->owner->client_tls, peer->name, NULL, &peer->channel) == KM_OK &&
@@ -342,67 +343,68 @@ static bool on_connected(void *arg)
 
 static bool on_sent(void *arg)
 {
-    return pump(arg);
+    return send_next(arg);
 }
 
-static void connect_to(struct peer *peer, const struct sockaddr *address)
+static void connect_to(struct outbound *peer, const struct sockaddr *address)
 {
-    static const struct km_dialer_events events = {on_connected, take_answer, on_sent, on_ended};
+    static const struct km_dialer_events events = {on_connected, on_reply, on_sent,
+                                                   on_disconnected};
     struct km_error error = {0};
 
     if (km_dialer_open(peer->owner->loop, address, KM_FRAME_MAX, &events, peer, &peer->dialer,
                        &error) != KM_OK) {
-        (void)uv_timer_start(&peer->pause, dial, PAUSE_REFUSED_MAX_MS, 0);
-        log_trouble(peer, error.reason);
+        (void)uv_timer_start(&peer->retry_timer, dial, RETRY_REFUSED_MAX_MS, 0);
+        report_error(peer, error.reason);
         return;
     }
 
-    peer->dialled_ms = km_boot_ms();
+    peer->attempt_started_ms = km_boot_ms();
     peer->refs++;
 }
 
-static void not_found_this_time(struct peer *peer)
+static void retry_lookup_later(struct outbound *peer)
 {
-    log_trouble(peer, not_found);
-    (void)uv_timer_start(&peer->pause, dial, PAUSE_REFUSED_MAX_MS, 0);
+    report_error(peer, lookup_failed);
+    (void)uv_timer_start(&peer->retry_timer, dial, RETRY_REFUSED_MAX_MS, 0);
 }
 
 /* `found` is NULL where nothing was. */
 static void on_looked_up(uv_getaddrinfo_t *request, int status, struct addrinfo *found)
 {
     struct lookup *lookup = request->data;
-    struct peer *peer = lookup->peer;
+    struct outbound *peer = lookup->peer;
     const struct addrinfo *a = found;
 
     (void)status;
     free(lookup);
     if (peer) {
         peer->lookup = NULL;
-        for (unsigned i = 0; i < peer->turn && a; i++)
+        for (unsigned i = 0; i < peer->address_index && a; i++)
             a = a->ai_next;
         if (!a) {
-            peer->turn = 0;
+            peer->address_index = 0;
             a = found;
         }
 
         if (a)
             connect_to(peer, a->ai_addr);
         else
-            not_found_this_time(peer);
+            retry_lookup_later(peer);
     }
 
     uv_freeaddrinfo(found);
 }
 
-static void dial(uv_timer_t *pause)
+static void dial(uv_timer_t *retry_timer)
 {
-    struct peer *peer = pause->data;
+    struct outbound *peer = retry_timer->data;
     static const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
     char host[256] = "";
     const char *port = "";
     struct sockaddr_storage numeric;
 
-    peer->dialled_ms = km_boot_ms();
+    peer->attempt_started_ms = km_boot_ms();
     (void)km_address_split(peer->address, host, sizeof(host),
                            &port); /* what is none has no addresses */
     if (uv_ip4_addr(host, atoi(port), (struct sockaddr_in *)&numeric) == 0 ||
@@ -423,7 +425,7 @@ static void dial(uv_timer_t *pause)
 
     free(lookup);
     peer->lookup = NULL;
-    not_found_this_time(peer);
+    retry_lookup_later(peer);
 }
 
 /* --- members */
@@ -433,114 +435,116 @@ static void on_timer_closed(uv_handle_t *timer)
     unref(timer->data);
 }
 
-static void leave(struct peer *peer)
+static void remove_peer(struct outbound *peer)
 {
-    peer->is_leaving = true;
+    peer->is_removed = true;
     if (peer->lookup)
         peer->lookup->peer = NULL;
-    hang_up(peer);
-    uv_close((uv_handle_t *)&peer->pause, on_timer_closed);
+    disconnect(peer);
+    uv_close((uv_handle_t *)&peer->retry_timer, on_timer_closed);
 }
 
-static struct peer *peer_new(struct peers *p, const struct km_link_member *m)
+static struct outbound *peer_new(struct peers *peers, const struct km_link_member *member)
 {
-    struct peer *peer = calloc(1, sizeof(*peer));
+    struct outbound *peer = calloc(1, sizeof(*peer));
     if (!peer) {
-        km_log(KM_LOG_ERROR, "peer %s at %s: out of memory", m->name, m->address);
+        km_log(KM_LOG_ERROR, "peer %s at %s: out of memory", member->name, member->address);
         return NULL;
     }
 
-    peer->owner = p;
-    peer->id = m->id;
+    peer->owner = peers;
+    peer->id = member->id;
     peer->tail = &peer->head;
-    snprintf(peer->name, sizeof(peer->name), "%s", m->name);
-    snprintf(peer->address, sizeof(peer->address), "%s", m->address);
-    (void)uv_timer_init(p->loop, &peer->pause);
-    peer->pause.data = peer;
+    snprintf(peer->name, sizeof(peer->name), "%s", member->name);
+    snprintf(peer->address, sizeof(peer->address), "%s", member->address);
+    (void)uv_timer_init(peers->loop, &peer->retry_timer);
+    peer->retry_timer.data = peer;
     peer->refs = 1;
-    p->refs++;
-    (void)uv_timer_start(&peer->pause, dial, 0, 0); /* not from within the user's call */
+    peers->refs++;
+    (void)uv_timer_start(&peer->retry_timer, dial, 0, 0); /* not from within the user's call */
     return peer;
 }
 
-void km_outbound_set_members(struct peers *p, const struct km_link_member *members, size_t n)
+void km_outbound_set_members(struct peers *peers, const struct km_link_member *members, size_t n)
 {
-    for (struct peer **at = &p->peers; *at;) {
-        struct peer *peer = *at;
-        bool stays = false;
+    for (struct outbound **at = &peers->outbound; *at;) {
+        struct outbound *peer = *at;
+        bool is_member = false;
         for (size_t i = 0; i < n; i++)
-            stays |= members[i].id == peer->id && !strcmp(members[i].name, peer->name) &&
-                     !strcmp(members[i].address, peer->address);
-        if (stays) {
+            is_member |= members[i].id == peer->id && !strcmp(members[i].name, peer->name) &&
+                         !strcmp(members[i].address, peer->address);
+        if (is_member) {
             at = &peer->next;
             continue;
         }
 
         *at = peer->next;
-        leave(peer);
+        remove_peer(peer);
     }
 
     for (size_t i = 0; i < n; i++) {
-        struct peer *peer = p->peers;
+        struct outbound *peer = peers->outbound;
         while (peer && peer->id != members[i].id)
             peer = peer->next;
-        if (peer || members[i].id == p->self || !(peer = peer_new(p, &members[i])))
+        if (peer || members[i].id == peers->self || !(peer = peer_new(peers, &members[i])))
             continue;
 
-        peer->next = p->peers;
-        p->peers = peer;
+        peer->next = peers->outbound;
+        peers->outbound = peer;
     }
 }
 
-void km_outbound_send(struct peers *p, uint64_t id, const uint8_t *data, size_t len)
+void km_outbound_send(struct peers *peers, uint64_t id, const uint8_t *data, size_t len)
 {
-    struct peer *peer = p->peers;
+    struct outbound *peer = peers->outbound;
 
     while (peer && peer->id != id)
         peer = peer->next;
-    if (peer && peer->state == UP && enqueue(peer, data, len) == KM_OK && !pump(peer))
-        hang_up(peer);
+    if (peer && peer->state == UP && enqueue(peer, data, len) == KM_OK && !send_next(peer))
+        disconnect(peer);
 }
 
-void km_outbound_reconnect(struct peers *p)
+void km_outbound_reconnect(struct peers *peers)
 {
-    for (struct peer *peer = p->peers; peer; peer = peer->next)
-        hang_up(peer);
+    for (struct outbound *peer = peers->outbound; peer; peer = peer->next)
+        disconnect(peer);
 }
 
-static void tick(struct peer *peer, int64_t now)
+static void tick(struct outbound *peer, int64_t now)
 {
-    if (peer->state == DIALLING) {
-        int64_t elapsed_ms = now - peer->dialled_ms;
+    if (peer->state == CONNECTING) {
+        int64_t elapsed_ms = now - peer->attempt_started_ms;
 
         if (elapsed_ms > CONNECT_MS)
-            hang_up(peer);
+            disconnect(peer);
         if (elapsed_ms > REPORT_MS && peer->lookup)
-            log_trouble(peer, not_found);
+            report_error(peer, lookup_failed);
         else if (elapsed_ms > REPORT_MS && peer->dialer)
-            log_trouble(peer, "cannot connect; check that keymootd is running at this address");
+            report_error(peer, "cannot connect; check that keymootd is running at this address");
         return;
     }
 
     bool is_up = peer->state == UP;
-    bool is_loaded = (peer->queued > 0 || peer->unheard > LOADED) &&
-                     now < km_inbound_heard_ms(peer->owner, peer->id) + SILENCE_MS;
-    unsigned patience = !is_up ? HANDSHAKE_MS : is_loaded ? SILENCE_LOADED_MS : SILENCE_MS;
-    bool is_dead = peer->asked_ms && now > peer->asked_ms + patience;
+    bool is_loaded = (peer->queued > 0 || peer->unconfirmed_bytes > LOADED_BYTES) &&
+                     now < km_inbound_last_received_ms(peer->owner, peer->id) + PING_TIMEOUT_MS;
+    unsigned timeout_ms = !is_up      ? HANDSHAKE_MS
+                          : is_loaded ? PING_TIMEOUT_LOADED_MS
+                                      : PING_TIMEOUT_MS;
+    bool is_dead = peer->waiting_since_ms && now > peer->waiting_since_ms + timeout_ms;
     bool is_old = is_up && now - peer->up_since_ms > (KM_CHANNEL_AGE_MAX_S - 300) * 1000ll;
 
-    if (is_up && !peer->asked_ms) {
+    if (is_up && !peer->waiting_since_ms) {
         peer->wants_ping = true;
-        peer->asked_ms = now;
+        peer->waiting_since_ms = now;
     }
 
-    if (is_dead || is_old || !pump(peer))
-        hang_up(peer);
+    if (is_dead || is_old || !send_next(peer))
+        disconnect(peer);
 }
 
-void km_outbound_tick(struct peers *p)
+void km_outbound_tick(struct peers *peers)
 {
     int64_t now = km_boot_ms();
-    for (struct peer *peer = p->peers; peer; peer = peer->next)
+    for (struct outbound *peer = peers->outbound; peer; peer = peer->next)
         tick(peer, now);
 }

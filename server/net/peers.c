@@ -22,53 +22,55 @@
 #include <string.h>
 
 #define TICK_MS 250
-#define INBOX_MAX (512u * 1024 * 1024) /* bytes that wait for the loop */
+#define QUEUED_BYTES_MAX (512u * 1024 * 1024) /* bytes that wait for the loop */
 
-bool km_peers_post(struct peers *p, int kind, uint64_t id, const uint8_t *data, size_t len)
+bool km_peers_post(struct peers *peers, int kind, uint64_t id, const uint8_t *data, size_t len)
 {
-    if (p->is_closing || p->inbox + len > INBOX_MAX)
+    if (peers->is_closing || peers->queued_bytes + len > QUEUED_BYTES_MAX)
         return false;
 
-    struct event *e = malloc(sizeof(*e) + len);
+    struct peer_event *e = malloc(sizeof(*e) + len);
     if (!e)
         return false;
 
-    *e = (struct event){.id = id, .kind = kind, .len = len};
+    *e = (struct peer_event){.id = id, .kind = kind, .len = len};
     memcpy(e->data, data, len);
-    *p->events_tail = e;
-    p->events_tail = &e->next;
-    p->inbox += len;
-    uv_async_send(&p->async); /* under the lock, so that the handle cannot be closed in between */
+    *peers->events_tail = e;
+    peers->events_tail = &e->next;
+    peers->queued_bytes += len;
+    uv_async_send(
+        &peers->async); /* under the lock, so that the handle cannot be closed in between */
     return true;
 }
 
-void km_peers_tell_state(struct peers *p, uint64_t id, bool is_up)
+void km_peers_notify_state(struct peers *peers, uint64_t id, bool is_up)
 {
-    if (p->events && !p->is_closing)
-        p->events->on_state(p->arg, id, is_up);
+    if (peers->events && !peers->is_closing)
+        peers->events->on_state(peers->arg, id, is_up);
 }
 
-void km_peers_tell_trouble(struct peers *p, uint64_t id, const char *why)
+void km_peers_notify_error(struct peers *peers, uint64_t id, const char *reason)
 {
-    if (p->events && !p->is_closing && p->events->on_connect_error)
-        p->events->on_connect_error(p->arg, id, why);
+    if (peers->events && !peers->is_closing && peers->events->on_connect_error)
+        peers->events->on_connect_error(peers->arg, id, reason);
 }
 
-void km_peers_tell_mismatch(struct peers *p, uint64_t id, const char *why, bool is_excluded)
+void km_peers_notify_mismatch(struct peers *peers, uint64_t id, const char *reason,
+                              bool is_excluded)
 {
-    if (p->events && !p->is_closing && p->events->on_mismatch)
-        p->events->on_mismatch(p->arg, id, why, is_excluded);
+    if (peers->events && !peers->is_closing && peers->events->on_mismatch)
+        peers->events->on_mismatch(peers->arg, id, reason, is_excluded);
 }
 
-enum km_hello_verdict km_peers_judge(const struct peers *p, const char *name,
-                                     const struct km_hello *hello)
+enum km_hello_verdict km_peers_check_hello(const struct peers *peers, const char *name,
+                                           const struct km_hello *hello)
 {
-    enum km_hello_verdict verdict = km_hello_compare(&p->hello.history, &hello->history);
+    enum km_hello_verdict verdict = km_hello_compare(&peers->hello.history, &hello->history);
     const struct member *member = NULL;
 
-    for (size_t i = 0; i < p->n_members; i++)
-        if (p->members[i].id == hello->id && strcmp(p->members[i].name, name) == 0)
-            member = &p->members[i];
+    for (size_t i = 0; i < peers->n_members; i++)
+        if (peers->members[i].id == hello->id && strcmp(peers->members[i].name, name) == 0)
+            member = &peers->members[i];
 
     if (km_is_revoked(name, hello->keys.tls_key))
         return KM_HELLO_REVOKED;
@@ -85,23 +87,23 @@ enum km_hello_verdict km_peers_judge(const struct peers *p, const char *name,
 
 static void on_async(uv_async_t *async)
 {
-    struct peers *p = async->data;
+    struct peers *peers = async->data;
 
-    pthread_mutex_lock(&p->lock);
-    struct event *e = p->events_head;
-    p->events_head = NULL;
-    p->events_tail = &p->events_head;
-    p->inbox = 0;
-    pthread_mutex_unlock(&p->lock);
+    pthread_mutex_lock(&peers->lock);
+    struct peer_event *e = peers->events_head;
+    peers->events_head = NULL;
+    peers->events_tail = &peers->events_head;
+    peers->queued_bytes = 0;
+    pthread_mutex_unlock(&peers->lock);
 
-    for (struct event *next; e; e = next) {
+    for (struct peer_event *next; e; e = next) {
         next = e->next;
-        if (e->kind == EVENT_TROUBLE)
-            km_peers_tell_trouble(p, e->id, (const char *)e->data);
+        if (e->kind == EVENT_ERROR)
+            km_peers_notify_error(peers, e->id, (const char *)e->data);
         else if (e->kind == EVENT_MISMATCH)
-            km_peers_tell_mismatch(p, e->id, (const char *)e->data, false /* is_excluded */);
-        else if (p->events && !p->is_closing)
-            p->events->on_message(p->arg, e->id, e->data, e->len);
+            km_peers_notify_mismatch(peers, e->id, (const char *)e->data, false /* is_excluded */);
+        else if (peers->events && !peers->is_closing)
+            peers->events->on_message(peers->arg, e->id, e->data, e->len);
         free(e);
     }
 }
@@ -115,14 +117,14 @@ static void on_timer(uv_timer_t *timer)
 
 static void link_listen(struct km_link *link, const struct km_link_events *events, void *arg)
 {
-    struct peers *p = (struct peers *)link;
-    p->events = events;
-    p->arg = arg;
+    struct peers *peers = (struct peers *)link;
+    peers->events = events;
+    peers->arg = arg;
 }
 
 static void link_set_members(struct km_link *link, const struct km_link_member *members, size_t n)
 {
-    struct peers *p = (struct peers *)link;
+    struct peers *peers = (struct peers *)link;
     struct member *copy = calloc(n + 1, sizeof(*copy));
 
     if (!copy) {
@@ -138,13 +140,13 @@ static void link_set_members(struct km_link *link, const struct km_link_member *
             memcpy(copy[i].member_key, members[i].member_key, KM_MEMBER_KEY_LEN);
     }
 
-    pthread_mutex_lock(&p->lock);
-    free(p->members);
-    p->members = copy;
-    p->n_members = n;
-    pthread_mutex_unlock(&p->lock);
-    km_inbound_check(p);
-    km_outbound_set_members(p, members, n);
+    pthread_mutex_lock(&peers->lock);
+    free(peers->members);
+    peers->members = copy;
+    peers->n_members = n;
+    pthread_mutex_unlock(&peers->lock);
+    km_inbound_check(peers);
+    km_outbound_set_members(peers, members, n);
 }
 
 static void link_send(struct km_link *link, uint64_t id, uint8_t *data, size_t len)
@@ -156,22 +158,22 @@ static void link_send(struct km_link *link, uint64_t id, uint8_t *data, size_t l
 
 static void link_set_history(struct km_link *link, const struct km_link_history *history)
 {
-    struct peers *p = (struct peers *)link;
+    struct peers *peers = (struct peers *)link;
 
-    pthread_mutex_lock(&p->lock);
-    p->hello.history = *history;
-    pthread_mutex_unlock(&p->lock);
-    km_inbound_check(p);
+    pthread_mutex_lock(&peers->lock);
+    peers->hello.history = *history;
+    pthread_mutex_unlock(&peers->lock);
+    km_inbound_check(peers);
 }
 
 static bool link_get_keys(struct km_link *link, uint64_t id, struct km_link_keys *ret)
 {
-    struct peers *p = (struct peers *)link;
+    struct peers *peers = (struct peers *)link;
 
-    if (id != p->self)
-        return km_inbound_get_keys(p, id, ret);
+    if (id != peers->self)
+        return km_inbound_get_keys(peers, id, ret);
 
-    *ret = p->hello.keys;
+    *ret = peers->hello.keys;
     return true;
 }
 
@@ -180,21 +182,21 @@ static const struct km_link_ops ops = {link_listen, link_set_members, link_send,
 
 /* --- open, close */
 
-static void fini(struct peers *p)
+static void fini(struct peers *peers)
 {
-    for (struct event *e = p->events_head, *next; e; e = next) {
+    for (struct peer_event *e = peers->events_head, *next; e; e = next) {
         next = e->next;
         free(e);
     }
 
-    free(p->members);
-    km_tls_unref(p->server_tls);
-    EVP_PKEY_free(p->member_key);
-    km_tls_unref(p->client_tls);
-    km_log_limiter_fini(&p->limiter);
-    pthread_cond_destroy(&p->all_closed);
-    pthread_mutex_destroy(&p->lock);
-    free(p);
+    free(peers->members);
+    km_tls_unref(peers->server_tls);
+    EVP_PKEY_free(peers->member_key);
+    km_tls_unref(peers->client_tls);
+    km_log_limiter_fini(&peers->limiter);
+    pthread_cond_destroy(&peers->all_closed);
+    pthread_mutex_destroy(&peers->lock);
+    free(peers);
 }
 
 enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_key,
@@ -202,84 +204,84 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
                           struct km_link **ret, struct km_error *error)
 {
     struct km_error cause = {0};
-    struct peers *p = calloc(1, sizeof(*p));
+    struct peers *peers = calloc(1, sizeof(*peers));
 
-    if (!p) {
+    if (!peers) {
         km_error_set(error, "peers: out of memory");
         return KM_ERR_NOMEM;
     }
 
-    p->link.ops = &ops;
-    p->loop = loop;
-    p->self = self_id;
-    p->events_tail = &p->events_head;
-    p->server_tls = km_tls_ref(server_tls);
-    p->client_tls = km_tls_ref(client_tls);
-    pthread_mutex_init(&p->lock, NULL);
-    pthread_cond_init(&p->all_closed, NULL);
-    km_log_limiter_init(&p->limiter);
+    peers->link.ops = &ops;
+    peers->loop = loop;
+    peers->self = self_id;
+    peers->events_tail = &peers->events_head;
+    peers->server_tls = km_tls_ref(server_tls);
+    peers->client_tls = km_tls_ref(client_tls);
+    pthread_mutex_init(&peers->lock, NULL);
+    pthread_cond_init(&peers->all_closed, NULL);
+    km_log_limiter_init(&peers->limiter);
 
-    p->hello.id = self_id;
-    if (km_hello_sign(&p->hello, member_key, km_tls_self(client_tls)) != KM_OK ||
+    peers->hello.id = self_id;
+    if (km_hello_sign(&peers->hello, member_key, km_tls_self(client_tls)) != KM_OK ||
         !EVP_PKEY_up_ref(member_key)) {
         km_error_set(error, "peers: cannot sign with the member key");
-        fini(p);
+        fini(peers);
         return KM_ERR_CRYPTO;
     }
 
-    p->member_key = member_key;
+    peers->member_key = member_key;
 
-    enum km_err err = km_inbound_open(p, address, &cause);
+    enum km_err err = km_inbound_open(peers, address, &cause);
     if (err != KM_OK) {
         km_error_set(error, "peer_address %s", cause.reason);
-        fini(p);
+        fini(peers);
         return err;
     }
 
     /* Nobody is a member yet, so nobody has woken the loop. */
-    int rv = uv_async_init(loop, &p->async, on_async);
+    int rv = uv_async_init(loop, &peers->async, on_async);
     assert(rv == 0);
-    rv = uv_timer_init(loop, &p->timer);
+    rv = uv_timer_init(loop, &peers->timer);
     assert(rv == 0);
-    p->async.data = p->timer.data = p;
-    p->refs = 2;
-    rv = uv_timer_start(&p->timer, on_timer, TICK_MS, TICK_MS);
+    peers->async.data = peers->timer.data = peers;
+    peers->refs = 2;
+    rv = uv_timer_start(&peers->timer, on_timer, TICK_MS, TICK_MS);
     assert(rv == 0);
-    *ret = &p->link;
+    *ret = &peers->link;
     return KM_OK;
 }
 
 enum km_err km_peers_set_tls(struct km_link *link, struct km_tls *server_tls,
                              struct km_tls *client_tls)
 {
-    struct peers *p = (struct peers *)link;
-    struct km_hello hello = p->hello;
+    struct peers *peers = (struct peers *)link;
+    struct km_hello hello = peers->hello;
 
-    enum km_err err = km_hello_sign(&hello, p->member_key, km_tls_self(client_tls));
+    enum km_err err = km_hello_sign(&hello, peers->member_key, km_tls_self(client_tls));
 
     if (err)
         return err;
-    if (memcmp(hello.keys.tls_key, p->hello.keys.tls_key, KM_TLS_KEY_LEN) != 0)
-        km_outbound_reconnect(p);
+    if (memcmp(hello.keys.tls_key, peers->hello.keys.tls_key, KM_TLS_KEY_LEN) != 0)
+        km_outbound_reconnect(peers);
 
-    pthread_mutex_lock(&p->lock);
-    p->hello = hello;
-    km_tls_unref(p->server_tls);
-    p->server_tls = km_tls_ref(server_tls);
-    pthread_mutex_unlock(&p->lock);
-    km_tls_unref(p->client_tls);
-    p->client_tls = km_tls_ref(client_tls);
+    pthread_mutex_lock(&peers->lock);
+    peers->hello = hello;
+    km_tls_unref(peers->server_tls);
+    peers->server_tls = km_tls_ref(server_tls);
+    pthread_mutex_unlock(&peers->lock);
+    km_tls_unref(peers->client_tls);
+    peers->client_tls = km_tls_ref(client_tls);
     return KM_OK;
 }
 
-void km_peers_unref(struct peers *p)
+void km_peers_unref(struct peers *peers)
 {
-    if (--p->refs > 0)
+    if (--peers->refs > 0)
         return;
 
-    void (*on_close)(void *arg) = p->on_close;
-    void *arg = p->close_arg;
-    fini(p);
+    void (*on_close)(void *arg) = peers->on_close;
+    void *arg = peers->close_arg;
+    fini(peers);
     on_close(arg);
 }
 
@@ -290,15 +292,15 @@ static void on_handle_closed(uv_handle_t *handle)
 
 void km_peers_close(struct km_link *link, void (*cb)(void *arg), void *arg)
 {
-    struct peers *p = (struct peers *)link;
+    struct peers *peers = (struct peers *)link;
 
-    pthread_mutex_lock(&p->lock);
-    p->is_closing = true;
-    pthread_mutex_unlock(&p->lock);
-    p->on_close = cb;
-    p->close_arg = arg;
-    km_outbound_set_members(p, NULL, 0);
-    km_inbound_close(p);
-    uv_close((uv_handle_t *)&p->async, on_handle_closed);
-    uv_close((uv_handle_t *)&p->timer, on_handle_closed);
+    pthread_mutex_lock(&peers->lock);
+    peers->is_closing = true;
+    pthread_mutex_unlock(&peers->lock);
+    peers->on_close = cb;
+    peers->close_arg = arg;
+    km_outbound_set_members(peers, NULL, 0);
+    km_inbound_close(peers);
+    uv_close((uv_handle_t *)&peers->async, on_handle_closed);
+    uv_close((uv_handle_t *)&peers->timer, on_handle_closed);
 }

@@ -18,15 +18,15 @@
 #define WRONG_ID_FORMAT "it says that it is server %llu: which id is in its server.conf?"
 
 enum {
-    LEN_LEN = 4, /* before each message */
+    LENGTH_PREFIX_LEN = 4, /* before each message */
     HANDSHAKE_MS = 5000,
 };
 
 /* What a thread of the listener hands to the loop. */
-struct event {
-    struct event *next;
+struct peer_event {
+    struct peer_event *next;
     uint64_t id;
-    enum { EVENT_MESSAGE, EVENT_TROUBLE, EVENT_MISMATCH } kind; /* the last two carry a string */
+    enum { EVENT_MESSAGE, EVENT_ERROR, EVENT_MISMATCH } kind; /* the last two carry a string */
     size_t len;
     uint8_t data[];
 };
@@ -51,7 +51,7 @@ struct peers {
     void (*on_close)(void *arg);
     void *close_arg;
     struct km_tls *client_tls;
-    struct peer *peers;
+    struct outbound *outbound;
     struct km_listener *listener;
     struct km_log_limiter limiter; /* any thread */
 
@@ -59,48 +59,50 @@ struct peers {
     bool is_closing;
     struct km_hello hello; /* this server's; written on the loop thread */
     struct km_tls *server_tls;
-    struct event *events_head, **events_tail;
-    size_t inbox;
+    struct peer_event *events_head, **events_tail;
+    size_t queued_bytes;
     struct inbound *inbound;
     pthread_cond_t all_closed;
     struct member *members;
     size_t n_members;
 };
 
-/* Queues an event for the loop; false when the loop is too far behind or is closing: the connection
- * must go. With p->lock held. [any thread] */
-bool km_peers_post(struct peers *p, int kind, uint64_t id, const uint8_t *data, size_t len);
+/* Queues an peer_event for the loop; false when the loop is too far behind or is closing: the
+ * connection must go. With peers->lock held. [any thread] */
+bool km_peers_post(struct peers *peers, int kind, uint64_t id, const uint8_t *data, size_t len);
 /* Tells who listens, unless the link is closing. Loop thread, never from within a call of the
  * link's user. */
-void km_peers_tell_state(struct peers *p, uint64_t id, bool is_up);
-void km_peers_tell_trouble(struct peers *p, uint64_t id, const char *why);
-void km_peers_tell_mismatch(struct peers *p, uint64_t id, const char *why, bool is_excluded);
-/* Decides on a verified hello from the server `name`. On the loop thread, or with p->lock held. */
-enum km_hello_verdict km_peers_judge(const struct peers *p, const char *name,
-                                     const struct km_hello *hello);
-/* Frees `p` after the last one. */
-void km_peers_unref(struct peers *p);
+void km_peers_notify_state(struct peers *peers, uint64_t id, bool is_up);
+void km_peers_notify_error(struct peers *peers, uint64_t id, const char *reason);
+void km_peers_notify_mismatch(struct peers *peers, uint64_t id, const char *reason,
+                              bool is_excluded);
+/* Decides on a verified hello from the server `name`. On the loop thread, or with peers->lock held.
+ */
+enum km_hello_verdict km_peers_check_hello(const struct peers *peers, const char *name,
+                                           const struct km_hello *hello);
+/* Frees `peers` after the last one. */
+void km_peers_unref(struct peers *peers);
 
 /* The servers that we dial (peer_out.c); loop thread. Who is dialled: the `n` members but
  * ourselves; 0: nobody any more. */
-void km_outbound_set_members(struct peers *p, const struct km_link_member *members, size_t n);
+void km_outbound_set_members(struct peers *peers, const struct km_link_member *members, size_t n);
 /* Queues a message if the server `id` is up, or drops it; `data` stays the caller's. */
-void km_outbound_send(struct peers *p, uint64_t id, const uint8_t *data, size_t len);
+void km_outbound_send(struct peers *peers, uint64_t id, const uint8_t *data, size_t len);
 /* Closes all outgoing connections; they are opened again with a new hello. */
-void km_outbound_reconnect(struct peers *p);
+void km_outbound_reconnect(struct peers *peers);
 /* Now and then: pings; closes connections that are dead or too old. */
-void km_outbound_tick(struct peers *p);
+void km_outbound_tick(struct peers *peers);
 
 /* Our listener (peer_in.c). Errors: as km_listener_open. */
-enum km_err km_inbound_open(struct peers *p, const char *address,
+enum km_err km_inbound_open(struct peers *peers, const char *address,
                             struct km_error *error) KM_CHECKED;
-/* Closes connections that km_peers_judge no longer accepts. */
-void km_inbound_check(struct peers *p);
+/* Closes connections that km_peers_check_hello no longer accepts. */
+void km_inbound_check(struct peers *peers);
 /* When the member `id` last sent something on its own connection; 0: it has none. */
-int64_t km_inbound_heard_ms(struct peers *p, uint64_t id);
+int64_t km_inbound_last_received_ms(struct peers *peers, uint64_t id);
 /* km_link_ops.get_keys for another server. */
-bool km_inbound_get_keys(struct peers *p, uint64_t id, struct km_link_keys *ret);
+bool km_inbound_get_keys(struct peers *peers, uint64_t id, struct km_link_keys *ret);
 /* Closes the listener and all its connections. */
-void km_inbound_close(struct peers *p);
+void km_inbound_close(struct peers *peers);
 
 #endif

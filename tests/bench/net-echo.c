@@ -46,9 +46,9 @@ static SSL *tls_on(int fd, const char *who, bool is_server)
     SSL_CTX *ctx = SSL_CTX_new(is_server ? TLS_server_method() : TLS_client_method());
 
     SSL_CTX_set_min_proto_version(ctx, TLS1_3_VERSION);
-    assert(SSL_CTX_use_certificate_file(ctx, pki_path(&kit.pki, who, "crt", path),
+    assert(SSL_CTX_use_certificate_file(ctx, pki_path(&net_fixture.pki, who, "crt", path),
                                         SSL_FILETYPE_PEM) == 1);
-    assert(SSL_CTX_use_PrivateKey_file(ctx, pki_path(&kit.pki, who, "key", path),
+    assert(SSL_CTX_use_PrivateKey_file(ctx, pki_path(&net_fixture.pki, who, "key", path),
                                        SSL_FILETYPE_PEM) == 1);
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on));
 
@@ -98,15 +98,15 @@ int main(int argc, char **argv)
 {
     int rounds = argc > 1 ? atoi(argv[1]) : 20000;
     double *us = calloc((size_t)rounds, sizeof(*us));
-    struct kit_server server;
+    struct net_server server;
 
-    (void)kit_init(NULL);
-    kit_server_start(&server, "a", kit_free_port());
+    (void)net_fixture_setup(NULL);
+    net_server_start(&server, "a", net_free_port());
 
-    struct km_client *client = kit_client("app", &server, 1);
+    struct km_client *client = net_client("app", &server, 1);
     for (int i = -1000; i < rounds; i++) {
         double start = now_us();
-        enum km_err err = kit_echo(client, LEN);
+        enum km_err err = net_echo(client, LEN);
         assert(err == KM_OK);
         if (i >= 0)
             us[i] = now_us() - start;
@@ -118,8 +118,8 @@ int main(int argc, char **argv)
     double theirs = report("bare TLS", us, rounds);
     printf("ratio of p50 %.2f\n", ours / theirs);
     km_client_free(client);
-    kit_server_stop(&server);
-    (void)kit_fini(NULL);
+    net_server_stop(&server);
+    (void)net_fixture_teardown(NULL);
     free(us);
     return 0;
 }

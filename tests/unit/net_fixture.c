@@ -13,27 +13,27 @@
 #include <time.h>
 #include <unistd.h>
 
-struct kit kit;
+struct net_fixture net_fixture;
 
-int kit_init(void **state)
+int net_fixture_setup(void **state)
 {
     (void)state;
-    pki_init(&kit.pki);
-    pki_init(&kit.foreign);
-    pki_issue(&kit.pki, "a", "spiffe://c1/server/a", 10);
-    pki_issue(&kit.pki, "b", "spiffe://c1/server/b", 10);
-    pki_issue(&kit.pki, "c", "spiffe://c1/server/c", 10);
-    pki_issue(&kit.pki, "app", "spiffe://c1/client/app", 10);
-    pki_issue(&kit.pki, "old", "spiffe://c1/client/old", -1);
-    pki_issue(&kit.foreign, "foreign", "spiffe://c1/client/app", 10);
+    pki_init(&net_fixture.pki);
+    pki_init(&net_fixture.foreign);
+    pki_issue(&net_fixture.pki, "a", "spiffe://c1/server/a", 10);
+    pki_issue(&net_fixture.pki, "b", "spiffe://c1/server/b", 10);
+    pki_issue(&net_fixture.pki, "c", "spiffe://c1/server/c", 10);
+    pki_issue(&net_fixture.pki, "app", "spiffe://c1/client/app", 10);
+    pki_issue(&net_fixture.pki, "old", "spiffe://c1/client/old", -1);
+    pki_issue(&net_fixture.foreign, "foreign", "spiffe://c1/client/app", 10);
     return 0;
 }
 
-int kit_fini(void **state)
+int net_fixture_teardown(void **state)
 {
     (void)state;
-    pki_fini(&kit.pki);
-    pki_fini(&kit.foreign);
+    pki_fini(&net_fixture.pki);
+    pki_fini(&net_fixture.foreign);
     return 0;
 }
 
@@ -44,7 +44,7 @@ static struct sockaddr_in loopback(int port)
                                 .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
 }
 
-int kit_free_port(void)
+int net_free_port(void)
 {
     struct sockaddr_in addr = loopback(0);
     socklen_t len = sizeof(addr);
@@ -61,23 +61,23 @@ int kit_free_port(void)
 /* --- server */
 
 struct late {
-    struct kit_server *server;
+    struct net_server *server;
     struct km_client_request *request;
     uint8_t *data;
     size_t len;
 };
 
-static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t len, int verdict,
+static uint8_t *answer(struct net_server *server, const uint8_t *data, size_t len, int verdict,
                        size_t *ret_len);
 
 /* One reply for each, and the last one is BUSY if the test wants it. */
-static void answer_all(struct kit_server *server, const Kmw__Batch *in, Kmw__Batch *out)
+static void answer_all(struct net_server *server, const Kmw__Batch *in, Kmw__Batch *out)
 {
     out->n_messages = in->n_messages;
     out->messages = calloc(in->n_messages, sizeof(out->messages[0]));
 
     for (size_t i = 0; i < in->n_messages; i++) {
-        bool is_spoilt = i + 1 == in->n_messages && atomic_load(&server->spoils_last);
+        bool is_spoilt = i + 1 == in->n_messages && atomic_load(&server->refuses_last_in_batch);
         out->messages[i].data =
             answer(server, in->messages[i].data, in->messages[i].len,
                    is_spoilt ? KMW__REPLY__VERDICT__BUSY : KMW__REPLY__VERDICT__ANSWER,
@@ -87,7 +87,7 @@ static void answer_all(struct kit_server *server, const Kmw__Batch *in, Kmw__Bat
     atomic_fetch_add(&server->n_batched, (int)in->n_messages);
 }
 
-static bool lacks_key(struct kit_server *server, const Kmw__Request *request)
+static bool lacks_key(struct net_server *server, const Kmw__Request *request)
 {
     const Kmw__Key *key = request->op_case == KMW__REQUEST__OP_USE ? request->use->key : NULL;
 
@@ -95,7 +95,7 @@ static bool lacks_key(struct kit_server *server, const Kmw__Request *request)
 }
 
 /* The packed reply; the caller frees it. */
-static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t len, int verdict,
+static uint8_t *answer(struct net_server *server, const uint8_t *data, size_t len, int verdict,
                        size_t *ret_len)
 {
     Kmw__Request *in = kmw__request__unpack(NULL, len, data);
@@ -144,7 +144,7 @@ static uint8_t *answer(struct kit_server *server, const uint8_t *data, size_t le
     return packed;
 }
 
-static void reply_to(struct kit_server *server, struct km_client_request *request,
+static void reply_to(struct net_server *server, struct km_client_request *request,
                      const uint8_t *data, size_t len)
 {
     size_t out_len;
@@ -173,7 +173,7 @@ static pthread_mutex_t identity_lock =
 static void on_request(void *arg, struct km_client_request *request,
                        const struct km_identity *identity, const uint8_t *data, size_t len)
 {
-    struct kit_server *server = arg;
+    struct net_server *server = arg;
 
     pthread_mutex_lock(&identity_lock);
     strcpy(server->last_identity, identity->uri);
@@ -193,12 +193,12 @@ static void on_request(void *arg, struct km_client_request *request,
     pthread_detach(thread);
 }
 
-void kit_server_start(struct kit_server *server, const char *name, int port)
+void net_server_start(struct net_server *server, const char *name, int port)
 {
-    kit_server_start_limited(server, name, port, 2000, KM_CLIENT_BUFFER_BYTES);
+    net_server_start_limited(server, name, port, 2000, KM_CLIENT_BUFFER_BYTES);
 }
 
-void kit_server_start_limited(struct kit_server *server, const char *name, int port,
+void net_server_start_limited(struct net_server *server, const char *name, int port,
                               unsigned connections_max, size_t buffer_bytes_max)
 {
     char address[32];
@@ -218,7 +218,7 @@ void kit_server_start_limited(struct kit_server *server, const char *name, int p
         .connections_max = connections_max,
         .buffer_bytes_max = buffer_bytes_max,
     };
-    struct km_tls *tls = pki_tls(&kit.pki, name, &kit.pki, true);
+    struct km_tls *tls = pki_tls(&net_fixture.pki, name, &net_fixture.pki, true);
     enum km_err err =
         km_client_listener_open(&conf, tls, on_request, server, &server->listener, &error);
 
@@ -228,7 +228,7 @@ void kit_server_start_limited(struct kit_server *server, const char *name, int p
     km_tls_unref(tls);
 }
 
-void kit_server_stop(struct kit_server *server)
+void net_server_stop(struct net_server *server)
 {
     km_client_listener_close(server->listener);
     server->listener = NULL;
@@ -238,7 +238,7 @@ void kit_server_stop(struct kit_server *server)
         usleep(1000);
 }
 
-void kit_assert_identity(struct kit_server *server, const char *uri)
+void net_assert_identity(struct net_server *server, const char *uri)
 {
     pthread_mutex_lock(&identity_lock);
     bool is_same = strcmp(server->last_identity, uri) == 0;
@@ -250,24 +250,24 @@ void kit_assert_identity(struct kit_server *server, const char *uri)
 
 /* --- client */
 
-struct km_client *kit_client(const char *who, struct kit_server *servers, size_t n)
+struct km_client *net_client(const char *who, struct net_server *servers, size_t n)
 {
-    return kit_client_with_timeout(who, servers, n, WAIT_TIMEOUT_MS);
+    return net_client_with_timeout(who, servers, n, WAIT_TIMEOUT_MS);
 }
 
-struct km_client *kit_client_with_timeout(const char *who, struct kit_server *servers, size_t n,
+struct km_client *net_client_with_timeout(const char *who, struct net_server *servers, size_t n,
                                           unsigned timeout_ms)
 {
     char cert[160];
     char key[160];
     struct km_error error = {0};
-    struct pki *pki = strcmp(who, "foreign") == 0 ? &kit.foreign : &kit.pki;
+    struct pki *pki = strcmp(who, "foreign") == 0 ? &net_fixture.foreign : &net_fixture.pki;
     struct km_client *client = NULL;
     struct km_client_conf conf = {
         .cluster = strdup("c1"),
         .certificate = strdup(pki_path(pki, who, "crt", cert)),
         .key = strdup(pki_path(pki, who, "key", key)),
-        .ca = strdup(kit.pki.ca_path),
+        .ca = strdup(net_fixture.pki.ca_path),
         .zone = strdup("a"),
         .timeout_ms = timeout_ms,
         .connect_timeout_ms = timeout_ms / 2,
@@ -289,7 +289,7 @@ struct km_client *kit_client_with_timeout(const char *who, struct kit_server *se
     return client;
 }
 
-enum km_err kit_random(struct km_client *client, size_t len)
+enum km_err net_random(struct km_client *client, size_t len)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Random random = KMW__RANDOM__INIT;
@@ -310,7 +310,7 @@ enum km_err kit_random(struct km_client *client, size_t len)
     return KM_OK;
 }
 
-enum km_err kit_echo(struct km_client *client, size_t len)
+enum km_err net_echo(struct km_client *client, size_t len)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Use use = KMW__USE__INIT;
@@ -336,7 +336,7 @@ enum km_err kit_echo(struct km_client *client, size_t len)
 
 /* --- connections to misuse */
 
-int kit_connect(int port, bool is_other_source)
+int net_connect(int port, bool is_other_source)
 {
     struct sockaddr_in addr = loopback(port);
     struct sockaddr_in source = loopback(0);
@@ -349,7 +349,7 @@ int kit_connect(int port, bool is_other_source)
     return fd;
 }
 
-void kit_raw_open(struct kit_raw *raw, const char *who, const char *server, int port)
+void net_raw_open(struct net_raw *raw, const char *who, const char *server, int port)
 {
     struct sockaddr_in addr = loopback(port);
     const uint8_t *in = NULL;
@@ -358,7 +358,7 @@ void kit_raw_open(struct kit_raw *raw, const char *who, const char *server, int 
     size_t out_len;
     bool is_done = false;
     bool is_sent;
-    struct km_tls *tls = pki_tls(&kit.pki, who, &kit.pki, false);
+    struct km_tls *tls = pki_tls(&net_fixture.pki, who, &net_fixture.pki, false);
 
     raw->id = 1000;
     assert(km_sp_dial(&raw->sp, (struct sockaddr *)&addr, sizeof(addr)) == KM_OK);
@@ -381,7 +381,7 @@ void kit_raw_open(struct kit_raw *raw, const char *who, const char *server, int 
     }
 }
 
-void kit_raw_send(struct kit_raw *raw, const char *data, size_t len)
+void net_raw_send(struct net_raw *raw, const char *data, size_t len)
 {
     const uint8_t *frame;
     size_t frame_len;
@@ -397,7 +397,7 @@ void kit_raw_send(struct kit_raw *raw, const char *data, size_t len)
     assert(send(raw->sp.fd, frame, frame_len, MSG_NOSIGNAL) == (ssize_t)frame_len);
 }
 
-bool kit_raw_is_closed(struct kit_raw *raw, int within_ms)
+bool net_raw_is_closed(struct net_raw *raw, int within_ms)
 {
     int64_t deadline = km_now_ms() + within_ms;
     uint8_t sink[1000];
@@ -412,7 +412,7 @@ bool kit_raw_is_closed(struct kit_raw *raw, int within_ms)
     }
 }
 
-void kit_raw_close(struct kit_raw *raw)
+void net_raw_close(struct net_raw *raw)
 {
     km_sp_close(&raw->sp);
     km_channel_free(raw->channel);

@@ -29,13 +29,13 @@ static void *echo(void *arg)
 {
     struct echoer *echoer = arg;
     for (unsigned i = 0; i < echoer->n_calls; i++)
-        assert_int_equal(kit_echo(echoer->client, echoer->len), KM_OK);
+        assert_int_equal(net_echo(echoer->client, echoer->len), KM_OK);
     return NULL;
 }
 
 static void start_echoing(struct echoer *echoers, int n, struct km_client *client)
 {
-    assert_int_equal(kit_echo(client, 100), KM_OK); /* now it knows what the server says of them */
+    assert_int_equal(net_echo(client, 100), KM_OK); /* now it knows what the server says of them */
     for (int i = 0; i < n; i++) {
         echoers[i] =
             (struct echoer){.client = client, .len = 100 + (size_t)i, .n_calls = CALLS_EACH};
@@ -61,11 +61,11 @@ static void a_crowd_shares_messages_and_each_gets_its_own_answer(void **state)
     (void)state;
     struct echoer echoers[CROWD];
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
-        struct kit_server server;
-        kit_server_start(&server, "a", kit_free_port());
+        struct net_server server;
+        net_server_start(&server, "a", net_free_port());
         server.concurrency = rows[i].concurrency;
         server.delay_ms = 1; /* makes the calls overlap */
-        struct km_client *client = kit_client("app", &server, 1);
+        struct km_client *client = net_client("app", &server, 1);
         start_echoing(echoers, rows[i].n, client);
         wait_for_all(echoers, rows[i].n);
         print_message("   %d threads, %d concurrency: %d messages, %d requests in batches\n",
@@ -73,7 +73,7 @@ static void a_crowd_shares_messages_and_each_gets_its_own_answer(void **state)
         assert_int_equal(server.n_batched > 0, rows[i].is_shared);
         assert_int_equal(server.n_calls < rows[i].n * CALLS_EACH, rows[i].is_shared);
         km_client_free(client);
-        kit_server_stop(&server);
+        net_server_stop(&server);
     }
 }
 
@@ -82,16 +82,16 @@ static void who_gets_no_answer_among_others_asks_alone(void **state)
     (void)state;
     struct echoer echoers[CROWD];
     for (int is_old = 0; is_old < 2; is_old++) {
-        struct kit_server server;
-        kit_server_start(&server, "a", kit_free_port());
+        struct net_server server;
+        net_server_start(&server, "a", net_free_port());
         server.concurrency = 2;
         server.is_old = is_old;
-        server.spoils_last = !is_old;
-        struct km_client *client = kit_client("app", &server, 1);
+        server.refuses_last_in_batch = !is_old;
+        struct km_client *client = net_client("app", &server, 1);
         start_echoing(echoers, CROWD, client);
         wait_for_all(echoers, CROWD);
         km_client_free(client);
-        kit_server_stop(&server);
+        net_server_stop(&server);
     }
 }
 
@@ -101,29 +101,29 @@ static void a_crowd_goes_on_when_its_server_hangs_or_dies(void **state)
 
     (void)state;
     struct echoer echoers[CROWD];
-    struct kit_server servers[3];
+    struct net_server servers[3];
     for (int i = 0; i < 3; i++) {
-        kit_server_start(&servers[i], names[i], kit_free_port());
+        net_server_start(&servers[i], names[i], net_free_port());
         servers[i].concurrency = 2;
     }
 
-    struct km_client *client = kit_client("app", servers, 3);
+    struct km_client *client = net_client("app", servers, 3);
     start_echoing(echoers, CROWD, client);
     servers[0].holds_replies = true;
 
     while (servers[0].n_late == 0)
-        assert_int_equal(kit_echo(client, 100), KM_OK);
-    kit_server_stop(&servers[0]);
+        assert_int_equal(net_echo(client, 100), KM_OK);
+    net_server_stop(&servers[0]);
     wait_for_all(echoers, CROWD);
     km_client_free(client);
-    kit_server_stop(&servers[1]);
-    kit_server_stop(&servers[2]);
+    net_server_stop(&servers[1]);
+    net_server_stop(&servers[2]);
 }
 
 static void *echo_for_ever(void *arg)
 {
     for (;;) {
-        (void)kit_echo(arg, 200);
+        (void)net_echo(arg, 200);
         pthread_testcancel();
     }
 
@@ -134,11 +134,11 @@ static void a_cancelled_thread_leaves_nobody_waiting(void **state)
 {
     (void)state;
     struct echoer echoers[CROWD];
-    struct kit_server server;
-    kit_server_start(&server, "a", kit_free_port());
+    struct net_server server;
+    net_server_start(&server, "a", net_free_port());
     server.concurrency = 2;
 
-    struct km_client *client = kit_client("app", &server, 1);
+    struct km_client *client = net_client("app", &server, 1);
     start_echoing(echoers, CROWD, client);
 
     for (int i = 0; i < 50; i++) {
@@ -151,7 +151,7 @@ static void a_cancelled_thread_leaves_nobody_waiting(void **state)
 
     wait_for_all(echoers, CROWD);
     km_client_free(client);
-    kit_server_stop(&server);
+    net_server_stop(&server);
 }
 
 static void a_child_has_a_line_of_its_own(void **state)
@@ -187,5 +187,5 @@ int main(void)
         cmocka_unit_test(a_cancelled_thread_leaves_nobody_waiting),
         cmocka_unit_test(a_child_has_a_line_of_its_own),
     };
-    return cmocka_run_group_tests(tests, kit_init, kit_fini);
+    return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
 }

@@ -94,45 +94,45 @@ static void wait_for_connection(int listener)
     assert_int_equal(poll(&pending, 1, WAIT_TIMEOUT_MS), 1);
 }
 
-static void start_three(struct kit_server servers[3])
+static void start_three(struct net_server servers[3])
 {
     static const char *const names[] = {"a", "b", "c"};
     for (int i = 0; i < 3; i++)
-        kit_server_start(&servers[i], names[i], kit_free_port());
+        net_server_start(&servers[i], names[i], net_free_port());
 }
 
-static int total_calls(struct kit_server servers[3])
+static int total_calls(struct net_server servers[3])
 {
     return servers[0].n_calls + servers[1].n_calls + servers[2].n_calls;
 }
 
-static void stop_three(struct kit_server servers[3])
+static void stop_three(struct net_server servers[3])
 {
     for (int i = 0; i < 3; i++)
-        kit_server_stop(&servers[i]);
+        net_server_stop(&servers[i]);
 }
 
 static void the_own_zone_is_asked_and_others_when_it_cannot(void **state)
 {
     (void)state;
-    struct kit_server servers[3];
+    struct net_server servers[3];
     start_three(servers);
 
-    struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
+    struct km_client *client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
 
     for (int i = 0; i < 20; i++)
-        assert_int_equal(kit_random(client, 32), KM_OK);
+        assert_int_equal(net_random(client, 32), KM_OK);
     assert_int_equal(servers[0].n_calls, 20);
 
     servers[0].verdict = KMW__REPLY__VERDICT__RETRY_OTHER;
     for (int i = 0; i < 10; i++)
-        assert_int_equal(kit_random(client, 32), KM_OK);
+        assert_int_equal(net_random(client, 32), KM_OK);
     assert_int_equal(servers[0].n_calls, 21); /* asked once, then avoided */
 
     servers[0].verdict = KMW__REPLY__VERDICT__ANSWER;
     manual_clock_advance(100);
-    assert_int_equal(kit_random(client, 32), KM_OK);
+    assert_int_equal(net_random(client, 32), KM_OK);
     assert_int_equal(servers[0].n_calls, 22);
 
     /* Busy servers are asked repeatedly, with pauses of 5, 10, 20 and 40 ms. */
@@ -161,50 +161,50 @@ static void the_own_zone_is_asked_and_others_when_it_cannot(void **state)
 static void a_dead_server_costs_nothing_and_all_dead_end_at_the_deadline(void **state)
 {
     (void)state;
-    struct kit_server servers[3];
+    struct net_server servers[3];
     start_three(servers);
 
-    struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
+    struct km_client *client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
 
-    assert_int_equal(kit_random(client, 32), KM_OK);
-    kit_server_stop(&servers[0]);
+    assert_int_equal(net_random(client, 32), KM_OK);
+    net_server_stop(&servers[0]);
 
     for (int i = 0; i < 100; i++)
-        assert_int_equal(kit_random(client, 32), KM_OK);
+        assert_int_equal(net_random(client, 32), KM_OK);
 
-    kit_server_stop(&servers[1]);
-    kit_server_stop(&servers[2]);
+    net_server_stop(&servers[1]);
+    net_server_stop(&servers[2]);
     call_start(&call);
     assert_int_equal(call_expire(&call), KM_ERR_TIMEOUT);
 
-    kit_server_start(&servers[2], "c", servers[2].port);
-    assert_int_equal(kit_random(client, 32), KM_OK);
+    net_server_start(&servers[2], "c", servers[2].port);
+    assert_int_equal(net_random(client, 32), KM_OK);
 
     km_client_free(client);
-    kit_server_stop(&servers[2]);
+    net_server_stop(&servers[2]);
 }
 
 static void an_outage_does_not_fill_the_programs_log(void **state)
 {
     (void)state;
-    struct kit_server server;
+    struct net_server server;
     char path[] = "/tmp/km-test-client-XXXXXX";
     char text[16384];
     int fd = mkstemp(path);
     int n_lines = 0;
 
     assert_true(fd >= 0);
-    kit_server_start(&server, "b", kit_free_port());
+    net_server_start(&server, "b", net_free_port());
     strcpy(server.name, "a"); /* as the client knows it: it gives up at once */
 
-    struct km_client *client = kit_client("app", &server, 1);
+    struct km_client *client = net_client("app", &server, 1);
     assert_int_equal(km_log_open("t", path, KM_LOG_ERROR), KM_OK);
 
     for (int i = 0; i < 20; i++)
-        assert_int_equal(kit_random(client, 32), KM_ERR_TLS);
+        assert_int_equal(net_random(client, 32), KM_ERR_TLS);
     manual_clock_advance(1000);
-    assert_int_equal(kit_random(client, 32), KM_ERR_TLS);
+    assert_int_equal(net_random(client, 32), KM_ERR_TLS);
     assert_int_equal(km_log_open("t", "stderr", KM_LOG_INFO), KM_OK);
 
     ssize_t n = read(fd, text, sizeof(text) - 1);
@@ -219,11 +219,11 @@ static void an_outage_does_not_fill_the_programs_log(void **state)
     close(fd);
     unlink(path);
     km_client_free(client);
-    kit_server_stop(&server);
+    net_server_stop(&server);
 }
 
 /* A stopped process: its kernel accepts connections, nobody greets. Returns its socket. */
-static int start_stopped(struct kit_server *server, const char *name)
+static int start_stopped(struct net_server *server, const char *name)
 {
     struct sockaddr_in addr = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t len = sizeof(addr);
@@ -241,11 +241,11 @@ static int start_stopped(struct kit_server *server, const char *name)
 static void a_server_that_does_not_greet_is_raced(void **state)
 {
     (void)state;
-    struct kit_server servers[2];
+    struct net_server servers[2];
     int fd = start_stopped(&servers[0], "a");
-    kit_server_start(&servers[1], "b", kit_free_port());
+    net_server_start(&servers[1], "b", net_free_port());
 
-    struct call call = {.client = kit_client("app", servers, 2)};
+    struct call call = {.client = net_client("app", servers, 2)};
 
     call_start(&call);
     wait_for_connection(fd);
@@ -253,17 +253,17 @@ static void a_server_that_does_not_greet_is_raced(void **state)
     assert_int_equal(call_finish(&call), KM_OK);
 
     km_client_free(call.client);
-    kit_server_stop(&servers[1]);
+    net_server_stop(&servers[1]);
     close(fd);
 }
 
 static void a_late_reply_is_asked_of_a_second_server_and_the_first_one_comes_back(void **state)
 {
     (void)state;
-    struct kit_server servers[3];
+    struct net_server servers[3];
     start_three(servers);
 
-    struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
+    struct km_client *client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
 
     servers[0].holds_replies = true;
@@ -275,12 +275,12 @@ static void a_late_reply_is_asked_of_a_second_server_and_the_first_one_comes_bac
     }
 
     /* After four late replies the server is avoided for a while. */
-    assert_int_equal(kit_random(client, 32), KM_OK);
+    assert_int_equal(net_random(client, 32), KM_OK);
     assert_int_equal(servers[0].n_calls, 4);
 
     servers[0].holds_replies = false;
     manual_clock_advance(BACKOFF_MAX_MS);
-    assert_int_equal(kit_random(client, 32), KM_OK);
+    assert_int_equal(net_random(client, 32), KM_OK);
     assert_int_equal(servers[0].n_calls, 5);
 
     km_client_free(client);
@@ -291,11 +291,11 @@ static void a_late_reply_is_asked_of_a_second_server_and_the_first_one_comes_bac
 static void who_looks_for_a_second_server_hears_the_first_one(void **state)
 {
     (void)state;
-    struct kit_server servers[2];
-    kit_server_start(&servers[0], "a", kit_free_port());
+    struct net_server servers[2];
+    net_server_start(&servers[0], "a", net_free_port());
 
     int fd = start_stopped(&servers[1], "b");
-    struct km_client *client = kit_client("app", servers, 2);
+    struct km_client *client = net_client("app", servers, 2);
     struct call call = {.client = client};
 
     servers[0].holds_replies = true;
@@ -308,17 +308,17 @@ static void who_looks_for_a_second_server_hears_the_first_one(void **state)
     assert_int_equal(call_finish(&call), KM_OK);
 
     km_client_free(client);
-    kit_server_stop(&servers[0]);
+    net_server_stop(&servers[0]);
     close(fd);
 }
 
 static void a_late_change_is_asked_of_a_second_server_too(void **state)
 {
     (void)state;
-    struct kit_server servers[3];
+    struct net_server servers[3];
     start_three(servers);
 
-    struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
+    struct km_client *client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
 
     Kmw__Change change = KMW__CHANGE__INIT;
@@ -338,10 +338,10 @@ static void a_late_change_is_asked_of_a_second_server_too(void **state)
 static void a_server_that_was_of_no_use_is_asked_again_while_another_one_hangs(void **state)
 {
     (void)state;
-    struct kit_server servers[3];
+    struct net_server servers[3];
     start_three(servers);
 
-    struct km_client *client = kit_client("app", servers, 2);
+    struct km_client *client = net_client("app", servers, 2);
     struct call call = {.client = client};
 
     servers[0].verdict = KMW__REPLY__VERDICT__RETRY_OTHER;
@@ -364,11 +364,11 @@ static void nobody_waits_for_the_list_of_what_an_hsm_does(void **state)
     Kmw__TokenList list = KMW__TOKEN_LIST__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Reply *reply = NULL;
-    struct kit_server servers[3];
+    struct net_server servers[3];
 
     start_three(servers);
-    struct km_client *client = kit_client("app", servers, 3);
-    kit_server_stop(&servers[2]);
+    struct km_client *client = net_client("app", servers, 3);
+    net_server_stop(&servers[2]);
 
     for (int i = 0; i < 2; i++) {
         servers[i].verdict = KMW__REPLY__VERDICT__RETRY_OTHER;
@@ -381,8 +381,8 @@ static void nobody_waits_for_the_list_of_what_an_hsm_does(void **state)
     assert_int_equal(km_client_call(client, &request, true, &reply), KM_ERR_NET);
     assert_int_equal(servers[0].n_calls + servers[1].n_calls, 2);
     km_client_free(client);
-    kit_server_stop(&servers[0]);
-    kit_server_stop(&servers[1]);
+    net_server_stop(&servers[0]);
+    net_server_stop(&servers[1]);
 }
 
 static void use_hsm_key(struct km_client *client, uint8_t first_byte)
@@ -404,12 +404,12 @@ static void use_hsm_key(struct km_client *client, uint8_t first_byte)
 
 static void a_server_that_lacks_one_key_is_skipped_for_that_key_only(void **state)
 {
-    struct kit_server servers[3];
+    struct net_server servers[3];
 
     (void)state;
 
     start_three(servers);
-    struct km_client *client = kit_client("app", servers, 3);
+    struct km_client *client = net_client("app", servers, 3);
     servers[0].missing_key = 1;
 
     for (int i = 0; i < 10; i++) {
@@ -435,12 +435,12 @@ static void hardly_any_request_is_sent_twice_when_all_is_well(void **state)
     enum { CALLS = 3000 };
     (void)state;
 
-    struct kit_server servers[3];
+    struct net_server servers[3];
     start_three(servers);
 
-    struct km_client *client = kit_client("app", servers, 3);
+    struct km_client *client = net_client("app", servers, 3);
     for (int i = 0; i < CALLS; i++)
-        assert_int_equal(kit_random(client, 32), KM_OK);
+        assert_int_equal(net_random(client, 32), KM_OK);
 
     int n = total_calls(servers);
     print_message("   %d requests for %d calls\n", n, CALLS);
@@ -453,10 +453,10 @@ static void hardly_any_request_is_sent_twice_when_all_is_well(void **state)
 static void a_request_that_takes_long_is_left_where_it_is(void **state)
 {
     (void)state;
-    struct kit_server servers[3];
+    struct net_server servers[3];
     start_three(servers);
 
-    struct km_client *client = kit_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
+    struct km_client *client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
     struct call call = {.client = client};
 
     call.timeout_ms = UINT32_MAX;
@@ -507,7 +507,7 @@ static bool in_child(struct km_client *client, int (*what)(struct km_client *))
 static int child_calls_on(struct km_client *client)
 {
     int before = n_sockets();
-    if (kit_random(client, 32) != KM_OK)
+    if (net_random(client, 32) != KM_OK)
         return 1;
     if (n_sockets() != before) /* the inherited one closed, an own one opened */
         return 2;
@@ -525,7 +525,7 @@ static int child_disconnects(struct km_client *client)
     if (n_sockets() != before - 1)
         return 1;
 
-    return kit_random(client, 32) == KM_OK ? 0 : 2;
+    return net_random(client, 32) == KM_OK ? 0 : 2;
 }
 
 static int child_frees(struct km_client *client)
@@ -536,9 +536,9 @@ static int child_frees(struct km_client *client)
 
 static int child_of_child(struct km_client *client)
 {
-    if (kit_random(client, 32) != KM_OK)
+    if (net_random(client, 32) != KM_OK)
         return 1;
-    return in_child(client, child_calls_on) && kit_random(client, 32) == KM_OK ? 0 : 2;
+    return in_child(client, child_calls_on) && net_random(client, 32) == KM_OK ? 0 : 2;
 }
 
 static int child_without_rights(struct km_client *client)
@@ -546,13 +546,13 @@ static int child_without_rights(struct km_client *client)
     char path[160];
     char away[200];
 
-    pki_path(&kit.pki, "app", "key", path);
+    pki_path(&net_fixture.pki, "app", "key", path);
     snprintf(away, sizeof(away), "%s.away", path);
     if (rename(path, away) != 0)
         return 1;
 
     km_client_disconnect(client);
-    int rc = kit_random(client, 32) == KM_OK ? 0 : 2;
+    int rc = net_random(client, 32) == KM_OK ? 0 : 2;
     return rename(away, path) == 0 ? rc : 3;
 }
 
@@ -561,24 +561,24 @@ static void a_child_goes_on_and_the_parent_is_not_disturbed(void **state)
     (void)state;
     static int (*const what[])(struct km_client *) = {
         child_calls_on, child_disconnects, child_frees, child_of_child, child_without_rights};
-    struct kit_server server;
+    struct net_server server;
     struct km_client_listener_counts before;
     struct km_client_listener_counts after;
 
-    kit_server_start(&server, "a", kit_free_port());
-    struct km_client *client = kit_client("app", &server, 1);
+    net_server_start(&server, "a", net_free_port());
+    struct km_client *client = net_client("app", &server, 1);
     for (size_t i = 0; i < sizeof(what) / sizeof(what[0]); i++) {
-        assert_int_equal(kit_random(client, 32), KM_OK);
+        assert_int_equal(net_random(client, 32), KM_OK);
         assert_true(in_child(client, what[i]));
         km_client_listener_counts(server.listener, &before);
-        assert_int_equal(kit_random(client, 32), KM_OK);
+        assert_int_equal(net_random(client, 32), KM_OK);
         km_client_listener_counts(server.listener, &after);
         assert_int_equal(after.accepted, before.accepted); /* on the connection it had */
         assert_int_equal(after.malformed, 0);
     }
 
     km_client_free(client);
-    kit_server_stop(&server);
+    net_server_stop(&server);
 }
 
 static atomic_bool is_over;
@@ -586,7 +586,7 @@ static atomic_bool is_over;
 static void *caller(void *client)
 {
     while (!atomic_load(&is_over))
-        assert_int_equal(kit_random(client, 32), KM_OK);
+        assert_int_equal(net_random(client, 32), KM_OK);
     return NULL;
 }
 
@@ -600,11 +600,11 @@ static void many_threads_share_a_client(void **state)
 {
     (void)state;
     pthread_t threads[SHARERS];
-    struct kit_server servers[3];
+    struct net_server servers[3];
     struct km_client_listener_counts counts;
 
     start_three(servers);
-    struct km_client *client = kit_client("app", servers, 3);
+    struct km_client *client = net_client("app", servers, 3);
     atomic_store(&is_over, false);
 
     for (int i = 0; i < SHARERS; i++)
@@ -632,45 +632,45 @@ static void many_threads_share_a_client(void **state)
 static void a_renewed_certificate_is_taken_and_a_broken_one_is_not(void **state)
 {
     (void)state;
-    struct kit_server server;
+    struct net_server server;
     char path[160];
     char key[160];
 
-    pki_issue(&kit.pki, "renew", "spiffe://c1/client/first", 10);
-    kit_server_start(&server, "a", kit_free_port());
+    pki_issue(&net_fixture.pki, "renew", "spiffe://c1/client/first", 10);
+    net_server_start(&server, "a", net_free_port());
 
-    struct km_client *client = kit_client("renew", &server, 1);
-    assert_int_equal(kit_random(client, 32), KM_OK);
-    kit_assert_identity(&server, "spiffe://c1/client/first");
+    struct km_client *client = net_client("renew", &server, 1);
+    assert_int_equal(net_random(client, 32), KM_OK);
+    net_assert_identity(&server, "spiffe://c1/client/first");
 
-    pki_issue(&kit.pki, "renew", "spiffe://c1/client/second", 10);
+    pki_issue(&net_fixture.pki, "renew", "spiffe://c1/client/second", 10);
     km_client_disconnect(client);
     server.n_calls = 0;
-    assert_int_equal(kit_random(client, 32), KM_OK);
-    kit_assert_identity(&server, "spiffe://c1/client/second");
+    assert_int_equal(net_random(client, 32), KM_OK);
+    net_assert_identity(&server, "spiffe://c1/client/second");
 
-    assert_int_equal(truncate(pki_path(&kit.pki, "renew", "crt", path), 100), 0);
-    assert_int_equal(chmod(pki_path(&kit.pki, "renew", "key", key), 0644), 0);
+    assert_int_equal(truncate(pki_path(&net_fixture.pki, "renew", "crt", path), 100), 0);
+    assert_int_equal(chmod(pki_path(&net_fixture.pki, "renew", "key", key), 0644), 0);
     km_client_disconnect(client);
     server.n_calls = 0;
-    assert_int_equal(kit_random(client, 32), KM_OK);
-    kit_assert_identity(&server, "spiffe://c1/client/second");
+    assert_int_equal(net_random(client, 32), KM_OK);
+    net_assert_identity(&server, "spiffe://c1/client/second");
     km_client_free(client);
-    kit_server_stop(&server);
+    net_server_stop(&server);
 }
 
 static void another_servers_certificate_at_an_address_is_refused(void **state)
 {
     (void)state;
-    struct kit_server server;
-    kit_server_start(&server, "b", kit_free_port());
+    struct net_server server;
+    net_server_start(&server, "b", net_free_port());
     strcpy(server.name, "a"); /* as the client knows it */
 
-    struct km_client *client = kit_client("app", &server, 1);
-    assert_int_equal(kit_random(client, 32), KM_ERR_TLS);
+    struct km_client *client = net_client("app", &server, 1);
+    assert_int_equal(net_random(client, 32), KM_ERR_TLS);
     assert_int_equal(server.n_calls, 0);
     km_client_free(client);
-    kit_server_stop(&server);
+    net_server_stop(&server);
 }
 
 static const char good_conf[] =
@@ -680,7 +680,7 @@ static const char good_conf[] =
 static enum km_err read_conf(const char *text, struct km_client_conf *ret, struct km_error *error)
 {
     char path[160];
-    FILE *f = fopen(pki_path(&kit.pki, "client", "conf", path), "w");
+    FILE *f = fopen(pki_path(&net_fixture.pki, "client", "conf", path), "w");
 
     fputs(text, f);
     fclose(f);
@@ -745,5 +745,5 @@ int main(void)
         MANUAL_CLOCK_TEST(another_servers_certificate_at_an_address_is_refused),
         cmocka_unit_test(client_conf_is_read_or_its_mistake_is_named),
     };
-    return cmocka_run_group_tests(tests, kit_init, kit_fini);
+    return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
 }

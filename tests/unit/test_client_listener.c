@@ -30,12 +30,12 @@
 static void a_request_is_answered_with_the_callers_identity(void **state)
 {
     (void)state;
-    struct kit_server server;
-    kit_server_start(&server, "a", kit_free_port());
+    struct net_server server;
+    net_server_start(&server, "a", net_free_port());
 
-    struct km_client *client = kit_client("app", &server, 1);
-    assert_int_equal(kit_random(client, 32), KM_OK);
-    kit_assert_identity(&server, "spiffe://c1/client/app");
+    struct km_client *client = net_client("app", &server, 1);
+    assert_int_equal(net_random(client, 32), KM_OK);
+    net_assert_identity(&server, "spiffe://c1/client/app");
     assert_int_equal(km_client_index(client), server.index);
 
     struct km_client_listener_counts counts;
@@ -44,44 +44,44 @@ static void a_request_is_answered_with_the_callers_identity(void **state)
     assert_int_equal(counts.requests, 1);
 
     for (int i = 0; i < 100; i++)
-        assert_int_equal(kit_random(client, 32), KM_OK);
+        assert_int_equal(net_random(client, 32), KM_OK);
     km_client_listener_counts(server.listener, &counts);
     assert_int_equal(counts.accepted, 1);
     km_client_free(client);
-    kit_server_stop(&server);
+    net_server_stop(&server);
 }
 
 static void messages_of_any_size_cross_in_both_directions(void **state)
 {
     (void)state;
-    struct kit_server server;
+    struct net_server server;
     static const size_t sizes[] = {
         1, 4096, KM_PART_MAX - 100, KM_PART_MAX, KM_PART_MAX + 1, 3 * KM_PART_MAX, LARGE};
-    kit_server_start(&server, "a", kit_free_port());
+    net_server_start(&server, "a", net_free_port());
 
-    struct km_client *client = kit_client("app", &server, 1);
+    struct km_client *client = net_client("app", &server, 1);
     for (size_t i = 0; i < sizeof(sizes) / sizeof(sizes[0]); i++) {
-        assert_int_equal(kit_random(client, sizes[i]), KM_OK);
-        assert_int_equal(kit_echo(client, sizes[i]), KM_OK);
+        assert_int_equal(net_random(client, sizes[i]), KM_OK);
+        assert_int_equal(net_echo(client, sizes[i]), KM_OK);
     }
 
-    assert_int_equal(kit_echo(client, KM_MESSAGE_MAX + 1), KM_ERR_TOO_LARGE);
-    assert_int_equal(kit_random(client, 5), KM_OK);
+    assert_int_equal(net_echo(client, KM_MESSAGE_MAX + 1), KM_ERR_TOO_LARGE);
+    assert_int_equal(net_random(client, 5), KM_OK);
     km_client_free(client);
-    kit_server_stop(&server);
+    net_server_stop(&server);
 }
 
 static void an_answer_may_come_later_from_another_thread(void **state)
 {
     (void)state;
-    struct kit_server server;
-    kit_server_start(&server, "a", kit_free_port());
+    struct net_server server;
+    net_server_start(&server, "a", net_free_port());
     server.delay_ms = 100;
 
-    struct km_client *client = kit_client("app", &server, 1);
-    assert_int_equal(kit_random(client, 32), KM_OK);
+    struct km_client *client = net_client("app", &server, 1);
+    assert_int_equal(net_random(client, 32), KM_OK);
     km_client_free(client);
-    kit_server_stop(&server);
+    net_server_stop(&server);
 }
 
 /* nng's own REQ socket shakes hands and is answered, through a reply that is longer than what a
@@ -91,7 +91,7 @@ static void genuine_nng_is_served(void **state)
     (void)state;
     enum { LEN = 50000 };
 
-    struct kit_server server;
+    struct net_server server;
     struct km_channel *channel;
     nng_socket req;
     nng_msg *msg = NULL;
@@ -104,13 +104,13 @@ static void genuine_nng_is_served(void **state)
     bool is_done = false;
     bool has_more;
 
-    kit_server_start(&server, "a", kit_free_port());
+    net_server_start(&server, "a", net_free_port());
     snprintf(url, sizeof(url), "tcp://127.0.0.1:%d", server.port);
     assert_int_equal(nng_req0_open(&req), 0);
     assert_int_equal(nng_socket_set_ms(req, NNG_OPT_RECVTIMEO, WAIT_TIMEOUT_MS), 0);
     assert_int_equal(nng_dial(req, url, NULL, 0), 0);
 
-    struct km_tls *tls = pki_tls(&kit.pki, "app", &kit.pki, false);
+    struct km_tls *tls = pki_tls(&net_fixture.pki, "app", &net_fixture.pki, false);
     assert_int_equal(km_channel_new(tls, "a", NULL, &channel), KM_OK);
     km_tls_unref(tls);
 
@@ -151,7 +151,7 @@ static void genuine_nng_is_served(void **state)
     nng_msg_free(msg);
     km_channel_free(channel);
     nng_close(req);
-    kit_server_stop(&server);
+    net_server_stop(&server);
 }
 
 /* Waits until the server closes the connection, then closes `fd`. */
@@ -168,15 +168,15 @@ static void wait_until_closed(int fd)
 }
 
 /* The server must close a connection that sends these bytes, without waiting for a timeout. */
-static void expect_closed(const struct kit_server *server, const void *bytes, size_t len)
+static void expect_closed(const struct net_server *server, const void *bytes, size_t len)
 {
-    int fd = kit_connect(server->port, 0);
+    int fd = net_connect(server->port, 0);
 
     assert_int_equal(send(fd, bytes, len, MSG_NOSIGNAL), len);
     wait_until_closed(fd);
 }
 
-static struct km_client_listener_counts counts_of(const struct kit_server *server)
+static struct km_client_listener_counts counts_of(const struct net_server *server)
 {
     struct km_client_listener_counts counts;
 
@@ -185,7 +185,7 @@ static struct km_client_listener_counts counts_of(const struct kit_server *serve
 }
 
 /* Advances the clock until `n` connections were closed for a timeout or a limit. */
-static void expire_handshakes(const struct kit_server *server, uint64_t n)
+static void expire_handshakes(const struct net_server *server, uint64_t n)
 {
     while (counts_of(server).timed_out + counts_of(server).refused_limit < n) {
         manual_clock_advance(WAIT_TIMEOUT_MS);
@@ -198,11 +198,11 @@ static void expire_handshakes(const struct kit_server *server, uint64_t n)
 static void garbage_at_the_port_closes_that_connection_only(void **state)
 {
     (void)state;
-    struct kit_server server;
-    kit_server_start(&server, "a", kit_free_port());
+    struct net_server server;
+    net_server_start(&server, "a", net_free_port());
 
-    struct km_client *client = kit_client("app", &server, 1);
-    assert_int_equal(kit_random(client, 32), KM_OK);
+    struct km_client *client = net_client("app", &server, 1);
+    assert_int_equal(net_random(client, 32), KM_OK);
     expect_closed(&server, "GET / HTTP/1.1\r\n\r\n", 18);
     expect_closed(&server, GREETING "\0\0\0\0\0\1\1\1", 16); /* oversized */
     expect_closed(&server, GREETING "\xff\xff\xff\xff\xff\xff\xff\xff", 16);
@@ -215,13 +215,13 @@ static void garbage_at_the_port_closes_that_connection_only(void **state)
 
     /* data before the handshake */
     expect_closed(&server, GREETING "\0\0\0\0\0\0\0\x09\x80\0\0\1\2data", 25);
-    assert_int_equal(kit_random(client, 32), KM_OK);
+    assert_int_equal(net_random(client, 32), KM_OK);
     WAIT_UNTIL(counts_of(&server).malformed == 8);
     WAIT_UNTIL(counts_of(&server).unauthenticated_now == 0);
     assert_int_equal(counts_of(&server).authenticated, 1);
 
     /* A truncated message is ended by the handshake timeout. */
-    int fd = kit_connect(server.port, false);
+    int fd = net_connect(server.port, false);
     assert_int_equal(send(fd, GREETING "\0\0\0\0\0\0\xff\xff\x80\0\0\1\1KMT", 24, MSG_NOSIGNAL),
                      24);
     expire_handshakes(&server, 1);
@@ -229,15 +229,15 @@ static void garbage_at_the_port_closes_that_connection_only(void **state)
     assert_int_equal(counts_of(&server).timed_out, 1);
 
     km_client_free(client);
-    kit_server_stop(&server);
+    net_server_stop(&server);
 }
 
 static void a_second_message_before_the_answer_closes_the_pipe(void **state)
 {
     (void)state;
-    struct kit_server server;
+    struct net_server server;
     struct km_client_listener_counts counts;
-    kit_server_start(&server, "a", kit_free_port());
+    net_server_start(&server, "a", net_free_port());
 
     /* before the handshake: many first messages in one write */
     uint8_t bytes[8 + 50 * 21];
@@ -250,14 +250,14 @@ static void a_second_message_before_the_answer_closes_the_pipe(void **state)
     /* after it, while the first is in work, and together with it */
     server.holds_replies = true;
 
-    struct kit_raw raw;
+    struct net_raw raw;
     for (uint64_t i = 0; i < 2; i++) {
-        kit_raw_open(&raw, "app", "a", server.port);
-        kit_raw_send(&raw, "first", 5);
+        net_raw_open(&raw, "app", "a", server.port);
+        net_raw_send(&raw, "first", 5);
         WAIT_UNTIL(counts_of(&server).requests > 0);
-        kit_raw_send(&raw, "second", 6);
-        assert_true(kit_raw_is_closed(&raw, WAIT_TIMEOUT_MS));
-        kit_raw_close(&raw);
+        net_raw_send(&raw, "second", 6);
+        assert_true(net_raw_is_closed(&raw, WAIT_TIMEOUT_MS));
+        net_raw_close(&raw);
         WAIT_UNTIL(counts_of(&server).malformed >= i + 2);
         counts = counts_of(&server);
         assert_true(counts.requests >= 1 && counts.requests <= i + 1);
@@ -265,10 +265,10 @@ static void a_second_message_before_the_answer_closes_the_pipe(void **state)
     }
 
     server.holds_replies = false;
-    struct km_client *client = kit_client("app", &server, 1);
-    assert_int_equal(kit_random(client, 32), KM_OK);
+    struct km_client *client = net_client("app", &server, 1);
+    assert_int_equal(net_random(client, 32), KM_OK);
     km_client_free(client);
-    kit_server_stop(&server);
+    net_server_stop(&server);
 }
 
 static long resident_kib(void)
@@ -288,7 +288,7 @@ static void a_thousand_silent_connections_disturb_nobody(void **state)
     enum { N = 1000 };
 
     static int fds[N];
-    struct kit_server server;
+    struct net_server server;
     struct km_client_listener_counts counts;
     struct rlimit limit = {8192, 8192};
     struct rlimit old;
@@ -297,25 +297,25 @@ static void a_thousand_silent_connections_disturb_nobody(void **state)
     if (limit.rlim_max > old.rlim_max)
         limit = (struct rlimit){old.rlim_max, old.rlim_max};
     setrlimit(RLIMIT_NOFILE, &limit);
-    kit_server_start(&server, "a", kit_free_port());
+    net_server_start(&server, "a", net_free_port());
 
-    struct km_client *client = kit_client("app", &server, 1);
-    assert_int_equal(kit_random(client, 32), KM_OK);
+    struct km_client *client = net_client("app", &server, 1);
+    assert_int_equal(net_random(client, 32), KM_OK);
 
     long before = resident_kib();
     long peak = 0;
     unsigned worst = 0;
 
     for (int i = 0; i < N; i++) {
-        fds[i] = kit_connect(server.port, i % 3 == 0);
+        fds[i] = net_connect(server.port, i % 3 == 0);
         if (i % 2 == 0)
             assert_int_equal(send(fds[i], GREETING "\0\0\0\0\0\0\xff\xff", 16, MSG_NOSIGNAL), 16);
         else
             assert_int_equal(send(fds[i], GREETING, 8, MSG_NOSIGNAL), 8);
         if (i % 50 == 0) {
-            struct km_client *fresh = kit_client("app", &server, 1);
-            assert_int_equal(kit_random(fresh, 32), KM_OK);  /* a new one gets in */
-            assert_int_equal(kit_random(client, 32), KM_OK); /* one that is in stays in */
+            struct km_client *fresh = net_client("app", &server, 1);
+            assert_int_equal(net_random(fresh, 32), KM_OK);  /* a new one gets in */
+            assert_int_equal(net_random(client, 32), KM_OK); /* one that is in stays in */
             km_client_free(fresh);
             km_client_listener_counts(server.listener, &counts);
             worst =
@@ -335,23 +335,23 @@ static void a_thousand_silent_connections_disturb_nobody(void **state)
     for (int i = 0; i < N; i++)
         wait_until_closed(fds[i]);
     WAIT_UNTIL(counts_of(&server).unauthenticated_now == 0);
-    assert_int_equal(kit_random(client, 32), KM_OK);
+    assert_int_equal(net_random(client, 32), KM_OK);
     km_client_free(client);
-    kit_server_stop(&server);
+    net_server_stop(&server);
     setrlimit(RLIMIT_NOFILE, &old);
 }
 
 static void a_stranger_is_told_why_and_counted(void **state)
 {
     (void)state;
-    struct kit_server server;
+    struct net_server server;
     struct km_client_listener_counts counts;
-    kit_server_start(&server, "a", kit_free_port());
+    net_server_start(&server, "a", net_free_port());
 
     static const char *const who[] = {"foreign", "old"};
     for (int i = 0; i < 2; i++) {
-        struct km_client *client = kit_client(who[i], &server, 1);
-        assert_int_equal(kit_random(client, 32), KM_ERR_TLS);
+        struct km_client *client = net_client(who[i], &server, 1);
+        assert_int_equal(net_random(client, 32), KM_ERR_TLS);
         km_client_free(client);
     }
 
@@ -359,26 +359,26 @@ static void a_stranger_is_told_why_and_counted(void **state)
     km_client_listener_counts(server.listener, &counts);
     assert_int_equal(counts.refused_tls, 2);
     assert_int_equal(counts.authenticated, 0);
-    kit_server_stop(&server);
+    net_server_stop(&server);
 }
 
 static void a_restarted_server_is_not_noticed(void **state)
 {
     (void)state;
-    struct kit_server server;
-    int port = kit_free_port();
-    kit_server_start(&server, "a", port);
+    struct net_server server;
+    int port = net_free_port();
+    net_server_start(&server, "a", port);
 
-    struct km_client *client = kit_client("app", &server, 1);
+    struct km_client *client = net_client("app", &server, 1);
     for (int i = 0; i < 5; i++) {
-        assert_int_equal(kit_random(client, 32), KM_OK);
-        kit_server_stop(&server);
-        kit_server_start(&server, "a", port);
-        assert_int_equal(kit_random(client, 32), KM_OK);
+        assert_int_equal(net_random(client, 32), KM_OK);
+        net_server_stop(&server);
+        net_server_start(&server, "a", port);
+        assert_int_equal(net_random(client, 32), KM_OK);
     }
 
     km_client_free(client);
-    kit_server_stop(&server);
+    net_server_stop(&server);
 }
 
 int main(void)
@@ -394,7 +394,7 @@ int main(void)
         MANUAL_CLOCK_TEST(a_stranger_is_told_why_and_counted),
         MANUAL_CLOCK_TEST(a_restarted_server_is_not_noticed),
     };
-    int n_failed = cmocka_run_group_tests(tests, kit_init, kit_fini);
+    int n_failed = cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
 
     if (n_failed == 0)
         nng_fini(); /* its threads would end at some time after us, and be taken for leaks */

@@ -19,8 +19,8 @@
 #define BUFFER_BYTES (4u * 1024 * 1024)
 #define LARGE (128u * 1024)
 
-static struct kit_server server;
-static struct kit_raw connections[2 * CONNECTIONS];
+static struct net_server server;
+static struct net_raw connections[2 * CONNECTIONS];
 static unsigned n_connections;
 
 /* The last frame that was received. */
@@ -30,11 +30,11 @@ static struct {
     bool has_more;
 } part;
 
-static struct kit_raw *connect_as(const char *name)
+static struct net_raw *connect_as(const char *name)
 {
-    struct kit_raw *raw = &connections[n_connections++];
+    struct net_raw *raw = &connections[n_connections++];
 
-    kit_raw_open(raw, name, "a", server.port);
+    net_raw_open(raw, name, "a", server.port);
     return raw;
 }
 
@@ -45,7 +45,7 @@ static void disconnect_all(void)
     struct km_client_listener_counts counts;
 
     while (n_connections > 0)
-        kit_raw_close(&connections[--n_connections]);
+        net_raw_close(&connections[--n_connections]);
 
     do {
         assert_true(km_now_ms() < deadline);
@@ -54,7 +54,7 @@ static void disconnect_all(void)
     } while (counts.open_now > 0);
 }
 
-static void exchange(struct kit_raw *raw, const uint8_t *data, size_t len, bool has_more)
+static void exchange(struct net_raw *raw, const uint8_t *data, size_t len, bool has_more)
 {
     int64_t deadline = km_now_ms() + TIMEOUT_MS;
     bool is_sent;
@@ -67,7 +67,7 @@ static void exchange(struct kit_raw *raw, const uint8_t *data, size_t len, bool 
 }
 
 /* Asks for a reply of `len` bytes and reads only its first part. */
-static void request_bytes(struct kit_raw *raw, uint32_t len)
+static void request_bytes(struct net_raw *raw, uint32_t len)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Random random = KMW__RANDOM__INIT;
@@ -79,7 +79,7 @@ static void request_bytes(struct kit_raw *raw, uint32_t len)
     exchange(raw, packed, kmw__request__pack(&request, packed), false /* has_more */);
 }
 
-static void send_parts(struct kit_raw *raw, unsigned n, bool is_complete)
+static void send_parts(struct net_raw *raw, unsigned n, bool is_complete)
 {
     static const uint8_t zeros[KM_PART_MAX];
 
@@ -100,7 +100,7 @@ static void assert_reply(Kmw__Reply__Verdict verdict, const char *reason)
 /* A new connection can send a large request and receive a large reply. */
 static void assert_served(const char *name)
 {
-    struct kit_raw *raw = connect_as(name);
+    struct net_raw *raw = connect_as(name);
 
     send_parts(raw, 3, true /* is_complete */);
     assert_reply(KMW__REPLY__VERDICT__ANSWER, "");
@@ -123,7 +123,7 @@ static void unread_replies_use_only_their_identitys_share(void **state)
 
 static void unfinished_requests_use_only_their_identitys_share(void **state)
 {
-    struct kit_raw *refused = connect_as("app");
+    struct net_raw *refused = connect_as("app");
 
     (void)state;
     for (int i = 0; i < 24; i++)
@@ -172,10 +172,10 @@ static void connections_stay_below_the_open_file_limit(void **state)
     struct rlimit files;
 
     (void)state;
-    kit_server_stop(&server);
+    net_server_stop(&server);
     assert_int_equal(getrlimit(RLIMIT_NOFILE, &files), 0);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &(struct rlimit){256, files.rlim_max}), 0);
-    kit_server_start_limited(&server, "a", kit_free_port(), 65536, BUFFER_BYTES);
+    net_server_start_limited(&server, "a", net_free_port(), 65536, BUFFER_BYTES);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &files), 0);
 
     for (int i = 0; i < 256 / 4; i++)
@@ -192,8 +192,8 @@ static void a_repeated_log_message_is_rate_limited(void **state)
     char line[256];
 
     (void)state;
-    assert_int_equal(km_log_open("test", pki_path(&kit.pki, "server", "log", path), KM_LOG_INFO),
-                     KM_OK);
+    assert_int_equal(
+        km_log_open("test", pki_path(&net_fixture.pki, "server", "log", path), KM_LOG_INFO), KM_OK);
 
     for (int i = 0; i < 10000; i++)
         KM_LOG_LIMITED(KM_LOG_WARN, "message %d", i);
@@ -219,16 +219,16 @@ static void an_oversized_reply_becomes_an_error(void **state)
 
 static int issue_certificates(void **state)
 {
-    kit_init(state);
-    pki_issue(&kit.pki, "other", "spiffe://c1/client/other", 10);
-    pki_issue(&kit.pki, "ops", "spiffe://c1/operator/ops", 10);
+    net_fixture_setup(state);
+    pki_issue(&net_fixture.pki, "other", "spiffe://c1/client/other", 10);
+    pki_issue(&net_fixture.pki, "ops", "spiffe://c1/operator/ops", 10);
     return 0;
 }
 
 static int start(void **state)
 {
     (void)state;
-    kit_server_start_limited(&server, "a", kit_free_port(), CONNECTIONS, BUFFER_BYTES);
+    net_server_start_limited(&server, "a", net_free_port(), CONNECTIONS, BUFFER_BYTES);
     return 0;
 }
 
@@ -236,7 +236,7 @@ static int stop(void **state)
 {
     (void)state;
     disconnect_all();
-    kit_server_stop(&server);
+    net_server_stop(&server);
     return 0;
 }
 
@@ -254,5 +254,5 @@ int main(void)
         TEST(an_oversized_reply_becomes_an_error),
     };
 
-    return cmocka_run_group_tests(tests, issue_certificates, kit_fini);
+    return cmocka_run_group_tests(tests, issue_certificates, net_fixture_teardown);
 }

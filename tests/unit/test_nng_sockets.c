@@ -35,7 +35,7 @@ static void connect_silently(int port, int fds[N_SILENT])
     for (int i = 0; i < N_SILENT; i++) {
         uint8_t greeting[KM_SP_GREETING_LEN];
 
-        fds[i] = kit_connect(port, false /* is_other_source */);
+        fds[i] = net_connect(port, false /* is_other_source */);
         assert_int_equal(recv(fds[i], greeting, sizeof(greeting), MSG_WAITALL), sizeof(greeting));
     }
 }
@@ -87,16 +87,16 @@ static void a_rep_socket_cannot_limit_silent_connections(void **state)
 
 static void the_stream_listener_limits_silent_connections(void **state)
 {
-    struct kit_server server;
+    struct net_server server;
     int fds[N_SILENT];
 
     (void)state;
-    kit_server_start(&server, "a", kit_free_port());
+    net_server_start(&server, "a", net_free_port());
     connect_silently(server.port, fds);
     WAIT_UNTIL(count_open(fds) == SOURCE_LIMIT);
 
     close_all(fds);
-    kit_server_stop(&server);
+    net_server_stop(&server);
 }
 
 int main(void)
@@ -106,5 +106,5 @@ int main(void)
         cmocka_unit_test(the_stream_listener_limits_silent_connections),
     };
 
-    return cmocka_run_group_tests(tests, kit_init, kit_fini);
+    return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
 }

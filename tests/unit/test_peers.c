@@ -97,7 +97,7 @@ static void node_open(struct node *node, uint64_t id, const char *certificate, c
     if (address != NULL)
         snprintf(node->address, sizeof(node->address), "%s", address);
     else
-        snprintf(node->address, sizeof(node->address), "127.0.0.1:%d", kit_free_port());
+        snprintf(node->address, sizeof(node->address), "127.0.0.1:%d", net_free_port());
 
     node->server_tls = pki_tls(&pki, node->name, &pki, true);
     node->client_tls = pki_tls(&pki, certificate != NULL ? certificate : node->name, &pki, false);
@@ -398,7 +398,7 @@ static void strangers_do_not_keep_members_out(void **state)
         node_open(&nodes[i], (uint64_t)i + 1, NULL, NULL);
 
     for (int i = 0; i < N; i++) {
-        fds[i] = kit_connect(atoi(strchr(nodes[0].address, ':') + 1), false);
+        fds[i] = net_connect(atoi(strchr(nodes[0].address, ':') + 1), false);
         assert_int_equal(
             send(fds[i],
                  i % 2 ? "\0SP\0\0\x30\0\0" : "\0SP\0\0\x30\0\0\0\0\0\0\0\0\0\7\x80\0\0\1bad",
