@@ -1,18 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-# Shell functions that make and drive a keymoot cluster on loopback, for the quickstart, the tests and the bench.
-# Source it with $bin (folder of keymoot and keymootd) and $module (keymoot-pkcs11.so) set. A cluster lives in one
-# folder: pki/, client.conf, operator.conf and a folder for each server with server.conf, data/, log and pid.
+# shellcheck shell=bash disable=SC2154 # the caller sets $bin
+# Shell functions that create and control a cluster on loopback, for the quickstart, the tests and
+# the benchmarks. Set $bin to the directory of keymoot and keymootd before sourcing this file.
+#
+# A cluster is one directory. It holds pki/, client.conf, operator.conf, and for each server a
+# subdirectory with server.conf, data/, log and pid.
 
 cluster_die() {
     echo "cluster: $*" >&2
     return 1
 }
 cluster_name() { echo "$1" | tr 123456789 abcdefghi; }
-# Who sources this may put its own in the place of these two: the address of server I, and words before the command that starts server NAME.
-cluster_host() { echo 127.0.0.1; }
-cluster_in() { :; }
 
-# cluster_server_conf DIR N_TOTAL I BASEPORT: writes server I's configuration. Client ports are BASEPORT+i, peers' BASEPORT+50+i.
+# The caller may redefine these two. cluster_host I prints the address of server I.
+# cluster_launcher NAME prints words to put before the command that starts that server.
+cluster_host() { echo 127.0.0.1; }
+cluster_launcher() { :; }
+
+# cluster_server_conf DIR N_TOTAL I BASEPORT: writes the configuration of server I. Its client port
+# is BASEPORT + I and its peer port is BASEPORT + 50 + I.
 cluster_server_conf() {
     local dir=$1 total=$2 i=$3 port=$4 name j
     name=$(cluster_name "$i")
@@ -34,29 +40,47 @@ cluster_server_conf() {
         [ -z "${cluster_extra:-}" ] || printf '%s\n' "$cluster_extra"
         echo "[members]"
         for j in $(seq 1 "$total"); do
-            echo "$j = $(cluster_name "$j") $(cluster_name "$j") $(cluster_host "$j"):$((port + j)) $(cluster_host "$j"):$((port + 50 + j))"
+            echo "$j = $(cluster_name "$j") $(cluster_name "$j")" \
+                "$(cluster_host "$j"):$((port + j)) $(cluster_host "$j"):$((port + 50 + j))"
         done
         echo "[access]"
         echo "app = create"
         echo "other = token:shared"
         [ -z "${cluster_hsms:-}" ] || printf '[backend]\ndefault = hsm\nplain = builtin\n'
-        case " ${cluster_hsms:-} " in *" $name "*) cluster_softhsm "$dir" "$name" || return 1 ;; esac
+        if [[ " ${cluster_hsms:-} " == *" $name "* ]]; then
+            cluster_softhsm "$dir" "$name" || return 1
+        fi
     } >"$dir/$name/server.conf"
 }
 
-# Servers named in $cluster_hsms ("a b") have an HSM: a SoftHSMv2 token of their own, with its own folder and PINs.
-# cluster_softhsm DIR NAME: makes it and prints the [hsm] section of that server's configuration.
+# Prints the path of the SoftHSMv2 library.
+cluster_softhsm_library() {
+    local file
+    for file in /usr/lib/*/{pkcs11,softhsm}/libsofthsm2.so /usr/lib/softhsm/libsofthsm2.so; do
+        [ -f "$file" ] || continue
+        echo "$file"
+        return
+    done
+    cluster_die "SoftHSMv2 is not installed; install the Debian package softhsm2"
+}
+
+# cluster_softhsm_conf TOKEN_DIR: creates the directory and prints a softhsm2.conf for it.
+cluster_softhsm_conf() {
+    mkdir -p "$1"
+    printf 'directories.tokendir = %s\nobjectstore.backend = file\nlog.level = ERROR\n' "$1"
+}
+
+# Each server named in $cluster_hsms (for example "a b") gets its own SoftHSMv2 token and PINs.
+# cluster_softhsm DIR NAME: creates the token and prints the server's [hsm] section.
 cluster_softhsm() {
-    local hsm=$1/$2/hsm library file
-    for file in /usr/lib/softhsm/libsofthsm2.so /usr/lib/*/softhsm/libsofthsm2.so /usr/lib/*/pkcs11/libsofthsm2.so; do [ ! -f "$file" ] || library=$file; done
-    [ -n "${library:-}" ] || {
-        cluster_die "SoftHSMv2 is not installed (Debian: softhsm2)"
-        return 1
-    }
-    mkdir -p "$hsm/tokens"
-    printf 'directories.tokendir = %s\nobjectstore.backend = file\nlog.level = ERROR\n' "$hsm/tokens" >"$hsm/softhsm2.conf"
+    local hsm=$1/$2/hsm library
+    library=$(cluster_softhsm_library) || return 1
+
+    mkdir -p "$hsm"
+    cluster_softhsm_conf "$hsm/tokens" >"$hsm/softhsm2.conf"
     (umask 077 && openssl rand -hex 8 >"$hsm/pin" && openssl rand -hex 8 >"$hsm/so-pin")
-    SOFTHSM2_CONF=$hsm/softhsm2.conf softhsm2-util --init-token --free --label "keymoot-$2" --pin "$(cat "$hsm/pin")" --so-pin "$(cat "$hsm/so-pin")" >/dev/null || return 1
+    SOFTHSM2_CONF=$hsm/softhsm2.conf softhsm2-util --init-token --free --label "keymoot-$2" \
+        --pin "$(cat "$hsm/pin")" --so-pin "$(cat "$hsm/so-pin")" >/dev/null || return 1
     cat <<END
 [hsm]
 preset = softhsm
@@ -68,18 +92,23 @@ ${cluster_hsm_extra:-}
 END
 }
 
-# cluster_hsm_request DIR NAME FILE: NAME's HSM asks for the key sets; prints the fingerprint.
-cluster_hsm_request() { "$bin/keymoot" hsm join --config "$1/$2/server.conf" --out "$3" | sed -nE 's/^ +([0-9]{5}(-[0-9]{5}){7})$/\1/p'; }
+# cluster_hsm_request DIR NAME FILE: writes a join request for NAME's HSM; prints its fingerprint.
+cluster_hsm_request() {
+    "$bin/keymoot" hsm join --config "$1/$2/server.conf" --out "$3" |
+        sed -nE 's/^ +([0-9]{5}(-[0-9]{5}){7})$/\1/p'
+}
 
-# cluster_hsm_join DIR SPONSOR NAME: the key sets of SPONSOR's HSM go to NAME's, as an operator would do it with two terminals.
+# cluster_hsm_join DIR SPONSOR NAME: copies the key sets from SPONSOR's HSM to NAME's.
 cluster_hsm_join() {
     local dir=$1 sponsor=$2 name=$3 fingerprint
     fingerprint=$(cluster_hsm_request "$dir" "$name" "$dir/$name.request") || return 1
-    "$bin/keymoot" hsm sponsor --config "$dir/$sponsor/server.conf" --so-pin "file:$dir/$sponsor/hsm/so-pin" --fingerprint "$fingerprint" --out "$dir/$name.grant" "$dir/$name.request" >/dev/null || return 1
+    "$bin/keymoot" hsm sponsor --config "$dir/$sponsor/server.conf" \
+        --so-pin "file:$dir/$sponsor/hsm/so-pin" --fingerprint "$fingerprint" \
+        --out "$dir/$name.grant" "$dir/$name.request" >/dev/null || return 1
     "$bin/keymoot" hsm join --config "$dir/$name/server.conf" "$dir/$name.grant"
 }
 
-# cluster_hsm_ceremony DIR: the first key set in the first HSM, then in the others.
+# cluster_hsm_ceremony DIR: creates a key set in the first HSM and copies it to the others.
 cluster_hsm_ceremony() {
     local dir=$1 first="" name
     for name in $cluster_hsms; do
@@ -92,14 +121,14 @@ cluster_hsm_ceremony() {
     done
 }
 
-# cluster_client_conf DIR N_TOTAL BASEPORT IDENTITY FILE
+# cluster_client_conf DIR N_TOTAL BASEPORT IDENTITY FILE: writes a client.conf.
 cluster_client_conf() {
-    local dir=$1 total=$2 port=$3 who=$4 file=$5 j
+    local dir=$1 total=$2 port=$3 identity=$4 file=$5 j
     {
         echo "cluster = quickstart"
         echo "zone = a"
-        echo "certificate = $dir/pki/$who.crt"
-        echo "key = $dir/pki/$who.key"
+        echo "certificate = $dir/pki/$identity.crt"
+        echo "key = $dir/pki/$identity.key"
         echo "ca = $dir/pki/ca.crt"
         [ -z "${cluster_client_extra:-}" ] || printf '%s\n' "$cluster_client_extra"
         echo "[servers]"
@@ -109,7 +138,7 @@ cluster_client_conf() {
     } >"$file"
 }
 
-# cluster_make DIR N BASEPORT: certificates, configuration and empty data folders of an N-server cluster.
+# cluster_make DIR N BASEPORT: creates certificates, configuration and data directories.
 cluster_make() {
     local dir=$1 n=$2 port=$3 i name
     mkdir -p "$dir"
@@ -117,7 +146,8 @@ cluster_make() {
     "$bin/keymoot" pki master-key --out "$dir/pki/master.key" >/dev/null || return 1
     for i in $(seq 1 "$n"); do
         name=$(cluster_name "$i")
-        "$bin/keymoot" pki issue --dir "$dir/pki" --role server --name "$name" >/dev/null || return 1
+        "$bin/keymoot" pki issue --dir "$dir/pki" --role server --name "$name" >/dev/null ||
+            return 1
         cluster_server_conf "$dir" "$n" "$i" "$port"
         "$bin/keymoot" cluster init --config "$dir/$name/server.conf" >/dev/null || return 1
     done
@@ -129,13 +159,15 @@ cluster_make() {
     echo "$n" >"$dir/size"
 }
 
-# cluster_start DIR NAME: starts one server and remembers its pid.
+# cluster_start DIR NAME: starts one server and records its pid.
 cluster_start() {
     local dir=$1 name=$2
     ! cluster_is_up "$dir" "$name" || return 0
-    # A session of its own, so that it outlives the terminal, and not the shell's child to report on.
-    # shellcheck disable=SC2046 # words
-    setsid $(cluster_in "$name") "$bin/keymootd" --config "$dir/$name/server.conf" </dev/null >>"$dir/$name/out" 2>&1 &
+
+    # setsid and disown let the server outlive the terminal and this shell.
+    # shellcheck disable=SC2046 # the launcher is several words
+    setsid $(cluster_launcher "$name") "$bin/keymootd" --config "$dir/$name/server.conf" \
+        </dev/null >>"$dir/$name/out" 2>&1 &
     echo $! >"$dir/$name/pid"
     disown
     # cluster_pid recognizes the process only once it has executed keymootd.
@@ -151,11 +183,12 @@ cluster_has_ended() {
     [ ! -e "/proc/$1" ] || [ "$(grep -csE '^(State:.Z|Threads:.1$)' "/proc/$1/status")" = 2 ]
 }
 
-# cluster_pid DIR NAME: its pid if it runs and is a keymootd.
+# cluster_pid DIR NAME: prints the server's pid. Fails if the server is not running.
 cluster_pid() {
     local pid
     pid=$(cat "$1/$2/pid" 2>/dev/null) || return 1
-    [ -n "$pid" ] && grep -q keymootd "/proc/$pid/cmdline" 2>/dev/null && [ "$(sed -n 's/^State:\t\(.\).*/\1/p' "/proc/$pid/status" 2>/dev/null)" != Z ] && echo "$pid"
+    [ -n "$pid" ] && grep -qs keymootd "/proc/$pid/cmdline" || return 1
+    ! grep -qs '^State:.Z' "/proc/$pid/status" && echo "$pid"
 }
 cluster_is_up() { cluster_pid "$1" "$2" >/dev/null; }
 cluster_names() {
@@ -165,9 +198,12 @@ cluster_names() {
 
 cluster_status() { "$bin/keymoot" cluster status --config "$1/operator.conf" --json 2>/dev/null; }
 
-# cluster_leader DIR: the leader's name, or nothing.
+# Reads the output of pkcs11-tool --list-slots and prints the id of the uninitialized slot.
+cluster_free_slot() { sed -n '/^Slot/{s/.*(\(0x[0-9a-f]*\)).*/\1/;h};/uninitialized/{g;p;q}'; }
+
+# cluster_leader DIR: prints the leader's name, or nothing if there is no leader.
 cluster_leader() {
-    cluster_status "$1" | tr -d ' \n' | tr '{' '\n' | sed -n '/"leader":true/s/.*"name":"\([^"]*\)".*/\1/p' | sed -n 1p
+    cluster_status "$1" | jq -r 'first(.servers[] | select(.leader == true) | .name)'
 }
 
 # cluster_wait DIR [SECONDS]: waits until a leader answers.
@@ -180,7 +216,7 @@ cluster_wait() {
     cluster_die "no leader within ${2:-120} s; see $1/*/log"
 }
 
-# cluster_kill DIR NAME SIGNAL: to that server only; returns once it is gone (KILL, TERM).
+# cluster_kill DIR NAME SIGNAL: signals one server. For KILL and TERM, waits until it has exited.
 cluster_kill() {
     local pid i
     pid=$(cluster_pid "$1" "$2") || return 0
@@ -196,9 +232,9 @@ cluster_kill() {
     esac
 }
 
-# cluster_stop DIR: all servers, cleanly; what does not end is killed.
+# cluster_stop DIR: stops all servers, and kills those that do not exit.
 cluster_stop() {
-    local name pids="" pid
+    local name pid
     for name in $(cluster_names "$1"); do
         pid=$(cluster_pid "$1" "$name") && {
             kill -CONT "$pid"

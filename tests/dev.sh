@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-# A development server for a test script, which sources this, calls dev_start and ends with dev_stop (a trap's first command).
-# After dev_start: KEYMOOT_CONF, KEYMOOT_MODULE, KEYMOOT_TOKEN, KEYMOOT_PIN, KEYMOOT_SO_PIN, KEYMOOT_SERVER_PID. $scratch is a folder.
+# shellcheck shell=bash disable=SC2154 # the caller sets $build and $scratch
+# Runs `keymootd --dev` for a test script. Set $build and $scratch (a directory), call dev_start,
+# and call dev_stop from an EXIT trap.
 
-# dev_start NAME: NAME is what messages call the test.
+# dev_start TEST: starts the server and exports KEYMOOT_CONF, KEYMOOT_MODULE, KEYMOOT_TOKEN,
+# KEYMOOT_PIN, KEYMOOT_SO_PIN and KEYMOOT_SERVER_PID. TEST is the prefix of error messages.
 dev_start() {
     : >"$scratch/out"
     "$build/keymootd" --dev --dir "$scratch/dev" >"$scratch/out" 2>"$scratch/log" &
@@ -11,7 +13,7 @@ dev_start() {
         ! grep -q '^export KEYMOOT_MODULE=' "$scratch/out" || break
         kill -0 "$KEYMOOT_SERVER_PID" 2>/dev/null || {
             cat "$scratch/log" >&2
-            echo "$1: keymootd --dev ended at once" >&2
+            echo "$1: keymootd --dev exited during startup" >&2
             exit 1
         }
         sleep 0.1
@@ -21,14 +23,18 @@ dev_start() {
         echo "$1: keymootd --dev was not ready in 120 s" >&2
         exit 1
     }
+
     eval "$(grep '^export ' "$scratch/out")"
-    sed -i 's/^\[servers\]/timeout_ms = 60000\nconnect_timeout_ms = 30000\nattempt_timeout_ms = 30000\n&/' "$KEYMOOT_CONF"
-    read -r KEYMOOT_TOKEN KEYMOOT_PIN KEYMOOT_SO_PIN < <(sed -n 's/^# token "\([^"]*\)", user PIN \([^,]*\), SO PIN \([^,]*\),.*/\1 \2 \3/p' "$scratch/out")
+    sed -i -e '/^\[servers\]/i timeout_ms = 60000' \
+        -e '/^\[servers\]/i connect_timeout_ms = 30000' \
+        -e '/^\[servers\]/i attempt_timeout_ms = 30000' "$KEYMOOT_CONF"
+    read -r KEYMOOT_TOKEN KEYMOOT_PIN KEYMOOT_SO_PIN < <(sed -n \
+        's/^# token "\([^"]*\)", user PIN \([^,]*\), SO PIN \([^,]*\),.*/\1 \2 \3/p' "$scratch/out")
     KEYMOOT_MODULE=$build/.libs/keymoot-pkcs11.so
     export KEYMOOT_TOKEN KEYMOOT_PIN KEYMOOT_SO_PIN KEYMOOT_MODULE KEYMOOT_SERVER_PID
 }
 
-# dev_stop: ends the server; 1 if a sanitizer found something in it.
+# Stops the server. Fails if a sanitizer reported an error in it.
 dev_stop() {
     [ -n "${KEYMOOT_SERVER_PID:-}" ] || return 0
     kill -CONT "$KEYMOOT_SERVER_PID" 2>/dev/null || true
@@ -38,17 +44,19 @@ dev_stop() {
     return 1
 }
 
-# dev_is_sanitized FILE: built with a sanitizer. (Not `ldd | grep -q`: with pipefail, a grep that has seen enough fails ldd now and then.)
-dev_is_sanitized() { case $(ldd "$1") in *libasan* | *libtsan*) ;; *) return 1 ;; esac }
+# dev_is_sanitized FILE: succeeds if the file was built with a sanitizer. `ldd | grep -q` would be
+# unreliable under pipefail.
+dev_is_sanitized() { [[ $(ldd "$1") == *lib[at]san* ]]; }
 
-# dev_foreign NAME PROGRAM: ends the test as skipped where PROGRAM, which is not ours, is missing or cannot load this build's module.
-dev_foreign() {
+# dev_require TEST PROGRAM: skips the test if the third-party PROGRAM is missing or cannot load the
+# module of this build.
+dev_require() {
     command -v "$2" >/dev/null || {
-        echo "$1: skipped, no $2"
+        echo "$1: skipped, $2 is not installed"
         exit 77
     }
     ! dev_is_sanitized "$build/.libs/keymoot-pkcs11.so" || {
-        echo "$1: skipped, programs that are not ours do not load a module with a sanitizer"
+        echo "$1: skipped, $2 cannot load a module built with a sanitizer"
         exit 77
     }
 }

@@ -1,14 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-# What the shell tests share: where the build is, a scratch folder, a cluster, and the counting of claims.
-# A test file is a list of functions named as claims; `claims NAME...` runs them, prints PASS/FAIL/SKIP lines and the totals.
+# shellcheck shell=bash disable=SC2034 # the tests use these variables
+# Shared by the shell tests: the paths of the build, a scratch directory, a cluster, background load
+# and a test runner. A test case is a function; `run_tests NAME...` runs test cases and prints a
+# PASS, FAIL or SKIP line for each.
 
 src=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 build=${KEYMOOT_BUILD:-${abs_top_builddir:-$src/build}}
 bin=$build
 module=$build/.libs/keymoot-pkcs11.so
 bench=$build/tests/bench/keymoot-bench
-# A module that is built with ASan needs its runtime in the host before everything else; the host's own leaks and errors are
-# not ours (pkcs11-tool 0.23 reads freed memory when it shows a public key); the module is built to stop at its own.
+# A module built with ASan needs the ASan runtime preloaded into the application. The application's
+# own leaks and errors are ignored (pkcs11-tool 0.23 reads freed memory when it shows a public key);
+# an error in the module still aborts.
 host_preload=$(ldd "$module" 2>/dev/null | awk '/libasan/ {print $3}')
 # shellcheck source=contrib/cluster.sh
 . "$src/contrib/cluster.sh"
@@ -26,9 +29,11 @@ cluster_client_extra="timeout_ms = 60000"
 reserve_ports() {
     local lock
     for test_port in $(seq "${KEYMOOT_TEST_PORT:-20000}" 100 32600); do
-        mkdir -p -m 755 "/tmp/keymoot-test-ports.$test_port"
+        mkdir -p "/tmp/keymoot-test-ports.$test_port"
+        chmod 755 "/tmp/keymoot-test-ports.$test_port" 2>/dev/null || true
         exec {lock}<"/tmp/keymoot-test-ports.$test_port"
-        if flock -n $lock && [ -z "$(ss -Hltn "sport >= $test_port and sport < $((test_port + 100))")" ]; then
+        if flock -n $lock &&
+            [ -z "$(ss -Hltn "sport >= $test_port and sport < $((test_port + 100))")" ]; then
             return 0
         fi
         exec {lock}<&-
@@ -38,8 +43,8 @@ reserve_ports() {
 }
 reserve_ports
 
-# sanitizer_says FILE...: what sanitizers found in servers that wrote these; nothing: false.
-sanitizer_says() {
+# sanitizer_reports LOG...: prints the sanitizer reports in the logs. Fails if there are none.
+sanitizer_reports() {
     awk '/(Address|Leak|Thread)Sanitizer:|runtime error:/ { found = 1; lines = 40 }
         lines > 0 { print; lines-- }
         END { exit !found }' "$@" /dev/null
@@ -51,19 +56,21 @@ clean_up() {
     loads_kill
     [ ! -f "$scratch/c/size" ] || cluster_stop "$scratch/c"
     type test_clean_up >/dev/null 2>&1 && test_clean_up
-    if [ -f "$scratch/c/size" ] && sanitizer_says "$scratch"/c/*/out; then
-        echo "FAIL a server's sanitizer found something"
+
+    if [ -f "$scratch/c/size" ] && sanitizer_reports "$scratch"/c/*/out; then
+        echo "FAIL a sanitizer reported an error in a server"
         failed=$((failed + 1)) rc=1
     fi
     if [ "$failed" -gt 0 ] || [ $rc -ne 0 ]; then
-        for log in "$scratch"/c/*/log; do [ ! -f "$log" ] || {
+        for log in "$scratch"/c/*/log; do
+            [ -f "$log" ] || continue
             echo "--- $log"
             tail -n 40 "$log"
-        }; done
-        [ -z "${KEYMOOT_KEEP:-}" ] || {
+        done
+        if [ -n "${KEYMOOT_KEEP:-}" ]; then
             echo "kept: $scratch"
             exit $rc
-        }
+        fi
     fi
     rm -rf "$scratch"
     exit $rc
@@ -71,23 +78,30 @@ clean_up() {
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 
-# host PROGRAM...: a program that is not ours and loads the module.
+# host PROGRAM...: runs a third-party program that loads the module.
 host() {
-    [ -n "$host_preload" ] || {
+    if [ -z "$host_preload" ]; then
         "$@"
         return
-    }
-    LD_PRELOAD=$host_preload ASAN_OPTIONS=${ASAN_OPTIONS:+$ASAN_OPTIONS:}detect_leaks=0:halt_on_error=0 "$@"
+    fi
+    LD_PRELOAD=$host_preload \
+        ASAN_OPTIONS=${ASAN_OPTIONS:+$ASAN_OPTIONS:}detect_leaks=0:halt_on_error=0 "$@"
 }
 
-# nobodies N: lines for [servers] of client.conf that name nobody. With 32 names a program has no room to learn of the cluster's other servers, and
-# stays with those that a test gives it.
-nobodies() { seq -f 'nobody%g = x 127.0.0.1:1' "$1"; }
+# unreachable_servers N: prints N entries for [servers] in client.conf. A client with 32 entries has
+# no room to learn other servers, so it uses only those that the test lists.
+unreachable_servers() { seq -f 'unreachable%g = x 127.0.0.1:1' "$1"; }
 
 note() { printf '    %s\n' "$*"; }
 fail() {
     printf '    FAILED: %s\n' "$*"
     return 1
+}
+
+# fail_with_log FILE MESSAGE: prints the file and fails.
+fail_with_log() {
+    cat "$1"
+    fail "${@:2}"
 }
 skip() {
     printf '    skipped: %s\n' "$*"
@@ -103,7 +117,8 @@ contains() { grep -c "$@" >/dev/null; }
 # prints PATTERN COMMAND...: the command's output matches.
 prints() { "${@:2}" | contains -- "$1"; }
 
-# wait_until COMMAND...: polls until the command succeeds. On a timeout, shows its last output and fails.
+# wait_until COMMAND...: polls until the command succeeds. On a timeout, shows its last output and
+# fails.
 wait_until() {
     local wait_end=$((SECONDS + wait_timeout_s))
     local wait_output=$scratch/wait.$BASHPID
@@ -135,7 +150,10 @@ current_leader() {
 another_leads() { [ "$(current_leader)" != "$1" ]; }
 
 # member NAME FIELD: prints a field of that server's status.
-member() { cluster_status "$scratch/c" | tr -d ' \n' | tr '{' '\n' | grep "\"name\":\"$1\"" | json "$2"; }
+member() {
+    cluster_status "$scratch/c" |
+        jq -r --arg name "$1" --arg field "$2" '.servers[] | select(.name == $name) | .[$field]'
+}
 # wait_member NAME FIELD VALUE
 wait_member() { wait_until prints "^$3\$" member "$1" "$2"; }
 
@@ -147,16 +165,17 @@ start_all_servers() {
     for name in $(cluster_names "$scratch/c"); do wait_member "$name" up true || return; done
 }
 
-claims() {
-    local claim rc start
-    for claim in "$@"; do
+# run_tests NAME...: runs each function as a test case. Fails if any of them failed.
+run_tests() {
+    local test_case rc start
+    for test_case in "$@"; do
         start=$(date +%s)
-        rc=0
-        # A subshell, so that `exit` and settings in a claim stay there; not in a condition, so that set -e works in it.
+        # The subshell contains `exit` and variables. It is not in a condition, which would disable
+        # set -e inside it.
         set +e
         (
             set -e
-            "$claim"
+            "$test_case"
         )
         rc=$?
         loads_kill
@@ -164,15 +183,15 @@ claims() {
         case $rc in
         0)
             passed=$((passed + 1))
-            echo "PASS $claim ($(($(date +%s) - start)) s)"
+            echo "PASS $test_case ($(($(date +%s) - start)) s)"
             ;;
         77)
             skipped=$((skipped + 1))
-            echo "SKIP $claim"
+            echo "SKIP $test_case"
             ;;
         *)
             failed=$((failed + 1))
-            echo "FAIL $claim"
+            echo "FAIL $test_case"
             ;;
         esac
     done
@@ -180,13 +199,22 @@ claims() {
     [ "$failed" -eq 0 ]
 }
 
-p11() { KEYMOOT_CONF=${KEYMOOT_CONF:-$scratch/c/client.conf} host pkcs11-tool --module "$module" "$@"; }
+p11() {
+    KEYMOOT_CONF=${KEYMOOT_CONF:-$scratch/c/client.conf} host pkcs11-tool --module "$module" "$@"
+}
 p11_user() { p11 --token-label shared --login --pin "$PIN" "$@"; }
 
-# free_slot: the id of the uninitialised slot, as pkcs11-tool prints it.
-free_slot() { p11 --list-slots 2>/dev/null | sed -n '/^Slot/{s/.*(\(0x[0-9a-f]*\)).*/\1/;h};/uninitialized/{g;p;q}'; }
+# Prints the id of the uninitialized slot.
+free_slot() { p11 --list-slots 2>/dev/null | cluster_free_slot; }
 
-# new_cluster N BASEPORT: a running cluster with the token "shared" in $scratch/c.
+# make_token LABEL: initializes a token and its user PIN.
+make_token() {
+    p11 --slot "$(free_slot)" --init-token --label "$1" --so-pin "$SO_PIN" >/dev/null
+    p11 --token-label "$1" --login --login-type so --so-pin "$SO_PIN" \
+        --init-pin --new-pin "$PIN" >/dev/null
+}
+
+# new_cluster N BASEPORT: starts a cluster in $scratch/c and creates the token "shared".
 new_cluster() {
     cluster_make "$scratch/c" "$1" "$2"
     [ -z "${cluster_hsms:-}" ] || cluster_hsm_ceremony "$scratch/c" >/dev/null
@@ -194,12 +222,11 @@ new_cluster() {
     local name
     for name in ${cluster_hsms:-}; do wait_until grep -q ' is in use' "$scratch/c/$name/log"; done
     export KEYMOOT_CONF=$scratch/c/client.conf
-    p11 --slot "$(free_slot)" --init-token --label shared --so-pin "$SO_PIN" >/dev/null
-    p11 --token-label shared --login --login-type so --so-pin "$SO_PIN" --init-pin --new-pin "$PIN" >/dev/null
+    make_token shared
 }
 
-# json FIELD: the number or string of a field of the one-line JSON on standard input.
-json() { sed -n "s/.*\"$1\":\"\{0,1\}\([^,\"}]*\).*/\1/p" | sed -n 1p; }
+# json FIELD: prints the first field of that name, at any depth, in the JSON on standard input.
+json() { jq -r --arg field "$1" 'first(.. | objects | select(has($field)) | .[$field])'; }
 
 # --- Background load. `load_name=NAME load_...` addresses a second one. ---
 load_name=load
@@ -207,12 +234,15 @@ load_name=load
 # load_start OP THREADS [OPTION...]: runs keymoot-bench until load_stop.
 load_start() {
     : >"$scratch/$load_name.progress"
-    "$bench" --module "$module" --token shared --pin "$PIN" --op "$1" --threads "$2" --seconds 3600 \
-        --name keymoot "${@:3}" >"$scratch/$load_name.json" 2>"$scratch/$load_name.progress" &
+    "$bench" --module "$module" --token shared --pin "$PIN" --op "$1" --threads "$2" \
+        --seconds 3600 --name keymoot "${@:3}" \
+        >"$scratch/$load_name.json" 2>"$scratch/$load_name.progress" &
     echo $! >"$scratch/$load_name.load-pid"
 }
 load_pid() { cat "$scratch/$load_name.load-pid"; }
-load_calls() { awk '$1 == "progress" {calls = $2} END {print calls + 0}' "$scratch/$load_name.progress"; }
+load_calls() {
+    awk '$1 == "progress" {calls = $2} END {print calls + 0}' "$scratch/$load_name.progress"
+}
 load_reached_or_ended() { [ "$(load_calls)" -ge "$1" ] || ! kill -0 "$(load_pid)"; }
 load_failure() {
     grep -av ^progress "$scratch/$load_name.progress" | tail -n 20 || true
@@ -242,7 +272,7 @@ load_stop_without_errors() {
     [ "$(json errors <<<"$load")" = 0 ] || load_failure "calls failed: $load"
 }
 
-# Kills the loads that a failed claim left running.
+# Kills the loads that a failed test left running.
 loads_kill() {
     local file
     for file in "$scratch"/*.load-pid; do
@@ -252,7 +282,8 @@ loads_kill() {
     done
 }
 
-# changes_start THREADS: a load named "changes" that creates keys and records which were acknowledged.
+# changes_start THREADS: starts a load named "changes" that creates keys and records which of them
+# were acknowledged.
 changes_start() {
     rm -f "$scratch/acked"
     load_name=changes load_start keep "$1" --acked "$scratch/acked"
@@ -263,13 +294,14 @@ changes_verify() {
         fail "acknowledged changes were lost or duplicated"
 }
 
-# everybody_has_it: waits until all servers of $scratch/c, not only a majority, have applied the last change.
-everybody_has_it() { wait_until applied_indexes_are_equal; }
+# Waits until all servers of $scratch/c, not only a majority, have applied the last change.
+wait_all_applied() { wait_until applied_indexes_are_equal; }
 applied_indexes_are_equal() {
-    [ "$(cluster_status "$scratch/c" | grep -o '"applied": *[0-9]*' | sort -u | wc -l)" -eq 1 ]
+    cluster_status "$scratch/c" |
+        jq -es '[.[].servers[].applied | values] | unique | length == 1' >/dev/null
 }
 
-# A claim about the cluster in $scratch/c at rest.
+# A test case for an idle cluster in $scratch/c.
 stores_are_equal_on_all_servers() { wait_until store_digests_are_equal; }
 store_digests_are_equal() { [ "$(store_digests | sort -u | wc -l)" -eq 1 ]; }
 store_digests() {
@@ -278,21 +310,40 @@ store_digests() {
         cluster_is_up "$scratch/c" "$name" || continue
         sed '/^\[servers\]/q' "$scratch/c/operator.conf" >"$scratch/one.conf"
         grep "^$name = " "$scratch/c/operator.conf" >>"$scratch/one.conf"
-        "$bin/keymoot" cluster status --config "$scratch/one.conf" --json | tr -d ' \n' | json digest | grep . ||
-            echo "$name has none yet"
+        "$bin/keymoot" cluster status --config "$scratch/one.conf" --json | json digest |
+            grep -vx -e '' -e null || echo "$name has no digest yet"
     done
 }
 
-# issue_expired ROLE NAME [END]: $scratch/NAME.crt and .key, a certificate of the cluster's authority that ended years ago, or ends at END (YYYYMMDDHHMMSSZ).
+# issue_expired ROLE NAME [END]: writes $scratch/NAME.crt and NAME.key. The cluster's CA issues the
+# certificate, which expires at END (YYYYMMDDHHMMSSZ; by default in 2020).
 issue_expired() {
-    local role=$1 end=${3:-20200102000000Z} c=$scratch/c
-    shift
-    printf '[ca]\ndefault_ca = d\n[d]\ndatabase = %s/index\nnew_certs_dir = %s\nrand_serial = yes\ndefault_md = sha256\npolicy = p\nunique_subject = no\n[p]\ncommonName = supplied\n' \
-        "$scratch" "$scratch" >"$scratch/ca.cnf"
-    printf 'subjectAltName = URI:spiffe://quickstart/%s/%s\nextendedKeyUsage = serverAuth, clientAuth\nkeyUsage = critical, digitalSignature\n' "$role" "$1" >"$scratch/ext"
+    local role=$1 name=$2 end=${3:-20200102000000Z} pki=$scratch/c/pki
+
+    cat >"$scratch/ca.cnf" <<END
+[ca]
+default_ca = cluster
+[cluster]
+database = $scratch/index
+new_certs_dir = $scratch
+rand_serial = yes
+default_md = sha256
+policy = any_name
+unique_subject = no
+[any_name]
+commonName = supplied
+END
+    cat >"$scratch/ext" <<END
+subjectAltName = URI:spiffe://quickstart/$role/$name
+extendedKeyUsage = serverAuth, clientAuth
+keyUsage = critical, digitalSignature
+END
     : >"$scratch/index"
-    openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$1" -keyout "$scratch/$1.key" -out "$scratch/$1.csr" 2>/dev/null
-    openssl ca -batch -notext -config "$scratch/ca.cnf" -cert "$c/pki/ca.crt" -keyfile "$c/pki/ca.key" -extfile "$scratch/ext" \
-        -startdate 20200101000000Z -enddate "$end" -in "$scratch/$1.csr" -out "$scratch/$1.crt" 2>/dev/null
-    chmod 600 "$scratch/$1.key"
+
+    openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$name" \
+        -keyout "$scratch/$name.key" -out "$scratch/$name.csr" 2>/dev/null
+    openssl ca -batch -notext -config "$scratch/ca.cnf" -extfile "$scratch/ext" \
+        -cert "$pki/ca.crt" -keyfile "$pki/ca.key" -startdate 20200101000000Z -enddate "$end" \
+        -in "$scratch/$name.csr" -out "$scratch/$name.crt" 2>/dev/null
+    chmod 600 "$scratch/$name.key"
 }

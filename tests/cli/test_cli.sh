@@ -217,7 +217,7 @@ output_that_is_lost_is_a_failure() {
     grep -q "could not be written" "$scratch/said"
 }
 
-claims every_command_explains_itself a_wrong_command_line_ends_with_2 an_authority_issues_certificates_that_verify \
+run_tests every_command_explains_itself a_wrong_command_line_ends_with_2 an_authority_issues_certificates_that_verify \
     an_authority_cannot_speak_for_another_cluster nothing_is_replaced_unless_told \
     certificates_are_shown_for_people_and_machines a_bad_authority_is_named \
     a_mistake_in_the_configuration_is_named_by_line_and_key bad_certificates_in_the_configuration_are_named \

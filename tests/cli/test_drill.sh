@@ -97,5 +97,5 @@ cluster_extra="election_ms = 1000"
 new_cluster 3 "$port"
 "$bench" --module "$module" --token shared --pin "$PIN" --setup
 echo "$PIN" >"$scratch/pin"
-claims nothing_happens_without_go_and_yes killing_the_leader_is_measured an_objective_that_is_missed_fails_the_drill an_outage_ends_by_itself \
+run_tests nothing_happens_without_go_and_yes killing_the_leader_is_measured an_objective_that_is_missed_fails_the_drill an_outage_ends_by_itself \
     a_certificate_that_ran_out_is_refused_until_it_is_renewed a_cluster_that_would_not_survive_is_left_alone

@@ -84,6 +84,6 @@ cluster_extra="election_ms = 2000"
 cluster_make "$c" 3 "$port"
 start_all_servers
 wait_until prints "feature level $level" "$keymoot" cluster status --config "$c/operator.conf"
-claims the_status_names_every_server_and_the_leader a_new_cluster_begins_at_the_feature_level_of_its_servers administration_is_for_operators \
+run_tests the_status_names_every_server_and_the_leader a_new_cluster_begins_at_the_feature_level_of_its_servers administration_is_for_operators \
     tokens_are_listed_as_programs_see_them a_server_joins_and_repeating_it_does_no_harm \
     a_follower_and_then_the_leader_leave

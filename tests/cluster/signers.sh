@@ -1,4 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
+# shellcheck shell=bash disable=SC2154 # tests/lib.sh sets the variables
 # Named loads of last_use.c, for tests that withdraw a key while it is in use. Needs tests/lib.sh.
 last_use=$build/tests/cluster/last_use
 
@@ -12,7 +13,8 @@ signers_start() {
 
 # signers_results NAME: prints the latest CK_RV of each thread.
 signers_results() {
-    awk '$1 == "thread" {rv[$2] = $3} END {for (thread in rv) print rv[thread]}' "$scratch/$1.progress"
+    awk '$1 == "thread" {rv[$2] = $3} END {for (thread in rv) print rv[thread]}' \
+        "$scratch/$1.progress"
 }
 signers_succeed() { [ "$(signers_results "$1" | grep -cx 0x0)" = "$2" ]; }
 # CKR_DEVICE_ERROR (0x30) is a timeout, not a refusal.
@@ -24,5 +26,6 @@ signers_were_refused_since() {
     wait_until signers_are_refused "$1"
     load_name=$1 load_stop
     note "$1: $load"
-    [ "$(json last_ok_us <<<"$load")" -lt "$2" ] || fail "a call that began after the key was withdrawn succeeded"
+    [ "$(json last_ok_us <<<"$load")" -lt "$2" ] ||
+        fail "a call that began after the key was withdrawn succeeded"
 }

@@ -57,5 +57,5 @@ p11_user --keypairgen --key-type EC:prime256v1 --id 01 >/dev/null 2>&1
 cluster_stop "$c"
 bad=$("$build/tests/cluster/poison_log" "$c/a/server.conf") || exit 1
 
-claims the_server_stops_and_names_the_remedy recover_shows_the_entry_without_its_content \
+run_tests the_server_stops_and_names_the_remedy recover_shows_the_entry_without_its_content \
     declining_changes_nothing skipping_keeps_earlier_and_later_entries

@@ -101,5 +101,5 @@ monitoring_hears_whether_keys_can_be_used() {
 }
 
 cluster_make "$c" 1 "$port" >/dev/null
-claims wrong_options_and_configurations_are_named a_server_that_cannot_start_says_why readiness_reload_and_stop_are_told \
+run_tests wrong_options_and_configurations_are_named a_server_that_cannot_start_says_why readiness_reload_and_stop_are_told \
     monitoring_hears_whether_keys_can_be_used

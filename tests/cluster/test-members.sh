@@ -112,5 +112,5 @@ a_program_outlives_every_server_that_its_configuration_names() {
 
 new_cluster 3 "$port"
 "$bench" --module "$module" --token shared --pin "$PIN" --setup
-claims a_server_that_cannot_join_is_told_why a_standby_serves_programs_without_a_vote a_standby_takes_the_place_of_a_voter_that_is_gone \
+run_tests a_server_that_cannot_join_is_told_why a_standby_serves_programs_without_a_vote a_standby_takes_the_place_of_a_voter_that_is_gone \
     a_server_whose_disk_is_refused_is_replaced_under_a_new_id a_program_outlives_every_server_that_its_configuration_names

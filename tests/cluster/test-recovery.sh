@@ -61,7 +61,7 @@ a_cluster_comes_back_from_its_backup() {
 }
 
 one_survivor_carries_on() {
-    everybody_has_it
+    wait_all_applied
     cluster_kill "$c" a KILL
     cluster_kill "$c" b KILL
     cluster_kill "$c" c KILL
@@ -84,4 +84,4 @@ new_cluster 3 "$port"
 p11_user --keypairgen --key-type EC:prime256v1 --label old-key --id 01 >/dev/null 2>&1
 p11_user --read-object --type pubkey --id 01 --output-file "$scratch/old.der" >/dev/null 2>&1
 openssl pkey -pubin -inform DER -in "$scratch/old.der" -out "$scratch/old.pub"
-claims a_backup_opens_for_a_quorum_of_custodians_only a_cluster_comes_back_from_its_backup one_survivor_carries_on
+run_tests a_backup_opens_for_a_quorum_of_custodians_only a_cluster_comes_back_from_its_backup one_survivor_carries_on

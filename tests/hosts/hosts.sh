@@ -1,15 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-# What the tests of host programs share. Configurations and command lines are the blocks of contrib/hosts/README.md.
+# shellcheck shell=bash disable=SC2034,SC2154 # variables are shared with tests/lib.sh and the tests
+# Shared by the tests of applications. Configurations and command lines are the blocks of
+# contrib/hosts/README.md.
 
 data=$src/README.md
 port=$test_port
 web=$((port + 90))
 
-# snip NAME [WORD=VALUE]...: a block of the README.
+# snip NAME [WORD=VALUE]...: prints a block of the README.
 snip() {
     local name=$1
     shift
-    "$src/contrib/hosts/snippet" "$name" MODULE="$module" TOKEN=shared PIN="$PIN" HOST=localhost "$@"
+    "$src/contrib/hosts/snippet" "$name" MODULE="$module" TOKEN=shared PIN="$PIN" HOST=localhost \
+        "$@"
 }
 # run_snip NAME [WORD=VALUE]...: runs a block of commands.
 run_snip() {
@@ -19,12 +22,14 @@ run_snip() {
 }
 uri() { echo "pkcs11:token=shared;object=$1;type=private"; }
 
-# equip DIR USER IDENTITY: a program's folder, the README's @DIR@, for the user that starts the program.
-equip() {
-    local dir=$1 user=$2 who=$3 key
+# make_app_dir DIR USER IDENTITY: creates an application's directory (@DIR@ in the README), owned by USER.
+make_app_dir() {
+    local dir=$1 user=$2 identity=$3 key
+
     rm -rf "$dir" && mkdir -p "$dir"
-    cp "$scratch/c/pki/$who.crt" "$scratch/c/pki/$who.key" "$scratch/c/pki/ca.crt" "$dir"
-    sed "s|^certificate = .*|certificate = $who.crt|; s|^key = .*|key = $who.key|; s|^ca = .*|ca = ca.crt|" "$scratch/c/client.conf" >"$dir/client.conf"
+    cp "$scratch/c/pki/$identity".{crt,key} "$scratch/c/pki/ca.crt" "$dir"
+    sed -E "s,^(certificate|key|ca) = .*/,\1 = ,; s,^(certificate|key) = [^.]*,\1 = $identity," \
+        "$scratch/c/client.conf" >"$dir/client.conf"
     echo "$PIN" >"$dir/pin"
     printf '#!/bin/sh\necho %s\n' "$PIN" >"$dir/askpass"
     snip openssl-provider.cnf DIR="$dir" >"$dir/openssl-provider.cnf"
@@ -32,15 +37,20 @@ equip() {
     snip environment DIR="$dir" >"$dir/environment"
     for key in ec rsa; do
         "$src/contrib/hosts/uri-pem" "$(uri $key)" >"$dir/$key.pem"
-        [ ! -f "$scratch/etc/$key.crt" ] || [ "$dir" = "$scratch/etc" ] || cp "$scratch/etc/$key.crt" "$dir"
+        if [ -f "$scratch/etc/$key.crt" ] && [ "$dir" != "$scratch/etc" ]; then
+            cp "$scratch/etc/$key.crt" "$dir"
+        fi
     done
     chmod 600 "$dir"/* && chmod 700 "$dir/askpass" && chmod 755 "$dir"
     chown -R "$user" "$dir"
 }
-# with_provider DIR COMMAND..., with_engine DIR COMMAND...: under the configuration of a program's folder.
+
+# with_provider DIR COMMAND... and with_engine DIR COMMAND...: run a command with the configuration
+# in an application's directory.
 with_provider() {
     local dir=$1
     shift
+    # shellcheck disable=SC2046 # one word for each variable
     env $(cat "$dir/environment") "$@"
 }
 with_engine() {
@@ -48,6 +58,12 @@ with_engine() {
     shift
     env KEYMOOT_CONF="$dir/client.conf" OPENSSL_CONF="$dir/openssl-engine.cnf" "$@"
 }
+
+# make_certificate KEY: writes a self-signed certificate to $scratch/etc/KEY.crt.
+make_certificate() {
+    with_provider "$scratch/etc" bash -euc "$(snip make-certificate.sh KEY="$1" DIR="$scratch/etc")"
+}
+
 # as USER COMMAND...
 as() {
     local user=$1
@@ -56,29 +72,35 @@ as() {
 }
 
 openssl_dir() { openssl version -a | sed -n "s/^$1: \"\(.*\)\"/\1/p"; }
-needs_provider() { [ -f "$(openssl_dir MODULESDIR)/pkcs11.so" ] || skip "pkcs11-provider is not installed"; }
-needs_engine() { [ -f "$(openssl_dir ENGINESDIR)/pkcs11.so" ] || skip "libengine-pkcs11-openssl is not installed"; }
+needs_provider() {
+    [ -f "$(openssl_dir MODULESDIR)/pkcs11.so" ] || skip "pkcs11-provider is not installed"
+}
+needs_engine() {
+    [ -f "$(openssl_dir ENGINESDIR)/pkcs11.so" ] || skip "libengine-pkcs11-openssl is not installed"
+}
 # needs PACKAGE PROGRAM
 needs() { [ -x "$(PATH=$PATH:/usr/sbin command -v "$2")" ] || skip "$1 is not installed"; }
 
-# https PORT CERTIFICATE: a full handshake, a request and the answer. Whether a TLS 1.3 handshake ended well at the server's
-# side is known with the answer only.
+# https PORT CERTIFICATE: performs a full handshake and a request. In TLS 1.3, only the response
+# shows that the handshake succeeded on the server.
 https() {
-    local said
-    said=$(printf 'GET / HTTP/1.0\r\n\r\n' |
-        timeout 120 openssl s_client -quiet -connect "127.0.0.1:$1" -CAfile "$2" -verify_return_error -verify_hostname localhost 2>&1) || true
-    grep -q '^HTTP/1' <<<"$said" || {
-        echo "$said"
+    local output
+    output=$(printf 'GET / HTTP/1.0\r\n\r\n' |
+        timeout 120 openssl s_client -quiet -connect "127.0.0.1:$1" -CAfile "$2" \
+            -verify_return_error -verify_hostname localhost 2>&1) || true
+    grep -q '^HTTP/1' <<<"$output" || {
+        echo "$output"
         return 1
     }
 }
-# stop_pid PID SIGNAL: ends a program that a test started.
+
+# stop_pid PID SIGNAL: stops a process that a test started.
 stop_pid() {
     kill -"$2" "$1" 2>/dev/null || return 0
     wait_until cluster_has_ended "$1" || kill -KILL "$1" 2>/dev/null || true
 }
 
-# --- calls in loops, and the leader killed in the middle of them ---
+# --- Repeated calls during which the leader is killed ---
 
 loop_pids=()
 loops_begin() {
@@ -91,7 +113,9 @@ loops_abort() {
     : >"$scratch/stop"
     [ ${#loop_pids[@]} -eq 0 ] || kill "${loop_pids[@]}" 2>/dev/null || true
 }
-# loop NAME COMMAND...: again and again until $scratch/stop exists; "good bad" in $scratch/loop.NAME.count. What a failed call said is kept.
+
+# loop NAME COMMAND...: repeats the command until $scratch/stop exists. Writes the numbers of
+# successes and failures to $scratch/loop.NAME.count, and keeps the output of failed calls.
 loop() {
     local name=$1 good=0 bad=0
     shift
@@ -106,12 +130,15 @@ loop() {
                     cat "$scratch/loop.$name.out"
                 } >>"$scratch/failed.$name"
             fi
-            echo "$good $bad" >"$scratch/loop.$name.new" && mv "$scratch/loop.$name.new" "$scratch/loop.$name.count" # whole for whoever reads
+            # Renamed, so that a reader never sees a partial file.
+            echo "$good $bad" >"$scratch/loop.$name.new"
+            mv "$scratch/loop.$name.new" "$scratch/loop.$name.count"
         done
     ) &
     loop_pids+=($!)
 }
-# own_loop COMMAND...: a program that loops and counts in the same way by itself.
+
+# own_loop COMMAND...: runs a program that loops and writes its counts itself.
 own_loop() {
     "$@" &
     loop_pids+=($!)
@@ -119,30 +146,36 @@ own_loop() {
 good_so_far() { cat "$scratch"/loop.*.count 2>/dev/null | awk '{n += $1} END {print n + 0}'; }
 bad_so_far() { cat "$scratch"/loop.*.count 2>/dev/null | awk '{n += $2} END {print n + 0}'; }
 has_good() { [ "$(good_so_far)" -ge "$1" ]; }
-# good_calls N: waits until the loops have made N good calls. The time is for a machine that does much else, not for the calls.
-good_calls() { wait_until has_good "$1" || {
-    show_failed
-    fail "only $(good_so_far) good calls in two minutes, wanted $1"
-}; }
+
+# good_calls N: waits until the loops have made N successful calls.
+good_calls() {
+    wait_until has_good "$1" || {
+        show_failed
+        fail "only $(good_so_far) of $1 calls succeeded before the timeout"
+    }
+}
 show_failed() { cat "$scratch"/failed.* 2>/dev/null | sed -n 1,40p; }
 
-# leader_dies CALLS [BROKEN]: waits for so many good calls, kills the leader with -9, waits for as many under the next one, and ends the
-# loops. No call may have failed but the first BROKEN, which the test broke itself before.
+# leader_dies CALLS [BROKEN]: waits for CALLS successful calls, kills the leader, waits for as many
+# again and ends the loops. Only the BROKEN calls that the test broke earlier may have failed.
 leader_dies() {
     local min=$1 broken=${2:-0} before leader pid
     good_calls "$min"
     leader=$(current_leader)
     before=$(good_so_far)
     cluster_kill "$scratch/c" "$leader" KILL
-    wait_until another_leads "$leader" || fail "no other leader: the kill did not bite"
+    wait_until another_leads "$leader" || fail "no new leader was elected"
     good_calls $(($(good_so_far) + min))
     : >"$scratch/stop"
-    for pid in "${loop_pids[@]}"; do wait "$pid" || {
-        show_failed
-        fail "a loop ended with $?"
-    }; done
+    for pid in "${loop_pids[@]}"; do
+        wait "$pid" || {
+            show_failed
+            fail "a loop exited with an error"
+        }
+    done
     trap - EXIT
-    note "$before calls before the leader ($leader) was killed, $(($(good_so_far) - before)) after, $(($(bad_so_far) - broken)) failed"
+    note "$before calls before the leader ($leader) was killed," \
+        "$(($(good_so_far) - before)) after, $(($(bad_so_far) - broken)) failed"
     [ "$(bad_so_far)" -eq "$broken" ] || {
         show_failed
         fail "$(($(bad_so_far) - broken)) calls failed"

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-# nginx: master and workers, as a daemon and not, through a reload, a killed worker and a killed leader.
+# shellcheck shell=bash disable=SC2034,SC2154 # variables are shared with tests/hosts/run
+# nginx, in the foreground and as a daemon, across a reload, a killed worker and a leader failure.
 nginx_pid=
 
-# nginx_start WAY DAEMON
+# nginx_start provider|engine DAEMON: DAEMON is on or off.
 nginx_start() {
-    local way=$1 d=$scratch/nginx words=(DIR="$scratch/etc")
-    nginx_stop # what a failed story left running
+    local method=$1 d=$scratch/nginx words=(DIR="$scratch/etc")
+    nginx_stop # a failed test may have left it running
     rm -rf "$d" && mkdir -p "$d/tmp" && chmod 711 "$scratch" "$d"
     {
         snip nginx-main.conf
@@ -13,38 +14,47 @@ nginx_start() {
 daemon $2; master_process on; worker_processes 2; user www-data;
 pid $d/nginx.pid; error_log $d/error.log info;
 events { worker_connections 512; }
-http { access_log off; client_body_temp_path $d/tmp/b; proxy_temp_path $d/tmp/p; fastcgi_temp_path $d/tmp/f; uwsgi_temp_path $d/tmp/u; scgi_temp_path $d/tmp/s;
- ssl_session_cache off; ssl_session_tickets off; ssl_protocols TLSv1.2 TLSv1.3;
+http {
+    access_log off; client_body_temp_path $d/tmp/b; proxy_temp_path $d/tmp/p;
+    fastcgi_temp_path $d/tmp/f; uwsgi_temp_path $d/tmp/u; scgi_temp_path $d/tmp/s;
+    ssl_session_cache off; ssl_session_tickets off; ssl_protocols TLSv1.2 TLSv1.3;
 END
-        snip "nginx-$way.conf" KEY=ec LISTEN="127.0.0.1:$web" "${words[@]}"
-        snip "nginx-$way.conf" KEY=rsa LISTEN="127.0.0.1:$((web + 1))" "${words[@]}"
+        snip "nginx-$method.conf" KEY=ec LISTEN="127.0.0.1:$web" "${words[@]}"
+        snip "nginx-$method.conf" KEY=rsa LISTEN="127.0.0.1:$((web + 1))" "${words[@]}"
         echo "}"
     } >"$d/nginx.conf"
-    "with_$way" "$scratch/etc" nginx -c "$d/nginx.conf" -e "$d/error.log" 2>"$d/start.log" &
+    "with_$method" "$scratch/etc" nginx -c "$d/nginx.conf" -e "$d/error.log" 2>"$d/start.log" &
     wait_until https "$web" "$scratch/etc/ec.crt" || {
         cat "$d/start.log" "$d/error.log" >&2
         fail "nginx did not answer"
     }
     nginx_pid=$(cat "$d/nginx.pid")
 }
-nginx_stop() { [ ! -s "$scratch/nginx/nginx.pid" ] || stop_pid "$(cat "$scratch/nginx/nginx.pid")" QUIT; }
+nginx_stop() {
+    [ ! -s "$scratch/nginx/nginx.pid" ] || stop_pid "$(cat "$scratch/nginx/nginx.pid")" QUIT
+}
 
-# nginx_handshakes: one full handshake with each key. The request behind it does not count: a worker that a reload ends closes connections whose
-# request it has not read yet, with a key in a file too. What a handshake lacks at the server's end is in its error log.
+# Performs one full handshake with each key. The response is not checked: during a reload nginx
+# closes connections whose request it has not read, also with a key in a file. A handshake that
+# fails on the server appears in nginx's error log.
 nginx_handshakes() {
     local key at=$web
     for key in ec rsa; do
-        printf 'GET / HTTP/1.0\r\n\r\n' | timeout 120 openssl s_client -brief -connect "127.0.0.1:$at" -CAfile "$scratch/etc/$key.crt" -verify_return_error 2>&1 |
-            tee /dev/stderr | awk '/CONNECTION ESTABLISHED/ {up = 1} /Verification: OK/ {ok = 1} END {exit !(up && ok)}' || return 1
+        printf 'GET / HTTP/1.0\r\n\r\n' |
+            timeout 120 openssl s_client -brief -connect "127.0.0.1:$at" \
+                -CAfile "$scratch/etc/$key.crt" -verify_return_error 2>&1 | tee /dev/stderr |
+            awk '/CONNECTION ESTABLISHED/ {up = 1} /Verification: OK/ {ok = 1}
+                END {exit !(up && ok)}' || return 1
         at=$((web + 1))
     done
 }
 
-# nginx_story WAY DAEMON
-nginx_story() {
+# nginx_scenario provider|engine DAEMON
+nginx_scenario() {
     local broken old_workers pid
     nginx_start "$@"
-    wait_until https $((web + 1)) "$scratch/etc/rsa.crt" || fail "nginx did not answer with its RSA key"
+    wait_until https $((web + 1)) "$scratch/etc/rsa.crt" ||
+        fail "nginx did not answer with its RSA key"
     loops_begin
     loop one nginx_handshakes
     loop two nginx_handshakes
@@ -55,15 +65,15 @@ nginx_story() {
     good_calls $(($(good_so_far) + 20))
     [ "$(bad_so_far)" -eq 0 ] || {
         show_failed
-        fail "$(bad_so_far) calls failed by the reload"
+        fail "$(bad_so_far) calls failed during the reload"
     }
     kill -KILL "$(pgrep -o -P "$nginx_pid")"
     good_calls $(($(good_so_far) + 20))
-    # A worker's death breaks the connections that it held, at most one of each loop: those are nginx's.
+    # Killing a worker breaks the connections that it holds: at most one for each loop.
     broken=$(bad_so_far)
     [ "$broken" -le 2 ] || {
         show_failed
-        fail "$broken calls failed by a killed worker"
+        fail "$broken calls failed when a worker was killed"
     }
     leader_dies 60 "$broken"
     nginx_stop
@@ -80,9 +90,10 @@ nginx_story() {
 nginx_with_the_provider_loses_no_handshake() {
     needs nginx-light nginx
     needs_provider
-    nginx_story provider off
+    nginx_scenario provider off
 }
-# With the provider's own default: each worker makes a session copy of its key.
+
+# By default the provider makes a session copy of the key in each worker.
 nginx_as_a_daemon_with_a_key_cache_loses_no_handshake() {
     needs nginx-light nginx
     needs_provider
@@ -90,14 +101,17 @@ nginx_as_a_daemon_with_a_key_cache_loses_no_handshake() {
     trap 'mv "$scratch/etc/openssl-provider.cnf.orig" "$scratch/etc/openssl-provider.cnf"' EXIT
     (
         set -e
-        nginx_story provider on
+        nginx_scenario provider on
     )
 }
 nginx_with_the_engine_loses_no_handshake() {
     needs nginx-light nginx
     needs_engine
-    nginx_story engine off
+    nginx_scenario engine off
 }
 
-claims_nginx="nginx_with_the_provider_loses_no_handshake nginx_as_a_daemon_with_a_key_cache_loses_no_handshake
- nginx_with_the_engine_loses_no_handshake"
+tests_nginx=(
+    nginx_with_the_provider_loses_no_handshake
+    nginx_as_a_daemon_with_a_key_cache_loses_no_handshake
+    nginx_with_the_engine_loses_no_handshake
+)

@@ -1,16 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-# OpenSSH: a client that loads the module, an agent that holds its keys, and a host key in the cluster through another agent.
+# shellcheck shell=bash disable=SC2034,SC2154 # variables are shared with tests/hosts/run
+# OpenSSH: a client that loads the module, ssh-agent with user keys, and sshd with its host key in a
+# second agent.
 ssh_port=$((web + 5))
 ssh=$scratch/ssh
 
-# unit NAME KEY: the values of a key in a unit file of the README.
+# unit NAME KEY: prints a setting of a systemd unit in the README.
 unit() { snip "$1" DIR="$ssh/etc" | sed -n "s/^$2=//p"; }
 
-# ssh_start: host key agent, as its unit would start it, and sshd.
+# Starts the host key agent as its systemd unit would, and then sshd.
+# shellcheck disable=SC2046 # the unit's settings are split into words
 ssh_start() {
     ssh_stop
     chmod 711 "$scratch"
-    equip "$ssh/etc" root other
+    make_app_dir "$ssh/etc" root other
     mkdir -p /run/sshd
     KEYMOOT_CONF=$ssh/etc/client.conf run_snip ssh-public-keys.sh >"$ssh/public-keys"
     grep '^ecdsa' "$ssh/public-keys" >"$ssh/etc/hostkey.pub"
@@ -21,10 +24,9 @@ ssh_start() {
     printf '%s\n' "$(unit keymoot-hostkey.service Environment)" >"$ssh/agent.env"
     env $(cat "$ssh/agent.env") $(unit keymoot-hostkey.service ExecStart) >"$ssh/agent.log" 2>&1 &
     echo $! >"$ssh/agent.pid"
-    timeout 120 env $(cat "$ssh/agent.env") bash -c "$(unit keymoot-hostkey.service ExecStartPost)" >>"$ssh/agent.log" 2>&1 || {
-        cat "$ssh/agent.log"
-        fail "the agent did not take the host key"
-    }
+    timeout 120 env $(cat "$ssh/agent.env") \
+        bash -c "$(unit keymoot-hostkey.service ExecStartPost)" >>"$ssh/agent.log" 2>&1 ||
+        fail_with_log "$ssh/agent.log" "the agent did not load the host key"
     {
         snip sshd_config DIR="$ssh/etc"
         cat <<END
@@ -59,10 +61,13 @@ ssh_stop() {
     [ ! -s "$ssh/user-agent.pid" ] || stop_pid "$(cat "$ssh/user-agent.pid")" TERM
     rm -f "$ssh"/*.pid
 }
-# ssh_to HOST: module (the client loads it) or agent.
+
+# ssh_to module|agent: connects with a key from the module or from the agent.
 ssh_to() {
-    [ "$(timeout 120 env KEYMOOT_CONF="$scratch/etc/client.conf" SSH_ASKPASS="$scratch/etc/askpass" SSH_ASKPASS_REQUIRE=force \
-        SSH_AUTH_SOCK="$([ "$1" = module ] || echo "$ssh/user-agent.sock")" ssh -F "$ssh/ssh_config" "$1" echo hello)" = hello ]
+    [ "$(timeout 120 env KEYMOOT_CONF="$scratch/etc/client.conf" \
+        SSH_ASKPASS="$scratch/etc/askpass" SSH_ASKPASS_REQUIRE=force \
+        SSH_AUTH_SOCK="$([ "$1" = module ] || echo "$ssh/user-agent.sock")" \
+        ssh -F "$ssh/ssh_config" "$1" echo hello)" = hello ]
 }
 
 openssh_client_and_host_key_lose_no_connection() {
@@ -83,7 +88,8 @@ openssh_client_and_host_key_lose_no_connection() {
 openssh_agent_signs_with_each_key_and_loses_no_connection() {
     needs openssh-server sshd
     needs openssh-client ssh-agent
-    local agent=(env KEYMOOT_CONF="$scratch/etc/client.conf" SSH_ASKPASS="$scratch/etc/askpass" SSH_ASKPASS_REQUIRE=force SSH_AUTH_SOCK="$ssh/user-agent.sock")
+    local agent=(env KEYMOOT_CONF="$scratch/etc/client.conf" SSH_ASKPASS="$scratch/etc/askpass"
+        SSH_ASKPASS_REQUIRE=force SSH_AUTH_SOCK="$ssh/user-agent.sock")
     [ -s "$ssh/agent.pid" ] || ssh_start
     rm -f "$ssh/user-agent.sock"
     "${agent[@]}" ssh-agent -D -P "$module" -a "$ssh/user-agent.sock" >/dev/null 2>&1 &
@@ -100,7 +106,11 @@ openssh_agent_signs_with_each_key_and_loses_no_connection() {
     loop two "${agent[@]}" ssh-add -T "$ssh/key.pub"
     leader_dies 10
     "${agent[@]}" ssh-add -e "$module"
-    ! "${agent[@]}" ssh-add -T "$ssh/key.pub" 2>/dev/null || fail "the agent signs with a module that was removed"
+    ! "${agent[@]}" ssh-add -T "$ssh/key.pub" 2>/dev/null ||
+        fail "the agent signs with a module that was removed"
 }
 
-claims_openssh="openssh_client_and_host_key_lose_no_connection openssh_agent_signs_with_each_key_and_loses_no_connection"
+tests_openssh=(
+    openssh_client_and_host_key_lose_no_connection
+    openssh_agent_signs_with_each_key_and_loses_no_connection
+)

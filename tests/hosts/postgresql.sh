@@ -1,17 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-# PostgreSQL: each connection is a process that starts the module anew and signs once; the client's key is in the cluster too.
-pg_bin=$(ls -d /usr/lib/postgresql/*/bin 2>/dev/null | sort -V | tail -1) || pg_bin= # not installed
+# shellcheck shell=bash disable=SC2034,SC2154 # variables are shared with tests/hosts/run
+# PostgreSQL. Each connection is a new process that initializes the module and signs once. The
+# client's key is in the cluster too.
+pg_bin=$(printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -n 1)
 pg_port=$((web + 4))
 pg=$scratch/postgresql
 
-pg_ctl() { as postgres env $(snip postgresql-environment DIR="$pg/etc" | sed "s/ = '\(.*\)'/=\1/") "$pg_bin/pg_ctl" -D "$pg/data" -w -s -l "$pg/log" "$@"; }
+pg_ctl() {
+    # shellcheck disable=SC2046 # one word for each variable
+    as postgres env $(snip postgresql-environment DIR="$pg/etc" | sed "s/ = '\(.*\)'/=\1/") \
+        "$pg_bin/pg_ctl" -D "$pg/data" -w -s -l "$pg/log" "$@"
+}
 
-# pg_start: a database of the user postgres, made once.
+# Creates the database on the first call, and starts the server.
 pg_start() {
     if [ ! -d "$pg/data" ]; then
         mkdir -p "$pg" && chmod 711 "$scratch" && chown postgres "$pg"
-        equip "$pg/etc" postgres other
-        cp "$scratch/etc/rsa.crt" "$pg/etc/clients.crt" # the client's certificate signed itself
+        make_app_dir "$pg/etc" postgres other
+        cp "$scratch/etc/rsa.crt" "$pg/etc/clients.crt" # the client's certificate is self-signed
         chown postgres "$pg/etc/clients.crt"
         as postgres "$pg_bin/initdb" -D "$pg/data" -A trust --no-sync >/dev/null
         {
@@ -33,44 +39,50 @@ pg_start() {
 }
 pg_stop() { [ ! -s "$pg/data/postmaster.pid" ] || pg_ctl -m immediate stop || true; }
 
-# pg_ask WAY: a connection with both keys in the cluster.
-pg_ask() {
-    local way=$1 dir=$scratch/etc answer
-    answer=$(PGSERVICEFILE=$dir/pg_service.conf PGCONNECT_TIMEOUT=120 "with_$way" "$dir" \
-        psql service=keymoot -Atc "select version, client_dn from pg_stat_ssl where pid = pg_backend_pid()")
+# pg_query provider|engine: connects with both keys in the cluster and runs a query.
+pg_query() {
+    local method=$1 dir=$scratch/etc answer
+    answer=$(PGSERVICEFILE=$dir/pg_service.conf PGCONNECT_TIMEOUT=120 "with_$method" "$dir" \
+        psql service=keymoot -Atc \
+        "select version, client_dn from pg_stat_ssl where pid = pg_backend_pid()")
     [ "$answer" = "TLSv1.3|/CN=localhost" ] || {
         echo "answer: $answer"
         return 1
     }
 }
 
-# postgresql_story WAY SERVICE_FILE
-postgresql_story() {
-    snip "$2" DIR="$scratch/etc" KEY=rsa PORT=$pg_port CLIENT_USER=postgres >"$scratch/etc/pg_service.conf"
-    cp "$scratch/etc/ec.crt" "$scratch/etc/server-ca.crt" # the server's certificate signed itself
+# postgresql_scenario provider|engine SERVICE_FILE
+postgresql_scenario() {
+    snip "$2" DIR="$scratch/etc" KEY=rsa PORT=$pg_port CLIENT_USER=postgres \
+        >"$scratch/etc/pg_service.conf"
+    cp "$scratch/etc/ec.crt" "$scratch/etc/server-ca.crt" # the server's certificate is self-signed
     pg_start
-    wait_until pg_ask "$1" || pg_ask "$1" || {
+    wait_until pg_query "$1" || pg_query "$1" || {
         tail -20 "$pg/log"
         fail "no connection"
     }
     pg_ctl reload
     loops_begin
-    loop one pg_ask "$1"
-    loop two pg_ask "$1"
+    loop one pg_query "$1"
+    loop two pg_query "$1"
     leader_dies 20
-    ! grep -E 'could not accept SSL|was terminated by signal' "$pg/log" || fail "a connection failed at the server's end"
+    ! grep -E 'could not accept SSL|was terminated by signal' "$pg/log" ||
+        fail "a connection failed on the server"
 }
 
 postgresql_and_a_client_with_the_provider_lose_no_connection() {
     needs postgresql "$pg_bin/postgres"
     needs_provider
-    postgresql_story provider pg_service.conf
+    postgresql_scenario provider pg_service.conf
 }
 a_postgresql_client_with_the_engine_loses_no_connection() {
     needs postgresql "$pg_bin/postgres"
     needs_provider
     needs_engine
-    postgresql_story engine pg_service-engine.conf
+    postgresql_scenario engine pg_service-engine.conf
 }
 
-claims_postgresql="postgresql_and_a_client_with_the_provider_lose_no_connection a_postgresql_client_with_the_engine_loses_no_connection"
+tests_postgresql=(
+    postgresql_and_a_client_with_the_provider_lose_no_connection
+    a_postgresql_client_with_the_engine_loses_no_connection
+)

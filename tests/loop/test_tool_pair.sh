@@ -6,7 +6,7 @@ src=$(cd "$(dirname "$0")/../.." && pwd)
 build=${KEYMOOT_BUILD:-$src/build}
 # shellcheck source=tests/dev.sh
 . "$src/tests/dev.sh"
-dev_foreign test_tool_pair pkcs11-tool
+dev_require test_tool_pair pkcs11-tool
 scratch=$(mktemp -d "${TMPDIR:-/tmp}/keymoot-tool.XXXXXX")
 failed=1
 clean_up() {
