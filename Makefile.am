@@ -35,7 +35,9 @@ include cli/local.mk
 include docs/local.mk
 include tests/local.mk
 
-# Layout as .clang-format has it, with the version of Debian 12 (clang-format-14).
-.PHONY: format
+EXTRA_DIST += .ci/run .clang-format .shellcheckrc tests/lint tests/nested-conditionals
+.PHONY: lint format
+lint:
+	$(srcdir)/tests/lint
 format:
-	cd $(srcdir) && git ls-files '*.[ch]' | xargs clang-format-19 -i
+	$(srcdir)/tests/lint --fix

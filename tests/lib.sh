@@ -134,6 +134,7 @@ wait_until() {
 }
 
 is_listening() { prints . ss -Hltn "sport = $1"; }
+count_descriptors() { find "/proc/$1/fd" -mindepth 1 | wc -l; }
 
 # conf_with_timeout MS: prints the path of a client.conf for calls that are expected to time out.
 conf_with_timeout() {

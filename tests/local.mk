@@ -488,4 +488,4 @@ tests_bench_lookup_LDADD = -ldl
 .PHONY: check-keys
 check-keys: all
 	KEYMOOT_BUILD='$(abs_top_builddir)' $(srcdir)/tests/bench/keys
-EXTRA_DIST += tests/bench/keys tests/bench/gaps tests/bench/recovery tests/cluster/signers.sh
+EXTRA_DIST += tests/bench/summary.jq tests/bench/keys tests/bench/gaps tests/bench/recovery tests/cluster/signers.sh

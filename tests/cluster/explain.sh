@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
-# The judge of histories can tell: what a sequential token explains passes, each planted violation is named.
+# Tests the history checker: it accepts linearizable histories and names each kind of violation.
 set -euo pipefail
 explain=${KEYMOOT_BUILD:-$(dirname "$0")/../../build}/tests/cluster/explain
 failed=0
 
-# judged WANTED WHAT: the history on standard input; WANTED is "explained" or what explain must say.
-judged() {
+# check WANTED WHAT: checks the history on standard input. WANTED is "explained" for a valid history,
+# or else text that the checker must print.
+check() {
     local out rc=0
     out=$("$explain" - 2>&1) || rc=$?
-    if { [ "$1" = explained ] && [ $rc = 0 ]; } || { [ "$1" != explained ] && [ $rc = 1 ] && grep -q -- "$1" <<<"$out"; }; then
+    if [[ $1 = explained && $rc = 0 || $1 != explained && $rc = 1 && $out == *"$1"* ]]; then
         echo "PASS $2"
     else
         echo "FAIL $2: $out"
@@ -18,34 +19,34 @@ judged() {
 }
 no_order="no order explains it"
 
-judged explained "overlapping writes may come in any order" <<'END'
+check explained "overlapping writes may come in any order" <<'END'
 d write 10 50 1 ok
 d write 20 40 2 ok
 d read 60 70 1 ok
 END
-judged "d: $no_order" "a write that was acknowledged is lost" <<'END'
+check "d: $no_order" "a write that was acknowledged is lost" <<'END'
 d write 10 20 1 ok
 d write 30 40 2 ok
 d read 50 60 1 ok
 END
-judged "d: $no_order" "a read goes back in time" <<'END'
+check "d: $no_order" "a read goes back in time" <<'END'
 d write 10 100 1 ok
 d read 20 30 1 ok
 d read 40 50 0 ok
 END
-judged explained "a write without an answer may be done late" <<'END'
+check explained "a write without a reply may be done late" <<'END'
 d write 10 20 1 lost
 d read 30 40 0 ok
 d read 50 60 1 ok
 END
-judged "d: $no_order" "a write without an answer is not done twice" <<'END'
+check "d: $no_order" "a write without a reply is not done twice" <<'END'
 d write 10 20 1 lost
 d write 30 40 2 ok
 d read 50 60 1 ok
 d write 70 80 3 ok
 d read 90 95 1 ok
 END
-judged explained "a key lives and goes" <<'END'
+check explained "a key is created, used and destroyed" <<'END'
 k count 0 5 0 ok
 k make 10 20 0 ok
 k count 30 40 1 ok
@@ -54,31 +55,31 @@ k gone 50 60 0 ok
 k count 70 80 0 ok
 k use 70 80 0 no
 END
-judged "k: $no_order" "a key was made twice" <<'END'
+check "k: $no_order" "a key was made twice" <<'END'
 k make 10 20 0 ok
 k count 30 40 2 ok
 END
-judged "k: $no_order" "an acknowledged key is lost" <<'END'
+check "k: $no_order" "an acknowledged key is lost" <<'END'
 k make 10 20 0 ok
 k count 30 40 0 ok
 END
-judged "k: $no_order" "a destroyed key comes back" <<'END'
+check "k: $no_order" "a destroyed key comes back" <<'END'
 k make 10 20 0 ok
 k gone 30 40 0 ok
 k count 50 60 1 ok
 END
-judged "used after its destruction" "a key is used after its destruction returned" <<'END'
+check "used after its destruction" "a key is used after its destruction returned" <<'END'
 k make 10 20 0 ok
 k gone 30 40 0 ok
 k use 41 50 0 ok
 END
-judged explained "a key is used while it is being destroyed" <<'END'
+check explained "a key is used while it is being destroyed" <<'END'
 k make 10 20 0 ok
 k gone 30 40 0 ok
 k use 39 50 0 ok
 k use 31 32 0 no
 END
-judged "nobody had destroyed" "a key is refused that is there" <<'END'
+check "nobody had destroyed" "an existing key is refused" <<'END'
 k make 10 20 0 ok
 k use 21 25 0 no
 k gone 30 40 0 ok
@@ -87,18 +88,18 @@ guesses() {
     local i
     for i in $(seq "$1"); do echo "p wrong $((i * 10)) $((i * 10 + 5)) 0 ok"; done
 }
-judged explained "nine wrong PINs, then it is locked" < <(
+check explained "nine wrong PINs, then it is locked" < <(
     guesses 9
     echo "p wrong 200 205 1 ok"
     echo "p reset 210 215 0 ok"
     echo "p wrong 220 225 0 ok"
 )
-judged "p: $no_order" "a PIN counter went back" < <(guesses 10)
-judged "p: $no_order" "a wrong PIN was counted twice" < <(
+check "p: $no_order" "a PIN counter went back" < <(guesses 10)
+check "p: $no_order" "a wrong PIN was counted twice" < <(
     guesses 8
     echo "p wrong 200 205 1 ok"
 )
-judged explained "one object's trouble is no other's" <<'END'
+check explained "objects are checked independently" <<'END'
 a write 10 20 1 ok
 b read 30 40 0 ok
 END

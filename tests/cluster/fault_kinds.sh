@@ -1,25 +1,41 @@
 # SPDX-License-Identifier: Apache-2.0
-# Kinds of faults, for tests/cluster/faults. For each KIND: KIND_on VICTIM WORDS... does it, KIND_seen VICTIM WORDS... prints how it was seen to bite, or fails, and
-# KIND_off VICTIM ends it. KIND_ready, where there is one, runs before the load. $c is the cluster, ns NAME the network namespace of a server.
+# shellcheck shell=bash disable=SC2154 # sourced by tests/cluster/faults
+# The kinds of faults. Each kind has these functions, which take VICTIM ARGUMENT...:
+#
+#   KIND_ready    prepares the fault before the load starts (optional)
+#   KIND_on       injects the fault
+#   KIND_seen     prints evidence that it took effect, or fails
+#   KIND_off      ends the fault
+#   KIND_cleanup  runs after the load has ended (optional)
+#
+# $c is the cluster's directory, and `ns NAME` prints a server's network namespace.
 
-# said SERVERS REGEX: what their logs have of it since the fault began.
-said() { awk -v since="$struck_at" '$1 >= since' "$c"/$1/log | grep -E "$2" | cut -d' ' -f3- | tr '|' ,; }
+# logged SERVERS REGEX: prints the matching log lines since the fault began. SERVERS may be "*".
+logged() {
+    # shellcheck disable=SC2086 # a pattern
+    awk -v since="$injected_at" '$1 >= since' "$c"/$1/log | grep -E "$2" | cut -d' ' -f3- | tr '|' ,
+}
 
 kill_on() { cluster_kill "$c" "$1" "$2"; }
 kill_seen() { ! cluster_is_up "$c" "$1" && echo "process gone"; }
 kill_off() { cluster_start "$c" "$1"; }
 
 pause_on() { kill -STOP "$(cluster_pid "$c" "$1")"; }
-pause_seen() { grep -q '^State:.T' "/proc/$(cluster_pid "$c" "$1")/status" && echo "process state T"; }
+pause_seen() {
+    grep -q '^State:.T' "/proc/$(cluster_pid "$c" "$1")/status" && echo "process state T"
+}
 pause_off() { kill -CONT "$(cluster_pid "$c" "$1")"; }
 
-# net input|output|both STATEMENT...: nftables in the victim's namespace; @servers, @clients: addresses, @addr: saddr or daddr.
+# net input|output|both STATEMENT...: an nftables rule in the victim's namespace. @servers and
+# @clients stand for their addresses, and @addr for the remote end (saddr or daddr).
 net_on() {
     local victim=$1 way=$2 chain words
     shift 2
     for chain in input output; do
         [ "$way" = both ] || [ "$way" = $chain ] || continue
-        words=$(echo "$*" | sed "s/@servers/$net.1-$net.9/; s/@clients/$net.100/; s/@addr/$([ $chain = input ] && echo saddr || echo daddr)/; s/\(drop\|reject\)/counter \1/")
+        words=$(echo "$*" | sed -e "s/@servers/$net.1-$net.9/; s/@clients/$net.100/" \
+            -e "s/@addr/$([ $chain = input ] && echo saddr || echo daddr)/" \
+            -e 's/\(drop\|reject\)/counter \1/')
         echo "table inet fault { chain $chain { type filter hook $chain priority 0; $words
 }; }"
     done >"$scratch/nft.$victim"
@@ -27,30 +43,40 @@ net_on() {
 }
 net_seen() {
     local n
-    n=$(ip netns exec "$(ns "$1")" nft list ruleset | sed -n 's/.*counter packets \([0-9]*\).*/\1/p' | awk '{n += $1} END {print n + 0}')
+    n=$(ip netns exec "$(ns "$1")" nft list ruleset |
+        sed -n 's/.*counter packets \([0-9]*\).*/\1/p' | awk '{n += $1} END {print n + 0}')
     [ "$n" -gt 0 ] && echo "$n packets hit"
 }
 net_off() { ip netns exec "$(ns "$1")" nft flush ruleset; }
 
-# All TCP connections of the victim are destroyed by the kernel, again and again.
+# hangup: the kernel repeatedly destroys all TCP connections of the victim.
 hangup_on() {
     : >"$scratch/hangup.$1"
-    while sleep 0.1; do ip netns exec "$(ns "$1")" ss -HKt state established >>"$scratch/hangup.$1" 2>/dev/null; done &
+    while sleep 0.1; do
+        ip netns exec "$(ns "$1")" ss -HKt state established >>"$scratch/hangup.$1" 2>/dev/null
+    done &
     echo $! >"$scratch/hangup.$1.pid"
 }
-hangup_seen() { [ -s "$scratch/hangup.$1" ] && echo "$(wc -l <"$scratch/hangup.$1") connections torn down"; }
+hangup_seen() {
+    [ -s "$scratch/hangup.$1" ] && echo "$(wc -l <"$scratch/hangup.$1") connections reset"
+}
 hangup_off() { kill "$(cat "$scratch/hangup.$1.pid")"; }
 
-rate_on() { ip netns exec "$(ns "$1")" tc qdisc add dev eth0 root tbf rate "$2" burst 8kb latency 50ms; }
+rate_on() {
+    ip netns exec "$(ns "$1")" tc qdisc add dev eth0 root tbf rate "$2" burst 8kb latency 50ms
+}
 rate_seen() {
     local n
-    n=$(ip netns exec "$(ns "$1")" tc -s qdisc show dev eth0 | sed -n 's/.*overlimits \([0-9]*\).*/\1/p')
+    n=$(ip netns exec "$(ns "$1")" tc -s qdisc show dev eth0 |
+        sed -n 's/.*overlimits \([0-9]*\).*/\1/p')
     [ "${n:-0}" -gt 0 ] && echo "$n packets held back"
 }
 rate_off() { ip netns exec "$(ns "$1")" tc qdisc del dev eth0 root; }
 
-# host CALL EFFECT EVERY [FILE]: bad_host.c, under which every server of the campaign runs.
-host_tell() { # VICTIM TEXT: other than before, so that it is read again
+# host CALL EFFECT EVERY [FILE]: a fault in a system call. bad_host.c is preloaded into every server.
+
+# host_configure VICTIM TEXT: bad_host.c rereads its control file when the leading number changes.
+host_configure() {
     host_generation=$((${host_generation:-0} + 1))
     {
         printf '%08d %s\n' $((10#$(date +%N) % 90000000 + host_generation)) "$2"
@@ -60,20 +86,21 @@ host_tell() { # VICTIM TEXT: other than before, so that it is read again
 host_on() {
     local victim=$1
     shift
-    host_tell "$victim" "$*"
+    host_configure "$victim" "$*"
 }
 host_seen() {
     local n
     n=$(tail -c +2049 "$c/$1/bad_host" | tr -d '\0' | sed -n 1p)
-    [ "${n:-0}" -gt 0 ] && echo "$n calls hit$(cluster_is_up "$c" "$1" || echo ", $(last_words "$1")")"
+    [ "${n:-0}" -gt 0 ] && echo "$n calls hit$(cluster_is_up "$c" "$1" ||
+        echo ", $(last_error "$1")")"
 }
 host_off() {
-    host_tell "$1" none
+    host_configure "$1" none
     head -c 2048 /dev/zero | dd of="$c/$1/bad_host" bs=2048 seek=1 conv=notrunc status=none
     cluster_start "$c" "$1"
 }
 
-# wire SETTING...: a bad cable (wire.c) between the victim's port and the switch.
+# wire SETTING...: puts a faulty link (wire.c) between the victim and the switch.
 wire_on() {
     local victim=$1
     shift
@@ -87,7 +114,7 @@ wire_on() {
 wire_seen() {
     local n
     n=$(tail -1 "$scratch/wire.$1")
-    [ "${n:-0}" -gt 0 ] && echo "$n packets harmed"
+    [ "${n:-0}" -gt 0 ] && echo "$n packets affected"
 }
 wire_off() {
     kill "$(cat "$scratch/wire.$1.pid")"
@@ -95,7 +122,7 @@ wire_off() {
     in_switch ip link set "to-$1" master br0
 }
 
-# flap ON_MS OFF_MS: the victim's link goes up and down.
+# flap UP_SECONDS DOWN_SECONDS: the victim's link goes up and down.
 flap_on() {
     local victim=$1 on=$2 off=$3
     : >"$scratch/flap.$victim"
@@ -126,34 +153,37 @@ starve_on() {
     done 2>/dev/null &
     echo $! >"$scratch/starve.$1.pid"
 }
-starve_seen() { [ -s "$scratch/starve.$1" ] && echo "stopped $(wc -l <"$scratch/starve.$1") times"; }
+starve_seen() {
+    [ -s "$scratch/starve.$1" ] && echo "stopped $(wc -l <"$scratch/starve.$1") times"
+}
 starve_off() {
     kill "$(cat "$scratch/starve.$1.pid")"
     wait "$(cat "$scratch/starve.$1.pid")" 2>/dev/null || true
     kill -CONT "$(cluster_pid "$c" "$1")"
 }
 
-# limit nofile|data: the process gets a quarter fewer descriptors, or no more memory, than it has now.
+# limit nofile|data: limits the process to 3/4 of its current descriptors, or to its current memory.
 limit_on() {
     local pid now
     pid=$(cluster_pid "$c" "$1")
     case $2 in
-    nofile) now=$(($(ls "/proc/$pid/fd" | wc -l) * 3 / 4)) ;;
+    nofile) now=$(($(count_descriptors "$pid") * 3 / 4)) ;;
     data) now=$(($(awk '/^VmData/ {print $2}' "/proc/$pid/status") * 1024)) ;;
     esac
     prlimit --pid "$pid" "--$2=$now"
-    ip netns exec "$(ns "$1")" ss -HKt state established >/dev/null # what comes back needs more
+    # Clients reconnect, which needs more resources.
+    ip netns exec "$(ns "$1")" ss -HKt state established >/dev/null
 }
 limit_seen() {
     local pid limit used
     pid=$(cluster_pid "$c" "$1") || {
-        last_words "$1"
+        last_error "$1"
         return
     }
     case $2 in
     nofile)
         limit=$(awk '/^Max open files/ {print $4}' "/proc/$pid/limits")
-        used=$(ls "/proc/$pid/fd" | wc -l)
+        used=$(count_descriptors "$pid")
         [ "$used" -ge $((limit - 1)) ] && echo "all $limit descriptors in use"
         ;;
     data)
@@ -177,15 +207,16 @@ host_start_on() {
 host_start_seen() { host_seen "$@"; }
 host_start_off() { host_off "$@"; }
 
-# clock EFFECT: CLOCK_BOOTTIME and CLOCK_MONOTONIC of one server. They never go back, so the server ends with the fault.
-clock_on() { host_tell "$1" "boot $2 1"; }
+# clock EFFECT: changes CLOCK_BOOTTIME and CLOCK_MONOTONIC of one server. They must never go back, so
+# ending the fault restarts the server.
+clock_on() { host_configure "$1" "boot $2 1"; }
 clock_seen() { host_seen "$@"; }
 clock_off() {
     cluster_kill "$c" "$1" KILL
     host_off "$@"
 }
 
-# disk power|abort|fill: the victim's data folder is a file system of its own, in a file.
+# disk power|abort|fill: the victim's data directory is on its own loop-mounted file system.
 disk_ready() {
     local data=$c/$1/data
     cluster_kill "$c" "$1" TERM
@@ -202,7 +233,7 @@ disk_ready() {
 disk_on() {
     local data=$c/$1/data
     case $2 in
-    power) # what the disk has got by now is what is left
+    power) # only what has reached the disk survives
         kill -STOP "$(cluster_pid "$c" "$1")"
         cp --sparse=always "$c/$1/disk" "$c/$1/disk.left"
         cluster_kill "$c" "$1" KILL
@@ -213,18 +244,20 @@ disk_on() {
 }
 disk_seen() {
     case $2 in
-    power) ! cluster_is_up "$c" "$1" && echo "$(du -k "$c/$1/disk.left" | cut -f1) KiB were on the disk" ;;
-    abort) ! cluster_is_up "$c" "$1" && last_words "$1" ;;
+    power)
+        ! cluster_is_up "$c" "$1" && echo "$(du -k "$c/$1/disk.left" | cut -f1) KiB were on disk"
+        ;;
+    abort) ! cluster_is_up "$c" "$1" && last_error "$1" ;;
     fill) grep "no space left on the disk" "$c/$1/log" | tail -1 | cut -c1-160 ;;
     esac
 }
 disk_off() {
     local data=$c/$1/data
     rm -f "$data/filler"
-    [ "$2" != fill ] || return 0 # it goes on by itself
+    [ "$2" != fill ] || return 0 # the server recovers without a restart
     cluster_kill "$c" "$1" KILL
     case $2 in
-    power | abort) # a new mount reads the journal
+    power | abort) # mounting replays the journal
         umount "$data"
         [ "$2" = abort ] || mv "$c/$1/disk.left" "$c/$1/disk"
         mount -o loop "$c/$1/disk" "$data"
@@ -232,7 +265,7 @@ disk_off() {
     esac
     cluster_start "$c" "$1"
 }
-disk_done() {
+disk_cleanup() {
     local data=$c/$1/data
     cluster_kill "$c" "$1" TERM
     cp -a "$data" "$c/$1/kept"
@@ -244,7 +277,8 @@ disk_done() {
     cluster_start "$c" "$1"
 }
 
-# files WHAT [FILE]: the victim is killed, its files are damaged, it starts again. It must name the damage or be as the others.
+# files DAMAGE [FILE]: kills the victim, damages its files and restarts it. It must either refuse to
+# start and name the damage, or end with the same store as the others.
 files_ready() {
     case $2 in older | reverted) ;; *) return 0 ;; esac
     cluster_kill "$c" "$1" TERM
@@ -262,35 +296,46 @@ files_on() {
     }
     case $2 in
     flip) for i in $(seq 32); do flip_bit "$file" $((RANDOM * 32768 + RANDOM)); done ;;
-    flip-newest) flip_bit "$file" $(($(wal_end "$file") - 65536)) ;; # not what was being written
+    flip-newest) flip_bit "$file" $(($(wal_end "$file") - 65536)) ;; # a completed write
     flip-slots) for i in 0 4096; do flip_bit "$file" $((i + RANDOM % 72)); done ;;
-    zero) dd if=/dev/zero of="$file" bs=4096 seek=$(($(stat -c %s "$file") / 8192)) count=1 conv=notrunc status=none ;;
+    zero)
+        dd if=/dev/zero of="$file" bs=4096 seek=$(($(stat -c %s "$file") / 8192)) count=1 \
+            conv=notrunc status=none
+        ;;
     cut) truncate -s $(($(stat -c %s "$file") * 3 / 4)) "$file" ;;
     empty) : >"$file" ;;
     missing) rm "$file" ;;
     older) rm -rf "$data" && mv "$c/$1/older/data" "$data" ;;
-    reverted) rm -rf "$data" "$data-mark" && mv "$c/$1/older/data" "$c/$1/older/data-mark" "$c/$1" ;; # as a disk's snapshot does
-    foreign) cp "$c/$(cluster_names "$c" | grep -v "$1" | sed -n 1p)/data/${3:-raft/raft.db}" "$file" ;;
+    reverted) rm -rf "$data" "$data-mark" && mv "$c/$1"/older/{data,data-mark} "$c/$1" ;;
+    foreign)
+        cp "$c/$(cluster_names "$c" | grep -v "$1" | sed -n 1p)/data/${3:-raft/raft.db}" "$file"
+        ;;
     esac
     cluster_start "$c" "$1"
 }
-# wal_end FILE: where its newest frame ends. What follows is left from before the log began anew, and has another salt.
+
+# wal_end FILE: prints the offset after the newest frame. Later frames are stale: their salt differs.
 wal_end() {
     local frame=$((24 + 16#$(od -An -tx1 -j 8 -N 4 "$1" | tr -d ' '))) at=32 salt
     salt=$(od -An -tx1 -j 16 -N 8 "$1")
-    while [ "$(od -An -tx1 -j $((at + 8)) -N 8 "$1" 2>/dev/null)" = "$salt" ]; do at=$((at + frame)); done
+    while [ "$(od -An -tx1 -j $((at + 8)) -N 8 "$1" 2>/dev/null)" = "$salt" ]; do
+        at=$((at + frame))
+    done
     echo $at
 }
-flip_bit() { # FILE NUMBER: one bit of the byte at that place, modulo the file's length
+
+# flip_bit FILE NUMBER: flips a bit of the byte at that offset, modulo the file's size.
+flip_bit() {
     local at=$(($2 % $(stat -c %s "$1"))) byte
     byte=$(od -An -tu1 -j "$at" -N 1 "$1")
-    printf "\\x$(printf %x $((byte ^ 1 << $2 % 8)))" | dd of="$1" bs=1 seek="$at" conv=notrunc status=none
+    printf %b "\\x$(printf %x $((byte ^ 1 << $2 % 8)))" |
+        dd of="$1" bs=1 seek="$at" conv=notrunc status=none
 }
 files_seen() {
     if cluster_is_up "$c" "$1"; then
-        echo "without effect" # whether its store is right is looked at in the end, as in every row
+        echo "without effect" # the stores are compared at the end of the round
     else
-        echo "refused: $(last_words "$1")"
+        echo "refused: $(last_error "$1")"
     fi
 }
 # A server that refuses its files is rebuilt from the others, under a new id.
@@ -304,20 +349,22 @@ files_off() {
     "$bin/keymoot" pki issue --dir "$c/pki" --role server --name "$1" --force >/dev/null
     rm -rf "$c/$1/data"
     sed -i "s/^id = .*/id = $new/; /^[0-9]* = $1 /d" "$c/$1/server.conf"
-    for other in $(cluster_names "$c" | grep -v "$1"); do sed -i "s/^[0-9]* = $1 /$new = $1 /" "$c/$other/server.conf"; done # the next one to be rebuilt hears those that are there
+
+    # The next server that is rebuilt must know the current ids.
+    for other in $(cluster_names "$c" | grep -v "$1"); do
+        sed -i "s/^[0-9]* = $1 /$new = $1 /" "$c/$other/server.conf"
+    done
     "$bin/keymoot" cluster init --join --config "$c/$1/server.conf" >/dev/null
     cluster_start "$c" "$1"
-    "$bin/keymoot" cluster add --config "$c/operator.conf" --id "$new" --name "$1" --zone "$1" --address "$(sed -n 's/^address = //p' "$c/$1/server.conf")" \
+    "$bin/keymoot" cluster add --config "$c/operator.conf" --id "$new" --name "$1" --zone "$1" \
+        --address "$(sed -n 's/^address = //p' "$c/$1/server.conf")" \
         --peer "$(sed -n 's/^peer_address = //p' "$c/$1/server.conf")" >/dev/null
-    # The next fault may take another voter: this one must be one by then.
-    for _ in $(seq 300); do
-        [ "$(cluster_status "$c" | tr -d ' \n' | tr '{' '\n' | grep "\"name\":\"$1\"" | json role)" != voter ] || return 0
-        sleep 0.2
-    done
-    fail "server $1 did not become a voter again"
+
+    # The next fault may hit another voter, so this server must be a voter by then.
+    wait_member "$1" role voter
 }
 
-# hsm hang|gone: the victim's HSM, as `keymoot drill stall-hsm` does it, and as if it were unplugged.
+# hsm hang|gone: stops the victim's HSM process, or removes its token.
 hsm_on() {
     local pid
     case $2 in
@@ -329,7 +376,7 @@ hsm_on() {
     gone) mv "$c/$1/hsm/tokens" "$c/$1/hsm/away" ;;
     esac
 }
-hsm_seen() { said "$1" "the HSM .* is " | grep -v "in use" | tail -1; }
+hsm_seen() { logged "$1" "the HSM .* is " | grep -v "in use" | tail -1; }
 hsm_off() {
     case $2 in
     hang)
@@ -340,27 +387,34 @@ hsm_off() {
     esac
 }
 
-# cert expired|ends|foreign|renewed: the server's certificate is another one from now on; "ends": one that runs out a second later.
+# cert expired|ends|foreign|renewed: replaces the server's certificate. With "ends", the new one
+# expires a second later.
 cert_on() {
     local pki=$c/pki
     cp "$pki/$1.crt" "$scratch/$1.crt.kept"
     cp "$pki/$1.key" "$scratch/$1.key.kept"
     case $2 in
-    ends) issue_expired server "$1" "$(date -u -d '1 second' +%Y%m%d%H%M%SZ)" && mv "$scratch/$1.crt" "$scratch/$1.key" "$pki" ;;
+    ends)
+        issue_expired server "$1" "$(date -u -d '1 second' +%Y%m%d%H%M%SZ)" &&
+            mv "$scratch/$1.crt" "$scratch/$1.key" "$pki"
+        ;;
     expired) issue_expired server "$1" && mv "$scratch/$1.crt" "$scratch/$1.key" "$pki" ;;
     foreign)
-        [ -d "$scratch/pki2" ] || "$bin/keymoot" pki init --dir "$scratch/pki2" --cluster quickstart >/dev/null
-        "$bin/keymoot" pki issue --dir "$scratch/pki2" --role server --name "$1" --out "$pki/$1" --force >/dev/null
+        [ -d "$scratch/pki2" ] ||
+            "$bin/keymoot" pki init --dir "$scratch/pki2" --cluster quickstart >/dev/null
+        "$bin/keymoot" pki issue --dir "$scratch/pki2" --role server --name "$1" --out "$pki/$1" \
+            --force >/dev/null
         ;;
     renewed) "$bin/keymoot" pki issue --dir "$pki" --role server --name "$1" --force >/dev/null ;;
     esac
     case $2 in
     renewed | ends)
         kill -HUP "$(cluster_pid "$c" "$1")"
-        [ "$2" = renewed ] || {
+        if [ "$2" = ends ]; then
+            # Established connections still use the old certificate.
             sleep 0.2
             ip netns exec "$(ns "$1")" ss -HKt state established >/dev/null
-        } # those that stand know the old one
+        fi
         ;;
     *)
         cluster_kill "$c" "$1" KILL
@@ -370,8 +424,8 @@ cert_on() {
 }
 cert_seen() {
     case $2 in
-    renewed) said "$1" "were read again" | tail -1 ;;
-    *) said "*" "handshake failed.*(expired|unknown ca)" | tail -1 ;;
+    renewed) logged "$1" "were read again" | tail -1 ;;
+    *) logged "*" "handshake failed.*(expired|unknown ca)" | tail -1 ;;
     esac
 }
 cert_off() {

@@ -1,29 +1,41 @@
 # SPDX-License-Identifier: Apache-2.0
-# Prints docs/faults.md from the rows of faults.def and their last results; what did not run this time keeps its result from the page that is there.
+# shellcheck shell=bash disable=SC2154 # sourced by tests/cluster/faults
+# Prints docs/faults.md from faults.def and the latest results. A fault that did not run keeps its
+# result from the existing page.
 page=$here/../../docs/faults.md
 results=${KEYMOOT_BUILD:-$here/../../build}/faults.results
 [ -e "$results" ] || results=/dev/null
-last_of() { # NAME: "how it was seen | last result" as the page has it
-    awk -F'|' -v name="$1" '$1 == name {printf "%s | %s, %s: %s\n", $4, $2, $3, $5; exit}' "$results" | grep . ||
-        sed -n "s/^| [^|]*|[^|]*|[^|]*| \`$1\` | \(.*\) |\$/\1/p" "$page" 2>/dev/null | grep . || echo "- | has not run"
+
+# last_of NAME: prints the last two columns of that fault's row.
+last_of() {
+    awk -F'|' -v name="$1" '$1 == name {printf "%s | %s, %s: %s\n", $4, $2, $3, $5; exit}' \
+        "$results" | grep . ||
+        sed -n "s/^| [^|]*|[^|]*|[^|]*| \`$1\` | \(.*\) |\$/\1/p" "$page" 2>/dev/null | grep . ||
+        echo "- | has not run"
 }
 cat <<END
-# Faults
+# Fault injection results
 
-What is done to a running cluster, and what its programs notice. \`make check-faults\` makes this page: it runs each row
-of [faults.def](../tests/cluster/faults.def) against three real servers in network namespaces, under load of every kind
-from three processes, and writes down what it saw. \`make check-faults FAULTS="kill-leader loss-leader"\` runs those;
-\`PAIRS=600\` runs two at a time for ten minutes more.
+This page lists the faults that are injected into a running cluster, and their effect on
+applications. \`make check-faults\` generates it. It injects each fault in
+[faults.def](../tests/cluster/faults.def) into three servers in network namespaces, while three
+processes generate load. \`FAULTS="kill-leader loss-leader"\` selects faults, and \`PAIRS=600\` also
+injects random pairs of faults for 600 seconds.
 
-A row counts only if the load was running before and the fault was seen to bite. It holds if one sequential
-token explains every call and answer (\`tests/cluster/explain.c\`), nothing acknowledged is lost or done twice, no key is
-used after its destruction returned, all stores are equal in the end, and what stands under "expected" is true:
-**serve**: no call fails and calls complete while the fault lasts; **heal**: calls may fail (their timeout
-is 3 s), and everything returns by itself. What was done to files and is "without effect" left them as good as they were.
+A test passes if all of the following are true:
 
-| fault | attacks | expected | test | how it was seen to bite | last result |
+- The load was running, and there is evidence that the fault took effect.
+- The history of calls and replies is linearizable (\`tests/cluster/explain.c\`). No acknowledged
+  change is lost or applied twice, and no key is used after its destruction returned.
+- All servers have the same store in the end.
+- The expectation is met. **serve**: no call fails, and calls complete during the fault. **heal**:
+  calls may fail (their timeout is 3 s), and the cluster recovers without intervention.
+
+"Without effect" means that the damage hit an unused part of a file.
+
+| fault | property tested | expected | test | evidence | last result |
 |---|---|---|---|---|---|
 END
-rows | while IFS='|' read -r name _ _ expected attacks what; do
-    echo "| $what | $attacks | $expected | \`$name\` | $(last_of "$name") |"
+rows | while IFS='|' read -r name _ _ expected what property; do
+    echo "| $what | $property | $expected | \`$name\` | $(last_of "$name") |"
 done

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
-# keymootd from the outside: what it says when it cannot start, readiness, reload, a clean stop.
+# Tests keymootd as a daemon: startup errors, readiness, reload, shutdown and monitoring.
 set -euo pipefail
 # shellcheck source=tests/lib.sh
 . "$(dirname "$0")/../lib.sh"
@@ -9,13 +9,13 @@ c=$scratch/c
 conf=$c/a/server.conf
 test_clean_up() { [ -z "${notify_pid:-}" ] || kill "$notify_pid" 2>/dev/null || true; }
 
-# refused CODE TEXT ARGUMENT...: keymootd ends with that code and one line that has TEXT.
+# refused CODE TEXT ARGUMENT...: keymootd exits with that status and prints TEXT.
 refused() {
     local code=$1 text=$2 rc=0
     shift 2
-    timeout 120 "$bin/keymootd" "$@" >"$scratch/said" 2>&1 || rc=$?
-    [ "$rc" = "$code" ] || fail "exit code $rc, not $code: $(cat "$scratch/said")"
-    grep -q -- "$text" "$scratch/said" || fail "does not say '$text': $(cat "$scratch/said")"
+    timeout 120 "$bin/keymootd" "$@" >"$scratch/output" 2>&1 || rc=$?
+    [ "$rc" = "$code" ] || fail "exit code $rc, not $code: $(cat "$scratch/output")"
+    grep -q -- "$text" "$scratch/output" || fail "did not print '$text': $(cat "$scratch/output")"
 }
 with() { sed "$1" "$conf" >"$scratch/changed.conf"; }
 
@@ -32,7 +32,7 @@ wrong_options_and_configurations_are_named() {
     refused 78 'members' --config "$scratch/changed.conf" --init
 }
 
-a_server_that_cannot_start_says_why() {
+startup_errors_name_their_cause() {
     with "s|^data_dir = .*|data_dir = $scratch/none|; s/^log = .*/log = stderr/"
     refused 1 '--init' --config "$scratch/changed.conf"
     with "s|/pki/a\.|/pki/app.|; s/^log = .*/log = stderr/"
@@ -48,9 +48,12 @@ a_server_that_cannot_start_says_why() {
     cluster_kill "$c" a TERM
 }
 
-readiness_reload_and_stop_are_told() {
-    perl -MIO::Socket::UNIX -e 'my $s = IO::Socket::UNIX->new(Type => SOCK_DGRAM, Local => $ARGV[0]) or die; $| = 1; while (1) { $s->recv(my $m, 4096); print "$m\n" }' \
-        "$scratch/notify" >"$scratch/told" &
+readiness_reload_and_stop_are_reported() {
+    perl -MIO::Socket::UNIX -e '
+        my $socket = IO::Socket::UNIX->new(Type => SOCK_DGRAM, Local => $ARGV[0]) or die;
+        $| = 1;
+        while (1) { $socket->recv(my $message, 4096); print "$message\n" }
+    ' "$scratch/notify" >"$scratch/told" &
     notify_pid=$!
     wait_until test -S "$scratch/notify"
     NOTIFY_SOCKET=$scratch/notify cluster_start "$c" a
@@ -72,13 +75,16 @@ readiness_reload_and_stop_are_told() {
     kill "$notify_pid"
 }
 
-# page PORT PATH: what is served there, with the status first.
+# page PORT PATH: prints the HTTP status and then the body.
 page() {
-    perl -MHTTP::Tiny -e 'my $r = HTTP::Tiny->new(timeout => 60)->get("http://127.0.0.1:$ARGV[0]$ARGV[1]"); print "$r->{status}\n$r->{content}"' "$1" "$2"
+    perl -MHTTP::Tiny -e '
+        my $response = HTTP::Tiny->new(timeout => 60)->get("http://127.0.0.1:$ARGV[0]$ARGV[1]");
+        print "$response->{status}\n$response->{content}"
+    ' "$1" "$2"
 }
 
-monitoring_hears_whether_keys_can_be_used() {
-    local alone=$scratch/alone web=$port said
+health_and_metrics_show_whether_keys_are_usable() {
+    local alone=$scratch/alone web=$port output
     echo "http_address = 127.0.0.1:$web" >"$scratch/web"
     sed -i "1r $scratch/web" "$conf"
     cluster_start "$c" a
@@ -86,20 +92,26 @@ monitoring_hears_whether_keys_can_be_used() {
     is_healthy() { [ "$(page "$web" /health | tr '\n' ' ')" = "200 ok " ]; }
     wait_until is_healthy
     wait_until prints '^keymoot_in_service 1$' page "$web" /metrics
-    said=$(page "$web" /metrics)
-    grep -qx 'keymoot_requests_total{operation="cluster.status",outcome="done"} [1-9].*' <<<"$said" || fail "no request was counted: $said"
+    output=$(page "$web" /metrics)
+    grep -qx 'keymoot_requests_total{operation="cluster.status",outcome="done"} [1-9].*' <<<"$output" ||
+        fail "no request was counted: $output"
     cluster_kill "$c" a TERM
     cluster_make "$alone" 3 "$((port + 10))" >/dev/null
     sed -i "1r $scratch/web" "$alone/a/server.conf"
     cluster_start "$alone" a
     wait_until prints 'missing b, c' page "$web" /health
-    said=$(page "$web" /health)
+    output=$(page "$web" /health)
     cluster_stop "$alone"
-    [ "${said%%$'\n'*}" = 503 ] && grep -q 'missing b, c' <<<"$said" || fail "one server of three says: $said"
-    sed "s/^http_address.*/http_address = 0.0.0.0:$web/; s/^log = .*/log = stderr/" "$conf" >"$scratch/changed.conf"
+    [ "${output%%$'\n'*}" = 503 ] && grep -q 'missing b, c' <<<"$output" ||
+        fail "a server without a quorum reports: $output"
+    sed "s/^http_address.*/http_address = 0.0.0.0:$web/; s/^log = .*/log = stderr/" "$conf" \
+        >"$scratch/changed.conf"
     refused 1 'for this machine only' --config "$scratch/changed.conf"
 }
 
 cluster_make "$c" 1 "$port" >/dev/null
-run_tests wrong_options_and_configurations_are_named a_server_that_cannot_start_says_why readiness_reload_and_stop_are_told \
-    monitoring_hears_whether_keys_can_be_used
+run_tests \
+    wrong_options_and_configurations_are_named \
+    startup_errors_name_their_cause \
+    readiness_reload_and_stop_are_reported \
+    health_and_metrics_show_whether_keys_are_usable

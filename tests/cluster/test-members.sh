@@ -1,6 +1,6 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
-# Servers come, change their roles, are lost and replaced, while a program signs and notices nothing.
+# Adds, promotes, demotes, replaces and removes servers while an application signs without errors.
 command -v pkcs11-tool >/dev/null || {
     echo "skipped: no pkcs11-tool (opensc)"
     exit 77
@@ -12,7 +12,7 @@ c=$scratch/c
 
 ops() { "$bin/keymoot" cluster "$@" --config "$c/operator.conf"; }
 
-# prepare NUMBER: a server that can join.
+# prepare NUMBER: configures and starts a server that can be added.
 prepare() {
     local name
     name=$(cluster_name "$1")
@@ -21,20 +21,25 @@ prepare() {
     ops_init "$name"
     [ "$(cat "$c/size")" -ge "$1" ] || echo "$1" >"$c/size"
 }
-ops_init() { "$bin/keymoot" cluster init --join --config "$c/$1/server.conf" >/dev/null && cluster_start "$c" "$1"; }
+ops_init() {
+    "$bin/keymoot" cluster init --join --config "$c/$1/server.conf" >/dev/null &&
+        cluster_start "$c" "$1"
+}
 join() {
     local name
     name=$(cluster_name "$1")
-    ops add --id "$1" --name "$name" --zone "$name" --address "127.0.0.1:$((port + $1))" --peer "127.0.0.1:$((port + 50 + $1))" "${@:2}"
+    ops add --id "$1" --name "$name" --zone "$name" --address "127.0.0.1:$((port + $1))" \
+        --peer "127.0.0.1:$((port + 50 + $1))" "${@:2}"
 }
 
-a_server_that_cannot_join_is_told_why() {
+a_failed_join_names_its_cause() {
     prepare 4
     cluster_kill "$c" d KILL
     sed -i.right 's/^\([123]\) = /\1 = x/' "$c/d/server.conf"
     cluster_start "$c" d
-    if join 4 --standby --timeout 1 2>/dev/null; then fail "a server that knows nobody joined"; fi
-    # The command can name the cause only once the leader has been turned away by the new server.
+    ! join 4 --standby --timeout 1 2>/dev/null || fail "a server with wrong [members] joined"
+
+    # The command can name the cause only after the new server has refused the leader.
     try_to_join() { join 4 --standby --timeout 2 2>&1; }
     wait_until prints 'd (4): .*does its \[members\] name them' try_to_join
     wait_until prints 'missing: d: .*does its \[members\] name them' ops status
@@ -43,7 +48,7 @@ a_server_that_cannot_join_is_told_why() {
     cluster_start "$c" d
 }
 
-a_standby_serves_programs_without_a_vote() {
+a_standby_serves_clients_without_a_vote() {
     join 4 --standby | contains 'server d (4) is a standby'
     wait_member d role standby
     sed '/^\[servers\]/,$d' "$c/client.conf" >"$scratch/d.conf"
@@ -52,7 +57,7 @@ a_standby_serves_programs_without_a_vote() {
     load_stop_without_errors
 }
 
-a_standby_takes_the_place_of_a_voter_that_is_gone() {
+a_standby_replaces_a_lost_voter() {
     local victim
     start_all_servers
     ops auto-promote --voters 3 --after 4 | contains 'target of 3 voters'
@@ -74,7 +79,8 @@ a_standby_takes_the_place_of_a_voter_that_is_gone() {
 a_server_whose_disk_is_refused_is_replaced_under_a_new_id() {
     cluster_kill "$c" c TERM
     printf 'damaged!' | dd of="$c/c/data/raft/identity" bs=1 seek=4 conv=notrunc status=none
-    if "$bin/keymootd" --config "$c/c/server.conf" 2>"$scratch/why"; then fail "a damaged disk was accepted"; fi
+    ! "$bin/keymootd" --config "$c/c/server.conf" 2>"$scratch/why" ||
+        fail "a damaged disk was accepted"
     grep -q 'cluster replace' "$scratch/why" || {
         cat "$scratch/why"
         fail "the refusal does not name the remedy"
@@ -89,7 +95,7 @@ a_server_whose_disk_is_refused_is_replaced_under_a_new_id() {
     wait_member c id 13
 }
 
-a_program_outlives_every_server_that_its_configuration_names() {
+a_client_outlives_all_its_configured_servers() {
     local name
     prepare 5
     prepare 6
@@ -107,10 +113,14 @@ a_program_outlives_every_server_that_its_configuration_names() {
         grep -q 'was removed from the cluster' "$c/$name/log"
     done
     load_stop_without_errors
-    [ "$(cluster_status "$c" | grep -c '"role": "voter"')" = 3 ]
+    cluster_status "$c" | jq -e '[.servers[] | select(.role == "voter")] | length == 3'
 }
 
 new_cluster 3 "$port"
 "$bench" --module "$module" --token shared --pin "$PIN" --setup
-run_tests a_server_that_cannot_join_is_told_why a_standby_serves_programs_without_a_vote a_standby_takes_the_place_of_a_voter_that_is_gone \
-    a_server_whose_disk_is_refused_is_replaced_under_a_new_id a_program_outlives_every_server_that_its_configuration_names
+run_tests \
+    a_failed_join_names_its_cause \
+    a_standby_serves_clients_without_a_vote \
+    a_standby_replaces_a_lost_voter \
+    a_server_whose_disk_is_refused_is_replaced_under_a_new_id \
+    a_client_outlives_all_its_configured_servers
