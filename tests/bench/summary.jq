@@ -2,7 +2,8 @@
 # Summarizes the array of measurements that tests/bench/run collects.
 
 def median:
-    sort | if length == 0 then null else (.[(length - 1) / 2 | floor] + .[length / 2 | floor]) / 2 end;
+    sort
+    | if length == 0 then null else (.[(length - 1) / 2 | floor] + .[length / 2 | floor]) / 2 end;
 
 def rounded($scale): if . == null then null else . * $scale | round / $scale end;
 

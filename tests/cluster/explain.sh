@@ -5,8 +5,8 @@ set -euo pipefail
 explain=${KEYMOOT_BUILD:-$(dirname "$0")/../../build}/tests/cluster/explain
 failed=0
 
-# check WANTED WHAT: checks the history on standard input. WANTED is "explained" for a valid history,
-# or else text that the checker must print.
+# check WANTED WHAT: checks the history on standard input. WANTED is "explained" for a valid
+# history, or else text that the checker must print.
 check() {
     local out rc=0
     out=$("$explain" - 2>&1) || rc=$?

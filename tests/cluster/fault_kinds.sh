@@ -73,7 +73,8 @@ rate_seen() {
 }
 rate_off() { ip netns exec "$(ns "$1")" tc qdisc del dev eth0 root; }
 
-# host CALL EFFECT EVERY [FILE]: a fault in a system call. bad_host.c is preloaded into every server.
+# host CALL EFFECT EVERY [FILE]: a fault in a system call. bad_host.c is preloaded into every
+# server.
 
 # host_configure VICTIM TEXT: bad_host.c rereads its control file when the leading number changes.
 host_configure() {
@@ -207,8 +208,8 @@ host_start_on() {
 host_start_seen() { host_seen "$@"; }
 host_start_off() { host_off "$@"; }
 
-# clock EFFECT: changes CLOCK_BOOTTIME and CLOCK_MONOTONIC of one server. They must never go back, so
-# ending the fault restarts the server.
+# clock EFFECT: changes CLOCK_BOOTTIME and CLOCK_MONOTONIC of one server. They must never go back,
+# so ending the fault restarts the server.
 clock_on() { host_configure "$1" "boot $2 1"; }
 clock_seen() { host_seen "$@"; }
 clock_off() {
@@ -314,7 +315,8 @@ files_on() {
     cluster_start "$c" "$1"
 }
 
-# wal_end FILE: prints the offset after the newest frame. Later frames are stale: their salt differs.
+# wal_end FILE: prints the offset after the newest frame. Later frames are stale: their salt
+# differs.
 wal_end() {
     local frame=$((24 + 16#$(od -An -tx1 -j 8 -N 4 "$1" | tr -d ' '))) at=32 salt
     salt=$(od -An -tx1 -j 16 -N 8 "$1")

@@ -12,7 +12,9 @@ output=$scratch/output
 export KEYMOOTD=$bin/keymootd
 
 # recover ANSWER...
-recover() { printf '%s\n' "$@" | "$bin/keymoot" recover --config "$c/a/server.conf" >"$output" 2>&1; }
+recover() {
+    printf '%s\n' "$@" | "$bin/keymoot" recover --config "$c/a/server.conf" >"$output" 2>&1
+}
 
 the_server_stops_and_names_the_remedy() {
     local rc=0
@@ -29,7 +31,8 @@ recover_shows_the_entry_without_its_content() {
     grep 'kind: *object_create' "$output"
     grep 'origin: mallory' "$output"
     grep 'cause: *unknown field in an object' "$output"
-    ! LC_ALL=C grep -q 'SECRET\|[^ -~]' "$output" || fail "the seal or a control character was printed"
+    ! LC_ALL=C grep -q 'SECRET\|[^ -~]' "$output" ||
+        fail "the seal or a control character was printed"
 }
 
 declining_changes_nothing() {

@@ -97,7 +97,8 @@ one_survivor_is_recovered() {
     "$keymoot" cluster init --join --config "$c/a/server.conf" >/dev/null
     cluster_start "$c" a
     "$keymoot" cluster add --config "$c/operator.conf" --id 11 --name a --zone a \
-        --address "127.0.0.1:$((port + 1))" --peer "127.0.0.1:$((port + 51))" 2>/dev/null | grep 'is a voter'
+        --address "127.0.0.1:$((port + 1))" --peer "127.0.0.1:$((port + 51))" 2>/dev/null |
+        grep 'is a voter'
 }
 
 new_cluster 3 "$port"

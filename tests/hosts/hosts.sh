@@ -22,7 +22,8 @@ run_snip() {
 }
 uri() { echo "pkcs11:token=shared;object=$1;type=private"; }
 
-# make_app_dir DIR USER IDENTITY: creates an application's directory (@DIR@ in the README), owned by USER.
+# make_app_dir DIR USER IDENTITY: creates an application's directory (@DIR@ in the README), owned by
+# USER.
 make_app_dir() {
     local dir=$1 user=$2 identity=$3 key
 

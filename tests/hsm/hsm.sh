@@ -5,7 +5,9 @@
 hsm_status() { "$bin/keymoot" hsm status --config "$c/$1/server.conf"; }
 
 # keys TOKEN [OPTION...]: prints one line of JSON for each key.
-keys() { "$bin/keymoot" key list --config "$c/operator.conf" --json --token "$@" | jq -c '.keys[]'; }
+keys() {
+    "$bin/keymoot" key list --config "$c/operator.conf" --json --token "$@" | jq -c '.keys[]'
+}
 
 # count_keys FILTER TOKEN [OPTION...]: prints how many keys match the jq filter.
 count_keys() { keys "${@:2}" | jq -s "map(select($1)) | length"; }
@@ -58,7 +60,7 @@ hsm_last_state() { grep -oE 'the HSM [^ ]+ is (in use|unavailable)' "$c/$1/log" 
 # C_UnwrapKey.
 imported_keys_enter_the_hsms() {
     local name value
-    cd "$scratch"
+    cd "$scratch" || return
     openssl genrsa -out 51.pem 2048
     openssl pkey -in 51.pem -pubout -outform DER -out 51.der
     p11_user --write-object 51.pem --type privkey --id 51 --label imported \

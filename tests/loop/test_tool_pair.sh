@@ -53,7 +53,8 @@ done
 tool --keypairgen --key-type EC:edwards25519 --id 30 --label ed25519
 tool --sign --id 30 --mechanism EDDSA --input-file text --output-file sig
 tool --verify --id 30 --mechanism EDDSA --input-file text --signature-file sig
-with_public_key 30 openssl pkeyutl -verify -pubin -inkey pub.pem -rawin -in text \ -sigfile sig >/dev/null
+with_public_key 30 openssl pkeyutl -verify -pubin -inkey pub.pem -rawin -in text \
+    -sigfile sig >/dev/null
 tool --keypairgen --key-type EC:curve25519 --id 31 --label x25519 --usage-derive
 
 tool --keypairgen --key-type rsa:2048 --id 40 --label rsa
@@ -102,7 +103,8 @@ activate = 1
 END
 with_provider() { OPENSSL_CONF=$scratch/provider.conf openssl "$@"; }
 with_provider pkeyutl -sign -inkey "pkcs11:id=%30;type=private" -rawin -in text -out sig
-with_public_key 30 openssl pkeyutl -verify -pubin -inkey pub.pem -rawin -in text \ -sigfile sig >/dev/null
+with_public_key 30 openssl pkeyutl -verify -pubin -inkey pub.pem -rawin -in text \
+    -sigfile sig >/dev/null
 with_provider pkeyutl -verify -pubin -inkey "pkcs11:id=%30;type=public" -rawin -in text \
     -sigfile sig >/dev/null
 
