@@ -26,22 +26,21 @@
 struct check {
     const struct km_mech *mech;
     CK_FLAGS function;
-    const char **ret_reason;
+    struct km_error *error;
 };
 
 /* Sets the reason and returns false. */
 __attribute__((format(printf, 2, 3))) static bool refuse(const struct check *check,
                                                          const char *format, ...)
 {
-    static _Thread_local char reason[192];
-    int used = snprintf(reason, sizeof(reason), "%.48s: ", check->mech->name);
+    char cause[192];
     va_list args;
 
     va_start(args, format);
-    vsnprintf(reason + used, sizeof(reason) - (size_t)used, format, args);
+    vsnprintf(cause, sizeof(cause), format, args);
     va_end(args);
 
-    *check->ret_reason = reason;
+    km_error_set(check->error, "%s: %s", check->mech->name, cause);
     return false;
 }
 
@@ -376,9 +375,9 @@ static const struct kind {
 /* clang-format on */
 
 CK_RV km_mech_check_param(const struct km_mech *mech, CK_FLAGS function,
-                          const Kmw__Mechanism *param, const char **ret_reason)
+                          const Kmw__Mechanism *param, struct km_error *error)
 {
-    const struct check check = {mech, function, ret_reason};
+    const struct check check = {mech, function, error};
     const struct kind *kind = &kinds[mech->param];
 
     if (!(mech->flags & function)) {
@@ -443,9 +442,9 @@ static bool check_data_len(const struct check *check, const Kmw__Use *use)
     return true;
 }
 
-CK_RV km_mech_check_use(const struct km_mech *mech, const Kmw__Use *use, const char **ret_reason)
+CK_RV km_mech_check_use(const struct km_mech *mech, const Kmw__Use *use, struct km_error *error)
 {
-    const struct check check = {mech, km_mech_use_function(use->operation), ret_reason};
+    const struct check check = {mech, km_mech_use_function(use->operation), error};
 
     if (!check_use_fields(&check, use))
         return CKR_ARGUMENTS_BAD;
@@ -508,9 +507,9 @@ static bool check_sp800_work(const struct check *check, const Kmw__Mechanism *pa
 }
 
 CK_RV km_mech_check_work(const struct km_mech *mech, const Kmw__Mechanism *param, size_t output_len,
-                         const char **ret_reason)
+                         struct km_error *error)
 {
-    const struct check check = {.mech = mech, .ret_reason = ret_reason};
+    const struct check check = {.mech = mech, .error = error};
     bool is_sp800 = mech->param == KM_MP_SP800 || mech->param == KM_MP_SP800_FEEDBACK;
 
     if (output_len > KM_DERIVED_MAX) {

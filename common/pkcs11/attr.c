@@ -208,7 +208,7 @@ bool km_attr_is_valid(CK_ATTRIBUTE_TYPE type, const uint8_t *value, size_t len)
 
 /* --- from a program's memory --- */
 
-static Kmw__Template *template_from_ck(const void *attrs, CK_ULONG n, int depth, CK_RV *ret_rv);
+static CK_RV template_from_ck(const void *attrs, CK_ULONG n, int depth, Kmw__Template **ret);
 
 /* Programs pass arrays in any alignment. */
 static CK_ATTRIBUTE entry_at(const void *attrs, CK_ULONG i)
@@ -267,15 +267,15 @@ static CK_RV ulongs_from_ck(const CK_ATTRIBUTE *in, ProtobufCBinaryData *value)
 
 static CK_RV nested_from_ck(const CK_ATTRIBUTE *in, int depth, ProtobufCBinaryData *value)
 {
-    Kmw__Template *t;
-    CK_RV rv = CKR_OK;
+    Kmw__Template *t = NULL;
 
     if (in->ulValueLen % sizeof(CK_ATTRIBUTE) != 0 || depth == NESTING_MAX)
         return CKR_ATTRIBUTE_VALUE_INVALID;
 
-    t = template_from_ck(in->pValue, in->ulValueLen / sizeof(CK_ATTRIBUTE), depth + 1, &rv);
-    if (!t)
+    CK_RV rv = template_from_ck(in->pValue, in->ulValueLen / sizeof(CK_ATTRIBUTE), depth + 1, &t);
+    if (rv != CKR_OK)
         return rv;
+
     if (t->n_attrs > 1) /* the same attributes are the same value, in whatever order they came */
         qsort(t->attrs, t->n_attrs, sizeof(t->attrs[0]), compare_types);
     if (!make_room(value, kmw__template__get_packed_size(t)))
@@ -331,21 +331,17 @@ static CK_RV attr_from_ck(const CK_ATTRIBUTE *in, int depth, Kmw__Attr *out)
     return rv;
 }
 
-static Kmw__Template *template_from_ck(const void *attrs, CK_ULONG n, int depth, CK_RV *ret_rv)
+static CK_RV template_from_ck(const void *attrs, CK_ULONG n, int depth, Kmw__Template **ret)
 {
     Kmw__Template *t = NULL;
     CK_RV rv = CKR_OK;
 
-    if ((!attrs && n > 0) || n > KM_ATTRS_MAX) {
-        *ret_rv = CKR_ARGUMENTS_BAD;
-        return NULL;
-    }
+    if ((!attrs && n > 0) || n > KM_ATTRS_MAX)
+        return CKR_ARGUMENTS_BAD;
 
     t = malloc(sizeof(*t));
-    if (!t) {
-        *ret_rv = CKR_HOST_MEMORY;
-        return NULL;
-    }
+    if (!t)
+        return CKR_HOST_MEMORY;
 
     kmw__template__init(t);
     t->attrs = calloc(n > 0 ? n : 1, sizeof(t->attrs[0]));
@@ -367,47 +363,40 @@ static Kmw__Template *template_from_ck(const void *attrs, CK_ULONG n, int depth,
 
     if (rv != CKR_OK) {
         kmw__template__free_unpacked(t, NULL);
-        *ret_rv = rv;
-        return NULL;
+        return rv;
     }
 
-    return t;
+    *ret = t;
+    return CKR_OK;
 }
 
-Kmw__Template *km_template_from_ck(const CK_ATTRIBUTE *attrs, CK_ULONG n, CK_RV *ret_rv)
+CK_RV km_template_from_ck(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret)
 {
-    return template_from_ck(attrs, n, 1, ret_rv);
+    return template_from_ck(attrs, n, 1, ret);
 }
 
 /* --- into a program's memory --- */
 
-/* True when `out` has room; otherwise `*ret_rv` is what to answer (CKR_OK for a size query). */
-static bool has_room(CK_ATTRIBUTE *out, size_t len, CK_RV *ret_rv)
+/* Sets out->ulValueLen for a value of `len` bytes (PKCS#11 v3.2 5.7.5). After CKR_OK the caller
+ * writes the value, unless out->pValue is NULL: then only the size was requested. */
+static CK_RV set_output_len(CK_ATTRIBUTE *out, size_t len)
 {
-    *ret_rv = CKR_OK;
-    if (!out->pValue) {
-        out->ulValueLen = len;
-        return false;
-    }
-
-    if (out->ulValueLen < len ||
-        out->ulValueLen ==
-            CK_UNAVAILABLE_INFORMATION) { /* what an earlier call left there is no room */
+    /* CK_UNAVAILABLE_INFORMATION is left over from an earlier call, not a buffer size. */
+    if (out->pValue && (out->ulValueLen < len || out->ulValueLen == CK_UNAVAILABLE_INFORMATION)) {
         out->ulValueLen = CK_UNAVAILABLE_INFORMATION;
-        *ret_rv = CKR_BUFFER_TOO_SMALL;
-        return false;
+        return CKR_BUFFER_TOO_SMALL;
     }
 
     out->ulValueLen = len;
-    return true;
+    return CKR_OK;
 }
 
 static CK_RV ulongs_to_ck(const ProtobufCBinaryData *value, CK_ATTRIBUTE *out)
 {
     size_t n = value->len / 8;
-    CK_RV rv;
+    CK_RV rv = set_output_len(out, n * sizeof(CK_ULONG));
 
-    if (!has_room(out, n * sizeof(CK_ULONG), &rv))
+    if (rv != CKR_OK || !out->pValue)
         return rv;
 
     for (size_t i = 0; i < n; i++) {
@@ -432,7 +421,8 @@ static CK_RV nested_to_ck(const ProtobufCBinaryData *value, CK_ATTRIBUTE *out)
         goto out;
     }
 
-    if (!has_room(out, t->n_attrs * sizeof(CK_ATTRIBUTE), &rv))
+    rv = set_output_len(out, t->n_attrs * sizeof(CK_ATTRIBUTE));
+    if (rv != CKR_OK || !out->pValue)
         goto out;
 
     memcpy(elements, out->pValue, t->n_attrs * sizeof(CK_ATTRIBUTE));
@@ -469,7 +459,8 @@ CK_RV km_attr_to_ck(const Kmw__Attr *attr, CK_ATTRIBUTE *out)
     case KM_ATTR_BOOL:
     case KM_ATTR_DATE:
     case KM_ATTR_BYTES:
-        if (has_room(out, attr->value.len, &rv) && attr->value.len > 0)
+        rv = set_output_len(out, attr->value.len);
+        if (rv == CKR_OK && out->pValue && attr->value.len > 0)
             memcpy(out->pValue, attr->value.data, attr->value.len);
         return rv;
     }

@@ -109,10 +109,10 @@ bool km_attr_is_within(const ProtobufCBinaryData *start, const ProtobufCBinaryDa
                        uint64_t now_ms, bool does_end_count);
 
 /* CK_ATTRIBUTE array (a program's memory, in any alignment) to a wire template, for requests.
- * Checks lengths by kind; nested templates are walked. Nested ones come out sorted by type. Errors
- * in `*ret_rv`: CKR_ARGUMENTS_BAD, CKR_ATTRIBUTE_VALUE_INVALID, CKR_HOST_MEMORY. The caller frees
+ * Checks lengths by kind; nested templates are walked. Nested ones come out sorted by type. Errors:
+ * CKR_ARGUMENTS_BAD, CKR_ATTRIBUTE_VALUE_INVALID, CKR_HOST_MEMORY. The caller frees
  * with kmw__template__free_unpacked(t, NULL). */
-Kmw__Template *km_template_from_ck(const CK_ATTRIBUTE *attrs, CK_ULONG n, CK_RV *ret_rv);
+CK_RV km_template_from_ck(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret);
 
 /* Writes a wire value into a program's CK_ATTRIBUTE by the rules of C_GetAttributeValue (size
  * query, buffer too small, nested templates). Returns CKR_OK, CKR_BUFFER_TOO_SMALL or

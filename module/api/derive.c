@@ -46,8 +46,8 @@ static CK_RV add_key(struct derivation *d, const CK_ATTRIBUTE *template, CK_ULON
     KM_REQUIRE(template || n == 0, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(handle, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(d->n < KEYS_MAX, CKR_MECHANISM_PARAM_INVALID);
-    d->templates[d->n] = km_template_from_ck(template, n, &rv);
-    KM_REQUIRE(d->templates[d->n], rv);
+    rv = km_template_from_ck(template, n, &d->templates[d->n]);
+    KM_TRY(rv);
     d->handles[d->n++] = handle;
     return CKR_OK;
 }

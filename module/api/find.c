@@ -72,8 +72,8 @@ static CK_RV begin(struct km_session *session, const CK_ATTRIBUTE *attrs, CK_ULO
     bool is_on_token;
     CK_RV rv;
 
-    find->template = km_template_from_ck(attrs, n, &rv);
-    if (!find->template)
+    rv = km_template_from_ck(attrs, n, &find->template);
+    if (rv != CKR_OK)
         return rv;
 
     token_attr = km_attr_find(find->template->attrs, find->template->n_attrs, CKA_TOKEN);

@@ -41,8 +41,8 @@ CK_RV C_GenerateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATT
     KM_REQUIRE(phKey, CKR_ARGUMENTS_BAD);
     KM_TRY(check_mechanism(pMechanism, CKF_GENERATE, &mech));
     KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
-    op.template_ = km_template_from_ck(pTemplate, ulCount, &rv);
-    if (!op.template_)
+    rv = km_template_from_ck(pTemplate, ulCount, &op.template_);
+    if (rv != CKR_OK)
         goto out;
 
     rv = km_session_check_writable(session, is_on_token(op.template_));
@@ -98,11 +98,11 @@ CK_RV C_GenerateKeyPair(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     KM_REQUIRE(phPublicKey && phPrivateKey, CKR_ARGUMENTS_BAD);
     KM_TRY(check_mechanism(pMechanism, CKF_GENERATE_KEY_PAIR, &mech));
     KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
-    op.public_template = km_template_from_ck(pPublicKeyTemplate, ulPublicKeyAttributeCount, &rv);
-    if (op.public_template)
-        op.private_template =
-            km_template_from_ck(pPrivateKeyTemplate, ulPrivateKeyAttributeCount, &rv);
-    if (op.private_template)
+    rv = km_template_from_ck(pPublicKeyTemplate, ulPublicKeyAttributeCount, &op.public_template);
+    if (rv == CKR_OK)
+        rv = km_template_from_ck(pPrivateKeyTemplate, ulPrivateKeyAttributeCount,
+                                 &op.private_template);
+    if (rv == CKR_OK)
         rv = generate_pair(session, &op, phPublicKey, phPrivateKey);
 
     kmw__mechanism__free_unpacked(op.mechanism, NULL);

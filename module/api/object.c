@@ -70,8 +70,8 @@ CK_RV C_CreateObject(CK_SESSION_HANDLE hSession, CK_ATTRIBUTE *pTemplate, CK_ULO
     CK_RV rv = CKR_OK;
 
     KM_REQUIRE(phObject, CKR_ARGUMENTS_BAD);
-    template = km_template_from_ck(pTemplate, ulCount, &rv);
-    if (!template)
+    rv = km_template_from_ck(pTemplate, ulCount, &template);
+    if (rv != CKR_OK)
         return rv;
     if (km_session_object_is_local(template)) {
         rv = km_session_object_new(template, km_login_user(session->token) == CKU_SO, &object);
@@ -194,8 +194,8 @@ CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTR
     KM_REQUIRE(phNewObject, CKR_ARGUMENTS_BAD);
     KM_TRY(
         km_remote_get_object(session, hObject, true /* stale: a server checks again */, &source));
-    template = km_template_from_ck(pTemplate, ulCount, &rv);
-    if (template) {
+    rv = km_template_from_ck(pTemplate, ulCount, &template);
+    if (rv == CKR_OK) {
         rv = copy(session, source, template, phNewObject);
         kmw__template__free_unpacked(template, NULL);
     }

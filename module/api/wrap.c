@@ -240,7 +240,7 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
     if (rv == CKR_OK)
         rv = set_aad(w.param, aad, aad_len);
     if (rv == CKR_OK)
-        op.template_ = km_template_from_ck(template, n, &rv);
+        rv = km_template_from_ck(template, n, &op.template_);
     if (rv == CKR_OK)
         rv = km_key_creation_check_destination(session, op.template_, &is_on_token);
     if (rv == CKR_OK)

@@ -124,12 +124,12 @@ static enum km_flow validate(struct km_call *call)
         return km_call_rv(call, CKR_MECHANISM_INVALID,
                           "the mechanism is unknown or does not support this operation");
 
-    const char *reason = NULL;
-    CK_RV rv = km_mech_check_param(call->mech, function, call->param, &reason);
+    struct km_error error = {0};
+    CK_RV rv = km_mech_check_param(call->mech, function, call->param, &error);
     if (rv == CKR_OK && call->row->op == KMW__REQUEST__OP_USE)
-        rv = km_mech_check_use(call->mech, call->in->use, &reason);
+        rv = km_mech_check_use(call->mech, call->in->use, &error);
     if (rv != CKR_OK)
-        return km_call_rv(call, rv, reason);
+        return km_call_rv(call, rv, error.reason);
 
     if (call->param->other)
         km_call_name_key(call, KM_KEY_OTHER, call->param->other, CKR_KEY_HANDLE_INVALID);
@@ -218,7 +218,7 @@ static enum km_flow resolve_token(struct km_call *call)
 static enum km_flow check_work(struct km_call *call)
 {
     size_t output_len = call->data_len;
-    const char *reason = NULL;
+    struct km_error error = {0};
 
     for (size_t i = 0; i < call->n_drafts; i++) {
         CK_ULONG len = km_metadata_ulong(call->drafts[i], CKA_VALUE_LEN, 0);
@@ -226,8 +226,8 @@ static enum km_flow check_work(struct km_call *call)
         output_len += len < KM_ATTR_VALUE_MAX ? len : KM_ATTR_VALUE_MAX;
     }
 
-    CK_RV rv = km_mech_check_work(call->mech, call->param, output_len, &reason);
-    return rv == CKR_OK ? KM_FLOW_CONTINUE : km_call_rv(call, rv, reason);
+    CK_RV rv = km_mech_check_work(call->mech, call->param, output_len, &error);
+    return rv == CKR_OK ? KM_FLOW_CONTINUE : km_call_rv(call, rv, error.reason);
 }
 
 static enum km_flow resolve(struct km_call *call)

@@ -49,8 +49,8 @@ static Kml__Metadata *make_metadata(CK_OBJECT_CLASS class)
     Kml__Metadata *metadata = NULL;
     const char *reason = "";
     size_t n = 0;
-    CK_RV rv = CKR_OK;
-    Kmw__Template *t = km_template_from_ck(attrs, class == CKO_PUBLIC_KEY ? 3 : 2, &rv);
+    Kmw__Template *t = NULL;
+    CK_RV rv = km_template_from_ck(attrs, class == CKO_PUBLIC_KEY ? 3 : 2, &t);
 
     need(t != NULL, "no template");
     rv = km_template_new(t, KM_PHASE_GENERATE, km_mech(CKM_EC_KEY_PAIR_GEN), class, false,

@@ -94,7 +94,6 @@ CK_RV use_key(const Kml__Object *object, struct call *c)
     struct km_error error = {0};
     Kmw__Use use = KMW__USE__INIT;
     enum km_backend_result result;
-    const char *reason;
     CK_RV rv;
 
     c->mechanism.base.descriptor = &kmw__mechanism__descriptor;
@@ -110,9 +109,9 @@ CK_RV use_key(const Kml__Object *object, struct call *c)
     c->out = NULL;
     c->out_len = 0;
 
-    rv = km_mech_check_param(km_mech(c->type), km_mech_use_function(c->op), &c->mechanism, &reason);
+    rv = km_mech_check_param(km_mech(c->type), km_mech_use_function(c->op), &c->mechanism, NULL);
     if (rv == CKR_OK)
-        rv = km_mech_check_use(km_mech(c->type), &use, &reason);
+        rv = km_mech_check_use(km_mech(c->type), &use, NULL);
     if (rv != CKR_OK)
         return rv;
 

@@ -12,7 +12,8 @@ static CK_RV from_ck(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template **ret)
 {
     CK_RV rv = CKR_OK;
 
-    *ret = km_template_from_ck(attrs, n, &rv);
+    *ret = NULL;
+    rv = km_template_from_ck(attrs, n, ret);
     assert_true((*ret == NULL) == (rv != CKR_OK));
     return rv;
 }

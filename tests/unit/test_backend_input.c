@@ -224,9 +224,8 @@ static void use_with_every_length(const struct km_mech *mech, Kmw__Use__Operatio
     Kmw__Mechanism param = param_for(mech);
     Kmw__Use use = KMW__USE__INIT;
     bool is_public = operation == VERIFY || operation == ENCRYPT;
-    const char *reason;
 
-    if (km_mech_check_param(mech, km_mech_use_function(operation), &param, &reason) != CKR_OK)
+    if (km_mech_check_param(mech, km_mech_use_function(operation), &param, NULL) != CKR_OK)
         return;
     if (is_public && (mech->key_type == CKK_RSA || mech->key_type == CKK_EC))
         return;
@@ -265,14 +264,13 @@ static void wrapped_keys_of_any_length_are_harmless(void **state)
 {
     size_t n;
     const struct km_mech *mechs = km_mechs(&n);
-    const char *reason;
 
     (void)state;
 
     for (size_t i = 0; i < n; i++) {
         Kmw__Mechanism param = param_for(&mechs[i]);
 
-        if (km_mech_check_param(&mechs[i], CKF_UNWRAP, &param, &reason) != CKR_OK)
+        if (km_mech_check_param(&mechs[i], CKF_UNWRAP, &param, NULL) != CKR_OK)
             continue;
 
         for (size_t k = 0; k < COUNT(lengths); k++)
@@ -403,10 +401,9 @@ static void wrap_by_every_mechanism(const Kml__Object *key, size_t len)
         const Kml__Object *with = mech->key_type == CKK_RSA ? &rsa_public : &aes;
         Kmw__Mechanism param = param_for(mech);
         ProtobufCBinaryData out = {0, NULL};
-        const char *reason;
         struct km_error error = {0};
 
-        if (km_mech_check_param(mech, CKF_WRAP, &param, &reason) != CKR_OK)
+        if (km_mech_check_param(mech, CKF_WRAP, &param, NULL) != CKR_OK)
             continue;
 
         assert_harmless(

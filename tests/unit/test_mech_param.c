@@ -85,10 +85,10 @@ static void only_defined_fields_in_range_are_accepted(void **state)
 
     for (size_t i = 0; i < COUNT(rows); i++) {
         const struct km_mech *mech = km_mech(rows[i].param.type);
-        const char *reason = "";
-        CK_RV rv = km_mech_check_param(mech, rows[i].function, &rows[i].param, &reason);
+        struct km_error error = {0};
+        CK_RV rv = km_mech_check_param(mech, rows[i].function, &rows[i].param, &error);
 
-        expect(mech, rv, reason, rows[i].refused);
+        expect(mech, rv, error.reason, rows[i].refused);
     }
 }
 
@@ -116,12 +116,12 @@ static void work_is_bounded_and_recommended_counts_fit(void **state)
 
     for (size_t i = 0; i < COUNT(rows); i++) {
         const struct km_mech *mech = km_mech(rows[i].param.type);
-        const char *reason = "";
+        struct km_error error = {0};
         CK_RV rv;
 
-        assert_int_equal(km_mech_check_param(mech, mech->flags, &rows[i].param, &reason), CKR_OK);
-        rv = km_mech_check_work(mech, &rows[i].param, rows[i].output_len, &reason);
-        expect(mech, rv, reason, rows[i].refused);
+        assert_int_equal(km_mech_check_param(mech, mech->flags, &rows[i].param, &error), CKR_OK);
+        rv = km_mech_check_work(mech, &rows[i].param, rows[i].output_len, &error);
+        expect(mech, rv, error.reason, rows[i].refused);
     }
 }
 
@@ -144,11 +144,11 @@ static void a_use_has_only_the_fields_of_its_operation(void **state)
         {CKR_ENCRYPTED_DATA_LEN_RANGE, CKM_AES_KEY_WRAP, USE(DECRYPT, .data.len = 64 << 20)},
     };
 
-    const char *reason;
+    struct km_error error = {0};
     (void)state;
 
     for (size_t i = 0; i < COUNT(rows); i++)
-        assert_int_equal(km_mech_check_use(km_mech(rows[i].type), &rows[i].use, &reason),
+        assert_int_equal(km_mech_check_use(km_mech(rows[i].type), &rows[i].use, &error),
                          rows[i].rv);
 }
 

@@ -38,10 +38,10 @@
 
 static inline Kmw__Template *tmpl(const CK_ATTRIBUTE *attrs, size_t n)
 {
-    CK_RV rv = CKR_OK;
-    Kmw__Template *t = km_template_from_ck(attrs, n, &rv);
+    Kmw__Template *t = NULL;
+    CK_RV rv = km_template_from_ck(attrs, n, &t);
 
-    assert_non_null(t);
+    assert_int_equal(rv, CKR_OK);
     return t;
 }
 

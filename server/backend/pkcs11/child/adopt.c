@@ -169,7 +169,7 @@ static CK_RV copy_attribute(const struct km_hsm_object *object, CK_ATTRIBUTE_TYP
 
     rv = object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &attr, 1);
     if (rv == CKR_OK)
-        wire = km_template_from_ck(&attr, 1, &rv);
+        rv = km_template_from_ck(&attr, 1, &wire);
     if (wire && km_metadata_put(metadata, type, wire->attrs[0]->value.data,
                                 wire->attrs[0]->value.len) != KM_OK)
         rv = CKR_HOST_MEMORY;
