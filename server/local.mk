@@ -21,7 +21,8 @@ keymootd_SOURCES = \
 	server/tools/dev_pki.c \
 	server/tools/dev_token.c
 
-server_protos = server/store/log.proto server/backend/pkcs11/ipc/hsm.proto
+server_protos = server/object/hsm_seal.proto server/object/object.proto \
+	server/store/log.proto server/backend/pkcs11/ipc/hsm.proto
 server_generated = $(server_protos:.proto=.pb-c.c) $(server_protos:.proto=.pb-c.h)
 BUILT_SOURCES += $(server_generated)
 CLEANFILES += $(server_generated)

@@ -5,7 +5,7 @@
 #ifndef KM_OBJECT_HSM_SEAL_FORMAT_H
 #define KM_OBJECT_HSM_SEAL_FORMAT_H
 
-#include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/object/hsm_seal.pb-c.h"
 
 #define KM_P11_FORMAT 2
 #define KM_TAG_LEN 32

@@ -9,7 +9,7 @@
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/error.h"
-#include "server/store/log.pb-c.h"
+#include "server/object/object.pb-c.h"
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -6,7 +6,7 @@
 #ifndef KM_OBJECT_METADATA_CACHE_H
 #define KM_OBJECT_METADATA_CACHE_H
 
-#include "server/store/log.pb-c.h"
+#include "server/object/object.pb-c.h"
 
 #include <stddef.h>
 #include <stdint.h>

@@ -8,7 +8,7 @@
 
 #include "common/crypto/pubkey.h"
 #include "common/pkcs11/domain.h"
-#include "server/store/log.pb-c.h"
+#include "server/object/object.pb-c.h"
 
 /* The curve or parameter set that the metadata names, or NULL. */
 const struct km_domain *km_metadata_domain(const Kml__Metadata *metadata);

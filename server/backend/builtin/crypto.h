@@ -12,7 +12,7 @@
 #include "common/pkcs11/mech.h"
 #include "common/util/secret.h"
 #include "common/wire/wire.pb-c.h"
-#include "server/store/log.pb-c.h"
+#include "server/object/object.pb-c.h"
 
 #include <openssl/evp.h>
 #include <openssl/kdf.h>

@@ -18,6 +18,7 @@
 #include "server/backend/pkcs11/child/keyset.h"
 #include "server/backend/pkcs11/child/objects.h"
 #include "server/backend/pkcs11/ipc/hsm.pb-c.h"
+#include "server/object/hsm_seal_format.h"
 
 struct km_p11 {
     struct km_library library;
