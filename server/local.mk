@@ -80,10 +80,13 @@ server_libkmserver_la_SOURCES = \
 	server/auth/login.h \
 	server/auth/pin_lock.c \
 	server/auth/pin_lock.h \
+	server/backend/algorithms.c \
+	server/backend/algorithms.h \
 	server/backend/backend.c \
 	server/backend/backend.h \
 	server/backend/builtin/builtin.c \
 	server/backend/builtin/builtin.h \
+	server/backend/builtin/builtin_private.h \
 	server/backend/builtin/builtin_derive.c \
 	server/backend/builtin/crypto.c \
 	server/backend/builtin/crypto.h \
@@ -103,6 +106,8 @@ server_libkmserver_la_SOURCES = \
 	server/backend/key_cache.h \
 	server/backend/keyring.c \
 	server/backend/keyring.h \
+	server/backend/loaded_key.c \
+	server/backend/loaded_key.h \
 	server/backend/pkcs11/ceremony/attest.c \
 	server/backend/pkcs11/ceremony/attest.h \
 	server/backend/pkcs11/ceremony/ceremony.c \
@@ -161,6 +166,7 @@ server_libkmserver_la_SOURCES = \
 	server/backend/seal.c \
 	server/backend/seal.h \
 	server/backend/secret_source.c \
+	server/backend/secret_source.h \
 	server/config/conf.c \
 	server/config/conf.h \
 	server/config/conf_hsm.c \

@@ -8,7 +8,9 @@
 
 #include "common/util/log.h"
 #include "server/audit/audit.h"
+#include "server/backend/builtin/builtin.h"
 #include "server/backend/router.h"
+#include "server/backend/secret_source.h"
 #include "server/disk/disk_full.h"
 #include "server/disk/disk_sqlite.h"
 #include "server/metrics.h"

@@ -4,7 +4,17 @@
  */
 #include "server/backend/backend.h"
 
+#include "server/object/metadata.h"
+#include "server/object/pubkey.h"
+
 #include <openssl/crypto.h>
+#include <string.h>
+
+/* Limits of the cost classes, in bytes. */
+#define SLOW_LEN 65536       /* of data: takes about as long as a private RSA operation */
+#define SLOW_CIPHER_LEN 4096 /* the same for CFB8 and key wrap */
+#define QUICK_RSA_LEN 512    /* of the modulus, for a public operation */
+#define STEADY_RSA_LEN 256   /* of the modulus, for a private operation */
 
 static _Thread_local bool (*cancel_check)(const void *arg);
 static _Thread_local const void *cancel_arg;
@@ -45,4 +55,30 @@ enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpos
 
     enum km_err err = km_keyring_verify_old(backend->keyring, purpose, data, len, mac);
     return err == KM_ERR_CRYPTO ? KM_ERR_CLOSED : err;
+}
+
+/* P-256 and Ed25519 have fast code of their own in OpenSSL; other curves take longer than RSA-2048.
+ */
+enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Metadata *metadata,
+                          const Kmw__Use *use)
+{
+    bool is_private = use->operation != KMW__USE__OPERATION__VERIFY &&
+                      use->operation != KMW__USE__OPERATION__ENCRYPT;
+    const struct km_domain *domain =
+        km_key_type_is_pair(mech->key_type) ? km_metadata_domain(metadata) : NULL;
+    size_t len = use->data.len + use->mechanism->aad.len + use->mechanism->label.len;
+
+    if (len > (km_mech_is_slow_cipher(mech) ? SLOW_CIPHER_LEN : SLOW_LEN))
+        return KM_PACE_SLOW;
+    if (mech->key_type == CKK_RSA) {
+        const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
+
+        if (!modulus || modulus->value.len > (is_private ? STEADY_RSA_LEN : QUICK_RSA_LEN))
+            return KM_PACE_SLOW;
+        return is_private ? KM_PACE_STEADY : KM_PACE_QUICK;
+    }
+
+    if (domain && strcmp(domain->name, "prime256v1") != 0 && strcmp(domain->name, "ED25519") != 0)
+        return KM_PACE_SLOW;
+    return KM_PACE_QUICK;
 }

@@ -166,27 +166,4 @@ enum km_pace {
 enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Metadata *metadata,
                           const Kmw__Use *use);
 
-/* The built-in back end. `master_key` is 32 bytes, taken. AES-256-GCM with a key derived per seal:
- * HKDF-SHA-256 (master key, fresh 256-bit salt), metadata as associated data. Errors: KM_ERR_NOMEM,
- * KM_ERR_CRYPTO. */
-enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **ret) KM_CHECKED;
-
-/* Reads the master key: "file:/path" (64 hex digits, not readable by others), "credential:NAME"
- * (systemd, in $CREDENTIALS_DIRECTORY) or "passphrase-file:/path" (scrypt). Errors: KM_ERR_CONF,
- * KM_ERR_IO with `error`. */
-enum km_err km_master_key_read(const char *source, const char *cluster, struct km_secret *ret,
-                               struct km_error *error) KM_CHECKED;
-
-/* The file behind a source as above, into PATH_MAX bytes. False: it names none. */
-bool km_source_path(const char *source, char *ret);
-
-/* Flushes the file behind a source, and its directory entry, to the disk. Errors: KM_ERR_IO with
- * `error`. */
-enum km_err km_source_sync(const char *source, struct km_error *error) KM_CHECKED;
-
-/* Reads an HSM's PIN: "file:/path" (the text in it, not readable by others), "credential:NAME", or
- * "terminal:TEXT", which asks the person there for what TEXT says. Errors as above. */
-enum km_err km_pin_read(const char *source, struct km_secret *ret,
-                        struct km_error *error) KM_CHECKED;
-
 #endif

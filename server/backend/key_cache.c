@@ -1,35 +1,50 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The cache of loaded keys: a hash table and a list from newest to oldest in each shard. Keys in
- * use are kept alive by their reference when they are dropped here. Invariant: a key is in the
- * table exactly if it is in the list.
+ * The cache of loaded keys. Each shard has a mutex, a hash table keyed by the seal, and a list in
+ * order of last use. An entry is in the table if and only if it is in the list. An evicted key
+ * stays valid for the threads that hold a reference to it. Any thread.
  */
 #include "server/backend/key_cache.h"
 
+#include "common/util/hash_table.h"
 #include "server/backend/seal.h"
 #include "server/object/metadata.h"
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/queue.h>
 #include <time.h>
 
 #define SHARDS 16
-#define SECRET_SHARE 8
+#define SECRET_SHARE 8 /* one entry in this many may be a secret key */
+
+struct entry {
+    UT_hash_handle hh;
+    TAILQ_ENTRY(entry) link;
+    struct km_loaded *key;
+    time_t last_used_s;
+
+    /* The record that the key was unsealed from. Both point into `bytes`. */
+    ProtobufCBinaryData metadata;
+    ProtobufCBinaryData seal;
+    uint8_t bytes[];
+};
 
 struct shard {
     pthread_mutex_t lock;
-    struct km_loaded **buckets;
-    struct km_loaded *newest, *oldest;
-    size_t n, n_secret, n_with_ancestors;
+    struct entry *table;
+    TAILQ_HEAD(, entry) lru; /* least recently used first */
+    size_t n_secret;
+    size_t n_with_ancestors;
 };
 
 struct km_keycache {
     struct shard shards[SHARDS];
-    size_t n_buckets; /* per shard, a power of two */
-    size_t capacity;  /* per shard */
+    size_t capacity;        /* per shard */
+    size_t secret_capacity; /* per shard */
 };
 
-static time_t now(void)
+static time_t now_s(void)
 {
     struct timespec ts;
 
@@ -37,70 +52,118 @@ static time_t now(void)
     return ts.tv_sec;
 }
 
+static bool is_cacheable(const Kml__Object *object)
+{
+    return object->seal.len > KM_SEAL_OVERHEAD &&
+           object->metadata.len + object->seal.len <= KM_KEYCACHE_RECORD_MAX;
+}
+
+/* The format byte of a seal is followed by a random salt or an HMAC, so no hashing is needed. */
 static uint32_t hash_of(const Kml__Object *object)
 {
     uint32_t hash;
 
-    memcpy(&hash, object->seal.data + 1, sizeof(hash)); /* of the salt, which is random */
+    memcpy(&hash, object->seal.data + 1, sizeof(hash));
     return hash;
 }
 
-static bool is_keyed(const Kml__Object *object)
+static struct shard *lock_shard(struct km_keycache *cache, const Kml__Object *object)
 {
-    return object->seal.len > KM_SEAL_OVERHEAD;
+    struct shard *shard = &cache->shards[hash_of(object) % SHARDS];
+
+    pthread_mutex_lock(&shard->lock);
+    return shard;
 }
 
-static struct shard *shard_of(struct km_keycache *cache, uint32_t hash)
+/* --- with the shard's lock held --- */
+
+static struct entry *find_seal(struct shard *shard, const Kml__Object *object)
 {
-    return &cache->shards[hash % SHARDS];
+    struct entry *entry;
+
+    HASH_FIND_BYHASHVALUE(hh, shard->table, object->seal.data, (unsigned)object->seal.len,
+                          hash_of(object) / SHARDS, entry);
+    return entry;
 }
 
-static struct km_loaded **bucket_of(struct km_keycache *cache, struct shard *shard, uint32_t hash)
+static struct entry *find_record(struct shard *shard, const Kml__Object *object)
 {
-    return &shard->buckets[hash / SHARDS & (cache->n_buckets - 1)];
+    struct entry *entry = find_seal(shard, object);
+
+    return entry && km_bytes_are_equal(&entry->metadata, &object->metadata) ? entry : NULL;
 }
 
-static void list_remove(struct shard *shard, struct km_loaded *key)
+static void insert(struct shard *shard, const Kml__Object *object, struct km_loaded *key)
 {
-    *(key->newer ? &key->newer->older : &shard->newest) = key->older;
-    *(key->older ? &key->older->newer : &shard->oldest) = key->newer;
-    key->newer = key->older = NULL;
+    struct entry *entry = calloc(1, sizeof(*entry) + object->metadata.len + object->seal.len);
+
+    if (!entry)
+        return;
+
+    entry->metadata = (ProtobufCBinaryData){object->metadata.len, entry->bytes};
+    entry->seal = (ProtobufCBinaryData){object->seal.len, entry->bytes + object->metadata.len};
+    memcpy(entry->metadata.data, object->metadata.data, object->metadata.len);
+    memcpy(entry->seal.data, object->seal.data, object->seal.len);
+
+    HASH_ADD_KEYPTR_BYHASHVALUE(hh, shard->table, entry->seal.data, (unsigned)entry->seal.len,
+                                hash_of(object) / SHARDS, entry);
+    if (!KM_HASH_WAS_ADDED(entry)) {
+        free(entry);
+        return;
+    }
+
+    atomic_fetch_add(&key->refs, 1);
+    entry->key = key;
+    entry->last_used_s = now_s();
+    TAILQ_INSERT_TAIL(&shard->lru, entry, link);
+    shard->n_secret += key->raw.data != NULL;
+    shard->n_with_ancestors += key->has_ancestors;
 }
 
-static void list_push(struct shard *shard, struct km_loaded *key)
+static void evict(struct shard *shard, struct entry *entry)
 {
-    key->older = shard->newest;
-    key->newer = NULL;
-    *(shard->newest ? &shard->newest->newer : &shard->oldest) = key;
-    shard->newest = key;
+    HASH_DEL(shard->table, entry);
+    TAILQ_REMOVE(&shard->lru, entry, link);
+    shard->n_secret -= entry->key->raw.data != NULL;
+    shard->n_with_ancestors -= entry->key->has_ancestors;
+
+    km_loaded_release(entry->key);
+    free(entry);
 }
 
-static struct km_loaded *find(struct km_keycache *cache, struct shard *shard, uint32_t hash,
-                              const Kml__Object *object)
+static void enforce_capacity(const struct km_keycache *cache, struct shard *shard)
 {
-    struct km_loaded *key = *bucket_of(cache, shard, hash);
+    while (HASH_COUNT(shard->table) > cache->capacity)
+        evict(shard, TAILQ_FIRST(&shard->lru));
 
-    while (key && !(km_bytes_are_equal(&key->record.seal, &object->seal) &&
-                    km_bytes_are_equal(&key->record.metadata, &object->metadata)))
-        key = key->next;
-    return key;
+    while (shard->n_secret > cache->secret_capacity) {
+        struct entry *entry = TAILQ_FIRST(&shard->lru);
+
+        while (!entry->key->raw.data)
+            entry = TAILQ_NEXT(entry, link);
+        evict(shard, entry);
+    }
 }
 
-/* Under the shard's lock. */
-static void drop(struct km_keycache *cache, struct shard *shard, struct km_loaded *key)
+/* Also true if the metadata cannot be unpacked, because evicting too much is harmless. */
+static bool descends_from(const struct entry *entry, const uint8_t *id)
 {
-    struct km_loaded **link = bucket_of(cache, shard, hash_of(&key->record));
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(NULL, entry->metadata.len, entry->metadata.data);
+    bool is_descendant = false;
 
-    while (*link != key)
-        link = &(*link)->next;
-    *link = key->next;
-    key->next = NULL;
-    list_remove(shard, key);
-    shard->n--;
-    shard->n_secret -= key->raw.data != NULL;
-    shard->n_with_ancestors -= key->has_ancestors;
-    km_loaded_release(key);
+    if (!metadata)
+        return true;
+
+    for (size_t i = 0; i < metadata->n_ancestors; i++)
+        is_descendant |= metadata->ancestors[i].len == KM_OBJECT_ID_LEN &&
+                         memcmp(metadata->ancestors[i].data, id, KM_OBJECT_ID_LEN) == 0;
+
+    kml__metadata__free_unpacked(metadata, NULL);
+    return is_descendant;
 }
+
+/* --- the interface --- */
 
 struct km_keycache *km_keycache_new(size_t capacity)
 {
@@ -109,20 +172,12 @@ struct km_keycache *km_keycache_new(size_t capacity)
     if (!cache)
         return NULL;
 
-    cache->capacity = capacity / SHARDS > 0 ? capacity / SHARDS : 1;
-    cache->n_buckets = 1;
-
-    while (cache->n_buckets < cache->capacity)
-        cache->n_buckets *= 2;
+    cache->capacity = capacity > SHARDS ? capacity / SHARDS : 1;
+    cache->secret_capacity = cache->capacity > SECRET_SHARE ? cache->capacity / SECRET_SHARE : 1;
 
     for (int i = 0; i < SHARDS; i++) {
         pthread_mutex_init(&cache->shards[i].lock, NULL);
-        cache->shards[i].buckets = calloc(cache->n_buckets, sizeof(cache->shards[i].buckets[0]));
-        if (cache->shards[i].buckets)
-            continue;
-
-        km_keycache_free(cache);
-        return NULL;
+        TAILQ_INIT(&cache->shards[i].lru);
     }
 
     return cache;
@@ -134,34 +189,25 @@ void km_keycache_free(struct km_keycache *cache)
         return;
 
     km_keycache_age(cache, 0);
-    for (int i = 0; i < SHARDS; i++) {
-        free(cache->shards[i].buckets);
+    for (int i = 0; i < SHARDS; i++)
         pthread_mutex_destroy(&cache->shards[i].lock);
-    }
-
     free(cache);
 }
 
 struct km_loaded *km_keycache_get(struct km_keycache *cache, const Kml__Object *object)
 {
-    struct km_loaded *key;
-    struct shard *shard;
-    uint32_t hash;
-
-    if (!is_keyed(object))
+    if (!is_cacheable(object))
         return NULL;
 
-    hash = hash_of(object);
-    shard = shard_of(cache, hash);
-    pthread_mutex_lock(&shard->lock);
-    key = find(cache, shard, hash, object);
-    if (key) {
-        if (shard->newest != key) {
-            list_remove(shard, key);
-            list_push(shard, key);
-        }
+    struct shard *shard = lock_shard(cache, object);
+    struct entry *entry = find_record(shard, object);
+    struct km_loaded *key = NULL;
 
-        key->used = now();
+    if (entry) {
+        TAILQ_REMOVE(&shard->lru, entry, link);
+        TAILQ_INSERT_TAIL(&shard->lru, entry, link);
+        entry->last_used_s = now_s();
+        key = entry->key;
         atomic_fetch_add(&key->refs, 1);
     }
 
@@ -169,66 +215,17 @@ struct km_loaded *km_keycache_get(struct km_keycache *cache, const Kml__Object *
     return key;
 }
 
-/* Copies, so that the key carries its proof with it. */
-static bool remember(struct km_loaded *key, const Kml__Object *object)
-{
-    uint8_t *metadata = malloc(object->metadata.len);
-    uint8_t *seal = malloc(object->seal.len);
-
-    if (!metadata || !seal) {
-        free(metadata);
-        free(seal);
-        return false;
-    }
-
-    memcpy(metadata, object->metadata.data, object->metadata.len);
-    memcpy(seal, object->seal.data, object->seal.len);
-    key->record.metadata = (ProtobufCBinaryData){object->metadata.len, metadata};
-    key->record.seal = (ProtobufCBinaryData){object->seal.len, seal};
-    return true;
-}
-
-static void make_room(struct km_keycache *cache, struct shard *shard)
-{
-    size_t secret_max = cache->capacity / SECRET_SHARE > 0 ? cache->capacity / SECRET_SHARE : 1;
-
-    while (shard->n > cache->capacity)
-        drop(cache, shard, shard->oldest);
-
-    while (shard->n_secret > secret_max) {
-        struct km_loaded *key = shard->oldest;
-        while (!key->raw.data)
-            key = key->newer;
-        drop(cache, shard, key);
-    }
-}
-
 void km_keycache_put(struct km_keycache *cache, const Kml__Object *object, struct km_loaded *key)
 {
-    struct km_loaded **bucket;
-    struct shard *shard;
-    uint32_t hash;
-
-    if (object->metadata.len + object->seal.len > KM_KEYCACHE_RECORD_MAX)
-        return;
-    if (!is_keyed(object) || !remember(key, object))
+    if (!is_cacheable(object))
         return;
 
-    hash = hash_of(object);
-    shard = shard_of(cache, hash);
-    pthread_mutex_lock(&shard->lock);
-    if (!find(cache, shard, hash,
-              object)) { /* another thread may have loaded it at the same time */
-        bucket = bucket_of(cache, shard, hash);
-        key->next = *bucket;
-        *bucket = key;
-        list_push(shard, key);
-        key->used = now();
-        atomic_fetch_add(&key->refs, 1);
-        shard->n++;
-        shard->n_secret += key->raw.data != NULL;
-        shard->n_with_ancestors += key->has_ancestors;
-        make_room(cache, shard);
+    struct shard *shard = lock_shard(cache, object);
+
+    /* Another thread may have loaded the same key concurrently. */
+    if (!find_seal(shard, object)) {
+        insert(shard, object, key);
+        enforce_capacity(cache, shard);
     }
 
     pthread_mutex_unlock(&shard->lock);
@@ -236,61 +233,47 @@ void km_keycache_put(struct km_keycache *cache, const Kml__Object *object, struc
 
 void km_keycache_forget(struct km_keycache *cache, const Kml__Object *object)
 {
-    struct km_loaded *key;
-    struct shard *shard;
-    uint32_t hash;
-
-    if (!is_keyed(object))
+    if (!is_cacheable(object))
         return;
 
-    hash = hash_of(object);
-    shard = shard_of(cache, hash);
-    pthread_mutex_lock(&shard->lock);
-    key = find(cache, shard, hash, object);
-    if (key)
-        drop(cache, shard, key);
+    struct shard *shard = lock_shard(cache, object);
+    struct entry *entry = find_record(shard, object);
+
+    if (entry)
+        evict(shard, entry);
     pthread_mutex_unlock(&shard->lock);
-}
-
-static bool descends_from(const struct km_loaded *key, const uint8_t *id)
-{
-    Kml__Metadata *metadata =
-        kml__metadata__unpack(NULL, key->record.metadata.len, key->record.metadata.data);
-    bool does = !metadata; /* without memory to look, better one too many */
-
-    for (size_t i = 0; metadata && i < metadata->n_ancestors; i++)
-        does |= metadata->ancestors[i].len == KM_OBJECT_ID_LEN &&
-                memcmp(metadata->ancestors[i].data, id, KM_OBJECT_ID_LEN) == 0;
-    if (metadata)
-        kml__metadata__free_unpacked(metadata, NULL);
-    return does;
 }
 
 void km_keycache_forget_descendants(struct km_keycache *cache, const uint8_t *id)
 {
     for (int i = 0; i < SHARDS; i++) {
         struct shard *shard = &cache->shards[i];
+
         pthread_mutex_lock(&shard->lock);
-        for (struct km_loaded *key = shard->n_with_ancestors > 0 ? shard->newest : NULL, *older;
-             key; key = older) {
-            older = key->older;
-            if (key->has_ancestors && descends_from(key, id))
-                drop(cache, shard, key);
+        struct entry *entry = TAILQ_FIRST(&shard->lru);
+        while (entry && shard->n_with_ancestors > 0) {
+            struct entry *next = TAILQ_NEXT(entry, link);
+
+            if (entry->key->has_ancestors && descends_from(entry, id))
+                evict(shard, entry);
+            entry = next;
         }
 
         pthread_mutex_unlock(&shard->lock);
     }
 }
 
-void km_keycache_age(struct km_keycache *cache, unsigned seconds)
+void km_keycache_age(struct km_keycache *cache, unsigned idle_s)
 {
-    time_t limit = now() - (time_t)seconds;
+    time_t limit_s = now_s() - (time_t)idle_s;
 
     for (int i = 0; i < SHARDS; i++) {
         struct shard *shard = &cache->shards[i];
+
         pthread_mutex_lock(&shard->lock);
-        while (shard->oldest && (seconds == 0 || shard->oldest->used < limit))
-            drop(cache, shard, shard->oldest);
+        while (!TAILQ_EMPTY(&shard->lru) &&
+               (idle_s == 0 || TAILQ_FIRST(&shard->lru)->last_used_s < limit_s))
+            evict(shard, TAILQ_FIRST(&shard->lru));
         pthread_mutex_unlock(&shard->lock);
     }
 }
@@ -301,7 +284,7 @@ size_t km_keycache_count(struct km_keycache *cache)
 
     for (int i = 0; i < SHARDS; i++) {
         pthread_mutex_lock(&cache->shards[i].lock);
-        n += cache->shards[i].n;
+        n += HASH_COUNT(cache->shards[i].table);
         pthread_mutex_unlock(&cache->shards[i].lock);
     }
 

@@ -8,7 +8,8 @@
 #ifndef KM_BACKEND_KEY_CACHE_H
 #define KM_BACKEND_KEY_CACHE_H
 
-#include "server/backend/builtin/crypto.h"
+#include "server/backend/loaded_key.h"
+#include "server/object/object.pb-c.h"
 
 #define KM_KEYCACHE_RECORD_MAX \
     16384 /* bytes of metadata and seal; a larger key is unsealed for each use */

@@ -15,7 +15,8 @@
 #ifndef KM_BACKEND_SEAL_H
 #define KM_BACKEND_SEAL_H
 
-#include "server/backend/builtin/crypto.h"
+#include "common/util/secret.h"
+#include "server/backend/algorithms.h"
 #include "server/object/builtin_seal_format.h"
 
 #define KM_SEAL_OVERHEAD (KM_SEAL_HEADER_LEN + 16)

@@ -3,7 +3,7 @@
  * Where the master key of the built-in back end and the PINs of HSMs come from. Messages name the
  * source and what was expected, never a byte of what was read.
  */
-#include "server/backend/backend.h"
+#include "server/backend/secret_source.h"
 
 #include "common/util/file.h"
 

@@ -7,6 +7,7 @@
 
 #include "common/util/conf.h"
 #include "common/util/sanitize.h"
+#include "server/backend/secret_source.h"
 
 #include <limits.h>
 #include <stdio.h>

@@ -6,12 +6,15 @@
  */
 #include "server/object/metadata_cache.h"
 
+#include "common/util/hash_table.h"
+
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 
+#define HASHED_LEN_MAX 32
 #define PLACES 1024u
 #define CACHED_LEN_MAX 16384 /* bytes; a larger metadata is unpacked for each use */
 
@@ -77,13 +80,14 @@ static struct km_shared_metadata *unpack(const uint8_t *packed, size_t len)
     return shared;
 }
 
-/* FNV-1a over the first bytes, where the object's id is. */
-static uint32_t hash(const uint8_t *packed, size_t len)
+/* Hashes the first bytes only, which contain the object's id. */
+static unsigned hash(const uint8_t *packed, size_t len)
 {
-    uint32_t h = 2166136261u;
-    for (size_t i = 0; i < len && i < 32; i++)
-        h = (h ^ packed[i]) * 16777619u;
-    return h ^ h >> 16;
+    unsigned hashed_len = len < HASHED_LEN_MAX ? (unsigned)len : HASHED_LEN_MAX;
+    unsigned value;
+
+    HASH_VALUE(packed, hashed_len, value);
+    return value;
 }
 
 struct km_shared_metadata *km_metadata_cache_get(struct km_metadata_cache *heads,

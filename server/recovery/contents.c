@@ -7,6 +7,7 @@
 #include "common/util/log.h"
 #include "server/backend/backend.h"
 #include "server/backend/keyring.h"
+#include "server/backend/secret_source.h"
 
 #include <inttypes.h>
 #include <limits.h>

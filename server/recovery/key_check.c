@@ -95,15 +95,13 @@ static enum km_backend_result try_builtin(struct km_backend *builtin, uint64_t c
                                           const Kml__Object *record, struct km_error *error)
 {
     struct km_secret value = KM_SECRET_EMPTY;
-    struct km_loaded *key = NULL;
     enum km_backend_result result;
 
     if (class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY)
-        result = km_builtin_load(builtin, record, &key, error);
+        result = km_builtin_check_key(builtin, record, error);
     else
         result = builtin->ops->reveal(builtin, record, &value, error);
 
-    km_loaded_release(key);
     km_secret_free(&value);
     return result;
 }

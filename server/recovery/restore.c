@@ -12,6 +12,7 @@
 #include "server/recovery/shares.h"
 
 #include "common/util/log.h"
+#include "server/backend/secret_source.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -6,6 +6,7 @@
 #include "server/service/master_keys.h"
 
 #include "server/backend/backend.h"
+#include "server/backend/secret_source.h"
 
 #include <errno.h>
 #include <limits.h>

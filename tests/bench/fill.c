@@ -9,6 +9,8 @@
 #include "common/pkcs11/attr.h"
 #include "server/config/conf.h"
 #include "server/backend/backend.h"
+#include "server/backend/builtin/builtin.h"
+#include "server/backend/secret_source.h"
 #include "server/object/metadata.h"
 #include "server/disk/disk_sqlite.h"
 #include "server/store/store.h"

@@ -8,6 +8,7 @@
 
 #include "common/util/clock.h"
 #include "server/audit/audit.h"
+#include "server/backend/builtin/builtin.h"
 #include "server/jobs/master_key_rotation.h"
 #include "server/policy/access.h"
 #include "server/policy/separation_mode.h"

@@ -6,6 +6,7 @@
 #define _GNU_SOURCE /* nftw, barriers */
 #include "tests/loop/server_fixture.h"
 
+#include "server/backend/builtin/builtin.h"
 #include "server/disk/disk_sqlite.h"
 #include "server/raft/platform_uv.h"
 #include "tests/unit/wait.h"

@@ -2,6 +2,7 @@
 #include "tests/unit/builtin_fixture.h"
 
 #include "common/crypto/mech_param.h"
+#include "server/backend/builtin/builtin.h"
 
 #include <openssl/bn.h>
 #include <openssl/ec.h>

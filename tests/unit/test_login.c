@@ -6,6 +6,7 @@
 
 #include "common/util/clock.h"
 #include "server/auth/pin_lock.h"
+#include "server/backend/builtin/builtin.h"
 
 #include <pthread.h>
 #include <string.h>

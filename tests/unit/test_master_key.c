@@ -5,6 +5,7 @@
 #include "tests/unit/unit.h"
 
 #include "server/backend/backend.h"
+#include "server/backend/secret_source.h"
 
 #include <fcntl.h>
 #include <limits.h>

@@ -5,7 +5,7 @@
  * cache with the very same bytes. Any thread, all at once; the only locks are those of the keyring,
  * the cache and a key's idle contexts.
  */
-#include "server/backend/builtin/builtin.h"
+#include "server/backend/builtin/builtin_private.h"
 
 #include "common/pkcs11/error_rv.h"
 #include "server/backend/key_cache.h"
@@ -21,13 +21,6 @@
 #define CACHE_KEYS 4096
 #define CACHE_IDLE_S 600 /* plaintext of a key that nobody uses goes */
 #define RANDOM_MAX 65536
-#define SLOW_LEN 65536       /* bytes of data that take about as long as a private RSA operation */
-#define SLOW_CIPHER_LEN 4096 /* the same for CFB8 and key wrap */
-#define QUICK_RSA_LEN                                                           \
-    512 /* bytes of the longest modulus whose public operation is KM_PACE_QUICK \
-         */
-#define STEADY_RSA_LEN \
-    256 /* bytes of the longest modulus whose private operation is KM_PACE_STEADY */
 
 struct builtin {
     struct km_backend base;
@@ -193,6 +186,16 @@ enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Ob
 
     error->rv = km_err_rv(err);
     return result_of(err);
+}
+
+enum km_backend_result km_builtin_check_key(struct km_backend *backend, const Kml__Object *object,
+                                            struct km_error *error)
+{
+    struct km_loaded *key = NULL;
+    enum km_backend_result result = km_builtin_load(backend, object, &key, error);
+
+    km_loaded_release(key);
+    return result;
 }
 
 enum km_backend_result km_builtin_object(struct km_backend *backend, Kml__Metadata *metadata,
@@ -465,30 +468,4 @@ enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **re
     km_secret_free(master_key);
     *ret = &b->base;
     return KM_OK;
-}
-
-/* P-256 and Ed25519 have fast code of their own in OpenSSL; other curves take longer than RSA-2048.
- */
-enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Metadata *metadata,
-                          const Kmw__Use *use)
-{
-    bool is_private = use->operation != KMW__USE__OPERATION__VERIFY &&
-                      use->operation != KMW__USE__OPERATION__ENCRYPT;
-    const struct km_domain *domain =
-        km_key_type_is_pair(mech->key_type) ? km_metadata_domain(metadata) : NULL;
-    size_t len = use->data.len + use->mechanism->aad.len + use->mechanism->label.len;
-
-    if (len > (km_mech_is_slow_cipher(mech) ? SLOW_CIPHER_LEN : SLOW_LEN))
-        return KM_PACE_SLOW;
-    if (mech->key_type == CKK_RSA) {
-        const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
-
-        if (!modulus || modulus->value.len > (is_private ? STEADY_RSA_LEN : QUICK_RSA_LEN))
-            return KM_PACE_SLOW;
-        return is_private ? KM_PACE_STEADY : KM_PACE_QUICK;
-    }
-
-    if (domain && strcmp(domain->name, "prime256v1") != 0 && strcmp(domain->name, "ED25519") != 0)
-        return KM_PACE_SLOW;
-    return KM_PACE_QUICK;
 }

@@ -1,52 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the built-in back end's files share: builtin.c has the keys, builtin_make.c makes keys from
- * keys. Nobody outside server/hsm includes this.
+ * The built-in back end: keys are sealed under the master key (seal.h) and used with OpenSSL.
  */
 #ifndef KM_BACKEND_BUILTIN_BUILTIN_H
 #define KM_BACKEND_BUILTIN_BUILTIN_H
 
 #include "server/backend/backend.h"
-#include "server/backend/builtin/crypto.h"
 
-/* The algorithms of an open built-in back end. */
-const struct km_crypto *km_builtin_crypto(struct km_backend *backend);
-/* A reference to the key of a record (km_loaded_release). */
-enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Object *object,
-                                       struct km_loaded **ret, struct km_error *error);
-/* Names the back end in the metadata, packs it and seals `secret` (NULL: none) under it. */
-enum km_backend_result km_builtin_object(struct km_backend *backend, Kml__Metadata *metadata,
-                                         const struct km_secret *secret, Kml__Object *ret,
-                                         struct km_error *error);
-/* One operation with a loaded key; the result is the caller's to wipe and free. */
-CK_RV km_builtin_apply(struct km_backend *backend, struct km_loaded *key,
-                       const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
-                       size_t *ret_len);
+/* Opens the back end; close it with ops->close. On success `master_key` (KM_MASTER_KEY_LEN bytes)
+ * is wiped and freed. Errors: KM_ERR_ARG (the key's length), KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **ret) KM_CHECKED;
 
-/* builtin_make.c: rows of struct km_backend_ops. */
-enum km_backend_result km_builtin_derive(struct km_backend *backend,
-                                         const struct km_derivation *derivation,
-                                         Kml__Metadata *const *heads, size_t n, Kml__Object *ret,
-                                         struct km_error *error);
-enum km_backend_result km_builtin_wrap(struct km_backend *backend, const Kml__Object *with,
-                                       const Kml__Object *key, const struct km_mech *mech,
-                                       const Kmw__Mechanism *param, uint8_t **ret, size_t *ret_len,
-                                       struct km_error *error);
-enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__Object *with,
-                                         const struct km_mech *mech, const Kmw__Mechanism *param,
-                                         const ProtobufCBinaryData *wrapped,
-                                         Kml__Metadata *metadata, Kml__Object *ret,
-                                         struct km_error *error);
-enum km_backend_result km_builtin_encapsulate(struct km_backend *backend,
-                                              const Kml__Object *public_key,
-                                              const struct km_mech *mech,
-                                              const Kmw__Mechanism *param, Kml__Metadata *metadata,
-                                              Kml__Object *ret, uint8_t **ret_ciphertext,
-                                              size_t *ret_len, struct km_error *error);
-enum km_backend_result
-km_builtin_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
-                       const struct km_mech *mech, const Kmw__Mechanism *param,
-                       const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata,
-                       Kml__Object *ret, struct km_error *error);
+/* Checks that the key in `object` can be unsealed and loaded. It stays in the key cache. `backend`
+ * must come from km_builtin_open. Any thread. */
+enum km_backend_result km_builtin_check_key(struct km_backend *backend, const Kml__Object *object,
+                                            struct km_error *error);
 
 #endif

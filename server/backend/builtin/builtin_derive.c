@@ -4,7 +4,7 @@
  * encrypting with the mechanism's own code, so a cipher is written once. Plaintext of the keys is
  * in km_secret, or in OpenSSL's heap while it works. Any thread.
  */
-#include "server/backend/builtin/builtin.h"
+#include "server/backend/builtin/builtin_private.h"
 
 #include "server/backend/builtin/key_material.h"
 #include "server/object/metadata.h"

@@ -7,83 +7,17 @@
 #ifndef KM_BACKEND_BUILTIN_CRYPTO_H
 #define KM_BACKEND_BUILTIN_CRYPTO_H
 
-#include "common/crypto/symmetric.h"
-#include "common/pkcs11/domain.h"
 #include "common/pkcs11/mech.h"
 #include "common/util/secret.h"
 #include "common/wire/wire.pb-c.h"
+#include "server/backend/algorithms.h"
+#include "server/backend/loaded_key.h"
 #include "server/object/object.pb-c.h"
-
-#include <openssl/evp.h>
-#include <openssl/kdf.h>
-
-#include <pthread.h>
-#include <stdatomic.h>
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
 
 /* OSSL_PKEY_PARAM_ML_KEM_SEED and ..._ML_DSA_SEED, which OpenSSL 3.0 does not name */
 #define KM_PKEY_PARAM_SEED "seed"
 #define KM_RSA_BITS_MIN 2048 /* of a private key's modulus */
 #define KM_RSA_BITS_MAX 4096
-#define KM_IDLE_MAX 16 /* ready OpenSSL contexts that a loaded key keeps */
-
-/* Algorithms. Constant after open; any thread. */
-struct km_crypto {
-    EVP_MD *md[KM_HASHES];           /* in the order of hash.def */
-    EVP_MAC_CTX *hmac[KM_HASHES];    /* ready but for the key: duplicated for each use */
-    EVP_MAC_CTX *cmac[KM_AES_SIZES]; /* likewise */
-    struct km_symmetric symmetric;
-    EVP_KDF *hkdf;
-};
-
-/* Errors: KM_ERR_CRYPTO. Closing a half-opened one is fine. */
-enum km_err km_crypto_open(struct km_crypto *crypto) KM_CHECKED;
-void km_crypto_close(struct km_crypto *crypto);
-/* The place of CKM_SHA... in the arrays, or -1. */
-int km_crypto_hash(CK_MECHANISM_TYPE digest);
-/* The same for OpenSSL's name of it; NULL is fine. */
-int km_crypto_md(const char *md);
-
-/* A key in memory. Shared by threads: everything but `idle` is constant once it is loaded. */
-struct km_loaded {
-    CK_OBJECT_CLASS class;
-    CK_KEY_TYPE key_type;
-    EVP_PKEY *pkey;                 /* public and private keys */
-    const struct km_domain *domain; /* of these, but RSA */
-    struct km_secret raw;           /* secret keys */
-    size_t len;                     /* RSA: bytes of the modulus; others: of the secret value */
-
-    pthread_mutex_t lock; /* of `idle` */
-    struct {
-        uint64_t kind;
-        EVP_PKEY_CTX *ctx;
-    } idle[KM_IDLE_MAX];
-
-    /* the cache's (keycache.c) */
-    atomic_uint refs;
-    Kml__Object record; /* copies of metadata and seal, which this key was proved to belong to */
-    bool has_ancestors; /* set by who loads it: km_keycache_forget_descendants has to look at it */
-
-    /* a key that is in an HSM: its handle, and who hears that the last reference has gone
-     * (p11/key.c) */
-    unsigned long handle;
-    void (*on_gone)(void *arg, unsigned long handle);
-    void *arg;
-
-    struct km_loaded *next, *newer, *older;
-    time_t used;
-};
-
-/* A key of nothing yet, one reference. NULL: no memory. */
-struct km_loaded *km_loaded_new(CK_OBJECT_CLASS class, CK_KEY_TYPE key_type);
-/* Frees when the last reference goes; NULL is fine. */
-void km_loaded_release(struct km_loaded *key);
-/* A context set up for `kind` that no other thread has, or NULL: the caller makes one. */
-EVP_PKEY_CTX *km_loaded_take_ctx(struct km_loaded *key, uint64_t kind);
-/* Gives it back; freed when there are enough. */
-void km_loaded_give_ctx(struct km_loaded *key, uint64_t kind, EVP_PKEY_CTX *ctx);
 
 /* The message as the key gets it: hashed, if the mechanism hashes and the client did not.
  * `*ret_data` points into `use` or `buffer`. Errors: CKR_FUNCTION_FAILED. */

@@ -6,6 +6,7 @@
 #include "server/service/operations.h"
 
 #include "common/util/hex.h"
+#include "server/backend/secret_source.h"
 #include "server/jobs/master_key_rotation.h"
 #include "server/object/metadata.h"
 

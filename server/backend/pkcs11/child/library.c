@@ -24,6 +24,7 @@ static const struct {
 } faults[] = {
 #define KM_FAULT(rv, fault) {rv, KM_FAULT_##fault, #rv},
 #include "server/backend/pkcs11/child/fault.def"
+#include "server/backend/secret_source.h"
 #undef KM_FAULT
 };
 

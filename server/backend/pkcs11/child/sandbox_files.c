@@ -8,6 +8,8 @@
 #define _GNU_SOURCE /* O_PATH */
 #include "server/backend/pkcs11/child/sandbox.h"
 
+#include "server/backend/secret_source.h"
+
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>

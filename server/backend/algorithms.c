@@ -1,0 +1,91 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Fetches the OpenSSL algorithms that the back ends use. They are constant after opening and may be
+ * used on any thread.
+ */
+#include "server/backend/algorithms.h"
+
+#include <openssl/core_names.h>
+#include <openssl/params.h>
+
+#include <string.h>
+
+int km_crypto_hash(CK_MECHANISM_TYPE digest)
+{
+    for (int i = 0; i < KM_HASHES; i++)
+        if (km_hashes[i].digest == digest)
+            return i;
+    return -1;
+}
+
+int km_crypto_md(const char *md)
+{
+    for (int i = 0; i < KM_HASHES && md; i++)
+        if (strcmp(km_hashes[i].md, md) == 0)
+            return i;
+    return -1;
+}
+
+/* A context of `mac` with `param` set to `name`. */
+static EVP_MAC_CTX *mac_ready(EVP_MAC *mac, const char *param, const char *name, size_t key_len)
+{
+    static const uint8_t no_key[32];
+    OSSL_PARAM params[] = {OSSL_PARAM_construct_utf8_string(param, (char *)name, 0),
+                           OSSL_PARAM_construct_end()};
+    EVP_MAC_CTX *ctx = mac ? EVP_MAC_CTX_new(mac) : NULL;
+
+    /* A key, since OpenSSL 3.0 cannot duplicate a context that never had one. Each use sets its
+     * own. */
+    if (!ctx || EVP_MAC_init(ctx, no_key, key_len, params) != 1) {
+        EVP_MAC_CTX_free(ctx);
+        return NULL;
+    }
+
+    return ctx;
+}
+
+enum km_err km_crypto_open(struct km_crypto *crypto)
+{
+    static const char *const cbc[KM_AES_SIZES] = {"AES-128-CBC", "AES-192-CBC", "AES-256-CBC"};
+    EVP_MAC *cmac = EVP_MAC_fetch(NULL, "CMAC", NULL);
+    EVP_MAC *mac = EVP_MAC_fetch(NULL, "HMAC", NULL);
+    bool is_complete = mac != NULL;
+
+    memset(crypto, 0, sizeof(*crypto));
+    crypto->hkdf = EVP_KDF_fetch(NULL, "HKDF", NULL);
+    is_complete = is_complete && crypto->hkdf && km_symmetric_open(NULL, &crypto->symmetric);
+
+    for (int size = 0; size < KM_AES_SIZES && is_complete; size++) {
+        crypto->cmac[size] =
+            mac_ready(cmac, OSSL_MAC_PARAM_CIPHER, cbc[size], 16 + 8 * (size_t)size);
+        is_complete = crypto->cmac[size] != NULL;
+    }
+
+    for (int i = 0; i < KM_HASHES && mac; i++) {
+        crypto->md[i] = EVP_MD_fetch(NULL, km_hashes[i].md, NULL);
+        crypto->hmac[i] = mac_ready(mac, OSSL_MAC_PARAM_DIGEST, km_hashes[i].md, 1);
+        is_complete = is_complete && crypto->md[i] && crypto->hmac[i];
+    }
+
+    EVP_MAC_free(mac);
+    EVP_MAC_free(cmac);
+    if (is_complete)
+        return KM_OK;
+
+    km_crypto_close(crypto);
+    return KM_ERR_CRYPTO;
+}
+
+void km_crypto_close(struct km_crypto *crypto)
+{
+    for (int i = 0; i < KM_HASHES; i++) {
+        EVP_MD_free(crypto->md[i]);
+        EVP_MAC_CTX_free(crypto->hmac[i]);
+    }
+
+    for (int size = 0; size < KM_AES_SIZES; size++)
+        EVP_MAC_CTX_free(crypto->cmac[size]);
+    km_symmetric_close(&crypto->symmetric);
+    EVP_KDF_free(crypto->hkdf);
+    memset(crypto, 0, sizeof(*crypto));
+}

@@ -1,0 +1,39 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * OpenSSL algorithms, fetched once. OpenSSL 3 looks up names under a lock, which costs almost as
+ * much as a P-256 signature.
+ */
+#ifndef KM_BACKEND_ALGORITHMS_H
+#define KM_BACKEND_ALGORITHMS_H
+
+#include "common/crypto/symmetric.h"
+#include "common/pkcs11/mech.h"
+#include "common/util/error.h"
+
+#include <openssl/evp.h>
+#include <openssl/kdf.h>
+
+/* Constant after opening; any thread. The MAC contexts are templates: duplicate one and set its
+ * key.
+ */
+struct km_crypto {
+    EVP_MD *md[KM_HASHES]; /* in the order of hash.def */
+    EVP_MAC_CTX *hmac[KM_HASHES];
+    EVP_MAC_CTX *cmac[KM_AES_SIZES];
+    struct km_symmetric symmetric;
+    EVP_KDF *hkdf;
+};
+
+/* Fetches all algorithms from the default library context. Errors: KM_ERR_CRYPTO. */
+enum km_err km_crypto_open(struct km_crypto *crypto) KM_CHECKED;
+
+/* Releases the algorithms. `crypto` may be zeroed or partly opened. */
+void km_crypto_close(struct km_crypto *crypto);
+
+/* Returns the index of a digest mechanism (CKM_SHA256, ...) in `md` and `hmac`, or -1. */
+int km_crypto_hash(CK_MECHANISM_TYPE digest);
+
+/* Returns the index of the hash that OpenSSL calls `md` (may be NULL), or -1. */
+int km_crypto_md(const char *md);
+
+#endif

@@ -1,0 +1,36 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reads the master key and HSM PINs from the sources that the configuration names. Files must not
+ * be accessible to other users. Error messages never contain what was read. Any thread.
+ */
+#ifndef KM_BACKEND_SECRET_SOURCE_H
+#define KM_BACKEND_SECRET_SOURCE_H
+
+#include "common/util/error.h"
+#include "common/util/secret.h"
+
+#include <stdbool.h>
+
+/* Reads the master key into `ret`, which the caller frees. `source` is one of:
+ *
+ *     file:PATH             64 hexadecimal digits
+ *     credential:NAME       the same, in systemd's $CREDENTIALS_DIRECTORY
+ *     passphrase-file:PATH  a passphrase, from which scrypt derives a key for `cluster`
+ *
+ * Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+enum km_err km_master_key_read(const char *source, const char *cluster, struct km_secret *ret,
+                               struct km_error *error) KM_CHECKED;
+
+/* Reads an HSM's PIN into `ret`, which the caller frees. `source` is "file:PATH", "credential:NAME"
+ * or "terminal:PROMPT". Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. */
+enum km_err km_pin_read(const char *source, struct km_secret *ret,
+                        struct km_error *error) KM_CHECKED;
+
+/* Writes the path of the file that `source` names to `ret` (PATH_MAX bytes). Returns false if it
+ * names no file. */
+bool km_source_path(const char *source, char *ret);
+
+/* Flushes the file that `source` names, and its directory entry, to disk. Errors: KM_ERR_IO. */
+enum km_err km_source_sync(const char *source, struct km_error *error) KM_CHECKED;
+
+#endif
