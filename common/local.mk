@@ -30,10 +30,14 @@ common_libkmcommon_la_SOURCES = \
 	common/client/process_state.h \
 	common/crypto/cert.c \
 	common/crypto/cert.h \
+	common/crypto/ecdsa.c \
+	common/crypto/ecdsa.h \
 	common/crypto/mech_param.c \
 	common/crypto/mech_param.h \
 	common/crypto/pubkey.c \
 	common/crypto/pubkey.h \
+	common/crypto/rsa.c \
+	common/crypto/rsa.h \
 	common/crypto/signature.c \
 	common/crypto/signature.h \
 	common/crypto/symmetric.c \

@@ -6,15 +6,15 @@
  */
 #include "module/core/local.h"
 
+#include "common/crypto/ecdsa.h"
 #include "common/crypto/pubkey.h"
+#include "common/crypto/rsa.h"
 #include "common/crypto/signature.h"
 #include "common/pkcs11/attr.h"
 #include "module/api/guard.h"
 
-#include <openssl/ec.h>
 #include <openssl/err.h>
 #include <openssl/rand.h>
-#include <openssl/rsa.h>
 #include <openssl/x509.h>
 #include <string.h>
 
@@ -173,44 +173,15 @@ CK_RV km_local_public_key_info(EVP_PKEY *key, uint8_t **ret, size_t *ret_len)
 static bool set_padding(EVP_PKEY_CTX *ctx, const struct km_operation *op)
 {
     const Kmw__Mechanism *param = op->param;
+    struct km_rsa_padding padding = {.scheme = op->mech->scheme, .md = find_md(op->mech->md)};
 
-    switch (op->mech->scheme) {
-    case KM_MS_PKCS1:
-        return EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_PADDING) == 1 &&
-               (!op->mech->md || EVP_PKEY_CTX_set_signature_md(ctx, find_md(op->mech->md)) == 1);
-    case KM_MS_PSS:
-        return EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_PSS_PADDING) == 1 &&
-               EVP_PKEY_CTX_set_signature_md(ctx, find_md(km_mech_md(param->hash, NULL))) == 1 &&
-               EVP_PKEY_CTX_set_rsa_mgf1_md(ctx, find_md(km_mech_mgf_md(param->mgf, NULL))) == 1 &&
-               EVP_PKEY_CTX_set_rsa_pss_saltlen(ctx, (int)param->salt_len) == 1;
-    case KM_MS_OAEP:
-        return EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_OAEP_PADDING) == 1 &&
-               EVP_PKEY_CTX_set_rsa_oaep_md(ctx, find_md(km_mech_md(param->hash, NULL))) == 1 &&
-               EVP_PKEY_CTX_set_rsa_mgf1_md(ctx, find_md(km_mech_mgf_md(param->mgf, NULL))) == 1;
-    case KM_MS_RAW:
-        return EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_NO_PADDING) == 1;
-    default: /* ECDSA */
-        return true;
-    }
-}
-
-/* r || s to the DER that OpenSSL wants; malloc'ed by OpenSSL. */
-static int ecdsa_to_der(const uint8_t *signature, size_t len, unsigned char **ret)
-{
-    ECDSA_SIG *sig = ECDSA_SIG_new();
-    BIGNUM *r = BN_bin2bn(signature, (int)(len / 2), NULL);
-    BIGNUM *s = BN_bin2bn(signature + len / 2, (int)(len / 2), NULL);
-    int der_len = -1;
-
-    if (sig && r && s && ECDSA_SIG_set0(sig, r, s) == 1) {
-        r = s = NULL;
-        der_len = i2d_ECDSA_SIG(sig, ret);
+    if (padding.scheme == KM_MS_PSS || padding.scheme == KM_MS_OAEP) {
+        padding.md = find_md(km_mech_md(param->hash, NULL));
+        padding.mgf = find_md(km_mech_mgf_md(param->mgf, NULL));
+        padding.salt_len = param->salt_len;
     }
 
-    BN_free(r);
-    BN_free(s);
-    ECDSA_SIG_free(sig);
-    return der_len;
+    return km_rsa_set_padding(ctx, &padding);
 }
 
 static CK_RV check_verify_lens(const struct km_operation *op, size_t len, size_t signature_len)
@@ -219,11 +190,7 @@ static CK_RV check_verify_lens(const struct km_operation *op, size_t len, size_t
 
     size_t block_len = km_local_block_len(op);
 
-    if (op->mech->scheme ==
-        KM_MS_ECDSA) /* PKCS#11 v3.2 6.3.1: r and s may be without their leading zeros */
-        KM_REQUIRE(signature_len > 0 && signature_len % 2 == 0 && signature_len <= block_len,
-                   CKR_SIGNATURE_LEN_RANGE);
-    else
+    if (op->mech->scheme != KM_MS_ECDSA) /* km_ecdsa_verify checks the length */
         KM_REQUIRE(signature_len == block_len, CKR_SIGNATURE_LEN_RANGE);
     if (op->mech->scheme == KM_MS_RAW)
         KM_REQUIRE(len <= block_len, CKR_DATA_LEN_RANGE);
@@ -254,10 +221,8 @@ CK_RV km_local_verify(const struct km_operation *op, const uint8_t *data, size_t
                       const uint8_t *signature, size_t signature_len)
 {
     EVP_PKEY_CTX *ctx = NULL;
-    unsigned char *der = NULL;
     uint8_t *number = NULL;
-    int der_len = 0;
-    int good = -1;
+    CK_RV rv = CKR_SIGNATURE_INVALID;
 
     KM_TRY(check_verify_lens(op, len, signature_len));
     if (op->mech->scheme == KM_MS_MESSAGE || op->mech->scheme == KM_MS_PREHASH)
@@ -270,18 +235,23 @@ CK_RV km_local_verify(const struct km_operation *op, const uint8_t *data, size_t
         len = km_local_block_len(op);
     }
 
-    if (op->mech->scheme == KM_MS_ECDSA)
-        der_len = ecdsa_to_der(signature, signature_len, &der);
+    if (!data)
+        data = (const uint8_t *)"";
+
     ctx = EVP_PKEY_CTX_new_from_pkey(libctx, op->public_key, NULL);
-    if (ctx && der_len >= 0 && EVP_PKEY_verify_init(ctx) == 1 && set_padding(ctx, op))
-        good = EVP_PKEY_verify(ctx, der ? der : signature, der ? (size_t)der_len : signature_len,
-                               data ? data : (const uint8_t *)"", len);
+    if (ctx && EVP_PKEY_verify_init(ctx) == 1) {
+        if (op->mech->scheme == KM_MS_ECDSA)
+            rv = km_ecdsa_verify(ctx, km_local_block_len(op) / 2, data, len, signature,
+                                 signature_len);
+        else if (set_padding(ctx, op) &&
+                 EVP_PKEY_verify(ctx, signature, signature_len, data, len) == 1)
+            rv = CKR_OK;
+    }
 
     free(number);
-    OPENSSL_free(der);
     EVP_PKEY_CTX_free(ctx);
     ERR_clear_error();
-    return good == 1 ? CKR_OK : CKR_SIGNATURE_INVALID;
+    return rv;
 }
 
 CK_RV km_local_recover(const struct km_operation *op, const uint8_t *signature, size_t len,
@@ -313,7 +283,6 @@ CK_RV km_local_encrypt(const struct km_operation *op, const uint8_t *data, size_
     EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(libctx, op->public_key, NULL);
     size_t out_len = km_local_block_len(op);
     uint8_t *out = malloc(out_len + 1);
-    uint8_t *label = NULL;
     uint8_t *number = NULL;
     CK_RV rv = CKR_HOST_MEMORY;
 
@@ -331,12 +300,8 @@ CK_RV km_local_encrypt(const struct km_operation *op, const uint8_t *data, size_
     rv = CKR_FUNCTION_FAILED;
     if (EVP_PKEY_encrypt_init(ctx) != 1 || !set_padding(ctx, op))
         goto out;
-    if (op->param->label.len > 0) {
-        label = OPENSSL_memdup(op->param->label.data, op->param->label.len);
-        if (!label || EVP_PKEY_CTX_set0_rsa_oaep_label(ctx, label, (int)op->param->label.len) != 1)
-            goto out;
-        label = NULL; /* the context's now */
-    }
+    if (km_rsa_set_label(ctx, &op->param->label) != CKR_OK)
+        goto out;
 
     rv = number ? CKR_DATA_INVALID /* not less than the modulus */ : CKR_DATA_LEN_RANGE;
     if (EVP_PKEY_encrypt(ctx, out, &out_len, data ? data : (const uint8_t *)"", len) != 1)
@@ -348,7 +313,6 @@ out:
     if (number)
         km_wipe(number, km_local_block_len(op));
     free(number);
-    OPENSSL_free(label);
     free(out);
     EVP_PKEY_CTX_free(ctx);
     ERR_clear_error();

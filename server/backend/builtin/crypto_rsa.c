@@ -7,6 +7,8 @@
  */
 #include "server/backend/builtin/crypto.h"
 
+#include "common/crypto/rsa.h"
+
 #include <openssl/err.h>
 #include <openssl/rsa.h>
 
@@ -98,26 +100,14 @@ static bool init_operation(EVP_PKEY_CTX *ctx, Kmw__Use__Operation op)
 
 static bool set_up(const struct km_crypto *crypto, EVP_PKEY_CTX *ctx, const struct setup *s)
 {
-    if (!init_operation(ctx, s->op))
-        return false;
+    struct km_rsa_padding padding = {.scheme = s->scheme, .salt_len = s->salt_len};
 
-    switch (s->scheme) {
-    case KM_MS_PKCS1:
-        return EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_PADDING) == 1;
-    case KM_MS_RAW:
-        return EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_NO_PADDING) == 1;
-    case KM_MS_PSS:
-        return EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_PSS_PADDING) == 1 &&
-               EVP_PKEY_CTX_set_signature_md(ctx, crypto->md[s->hash]) == 1 &&
-               EVP_PKEY_CTX_set_rsa_mgf1_md(ctx, crypto->md[s->mgf]) == 1 &&
-               EVP_PKEY_CTX_set_rsa_pss_saltlen(ctx, (int)s->salt_len) == 1;
-    case KM_MS_OAEP:
-        return EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_OAEP_PADDING) == 1 &&
-               EVP_PKEY_CTX_set_rsa_oaep_md(ctx, crypto->md[s->hash]) == 1 &&
-               EVP_PKEY_CTX_set_rsa_mgf1_md(ctx, crypto->md[s->mgf]) == 1;
-    default:
-        return false;
+    if (s->scheme == KM_MS_PSS || s->scheme == KM_MS_OAEP) {
+        padding.md = crypto->md[s->hash];
+        padding.mgf = crypto->md[s->mgf];
     }
+
+    return init_operation(ctx, s->op) && km_rsa_set_padding(ctx, &padding);
 }
 
 static EVP_PKEY_CTX *get_ctx(const struct km_crypto *crypto, struct km_loaded *key,
@@ -134,21 +124,6 @@ static EVP_PKEY_CTX *get_ctx(const struct km_crypto *crypto, struct km_loaded *k
 
     EVP_PKEY_CTX_free(ctx);
     return NULL;
-}
-
-/* Contexts with a label are not kept. */
-static CK_RV set_label(EVP_PKEY_CTX *ctx, const ProtobufCBinaryData *label)
-{
-    uint8_t *copy;
-
-    copy = OPENSSL_memdup(label->data, label->len);
-    if (!copy)
-        return CKR_HOST_MEMORY;
-    if (EVP_PKEY_CTX_set0_rsa_oaep_label(ctx, copy, (int)label->len) == 1)
-        return CKR_OK;
-
-    OPENSSL_free(copy);
-    return CKR_FUNCTION_FAILED;
 }
 
 /* A number as long as the modulus, zeros in front (PKCS#11 v3.2 6.1.8). */
@@ -309,7 +284,7 @@ static CK_RV crypt(const struct km_crypto *crypto, struct km_loaded *key, const 
     ctx = get_ctx(crypto, key, s);
     rv = out && ctx ? CKR_OK : CKR_FUNCTION_FAILED;
     if (rv == CKR_OK && has_label)
-        rv = set_label(ctx, label);
+        rv = km_rsa_set_label(ctx, label);
     if (rv != CKR_OK)
         goto out;
     if (is_encrypt)
