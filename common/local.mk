@@ -54,9 +54,9 @@ common_libkmcommon_la_SOURCES = \
 	common/pkcs11/cryptoki_funcs.def \
 	common/pkcs11/cryptoki_mech.h \
 	common/pkcs11/cryptoki_params.h \
-	common/pkcs11/domain.c \
-	common/pkcs11/domain.def \
-	common/pkcs11/domain.h \
+	common/pkcs11/param_set.c \
+	common/pkcs11/param_set.def \
+	common/pkcs11/param_set.h \
 	common/pkcs11/error_rv.c \
 	common/pkcs11/error_rv.h \
 	common/pkcs11/hash.def \

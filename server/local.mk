@@ -101,7 +101,7 @@ server_libkmserver_la_SOURCES = \
 	server/backend/builtin/key_encoding.c \
 	server/backend/builtin/key_generate.c \
 	server/backend/builtin/key_import.c \
-	server/backend/builtin/key_material.h \
+	server/backend/builtin/derive_wrap.h \
 	server/backend/key_cache.c \
 	server/backend/key_cache.h \
 	server/backend/keyring.c \

@@ -210,7 +210,8 @@ static enum km_err start_backend(struct km_server *server, struct km_error *erro
         return err;
 
     struct km_backend *builtin = NULL;
-    struct km_router_conf router = {.keeps_unsupported = server->conf->hsm.keeps_unsupported};
+    struct km_router_conf router = {.falls_back_to_builtin =
+                                        server->conf->hsm.falls_back_to_builtin};
     err = km_builtin_open(&master, &builtin);
     km_secret_free(&master);
     if (err) {

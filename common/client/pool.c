@@ -340,7 +340,8 @@ void km_pool_put(struct km_pool *pool, struct km_conn *conn)
     if (process) {
         unsigned i = conn->server;
         pthread_mutex_lock(&process->lock);
-        if (conn->generation == process->generation[i] && process->n_idle[i] < KM_IDLE_MAX) {
+        if (conn->generation == process->generation[i] &&
+            process->n_idle[i] < KM_IDLE_CONTEXTS_MAX) {
             conn->next = process->idle[i];
             process->idle[i] = conn;
             process->n_idle[i]++;

@@ -13,7 +13,7 @@
 #include <sys/types.h>
 
 #define KM_FDS_PER_BLOCK 64
-#define KM_IDLE_MAX 64 /* idle connections kept per server */
+#define KM_IDLE_CONTEXTS_MAX 64 /* idle connections kept per server */
 
 struct km_fd_block {
     atomic_int fd[KM_FDS_PER_BLOCK]; /* -1: free */

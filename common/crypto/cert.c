@@ -56,7 +56,7 @@ static CK_RV check_form(const struct km_cert *cert, CK_ATTRIBUTE_TYPE *ret_type,
 
 /* First three bytes of SHA-1 (PKCS#11 v3.2 4.6.2). */
 static CK_RV check_check_value(OSSL_LIB_CTX *libctx, const struct km_cert *cert,
-                               struct km_cert_facts *ret, CK_ATTRIBUTE_TYPE *ret_type,
+                               struct km_cert_derived *ret, CK_ATTRIBUTE_TYPE *ret_type,
                                const char **ret_why)
 {
     uint8_t hash[EVP_MAX_MD_SIZE];
@@ -102,7 +102,7 @@ static size_t read_public_key_info(OSSL_LIB_CTX *libctx, const ProtobufCBinaryDa
 }
 
 static CK_RV check_public_key_info(OSSL_LIB_CTX *libctx, const struct km_cert *cert,
-                                   struct km_cert_facts *ret, CK_ATTRIBUTE_TYPE *ret_type,
+                                   struct km_cert_derived *ret, CK_ATTRIBUTE_TYPE *ret_type,
                                    const char **ret_why)
 {
     const ProtobufCBinaryData *given = cert->public_key_info;
@@ -124,10 +124,10 @@ static CK_RV check_public_key_info(OSSL_LIB_CTX *libctx, const struct km_cert *c
     return CKR_OK;
 }
 
-CK_RV km_cert_check(OSSL_LIB_CTX *libctx, const struct km_cert *cert, struct km_cert_facts *ret,
+CK_RV km_cert_check(OSSL_LIB_CTX *libctx, const struct km_cert *cert, struct km_cert_derived *ret,
                     CK_ATTRIBUTE_TYPE *ret_type, const char **ret_why)
 {
-    struct km_cert_facts facts = {.check_value_len = 0};
+    struct km_cert_derived facts = {.check_value_len = 0};
     CK_RV rv = check_form(cert, ret_type, ret_why);
 
     if (rv == CKR_OK)

@@ -26,7 +26,7 @@ struct km_cert {
 };
 
 /* What follows. */
-struct km_cert_facts {
+struct km_cert_derived {
     uint8_t check_value[KM_CHECK_VALUE_LEN];
     size_t check_value_len;   /* 0: none is wanted, or there is no value */
     uint8_t *public_key_info; /* malloc'ed; NULL: as given */
@@ -38,7 +38,7 @@ struct km_cert_facts {
  * `*ret_type` is the attribute that is not, and `*ret_why` says in static text why.
  * CKR_ATTRIBUTE_VALUE_INVALID, CKR_TEMPLATE_INCOMPLETE, CKR_TEMPLATE_INCONSISTENT, CKR_HOST_MEMORY.
  */
-CK_RV km_cert_check(OSSL_LIB_CTX *libctx, const struct km_cert *cert, struct km_cert_facts *ret,
+CK_RV km_cert_check(OSSL_LIB_CTX *libctx, const struct km_cert *cert, struct km_cert_derived *ret,
                     CK_ATTRIBUTE_TYPE *ret_type, const char **ret_why);
 
 #endif

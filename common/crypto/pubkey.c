@@ -72,34 +72,37 @@ out:
     return rv;
 }
 
-const uint8_t *km_public_value(const struct km_domain *domain, const uint8_t *value, size_t len)
+const uint8_t *km_public_value(const struct km_param_set *param_set, const uint8_t *value,
+                               size_t len)
 {
     const uint8_t *bare = NULL;
-    size_t n = domain->public_len;
+    size_t n = param_set->public_len;
 
     if (len == n)
         bare = value;
-    else if (domain->set == 0 && n < 0x80 && len == n + 2 && value[0] == TAG_OCTETS &&
+    else if (param_set->ckp == 0 && n < 0x80 && len == n + 2 && value[0] == TAG_OCTETS &&
              value[1] == n)
         bare = value + 2;
-    else if (domain->set == 0 && n >= 0x80 && len == n + 3 && value[0] == TAG_OCTETS &&
+    else if (param_set->ckp == 0 && n >= 0x80 && len == n + 3 && value[0] == TAG_OCTETS &&
              value[1] == 0x81 && value[2] == n)
         bare = value + 3;
-    if (bare && domain->key_type == CKK_EC && bare[0] != POINT_CONVERSION_UNCOMPRESSED)
+    if (bare && param_set->key_type == CKK_EC && bare[0] != POINT_CONVERSION_UNCOMPRESSED)
         return NULL;
 
     return bare;
 }
 
-static EVP_PKEY *build_ec(OSSL_LIB_CTX *libctx, const struct km_domain *domain,
+static EVP_PKEY *build_ec(OSSL_LIB_CTX *libctx, const struct km_param_set *param_set,
                           const uint8_t *point)
 {
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
     EVP_PKEY_CTX *check = NULL;
     EVP_PKEY *pkey = NULL;
 
-    if (bld && OSSL_PARAM_BLD_push_utf8_string(bld, OSSL_PKEY_PARAM_GROUP_NAME, domain->name, 0) &&
-        OSSL_PARAM_BLD_push_octet_string(bld, OSSL_PKEY_PARAM_PUB_KEY, point, domain->public_len))
+    if (bld &&
+        OSSL_PARAM_BLD_push_utf8_string(bld, OSSL_PKEY_PARAM_GROUP_NAME, param_set->name, 0) &&
+        OSSL_PARAM_BLD_push_octet_string(bld, OSSL_PKEY_PARAM_PUB_KEY, point,
+                                         param_set->public_len))
         pkey = km_pkey_from(libctx, "EC", EVP_PKEY_PUBLIC_KEY, bld);
     check = pkey ? EVP_PKEY_CTX_new_from_pkey(libctx, pkey, NULL) : NULL;
     if (!check || EVP_PKEY_public_check(check) != 1) {
@@ -112,9 +115,9 @@ static EVP_PKEY *build_ec(OSSL_LIB_CTX *libctx, const struct km_domain *domain,
     return pkey;
 }
 
-bool km_ec_point_is_valid(const struct km_domain *domain, const uint8_t *point)
+bool km_ec_point_is_valid(const struct km_param_set *param_set, const uint8_t *point)
 {
-    EVP_PKEY *pkey = build_ec(NULL, domain, point);
+    EVP_PKEY *pkey = build_ec(NULL, param_set, point);
     bool is_valid = pkey != NULL;
 
     EVP_PKEY_free(pkey);
@@ -127,12 +130,12 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
 {
     const ProtobufCBinaryData *params;
     const ProtobufCBinaryData *value;
-    const struct km_domain *domain;
+    const struct km_param_set *param_set;
     const uint8_t *bare;
     EVP_PKEY *pkey = NULL;
     CK_RV rv;
 
-    if (!km_key_type_is_pair(key_type))
+    if (!km_key_type_is_asymmetric(key_type))
         return CKR_KEY_TYPE_INCONSISTENT;
     if (key_type == CKK_RSA) {
         rv = build_rsa(libctx, from, ret);
@@ -140,23 +143,24 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
         return rv;
     }
 
-    params = from->get(from->object, km_domain_attr(key_type));
+    params = from->get(from->object, km_param_set_attr(key_type));
     value = from->get(from->object, km_public_attr(key_type));
     if (!params || !value)
         return CKR_TEMPLATE_INCOMPLETE;
 
-    rv = km_domain_check(key_type, params->data, params->len);
+    rv = km_param_set_check(key_type, params->data, params->len);
     if (rv != CKR_OK)
         return rv;
 
-    domain = km_domain_by(key_type, params->data, params->len);
-    bare = km_public_value(domain, value->data, value->len);
+    param_set = km_param_set_find(key_type, params->data, params->len);
+    bare = km_public_value(param_set, value->data, value->len);
     if (!bare)
         return CKR_ATTRIBUTE_VALUE_INVALID;
     if (key_type == CKK_EC)
-        pkey = build_ec(libctx, domain, bare);
+        pkey = build_ec(libctx, param_set, bare);
     else
-        pkey = EVP_PKEY_new_raw_public_key_ex(libctx, domain->name, NULL, bare, domain->public_len);
+        pkey = EVP_PKEY_new_raw_public_key_ex(libctx, param_set->name, NULL, bare,
+                                              param_set->public_len);
 
     ERR_clear_error();
     if (!pkey)
@@ -168,12 +172,12 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
 
 size_t km_pubkey_block_len(CK_KEY_TYPE key_type, const struct km_attr_source *from)
 {
-    const struct km_domain *domain = km_domain_of(key_type, from);
+    const struct km_param_set *param_set = km_param_set_of_object(key_type, from);
     const ProtobufCBinaryData *modulus;
     size_t zeros = 0;
 
     if (key_type != CKK_RSA)
-        return domain ? domain->signature_len : 0;
+        return param_set ? param_set->signature_len : 0;
 
     modulus = from->get(from->object, CKA_MODULUS);
     while (modulus && zeros < modulus->len && modulus->data[zeros] == 0)

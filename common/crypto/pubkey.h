@@ -6,7 +6,7 @@
 #ifndef KM_COMMON_CRYPTO_PUBKEY_H
 #define KM_COMMON_CRYPTO_PUBKEY_H
 
-#include "common/pkcs11/domain.h"
+#include "common/pkcs11/param_set.h"
 
 #include <openssl/param_build.h>
 
@@ -27,13 +27,14 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
 /* The bare value in a CKA_EC_POINT or public CKA_VALUE of this domain: taken with or without the
  * DER OCTET STRING around it, since the standard wants it for CKK_EC, leaves it off for other
  * curves, and programs do either. NULL: not of this form. */
-const uint8_t *km_public_value(const struct km_domain *domain, const uint8_t *value, size_t len);
+const uint8_t *km_public_value(const struct km_param_set *param_set, const uint8_t *value,
+                               size_t len);
 
 /* Bytes of a signature or of an RSA block by the public attributes of a key; 0: they do not tell.
  */
 size_t km_pubkey_block_len(CK_KEY_TYPE key_type, const struct km_attr_source *from);
 /* Whether the uncompressed `point` (`domain->public_len` bytes) is a valid public key on a CKK_EC
  * curve (SP 800-56A 5.6.2.3.3). */
-bool km_ec_point_is_valid(const struct km_domain *domain, const uint8_t *point);
+bool km_ec_point_is_valid(const struct km_param_set *param_set, const uint8_t *point);
 
 #endif

@@ -56,10 +56,10 @@ static const struct km_hash *hash_of(const struct km_mech *mech, const Kmw__Mech
     return NULL;
 }
 
-CK_RV km_signature_check_param(const struct km_domain *domain, const struct km_mech *mech,
+CK_RV km_signature_check_param(const struct km_param_set *param_set, const struct km_mech *mech,
                                const Kmw__Mechanism *param)
 {
-    bool is_eddsa = domain->key_type == CKK_EC_EDWARDS;
+    bool is_eddsa = param_set->key_type == CKK_EC_EDWARDS;
 
     if (is_eddsa && !HAS_VARIANTS && (param->is_prehashed || param->context.len > 0))
         return CKR_MECHANISM_PARAM_INVALID;
@@ -121,9 +121,9 @@ static CK_RV mark_hash(OSSL_LIB_CTX *libctx, const struct km_mech *mech,
 }
 
 #if HAS_VARIANTS
-static const char *instance_of(const struct km_domain *domain, const Kmw__Mechanism *param)
+static const char *instance_of(const struct km_param_set *param_set, const Kmw__Mechanism *param)
 {
-    if (domain->bits == 448)
+    if (param_set->bits == 448)
         return param->is_prehashed ? "Ed448ph" : "Ed448";
     if (param->is_prehashed)
         return "Ed25519ph";
@@ -132,18 +132,18 @@ static const char *instance_of(const struct km_domain *domain, const Kmw__Mechan
 }
 #endif
 
-static void set_params(const struct km_domain *domain, const struct km_mech *mech,
+static void set_params(const struct km_param_set *param_set, const struct km_mech *mech,
                        const Kmw__Mechanism *param, struct setup *s)
 {
     size_t n = 0;
 
     (void)mech;
     (void)param;
-    (void)domain;
+    (void)param_set;
 #if HAS_VARIANTS
-    if (domain->key_type == CKK_EC_EDWARDS)
+    if (param_set->key_type == CKK_EC_EDWARDS)
         s->params[n++] = OSSL_PARAM_construct_utf8_string(
-            OSSL_SIGNATURE_PARAM_INSTANCE, (char *)(uintptr_t)instance_of(domain, param), 0);
+            OSSL_SIGNATURE_PARAM_INSTANCE, (char *)(uintptr_t)instance_of(param_set, param), 0);
     if (param->context.len > 0 && mech->scheme == KM_MS_MESSAGE)
         s->params[n++] = OSSL_PARAM_construct_octet_string(OSSL_SIGNATURE_PARAM_CONTEXT_STRING,
                                                            param->context.data, param->context.len);
@@ -151,7 +151,7 @@ static void set_params(const struct km_domain *domain, const struct km_mech *mec
 #if HAS_PQC
     s->is_deterministic = param->hedge == CKH_DETERMINISTIC_REQUIRED;
     s->encoding = mech->scheme == KM_MS_PREHASH ? 0 /* as it is */ : 1 /* FIPS 204 algorithm 2 */;
-    if (domain->set != 0) {
+    if (param_set->ckp != 0) {
         s->params[n++] =
             OSSL_PARAM_construct_int(OSSL_SIGNATURE_PARAM_DETERMINISTIC, &s->is_deterministic);
         s->params[n++] =
@@ -161,31 +161,31 @@ static void set_params(const struct km_domain *domain, const struct km_mech *mec
     s->params[n] = OSSL_PARAM_construct_end();
 }
 
-static CK_RV set_up(OSSL_LIB_CTX *libctx, const struct km_domain *domain,
+static CK_RV set_up(OSSL_LIB_CTX *libctx, const struct km_param_set *param_set,
                     const struct km_mech *mech, const Kmw__Mechanism *param, const uint8_t *data,
                     size_t len, struct setup *s)
 {
     static const uint8_t nothing[1];
-    CK_RV rv = km_signature_check_param(domain, mech, param);
+    CK_RV rv = km_signature_check_param(param_set, mech, param);
 
     if (rv != CKR_OK)
         return rv;
 
     s->data = data ? data : nothing;
     s->len = len;
-    set_params(domain, mech, param, s);
+    set_params(param_set, mech, param, s);
     return mech->scheme == KM_MS_PREHASH ? mark_hash(libctx, mech, param, s) : CKR_OK;
 }
 
-CK_RV km_signature_make(EVP_PKEY *pkey, const struct km_domain *domain, const struct km_mech *mech,
-                        const Kmw__Mechanism *param, const uint8_t *data, size_t len, uint8_t **ret,
-                        size_t *ret_len)
+CK_RV km_signature_sign(EVP_PKEY *pkey, const struct km_param_set *param_set,
+                        const struct km_mech *mech, const Kmw__Mechanism *param,
+                        const uint8_t *data, size_t len, uint8_t **ret, size_t *ret_len)
 {
     struct setup s;
     EVP_MD_CTX *ctx = NULL;
     uint8_t *out = NULL;
-    size_t out_len = domain->signature_len;
-    CK_RV rv = set_up(NULL, domain, mech, param, data, len, &s);
+    size_t out_len = param_set->signature_len;
+    CK_RV rv = set_up(NULL, param_set, mech, param, data, len, &s);
 
     if (rv != CKR_OK)
         return rv;
@@ -213,18 +213,18 @@ out:
     return rv;
 }
 
-CK_RV km_signature_check(OSSL_LIB_CTX *libctx, EVP_PKEY *pkey, const struct km_domain *domain,
-                         const struct km_mech *mech, const Kmw__Mechanism *param,
-                         const uint8_t *data, size_t len, const uint8_t *signature,
-                         size_t signature_len)
+CK_RV km_signature_verify(OSSL_LIB_CTX *libctx, EVP_PKEY *pkey,
+                          const struct km_param_set *param_set, const struct km_mech *mech,
+                          const Kmw__Mechanism *param, const uint8_t *data, size_t len,
+                          const uint8_t *signature, size_t signature_len)
 {
     struct setup s;
     EVP_MD_CTX *ctx = NULL;
-    CK_RV rv = set_up(libctx, domain, mech, param, data, len, &s);
+    CK_RV rv = set_up(libctx, param_set, mech, param, data, len, &s);
 
     if (rv != CKR_OK)
         return rv;
-    if (signature_len != domain->signature_len)
+    if (signature_len != param_set->signature_len)
         return CKR_SIGNATURE_LEN_RANGE;
 
     ctx = EVP_MD_CTX_new();

@@ -166,8 +166,8 @@ static bool is_day(const uint8_t *date)
            day <= days[month - 1] + (month == 2 && is_leap);
 }
 
-bool km_attr_is_within(const ProtobufCBinaryData *start, const ProtobufCBinaryData *end,
-                       uint64_t now_ms, bool does_end_count)
+bool km_attr_is_within_dates(const ProtobufCBinaryData *start, const ProtobufCBinaryData *end,
+                             uint64_t now_ms, bool does_end_count)
 {
     bool has_start = start && start->len == sizeof(CK_DATE);
     bool has_end = does_end_count && end && end->len == sizeof(CK_DATE);

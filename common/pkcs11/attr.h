@@ -38,10 +38,10 @@ enum km_attr_flag {
     KM_AF_SET = 1 << 2,      /* C_SetAttributeValue and C_CopyObject may change it */
     KM_AF_COPY = 1 << 3,     /* C_CopyObject may change it, C_SetAttributeValue may not */
     KM_AF_SECRET =
-        1 << 4,        /* not revealed if CKA_SENSITIVE or not CKA_EXTRACTABLE; lives in the seal */
-    KM_AF_UP = 1 << 5, /* a boolean that goes from false to true only */
-    KM_AF_DOWN = 1 << 6,     /* a boolean that goes from true to false only */
-    KM_AF_SO = 1 << 7,       /* only the SO may make it true */
+        1 << 4, /* not revealed if CKA_SENSITIVE or not CKA_EXTRACTABLE; lives in the seal */
+    KM_AF_STICKY_TRUE = 1 << 5,  /* a boolean that goes from false to true only */
+    KM_AF_STICKY_FALSE = 1 << 6, /* a boolean that goes from true to false only */
+    KM_AF_SO = 1 << 7,           /* only the SO may make it true */
     KM_AF_REQUIRED = 1 << 8, /* must be in C_CreateObject's template (CKA_CLASS and CKA_KEY_TYPE,
                                 too, need not be in C_GenerateKey's) */
     KM_AF_SEALED =
@@ -105,8 +105,8 @@ CK_KEY_TYPE km_attr_subtype(Kmw__Attr *const *attrs, size_t n);
 /* Whether `now_ms` (UTC) is within values of CKA_START_DATE and CKA_END_DATE (NULL or empty: no
  * bound): the first moment of the one day to the last of the other. What was made may be verified
  * and decrypted after the end: then `does_end_count` is false. */
-bool km_attr_is_within(const ProtobufCBinaryData *start, const ProtobufCBinaryData *end,
-                       uint64_t now_ms, bool does_end_count);
+bool km_attr_is_within_dates(const ProtobufCBinaryData *start, const ProtobufCBinaryData *end,
+                             uint64_t now_ms, bool does_end_count);
 
 /* CK_ATTRIBUTE array (a program's memory, in any alignment) to a wire template, for requests.
  * Checks lengths by kind; nested templates are walked. Nested ones come out sorted by type. Errors:

@@ -139,7 +139,7 @@ bool km_mech_is_slow_cipher(const struct km_mech *mech)
            mech->scheme == KM_MS_KW_PKCS7;
 }
 
-bool km_mech_takes(const struct km_mech *mech, CK_KEY_TYPE type)
+bool km_mech_accepts_key_type(const struct km_mech *mech, CK_KEY_TYPE type)
 {
     return mech->key_type == type || (mech->scheme == KM_MS_HMAC && type == CKK_GENERIC_SECRET);
 }
@@ -180,7 +180,7 @@ bool km_secret_type_is_known(CK_KEY_TYPE type)
     return secret_type(type) != NULL;
 }
 
-bool km_secret_len_is_good(CK_KEY_TYPE type, size_t len)
+bool km_secret_len_is_valid(CK_KEY_TYPE type, size_t len)
 {
     const struct secret_type *row = secret_type(type);
 

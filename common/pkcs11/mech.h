@@ -139,10 +139,10 @@ const struct km_hash *km_kdf_hash(enum km_mech_scheme scheme, CK_ULONG id);
 /* Whether the cipher needs a dozen or more AES operations per block: CFB8 and key wrap. */
 bool km_mech_is_slow_cipher(const struct km_mech *mech);
 /* Whether keys of `type` work with the mechanism. */
-bool km_mech_takes(const struct km_mech *mech, CK_KEY_TYPE type);
+bool km_mech_accepts_key_type(const struct km_mech *mech, CK_KEY_TYPE type);
 /* Whether a secret key of `type` may be `len` bytes long; false also for types that are none of
  * ours. */
-bool km_secret_len_is_good(CK_KEY_TYPE type, size_t len);
+bool km_secret_len_is_valid(CK_KEY_TYPE type, size_t len);
 /* Whether `type` is one of secret keys that can be kept. */
 bool km_secret_type_is_known(CK_KEY_TYPE type);
 /* The one length of keys of `type`, or 0: there are several, or none. */

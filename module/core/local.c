@@ -65,7 +65,7 @@ const struct km_symmetric *km_local_symmetric(void)
 bool km_local_computes(const struct km_mech *mech, enum km_operation_kind kind)
 {
     return (kind == KM_OP_VERIFY || kind == KM_OP_VERIFY_RECOVER || kind == KM_OP_ENCRYPT) &&
-           km_key_type_is_pair(mech->key_type);
+           km_key_type_is_asymmetric(mech->key_type);
 }
 
 static const EVP_MD *find_md(const char *name)
@@ -123,7 +123,7 @@ CK_RV km_local_public_key_of(Kmw__Attr *const *attrs, size_t n, EVP_PKEY **ret)
 
 size_t km_local_block_len(const struct km_operation *op)
 {
-    if (km_key_type_is_pair(op->mech->key_type)) {
+    if (km_key_type_is_asymmetric(op->mech->key_type)) {
         const struct attrs list = {op->key->object->attrs, op->key->object->n_attrs};
         return km_pubkey_block_len(op->key->key_type, &(struct km_attr_source){get_attr, &list});
     }
@@ -139,11 +139,11 @@ size_t km_local_block_len(const struct km_operation *op)
 CK_RV km_local_check_param(const struct km_operation *op)
 {
     const struct attrs list = {op->key->object->attrs, op->key->object->n_attrs};
-    const struct km_domain *domain =
-        km_domain_of(op->key->key_type, &(struct km_attr_source){get_attr, &list});
+    const struct km_param_set *param_set =
+        km_param_set_of_object(op->key->key_type, &(struct km_attr_source){get_attr, &list});
 
-    return domain ? km_signature_check_param(domain, op->mech, op->param)
-                  : CKR_KEY_TYPE_INCONSISTENT;
+    return param_set ? km_signature_check_param(param_set, op->mech, op->param)
+                     : CKR_KEY_TYPE_INCONSISTENT;
 }
 
 CK_RV km_local_public_key(const struct km_cached_object *cached, EVP_PKEY **ret)
@@ -226,8 +226,8 @@ CK_RV km_local_verify(const struct km_operation *op, const uint8_t *data, size_t
 
     KM_TRY(check_verify_lens(op, len, signature_len));
     if (op->mech->scheme == KM_MS_MESSAGE || op->mech->scheme == KM_MS_PREHASH)
-        return km_signature_check(libctx, op->public_key, km_domain_of_pkey(op->public_key),
-                                  op->mech, op->param, data, len, signature, signature_len);
+        return km_signature_verify(libctx, op->public_key, km_param_set_of_pkey(op->public_key),
+                                   op->mech, op->param, data, len, signature, signature_len);
 
     KM_TRY(pad_raw_input(op, data, len, &number));
     if (number) {

@@ -5,7 +5,7 @@
 #include "module/core/operation.h"
 
 #include "common/pkcs11/attr.h"
-#include "common/pkcs11/domain.h"
+#include "common/pkcs11/param_set.h"
 #include "common/util/log.h"
 #include "module/api/guard.h"
 #include "module/core/local.h"
@@ -27,12 +27,12 @@ static CK_RV check_key(const struct km_operation_row *row, const struct km_mech 
 {
     Kmw__Attr **attrs = key->object->attrs;
     size_t n = key->object->n_attrs;
-    bool is_pair = km_key_type_is_pair(mech->key_type);
+    bool is_pair = km_key_type_is_asymmetric(mech->key_type);
 
     KM_REQUIRE(key->class == CKO_PUBLIC_KEY || key->class == CKO_PRIVATE_KEY ||
                    key->class == CKO_SECRET_KEY,
                CKR_KEY_HANDLE_INVALID);
-    KM_REQUIRE(km_mech_takes(mech, key->key_type), CKR_KEY_TYPE_INCONSISTENT);
+    KM_REQUIRE(km_mech_accepts_key_type(mech, key->key_type), CKR_KEY_TYPE_INCONSISTENT);
     KM_REQUIRE(!is_pair || key->class == row->key_class, CKR_KEY_TYPE_INCONSISTENT);
     KM_REQUIRE(km_attr_bool(attrs, n, row->usage, false), CKR_KEY_FUNCTION_NOT_PERMITTED);
     KM_REQUIRE(is_mechanism_allowed(key, mech->type), CKR_MECHANISM_INVALID);
@@ -53,8 +53,8 @@ static bool is_within_validity_period(const struct km_cached_object *key,
 {
     bool applies_protection = kind == KM_OP_ENCRYPT || kind == KM_OP_SIGN;
 
-    return km_attr_is_within(date_of(key, CKA_START_DATE), date_of(key, CKA_END_DATE),
-                             (uint64_t)time(NULL) * 1000, applies_protection);
+    return km_attr_is_within_dates(date_of(key, CKA_START_DATE), date_of(key, CKA_END_DATE),
+                                   (uint64_t)time(NULL) * 1000, applies_protection);
 }
 
 /* The key's state (SP 800-57 part 1, 7), where no server looks at it; what is known of it is a

@@ -126,8 +126,8 @@ static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_t
         KM_REQUIRE(!(row->flags & KM_AF_SO) || !is_true || is_so, CKR_ATTRIBUTE_READ_ONLY);
         if (!(flags & KM_AF_CREATE) &&
             !is_same(attr, km_attr_find(object->attrs, object->n_attrs, attr->type))) {
-            KM_REQUIRE(!(row->flags & KM_AF_UP) || is_true, CKR_ATTRIBUTE_READ_ONLY);
-            KM_REQUIRE(!(row->flags & KM_AF_DOWN) || !is_true, CKR_ATTRIBUTE_READ_ONLY);
+            KM_REQUIRE(!(row->flags & KM_AF_STICKY_TRUE) || is_true, CKR_ATTRIBUTE_READ_ONLY);
+            KM_REQUIRE(!(row->flags & KM_AF_STICKY_FALSE) || !is_true, CKR_ATTRIBUTE_READ_ONLY);
         }
 
         KM_TRY(put_object(object, attr->type, attr->value.data, attr->value.len));
@@ -213,7 +213,7 @@ static CK_RV complete_certificate(Kmw__Object *object, CK_CERTIFICATE_TYPE cert_
         .check_value = value_of(object, CKA_CHECK_VALUE),
         .public_key_info = value_of(object, CKA_PUBLIC_KEY_INFO),
     };
-    struct km_cert_facts facts;
+    struct km_cert_derived facts;
     CK_ATTRIBUTE_TYPE type;
     const char *why;
     CK_RV rv = km_cert_check(km_local_context(), &cert, &facts, &type, &why);

@@ -10,7 +10,7 @@
 
 #include <string.h>
 
-int km_crypto_hash(CK_MECHANISM_TYPE digest)
+int km_algorithms_hash_index(CK_MECHANISM_TYPE digest)
 {
     for (int i = 0; i < KM_HASHES; i++)
         if (km_hashes[i].digest == digest)
@@ -18,7 +18,7 @@ int km_crypto_hash(CK_MECHANISM_TYPE digest)
     return -1;
 }
 
-int km_crypto_md(const char *md)
+int km_algorithms_hash_index_by_name(const char *md)
 {
     for (int i = 0; i < KM_HASHES && md; i++)
         if (strcmp(km_hashes[i].md, md) == 0)
@@ -44,7 +44,7 @@ static EVP_MAC_CTX *mac_ready(EVP_MAC *mac, const char *param, const char *name,
     return ctx;
 }
 
-enum km_err km_crypto_open(struct km_crypto *crypto)
+enum km_err km_algorithms_open(struct km_algorithms *crypto)
 {
     static const char *const cbc[KM_AES_SIZES] = {"AES-128-CBC", "AES-192-CBC", "AES-256-CBC"};
     EVP_MAC *cmac = EVP_MAC_fetch(NULL, "CMAC", NULL);
@@ -72,11 +72,11 @@ enum km_err km_crypto_open(struct km_crypto *crypto)
     if (is_complete)
         return KM_OK;
 
-    km_crypto_close(crypto);
+    km_algorithms_close(crypto);
     return KM_ERR_CRYPTO;
 }
 
-void km_crypto_close(struct km_crypto *crypto)
+void km_algorithms_close(struct km_algorithms *crypto)
 {
     for (int i = 0; i < KM_HASHES; i++) {
         EVP_MD_free(crypto->md[i]);

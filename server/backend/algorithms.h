@@ -16,7 +16,7 @@
 /* Constant after opening; any thread. The MAC contexts are templates: duplicate one and set its
  * key.
  */
-struct km_crypto {
+struct km_algorithms {
     EVP_MD *md[KM_HASHES]; /* in the order of hash.def */
     EVP_MAC_CTX *hmac[KM_HASHES];
     EVP_MAC_CTX *cmac[KM_AES_SIZES];
@@ -25,15 +25,15 @@ struct km_crypto {
 };
 
 /* Fetches all algorithms from the default library context. Errors: KM_ERR_CRYPTO. */
-enum km_err km_crypto_open(struct km_crypto *crypto) KM_CHECKED;
+enum km_err km_algorithms_open(struct km_algorithms *crypto) KM_CHECKED;
 
 /* Releases the algorithms. `crypto` may be zeroed or partly opened. */
-void km_crypto_close(struct km_crypto *crypto);
+void km_algorithms_close(struct km_algorithms *crypto);
 
 /* Returns the index of a digest mechanism (CKM_SHA256, ...) in `md` and `hmac`, or -1. */
-int km_crypto_hash(CK_MECHANISM_TYPE digest);
+int km_algorithms_hash_index(CK_MECHANISM_TYPE digest);
 
 /* Returns the index of the hash that OpenSSL calls `md` (may be NULL), or -1. */
-int km_crypto_md(const char *md);
+int km_algorithms_hash_index_by_name(const char *md);
 
 #endif

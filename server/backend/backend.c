@@ -59,26 +59,27 @@ enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpos
 
 /* P-256 and Ed25519 have fast code of their own in OpenSSL; other curves take longer than RSA-2048.
  */
-enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Metadata *metadata,
-                          const Kmw__Use *use)
+enum km_cost_class km_mech_cost_class(const struct km_mech *mech, const Kml__Metadata *metadata,
+                                      const Kmw__Use *use)
 {
     bool is_private = use->operation != KMW__USE__OPERATION__VERIFY &&
                       use->operation != KMW__USE__OPERATION__ENCRYPT;
-    const struct km_domain *domain =
-        km_key_type_is_pair(mech->key_type) ? km_metadata_domain(metadata) : NULL;
+    const struct km_param_set *param_set =
+        km_key_type_is_asymmetric(mech->key_type) ? km_metadata_param_set(metadata) : NULL;
     size_t len = use->data.len + use->mechanism->aad.len + use->mechanism->label.len;
 
     if (len > (km_mech_is_slow_cipher(mech) ? SLOW_CIPHER_LEN : SLOW_LEN))
-        return KM_PACE_SLOW;
+        return KM_COST_HIGH;
     if (mech->key_type == CKK_RSA) {
         const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
 
         if (!modulus || modulus->value.len > (is_private ? STEADY_RSA_LEN : QUICK_RSA_LEN))
-            return KM_PACE_SLOW;
-        return is_private ? KM_PACE_STEADY : KM_PACE_QUICK;
+            return KM_COST_HIGH;
+        return is_private ? KM_COST_MEDIUM : KM_COST_LOW;
     }
 
-    if (domain && strcmp(domain->name, "prime256v1") != 0 && strcmp(domain->name, "ED25519") != 0)
-        return KM_PACE_SLOW;
-    return KM_PACE_QUICK;
+    if (param_set && strcmp(param_set->name, "prime256v1") != 0 &&
+        strcmp(param_set->name, "ED25519") != 0)
+        return KM_COST_HIGH;
+    return KM_COST_LOW;
 }

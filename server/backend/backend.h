@@ -31,13 +31,14 @@ enum km_backend_result {
                   ...) */
     KM_BE_UNSUPPORTED, /* this back end cannot do that with this key */
     KM_BE_BAD_RECORD,  /* the seal does not fit its metadata: tampered, or another key */
-    KM_BE_GONE,        /* the back end is away; the server leaves key use */
+    KM_BE_UNAVAILABLE, /* the back end is away; the server leaves key use */
     KM_BE_NO_SPACE,    /* the HSM is full */
     KM_BE_NO_MEMORY,   /* this server has none left; another one may */
-    KM_BE_ELSEWHERE, /* not here, perhaps at another server: a class of back end, a key set or a key
-                        that this one has not got. For a missing key, `rv` is CKR_KEY_HANDLE_INVALID
+    KM_BE_RETRY_OTHER, /* not here, perhaps at another server: a class of back end, a key set or a
+                        key that this one has not got. For a missing key, `rv` is
+                        CKR_KEY_HANDLE_INVALID
                       */
-    KM_BE_DENIED,    /* the HSM's own policy refuses it */
+    KM_BE_DENIED,      /* the HSM's own policy refuses it */
 };
 
 /* Makes this thread's RSA generations in the built-in back end fail once `is_cancelled(arg)` is
@@ -93,7 +94,8 @@ struct km_backend_ops {
 
     /* What it does with a mechanism: CKF_... of `mech->flags`, and the sizes of keys. False:
      * nothing. */
-    bool (*offers)(struct km_backend *backend, const struct km_mech *mech, CK_MECHANISM_INFO *ret);
+    bool (*mechanism_info)(struct km_backend *backend, const struct km_mech *mech,
+                           CK_MECHANISM_INFO *ret);
 
     /* Uses a key. `object` identifies and proves it; loaded keys are cached by (id, version, hash
      * of seal). `data_is_digest`, `is_part` as in wire.proto. The result (malloc'ed, wiped and
@@ -134,7 +136,7 @@ struct km_backend_ops {
 
     /* Drops what is kept in memory of an object that was destroyed or replaced (`object` as it
      * was), and of session objects that were made from it; unknown ones are fine. */
-    void (*forget)(struct km_backend *backend, const Kml__Object *object);
+    void (*evict)(struct km_backend *backend, const Kml__Object *object);
 
     /* HMAC-SHA-256 of `data` under a key that only back ends of this cluster hold, one for each
      * purpose ("pin", "ticket"). */
@@ -158,12 +160,12 @@ enum km_err km_backend_verify_mac(struct km_backend *backend, const char *purpos
 
 /* How long a use takes with such a key where this machine computes, and so which thread does it
  * (op_use.c). */
-enum km_pace {
-    KM_PACE_QUICK,  /* about as long as a request costs without it */
-    KM_PACE_STEADY, /* well below a millisecond: private RSA operations of the usual sizes */
-    KM_PACE_SLOW,   /* longer, or nobody knows */
+enum km_cost_class {
+    KM_COST_LOW,    /* about as long as a request costs without it */
+    KM_COST_MEDIUM, /* well below a millisecond: private RSA operations of the usual sizes */
+    KM_COST_HIGH,   /* longer, or nobody knows */
 };
-enum km_pace km_mech_pace(const struct km_mech *mech, const Kml__Metadata *metadata,
-                          const Kmw__Use *use);
+enum km_cost_class km_mech_cost_class(const struct km_mech *mech, const Kml__Metadata *metadata,
+                                      const Kmw__Use *use);
 
 #endif

@@ -21,7 +21,7 @@
 struct entry {
     UT_hash_handle hh;
     TAILQ_ENTRY(entry) link;
-    struct km_loaded *key;
+    struct km_loaded_key *key;
     time_t last_used_s;
 
     /* The record that the key was unsealed from. Both point into `bytes`. */
@@ -38,7 +38,7 @@ struct shard {
     size_t n_with_ancestors;
 };
 
-struct km_keycache {
+struct km_key_cache {
     struct shard shards[SHARDS];
     size_t capacity;        /* per shard */
     size_t secret_capacity; /* per shard */
@@ -55,7 +55,7 @@ static time_t now_s(void)
 static bool is_cacheable(const Kml__Object *object)
 {
     return object->seal.len > KM_SEAL_OVERHEAD &&
-           object->metadata.len + object->seal.len <= KM_KEYCACHE_RECORD_MAX;
+           object->metadata.len + object->seal.len <= KM_KEY_CACHE_RECORD_MAX;
 }
 
 /* The format byte of a seal is followed by a random salt or an HMAC, so no hashing is needed. */
@@ -67,7 +67,7 @@ static uint32_t hash_of(const Kml__Object *object)
     return hash;
 }
 
-static struct shard *lock_shard(struct km_keycache *cache, const Kml__Object *object)
+static struct shard *lock_shard(struct km_key_cache *cache, const Kml__Object *object)
 {
     struct shard *shard = &cache->shards[hash_of(object) % SHARDS];
 
@@ -93,7 +93,7 @@ static struct entry *find_record(struct shard *shard, const Kml__Object *object)
     return entry && km_bytes_are_equal(&entry->metadata, &object->metadata) ? entry : NULL;
 }
 
-static void insert(struct shard *shard, const Kml__Object *object, struct km_loaded *key)
+static void insert(struct shard *shard, const Kml__Object *object, struct km_loaded_key *key)
 {
     struct entry *entry = calloc(1, sizeof(*entry) + object->metadata.len + object->seal.len);
 
@@ -127,11 +127,11 @@ static void evict(struct shard *shard, struct entry *entry)
     shard->n_secret -= entry->key->raw.data != NULL;
     shard->n_with_ancestors -= entry->key->has_ancestors;
 
-    km_loaded_release(entry->key);
+    km_loaded_key_release(entry->key);
     free(entry);
 }
 
-static void enforce_capacity(const struct km_keycache *cache, struct shard *shard)
+static void enforce_capacity(const struct km_key_cache *cache, struct shard *shard)
 {
     while (HASH_COUNT(shard->table) > cache->capacity)
         evict(shard, TAILQ_FIRST(&shard->lru));
@@ -165,9 +165,9 @@ static bool descends_from(const struct entry *entry, const uint8_t *id)
 
 /* --- the interface --- */
 
-struct km_keycache *km_keycache_new(size_t capacity)
+struct km_key_cache *km_key_cache_new(size_t capacity)
 {
-    struct km_keycache *cache = calloc(1, sizeof(*cache));
+    struct km_key_cache *cache = calloc(1, sizeof(*cache));
 
     if (!cache)
         return NULL;
@@ -183,25 +183,25 @@ struct km_keycache *km_keycache_new(size_t capacity)
     return cache;
 }
 
-void km_keycache_free(struct km_keycache *cache)
+void km_key_cache_free(struct km_key_cache *cache)
 {
     if (!cache)
         return;
 
-    km_keycache_age(cache, 0);
+    km_key_cache_evict_idle(cache, 0);
     for (int i = 0; i < SHARDS; i++)
         pthread_mutex_destroy(&cache->shards[i].lock);
     free(cache);
 }
 
-struct km_loaded *km_keycache_get(struct km_keycache *cache, const Kml__Object *object)
+struct km_loaded_key *km_key_cache_get(struct km_key_cache *cache, const Kml__Object *object)
 {
     if (!is_cacheable(object))
         return NULL;
 
     struct shard *shard = lock_shard(cache, object);
     struct entry *entry = find_record(shard, object);
-    struct km_loaded *key = NULL;
+    struct km_loaded_key *key = NULL;
 
     if (entry) {
         TAILQ_REMOVE(&shard->lru, entry, link);
@@ -215,7 +215,8 @@ struct km_loaded *km_keycache_get(struct km_keycache *cache, const Kml__Object *
     return key;
 }
 
-void km_keycache_put(struct km_keycache *cache, const Kml__Object *object, struct km_loaded *key)
+void km_key_cache_put(struct km_key_cache *cache, const Kml__Object *object,
+                      struct km_loaded_key *key)
 {
     if (!is_cacheable(object))
         return;
@@ -231,7 +232,7 @@ void km_keycache_put(struct km_keycache *cache, const Kml__Object *object, struc
     pthread_mutex_unlock(&shard->lock);
 }
 
-void km_keycache_forget(struct km_keycache *cache, const Kml__Object *object)
+void km_key_cache_evict(struct km_key_cache *cache, const Kml__Object *object)
 {
     if (!is_cacheable(object))
         return;
@@ -244,7 +245,7 @@ void km_keycache_forget(struct km_keycache *cache, const Kml__Object *object)
     pthread_mutex_unlock(&shard->lock);
 }
 
-void km_keycache_forget_descendants(struct km_keycache *cache, const uint8_t *id)
+void km_key_cache_evict_descendants(struct km_key_cache *cache, const uint8_t *id)
 {
     for (int i = 0; i < SHARDS; i++) {
         struct shard *shard = &cache->shards[i];
@@ -263,7 +264,7 @@ void km_keycache_forget_descendants(struct km_keycache *cache, const uint8_t *id
     }
 }
 
-void km_keycache_age(struct km_keycache *cache, unsigned idle_s)
+void km_key_cache_evict_idle(struct km_key_cache *cache, unsigned idle_s)
 {
     time_t limit_s = now_s() - (time_t)idle_s;
 
@@ -278,7 +279,7 @@ void km_keycache_age(struct km_keycache *cache, unsigned idle_s)
     }
 }
 
-size_t km_keycache_count(struct km_keycache *cache)
+size_t km_key_cache_count(struct km_key_cache *cache)
 {
     size_t n = 0;
 

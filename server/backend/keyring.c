@@ -37,7 +37,7 @@ struct purpose {
 };
 
 struct km_keyring {
-    const struct km_crypto *crypto;
+    const struct km_algorithms *crypto;
     pthread_rwlock_t lock;
     struct keys keys;
     pthread_mutex_t purposes_lock; /* taken while `lock` is held for reading */
@@ -106,8 +106,8 @@ static enum km_err add_master(struct keys *keys, const struct km_secret *key)
     return km_master_key_check(key, master->check);
 }
 
-static enum km_err open_mac_root(const struct km_crypto *crypto, const ProtobufCBinaryData *sealed,
-                                 struct keys *keys)
+static enum km_err open_mac_root(const struct km_algorithms *crypto,
+                                 const ProtobufCBinaryData *sealed, struct keys *keys)
 {
     const ProtobufCBinaryData label = label_data(MAC_ROOT_LABEL);
 
@@ -122,7 +122,7 @@ static enum km_err open_mac_root(const struct km_crypto *crypto, const ProtobufC
                           keys->mac_root.data, MAC_LEN);
 }
 
-static enum km_err open_old_key(const struct km_crypto *crypto, const Kml__OldMasterKey *old,
+static enum km_err open_old_key(const struct km_algorithms *crypto, const Kml__OldMasterKey *old,
                                 struct keys *keys)
 {
     const ProtobufCBinaryData label = label_data(OLD_KEY_LABEL);
@@ -140,7 +140,7 @@ static enum km_err open_old_key(const struct km_crypto *crypto, const Kml__OldMa
 }
 
 /* Fills `keys`, which is zeroed. The caller calls keys_fini, also on failure. */
-static enum km_err open_keys(const struct km_crypto *crypto, const struct km_secret *key,
+static enum km_err open_keys(const struct km_algorithms *crypto, const struct km_secret *key,
                              const Kml__MasterKeyState *state, struct keys *keys)
 {
     enum km_err err = add_master(keys, key);
@@ -170,7 +170,7 @@ static void clear_purposes(struct km_keyring *keyring)
     keyring->n_purposes = 0;
 }
 
-enum km_err km_keyring_new(const struct km_crypto *crypto, const struct km_secret *key,
+enum km_err km_keyring_new(const struct km_algorithms *crypto, const struct km_secret *key,
                            struct km_keyring **ret)
 {
     static const ProtobufCBinaryData derived = {0, NULL};
@@ -238,7 +238,7 @@ void km_keyring_check(struct km_keyring *keyring, uint8_t ret[KM_MASTER_CHECK_LE
 /* --- rotation --- */
 
 /* Replaces the content of `field` with `key`, sealed under `next`. */
-static enum km_err seal_key(const struct km_crypto *crypto, const struct km_master_key *next,
+static enum km_err seal_key(const struct km_algorithms *crypto, const struct km_master_key *next,
                             const char *label, const struct km_secret *key,
                             ProtobufCBinaryData *field)
 {
@@ -272,7 +272,7 @@ static enum km_err prepend_old_key(Kml__MasterKeyState *state, uint64_t expires_
     return KM_OK;
 }
 
-static enum km_err seal_keys(const struct km_crypto *crypto, const struct keys *keys,
+static enum km_err seal_keys(const struct km_algorithms *crypto, const struct keys *keys,
                              const struct km_secret *next_key, Kml__MasterKeyState *state)
 {
     struct km_master_key next = {.secret = *next_key}; /* borrowed */
@@ -348,7 +348,7 @@ enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryD
 /* --- MACs --- */
 
 /* Returns an HMAC context with the key that `root` yields for `purpose`, or NULL. */
-static EVP_MAC_CTX *new_mac(const struct km_crypto *crypto, const struct km_secret *root,
+static EVP_MAC_CTX *new_mac(const struct km_algorithms *crypto, const struct km_secret *root,
                             const char *purpose)
 {
     uint8_t key[MAC_LEN];
@@ -357,7 +357,7 @@ static EVP_MAC_CTX *new_mac(const struct km_crypto *crypto, const struct km_secr
 
     assert(len > 0 && (size_t)len < sizeof(info));
 
-    EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(crypto->hmac[km_crypto_hash(CKM_SHA256)]);
+    EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(crypto->hmac[km_algorithms_hash_index(CKM_SHA256)]);
     if (ctx && (km_seal_derive(crypto, root, "keymoot", 7, info, key, sizeof(key)) != KM_OK ||
                 EVP_MAC_init(ctx, key, sizeof(key), NULL) != 1)) {
         EVP_MAC_CTX_free(ctx);

@@ -14,7 +14,7 @@
 #define KM_MASTER_KEY_LEN 32
 #define KM_OLD_MASTER_KEYS_MAX 16 /* not yet retired */
 
-struct km_crypto;
+struct km_algorithms;
 struct km_keyring;
 
 /* Computes the public value that identifies a master key: a truncated HMAC-SHA-256 of a fixed text.
@@ -28,7 +28,7 @@ bool km_master_key_matches(const struct km_secret *key, const Kml__MasterKeyStat
 
 /* Makes the keyring of a cluster whose first master key is `key` (copied). `crypto` is borrowed for
  * the keyring's lifetime. Errors: KM_ERR_ARG (length), KM_ERR_NOMEM, KM_ERR_CRYPTO. */
-enum km_err km_keyring_new(const struct km_crypto *crypto, const struct km_secret *key,
+enum km_err km_keyring_new(const struct km_algorithms *crypto, const struct km_secret *key,
                            struct km_keyring **ret) KM_CHECKED;
 
 /* Wipes and frees a keyring. NULL is fine. */

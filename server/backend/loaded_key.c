@@ -7,9 +7,9 @@
 
 #include <stdlib.h>
 
-struct km_loaded *km_loaded_new(CK_OBJECT_CLASS class, CK_KEY_TYPE key_type)
+struct km_loaded_key *km_loaded_key_new(CK_OBJECT_CLASS class, CK_KEY_TYPE key_type)
 {
-    struct km_loaded *key = calloc(1, sizeof(*key));
+    struct km_loaded_key *key = calloc(1, sizeof(*key));
 
     if (!key)
         return NULL;
@@ -24,15 +24,15 @@ struct km_loaded *km_loaded_new(CK_OBJECT_CLASS class, CK_KEY_TYPE key_type)
     return key;
 }
 
-void km_loaded_release(struct km_loaded *key)
+void km_loaded_key_release(struct km_loaded_key *key)
 {
     if (!key || atomic_fetch_sub(&key->refs, 1) != 1)
         return;
 
-    for (int i = 0; i < KM_IDLE_MAX; i++)
+    for (int i = 0; i < KM_IDLE_CONTEXTS_MAX; i++)
         EVP_PKEY_CTX_free(key->idle[i].ctx);
-    if (key->on_gone)
-        key->on_gone(key->arg, key->handle);
+    if (key->on_release)
+        key->on_release(key->arg, key->handle);
 
     EVP_PKEY_free(key->pkey);
     km_secret_free(&key->raw);
@@ -40,12 +40,12 @@ void km_loaded_release(struct km_loaded *key)
     free(key);
 }
 
-EVP_PKEY_CTX *km_loaded_take_ctx(struct km_loaded *key, uint64_t kind)
+EVP_PKEY_CTX *km_loaded_key_take_ctx(struct km_loaded_key *key, uint64_t kind)
 {
     EVP_PKEY_CTX *ctx = NULL;
 
     pthread_mutex_lock(&key->lock);
-    for (int i = 0; i < KM_IDLE_MAX; i++) {
+    for (int i = 0; i < KM_IDLE_CONTEXTS_MAX; i++) {
         if (!key->idle[i].ctx || key->idle[i].kind != kind)
             continue;
 
@@ -58,10 +58,10 @@ EVP_PKEY_CTX *km_loaded_take_ctx(struct km_loaded *key, uint64_t kind)
     return ctx;
 }
 
-void km_loaded_give_ctx(struct km_loaded *key, uint64_t kind, EVP_PKEY_CTX *ctx)
+void km_loaded_key_put_ctx(struct km_loaded_key *key, uint64_t kind, EVP_PKEY_CTX *ctx)
 {
     pthread_mutex_lock(&key->lock);
-    for (int i = 0; i < KM_IDLE_MAX && ctx; i++) {
+    for (int i = 0; i < KM_IDLE_CONTEXTS_MAX && ctx; i++) {
         if (key->idle[i].ctx)
             continue;
 

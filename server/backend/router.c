@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Chooses the back end for each call. The HSM's own watches its health and answers KM_BE_GONE at
- * once while it is away.
+ * Chooses the back end for each call. The HSM's own watches its health and answers
+ * KM_BE_UNAVAILABLE at once while it is away.
  */
 #include "server/backend/router.h"
 
@@ -13,7 +13,7 @@
 struct router {
     struct km_backend base;
     struct km_backend *builtin, *hsm;
-    bool keeps_unsupported;
+    bool falls_back_to_builtin;
 };
 
 static struct router *of(struct km_backend *backend)
@@ -25,7 +25,7 @@ static struct router *of(struct km_backend *backend)
 static enum km_backend_result heard(const struct router *r, const struct km_backend *from,
                                     enum km_backend_result result)
 {
-    return from == r->hsm && result == KM_BE_GONE ? KM_BE_ELSEWHERE : result;
+    return from == r->hsm && result == KM_BE_UNAVAILABLE ? KM_BE_RETRY_OTHER : result;
 }
 
 /* --- choosing --- */
@@ -46,7 +46,7 @@ static struct km_backend *home_for(struct router *r, const Kml__Metadata *metada
 static bool is_kept_here(const struct router *r, const struct km_backend *home,
                          enum km_backend_result result)
 {
-    return result == KM_BE_UNSUPPORTED && home != r->builtin && r->keeps_unsupported;
+    return result == KM_BE_UNSUPPORTED && home != r->builtin && r->falls_back_to_builtin;
 }
 
 /* --- the interface --- */
@@ -62,7 +62,7 @@ static enum km_backend_result router_generate(struct km_backend *backend,
     enum km_backend_result result = KM_BE_OK;
 
     if (!home)
-        return KM_BE_ELSEWHERE;
+        return KM_BE_RETRY_OTHER;
 
     result = heard(
         r, home,
@@ -84,7 +84,7 @@ static enum km_backend_result router_import(struct km_backend *backend, Kml__Met
     struct km_backend *home = home_for(r, metadata);
 
     if (!home)
-        return KM_BE_ELSEWHERE;
+        return KM_BE_RETRY_OTHER;
 
     enum km_backend_result result =
         heard(r, home, home->ops->import(home, metadata, secrets, n, ret, error));
@@ -104,7 +104,7 @@ static enum km_backend_result router_reseal(struct km_backend *backend, const Km
     struct km_backend *home = home_of(r, old);
 
     return home ? heard(r, home, home->ops->reseal(home, old, metadata, ret, error))
-                : KM_BE_ELSEWHERE;
+                : KM_BE_RETRY_OTHER;
 }
 
 static enum km_backend_result router_reveal(struct km_backend *backend, const Kml__Object *object,
@@ -113,17 +113,17 @@ static enum km_backend_result router_reveal(struct km_backend *backend, const Km
     struct router *r = of(backend);
     struct km_backend *home = home_of(r, object);
 
-    return home ? heard(r, home, home->ops->reveal(home, object, ret, error)) : KM_BE_ELSEWHERE;
+    return home ? heard(r, home, home->ops->reveal(home, object, ret, error)) : KM_BE_RETRY_OTHER;
 }
 
 /* What every server does with some key: also on a token of an HSM, keys that programs may read are
  * the built-in back end's. */
-static bool router_offers(struct km_backend *backend, const struct km_mech *mech,
-                          CK_MECHANISM_INFO *ret)
+static bool router_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
+                                  CK_MECHANISM_INFO *ret)
 {
     struct router *r = of(backend);
 
-    return r->builtin->ops->offers(r->builtin, mech, ret);
+    return r->builtin->ops->mechanism_info(r->builtin, mech, ret);
 }
 
 static enum km_backend_result router_use(struct km_backend *backend, const Kml__Object *object,
@@ -134,7 +134,7 @@ static enum km_backend_result router_use(struct km_backend *backend, const Kml__
     struct km_backend *home = home_of(r, object);
 
     return home ? heard(r, home, home->ops->use(home, object, mech, use, ret, ret_len, error))
-                : KM_BE_ELSEWHERE;
+                : KM_BE_RETRY_OTHER;
 }
 
 /* What is made from a key stays where that key is. */
@@ -147,7 +147,7 @@ static enum km_backend_result router_derive(struct km_backend *backend,
     struct km_backend *home = derivation->base ? home_of(r, derivation->base) : r->builtin;
 
     if (!home)
-        return KM_BE_ELSEWHERE;
+        return KM_BE_RETRY_OTHER;
     if (derivation->other && derivation->other->seal.len > 0 &&
         home_of(r, derivation->other) != home) {
         km_error_set(error,
@@ -168,7 +168,7 @@ static enum km_backend_result router_wrap(struct km_backend *backend, const Kml_
     struct km_backend *home = km_seal_is_hsm(&with->seal) ? r->hsm : home_of(r, key);
 
     if (!home)
-        return KM_BE_ELSEWHERE;
+        return KM_BE_RETRY_OTHER;
     if (home == r->hsm && with->seal.len > 0 && !km_seal_is_hsm(&with->seal)) {
         km_error_set(
             error,
@@ -191,7 +191,7 @@ static enum km_backend_result router_unwrap(struct km_backend *backend, const Km
 
     return home ? heard(r, home,
                         home->ops->unwrap(home, with, mech, param, wrapped, metadata, ret, error))
-                : KM_BE_ELSEWHERE;
+                : KM_BE_RETRY_OTHER;
 }
 
 static enum km_backend_result
@@ -218,16 +218,16 @@ router_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
     return home ? heard(r, home,
                         home->ops->decapsulate(home, private_key, mech, param, ciphertext, metadata,
                                                ret, error))
-                : KM_BE_ELSEWHERE;
+                : KM_BE_RETRY_OTHER;
 }
 
-static void router_forget(struct km_backend *backend, const Kml__Object *object)
+static void router_evict(struct km_backend *backend, const Kml__Object *object)
 {
     struct router *r = of(backend);
     struct km_backend *home = home_of(r, object);
 
     if (home)
-        home->ops->forget(home, object);
+        home->ops->evict(home, object);
 }
 
 /* PIN verifiers, tickets and names of changes are the same on all servers, with and without an HSM.
@@ -267,7 +267,7 @@ static void router_close(struct km_backend *backend)
 static const struct km_backend_ops router_ops = {
     .class = "builtin",
     .close = router_close,
-    .offers = router_offers,
+    .mechanism_info = router_mechanism_info,
     .generate = router_generate,
     .import = router_import,
     .reseal = router_reseal,
@@ -278,7 +278,7 @@ static const struct km_backend_ops router_ops = {
     .unwrap = router_unwrap,
     .encapsulate = router_encapsulate,
     .decapsulate = router_decapsulate,
-    .forget = router_forget,
+    .evict = router_evict,
     .mac = router_mac,
     .random = router_random,
     .probe = router_probe,
@@ -300,7 +300,7 @@ enum km_err km_router_open(struct km_backend *builtin, const struct km_router_co
     r->base.keyring = builtin->keyring;
     r->builtin = builtin;
     r->hsm = conf->hsm;
-    r->keeps_unsupported = conf->keeps_unsupported;
+    r->falls_back_to_builtin = conf->falls_back_to_builtin;
     *ret = &r->base;
     return KM_OK;
 }
@@ -315,11 +315,11 @@ struct km_backend *km_router_hsm(struct km_backend *router)
     return router->ops->close == router_close ? of(router)->hsm : NULL;
 }
 
-bool km_router_hsm_offers(struct km_backend *router, const struct km_mech *mech,
-                          CK_MECHANISM_INFO *ret)
+bool km_router_hsm_mechanism_info(struct km_backend *router, const struct km_mech *mech,
+                                  CK_MECHANISM_INFO *ret)
 {
     struct router *r = of(router);
 
-    return r->hsm->ops->offers(r->hsm, mech, ret) ||
-           (r->keeps_unsupported && r->builtin->ops->offers(r->builtin, mech, ret));
+    return r->hsm->ops->mechanism_info(r->hsm, mech, ret) ||
+           (r->falls_back_to_builtin && r->builtin->ops->mechanism_info(r->builtin, mech, ret));
 }

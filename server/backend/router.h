@@ -2,7 +2,7 @@
  *
  * The back end that the service sees on every server: it hands each call to the back end that holds
  * the key. Keys of class "builtin" work on every server; those of class "hsm" only where an HSM is
- * configured and well, and elsewhere the answer is KM_BE_ELSEWHERE. Which class a new key gets is
+ * configured and well, and elsewhere the answer is KM_BE_RETRY_OTHER. Which class a new key gets is
  * written in its metadata (Metadata.backend) by the service.
  */
 #ifndef KM_BACKEND_ROUTER_H
@@ -11,9 +11,9 @@
 #include "server/backend/backend.h"
 
 struct km_router_conf {
-    struct km_backend *hsm; /* taken; NULL: this server has none */
-    bool keeps_unsupported; /* keys that the HSM cannot hold go to the built-in back end instead of
-                               being refused */
+    struct km_backend *hsm;     /* taken; NULL: this server has none */
+    bool falls_back_to_builtin; /* keys that the HSM cannot hold go to the built-in back end instead
+                               of being refused */
 };
 
 /* Takes `builtin` and `conf->hsm`, also on failure. Errors: KM_ERR_NOMEM. */
@@ -28,8 +28,8 @@ struct km_backend *km_router_hsm(struct km_backend *router);
 
 /* What a token whose keys are an HSM's does with `mech`: false also before the HSM was ever there.
  * The router must have one. */
-bool km_router_hsm_offers(struct km_backend *router, const struct km_mech *mech,
-                          CK_MECHANISM_INFO *ret);
+bool km_router_hsm_mechanism_info(struct km_backend *router, const struct km_mech *mech,
+                                  CK_MECHANISM_INFO *ret);
 
 /* Whether only a server with an HSM can use the key with this seal: its first byte is the seal's
  * format. */

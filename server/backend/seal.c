@@ -18,7 +18,7 @@
 #define IV_LEN 12
 #define SECRET_MAX (65536 + 64) /* the longest value, packed */
 
-enum km_err km_seal_derive(const struct km_crypto *crypto, const struct km_secret *master_key,
+enum km_err km_seal_derive(const struct km_algorithms *crypto, const struct km_secret *master_key,
                            const void *salt, size_t salt_len, const char *info, uint8_t *ret,
                            size_t len)
 {
@@ -37,7 +37,7 @@ enum km_err km_seal_derive(const struct km_crypto *crypto, const struct km_secre
 }
 
 /* A GCM context keyed for the salt in `header` that has seen the associated data. */
-static EVP_CIPHER_CTX *start(const struct km_crypto *crypto, const struct km_secret *master_key,
+static EVP_CIPHER_CTX *start(const struct km_algorithms *crypto, const struct km_secret *master_key,
                              const uint8_t *header, const ProtobufCBinaryData *metadata,
                              bool is_seal)
 {
@@ -60,7 +60,7 @@ static EVP_CIPHER_CTX *start(const struct km_crypto *crypto, const struct km_sec
     return NULL;
 }
 
-enum km_err km_seal(const struct km_crypto *crypto, const struct km_master_key *master_key,
+enum km_err km_seal(const struct km_algorithms *crypto, const struct km_master_key *master_key,
                     const ProtobufCBinaryData *metadata, const struct km_secret *secret,
                     ProtobufCBinaryData *ret)
 {
@@ -99,7 +99,7 @@ out:
     return err;
 }
 
-enum km_err km_unseal(const struct km_crypto *crypto, const struct km_master_key *master_key,
+enum km_err km_unseal(const struct km_algorithms *crypto, const struct km_master_key *master_key,
                       const ProtobufCBinaryData *metadata, const ProtobufCBinaryData *seal,
                       struct km_secret *ret)
 {

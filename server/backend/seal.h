@@ -27,16 +27,16 @@ struct km_master_key {
 };
 
 /* Seals `secret` under `metadata`; `ret` is malloc'ed. Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO. */
-enum km_err km_seal(const struct km_crypto *crypto, const struct km_master_key *master_key,
+enum km_err km_seal(const struct km_algorithms *crypto, const struct km_master_key *master_key,
                     const ProtobufCBinaryData *metadata, const struct km_secret *secret,
                     ProtobufCBinaryData *ret) KM_CHECKED;
 /* Errors: KM_ERR_CORRUPT (a byte of seal or metadata is not what was sealed), KM_ERR_NOMEM,
  * KM_ERR_CRYPTO. */
-enum km_err km_unseal(const struct km_crypto *crypto, const struct km_master_key *master_key,
+enum km_err km_unseal(const struct km_algorithms *crypto, const struct km_master_key *master_key,
                       const ProtobufCBinaryData *metadata, const ProtobufCBinaryData *seal,
                       struct km_secret *ret) KM_CHECKED;
 /* HKDF-SHA-256 of the master key. Errors: KM_ERR_CRYPTO. */
-enum km_err km_seal_derive(const struct km_crypto *crypto, const struct km_secret *master_key,
+enum km_err km_seal_derive(const struct km_algorithms *crypto, const struct km_secret *master_key,
                            const void *salt, size_t salt_len, const char *info, uint8_t *ret,
                            size_t len) KM_CHECKED;
 

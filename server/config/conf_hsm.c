@@ -80,8 +80,8 @@ const char *km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const cha
         return number(&hsm->min_hsms, value, 1, 32,
                       "a number of HSMs from 1 to 32, this one included");
     if (!strcmp(name, "unsupported")) {
-        hsm->keeps_unsupported = !strcmp(value, "builtin");
-        return hsm->keeps_unsupported || !strcmp(value, "refuse") ? NULL : "refuse or builtin";
+        hsm->falls_back_to_builtin = !strcmp(value, "builtin");
+        return hsm->falls_back_to_builtin || !strcmp(value, "refuse") ? NULL : "refuse or builtin";
     }
 
     if (!strcmp(name, "sandbox")) {
@@ -179,7 +179,7 @@ const char *km_conf_hsm_limits(const struct km_conf_hsm *hsm)
                "among themselves, "
                "and are all of one family\n";
 
-    return hsm->keeps_unsupported
+    return hsm->falls_back_to_builtin
                ? "wrap mode: keys that the HSM does not wrap are kept by the built-in back end "
                  "(unsupported = builtin)\n"
                : "wrap mode: keys that the HSM does not wrap are refused (unsupported = refuse)\n";

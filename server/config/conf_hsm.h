@@ -10,10 +10,10 @@
 #define KM_HSM_SETTINGS_MAX 16 /* variables for the library; and quirks that are set by name */
 
 struct km_conf_hsm {
-    struct km_hsm_conf conf; /* what it points at is below */
-    bool is_there;           /* there is an [hsm] section */
-    bool keeps_unsupported;  /* keys that the HSM cannot hold: the built-in back end has them */
-    unsigned min_hsms;       /* on how many HSMs a new key must work before it exists */
+    struct km_hsm_conf conf;    /* what it points at is below */
+    bool is_there;              /* there is an [hsm] section */
+    bool falls_back_to_builtin; /* keys that the HSM cannot hold: the built-in back end has them */
+    unsigned min_hsms;          /* on how many HSMs a new key must work before it exists */
     char *library, *token, *pin, *preset;
     char *environment[KM_HSM_SETTINGS_MAX + 1];
     char *quirks[KM_HSM_SETTINGS_MAX + 1]; /* "name=value" */

@@ -91,7 +91,7 @@ static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Metada
 
     enum km_backend_result result = km_hsm_rewrap(mover->hsm, old, metadata, ret, &error);
     if (result ==
-        KM_BE_ELSEWHERE) /* the set was made in another HSM, whose server moves the keys */
+        KM_BE_RETRY_OTHER) /* the set was made in another HSM, whose server moves the keys */
         return KM_REWRAP_STOP;
     if (result == KM_BE_BAD_RECORD) {
         KM_LOG_LIMITED(KM_LOG_ERROR, "a key stays under key set %u: %s", km_hsm_set_of(old),

@@ -51,7 +51,7 @@ enum km_err km_metadata_set_id(Kml__Metadata *metadata, const uint8_t id[KM_OBJE
     return err ? err : km_metadata_put(metadata, CKA_UNIQUE_ID, hex, strlen(hex));
 }
 
-enum km_err km_metadata_fresh_id(Kml__Metadata *metadata)
+enum km_err km_metadata_set_random_id(Kml__Metadata *metadata)
 {
     uint8_t id[KM_OBJECT_ID_LEN];
 
@@ -68,7 +68,7 @@ enum km_err km_metadata_new(Kml__Metadata **ret)
 
     kml__metadata__init(metadata);
     metadata->version = 1;
-    err = km_metadata_fresh_id(metadata);
+    err = km_metadata_set_random_id(metadata);
     if (err != KM_OK) {
         kml__metadata__free_unpacked(metadata, NULL);
         return err;
@@ -229,7 +229,7 @@ enum km_err km_metadata_put_ulong(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE typ
     return km_metadata_put(metadata, type, bytes, sizeof(bytes));
 }
 
-void km_metadata_drop(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
+void km_metadata_remove(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 {
     size_t i = place_of(metadata, type);
 

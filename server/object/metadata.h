@@ -16,8 +16,8 @@
 #include <stdint.h>
 
 #define KM_OBJECT_ID_LEN 16
-#define KM_MATERIAL_LEN 16
-#define KM_MATERIAL_WANTED \
+#define KM_SECRET_ID_LEN 16
+#define KM_SECRET_ID_REQUESTED \
     1 /* a `material` so long, of whatever content, asks the back end for the real one */
 
 /* An empty metadata with a fresh random id, version 1. Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO (no
@@ -27,7 +27,7 @@ enum km_err km_metadata_new(Kml__Metadata **ret) KM_CHECKED;
 enum km_err km_metadata_dup(const Kml__Metadata *metadata, Kml__Metadata **ret) KM_CHECKED;
 /* Gives `metadata` a fresh random id and CKA_UNIQUE_ID (the id in hex). Errors: KM_ERR_NOMEM,
  * KM_ERR_CRYPTO. */
-enum km_err km_metadata_fresh_id(Kml__Metadata *metadata) KM_CHECKED;
+enum km_err km_metadata_set_random_id(Kml__Metadata *metadata) KM_CHECKED;
 /* The same with a given id. Errors: KM_ERR_NOMEM. */
 enum km_err km_metadata_set_id(Kml__Metadata *metadata,
                                const uint8_t id[KM_OBJECT_ID_LEN]) KM_CHECKED;
@@ -60,7 +60,7 @@ enum km_err km_metadata_put_bool(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type
 enum km_err km_metadata_put_ulong(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type,
                                   CK_ULONG value) KM_CHECKED;
 /* Takes the attribute away, if it is there. */
-void km_metadata_drop(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type);
+void km_metadata_remove(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type);
 
 /* One attribute of its own, malloc'ed (kml__attr__free_unpacked), or NULL when memory is short. */
 Kml__Attr *km_attr_new(CK_ATTRIBUTE_TYPE type, const void *value, size_t len);

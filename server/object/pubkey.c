@@ -25,9 +25,9 @@ static const ProtobufCBinaryData *get_attr(const void *object, CK_ATTRIBUTE_TYPE
     return attr ? &attr->value : NULL;
 }
 
-const struct km_domain *km_metadata_domain(const Kml__Metadata *metadata)
+const struct km_param_set *km_metadata_param_set(const Kml__Metadata *metadata)
 {
-    return km_domain_of(metadata->key_type, &(struct km_attr_source){get_attr, metadata});
+    return km_param_set_of_object(metadata->key_type, &(struct km_attr_source){get_attr, metadata});
 }
 
 CK_RV km_pubkey_load(const Kml__Metadata *metadata, EVP_PKEY **ret)
@@ -110,37 +110,39 @@ static size_t put_prefix(uint8_t *to, size_t len)
     return 3;
 }
 
-static bool get_public_value(const EVP_PKEY *pkey, const struct km_domain *domain, uint8_t *ret)
+static bool get_public_value(const EVP_PKEY *pkey, const struct km_param_set *param_set,
+                             uint8_t *ret)
 {
-    size_t len = domain->public_len;
+    size_t len = param_set->public_len;
 
-    if (domain->key_type == CKK_EC)
+    if (param_set->key_type == CKK_EC)
         return EVP_PKEY_get_octet_string_param(pkey, OSSL_PKEY_PARAM_PUB_KEY, ret, len, &len) ==
                    1 &&
-               len == domain->public_len;
-    return EVP_PKEY_get_raw_public_key(pkey, ret, &len) == 1 && len == domain->public_len;
+               len == param_set->public_len;
+    return EVP_PKEY_get_raw_public_key(pkey, ret, &len) == 1 && len == param_set->public_len;
 }
 
-static CK_RV put_domain(Kml__Metadata *metadata, const struct km_domain *domain)
+static CK_RV put_param_set(Kml__Metadata *metadata, const struct km_param_set *param_set)
 {
-    CK_ATTRIBUTE_TYPE type = km_domain_attr(domain->key_type);
+    CK_ATTRIBUTE_TYPE type = km_param_set_attr(param_set->key_type);
     const Kml__Attr *there = km_metadata_find(metadata, type);
     enum km_err err;
 
-    if (there && there->value.len > 0 && km_metadata_domain(metadata) != domain)
+    if (there && there->value.len > 0 && km_metadata_param_set(metadata) != param_set)
         return CKR_TEMPLATE_INCONSISTENT;
-    if (there && (domain->set != 0 || km_domain_is_named(there->value.data, there->value.len)))
+    if (there &&
+        (param_set->ckp != 0 || km_param_set_is_named(there->value.data, there->value.len)))
         return CKR_OK; /* another name for the same curve stays */
 
-    err = domain->set != 0 ? km_metadata_put_ulong(metadata, type, domain->set)
-                           : km_metadata_put(metadata, type, domain->oid, domain->oid_len);
+    err = param_set->ckp != 0 ? km_metadata_put_ulong(metadata, type, param_set->ckp)
+                              : km_metadata_put(metadata, type, param_set->oid, param_set->oid_len);
     return err == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
 }
 
 /* Private keys of curves have their point too: programs ask for it. */
-static CK_RV describe_by_domain(const EVP_PKEY *pkey, Kml__Metadata *metadata)
+static CK_RV describe_by_param_set(const EVP_PKEY *pkey, Kml__Metadata *metadata)
 {
-    const struct km_domain *domain = km_domain_of_pkey(pkey);
+    const struct km_param_set *param_set = km_param_set_of_pkey(pkey);
     CK_ATTRIBUTE_TYPE type = km_public_attr(metadata->key_type);
     const Kml__Attr *there = type == CKA_VALUE && metadata->class_ != CKO_PUBLIC_KEY
                                  ? NULL
@@ -151,24 +153,25 @@ static CK_RV describe_by_domain(const EVP_PKEY *pkey, Kml__Metadata *metadata)
     size_t prefix;
     CK_RV rv;
 
-    if (!domain || domain->key_type != metadata->key_type || domain->public_len > PUBLIC_LEN_MAX)
+    if (!param_set || param_set->key_type != metadata->key_type ||
+        param_set->public_len > PUBLIC_LEN_MAX)
         return CKR_CURVE_NOT_SUPPORTED;
 
-    prefix = domain->set == 0 ? put_prefix(value, domain->public_len) : 0;
+    prefix = param_set->ckp == 0 ? put_prefix(value, param_set->public_len) : 0;
     bare = value + prefix;
-    if (!get_public_value(pkey, domain, bare))
+    if (!get_public_value(pkey, param_set, bare))
         return CKR_FUNCTION_FAILED;
     if (there && there->value.len > 0) {
-        given = km_public_value(domain, there->value.data, there->value.len);
-        if (!given || memcmp(given, bare, domain->public_len) != 0)
+        given = km_public_value(param_set, there->value.data, there->value.len);
+        if (!given || memcmp(given, bare, param_set->public_len) != 0)
             return CKR_TEMPLATE_INCONSISTENT;
     }
 
-    rv = put_domain(metadata, domain);
+    rv = put_param_set(metadata, param_set);
     if (rv != CKR_OK || (type == CKA_VALUE && metadata->class_ != CKO_PUBLIC_KEY))
         return rv;
 
-    return km_metadata_put(metadata, type, value, prefix + domain->public_len) == KM_OK
+    return km_metadata_put(metadata, type, value, prefix + param_set->public_len) == KM_OK
                ? CKR_OK
                : CKR_HOST_MEMORY;
 }
@@ -178,7 +181,7 @@ CK_RV km_pubkey_describe(const EVP_PKEY *pkey, Kml__Metadata *metadata)
     uint8_t *spki = NULL;
     int len;
     CK_RV rv = EVP_PKEY_is_a(pkey, "RSA") ? describe_rsa(pkey, metadata)
-                                          : describe_by_domain(pkey, metadata);
+                                          : describe_by_param_set(pkey, metadata);
 
     if (rv != CKR_OK)
         return rv;

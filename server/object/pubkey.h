@@ -7,11 +7,11 @@
 #define KM_OBJECT_PUBKEY_H
 
 #include "common/crypto/pubkey.h"
-#include "common/pkcs11/domain.h"
+#include "common/pkcs11/param_set.h"
 #include "server/object/object.pb-c.h"
 
 /* The curve or parameter set that the metadata names, or NULL. */
-const struct km_domain *km_metadata_domain(const Kml__Metadata *metadata);
+const struct km_param_set *km_metadata_param_set(const Kml__Metadata *metadata);
 
 /* The public key that the metadata of a public (or private) key describes, checked to be valid. The
  * caller frees. Errors: km_pubkey_build's, CKR_KEY_TYPE_INCONSISTENT. */

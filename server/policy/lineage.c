@@ -160,7 +160,7 @@ static unsigned rsa_strength(const Kml__Metadata *metadata)
 
 unsigned km_lineage_strength(const Kml__Metadata *metadata)
 {
-    const struct km_domain *domain;
+    const struct km_param_set *param_set;
     size_t bits;
 
     if (metadata->class_ != CKO_SECRET_KEY && metadata->key_type == CKK_RSA)
@@ -168,13 +168,13 @@ unsigned km_lineage_strength(const Kml__Metadata *metadata)
     if (metadata->class_ == CKO_SECRET_KEY) {
         bits = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0) * 8;
     } else {
-        domain = km_metadata_domain(metadata);
+        param_set = km_metadata_param_set(metadata);
 
         /* Of lattice keys the sets 1, 2, 3 are as strong as AES with 128, 192, 256 bits. */
-        bits = !domain            ? 0
-               : domain->set == 0 ? (domain->bits + 1) / 2
-               : domain->set <= 3 ? 64 + 64 * domain->set
-                                  : STRONGEST;
+        bits = !param_set            ? 0
+               : param_set->ckp == 0 ? (param_set->bits + 1) / 2
+               : param_set->ckp <= 3 ? 64 + 64 * param_set->ckp
+                                     : STRONGEST;
     }
 
     return bits < STRONGEST ? (unsigned)bits : STRONGEST;

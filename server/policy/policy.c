@@ -155,7 +155,7 @@ static struct km_decision check_usage(const struct km_policy_object *key,
 {
     const Kml__Metadata *metadata = key->metadata;
     bool is_right_type =
-        mech->key_type == KM_KEY_TYPE_ANY || km_mech_takes(mech, metadata->key_type);
+        mech->key_type == KM_KEY_TYPE_ANY || km_mech_accepts_key_type(mech, metadata->key_type);
     bool is_right_class =
         metadata->class_ == usage->pair_class || metadata->class_ == CKO_SECRET_KEY;
 
@@ -168,9 +168,9 @@ static struct km_decision check_usage(const struct km_policy_object *key,
     if (!km_attr_allows(km_metadata_value(metadata, CKA_ALLOWED_MECHANISMS), mech->type))
         return KM_DENY(CKR_MECHANISM_INVALID, "allowed-mechanisms",
                        "the mechanism is not in the key's CKA_ALLOWED_MECHANISMS");
-    if (!km_attr_is_within(km_metadata_value(metadata, CKA_START_DATE),
-                           km_metadata_value(metadata, CKA_END_DATE), now_ms,
-                           usage->applies_protection))
+    if (!km_attr_is_within_dates(km_metadata_value(metadata, CKA_START_DATE),
+                                 km_metadata_value(metadata, CKA_END_DATE), now_ms,
+                                 usage->applies_protection))
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-dates",
                        "today is not within the key's CKA_START_DATE and CKA_END_DATE");
 

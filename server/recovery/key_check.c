@@ -152,7 +152,7 @@ static bool check_record(void *arg, const struct km_object *object)
 
     if (result == KM_BE_OK) {
         check->counts.working++;
-    } else if (result == KM_BE_ELSEWHERE &&
+    } else if (result == KM_BE_RETRY_OTHER &&
                (km_hsm_is_adopted(&record) || km_hsm_is_native(&record))) {
         check->counts.unchecked++;
         print_key("not in this HSM", check->store, object,
@@ -162,7 +162,7 @@ static bool check_record(void *arg, const struct km_object *object)
         print_key("unusable", check->store, object, error.reason);
     }
 
-    backend->ops->forget(backend, &record);
+    backend->ops->evict(backend, &record);
     return true;
 }
 

@@ -174,7 +174,7 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
                 : "a stored key's seal does not fit its record, or the master key is another one");
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
                                "this server cannot open the key");
-    case KM_BE_ELSEWHERE:
+    case KM_BE_RETRY_OTHER:
         call->out.lacks_key = rv == CKR_KEY_HANDLE_INVALID;
         call->out.lacks_hsm = !call->out.lacks_key;
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
@@ -312,7 +312,7 @@ void *km_call_alloc(struct km_call *call, size_t n, size_t size)
 void km_service_evict_key(struct km_service *service, const struct km_object *object)
 {
     Kml__Object gone = km_object_record(object);
-    service->backend->ops->forget(service->backend, &gone);
+    service->backend->ops->evict(service->backend, &gone);
 }
 
 static void clean(const struct km_call *call, int kind, void *data, size_t len)

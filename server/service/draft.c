@@ -106,9 +106,10 @@ static enum km_flow append(struct km_call *call, Kml__Metadata *metadata,
     call->drafts[call->n_drafts++] = metadata;
 
     /* Ask the back end for the fingerprint by which copies of a secret key are recognized. */
-    if (metadata->class_ == CKO_SECRET_KEY && metadata->material.len == 0 &&
+    if (metadata->class_ == CKO_SECRET_KEY && metadata->secret_id.len == 0 &&
         km_store_feature_level(call->service->store) >= 3)
-        return check_memory(call, km_metadata_bytes(&metadata->material, "", KM_MATERIAL_WANTED));
+        return check_memory(call,
+                            km_metadata_bytes(&metadata->secret_id, "", KM_SECRET_ID_REQUESTED));
 
     return KM_FLOW_CONTINUE;
 }

@@ -26,7 +26,7 @@
 
 struct kind {
     const struct km_mech *mech; /* NULL: unused entry */
-    const struct km_domain *domain;
+    const struct km_param_set *param_set;
     bool is_quick;
 };
 
@@ -79,15 +79,15 @@ static bool uses_hsm(const struct km_call *call)
  * primes. */
 static struct kind *kind_of(struct km_keygen_queue *queue, const struct km_call *call)
 {
-    const struct km_domain *domain = km_metadata_domain(call->drafts[0]);
+    const struct km_param_set *param_set = km_metadata_param_set(call->drafts[0]);
 
     if (call->mech->key_type == CKK_RSA)
         return NULL;
 
     for (struct kind *kind = queue->kinds; kind < queue->kinds + KINDS_MAX; kind++) {
         if (!kind->mech)
-            *kind = (struct kind){.mech = call->mech, .domain = domain};
-        if (kind->mech == call->mech && kind->domain == domain)
+            *kind = (struct kind){.mech = call->mech, .param_set = param_set};
+        if (kind->mech == call->mech && kind->param_set == param_set)
             return kind;
     }
 

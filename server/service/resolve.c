@@ -119,7 +119,7 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
 
     /* Revoking many copies takes several log entries. The first one stops them all. */
     if (object->state == KML__KEY_STATUS__STATE__ACTIVE &&
-        !km_store_is_in_use(call->service->store, object->token, object->material))
+        !km_store_is_in_use(call->service->store, object->token, object->fingerprint))
         ret->facts.state = KML__KEY_STATUS__STATE__SUSPENDED;
     return KM_FLOW_CONTINUE;
 }
@@ -235,9 +235,9 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
     if (fault)
         return km_call_rv(call, invalid, fault);
 
-    struct km_material material =
-        km_material_of(metadata->class_, object->record.metadata.data, object->record.metadata.len);
-    bool is_active = km_store_is_in_use(call->service->store, call->token.id, material);
+    struct km_fingerprint fingerprint = km_fingerprint_of(
+        metadata->class_, object->record.metadata.data, object->record.metadata.len);
+    bool is_active = km_store_is_in_use(call->service->store, call->token.id, fingerprint);
 
     for (size_t i = 0; i < metadata->n_ancestors; i++) {
         const struct km_object *stored = find_in_token(call, &metadata->ancestors[i]);
@@ -304,9 +304,9 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
     kml__object__init(&ret->record);
     KM_STEP(km_call_encode(call, &metadata->base, &ret->record.metadata));
 
-    struct km_material material =
-        km_material_of(metadata->class_, ret->record.metadata.data, ret->record.metadata.len);
-    if (!km_store_is_in_use(call->service->store, call->token.id, material))
+    struct km_fingerprint fingerprint =
+        km_fingerprint_of(metadata->class_, ret->record.metadata.data, ret->record.metadata.len);
+    if (!km_store_is_in_use(call->service->store, call->token.id, fingerprint))
         ret->facts.state = KML__KEY_STATUS__STATE__SUSPENDED;
     ret->facts.metadata = metadata;
     return KM_FLOW_CONTINUE;
@@ -393,7 +393,7 @@ enum km_flow km_recheck_keys(struct km_call *call)
 
         /* The back end may have cached this session key after its ancestor was evicted. */
         if (!key->stored)
-            backend->ops->forget(backend, &key->record);
+            backend->ops->evict(backend, &key->record);
         return KM_FLOW_REPLY;
     }
 

@@ -259,9 +259,9 @@ static CK_RV put_origin(struct building *b, const struct km_mech *mech)
 }
 
 /* The curve or parameter set of a key pair, by name. */
-static CK_RV check_domain(struct building *b)
+static CK_RV check_param_set(struct building *b)
 {
-    CK_ATTRIBUTE_TYPE type = km_domain_attr(b->metadata->key_type);
+    CK_ATTRIBUTE_TYPE type = km_param_set_attr(b->metadata->key_type);
     const Kml__Attr *attr = km_metadata_find(b->metadata, type);
     CK_RV rv;
 
@@ -270,7 +270,7 @@ static CK_RV check_domain(struct building *b)
     if (!attr)
         return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, type, "is missing");
 
-    rv = km_domain_check(b->metadata->key_type, attr->value.data, attr->value.len);
+    rv = km_param_set_check(b->metadata->key_type, attr->value.data, attr->value.len);
     return rv == CKR_OK
                ? CKR_OK
                : km_template_refuse(b->ret_reason, rv, type, "names none that can be used");
@@ -320,7 +320,7 @@ static CK_RV check_secret_request(struct building *b)
             return no_memory(b->ret_reason);
     }
 
-    if (!km_secret_len_is_good(b->metadata->key_type, len))
+    if (!km_secret_len_is_valid(b->metadata->key_type, len))
         return km_template_refuse(b->ret_reason, CKR_KEY_SIZE_RANGE, CKA_VALUE_LEN,
                                   "is no length of such a key");
     if (kcv && kcv->value.len > 0)
@@ -334,7 +334,7 @@ static CK_RV check_request(struct building *b, const struct km_mech *mech)
 {
     switch (b->metadata->class_) {
     case CKO_PUBLIC_KEY:
-        return b->metadata->key_type == CKK_RSA ? check_rsa_request(b, mech) : check_domain(b);
+        return b->metadata->key_type == CKK_RSA ? check_rsa_request(b, mech) : check_param_set(b);
     case CKO_SECRET_KEY:
         return check_secret_request(b);
     default:
@@ -355,7 +355,7 @@ static CK_RV complete_certificate(struct building *b)
         .check_value = km_metadata_value(metadata, CKA_CHECK_VALUE),
         .public_key_info = km_metadata_value(metadata, CKA_PUBLIC_KEY_INFO),
     };
-    struct km_cert_facts facts;
+    struct km_cert_derived facts;
     CK_ATTRIBUTE_TYPE type;
     const char *why;
     CK_RV rv = km_cert_check(NULL, &cert, &facts, &type, &why);
@@ -381,7 +381,7 @@ static CK_RV complete_created(struct building *b)
     case CKO_CERTIFICATE:
         return complete_certificate(b);
     case CKO_PUBLIC_KEY:
-        rv = check_domain(b);
+        rv = check_param_set(b);
         if (rv != CKR_OK)
             return rv;
 
@@ -392,7 +392,7 @@ static CK_RV complete_created(struct building *b)
             return km_template_refuse(b->ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE,
                                       "is missing, and the seed too");
 
-        return check_domain(b);
+        return check_param_set(b);
     default:
         return CKR_OK;
     }
@@ -430,7 +430,7 @@ static CK_RV read_key_type(const Kmw__Template *t, Kml__Metadata *metadata, cons
         return km_template_refuse(ret_reason, CKR_TEMPLATE_INCOMPLETE, CKA_KEY_TYPE, "is missing");
 
     type = km_attr_ulong(t->attrs, t->n_attrs, CKA_KEY_TYPE, CK_UNAVAILABLE_INFORMATION);
-    if (is_secret ? !km_secret_type_is_known(type) : !km_key_type_is_pair(type))
+    if (is_secret ? !km_secret_type_is_known(type) : !km_key_type_is_asymmetric(type))
         return km_template_refuse(ret_reason, CKR_ATTRIBUTE_VALUE_INVALID, CKA_KEY_TYPE,
                                   "is not supported for this class");
 
@@ -533,7 +533,7 @@ CK_RV km_template_take_secrets(Kml__Metadata *metadata, Kml__Attr ***ret, size_t
         }
 
         km_wipe(attr->value.data, attr->value.len);
-        km_metadata_drop(metadata, attr->type);
+        km_metadata_remove(metadata, attr->type);
         i--;
     }
 

@@ -34,10 +34,10 @@ static CK_RV change_attr(Kml__Metadata *metadata, const Kmw__Attr *attr, unsigne
         return km_template_refuse(ret_reason, CKR_ATTRIBUTE_READ_ONLY, attr->type,
                                   "cannot be changed");
 
-    if ((row->flags & KM_AF_UP) != 0 && attr->value.data[0] == 0)
+    if ((row->flags & KM_AF_STICKY_TRUE) != 0 && attr->value.data[0] == 0)
         return km_template_refuse(ret_reason, CKR_ATTRIBUTE_READ_ONLY, attr->type,
                                   "cannot go back to false");
-    if ((row->flags & KM_AF_DOWN) != 0 && attr->value.data[0] != 0)
+    if ((row->flags & KM_AF_STICKY_FALSE) != 0 && attr->value.data[0] != 0)
         return km_template_refuse(ret_reason, CKR_ATTRIBUTE_READ_ONLY, attr->type,
                                   "cannot go back to true");
     if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !is_so)
@@ -108,7 +108,7 @@ CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *t, bool is
     rv = change(old, t, KM_AF_SET | KM_AF_COPY, is_so, &metadata, ret_reason);
     if (rv != CKR_OK)
         return rv;
-    if (km_metadata_fresh_id(metadata) != KM_OK) {
+    if (km_metadata_set_random_id(metadata) != KM_OK) {
         kml__metadata__free_unpacked(metadata, NULL);
         *ret_reason = "no memory or no random bytes";
         return CKR_HOST_MEMORY;

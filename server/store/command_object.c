@@ -99,7 +99,7 @@ static bool check_adoption(const struct km_state *state, const struct creation *
     for (size_t i = 0; i < creation->n; i++) {
         struct km_key_claim claim;
 
-        if (km_key_claim_find(state, creation->records[i]->object.material, &claim))
+        if (km_key_claim_find(state, creation->records[i]->object.fingerprint, &claim))
             return km_refuse(ret, CKR_FUNCTION_REJECTED,
                              "the key was adopted, imported or revoked meanwhile");
     }
@@ -150,7 +150,7 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
 
     for (size_t i = 0; i < creation.n; i++) {
         Kml__KeyStatus status =
-            km_material_status(creation.tokens[i], creation.records[i]->object.material);
+            km_fingerprint_status(creation.tokens[i], creation.records[i]->object.fingerprint);
         if (state->feature_level >= 3) /* unwrapping a revoked key does not bring it back */
             creation.records[i] = in_state(creation.records[i], status);
 
@@ -259,7 +259,7 @@ static bool may_become(Kml__KeyStatus__State now, Kml__KeyStatus__State next)
 static void supersede_tombstone(struct km_state *state, struct km_token_state *token,
                                 const struct km_object *key)
 {
-    struct km_tombstone *tombstone = km_tombstone_find(token, key->material);
+    struct km_tombstone *tombstone = km_tombstone_find(token, key->fingerprint);
 
     if (tombstone && may_become(tombstone->status.state, key->state))
         km_tombstone_drop(state, token, tombstone);
@@ -268,21 +268,21 @@ static void supersede_tombstone(struct km_state *state, struct km_token_state *t
 static void leave_tombstone(struct km_state *state, struct km_token_state *token,
                             const struct km_object *key)
 {
-    Kml__KeyStatus status = km_material_status(token, key->material);
+    Kml__KeyStatus status = km_fingerprint_status(token, key->fingerprint);
 
     if (state->feature_level >= KM_LEVEL_QUOTAS && status.state != KML__KEY_STATUS__STATE__ACTIVE)
-        km_tombstone_put(state, token, key->material, &status);
+        km_tombstone_put(state, token, key->fingerprint, &status);
 }
 
-static bool check_materials(const struct km_token_state *token, const Kml__KeyState *body,
-                            struct km_outcome *ret)
+static bool check_fingerprints(const struct km_token_state *token, const Kml__KeyState *body,
+                               struct km_outcome *ret)
 {
     for (size_t i = 0; i < body->n_fingerprints; i++) {
-        struct km_material material = km_material_from(body->fingerprints[i]);
+        struct km_fingerprint fingerprint = km_fingerprint_from(body->fingerprints[i]);
 
-        if (material.len == 0)
+        if (fingerprint.len == 0)
             return km_refuse(ret, CKR_ARGUMENTS_BAD, "a key's fingerprint has 16 bytes");
-        if (!may_become(km_material_status(token, material).state, body->status->state))
+        if (!may_become(km_fingerprint_status(token, fingerprint).state, body->status->state))
             return km_refuse(ret, CKR_ACTION_PROHIBITED, "a revoked key does not come back");
     }
 
@@ -290,18 +290,18 @@ static bool check_materials(const struct km_token_state *token, const Kml__KeySt
 }
 
 /* Records the state in tombstones, so that it holds whichever objects have the material. */
-static void change_materials(struct km_state *state, struct km_token_state *token,
-                             const Kml__KeyState *body)
+static void change_fingerprints(struct km_state *state, struct km_token_state *token,
+                                const Kml__KeyState *body)
 {
     for (size_t i = 0; i < body->n_fingerprints; i++) {
-        struct km_material material = km_material_from(body->fingerprints[i]);
-        struct km_tombstone *tombstone = km_tombstone_find(token, material);
-        Kml__KeyStatus before = km_material_status(token, material);
+        struct km_fingerprint fingerprint = km_fingerprint_from(body->fingerprints[i]);
+        struct km_tombstone *tombstone = km_tombstone_find(token, fingerprint);
+        Kml__KeyStatus before = km_fingerprint_status(token, fingerprint);
         Kml__KeyStatus status = *body->status;
 
         status.since_ms = status.state == before.state ? before.since_ms : state->time_ms;
         if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
-            km_tombstone_put(state, token, material, &status);
+            km_tombstone_put(state, token, fingerprint, &status);
         else if (tombstone)
             km_tombstone_drop(state, token, tombstone);
     }
@@ -318,7 +318,7 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "no such state");
     if (body->n_ids + body->n_fingerprints == 0 || body->n_ids > KM_OBJECTS_PER_COMMAND)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "no key, or too many at once");
-    if (!check_materials(token, body, ret))
+    if (!check_fingerprints(token, body, ret))
         return false;
 
     for (size_t i = 0; i < body->n_ids; i++) {
@@ -349,7 +349,7 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
         object_changed(state, token, record->object.id, ret);
     }
 
-    change_materials(state, token, body);
+    change_fingerprints(state, token, body);
     return true;
 }
 

@@ -42,14 +42,15 @@
 
 /* The fingerprint that all objects with the same secret or public key share: the truncated SHA-256
  * of the metadata's `material` or CKA_PUBLIC_KEY_INFO. Length 0: not known, or not a key. */
-struct km_material {
+struct km_fingerprint {
     uint8_t data[KM_FINGERPRINT_LEN];
     size_t len;
 };
-struct km_material km_material_of(uint64_t class, const uint8_t *metadata, size_t metadata_len);
+struct km_fingerprint km_fingerprint_of(uint64_t class, const uint8_t *metadata,
+                                        size_t metadata_len);
 /* Copies a fingerprint from a message. The result has length 0 unless it has KM_FINGERPRINT_LEN
  * bytes. */
-struct km_material km_material_from(ProtobufCBinaryData fingerprint);
+struct km_fingerprint km_fingerprint_from(ProtobufCBinaryData fingerprint);
 
 /* One immutable version of an object. */
 struct km_object {
@@ -61,7 +62,7 @@ struct km_object {
     Kml__KeyStatus__State state;
     bool may_process;
     uint64_t state_ms; /* since when; 0: since it was made */
-    struct km_material material;
+    struct km_fingerprint fingerprint;
     const uint8_t *metadata; /* packed kml.Metadata, the seal's associated data */
     size_t metadata_len;
     const uint8_t *seal;
@@ -270,12 +271,12 @@ struct km_copy_cursor {
  * end. The order is by state, active keys last, so a key whose state changes may be seen twice or
  * missed. */
 const struct km_object *km_store_next_copy(struct km_store *store, const uint8_t token[KM_ID_LEN],
-                                           struct km_material material,
+                                           struct km_fingerprint fingerprint,
                                            struct km_copy_cursor *cursor);
 /* False if a key of this material is suspended or revoked on the token, or was when it was
  * destroyed. */
 bool km_store_is_in_use(struct km_store *store, const uint8_t token[KM_ID_LEN],
-                        struct km_material material);
+                        struct km_fingerprint fingerprint);
 
 /* A token that has a key, or has taken it out of use. */
 struct km_key_claim {
@@ -285,7 +286,7 @@ struct km_key_claim {
 };
 /* Searches all tokens for this material, preferring one that has revoked it. Active public keys do
  * not count, since anyone can import them. Returns false if no token has a claim. */
-bool km_store_key_claim(struct km_store *store, struct km_material material,
+bool km_store_key_claim(struct km_store *store, struct km_fingerprint fingerprint,
                         struct km_key_claim *ret);
 
 /* The first result of the change `session`/`number` if it was applied: KM_OK and the result (caller

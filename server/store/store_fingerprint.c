@@ -10,7 +10,7 @@
 
 #include <string.h>
 
-static int cmp_material(struct km_material a, struct km_material b)
+static int compare_fingerprints(struct km_fingerprint a, struct km_fingerprint b)
 {
     if (a.len != b.len)
         return a.len < b.len ? -1 : 1;
@@ -21,7 +21,7 @@ static int cmp_kin(const struct km_tree_node *a, const struct km_tree_node *b)
 {
     const struct km_object *left = &KM_TREE_OF(a, struct km_record, by_kin)->object;
     const struct km_object *right = &KM_TREE_OF(b, struct km_record, by_kin)->object;
-    int order = cmp_material(left->material, right->material);
+    int order = compare_fingerprints(left->fingerprint, right->fingerprint);
 
     if (order)
         return order;
@@ -33,28 +33,29 @@ static int cmp_kin(const struct km_tree_node *a, const struct km_tree_node *b)
 
 void km_kin_add(struct km_token_state *token, struct km_record *record)
 {
-    if (record->object.material.len)
+    if (record->object.fingerprint.len)
         km_tree_insert(&token->by_kin, &record->by_kin, cmp_kin);
 }
 
 void km_kin_drop(struct km_token_state *token, struct km_record *record)
 {
-    if (record->object.material.len)
+    if (record->object.fingerprint.len)
         km_tree_remove(&token->by_kin, &record->by_kin, cmp_kin);
 }
 
 /* The next of the kin in the order above; `last` NULL: the first. */
 static const struct km_record *next_kin(const struct km_token_state *token,
-                                        struct km_material material, const struct km_record *last)
+                                        struct km_fingerprint fingerprint,
+                                        const struct km_record *last)
 {
     struct km_record first = {
-        .object = {.state = KML__KEY_STATUS__STATE__COMPROMISED, .material = material}};
+        .object = {.state = KML__KEY_STATUS__STATE__COMPROMISED, .fingerprint = fingerprint}};
     struct km_tree_node *node =
-        material.len ? km_tree_above(token->by_kin, last ? &last->by_kin : &first.by_kin,
-                                     !last /* inclusive */, cmp_kin)
-                     : NULL;
+        fingerprint.len ? km_tree_above(token->by_kin, last ? &last->by_kin : &first.by_kin,
+                                        !last /* inclusive */, cmp_kin)
+                        : NULL;
     const struct km_record *record = KM_TREE_OF(node, struct km_record, by_kin);
-    bool is_kin = record && !cmp_material(record->object.material, material);
+    bool is_kin = record && !compare_fingerprints(record->object.fingerprint, fingerprint);
 
     return is_kin ? record : NULL;
 }
@@ -66,10 +67,11 @@ static bool is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b)
     return !a->may_process && b->may_process;
 }
 
-Kml__KeyStatus km_material_status(const struct km_token_state *token, struct km_material material)
+Kml__KeyStatus km_fingerprint_status(const struct km_token_state *token,
+                                     struct km_fingerprint fingerprint)
 {
-    const struct km_record *worst = next_kin(token, material, NULL);
-    const struct km_tombstone *tombstone = km_tombstone_find(token, material);
+    const struct km_record *worst = next_kin(token, fingerprint, NULL);
+    const struct km_tombstone *tombstone = km_tombstone_find(token, fingerprint);
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
 
     if (worst)
@@ -80,22 +82,22 @@ Kml__KeyStatus km_material_status(const struct km_token_state *token, struct km_
 }
 
 bool km_store_is_in_use(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
-                        struct km_material material)
+                        struct km_fingerprint fingerprint)
 {
     pthread_rwlock_rdlock(&store->lock);
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
     bool is_in_use =
-        !token || km_material_status(token, material).state == KML__KEY_STATUS__STATE__ACTIVE;
+        !token || km_fingerprint_status(token, fingerprint).state == KML__KEY_STATUS__STATE__ACTIVE;
     pthread_rwlock_unlock(&store->lock);
     return is_in_use;
 }
 
 const struct km_object *km_store_next_copy(struct km_store *store,
                                            const uint8_t token_id[KM_ID_LEN],
-                                           struct km_material material,
+                                           struct km_fingerprint fingerprint,
                                            struct km_copy_cursor *cursor)
 {
-    struct km_record last = {.object = {.state = cursor->state, .material = material}};
+    struct km_record last = {.object = {.state = cursor->state, .fingerprint = fingerprint}};
 
     memcpy(last.object.id, cursor->id, KM_ID_LEN);
 
@@ -103,7 +105,7 @@ const struct km_object *km_store_next_copy(struct km_store *store,
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
     const struct km_record *record = NULL;
     if (token)
-        record = next_kin(token, material, cursor->is_started ? &last : NULL);
+        record = next_kin(token, fingerprint, cursor->is_started ? &last : NULL);
     if (record)
         atomic_fetch_add_explicit(&((struct km_record *)(size_t)record)->refs, 1,
                                   memory_order_relaxed);
@@ -119,21 +121,21 @@ const struct km_object *km_store_next_copy(struct km_store *store,
     return &record->object;
 }
 
-bool km_key_claim_find(const struct km_state *state, struct km_material material,
+bool km_key_claim_find(const struct km_state *state, struct km_fingerprint fingerprint,
                        struct km_key_claim *ret)
 {
     bool is_found = false;
 
     for (const struct km_token_state *token = km_token_next(state, NULL); token;
          token = km_token_next(state, token)) {
-        if (km_material_status(token, material).state != KML__KEY_STATUS__STATE__ACTIVE) {
+        if (km_fingerprint_status(token, fingerprint).state != KML__KEY_STATUS__STATE__ACTIVE) {
             *ret = (struct km_key_claim){.token = token->token, .is_revoked = true};
             return true;
         }
 
-        const struct km_record *record = next_kin(token, material, NULL);
+        const struct km_record *record = next_kin(token, fingerprint, NULL);
         while (record && record->object.class == CKO_PUBLIC_KEY)
-            record = next_kin(token, material, record);
+            record = next_kin(token, fingerprint, record);
 
         if (record && !is_found) {
             *ret = (struct km_key_claim){.token = token->token};
@@ -145,11 +147,11 @@ bool km_key_claim_find(const struct km_state *state, struct km_material material
     return is_found;
 }
 
-bool km_store_key_claim(struct km_store *store, struct km_material material,
+bool km_store_key_claim(struct km_store *store, struct km_fingerprint fingerprint,
                         struct km_key_claim *ret)
 {
     pthread_rwlock_rdlock(&store->lock);
-    bool is_found = km_key_claim_find(store->state, material, ret);
+    bool is_found = km_key_claim_find(store->state, fingerprint, ret);
     pthread_rwlock_unlock(&store->lock);
     return is_found;
 }

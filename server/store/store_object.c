@@ -17,7 +17,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define MATERIAL_LEN 16
+#define SECRET_ID_LEN 16
 #define NUMBERS_CHARGE \
     64                /* bytes charged for the numeric fields, key state and framing of an object */
 #define FIND_BATCH 64 /* candidates fetched under one hold of the lock */
@@ -27,7 +27,7 @@
 enum {
     METADATA_ATTRS = 8,
     METADATA_OWNER = 9,
-    METADATA_MATERIAL = 120,
+    METADATA_SECRET_ID = 120,
     ATTR_TYPE = 1,
     ATTR_VALUE = 2,
     OBJECT_METADATA = 1,
@@ -92,30 +92,31 @@ static bool take_attr(struct cursor *metadata, uint64_t *ret_type, struct cursor
     return true;
 }
 
-static struct km_material material_of(const struct cursor *bytes)
+static struct km_fingerprint fingerprint_of(const struct cursor *bytes)
 {
     uint8_t digest[KM_DIGEST_LEN];
 
     if (bytes->at == bytes->end)
-        return (struct km_material){.len = 0};
+        return (struct km_fingerprint){.len = 0};
 
     km_need_sha256(bytes->at, (size_t)(bytes->end - bytes->at), digest);
-    return km_material_from((ProtobufCBinaryData){KM_FINGERPRINT_LEN, digest});
+    return km_fingerprint_from((ProtobufCBinaryData){KM_FINGERPRINT_LEN, digest});
 }
 
-struct km_material km_material_from(ProtobufCBinaryData fingerprint)
+struct km_fingerprint km_fingerprint_from(ProtobufCBinaryData field)
 {
-    struct km_material material = {.len = 0};
+    struct km_fingerprint fingerprint = {.len = 0};
 
-    if (fingerprint.len == KM_FINGERPRINT_LEN) {
-        memcpy(material.data, fingerprint.data, KM_FINGERPRINT_LEN);
-        material.len = KM_FINGERPRINT_LEN;
+    if (field.len == KM_FINGERPRINT_LEN) {
+        memcpy(fingerprint.data, field.data, KM_FINGERPRINT_LEN);
+        fingerprint.len = KM_FINGERPRINT_LEN;
     }
 
-    return material;
+    return fingerprint;
 }
 
-struct km_material km_material_of(uint64_t class, const uint8_t *metadata, size_t metadata_len)
+struct km_fingerprint km_fingerprint_of(uint64_t class, const uint8_t *metadata,
+                                        size_t metadata_len)
 {
     struct cursor c = {metadata, metadata + metadata_len};
     struct cursor bytes;
@@ -123,14 +124,14 @@ struct km_material km_material_of(uint64_t class, const uint8_t *metadata, size_
     uint64_t value;
 
     while (class == CKO_SECRET_KEY && take_field(&c, &number, &bytes, &value))
-        if (number == METADATA_MATERIAL)
-            return material_of(&bytes);
+        if (number == METADATA_SECRET_ID)
+            return fingerprint_of(&bytes);
 
     while ((class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY) && take_attr(&c, &value, &bytes))
         if (value == CKA_PUBLIC_KEY_INFO)
-            return material_of(&bytes);
+            return fingerprint_of(&bytes);
 
-    return (struct km_material){.len = 0};
+    return (struct km_fingerprint){.len = 0};
 }
 
 struct km_charge km_record_charge(const struct km_record *record)
@@ -210,7 +211,7 @@ static const char *metadata_fault(const Kml__Metadata *metadata, const ProtobufC
         return "object metadata without a version";
     if (metadata->is_session)
         return "session objects are not stored";
-    if (metadata->material.len != 0 && metadata->material.len != MATERIAL_LEN)
+    if (metadata->secret_id.len != 0 && metadata->secret_id.len != SECRET_ID_LEN)
         return "object metadata with half a material";
 
     const char *fault = attrs_fault(metadata);
@@ -326,7 +327,7 @@ static struct km_record *copy_record(const struct km_record *old, const Kml__Key
     object->class = from->class;
     object->key_type = from->key_type;
     object->is_private = from->is_private;
-    object->material = km_material_of(object->class, object->metadata, object->metadata_len);
+    object->fingerprint = km_fingerprint_of(object->class, object->metadata, object->metadata_len);
     record->has_cka_id = old->has_cka_id;
     record->has_label = old->has_label;
     record->cka_id_hash = old->cka_id_hash;
@@ -395,8 +396,8 @@ enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint6
     record->object.class = metadata->class_;
     record->object.key_type = metadata->key_type;
     record->object.is_private = metadata->is_private;
-    record->object.material =
-        km_material_of(metadata->class_, record->object.metadata, record->object.metadata_len);
+    record->object.fingerprint =
+        km_fingerprint_of(metadata->class_, record->object.metadata, record->object.metadata_len);
 
     for (size_t i = 0; i < metadata->n_attrs; i++)
         note_attr(record, metadata->attrs[i]);

@@ -75,14 +75,14 @@ static bool take_attempts(struct km_state *state, struct km_token_state *token,
 static bool take_tombstone(struct km_state *state, struct km_token_state *token,
                            const Kml__Tombstone *from)
 {
-    const struct km_material material = km_material_from(from->material);
+    const struct km_fingerprint fingerprint = km_fingerprint_from(from->fingerprint);
 
-    if (material.len == 0 || km_tombstone_find(token, material))
+    if (fingerprint.len == 0 || km_tombstone_find(token, fingerprint))
         return false;
     if (!from->status || !km_status_is_valid(from->status))
         return false;
 
-    km_tombstone_put(state, token, material, from->status);
+    km_tombstone_put(state, token, fingerprint, from->status);
     return true;
 }
 

@@ -70,7 +70,7 @@ struct km_tombstone {
     struct km_tree_node node;
     Kml__Tombstone message;
     Kml__KeyStatus status;
-    uint8_t material[];
+    uint8_t fingerprint[];
 };
 
 struct km_token_state {
@@ -289,19 +289,20 @@ void km_kin_add(struct km_token_state *token, struct km_record *record);
 void km_kin_drop(struct km_token_state *token, struct km_record *record);
 /* The most restrictive state among the token's keys and tombstones of this material; active if
  * there are none. */
-Kml__KeyStatus km_material_status(const struct km_token_state *token, struct km_material material);
+Kml__KeyStatus km_fingerprint_status(const struct km_token_state *token,
+                                     struct km_fingerprint fingerprint);
 /* km_store_key_claim for a caller that holds the lock. */
-bool km_key_claim_find(const struct km_state *state, struct km_material material,
+bool km_key_claim_find(const struct km_state *state, struct km_fingerprint fingerprint,
                        struct km_key_claim *ret);
 
 /* --- store_tombstone.c --- */
 
 /* The token's tombstone for this material (borrowed), or NULL. */
 struct km_tombstone *km_tombstone_find(const struct km_token_state *token,
-                                       struct km_material material);
+                                       struct km_fingerprint fingerprint);
 /* Adds or replaces the tombstone for `material`, which is not empty. Copies its arguments. */
 void km_tombstone_put(struct km_state *state, struct km_token_state *token,
-                      struct km_material material, const Kml__KeyStatus *status);
+                      struct km_fingerprint fingerprint, const Kml__KeyStatus *status);
 /* Removes and frees a tombstone. */
 void km_tombstone_drop(struct km_state *state, struct km_token_state *token,
                        struct km_tombstone *tombstone);

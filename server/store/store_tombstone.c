@@ -13,8 +13,8 @@
 
 static int cmp_tombstone(const struct km_tree_node *a, const struct km_tree_node *b)
 {
-    return km_bytes_cmp(KM_TREE_OF(a, struct km_tombstone, node)->message.material,
-                        KM_TREE_OF(b, struct km_tombstone, node)->message.material);
+    return km_bytes_cmp(KM_TREE_OF(a, struct km_tombstone, node)->message.fingerprint,
+                        KM_TREE_OF(b, struct km_tombstone, node)->message.fingerprint);
 }
 
 static struct km_sum tombstone_sum(struct km_state *state, const struct km_token_state *token,
@@ -22,7 +22,7 @@ static struct km_sum tombstone_sum(struct km_state *state, const struct km_token
 {
     km_hash_begin(state, 'D');
     km_hash_bytes(state, token->token.id, KM_ID_LEN);
-    km_hash_bytes(state, tombstone->material, tombstone->message.material.len);
+    km_hash_bytes(state, tombstone->fingerprint, tombstone->message.fingerprint.len);
     km_hash_u64(state, tombstone->status.state);
     km_hash_u64(state, tombstone->status.may_process != 0);
     km_hash_u64(state, tombstone->status.since_ms);
@@ -30,27 +30,27 @@ static struct km_sum tombstone_sum(struct km_state *state, const struct km_token
 }
 
 struct km_tombstone *km_tombstone_find(const struct km_token_state *token,
-                                       struct km_material material)
+                                       struct km_fingerprint fingerprint)
 {
     const struct km_tombstone probe = {
-        .message.material = {material.len, (uint8_t *)(uintptr_t)material.data}};
+        .message.fingerprint = {fingerprint.len, (uint8_t *)(uintptr_t)fingerprint.data}};
     struct km_tree_node *node = km_tree_find(token->tombstones, &probe.node, cmp_tombstone);
 
     return KM_TREE_OF(node, struct km_tombstone, node);
 }
 
 void km_tombstone_put(struct km_state *state, struct km_token_state *token,
-                      struct km_material material, const Kml__KeyStatus *status)
+                      struct km_fingerprint fingerprint, const Kml__KeyStatus *status)
 {
-    struct km_tombstone *old = km_tombstone_find(token, material);
+    struct km_tombstone *old = km_tombstone_find(token, fingerprint);
     if (old)
         km_tombstone_drop(state, token, old);
 
-    struct km_tombstone *tombstone = km_need(sizeof(*tombstone) + material.len);
-    memcpy(tombstone->material, material.data, material.len);
+    struct km_tombstone *tombstone = km_need(sizeof(*tombstone) + fingerprint.len);
+    memcpy(tombstone->fingerprint, fingerprint.data, fingerprint.len);
     tombstone->status = *status;
     kml__tombstone__init(&tombstone->message);
-    tombstone->message.material = (ProtobufCBinaryData){material.len, tombstone->material};
+    tombstone->message.fingerprint = (ProtobufCBinaryData){fingerprint.len, tombstone->fingerprint};
     tombstone->message.status = &tombstone->status;
 
     struct km_sum sum = tombstone_sum(state, token, tombstone);

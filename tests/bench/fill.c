@@ -92,7 +92,8 @@ static Kml__Metadata *another(const Kml__Metadata *first, unsigned number)
     char label[32];
     int len = snprintf(label, sizeof(label), "key %u", number);
 
-    need(km_metadata_dup(first, &metadata) == KM_OK && km_metadata_fresh_id(metadata) == KM_OK &&
+    need(km_metadata_dup(first, &metadata) == KM_OK &&
+             km_metadata_set_random_id(metadata) == KM_OK &&
              km_metadata_put(metadata, CKA_LABEL, label, (size_t)len) == KM_OK &&
              km_metadata_put(metadata, CKA_ID, id, sizeof(id)) == KM_OK,
          "out of memory");

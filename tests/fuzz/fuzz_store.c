@@ -113,7 +113,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 #define KEY_ID "'the id of a key.' "
 #define TOKEN "id: 16 slot: 1 label: 'main' serial: 'serial' owner: " ALICE "so { verifier: 32 } "
 #define IN_TOKEN "token: 16 token_instance: 1 "
-#define KEY "class: CKO_SECRET_KEY CKA_LABEL: 'key' CKA_ID: 2 owner: " ALICE "material: 16 "
+#define KEY "class: CKO_SECRET_KEY CKA_LABEL: 'key' CKA_ID: 2 owner: " ALICE "secret_id: 16 "
 #define ATTEMPT                                                                          \
     "token: 16 user_type: CKU_USER attempt: 16 expect_instance: 1 expect_generation: 1 " \
     "identity: " ALICE

@@ -171,8 +171,8 @@ static void check_narrower(const Kml__Metadata *old, const Kml__Metadata *new)
         const struct km_attr_row *row = km_attr_row(type, old->class_, old->key_type);
         bool was = km_metadata_bool(old, type, false);
         bool is = km_metadata_bool(new, type, false);
-        assert((row->flags & KM_AF_UP) == 0 || !was || is);
-        assert((row->flags & KM_AF_DOWN) == 0 || was || !is);
+        assert((row->flags & KM_AF_STICKY_TRUE) == 0 || !was || is);
+        assert((row->flags & KM_AF_STICKY_FALSE) == 0 || was || !is);
         assert((row->flags & (KM_AF_SET | KM_AF_COPY)) != 0 || type == CKA_UNIQUE_ID || was == is);
     }
 }

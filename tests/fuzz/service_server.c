@@ -200,7 +200,7 @@ static enum km_backend_result failing_mac(struct km_backend *backend, const char
                                           const uint8_t *data, size_t len, uint8_t ret[32])
 {
     if (server_has_fault(KMF__STEP__FAULT__BACKEND_ERROR))
-        return KM_BE_GONE;
+        return KM_BE_UNAVAILABLE;
     return server.builtin_ops->mac(backend, purpose, data, len, ret);
 }
 

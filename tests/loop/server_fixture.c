@@ -39,9 +39,9 @@ static struct {
 static const struct km_backend_ops *builtin;
 static struct km_backend_ops counting;
 
-static void count_forget(struct km_backend *backend, const Kml__Object *object)
+static void count_evict(struct km_backend *backend, const Kml__Object *object)
 {
-    builtin->forget(backend, object);
+    builtin->evict(backend, object);
     atomic_fetch_add(&kit_forgotten, 1);
 }
 
@@ -162,7 +162,7 @@ int kit_setup(void **state)
     assert_int_equal(km_builtin_open(&master, &kit.backend), KM_OK);
     builtin = kit.backend->ops;
     counting = *builtin;
-    counting.forget = count_forget;
+    counting.evict = count_evict;
     counting.import = import;
     kit.backend->ops = &counting;
     snprintf(dir, sizeof(dir), "%s/audit", kit_dir);

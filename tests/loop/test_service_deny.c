@@ -275,8 +275,7 @@ static void expect_all_denied(void)
     size_t proposals = count_records("proposed");
     uint64_t version = token_version();
 
-    keyless =
-        (struct km_backend_ops){.mac = real->mac, .probe = real->probe, .forget = real->forget};
+    keyless = (struct km_backend_ops){.mac = real->mac, .probe = real->probe, .evict = real->evict};
     kit_service->backend->ops = &keyless;
 
     for (unsigned i = 0; i < kmw__request__descriptor.n_fields; i++)

@@ -34,7 +34,7 @@ def invented_head(client, **attributes):
     """An encoded metadata with any attributes. Its other fields are those of a genuine object."""
     model = client.generate_aes(TOKEN=False, PRIVATE=False)
     metadata = log.Metadata.FromString(log.Object.FromString(model.sealed).metadata)
-    for field in ("attrs", "lineage", "material"):
+    for field in ("attrs", "lineage", "secret_id"):
         metadata.ClearField(field)
 
     setattr(metadata, "class", attributes["CLASS"])

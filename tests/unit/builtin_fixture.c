@@ -233,14 +233,14 @@ size_t unhex(const char *hex, uint8_t *to)
     return n;
 }
 
-int kit_set_up(void **state)
+int builtin_set_up(void **state)
 {
     (void)state;
     backend = open_with(7);
     return 0;
 }
 
-int kit_tear_down(void **state)
+int builtin_tear_down(void **state)
 {
     (void)state;
     backend->ops->close(backend);

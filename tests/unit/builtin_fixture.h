@@ -61,7 +61,7 @@ CK_RV bring_public(Kmw__Template *t, Kml__Object *ret);
 /* The bytes of a hexadecimal number into `to`; returns how many. */
 size_t unhex(const char *hex, uint8_t *to);
 /* Group fixtures: `backend` with master key 7. */
-int kit_set_up(void **state);
-int kit_tear_down(void **state);
+int builtin_set_up(void **state);
+int builtin_tear_down(void **state);
 
 #endif

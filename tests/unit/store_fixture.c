@@ -266,8 +266,8 @@ ProtobufCBinaryData metadata_of(const struct thing *thing)
     metadata.is_private = thing->is_private;
     metadata.owner = (char *)(size_t)(thing->owner ? thing->owner : ALICE);
     metadata.backend = (char[]){"builtin"};
-    if (thing->material)
-        metadata.material = (ProtobufCBinaryData){16, (uint8_t *)(size_t)thing->material};
+    if (thing->secret_id)
+        metadata.secret_id = (ProtobufCBinaryData){16, (uint8_t *)(size_t)thing->secret_id};
 
     put_ulong(&attrs[n++], CKA_CLASS, thing->class, class);
     put_bytes(&attrs[n++], CKA_PRIVATE, &is_private, 1);

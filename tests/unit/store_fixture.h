@@ -67,7 +67,7 @@ struct thing {
     bool is_private;
     const char *cka_id, *label; /* NULL: without */
     const char *seal;           /* NULL: none */
-    const char *material;       /* 16 bytes; NULL: none */
+    const char *secret_id;      /* 16 bytes; NULL: none */
     const char *owner;          /* NULL: ALICE */
 };
 /* Packs the head; freed with free. */

@@ -43,7 +43,7 @@ static void one_type_has_one_kind(void **state)
     rows = km_attr_rows(&n);
     for (size_t i = 0; i < n; i++) {
         assert_int_equal(km_attr_kind(rows[i].type), rows[i].kind);
-        if (rows[i].flags & (KM_AF_UP | KM_AF_DOWN | KM_AF_SO))
+        if (rows[i].flags & (KM_AF_STICKY_TRUE | KM_AF_STICKY_FALSE | KM_AF_SO))
             assert_int_equal(rows[i].kind, KM_ATTR_BOOL);
         if (rows[i].flags & KM_AF_SECRET)
             assert_true((rows[i].flags & (KM_AF_SET | KM_AF_COPY | KM_AF_GENERATE)) == 0);
@@ -226,12 +226,12 @@ static void days_are_of_the_calendar(void **state)
 
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++)
         assert_false(km_attr_is_valid(CKA_END_DATE, (const uint8_t *)bad[i], 8));
-    assert_true(km_attr_is_within(&none, NULL, 0, true));
-    assert_false(km_attr_is_within(&start, &end, first - 1, true));
-    assert_true(km_attr_is_within(&start, &end, first, true));
-    assert_true(km_attr_is_within(&start, &end, first + 2 * day - 1, true));
-    assert_false(km_attr_is_within(&start, &end, first + 2 * day, true));
-    assert_true(km_attr_is_within(&start, &end, first + 2 * day, false));
+    assert_true(km_attr_is_within_dates(&none, NULL, 0, true));
+    assert_false(km_attr_is_within_dates(&start, &end, first - 1, true));
+    assert_true(km_attr_is_within_dates(&start, &end, first, true));
+    assert_true(km_attr_is_within_dates(&start, &end, first + 2 * day - 1, true));
+    assert_false(km_attr_is_within_dates(&start, &end, first + 2 * day, true));
+    assert_true(km_attr_is_within_dates(&start, &end, first + 2 * day, false));
 }
 
 static void a_server_that_lies_about_lengths_is_no_danger(void **state)

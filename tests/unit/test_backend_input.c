@@ -525,7 +525,7 @@ enum route { BY_UNWRAP, BY_DERIVE, BY_RESEAL, ROUTE_COUNT };
 
 /* The fingerprint of a key that is made from `input` with `aes`. Frees `template`. */
 static void fingerprint_by(enum route route, ProtobufCBinaryData input, Kmw__Template *template,
-                           uint8_t ret[KM_MATERIAL_LEN])
+                           uint8_t ret[KM_SECRET_ID_LEN])
 {
     const struct km_mech *kwp = km_mech(CKM_AES_KEY_WRAP_KWP);
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
@@ -542,7 +542,7 @@ static void fingerprint_by(enum route route, ProtobufCBinaryData input, Kmw__Tem
             backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &old, &error),
             KM_BE_OK);
 
-    assert_int_equal(km_metadata_bytes(&metadata->material, "", KM_MATERIAL_WANTED), KM_OK);
+    assert_int_equal(km_metadata_bytes(&metadata->secret_id, "", KM_SECRET_ID_REQUESTED), KM_OK);
     if (route == BY_RESEAL) {
         assert_int_equal(backend->ops->reseal(backend, &old, metadata, &key, &error), KM_BE_OK);
     } else if (route == BY_UNWRAP) {
@@ -558,8 +558,8 @@ static void fingerprint_by(enum route route, ProtobufCBinaryData input, Kmw__Tem
     kml__metadata__free_unpacked(metadata, NULL);
 
     metadata = metadata_of(&key);
-    assert_int_equal(metadata->material.len, KM_MATERIAL_LEN);
-    memcpy(ret, metadata->material.data, KM_MATERIAL_LEN);
+    assert_int_equal(metadata->secret_id.len, KM_SECRET_ID_LEN);
+    memcpy(ret, metadata->secret_id.data, KM_SECRET_ID_LEN);
 
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&old);
@@ -574,8 +574,8 @@ static void the_fingerprint_depends_on_the_secret_alone(void **state)
     struct call wrap = {
         .type = CKM_AES_KEY_WRAP_KWP, .op = ENCRYPT, .mechanism = KMW__MECHANISM__INIT};
     struct km_backend *tested = backend;
-    uint8_t expected[KM_MATERIAL_LEN];
-    uint8_t found[KM_MATERIAL_LEN];
+    uint8_t expected[KM_SECRET_ID_LEN];
+    uint8_t found[KM_SECRET_ID_LEN];
 
     (void)state;
 
@@ -598,7 +598,7 @@ static void the_fingerprint_depends_on_the_secret_alone(void **state)
                          A_BOOL(CKA_EXTRACTABLE, flags % 2), A_BOOL(CKA_TOKEN, flags / 2));
 
                 fingerprint_by(route, input, template, found);
-                assert_memory_equal(found, expected, KM_MATERIAL_LEN);
+                assert_memory_equal(found, expected, KM_SECRET_ID_LEN);
             }
         }
     }

@@ -82,7 +82,7 @@ static void a_new_head_needs_and_gets_a_new_seal(void **state)
     old.seal.data[40] ^= 1;
     object_free(&new);
     assert_int_equal(backend->ops->reseal(backend, &old, next, &new, &error), KM_BE_BAD_RECORD);
-    backend->ops->forget(backend, &old);
+    backend->ops->evict(backend, &old);
     kmw__template__free_unpacked(t, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
     kml__metadata__free_unpacked(next, NULL);
@@ -140,7 +140,7 @@ static void *sign_many(void *arg)
         assert_int_equal(use_key(object, &c), CKR_OK);
         free(c.out);
         if (i % 50 == 0)
-            backend->ops->forget(backend, object);
+            backend->ops->evict(backend, object);
     }
 
     return NULL;
@@ -164,13 +164,13 @@ static void one_key_signs_on_many_threads(void **state)
     object_free(&private);
 }
 
-static enum km_pace pace_of(CK_MECHANISM_TYPE type, const Kml__Metadata *metadata,
-                            Kmw__Use__Operation operation, size_t data_len, size_t aad_len)
+static enum km_cost_class cost_of(CK_MECHANISM_TYPE type, const Kml__Metadata *metadata,
+                                  Kmw__Use__Operation operation, size_t data_len, size_t aad_len)
 {
     Kmw__Mechanism param = {.aad.len = aad_len};
     Kmw__Use use = {.operation = operation, .mechanism = &param, .data.len = data_len};
 
-    return km_mech_pace(km_mech(type), metadata, &use);
+    return km_mech_cost_class(km_mech(type), metadata, &use);
 }
 
 static void long_operations_are_known(void **state)
@@ -180,14 +180,14 @@ static void long_operations_are_known(void **state)
         CK_MECHANISM_TYPE use;
         const char *oid;
         size_t oid_len;
-        enum km_pace pace;
+        enum km_cost_class cost;
     } rows[] = {
-        {CKM_EC_KEY_PAIR_GEN, CKM_ECDSA, P256_OID, 10, KM_PACE_QUICK},
-        {CKM_EC_KEY_PAIR_GEN, CKM_ECDSA, P384_OID, 7, KM_PACE_SLOW},
-        {CKM_EC_KEY_PAIR_GEN, CKM_ECDSA, P521_OID, 7, KM_PACE_SLOW},
-        {CKM_EC_KEY_PAIR_GEN, CKM_ECDSA, K256_OID, 7, KM_PACE_SLOW},
-        {CKM_EC_EDWARDS_KEY_PAIR_GEN, CKM_EDDSA, ED25519_OID, 5, KM_PACE_QUICK},
-        {CKM_EC_EDWARDS_KEY_PAIR_GEN, CKM_EDDSA, ED448_OID, 5, KM_PACE_SLOW},
+        {CKM_EC_KEY_PAIR_GEN, CKM_ECDSA, P256_OID, 10, KM_COST_LOW},
+        {CKM_EC_KEY_PAIR_GEN, CKM_ECDSA, P384_OID, 7, KM_COST_HIGH},
+        {CKM_EC_KEY_PAIR_GEN, CKM_ECDSA, P521_OID, 7, KM_COST_HIGH},
+        {CKM_EC_KEY_PAIR_GEN, CKM_ECDSA, K256_OID, 7, KM_COST_HIGH},
+        {CKM_EC_EDWARDS_KEY_PAIR_GEN, CKM_EDDSA, ED25519_OID, 5, KM_COST_LOW},
+        {CKM_EC_EDWARDS_KEY_PAIR_GEN, CKM_EDDSA, ED448_OID, 5, KM_COST_HIGH},
     };
 
     static uint8_t modulus[512];
@@ -202,7 +202,7 @@ static void long_operations_are_known(void **state)
         assert_int_equal(generate(TMPL(A_BYTES(CKA_EC_PARAMS, rows[i].oid, rows[i].oid_len)),
                                   rows[i].make, CKO_PUBLIC_KEY, &metadata),
                          CKR_OK);
-        assert_int_equal(pace_of(rows[i].use, metadata, SIGN, 32, 0), rows[i].pace);
+        assert_int_equal(cost_of(rows[i].use, metadata, SIGN, 32, 0), rows[i].cost);
         kml__metadata__free_unpacked(metadata, NULL);
     }
 
@@ -211,14 +211,14 @@ static void long_operations_are_known(void **state)
     rsa.backend = "builtin";
     rsa.attrs = attrs;
     rsa.n_attrs = 1;
-    assert_int_equal(pace_of(CKM_RSA_PKCS, &rsa, DECRYPT, 256, 0), KM_PACE_STEADY);
-    assert_int_equal(pace_of(CKM_RSA_PKCS, &rsa, VERIFY, 32, 0), KM_PACE_QUICK);
+    assert_int_equal(cost_of(CKM_RSA_PKCS, &rsa, DECRYPT, 256, 0), KM_COST_MEDIUM);
+    assert_int_equal(cost_of(CKM_RSA_PKCS, &rsa, VERIFY, 32, 0), KM_COST_LOW);
     attr.value.len = 512;
-    assert_int_equal(pace_of(CKM_RSA_PKCS, &rsa, SIGN, 32, 0), KM_PACE_SLOW);
-    assert_int_equal(pace_of(CKM_SHA256_HMAC, &rsa, SIGN, 1 << 20, 0), KM_PACE_SLOW);
-    assert_int_equal(pace_of(CKM_AES_GCM, &rsa, ENCRYPT, 16384, 16), KM_PACE_QUICK);
-    assert_int_equal(pace_of(CKM_AES_GCM, &rsa, ENCRYPT, 16, 1 << 20), KM_PACE_SLOW);
-    assert_int_equal(pace_of(CKM_AES_CFB8, &rsa, ENCRYPT, 16384, 0), KM_PACE_SLOW);
+    assert_int_equal(cost_of(CKM_RSA_PKCS, &rsa, SIGN, 32, 0), KM_COST_HIGH);
+    assert_int_equal(cost_of(CKM_SHA256_HMAC, &rsa, SIGN, 1 << 20, 0), KM_COST_HIGH);
+    assert_int_equal(cost_of(CKM_AES_GCM, &rsa, ENCRYPT, 16384, 16), KM_COST_LOW);
+    assert_int_equal(cost_of(CKM_AES_GCM, &rsa, ENCRYPT, 16, 1 << 20), KM_COST_HIGH);
+    assert_int_equal(cost_of(CKM_AES_CFB8, &rsa, ENCRYPT, 16384, 0), KM_COST_HIGH);
 }
 
 static double us_per_use(const Kml__Object *object, CK_MECHANISM_TYPE type, int rounds)
@@ -273,5 +273,5 @@ int main(void)
         cmocka_unit_test(prints_what_a_signature_costs),
     };
 
-    return cmocka_run_group_tests(tests, kit_set_up, kit_tear_down);
+    return cmocka_run_group_tests(tests, builtin_set_up, builtin_tear_down);
 }

@@ -509,5 +509,5 @@ int main(void)
         cmocka_unit_test(keys_on_the_wrong_curve_are_refused),
     };
 
-    return cmocka_run_group_tests(tests, kit_set_up, kit_tear_down);
+    return cmocka_run_group_tests(tests, builtin_set_up, builtin_tear_down);
 }

@@ -5,7 +5,7 @@
  */
 #include "tests/unit/builtin_fixture.h"
 
-#include "common/pkcs11/domain.h"
+#include "common/pkcs11/param_set.h"
 
 #include <openssl/core_names.h>
 
@@ -24,7 +24,7 @@ static void an_older_openssl_has_none_of_it(void **state)
         assert_null(km_mech(types[i]));
 
     for (size_t i = 0; i < sizeof(key_types) / sizeof(key_types[0]); i++) {
-        assert_false(km_key_type_is_pair(key_types[i]));
+        assert_false(km_key_type_is_asymmetric(key_types[i]));
         assert_int_equal(bring_public(TMPL(A_ULONG(CKA_CLASS, CKO_PUBLIC_KEY),
                                            A_ULONG(CKA_KEY_TYPE, key_types[i]),
                                            A_ULONG(CKA_PARAMETER_SET, 1), A_STR(CKA_VALUE, "x")),
@@ -97,31 +97,31 @@ static void every_parameter_set_makes_keys_that_come_in_again(void **state)
         const Kmw__Attr *value;
         const Kmw__Attr *seed;
         const Kml__Attr *info;
-        const struct km_domain *domain;
+        const struct km_param_set *param_set;
         EVP_PKEY *pkey;
         make(row, &public, &private);
         pkey = public_of(&public);
         assert_true(EVP_PKEY_is_a(pkey, row->name));
-        domain = km_domain_of_pkey(pkey);
-        assert_int_equal(domain->set, row->set);
-        if (domain->signature_len > 0)
-            assert_int_equal(EVP_PKEY_get_size(pkey), domain->signature_len);
+        param_set = km_param_set_of_pkey(pkey);
+        assert_int_equal(param_set->ckp, row->set);
+        if (param_set->signature_len > 0)
+            assert_int_equal(EVP_PKEY_get_size(pkey), param_set->signature_len);
 
         EVP_PKEY_free(pkey);
         metadata = metadata_of(&public);
         private_metadata = metadata_of(&private);
-        assert_int_equal(km_metadata_find(metadata, CKA_VALUE)->value.len, domain->public_len);
+        assert_int_equal(km_metadata_find(metadata, CKA_VALUE)->value.len, param_set->public_len);
         assert_int_equal(km_metadata_ulong(private_metadata, CKA_PARAMETER_SET, 0), row->set);
         assert_null(km_metadata_find(private_metadata, CKA_VALUE));
         secrets = reveal(&private);
         value = km_attr_find(secrets->attrs, secrets->n_attrs, CKA_VALUE);
         seed = km_attr_find(secrets->attrs, secrets->n_attrs, CKA_SEED);
-        assert_int_equal(value->value.len, domain->secret_len);
-        assert_int_equal(seed != NULL ? seed->value.len : 0, domain->seed_len);
+        assert_int_equal(value->value.len, param_set->secret_len);
+        assert_int_equal(seed != NULL ? seed->value.len : 0, param_set->seed_len);
         for (int with_seed = 0; with_seed < (seed != NULL ? 3 : 1); with_seed++) {
             CK_ATTRIBUTE both[] = {
                 A_BYTES(CKA_VALUE, value->value.data, value->value.len),
-                A_BYTES(CKA_SEED, seed != NULL ? seed->value.data : NULL, domain->seed_len)};
+                A_BYTES(CKA_SEED, seed != NULL ? seed->value.data : NULL, param_set->seed_len)};
             Kmw__Template *t;
             if (with_seed == 0)
                 t = TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, row->key_type),
@@ -415,5 +415,5 @@ int main(void)
 #endif
     };
 
-    return cmocka_run_group_tests(tests, kit_set_up, kit_tear_down);
+    return cmocka_run_group_tests(tests, builtin_set_up, builtin_tear_down);
 }

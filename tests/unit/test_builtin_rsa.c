@@ -314,5 +314,5 @@ int main(void)
         cmocka_unit_test(rsa_keys_that_do_not_fit_together_are_refused),
     };
 
-    return cmocka_run_group_tests(tests, kit_set_up, kit_tear_down);
+    return cmocka_run_group_tests(tests, builtin_set_up, builtin_tear_down);
 }

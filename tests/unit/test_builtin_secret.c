@@ -319,5 +319,5 @@ int main(void)
         cmocka_unit_test(secret_keys_are_generated_with_their_check_value),
     };
 
-    return cmocka_run_group_tests(tests, kit_set_up, kit_tear_down);
+    return cmocka_run_group_tests(tests, builtin_set_up, builtin_tear_down);
 }

@@ -226,5 +226,5 @@ int main(void)
         cmocka_unit_test(a_mac_is_cut_and_compared_in_its_length),
     };
 
-    return cmocka_run_group_tests(tests, kit_set_up, kit_tear_down);
+    return cmocka_run_group_tests(tests, builtin_set_up, builtin_tear_down);
 }

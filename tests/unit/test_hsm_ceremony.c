@@ -178,7 +178,7 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
     assert_int_equal(km_hsm_set_of(&moved), 2);
     check_signs(at_a, &public, &moved);
     assert_int_equal(km_hsm_prove(at_b, &moved, &error),
-                     KM_BE_ELSEWHERE); /* it has not got the set yet */
+                     KM_BE_RETRY_OTHER); /* it has not got the set yet */
     assert_non_null(strstr(error.reason, "no key set 2"));
     bring_sets(&a, &b, false, 1); /* while its server runs */
     WAIT_UNTIL(km_hsm_prove(at_b, &moved, &error) == KM_BE_OK);
@@ -209,7 +209,7 @@ static void records_move_to_a_new_set_and_the_old_one_goes(void **state)
     assert_int_equal(km_keyset_list_newest(&status.sets), 2);
     assert_int_equal(status.sets.n, 1);
     check_signs(at_a, &public, &moved);
-    assert_int_equal(km_hsm_prove(at_a, &private, &error), KM_BE_ELSEWHERE);
+    assert_int_equal(km_hsm_prove(at_a, &private, &error), KM_BE_RETRY_OTHER);
     at_a->ops->close(at_a);
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&public);

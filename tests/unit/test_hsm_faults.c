@@ -73,8 +73,8 @@ static void an_hsm_that_is_away_is_out_until_it_returns(void **state)
         assert_int_equal(sign(backend, &private), KM_BE_OK);
         move_token(true);
         hsm_wait(backend, KM_HSM_UNAVAILABLE);
-        assert_int_equal(backend->ops->probe(backend), KM_BE_GONE);
-        assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &error), KM_BE_GONE);
+        assert_int_equal(backend->ops->probe(backend), KM_BE_UNAVAILABLE);
+        assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &error), KM_BE_UNAVAILABLE);
         assert_true(error.reason[0] != '\0');
         wait_for_restart();
         move_token(false);
@@ -157,7 +157,7 @@ static void a_locked_or_read_only_hsm_is_out_until_that_is_over(void **state)
         set_flags(path, cases[i].flag);
         hsm_wait(backend, KM_HSM_UNAVAILABLE);
         wait_for_restart(); /* the next processes find it so, too */
-        assert_int_equal(backend->ops->probe(backend), KM_BE_GONE);
+        assert_int_equal(backend->ops->probe(backend), KM_BE_UNAVAILABLE);
 
         struct km_hsm_status status;
         km_hsm_status(backend, &status);
@@ -169,7 +169,7 @@ static void a_locked_or_read_only_hsm_is_out_until_that_is_over(void **state)
 
     set_flags(path, CKF_WRITE_PROTECTED);
     assert_int_equal(try_pair(&error),
-                     KM_BE_GONE); /* who comes before the probe goes elsewhere, too */
+                     KM_BE_UNAVAILABLE); /* who comes before the probe goes elsewhere, too */
     backend->ops->close(backend);
 }
 
@@ -189,7 +189,7 @@ static void a_library_that_lies_is_not_believed(void **state)
         softhsm_through(&liar, bad_library, lies[i]);
         liar.conf.sessions = 1;
         backend = hsm_open(&liar, builtin);
-        assert_int_equal(try_pair(&error), KM_BE_GONE);
+        assert_int_equal(try_pair(&error), KM_BE_UNAVAILABLE);
         assert_non_null(strstr(error.reason, "not what it was asked for"));
         backend->ops->close(backend);
     }
@@ -212,10 +212,10 @@ static void survive(const char *how)
 
     do {
         enum km_backend_result result = sign(backend, &private);
-        assert_true(result == KM_BE_OK || result == KM_BE_GONE);
+        assert_true(result == KM_BE_OK || result == KM_BE_UNAVAILABLE);
         n_good += result == KM_BE_OK;
-        n_gone += result == KM_BE_GONE;
-        if (result == KM_BE_GONE)
+        n_gone += result == KM_BE_UNAVAILABLE;
+        if (result == KM_BE_UNAVAILABLE)
             hsm_wait(backend, KM_HSM_UP);
         km_hsm_status(backend, &status);
     } while (status.restarts < 3 && km_now_ms() < end);
@@ -296,7 +296,7 @@ static void a_pin_gets_one_try(void **state)
     assert_int_equal(status.restarts, 1);
     assert_non_null(strstr(status.reason, "PIN"));
     assert_null(strstr(status.reason, "00000000"));
-    assert_int_equal(b->ops->probe(b), KM_BE_GONE);
+    assert_int_equal(b->ops->probe(b), KM_BE_UNAVAILABLE);
     b->ops->close(b);
 
     b = open_bad("BAD_HSM=login");
@@ -395,11 +395,11 @@ static void *run_load(void *arg)
     while (!atomic_load(&load->stops)) {
         enum km_backend_result result =
             hsm_sign(backend, &load->keys[(size_t)rand_r(&seed) % load->n], CKM_ECDSA, &error);
-        atomic_fetch_add(result == KM_BE_OK     ? &load->good
-                         : result == KM_BE_GONE ? &load->gone
-                                                : &load->bad,
+        atomic_fetch_add(result == KM_BE_OK            ? &load->good
+                         : result == KM_BE_UNAVAILABLE ? &load->gone
+                                                       : &load->bad,
                          1);
-        if (result == KM_BE_GONE)
+        if (result == KM_BE_UNAVAILABLE)
             usleep(5000);
         else if (result != KM_BE_OK)
             print_message("%d: %s\n", result, error.reason);
@@ -430,7 +430,7 @@ static void on_used(struct km_hsm_later *base, enum km_backend_result result, ui
     struct load *load = ((struct posted *)base)->load;
 
     atomic_fetch_add(result == KM_BE_OK && len == 64 && error->rv == CKR_OK ? &load->good
-                     : result == KM_BE_GONE                                 ? &load->gone
+                     : result == KM_BE_UNAVAILABLE                          ? &load->gone
                                                                             : &load->bad,
                      1);
     free(data);

@@ -28,30 +28,30 @@ static Kml__Object *record(struct record *r, unsigned number)
     return &r->object;
 }
 
-static void put(struct km_keycache *cache, unsigned number, bool is_secret)
+static void put(struct km_key_cache *cache, unsigned number, bool is_secret)
 {
-    struct km_loaded *key = km_loaded_new(CKO_SECRET_KEY, CKK_AES);
+    struct km_loaded_key *key = km_loaded_key_new(CKO_SECRET_KEY, CKK_AES);
     struct record r;
 
     assert_non_null(key);
     if (is_secret)
         assert_int_equal(km_secret_new(&key->raw, 16), KM_OK);
-    km_keycache_put(cache, record(&r, number), key);
-    km_loaded_release(key);
+    km_key_cache_put(cache, record(&r, number), key);
+    km_loaded_key_release(key);
 }
 
-static bool has(struct km_keycache *cache, unsigned number)
+static bool has(struct km_key_cache *cache, unsigned number)
 {
     struct record r;
-    struct km_loaded *key = km_keycache_get(cache, record(&r, number));
+    struct km_loaded_key *key = km_key_cache_get(cache, record(&r, number));
 
-    km_loaded_release(key);
+    km_loaded_key_release(key);
     return key != NULL;
 }
 
 static void only_the_same_bytes_hit(void **state)
 {
-    struct km_keycache *cache = km_keycache_new(64);
+    struct km_key_cache *cache = km_key_cache_new(64);
     struct record r;
 
     (void)state;
@@ -60,19 +60,19 @@ static void only_the_same_bytes_hit(void **state)
     assert_true(has(cache, 1));
     assert_false(has(cache, 2));
     record(&r, 1)->metadata.data[0] ^= 1;
-    assert_null(km_keycache_get(cache, &r.object));
+    assert_null(km_key_cache_get(cache, &r.object));
     record(&r, 1)->seal.data[SEAL_LEN - 1] ^= 1;
-    assert_null(km_keycache_get(cache, &r.object));
+    assert_null(km_key_cache_get(cache, &r.object));
     record(&r, 1)->seal.len--;
-    assert_null(km_keycache_get(cache, &r.object));
+    assert_null(km_key_cache_get(cache, &r.object));
     record(&r, 1)->seal.len = 0;
-    assert_null(km_keycache_get(cache, &r.object));
-    km_keycache_free(cache);
+    assert_null(km_key_cache_get(cache, &r.object));
+    km_key_cache_free(cache);
 }
 
 static void the_oldest_go_first(void **state)
 {
-    struct km_keycache *cache = km_keycache_new(4 * 16);
+    struct km_key_cache *cache = km_key_cache_new(4 * 16);
 
     (void)state;
 
@@ -82,47 +82,47 @@ static void the_oldest_go_first(void **state)
     put(cache, 16 * 4, false);
     assert_true(has(cache, 0));
     assert_false(has(cache, 16));
-    assert_int_equal(km_keycache_count(cache), 4);
+    assert_int_equal(km_key_cache_count(cache), 4);
     put(cache, 16 * 4, false); /* the same again is not kept twice */
-    assert_int_equal(km_keycache_count(cache), 4);
-    km_keycache_free(cache);
+    assert_int_equal(km_key_cache_count(cache), 4);
+    km_key_cache_free(cache);
 }
 
 static void locked_memory_is_not_hoarded(void **state)
 {
-    struct km_keycache *cache = km_keycache_new(16 * 16);
+    struct km_key_cache *cache = km_key_cache_new(16 * 16);
 
     (void)state;
 
     for (unsigned i = 0; i < 10; i++)
         put(cache, 16 * i, true);
-    assert_int_equal(km_keycache_count(cache), 2);
+    assert_int_equal(km_key_cache_count(cache), 2);
     put(cache, 16 * 20, false);
     assert_true(has(cache, 16 * 9) && has(cache, 16 * 8) && has(cache, 16 * 20));
-    km_keycache_free(cache);
+    km_key_cache_free(cache);
 }
 
 static void large_records_are_not_kept(void **state)
 {
-    static uint8_t metadata[KM_KEYCACHE_RECORD_MAX];
-    struct km_keycache *cache = km_keycache_new(64);
-    struct km_loaded *key = km_loaded_new(CKO_SECRET_KEY, CKK_AES);
+    static uint8_t metadata[KM_KEY_CACHE_RECORD_MAX];
+    struct km_key_cache *cache = km_key_cache_new(64);
+    struct km_loaded_key *key = km_loaded_key_new(CKO_SECRET_KEY, CKK_AES);
     struct record r;
 
     (void)state;
 
     record(&r, 1)->metadata = (ProtobufCBinaryData){sizeof(metadata), metadata};
-    km_keycache_put(cache, &r.object, key);
-    assert_int_equal(km_keycache_count(cache), 0);
+    km_key_cache_put(cache, &r.object, key);
+    assert_int_equal(km_key_cache_count(cache), 0);
 
-    km_loaded_release(key);
-    km_keycache_free(cache);
+    km_loaded_key_release(key);
+    km_key_cache_free(cache);
 }
 
 /* A session key made from the object whose id is full of `ancestor`. */
-static void put_descendant(struct km_keycache *cache, unsigned number, uint8_t ancestor)
+static void put_descendant(struct km_key_cache *cache, unsigned number, uint8_t ancestor)
 {
-    struct km_loaded *key = km_loaded_new(CKO_SECRET_KEY, CKK_AES);
+    struct km_loaded_key *key = km_loaded_key_new(CKO_SECRET_KEY, CKK_AES);
     uint8_t id[16];
     uint8_t packed[64];
     ProtobufCBinaryData ancestors = {sizeof(id), id};
@@ -136,13 +136,13 @@ static void put_descendant(struct km_keycache *cache, unsigned number, uint8_t a
     record(&r, number)->metadata =
         (ProtobufCBinaryData){kml__metadata__pack(&metadata, packed), packed};
     key->has_ancestors = true;
-    km_keycache_put(cache, &r.object, key);
-    km_loaded_release(key);
+    km_key_cache_put(cache, &r.object, key);
+    km_loaded_key_release(key);
 }
 
 static void descendants_go_with_their_ancestor(void **state)
 {
-    struct km_keycache *cache = km_keycache_new(64);
+    struct km_key_cache *cache = km_key_cache_new(64);
     uint8_t id[16];
 
     (void)state;
@@ -152,36 +152,36 @@ static void descendants_go_with_their_ancestor(void **state)
     put_descendant(cache, 2, 7);
     put_descendant(cache, 3, 8);
     put_descendant(cache, 4, 7);
-    km_keycache_forget_descendants(cache, id);
-    assert_int_equal(km_keycache_count(cache), 2);
+    km_key_cache_evict_descendants(cache, id);
+    assert_int_equal(km_key_cache_count(cache), 2);
     assert_true(has(cache, 1));
     memset(id, 8, sizeof(id));
-    km_keycache_forget_descendants(cache, id);
-    assert_int_equal(km_keycache_count(cache), 1);
-    km_keycache_free(cache);
+    km_key_cache_evict_descendants(cache, id);
+    assert_int_equal(km_key_cache_count(cache), 1);
+    km_key_cache_free(cache);
 }
 
 static void what_is_held_outlives_its_place(void **state)
 {
-    struct km_keycache *cache = km_keycache_new(64);
-    struct km_loaded *key;
+    struct km_key_cache *cache = km_key_cache_new(64);
+    struct km_loaded_key *key;
     struct record r;
 
     (void)state;
 
     put(cache, 1, true);
-    key = km_keycache_get(cache, record(&r, 1));
+    key = km_key_cache_get(cache, record(&r, 1));
     assert_non_null(key);
-    km_keycache_forget(cache, &r.object);
-    km_keycache_forget(cache, &r.object);
+    km_key_cache_evict(cache, &r.object);
+    km_key_cache_evict(cache, &r.object);
     assert_false(has(cache, 1));
     assert_int_equal(key->raw.len, 16);
     put(cache, 2, false);
-    km_keycache_age(cache, 100);
+    km_key_cache_evict_idle(cache, 100);
     assert_true(has(cache, 2));
-    km_keycache_free(cache);
+    km_key_cache_free(cache);
     assert_int_equal(key->raw.data[15], 0);
-    km_loaded_release(key);
+    km_loaded_key_release(key);
 }
 
 int main(void)

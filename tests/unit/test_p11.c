@@ -59,7 +59,8 @@ static void no_byte_of_a_record_can_change(void **state)
         enum km_backend_result result = hsm_sign(backend, &private, CKM_ECDSA, &error);
 
         /* a record that names another key set may be one of another HSM */
-        assert_true(result == KM_BE_BAD_RECORD || (result == KM_BE_ELSEWHERE && i > 32 && i < 40));
+        assert_true(result == KM_BE_BAD_RECORD ||
+                    (result == KM_BE_RETRY_OTHER && i > 32 && i < 40));
         assert_non_null(strstr(error.reason, id)); /* it says which key */
         private.seal.data[i] ^= 0x10;
     }
@@ -212,7 +213,7 @@ static void a_new_head_gets_a_new_tag_and_the_old_one_fits_no_more(void **state)
     mixed = old;
     mixed.metadata = new.metadata;
     assert_int_equal(hsm_sign(backend, &mixed, CKM_ECDSA, &error), KM_BE_BAD_RECORD);
-    backend->ops->forget(backend, &old);
+    backend->ops->evict(backend, &old);
     kmw__template__free_unpacked(t, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
     kml__metadata__free_unpacked(next, NULL);
@@ -221,12 +222,12 @@ static void a_new_head_gets_a_new_tag_and_the_old_one_fits_no_more(void **state)
     object_free(&new);
 }
 
-static void equal_secrets_have_the_same_material(void **state)
+static void equal_secrets_have_the_same_fingerprint(void **state)
 {
     struct km_error error = {0};
     static const char a[] = "0123456789abcdef0123456789abcdef",
                       b[] = "0123456789abcdef0123456789abcdeg";
-    uint8_t found[3][KM_MATERIAL_LEN];
+    uint8_t found[3][KM_SECRET_ID_LEN];
 
     (void)state;
 
@@ -237,19 +238,20 @@ static void equal_secrets_have_the_same_material(void **state)
 
         import_at(backend, i < 2 ? TMPL(SECRET(CKK_AES, a)) : TMPL(SECRET(CKK_AES, b)), &old);
         metadata = metadata_of(&old);
-        assert_int_equal(km_metadata_bytes(&metadata->material, "", KM_MATERIAL_WANTED), KM_OK);
+        assert_int_equal(km_metadata_bytes(&metadata->secret_id, "", KM_SECRET_ID_REQUESTED),
+                         KM_OK);
         assert_int_equal(backend->ops->reseal(backend, &old, metadata, &new, &error), KM_BE_OK);
-        struct km_material material =
-            km_material_of(CKO_SECRET_KEY, new.metadata.data, new.metadata.len);
-        assert_int_equal(material.len, KM_MATERIAL_LEN);
-        memcpy(found[i], material.data, KM_MATERIAL_LEN);
+        struct km_fingerprint fingerprint =
+            km_fingerprint_of(CKO_SECRET_KEY, new.metadata.data, new.metadata.len);
+        assert_int_equal(fingerprint.len, KM_SECRET_ID_LEN);
+        memcpy(found[i], fingerprint.data, KM_SECRET_ID_LEN);
         kml__metadata__free_unpacked(metadata, NULL);
         object_free(&old);
         object_free(&new);
     }
 
-    assert_memory_equal(found[0], found[1], KM_MATERIAL_LEN);
-    assert_memory_not_equal(found[0], found[2], KM_MATERIAL_LEN);
+    assert_memory_equal(found[0], found[1], KM_SECRET_ID_LEN);
+    assert_memory_not_equal(found[0], found[2], KM_SECRET_ID_LEN);
 }
 
 static void make_pair_for(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kmw__Template *t,
@@ -748,12 +750,14 @@ static void what_the_hsm_cannot_keep_is_refused_with_a_reason(void **state)
            "multiple of 8");
 
     /* and it says so before anybody tries */
-    assert_true(backend->ops->offers(backend, km_mech(CKM_EDDSA), &info)); /* for adopted keys */
-    assert_false(backend->ops->offers(backend, km_mech(CKM_EC_EDWARDS_KEY_PAIR_GEN), &info));
-    assert_true(backend->ops->offers(backend, km_mech(CKM_ECDSA_SHA256), &info));
+    assert_true(
+        backend->ops->mechanism_info(backend, km_mech(CKM_EDDSA), &info)); /* for adopted keys */
+    assert_false(
+        backend->ops->mechanism_info(backend, km_mech(CKM_EC_EDWARDS_KEY_PAIR_GEN), &info));
+    assert_true(backend->ops->mechanism_info(backend, km_mech(CKM_ECDSA_SHA256), &info));
     assert_int_equal(info.flags & (CKF_SIGN | CKF_VERIFY), CKF_SIGN | CKF_VERIFY);
-    assert_true(backend->ops->offers(backend, km_mech(CKM_SHA512_RSA_PKCS), &info));
-    assert_true(backend->ops->offers(backend, km_mech(CKM_AES_KEY_GEN), &info));
+    assert_true(backend->ops->mechanism_info(backend, km_mech(CKM_SHA512_RSA_PKCS), &info));
+    assert_true(backend->ops->mechanism_info(backend, km_mech(CKM_AES_KEY_GEN), &info));
 }
 
 /* --- native mode --- */
@@ -783,12 +787,12 @@ static void a_native_key_works_where_the_hsms_cloned_it(void **state)
     other = hsm_open(&second, builtin);
     make_ec(P256_OID, 10, &public, &private);
     check_signature(&public, &private, CKM_ECDSA_SHA256, 0, 0, -1);
-    assert_int_equal(km_hsm_prove(other, &private, &error), KM_BE_ELSEWHERE); /* not cloned yet */
+    assert_int_equal(km_hsm_prove(other, &private, &error), KM_BE_RETRY_OTHER); /* not cloned yet */
     snprintf(command, sizeof(command), "cp -r %s/tokens %s/", first.dir, second.dir);
     assert_int_equal(system(command), 0);
     assert_int_equal(km_hsm_prove(other, &private, &error), KM_BE_OK);
     assert_int_equal(km_hsm_destroy(other, &private, &error), KM_BE_OK);
-    assert_int_equal(km_hsm_prove(other, &private, &error), KM_BE_ELSEWHERE);
+    assert_int_equal(km_hsm_prove(other, &private, &error), KM_BE_RETRY_OTHER);
     assert_int_equal(km_hsm_destroy(other, &private, &error), KM_BE_OK); /* nothing to do */
     backend->ops->close(backend);
     other->ops->close(other);
@@ -847,7 +851,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(no_byte_of_a_record_can_change),
         cmocka_unit_test(imported_keys_sign_in_the_hsm),
         cmocka_unit_test(a_new_head_gets_a_new_tag_and_the_old_one_fits_no_more),
-        cmocka_unit_test(equal_secrets_have_the_same_material),
+        cmocka_unit_test(equal_secrets_have_the_same_fingerprint),
         cmocka_unit_test(ecdh_gives_the_same_secret_as_elsewhere),
         cmocka_unit_test(data_encrypted_by_a_key_of_the_hsm_is_a_new_key),
         cmocka_unit_test(a_key_that_was_extractable_can_never_leave_again),

@@ -308,7 +308,7 @@ static void a_key_that_comes_again_is_in_the_state_of_its_kin_from_level_3_on(vo
                         .class = CKO_SECRET_KEY,
                         .key_type = CKK_AES,
                         .seal = "s",
-                        .material = "0123456789abcdef"};
+                        .secret_id = "0123456789abcdef"};
     const uint64_t other = 150;
 
     rv_of(token_init(f, 1, 1, 0, nobody));
@@ -326,7 +326,7 @@ static void a_key_that_comes_again_is_in_the_state_of_its_kin_from_level_3_on(vo
     assert_int_equal(state_of(f, 102), KML__KEY_STATUS__STATE__SUSPENDED);
     assert_int_equal(state_of(f, 103), KML__KEY_STATUS__STATE__SUSPENDED);
     key.id = other;
-    key.material = "another material";
+    key.secret_id = "another material";
     assert_int_equal(rv_of(object_create(f, &key, 1, nobody)), CKR_OK);
     assert_int_equal(state_of(f, other), KML__KEY_STATUS__STATE__ACTIVE);
 }
@@ -339,28 +339,28 @@ static void a_destroyed_key_keeps_its_state_across_snapshots(void **state)
                         .instance = 1,
                         .version = 1,
                         .class = CKO_SECRET_KEY,
-                        .material = "0123456789abcdef"};
+                        .secret_id = "0123456789abcdef"};
 
     raise_feature_level(f, KM_LEVEL_QUOTAS);
     rv_of(token_init(f, 1, 1, 0, nobody));
     rv_of(object_create(f, &key, 1, nobody));
 
     const struct km_object *stored = km_store_object(f->store, id_of(key.id));
-    const struct km_material material = stored->material;
+    const struct km_fingerprint fingerprint = stored->fingerprint;
     km_object_unref(stored);
 
     suspend(f, 1, key.id);
     assert_int_equal(rv_of(object_destroy(f, 1, key.id)), CKR_OK);
 
     reload_from_snapshot(f);
-    assert_false(km_store_is_in_use(f->store, id_of(1), material));
+    assert_false(km_store_is_in_use(f->store, id_of(1), fingerprint));
     key.id++;
     rv_of(object_create(f, &key, 1, nobody));
     assert_int_equal(state_of(f, key.id), KML__KEY_STATUS__STATE__SUSPENDED);
 
     assert_int_equal(rv_of(token_init(f, 1, 1, 1, nobody)), CKR_OK);
     reload_from_snapshot(f);
-    assert_false(km_store_is_in_use(f->store, id_of(1), material));
+    assert_false(km_store_is_in_use(f->store, id_of(1), fingerprint));
 }
 
 static void token_labels_are_unique(void **state)

@@ -59,7 +59,7 @@ static struct thing some_thing(struct random_log *log, uint64_t version)
                           .cka_id = words[roll(log, 5)],
                           .label = words[roll(log, 5)],
                           .seal = words[roll(log, 5)],
-                          .material = roll(log, 2) ? "of several things" : NULL};
+                          .secret_id = roll(log, 2) ? "of several things" : NULL};
 }
 
 static void some_registration(struct random_log *log)

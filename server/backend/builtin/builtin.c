@@ -24,8 +24,8 @@
 
 struct builtin {
     struct km_backend base;
-    struct km_crypto crypto;
-    struct km_keycache *cache;
+    struct km_algorithms crypto;
+    struct km_key_cache *cache;
 };
 
 static struct builtin *of(struct km_backend *backend)
@@ -43,7 +43,7 @@ static enum km_backend_result result_of(enum km_err err)
     case KM_ERR_NOMEM:
         return KM_BE_NO_MEMORY;
     default:
-        return KM_BE_GONE;
+        return KM_BE_UNAVAILABLE;
     }
 }
 
@@ -73,12 +73,12 @@ static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadat
     Kml__Metadata whole = *metadata;
     uint8_t mac[32];
 
-    if (!secret || metadata->material.len != KM_MATERIAL_WANTED)
+    if (!secret || metadata->secret_id.len != KM_SECRET_ID_REQUESTED)
         return km_metadata_pack(metadata, ret);
     if (builtin_mac(&b->base, "material", secret->data, secret->len, mac) != KM_BE_OK)
         return KM_ERR_CRYPTO;
 
-    whole.material = (ProtobufCBinaryData){KM_MATERIAL_LEN, mac};
+    whole.secret_id = (ProtobufCBinaryData){KM_SECRET_ID_LEN, mac};
     return km_metadata_pack(&whole, ret);
 }
 
@@ -105,12 +105,12 @@ static enum km_err unseal(struct builtin *b, const Kml__Object *object, struct k
     if (err != KM_ERR_NOMEM)
         return err;
 
-    km_keycache_age(b->cache, 0); /* locked memory may all be in the cache */
+    km_key_cache_evict_idle(b->cache, 0); /* locked memory may all be in the cache */
     return km_keyring_unseal(b->base.keyring, &object->metadata, &object->seal, ret);
 }
 
 static enum km_err load_sealed(struct builtin *b, const Kml__Object *object,
-                               const Kml__Metadata *metadata, struct km_loaded **ret)
+                               const Kml__Metadata *metadata, struct km_loaded_key **ret)
 {
     struct km_secret secret = KM_SECRET_EMPTY;
     enum km_err err = unseal(b, object, &secret);
@@ -122,31 +122,31 @@ static enum km_err load_sealed(struct builtin *b, const Kml__Object *object,
 }
 
 /* Public keys have no seal: they are what their metadata says. */
-static enum km_err load_public(const Kml__Metadata *metadata, struct km_loaded **ret)
+static enum km_err load_public(const Kml__Metadata *metadata, struct km_loaded_key **ret)
 {
-    struct km_loaded *key = NULL;
+    struct km_loaded_key *key = NULL;
     EVP_PKEY *pkey = NULL;
 
     if (metadata->class_ != CKO_PUBLIC_KEY || km_pubkey_load(metadata, &pkey) != CKR_OK)
         return KM_ERR_CORRUPT;
 
-    key = km_loaded_new(metadata->class_, metadata->key_type);
+    key = km_loaded_key_new(metadata->class_, metadata->key_type);
     if (!key) {
         EVP_PKEY_free(pkey);
         return KM_ERR_NOMEM;
     }
 
     key->pkey = pkey;
-    key->domain = km_metadata_domain(metadata);
-    key->len = key->domain ? key->domain->secret_len : (size_t)EVP_PKEY_get_size(pkey);
+    key->param_set = km_metadata_param_set(metadata);
+    key->len = key->param_set ? key->param_set->secret_len : (size_t)EVP_PKEY_get_size(pkey);
     *ret = key;
     return KM_OK;
 }
 
 /* A reference to the key of a record. */
-static enum km_err load(struct builtin *b, const Kml__Object *object, struct km_loaded **ret)
+static enum km_err load(struct builtin *b, const Kml__Object *object, struct km_loaded_key **ret)
 {
-    struct km_loaded *key = km_keycache_get(b->cache, object);
+    struct km_loaded_key *key = km_key_cache_get(b->cache, object);
     Kml__Metadata *metadata = NULL;
     enum km_err err;
 
@@ -164,7 +164,7 @@ static enum km_err load(struct builtin *b, const Kml__Object *object, struct km_
         err = load_sealed(b, object, metadata, &key);
         if (err == KM_OK) {
             key->has_ancestors = metadata->n_ancestors > 0;
-            km_keycache_put(b->cache, object, key);
+            km_key_cache_put(b->cache, object, key);
         }
     }
 
@@ -174,13 +174,13 @@ static enum km_err load(struct builtin *b, const Kml__Object *object, struct km_
     return err;
 }
 
-const struct km_crypto *km_builtin_crypto(struct km_backend *backend)
+const struct km_algorithms *km_builtin_algorithms(struct km_backend *backend)
 {
     return &of(backend)->crypto;
 }
 
 enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Object *object,
-                                       struct km_loaded **ret, struct km_error *error)
+                                       struct km_loaded_key **ret, struct km_error *error)
 {
     enum km_err err = load(of(backend), object, ret);
 
@@ -191,16 +191,16 @@ enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Ob
 enum km_backend_result km_builtin_check_key(struct km_backend *backend, const Kml__Object *object,
                                             struct km_error *error)
 {
-    struct km_loaded *key = NULL;
+    struct km_loaded_key *key = NULL;
     enum km_backend_result result = km_builtin_load(backend, object, &key, error);
 
-    km_loaded_release(key);
+    km_loaded_key_release(key);
     return result;
 }
 
-enum km_backend_result km_builtin_object(struct km_backend *backend, Kml__Metadata *metadata,
-                                         const struct km_secret *secret, Kml__Object *ret,
-                                         struct km_error *error)
+enum km_backend_result km_builtin_seal_object(struct km_backend *backend, Kml__Metadata *metadata,
+                                              const struct km_secret *secret, Kml__Object *ret,
+                                              struct km_error *error)
 {
     enum km_err err = km_metadata_string(&metadata->backend, backend->ops->class);
 
@@ -310,9 +310,9 @@ static km_use_fn *use_fn(const struct km_mech *mech, Kmw__Use__Operation operati
     }
 }
 
-CK_RV km_builtin_apply(struct km_backend *backend, struct km_loaded *key,
-                       const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
-                       size_t *ret_len)
+CK_RV km_builtin_use_loaded(struct km_backend *backend, struct km_loaded_key *key,
+                            const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
+                            size_t *ret_len)
 {
     km_use_fn *fn = use_fn(mech, use->operation);
 
@@ -324,7 +324,7 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
                                           uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
     struct builtin *b = of(backend);
-    struct km_loaded *key = NULL;
+    struct km_loaded_key *key = NULL;
     uint8_t *out = NULL;
     size_t out_len = 0;
     bool needs_private = use->operation == KMW__USE__OPERATION__SIGN ||
@@ -338,12 +338,13 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
         return result_of(err);
     }
 
-    if (!km_mech_takes(mech, key->key_type) || (needs_private && key->class == CKO_PUBLIC_KEY))
+    if (!km_mech_accepts_key_type(mech, key->key_type) ||
+        (needs_private && key->class == CKO_PUBLIC_KEY))
         rv = CKR_KEY_TYPE_INCONSISTENT;
     else
-        rv = km_builtin_apply(backend, key, mech, use, &out, &out_len);
+        rv = km_builtin_use_loaded(backend, key, mech, use, &out, &out_len);
 
-    km_loaded_release(key);
+    km_loaded_key_release(key);
     if (rv == CKR_OK) {
         *ret = out;
         *ret_len = out_len;
@@ -352,15 +353,15 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
     return answer(rv, error);
 }
 
-static void builtin_forget(struct km_backend *backend, const Kml__Object *object)
+static void builtin_evict(struct km_backend *backend, const Kml__Object *object)
 {
-    struct km_keycache *cache = of(backend)->cache;
+    struct km_key_cache *cache = of(backend)->cache;
     Kml__Metadata *metadata =
         kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
 
-    km_keycache_forget(cache, object);
+    km_key_cache_evict(cache, object);
     if (metadata && metadata->id.len == KM_OBJECT_ID_LEN && !metadata->is_session)
-        km_keycache_forget_descendants(cache, metadata->id.data);
+        km_key_cache_evict_descendants(cache, metadata->id.data);
     if (metadata)
         kml__metadata__free_unpacked(metadata, NULL);
 }
@@ -378,7 +379,7 @@ static enum km_backend_result builtin_random(struct km_backend *backend, uint8_t
         size_t n = len - done < RANDOM_MAX ? len - done : RANDOM_MAX;
         if (RAND_bytes(ret + done, (int)n) != 1) {
             ERR_clear_error();
-            return KM_BE_GONE;
+            return KM_BE_UNAVAILABLE;
         }
 
         done += n;
@@ -391,7 +392,7 @@ static enum km_backend_result builtin_probe(struct km_backend *backend)
 {
     uint8_t mac[32];
 
-    km_keycache_age(of(backend)->cache, CACHE_IDLE_S);
+    km_key_cache_evict_idle(of(backend)->cache, CACHE_IDLE_S);
     return builtin_mac(backend, "probe", NULL, 0, mac);
 }
 
@@ -403,15 +404,15 @@ static void builtin_close(struct km_backend *backend)
         return;
 
     km_keyring_free(b->base.keyring);
-    km_keycache_free(b->cache);
-    km_crypto_close(&b->crypto);
+    km_key_cache_free(b->cache);
+    km_algorithms_close(&b->crypto);
     free(b);
 }
 
 /* The table is written for this back end: what a row says is what OpenSSL does here. Hashes need no
  * key. */
-static bool builtin_offers(struct km_backend *backend, const struct km_mech *mech,
-                           CK_MECHANISM_INFO *ret)
+static bool builtin_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
+                                   CK_MECHANISM_INFO *ret)
 {
     (void)backend;
     if (mech->flags & CKF_DIGEST)
@@ -425,7 +426,7 @@ static bool builtin_offers(struct km_backend *backend, const struct km_mech *mec
 static const struct km_backend_ops builtin_ops = {
     .class = "builtin",
     .close = builtin_close,
-    .offers = builtin_offers,
+    .mechanism_info = builtin_mechanism_info,
     .generate = builtin_generate,
     .import = builtin_import,
     .reseal = builtin_reseal,
@@ -436,7 +437,7 @@ static const struct km_backend_ops builtin_ops = {
     .unwrap = km_builtin_unwrap,
     .encapsulate = km_builtin_encapsulate,
     .decapsulate = km_builtin_decapsulate,
-    .forget = builtin_forget,
+    .evict = builtin_evict,
     .mac = builtin_mac,
     .random = builtin_random,
     .probe = builtin_probe,
@@ -452,11 +453,11 @@ enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **re
         return KM_ERR_NOMEM;
 
     b->base.ops = &builtin_ops;
-    err = km_crypto_open(&b->crypto);
+    err = km_algorithms_open(&b->crypto);
     if (err == KM_OK)
         err = km_keyring_new(&b->crypto, master_key, &b->base.keyring);
     if (err == KM_OK) {
-        b->cache = km_keycache_new(CACHE_KEYS);
+        b->cache = km_key_cache_new(CACHE_KEYS);
         err = b->cache ? KM_OK : KM_ERR_NOMEM;
     }
 

@@ -6,7 +6,7 @@
  */
 #include "server/backend/builtin/builtin_private.h"
 
-#include "server/backend/builtin/key_material.h"
+#include "server/backend/builtin/derive_wrap.h"
 #include "server/object/metadata.h"
 
 #include <openssl/err.h>
@@ -54,14 +54,14 @@ static enum km_backend_result make_one(struct km_backend *backend, Kml__Metadata
         (metadata->is_session || !metadata->is_private)) { /* the client's, or nobody's secret */
         if (km_metadata_put(metadata, CKA_VALUE, value->data, value->len) != KM_OK)
             return answer(CKR_DEVICE_MEMORY, error);
-        return km_builtin_object(backend, metadata, NULL, ret, error);
+        return km_builtin_seal_object(backend, metadata, NULL, ret, error);
     }
 
     if (metadata->class_ == CKO_DATA)
-        km_metadata_drop(metadata, CKA_VALUE);
+        km_metadata_remove(metadata, CKA_VALUE);
     rv = metadata->class_ == CKO_DATA
              ? CKR_OK
-             : km_secret_describe(km_builtin_crypto(backend), value, metadata);
+             : km_secret_describe(km_builtin_algorithms(backend), value, metadata);
     if (rv == CKR_ATTRIBUTE_VALUE_INVALID && !km_metadata_find(metadata, CKA_CHECK_VALUE))
         rv = CKR_KEY_SIZE_RANGE; /* no key of this type is that long */
     if (rv == CKR_OK)
@@ -69,7 +69,7 @@ static enum km_backend_result make_one(struct km_backend *backend, Kml__Metadata
     if (rv != CKR_OK)
         return answer(rv, error);
 
-    result = km_builtin_object(backend, metadata, &sealed, ret, error);
+    result = km_builtin_seal_object(backend, metadata, &sealed, ret, error);
     km_secret_free(&sealed);
     return result;
 }
@@ -114,8 +114,8 @@ enum km_backend_result km_builtin_derive(struct km_backend *backend, const struc
                                          Kml__Metadata *const *heads, size_t n, Kml__Object *ret,
                                          struct km_error *error)
 {
-    struct km_loaded *base = NULL;
-    struct km_loaded *other = NULL;
+    struct km_loaded_key *base = NULL;
+    struct km_loaded_key *other = NULL;
     struct km_secret bytes = KM_SECRET_EMPTY;
     size_t *lens = calloc(n, sizeof(*lens));
     enum km_backend_result result = lens ? KM_BE_OK : answer(CKR_HOST_MEMORY, error);
@@ -138,8 +138,8 @@ enum km_backend_result km_builtin_derive(struct km_backend *backend, const struc
         result = share_out(backend, &bytes, lens, heads, n, ret, error);
 
     km_secret_free(&bytes);
-    km_loaded_release(base);
-    km_loaded_release(other);
+    km_loaded_key_release(base);
+    km_loaded_key_release(other);
     free(lens);
     return result;
 }
@@ -168,9 +168,10 @@ static bool pads_with_zeros(const struct km_mech *mech)
     return mech->scheme == KM_MS_CBC || mech->scheme == KM_MS_ECB;
 }
 
-static CK_RV apply(struct km_backend *backend, struct km_loaded *key, const struct km_mech *mech,
-                   const Kmw__Mechanism *param, Kmw__Use__Operation operation, const uint8_t *data,
-                   size_t len, uint8_t **ret, size_t *ret_len)
+static CK_RV apply(struct km_backend *backend, struct km_loaded_key *key,
+                   const struct km_mech *mech, const Kmw__Mechanism *param,
+                   Kmw__Use__Operation operation, const uint8_t *data, size_t len, uint8_t **ret,
+                   size_t *ret_len)
 {
     Kmw__Use use = KMW__USE__INIT;
     Kmw__Mechanism own = *param;
@@ -182,18 +183,18 @@ static CK_RV apply(struct km_backend *backend, struct km_loaded *key, const stru
     use.operation = operation;
     use.mechanism = &own;
     use.data = (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)data};
-    return in_wrapping_words(km_builtin_apply(backend, key, mech, &use, ret, ret_len));
+    return in_wrapping_words(km_builtin_use_loaded(backend, key, mech, &use, ret, ret_len));
 }
 
 /* RSA_AES_KEY_WRAP: a fresh AES key under OAEP, the key under that (PKCS#11 v3.2 6.1.23). */
-static CK_RV new_temporary(const Kmw__Mechanism *param, struct km_loaded **ret)
+static CK_RV new_temporary(const Kmw__Mechanism *param, struct km_loaded_key **ret)
 {
-    struct km_loaded *key = km_loaded_new(CKO_SECRET_KEY, CKK_AES);
+    struct km_loaded_key *key = km_loaded_key_new(CKO_SECRET_KEY, CKK_AES);
     size_t len = param->bits / 8;
 
     if (!key || km_secret_new(&key->raw, len) != KM_OK ||
         RAND_priv_bytes(key->raw.data, (int)len) != 1) {
-        km_loaded_release(key);
+        km_loaded_key_release(key);
         return CKR_DEVICE_MEMORY;
     }
 
@@ -202,12 +203,12 @@ static CK_RV new_temporary(const Kmw__Mechanism *param, struct km_loaded **ret)
     return CKR_OK;
 }
 
-static CK_RV wrap_rsa_aes(struct km_backend *backend, struct km_loaded *with,
+static CK_RV wrap_rsa_aes(struct km_backend *backend, struct km_loaded_key *with,
                           const Kmw__Mechanism *param, const struct km_secret *bytes, uint8_t **ret,
                           size_t *ret_len)
 {
     static const Kmw__Mechanism none = KMW__MECHANISM__INIT;
-    struct km_loaded *temporary = NULL;
+    struct km_loaded_key *temporary = NULL;
     uint8_t *metadata = NULL;
     uint8_t *tail = NULL;
     uint8_t *both = NULL;
@@ -232,13 +233,13 @@ static CK_RV wrap_rsa_aes(struct km_backend *backend, struct km_loaded *with,
 
     free(metadata);
     free(tail);
-    km_loaded_release(temporary);
+    km_loaded_key_release(temporary);
     return rv;
 }
 
 /* The same IV never comes twice, and nobody outside knows it before: at least 96 random bits (SP
  * 800-38D 8.2.2). */
-static CK_RV wrap_with_new_iv(struct km_backend *backend, struct km_loaded *with,
+static CK_RV wrap_with_new_iv(struct km_backend *backend, struct km_loaded_key *with,
                               const struct km_mech *mech, const Kmw__Mechanism *param,
                               const struct km_secret *bytes, uint8_t **ret, size_t *ret_len)
 {
@@ -271,7 +272,7 @@ static CK_RV wrap_with_new_iv(struct km_backend *backend, struct km_loaded *with
     return both ? CKR_OK : CKR_HOST_MEMORY;
 }
 
-static CK_RV wrap(struct km_backend *backend, struct km_loaded *with, struct km_loaded *key,
+static CK_RV wrap(struct km_backend *backend, struct km_loaded_key *with, struct km_loaded_key *key,
                   const struct km_mech *mech, const Kmw__Mechanism *param, uint8_t **ret,
                   size_t *ret_len)
 {
@@ -307,8 +308,8 @@ enum km_backend_result km_builtin_wrap(struct km_backend *backend, const Kml__Ob
                                        const Kmw__Mechanism *param, uint8_t **ret, size_t *ret_len,
                                        struct km_error *error)
 {
-    struct km_loaded *wrapping = NULL;
-    struct km_loaded *target = NULL;
+    struct km_loaded_key *wrapping = NULL;
+    struct km_loaded_key *target = NULL;
     enum km_backend_result result = km_builtin_load(backend, with, &wrapping, error);
 
     if (result == KM_BE_OK)
@@ -316,8 +317,8 @@ enum km_backend_result km_builtin_wrap(struct km_backend *backend, const Kml__Ob
     if (result == KM_BE_OK)
         result = answer(wrap(backend, wrapping, target, mech, param, ret, ret_len), error);
 
-    km_loaded_release(wrapping);
-    km_loaded_release(target);
+    km_loaded_key_release(wrapping);
+    km_loaded_key_release(target);
     return result;
 }
 
@@ -337,9 +338,9 @@ static CK_RV guard(uint8_t *text, size_t len, struct km_secret *ret)
     return rv;
 }
 
-static CK_RV decrypt(struct km_backend *backend, struct km_loaded *with, const struct km_mech *mech,
-                     const Kmw__Mechanism *param, const uint8_t *data, size_t len,
-                     struct km_secret *ret)
+static CK_RV decrypt(struct km_backend *backend, struct km_loaded_key *with,
+                     const struct km_mech *mech, const Kmw__Mechanism *param, const uint8_t *data,
+                     size_t len, struct km_secret *ret)
 {
     uint8_t *text = NULL;
     size_t text_len = 0;
@@ -349,12 +350,12 @@ static CK_RV decrypt(struct km_backend *backend, struct km_loaded *with, const s
     return rv == CKR_OK ? guard(text, text_len, ret) : rv;
 }
 
-static CK_RV unwrap_rsa_aes(struct km_backend *backend, struct km_loaded *with,
+static CK_RV unwrap_rsa_aes(struct km_backend *backend, struct km_loaded_key *with,
                             const Kmw__Mechanism *param, const ProtobufCBinaryData *wrapped,
                             struct km_secret *ret)
 {
     static const Kmw__Mechanism none = KMW__MECHANISM__INIT;
-    struct km_loaded *temporary = km_loaded_new(CKO_SECRET_KEY, CKK_AES);
+    struct km_loaded_key *temporary = km_loaded_key_new(CKO_SECRET_KEY, CKK_AES);
     CK_RV rv = !temporary                 ? CKR_HOST_MEMORY
                : wrapped->len > with->len ? CKR_OK
                                           : CKR_WRAPPED_KEY_LEN_RANGE;
@@ -370,7 +371,7 @@ static CK_RV unwrap_rsa_aes(struct km_backend *backend, struct km_loaded *with,
                      wrapped->data + with->len, wrapped->len - with->len, ret);
     }
 
-    km_loaded_release(temporary);
+    km_loaded_key_release(temporary);
     return rv;
 }
 
@@ -382,7 +383,7 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
 {
     struct km_secret bytes = KM_SECRET_EMPTY;
     struct km_secret sealed = KM_SECRET_EMPTY;
-    struct km_loaded *key = NULL;
+    struct km_loaded_key *key = NULL;
     enum km_backend_result result;
     CK_RV rv;
 
@@ -401,16 +402,16 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
 
     bool was_decrypted = rv != CKR_WRAPPED_KEY_LEN_RANGE; /* the ciphertext's length is public */
     if (rv == CKR_OK)
-        rv = km_key_take(km_builtin_crypto(backend), metadata, &bytes, pads_with_zeros(mech),
-                         &sealed, error);
+        rv = km_key_import_unwrapped(km_builtin_algorithms(backend), metadata, &bytes,
+                                     pads_with_zeros(mech), &sealed, error);
     if (rv != CKR_OK && was_decrypted && km_unwrap_is_malleable(mech))
         rv = km_unwrap_refusal(error);
 
-    result = rv == CKR_OK ? km_builtin_object(backend, metadata, &sealed, ret, error)
+    result = rv == CKR_OK ? km_builtin_seal_object(backend, metadata, &sealed, ret, error)
                           : answer(rv, error);
     km_secret_free(&sealed);
     km_secret_free(&bytes);
-    km_loaded_release(key);
+    km_loaded_key_release(key);
     return result;
 }
 
@@ -438,7 +439,7 @@ enum km_backend_result km_builtin_encapsulate(struct km_backend *backend,
                                               size_t *ret_len, struct km_error *error)
 {
     struct km_secret secret = KM_SECRET_EMPTY;
-    struct km_loaded *key = NULL;
+    struct km_loaded_key *key = NULL;
     EVP_PKEY_CTX *ctx = NULL;
     size_t len = 0;
     size_t secret_len = 0;
@@ -472,7 +473,7 @@ out:
     free(ciphertext);
     km_secret_free(&secret);
     EVP_PKEY_CTX_free(ctx);
-    km_loaded_release(key);
+    km_loaded_key_release(key);
     ERR_clear_error();
     return result;
 }
@@ -484,7 +485,7 @@ km_builtin_decapsulate(struct km_backend *backend, const Kml__Object *private_ke
                        Kml__Object *ret, struct km_error *error)
 {
     struct km_secret secret = KM_SECRET_EMPTY;
-    struct km_loaded *key = NULL;
+    struct km_loaded_key *key = NULL;
     EVP_PKEY_CTX *ctx = NULL;
     size_t len = 0;
     enum km_backend_result result = km_builtin_load(backend, private_key, &key, error);
@@ -507,7 +508,7 @@ km_builtin_decapsulate(struct km_backend *backend, const Kml__Object *private_ke
 out:
     km_secret_free(&secret);
     EVP_PKEY_CTX_free(ctx);
-    km_loaded_release(key);
+    km_loaded_key_release(key);
     ERR_clear_error();
     return result;
 }

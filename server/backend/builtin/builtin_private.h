@@ -10,18 +10,18 @@
 #include "server/backend/builtin/crypto.h"
 
 /* The algorithms of an open built-in back end. */
-const struct km_crypto *km_builtin_crypto(struct km_backend *backend);
-/* A reference to the key of a record (km_loaded_release). */
+const struct km_algorithms *km_builtin_algorithms(struct km_backend *backend);
+/* A reference to the key of a record (km_loaded_key_release). */
 enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Object *object,
-                                       struct km_loaded **ret, struct km_error *error);
+                                       struct km_loaded_key **ret, struct km_error *error);
 /* Names the back end in the metadata, packs it and seals `secret` (NULL: none) under it. */
-enum km_backend_result km_builtin_object(struct km_backend *backend, Kml__Metadata *metadata,
-                                         const struct km_secret *secret, Kml__Object *ret,
-                                         struct km_error *error);
+enum km_backend_result km_builtin_seal_object(struct km_backend *backend, Kml__Metadata *metadata,
+                                              const struct km_secret *secret, Kml__Object *ret,
+                                              struct km_error *error);
 /* One operation with a loaded key; the result is the caller's to wipe and free. */
-CK_RV km_builtin_apply(struct km_backend *backend, struct km_loaded *key,
-                       const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
-                       size_t *ret_len);
+CK_RV km_builtin_use_loaded(struct km_backend *backend, struct km_loaded_key *key,
+                            const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
+                            size_t *ret_len);
 
 /* builtin_make.c: rows of struct km_backend_ops. */
 enum km_backend_result km_builtin_derive(struct km_backend *backend,

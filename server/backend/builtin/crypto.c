@@ -6,9 +6,9 @@
  */
 #include "server/backend/builtin/crypto.h"
 
-CK_RV km_crypto_message(const struct km_crypto *crypto, const struct km_mech *mech,
-                        const Kmw__Use *use, uint8_t buffer[EVP_MAX_MD_SIZE],
-                        const uint8_t **ret_data, size_t *ret_len)
+CK_RV km_use_input(const struct km_algorithms *crypto, const struct km_mech *mech,
+                   const Kmw__Use *use, uint8_t buffer[EVP_MAX_MD_SIZE], const uint8_t **ret_data,
+                   size_t *ret_len)
 {
     unsigned len = 0;
 
@@ -17,7 +17,7 @@ CK_RV km_crypto_message(const struct km_crypto *crypto, const struct km_mech *me
     if (mech->digest == CK_UNAVAILABLE_INFORMATION || use->data_is_digest)
         return CKR_OK;
     if (EVP_Digest(use->data.data, use->data.len, buffer, &len,
-                   crypto->md[km_crypto_hash(mech->digest)], NULL) != 1)
+                   crypto->md[km_algorithms_hash_index(mech->digest)], NULL) != 1)
         return CKR_FUNCTION_FAILED;
 
     *ret_data = buffer;

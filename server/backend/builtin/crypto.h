@@ -21,9 +21,9 @@
 
 /* The message as the key gets it: hashed, if the mechanism hashes and the client did not.
  * `*ret_data` points into `use` or `buffer`. Errors: CKR_FUNCTION_FAILED. */
-CK_RV km_crypto_message(const struct km_crypto *crypto, const struct km_mech *mech,
-                        const Kmw__Use *use, uint8_t buffer[EVP_MAX_MD_SIZE],
-                        const uint8_t **ret_data, size_t *ret_len);
+CK_RV km_use_input(const struct km_algorithms *crypto, const struct km_mech *mech,
+                   const Kmw__Use *use, uint8_t buffer[EVP_MAX_MD_SIZE], const uint8_t **ret_data,
+                   size_t *ret_len);
 
 /* The DigestInfo of a hash (RFC 8017 9.2, note 1) but for the hash itself; returns its length. */
 #define KM_DIGEST_INFO_MAX 19
@@ -31,7 +31,7 @@ size_t km_digest_info(const struct km_hash *hash, uint8_t info[KM_DIGEST_INFO_MA
 
 /* One operation. The result is malloc'ed; VERIFY has none. Errors: the CKR_ of C_Sign, C_Verify,
  * C_Encrypt and C_Decrypt. */
-typedef CK_RV km_use_fn(const struct km_crypto *crypto, struct km_loaded *key,
+typedef CK_RV km_use_fn(const struct km_algorithms *crypto, struct km_loaded_key *key,
                         const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret,
                         size_t *ret_len);
 km_use_fn km_rsa_use, km_ec_use, km_message_use;
@@ -41,10 +41,10 @@ km_use_fn km_cipher_use, km_mac_use;
 /* Makes a key for the heads of a template, or takes one in, and completes the heads with what
  * follows from it. On success `*ret_secret` is what goes into the seal (keyform.c). Errors: the
  * CKR_ of C_GenerateKey(Pair) and C_CreateObject. */
-CK_RV km_key_generate(const struct km_crypto *crypto, const struct km_mech *mech,
+CK_RV km_key_generate(const struct km_algorithms *crypto, const struct km_mech *mech,
                       Kml__Metadata *public_metadata, Kml__Metadata *metadata,
                       struct km_secret *ret_secret);
-CK_RV km_key_import(const struct km_crypto *crypto, Kml__Metadata *metadata,
+CK_RV km_key_import(const struct km_algorithms *crypto, Kml__Metadata *metadata,
                     Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret,
                     struct km_error *error);
 /* Completes the heads of a new key pair with what follows from the public key. Errors:
@@ -65,10 +65,10 @@ BIGNUM *km_secret_bn_new(void);
 /* The same, holding the big-endian `value`. */
 BIGNUM *km_secret_bn_decode(const ProtobufCBinaryData *value);
 /* The CKK_EC key with the private value `d`; NULL when `d` is not in 1 .. order-1. */
-EVP_PKEY *km_ec_from_scalar(const struct km_domain *domain, const BIGNUM *d);
+EVP_PKEY *km_ec_from_scalar(const struct km_param_set *param_set, const BIGNUM *d);
 /* Completes a secret key's metadata: CKA_VALUE_LEN, CKA_CHECK_VALUE. Errors:
  * CKR_ATTRIBUTE_VALUE_INVALID (they are there and disagree), ... */
-CK_RV km_secret_describe(const struct km_crypto *crypto, const struct km_secret *value,
+CK_RV km_secret_describe(const struct km_algorithms *crypto, const struct km_secret *value,
                          Kml__Metadata *metadata);
 /* What goes into the seal: a packed kmw.Template of the secret attributes. Errors:
  * CKR_DEVICE_MEMORY, CKR_FUNCTION_FAILED. */
@@ -76,6 +76,6 @@ CK_RV km_key_encode(const EVP_PKEY *pkey, struct km_secret *ret);
 CK_RV km_value_encode(const struct km_secret *value, struct km_secret *ret);
 /* And back to a key that can be used. Errors: CKR_FUNCTION_FAILED, CKR_HOST_MEMORY. */
 CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *sealed,
-                  struct km_loaded **ret);
+                  struct km_loaded_key **ret);
 
 #endif

@@ -7,7 +7,7 @@
 
 #include <stdlib.h>
 
-CK_RV km_cipher_use(const struct km_crypto *crypto, struct km_loaded *key,
+CK_RV km_cipher_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
                     const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
 {
     struct km_symmetric_job job = {.algorithms = &crypto->symmetric,

@@ -4,7 +4,7 @@
  * out by itself, and the function that makes it. Which of its bytes a shorter key takes is the
  * mechanism's: the last ones of an agreed secret, the first ones of all else.
  */
-#include "server/backend/builtin/key_material.h"
+#include "server/backend/builtin/derive_wrap.h"
 
 #include "server/object/pubkey.h"
 
@@ -15,7 +15,7 @@
 #define POINT_MAX 256
 
 struct job {
-    const struct km_loaded *base, *other;
+    const struct km_loaded_key *base, *other;
     const struct km_mech *mech;
     const Kmw__Mechanism *param;
     const size_t *lens;
@@ -25,7 +25,7 @@ struct job {
 /* --- one function for each scheme: fills `ret`, which has the length that was asked for or that
  * comes by itself --- */
 
-static EVP_PKEY *peer_of(const struct km_loaded *base, const ProtobufCBinaryData *point)
+static EVP_PKEY *peer_of(const struct km_loaded_key *base, const ProtobufCBinaryData *point)
 {
     const uint8_t *data = point->data;
     size_t len = point->len;
@@ -349,7 +349,7 @@ static bool is_agreement_key(const EVP_PKEY *pkey)
                     EVP_PKEY_is_a(pkey, "X448"));
 }
 
-CK_RV km_derive(const struct km_loaded *base, const struct km_loaded *other,
+CK_RV km_derive(const struct km_loaded_key *base, const struct km_loaded_key *other,
                 const struct km_mech *mech, const Kmw__Mechanism *param, const size_t *lens,
                 size_t n, struct km_secret *ret)
 {

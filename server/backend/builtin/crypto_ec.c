@@ -12,9 +12,9 @@
 #define KIND_SIGN 1
 #define KIND_VERIFY 2
 
-static EVP_PKEY_CTX *get_ctx(struct km_loaded *key, uint64_t kind)
+static EVP_PKEY_CTX *get_ctx(struct km_loaded_key *key, uint64_t kind)
 {
-    EVP_PKEY_CTX *ctx = km_loaded_take_ctx(key, kind);
+    EVP_PKEY_CTX *ctx = km_loaded_key_take_ctx(key, kind);
 
     if (ctx)
         return ctx;
@@ -27,7 +27,7 @@ static EVP_PKEY_CTX *get_ctx(struct km_loaded *key, uint64_t kind)
     return NULL;
 }
 
-static CK_RV sign(struct km_loaded *key, const uint8_t *data, size_t len, uint8_t **ret,
+static CK_RV sign(struct km_loaded_key *key, const uint8_t *data, size_t len, uint8_t **ret,
                   size_t *ret_len)
 {
     EVP_PKEY_CTX *ctx = get_ctx(key, KIND_SIGN);
@@ -39,13 +39,13 @@ static CK_RV sign(struct km_loaded *key, const uint8_t *data, size_t len, uint8_
         return CKR_FUNCTION_FAILED;
     }
 
-    km_loaded_give_ctx(key, KIND_SIGN, ctx);
+    km_loaded_key_put_ctx(key, KIND_SIGN, ctx);
     *ret = out;
     *ret_len = 2 * key->len;
     return CKR_OK;
 }
 
-static CK_RV verify(struct km_loaded *key, const uint8_t *data, size_t len,
+static CK_RV verify(struct km_loaded_key *key, const uint8_t *data, size_t len,
                     const ProtobufCBinaryData *signature)
 {
     EVP_PKEY_CTX *ctx = get_ctx(key, KIND_VERIFY);
@@ -54,18 +54,18 @@ static CK_RV verify(struct km_loaded *key, const uint8_t *data, size_t len,
         return CKR_FUNCTION_FAILED;
 
     CK_RV rv = km_ecdsa_verify(ctx, key->len, data, len, signature->data, signature->len);
-    km_loaded_give_ctx(key, KIND_VERIFY, ctx);
+    km_loaded_key_put_ctx(key, KIND_VERIFY, ctx);
     return rv;
 }
 
-CK_RV km_ec_use(const struct km_crypto *crypto, struct km_loaded *key, const struct km_mech *mech,
-                const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
+CK_RV km_ec_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
+                const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
 {
     static const uint8_t nothing[1];
     uint8_t digest[EVP_MAX_MD_SIZE];
     const uint8_t *data;
     size_t len;
-    CK_RV rv = km_crypto_message(crypto, mech, use, digest, &data, &len);
+    CK_RV rv = km_use_input(crypto, mech, use, digest, &data, &len);
 
     if (rv != CKR_OK)
         return rv;

@@ -4,7 +4,7 @@
  * 800-108 ones are written out, since PKCS#11 lets the program say where counter, length and data
  * stand, which OpenSSL's KBKDF does not.
  */
-#include "server/backend/builtin/key_material.h"
+#include "server/backend/builtin/derive_wrap.h"
 
 #include <openssl/core_names.h>
 #include <openssl/err.h>

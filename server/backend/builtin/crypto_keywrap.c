@@ -4,7 +4,7 @@
  * what a program brings: length, type and the key itself are checked. The mechanisms are those of
  * C_Encrypt and C_Decrypt.
  */
-#include "server/backend/builtin/key_material.h"
+#include "server/backend/builtin/derive_wrap.h"
 
 #include "common/pkcs11/attr.h"
 #include "server/backend/backend.h"
@@ -17,7 +17,7 @@
 
 #include <string.h>
 
-CK_RV km_key_export(const struct km_loaded *key, struct km_secret *ret)
+CK_RV km_key_export(const struct km_loaded_key *key, struct km_secret *ret)
 {
     PKCS8_PRIV_KEY_INFO *info = NULL;
     unsigned char *der = NULL;
@@ -49,7 +49,7 @@ CK_RV km_key_export(const struct km_loaded *key, struct km_secret *ret)
     return rv;
 }
 
-static CK_RV take_secret(const struct km_crypto *crypto, Kml__Metadata *metadata,
+static CK_RV take_secret(const struct km_algorithms *crypto, Kml__Metadata *metadata,
                          const struct km_secret *bytes, bool is_padded,
                          struct km_secret *ret_secret)
 {
@@ -76,12 +76,12 @@ static CK_RV take_secret(const struct km_crypto *crypto, Kml__Metadata *metadata
 /* The right type, of a size that is kept here, and consistent in itself. */
 static CK_RV check_pair(EVP_PKEY *pkey, const Kml__Metadata *metadata, struct km_error *error)
 {
-    const struct km_domain *domain = km_domain_of_pkey(pkey);
+    const struct km_param_set *param_set = km_param_set_of_pkey(pkey);
     bool is_rsa = EVP_PKEY_is_a(pkey, "RSA");
 
-    if (!is_rsa && !domain)
+    if (!is_rsa && !param_set)
         return EVP_PKEY_is_a(pkey, "EC") ? CKR_CURVE_NOT_SUPPORTED : CKR_WRAPPED_KEY_INVALID;
-    if ((is_rsa ? CKK_RSA : domain->key_type) != metadata->key_type)
+    if ((is_rsa ? CKK_RSA : param_set->key_type) != metadata->key_type)
         return CKR_WRAPPED_KEY_INVALID;
     if (is_rsa &&
         (EVP_PKEY_get_bits(pkey) < KM_RSA_BITS_MIN || EVP_PKEY_get_bits(pkey) > KM_RSA_BITS_MAX))
@@ -98,7 +98,7 @@ static CK_RV normalize_ec(EVP_PKEY **pkey)
     EVP_PKEY *normalized = NULL;
 
     if (scalar && EVP_PKEY_get_bn_param(*pkey, OSSL_PKEY_PARAM_PRIV_KEY, &scalar) == 1)
-        normalized = km_ec_from_scalar(km_domain_of_pkey(*pkey), scalar);
+        normalized = km_ec_from_scalar(km_param_set_of_pkey(*pkey), scalar);
     BN_clear_free(scalar);
     if (!normalized)
         return CKR_FUNCTION_FAILED;
@@ -162,9 +162,9 @@ static CK_RV take_private(Kml__Metadata *metadata, const struct km_secret *bytes
     return rv;
 }
 
-CK_RV km_key_take(const struct km_crypto *crypto, Kml__Metadata *metadata,
-                  const struct km_secret *bytes, bool is_padded, struct km_secret *ret_secret,
-                  struct km_error *error)
+CK_RV km_key_import_unwrapped(const struct km_algorithms *crypto, Kml__Metadata *metadata,
+                              const struct km_secret *bytes, bool is_padded,
+                              struct km_secret *ret_secret, struct km_error *error)
 {
     return metadata->class_ == CKO_SECRET_KEY
                ? take_secret(crypto, metadata, bytes, is_padded, ret_secret)

@@ -11,7 +11,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-static CK_RV compute(EVP_MAC_CTX *ready, const struct km_loaded *key,
+static CK_RV compute(EVP_MAC_CTX *ready, const struct km_loaded_key *key,
                      const ProtobufCBinaryData *data, uint8_t mac[EVP_MAX_MD_SIZE], size_t *ret_len)
 {
     EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(ready);
@@ -24,8 +24,8 @@ static CK_RV compute(EVP_MAC_CTX *ready, const struct km_loaded *key,
 }
 
 /* GMAC is the tag of an empty text whose associated data is the message (SP 800-38D 3). */
-static CK_RV gmac(const struct km_crypto *crypto, const struct km_loaded *key, const Kmw__Use *use,
-                  uint8_t mac[EVP_MAX_MD_SIZE], size_t *ret_len)
+static CK_RV gmac(const struct km_algorithms *crypto, const struct km_loaded_key *key,
+                  const Kmw__Use *use, uint8_t mac[EVP_MAX_MD_SIZE], size_t *ret_len)
 {
     Kmw__Mechanism m = *use->mechanism;
     struct km_symmetric_job job = {.algorithms = &crypto->symmetric,
@@ -43,11 +43,11 @@ static CK_RV gmac(const struct km_crypto *crypto, const struct km_loaded *key, c
     return rv;
 }
 
-static CK_RV compute_any(const struct km_crypto *crypto, const struct km_loaded *key,
+static CK_RV compute_any(const struct km_algorithms *crypto, const struct km_loaded_key *key,
                          const struct km_mech *mech, const Kmw__Use *use,
                          uint8_t mac[EVP_MAX_MD_SIZE], size_t *ret_len)
 {
-    int hash = km_crypto_md(mech->md);
+    int hash = km_algorithms_hash_index_by_name(mech->md);
 
     switch (mech->scheme) {
     case KM_MS_HMAC:
@@ -72,8 +72,8 @@ static CK_RV compare(const uint8_t *mac, size_t len, const ProtobufCBinaryData *
     return CRYPTO_memcmp(signature->data, mac, len) == 0 ? CKR_OK : CKR_SIGNATURE_INVALID;
 }
 
-CK_RV km_mac_use(const struct km_crypto *crypto, struct km_loaded *key, const struct km_mech *mech,
-                 const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
+CK_RV km_mac_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
+                 const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
 {
     uint8_t mac[EVP_MAX_MD_SIZE];
     size_t len = 0;

@@ -41,7 +41,7 @@ size_t km_digest_info(const struct km_hash *hash, uint8_t info[KM_DIGEST_INFO_MA
 struct setup {
     Kmw__Use__Operation op;
     enum km_mech_scheme scheme;
-    int hash, mgf; /* PSS, OAEP: places in km_crypto's arrays */
+    int hash, mgf; /* PSS, OAEP: places in km_algorithms's arrays */
     unsigned salt_len;
 };
 
@@ -59,7 +59,7 @@ static int mgf_hash(CK_RSA_PKCS_MGF_TYPE mgf)
     return -1;
 }
 
-static CK_RV read_setup(const struct km_loaded *key, const struct km_mech *mech,
+static CK_RV read_setup(const struct km_loaded_key *key, const struct km_mech *mech,
                         const Kmw__Use *use, struct setup *s)
 {
     const Kmw__Mechanism *m = use->mechanism;
@@ -69,7 +69,7 @@ static CK_RV read_setup(const struct km_loaded *key, const struct km_mech *mech,
     if (mech->scheme == KM_MS_PKCS1 || mech->scheme == KM_MS_RAW)
         return CKR_OK;
 
-    s->hash = km_crypto_hash(m->hash);
+    s->hash = km_algorithms_hash_index(m->hash);
     s->mgf = mgf_hash(m->mgf);
     if (mech->scheme == KM_MS_OAEP)
         return CKR_OK;
@@ -98,7 +98,7 @@ static bool init_operation(EVP_PKEY_CTX *ctx, Kmw__Use__Operation op)
     }
 }
 
-static bool set_up(const struct km_crypto *crypto, EVP_PKEY_CTX *ctx, const struct setup *s)
+static bool set_up(const struct km_algorithms *crypto, EVP_PKEY_CTX *ctx, const struct setup *s)
 {
     struct km_rsa_padding padding = {.scheme = s->scheme, .salt_len = s->salt_len};
 
@@ -110,10 +110,10 @@ static bool set_up(const struct km_crypto *crypto, EVP_PKEY_CTX *ctx, const stru
     return init_operation(ctx, s->op) && km_rsa_set_padding(ctx, &padding);
 }
 
-static EVP_PKEY_CTX *get_ctx(const struct km_crypto *crypto, struct km_loaded *key,
+static EVP_PKEY_CTX *get_ctx(const struct km_algorithms *crypto, struct km_loaded_key *key,
                              const struct setup *s)
 {
-    EVP_PKEY_CTX *ctx = km_loaded_take_ctx(key, kind_of(s));
+    EVP_PKEY_CTX *ctx = km_loaded_key_take_ctx(key, kind_of(s));
 
     if (ctx)
         return ctx;
@@ -127,7 +127,7 @@ static EVP_PKEY_CTX *get_ctx(const struct km_crypto *crypto, struct km_loaded *k
 }
 
 /* A number as long as the modulus, zeros in front (PKCS#11 v3.2 6.1.8). */
-static CK_RV stretch(const struct km_loaded *key, const uint8_t *data, size_t len,
+static CK_RV stretch(const struct km_loaded_key *key, const uint8_t *data, size_t len,
                      uint8_t number[INFO_MAX])
 {
     if (len > key->len || key->len > INFO_MAX)
@@ -147,18 +147,18 @@ static bool was_too_large(void)
 }
 
 /* What RSASSA signs: for v1.5 with a hash, the DigestInfo. */
-static CK_RV signed_message(const struct km_crypto *crypto, const struct km_loaded *key,
+static CK_RV signed_message(const struct km_algorithms *crypto, const struct km_loaded_key *key,
                             const struct km_mech *mech, const Kmw__Use *use, const struct setup *s,
                             uint8_t info[INFO_MAX], const uint8_t **ret, size_t *ret_len)
 {
     uint8_t digest[EVP_MAX_MD_SIZE];
     size_t want = 0;
-    CK_RV rv = km_crypto_message(crypto, mech, use, digest, ret, ret_len);
+    CK_RV rv = km_use_input(crypto, mech, use, digest, ret, ret_len);
 
     if (rv != CKR_OK)
         return rv;
     if (s->scheme == KM_MS_PKCS1 && mech->digest != CK_UNAVAILABLE_INFORMATION) {
-        size_t len = km_digest_info(&km_hashes[km_crypto_hash(mech->digest)], info);
+        size_t len = km_digest_info(&km_hashes[km_algorithms_hash_index(mech->digest)], info);
         memcpy(info + len, *ret, *ret_len);
         *ret = info;
         *ret_len += len;
@@ -186,8 +186,9 @@ static CK_RV signed_message(const struct km_crypto *crypto, const struct km_load
     return CKR_OK;
 }
 
-static CK_RV sign(const struct km_crypto *crypto, struct km_loaded *key, const struct km_mech *mech,
-                  const Kmw__Use *use, const struct setup *s, uint8_t **ret, size_t *ret_len)
+static CK_RV sign(const struct km_algorithms *crypto, struct km_loaded_key *key,
+                  const struct km_mech *mech, const Kmw__Use *use, const struct setup *s,
+                  uint8_t **ret, size_t *ret_len)
 {
     static const uint8_t nothing[1];
     uint8_t info[INFO_MAX];
@@ -209,13 +210,13 @@ static CK_RV sign(const struct km_crypto *crypto, struct km_loaded *key, const s
         return was_too_large() ? CKR_DATA_INVALID : CKR_FUNCTION_FAILED;
     }
 
-    km_loaded_give_ctx(key, kind_of(s), ctx);
+    km_loaded_key_put_ctx(key, kind_of(s), ctx);
     *ret = out;
     *ret_len = out_len;
     return CKR_OK;
 }
 
-static CK_RV verify(const struct km_crypto *crypto, struct km_loaded *key,
+static CK_RV verify(const struct km_algorithms *crypto, struct km_loaded_key *key,
                     const struct km_mech *mech, const Kmw__Use *use, const struct setup *s)
 {
     static const uint8_t nothing[1];
@@ -237,11 +238,11 @@ static CK_RV verify(const struct km_crypto *crypto, struct km_loaded *key,
 
     is_good = EVP_PKEY_verify(ctx, use->signature.data, use->signature.len, data ? data : nothing,
                               len) == 1;
-    km_loaded_give_ctx(key, kind_of(s), ctx);
+    km_loaded_key_put_ctx(key, kind_of(s), ctx);
     return is_good ? CKR_OK : CKR_SIGNATURE_INVALID;
 }
 
-static size_t text_max(const struct km_loaded *key, const struct setup *s)
+static size_t text_max(const struct km_loaded_key *key, const struct setup *s)
 {
     size_t overhead = s->scheme == KM_MS_RAW    ? 0
                       : s->scheme == KM_MS_OAEP ? 2 * km_hashes[s->hash].len + 2
@@ -250,8 +251,8 @@ static size_t text_max(const struct km_loaded *key, const struct setup *s)
     return key->len > overhead ? key->len - overhead : 0;
 }
 
-static CK_RV crypt(const struct km_crypto *crypto, struct km_loaded *key, const Kmw__Use *use,
-                   const struct setup *s, uint8_t **ret, size_t *ret_len)
+static CK_RV crypt(const struct km_algorithms *crypto, struct km_loaded_key *key,
+                   const Kmw__Use *use, const struct setup *s, uint8_t **ret, size_t *ret_len)
 {
     static const uint8_t nothing[1];
     const ProtobufCBinaryData *data = &use->data;
@@ -309,14 +310,14 @@ out:
 
     free(out);
     if (ctx && !has_label)
-        km_loaded_give_ctx(key, kind_of(s), ctx);
+        km_loaded_key_put_ctx(key, kind_of(s), ctx);
     else
         EVP_PKEY_CTX_free(ctx);
     return rv;
 }
 
-CK_RV km_rsa_use(const struct km_crypto *crypto, struct km_loaded *key, const struct km_mech *mech,
-                 const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
+CK_RV km_rsa_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
+                 const struct km_mech *mech, const Kmw__Use *use, uint8_t **ret, size_t *ret_len)
 {
     struct setup s;
     CK_RV rv = read_setup(key, mech, use, &s);

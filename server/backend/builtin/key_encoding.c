@@ -91,44 +91,45 @@ static CK_RV pack(const struct encoding *e, struct km_secret *ret)
 }
 
 /* The seed, if the key came with one, and the value. */
-static bool add_raw(struct encoding *e, const EVP_PKEY *pkey, const struct km_domain *domain)
+static bool add_raw(struct encoding *e, const EVP_PKEY *pkey, const struct km_param_set *param_set)
 {
     uint8_t *to = e->values.data + e->used;
     size_t room = e->values.len - e->used;
     size_t seed_len = 0;
-    size_t len = domain->secret_len;
+    size_t len = param_set->secret_len;
 
-    if (domain->seed_len + len > room)
+    if (param_set->seed_len + len > room)
         return false;
-    if (domain->seed_len > 0 &&
-        EVP_PKEY_get_octet_string_param(pkey, KM_PKEY_PARAM_SEED, to, domain->seed_len,
+    if (param_set->seed_len > 0 &&
+        EVP_PKEY_get_octet_string_param(pkey, KM_PKEY_PARAM_SEED, to, param_set->seed_len,
                                         &seed_len) == 1 &&
-        seed_len == domain->seed_len)
+        seed_len == param_set->seed_len)
         add_value(e, CKA_SEED, to, seed_len);
-    if (EVP_PKEY_get_raw_private_key(pkey, to + domain->seed_len, &len) != 1)
+    if (EVP_PKEY_get_raw_private_key(pkey, to + param_set->seed_len, &len) != 1)
         return false;
 
-    add_value(e, CKA_VALUE, to + domain->seed_len, len);
-    e->used += domain->seed_len + len;
+    add_value(e, CKA_VALUE, to + param_set->seed_len, len);
+    e->used += param_set->seed_len + len;
     return true;
 }
 
 CK_RV km_key_encode(const EVP_PKEY *pkey, struct km_secret *ret)
 {
-    const struct km_domain *domain = km_domain_of_pkey(pkey);
+    const struct km_param_set *param_set = km_param_set_of_pkey(pkey);
     struct encoding e = {.n = 0};
     bool is_complete = true;
     CK_RV rv;
 
     if (km_secret_new(&e.values, RSA_SECRETS * NUMBER_MAX) != KM_OK)
         return CKR_DEVICE_MEMORY;
-    if (!domain)
+    if (!param_set)
         for (size_t i = 0; i < RSA_SECRETS && is_complete; i++)
             is_complete = add_number(&e, pkey, rsa_secrets[i].param, rsa_secrets[i].type, 0);
-    else if (domain->key_type == CKK_EC)
-        is_complete = add_number(&e, pkey, OSSL_PKEY_PARAM_PRIV_KEY, CKA_VALUE, domain->secret_len);
+    else if (param_set->key_type == CKK_EC)
+        is_complete =
+            add_number(&e, pkey, OSSL_PKEY_PARAM_PRIV_KEY, CKA_VALUE, param_set->secret_len);
     else
-        is_complete = add_raw(&e, pkey, domain);
+        is_complete = add_raw(&e, pkey, param_set);
 
     rv = is_complete ? pack(&e, ret) : CKR_FUNCTION_FAILED;
     km_secret_free(&e.values);
@@ -209,54 +210,55 @@ static EVP_PKEY *load_rsa(const Kml__Metadata *metadata, const Kmw__Template *t)
     return pkey;
 }
 
-static EVP_PKEY *load_ec(const struct km_domain *domain, const Kml__Metadata *metadata,
+static EVP_PKEY *load_ec(const struct km_param_set *param_set, const Kml__Metadata *metadata,
                          const Kmw__Template *t)
 {
     const Kml__Attr *point = km_metadata_find(metadata, CKA_EC_POINT);
     const uint8_t *bare =
-        point ? km_public_value(domain, point->value.data, point->value.len) : NULL;
+        point ? km_public_value(param_set, point->value.data, point->value.len) : NULL;
     BIGNUM *d = number_in(t, CKA_VALUE);
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
     EVP_PKEY *pkey = NULL;
 
     if (bld && d && bare &&
-        OSSL_PARAM_BLD_push_utf8_string(bld, OSSL_PKEY_PARAM_GROUP_NAME, domain->name, 0) == 1 &&
-        OSSL_PARAM_BLD_push_octet_string(bld, OSSL_PKEY_PARAM_PUB_KEY, bare, domain->public_len) ==
-            1 &&
-        OSSL_PARAM_BLD_push_BN_pad(bld, OSSL_PKEY_PARAM_PRIV_KEY, d, domain->secret_len) == 1)
+        OSSL_PARAM_BLD_push_utf8_string(bld, OSSL_PKEY_PARAM_GROUP_NAME, param_set->name, 0) == 1 &&
+        OSSL_PARAM_BLD_push_octet_string(bld, OSSL_PKEY_PARAM_PUB_KEY, bare,
+                                         param_set->public_len) == 1 &&
+        OSSL_PARAM_BLD_push_BN_pad(bld, OSSL_PKEY_PARAM_PRIV_KEY, d, param_set->secret_len) == 1)
         pkey = km_pkey_from(NULL, "EC", EVP_PKEY_KEYPAIR, bld);
     BN_clear_free(d);
     OSSL_PARAM_BLD_free(bld);
     return pkey;
 }
 
-static EVP_PKEY *load_raw(const struct km_domain *domain, const Kmw__Template *t)
+static EVP_PKEY *load_raw(const struct km_param_set *param_set, const Kmw__Template *t)
 {
     const Kmw__Attr *value = km_attr_find(t->attrs, t->n_attrs, CKA_VALUE);
 
     if (!value)
         return NULL;
-    return EVP_PKEY_new_raw_private_key_ex(NULL, domain->name, NULL, value->value.data,
+    return EVP_PKEY_new_raw_private_key_ex(NULL, param_set->name, NULL, value->value.data,
                                            value->value.len);
 }
 
-static bool fill_pair(const Kml__Metadata *metadata, const Kmw__Template *t, struct km_loaded *key)
+static bool fill_pair(const Kml__Metadata *metadata, const Kmw__Template *t,
+                      struct km_loaded_key *key)
 {
-    key->domain = km_metadata_domain(metadata);
+    key->param_set = km_metadata_param_set(metadata);
     if (metadata->key_type == CKK_RSA) {
         key->pkey = load_rsa(metadata, t);
         key->len = key->pkey ? (size_t)EVP_PKEY_get_size(key->pkey) : 0;
-    } else if (key->domain) {
-        key->pkey = metadata->key_type == CKK_EC ? load_ec(key->domain, metadata, t)
-                                                 : load_raw(key->domain, t);
-        key->len = key->domain->secret_len;
+    } else if (key->param_set) {
+        key->pkey = metadata->key_type == CKK_EC ? load_ec(key->param_set, metadata, t)
+                                                 : load_raw(key->param_set, t);
+        key->len = key->param_set->secret_len;
     }
 
     ERR_clear_error();
     return key->pkey != NULL;
 }
 
-static bool fill(const Kml__Metadata *metadata, const Kmw__Template *t, struct km_loaded *key)
+static bool fill(const Kml__Metadata *metadata, const Kmw__Template *t, struct km_loaded_key *key)
 {
     const Kmw__Attr *value = km_attr_find(t->attrs, t->n_attrs, CKA_VALUE);
 
@@ -272,18 +274,18 @@ static bool fill(const Kml__Metadata *metadata, const Kmw__Template *t, struct k
 }
 
 CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *sealed,
-                  struct km_loaded **ret)
+                  struct km_loaded_key **ret)
 {
     struct arena arena = {.used = 0};
     ProtobufCAllocator allocator = {arena_alloc, arena_free, &arena};
-    struct km_loaded *key = NULL;
+    struct km_loaded_key *key = NULL;
     Kmw__Template *t;
     CK_RV rv = CKR_HOST_MEMORY;
 
     if (km_secret_new(&arena.memory, 2 * sealed->len + 1024) != KM_OK)
         return CKR_HOST_MEMORY;
 
-    key = km_loaded_new(metadata->class_, metadata->key_type);
+    key = km_loaded_key_new(metadata->class_, metadata->key_type);
     t = kmw__template__unpack(&allocator, sealed->len, sealed->data);
     if (key && t)
         rv = fill(metadata, t, key) ? CKR_OK : CKR_FUNCTION_FAILED;
@@ -292,6 +294,6 @@ CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *sealed,
     if (rv == CKR_OK)
         *ret = key;
     else
-        km_loaded_release(key);
+        km_loaded_key_release(key);
     return rv;
 }

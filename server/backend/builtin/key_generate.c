@@ -63,9 +63,9 @@ static EVP_PKEY *generate_named(const char *type, const char *group)
 }
 
 /* FIPS 186-5 A.2.1: a random number 64 bits longer than the order n, modulo n-1, plus 1. */
-static EVP_PKEY *generate_with_extra_bits(const struct km_domain *domain)
+static EVP_PKEY *generate_with_extra_bits(const struct km_param_set *param_set)
 {
-    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(domain->name));
+    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
     BIGNUM *c = km_secret_bn_new();
     BIGNUM *d = km_secret_bn_new();
     BIGNUM *n = BN_new();
@@ -76,7 +76,7 @@ static EVP_PKEY *generate_with_extra_bits(const struct km_domain *domain)
         BN_priv_rand(c, BN_num_bits(n) + 64, BN_RAND_TOP_ANY, BN_RAND_BOTTOM_ANY) == 1 &&
         BN_sub_word(n, 1) == 1) {
         if (BN_mod(d, c, n, ctx) == 1 && BN_add_word(d, 1) == 1)
-            pkey = km_ec_from_scalar(domain, d);
+            pkey = km_ec_from_scalar(param_set, d);
     }
 
     BN_CTX_free(ctx);
@@ -89,23 +89,23 @@ static EVP_PKEY *generate_with_extra_bits(const struct km_domain *domain)
 
 static EVP_PKEY *generate_by_mech(const struct km_mech *mech, const Kml__Metadata *public_metadata)
 {
-    const struct km_domain *domain = km_metadata_domain(public_metadata);
+    const struct km_param_set *param_set = km_metadata_param_set(public_metadata);
 
     if (mech->key_type == CKK_RSA)
         return generate_rsa(public_metadata);
-    if (!domain)
+    if (!param_set)
         return NULL;
     if (mech->type == CKM_EC_KEY_PAIR_GEN_W_EXTRA_BITS)
-        return generate_with_extra_bits(domain);
+        return generate_with_extra_bits(param_set);
 
-    return mech->key_type == CKK_EC ? generate_named("EC", domain->name)
-                                    : generate_named(domain->name, NULL);
+    return mech->key_type == CKK_EC ? generate_named("EC", param_set->name)
+                                    : generate_named(param_set->name, NULL);
 }
 
 /* The private key names its curve as its public key does, which has the name from the program. */
-static CK_RV share_domain(const Kml__Metadata *public_metadata, Kml__Metadata *metadata)
+static CK_RV share_param_set(const Kml__Metadata *public_metadata, Kml__Metadata *metadata)
 {
-    CK_ATTRIBUTE_TYPE type = km_domain_attr(metadata->key_type);
+    CK_ATTRIBUTE_TYPE type = km_param_set_attr(metadata->key_type);
     const Kml__Attr *from = km_metadata_find(public_metadata, type),
                     *there = km_metadata_find(metadata, type);
 
@@ -122,7 +122,7 @@ CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Metadata *public_metadata,
     CK_RV rv = km_pubkey_describe(pkey, public_metadata);
 
     if (rv == CKR_OK)
-        rv = share_domain(public_metadata, metadata);
+        rv = share_param_set(public_metadata, metadata);
     return rv == CKR_OK ? km_pubkey_describe(pkey, metadata) : rv;
 }
 
@@ -139,7 +139,7 @@ static CK_RV generate_pair(const struct km_mech *mech, Kml__Metadata *public_met
     return rv;
 }
 
-CK_RV km_key_generate(const struct km_crypto *crypto, const struct km_mech *mech,
+CK_RV km_key_generate(const struct km_algorithms *crypto, const struct km_mech *mech,
                       Kml__Metadata *public_metadata, Kml__Metadata *metadata,
                       struct km_secret *ret_secret)
 {
@@ -168,7 +168,7 @@ CK_RV km_key_generate(const struct km_crypto *crypto, const struct km_mech *mech
 /* --- taking in --- */
 
 /* PKCS#11 v3.2 4.10.2: AES: of a block of zeros; everything else: SHA-1. */
-static bool check_value_of(const struct km_crypto *crypto, const struct km_secret *value,
+static bool check_value_of(const struct km_algorithms *crypto, const struct km_secret *value,
                            CK_KEY_TYPE type, uint8_t ret[3])
 {
     static const uint8_t zeros[16];
@@ -194,13 +194,13 @@ static bool check_value_of(const struct km_crypto *crypto, const struct km_secre
     return is_done;
 }
 
-CK_RV km_secret_describe(const struct km_crypto *crypto, const struct km_secret *value,
+CK_RV km_secret_describe(const struct km_algorithms *crypto, const struct km_secret *value,
                          Kml__Metadata *metadata)
 {
     const Kml__Attr *given = km_metadata_find(metadata, CKA_CHECK_VALUE);
     uint8_t kcv[3];
 
-    if (!km_secret_len_is_good(metadata->key_type, value->len))
+    if (!km_secret_len_is_valid(metadata->key_type, value->len))
         return CKR_ATTRIBUTE_VALUE_INVALID;
     if (metadata->key_type == CKK_AES_XTS &&
         CRYPTO_memcmp(value->data, value->data + value->len / 2, value->len / 2) == 0)
@@ -211,7 +211,7 @@ CK_RV km_secret_describe(const struct km_crypto *crypto, const struct km_secret 
     if (km_metadata_put_ulong(metadata, CKA_VALUE_LEN, value->len) != KM_OK)
         return CKR_DEVICE_MEMORY;
     if (given && given->value.len == 0) { /* none wanted */
-        km_metadata_drop(metadata, CKA_CHECK_VALUE);
+        km_metadata_remove(metadata, CKA_CHECK_VALUE);
         return CKR_OK;
     }
 
@@ -249,7 +249,7 @@ static CK_RV import_data(Kml__Attr *const *secrets, size_t n, struct km_secret *
     return rv;
 }
 
-static CK_RV import_secret(const struct km_crypto *crypto, Kml__Metadata *metadata,
+static CK_RV import_secret(const struct km_algorithms *crypto, Kml__Metadata *metadata,
                            Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret)
 {
     const Kml__Attr *given = given_value(secrets, n);
@@ -272,7 +272,7 @@ static CK_RV import_secret(const struct km_crypto *crypto, Kml__Metadata *metada
     return rv;
 }
 
-CK_RV km_key_import(const struct km_crypto *crypto, Kml__Metadata *metadata,
+CK_RV km_key_import(const struct km_algorithms *crypto, Kml__Metadata *metadata,
                     Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret,
                     struct km_error *error)
 {

@@ -296,36 +296,38 @@ out:
 /* --- keys over domain parameters --- */
 
 /* The point of a scalar; NULL when the scalar is not in 1 .. order-1. */
-static bool point_of(const struct km_domain *domain, const BIGNUM *d, uint8_t point[POINT_LEN_MAX])
+static bool point_of(const struct km_param_set *param_set, const BIGNUM *d,
+                     uint8_t point[POINT_LEN_MAX])
 {
-    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(domain->name));
+    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
     EC_POINT *q = group ? EC_POINT_new(group) : NULL;
     bool is_done = q && !BN_is_zero(d) && BN_cmp(d, EC_GROUP_get0_order(group)) < 0 &&
                    EC_POINT_mul(group, q, d, NULL, NULL, NULL) == 1 &&
                    EC_POINT_point2oct(group, q, POINT_CONVERSION_UNCOMPRESSED, point, POINT_LEN_MAX,
-                                      NULL) == domain->public_len;
+                                      NULL) == param_set->public_len;
 
     EC_POINT_free(q);
     EC_GROUP_free(group);
     return is_done;
 }
 
-EVP_PKEY *km_ec_from_scalar(const struct km_domain *domain, const BIGNUM *d)
+EVP_PKEY *km_ec_from_scalar(const struct km_param_set *param_set, const BIGNUM *d)
 {
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
     EVP_PKEY *pkey = NULL;
     uint8_t point[POINT_LEN_MAX];
 
-    if (bld && point_of(domain, d, point) &&
-        OSSL_PARAM_BLD_push_utf8_string(bld, OSSL_PKEY_PARAM_GROUP_NAME, domain->name, 0) &&
-        OSSL_PARAM_BLD_push_octet_string(bld, OSSL_PKEY_PARAM_PUB_KEY, point, domain->public_len) &&
-        OSSL_PARAM_BLD_push_BN_pad(bld, OSSL_PKEY_PARAM_PRIV_KEY, d, domain->secret_len))
+    if (bld && point_of(param_set, d, point) &&
+        OSSL_PARAM_BLD_push_utf8_string(bld, OSSL_PKEY_PARAM_GROUP_NAME, param_set->name, 0) &&
+        OSSL_PARAM_BLD_push_octet_string(bld, OSSL_PKEY_PARAM_PUB_KEY, point,
+                                         param_set->public_len) &&
+        OSSL_PARAM_BLD_push_BN_pad(bld, OSSL_PKEY_PARAM_PRIV_KEY, d, param_set->secret_len))
         pkey = km_pkey_from(NULL, "EC", EVP_PKEY_KEYPAIR, bld);
     OSSL_PARAM_BLD_free(bld);
     return pkey;
 }
 
-static CK_RV build_ec(const struct km_domain *domain, Kml__Attr *const *secrets, size_t n,
+static CK_RV build_ec(const struct km_param_set *param_set, Kml__Attr *const *secrets, size_t n,
                       EVP_PKEY **ret, struct km_error *error)
 {
     BIGNUM *d = secret_number(secrets, n, CKA_VALUE);
@@ -334,7 +336,7 @@ static CK_RV build_ec(const struct km_domain *domain, Kml__Attr *const *secrets,
     if (!d)
         return CKR_TEMPLATE_INCOMPLETE;
 
-    pkey = km_ec_from_scalar(domain, d);
+    pkey = km_ec_from_scalar(param_set, d);
     BN_clear_free(d);
     if (!km_pair_is_valid(pkey, error)) {
         EVP_PKEY_free(pkey);
@@ -347,18 +349,18 @@ static CK_RV build_ec(const struct km_domain *domain, Kml__Attr *const *secrets,
 
 /* ML-KEM and ML-DSA keys follow from their seed; a value that comes with it must be the same key's.
  */
-static EVP_PKEY *build_from_seed(const struct km_domain *domain, const ProtobufCBinaryData *seed,
-                                 const ProtobufCBinaryData *value)
+static EVP_PKEY *build_from_seed(const struct km_param_set *param_set,
+                                 const ProtobufCBinaryData *seed, const ProtobufCBinaryData *value)
 {
     OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
     EVP_PKEY *pkey = NULL;
     struct km_secret own = KM_SECRET_EMPTY;
-    size_t len = domain->secret_len;
+    size_t len = param_set->secret_len;
     bool is_same = !value;
 
-    if (bld && seed->len == domain->seed_len &&
+    if (bld && seed->len == param_set->seed_len &&
         OSSL_PARAM_BLD_push_octet_string(bld, KM_PKEY_PARAM_SEED, seed->data, seed->len))
-        pkey = km_pkey_from(NULL, domain->name, EVP_PKEY_KEYPAIR, bld);
+        pkey = km_pkey_from(NULL, param_set->name, EVP_PKEY_KEYPAIR, bld);
     if (pkey && !is_same && value->len == len && km_secret_new(&own, len) == KM_OK)
         is_same = EVP_PKEY_get_raw_private_key(pkey, own.data, &len) == 1 && len == value->len &&
                   CRYPTO_memcmp(own.data, value->data, len) == 0;
@@ -373,7 +375,7 @@ static EVP_PKEY *build_from_seed(const struct km_domain *domain, const ProtobufC
 }
 
 /* An ML-KEM or SLH-DSA private key contains its public key, which may be that of another key. */
-static CK_RV build_raw(const struct km_domain *domain, Kml__Attr *const *secrets, size_t n,
+static CK_RV build_raw(const struct km_param_set *param_set, Kml__Attr *const *secrets, size_t n,
                        EVP_PKEY **ret, struct km_error *error)
 {
     const ProtobufCBinaryData *value = secret_of(secrets, n, CKA_VALUE),
@@ -382,9 +384,10 @@ static CK_RV build_raw(const struct km_domain *domain, Kml__Attr *const *secrets
     if (!value && !seed)
         return CKR_TEMPLATE_INCOMPLETE;
     if (seed)
-        *ret = build_from_seed(domain, seed, value);
-    else if (value->len == domain->secret_len)
-        *ret = EVP_PKEY_new_raw_private_key_ex(NULL, domain->name, NULL, value->data, value->len);
+        *ret = build_from_seed(param_set, seed, value);
+    else if (value->len == param_set->secret_len)
+        *ret =
+            EVP_PKEY_new_raw_private_key_ex(NULL, param_set->name, NULL, value->data, value->len);
 
     if (km_pair_is_valid(*ret, error))
         return CKR_OK;
@@ -397,19 +400,19 @@ static CK_RV build_raw(const struct km_domain *domain, Kml__Attr *const *secrets
 CK_RV km_pair_build(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
                     EVP_PKEY **ret, struct km_error *error)
 {
-    const struct km_domain *domain = km_metadata_domain(metadata);
-    const Kml__Attr *named = km_metadata_find(metadata, km_domain_attr(metadata->key_type));
+    const struct km_param_set *param_set = km_metadata_param_set(metadata);
+    const Kml__Attr *named = km_metadata_find(metadata, km_param_set_attr(metadata->key_type));
 
-    if (!km_key_type_is_pair(metadata->key_type))
+    if (!km_key_type_is_asymmetric(metadata->key_type))
         return CKR_ATTRIBUTE_VALUE_INVALID;
     if (metadata->key_type == CKK_RSA)
         return build_rsa(metadata, secrets, n, ret, error);
     if (!named)
         return CKR_TEMPLATE_INCOMPLETE;
-    if (!domain)
-        return km_domain_check(metadata->key_type, named->value.data, named->value.len);
+    if (!param_set)
+        return km_param_set_check(metadata->key_type, named->value.data, named->value.len);
     if (metadata->key_type == CKK_EC)
-        return build_ec(domain, secrets, n, ret, error);
+        return build_ec(param_set, secrets, n, ret, error);
 
-    return build_raw(domain, secrets, n, ret, error);
+    return build_raw(param_set, secrets, n, ret, error);
 }

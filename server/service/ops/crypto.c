@@ -35,15 +35,15 @@ static enum km_flow use_key(struct km_call *call)
 
 /* True if clients should batch operations like this one: it is too short to delay the others in a
  * batch. An HSM runs the members of a batch in parallel, so RSA qualifies there too. */
-static bool is_batchable(const struct km_call *call, enum km_pace pace)
+static bool is_batchable(const struct km_call *call, enum km_cost_class cost)
 {
     if (call->context != KM_CONTEXT_NETWORK)
         return false;
     if (!km_call_has_hsm_key(call))
-        return pace == KM_PACE_QUICK;
+        return cost == KM_COST_LOW;
 
     struct km_backend *hsm = km_router_hsm(call->service->backend);
-    return hsm && km_hsm_is_software(hsm) && pace != KM_PACE_SLOW &&
+    return hsm && km_hsm_is_software(hsm) && cost != KM_COST_HIGH &&
            !km_hsm_may_be_slow(&call->keys[KM_KEY_MAIN]->record, call->mech);
 }
 
@@ -71,10 +71,10 @@ static enum km_flow execute_use(struct km_call *call)
 {
     const Kmw__Use *use = call->in->use;
     const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
-    enum km_pace pace = km_mech_pace(call->mech, key->facts.metadata, use);
-    bool is_quick = pace == KM_PACE_QUICK && !km_call_has_hsm_key(call);
+    enum km_cost_class cost = km_mech_cost_class(call->mech, key->facts.metadata, use);
+    bool is_quick = cost == KM_COST_LOW && !km_call_has_hsm_key(call);
 
-    if (is_batchable(call, pace))
+    if (is_batchable(call, cost))
         call->out.concurrency = call->service->abreast;
     if (is_quick || call->context >= KM_CONTEXT_COMPUTE)
         return use_key(call);

@@ -97,9 +97,9 @@ static enum km_flow execute_prove(struct km_call *call)
             return km_call_rv(call, CKR_ARGUMENTS_BAD, "not an object");
 
         enum km_backend_result result = km_hsm_prove(hsm, object, &error);
-        if (result == KM_BE_GONE)
+        if (result == KM_BE_UNAVAILABLE)
             return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
-        if (result == KM_BE_ELSEWHERE) /* who asked decides whether to ask again */
+        if (result == KM_BE_RETRY_OTHER) /* who asked decides whether to ask again */
             return km_call_rv(call, CKR_KEY_HANDLE_INVALID, error.reason);
         KM_STEP(km_call_backend(call, result, &error));
     }

@@ -198,7 +198,7 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
     char reason[KM_SERVICE_REASON_MAX];
     struct km_key_claim claim;
 
-    if (!km_store_key_claim(call->service->store, km_material_from(out->fingerprint), &claim))
+    if (!km_store_key_claim(call->service->store, km_fingerprint_from(out->fingerprint), &claim))
         return KM_FLOW_CONTINUE;
 
     if (claim.is_revoked || memcmp(claim.token.id, call->token.id, KM_ID_LEN) != 0 ||
@@ -227,25 +227,24 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
 {
     struct km_error error = {0};
     struct km_backend *hsm = km_router_hsm(call->service->backend);
-    struct km_material *material = km_call_alloc(call, 1, sizeof(*material));
+    struct km_fingerprint *fingerprint = km_call_alloc(call, 1, sizeof(*fingerprint));
     char *text = km_call_alloc(call, KM_HEX_SIZE(KM_FINGERPRINT_LEN), 1);
 
-    if (!material || !text)
+    if (!fingerprint || !text)
         return no_memory(call);
 
-    KM_STEP(
-        km_call_local_hsm_result(call, km_hsm_adopt(hsm, call->drafts[0], locator, &records[0], &error),
-                            &error));
+    KM_STEP(km_call_local_hsm_result(
+        call, km_hsm_adopt(hsm, call->drafts[0], locator, &records[0], &error), &error));
     KM_STEP(km_call_take_records(call, KM_BE_OK, records, NULL));
 
-    *material =
-        km_material_of(call->drafts[0]->class_, records[0].metadata.data, records[0].metadata.len);
-    if (material->len == 0)
+    *fingerprint = km_fingerprint_of(call->drafts[0]->class_, records[0].metadata.data,
+                                     records[0].metadata.len);
+    if (fingerprint->len == 0)
         return km_call_rv(call, CKR_FUNCTION_FAILED,
                           "the key has no fingerprint; run `keymoot cluster upgrade`");
 
-    out->fingerprint = (ProtobufCBinaryData){material->len, material->data};
-    km_hex_encode(material->data, material->len, text, KM_HEX_SIZE(KM_FINGERPRINT_LEN));
+    out->fingerprint = (ProtobufCBinaryData){fingerprint->len, fingerprint->data};
+    km_hex_encode(fingerprint->data, fingerprint->len, text, KM_HEX_SIZE(KM_FINGERPRINT_LEN));
     km_call_audit_text(call, "fingerprint", text);
     return KM_FLOW_CONTINUE;
 }
@@ -267,7 +266,7 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
         return no_memory(call);
 
     enum km_backend_result own = km_hsm_prove(km_router_hsm(service->backend), record, &error);
-    if (!out->was_present || own != KM_BE_ELSEWHERE)
+    if (!out->was_present || own != KM_BE_RETRY_OTHER)
         KM_STEP(km_call_local_hsm_result(call, own, &error));
 
     KM_STEP(km_call_encode(call, &record->base, &packed));

@@ -110,9 +110,9 @@ enum km_flow km_call_require_hsm(struct km_call *call)
 }
 
 enum km_flow km_call_local_hsm_result(struct km_call *call, enum km_backend_result result,
-                             struct km_error *error)
+                                      struct km_error *error)
 {
-    if (result == KM_BE_GONE || result == KM_BE_ELSEWHERE)
+    if (result == KM_BE_UNAVAILABLE || result == KM_BE_RETRY_OTHER)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error->reason);
 
     error->rv = CKR_FUNCTION_FAILED;
@@ -129,8 +129,7 @@ static enum km_flow execute_list(struct km_call *call)
     Kmw__HsmListReply *page = NULL;
 
     KM_STEP(km_call_require_hsm(call));
-    KM_STEP(
-        km_call_local_hsm_result(
+    KM_STEP(km_call_local_hsm_result(
         call, km_hsm_list(hsm, in->after, &call->arena.allocator, &page, &error), &error));
 
     for (size_t i = 0; i < page->n_objects; i++)
@@ -194,8 +193,7 @@ static enum km_flow execute_remove(struct km_call *call)
         KM_STEP(prove_orphan(call, &mark));
 
     KM_STEP(km_call_local_hsm_result(
-        call,
-                                     km_hsm_remove(km_router_hsm(call->service->backend), object, &error), &error));
+        call, km_hsm_remove(km_router_hsm(call->service->backend), object, &error), &error));
     call->is_committed = true;
     return km_call_done(call);
 }

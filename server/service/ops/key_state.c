@@ -37,7 +37,7 @@ static ProtobufCBinaryData value_of(const Kml__Metadata *metadata, CK_ATTRIBUTE_
 
 static ProtobufCBinaryData fingerprint_of(const struct km_object *key)
 {
-    return (ProtobufCBinaryData){key->material.len, (uint8_t *)(uintptr_t)key->material.data};
+    return (ProtobufCBinaryData){key->fingerprint.len, (uint8_t *)(uintptr_t)key->fingerprint.data};
 }
 
 static enum km_flow put_key(struct km_call *call, const struct km_resolved_object *key)
@@ -158,7 +158,7 @@ static enum km_flow prepare_state(struct km_call *call)
 /* Sets body->ids, stored in `id_bytes`, to the next copies that lack body->status. Applying the
  * command copies and hashes each of them on the Raft thread, so their size is bounded as well as
  * their number. */
-static void select_copies(struct km_call *call, struct km_material material,
+static void select_copies(struct km_call *call, struct km_fingerprint fingerprint,
                           struct km_copy_cursor *cursor,
                           uint8_t id_bytes[KM_OBJECTS_PER_COMMAND][KM_ID_LEN], Kml__KeyState *body)
 {
@@ -167,7 +167,7 @@ static void select_copies(struct km_call *call, struct km_material material,
     body->n_ids = 0;
     while (body->n_ids < KM_OBJECTS_PER_COMMAND && bytes < KM_COMMAND_MAX) {
         const struct km_object *copy =
-            km_store_next_copy(call->service->store, call->token.id, material, cursor);
+            km_store_next_copy(call->service->store, call->token.id, fingerprint, cursor);
         if (!copy)
             return;
 
@@ -187,7 +187,7 @@ static void select_copies(struct km_call *call, struct km_material material,
  * pair (SP 800-57 part 1, 7.3). Clients choose how many there are, so each log entry takes a
  * bounded number. */
 static enum km_flow change_copies(struct km_call *call, Kml__Command command,
-                                  struct km_material material)
+                                  struct km_fingerprint fingerprint)
 {
     struct km_copy_cursor cursor = {0};
     uint8_t id_bytes[KM_OBJECTS_PER_COMMAND][KM_ID_LEN];
@@ -200,11 +200,11 @@ static enum km_flow change_copies(struct km_call *call, Kml__Command command,
     for (;;) {
         const Kml__Result *result = NULL;
 
-        select_copies(call, material, &cursor, id_bytes, &body);
+        select_copies(call, fingerprint, &cursor, id_bytes, &body);
         if (body.n_ids ==
             0) { /* a refused command or a new copy may have left some behind the cursor */
             cursor = (struct km_copy_cursor){0};
-            select_copies(call, material, &cursor, id_bytes, &body);
+            select_copies(call, fingerprint, &cursor, id_bytes, &body);
         }
 
         if (body.n_ids == 0)
@@ -222,7 +222,7 @@ static enum km_flow change_copies(struct km_call *call, Kml__Command command,
 
 /* Names the request's material in `body`, so that destroying objects cannot make the command fail.
  */
-static enum km_flow name_materials(struct km_call *call, Kml__KeyState *body)
+static enum km_flow name_fingerprints(struct km_call *call, Kml__KeyState *body)
 {
     body->fingerprints = km_call_alloc(call, call->n_listed + 1, sizeof(*body->fingerprints));
     if (!body->fingerprints)
@@ -232,13 +232,13 @@ static enum km_flow name_materials(struct km_call *call, Kml__KeyState *body)
         body->fingerprints[body->n_fingerprints++] = call->in->key_state->fingerprint;
 
     for (size_t i = 0; i < call->n_listed; i++)
-        if (call->listed[i].stored->material.len > 0)
+        if (call->listed[i].stored->fingerprint.len > 0)
             body->fingerprints[body->n_fingerprints++] = fingerprint_of(call->listed[i].stored);
     return KM_FLOW_CONTINUE;
 }
 
 /* Below feature level 4 the log can name only objects, so one of them stands for the material. */
-static enum km_flow name_one_copy(struct km_call *call, struct km_material material,
+static enum km_flow name_one_copy(struct km_call *call, struct km_fingerprint fingerprint,
                                   Kml__KeyState *body)
 {
     struct km_copy_cursor cursor = {0};
@@ -246,7 +246,7 @@ static enum km_flow name_one_copy(struct km_call *call, struct km_material mater
 
     KM_STEP(km_call_sync(call));
     const struct km_object *stored =
-        km_store_next_copy(call->service->store, call->token.id, material, &cursor);
+        km_store_next_copy(call->service->store, call->token.id, fingerprint, &cursor);
     if (!stored)
         return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID,
                           "the token has no key with this fingerprint");
@@ -275,9 +275,9 @@ static enum km_flow execute_state(struct km_call *call)
     command.body_case = KML__COMMAND__BODY_KEY_STATE;
     command.key_state = &body;
 
-    struct km_material named = km_material_from(in->fingerprint);
+    struct km_fingerprint named = km_fingerprint_from(in->fingerprint);
     if (km_store_feature_level(call->service->store) >= KM_LEVEL_QUOTAS)
-        KM_STEP(name_materials(call, &body));
+        KM_STEP(name_fingerprints(call, &body));
     else if (named.len > 0)
         KM_STEP(name_one_copy(call, named, &body));
 
@@ -288,7 +288,7 @@ static enum km_flow execute_state(struct km_call *call)
 
     KM_STEP(change_copies(call, command, named));
     for (size_t i = 0; i < call->n_listed; i++)
-        KM_STEP(change_copies(call, command, call->listed[i].stored->material));
+        KM_STEP(change_copies(call, command, call->listed[i].stored->fingerprint));
 
     /* Only now may a retry find the change complete. */
     return km_change_commit(call, &command);
@@ -309,14 +309,14 @@ static enum km_flow add_to_page(struct km_call *call, const struct km_object *ke
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_flow add_copies_to_page(struct km_call *call, struct km_material material,
+static enum km_flow add_copies_to_page(struct km_call *call, struct km_fingerprint fingerprint,
                                        struct km_page *page)
 {
     struct km_copy_cursor cursor = {0};
     const struct km_object *key;
 
     while (!page->has_more &&
-           (key = km_store_next_copy(call->service->store, call->token.id, material, &cursor)))
+           (key = km_store_next_copy(call->service->store, call->token.id, fingerprint, &cursor)))
         KM_STEP(add_to_page(call, key, page));
     return KM_FLOW_CONTINUE;
 }
@@ -326,7 +326,7 @@ static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
 {
     struct km_page page = {0};
 
-    KM_STEP(add_copies_to_page(call, km_material_from(call->in->key_state->fingerprint), &page));
+    KM_STEP(add_copies_to_page(call, km_fingerprint_from(call->in->key_state->fingerprint), &page));
 
     for (size_t i = 0; i < result->n_ids; i++) {
         const ProtobufCBinaryData *id = &result->ids[i];
@@ -335,9 +335,9 @@ static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
         if (!key) /* destroyed since */
             continue;
 
-        struct km_material material = key->material;
+        struct km_fingerprint fingerprint = key->fingerprint;
         KM_STEP(add_to_page(call, key, &page));
-        KM_STEP(add_copies_to_page(call, material, &page));
+        KM_STEP(add_copies_to_page(call, fingerprint, &page));
     }
 
     return reply_page(call, &page);

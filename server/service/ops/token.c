@@ -140,11 +140,13 @@ static enum km_flow execute_list(struct km_call *call)
     struct km_backend *backend = call->service->backend;
     bool hsm_mechanisms = call->in->token_list->hsm_mechanisms;
     if (hsm_mechanisms && !km_router_hsm(backend))
-        return km_call_backend(call, KM_BE_ELSEWHERE, NULL);
-    if (!put_mechanisms(call, hsm_mechanisms ? km_router_hsm_offers : backend->ops->offers, out))
+        return km_call_backend(call, KM_BE_RETRY_OTHER, NULL);
+    if (!put_mechanisms(
+            call, hsm_mechanisms ? km_router_hsm_mechanism_info : backend->ops->mechanism_info,
+            out))
         return km_call_err(call, KM_ERR_NOMEM, "listing the mechanisms");
     if (out->n_mechanisms == 0) /* the HSM was not there since this server started */
-        return km_call_backend(call, KM_BE_ELSEWHERE, NULL);
+        return km_call_backend(call, KM_BE_RETRY_OTHER, NULL);
 
     call->out.result_case = KMW__REPLY__RESULT_TOKEN_LIST;
     call->out.token_list = out;

@@ -226,7 +226,7 @@ static CK_RV new_metadata(CK_OBJECT_CLASS class, CK_ULONG type, Kml__Metadata **
     Kml__Metadata *metadata = *ret;
     metadata->class_ = class;
     metadata->key_type = type;
-    km_metadata_drop(metadata, CKA_UNIQUE_ID);
+    km_metadata_remove(metadata, CKA_UNIQUE_ID);
 
     /* Tools leave out a certificate's subject, which is a required attribute. */
     bool is_certificate = class == CKO_CERTIFICATE;
@@ -311,7 +311,7 @@ static CK_RV describe_pair(const struct km_hsm_object *key, const Kmh__Call *cal
 
     if (rv == CKR_OK)
         rv = km_pubkey_describe(public_key, metadata);
-    km_metadata_drop(metadata, CKA_MODULUS_BITS); /* read-only in a template */
+    km_metadata_remove(metadata, CKA_MODULUS_BITS); /* read-only in a template */
 
 out:
     EVP_PKEY_free(public_key);
@@ -343,7 +343,7 @@ static bool is_supported(const Kml__Metadata *metadata)
     if (metadata->class_ == CKO_SECRET_KEY)
         return km_secret_type_is_known(metadata->key_type);
     if (metadata->key_type == CKK_EC || metadata->key_type == CKK_EC_EDWARDS)
-        return km_metadata_domain(metadata) != NULL;
+        return km_metadata_param_set(metadata) != NULL;
 
     return metadata->key_type == CKK_RSA;
 }
@@ -450,7 +450,7 @@ static bool put_fingerprint(struct km_p11 *p11, Kml__Metadata *metadata,
 
     bool is_rescued = km_bytes_are_equal(&locator->id, &metadata->id);
     bool is_done =
-        km_record_put_material(p11, metadata, is_rescued ? &locator->id : &locator->check_value);
+        km_record_put_secret_id(p11, metadata, is_rescued ? &locator->id : &locator->check_value);
     kmh__locator__free_unpacked(locator, NULL);
     return is_done;
 }
@@ -476,5 +476,5 @@ enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Call *call, struct 
         km_session_give(&p11->library, session, rv);
     }
 
-    return km_p11_judge(p11, rv, "sealing a record", KM_BE_GONE, error);
+    return km_p11_judge(p11, rv, "sealing a record", KM_BE_UNAVAILABLE, error);
 }

@@ -87,7 +87,7 @@ static bool reply_opened(struct km_talk *talk, enum km_err err, struct km_error 
 
     memset(&reply, 0, sizeof(reply));
     kmh__answer__init(&reply.message);
-    reply.message.result = err == KM_OK ? KM_BE_OK : KM_BE_GONE;
+    reply.message.result = err == KM_OK ? KM_BE_OK : KM_BE_UNAVAILABLE;
     reply.message.is_pin_refused = err == KM_ERR_DENIED;
     if (err != KM_OK)
         reply.message.reason = error->reason;

@@ -108,10 +108,11 @@ CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *
     return rv;
 }
 
-CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_domain *domain,
-                      Kml__Metadata *ret, struct km_error *error)
+CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key,
+                      const struct km_param_set *param_set, Kml__Metadata *ret,
+                      struct km_error *error)
 {
-    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(domain->name));
+    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
     BN_CTX *ctx = BN_CTX_new();
     struct proof proofs[2] = {{.keys = {NULL}}};
     const EC_POINT *found = NULL;
@@ -120,8 +121,8 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_
 
     for (int i = 0; i < 2 && rv == CKR_OK; i++) {
         rv = sign_challenge(p11, key, CKM_ECDSA, proofs[i].digest, proofs[i].signature,
-                            domain->signature_len, error);
-        if (rv == CKR_OK && !recover(group, domain->signature_len / 2, &proofs[i], ctx))
+                            param_set->signature_len, error);
+        if (rv == CKR_OK && !recover(group, param_set->signature_len / 2, &proofs[i], ctx))
             rv = CKR_FUNCTION_FAILED;
     }
 
@@ -130,9 +131,9 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_
             found = proofs[0].keys[i / 2];
     if (rv == CKR_OK &&
         (!found || EC_POINT_point2oct(group, found, POINT_CONVERSION_UNCOMPRESSED, point,
-                                      sizeof(point), ctx) != domain->public_len))
+                                      sizeof(point), ctx) != param_set->public_len))
         rv = CKR_FUNCTION_FAILED;
-    if (rv == CKR_OK && km_metadata_put(ret, CKA_EC_POINT, point, domain->public_len) != KM_OK)
+    if (rv == CKR_OK && km_metadata_put(ret, CKA_EC_POINT, point, param_set->public_len) != KM_OK)
         rv = CKR_HOST_MEMORY;
 
     for (int i = 0; i < 4; i++)

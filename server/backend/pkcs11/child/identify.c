@@ -266,7 +266,7 @@ static CK_RV prove_rsa(const struct km_hsm_object *key, struct proof *proof)
 }
 
 /* Two ECDSA signatures determine the public key. */
-static CK_RV prove_ecdsa(const struct km_hsm_object *key, const struct km_domain *domain,
+static CK_RV prove_ecdsa(const struct km_hsm_object *key, const struct km_param_set *param_set,
                          struct proof *proof)
 {
     CK_RV rv = CKR_HOST_MEMORY;
@@ -278,8 +278,8 @@ static CK_RV prove_ecdsa(const struct km_hsm_object *key, const struct km_domain
     metadata->class_ = CKO_PUBLIC_KEY;
     metadata->key_type = CKK_EC;
 
-    if (km_metadata_put(metadata, CKA_EC_PARAMS, domain->oid, domain->oid_len) == KM_OK)
-        rv = km_p11_ec_point(key->p11, key->handle, domain, metadata, NULL);
+    if (km_metadata_put(metadata, CKA_EC_PARAMS, param_set->oid, param_set->oid_len) == KM_OK)
+        rv = km_p11_ec_point(key->p11, key->handle, param_set, metadata, NULL);
     if (rv == CKR_OK)
         rv = km_pubkey_load(metadata, &proof->public_key);
 
@@ -288,15 +288,16 @@ static CK_RV prove_ecdsa(const struct km_hsm_object *key, const struct km_domain
 }
 
 /* ECDH with the generator yields the x coordinate of the public key. */
-static CK_RV prove_ecdh(const struct km_hsm_object *key, const struct km_domain *domain,
+static CK_RV prove_ecdh(const struct km_hsm_object *key, const struct km_param_set *param_set,
                         struct proof *proof)
 {
-    const struct km_loaded base = {.key_type = CKK_EC, .domain = domain, .handle = key->handle};
+    const struct km_loaded_key base = {
+        .key_type = CKK_EC, .param_set = param_set, .handle = key->handle};
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
     struct km_secret x = KM_SECRET_EMPTY;
     uint8_t generator[POINT_MAX];
 
-    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(domain->name));
+    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
 
     if (!group)
         return CKR_HOST_MEMORY;
@@ -322,7 +323,7 @@ static CK_RV prove_ecdh(const struct km_hsm_object *key, const struct km_domain 
 static CK_RV make_proof(const struct km_hsm_object *key, const Kml__Metadata *metadata,
                         struct proof *ret)
 {
-    const struct km_domain *domain = km_metadata_domain(metadata);
+    const struct km_param_set *param_set = km_metadata_param_set(metadata);
 
     *ret = (struct proof){.kind = PROOF_PUBLIC_KEY};
     if (RAND_bytes(ret->challenge, CHALLENGE_LEN) != 1)
@@ -330,11 +331,11 @@ static CK_RV make_proof(const struct km_hsm_object *key, const Kml__Metadata *me
 
     if (metadata->key_type == CKK_RSA)
         return prove_rsa(key, ret);
-    if (!domain)
+    if (!param_set)
         return CKR_CURVE_NOT_SUPPORTED;
     if (metadata->key_type == CKK_EC)
-        return km_object_flag(key, CKA_SIGN) ? prove_ecdsa(key, domain, ret)
-                                             : prove_ecdh(key, domain, ret);
+        return km_object_flag(key, CKA_SIGN) ? prove_ecdsa(key, param_set, ret)
+                                             : prove_ecdh(key, param_set, ret);
 
     ret->kind = PROOF_EDDSA;
     return operate(key, CKA_SIGN, (CK_MECHANISM){CKM_EDDSA, NULL, 0}, ret->challenge, CHALLENGE_LEN,

@@ -16,7 +16,8 @@
 
 static CK_KEY_TYPE type_there(CK_KEY_TYPE type)
 {
-    return km_key_type_is_pair(type) || type == CKK_AES ? type : CKK_GENERIC_SECRET; /* HMAC keys */
+    return km_key_type_is_asymmetric(type) || type == CKK_AES ? type
+                                                              : CKK_GENERIC_SECRET; /* HMAC keys */
 }
 
 /* What a key of the type can be used for at all: HSMs refuse to be told of the rest, even that it
@@ -29,10 +30,10 @@ static const CK_ATTRIBUTE_TYPE *uses_of(CK_KEY_TYPE type)
                                    of_aes[] = {CKA_ENCRYPT, CKA_DECRYPT, CKA_SIGN,   CKA_VERIFY,
                                                CKA_WRAP,    CKA_UNWRAP,  CKA_DERIVE, 0};
 
-    return type == CKK_RSA             ? of_rsa
-           : type == CKK_AES           ? of_aes
-           : km_key_type_is_pair(type) ? of_curves
-                                       : of_hmac;
+    return type == CKK_RSA                   ? of_rsa
+           : type == CKK_AES                 ? of_aes
+           : km_key_type_is_asymmetric(type) ? of_curves
+                                             : of_hmac;
 }
 
 void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token,
@@ -98,7 +99,7 @@ CK_RV km_p11_unwrap_key(struct km_p11 *p11, CK_SESSION_HANDLE session, const str
 
 /* --- graves --- */
 
-static void on_gone(void *arg, unsigned long handle)
+static void on_release(void *arg, unsigned long handle)
 {
     struct km_p11 *p11 = arg;
 
@@ -201,7 +202,7 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struc
     if (!call->object || !km_hsm_is_native(call->object))
         return KM_BE_ARG;
 
-    km_keycache_forget(p11->cache, call->object);
+    km_key_cache_evict(p11->cache, call->object);
     result = km_record_open(p11, call->object, &seal, &set, error);
     if (result != KM_BE_OK)
         return result;
@@ -222,28 +223,29 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Call *call, struc
 }
 
 /* Makes what is known about the key without asking the HSM. */
-static struct km_loaded *describe(struct km_p11 *p11, const Kml__Metadata *metadata,
-                                  const Kmh__Seal *seal, CK_OBJECT_HANDLE handle)
+static struct km_loaded_key *describe(struct km_p11 *p11, const Kml__Metadata *metadata,
+                                      const Kmh__Seal *seal, CK_OBJECT_HANDLE handle)
 {
-    struct km_loaded *key = km_loaded_new(metadata->class_, metadata->key_type);
+    struct km_loaded_key *key = km_loaded_key_new(metadata->class_, metadata->key_type);
     const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
 
     if (!key)
         return NULL;
 
-    key->domain = km_metadata_domain(metadata);
-    key->len = key->domain ? key->domain->secret_len : modulus ? modulus->value.len : 0;
+    key->param_set = km_metadata_param_set(metadata);
+    key->len = key->param_set ? key->param_set->secret_len : modulus ? modulus->value.len : 0;
     key->has_ancestors = metadata->n_ancestors > 0;
     key->handle = handle;
-    key->on_gone = seal->form == KMH__SEAL__FORM__RFC5649 ? on_gone : NULL; /* token objects stay */
+    key->on_release =
+        seal->form == KMH__SEAL__FORM__RFC5649 ? on_release : NULL; /* token objects stay */
     key->arg = p11;
     return key;
 }
 
 enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object,
-                                   struct km_loaded **ret, struct km_error *error)
+                                   struct km_loaded_key **ret, struct km_error *error)
 {
-    struct km_loaded *key = km_keycache_get(p11->cache, object);
+    struct km_loaded_key *key = km_key_cache_get(p11->cache, object);
     CK_OBJECT_HANDLE handle = KM_NO_OBJECT;
     enum km_backend_result result;
     struct km_keyset set;
@@ -264,7 +266,7 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
     metadata = kml__metadata__unpack(NULL, object->metadata.len, object->metadata.data);
     rv = metadata ? km_p11_fetch(p11, &set, metadata, seal, &handle) : CKR_HOST_MEMORY;
     if (km_fault_of(rv) == KM_FAULT_FULL) {
-        km_keycache_age(p11->cache, 0);
+        km_key_cache_evict_idle(p11->cache, 0);
         km_p11_bury(p11);
         rv = metadata ? km_p11_fetch(p11, &set, metadata, seal, &handle) : CKR_HOST_MEMORY;
     }
@@ -272,7 +274,7 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
     if (rv == CKR_OK && handle == KM_NO_OBJECT) {
         km_error_set(error, "this HSM has not got the key (yet)");
         error->rv = CKR_KEY_HANDLE_INVALID;
-        result = KM_BE_ELSEWHERE;
+        result = KM_BE_RETRY_OTHER;
     } else if (rv != CKR_OK) {
         result = km_p11_judge(p11, rv, "loading a key", KM_BE_BAD_RECORD, error);
     } else {
@@ -281,7 +283,7 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
     }
 
     if (key) {
-        km_keycache_put(p11->cache, object, key);
+        km_key_cache_put(p11->cache, object, key);
         *ret = key;
     }
 

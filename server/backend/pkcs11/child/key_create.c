@@ -6,7 +6,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
-#include "server/backend/builtin/key_material.h"
+#include "server/backend/builtin/derive_wrap.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
@@ -56,7 +56,7 @@ const char *km_p11_obstacle(const struct km_p11 *p11, const Kml__Metadata *metad
  * record uses another. It is the stricter KEK: what it unwraps is unextractable. */
 static bool needs_wrap_for_fingerprint(const Kml__Metadata *metadata)
 {
-    return metadata->material.len == KM_MATERIAL_WANTED &&
+    return metadata->secret_id.len == KM_SECRET_ID_REQUESTED &&
            km_record_kek(metadata, false) == KM_KR_SECRET_OPEN;
 }
 
@@ -78,7 +78,7 @@ CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
                                        &len);
         if (rv != CKR_OK)
             return rv;
-        if (!km_record_put_material(p11, metadata, &(ProtobufCBinaryData){len, wrapped}))
+        if (!km_record_put_secret_id(p11, metadata, &(ProtobufCBinaryData){len, wrapped}))
             return CKR_HOST_MEMORY;
         len = sizeof(wrapped);
     }
@@ -118,7 +118,7 @@ CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
     if (!given)
         return km_p11_copy_attr(p11, session, key, CKA_CHECK_VALUE, metadata);
     if (given->value.len == 0)
-        km_metadata_drop(metadata, CKA_CHECK_VALUE);
+        km_metadata_remove(metadata, CKA_CHECK_VALUE);
     return CKR_OK;
 }
 
@@ -146,7 +146,7 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
                            const struct km_mech *mech, Kml__Metadata *public_metadata,
                            Kml__Metadata *metadata, CK_OBJECT_HANDLE *ret)
 {
-    const struct km_domain *domain = km_metadata_domain(public_metadata);
+    const struct km_param_set *param_set = km_metadata_param_set(public_metadata);
     const Kml__Attr *exponent = km_metadata_find(public_metadata, CKA_PUBLIC_EXPONENT);
     CK_ULONG bits = km_metadata_ulong(public_metadata, CKA_MODULUS_BITS, 0);
     CK_MECHANISM mechanism = {mech->type, NULL, 0};
@@ -163,8 +163,8 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
         if (exponent)
             km_attrs_bytes(&public_attrs, CKA_PUBLIC_EXPONENT, exponent->value.data,
                            exponent->value.len);
-    } else if (domain) {
-        km_attrs_bytes(&public_attrs, CKA_EC_PARAMS, domain->oid, domain->oid_len);
+    } else if (param_set) {
+        km_attrs_bytes(&public_attrs, CKA_EC_PARAMS, param_set->oid, param_set->oid_len);
     }
 
     km_key_template(p11->library.conf, metadata, km_p11_is_native(p11),
@@ -230,12 +230,12 @@ static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech 
     if (why)
         return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, why, error);
     if (!km_p11_set(p11, set_number, &set))
-        return km_p11_judge(p11, CKR_WRAPPING_KEY_HANDLE_INVALID, "making a key", KM_BE_GONE,
+        return km_p11_judge(p11, CKR_WRAPPING_KEY_HANDLE_INVALID, "making a key", KM_BE_UNAVAILABLE,
                             error);
 
     rv = km_session_take(&p11->library, &session);
     if (rv != CKR_OK)
-        return km_p11_judge(p11, rv, "making a key", KM_BE_GONE, error);
+        return km_p11_judge(p11, rv, "making a key", KM_BE_UNAVAILABLE, error);
 
     for (int tries = 0; tries < 2;
          tries++) { /* SoftHSMv2 2.6.1 fails now and then under load (its issue 573) */
@@ -323,7 +323,7 @@ CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Me
                     const Kmw__Template *secrets, bool is_token, enum km_key_fate fate,
                     CK_OBJECT_HANDLE *ret)
 {
-    const struct km_domain *domain = km_metadata_domain(metadata);
+    const struct km_param_set *param_set = km_metadata_param_set(metadata);
     struct km_attrs attrs = {.n = 0};
     struct km_key_text text;
 
@@ -331,8 +331,8 @@ CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Me
     if (metadata->key_type == CKK_RSA) {
         add_from_metadata(metadata, CKA_MODULUS, &attrs);
         add_from_metadata(metadata, CKA_PUBLIC_EXPONENT, &attrs);
-    } else if (domain) {
-        km_attrs_bytes(&attrs, CKA_EC_PARAMS, domain->oid, domain->oid_len);
+    } else if (param_set) {
+        km_attrs_bytes(&attrs, CKA_EC_PARAMS, param_set->oid, param_set->oid_len);
     }
 
     for (size_t i = 0; i < secrets->n_attrs; i++)
@@ -490,7 +490,7 @@ enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Call *call, struct
 
     kmh__seal__free_unpacked(seal, NULL);
     kml__metadata__free_unpacked(old, NULL);
-    return result == KM_BE_OK ? km_p11_judge(p11, rv, "sealing a record", KM_BE_GONE, error)
+    return result == KM_BE_OK ? km_p11_judge(p11, rv, "sealing a record", KM_BE_UNAVAILABLE, error)
                               : result;
 }
 
@@ -512,7 +512,7 @@ enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Call *call, struct
         km_error_set(error,
                      "records of key set %u are moved by the HSM where the newer one was made",
                      from.number);
-        result = KM_BE_ELSEWHERE;
+        result = KM_BE_RETRY_OTHER;
     } else {
         rv = seal->form != KMH__SEAL__FORM__RFC5649
                  ? tag_anew(p11, &to, seal, call->metadata, &ret->object)
@@ -557,8 +557,8 @@ static enum km_backend_result hand_over(struct km_p11 *p11, Kmh__Call *call,
 }
 
 /* Derives in the HSM and reads what came out: as many bytes as `ret` has. */
-static CK_RV derive_there(struct km_p11 *p11, const struct km_loaded *base, CK_MECHANISM *mechanism,
-                          struct km_secret *ret)
+static CK_RV derive_there(struct km_p11 *p11, const struct km_loaded_key *base,
+                          CK_MECHANISM *mechanism, struct km_secret *ret)
 {
     static const CK_ULONG class = CKO_SECRET_KEY;
     static const CK_ULONG type = CKK_GENERIC_SECRET;
@@ -593,33 +593,34 @@ static CK_RV derive_there(struct km_p11 *p11, const struct km_loaded *base, CK_M
 }
 
 /* The shared secret, out of the HSM: every key derivation function is computed here. */
-CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded *base, const struct km_mech *mech,
+CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded_key *base, const struct km_mech *mech,
                    const Kmw__Mechanism *param, struct km_secret *ret, struct km_error *error)
 {
-    const uint8_t *point = base->domain ? km_public_value(base->domain, param->public_data.data,
-                                                          param->public_data.len)
-                                        : NULL;
+    const uint8_t *point =
+        base->param_set
+            ? km_public_value(base->param_set, param->public_data.data, param->public_data.len)
+            : NULL;
     CK_ECDH1_DERIVE_PARAMS ecdh = {CKD_NULL, 0, NULL, 0, (CK_BYTE *)(uintptr_t)point};
 
-    if (!base->domain)
+    if (!base->param_set)
         return CKR_KEY_TYPE_INCONSISTENT;
 
     /* Not every HSM checks this, and points of other curves reveal the private key (SP
      * 800-56A 5.6.2.3). */
-    if (!point || (base->key_type == CKK_EC && !km_ec_point_is_valid(base->domain, point))) {
+    if (!point || (base->key_type == CKK_EC && !km_ec_point_is_valid(base->param_set, point))) {
         km_error_set(error, "%s: public_data must be an uncompressed point on the key's curve",
                      mech->name);
         return CKR_MECHANISM_PARAM_INVALID;
     }
 
-    ecdh.ulPublicDataLen = base->domain->public_len;
-    if (km_secret_new(ret, base->domain->secret_len) != KM_OK)
+    ecdh.ulPublicDataLen = base->param_set->public_len;
+    if (km_secret_new(ret, base->param_set->secret_len) != KM_OK)
         return CKR_DEVICE_MEMORY;
 
     return derive_there(p11, base, &(CK_MECHANISM){mech->type, &ecdh, sizeof(ecdh)}, ret);
 }
 
-static CK_RV encrypt_data(struct km_p11 *p11, const struct km_loaded *base,
+static CK_RV encrypt_data(struct km_p11 *p11, const struct km_loaded_key *base,
                           const struct km_mech *mech, const Kmw__Mechanism *param,
                           struct km_secret *ret)
 {
@@ -665,7 +666,7 @@ enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Call *call, struct
     struct km_secret made = KM_SECRET_EMPTY;
     struct km_secret value = KM_SECRET_EMPTY;
     const struct km_mech *mech = km_mech(call->mechanism);
-    struct km_loaded *base = NULL;
+    struct km_loaded_key *base = NULL;
     enum km_backend_result result;
     CK_RV rv;
 
@@ -685,7 +686,7 @@ enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Call *call, struct
         rv = km_p11_agree(p11, base, mech, call->param, &made, error);
     else
         rv = encrypt_data(p11, base, mech, call->param, &made);
-    km_loaded_release(base);
+    km_loaded_key_release(base);
     result = km_p11_judge(p11, rv, "deriving a key", KM_BE_ARG, error);
     if (result == KM_BE_OK) {
         error->rv = finish(mech, call->param, &made, call->metadata, &value);

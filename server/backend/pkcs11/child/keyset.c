@@ -406,7 +406,7 @@ static CK_RV hash_signature(struct km_library *library, CK_SESSION_HANDLE sessio
 {
     uint8_t info[KM_DIGEST_INFO_MAX + KM_TAG_LEN];
     uint8_t signature[SIGNATURE_MAX];
-    size_t info_len = km_digest_info(&km_hashes[km_crypto_hash(CKM_SHA256)], info);
+    size_t info_len = km_digest_info(&km_hashes[km_algorithms_hash_index(CKM_SHA256)], info);
     CK_ULONG signature_len = sizeof(signature);
     CK_RV rv;
 

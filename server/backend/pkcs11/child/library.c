@@ -7,6 +7,7 @@
 
 #include "server/backend/pkcs11/child/sandbox.h"
 #include "server/backend/pkcs11/parent/proxy.h"
+#include "server/backend/secret_source.h"
 
 #include <assert.h>
 #include <dlfcn.h>
@@ -24,7 +25,6 @@ static const struct {
 } faults[] = {
 #define KM_FAULT(rv, fault) {rv, KM_FAULT_##fault, #rv},
 #include "server/backend/pkcs11/child/fault.def"
-#include "server/backend/secret_source.h"
 #undef KM_FAULT
 };
 

@@ -5,7 +5,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
-#include "common/pkcs11/domain.h"
+#include "common/pkcs11/param_set.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -119,7 +119,7 @@ CK_RV km_p11_plan(const struct km_hsm_conf *conf, const struct km_mech *mech,
 }
 
 /* What goes into the HSM: the message, its hash, or that in a DigestInfo. */
-static CK_RV make_input(const struct km_p11 *p11, const struct km_loaded *key,
+static CK_RV make_input(const struct km_p11 *p11, const struct km_loaded_key *key,
                         const struct km_mech *mech, const Kmw__Use *use, uint8_t buffer[INFO_MAX],
                         const uint8_t **ret, size_t *ret_len)
 {
@@ -132,11 +132,11 @@ static CK_RV make_input(const struct km_p11 *p11, const struct km_loaded *key,
         use->operation != KMW__USE__OPERATION__VERIFY)
         return CKR_OK;
 
-    rv = km_crypto_message(&p11->crypto, mech, use, digest, ret, ret_len);
+    rv = km_use_input(&p11->crypto, mech, use, digest, ret, ret_len);
     if (rv != CKR_OK)
         return rv;
     if (mech->scheme == KM_MS_PKCS1 && mech->digest != CK_UNAVAILABLE_INFORMATION) {
-        size_t len = km_digest_info(&km_hashes[km_crypto_hash(mech->digest)], buffer);
+        size_t len = km_digest_info(&km_hashes[km_algorithms_hash_index(mech->digest)], buffer);
         memcpy(buffer + len, *ret, *ret_len);
         *ret = buffer;
         *ret_len += len;
@@ -189,7 +189,7 @@ static CK_RV run(const struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_
     }
 }
 
-static CK_RV apply(struct km_p11 *p11, const struct km_loaded *key, const struct km_mech *mech,
+static CK_RV apply(struct km_p11 *p11, const struct km_loaded_key *key, const struct km_mech *mech,
                    const Kmw__Use *use, ProtobufCBinaryData *ret)
 {
     static const uint8_t nothing[1];
@@ -235,7 +235,7 @@ enum km_backend_result km_p11_use(struct km_p11 *p11, Kmh__Call *call, struct km
                                   struct km_error *error)
 {
     const struct km_mech *mech = km_mech(call->mechanism);
-    struct km_loaded *key = NULL;
+    struct km_loaded_key *key = NULL;
     enum km_backend_result result;
     CK_RV rv = CKR_OK;
 
@@ -250,19 +250,19 @@ enum km_backend_result km_p11_use(struct km_p11 *p11, Kmh__Call *call, struct km
         if (result != KM_BE_OK)
             return result;
 
-        rv = km_mech_takes(mech, key->key_type)
+        rv = km_mech_accepts_key_type(mech, key->key_type)
                  ? apply(p11, key, mech, call->use, &ret->message.data)
                  : CKR_KEY_TYPE_INCONSISTENT;
-        km_loaded_release(key);
+        km_loaded_key_release(key);
         if (km_fault_of(rv) == KM_FAULT_STALE_KEY)
-            km_keycache_forget(p11->cache, call->object);
+            km_key_cache_evict(p11->cache, call->object);
         else if (km_fault_of(rv) != KM_FAULT_STALE_SESSION)
             break;
     }
 
     if (km_fault_of(rv) == KM_FAULT_UNCLEAR && km_p11_is_well(p11))
         rv = wrong_data(call->use->operation);
-    return km_p11_judge(p11, rv, "using a key", KM_BE_GONE, error);
+    return km_p11_judge(p11, rv, "using a key", KM_BE_UNAVAILABLE, error);
 }
 
 /* --- what there is --- */
@@ -290,7 +290,7 @@ static CK_FLAGS flags_of(const struct km_mech *mech, CK_FLAGS there)
 
     if (!km_p11_wraps_by(mech))
         flags &= ~(CK_FLAGS)CKF_WRAP;
-    if (km_key_type_is_pair(mech->key_type) && flags != 0)
+    if (km_key_type_is_asymmetric(mech->key_type) && flags != 0)
         flags |= mech->flags & (CKF_VERIFY | CKF_ENCRYPT | CKF_VERIFY_RECOVER | CKF_MESSAGE_VERIFY);
     if ((flags & CKF_SIGN) != 0)
         flags |= mech->flags & (CKF_SIGN_RECOVER | CKF_MESSAGE_SIGN | CKF_MULTI_MESSAGE);
@@ -323,7 +323,7 @@ enum km_backend_result km_p11_offers(struct km_p11 *p11, Kmh__Call *call, struct
     ret->message.offers = offers;
     error->rv = p11->library.f->C_GetMechanismList(p11->library.slot, there, &n_there);
     if (error->rv != CKR_OK)
-        return km_p11_judge(p11, error->rv, "listing mechanisms", KM_BE_GONE, error);
+        return km_p11_judge(p11, error->rv, "listing mechanisms", KM_BE_UNAVAILABLE, error);
 
     for (size_t i = 0; i < n && offers; i++) {
         CK_MECHANISM_TYPE type = bare(p11->library.conf, &mechs[i]);

@@ -145,10 +145,10 @@ enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *wh
         return KM_BE_ARG;
     case KM_FAULT_STALE_KEY: /* loaded anew and stale again: an HSM that is about to be found away,
                                 never the program's fault */
-        result = KM_BE_ELSEWHERE;
+        result = KM_BE_RETRY_OTHER;
         break;
     case KM_FAULT_UNCLEAR:
-        result = km_p11_is_well(p11) ? if_well : KM_BE_GONE;
+        result = km_p11_is_well(p11) ? if_well : KM_BE_UNAVAILABLE;
         break;
     case KM_FAULT_FULL:
         result = rv == CKR_HOST_MEMORY ? KM_BE_NO_MEMORY : KM_BE_NO_SPACE;
@@ -160,7 +160,7 @@ enum km_backend_result km_p11_judge(struct km_p11 *p11, CK_RV rv, const char *wh
         result = KM_BE_DENIED;
         break;
     default:
-        result = KM_BE_GONE;
+        result = KM_BE_UNAVAILABLE;
         break;
     }
 
@@ -191,7 +191,7 @@ static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct
     if (trouble) {
         km_error_set(error, "%s", trouble);
         error->rv = CKR_DEVICE_ERROR;
-        return KM_BE_GONE;
+        return KM_BE_UNAVAILABLE;
     }
 
     if (km_now_ms() >=
@@ -205,7 +205,7 @@ static enum km_backend_result status(struct km_p11 *p11, Kmh__Call *call, struct
     ret->status.model = text_of(token->model, sizeof(token->model));
     ret->status.maker = text_of(token->manufacturerID, sizeof(token->manufacturerID));
     ret->status.firmware = strdup(firmware);
-    ret->status.loaded = km_keycache_count(p11->cache);
+    ret->status.loaded = km_key_cache_count(p11->cache);
     pthread_rwlock_rdlock(&p11->lock);
     ret->status.key_sets = km_keyset_list_encode(&p11->sets.list, &ret->key_sets);
     pthread_rwlock_unlock(&p11->lock);
@@ -222,9 +222,9 @@ static enum km_backend_result forget(struct km_p11 *p11, Kmh__Call *call, struct
     (void)ret;
     (void)error;
     if (call->object)
-        km_keycache_forget(p11->cache, call->object);
+        km_key_cache_evict(p11->cache, call->object);
     if (metadata && metadata->id.len == 16 && !metadata->is_session)
-        km_keycache_forget_descendants(p11->cache, metadata->id.data);
+        km_key_cache_evict_descendants(p11->cache, metadata->id.data);
     if (metadata)
         kml__metadata__free_unpacked(metadata, NULL);
 
@@ -238,7 +238,7 @@ static enum km_backend_result rescan(struct km_p11 *p11, Kmh__Call *call, struct
     CK_RV rv = look_for_sets(p11);
 
     if (rv != CKR_OK)
-        return km_p11_judge(p11, rv, "looking for key sets", KM_BE_ELSEWHERE, error);
+        return km_p11_judge(p11, rv, "looking for key sets", KM_BE_RETRY_OTHER, error);
     return status(p11, call, ret, error);
 }
 
@@ -286,7 +286,7 @@ static enum km_backend_result make_random(struct km_p11 *p11, Kmh__Call *call,
         km_session_give(&p11->library, session, rv);
     }
 
-    return km_p11_judge(p11, rv, "making random bytes", KM_BE_GONE, error);
+    return km_p11_judge(p11, rv, "making random bytes", KM_BE_UNAVAILABLE, error);
 }
 
 /* --- proving --- */
@@ -304,7 +304,7 @@ static const struct km_mech *signing_mech(const Kml__Metadata *metadata)
 bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech,
                      const Kmw__Use *signed_use, const ProtobufCBinaryData *signature)
 {
-    struct km_loaded *public = km_loaded_new(CKO_PUBLIC_KEY, metadata->key_type);
+    struct km_loaded_key *public = km_loaded_key_new(CKO_PUBLIC_KEY, metadata->key_type);
     Kmw__Use use = *signed_use;
     uint8_t *nothing = NULL;
     size_t len = 0;
@@ -313,16 +313,16 @@ bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const st
     use.operation = KMW__USE__OPERATION__VERIFY;
     use.signature = *signature;
     if (public && km_pubkey_load(metadata, &public->pkey) == CKR_OK) {
-        public->domain = km_metadata_domain(metadata);
-        public->len =
-            public->domain ? public->domain->secret_len : (size_t)EVP_PKEY_get_size(public->pkey);
+        public->param_set = km_metadata_param_set(metadata);
+        public->len = public->param_set ? public->param_set->secret_len
+                                        : (size_t)EVP_PKEY_get_size(public->pkey);
         rv = (metadata->key_type == CKK_RSA ? km_rsa_use
               : metadata->key_type == CKK_EC
                   ? km_ec_use
                   : km_message_use)(&p11->crypto, public, mech, &use, &nothing, &len);
     }
 
-    km_loaded_release(public);
+    km_loaded_key_release(public);
     return rv == CKR_OK;
 }
 
@@ -336,7 +336,7 @@ enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct 
     /* Loading an adopted key proves it. */
     const struct km_mech *mech =
         metadata && !km_hsm_is_adopted(call->object) ? signing_mech(metadata) : NULL;
-    struct km_loaded *key = NULL;
+    struct km_loaded_key *key = NULL;
     enum km_backend_result result;
     Kmw__Use use = KMW__USE__INIT;
     uint8_t nonce[NONCE_LEN];
@@ -345,9 +345,9 @@ enum km_backend_result km_p11_prove(struct km_p11 *p11, Kmh__Call *call, struct 
     if (!metadata)
         return KM_BE_ARG;
 
-    km_keycache_forget(p11->cache, call->object); /* a loaded key proves nothing about the record */
+    km_key_cache_evict(p11->cache, call->object); /* a loaded key proves nothing about the record */
     result = km_p11_load(p11, call->object, &key, error);
-    km_loaded_release(key);
+    km_loaded_key_release(key);
     if (result == KM_BE_OK && mech && RAND_bytes(nonce, sizeof(nonce)) == 1) {
         use.mechanism = &plain;
         use.data = (ProtobufCBinaryData){sizeof(nonce), nonce};
@@ -401,7 +401,7 @@ static enum km_backend_result call_tpm(struct km_p11 *p11, Kmh__Call *call, stru
 
     if (!take_turn(p11, call->op)) {
         km_error_set(error, "the TPM is busy with another call");
-        return call->op == KMH__CALL__OP__STATUS ? KM_BE_OK : KM_BE_ELSEWHERE;
+        return call->op == KMH__CALL__OP__STATUS ? KM_BE_OK : KM_BE_RETRY_OTHER;
     }
 
     result = ops[call->op](p11, call, ret, error);
@@ -409,7 +409,7 @@ static enum km_backend_result call_tpm(struct km_p11 *p11, Kmh__Call *call, stru
     if (result == KM_BE_NO_SPACE) {
         km_error_set(error,
                      "the TPM has no place left for another key, and its library starts anew");
-        return KM_BE_GONE;
+        return KM_BE_UNAVAILABLE;
     }
 
     if (result == KM_BE_OK &&
@@ -436,13 +436,13 @@ void km_p11_call(struct km_p11 *p11, Kmh__Call *call, struct km_answer *ret)
         (p11->library.conf->quirks.is_tpm ? call_tpm : ops[call->op])(p11, call, ret, error);
     if (ret->message.result ==
         KM_BE_NO_SPACE) { /* one client's cached keys must not keep the HSM full */
-        km_keycache_age(p11->cache, 0);
+        km_key_cache_evict_idle(p11->cache, 0);
         km_p11_bury(p11);
     }
 
     if (call->object &&
         km_fault_of(error->rv) == KM_FAULT_STALE_KEY) /* a new copy has another handle */
-        km_keycache_forget(p11->cache, call->object);
+        km_key_cache_evict(p11->cache, call->object);
     ret->message.rv = error->rv;
     ret->message.reason = error->reason;
     if (ret->object.metadata.len > 0)
@@ -489,8 +489,8 @@ enum km_err km_p11_open(const struct km_hsm_conf *conf, struct km_p11 **ret, str
     pthread_mutex_init(&p11->scan_lock, NULL);
     pthread_mutex_init(&p11->graves_lock, NULL);
     pthread_mutex_init(&p11->turn, NULL);
-    p11->cache = km_keycache_new(conf->cache > 0 ? conf->cache : CACHE_KEYS);
-    err = p11->cache ? km_crypto_open(&p11->crypto) : KM_ERR_NOMEM;
+    p11->cache = km_key_cache_new(conf->cache > 0 ? conf->cache : CACHE_KEYS);
+    err = p11->cache ? km_algorithms_open(&p11->crypto) : KM_ERR_NOMEM;
     if (err == KM_OK)
         err = km_library_open(conf, &p11->library, error);
     if (err == KM_OK) {
@@ -528,10 +528,10 @@ void km_p11_close(struct km_p11 *p11)
     if (!p11)
         return;
 
-    km_keycache_free(p11->cache);
+    km_key_cache_free(p11->cache);
     free(p11->graves); /* session objects end with the library */
     km_library_close(&p11->library);
-    km_crypto_close(&p11->crypto);
+    km_algorithms_close(&p11->crypto);
     pthread_rwlock_destroy(&p11->lock);
     pthread_mutex_destroy(&p11->scan_lock);
     pthread_mutex_destroy(&p11->graves_lock);

@@ -22,8 +22,8 @@
 
 struct km_p11 {
     struct km_library library;
-    struct km_crypto crypto;
-    struct km_keycache *cache;
+    struct km_algorithms crypto;
+    struct km_key_cache *cache;
     pthread_rwlock_t lock; /* of `sets` */
     pthread_mutex_t
         scan_lock; /* serializes km_keysets_find and changes of `sets`; taken before `lock` */
@@ -81,8 +81,8 @@ bool km_p11_set(struct km_p11 *p11, unsigned number, struct km_keyset *ret);
 /* record.c. The tag is 32 bytes, made in the HSM. */
 /* Sets the fingerprint of `metadata`, if it asks for one, to a hash of `key`: the secret wrapped
  * under KM_KR_SECRET, or its id in native mode. False if hashing or allocation fails. */
-bool km_record_put_material(struct km_p11 *p11, Kml__Metadata *metadata,
-                            const ProtobufCBinaryData *key);
+bool km_record_put_secret_id(struct km_p11 *p11, Kml__Metadata *metadata,
+                             const ProtobufCBinaryData *key);
 /* Makes the record of a key that is wrapped (or a token object's id): packs the metadata. `ret` is
  * malloc'ed. */
 CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
@@ -107,9 +107,9 @@ struct km_key_text {
  * Token objects (native mode) are found by the metadata's id. */
 void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token,
                      enum km_key_fate fate, struct km_key_text *text, struct km_attrs *ret);
-/* A reference to the record's key in the HSM (km_loaded_release). */
+/* A reference to the record's key in the HSM (km_loaded_key_release). */
 enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object,
-                                   struct km_loaded **ret, struct km_error *error);
+                                   struct km_loaded_key **ret, struct km_error *error);
 /* The KEK of a record with this metadata. `is_moved`: the one that unwraps it so that it can be
  * wrapped again. */
 enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool is_moved);
@@ -161,7 +161,7 @@ CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
                              Kml__Metadata *metadata);
 /* ECDH between `base` and the point in `param`, without a KDF. The caller frees `ret`, also on
  * failure. */
-CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded *base, const struct km_mech *mech,
+CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded_key *base, const struct km_mech *mech,
                    const Kmw__Mechanism *param, struct km_secret *ret, struct km_error *error);
 /* Unpacks what km_key_import makes; km_p11_secrets_free wipes it. */
 void km_p11_secrets_free(Kmw__Template *t);
@@ -184,8 +184,9 @@ bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const st
 /* wrap.c. Whether keys leave an HSM by this mechanism, provided that it offers it. */
 bool km_p11_wraps_by(const struct km_mech *mech);
 /* recover.c. CKA_EC_POINT (bare) of an EC private key that may sign, into `ret`. */
-CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key, const struct km_domain *domain,
-                      Kml__Metadata *ret, struct km_error *error);
+CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key,
+                      const struct km_param_set *param_set, Kml__Metadata *ret,
+                      struct km_error *error);
 /* Pairwise consistency test: `key`, which must be allowed to sign, signs a random message, and
  * `public_key` verifies it. Errors: CKR_WRAPPED_KEY_INVALID, CKR_HOST_MEMORY, the HSM's. */
 CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *public_key,

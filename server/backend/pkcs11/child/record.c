@@ -29,7 +29,8 @@
 
 static bool add_hash(const struct km_p11 *p11, const void *data, size_t len, uint8_t *to)
 {
-    return EVP_Digest(data, len, to, NULL, p11->crypto.md[km_crypto_hash(CKM_SHA256)], NULL) == 1;
+    return EVP_Digest(data, len, to, NULL, p11->crypto.md[km_algorithms_hash_index(CKM_SHA256)],
+                      NULL) == 1;
 }
 
 static CK_RV make_tag(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
@@ -47,15 +48,15 @@ static CK_RV make_tag(struct km_p11 *p11, CK_SESSION_HANDLE session, const struc
     return km_keyset_mac(&p11->library, session, set, text, sizeof(text), ret);
 }
 
-bool km_record_put_material(struct km_p11 *p11, Kml__Metadata *metadata,
-                            const ProtobufCBinaryData *key)
+bool km_record_put_secret_id(struct km_p11 *p11, Kml__Metadata *metadata,
+                             const ProtobufCBinaryData *key)
 {
     uint8_t hash[HASH_LEN];
 
-    if (metadata->material.len != KM_MATERIAL_WANTED)
+    if (metadata->secret_id.len != KM_SECRET_ID_REQUESTED)
         return true;
     return add_hash(p11, key->data, key->len, hash) &&
-           km_metadata_bytes(&metadata->material, hash, KM_MATERIAL_LEN) == KM_OK;
+           km_metadata_bytes(&metadata->secret_id, hash, KM_SECRET_ID_LEN) == KM_OK;
 }
 
 CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
@@ -75,7 +76,7 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
     object.seal.len = 1 + KM_TAG_LEN + len;
     object.seal.data = malloc(object.seal.len);
     if (object.seal.data && km_metadata_string(&metadata->backend, "hsm") == KM_OK &&
-        km_record_put_material(p11, metadata, key) &&
+        km_record_put_secret_id(p11, metadata, key) &&
         km_metadata_pack(metadata, &object.metadata) == KM_OK) {
         object.seal.data[0] = KM_P11_FORMAT;
         kmh__seal__pack(&seal, object.seal.data + 1 + KM_TAG_LEN);
@@ -181,8 +182,8 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
 
     if (!km_p11_set(p11, number, ret_set)) {
         kmh__seal__free_unpacked(seal, NULL);
-        return refuse(object, KM_BE_ELSEWHERE, "cannot be opened: this HSM has no key set", number,
-                      error);
+        return refuse(object, KM_BE_RETRY_OTHER, "cannot be opened: this HSM has no key set",
+                      number, error);
     }
 
     if (!km_bytes_are_equal(&seal->set_id,
@@ -206,7 +207,7 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
 
     kmh__seal__free_unpacked(seal, NULL);
     if (rv != CKR_OK)
-        return km_p11_judge(p11, rv, "proving a record", KM_BE_GONE, error);
+        return km_p11_judge(p11, rv, "proving a record", KM_BE_UNAVAILABLE, error);
 
     return refuse(object, KM_BE_BAD_RECORD, "was changed: its tag does not fit", 0, error);
 }

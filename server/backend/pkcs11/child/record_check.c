@@ -72,7 +72,7 @@ static void permit_test(struct km_p11 *p11, const struct km_keyset *set, Kml__Me
     CK_OBJECT_HANDLE handle;
 
     for (size_t i = 0; i < sizeof(uses) / sizeof(uses[0]); i++)
-        km_metadata_drop(metadata, uses[i]);
+        km_metadata_remove(metadata, uses[i]);
     if (km_metadata_put(metadata, test_use(metadata), &yes, sizeof(yes)) != KM_OK ||
         km_p11_fetch(p11, set, metadata, seal, &handle) != CKR_OK)
         return;

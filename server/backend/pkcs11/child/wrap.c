@@ -21,14 +21,14 @@
 /* A key that is in the HSM for one operation: a loaded one, or one made for it. */
 struct guest {
     CK_OBJECT_HANDLE handle;
-    struct km_loaded *loaded;
+    struct km_loaded_key *loaded;
 };
 
 static void release(struct km_p11 *p11, CK_SESSION_HANDLE session, struct guest *guest)
 {
     if (!guest->loaded && guest->handle != KM_NO_OBJECT)
         p11->library.f->C_DestroyObject(session, guest->handle);
-    km_loaded_release(guest->loaded);
+    km_loaded_key_release(guest->loaded);
 }
 
 static enum km_backend_result load(struct km_p11 *p11, const Kml__Object *object, struct guest *ret,
@@ -185,7 +185,7 @@ enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Call *call, struct k
 
     rv = km_session_take(&p11->library, &session);
     if (rv != CKR_OK)
-        return km_p11_judge(p11, rv, "wrapping a key", KM_BE_GONE, error);
+        return km_p11_judge(p11, rv, "wrapping a key", KM_BE_UNAVAILABLE, error);
     if (call->object->seal.len > 0)
         result = load(p11, call->object, &with, error);
     else
@@ -228,7 +228,7 @@ static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
                               Kml__Metadata *metadata, struct km_error *error)
 {
     Kml__Metadata public = KML__METADATA__INIT;
-    const struct km_domain *domain;
+    const struct km_param_set *param_set;
     EVP_PKEY *pkey = NULL;
     CK_RV rv;
 
@@ -240,10 +240,10 @@ static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
             rv = km_p11_copy_attr(p11, session, key, CKA_PUBLIC_EXPONENT, &public);
     } else {
         rv = km_p11_copy_attr(p11, session, key, CKA_EC_PARAMS, &public);
-        domain = km_metadata_domain(&public);
+        param_set = km_metadata_param_set(&public);
         if (rv == CKR_OK)
-            rv = domain && domain->key_type == CKK_EC
-                     ? km_p11_ec_point(p11, key, domain, &public, error)
+            rv = param_set && param_set->key_type == CKK_EC
+                     ? km_p11_ec_point(p11, key, param_set, &public, error)
                      : CKR_CURVE_NOT_SUPPORTED;
     }
 
@@ -258,10 +258,10 @@ static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
         rv = km_pubkey_describe(pkey, metadata);
 
     EVP_PKEY_free(pkey);
-    km_metadata_drop(&public, CKA_MODULUS);
-    km_metadata_drop(&public, CKA_PUBLIC_EXPONENT);
-    km_metadata_drop(&public, CKA_EC_PARAMS);
-    km_metadata_drop(&public, CKA_EC_POINT);
+    km_metadata_remove(&public, CKA_MODULUS);
+    km_metadata_remove(&public, CKA_PUBLIC_EXPONENT);
+    km_metadata_remove(&public, CKA_EC_PARAMS);
+    km_metadata_remove(&public, CKA_EC_POINT);
     free(public.attrs);
     return rv;
 }
@@ -277,7 +277,7 @@ static CK_RV describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
 
     if (km_metadata_ulong(metadata, CKA_VALUE_LEN, len) != len)
         return CKR_TEMPLATE_INCONSISTENT;
-    if (!km_secret_len_is_good(metadata->key_type, len))
+    if (!km_secret_len_is_valid(metadata->key_type, len))
         return CKR_WRAPPED_KEY_LEN_RANGE;
 
     return km_metadata_put_ulong(metadata, CKA_VALUE_LEN, len) == KM_OK
@@ -313,7 +313,7 @@ static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session,
 }
 
 static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session, struct km_plan *oaep,
-                            const struct km_loaded *with, const ProtobufCBinaryData *wrapped,
+                            const struct km_loaded_key *with, const ProtobufCBinaryData *wrapped,
                             struct km_attrs *attrs, CK_OBJECT_HANDLE *ret)
 {
     CK_FUNCTION_LIST *f = p11->library.f;
@@ -336,7 +336,7 @@ static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session, struc
 /* One C_UnwrapKey of a program. */
 struct unwrapping {
     const struct km_mech *mech;
-    const struct km_loaded *with;
+    const struct km_loaded_key *with;
     Kmh__Call *call;
 };
 
@@ -464,7 +464,7 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Call *call, struct
                                      struct km_error *error)
 {
     const struct km_mech *mech = km_mech(call->mechanism);
-    struct km_loaded *with = NULL;
+    struct km_loaded_key *with = NULL;
     CK_SESSION_HANDLE session;
     enum km_backend_result result;
     const char *why;
@@ -488,6 +488,6 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Call *call, struct
         km_session_give(&p11->library, session, rv);
     }
 
-    km_loaded_release(with);
+    km_loaded_key_release(with);
     return km_p11_judge(p11, rv, "unwrapping a key", KM_BE_ARG, error);
 }

@@ -140,7 +140,7 @@ static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Metadata
     bool needs_current_set = ret && call->op != KMH__CALL__OP__RESEAL;
     error->rv = CKR_DEVICE_ERROR;
     if (!admit(h, needs_current_set ? &call->number : NULL, error))
-        return KM_BE_GONE;
+        return KM_BE_UNAVAILABLE;
 
     answer = km_keeper_call(h->keeper, call, error);
     if (answer &&
@@ -151,7 +151,7 @@ static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Metadata
 
     if (!answer) {
         error->rv = CKR_DEVICE_ERROR;
-        return KM_BE_GONE;
+        return KM_BE_UNAVAILABLE;
     }
 
     result = (enum km_backend_result)answer->result;
@@ -169,7 +169,7 @@ static enum km_backend_result make(struct hsm *h, Kmh__Call *call, Kml__Metadata
     } else {
         km_error_set(error, "the answer of the HSM's library is not what it was asked for");
         error->rv = CKR_DEVICE_ERROR;
-        result = KM_BE_GONE;
+        result = KM_BE_UNAVAILABLE;
     }
 
 out:
@@ -244,8 +244,8 @@ static enum km_backend_result hsm_reveal(struct km_backend *backend, const Kml__
     return unsupported(error, "keys of an HSM do not leave it");
 }
 
-static bool hsm_offers(struct km_backend *backend, const struct km_mech *mech,
-                       CK_MECHANISM_INFO *ret)
+static bool hsm_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
+                               CK_MECHANISM_INFO *ret)
 {
     return km_keeper_offers(of(backend)->keeper, mech->type, ret);
 }
@@ -266,7 +266,8 @@ static Kmh__Call use_call(const Kml__Object *object, const struct km_mech *mech,
 static enum km_backend_result take_use(Kmh__Answer *answer, uint8_t **ret, size_t *ret_len,
                                        struct km_error *error)
 {
-    enum km_backend_result result = answer ? (enum km_backend_result)answer->result : KM_BE_GONE;
+    enum km_backend_result result =
+        answer ? (enum km_backend_result)answer->result : KM_BE_UNAVAILABLE;
 
     error->rv = answer ? answer->rv : CKR_DEVICE_ERROR;
     if (result == KM_BE_OK) {
@@ -474,7 +475,7 @@ hsm_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
     return unsupported(error, "an HSM decapsulates no keys");
 }
 
-static void hsm_forget(struct km_backend *backend, const Kml__Object *object)
+static void hsm_evict(struct km_backend *backend, const Kml__Object *object)
 {
     struct km_error error = {0};
     Kmh__Call call = KMH__CALL__INIT;
@@ -504,9 +505,9 @@ static enum km_backend_result hsm_random(struct km_backend *backend, uint8_t *re
     call.op = KMH__CALL__OP__RANDOM;
     call.number = (uint32_t)len;
     answer = km_keeper_call(of(backend)->keeper, &call, &error);
-    result = answer ? (enum km_backend_result)answer->result : KM_BE_GONE;
+    result = answer ? (enum km_backend_result)answer->result : KM_BE_UNAVAILABLE;
     if (result == KM_BE_OK && answer->data.len != len)
-        result = KM_BE_GONE;
+        result = KM_BE_UNAVAILABLE;
     if (result == KM_BE_OK && len > 0)
         memcpy(ret, answer->data.data, len);
 
@@ -520,7 +521,7 @@ static enum km_backend_result hsm_probe(struct km_backend *backend)
 
     km_hsm_status(backend, &status);
 
-    return status.state == KM_HSM_UP ? KM_BE_OK : KM_BE_GONE;
+    return status.state == KM_HSM_UP ? KM_BE_OK : KM_BE_UNAVAILABLE;
 }
 
 static void hsm_close(struct km_backend *backend)
@@ -537,7 +538,7 @@ static void hsm_close(struct km_backend *backend)
 static const struct km_backend_ops ops = {
     .class = "hsm",
     .close = hsm_close,
-    .offers = hsm_offers,
+    .mechanism_info = hsm_mechanism_info,
     .generate = hsm_generate,
     .import = hsm_import,
     .reseal = hsm_reseal,
@@ -548,7 +549,7 @@ static const struct km_backend_ops ops = {
     .unwrap = hsm_unwrap,
     .encapsulate = hsm_encapsulate,
     .decapsulate = hsm_decapsulate,
-    .forget = hsm_forget,
+    .evict = hsm_evict,
     .mac = hsm_mac,
     .random = hsm_random,
     .probe = hsm_probe,
@@ -563,7 +564,8 @@ static enum km_backend_result query(struct km_backend *backend, const Kmh__Call 
                                     struct km_error *error)
 {
     Kmh__Answer *answer = km_keeper_call(of(backend)->keeper, call, error);
-    enum km_backend_result result = answer ? (enum km_backend_result)answer->result : KM_BE_GONE;
+    enum km_backend_result result =
+        answer ? (enum km_backend_result)answer->result : KM_BE_UNAVAILABLE;
 
     if (result == KM_BE_OK && type) {
         *ret = protobuf_c_message_unpack(type, allocator, answer->data.len, answer->data.data);
@@ -693,7 +695,7 @@ static enum km_backend_result about(struct km_backend *backend, Kmh__Call__Op op
     call.object = (Kml__Object *)(uintptr_t)object;
     call.listed = listed;
     answer = km_keeper_call(of(backend)->keeper, &call, error);
-    result = answer ? (enum km_backend_result)answer->result : KM_BE_GONE;
+    result = answer ? (enum km_backend_result)answer->result : KM_BE_UNAVAILABLE;
     km_keeper_release(answer);
     return result;
 }

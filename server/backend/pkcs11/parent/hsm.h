@@ -91,8 +91,8 @@ enum km_hsm_state {
 const char *km_hsm_state_name(enum km_hsm_state state);
 
 struct km_hsm_status {
-    bool
-        is_busy; /* up, but blocked by a key generation: other calls fail at once with KM_BE_GONE */
+    bool is_busy; /* up, but blocked by a key generation: other calls fail at once with
+                     KM_BE_UNAVAILABLE */
     enum km_hsm_state state;
     char reason[KM_HSM_MESSAGE_MAX]; /* why it is not up; empty: it is */
     char label[33], serial[17], model[17], maker[33],
@@ -130,7 +130,7 @@ bool km_hsm_is_adopted(const Kml__Object *object);
 /* Whether this uses an RSA key that was unwrapped in the HSM. Its primes could not be checked, so a
  * use can take hundreds of times as long as usual: run it on a worker, not by km_hsm_use_later. */
 bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech);
-/* Loads the key and uses it once: the record is good and this HSM can serve it. KM_BE_ELSEWHERE:
+/* Loads the key and uses it once: the record is good and this HSM can serve it. KM_BE_RETRY_OTHER:
  * this HSM has not got the set (yet) or, in native mode, the key. */
 enum km_backend_result km_hsm_prove(struct km_backend *backend, const Kml__Object *object,
                                     struct km_error *error);
@@ -163,7 +163,7 @@ enum km_backend_result km_hsm_destroy(struct km_backend *backend, const Kml__Obj
                                       struct km_error *error);
 /* The same key under the current set and under `metadata`, which is the record's metadata with a
  * new version; needs the old set's twin, which `km_hsm_rotate` left in the HSM where it ran:
- * KM_BE_ELSEWHERE on the others. */
+ * KM_BE_RETRY_OTHER on the others. */
 enum km_backend_result km_hsm_rewrap(struct km_backend *backend, const Kml__Object *old,
                                      const Kml__Metadata *metadata, Kml__Object *ret,
                                      struct km_error *error);

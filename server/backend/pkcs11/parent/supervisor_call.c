@@ -324,7 +324,7 @@ Kmh__Answer *km_keeper_call(struct km_keeper *keeper, const Kmh__Call *call, str
     explain(err, answer, error);
     if (answer)
         km_keeper_take_status(keeper, answer->status);
-    give(keeper, &talk, generation, err == KM_OK && answer->result != KM_BE_GONE, error);
+    give(keeper, &talk, generation, err == KM_OK && answer->result != KM_BE_UNAVAILABLE, error);
     return answer;
 }
 
@@ -336,7 +336,7 @@ void km_keeper_on_heard(void *arg, const struct km_letter *letter, enum km_err e
 
     explain(err, answer, &error);
     pthread_mutex_lock(&keeper->lock);
-    if (err == KM_ERR_CLOSED || (answer && answer->result == KM_BE_GONE))
+    if (err == KM_ERR_CLOSED || (answer && answer->result == KM_BE_UNAVAILABLE))
         report(keeper, letter->generation, &error);
 
     pthread_mutex_unlock(&keeper->lock);

@@ -4,8 +4,8 @@
  * as bytes. Values are in km_secret from end to end; OpenSSL's own intermediate values are on its
  * heap. No state; any thread.
  */
-#ifndef KM_BACKEND_BUILTIN_KEY_MATERIAL_H
-#define KM_BACKEND_BUILTIN_KEY_MATERIAL_H
+#ifndef KM_BACKEND_BUILTIN_DERIVE_WRAP_H
+#define KM_BACKEND_BUILTIN_DERIVE_WRAP_H
 
 #include "common/crypto/mech_param.h"
 #include "server/backend/builtin/crypto.h"
@@ -15,7 +15,7 @@
  * (HKDF), or NULL. Errors: CKR_KEY_TYPE_INCONSISTENT, CKR_KEY_SIZE_RANGE,
  * CKR_MECHANISM_PARAM_INVALID, CKR_TEMPLATE_INCOMPLETE (a length is needed), CKR_DEVICE_MEMORY,
  * CKR_FUNCTION_FAILED. */
-CK_RV km_derive(const struct km_loaded *base, const struct km_loaded *other,
+CK_RV km_derive(const struct km_loaded_key *base, const struct km_loaded_key *other,
                 const struct km_mech *mech, const Kmw__Mechanism *param, const size_t *lens,
                 size_t n, struct km_secret *ret);
 
@@ -36,13 +36,13 @@ CK_RV km_kdf_pbkdf2(const Kmw__Mechanism *param, struct km_secret *ret);
 
 /* What a wrapping mechanism is applied to: the value of a secret key, PKCS#8 of a private one.
  * Errors: CKR_KEY_NOT_WRAPPABLE, CKR_DEVICE_MEMORY. */
-CK_RV km_key_export(const struct km_loaded *key, struct km_secret *ret);
+CK_RV km_key_export(const struct km_loaded_key *key, struct km_secret *ret);
 /* And back: checks that the bytes are a key such as `metadata` says, completes the metadata, and
  * makes what goes into the seal. `is_padded`: the mechanism may have put bytes behind the value,
  * which CKA_VALUE_LEN cuts off. Errors: CKR_WRAPPED_KEY_INVALID, CKR_TEMPLATE_INCONSISTENT and
  * those of C_CreateObject. */
-CK_RV km_key_take(const struct km_crypto *crypto, Kml__Metadata *metadata,
-                  const struct km_secret *bytes, bool is_padded, struct km_secret *ret_secret,
-                  struct km_error *error);
+CK_RV km_key_import_unwrapped(const struct km_algorithms *crypto, Kml__Metadata *metadata,
+                              const struct km_secret *bytes, bool is_padded,
+                              struct km_secret *ret_secret, struct km_error *error);
 
 #endif
