@@ -29,8 +29,8 @@ module_libkmmodule_la_SOURCES = \
 	module/api/login.c \
 	module/api/login.h \
 	module/api/message.c \
-	module/api/message.h \
-	module/api/message_param.c \
+	module/core/message_param.h \
+	module/core/message_param.c \
 	module/api/message_sign.c \
 	module/api/object.c \
 	module/api/object.h \

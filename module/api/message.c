@@ -5,7 +5,7 @@
  * until the last one, so that no text is given out before its tag was checked. An error ends the
  * message, never the process that C_Message...Init began.
  */
-#include "module/api/message.h"
+#include "module/core/message_param.h"
 
 #include "module/api/guard.h"
 #include "module/core/cipher.h"

@@ -5,7 +5,7 @@
  * within one key's life; a counter starts at 0 with each C_MessageEncryptInit, as the standard
  * says, and never comes around.
  */
-#include "module/api/message.h"
+#include "module/core/message_param.h"
 
 #include "module/api/guard.h"
 #include "module/core/local.h"

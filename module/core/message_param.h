@@ -3,8 +3,8 @@
  * The parameter that comes with each message of C_EncryptMessage and C_DecryptMessage, whatever the
  * mechanism calls its fields. The pointers are the program's.
  */
-#ifndef KM_MODULE_API_MESSAGE_H
-#define KM_MODULE_API_MESSAGE_H
+#ifndef KM_MODULE_CORE_MESSAGE_PARAM_H
+#define KM_MODULE_CORE_MESSAGE_PARAM_H
 
 #include "module/core/handle.h"
 
