@@ -712,7 +712,7 @@ static void client_conf_is_read_or_its_mistake_is_named(void **state)
         "cluster = c1\ncertificate = x\nkey = x\nca = x\n[servers]\nA = a 127.0.0.1:7101\n",
         "cluster = c1\ncertificate = x\nkey = x\nca = x\ncolour = red\n[servers]\na = a "
         "127.0.0.1:7101\n",
-        "cluster = c1\ncertificate = x\nkey = x\nca = x\ndeadline_ms = soon\n[servers]\na = a "
+        "cluster = c1\ncertificate = x\nkey = x\nca = x\ntimeout_ms = soon\n[servers]\na = a "
         "127.0.0.1:7101\n",
     };
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++) {
