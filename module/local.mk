@@ -15,6 +15,7 @@ EXTRA_DIST += module/keymoot-pkcs11.map
 noinst_LTLIBRARIES += module/libkmmodule.la
 module_libkmmodule_la_SOURCES = \
 	module/api/attribute.c \
+	module/api/attribute.h \
 	module/api/derive.c \
 	module/api/digest.c \
 	module/api/digest.h \
@@ -29,11 +30,8 @@ module_libkmmodule_la_SOURCES = \
 	module/api/login.c \
 	module/api/login.h \
 	module/api/message.c \
-	module/core/message_param.h \
-	module/core/message_param.c \
 	module/api/message_sign.c \
 	module/api/object.c \
-	module/api/object.h \
 	module/api/parallel.c \
 	module/api/random.c \
 	module/api/session.c \
@@ -49,6 +47,9 @@ module_libkmmodule_la_SOURCES = \
 	module/core/buffer.h \
 	module/core/bulk.c \
 	module/core/bulk.h \
+	module/core/cached_object.c \
+	module/core/cached_object.h \
+	module/core/check.h \
 	module/core/cipher.c \
 	module/core/cipher.h \
 	module/core/fixed_object.c \
@@ -59,12 +60,17 @@ module_libkmmodule_la_SOURCES = \
 	module/core/key_creation.h \
 	module/core/local.c \
 	module/core/local.h \
+	module/core/lock.c \
+	module/core/lock.h \
 	module/core/mechanism.c \
 	module/core/mechanism.h \
 	module/core/mechanism_derive.c \
+	module/core/message_param.c \
+	module/core/message_param.h \
 	module/core/operation.c \
 	module/core/operation.h \
 	module/core/operation_init.c \
+	module/core/operation_init.h \
 	module/core/process.c \
 	module/core/process.h \
 	module/core/remote.c \
@@ -72,4 +78,8 @@ module_libkmmodule_la_SOURCES = \
 	module/core/session_object.c \
 	module/core/session_object.h \
 	module/core/supported_mechanisms.c \
-	module/core/supported_mechanisms.h
+	module/core/supported_mechanisms.h \
+	module/core/token_list.c \
+	module/core/token_list.h \
+	module/core/token_table.c \
+	module/core/token_table.h

@@ -93,6 +93,16 @@ void km_fork_barrier_resume(void)
     errno = saved_errno;
 }
 
+void km_fork_barrier_lock(pthread_mutex_t *mutex)
+{
+    if (pthread_mutex_trylock(mutex) == 0)
+        return;
+
+    km_fork_barrier_suspend();
+    pthread_mutex_lock(mutex);
+    km_fork_barrier_resume();
+}
+
 void km_fork_barrier_close(void)
 {
     pthread_mutex_lock(&lock);

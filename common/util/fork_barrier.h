@@ -11,6 +11,7 @@
 #ifndef KM_COMMON_UTIL_FORK_BARRIER_H
 #define KM_COMMON_UTIL_FORK_BARRIER_H
 
+#include <pthread.h>
 #include <sys/types.h>
 
 /* This thread is inside, until leave. Not recursive. */
@@ -22,6 +23,10 @@ void km_fork_barrier_leave(void);
 void km_fork_barrier_suspend(void);
 /* And goes on, once no fork is under way. errno is kept. */
 void km_fork_barrier_resume(void);
+
+/* Locks a mutex that another thread may hold across a request to a server. A fork is not delayed
+ * while this thread waits for the mutex. */
+void km_fork_barrier_lock(pthread_mutex_t *mutex);
 
 /* For pthread_atfork: waits until nobody is inside and keeps everybody out; lets them in again; and
  * in a child, or what turned out to be one, forgets the threads that it does not have. */

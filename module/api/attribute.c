@@ -8,15 +8,15 @@
  * what is kept, and is at worst the attribute of an object that was destroyed a moment ago. Secrets
  * are never kept for it.
  */
-#include "module/core/fixed_object.h"
-#include "module/api/guard.h"
-#include "module/api/login.h"
-#include "module/api/object.h"
-#include "module/core/remote.h"
-#include "module/core/session_object.h"
+#include "module/api/attribute.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
+#include "module/api/guard.h"
+#include "module/api/login.h"
+#include "module/core/fixed_object.h"
+#include "module/core/remote.h"
+#include "module/core/session_object.h"
 
 static bool is_sensitive_key(const struct km_cached_object *cached)
 {

@@ -3,11 +3,11 @@
  * C_DeriveKey (PKCS#11 v3.2 5.18.6). Handles inside a parameter are resolved here; SP 800-108 may
  * ask for more keys than one, each with a template and a place for its handle inside the parameter.
  */
+#include "common/pkcs11/attr.h"
 #include "module/api/guard.h"
 #include "module/core/key_creation.h"
+#include "module/core/mechanism.h"
 #include "module/core/remote.h"
-
-#include "common/pkcs11/attr.h"
 
 #define KEYS_MAX 16
 

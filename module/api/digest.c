@@ -4,9 +4,10 @@
  */
 #include "module/api/digest.h"
 
+#include "module/api/attribute.h"
 #include "module/api/guard.h"
-#include "module/api/object.h"
 #include "module/core/local.h"
+#include "module/core/operation_init.h"
 
 CK_RV C_DigestInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism)
 {

@@ -4,9 +4,9 @@
  * over the data. The cipher goes first, and where it gives nothing (a size query, no capacity, an
  * error) the other operation sees nothing.
  */
-#include "module/core/cipher.h"
 #include "module/api/digest.h"
 #include "module/api/guard.h"
+#include "module/core/cipher.h"
 
 static CK_RV feed(struct km_operation *op, const CK_BYTE *data, CK_ULONG len)
 {

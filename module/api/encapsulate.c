@@ -4,12 +4,11 @@
  * token is a session object first and then copied there: the ciphertext of a change whose answer
  * was lost could not be had again.
  */
+#include "common/pkcs11/attr.h"
 #include "module/api/guard.h"
 #include "module/core/key_creation.h"
-#include "module/api/object.h"
+#include "module/core/mechanism.h"
 #include "module/core/remote.h"
-
-#include "common/pkcs11/attr.h"
 
 #include <stdlib.h>
 

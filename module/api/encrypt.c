@@ -3,8 +3,9 @@
  * Encryption and decryption functions (PKCS#11 v3.2 5.8, 5.10). With public keys it happens here,
  * with secret keys at a server: cipher.c.
  */
-#include "module/core/cipher.h"
 #include "module/api/guard.h"
+#include "module/core/cipher.h"
+#include "module/core/operation_init.h"
 
 CK_RV C_EncryptInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hKey)
 {

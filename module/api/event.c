@@ -4,9 +4,9 @@
  * list. The servers are asked, so who waits asks again every POLL_MS, outside (forks.h). Each event
  * is told once. No thread of its own.
  */
-#include "module/api/guard.h"
-
 #include "common/util/fork_barrier.h"
+#include "module/api/guard.h"
+#include "module/core/token_list.h"
 
 #define POLL_MS 2000
 
@@ -16,8 +16,8 @@ static bool take_event(CK_SLOT_ID *ret)
     bool is_found = false;
 
     km_module_lock();
-    for (size_t i = 0; i < km_process.n_tokens && !is_found; i++) {
-        struct km_token_state *token = km_process.tokens[i];
+    for (size_t i = 0; i < km_token_table.n_tokens && !is_found; i++) {
+        struct km_token_state *token = km_token_table.tokens[i];
         is_found = token->has_event;
         token->has_event = false;
         if (is_found)

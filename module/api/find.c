@@ -6,12 +6,11 @@
  * key by label is to get the key, and not the copy that OpenSSL's provider made and may destroy.
  * Under the session's lock.
  */
-#include "module/core/fixed_object.h"
+#include "common/pkcs11/attr.h"
 #include "module/api/guard.h"
+#include "module/core/fixed_object.h"
 #include "module/core/remote.h"
 #include "module/core/session_object.h"
-
-#include "common/pkcs11/attr.h"
 
 #include <stdlib.h>
 

@@ -5,6 +5,7 @@
  * their functions are exported by name too.
  */
 #include "config.h"
+
 #include "module/api/guard.h"
 #include "module/api/text.h"
 

@@ -5,7 +5,9 @@
 #ifndef KM_MODULE_API_GUARD_H
 #define KM_MODULE_API_GUARD_H
 
+#include "module/core/check.h"
 #include "module/core/handle.h"
+#include "module/core/process.h"
 
 /* The library is initialised; the thread is inside until the function returns. */
 #define KM_ENTER()                                                     \
@@ -31,22 +33,5 @@
     KM_SESSION(session, handle);                           \
     struct km_operation *op = &session->operations[kind_]; \
     KM_REQUIRE(op->is_active, CKR_OPERATION_NOT_INITIALIZED)
-
-#define KM_REQUIRE(condition, rv) \
-    do {                          \
-        if (!(condition))         \
-            return rv;            \
-    } while (0)
-
-/* Passes on any failure. */
-#define KM_TRY(call)           \
-    do {                       \
-        CK_RV try_rv = (call); \
-        if (try_rv != CKR_OK)  \
-            return try_rv;     \
-    } while (0)
-
-/* Bytes that a program passes: NULL is legal with length 0 only. */
-#define KM_REQUIRE_BYTES(pointer, len) KM_REQUIRE((pointer) || (len) == 0, CKR_ARGUMENTS_BAD)
 
 #endif

@@ -3,12 +3,11 @@
  * Key generation (PKCS#11 v2.40 5.15). The servers make the keys; a session key comes back as a
  * sealed blob (design D5).
  */
-#include "module/api/guard.h"
-#include "module/api/object.h"
-#include "module/core/remote.h"
-
 #include "common/pkcs11/attr.h"
 #include "common/util/secret.h"
+#include "module/api/guard.h"
+#include "module/core/mechanism.h"
+#include "module/core/remote.h"
 
 /* The mechanism's row, if it generates what `flag` says. */
 static CK_RV check_mechanism(const CK_MECHANISM *mechanism, CK_FLAGS flag,

@@ -8,6 +8,7 @@
 
 #include "module/api/guard.h"
 #include "module/core/local.h"
+#include "module/core/token_list.h"
 
 #define GENERATION_ATTEMPTS_MAX 3 /* at a token whose PIN is changed again and again */
 
@@ -61,7 +62,7 @@ static CK_RV send_login(struct km_token_state *token, CK_USER_TYPE user, const C
     *ret_generation = op.generation;
     if (rv == CKR_PIN_INCORRECT || rv == CKR_PIN_LOCKED) {
         km_module_lock();
-        km_process.listed_ms = INT64_MIN; /* the token's flags tell of it */
+        km_token_table.listed_ms = INT64_MIN; /* the token's flags tell of it */
         km_module_unlock();
     }
 

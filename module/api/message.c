@@ -5,10 +5,10 @@
  * until the last one, so that no text is given out before its tag was checked. An error ends the
  * message, never the process that C_Message...Init began.
  */
-#include "module/core/message_param.h"
-
 #include "module/api/guard.h"
 #include "module/core/cipher.h"
+#include "module/core/message_param.h"
+#include "module/core/operation_init.h"
 #include "module/core/remote.h"
 
 static bool is_encrypting(const struct km_operation *op)

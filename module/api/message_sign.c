@@ -6,6 +6,7 @@
  */
 #include "module/api/guard.h"
 #include "module/api/sign.h"
+#include "module/core/operation_init.h"
 
 /* A call for a message: begun before, or not. */
 static CK_RV check(const struct km_operation *op, bool wants_begun, CK_ULONG param_len)

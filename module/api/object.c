@@ -3,21 +3,13 @@
  * Object management (PKCS#11 v2.40 5.7) but reading and changing attributes: attribute.c. Objects
  * with a secret or a place on the token are the servers'; the rest is session_object.c's.
  */
-#include "module/api/object.h"
 
+#include "common/pkcs11/attr.h"
 #include "module/api/guard.h"
 #include "module/api/login.h"
 #include "module/core/fixed_object.h"
 #include "module/core/remote.h"
 #include "module/core/session_object.h"
-
-#include "common/pkcs11/attr.h"
-
-CK_RV km_session_check_writable(const struct km_session *session, bool is_on_token)
-{
-    KM_REQUIRE(!is_on_token || (session->flags & CKF_RW_SESSION), CKR_SESSION_READ_ONLY);
-    return CKR_OK;
-}
 
 /* Gives the module's own new object a handle; takes over `object`. `origin` is the key that it is
  * an alias of, or NULL. */

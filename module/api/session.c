@@ -4,6 +4,7 @@
  * round trip.
  */
 #include "module/api/guard.h"
+#include "module/core/token_list.h"
 
 static CK_RV open_session(struct km_token_state *token, CK_FLAGS flags, CK_SESSION_HANDLE *ret)
 {
@@ -86,7 +87,7 @@ CK_RV C_SessionCancel(CK_SESSION_HANDLE hSession, CK_FLAGS flags)
     KM_SESSION(session, hSession);
     if (flags & CKF_FIND_OBJECTS)
         km_find_end(&session->find);
-    km_operation_cancel(session, flags);
+    km_operation_cancel(session->operations, flags);
     return CKR_OK;
 }
 

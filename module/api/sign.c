@@ -8,6 +8,7 @@
 
 #include "module/api/guard.h"
 #include "module/core/local.h"
+#include "module/core/operation_init.h"
 #include "module/core/remote.h"
 
 /* Signs what was added. The program has capacity. */

@@ -3,11 +3,11 @@
  * Slots and tokens (PKCS#11 v2.40 5.5, first key_class): what the servers said in their newest
  * list. A slot's number is the server's, so it is the same everywhere and for ever.
  */
-#include "module/api/guard.h"
-#include "module/core/supported_mechanisms.h"
-#include "module/api/text.h"
-
 #include "common/pkcs11/mech.h"
+#include "module/api/guard.h"
+#include "module/api/text.h"
+#include "module/core/supported_mechanisms.h"
+#include "module/core/token_list.h"
 
 #include <stdlib.h>
 
@@ -28,11 +28,11 @@ CK_RV C_GetSlotList(CK_BBOOL tokenPresent, CK_SLOT_ID_PTR pSlotList, CK_ULONG_PT
     capacity = *pulCount;
     km_module_lock();
 
-    for (size_t i = 0; i < km_process.n_tokens; i++) {
-        if (!km_process.tokens[i]->is_listed)
+    for (size_t i = 0; i < km_token_table.n_tokens; i++) {
+        if (!km_token_table.tokens[i]->is_listed)
             continue;
         if (pSlotList && n < capacity)
-            pSlotList[n] = km_process.tokens[i]->slot;
+            pSlotList[n] = km_token_table.tokens[i]->slot;
         n++;
     }
 

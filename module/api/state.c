@@ -9,11 +9,11 @@
  *   "KMD1", the mechanism in 8 bytes (little endian), the token's id, the message, SHA-256 of all
  * that
  */
+#include "common/pkcs11/attr.h"
 #include "module/api/digest.h"
 #include "module/api/guard.h"
 #include "module/core/local.h"
-
-#include "common/pkcs11/attr.h"
+#include "module/core/operation_init.h"
 
 #define MAGIC "KMD1"
 #define HEADER_LEN (4 + 8 + KM_ID_LEN)

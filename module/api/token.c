@@ -5,10 +5,11 @@
  */
 #include "common/util/log.h"
 #include "module/api/guard.h"
-#include "module/core/local.h"
 #include "module/api/login.h"
-#include "module/core/remote.h"
 #include "module/api/text.h"
+#include "module/core/local.h"
+#include "module/core/remote.h"
+#include "module/core/token_list.h"
 
 static bool belongs_to_token(const struct km_object_entry *object, const void *token)
 {
@@ -46,7 +47,7 @@ CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
     km_reply_free(reply);
     km_module_lock();
     km_object_entry_drop_if(belongs_to_token, token);
-    km_process.listed_ms = INT64_MIN;
+    km_token_table.listed_ms = INT64_MIN;
     km_module_unlock();
     return CKR_OK;
 }
@@ -68,7 +69,7 @@ CK_RV C_InitPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPin
                           &reply));
     km_reply_free(reply);
     km_module_lock();
-    km_process.listed_ms = INT64_MIN; /* the token's flags are others now */
+    km_token_table.listed_ms = INT64_MIN; /* the token's flags are others now */
     km_module_unlock();
     return CKR_OK;
 }

@@ -5,9 +5,10 @@
  * beginning; a session has one of both.
  */
 #include "module/api/guard.h"
-#include "module/core/local.h"
-#include "module/core/remote.h"
 #include "module/api/sign.h"
+#include "module/core/local.h"
+#include "module/core/operation_init.h"
+#include "module/core/remote.h"
 
 CK_RV km_verify_finish(struct km_session *session, struct km_operation *op,
                        const CK_BYTE *signature, CK_ULONG signature_len)

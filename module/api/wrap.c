@@ -4,14 +4,13 @@
  * wrapped secret key is follows from its attributes, so the usual size query costs no round trip;
  * for a private key a server has to look.
  */
-#include "module/api/guard.h"
-#include "module/core/key_creation.h"
-#include "module/core/remote.h"
-
 #include "common/crypto/symmetric.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/secret.h"
+#include "module/api/guard.h"
+#include "module/core/key_creation.h"
 #include "module/core/mechanism.h"
+#include "module/core/remote.h"
 
 #include <string.h>
 

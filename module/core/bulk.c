@@ -13,7 +13,7 @@
 #include "common/crypto/symmetric.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
-#include "module/api/guard.h"
+#include "module/core/check.h"
 #include "module/core/local.h"
 #include "module/core/remote.h"
 

@@ -9,8 +9,8 @@
 #include "module/core/cipher.h"
 
 #include "common/crypto/symmetric.h"
-#include "module/api/guard.h"
 #include "module/core/bulk.h"
+#include "module/core/check.h"
 #include "module/core/local.h"
 #include "module/core/remote.h"
 

@@ -6,12 +6,11 @@
  */
 #include "module/core/fixed_object.h"
 
-#include "module/api/guard.h"
-#include "module/core/session_object.h"
-#include "module/core/supported_mechanisms.h"
-
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/mech.h"
+#include "module/core/check.h"
+#include "module/core/session_object.h"
+#include "module/core/supported_mechanisms.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,126 +1,160 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Handles: numbers that a program holds, for sessions and objects. A number is given once in the
- * life of a process, also over C_Finalize and fork, so that a stale handle is invalid and never
- * means another thing. All functions run under km_module_lock unless they say otherwise.
+ * The session and object handles that the application holds. A handle is issued only once in the
+ * life of a process, even across C_Finalize and fork(), so a stale handle is invalid and never
+ * refers to something else. Unless stated otherwise, the caller holds the module lock.
  */
 #ifndef KM_MODULE_CORE_HANDLE_H
 #define KM_MODULE_CORE_HANDLE_H
 
+#include "common/util/hash_table.h"
+#include "module/core/cached_object.h"
 #include "module/core/operation.h"
-#include "module/core/process.h"
+#include "module/core/token_table.h"
 
 #include <pthread.h>
 
-#define KM_CACHED_OBJECTS_MAX 4096 /* token objects whose attributes are kept */
-#define KM_CACHE_VALID_MS \
-    1000 /* how long a token's version, or that an object is there, counts as confirmed */
+/* The number of token objects whose attributes are cached. */
+#define KM_CACHED_OBJECTS_MAX 4096
 
-/* An object as it was read: immutable (but for `value`), counted, readable without a lock. */
-struct km_cached_object {
-    unsigned refs; /* atomic */
-    Kmw__Object *object;
-    CK_OBJECT_CLASS class;
-    CK_KEY_TYPE key_type; /* of certificates CKC_...; KM_KEY_TYPE_ANY: neither */
-    bool is_token, is_private;
-    uint64_t token_version;
-    int64_t read_ms;           /* when a server told it, km_boot_ms */
-    bool is_alias;             /* a session copy of a sensitive token key: object.c */
-    uint8_t origin[KM_ID_LEN]; /* that key's id */
-    struct km_secret
-        value;        /* of a readable session key in use, set once under km_module_lock: bulk.c */
-    int64_t value_ms; /* when a server confirmed it last; under km_module_lock */
-};
+/* How long a server's confirmation of a token's version, or of an object's existence, is trusted.
+ */
+#define KM_CACHE_VALID_MS 1000
 
-/* Takes over `object` (also on failure). NULL: out of memory. Any thread, no lock; so are ref and
- * unref (NULL is fine). */
-struct km_cached_object *km_cached_object_new(Kmw__Object *object, uint64_t token_version);
-/* The same for an alias of `origin`, which is the token key or an alias itself. */
-struct km_cached_object *km_cached_object_new_alias(Kmw__Object *object,
-                                                    const struct km_cached_object *origin);
-struct km_cached_object *km_cached_object_ref(struct km_cached_object *cached);
-void km_cached_object_unref(struct km_cached_object *cached);
+/* The owning session of the objects that every token has (fixed_object.h). */
+#define KM_SESSION_FIXED (~0UL)
 
-#define KM_SESSION_FIXED (~0UL) /* the session of objects that every token has (fixed_object.h) */
+/* --- objects --- */
 
+/* What an object handle refers to. */
 struct km_object_entry {
     CK_OBJECT_HANDLE handle;
     struct km_token_state *token;
-    CK_SESSION_HANDLE session; /* that made a session object; 0: a token object */
+    CK_SESSION_HANDLE session; /* the session that owns it; 0 for a token object */
     uint8_t id[KM_ID_LEN];
-    struct km_cached_object
-        *cached; /* token objects: NULL when not kept; session objects: the object itself */
     bool is_private;
-    struct km_object_entry *next_handle, *next_id; /* chains of the tables */
-    struct km_object_entry *newer, *older;         /* the list of those with a session */
+
+    /* For a token object, a cache that may be NULL. For a session object, the object itself. */
+    struct km_cached_object *cached;
+
+    UT_hash_handle hh;    /* in the table by handle */
+    UT_hash_handle hh_id; /* in token->objects_by_id */
+
+    /* In the list of the entries that have a session. */
+    struct km_object_entry *prev;
+    struct km_object_entry *next;
 };
 
-/* The handle of a token or session object, made if this object has none yet; its cached becomes
- * `cached` (referenced). 0: out of memory. */
+/* Returns the handle of the object in `cached`, issuing one if the object has none, and stores a
+ * new reference to `cached`. `session` is 0 for a token object. Returns CK_INVALID_HANDLE if out of
+ * memory. */
 CK_OBJECT_HANDLE km_object_entry_put(struct km_token_state *token, CK_SESSION_HANDLE session,
                                      struct km_cached_object *cached);
-/* NULL: no such object. */
+
+/* Returns the entry for `handle`, or NULL. It is valid until the module lock is released. */
 struct km_object_entry *km_object_entry_get(CK_OBJECT_HANDLE handle);
+
+/* As km_object_entry_get, but by token and object id. */
 struct km_object_entry *km_object_entry_by_id(const struct km_token_state *token,
                                               const uint8_t id[KM_ID_LEN]);
+
+/* Replaces the entry's attributes with a new reference to `cached`, which may be NULL. */
 void km_object_entry_set_cached(struct km_object_entry *object, struct km_cached_object *cached);
+
+/* Frees the entry, which makes its handle invalid. */
 void km_object_entry_drop(struct km_object_entry *object);
-/* Drops each object for which `matches` is true. */
+
+/* Drops every entry for which `matches` returns true. */
 void km_object_entry_drop_if(bool (*matches)(const struct km_object_entry *object, const void *arg),
                              const void *arg);
-/* Calls `each` for each session object of `token`, without the fixed ones. */
+
+/* Calls `each`, which must not drop entries, for every session object of `token`. Fixed objects are
+ * left out. */
 void km_object_entry_each_session_object(const struct km_token_state *token,
                                          void (*each)(struct km_object_entry *object, void *arg),
                                          void *arg);
 
-/* A search in progress. */
+/* Logs out because a server refused the ticket, and drops the private session objects, whose seals
+ * are bound to that login. Handles of token objects stay valid. */
+void km_login_expired(struct km_token_state *token);
+
+/* --- searches; these need the session's lock instead of the module lock --- */
+
+/* The state of C_FindObjects. */
 struct km_find {
-    bool is_active, has_more_remote, has_aliases; /* the aliases were added: the last of all */
+    bool is_active;
+    bool has_more_remote; /* the servers may have another page */
+    bool has_aliases;     /* the aliases, which come last, have been added or are not wanted */
     Kmw__Template *template;
-    CK_OBJECT_HANDLE *handles; /* found and not yet handed out */
-    size_t n_handles, n_returned;
-    uint8_t after[KM_ID_LEN];
+
+    CK_OBJECT_HANDLE *handles; /* the current page of results */
+    size_t n_handles;
+    size_t n_returned; /* how many of them the application has received */
+
+    uint8_t after[KM_ID_LEN]; /* the pagination cursor: the id of the last token object */
     bool has_after;
-    uint32_t page;
+    uint32_t page; /* the number of objects to request next */
 };
+
+/* Frees the search's memory and makes it inactive. */
 void km_find_end(struct km_find *find);
-/* One more handle to hand out. CKR_HOST_MEMORY. */
+
+/* Appends a result. Errors: CKR_HOST_MEMORY. */
 CK_RV km_find_add(struct km_find *find, CK_OBJECT_HANDLE handle);
-/* Whether the search has handed out `handle` from the page that it holds. */
+
+/* True if the application has received `handle` from the current page of an active search. */
 bool km_find_has_returned(const struct km_find *find, CK_OBJECT_HANDLE handle);
 
+/* --- sessions --- */
+
 struct km_session {
+    /* Constant. */
     CK_SESSION_HANDLE handle;
     struct km_token_state *token;
     CK_FLAGS flags;
-    pthread_mutex_t lock;        /* one call at a time works in a session */
-    bool is_busy;                /* `lock` is held: what a forked child must not trust */
-    bool is_closed, has_objects; /* under km_module_lock */
-    unsigned refs;               /* calls that hold it, under km_module_lock */
-    struct km_operation
-        *operations; /* KM_OPERATIONS; NULL while nobody is inside and none is active */
+
+    /* Protected by the module lock. */
+    UT_hash_handle hh;
+    unsigned refs; /* calls that are using the session or waiting for it */
+    bool is_closed;
+    bool has_objects;
+
+    /* Protected by `lock`, which a call holds from start to end. */
+    pthread_mutex_t lock;
+    bool is_busy; /* `lock` is held, so a forked child cannot trust the fields below */
+    struct km_operation *operations; /* KM_OPERATIONS of them; NULL while the session is idle */
     struct km_find find;
-    struct km_cached_object *size_queried; /* whose sizes the program asked for last: attribute.c */
-    struct km_session *next;
+    struct km_cached_object *size_queried; /* by the last C_GetAttributeValue, or NULL */
 };
 
-/* A new session, counted in its token. NULL: out of memory. */
+/* Opens a session on `token`. Returns NULL if out of memory. */
 struct km_session *km_session_new(struct km_token_state *token, CK_FLAGS flags);
-/* Takes the session out of the table and destroys its objects; it is freed when the last call has
- * left it. */
-void km_session_close(struct km_session *session);
-struct km_session *km_session_get(CK_SESSION_HANDLE handle);
-void km_session_close_all(const struct km_token_state *token /* NULL: of every token */);
 
-/* For guard.h, inside and without locks: finds the session and locks it; and back. */
+/* Returns the session for `handle`, or NULL. It is valid until the module lock is released. */
+struct km_session *km_session_get(CK_SESSION_HANDLE handle);
+
+/* Invalidates the session's handle and destroys its objects. The session is freed when no call uses
+ * it any more. */
+void km_session_close(struct km_session *session);
+
+/* Closes all sessions of `token`, or of every token if `token` is NULL. */
+void km_session_close_all(const struct km_token_state *token);
+
+/* Looks up a session and locks it. The caller is inside the fork barrier and holds no lock. Errors:
+ * CKR_SESSION_HANDLE_INVALID, CKR_HOST_MEMORY. */
 CK_RV km_session_enter(CK_SESSION_HANDLE handle, struct km_session **ret);
+
+/* Undoes km_session_enter; does nothing if `*session` is NULL. Takes the module lock. */
 void km_session_leave(struct km_session **session);
 
-/* In a child, before anything else: locks anew, unfinished operations of other threads forgotten.
- */
-void km_handles_after_fork(void);
-
-/* The state CKS_... that `session` is in. */
+/* Returns the session's CKS_* state. */
 CK_STATE km_session_state(const struct km_session *session);
+
+/* Returns CKR_SESSION_READ_ONLY if `is_on_token` and the session is read-only. Needs no lock. */
+CK_RV km_session_check_writable(const struct km_session *session, bool is_on_token);
+
+/* Reinitializes the sessions' locks in a forked child, and drops the operations of sessions that
+ * were in use during the fork. Runs before any other thread of the child uses the module. */
+void km_handles_after_fork(void);
 
 #endif

@@ -4,12 +4,10 @@
  */
 #include "module/core/key_creation.h"
 
-#include "module/api/guard.h"
-#include "module/api/object.h"
+#include "common/pkcs11/attr.h"
+#include "module/core/check.h"
 #include "module/core/remote.h"
 #include "module/core/session_object.h"
-
-#include "common/pkcs11/attr.h"
 
 CK_RV km_key_creation_mechanism(const CK_MECHANISM *mechanism, CK_FLAGS flag,
                                 const struct km_mech **ret)

@@ -11,7 +11,7 @@
 #include "common/crypto/rsa.h"
 #include "common/crypto/signature.h"
 #include "common/pkcs11/attr.h"
-#include "module/api/guard.h"
+#include "module/core/check.h"
 
 #include <openssl/err.h>
 #include <openssl/rand.h>

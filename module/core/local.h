@@ -7,7 +7,7 @@
 #define KM_MODULE_CORE_LOCAL_H
 
 #include "common/crypto/symmetric.h"
-#include "module/core/handle.h"
+#include "module/core/operation.h"
 
 /* Once per process image. False: out of memory. */
 bool km_local_init(void);

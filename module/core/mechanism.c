@@ -8,7 +8,7 @@
 
 #include "common/crypto/signature.h"
 #include "common/crypto/symmetric.h"
-#include "module/api/guard.h"
+#include "module/core/check.h"
 #include "module/core/local.h"
 
 #include <assert.h>

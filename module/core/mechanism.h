@@ -1,20 +1,34 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Readers of parameters that stand in mechanism_make.c; mechanism.c has the others and the table.
- * Each checks every pointer, length and value before anything is sent. CKR_MECHANISM_PARAM_INVALID,
- * CKR_HOST_MEMORY.
+ * Validates the application's CK_MECHANISM and converts it to the wire form. Any thread.
  */
 #ifndef KM_MODULE_CORE_MECHANISM_H
 #define KM_MODULE_CORE_MECHANISM_H
 
 #include "module/core/operation.h"
 
-typedef CK_RV km_param_reader(const struct km_mech *mech, const void *p, Kmw__Mechanism *param);
+/* Converts `mechanism`, whose table row is `mech`. The caller frees `*ret` with
+ * kmw__mechanism__free_unpacked. Errors: CKR_MECHANISM_PARAM_INVALID, CKR_HOST_MEMORY. */
+CK_RV km_mechanism_read(const struct km_mech *mech, const CK_MECHANISM *mechanism,
+                        Kmw__Mechanism **ret);
 
-/* A copy of a program's bytes; false: out of memory. */
+/* Stores a malloc'ed copy of `data` in `to`, which must be empty. False if out of memory. */
 bool km_param_bytes(ProtobufCBinaryData *to, const void *data, size_t len);
 
-km_param_reader km_read_oaep, km_read_ecdh, km_read_hkdf, km_read_sp800, km_read_sp800_feedback,
-    km_read_pbkdf2, km_read_string, km_read_cbc_data, km_read_bit, km_read_rsa_aes;
+/* Validates the parameter structure at `p` and copies its content into `param`. Errors:
+ * CKR_MECHANISM_PARAM_INVALID, CKR_HOST_MEMORY. */
+typedef CK_RV km_param_reader(const struct km_mech *mech, const void *p, Kmw__Mechanism *param);
+
+/* The readers in mechanism_derive.c, for the table in mechanism.c. */
+km_param_reader km_read_oaep;
+km_param_reader km_read_ecdh;
+km_param_reader km_read_hkdf;
+km_param_reader km_read_sp800;
+km_param_reader km_read_sp800_feedback;
+km_param_reader km_read_pbkdf2;
+km_param_reader km_read_string;
+km_param_reader km_read_cbc_data;
+km_param_reader km_read_bit;
+km_param_reader km_read_rsa_aes;
 
 #endif

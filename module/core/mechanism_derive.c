@@ -5,7 +5,7 @@
  */
 #include "module/core/mechanism.h"
 
-#include "module/api/guard.h"
+#include "module/core/check.h"
 
 #include <stdlib.h>
 #include <string.h>

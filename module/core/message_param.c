@@ -7,10 +7,9 @@
  */
 #include "module/core/message_param.h"
 
-#include "module/api/guard.h"
-#include "module/core/local.h"
-
 #include "common/crypto/symmetric.h"
+#include "module/core/check.h"
+#include "module/core/local.h"
 
 #include <stdlib.h>
 

@@ -6,7 +6,7 @@
 #ifndef KM_MODULE_CORE_MESSAGE_PARAM_H
 #define KM_MODULE_CORE_MESSAGE_PARAM_H
 
-#include "module/core/handle.h"
+#include "module/core/operation.h"
 
 struct km_message_param {
     CK_BYTE *iv;
@@ -17,6 +17,10 @@ struct km_message_param {
     size_t tag_len;
     size_t data_len; /* CCM: bytes of text */
 };
+
+/* Checks the mechanism given to C_MessageEncryptInit or C_MessageDecryptInit. Errors:
+ * CKR_MECHANISM_INVALID if it has no per-message parameter, CKR_MECHANISM_PARAM_INVALID. */
+CK_RV km_message_param_check(const CK_MECHANISM *mechanism);
 
 /* Reads and checks it. CKR_MECHANISM_PARAM_INVALID. */
 CK_RV km_message_param_read(const struct km_operation *op, const void *param, CK_ULONG param_len,

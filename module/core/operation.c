@@ -5,8 +5,6 @@
  */
 #include "module/core/operation.h"
 
-#include "module/core/handle.h"
-
 #include <stdlib.h>
 #include <string.h>
 
@@ -49,11 +47,11 @@ void km_operation_end(struct km_operation *op)
     *op = (struct km_operation){.kind = kind};
 }
 
-void km_operation_cancel(struct km_session *session, CK_FLAGS flags)
+void km_operation_cancel(struct km_operation operations[KM_OPERATIONS], CK_FLAGS flags)
 {
     for (int i = 0; i < KM_OPERATIONS; i++)
         if (flags & km_operation_rows[i].flag)
-            km_operation_end(&session->operations[i]);
+            km_operation_end(&operations[i]);
 }
 
 CK_RV km_operation_complete_call(struct km_operation *op, CK_RV rv, bool stays_active)

@@ -11,6 +11,7 @@
 #include "common/util/secret.h"
 #include "common/wire/wire.pb-c.h"
 #include "module/core/buffer.h"
+#include "module/core/cached_object.h"
 
 #include <openssl/evp.h>
 #include <stdbool.h>
@@ -45,9 +46,6 @@ extern const struct km_operation_row {
     enum km_operation_kind base_kind;
 } km_operation_rows[KM_OPERATIONS];
 
-struct km_cached_object;
-struct km_session;
-
 struct km_operation {
     bool is_active;
     bool is_multipart; /* an Update came */
@@ -73,12 +71,6 @@ struct km_operation {
     uint64_t pin_generation; /* which PIN it was when C_Login found it right */
 };
 
-/* C_xxxInit: checks mechanism, key (digests have none) and parameter, and makes the operation
- * active. `mechanism` NULL ends one instead (PKCS#11 v3.0), and is CKR_ARGUMENTS_BAD where there is
- * none. */
-CK_RV km_operation_begin(struct km_session *session, enum km_operation_kind kind,
-                         const CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key);
-
 /* Encrypting, decrypting, signing or verifying, of one message or of many. */
 enum km_operation_kind km_operation_base_kind(const struct km_operation *op);
 
@@ -87,7 +79,7 @@ enum km_operation_kind km_operation_base_kind(const struct km_operation *op);
 CK_RV km_operation_complete_call(struct km_operation *op, CK_RV rv, bool stays_active);
 void km_operation_end(struct km_operation *op);
 /* Ends those that the flags name (CKF_ENCRYPT, CKF_MESSAGE_SIGN, ...). */
-void km_operation_cancel(struct km_session *session, CK_FLAGS flags);
+void km_operation_cancel(struct km_operation operations[KM_OPERATIONS], CK_FLAGS flags);
 
 /* Hands out `data` by the rules of the standard's section 5.2; `out` NULL: only the length.
  * CKR_BUFFER_TOO_SMALL sets
@@ -106,14 +98,5 @@ CK_RV km_message_add(struct km_operation *op, const uint8_t *data, size_t len);
  * `*ret` points there or into the operation. */
 CK_RV km_message_finish(struct km_operation *op, uint8_t *hash, const uint8_t **ret,
                         size_t *ret_len);
-
-/* A program's mechanism with parameter in wire form. CKR_MECHANISM_PARAM_INVALID, CKR_HOST_MEMORY.
- * Freed with kmw__mechanism__free_unpacked. */
-CK_RV km_mechanism_read(const struct km_mech *mech, const CK_MECHANISM *mechanism,
-                        Kmw__Mechanism **ret);
-
-/* C_MessageEncryptInit's and C_MessageDecryptInit's mechanism: CKR_MECHANISM_INVALID where it takes
- * no parameter with each message, CKR_MECHANISM_PARAM_INVALID. */
-CK_RV km_message_param_check(const CK_MECHANISM *mechanism);
 
 #endif

@@ -2,13 +2,15 @@
  *
  * C_xxxInit: one set of checks for all kinds of operations. Under the session's lock.
  */
-#include "module/core/operation.h"
+#include "module/core/operation_init.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/param_set.h"
 #include "common/util/log.h"
-#include "module/api/guard.h"
+#include "module/core/check.h"
 #include "module/core/local.h"
+#include "module/core/mechanism.h"
+#include "module/core/message_param.h"
 #include "module/core/remote.h"
 #include "module/core/supported_mechanisms.h"
 

@@ -11,7 +11,7 @@
 #include "common/util/clock.h"
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"
-#include "module/api/guard.h"
+#include "module/core/check.h"
 #include "module/core/local.h"
 
 #include <inttypes.h>
@@ -19,6 +19,8 @@
 #include <string.h>
 
 #define WINDOW_MAX 256
+
+struct km_client *km_remote_client;
 
 static struct {
     pthread_mutex_t lock;
@@ -114,7 +116,7 @@ static CK_RV send_request(struct km_token_state *token, Kmw__Request *request,
                           Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
     Kmw__Reply *reply = NULL;
-    enum km_err err = km_client_call(km_process.client, request, true /* retryable */, &reply);
+    enum km_err err = km_client_call(km_remote_client, request, true /* retryable */, &reply);
     CK_RV rv;
 
     if (err != KM_OK)

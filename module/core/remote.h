@@ -15,6 +15,9 @@
 #define KM_ATTEMPT_LEN \
     16 /* random bytes that name an attempt at a PIN: its retry is not counted as a second one */
 
+/* The client through which all requests go. The first C_Initialize sets it; it is never freed. */
+extern struct km_client *km_remote_client;
+
 enum km_remote_kind {
     KM_REMOTE_READ,   /* uses and reads */
     KM_REMOTE_CHANGE, /* written to the log: executed exactly once, however often it is sent (design

@@ -8,7 +8,7 @@
 #include "common/crypto/cert.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/hex.h"
-#include "module/api/guard.h"
+#include "module/core/check.h"
 #include "module/core/local.h"
 
 #include <stdio.h>

@@ -7,7 +7,7 @@
 #ifndef KM_MODULE_CORE_SUPPORTED_MECHANISMS_H
 #define KM_MODULE_CORE_SUPPORTED_MECHANISMS_H
 
-#include "module/core/process.h"
+#include "module/core/token_table.h"
 
 #include "common/pkcs11/mech.h"
 

@@ -2,13 +2,10 @@
  *
  * Checks that the functions which make or change objects share.
  */
-#ifndef KM_MODULE_API_OBJECT_H
-#define KM_MODULE_API_OBJECT_H
+#ifndef KM_MODULE_API_ATTRIBUTE_H
+#define KM_MODULE_API_ATTRIBUTE_H
 
 #include "module/core/handle.h"
-
-/* CKR_SESSION_READ_ONLY where a token object would be written in a read-only session. */
-CK_RV km_session_check_writable(const struct km_session *session, bool is_on_token);
 
 /* CKA_VALUE of a secret key that anybody who sees it may read, added to `ret`.
  * CKR_KEY_HANDLE_INVALID, CKR_KEY_INDIGESTIBLE. */

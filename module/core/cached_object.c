@@ -1,0 +1,63 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reference-counted copies of objects. The key value, if any, is wiped with the last reference. Any
+ * thread.
+ */
+#include "module/core/cached_object.h"
+
+#include "common/pkcs11/attr.h"
+#include "common/util/clock.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+struct km_cached_object *km_cached_object_new(Kmw__Object *object, uint64_t token_version)
+{
+    struct km_cached_object *cached = calloc(1, sizeof(*cached));
+
+    if (!cached) {
+        kmw__object__free_unpacked(object, NULL);
+        return NULL;
+    }
+
+    cached->refs = 1;
+    cached->object = object;
+    cached->class =
+        km_attr_ulong(object->attrs, object->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
+    cached->key_type = km_attr_subtype(object->attrs, object->n_attrs);
+    cached->is_token = km_attr_bool(object->attrs, object->n_attrs, CKA_TOKEN, false);
+    cached->is_private = km_attr_bool(object->attrs, object->n_attrs, CKA_PRIVATE, false);
+    cached->token_version = token_version;
+    cached->read_ms = km_boot_ms();
+    return cached;
+}
+
+struct km_cached_object *km_cached_object_new_alias(Kmw__Object *object,
+                                                    const struct km_cached_object *origin)
+{
+    struct km_cached_object *cached = km_cached_object_new(object, 0);
+
+    if (!cached)
+        return NULL;
+
+    cached->is_alias = true;
+    memcpy(cached->origin, origin->is_alias ? origin->origin : origin->object->id.data, KM_ID_LEN);
+    return cached;
+}
+
+struct km_cached_object *km_cached_object_ref(struct km_cached_object *cached)
+{
+    if (cached)
+        __atomic_add_fetch(&cached->refs, 1, __ATOMIC_RELAXED);
+    return cached;
+}
+
+void km_cached_object_unref(struct km_cached_object *cached)
+{
+    if (!cached || __atomic_sub_fetch(&cached->refs, 1, __ATOMIC_ACQ_REL) != 0)
+        return;
+
+    kmw__object__free_unpacked(cached->object, NULL);
+    km_secret_free(&cached->value);
+    free(cached);
+}

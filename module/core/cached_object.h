@@ -1,0 +1,48 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The module's copy of an object's attributes. A copy is reference counted and, apart from `value`
+ * and `value_ms`, immutable: a change to the object produces a new copy. Any thread; no lock is
+ * needed.
+ */
+#ifndef KM_MODULE_CORE_CACHED_OBJECT_H
+#define KM_MODULE_CORE_CACHED_OBJECT_H
+
+#include "common/util/secret.h"
+#include "module/core/token_table.h"
+
+struct km_cached_object {
+    unsigned refs; /* changed atomically */
+    Kmw__Object *object;
+    CK_OBJECT_CLASS class;
+    CK_KEY_TYPE key_type; /* CKK_* for a key, CKC_* for a certificate, otherwise KM_KEY_TYPE_ANY */
+    bool is_token;
+    bool is_private;
+    uint64_t token_version; /* Reply.token_version when the object was read */
+    int64_t read_ms;        /* when the object was read (km_boot_ms) */
+
+    /* An alias is a session copy of a sensitive token key. It has its own attributes but no key
+     * material; requests name the original key. See copy_as_alias in module/api/object.c. */
+    bool is_alias;
+    uint8_t origin[KM_ID_LEN]; /* the id of the original key */
+
+    /* The value of a readable session key, for bulk.c. Both are written under the module lock, and
+     * `value` only once. */
+    struct km_secret value;
+    int64_t value_ms; /* when a server last confirmed that the key is usable (km_boot_ms) */
+};
+
+/* Returns a copy with one reference, or NULL if out of memory. Takes ownership of `object`, also on
+ * failure. */
+struct km_cached_object *km_cached_object_new(Kmw__Object *object, uint64_t token_version);
+
+/* As km_cached_object_new, for an alias of `origin`, which is a token key or another alias. */
+struct km_cached_object *km_cached_object_new_alias(Kmw__Object *object,
+                                                    const struct km_cached_object *origin);
+
+/* Adds a reference and returns `cached`, which may be NULL. */
+struct km_cached_object *km_cached_object_ref(struct km_cached_object *cached);
+
+/* Drops a reference, and frees the copy with the last one. `cached` may be NULL. */
+void km_cached_object_unref(struct km_cached_object *cached);
+
+#endif

@@ -1,0 +1,26 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Macros for functions that return a CK_RV and have nothing to release on failure.
+ */
+#ifndef KM_MODULE_CORE_CHECK_H
+#define KM_MODULE_CORE_CHECK_H
+
+/* Returns `rv` unless `condition` holds. */
+#define KM_REQUIRE(condition, rv) \
+    do {                          \
+        if (!(condition))         \
+            return rv;            \
+    } while (0)
+
+/* Returns the result of `call` unless it is CKR_OK. */
+#define KM_TRY(call)           \
+    do {                       \
+        CK_RV try_rv = (call); \
+        if (try_rv != CKR_OK)  \
+            return try_rv;     \
+    } while (0)
+
+/* Checks a buffer from the application: the pointer may be NULL only if the length is 0. */
+#define KM_REQUIRE_BYTES(pointer, len) KM_REQUIRE((pointer) || (len) == 0, CKR_ARGUMENTS_BAD)
+
+#endif

@@ -1,0 +1,19 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The module lock. It protects the token table, the handle tables and the lists of supported
+ * mechanisms. It is held only briefly and never across a request to a server. A thread that needs
+ * a session's lock takes that one first.
+ */
+#ifndef KM_MODULE_CORE_LOCK_H
+#define KM_MODULE_CORE_LOCK_H
+
+/* Acquires the module lock, which is not recursive. */
+void km_module_lock(void);
+
+/* Releases the module lock. */
+void km_module_unlock(void);
+
+/* Reinitializes the lock in a forked child, before any other thread of the child uses it. */
+void km_module_lock_after_fork(void);
+
+#endif

@@ -1,0 +1,16 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The common part of C_SignInit, C_EncryptInit and the like. The caller holds the session's lock.
+ */
+#ifndef KM_MODULE_CORE_OPERATION_INIT_H
+#define KM_MODULE_CORE_OPERATION_INIT_H
+
+#include "module/core/handle.h"
+
+/* Checks the mechanism, its parameter and the key (ignored for a digest), and activates the
+ * session's operation of that kind. If `mechanism` is NULL, ends the active operation instead
+ * (PKCS#11 v3.0), or returns CKR_ARGUMENTS_BAD if there is none. Errors: those of C_SignInit. */
+CK_RV km_operation_begin(struct km_session *session, enum km_operation_kind kind,
+                         const CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key);
+
+#endif

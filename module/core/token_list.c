@@ -1,0 +1,82 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Keeps the token table up to date. One thread at a time fetches the list, so an older list never
+ * replaces a newer one. Any thread.
+ */
+#include "module/core/token_list.h"
+
+#include "common/util/clock.h"
+#include "common/util/fork_barrier.h"
+#include "module/core/remote.h"
+#include "module/core/supported_mechanisms.h"
+
+#include <pthread.h>
+
+/* Held across the request for the list. */
+static pthread_mutex_t listing = PTHREAD_MUTEX_INITIALIZER;
+
+void km_tokens_after_fork(void)
+{
+    listing = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
+}
+
+static bool is_listed_since(int64_t age_ms)
+{
+    bool is_current;
+
+    km_module_lock();
+    is_current =
+        km_token_table.listed_ms != INT64_MIN && km_boot_ms() - km_token_table.listed_ms < age_ms;
+    km_module_unlock();
+    return is_current;
+}
+
+CK_RV km_tokens_refresh(int64_t age_ms)
+{
+    Kmw__Reply *reply = NULL;
+    CK_RV rv = CKR_OK;
+
+    km_fork_barrier_lock(&listing);
+    if (!is_listed_since(age_ms)) {
+        rv = km_remote_token_list(false, &reply);
+        if (rv == CKR_OK) {
+            km_module_lock();
+            rv = km_token_table_merge(reply->token_list);
+            if (rv == CKR_OK)
+                km_supported_mechanisms_set(reply->token_list);
+            km_module_unlock();
+        }
+
+        km_reply_free(reply);
+    }
+
+    pthread_mutex_unlock(&listing);
+    return rv;
+}
+
+CK_RV km_tokens_get(CK_SLOT_ID slot, struct km_token_state **ret)
+{
+    struct km_token_state *token;
+    bool is_listed;
+
+    km_module_lock();
+    token = km_token_table_find(slot);
+    is_listed = km_token_table.listed_ms != INT64_MIN;
+    km_module_unlock();
+    /* After C_Finalize the list is fetched again, even for a known slot. */
+    if (!token || !is_listed) {
+        CK_RV rv = km_tokens_refresh(0);
+        if (rv != CKR_OK && !token)
+            return rv;
+
+        km_module_lock();
+        token = km_token_table_find(slot);
+        km_module_unlock();
+    }
+
+    if (!token)
+        return CKR_SLOT_ID_INVALID;
+
+    *ret = token;
+    return CKR_OK;
+}

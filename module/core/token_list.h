@@ -1,0 +1,23 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Fetches the list of tokens from the servers into the token table. Any thread; the caller must not
+ * hold the module lock.
+ */
+#ifndef KM_MODULE_CORE_TOKEN_LIST_H
+#define KM_MODULE_CORE_TOKEN_LIST_H
+
+#include "module/core/token_table.h"
+
+/* Fetches the list, in one round trip, unless it is less than `age_ms` old. Errors: as
+ * km_remote_call. */
+CK_RV km_tokens_refresh(int64_t age_ms);
+
+/* Returns the token in `slot`, fetching the list first if the slot is unknown. Errors:
+ * CKR_SLOT_ID_INVALID, or as km_tokens_refresh. */
+CK_RV km_tokens_get(CK_SLOT_ID slot, struct km_token_state **ret);
+
+/* Reinitializes this file's lock in a forked child, before any other thread of the child uses it.
+ */
+void km_tokens_after_fork(void);
+
+#endif

@@ -1,0 +1,159 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The token table and the login state. Entries are only added, so a pointer to one stays valid for
+ * the life of the process. Any thread, under the module lock.
+ */
+#include "module/core/token_table.h"
+
+#include "common/util/clock.h"
+#include "common/util/secret.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+struct km_token_table km_token_table = {.listed_ms = INT64_MIN};
+
+void km_login_drop(struct km_token_state *token)
+{
+    if (token->login.ticket)
+        km_wipe(token->login.ticket, token->login.ticket_len);
+    free(token->login.ticket);
+    token->login = (struct km_login_state){.user = KM_USER_NONE};
+}
+
+CK_RV km_login_set(struct km_token_state *token, CK_USER_TYPE user, const Kmw__LoginReply *reply)
+{
+    uint8_t *ticket = malloc(reply->ticket.len + 1);
+
+    if (!ticket)
+        return CKR_HOST_MEMORY;
+
+    memcpy(ticket, reply->ticket.data, reply->ticket.len);
+    km_login_drop(token);
+    token->login = (struct km_login_state){
+        .user = user,
+        .ticket = ticket,
+        .ticket_len = reply->ticket.len,
+        .issued_ms = km_boot_ms(),
+        .expires_ms = km_boot_ms() + (int64_t)reply->expires_ms,
+    };
+    return CKR_OK;
+}
+
+void km_token_state_remove_session(struct km_token_state *token, bool is_read_write)
+{
+    token->n_sessions--;
+    if (is_read_write)
+        token->n_read_write--;
+    if (token->n_sessions == 0)
+        km_login_drop(token);
+}
+
+static int compare_tokens(const void *a, const void *b)
+{
+    const struct km_token_state *x = *(struct km_token_state *const *)a;
+    const struct km_token_state *y = *(struct km_token_state *const *)b;
+
+    if (x->is_free != y->is_free)
+        return x->is_free ? 1 : -1;
+    return (x->slot > y->slot) - (x->slot < y->slot);
+}
+
+struct km_token_state *km_token_table_find(CK_SLOT_ID slot)
+{
+    for (size_t i = 0; i < km_token_table.n_tokens; i++)
+        if (km_token_table.tokens[i]->slot == slot)
+            return km_token_table.tokens[i];
+    return NULL;
+}
+
+/* Returns the entry for `slot`, adding one if necessary; NULL if out of memory. */
+static struct km_token_state *put_slot(CK_SLOT_ID slot)
+{
+    struct km_token_state *token = km_token_table_find(slot);
+    struct km_token_state **grown;
+
+    if (token)
+        return token;
+
+    grown = reallocarray(km_token_table.tokens, km_token_table.n_tokens + 1,
+                         sizeof(struct km_token_state *));
+    if (!grown)
+        return NULL;
+
+    km_token_table.tokens = grown;
+    token = calloc(1, sizeof(*token));
+    if (!token)
+        return NULL;
+
+    token->slot = slot;
+    token->login.user = KM_USER_NONE;
+    km_token_table.tokens[km_token_table.n_tokens++] = token;
+    return token;
+}
+
+/* Records an event for each token that has appeared or disappeared since the previous list. */
+static void mark_events(void)
+{
+    for (size_t i = 0; i < km_token_table.n_tokens; i++) {
+        struct km_token_state *token = km_token_table.tokens[i];
+        bool is_present = token->is_listed && !token->is_free;
+
+        if (km_token_table.has_baseline && is_present != token->was_present)
+            token->has_event = true;
+        token->was_present = is_present;
+    }
+
+    km_token_table.has_baseline = true;
+}
+
+void km_token_table_reset_events(void)
+{
+    for (size_t i = 0; i < km_token_table.n_tokens; i++)
+        km_token_table.tokens[i]->has_event = false;
+    km_token_table.has_baseline = false;
+}
+
+CK_RV km_token_table_merge(Kmw__TokenListReply *list)
+{
+
+    struct km_token_state *token;
+
+    for (size_t i = 0; i < list->n_tokens; i++)
+        if (list->tokens[i]->id.len != KM_ID_LEN)
+            return CKR_DEVICE_ERROR;
+
+    for (size_t i = 0; i < km_token_table.n_tokens; i++)
+        km_token_table.tokens[i]->is_listed = false;
+
+    for (size_t i = 0; i < list->n_tokens; i++) {
+        Kmw__TokenInfo *info = list->tokens[i];
+        token = put_slot(info->slot);
+        if (!token)
+            return CKR_HOST_MEMORY;
+
+        memcpy(token->id, info->id.data, KM_ID_LEN);
+        token->is_free = false;
+        token->is_listed = true;
+        if (token->info)
+            kmw__token_info__free_unpacked(token->info, NULL);
+
+        token->info = info;
+        list->tokens[i] = NULL; /* protobuf-c skips NULL entries when it frees the list */
+    }
+
+    if (list->free_slot != 0) {
+        token = put_slot(list->free_slot);
+        if (!token)
+            return CKR_HOST_MEMORY;
+
+        token->is_free = !token->info;
+        token->is_listed = true;
+    }
+
+    qsort(km_token_table.tokens, km_token_table.n_tokens, sizeof(struct km_token_state *),
+          compare_tokens);
+    km_token_table.listed_ms = km_boot_ms();
+    mark_events();
+    return CKR_OK;
+}

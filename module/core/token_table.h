@@ -1,0 +1,89 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The tokens that this process knows, with the login state of each. Unless stated otherwise, the
+ * caller holds the module lock. token_list.h fills the table from the servers.
+ */
+#ifndef KM_MODULE_CORE_TOKEN_TABLE_H
+#define KM_MODULE_CORE_TOKEN_TABLE_H
+
+#include "common/client/client.h"
+#include "common/pkcs11/cryptoki.h"
+#include "module/core/lock.h"
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#define KM_ID_LEN 16        /* bytes of a token's or object's id */
+#define KM_USER_NONE (~0UL) /* a CK_USER_TYPE that means "not logged in" */
+
+/* A login. The ticket is issued by a server and proves the login to every server. */
+struct km_login_state {
+    CK_USER_TYPE user; /* CKU_SO, CKU_USER or KM_USER_NONE */
+    uint8_t *ticket;
+    size_t ticket_len;
+    int64_t issued_ms;  /* km_boot_ms */
+    int64_t expires_ms; /* km_boot_ms */
+};
+
+/* The mechanisms that a back end supports; see supported_mechanisms.h. */
+struct km_mechanism_list {
+    Kmw__MechanismInfo **list;
+    size_t n;
+};
+
+struct km_object_entry;
+
+/* A slot and its token. An entry is never freed. `slot`, and `id` once the token is initialized, do
+ * not change and may be read without the module lock. */
+struct km_token_state {
+    CK_SLOT_ID slot;
+    uint8_t id[KM_ID_LEN];
+    bool is_free;     /* the slot for the next new token: present but not initialized */
+    bool is_listed;   /* the latest list from a server contains it */
+    bool was_present; /* it was listed and initialized when events were last computed */
+    bool has_event;   /* it appeared or disappeared, and C_WaitForSlotEvent has not reported that */
+    Kmw__TokenInfo *info;
+
+    struct km_mechanism_list supported; /* by the HSMs, if they hold its keys; empty if unknown */
+    bool has_fetched_mechanisms;        /* `supported` was requested, successfully or not */
+
+    struct km_login_state login;
+    unsigned n_sessions;
+    unsigned n_read_write;
+    struct km_object_entry *objects_by_id; /* a hash table that handle.c maintains */
+
+    uint64_t history;   /* the Reply.history to which `version` belongs */
+    uint64_t version;   /* the latest Reply.token_version */
+    int64_t version_ms; /* when a server last confirmed `version` (km_boot_ms) */
+};
+
+struct km_token_table {
+    struct km_token_state **tokens; /* ordered by slot, with the free slot last */
+    size_t n_tokens;
+    int64_t listed_ms; /* when the list was fetched (km_boot_ms); INT64_MIN forces a new fetch */
+    bool has_baseline; /* a list has arrived since C_Initialize, so differences are events */
+};
+
+extern struct km_token_table km_token_table;
+
+/* Returns the entry for `slot`, or NULL. */
+struct km_token_state *km_token_table_find(CK_SLOT_ID slot);
+
+/* Updates the table from a server's list, takes ownership of the TokenInfos in `list`, and records
+ * slot events. Errors: CKR_DEVICE_ERROR for a malformed list, CKR_HOST_MEMORY. */
+CK_RV km_token_table_merge(Kmw__TokenListReply *list);
+
+/* Discards pending slot events. The next list causes none. */
+void km_token_table_reset_events(void);
+
+/* Accounts for a closed session. Closing the token's last session logs out. */
+void km_token_state_remove_session(struct km_token_state *token, bool is_read_write);
+
+/* Records a login and copies its ticket. Errors: CKR_HOST_MEMORY, with the login unchanged. */
+CK_RV km_login_set(struct km_token_state *token, CK_USER_TYPE user, const Kmw__LoginReply *reply);
+
+/* Wipes the ticket and marks the token as not logged in. */
+void km_login_drop(struct km_token_state *token);
+
+#endif
