@@ -194,13 +194,19 @@ server_libkmserver_la_SOURCES = \
 	server/disk/sql.h \
 	server/disk/watermark.c \
 	server/disk/watermark.h \
+	server/jobs/environment.h \
 	server/jobs/housekeeping.c \
+	server/jobs/housekeeping.h \
+	server/jobs/jobs.c \
+	server/jobs/jobs.h \
 	server/jobs/keyset_rotation.c \
 	server/jobs/keyset_rotation.h \
 	server/jobs/master_key_rotation.c \
 	server/jobs/master_key_rotation.h \
 	server/jobs/rewrap.c \
 	server/jobs/rewrap.h \
+	server/jobs/scheduler.c \
+	server/jobs/scheduler.h \
 	server/jobs/voter_promotion.c \
 	server/jobs/voter_promotion.h \
 	server/net/admission.c \
@@ -267,31 +273,48 @@ server_libkmserver_la_SOURCES = \
 	server/service/call.h \
 	server/service/call_audit.c \
 	server/service/call_audit.h \
+	server/service/call_memory.c \
+	server/service/call_memory.h \
+	server/service/call_result.c \
+	server/service/call_result.h \
+	server/service/call_sync.c \
+	server/service/call_sync.h \
 	server/service/change.c \
 	server/service/change.h \
 	server/service/dispatch.def \
 	server/service/draft.c \
 	server/service/draft.h \
+	server/service/flow.h \
+	server/service/health.c \
+	server/service/health.h \
 	server/service/hsm_keys.c \
+	server/service/hsm_keys.h \
 	server/service/hsm_objects.h \
 	server/service/keygen_queue.c \
 	server/service/keygen_queue.h \
+	server/service/keyset_status.c \
+	server/service/keyset_status.h \
 	server/service/master_keys.c \
 	server/service/master_keys.h \
+	server/service/op_table.h \
 	server/service/operations.h \
 	server/service/ops/admin.c \
+	server/service/ops/admin.h \
 	server/service/ops/backup.c \
 	server/service/ops/batch.c \
+	server/service/ops/batch.h \
 	server/service/ops/crypto.c \
 	server/service/ops/derive.c \
 	server/service/ops/encapsulate.c \
 	server/service/ops/generate.c \
 	server/service/ops/hsm.c \
+	server/service/ops/hsm.h \
 	server/service/ops/hsm_adopt.c \
 	server/service/ops/hsm_objects.c \
 	server/service/ops/key_state.c \
 	server/service/ops/keyset.c \
 	server/service/ops/login.c \
+	server/service/ops/login.h \
 	server/service/ops/master_key.c \
 	server/service/ops/object.c \
 	server/service/ops/token.c \
@@ -302,6 +325,8 @@ server_libkmserver_la_SOURCES = \
 	server/service/pipeline.h \
 	server/service/progress.c \
 	server/service/progress.h \
+	server/service/record_counts.c \
+	server/service/record_counts.h \
 	server/service/reply.c \
 	server/service/reply.h \
 	server/service/resolve.c \
@@ -312,6 +337,7 @@ server_libkmserver_la_SOURCES = \
 	server/service/search.h \
 	server/service/service.c \
 	server/service/service.h \
+	server/service/service_private.h \
 	server/service/template.c \
 	server/service/template.h \
 	server/service/template_change.c \

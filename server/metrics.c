@@ -5,6 +5,7 @@
 
 #include "server/backend/pkcs11/parent/hsm.h"
 #include "server/backend/router.h"
+#include "server/service/health.h"
 
 #include <inttypes.h>
 
@@ -28,7 +29,7 @@ static void put_requests(const struct km_metrics *metrics, FILE *out)
           "Requests by operation: done; refused with an error for the program; or left to another "
           "server or a later try");
     for (unsigned i = 0; km_service_request_counts(metrics->service, i, &tally); i++) {
-        const uint64_t n[] = {tally.done, tally.refused, tally.asked_again};
+        const uint64_t n[] = {tally.succeeded, tally.failed, tally.retried};
         for (int k = 0; k < 3; k++)
             fprintf(out, "keymoot_requests_total{operation=\"%s\",outcome=\"%s\"} %" PRIu64 "\n",
                     tally.operation, outcomes[k], n[k]);
@@ -96,13 +97,12 @@ static void put_hsm(const struct km_metrics *metrics, FILE *out)
 static bool write_metrics(void *arg, FILE *out)
 {
     const struct km_metrics *metrics = arg;
-    char reason[KM_SERVICE_REASON_MAX];
 
     begin(out, "info", "gauge", "Who this is");
     fprintf(out, "keymoot_info{cluster=\"%s\",server=\"%s\",zone=\"%s\",version=\"%s\"} 1\n",
             metrics->conf->cluster, metrics->conf->name, metrics->conf->zone, PACKAGE_VERSION);
     put(out, "in_service", "gauge", "Whether programs can use keys here now; /health says why not",
-        km_service_is_healthy(metrics->service, reason));
+        km_service_is_healthy(metrics->service, NULL));
     put(out, "certificate_end_seconds", "gauge",
         "When this server's certificate ends, in seconds since 1970",
         (uint64_t)metrics->certificate_end);
@@ -115,10 +115,12 @@ static bool write_metrics(void *arg, FILE *out)
 
 static bool write_health(void *arg, FILE *out)
 {
-    char reason[KM_SERVICE_REASON_MAX];
-    bool is_well = km_service_is_healthy(((const struct km_metrics *)arg)->service, reason);
-    fprintf(out, "%s\n", reason);
-    return is_well;
+    const struct km_metrics *metrics = arg;
+    struct km_error error = {0};
+    bool is_healthy = km_service_is_healthy(metrics->service, &error);
+
+    fprintf(out, "%s\n", is_healthy ? "ok" : error.reason);
+    return is_healthy;
 }
 
 const struct km_http_page km_metrics_pages[] = {

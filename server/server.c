@@ -13,6 +13,7 @@
 #include "server/backend/secret_source.h"
 #include "server/disk/disk_full.h"
 #include "server/disk/disk_sqlite.h"
+#include "server/jobs/jobs.h"
 #include "server/metrics.h"
 #include "server/net/hello.h"
 #include "server/net/peers.h"
@@ -42,6 +43,7 @@ struct km_server {
     struct km_link *link;
     struct km_replica *replica;
     struct km_service *service;
+    struct km_jobs *jobs;
     struct km_client_listener *listener;
     struct km_metrics metrics;
     struct km_http *http;
@@ -117,6 +119,9 @@ static void close_service(uv_work_t *work)
     km_http_close(server->http);
     if (server->listener)
         km_client_listener_close(server->listener);
+
+    km_service_interrupt(server->service);
+    km_jobs_stop(server->jobs);
     km_service_free(server->service);
 }
 
@@ -126,6 +131,7 @@ static void on_service_closed(uv_work_t *work, int status)
 
     (void)status;
     server->listener = NULL;
+    server->jobs = NULL;
     server->service = NULL;
     if (server->replica)
         km_replica_stop(server->replica, close_link, server);
@@ -370,11 +376,9 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .queue_max = conf->queue_max,
         .request_deadline_ms = conf->request_deadline_ms,
         .login_max_age_ms = conf->login_max_age_min * 60000,
-        .data_dir = conf->data_dir,
-        .erase_period_ms = erase_period_ms(conf),
         .levels = conf->levels,
         .homes = conf->homes,
-        .prove = conf->hsm.min_hsms,
+        .min_hsms = conf->hsm.min_hsms,
         .hsm_mode = conf->hsm.conf.quirks.mode == KM_HSM_NATIVE ? "native" : "wrap",
         .credentials = {conf->cluster, conf->certificate, conf->key, conf->ca, conf->id}};
     struct km_client_listener_conf listener = {.address = conf->address,
@@ -394,6 +398,27 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
 
     return km_client_listener_open(&listener, server->server_tls, km_service_on_request,
                                    server->service, &server->listener, error);
+}
+
+static enum km_err start_jobs(struct km_server *server, struct km_error *error)
+{
+    const struct km_job_env env = {
+        .service = server->service,
+        .store = server->store,
+        .replica = server->replica,
+        .backend = server->backend,
+        .audit = server->audit,
+        .server_id = server->conf->id,
+        .data_dir = server->conf->data_dir,
+        .erase_period_ms = erase_period_ms(server->conf),
+        .min_hsms = server->conf->hsm.min_hsms,
+    };
+
+    enum km_err err = km_jobs_start(&env, &server->jobs);
+    if (err)
+        return km_fail(error, err, "cannot start the background jobs: %s", km_err_text(err));
+
+    return KM_OK;
 }
 
 static enum km_err start_http(struct km_server *server, struct km_error *error)
@@ -444,6 +469,8 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
         err = start_replica(server, is_first_start, error);
     if (!err)
         err = start_service(server, error);
+    if (!err)
+        err = start_jobs(server, error);
     if (!err)
         err = start_http(server, error);
     if (!err) {

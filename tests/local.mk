@@ -182,6 +182,7 @@ net_libs = server/libkmserver.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUF
 if HAVE_TEST_LIBS
 unit_programs += tests/unit/test_channel tests/unit/test_sp tests/unit/test_client_listener tests/unit/test_client tests/unit/test_batch tests/unit/test_peers tests/unit/test_admission
 unit_programs += tests/unit/test_decode tests/unit/test_client_listener_limits tests/unit/test_executor
+unit_programs += tests/unit/test_scheduler
 endif
 tests_unit_test_channel_SOURCES = tests/unit/test_channel.c tests/unit/pki.c tests/unit/pki.h
 tests_unit_test_channel_LDADD = $(net_libs)
@@ -200,6 +201,8 @@ tests_unit_test_client_listener_limits_SOURCES = tests/unit/test_client_listener
 tests_unit_test_client_listener_limits_LDADD = $(net_libs)
 tests_unit_test_executor_SOURCES = tests/unit/test_executor.c
 tests_unit_test_executor_LDADD = $(net_libs)
+tests_unit_test_scheduler_SOURCES = tests/unit/test_scheduler.c
+tests_unit_test_scheduler_LDADD = $(net_libs)
 tests_unit_test_admission_SOURCES = tests/unit/test_admission.c
 tests_unit_test_admission_LDADD = $(net_libs)
 tests_unit_test_peers_SOURCES = tests/unit/test_peers.c $(net_fixture) $(manual_clock)
@@ -404,7 +407,7 @@ TESTS += tests/cluster/short tests/hsm/short tests/cluster/test-members.sh tests
 if HAVE_TEST_LIBS
 tsan_tests = tests/unit/test_key_cache tests/unit/test_builtin tests/unit/test_secret tests/unit/test_log \
 	tests/unit/test_store_find tests/unit/test_disk tests/unit/test_platform_uv tests/unit/test_audit \
-	tests/unit/test_client_listener_limits tests/unit/test_executor \
+	tests/unit/test_client_listener_limits tests/unit/test_executor tests/unit/test_scheduler \
 	tests/unit/test_client_listener tests/unit/test_client tests/unit/test_batch tests/unit/test_peers tests/unit/test_sp tests/unit/test_handle \
 	tests/unit/test_remote tests/loop/test_service_token tests/loop/test_service_object tests/loop/run
 endif

@@ -1,287 +1,155 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The steward: what a server does by itself. As soon as objects leave the store it has the back end
- * wipe their keys; once a second it asks the back end whether it is there, has the audit log's head
- * committed, and, where this server leads, moves the cluster's time on in idle times, so that
- * forgotten clients expire. A thread of its own, so that a back end that hangs delays nothing but
- * these.
+ * Short periodic jobs, each on its own thread. A command that fails is not retried at once; the
+ * next round proposes it again if it is still needed.
  */
-#include "server/service/call_audit.h"
-#include "server/service/change.h"
-#include "server/jobs/voter_promotion.h"
-#include "server/jobs/master_key_rotation.h"
+#include "server/jobs/housekeeping.h"
 
 #include "common/util/clock.h"
-#include "common/util/log.h"
 #include "server/disk/old_log.h"
+#include "server/service/change.h"
+#include "server/service/health.h"
+#include "server/service/hsm_keys.h"
 
-#include <pthread.h>
-#include <stdlib.h>
-#include <string.h>
-#include <time.h>
+#include <limits.h>
 
 #define PERIOD_MS 1000
-#define CHANGE_MS 2000 /* how long one of its own commands may take before it is left to itself */
-#define TICK_MS 60000
+#define PROPOSAL_TIMEOUT_MS 2000
+#define IDLE_TICK_MS 60000 /* without a log entry, before the leader writes a tick */
+#define WIPE_BATCH 64
 
-struct km_steward {
-    struct km_service *service;
-    pthread_t thread;
-    pthread_mutex_t lock;
-    pthread_cond_t wake;
-    bool stop, has_gone;
-    uint64_t head_sequence;   /* of the last audit head that was committed */
-    uint64_t index, index_ms; /* when the log last moved */
-    int64_t companions_ms;    /* when to look for expired companions again */
-    bool has_checked_old_log;
-    bool has_replayed_log;
-    struct km_keep keep;
-};
-
-static bool run_command(struct km_steward *steward, Kml__Command *command)
+static bool propose(const struct km_job_env *env, Kml__Command *command)
 {
     Kml__Result *result = NULL;
 
-    if (km_service_propose(steward->service, command, CHANGE_MS, &result))
+    if (km_service_propose(env->service, command, PROPOSAL_TIMEOUT_MS, &result))
         return false;
 
     kml__result__free_unpacked(result, NULL);
     return true;
 }
 
-static void probe(struct km_steward *steward)
+unsigned km_job_wipe_keys(void *arg)
 {
-    struct km_service *service = steward->service;
-    bool is_ok = service->backend->ops->probe(service->backend) == KM_BE_OK;
-
-    if (is_ok != atomic_exchange(&service->is_backend_ok, is_ok))
-        km_log(is_ok ? KM_LOG_WARN : KM_LOG_ERROR,
-               is_ok ? "back end is there again" : "back end is away: this server uses no keys");
-}
-
-static void commit_head(struct km_steward *steward)
-{
-    Kml__AuditHead body = KML__AUDIT_HEAD__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
-    uint8_t hash[KM_AUDIT_HASH_LEN];
-    uint64_t sequence;
-
-    km_audit_head(steward->service->audit, &sequence, hash);
-    if (sequence == 0 || sequence == steward->head_sequence)
-        return;
-
-    body.server = steward->service->conf.server_id;
-    body.sequence = sequence;
-    body.hash = (ProtobufCBinaryData){sizeof(hash), hash};
-    command.body_case = KML__COMMAND__BODY_AUDIT_HEAD;
-    command.audit_head = &body;
-    if (run_command(steward, &command))
-        steward->head_sequence = sequence;
-}
-
-static void tick(struct km_steward *steward)
-{
-    Kml__Tick body = KML__TICK__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
-    uint64_t index = km_store_index(steward->service->store);
-    uint64_t now = km_now_ms();
-
-    if (index != steward->index) {
-        steward->index = index;
-        steward->index_ms = now;
-    }
-
-    if (now < steward->index_ms + TICK_MS || !km_replica_is_leader(steward->service->replica))
-        return;
-
-    command.body_case = KML__COMMAND__BODY_TICK;
-    command.tick = &body;
-    run_command(steward, &command);
-}
-
-/* A client destroys a session key without telling the servers. The copy that is kept for a retry
- * therefore expires by age, after one to one and a half erase periods. */
-static void expire_companions(struct km_steward *steward)
-{
-    struct km_service *service = steward->service;
-    Kml__Tick body = KML__TICK__INIT;
-    Kml__Command command = KML__COMMAND__INIT;
-
-    if (service->conf.erase_period_ms == 0 || km_now_ms() < steward->companions_ms)
-        return;
-    if (!km_replica_is_leader(service->replica) || !km_store_has_companions(service->store))
-        return;
-
-    body.companion_age_ms = service->conf.erase_period_ms;
-    command.body_case = KML__COMMAND__BODY_TICK;
-    command.tick = &body;
-    if (run_command(steward, &command))
-        steward->companions_ms = km_now_ms() + service->conf.erase_period_ms / 2;
-}
-
-/* A server that is in service has loaded its log, verified the state's digest and checked the
- * master key. */
-static void remove_old_log(struct km_steward *steward)
-{
-    struct km_service *service = steward->service;
-    char reason[KM_SERVICE_REASON_MAX];
-
-    if (steward->has_checked_old_log || !service->conf.data_dir ||
-        !km_service_is_healthy(service, reason))
-        return;
-
-    km_old_log_remove(service->conf.data_dir);
-    steward->has_checked_old_log = true;
-}
-
-static void keep_voters(struct km_steward *steward)
-{
-    struct km_replica *replica = steward->service->replica;
-    struct km_member members[KM_KEEP_SEEN_MAX];
-    struct km_replica_status status;
-    uint32_t patience_s;
-    uint32_t voters = km_store_keep(steward->service->store, &patience_s);
-    uint64_t id;
-    int role;
-
-    if (!km_replica_is_leader(replica)) {
-        steward->keep = (struct km_keep){0};
-        return;
-    }
-
-    km_replica_status(replica, &status, members, KM_KEEP_SEEN_MAX);
-    if (!km_keep_next(&steward->keep, voters, patience_s, members, status.n_members,
-                      status.commit_index, km_now_ms(), &id, &role))
-        return;
-
-    const struct km_audit_arg args[] = {
-        {.name = "id", .number = id},
-        {.name = "role", .text = role == RAFT_VOTER ? "voter" : "standby"},
-    };
-    const struct km_audit_event event = {.operation = "cluster.assign", .args = args, .n_args = 2};
-    enum km_err err = km_service_audit_proposal(steward->service, event);
-
-    if (!err)
-        err = km_replica_assign(replica, id, role, CHANGE_MS);
-    km_log(KM_LOG_WARN, "to keep %u voters, server %llu becomes a %s: %s", voters,
-           (unsigned long long)id,
-           role == RAFT_VOTER ? "voter" : "standby, since it has been gone for long",
-           err ? km_err_text(err) : "done");
-}
-
-/* On the loop thread, under the store's lock. */
-static void on_gone(void *arg)
-{
-    struct km_steward *steward = arg;
-
-    pthread_mutex_lock(&steward->lock);
-    steward->has_gone = true;
-    pthread_cond_signal(&steward->wake);
-    pthread_mutex_unlock(&steward->lock);
-}
-
-static void forget_gone(struct km_steward *steward)
-{
-    const struct km_object *objects[64];
-    size_t n;
+    struct km_housekeeping *state = arg;
+    const struct km_job_env *env = state->env;
+    const struct km_object *objects[WIPE_BATCH];
 
     /* A later log entry may adopt a native key that an earlier one destroyed. */
-    steward->has_replayed_log |= km_replica_has_lease(steward->service->replica);
-    if (!steward->has_replayed_log)
-        return;
+    state->has_replayed_log |= km_replica_has_lease(env->replica);
+    if (!state->has_replayed_log)
+        return PERIOD_MS;
 
-    while ((n = km_store_take_gone(steward->service->store, objects,
-                                   sizeof(objects) / sizeof(objects[0]))) > 0) {
+    for (;;) {
+        size_t n = km_store_take_gone(env->store, objects, WIPE_BATCH);
+        if (n == 0)
+            return PERIOD_MS;
+
+        /* Memory first, because destroying a key in an HSM can be slow. */
+        for (size_t i = 0; i < n; i++)
+            km_service_evict_key(env->service, objects[i]);
+
         for (size_t i = 0; i < n; i++) {
-            km_service_evict_key(steward->service, objects[i]);
-            km_hsm_destroy_removed(steward->service, objects[i]);
+            km_hsm_destroy_removed(env->service, objects[i]);
             km_object_unref(objects[i]);
         }
     }
 }
 
-/* Until `ms` (CLOCK_MONOTONIC), or until there is something to do. False: stop. */
-static bool wait_until(struct km_steward *steward, int64_t ms)
+unsigned km_job_probe_backend(void *arg)
 {
-    struct timespec t = km_clock_at(ms);
-    int rc = 0;
+    const struct km_housekeeping *state = arg;
+    struct km_backend *backend = state->env->backend;
 
-    pthread_mutex_lock(&steward->lock);
-    while (!steward->stop && !steward->has_gone && rc == 0)
-        rc = pthread_cond_timedwait(&steward->wake, &steward->lock, &t);
-    steward->has_gone = false;
-
-    bool goes_on = !steward->stop;
-    pthread_mutex_unlock(&steward->lock);
-    return goes_on;
+    km_service_set_backend_up(state->env->service, backend->ops->probe(backend) == KM_BE_OK);
+    return PERIOD_MS;
 }
 
-static void *run(void *arg)
+unsigned km_job_commit_audit_head(void *arg)
 {
-    struct km_steward *steward = arg;
-    int64_t next_ms = 0;
-    struct km_master_key_task key_task = {0};
-    int64_t key_task_ms = 0;
+    struct km_housekeeping *state = arg;
+    Kml__AuditHead body = KML__AUDIT_HEAD__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
+    uint8_t hash[KM_AUDIT_HASH_LEN];
+    uint64_t sequence;
 
-    do {
-        forget_gone(steward);
-        if (km_now_ms() >= key_task_ms) {
-            unsigned delay_ms = km_master_key_task_run(steward->service, &key_task);
-            key_task_ms = km_now_ms() + delay_ms;
-        }
+    km_audit_head(state->env->audit, &sequence, hash);
+    if (sequence == 0 || sequence == state->committed_sequence)
+        return PERIOD_MS;
 
-        if (km_now_ms() < next_ms)
-            continue;
+    body.server = state->env->server_id;
+    body.sequence = sequence;
+    body.hash = (ProtobufCBinaryData){sizeof(hash), hash};
+    command.body_case = KML__COMMAND__BODY_AUDIT_HEAD;
+    command.audit_head = &body;
 
-        probe(steward);
-        commit_head(steward);
-        tick(steward);
-        expire_companions(steward);
-        remove_old_log(steward);
-        keep_voters(steward);
-        next_ms = km_now_ms() + PERIOD_MS;
-    } while (wait_until(steward, key_task_ms < next_ms ? key_task_ms : next_ms));
-
-    return NULL;
+    if (propose(state->env, &command))
+        state->committed_sequence = sequence;
+    return PERIOD_MS;
 }
 
-enum km_err km_steward_start(struct km_service *service, struct km_steward **ret)
+static bool propose_tick(const struct km_job_env *env, unsigned companion_age_ms)
 {
-    pthread_condattr_t attr;
-    struct km_steward *steward = calloc(1, sizeof(*steward));
+    Kml__Tick body = KML__TICK__INIT;
+    Kml__Command command = KML__COMMAND__INIT;
 
-    if (!steward)
-        return KM_ERR_NOMEM;
+    body.companion_age_ms = companion_age_ms;
+    command.body_case = KML__COMMAND__BODY_TICK;
+    command.tick = &body;
+    return propose(env, &command);
+}
 
-    steward->service = service;
-    steward->index_ms = km_now_ms();
-    pthread_mutex_init(&steward->lock, NULL);
-    pthread_condattr_init(&attr);
-    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
-    pthread_cond_init(&steward->wake, &attr);
-    pthread_condattr_destroy(&attr);
-    if (pthread_create(&steward->thread, NULL, run, steward)) {
-        free(steward);
-        return KM_ERR_NOMEM;
+static void tick_if_idle(struct km_housekeeping *state)
+{
+    const struct km_job_env *env = state->env;
+    uint64_t index = km_store_index(env->store);
+    int64_t now_ms = km_now_ms();
+
+    if (state->last_index_ms == 0 || index != state->last_index) {
+        state->last_index = index;
+        state->last_index_ms = now_ms;
     }
 
-    km_store_watch_gone(service->store, on_gone, steward);
-    *ret = steward;
-    return KM_OK;
+    if (now_ms >= state->last_index_ms + IDLE_TICK_MS && km_replica_is_leader(env->replica))
+        propose_tick(env, 0);
 }
 
-void km_steward_stop(struct km_steward *steward)
+/* The store keeps the session half of a key pair (its companion) to answer a retry. A client
+ * destroys a session key without telling the servers, so that copy expires by age, after one to one
+ * and a half erase periods. */
+static void expire_companions(struct km_housekeeping *state)
 {
-    if (!steward)
+    const struct km_job_env *env = state->env;
+
+    if (env->erase_period_ms == 0 || km_now_ms() < state->next_expiry_ms)
+        return;
+    if (!km_replica_is_leader(env->replica) || !km_store_has_companions(env->store))
         return;
 
-    km_store_watch_gone(steward->service->store, NULL, NULL);
-    pthread_mutex_lock(&steward->lock);
-    steward->stop = true;
-    pthread_cond_signal(&steward->wake);
-    pthread_mutex_unlock(&steward->lock);
-    pthread_join(steward->thread, NULL);
-    pthread_cond_destroy(&steward->wake);
-    pthread_mutex_destroy(&steward->lock);
-    free(steward);
+    if (propose_tick(env, env->erase_period_ms))
+        state->next_expiry_ms = km_now_ms() + env->erase_period_ms / 2;
+}
+
+unsigned km_job_advance_time(void *arg)
+{
+    tick_if_idle(arg);
+    expire_companions(arg);
+    return PERIOD_MS;
+}
+
+unsigned km_job_remove_old_log(void *arg)
+{
+    struct km_housekeeping *state = arg;
+    const struct km_job_env *env = state->env;
+
+    if (state->has_removed_old_log || !env->data_dir)
+        return UINT_MAX;
+
+    /* A healthy server has loaded its log, verified the state digest and checked the master key. */
+    if (km_service_is_healthy(env->service, NULL)) {
+        km_old_log_remove(env->data_dir);
+        state->has_removed_old_log = true;
+    }
+
+    return PERIOD_MS;
 }

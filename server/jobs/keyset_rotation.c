@@ -6,19 +6,18 @@
  */
 #include "server/jobs/keyset_rotation.h"
 
-#include "server/jobs/rewrap.h"
-#include "server/service/change.h"
-
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "server/backend/pkcs11/parent/hsm.h"
 #include "server/backend/router.h"
+#include "server/jobs/rewrap.h"
 #include "server/object/metadata.h"
 #include "server/service/call_audit.h"
+#include "server/service/change.h"
+#include "server/service/record_counts.h"
 #include "server/util/log_limiter.h"
 
 #include <inttypes.h>
-#include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -27,28 +26,19 @@
 #define PROPOSE_MS 2000
 #define PROVE_MS 1500
 
-struct km_mover {
-    struct km_service *service;
-    struct km_backend *hsm;
-    pthread_t thread;
-    pthread_mutex_t lock;
-    pthread_cond_t wake;
-    atomic_bool stop;
-    atomic_uint others, others_away;
-    atomic_ullong left;
-    bool is_woken;                    /* under `lock` */
-    char problem[KM_HSM_MESSAGE_MAX]; /* last logged; written under `lock` */
-    bool is_refused;                  /* likewise: `problem` is more than a warning */
-};
+static void publish(struct km_keyset_rotation *rotation)
+{
+    km_keyset_status_publish(km_service_keyset_status(rotation->env->service), &rotation->report);
+}
 
 /* Whether another HSM can use it, too, as for a new key. */
-static bool is_proven(struct km_mover *mover, const Kml__Object *object)
+static bool is_proven(struct km_keyset_rotation *rotation, const Kml__Object *object)
 {
-    const struct km_service *service = mover->service;
+    const struct km_job_env *env = rotation->env;
     struct km_key_check count;
     ProtobufCBinaryData packed = {kml__object__get_packed_size(object), NULL};
 
-    if (service->conf.prove < 2)
+    if (env->min_hsms < 2)
         return true;
     if (km_hsm_is_adopted(object) ||
         km_hsm_is_native(object)) /* only the tag changes, and an HSM may lack the key */
@@ -59,13 +49,14 @@ static bool is_proven(struct km_mover *mover, const Kml__Object *object)
         return false;
 
     kml__object__pack(object, packed.data);
-    km_peer_check_key(service->peer_checker, &packed, service->conf.prove - 1, PROVE_MS, &count);
+    km_peer_check_key(km_service_peer_checker(env->service), &packed, env->min_hsms - 1, PROVE_MS,
+                      &count);
     free(packed.data);
-    return count.able + 1 >= service->conf.prove || count.unable == 0;
+    return count.able + 1 >= env->min_hsms || count.unable == 0;
 }
 
 struct round {
-    struct km_mover *mover;
+    struct km_keyset_rotation *rotation;
     unsigned set; /* records under older key sets are pending */
     const struct km_keyset_list *held;
 };
@@ -84,12 +75,13 @@ static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Metada
 {
     struct km_error error = {0};
     const struct round *round = arg;
-    struct km_mover *mover = round->mover;
+    struct km_keyset_rotation *rotation = round->rotation;
 
-    if (mover->stop)
+    if (rotation->is_stopping)
         return KM_REWRAP_STOP;
 
-    enum km_backend_result result = km_hsm_rewrap(mover->hsm, old, metadata, ret, &error);
+    enum km_backend_result result =
+        km_hsm_rewrap(km_router_hsm(rotation->env->backend), old, metadata, ret, &error);
     if (result ==
         KM_BE_RETRY_OTHER) /* the set was made in another HSM, whose server moves the keys */
         return KM_REWRAP_STOP;
@@ -99,23 +91,25 @@ static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Metada
         return KM_REWRAP_SKIP;
     }
 
-    if (result != KM_BE_OK || !is_proven(mover, ret)) {
+    if (result != KM_BE_OK || !is_proven(rotation, ret)) {
         km_log(KM_LOG_WARN, "no key can be wrapped under key set %u now: %s", round->set,
                error.reason);
         return KM_REWRAP_STOP;
     }
 
-    if (mover->left > 0)
-        mover->left--;
+    if (rotation->report.n_records_left > 0)
+        rotation->report.n_records_left--;
+    publish(rotation);
+
     return KM_REWRAP_REPLACE;
 }
 
-static void move_records(struct km_mover *mover, const struct km_keyset_list *held,
+static void move_records(struct km_keyset_rotation *rotation, const struct km_keyset_list *held,
                          unsigned current)
 {
-    struct round round = {.mover = mover, .set = current, .held = held};
+    struct round round = {.rotation = rotation, .set = current, .held = held};
     const struct km_rewrap_job job = {
-        .service = mover->service,
+        .env = rotation->env,
         .arg = &round,
         .is_pending = is_pending,
         .rewrap = rewrap,
@@ -128,29 +122,9 @@ static void move_records(struct km_mover *mover, const struct km_keyset_list *he
         km_log(KM_LOG_INFO, "%" PRIu64 " keys were wrapped under key set %u", moved, current);
 }
 
-static bool count_record(void *arg, const Kml__Object *record)
-{
-    struct km_keyset_list *list = arg;
-    unsigned number = km_hsm_set_of(record);
-
-    for (size_t i = 0; i < list->n; i++)
-        if (list->sets[i].number == number)
-            list->sets[i].records++;
-    return number != 0;
-}
-
-enum km_err km_keysets_count(struct km_service *service, struct km_keyset_list *ret)
-{
-    const struct km_rewrap_job job = {.service = service, .arg = ret, .is_pending = count_record};
-    uint64_t total;
-
-    km_store_keysets(service->store, ret);
-    return km_rewrap_count(&job, &total);
-}
-
 /* --- key sets in the log --- */
 
-static bool propose_set(struct km_mover *mover, struct km_keyset_info info, int mode,
+static bool propose_set(struct km_keyset_rotation *rotation, struct km_keyset_info info, int mode,
                         unsigned current)
 {
     char fingerprint[KM_KEYSET_FINGERPRINT_SIZE];
@@ -170,8 +144,8 @@ static bool propose_set(struct km_mover *mover, struct km_keyset_info info, int 
     command.body_case = KML__COMMAND__BODY_KEY_SET_ADD;
     command.key_set_add = &body;
 
-    if (km_service_audit_proposal(mover->service, event) != KM_OK ||
-        km_service_propose(mover->service, &command, PROPOSE_MS, &result) != KM_OK)
+    if (km_service_audit_proposal(rotation->env->service, event) != KM_OK ||
+        km_service_propose(rotation->env->service, &command, PROPOSE_MS, &result) != KM_OK)
         return false;
 
     bool is_added = result->rv == CKR_OK;
@@ -186,7 +160,7 @@ static bool propose_set(struct km_mover *mover, struct km_keyset_info info, int 
 }
 
 /* Adds the oldest complete set above `current` that all `peers` have. True if it did. */
-static bool add_next_set(struct km_mover *mover, const struct km_keyset_list *held,
+static bool add_next_set(struct km_keyset_rotation *rotation, const struct km_keyset_list *held,
                          unsigned current, const struct km_peer_hsms *peers)
 {
     for (size_t i = 0; i < held->n; i++) {
@@ -194,7 +168,7 @@ static bool add_next_set(struct km_mover *mover, const struct km_keyset_list *he
 
         if (set->number > current && km_keyset_is_complete(set, held->mode) &&
             !km_peer_lacking(peers, set))
-            return propose_set(mover, *set, held->mode, current);
+            return propose_set(rotation, *set, held->mode, current);
     }
 
     return false;
@@ -202,10 +176,10 @@ static bool add_next_set(struct km_mover *mover, const struct km_keyset_list *he
 
 /* --- reports --- */
 
-/* Describes a mismatch that does not stop the HSM from serving. Leaves `ret` alone if there is
- * none. */
+/* Describes a mismatch that does not stop the HSM from serving. Leaves `warning` unchanged if there
+ * is none. */
 static void find_warning(const struct km_keyset_list *held, const struct km_keyset_list *listed,
-                         const struct km_peer_hsms *peers, char ret[KM_HSM_MESSAGE_MAX])
+                         const struct km_peer_hsms *peers, struct km_error *warning)
 {
     unsigned current = km_keyset_list_newest(listed);
 
@@ -214,29 +188,31 @@ static void find_warning(const struct km_keyset_list *held, const struct km_keys
 
         for (size_t j = 0; j < peers->n && set->number > current; j++)
             if (km_keyset_conflicts(set, km_keyset_list_find(&peers->list[j].sets, set->number)))
-                snprintf(ret, KM_HSM_MESSAGE_MAX,
-                         "key set %u is not used, because it differs from that of server %s; on "
-                         "one of the two, run "
-                         "keymoot hsm discard, then keymoot hsm join",
-                         set->number, peers->list[j].server);
+                km_error_set(
+                    warning,
+                    "key set %u is not used, because it differs from that of server %s; on "
+                    "one of the two, run "
+                    "keymoot hsm discard, then keymoot hsm join",
+                    set->number, peers->list[j].server);
     }
 
     for (size_t i = 0; i < listed->n; i++) {
         const struct km_keyset_info *set = &listed->sets[i];
 
         if ((set->number == current || set->records > 0) && !km_keyset_list_has(held, set))
-            snprintf(ret, KM_HSM_MESSAGE_MAX,
-                     "this HSM lacks key set %u and cannot use the keys under it; run keymoot hsm "
-                     "join with a "
-                     "sponsor that has it",
-                     set->number);
+            km_error_set(
+                warning,
+                "this HSM lacks key set %u and cannot use the keys under it; run keymoot hsm "
+                "join with a "
+                "sponsor that has it",
+                set->number);
     }
 }
 
-static void set_problem(struct km_mover *mover, const char problem[KM_HSM_MESSAGE_MAX],
-                        bool is_refused)
+/* Logs `problem` if it is new. `is_refused`: the HSM is out of use, and its own status says why. */
+static void set_problem(struct km_keyset_rotation *rotation, const char *problem, bool is_refused)
 {
-    if (strcmp(problem, mover->problem) == 0)
+    if (strcmp(problem, rotation->problem) == 0)
         return;
 
     if (is_refused)
@@ -246,188 +222,103 @@ static void set_problem(struct km_mover *mover, const char problem[KM_HSM_MESSAG
     else
         km_log(KM_LOG_INFO, "the HSM's key sets match the cluster's again");
 
-    pthread_mutex_lock(&mover->lock);
-    memcpy(mover->problem, problem, sizeof(mover->problem));
-    mover->is_refused = is_refused;
-    pthread_mutex_unlock(&mover->lock);
+    snprintf(rotation->problem, sizeof(rotation->problem), "%s", problem);
+    snprintf(rotation->report.warning, sizeof(rotation->report.warning), "%s",
+             is_refused ? "" : problem);
+    publish(rotation);
 }
 
-/* Sets mover->left, and counts the records in `listed` if any can be under a set older than
- * `newest`. */
-static void count_left(struct km_mover *mover, struct km_keyset_list *listed, unsigned newest)
+/* Sets rotation->report.n_records_left, and counts the records in `listed` if any can be under a
+ * set older than `newest`. */
+static void count_left(struct km_keyset_rotation *rotation, struct km_keyset_list *listed,
+                       unsigned newest)
 {
     bool has_older = false;
     uint64_t left = 0;
 
     for (size_t i = 0; i < listed->n; i++)
         has_older |= !listed->sets[i].is_retired && listed->sets[i].number < newest;
-    if (has_older && km_keysets_count(mover->service, listed) != KM_OK)
+    if (has_older && km_count_keyset_records(rotation->env->store, listed) != KM_OK)
         return;
 
     for (size_t i = 0; i < listed->n && listed->sets[i].number < newest; i++)
         left += listed->sets[i].records;
-    mover->left = left;
+    rotation->report.n_records_left = left;
+    publish(rotation);
 }
 
-static void count_peers(struct km_mover *mover, const struct km_peer_hsms *peers)
+static void count_peers(struct km_keyset_rotation *rotation, const struct km_peer_hsms *peers)
 {
     unsigned up = 0;
 
     for (size_t i = 0; i < peers->n; i++)
         up += strcmp(peers->list[i].state, km_hsm_state_name(KM_HSM_UP)) == 0;
-    mover->others = up;
-    mover->others_away = (unsigned)peers->n - up;
+    rotation->report.n_peers_up = up;
+    rotation->report.n_peers_down = (unsigned)peers->n - up;
+    publish(rotation);
 }
 
-/* --- the thread --- */
+/* --- the job --- */
 
-/* Returns the milliseconds from the start of this round to the next. */
-static unsigned advance_rotation(struct km_mover *mover, const struct km_keyset_list *held,
+/* Returns the milliseconds until the next round. */
+static unsigned advance_rotation(struct km_keyset_rotation *rotation,
+                                 const struct km_keyset_list *held,
                                  const struct km_peer_hsms *peers)
 {
-    char warning[KM_HSM_MESSAGE_MAX] = "";
+    struct km_error warning = {0};
     struct km_keyset_list listed;
 
-    km_store_keysets(mover->service->store, &listed);
-    count_left(mover, &listed, km_keyset_list_newest(held));
+    km_store_keysets(rotation->env->store, &listed);
+    count_left(rotation, &listed, km_keyset_list_newest(held));
 
     unsigned current = km_keyset_list_newest(&listed);
-    if (add_next_set(mover, held, current, peers))
+    if (add_next_set(rotation, held, current, peers))
         return 0;
 
-    find_warning(held, &listed, peers, warning);
-    set_problem(mover, warning, false /* is_refused */);
+    find_warning(held, &listed, peers, &warning);
+    set_problem(rotation, warning.reason, false /* is_refused */);
 
     const struct km_keyset_info *set = km_keyset_list_find(&listed, current);
-    if (mover->left > 0 && km_keyset_list_has(held, set) && !km_peer_lacking(peers, set))
-        move_records(mover, held, current);
+    if (rotation->report.n_records_left > 0 && km_keyset_list_has(held, set) &&
+        !km_peer_lacking(peers, set))
+        move_records(rotation, held, current);
     return PERIOD_MS;
 }
 
-/* Returns the milliseconds from the start of this round to the next. */
-static unsigned run_round(struct km_mover *mover)
+unsigned km_job_rotate_keysets(void *arg)
 {
+    struct km_keyset_rotation *rotation = arg;
     static const struct km_peer_hsms no_peers;
     struct km_hsm_status status;
     unsigned period_ms = PERIOD_MS;
 
-    if (!km_replica_has_lease(mover->service->replica))
+    if (!km_replica_has_lease(rotation->env->replica))
         return STARTING_MS;
 
-    km_hsm_status(mover->hsm, &status);
+    km_hsm_status(km_router_hsm(rotation->env->backend), &status);
     if (status.state == KM_HSM_STARTING) {
         struct km_keyset_list listed;
 
-        km_store_keysets(mover->service->store, &listed);
+        km_store_keysets(rotation->env->store, &listed);
         if (listed.n == 0)
-            add_next_set(mover, &status.sets, 0, &no_peers);
+            add_next_set(rotation, &status.sets, 0, &no_peers);
         return STARTING_MS;
     }
 
     if (status.state == KM_HSM_REFUSED)
-        set_problem(mover, status.reason, true /* is_refused */);
+        set_problem(rotation, status.reason, true /* is_refused */);
 
-    struct km_peer_hsms *peers = km_peer_check_keysets(mover->service->peer_checker);
+    struct km_peer_hsms *peers =
+        km_peer_check_keysets(km_service_peer_checker(rotation->env->service));
     if (!peers)
         return period_ms;
 
-    count_peers(mover, peers);
-    km_hsm_status(mover->hsm, &status); /* the survey may have taken seconds */
+    count_peers(rotation, peers);
+    km_hsm_status(km_router_hsm(rotation->env->backend),
+                  &status); /* the survey may have taken seconds */
     if (status.state == KM_HSM_UP)
-        period_ms = advance_rotation(mover, &status.sets, peers);
+        period_ms = advance_rotation(rotation, &status.sets, peers);
 
     free(peers);
     return period_ms;
-}
-
-static void *run(void *arg)
-{
-    struct km_mover *mover = arg;
-
-    while (!mover->stop) {
-        int64_t start = km_now_ms();
-        struct timespec next = km_clock_at(start + run_round(mover));
-
-        pthread_mutex_lock(&mover->lock);
-        while (!mover->stop && !mover->is_woken &&
-               pthread_cond_timedwait(&mover->wake, &mover->lock, &next) == 0)
-            ;
-        mover->is_woken = false;
-        pthread_mutex_unlock(&mover->lock);
-    }
-
-    return NULL;
-}
-
-enum km_err km_mover_start(struct km_service *service, struct km_mover **ret)
-{
-    pthread_condattr_t attr;
-    struct km_mover *mover = calloc(1, sizeof(*mover));
-
-    if (!mover)
-        return KM_ERR_NOMEM;
-
-    mover->service = service;
-    mover->hsm = km_router_hsm(service->backend);
-    km_hsm_follow_log(mover->hsm, service->store);
-    pthread_mutex_init(&mover->lock, NULL);
-    pthread_condattr_init(&attr);
-    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
-    pthread_cond_init(&mover->wake, &attr);
-    pthread_condattr_destroy(&attr);
-    if (pthread_create(&mover->thread, NULL, run, mover)) {
-        free(mover);
-        return KM_ERR_NOMEM;
-    }
-
-    *ret = mover;
-    return KM_OK;
-}
-
-void km_mover_wake(struct km_mover *mover)
-{
-    if (!mover)
-        return;
-
-    pthread_mutex_lock(&mover->lock);
-    mover->is_woken = true;
-    pthread_cond_signal(&mover->wake);
-    pthread_mutex_unlock(&mover->lock);
-}
-
-void km_mover_stop(struct km_mover *mover)
-{
-    if (!mover)
-        return;
-
-    mover->stop = true;
-    km_mover_wake(mover);
-    pthread_join(mover->thread, NULL);
-}
-
-void km_mover_free(struct km_mover *mover)
-{
-    if (!mover)
-        return;
-
-    km_hsm_follow_log(mover->hsm, NULL);
-    pthread_cond_destroy(&mover->wake);
-    pthread_mutex_destroy(&mover->lock);
-    free(mover);
-}
-
-void km_mover_report(struct km_mover *mover, Kmw__HsmStatus *out, char *ret_warning)
-{
-    ret_warning[0] = '\0';
-    if (!mover)
-        return;
-
-    out->peers_up = mover->others;
-    out->peers_unavailable = mover->others_away;
-    out->records_to_rewrap = mover->left;
-
-    pthread_mutex_lock(&mover->lock);
-    if (!mover->is_refused)
-        memcpy(ret_warning, mover->problem, sizeof(mover->problem));
-    pthread_mutex_unlock(&mover->lock);
 }

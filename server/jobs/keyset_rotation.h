@@ -1,33 +1,26 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The background job of a server with an HSM: it adds key sets to the log, rewraps records under
- * the current set, and reports mismatches. It keeps no state of its own, so it can be interrupted
- * at any time.
+ * the current set, and reports mismatches. Each round follows from the store and the HSMs alone, so
+ * the job can be interrupted at any time.
  */
 #ifndef KM_JOBS_KEYSET_ROTATION_H
 #define KM_JOBS_KEYSET_ROTATION_H
 
-#include "server/service/peer_hsm_check.h"
+#include "server/jobs/environment.h"
+#include "server/service/keyset_status.h"
 
-struct km_service;
-struct km_mover;
+#include <stdatomic.h>
 
-/* Starts a thread. `service` has a router with an HSM, witnesses, store and replica. Errors:
- * KM_ERR_NOMEM. */
-enum km_err km_mover_start(struct km_service *service, struct km_mover **ret) KM_CHECKED;
-/* Ends it. NULL is fine. */
-void km_mover_stop(struct km_mover *mover);
-/* Frees a stopped job once no request can refer to it. NULL is fine. */
-void km_mover_free(struct km_mover *mover);
-/* Starts the next round without delay. Any thread; NULL is fine. */
-void km_mover_wake(struct km_mover *mover);
-/* Fills in how many other HSMs work and how many records are under older sets, and copies a warning
- * about the key sets, possibly empty, to `ret_warning` (KM_HSM_MESSAGE_MAX bytes). Any thread; NULL
- * is fine. */
-void km_mover_report(struct km_mover *mover, Kmw__HsmStatus *out, char *ret_warning);
+/* Zeroed at first, except for `env`. */
+struct km_keyset_rotation {
+    const struct km_job_env *env;
+    atomic_bool is_stopping;           /* another thread sets it to end a long rewrap */
+    struct km_keyset_report report;    /* as last published */
+    char problem[KM_ERROR_REASON_MAX]; /* as last logged */
+};
 
-/* Like km_store_keysets, and counts each set's records. Needs no HSM. Any thread. Errors:
- * KM_ERR_NOMEM. */
-enum km_err km_keysets_count(struct km_service *service, struct km_keyset_list *ret) KM_CHECKED;
+/* The job's `run` function; takes a struct km_keyset_rotation. A round may take minutes. */
+unsigned km_job_rotate_keysets(void *rotation);
 
 #endif

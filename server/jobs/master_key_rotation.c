@@ -11,7 +11,12 @@
 #include "server/object/metadata.h"
 #include "server/service/call_audit.h"
 #include "server/service/change.h"
+#include "server/service/health.h"
+#include "server/service/master_keys.h"
+#include "server/service/record_counts.h"
 #include "server/util/log_limiter.h"
+
+#include <string.h>
 
 #define IDLE_MS 1000
 #define FOUNDING_MS 20   /* a new cluster does not serve until it has chosen its key */
@@ -22,11 +27,11 @@
 #define MEMBERS_MAX 32
 #define CHECK_TEXT_SIZE KM_HEX_SIZE(KM_MASTER_CHECK_LEN)
 
-static bool propose(struct km_service *service, Kml__Command *command)
+static bool propose(const struct km_job_env *env, Kml__Command *command)
 {
     Kml__Result *result = NULL;
 
-    if (km_service_propose(service, command, PROPOSAL_MS, &result))
+    if (km_service_propose(env->service, command, PROPOSAL_MS, &result))
         return false;
 
     bool is_done = result->rv == CKR_OK;
@@ -36,15 +41,15 @@ static bool propose(struct km_service *service, Kml__Command *command)
 
 /* --- a new cluster, and a wrong key --- */
 
-static void own_check(struct km_service *service, uint8_t ret[KM_MASTER_CHECK_LEN])
+static void own_check(const struct km_job_env *env, uint8_t ret[KM_MASTER_CHECK_LEN])
 {
     struct km_key_file files[KM_KEY_FILES];
 
-    km_master_keys_files(service->master_keys, files);
+    km_master_keys_files(km_service_master_keys(env->service), files);
     if (files[0].has_key)
         memcpy(ret, files[0].check, KM_MASTER_CHECK_LEN);
     else
-        km_keyring_check(service->backend->keyring, ret);
+        km_keyring_check(env->backend->keyring, ret);
 }
 
 static unsigned majority(struct km_replica *replica)
@@ -59,23 +64,23 @@ static unsigned majority(struct km_replica *replica)
     return n_voters > 0 ? n_voters / 2 + 1 : 0;
 }
 
-static void report_founding_key(struct km_service *service, const Kml__MasterKeyState *state)
+static void report_founding_key(const struct km_job_env *env, const Kml__MasterKeyState *state)
 {
     Kml__MasterKeyReport body = KML__MASTER_KEY_REPORT__INIT;
     Kml__Command command = KML__COMMAND__INIT;
     uint8_t check[KM_MASTER_CHECK_LEN];
 
-    own_check(service, check);
-    if (km_master_key_is_reported(state, service->conf.server_id, check))
+    own_check(env, check);
+    if (km_master_key_is_reported(state, env->server_id, check))
         return;
 
-    body.server = service->conf.server_id;
+    body.server = env->server_id;
     body.check = (ProtobufCBinaryData){sizeof(check), check};
-    body.quorum = majority(service->replica);
+    body.quorum = majority(env->replica);
     command.body_case = KML__COMMAND__BODY_MASTER_KEY_REPORT;
     command.master_key_report = &body;
     if (body.quorum > 0)
-        propose(service, &command);
+        propose(env, &command);
 }
 
 static bool founders_disagree(const Kml__MasterKeyState *state)
@@ -86,34 +91,34 @@ static bool founders_disagree(const Kml__MasterKeyState *state)
     return false;
 }
 
-static void log_fault(struct km_service *service, struct km_master_key_task *task,
+static void log_fault(const struct km_job_env *env, struct km_master_key_rotation *rotation,
                       const char *fault)
 {
     uint8_t check[KM_MASTER_CHECK_LEN];
     char text[CHECK_TEXT_SIZE];
 
-    if (fault == task->logged_fault)
+    if (fault == rotation->logged_fault)
         return;
 
-    task->logged_fault = fault;
+    rotation->logged_fault = fault;
 
     if (!fault) {
         km_log(KM_LOG_WARN, "this server now has the cluster's master key and serves requests");
         return;
     }
 
-    own_check(service, check);
+    own_check(env, check);
     km_log(KM_LOG_ERROR, "not serving: %s (check value here: %s; see `keymoot master-key status`)",
            fault, km_hex_encode(check, sizeof(check), text, sizeof(text)));
 }
 
-static void log_missing_file(struct km_service *service, struct km_master_key_task *task)
+static void log_missing_file(const struct km_job_env *env, struct km_master_key_rotation *rotation)
 {
-    bool is_only_in_memory = km_master_keys_is_only_in_memory(service->master_keys);
+    bool is_only_in_memory = km_master_keys_is_only_in_memory(km_service_master_keys(env->service));
 
-    if (is_only_in_memory && !task->was_only_in_memory)
+    if (is_only_in_memory && !rotation->was_only_in_memory)
         km_log(KM_LOG_ERROR, KM_MASTER_KEY_ONLY_IN_MEMORY);
-    task->was_only_in_memory = is_only_in_memory;
+    rotation->was_only_in_memory = is_only_in_memory;
 }
 
 /* --- resealing --- */
@@ -172,22 +177,13 @@ static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Metada
     return KM_REWRAP_REPLACE;
 }
 
-enum km_err km_master_key_count_outdated(struct km_service *service,
-                                         const Kml__MasterKeyState *state, uint64_t *ret)
-{
-    struct slice slice = {.current = state->check};
-    const struct km_rewrap_job job = {.service = service, .arg = &slice, .is_pending = is_outdated};
-
-    return km_rewrap_count(&job, ret);
-}
-
 /* Returns false if there was nothing to do, or if another server did most of it first. */
-static bool reseal_slice(struct km_service *service, const Kml__MasterKeyState *state)
+static bool reseal_slice(const struct km_job_env *env, const Kml__MasterKeyState *state)
 {
     char check[CHECK_TEXT_SIZE];
-    struct slice slice = {.backend = service->backend, .current = state->check};
+    struct slice slice = {.backend = env->backend, .current = state->check};
     const struct km_rewrap_job job = {
-        .service = service,
+        .env = env,
         .arg = &slice,
         .is_pending = is_outdated,
         .rewrap = reseal,
@@ -201,23 +197,23 @@ static bool reseal_slice(struct km_service *service, const Kml__MasterKeyState *
 }
 
 /* The leader reseals. It may lack the key, so a follower takes over if it sees no progress. */
-static bool should_reseal(struct km_service *service, struct km_master_key_task *task,
+static bool should_reseal(const struct km_job_env *env, struct km_master_key_rotation *rotation,
                           const Kml__MasterKeyState *state)
 {
     uint64_t count = 0;
 
-    if (task->has_taken_over || km_replica_is_leader(service->replica))
+    if (rotation->has_taken_over || km_replica_is_leader(env->replica))
         return true;
-    if (km_now_ms() < task->next_count_ms || km_master_key_count_outdated(service, state, &count))
+    if (km_now_ms() < rotation->next_count_ms || km_count_outdated_seals(env->store, state, &count))
         return false;
 
-    task->has_taken_over = task->next_count_ms != 0 && count == task->last_count;
-    task->last_count = count;
-    task->next_count_ms = km_now_ms() + TAKEOVER_MS;
-    return task->has_taken_over;
+    rotation->has_taken_over = rotation->next_count_ms != 0 && count == rotation->last_count;
+    rotation->last_count = count;
+    rotation->next_count_ms = km_now_ms() + TAKEOVER_MS;
+    return rotation->has_taken_over;
 }
 
-static bool update_state(struct km_service *service, const char *operation,
+static bool update_state(const struct km_job_env *env, const char *operation,
                          Kml__MasterKeyState *state)
 {
     Kml__MasterKeyUpdate body = KML__MASTER_KEY_UPDATE__INIT;
@@ -227,74 +223,78 @@ static bool update_state(struct km_service *service, const char *operation,
     body.state = state;
     command.body_case = KML__COMMAND__BODY_MASTER_KEY_UPDATE;
     command.master_key_update = &body;
-    return km_service_audit_proposal(service, event) == KM_OK && propose(service, &command);
+    return km_service_audit_proposal(env->service, event) == KM_OK && propose(env, &command);
 }
 
-static unsigned continue_rotation(struct km_service *service, struct km_master_key_task *task,
+static unsigned continue_rotation(const struct km_job_env *env,
+                                  struct km_master_key_rotation *rotation,
                                   Kml__MasterKeyState *state)
 {
     uint64_t count = 0;
 
-    if (!should_reseal(service, task, state))
+    if (!should_reseal(env, rotation, state))
         return IDLE_MS;
-    if (reseal_slice(service, state))
+    if (reseal_slice(env, state))
         return 0;
 
-    task->has_taken_over = false;
-    if (km_master_key_count_outdated(service, state, &count) || count > 0)
+    rotation->has_taken_over = false;
+    if (km_count_outdated_seals(env->store, state, &count) || count > 0)
         return IDLE_MS;
 
     state->is_resealing = false;
-    if (update_state(service, "master-key.finish", state))
+    if (update_state(env, "master-key.finish", state))
         km_log(KM_LOG_INFO,
                "master key rotation finished: all records are sealed under the new key");
     return IDLE_MS;
 }
 
-/* --- the task --- */
+/* --- the job --- */
 
-static unsigned run_with_lease(struct km_service *service, struct km_master_key_task *task,
-                               Kml__ClusterState *cluster)
+static unsigned run_with_lease(const struct km_job_env *env,
+                               struct km_master_key_rotation *rotation, Kml__ClusterState *cluster)
 {
     const Kml__MasterKeyState *state = km_cluster_master_key(cluster);
-    const char *fault = km_master_keys_update(service->master_keys);
+    const char *fault = km_master_keys_update(km_service_master_keys(env->service));
 
-    log_missing_file(service, task);
+    log_missing_file(env, rotation);
     if (state->check.len > 0 || founders_disagree(state))
-        log_fault(service, task, fault);
+        log_fault(env, rotation, fault);
     if (state->check.len == 0) {
-        report_founding_key(service, state);
+        report_founding_key(env, state);
         return FOUNDING_MS;
     }
 
-    if (km_service_fault(service))
+    if (!km_service_is_operational(env->service, NULL))
         return IDLE_MS;
     if (state->is_resealing)
-        return continue_rotation(service, task, cluster->master_key);
+        return continue_rotation(env, rotation, cluster->master_key);
 
-    task->next_count_ms = 0;
-    task->has_taken_over = false;
-    if (km_master_key_state_retire(cluster->master_key, km_store_time_ms(service->store)) > 0)
-        update_state(service, "master-key.retire", cluster->master_key);
+    rotation->next_count_ms = 0;
+    rotation->has_taken_over = false;
+    if (km_master_key_state_retire(cluster->master_key, km_store_time_ms(env->store)) > 0)
+        update_state(env, "master-key.retire", cluster->master_key);
     return IDLE_MS;
 }
 
-unsigned km_master_key_task_run(struct km_service *service, struct km_master_key_task *task)
+unsigned km_job_rotate_master_key(void *arg)
 {
-    bool lacks_key = km_master_keys_update(service->master_keys) != NULL;
-    bool is_read_due = task->next_read_ms == 0 || (lacks_key && km_now_ms() >= task->next_read_ms);
+    struct km_master_key_rotation *rotation = arg;
+    const struct km_job_env *env = rotation->env;
+    bool lacks_key = km_master_keys_update(km_service_master_keys(env->service)) != NULL;
+    bool is_read_due =
+        rotation->next_read_ms == 0 || (lacks_key && km_now_ms() >= rotation->next_read_ms);
 
-    if (is_read_due || km_master_keys_have_files_changed(service->master_keys)) {
-        km_master_keys_read_files(service->master_keys);
-        task->next_read_ms = km_now_ms() + REREAD_MS;
+    if (is_read_due || km_master_keys_have_files_changed(km_service_master_keys(env->service))) {
+        km_master_keys_read_files(km_service_master_keys(env->service));
+        rotation->next_read_ms = km_now_ms() + REREAD_MS;
     }
 
     /* Without a lease, the store may be from before a rotation. */
-    if (!km_replica_has_lease(service->replica))
+    if (!km_replica_has_lease(env->replica))
         return lacks_key ? FOUNDING_MS : IDLE_MS;
 
-    Kml__ClusterState *cluster = km_store_cluster(service->store);
-    unsigned delay_ms = run_with_lease(service, task, cluster);
+    Kml__ClusterState *cluster = km_store_cluster(env->store);
+    unsigned delay_ms = run_with_lease(env, rotation, cluster);
     kml__cluster_state__free_unpacked(cluster, NULL);
     return delay_ms;
 }

@@ -6,25 +6,20 @@
 #ifndef KM_JOBS_MASTER_KEY_ROTATION_H
 #define KM_JOBS_MASTER_KEY_ROTATION_H
 
-#include "server/service/service.h"
+#include "server/jobs/environment.h"
 
-/* Private to km_master_key_task_run; starts zeroed. Times are from km_now_ms. */
-struct km_master_key_task {
+/* Zeroed at first, except for `env`. Times are from km_now_ms. */
+struct km_master_key_rotation {
+    const struct km_job_env *env;
     int64_t next_read_ms; /* 0: the key files were never read */
     const char *logged_fault;
     bool was_only_in_memory;
-    int64_t next_count_ms; /* when a follower next looks whether resealing makes progress */
+    int64_t next_count_ms; /* when a follower next checks whether resealing makes progress */
     uint64_t last_count;
     bool has_taken_over;
 };
 
-/* Does a bounded amount of work and returns the milliseconds until the next call is due. Blocks. */
-unsigned km_master_key_task_run(struct km_service *service, struct km_master_key_task *task);
-
-/* Counts the records sealed under any master key but that of `state`. Any thread. Errors:
- * KM_ERR_NOMEM. */
-enum km_err km_master_key_count_outdated(struct km_service *service,
-                                         const Kml__MasterKeyState *state,
-                                         uint64_t *ret) KM_CHECKED;
+/* The job's `run` function; takes a struct km_master_key_rotation. */
+unsigned km_job_rotate_master_key(void *rotation);
 
 #endif

@@ -10,52 +10,12 @@
 
 #include <errno.h>
 #include <semaphore.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define SLOTS 64 /* limits the proposals in flight */
 #define SLOT_BYTES (KM_UNCOMMITTED_BYTES / SLOTS)
-
-/* --- visiting the pending records --- */
-
-struct filter {
-    const struct km_rewrap_job *job;
-    km_visit_fn *visit;
-    void *arg;
-};
-
-static bool visit_if_pending(void *arg, const struct km_object *object)
-{
-    const struct filter *filter = arg;
-    Kml__Object record = km_object_record(object);
-
-    return !filter->job->is_pending(filter->job->arg, &record) ||
-           filter->visit(filter->arg, object);
-}
-
-static enum km_err walk(const struct km_rewrap_job *job, km_visit_fn *visit, void *arg)
-{
-    struct filter filter = {job, visit, arg};
-
-    return km_store_walk(job->service->store, visit_if_pending, &filter);
-}
-
-static bool count_one(void *arg, const struct km_object *object)
-{
-    uint64_t *count = arg;
-
-    (void)object;
-    (*count)++;
-    return true;
-}
-
-enum km_err km_rewrap_count(const struct km_rewrap_job *job, uint64_t *ret)
-{
-    *ret = 0;
-    return walk(job, count_one, ret);
-}
-
-/* --- replacing them --- */
 
 struct run {
     const struct km_rewrap_job *job;
@@ -105,7 +65,7 @@ static bool propose(struct run *run, Kml__Object *record, uint64_t expect_versio
         return false;
 
     take_slot(run);
-    km_replica_propose(run->job->service->replica, copy, on_answer, run);
+    km_replica_propose(run->job->env->replica, copy, on_answer, run);
 
     /* Heartbeats queue behind the proposals, so large records go one at a time. */
     if (record->metadata.len + record->seal.len > SLOT_BYTES)
@@ -126,15 +86,18 @@ static bool audit(const struct km_rewrap_job *job, const struct km_object *objec
     };
 
     memcpy(key.id, object->id, KM_ID_LEN);
-    return km_service_audit_proposal(job->service, event) == KM_OK;
+    return km_service_audit_proposal(job->env->service, event) == KM_OK;
 }
 
-static bool replace_one(void *arg, const struct km_object *object)
+static bool replace_if_pending(void *arg, const struct km_object *object)
 {
     struct run *run = arg;
     const struct km_rewrap_job *job = run->job;
     Kml__Object old = km_object_record(object);
     Kml__Object record = KML__OBJECT__INIT;
+
+    if (!job->is_pending(job->arg, &old))
+        return true;
 
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
 
@@ -159,7 +122,10 @@ uint64_t km_rewrap_run(const struct km_rewrap_job *job)
     struct run run = {.job = job};
 
     sem_init(&run.free_slots, 0, SLOTS);
-    walk(job, replace_one, &run);
+    /* After an error the remaining records stay pending. */
+    enum km_err err = km_store_walk(job->env->store, replace_if_pending, &run);
+    (void)err;
+
     wait_for_answers(&run);
     sem_destroy(&run.free_slots);
 

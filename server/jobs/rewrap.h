@@ -6,7 +6,7 @@
 #ifndef KM_JOBS_REWRAP_H
 #define KM_JOBS_REWRAP_H
 
-#include "server/service/call.h"
+#include "server/jobs/environment.h"
 
 enum km_rewrap_step {
     KM_REWRAP_REPLACE, /* propose the new record */
@@ -15,7 +15,7 @@ enum km_rewrap_step {
 };
 
 struct km_rewrap_job {
-    struct km_service *service;
+    const struct km_job_env *env;
     void *arg; /* passed to the callbacks */
 
     /* True if `record` has to be replaced. */
@@ -30,10 +30,6 @@ struct km_rewrap_job {
     struct km_audit_arg target; /* names the new key in each "key.rewrap" audit record */
     bool skips_lease_wait;      /* do not wait until no server can use the replaced records */
 };
-
-/* Counts the pending records in this server's store. Uses only `service`, `arg` and `is_pending`.
- * Any thread. Errors: KM_ERR_NOMEM. */
-enum km_err km_rewrap_count(const struct km_rewrap_job *job, uint64_t *ret) KM_CHECKED;
 
 /* Visits each pending record once and returns how many were replaced. A record that changed in the
  * meantime, or that an error prevented from being replaced, stays pending. Blocks until every

@@ -1,68 +1,150 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keeps as many voters as the cluster was told to (kml.Keep): the leader makes a standby of a voter
- * that has been gone for long, and a voter of a standby that is there. In this order, since a voter
- * that is gone only raises the majority; and each step is seen from the members as they are, so a
- * new leader goes on where the old one fell. The steward's thread.
+ * The leader first demotes a voter that has been down for the configured time, because such a voter
+ * only raises the quorum. It then promotes a standby. It does neither unless a standby is ready.
+ * Each step follows from the current membership alone, so a new leader continues where the old one
+ * stopped. Runs on its own job thread.
  */
 #include "server/jobs/voter_promotion.h"
 
+#include "common/util/clock.h"
+#include "common/util/log.h"
+#include "server/service/call_audit.h"
+
+#include <inttypes.h>
 #include <raft.h>
 #include <string.h>
 
-static struct km_keep_seen *seen_of(struct km_keep *keep, uint64_t id, uint64_t now_ms)
-{
-    struct km_keep_seen *oldest = &keep->seen[0];
+#define PERIOD_MS 1000
+#define ASSIGN_TIMEOUT_MS 2000
+#define LAG_MAX 1000 /* log entries that a standby may be behind when it is promoted */
 
-    for (size_t i = 0; i < KM_KEEP_SEEN_MAX; i++) {
-        if (keep->seen[i].id == id)
-            return &keep->seen[i];
-        if (keep->seen[i].up_ms < oldest->up_ms)
-            oldest = &keep->seen[i];
+struct membership {
+    struct km_replica_status status;
+    struct km_member members[KM_PROMOTION_MEMBERS_MAX];
+};
+
+/* Finds the member's entry, or reuses the oldest one. */
+static struct km_last_seen *last_seen(struct km_voter_promotion *state, uint64_t id,
+                                      uint64_t now_ms)
+{
+    struct km_last_seen *oldest = &state->seen[0];
+
+    for (size_t i = 0; i < KM_PROMOTION_MEMBERS_MAX; i++) {
+        if (state->seen[i].id == id)
+            return &state->seen[i];
+        if (state->seen[i].up_ms < oldest->up_ms)
+            oldest = &state->seen[i];
     }
 
-    *oldest = (struct km_keep_seen){id, now_ms};
+    *oldest = (struct km_last_seen){id, now_ms};
     return oldest;
 }
 
-/* Does a voter that is there stand in the zone already? */
-static bool is_zone_taken(const struct km_member *members, size_t n, const char *zone)
+/* Updates state->seen. Returns a voter that has been down for `timeout_s`, or NULL. */
+static const struct km_member *find_failed_voter(struct km_voter_promotion *state,
+                                                 const struct membership *cluster,
+                                                 uint32_t timeout_s)
 {
-    for (size_t i = 0; i < n; i++)
-        if (members[i].role == RAFT_VOTER && members[i].is_up && strcmp(members[i].zone, zone) == 0)
+    const struct km_member *failed = NULL;
+    uint64_t now_ms = km_now_ms();
+
+    for (size_t i = 0; i < cluster->status.n_members; i++) {
+        const struct km_member *member = &cluster->members[i];
+        struct km_last_seen *seen = last_seen(state, member->id, now_ms);
+
+        if (member->is_up)
+            seen->up_ms = now_ms;
+        if (member->role == RAFT_VOTER && now_ms >= seen->up_ms + 1000 * (uint64_t)timeout_s)
+            failed = member;
+    }
+
+    return failed;
+}
+
+static size_t count_voters(const struct membership *cluster)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < cluster->status.n_members; i++)
+        n += cluster->members[i].role == RAFT_VOTER;
+    return n;
+}
+
+static bool zone_has_live_voter(const struct membership *cluster, const char *zone)
+{
+    for (size_t i = 0; i < cluster->status.n_members; i++) {
+        const struct km_member *member = &cluster->members[i];
+
+        if (member->role == RAFT_VOTER && member->is_up && strcmp(member->zone, zone) == 0)
             return true;
+    }
+
     return false;
 }
 
-bool km_keep_next(struct km_keep *keep, uint32_t voters, uint32_t patience_s,
-                  const struct km_member *members, size_t n, uint64_t commit_index, uint64_t now_ms,
-                  uint64_t *ret_id, int *ret_role)
+/* Returns a standby that is up to date, preferably in a zone without a voter, or NULL. */
+static const struct km_member *find_candidate(const struct membership *cluster)
 {
-    const struct km_member *gone = NULL;
-    const struct km_member *next = NULL;
-    size_t n_voters = 0;
+    const struct km_member *first = NULL;
 
-    for (size_t i = 0; i < n; i++) {
-        const struct km_member *m = &members[i];
-        struct km_keep_seen *seen = seen_of(keep, m->id, now_ms);
-        if (m->is_up)
-            seen->up_ms = now_ms;
-        if (m->role == RAFT_VOTER) {
-            n_voters++;
-            if (now_ms >= seen->up_ms + 1000 * (uint64_t)patience_s)
-                gone = m;
-        } else if (m->role == RAFT_STANDBY && m->is_up &&
-                   m->applied + KM_KEEP_LAG_MAX >= commit_index &&
-                   (!next || (is_zone_taken(members, n, next->zone) &&
-                              !is_zone_taken(members, n, m->zone)))) {
-            next = m;
-        }
+    for (size_t i = 0; i < cluster->status.n_members; i++) {
+        const struct km_member *member = &cluster->members[i];
+
+        if (member->role != RAFT_STANDBY || !member->is_up ||
+            member->applied + LAG_MAX < cluster->status.commit_index)
+            continue;
+
+        if (!zone_has_live_voter(cluster, member->zone))
+            return member;
+        if (!first)
+            first = member;
     }
 
-    if (voters == 0 || (!gone && n_voters >= voters) || !next)
-        return false;
+    return first;
+}
 
-    *ret_id = gone ? gone->id : next->id;
-    *ret_role = gone ? RAFT_STANDBY : RAFT_VOTER;
-    return true;
+static void assign_role(const struct km_job_env *env, uint64_t id, int role, uint32_t n_wanted)
+{
+    const struct km_audit_arg args[] = {
+        {.name = "id", .number = id},
+        {.name = "role", .text = role == RAFT_VOTER ? "voter" : "standby"},
+    };
+    const struct km_audit_event event = {.operation = "cluster.assign", .args = args, .n_args = 2};
+
+    enum km_err err = km_service_audit_proposal(env->service, event);
+    if (!err)
+        err = km_replica_assign(env->replica, id, role, ASSIGN_TIMEOUT_MS);
+
+    km_log(KM_LOG_WARN, "to keep %u voters, server %" PRIu64 " becomes a %s: %s", n_wanted, id,
+           role == RAFT_VOTER ? "voter" : "standby, because it has been down for too long",
+           err ? km_err_text(err) : "done");
+}
+
+unsigned km_job_promote_voters(void *arg)
+{
+    struct km_voter_promotion *state = arg;
+    const struct km_job_env *env = state->env;
+    struct membership cluster;
+    uint32_t timeout_s;
+
+    if (!km_replica_is_leader(env->replica)) {
+        memset(state->seen, 0, sizeof(state->seen));
+        return PERIOD_MS;
+    }
+
+    uint32_t n_wanted = km_store_keep(env->store, &timeout_s);
+    km_replica_status(env->replica, &cluster.status, cluster.members, KM_PROMOTION_MEMBERS_MAX);
+
+    const struct km_member *failed = find_failed_voter(state, &cluster, timeout_s);
+    const struct km_member *candidate = find_candidate(&cluster);
+    if (n_wanted == 0 || !candidate)
+        return PERIOD_MS;
+
+    if (failed)
+        assign_role(env, failed->id, RAFT_STANDBY, n_wanted);
+    else if (count_voters(&cluster) < n_wanted)
+        assign_role(env, candidate->id, RAFT_VOTER, n_wanted);
+
+    return PERIOD_MS;
 }

@@ -6,6 +6,10 @@
 #include "server/service/call_audit.h"
 
 #include "common/util/clock.h"
+#include "server/service/call.h"
+#include "server/service/call_result.h"
+#include "server/service/call_sync.h"
+#include "server/service/service_private.h"
 
 #include <assert.h>
 #include <string.h>
@@ -183,12 +187,12 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     event->outcome = outcomes[call->out.verdict];
     event->rv = call->out.rv;
     event->rule = call->rule;
-    event->reason = call->reason;
+    event->reason = call->error.reason;
     event->is_mandatory = is_mandatory;
     event->wait =
         call->context == KM_CONTEXT_BLOCKING ? KM_AUDIT_WAIT_BY_CLASS : KM_AUDIT_WAIT_NEVER;
 
-    if (call->reason[0] == '\0' && km_call_is_in_grace(call) &&
+    if (call->error.reason[0] == '\0' && km_call_is_in_grace(call) &&
         !km_replica_has_lease(call->service->replica))
         event->reason = "without a majority, in the token's grace";
     return km_audit_write(call->service->audit, event);

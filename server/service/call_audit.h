@@ -6,7 +6,9 @@
 #ifndef KM_SERVICE_CALL_AUDIT_H
 #define KM_SERVICE_CALL_AUDIT_H
 
-#include "server/service/call.h"
+#include "server/audit/audit.h"
+#include "server/service/flow.h"
+#include "server/service/service.h"
 
 /* Adds a numeric argument to the call's records; at most KM_CALL_ARGS_MAX in all. `name` is static.
  */

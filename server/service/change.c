@@ -5,9 +5,15 @@
  */
 #include "server/service/change.h"
 
+#include "server/service/call.h"
 #include "server/service/call_audit.h"
+#include "server/service/call_memory.h"
+#include "server/service/call_result.h"
+#include "server/service/call_sync.h"
+#include "server/service/hsm_keys.h"
 #include "server/service/pipeline.h"
 #include "server/service/progress.h"
+#include "server/service/service_private.h"
 #include "server/util/fair_share.h"
 
 #include <stdlib.h>

@@ -5,7 +5,8 @@
 #ifndef KM_SERVICE_CHANGE_H
 #define KM_SERVICE_CHANGE_H
 
-#include "server/service/call.h"
+#include "server/service/flow.h"
+#include "server/service/service.h"
 
 /* Bytes of changes that a server replicates at a time for each class of identities. Heartbeats and
  * lease renewals queue behind them. */

@@ -9,10 +9,14 @@
 #include "server/backend/router.h"
 #include "server/policy/lineage.h"
 #include "server/policy/placement.h"
+#include "server/service/call.h"
+#include "server/service/call_memory.h"
+#include "server/service/call_result.h"
 #include "server/service/change.h"
 #include "server/service/hsm_objects.h"
 #include "server/service/progress.h"
 #include "server/service/reply.h"
+#include "server/service/service_private.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -286,6 +290,20 @@ enum km_flow km_draft_update(struct km_call *call, const Kmw__Template *template
 }
 
 /* --- publishing --- */
+
+enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result result,
+                                  const Kml__Object *records, const struct km_error *error)
+{
+    bool is_owned = true;
+
+    KM_STEP(km_call_backend(call, result, error));
+    for (size_t i = 0; i < call->n_drafts; i++) {
+        is_owned &= km_call_own(call, records[i].metadata.data, records[i].metadata.len);
+        is_owned &= km_call_own(call, records[i].seal.data, records[i].seal.len);
+    }
+
+    return is_owned ? KM_FLOW_CONTINUE : km_call_err(call, KM_ERR_NOMEM, "making the object");
+}
 
 static enum km_flow commit(struct km_call *call, Kml__Object *records)
 {

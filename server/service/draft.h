@@ -7,6 +7,7 @@
 #ifndef KM_SERVICE_DRAFT_H
 #define KM_SERVICE_DRAFT_H
 
+#include "server/backend/backend.h"
 #include "server/service/call.h"
 #include "server/service/template.h"
 
@@ -28,6 +29,11 @@ enum km_flow km_draft_copy(struct km_call *call, const Kmw__Template *template);
 
 /* As km_draft_copy, for the next version of the call's object. PKCS#11 v3.2 5.7.6. */
 enum km_flow km_draft_update(struct km_call *call, const Kmw__Template *template);
+
+/* As km_call_backend, for an operation that makes objects. On success the call takes the memory of
+ * `records`, one for each draft. */
+enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result result,
+                                  const Kml__Object *records, const struct km_error *error);
 
 /* Commits the token objects among `records`, one for each draft, and answers with all of them. Only
  * a key pair may mix token and session objects. The records must live as long as the call. */

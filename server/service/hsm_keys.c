@@ -3,11 +3,16 @@
  * What a change does in HSMs beside the log: a new key must work in others before it is written,
  * and one that was not written, or has gone, leaves this one.
  */
-#include "server/service/progress.h"
+#include "server/service/hsm_keys.h"
 
 #include "server/backend/pkcs11/parent/hsm.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
+#include "server/service/call.h"
+#include "server/service/call_memory.h"
+#include "server/service/call_result.h"
+#include "server/service/progress.h"
+#include "server/service/service_private.h"
 #include "server/util/log_limiter.h"
 
 #include <string.h>
@@ -27,7 +32,7 @@ enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *bod
 {
     struct km_service *service = call->service;
 
-    for (size_t i = 0; i < body->n_objects && service->peer_checker && service->conf.prove > 1;
+    for (size_t i = 0; i < body->n_objects && service->peer_checker && service->conf.min_hsms > 1;
          i++) {
         struct km_key_check count;
         ProtobufCBinaryData packed;
@@ -36,17 +41,18 @@ enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *bod
 
         KM_STEP(km_call_encode(call, &body->objects[i]->base, &packed));
         do
-            km_peer_check_key(service->peer_checker, &packed, service->conf.prove - 1,
+            km_peer_check_key(service->peer_checker, &packed, service->conf.min_hsms - 1,
                               km_call_left_ms(call) / 4 * 3, &count);
-        while (count.able + 1 < service->conf.prove && count.unable > 0 &&
+        while (count.able + 1 < service->conf.min_hsms && count.unable > 0 &&
                should_prove_again(call));
 
-        if (count.able + 1 < service->conf.prove && count.unable > 0) {
-            char why[KM_SERVICE_REASON_MAX];
-            snprintf(why, sizeof(why),
-                     "the new key works on %u of the %u HSMs that it has to (min_hsms): %.90s",
-                     count.able + 1, service->conf.prove, count.why);
-            return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, why);
+        if (count.able + 1 < service->conf.min_hsms && count.unable > 0) {
+            struct km_error error = {0};
+
+            km_error_set(&error,
+                         "the new key works on %u of the %u HSMs that it has to (min_hsms): %.90s",
+                         count.able + 1, service->conf.min_hsms, count.why);
+            return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error.reason);
         }
     }
 

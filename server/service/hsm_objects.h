@@ -5,6 +5,7 @@
 #ifndef KM_SERVICE_HSM_OBJECTS_H
 #define KM_SERVICE_HSM_OBJECTS_H
 
+#include "server/backend/backend.h"
 #include "server/backend/pkcs11/child/objects.h"
 #include "server/service/call.h"
 
@@ -24,6 +25,6 @@ enum km_flow km_call_require_hsm(struct km_call *call);
 
 /* As km_call_backend, for a request that no other server can answer: a failure keeps its reason. */
 enum km_flow km_call_local_hsm_result(struct km_call *call, enum km_backend_result result,
-                             struct km_error *error);
+                                      struct km_error *error);
 
 #endif

@@ -12,7 +12,10 @@
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
+#include "server/service/call.h"
+#include "server/service/call_result.h"
 #include "server/service/progress.h"
+#include "server/service/service_private.h"
 
 #include <pthread.h>
 #include <stdlib.h>
@@ -143,7 +146,7 @@ static enum turn await_turn(struct km_keygen_queue *queue, struct km_call *call)
 /* Enough HSMs must stay free to serve other applications and to prove the new keys. */
 static bool await_other_servers(struct km_keygen_queue *queue, struct km_call *call)
 {
-    unsigned n_needed = MAX(call->service->conf.prove, 2) - 1;
+    unsigned n_needed = MAX(call->service->conf.min_hsms, 2) - 1;
 
     do {
         queue->is_announced = true;

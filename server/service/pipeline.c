@@ -23,7 +23,9 @@
 #include "common/util/clock.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
+#include "server/service/health.h"
 #include "server/service/operations.h"
+#include "server/service/ops/login.h"
 #include "server/service/progress.h"
 
 #include <string.h>
@@ -101,10 +103,10 @@ static enum km_flow authenticate(struct km_call *call)
     if (call->is_authenticated)
         return KM_FLOW_CONTINUE;
 
-    char reason[KM_SERVICE_REASON_MAX];
-    snprintf(reason, sizeof(reason), "%s is not for a certificate of role %s; %s", call->row->name,
-             km_role_text(identity->role), decision.reason);
-    decision.reason = reason;
+    struct km_error error = {0};
+    km_error_set(&error, "%s is not for a certificate of role %s; %s", call->row->name,
+                 km_role_text(identity->role), decision.reason);
+    decision.reason = error.reason;
     return km_call_deny(call, &decision);
 }
 
@@ -168,6 +170,22 @@ static enum km_flow check_master_key(struct km_call *call)
                  : KM_FLOW_CONTINUE;
 }
 
+/* An audited request needs every part of the server. Others only need a correct clock. */
+static enum km_flow check_health(struct km_call *call)
+{
+    if (call->is_audited && needs_master_key(call)) {
+        if (km_service_is_operational(call->service, &call->error))
+            return KM_FLOW_CONTINUE;
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
+    }
+
+    const char *fault = km_replica_clock_fault(call->service->replica);
+    if (fault)
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, fault);
+
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow synchronize(struct km_call *call)
 {
     struct km_service *service = call->service;
@@ -178,11 +196,7 @@ static enum km_flow synchronize(struct km_call *call)
 
     KM_STEP(check_lease(call));
 
-    bool needs_full_service = call->is_audited && needs_master_key(call);
-    const char *fault =
-        needs_full_service ? km_service_fault(service) : km_replica_clock_fault(service->replica);
-    if (fault)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, fault);
+    KM_STEP(check_health(call));
 
     bool will_block = kind != KM_KIND_USE || (call->is_audited && km_audit_is_each(service->audit));
     if (will_block && call->context < KM_CONTEXT_BLOCKING)
@@ -404,13 +418,15 @@ static void audit(struct km_call *call, bool is_withheld)
                     "writing the audit log");
 }
 
-static void count(const struct km_call *call)
+static void count_outcome(const struct km_call *call)
 {
-    bool is_answered = call->out.verdict == KMW__REPLY__VERDICT__ANSWER;
-    int outcome = is_answered ? call->out.rv != CKR_OK : 2;
+    struct km_op_counters *counters = &call->service->counters[call->row - rows];
+    atomic_ullong *counter = &counters->retried;
 
-    atomic_fetch_add_explicit(&call->service->request_counts[call->row - rows][outcome], 1,
-                              memory_order_relaxed);
+    if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER)
+        counter = call->out.rv == CKR_OK ? &counters->succeeded : &counters->failed;
+
+    atomic_fetch_add_explicit(counter, 1, memory_order_relaxed);
 }
 
 void km_pipeline_finish(struct km_call *call)
@@ -433,7 +449,7 @@ void km_pipeline_finish(struct km_call *call)
     call->out.history = km_replica_history_tag(service->replica);
 
     if (call->row)
-        count(call);
+        count_outcome(call);
 }
 
 bool km_service_request_counts(const struct km_service *service, unsigned i,
@@ -442,7 +458,11 @@ bool km_service_request_counts(const struct km_service *service, unsigned i,
     if (i >= KM_N_OPS)
         return false;
 
-    *ret = (struct km_request_counts){rows[i].name, service->request_counts[i][0],
-                                      service->request_counts[i][1], service->request_counts[i][2]};
+    *ret = (struct km_request_counts){
+        .operation = rows[i].name,
+        .succeeded = service->counters[i].succeeded,
+        .failed = service->counters[i].failed,
+        .retried = service->counters[i].retried,
+    };
     return true;
 }

@@ -6,7 +6,11 @@
 
 #include "common/pkcs11/attr.h"
 #include "server/object/metadata.h"
+#include "server/service/call.h"
+#include "server/service/call_memory.h"
+#include "server/service/call_result.h"
 #include "server/service/resolve.h"
+#include "server/service/service_private.h"
 
 #include <string.h>
 
@@ -127,5 +131,18 @@ enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
 
     if (has_companion && companion.facts.metadata->class_ == CKO_PRIVATE_KEY)
         KM_STEP(reply_if_visible(call, &companion));
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)
+{
+    Kmw__UseReply *out = km_call_alloc(call, 1, sizeof(*out));
+    if (!km_call_own(call, data, len) || !out)
+        return km_call_err(call, KM_ERR_NOMEM, "making the reply");
+
+    kmw__use_reply__init(out);
+    out->data = (ProtobufCBinaryData){len, data};
+    call->out.result_case = KMW__REPLY__RESULT_USE;
+    call->out.use = out;
     return km_call_rv(call, CKR_OK, NULL);
 }

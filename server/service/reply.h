@@ -8,6 +8,9 @@
 
 #include "server/service/call.h"
 
+/* Replies with the `len` bytes at `data`, which are malloc'ed. The call takes them in any case. */
+enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len);
+
 /* Begins a reply with room for `n` objects. */
 enum km_flow km_reply_objects(struct km_call *call, size_t n);
 

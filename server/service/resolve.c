@@ -13,6 +13,11 @@
 
 #include "common/util/clock.h"
 #include "server/object/metadata.h"
+#include "server/service/call.h"
+#include "server/service/call_memory.h"
+#include "server/service/call_result.h"
+#include "server/service/call_sync.h"
+#include "server/service/service_private.h"
 #include "server/service/template.h"
 
 #include <string.h>

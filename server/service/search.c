@@ -8,7 +8,10 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 #include "server/object/metadata.h"
+#include "server/service/call.h"
+#include "server/service/call_result.h"
 #include "server/service/resolve.h"
+#include "server/service/service_private.h"
 
 #include <openssl/crypto.h>
 #include <string.h>

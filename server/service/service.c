@@ -4,42 +4,26 @@
  * on to a pool if that is not far enough, and sends the reply. Invariant: each call is answered
  * exactly once and then freed, with everything in it wiped.
  */
-#include "server/service/change.h"
-#include "server/jobs/keyset_rotation.h"
-#include "server/service/keygen_queue.h"
-#include "server/service/pipeline.h"
-#include "server/service/progress.h"
+#include "server/service/service.h"
 
-#include "common/util/log.h"
 #include "server/backend/pkcs11/parent/hsm.h"
 #include "server/backend/router.h"
 #include "server/net/listener.h"
+#include "server/service/call.h"
+#include "server/service/call_memory.h"
+#include "server/service/call_result.h"
+#include "server/service/change.h"
+#include "server/service/keygen_queue.h"
+#include "server/service/keyset_status.h"
+#include "server/service/ops/batch.h"
+#include "server/service/pipeline.h"
+#include "server/service/progress.h"
+#include "server/service/service_private.h"
 #include "server/util/fair_share.h"
 
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
-
-struct km_call *km_call_new(struct km_service *service, const struct km_identity *identity)
-{
-    struct km_call *call = malloc(sizeof(*call));
-    if (!call)
-        return NULL;
-
-    memset(call, 0, offsetof(struct km_call, arena));
-    km_arena_init(&call->arena);
-    kmw__reply__init(&call->out);
-    call->service = service;
-    call->identity = identity;
-    return call;
-}
-
-void km_call_free(struct km_call *call)
-{
-    km_call_clean(call);
-    km_arena_fini(&call->arena);
-    free(call);
-}
 
 /* The reply as bytes; the memory is the call's, in its arena or, if large, malloc'ed by it. */
 static bool pack_reply(struct km_call *call)
@@ -89,14 +73,22 @@ static void run_call(struct km_work *work)
         return;
     }
 
-    km_call_submit(call, flow == KM_FLOW_NEEDS_WORKER ? KM_CONTEXT_COMPUTE : KM_CONTEXT_BLOCKING);
+    if (flow == KM_FLOW_NEEDS_WORKER)
+        km_call_submit(call, km_call_worker_context(call));
+    else
+        km_call_submit(call, KM_CONTEXT_BLOCKING);
 }
 
 static enum km_pool_kind choose_pool(const struct km_call *call)
 {
-    if (call->context == KM_CONTEXT_BLOCKING)
+    switch (call->context) {
+    case KM_CONTEXT_BLOCKING:
         return km_executor_blocking_pool(call->in);
-    return km_call_has_hsm_key(call) ? KM_POOL_HSM : KM_POOL_COMPUTE;
+    case KM_CONTEXT_HSM:
+        return KM_POOL_HSM;
+    default:
+        return KM_POOL_COMPUTE;
+    }
 }
 
 void km_call_submit(struct km_call *call, enum km_exec_context context)
@@ -188,8 +180,8 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->backend = backend;
     service->audit = audit;
     service->access = access;
-    service->is_backend_ok = true;
-    service->abreast = km_listener_threads();
+    service->is_backend_up = true;
+    service->concurrency = km_listener_threads();
     service->pin_locks = km_pin_locks_new();
     service->metadata_cache = km_metadata_cache_new();
     service->master_keys =
@@ -197,8 +189,10 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->uncommitted = km_fair_share_new(KM_UNCOMMITTED_BYTES, KM_UNCOMMITTED_BYTES);
     service->progress = km_progress_new();
     service->keygen_queue = km_keygen_queue_new();
+    service->keyset_status = km_keyset_status_new();
     if (!service->progress || !service->keygen_queue || !service->pin_locks ||
-        !service->metadata_cache || !service->master_keys || !service->uncommitted)
+        !service->metadata_cache || !service->master_keys || !service->uncommitted ||
+        !service->keyset_status)
         goto out;
 
     const unsigned threads[KM_N_POOLS] = {
@@ -208,14 +202,14 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
         [KM_POOL_KEYGEN] = conf->keygen_threads ? conf->keygen_threads : conf->workers,
     };
     err = km_executor_new(threads, conf->queue_max, &service->executor);
-    if (!err)
-        err = km_steward_start(service, &service->steward);
+
     if (!err && (conf->credentials.cluster || km_router_hsm(backend)))
         err = km_peer_checker_new(&conf->credentials, replica, &service->peer_checker);
-    if (!err && km_router_hsm(backend))
-        err = km_mover_start(service, &service->mover);
     if (err)
         goto out;
+
+    if (km_router_hsm(backend))
+        km_hsm_follow_log(km_router_hsm(backend), store);
 
     *ret = service;
     service = NULL;
@@ -226,21 +220,28 @@ out:
     return err;
 }
 
-void km_service_free(struct km_service *service)
+void km_service_interrupt(struct km_service *service)
 {
     if (!service)
         return;
 
     km_progress_cancel_all(service->progress);
-    if (service->backend && km_router_hsm(service->backend))
+    if (km_router_hsm(service->backend))
         km_hsm_interrupt(km_router_hsm(service->backend));
+}
 
-    km_mover_stop(service->mover);
-    km_steward_stop(service->steward);
+void km_service_free(struct km_service *service)
+{
+    if (!service)
+        return;
+
+    km_service_interrupt(service);
     km_executor_free(service->executor);
+    if (km_router_hsm(service->backend))
+        km_hsm_follow_log(km_router_hsm(service->backend), NULL);
 
-    km_mover_free(service->mover);
     km_peer_checker_free(service->peer_checker);
+    km_keyset_status_free(service->keyset_status);
     km_keygen_queue_free(service->keygen_queue);
     km_progress_free(service->progress);
     km_pin_locks_free(service->pin_locks);
@@ -248,4 +249,27 @@ void km_service_free(struct km_service *service)
     km_metadata_cache_free(service->metadata_cache);
     km_master_keys_free(service->master_keys);
     free(service);
+}
+
+/* --- for background jobs --- */
+
+struct km_master_keys *km_service_master_keys(const struct km_service *service)
+{
+    return service->master_keys;
+}
+
+struct km_peer_checker *km_service_peer_checker(const struct km_service *service)
+{
+    return service->peer_checker;
+}
+
+struct km_keyset_status *km_service_keyset_status(const struct km_service *service)
+{
+    return service->keyset_status;
+}
+
+void km_service_evict_key(struct km_service *service, const struct km_object *object)
+{
+    Kml__Object gone = km_object_record(object);
+    service->backend->ops->evict(service->backend, &gone);
 }

@@ -4,9 +4,8 @@
  * prescribes. One-way attributes stay one-way in copies. The only state is the thread's last
  * reason.
  */
-#include "server/service/template.h"
-
 #include "server/object/metadata.h"
+#include "server/service/template.h"
 #include "server/service/template_rules.h"
 
 #include <stdlib.h>

@@ -12,6 +12,7 @@
 #include "server/jobs/master_key_rotation.h"
 #include "server/policy/access.h"
 #include "server/policy/separation_mode.h"
+#include "server/service/health.h"
 #include "tests/fuzz/fuzz.h"
 #include "tests/fuzz/service_replica.h"
 
@@ -106,14 +107,6 @@ WRAP(pthread_join);
 int __wrap_pthread_join(pthread_t thread, void **ret)
 {
     return pthread_equal(thread, pthread_self()) ? 0 : __real_pthread_join(thread, ret);
-}
-
-/* On the housekeeping thread, the task would consume the faults meant for requests. */
-WRAP(km_master_key_task_run);
-unsigned __wrap_km_master_key_task_run(struct km_service *service, struct km_master_key_task *task)
-{
-    (void)service, (void)task;
-    return 1000;
 }
 
 WRAP(fsync);
@@ -262,9 +255,17 @@ void server_start(const Kmf__Script *script)
     assert(km_service_new(&conf, server.store, replica, server.backend, server.audit, server.access,
                           &server.service) == KM_OK);
 
-    /* The housekeeping thread would choose the new cluster's master key. */
+    /* Background jobs would consume the faults meant for requests, so none is started. One round
+     * of this one chooses the new cluster's master key. */
+    const struct km_job_env env = {
+        .service = server.service,
+        .store = server.store,
+        .replica = replica,
+        .backend = server.backend,
+        .server_id = conf.server_id,
+    };
     if (!saved.data)
-        __real_km_master_key_task_run(server.service, &(struct km_master_key_task){0});
+        km_job_rotate_master_key(&(struct km_master_key_rotation){.env = &env});
 }
 
 void server_save(void)
@@ -274,11 +275,11 @@ void server_save(void)
 
 void server_stop(void)
 {
-    char reason[KM_SERVICE_REASON_MAX];
+    struct km_error error = {0};
 
     replica_run();
-    if (!km_service_is_healthy(server.service, reason))
-        fuzz_fail("the server is out of service: %s", reason);
+    if (!km_service_is_healthy(server.service, &error))
+        fuzz_fail("the server is out of service: %s", error.reason);
 
     km_service_free(server.service);
     replica_stop();

@@ -8,7 +8,9 @@
 
 #include "server/backend/builtin/builtin.h"
 #include "server/disk/disk_sqlite.h"
+#include "server/jobs/jobs.h"
 #include "server/raft/platform_uv.h"
+#include "server/service/health.h"
 #include "tests/unit/wait.h"
 
 #include <ftw.h>
@@ -33,6 +35,7 @@ static struct {
     struct km_replica *replica;
     struct km_backend *backend;
     struct km_audit *audit;
+    struct km_jobs *jobs;
     struct km_access *access;
 } kit;
 
@@ -174,8 +177,19 @@ int kit_setup(void **state)
     assert_int_equal(km_service_new(&conf, kit_store, kit.replica, kit.backend, kit.audit,
                                     kit.access, &kit_service),
                      KM_OK);
+
+    const struct km_job_env env = {
+        .service = kit_service,
+        .store = kit_store,
+        .replica = kit.replica,
+        .backend = kit.backend,
+        .audit = kit.audit,
+        .server_id = conf.server_id,
+    };
+    assert_int_equal(km_jobs_start(&env, &kit.jobs), KM_OK);
+
     assert_int_equal(km_replica_sync(kit.replica, 5000), KM_OK);
-    WAIT_UNTIL(km_service_is_healthy(kit_service, error.reason));
+    WAIT_UNTIL(km_service_is_healthy(kit_service, NULL));
     return 0;
 }
 
@@ -193,6 +207,7 @@ static int remove_one(const char *path, const struct stat *st, int type, struct 
 int kit_teardown(void **state)
 {
     (void)state;
+    km_jobs_stop(kit.jobs);
     km_service_free(kit_service);
     uv_async_send(&kit.stop);
     pthread_join(kit.thread, NULL);

@@ -7,7 +7,7 @@
 #include "tests/loop/server_fixture.h"
 
 #include "server/audit/audit_event.h"
-#include "server/service/call.h"
+#include "server/service/service_private.h"
 #include "tests/unit/wait.h"
 
 #include <stdlib.h>

@@ -2,7 +2,11 @@
  *
  * Administration of the cluster, for operators: who is a member. The replica does the work.
  */
+#include "server/service/ops/admin.h"
+
+#include "server/service/health.h"
 #include "server/service/operations.h"
+#include "server/service/ops/hsm.h"
 
 #include <raft.h>
 #include <string.h>
@@ -93,7 +97,7 @@ static enum km_flow execute_status(struct km_call *call)
     Kmw__Server *servers = km_call_alloc(call, MEMBERS_MAX, sizeof(*servers));
     Kmw__Server **list = km_call_alloc(call, MEMBERS_MAX, sizeof(*list));
     uint8_t *digest = km_call_alloc(call, 32, 1);
-    char *problem = km_call_alloc(call, KM_SERVICE_REASON_MAX, 1);
+    struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
 
     if (!out || !members || !servers || !list || !digest || !problem)
         return km_call_err(call, KM_ERR_NOMEM, "reading the state");
@@ -114,7 +118,7 @@ static enum km_flow execute_status(struct km_call *call)
     out->digest = (ProtobufCBinaryData){32, digest};
     out->hsm = km_hsm_report(call);
     if (!km_service_is_healthy(service, problem))
-        out->problem = problem;
+        out->problem = problem->reason;
     if (status.has_lease && km_master_keys_is_only_in_memory(service->master_keys))
         out->master_key_warning = (char *)(uintptr_t)KM_MASTER_KEY_ONLY_IN_MEMORY;
 

@@ -4,9 +4,8 @@
  * which the server keeps for that operator until the last piece is fetched. Keys in it are sealed
  * as in the log; the command encrypts the whole. Runs on a thread that may block.
  */
-#include "server/service/operations.h"
-
 #include "common/util/clock.h"
+#include "server/service/operations.h"
 
 #include <pthread.h>
 #include <stdlib.h>

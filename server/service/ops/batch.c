@@ -7,9 +7,10 @@
  * A member that is slow or would block is refused with BUSY, so that it cannot delay the others.
  * The client then sends it separately.
  */
-#include "server/service/operations.h"
+#include "server/service/ops/batch.h"
 
 #include "common/client/client.h"
+#include "server/service/operations.h"
 #include "server/service/pipeline.h"
 
 #include <string.h>
@@ -117,7 +118,7 @@ static enum km_flow execute_batch(struct km_call *call)
     atomic_init(&batch->n_pending, n_pending + 1);
     for (unsigned i = 0; i < n_pending; i++) {
         pending[i]->batch = batch;
-        km_call_submit(pending[i], KM_CONTEXT_COMPUTE);
+        km_call_submit(pending[i], km_call_worker_context(pending[i]));
     }
 
     km_batch_gather(batch);

@@ -5,11 +5,10 @@
  * HSM pool. A request that is already on a blocking thread (for a strict token, for example)
  * stays there.
  */
-#include "server/service/operations.h"
-
 #include "server/backend/pkcs11/parent/hsm.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
+#include "server/service/operations.h"
 
 #define RANDOM_MAX (64u * 1024) /* bytes per request */
 
@@ -75,12 +74,9 @@ static enum km_flow execute_use(struct km_call *call)
     bool is_quick = cost == KM_COST_LOW && !km_call_has_hsm_key(call);
 
     if (is_batchable(call, cost))
-        call->out.concurrency = call->service->abreast;
-    if (is_quick || call->context >= KM_CONTEXT_COMPUTE)
-        return use_key(call);
+        call->out.concurrency = call->service->concurrency;
 
-    call->continuation = use_key;
-    return KM_FLOW_NEEDS_WORKER;
+    return is_quick ? use_key(call) : km_call_run_on_worker(call, use_key);
 }
 
 const struct km_op km_op_use = {.parse = parse_use, .execute = execute_use};

@@ -11,7 +11,7 @@ static enum km_flow parse_encapsulate(struct km_call *call)
     call->param = in->mechanism;
     km_call_name_key(call, KM_KEY_MAIN, in->public_key, CKR_KEY_HANDLE_INVALID);
 
-    /* Checking a client's public key takes too long for an I/O thread. */
+    /* Checking a client's public key takes too long for a network thread. */
     return call->context < KM_CONTEXT_COMPUTE ? KM_FLOW_NEEDS_WORKER : KM_FLOW_CONTINUE;
 }
 
@@ -28,7 +28,7 @@ static enum km_flow prepare_encapsulate(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_flow execute_encapsulate(struct km_call *call)
+static enum km_flow encapsulate(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
     Kml__Object record = KML__OBJECT__INIT;
@@ -48,6 +48,11 @@ static enum km_flow execute_encapsulate(struct km_call *call)
     KM_STEP(km_reply_session_object(call, call->drafts[0], &record));
     call->out.objects->ciphertext = ciphertext;
     return km_call_rv(call, CKR_OK, NULL);
+}
+
+static enum km_flow execute_encapsulate(struct km_call *call)
+{
+    return km_call_run_on_worker(call, encapsulate);
 }
 
 const struct km_op km_op_key_encapsulate = {

@@ -4,11 +4,10 @@
  * keys before the proposal, so that every server applies the same bytes. Runs on a thread that may
  * block.
  */
-#include "server/service/operations.h"
-
 #include "common/util/clock.h"
 #include "server/policy/lineage.h"
 #include "server/service/keygen_queue.h"
+#include "server/service/operations.h"
 #include "server/service/progress.h"
 
 static bool is_cancelled(const void *call)

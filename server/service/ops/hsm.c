@@ -3,15 +3,15 @@
  * What servers and operators ask about HSMs: whether this one works and can use a key, and where
  * each key lives.
  */
-#include "server/service/call.h"
-#include "server/service/keygen_queue.h"
-#include "server/jobs/keyset_rotation.h"
-#include "server/service/operations.h"
+#include "server/service/ops/hsm.h"
 
 #include "common/util/log.h"
 #include "common/wire/message.h"
 #include "server/backend/pkcs11/parent/hsm.h"
 #include "server/backend/router.h"
+#include "server/service/keygen_queue.h"
+#include "server/service/keyset_status.h"
+#include "server/service/operations.h"
 
 #include <string.h>
 
@@ -32,7 +32,7 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
     Kmw__HsmStatus *out = hsm ? km_call_alloc(call, 1, sizeof(*out)) : NULL;
     struct km_hsm_status status;
     struct km_keyset_message *key_sets = out ? km_call_alloc(call, 1, sizeof(*key_sets)) : NULL;
-    char warning[KM_HSM_MESSAGE_MAX];
+    struct km_keyset_report report;
     char model[80];
 
     if (!key_sets)
@@ -52,10 +52,14 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
 
     out->restarts = status.restarts;
     out->keys_loaded = status.loaded;
-    out->min_hsms = service->conf.prove;
+    out->min_hsms = service->conf.min_hsms;
     out->mode = (char *)(uintptr_t)service->conf.hsm_mode;
-    km_mover_report(service->mover, out, warning);
-    out->reason = copy(call, status.state == KM_HSM_UP ? warning : status.reason);
+
+    km_keyset_status_read(service->keyset_status, &report);
+    out->peers_up = report.n_peers_up;
+    out->peers_unavailable = report.n_peers_down;
+    out->records_to_rewrap = report.n_records_left;
+    out->reason = copy(call, status.state == KM_HSM_UP ? report.warning : status.reason);
 
     km_keygen_report(service->keygen_queue, out);
     if (status.state == KM_HSM_UP && status.is_busy) {

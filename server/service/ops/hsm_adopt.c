@@ -4,12 +4,11 @@
  * private or secret key gets a record that says how to find and recognize it in any HSM. The
  * request names only the object: all attributes come from the HSM. Runs on a thread that may block.
  */
-#include "server/service/hsm_objects.h"
-
 #include "common/client/client.h"
 #include "common/util/hex.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
+#include "server/service/hsm_objects.h"
 #include "server/service/operations.h"
 
 #include <string.h>
@@ -195,7 +194,7 @@ static bool token_has(struct km_call *call, const Kml__Metadata *metadata, CK_AT
 /* If the token has adopted the key before, replaces `record` by the stored one. */
 static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__HsmAdoptReply *out)
 {
-    char reason[KM_SERVICE_REASON_MAX];
+    struct km_error error = {0};
     struct km_key_claim claim;
 
     if (!km_store_key_claim(call->service->store, km_fingerprint_from(out->fingerprint), &claim))
@@ -203,10 +202,10 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
 
     if (claim.is_revoked || memcmp(claim.token.id, call->token.id, KM_ID_LEN) != 0 ||
         !has_adopted_record(call, claim.id)) {
-        snprintf(reason, sizeof(reason), "the key %s token '%s'",
-                 claim.is_revoked ? "is suspended or revoked in" : "already belongs to",
-                 claim.token.label);
-        return km_call_rv(call, CKR_ACTION_PROHIBITED, reason);
+        km_fail_rv(&error, CKR_ACTION_PROHIBITED, "the key %s token '%s'",
+                   claim.is_revoked ? "is suspended or revoked in" : "already belongs to",
+                   claim.token.label);
+        return km_call_fail(call, &error);
     }
 
     const struct km_object *stored = km_store_object(call->service->store, claim.id);

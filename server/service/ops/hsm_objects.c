@@ -7,11 +7,10 @@
  * it, and only after the log has committed to refusing its record. The minimum age keeps key
  * generations in progress undisturbed, but safety does not depend on it, nor on any clock.
  */
-#include "server/service/hsm_objects.h"
-
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "server/backend/router.h"
+#include "server/service/hsm_objects.h"
 #include "server/service/operations.h"
 #include "server/store/store_members.h"
 

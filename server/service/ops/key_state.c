@@ -8,13 +8,12 @@
  *
  * The state is no part of the sealed metadata: a key can be taken out of use while its HSM is away.
  */
-#include "server/service/operations.h"
-
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "server/backend/pkcs11/parent/hsm.h"
 #include "server/object/metadata.h"
+#include "server/service/operations.h"
 #include "server/service/resolve.h"
 #include "server/service/search.h"
 

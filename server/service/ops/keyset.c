@@ -3,11 +3,13 @@
  * Requests about the cluster's HSM key sets. Retirement is committed to the log before any HSM
  * destroys a key, and the state machine decides whether it is allowed (store_keyset.c).
  */
-#include "server/jobs/keyset_rotation.h"
-#include "server/service/operations.h"
-
 #include "server/backend/pkcs11/parent/hsm.h"
 #include "server/backend/router.h"
+#include "server/service/keyset_status.h"
+#include "server/service/operations.h"
+#include "server/service/ops/admin.h"
+#include "server/service/ops/hsm.h"
+#include "server/service/record_counts.h"
 
 #include <stdlib.h>
 
@@ -66,13 +68,13 @@ static enum km_flow execute_survey(struct km_call *call)
 
     if (hsm)
         km_hsm_rescan(hsm);
-    km_mover_wake(call->service->mover);
+    km_keyset_status_refresh(call->service->keyset_status);
 
     struct km_peer_hsms *peers = survey_peers(call, call->in->hsm_survey->skips_peers);
     KM_STEP(km_call_sync(call));
 
     Kmw__HsmSurveyReply *out = km_call_alloc(call, 1, sizeof(*out));
-    if (!peers || !out || km_keysets_count(call->service, &listed) != KM_OK)
+    if (!peers || !out || km_count_keyset_records(call->service->store, &listed) != KM_OK)
         return km_call_err(call, KM_ERR_NOMEM, "listing the key sets");
 
     kmw__hsm_survey_reply__init(out);
@@ -103,20 +105,20 @@ static enum km_flow commit(struct km_call *call, Kml__Command *command)
 static enum km_flow refuse_hsm(struct km_call *call, const char *server, const char *state,
                                unsigned number)
 {
-    char reason[KM_SERVICE_REASON_MAX];
+    struct km_error error = {0};
 
-    snprintf(reason, sizeof(reason),
-             "the HSM of server %.64s (%.16s) is not known to have key set %u; see keymoot hsm "
-             "status there",
-             server, state, number);
-    return km_call_rv(call, CKR_ACTION_PROHIBITED, reason);
+    km_fail_rv(&error, CKR_ACTION_PROHIBITED,
+               "the HSM of server %.64s (%.16s) is not known to have key set %u; see keymoot hsm "
+               "status there",
+               server, state, number);
+    return km_call_fail(call, &error);
 }
 
 static enum km_flow check_retirement(struct km_call *call, unsigned current)
 {
     struct km_service *service = call->service;
     struct km_backend *hsm = km_router_hsm(service->backend);
-    char reason[KM_SERVICE_REASON_MAX];
+    char reason[KM_REPLY_REASON_MAX];
     struct km_keyset_list listed;
     struct km_hsm_status own;
 

@@ -5,9 +5,10 @@
  * Neither short deadlines nor an unwritable log therefore give more than one uncounted guess per
  * server.
  */
-#include "server/service/operations.h"
+#include "server/service/ops/login.h"
 
 #include "common/util/clock.h"
+#include "server/service/operations.h"
 #include "server/util/log_limiter.h"
 
 #include <openssl/crypto.h>
@@ -63,7 +64,7 @@ static void reset_failures(struct km_call *call, struct km_pin_failure *attempt)
     call->deadline_ms = km_now_ms(); /* wait only KM_CALL_WAIT_MIN_MS */
     if (propose_attempt(call, attempt, true /* is_good */, &result) != KM_FLOW_CONTINUE)
         KM_LOG_LIMITED(KM_LOG_WARN, "login: failed attempts of %s stay counted: %s",
-                       call->identity->uri, call->reason);
+                       call->identity->uri, call->error.reason);
     call->deadline_ms = deadline_ms;
 }
 

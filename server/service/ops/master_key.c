@@ -3,12 +3,11 @@
  * The operator's requests about the master key (docs/master-key.md). Each step names its key by
  * check value and can be repeated. Runs on a thread that may block.
  */
-#include "server/service/operations.h"
-
 #include "common/util/hex.h"
 #include "server/backend/secret_source.h"
-#include "server/jobs/master_key_rotation.h"
 #include "server/object/metadata.h"
+#include "server/service/operations.h"
+#include "server/service/record_counts.h"
 
 #define MEMBERS_MAX 32
 #define CLOCK_MARGIN_MS (3600 * 1000)
@@ -100,7 +99,7 @@ static enum km_flow execute_status(struct km_call *call)
     add_files(status, service->master_keys);
     add_old_keys(status, state);
     if (state->is_resealing &&
-        km_master_key_count_outdated(service, state, &status->reply.records_left))
+        km_count_outdated_seals(service->store, state, &status->reply.records_left))
         return km_call_err(call, KM_ERR_NOMEM, "counting the records");
 
     call->out.result_case = KMW__REPLY__RESULT_MASTER_KEY_STATUS;

@@ -3,9 +3,8 @@
  * Creating, copying, changing, destroying, reading and finding objects (PKCS#11 v3.2 5.7). Runs on
  * a thread that may block.
  */
-#include "server/service/operations.h"
-
 #include "server/policy/lineage.h"
+#include "server/service/operations.h"
 #include "server/service/search.h"
 
 /* Makes the record for the call's draft: with a new secret, the source object's secret, or none. */

@@ -3,11 +3,11 @@
  * Tokens: which there are, making one in the free slot, making one anew, and the registration that
  * changes are numbered under.
  */
-#include "server/service/operations.h"
-
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
 #include "server/backend/router.h"
+#include "server/service/operations.h"
+#include "server/service/ops/login.h"
 
 #include <openssl/rand.h>
 #include <stdlib.h>

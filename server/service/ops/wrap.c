@@ -12,11 +12,11 @@ static enum km_flow parse_wrap(struct km_call *call)
     km_call_name_key(call, KM_KEY_MAIN, in->wrapping_key, CKR_WRAPPING_KEY_HANDLE_INVALID);
     km_call_name_key(call, KM_KEY_TARGET, in->key, CKR_KEY_HANDLE_INVALID);
 
-    /* Checking a client's public key, or waiting for an HSM, takes too long for an I/O thread. */
+    /* Checking a client's public key takes too long for a network thread. */
     return call->context < KM_CONTEXT_COMPUTE ? KM_FLOW_NEEDS_WORKER : KM_FLOW_CONTINUE;
 }
 
-static enum km_flow execute_wrap(struct km_call *call)
+static enum km_flow wrap_key(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
     const Kml__Object *wrapping_key = &call->keys[KM_KEY_MAIN]->record;
@@ -30,6 +30,11 @@ static enum km_flow execute_wrap(struct km_call *call)
 
     KM_STEP(km_call_backend(call, result, &error));
     return km_reply_bytes(call, data, len);
+}
+
+static enum km_flow execute_wrap(struct km_call *call)
+{
+    return km_call_run_on_worker(call, wrap_key);
 }
 
 const struct km_op km_op_key_wrap = {.parse = parse_wrap, .execute = execute_wrap};

@@ -1,0 +1,106 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The table of background jobs, and the events that wake them. To add a job, add its state to
+ * struct km_jobs and a row to the table. Jobs run concurrently and share no mutable state.
+ */
+#include "server/jobs/jobs.h"
+
+#include "server/backend/router.h"
+#include "server/jobs/housekeeping.h"
+#include "server/jobs/keyset_rotation.h"
+#include "server/jobs/master_key_rotation.h"
+#include "server/jobs/scheduler.h"
+#include "server/jobs/voter_promotion.h"
+#include "server/service/keyset_status.h"
+
+#include <stdlib.h>
+
+enum job_index {
+    JOB_WIPE_KEYS,
+    JOB_PROBE_BACKEND,
+    JOB_AUDIT_HEAD,
+    JOB_CLUSTER_TIME,
+    JOB_OLD_LOG,
+    JOB_VOTERS,
+    JOB_MASTER_KEY,
+    JOB_KEYSETS, /* last, because only a server with an HSM runs it */
+    N_JOBS,
+};
+
+struct km_jobs {
+    struct km_job_env env;
+    struct km_housekeeping housekeeping;
+    struct km_voter_promotion voters;
+    struct km_master_key_rotation master_key;
+    struct km_keyset_rotation keysets;
+    struct km_scheduler *scheduler;
+};
+
+static enum km_err start_scheduler(struct km_jobs *jobs, bool has_hsm)
+{
+    const struct km_job table[N_JOBS] = {
+        [JOB_WIPE_KEYS] = {"km-job-wipe", km_job_wipe_keys, &jobs->housekeeping},
+        [JOB_PROBE_BACKEND] = {"km-job-probe", km_job_probe_backend, &jobs->housekeeping},
+        [JOB_AUDIT_HEAD] = {"km-job-audit", km_job_commit_audit_head, &jobs->housekeeping},
+        [JOB_CLUSTER_TIME] = {"km-job-time", km_job_advance_time, &jobs->housekeeping},
+        [JOB_OLD_LOG] = {"km-job-old-log", km_job_remove_old_log, &jobs->housekeeping},
+        [JOB_VOTERS] = {"km-job-voters", km_job_promote_voters, &jobs->voters},
+        [JOB_MASTER_KEY] = {"km-job-master", km_job_rotate_master_key, &jobs->master_key},
+        [JOB_KEYSETS] = {"km-job-keysets", km_job_rotate_keysets, &jobs->keysets},
+    };
+
+    return km_scheduler_start(table, has_hsm ? N_JOBS : JOB_KEYSETS, &jobs->scheduler);
+}
+
+/* Runs on the event loop thread, under the store's lock. */
+static void on_objects_removed(void *scheduler)
+{
+    km_scheduler_wake(scheduler, JOB_WIPE_KEYS);
+}
+
+static void on_keyset_refresh(void *scheduler)
+{
+    km_scheduler_wake(scheduler, JOB_KEYSETS);
+}
+
+enum km_err km_jobs_start(const struct km_job_env *env, struct km_jobs **ret)
+{
+    bool has_hsm = km_router_hsm(env->backend) != NULL;
+
+    struct km_jobs *jobs = calloc(1, sizeof(*jobs));
+    if (!jobs)
+        return KM_ERR_NOMEM;
+
+    jobs->env = *env;
+    jobs->housekeeping.env = &jobs->env;
+    jobs->voters.env = &jobs->env;
+    jobs->master_key.env = &jobs->env;
+    jobs->keysets.env = &jobs->env;
+
+    enum km_err err = start_scheduler(jobs, has_hsm);
+    if (err) {
+        free(jobs);
+        return err;
+    }
+
+    km_store_watch_gone(env->store, on_objects_removed, jobs->scheduler);
+    if (has_hsm)
+        km_keyset_status_watch(km_service_keyset_status(env->service), on_keyset_refresh,
+                               jobs->scheduler);
+
+    *ret = jobs;
+    return KM_OK;
+}
+
+void km_jobs_stop(struct km_jobs *jobs)
+{
+    if (!jobs)
+        return;
+
+    km_store_watch_gone(jobs->env.store, NULL, NULL);
+    km_keyset_status_watch(km_service_keyset_status(jobs->env.service), NULL, NULL);
+
+    jobs->keysets.is_stopping = true;
+    km_scheduler_stop(jobs->scheduler);
+    free(jobs);
+}

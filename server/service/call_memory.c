@@ -1,0 +1,130 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Memory and references that a call owns. Small allocations come from its arena; everything else
+ * is on a list of cleanups, which run in reverse order. Runs on the call's thread.
+ */
+#include "server/service/call_memory.h"
+
+#include "server/service/call.h"
+#include "server/service/call_result.h"
+#include "server/service/service.h"
+#include "server/service/template.h"
+
+#include <stdlib.h>
+
+struct km_cleanup {
+    struct km_cleanup *next;
+    enum { FREE_BYTES, FREE_MESSAGE, UNREF_METADATA, UNREF_OBJECT, FREE_CALL } kind;
+    void *data;
+    size_t len;
+};
+
+void *km_call_alloc(struct km_call *call, size_t n, size_t size)
+{
+    return km_arena_array(&call->arena, n, size);
+}
+
+static void clean(const struct km_call *call, int kind, void *data, size_t len)
+{
+    if (kind == FREE_MESSAGE) {
+        protobuf_c_message_free_unpacked(data, NULL);
+    } else if (kind == UNREF_METADATA) {
+        km_shared_metadata_unref(data);
+    } else if (kind == UNREF_OBJECT) {
+        const struct km_object *object = data;
+        if (object->seal_len > 0 &&
+            km_object_is_gone(object)) /* perhaps the steward was here before its key was loaded */
+            km_service_evict_key(call->service, object);
+        km_object_unref(object);
+    } else if (kind == FREE_CALL) {
+        km_call_free(data);
+    } else if (data) {
+        km_wipe(data, len);
+        free(data);
+    }
+}
+
+static bool add_cleanup(struct km_call *call, int kind, void *data, size_t len)
+{
+    struct km_cleanup *c = km_call_alloc(call, 1, sizeof(*c));
+    if (!c) {
+        clean(call, kind, data, len);
+        return false;
+    }
+
+    *c = (struct km_cleanup){call->cleanups, kind, data, len};
+    call->cleanups = c;
+    return true;
+}
+
+bool km_call_own(struct km_call *call, void *data, size_t len)
+{
+    return add_cleanup(call, FREE_BYTES, data, len);
+}
+
+bool km_call_own_metadata(struct km_call *call, Kml__Metadata *metadata)
+{
+    return add_cleanup(call, FREE_MESSAGE, metadata, 0);
+}
+
+bool km_call_own_result(struct km_call *call, Kml__Result *result)
+{
+    return add_cleanup(call, FREE_MESSAGE, result, 0);
+}
+
+bool km_call_own_call(struct km_call *call, struct km_call *other)
+{
+    return add_cleanup(call, FREE_CALL, other, 0);
+}
+
+bool km_call_own_shared_metadata(struct km_call *call, struct km_shared_metadata *shared)
+{
+    return add_cleanup(call, UNREF_METADATA, shared, 0);
+}
+
+bool km_call_own_object(struct km_call *call, const struct km_object *object)
+{
+    return add_cleanup(call, UNREF_OBJECT, (void *)(uintptr_t)object, 0);
+}
+
+void km_call_clean(struct km_call *call)
+{
+    for (struct km_cleanup *c = call->cleanups; c; c = c->next)
+        clean(call, c->kind, c->data, c->len);
+    call->cleanups = NULL;
+
+    km_template_secrets_free(call->secrets, call->n_secrets);
+    call->secrets = NULL;
+    call->n_secrets = 0;
+}
+
+enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message,
+                            ProtobufCBinaryData *ret)
+{
+    ret->len = protobuf_c_message_get_packed_size(message);
+    ret->data = km_call_alloc(call, ret->len, 1);
+    if (!ret->data)
+        return km_call_err(call, KM_ERR_NOMEM, "encoding the object");
+
+    protobuf_c_message_pack(message, ret->data);
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed,
+                                   Kml__Object *ret_record, const Kml__Metadata **ret_metadata)
+{
+    Kml__Object *record = kml__object__unpack(&call->arena.allocator, packed->len, packed->data);
+    Kml__Metadata *metadata =
+        record ? kml__metadata__unpack(&call->arena.allocator, record->metadata.len,
+                                       record->metadata.data)
+               : NULL;
+
+    if (!metadata)
+        return km_call_err(call, KM_ERR_NOMEM, "decoding the object");
+
+    kml__object__init(ret_record);
+    ret_record->metadata = record->metadata;
+    ret_record->seal = record->seal;
+    *ret_metadata = metadata;
+    return KM_FLOW_CONTINUE;
+}

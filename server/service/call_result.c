@@ -1,0 +1,186 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Sets the result of a call. Errors of the replica and the back end are translated only here, so
+ * the same failure always looks the same to a client. Runs on the call's thread.
+ */
+#include "server/service/call_result.h"
+
+#include "common/pkcs11/error_rv.h"
+#include "server/service/call.h"
+#include "server/util/log_limiter.h"
+
+static enum km_flow set_result(struct km_call *call, Kmw__Reply__Verdict verdict, CK_RV rv,
+                               const char *reason)
+{
+    if (reason)
+        km_error_set(&call->error, "%.*s", KM_REPLY_REASON_MAX - 1, reason);
+    else
+        call->error.reason[0] = '\0';
+
+    call->out.verdict = verdict;
+    call->out.rv = rv;
+    call->out.reason = call->error.reason;
+    if (rv != CKR_OK || verdict != KMW__REPLY__VERDICT__ANSWER)
+        call->out.result_case = KMW__REPLY__RESULT__NOT_SET;
+
+    return KM_FLOW_REPLY;
+}
+
+enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason)
+{
+    return set_result(call, KMW__REPLY__VERDICT__ANSWER, rv, reason);
+}
+
+enum km_flow km_call_fail(struct km_call *call, const struct km_error *error)
+{
+    return km_call_rv(call, error->rv, error->reason);
+}
+
+enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, const char *reason)
+{
+    return set_result(call, verdict,
+                      verdict == KMW__REPLY__VERDICT__ANSWER ? CKR_OK : CKR_DEVICE_ERROR, reason);
+}
+
+enum km_flow km_call_done(struct km_call *call)
+{
+    static Kmw__Empty empty = KMW__EMPTY__INIT;
+    call->out.result_case = KMW__REPLY__RESULT_DONE;
+    call->out.done = &empty;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
+enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what)
+{
+    struct km_error error = {0};
+
+    if (err == KM_ERR_NOMEM && call->arena.is_over_limit) {
+        km_error_set(&error, "%s: over the limit of %u MiB of memory per request", what,
+                     KM_ARENA_MAX >> 20);
+        return km_call_rv(call, CKR_DEVICE_MEMORY, error.reason);
+    }
+
+    km_error_set(&error, "%s: %s", what, km_err_text(err));
+    switch (err) {
+    case KM_ERR_UNDECIDED:
+        return km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED, error.reason);
+    case KM_ERR_BUSY:
+        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error.reason);
+    case KM_ERR_VERSION: /* no format is read here: the command is of a higher feature level */
+        return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED,
+                          "the cluster does not do that before `keymoot cluster upgrade`");
+    case KM_ERR_NOT_LEADER:
+    case KM_ERR_NOT_FRESH:
+    case KM_ERR_CLOSED:
+    case KM_ERR_TIMEOUT:
+    case KM_ERR_NOMEM: /* this server's trouble, not the program's */
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
+    default:
+        return km_call_rv(call, km_err_rv(err), error.reason);
+    }
+}
+
+enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decision)
+{
+    call->rule = decision->rule;
+    return km_call_rv(call, decision->rv, decision->reason);
+}
+
+static bool has_session_key(const struct km_call *call)
+{
+    for (size_t i = 0; i < KM_KEY_ROLES; i++)
+        if (call->keys[i] && !call->keys[i]->stored)
+            return true;
+    return false;
+}
+
+/* Depends on `rv` alone, so that the text tells an attacker no more than the return value. */
+static const char *refusal_reason(CK_RV rv)
+{
+    switch (rv) {
+    case CKR_DATA_LEN_RANGE:
+        return "the length of the data does not fit the mechanism and the key";
+    case CKR_DATA_INVALID:
+        return "the data is not valid input for the mechanism and the key";
+    case CKR_ENCRYPTED_DATA_LEN_RANGE:
+        return "the length of the ciphertext does not fit the mechanism and the key";
+    case CKR_ENCRYPTED_DATA_INVALID:
+    case CKR_AEAD_DECRYPT_FAILED:
+        return "the ciphertext is damaged, or was made with another key or other parameters";
+    case CKR_SIGNATURE_LEN_RANGE:
+        return "the length of the signature does not fit the mechanism and the key";
+    case CKR_WRAPPED_KEY_LEN_RANGE:
+        return "the length of the wrapped key does not fit the mechanism or the key type";
+    case CKR_WRAPPED_KEY_INVALID:
+        return "the wrapped key is damaged, or does not fit the unwrapping key, parameters or "
+               "template";
+    case CKR_KEY_SIZE_RANGE:
+        return "the mechanism does not support a key of this size";
+    case CKR_KEY_TYPE_INCONSISTENT:
+        return "the mechanism does not support a key of this type";
+    case CKR_KEY_NOT_WRAPPABLE:
+        return "the key cannot be wrapped with this mechanism and wrapping key";
+    case CKR_MECHANISM_PARAM_INVALID:
+        return "a parameter of the mechanism is invalid or does not fit the key";
+    case CKR_CURVE_NOT_SUPPORTED:
+        return "the curve is not supported for this key type and operation";
+    case CKR_ATTRIBUTE_VALUE_INVALID:
+        return "an attribute has a value that is invalid for this key type";
+    case CKR_TEMPLATE_INCOMPLETE:
+        return "the template lacks an attribute that the key type or mechanism requires";
+    case CKR_TEMPLATE_INCONSISTENT:
+        return "the template contradicts itself, the mechanism or the resulting key";
+    default:
+        return "the back end refuses the input";
+    }
+}
+
+enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result,
+                             const struct km_error *error)
+{
+    const char *why = error ? error->reason : "";
+    CK_RV rv = error ? error->rv : CKR_OK;
+
+    switch (result) {
+    case KM_BE_OK:
+        return KM_FLOW_CONTINUE;
+    case KM_BE_ARG:
+        if (rv == CKR_SIGNATURE_INVALID)
+            return km_call_rv(call, rv, NULL);
+
+        return km_call_rv(call, rv, why[0] ? why : refusal_reason(rv));
+    case KM_BE_UNSUPPORTED:
+        return km_call_rv(call, rv != CKR_OK ? rv : CKR_MECHANISM_INVALID,
+                          why[0] ? why : "the back end cannot do that");
+    case KM_BE_BAD_RECORD:
+        if (has_session_key(call))
+            return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
+                              "the back end cannot load the session key");
+
+        KM_LOG_LIMITED(
+            KM_LOG_ERROR, "%s: %s", call->row->name,
+            why[0]
+                ? why
+                : "a stored key's seal does not fit its record, or the master key is another one");
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
+                               "this server cannot open the key");
+    case KM_BE_RETRY_OTHER:
+        call->out.lacks_key = rv == CKR_KEY_HANDLE_INVALID;
+        call->out.lacks_hsm = !call->out.lacks_key;
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
+                               why[0] ? why : "this server has no HSM that works now");
+    case KM_BE_DENIED:
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, why[0] ? why : "the HSM refuses it");
+    case KM_BE_NO_MEMORY:
+        return km_call_err(call, KM_ERR_NOMEM, "the back end");
+    case KM_BE_NO_SPACE:
+        if (call->row->kind == KM_KIND_USE)
+            return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
+                                   "this server's HSM is full");
+
+        return km_call_rv(call, CKR_DEVICE_MEMORY, "the HSM is full");
+    default:
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
+                               "this server's back end is away");
+    }
+}

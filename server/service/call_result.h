@@ -1,0 +1,40 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Functions that end a call by setting its result. Unless stated otherwise they return
+ * KM_FLOW_REPLY. A reason is for the client's log; it is copied, and truncated to
+ * KM_REPLY_REASON_MAX.
+ */
+#ifndef KM_SERVICE_CALL_RESULT_H
+#define KM_SERVICE_CALL_RESULT_H
+
+#include "server/backend/backend.h"
+#include "server/policy/policy.h"
+#include "server/service/flow.h"
+
+#define KM_REPLY_REASON_MAX 200 /* bytes, including the terminating NUL */
+
+/* Replies with the return value `rv` for the application. `reason` may be NULL. */
+enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason);
+
+/* Replies with error->rv and error->reason. */
+enum km_flow km_call_fail(struct km_call *call, const struct km_error *error);
+
+/* Replies without a result, so that the client retries on this server or another. */
+enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, const char *reason);
+
+/* Replies with an empty success. */
+enum km_flow km_call_done(struct km_call *call);
+
+/* Translates an internal error into a return value or verdict. `what` names the failed step, such
+ * as "reading the object". */
+enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what);
+
+/* Replies with the policy's denial, and saves its rule for the audit log. */
+enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decision);
+
+/* Returns KM_FLOW_CONTINUE for KM_BE_OK. Otherwise translates the back end's `result` and `error`,
+ * which may be NULL, into a return value or verdict. */
+enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result,
+                             const struct km_error *error);
+
+#endif

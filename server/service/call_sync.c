@@ -1,0 +1,51 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Consistency checks that compare this server's store with the rest of the cluster. Runs on the
+ * call's thread.
+ */
+#include "server/service/call_sync.h"
+
+#include "server/service/call.h"
+#include "server/service/call_result.h"
+#include "server/service/health.h"
+#include "server/service/service_private.h"
+
+enum km_flow km_call_no_lease(struct km_call *call)
+{
+    struct km_error error = {0};
+
+    call->out.lacks_majority = km_service_lacks_majority(call->service, &error);
+    return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
+}
+
+enum km_flow km_call_sync(struct km_call *call)
+{
+    if (call->is_degraded)
+        return km_call_no_lease(call);
+    if (call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING;
+
+    enum km_err err = km_replica_sync(call->service->replica, km_call_left_ms(call));
+    return err ? km_call_err(call, err == KM_ERR_UNDECIDED ? KM_ERR_TIMEOUT : err,
+                             "asking the leader")
+               : KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_call_confirm(struct km_call *call)
+{
+    if (!call->has_token || !call->token.is_strict)
+        return KM_FLOW_CONTINUE;
+    if (call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING;
+
+    enum km_err err = km_replica_sync_strict(call->service->replica, km_call_left_ms(call));
+    return err ? km_call_err(call, err == KM_ERR_UNDECIDED ? KM_ERR_TIMEOUT : err,
+                             "having a majority confirm the use")
+               : KM_FLOW_CONTINUE;
+}
+
+bool km_call_is_in_grace(const struct km_call *call)
+{
+    return call->has_token && call->row->kind == KM_KIND_USE && call->token.grace_ms != 0 &&
+           km_replica_had_lease(call->service->replica, call->token.grace_ms);
+}

@@ -1,0 +1,28 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Checks that this server's store is recent enough for a call. A function that has to block on a
+ * thread that must not returns KM_FLOW_NEEDS_BLOCKING.
+ */
+#ifndef KM_SERVICE_CALL_SYNC_H
+#define KM_SERVICE_CALL_SYNC_H
+
+#include "server/service/flow.h"
+
+#include <stdbool.h>
+
+/* Waits until the store has everything that the leader has committed by now. An object that is
+ * missing afterwards does not exist. Errors: RETRY_OTHER, BUSY. */
+enum km_flow km_call_sync(struct km_call *call);
+
+/* For a strict token, has a majority confirm that the store is up to date. Does nothing for other
+ * tokens. Errors: RETRY_OTHER, BUSY. */
+enum km_flow km_call_confirm(struct km_call *call);
+
+/* True if the token's grace period lets the call use keys although the lease has expired. */
+bool km_call_is_in_grace(const struct km_call *call);
+
+/* Replies RETRY_OTHER because this server has no lease. If the majority is lost, the reason names
+ * the missing servers. */
+enum km_flow km_call_no_lease(struct km_call *call);
+
+#endif

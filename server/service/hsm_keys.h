@@ -1,0 +1,26 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The effects on HSMs of creating and destroying objects. Objects of the built-in back end are
+ * ignored. All functions may block.
+ */
+#ifndef KM_SERVICE_HSM_KEYS_H
+#define KM_SERVICE_HSM_KEYS_H
+
+#include "server/service/flow.h"
+#include "server/store/store.h"
+
+struct km_service;
+
+/* Checks that each new key in `body` works on at least min_hsms HSMs. Errors: BUSY. */
+enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *body);
+
+/* In native mode, destroys the HSM objects that were created for `body`, except for those whose
+ * records the log has accepted: the `n_ids` in `ids`. Failures are only logged. */
+void km_hsm_discard_uncommitted(struct km_service *service, const Kml__ObjectCreate *body,
+                                const ProtobufCBinaryData *ids, size_t n_ids);
+
+/* In native mode, destroys the HSM object of a record that has left the store, unless a newer
+ * version replaced it. Failures are only logged. */
+void km_hsm_destroy_removed(struct km_service *service, const struct km_object *object);
+
+#endif

@@ -1,0 +1,63 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The state of the service, and the functions of service.c that only the service itself uses. No
+ * file outside server/service includes this header.
+ */
+#ifndef KM_SERVICE_SERVICE_PRIVATE_H
+#define KM_SERVICE_SERVICE_PRIVATE_H
+
+#include "server/audit/audit.h"
+#include "server/auth/pin_lock.h"
+#include "server/object/metadata_cache.h"
+#include "server/service/call.h"
+#include "server/service/master_keys.h"
+#include "server/service/service.h"
+
+#include <stdatomic.h>
+
+struct km_op_counters {
+    atomic_ullong succeeded;
+    atomic_ullong failed;
+    atomic_ullong retried;
+};
+
+/* Constant after km_service_new, except for the atomic fields. */
+struct km_service {
+    struct km_service_conf conf;
+    unsigned concurrency; /* for Reply.concurrency: the number of network threads */
+
+    /* Borrowed: */
+    struct km_store *store;
+    struct km_replica *replica;
+    struct km_backend *backend;
+    struct km_audit *audit;
+    const struct km_access *access;
+
+    /* Owned: */
+    struct km_master_keys *master_keys;
+    struct km_pin_locks *pin_locks;
+    struct km_metadata_cache *metadata_cache;
+    struct km_executor *executor;
+    struct km_progress *progress;
+    struct km_keygen_queue *keygen_queue;
+    struct km_keyset_status *keyset_status;
+    struct km_fair_share *uncommitted;    /* bytes of changes that are being replicated */
+    struct km_peer_checker *peer_checker; /* NULL: the service has no certificate */
+
+    atomic_bool is_backend_up;
+    struct km_op_counters counters[KM_N_OPS];
+};
+
+/* Continues the call on the thread pool for `context`. If the identity is over a limit, finishes
+ * the call with BUSY instead. The caller must not use the call afterwards. */
+void km_call_submit(struct km_call *call, enum km_exec_context context);
+
+/* Encodes call->out into call->packed. Without memory for that, it encodes an UNDECIDED reply or,
+ * failing that too, sets call->packed_len to 0. */
+void km_call_pack(struct km_call *call);
+
+/* Rechecks and audits the result, sends the reply and frees the call. A member of a batch is handed
+ * to its batch instead. */
+void km_call_finish(struct km_call *call);
+
+#endif
