@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The listener door: what the messages of a pipe mean. A pipe has one message in work at a time
- * (pipe.h), and its conn (admission.h) belongs to whoever has that until the answer is sent.
- * Threads: the listener's, and whoever answers.
+ * The client protocol on top of listener.h: the TLS handshake, multi-part messages, and each
+ * identity's share of connections and buffers.
+ *
+ * A connection has one request in progress at a time. Its state belongs to the thread that has
+ * that request: first an I/O thread, and then whichever thread replies.
  */
 #include "server/net/client_listener.h"
 
@@ -24,12 +26,14 @@
 #include <sys/resource.h>
 #include <time.h>
 
-#define HANDSHAKE_FRAMES_MAX 4u  /* two, or three after a HelloRetryRequest */
-#define REFUSAL_MS 300           /* time for an alert to reach the one refused */
-#define PART_TIMEOUT_MS 30000    /* between two parts of one message */
-#define CACHED_CHANNELS_MAX 512u /* connections that keep their memory between messages: 17 MB */
+#define HANDSHAKE_FRAMES_MAX 4u /* a client needs two, or three after a HelloRetryRequest */
+#define REFUSAL_MS 300          /* time for a TLS alert to reach a refused client */
+#define PART_TIMEOUT_MS 30000   /* between two parts of one message */
 
-/* For administrators, and as much again for other servers. */
+/* This many connections keep their TLS buffers between messages, which takes about 17 MB. */
+#define CACHED_CHANNELS_MAX 512u
+
+/* Reserved for administrators, and the same amounts again for other servers. */
 #define BUFFER_RESERVE (128u * 1024 * 1024)
 #define CONNECTION_RESERVE 1024u
 
@@ -41,7 +45,7 @@ static const char buffers_full[] =
     "this identity's share of the message buffers is full; exchange fewer large messages at once";
 
 struct km_client_listener {
-    atomic_int refs; /* the owner, and each conn */
+    atomic_int refs; /* the owner's, and one for each connection */
     struct km_client_listener_conf conf;
     struct km_listener *port;
     km_client_handler on_request;
@@ -51,10 +55,17 @@ struct km_client_listener {
     struct km_admission admission;
     struct km_log_limiter limiter;
     struct km_fair_share *connections;
-    struct km_fair_share *buffers; /* bytes of `request_data` and `reply_data` of all conns */
+    struct km_fair_share *buffers; /* bytes of multi-part requests and replies */
     atomic_uint n_admitted;
-    atomic_ullong accepted, authenticated, refused_tls, refused_limit, timed_out, malformed,
-        requests;
+
+    /* See struct km_client_listener_counts. */
+    atomic_ullong accepted;
+    atomic_ullong authenticated;
+    atomic_ullong refused_tls;
+    atomic_ullong refused_limit;
+    atomic_ullong timed_out;
+    atomic_ullong malformed;
+    atomic_ullong requests;
 };
 
 struct connection {
@@ -70,7 +81,7 @@ struct connection {
     bool is_authenticated;
     struct km_identity identity; /* valid once is_authenticated is set */
     bool is_admitted;            /* charged to the identity's share of the connections */
-    const char *refusal;         /* reason the current request is being discarded, or NULL */
+    const char *refusal;         /* why the current request is being discarded, or NULL */
 
     /* The parts of a multi-part request that have arrived. */
     uint8_t *request_data;
@@ -85,7 +96,7 @@ struct connection {
 
 struct km_client_request {
     struct connection *conn;
-    struct km_pipe_header header; /* leads the answer back */
+    struct km_pipe_header header; /* repeated in the reply */
 };
 
 /* --- lifetimes */
@@ -105,7 +116,8 @@ static void unref_listener(struct km_client_listener *listener)
     free(listener);
 }
 
-/* Allocates `size` bytes at the identity's expense. NULL: over its share, or out of memory. */
+/* Allocates `size` bytes and charges them to the identity. Returns NULL if its share is full or
+ * memory is short. */
 static uint8_t *new_buffer(struct connection *conn, size_t size)
 {
     struct km_client_listener *listener = conn->owner;
@@ -135,13 +147,15 @@ static void drop_buffer(struct connection *conn, uint8_t **buffer, size_t used, 
 static void drop_request(struct connection *conn)
 {
     drop_buffer(conn, &conn->request_data, conn->request_len, conn->request_cap);
-    conn->request_len = conn->request_cap = 0;
+    conn->request_len = 0;
+    conn->request_cap = 0;
 }
 
 static void drop_reply(struct connection *conn)
 {
     drop_buffer(conn, &conn->reply_data, conn->reply_len, conn->reply_len);
-    conn->reply_len = conn->reply_sent = 0;
+    conn->reply_len = 0;
+    conn->reply_sent = 0;
 }
 
 static void unref_conn(struct connection *conn)
@@ -163,16 +177,16 @@ static void unref_conn(struct connection *conn)
     unref_listener(listener);
 }
 
-/* Ends a connection whose message this thread has in work. */
+/* The caller must have the connection's request in progress. */
 static void close_connection(struct connection *conn)
 {
     conn->is_closing = true;
     km_pipe_close(conn->entry.pipe);
 }
 
-/* --- answers */
+/* --- replies */
 
-/* False: the connection ends. */
+/* Encrypts one frame. On failure, closes the connection and returns false. */
 static bool seal(struct connection *conn, const uint8_t *data, size_t len, bool has_more,
                  const uint8_t **ret, size_t *ret_len)
 {
@@ -187,16 +201,19 @@ static void send_reply_part(struct connection *conn, const struct km_pipe_header
     struct km_client_listener *listener = conn->owner;
     const uint8_t *part = conn->reply_data + conn->reply_sent;
     const uint8_t *frame;
-    size_t left = conn->reply_len - conn->reply_sent, len = left < KM_PART_MAX ? left : KM_PART_MAX,
-           frame_len;
+    size_t frame_len;
+    size_t left = conn->reply_len - conn->reply_sent;
+    size_t len = MIN(left, KM_PART_MAX);
     bool has_more = len < left;
     bool is_sealed = seal(conn, part, len, has_more, &frame, &frame_len);
 
     conn->reply_sent += len;
     km_admission_set_deadline(&listener->admission, &conn->entry,
                               has_more ? km_now_ms() + PART_TIMEOUT_MS : 0);
+
+    /* Clean up first: once the frame is sent, another thread may get the next request. */
     if (!has_more)
-        drop_reply(conn); /* before the conn is another's */
+        drop_reply(conn);
     if (is_sealed)
         km_pipe_send(conn->entry.pipe, header, frame, frame_len);
 }
@@ -209,7 +226,8 @@ static void send_short_reply(struct connection *conn, const struct km_pipe_heade
     size_t frame_len;
     bool is_sealed = seal(conn, data, len, false /* has_more */, &frame, &frame_len);
 
-    drop_request(conn); /* only now: `data` may lie in it */
+    /* Not earlier, because `data` may point into the request. */
+    drop_request(conn);
     if (is_sealed)
         km_pipe_send(conn->entry.pipe, header, frame, frame_len);
 }
@@ -273,7 +291,7 @@ void km_client_listener_reply(struct km_client_request *request, const uint8_t *
     free(request);
 }
 
-/* --- messages. Each of these has the pipe's message in work, and answers it or closes the pipe. */
+/* --- incoming messages. Each handler either replies or closes the connection. */
 
 static void count_malformed(struct connection *conn, const char *reason)
 {
@@ -291,7 +309,8 @@ static void refuse_malformed(struct connection *conn, const char *reason)
     close_connection(conn);
 }
 
-/* Lets go of a stranger whose handshake failed; with an alert to send, a little later. */
+/* Closes a connection whose handshake failed. If there is a TLS alert to send, the connection
+ * stays open for REFUSAL_MS. */
 static void refuse_handshake(struct connection *conn, const struct km_pipe_header *header,
                              enum km_err err, const uint8_t *frame, size_t len)
 {
@@ -310,9 +329,9 @@ static void refuse_handshake(struct connection *conn, const struct km_pipe_heade
         return;
     }
 
+    /* Exempt it, so that it is not also counted as timed out. */
     conn->is_closing = true;
-    km_admission_exempt(&listener->admission,
-                        &conn->entry); /* counted as refused, not as timed out */
+    km_admission_exempt(&listener->admission, &conn->entry);
     km_admission_set_deadline(&listener->admission, &conn->entry, km_now_ms() + REFUSAL_MS);
     km_pipe_send(conn->entry.pipe, header, frame, len);
 }
@@ -330,7 +349,7 @@ static enum km_err new_channel(struct km_client_listener *listener, struct km_ch
 
 /* Charges an authenticated connection to its identity, unless that is done already. Beyond the
  * identity's share, the connection keeps the deadline and the limits of an unauthenticated one,
- * which leaves time to tell the client reason its request is refused. */
+ * which leaves time to tell the client why its request is refused. */
 static bool admit(struct connection *conn)
 {
     struct km_client_listener *listener = conn->owner;
@@ -362,7 +381,7 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
     }
 
     if (++conn->n_handshakes > HANDSHAKE_FRAMES_MAX) {
-        refuse_malformed(conn, "endless handshake");
+        refuse_malformed(conn, "too many handshake messages");
         return;
     }
 
@@ -386,11 +405,11 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
     km_pipe_send(conn->entry.pipe, header, frame, len);
 }
 
-/* Adds a part to conn->request_data. */
+/* Appends a part to conn->request_data. Returns false if no buffer is available. */
 static bool append_part(struct connection *conn, const uint8_t *data, size_t len)
 {
-    if (conn->request_len + len >
-        conn->request_cap) { /* no realloc: it would leave a copy that nobody wipes */
+    /* realloc could leave a copy of the request in freed memory. */
+    if (conn->request_len + len > conn->request_cap) {
         size_t cap = MIN(2 * conn->request_len + len, KM_MESSAGE_MAX);
         uint8_t *request_data = new_buffer(conn, cap);
         if (!request_data)
@@ -432,8 +451,8 @@ bool km_client_listener_is_backlogged(const struct km_client_request *request)
     return km_pipe_is_backlogged(request->conn->entry.pipe);
 }
 
-/* Takes one part of a request. The client expects a reply only after its last part, so a refused
- * request is read to its end and discarded. */
+/* Handles one part of a request. The client expects a reply only after its last part, so a
+ * refused request is read to its end and discarded. */
 static void on_request_part(struct connection *conn, const struct km_pipe_header *header,
                             const uint8_t *data, size_t len, bool has_more)
 {
@@ -471,22 +490,23 @@ static void on_data(struct connection *conn, const struct km_pipe_header *header
     size_t len;
     bool has_more;
 
+    /* The client reconnects, and its certificate is then verified again. */
     if (km_now_ms() - conn->entry.opened_ms > KM_CHANNEL_AGE_MAX_S * 1000LL ||
         peer->not_after < (long long)time(NULL)) {
-        close_connection(conn); /* the client opens a new one, and is looked at anew */
+        close_connection(conn);
         return;
     }
 
     if (km_channel_open(conn->channel, body, body_len, &data, &len, &has_more) != KM_OK)
         refuse_malformed(conn, km_channel_reason(conn->channel));
     else if (conn->reply_data && (len > 0 || has_more))
-        refuse_malformed(conn, "a request before the last reply was fetched");
+        refuse_malformed(conn, "new request before the previous reply was read");
     else if (conn->reply_data)
         send_reply_part(conn, header);
     else if (len == 0)
-        refuse_malformed(conn, "an empty message");
+        refuse_malformed(conn, "empty message");
     else if (conn->request_len + len > KM_MESSAGE_MAX)
-        refuse_malformed(conn, "a message over the size limit");
+        refuse_malformed(conn, "message exceeds the size limit");
     else
         on_request_part(conn, header, data, len, has_more);
 }
@@ -504,7 +524,7 @@ static void on_message(void *arg, const struct km_pipe_header *header, const uin
         on_data(conn, header, body, len);
 }
 
-/* --- pipes come and go */
+/* --- opening and closing connections */
 
 static void on_end(void *arg, const char *violation)
 {
@@ -548,7 +568,7 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     if (is_admitted)
         return conn;
 
-    conn->entry.pipe = NULL; /* stays the caller's */
+    conn->entry.pipe = NULL; /* the listener keeps its reference */
     unref_conn(conn);
     return NULL;
 }
@@ -576,10 +596,9 @@ static void on_tick(void *arg)
     km_log_limiter_flush(&listener->limiter);
 }
 
-/* --- open, close */
+/* --- the listener */
 
-/* The quota of connections, reduced if necessary so that the process cannot run out of descriptors.
- */
+/* Creates the connection quota, reduced if necessary so that descriptors cannot run out. */
 static struct km_fair_share *new_connection_quota(const struct km_client_listener_conf *conf)
 {
     struct rlimit files;
@@ -623,15 +642,18 @@ enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, 
     listener->buffers = km_fair_share_new(conf->buffer_bytes_max, BUFFER_RESERVE);
 
     static const struct km_pipe_events events = {on_open, on_message, on_end, on_tick};
+    const struct km_listener_conf port_conf = {
+        .address = conf->address,
+        .thread_name = "km-client-io",
+        .n_threads = km_listener_threads(),
+        .body_max = KM_FRAME_MAX,
+    };
     enum km_err err = KM_ERR_NOMEM;
+
     if (!listener->conf.address || !listener->connections || !listener->buffers)
         km_error_set(error, "out of memory");
     else
-        err = km_listener_open(&(struct km_listener_conf){.address = conf->address,
-                                                          .thread_name = "km-client-io",
-                                                          .n_threads = km_listener_threads(),
-                                                          .body_max = KM_FRAME_MAX},
-                               &events, listener, &listener->port, error);
+        err = km_listener_open(&port_conf, &events, listener, &listener->port, error);
     if (err != KM_OK) {
         km_client_listener_close(listener);
         return err;
@@ -644,11 +666,12 @@ enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, 
 void km_client_listener_set_tls(struct km_client_listener *listener, struct km_tls *tls)
 {
     km_tls_ref(tls);
-    pthread_mutex_lock(&listener->tls_lock);
 
+    pthread_mutex_lock(&listener->tls_lock);
     struct km_tls *old = listener->tls;
     listener->tls = tls;
     pthread_mutex_unlock(&listener->tls_lock);
+
     km_tls_unref(old);
 }
 
@@ -667,9 +690,9 @@ void km_client_listener_close(struct km_client_listener *listener)
 void km_client_listener_counts(const struct km_client_listener *listener,
                                struct km_client_listener_counts *ret)
 {
+    /* The cast is needed only to take the lock. */
+    struct km_admission *admission = (struct km_admission *)(uintptr_t)&listener->admission;
     unsigned open_now;
-    struct km_admission *admission =
-        (struct km_admission *)(uintptr_t)&listener->admission; /* its lock, not its content */
 
     *ret = (struct km_client_listener_counts){
         .accepted = listener->accepted,

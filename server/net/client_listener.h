@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The front door: the REP side of nng's wire format, one TLS channel per pipe, limits against
- * strangers (design D2). Whole authenticated messages go to `on_request`; the handler answers once,
- * at once or later, on any thread.
+ * The client port. Runs one TLS channel on each connection, limits unauthenticated connections,
+ * and passes complete, authenticated requests to a handler. The handler replies exactly once,
+ * immediately or later, on any thread.
  */
 #ifndef KM_NET_CLIENT_LISTENER_H
 #define KM_NET_CLIENT_LISTENER_H
@@ -13,51 +13,65 @@
 #define KM_CLIENT_BUFFER_BYTES (640u * 1024 * 1024)
 
 struct km_client_listener;
-struct km_client_request; /* one message in work; holds its pipe */
+struct km_client_request; /* a request in progress; keeps its connection's state alive */
 
 struct km_client_listener_conf {
-    const char *address;                 /* host:port */
-    unsigned handshake_ms;               /* 5000 */
-    unsigned unauthenticated_max;        /* unauthenticated connections in all: 256 */
-    unsigned unauthenticated_per_source; /* and per source address: 32 */
-    unsigned connections_max; /* of all applications: 65536, or as RLIMIT_NOFILE allows */
-    size_t buffer_bytes_max;  /* for their messages of several parts: KM_CLIENT_BUFFER_BYTES */
+    const char *address;   /* host:port */
+    unsigned handshake_ms; /* time that a connection has to authenticate */
+
+    /* Limits on unauthenticated connections: in total, and for each source address. */
+    unsigned unauthenticated_max;
+    unsigned unauthenticated_per_source;
+
+    /* Shared by all applications. connections_max is reduced to fit RLIMIT_NOFILE. */
+    unsigned connections_max;
+    size_t buffer_bytes_max; /* for multi-part messages; normally KM_CLIENT_BUFFER_BYTES */
 };
 
-/* Called on a thread that other connections wait for: must not block. `data` is borrowed until
- * km_client_listener_reply. `identity` lives as long as the request. */
+/* Handles a request. Runs on an I/O thread, so it must not block. `identity` and `data` are
+ * valid until km_client_listener_reply. */
 typedef void (*km_client_handler)(void *arg, struct km_client_request *request,
                                   const struct km_identity *identity, const uint8_t *data,
                                   size_t len);
 
-/* Listens. `tls` is referenced. Errors: KM_ERR_NET with `error` ("127.0.0.1:7101: address in use").
- */
+/* Starts listening. Copies `conf` and takes a reference to `tls`. Errors, with `error`:
+ * KM_ERR_NET, KM_ERR_NOMEM. */
 enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, struct km_tls *tls,
                                     km_client_handler on_request, void *arg,
                                     struct km_client_listener **ret,
                                     struct km_error *error) KM_CHECKED;
 
-/* Whether many other connections are waiting for the handler's thread. Only during the handler's
- * call. */
+/* Whether many other connections are waiting for an I/O thread. Valid only during the call of
+ * the handler. */
 bool km_client_listener_is_backlogged(const struct km_client_request *request);
 
-/* Answers and frees `request`. `data` is borrowed. The client may be gone; that is not an error. A
- * reply that exceeds a limit is replaced by one that names the limit. [any thread] */
+/* Sends the reply and frees `request`. `data` is borrowed for the call. If the client has
+ * disconnected, the reply is discarded. A reply that exceeds a limit is replaced by one that
+ * names the limit. Any thread. */
 void km_client_listener_reply(struct km_client_request *request, const uint8_t *data, size_t len);
 
-/* New connections use `tls` from now on (SIGHUP). [any thread] */
-void km_client_listener_set_tls(struct km_client_listener *front, struct km_tls *tls);
+/* Makes new connections use `tls`, and takes a reference to it. Any thread. */
+void km_client_listener_set_tls(struct km_client_listener *listener, struct km_tls *tls);
 
-/* Stops accepting, closes all pipes, waits for callbacks. Requests in work may still be answered
- * (into the void). */
-void km_client_listener_close(struct km_client_listener *front);
+/* Stops accepting, closes all connections and waits for the I/O threads. Requests in progress
+ * must still be given to km_client_listener_reply. `listener` may be NULL. */
+void km_client_listener_close(struct km_client_listener *listener);
 
-/* Counters, for status and tests. [any thread] */
+/* Totals since the listener was opened, except for the last two. */
 struct km_client_listener_counts {
-    uint64_t accepted, authenticated, refused_tls, refused_limit, timed_out, malformed, requests;
-    uint64_t open_now, unauthenticated_now;
+    uint64_t accepted;      /* connections */
+    uint64_t authenticated; /* connections */
+    uint64_t refused_tls;   /* failed handshakes */
+    uint64_t refused_limit; /* connections and requests refused or evicted at a limit */
+    uint64_t timed_out;     /* handshakes */
+    uint64_t malformed;     /* connections closed for a protocol violation */
+    uint64_t requests;      /* passed to the handler */
+    uint64_t open_now;
+    uint64_t unauthenticated_now;
 };
-void km_client_listener_counts(const struct km_client_listener *front,
+
+/* Reads the counters. Any thread. */
+void km_client_listener_counts(const struct km_client_listener *listener,
                                struct km_client_listener_counts *ret);
 
 #endif

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The member key and the hello. No state.
+ * Creates and loads the member key, and signs, verifies and encodes hellos. No state; any
+ * thread.
  */
 #include "server/net/hello.h"
 

@@ -26,7 +26,7 @@ enum km_hello_verdict {
 
 struct km_hello {
     uint64_t id;
-    enum km_hello_verdict verdict; /* in an answer: on the hello that is answered */
+    enum km_hello_verdict verdict; /* in a reply: the decision on the received hello */
     struct km_link_history history;
     struct km_link_keys keys; /* tls_key is not sent; it comes from the handshake */
     uint8_t signature[KM_HELLO_SIGNATURE_LEN];
@@ -56,7 +56,7 @@ bool km_hello_decode(const uint8_t *data, size_t len, const struct km_identity *
 enum km_hello_verdict km_hello_compare(const struct km_link_history *a,
                                        const struct km_link_history *b);
 
-/* Cause and remedy of a refusal; static text. */
+/* Returns static text with the cause and the remedy of a refusal. */
 const char *km_hello_reason(enum km_hello_verdict verdict);
 
 #endif

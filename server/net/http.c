@@ -1,4 +1,8 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Serves a fixed list of pages with libmicrohttpd, which runs one thread. nng's HTTP server is not
+ * used because it has no connection limit and no timeouts.
+ */
 #include "server/net/http.h"
 
 #include "common/wire/sp.h"
@@ -14,8 +18,8 @@
 #include <unistd.h>
 
 #define CONNECTIONS_MAX 16u
-#define SILENCE_S 5u
-#define CONNECTION_BYTES ((size_t)8 * 1024) /* request and headers */
+#define IDLE_TIMEOUT_S 5u
+#define CONNECTION_BYTES ((size_t)8 * 1024) /* for a request with its headers */
 
 struct km_http {
     struct MHD_Daemon *daemon;
@@ -42,9 +46,10 @@ static enum MHD_Result send_text(struct MHD_Connection *connection, unsigned sta
     return result;
 }
 
-static enum MHD_Result refuse(struct MHD_Connection *connection, unsigned status, const char *why)
+static enum MHD_Result refuse(struct MHD_Connection *connection, unsigned status,
+                              const char *reason)
 {
-    return send_text(connection, status, "text/plain", (char *)(uintptr_t)why, strlen(why),
+    return send_text(connection, status, "text/plain", (char *)(uintptr_t)reason, strlen(reason),
                      MHD_RESPMEM_PERSISTENT);
 }
 
@@ -73,27 +78,29 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     if (!out)
         return MHD_NO;
 
-    bool is_well = page->write(http->arg, out);
+    bool is_ok = page->write(http->arg, out);
     if (fclose(out) != 0) {
         free(text);
         return MHD_NO;
     }
 
-    return send_text(connection, is_well ? MHD_HTTP_OK : MHD_HTTP_SERVICE_UNAVAILABLE, page->type,
+    return send_text(connection, is_ok ? MHD_HTTP_OK : MHD_HTTP_SERVICE_UNAVAILABLE, page->type,
                      text, len, MHD_RESPMEM_MUST_FREE);
 }
 
+/* Returns a non-blocking listening socket, or -1 with `error`. */
 static int listen_on(const char *address, struct km_error *error)
 {
     const int on = 1;
     char host[256];
     const char *port;
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV},
-                    *found = NULL;
-    int gai = km_address_split(address, host, sizeof(host), &port)
-                  ? getaddrinfo(host, port, &hints, &found)
-                  : EAI_NONAME;
+    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
+                                   .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
+    struct addrinfo *found = NULL;
+    int gai = EAI_NONAME;
 
+    if (km_address_split(address, host, sizeof(host), &port))
+        gai = getaddrinfo(host, port, &hints, &found);
     if (gai != 0) {
         km_error_set(error, "%s: %s", address, gai_strerror(gai));
         return -1;
@@ -124,9 +131,9 @@ static bool is_loopback(int fd)
     if (getsockname(fd, &at.any, &len) != 0)
         return false;
 
-    return at.any.sa_family == AF_INET6
-               ? IN6_IS_ADDR_LOOPBACK(&at.v6.sin6_addr)
-               : ntohl(at.v4.sin_addr.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
+    if (at.any.sa_family == AF_INET6)
+        return IN6_IS_ADDR_LOOPBACK(&at.v6.sin6_addr);
+    return ntohl(at.v4.sin_addr.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
 }
 
 enum km_err km_http_open(const char *address, const struct km_http_page *pages, void *arg,
@@ -138,8 +145,7 @@ enum km_err km_http_open(const char *address, const struct km_http_page *pages, 
     if (fd < 0)
         return KM_ERR_NET;
     if (!is_loopback(fd)) {
-        km_error_set(error,
-                     "%s: what is told there is for this machine only: expected 127.0.0.1:<port>",
+        km_error_set(error, "%s: http_address must be a loopback address, such as 127.0.0.1:7161",
                      address);
         close(fd);
         return KM_ERR_NET;
@@ -152,14 +158,14 @@ enum km_err km_http_open(const char *address, const struct km_http_page *pages, 
         http->daemon =
             MHD_start_daemon(MHD_USE_EPOLL_INTERNAL_THREAD, 0, NULL, NULL, on_request, http,
                              MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT,
-                             CONNECTIONS_MAX, MHD_OPTION_CONNECTION_TIMEOUT, SILENCE_S,
+                             CONNECTIONS_MAX, MHD_OPTION_CONNECTION_TIMEOUT, IDLE_TIMEOUT_S,
                              MHD_OPTION_CONNECTION_MEMORY_LIMIT, CONNECTION_BYTES, MHD_OPTION_END);
         km_thread_restore_signals(&old);
     }
 
     if (!http || !http->daemon) {
         km_error_set(error, "%s: %s", address, km_err_text(KM_ERR_NOMEM));
-        if (!http) /* else it is the library's, which may have closed it */
+        if (!http) /* otherwise the library owns it, and may have closed it */
             close(fd);
 
         free(http);

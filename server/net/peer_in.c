@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Our listener: the connections of the servers that dial us. Only certificates of role server whose
- * name is a member's are let in, and only as that member.
+ * Inbound connections from other servers. A connection is accepted only if it has a server
+ * certificate with a member's name, and its hello proves that it is that member.
  *
- * Threads: one reads all of them, another one accepts and puts out identity is late; they and the
- * loop share the inbound under peers->lock. Channels and buffers are the reader's alone.
+ * One I/O thread handles all messages, and the acceptor thread enforces the deadlines. Both
+ * share the list of connections with the event loop under peers->lock.
  */
 #include "server/net/peers_private.h"
 
@@ -18,7 +18,7 @@
 #include <time.h>
 
 #define UNAUTHENTICATED_MAX 64
-#define BUFFER_KEPT (1024u * 1024) /* bytes that a connection keeps between messages */
+#define BUFFER_KEPT (1024u * 1024) /* bytes of buffer that a connection keeps between messages */
 
 struct inbound {
     struct inbound *next;
@@ -26,17 +26,21 @@ struct inbound {
     struct km_pipe *pipe;
     char from[KM_REMOTE_ADDRESS_MAX];
 
-    struct km_channel *channel; /* the reader's, with the next four */
+    /* Used only by the I/O thread. */
+    struct km_channel *channel;
     bool is_authenticated;
-    uint8_t *buffer;
-    size_t len, cap;
+    uint8_t *buffer; /* decrypted bytes that do not yet form a complete message */
+    size_t len;
+    size_t cap;
 
-    bool is_member; /* its hello named the member that its certificate names */
-    bool is_closed; /* by us: nothing more is taken */
-    bool is_mutual; /* it has sent a message, so it accepted our hello too */
+    /* Protected by peers->lock. */
+    bool is_member; /* its hello was accepted */
+    bool is_closed; /* by this server; further messages are ignored */
+    bool is_mutual; /* it has sent a message, so it has accepted this server's hello too */
     struct km_hello hello;
-    int64_t opened_ms, last_received_ms;
-    long long not_after; /* of its certificate; 0: not known yet */
+    int64_t opened_ms;
+    int64_t last_received_ms;
+    long long not_after; /* of its certificate, in seconds since the epoch; 0 if not known yet */
     char name[KM_NAME_MAX + 1];
 };
 
@@ -47,14 +51,14 @@ static void inbound_free(struct inbound *conn)
     free(conn);
 }
 
-/* With the lock. What was sent still goes out. */
+/* Requires peers->lock. A reply that the kernel has taken is still delivered. */
 static void inbound_close(struct inbound *conn)
 {
     conn->is_closed = true;
     km_pipe_close(conn->pipe);
 }
 
-/* --- connections come and go */
+/* --- opening and closing connections */
 
 static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *from)
 {
@@ -69,19 +73,19 @@ static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *fro
     *conn = (struct inbound){.owner = peers, .pipe = pipe, .opened_ms = km_boot_ms()};
     km_remote_address_format(from, conn->from);
     pthread_mutex_lock(&peers->lock);
-
     for (struct inbound *i = peers->inbound; i; i = i->next) {
         if (i->is_member || i->is_closed)
             continue;
 
         n_unauthenticated++;
-        oldest = i; /* new ones are put in front */
+        oldest = i; /* the list is ordered newest first */
     }
 
-    if (n_unauthenticated >=
-        UNAUTHENTICATED_MAX) { /* not the newcomer goes: it may be a member that was cut off */
+    /* Evict the oldest, because the new connection may be from a member that was cut off. */
+    if (n_unauthenticated >= UNAUTHENTICATED_MAX) {
         km_log_limited(&peers->limiter, KM_LOG_WARN,
-                       "peer listener: more than %d n_unauthenticated", UNAUTHENTICATED_MAX);
+                       "peer listener: more than %d unauthenticated connections",
+                       UNAUTHENTICATED_MAX);
         inbound_close(oldest);
     }
 
@@ -106,8 +110,8 @@ static void on_end(void *arg, const char *violation)
     if (violation)
         km_log_limited(&peers->limiter, KM_LOG_WARN, "peer listener: closed %s: %s", conn->from,
                        violation);
-    pthread_mutex_lock(&peers->lock);
 
+    pthread_mutex_lock(&peers->lock);
     struct inbound **at = &peers->inbound;
     while (*at != conn)
         at = &(*at)->next;
@@ -136,9 +140,9 @@ static void on_tick(void *arg)
     km_log_limiter_flush(&peers->limiter);
 }
 
-/* --- what they say; false: close */
+/* --- incoming messages. A handler returns false to close the connection. */
 
-/* The right certificate with a number that is not the member's. With the lock. */
+/* Reports a server that has a member's certificate but another id. Requires peers->lock. */
 static void report_wrong_id(struct peers *peers, const struct inbound *conn)
 {
     char reason[100];
@@ -150,7 +154,7 @@ static void report_wrong_id(struct peers *peers, const struct inbound *conn)
                                  (size_t)len + 1);
 }
 
-/* Answers a hello or a ping. With the lock. */
+/* Replies to a hello or a ping with this server's hello. Requires peers->lock. */
 static bool acknowledge(struct inbound *conn, const struct km_pipe_header *header,
                         enum km_hello_verdict verdict)
 {
@@ -161,7 +165,7 @@ static bool acknowledge(struct inbound *conn, const struct km_pipe_header *heade
 
     hello.verdict = verdict;
     km_hello_encode(&hello, bytes);
-    if (km_channel_seal(conn->channel, bytes, sizeof(bytes), false /* whole */, &frame, &len) !=
+    if (km_channel_seal(conn->channel, bytes, sizeof(bytes), false /* has_more */, &frame, &len) !=
         KM_OK)
         return false;
 
@@ -169,7 +173,7 @@ static bool acknowledge(struct inbound *conn, const struct km_pipe_header *heade
     return true;
 }
 
-/* With the lock. */
+/* Requires peers->lock. */
 static void report_refusal(struct peers *peers, const struct inbound *conn,
                            enum km_hello_verdict verdict)
 {
@@ -191,7 +195,7 @@ static void report_refusal(struct peers *peers, const struct inbound *conn,
                                  strlen(reason) + 1);
 }
 
-/* Handles the first message. With the lock. */
+/* Handles the first message of a connection. Requires peers->lock. */
 static bool handle_hello(struct inbound *conn, const struct km_pipe_header *header,
                          const uint8_t *data, size_t len)
 {
@@ -211,12 +215,13 @@ static bool handle_hello(struct inbound *conn, const struct km_pipe_header *head
     if (!acknowledge(conn, header, verdict) || verdict != KM_HELLO_ACCEPTED)
         return false;
 
-    for (struct inbound *other = peers->inbound; other; other = other->next)
+    /* Messages still arriving on the member's previous connection would be out of order. */
+    for (struct inbound *other = peers->inbound; other; other = other->next) {
         if (other != conn && other->is_member && other->hello.id == conn->hello.id) {
-            other->is_member =
-                false; /* what is still under way on its last connection would come out of order */
+            other->is_member = false;
             inbound_close(other);
         }
+    }
 
     conn->is_member = true;
     return true;
@@ -241,7 +246,8 @@ static bool append(struct inbound *conn, const uint8_t *data, size_t len)
 
 static void consume(struct inbound *conn, size_t n)
 {
-    if (n > 0) /* not while a long message grows: it would be copied with each frame */
+    /* Without this test, a long message would be copied once for each of its frames. */
+    if (n > 0)
         memmove(conn->buffer, conn->buffer + n, conn->len - n);
     conn->len -= n;
     if (conn->len > 0 || conn->cap <= BUFFER_KEPT)
@@ -252,7 +258,7 @@ static void consume(struct inbound *conn, size_t n)
     conn->cap = 0;
 }
 
-/* Takes whole messages out of the stream. With the lock. */
+/* Handles all complete messages in the buffer. Requires peers->lock. */
 static bool take_messages(struct inbound *conn, const struct km_pipe_header *header)
 {
     size_t taken = 0;
@@ -269,8 +275,11 @@ static bool take_messages(struct inbound *conn, const struct km_pipe_header *hea
 
         taken = conn->len - r.len;
         conn->is_mutual = conn->is_member;
-        if (!conn->is_member ? !handle_hello(conn, header, body, n)
-                             : !km_peers_post(conn->owner, EVENT_MESSAGE, conn->hello.id, body, n))
+
+        bool is_ok = conn->is_member
+                         ? km_peers_post(conn->owner, EVENT_MESSAGE, conn->hello.id, body, n)
+                         : handle_hello(conn, header, body, n);
+        if (!is_ok)
             return false;
     }
 
@@ -287,7 +296,7 @@ static bool handle_data(struct inbound *conn, const struct km_pipe_header *heade
     bool has_more;
 
     if (km_channel_open(conn->channel, in, in_len, &out, &len, &has_more) != KM_OK) {
-        km_log_limited(&peers->limiter, KM_LOG_WARN, "peer listener: closed: %s",
+        km_log_limited(&peers->limiter, KM_LOG_WARN, "peer listener: closed %s: %s", conn->from,
                        km_channel_reason(conn->channel));
         return false;
     }
@@ -296,6 +305,8 @@ static bool handle_data(struct inbound *conn, const struct km_pipe_header *heade
         return false;
 
     bool is_ok;
+
+    /* An empty frame with has_more is a ping. */
     pthread_mutex_lock(&peers->lock);
     if (len == 0)
         is_ok = has_more && conn->is_member && acknowledge(conn, header, KM_HELLO_ACCEPTED);
@@ -316,7 +327,7 @@ static bool handle_handshake(struct inbound *conn, const struct km_pipe_header *
     enum km_err err = km_channel_handshake(conn->channel, in, in_len, &out, &len, &is_done);
 
     if (len > 0)
-        km_pipe_send(conn->pipe, header, out, len); /* also the alert of a refusal */
+        km_pipe_send(conn->pipe, header, out, len); /* after a failure, this is the TLS alert */
     if (err != KM_OK) {
         km_log_limited(&peers->limiter, KM_LOG_WARN, "peer listener: refused %s: %s", conn->from,
                        km_channel_reason(conn->channel));
@@ -328,7 +339,8 @@ static bool handle_handshake(struct inbound *conn, const struct km_pipe_header *
 
     const struct km_identity *identity = km_channel_peer(conn->channel);
     if (!identity || identity->role != KM_ROLE_SERVER) {
-        km_log_limited(&peers->limiter, KM_LOG_WARN, "peer listener: %s is no server: refused",
+        km_log_limited(&peers->limiter, KM_LOG_WARN,
+                       "peer listener: refused %s: not a server certificate",
                        identity ? identity->uri : "unknown");
         return false;
     }
@@ -356,7 +368,7 @@ static void on_message(void *arg, const struct km_pipe_header *header, const uin
     pthread_mutex_unlock(&peers->lock);
 }
 
-/* --- for the loop */
+/* --- functions for the event loop */
 
 void km_inbound_check(struct peers *peers)
 {
@@ -391,7 +403,6 @@ bool km_inbound_get_keys(struct peers *peers, uint64_t id, struct km_link_keys *
         *ret = conn->hello.keys;
 
     pthread_mutex_unlock(&peers->lock);
-
     return conn != NULL;
 }
 
@@ -410,8 +421,8 @@ enum km_err km_inbound_open(struct peers *peers, const char *address, struct km_
 void km_inbound_close(struct peers *peers)
 {
     km_listener_stop(peers->listener);
-    pthread_mutex_lock(&peers->lock);
 
+    pthread_mutex_lock(&peers->lock);
     for (struct inbound *conn = peers->inbound; conn; conn = conn->next)
         inbound_close(conn);
 

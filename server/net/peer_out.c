@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The servers that we dial: one libuv connection for each, opened again for as long as the server
- * is a member. What is queued goes out as a stream of messages behind their lengths, one frame in
- * flight; a queue is bounded in bytes and dropped with its connection. All of this is the loop's
- * alone.
+ * Outbound connections: one for each other member, reopened for as long as it is a member.
+ * Queued messages are sent as a length-prefixed stream, one frame at a time. A queue is limited
+ * in bytes and is discarded when its connection ends. Everything here runs on the event loop's
+ * thread.
  */
 #include "server/net/peers_private.h"
 
@@ -16,29 +16,38 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
-enum {
-    PING_TIMEOUT_MS = 1500, /* no answer to pings: the connection is dead, whatever TCP thinks */
-    PING_TIMEOUT_LOADED_MS = 10000, /* the same with more under way than LOADED_BYTES, behind which
-                                  the answer waits, while the other end still sends */
-    LOADED_BYTES = 128 * 1024,
-    REPORT_MS = 700,   /* an attempt to connect that takes longer is reported */
-    CONNECT_MS = 1700, /* then a new attempt starts, because TCP's retransmissions back off */
-    RETRY_MIN_MS = 20, /* between attempts; doubles */
-    RETRY_MAX_MS = 200,
-    RETRY_REFUSED_MAX_MS = 1000, /* the same after the other end would not have us */
-};
+/* A connection is dead if a ping is not answered in time. The longer timeout applies if the ping is
+ * behind more than LOADED_BYTES of data and the peer is still sending on its own connection. */
+#define PING_TIMEOUT_MS 1500
+#define PING_TIMEOUT_LOADED_MS 10000
+#define LOADED_BYTES (128 * 1024)
+
+#define REPORT_MS 700 /* an attempt to connect that takes longer is reported */
+#define CONNECT_MS                                                                \
+    1700 /* after this a new attempt starts, since TCP's retransmissions back off \
+          */
+
+/* The delay between attempts doubles up to a maximum, which is higher after a refusal. */
+#define RETRY_MIN_MS 20u
+#define RETRY_MAX_MS 200u
+#define RETRY_REFUSED_MAX_MS 1000u
+
+/* A connection is replaced before the other server would close it for its age. */
+#define AGE_MAX_MS ((KM_CHANNEL_AGE_MAX_S - 300) * 1000LL)
 
 struct queued_message {
     struct queued_message *next;
-    size_t len, at; /* length prefix included; sent so far */
+    size_t len;  /* including the length prefix */
+    size_t sent; /* bytes */
     uint8_t data[];
 };
 
-/* What the name service was asked for; libuv cannot call it back. */
+/* A host name lookup. It cannot be cancelled, so it may outlive its peer. */
 struct lookup {
     uv_getaddrinfo_t request;
-    struct outbound *peer; /* NULL: it does not wait for the answer any more */
+    struct outbound *peer; /* NULL if the peer has been removed */
 };
 
 struct outbound {
@@ -48,33 +57,41 @@ struct outbound {
     char name[KM_NAME_MAX + 1];
     char address[256];
 
-    uv_timer_t retry_timer;   /* until the next attempt */
-    struct lookup *lookup;    /* NULL: none is under way */
+    uv_timer_t retry_timer;
+    struct lookup *lookup;    /* NULL if none is in progress */
     struct km_dialer *dialer; /* NULL between attempts */
-    unsigned refs;            /* the timer and the connection, while libuv has them */
+    unsigned refs;            /* one for the timer, one for the dialer */
     bool is_removed;
-    unsigned address_index; /* which of a name's addresses is tried next */
-
-    /*   dial          on_connected             handshake is done        answer to our hello: both
-     * ends take the other
-     *   ----> CONNECTING ----------> HANDSHAKING -----------------> AWAITING_HELLO
-     * -----------------> UP for a member */
-    enum { CONNECTING, HANDSHAKING, AWAITING_HELLO, UP } state;
-    struct km_channel *channel;
-    bool wants_ping;
-    size_t unconfirmed_bytes; /* bytes sent since we last heard */
-    int64_t attempt_started_ms, up_since_ms;
-    int64_t waiting_since_ms; /* since when an answer is owed; 0: none is. Not when we last heard:
-                         this loop may have slept itself */
+    unsigned address_index; /* which of the host name's addresses to try */
     unsigned retry_ms;
     char last_reason[KM_LINK_REASON_MAX];
-    struct queued_message *head, **tail;
-    size_t queued;
+
+    /* The states follow in this order. A failure in any of them leads back to CONNECTING. */
+    enum {
+        CONNECTING,
+        HANDSHAKING,
+        AWAITING_HELLO,
+        UP, /* each server has accepted the other's hello */
+    } state;
+
+    struct km_channel *channel;
+    bool wants_ping;
+    size_t unconfirmed_bytes; /* sent since the last reply */
+    int64_t attempt_started_ms;
+    int64_t up_since_ms;
+
+    /* When the unanswered request was made, or 0. Measuring from the last reply instead would blame
+     * the peer for a stall of this event loop. */
+    int64_t waiting_since_ms;
+
+    struct queued_message *head;
+    struct queued_message **tail;
+    size_t queued; /* bytes */
 };
 
-/* Said also while the answer is awaited, which can take half a minute. */
+/* Also reported while a lookup is slow, since it can take half a minute to fail. */
 static const char lookup_failed[] =
-    "the name in its address is not found: is it right, and does the name service answer?";
+    "cannot resolve the host name; check the address and the name service";
 
 static void dial(uv_timer_t *retry_timer);
 
@@ -86,7 +103,7 @@ static void unref(struct outbound *peer)
     free(peer);
 }
 
-/* One line for each reason, not one for each attempt. */
+/* Logs and reports `reason`, unless it repeats the previous one. */
 static void report_error(struct outbound *peer, const char *reason)
 {
     if (!strcmp(reason, peer->last_reason))
@@ -97,21 +114,22 @@ static void report_error(struct outbound *peer, const char *reason)
     km_peers_notify_error(peer->owner, peer->id, reason);
 }
 
-/* --- what waits to be sent */
+/* --- the send queue */
 
 static void drop_queue(struct outbound *peer)
 {
-    for (struct queued_message *message = peer->head, *next; message; message = next) {
-        next = message->next;
+    while (peer->head) {
+        struct queued_message *message = peer->head;
+
+        peer->head = message->next;
         free(message);
     }
 
-    peer->head = NULL;
     peer->tail = &peer->head;
     peer->queued = 0;
 }
 
-/* Queues `len` bytes behind their length. Errors: KM_ERR_NOMEM, KM_ERR_FULL. */
+/* Queues a message with its length prefix. Errors: KM_ERR_NOMEM, KM_ERR_FULL. */
 static enum km_err enqueue(struct outbound *peer, const uint8_t *data, size_t len)
 {
     struct queued_message *message;
@@ -133,18 +151,19 @@ static enum km_err enqueue(struct outbound *peer, const uint8_t *data, size_t le
     return KM_OK;
 }
 
-/* Moves up to `max` bytes of the queue to `ret`. */
+/* Moves up to `max` bytes from the queue to `ret`, and returns their number. */
 static size_t dequeue(struct outbound *peer, uint8_t *ret, size_t max)
 {
     size_t len = 0;
 
     while (peer->head && len < max) {
         struct queued_message *message = peer->head;
-        size_t n = message->len - message->at < max - len ? message->len - message->at : max - len;
-        memcpy(ret + len, message->data + message->at, n);
+        size_t n = MIN(message->len - message->sent, max - len);
+
+        memcpy(ret + len, message->data + message->sent, n);
         len += n;
-        message->at += n;
-        if (message->at < message->len)
+        message->sent += n;
+        if (message->sent < message->len)
             break;
 
         peer->head = message->next;
@@ -157,49 +176,50 @@ static size_t dequeue(struct outbound *peer, uint8_t *ret, size_t max)
     return len;
 }
 
-/* --- the end of a connection, and the next one */
+/* --- disconnecting */
 
+static void mark_down(struct outbound *peer)
+{
+    bool was_up = peer->state == UP;
+
+    peer->state = CONNECTING;
+    if (was_up) {
+        km_log(KM_LOG_INFO, "peer %s at %s: connection lost", peer->name, peer->address);
+        km_peers_notify_state(peer->owner, peer->id, false /* is_up */);
+    }
+}
 static void on_disconnected(void *arg)
 {
     struct outbound *peer = arg;
-    bool was_up = peer->state == UP;
-    bool was_connected = peer->state != CONNECTING;
+    unsigned retry_max_ms = peer->state == CONNECTING ? RETRY_MAX_MS : RETRY_REFUSED_MAX_MS;
 
     if (peer->state == AWAITING_HELLO && peer->waiting_since_ms)
-        report_error(peer, "it did not answer the hello; see its log");
-
-    unsigned retry_max_ms = was_connected ? RETRY_REFUSED_MAX_MS : RETRY_MAX_MS;
-    peer->retry_ms = peer->retry_ms == 0 ? RETRY_MIN_MS : peer->retry_ms * 2;
-    if (peer->retry_ms > retry_max_ms)
-        peer->retry_ms = retry_max_ms;
-    if (!was_up)
+        report_error(peer, "no reply to the hello; see the log of that server");
+    if (peer->state != UP)
         peer->address_index++;
+    peer->retry_ms = MIN(MAX(2 * peer->retry_ms, RETRY_MIN_MS), retry_max_ms);
 
-    peer->state = CONNECTING;
     peer->dialer = NULL;
     km_channel_free(peer->channel);
     peer->channel = NULL;
     drop_queue(peer);
-    if (was_up) {
-        km_log(KM_LOG_INFO, "peer %s at %s: connection lost", peer->name, peer->address);
-        km_peers_notify_state(peer->owner, peer->id, false);
-    }
+    mark_down(peer);
 
     if (!peer->is_removed)
         (void)uv_timer_start(&peer->retry_timer, dial, peer->retry_ms, 0);
     unref(peer);
 }
 
-/* Ends the connection, or the attempt at one; on_disconnected follows. */
+/* Ends the connection or the attempt to connect. on_disconnected follows. */
 static void disconnect(struct outbound *peer)
 {
     if (peer->dialer)
         km_dialer_close(peer->dialer);
 }
 
-/* --- sending; false: hang up */
+/* --- sending. These functions return false if the connection must be closed. */
 
-/* Sends the next piece of the queue if there is one and nothing is under way. */
+/* Sends a ping or the next frame of the queue, unless a frame is being sent. */
 static bool send_next(struct outbound *peer)
 {
     static uint8_t plain[KM_PART_MAX];
@@ -211,19 +231,19 @@ static bool send_next(struct outbound *peer)
         km_dialer_is_sending(peer->dialer) || (!peer->wants_ping && !peer->head))
         return true;
 
-    bool is_ping =
-        peer->wants_ping; /* not in the stream: it must not wait for a long message's end */
+    /* A ping is a frame outside the stream, so it need not wait for the end of a long message. */
+    bool is_ping = peer->wants_ping;
     peer->wants_ping = false;
     if (!is_ping)
         len = dequeue(peer, plain, sizeof(plain));
 
     peer->unconfirmed_bytes += len;
-    return km_channel_seal(peer->channel, plain, len, is_ping /* go on, please */, &frame,
-                           &frame_len) == KM_OK &&
+    return km_channel_seal(peer->channel, plain, len, is_ping /* has_more */, &frame, &frame_len) ==
+               KM_OK &&
            km_dialer_send(peer->dialer, frame, frame_len);
 }
 
-/* The first thing on an authenticated connection: who speaks. */
+/* The hello is the first message after the handshake. */
 static bool send_hello(struct outbound *peer)
 {
     uint8_t hello[KM_HELLO_LEN];
@@ -233,9 +253,9 @@ static bool send_hello(struct outbound *peer)
     return enqueue(peer, hello, sizeof(hello)) == KM_OK && send_next(peer);
 }
 
-/* --- what the other end answers; false: hang up */
+/* --- replies. These functions return false if the connection must be closed. */
 
-/* Judges the hello in an answer. Pings are answered with one too, since a server may learn its
+/* Checks the hello in a reply. Replies to pings contain one too, because a server may learn its
  * history after it has connected. */
 static bool check_hello(struct outbound *peer, const uint8_t *data, size_t len)
 {
@@ -260,14 +280,13 @@ static bool check_hello(struct outbound *peer, const uint8_t *data, size_t len)
     if (verdict == KM_HELLO_ACCEPTED && hello.verdict == KM_HELLO_ACCEPTED)
         return true;
     if (verdict == KM_HELLO_ACCEPTED && hello.verdict == KM_HELLO_NOT_MEMBER) {
-        report_error(
-            peer,
-            "it refuses the cluster's servers: does its [members] name them as they are now?");
+        report_error(peer, "the server does not know this one as a member; check that its "
+                           "[members] section is up to date");
         return false;
     }
 
     if (verdict == KM_HELLO_ACCEPTED)
-        snprintf(reason, sizeof(reason), "it refuses this server: %s",
+        snprintf(reason, sizeof(reason), "connection refused by that server: %s",
                  km_hello_reason(hello.verdict));
     else
         snprintf(reason, sizeof(reason), "refused: %s", km_hello_reason(verdict));
@@ -293,7 +312,7 @@ static bool on_reply(void *arg, const uint8_t *in, size_t in_len)
 
     peer->waiting_since_ms = 0;
     peer->unconfirmed_bytes = 0;
-    if (peer->state != HANDSHAKING) { /* to a ping, or to our hello */
+    if (peer->state != HANDSHAKING) { /* a reply to a ping or to the hello */
         if (km_channel_open(peer->channel, in, in_len, &frame, &len, &has_more) != KM_OK ||
             !check_hello(peer, frame, len))
             return false;
@@ -304,7 +323,7 @@ static bool on_reply(void *arg, const uint8_t *in, size_t in_len)
         peer->retry_ms = 0;
         peer->last_reason[0] = '\0';
         km_log(KM_LOG_INFO, "peer %s at %s: connected", peer->name, peer->address);
-        km_peers_notify_state(peer->owner, peer->id, true);
+        km_peers_notify_state(peer->owner, peer->id, true /* is_up */);
         return true;
     }
 
@@ -369,7 +388,7 @@ static void retry_lookup_later(struct outbound *peer)
     (void)uv_timer_start(&peer->retry_timer, dial, RETRY_REFUSED_MAX_MS, 0);
 }
 
-/* `found` is NULL where nothing was. */
+/* `found` is NULL if the lookup failed. Its addresses are tried in turn, one per attempt. */
 static void on_looked_up(uv_getaddrinfo_t *request, int status, struct addrinfo *found)
 {
     struct lookup *lookup = request->data;
@@ -405,8 +424,9 @@ static void dial(uv_timer_t *retry_timer)
     struct sockaddr_storage numeric;
 
     peer->attempt_started_ms = km_boot_ms();
-    (void)km_address_split(peer->address, host, sizeof(host),
-                           &port); /* what is none has no addresses */
+
+    /* An invalid address leaves the host empty, and the lookup then fails. */
+    (void)km_address_split(peer->address, host, sizeof(host), &port);
     if (uv_ip4_addr(host, atoi(port), (struct sockaddr_in *)&numeric) == 0 ||
         uv_ip6_addr(host, atoi(port), (struct sockaddr_in6 *)&numeric) == 0) {
         connect_to(peer, (struct sockaddr *)&numeric);
@@ -432,6 +452,8 @@ static void dial(uv_timer_t *retry_timer)
 
 static void on_timer_closed(uv_handle_t *timer)
 {
+    /* The dialer takes longer to close. By then a new connection to the same id may be up. */
+    mark_down(timer->data);
     unref(timer->data);
 }
 
@@ -461,45 +483,59 @@ static struct outbound *peer_new(struct peers *peers, const struct km_link_membe
     peer->retry_timer.data = peer;
     peer->refs = 1;
     peers->refs++;
-    (void)uv_timer_start(&peer->retry_timer, dial, 0, 0); /* not from within the user's call */
+
+    /* Connect from the timer, so that no event is reported inside the caller's call. */
+    (void)uv_timer_start(&peer->retry_timer, dial, 0, 0);
     return peer;
+}
+
+static struct outbound *find_peer(const struct peers *peers, uint64_t id)
+{
+    struct outbound *peer = peers->outbound;
+
+    while (peer && peer->id != id)
+        peer = peer->next;
+    return peer;
+}
+
+static bool is_listed(const struct outbound *peer, const struct km_link_member *members, size_t n)
+{
+    for (size_t i = 0; i < n; i++)
+        if (members[i].id == peer->id && strcmp(members[i].name, peer->name) == 0 &&
+            strcmp(members[i].address, peer->address) == 0)
+            return true;
+
+    return false;
 }
 
 void km_outbound_set_members(struct peers *peers, const struct km_link_member *members, size_t n)
 {
     for (struct outbound **at = &peers->outbound; *at;) {
         struct outbound *peer = *at;
-        bool is_member = false;
-        for (size_t i = 0; i < n; i++)
-            is_member |= members[i].id == peer->id && !strcmp(members[i].name, peer->name) &&
-                         !strcmp(members[i].address, peer->address);
-        if (is_member) {
-            at = &peer->next;
-            continue;
-        }
 
-        *at = peer->next;
-        remove_peer(peer);
+        if (is_listed(peer, members, n)) {
+            at = &peer->next;
+        } else {
+            *at = peer->next;
+            remove_peer(peer);
+        }
     }
 
     for (size_t i = 0; i < n; i++) {
-        struct outbound *peer = peers->outbound;
-        while (peer && peer->id != members[i].id)
-            peer = peer->next;
-        if (peer || members[i].id == peers->self || !(peer = peer_new(peers, &members[i])))
+        if (members[i].id == peers->self || find_peer(peers, members[i].id))
             continue;
 
-        peer->next = peers->outbound;
-        peers->outbound = peer;
+        struct outbound *peer = peer_new(peers, &members[i]);
+        if (peer) {
+            peer->next = peers->outbound;
+            peers->outbound = peer;
+        }
     }
 }
 
 void km_outbound_send(struct peers *peers, uint64_t id, const uint8_t *data, size_t len)
 {
-    struct outbound *peer = peers->outbound;
-
-    while (peer && peer->id != id)
-        peer = peer->next;
+    struct outbound *peer = find_peer(peers, id);
     if (peer && peer->state == UP && enqueue(peer, data, len) == KM_OK && !send_next(peer))
         disconnect(peer);
 }
@@ -510,6 +546,15 @@ void km_outbound_reconnect(struct peers *peers)
         disconnect(peer);
 }
 
+static unsigned reply_timeout_ms(struct outbound *peer, int64_t now)
+{
+    if (peer->state != UP)
+        return HANDSHAKE_MS;
+
+    bool is_loaded = (peer->queued > 0 || peer->unconfirmed_bytes > LOADED_BYTES) &&
+                     now < km_inbound_last_received_ms(peer->owner, peer->id) + PING_TIMEOUT_MS;
+    return is_loaded ? PING_TIMEOUT_LOADED_MS : PING_TIMEOUT_MS;
+}
 static void tick(struct outbound *peer, int64_t now)
 {
     if (peer->state == CONNECTING) {
@@ -525,13 +570,9 @@ static void tick(struct outbound *peer, int64_t now)
     }
 
     bool is_up = peer->state == UP;
-    bool is_loaded = (peer->queued > 0 || peer->unconfirmed_bytes > LOADED_BYTES) &&
-                     now < km_inbound_last_received_ms(peer->owner, peer->id) + PING_TIMEOUT_MS;
-    unsigned timeout_ms = !is_up      ? HANDSHAKE_MS
-                          : is_loaded ? PING_TIMEOUT_LOADED_MS
-                                      : PING_TIMEOUT_MS;
-    bool is_dead = peer->waiting_since_ms && now > peer->waiting_since_ms + timeout_ms;
-    bool is_old = is_up && now - peer->up_since_ms > (KM_CHANNEL_AGE_MAX_S - 300) * 1000ll;
+    bool is_dead =
+        peer->waiting_since_ms && now > peer->waiting_since_ms + reply_timeout_ms(peer, now);
+    bool is_old = is_up && now - peer->up_since_ms > AGE_MAX_MS;
 
     if (is_up && !peer->waiting_since_ms) {
         peer->wants_ping = true;

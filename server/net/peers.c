@@ -1,15 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The link to the other servers (raft/link.h) over SP and TLS. Each server dials each other one and
- * sends on that connection only; what comes back on it are handshake frames and answers to pings.
- * What the others send arrives at the listener. Inside the TLS channel flows a stream of messages,
- * each behind its length (32 bits, little endian), cut into frames as they come: small messages
- * that wait together leave together. An empty frame that says "more" is a ping; it and the hello
- * are answered by the listener's own hello.
+ * Implements struct km_link (server/raft/link.h) over nng and TLS.
  *
- * Threads: what we dial is the loop's. The listener has threads of its own, so that no stranger's
- * handshake holds up the loop; they decrypt, queue and wake it. Nothing waits for the loop while
- * holding the lock.
+ * Each server connects to every other one and sends its messages only on that connection. The
+ * TLS channel carries a stream of messages, each with a 32-bit little-endian length prefix. The
+ * stream is cut into frames regardless of message boundaries, so small messages share a frame.
+ * An empty frame with the "more" flag is a ping. The only replies are handshake frames and the
+ * listener's hello, which answers both a hello and a ping.
+ *
+ * Outbound connections (peer_out.c) belong to the event loop. Inbound ones (peer_in.c) have
+ * their own threads, so that handshakes of unauthenticated connections cannot delay the loop.
+ * Those threads decrypt messages and queue them for the loop. No thread waits for the loop while
+ * it holds the lock.
  */
 #include "server/net/peers_private.h"
 
@@ -22,7 +24,7 @@
 #include <string.h>
 
 #define TICK_MS 250
-#define QUEUED_BYTES_MAX (512u * 1024 * 1024) /* bytes that wait for the loop */
+#define QUEUED_BYTES_MAX (512u * 1024 * 1024) /* of events that wait for the loop */
 
 bool km_peers_post(struct peers *peers, int kind, uint64_t id, const uint8_t *data, size_t len)
 {
@@ -38,8 +40,9 @@ bool km_peers_post(struct peers *peers, int kind, uint64_t id, const uint8_t *da
     *peers->events_tail = e;
     peers->events_tail = &e->next;
     peers->queued_bytes += len;
-    uv_async_send(
-        &peers->async); /* under the lock, so that the handle cannot be closed in between */
+
+    /* Under the lock, so that the handle cannot be closed meanwhile. */
+    uv_async_send(&peers->async);
     return true;
 }
 
@@ -180,12 +183,14 @@ static bool link_get_keys(struct km_link *link, uint64_t id, struct km_link_keys
 static const struct km_link_ops ops = {link_listen, link_set_members, link_send, link_set_history,
                                        link_get_keys};
 
-/* --- open, close */
+/* --- opening and closing */
 
 static void fini(struct peers *peers)
 {
-    for (struct peer_event *e = peers->events_head, *next; e; e = next) {
-        next = e->next;
+    while (peers->events_head) {
+        struct peer_event *e = peers->events_head;
+
+        peers->events_head = e->next;
         free(e);
     }
 
@@ -238,12 +243,14 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
         return err;
     }
 
-    /* Nobody is a member yet, so nobody has woken the loop. */
+    /* The listener cannot have used the handle yet, because there are no members. */
     int rv = uv_async_init(loop, &peers->async, on_async);
     assert(rv == 0);
     rv = uv_timer_init(loop, &peers->timer);
     assert(rv == 0);
-    peers->async.data = peers->timer.data = peers;
+
+    peers->async.data = peers;
+    peers->timer.data = peers;
     peers->refs = 2;
     rv = uv_timer_start(&peers->timer, on_timer, TICK_MS, TICK_MS);
     assert(rv == 0);
@@ -256,7 +263,6 @@ enum km_err km_peers_set_tls(struct km_link *link, struct km_tls *server_tls,
 {
     struct peers *peers = (struct peers *)link;
     struct km_hello hello = peers->hello;
-
     enum km_err err = km_hello_sign(&hello, peers->member_key, km_tls_self(client_tls));
 
     if (err)

@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The way to the other servers over SP and TLS: implements struct km_link. Each server dials each
- * other one for what it sends, and listens on its peer address for what it receives. Only
- * certificates of role server whose name is a member's are let in, and only as that member, with
- * its member key and of the same history (hello.h).
+ * The network links between servers, as a struct km_link. Each server sends on the connections
+ * that it opens and receives on those that it accepts. A peer must have a server certificate
+ * with a member's name, that member's key, and the same history as this server (hello.h).
  */
 #ifndef KM_NET_PEERS_H
 #define KM_NET_PEERS_H
@@ -13,17 +12,17 @@
 
 #include <uv.h>
 
-/* Listens on `address` (host:port). Events run on `loop`'s thread. The process has to ignore
- * SIGPIPE, as libuv asks. `member_key` is referenced. Errors: KM_ERR_NET, KM_ERR_CRYPTO,
- * KM_ERR_NOMEM, with `error`. */
+/* Listens on `address` (host:port). The link's functions and events run on `loop`'s thread.
+ * Takes references to `member_key` and both TLS contexts. Errors, with `error`: KM_ERR_NET,
+ * KM_ERR_CRYPTO, KM_ERR_NOMEM. */
 enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_key,
                           const char *address, struct km_tls *server_tls, struct km_tls *client_tls,
                           struct km_link **ret, struct km_error *error) KM_CHECKED;
-/* Takes renewed certificates for new connections, and reconnects if the key is new. Loop thread.
- * Errors: KM_ERR_CRYPTO; nothing has changed then. */
+/* Makes new connections use renewed certificates, and reconnects if the key has changed. Loop
+ * thread. Errors: KM_ERR_CRYPTO, in which case nothing has changed. */
 enum km_err km_peers_set_tls(struct km_link *link, struct km_tls *server_tls,
                              struct km_tls *client_tls) KM_CHECKED;
-/* Loop thread; `cb` runs there when everything is closed and freed. */
+/* Closes all connections and frees the link, then calls `cb`. Loop thread. */
 void km_peers_close(struct km_link *link, void (*cb)(void *arg), void *arg);
 
 #endif

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Inside of the link to the other servers: what peers.c (the link, the loop's side), peer_out.c
- * (the servers that we dial) and peer_in.c (our listener) share. Nobody else includes it.
+ * State shared by peers.c (the km_link interface), peer_out.c (outbound connections) and
+ * peer_in.c (inbound connections). Only these files include it.
  */
 #ifndef KM_NET_PEERS_PRIVATE_H
 #define KM_NET_PEERS_PRIVATE_H
@@ -15,14 +15,14 @@
 
 #include <pthread.h>
 
-#define WRONG_ID_FORMAT "it says that it is server %llu: which id is in its server.conf?"
+#define WRONG_ID_FORMAT "the server identifies itself as id %llu; check the id in its server.conf"
 
 enum {
-    LENGTH_PREFIX_LEN = 4, /* before each message */
-    HANDSHAKE_MS = 5000,
+    LENGTH_PREFIX_LEN = 4, /* bytes before each message */
+    HANDSHAKE_MS = 5000,   /* timeout for the TLS handshake and the hello */
 };
 
-/* What a thread of the listener hands to the loop. */
+/* An event that the listener's I/O thread passes to the event loop. */
 struct peer_event {
     struct peer_event *next;
     uint64_t id;
@@ -34,12 +34,12 @@ struct peer_event {
 struct member {
     uint64_t id;
     char name[KM_NAME_MAX + 1];
-    bool is_bound;
+    bool is_bound; /* member_key is known */
     uint8_t member_key[KM_MEMBER_KEY_LEN];
 };
 
 struct peers {
-    struct km_link link;
+    struct km_link link; /* must be first */
     uv_loop_t *loop;
     uint64_t self;
     EVP_PKEY *member_key;
@@ -47,19 +47,20 @@ struct peers {
     void *arg;
     uv_async_t async;
     uv_timer_t timer;
-    unsigned refs; /* the two handles and each peer */
+    unsigned refs; /* one for each of the two handles and for each outbound peer */
     void (*on_close)(void *arg);
     void *close_arg;
     struct km_tls *client_tls;
     struct outbound *outbound;
     struct km_listener *listener;
-    struct km_log_limiter limiter; /* any thread */
+    struct km_log_limiter limiter; /* may be used on any thread */
 
-    pthread_mutex_t lock; /* all below */
+    pthread_mutex_t lock; /* protects the fields below */
     bool is_closing;
     struct km_hello hello; /* this server's; written on the loop thread */
     struct km_tls *server_tls;
-    struct peer_event *events_head, **events_tail;
+    struct peer_event *events_head;
+    struct peer_event **events_tail;
     size_t queued_bytes;
     struct inbound *inbound;
     pthread_cond_t all_closed;
@@ -67,42 +68,55 @@ struct peers {
     size_t n_members;
 };
 
-/* Queues an peer_event for the loop; false when the loop is too far behind or is closing: the
- * connection must go. With peers->lock held. [any thread] */
+/* Queues a copy of `data` as an event for the loop. Returns false if the loop is too far behind or
+ * the link is closing; the caller then closes the connection. Requires peers->lock. */
 bool km_peers_post(struct peers *peers, int kind, uint64_t id, const uint8_t *data, size_t len);
-/* Tells who listens, unless the link is closing. Loop thread, never from within a call of the
- * link's user. */
+
+/* These call the corresponding km_link_events handler, unless the link is closing. Call them on the
+ * loop's thread, and never from inside a km_link_ops function. */
 void km_peers_notify_state(struct peers *peers, uint64_t id, bool is_up);
 void km_peers_notify_error(struct peers *peers, uint64_t id, const char *reason);
 void km_peers_notify_mismatch(struct peers *peers, uint64_t id, const char *reason,
                               bool is_excluded);
-/* Decides on a verified hello from the server `name`. On the loop thread, or with peers->lock held.
- */
+
+/* Decides whether to accept a verified hello from the server with the certificate name `name`.
+ * Requires peers->lock, except on the loop's thread. */
 enum km_hello_verdict km_peers_check_hello(const struct peers *peers, const char *name,
                                            const struct km_hello *hello);
-/* Frees `peers` after the last one. */
+
+/* Releases a reference. The last one frees `peers` and calls on_close. Loop thread. */
 void km_peers_unref(struct peers *peers);
 
-/* The servers that we dial (peer_out.c); loop thread. Who is dialled: the `n` members but
- * ourselves; 0: nobody any more. */
+/* --- peer_out.c; loop thread */
+
+/* Maintains connections to these members, except for this server, and closes all others. */
 void km_outbound_set_members(struct peers *peers, const struct km_link_member *members, size_t n);
-/* Queues a message if the server `id` is up, or drops it; `data` stays the caller's. */
+
+/* Queues a copy of a message. Drops it if server `id` is not connected or its queue is full. */
 void km_outbound_send(struct peers *peers, uint64_t id, const uint8_t *data, size_t len);
-/* Closes all outgoing connections; they are opened again with a new hello. */
+
+/* Closes all outbound connections, which are then reopened with a new hello. */
 void km_outbound_reconnect(struct peers *peers);
-/* Now and then: pings; closes connections that are dead or too old. */
+
+/* Sends pings, and closes connections that are unresponsive or too old. Call it periodically. */
 void km_outbound_tick(struct peers *peers);
 
-/* Our listener (peer_in.c). Errors: as km_listener_open. */
+/* --- peer_in.c; loop thread */
+
+/* Starts listening on `address`. Errors: those of km_listener_open. */
 enum km_err km_inbound_open(struct peers *peers, const char *address,
                             struct km_error *error) KM_CHECKED;
+
 /* Closes connections that km_peers_check_hello no longer accepts. */
 void km_inbound_check(struct peers *peers);
-/* When the member `id` last sent something on its own connection; 0: it has none. */
+
+/* Returns the km_boot_ms() time of the last frame from member `id`, or 0 if it is not connected. */
 int64_t km_inbound_last_received_ms(struct peers *peers, uint64_t id);
-/* km_link_ops.get_keys for another server. */
+
+/* Implements km_link_ops.get_keys for another server. */
 bool km_inbound_get_keys(struct peers *peers, uint64_t id, struct km_link_keys *ret);
-/* Closes the listener and all its connections. */
+
+/* Closes the listener and its connections, and waits for its threads. */
 void km_inbound_close(struct peers *peers);
 
 #endif

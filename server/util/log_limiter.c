@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Rate-limited log lines about strangers, and who a stranger is. Any thread.
+ * Counts log lines in windows of one second. The lock is never held while a line is written. Any
+ * thread.
  */
 #include "server/util/log_limiter.h"
 
@@ -22,43 +23,45 @@ void km_log_limiter_fini(struct km_log_limiter *limiter)
     pthread_mutex_destroy(&limiter->lock);
 }
 
-/* Starts a new second if it is time; returns what the old one held back. */
-static unsigned turn(struct km_log_limiter *limiter)
+/* Starts a new window if the second has changed, and then returns the number of lines that the old
+ * one suppressed. Requires the lock. */
+static unsigned advance_window(struct km_log_limiter *limiter)
 {
     int64_t second = km_now_ms() / 1000;
+    unsigned n_suppressed = limiter->n_suppressed;
+
     if (second == limiter->second)
         return 0;
 
-    unsigned held = limiter->n_held;
     limiter->second = second;
-    limiter->n_lines = limiter->n_held = 0;
-    return held;
+    limiter->n_lines = 0;
+    limiter->n_suppressed = 0;
+    return n_suppressed;
 }
 
-static void say_held(unsigned held)
+static void log_suppressed(unsigned n)
 {
-    if (held > 0)
-        km_log(KM_LOG_WARN, "and %u more refusals of this kind within a second", held);
+    if (n > 0)
+        km_log(KM_LOG_WARN, "%u similar messages were suppressed", n);
 }
 
 void km_log_limited(struct km_log_limiter *limiter, enum km_log_level level, const char *format,
                     ...)
 {
     char line[512];
-
     va_list args;
-    pthread_mutex_lock(&limiter->lock);
 
-    unsigned held = turn(limiter);
-    bool is_said = limiter->n_lines < KM_LOG_LINES_PER_SECOND;
-    if (is_said)
+    pthread_mutex_lock(&limiter->lock);
+    unsigned n_suppressed = advance_window(limiter);
+    bool is_allowed = limiter->n_lines < KM_LOG_LINES_PER_SECOND;
+    if (is_allowed)
         limiter->n_lines++;
     else
-        limiter->n_held++;
-
+        limiter->n_suppressed++;
     pthread_mutex_unlock(&limiter->lock);
-    say_held(held);
-    if (!is_said)
+
+    log_suppressed(n_suppressed);
+    if (!is_allowed)
         return;
 
     va_start(args, format);
@@ -70,7 +73,8 @@ void km_log_limited(struct km_log_limiter *limiter, enum km_log_level level, con
 void km_log_limiter_flush(struct km_log_limiter *limiter)
 {
     pthread_mutex_lock(&limiter->lock);
-    unsigned held = turn(limiter);
+    unsigned n_suppressed = advance_window(limiter);
     pthread_mutex_unlock(&limiter->lock);
-    say_held(held);
+
+    log_suppressed(n_suppressed);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What strangers make us say: log lines that come at most a few per second, the rest counted, so
- * that nobody can fill the disk.
+ * A rate limit for log messages that remote parties can provoke, so that they cannot fill the
+ * disk. Messages beyond the limit are only counted.
  */
 #ifndef KM_UTIL_LOG_LIMITER_H
 #define KM_UTIL_LOG_LIMITER_H
@@ -13,18 +13,22 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define KM_LOG_LINES_PER_SECOND 5 /* a second */
+#define KM_LOG_LINES_PER_SECOND 5
 
 struct km_log_limiter {
     pthread_mutex_t lock;
-    int64_t second;
-    unsigned n_lines, n_held;
+    int64_t second; /* the current window */
+    unsigned n_lines;
+    unsigned n_suppressed;
 };
 
+/* Initializes `limiter`. */
 void km_log_limiter_init(struct km_log_limiter *limiter);
+
+/* Calls km_log_limiter_flush and releases the lock's resources. */
 void km_log_limiter_fini(struct km_log_limiter *limiter);
 
-/* Logs, or counts. Any thread. */
+/* Like km_log, but writes at most KM_LOG_LINES_PER_SECOND lines per second. Any thread. */
 void km_log_limited(struct km_log_limiter *limiter, enum km_log_level level, const char *format,
                     ...) __attribute__((format(printf, 3, 4)));
 
@@ -36,7 +40,8 @@ void km_log_limited(struct km_log_limiter *limiter, enum km_log_level level, con
         km_log_limited(&limiter, level, __VA_ARGS__);                               \
     } while (0)
 
-/* Says how many were held back, if the second is over. Call it now and then. */
+/* Logs the number of suppressed lines if their second has ended. Call it periodically. Any
+ * thread. */
 void km_log_limiter_flush(struct km_log_limiter *limiter);
 
 #endif

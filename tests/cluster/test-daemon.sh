@@ -106,7 +106,7 @@ health_and_metrics_show_whether_keys_are_usable() {
         fail "a server without a quorum reports: $output"
     sed "s/^http_address.*/http_address = 0.0.0.0:$web/; s/^log = .*/log = stderr/" "$conf" \
         >"$scratch/changed.conf"
-    refused 1 'for this machine only' --config "$scratch/changed.conf"
+    refused 1 'must be a loopback address' --config "$scratch/changed.conf"
 }
 
 cluster_make "$c" 1 "$port" >/dev/null

@@ -90,7 +90,7 @@ a_server_whose_disk_is_refused_is_replaced_under_a_new_id() {
     sed -i 's/^id = 3$/id = 13/; s/^3 = /13 = /' "$c/c/server.conf"
     "$bin/keymoot" pki issue --dir "$c/pki" --role server --name c --force >/dev/null
     ops_init c
-    wait_until prints 'missing: c: it says that it is server 13' ops status
+    wait_until prints 'missing: c: the server identifies itself as id 13' ops status
     ops replace --yes --id 3 --by 13 | contains 'server c (13) is a voter'
     wait_member c id 13
 }
